@@ -39,18 +39,19 @@ linters:
             - "!$test"
             - "!**/internal/**"
             - "!**/bench/**"
+            - "!**/tests/**"
           deny:
             - pkg: github.com/stretchr/testify
               desc: tests only, users build this package
             - pkg: github.com/anishathalye/porcupine
               desc: tests only, users build this package
-            - pkg: github.com/execstore/mongostore/internal/mongotest
-              desc: it brings testify; internal/mongod does not
+            - pkg: github.com/execstore/mongostore/internal/testenv/mongotest
+              desc: it brings testify; internal/testenv/mongod does not
         # mongostoretest builds these for users.
         mongod:
           files:
-            - "**/internal/mongod/*.go"
-            - "**/internal/proxy/*.go"
+            - "**/internal/testenv/mongod/*.go"
+            - "**/internal/testenv/proxy/*.go"
             - "!$test"
           deny:
             - pkg: github.com/stretchr/testify
@@ -112,9 +113,9 @@ linters:
   exclusions:
     rules:
       - linters: [funlen] # a table of cases is one long function
-        path: (_test\.go|internal/storetest/.*\.go)$
+        path: _test\.go$
       - linters: [unparam] # a helper of tests says what it is about, though all say the same
-        path: (_test\.go|internal/storetest/.*\.go)$
+        path: _test\.go$
 
 issues:
   max-issues-per-linter: 0

@@ -21,7 +21,7 @@ endif
 endif
 
 # Built, not `go run`: that would add a line to each message and swallow exit codes.
-TOOLS     = $(GO) build -o .bin/ ./internal/mongotest/cmd/withmongo ./scripts/testreport
+TOOLS     = $(GO) build -o .bin/ ./internal/testenv/withmongo ./scripts/testreport
 WITHMONGO = .bin/withmongo
 FAULTS    = $(CURDIR)/.bin/faults.jsonl
 REPORT    = .bin/testreport $(if $(SKIPS),-skips $(SKIPS))
@@ -73,11 +73,11 @@ test/faults: ## break servers, connections and processes on purpose for DURATION
 	@echo "mongostore: building the fault suite"
 	@$(TOOLS)
 	@rm -f $(FAULTS)
-	@MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(FAULTS) $(REPORT) -- $(GO) test -tags faults -json -count 1 $(if $(filter 10s,$(DURATION)),-parallel 4 -timeout 20m,-parallel 2 -timeout 8h) $(TESTFLAGS) ./internal/faulttest
+	@MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(FAULTS) $(REPORT) -- $(GO) test -tags faults -json -count 1 $(if $(filter 10s,$(DURATION)),-parallel 4 -timeout 20m,-parallel 2 -timeout 8h) $(TESTFLAGS) ./tests/faults
 
 .PHONY: test/mutants
 test/mutants: ## break one rule of the stores after the other, and see that the fault suite notices
-	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -tags 'faults mutants' -count 1 -v -timeout 30m -run '^TestMutants$$' ./internal/faulttest
+	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -tags 'faults mutants' -count 1 -v -timeout 30m -run '^TestMutants$$' ./tests/faults
 
 .PHONY: reliability
 reliability: ## write the tables of docs/reliability.md from what test/faults and test/mutants have reported

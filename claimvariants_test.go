@@ -10,9 +10,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/fuzzdocs"
-	"github.com/execstore/mongostore/internal/mongotest"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/testenv/fuzzdocs"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // The client and the server each judge what a document owes. Where they disagree an execution is never

@@ -13,9 +13,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongotest"
 	"github.com/execstore/mongostore/internal/numbers"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // Who increments for itself does so for those who wait behind it, too.

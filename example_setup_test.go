@@ -8,7 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exampleStore gives an example a Store on a database of its own. A program has

@@ -13,8 +13,8 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/groupcommit"
-	"github.com/execstore/mongostore/internal/mongotest"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // crowd is a store whose commits wait for one that the test holds back, and then share a

@@ -12,9 +12,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/fuzzdocs"
-	"github.com/execstore/mongostore/internal/mongotest"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/testenv/fuzzdocs"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // FuzzTheStoreLivesWithWhateverIsStored puts a document beside a sound one, and calls

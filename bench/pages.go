@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/execstore/mongostore/internal/markdown"
+	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
 type labelled struct{ name, text string }

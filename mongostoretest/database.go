@@ -8,7 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/mongod"
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
 // Database returns a client and the name of a database that is the test's own.

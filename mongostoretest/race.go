@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/execstore/mongostore/internal/proxy"
+	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
 
 // raceCopies has two workers get each event at the same moment.

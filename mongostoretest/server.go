@@ -6,7 +6,7 @@ import (
 	"os"
 	"sync"
 
-	"github.com/execstore/mongostore/internal/mongod"
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
 // The environment variables with the connection string of the server that

@@ -11,7 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/proxy"
+	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
 
 // Weather is a connection to the server of [Database] that can be bad. It is

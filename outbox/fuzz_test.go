@@ -16,8 +16,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/cursor"
-	"github.com/execstore/mongostore/internal/fuzzdocs"
-	"github.com/execstore/mongostore/internal/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/fuzzdocs"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 var fuzzTime = time.UnixMilli(1_800_000_000_000).UTC()

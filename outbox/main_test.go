@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/execstore/mongostore/internal/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestMain(m *testing.M) {

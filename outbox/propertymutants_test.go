@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore/internal/mutation"
+	"github.com/execstore/mongostore/tests/mutation"
 )
 
 // TestThePropertyTestNotices runs the property test in processes of their own with one

@@ -20,8 +20,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongotest"
-	"github.com/execstore/mongostore/internal/storetest"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -210,7 +209,7 @@ func TestClientOptions(t *testing.T) {
 	}
 	plain := tour(t, options.Client())
 	for name, opts := range map[string]*options.ClientOptions{
-		"BH-12_EveryOptionAtOnce": storetest.EveryClientOption(),
+		"BH-12_EveryOptionAtOnce": mongotest.EveryClientOption(),
 		"Unacknowledged":          options.Client().SetWriteConcern(writeconcern.Unacknowledged()),
 		"ReadFromAnywhere":        options.Client().SetReadPreference(readpref.SecondaryPreferred()).SetReadConcern(readconcern.Available()),
 		"ReadLinearizable":        options.Client().SetReadConcern(readconcern.Linearizable()),

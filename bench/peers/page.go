@@ -6,7 +6,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/execstore/mongostore/internal/markdown"
+	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
 const page = "../../docs/performance.md"

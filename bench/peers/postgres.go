@@ -16,7 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/execstore/mongostore/internal/mongod"
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
 // postgresServer is one that this process has started, in a temporary folder.

@@ -10,7 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/bell"
-	"github.com/execstore/mongostore/internal/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // TestWhoLeavesABusyClientLeavesNoCursor leaves while all connections of the client are taken, for

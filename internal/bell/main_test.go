@@ -3,7 +3,7 @@ package bell_test
 import (
 	"testing"
 
-	"github.com/execstore/mongostore/internal/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestMain(m *testing.M) { mongotest.Main(m) }

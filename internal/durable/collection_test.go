@@ -13,7 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore/internal/mongoerr"
-	"github.com/execstore/mongostore/internal/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestOnStandalone(t *testing.T) {

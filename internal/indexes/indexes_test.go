@@ -13,7 +13,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/mongoerr"
-	"github.com/execstore/mongostore/internal/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestMain(m *testing.M) { mongotest.Main(m) }

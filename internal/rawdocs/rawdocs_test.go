@@ -8,8 +8,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/mongotest"
 	"github.com/execstore/mongostore/internal/rawdocs"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestMain(m *testing.M) { mongotest.Main(m) }

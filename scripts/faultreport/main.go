@@ -12,7 +12,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/execstore/mongostore/internal/markdown"
+	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
 func main() {

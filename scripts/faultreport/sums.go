@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/execstore/mongostore/internal/markdown"
+	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
 // line is any of the lines that the suite reports; what tells them apart is which of

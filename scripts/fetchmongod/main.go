@@ -9,7 +9,7 @@ import (
 	"os"
 	"os/signal"
 
-	"github.com/execstore/mongostore/internal/mongod"
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
 func main() {

@@ -1,0 +1,65 @@
+package mongotest
+
+import (
+	"testing"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/testenv/proxy"
+)
+
+// What package proxy offers has the same names here, for tests that have their server from this
+// package.
+
+// Proxy is [proxy.Proxy].
+type Proxy = proxy.Proxy
+
+// Message is [proxy.Message].
+type Message = proxy.Message
+
+// Hook is [proxy.Hook].
+type Hook = proxy.Hook
+
+// Action is [proxy.Action].
+type Action = proxy.Action
+
+// Counts is [proxy.Counts].
+type Counts = proxy.Counts
+
+// What a [Proxy] can do with a message.
+var (
+	Pass  = proxy.Pass
+	Cut   = proxy.Cut
+	Drop  = proxy.Drop
+	Twice = proxy.Twice
+)
+
+// NewProxy is [proxy.New].
+func NewProxy(tb testing.TB, addr string) *Proxy {
+	tb.Helper()
+	return proxy.New(tb, addr)
+}
+
+// Through is [proxy.Through].
+func Through(proxies ...*Proxy) *options.ClientOptions { return proxy.Through(proxies...) }
+
+// Delay is [proxy.Delay].
+func Delay(d time.Duration) Action { return proxy.Delay(d) }
+
+// Hold is [proxy.Hold].
+func Hold(release <-chan struct{}) Action { return proxy.Hold(release) }
+
+// Strand is [proxy.Strand].
+func Strand(release <-chan struct{}) Action { return proxy.Strand(release) }
+
+// Always is [proxy.Always].
+func Always(action Action, commands ...string) Hook { return proxy.Always(action, commands...) }
+
+// EveryNth is [proxy.EveryNth].
+func EveryNth(n int64, action Action, commands ...string) Hook {
+	return proxy.EveryNth(n, action, commands...)
+}
+
+// Once is [proxy.Once].
+func Once(action Action, commands ...string) Hook { return proxy.Once(action, commands...) }

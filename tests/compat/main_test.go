@@ -1,0 +1,80 @@
+package compat
+
+import (
+	"bytes"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/tests/compat/stored"
+)
+
+func TestMain(m *testing.M) { mongotest.Main(m) }
+
+// eachRelease runs a test for every release whose databases are kept in testdata.
+func eachRelease(t *testing.T, test func(t *testing.T, folder string)) {
+	found, err := filepath.Glob("testdata/*/executions.json")
+	require.NoError(t, err)
+	require.NotEmpty(t, found)
+	for _, file := range found {
+		folder := filepath.Dir(file)
+		t.Run(filepath.Base(folder), func(t *testing.T) {
+			t.Parallel()
+			test(t, folder)
+		})
+	}
+}
+
+// restore puts one of the databases of a release on a server, and gives what the release
+// read from it.
+func restore(t *testing.T, server *mongotest.Server, file string) (db *mongo.Database, seen map[string]json.RawMessage) {
+	t.Helper()
+	client, database := server.Database(t)
+	db = client.Database(database)
+	dump, err := os.Open(file + ".jsonl")
+	require.NoError(t, err)
+	defer func() { require.NoError(t, dump.Close()) }()
+	require.NoError(t, stored.Restore(t.Context(), db, dump))
+	text, err := os.ReadFile(file + ".json")
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal(text, &seen))
+	return db, seen
+}
+
+// requireSame compares what is read with what the release had read, to the last digit.
+func requireSame(t *testing.T, want json.RawMessage, got any) {
+	t.Helper()
+	var text, wanted bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	encoder.SetIndent("", " ")
+	require.NoError(t, encoder.Encode(got))
+	require.NoError(t, json.Indent(&wanted, want, "", " "))
+	require.Equal(t, wanted.String()+"\n", text.String())
+}
+
+// requireSameIndexes runs a Setup, which must find all that it needs.
+func requireSameIndexes(t *testing.T, db *mongo.Database, setup func() error) {
+	t.Helper()
+	indexes := func() (all []bson.M) {
+		names, err := db.ListCollectionNames(t.Context(), bson.D{{Key: "name", Value: bson.D{{Key: "$not", Value: bson.Regex{Pattern: "bell$"}}}}})
+		require.NoError(t, err)
+		for _, name := range names {
+			cursor, err := db.Collection(name).Indexes().List(t.Context())
+			require.NoError(t, err)
+			var some []bson.M
+			require.NoError(t, cursor.All(t.Context(), &some))
+			all = append(all, some...)
+		}
+		return all
+	}
+	before := indexes()
+	require.NoError(t, setup())
+	require.ElementsMatch(t, before, indexes())
+}

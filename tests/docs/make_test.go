@@ -1,0 +1,22 @@
+package docs_test
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestMakeSaysThatGoIsMissing: the two commands of the README say what a bare machine lacks.
+func TestMakeSaysThatGoIsMissing(t *testing.T) {
+	t.Parallel()
+	for _, target := range []string{"demo", "test"} {
+		cmd := exec.CommandContext(t.Context(), "env", "-u", "MAKEFLAGS", "-u", "MAKELEVEL", "make", target, "GO=no-such-go")
+		cmd.Dir = root
+		out, err := cmd.CombinedOutput()
+		require.Error(t, err)
+		require.Contains(t, string(out), "Go is missing: install Go")
+		require.Equal(t, 1, strings.Count(string(out), "\n"), "%s", out)
+	}
+}

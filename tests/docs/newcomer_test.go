@@ -1,0 +1,140 @@
+package docs_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// TestNewcomer goes the way of a newcomer on each page that has a program: an empty module, the
+// commands of the README, the program as it stands on the page. It has to print what the page says.
+// The other Go code of the page stands in the same module, and the tests in it have to pass. Only
+// the server's address and the name of the database are not the page's own.
+func TestNewcomer(t *testing.T) {
+	t.Parallel()
+	for page, serverFor := range map[string]func(testing.TB) *mongotest.Server{
+		"README.md": mongotest.Standalone, "docs/guide.md": mongotest.Standalone, "docs/outbox.md": mongotest.ReplicaSet,
+	} {
+		t.Run(page, func(t *testing.T) {
+			t.Parallel()
+			server := serverFor(t)
+			_, database := server.Database(t)
+			text := strings.ReplaceAll(read(t, page), `"shop"`, `"`+database+`"`)
+			text = strings.ReplaceAll(text, "mongodb://localhost:27017", server.URI())
+			programs, prints := blocks(text, "go"), blocks(text, "text")
+			require.NotEmpty(t, programs)
+			require.Len(t, prints, 1, "what the program prints")
+
+			module := t.TempDir()
+			for i, code := range programs {
+				require.NoError(t, os.WriteFile(filepath.Join(module, fileName(i, code)), []byte(wholeFile(code)), 0o600))
+			}
+			for _, line := range goModCommands(t) {
+				goCommand(t, module, server, strings.Fields(line)...)
+			}
+			goCommand(t, module, server, "build", "-o", "program", ".")
+			require.Equal(t, prints[0], output(t, filepath.Join(module, "program"), programs[0], prints[0]))
+			goCommand(t, module, server, "test", ".") // vets too
+		})
+	}
+}
+
+var block = regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$")
+
+// blocks are a page's blocks of one language.
+func blocks(text, language string) []string {
+	var found []string
+	for _, m := range block.FindAllStringSubmatch(text, -1) {
+		if m[1] == language {
+			found = append(found, m[2])
+		}
+	}
+	return found
+}
+
+func fileName(i int, code string) string {
+	if strings.Contains(code, "\nfunc Test") || strings.HasPrefix(code, "func Test") {
+		return fmt.Sprintf("page%d_test.go", i)
+	}
+	return fmt.Sprintf("page%d.go", i)
+}
+
+// wholeFile puts the package clause and the imports before code that stands on a page without them.
+func wholeFile(code string) string {
+	if strings.HasPrefix(code, "package ") {
+		return code
+	}
+	file := "package main\n\n"
+	for _, path := range []string{
+		"context", "fmt", "testing", "time",
+		"github.com/execstore/mongostore", "github.com/execstore/mongostore/mongostoretest", "github.com/execstore/mongostore/outbox",
+	} {
+		if regexp.MustCompile(`\b` + filepath.Base(path) + `\.[A-Z]`).MatchString(code) {
+			file += fmt.Sprintf("import %q\n", path)
+		}
+	}
+	return file + code
+}
+
+// goModCommands are those of the README, with the path of this clone.
+func goModCommands(t *testing.T) []string {
+	t.Helper()
+	clone, err := filepath.Abs(root)
+	require.NoError(t, err)
+	var commands []string
+	for _, block := range blocks(read(t, "README.md"), "sh") {
+		for line := range strings.Lines(block) {
+			if command, is := strings.CutPrefix(line, "go mod "); is {
+				command, _, _ = strings.Cut(command, "#")
+				commands = append(commands, "mod "+strings.Replace(command, "../mongostore", clone, 1))
+			}
+		}
+	}
+	require.Len(t, commands, 3)
+	return commands
+}
+
+func goCommand(t *testing.T, dir string, server *mongotest.Server, args ...string) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "go", args...)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod", mongotest.EnvURI+"="+server.URI())
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "go %q: %s", args, out)
+}
+
+// output gives what a program prints. One that goes on until SIGTERM gets it once it has printed
+// as much as is wanted, and then has to end without an error.
+func output(t *testing.T, program, source, want string) string {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, program)
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
+	stdout, err := cmd.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+	got := make([]byte, len(want))
+	n, _ := io.ReadFull(stdout, got) // less is told by the caller
+	if strings.Contains(source, "syscall.SIGTERM") {
+		require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
+	}
+	rest, err := io.ReadAll(stdout)
+	require.NoError(t, err)
+	require.NoError(t, cmd.Wait(), "%s", &stderr)
+	return string(slices.Concat(got[:n], rest))
+}

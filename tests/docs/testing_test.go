@@ -1,0 +1,79 @@
+package docs_test
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+var fileNamed = regexp.MustCompile(`^// (\w+\.go)\n`)
+
+// TestTestingPage goes the way of who reads docs/testing.md: each Go block is the file that it names, where the
+// page shows a failure `go test` fails with just that, a diff mends shop.go, and at the end all passes.
+func TestTestingPage(t *testing.T) {
+	t.Parallel()
+	server := mongotest.ReplicaSet(t)
+	module := t.TempDir()
+	write := func(name, code string) {
+		require.NoError(t, os.WriteFile(filepath.Join(module, name), []byte(code), 0o600))
+	}
+	init, tidy := goModCommands(t)[:2], goModCommands(t)[2]
+	for _, line := range init {
+		goCommand(t, module, server, strings.Fields(line)...)
+	}
+	shop, failures := "", 0
+	for _, m := range block.FindAllStringSubmatch(read(t, "docs/testing.md"), -1) {
+		switch language, text := m[1], m[2]; language {
+		case "go":
+			name := fileNamed.FindStringSubmatch(text)
+			require.NotNil(t, name, "a block without the name of its file: %s", text)
+			write(name[1], text)
+			if name[1] == "shop.go" {
+				shop = text
+			}
+		case "diff":
+			before, after := linesOf(text, '-'), linesOf(text, '+')
+			require.Equal(t, 1, strings.Count(shop, before), before)
+			shop = strings.Replace(shop, before, after, 1)
+			write("shop.go", shop)
+		case "text":
+			failures++
+			goCommand(t, module, server, strings.Fields(tidy)...)
+			said := failedTest(t, module, server)
+			for line := range strings.Lines(text) {
+				require.Contains(t, said, strings.TrimSpace(line))
+			}
+		}
+	}
+	require.Equal(t, 2, failures)
+	goCommand(t, module, server, "test", ".")
+}
+
+// linesOf gives the lines of a diff that begin with a sign.
+func linesOf(diff string, sign byte) string {
+	var lines strings.Builder
+	for line := range strings.Lines(diff) {
+		if line[0] == sign {
+			lines.WriteString(line[1:])
+		}
+	}
+	return lines.String()
+}
+
+// failedTest gives what go test says, which must fail.
+func failedTest(t *testing.T, module string, server *mongotest.Server) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "go", "test", ".")
+	cmd.Dir = module
+	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod", mongotest.EnvURI+"="+server.URI())
+	out, err := cmd.CombinedOutput()
+	require.Error(t, err, "%s", out)
+	return string(out)
+}

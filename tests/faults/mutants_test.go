@@ -1,0 +1,99 @@
+//go:build faults && mutants
+
+package faults_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"regexp"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/tests/mutation"
+)
+
+// The rules that are broken, as mutation.Edits names them, each with the test that has to
+// notice and the package that this test is in.
+var mutants = []struct{ rule, pkg, test string }{
+	{"cas filter without version", "tests/faults", "TestHistoriesWithLostReplies/standalone"},
+	{"old version is final after a lost reply", "tests/faults", "TestAWriteArrivesAfterItsClientHasGone"},
+	{"no commits in the filter", "tests/faults", "TestExecutionsAreMadeAnew"},
+	{"ack without token", "tests/faults", "TestHistoriesOfLeases"},
+	{"claim without read-back", "tests/faults", "TestHistoriesOfLeases"},
+	{"claim of what was read before", "tests/store", "TestContract/Standalone/Claims/WhatChangedSinceItWasReadIsReadAgain"},
+	{"counter that repeats", "tests/faults", "TestHistoriesWithLostReplies/standalone"},
+	{"reserve without a look", ".", "TestAReserveServesWhileNobodyElseNumbers"},
+	{"one answer for a shared command", "tests/faults", "TestAStandaloneIsKilled"},
+	{"w:1", "tests/faults", "TestTheLastWritesAreRolledBack"},
+	{"outbox: no suspect mark", "outbox", "TestPropertyOrderAndNothingLost"},
+	{"outbox: no second look", "outbox", "TestPropertyOrderAndNothingLost"},
+	{"outbox: finish before promote", "outbox", "TestPropertyOrderAndNothingLost"},
+}
+
+// mutantTime is how long a test has to catch a mutant.
+const mutantTime = time.Minute
+
+// bred is a line of the report: a broken rule, and what became of it.
+type bred struct {
+	Mutant  string  `json:"mutant"`
+	Test    string  `json:"test"`
+	Caught  bool    `json:"caught"`
+	Seconds float64 `json:"seconds"`
+}
+
+// caught is what the suite says when something is wrong with the store, and not with
+// the machine.
+var caught = regexp.MustCompile(`\b[1-9]\d* (lost|doubled|reordered|told wrongly)\b|no order explains|which is not what became of it|violated after|numbers rise for whoever comes later|delivered twice`)
+
+// TestMutants breaks one rule of the stores after the other, and sees that the suite
+// notices in time; and that it notices nothing where no rule is broken.
+func TestMutants(t *testing.T) {
+	controls := map[string]bool{}
+	for _, m := range mutants {
+		if controls[m.test] {
+			continue
+		}
+		controls[m.test] = true
+		t.Run("none in "+m.test, func(t *testing.T) {
+			out, _, err := breed(t, m.pkg, m.test, "", "5s")
+			require.NotRegexp(t, caught, out)
+			if m.pkg != "outbox" { // its own package holds that test to the rest
+				require.NoError(t, err, "%s", out)
+				require.Contains(t, out, "--- PASS: ")
+			}
+		})
+	}
+	for _, m := range mutants {
+		t.Run(m.rule, func(t *testing.T) {
+			length := "5s"
+			if m.pkg == "outbox" {
+				length = mutantTime.String() // it stops at the first violation
+			}
+			out, took, err := breed(t, m.pkg, m.test, m.rule, length)
+			b := bred{Mutant: m.rule, Test: m.test, Seconds: took.Seconds(), Caught: err != nil && caught.MatchString(out)}
+			require.NoError(t, report(os.Getenv(envReport), b))
+			t.Logf("mutant %q: caught %t by %s in %.1f s", b.Mutant, b.Caught, b.Test, b.Seconds)
+			if assert.True(t, b.Caught, "%v: %s", err, out) {
+				t.Log(caught.FindString(out))
+			}
+		})
+	}
+}
+
+// breed runs one test in a process of its own in which a rule is broken; "": none is.
+func breed(t *testing.T, pkg, test, rule, length string) (out string, took time.Duration, err error) {
+	t.Helper()
+	tests := mutation.Build(t, pkg, rule, "faults", "mutants")
+	ctx, cancel := context.WithTimeout(t.Context(), mutantTime+30*time.Second)
+	defer cancel()
+	began := time.Now()
+	out, err = tests.Run(ctx, test, envReport+"=", "MONGOSTORE_TEST_DURATION="+length)
+	if took = time.Since(began); took > mutantTime {
+		return "", took, errors.New("it took longer than a minute") // not caught in time
+	}
+	return out, took, err
+}

@@ -1,0 +1,151 @@
+package store_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// startWithUser is a standalone that asks who one is, and knows root with a password.
+func startWithUser(t *testing.T, password string) *mongotest.Node {
+	t.Helper()
+	cluster := mongotest.Start(t, mongotest.Options{Args: []string{"--auth"}})
+	admin := cluster.Client().Database("admin") // nobody, on this machine: may make the first user
+	require.NoError(t, admin.RunCommand(t.Context(), d("createUser", "root", "pwd", password, "roles", bson.A{"root"})).Err())
+	return cluster.Node(0)
+}
+
+// exerciseAccess: users with a password and with rights. The servers are the tests' own.
+func exerciseAccess(t *testing.T, h *harness) {
+	if !h.hasTransactions { // once is enough
+		h.run(t, accessTests)
+	}
+}
+
+var accessTests = serverTests{
+	// Has the rights to executions and counters alone.
+	"WithoutRightsToTheBellARelayPolls": func(t *testing.T, _ *harness) {
+		node := startWithUser(t, "pw")
+		as := func(user string, log *lockedBuffer) *mongostore.Store {
+			client := node.Client(options.Client().SetAuth(options.Credential{Username: user, Password: "pw"}))
+			s, err := mongostore.New(client, mongostore.Config{Database: "db", Logger: slog.New(slog.NewTextHandler(log, nil))})
+			require.NoError(t, err)
+			return s
+		}
+		require.NoError(t, as("root", &lockedBuffer{}).Setup(t.Context()))
+		admin := node.Client(options.Client().SetAuth(options.Credential{Username: "root", Password: "pw"})).Database("admin")
+		var privileges bson.A
+		for _, name := range []string{"executions", "counters"} {
+			privileges = append(privileges, d("resource", d("db", "db", "collection", name), "actions", bson.A{"find", "insert", "update", "remove"}))
+		}
+		require.NoError(t, admin.RunCommand(t.Context(), d("createRole", "narrow", "privileges", privileges, "roles", bson.A{})).Err())
+		require.NoError(t, admin.RunCommand(t.Context(), d("createUser", "app", "pwd", "pw", "roles", bson.A{"narrow"})).Err())
+
+		var listening, committing lockedBuffer
+		store, other := as("app", &listening), as("app", &committing)
+		delivered := make(chan string, 10)
+		got := deliveries{fail: func(e mongostore.Entry, _ int) error { delivered <- e.EntryID(); return nil }}
+		relay, err := store.NewRelay(got.handlers(), mongostore.RelayConfig{})
+		require.NoError(t, err)
+		stop := running(t, relay)
+		for _, id := range numbered("o-", 3) {
+			_, err := other.Commit(t.Context(), newOrder(id), emit("x"))
+			require.NoError(t, err)
+			require.Contains(t, <-delivered, id)
+		}
+		stop()
+		require.NoError(t, other.Close(t.Context()))
+		require.Equal(t, 1, strings.Count(listening.String(), "\n"), "%s", listening.String())
+		require.Contains(t, listening.String(), "cannot wake")
+		require.Empty(t, committing.String())
+	},
+
+	// Connects with a wrong password, and then with the right one.
+	"ARefusedLoginIsNotRepeatedForLong": func(t *testing.T, _ *harness) {
+		node := startWithUser(t, "right")
+		var log bytes.Buffer
+		cfg := mongostore.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}
+		start := time.Now()
+		_, err := mongostore.Connect(t.Context(), "mongodb://root:wr0ng@"+node.Addr()+"/", cfg)
+		require.ErrorContains(t, err, "refuses the login")
+		require.Less(t, time.Since(start), 20*time.Second, "it does not use up its time")
+		require.Equal(t, 3, strings.Count(node.Log(), `"error":"AuthenticationFailed:`))
+		require.NotContains(t, err.Error()+log.String(), "wr0ng")
+
+		store, err := mongostore.Connect(t.Context(), "mongodb://root:right@"+node.Addr()+"/", cfg)
+		require.NoError(t, err)
+		require.NoError(t, store.Close(t.Context()))
+	},
+
+	// Calls every read as a user who may write nothing. Some reads mend what they meet, and must
+	// answer the same where they cannot.
+	"AUserWhoMayOnlyReadGetsTheSameAnswers": func(t *testing.T, _ *harness) {
+		node := startWithUser(t, "pw")
+		as := func(user string) *mongostore.Store {
+			client := node.Client(options.Client().SetAuth(options.Credential{Username: user, Password: "pw"}))
+			s, err := mongostore.New(client, mongostore.Config{Database: "db"})
+			require.NoError(t, err)
+			return s
+		}
+		owner := node.Client(options.Client().SetAuth(options.Credential{Username: "root", Password: "pw"}))
+		require.NoError(t, owner.Database("admin").RunCommand(t.Context(),
+			d("createUser", "reader", "pwd", "pw", "roles", bson.A{d("role", "read", "db", "db")})).Err())
+		writer, reader := as("root"), as("reader")
+		for i := range 9 {
+			o := newOrder(fmt.Sprint("o-", i))
+			ch := oneOfEach("e")
+			ch.Timers = []mongostore.TimerOp{arm("gone", 1), arm("late", float64(100+i))}
+			_, err := writer.Commit(t.Context(), o, ch)
+			require.NoError(t, err)
+			require.NoError(t, writer.DeleteTimer(t.Context(), mongostore.Timer{ExecutionID: o.ID, Path: "gone", FireAt: at(1)}))
+		}
+		in := at(105)
+		reads := map[string]func(ctx context.Context, s *mongostore.Store) (any, error){
+			"one due timer":  func(ctx context.Context, s *mongostore.Store) (any, error) { return s.DueTimers(ctx, in, 1) },
+			"all due timers": func(ctx context.Context, s *mongostore.Store) (any, error) { return s.DueTimers(ctx, in, 0) },
+			"outbox":         func(ctx context.Context, s *mongostore.Store) (any, error) { return s.PendingOutbox(ctx, 2) },
+			"spawns":         func(ctx context.Context, s *mongostore.Store) (any, error) { return s.PendingSpawns(ctx, 2) },
+			"list": func(ctx context.Context, s *mongostore.Store) (any, error) {
+				return s.List(ctx, mongostore.ListOptions{Limit: 2})
+			},
+			"stats":   func(ctx context.Context, s *mongostore.Store) (any, error) { return s.Stats(ctx) },
+			"inspect": func(ctx context.Context, s *mongostore.Store) (any, error) { return s.Inspect(ctx, "o-1") },
+			"trace": func(ctx context.Context, s *mongostore.Store) (any, error) {
+				var steps []bson.M
+				return &steps, s.ReadTrace(ctx, "o-1", &steps)
+			},
+			"is processed": func(ctx context.Context, s *mongostore.Store) (any, error) { return s.IsProcessed(ctx, "o-1", "e") },
+			"dead letters": func(ctx context.Context, s *mongostore.Store) (any, error) {
+				return s.DeadLetters(ctx, mongostore.DeadLetterOptions{})
+			},
+			"stuck": func(ctx context.Context, s *mongostore.Store) (any, error) {
+				return s.Stuck(ctx, mongostore.StuckOptions{})
+			},
+		}
+		got := map[string]any{}
+		for name, read := range reads {
+			answer, err := read(t.Context(), reader)
+			require.NoError(t, err, name)
+			got[name] = answer
+		}
+		for name, read := range reads { // after the reader: it mends
+			want, err := read(t.Context(), writer)
+			require.NoError(t, err, name)
+			require.Equal(t, want, got[name], name)
+		}
+		timers := got["all due timers"].([]mongostore.Timer)
+		require.Len(t, timers, 6)
+		require.Equal(t, timers[:1], got["one due timer"])
+	},
+}

@@ -1,0 +1,198 @@
+package store_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseAwake: what has to be done is done at once or on time, whoever has left it. The relays
+// poll once an hour, so nothing here can be found by that.
+func exerciseAwake(t *testing.T, h *harness) {
+	run(t, h.withIndexes, awakeTests)
+	if h.hasTransactions {
+		run(t, h.withIndexes, awakeInTransactionsTests)
+	}
+}
+
+// awake is a relay of one process, and the store of another.
+type awake struct {
+	*bundle
+	other     *mongostore.Store
+	delivered chan string
+	fail      func(attempt int) error
+}
+
+func startAwake(t *testing.T, b *bundle) *awake {
+	t.Helper()
+	now := func(c *mongostore.Config) { c.Clock = nil }
+	a := &awake{bundle: b, other: b.on(t, b.server.Client(t), now), delivered: make(chan string, 1000), fail: func(int) error { return nil }}
+	b.store = b.on(t, b.server.Client(t, b.opts...), now) // many relays on one client would not all hear others
+	got := deliveries{fail: func(e mongostore.Entry, attempt int) error {
+		if err := a.fail(attempt); err != nil {
+			return err
+		}
+		a.delivered <- e.EntryID()
+		return nil
+	}}
+	t.Cleanup(running(t, b.relay(t, &got, mongostore.RelayConfig{PollEvery: time.Hour})))
+	return a
+}
+
+// commits makes a first commit in the other process.
+func (a *awake) commits(t *testing.T, id string, ch mongostore.Changes) {
+	t.Helper()
+	_, err := a.other.Commit(t.Context(), newOrder(id), ch)
+	require.NoError(t, err)
+}
+
+func (a *awake) await(t *testing.T) string {
+	t.Helper()
+	select {
+	case id := <-a.delivered:
+		return id
+	case <-time.After(time.Minute):
+		require.Fail(t, "never delivered")
+		return ""
+	}
+}
+
+var awakeTests = tests{
+	"ACommitOfAnotherProcessWakesTheRelay": func(t *testing.T, b *bundle) {
+		a := startAwake(t, b)
+		for _, id := range numbered("o-", 10) {
+			a.commits(t, id, emit("x"))
+			require.Contains(t, a.await(t), id)
+			<-time.After(time.Duration(len(id)*20) * time.Millisecond) // until the relay has looked again, and sleeps
+		}
+	},
+
+	"ATimerThatAnotherProcessArmsFiresOnTime": func(t *testing.T, b *bundle) {
+		a := startAwake(t, b)
+		for _, id := range numbered("o-", 5) {
+			at := time.Now().Add(200 * time.Millisecond)
+			a.commits(t, id, arms(mongostore.TimerOp{Path: "late", FireAt: at.Add(time.Hour)}, mongostore.TimerOp{Path: "soon", FireAt: at}))
+			require.Contains(t, a.await(t), id)
+			require.False(t, time.Now().Before(at))
+		}
+	},
+
+	"ATimerOfItsOwnProcessFiresOnTime": func(t *testing.T, b *bundle) {
+		a := startAwake(t, b)
+		for _, id := range numbered("o-", 5) {
+			b.create(t, id, arms(mongostore.TimerOp{Path: "soon", FireAt: time.Now().Add(200 * time.Millisecond)}))
+			require.Contains(t, a.await(t), id)
+		}
+	},
+
+	"ARetryComesOnTime": func(t *testing.T, b *bundle) {
+		a := startAwake(t, b)
+		a.fail = func(attempt int) error {
+			if attempt < 4 {
+				return mongostore.RetryAfter(200*time.Millisecond, errors.New("not yet"))
+			}
+			return nil
+		}
+		a.commits(t, "o-1", emit("x"))
+		a.await(t)
+	},
+
+	"WhatAnEntryHeldBackComesWhenThatIsBuried": func(t *testing.T, b *bundle) {
+		a := startAwake(t, b)
+		var failed atomic.Bool
+		a.fail = func(int) error {
+			if failed.CompareAndSwap(false, true) {
+				return mongostore.RetryAfter(time.Hour, errors.New("not today"))
+			}
+			return nil
+		}
+		a.commits(t, "o-1", emit("1", "2"))
+		var stuck *mongostore.Stuck
+		require.Eventually(t, func() bool {
+			stuck = b.inspect(t, "o-1").Stuck
+			return stuck != nil && !stuck.RetryAt.IsZero()
+		}, time.Minute, time.Millisecond)
+		require.NoError(t, a.other.Bury(t.Context(), stuck.Entry, errors.New("by an operator")))
+		require.Contains(t, a.await(t), "o-1")
+	},
+
+	"WhatARelayLeavesWhenItStopsGoesToAnotherAtOnce": func(t *testing.T, b *bundle) {
+		store := b.with(t, func(c *mongostore.Config) { c.Clock = nil })
+		for _, id := range numbered("o-", 5) {
+			_, err := store.Commit(t.Context(), newOrder(id), emit("x"))
+			require.NoError(t, err)
+		}
+		claimed, begun, goOn := make(chan bool, 10), make(chan bool, 10), make(chan bool)
+		slow := deliveries{fail: func(mongostore.Entry, int) error { begun <- true; <-goOn; return nil }}
+		first, err := store.NewRelay(slow.handlers(), mongostore.RelayConfig{Workers: 1, LeaseFor: time.Hour, Observe: func(e mongostore.RelayEvent) {
+			if e.What == "claimed" {
+				claimed <- true
+			}
+		}})
+		require.NoError(t, err)
+		ctx, stop := context.WithCancel(t.Context())
+		ended := make(chan error, 1)
+		go func() { ended <- first.Run(ctx) }()
+		for range 5 {
+			<-claimed
+		}
+		<-begun // one: else all are left
+		a := startAwake(t, b)
+		stop()
+		for range 4 {
+			a.await(t)
+		}
+		close(goOn)
+		require.NoError(t, <-ended)
+	},
+
+	"ABellThatIsDroppedIsMadeAgain": func(t *testing.T, b *bundle) {
+		a := startAwake(t, b)
+		for _, id := range numbered("o-", 3) {
+			a.commits(t, id, emit("x"))
+			require.Contains(t, a.await(t), id)
+			require.NoError(t, b.db.Collection("bell").Drop(t.Context()))
+		}
+	},
+
+	"AnIdleRelaySendsNextToNothing": func(t *testing.T, b *bundle) {
+		sent := mongotest.Commands{Bells: true}
+		store := b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(c *mongostore.Config) { c.Clock = nil })
+		relay, err := store.NewRelay((&deliveries{}).handlers(), mongostore.RelayConfig{})
+		require.NoError(t, err)
+		defer running(t, relay)()
+		<-time.After(2 * time.Second)
+		sent.Reset()
+		<-time.After(6 * time.Second)
+		require.LessOrEqual(t, len(sent.Names()), 4, "%v", sent.Names())
+	},
+}
+
+var awakeInTransactionsTests = tests{
+	"ACommitInATransactionOfTheCallerWakesTheRelay": func(t *testing.T, b *bundle) {
+		b.byHand = true // the last ones may not be delivered yet, and are due by another clock
+		a := startAwake(t, b)
+		client := b.server.Client(t)
+		a.other = b.on(t, client, func(c *mongostore.Config) { c.Clock = nil })
+		session, err := client.StartSession()
+		require.NoError(t, err)
+		defer session.EndSession(context.Background())
+		for n := 0; len(a.delivered) == 0; n++ { // a transaction that takes long is missed, and found with the next
+			require.Less(t, n, 100, "never delivered")
+			_, err := session.WithTransaction(t.Context(), func(ctx context.Context) (any, error) {
+				return a.other.Commit(ctx, newOrder(fmt.Sprint("o-", n)), emit("x"))
+			})
+			require.NoError(t, err)
+			<-time.After(300 * time.Millisecond)
+		}
+	},
+}

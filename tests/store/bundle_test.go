@@ -1,0 +1,295 @@
+package store_test
+
+import (
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
+)
+
+// harness is what all tests on one server share.
+type harness struct {
+	server          *mongotest.Server
+	client          *mongo.Client
+	opts            []*options.ClientOptions
+	hasTransactions bool
+	failing         sync.Mutex // for fail
+}
+
+func newHarness(t *testing.T, server *mongotest.Server, opts ...*options.ClientOptions) *harness {
+	client := server.Client(t, opts...)
+	var hello struct {
+		SetName string `bson:"setName"`
+	}
+	reply, err := client.Database("admin").RunCommand(t.Context(), bson.D{{Key: "hello", Value: 1}}).Raw()
+	require.NoError(t, err)
+	require.NoError(t, bson.Unmarshal(reply, &hello))
+	return &harness{server: server, client: client, opts: opts, hasTransactions: hello.SetName != ""}
+}
+
+// fail sets a fail point on the server and returns what clears it; the end of the test
+// clears it too.
+func (h *harness) fail(t *testing.T, point mongotest.FailPoint) (clear func()) {
+	t.Helper()
+	h.failsAlone(t)
+	return mongotest.FailCommand(t, h.server.Client(t), point)
+}
+
+// failsAlone waits until no other test has a fail point: a server has one at a time.
+func (h *harness) failsAlone(t *testing.T) {
+	h.failing.Lock()
+	t.Cleanup(h.failing.Unlock)
+}
+
+// bundle is what one test works with.
+type bundle struct {
+	*harness
+	store      *mongostore.Store
+	cfg        mongostore.Config
+	clock      *mongostoretest.Clock
+	damage     *damageLog
+	database   string
+	db         *mongo.Database // by a plain client
+	executions *mongo.Collection
+	counters   *mongo.Collection
+	byHand     bool // documents were written around the store
+}
+
+func (h *harness) bundle(t *testing.T) *bundle {
+	t.Helper()
+	plain, name := h.server.Database(t)
+	b := &bundle{harness: h, clock: &mongostoretest.Clock{}, damage: &damageLog{}, database: name, db: plain.Database(name)}
+	b.executions, b.counters = b.db.Collection("executions"), b.db.Collection("counters")
+	b.cfg = mongostore.Config{Database: name, Clock: b.clock, OnDamaged: b.damage.add}
+	b.store = b.with(t, func(*mongostore.Config) {})
+	t.Cleanup(func() {
+		if !t.Failed() && !b.byHand {
+			b.checkInvariants(t)
+		}
+	})
+	return b
+}
+
+// withIndexes is a bundle after Setup.
+func (h *harness) withIndexes(t *testing.T) *bundle {
+	t.Helper()
+	b := h.bundle(t)
+	require.NoError(t, b.store.Setup(t.Context()))
+	return b
+}
+
+// with gives another store on the same database.
+func (b *bundle) with(t *testing.T, change func(*mongostore.Config)) *mongostore.Store {
+	t.Helper()
+	return b.on(t, b.client, change)
+}
+
+// on gives another store on the same database, by another client.
+func (b *bundle) on(t *testing.T, client *mongo.Client, change func(*mongostore.Config)) *mongostore.Store {
+	t.Helper()
+	cfg := b.cfg
+	change(&cfg)
+	store, err := mongostore.New(client, cfg)
+	require.NoError(t, err)
+	return store
+}
+
+// rounds is the whole number on a standalone, a tenth of it where the suite runs once more.
+func (b *bundle) rounds(n int) int {
+	if b.hasTransactions {
+		return max(n/10, 1)
+	}
+	return n
+}
+
+// create makes the first commit of an order.
+func (b *bundle) create(t *testing.T, id string, changes ...mongostore.Changes) *order {
+	t.Helper()
+	o := newOrder(id)
+	b.commit(t, o, append(changes, mongostore.Changes{})[0])
+	return o
+}
+
+func (b *bundle) commit(t *testing.T, exe mongostore.Execution, ch mongostore.Changes) mongostore.CommitResult {
+	t.Helper()
+	res, err := b.store.Commit(t.Context(), exe, ch)
+	require.NoError(t, err)
+	return res
+}
+
+func (b *bundle) load(t *testing.T, id string) *order {
+	t.Helper()
+	o := &order{}
+	require.NoError(t, b.store.Load(t.Context(), id, o))
+	return o
+}
+
+func (b *bundle) inspect(t *testing.T, id string) *mongostore.Inspection {
+	t.Helper()
+	in, err := b.store.Inspect(t.Context(), id)
+	require.NoError(t, err)
+	return in
+}
+
+// list gives the ids of one page.
+func (b *bundle) list(t *testing.T, opts mongostore.ListOptions) []string {
+	t.Helper()
+	page, err := b.store.List(t.Context(), opts)
+	require.NoError(t, err, "%+v", opts)
+	return idsOf(page.Items)
+}
+
+func (b *bundle) adopt(t *testing.T) int64 {
+	t.Helper()
+	n, err := b.store.Adopt(t.Context())
+	require.NoError(t, err)
+	return n
+}
+
+func (b *bundle) outbox(t *testing.T, limit int) []mongostore.OutboxEntry {
+	t.Helper()
+	entries, err := b.store.PendingOutbox(t.Context(), limit)
+	require.NoError(t, err)
+	return entries
+}
+
+func (b *bundle) spawns(t *testing.T, limit int) []mongostore.SpawnEntry {
+	t.Helper()
+	entries, err := b.store.PendingSpawns(t.Context(), limit)
+	require.NoError(t, err)
+	return entries
+}
+
+func (b *bundle) due(t *testing.T, now float64, limit int) []mongostore.Timer {
+	t.Helper()
+	timers, err := b.store.DueTimers(t.Context(), at(now), limit)
+	require.NoError(t, err)
+	return timers
+}
+
+func (b *bundle) claim(t *testing.T, limit int) []*mongostore.Lease {
+	t.Helper()
+	leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{Limit: limit})
+	require.NoError(t, err)
+	return leases
+}
+
+// claimOnly claims what must be the only execution that is due.
+func (b *bundle) claimOnly(t *testing.T) *mongostore.Lease {
+	t.Helper()
+	leases := b.claim(t, 10)
+	require.Len(t, leases, 1)
+	return leases[0]
+}
+
+func (b *bundle) letters(t *testing.T, opts mongostore.DeadLetterOptions) []mongostore.DeadLetter {
+	t.Helper()
+	var all []mongostore.DeadLetter
+	for pages := 0; ; pages++ {
+		require.Less(t, pages, 1000, "a listing that never ends")
+		page, err := b.store.DeadLetters(t.Context(), opts)
+		require.NoError(t, err)
+		if opts.Limit > 0 {
+			require.LessOrEqual(t, len(page.Items), opts.Limit)
+		}
+		all = append(all, page.Items...)
+		if page.Next == "" {
+			return all
+		}
+		opts.Cursor = page.Next
+	}
+}
+
+func (b *bundle) seen(t *testing.T, id, eventID string) bool {
+	t.Helper()
+	member, err := b.store.IsProcessed(t.Context(), id, eventID)
+	require.NoError(t, err)
+	o := &order{}
+	loaded, err := b.store.LoadForEvent(t.Context(), id, eventID, o)
+	require.NoError(t, err)
+	require.Equal(t, member, loaded, "IsProcessed and LoadForEvent agree")
+	require.Equal(t, id, o.ID)
+	return loaded
+}
+
+func (b *bundle) appendTrace(t *testing.T, id string, step any) {
+	t.Helper()
+	require.NoError(t, b.store.AppendTrace(t.Context(), id, step))
+}
+
+// insert writes a document around the store.
+func (b *bundle) insert(t *testing.T, doc any) {
+	t.Helper()
+	b.byHand = true
+	_, err := b.executions.InsertOne(t.Context(), doc)
+	require.NoError(t, err)
+}
+
+// set changes fields of a document around the store.
+func (b *bundle) set(t *testing.T, id any, fields bson.D) {
+	t.Helper()
+	b.change(t, id, bson.D{{Key: "$set", Value: fields}})
+}
+
+// unset removes fields of a document around the store.
+func (b *bundle) unset(t *testing.T, id any, fields ...string) {
+	t.Helper()
+	var gone bson.D
+	for _, f := range fields {
+		gone = append(gone, bson.E{Key: f, Value: ""})
+	}
+	b.change(t, id, bson.D{{Key: "$unset", Value: gone}})
+}
+
+func (b *bundle) change(t *testing.T, id any, update bson.D) {
+	t.Helper()
+	b.byHand = true
+	res, err := b.executions.UpdateOne(t.Context(), bson.D{{Key: "_id", Value: id}}, update)
+	require.NoError(t, err)
+	require.EqualValues(t, 1, res.MatchedCount, "no document %v", id)
+}
+
+// lease puts a lease on a document, as a claim does.
+func (b *bundle) lease(t *testing.T, id, token string) {
+	t.Helper()
+	b.set(t, id, bson.D{{Key: "lease", Value: bson.D{
+		{Key: "token", Value: token}, {Key: "until", Value: seconds(b.clock.Now().Add(time.Minute))}, {Key: "attempts", Value: 1},
+	}}})
+}
+
+// doc is the stored document, byte by byte.
+func (b *bundle) doc(t *testing.T, id any) bson.Raw {
+	t.Helper()
+	raw, err := b.executions.FindOne(t.Context(), bson.D{{Key: "_id", Value: id}}).Raw()
+	require.NoError(t, err, "document %v", id)
+	return raw
+}
+
+// count is how many documents the executions collection holds.
+func (b *bundle) count(t *testing.T) int {
+	t.Helper()
+	n, err := b.executions.CountDocuments(t.Context(), bson.D{})
+	require.NoError(t, err)
+	return int(n)
+}
+
+// counter is the stored n of a counter, 0 if there is none.
+func (b *bundle) counter(t *testing.T, name string) int64 {
+	t.Helper()
+	raw, err := b.counters.FindOne(t.Context(), bson.D{{Key: "_id", Value: name}}).Raw()
+	if err == mongo.ErrNoDocuments {
+		return 0
+	}
+	require.NoError(t, err)
+	n, ok := raw.Lookup("n").AsInt64OK()
+	require.True(t, ok, "counter %s is %s", name, raw)
+	return n
+}

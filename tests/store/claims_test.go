@@ -1,0 +1,362 @@
+package store_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseClaims: what is due is found, by one claimer each.
+func exerciseClaims(t *testing.T, h *harness) {
+	run(t, h.withIndexes, claimTests)
+}
+
+var claimTests = tests{
+	"TakeTheLongestDueFirst": func(t *testing.T, b *bundle) {
+		ids := numbered("o-", 25)
+		for _, id := range ids {
+			b.emitted(t, id)
+			b.clock.Advance(time.Second)
+		}
+		require.Equal(t, ids[:10], leasedIDs(b.claim(t, 0)), "10 by default")
+		require.Equal(t, ids[10:13], leasedIDs(b.claim(t, 3)))
+		require.Equal(t, ids[13:], leasedIDs(b.claim(t, 100)))
+		require.Empty(t, b.claim(t, 100))
+	},
+
+	"TakeTheLongestDueFirstPastWhatOnlyLooksDue": func(t *testing.T, b *bundle) {
+		for _, id := range numbered("acked-", 10) {
+			b.create(t, id)
+			b.set(t, id, d("due_at", 1.0))
+		}
+		ids := numbered("o-", 20)
+		for i, id := range ids {
+			if b.clock.Advance(time.Second); i%2 == 0 {
+				b.emitted(t, id)
+			} else {
+				b.create(t, id, arms(mongostore.TimerOp{Path: "Wait", FireAt: b.clock.Now()}))
+			}
+		}
+		require.Equal(t, ids[:10], leasedIDs(b.claim(t, 10)))
+		require.Equal(t, ids[10:], leasedIDs(b.claim(t, 10)))
+	},
+
+	"MendWhatOnlyLooksDueThoughAReplyIsLost": func(t *testing.T, b *bundle) {
+		b.create(t, "acked")
+		b.set(t, "acked", d("due_at", 1.0))
+		h := b.behind(t)
+		h.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
+		leases, err := h.store.Claim(t.Context(), mongostore.ClaimOptions{})
+		require.NoError(t, err)
+		require.Empty(t, leases)
+		require.Equal(t, 1, h.proxy.Replies().Cut)
+	},
+
+	"WhatChangedSinceItWasReadIsReadAgain": func(t *testing.T, b *bundle) {
+		o := b.emitted(t, "o")
+		h := b.behind(t)
+		other := sync.OnceFunc(func() { // another relay is faster, and then there is something new
+			l := b.claimOnly(t)
+			require.NoError(t, b.store.Complete(t.Context(), l))
+			b.commit(t, o, emit("new"))
+		})
+		h.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "update" {
+				other()
+			}
+			return mongotest.Pass
+		})
+		leases, err := h.store.Claim(t.Context(), mongostore.ClaimOptions{})
+		require.NoError(t, err)
+		for _, l := range leases {
+			require.Equal(t, `"new"`, string(l.Outbox[0].Event), "delivered twice")
+			require.NoError(t, h.store.Complete(t.Context(), l))
+		}
+		h.proxy.OnRequest(nil)
+		for _, l := range b.claim(t, 1) {
+			require.Equal(t, `"new"`, string(l.Outbox[0].Event))
+		}
+	},
+
+	"FindWhatHasNotAllFields": func(t *testing.T, b *bundle) {
+		one := mongostore.Changes{Emits: []mongostore.Emit{{Event: 1}}, Spawns: []mongostore.Spawn{{ChildID: "c"}}}
+		for id, absent := range map[string]string{"no-spawns": "spawns", "no-timers": "timers", "no-outbox": "outbox"} {
+			b.create(t, id, one)
+			b.unset(t, id, absent)
+			b.create(t, "null-"+id, one)
+			b.set(t, "null-"+id, d(absent, nil))
+		}
+		leases := b.claim(t, 0)
+		require.Len(t, leases, 6)
+		for _, l := range leases {
+			require.Positive(t, len(l.Outbox)+len(l.Spawns))
+			require.NoError(t, b.store.Complete(t.Context(), l))
+		}
+		require.Empty(t, b.claim(t, 0))
+	},
+
+	// Loses the reply to each update of a claim in turn: those of one event and of two are one, the one that
+	// takes the timer is another.
+	"ALostReplyCostsNoLease": func(t *testing.T, b *bundle) {
+		for lost := 1; lost <= 2; lost++ {
+			h := b.behind(t)
+			ids := numbered(fmt.Sprintf("lost-%d-", lost), 3)
+			b.create(t, ids[0], emit("a"))
+			b.create(t, ids[1], arms(mongostore.TimerOp{Path: "Wait", FireAt: b.clock.Advance(time.Second)}))
+			b.clock.Advance(time.Second)
+			b.create(t, ids[2], emit("a", "b"))
+			updates := 0
+			h.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+				if m.Command == "update" {
+					if updates++; updates == lost {
+						return mongotest.Cut
+					}
+				}
+				return mongotest.Pass
+			})
+			leases, err := h.store.Claim(t.Context(), mongostore.ClaimOptions{})
+			require.NoError(t, err)
+			require.Equal(t, ids, leasedIDs(leases))
+			require.Equal(t, 1, h.proxy.Replies().Cut)
+			for _, l := range leases {
+				require.Equal(t, 1, l.Attempt)
+				require.NoError(t, h.store.Complete(t.Context(), l))
+			}
+			require.Empty(t, b.claim(t, 0))
+		}
+	},
+
+	"OnlyALongLeaseLeavesTheFrontOfTheLine": func(t *testing.T, b *bundle) {
+		for _, c := range []struct {
+			lasts time.Duration
+			moves bool
+		}{{time.Minute, false}, {time.Hour, true}} {
+			id := c.lasts.String()
+			b.emitted(t, id)
+			since := b.doc(t, id).Lookup("due_at").Double()
+			leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{LeaseFor: c.lasts})
+			require.NoError(t, err)
+			require.Equal(t, []string{id}, leasedIDs(leases))
+			want := since
+			if c.moves {
+				want = seconds(leases[0].Until)
+			}
+			require.InDelta(t, want, b.doc(t, id).Lookup("due_at").Double(), 1e-6)
+			b.clock.Advance(c.lasts)
+			again := b.claimOnly(t)
+			require.Equal(t, 2, again.Attempt)
+			require.NoError(t, b.store.Complete(t.Context(), again))
+		}
+	},
+
+	"NeverHoldOneExecutionTwice": func(t *testing.T, b *bundle) {
+		const executions, claimers = 120, 8
+		for _, id := range numbered("o-", executions) {
+			b.emitted(t, id)
+		}
+		var held sync.Map
+		var total atomic.Int64
+		var wg sync.WaitGroup
+		for range claimers {
+			wg.Go(func() {
+				for total.Load() < executions {
+					leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{Limit: 7})
+					if !assertNoError(t, err) {
+						return
+					}
+					for _, l := range leases {
+						if other, had := held.LoadOrStore(l.ExecutionID, l.Token); had {
+							t.Errorf("%s is held by %s and %s", l.ExecutionID, other, l.Token)
+						}
+						total.Add(1)
+					}
+				}
+			})
+		}
+		wg.Wait()
+		require.EqualValues(t, executions, total.Load())
+	},
+
+	"BH-20_WhatIsBusyInFrontHidesNothingBehindIt": func(t *testing.T, b *bundle) {
+		busy := map[string]*order{}
+		for _, id := range numbered("busy-", 200) {
+			busy[id] = b.emitted(t, id)
+		}
+		require.Len(t, b.claim(t, 200), 200)
+		for _, o := range busy {
+			b.commit(t, o, emit("more")) // makes it due again
+		}
+		b.clock.Advance(time.Second)
+		for _, id := range numbered("fresh-", 50) {
+			b.emitted(t, id)
+		}
+		seen := map[string]bool{}
+		for range 5 {
+			for _, id := range leasedIDs(b.claim(t, 10)) {
+				require.True(t, strings.HasPrefix(id, "fresh-"), id)
+				seen[id] = true
+			}
+		}
+		require.Len(t, seen, 50, "the first five claims return all")
+		require.Empty(t, b.claim(t, 10))
+	},
+
+	"BH-20_WhatFailsDoesNotFillTheClaimsOfOthers": func(t *testing.T, b *bundle) {
+		for _, id := range numbered("bad-", 100) {
+			b.emitted(t, id)
+		}
+		for _, l := range b.claim(t, 100) {
+			require.NoError(t, b.store.Retry(t.Context(), l, time.Minute, nil))
+		}
+		b.emitted(t, "fresh")
+		require.Equal(t, []string{"fresh"}, leasedIDs(b.claim(t, 10)))
+	},
+
+	"WhatOwesNothingLeavesTheIndex": func(t *testing.T, b *bundle) {
+		for _, id := range numbered("o-", 100) {
+			b.emitted(t, id)
+		}
+		b.set(t, "o-007", d("due_at", seconds(b.clock.Now())-3600))
+		require.NoError(t, b.store.AckOutbox(t.Context(), b.outbox(t, 1000)...))
+		b.clock.Advance(time.Second)
+		b.emitted(t, "fresh")
+		require.Equal(t, []string{"fresh"}, leasedIDs(b.claim(t, 5)), "past a hundred that look due")
+		require.Zero(t, b.doc(t, "o-007").Lookup("due_at").Type)
+		require.Zero(t, b.doc(t, "o-007").Lookup("lease").Type)
+	},
+
+	"ATimerMakesItsExecutionDueWhenItFires": func(t *testing.T, b *bundle) {
+		at := b.clock.Now().Add(time.Minute)
+		b.create(t, "o-1", arms(mongostore.TimerOp{Path: "Wait", FireAt: at}, mongostore.TimerOp{Path: "Later", FireAt: at.Add(time.Hour)}))
+		require.Empty(t, b.claim(t, 0))
+		b.clock.Advance(time.Minute)
+		l := b.claimOnly(t)
+		require.Len(t, l.Timers, 1)
+		require.Equal(t, "Wait", l.Timers[0].Path)
+		require.NoError(t, b.store.Complete(t.Context(), l))
+		require.Equal(t, seconds(at.Add(time.Hour)), b.doc(t, "o-1").Lookup("due_at").Double())
+	},
+
+	"BH-22_ATimerThatWasArmedAnewStays": func(t *testing.T, b *bundle) {
+		at := b.clock.Now().Add(100 * time.Second)
+		for name, c := range map[string]struct {
+			op   mongostore.TimerOp
+			left []string
+		}{
+			"later":        {mongostore.TimerOp{Path: "Wait", FireAt: at.Add(400 * time.Second)}, []string{"Wait"}},
+			"cancelled":    {mongostore.TimerOp{Path: "Wait", Cancel: true}, nil},
+			"the very one": {mongostore.TimerOp{Path: "Wait", FireAt: at}, nil},
+		} {
+			b.create(t, "ord-"+name, arms(mongostore.TimerOp{Path: "Wait", FireAt: at}))
+			_ = c
+		}
+		b.clock.Advance(120 * time.Second)
+		leases := b.claim(t, 0)
+		require.Len(t, leases, 3)
+		for _, l := range leases {
+			require.Len(t, l.Timers, 1)
+			o := b.load(t, l.ExecutionID)
+			var left int
+			switch l.ExecutionID {
+			case "ord-later":
+				b.commit(t, o, arms(mongostore.TimerOp{Path: "Wait", FireAt: at.Add(400 * time.Second)}))
+				left = 1
+			case "ord-cancelled":
+				b.commit(t, o, arms(mongostore.TimerOp{Path: "Wait", Cancel: true}))
+			default:
+				b.commit(t, o, arms(mongostore.TimerOp{Path: "Wait", FireAt: at}))
+			}
+			require.NoError(t, b.store.Complete(t.Context(), l))
+			require.Len(t, b.inspect(t, l.ExecutionID).Timers, left, l.ExecutionID)
+		}
+		require.Empty(t, b.claim(t, 0), "500 is not due at 120")
+		b.clock.Advance(time.Hour)
+		require.Equal(t, []string{"ord-later"}, leasedIDs(b.claim(t, 0)))
+	},
+
+	// Two leases run out in an outage, and are taken anew together. Then the late end of the one is sent
+	// with that of the other, which is held.
+	"ALateHolderEndsNoLeaseThatItsOwnProcessHasTakenSince": func(t *testing.T, b *bundle) {
+		type call struct {
+			id  string
+			end chan bool
+		}
+		calls, waiting := make(chan call, 100), map[string][]call{}
+		next := func(id string) call {
+			for len(waiting[id]) == 0 {
+				select {
+				case c := <-calls:
+					waiting[c.id] = append(waiting[c.id], c)
+				case <-time.After(time.Minute):
+					require.Fail(t, "never called", id)
+				}
+			}
+			c := waiting[id][0]
+			waiting[id] = waiting[id][1:]
+			return c
+		}
+		h := (&deliveries{}).handlers()
+		h.Outbox = func(_ context.Context, e mongostore.OutboxEntry) error {
+			c := call{e.ExecutionID, make(chan bool)}
+			calls <- c
+			<-c.end
+			return nil
+		}
+		proxy := mongotest.NewProxy(t, b.server.Addr(t))
+		store := b.on(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
+		r, err := store.NewRelay(h, mongostore.RelayConfig{Workers: 10, PollEvery: 10 * time.Millisecond})
+		require.NoError(t, err)
+		late, _ := b.create(t, "late", emit("1")), b.create(t, "quick", emit("1"))
+		stop := running(t, r)
+		lateFirst, quickFirst := next("late"), next("quick")
+		b.clock.Advance(31 * time.Second)
+		lateSecond, quickSecond := next("late"), next("quick")
+		b.create(t, "busy", emit("1"))
+		busy := next("busy")
+
+		sent, goOn := make(chan bool, 1), make(chan struct{})
+		hold := mongotest.Once(mongotest.Hold(goOn), "update")
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "update" {
+				select {
+				case sent <- true:
+				default:
+				}
+			}
+			return hold(m)
+		})
+		close(busy.end)
+		<-sent
+		close(lateFirst.end)
+		close(quickSecond.end)
+		<-time.After(200 * time.Millisecond) // both wait for the command that is on its way
+		close(goOn)
+		require.Eventually(t, func() bool { return len(b.inspect(t, "quick").Outbox) == 0 }, time.Minute, 5*time.Millisecond)
+
+		b.commit(t, late, emit("2"))
+		select {
+		case c := <-calls:
+			t.Errorf("two handlers at once on %s", c.id)
+			close(c.end)
+		case <-time.After(time.Second):
+		}
+		close(lateSecond.end)
+		close(quickFirst.end)
+		go func() {
+			for c := range calls {
+				close(c.end)
+			}
+		}()
+		stop()
+		close(calls)
+	},
+}

@@ -1,0 +1,181 @@
+package store_test
+
+import (
+	"reflect"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
+	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseClientOptions: whatever is set on the injected client, results and
+// documents are the same as with a plain one.
+func exerciseClientOptions(t *testing.T, h *harness) {
+	h.run(t, serverTests{"TheTimeoutCountsOnAServerThatIsFrozen": timeoutOfAFrozenServer})
+	var plain travelled
+	t.Run("PlainClient", func(t *testing.T) {
+		b := h.withIndexes(t)
+		plain = tour(t, b, b.on(t, h.server.Client(t), func(*mongostore.Config) {}))
+	})
+	for name, opts := range clientOptions() {
+		t.Run("BH-12_"+name, func(t *testing.T) {
+			t.Parallel()
+			b := h.withIndexes(t)
+			require.Equal(t, plain, tour(t, b, b.on(t, h.server.Client(t, opts), func(*mongostore.Config) {})))
+		})
+	}
+}
+
+// timeoutOfAFrozenServer stops a server of its own, whose connections stay open, and calls the
+// store without a deadline of the caller.
+func timeoutOfAFrozenServer(t *testing.T, h *harness) {
+	node := mongotest.Start(t, mongotest.Options{ReplicaSet: h.hasTransactions}).Node(0)
+	client := node.Client(options.Client().SetTimeout(500 * time.Millisecond))
+	store, err := mongostore.New(client, mongostore.Config{OutcomeTimeout: 500 * time.Millisecond})
+	require.NoError(t, err)
+	o := newOrder("o")
+	_, err = store.Commit(t.Context(), o, mongostore.Changes{})
+	require.NoError(t, err)
+	node.Pause()
+	defer node.Resume()
+	for name, call := range map[string]func() error{
+		"Load":   func() error { return store.Load(t.Context(), "o", &order{}) },
+		"Commit": func() error { _, err := store.Commit(t.Context(), o, mongostore.Changes{}); return err },
+		"List":   func() error { _, err := store.List(t.Context(), mongostore.ListOptions{}); return err },
+		"Claim":  func() error { _, err := store.Claim(t.Context(), mongostore.ClaimOptions{}); return err },
+	} {
+		start := time.Now()
+		require.Error(t, call(), name)
+		require.Less(t, time.Since(start), 5*time.Second, name)
+	}
+}
+
+func clientOptions() map[string]*options.ClientOptions {
+	all := map[string]*options.ClientOptions{
+		"Registry":           options.Client().SetRegistry(mongotest.ForeignRegistry()),
+		"Unacknowledged":     options.Client().SetWriteConcern(writeconcern.Unacknowledged()),
+		"ReadFromAnywhere":   options.Client().SetReadPreference(readpref.Nearest()),
+		"ReadAvailable":      options.Client().SetReadConcern(readconcern.Available()),
+		"ReadLinearizable":   options.Client().SetReadConcern(readconcern.Linearizable()),
+		"NoRetries":          options.Client().SetRetryWrites(false).SetRetryReads(false),
+		"ClientTimeout":      options.Client().SetTimeout(time.Minute),
+		"OneConnection":      options.Client().SetMaxPoolSize(1),
+		"EveryOptionAtOnce":  mongotest.EveryClientOption(),
+		"ServerAPIVersion":   options.Client().SetServerAPIOptions(options.ServerAPI(options.ServerAPIVersion1).SetStrict(true)),
+		"CompressedMessages": options.Client().SetCompressors([]string{"zlib"}),
+	}
+	flags := reflect.TypeFor[options.BSONOptions]()
+	for i := range flags.NumField() {
+		f := flags.Field(i)
+		if !f.IsExported() || f.Type.Kind() != reflect.Bool {
+			continue
+		}
+		bsonOpts := &options.BSONOptions{}
+		reflect.ValueOf(bsonOpts).Elem().Field(i).SetBool(true)
+		all[f.Name] = options.Client().SetBSONOptions(bsonOpts)
+	}
+	return all
+}
+
+// travelled is what the tour saw; equal for equal behaviour.
+type travelled struct {
+	Results   []mongostore.CommitResult
+	Loaded    []order
+	Outbox    []mongostore.OutboxEntry
+	Spawns    []mongostore.SpawnEntry
+	Timers    []string
+	Rows      []mongostore.Summary
+	Trace     []step
+	Input     map[string]any
+	Adopted   int64
+	Documents []string
+}
+
+// tour goes through every method once and more.
+func tour(t *testing.T, b *bundle, store *mongostore.Store) (saw travelled) {
+	t.Helper()
+	ctx := t.Context()
+	ok := func(err error) {
+		t.Helper()
+		require.NoError(t, err)
+	}
+	result := func(res mongostore.CommitResult, err error) {
+		t.Helper()
+		ok(err)
+		saw.Results = append(saw.Results, res)
+	}
+	ok(store.Setup(ctx))
+	o := newOrder("o-1")
+	ch := b.everything("ev-1")
+	ch.Spawns[0].Input = d("n", int64(1), "nil", nil, "slice", []string(nil), "map", map[string]int(nil), "doc", map[string]int{"a.b": 2})
+	ch.Trace = step{EventKind: "Go", Context: map[string]any{"deep": d("id", bson.ObjectID{1}, "at", time.Unix(5, 0), "none", []byte(nil))}}
+	result(store.Commit(ctx, o, ch))
+	result(store.Commit(ctx, o, b.everything("ev-2")))
+	ch.Acks = []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1}, mongostore.Timer{ExecutionID: "o-1", Path: "Never", FireAt: at(1)}}
+	result(store.Commit(ctx, o, ch))
+	result(store.Update(ctx, "o-2", &order{}, mongostore.UpdateOptions{Create: true, EventID: "ev-1"}, func(*mongostore.Changes) error { return nil }))
+	ok(store.AppendTrace(ctx, "o-1", ch.Trace))
+	ok(store.AppendTrace(ctx, "stub", map[string]any{"n": 1}))
+	b.insert(t, harel("o-3", `{"id":"o-3","status":"RUNNING"}`, d("Wait", 5)))
+	var err error
+	saw.Adopted, err = store.Adopt(ctx)
+	ok(err)
+
+	loaded := &order{}
+	seen, err := store.LoadForEvent(ctx, "o-1", "ev-2", loaded)
+	ok(err)
+	require.True(t, seen)
+	saw.Loaded = append(saw.Loaded, *plain(loaded))
+	member, err := store.IsProcessed(ctx, "o-1", "ev-2")
+	ok(err)
+	require.True(t, member)
+	saw.Outbox, err = store.PendingOutbox(ctx, 0)
+	ok(err)
+	saw.Spawns, err = store.PendingSpawns(ctx, 0)
+	ok(err)
+	ok(saw.Spawns[0].Decode(&saw.Input))
+	timers, err := store.DueTimers(ctx, at(1e10), 0)
+	ok(err)
+	saw.Timers = names(timers)
+	result(store.CreateChild(ctx, saw.Spawns[0], child(), mongostore.Changes{}))
+	result(store.CreateChild(ctx, saw.Spawns[0], child(), mongostore.Changes{}))
+	ok(store.AckOutbox(ctx, saw.Outbox[0], mongostore.OutboxEntry{ExecutionID: "o-2", Seq: 1}))
+	ok(store.AckSpawn(ctx, saw.Spawns[0]))
+	ok(store.DeleteTimer(ctx, timers[0]))
+	ok(store.ReadTrace(ctx, "o-1", &saw.Trace))
+	in, err := store.Inspect(ctx, "o-1")
+	ok(err)
+	ok(in.Summary.Err)
+	for row, err := range store.All(ctx, mongostore.ListOptions{Limit: 1, Statuses: []string{"RUNNING", "PENDING", ""}}) {
+		ok(err)
+		saw.Rows = append(saw.Rows, row)
+	}
+	_, err = store.Commit(ctx, newOrder("o-1"), mongostore.Changes{})
+	requireConflict(t, err, mongostore.ConflictError{ExecutionID: "o-1", Actual: 3})
+	saw.Documents = b.documents(t)
+	ok(store.Delete(ctx, "o-1", 3))
+	return saw
+}
+
+// documents are all that is stored, but for the random ids of commits and reserves.
+func (b *bundle) documents(t *testing.T) (all []string) {
+	t.Helper()
+	for _, coll := range []string{"executions", "counters"} {
+		cursor, err := b.db.Collection(coll).Find(t.Context(), d(), options.Find().SetSort(d("_id", 1)).SetProjection(d("commits", 0, "by", 0)))
+		require.NoError(t, err)
+		var docs []bson.Raw
+		require.NoError(t, cursor.All(t.Context(), &docs))
+		for _, doc := range docs {
+			all = append(all, doc.String())
+		}
+	}
+	return all
+}

@@ -1,0 +1,319 @@
+package store_test
+
+import (
+	"fmt"
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+)
+
+// exerciseDamagedFields: every field with every wrong type. Each method either does
+// without the field, or names it and leaves the document as it is.
+func exerciseDamagedFields(t *testing.T, h *harness) {
+	all := tests{}
+	for name, cases := range damagedFields {
+		all[name] = func(t *testing.T, b *bundle) {
+			for i, c := range cases {
+				b.requireNamed(t, fmt.Sprint("o-", i), c)
+			}
+		}
+	}
+	run(t, h.bundle, all)
+	run(t, h.bundle, damagedFieldTests)
+}
+
+// damage is what was done to a document, and the field that each method names; ""
+// means that the method does not need it.
+type damage struct {
+	set   bson.D
+	unset string
+
+	load, commit, row, inspect, appendTrace, readTrace, adopt string
+}
+
+// each is one damage for each wrong value of a field.
+func each(field string, named damage, values ...any) (all []damage) {
+	for _, v := range values {
+		named.set = d(field, v)
+		all = append(all, named)
+	}
+	return all
+}
+
+func also(lists ...[]damage) (all []damage) {
+	for _, list := range lists {
+		all = append(all, list...)
+	}
+	return all
+}
+
+func listOf(name string, elements ...string) []damage {
+	named := damage{commit: name, inspect: name, adopt: name}
+	all := each(name, named, "a text", 5, d("0", 1), true)
+	for _, element := range elements {
+		all = append(all, elementsOf(name, element)...)
+	}
+	return all
+}
+
+func elementsOf(name, element string) []damage {
+	field := name + "." + element
+	return each(name+".0."+element, damage{inspect: field, adopt: field}, bson.A{}, d("n", 1), true)
+}
+
+var damagedFields = map[string][]damage{
+	"VersionIsNamedByAllThatNeedIt": also(
+		each("version", damage{load: "version", commit: "version", row: "version", inspect: "version", adopt: "version"},
+			nil, "7", 7.5, nan, math.Inf(1), -1, bson.A{}, d(), true),
+		[]damage{{unset: "version", load: "version", commit: "version", row: "version", inspect: "version", adopt: "version"}},
+	),
+	"DataIsNamedByLoadInspectAndAdopt": also(
+		each("data", damage{load: "data", inspect: "data", adopt: "data"}, nil, 5, d(), bson.A{}, true),
+		each("data", damage{load: "data"}, "not json", "", `{"total":"five"}`, "[]", "5", "null", " null", bson.Binary{Data: []byte("{")}),
+		[]damage{{unset: "data", load: "data", inspect: "data", adopt: "data"}},
+	),
+	"PromotedFieldsAreNamedByLoadAndRowsAndRepairedByACommit": also(
+		each("definition_id", damage{load: "definition_id", row: "definition_id", inspect: "definition_id"}, 5, d(), bson.A{"a"}),
+		each("status", damage{load: "status", row: "status", inspect: "status"}, 5, d(), bson.A{"a"}),
+		each("outcome", damage{load: "outcome", row: "outcome", inspect: "outcome"}, 5, d(), bson.A{"a"}),
+		each("active_path", damage{load: "active_path", row: "active_path", inspect: "active_path"}, 5, d(), bson.A{"a"}),
+		each("parent_id", damage{load: "parent_id", row: "parent_id", inspect: "parent_id"}, 5, d(), bson.A{"a"}),
+	),
+	"TimesOfRowsAreNamedByRows": also(
+		each("updated_at", damage{row: "updated_at", inspect: "updated_at"}, "soon", nan, math.Inf(1), 1e300, bson.DateTime(5), d()),
+		each("finished_at", damage{row: "finished_at", inspect: "finished_at"}, "soon", nan, math.Inf(-1), bson.DateTime(5), d()),
+	),
+	"LabelsAreNamedByRows": also(
+		each("labels", damage{row: "labels", inspect: "labels"}, "a=1", 5, d(), true),
+		each("labels", damage{row: "labels.1", inspect: "labels.1"}, bson.A{"a=1", 5}, bson.A{"a=1", nil}),
+		each("labels", damage{}, nil, bson.A{}, bson.A{"no value"}),
+	),
+	"OutboxIsNamedByACommitThatEmits": also(
+		listOf("outbox", "seq", "event", "target_id"),
+		each("outbox.0.seq", damage{inspect: "outbox.seq", adopt: "outbox.seq"}, nil, "1", 1.5, nan),
+		each("outbox.0.event", damage{inspect: "outbox.event", adopt: "outbox.event"}, nil, 5),
+		each("outbox.0", damage{inspect: "outbox.0", adopt: "outbox.0"}, nil, 5, "text", bson.A{}),
+	),
+	"SpawnsAreNamedByACommitThatSpawns": also(
+		listOf("spawns", "seq", "parent_id", "child_id", "root_path"),
+		each("spawns.0.seq", damage{inspect: "spawns.seq", adopt: "spawns.seq"}, nil, "1", 1.5, nan),
+		each("spawns.0.child_id", damage{inspect: "spawns.child_id", adopt: "spawns.child_id"}, nil, ""),
+		each("spawns.0.context", damage{inspect: "spawns.context", adopt: "spawns.context"}, 5, "text", bson.A{}),
+		each("spawns.0", damage{inspect: "spawns.0", adopt: "spawns.0"}, nil, 5, "text", bson.A{}),
+	),
+	"ProcessedIsNamedByACommitThatAddsToIt": each("processed", damage{commit: "processed", inspect: "processed"}, "a text", 5, d("0", 1), true),
+	"TimersAreNamedByACommitThatArms": also(
+		each("timers", damage{commit: "timers", inspect: "timers", adopt: "timers"}, "a text", 5, bson.A{1}, true),
+		each("timers.Wait", damage{inspect: "timers.Wait", adopt: "timers.Wait"}, nil, "soon", nan, math.Inf(1), 1e300, d(), bson.A{}, bson.DateTime(5)),
+	),
+	"TraceIsNamedByAllThatTouchIt": also(
+		each("trace", damage{commit: "trace", inspect: "trace", appendTrace: "trace", readTrace: "trace"}, "a text", 5, d("0", 1), true),
+		each("trace.0", damage{inspect: "trace.0", readTrace: "trace.0"}, nil, 5, "text", bson.A{}),
+		each("trace.0.index", damage{}, nil, "text", nan, math.Inf(1), d(), bson.A{}),
+	),
+	"TraceNextIsNamedByLoadAndByACommitThatTraces": each("trace_next", damage{load: "trace_next", commit: "trace_next"}, "text", nan, math.Inf(1), 1.5, -1, d()),
+	"CommitsAreNamedByACommit":                     each("commits", damage{commit: "commits"}, "a text", 5, true),
+	"LeaseIsNobodys":                               each("lease", damage{}, "a text", 5, bson.A{}, d("token", 5), d("until", "soon", "token", "t")),
+}
+
+// requireNamed checks every method on one damaged document.
+func (b *bundle) requireNamed(t *testing.T, id string, c damage) {
+	t.Helper()
+	o := b.create(t, id, b.everything("ev-1"))
+	if c.unset != "" {
+		b.unset(t, id, c.unset)
+	} else {
+		b.set(t, id, c.set)
+	}
+	what := fmt.Sprintf("%v %s", c.set, c.unset)
+	before := b.doc(t, id)
+	outcome := func(method, field string, err error) {
+		t.Helper()
+		if field == "" {
+			require.NoError(t, err, "%s with %s", method, what)
+			return
+		}
+		require.Error(t, err, "%s with %s", method, what)
+		requireDamaged(t, err, id, field)
+		require.Equal(t, before.String(), b.doc(t, id).String(), "%s with %s left the document as it was", method, what)
+	}
+	outcome("Load", c.load, b.store.Load(t.Context(), id, &order{}))
+	_, err := b.store.LoadForEvent(t.Context(), id, "ev-9", &order{})
+	outcome("LoadForEvent", c.load, err)
+	page, err := b.store.List(t.Context(), mongostore.ListOptions{IDPrefix: id})
+	require.NoError(t, err)
+	require.Equal(t, []string{id}, idsOf(page.Items), what)
+	outcome("List", c.row, page.Items[0].Err)
+	in, err := b.store.Inspect(t.Context(), id)
+	require.NoError(t, err)
+	outcome("Inspect", c.inspect, in.Summary.Err)
+	var steps []bson.Raw
+	outcome("ReadTrace", c.readTrace, b.store.ReadTrace(t.Context(), id, &steps))
+	b.requireGonePast(t, id, what)
+	before = b.doc(t, id) // timer_at may have been mended
+
+	blind := newOrder(id)
+	blind.Version = o.Version
+	_, err = b.store.Commit(t.Context(), blind, b.everything("ev-2"))
+	outcome("Commit", c.commit, err)
+	outcome("AppendTrace", c.appendTrace, b.store.AppendTrace(t.Context(), id, d("n", 1)))
+	b.damage.take()
+	require.NoError(t, b.executions.FindOneAndReplace(t.Context(), d("_id", id), before).Err())
+	b.adopt(t)
+	if c.adopt != "" {
+		require.Equal(t, []string{id + " " + c.adopt}, b.damage.take(), what)
+	}
+	_, err = b.executions.DeleteOne(t.Context(), d("_id", id))
+	require.NoError(t, err)
+}
+
+// requireGonePast: what works through many documents does not stop here.
+func (b *bundle) requireGonePast(t *testing.T, id, what string) {
+	t.Helper()
+	before := b.doc(t, id)
+	_, err := b.store.IsProcessed(t.Context(), id, "ev-9")
+	require.NoError(t, err, what)
+	for _, err := range []error{
+		b.store.AckOutbox(t.Context(), mongostore.OutboxEntry{ExecutionID: id, Seq: 1 << 40}, mongostore.OutboxEntry{ExecutionID: "other", Seq: 1}),
+		b.store.AckOutbox(t.Context(), mongostore.OutboxEntry{ExecutionID: id, Seq: 1 << 40}),
+		b.store.AckSpawn(t.Context(), mongostore.SpawnEntry{ParentID: id, Seq: 1 << 40}),
+		b.store.DeleteTimer(t.Context(), mongostore.Timer{ExecutionID: id, Path: "Wait", FireAt: at(1)}),
+	} {
+		require.NoError(t, err, what)
+	}
+	require.Equal(t, before.String(), b.doc(t, id).String(), what)
+	b.outbox(t, 0)
+	b.spawns(t, 0)
+	b.due(t, 1e10, 0)
+}
+
+var damagedFieldTests = tests{
+	"InspectShowsWhatCanStillBeRead": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", b.everything("ev-1"))
+		b.set(t, "o-1", d("data", 5, "outbox.1.seq", "x", "timers.Idle", "soon"))
+		in := b.inspect(t, "o-1")
+		require.ErrorIs(t, in.Summary.Err, mongostore.ErrDamaged)
+		require.Equal(t, "RUNNING", in.Summary.Status)
+		require.Len(t, in.Spawns, 2)
+		require.Len(t, in.Timers, 1)
+		require.Len(t, in.Trace, 1)
+		require.Equal(t, 1, in.Processed)
+	},
+
+	"AnExecutionIsUsableAgainOnceItIsRepairedByHand": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", b.everything("ev-1"))
+		for _, field := range []string{"outbox", "spawns", "processed", "timers", "trace", "commits"} {
+			good := b.doc(t, "o-1").Lookup(field)
+			b.set(t, "o-1", d(field, "damaged"))
+			ch := b.everything("ev-2")
+			o := b.load(t, "o-1")
+			_, err := b.store.Commit(t.Context(), o, ch)
+			requireDamaged(t, err, "o-1", field)
+			if field != "commits" { // beside acks and emits of one kind the update is another
+				ch.Acks = []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1}}
+				before := b.doc(t, "o-1")
+				_, err = b.store.Commit(t.Context(), o, ch)
+				requireDamaged(t, err, "o-1", field)
+				require.Equal(t, before, b.doc(t, "o-1"))
+			}
+			require.EqualValues(t, 1, o.Version)
+			b.set(t, "o-1", d(field, good))
+		}
+		b.commit(t, b.load(t, "o-1"), b.everything("ev-2"))
+	},
+
+	"ALoadedValueIsNamedTooWhenItsSlotIsForeign": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1")
+		b.set(t, "o-1", d("commits.1", "a text"))
+		o := b.load(t, "o-1")
+		_, err := b.store.Commit(t.Context(), o, mongostore.Changes{})
+		if err != nil { // either it lands or it says why; never a conflict for ever
+			requireDamaged(t, err, "o-1", "commits.1")
+		}
+	},
+
+	"NumbersReservedAheadSurviveADamagedMark": func(t *testing.T, b *bundle) {
+		store := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 5 })
+		for i, v := range []any{"a text", 5, d("outbox", "a text"), d("outbox", nan)} {
+			id := fmt.Sprint("o-", i)
+			o := newOrder(id)
+			numbersOf(t, store, o, 1, 0)
+			b.set(t, id, d("seq_hi", v))
+			loaded := &order{}
+			require.NoError(t, store.Load(t.Context(), id, loaded))
+			_, err := store.Commit(t.Context(), loaded, emit(1))
+			if err != nil {
+				require.ErrorIs(t, err, mongostore.ErrDamaged, "%v", v)
+				continue
+			}
+			got := seqs(t, b.doc(t, id), "outbox")
+			require.Less(t, got[0], got[1])
+		}
+	},
+
+	"CommitsThatDoNotNeedTheFieldLand": func(t *testing.T, b *bundle) {
+		o := b.create(t, "o-1", b.everything("ev-1"))
+		b.set(t, "o-1", d("outbox", "x", "spawns", 5, "processed", d(), "timers", "x", "trace", 1))
+		o.Total = 7
+		b.commit(t, o, mongostore.Changes{})
+		require.Equal(t, 7, b.load(t, "o-1").Total)
+		require.Equal(t, "x", b.doc(t, "o-1").Lookup("outbox").StringValue())
+	},
+
+	"AFailedLoadLeavesNoHalfExecutionThatCommits": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1")
+		b.set(t, "o-1", d("data", `{"id":"o-1","version":1,"total":"five"}`))
+		o := &order{Total: 9}
+		requireDamaged(t, b.store.Load(t.Context(), "o-1", o), "o-1", "data")
+		_, err := b.store.Commit(t.Context(), o, mongostore.Changes{})
+		require.Error(t, err, "a careless caller must not overwrite the document")
+		require.Contains(t, b.doc(t, "o-1").Lookup("data").StringValue(), "five")
+	},
+
+	"AChildThatIsDamagedIsNamedByCreateChild": func(t *testing.T, b *bundle) {
+		e := b.spawned(t, "p-1", "p-1/c1")
+		b.insert(t, d("_id", "p-1/c1", "version", 3, "data", `{}`, "status", "S", "parent_id", 5))
+		_, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
+		requireDamaged(t, err, "p-1/c1", "parent_id")
+		b.set(t, "p-1/c1", d("version", "three"))
+		_, err = b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
+		requireDamaged(t, err, "p-1/c1", "version")
+	},
+
+	"AVersionThatCannotBeReadIsNamedByDelete": func(t *testing.T, b *bundle) {
+		b.insert(t, d("_id", "o-1", "version", "seven", "data", "{}"))
+		requireDamaged(t, b.store.Delete(t.Context(), "o-1", 7), "o-1", "version")
+		require.Equal(t, 1, b.count(t))
+	},
+
+	"ACounterThatIsDamagedIsNamedAndNothingIsWritten": func(t *testing.T, b *bundle) {
+		for id, n := range map[string]any{"text": "41", "null": nil, "NaN": nan, "fraction": 41.5, "array": []int{1}} {
+			_, err := b.counters.DeleteMany(t.Context(), d())
+			require.NoError(t, err)
+			_, err = b.counters.InsertOne(t.Context(), d("_id", "spawn", "n", n))
+			require.NoError(t, err)
+			o := newOrder(id)
+			_, err = b.store.Commit(t.Context(), o, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}})
+			requireDamaged(t, err, "spawn", "counters.n")
+			require.Zero(t, o.Version)
+			require.Zero(t, b.count(t))
+			b.commit(t, newOrder("other"), emit(1)) // the other counter is well
+			require.NoError(t, b.store.Delete(t.Context(), "other", 1))
+		}
+	},
+
+	"ASnapshotThatCannotBeReadIsReplacedByACommit": func(t *testing.T, b *bundle) {
+		for _, data := range []any{"{broken", 5, bson.Binary{Data: []byte{1}}} {
+			id := fmt.Sprintf("o-%T", data)
+			b.insert(t, d("_id", id, "version", 1, "data", data))
+			o := newOrder(id)
+			o.Version, o.Total = 1, 3
+			b.commit(t, o, mongostore.Changes{})
+			require.Equal(t, 3, b.load(t, id).Total)
+		}
+	},
+}

@@ -1,0 +1,133 @@
+package store_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+)
+
+// exerciseDedupe: an event is handled once, as far as the execution remembers.
+func exerciseDedupe(t *testing.T, h *harness) {
+	run(t, h.bundle, dedupeTests)
+}
+
+var dedupeTests = tests{
+	"RemembersWhatWasProcessed": func(t *testing.T, b *bundle) {
+		o := b.create(t, "o-1", mongostore.Changes{Processed: "ev-1"})
+		b.commit(t, o, mongostore.Changes{Processed: "ev-2"})
+		b.create(t, "o-2")
+		for _, ev := range []string{"ev-1", "ev-2"} {
+			require.True(t, b.seen(t, "o-1", ev))
+			require.False(t, b.seen(t, "o-2", ev), "each execution for itself")
+		}
+		require.False(t, b.seen(t, "o-1", "ev-3"))
+	},
+
+	"IsExactAboutIds": func(t *testing.T, b *bundle) {
+		odd := []string{"$data", "$$ROOT", "a.b", "{\"$ne\":null}", "/.*/", " ", "é", "e\u0301", "0", strings.Repeat("x", 5000)}
+		o := newOrder("o-1")
+		for i, ev := range odd {
+			require.False(t, i > 0 && b.seen(t, "o-1", ev), ev)
+			require.False(t, b.commit(t, o, mongostore.Changes{Processed: ev}).Deduplicated)
+			require.True(t, b.seen(t, "o-1", ev), ev)
+		}
+		require.Equal(t, odd, texts(t, b.doc(t, "o-1"), "processed"))
+	},
+
+	"SeesOnlyElementsOfAnArray": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", mongostore.Changes{Processed: "ev-1"})
+		for _, odd := range []any{"ev-1", nil, 5, d("0", "ev-1"), bson.A{}, bson.A{bson.A{"ev-1"}}, bson.A{d("id", "ev-1"), nil, 1}, bson.A{"ev-10", "EV-1", "ev-"}} {
+			b.set(t, "o-1", d("processed", odd))
+			seen, err := b.store.LoadForEvent(t.Context(), "o-1", "ev-1", &order{})
+			require.NoError(t, err, odd)
+			require.False(t, seen, odd)
+		}
+		b.set(t, "o-1", d("processed", bson.A{nil, bson.A{"ev-2"}, 1, "ev-1", "ev-1"}))
+		require.True(t, b.seen(t, "o-1", "ev-1"))
+		require.False(t, b.seen(t, "o-1", "ev-2"))
+	},
+
+	"StaysASet": func(t *testing.T, b *bundle) {
+		o := b.create(t, "o-1", mongostore.Changes{Processed: "ev-1"})
+		b.commit(t, o, mongostore.Changes{Processed: "ev-2"})
+		ch := b.everything("ev-1")
+		res := b.commit(t, o, ch)
+		require.True(t, res.Deduplicated)
+		require.Equal(t, []int64{1, 2, 3}, res.OutboxSeqs, "the rest has landed")
+		doc := b.doc(t, "o-1")
+		require.Equal(t, []string{"ev-1", "ev-2"}, texts(t, doc, "processed"))
+		require.Len(t, values(t, doc, "outbox"), 3)
+		require.Len(t, values(t, doc, "trace"), 1)
+		require.False(t, b.commit(t, o, mongostore.Changes{}).Deduplicated)
+	},
+
+	"KeepsTheNewestProcessedMax": func(t *testing.T, b *bundle) {
+		store := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = 3 })
+		o := newOrder("o-1")
+		for n := range 5 {
+			_, err := store.Commit(t.Context(), o, mongostore.Changes{Processed: fmt.Sprint("ev-", n)})
+			require.NoError(t, err)
+		}
+		require.Equal(t, []string{"ev-2", "ev-3", "ev-4"}, texts(t, b.doc(t, "o-1"), "processed"))
+		require.False(t, b.seen(t, "o-1", "ev-1"))
+		res, err := store.Commit(t.Context(), o, mongostore.Changes{Processed: "ev-1"})
+		require.NoError(t, err)
+		require.False(t, res.Deduplicated, "forgotten, so it is new")
+		require.Equal(t, []string{"ev-3", "ev-4", "ev-1"}, texts(t, b.doc(t, "o-1"), "processed"))
+	},
+
+	"KeepsAllWhenProcessedMaxIsNegative": func(t *testing.T, b *bundle) {
+		store := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = -1 })
+		o := newOrder("o-1")
+		ids := numbered("ev-", 20)
+		for _, ev := range ids {
+			_, err := store.Commit(t.Context(), o, mongostore.Changes{Processed: ev})
+			require.NoError(t, err)
+		}
+		require.Equal(t, ids, texts(t, b.doc(t, "o-1"), "processed"))
+	},
+
+	"KeepsAThousandByDefault": func(t *testing.T, b *bundle) {
+		o := b.create(t, "o-1")
+		old := make([]string, 1000)
+		for i := range old {
+			old[i] = fmt.Sprint("old-", i)
+		}
+		b.set(t, "o-1", d("processed", old))
+		b.commit(t, o, mongostore.Changes{Processed: "new"})
+		kept := texts(t, b.doc(t, "o-1"), "processed")
+		require.Len(t, kept, 1000)
+		require.Equal(t, "old-1 new", kept[0]+" "+kept[999])
+	},
+
+	// harel keeps every event id. A store that takes over such a document cuts them to
+	// ProcessedMax, in its first commit, and that takes no longer than another.
+	"CutsTheSixtyThousandIDsThatHarelKept": func(t *testing.T, b *bundle) {
+		const many, opTimeout = 60_000, 10 * time.Second
+		b.store = b.with(t, func(c *mongostore.Config) { c.ProcessedMax, c.OpTimeout = 500, opTimeout })
+		eventID := func(n int) string { return fmt.Sprintf("event-%018d", n) }
+		ids := make([]string, many)
+		for n := range ids {
+			ids[n] = eventID(n)
+		}
+		b.insert(t, d("_id", "o-1", "definition_id", "order", "version", 7, "data", `{"id":"o-1","definition_id":"order","status":"NEW","total":3}`,
+			"outbox", bson.A{}, "spawns", bson.A{}, "processed", ids, "timers", d()))
+
+		start := time.Now()
+		o := b.load(t, "o-1")
+		require.Equal(t, 3, o.Total)
+		require.EqualValues(t, 8, b.commit(t, o, mongostore.Changes{Processed: "ours"}).Version)
+		require.Less(t, time.Since(start), opTimeout/2)
+
+		require.Equal(t, 500, b.inspect(t, "o-1").Processed)
+		for id, kept := range map[string]bool{"ours": true, eventID(many - 1): true, eventID(many - 499): true, eventID(many - 500): false, eventID(0): false} {
+			require.Equal(t, kept, b.seen(t, "o-1", id), id)
+		}
+	},
+}

@@ -1,0 +1,305 @@
+package store_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+)
+
+// exerciseGoTypes: what users' types hold beside plain data.
+func exerciseGoTypes(t *testing.T, h *harness) {
+	run(t, h.bundle, goTypeTests)
+}
+
+// guarded is an order that several goroutines look at, with what it has computed.
+type guarded struct {
+	sync.Mutex
+	order
+	rw      sync.RWMutex
+	parts   [2]struct{ mu sync.Mutex }
+	once    sync.Once
+	workers sync.WaitGroup
+	hits    atomic.Int64
+	logger  *slog.Logger
+	sums    struct {
+		sync.Mutex
+		byItem map[string]int
+	}
+}
+
+func (g *guarded) lockAll() (unlock func()) {
+	g.Lock()
+	g.rw.RLock()
+	g.parts[1].mu.Lock()
+	g.sums.Lock()
+	g.workers.Add(1)
+	return func() {
+		g.workers.Done()
+		g.sums.Unlock()
+		g.parts[1].mu.Unlock()
+		g.rw.RUnlock()
+		g.Unlock()
+	}
+}
+
+func (g *guarded) compute() {
+	g.hits.Add(1)
+	g.once.Do(func() { g.sums.byItem = map[string]int{"of": g.Total} })
+	g.logger = slog.Default()
+}
+
+func (g *guarded) requireNothingComputed(t *testing.T) {
+	t.Helper()
+	require.Zero(t, g.hits.Load())
+	require.Nil(t, g.sums.byItem)
+	require.Nil(t, g.logger)
+	again := false
+	g.once.Do(func() { again = true })
+	require.True(t, again, "what is computed once is computed once for each load")
+}
+
+// figure is what a drawing holds: JSON writes any, and cannot know which to read.
+type figure interface{ area() int }
+
+type square struct{ Side int }
+
+func (s square) area() int { return s.Side * s.Side }
+
+type drawing struct {
+	mongostore.Header
+	Shape figure               `json:"shape"`
+	Pages []map[string]*figure `json:"pages"`
+	Err   error                `json:"err"`
+	Any   any                  `json:"any"`
+	Cache figure               `json:"-"`
+	Price *cents               `json:"price"`
+}
+
+// cents is written as text, and nothing reads that.
+type cents struct{ N int }
+
+func (c cents) MarshalJSON() ([]byte, error) { return fmt.Appendf(nil, `"%d ct"`, c.N), nil }
+
+// readsItself knows what its shapes are.
+type readsItself struct {
+	mongostore.Header
+	Shape figure
+}
+
+func (r *readsItself) UnmarshalJSON(text []byte) error {
+	var as struct{ Shape *square }
+	err := json.Unmarshal(text, &as)
+	if as.Shape != nil {
+		r.Shape = *as.Shape
+	}
+	return err
+}
+
+// oneNumber is an execution that is no JSON object.
+type oneNumber struct {
+	mongostore.Header
+	N int
+}
+
+func (o *oneNumber) MarshalJSON() ([]byte, error)    { return json.Marshal(o.N) }
+func (o *oneNumber) UnmarshalJSON(text []byte) error { return json.Unmarshal(text, &o.N) }
+
+// onlyNull is written and never read.
+type onlyNull struct{ mongostore.Header }
+
+func (onlyNull) MarshalJSON() ([]byte, error) { return []byte("null"), nil }
+
+// withoutHeader embeds a Header and does not give it.
+type withoutHeader struct{ mongostore.Header }
+
+func (*withoutHeader) ExecutionHeader() *mongostore.Header { return nil }
+
+// shapeCodec is JSON that is not the store's own.
+type shapeCodec struct{}
+
+func (shapeCodec) Marshal(v any) ([]byte, error)      { return json.Marshal(v) }
+func (shapeCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
+
+var goTypeTests = tests{
+	"WhatJSONWritesAndNeverReadsIsRefused": func(t *testing.T, b *bundle) {
+		header := func(id string) mongostore.Header { return mongostore.Header{ID: id, Status: "NEW"} }
+		stored := &drawing{Header: header("o-1")}
+		b.commit(t, stored, mongostore.Changes{})
+		inner := figure(square{1})
+		for field, change := range map[string]func(*drawing){
+			"Execution.shape": func(d *drawing) { d.Shape = square{2} },
+			"Execution.pages": func(d *drawing) { d.Pages = []map[string]*figure{nil, {"front": &inner}} },
+			"Execution.err":   func(d *drawing) { d.Err = errors.New("boom") },
+			"Execution.price": func(d *drawing) { d.Price = &cents{5} },
+		} {
+			for _, o := range []drawing{{Header: header("new")}, *stored} {
+				change(&o)
+				version := o.Version
+				_, err := b.store.Commit(t.Context(), &o, b.everything("ev-1"))
+				requireInvalid(t, err, field)
+				require.ErrorContains(t, err, "*store_test.drawing")
+				require.Equal(t, version, o.Version)
+			}
+		}
+		_, err := b.store.Commit(t.Context(), &onlyNull{header("new")}, mongostore.Changes{})
+		requireInvalid(t, err, "Execution")
+		require.Equal(t, 1, b.count(t))
+		require.EqualValues(t, 1, b.load(t, "o-1").Version)
+		require.Zero(t, b.counter(t, "outbox"), "nothing was sent")
+	},
+
+	"WhatMayBeReadIsNotRefused": func(t *testing.T, b *bundle) {
+		header := mongostore.Header{ID: "o-1", Status: "NEW"}
+		o := &drawing{Header: header, Any: square{2}, Cache: square{3}, Pages: []map[string]*figure{{"front": nil}}}
+		b.commit(t, o, mongostore.Changes{})
+		b.commit(t, o, mongostore.Changes{})
+		var back drawing
+		require.NoError(t, b.store.Load(t.Context(), "o-1", &back))
+		require.Equal(t, map[string]any{"Side": 2.0}, back.Any)
+
+		header.ID = "o-2"
+		b.commit(t, &readsItself{header, square{2}}, mongostore.Changes{})
+		var itself readsItself
+		require.NoError(t, b.store.Load(t.Context(), "o-2", &itself))
+		require.Equal(t, square{2}, itself.Shape)
+
+		header.ID = "o-3"
+		b.commit(t, &oneNumber{header, 7}, mongostore.Changes{})
+		var number oneNumber
+		require.NoError(t, b.store.Load(t.Context(), "o-3", &number))
+		require.Equal(t, "7 o-3 NEW", fmt.Sprint(number.N, " ", number.ID, " ", number.Status))
+		require.NoError(t, b.store.Delete(t.Context(), "o-3", 1)) // invariants are checked on objects
+
+		header.ID = "o-4"
+		other := b.with(t, func(c *mongostore.Config) { c.Codec = shapeCodec{} })
+		_, err := other.Commit(t.Context(), &drawing{Header: header, Shape: square{2}}, mongostore.Changes{})
+		require.NoError(t, err, "what another codec reads is its own affair")
+	},
+
+	"ASnapshotThatDoesNotFitTheTypeIsNotCalledDamaged": func(t *testing.T, b *bundle) {
+		type line struct {
+			Price int `json:"price"`
+		}
+		type invoice struct {
+			mongostore.Header
+			Lines []line    `json:"lines"`
+			Due   time.Time `json:"due"`
+		}
+		b.create(t, "o-1", mongostore.Changes{
+			Emits: []mongostore.Emit{{Event: event{Kind: "x"}}}, Spawns: []mongostore.Spawn{{ChildID: "c", Input: d("kind", "x")}}, Trace: d("kind", "x"),
+		})
+		for data, says := range map[string]string{
+			`{"lines":[{"price":1},{"price":"5.50"}]}`: `mongostore: execution "o-1": data: does not fit *store_test.invoice: lines.price is string in JSON, and int in Go`,
+			`{"lines":{}}`:       `mongostore: execution "o-1": data: does not fit *store_test.invoice: lines is object in JSON, and []store_test.line in Go`,
+			`{"due":"tomorrow"}`: `mongostore: execution "o-1": data: does not fit *store_test.invoice: parsing time`,
+		} {
+			b.set(t, "o-1", d("data", data))
+			err := b.store.Load(t.Context(), "o-1", &invoice{})
+			requireDamaged(t, err, "o-1", "data")
+			require.ErrorContains(t, err, says)
+			if unfit := (*json.UnmarshalTypeError)(nil); !strings.Contains(data, "due") {
+				require.ErrorAs(t, err, &unfit)
+				require.Contains(t, unfit.Field, "lines")
+			}
+		}
+		for _, data := range []string{`{"lines":`, `{"lines":[]}}`, "null", " null", "[]", "5", `"text"`, ""} {
+			b.set(t, "o-1", d("data", data))
+			err := b.store.Load(t.Context(), "o-1", &invoice{})
+			requireDamaged(t, err, "o-1", "data")
+			require.ErrorContains(t, err, `damaged execution "o-1"`, data)
+		}
+		var number struct{ Kind int }
+		for field, err := range map[string]error{
+			"outbox.event": b.outbox(t, 0)[0].Decode(&number), "spawns.context": b.spawns(t, 0)[0].Decode(&number),
+			"trace.0": b.store.ReadTrace(t.Context(), "o-1", &[]struct{ Kind int }{}),
+		} {
+			requireDamaged(t, err, "o-1", field)
+			require.ErrorContains(t, err, "does not fit", field)
+			require.NotContains(t, err.Error(), "damaged")
+		}
+	},
+
+	"LocksStayAsTheyAreWhateverElseGoes": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1")
+		b.create(t, "broken")
+		b.set(t, "broken", d("data", `{"total":"five"}`))
+		b.create(t, "damaged")
+		b.set(t, "damaged", d("status", 5))
+		var g guarded
+		update := func(id string) error {
+			_, err := b.store.Update(t.Context(), id, &g, mongostore.UpdateOptions{Create: true}, func(*mongostore.Changes) error {
+				require.Nil(t, g.logger)
+				return nil
+			})
+			return err
+		}
+		for name, load := range map[string]func() error{
+			"Load":                 func() error { return b.store.Load(t.Context(), "o-1", &g) },
+			"Update":               func() error { return update("o-1") },
+			"Update, which makes":  func() error { return update("new") },
+			"Load, half decoded":   func() error { require.Error(t, b.store.Load(t.Context(), "broken", &g)); return nil },
+			"Load, of bad columns": func() error { require.Error(t, b.store.Load(t.Context(), "damaged", &g)); return nil },
+		} {
+			g.Total = 99
+			g.compute()
+			unlock := g.lockAll()
+			require.NoError(t, load(), name)
+			require.False(t, g.TryLock() || g.rw.TryLock() || g.parts[1].mu.TryLock() || g.sums.TryLock(), "all are held still")
+			unlock()
+			require.Zero(t, g.Total, name)
+			g.requireNothingComputed(t)
+		}
+	},
+
+	"AValueMayLoadItselfOnce": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1")
+		var g guarded
+		load := func(ctx context.Context) (err error) {
+			g.once.Do(func() { err = b.store.Load(ctx, "o-1", &g) })
+			return err
+		}
+		require.NoError(t, load(t.Context()))
+		g.Total = 5
+		require.NoError(t, load(t.Context()))
+		require.Equal(t, 5, g.Total, "not loaded again")
+	},
+
+	"ThatCannotBeAnExecutionAreRefused": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1")
+		var none *order
+		header := mongostore.Header{ID: "o-1", Version: 1}
+		for name, exe := range map[string]mongostore.Execution{
+			"nil": nil, "a nil pointer": none, "no pointer": noPointer(1), "a bare Header": &header, "two Headers": &twoHeaders{},
+			"a Header by pointer": &byPointer{&header}, "a nil Header by pointer": &byPointer{}, "a hidden field": &hidesStatus{Header: header},
+			"a hidden JSON key": &hidesInJSON{Header: header}, "a marshaler that swallows": &swallowed{Header: header},
+		} {
+			_, err := b.store.Commit(t.Context(), exe, emit(1))
+			require.Error(t, err, name)
+			requireInvalid(t, err, "Execution")
+			requireInvalid(t, b.store.Load(t.Context(), "o-1", exe), "Execution")
+			_, err = b.store.LoadForEvent(t.Context(), "o-1", "ev-1", exe)
+			requireInvalid(t, err, "Execution")
+		}
+		require.EqualValues(t, 1, b.load(t, "o-1").Version)
+		require.Zero(t, b.counter(t, "outbox"))
+	},
+
+	"ThatGiveNoHeaderAreRefused": func(t *testing.T, b *bundle) {
+		_, err := b.store.Commit(t.Context(), &withoutHeader{}, mongostore.Changes{})
+		require.ErrorIs(t, err, mongostore.ErrInvalid)
+		require.ErrorIs(t, b.store.Load(t.Context(), "o-1", &withoutHeader{}), mongostore.ErrInvalid)
+		_, err = b.store.Update(t.Context(), "o-1", &withoutHeader{}, mongostore.UpdateOptions{Create: true}, func(*mongostore.Changes) error { return nil })
+		require.ErrorIs(t, err, mongostore.ErrInvalid)
+	},
+}

@@ -1,0 +1,365 @@
+package store_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+)
+
+// exerciseHandlers: what a handler returns, or does in its place, decides what becomes of
+// its entry.
+func exerciseHandlers(t *testing.T, h *harness) {
+	run(t, h.withIndexes, handlerTests)
+}
+
+var handlerTests = tests{
+	"AConflictOfAnotherExecutionInsideAnUpdateIsTheHandlersOwn": func(t *testing.T, b *bundle) {
+		b.create(t, "account")
+		b.create(t, "taken")
+		ctx, giveUp := context.WithCancel(t.Context())
+		defer giveUp()
+		open := func(ctx context.Context, e mongostore.OutboxEntry) error {
+			runs := 0
+			_, err := b.store.Update(ctx, "account", &order{}, mongostore.UpdateOptions{EventID: e.EntryID()}, func(*mongostore.Changes) error {
+				if runs++; runs == 3 {
+					giveUp() // it would go on for ever
+				}
+				_, err := b.store.Commit(ctx, newOrder("taken"), mongostore.Changes{})
+				return mongostore.Permanent(err)
+			})
+			return err
+		}
+		for _, id := range numbered("o-", 4) {
+			b.create(t, id, emit("x"))
+		}
+		var none deliveries
+		handlers := none.handlers()
+		handlers.Outbox = open
+		r, err := b.store.NewRelay(handlers, mongostore.RelayConfig{Workers: 4})
+		require.NoError(t, err)
+		delivered, err := r.Drain(ctx)
+		require.NoError(t, err)
+		require.Zero(t, delivered)
+		letters := b.letters(t, mongostore.DeadLetterOptions{})
+		require.Len(t, letters, 4)
+		for _, l := range letters {
+			require.Equal(t, 1, l.Attempts, "buried at once")
+			require.Contains(t, l.Cause, "exists already")
+		}
+	},
+
+	"AHandlerThatEndsItsGoroutineHasFailed": func(t *testing.T, b *bundle) {
+		d := deliveries{fail: func(e mongostore.Entry, attempt int) error {
+			switch {
+			case attempt == 1:
+				runtime.Goexit()
+			case attempt == 2:
+				var none *typedNil
+				return none
+			}
+			return nil
+		}}
+		b.create(t, "o-1", emit("x"))
+		r := b.relay(t, &d, mongostore.RelayConfig{})
+		for range 2 {
+			require.Zero(t, drain(t, r))
+			b.clock.Advance(time.Second)
+		}
+		require.Equal(t, 1, drain(t, r))
+	},
+
+	"BackoffAndObserveMayPanic": func(t *testing.T, b *bundle) {
+		h := (&deliveries{fail: func(_ mongostore.Entry, attempt int) error { return errors.New("no") }}).handlers()
+		r, err := b.store.NewRelay(h, mongostore.RelayConfig{
+			Backoff: func(int) time.Duration { panic("backoff") }, Observe: func(mongostore.RelayEvent) { panic("observe") },
+		})
+		require.NoError(t, err)
+		b.create(t, "o-1", emit("x"))
+		require.Zero(t, drain(t, r))
+		require.NotZero(t, b.doc(t, "o-1").Lookup("lease", "cause").Type)
+	},
+
+	"ALongErrorIsLoggedAsItIsStored": func(t *testing.T, b *bundle) {
+		var log lockedBuffer
+		b.store = b.with(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+		long := strings.Repeat("long ", 100_000)
+		d := deliveries{fail: func(_ mongostore.Entry, attempt int) error {
+			if attempt == 3 {
+				panic(long)
+			}
+			return errors.New(long)
+		}}
+		b.create(t, "o-1", emit("x"))
+		r := b.relay(t, &d, mongostore.RelayConfig{MaxAttempts: 4})
+		for range 4 {
+			require.Zero(t, drain(t, r))
+			b.clock.Advance(time.Second)
+		}
+		lines := log.String()
+		require.Less(t, len(lines), 50_000)
+		cause := b.letters(t, mongostore.DeadLetterOptions{})[0].Cause
+		require.Equal(t, long[:4096]+"...", cause)
+		require.Equal(t, 4, strings.Count(lines, cause), "two that failed, one that panicked, and the one that was buried")
+	},
+
+	"ErrExistsIsPermanentForSpawnsAlone": func(t *testing.T, b *bundle) {
+		d := deliveries{fail: func(e mongostore.Entry, attempt int) error {
+			if attempt == 1 {
+				return fmt.Errorf("raced: %w", mongostore.ErrExists)
+			}
+			return nil
+		}}
+		b.create(t, "o-1", emit("x"))
+		r := b.relay(t, &d, mongostore.RelayConfig{})
+		require.Zero(t, drain(t, r))
+		b.clock.Advance(time.Second)
+		require.Equal(t, 1, drain(t, r))
+		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
+	},
+
+	"ALostLeaseOfAnotherExecutionIsAFailure": func(t *testing.T, b *bundle) {
+		d := deliveries{fail: func(_ mongostore.Entry, attempt int) error {
+			if attempt == 1 {
+				return &mongostore.LeaseLostError{IDs: []string{"another"}}
+			}
+			return nil
+		}}
+		b.create(t, "o-1", emit("x"))
+		r := b.relay(t, &d, mongostore.RelayConfig{})
+		require.Zero(t, drain(t, r))
+		require.Equal(t, 1, d.what("retried"))
+		b.clock.Advance(time.Second)
+		require.Equal(t, 1, drain(t, r))
+	},
+
+	"ALeaseThatIsHeldStillIsNotLostByWhatAHandlerReturns": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", emit("x"))
+		stale := b.outbox(t, 0)[0]
+		stale.Token = "of an earlier claim"
+		ctx, giveUp := context.WithCancel(t.Context())
+		defer giveUp()
+		var runs atomic.Int32
+		d := deliveries{fail: func(mongostore.Entry, int) error {
+			if runs.Add(1) == 20 {
+				giveUp() // it would go on for ever
+			}
+			return b.store.AckOutbox(t.Context(), stale)
+		}}
+		r := b.relay(t, &d, mongostore.RelayConfig{MaxAttempts: 2})
+		for range 2 {
+			_, err := r.Drain(ctx)
+			require.NoError(t, err)
+			b.clock.Advance(time.Second)
+		}
+		require.Equal(t, 2, d.what("retried")+d.what("buried"))
+		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 1)
+	},
+
+	"AFailingEntryHoldsBackItsExecutionAndNobodyElse": func(t *testing.T, b *bundle) {
+		got := deliveries{fail: func(e mongostore.Entry, attempt int) error {
+			if o, ok := e.(mongostore.OutboxEntry); ok && o.ExecutionID == "bad" && o.Seq == 2 && attempt < 3 {
+				return errors.New("not yet")
+			}
+			return nil
+		}}
+		b.create(t, "bad", emit("1", "2", "3"))
+		b.create(t, "good", emit("4", "5"))
+		r := b.relay(t, &got, mongostore.RelayConfig{Workers: 1})
+		require.Equal(t, 3, drain(t, r))
+		require.ElementsMatch(t, []string{"outbox:bad:1", "outbox:bad:2", "outbox:good:4", "outbox:good:5"}, got.list())
+		require.Equal(t, 0, drain(t, r), "it backs off")
+		b.clock.Advance(time.Second)
+		require.Equal(t, 0, drain(t, r))
+		b.clock.Advance(time.Second)
+		require.Equal(t, 2, drain(t, r))
+		require.Equal(t, []string{"outbox:bad:2", "outbox:bad:2", "outbox:bad:3"}, got.list()[4:])
+		require.Equal(t, 2, got.what("retried"))
+	},
+
+	"ABuriedEntryHoldsBackNobody": func(t *testing.T, b *bundle) {
+		got := deliveries{fail: func(e mongostore.Entry, attempt int) error {
+			switch e.EntryID() {
+			case "outbox:o-1:1":
+				return fmt.Errorf("wrapped: %w", mongostore.Permanent(errors.New("never")))
+			case "outbox:o-1:2":
+				return errors.New("always")
+			case "outbox:o-1:3":
+				panic("boom")
+			}
+			return nil
+		}}
+		b.create(t, "o-1", emit("1", "2", "3", "4"))
+		r := b.relay(t, &got, mongostore.RelayConfig{MaxAttempts: 2})
+		delivered := 0
+		for range 4 {
+			delivered += drain(t, r)
+			b.clock.Advance(time.Second)
+		}
+		require.Equal(t, 1, delivered)
+		causes := map[string]string{}
+		for _, l := range b.letters(t, mongostore.DeadLetterOptions{}) {
+			causes[l.Entry.EntryID()] = fmt.Sprintf("%s after %d", l.Cause, l.Attempts)
+		}
+		require.Equal(t, map[string]string{
+			"outbox:o-1:1": "wrapped: never after 1", "outbox:o-1:2": "always after 2", "outbox:o-1:3": "panic: boom after 2",
+		}, causes)
+		require.Equal(t, 3, got.what("buried"))
+	},
+
+	"NegativeMaxAttemptsNeverBuries": func(t *testing.T, b *bundle) {
+		got := deliveries{fail: func(mongostore.Entry, int) error { return errors.New("always") }}
+		b.create(t, "o-1", emit("1"))
+		r := b.relay(t, &got, mongostore.RelayConfig{MaxAttempts: -1})
+		for range 15 {
+			drain(t, r)
+			b.clock.Advance(time.Second)
+		}
+		require.Len(t, got.list(), 15)
+		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
+	},
+
+	"RetryAfterSaysWhen": func(t *testing.T, b *bundle) {
+		got := deliveries{fail: func(_ mongostore.Entry, attempt int) error {
+			if attempt == 1 {
+				return mongostore.RetryAfter(time.Hour, errors.New("closed"))
+			}
+			return nil
+		}}
+		b.create(t, "o-1", emit("1"))
+		r := b.relay(t, &got, mongostore.RelayConfig{})
+		drain(t, r)
+		b.clock.Advance(time.Hour - time.Microsecond)
+		require.Zero(t, drain(t, r))
+		b.clock.Advance(time.Microsecond)
+		require.Equal(t, 1, drain(t, r))
+	},
+
+	"AClaimAboveMaxAttemptsBuriesTheHeadWithoutRunningIt": func(t *testing.T, b *bundle) {
+		var got deliveries
+		b.create(t, "o-1", emit("kills", "2"))
+		for range 3 { // three holders that died
+			b.claimOnly(t)
+			b.clock.Advance(time.Minute)
+		}
+		require.Equal(t, 1, drain(t, b.relay(t, &got, mongostore.RelayConfig{MaxAttempts: 3})))
+		require.Equal(t, []string{"outbox:o-1:2"}, got.list())
+		require.Equal(t, "attempts exhausted", b.letters(t, mongostore.DeadLetterOptions{})[0].Cause)
+	},
+
+	"WhatKillsTheProcessDoesNotTakeTheEntriesBeforeItAlong": func(t *testing.T, b *bundle) {
+		var got deliveries
+		b.create(t, "o-1", emit("1", "kills", "3"))
+		b.claimOnly(t) // a holder that delivered 1, and died of 2
+		for range 4 {
+			b.clock.Advance(time.Minute)
+			dying := deliveries{fail: func(e mongostore.Entry, _ int) error {
+				if e.EntryID() == "outbox:o-1:2" {
+					b.set(t, "o-1", d("lease.token", "lost")) // leaves the lease as a dead process does
+					return fmt.Errorf("died: %w", &mongostore.LeaseLostError{IDs: []string{"o-1"}})
+				}
+				return nil
+			}}
+			drain(t, b.relay(t, &dying, mongostore.RelayConfig{MaxAttempts: 3}))
+		}
+		b.clock.Advance(time.Minute)
+		require.Equal(t, 1, drain(t, b.relay(t, &got, mongostore.RelayConfig{MaxAttempts: 3})))
+		require.Equal(t, []string{"outbox:o-1:3"}, got.list())
+		require.Equal(t, "outbox:o-1:2", b.letters(t, mongostore.DeadLetterOptions{})[0].Entry.EntryID())
+	},
+
+	"ALostLeaseEndsTheHandlersContext": func(t *testing.T, b *bundle) {
+		var got deliveries
+		begun, ended := make(chan bool, 1), make(chan error, 1)
+		b.create(t, "o-1", emit("1", "2"))
+		h := got.handlers()
+		h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
+			begun <- true
+			<-ctx.Done()
+			ended <- context.Cause(ctx)
+			return ctx.Err()
+		}
+		r, err := b.store.NewRelay(h, mongostore.RelayConfig{LeaseFor: 3 * time.Second, Observe: got.observe})
+		require.NoError(t, err)
+		ctx, stop := context.WithCancel(t.Context())
+		done := make(chan error, 1)
+		go func() { done <- r.Run(ctx) }()
+		<-begun
+		b.set(t, "o-1", d("lease.token", "somebody else's", "lease.until", seconds(b.clock.Now().Add(time.Hour))))
+		require.ErrorIs(t, <-ended, mongostore.ErrLeaseLost)
+		stop()
+		require.NoError(t, <-done)
+		require.Equal(t, 1, got.what("lease_lost"))
+		require.Equal(t, "somebody else's", b.doc(t, "o-1").Lookup("lease", "token").StringValue(), "nothing was changed under it")
+	},
+
+	"BH-05_SpawnsCreateEachChildOnce": func(t *testing.T, b *bundle) {
+		b.create(t, "par-1", mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "par-1/c1"}, {ChildID: "taken"}, {ChildID: "par-1/c2"}}})
+		b.create(t, "taken")
+		before := b.doc(t, "taken")
+		h := (&deliveries{}).handlers()
+		h.Spawn = func(ctx context.Context, e mongostore.SpawnEntry) error {
+			_, err := b.store.CreateChild(ctx, e, newOrder(""), mongostore.Changes{})
+			return err
+		}
+		l := b.claimOnly(t) // a relay that created the child and died
+		require.NoError(t, h.Spawn(t.Context(), l.Spawns[0]))
+		child := b.load(t, "par-1/c1")
+		for range 3 {
+			b.commit(t, child, mongostore.Changes{})
+		}
+		b.clock.Advance(time.Minute)
+		r, err := b.store.NewRelay(h, mongostore.RelayConfig{})
+		require.NoError(t, err)
+		require.Equal(t, 2, drain(t, r))
+		require.EqualValues(t, 4, b.load(t, "par-1/c1").Version, "never reset")
+		require.EqualValues(t, 1, b.load(t, "par-1/c2").Version, "the others flow")
+		require.Equal(t, before, b.doc(t, "taken"))
+		dead := b.letters(t, mongostore.DeadLetterOptions{})
+		require.Len(t, dead, 1)
+		require.Equal(t, "spawn:par-1:2", dead[0].Entry.EntryID())
+		require.Contains(t, dead[0].Cause, "exists")
+	},
+
+	"BH-20_WhatFailsAllTheTimeStarvesNobody": func(t *testing.T, b *bundle) {
+		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
+			if o := e.(mongostore.OutboxEntry); o.ExecutionID != "fresh" {
+				return errors.New("always")
+			}
+			return nil
+		}}
+		for _, id := range numbered("bad-", 100) {
+			b.create(t, id, emit("x"))
+		}
+		r := b.relay(t, &got, mongostore.RelayConfig{})
+		require.Zero(t, drain(t, r))
+		b.create(t, "fresh", emit("x"))
+		require.Equal(t, 1, drain(t, r))
+	},
+
+	"WhatADeadProcessHasEmittedIsTriedBeforeItIsBuried": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", emit("1"))
+		l := b.claimOnly(t)
+		ch := emit("2")
+		ch.Acks = []mongostore.Entry{l.Outbox[0]}
+		b.commit(t, b.load(t, "o-1"), ch) // the handler of 1, whose process dies then
+		b.clock.Advance(time.Minute)
+		var got deliveries
+		require.Equal(t, 1, drain(t, b.relay(t, &got, mongostore.RelayConfig{MaxAttempts: 1})))
+		require.Equal(t, []string{"outbox:o-1:2"}, got.list())
+	},
+}
+
+// typedNil is an error whose method cannot be called.
+type typedNil struct{ text string }
+
+func (e *typedNil) Error() string { return e.text }

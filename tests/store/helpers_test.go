@@ -1,0 +1,373 @@
+package store_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+)
+
+// order is the engine's type in most tests.
+type order struct {
+	mongostore.Header
+	Total int      `json:"total"`
+	Notes []string `json:"notes,omitempty"`
+}
+
+func newOrder(id string) *order {
+	return &order{Header: mongostore.Header{ID: id, DefinitionID: "orders", Status: "RUNNING"}}
+}
+
+// event is what the tests emit.
+type event struct {
+	Kind string `json:"kind"`
+	N    int    `json:"n"`
+}
+
+func emit(events ...any) mongostore.Changes {
+	var ch mongostore.Changes
+	for _, e := range events {
+		ch.Emits = append(ch.Emits, mongostore.Emit{TargetID: "target", Event: e})
+	}
+	return ch
+}
+
+func arm(path string, fireAt float64) mongostore.TimerOp {
+	return mongostore.TimerOp{Path: path, FireAt: at(fireAt)}
+}
+
+func arms(ops ...mongostore.TimerOp) mongostore.Changes { return mongostore.Changes{Timers: ops} }
+
+// everything is a Changes with something of each kind.
+func (b *bundle) everything(eventID string) mongostore.Changes {
+	return mongostore.Changes{
+		Emits: []mongostore.Emit{
+			{TargetID: "bill-7", Event: event{"Billed", 1}}, {Event: event{"Logged", 2}}, {TargetID: "bill-8", Event: json.RawMessage(`{"as": "it is"}`)},
+		},
+		Spawns:    []mongostore.Spawn{{ChildID: "c1", RootPath: "Fork.A", Input: d("n", 1)}, {ChildID: "c2"}},
+		Timers:    []mongostore.TimerOp{{Path: "Pay.Wait", FireAt: b.clock.Now().Add(60e9)}, {Path: "Idle", FireAt: b.clock.Now().Add(5e9)}},
+		Processed: eventID,
+		Trace:     d("event_kind", "Start"),
+	}
+}
+
+// oneOfEach is a Changes with one thing of each kind.
+func oneOfEach(eventID string) mongostore.Changes {
+	return mongostore.Changes{
+		Emits:     []mongostore.Emit{{TargetID: "bill-7", Event: event{"Billed", 1}}},
+		Spawns:    []mongostore.Spawn{{ChildID: "child-" + eventID, RootPath: "Fork.A", Input: d("n", 1)}},
+		Timers:    []mongostore.TimerOp{arm("Pay.Wait", 1.8e9)},
+		Processed: eventID,
+		Trace:     d("event_kind", "Paid"),
+	}
+}
+
+// add1 counts up and emits.
+func add1(o *order) func(*mongostore.Changes) error {
+	return func(ch *mongostore.Changes) error {
+		o.Total++
+		ch.Emits = append(ch.Emits, mongostore.Emit{Event: event{"Added", o.Total}})
+		return nil
+	}
+}
+
+// child is a value to create one from.
+func child() *order {
+	return &order{Header: mongostore.Header{DefinitionID: "children", Status: "PENDING"}, Total: 5}
+}
+
+// spawned is a parent that asks for a child, and the entry that says so.
+func (b *bundle) spawned(t *testing.T, parent, child string) mongostore.SpawnEntry {
+	t.Helper()
+	b.create(t, parent, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: child, RootPath: "Fork.A", Input: d("amount", 5)}}})
+	spawns := b.spawns(t, 0)
+	return spawns[len(spawns)-1]
+}
+
+// harel is a document as harel writes it.
+func harel(id, data string, timers bson.D) bson.D {
+	return d("_id", id, "definition_id", "M", "version", 2, "data", data, "outbox", bson.A{}, "spawns", bson.A{}, "trace", bson.A{},
+		"processed", bson.A{}, "timers", timers)
+}
+
+// seconds is a time as documents hold it.
+func seconds(at time.Time) float64 { return float64(at.UnixMicro()) / 1e6 }
+
+func at(seconds float64) time.Time { return time.UnixMicro(int64(seconds * 1e6)).UTC() }
+
+// d is a document of keys and values in turn.
+func d(pairs ...any) bson.D {
+	doc := bson.D{}
+	for i := 0; i < len(pairs); i += 2 {
+		doc = append(doc, bson.E{Key: pairs[i].(string), Value: pairs[i+1]})
+	}
+	return doc
+}
+
+// numbered gives n ids with a prefix, in order.
+func numbered(prefix string, n int) []string {
+	ids := make([]string, n)
+	for i := range ids {
+		ids[i] = fmt.Sprintf("%s%03d", prefix, i)
+	}
+	return ids
+}
+
+var nan = math.NaN()
+
+// names writes timers as execution:path@time.
+func names(timers []mongostore.Timer) []string {
+	list := []string{}
+	for _, tm := range timers {
+		list = append(list, fmt.Sprintf("%s:%s@%v", tm.ExecutionID, tm.Path, seconds(tm.FireAt)))
+	}
+	return list
+}
+
+func idsOf(rows []mongostore.Summary) []string {
+	ids := []string{}
+	for _, row := range rows {
+		ids = append(ids, row.ID)
+	}
+	return ids
+}
+
+func outboxSeqs(entries []mongostore.OutboxEntry) []int64 {
+	list := []int64{}
+	for _, e := range entries {
+		list = append(list, e.Seq)
+	}
+	return list
+}
+
+func leasedIDs(leases []*mongostore.Lease) []string {
+	ids := []string{}
+	for _, l := range leases {
+		ids = append(ids, l.ExecutionID)
+	}
+	return ids
+}
+
+// values gives the elements of an array; none where there is none.
+func values(t *testing.T, doc bson.Raw, field string) []bson.RawValue {
+	t.Helper()
+	arr, ok := doc.Lookup(field).ArrayOK()
+	if !ok {
+		return nil
+	}
+	all, err := arr.Values()
+	require.NoError(t, err)
+	return all
+}
+
+// seqs gives the numbers in an array of a document.
+func seqs(t *testing.T, doc bson.Raw, field string) []int64 {
+	t.Helper()
+	numbers := []int64{}
+	for _, v := range values(t, doc, field) {
+		numbers = append(numbers, v.Document().Lookup("seq").AsInt64())
+	}
+	return numbers
+}
+
+// texts gives the strings in an array of a document.
+func texts(t *testing.T, doc bson.Raw, field string) []string {
+	t.Helper()
+	list := []string{}
+	for _, v := range values(t, doc, field) {
+		list = append(list, v.StringValue())
+	}
+	return list
+}
+
+// timersOf gives the stored timers of a document by their stored keys.
+func timersOf(t *testing.T, doc bson.Raw) map[string]float64 {
+	t.Helper()
+	elements, err := doc.Lookup("timers").Document().Elements()
+	require.NoError(t, err)
+	timers := map[string]float64{}
+	for _, e := range elements {
+		timers[e.Key()] = e.Value().AsFloat64()
+	}
+	return timers
+}
+
+// indexes gives the trace indexes of a document.
+func indexes(t *testing.T, doc bson.Raw) []int64 {
+	t.Helper()
+	list := []int64{}
+	for _, v := range values(t, doc, "trace") {
+		list = append(list, v.Document().Lookup("index").AsInt64())
+	}
+	return list
+}
+
+// fields are the keys of a document in order.
+func fields(t *testing.T, doc bson.Raw) []string {
+	t.Helper()
+	elements, err := doc.Elements()
+	require.NoError(t, err)
+	keys := make([]string, 0, len(elements))
+	for _, e := range elements {
+		keys = append(keys, e.Key())
+	}
+	return slices.Clip(keys)
+}
+
+// damageLog is what OnDamaged was told.
+type damageLog struct {
+	mu   sync.Mutex
+	list []mongostore.DamagedError
+}
+
+func (d *damageLog) add(err *mongostore.DamagedError) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.list = append(d.list, *err)
+}
+
+// take gives what was told since the last take, as sorted "id field" lines
+// without repetition.
+func (d *damageLog) take() []string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	lines := []string{}
+	for _, e := range d.list {
+		lines = append(lines, e.ExecutionID+" "+e.Field)
+	}
+	d.list = nil
+	slices.Sort(lines)
+	return slices.Compact(lines)
+}
+
+// lockedBuffer takes the log lines of many goroutines.
+type lockedBuffer struct {
+	mu  sync.Mutex
+	buf bytes.Buffer
+}
+
+func (l *lockedBuffer) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.buf.Write(p)
+}
+
+// Reset forgets the lines.
+func (l *lockedBuffer) Reset() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.buf.Reset()
+}
+
+func (l *lockedBuffer) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.buf.String()
+}
+
+type fixedClock struct{ at time.Time }
+
+func (c fixedClock) Now() time.Time { return c.at }
+
+// together runs n goroutines that begin at the same moment, and waits for them.
+func together(n int, work func(i int)) {
+	var wg sync.WaitGroup
+	start := make(chan struct{})
+	for i := range n {
+		wg.Go(func() {
+			<-start
+			work(i)
+		})
+	}
+	close(start)
+	wg.Wait()
+}
+
+// assertNoError is for goroutines, which must not end the test; it reports whether
+// all is well.
+func assertNoError(t *testing.T, err error) bool {
+	t.Helper()
+	if err != nil {
+		t.Errorf("unexpected error: %v", err)
+	}
+	return err == nil
+}
+
+func requireInvalid(t *testing.T, err error, field string) {
+	t.Helper()
+	var invalid *mongostore.ValidationError
+	require.ErrorAs(t, err, &invalid)
+	require.Equal(t, field, invalid.Field)
+	require.NotEmpty(t, invalid.Reason)
+	require.ErrorIs(t, err, mongostore.ErrInvalid)
+}
+
+func requireDamaged(t *testing.T, err error, id, field string) {
+	t.Helper()
+	var damaged *mongostore.DamagedError
+	require.ErrorAs(t, err, &damaged)
+	require.Equal(t, id+" "+field, damaged.ExecutionID+" "+damaged.Field, damaged.Reason)
+	require.NotEmpty(t, damaged.Reason)
+	require.ErrorIs(t, err, mongostore.ErrDamaged)
+}
+
+// requireConflict checks the facts and the sentinels that they stand for.
+func requireConflict(t *testing.T, err error, want mongostore.ConflictError) {
+	t.Helper()
+	var conflict *mongostore.ConflictError
+	require.ErrorAs(t, err, &conflict)
+	require.Equal(t, want, *conflict)
+	require.ErrorIs(t, err, mongostore.ErrConflict)
+	if want.Expected == 0 && want.Actual != 0 {
+		require.ErrorIs(t, err, mongostore.ErrExists)
+	} else {
+		require.NotErrorIs(t, err, mongostore.ErrExists)
+	}
+	if want.Actual == 0 {
+		require.ErrorIs(t, err, mongostore.ErrNotFound)
+	} else {
+		require.NotErrorIs(t, err, mongostore.ErrNotFound)
+	}
+}
+
+func requireLost(t *testing.T, err error, ids ...string) {
+	t.Helper()
+	var lost *mongostore.LeaseLostError
+	require.ErrorAs(t, err, &lost)
+	require.Equal(t, ids, lost.IDs)
+	require.ErrorIs(t, err, mongostore.ErrLeaseLost)
+}
+
+// setting is a number from the environment.
+func setting(t *testing.T, name string, otherwise int) int {
+	t.Helper()
+	text := strings.TrimSpace(os.Getenv(name))
+	if text == "" {
+		return otherwise
+	}
+	n, err := strconv.Atoi(text)
+	require.NoError(t, err, name)
+	return n
+}
+
+// seed is what random choices are made from. MONGOSTORE_TEST_SEED makes them again.
+func seed(t *testing.T) uint64 {
+	t.Helper()
+	const name = "MONGOSTORE_TEST_SEED"
+	n := setting(t, name, int(rand.Uint32()))
+	t.Logf("%s=%d", name, n)
+	return uint64(n)
+}

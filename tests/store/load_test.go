@@ -1,0 +1,50 @@
+package store_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseLoad: what a read finds, and what it leaves in the caller's value.
+func exerciseLoad(t *testing.T, h *harness) {
+	run(t, h.withIndexes, loadTests)
+}
+
+var loadTests = tests{
+	"KnowsNothingOfAnUnknownExecution": func(t *testing.T, b *bundle) {
+		require.NoError(t, b.store.AppendTrace(t.Context(), "stub", d("n", 1)))
+		for _, id := range []string{"unknown", "stub"} {
+			member, err := b.store.IsProcessed(t.Context(), id, "ev-1")
+			require.NoError(t, err)
+			require.False(t, member)
+			o := newOrder("mine")
+			o.Total = 5
+			before := *o
+			seen, err := b.store.LoadForEvent(t.Context(), id, "ev-1", o)
+			require.ErrorIs(t, err, mongostore.ErrNotFound)
+			require.False(t, seen)
+			err = b.store.Load(t.Context(), id, o)
+			require.ErrorIs(t, err, mongostore.ErrNotFound)
+			require.ErrorContains(t, err, id)
+			require.Equal(t, before, *o, "untouched")
+		}
+	},
+
+	"WithoutAServerWaitsForOneOnce": func(t *testing.T, _ *bundle) {
+		client := mongotest.Connect(t, "mongodb://127.0.0.1:1/?serverSelectionTimeoutMS=2000")
+		store, err := mongostore.New(client, mongostore.Config{})
+		require.NoError(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), 3900*time.Millisecond)
+		defer cancel()
+		err = store.Load(ctx, "o", newOrder("o"))
+		require.True(t, mongoerr.NeverSent(err), "%v", err)
+		require.NoError(t, ctx.Err(), "it looked for a server twice")
+	},
+}

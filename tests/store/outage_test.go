@@ -1,0 +1,219 @@
+package store_test
+
+import (
+	"errors"
+	"log/slog"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseOutage: a receiver may be away for days, and processes may die meanwhile.
+func exerciseOutage(t *testing.T, h *harness) {
+	run(t, h.withIndexes, outageTests)
+}
+
+// outage is a receiver that is away, and a relay that is told nothing but its handlers.
+func (b *bundle) outage(t *testing.T) (*deliveries, *mongostore.Relay) {
+	t.Helper()
+	got := &deliveries{fail: func(mongostore.Entry, int) error { return errors.New("the receiver is away") }}
+	r, err := b.store.NewRelay(got.handlers(), mongostore.RelayConfig{})
+	require.NoError(t, err)
+	return got, r
+}
+
+// diesOf claims the one execution that is due, as a process does that dies then.
+func (b *bundle) diesOf(t *testing.T, times int) {
+	t.Helper()
+	for range times {
+		b.claimOnly(t)
+		b.clock.Advance(time.Minute)
+	}
+}
+
+// fails drains some times, an hour between two of them.
+func (b *bundle) fails(t *testing.T, r *mongostore.Relay, times int) {
+	t.Helper()
+	for range times {
+		require.Zero(t, drain(t, r))
+		b.clock.Advance(time.Hour)
+	}
+}
+
+var outageTests = tests{
+	"OfADayLosesNothingAndKeepsTheOrder": func(t *testing.T, b *bundle) {
+		var log lockedBuffer
+		var sent mongotest.Commands
+		client := b.server.Client(t, append([]*options.ClientOptions{options.Client().SetMonitor(sent.Monitor())}, b.opts...)...)
+		b.store = b.on(t, client, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+		executions := numbered("o-", b.rounds(1000))
+		for _, id := range executions {
+			b.create(t, id, emit("1", "2", "3"))
+		}
+		got, r := b.outage(t)
+		sent.Reset()
+		require.Zero(t, drain(t, r))
+		b.byHand = true
+		_, err := b.executions.UpdateMany(t.Context(), d(), d("$set", d("lease.attempts", 587))) // as many as a day has
+		require.NoError(t, err)
+		b.clock.Advance(24 * time.Hour)
+		require.Zero(t, drain(t, r))
+		require.Less(t, len(sent.Commands()), len(got.list()), "less than one for each attempt")
+		require.Less(t, strings.Count(log.String(), "\n"), 50)
+
+		got.fail, got.ids = nil, nil
+		sent.Reset()
+		for range 3 { // a slow machine may lose a lease
+			b.clock.Advance(5 * time.Minute)
+			drain(t, r)
+		}
+		require.Less(t, len(sent.Commands()), 2*len(executions), "a backlog is acked together")
+		last, delivered := map[string]int{}, 0
+		for _, id := range got.list() {
+			colon := strings.LastIndex(id, ":")
+			number, err := strconv.Atoi(id[colon+1:])
+			require.NoError(t, err)
+			require.GreaterOrEqual(t, number, last[id[:colon]])
+			if number > last[id[:colon]] {
+				last[id[:colon]], delivered = number, delivered+1
+			}
+		}
+		require.Equal(t, 3*len(executions), delivered)
+		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
+	},
+
+	"OfAWeekIsGivenUp": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", emit("x"))
+		got, r := b.outage(t)
+		b.fails(t, r, 20)
+		b.clock.Advance(7*24*time.Hour - 21*time.Hour)
+		b.fails(t, r, 1)
+		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
+		require.Zero(t, drain(t, r))
+		require.Len(t, got.list(), 22)
+		letter := b.letters(t, mongostore.DeadLetterOptions{})[0]
+		require.Equal(t, "the receiver is away", letter.Cause)
+		require.Equal(t, 22, letter.Attempts)
+	},
+
+	"OneDeathAmongErrorsIsOne": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", emit("x"))
+		got, r := b.outage(t)
+		for range 3 {
+			b.fails(t, r, 20)
+			b.diesOf(t, 9)
+		}
+		got.fail = nil
+		require.Equal(t, 1, drain(t, r))
+	},
+
+	"TenDeathsInARowAreTooMany": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", emit("kills"))
+		got, r := b.outage(t)
+		b.fails(t, r, 20)
+		b.diesOf(t, 10)
+		require.Zero(t, drain(t, r))
+		require.Len(t, got.list(), 20, "it is not tried once more")
+		require.Equal(t, "attempts exhausted", b.letters(t, mongostore.DeadLetterOptions{})[0].Cause)
+	},
+
+	"AfterTwoDeathsAnExecutionIsWorkedAloneForAsLongAsALeaseLasts": func(t *testing.T, b *bundle) {
+		const lease = time.Second
+		b.create(t, "suspect", emit("x"))
+		b.diesOf(t, 2)
+		b.create(t, "other", emit("x"))
+		var alone time.Duration
+		other := make(chan bool, 1)
+		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
+			if e.(mongostore.OutboxEntry).ExecutionID == "other" {
+				other <- true
+				return nil
+			}
+			began := time.Now()
+			select {
+			case <-other:
+				alone = time.Since(began)
+				return nil
+			case <-time.After(time.Minute):
+				return errors.New("the other one has to wait for ever")
+			}
+		}}
+		require.Equal(t, 2, drain(t, b.relay(t, &got, mongostore.RelayConfig{LeaseFor: lease})))
+		require.Greater(t, alone, lease/2)
+	},
+
+	"AStopForgetsNeitherErrorsNorDeaths": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", emit("x"))
+		_, r := b.outage(t)
+		b.fails(t, r, 1)
+		since := b.doc(t, "o-1").Lookup("lease", "since").Double()
+		require.Equal(t, seconds(b.clock.Now().Add(-time.Hour)), since)
+		b.diesOf(t, 2)
+		require.NoError(t, b.store.Release(t.Context(), b.claimOnly(t)))
+		b.claimOnly(t)
+		lease := b.doc(t, "o-1").Lookup("lease").Document()
+		require.Equal(t, since, lease.Lookup("since").Double())
+		require.EqualValues(t, 2, lease.Lookup("deaths").AsInt64())
+	},
+
+	"IsCountedAnewForTheNextEntry": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", emit("1", "2"))
+		got, r := b.outage(t)
+		b.fails(t, r, 20)
+		b.diesOf(t, 2)
+		got.fail = func(e mongostore.Entry, _ int) error {
+			if e.EntryID() == "outbox:o-1:2" {
+				return errors.New("this one is away too")
+			}
+			return nil
+		}
+		require.Equal(t, 1, drain(t, r))
+		lease := b.doc(t, "o-1").Lookup("lease").Document()
+		require.Equal(t, seconds(b.clock.Now()), lease.Lookup("since").Double())
+		require.Zero(t, lease.Lookup("deaths").Type)
+	},
+
+	"IsCountedFromNowWhereAnOlderProcessHasTried": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", emit("x"))
+		_, r := b.outage(t)
+		b.fails(t, r, 12)
+		for _, since := range []any{nil, "yesterday", nan} {
+			b.set(t, "o-1", d("lease.since", since))
+			b.clock.Advance(30 * 24 * time.Hour)
+			require.Zero(t, drain(t, r))
+			require.Equal(t, seconds(b.clock.Now()), b.doc(t, "o-1").Lookup("lease", "since").Double())
+		}
+		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
+	},
+
+	"OfOneTimerIsNotCountedAgainstAnotherOfTheSameInstant": func(t *testing.T, b *bundle) {
+		fires := b.clock.Now().Add(time.Second)
+		b.create(t, "o-1", arms(mongostore.TimerOp{Path: "Bad", FireAt: fires}, mongostore.TimerOp{Path: "Good", FireAt: fires}))
+		b.clock.Advance(time.Second)
+		tried := 0
+		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
+			if e.(mongostore.Timer).Path == "Good" {
+				if tried++; tried > 1 {
+					return nil
+				}
+			}
+			return errors.New("not now")
+		}}
+		r := b.relay(t, &got, mongostore.RelayConfig{MaxAttempts: 3})
+		for range 6 {
+			drain(t, r)
+			b.clock.Advance(time.Second)
+		}
+		letters := b.letters(t, mongostore.DeadLetterOptions{})
+		require.Equal(t, "Bad", letters[0].Entry.(mongostore.Timer).Path)
+		require.Len(t, letters, 1, "the other one has failed once")
+		require.Equal(t, 2, tried)
+	},
+}

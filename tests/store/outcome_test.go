@@ -1,0 +1,475 @@
+package store_test
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	driver "go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseOutcome: the reply to a commit is lost, and the store finds out what became of it.
+func exerciseOutcome(t *testing.T, h *harness) {
+	h.run(t, outcomeTests)
+	if h.hasTransactions {
+		h.run(t, outcomeOnASetTests)
+	}
+}
+
+var outcomeTests = serverTests{
+	// Loses the reply to a first and to a later commit: each is told as it has landed.
+	"BH-01_TheReplyToACommitIsLost": func(t *testing.T, h *harness) {
+		b := h.bundle(t).behind(t)
+		o := newOrder("ord-1001")
+		for version, write := range []string{"insert", "update"} {
+			b.proxy.OnReply(mongotest.Once(mongotest.Cut, write))
+			ch := oneOfEach([]string{"ev-1", "ev-2"}[version])
+			res, err := b.store.Commit(t.Context(), o, ch)
+			require.NoError(t, err, write)
+			require.EqualValues(t, version+1, res.Version)
+			require.Equal(t, version+1, b.proxy.Replies().Cut, "the reply was lost")
+
+			in, err := b.direct.Inspect(t.Context(), o.ID)
+			require.NoError(t, err)
+			require.EqualValues(t, version+1, in.Summary.Version)
+			require.Len(t, in.Outbox, version+1)
+			require.Equal(t, res.OutboxSeqs[0], in.Outbox[version].Seq, "the result is that of the commit that landed")
+			require.Equal(t, version+1, in.Processed)
+			require.Len(t, in.Trace, version+1)
+		}
+	},
+
+	// Ends the caller's context while a commit is under way, before it is sent, and while
+	// nothing tells what became of it.
+	"BH-02_TheContextEndsInTheMiddleOfACommit": func(t *testing.T, h *harness) {
+		t.Run("and the reading back finds it", func(t *testing.T) {
+			t.Parallel()
+			b := h.bundle(t).behind(t)
+			ctx := b.endsWithTheWrite(t, 500*time.Millisecond)
+			o := newOrder("ord-1002")
+			res, err := b.store.Commit(ctx, o, mongostore.Changes{})
+			require.NoError(t, err)
+			require.EqualValues(t, 1, res.Version)
+			require.EqualValues(t, 1, b.load(t, "ord-1002").Version)
+		})
+		t.Run("and nothing answers in time", func(t *testing.T) {
+			t.Parallel()
+			b := h.bundle(t).behind(t, quick)
+			ctx := b.endsWithTheWrite(t, time.Second)
+			o := newOrder("ord-1002")
+			_, err := b.store.Commit(ctx, o, mongostore.Changes{})
+			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
+			require.ErrorIs(t, err, context.Canceled)
+			require.Zero(t, o.Version)
+			b.proxy.OnReply(nil)
+			b.awaitVersion(t, "ord-1002", 1)
+			b.commitOn(t, "ord-1002", 1)
+			stale := newOrder("ord-1002")
+			_, err = b.store.Commit(t.Context(), stale, mongostore.Changes{})
+			require.ErrorIs(t, err, mongostore.ErrExists)
+		})
+		t.Run("before it is sent", func(t *testing.T) {
+			t.Parallel()
+			b := h.bundle(t).behind(t)
+			ctx, cancel := context.WithCancel(t.Context())
+			cancel()
+			_, err := b.store.Commit(ctx, newOrder("o"), mongostore.Changes{})
+			require.ErrorIs(t, err, context.Canceled)
+			require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
+			require.Zero(t, b.proxy.Seen("insert"))
+		})
+	},
+
+	// Lets the server get a write twice, so that the first is in the way of the second. Then the
+	// caller's ctx ends while another call has the only connection, so that nobody can be asked.
+	"AWriteThatIsInItsOwnWayHasLanded": func(t *testing.T, h *harness) {
+		for _, command := range []string{"insert", "update"} {
+			bundle, o := h.bundle(t), newOrder("o")
+			if command == "update" {
+				bundle.commit(t, o, mongostore.Changes{})
+			}
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			queued := make(chan struct{}, 100)
+			pool := &driver.PoolMonitor{Event: func(e *driver.PoolEvent) {
+				if e.Type == driver.ConnectionCheckOutStarted {
+					queued <- struct{}{}
+				}
+			}}
+			var client *mongo.Client
+			refused := func(_ context.Context, e *driver.CommandSucceededEvent) {
+				if e.CommandName != command {
+					return
+				}
+				for len(queued) > 0 {
+					<-queued
+				}
+				go func() { _ = client.Ping(t.Context(), nil) }()
+				<-queued
+				cancel()
+			}
+			opts := options.Client().SetRetryWrites(false).SetMaxPoolSize(1).SetPoolMonitor(pool).SetMonitor(&driver.CommandMonitor{Succeeded: refused})
+			proxy := mongotest.NewProxy(t, bundle.server.Addr(t))
+			client = bundle.server.Client(t, mongotest.Through(proxy), opts)
+			store := bundle.on(t, client, func(*mongostore.Config) {})
+			proxy.OnRequest(mongotest.Always(mongotest.Twice, command))
+			proxy.OnReply(mongotest.Always(mongotest.Delay(200*time.Millisecond), "ping"))
+			_, err := store.Commit(ctx, o, mongostore.Changes{})
+			require.NoError(t, err, "it has landed")
+			require.EqualValues(t, o.Version, bundle.load(t, "o").Version)
+		}
+	},
+
+	// Holds a write back and closes its connection. It lands once, whether it comes before,
+	// between or after what the store sends again.
+	"AHeldWriteLandsOnce": func(t *testing.T, h *harness) {
+		for name, releaseAt := range map[string]string{
+			"before the read back":      "find",
+			"before the resend":         "resend",
+			"after the resend":          "end",
+			"first and after the end":   "end",
+			"first and before its twin": "resend",
+		} {
+			first := name[:5] == "first"
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				b := h.bundle(t).behind(t)
+				o := newOrder("o")
+				write, old := "insert", int64(0)
+				if !first {
+					_, err := b.direct.Commit(t.Context(), o, mongostore.Changes{})
+					require.NoError(t, err)
+					write, old = "update", 1
+				}
+				release := make(chan struct{})
+				letGo := sync.OnceFunc(func() { close(release); b.awaitVersion(t, "o", old+1) })
+				var held atomic.Bool // before that, the numbers are asked for
+				b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+					switch {
+					case m.Command == write && m.N == 1:
+						held.Store(true)
+						return mongotest.Strand(release)
+					case m.Command == "find" && releaseAt == "find" && held.Load(), m.Command == write && releaseAt == "resend":
+						letGo()
+					}
+					return mongotest.Pass
+				})
+				res, err := b.store.Commit(t.Context(), o, oneOfEach("e"))
+				require.NoError(t, err)
+				require.Equal(t, old+1, res.Version)
+				letGo()
+				in, err := b.direct.Inspect(t.Context(), "o")
+				require.NoError(t, err)
+				require.Equal(t, old+1, in.Summary.Version)
+				require.Len(t, in.Outbox, 1)
+				require.Equal(t, res.OutboxSeqs[0], in.Outbox[0].Seq)
+				require.Equal(t, 1, in.Processed)
+			})
+		}
+	},
+
+	// Loses the request or the reply of a third commit, and lets others write to the execution
+	// or delete it before the store looks what became of it.
+	"WhatOthersDidWhileTheOutcomeWasOpen": func(t *testing.T, h *harness) {
+		commits := func(n int) func(*testing.T, *behind) {
+			return func(t *testing.T, b *behind) { b.commitOn(t, "o", n) }
+		}
+		foreign := func(t *testing.T, b *behind) { b.foreignCommit(t, "o") }
+		deleted := func(version int64) func(*testing.T, *behind) {
+			return func(t *testing.T, b *behind) {
+				assertNoError(t, b.direct.Delete(context.Background(), "o", version))
+			}
+		}
+		anew := func(deletedAt int64, version int) func(*testing.T, *behind) { // another one is made under the id
+			return func(t *testing.T, b *behind) {
+				deleted(deletedAt)(t, b)
+				_, err := b.direct.Commit(context.Background(), newOrder("o"), mongostore.Changes{})
+				assertNoError(t, err)
+				b.commitOn(t, "o", version-1)
+			}
+		}
+		landed, lost := mongotest.Cut, mongotest.Pass // what becomes of the reply; the request is cut where that passes
+		for name, c := range map[string]struct {
+			reply     mongotest.Action
+			meanwhile func(t *testing.T, b *behind)
+			want      error // nil: success
+		}{
+			"another commit on top":                                   {landed, commits(1), nil},
+			"seven commits on top":                                    {landed, commits(7), nil},
+			"so many commits on top that nobody can tell":             {landed, commits(8), mongostore.ErrUnknownOutcome},
+			"a foreign commit on top":                                 {landed, foreign, nil},
+			"two others instead of ours":                              {lost, commits(2), mongostore.ErrConflict},
+			"a foreign commit instead of ours":                        {lost, foreign, mongostore.ErrConflict},
+			"deleted with ours in it":                                 {landed, deleted(3), mongostore.ErrUnknownOutcome},
+			"deleted with ours in it, another at its version":         {landed, anew(3, 3), mongostore.ErrUnknownOutcome},
+			"deleted with ours in it, another eight versions further": {landed, anew(3, 10), mongostore.ErrUnknownOutcome},
+			"deleted before ours":                                     {lost, deleted(2), mongostore.ErrUnknownOutcome},
+			"deleted and made again to the same version":              {lost, anew(2, 2), mongostore.ErrUnknownOutcome},
+		} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				b := h.bundle(t).behind(t)
+				o := newOrder("o")
+				for range 2 {
+					_, err := b.direct.Commit(t.Context(), o, mongostore.Changes{})
+					require.NoError(t, err)
+				}
+				meanwhile := sync.OnceFunc(func() { c.meanwhile(t, b) })
+				if c.reply == landed {
+					b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
+				}
+				b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+					switch {
+					case m.Command == "update" && m.N == 1 && c.reply == lost:
+						return mongotest.Cut
+					case m.Command == "find":
+						meanwhile()
+					}
+					return mongotest.Pass
+				})
+				res, err := b.store.Commit(t.Context(), o, mongostore.Changes{})
+				if c.want == nil {
+					require.NoError(t, err)
+					require.EqualValues(t, 3, res.Version)
+					return
+				}
+				require.ErrorIs(t, err, c.want)
+				require.EqualValues(t, 2, o.Version)
+				if !errors.Is(c.want, mongostore.ErrConflict) {
+					require.NotErrorIs(t, err, mongostore.ErrConflict)
+					return
+				}
+				b.commitOn(t, "o", 10)
+				_, err = b.store.Commit(t.Context(), o, mongostore.Changes{})
+				require.ErrorIs(t, err, mongostore.ErrConflict, "what is known stays known")
+			})
+		}
+	},
+
+	// Loses a commit to a document whose outbox is null. What is sent again is refused for
+	// that, and sent once more to the mended document: a lost reply to this is no verdict.
+	"AnOpenOutcomeSurvivesTheMendingOfTheDocument": func(t *testing.T, h *harness) {
+		b := h.bundle(t).behind(t)
+		o := b.create(t, "o")
+		b.set(t, "o", d("outbox", nil))
+		b.proxy.OnRequest(mongotest.Once(mongotest.Cut, "update"))
+		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "update" && m.N == 3 { // the first was lost, the second refused
+				return mongotest.Cut
+			}
+			return mongotest.Pass
+		})
+		res, err := b.store.Commit(t.Context(), o, mongostore.Changes{Emits: []mongostore.Emit{{Event: 1}}})
+		require.NoError(t, err)
+		require.EqualValues(t, 2, res.Version)
+		require.Equal(t, 1, b.proxy.Replies().Cut)
+		require.Len(t, b.inspect(t, "o").Outbox, 1)
+	},
+
+	// Lets the server write, and say that it could not wait for the write concern.
+	"AWriteConcernErrorIsAnOpenOutcome": func(t *testing.T, h *harness) {
+		b := h.bundle(t)
+		store := b.on(t, h.server.Client(t, options.Client().SetAppName(b.database)), func(*mongostore.Config) {})
+		o := b.create(t, "o")
+		clear := h.fail(t, mongotest.FailPoint{Commands: []string{"update"}, AppName: b.database, Times: 1,
+			WriteConcernError: d("code", 100, "errmsg", "made")})
+		defer clear()
+		res, err := store.Commit(t.Context(), o, oneOfEach("e"))
+		require.NoError(t, err, "the write is there")
+		require.EqualValues(t, 2, res.Version)
+		require.Len(t, b.inspect(t, "o").Outbox, 1)
+	},
+
+	// Loses the reply to a commit, lets the store see that it has landed, and then takes it out
+	// of the document, as a standalone does that is killed before its journal is written: what
+	// is acknowledged must be there.
+	"ACommitThatWasSeenAndThenLostIsSentAgain": func(t *testing.T, h *harness) {
+		for name, after := range map[string]mongotest.Action{"while the store waits": mongotest.Pass, "and the connection too": mongotest.Cut} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				b := h.bundle(t).behind(t)
+				o := b.create(t, "o", oneOfEach("ev-1"))
+				before := b.doc(t, "o")
+				var updates atomic.Int64
+				var lost atomic.Bool
+				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
+				b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+					if m.Command != "update" || updates.Add(1) != 2 { // the second waits for the journal
+						return mongotest.Pass
+					}
+					lost.Store(b.lose(t, before))
+					return after
+				})
+
+				res, err := b.store.Commit(t.Context(), o, oneOfEach("ev-2"))
+				require.NoError(t, err)
+				require.True(t, lost.Load(), "it had landed, and was lost")
+				require.EqualValues(t, 2, res.Version)
+				in := b.inspect(t, "o")
+				require.EqualValues(t, 2, in.Summary.Version)
+				require.Len(t, in.Outbox, 2)
+				require.Equal(t, res.OutboxSeqs[0], in.Outbox[1].Seq)
+			})
+		}
+	},
+
+	// Loses the reply to a commit, and lets the server refuse the first read that asks for it.
+	"AReadBackThatTheServerRefusesIsRepeated": func(t *testing.T, h *harness) {
+		b := h.bundle(t)
+		lossy := b.through(t, options.Client().SetAppName(b.database).SetRetryReads(false).SetRetryWrites(false))
+		o := b.create(t, "o")
+		const notAvailableYet = 134 // ReadConcernMajorityNotAvailableYet
+		h.fail(t, mongotest.FailPoint{Commands: []string{"find"}, AppName: b.database, Times: 1, ErrorCode: notAvailableYet})
+		lossy.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
+		res, err := lossy.store.Commit(t.Context(), o, mongostore.Changes{})
+		require.NoError(t, err)
+		require.EqualValues(t, 2, res.Version)
+		require.Equal(t, 2, lossy.proxy.Seen("find"), "the first was refused")
+	},
+
+	// Loses the reply and cuts all connections, and lets the server be reached again while the
+	// caller still waits.
+	"ACommitWhoseServerIsBackInTimeIsSettled": func(t *testing.T, h *harness) {
+		b := h.bundle(t).behind(t, quick)
+		o := newOrder("o")
+		for version, write := range []string{"insert", "update"} {
+			b.leaves(write, away)
+			res, err := b.store.Commit(in20s(t), o, mongostore.Changes{})
+			require.NoError(t, err, write)
+			require.EqualValues(t, version+1, res.Version)
+		}
+		require.EqualValues(t, 2, b.load(t, "o").Version)
+	},
+
+	"AnUpdateWhoseServerIsBackInTimeLandsOnce": func(t *testing.T, h *harness) {
+		b := h.bundle(t).behind(t, quick)
+		b.create(t, "o")
+		b.leaves("update", away)
+		runs := 0
+		var o order
+		res, err := b.store.Update(in20s(t), "o", &o, mongostore.UpdateOptions{}, func(*mongostore.Changes) error {
+			runs++
+			o.Total++
+			return nil
+		})
+		require.NoError(t, err)
+		require.EqualValues(t, 2, res.Version)
+		require.Equal(t, 1, runs)
+		require.Equal(t, 1, b.load(t, "o").Total)
+	},
+
+	// Acks timers in a commit, once with a lost reply, whose paths a projection would take for
+	// its own operators.
+	"TheAckOfATimerWhosePathHasADollar": func(t *testing.T, h *harness) {
+		for _, path := range []string{"$pay", "$", "$[]", "$slice", "a.$.b"} {
+			t.Run(path, func(t *testing.T) {
+				t.Parallel()
+				b := h.bundle(t).behind(t)
+				armed := arms(arm(path, 5))
+				ack := mongostore.Changes{Acks: []mongostore.Entry{mongostore.Timer{ExecutionID: "o", Path: path, FireAt: at(5)}}}
+				o := b.create(t, "o", armed)
+				stale := *o
+				_, err := b.store.Commit(t.Context(), o, ack)
+				require.NoError(t, err)
+				require.Empty(t, b.inspect(t, "o").Timers)
+				_, err = b.store.Commit(t.Context(), &stale, ack)
+				require.ErrorIs(t, err, mongostore.ErrConflict)
+				_, err = b.store.Commit(t.Context(), o, ack)
+				require.NoError(t, err, "the timer is gone already")
+
+				b.commit(t, o, armed)
+				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
+				_, err = b.store.Commit(t.Context(), o, ack)
+				require.NoError(t, err, "a lost reply is settled")
+				require.EqualValues(t, 1, b.proxy.Replies().Cut)
+				require.Equal(t, o.Version, b.load(t, "o").Version)
+				require.Empty(t, b.inspect(t, "o").Timers)
+			})
+		}
+	},
+
+	// Keeps the only connection of a client busy, so that a commit waits for it until its
+	// context ends.
+	"ACommitThatGetsNoConnectionWasNotSent": func(t *testing.T, h *harness) {
+		b := h.bundle(t).through(t, options.Client().SetMaxPoolSize(1))
+		o := b.create(t, "o")
+		release := make(chan struct{})
+		busy := holdOnce(b.proxy, "find", release)
+		read := make(chan error)
+		go func() {
+			_, err := b.store.Inspect(t.Context(), "o")
+			read <- err
+		}()
+		<-busy
+		short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		_, err := b.store.Commit(short, o, mongostore.Changes{})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
+		close(release)
+		require.NoError(t, <-read)
+		require.EqualValues(t, 2, b.commit(t, o, mongostore.Changes{}).Version)
+	},
+}
+
+// outcomeOnASetTests need a driver that repeats writes by itself, or members that are missing.
+var outcomeOnASetTests = serverTests{
+	// Loses the reply to a first commit while others finish and delete the execution. The driver
+	// repeats the write under its old number, which tells the server that it is the same one.
+	"AFirstCommitIsNotRepeatedAfterItsExecutionIsDone": func(t *testing.T, h *harness) {
+		b := h.bundle(t).through(t, options.Client())
+		cut := mongotest.Once(mongotest.Cut, "insert")
+		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+			action := cut(m)
+			if action != mongotest.Pass {
+				assertNoError(t, b.direct.Delete(context.Background(), "o", 1))
+			}
+			return action
+		})
+		_, err := b.store.Commit(t.Context(), newOrder("o"), oneOfEach("ev-1"))
+		require.NoError(t, err)
+		require.Equal(t, 1, b.proxy.Replies().Cut)
+		require.ErrorIs(t, b.direct.Load(t.Context(), "o", &order{}), mongostore.ErrNotFound)
+	},
+
+	// Asks for members that the set does not have. The server writes, and says at once that it
+	// cannot wait for them.
+	"AWriteConcernThatIsNeverMet": func(t *testing.T, h *harness) {
+		for name, w := range map[string]any{"UnsatisfiableWriteConcern": 5, "UnknownReplWriteConcern": "nowhere"} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				b := h.bundle(t)
+				step := mongostore.Changes{Trace: d("a", 1)} // no numbers: the commit itself is what fails
+				store := b.with(t, func(c *mongostore.Config) { c.WriteConcern = &writeconcern.WriteConcern{W: w} })
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				o := newOrder("o")
+				for version := range 2 { // an insert and an update
+					_, err := store.Commit(ctx, o, step)
+					require.ErrorContains(t, err, name)
+					require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
+					require.EqualValues(t, version, o.Version)
+					require.EqualValues(t, version+1, b.commit(t, o, step).Version, "the same once more")
+				}
+				_, err := store.Commit(ctx, o, oneOfEach("e"))
+				require.ErrorContains(t, err, name, "the numbers fail in the same way")
+				require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
+				require.NoError(t, ctx.Err())
+				require.Len(t, indexes(t, b.doc(t, "o")), 2, "each has landed once")
+				err = store.AppendTrace(ctx, "o", d("a", 2))
+				require.ErrorContains(t, err, name)
+				require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
+			})
+		}
+	},
+}

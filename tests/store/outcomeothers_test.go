@@ -1,0 +1,263 @@
+package store_test
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseOutcomeOfOthers: the reply to another call than a commit is lost.
+func exerciseOutcomeOfOthers(t *testing.T, h *harness) {
+	h.run(t, otherOutcomeTests)
+	if h.hasTransactions {
+		h.run(t, otherOutcomeOnASetTests)
+	}
+}
+
+// makeAnew deletes o if it is still there, and makes it anew at the same version.
+func (b *behind) makeAnew(t *testing.T) {
+	_ = b.direct.Delete(context.Background(), "o", 1)
+	_, err := b.direct.Commit(context.Background(), newOrder("o"), emit("new life"))
+	assertNoError(t, err)
+}
+
+var otherOutcomeTests = serverTests{
+	// Loses the first delete, and lets others delete the execution and make it anew once the
+	// store has looked what became of it.
+	"ADeleteLeavesAloneWhatIsMadeAnewAfterItsFirstLook": func(t *testing.T, h *harness) {
+		for name, second := range map[string]struct{ request, reply mongotest.Action }{
+			"before the second delete":           {mongotest.Pass, mongotest.Pass},
+			"after the second, its reply lost":   {mongotest.Pass, mongotest.Cut},
+			"after the second, its request lost": {mongotest.Cut, mongotest.Pass},
+		} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				b := h.bundle(t).behind(t)
+				b.create(t, "o")
+				var again sync.Once
+				anew := func() { again.Do(func() { b.makeAnew(t) }) }
+				b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+					switch {
+					case m.Command == "delete" && m.N == 1:
+						return mongotest.Cut // so that the old one still stands at the first look
+					case m.Command == "delete" && m.N == 2:
+						if second.reply == mongotest.Pass {
+							anew()
+						}
+						return second.request
+					}
+					return mongotest.Pass
+				})
+				b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+					if m.Command == "delete" && second.reply != mongotest.Pass {
+						anew()
+						return mongotest.Cut
+					}
+					return mongotest.Pass
+				})
+				require.NoError(t, b.store.Delete(t.Context(), "o", 1), "the one to delete is gone")
+				require.Len(t, b.inspect(t, "o").Outbox, 1, "the new one stands")
+			})
+		}
+	},
+
+	// Loses the reply to a delete, and makes the execution anew at once. The store cannot tell
+	// it from the old one, and deletes it as the doc comment of Delete says.
+	"ADeleteCannotTellWhatIsMadeAnewBeforeItsFirstLook": func(t *testing.T, h *harness) {
+		b := h.bundle(t).behind(t)
+		b.create(t, "o")
+		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "delete" && m.N == 1 {
+				b.makeAnew(t)
+				return mongotest.Cut
+			}
+			return mongotest.Pass
+		})
+		require.NoError(t, b.store.Delete(t.Context(), "o", 1))
+		require.ErrorIs(t, b.direct.Load(t.Context(), "o", &order{}), mongostore.ErrNotFound)
+	},
+
+	// Loses a delete, with a commit on top that shows that it has not landed.
+	"ADeleteThatWasTooLateConflicts": func(t *testing.T, h *harness) {
+		b := h.bundle(t).behind(t)
+		b.create(t, "o")
+		b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "delete" && m.N == 1 {
+				b.commitOn(t, "o", 1)
+				return mongotest.Cut
+			}
+			return mongotest.Pass
+		})
+		require.ErrorIs(t, b.store.Delete(t.Context(), "o", 1), mongostore.ErrConflict)
+		require.EqualValues(t, 2, b.load(t, "o").Version)
+	},
+
+	// Loses the reply to the delete of a counter that harel keeps beside the execution. The
+	// execution is gone by then, so that is no failure.
+	"ALostReplyForTheTraceCounterDoesNotFailADelete": func(t *testing.T, h *harness) {
+		b := h.bundle(t).behind(t)
+		b.create(t, "o")
+		_, err := b.counters.InsertOne(t.Context(), d("_id", "trace:o", "n", 3))
+		require.NoError(t, err)
+		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "delete" && m.N == 2 {
+				return mongotest.Cut
+			}
+			return mongotest.Pass
+		})
+		require.NoError(t, b.store.Delete(t.Context(), "o", 1))
+		require.Equal(t, 1, b.proxy.Replies().Cut, "the counter's reply was lost")
+		require.ErrorIs(t, b.direct.Load(t.Context(), "o", &order{}), mongostore.ErrNotFound)
+	},
+
+	// Loses the reply to a delete, and the server with it, for good or for a while.
+	"ADeleteWhoseServerGoesAway": func(t *testing.T, h *harness) {
+		b := h.bundle(t).behind(t, quick)
+		for id, c := range map[string]struct {
+			away time.Duration
+			want error
+		}{"for good": {0, mongostore.ErrUnknownOutcome}, "and is back in time": {away, nil}} {
+			b.proxy.Refuse(false)
+			b.create(t, id)
+			b.leaves("delete", c.away)
+			ctx := t.Context()
+			if c.want == nil {
+				ctx = in20s(t)
+			}
+			require.ErrorIs(t, b.store.Delete(ctx, id, 1), c.want, id)
+			require.ErrorIs(t, b.direct.Load(t.Context(), id, &order{}), mongostore.ErrNotFound, "it has landed")
+		}
+	},
+
+	// Takes a commit out of the document between the read that shows its event as handled and
+	// the answer, as a standalone does that is killed before its journal is written: who is told
+	// that an event was handled forgets it.
+	"AnEventThatWasSeenAndThenLostIsNotToldAsHandled": func(t *testing.T, h *harness) {
+		b := h.bundle(t).behind(t)
+		o := b.create(t, "o", oneOfEach("ev-1"))
+		before := b.doc(t, "o")
+		b.commit(t, o, oneOfEach("ev-2"))
+		b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "update" {
+				b.lose(t, before)
+			}
+			return mongotest.Pass
+		})
+
+		var got order
+		seen, err := b.store.LoadForEvent(t.Context(), "o", "ev-2", &got)
+		require.NoError(t, err)
+		require.False(t, seen)
+		require.EqualValues(t, 1, got.Version, "as it is after that")
+		seen, err = b.store.LoadForEvent(t.Context(), "o", "ev-1", &got)
+		require.NoError(t, err)
+		require.True(t, seen)
+	},
+
+	// Deletes the execution between the read and the wait for the journal.
+	"AnExecutionThatIsDeletedWhileTheJournalIsAwaitedLeavesTheCallersValueAlone": func(t *testing.T, h *harness) {
+		b := h.bundle(t).behind(t)
+		b.create(t, "o", oneOfEach("ev-1"))
+		b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "update" {
+				assertNoError(t, b.direct.Delete(context.Background(), "o", 1))
+			}
+			return mongotest.Pass
+		})
+		got := order{Total: 42}
+		_, err := b.store.LoadForEvent(t.Context(), "o", "ev-1", &got)
+		require.ErrorIs(t, err, mongostore.ErrNotFound)
+		require.Equal(t, order{Total: 42}, got)
+	},
+
+	// Loses the reply to a claim, and to each write under its lease: all is sent again, and told
+	// apart from a lease that is lost.
+	"LeaseCallsWhoseReplyIsLost": func(t *testing.T, h *harness) {
+		for name, write := range relayWrites {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				b := h.withIndexes(t).behind(t)
+				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update")) // the claim's
+				l := b.leased(t)
+				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
+				require.NoError(t, write(t.Context(), b.store, l))
+				require.Equal(t, 2, b.proxy.Replies().Cut)
+			})
+		}
+	},
+}
+
+// relayWrites are the writes of who holds a lease.
+var relayWrites = map[string]func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error{
+	"Complete": func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error { return s.Complete(ctx, l) },
+	"Release":  func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error { return s.Release(ctx, l) },
+	"Retry": func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error {
+		return s.Retry(ctx, l, time.Hour, nil)
+	},
+	"Bury": func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error {
+		return s.Bury(ctx, l.Outbox[0], errors.New("x"))
+	},
+	"Requeue": func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error {
+		n, err := s.Requeue(ctx, l.Outbox[1])
+		if err == nil && n != 1 {
+			return errors.New("it is not counted")
+		}
+		return err
+	},
+	"AckOutbox": func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error {
+		return s.AckOutbox(ctx, l.Outbox[0])
+	},
+	"AckSpawn": func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error {
+		return s.AckSpawn(ctx, l.Spawns[0])
+	},
+	"DeleteTimer": func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error {
+		return s.DeleteTimer(ctx, l.Timers[0])
+	},
+}
+
+// leased claims an execution that owes something of each kind, through the proxy, and
+// buries the second of its two events.
+func (b *behind) leased(t *testing.T) *mongostore.Lease {
+	t.Helper()
+	ch := oneOfEach("e")
+	ch.Emits = append(ch.Emits, mongostore.Emit{Event: 2})
+	ch.Timers = []mongostore.TimerOp{{Path: "late", FireAt: b.clock.Now()}}
+	b.create(t, "o", ch)
+	leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{})
+	require.NoError(t, err)
+	require.Len(t, leases, 1, "read back by the token, whatever became of the reply")
+	require.NoError(t, b.direct.Bury(t.Context(), leases[0].Outbox[1], nil))
+	return leases[0]
+}
+
+// otherOutcomeOnASetTests need a majority that does not answer.
+var otherOutcomeOnASetTests = serverTests{
+	// Claims while two of three members stand still. The lease stands in the document, and may
+	// be lost with the primary: to say that nothing was due would be wrong, and so would a lease.
+	"AClaimThatTheMajorityDoesNotHave": func(t *testing.T, _ *harness) {
+		set := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
+		store, err := mongostore.New(set.Client(), mongostore.Config{})
+		require.NoError(t, err)
+		_, err = store.Commit(t.Context(), newOrder("o"), oneOfEach("e"))
+		require.NoError(t, err)
+		primary := set.Primary()
+		for _, node := range set.Nodes() {
+			if node != primary {
+				node.Pause()
+				t.Cleanup(node.Resume)
+			}
+		}
+		mongotest.FailCommand(t, primary.Client(), mongotest.FailPoint{Commands: []string{"update"},
+			WriteConcernError: d("code", 64, "errmsg", "waiting for replication timed out")})
+		leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
+		require.Error(t, err)
+		require.Empty(t, leases)
+	},
+}

@@ -1,0 +1,125 @@
+package store_test
+
+import (
+	"math"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+)
+
+// exercisePurge: what is finished and owes nothing goes; and the counts of the rest.
+func exercisePurge(t *testing.T, h *harness) {
+	run(t, h.withIndexes, purgeTests)
+}
+
+func (b *bundle) finished(t *testing.T, id string, ch mongostore.Changes) {
+	t.Helper()
+	o := newOrder(id)
+	o.Status = "DONE"
+	b.commit(t, o, ch)
+}
+
+func (b *bundle) purge(t *testing.T, before time.Time, batch int) int64 {
+	t.Helper()
+	n, err := b.store.Purge(t.Context(), mongostore.PurgeOptions{FinishedBefore: before, Batch: batch})
+	require.NoError(t, err)
+	return n
+}
+
+var purgeTests = tests{
+	"TakesWhatFinishedBeforeAndOwesNothing": func(t *testing.T, b *bundle) {
+		for _, id := range numbered("old-", 25) {
+			b.finished(t, id, mongostore.Changes{})
+		}
+		b.finished(t, "owes-event", emit("x"))
+		b.finished(t, "owes-spawn", mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}})
+		b.finished(t, "owes-timer", arms(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now().Add(time.Hour)}))
+		b.finished(t, "owes-dead", emit("x"))
+		for _, e := range b.outbox(t, 0) {
+			if e.ExecutionID == "owes-dead" {
+				require.NoError(t, b.store.Bury(t.Context(), e, nil))
+			}
+		}
+		b.create(t, "running")
+		_, err := b.counters.InsertOne(t.Context(), d("_id", "trace:old-003", "n", 5))
+		require.NoError(t, err)
+		limit := b.clock.Advance(time.Second)
+		b.finished(t, "at-the-limit", mongostore.Changes{})
+		b.clock.Advance(time.Second)
+		require.EqualValues(t, 25, b.purge(t, limit, 4))
+		require.Equal(t, []string{"at-the-limit", "owes-dead", "owes-event", "owes-spawn", "owes-timer", "running"}, b.list(t, mongostore.ListOptions{}))
+		require.Zero(t, b.counter(t, "trace:old-003"))
+		require.Zero(t, b.purge(t, limit, 0))
+
+		leases := b.claim(t, 0)
+		require.Zero(t, b.purge(t, limit, 1), "held")
+		for _, l := range leases {
+			require.NoError(t, b.store.Complete(t.Context(), l))
+		}
+		require.EqualValues(t, 2, b.purge(t, limit, 1))
+	},
+
+	"TakesStepsThatNoCommitHasFollowed": func(t *testing.T, b *bundle) {
+		b.finished(t, "purged", mongostore.Changes{})
+		require.EqualValues(t, 1, b.purge(t, b.clock.Advance(time.Second), 0))
+		for _, id := range []string{"purged", "never made", "traced again", "committed", "committed by harel", "by an older version"} {
+			b.appendTrace(t, id, d("n", 0))
+		}
+		b.create(t, "committed")
+		b.set(t, "committed by harel", d("version", 1, "data", `{"id":"committed by harel","status":"RUNNING","version":1}`))
+		b.unset(t, "by an older version", "finished_at")
+		limit := b.clock.Advance(time.Second)
+		b.appendTrace(t, "traced again", d("n", 1))
+		require.EqualValues(t, 2, b.purge(t, limit, 0))
+		require.Equal(t, 4, b.count(t))
+
+		require.EqualValues(t, 2, b.adopt(t), "harel's, and the one without a time")
+		require.Zero(t, b.adopt(t))
+		require.EqualValues(t, 2, b.purge(t, b.clock.Advance(time.Second), 0))
+		require.Equal(t, []string{"committed", "committed by harel"}, b.list(t, mongostore.ListOptions{}))
+	},
+
+	"LeavesAChildThatItsParentMayStillAskFor": func(t *testing.T, b *bundle) {
+		e := b.spawned(t, "p-1", "p-1/c1")
+		other := b.spawned(t, "p-2", "p-2/c1")
+		for _, e := range []mongostore.SpawnEntry{e, other} {
+			c := child()
+			c.Status = "DONE"
+			_, err := b.store.CreateChild(t.Context(), e, c, mongostore.Changes{})
+			require.NoError(t, err)
+		}
+		require.NoError(t, b.store.AckSpawn(t.Context(), other))
+		limit := b.clock.Advance(time.Second)
+		stays := func(n int64) {
+			t.Helper()
+			require.Equal(t, n, b.purge(t, limit, 1))
+			res, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
+			require.NoError(t, err)
+			require.True(t, res.Deduplicated, "created again")
+		}
+		stays(1) // the one that nobody asks for any more
+		require.NoError(t, b.store.Bury(t.Context(), e, nil))
+		stays(0)
+		_, err := b.store.Requeue(t.Context(), e)
+		require.NoError(t, err)
+		stays(0)
+		require.NoError(t, b.store.AckSpawn(t.Context(), e))
+		require.EqualValues(t, 1, b.purge(t, limit, 1))
+		require.Equal(t, []string{"p-1", "p-2"}, b.list(t, mongostore.ListOptions{}))
+	},
+
+	"RefusesWhatWouldMeanEverything": func(t *testing.T, b *bundle) {
+		_, err := b.store.Purge(t.Context(), mongostore.PurgeOptions{})
+		requireInvalid(t, err, "PurgeOptions.FinishedBefore")
+		milliseconds := b.clock.Now().UnixMilli() // given for seconds
+		for _, before := range []time.Time{time.Unix(milliseconds, 0), time.Unix(1<<60, 0), time.Unix(math.MaxInt64, 0), time.Unix(math.MinInt64, 0)} {
+			_, err = b.store.Purge(t.Context(), mongostore.PurgeOptions{FinishedBefore: before})
+			requireInvalid(t, err, "PurgeOptions.FinishedBefore")
+		}
+		_, err = b.store.Purge(t.Context(), mongostore.PurgeOptions{FinishedBefore: b.clock.Now(), Batch: -1})
+		requireInvalid(t, err, "PurgeOptions.Batch")
+	},
+}

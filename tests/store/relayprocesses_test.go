@@ -1,0 +1,284 @@
+package store_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"os/signal"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseRelayProcesses: relays in processes of their own, which are killed.
+func exerciseRelayProcesses(t *testing.T, h *harness) {
+	run(t, h.withIndexes, relayProcessTests)
+}
+
+const (
+	relayProcesses = 8
+	relayLease     = 2 * time.Second
+	entriesEach    = 20
+	diedOfIt       = 3 // the exit code
+
+	envRelayURI      = "MONGOSTORE_TEST_RELAY_URI" // set: this process is a relay, not a test
+	envRelayDatabase = "MONGOSTORE_TEST_RELAY_DATABASE"
+	envRelaySkew     = "MONGOSTORE_TEST_RELAY_SKEW"
+	envRelayDeadly   = "MONGOSTORE_TEST_RELAY_DEADLY" // the execution whose events end the process
+)
+
+// ledger is an execution that keeps what was applied to it.
+type ledger struct {
+	mongostore.Header
+	Applied []int64 `json:"applied"`
+}
+
+// delivery is one run of a handler, as its process wrote it down.
+type delivery struct {
+	ID        bson.ObjectID `bson:"_id"`
+	Execution string        `bson:"execution"`
+	Seq       int64         `bson:"seq"`
+	PID       int           `bson:"pid"`
+	Start     int64         `bson:"start"` // nanoseconds, by the clock of the machine
+	End       int64         `bson:"end"`   // 0: the process died first
+}
+
+// skewedClock is a clock that differs.
+type skewedClock struct{ by time.Duration }
+
+func (c skewedClock) Now() time.Time { return time.Now().Add(c.by) }
+
+// TestMain runs a relay instead of the tests in a child process that a test has started.
+func TestMain(m *testing.M) {
+	if os.Getenv(envRelayURI) == "" {
+		mongotest.Main(m)
+		return
+	}
+	if err := relayProcess(); err != nil {
+		fmt.Fprintln(os.Stderr, "relay process:", err)
+		os.Exit(1)
+	}
+}
+
+// relayProcess is the life of a child: a relay whose handler applies each event to its
+// own execution and consumes it in the same commit.
+func relayProcess() error {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	skew, err := time.ParseDuration(os.Getenv(envRelaySkew))
+	if err != nil {
+		return err
+	}
+	client, err := mongo.Connect(options.Client().ApplyURI(os.Getenv(envRelayURI)))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = client.Disconnect(context.Background()) }()
+	store, err := mongostore.New(client, mongostore.Config{Database: os.Getenv(envRelayDatabase), Clock: skewedClock{skew}})
+	if err != nil {
+		return err
+	}
+	log := client.Database(os.Getenv(envRelayDatabase)).Collection("deliveries")
+	deadly, patience := os.Getenv(envRelayDeadly), -1
+	if deadly != "" {
+		patience = 3
+	}
+	relay, err := store.NewRelay(mongostore.Handlers{
+		Outbox: func(ctx context.Context, e mongostore.OutboxEntry) error {
+			if e.ExecutionID == deadly {
+				os.Exit(diedOfIt)
+			}
+			return deliver(ctx, store, log, e)
+		},
+		Spawn: func(context.Context, mongostore.SpawnEntry) error { return nil },
+		Timer: func(context.Context, mongostore.Timer) error { return nil },
+	}, mongostore.RelayConfig{
+		LeaseFor: relayLease, PollEvery: 100 * time.Millisecond, MaxAttempts: patience, GiveUpAfter: 7 * 24 * time.Hour,
+		Backoff: func(int) time.Duration { return 50 * time.Millisecond },
+	})
+	if err != nil {
+		return err
+	}
+	return relay.Run(ctx)
+}
+
+// deliver applies an event, and writes down when it began and when it ended.
+func deliver(ctx context.Context, store *mongostore.Store, log *mongo.Collection, e mongostore.OutboxEntry) error {
+	run := delivery{ID: bson.NewObjectID(), Execution: e.ExecutionID, Seq: e.Seq, PID: os.Getpid(), Start: time.Now().UnixNano()}
+	if _, err := log.InsertOne(context.WithoutCancel(ctx), run); err != nil { // cut off, it would stand there without an end
+		return err
+	}
+	err := applyOnce(ctx, store, e)
+	_, logged := log.UpdateByID(context.WithoutCancel(ctx), run.ID, d("$set", d("end", time.Now().UnixNano())))
+	return errors.Join(err, logged)
+}
+
+// applyOnce applies an event to its own execution and consumes it in the same commit.
+func applyOnce(ctx context.Context, store *mongostore.Store, e mongostore.OutboxEntry) error {
+	var o ledger
+	_, err := store.Update(ctx, e.ExecutionID, &o, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
+		o.Applied = append(o.Applied, e.Seq)
+		ch.Acks = []mongostore.Entry{e}
+		return nil
+	})
+	return err
+}
+
+// relayFleet are the processes, one of which is killed from time to time.
+type relayFleet struct {
+	uri, database string
+	rnd           *rand.Rand
+	slots         [relayProcesses]*exec.Cmd
+	died          map[int]int64 // when by pid
+}
+
+func (f *relayFleet) start(slot int) error {
+	skew := time.Duration(f.rnd.Int64N(int64(relayLease/4))) - relayLease/8 // two differ by a quarter of the lease at most
+	cmd := exec.Command(os.Args[0])
+	cmd.Env = append(os.Environ(), envRelayURI+"="+f.uri, envRelayDatabase+"="+f.database, envRelaySkew+"="+skew.String())
+	cmd.Stderr = os.Stderr
+	f.slots[slot] = cmd
+	return cmd.Start()
+}
+
+func (f *relayFleet) kill(slot int, sig syscall.Signal) {
+	cmd := f.slots[slot]
+	_ = cmd.Process.Signal(sig)
+	_ = cmd.Wait()
+	f.died[cmd.Process.Pid] = time.Now().UnixNano()
+}
+
+var relayProcessTests = tests{
+	// Eight relay processes with clocks apart drain what a store owes while they are killed.
+	// MONGOSTORE_TEST_EXECUTIONS is how many executions, MONGOSTORE_TEST_SEED replays the kills
+	// and clocks of a run.
+	"ThatAreKilledLoseNothing": func(t *testing.T, b *bundle) {
+		executions := setting(t, "MONGOSTORE_TEST_EXECUTIONS", 80)
+		kills := max(8, executions/20)
+		store := b.with(t, func(c *mongostore.Config) { c.Clock, c.SeqBlock = nil, 1000 })
+		for _, id := range numbered("x-", executions) {
+			o := &ledger{Header: mongostore.Header{ID: id, Status: "RUNNING"}}
+			_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: make([]mongostore.Emit, entriesEach)})
+			require.NoError(t, err)
+		}
+		f := &relayFleet{uri: b.server.URI(), database: b.database, rnd: rand.New(rand.NewPCG(seed(t), 0)), died: map[int]int64{}}
+		end := sync.OnceFunc(func() {
+			for slot := range f.slots {
+				if f.slots[slot] != nil {
+					f.kill(slot, syscall.SIGTERM)
+				}
+			}
+		})
+		t.Cleanup(end)
+		for slot := range relayProcesses {
+			require.NoError(t, f.start(slot))
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+		defer cancel()
+		for killed := 0; ; {
+			st, err := store.Stats(ctx)
+			require.NoError(t, err)
+			if st.Pending == 0 {
+				break
+			}
+			<-time.After(time.Duration(100+f.rnd.IntN(300)) * time.Millisecond)
+			if killed < kills {
+				slot := f.rnd.IntN(relayProcesses)
+				f.kill(slot, syscall.SIGKILL)
+				require.NoError(t, f.start(slot))
+				killed++
+			}
+		}
+		end()
+		b.checkDeliveries(t, f.died, executions)
+	},
+
+	// One event ends its process at once, each time. The others were claimed with it, and are innocent.
+	"ThatDieOfOneExecutionBuryNoOther": func(t *testing.T, b *bundle) {
+		store := b.with(t, func(c *mongostore.Config) { c.Clock = nil })
+		for _, id := range numbered("x-", 10) {
+			o := &ledger{Header: mongostore.Header{ID: id, Status: "RUNNING"}}
+			_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: make([]mongostore.Emit, 1)})
+			require.NoError(t, err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for died := true; died; {
+			cmd := exec.CommandContext(ctx, os.Args[0])
+			cmd.Env = append(os.Environ(), envRelayURI+"="+b.server.URI(), envRelayDatabase+"="+b.database, envRelaySkew+"=0s", envRelayDeadly+"=x-000")
+			cmd.Stderr = os.Stderr
+			require.NoError(t, cmd.Start())
+			ended := make(chan bool)
+			go func() { _ = cmd.Wait(); close(ended) }() // its exit code tells
+			for running := true; running; {
+				select {
+				case <-ended:
+					running = false
+				case <-time.After(50 * time.Millisecond):
+					if st, err := store.Stats(ctx); err == nil && st.Pending == 0 {
+						_ = cmd.Process.Signal(syscall.SIGTERM)
+					}
+				}
+			}
+			died = cmd.ProcessState.ExitCode() == diedOfIt
+		}
+		buried := []string{}
+		for _, l := range b.letters(t, mongostore.DeadLetterOptions{}) {
+			buried = append(buried, l.Entry.EntryID()+" "+l.Cause)
+		}
+		require.Equal(t, []string{"outbox:x-000:1 attempts exhausted"}, buried)
+	},
+}
+
+// checkDeliveries checks that every entry was delivered, in order by first delivery, no
+// two at once on one execution, and each effect once.
+func (b *bundle) checkDeliveries(t *testing.T, died map[int]int64, executions int) {
+	cursor, err := b.db.Collection("deliveries").Find(t.Context(), bson.D{})
+	require.NoError(t, err)
+	var all []delivery
+	require.NoError(t, cursor.All(t.Context(), &all))
+	slices.SortFunc(all, func(a, b delivery) int { return int(a.Start - b.Start) })
+	byExecution := map[string][]delivery{}
+	for _, d := range all {
+		byExecution[d.Execution] = append(byExecution[d.Execution], d)
+	}
+	require.Len(t, byExecution, executions)
+	again := 0
+	for id, runs := range byExecution {
+		var first []int64
+		var last delivery
+		for _, d := range runs {
+			if !slices.Contains(first, d.Seq) {
+				first = append(first, d.Seq)
+			} else {
+				again++
+			}
+			ended := last.End
+			if ended == 0 {
+				ended = died[last.PID]
+			}
+			require.LessOrEqual(t, ended, d.Start, "two handlers at once on %s: %+v and %+v", id, last, d)
+			last = d
+		}
+		require.Len(t, first, entriesEach, "every entry of %s is delivered", id)
+		require.IsIncreasing(t, first, "in order of first delivery, of %s", id)
+		var o ledger
+		require.NoError(t, b.store.Load(t.Context(), id, &o))
+		require.Equal(t, first, o.Applied, "each effect on %s once", id)
+		require.Empty(t, b.inspect(t, id).Outbox)
+	}
+	t.Logf("%d deliveries of %d entries, %d of them again, %d processes", len(all), executions*entriesEach, again, len(died))
+}

@@ -1,0 +1,221 @@
+package store_test
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+)
+
+// exerciseSize: the server's limit for a document is met with a typed error, and
+// is no trap.
+func exerciseSize(t *testing.T, h *harness) {
+	run(t, h.bundle, sizeTests)
+}
+
+const (
+	mebibyte    = 1 << 20
+	maxDocument = 16 * mebibyte
+)
+
+func filler(bytes int) string { return strings.Repeat("x", bytes) }
+
+// requireTooLarge: the error, and nothing written.
+func (b *bundle) requireTooLarge(t *testing.T, o *order, ch mongostore.Changes) {
+	t.Helper()
+	version := o.Version
+	var before string
+	if version > 0 {
+		before = digest(b.doc(t, o.ID))
+	}
+	_, err := b.store.Commit(t.Context(), o, ch)
+	require.ErrorIs(t, err, mongostore.ErrTooLarge)
+	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
+	require.ErrorContains(t, err, o.ID)
+	require.Equal(t, version, o.Version)
+	if version > 0 {
+		require.Equal(t, before, digest(b.doc(t, o.ID)))
+	}
+}
+
+func digest(doc bson.Raw) string {
+	sum := sha256.Sum256(doc)
+	return hex.EncodeToString(sum[:])
+}
+
+var sizeTests = tests{
+	"BH-13_ADocumentThatIsFullGoesOnOnceItIsAcked": func(t *testing.T, b *bundle) {
+		o := newOrder("ord-1013")
+		o.Notes = []string{filler(mebibyte)}
+		b.commit(t, o, mongostore.Changes{})
+		big := emit(filler(500_000))
+		n := 0
+		for ; ; n++ {
+			require.Less(t, n, 40, "it never gets full")
+			if _, err := b.store.Commit(t.Context(), o, big); err != nil {
+				require.ErrorIs(t, err, mongostore.ErrTooLarge)
+				break
+			}
+		}
+		require.Greater(t, n, 20)
+		b.requireTooLarge(t, o, big)
+		b.requireTooLarge(t, o, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c", Input: d("n", filler(500_000))}}})
+		b.requireTooLarge(t, o, mongostore.Changes{Trace: d("n", filler(500_000))})
+		b.requireTooLarge(t, o, mongostore.Changes{Emits: big.Emits, Acks: []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: o.ID, Seq: 999}}})
+		require.ErrorIs(t, b.store.AppendTrace(t.Context(), o.ID, d("n", filler(500_000))), mongostore.ErrTooLarge)
+		grown := *o
+		grown.Notes = []string{filler(2 * mebibyte)}
+		b.requireTooLarge(t, &grown, mongostore.Changes{})
+
+		loaded := b.load(t, o.ID)
+		require.Equal(t, o.Version, loaded.Version)
+		require.Len(t, loaded.Notes[0], mebibyte)
+		entries := b.outbox(t, 10)
+		require.Len(t, entries, 10)
+		b.commit(t, o, mongostore.Changes{Processed: "a smaller commit"})
+		require.NoError(t, b.store.AckOutbox(t.Context(), entries...))
+		b.commit(t, o, big)
+		require.Len(t, values(t, b.doc(t, o.ID), "outbox"), n-10+1)
+		require.Equal(t, n, b.inspect(t, o.ID).Bytes/500_000-mebibyte/500_000+9)
+	},
+
+	"BH-13_TheRememberedEventsAreBounded": func(t *testing.T, b *bundle) {
+		o := b.create(t, "o-1")
+		old := make([]string, 5000)
+		for i := range old {
+			old[i] = fmt.Sprintf("%024d", i)
+		}
+		b.set(t, "o-1", d("processed", old))
+		b.commit(t, o, mongostore.Changes{Processed: "ev-1"})
+		require.Len(t, values(t, b.doc(t, "o-1"), "processed"), 1000, "and shrink to the bound")
+
+		all := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = -1 })
+		for n := 0; ; n++ {
+			require.Less(t, n, 200, "it never gets full")
+			_, err := all.Commit(t.Context(), o, mongostore.Changes{Processed: fmt.Sprintf("%0500000d", n)})
+			if err != nil {
+				require.ErrorIs(t, err, mongostore.ErrTooLarge)
+				break
+			}
+		}
+		require.Equal(t, o.Version, b.load(t, "o-1").Version)
+		few := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = 10 })
+		_, err := few.Commit(t.Context(), o, mongostore.Changes{Processed: "a bound makes room"})
+		require.NoError(t, err)
+	},
+
+	"BH-13_AFirstCommitThatCannotFitWritesNothing": func(t *testing.T, b *bundle) {
+		for id, ch := range map[string]mongostore.Changes{
+			"event": emit(filler(maxDocument)), "many events": emit(filler(6*mebibyte), filler(6*mebibyte), filler(6*mebibyte)),
+			"spawn": {Spawns: []mongostore.Spawn{{ChildID: "c", Input: d("n", filler(maxDocument))}}}, "trace": {Trace: d("n", filler(maxDocument))},
+			"processed": {Processed: filler(maxDocument)},
+		} {
+			b.requireTooLarge(t, newOrder(id), ch)
+		}
+		require.ErrorIs(t, b.store.AppendTrace(t.Context(), "o-1", d("n", filler(maxDocument))), mongostore.ErrTooLarge)
+		require.Zero(t, b.count(t))
+		require.Zero(t, b.counter(t, "outbox"), "no number was burned")
+	},
+
+	"BH-13_TheLimitIsMetToTheByte": func(t *testing.T, b *bundle) {
+		const some = 1000
+		for _, first := range []bool{true, false} {
+			sized := func(bytes int) *order {
+				o := newOrder("o-1")
+				if !first {
+					b.commit(t, o, mongostore.Changes{})
+				}
+				o.Notes = []string{filler(bytes)}
+				return o
+			}
+			remove := func(o *order) { require.NoError(t, b.store.Delete(t.Context(), "o-1", o.Version)) }
+			o := sized(some)
+			b.commit(t, o, mongostore.Changes{})
+			full := maxDocument - (len(b.doc(t, "o-1")) - some)
+			remove(o)
+			o = sized(full)
+			b.commit(t, o, mongostore.Changes{})
+			require.Len(t, b.doc(t, "o-1"), maxDocument)
+			remove(o)
+			o = sized(full + 1)
+			b.requireTooLarge(t, o, mongostore.Changes{})
+			if !first {
+				remove(o)
+			}
+		}
+	},
+
+	"BH-13_ADocumentWithoutRoomForALeaseStopsNobody": func(t *testing.T, b *bundle) {
+		b.create(t, "full", emit("x"))
+		b.clock.Advance(time.Second)
+		for _, id := range []string{"a", "z"} {
+			b.create(t, id, emit("x"))
+		}
+		b.fillUp(t, "full", 10)
+		require.Equal(t, []string{"a", "z"}, leasedIDs(b.claim(t, 10)))
+		require.Equal(t, []string{"full lease"}, b.damage.take())
+		require.Empty(t, b.claim(t, 10))
+	},
+
+	"ADocumentWithoutRoomForACauseDoesNotCostTheOthersTheirs": func(t *testing.T, b *bundle) {
+		for _, id := range []string{"full", "o-1", "o-2"} {
+			b.create(t, id, emit("x"))
+		}
+		begun, goOn := make(chan bool, 3), make(chan bool)
+		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
+			begun <- true
+			<-goOn
+			return errors.New(strings.Repeat("long ", 150))
+		}}
+		r := b.relay(t, &got, mongostore.RelayConfig{})
+		done := make(chan error, 1)
+		go func() { _, err := r.Drain(t.Context()); done <- err }()
+		for range 3 {
+			<-begun
+		}
+		b.fillUp(t, "full", 100)
+		close(goOn)
+		require.NoError(t, <-done)
+		require.Equal(t, 2, got.what("retried"))
+		require.Equal(t, 1, got.what("lease_lost"))
+		require.NotZero(t, b.doc(t, "o-1").Lookup("lease", "cause").Type)
+		require.NotZero(t, b.doc(t, "o-2").Lookup("lease", "cause").Type)
+	},
+
+	"ALargeCommitIsWarnedOf": func(t *testing.T, b *bundle) {
+		var log bytes.Buffer
+		store := b.with(t, func(c *mongostore.Config) {
+			c.WarnBytes, c.Logger = 1000, slog.New(slog.NewTextHandler(&log, nil))
+		})
+		o := newOrder("o-1")
+		_, err := store.Commit(t.Context(), o, mongostore.Changes{})
+		require.NoError(t, err)
+		require.Empty(t, log.String())
+		o.Notes = []string{strings.Repeat("x", 1000)}
+		_, err = store.Commit(t.Context(), o, mongostore.Changes{})
+		require.NoError(t, err)
+		require.Contains(t, log.String(), "level=WARN")
+		require.Contains(t, log.String(), "execution=o-1")
+	},
+}
+
+// fillUp leaves so many bytes of the server's limit in a document.
+func (b *bundle) fillUp(t *testing.T, id string, left int) {
+	t.Helper()
+	b.byHand = true
+	pad := strings.Repeat("x", maxDocument-len(b.doc(t, id))-left-10) // 10: name, type and lengths of the field
+	require.Eventually(t, func() bool {                               // the tests' servers have little cache
+		_, err := b.executions.UpdateByID(t.Context(), id, d("$set", d("pad", pad)))
+		return err == nil
+	}, time.Minute, 100*time.Millisecond)
+}

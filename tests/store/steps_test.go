@@ -1,0 +1,329 @@
+package store_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+)
+
+// exerciseSteps: a workflow whose handler consumes its event in the commit that emits the next one.
+// Relay and handler go on by what that commit has left, whatever others do to the execution meanwhile.
+func exerciseSteps(t *testing.T, h *harness) {
+	run(t, h.withIndexes, stepTests)
+}
+
+// workflow is an order that notes what it is told. Its steps are the events "1" to "4", each of which
+// emits the next.
+type workflow struct {
+	*bundle
+	other *mongostore.Store
+	seen  []string                                                       // what was delivered, in order
+	then  map[string]func(ctx context.Context, e mongostore.OutboxEntry) // what a handler does after its commit
+	fails func(step string, o *order) error                              // inside its update
+	after func(step string) error                                        // what a handler returns after its commit
+	poll  time.Duration                                                  // of the relay; zero: the default
+}
+
+func newWorkflow(b *bundle) *workflow {
+	return &workflow{
+		bundle: b, then: map[string]func(context.Context, mongostore.OutboxEntry){},
+		fails: func(string, *order) error { return nil }, after: func(string) error { return nil },
+	}
+}
+
+// run lets a relay work until nothing is owed, and gives the order in the end.
+func (w *workflow) run(t *testing.T) *order {
+	t.Helper()
+	w.other = w.with(t, func(*mongostore.Config) {})
+	w.create(t, "o", emit("1"))
+	handlers := mongostore.Handlers{
+		Outbox: w.step,
+		Spawn: func(ctx context.Context, e mongostore.SpawnEntry) error {
+			w.seen = append(w.seen, "child "+e.ChildID)
+			return nil
+		},
+		Timer: func(_ context.Context, e mongostore.Timer) error {
+			w.seen = append(w.seen, "timer "+e.Path)
+			return nil
+		},
+	}
+	r, err := w.store.NewRelay(handlers, mongostore.RelayConfig{Workers: 1, PollEvery: w.poll})
+	require.NoError(t, err)
+	stop := running(t, r)
+	require.Eventually(t, func() bool {
+		st, err := w.store.Stats(t.Context())
+		return err == nil && st.Pending == 0
+	}, 30*time.Second, 5*time.Millisecond, "something is owed still")
+	stop()
+	return w.load(t, "o")
+}
+
+func (w *workflow) step(ctx context.Context, e mongostore.OutboxEntry) error {
+	var event string
+	if err := e.Decode(&event); err != nil {
+		return err
+	}
+	w.seen = append(w.seen, event)
+	var o order
+	_, err := w.store.Update(ctx, e.ExecutionID, &o, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
+		o.Notes = append(o.Notes, event)
+		ch.Acks = []mongostore.Entry{e}
+		if event >= "1" && event < "4" {
+			ch.Emits = []mongostore.Emit{{Event: string(event[0] + 1)}}
+		}
+		return w.fails(event, &o)
+	})
+	if err != nil {
+		return err
+	}
+	if then := w.then[event]; then != nil {
+		then(ctx, e)
+	}
+	return w.after(event)
+}
+
+// otherwise lets another process change the order.
+func (w *workflow) otherwise(t *testing.T, ch mongostore.Changes, change func(o *order)) {
+	t.Helper()
+	var o order
+	_, err := w.other.Update(t.Context(), "o", &o, mongostore.UpdateOptions{}, func(to *mongostore.Changes) error {
+		*to = ch
+		change(&o)
+		return nil
+	})
+	require.NoError(t, err)
+}
+
+// lendingCodec gives bytes as they are, and all else as JSON.
+type lendingCodec struct{}
+
+func (lendingCodec) Marshal(v any) ([]byte, error) {
+	if data, is := v.([]byte); is {
+		return data, nil
+	}
+	return json.Marshal(v)
+}
+
+func (lendingCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
+
+var stepTests = tests{
+	"EachSeesWhatTheLastHasLeft": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		require.Equal(t, []string{"1", "2", "3", "4"}, w.run(t).Notes)
+		require.Equal(t, []string{"1", "2", "3", "4"}, w.seen)
+	},
+
+	"WhatAnotherWriterChangesBetweenTwoIsSeen": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		w.then["2"] = func(context.Context, mongostore.OutboxEntry) {
+			w.otherwise(t, emit("signal"), func(o *order) { o.Notes = append(o.Notes, "other") })
+		}
+		require.Equal(t, []string{"1", "2", "other", "3", "signal", "4"}, w.run(t).Notes)
+		require.Equal(t, []string{"1", "2", "3", "signal", "4"}, w.seen)
+	},
+
+	"AnErrorThatAnotherWriterHasMendedIsNone": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		w.then["1"] = func(context.Context, mongostore.OutboxEntry) {
+			w.otherwise(t, mongostore.Changes{}, func(o *order) { o.Total = 1 })
+		}
+		w.fails = func(event string, o *order) error {
+			if event == "2" && o.Total == 0 {
+				return errors.New("not paid")
+			}
+			return nil
+		}
+		w.run(t)
+		require.Equal(t, []string{"1", "2", "3", "4"}, w.seen, "none comes twice")
+	},
+
+	"AChildIsThereBeforeAnEventForIt": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		asked := false
+		w.fails = func(event string, o *order) error {
+			if event == "2" && !asked { // while this step is on its way
+				asked = true
+				w.otherwise(t, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}}, func(*order) {})
+			}
+			return nil
+		}
+		w.run(t)
+		require.Equal(t, []string{"1", "2", "child c", "3", "4"}, w.seen)
+	},
+
+	"WhatItsOwnProcessAddsIsNotLeftToThePoll": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		w.poll = time.Hour
+		w.then["3"] = func(context.Context, mongostore.OutboxEntry) { w.commit(t, w.load(t, "o"), emit("signal")) }
+		w.run(t)
+		require.Equal(t, []string{"1", "2", "3", "4", "signal"}, w.seen)
+	},
+
+	"AStepMayCommitTwice": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		w.then["1"] = func(ctx context.Context, e mongostore.OutboxEntry) {
+			var o order
+			_, err := w.store.Update(ctx, "o", &o, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
+				o.Notes = append(o.Notes, "again")
+				*ch = emit("more")
+				return nil
+			})
+			require.NoError(t, err)
+		}
+		require.Equal(t, []string{"1", "again", "2", "more", "3", "4"}, w.run(t).Notes)
+		require.Equal(t, []string{"1", "2", "more", "3", "4"}, w.seen)
+	},
+
+	"ATimerThatAStepArmsFires": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		w.then["3"] = func(ctx context.Context, e mongostore.OutboxEntry) {
+			o := w.load(t, "o")
+			_, err := w.store.Commit(ctx, o, arms(mongostore.TimerOp{Path: "late", FireAt: b.clock.Now().Add(-time.Second)}))
+			require.NoError(t, err)
+		}
+		w.run(t)
+		require.ElementsMatch(t, []string{"1", "2", "3", "4", "timer late"}, w.seen)
+	},
+
+	"ATimerThatIsDueWaitsForOneStep": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		w.then["1"] = func(ctx context.Context, e mongostore.OutboxEntry) {
+			_, err := w.store.Commit(ctx, w.load(t, "o"), arms(mongostore.TimerOp{Path: "soon", FireAt: b.clock.Now().Add(time.Second)}))
+			require.NoError(t, err)
+		}
+		w.then["2"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Second) }
+		w.run(t)
+		require.Equal(t, []string{"1", "2", "3", "timer soon", "4"}, w.seen)
+	},
+
+	"AnExecutionThatAStepMakesAnewIsClaimedAnew": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		b.create(t, "another", arms(mongostore.TimerOp{Path: "end", FireAt: b.clock.Now().Add(time.Second)})) // something is owed all the time
+		w.then["4"] = func(ctx context.Context, e mongostore.OutboxEntry) {
+			require.NoError(t, w.store.Delete(ctx, "o", w.load(t, "o").Version))
+			_, err := w.store.Update(ctx, "o", &order{}, mongostore.UpdateOptions{Create: true}, func(ch *mongostore.Changes) error {
+				*ch = emit("anew")
+				ch.Acks = []mongostore.Entry{e}
+				return nil
+			})
+			require.NoError(t, err)
+		}
+		w.then["anew"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Second) }
+		w.run(t)
+		require.Equal(t, []string{"1", "2", "3", "4", "anew", "timer end"}, w.seen)
+	},
+
+	"NoneComesTwiceWhereTheClockIsMovedByHand": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		w.then["1"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Hour) }
+		w.then["2"] = func(context.Context, mongostore.OutboxEntry) {
+			require.Empty(t, b.claim(t, 0), "it is held")
+		}
+		w.run(t)
+		require.Equal(t, []string{"1", "2", "3", "4"}, w.seen)
+	},
+
+	"WhatAStepHasTakenBackIsNotDelivered": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		for name, takeBack := range map[string]func(context.Context, mongostore.OutboxEntry) error{
+			"acked":  func(ctx context.Context, e mongostore.OutboxEntry) error { return w.store.AckOutbox(ctx, e) },
+			"buried": func(ctx context.Context, e mongostore.OutboxEntry) error { return w.store.Bury(ctx, e, nil) },
+			"deleted": func(ctx context.Context, e mongostore.OutboxEntry) error {
+				defer w.create(t, "o")
+				return w.store.Delete(ctx, "o", w.load(t, "o").Version)
+			},
+		} {
+			w.seen = nil
+			w.then["2"] = func(ctx context.Context, _ mongostore.OutboxEntry) {
+				require.NoError(t, takeBack(ctx, w.outbox(t, 0)[0]), name)
+			}
+			w.run(t)
+			require.Equal(t, []string{"1", "2"}, w.seen, name)
+			require.NoError(t, w.store.Delete(t.Context(), "o", w.load(t, "o").Version))
+		}
+	},
+
+	"AnEventIsDeliveredAsItWasCommitted": func(t *testing.T, b *bundle) {
+		b.store = b.with(t, func(c *mongostore.Config) { c.Codec = lendingCodec{} })
+		b.create(t, "o", emit([]byte("1")))
+		seen := make(chan string, 2)
+		h := (&deliveries{}).handlers()
+		h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
+			seen <- string(e.Event)
+			buffer := []byte("2")
+			ch := mongostore.Changes{Acks: []mongostore.Entry{e}}
+			if e.Seq == 1 {
+				ch.Emits = []mongostore.Emit{{Event: buffer}}
+			}
+			_, err := b.store.Commit(ctx, b.load(t, "o"), ch)
+			copy(buffer, "?") // which is the caller's again
+			return err
+		}
+		r, err := b.store.NewRelay(h, mongostore.RelayConfig{})
+		require.NoError(t, err)
+		defer running(t, r)()
+		require.Equal(t, []string{"1", "2"}, []string{<-seen, <-seen})
+	},
+
+	"AnErrorAfterTheCommitIsNotThatOfTheNextStep": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		w.after = func(step string) error {
+			if step == "1" {
+				return mongostore.RetryAfter(0, errors.New("too late"))
+			}
+			return nil
+		}
+		w.then["2"] = func(_ context.Context, e mongostore.OutboxEntry) { require.Equal(t, 1, e.Attempt) }
+		w.run(t)
+		require.Equal(t, []string{"1", "2", "3", "4"}, w.seen)
+	},
+
+	"AStepOfManyEventsGivesNoMoreToALeaseThanAClaim": func(t *testing.T, b *bundle) {
+		const emitted = 150
+		var got deliveries
+		all := make(chan bool)
+		h := got.handlers()
+		h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
+			if e.Seq == 1+emitted {
+				close(all)
+			}
+			if e.Seq > 1 {
+				return nil
+			}
+			ch := emit(make([]any, emitted)...)
+			ch.Acks = []mongostore.Entry{e}
+			_, err := b.store.Commit(ctx, b.load(t, "o"), ch)
+			return err
+		}
+		b.create(t, "o", emit("1"))
+		r, err := b.store.NewRelay(h, mongostore.RelayConfig{Observe: got.observe})
+		require.NoError(t, err)
+		stop := running(t, r)
+		<-all
+		stop()
+		claimed := 0
+		for _, e := range got.events {
+			if claimed++; e.What != "claimed" {
+				claimed = 0
+			}
+			require.LessOrEqual(t, claimed, 100)
+		}
+	},
+
+	"WhatASweepHasAckedIsHarmless": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		w.then["1"] = func(context.Context, mongostore.OutboxEntry) {
+			entries, err := w.other.PendingOutbox(t.Context(), 0)
+			require.NoError(t, err)
+			require.NoError(t, w.other.AckOutbox(t.Context(), entries...))
+		}
+		w.run(t)
+		require.Equal(t, "1", w.seen[0])
+	},
+}
