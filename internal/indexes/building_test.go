@@ -61,13 +61,16 @@ func (s slowServer) awaitListed(t *testing.T, name string) {
 	require.EventuallyWithT(t, func(c *assert.CollectT) { assert.Contains(c, names(t, s.coll), name) }, 10*time.Second, 10*time.Millisecond)
 }
 
-var heir, former = indexes.Spec{Name: "at_partial", Keys: indexes.Ascending("at"), Only: "at", Replaces: "at"}, options.Index().SetName("at").SetSparse(true)
+var heir = indexes.Spec{Name: "at_partial", Keys: indexes.Ascending("at"), Only: "at", Replaces: "at"}
+
+// former returns new options for each call, because the driver's CreateMany writes to them.
+func former() *options.IndexOptionsBuilder { return options.Index().SetName("at").SetSparse(true) }
 
 // Of several processes only one makes the new index. The others find it in the list before it is ready.
 func TestAnIndexStaysUntilItsHeirIsReady(t *testing.T) {
 	t.Parallel()
 	s := startSlow(t)
-	require.NoError(t, add(t.Context(), s.coll, heir.Keys, former))
+	require.NoError(t, add(t.Context(), s.coll, heir.Keys, former()))
 	s.hang(t, "alwaysOn")
 	first := s.create(t, heir)
 	s.awaitListed(t, "at_partial")
@@ -88,7 +91,7 @@ func TestIndexesThatAnotherProcessIsMakingAreLeftToIt(t *testing.T) {
 	theirs := make(chan error, 1)
 	go func() {
 		_, err := s.coll.Indexes().CreateMany(context.WithoutCancel(t.Context()), []mongo.IndexModel{
-			{Keys: heir.Keys, Options: former}, {Keys: indexes.Ascending("due"), Options: options.Index().SetName("due").SetSparse(true)},
+			{Keys: heir.Keys, Options: former()}, {Keys: indexes.Ascending("due"), Options: options.Index().SetName("due").SetSparse(true)},
 		})
 		theirs <- err
 	}()
