@@ -24,6 +24,8 @@ import (
 //     else mongo:8.0
 //   - a mongod that micromamba, mamba or conda installs from conda-forge into that
 //     cache, about 100 MB
+//   - only with MONGOSTORE_TEST_SERVER=download: MongoDB's official archive, downloaded
+//     into that cache
 //
 // It and its data are gone when the process is, however that ends. Where there is
 // none, the test fails with one sentence that says what to install: it is never

@@ -10,11 +10,16 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.uber.org/goleak"
 
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// A user has no mongotest.Main: nothing may be left that goleak finds.
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	if os.Getenv(envAgain) != "" {
+		goleak.VerifyTestMain(m) // as a user would: a server that Database starts leaves no goroutine
+	}
+	mongotest.MainWithReplicaSet(m)
+}
 
 func TestDatabaseIsTheTestsOwnAndDropped(t *testing.T) {
 	t.Parallel()
@@ -54,7 +59,7 @@ func TestDatabaseSaysWhatToInstallWhereThereIsNoServer(t *testing.T) {
 	docker := filepath.Join(t.TempDir(), "docker")
 	require.NoError(t, os.WriteFile(docker, []byte("#!/bin/sh\necho 'the engine sleeps' >&2\nexit 1\n"), 0o755))
 	for path, reason := range map[string]string{"": "no docker on PATH", filepath.Dir(docker): "docker version: the engine sleeps"} {
-		out, err := runAgain(t, "PATH="+path, "HOME="+t.TempDir(), "XDG_CACHE_HOME=")
+		out, err := runAgain(t, "PATH="+path, "HOME="+t.TempDir(), "XDG_CACHE_HOME=", mongotest.EnvServer+"=")
 		require.Error(t, err)
 		require.Contains(t, out, "--- FAIL")
 		require.Regexp(t, "mongostoretest: no MongoDB server: install .*mongod.* or set "+mongostoretest.EnvURI+" .*"+reason, out)

@@ -25,7 +25,7 @@ func serverURI() (string, error) {
 }
 
 var startedURI = sync.OnceValues(func() (string, error) {
-	server, err := mongod.Open(context.Background(), mongod.ReplicaSetOfOne, mongod.OpenOptions{}) // it outlives the test that asks first
+	server, err := mongod.ForUsers().Open(context.Background(), mongod.ReplicaSetOfOne, mongod.OpenOptions{}) // it outlives the test that asks first
 	if err != nil {
 		return "", err
 	}

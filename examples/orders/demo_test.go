@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 		main()
 		return
 	}
-	mongotest.Main(m)
+	mongotest.MainWithReplicaSet(m)
 }
 
 func smallRun(server *mongotest.Server, database string) config {

@@ -1,4 +1,5 @@
-// Fetchmongod prints the path of a mongod for tests and demos, which it installs from conda-forge if need be.
+// Fetchmongod prints the path of the cached mongod for tests and demos. If there is none, it installs one
+// from conda-forge or from MongoDB's download site.
 //
 //	go run ./scripts/fetchmongod
 package main
@@ -15,7 +16,8 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	path, err := mongod.Fetch(ctx)
+	_ = os.Unsetenv(mongod.EnvServer) // it chooses among servers, and this program starts none
+	path, err := mongod.Sources{mongod.FromConda, mongod.FromDownload}.Binary(ctx)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "fetchmongod:", err)
 		os.Exit(1)

@@ -1,7 +1,6 @@
 package mongod
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -22,9 +21,13 @@ func output(ctx context.Context, name string, args ...string) (string, error) {
 	if ctx.Err() != nil {
 		return "", fmt.Errorf("%s %s: %w", filepath.Base(name), args[0], ctx.Err())
 	}
+	if words := oneLine(said.String()); err != nil && words != "" {
+		return "", fmt.Errorf("%s %s: %.300s", filepath.Base(name), args[0], words)
+	}
 	if err != nil {
-		words := strings.Join(strings.Fields(said.String()), " ")
-		return "", fmt.Errorf("%s %s: %.300s", filepath.Base(name), args[0], cmp.Or(words, err.Error()))
+		return "", fmt.Errorf("%s %s: %w", filepath.Base(name), args[0], err)
 	}
 	return strings.TrimSpace(string(out)), nil
 }
+
+func oneLine(text string) string { return strings.Join(strings.Fields(text), " ") }

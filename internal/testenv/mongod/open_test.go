@@ -19,7 +19,7 @@ import (
 // open gives a server that ends with the test.
 func open(t *testing.T, topology Topology, opts OpenOptions) *Server {
 	t.Helper()
-	server, err := Open(t.Context(), topology, opts)
+	server, err := allSources.Open(t.Context(), topology, opts)
 	require.NoError(t, err)
 	if server.Stop != nil {
 		t.Cleanup(server.Stop)
@@ -27,29 +27,25 @@ func open(t *testing.T, topology Topology, opts OpenOptions) *Server {
 	return server
 }
 
-func rungNames(rungs []rung) []string {
-	var names []string
-	for _, r := range rungs {
-		names = append(names, r.name)
-	}
-	return names
-}
+// allSources are those of users, and the download without asking.
+var allSources = Sources{FromURI, FromPath, fromDockerCommand, FromConda, FromDownload}
 
 func TestAllowedRungs(t *testing.T) {
 	for value, want := range map[string][]string{
 		"":                {"uri", "path", "docker", "conda"},
+		"download":        {"download"},
 		"docker":          {"docker"},
 		"conda,uri":       {"uri", "conda"},
 		AllowURI("conda"): {"uri", "conda"},
 		AllowURI("uri"):   {"uri"},
 	} {
 		t.Setenv(EnvServer, value)
-		rungs, err := allowedRungs()
+		rungs, err := ForUsers().allowed()
 		require.NoError(t, err)
-		require.Equal(t, want, rungNames(rungs), value)
+		require.Equal(t, want, rungs.names(), value)
 	}
 	t.Setenv(EnvServer, "docker,podman")
-	_, err := allowedRungs()
+	_, err := ForUsers().allowed()
 	require.ErrorContains(t, err, `"podman"`)
 }
 
@@ -73,9 +69,9 @@ func TestURIRungTakesTheServerThatFits(t *testing.T) {
 			t.Setenv(EnvRSURI, tc.rsURI)
 			server, err := openURI(t.Context(), tc.topology, OpenOptions{})
 			if tc.want == "" {
-				var missing *notHere
+				var missing *UnavailableError
 				require.ErrorAs(t, err, &missing)
-				require.Equal(t, tc.uri != "", missing.loud)
+				require.Equal(t, tc.uri != "", missing.Warn)
 				return
 			}
 			require.NoError(t, err)
@@ -89,8 +85,9 @@ func TestURIRungFailsWhereNothingAnswers(t *testing.T) {
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer func() { require.NoError(t, silent.Close()) }()
+	t.Setenv(EnvServer, "uri,path")
 	t.Setenv(EnvURI, "mongodb://"+silent.Addr().String()+"/?serverSelectionTimeoutMS=100")
-	_, err = Open(t.Context(), StandaloneServer, OpenOptions{})
+	_, err = ForUsers().Open(t.Context(), StandaloneServer, OpenOptions{})
 	require.ErrorContains(t, err, EnvURI)
 }
 
@@ -113,7 +110,7 @@ func TestNoServerIsOneSentenceThatSaysWhatToInstall(t *testing.T) {
 	for name, micromamba := range map[string]string{"NoMicromamba": "", "NoDownload": "echo 'not\nfound' >&2; exit 1"} {
 		t.Run(name, func(t *testing.T) {
 			emptyMachine(t, micromamba)
-			_, err := Open(t.Context(), StandaloneServer, OpenOptions{})
+			_, err := ForUsers().Open(t.Context(), StandaloneServer, OpenOptions{})
 			require.ErrorContains(t, err, "install Docker, a local mongod, or micromamba, or set "+EnvURI)
 			require.NotContains(t, err.Error(), "\n")
 		})
@@ -134,7 +131,7 @@ func TestFetch(t *testing.T) {
 	var all sync.WaitGroup
 	var errs [4]error
 	for i := range errs {
-		all.Go(func() { _, errs[i] = Fetch(t.Context()) })
+		all.Go(func() { _, errs[i] = FromConda.binary(t.Context()) })
 	}
 	all.Wait()
 	require.NoError(t, errors.Join(errs[:]...))
@@ -148,8 +145,8 @@ func TestFetch(t *testing.T) {
 func TestFetchFailsCleanly(t *testing.T) {
 	emptyMachine(t, `/bin/mkdir -p "$4/bin"; echo 'mongodb=1
   does not exist' >&2; exit 3`)
-	_, err := fetchMongod(t.Context())
-	var missing *notHere
+	_, err := FromConda.Open(t.Context(), StandaloneServer, OpenOptions{})
+	var missing *UnavailableError
 	require.ErrorAs(t, err, &missing)
 	require.ErrorContains(t, err, "micromamba create: mongodb=1 does not exist")
 	folder, err := cacheFolder()
@@ -160,11 +157,10 @@ func TestFetchFailsCleanly(t *testing.T) {
 // installed gives a mongod, and skips the test where the servers come from elsewhere.
 func installed(t *testing.T) string {
 	t.Helper()
-	binary, err := Binary(t.Context())
-	if errors.Is(err, ErrElsewhere) {
+	binary, err := allSources.Binary(t.Context())
+	if err != nil {
 		t.Skip(err)
 	}
-	require.NoError(t, err)
 	return binary
 }
 

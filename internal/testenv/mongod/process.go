@@ -1,4 +1,4 @@
-// Package mongod gets real MongoDB servers for tests and demos. [Open] takes
+// Package mongod gets real MongoDB servers for tests and demos. [Sources.Open] takes
 // what the machine has. [Start] runs a mongod of one's own on a free port of
 // 127.0.0.1, which can be killed, started again on the same data, paused, and
 // made a replica set with others.

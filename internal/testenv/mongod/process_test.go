@@ -33,6 +33,9 @@ func TestMain(m *testing.M) {
 	if os.Getenv(ownerEnv) != "" {
 		own()
 	}
+	if os.Getenv(downloaderEnv) != "" {
+		runDownloader()
+	}
 	goleak.VerifyTestMain(m)
 }
 

@@ -76,13 +76,15 @@ func Start(tb testing.TB, opts Options) *Cluster {
 // be. It skips the test, saying so, where [Start] does.
 func HaveMongod(tb testing.TB) string {
 	tb.Helper()
-	binary, err := mongod.Binary(context.Background())
-	if errors.Is(err, mongod.ErrElsewhere) {
-		tb.Skipf("left out: this test needs mongod processes of its own to kill and pause, and %v", err)
+	binary, err := findBinary()
+	if err != nil {
+		Standalone(tb) // fails the test if there is no server at all
+		tb.Skipf("this test needs mongod processes of its own: %v", err)
 	}
-	require.NoError(tb, err)
 	return binary
 }
+
+var findBinary = sync.OnceValues(func() (string, error) { return sources.Binary(context.Background()) })
 
 func (c *Cluster) processes() []*mongod.Process {
 	processes := make([]*mongod.Process, len(c.nodes))

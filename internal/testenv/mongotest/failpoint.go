@@ -32,7 +32,7 @@ type FailPoint struct {
 func FailCommand(tb testing.TB, client *mongo.Client, fp FailPoint) (clear func()) {
 	tb.Helper()
 	set := func(mode any, data bson.D) error {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 		defer cancel()
 		return client.Database("admin").RunCommand(ctx, bson.D{
 			{Key: "configureFailPoint", Value: "failCommand"},

@@ -29,10 +29,15 @@ func AllowURI(value string) string { return mongod.AllowURI(value) }
 // startTimeout bounds the start of a cluster.
 const startTimeout = 60 * time.Second
 
-// Open gets a server of the topology by the ladder of the package comment.
+// sources are tried in this order. CONTRIBUTING.md describes them.
+var sources = mongod.Sources{
+	mongod.FromURI, {Name: "docker", Open: openTestcontainer}, mongod.FromPath, mongod.FromConda, mongod.FromDownload,
+}
+
+// Open gets a server of the topology from the first available source.
 // The caller stops it.
 func Open(ctx context.Context, topology Topology, opts OpenOptions) (*Server, error) {
-	server, err := mongod.Open(ctx, topology, opts)
+	server, err := sources.Open(ctx, topology, opts)
 	if err != nil {
 		return nil, err
 	}

@@ -21,7 +21,8 @@ type Server struct {
 	stop func() // nil: not ours
 
 	mu     sync.Mutex
-	client *mongo.Client // for Database
+	client *mongo.Client                // for Database
+	idle   map[string][]*pooledDatabase // by schema, for IndexedDatabase
 }
 
 // shared holds the servers of this process, each started at its first use.
@@ -64,7 +65,7 @@ func Shared(topology Topology) (*Server, error) {
 	defer s.mu.Unlock()
 	if s.server == nil && s.err == nil {
 		// no test's context: the server outlives them
-		s.server, s.err = Open(context.Background(), topology, OpenOptions{})
+		s.server, s.err = Open(context.Background(), topology, OpenOptions{CacheGB: 1, Memory: true})
 	}
 	return s.server, s.err
 }
@@ -97,12 +98,17 @@ func stopShared() {
 // Stop ends the server, if it was started by this process, and its clients.
 func (s *Server) Stop() {
 	s.mu.Lock()
-	client := s.client
-	s.client = nil
+	client, idle := s.client, s.idle
+	s.client, s.idle = nil, nil
 	s.mu.Unlock()
 	if client != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 		defer cancel()
+		for _, databases := range idle {
+			for _, pooled := range databases {
+				_ = pooled.db.Drop(ctx) // the server may outlive this process
+			}
+		}
 		_ = client.Disconnect(ctx) // nothing to be done about it any more
 	}
 	if s.stop != nil {
@@ -153,7 +159,7 @@ func (s *Server) Database(tb testing.TB) (*mongo.Client, string) {
 	require.NoError(tb, err)
 	name := mongod.DatabaseName(tb.Name())
 	tb.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 		defer cancel()
 		if err := client.Database(name).Drop(ctx); err != nil {
 			tb.Errorf("drop the test's database: %v", err)

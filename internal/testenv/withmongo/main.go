@@ -63,19 +63,19 @@ func usage() {
 	flag.PrintDefaults()
 }
 
-// start starts the servers side by side. It returns the exit code if that
-// fails or a signal comes meanwhile.
+// start starts the servers in turn, so that a failed download is not repeated. It returns the
+// exit code if that fails or a signal comes meanwhile.
 func start(servers []*server, opts mongotest.OpenOptions, signals <-chan os.Signal) int {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	var wg sync.WaitGroup
-	for _, s := range servers {
-		wg.Go(func() { s.Server, s.err = mongotest.Open(ctx, s.topology, opts) })
-	}
 	started := make(chan struct{})
 	go func() {
-		wg.Wait()
-		close(started)
+		defer close(started)
+		for _, s := range servers {
+			if s.Server, s.err = mongotest.Open(ctx, s.topology, opts); s.err != nil {
+				return
+			}
+		}
 	}()
 	select {
 	case <-started:

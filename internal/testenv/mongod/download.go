@@ -1,0 +1,182 @@
+package mongod
+
+import (
+	"archive/tar"
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"time"
+)
+
+// EnvMirror is the base URL of a mirror of MongoDB's download site, with the same paths.
+const EnvMirror = "MONGOSTORE_TEST_MIRROR"
+
+const (
+	downloadSite = "https://fastdl.mongodb.org"
+	// stallTimeout ends a download that receives nothing for this long.
+	stallTimeout = time.Minute
+)
+
+// installFromArchive downloads MongoDB's official archive, verifies its published checksum and
+// extracts mongod.
+func installFromArchive(ctx context.Context, folder string) error {
+	address, err := archiveURL()
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Join(folder, "bin"), 0o755); err != nil {
+		return err
+	}
+	archive, err := os.Create(filepath.Join(folder, "archive.tgz"))
+	if err != nil {
+		return err
+	}
+	if err = downloadVerified(ctx, address, archive); err == nil {
+		err = extractMongod(archive, filepath.Join(folder, "bin", "mongod"))
+	}
+	if err := errors.Join(err, archive.Close(), os.Remove(archive.Name())); err != nil {
+		return fmt.Errorf("download %s: %w", address.Redacted(), err)
+	}
+	return nil
+}
+
+func archiveURL() (*url.URL, error) {
+	site, err := url.Parse(cmp.Or(os.Getenv(EnvMirror), downloadSite))
+	if err != nil || site.Host == "" || site.Scheme != "http" && site.Scheme != "https" {
+		return nil, fmt.Errorf("%s is not an http or https URL", EnvMirror) // the value may hold a password
+	}
+	osRelease, _ := os.ReadFile("/etc/os-release") // without it, the most common build is tried
+	path, err := archivePath(runtime.GOOS, runtime.GOARCH, string(osRelease), version())
+	return site.JoinPath(path), err
+}
+
+func downloadVerified(ctx context.Context, address *url.URL, to io.Writer) error {
+	want, err := publishedChecksum(ctx, *address)
+	if err != nil {
+		return fmt.Errorf("checksum file: %w", err)
+	}
+	say("downloading %s", address.Redacted())
+	hash := sha256.New()
+	err = get(ctx, address, stallTimeout, func(body io.Reader, size int64) error {
+		_, err := io.Copy(io.MultiWriter(to, hash, &progress{total: size}), body)
+		return err
+	})
+	if got := hash.Sum(nil); err == nil && !bytes.Equal(got, want) {
+		return fmt.Errorf("its SHA-256 checksum is %x, but the published one is %x", got, want)
+	}
+	return err
+}
+
+// publishedChecksum reads the file beside the archive, which is in the format of shasum.
+func publishedChecksum(ctx context.Context, address url.URL) (sum []byte, err error) {
+	address.Path += ".sha256"
+	err = get(ctx, &address, stallTimeout, func(body io.Reader, _ int64) error {
+		text, err := io.ReadAll(io.LimitReader(body, 2*sha256.Size))
+		if err != nil {
+			return err
+		}
+		if sum, err = hex.DecodeString(string(text)); err != nil || len(sum) != sha256.Size {
+			return errors.New("it does not begin with a SHA-256 checksum")
+		}
+		return nil
+	})
+	return sum, err
+}
+
+// get passes the body of a URL and its size (-1 if unknown) to read. It fails if no data arrives
+// for the duration stall.
+func get(ctx context.Context, address *url.URL, stall time.Duration, read func(body io.Reader, size int64) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	timer := time.AfterFunc(stall, func() { cancel(fmt.Errorf("no data for %s", stall)) })
+	defer timer.Stop()
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, address.String(), nil)
+	if err != nil {
+		return err
+	}
+	// An idle connection would be a leaked goroutine to a test, and decompression would change the checksum.
+	client := http.Client{Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, DisableCompression: true}}
+	response, err := client.Do(request)
+	if err != nil {
+		return cmp.Or(context.Cause(ctx), errors.Unwrap(err)) // the caller names the URL
+	}
+	defer func() { _ = response.Body.Close() }()
+	if response.StatusCode != http.StatusOK {
+		return fmt.Errorf("HTTP status %d", response.StatusCode)
+	}
+	if err := read(io.TeeReader(response.Body, watchdog{timer, stall}), response.ContentLength); err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	return nil
+}
+
+// watchdog restarts a timer on every write.
+type watchdog struct {
+	timer   *time.Timer
+	timeout time.Duration
+}
+
+func (w watchdog) Write(data []byte) (int, error) {
+	w.timer.Reset(w.timeout)
+	return len(data), nil
+}
+
+// progress prints a line for every 10 MB written to it, and one at the end.
+type progress struct{ done, total int64 }
+
+func (p *progress) Write(data []byte) (int, error) {
+	const megabyte, step = 1_000_000, 10_000_000
+	before := p.done
+	p.done += int64(len(data))
+	switch {
+	case before/step == p.done/step && p.done != p.total:
+	case p.total > 0:
+		say("downloaded %d of %d MB (%d%%)", p.done/megabyte, p.total/megabyte, 100*p.done/p.total)
+	default:
+		say("downloaded %d MB", p.done/megabyte)
+	}
+	return len(data), nil
+}
+
+// extractMongod writes the archive's bin/mongod to path. No name in the archive becomes a path.
+func extractMongod(archive io.ReadSeeker, path string) error {
+	if _, err := archive.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	unzipped, err := gzip.NewReader(archive)
+	if err != nil {
+		return err
+	}
+	for files := tar.NewReader(unzipped); ; {
+		header, err := files.Next()
+		switch {
+		case errors.Is(err, io.EOF):
+			return errors.New("the archive has no bin/mongod")
+		case err != nil:
+			return err
+		case header.Typeflag == tar.TypeReg && strings.HasSuffix("/"+header.Name, "/bin/mongod"):
+			return writeExecutable(path, files)
+		}
+	}
+}
+
+func writeExecutable(path string, from io.Reader) error {
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o755)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(file, from)
+	return errors.Join(err, file.Sync(), file.Close())
+}

@@ -1,0 +1,227 @@
+//go:build unix
+
+package mongod
+
+import (
+	"archive/tar"
+	"bufio"
+	"bytes"
+	"compress/gzip"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+const fakeMongod = "#!/bin/sh\necho db version\n"
+
+// archiveOf returns a .tgz with one program beside a file that must not be extracted.
+func archiveOf(t *testing.T, name, program string) []byte {
+	t.Helper()
+	var archive bytes.Buffer
+	zipped := gzip.NewWriter(&archive)
+	files := tar.NewWriter(zipped)
+	for _, name := range []string{"mongodb/README", "mongodb/bin/" + name} {
+		require.NoError(t, files.WriteHeader(&tar.Header{Name: name, Mode: 0o755, Size: int64(len(program))}))
+		_, err := io.WriteString(files, program)
+		require.NoError(t, err)
+	}
+	require.NoError(t, files.Close())
+	require.NoError(t, zipped.Close())
+	return archive.Bytes()
+}
+
+// mirror serves the checksum of published, and the archive through send.
+func mirror(published []byte, send http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case !strings.HasPrefix(r.URL.Path, "/mirror/"):
+			http.NotFound(w, r)
+		case strings.HasSuffix(r.URL.Path, ".tgz.sha256"):
+			fmt.Fprintf(w, "%x  mongodb.tgz\n", sha256.Sum256(published))
+		default:
+			send(w, r)
+		}
+	}
+}
+
+func sending(data []byte, announced int) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", strconv.Itoa(announced))
+		_, _ = w.Write(data)
+	}
+}
+
+func mirrorOf(archive []byte) http.HandlerFunc {
+	return mirror(archive, sending(archive, len(archive)))
+}
+
+// useMirror directs downloads to a local server, with a password that no message may show.
+func useMirror(t *testing.T, handler http.Handler) *httptest.Server {
+	t.Helper()
+	server := httptest.NewServer(handler)
+	t.Cleanup(server.Close)
+	t.Setenv(EnvServer, "")
+	t.Setenv(EnvMirror, "http://user:secret@"+server.Listener.Addr().String()+"/mirror")
+	if _, err := archiveURL(); err != nil {
+		t.Skip(err)
+	}
+	return server
+}
+
+func requireInstalled(t *testing.T) {
+	t.Helper()
+	binary, err := allSources.Binary(t.Context())
+	require.NoError(t, err)
+	program, err := os.ReadFile(binary)
+	require.NoError(t, err)
+	require.Equal(t, fakeMongod, string(program))
+	folder := filepath.Dir(filepath.Dir(binary))
+	files, err := filepath.Glob(filepath.Join(folder, "*"))
+	require.NoError(t, err)
+	require.Equal(t, []string{filepath.Join(folder, "bin"), filepath.Join(folder, complete)}, files)
+}
+
+func TestDownloadIsCached(t *testing.T) {
+	emptyMachine(t, "")
+	server := useMirror(t, mirrorOf(archiveOf(t, "mongod", fakeMongod)))
+	requireInstalled(t)
+	server.Close()
+	requireInstalled(t)
+}
+
+func TestFailedDownloadIsOneSentenceAndCachesNothing(t *testing.T) {
+	good := archiveOf(t, "mongod", fakeMongod)
+	half := good[:len(good)/2]
+	for name, c := range map[string]struct {
+		handler http.HandlerFunc // nil: the mirror is down
+		reason  string
+	}{
+		"Offline":           {nil, "connection refused"},
+		"NotFound":          {http.NotFound, "checksum file: HTTP status 404"},
+		"ArchiveNotFound":   {mirror(good, http.NotFound), ".tgz: HTTP status 404"},
+		"LoginPage":         {sending([]byte("<html>"), 6), "does not begin with a SHA-256 checksum"},
+		"TruncatedTransfer": {mirror(good, sending(half, len(good))), "unexpected EOF"},
+		"TruncatedFile":     {mirror(good, sending(half, len(half))), "but the published one is"},
+		"WrongChecksum":     {mirror(half, sending(good, len(good))), "but the published one is"},
+		"NoMongod":          {mirrorOf(archiveOf(t, "mongos", fakeMongod)), "has no bin/mongod"},
+		"MissingLibrary":    {mirrorOf(archiveOf(t, "mongod", "#!/bin/sh\necho no libcurl.so.4 >&2; exit 127")), "no libcurl.so.4"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			emptyMachine(t, "")
+			if server := useMirror(t, c.handler); c.handler == nil {
+				server.Close()
+			}
+			_, err := allSources.Open(t.Context(), StandaloneServer, OpenOptions{})
+			require.ErrorContains(t, err, "install Docker, a local mongod, or micromamba")
+			require.ErrorContains(t, err, c.reason)
+			require.NotRegexp(t, "\n|secret", err.Error())
+			folder, err := cacheFolder()
+			require.NoError(t, err)
+			require.NoDirExists(t, folder)
+
+			useMirror(t, mirrorOf(good))
+			requireInstalled(t)
+		})
+	}
+}
+
+func TestDownloadNamesAnInvalidSetting(t *testing.T) {
+	for name, value := range map[string]string{EnvMirror: "mirror/mongodb", EnvVersion: "7/../other"} {
+		t.Run(name, func(t *testing.T) {
+			emptyMachine(t, "")
+			useMirror(t, http.NotFoundHandler())
+			t.Setenv(name, value)
+			_, err := allSources.Binary(t.Context())
+			require.ErrorContains(t, err, name)
+		})
+	}
+}
+
+func TestStalledDownloadEnds(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	}))
+	defer server.Close()
+	address, err := url.Parse(server.URL)
+	require.NoError(t, err)
+	err = get(t.Context(), address, 50*time.Millisecond, func(body io.Reader, _ int64) error {
+		_, err := io.ReadAll(body)
+		return err
+	})
+	require.EqualError(t, err, "no data for 50ms")
+}
+
+// downloaderEnv makes the test binary download a mongod and exit.
+const downloaderEnv = "MONGOD_TEST_DOWNLOADER"
+
+func runDownloader() {
+	if _, err := FromDownload.binary(context.Background()); err != nil {
+		say("%v", err)
+		os.Exit(1)
+	}
+	os.Exit(0)
+}
+
+// startDownloader returns when the process has printed its first line, which must contain want.
+func startDownloader(t *testing.T, want string) (*exec.Cmd, io.Reader) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), os.Args[0])
+	cmd.Env = append(os.Environ(), downloaderEnv+"=1")
+	stderr, err := cmd.StderrPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+	lines := bufio.NewReader(stderr)
+	line, err := lines.ReadString('\n')
+	require.NoError(t, err)
+	require.Contains(t, line, want)
+	require.NotContains(t, line, "secret")
+	return cmd, lines
+}
+
+func TestTwoProcessesDownloadAtOnce(t *testing.T) {
+	archive := archiveOf(t, "mongod", fakeMongod)
+	for name, killFirst := range map[string]bool{"OneDownloads": false, "TheFirstIsKilled": true} {
+		t.Run(name, func(t *testing.T) {
+			emptyMachine(t, "")
+			var downloads atomic.Int32
+			held, release := context.WithCancel(t.Context())
+			defer release()
+			useMirror(t, mirror(archive, func(w http.ResponseWriter, r *http.Request) {
+				downloads.Add(1)
+				<-held.Done()
+				sending(archive, len(archive))(w, r)
+			}))
+			first, firstOutput := startDownloader(t, "downloading http://")
+			second, secondOutput := startDownloader(t, "waiting for another process")
+			if killFirst {
+				require.NoError(t, first.Process.Kill())
+			}
+			release()
+			output, err := io.ReadAll(io.MultiReader(firstOutput, secondOutput))
+			require.NoError(t, err)
+			require.Equal(t, killFirst, first.Wait() != nil, "%s", output)
+			require.NoError(t, second.Wait(), "%s", output)
+			require.Equal(t, 1, strings.Count(string(output), "(100%)"), "%s", output)
+			if !killFirst {
+				require.EqualValues(t, 1, downloads.Load())
+			}
+			requireInstalled(t)
+		})
+	}
+}

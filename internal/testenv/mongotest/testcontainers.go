@@ -1,0 +1,75 @@
+package mongotest
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+
+	"github.com/moby/moby/api/types/container"
+	"github.com/moby/moby/api/types/network"
+	"github.com/testcontainers/testcontainers-go"
+	"github.com/testcontainers/testcontainers-go/log"
+	"github.com/testcontainers/testcontainers-go/wait"
+
+	"github.com/execstore/mongostore/internal/testenv/mongod"
+)
+
+func init() { log.SetDefault(log.NewNoopLogger()) } // package mongod prints one line for each server
+
+// openTestcontainer starts a server with testcontainers-go, if a Docker engine answers.
+func openTestcontainer(ctx context.Context, topology Topology, opts OpenOptions) (*mongod.Server, error) {
+	host, err := dockerHost(ctx)
+	if err != nil {
+		return nil, &mongod.UnavailableError{Reason: "no Docker engine answers"}
+	}
+	server, err := mongod.OpenContainer(ctx, launcherOn(host), topology, opts)
+	if err != nil {
+		return nil, err
+	}
+	server.From += ", started by testcontainers-go"
+	return server, nil
+}
+
+// dockerHost returns the host on which the engine publishes ports.
+func dockerHost(ctx context.Context) (host string, err error) {
+	defer func() {
+		if r := recover(); r != nil { // the library panics on some broken Docker settings
+			err = fmt.Errorf("%v", r)
+		}
+	}()
+	provider, err := testcontainers.NewDockerProvider()
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = provider.Close() }()
+	if host, err = provider.DaemonHost(ctx); host == "localhost" {
+		host = "127.0.0.1"
+	}
+	return host, err
+}
+
+func launcherOn(host string) mongod.Launcher {
+	return func(ctx context.Context, c mongod.Container) (string, func() error, error) {
+		started, err := testcontainers.Run(ctx, c.Image,
+			testcontainers.WithName(c.Name),
+			testcontainers.WithCmd(c.Args...),
+			testcontainers.WithExposedPorts(mongod.ContainerPort),
+			testcontainers.WithWaitStrategy(wait.ForLog("Waiting for connections")),
+			testcontainers.WithHostConfigModifier(func(config *container.HostConfig) {
+				if c.Memory {
+					config.Tmpfs = map[string]string{"/data/db": ""}
+				}
+				// The server has no authentication, so a local engine publishes it on loopback only.
+				if ip, err := netip.ParseAddr(host); err == nil && ip.IsLoopback() {
+					config.PortBindings = network.PortMap{network.MustParsePort(mongod.ContainerPort): {{HostIP: ip}}}
+				}
+			}))
+		remove := func() error { return testcontainers.TerminateContainer(started, testcontainers.StopTimeout(0)) }
+		if err != nil {
+			return "", remove, err
+		}
+		port, err := started.MappedPort(ctx, mongod.ContainerPort)
+		return net.JoinHostPort(host, port.Port()), remove, err
+	}
+}
