@@ -27,11 +27,7 @@ func (a *app) connect() error {
 	if a.uri == "" {
 		return usage("which server? Set MONGOSTORE_URI to its connection string, as `mongostore help` shows")
 	}
-	opts := options.Client().ApplyURI(a.uri).SetAppName(appName).SetMonitor(a.deleted.monitor())
-	if opts.ServerSelectionTimeout == nil {
-		opts.SetServerSelectionTimeout(findServerFor)
-	}
-	client, err := mongo.Connect(opts)
+	client, err := mongo.Connect(a.clientOptions())
 	if err != nil {
 		return usage("-uri %s", uris.Refused(a.uri, err))
 	}
@@ -41,6 +37,13 @@ func (a *app) connect() error {
 	a.db = cmp.Or(a.db, "harel")
 	a.outboxPrefix = cmp.Or(a.outboxPrefix, "outbox_")
 	return nil
+}
+
+// clientOptions returns the command's defaults, overridden by the connection string. The driver can miss
+// the discovery of a server until its next heartbeat, so several heartbeats must fit into findServerFor.
+func (a *app) clientOptions() *options.ClientOptions {
+	return options.Client().SetServerSelectionTimeout(findServerFor).SetHeartbeatInterval(time.Second).
+		ApplyURI(a.uri).SetAppName(appName).SetMonitor(a.deleted.monitor())
 }
 
 // disconnect lets relays be woken for what was requeued. It does not wait long for a server that is away.

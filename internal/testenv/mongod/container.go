@@ -57,7 +57,7 @@ func runContainer(ctx context.Context, launch Launcher, c Container, topology To
 	}
 	addr, remove, err := launch(ctx, c)
 	// A direct connection: the member's own host name means nothing outside the container.
-	server := &Server{URI: "mongodb://" + addr + "/?directConnection=true", From: c.Image + " in Docker", Stop: func() {
+	server := &Server{URI: "mongodb://" + addr + "/?directConnection=true&" + heartbeat, From: c.Image + " in Docker", Stop: func() {
 		if remove() == nil { // otherwise the removal is retried when this process ends
 			release()
 		}

@@ -231,7 +231,12 @@ func (p *Process) startError() error {
 func (p *Process) Addr() string { return p.addr }
 
 // URI returns a connection string for a direct connection to this process.
-func (p *Process) URI() string { return "mongodb://" + p.addr + "/?directConnection=true" }
+func (p *Process) URI() string { return "mongodb://" + p.addr + "/?directConnection=true&" + heartbeat }
+
+// heartbeat is an option of every URI that this package makes. The driver's server selection can miss
+// a topology update (Topology.Subscribe reads before it registers) and then waits for the next
+// heartbeat, by default 10 s.
+const heartbeat = "heartbeatFrequencyMS=1000"
 
 func (p *Process) dataPath() string { return filepath.Join(p.dir, "data") }
 

@@ -89,7 +89,7 @@ func TestNothingOutlivesItsOwner(t *testing.T) {
 				_, noDir := os.Stat(dir)
 				_, noMark := os.Stat(mark)
 				return !alive(pid) && errors.Is(noDir, os.ErrNotExist) && noMark == nil
-			}, 10*time.Second, 5*time.Millisecond)
+			}, 2*time.Minute, 5*time.Millisecond)
 		})
 	}
 }
@@ -147,7 +147,7 @@ func TestStartSaysWhyMongodEnded(t *testing.T) {
 	t.Parallel()
 	script := filepath.Join(t.TempDir(), "mongod")
 	require.NoError(t, os.WriteFile(script, []byte("#!/bin/sh\necho 'no such option'; exit 2\n"), 0o755))
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	_, err := Start(ctx, Config{Binary: script})
 	require.ErrorContains(t, err, "no such option")

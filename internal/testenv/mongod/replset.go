@@ -144,5 +144,5 @@ func SetURI(processes ...*Process) string {
 	for i, p := range processes {
 		hosts[i] = p.addr
 	}
-	return "mongodb://" + strings.Join(hosts, ",") + "/?replicaSet=" + SetName
+	return "mongodb://" + strings.Join(hosts, ",") + "/?replicaSet=" + SetName + "&" + heartbeat
 }
