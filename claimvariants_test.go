@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -44,7 +43,7 @@ func TestClaimsLeaveNothingThatLooksDue(t *testing.T) {
 	_, err = s.executions.InsertMany(t.Context(), docs)
 	require.NoError(t, err)
 	taken := 0
-	for start := time.Now(); time.Since(start) < time.Minute; {
+	for range docs { // each round claims at least one
 		leases, err := s.Claim(t.Context(), ClaimOptions{Limit: 100})
 		require.NoError(t, err)
 		if len(leases) == 0 {

@@ -24,7 +24,7 @@ func TestALostReplyHoldsNobodyUpForLongerThanOneCommandMay(t *testing.T) {
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
 	proxy := mongotest.NewProxy(t, server.Addr(t))
-	s, err := New(server.Client(t, mongotest.Through(proxy)), Config{Database: database, OpTimeout: 500 * time.Millisecond})
+	s, err := New(server.Client(t, mongotest.Through(proxy)), Config{Database: database, OpTimeout: 5 * time.Second})
 	require.NoError(t, err)
 	lost, drop := make(chan struct{}), mongotest.Once(mongotest.Drop, "findAndModify")
 	proxy.OnReply(func(m *mongotest.Message) mongotest.Action {

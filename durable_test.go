@@ -1,6 +1,7 @@
 package mongostore_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -19,9 +20,13 @@ func TestNothingIsAcknowledgedBeforeItIsInTheJournal(t *testing.T) {
 			t.Parallel()
 			node := mongotest.Start(t, opts).Node(0)
 			cfg := mongostore.Config{Database: "journal", OpTimeout: time.Second, OutcomeTimeout: time.Second}
-			written := newStore(t, node.Client(), cfg.Database, cfg)
+			unhurried, cancel := context.WithTimeout(t.Context(), mongotest.Timeout) // overrides OpTimeout
+			defer cancel()
+			written, err := mongostore.New(node.Client(), cfg)
+			require.NoError(t, err)
+			require.NoError(t, written.Setup(unhurried))
 			o := newOrder("o")
-			_, err := written.Commit(t.Context(), o, mongostore.Changes{})
+			_, err = written.Commit(unhurried, o, mongostore.Changes{})
 			require.NoError(t, err)
 			pause := func(mode string) {
 				err := node.Client().Database("admin").RunCommand(t.Context(),
@@ -30,7 +35,9 @@ func TestNothingIsAcknowledgedBeforeItIsInTheJournal(t *testing.T) {
 			}
 			pause("alwaysOn")
 			defer pause("off")
-			first, err := mongostore.New(node.Client(), cfg) // its first write finds out what the server is
+			connected := node.Client()
+			require.NoError(t, connected.Ping(unhurried, nil))
+			first, err := mongostore.New(connected, cfg) // its first write finds out what the server is
 			require.NoError(t, err)
 			_, err = first.Commit(t.Context(), newOrder("first"), mongostore.Changes{})
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)

@@ -80,8 +80,16 @@ func Example_unknownOutcome() {
 	order.Status, order.Total = "PAID", 4200
 	changes := mongostore.Changes{Emits: []mongostore.Emit{{TargetID: "bill-7", Event: PaymentDue{OrderID: "order-1"}}}}
 
-	proxy.OnReply(mongotest.Always(mongotest.Drop, "update", "find"))
-	short, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+	short, cancel := context.WithCancel(ctx)
+	proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if m.Command == "update" {
+			cancel() // the write is applied, and the caller stops waiting
+		}
+		if short.Err() != nil {
+			return mongotest.Drop
+		}
+		return mongotest.Pass
+	})
 	_, err = store.Commit(short, &order, changes)
 	cancel()
 	fmt.Println("unknown:", errors.Is(err, mongostore.ErrUnknownOutcome), "in memory", order.Version)

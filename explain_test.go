@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-const storedForExplain = 20_000
+func storedForExplain() int { return mongotest.Scale(20_000, 4_000) }
 
 // eachClient runs a test with a client as it is by default, and with one that is held to the Stable API:
 // for that one the planner leaves sparse indexes aside.
@@ -31,7 +31,7 @@ func eachClient(t *testing.T, test func(t *testing.T, opts *options.ClientOption
 }
 
 // TestEveryQueryCostsWhatItReturns captures each query as the store sends it, with
-// 20,000 executions stored, and explains it.
+// thousands of executions stored, and explains it.
 func TestEveryQueryCostsWhatItReturns(t *testing.T) {
 	t.Parallel()
 	eachClient(t, everyQueryCostsWhatItReturns)
@@ -152,8 +152,8 @@ func statsReadsWhatIsOwedAlone(t *testing.T, opts *options.ClientOptions) {
 	sent.Reset()
 	st, err := store.Stats(t.Context())
 	require.NoError(t, err)
-	require.EqualValues(t, storedForExplain/2, st.Pending)
-	require.EqualValues(t, storedForExplain/100, st.Due)
+	require.EqualValues(t, storedForExplain()/2, st.Pending)
+	require.EqualValues(t, storedForExplain()/100, st.Due)
 	for i, most := range []int64{st.Pending, st.Dead} {
 		totals := mongotest.Explain(t, db, sent.Commands()[i].Body)
 		require.False(t, totals.CollectionScan())
@@ -197,8 +197,8 @@ func listFilters() []mongostore.ListOptions {
 // have two labels that are common, and a few one more.
 func storeMany(t *testing.T, executions *mongo.Collection) {
 	t.Helper()
-	docs := make([]any, 0, storedForExplain)
-	for i := range storedForExplain {
+	docs := make([]any, 0, storedForExplain())
+	for i := range storedForExplain() {
 		docs = append(docs, storedDocument(i))
 		if len(docs) == cap(docs) || len(docs) == 5000 {
 			_, err := executions.InsertMany(t.Context(), docs)

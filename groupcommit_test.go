@@ -1,8 +1,10 @@
 package mongostore
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -26,6 +28,7 @@ type crowd struct {
 	proxy  *mongotest.Proxy
 	held   chan struct{} // let the first go by closing it
 	first  <-chan done
+	timers chan *time.Timer // of the commits that wait for a shared command
 }
 
 type done struct {
@@ -34,7 +37,7 @@ type done struct {
 }
 
 // patient commits wait for the first one however long it takes.
-var patient = groupcommit.Config{Busy: time.Minute, Slow: time.Minute}
+var patient = groupcommit.Config{Busy: time.Hour, Slow: time.Hour}
 
 // gather holds a commit back that has the only place. The others share as cfg says.
 func gather(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *crowd {
@@ -44,9 +47,16 @@ func gather(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *cro
 	var err error
 	c.direct, err = New(client, Config{Database: database})
 	require.NoError(t, err)
-	c.store, err = New(server.Client(t, mongotest.Through(c.proxy), options.Client().SetRetryWrites(false)), Config{Database: database})
+	c.store, err = New(server.Client(t, mongotest.Through(c.proxy), options.Client().SetRetryWrites(false)),
+		Config{Database: database, OpTimeout: time.Hour, OutcomeTimeout: mongotest.Timeout})
 	require.NoError(t, err)
 	cfg.Coll, cfg.Bounded, cfg.Standalone, cfg.Places = c.store.executions, c.store.bounded, c.store.standalone, 1
+	c.timers = make(chan *time.Timer, 1000)
+	cfg.NewTimer = func(d time.Duration) *time.Timer {
+		timer := time.NewTimer(d)
+		c.timers <- timer
+		return timer
+	}
 	c.store.updates = groupcommit.New(cfg)
 	first, seen := c.loaded("first"), make(chan struct{})
 	hold := mongotest.Once(mongotest.Hold(c.held), "update")
@@ -60,6 +70,24 @@ func gather(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *cro
 	c.first = c.commit(t.Context(), first, Changes{}, 0)
 	<-seen
 	return c
+}
+
+// timeOut waits until the shared command is in flight, makes its n commits stop waiting for the
+// reply, and returns when the commit of id has read its document.
+func (c *crowd) timeOut(n int, id string) {
+	c.t.Helper()
+	require.NoError(c.t, (<-c.first).err)
+	var read atomic.Bool
+	c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if m.Command == "find" && bytes.Contains(m.Request, []byte(id)) {
+			read.Store(true)
+		}
+		return mongotest.Pass
+	})
+	for range n {
+		(<-c.timers).Reset(0)
+	}
+	require.Eventually(c.t, read.Load, mongotest.Timeout, time.Millisecond)
 }
 
 // loaded is an execution that is there.
@@ -87,7 +115,7 @@ func (c *crowd) commit(ctx context.Context, run *plainRun, ch Changes, waiting i
 		res, err := c.store.Commit(ctx, run, ch)
 		got <- done{res, err}
 	}()
-	require.Eventually(c.t, func() bool { return c.store.updates.Waiting() >= waiting }, 10*time.Second, time.Millisecond)
+	require.Eventually(c.t, func() bool { return c.store.updates.Waiting() >= waiting }, mongotest.Timeout, time.Millisecond)
 	return got
 }
 
@@ -190,7 +218,7 @@ func (c *crowd) locked(id string) (run *plainRun, unlock func()) {
 func (c *crowd) landed(id string) *plainRun {
 	c.t.Helper()
 	var run plainRun
-	require.Eventually(c.t, func() bool { return c.direct.Load(c.t.Context(), id, &run) == nil && run.Version == 2 }, 10*time.Second, time.Millisecond)
+	require.Eventually(c.t, func() bool { return c.direct.Load(c.t.Context(), id, &run) == nil && run.Version == 2 }, mongotest.Timeout, time.Millisecond)
 	return &run
 }
 
@@ -208,7 +236,7 @@ func (c *crowd) onTop(id string) {
 // A document that a transaction has locked holds up the whole command.
 func TestWhatIsHeldUpByOthersGoesAlone(t *testing.T) {
 	t.Parallel()
-	c := gather(t, mongotest.ReplicaSet(t), groupcommit.Config{Busy: time.Minute, Slow: 2 * time.Second}) // until all have come
+	c := gather(t, mongotest.ReplicaSet(t), patient)
 	locked, unlock := c.locked("locked")
 	emit := Changes{Emits: []Emit{{}}}
 	for id, container := range map[string]any{"o-0": nil, "damaged": 5} {
@@ -224,6 +252,7 @@ func TestWhatIsHeldUpByOthersGoesAlone(t *testing.T) {
 	}
 	damaged := others[3]
 	close(c.held)
+	c.timeOut(5, "o-1")
 	for _, one := range others[:3] {
 		require.NoError(t, (<-one).err, "while the lock is held")
 	}
@@ -261,13 +290,14 @@ func TestALateAnswerKnowsWhatTheDocumentDoesNotShow(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := gather(t, mongotest.ReplicaSet(t), groupcommit.Config{Busy: time.Minute, Slow: 500 * time.Millisecond})
+			c := gather(t, mongotest.ReplicaSet(t), patient)
 			locked, unlock := c.locked("locked")
 			ours := c.commit(t.Context(), c.loaded("ours"), Changes{}, 1)
 			waits := c.commit(t.Context(), locked, Changes{}, 2)
 			close(c.held)
 			meanwhile(t, c, "ours")
-			time.AfterFunc(time.Second, unlock) // when ours has long looked for itself
+			c.timeOut(2, "ours")
+			unlock()
 			got := <-ours
 			require.NoError(t, got.err)
 			require.EqualValues(t, 2, got.res.Version)
@@ -294,14 +324,15 @@ func TestALateAnswerTellsAConflictFromAnUnknownOutcome(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			crowd := gather(t, mongotest.ReplicaSet(t), groupcommit.Config{Busy: time.Minute, Slow: 500 * time.Millisecond})
+			crowd := gather(t, mongotest.ReplicaSet(t), patient)
 			locked, unlock := crowd.locked("locked")
 			run := crowd.loaded("ours")
 			waits := crowd.commit(t.Context(), locked, Changes{}, 1)
 			ours := crowd.commit(t.Context(), run, Changes{}, 2)
 			c.meanwhile(t, crowd, "ours")
 			close(crowd.held)
-			time.AfterFunc(time.Second, unlock) // when ours has long looked for itself
+			crowd.timeOut(2, "ours")
+			unlock()
 			want := &ConflictError{ExecutionID: "ours", Expected: 1, Actual: c.actual}
 			require.Equal(t, want, (<-ours).err)
 			require.NoError(t, (<-waits).err)
@@ -319,7 +350,7 @@ func TestAnUpdateThatNamesNoCommitSharesNoCommand(t *testing.T) {
 		c.loaded("o")
 		_, err := c.direct.executions.UpdateByID(t.Context(), "o", rawbson.Op("$unset", rawbson.Op("commits", "")))
 		require.NoError(t, err, "as harel writes it")
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // the first gives its place up after 10 s
+		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer cancel()
 		_, err = c.store.Commit(ctx, c.stored("o"), Changes{})
 		require.NoError(t, err, "while there is no place")

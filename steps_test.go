@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
 )
 
 // runSteps runs workflows of so many steps each, the longest due first, by one worker: a step takes a time,
@@ -20,9 +21,10 @@ func runSteps(t *testing.T, takes time.Duration, workflows ...int) (delivered []
 	t.Helper()
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
+	var clock mongostoretest.Clock
 	var sent mongotest.Commands
 	store := newStore(t, server.Client(t, options.Client().SetMonitor(sent.Monitor())), database,
-		mongostore.Config{SeqBlock: 1000, RelayKinds: mongostore.KindOutbox})
+		mongostore.Config{Clock: &clock, SeqBlock: 1000, RelayKinds: mongostore.KindOutbox})
 	all := 0
 	for i, n := range workflows {
 		all += n
@@ -30,10 +32,11 @@ func runSteps(t *testing.T, takes time.Duration, workflows ...int) (delivered []
 		o.Total = n
 		_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: []mongostore.Emit{{Event: "begin"}}})
 		require.NoError(t, err)
+		clock.Advance(time.Millisecond)
 	}
 	step := func(ctx context.Context, e mongostore.OutboxEntry) error {
 		delivered = append(delivered, e)
-		<-time.After(takes)
+		clock.Advance(takes)
 		var o order
 		if err := store.Load(ctx, e.ExecutionID, &o); err != nil {
 			return err
@@ -68,7 +71,7 @@ func runSteps(t *testing.T, takes time.Duration, workflows ...int) (delivered []
 
 func TestAWorkflowGoesOnUnderOneLease(t *testing.T) {
 	t.Parallel()
-	delivered, updates := runSteps(t, 0, 5)
+	delivered, updates := runSteps(t, time.Millisecond, 5)
 	for i, e := range delivered {
 		require.EqualValues(t, i+1, e.Seq)
 		require.Equal(t, delivered[0].Token, e.Token)
@@ -79,7 +82,7 @@ func TestAWorkflowGoesOnUnderOneLease(t *testing.T) {
 
 func TestAWorkflowThatGoesOnLetsOthersHaveTheirTurn(t *testing.T) {
 	t.Parallel()
-	delivered, _ := runSteps(t, 0, 30, 1)
+	delivered, _ := runSteps(t, time.Millisecond, 30, 1)
 	const turn = 21 // 20 after the first
 	for i, e := range delivered {
 		require.Equal(t, i == turn, e.ExecutionID == "b", "delivery %d", i)
@@ -90,7 +93,7 @@ func TestAWorkflowThatGoesOnLetsOthersHaveTheirTurn(t *testing.T) {
 
 func TestSlowStepsLetOthersHaveTheirTurnSooner(t *testing.T) {
 	t.Parallel()
-	delivered, _ := runSteps(t, time.Second/4, 10, 1)
+	delivered, _ := runSteps(t, 300*time.Millisecond, 10, 1)
 	place := slices.IndexFunc(delivered, func(e mongostore.OutboxEntry) bool { return e.ExecutionID == "b" })
-	require.LessOrEqual(t, place, 4, "after a second")
+	require.Equal(t, 4, place, "after a second")
 }

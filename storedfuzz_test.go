@@ -47,7 +47,7 @@ func FuzzTheStoreLivesWithWhateverIsStored(f *testing.F) {
 		if _, err := s.executions.InsertOne(t.Context(), soundDocument("sound")); err != nil {
 			t.Fatal(err)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer cancel()
 		s.callAll(ctx, t, id)
 	})

@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -130,7 +131,7 @@ func TestConnectionsAreCutAndClosedForAWhile(t *testing.T) {
 		default:
 			return false
 		}
-	}, 20*time.Second, 20*time.Millisecond)
+	}, mongotest.Timeout, 20*time.Millisecond)
 	weather.Clear()
 	require.Equal(t, 10, balance(t, purses))
 

@@ -1,6 +1,7 @@
 package otelmongostore_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -75,6 +76,9 @@ func newBundle(t *testing.T) *bundle {
 // uri is the address of the server.
 func (b *bundle) uri(t *testing.T) string {
 	t.Helper()
+	if uri := cmp.Or(os.Getenv(mongostoretest.EnvRSURI), os.Getenv(mongostoretest.EnvURI)); uri != "" {
+		return uri // a server in a container does not know its published address
+	}
 	var hello struct{ Me string }
 	require.NoError(t, b.client.Database("admin").RunCommand(t.Context(), bson.D{{Key: "hello", Value: 1}}).Decode(&hello))
 	require.NotEmpty(t, hello.Me, "the tests need a replica set")

@@ -3,6 +3,7 @@ package otelmongostore
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -10,6 +11,10 @@ import (
 
 func TestASlowServerIsAskedSeldom(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testASlowServerIsAskedSeldom)
+}
+
+func testASlowServerIsAskedSeldom(t *testing.T) {
 	asked := 0
 	slow := &question{ask: func(context.Context) (amounts, error) {
 		asked++
@@ -21,7 +26,7 @@ func TestASlowServerIsAskedSeldom(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, 1, answer.due, "the last answer serves")
 	}
-	slow.next = time.Now()
+	time.Sleep(rest * 50 * time.Millisecond)
 	answer, err := slow.latest(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 2, answer.due)

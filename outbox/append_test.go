@@ -18,6 +18,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -98,7 +99,7 @@ var appendTests = tests{
 		store, client, duplicates := b.watchingDuplicates(t)
 		orders := b.db.Collection("orders")
 		publish := func(order string, times int) {
-			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 			defer cancel()
 			require.NoError(t, store.Transaction(ctx, func(ctx context.Context) error {
 				if _, err := client.Database(b.db.Name()).Collection("orders").InsertOne(ctx, kv("_id", order)); err != nil {
@@ -169,11 +170,11 @@ var appendTests = tests{
 	},
 
 	"BH-18_ManyPublishersOfOneKeyLoseAndOvertakeNothing": func(t *testing.T, b *bundle) {
-		const publishers, events = 16, 500
+		publishers, events := 16, mongotest.Scale(500, 100)
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 		defer cancel()
 		var left atomic.Int64
-		left.Store(events)
+		left.Store(int64(events))
 		var mu sync.Mutex
 		var done []*outbox.Delivery
 		var running atomic.Int64

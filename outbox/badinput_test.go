@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -218,7 +219,7 @@ var timesTests = tests{
 					return s.Transaction(ctx, func(ctx context.Context) error { return s.Complete(ctx, held[1]) })
 				},
 			} {
-				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+				ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 				require.Equal(t, "Config.Clock", invalidField(write(ctx)), "%s at %v", name, at)
 				cancel()
 			}

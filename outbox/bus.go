@@ -55,6 +55,8 @@ type Bus struct {
 	types   map[string][]string      // ids of the handlers, by the type of the event
 	running bool
 
+	minIdlePause time.Duration // after a poll that found nothing; tests raise it to rule polling out
+
 	sooner   chan struct{} // holds one when the bus is to look before it would
 	finisher runner.Combiner[finishing]
 	counted  atomic.Int64 // completed deliveries

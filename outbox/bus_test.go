@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/outbox"
@@ -357,7 +358,7 @@ var busTests = tests{
 		_, err := bus.Drain(ctx)
 		require.ErrorIs(t, err, context.Canceled)
 
-		store, proxy := b.behind(t)
+		store, proxy := b.behind(t, options.Client().SetRetryReads(false))
 		away := newBusOn(t, store, outbox.BusConfig{})
 		subscribe(t, away, "h", ignore[placed], outbox.SubscribeOptions{})
 		proxy.OnRequest(cutFind)

@@ -252,17 +252,11 @@ func (b *bundle) isOpen(t testing.TB, session bson.RawValue) bool {
 	return len(docs) > 0
 }
 
-// closesSoon fails the test if the session has an open transaction for more than two seconds. A
-// slow server may take longer to say so.
+// closesSoon fails the test if the session's transaction stays open. The server would abort it
+// after a minute, so the wait is shorter than that.
 func (b *bundle) closesSoon(t testing.TB, session bson.RawValue) {
 	t.Helper()
-	for end := time.Now().Add(2 * time.Second); ; time.Sleep(20 * time.Millisecond) { // currentOp cannot be waited for
-		last := time.Now().After(end)
-		if !b.isOpen(t, session) {
-			return
-		}
-		require.False(t, last, "the transaction is left open on the server")
-	}
+	require.Eventually(t, func() bool { return !b.isOpen(t, session) }, 30*time.Second, 20*time.Millisecond, "the transaction is left open on the server")
 }
 
 func asError[T error](err error) (target T, ok bool) {
@@ -291,4 +285,18 @@ func setting(t *testing.T, name string, otherwise int) int {
 	n, err := strconv.Atoi(text)
 	require.NoError(t, err, name)
 	return n
+}
+
+// expiresAtCommit applies an action to every reply to a commit, and returns a context that times
+// out at the first.
+func expiresAtCommit(t testing.TB, proxy *mongotest.Proxy, action mongotest.Action) context.Context {
+	ctx, expire := mongotest.ManualDeadline(t)
+	proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if m.Command != "commitTransaction" {
+			return mongotest.Pass
+		}
+		expire()
+		return action
+	})
+	return ctx
 }

@@ -141,6 +141,7 @@ func (f *busFleet) end(slot int, sig syscall.Signal) {
 // of keys. MONGOSTORE_TEST_SEED repeats the kills and clocks of a run.
 func TestBusProcessesThatAreKilled(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "kills processes")
 	// a process that is killed leaves its transactions open, with their locks, for so long
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Args: []string{"--setParameter", "transactionLifetimeLimitSeconds=2"}})
 	keys := setting(t, "MONGOSTORE_TEST_EXECUTIONS", 16)

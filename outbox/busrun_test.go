@@ -3,6 +3,7 @@ package outbox_test
 import (
 	"context"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -34,37 +35,39 @@ func (h *blocking) handle(_ context.Context, e outbox.Event[placed]) error {
 // slowPoll is for tests in which nothing may depend on polling.
 var slowPoll = outbox.BusConfig{PollEvery: time.Hour}
 
-// soonAfterPolls waits until the pauses between polls are longer than untilNextPoll, and starts to count.
-func soonAfterPolls() (start time.Time) {
-	<-time.After(7 * time.Second)
-	return time.Now()
+// unpolledBus is a bus that, once idle, delivers only if it is woken.
+func (b *bundle) unpolledBus(t *testing.T) *outbox.Bus {
+	t.Helper()
+	bus := b.newBus(t, outbox.BusConfig{PollEvery: time.Hour, LeaseFor: time.Hour})
+	bus.StopPollingWhenIdle()
+	return bus
 }
 
-const untilNextPoll = 5 * time.Second
+// letIdle lets the one poll pass that follows a bus's work. A later poll cannot fail a test.
+func letIdle() { <-time.After(300 * time.Millisecond) }
 
 var busRunTests = tests{
 	"IsWokenAtOnceByAPublishOfItsOwnProcess": func(t *testing.T, b *bundle) {
-		bus := b.newBus(t, slowPoll)
+		bus := b.unpolledBus(t)
 		got := make(chan string, 100)
 		subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error { got <- e.Payload.Order; return nil }, outbox.SubscribeOptions{})
 		running(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{}, placed{Order: "first"})
 		within(t, got)
-		<-time.After(500 * time.Millisecond) // until the pauses between polls are long
+		letIdle()
 		for _, key := range []string{"", "k", "k"} {
-			start := time.Now()
 			b.publish(t, bus, outbox.PublishOptions{Key: key}, placed{Order: "next"})
 			within(t, got)
-			require.Less(t, time.Since(start), 10*time.Second)
 		}
 	},
 
 	"IsWokenByARequeueOfItsOwnProcess": func(t *testing.T, b *bundle) {
-		bus := b.newBus(t, slowPoll)
+		bus := b.unpolledBus(t)
 		got := make(chan int, 100)
+		var runs atomic.Int64
 		subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error {
 			got <- e.Attempt
-			if len(got) == 1 {
+			if runs.Add(1) == 1 {
 				return mongostore.Permanent(errNotYet)
 			}
 			return nil
@@ -72,7 +75,7 @@ var busRunTests = tests{
 		running(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
 		eventually(t, func() bool { return b.status(t, "h:e") == "dead" }, "it is buried")
-		<-time.After(500 * time.Millisecond)
+		letIdle()
 		_, err := b.store.Requeue(t.Context(), "h:e")
 		require.NoError(t, err)
 		within(t, got)
@@ -81,20 +84,19 @@ var busRunTests = tests{
 	},
 
 	"WhatWasPublishedBehindARunningOneIsNotForgotten": func(t *testing.T, b *bundle) {
-		bus := b.newBus(t, slowPoll)
+		bus := b.unpolledBus(t)
 		h := newBlocking()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
 		running(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "a"})
 		require.Equal(t, "a", within(t, h.begun))
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "b"}, placed{Order: "c"})
-		start := soonAfterPolls()
+		letIdle()
 		for range 3 {
 			h.goOn <- nil
 		}
 		require.Equal(t, "b", within(t, h.begun))
 		require.Equal(t, "c", within(t, h.begun))
-		require.Less(t, time.Since(start), untilNextPoll)
 	},
 
 	"FindsWhatOthersPublishWithinPollEvery": func(t *testing.T, b *bundle) {
@@ -111,7 +113,7 @@ var busRunTests = tests{
 	},
 
 	"IsWokenWhenAnotherProcessBuriesWhatFails": func(t *testing.T, b *bundle) {
-		bus := b.newBus(t, slowPoll)
+		bus := b.unpolledBus(t)
 		h := newBlocking()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
 		running(t, bus)
@@ -120,22 +122,21 @@ var busRunTests = tests{
 		h.goOn <- mongostore.RetryAfter(time.Hour, errNotYet)
 		var stuck []outbox.Delivery
 		eventually(t, func() bool { stuck = b.stuck(t, 10); return len(stuck) == 1 && stuck[0].Status == "pending" }, "it has failed")
-		start := soonAfterPolls()
+		letIdle()
 		require.NoError(t, b.on(t, b.server.Client(t)).Bury(t.Context(), &stuck[0], nil))
 		require.Equal(t, "b", within(t, h.begun))
-		require.Less(t, time.Since(start), untilNextPoll)
 		h.goOn <- nil
 	},
 
 	"IsWokenByAPublishOfAnotherProcess": func(t *testing.T, b *bundle) {
-		bus := b.newBus(t, slowPoll)
+		bus := b.unpolledBus(t)
 		h := newBlocking()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
 		running(t, bus)
 		store := b.on(t, b.server.Client(t))
 		other := newBusOn(t, store, outbox.BusConfig{})
 		subscribe(t, other, "h", nil, outbox.SubscribeOptions{})
-		start := soonAfterPolls()
+		letIdle()
 		for _, order := range []string{"a", "b"} {
 			h.goOn <- nil
 			require.NoError(t, store.Transaction(t.Context(), func(ctx context.Context) error {
@@ -143,7 +144,6 @@ var busRunTests = tests{
 			}))
 			require.Equal(t, order, within(t, h.begun))
 		}
-		require.Less(t, time.Since(start), untilNextPoll)
 	},
 
 	"StopsInOrder": func(t *testing.T, b *bundle) {
@@ -209,13 +209,14 @@ var busRunTests = tests{
 		b.publish(t, bus, outbox.PublishOptions{ID: "queued"}, placed{})
 		within(t, h.begun)
 		eventually(t, func() bool { return b.stats(t).Processing == 2 }, "the other waits for a worker")
-		for range 2 {
+		for range mongotest.Scale(2, 1) {
 			until := b.clock.Advance(20 * time.Second)
 			for _, id := range []string{"h:e", "h:queued"} {
 				eventually(t, func() bool { return b.doc(t, id).Lookup("due_at").Time().After(until.Add(20 * time.Second)) }, "it is renewed")
 			}
 		}
-		require.Empty(t, b.claim(t, 10), "45 s after its claim nobody else gets it")
+		b.clock.Advance(20 * time.Second)
+		require.Empty(t, b.claim(t, 10), "after the end of the first lease nobody else gets it")
 		h.goOn <- nil
 		h.goOn <- nil
 		within(t, h.begun)
@@ -344,12 +345,12 @@ var busRunTests = tests{
 			subscribe(t, bus, id, ignore[placed], outbox.SubscribeOptions{})
 		}
 		running(t, bus)
-		<-time.After(9 * time.Second) // until the pauses have grown
-		began := time.Now()
-		sent.Reset()
-		<-time.After(10 * time.Second) // so long that one round more or less does not matter
-		asked, elapsed := sent.Names(), time.Since(began)
-		require.LessOrEqual(t, float64(len(asked)), 3*elapsed.Seconds(), "%v in %s", asked, elapsed)
-		require.NotEmpty(t, sent.Names())
+		// The pauses grow after the start, for as long as the machine needs. A busy bus never has a quiet window.
+		eventually(t, func() bool {
+			sent.Reset()
+			<-time.After(4 * time.Second)
+			n := len(sent.Names())
+			return n > 0 && n <= 3*4
+		}, "4 s with at most three commands a second")
 	},
 }

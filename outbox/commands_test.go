@@ -150,6 +150,7 @@ var commandsTests = tests{
 // one is too small for such a transaction while others work.
 func TestCommandsOfAnAppendOfTwentyThousand(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "appends 20,000 events")
 	var sent mongotest.Commands
 	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true, CacheGB: 1}).Client(options.Client().SetMonitor(sent.Monitor()))
 	s, err := outbox.New(client, outbox.Config{})

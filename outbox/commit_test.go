@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,7 +16,6 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongoerr"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/wait"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -28,6 +26,7 @@ type unsure struct {
 	store   *outbox.Store
 	proxy   *mongotest.Proxy
 	coll    *mongo.Collection // through the proxy
+	sent    *mongotest.Commands
 	runs    int
 	session bson.RawValue // of the last run
 }
@@ -36,8 +35,9 @@ func newUnsure(t *testing.T) *unsure {
 	b := newBundle(t)
 	require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	client := b.server.Client(t, mongotest.Through(proxy))
-	return &unsure{bundle: b, store: b.on(t, client), proxy: proxy, coll: client.Database(b.db.Name()).Collection("business")}
+	sent := &mongotest.Commands{}
+	client := b.server.Client(t, mongotest.Through(proxy), options.Client().SetMonitor(sent.Monitor()))
+	return &unsure{sent: sent, bundle: b, store: b.on(t, client), proxy: proxy, coll: client.Database(b.db.Name()).Collection("business")}
 }
 
 // write runs the transaction; then goes first what the test wants inside it.
@@ -61,11 +61,17 @@ func (u *unsure) landed(t *testing.T) bool {
 	return len(business) > 0
 }
 
+// requireShortTimeouts bounds how long a commit and an abort may wait together, since u.sent was reset.
+func (u *unsure) requireShortTimeouts(t *testing.T, limit time.Duration) {
+	t.Helper()
+	require.Less(t, u.sent.MaxTimeLeft("commitTransaction")+u.sent.MaxTimeLeft("abortTransaction"), limit)
+}
+
 // cleanEnd checks what a ctx that ended before the commit must leave: a clean error,
 // soon, and nothing on the server.
-func (u *unsure) cleanEnd(t *testing.T, err error, since time.Time) {
+func (u *unsure) cleanEnd(t *testing.T, err error) {
 	t.Helper()
-	require.Less(t, time.Since(since), time.Second)
+	u.requireShortTimeouts(t, time.Second)
 	require.ErrorIs(t, err, context.Canceled)
 	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
 	require.Equal(t, 1, u.runs, "never again after the end")
@@ -121,11 +127,7 @@ func TestBH02TheContextEndsBeforeTheCommit(t *testing.T) {
 			require.NoError(t, insert(holder, u.business(), "hot"))
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			var cancelled time.Time
-			err := u.write(ctx, func(ctx context.Context) error {
-				return then(ctx, u, func() { cancelled = time.Now(); cancel() })
-			})
-			u.cleanEnd(t, err, cancelled)
+			u.cleanEnd(t, u.write(ctx, func(ctx context.Context) error { return then(ctx, u, cancel) }))
 			require.NoError(t, sess.AbortTransaction(holder))
 		})
 	}
@@ -137,8 +139,8 @@ func TestBH02TheContextEndsDuringTheCommit(t *testing.T) {
 		request, reply mongotest.Action
 		landed, known  bool
 	}{
-		"and the reply comes late":      {mongotest.Pass, mongotest.Delay(500 * time.Millisecond), true, true},
-		"and the request comes late":    {mongotest.Delay(500 * time.Millisecond), mongotest.Pass, true, true},
+		"and the reply comes late":      {mongotest.Pass, mongotest.Delay(100 * time.Millisecond), true, true},
+		"and the request comes late":    {mongotest.Delay(100 * time.Millisecond), mongotest.Pass, true, true},
 		"and no reply comes":            {mongotest.Pass, mongotest.Drop, true, false},
 		"and it never reaches a server": {mongotest.Drop, mongotest.Pass, false, false},
 		"and its connection is lost":    {mongotest.Cut, mongotest.Pass, false, false},
@@ -150,36 +152,26 @@ func TestBH02TheContextEndsDuringTheCommit(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				want := context.Canceled
 				if deadline {
-					ctx, cancel = context.WithTimeout(t.Context(), 5*time.Second)
+					ctx, cancel = mongotest.ManualDeadline(t)
 					want = context.DeadlineExceeded
 				}
 				defer cancel()
-				var ended atomic.Int64
 				u.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 					if m.Command != "commitTransaction" {
 						return mongotest.Pass
 					}
-					if m.N == 1 && !deadline {
-						cancel()
-					}
 					if m.N == 1 {
-						<-ctx.Done()
-						ended.Store(time.Now().UnixNano())
+						u.sent.Reset()
+						cancel()
 					}
 					return c.request
 				})
 				u.proxy.OnReply(mongotest.Always(c.reply, "commitTransaction"))
-				err := u.write(ctx, func(ctx context.Context) error {
-					if end, limited := ctx.Deadline(); deadline && limited {
-						wait.For(ctx, time.Until(end)-1500*time.Millisecond)
-					}
-					return nil
-				})
-				took := time.Since(time.Unix(0, ended.Load()))
+				err := u.write(ctx, nil)
 				u.proxy.OnReply(nil)
 				u.proxy.OnRequest(nil)
 				require.Equal(t, 1, u.runs)
-				require.Less(t, took, 4*time.Second)
+				u.requireShortTimeouts(t, 3*time.Second)
 				u.closesSoon(t, u.session)
 				require.Equal(t, c.landed, u.landed(t))
 				if c.known {
@@ -341,20 +333,20 @@ func TestTheCallerLeavesDuringACommitThatTakesLong(t *testing.T) {
 			u := newUnsure(t)
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			var left time.Time
 			u.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 				if m.Command != "commitTransaction" {
 					return mongotest.Pass
 				}
 				if m.N == 3 { // it has 4 s
-					left = time.Now()
+					u.sent.Reset()
 					cancel()
 				}
 				return request
 			})
 			u.proxy.OnReply(mongotest.Always(mongotest.Drop, "commitTransaction"))
 			err := u.write(ctx, nil)
-			require.Less(t, time.Since(left), 4*time.Second)
+			u.requireShortTimeouts(t, 3*time.Second)
+			require.LessOrEqual(t, u.proxy.Seen("commitTransaction"), 4, "one more try")
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 			require.ErrorIs(t, err, context.Canceled)
 			u.closesSoon(t, u.session)

@@ -1,6 +1,7 @@
 package outbox_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -242,18 +244,25 @@ func TestAClaimDoesNotWaitForALockedDelivery(t *testing.T) {
 	b.clock.Advance(time.Minute)
 	b.append(t, msgs("free", "", 25)...)
 
-	began := time.Now()
+	var sent *mongotest.Commands
+	b.store, sent = b.monitored(t)
 	first := b.claim(t, 10)
 	require.Contains(t, []int{9, 10}, len(first), "all but the locked one")
 	second := b.claim(t, 20)
 	require.Len(t, append(first, second...), 25)
-	require.Less(t, time.Since(began), 5*time.Second, "a command that waits for the lock takes 10 s")
+	tries := slices.DeleteFunc(sent.Commands(), func(c mongotest.Command) bool {
+		return c.Name != "update" || !bytes.Contains(c.Body, []byte(locked.ID))
+	})
+	require.NotEmpty(t, tries)
+	for _, try := range tries {
+		require.Less(t, try.TimeLeft, time.Second, "no write waits long for the lock")
+	}
 
 	require.NoError(t, sess.AbortTransaction(t.Context()))
 	require.Eventually(t, func() bool {
 		ds, err := b.store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 		return err == nil && len(ds) == 1 && ds[0].Message.ID == "locked"
-	}, 20*time.Second, 50*time.Millisecond, "once the lock is gone it is delivered")
+	}, mongotest.Timeout, 50*time.Millisecond, "once the lock is gone it is delivered")
 }
 
 // TestBlockedHeadsDoNotEndAClaim requeues dead letters while later ones of their keys run. They

@@ -15,3 +15,6 @@ var WasAborted = wasAborted
 
 // TakeForRouter lets a Store believe that its server is a mongos.
 func (s *Store) TakeForRouter() { s.server.Store(&hello.Server{Router: true, Sessions: true}) }
+
+// StopPollingWhenIdle leaves only notifications to wake an idle Bus. Call it before Run.
+func (b *Bus) StopPollingWhenIdle() { b.minIdlePause = time.Hour }

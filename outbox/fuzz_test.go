@@ -224,7 +224,7 @@ func FuzzTheOutboxLivesWithWhateverIsStored(f *testing.F) {
 			return // it has the same _id
 		}
 		_, _ = s.events.InsertOne(t.Context(), soundEvent("sound"))
-		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer cancel()
 		s.callAll(ctx, t)
 	})

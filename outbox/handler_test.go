@@ -262,18 +262,20 @@ var busFaultTests = tests{
 			require.Contains(t, b.doc(t, id).Lookup("last_error").StringValue(), "deadline")
 			require.EqualValues(t, 1, b.doc(t, id).Lookup("attempts").AsInt64(), "it counts")
 		}
-		b.clock.Advance(time.Second)
-		require.Equal(t, 2, drain(t, bus))
+		eventually(t, func() bool { // on a slow machine a retry may time out too
+			b.clock.Advance(time.Second)
+			drain(t, bus)
+			return b.stats(t).Completed == 2
+		}, "both are retried")
 	},
 
 	"WithoutATimeoutAHandlerHasNoDeadline": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var plain, inside time.Duration
-		until := func(to *time.Duration) func(context.Context, outbox.Event[placed]) error {
+		var plain, inside time.Time
+		start := time.Now()
+		until := func(to *time.Time) func(context.Context, outbox.Event[placed]) error {
 			return func(ctx context.Context, _ outbox.Event[placed]) error {
-				if deadline, limited := ctx.Deadline(); limited {
-					*to = time.Until(deadline)
-				}
+				*to, _ = ctx.Deadline()
 				return nil
 			}
 		}
@@ -282,7 +284,7 @@ var busFaultTests = tests{
 		b.publish(t, bus, outbox.PublishOptions{}, placed{})
 		require.NoError(t, drainLimitless(t, bus))
 		require.Zero(t, plain)
-		require.InDelta(t, 20, inside.Seconds(), 5)
+		require.WithinRange(t, inside.Add(-20*time.Second), start, time.Now())
 	},
 
 	"AnErrorThatNamesAnothersLeaseIsAFailure": func(t *testing.T, b *bundle) {

@@ -28,14 +28,21 @@ type bundle struct {
 	events, deliveries, keys *mongo.Collection
 }
 
+// newBundle returns a bundle on a database that tests use in turn.
 func newBundle(t testing.TB) *bundle {
 	t.Helper()
+	client, name := mongotest.ReplicaSet(t).IndexedDatabase(t, "outbox", func(client *mongo.Client, name string) {
+		require.NoError(t, bundleIn(t, client, name).store.Setup(t.Context()))
+	})
+	return bundleIn(t, client, name)
+}
+
+func bundleIn(t testing.TB, client *mongo.Client, name string) *bundle {
+	t.Helper()
 	server := mongotest.ReplicaSet(t)
-	client, name := server.Database(t)
 	b := &bundle{server: server, client: client, db: client.Database(name), clock: &mongostoretest.Clock{}}
 	b.events, b.deliveries, b.keys = b.db.Collection("outbox_events"), b.db.Collection("outbox_deliveries"), b.db.Collection("outbox_keys")
 	b.store = b.on(t, client)
-	require.NoError(t, b.store.Setup(t.Context()))
 	return b
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -54,7 +55,7 @@ func (b *bundle) diesOf(t testing.TB, times int) {
 
 var outageTests = tests{
 	"OfADayLosesNothingAndKeepsTheOrder": func(t *testing.T, b *bundle) {
-		const keys = 1000
+		keys := mongotest.Scale(1000, 100)
 		store, log := b.logging(t, b.client)
 		bus := newBusOn(t, store, outbox.BusConfig{})
 		r := receiver{away: true}

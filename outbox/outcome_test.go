@@ -2,12 +2,15 @@ package outbox_test
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
@@ -174,21 +177,25 @@ func TestNothingAnswersAfterWhatHasLanded(t *testing.T) {
 func lingers(t *testing.T, b *bundle, after string, do func(ctx context.Context, s *outbox.Store) error) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	store := b.on(t, b.server.Client(t, mongotest.Through(proxy)))
+	var timedOut atomic.Bool
+	monitor := &event.CommandMonitor{Failed: func(ctx context.Context, e *event.CommandFailedEvent) {
+		if deadline, _ := ctx.Deadline(); time.Until(deadline)+e.Duration > 4*time.Second && !errors.Is(ctx.Err(), context.Canceled) {
+			timedOut.Store(true)
+		}
+	}}
+	store := b.on(t, b.server.Client(t, mongotest.Through(proxy), options.Client().SetMonitor(monitor)))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	var cancelled atomic.Int64 // in nanoseconds
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		if m.Command != "aggregate" && m.Command != "find" || proxy.Seen(after) == 0 {
 			return mongotest.Pass
 		}
-		cancelled.CompareAndSwap(0, time.Now().UnixNano())
 		cancel()
 		return mongotest.Drop
 	})
 	require.NoError(t, do(ctx, store), "it has landed")
-	require.NotZero(t, cancelled.Load(), "nothing was looked at")
-	require.Less(t, time.Since(time.Unix(0, cancelled.Load())), 4*time.Second)
+	require.Error(t, ctx.Err(), "nothing was looked at")
+	require.False(t, timedOut.Load(), "a read with a long timeout was not cancelled")
 }
 
 // A purge cleans the counters of the keys also if ctx ends as soon as the deliveries are gone.
@@ -216,26 +223,36 @@ func TestAPurgeThatIsCancelledCleansTheCountersOfWhatItHasDeleted(t *testing.T) 
 func TestTheTimeoutOfTheClientCountsOnAServerThatIsFrozen(t *testing.T) {
 	t.Parallel()
 	set := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
-	store, err := outbox.New(set.Client(options.Client().SetTimeout(500*time.Millisecond)), outbox.Config{})
+	store, err := outbox.New(set.Client(), outbox.Config{})
 	require.NoError(t, err)
 	require.NoError(t, appendBy(t.Context(), store, msg("e", "k", "h")))
 	ds, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 	require.NoError(t, err)
 	require.Len(t, ds, 1)
-	node := set.Node(0)
-	node.Pause()
-	defer node.Resume()
-	for name, call := range map[string]func() error{
-		"Claim": func() error {
-			_, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
+	var whileFrozen []func()
+	for name, call := range map[string]func(*outbox.Store) error{
+		"Claim": func(s *outbox.Store) error {
+			_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 			return err
 		},
-		"Complete": func() error { return store.Complete(t.Context(), ds[0]) },
-		"List":     func() error { _, err := store.List(t.Context(), outbox.ListOptions{}); return err },
-		"Stats":    func() error { _, err := store.Stats(t.Context()); return err },
+		"Complete": func(s *outbox.Store) error { return s.Complete(t.Context(), ds[0]) },
+		"List":     func(s *outbox.Store) error { _, err := s.List(t.Context(), outbox.ListOptions{}); return err },
+		"Stats":    func(s *outbox.Store) error { _, err := s.Stats(t.Context()); return err },
 	} {
-		start := time.Now()
-		require.Error(t, call(), name)
-		require.Less(t, time.Since(start), 5*time.Second, name)
+		const timeout = 500 * time.Millisecond
+		var sent mongotest.Commands
+		client := set.Client(options.Client().SetTimeout(timeout).SetMonitor(sent.Monitor()))
+		eventually(t, func() bool { return client.Ping(t.Context(), nil) == nil }, "the client has a connection")
+		impatient, err := outbox.New(client, outbox.Config{})
+		require.NoError(t, err)
+		whileFrozen = append(whileFrozen, func() {
+			if call(impatient) == nil {
+				t.Errorf("%s succeeded on a frozen server", name)
+			}
+			assert.LessOrEqual(t, sent.MaxTimeLeft(), timeout, name)
+		})
 	}
+	set.Node(0).Pause()
+	defer set.Node(0).Resume()
+	together(len(whileFrozen), func(i int) { whileFrozen[i]() })
 }

@@ -96,7 +96,7 @@ func (w *propertyWorld) report(ran time.Duration) {
 
 func propertySettings(t *testing.T) (length time.Duration, seed uint64) {
 	t.Helper()
-	length, seed = 20*time.Second, uint64(rand.Uint32())
+	length, seed = mongotest.Scale(20*time.Second, 5*time.Second), uint64(rand.Uint32())
 	var err error
 	if text := os.Getenv("MONGOSTORE_TEST_DURATION"); text != "" {
 		length, err = time.ParseDuration(text)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
@@ -120,7 +121,7 @@ var repairTests = tests{
 
 	"ThatFailsLetsTheClaimGoOn": func(t *testing.T, b *bundle) {
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
-		client := b.server.Client(t, mongotest.Through(proxy))
+		client := b.server.Client(t, mongotest.Through(proxy), options.Client().SetRetryReads(false))
 		var log syncBuffer
 		s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		require.NoError(t, err)

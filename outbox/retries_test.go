@@ -46,7 +46,7 @@ var whoseTests = tests{
 			"wrapped": fmt.Errorf("send: %w", mailError{}), "joined": errors.Join(errRefused, labelError{label: true}),
 		} {
 			runs := 0
-			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 			err := b.store.Transaction(ctx, func(ctx context.Context) error {
 				runs++
 				require.NoError(t, insert(ctx, b.business(), "b-1"))
@@ -67,7 +67,7 @@ var whoseTests = tests{
 		theirs := other.Database(b.db.Name()).Collection("business")
 		for _, writes := range []bool{true, false} {
 			runs := 0
-			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 			err := b.store.Transaction(ctx, func(ctx context.Context) error {
 				runs++
 				if writes {
@@ -158,7 +158,7 @@ var whoseTests = tests{
 		subscribe(t, bus, "h", func(context.Context, outbox.Event[placed]) error {
 			runs++
 			return mailError{}
-		}, outbox.SubscribeOptions{Transactional: true, MaxAttempts: 3, Timeout: 5 * time.Second})
+		}, outbox.SubscribeOptions{Transactional: true, MaxAttempts: 3, Timeout: mongotest.Timeout})
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 		for want := 1; want <= 3; want++ {
 			require.Zero(t, drain(t, bus))

@@ -68,9 +68,10 @@ func TestAStandaloneServerHasNoTransactions(t *testing.T) {
 			return fmt.Errorf("insert: %w", insert(ctx, client.Database(name).Collection("business"), "b-1"))
 		},
 	} {
-		start := time.Now()
-		require.ErrorIs(t, store.Transaction(t.Context(), fn), outbox.ErrNoTransactions, what)
-		require.Less(t, time.Since(start), 20*time.Second, "at once")
+		runs := 0
+		err := store.Transaction(t.Context(), func(ctx context.Context) error { runs++; return fn(ctx) })
+		require.ErrorIs(t, err, outbox.ErrNoTransactions, what)
+		require.LessOrEqual(t, runs, 1, "no retry")
 	}
 	names, err := client.Database(name).ListCollectionNames(t.Context(), bson.D{})
 	require.NoError(t, err)
@@ -131,9 +132,7 @@ func TestNothingIsAbortedOnARouterAfterItsCommit(t *testing.T) {
 			t.Parallel()
 			u := newUnsure(t)
 			u.store.TakeForRouter()
-			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
-			defer cancel()
-			u.proxy.OnReply(mongotest.Always(reply, "commitTransaction"))
+			ctx := expiresAtCommit(t, u.proxy, reply)
 			err := u.write(ctx, nil)
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 			require.Zero(t, u.proxy.Seen("abortTransaction"))

@@ -170,6 +170,7 @@ func (b *Bus) subscribe(sub *subscription, typ string) error {
 	sub.runner = runner.New[*Delivery](sub, runner.Config{
 		Workers: sub.opts.Concurrency, Batch: max(sub.opts.Concurrency, defaultClaim),
 		PollEvery: time.Hour, // the bus polls for all
+		Rest:      func(_ context.Context, usual time.Duration) time.Duration { return max(usual, b.minIdlePause) },
 		LeaseFor:  b.cfg.LeaseFor, StopTimeout: b.cfg.StopTimeout, Lost: mongostore.ErrLeaseLost, Logger: b.store.cfg.Logger,
 	})
 	b.mu.Lock()

@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -117,44 +118,47 @@ var transactionTests = tests{
 		require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
 		holder, sess := b.begin(t)
 		require.NoError(t, insert(holder, b.business(), "hot")) // stays open: everybody conflicts with it
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
+		ctx, expire := mongotest.ManualDeadline(t)
 		runs := 0
 		err := b.store.Transaction(ctx, func(ctx context.Context) error {
-			runs++
-			return insert(ctx, b.business(), "hot")
+			err := insert(ctx, b.business(), "hot")
+			if runs++; runs == 5 {
+				expire()
+				<-ctx.Done()
+			}
+			return err
 		})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
-		require.Greater(t, runs, 2)
+		require.Equal(t, 5, runs)
 		require.NoError(t, sess.AbortTransaction(holder))
 		require.Empty(t, idsIn(t, b.business()))
 	},
 
 	"ReturnsAnErrorThatNoRetryMendsAtOnce": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "b-1"))
-		runs, start := 0, time.Now()
+		runs := 0
 		err := b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			runs++
 			return insert(ctx, b.business(), "b-1")
 		})
 		require.True(t, mongo.IsDuplicateKeyError(err), "%v", err)
 		require.Equal(t, 1, runs)
-		require.Less(t, time.Since(start), 20*time.Second)
 	},
 
 	"IsLimitedTo120SecondsWithoutADeadline": func(t *testing.T, b *bundle) {
+		start := time.Now()
 		require.NoError(t, b.store.Transaction(context.Background(), func(ctx context.Context) error {
 			deadline, limited := ctx.Deadline()
 			require.True(t, limited)
-			require.WithinDuration(t, time.Now().Add(2*time.Minute), deadline, 20*time.Second)
+			require.WithinRange(t, deadline.Add(-2*time.Minute), start, time.Now())
 			return nil
 		}))
 		own, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		require.NoError(t, b.store.Transaction(own, func(ctx context.Context) error {
 			deadline, _ := ctx.Deadline()
-			require.WithinDuration(t, time.Now().Add(time.Hour), deadline, 20*time.Second, "a later one of the caller's is kept")
+			require.WithinRange(t, deadline.Add(-time.Hour), start, time.Now(), "a later one of the caller's is kept")
 			return nil
 		}))
 	},

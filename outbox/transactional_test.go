@@ -296,19 +296,18 @@ var transactionalTests = tests{
 	},
 
 	"NextOfTheKeyIsHandledAtOnce": func(t *testing.T, b *bundle) {
-		bus := b.newBus(t, slowPoll)
+		bus := b.unpolledBus(t)
 		h := newBlocking()
 		subscribe(t, bus, "h", h.handle, transactionally)
 		running(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "a"})
 		require.Equal(t, "a", within(t, h.begun))
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "b"}, placed{Order: "c"})
-		start := soonAfterPolls()
+		letIdle()
 		for range 3 {
 			h.goOn <- nil
 		}
 		require.Equal(t, "b", within(t, h.begun))
 		require.Equal(t, "c", within(t, h.begun))
-		require.Less(t, time.Since(start), untilNextPoll)
 	},
 }

@@ -22,7 +22,7 @@ func (b *Bus) poll(ctx context.Context, handlers []string) {
 	pause, rest := firstPoll, firstPoll
 	for b.sleep(ctx, rest) {
 		b.store.repairIfDue(ctx)
-		pause = min(2*pause, b.cfg.PollEvery)
+		pause = max(min(2*pause, b.cfg.PollEvery), b.minIdlePause)
 		due, next, err := b.store.dueHandlers(ctx, handlers, pause)
 		if err != nil && ctx.Err() == nil {
 			b.store.cfg.Logger.Warn("outbox: what is due could not be looked for", "error", err)

@@ -161,7 +161,7 @@ func TestUsersTextStaysText(t *testing.T) {
 	store := s.executions(t, mongostore.Config{})
 	ch := emits(odd)
 	ch.Trace = bson.D{{Key: odd, Value: odd}, {Key: "deep", Value: bson.D{{Key: odd, Value: odd}}}}
-	full := order{mongostore.Header{ID: odd, Status: odd, DefinitionID: odd, ActivePath: odd, ParentID: odd, Outcome: odd}, odd + strings.Repeat("x", 15<<20)}
+	full := order{mongostore.Header{ID: odd, Status: odd, DefinitionID: odd, ActivePath: odd, ParentID: odd, Outcome: odd}, odd + strings.Repeat("x", mongotest.Scale(15<<20, 1<<20))}
 	commit(t, store, full, ch)
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)

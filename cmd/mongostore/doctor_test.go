@@ -170,6 +170,7 @@ func TestDoctorLooksAtTheOutbox(t *testing.T) {
 // TestDoctorOnAReplicaSetWithoutMajority: first its members do not acknowledge writes, then there is no primary.
 func TestDoctorOnAReplicaSetWithoutMajority(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for elections")
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 2})
 	client := cluster.Client()
 	s := &site{uri: cluster.URI(), client: client, db: client.Database("shop")}
@@ -184,7 +185,7 @@ func TestDoctorOnAReplicaSetWithoutMajority(t *testing.T) {
 		}
 	}
 	impatient := cluster.Client(options.Client().SetServerSelectionTimeout(100 * time.Millisecond))
-	require.Eventually(t, func() bool { return impatient.Ping(t.Context(), nil) != nil }, 20*time.Second, 100*time.Millisecond)
+	require.Eventually(t, func() bool { return impatient.Ping(t.Context(), nil) != nil }, mongotest.Timeout, 100*time.Millisecond)
 	s.uri += "&serverSelectionTimeoutMS=1000"
 	s.requireFinding(t, "server", isWrong, "has no primary", "more than half of them must run")
 }

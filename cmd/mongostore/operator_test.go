@@ -43,13 +43,13 @@ func TestAnOperatorsNight(t *testing.T) {
 		commit(t, store, order{Header: mongostore.Header{ID: fmt.Sprintf("o-%d", i)}}, emits("mailer"))
 	}
 	commit(t, store, order{Header: mongostore.Header{ID: "slow"}}, emits("packer"))
-	require.Eventually(t, func() bool { return strings.Contains(s.run(t, "doctor").out, "20 dead letters wait") }, 20*time.Second, 50*time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(s.run(t, "doctor").out, "20 dead letters wait") }, mongotest.Timeout, 50*time.Millisecond)
 
 	require.Regexp(t, ` 20 +\d+s  550 mailbox unavailable\n`, s.run(t, "dead", "-causes").out)
 	require.Contains(t, s.run(t, "show", "slow").out, "connection refused")
 	mended.Store(true)
 	require.Contains(t, s.run(t, "requeue", "-cause", "mailbox", "-yes").out, "requeue: 20 of 20 dead letters")
-	watching, enough := context.WithTimeout(t.Context(), 20*time.Second)
+	watching, enough := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer enough()
 	drained := func(out string) bool { return strings.Contains(out, `"dead":0,"due":0,"leased":0,"pending":0`) }
 	seen := s.runUntil(t, watching, func(out string) {

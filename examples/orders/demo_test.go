@@ -36,6 +36,7 @@ func smallRun(server *mongotest.Server, database string) config {
 
 func TestDemo(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "kills processes")
 	server := mongotest.Standalone(t)
 	client, database := server.Database(t)
 	cfg := smallRun(server, database)

@@ -39,6 +39,7 @@ func smallRun(server *mongotest.Server, database string) config {
 
 func TestDemo(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "kills processes")
 	server := mongotest.ReplicaSet(t)
 	client, database := server.Database(t)
 	cfg := smallRun(server, database)

@@ -150,8 +150,8 @@ func TestManyRingsAreFew(t *testing.T) {
 	for time.Since(began) < 200*time.Millisecond {
 		b.Ring(1)
 	}
-	lasted := time.Since(began)
 	require.NoError(t, b.Idle(t.Context()))
+	lasted := time.Since(began)
 	require.LessOrEqual(t, len(sent.Names()), int(lasted/(20*time.Millisecond))+3)
 	require.NotEmpty(t, sent.Names())
 }
@@ -219,14 +219,19 @@ func TestAClientWithOneConnection(t *testing.T) {
 	s := newScene(t, mongotest.Standalone(t))
 	require.NoError(t, s.sender.Make(t.Context()))
 	var said log
-	client := s.server.Client(t, options.Client().SetMaxPoolSize(1))
+	sent := mongotest.Commands{Bells: true}
+	client := s.server.Client(t, options.Client().SetMaxPoolSize(1).SetMonitor(sent.Monitor()))
 	b := bell.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&said, nil)))
 	defer b.Listen(func(float64) {})()
 	said.await(t)
 	require.False(t, b.Hears())
-	start := time.Now()
 	require.NoError(t, client.Ping(t.Context(), nil))
-	require.Less(t, time.Since(start), 10*time.Second)
+	require.Contains(t, sent.Names(), "getMore")
+	for _, command := range sent.Commands() {
+		if command.Name == "getMore" {
+			require.Less(t, command.Body.Lookup("maxTimeMS").AsInt64(), int64(10_000), "a long wait would block the only connection")
+		}
+	}
 }
 
 // TestManyStoresOfOneClient must leave it connections for their own commands.
@@ -273,18 +278,20 @@ func TestAClientThatWasBusyHearsLater(t *testing.T) {
 	s := newScene(t, mongotest.Standalone(t))
 	require.NoError(t, s.sender.Make(t.Context()))
 	proxy := mongotest.NewProxy(t, s.server.Addr(t))
-	proxy.OnRequest(mongotest.Always(mongotest.Delay(3*time.Second), "dbStats"))
+	release := make(chan struct{})
+	proxy.OnRequest(mongotest.Always(mongotest.Hold(release), "dbStats"))
 	client := s.server.Client(t, mongotest.Through(proxy), options.Client().SetMaxPoolSize(2))
 	busy := make(chan error)
 	go func() {
 		busy <- client.Database("admin").RunCommand(t.Context(), bson.D{{Key: "dbStats", Value: 1}}).Err()
 	}()
-	require.Eventually(t, func() bool { return proxy.Requests().Delayed > 0 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return proxy.Requests().Held > 0 }, time.Minute, time.Millisecond)
 
 	var said log
 	l := &listener{bell.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&said, nil))), make(chan float64, 10_000)}
 	defer l.Listen(func(due float64) { l.heard <- due })()
 	said.await(t)
+	close(release)
 	s.sender.Ring(2)
 	l.await(t, 2)
 	require.NoError(t, <-busy)

@@ -42,7 +42,7 @@ func TestAWriteSuitsTheServer(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			require.Equal(t, c.w, concernOf(t, c.server, c.before, nil))
+			require.Equal(t, c.w, concernOf(t, t.Context(), c.server, c.before, nil))
 		})
 	}
 }
@@ -62,9 +62,13 @@ func TestAWriteWithoutAnAnswer(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			var asked atomic.Int32
-			require.Equal(t, c.w, concernOf(t, mongotest.Standalone(t), c.before, func(m *mongotest.Message) mongotest.Action {
+			ctx, expire := mongotest.ManualDeadline(t)
+			require.Equal(t, c.w, concernOf(t, ctx, mongotest.Standalone(t), c.before, func(m *mongotest.Message) mongotest.Action {
 				if m.Command != "hello" || m.Request.Lookup("lsid").Type == 0 || int(asked.Add(1)) > c.lost { // the driver's own have no session
 					return mongotest.Pass
+				}
+				if asked.Load() > 6 {
+					expire()
 				}
 				return mongotest.Cut
 			}))
@@ -73,7 +77,7 @@ func TestAWriteWithoutAnAnswer(t *testing.T) {
 }
 
 // concernOf gives the w of a write to a server that was something before. It is nil if nothing was sent.
-func concernOf(t *testing.T, server *mongotest.Server, before bool, onRequest mongotest.Hook) (w any) {
+func concernOf(t *testing.T, ctx context.Context, server *mongotest.Server, before bool, onRequest mongotest.Hook) (w any) {
 	_, name := server.Database(t)
 	proxy := mongotest.NewProxy(t, server.Addr(t))
 	proxy.ShowHousekeeping(true)
@@ -83,8 +87,6 @@ func concernOf(t *testing.T, server *mongotest.Server, before bool, onRequest mo
 	concern := writeconcern.Majority()
 	coll := In(client.Database(name, options.Database().SetWriteConcern(concern)), concern).Collection("c")
 	coll.server.last.Store(&answer{standalone: before, at: time.Now().Add(-believed)})
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-	defer cancel()
 	err := coll.FindOneAndUpdate(ctx, bson.D{{Key: "_id", Value: 1}}, bson.D{{Key: "$set", Value: bson.D{{Key: "n", Value: 1}}}}).Err()
 	if len(sent.Commands()) == 0 {
 		require.ErrorIs(t, err, mongoerr.ErrNotSent)

@@ -35,6 +35,8 @@ type Config struct {
 	Busy time.Duration
 	// Slow is the least time after which an update stops waiting for others. Defaults to 250 ms.
 	Slow time.Duration
+	// NewTimer starts the timer for Slow. Nil is time.NewTimer.
+	NewTimer func(time.Duration) *time.Timer
 }
 
 // Group lets updates of one collection share commands. It is safe for concurrent use.
@@ -67,6 +69,9 @@ func New(cfg Config) *Group {
 	cfg.Places = cmp.Or(cfg.Places, max(4, 2*runtime.GOMAXPROCS(0)))
 	cfg.Busy = cmp.Or(cfg.Busy, 100*time.Millisecond)
 	cfg.Slow = cmp.Or(cfg.Slow, 250*time.Millisecond)
+	if cfg.NewTimer == nil {
+		cfg.NewTimer = time.NewTimer
+	}
 	return &Group{Config: cfg, places: make([]time.Time, cfg.Places)}
 }
 
@@ -108,7 +113,7 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 		defer g.landed(p)
 		return g.alone(ctx, filter, update)
 	}
-	slow := time.NewTimer(g.patience())
+	slow := g.NewTimer(g.patience())
 	defer slow.Stop()
 	for {
 		select {

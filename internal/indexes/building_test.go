@@ -58,7 +58,7 @@ func (s slowServer) create(t *testing.T, specs ...indexes.Spec) (ended <-chan er
 
 func (s slowServer) awaitListed(t *testing.T, name string) {
 	t.Helper()
-	require.EventuallyWithT(t, func(c *assert.CollectT) { assert.Contains(c, names(t, s.coll), name) }, 10*time.Second, 10*time.Millisecond)
+	require.EventuallyWithT(t, func(c *assert.CollectT) { assert.Contains(c, names(t, s.coll), name) }, mongotest.Timeout, 10*time.Millisecond)
 }
 
 var heir = indexes.Spec{Name: "at_partial", Keys: indexes.Ascending("at"), Only: "at", Replaces: "at"}

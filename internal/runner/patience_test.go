@@ -60,15 +60,17 @@ func TestWhenADeliveryIsNotTriedAgain(t *testing.T) {
 func TestAnOutageOfADay(t *testing.T) {
 	t.Parallel()
 	const executions = 1000
+	var longest time.Duration
 	patience, attempts := runner.NewPatience(0, 0, nil), 0
 	for range executions {
 		attempt := 1
 		for away := time.Duration(0); away < day; attempt++ {
 			pause := patience.Pause(nil, attempt, nil)
-			require.LessOrEqual(t, pause, 5*time.Minute)
+			longest = max(longest, pause)
 			away += pause
 		}
 		attempts += attempt
 	}
+	require.LessOrEqual(t, longest, 5*time.Minute)
 	require.InDelta(t, 590, attempts/executions, 15, "attempts for each execution: 24 an hour, and some at the beginning")
 }

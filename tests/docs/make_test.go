@@ -11,6 +11,9 @@ import (
 // TestMakeSaysThatGoIsMissing: the two commands of the README say what a bare machine lacks.
 func TestMakeSaysThatGoIsMissing(t *testing.T) {
 	t.Parallel()
+	if _, err := exec.LookPath("make"); err != nil {
+		t.Skip(err)
+	}
 	for _, target := range []string{"demo", "test"} {
 		cmd := exec.CommandContext(t.Context(), "env", "-u", "MAKEFLAGS", "-u", "MAKELEVEL", "make", target, "GO=no-such-go")
 		cmd.Dir = root

@@ -25,6 +25,7 @@ import (
 // the server's address and the name of the database are not the page's own.
 func TestNewcomer(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "compiles the programs of the docs")
 	for page, serverFor := range map[string]func(testing.TB) *mongotest.Server{
 		"README.md": mongotest.Standalone, "docs/guide.md": mongotest.Standalone, "docs/outbox.md": mongotest.ReplicaSet,
 	} {
@@ -48,7 +49,25 @@ func TestNewcomer(t *testing.T) {
 			goCommand(t, module, server, "build", "-o", "program", ".")
 			require.Equal(t, prints[0], output(t, filepath.Join(module, "program"), programs[0], prints[0]))
 			goCommand(t, module, server, "test", ".") // vets too
+			requireOnlyTheDriver(t, module)
 		})
+	}
+}
+
+// requireOnlyTheDriver checks that a user's go.mod requires only mongostore, the driver and the
+// driver's own requirements.
+func requireOnlyTheDriver(t *testing.T, module string) {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(module, "go.mod"))
+	require.NoError(t, err)
+	required := regexp.MustCompile(`(\S+) v\d`).FindAllStringSubmatch(string(text), -1)
+	require.NotEmpty(t, required)
+	for _, m := range required {
+		require.Contains(t, []string{
+			"github.com/execstore/mongostore", "go.mongodb.org/mongo-driver/v2",
+			"github.com/klauspost/compress", "github.com/xdg-go/scram", "github.com/xdg-go/stringprep", "github.com/youmark/pkcs8",
+			"golang.org/x/crypto", "golang.org/x/sync", "golang.org/x/text",
+		}, m[1])
 	}
 }
 

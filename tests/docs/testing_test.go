@@ -19,6 +19,7 @@ var fileNamed = regexp.MustCompile(`^// (\w+\.go)\n`)
 // page shows a failure `go test` fails with just that, a diff mends shop.go, and at the end all passes.
 func TestTestingPage(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "compiles the programs of the docs")
 	server := mongotest.ReplicaSet(t)
 	module := t.TempDir()
 	write := func(name, code string) {
@@ -54,6 +55,7 @@ func TestTestingPage(t *testing.T) {
 	}
 	require.Equal(t, 2, failures)
 	goCommand(t, module, server, "test", ".")
+	requireOnlyTheDriver(t, module)
 }
 
 // linesOf gives the lines of a diff that begin with a sign.

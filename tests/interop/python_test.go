@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // envWithout names parts of the tests to leave out, separated by commas.
@@ -31,6 +32,7 @@ const partName = "interop"
 // Python to be had.
 func needsPython(t *testing.T) string {
 	t.Helper()
+	mongotest.SkipIfShort(t, "needs Python")
 	if slices.Contains(strings.Split(os.Getenv(envWithout), ","), partName) {
 		t.Skipf("%s=%s leaves out %s: harel and mongostore are not run against each other", envWithout, os.Getenv(envWithout), partName)
 	}

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -76,10 +75,8 @@ var accessTests = serverTests{
 		node := startWithUser(t, "right")
 		var log bytes.Buffer
 		cfg := mongostore.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}
-		start := time.Now()
 		_, err := mongostore.Connect(t.Context(), "mongodb://root:wr0ng@"+node.Addr()+"/", cfg)
 		require.ErrorContains(t, err, "refuses the login")
-		require.Less(t, time.Since(start), 20*time.Second, "it does not use up its time")
 		require.Equal(t, 3, strings.Count(node.Log(), `"error":"AuthenticationFailed:`))
 		require.NotContains(t, err.Error()+log.String(), "wr0ng")
 

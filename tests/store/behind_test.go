@@ -48,12 +48,12 @@ func quick(c *mongostore.Config) {
 	c.OutcomeTimeout, c.OpTimeout = 300*time.Millisecond, 2*time.Second
 }
 
-// away is longer than quick gives to one command, and shorter than in20s.
+// away is longer than quick gives to one command, and shorter than longDeadline.
 const away = 500 * time.Millisecond
 
-func in20s(t *testing.T) context.Context {
+func longDeadline(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -80,7 +80,7 @@ func (b *behind) awaitVersion(t *testing.T, id string, version int64) {
 		var o order
 		err := b.direct.Load(context.Background(), id, &o)
 		return err == nil && o.Version == version
-	}, 10*time.Second, 2*time.Millisecond)
+	}, mongotest.Timeout, 2*time.Millisecond)
 }
 
 // unknown makes a commit whose outcome stays open: its write and the reply to it are
@@ -144,10 +144,10 @@ func (b *behind) lose(t *testing.T, before bson.Raw) bool {
 	return assertNoError(t, err) && res.ModifiedCount == 1
 }
 
-// endsWithTheWrite gives a ctx that ends when the server has written, and delays all replies.
-func (b *behind) endsWithTheWrite(t *testing.T, delay time.Duration) context.Context {
+// endsWithTheWrite gives a ctx that ends when the server has written, and applies an action to all replies.
+func (b *behind) endsWithTheWrite(t *testing.T, reply mongotest.Action) context.Context {
 	ctx, cancel := context.WithCancel(t.Context())
-	late := mongotest.Always(mongotest.Delay(delay), "insert", "update", "find")
+	late := mongotest.Always(reply, "insert", "update", "find")
 	b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 		if m.Command == "insert" {
 			cancel()

@@ -66,6 +66,11 @@ type bundle struct {
 func (h *harness) bundle(t *testing.T) *bundle {
 	t.Helper()
 	plain, name := h.server.Database(t)
+	return h.bundleIn(t, plain, name)
+}
+
+func (h *harness) bundleIn(t *testing.T, plain *mongo.Client, name string) *bundle {
+	t.Helper()
 	b := &bundle{harness: h, clock: &mongostoretest.Clock{}, damage: &damageLog{}, database: name, db: plain.Database(name)}
 	b.executions, b.counters = b.db.Collection("executions"), b.db.Collection("counters")
 	b.cfg = mongostore.Config{Database: name, Clock: b.clock, OnDamaged: b.damage.add}
@@ -78,8 +83,19 @@ func (h *harness) bundle(t *testing.T) *bundle {
 	return b
 }
 
-// withIndexes is a bundle after Setup.
+// withIndexes is a bundle after Setup, on a database that tests use in turn.
 func (h *harness) withIndexes(t *testing.T) *bundle {
+	t.Helper()
+	plain, name := h.server.IndexedDatabase(t, "executions", func(_ *mongo.Client, name string) {
+		store, err := mongostore.New(h.client, mongostore.Config{Database: name})
+		require.NoError(t, err)
+		require.NoError(t, store.Setup(t.Context()))
+	})
+	return h.bundleIn(t, plain, name)
+}
+
+// withOwnIndexes is withIndexes on a new database, for a test whose writes may outlast it.
+func (h *harness) withOwnIndexes(t *testing.T) *bundle {
 	t.Helper()
 	b := h.bundle(t)
 	require.NoError(t, b.store.Setup(t.Context()))
@@ -102,9 +118,10 @@ func (b *bundle) on(t *testing.T, client *mongo.Client, change func(*mongostore.
 	return store
 }
 
-// rounds is the whole number on a standalone, a tenth of it where the suite runs once more.
+// rounds is the whole number on a standalone, a tenth of it where the suite runs once more
+// and under -short.
 func (b *bundle) rounds(n int) int {
-	if b.hasTransactions {
+	if b.hasTransactions || testing.Short() {
 		return max(n/10, 1)
 	}
 	return n

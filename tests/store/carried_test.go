@@ -211,7 +211,7 @@ var carriedTests = tests{
 		require.Eventually(t, func() bool {
 			st, err := b.store.Stats(t.Context())
 			return err == nil && st.Pending == 0
-		}, 30*time.Second, 5*time.Millisecond)
+		}, mongotest.Timeout, 5*time.Millisecond)
 		stop()
 		require.Equal(t, []string{"request", "step 1", "step 2", "step 3"}, seen)
 	},

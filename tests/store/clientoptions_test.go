@@ -22,13 +22,13 @@ func exerciseClientOptions(t *testing.T, h *harness) {
 	h.run(t, serverTests{"TheTimeoutCountsOnAServerThatIsFrozen": timeoutOfAFrozenServer})
 	var plain travelled
 	t.Run("PlainClient", func(t *testing.T) {
-		b := h.withIndexes(t)
+		b := h.withOwnIndexes(t)
 		plain = tour(t, b, b.on(t, h.server.Client(t), func(*mongostore.Config) {}))
 	})
 	for name, opts := range clientOptions() {
 		t.Run("BH-12_"+name, func(t *testing.T) {
 			t.Parallel()
-			b := h.withIndexes(t)
+			b := h.withOwnIndexes(t)
 			require.Equal(t, plain, tour(t, b, b.on(t, h.server.Client(t, opts), func(*mongostore.Config) {})))
 		})
 	}
@@ -39,10 +39,10 @@ func exerciseClientOptions(t *testing.T, h *harness) {
 func timeoutOfAFrozenServer(t *testing.T, h *harness) {
 	node := mongotest.Start(t, mongotest.Options{ReplicaSet: h.hasTransactions}).Node(0)
 	client := node.Client(options.Client().SetTimeout(500 * time.Millisecond))
-	store, err := mongostore.New(client, mongostore.Config{OutcomeTimeout: 500 * time.Millisecond})
+	store, err := mongostore.New(client, mongostore.Config{OpTimeout: time.Hour, OutcomeTimeout: 500 * time.Millisecond})
 	require.NoError(t, err)
 	o := newOrder("o")
-	_, err = store.Commit(t.Context(), o, mongostore.Changes{})
+	_, err = store.Commit(longDeadline(t), o, mongostore.Changes{})
 	require.NoError(t, err)
 	node.Pause()
 	defer node.Resume()
@@ -52,9 +52,14 @@ func timeoutOfAFrozenServer(t *testing.T, h *harness) {
 		"List":   func() error { _, err := store.List(t.Context(), mongostore.ListOptions{}); return err },
 		"Claim":  func() error { _, err := store.Claim(t.Context(), mongostore.ClaimOptions{}); return err },
 	} {
-		start := time.Now()
-		require.Error(t, call(), name)
-		require.Less(t, time.Since(start), 5*time.Second, name)
+		failed := make(chan error, 1)
+		go func() { failed <- call() }()
+		select {
+		case err := <-failed:
+			require.Error(t, err, name)
+		case <-time.After(mongotest.Timeout):
+			t.Fatalf("%s waits for OpTimeout", name)
+		}
 	}
 }
 

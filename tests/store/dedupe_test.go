@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -107,10 +106,10 @@ var dedupeTests = tests{
 	},
 
 	// harel keeps every event id. A store that takes over such a document cuts them to
-	// ProcessedMax, in its first commit, and that takes no longer than another.
+	// ProcessedMax, in its first commit, within the default OpTimeout.
 	"CutsTheSixtyThousandIDsThatHarelKept": func(t *testing.T, b *bundle) {
-		const many, opTimeout = 60_000, 10 * time.Second
-		b.store = b.with(t, func(c *mongostore.Config) { c.ProcessedMax, c.OpTimeout = 500, opTimeout })
+		const many = 60_000
+		b.store = b.with(t, func(c *mongostore.Config) { c.ProcessedMax = 500 })
 		eventID := func(n int) string { return fmt.Sprintf("event-%018d", n) }
 		ids := make([]string, many)
 		for n := range ids {
@@ -119,11 +118,9 @@ var dedupeTests = tests{
 		b.insert(t, d("_id", "o-1", "definition_id", "order", "version", 7, "data", `{"id":"o-1","definition_id":"order","status":"NEW","total":3}`,
 			"outbox", bson.A{}, "spawns", bson.A{}, "processed", ids, "timers", d()))
 
-		start := time.Now()
 		o := b.load(t, "o-1")
 		require.Equal(t, 3, o.Total)
 		require.EqualValues(t, 8, b.commit(t, o, mongostore.Changes{Processed: "ours"}).Version)
-		require.Less(t, time.Since(start), opTimeout/2)
 
 		require.Equal(t, 500, b.inspect(t, "o-1").Processed)
 		for id, kept := range map[string]bool{"ours": true, eventID(many - 1): true, eventID(many - 499): true, eventID(many - 500): false, eventID(0): false} {

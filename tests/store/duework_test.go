@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -29,7 +30,7 @@ var dueWorkTests = tests{
 	"IsNeverInvisible": func(t *testing.T, b *bundle) {
 		b.byHand = true
 		w := &dueWorld{rnd: rand.New(rand.NewPCG(seed(t), 1)), clock: b.clock, store: b.store, executions: b.executions, live: map[string]*mongostore.Lease{}}
-		for step := range setting(t, "MONGOSTORE_TEST_STEPS", 400) {
+		for step := range setting(t, "MONGOSTORE_TEST_STEPS", mongotest.Scale(400, 150)) {
 			did := w.step(t)
 			w.check(t, fmt.Sprintf("step %d: %s", step, did))
 		}

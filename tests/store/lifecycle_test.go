@@ -89,12 +89,11 @@ var lifecycleTests = tests{
 		require.NoError(t, listener.Close())
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
-		start := time.Now()
 		_, err = mongostore.Connect(ctx, "mongodb://"+addr, b.cfg)
 		require.Error(t, err)
 		require.NotErrorIs(t, err, mongostore.ErrInvalid)
 		require.ErrorContains(t, err, addr)
-		require.Less(t, time.Since(start), 5*time.Second)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
 	},
 
 	"ConnectRefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {

@@ -1,11 +1,11 @@
 package store_test
 
 import (
-	"context"
+	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongoerr"
@@ -38,13 +38,24 @@ var loadTests = tests{
 	},
 
 	"WithoutAServerWaitsForOneOnce": func(t *testing.T, _ *bundle) {
-		client := mongotest.Connect(t, "mongodb://127.0.0.1:1/?serverSelectionTimeoutMS=2000")
+		var failures selectionFailures
+		logger := options.Logger().SetSink(&failures).SetComponentLevel(options.LogComponentServerSelection, options.LogLevelDebug)
+		client := mongotest.Connect(t, "mongodb://127.0.0.1:1/?serverSelectionTimeoutMS=50", options.Client().SetLoggerOptions(logger))
 		store, err := mongostore.New(client, mongostore.Config{})
 		require.NoError(t, err)
-		ctx, cancel := context.WithTimeout(t.Context(), 3900*time.Millisecond)
-		defer cancel()
-		err = store.Load(ctx, "o", newOrder("o"))
+		err = store.Load(t.Context(), "o", newOrder("o"))
 		require.True(t, mongoerr.NeverSent(err), "%v", err)
-		require.NoError(t, ctx.Err(), "it looked for a server twice")
+		require.EqualValues(t, 1, failures.Load())
 	},
+}
+
+// selectionFailures counts the failed server selections in the driver's log.
+type selectionFailures struct{ atomic.Int64 }
+
+func (*selectionFailures) Error(error, string, ...any) {}
+
+func (f *selectionFailures) Info(_ int, message string, _ ...any) {
+	if message == "Server selection failed" {
+		f.Add(1)
+	}
 }

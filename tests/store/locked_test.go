@@ -1,14 +1,18 @@
 package store_test
 
 import (
+	"bytes"
 	"context"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // lockedTests: an open transaction has written to one execution, and nobody else can. That holds up no
@@ -49,21 +53,26 @@ var lockedTests = tests{
 		b.create(t, "b-free", emit("1"))
 		begun, ends := make(chan bool, 2), make(chan bool)
 		got := deliveries{fail: func(mongostore.Entry, int) error { begun <- true; <-ends; return nil }}
+		direct := b.store
+		sent := b.recordCommands(t)
 		r := b.relay(t, &got, mongostore.RelayConfig{})
 		defer running(t, r)()
 		<-begun
 		<-begun
 		tx := b.begin(t)
-		_, err := b.store.Commit(tx, locked, mongostore.Changes{})
+		_, err := direct.Commit(tx, locked, mongostore.Changes{})
 		require.NoError(t, err)
 		close(ends)
 		acked := func(id string) func() bool { return func() bool { return len(b.inspect(t, id).Outbox) == 0 } }
-		free := assert.Eventually(t, acked("b-free"), 5*time.Second, 50*time.Millisecond)
+		free := assert.Eventually(t, acked("b-free"), mongotest.Timeout, 50*time.Millisecond)
 		b.create(t, "c-later", emit("1"))
-		later := assert.Eventually(t, acked("c-later"), 5*time.Second, 50*time.Millisecond)
+		later := assert.Eventually(t, acked("c-later"), mongotest.Timeout, 50*time.Millisecond)
+		held := !acked("a-locked")()
 		tx.abort(t)
 		require.True(t, free && later)
-		require.Eventually(t, acked("a-locked"), 10*time.Second, 50*time.Millisecond)
+		require.True(t, held, "the others were acknowledged while the transaction was open")
+		require.Positive(t, requireShortWrites(t, sent, "a-locked", "b-free"))
+		require.Eventually(t, acked("a-locked"), mongotest.Timeout, 50*time.Millisecond)
 		require.Len(t, got.list(), 3, "each once")
 	},
 
@@ -73,12 +82,33 @@ var lockedTests = tests{
 		tx := b.begin(t)
 		_, err := b.store.Commit(tx, locked, mongostore.Changes{})
 		require.NoError(t, err)
-		began := time.Now()
+		sent := b.recordCommands(t)
 		leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{})
-		took := time.Since(began)
 		tx.abort(t)
 		require.NoError(t, err)
 		require.Equal(t, []string{"b-free"}, leasedIDs(leases))
-		require.Less(t, took, 5*time.Second)
+		require.Positive(t, requireShortWrites(t, sent, "a-locked"))
 	},
+}
+
+// recordCommands replaces b.store by one whose commands are recorded.
+func (b *bundle) recordCommands(t *testing.T) *mongotest.Commands {
+	var sent mongotest.Commands
+	client := b.server.Client(t, append(slices.Clip(b.opts), options.Client().SetMonitor(sent.Monitor()))...)
+	b.store = b.on(t, client, func(*mongostore.Config) {})
+	return &sent
+}
+
+// requireShortWrites checks that no write naming all of ids could wait long for a lock, and
+// returns the number of such writes.
+func requireShortWrites(t *testing.T, sent *mongotest.Commands, ids ...string) (writes int) {
+	t.Helper()
+	for _, c := range sent.Commands() {
+		missing := func(id string) bool { return !bytes.Contains(c.Body, []byte(id)) }
+		if (c.Name == "update" || c.Name == "findAndModify") && !slices.ContainsFunc(ids, missing) {
+			require.Less(t, c.TimeLeft, 5*time.Second, "%s", c.Body)
+			writes++
+		}
+	}
+	return writes
 }

@@ -130,13 +130,13 @@ var outageTests = tests{
 		b.diesOf(t, 2)
 		b.create(t, "other", emit("x"))
 		var alone time.Duration
+		began := time.Now()
 		other := make(chan bool, 1)
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
 			if e.(mongostore.OutboxEntry).ExecutionID == "other" {
 				other <- true
 				return nil
 			}
-			began := time.Now()
 			select {
 			case <-other:
 				alone = time.Since(began)
@@ -146,7 +146,7 @@ var outageTests = tests{
 			}
 		}}
 		require.Equal(t, 2, drain(t, b.relay(t, &got, mongostore.RelayConfig{LeaseFor: lease})))
-		require.Greater(t, alone, lease/2)
+		require.GreaterOrEqual(t, alone, lease)
 	},
 
 	"AStopForgetsNeitherErrorsNorDeaths": func(t *testing.T, b *bundle) {

@@ -55,7 +55,7 @@ var outcomeTests = serverTests{
 		t.Run("and the reading back finds it", func(t *testing.T) {
 			t.Parallel()
 			b := h.bundle(t).behind(t)
-			ctx := b.endsWithTheWrite(t, 500*time.Millisecond)
+			ctx := b.endsWithTheWrite(t, mongotest.Delay(100*time.Millisecond))
 			o := newOrder("ord-1002")
 			res, err := b.store.Commit(ctx, o, mongostore.Changes{})
 			require.NoError(t, err)
@@ -65,7 +65,7 @@ var outcomeTests = serverTests{
 		t.Run("and nothing answers in time", func(t *testing.T) {
 			t.Parallel()
 			b := h.bundle(t).behind(t, quick)
-			ctx := b.endsWithTheWrite(t, time.Second)
+			ctx := b.endsWithTheWrite(t, mongotest.Drop)
 			o := newOrder("ord-1002")
 			_, err := b.store.Commit(ctx, o, mongostore.Changes{})
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
@@ -344,7 +344,7 @@ var outcomeTests = serverTests{
 		o := newOrder("o")
 		for version, write := range []string{"insert", "update"} {
 			b.leaves(write, away)
-			res, err := b.store.Commit(in20s(t), o, mongostore.Changes{})
+			res, err := b.store.Commit(longDeadline(t), o, mongostore.Changes{})
 			require.NoError(t, err, write)
 			require.EqualValues(t, version+1, res.Version)
 		}
@@ -357,7 +357,7 @@ var outcomeTests = serverTests{
 		b.leaves("update", away)
 		runs := 0
 		var o order
-		res, err := b.store.Update(in20s(t), "o", &o, mongostore.UpdateOptions{}, func(*mongostore.Changes) error {
+		res, err := b.store.Update(longDeadline(t), "o", &o, mongostore.UpdateOptions{}, func(*mongostore.Changes) error {
 			runs++
 			o.Total++
 			return nil

@@ -32,7 +32,7 @@ var lossyTests = serverTests{
 				t.Parallel()
 				b := h.bundle(t).through(t, options.Client().SetRetryWrites(retries))
 				top := &onTop{store: b.direct, made: map[string]int{}}
-				const executions, commits, workers = 50, 10, 5 // more workers keep the driver's pool down for good
+				executions, commits, workers := mongotest.Scale(50, 15), 10, 5 // more workers keep the driver's pool down for good
 				b.proxy.OnReply(top.losing(t, 7))
 
 				ids := numbered("x-", executions)
@@ -46,7 +46,7 @@ var lossyTests = serverTests{
 				t.Logf("%d replies lost, %d commits on top, %d calls failed before anything was written",
 					b.proxy.Replies().Cut, top.total, again.Load())
 				require.Greater(t, b.proxy.Replies().Cut, executions*commits/7)
-				require.Greater(t, top.total, 50)
+				require.Greater(t, top.total, executions)
 				for _, id := range ids {
 					b.requireCommits(t, id, commits+top.made[id])
 				}
@@ -57,8 +57,8 @@ var lossyTests = serverTests{
 	// Drains through a proxy that cuts every fifth reply: every entry is delivered, in order by
 	// first delivery, and each effect is there once.
 	"ARelayWhoseRepliesAreLost": func(t *testing.T, h *harness) {
-		const executions, each = 60, 5
-		b := h.withIndexes(t).behind(t, func(c *mongostore.Config) { c.Clock = nil }) // leases have to end
+		executions, each := mongotest.Scale(60, 18), 5
+		b := h.withOwnIndexes(t).behind(t, func(c *mongostore.Config) { c.Clock = nil }) // leases have to end
 		for _, id := range numbered("x-", executions) {
 			b.commit(t, &ledger{Header: mongostore.Header{ID: id, Status: "RUNNING"}}, mongostore.Changes{Emits: make([]mongostore.Emit, each)})
 		}
@@ -87,7 +87,7 @@ var lossyTests = serverTests{
 		b.proxy.OnReply(nil)
 		stop()
 		t.Logf("%d replies lost", b.proxy.Replies().Cut)
-		require.Greater(t, b.proxy.Replies().Cut, 50)
+		require.Greater(t, b.proxy.Replies().Cut, executions*5/6)
 		for _, id := range numbered("x-", executions) {
 			var o ledger
 			require.NoError(t, b.direct.Load(t.Context(), id, &o))

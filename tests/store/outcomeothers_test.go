@@ -129,7 +129,7 @@ var otherOutcomeTests = serverTests{
 			b.leaves("delete", c.away)
 			ctx := t.Context()
 			if c.want == nil {
-				ctx = in20s(t)
+				ctx = longDeadline(t)
 			}
 			require.ErrorIs(t, b.store.Delete(ctx, id, 1), c.want, id)
 			require.ErrorIs(t, b.direct.Load(t.Context(), id, &order{}), mongostore.ErrNotFound, "it has landed")
@@ -183,7 +183,7 @@ var otherOutcomeTests = serverTests{
 		for name, write := range relayWrites {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				b := h.withIndexes(t).behind(t)
+				b := h.withOwnIndexes(t).behind(t)
 				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update")) // the claim's
 				l := b.leased(t)
 				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))

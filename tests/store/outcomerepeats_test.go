@@ -33,7 +33,7 @@ var refusals = map[string]mongotest.FailPoint{
 func (h *harness) retrying(t *testing.T) *behind {
 	t.Helper()
 	h.failsAlone(t)
-	b := h.withIndexes(t)
+	b := h.withOwnIndexes(t)
 	return b.through(t, options.Client().SetAppName(b.database))
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
@@ -48,7 +49,7 @@ var outcomeUnknownTests = serverTests{
 					b.unknown(t, o, oneOfEach("e"), lost.request, lost.reply)
 
 					copied := *o
-					res, err := b.store.Commit(t.Context(), o, oneOfEach("e"))
+					res, err := b.store.Commit(longDeadline(t), o, oneOfEach("e"))
 					require.NoError(t, err, "the same contents again land or have landed")
 					require.Equal(t, start+1, res.Version)
 					in, err := b.direct.Inspect(t.Context(), "o")
@@ -59,7 +60,7 @@ var outcomeUnknownTests = serverTests{
 					require.Len(t, in.Trace, 1)
 					require.Equal(t, 1, in.Processed)
 
-					_, err = b.store.Commit(t.Context(), &copied, oneOfEach("e"))
+					_, err = b.store.Commit(longDeadline(t), &copied, oneOfEach("e"))
 					require.NoError(t, err, "a copy of the value knows it too")
 					require.Equal(t, start+1, b.load(t, "o").Version)
 				})
@@ -86,7 +87,7 @@ var outcomeUnknownTests = serverTests{
 		o.Total = 10
 		b.unknown(t, o, mongostore.Changes{}, mongotest.Cut, mongotest.Pass)
 		o.Total = 20
-		_, err = b.store.Commit(t.Context(), o, mongostore.Changes{})
+		_, err = b.store.Commit(longDeadline(t), o, mongostore.Changes{})
 		require.NoError(t, err)
 		require.Equal(t, 20, b.load(t, "lost").Total)
 	},
@@ -112,7 +113,7 @@ var outcomeUnknownTests = serverTests{
 				require.ErrorIs(t, err, mongostore.ErrUnknownOutcome, "again, while the server is still away")
 
 				b.proxy.Refuse(false)
-				res, err := b.store.Commit(in20s(t), o, oneOfEach("e"))
+				res, err := b.store.Commit(longDeadline(t), o, oneOfEach("e"))
 				require.NoError(t, err, "again, once it is back")
 				require.EqualValues(t, version+1, res.Version)
 				in, err := b.direct.Inspect(t.Context(), "o")
@@ -129,8 +130,11 @@ var outcomeUnknownTests = serverTests{
 		b := h.bundle(t).behind(t, quick)
 		b.create(t, "o")
 		b.leaves("update", 0)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
+		ctx, expire := mongotest.ManualDeadline(t)
+		go func() {
+			assert.Eventually(t, func() bool { return b.proxy.Replies().Cut > 0 }, mongotest.Timeout, time.Millisecond)
+			time.AfterFunc(time.Second, expire) // time for Update to retry its commit
+		}()
 		runs := 0
 		var o order
 		_, err := b.store.Update(ctx, "o", &o, mongostore.UpdateOptions{}, func(*mongostore.Changes) error {
@@ -155,7 +159,7 @@ var outcomeUnknownTests = serverTests{
 				emits := func(event string) mongostore.Changes {
 					return mongostore.Changes{Processed: "e", Emits: emit(event).Emits}
 				}
-				_, err := b.store.Commit(t.Context(), newOrder("first, for its block"), emits("x"))
+				_, err := b.store.Commit(longDeadline(t), newOrder("first, for its block"), emits("x"))
 				require.NoError(t, err)
 				_, err = b.with(t, blocks).Commit(t.Context(), newOrder("o"), emits("a"))
 				require.NoError(t, err)
@@ -175,7 +179,7 @@ var outcomeUnknownTests = serverTests{
 				_, err = b.store.Commit(t.Context(), cached, emits("b"))
 				require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 				b.proxy.OnReply(nil)
-				res, err := b.store.Commit(t.Context(), cached, emits("b"))
+				res, err := b.store.Commit(longDeadline(t), cached, emits("b"))
 				require.NoError(t, err)
 				in := b.inspect(t, "o")
 				require.Len(t, in.Outbox, 2)
@@ -218,7 +222,7 @@ var outcomeUnknownTests = serverTests{
 		again := contents()
 		slices.Reverse(again.Timers)
 		slices.Reverse(again.Acks)
-		res, err := b.store.Commit(t.Context(), o, again)
+		res, err := b.store.Commit(longDeadline(t), o, again)
 		require.NoError(t, err)
 		require.EqualValues(t, 2, res.Version)
 		require.EqualValues(t, 2, b.load(t, "o").Version)
@@ -259,9 +263,9 @@ var outcomeUnknownTests = serverTests{
 						}
 						b.unknown(t, o, mongostore.Changes{}, request, reply)
 						copied := *o
-						_, err := b.store.Commit(t.Context(), o, mongostore.Changes{})
+						_, err := b.store.Commit(longDeadline(t), o, mongostore.Changes{})
 						require.NoError(t, err)
-						_, err = b.store.Commit(t.Context(), &copied, mongostore.Changes{})
+						_, err = b.store.Commit(longDeadline(t), &copied, mongostore.Changes{})
 						require.NoError(t, err, "the same once more")
 						require.NoError(t, b.direct.Load(t.Context(), "o", newer))
 						require.Equal(t, version, newer.Version)

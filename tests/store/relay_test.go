@@ -13,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseRelay: the relay delivers in order, at least once, and lives.
@@ -210,9 +211,7 @@ var relayTests = tests{
 	},
 
 	"TheHeartbeatKeepsALeaseThatTakesLong": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(cfg *mongostore.Config) { cfg.Clock = nil })
-		_, err := store.Commit(t.Context(), newOrder("o-1"), emit("1"))
-		require.NoError(t, err)
+		b.create(t, "o-1", emit("1"))
 		begun, goOn := make(chan bool, 1), make(chan bool)
 		h := (&deliveries{}).handlers()
 		h.Outbox = func(ctx context.Context, _ mongostore.OutboxEntry) error {
@@ -220,18 +219,12 @@ var relayTests = tests{
 			<-goOn
 			return context.Cause(ctx)
 		}
-		const lease = 4 * time.Second // half of it must be longer than a busy machine stands still
-		r, err := store.NewRelay(h, mongostore.RelayConfig{LeaseFor: lease})
+		r, err := b.store.NewRelay(h, mongostore.RelayConfig{})
 		require.NoError(t, err)
 		done := make(chan int, 1)
 		go func() { n, _ := r.Drain(t.Context()); done <- n }()
 		<-begun
-		until := time.Now().Add(lease + lease/2)
-		for time.Now().Before(until) {
-			leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
-			require.NoError(t, err)
-			require.Empty(t, leases, "it is held")
-		}
+		b.requireRenewed(t, "o-1")
 		close(goOn)
 		require.Equal(t, 1, <-done)
 	},
@@ -383,31 +376,38 @@ var relayTests = tests{
 	},
 
 	"AStoppedRelayHoldsItsLeaseUntilTheHandlerHasEnded": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(cfg *mongostore.Config) { cfg.Clock = nil })
-		_, err := store.Commit(t.Context(), newOrder("o-1"), emit("1"))
-		require.NoError(t, err)
-		begun, again := make(chan bool, 1), make(chan bool, 10)
+		b.create(t, "o-1", emit("1"))
+		ctx, stop := context.WithCancel(t.Context())
+		cancelled, finish := make(chan bool), make(chan bool)
 		h := (&deliveries{}).handlers()
 		h.Outbox = func(ctx context.Context, _ mongostore.OutboxEntry) error {
-			begun <- true
+			stop()
 			<-ctx.Done()
-			<-time.After(3 * time.Second) // it takes its time to wind up
-			if len(again) > 0 {
-				t.Error("two handlers at once")
-			}
+			close(cancelled)
+			<-finish
 			return ctx.Err()
 		}
-		r, err := store.NewRelay(h, mongostore.RelayConfig{LeaseFor: time.Second, StopTimeout: time.Millisecond})
+		r, err := b.store.NewRelay(h, mongostore.RelayConfig{StopTimeout: time.Millisecond})
 		require.NoError(t, err)
-		stop := running(t, r)
-		<-begun
-		next := deliveries{fail: func(mongostore.Entry, int) error { again <- true; return nil }}
-		other, err := b.with(t, func(cfg *mongostore.Config) { cfg.Clock = nil }).NewRelay(next.handlers(), mongostore.RelayConfig{PollEvery: 50 * time.Millisecond})
-		require.NoError(t, err)
-		defer running(t, other)()
-		stop()
-		<-again
+		ended := make(chan error, 1)
+		go func() { ended <- r.Run(ctx) }()
+		<-cancelled
+		b.requireRenewed(t, "o-1")
+		close(finish)
+		require.NoError(t, <-ended)
+		b.claimOnly(t)
 	},
+}
+
+// requireRenewed waits for the heartbeat to extend a lease of 30 s, then moves the clock past the
+// lease's former end. Nothing may be claimable then.
+func (b *bundle) requireRenewed(t *testing.T, id string) {
+	t.Helper()
+	until := b.inspect(t, id).LeasedUntil
+	b.clock.Advance(20 * time.Second)
+	require.Eventually(t, func() bool { return b.inspect(t, id).LeasedUntil.After(until) }, mongotest.Timeout, 100*time.Millisecond)
+	b.clock.Advance(20 * time.Second)
+	require.Empty(t, b.claim(t, 1))
 }
 
 // running starts a relay and gives what ends it.

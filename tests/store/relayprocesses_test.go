@@ -25,7 +25,7 @@ import (
 
 // exerciseRelayProcesses: relays in processes of their own, which are killed.
 func exerciseRelayProcesses(t *testing.T, h *harness) {
-	run(t, h.withIndexes, relayProcessTests)
+	run(t, h.withOwnIndexes, relayProcessTests)
 }
 
 const (
@@ -166,7 +166,7 @@ var relayProcessTests = tests{
 	// MONGOSTORE_TEST_EXECUTIONS is how many executions, MONGOSTORE_TEST_SEED replays the kills
 	// and clocks of a run.
 	"ThatAreKilledLoseNothing": func(t *testing.T, b *bundle) {
-		executions := setting(t, "MONGOSTORE_TEST_EXECUTIONS", 80)
+		executions := setting(t, "MONGOSTORE_TEST_EXECUTIONS", mongotest.Scale(80, 16))
 		kills := max(8, executions/20)
 		store := b.with(t, func(c *mongostore.Config) { c.Clock, c.SeqBlock = nil, 1000 })
 		for _, id := range numbered("x-", executions) {
@@ -208,6 +208,7 @@ var relayProcessTests = tests{
 
 	// One event ends its process at once, each time. The others were claimed with it, and are innocent.
 	"ThatDieOfOneExecutionBuryNoOther": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "waits for the leases of crashed processes")
 		store := b.with(t, func(c *mongostore.Config) { c.Clock = nil })
 		for _, id := range numbered("x-", 10) {
 			o := &ledger{Header: mongostore.Header{ID: id, Status: "RUNNING"}}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -59,7 +60,8 @@ var sizeTests = tests{
 		o.Notes = []string{filler(mebibyte)}
 		b.commit(t, o, mongostore.Changes{})
 		big := emit(filler(500_000))
-		n := 0
+		n := 28 // nearly full in one write
+		b.commit(t, o, mongostore.Changes{Emits: slices.Repeat(big.Emits, n)})
 		for ; ; n++ {
 			require.Less(t, n, 40, "it never gets full")
 			if _, err := b.store.Commit(t.Context(), o, big); err != nil {
@@ -67,7 +69,7 @@ var sizeTests = tests{
 				break
 			}
 		}
-		require.Greater(t, n, 20)
+		require.Greater(t, n, 28)
 		b.requireTooLarge(t, o, big)
 		b.requireTooLarge(t, o, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c", Input: d("n", filler(500_000))}}})
 		b.requireTooLarge(t, o, mongostore.Changes{Trace: d("n", filler(500_000))})
@@ -102,7 +104,7 @@ var sizeTests = tests{
 		all := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = -1 })
 		for n := 0; ; n++ {
 			require.Less(t, n, 200, "it never gets full")
-			_, err := all.Commit(t.Context(), o, mongostore.Changes{Processed: fmt.Sprintf("%0500000d", n)})
+			_, err := all.Commit(t.Context(), o, mongostore.Changes{Processed: fmt.Sprint(filler(mebibyte), n)})
 			if err != nil {
 				require.ErrorIs(t, err, mongostore.ErrTooLarge)
 				break

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseSteps: a workflow whose handler consumes its event in the commit that emits the next one.
@@ -59,7 +60,7 @@ func (w *workflow) run(t *testing.T) *order {
 	require.Eventually(t, func() bool {
 		st, err := w.store.Stats(t.Context())
 		return err == nil && st.Pending == 0
-	}, 30*time.Second, 5*time.Millisecond, "something is owed still")
+	}, mongotest.Timeout, 5*time.Millisecond, "something is owed still")
 	stop()
 	return w.load(t, "o")
 }

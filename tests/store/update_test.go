@@ -274,7 +274,7 @@ var updateTests = tests{
 		} {
 			runs := 0
 			var o order
-			_, err := b.store.Update(in20s(t), c.id, &o, mongostore.UpdateOptions{Create: true}, func(*mongostore.Changes) error {
+			_, err := b.store.Update(longDeadline(t), c.id, &o, mongostore.UpdateOptions{Create: true}, func(*mongostore.Changes) error {
 				runs++
 				c.change(&o)
 				return nil

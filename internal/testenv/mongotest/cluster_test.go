@@ -51,6 +51,7 @@ func TestKilledNodeComesBackWithItsData(t *testing.T) {
 
 func TestSetOfThreeElectsAnotherPrimary(t *testing.T) {
 	t.Parallel()
+	SkipIfShort(t, "waits for elections")
 	cluster := Start(t, Options{ReplicaSet: true, Nodes: 3})
 	require.Len(t, cluster.Nodes(), 3)
 	ctx := soon(t)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/event"
@@ -31,21 +32,31 @@ type Command struct {
 	Name     string
 	Database string
 	Body     bson.Raw
+	// TimeLeft is the time to the deadline of its context when it was sent; NoDeadline if there was none.
+	// A slow machine only lowers it, so tests check timeouts with it and not with a stopwatch.
+	TimeLeft time.Duration
 }
+
+// NoDeadline is the TimeLeft of a command that may take for ever.
+const NoDeadline = 365 * 24 * time.Hour
 
 // Monitor returns the monitor to put into the client's options. Commands of
 // the driver's own housekeeping (hello, endSessions) are left out.
 func (c *Commands) Monitor() *event.CommandMonitor {
-	return &event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
+	return &event.CommandMonitor{Started: func(ctx context.Context, e *event.CommandStartedEvent) {
 		if proxy.IsHousekeeping(e.CommandName) && e.CommandName != "ping" { // a ping was asked for
 			return
 		}
 		if proxy.OnBell(e.Command) && !c.Bells {
 			return
 		}
+		left := NoDeadline
+		if deadline, limited := ctx.Deadline(); limited {
+			left = time.Until(deadline)
+		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.list = append(c.list, Command{e.CommandName, e.DatabaseName, slices.Clone(e.Command)})
+		c.list = append(c.list, Command{e.CommandName, e.DatabaseName, slices.Clone(e.Command), left})
 	}}
 }
 
@@ -83,4 +94,14 @@ func (c *Commands) Unlimited() []string {
 		}
 	}
 	return names
+}
+
+// MaxTimeLeft returns the longest TimeLeft of the recorded commands with these names, or of all.
+func (c *Commands) MaxTimeLeft(names ...string) (longest time.Duration) {
+	for _, command := range c.Commands() {
+		if len(names) == 0 || slices.Contains(names, command.Name) {
+			longest = max(longest, command.TimeLeft)
+		}
+	}
+	return longest
 }

@@ -183,7 +183,7 @@ func TestProxyReplyTwiceAnswersTheNextCommand(t *testing.T) {
 	require.NoError(t, p.insert(t.Context(), 1))
 	require.NoError(t, p.insert(t.Context(), 1), "the copy is taken for the refusal, which comes behind it")
 	require.True(t, mongo.IsDuplicateKeyError(p.insert(t.Context(), 2)))
-	require.Eventually(t, func() bool { return p.stored(t, 2) }, 10*time.Second, 5*time.Millisecond, "its caller was answered before it was done")
+	require.Eventually(t, func() bool { return p.stored(t, 2) }, Timeout, 5*time.Millisecond, "its caller was answered before it was done")
 	require.Equal(t, 1, p.Replies().Doubled)
 }
 

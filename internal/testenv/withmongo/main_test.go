@@ -55,7 +55,7 @@ func requireGone(t *testing.T, uri, tmp string) {
 		}
 		left, err := os.ReadDir(tmp)
 		return err == nil && len(left) == 0
-	}, 20*time.Second, 10*time.Millisecond)
+	}, mongotest.Timeout, 10*time.Millisecond)
 }
 
 func TestTellsTheServersAndExitsAsTheCommandDoes(t *testing.T) {
@@ -100,7 +100,7 @@ func TestSignalsEndCommandAndServers(t *testing.T) {
 			if sig != syscall.SIGKILL {
 				require.Equal(t, 128+int(sig), cmd.ProcessState.ExitCode())
 			}
-			require.Eventually(t, func() bool { return syscall.Kill(pid, 0) != nil }, 10*time.Second, 5*time.Millisecond)
+			require.Eventually(t, func() bool { return syscall.Kill(pid, 0) != nil }, mongotest.Timeout, 5*time.Millisecond)
 			requireGone(t, uri, tmp)
 		})
 	}

@@ -1,0 +1,33 @@
+package mongotest
+
+import (
+	"context"
+	"sync"
+	"testing"
+)
+
+// ManualDeadline returns a context that ends with context.DeadlineExceeded when expire is called,
+// so that a test can time a call out at a chosen step. It does not interrupt a read of the driver,
+// which relies on socket deadlines for that.
+func ManualDeadline(tb testing.TB) (ctx context.Context, expire func()) {
+	done := make(chan struct{})
+	expire = sync.OnceFunc(func() { close(done) })
+	tb.Cleanup(expire)
+	return manualDeadline{context.Background(), done}, expire
+}
+
+type manualDeadline struct {
+	context.Context
+	done chan struct{}
+}
+
+func (c manualDeadline) Done() <-chan struct{} { return c.done }
+
+func (c manualDeadline) Err() error {
+	select {
+	case <-c.done:
+		return context.DeadlineExceeded
+	default:
+		return nil
+	}
+}
