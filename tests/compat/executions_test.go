@@ -22,7 +22,7 @@ import (
 // with it until nothing is owed.
 func TestStoredExecutions(t *testing.T) {
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, folder string) {
+	eachRelease(t, "executions.json", func(t *testing.T, folder string) {
 		for name, server := range map[string]func(testing.TB) *mongotest.Server{"Standalone": mongotest.Standalone, "ReplicaSet": mongotest.ReplicaSet} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()

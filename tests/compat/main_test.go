@@ -1,8 +1,11 @@
+// Package compat checks the code against earlier releases: their API, command, monitor and stored
+// data. docs/compatibility.md says how to add a release.
 package compat
 
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -12,14 +15,15 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/tests/compat/release"
 	"github.com/execstore/mongostore/tests/compat/stored"
 )
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
 
-// eachRelease runs a test for every release whose databases are kept in testdata.
-func eachRelease(t *testing.T, test func(t *testing.T, folder string)) {
-	found, err := filepath.Glob("testdata/*/executions.json")
+// eachRelease runs a test for every release whose folder in testdata has the file.
+func eachRelease(t *testing.T, file string, test func(t *testing.T, folder string)) {
+	found, err := filepath.Glob(filepath.Join("testdata", "*", file))
 	require.NoError(t, err)
 	require.NotEmpty(t, found)
 	for _, file := range found {
@@ -77,4 +81,19 @@ func requireSameIndexes(t *testing.T, db *mongo.Database, setup func() error) {
 	before := indexes()
 	require.NoError(t, setup())
 	require.ElementsMatch(t, before, indexes())
+}
+
+const moduleRoot = "../.."
+
+// sourceOf returns a folder with the source of a release, and today's version of the packages.
+func sourceOf(t *testing.T, commit string, packages ...string) string {
+	t.Helper()
+	mongotest.SkipIfShort(t, "compiles an earlier release")
+	source := t.TempDir()
+	err := release.Source(t.Context(), commit, source, packages...)
+	if errors.Is(err, release.ErrNoHistory) {
+		t.Skipf("commit %s cannot be built: %v", commit, err)
+	}
+	require.NoError(t, err)
+	return source
 }

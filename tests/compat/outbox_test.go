@@ -20,7 +20,7 @@ import (
 // in order.
 func TestStoredOutbox(t *testing.T) {
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, folder string) {
+	eachRelease(t, "outbox.json", func(t *testing.T, folder string) {
 		ctx := t.Context()
 		db, seen := restore(t, mongotest.ReplicaSet(t), filepath.Join(folder, "outbox"))
 		read, err := stored.ReadOutbox(ctx, db.Client(), db.Name())

@@ -2,7 +2,6 @@ package compat
 
 import (
 	"bufio"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -30,14 +29,9 @@ const oldest = "374b649"
 func TestSideBySide(t *testing.T) {
 	t.Parallel()
 	programs := map[string]string{"old": filepath.Join(t.TempDir(), "old"), "new": filepath.Join(t.TempDir(), "new")}
-	source := t.TempDir()
-	err := release.Source(t.Context(), oldest, source, "tests/compat/peer")
-	if errors.Is(err, release.ErrNoHistory) {
-		t.Skipf("a process of commit %s cannot be built: %v", oldest, err)
-	}
-	require.NoError(t, err)
+	source := sourceOf(t, oldest, "tests/compat/peer")
 	require.NoError(t, release.Build(t.Context(), source, "tests/compat/peer", programs["old"]))
-	require.NoError(t, release.Build(t.Context(), filepath.Join("..", ".."), "tests/compat/peer", programs["new"]))
+	require.NoError(t, release.Build(t.Context(), moduleRoot, "tests/compat/peer", programs["new"]))
 
 	for name, server := range map[string]func(testing.TB) *mongotest.Server{"Standalone": mongotest.Standalone, "ReplicaSet": mongotest.ReplicaSet} {
 		t.Run(name, func(t *testing.T) {
@@ -112,14 +106,23 @@ func killedSideBySide(t *testing.T, server *mongotest.Server, programs map[strin
 	store, err := mongostore.New(client, mongostore.Config{Database: database})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
+	sent := func() int {
+		var last struct {
+			mongostore.Header
+			Sent int
+		}
+		_ = store.Load(t.Context(), "order-4", &last) // 0 until it exists
+		return last.Sent
+	}
 	for round := range 8 {
+		before := sent()
 		var both []*peer
 		for name, program := range programs {
 			p := start(t, server, database, program, name)
 			p.send("both executions")
 			both = append(both, p)
 		}
-		time.Sleep(time.Duration(100+50*round) * time.Millisecond) // somewhere in their work
+		require.Eventually(t, func() bool { return sent() > before+round }, mongotest.Timeout, 5*time.Millisecond)
 		for _, p := range both {
 			require.NoError(t, p.process.Kill())
 		}

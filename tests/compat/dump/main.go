@@ -11,17 +11,19 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/tests/compat/stored"
+	"github.com/execstore/mongostore/tests/compat/surface"
 )
 
 func main() {
-	if len(os.Args) != 2 {
-		fmt.Fprintln(os.Stderr, "usage: dump FOLDER")
+	if len(os.Args) != 3 {
+		fmt.Fprintln(os.Stderr, "usage: dump FOLDER COMMAND")
 		os.Exit(2)
 	}
 	ctx, dir := context.Background(), os.Args[1]
@@ -51,11 +53,41 @@ func main() {
 			}
 			return write(ctx, client.Database(database), filepath.Join(dir, "outbox"), map[string]any{"held": held, "outbox": seen})
 		}),
+		recordIncident(ctx, dir, os.Args[2]),
 	)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "dump:", err)
 		os.Exit(1)
 	}
+}
+
+// recordIncident dumps the incident database, and records the command and the monitor on a copy each.
+func recordIncident(ctx context.Context, dir, command string) error {
+	withIncident := func(work func(db *mongo.Database) error) error {
+		return on(ctx, mongostoretest.EnvRSURI, func(client *mongo.Client, database string) error {
+			if err := stored.WriteIncident(ctx, client.Database(database)); err != nil {
+				return err
+			}
+			return work(client.Database(database))
+		})
+	}
+	writeFacts := func(name string, facts []string) error {
+		return os.WriteFile(filepath.Join(dir, name), []byte(strings.Join(facts, "\n")+"\n"), 0o644)
+	}
+	return errors.Join(
+		withIncident(func(db *mongo.Database) error {
+			seen, err := stored.ReadIncident(ctx, db)
+			return errors.Join(err, write(ctx, db, filepath.Join(dir, "incident"), map[string]any{"incident": seen}))
+		}),
+		withIncident(func(db *mongo.Database) error {
+			facts, err := surface.Command(ctx, command, os.Getenv(mongostoretest.EnvRSURI), db)
+			return errors.Join(err, writeFacts("command.txt", facts))
+		}),
+		withIncident(func(db *mongo.Database) error {
+			facts, err := surface.Monitor(ctx, db)
+			return errors.Join(err, writeFacts("monitor.txt", facts))
+		}),
+	)
 }
 
 // on works with a database of its own on the server that a variable names.

@@ -44,9 +44,10 @@ func Source(ctx context.Context, commit, dir string, packages ...string) error {
 	return os.Remove(archive)
 }
 
-// Build compiles a main package of the module in dir, with what the module cache has.
+// Build compiles a main package of the module in dir, with what the module cache has. -trimpath lets
+// the build cache serve the same source in another folder.
 func Build(ctx context.Context, dir, pkg, program string) error {
-	cmd := exec.CommandContext(ctx, "go", "build", "-o", program, "./"+pkg)
+	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", program, "./"+pkg)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "GOPROXY=off", "GOWORK=off")
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -7,28 +7,34 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// line is one document, or one index, of a dump.
+// line is one document, one index, or the options of one collection.
 type line struct {
-	In    string   `bson:"in"` // the collection
-	Index bson.Raw `bson:"index,omitempty"`
-	Doc   bson.Raw `bson:"doc,omitempty"`
+	In      string   `bson:"in"` // the collection
+	Options bson.D   `bson:"options,omitempty"`
+	Index   bson.Raw `bson:"index,omitempty"`
+	Doc     bson.Raw `bson:"doc,omitempty"`
 }
 
 // Dump writes a whole database as canonical Extended JSON, a document a line: of each
 // collection first its indexes.
 func Dump(ctx context.Context, db *mongo.Database, to io.Writer) error {
-	collections, err := db.ListCollectionNames(ctx, bson.D{})
+	collections, err := db.ListCollectionSpecifications(ctx, bson.D{})
 	if err != nil {
 		return err
 	}
-	slices.Sort(collections)
-	for _, name := range collections {
+	slices.SortFunc(collections, func(a, b mongo.CollectionSpecification) int { return strings.Compare(a.Name, b.Name) })
+	for _, spec := range collections {
+		name := spec.Name
+		if err := writeOptions(to, spec); err != nil {
+			return err
+		}
 		indexes, err := db.Collection(name).Indexes().List(ctx)
 		if err != nil {
 			return err
@@ -54,15 +60,27 @@ func write(ctx context.Context, to io.Writer, docs *mongo.Cursor, as func(bson.R
 		return err
 	}
 	for _, doc := range all {
-		text, err := bson.MarshalExtJSON(as(doc), true, false)
-		if err != nil {
-			return err
-		}
-		if _, err := to.Write(append(text, '\n')); err != nil {
+		if err := as(doc).writeTo(to); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func writeOptions(to io.Writer, spec mongo.CollectionSpecification) error {
+	l := line{In: spec.Name}
+	if err := bson.Unmarshal(spec.Options, &l.Options); err != nil || len(l.Options) == 0 {
+		return err
+	}
+	return l.writeTo(to)
+}
+
+func (l line) writeTo(to io.Writer) error {
+	text, err := bson.MarshalExtJSON(l, true, false)
+	if err == nil {
+		_, err = to.Write(append(text, '\n'))
+	}
+	return err
 }
 
 // Restore puts a dump into an empty database.
@@ -80,9 +98,12 @@ func Restore(ctx context.Context, db *mongo.Database, from io.Reader) error {
 		if err := bson.UnmarshalExtJSON(text, true, &l); err != nil {
 			return err
 		}
-		if l.Doc != nil {
+		switch {
+		case l.Options != nil:
+			err = db.RunCommand(ctx, append(bson.D{{Key: "create", Value: l.In}}, l.Options...)).Err()
+		case l.Doc != nil:
 			_, err = db.Collection(l.In).InsertOne(ctx, l.Doc)
-		} else {
+		default:
 			err = db.RunCommand(ctx, bson.D{{Key: "createIndexes", Value: l.In}, {Key: "indexes", Value: bson.A{l.Index}}}).Err()
 		}
 		if err != nil {

@@ -1,6 +1,6 @@
 // Package stored writes a database that holds all that the stores can write, by their API
-// alone, and reads it back. It compiles with the release that it was written for and with
-// every later one.
+// alone, and reads it back. It compiles with the latest release and with
+// today's code.
 package stored
 
 import (
@@ -97,7 +97,7 @@ func (w *writer) do(err error) {
 	}
 }
 
-func (w *writer) commit(o *Order, ch mongostore.Changes) mongostore.CommitResult {
+func (w *writer) commit(o mongostore.Execution, ch mongostore.Changes) mongostore.CommitResult {
 	w.clock.Advance(time.Second)
 	res, err := w.store.Commit(w.ctx, o, ch)
 	w.do(err)

@@ -1,0 +1,155 @@
+package stored
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/mongostoretest"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// The incident database holds both stores as an operator finds them during an outage, with
+// labels, carried metadata and stuck entries.
+
+// Century is how far ahead the incident's leases and backoffs are. The command reads the real clock,
+// and must find them still running.
+const Century = 100 * 365 * 24 * time.Hour
+
+// Carried is the metadata of every entry of the incident.
+var Carried = map[string]string{"traceparent": "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01", "a.$b": "zwölf"}
+
+var errUnavailable = errors.New("503 Service Unavailable")
+
+// Ticket is an execution with labels.
+type Ticket struct {
+	mongostore.Header
+	Owner string `json:"owner"`
+}
+
+// ExecutionLabels implements mongostore.Labeled.
+func (t *Ticket) ExecutionLabels() map[string]string {
+	return map[string]string{"owner": t.Owner, "a.$b=": "zwölf"}
+}
+
+// OpenIncident returns both stores of an incident database.
+func OpenIncident(db *mongo.Database, clock mongostore.Clock) (*mongostore.Store, *outbox.Store, error) {
+	carry := func(context.Context) map[string]string { return Carried }
+	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Clock: clock, Carry: carry})
+	if err != nil {
+		return nil, nil, err
+	}
+	events, err := outbox.New(db.Client(), outbox.Config{Database: db.Name(), Clock: clock})
+	return store, events, err
+}
+
+// WriteIncident fills an empty database on a replica set.
+func WriteIncident(ctx context.Context, db *mongo.Database) error {
+	clock := mongostoretest.NewClock(Now.Add(-time.Hour))
+	store, events, err := OpenIncident(db, clock)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(store.Setup(ctx), events.Setup(ctx)); err != nil {
+		return err
+	}
+	w, p := &writer{ctx: ctx, store: store, clock: clock}, &publisher{ctx: ctx, store: events, clock: clock}
+	w.incident()
+	p.incident()
+	return errors.Join(w.err, p.err, store.Close(ctx))
+}
+
+func inACentury(clock *mongostoretest.Clock, do func()) {
+	clock.Advance(Century)
+	do()
+	clock.Advance(-Century)
+}
+
+func (w *writer) incident() {
+	open := func(id, owner string) mongostore.CommitResult {
+		return w.commit(&Ticket{mongostore.Header{ID: id, DefinitionID: "ticket", Status: "RUNNING"}, owner}, mongostore.Changes{
+			Emits: []mongostore.Emit{{TargetID: "mailer", Event: "opened"}}, Processed: "open", Trace: bson.M{"step": "opened"},
+		})
+	}
+	open("stuck", "ada")
+	w.do(w.store.Retry(w.ctx, w.claim(time.Minute), 0, errUnavailable))
+	inACentury(w.clock, func() { w.do(w.store.Retry(w.ctx, w.claim(time.Minute), time.Minute, errUnavailable)) })
+	open("leased", "bob")
+	w.do(w.store.Retry(w.ctx, w.claim(time.Minute), 0, errUnavailable))
+	inACentury(w.clock, func() { w.claim(time.Minute) })
+	for _, seq := range open("dead", "bob").OutboxSeqs {
+		w.do(w.store.Bury(w.ctx, mongostore.OutboxEntry{ExecutionID: "dead", Seq: seq}, errUnavailable))
+	}
+	w.commit(&Ticket{mongostore.Header{ID: "due", DefinitionID: "ticket", Status: "RUNNING"}, "ada"}, mongostore.Changes{
+		Emits:  []mongostore.Emit{{TargetID: "mailer", Event: "opened"}},
+		Spawns: []mongostore.Spawn{{ChildID: "review", Input: bson.M{"n": 1}}},
+		Timers: []mongostore.TimerOp{{Path: "a.b", FireAt: Now}},
+	})
+	done := mongostore.Header{ID: "done", DefinitionID: "review", ParentID: "stuck", Status: "DONE", Outcome: "approved", ActivePath: "end"}
+	w.commit(&Ticket{done, "bob"}, mongostore.Changes{})
+}
+
+func (p *publisher) incident() {
+	p.append(
+		outbox.Message{
+			ID: "e1", Type: "opened", Key: "k1", Payload: 1, Headers: map[string]any{"trace": "abc"},
+			Handlers: []string{"stuck", "leased", "dead", "due", "done"},
+		},
+		outbox.Message{ID: "e2", Type: "closed", Key: "k1", Payload: 2, Handlers: []string{"stuck"}},
+		outbox.Message{ID: "e3", Type: "opened", Key: "k2", Payload: 3, Handlers: []string{"due"}},
+	)
+	p.do(p.store.Retry(p.ctx, p.claim("leased"), 0, errUnavailable))
+	inACentury(p.clock, func() {
+		p.do(p.store.Retry(p.ctx, p.claim("stuck"), time.Minute, errUnavailable))
+		p.claim("leased")
+	})
+	p.do(p.store.Bury(p.ctx, p.claim("dead"), errUnavailable))
+	p.do(p.store.Complete(p.ctx, p.claim("done")))
+}
+
+// Incident is the result of the reads on an incident database.
+type Incident struct {
+	Labels  map[string]map[string]string // of ada's executions, by ID
+	Carried map[string]map[string]string // by entry ID
+	Stuck   []string
+}
+
+// ReadIncident reads labels, carried metadata and stuck entries, as of Now.
+func ReadIncident(ctx context.Context, db *mongo.Database) (*Incident, error) {
+	store, events, err := OpenIncident(db, mongostoretest.NewClock(Now))
+	if err != nil {
+		return nil, err
+	}
+	listed, listErr := store.List(ctx, mongostore.ListOptions{Labels: map[string]string{"owner": "ada"}})
+	due, inspectErr := store.Inspect(ctx, "due")
+	stuck, stuckErr := store.Stuck(ctx, mongostore.StuckOptions{})
+	failing, outboxErr := events.Stuck(ctx, outbox.StuckOptions{})
+	if err := errors.Join(listErr, inspectErr, stuckErr, outboxErr); err != nil {
+		return nil, err
+	}
+	seen := &Incident{Labels: map[string]map[string]string{}, Carried: map[string]map[string]string{}}
+	for _, row := range listed.Items {
+		seen.Labels[row.ID] = row.Labels()
+	}
+	for _, e := range due.Outbox {
+		seen.Carried[e.EntryID()] = e.Carried()
+	}
+	for _, e := range due.Spawns {
+		seen.Carried[e.EntryID()] = e.Carried()
+	}
+	for _, e := range due.Timers {
+		seen.Carried[e.EntryID()] = e.Carried()
+	}
+	for _, s := range stuck.Items {
+		seen.Stuck = append(seen.Stuck, fmt.Sprint([]any{s.Entry.EntryID(), s.Attempts, s.LastError, s.Since, s.RetryAt, s.LeasedUntil}))
+	}
+	for _, d := range failing.Items {
+		seen.Stuck = append(seen.Stuck, fmt.Sprint([]any{d.ID, d.Status, d.Attempt, d.LastError, d.DueAt, d.Until}))
+	}
+	return seen, nil
+}

@@ -1,0 +1,160 @@
+// Package surface observes the command and the monitor from outside, on the incident database of
+// package stored. It returns facts that scripts and bookmarks may rely on, one per line. A later
+// release may add facts, but must keep all of them. Wording is not among them.
+package surface
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+)
+
+// CommandLines use every command and every flag. They run in order, and the later ones write.
+var CommandLines = []string{
+	"help", "help list", "list -h", "nonsense", "list -nonsense", "show", "show missing", "list -handler due",
+	"doctor -json", "stats -json", "stats -json -outbox", "stats -uri $URI -db $DB", "stats -uri $SILENT",
+	"show stuck -prefix other_", "show e1 -outbox -outbox-prefix other_",
+	"watch -json -every 1h", "watch -json -outbox -every 1h",
+	"stuck -json", "stuck -json -limit 1", "stuck -json -causes", "stuck -json -outbox", "stuck -json -outbox -causes",
+	"show -json stuck", "show -json leased", "show -json dead", "show -json due", "show -json -- done", "show -json -outbox e1",
+	"trace -json stuck",
+	"list -json", "list -json -limit 1", "list -json -status DONE,FAILED", "list -json -definition review",
+	"list -json -parent stuck", "list -json -begins du", "list -json -label owner=ada",
+	"list -json -outbox", "list -json -outbox -status waiting", "list -json -outbox -handler due",
+	"list -json -outbox -key k2", "list -json -outbox -type closed",
+	"bury -json outbox:stuck:1", "bury -json -yes -cause manual outbox:stuck:1", "bury -json -yes -outbox stuck:e1",
+	"dead -json", "dead -json -limit 1", "dead -json -causes", "dead -json -cause 503", "dead -json -execution stuck",
+	"dead -json -outbox", "dead -json -outbox -handler dead",
+	"requeue -json -all", "requeue -json -execution dead", "requeue -json -yes -cause 503", "requeue -json -yes outbox:stuck:1",
+	"requeue -json -yes -outbox -handler stuck",
+	"purge -json -older 30d", "purge -json -yes -older 30d", "purge -json -yes -outbox -older 12h", "purge -json -yes -outbox -dead -older 12h",
+}
+
+// Command runs the program on db, which is at uri, and returns its exit codes and JSON fields.
+func Command(ctx context.Context, program, uri string, db *mongo.Database) ([]string, error) {
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // a server that never answers
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = silent.Close() }()
+	r := &commandRun{program: program, variables: map[string]string{
+		"URI": uri, "DB": db.Name(), "SILENT": "mongodb://" + silent.Addr().String() + "/?serverSelectionTimeoutMS=100",
+	}}
+	if err := r.interruptWhileConnecting(ctx, silent); err != nil {
+		return nil, err
+	}
+	for _, line := range CommandLines {
+		if err := r.run(ctx, line); err != nil {
+			return nil, fmt.Errorf("%s: %w", line, err)
+		}
+	}
+	if _, err := db.Collection("executions").InsertOne(ctx, bson.M{"_id": "malformed", "version": "one", "data": 5}); err != nil {
+		return nil, err
+	}
+	err = r.run(ctx, "list -json -begins malformed")
+	slices.Sort(r.facts)
+	return slices.Compact(r.facts), err
+}
+
+type commandRun struct {
+	program   string
+	variables map[string]string
+	facts     []string
+}
+
+func (r *commandRun) add(format string, args ...any) {
+	r.facts = append(r.facts, fmt.Sprintf(format, args...))
+}
+
+func (r *commandRun) interruptWhileConnecting(ctx context.Context, silent net.Listener) error {
+	cmd := exec.CommandContext(ctx, r.program, "stats", "-uri", "mongodb://"+silent.Addr().String())
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	exited := make(chan struct{})
+	defer close(exited)
+	go func() {
+		if conn, err := silent.Accept(); err == nil {
+			_ = cmd.Process.Signal(os.Interrupt)
+			<-exited
+			_ = conn.Close()
+		}
+	}()
+	_ = cmd.Wait() // the exit code is the result
+	r.add("stats, interrupted: exit code %d", cmd.ProcessState.ExitCode())
+	return nil
+}
+
+func (r *commandRun) run(ctx context.Context, line string) error {
+	args := strings.Fields(os.Expand(line, func(name string) string { return r.variables[name] }))
+	cmd := exec.CommandContext(ctx, r.program, args...)
+	cmd.Env = []string{"MONGOSTORE_URI=" + r.variables["URI"], "MONGOSTORE_DB=" + r.variables["DB"]}
+	stdout, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	var rows []map[string]any
+	for lines := bufio.NewScanner(stdout); lines.Scan(); {
+		if args[0] == "watch" {
+			err = errors.Join(err, cmd.Process.Signal(os.Interrupt))
+		}
+		if slices.Contains(args, "-json") {
+			var row map[string]any
+			err = errors.Join(err, json.Unmarshal(lines.Bytes(), &row))
+			rows = append(rows, row)
+		}
+	}
+	_ = cmd.Wait() // the exit code is the result
+	r.add("%s: exit code %d", line, cmd.ProcessState.ExitCode())
+	r.addRows(line, args, rows)
+	return err
+}
+
+// addRows records the fields by command, and the selected rows by command line.
+func (r *commandRun) addRows(line string, args []string, rows []map[string]any) {
+	command := args[0]
+	if slices.Contains(args, "-outbox") {
+		command += " -outbox"
+	}
+	var ids []any
+	for _, row := range rows {
+		r.addFields(command+": field ", row)
+		switch {
+		case row["id"] != nil:
+			ids = append(ids, row["id"])
+		case row["action"] != nil:
+			r.add("%s: %v, found %v, done %v", line, row["action"], row["found"], row["done"])
+		}
+	}
+	if ids != nil {
+		r.add("%s: rows %v", line, ids)
+	}
+}
+
+func (r *commandRun) addFields(path string, value any) {
+	switch value := value.(type) {
+	case map[string]any:
+		for name, field := range value {
+			r.addFields(path+"."+name, field)
+		}
+	case []any:
+		for _, element := range value {
+			r.addFields(path+"[]", element)
+		}
+	default:
+		r.add("%s %T", path, value)
+	}
+}

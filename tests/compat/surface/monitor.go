@@ -1,0 +1,74 @@
+package surface
+
+import (
+	"context"
+	"encoding/base64"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/mongostoretest"
+	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/tests/compat/stored"
+)
+
+var stuckEntry = base64.RawURLEncoding.EncodeToString([]byte(`{"Kind":"event","ID":"stuck","Seq":1}`))
+
+// requests use every route, query parameter and action, in order: method, target and form.
+var requests = []string{
+	"GET /", "HEAD /", "PUT /", "GET /any/path", "GET /?page=overview", "GET /?page=nonsense",
+	"GET /?file=style.css", "GET /?file=icon.svg", "GET /?file=nonsense",
+	"GET /?page=executions", "GET /?page=executions&status=DONE", "GET /?page=executions&definition=review",
+	"GET /?page=executions&parent=stuck", "GET /?page=executions&prefix=du", "GET /?page=executions&label=owner%3Dada",
+	"GET /?page=executions&after=nonsense", "GET /?page=execution&id=stuck", "GET /?page=execution&id=missing", "GET /?text=state&id=stuck",
+	"GET /?page=stuck", "GET /?page=stuck&after=nonsense", "GET /?page=dead", "GET /?page=dead&id=due", "GET /?page=dead&after=nonsense",
+	"GET /?page=outbox", "GET /?page=outbox&handlers=due", "GET /?page=outbox&keys=nonsense",
+	"GET /?page=failing", "GET /?page=failing&after=nonsense",
+	"GET /?page=deliveries", "GET /?page=deliveries&handler=due", "GET /?page=deliveries&type=closed", "GET /?page=deliveries&key=k2",
+	"GET /?page=deliveries&status=dead", "GET /?page=deliveries&after=nonsense",
+	"GET /?page=delivery&id=due:e1", "GET /?page=delivery&id=missing", "GET /?text=event&id=due:e1",
+	"POST /?page=stuck do=give+up&entry=" + stuckEntry, "GET /?page=dead&id=stuck",
+	"POST /?page=dead do=requeue&all=1&shown=" + stuckEntry,
+	"POST /?page=failing do=give+up+a+delivery&entry=stuck:e1", "GET /?page=deliveries&status=dead&handler=stuck",
+	"POST /?page=deliveries do=requeue+deliveries&entry=stuck:e1", "POST / do=nonsense",
+}
+
+var (
+	listing = regexp.MustCompile(`^GET .*page=(executions|stuck|dead|failing|deliveries)`)
+	rowLink = regexp.MustCompile(`href="\?id=([^&"]*)`)
+)
+
+// Monitor sends requests to a monitor of db, and returns the status code, content type, redirect
+// and linked rows of each response.
+func Monitor(ctx context.Context, db *mongo.Database) (facts []string, err error) {
+	store, events, err := stored.OpenIncident(db, mongostoretest.NewClock(stored.Now))
+	if err != nil {
+		return nil, err
+	}
+	handler := monitor.New(store, monitor.Options{Outbox: events, Actions: true})
+	for _, line := range requests {
+		parts := append(strings.Fields(line), "")
+		request := httptest.NewRequestWithContext(ctx, parts[0], parts[1], strings.NewReader(parts[2]))
+		request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		response := httptest.NewRecorder()
+		handler.ServeHTTP(response, request)
+		facts = append(facts, fmt.Sprintf("%s: %d %s%s", line, response.Code, response.Header().Get("Content-Type"), response.Header().Get("Location")))
+		if response.Code == http.StatusOK && listing.MatchString(line) {
+			facts = append(facts, fmt.Sprintf("%s: links to %v", line, linkedIDs(response.Body.String())))
+		}
+	}
+	return facts, store.Close(ctx)
+}
+
+func linkedIDs(page string) (ids []string) {
+	for _, match := range rowLink.FindAllStringSubmatch(page, -1) {
+		ids = append(ids, match[1])
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}

@@ -1,0 +1,74 @@
+package compat
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/tests/compat/surface"
+)
+
+// TestCommand checks the flags, exit codes and JSON fields of each release's command.
+func TestCommand(t *testing.T) {
+	t.Parallel()
+	program := filepath.Join(t.TempDir(), "mongostore")
+	runIn(t, moduleRoot, "go", "build", "-o", program, "./cmd/mongostore")
+	requireEveryFlagIsUsed(t, program)
+	eachRelease(t, "command.txt", func(t *testing.T, folder string) {
+		server := mongotest.ReplicaSet(t)
+		db, _ := restore(t, server, filepath.Join(folder, "incident"))
+		facts, err := surface.Command(t.Context(), program, server.URI(), db)
+		require.NoError(t, err)
+		checkFacts(t, filepath.Join(folder, "command.txt"), facts)
+	})
+}
+
+// requireEveryFlagIsUsed keeps surface.CommandLines complete for the next release.
+func requireEveryFlagIsUsed(t *testing.T, program string) {
+	used := map[string][]string{}
+	for _, line := range surface.CommandLines {
+		if args := strings.Fields(line); slices.Contains(args, "-json") {
+			used[args[0]] = append(used[args[0]], args[1:]...)
+		}
+	}
+	for command, args := range used {
+		for _, flag := range regexp.MustCompile(`(?m)^  -[a-z-]+`).FindAllString(runIn(t, ".", program, "help", command), -1) {
+			require.Contains(t, args, strings.TrimSpace(flag), "add this flag of %s to surface.CommandLines", command)
+		}
+	}
+}
+
+// TestMonitor checks the routes and actions of each release's monitor.
+func TestMonitor(t *testing.T) {
+	t.Parallel()
+	eachRelease(t, "monitor.txt", func(t *testing.T, folder string) {
+		db, _ := restore(t, mongotest.ReplicaSet(t), filepath.Join(folder, "incident"))
+		facts, err := surface.Monitor(t.Context(), db)
+		require.NoError(t, err)
+		checkFacts(t, filepath.Join(folder, "monitor.txt"), facts)
+	})
+}
+
+// checkFacts fails the test for each line of the file that is not among today's facts.
+func checkFacts(t *testing.T, file string, facts []string) {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	require.NoError(t, err)
+	released := strings.Split(strings.TrimSpace(string(text)), "\n")
+	for _, fact := range released {
+		if !slices.Contains(facts, fact) {
+			t.Errorf("no longer true: %s", fact)
+		}
+	}
+	for _, fact := range facts {
+		if !slices.Contains(released, fact) {
+			t.Logf("new: %s", fact)
+		}
+	}
+}
