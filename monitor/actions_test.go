@@ -13,23 +13,23 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
 )
 
 // post sends a form as a browser does from the page itself.
-func post(t testing.TB, h http.Handler, address string, form url.Values) answer {
+func post(t testing.TB, h http.Handler, address string, form url.Values) monitortest.Answer {
 	t.Helper()
 	return postFrom(t, h, address, form, "same-origin")
 }
 
-func postFrom(t testing.TB, h http.Handler, address string, form url.Values, site string) answer {
+func postFrom(t testing.TB, h http.Handler, address string, form url.Values, site string) monitortest.Answer {
 	t.Helper()
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, address, strings.NewReader(form.Encode()))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	r.Header.Set("Sec-Fetch-Site", site)
-	return ask(t, h, r)
+	return monitortest.Ask(t, h, r)
 }
 
 // keyOf names an event as the forms do.
@@ -49,58 +49,51 @@ func chosen(body, name string) (all []string) {
 	return all
 }
 
-func (s *shop) dead(t testing.TB) int {
-	t.Helper()
-	page, err := s.store.DeadLetters(t.Context(), mongostore.DeadLetterOptions{Limit: 1000})
-	require.NoError(t, err)
-	return len(page.Items)
-}
-
 func TestActions(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.fillOddly(t)
-	pages := http.StripPrefix("/ops", monitor.New(s.store, monitor.Options{Outbox: s.outbox, Actions: true}))
-	before := s.dead(t)
-	letters := chosen(get(t, pages, "/ops/?page=dead").body, "entry")
-	require.Len(t, letters, len(oddNames))
+	s := monitortest.NewShop(t)
+	s.FillOddly(t)
+	pages := http.StripPrefix("/ops", monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true}))
+	before := s.Dead(t)
+	letters := chosen(monitortest.Get(t, pages, "/ops/?page=dead").Body, "entry")
+	require.Len(t, letters, len(monitortest.OddNames))
 
 	done := post(t, pages, "/ops/?page=dead", url.Values{"do": {"requeue"}, "entry": letters[:1]})
-	require.Equal(t, http.StatusSeeOther, done.code, done.body)
-	require.Equal(t, "?done=requeued+1&page=dead", done.header.Get("Location"))
-	require.Contains(t, get(t, pages, "/ops/"+done.header.Get("Location")).body, "1 entry was requeued")
-	require.Equal(t, before-1, s.dead(t))
+	require.Equal(t, http.StatusSeeOther, done.Code, done.Body)
+	require.Equal(t, "?done=requeued+1&page=dead", done.Header.Get("Location"))
+	require.Contains(t, monitortest.Get(t, pages, "/ops/"+done.Header.Get("Location")).Body, "1 entry was requeued")
+	require.Equal(t, before-1, s.Dead(t))
 
 	done = post(t, pages, "/ops/?page=dead", url.Values{"do": {"requeue"}, "shown": letters, "all": {"yes"}})
-	require.Equal(t, "?done=requeued+19&page=dead", done.header.Get("Location"))
-	require.Zero(t, s.dead(t))
+	require.Equal(t, "?done=requeued+19&page=dead", done.Header.Get("Location"))
+	require.Zero(t, s.Dead(t))
 
-	for i, name := range oddNames {
+	for i, name := range monitortest.OddNames {
 		address := "/ops/?page=execution&id=" + url.QueryEscape(name)
-		stuck := chosen(get(t, pages, address).body, "entry")
+		stuck := chosen(monitortest.Get(t, pages, address).Body, "entry")
 		require.Len(t, stuck, 1, name)
 		done = post(t, pages, address, url.Values{"do": {"give up"}, "entry": stuck})
-		require.Equal(t, http.StatusSeeOther, done.code, done.body)
-		require.Equal(t, i+1, s.dead(t))
-		require.Equal(t, http.StatusOK, get(t, pages, "/ops/"+done.header.Get("Location")).code)
+		require.Equal(t, http.StatusSeeOther, done.Code, done.Body)
+		require.Equal(t, i+1, s.Dead(t))
+		require.Equal(t, http.StatusOK, monitortest.Get(t, pages, "/ops/"+done.Header.Get("Location")).Code)
 	}
 
-	deliveries := chosen(get(t, pages, "/ops/?page=deliveries&status=dead").body, "entry")
-	require.Len(t, deliveries, len(oddNames))
+	deliveries := chosen(monitortest.Get(t, pages, "/ops/?page=deliveries&status=dead").Body, "entry")
+	require.Len(t, deliveries, len(monitortest.OddNames))
 	done = post(t, pages, "/ops/?page=deliveries&status=dead", url.Values{"do": {"requeue deliveries"}, "entry": deliveries})
-	require.Equal(t, http.StatusSeeOther, done.code, done.body)
-	left, err := s.outbox.List(t.Context(), outbox.ListOptions{Status: "dead"})
+	require.Equal(t, http.StatusSeeOther, done.Code, done.Body)
+	left, err := s.Outbox.List(t.Context(), outbox.ListOptions{Status: "dead"})
 	require.NoError(t, err)
 	require.Empty(t, left.Items)
 
-	pending, err := s.outbox.List(t.Context(), outbox.ListOptions{Status: "pending", Limit: len(oddNames)})
+	pending, err := s.Outbox.List(t.Context(), outbox.ListOptions{Status: "pending", Limit: len(monitortest.OddNames)})
 	require.NoError(t, err)
 	for _, d := range pending.Items {
 		address := "/ops/?page=delivery&id=" + url.QueryEscape(d.ID)
-		form := url.Values{"do": {"give up a delivery"}, "entry": chosen(get(t, pages, address).body, "entry")}
+		form := url.Values{"do": {"give up a delivery"}, "entry": chosen(monitortest.Get(t, pages, address).Body, "entry")}
 		done = post(t, pages, address, form)
-		require.Equal(t, http.StatusSeeOther, done.code, done.body)
-		require.Contains(t, get(t, pages, "/ops/"+done.header.Get("Location")).body, "Requeue it")
+		require.Equal(t, http.StatusSeeOther, done.Code, done.Body)
+		require.Contains(t, monitortest.Get(t, pages, "/ops/"+done.Header.Get("Location")).Body, "Requeue it")
 		requireProblem(t, post(t, pages, address, form), http.StatusConflict, "Not now")
 	}
 	require.NotEmpty(t, pending.Items)
@@ -108,15 +101,15 @@ func TestActions(t *testing.T) {
 
 func TestActionsThatAreRefused(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.fill(t)
-	acting, reading := monitor.New(s.store, monitor.Options{Outbox: s.outbox, Actions: true}), monitor.New(s.store, monitor.Options{Outbox: s.outbox})
-	form := url.Values{"do": {"requeue"}, "entry": chosen(get(t, acting, "/?page=dead").body, "entry")}
+	s := monitortest.NewShop(t)
+	s.Fill(t)
+	acting, reading := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true}), monitor.New(s.Store, monitor.Options{Outbox: s.Outbox})
+	form := url.Values{"do": {"requeue"}, "entry": chosen(monitortest.Get(t, acting, "/?page=dead").Body, "entry")}
 	require.Len(t, form["entry"], 4)
 
 	requireProblem(t, post(t, reading, "/?page=dead", form), http.StatusForbidden, "Read-only")
-	for address := range visit(t, reading, "http://shop.example/") {
-		require.NotContains(t, get(t, reading, address).body, `method="post"`, address)
+	for address := range monitortest.Visit(t, reading, "http://shop.example/") {
+		require.NotContains(t, monitortest.Get(t, reading, address).Body, `method="post"`, address)
 	}
 	for _, site := range []string{"cross-site", "same-site"} {
 		requireProblem(t, postFrom(t, acting, "/?page=dead", form, site), http.StatusForbidden, "another site")
@@ -126,13 +119,13 @@ func TestActionsThatAreRefused(t *testing.T) {
 	}
 	for _, do := range []string{"requeue", "give up"} {
 		for _, key := range []string{"x", "e30", "%%", base64.RawURLEncoding.EncodeToString([]byte(`{"Kind":"event"}`))} {
-			require.Equal(t, http.StatusBadRequest, post(t, acting, "/?page=dead", url.Values{"do": {do}, "entry": {key}}).code, key)
+			require.Equal(t, http.StatusBadRequest, post(t, acting, "/?page=dead", url.Values{"do": {do}, "entry": {key}}).Code, key)
 		}
 	}
 	requireProblem(t, post(t, acting, "/?page=dead", url.Values{"do": {"requeue"}, "entry": {strings.Repeat("x", 5<<20)}}), http.StatusBadRequest, "too large")
 	requireProblem(t, post(t, acting, "/", url.Values{"do": {"requeue deliveries"}, "entry": {strings.Repeat("x", 5000)}}), http.StatusBadRequest, "deliveryIDs[0]")
-	require.Equal(t, 4, s.dead(t))
+	require.Equal(t, 4, s.Dead(t))
 	for _, said := range []string{"<b>", "requeued x", "requeued -1", "dropped 1", "requeued", "1", ""} {
-		require.NotContains(t, get(t, acting, "/?done="+url.QueryEscape(said)).body, `role="status"`, said)
+		require.NotContains(t, monitortest.Get(t, acting, "/?done="+url.QueryEscape(said)).Body, `role="status"`, said)
 	}
 }

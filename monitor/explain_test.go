@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
 )
 
@@ -21,12 +22,12 @@ func TestNoPageReadsMoreThanItCounts(t *testing.T) {
 	t.Parallel()
 	const counted = 1001
 	var sent mongotest.Commands
-	s := newShop(t, options.Client().SetMonitor(sent.Monitor()))
-	s.fill(t)
-	s.fillALot(t)
-	db := s.client.Database(s.database)
-	pages := monitor.New(s.store, monitor.Options{Outbox: s.outbox, Actions: true})
-	require.Equal(t, 200, get(t, pages, "/").code) // looks at the indexes, once
+	s := monitortest.NewShop(t, options.Client().SetMonitor(sent.Monitor()))
+	s.Fill(t)
+	fillALot(t, s)
+	db := s.Client.Database(s.Database)
+	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
+	require.Equal(t, 200, monitortest.Get(t, pages, "/").Code) // looks at the indexes, once
 	addresses := append([]string{
 		"/?page=executions&status=many", "/?page=executions&definition=many", "/?page=executions&label=owner%3Dbob", "/?page=executions&parent=many", "/?page=executions&prefix=x",
 		"/?page=executions&status=many&definition=many&label=owner%3Dbob", "/?page=execution&id=x-0000001", "/?page=dead&id=order-1014",
@@ -35,7 +36,7 @@ func TestNoPageReadsMoreThanItCounts(t *testing.T) {
 	for _, address := range addresses {
 		sent.Reset()
 		began := time.Now()
-		require.Equal(t, 200, get(t, pages, address).code, address)
+		require.Equal(t, 200, monitortest.Get(t, pages, address).Code, address)
 		took := time.Since(began)
 		var keys, docs int64
 		commands := sent.Commands()
@@ -59,14 +60,14 @@ func TestNoPageReadsMoreThanItCounts(t *testing.T) {
 }
 
 // fillALot stores executions that all are due, stuck, dead and labelled alike, and deliveries of one key.
-func (s *shop) fillALot(t testing.TB) {
+func fillALot(t testing.TB, s *monitortest.Shop) {
 	t.Helper()
 	stored, err := strconv.Atoi(os.Getenv("MONGOSTORE_TEST_STORED"))
 	if err != nil {
-		stored = 20_000
+		stored = mongotest.Scale(20_000, 5_000)
 	}
-	now := float64(s.clock.Now().Unix())
-	at := s.clock.Now()
+	now := float64(s.Clock.Now().Unix())
+	at := s.Clock.Now()
 	d := func(pairs ...any) (doc bson.D) {
 		for i := 0; i < len(pairs); i += 2 {
 			doc = append(doc, bson.E{Key: pairs[i].(string), Value: pairs[i+1]})
@@ -79,7 +80,7 @@ func (s *shop) fillALot(t testing.TB) {
 			for i := from; i < min(from+10_000, stored); i++ {
 				docs = append(docs, made(i))
 			}
-			_, err := s.client.Database(s.database).Collection(collection).InsertMany(t.Context(), docs, options.InsertMany().SetOrdered(false))
+			_, err := s.Client.Database(s.Database).Collection(collection).InsertMany(t.Context(), docs, options.InsertMany().SetOrdered(false))
 			require.NoError(t, err)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -16,27 +17,27 @@ import (
 const secret = "4111-1111"
 
 // fillSecrets stores a secret in everything that is a payload.
-func (s *shop) fillSecrets(t testing.TB) {
+func fillSecrets(t testing.TB, s *monitortest.Shop) {
 	t.Helper()
-	o := &order{Header: mongostore.Header{ID: "order-1", DefinitionID: "order", Status: "NEW"}, Items: []string{secret}}
-	s.commit(t, o, mongostore.Changes{
+	o := &monitortest.Order{Header: mongostore.Header{ID: "order-1", DefinitionID: "order", Status: "NEW"}, Items: []string{secret}}
+	s.Commit(t, o, mongostore.Changes{
 		Spawns: []mongostore.Spawn{{ChildID: "child", Input: map[string]any{"card": secret}}},
 		Trace:  map[string]any{"card": secret, "more": []string{secret}},
 	})
-	s.deliver(t, func(string) error { return &final{http.ErrNotSupported} })
-	s.commit(t, o, mongostore.Changes{Emits: []mongostore.Emit{{Event: secret}}, Spawns: []mongostore.Spawn{{ChildID: "other", Input: map[string]any{"card": secret}}}})
-	s.publish(t, outbox.Message{ID: "e", Type: "paid", Payload: secret, Headers: map[string]any{"card": secret}, Handlers: []string{"h"}})
+	s.Deliver(t, func(string) error { return &monitortest.Final{Err: http.ErrNotSupported} })
+	s.Commit(t, o, mongostore.Changes{Emits: []mongostore.Emit{{Event: secret}}, Spawns: []mongostore.Spawn{{ChildID: "other", Input: map[string]any{"card": secret}}}})
+	s.Publish(t, outbox.Message{ID: "e", Type: "paid", Payload: secret, Headers: map[string]any{"card": secret}, Handlers: []string{"h"}})
 }
 
 // Options.Payload sees each payload, with what it is, before anybody else does.
 func TestPayloadsCanBeHidden(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.fillSecrets(t)
-	open := visit(t, monitor.New(s.store, monitor.Options{Outbox: s.outbox}), "http://shop.example/")
+	s := monitortest.NewShop(t)
+	fillSecrets(t, s)
+	open := monitortest.Visit(t, monitor.New(s.Store, monitor.Options{Outbox: s.Outbox}), "http://shop.example/")
 	seen := 0
 	for _, a := range open {
-		seen += strings.Count(a.body, secret)
+		seen += strings.Count(a.Body, secret)
 	}
 	require.Greater(t, seen, 5)
 
@@ -49,32 +50,32 @@ func TestPayloadsCanBeHidden(t *testing.T) {
 		kinds[p.Kind] = p.ID + " " + p.Type
 		return "<hidden>"
 	}
-	for address, a := range visit(t, monitor.New(s.store, monitor.Options{Outbox: s.outbox, Payload: hide, Actions: true}), "http://shop.example/") {
-		require.NotContains(t, a.body, secret, address)
+	for address, a := range monitortest.Visit(t, monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Payload: hide, Actions: true}), "http://shop.example/") {
+		require.NotContains(t, a.Body, secret, address)
 	}
 	require.Equal(t, map[monitor.Kind]string{
 		monitor.State: "order-1 order", monitor.Emitted: "order-1 order", monitor.Input: "order-1 order", monitor.Step: "order-1 order",
 		monitor.Event: "e paid", monitor.Headers: "e paid",
 	}, kinds)
 
-	panics := monitor.New(s.store, monitor.Options{Payload: func(p monitor.Payload) string { panic(string(p.Data)) }})
-	page := get(t, panics, "/?page=execution&id=order-1")
-	require.Equal(t, http.StatusOK, page.code)
-	require.Contains(t, page.body, "Options.Payload has panicked.")
-	require.NotContains(t, page.body, secret)
+	panics := monitor.New(s.Store, monitor.Options{Payload: func(p monitor.Payload) string { panic(string(p.Data)) }})
+	page := monitortest.Get(t, panics, "/?page=execution&id=order-1")
+	require.Equal(t, http.StatusOK, page.Code)
+	require.Contains(t, page.Body, "Options.Payload has panicked.")
+	require.NotContains(t, page.Body, secret)
 }
 
 // A codec of the user's own may make what is no text.
 func TestPayloadsOfOtherCodecs(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	store, err := mongostore.New(s.client, mongostore.Config{Database: s.database, Codec: binary{}})
+	s := monitortest.NewShop(t)
+	store, err := mongostore.New(s.Client, mongostore.Config{Database: s.Database, Codec: binary{}})
 	require.NoError(t, err)
-	_, err = store.Commit(t.Context(), &order{Header: mongostore.Header{ID: "order-1"}}, mongostore.Changes{})
+	_, err = store.Commit(t.Context(), &monitortest.Order{Header: mongostore.Header{ID: "order-1"}}, mongostore.Changes{})
 	require.NoError(t, err)
-	page := get(t, monitor.New(store, monitor.Options{}), "/?page=execution&id=order-1")
-	require.Equal(t, http.StatusOK, page.code)
-	require.Contains(t, page.body, "00000000  ff fe", "a dump")
+	page := monitortest.Get(t, monitor.New(store, monitor.Options{}), "/?page=execution&id=order-1")
+	require.Equal(t, http.StatusOK, page.Code)
+	require.Contains(t, page.Body, "00000000  ff fe", "a dump")
 }
 
 // binary is a codec that only writes.

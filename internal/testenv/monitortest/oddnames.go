@@ -1,4 +1,4 @@
-package monitor_test
+package monitortest
 
 import (
 	"errors"
@@ -11,45 +11,45 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// oddNames break pages, addresses, headers and terminals that take them for more than text.
-var oddNames = []string{
+// OddNames break pages, addresses, headers and terminals that take them for more than text.
+var OddNames = []string{
 	`<script>document.title="broken in"</script>`, `"><img src=x onerror=alert(1)>`, `a/b/../c?d=e&f#g`, `'single' "double"`,
 	"two\nlines", "two\r\nSet-Cookie: a=b", `{{.Title}}`, "100%", "%41%0A%25", "a=b", "a+b c", " a space at both ends ", "javascript:alert(1)",
 	"\x1b[31mred", "\u202egnp.exe", "größe 量 🧵", strings.Repeat("long", 600), "\\n", "<!-- ", "--></style>",
 }
 
-// fillOddly stores every odd name in every place that has one.
-func (s *shop) fillOddly(t testing.TB) {
+// FillOddly stores every odd name in every place that has one.
+func (s *Shop) FillOddly(t testing.TB) {
 	t.Helper()
-	for _, name := range oddNames {
+	for _, name := range OddNames {
 		short := name[:min(len(name), 1000)] // of a label
-		parent := &order{Header: mongostore.Header{ID: name, DefinitionID: name, Status: name, Outcome: name, ActivePath: name}, Customer: short, Owner: short}
-		s.commit(t, parent, mongostore.Changes{
+		parent := &Order{Header: mongostore.Header{ID: name, DefinitionID: name, Status: name, Outcome: name, ActivePath: name}, Customer: short, Owner: short}
+		s.Commit(t, parent, mongostore.Changes{
 			Emits:  []mongostore.Emit{{TargetID: name, Event: name}, {TargetID: name, Event: name}},
 			Spawns: []mongostore.Spawn{{ChildID: name + "-child", RootPath: name, Input: map[string]any{name: name}}},
-			Timers: []mongostore.TimerOp{{Path: name, FireAt: s.clock.Now()}}, Trace: map[string]any{"name": name, "parts": []string{name}},
+			Timers: []mongostore.TimerOp{{Path: name, FireAt: s.Clock.Now()}}, Trace: map[string]any{"name": name, "parts": []string{name}},
 		})
-		child := &order{Header: mongostore.Header{ID: name + "-child", ParentID: name}}
-		s.commit(t, child, mongostore.Changes{Emits: []mongostore.Emit{{TargetID: name, Event: name}}, Timers: []mongostore.TimerOp{{Path: name, FireAt: s.clock.Now()}}})
+		child := &Order{Header: mongostore.Header{ID: name + "-child", ParentID: name}}
+		s.Commit(t, child, mongostore.Changes{Emits: []mongostore.Emit{{TargetID: name, Event: name}}, Timers: []mongostore.TimerOp{{Path: name, FireAt: s.Clock.Now()}}})
 		handler := strings.ReplaceAll(short, ":", ";")
-		s.publish(t,
+		s.Publish(t,
 			outbox.Message{ID: short, Type: short, Key: short, Payload: name, Headers: map[string]any{name: name}, Handlers: []string{handler}},
 			outbox.Message{ID: short + "-2", Type: short, Key: short, Payload: name, Handlers: []string{handler}})
 		s.failOnce(t, handler, errors.New(name))
 	}
-	s.deliver(t, func(id string) error {
+	s.Deliver(t, func(id string) error {
 		if strings.HasSuffix(id, "-child") {
-			return &final{errors.New(id)}
+			return &Final{Err: errors.New(id)}
 		}
 		return errors.New(id)
 	})
 }
 
 // failOnce lets a handler of the outbox fail for good.
-func (s *shop) failOnce(t testing.TB, handler string, cause error) {
+func (s *Shop) failOnce(t testing.TB, handler string, cause error) {
 	t.Helper()
-	deliveries, err := s.outbox.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{handler}})
+	deliveries, err := s.Outbox.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{handler}})
 	require.NoError(t, err)
 	require.NotEmpty(t, deliveries)
-	require.NoError(t, s.outbox.Bury(t.Context(), deliveries[0], cause))
+	require.NoError(t, s.Outbox.Bury(t.Context(), deliveries[0], cause))
 }

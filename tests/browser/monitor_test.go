@@ -1,4 +1,6 @@
-package monitor_test
+// Package browser_test visits the monitor with Chromium. It is a module of its own, so that
+// chromedp stays out of the main go.mod.
+package browser_test
 
 import (
 	"html/template"
@@ -12,32 +14,24 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore/internal/chromium"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
 )
 
-// browser starts one, or skips the test where there is none. CI has to have one.
-func browser(t testing.TB) *chromium.Browser {
-	t.Helper()
-	path := chromium.Path()
-	if path == "" && os.Getenv("CI") != "true" {
-		t.Skip("no Chromium on PATH: install it to see the pages in a real browser (apt-get install chromium)")
-	}
-	require.NotEmpty(t, path, "CI needs a browser: apt-get install -y chromium")
-	return chromium.Start(t, path)
-}
+func TestMain(m *testing.M) { mongotest.Main(m) }
 
 // A real browser visits every page, with odd names stored. It runs no script of theirs, complains about
 // nothing, and asks nobody else.
 func TestEveryPageInABrowser(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.fillOddly(t)
-	pages := monitor.New(s.store, monitor.Options{Outbox: s.outbox, Actions: true})
+	s := monitortest.NewShop(t)
+	s.FillOddly(t)
+	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
 	server := httptest.NewServer(pages)
 	defer server.Close()
-	b := browser(t)
-	for address := range visit(t, pages, "http://shop.example/") {
+	b := startBrowser(t)
+	for address := range monitortest.Visit(t, pages, "http://shop.example/") {
 		u, err := url.Parse(address)
 		require.NoError(t, err)
 		page, id := u.Query().Get("page"), u.Query().Get("id")
@@ -53,7 +47,7 @@ func TestEveryPageInABrowser(t *testing.T) {
 			require.Equal(t, "false", b.Eval("document.documentElement.scrollWidth > innerWidth"), "%s is wider than %d", address, width)
 		}
 	}
-	requests, complaints := b.Told()
+	requests, complaints := b.Activity()
 	require.Empty(t, complaints)
 	require.Greater(t, len(requests), 50)
 	for _, request := range requests {
@@ -65,17 +59,17 @@ func TestEveryPageInABrowser(t *testing.T) {
 // and when another site sends it.
 func TestActionsInABrowser(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.fill(t)
+	s := monitortest.NewShop(t)
+	s.Fill(t)
 	mux := http.NewServeMux()
-	mux.Handle("/ops/", monitor.New(s.store, monitor.Options{Actions: true}))
-	mux.Handle("/look/", monitor.New(s.store, monitor.Options{}))
+	mux.Handle("/ops/", monitor.New(s.Store, monitor.Options{Actions: true}))
+	mux.Handle("/look/", monitor.New(s.Store, monitor.Options{}))
 	mux.HandleFunc("/trap", trap)
 	server := httptest.NewServer(mux)
 	defer server.Close()
 	other := httptest.NewServer(http.HandlerFunc(trap))
 	defer other.Close()
-	b := browser(t)
+	b := startBrowser(t)
 
 	b.Open(server.URL + "/ops/?page=dead")
 	key := b.Eval("document.querySelector('[name=entry]').value")
@@ -88,7 +82,7 @@ func TestActionsInABrowser(t *testing.T) {
 		b.Open(from)
 		b.Click("button")
 		require.Equal(t, refusal, b.Eval("document.querySelector('h1').textContent"))
-		require.Equal(t, 4, s.dead(t))
+		require.Equal(t, 4, s.Dead(t))
 	}
 
 	b.Open(server.URL + "/ops/")
@@ -97,9 +91,9 @@ func TestActionsInABrowser(t *testing.T) {
 	b.Click("main button")
 	require.Equal(t, "1 entry was requeued, to be delivered again.", b.Eval("document.querySelector('[role=status]').textContent"))
 	require.Equal(t, server.URL+"/ops/?done=requeued+1&page=dead", b.Eval("location.href"))
-	require.Equal(t, 3, s.dead(t))
+	require.Equal(t, 3, s.Dead(t))
 	b.Click("button[name=all]")
-	require.Zero(t, s.dead(t))
+	require.Zero(t, s.Dead(t))
 }
 
 // trap is a page with the form of the monitor, and the address of somebody's monitor.
@@ -113,11 +107,11 @@ func trap(w http.ResponseWriter, r *http.Request) {
 // MONGOSTORE_TEST_PICTURES names a folder for them.
 func TestPicturesOfTheDocs(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.fill(t)
-	server := httptest.NewServer(monitor.New(s.store, monitor.Options{Outbox: s.outbox, Actions: true}))
+	s := monitortest.NewShop(t)
+	s.Fill(t)
+	server := httptest.NewServer(monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true}))
 	defer server.Close()
-	b := browser(t)
+	b := startBrowser(t)
 	for _, p := range []struct {
 		name, query   string
 		width, height int
@@ -136,6 +130,6 @@ func TestPicturesOfTheDocs(t *testing.T) {
 			require.NoError(t, os.WriteFile(filepath.Join(folder, p.name), picture, 0o644))
 		}
 	}
-	_, complaints := b.Told()
+	_, complaints := b.Activity()
 	require.Empty(t, complaints)
 }

@@ -1,4 +1,4 @@
-package monitor_test
+package browser_test
 
 import (
 	"bytes"
