@@ -3,6 +3,7 @@ version: "2"
 
 run:
   timeout: 15m
+  build-tags: [mutants]
 
 linters:
   default: none
@@ -37,7 +38,9 @@ linters:
           files:
             - $all
             - "!$test"
-            - "!**/internal/**"
+            - "!**/internal/testenv/mongotest/**"
+            - "!**/internal/testenv/monitortest/**"
+            - "!**/internal/testenv/withmongo/**"
             - "!**/bench/**"
             - "!**/tests/**"
           deny:
@@ -46,16 +49,9 @@ linters:
             - pkg: github.com/anishathalye/porcupine
               desc: tests only, users build this package
             - pkg: github.com/execstore/mongostore/internal/testenv/mongotest
-              desc: it brings testify; internal/testenv/mongod does not
-        # mongostoretest builds these for users.
-        mongod:
-          files:
-            - "**/internal/testenv/mongod/*.go"
-            - "**/internal/testenv/proxy/*.go"
-            - "!$test"
-          deny:
-            - pkg: github.com/stretchr/testify
-              desc: users' tests build this package through mongostoretest
+              desc: it brings testify and testcontainers-go; internal/testenv/mongod does not
+            - pkg: github.com/testcontainers
+              desc: tests only, users build this package
     errcheck:
       exclude-functions: # a line on a terminal, or into a hash or a buffer, that fails is nothing to act on
         - fmt.Fprint

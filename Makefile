@@ -8,7 +8,6 @@
 # Which server the tests and the demo get, and how to choose it: CONTRIBUTING.md.
 
 GO        ?= go
-PKGS      ?= ./...
 FUZZTIME  ?= 10s
 DURATION  ?= 10s
 COVERAGE  ?= 90
@@ -21,10 +20,11 @@ endif
 endif
 
 # Built, not `go run`: that would add a line to each message and swallow exit codes.
-TOOLS     = $(GO) build -o .bin/ ./internal/testenv/withmongo ./scripts/testreport
+TOOLS     = $(GO) build -o .bin/ ./internal/testenv/withmongo
 WITHMONGO = .bin/withmongo
 FAULTS    = $(CURDIR)/.bin/faults.jsonl
-REPORT    = .bin/testreport $(if $(SKIPS),-skips $(SKIPS))
+TEST      = env GO='$(GO)' SKIPS='$(if $(SKIPS),$(CURDIR)/$(SKIPS))' '$(CURDIR)/scripts/test'
+MODULES   = . otelmongostore tests/browser bench bench/peers
 GOLANGCI  = $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 GOFILES   = $(shell git ls-files '*.go')
 
@@ -32,7 +32,16 @@ GOFILES   = $(shell git ls-files '*.go')
 RACE := $(if $(and $(filter 1,$(shell $(GO) env CGO_ENABLED)),$(filter amd64 arm64 ppc64le s390x,$(shell $(GO) env GOARCH))),-race)
 
 # Tests wait for servers as long as they compute.
-PARALLEL = $$(( 1 + $$(getconf _NPROCESSORS_ONLN) ))
+PARALLEL = $$(( 2 + $$(getconf _NPROCESSORS_ONLN) ))
+
+# The slowest packages start first, so that none is left running alone at the end.
+ALL_PKGS = ./tests/store ./outbox ./...
+
+# A run that PKGS or -run narrows stays in the main module.
+NARROWED = $(PKGS)$(filter -run%,$(TESTFLAGS))
+
+# Benchmarks measure local processes, even if a Docker engine answers.
+bench bench/peers: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
 
 .DEFAULT_GOAL := help
 .PHONY: help
@@ -57,44 +66,59 @@ shell: ## open a shell with a standalone server and a replica set to try things 
 	@$(WITHMONGO) -- sh -c 'echo "standalone:  $$MONGOSTORE_TEST_URI"; echo "replica set: $$MONGOSTORE_TEST_RS_URI"; exec $${SHELL:-sh}'
 
 .PHONY: test
-test: ## run all tests on a standalone and a replica set of one, under the race detector where there is one
-	@echo "mongostore: building the tests (the first time this takes minutes), $(if $(RACE),with -race,without -race, which needs cgo and a C compiler)"
+test: ## run the quick suite: every package, and every topic of the contract once
+	@echo "mongostore: building the quick suite (the first time this takes minutes)"
 	@$(TOOLS)
-	@$(REPORT) -- $(WITHMONGO) -memory -- $(GO) test -json -timeout 40m -parallel $(PARALLEL) $(RACE) $(TESTFLAGS) $(PKGS)
+	@$(WITHMONGO) -memory -- $(TEST) quick -short -timeout 20m -parallel $(PARALLEL) $(COVERFLAGS) $(TESTFLAGS) $(or $(PKGS),$(ALL_PKGS))
+	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel RACE=)
+
+.PHONY: test/all
+test/all: ## run the full suite under the race detector; needs Python, and Chromium for the browser tests
+	@echo "mongostore: building the full suite (the first time this takes minutes), $(if $(RACE),with,without) -race"
+	@$(TOOLS)
+	@$(WITHMONGO) -memory -- $(TEST) all -timeout 40m -parallel $(PARALLEL) $(RACE) $(TESTFLAGS) $(or $(PKGS),$$($(GO) list -e $(ALL_PKGS) | grep -v /tests/faults))
+	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel test/browser)
 
 .PHONY: test/otel
-test/otel: ## run the tests of otelmongostore, which is a module of its own
-	@echo "mongostore: building the tests of otelmongostore"
+test/otel: ## run the tests of the module otelmongostore
 	@$(TOOLS)
-	@cd otelmongostore && ../$(WITHMONGO) -only replicaset -memory -- $(GO) test $(RACE) $(TESTFLAGS) ./...
+	@cd otelmongostore && ../$(WITHMONGO) -only replicaset -memory -- $(TEST) otel $(RACE) $(TESTFLAGS) ./...
+
+.PHONY: test/browser
+test/browser: ## visit the monitor with Chromium
+	@cd tests/browser && $(TEST) browser $(RACE) $(TESTFLAGS) ./...
+
+.PHONY: test/slowest
+test/slowest: ## list the 20 slowest tests of the last quick suite
+	@$(GO) -C tools tool gotestsum tool slowest --num 20 --jsonfile ../.bin/quick.json
 
 .PHONY: test/faults
 test/faults: ## break servers, connections and processes on purpose for DURATION, and check that nothing is lost
 	@echo "mongostore: building the fault suite"
-	@$(TOOLS)
 	@rm -f $(FAULTS)
-	@MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(FAULTS) $(REPORT) -- $(GO) test -tags faults -json -count 1 $(if $(filter 10s,$(DURATION)),-parallel 4 -timeout 20m,-parallel 2 -timeout 8h) $(TESTFLAGS) ./tests/faults
+	@MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(FAULTS) $(TEST) faults $(if $(filter 10s,$(DURATION)),-parallel 4 -timeout 20m,-parallel 2 -timeout 8h) $(TESTFLAGS) ./tests/faults
 
 .PHONY: test/mutants
 test/mutants: ## break one rule of the stores after the other, and see that the fault suite notices
-	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -tags 'faults mutants' -count 1 -v -timeout 30m -run '^TestMutants$$' ./tests/faults
+	@mkdir -p .bin
+	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -tags mutants -count 1 -v -timeout 30m -run '^TestMutants$$' ./tests/faults
 
 .PHONY: reliability
 reliability: ## write the tables of docs/reliability.md from what test/faults and test/mutants have reported
 	@$(GO) run ./scripts/faultreport $(FAULTS)
 
 .PHONY: test/long
-test/long: ## the same, with 64 writers, 10,000 commits, 2,000 executions for 8 relays that are killed, five minutes of the outbox's property test, which has to notice three broken stores, ten minutes of each fault, every mutant, and a minute for each fuzz target
-	@MONGOSTORE_TEST_WRITERS=64 MONGOSTORE_TEST_COMMITS=10000 MONGOSTORE_TEST_EXECUTIONS=2000 MONGOSTORE_TEST_STEPS=4000 MONGOSTORE_TEST_DURATION=5m $(MAKE) --no-print-directory test
+test/long: ## test/all with 64 writers, 10,000 commits, 2,000 executions for 8 relays that are killed, five minutes of the outbox's property test, which has to notice three broken stores, ten minutes of each fault, every mutant, and a minute for each fuzz target
+	@MONGOSTORE_TEST_WRITERS=64 MONGOSTORE_TEST_COMMITS=10000 MONGOSTORE_TEST_EXECUTIONS=2000 MONGOSTORE_TEST_STEPS=4000 MONGOSTORE_TEST_DURATION=5m $(MAKE) --no-print-directory test/all
 	@$(WITHMONGO) -only replicaset -- $(GO) test -count 1 -v $(RACE) -tags mutants -run TestThePropertyTestNotices ./outbox
 	@$(MAKE) --no-print-directory test/faults DURATION=10m TESTFLAGS='$(TESTFLAGS) $(RACE)'
 	@$(MAKE) --no-print-directory test/mutants
 	@$(MAKE) --no-print-directory fuzz FUZZTIME=1m
 
 .PHONY: cover
-cover: ## run all tests and fail if they cover less than COVERAGE percent of the root package
-	@$(MAKE) --no-print-directory test TESTFLAGS='$(TESTFLAGS) -coverpkg=. -coverprofile=$(COVERFILE)'
-	@GO='$(GO)' scripts/check-coverage $(COVERFILE) $(COVERAGE)
+cover: ## make test, and fail if it covers less than COVERAGE percent of the root package or of outbox
+	@$(MAKE) --no-print-directory test COVERFLAGS='-coverpkg=.,./outbox -coverprofile=$(COVERFILE)'
+	@scripts/check-coverage $(COVERFILE) $(COVERAGE)
 
 .PHONY: fuzz
 fuzz: ## fuzz each target for FUZZTIME
@@ -128,18 +152,12 @@ build: ## compile everything, the other modules too
 
 .PHONY: vet
 vet: ## go vet
-	@$(GO) vet ./...
-	@cd otelmongostore && $(GO) vet ./...
-	@cd bench && $(GO) vet ./...
-	@cd bench/peers && $(GO) vet ./...
+	@for module in $(MODULES); do $(GO) -C $$module vet -tags mutants ./... || exit; done
 
 .PHONY: lint
 lint: ## golangci-lint; the first time it is compiled, which takes some minutes
-	@$(GOLANGCI) run ./...
-	@cd otelmongostore && $(GOLANGCI) run --config ../.golangci.yaml ./...
-	@cd bench && $(GOLANGCI) run --config ../.golangci.yaml ./...
-	@cd bench/peers && $(GOLANGCI) run --config ../../.golangci.yaml ./...
+	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' ./...) || exit; done
 
 .PHONY: verify
-verify: fmt/check vet lint build cover test/otel fuzz demo demo/shop ## what CI does, but for the pass through Docker
+verify: fmt/check vet lint build cover test/all test/faults fuzz demo demo/shop ## what CI does, except for its passes on MongoDB 8 and in Docker
 	@BENCH_SHORT=1 $(MAKE) --no-print-directory bench

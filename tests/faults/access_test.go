@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -106,6 +104,7 @@ type method struct {
 // one of the rights each, and as one who has them all.
 func TestTheDocumentedRightsAreEnoughAndEachIsNeeded(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	g := startGuarded(t)
 	owner := newStores(t, g.admin)
 	g.make(t, "setup", nil, bson.A{bson.D{{Key: "role", Value: "readWrite"}, {Key: "db", Value: accessDB}}})

@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -58,6 +56,7 @@ func certificate(t *testing.T, name string, ca *x509.Certificate, caKey *ecdsa.P
 // and by no other.
 func TestAServerThatRequiresTLS(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	dir := t.TempDir()
 	file := func(name string, content ...[]byte) string {
 		path := filepath.Join(dir, name)
@@ -118,6 +117,7 @@ func (w *written) logger() *slog.Logger {
 // password, in whatever form, in all that was told.
 func TestPasswordsAreInNoErrorAndNoLog(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	const secret = "sEcr3t"
 	g := startGuarded(t)
 	addr := g.cluster.Node(0).Addr()

@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -29,6 +27,7 @@ type anew struct {
 // commit may land on an execution that was made since.
 func TestExecutionsAreMadeAnew(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{})
 	r := &row{Fault: "deleted and made anew under its id, SIGKILL of the server", Topology: "standalone", Store: "executions"}

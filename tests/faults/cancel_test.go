@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -41,6 +39,7 @@ const returnsWithin = 3500 * time.Millisecond
 // moment.
 func TestCancelledAtEachCommand(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	var sweeps sync.WaitGroup // most of the time is waiting
 	for _, topology := range topologies {
 		cluster := mongotest.Start(t, topology.opts)

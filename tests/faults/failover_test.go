@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -21,6 +19,7 @@ const setOfThree = "replica set of three"
 // the other members, one way each.
 func TestThePrimaryIsTakenAway(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	for name, fault := range map[string]struct {
 		fault  string
 		strike func(t *testing.T, primary *mongotest.Node, rnd *rand.Rand) (restore func())
@@ -70,6 +69,7 @@ func TestThePrimaryIsTakenAway(t *testing.T) {
 // know is told to be unknown.
 func TestAStalePrimaryStillAnswers(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	rnd := rand.New(rand.NewPCG(from, 1000))
 	m := startMembers(t)

@@ -1,4 +1,4 @@
-//go:build faults && unix
+//go:build unix
 
 package faults_test
 
@@ -30,6 +30,7 @@ import (
 // up is started again then.
 func TestTheDiskIsFull(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	small := []string{"--wiredTigerEngineConfigString", "log=(file_max=4MB)"} // what is kept for the journal
 	for _, topology := range topologies {
 		t.Run(topology.name, func(t *testing.T) {

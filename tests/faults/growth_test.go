@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -125,6 +123,7 @@ func places() map[string]place {
 // no trap there.
 func TestAnExecutionThatFillsItsDocument(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client, name := mongotest.Standalone(t).Database(t)
 	for part, p := range places() {
 		t.Run(part, func(t *testing.T) {
@@ -299,6 +298,7 @@ func insertMany(t *testing.T, coll *mongo.Collection, n int, doc func(i int) any
 // workers commit and a relay delivers.
 func TestAPurgeOfManyExecutionsBesideWork(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client, name := mongotest.ReplicaSet(t).Database(t)
 	store, err := mongostore.New(client, mongostore.Config{Database: name})
 	require.NoError(t, err)
@@ -372,6 +372,7 @@ func TestAPurgeOfManyExecutionsBesideWork(t *testing.T) {
 // TestAPurgeOfManyDeliveriesBesideWork is the same for the outbox.
 func TestAPurgeOfManyDeliveriesBesideWork(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client, name := mongotest.ReplicaSet(t).Database(t)
 	store, err := outbox.New(client, outbox.Config{Database: name})
 	require.NoError(t, err)
@@ -413,6 +414,7 @@ func TestAPurgeOfManyDeliveriesBesideWork(t *testing.T) {
 // of a store with a million executions, of which few owe something.
 func TestWhatIsStoredCostsNothing(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	server := mongotest.Standalone(t)
 	plain, name := server.Database(t)
 	var sent mongotest.Commands

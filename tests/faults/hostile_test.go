@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -77,6 +75,7 @@ func hostileChanges(text string) mongostore.Changes {
 
 func TestTextsThatLookLikeOperatorsAreTextsToTheStore(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client, name := mongotest.ReplicaSet(t).Database(t)
 	store, err := mongostore.New(client, mongostore.Config{Database: name})
 	require.NoError(t, err)
@@ -286,6 +285,7 @@ func missesTheVictim(t *testing.T, store *mongostore.Store, text string) {
 
 func TestTextsThatLookLikeOperatorsAreTextsToTheOutbox(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client, name := mongotest.ReplicaSet(t).Database(t)
 	store, err := outbox.New(client, outbox.Config{Database: name})
 	require.NoError(t, err)

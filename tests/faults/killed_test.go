@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -22,6 +20,7 @@ const leastKills = 20
 // again on its data.
 func TestAStandaloneIsKilled(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{})
 	r := &row{Fault: "SIGKILL of the server", Topology: "standalone"}
 	work := newCommits(64, r)

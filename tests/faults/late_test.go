@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -21,6 +19,7 @@ import (
 // must be what the caller was told.
 func TestAWriteArrivesAfterItsClientHasGone(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{})
 	r := &row{Fault: "a write arrives after its connection is lost", Topology: "standalone", Store: "executions"}
 	proxy := mongotest.NewProxy(t, cluster.Node(0).Addr())

@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -27,6 +25,7 @@ const holdTime = 400 * time.Millisecond
 // replies are lost, and holds what they were told to the rules of leases.
 func TestHistoriesOfLeases(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{})
 	r := &row{Fault: "slow holders, replies and requests lost, cut, late, twice", Topology: "standalone", Store: "relay"}

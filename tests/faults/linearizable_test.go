@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -63,6 +61,7 @@ func record(t *testing.T, client *mongo.Client, from uint64, r *row, length time
 // TestHistoriesWithLostReplies loses replies and requests, and lets requests arrive late.
 func TestHistoriesWithLostReplies(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	for _, topology := range topologies {
 		t.Run(topology.name, func(t *testing.T) {
@@ -89,6 +88,7 @@ func TestHistoriesWithLostReplies(t *testing.T) {
 // TestHistoriesOfAStandaloneThatIsKilled kills the server under the clients.
 func TestHistoriesOfAStandaloneThatIsKilled(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{})
 	r := &row{Fault: "SIGKILL of the server; histories", Topology: "standalone"}

@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -23,6 +21,7 @@ import (
 // until it succeeds, and has to leave exactly what one success leaves.
 func TestEveryOperationWhileRepliesAreLost(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	clusters := make([]*mongotest.Cluster, 0, len(topologies))
 	for _, topology := range topologies {

@@ -1,4 +1,4 @@
-//go:build faults && mutants
+//go:build mutants
 
 package faults_test
 
@@ -87,7 +87,7 @@ func TestMutants(t *testing.T) {
 // breed runs one test in a process of its own in which a rule is broken; "": none is.
 func breed(t *testing.T, pkg, test, rule, length string) (out string, took time.Duration, err error) {
 	t.Helper()
-	tests := mutation.Build(t, pkg, rule, "faults", "mutants")
+	tests := mutation.Build(t, pkg, rule, "mutants")
 	ctx, cancel := context.WithTimeout(t.Context(), mutantTime+30*time.Second)
 	defer cancel()
 	began := time.Now()

@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -154,6 +152,7 @@ func lossyClients(t *testing.T, cluster *mongotest.Cluster, seed uint64, n int, 
 // retries, while the network does what it likes.
 func TestRepliesAndRequestsAreLost(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()

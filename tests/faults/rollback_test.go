@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -22,6 +20,7 @@ import (
 // each has to be told to be unknown until the next primary has it.
 func TestTheLastWritesAreRolledBack(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
 	r := &row{Fault: "writes that no other member has, then SIGKILL of the primary", Topology: setOfThree}

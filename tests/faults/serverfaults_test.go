@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -54,6 +52,7 @@ func mishap(rnd *rand.Rand) mongotest.FailPoint {
 // TestWritesFailOnTheServer lets writes of all kinds fail with all kinds of errors.
 func TestWritesFailOnTheServer(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	for _, topology := range topologies {
 		t.Run(topology.name, func(t *testing.T) {
 			t.Parallel()
@@ -97,6 +96,7 @@ func struckSoFar(t *testing.T, control *mongo.Client) int64 {
 // TestAPoolOfTwo gives 64 goroutines of each store two connections.
 func TestAPoolOfTwo(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	pools, waited := map[string]*mongo.Client{}, map[string]*atomic.Int64{}
 	for _, store := range []string{"executions", "relay", "outbox"} {

@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -18,6 +16,7 @@ import (
 // that there is another, and a new one does not know at once what is committed.
 func TestHistoriesOfASet(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	t.Run("Killed", func(t *testing.T) {
 		t.Parallel()
 		cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})

@@ -1,5 +1,3 @@
-//go:build faults
-
 package faults_test
 
 import (
@@ -52,6 +50,7 @@ func average(all []usage) (sum usage) {
 // forwards to a bus, and compares what the process holds in the first and the last third.
 // It is not parallel: that would count other tests too.
 func TestWhatIsHeldStaysFlat(t *testing.T) {
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	client, err := mongo.Connect(options.Client().ApplyURI(cluster.URI()).SetMaxPoolSize(20))
 	require.NoError(t, err)
@@ -280,10 +279,10 @@ func cursorsOf(ctx context.Context, admin *mongo.Database) (lines string) {
 // goroutines that are left.
 func TestEveryPackageLooksForLeaks(t *testing.T) {
 	t.Parallel()
-	looks := regexp.MustCompile(`mongotest\.Main\(m\b|goleak\.VerifyTestMain\(m\b|\bMain\(m\)`)
+	looks := regexp.MustCompile(`mongotest\.Main\w*\(m\b|goleak\.VerifyTestMain\(m\b|\bMain\(m\)`)
 	found := map[string]bool{}
 	err := filepath.WalkDir(filepath.Join("..", ".."), func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !strings.HasSuffix(path, "_test.go") || strings.Contains(path, string(filepath.Separator)+"_") {
+		if err != nil || !strings.HasSuffix(path, "_test.go") || strings.Contains(path, string(filepath.Separator)+"_") || strings.Contains(path, "testdata") {
 			return err
 		}
 		text, err := os.ReadFile(path)
