@@ -23,7 +23,7 @@ endif
 TOOLS     = $(GO) build -o .bin/ ./internal/testenv/withmongo
 WITHMONGO = .bin/withmongo
 FAULTS    = $(CURDIR)/.bin/faults.jsonl
-TEST      = env GO='$(GO)' SKIPS='$(if $(SKIPS),$(CURDIR)/$(SKIPS))' '$(CURDIR)/scripts/test'
+TEST      = env GO='$(GO)' SKIPS='$(abspath $(SKIPS))' '$(CURDIR)/scripts/test'
 MODULES   = . otelmongostore tests/browser bench bench/peers
 GOLANGCI  = $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 GOFILES   = $(shell git ls-files '*.go')

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -16,19 +17,23 @@ func TestAPI(t *testing.T) {
 	eachRelease(t, "executions.json", func(t *testing.T, folder string) {
 		source := sourceOf(t, filepath.Base(folder))
 		apidiff := runIn(t, filepath.Join(moduleRoot, "tools"), "go", "tool", "-n", "apidiff")
-		for _, pkg := range []string{".", "outbox", "monitor", "mongostoretest", "otelmongostore"} {
-			if _, err := os.Stat(filepath.Join(source, pkg)); os.IsNotExist(err) {
+		for _, module := range []string{".", "otelmongostore"} {
+			if _, err := os.Stat(filepath.Join(source, module)); os.IsNotExist(err) {
 				continue // added after this release
 			}
-			t.Run(filepath.Join("mongostore", pkg), func(t *testing.T) {
-				released := filepath.Join(t.TempDir(), "api")
-				importPath := filepath.Join("github.com/execstore/mongostore", pkg)
-				runIn(t, filepath.Join(source, pkg), apidiff, "-w", released, importPath)
-				require.Empty(t, runIn(t, filepath.Join(moduleRoot, pkg), apidiff, "-incompatible", released, importPath))
-			})
+			released, path := filepath.Join(t.TempDir(), "api"), filepath.Join("github.com/execstore/mongostore", module)
+			runIn(t, filepath.Join(source, module), apidiff, "-m", "-w", released, path)
+			for change := range strings.Lines(runIn(t, filepath.Join(moduleRoot, module), apidiff, "-m", "-incompatible", released, path)) {
+				if !notPublic.MatchString(change) {
+					t.Errorf("%s %s", path, change)
+				}
+			}
 		}
 	})
 }
+
+// notPublic matches a change in a package that is outside internal/ but not for users to import.
+var notPublic = regexp.MustCompile(`^- (\./|package github.com/execstore/mongostore/)(cmd|docs|examples|scripts|tests)\b`)
 
 // runIn returns the standard output of a command that must succeed.
 func runIn(t *testing.T, dir, name string, args ...string) string {

@@ -21,15 +21,19 @@ import (
 	"github.com/execstore/mongostore/tests/compat/release"
 )
 
-// oldest is the release that processes may still be of while others are of today's.
-const oldest = "374b649"
+// The releases whose processes run beside today's.
+const oldest, latest = "374b649", "e20efd9"
 
 // TestSideBySide lets a process of the oldest release and one of today share a database:
 // in turns, where each delivers what the other wrote, and then both at once.
-func TestSideBySide(t *testing.T) {
+func TestSideBySide(t *testing.T) { sideBySide(t, oldest) }
+
+func TestSideBySideWithTheLatestRelease(t *testing.T) { sideBySide(t, latest) }
+
+func sideBySide(t *testing.T, commit string) {
 	t.Parallel()
 	programs := map[string]string{"old": filepath.Join(t.TempDir(), "old"), "new": filepath.Join(t.TempDir(), "new")}
-	source := sourceOf(t, oldest, "tests/compat/peer")
+	source := sourceOf(t, commit, "tests/compat/peer")
 	require.NoError(t, release.Build(t.Context(), source, "tests/compat/peer", programs["old"]))
 	require.NoError(t, release.Build(t.Context(), moduleRoot, "tests/compat/peer", programs["new"]))
 
@@ -51,6 +55,9 @@ func TestSideBySide(t *testing.T) {
 		t.Parallel()
 		outboxSideBySide(t, mongotest.ReplicaSet(t), programs)
 	})
+	if commit != oldest {
+		return // only that release has another retry policy
+	}
 	t.Run("Outage", func(t *testing.T) {
 		t.Parallel()
 		outageSideBySide(t, mongotest.ReplicaSet(t), programs)

@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -144,6 +145,9 @@ func (r *commandRun) addRows(line string, args []string, rows []map[string]any) 
 	}
 }
 
+// enumerated matches the fields whose values scripts compare.
+var enumerated = regexp.MustCompile(`\.(level|check|kind|status)$`)
+
 func (r *commandRun) addFields(path string, value any) {
 	switch value := value.(type) {
 	case map[string]any:
@@ -156,5 +160,8 @@ func (r *commandRun) addFields(path string, value any) {
 		}
 	default:
 		r.add("%s %T", path, value)
+		if enumerated.MatchString(path) {
+			r.add("%s = %v", path, value)
+		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/base64"
 	"fmt"
+	"html"
 	"net/http"
 	"net/http/httptest"
 	"regexp"
@@ -27,7 +28,7 @@ var requests = []string{
 	"GET /?page=executions&parent=stuck", "GET /?page=executions&prefix=du", "GET /?page=executions&label=owner%3Dada",
 	"GET /?page=executions&after=nonsense", "GET /?page=execution&id=stuck", "GET /?page=execution&id=missing", "GET /?text=state&id=stuck",
 	"GET /?page=stuck", "GET /?page=stuck&after=nonsense", "GET /?page=dead", "GET /?page=dead&id=due", "GET /?page=dead&after=nonsense",
-	"GET /?page=outbox", "GET /?page=outbox&handlers=due", "GET /?page=outbox&keys=nonsense",
+	"GET /?page=outbox", "GET /?page=outbox&handlers=due", "GET /?page=outbox&keys=stuck:k1",
 	"GET /?page=failing", "GET /?page=failing&after=nonsense",
 	"GET /?page=deliveries", "GET /?page=deliveries&handler=due", "GET /?page=deliveries&type=closed", "GET /?page=deliveries&key=k2",
 	"GET /?page=deliveries&status=dead", "GET /?page=deliveries&after=nonsense",
@@ -39,8 +40,8 @@ var requests = []string{
 }
 
 var (
-	listing = regexp.MustCompile(`^GET .*page=(executions|stuck|dead|failing|deliveries)`)
-	rowLink = regexp.MustCompile(`href="\?id=([^&"]*)`)
+	listing = regexp.MustCompile(`^GET .*page=(executions|stuck|dead|outbox|failing|deliveries)`)
+	rowLink = regexp.MustCompile(`href="\?(?:id=([^&"]*)|(handler=[^"]*)&amp;page=deliveries")`)
 )
 
 // Monitor sends requests to a monitor of db, and returns the status code, content type, redirect
@@ -67,7 +68,7 @@ func Monitor(ctx context.Context, db *mongo.Database) (facts []string, err error
 
 func linkedIDs(page string) (ids []string) {
 	for _, match := range rowLink.FindAllStringSubmatch(page, -1) {
-		ids = append(ids, match[1])
+		ids = append(ids, match[1]+html.UnescapeString(match[2]))
 	}
 	slices.Sort(ids)
 	return slices.Compact(ids)
