@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"time"
 
 	"github.com/moby/moby/api/types/container"
 	"github.com/moby/moby/api/types/network"
@@ -31,8 +32,29 @@ func openTestcontainer(ctx context.Context, topology Topology, opts OpenOptions)
 	return server, nil
 }
 
+// engineTimeout bounds the wait for a Docker engine that accepts connections and does not answer.
+const engineTimeout = 20 * time.Second
+
 // dockerHost returns the host on which the engine publishes ports.
-func dockerHost(ctx context.Context) (host string, err error) {
+func dockerHost(ctx context.Context) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, engineTimeout)
+	defer cancel()
+	var host string
+	done := make(chan error, 1)
+	go func() { // the library's first request takes no context
+		var err error
+		host, err = askEngine(ctx)
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return host, err
+	case <-ctx.Done():
+		return "", ctx.Err()
+	}
+}
+
+func askEngine(ctx context.Context) (host string, err error) {
 	defer func() {
 		if r := recover(); r != nil { // the library panics on some broken Docker settings
 			err = fmt.Errorf("%v", r)
@@ -60,8 +82,9 @@ func launcherOn(host string) mongod.Launcher {
 				if c.Memory {
 					config.Tmpfs = map[string]string{"/data/db": ""}
 				}
-				// The server has no authentication, so a local engine publishes it on loopback only.
-				if ip, err := netip.ParseAddr(host); err == nil && ip.IsLoopback() {
+				// The server has no authentication, so it is published only on the address that the tests use:
+				// loopback, or the gateway if they run in a container.
+				if ip, err := netip.ParseAddr(host); err == nil {
 					config.PortBindings = network.PortMap{network.MustParsePort(mongod.ContainerPort): {{HostIP: ip}}}
 				}
 			}))

@@ -132,3 +132,20 @@ func TestSaysWhatIsWrong(t *testing.T) {
 		})
 	}
 }
+
+func TestASignalEndsTheWaitForAHungDockerEngine(t *testing.T) {
+	t.Parallel()
+	engine, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	require.NoError(t, err)
+	defer func() { _ = engine.Close() }()
+	require.NoError(t, engine.SetDeadline(time.Now().Add(mongotest.Timeout)))
+	cmd, tmp := wrapper(t, "true")
+	cmd.Env = append(cmd.Env, "HOME="+tmp, "DOCKER_HOST=tcp://"+engine.Addr().String(), mongotest.EnvServer+"=docker")
+	require.NoError(t, cmd.Start())
+	conn, err := engine.Accept()
+	require.NoError(t, err)
+	defer func() { _ = conn.Close() }()
+	defer time.AfterFunc(mongotest.Timeout, func() { _ = cmd.Process.Kill() }).Stop()
+	require.NoError(t, cmd.Process.Signal(syscall.SIGINT))
+	require.EqualError(t, cmd.Wait(), "exit status 130")
+}
