@@ -40,6 +40,9 @@ func TestDatabaseIsTheTestsOwnAndDropped(t *testing.T) {
 func TestDatabaseHasTransactionsWithoutAnySetting(t *testing.T) {
 	t.Parallel()
 	if os.Getenv(envAgain) == "" {
+		if _, err := exec.LookPath("docker"); err != nil {
+			mongotest.HaveMongod(t) // Database itself downloads none
+		}
 		out, err := runAgain(t)
 		require.NoError(t, err, out)
 		return

@@ -181,7 +181,7 @@ func (c *claim) lease(ctx context.Context, candidates []stored, now time.Time, t
 	if err := c.take(ctx, fresh, now, token); err != nil {
 		return err
 	}
-	short, cancel := context.WithTimeout(ctx, lockPatience)
+	short, cancel := context.WithTimeout(ctx, c.lockTimeout)
 	defer cancel()
 	err := c.take(short, expired, now, token, markStuck(expired, now)...)
 	if err != nil && short.Err() != nil && ctx.Err() == nil {

@@ -61,17 +61,11 @@ func (u *unsure) landed(t *testing.T) bool {
 	return len(business) > 0
 }
 
-// requireShortTimeouts bounds how long a commit and an abort may wait together, since u.sent was reset.
-func (u *unsure) requireShortTimeouts(t *testing.T, limit time.Duration) {
-	t.Helper()
-	require.Less(t, u.sent.MaxTimeLeft("commitTransaction")+u.sent.MaxTimeLeft("abortTransaction"), limit)
-}
-
 // cleanEnd checks what a ctx that ended before the commit must leave: a clean error,
 // soon, and nothing on the server.
 func (u *unsure) cleanEnd(t *testing.T, err error) {
 	t.Helper()
-	u.requireShortTimeouts(t, time.Second)
+	require.Less(t, u.sent.TimedOut(), time.Second)
 	require.ErrorIs(t, err, context.Canceled)
 	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
 	require.Equal(t, 1, u.runs, "never again after the end")
@@ -150,6 +144,9 @@ func TestBH02TheContextEndsDuringTheCommit(t *testing.T) {
 				t.Parallel()
 				u := newUnsure(t)
 				ctx, cancel := context.WithCancel(t.Context())
+				if c.known {
+					require.Equal(t, time.Second, u.store.SwapCommitGrace(mongotest.Timeout))
+				}
 				want := context.Canceled
 				if deadline {
 					ctx, cancel = mongotest.ManualDeadline(t)
@@ -161,7 +158,6 @@ func TestBH02TheContextEndsDuringTheCommit(t *testing.T) {
 						return mongotest.Pass
 					}
 					if m.N == 1 {
-						u.sent.Reset()
 						cancel()
 					}
 					return c.request
@@ -171,7 +167,7 @@ func TestBH02TheContextEndsDuringTheCommit(t *testing.T) {
 				u.proxy.OnReply(nil)
 				u.proxy.OnRequest(nil)
 				require.Equal(t, 1, u.runs)
-				u.requireShortTimeouts(t, 3*time.Second)
+				require.Less(t, u.sent.TimedOut(), 4*time.Second)
 				u.closesSoon(t, u.session)
 				require.Equal(t, c.landed, u.landed(t))
 				if c.known {
@@ -345,7 +341,7 @@ func TestTheCallerLeavesDuringACommitThatTakesLong(t *testing.T) {
 			})
 			u.proxy.OnReply(mongotest.Always(mongotest.Drop, "commitTransaction"))
 			err := u.write(ctx, nil)
-			u.requireShortTimeouts(t, 3*time.Second)
+			require.Less(t, u.sent.TimedOut(), 3*time.Second, "the try of 4 s was cancelled")
 			require.LessOrEqual(t, u.proxy.Seen("commitTransaction"), 4, "one more try")
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 			require.ErrorIs(t, err, context.Canceled)

@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"context"
 	"time"
 
 	"github.com/execstore/mongostore/internal/hello"
@@ -18,3 +19,15 @@ func (s *Store) TakeForRouter() { s.server.Store(&hello.Server{Router: true, Ses
 
 // StopPollingWhenIdle leaves only notifications to wake an idle Bus. Call it before Run.
 func (b *Bus) StopPollingWhenIdle() { b.minIdlePause = time.Hour }
+
+// SwapCommitGrace sets how long a commit continues after its ctx has ended, and returns the former value.
+func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
+	s.commitGrace, d = d, s.commitGrace
+	return d
+}
+
+// ExpectNoLocks keeps a Store from taking a slow claim of expired leases for one that waits for a lock.
+func (s *Store) ExpectNoLocks() { s.lockTimeout = opTimeout }
+
+// FlushNotifications waits for the notifications that are sent in the background.
+func (s *Store) FlushNotifications(ctx context.Context) error { return s.bell.Idle(ctx) }

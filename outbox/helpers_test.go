@@ -43,6 +43,7 @@ func bundleIn(t testing.TB, client *mongo.Client, name string) *bundle {
 	b := &bundle{server: server, client: client, db: client.Database(name), clock: &mongostoretest.Clock{}}
 	b.events, b.deliveries, b.keys = b.db.Collection("outbox_events"), b.db.Collection("outbox_deliveries"), b.db.Collection("outbox_keys")
 	b.store = b.on(t, client)
+	b.store.ExpectNoLocks()
 	return b
 }
 
@@ -51,6 +52,9 @@ func (b *bundle) on(t testing.TB, client *mongo.Client) *outbox.Store {
 	t.Helper()
 	s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock})
 	require.NoError(t, err)
+	if client == b.client { // it outlives the test, and the next test uses the same database
+		t.Cleanup(func() { require.NoError(t, s.FlushNotifications(context.Background())) })
+	}
 	return s
 }
 

@@ -88,7 +88,7 @@ func (st *state) commit(ctx context.Context) error {
 	st.committing = true
 	sending, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	grace := commitPatience - commitTry
+	grace := st.store.commitGrace
 	if st.once {
 		grace = 0
 	}

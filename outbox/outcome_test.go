@@ -2,15 +2,12 @@ package outbox_test
 
 import (
 	"context"
-	"errors"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
-	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
@@ -177,13 +174,8 @@ func TestNothingAnswersAfterWhatHasLanded(t *testing.T) {
 func lingers(t *testing.T, b *bundle, after string, do func(ctx context.Context, s *outbox.Store) error) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	var timedOut atomic.Bool
-	monitor := &event.CommandMonitor{Failed: func(ctx context.Context, e *event.CommandFailedEvent) {
-		if deadline, _ := ctx.Deadline(); time.Until(deadline)+e.Duration > 4*time.Second && !errors.Is(ctx.Err(), context.Canceled) {
-			timedOut.Store(true)
-		}
-	}}
-	store := b.on(t, b.server.Client(t, mongotest.Through(proxy), options.Client().SetMonitor(monitor)))
+	var sent mongotest.Commands
+	store := b.on(t, b.server.Client(t, mongotest.Through(proxy), options.Client().SetMonitor(sent.Monitor())))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -195,7 +187,7 @@ func lingers(t *testing.T, b *bundle, after string, do func(ctx context.Context,
 	})
 	require.NoError(t, do(ctx, store), "it has landed")
 	require.Error(t, ctx.Err(), "nothing was looked at")
-	require.False(t, timedOut.Load(), "a read with a long timeout was not cancelled")
+	require.Less(t, sent.TimedOut(), 4*time.Second, "a read with a long timeout was not cancelled")
 }
 
 // A purge cleans the counters of the keys also if ctx ends as soon as the deliveries are gone.
@@ -249,7 +241,9 @@ func TestTheTimeoutOfTheClientCountsOnAServerThatIsFrozen(t *testing.T) {
 			if call(impatient) == nil {
 				t.Errorf("%s succeeded on a frozen server", name)
 			}
-			assert.LessOrEqual(t, sent.MaxTimeLeft(), timeout, name)
+			for _, command := range sent.Commands() {
+				assert.LessOrEqual(t, command.TimeLeft, timeout, name)
+			}
 		})
 	}
 	set.Node(0).Pause()

@@ -62,12 +62,15 @@ func requireOnlyTheDriver(t *testing.T, module string) {
 	require.NoError(t, err)
 	required := regexp.MustCompile(`(\S+) v\d`).FindAllStringSubmatch(string(text), -1)
 	require.NotEmpty(t, required)
+	graph, err := exec.CommandContext(t.Context(), "go", "-C", module, "mod", "graph").Output()
+	require.NoError(t, err)
+	const driver = "go.mongodb.org/mongo-driver/v2"
+	allowed := []string{"github.com/execstore/mongostore", driver}
+	for _, m := range regexp.MustCompile(`(?m)^`+driver+`@\S+ (\S+)@`).FindAllStringSubmatch(string(graph), -1) {
+		allowed = append(allowed, m[1])
+	}
 	for _, m := range required {
-		require.Contains(t, []string{
-			"github.com/execstore/mongostore", "go.mongodb.org/mongo-driver/v2",
-			"github.com/klauspost/compress", "github.com/xdg-go/scram", "github.com/xdg-go/stringprep", "github.com/youmark/pkcs8",
-			"golang.org/x/crypto", "golang.org/x/sync", "golang.org/x/text",
-		}, m[1])
+		require.Contains(t, allowed, m[1])
 	}
 }
 

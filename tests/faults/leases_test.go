@@ -170,13 +170,14 @@ func (l *leaseHistory) drain(ctx context.Context, store *mongostore.Store, clust
 	executions := cluster.Client().Database("leases").Collection("executions")
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	for quiet := time.Now(); ; {
+	for quiet, late := time.Now(), false; ; {
 		left, err = executions.CountDocuments(ctx, bson.D{{Key: "outbox.0", Value: bson.D{{Key: "$exists", Value: true}}}})
-		if err != nil || left == 0 || time.Since(quiet) > 10*holdTime {
+		if err != nil || left == 0 || late {
 			return left, err
 		}
+		late = time.Since(quiet) > 10*holdTime // every lease has ended before this claim begins
 		for _, h := range l.claim(ctx, store, 100) {
-			quiet = time.Now()
+			quiet, late = time.Now(), false
 			l.end(ctx, store, h, 3)
 		}
 	}

@@ -1,6 +1,7 @@
 package store_test
 
 import (
+	"context"
 	"sync"
 	"testing"
 	"time"
@@ -115,6 +116,9 @@ func (b *bundle) on(t *testing.T, client *mongo.Client, change func(*mongostore.
 	change(&cfg)
 	store, err := mongostore.New(client, cfg)
 	require.NoError(t, err)
+	if client == b.client { // it outlives the test, and the next test may use the same database
+		t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })
+	}
 	return store
 }
 

@@ -329,10 +329,10 @@ var labelTests = tests{
 		o := &embedded{mongostore.Header{ID: "o-1"}, &Tags{labels{"a": "1"}}}
 		lossy.unknown(t, o, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
 		again := *o
-		_, err := lossy.store.Commit(t.Context(), &again, mongostore.Changes{})
+		_, err := lossy.store.Commit(longDeadline(t), &again, mongostore.Changes{})
 		require.NoError(t, err, "the same again has landed")
 		o.Tags = &Tags{labels{"a": "2"}}
-		_, err = lossy.store.Commit(t.Context(), o, mongostore.Changes{})
+		_, err = lossy.store.Commit(longDeadline(t), o, mongostore.Changes{})
 		var conflict *mongostore.ConflictError
 		require.ErrorAs(t, err, &conflict)
 		require.True(t, conflict.Own, "others have not")

@@ -94,6 +94,11 @@ var lifecycleTests = tests{
 		require.NotErrorIs(t, err, mongostore.ErrInvalid)
 		require.ErrorContains(t, err, addr)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
+
+		ctx, cancel = context.WithCancel(t.Context())
+		cancel()
+		_, err = mongostore.Connect(ctx, "mongodb://"+addr, b.cfg)
+		require.ErrorIs(t, err, context.Canceled, "ctx ends the wait, not Connect's own timeout")
 	},
 
 	"ConnectRefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {

@@ -21,21 +21,21 @@ var lockedTests = tests{
 	"AnOpenTransactionOnOneExecutionTakesNoLeaseOfAnother": func(t *testing.T, b *bundle) {
 		locked := b.create(t, "a-locked", emit("1"))
 		b.create(t, "b-free", emit("1"))
-		const lease = 4 * time.Second
+		finish := make(chan bool)
 		begun, causes := make(chan bool, 2), make(chan error, 2)
 		h := (&deliveries{}).handlers()
 		h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
 			begun <- true
 			select {
 			case <-ctx.Done():
-			case <-time.After(lease):
+			case <-finish:
 			}
 			if e.ExecutionID == "b-free" {
 				causes <- context.Cause(ctx)
 			}
 			return ctx.Err()
 		}
-		r, err := b.store.NewRelay(h, mongostore.RelayConfig{LeaseFor: lease})
+		r, err := b.store.NewRelay(h, mongostore.RelayConfig{})
 		require.NoError(t, err)
 		defer running(t, r)()
 		<-begun
@@ -43,6 +43,10 @@ var lockedTests = tests{
 		tx := b.begin(t)
 		_, err = b.store.Commit(tx, locked, mongostore.Changes{})
 		require.NoError(t, err)
+		until := b.inspect(t, "b-free").LeasedUntil
+		b.clock.Advance(time.Second)
+		assert.Eventually(t, func() bool { return len(causes) > 0 || b.inspect(t, "b-free").LeasedUntil.After(until) }, mongotest.Timeout, 100*time.Millisecond)
+		close(finish)
 		cause := <-causes
 		tx.abort(t)
 		require.NoError(t, cause)

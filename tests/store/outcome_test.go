@@ -75,7 +75,7 @@ var outcomeTests = serverTests{
 			b.awaitVersion(t, "ord-1002", 1)
 			b.commitOn(t, "ord-1002", 1)
 			stale := newOrder("ord-1002")
-			_, err = b.store.Commit(t.Context(), stale, mongostore.Changes{})
+			_, err = b.store.Commit(longDeadline(t), stale, mongostore.Changes{})
 			require.ErrorIs(t, err, mongostore.ErrExists)
 		})
 		t.Run("before it is sent", func(t *testing.T) {

@@ -76,7 +76,7 @@ var outcomeUnknownTests = serverTests{
 		o.Total = 10
 		b.unknown(t, o, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
 		o.Total = 20
-		_, err := b.store.Commit(t.Context(), o, mongostore.Changes{})
+		_, err := b.store.Commit(longDeadline(t), o, mongostore.Changes{})
 		var conflict *mongostore.ConflictError
 		require.ErrorAs(t, err, &conflict)
 		require.True(t, conflict.Own, "our own earlier commit is in the way")
@@ -130,7 +130,7 @@ var outcomeUnknownTests = serverTests{
 		b := h.bundle(t).behind(t, quick)
 		b.create(t, "o")
 		b.leaves("update", 0)
-		ctx, expire := mongotest.ManualDeadline(t)
+		ctx, expire := context.WithCancel(t.Context())
 		go func() {
 			assert.Eventually(t, func() bool { return b.proxy.Replies().Cut > 0 }, mongotest.Timeout, time.Millisecond)
 			time.AfterFunc(time.Second, expire) // time for Update to retry its commit
@@ -197,7 +197,7 @@ var outcomeUnknownTests = serverTests{
 		child.ParentID = "p"
 		b.unknown(t, child, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
 		child.Total = 5 // a time stamp, say
-		res, err := b.store.CreateChild(t.Context(), mongostore.SpawnEntry{ParentID: "p", ChildID: "c"}, child, mongostore.Changes{})
+		res, err := b.store.CreateChild(longDeadline(t), mongostore.SpawnEntry{ParentID: "p", ChildID: "c"}, child, mongostore.Changes{})
 		require.NoError(t, err, "the child of this parent is there")
 		require.True(t, res.Deduplicated)
 		require.Zero(t, b.load(t, "c").Total, "as the first try made it")
@@ -234,7 +234,7 @@ var outcomeUnknownTests = serverTests{
 		b := h.bundle(t).behind(t, quick)
 		o := newOrder("o")
 		b.unknown(t, o, arms(arm("x", 5)), mongotest.Pass, mongotest.Cut)
-		_, err := b.store.Commit(t.Context(), o, arms(arm("y", 5)))
+		_, err := b.store.Commit(longDeadline(t), o, arms(arm("y", 5)))
 		var conflict *mongostore.ConflictError
 		require.ErrorAs(t, err, &conflict)
 		require.True(t, conflict.Own)

@@ -8,6 +8,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
@@ -23,8 +24,9 @@ type Commands struct {
 	// the calls that are counted, and else are left out.
 	Bells bool
 
-	mu   sync.Mutex
-	list []Command
+	mu       sync.Mutex
+	list     []Command
+	timedOut time.Duration
 }
 
 // Command is one command as it was sent.
@@ -43,7 +45,7 @@ const NoDeadline = 365 * 24 * time.Hour
 // Monitor returns the monitor to put into the client's options. Commands of
 // the driver's own housekeeping (hello, endSessions) are left out.
 func (c *Commands) Monitor() *event.CommandMonitor {
-	return &event.CommandMonitor{Started: func(ctx context.Context, e *event.CommandStartedEvent) {
+	return &event.CommandMonitor{Failed: c.recordFailure, Started: func(ctx context.Context, e *event.CommandStartedEvent) {
 		if proxy.IsHousekeeping(e.CommandName) && e.CommandName != "ping" { // a ping was asked for
 			return
 		}
@@ -64,7 +66,7 @@ func (c *Commands) Monitor() *event.CommandMonitor {
 func (c *Commands) Reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.list = nil
+	c.list, c.timedOut = nil, 0
 }
 
 // Commands returns the recorded commands in the order they were sent.
@@ -96,12 +98,18 @@ func (c *Commands) Unlimited() []string {
 	return names
 }
 
-// MaxTimeLeft returns the longest TimeLeft of the recorded commands with these names, or of all.
-func (c *Commands) MaxTimeLeft(names ...string) (longest time.Duration) {
-	for _, command := range c.Commands() {
-		if len(names) == 0 || slices.Contains(names, command.Name) {
-			longest = max(longest, command.TimeLeft)
-		}
+// TimedOut adds up the timeouts of the commands that have run into them since the last Reset. That is
+// how long the client chose to wait, without the delays of the machine.
+func (c *Commands) TimedOut() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.timedOut
+}
+
+func (c *Commands) recordFailure(ctx context.Context, e *event.CommandFailedEvent) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if deadline, limited := ctx.Deadline(); limited && mongo.IsTimeout(e.Failure) {
+		c.timedOut += max(0, e.Duration+time.Until(deadline))
 	}
-	return longest
 }

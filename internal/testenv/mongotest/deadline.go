@@ -4,22 +4,26 @@ import (
 	"context"
 	"sync"
 	"testing"
+	"time"
 )
 
 // ManualDeadline returns a context that ends with context.DeadlineExceeded when expire is called,
 // so that a test can time a call out at a chosen step. It does not interrupt a read of the driver,
-// which relies on socket deadlines for that.
+// which relies on socket deadlines for that: the deadline that it reports is an hour ahead.
 func ManualDeadline(tb testing.TB) (ctx context.Context, expire func()) {
 	done := make(chan struct{})
 	expire = sync.OnceFunc(func() { close(done) })
 	tb.Cleanup(expire)
-	return manualDeadline{context.Background(), done}, expire
+	return manualDeadline{context.Background(), done, time.Now().Add(time.Hour)}, expire
 }
 
 type manualDeadline struct {
 	context.Context
-	done chan struct{}
+	done     chan struct{}
+	deadline time.Time
 }
+
+func (c manualDeadline) Deadline() (time.Time, bool) { return c.deadline, true }
 
 func (c manualDeadline) Done() <-chan struct{} { return c.done }
 
