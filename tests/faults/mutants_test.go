@@ -29,10 +29,12 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"reserve without a look", ".", "TestAReserveServesWhileNobodyElseNumbers"},
 	{"one answer for a shared command", "tests/faults", "TestAStandaloneIsKilled"},
 	{"w:1", "tests/faults", "TestTheLastWritesAreRolledBack"},
-	{"outbox: no suspect mark", "outbox", "TestPropertyOrderAndNothingLost"},
-	{"outbox: no second look", "outbox", "TestPropertyOrderAndNothingLost"},
-	{"outbox: finish before promote", "outbox", "TestPropertyOrderAndNothingLost"},
+	{"outbox: no suspect mark", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedAfterTheClaim"},
+	{"outbox: no second look", "outbox", propertyTest},
+	{"outbox: finish before promote", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedBeforeTheClaim"},
 }
+
+const propertyTest = "TestPropertyOrderAndNothingLost"
 
 // mutantTime is how long a test has to catch a mutant.
 const mutantTime = time.Minute
@@ -47,7 +49,7 @@ type bred struct {
 
 // caught is what the suite says when something is wrong with the store, and not with
 // the machine.
-var caught = regexp.MustCompile(`\b[1-9]\d* (lost|doubled|reordered|told wrongly)\b|no order explains|which is not what became of it|violated after|numbers rise for whoever comes later|delivered twice`)
+var caught = regexp.MustCompile(`\b[1-9]\d* (lost|doubled|reordered|told wrongly)\b|no order explains|which is not what became of it|violated after|numbers rise for whoever comes later|delivered twice|the key is blocked`)
 
 // TestMutants breaks one rule of the stores after the other, and sees that the suite
 // notices in time; and that it notices nothing where no rule is broken.
@@ -61,7 +63,7 @@ func TestMutants(t *testing.T) {
 		t.Run("none in "+m.test, func(t *testing.T) {
 			out, _, err := breed(t, m.pkg, m.test, "", "5s")
 			require.NotRegexp(t, caught, out)
-			if m.pkg != "outbox" { // its own package holds that test to the rest
+			if m.test != propertyTest { // its own package holds that test to the rest
 				require.NoError(t, err, "%s", out)
 				require.Contains(t, out, "--- PASS: ")
 			}
@@ -70,7 +72,7 @@ func TestMutants(t *testing.T) {
 	for _, m := range mutants {
 		t.Run(m.rule, func(t *testing.T) {
 			length := "5s"
-			if m.pkg == "outbox" {
+			if m.test == propertyTest {
 				length = mutantTime.String() // it stops at the first violation
 			}
 			out, took, err := breed(t, m.pkg, m.test, m.rule, length)
