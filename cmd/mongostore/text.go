@@ -49,10 +49,15 @@ func word(id string) string {
 	escapes := strings.NewReplacer(`\`, `\\`, `'`, `\'`)
 	var b strings.Builder
 	for _, r := range id {
-		if strconv.IsPrint(r) {
+		switch {
+		case strconv.IsPrint(r):
 			b.WriteString(escapes.Replace(string(r)))
-		} else {
+		case r < utf8.RuneSelf:
 			b.WriteString(escaped(r))
+		default: // bash expands \u only in a UTF-8 locale
+			for _, c := range []byte(string(r)) {
+				fmt.Fprintf(&b, `\x%02x`, c)
+			}
 		}
 	}
 	return "$'" + b.String() + "'"

@@ -117,15 +117,18 @@ func TestTextStaysOnItsLine(t *testing.T) {
 	require.Equal(t, "{\"a\":\"\\u009b\\u202e\\udb40\\udc01é\"}\n", string(harmless([]byte("{\"a\":\"\u009b\u202e\U000e0001é\"}\n"))))
 }
 
-// TestAnIDCanBePasted into a shell, whatever it holds.
+// TestAnIDCanBePasted into a shell, whatever it holds and whatever the locale is.
 func TestAnIDCanBePasted(t *testing.T) {
 	t.Parallel()
+	if _, err := exec.LookPath("bash"); err != nil {
+		t.Skip(err)
+	}
 	for id, want := range map[string]string{
 		"outbox:order-1:12": "outbox:order-1:12", "": "''", "a b": "'a b'", "it's": `'it'\''s'`, "$HOME`ls`": "'$HOME`ls`'", "a;rm": "'a;rm'",
-		"a\nb": `$'a\nb'`, "\x1b]0;x\a'\\": `$'\x1b]0;x\a\'\\'`, "日本": "'日本'", "~": "'~'", "a\u202eb": `$'a\u202eb'`,
+		"a\nb": `$'a\nb'`, "\x1b]0;x\a'\\": `$'\x1b]0;x\a\'\\'`, "日本": "'日本'", "~": "'~'", "a\u202eb": `$'a\xe2\x80\xaeb'`,
 	} {
 		require.Equal(t, want, word(id))
-		out, err := exec.CommandContext(t.Context(), "bash", "-c", "LC_ALL=C.UTF-8; printf %s "+word(id)).Output()
+		out, err := exec.CommandContext(t.Context(), "bash", "-c", "LC_ALL=C\nprintf %s "+word(id)).Output()
 		require.NoError(t, err)
 		require.Equal(t, id, string(out), want)
 	}
