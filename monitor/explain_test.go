@@ -22,7 +22,9 @@ func TestNoPageReadsMoreThanItCounts(t *testing.T) {
 	t.Parallel()
 	const counted = 1001
 	var sent mongotest.Commands
-	s := monitortest.NewShop(t, options.Client().SetMonitor(sent.Monitor()))
+	server := mongotest.ReplicaSet(t)
+	_, database := server.Database(t)
+	s := monitortest.SetUpShop(t, server.Client(t, options.Client().SetMonitor(sent.Monitor())), database)
 	s.Fill(t)
 	fillALot(t, s)
 	db := s.Client.Database(s.Database)

@@ -216,7 +216,8 @@ var claimTests = tests{
 		require.Equal(t, until, b.doc(t, d.ID).Lookup("due_at").Time().UTC())
 	},
 
-	"BH-20_ABlockedKeyStarvesNobody": func(t *testing.T, b *bundle) {
+	"BH-20_ABlockedKeyStarvesNobody": func(t *testing.T, _ *bundle) {
+		b := newOwnBundle(t)
 		s, sent := b.monitored(t)
 		b.append(t, msg("slow", "slow"))
 		head := b.claimOne(t)

@@ -96,7 +96,7 @@ func TestEveryQueryCostsWhatItReturns(t *testing.T) {
 }
 
 func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
-	b := newBundle(t)
+	b := newOwnBundle(t)
 	b.populate(t)
 	db := b.server.Client(t, opts).Database(b.db.Name())
 	s, sent := b.monitored(t, opts)

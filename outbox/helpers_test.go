@@ -37,6 +37,15 @@ func newBundle(t testing.TB) *bundle {
 	return bundleIn(t, client, name)
 }
 
+// newOwnBundle returns a bundle on a new database, for a test of query plans.
+func newOwnBundle(t testing.TB) *bundle {
+	t.Helper()
+	client, name := mongotest.ReplicaSet(t).Database(t)
+	b := bundleIn(t, client, name)
+	require.NoError(t, b.store.Setup(t.Context()))
+	return b
+}
+
 func bundleIn(t testing.TB, client *mongo.Client, name string) *bundle {
 	t.Helper()
 	server := mongotest.ReplicaSet(t)

@@ -3,6 +3,7 @@ package mongotest
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -30,6 +31,7 @@ func (t ExplainTotals) CollectionScan() bool { return t.Stages["COLLSCAN"] || t.
 // and stage names are read, nothing else of explain's output is stable.
 func Explain(tb testing.TB, db *mongo.Database, command bson.Raw) ExplainTotals {
 	tb.Helper()
+	require.False(tb, strings.HasPrefix(db.Name(), pooledPrefix), "earlier tests influence the plans of an IndexedDatabase")
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	result, err := db.RunCommand(ctx, bson.D{

@@ -12,19 +12,22 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
+const pooledPrefix = "pool_"
+
 // IndexedDatabase is [Server.Database] in the state that setup leaves. Creating indexes costs more
 // than most tests do, so the database is reset when the test ends and passed to a later test with
 // the same schema name, without another call of setup. It is dropped instead if the test failed or
 // changed an index or a collection's options.
 //
-// A test whose writes may reach the server after its end must use [Server.Database].
+// A test whose writes may reach the server after its end must use [Server.Database]. So must a
+// test of query plans: an index that has once held an array stays multikey, which changes plans.
 func (s *Server) IndexedDatabase(tb testing.TB, schema string, setup func(client *mongo.Client, database string)) (*mongo.Client, string) {
 	tb.Helper()
 	client, err := s.sharedClient()
 	require.NoError(tb, err)
 	pooled, reused := s.takeIdle(schema)
 	if !reused {
-		pooled = &pooledDatabase{db: client.Database(mongod.DatabaseName(schema))}
+		pooled = &pooledDatabase{db: client.Database(pooledPrefix + mongod.DatabaseName(schema))}
 	}
 	tb.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), Timeout)

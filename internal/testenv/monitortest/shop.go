@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -27,19 +26,22 @@ type Shop struct {
 	Outbox   *outbox.Store
 }
 
-// NewShop returns an empty shop, whose client has opts.
-func NewShop(t testing.TB, opts ...*options.ClientOptions) *Shop {
+// NewShop returns an empty shop, on a database that tests use in turn.
+func NewShop(t testing.TB) *Shop {
 	t.Helper()
-	server := mongotest.ReplicaSet(t)
-	client, database := server.IndexedDatabase(t, "shop", func(client *mongo.Client, database string) {
-		s := openShop(t, client, database)
-		require.NoError(t, s.Store.Setup(t.Context()))
-		require.NoError(t, s.Outbox.Setup(t.Context()))
+	client, database := mongotest.ReplicaSet(t).IndexedDatabase(t, "shop", func(client *mongo.Client, database string) {
+		SetUpShop(t, client, database)
 	})
-	if len(opts) > 0 {
-		client = server.Client(t, opts...)
-	}
 	return openShop(t, client, database)
+}
+
+// SetUpShop returns a shop in the given database.
+func SetUpShop(t testing.TB, client *mongo.Client, database string) *Shop {
+	t.Helper()
+	s := openShop(t, client, database)
+	require.NoError(t, s.Store.Setup(t.Context()))
+	require.NoError(t, s.Outbox.Setup(t.Context()))
+	return s
 }
 
 func openShop(t testing.TB, client *mongo.Client, database string) *Shop {
