@@ -67,7 +67,7 @@ shell: ## open a shell with a standalone server and a replica set to try things 
 
 .PHONY: test
 test: ## run the quick suite: every package, and every topic of the contract once
-	@echo "mongostore: building the quick suite (the first time this takes minutes)"
+	@echo "mongostore: running the quick suite, which skips the slowest tests; the first result takes a minute or more"
 	@$(TOOLS)
 	@$(WITHMONGO) -memory -- $(TEST) quick -short -timeout 20m -parallel $(PARALLEL) $(COVERFLAGS) $(TESTFLAGS) $(or $(PKGS),$(ALL_PKGS))
 	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel RACE=)
@@ -81,11 +81,13 @@ test/all: ## run the full suite under the race detector; needs Python, and Chrom
 
 .PHONY: test/otel
 test/otel: ## run the tests of the module otelmongostore
+	@echo "mongostore: testing the module otelmongostore"
 	@$(TOOLS)
 	@cd otelmongostore && ../$(WITHMONGO) -only replicaset -memory -- $(TEST) otel $(RACE) $(TESTFLAGS) ./...
 
 .PHONY: test/browser
 test/browser: ## visit the monitor with Chromium
+	@echo "mongostore: testing the module tests/browser"
 	@cd tests/browser && $(TEST) browser $(RACE) $(TESTFLAGS) ./...
 
 .PHONY: test/slowest
@@ -108,7 +110,7 @@ reliability: ## write the tables of docs/reliability.md from what test/faults an
 	@$(GO) run ./scripts/faultreport $(FAULTS)
 
 .PHONY: test/long
-test/long: ## test/all with 64 writers, 10,000 commits, 2,000 executions for 8 relays that are killed, five minutes of the outbox's property test, which has to notice three broken stores, ten minutes of each fault, every mutant, and a minute for each fuzz target
+test/long: ## run test/all, the faults, the mutants and the fuzz targets at full length, for hours
 	@MONGOSTORE_TEST_WRITERS=64 MONGOSTORE_TEST_COMMITS=10000 MONGOSTORE_TEST_EXECUTIONS=2000 MONGOSTORE_TEST_STEPS=4000 MONGOSTORE_TEST_DURATION=5m $(MAKE) --no-print-directory test/all
 	@$(WITHMONGO) -only replicaset -- $(GO) test -count 1 -v $(RACE) -tags mutants -run TestThePropertyTestNotices ./outbox
 	@$(MAKE) --no-print-directory test/faults DURATION=10m TESTFLAGS='$(TESTFLAGS) $(RACE)'

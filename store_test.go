@@ -15,8 +15,8 @@ func TestMain(m *testing.M) { mongotest.Main(m) }
 // TestStore follows one order through a commit, a conflict, a load and the delivery of its
 // events. Read it first; the full contract is in tests/store.
 //
-// The servers are real. Package mongotest starts them with testcontainers-go if a Docker
-// engine answers, and as local processes otherwise.
+// The servers are real. Unless MONGOSTORE_TEST_URI names one, package mongotest starts them with
+// testcontainers-go if a Docker engine answers, and as local processes otherwise.
 func TestStore(t *testing.T) {
 	t.Parallel()
 	t.Run("Standalone", func(t *testing.T) { testOrderLifecycle(t, mongotest.Standalone(t)) })
@@ -34,7 +34,7 @@ func testOrderLifecycle(t *testing.T, server *mongotest.Server) {
 	}
 	ctx := t.Context()
 	client, database := server.Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: database, RelayKinds: mongostore.KindOutbox})
+	store, err := mongostore.New(client, mongostore.Config{Database: database, RelayKinds: mongostore.KindOutbox}) // no timers or children
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(ctx))
 
@@ -72,7 +72,7 @@ func testOrderLifecycle(t *testing.T, server *mongotest.Server) {
 	_, err = relay.Drain(ctx)
 	require.NoError(t, err)
 	require.Equal(t, []string{"placed", "paid"}, delivered)
-	pending, err := store.PendingOutbox(ctx, 0)
+	pending, err := store.PendingOutbox(ctx, 10)
 	require.NoError(t, err)
 	require.Empty(t, pending)
 }

@@ -47,7 +47,7 @@ func installFromArchive(ctx context.Context, folder string) error {
 		err = extractMongod(archive, filepath.Join(folder, "bin", "mongod"))
 	}
 	if err := errors.Join(err, archive.Close(), os.Remove(archive.Name())); err != nil {
-		return fmt.Errorf("download %s: %w", address.Redacted(), err)
+		return fmt.Errorf("download %s: %w, so retry or set %s", address.Redacted(), err, EnvMirror)
 	}
 	return nil
 }

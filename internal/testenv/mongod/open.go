@@ -69,7 +69,7 @@ func openURI(ctx context.Context, topology Topology, _ OpenOptions) (*Server, er
 		unfit = append(unfit, name)
 	}
 	if len(unfit) == 0 {
-		return nil, &UnavailableError{Reason: "no running server is named"}
+		return nil, &UnavailableError{Reason: "no URI is set"}
 	}
 	return nil, &UnavailableError{Reason: "the server of " + strings.Join(unfit, " and ") + " is no " + string(topology), Warn: true}
 }

@@ -128,6 +128,7 @@ func AllowURI(value string) string {
 }
 
 func noServer(reasons []string) error {
+	slices.Reverse(reasons) // the last source says most, such as why a download failed
 	return fmt.Errorf("no MongoDB server: install Docker, a local mongod, or micromamba, or set %s (%s)", EnvURI, oneLine(strings.Join(reasons, "; ")))
 }
 
