@@ -123,15 +123,10 @@ func TestConnectionsAreCutAndClosedForAWhile(t *testing.T) {
 		_, err := purses.InsertOne(t.Context(), bson.D{})
 		answer <- err
 	}()
-	require.Eventually(t, func() bool {
-		weather.Cut()
-		select {
-		case err := <-answer:
-			return mongo.IsNetworkError(err)
-		default:
-			return false
-		}
-	}, mongotest.Timeout, 20*time.Millisecond)
+	require.Eventually(t, func() bool { return weather.DelayedReplies() > 0 }, mongotest.Timeout, time.Millisecond)
+	weather.Cut()
+	err := <-answer
+	require.True(t, mongo.IsNetworkError(err), "%v", err)
 	weather.Clear()
 	require.Equal(t, 10, balance(t, purses))
 
