@@ -345,12 +345,12 @@ var busRunTests = tests{
 			subscribe(t, bus, id, ignore[placed], outbox.SubscribeOptions{})
 		}
 		running(t, bus)
-		// The pauses grow after the start, for as long as the machine needs. A busy bus never has a quiet window.
-		eventually(t, func() bool {
-			sent.Reset()
-			<-time.After(4 * time.Second)
-			n := len(sent.Names())
-			return n > 0 && n <= 3*4
-		}, "4 s with at most three commands a second")
+		<-time.After(9 * time.Second) // until the pauses have grown
+		began := time.Now()
+		sent.Reset()
+		<-time.After(10 * time.Second) // so long that one round more or less does not matter
+		asked, elapsed := sent.Names(), time.Since(began)
+		require.LessOrEqual(t, float64(len(asked)), 3*elapsed.Seconds(), "%v in %s", asked, elapsed)
+		require.NotEmpty(t, sent.Names())
 	},
 }

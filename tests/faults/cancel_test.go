@@ -92,13 +92,7 @@ type cancelling struct {
 func (c *cancelling) all(m moment) {
 	commands := c.reference()
 	for i := range commands {
-		took := c.one(i, m)
-		for try := 1; took > returnsWithin && try < 3; try++ { // a wait of the store repeats, a stall of the machine does not
-			took = c.one(i, m)
-		}
-		if took > returnsWithin {
-			c.errorf(i, m, "returned %s after the cancellation", took.Round(time.Millisecond))
-		}
+		c.one(i, m)
 	}
 }
 
@@ -119,9 +113,8 @@ func (c *cancelling) errorf(i int64, m moment, format string, args ...any) {
 	c.t.Errorf("%s, command %d, %s: %s", c.op.name, i, m, fmt.Sprintf(format, args...))
 }
 
-// one cancels at one command and moment, and calls again. It returns how long the first call
-// continued after the cancellation.
-func (c *cancelling) one(i int64, m moment) time.Duration {
+// one cancels at one command and moment, and calls again.
+func (c *cancelling) one(i int64, m moment) {
 	do := c.fresh(c.op)
 	before := c.state(c.op)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -134,12 +127,15 @@ func (c *cancelling) one(i int64, m moment) time.Duration {
 	landed()
 	switch {
 	case at.Load() == 0 && i > 0 && err == nil:
-		return 0 // a busy machine had needed more commands the time before
+		return // a busy machine had needed more commands the time before
 	case at.Load() == 0:
 		c.errorf(i, m, "not reached: %v", err)
-		return 0
+		return
 	}
 	atomic.AddInt64(&c.row.Injected, 1)
+	if took > returnsWithin {
+		c.errorf(i, m, "returned %s after the cancellation: %v", took.Round(time.Millisecond), err)
+	}
 	if !c.eventually(soon, func() bool { return c.far.NumberSessionsInProgress() == 0 }) {
 		c.errorf(i, m, "%d sessions are left", c.far.NumberSessionsInProgress())
 	}
@@ -147,7 +143,6 @@ func (c *cancelling) one(i int64, m moment) time.Duration {
 		c.transactions(i, m)
 	}
 	c.judge(i, m, err, before, do)
-	return took
 }
 
 // soon is far below the minute after which the server ends a transaction by itself.

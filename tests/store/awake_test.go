@@ -171,14 +171,12 @@ var awakeTests = tests{
 		relay, err := store.NewRelay((&deliveries{}).handlers(), mongostore.RelayConfig{})
 		require.NoError(t, err)
 		defer running(t, relay)()
-		// The start sends more, for as long as the machine needs. A busy relay never has a quiet window.
+		// The count begins once the relay listens for notifications.
 		require.Eventually(t, func() bool { return slices.Contains(sent.Names(), "getMore") }, mongotest.Timeout, 10*time.Millisecond)
-		<-time.After(time.Second)
-		require.Eventually(t, func() bool {
-			sent.Reset()
-			<-time.After(6 * time.Second)
-			return len(sent.Names()) <= 4
-		}, mongotest.Timeout, time.Millisecond, "never 6 s with at most 4 commands")
+		<-time.After(2 * time.Second)
+		sent.Reset()
+		<-time.After(6 * time.Second)
+		require.LessOrEqual(t, len(sent.Names()), 4, "%v", sent.Names())
 	},
 }
 

@@ -54,7 +54,7 @@ func TestURIRungTakesTheServerThatFits(t *testing.T) {
 	for name, tc := range map[string]struct {
 		uri, rsURI string
 		topology   Topology
-		want       string // "": goes on down the ladder
+		want       string // "": the next source is tried
 	}{
 		"Standalone":            {standalone.URI, "", StandaloneServer, standalone.URI},
 		"Set":                   {set.URI, "", ReplicaSetOfOne, set.URI},
@@ -159,6 +159,7 @@ func installed(t *testing.T) string {
 	t.Helper()
 	binary, err := allSources.Binary(t.Context())
 	if err != nil {
+		open(t, StandaloneServer, OpenOptions{}) // fails the test if there is no server at all
 		t.Skip(err)
 	}
 	return binary
