@@ -47,7 +47,7 @@ func (t *target) by(topology string) {
 	}
 }
 
-// openServer starts the server of a topology by the ladder of the tests.
+// openServer starts the server of a topology from the sources of the tests.
 func openServer(ctx context.Context, topology string) (*mongotest.Server, error) {
 	kind := mongotest.StandaloneServer
 	if topology == replicaset {

@@ -8,7 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
+	"strings"
 	"syscall"
 	"time"
 )
@@ -18,8 +18,6 @@ const EnvVersion = "MONGOSTORE_TEST_VERSION"
 
 // defaultVersion is the newest that conda-forge has built for production: its MongoDB 8 is a debug build.
 const defaultVersion = "7.0.34"
-
-var versionFormat = regexp.MustCompile(`^[0-9][^/\\]*$`)
 
 func version() string { return cmp.Or(os.Getenv(EnvVersion), defaultVersion) }
 
@@ -46,7 +44,7 @@ const complete = "complete"
 
 // cacheFolder is where the chosen version is installed.
 func cacheFolder() (string, error) {
-	if !versionFormat.MatchString(version()) { // the folder is removed before an installation
+	if strings.ContainsAny(version(), `/\`) { // the folder is removed before an installation
 		return "", fmt.Errorf("%s=%q is not a version such as %s", EnvVersion, version(), defaultVersion)
 	}
 	cache, err := os.UserCacheDir()

@@ -7,7 +7,9 @@ dir=$1
 shift
 trap '' PIPE # the owner may be gone before the last word
 # mongod opens a file for each index, and the default limit is as low as 256.
-ulimit -S -n 64000 2>/dev/null || ulimit -S -n "$(ulimit -H -n)" 2>/dev/null || ulimit -S -n 10240 2>/dev/null
+if [ "$(ulimit -S -n)" -lt 10240 ]; then
+	ulimit -S -n 64000 || ulimit -S -n "$(ulimit -H -n)" || ulimit -S -n 10240
+fi 2>/dev/null
 mkdir -m 700 "$dir" "$dir/data" || exit 1
 run() {
 	"$@" >>"$dir/out" 2>&1 &
