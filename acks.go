@@ -21,6 +21,7 @@ func addAcks(c *document.Contents, acks []Entry) error {
 			return atIndex("Changes.Acks", i, err)
 		}
 		c.Acks.Token = cmp.Or(key.token, c.Acks.Token)
+		c.Acks.Keys = append(c.Acks.Keys, key.Key)
 		if key.Kind == document.Timers {
 			ackTimer(c, key)
 		} else {
@@ -32,7 +33,7 @@ func addAcks(c *document.Contents, acks []Entry) error {
 
 // ackTimer acks a fired timer unless this commit arms or cancels its path itself.
 func ackTimer(c *document.Contents, key entryKey) {
-	acked := document.AckedTimer{Field: key.Names[0], At: key.At, Carried: key.Carried}
+	acked := document.AckedTimer{Field: key.Names[0], At: key.At, Carried: key.Carried, Leased: key.Leased}
 	if len(key.Names) > 1 {
 		acked.Other = key.Names[1]
 	}
@@ -41,8 +42,9 @@ func ackTimer(c *document.Contents, key entryKey) {
 			return
 		}
 	}
-	for _, have := range c.Acks.Timers {
-		if have == acked {
+	for i, have := range c.Acks.Timers {
+		if have.Field == acked.Field && have.At == acked.At {
+			c.Acks.Timers[i].Carried, c.Acks.Timers[i].Leased = have.Carried || acked.Carried, have.Leased || acked.Leased
 			return
 		}
 		c.Acks.Ambiguous = c.Acks.Ambiguous || have.Field == acked.Field

@@ -123,6 +123,7 @@ func commandsSent(t *testing.T, server *mongotest.Server, number ...string) {
 	count("Extend", func() error { return store.Extend(ctx, l, time.Hour) }, "update")
 	count("Bury", func() error { return store.Bury(ctx, l.Outbox[0], nil) }, "update")
 	count("Requeue", func() error { _, err := store.Requeue(ctx, l.Outbox[0]); return err }, "update")
+	count("Discard", func() error { _, err := store.Discard(ctx, l.Outbox[0]); return err }, "update")
 	count("DeadLetters", func() error { _, err := store.DeadLetters(ctx, mongostore.DeadLetterOptions{}); return err }, "find")
 	count("Stuck", func() error { _, err := store.Stuck(ctx, mongostore.StuckOptions{}); return err }, "find")
 	count("Complete", func() error { return store.Complete(ctx, l) }, "update")

@@ -20,11 +20,11 @@ import (
 )
 
 // Dead letters are entries that were given up. They stay in the document of their execution, with
-// the reason, until they are requeued or the execution is purged.
+// the reason, until they are requeued or discarded, or the execution is deleted.
 
 // DeadLetter is an entry that was given up, with the reason.
 type DeadLetter struct {
-	// Entry is what Requeue takes. Of one that cannot be read it names the execution,
+	// Entry is what Requeue and Discard take. Of one that cannot be read it names the execution,
 	// and what else could be read; Requeue leaves it where it is.
 	Entry Entry
 	// Cause is the last error as text, or what is wrong with the entry.
@@ -39,6 +39,10 @@ type DeadLetter struct {
 // execution and holds back nothing: what comes after it is due at once. A lease on the
 // execution stays. One that is gone is no error. With a Token the lease must be held.
 // cause may be nil.
+//
+// Bury does not stop a relay that has claimed the entry already. If its handler succeeds,
+// or a commit acks the entry, the dead letter is removed: Requeue cannot repeat the effect.
+//
 // Returns ErrLeaseLost, and nothing is changed, if the entry has a Token that does not
 // hold the lease.
 // Returns ErrInvalid if e is no entry or names no execution, or ctx has an open
@@ -52,21 +56,24 @@ func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 	if err != nil {
 		return err
 	}
-	s.turnOn(ctx, key.execution).forget()
-	err = s.bury(ctx, key, cause)
+	turn := s.turnOn(ctx, key.execution)
+	turn.forget()
+	if err = s.bury(ctx, key, cause, key.Leased || turn != nil); err == nil {
+		turn.resolve(key.Key)
+	}
 	if key.token == "" { // else whoever holds the lease goes on
 		s.wakeRelays(key.execution, s.now())
 	}
 	return err
 }
 
-func (s *Store) bury(ctx context.Context, key entryKey, cause error) error {
+func (s *Store) bury(ctx context.Context, key entryKey, cause error, byHolder bool) error {
 	now, err := s.soundNow()
 	if err != nil {
 		return err
 	}
 	burial := func(cause string) (int64, error) {
-		return s.updateTwice(ctx, key.holder(), s.rules.Bury(key.Key, key.token != "", cause, key.attempt, now))
+		return s.updateTwice(ctx, key.holder(), s.rules.Bury(key.Key, document.Burial{Cause: cause, Attempts: key.attempt, ByHolder: byHolder}, now))
 	}
 	matched, err := burial(texts.OfError(cause))
 	if isFull(err) {
@@ -104,15 +111,11 @@ func (s *Store) buryMisfits(ctx context.Context, l *Lease, misfits []document.Mi
 // Returns ErrInvalid if something is no entry or names no execution, before anything
 // is written, or ctx has an open transaction.
 func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
-	keys := make([]entryKey, 0, len(entries))
-	for i, e := range entries {
-		key, err := keyOf(e)
-		if err != nil {
-			return 0, atIndex("entries", i, err)
-		}
-		keys = append(keys, key)
+	keys, err := validKeys(entries)
+	if err != nil {
+		return 0, err
 	}
-	ctx, err := refuseTransaction(ctx)
+	ctx, err = refuseTransaction(ctx)
 	if err != nil {
 		return 0, err
 	}

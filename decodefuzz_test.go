@@ -97,8 +97,9 @@ func readAll(t *testing.T, s *Store, doc bson.Raw) {
 	for _, m := range misfits {
 		requireEncodes(t, sound, document.BuryMisfit(m, "c", 7))
 	}
-	acked := keysOf(l.entries())
-	filter, update := s.rules.AckAll([]string{"x"}, []string{"t"}, acked)
+	acked := new(document.EntrySet)
+	acked.Add("x", keysOf(l.entries()))
+	filter, update := s.rules.AckAll(acked, []string{"t"})
 	requireEncodes(t, sound, filter, update, s.rules.HandOver(acked, document.NoLease, 7))
 	s.reportUnreadable(doc)
 	filter, adopt := s.rules.Adopt(doc, 7)

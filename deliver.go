@@ -1,6 +1,7 @@
 package mongostore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,61 +32,75 @@ type delivery struct {
 	entry Entry
 }
 
-// work delivers what l carries and hands it over: done, to be retried, or released. Where attempts
-// count against the first entry, one entry is acked after the other: if one of them kills the
-// process, those before it must not pay for it.
+// progress is how far the relay has come with the entries of one lease.
+type progress struct {
+	handled  []document.Key // delivered, and not acked yet
+	unburied *failure       // the first entry whose dead letter did not fit the document
+}
+
+// failure is an attempt that failed.
+type failure struct {
+	delivery
+	err  error
+	took time.Duration
+}
+
+// work delivers what a lease carries and hands it over: done, to be retried, or released.
 func (r *Relay) work(ctx context.Context, t *turn, done func()) {
 	l, inTurn := t.lease, context.WithValue(ctx, turnKey{}, t)
-	oneByOne := r.patience.Counted(l.Attempt-1, l.deaths) > 0
-	var handled []document.Key
+	var p progress
 	for i, e := range l.entries() {
-		key, _ := keyOf(e) // it was read from a document
-		d := delivery{key, e}
-		if i == 0 && r.patience.Exhausted(d.attempt-1, l.deaths) {
-			d.attempt-- // it is not tried this time
-			if !r.bury(ctx, l, d, errExhausted, 0) {
-				done()
-				return
-			}
-			continue
-		}
-		if context.Cause(ctx) != nil {
-			r.breakOff(ctx, l, handled, done)
-			return
-		}
-		start := time.Now()
-		err := runner.Handle(r.log, e.EntryID(), func() error { return r.handle(inTurn, e) })
-		took := time.Since(start)
-		switch {
-		case err == nil:
-			r.counted.Add(1)
-			r.observe("delivered", d, took, nil)
-			handled = append(handled, d.Key)
-			if oneByOne && i < len(l.Outbox)+len(l.Spawns)+len(l.Timers)-1 {
-				if !r.ackEarly(ctx, l, d) {
-					done()
-					return
-				}
-				handled = nil
-			}
-		case context.Cause(ctx) != nil:
-			r.breakOff(ctx, l, handled, done)
-			return
-		case isPermanent(e, err) || r.patience.GivesUp(d.attempt, r.failing(l, i)):
-			if !r.bury(ctx, l, d, err, took) {
-				done()
-				return
-			}
-		default:
-			r.retry(l, d, handled, err, took, done)
+		if !r.deliver(inTurn, t, i, e, &p, done) {
 			return
 		}
 	}
-	if next := r.goOn(ctx, t, handled); next != nil {
+	if p.unburied != nil { // the acks make space for the next attempt's letter
+		r.retry(l, *p.unburied, p.handled, done)
+		return
+	}
+	if next := r.goOn(ctx, t, p.handled); next != nil {
 		r.work(ctx, next, done)
 		return
 	}
-	r.complete(l, handled, done)
+	r.complete(l, p.handled, done)
+}
+
+// deliver tries the entry at a place in the lease. If the next one must not follow, it ends the
+// lease and returns false.
+func (r *Relay) deliver(ctx context.Context, t *turn, place int, e Entry, p *progress, done func()) (more bool) {
+	key, _ := keyOf(e) // it was read from a document
+	l, d := t.lease, delivery{key, e}
+	if len(t.unresolved([]document.Key{key.Key})) == 0 {
+		return true // an earlier handler has buried or acked it
+	}
+	if place == 0 && r.patience.Exhausted(d.attempt-1, l.deaths) {
+		d.attempt-- // it is not tried this time
+		return r.bury(ctx, l, failure{d, errExhausted, 0}, p, done)
+	}
+	if context.Cause(ctx) != nil {
+		r.breakOff(ctx, l, p.handled, done)
+		return false
+	}
+	start := time.Now()
+	err := runner.Handle(r.log, e.EntryID(), func() error { return r.handle(ctx, e) })
+	took := time.Since(start)
+	if err == nil {
+		p.handled = append(p.handled, d.Key)
+	}
+	p.handled = t.unresolved(p.handled)
+	switch {
+	case err == nil:
+		r.counted.Add(1)
+		r.observe("delivered", d, took, nil)
+		return place == l.size()-1 || r.ackEarly(ctx, l, d, p, done)
+	case context.Cause(ctx) != nil:
+		r.breakOff(ctx, l, p.handled, done)
+	case isPermanent(e, err) || r.patience.GivesUp(d.attempt, r.failing(l, place)):
+		return r.bury(ctx, l, failure{d, err, took}, p, done)
+	default:
+		r.retry(l, failure{d, err, took}, p.handled, done)
+	}
+	return false
 }
 
 // How often a relay goes on under one lease, and for how long, before it is somebody else's turn.
@@ -108,7 +123,7 @@ func (r *Relay) goOn(ctx context.Context, t *turn, handled []document.Key) *turn
 	}
 	next, left := t.follow(woken)
 	if next == nil {
-		next = r.readOn(ctx, l, handled)
+		next = r.readOn(ctx, t, handled)
 	}
 	if next == nil {
 		r.runner.Wake(l.ExecutionID) // it is looked at again when it is let go
@@ -120,15 +135,15 @@ func (r *Relay) goOn(ctx context.Context, t *turn, handled []document.Key) *turn
 }
 
 // readOn reads what an execution owes by now, if nothing of it was handled.
-func (r *Relay) readOn(ctx context.Context, l *Lease, handled []document.Key) *Lease {
+func (r *Relay) readOn(ctx context.Context, t *turn, handled []document.Key) *Lease {
 	now := r.store.now()
-	docs, err := r.store.find(ctx, document.Leased([]string{l.ExecutionID}, l.Token))
+	docs, err := r.store.readLeased(ctx, t.lease.Token, t.durable())
 	if err != nil || len(docs) != 1 || document.StillOwes(docs[0], handled) {
 		return nil
 	}
-	next, misfits := r.store.lease(l.ExecutionID, docs[0], now)
-	if len(misfits) > 0 || len(next.entries()) == 0 {
-		return nil
+	next, misfits := r.store.lease(t.lease.ExecutionID, docs[0], now)
+	if len(misfits) > 0 || next.size() == 0 || document.AckedTimerPaths(docs[0], keysOf(next.entries())) {
+		return nil // a timer that was armed after an ack can only be acked under the next lease
 	}
 	return next
 }
@@ -159,8 +174,12 @@ func isPermanent(e Entry, err error) bool {
 	return runner.IsPermanent(err) || spawns && errors.Is(err, ErrExists) && !runner.WantsPause(err)
 }
 
-// ackEarly acks one entry and keeps the lease.
-func (r *Relay) ackEarly(ctx context.Context, l *Lease, d delivery) (ok bool) {
+// ackEarly acks one entry and keeps the lease, if attempts count against the first entry: if a later
+// entry kills the process, this one must not pay for it.
+func (r *Relay) ackEarly(ctx context.Context, l *Lease, d delivery, p *progress, done func()) (ok bool) {
+	if r.patience.Counted(l.Attempt-1, l.deaths) == 0 || len(p.handled) == 0 {
+		return true
+	}
 	ctx = context.WithoutCancel(ctx)
 	var err error
 	if d.Kind == document.Timers {
@@ -168,26 +187,33 @@ func (r *Relay) ackEarly(ctx context.Context, l *Lease, d delivery) (ok bool) {
 	} else {
 		err = r.store.ack(ctx, d.Kind, d.entryKey)
 	}
-	if err != nil {
+	if p.handled = nil; err != nil {
 		r.gaveUp(l, err)
+		done()
 	}
 	return err == nil
 }
 
 // bury gives up one entry and keeps the lease.
-func (r *Relay) bury(ctx context.Context, l *Lease, d delivery, cause error, took time.Duration) (ok bool) {
-	if err := r.store.bury(context.WithoutCancel(ctx), d.entryKey, cause); err != nil {
+func (r *Relay) bury(ctx context.Context, l *Lease, f failure, p *progress, done func()) (ok bool) {
+	err := r.store.bury(context.WithoutCancel(ctx), f.entryKey, f.err, true)
+	switch {
+	case isFull(err):
+		p.unburied = cmp.Or(p.unburied, &f)
+	case err != nil:
 		r.gaveUp(l, err)
+		done()
 		return false
+	default:
+		r.store.cfg.Logger.Warn("mongostore: an entry is buried", "entry", f.entry.EntryID(), "attempt", f.attempt, "error", f.err)
+		r.observe("buried", f.delivery, f.took, f.err)
 	}
-	r.store.cfg.Logger.Warn("mongostore: an entry is buried", "entry", d.entry.EntryID(), "attempt", d.attempt, "error", cause)
-	r.observe("buried", d, took, cause)
 	return true
 }
 
 // complete hands l over when all that it carries is delivered or buried.
 func (r *Relay) complete(l *Lease, handled []document.Key, done func()) {
-	whole := len(handled) == len(l.Outbox)+len(l.Spawns)+len(l.Timers)
+	whole := len(handled) == l.size()
 	r.finish(l, handover{acked: handled, lease: document.NoLease, whole: whole && canBeWhole(l)}, done, func() {
 		if l.more {
 			r.runner.Wake(l.ExecutionID)
@@ -196,12 +222,11 @@ func (r *Relay) complete(l *Lease, handled []document.Key, done func()) {
 }
 
 // retry keeps back the entry and all that its execution owes after it.
-func (r *Relay) retry(l *Lease, d delivery, handled []document.Key, err error, took time.Duration, done func()) {
-	after := r.patience.Pause(r.log, d.attempt, err)
-	h := handover{acked: handled, lease: r.store.retried(r.store.now(), after, err, []document.Key{d.Key})}
-	r.finish(l, h, done, func() {
-		r.log.Info("mongostore: a delivery failed", "entry", d.entry.EntryID(), "attempt", d.attempt, "again_in", after, "error", err)
-		r.observe("retried", d, took, err)
+func (r *Relay) retry(l *Lease, f failure, handled []document.Key, done func()) {
+	after := r.patience.Pause(r.log, f.attempt, f.err)
+	r.finish(l, r.store.retried(r.store.now(), after, f.err, handled, []document.Key{f.Key}), done, func() {
+		r.log.Info("mongostore: a delivery failed", "entry", f.entry.EntryID(), "attempt", f.attempt, "again_in", after, "error", f.err)
+		r.observe("retried", f.delivery, f.took, f.err)
 		r.wakeAt("", r.store.now()+after.Seconds())
 	})
 }

@@ -111,8 +111,8 @@
 //
 // When a handler fails, its entry and all that the execution owes after it wait, and are tried
 // again later. An entry that fails for a week is given up, and one that fails with [Permanent]
-// at once. It is then a dead letter: [Store.DeadLetters] lists them, and [Store.Requeue] gives
-// them another chance. [Store.Stuck] lists what was tried and still waits, with the last error.
+// at once. It is then a dead letter: [Store.DeadLetters] lists them, [Store.Requeue] gives
+// them another chance, and [Store.Discard] removes them. [Store.Stuck] lists what was tried and still waits, with the last error.
 // [Relay.Drain] delivers until nothing is due, and returns.
 //
 // A slow handler may lose its lease to another relay. Its ctx then ends with [ErrLeaseLost] as

@@ -109,7 +109,7 @@ func (e SpawnEntry) EntryID() string {
 }
 
 // EntryID is timeout:<execution>:<path>:<fire_at>, as harel makes it: the same
-// path armed again for the same time is the same timer. Where the path holds colons,
+// path armed again for the same time has the same id. Where the path holds colons,
 // their number follows, because part of it could be of the execution's id.
 func (t Timer) EntryID() string {
 	id := "timeout:" + t.ExecutionID + ":" + t.Path + ":" + pythonFloat(document.Seconds(t.FireAt))
@@ -159,7 +159,20 @@ func keyOf(e Entry) (key entryKey, err error) {
 	default:
 		return key, invalid("", fmt.Sprintf("is a %T, not an OutboxEntry, SpawnEntry or Timer", e))
 	}
+	key.Leased = key.token != ""
 	return key, cmp.Or(err, validText(owner, key.execution))
+}
+
+// validKeys gives the keys of the argument entries.
+func validKeys[E Entry](entries []E) ([]entryKey, error) {
+	keys := make([]entryKey, len(entries))
+	for i, e := range entries {
+		var err error
+		if keys[i], err = keyOf(e); err != nil {
+			return nil, atIndex("entries", i, err)
+		}
+	}
+	return keys, nil
 }
 
 // holder finds the execution of the entry. With a Token it must hold the lease.

@@ -79,7 +79,16 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 		{"AckOutbox", func() error {
 			return store.AckOutbox(ctx, mongostore.OutboxEntry{ExecutionID: "x-00000", Seq: 1})
 		}, 0},
+		{"AckOutbox under a lease", func() error {
+			err := store.AckOutbox(ctx, mongostore.OutboxEntry{ExecutionID: "x-00000", Seq: 1, Token: "lost"})
+			require.ErrorIs(t, err, mongostore.ErrLeaseLost)
+			return nil
+		}, 0},
 		{"AckSpawn", func() error { return store.AckSpawn(ctx, mongostore.SpawnEntry{ParentID: "x-00000", Seq: 1}) }, 0},
+		{"Discard", func() error {
+			_, err := store.Discard(ctx, mongostore.OutboxEntry{ExecutionID: "x-00000", Seq: 1})
+			return err
+		}, 0},
 		{"DueTimers", func() error { _, err := store.DueTimers(ctx, someTime, 50); return err }, 0},
 		{"DeleteTimer", func() error {
 			return store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "x-00000", Path: "Wait", FireAt: someTime})

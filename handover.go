@@ -9,17 +9,18 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongoerr"
-	"github.com/execstore/mongostore/internal/runner"
 )
 
 // handover is what ends the work under a lease: some entries go, and the lease becomes what the
 // expression says.
 type handover struct {
-	acked []document.Key
-	lease any
-	whole bool // acked is all that the execution owed when it was claimed
+	acked   []document.Key
+	lease   any
+	compact any  // replaces lease where the document has no space for that; nil: lease needs none
+	whole   bool // acked is all that the execution owed when it was claimed
 }
 
 func keysOf(entries []Entry) (keys []document.Key) {
@@ -39,7 +40,7 @@ func (s *Store) handOver(ctx context.Context, leases []*Lease, hs []handover, no
 		return nil, nil
 	case err == nil && alone && !hs[0].whole:
 		return leases, nil
-	case err != nil && alone && !mayHaveLanded(err):
+	case err != nil && alone && !mayHaveLanded(err) && !isFull(err):
 		return nil, err
 	}
 	docs, err := s.owedBy(ctx, leases...)
@@ -93,6 +94,10 @@ func (s *Store) handOverHeld(ctx context.Context, leases []*Lease, hs []handover
 func (s *Store) handOverAlone(ctx context.Context, l *Lease, h handover, now float64) (done bool, err error) {
 	h.whole = false
 	matched, err := s.sendHandovers(ctx, []*Lease{l}, []handover{h}, now)
+	if isFull(err) && h.compact != nil {
+		h.lease = h.compact
+		matched, err = s.sendHandovers(ctx, []*Lease{l}, []handover{h}, now)
+	}
 	if err != nil || matched == 1 {
 		return matched == 1, err
 	}
@@ -102,17 +107,18 @@ func (s *Store) handOverAlone(ctx context.Context, l *Lease, h handover, now flo
 
 // owedBy reads who holds some executions, and which entries wait in them.
 func (s *Store) owedBy(ctx context.Context, leases ...*Lease) (map[string]bson.Raw, error) {
-	ids := make([]string, len(leases))
-	for i, l := range leases {
-		ids[i] = l.ExecutionID
+	byID := make(map[string]bson.Raw, len(leases))
+	for _, ids := range batch.Split(executionIDs(leases), idSize) {
+		docs, err := s.find(ctx, document.Query{Filter: document.AnyID(ids), Fields: document.OwedFields})
+		if err != nil {
+			return nil, err
+		}
+		for _, doc := range docs {
+			id, _ := doc.Lookup("_id").StringValueOK()
+			byID[id] = doc
+		}
 	}
-	docs, err := s.find(ctx, document.Query{Filter: document.AnyID(ids), Fields: document.OwedFields})
-	byID := make(map[string]bson.Raw, len(docs))
-	for _, doc := range docs {
-		id, _ := doc.Lookup("_id").StringValueOK()
-		byID[id] = doc
-	}
-	return byID, err
+	return byID, nil
 }
 
 // stands reports whether a handover whose lease is gone has landed before: no entry that it acked is
@@ -124,9 +130,37 @@ func (h handover) stands(doc bson.Raw) bool {
 	return !document.StillOwes(doc, h.acked)
 }
 
-// sendHandovers sends one command. Alike handovers of one claim are one update: those that leave nothing
-// owed, and those that only ack events and children. So are those that were claimed alone.
+// sendHandovers sends one command, with one update for each group of alike handovers.
 func (s *Store) sendHandovers(ctx context.Context, leases []*Lease, hs []handover, now float64) (matched int, err error) {
+	var writes []mongo.WriteModel
+	for _, group := range groupAlike(leases, hs) {
+		var acked document.EntrySet
+		var tokens []string
+		for _, i := range group {
+			acked.Add(leases[i].ExecutionID, hs[i].acked)
+			tokens = append(tokens, leases[i].Token)
+		}
+		tokens = slices.Compact(tokens)
+		write := mongo.NewUpdateManyModel().SetHint(document.OnlyID)
+		if h := hs[group[0]]; h.whole {
+			filter, update := s.rules.AckAll(&acked, tokens)
+			writes = append(writes, write.SetFilter(filter).SetUpdate(update))
+		} else {
+			writes = append(writes, write.SetFilter(document.HeldByAny(acked.IDs(), tokens)).SetUpdate(s.rules.HandOver(&acked, h.lease, now)))
+		}
+	}
+	ctx, cancel := s.bounded(ctx)
+	defer cancel()
+	res, err := s.executions.BulkWrite(ctx, writes, options.BulkWrite().SetOrdered(false))
+	if err != nil {
+		return 0, err
+	}
+	return int(res.MatchedCount), nil
+}
+
+// groupAlike gives the indexes of handovers that one update can serve. Those of one claim are alike if they
+// leave nothing pending, or if they only ack events and spawns. So are those that were claimed alone.
+func groupAlike(leases []*Lease, hs []handover) (groups [][]int) {
 	type kind struct {
 		whole bool
 		alone int    // above 0: like no other
@@ -150,28 +184,14 @@ func (s *Store) sendHandovers(ctx context.Context, leases []*Lease, hs []handove
 		}
 		alike[k] = append(alike[k], i)
 	}
-	var writes []mongo.WriteModel
+	size := func(i int) int {
+		const mentions = 5 // of an ID in the update
+		return mentions*idSize(leases[i].ExecutionID) + len(hs[i].acked)*document.SeqSize
+	}
 	for _, k := range kinds {
-		var ids, tokens []string
-		var acked []document.Key
-		for _, i := range alike[k] {
-			ids, tokens, acked = append(ids, leases[i].ExecutionID), append(tokens, leases[i].Token), append(acked, hs[i].acked...)
-		}
-		write := mongo.NewUpdateManyModel().SetHint(document.OnlyID)
-		if k.whole {
-			filter, update := s.rules.AckAll(ids, tokens, acked)
-			writes = append(writes, write.SetFilter(filter).SetUpdate(update))
-		} else {
-			writes = append(writes, write.SetFilter(document.HeldByAny(ids, tokens)).SetUpdate(s.rules.HandOver(acked, hs[alike[k][0]].lease, now)))
-		}
+		groups = append(groups, batch.Split(alike[k], size)...)
 	}
-	ctx, cancel := s.bounded(ctx)
-	defer cancel()
-	res, err := s.executions.BulkWrite(ctx, writes, options.BulkWrite().SetOrdered(false))
-	if err != nil {
-		return 0, err
-	}
-	return int(res.MatchedCount), nil
+	return groups
 }
 
 // quickEntries is up to how many entries an update is worth a filter that names them all.
@@ -181,64 +201,4 @@ const quickEntries = 20
 // since the claim.
 func canBeWhole(l *Lease) bool {
 	return l.untimed && !l.more && len(l.Outbox)+len(l.Spawns) <= quickEntries
-}
-
-// finisher hands over many leases in one command.
-type finisher struct {
-	runner.Combiner[finishing]
-	store *Store
-}
-
-type finishing struct {
-	lease    *Lease
-	handover handover
-	done     func(err error)
-}
-
-// finishBatch is how many leases one command hands over.
-const finishBatch = 200
-
-func (f *finisher) init(s *Store) { f.store, f.Send, f.Most = s, f.send, finishBatch }
-
-// finish hands l over, and calls done with the error, a *LeaseLostError too.
-func (f *finisher) finish(l *Lease, h handover, done func(err error)) { f.Add(finishing{l, h, done}) }
-
-func (f *finisher) send(batch []finishing) {
-	leases, hs := make([]*Lease, 0, len(batch)), make([]handover, 0, len(batch))
-	for _, one := range batch {
-		leases, hs = append(leases, one.lease), append(hs, one.handover)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), f.store.cfg.OpTimeout/4)
-	lost, err := f.store.handOver(ctx, leases, hs, f.store.now())
-	cancel()
-	if mongo.IsTimeout(err) {
-		go f.sendEach(batch)
-		return
-	}
-	gone := make(map[*Lease]bool, len(lost))
-	for _, l := range lost {
-		gone[l] = true
-	}
-	for _, one := range batch {
-		if gone[one.lease] {
-			one.done(&LeaseLostError{IDs: []string{one.lease.ExecutionID}})
-		} else {
-			one.done(err)
-		}
-	}
-}
-
-// sendEach is for a batch that took long, and lets the next one go: a transaction of the user's may hold
-// up one execution.
-func (f *finisher) sendEach(batch []finishing) {
-	ctx, cancel := f.store.bounded(context.Background())
-	defer cancel()
-	runner.SideBySide(len(batch), func(i int) {
-		one := batch[i]
-		done, err := f.store.handOverAlone(ctx, one.lease, one.handover, f.store.now())
-		if err == nil && !done {
-			err = &LeaseLostError{IDs: []string{one.lease.ExecutionID}}
-		}
-		one.done(err)
-	})
 }

@@ -9,6 +9,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/texts"
@@ -34,9 +35,10 @@ type Lease struct {
 	Spawns []SpawnEntry
 	Timers []Timer
 
-	more    bool // there is more than it carries
-	untimed bool // no timer that a relay delivers was armed when it was claimed
-	single  bool // its token stands in one document only
+	more    bool  // there is more than it carries
+	untimed bool  // no timer that a relay delivers was armed when it was claimed
+	single  bool  // its token stands in one document only
+	version int64 // of the execution, when it was read
 
 	failingSince time.Time // since when the handler of the first entry returns errors; zero: it does not
 	stuckSince   time.Time // since when it is tried in vain; zero: not known
@@ -47,9 +49,10 @@ type Lease struct {
 func (s *Store) lease(id string, doc bson.Raw, now float64) (l *Lease, misfits []document.Misfit) {
 	held, work := document.LeaseOf(doc), s.rules.Work(doc, now)
 	l = &Lease{
-		ExecutionID: id, Token: held.Token, Until: document.Time(held.Until), Attempt: held.Attempts,
+		ExecutionID: id, Token: held.Token, Until: document.Time(held.Until), Attempt: max(held.Attempts, 1),
 		more: work.More, untimed: work.NoTimers || !s.rules.Relayed.Has(document.Timers), deaths: held.Deaths,
 	}
+	l.version, _ = rawbson.WholeNumber(doc.Lookup("version"))
 	if held.Fails {
 		l.failingSince = document.Time(held.Since)
 	}
@@ -118,7 +121,7 @@ func (l *Lease) sign() {
 // entries gives all entries in the order of delivery: children, events, timers. So a child exists
 // before the event for it.
 func (l *Lease) entries() []Entry {
-	all := make([]Entry, 0, len(l.Spawns)+len(l.Outbox)+len(l.Timers))
+	all := make([]Entry, 0, l.size())
 	for _, e := range l.Spawns {
 		all = append(all, e)
 	}
@@ -130,6 +133,9 @@ func (l *Lease) entries() []Entry {
 	}
 	return all
 }
+
+// size is the number of entries.
+func (l *Lease) size() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
 
 // onlyEvents reports whether a few events are all that the execution owed when it was claimed.
 func (l *Lease) onlyEvents() bool {
@@ -147,9 +153,10 @@ func (l *Lease) valid() error {
 }
 
 // Complete acks every entry that l carries and frees it, in one update; what was
-// acked before is no error. An entry that was buried and requeued meanwhile is acked
-// too: take what you bury out of l. A lease that has ended but that nobody took is
-// honoured.
+// acked before is no error, and a timer that was armed again after that ack stays. An
+// entry that was buried and requeued meanwhile is acked too: take what you bury out of
+// l. If somebody without the Token has buried an entry meanwhile, its dead letter is
+// removed, because it was delivered. A lease that has ended but that nobody took is honoured.
 // Returns ErrLeaseLost, and nothing is changed, if the token does not hold it.
 // Returns ErrInvalid if l has no id or no token, or ctx has an open transaction.
 func (s *Store) Complete(ctx context.Context, l *Lease) error {
@@ -173,11 +180,16 @@ func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause 
 	if now, err := s.soundNow(); err == nil && !document.FitsSeconds(now+after.Seconds()) {
 		return invalid("after", "reaches beyond the year 9999")
 	}
-	return s.under(ctx, "retry", l, func(now float64) handover { return handover{lease: s.retried(now, after, cause, keysOf(l.entries()))} })
+	return s.under(ctx, "retry", l, func(now float64) handover { return s.retried(now, after, cause, nil, keysOf(l.entries())) })
 }
 
-func (s *Store) retried(now float64, after time.Duration, cause error, failed []document.Key) bson.D {
-	return s.rules.Retried(now, now+math.Max(after.Seconds(), 0), texts.OfError(cause), failed)
+// retried is the handover that acks some entries and backs off for those that may have failed.
+func (s *Store) retried(now float64, after time.Duration, cause error, acked, failed []document.Key) handover {
+	until := now + math.Max(after.Seconds(), 0)
+	return handover{
+		acked: acked, lease: s.rules.Retried(now, until, texts.OfError(cause), failed),
+		compact: document.RetriedCompact(now, until, len(acked) > 0),
+	}
 }
 
 // under does one update that the token of l must hold.
@@ -242,8 +254,19 @@ func (s *Store) leaseEnd(field string, d time.Duration) (float64, error) {
 	return now + d.Seconds(), nil
 }
 
-// extend moves the ends of many leases in one update and names those that are lost.
+// extend moves the ends of many leases, in one update as a rule, and names those that are lost.
 func (s *Store) extend(ctx context.Context, leases []*Lease, until float64) (lost []*Lease, err error) {
+	for _, some := range batch.Split(leases, func(l *Lease) int { return idSize(l.ExecutionID) }) {
+		gone, err := s.extendBatch(ctx, some, until)
+		if err != nil {
+			return nil, err
+		}
+		lost = append(lost, gone...)
+	}
+	return lost, nil
+}
+
+func (s *Store) extendBatch(ctx context.Context, leases []*Lease, until float64) (lost []*Lease, err error) {
 	ids, tokens := make([]string, len(leases)), make([]string, len(leases))
 	for i, l := range leases {
 		ids[i], tokens[i] = l.ExecutionID, l.Token

@@ -27,9 +27,15 @@ func (s *Store) settle(ctx context.Context, h *Header, a *attempt, cause error) 
 	h.remember(a)
 	detached, cancel := s.untilOutcome(ctx)
 	defer cancel()
-	seen := false // in the document, though a server that is killed may still lose it
-	for pause := 5 * time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
-		landed, verdict, err := s.askAgain(detached, h, a, &seen)
+	seen := false                                            // in the document, though a server that is killed may still lose it
+	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // a held reply must not take all the time
+	for pause := 5 * time.Millisecond; !first.Matched(); pause = min(2*pause, 100*time.Millisecond) {
+		round, cancel := context.WithTimeout(detached, timeout)
+		landed, verdict, err := s.askAgain(round, h, a, &seen)
+		cancel()
+		if mongo.IsTimeout(err) && !mongoerr.NeverSent(err) { // the server may be slow
+			timeout = min(2*timeout, max(timeout, s.cfg.OpTimeout))
+		}
 		if landed || verdict != nil {
 			return s.conclude(detached, h, a, first, verdict)
 		}
@@ -43,6 +49,7 @@ func (s *Store) settle(ctx context.Context, h *Header, a *attempt, cause error) 
 			return s.conclude(detached, h, a, first, &unknownError{id: a.ID, cause: cause, ended: ctx.Err()})
 		}
 	}
+	return nil
 }
 
 // conclude gives the verdict on an attempt. If the first send is still waiting for its reply, that
@@ -75,9 +82,6 @@ func (s *Store) conclude(ctx context.Context, h *Header, a *attempt, first *grou
 // askAgain looks at the document, and sends again what has not landed yet. It gives the verdict
 // that ends the asking, or the error that does not.
 func (s *Store) askAgain(ctx context.Context, h *Header, a *attempt, seen *bool) (landed bool, verdict, err error) {
-	// Half the time at most for one command: a held reply must not be all we wait for.
-	ctx, cancel := context.WithTimeout(ctx, max(s.cfg.OutcomeTimeout/2, time.Millisecond))
-	defer cancel()
 	if !*seen {
 		*seen, err = s.judge(ctx, h, a, nil)
 	}

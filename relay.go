@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/texts"
@@ -192,15 +194,31 @@ func (r *Relay) Run(ctx context.Context) error {
 // delivered: for tests, and for jobs that run from time to time. What backs off or is
 // leased by others is not due. At most one Run or Drain at a time.
 // Returns ErrInvalid if the relay runs already, or ctx has an open transaction; else
-// ctx's error, or that of a claim.
+// ctx's error, or that of a claim. That is a timeout if due executions could not be claimed for
+// Config.OpTimeout, as when open transactions have locked them.
 func (r *Relay) Drain(ctx context.Context) (int, error) {
 	ctx, err := refuseTransaction(ctx)
 	if err != nil {
 		return 0, err
 	}
 	before := r.counted.Load()
-	err = running(r.runner.Drain(ctx))
+	err = running(r.drain(ctx))
 	return int(r.counted.Load() - before), wrapErr("drain", "", err)
+}
+
+// drain waits for executions that a transaction has locked.
+func (r *Relay) drain(ctx context.Context) error {
+	progressed := time.Now()
+	for {
+		before := r.counted.Load()
+		err := r.runner.Drain(ctx)
+		if r.counted.Load() > before {
+			progressed = time.Now()
+		}
+		if !isUnclaimed(err) || !mongo.IsTimeout(err) || time.Since(progressed) >= r.store.cfg.OpTimeout {
+			return err
+		}
+	}
 }
 
 func running(err error) error {

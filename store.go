@@ -5,7 +5,6 @@ import (
 	"errors"
 	"log/slog"
 	"sync/atomic"
-	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -48,6 +47,8 @@ type Store struct {
 	pending   [3]sweep           // by document.Kind
 	aside     atomic.Int32       // claims that begin anywhere in the line, because others were met
 	seldom    *slog.Logger       // of what may happen at each commit
+
+	writeLatency atomic.Int64 // of a claim's latest write, in nanoseconds
 }
 
 // New makes a Store on client without network work; zero cfg works. The client's
@@ -118,12 +119,6 @@ func (s *Store) bounded(ctx context.Context) (context.Context, context.CancelFun
 		return ctx, func() {}
 	}
 	return context.WithTimeout(ctx, s.cfg.OpTimeout)
-}
-
-// briefly limits a claim. A transaction of the user's may hold up one of many executions, and then the
-// others are claimed without it.
-func (s *Store) briefly(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, min(s.cfg.OpTimeout, time.Second))
 }
 
 // now is the store's clock in the seconds that documents hold.

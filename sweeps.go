@@ -123,8 +123,9 @@ func readEntries[E any](kind document.Kind, docs []bson.Raw, depth int, read fun
 
 // AckOutbox removes delivered events from their executions, by execution and
 // number; what is gone already is no error. Entries with a Token are removed only
-// while that lease is held; the others land all the same. Joins an open transaction
-// in ctx.
+// while that lease is held; the others land all the same. A dead letter stays, unless
+// somebody else buried the entry under the lease of its Token; Discard removes any. Joins
+// an open transaction in ctx.
 // Returns ErrLeaseLost naming the executions whose lease is lost.
 // Returns ErrInvalid if an entry has no execution id.
 func (s *Store) AckOutbox(ctx context.Context, entries ...OutboxEntry) error {
@@ -139,12 +140,9 @@ func (s *Store) AckSpawn(ctx context.Context, entries ...SpawnEntry) error {
 }
 
 func ackAll[E Entry](ctx context.Context, s *Store, kind document.Kind, entries []E) error {
-	keys := make([]entryKey, len(entries))
-	for i, e := range entries {
-		var err error
-		if keys[i], err = keyOf(e); err != nil {
-			return atIndex("entries", i, err)
-		}
+	keys, err := validKeys(entries)
+	if err != nil {
+		return err
 	}
 	return s.ack(ctx, kind, keys...)
 }
@@ -162,9 +160,9 @@ func (s *Store) ack(ctx context.Context, kind document.Kind, keys ...entryKey) e
 		s.turnOn(ctx, key.execution).forget()
 	}
 	acks := acksOf(keys)
-	lost, err := s.ackOnce(ctx, kind, acks, inTransaction)
+	lost, err := s.ackOnce(ctx, acks, inTransaction)
 	if mayHaveLanded(err) && !inTransaction && ctx.Err() == nil {
-		lost, err = s.ackOnce(ctx, kind, acks, inTransaction)
+		lost, err = s.ackOnce(ctx, acks, inTransaction)
 	}
 	if err == nil && len(lost) > 0 {
 		err = &LeaseLostError{IDs: lost}
@@ -175,7 +173,7 @@ func (s *Store) ack(ctx context.Context, kind document.Kind, keys ...entryKey) e
 // acks are entries of one execution that one token covers.
 type acks struct {
 	of   entryKey // one of them
-	seqs []int64
+	keys []document.Key
 }
 
 func acksOf(keys []entryKey) (all []*acks) {
@@ -187,14 +185,14 @@ func acksOf(keys []entryKey) (all []*acks) {
 			of[t] = &acks{of: key}
 			all = append(all, of[t])
 		}
-		of[t].seqs = append(of[t].seqs, key.Seq)
+		of[t].keys = append(of[t].keys, key.Key)
 	}
 	return all
 }
 
 // ackOnce goes past what is no array, where there is no entry to remove; in a transaction it must
 // not, because the server has ended the transaction with it.
-func (s *Store) ackOnce(ctx context.Context, kind document.Kind, all []*acks, inTransaction bool) (lost []string, err error) {
+func (s *Store) ackOnce(ctx context.Context, all []*acks, inTransaction bool) (lost []string, err error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
 	isPassed := func(err error) bool {
@@ -202,8 +200,10 @@ func (s *Store) ackOnce(ctx context.Context, kind document.Kind, all []*acks, in
 	}
 	var plain []mongo.WriteModel // without a token nobody asks which ones matched
 	for _, a := range all {
-		filter, update := a.of.holder(), document.Pull(kind, a.seqs)
-		if a.of.token == "" && len(all) > 1 {
+		filter, update := a.of.holder(), any(document.Pull(a.keys))
+		if a.of.token != "" {
+			update = document.Ack(a.keys, false)
+		} else if len(all) > 1 {
 			plain = append(plain, mongo.NewUpdateOneModel().SetFilter(filter).SetUpdate(update))
 			continue
 		}

@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
 )
 
@@ -96,14 +97,18 @@ func earliest(timers []Timer, limit int) []Timer {
 func (s *Store) mendTimerAt(ctx context.Context, ids []bson.RawValue, now float64) error {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	filter, update := document.MendTimerAt(ids, now)
-	_, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID))
-	return err
+	for _, some := range batch.Split(ids, func(id bson.RawValue) int { return idSize("") + len(id.Value) }) {
+		filter, update := document.MendTimerAt(some, now)
+		if _, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // DeleteTimer removes a timer that still fires at t.FireAt; one that was armed anew
 // for another time, or is gone, is left alone without an error. With a Token it
-// needs that lease. Joins an open transaction in ctx.
+// needs that lease, and is an ack as in Changes.Acks. Joins an open transaction in ctx.
 // Returns ErrLeaseLost if t has a Token and its lease is lost.
 // Returns ErrInvalid if t has no execution id, or a time out of range.
 func (s *Store) DeleteTimer(ctx context.Context, t Timer) error {
@@ -114,7 +119,10 @@ func (s *Store) DeleteTimer(ctx context.Context, t Timer) error {
 	if !document.FitsTime(t.FireAt) {
 		return invalid("Timer.FireAt", "is outside the years 1 to 9999")
 	}
-	return s.deleteTimer(ctx, key)
+	if err = s.deleteTimer(ctx, key); err == nil {
+		s.turnOn(ctx, key.execution).resolve(key.Key)
+	}
+	return err
 }
 
 func (s *Store) deleteTimer(ctx context.Context, key entryKey) error {
@@ -132,6 +140,9 @@ func (s *Store) deleteTimer(ctx context.Context, key entryKey) error {
 func (s *Store) deleteTimerOnce(ctx context.Context, key entryKey) error {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
+	if key.Leased {
+		return s.ackLeasedTimer(ctx, key)
+	}
 	for _, name := range key.Names {
 		stillThere, update := key.Delete(name)
 		res, err := s.executions.UpdateOne(ctx, append(key.holder(), stillThere), update)
@@ -139,11 +150,16 @@ func (s *Store) deleteTimerOnce(ctx context.Context, key entryKey) error {
 			return err
 		}
 	}
-	if key.token == "" {
-		return nil
+	return nil
+}
+
+func (s *Store) ackLeasedTimer(ctx context.Context, key entryKey) error {
+	keys := []document.Key{key.Key}
+	res, err := s.executions.UpdateOne(ctx, key.holder(), document.Ack(keys, true))
+	if isFull(err) {
+		res, err = s.executions.UpdateOne(ctx, key.holder(), document.Ack(keys, false))
 	}
-	held, err := s.isThere(ctx, key.holder()) // a lost lease is told from a timer that is simply gone
-	if err == nil && !held {
+	if err == nil && res.MatchedCount == 0 {
 		return &LeaseLostError{IDs: []string{key.execution}}
 	}
 	return err

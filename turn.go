@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"time"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
@@ -23,11 +24,26 @@ type turn struct {
 	rounds int     // how often the relay has gone on under the lease
 	began  float64 // when it got its worker
 
-	mu    sync.Mutex
-	left  *Header       // as the last commit has left the execution; nil: not known
-	next  []OutboxEntry // all that it owes since then, if no timer is armed; nil: not known
-	woke  int           // how many commits have woken the relay
-	armed bool          // a commit has armed a timer
+	mu       sync.Mutex
+	left     *cachedExecution // as the last commit has left it; nil: not known
+	next     []OutboxEntry    // all that it owes since then, if no timer is armed; nil: not known
+	version  int64            // of the last commit; 0: there was none
+	woke     int              // how many commits have woken the relay
+	armed    bool             // a commit has armed a timer
+	resolved []document.Key   // entries that the handlers have buried, and timers that they have acked
+}
+
+// cacheFor is how long after a commit Update may use its result in place of a read.
+const cacheFor = 5 * time.Millisecond
+
+// cachedExecution is the result of a commit, and when that returned.
+type cachedExecution struct {
+	header    Header
+	at, clock time.Time // by the machine, and by Config.Clock, which a test may move or stop
+}
+
+func (c *cachedExecution) fresh(clock Clock) bool {
+	return c != nil && time.Since(c.at) <= cacheFor && clock.Now().Sub(c.clock).Abs() <= cacheFor
 }
 
 type turnKey struct{}
@@ -55,6 +71,31 @@ func (t *turn) forget() {
 	t.left, t.next = nil, nil
 }
 
+// resolve records that a handler has taken an entry out of its execution. The relay must not ack it: it
+// may be back by then, requeued or armed again.
+func (t *turn) resolve(k document.Key) {
+	if t == nil {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.resolved = append(t.resolved, k)
+}
+
+// unresolved gives those of some entries that are left for the relay to ack.
+func (t *turn) unresolved(keys []document.Key) []document.Key {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.DeleteFunc(keys, func(k document.Key) bool { return slices.ContainsFunc(t.resolved, k.Is) })
+}
+
+// durable is the lease with the newest version that is known to be durable.
+func (t *turn) durable() *Lease {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return &Lease{ExecutionID: t.lease.ExecutionID, version: max(t.lease.version, t.version)}
+}
+
 // consumes reports whether a commit acks all that the lease carries, which is a few events.
 func (t *turn) consumes(acks document.Acks) bool {
 	if t == nil || acks.Token != t.lease.Token || !t.lease.onlyEvents() {
@@ -71,9 +112,14 @@ func (t *turn) landed(h *Header, a *attempt, woke bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.left, t.next = nil, nil
-	if h.known.kept != nil {
-		left := *h
-		t.left = &left
+	t.version = h.Version
+	if h.known.kept != nil && !a.alone { // a commit whose reply was lost may be old by now
+		t.left = &cachedExecution{header: *h, at: time.Now(), clock: t.store.cfg.Clock.Now()}
+	}
+	for _, k := range a.Acks.Keys {
+		if k.Kind == document.Timers && k.Leased {
+			t.resolved = append(t.resolved, k)
+		}
 	}
 	if woke {
 		t.woke++
@@ -92,8 +138,8 @@ func (t *turn) landed(h *Header, a *attempt, woke bool) {
 	}
 }
 
-// recall makes exe what the last commit has left, once. Another writer may have committed since: then
-// the next commit conflicts.
+// recall makes exe what the last commit has left, once, and only within cacheFor. Another writer may have
+// committed since: then the next commit conflicts.
 func (t *turn) recall(exe Execution) bool {
 	h, err := headerOf(exe)
 	if t == nil || err != nil {
@@ -102,27 +148,27 @@ func (t *turn) recall(exe Execution) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	left := t.left
-	if t.left = nil; left == nil {
+	if t.left = nil; !left.fresh(t.store.cfg.Clock) {
 		return false
 	}
 	gotypes.Clear(reflect.ValueOf(exe).Elem())
-	if err := decodeText(left.known.kept.text, exe); err != nil {
+	if err := decodeText(left.header.known.kept.text, exe); err != nil {
 		return false
 	}
-	*h = *left
+	*h = left.header
 	return true
 }
 
 // follow gives the lease with what the execution owes next, if the relay was woken by nobody but the
 // commits of this turn, and the execution as they have left it; nil: that is not known.
-func (t *turn) follow(woken int) (next *Lease, left *Header) {
+func (t *turn) follow(woken int) (next *Lease, left *cachedExecution) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.next == nil || woken != t.woke {
 		return nil, t.left
 	}
 	l := *t.lease
-	l.Outbox, l.Attempt = t.next, 1
+	l.Outbox, l.Attempt, l.version = t.next, 1, t.version
 	l.sign()
 	return &l, t.left
 }

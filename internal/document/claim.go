@@ -6,6 +6,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -64,17 +65,16 @@ func DueAt(now float64, place int) Query {
 	}
 }
 
-// TakeRead is a claim of executions of which all was read that they owe, each so many entries of a
-// kind. It takes those that still owe just that. As a classic update that changes no index it costs half
-// of Take.
-func (r *Rules) TakeRead(ids []string, owed []Key, each Sizes, now, until float64, token string) (filter, update bson.D) {
-	filter = append(AnyID(ids), e("lease", nil), e("due_at", op("$lte", now)))
-	return append(filter, r.owesOnly(owed, each)...), op("$set", op("lease", bson.D{e("token", token), e("until", until), e("attempts", 1)}))
+// TakeRead is a claim of executions whose pending entries were all read. It takes those that still have
+// exactly these. As a classic update that changes no index it costs half of Take.
+func (r *Rules) TakeRead(read *EntrySet, now, until float64, token string) (filter, update bson.D) {
+	filter = append(AnyID(read.IDs()), e("lease", nil), e("due_at", op("$lte", now)))
+	return append(filter, r.pendingIs("$eq", read)...), op("$set", op("lease", bson.D{e("token", token), e("until", until), e("attempts", 1)}))
 }
 
 // Take is the update of any claim: a lease where something is owed by now, else a due_at that is
 // true. It checks the type of what it reads, because one damaged document would fail the batch.
-func (r *Rules) Take(now, until float64, token string) bson.A {
+func (r *Rules) Take(now, until float64, token string, size LeaseSize) bson.A {
 	tried := and(isTried("$$head"), isNumber("$lease.attempts"))
 	lease := let("head", r.head(), bson.D{
 		e("token", literal(token)), e("until", until),
@@ -83,13 +83,17 @@ func (r *Rules) Take(now, until float64, token string) bson.A {
 		e("stuck", cond(tried, stuckSince(now), remove)), e("cause", cond(tried, "$lease.cause", remove)),
 	})
 	owes, due := compare("$due_at", "$ne", nil), compare("$due_at", "$lte", now)
+	last := findStuck
+	if size != FullLease {
+		last = shrink(size)
+	}
 	return bson.A{
 		op("$set", op("due_at", r.owed(now))),
 		op("$set", bson.D{ // in a second step, because $set merges a document into the one that stands there
 			e("lease", cond(and(owes, due), lease, orElse("$lease", remove))),
 			e("due_at", cond(owes, cond(due, until, "$due_at"), remove)),
 		}),
-		findStuck,
+		last,
 	}
 }
 
@@ -142,10 +146,13 @@ func (r *Rules) Mend(now float64) bson.A { return bson.A{r.whenDue(now), findStu
 
 // WorkFields ships what Work reads, and some more: to compute on the server what a lease carries
 // would take a sixth of the whole claim.
-var WorkFields = rawbson.Must(bson.D{
-	e("data", 0), e("processed", 0), e("trace", 0), e("commits", 0), e("dead", 0),
+var WorkFields = rawbson.Must(append(bson.D{e("commits", 0)}, leasedFields...))
+
+// leasedFields is WorkFields and the commit IDs.
+var leasedFields = bson.D{
+	e("data", 0), e("processed", 0), e("trace", 0), e("dead", 0),
 	e("outbox", op("$slice", LeaseEntries+1)), e("spawns", op("$slice", LeaseEntries+1)),
-})
+}
 
 // Work is what one lease carries of a document.
 type Work struct {
@@ -217,4 +224,8 @@ func (w *Work) dueTimers(timers bson.RawValue, now float64) {
 	}
 	slices.SortFunc(w.Timers, func(a, b Armed) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
 	w.Timers = w.Timers[:min(len(w.Timers), LeaseEntries)]
+	const mentions = 8 // of a path in the update that ends the lease, which must fit one command
+	if runs := batch.Split(w.Timers, func(t Armed) int { return mentions * len(t.Field) }); len(runs) > 1 {
+		w.Timers, w.More = runs[0], true
+	}
 }

@@ -44,6 +44,7 @@ type Timer struct {
 
 // Acks are entries that the commit removes.
 type Acks struct {
+	Keys      []Key      // all of them
 	Seqs      [2][]int64 // of each numbered kind
 	Timers    []AckedTimer
 	Ambiguous bool   // a path is acked at two times: only the document tells which one stands
@@ -56,6 +57,7 @@ type AckedTimer struct {
 	Field, Other string // as those of Timer
 	At           float64
 	Carried      bool // something went along with it
+	Leased       bool // it was claimed under the lease
 }
 
 // Earliest gives the earliest time that the commit arms.
@@ -117,6 +119,7 @@ type Commit struct {
 	ServerNumbers    bool  // the server gives the step its index
 	AlreadyProcessed bool  // the event id stands in the document
 	Replaces         bool  // the new events take the place of those that are acked, if there are no others
+	RemovesLetters   bool  // the document has dead letters, and some may be of acked entries
 	AckedTimers      []AckedTimer
 
 	traceStored bool // the document has a trace_next

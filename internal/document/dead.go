@@ -9,10 +9,23 @@ import (
 // Dead letters stand in the array dead of the document. dead_at is since when there are some; it
 // is absent where there are none, for the index.
 
-// Bury is the update that moves an entry, as it stands there, to the dead letters. held says that
-// a lease is: due_at is its end then.
-func (r *Rules) Bury(k Key, held bool, cause string, attempts int, now float64) bson.A {
-	letter := bson.D{e("kind", k.Kind.Name()), e("cause", literal(cause)), e("attempts", max(attempts, 0)), e("at", now)}
+// Burial says who buries an entry, and why.
+type Burial struct {
+	Cause    string
+	Attempts int
+	ByHolder bool // of the lease, or its handler
+}
+
+// Bury is the update that moves an entry, as it stands there, to the dead letters. If k is leased, due_at
+// is left unchanged.
+//
+// The holder of a lease may still deliver an entry that somebody else buries. Such a letter has the
+// lease's token in in_flight, and the holder's ack removes it.
+func (r *Rules) Bury(k Key, b Burial, now float64) bson.A {
+	letter := bson.D{e("kind", k.Kind.Name()), e("cause", literal(b.Cause)), e("attempts", max(b.Attempts, 0)), e("at", now)}
+	if !b.ByHolder {
+		letter = append(letter, e("in_flight", "$lease.token"))
+	}
 	var set bson.D
 	if k.Kind == Timers {
 		rest := withoutTimers("timers", "$$this.v", []Key{k})
@@ -27,7 +40,11 @@ func (r *Rules) Bury(k Key, held bool, cause string, attempts int, now float64) 
 		set = bson.D{deadWith(mapped(those, letter)), withoutSeqs(k.Kind, bson.A{k.Seq})}
 	}
 	stages := bson.A{op("$set", set), findDead(now)}
-	if !held {
+	if b.ByHolder { // a letter that somebody else has made of it stays now
+		final := op("$unsetField", bson.D{e("field", "in_flight"), e("input", "$$this")})
+		stages = append(stages, op("$set", op("dead", orElse(mapped("$dead", cond(and(isDocument("$$this"), entriesOf(k).hasLetter()), final, "$$this")), remove))))
+	}
+	if !k.Leased {
 		stages = slices.Concat(bson.A{r.nameHead()}, stages, bson.A{r.endPause(), r.whenDue(now), findStuck})
 	}
 	return stages
@@ -91,6 +108,31 @@ func deadWith(letters any) bson.E {
 func findDead(now float64) bson.D {
 	some := compare("$dead", "$ne", bson.A{})
 	return op("$set", bson.D{e("dead", cond(some, "$dead", remove)), e("dead_at", cond(some, orElse("$dead_at", now), remove))})
+}
+
+// hasLetter is whether "$$this" is the dead letter of an entry in the set.
+func (s *EntrySet) hasLetter() bson.D {
+	var all bson.A
+	for _, kind := range Numbered {
+		if seqs := s.seqs(kind); seqs != nil {
+			all = append(all, and(compare("$$this.kind", "$eq", kind.Name()), op("$in", bson.A{"$$this.seq", seqs})))
+		}
+	}
+	for _, k := range s.timers() {
+		all = append(all, and(compare("$$this.path", "$eq", literal(k.Path)), compare("$$this.fire_at", "$eq", k.At), k.notAckedBefore()))
+	}
+	return op("$or", all)
+}
+
+// withoutLetters removes the dead letters for which a condition holds. dropEmptyDead has to follow.
+func withoutLetters(is any) bson.E {
+	return e("dead", cond(op("$isArray", "$dead"), filtered("$dead", not(is)), "$dead"))
+}
+
+// dropEmptyDead removes dead and dead_at where no letter is left.
+var dropEmptyDead = bson.D{
+	e("dead", cond(compare("$dead", "$eq", bson.A{}), remove, "$dead")),
+	e("dead_at", cond(compare("$dead", "$eq", bson.A{}), remove, "$dead_at")),
 }
 
 // Requeue finds the document that has the entry among its dead letters, and a field that it can

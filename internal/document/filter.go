@@ -38,19 +38,51 @@ func (r *Rules) Filter(c *Commit) bson.Raw {
 	if c.needsPipeline() {
 		dst = bsoncore.AppendDocumentElement(dst, "$expr", bsoncore.Document(c.soundness()))
 	}
+	return rawbson.End(c.appendAckGuards(dst), start)
+}
+
+// appendAckGuards demands that the acked timers are still those that fired, and that no acked entry was
+// buried, unless the update removes dead letters.
+func (c *Commit) appendAckGuards(dst []byte) []byte {
 	for _, t := range c.AckedTimers {
 		dst = rawbson.AppendDocument(dst, "timers."+t.Field, func(dst []byte) []byte {
 			dst = bsoncore.AppendDoubleElement(dst, "$gte", t.At-Nanosecond)
 			return bsoncore.AppendDoubleElement(dst, "$lte", t.At+Nanosecond)
 		})
+		if t.Leased {
+			dst = rawbson.AppendDocument(dst, ackedTimers+"."+t.Field, func(dst []byte) []byte {
+				return bsoncore.AppendBooleanElement(dst, "$ne", true)
+			})
+		}
 	}
-	return rawbson.End(dst, start)
+	if c.RemovesLetters {
+		return dst
+	}
+	var seqs, times []bsoncore.Value // a false match only costs the commit its slower form
+	for _, k := range c.Acks.Keys {
+		if k.Kind == Timers {
+			times = append(times, bsoncore.Value{Type: bsoncore.TypeDouble, Data: bsoncore.AppendDouble(nil, k.At)})
+		} else {
+			seqs = append(seqs, bsoncore.Value{Type: bsoncore.TypeInt64, Data: bsoncore.AppendInt64(nil, k.Seq)})
+		}
+	}
+	return appendNoneOf(appendNoneOf(dst, "dead.seq", seqs), "dead.fire_at", times)
+}
+
+// appendNoneOf demands that a path holds none of some values.
+func appendNoneOf(dst []byte, path string, values []bsoncore.Value) []byte {
+	if len(values) == 0 {
+		return dst
+	}
+	return rawbson.AppendDocument(dst, path, func(dst []byte) []byte { return bsoncore.BuildArrayElement(dst, "$nin", values...) })
 }
 
 // IsThere finds the document while the commit stands in it, or others have built on it since.
-func (c *Commit) IsThere() bson.D {
-	there := bson.A{op("commits."+SlotKey(c.Old+1), bson.ObjectID(c.Mark)), op("version", op("$gt", c.Old+Slots))}
-	return append(ByID(c.ID), e("$or", there))
+func (c *Commit) IsThere() bson.D { return append(ByID(c.ID), holdsCommit(c.Old+1, c.Mark)) }
+
+// holdsCommit is the condition that a version was made by a commit, or that its slot was used again since.
+func holdsCommit(version int64, id CommitID) bson.E {
+	return e("$or", bson.A{op("commits."+SlotKey(version), bson.ObjectID(id)), op("version", op("$gte", version+Slots))})
 }
 
 // appendTraceGuard demands that the index which the step carries is still the next one.
@@ -85,11 +117,12 @@ func (c *Commit) appendOrderGuard(dst []byte) []byte {
 
 // appendOnlyAcked demands that nothing else is to be delivered than the events that are acked.
 func (r *Rules) appendOnlyAcked(dst []byte, c *Commit) []byte {
-	acked := make([]Key, len(c.Acks.Seqs[Outbox]))
-	for i, seq := range c.Acks.Seqs[Outbox] {
-		acked[i] = Key{Kind: Outbox, Seq: seq}
+	acked := c.Acks.Seqs[Outbox]
+	conditions := op("outbox", bson.D{e("$not", op("$elemMatch", op("seq", op("$nin", append([]int64{}, acked...))))), e("$size", len(acked))})
+	if r.Relayed.Has(Spawns) {
+		conditions = append(conditions, isEmpty(Spawns))
 	}
-	for _, condition := range r.owesOnly(acked, Sizes{Outbox: len(acked)}) {
+	for _, condition := range conditions {
 		dst = bsoncore.AppendDocumentElement(dst, condition.Key, bsoncore.Document(rawbson.Must(condition.Value.(bson.D))))
 	}
 	return dst

@@ -18,6 +18,12 @@ type Key struct {
 	At    float64  // when the timer fires
 
 	Carried bool // something went along with the timer
+	Leased  bool // the entry was claimed under a lease
+}
+
+// Is reports whether both keys name the same entry.
+func (k Key) Is(other Key) bool {
+	return k.Kind == other.Kind && k.Seq == other.Seq && k.Path == other.Path && k.At == other.At
 }
 
 // NoLease is a lease that nobody holds and that nothing is known of.
@@ -25,24 +31,13 @@ const NoLease = remove
 
 // HandOver is the update that ends the work under a lease: the acked entries go, and the lease
 // becomes what the expression says. Every field is behind a check of its type.
-func (r *Rules) HandOver(acked []Key, lease any, now float64) bson.A {
-	var set bson.D
-	for _, kind := range Numbered {
-		if seqs := seqsOf(kind, acked); len(seqs) > 0 {
-			set = append(set, withoutSeqs(kind, seqs))
-		}
+func (r *Rules) HandOver(acked *EntrySet, lease any, now float64) bson.A {
+	var stages bson.A
+	last := op("lease", lease) // after the acks: it looks at what is first then
+	if set := withoutAcked(acked); len(set) > 0 {
+		stages, last = bson.A{op("$set", set)}, append(last, dropEmptyDead...)
 	}
-	if timers := timersOf(acked); len(timers) > 0 {
-		set = append(set, withoutTimers("timers", "$$this.v", timers))
-		if slices.ContainsFunc(timers, func(k Key) bool { return k.Carried }) {
-			set = append(set, withoutTimers("timers_carried", "$$this.v.at", timers))
-		}
-	}
-	stages := bson.A{op("$set", op("lease", lease)), r.whenDue(now), findStuck} // after the acks: they look at what is first then
-	if len(set) > 0 {
-		stages = append(bson.A{op("$set", set)}, stages...)
-	}
-	return stages
+	return append(stages, op("$set", last), r.whenDue(now), findStuck)
 }
 
 // Released is a lease without a holder, from which the attempt is taken back that the claim has
@@ -82,31 +77,12 @@ func (r *Rules) headIsTried() bson.D {
 	return and(isTried(r.head()), isNumber("$lease.attempts"))
 }
 
-// Sizes is how many entries there are of each numbered kind.
-type Sizes [2]int
-
-// owesOnly finds documents that owe, of what relays deliver, nothing but these entries: so many of each
-// kind, or, where that is 0, any number of them. Numbers are unique, so one list serves many documents.
-// A document of another writer need not have the fields.
-func (r *Rules) owesOnly(entries []Key, each Sizes) (conditions bson.D) {
-	for _, kind := range Numbered {
-		if !r.Relayed.Has(kind) {
-			continue
-		}
-		is := op("$not", op("$elemMatch", op("seq", op("$nin", append(bson.A{}, seqsOf(kind, entries)...)))))
-		if each[kind] > 0 {
-			is = append(is, e("$size", each[kind]))
-		}
-		conditions = append(conditions, e(kind.Field(), is))
-	}
-	return conditions
-}
-
 // AckAll finds, of some executions, those that owe nothing but these entries, some of which their
 // handlers may have consumed, and no timer. It leaves nothing that is owed, and no lease. As a classic
 // update it costs a quarter of HandOver.
-func (r *Rules) AckAll(ids, tokens []string, entries []Key) (filter, update bson.D) {
-	filter = append(HeldByAny(ids, tokens), r.owesOnly(entries, Sizes{})...)
+func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.D) {
+	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)))
+	filter = append(filter, r.pendingIs("$setIsSubset", entries)...)
 	var set bson.D
 	for _, kind := range Numbered {
 		if r.Relayed.Has(kind) {
@@ -151,46 +127,3 @@ func (k Key) isIn(doc bson.Raw) bool {
 	}
 	return false
 }
-
-func seqsOf(kind Kind, keys []Key) (seqs bson.A) {
-	for _, k := range keys {
-		if k.Kind == kind {
-			seqs = append(seqs, k.Seq)
-		}
-	}
-	return seqs
-}
-
-func timersOf(keys []Key) (timers []Key) {
-	for _, k := range keys {
-		if k.Kind == Timers {
-			timers = append(timers, k)
-		}
-	}
-	return timers
-}
-
-func withoutSeqs(kind Kind, seqs bson.A) bson.E {
-	path := "$" + kind.Field()
-	rest := filtered(path, not(op("$in", bson.A{"$$this.seq", seqs})))
-	return e(kind.Field(), cond(op("$isArray", path), rest, path))
-}
-
-// withoutTimers leaves timers out of a field, in which they have their time at a path. Those go that
-// still stand at their times: one that was armed anew meanwhile is another.
-func withoutTimers(field, at string, timers []Key) bson.E {
-	latest := math.Inf(-1)
-	var those bson.A
-	for _, t := range timers {
-		latest = max(latest, t.At)
-		those = append(those, and(
-			t.isNamed(), isTime(at), compare(at, "$gte", t.At-Nanosecond), compare(at, "$lte", t.At+Nanosecond),
-		))
-	}
-	acked := and(compare(at, "$lte", latest+Nanosecond), op("$or", those)) // thousands may be armed for later
-	rest := op("$arrayToObject", filtered(op("$objectToArray", "$"+field), not(acked)))
-	return e(field, cond(isDocument("$"+field), rest, "$"+field))
-}
-
-// isNamed is whether "$$this", a timer as {k, v}, is of the same path.
-func (k Key) isNamed() bson.D { return op("$in", bson.A{"$$this.k", literal(k.Names)}) }

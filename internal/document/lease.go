@@ -53,9 +53,24 @@ func Extend(until float64) bson.D {
 	return op("$max", bson.D{e("lease.until", until), e("due_at", until)})
 }
 
-// Leased finds those of some executions that a token holds, and ships what Work reads.
+// Leased finds those of some executions that a token holds, and ships what Work and StillCommitted read.
 func Leased(ids []string, token string) Query {
-	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: WorkFields}
+	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: leasedFields}
+}
+
+// StillCommitted finds a document that Leased has read, as long as it holds the commit that was its
+// last one then. A standalone that was killed since may have lost that.
+func StillCommitted(doc bson.Raw) bson.D {
+	filter := bson.D{e("_id", doc.Lookup("_id"))}
+	version, ok := rawbson.WholeNumber(doc.Lookup("version"))
+	if !ok {
+		return filter
+	}
+	filter = append(filter, e("version", op("$gte", version)))
+	if slot := SlotOf(doc, version); slot.Makes(version) {
+		filter = append(filter, holdsCommit(version, slot))
+	}
+	return filter
 }
 
 // DueAgain is the update that makes an execution due at a time, whatever it owes. It does not make

@@ -17,6 +17,9 @@ func (c *Commit) Look() bson.D {
 	if c.Count(Outbox)+c.Count(Spawns) > 0 {
 		fields = append(fields, e("outbox.seq", 1), e("spawns.seq", 1), e("dead.seq", 1), e("dead.kind", 1))
 	}
+	if len(c.Acks.Keys) > 0 {
+		fields = append(fields, e(ackedTimers, 1), e("has_dead", not(isNothing("$dead"))))
+	}
 	for _, t := range c.Acks.Timers {
 		if t.Other != "" || c.Acks.Ambiguous { // a projection refuses a name that begins with a dollar, or comes twice
 			return append(fields, e("timers", 1))
@@ -42,6 +45,7 @@ func (c *Commit) Adapt(doc bson.Raw) (leaseLost, behind bool) {
 		c.TakeTraceIndex(doc)
 	}
 	c.TakeTimers(doc)
+	c.RemovesLetters, _ = doc.Lookup("has_dead").BooleanOK()
 	for _, kind := range Numbered {
 		high := highestNumber(doc, kind)
 		c.Base.SeqHigh[kind] = max(c.Base.SeqHigh[kind], high)
@@ -68,10 +72,14 @@ func (c *Commit) TakeTraceIndex(doc bson.Raw) {
 func (c *Commit) TakeTimers(doc bson.Raw) {
 	c.AckedTimers = nil
 	for _, t := range c.Acks.Timers {
+		if t.Leased && isAckedTimer(doc, t.Field) {
+			continue
+		}
 		for _, name := range []string{t.Field, t.Other} {
 			at, ok := ReadSeconds(rawbson.Within(doc, "timers", name))
 			if name != "" && ok && at >= t.At-Nanosecond && at <= t.At+Nanosecond {
-				c.AckedTimers = append(c.AckedTimers, AckedTimer{Field: name, At: t.At, Carried: t.Carried && name == t.Field})
+				own := name == t.Field
+				c.AckedTimers = append(c.AckedTimers, AckedTimer{Field: name, At: t.At, Carried: t.Carried && own, Leased: t.Leased && own})
 			}
 		}
 	}

@@ -13,14 +13,15 @@ import (
 //     $push on one path (error 40);
 //   - if it cuts an array which another writer may have let grow, because a classic $slice is
 //     quadratic in what it cuts (60,000 ids took longer than any timeout);
-//   - if the server has to number the step, because AppendTrace keeps being faster.
+//   - if the server has to number the step, because AppendTrace keeps being faster;
+//   - if it removes the dead letters of acked entries, because dead_at depends on what is left.
 func (c *Commit) needsPipeline() bool {
 	cuts := c.Mode == ToUpdate && !c.Base.Current && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)
 	pulls := false
 	for _, kind := range Numbered { // the server refuses $pull and $push of one array
 		pulls = pulls || c.Mode != ToFill && len(c.Acks.Seqs[kind]) > 0 && c.Count(kind) > 0 && !(kind == Outbox && c.Replaces)
 	}
-	return cuts || c.ServerNumbers || pulls
+	return cuts || c.ServerNumbers || pulls || c.RemovesLetters
 }
 
 // ReplacesEvents reports whether new events take the place of acked ones, in a classic update: it costs
@@ -42,6 +43,9 @@ func (r *Rules) pipeline(c *Commit) bson.A {
 	stages := bson.A{op("$set", emptyNulls)}
 	if c.ServerNumbers {
 		stages = append(stages, op("$set", op("trace_next", nextTraceIndex)))
+	}
+	if c.RemovesLetters {
+		stages = append(stages, op("$set", bson.D{withoutLetters(entriesOf(c.Acks.Keys...).hasLetter())}), op("$set", dropEmptyDead))
 	}
 	stages = append(stages, op("$set", r.pipelineSet(c)))
 	gone, dollars := r.pipelineUnset(c)

@@ -52,6 +52,9 @@ func (r *Rules) appendSet(dst []byte, c *Commit) []byte {
 	}
 	if c.Acks.Token != "" { // what comes first by then was not tried yet, whoever claims it next
 		dst = bsoncore.AppendStringElement(dst, "lease.head", ackedHead)
+		for _, name := range leasedTimerNames(c.Acks.Keys) {
+			dst = bsoncore.AppendBooleanElement(dst, ackedTimers+"."+name, true)
+		}
 	}
 	if c.ReplacesEvents() {
 		dst = rawbson.AppendArray(dst, "outbox", c.appendOutbox)
@@ -198,9 +201,13 @@ func appendPullSeqs(dst []byte, kind Kind, seqs []int64) []byte {
 	})
 }
 
-// Pull removes entries of a kind by their numbers, and nothing else.
-func Pull(kind Kind, seqs []int64) bson.Raw {
-	pull := func(dst []byte) []byte { return appendPullSeqs(dst, kind, seqs) }
+// Pull removes entries of one numbered kind, and nothing else.
+func Pull(keys []Key) bson.Raw {
+	seqs := make([]int64, len(keys))
+	for i, k := range keys {
+		seqs[i] = k.Seq
+	}
+	pull := func(dst []byte) []byte { return appendPullSeqs(dst, keys[0].Kind, seqs) }
 	return rawbson.End(rawbson.AppendDocument([]byte{0, 0, 0, 0}, "$pull", pull), 0)
 }
 

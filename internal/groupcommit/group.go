@@ -78,7 +78,7 @@ func New(cfg Config) *Group {
 // HeldUp is the error of an update that was sent and has no answer yet, because another document
 // of the same command may be locked.
 type HeldUp struct {
-	answer <-chan Answer
+	answer chan Answer
 	cause  error
 }
 
@@ -87,6 +87,21 @@ func (e *HeldUp) Error() string { return "no answer yet: " + e.cause.Error() }
 
 // Unwrap gives the same.
 func (e *HeldUp) Unwrap() error { return e.cause }
+
+// Matched reports, without waiting, that the answer has come and the update was applied. It is false
+// for a nil e.
+func (e *HeldUp) Matched() bool {
+	if e == nil {
+		return false
+	}
+	select {
+	case got := <-e.answer:
+		e.answer <- got // for Wait
+		return got.Matched
+	default:
+		return false
+	}
+}
 
 // Wait gives the answer, or one with e as its error if ctx ends first.
 func (e *HeldUp) Wait(ctx context.Context) Answer {

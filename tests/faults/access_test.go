@@ -370,6 +370,10 @@ func executionMethods() []method {
 			_, err := s.executions.Requeue(ctx, l.(*mongostore.Lease).Outbox[0])
 			return err
 		}},
+		{name: "Discard", prepare: buried, call: func(ctx context.Context, s stores, l any) error {
+			_, err := s.executions.Discard(ctx, l.(*mongostore.Lease).Outbox[0])
+			return err
+		}},
 		{name: "Adopt", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.Adopt(ctx)
 			return err

@@ -226,16 +226,8 @@ var executionWork = []operation{
 	underLease("Bury", func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error {
 		return s.Bury(ctx, l.Outbox[0], errFew)
 	}),
-	{name: "Requeue", prepare: func(s *scene) call {
-		in, sound, store := s.inspected(), s.executions(s.near), s.executions(s.far)
-		for _, e := range []mongostore.Entry{in.Outbox[0], in.Spawns[0], in.Timers[0]} {
-			s.must(sound.Bury(context.Background(), e, errFew))
-		}
-		return func(ctx context.Context) error {
-			_, err := store.Requeue(ctx, in.Outbox[0], in.Spawns[0], in.Timers[0])
-			return err
-		}
-	}},
+	onDead("Requeue", (*mongostore.Store).Requeue),
+	onDead("Discard", (*mongostore.Store).Discard),
 	{name: "Purge", prepare: func(s *scene) call {
 		s.stored()
 		for i := range 5 {
@@ -269,4 +261,19 @@ var executionWork = []operation{
 
 func executionOperations() (all []operation) {
 	return append(append(append(all, executionCommits...), executionWork...), executionReads...)
+}
+
+// onDead is an operation on a dead letter of each kind.
+func onDead(name string, do func(*mongostore.Store, context.Context, ...mongostore.Entry) (int, error)) operation {
+	return operation{name: name, prepare: func(s *scene) call {
+		in, sound, store := s.inspected(), s.executions(s.near), s.executions(s.far)
+		entries := []mongostore.Entry{in.Outbox[0], in.Spawns[0], in.Timers[0]}
+		for _, e := range entries {
+			s.must(sound.Bury(context.Background(), e, errFew))
+		}
+		return func(ctx context.Context) error {
+			_, err := do(store, ctx, entries...)
+			return err
+		}
+	}}
 }

@@ -73,7 +73,7 @@ var ofRoot = []Edit{
 	},
 	{
 		Rule: "claim of what was read before", File: "internal/document/claim.go",
-		Old: "return append(filter, r.owesOnly(owed, each)...), op(",
+		Old: "return append(filter, r.pendingIs(\"$eq\", read)...), op(",
 		New: "return filter, op(",
 	},
 	{

@@ -11,7 +11,7 @@
 //   - a damaged document: damagedfields_test.go for calls on it, damaged_test.go for work on many
 //     documents that meets it
 //   - a transaction or session of the caller: transactions_test.go
-//   - the limit of 16 MiB: size_test.go
+//   - the limit of 16 MiB: size_test.go; fulldocuments_test.go for delivery, batches_test.go for commands
 //   - numbers of other widths, as other languages write them: foreign_test.go
 //   - a commit that loses to another: conflict_test.go
 //   - an argument that makes no sense: badinput_test.go, and for Go types gotypes_test.go
@@ -69,6 +69,11 @@ var topics = map[string]func(*testing.T, *harness){
 	"RelayProcesses": exerciseRelayProcesses,
 	"DeadLetters":    exerciseDeadLetters,
 	"Stuck":          exerciseStuck,
+	"Discard":        exerciseDiscard,
+	"Rearm":          exerciseRearm,
+	"BuryInFlight":   exerciseBuryInFlight,
+	"Batches":        exerciseBatches,
+	"FullDocuments":  exerciseFullDocuments,
 
 	"List":    exerciseList,
 	"Labels":  exerciseLabels,
@@ -100,7 +105,7 @@ var topics = map[string]func(*testing.T, *harness){
 // onceOnly are the topics that have clients of their own, or are only large: they are the
 // same in a suite that runs once more with other client options.
 var onceOnly = []string{
-	"ClientOptions", "Access", "Size", "RelayProcesses",
+	"ClientOptions", "Access", "Size", "FullDocuments", "Batches", "RelayProcesses",
 	"Outcome", "OutcomeUnknown", "OutcomeOfOthers", "OutcomeOfRepeats", "OutcomeOfMany",
 }
 

@@ -36,6 +36,8 @@ var dueWorkTests = tests{
 		}
 		w.drain(t)
 	},
+
+	"IsDeliveredOnceWhateverOperatorsDo": testRelayModel,
 }
 
 // dueWorld is a store, and the leases that the test holds.
@@ -66,6 +68,7 @@ func (w *dueWorld) step(t *testing.T) string {
 		{"commit", w.commit}, {"commit", w.commit}, {"commit", w.commit}, {"claim", w.claim}, {"claim", w.claim}, {"complete", w.complete},
 		{"release", w.release}, {"retry", w.retry}, {"extend", w.extend}, {"bury", w.bury}, {"requeue", w.requeue}, {"ack", w.ack},
 		{"delete a timer", w.deleteTimer}, {"pass time", w.passTime}, {"damage", w.damage}, {"adopt", w.adopt}, {"due timers", w.dueTimers},
+		{"discard", w.discard}, {"bury without a lease", w.buryPending}, {"arm again", w.armAgain},
 	}
 	s := steps[w.rnd.IntN(len(steps))]
 	err := s.do(t)
@@ -168,6 +171,35 @@ func (w *dueWorld) requeue(t *testing.T) error {
 		}
 	}
 	return nil
+}
+
+func (w *dueWorld) discard(t *testing.T) error {
+	page, err := w.store.DeadLetters(t.Context(), mongostore.DeadLetterOptions{Limit: 1})
+	if err == nil && len(page.Items) > 0 {
+		_, err = w.store.Discard(t.Context(), page.Items[0].Entry)
+	}
+	return err
+}
+
+func (w *dueWorld) buryPending(t *testing.T) error {
+	entries, err := w.store.PendingOutbox(t.Context(), 1)
+	if err != nil || len(entries) == 0 {
+		return err
+	}
+	return w.store.Bury(t.Context(), entries[0], nil)
+}
+
+func (w *dueWorld) armAgain(t *testing.T) error {
+	return w.under(false, func(l *mongostore.Lease) error {
+		if len(l.Timers) == 0 {
+			return nil
+		}
+		_, err := w.store.Update(t.Context(), l.ExecutionID, &order{}, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
+			*ch = ackAndArmAgain(l.Timers[0])
+			return nil
+		})
+		return err
+	})
 }
 
 func (w *dueWorld) ack(t *testing.T) error {

@@ -93,6 +93,30 @@ var lockedTests = tests{
 		require.Equal(t, []string{"b-free"}, leasedIDs(leases))
 		require.Positive(t, requireShortWrites(t, sent, "a-locked"))
 	},
+
+	"DrainWaitsForAnExecutionThatATransactionHasLocked": func(t *testing.T, b *bundle) {
+		locked := b.create(t, "locked", emit("1"))
+		tx := b.begin(t)
+		_, err := b.store.Commit(tx, locked, mongostore.Changes{})
+		require.NoError(t, err)
+		b.cfg.OpTimeout = mongotest.Timeout
+		sent := b.recordCommands(t)
+		r := b.relay(t, &deliveries{}, mongostore.RelayConfig{})
+		drained := make(chan int, 1)
+		go func() {
+			n, err := r.Drain(t.Context())
+			assert.NoError(t, err)
+			drained <- n
+		}()
+		claimedAgain := func() bool { // after the batch and the execution by itself have timed out
+			names := sent.Names()
+			alone := slices.Index(names, "findAndModify")
+			return alone >= 0 && len(names) > alone+3
+		}
+		assert.Eventually(t, func() bool { return len(drained) > 0 || claimedAgain() }, mongotest.Timeout, 10*time.Millisecond)
+		tx.abort(t)
+		require.Equal(t, 1, <-drained)
+	},
 }
 
 // recordCommands replaces b.store by one whose commands are recorded.

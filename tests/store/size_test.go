@@ -158,8 +158,7 @@ var sizeTests = tests{
 	},
 
 	"BH-13_ADocumentWithoutRoomForALeaseStopsNobody": func(t *testing.T, b *bundle) {
-		b.create(t, "full", emit("x"))
-		b.clock.Advance(time.Second)
+		b.insert(t, d("_id", "full", "outbox", bson.A{d("seq", 1, "event", "1")}, "due_at", 1.0)) // has no field to spare
 		for _, id := range []string{"a", "z"} {
 			b.create(t, id, emit("x"))
 		}
@@ -188,8 +187,8 @@ var sizeTests = tests{
 		b.fillUp(t, "full", 100)
 		close(goOn)
 		require.NoError(t, <-done)
-		require.Equal(t, 2, got.what("retried"))
-		require.Equal(t, 1, got.what("lease_lost"))
+		require.Equal(t, 3, got.what("retried"))
+		require.Zero(t, got.what("lease_lost"))
 		require.NotZero(t, b.doc(t, "o-1").Lookup("lease", "cause").Type)
 		require.NotZero(t, b.doc(t, "o-2").Lookup("lease", "cause").Type)
 	},

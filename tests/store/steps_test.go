@@ -54,15 +54,20 @@ func (w *workflow) run(t *testing.T) *order {
 			return nil
 		},
 	}
-	r, err := w.store.NewRelay(handlers, mongostore.RelayConfig{Workers: 1, PollEvery: w.poll})
-	require.NoError(t, err)
-	stop := running(t, r)
-	require.Eventually(t, func() bool {
-		st, err := w.store.Stats(t.Context())
-		return err == nil && st.Pending == 0
-	}, mongotest.Timeout, 5*time.Millisecond, "something is owed still")
-	stop()
+	w.runUntilIdle(t, handlers, mongostore.RelayConfig{Workers: 1, PollEvery: w.poll})
 	return w.load(t, "o")
+}
+
+// runUntilIdle runs a relay until no entry is pending.
+func (b *bundle) runUntilIdle(t *testing.T, h mongostore.Handlers, cfg ...mongostore.RelayConfig) {
+	t.Helper()
+	r, err := b.store.NewRelay(h, append(cfg, mongostore.RelayConfig{})[0])
+	require.NoError(t, err)
+	defer running(t, r)()
+	require.Eventually(t, func() bool {
+		st, err := b.store.Stats(t.Context())
+		return err == nil && st.Pending == 0
+	}, mongotest.Timeout, 5*time.Millisecond, "entries are still pending")
 }
 
 func (w *workflow) step(ctx context.Context, e mongostore.OutboxEntry) error {
@@ -127,6 +132,24 @@ var stepTests = tests{
 		}
 		require.Equal(t, []string{"1", "2", "other", "3", "signal", "4"}, w.run(t).Notes)
 		require.Equal(t, []string{"1", "2", "3", "signal", "4"}, w.seen)
+	},
+
+	"UpdateSeesACancellationAfterAPause": func(t *testing.T, b *bundle) {
+		for _, pause := range []func(){func() { time.Sleep(20 * time.Millisecond) }, func() { b.clock.Advance(20 * time.Millisecond) }} {
+			w := newWorkflow(b)
+			w.then["1"] = func(context.Context, mongostore.OutboxEntry) {
+				w.otherwise(t, mongostore.Changes{}, func(o *order) { o.Status = "CANCELLED" })
+				pause()
+			}
+			var seen []string
+			w.fails = func(_ string, o *order) error {
+				seen = append(seen, o.Status)
+				return nil
+			}
+			o := w.run(t)
+			require.Equal(t, []string{"RUNNING", "CANCELLED", "CANCELLED", "CANCELLED"}, seen)
+			require.NoError(t, b.store.Delete(t.Context(), "o", o.Version))
+		}
 	},
 
 	"AnErrorThatAnotherWriterHasMendedIsNone": func(t *testing.T, b *bundle) {

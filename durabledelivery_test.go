@@ -1,0 +1,105 @@
+package mongostore_test
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
+)
+
+// journalTest is a standalone with the execution "o", which has one event.
+type journalTest struct {
+	admin    *mongo.Database
+	hasty    *mongostore.Store // does not wait for the journal
+	cfg      mongostore.Config
+	flushing atomic.Bool // the journal is written again
+	resumed  sync.WaitGroup
+}
+
+func newJournalTest(t *testing.T, node *mongotest.Node, database string) *journalTest {
+	j := &journalTest{admin: node.Client().Database("admin"), cfg: mongostore.Config{Database: database, Clock: &mongostoretest.Clock{}}}
+	j.hasty = newStore(t, node.Client(), database, mongostore.Config{Clock: j.cfg.Clock, WriteConcern: writeconcern.W1()})
+	_, err := newStore(t, node.Client(), database, j.cfg).Commit(t.Context(), newOrder("o"), mongostore.Changes{
+		Emits: []mongostore.Emit{{Event: "first"}}, Timers: []mongostore.TimerOp{{Path: "later", FireAt: time.Unix(4e9, 0)}},
+	})
+	require.NoError(t, err)
+	t.Cleanup(j.resumed.Wait)
+	return j
+}
+
+// emitUnjournaled commits an event that stays out of the journal for a while.
+func (j *journalTest) emitUnjournaled(t *testing.T) {
+	pause := func(mode string) {
+		command := bson.D{{Key: "configureFailPoint", Value: "pauseJournalFlusherBeforeFlush"}, {Key: "mode", Value: mode}}
+		assert.NoError(t, j.admin.RunCommand(context.Background(), command).Err())
+	}
+	pause("alwaysOn")
+	_, err := j.hasty.Update(t.Context(), "o", &order{}, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
+		ch.Emits = []mongostore.Emit{{Event: "unjournaled"}}
+		return nil
+	})
+	j.resumed.Go(func() {
+		time.Sleep(500 * time.Millisecond) // time for a wrong delivery; a slow machine can only hide one
+		j.flushing.Store(true)
+		pause("off")
+	})
+	assert.NoError(t, err)
+}
+
+// A standalone shows a commit before its journal has it, and loses it if it is killed then.
+func TestOnlyDurableEventsAreDelivered(t *testing.T) {
+	t.Parallel()
+	node := mongotest.Start(t, mongotest.Options{}).Node(0)
+
+	t.Run("ByARelayThatContinuesUnderItsLease", func(t *testing.T) {
+		j := newJournalTest(t, node, "continues")
+		store, err := mongostore.New(node.Client(), j.cfg)
+		require.NoError(t, err)
+		durable := make(chan bool, 1)
+		runRelay(t, eventRelay(t, store, func(ctx context.Context, e mongostore.OutboxEntry) error {
+			switch string(e.Event) {
+			case `"first"`:
+				defer j.emitUnjournaled(t)
+				_, err := store.Update(ctx, "o", &order{}, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
+					ch.Acks, ch.Emits = []mongostore.Entry{e}, []mongostore.Emit{{Event: "second"}}
+					return nil
+				})
+				return err
+			case `"unjournaled"`:
+				durable <- j.flushing.Load()
+			}
+			return nil
+		}))
+		require.True(t, <-durable)
+	})
+
+	t.Run("ByAClaimThatReadsItsLeaseBack", func(t *testing.T) {
+		j := newJournalTest(t, node, "claims")
+		proxy := mongotest.NewProxy(t, node.Addr())
+		var once sync.Once
+		proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "update" {
+				once.Do(func() { j.emitUnjournaled(t) })
+			}
+			return mongotest.Pass
+		})
+		store, err := mongostore.New(node.Client(mongotest.Through(proxy)), j.cfg)
+		require.NoError(t, err)
+		leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{LeaseFor: time.Hour})
+		require.NoError(t, err)
+		require.Len(t, leases, 1)
+		require.Len(t, leases[0].Outbox, 2)
+		require.True(t, j.flushing.Load())
+	})
+}

@@ -1,0 +1,45 @@
+package mongostore
+
+import (
+	"context"
+	"time"
+
+	"github.com/execstore/mongostore/internal/document"
+)
+
+// A user's open transaction blocks every write to its execution, and with it the other executions
+// in the same command. A relay's batched writes therefore time out early, and the executions are
+// then written one by one. What is early depends on how long the server takes for any write.
+
+// lockWait is how long such a write waits for a lock.
+const lockWait = time.Second
+
+// lockTimeout is the timeout of a write that a transaction may block.
+func (s *Store) lockTimeout() time.Duration {
+	return min(s.cfg.OpTimeout, lockWait+2*time.Duration(s.writeLatency.Load()))
+}
+
+// withLockTimeout runs such a write.
+func (s *Store) withLockTimeout(ctx context.Context, write func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, s.lockTimeout())
+	defer cancel()
+	return s.measure(ctx, write)
+}
+
+// awaitWrites waits until all earlier writes are as durable as Config.WriteConcern asks. No
+// transaction can block it, so it also shows how slow the server is.
+func (s *Store) awaitWrites(ctx context.Context) error {
+	return s.measure(ctx, func(ctx context.Context) error {
+		_, err := s.touch(ctx, document.ByID(""), "") // matches nothing
+		return err
+	})
+}
+
+func (s *Store) measure(ctx context.Context, write func(context.Context) error) error {
+	start := time.Now()
+	err := write(ctx)
+	if err == nil {
+		s.writeLatency.Store(int64(time.Since(start)))
+	}
+	return err
+}

@@ -1,0 +1,141 @@
+package mongostore_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// TestSlowServer uses the default settings on a server with a round trip of 300 ms and writes of 2 s.
+func TestSlowServer(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for slow writes")
+	node := mongotest.Start(t, mongotest.Options{ReplicaSet: true}).Node(0)
+	mongotest.FailCommand(t, node.Client(), mongotest.FailPoint{
+		Commands: []string{"insert", "update", "findAndModify"}, AppName: "slow", Block: 2 * time.Second,
+	})
+	var scenarios sync.WaitGroup // they only wait, so they need no slots of -parallel
+	for name, scenario := range map[string]func(t *testing.T, fast, slow *mongostore.Store, proxy *mongotest.Proxy){
+		"Drain": drainsSlowly, "Run": runsSlowly, "CancelledTimer": repairsSlowly, "LostReply": resolvesSlowly,
+	} {
+		scenarios.Go(func() {
+			t.Run(name, func(t *testing.T) {
+				fast := newStore(t, node.Client(), name, mongostore.Config{})
+				proxy := mongotest.NewProxy(t, node.Addr())
+				proxy.OnReply(mongotest.Always(mongotest.Delay(300 * time.Millisecond)))
+				proxy.ShowHousekeeping(true)
+				slow, err := mongostore.New(node.Client(mongotest.Through(proxy).SetAppName("slow").SetRetryWrites(false)), mongostore.Config{Database: name})
+				require.NoError(t, err)
+				scenario(t, fast, slow, proxy)
+			})
+		})
+	}
+	scenarios.Wait()
+}
+
+// commitEvents makes n executions with one event each.
+func commitEvents(t *testing.T, store *mongostore.Store, n int) {
+	t.Helper()
+	for i := range n {
+		_, err := store.Commit(t.Context(), newOrder(fmt.Sprint("o-", i)), mongostore.Changes{Emits: []mongostore.Emit{{Event: i}}})
+		require.NoError(t, err)
+	}
+}
+
+// eventRelay makes a relay with default settings that delivers events to handle.
+func eventRelay(t *testing.T, store *mongostore.Store, handle func(context.Context, mongostore.OutboxEntry) error) *mongostore.Relay {
+	t.Helper()
+	relay, err := store.NewRelay(mongostore.Handlers{
+		Outbox: handle,
+		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return nil },
+		Timer:  func(context.Context, mongostore.Timer) error { return nil },
+	}, mongostore.RelayConfig{})
+	require.NoError(t, err)
+	return relay
+}
+
+// runRelay runs a relay until the test ends.
+func runRelay(t *testing.T, relay *mongostore.Relay) {
+	ended := make(chan error, 1)
+	go func() { ended <- relay.Run(t.Context()) }()
+	t.Cleanup(func() { assert.NoError(t, <-ended) })
+}
+
+func accept(context.Context, mongostore.OutboxEntry) error { return nil }
+
+func drainsSlowly(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
+	commitEvents(t, fast, 3)
+	n, err := eventRelay(t, slow, accept).Drain(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, 3, n)
+}
+
+func runsSlowly(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
+	commitEvents(t, fast, 3)
+	runRelay(t, eventRelay(t, slow, accept))
+	require.Eventually(t, func() bool {
+		stats, err := fast.Stats(t.Context())
+		return err == nil && stats.Pending == 0
+	}, time.Minute, 100*time.Millisecond)
+}
+
+func repairsSlowly(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
+	o := newOrder("o")
+	for _, op := range []mongostore.TimerOp{{Path: "p", FireAt: time.Unix(1, 0)}, {Path: "p", Cancel: true}} {
+		_, err := fast.Commit(t.Context(), o, mongostore.Changes{Timers: []mongostore.TimerOp{op}})
+		require.NoError(t, err)
+	}
+	leases, err := slow.Claim(t.Context(), mongostore.ClaimOptions{})
+	require.NoError(t, err)
+	require.Empty(t, leases)
+}
+
+func resolvesSlowly(t *testing.T, _, slow *mongostore.Store, proxy *mongotest.Proxy) {
+	proxy.OnReply(mongotest.Once(mongotest.Cut, "insert"))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	_, err := slow.Commit(ctx, newOrder("o"), mongostore.Changes{})
+	require.NoError(t, err)
+}
+
+// The server reads and answers every command, except the writes that take a lease.
+func TestAClaimThatTimesOutIsAnError(t *testing.T) {
+	t.Parallel()
+	server := mongotest.Standalone(t)
+	client, database := server.Database(t)
+	commitEvents(t, newStore(t, client, database, mongostore.Config{}), 3)
+	proxy := mongotest.NewProxy(t, server.Addr(t))
+	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		if m.Command == "findAndModify" || m.Command == "update" && !slices.Equal(lookupKeys(m.Request, "updates", "0", "q"), []string{"_id"}) {
+			return mongotest.Drop
+		}
+		return mongotest.Pass
+	})
+	store, err := mongostore.New(server.Client(t, mongotest.Through(proxy)), mongostore.Config{Database: database, OpTimeout: 500 * time.Millisecond})
+	require.NoError(t, err)
+	_, err = store.Claim(t.Context(), mongostore.ClaimOptions{})
+	require.True(t, mongo.IsTimeout(err), "Claim: %v", err)
+	_, err = eventRelay(t, store, accept).Drain(t.Context())
+	require.True(t, mongo.IsTimeout(err), "Drain: %v", err)
+}
+
+// lookupKeys gives the keys of a document within a command.
+func lookupKeys(command bson.Raw, path ...string) (keys []string) {
+	doc, _ := command.Lookup(path...).DocumentOK()
+	elements, _ := doc.Elements()
+	for _, e := range elements {
+		keys = append(keys, e.Key())
+	}
+	return keys
+}

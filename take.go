@@ -1,0 +1,304 @@
+package mongostore
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/batch"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/runner"
+)
+
+// The writes of a claim, which put a lease on the executions that claim.go has selected.
+
+// unclaimedError is the error of a claim's write that timed out or lost its connection, and took no
+// lease. The execution may still be due.
+type unclaimedError struct{ error }
+
+func (e unclaimedError) Unwrap() error { return e.error }
+
+func isUnclaimed(err error) bool { return errors.As(err, new(unclaimedError)) }
+
+// gravest gives the first error that is no unclaimedError, else the first that is one.
+func gravest(errs ...error) error {
+	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil && !isUnclaimed(err) }); i >= 0 {
+		return errs[i]
+	}
+	return cmp.Or(errs...)
+}
+
+// takeSome claims as many candidates as fit one command, and gives those that it got in their order.
+func (s *Store) takeSome(ctx context.Context, owing []candidate, until float64) (leases []*Lease, err error) {
+	if len(owing) == 0 {
+		return nil, nil
+	}
+	var read, rest []*Lease
+	place := make(map[string]int, len(owing))
+	size := func(c candidate) int { return idSize(c.ExecutionID) + quickEntries*document.SeqSize }
+	for i, c := range batch.Split(owing, size)[0] {
+		place[c.ExecutionID] = i
+		if c.read && !document.HeldLong(s.now(), until) {
+			read = append(read, c.Lease)
+		} else {
+			rest = append(rest, c.Lease)
+		}
+	}
+	if len(read) > 0 {
+		leases, err = s.takeRead(ctx, read, until)
+	}
+	if (err == nil || isUnclaimed(err)) && len(rest) > 0 {
+		more, failed := s.take(ctx, rest, until)
+		leases, err = append(leases, more...), gravest(err, failed)
+	}
+	slices.SortFunc(leases, func(a, b *Lease) int { return place[a.ExecutionID] - place[b.ExecutionID] })
+	return leases, err
+}
+
+// idSize is about how many bytes an execution's ID, and a token, take in a list.
+func idSize(id string) int { return len(id) + 64 }
+
+func executionIDs(leases []*Lease) []string {
+	ids := make([]string, len(leases))
+	for i, l := range leases {
+		ids[i] = l.ExecutionID
+	}
+	return ids
+}
+
+// takeRead claims executions whose pending entries were all read. Where none has changed since, the
+// leases carry what was read.
+func (s *Store) takeRead(ctx context.Context, read []*Lease, until float64) ([]*Lease, error) {
+	var entries document.EntrySet
+	for _, l := range read {
+		entries.Add(l.ExecutionID, keysOf(l.entries()))
+	}
+	token := rand.Text()
+	filter, update := s.rules.TakeRead(&entries, s.now(), until, token)
+	taken, err := s.updateUnlessLocked(ctx, filter, update)
+	if err != nil {
+		return s.readBack(ctx, read, token, until, err)
+	}
+	if taken < len(read) {
+		s.aside.Store(claimsAside)
+		return s.readBack(ctx, read, token, until, nil)
+	}
+	for _, l := range read {
+		l.Token, l.Until, l.Attempt = token, document.Time(until), 1
+		l.sign()
+	}
+	return read, nil
+}
+
+// take claims those of the candidates that are still free, whatever is pending in them.
+func (s *Store) take(ctx context.Context, candidates []*Lease, until float64) ([]*Lease, error) {
+	token, now := rand.Text(), s.now()
+	filter := append(document.AnyID(executionIDs(candidates)), document.Free(now)...)
+	taken, err := s.updateUnlessLocked(ctx, filter, s.rules.Take(now, until, token, document.FullLease))
+	if err == nil && taken == 0 {
+		return nil, nil
+	}
+	return s.readBack(ctx, candidates, token, until, err)
+}
+
+// updateUnlessLocked updates executions that a filter names by their IDs.
+func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update any) (modified int, err error) {
+	err = s.withLockTimeout(ctx, func(ctx context.Context) error {
+		res, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID))
+		if err == nil {
+			modified = int(res.ModifiedCount)
+		}
+		return err
+	})
+	return modified, err
+}
+
+// readBack reads what a claim that ended with cause, or with none, has taken: only the documents show
+// who holds them. It tries the other candidates again if one of them may have failed the batch.
+func (s *Store) readBack(ctx context.Context, candidates []*Lease, token string, until float64, cause error) ([]*Lease, error) {
+	timeout := s.lockTimeout()
+	switch {
+	case cause != nil && !isOpen(cause) && !isFull(cause):
+		return nil, cause
+	case isOpen(cause):
+		if err := s.awaitWrites(ctx); err != nil { // else a lease that was taken may not be seen yet
+			return nil, err
+		}
+	}
+	docs, err := s.readLeased(ctx, token, candidates...)
+	if err != nil {
+		return nil, err
+	}
+	leases := s.leases(ctx, docs, executionIDs(candidates), s.now())
+	if cause == nil {
+		return leases, nil
+	}
+	var more []*Lease
+	switch rest := without(candidates, leases); {
+	case len(rest) == 0:
+	case mongo.IsTimeout(cause) && s.lockTimeout() >= 2*timeout: // the server is slow for all writes
+		more, err = s.take(ctx, rest, until)
+	case mongo.IsTimeout(cause) || isFull(cause):
+		more, err = s.takeEach(ctx, rest, until)
+	default:
+		err = unclaimedError{cause}
+	}
+	return append(leases, more...), err
+}
+
+// without gives the candidates whose executions are not among those taken.
+func without(candidates, taken []*Lease) []*Lease {
+	ids := make(map[string]bool, len(taken))
+	for _, l := range taken {
+		ids[l.ExecutionID] = true
+	}
+	return slices.DeleteFunc(slices.Clone(candidates), func(l *Lease) bool { return ids[l.ExecutionID] })
+}
+
+// readLeased reads those of some executions that a token holds, and waits until what it read is durable:
+// a standalone shows a commit before its journal has it. The versions in known are durable already.
+func (s *Store) readLeased(ctx context.Context, token string, known ...*Lease) ([]bson.Raw, error) {
+	docs, err := s.find(ctx, document.Leased(executionIDs(known), token))
+	if err != nil {
+		return nil, err
+	}
+	durable := make(map[string]int64, len(known))
+	for _, l := range known {
+		durable[l.ExecutionID] = l.version
+	}
+	var newer []int
+	for i, doc := range docs {
+		if r := document.ReadFound(doc); r.Version() != durable[r.ID] {
+			newer = append(newer, i)
+		}
+	}
+	errs := make([]error, len(newer))
+	runner.SideBySide(len(newer), func(i int) {
+		doc := docs[newer[i]]
+		var still bool
+		if still, errs[i] = s.touch(ctx, document.StillCommitted(doc), document.ReadFound(doc).ID); !still {
+			docs[newer[i]] = nil
+		}
+	})
+	return slices.DeleteFunc(docs, func(doc bson.Raw) bool { return doc == nil }), cmp.Or(errs...)
+}
+
+// isFull reports an update that the server refused because the document would pass 16 MiB.
+func isFull(err error) bool {
+	return mongoerr.HasCode(err, mongoerr.ObjectTooLarge, mongoerr.UpdateTooLarge)
+}
+
+// takeEach claims one by one, concurrently, what a batch did not: one of its documents has no space for a
+// lease, or is locked by a user's transaction.
+func (s *Store) takeEach(ctx context.Context, candidates []*Lease, until float64) ([]*Lease, error) {
+	leases, errs := make([]*Lease, len(candidates)), make([]error, len(candidates))
+	runner.SideBySide(len(candidates), func(i int) { leases[i], errs[i] = s.claimOne(ctx, candidates[i].ExecutionID, until) })
+	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), gravest(errs...)
+}
+
+// claimOne claims one execution if it is due and free; nil: it is not. A full document gets a smaller
+// lease. One without space for the smallest is postponed.
+func (s *Store) claimOne(ctx context.Context, id string, until float64) (*Lease, error) {
+	const shortToken, postponement = 8, 60 // characters; seconds
+	l, err := s.takeOne(ctx, id, rand.Text(), until, document.FullLease)
+	for size := document.CompactLease; isFull(err) && size <= document.MinimalLease; size++ {
+		s.seldom.Warn("mongostore: the document has no space for an ordinary lease, trying a smaller one", "execution", id)
+		l, err = s.takeOne(ctx, id, rand.Text()[:shortToken], until, size)
+	}
+	if isFull(err) {
+		s.reportDamage(&DamagedError{ExecutionID: id, Field: "lease", Reason: "does not fit a document of 16 MiB; acknowledge an entry or commit a smaller snapshot", cause: err})
+		_, err = s.updateTwice(ctx, document.ByID(id), document.DueAgain(s.now()+postponement))
+	}
+	return l, err
+}
+
+// takeOne claims one execution in one round trip.
+func (s *Store) takeOne(ctx context.Context, id, token string, until float64, size document.LeaseSize) (*Lease, error) {
+	now := s.now()
+	var doc bson.Raw
+	err := s.withLockTimeout(ctx, func(ctx context.Context) (err error) {
+		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), document.Free(now)...), s.rules.Take(now, until, token, size),
+			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.WorkFields)).Raw()
+		return err
+	})
+	switch {
+	case errors.Is(err, mongo.ErrNoDocuments):
+		return nil, nil
+	case mayHaveLanded(err) && !isFull(err):
+		if doc, err = s.readTaken(ctx, id, token, err); err != nil {
+			return nil, err
+		}
+	case err != nil:
+		return nil, err
+	}
+	if document.LeaseOf(doc).Token != token {
+		return nil, nil // nothing was pending
+	}
+	if leases := s.leases(ctx, []bson.Raw{doc}, []string{id}, now); len(leases) > 0 {
+		leases[0].single = true
+		return leases[0], nil
+	}
+	return nil, nil
+}
+
+// readTaken reads what a claim of one execution has leased though it ended with cause. If that is
+// nothing, it returns the cause.
+func (s *Store) readTaken(ctx context.Context, id, token string, cause error) (bson.Raw, error) {
+	if err := s.awaitWrites(ctx); err != nil {
+		return nil, err
+	}
+	docs, err := s.readLeased(ctx, token, &Lease{ExecutionID: id})
+	switch {
+	case err != nil:
+		return nil, err
+	case len(docs) > 0:
+		return docs[0], nil
+	case isOpen(cause):
+		return nil, unclaimedError{cause}
+	}
+	return nil, cause
+}
+
+// leases reads what was claimed, in the order of ids.
+func (s *Store) leases(ctx context.Context, docs []bson.Raw, ids []string, now float64) (leases []*Lease) {
+	byID := make(map[string]bson.Raw, len(docs))
+	for _, doc := range docs {
+		id, _ := doc.Lookup("_id").StringValueOK()
+		byID[id] = doc
+	}
+	for _, id := range ids {
+		doc, ok := byID[id]
+		if !ok {
+			continue
+		}
+		l, misfits := s.lease(id, doc, now)
+		if len(misfits) == 0 || s.setAside(ctx, l, misfits) {
+			leases = append(leases, l)
+		}
+	}
+	return leases
+}
+
+// setAside buries what cannot be read, and reports whether l is still worth having. What goes wrong
+// with one document must not cost the others of the batch their leases.
+func (s *Store) setAside(ctx context.Context, l *Lease, misfits []document.Misfit) bool {
+	err := s.buryMisfits(ctx, l, misfits)
+	switch {
+	case err != nil:
+		s.cfg.Logger.Warn("mongostore: what cannot be read cannot be buried either", "execution", l.ExecutionID, "error", err)
+		_ = s.Retry(ctx, l, time.Minute, err) // else the lease runs out
+		return false
+	case len(l.entries()) == 0:
+		_ = s.Complete(ctx, l) // the same
+		return false
+	}
+	return true
+}

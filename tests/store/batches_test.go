@@ -1,0 +1,150 @@
+package store_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseBatches: executions that share a command do not affect each other.
+func exerciseBatches(t *testing.T, h *harness) {
+	run(t, h.withIndexes, batchTests)
+}
+
+// restoreCounters sets the counters back, as an older backup does, and replaces b.store by a
+// process that started after that.
+func (b *bundle) restoreCounters(t *testing.T, n int64) {
+	t.Helper()
+	b.byHand = true
+	_, err := b.counters.UpdateMany(t.Context(), d("_id", d("$in", []string{"outbox", "spawn"})), d("$set", d("n", n), "$unset", d("by", "")))
+	assertNoError(t, err)
+	b.store = b.with(t, func(*mongostore.Config) {})
+}
+
+// proxied gives another store on the same database, behind a proxy.
+func (b *bundle) proxied(t *testing.T, change func(*mongostore.Config)) (*mongostore.Store, *mongotest.Proxy) {
+	t.Helper()
+	proxy := mongotest.NewProxy(t, b.server.Addr(t))
+	return b.on(t, b.server.Client(t, append(slices.Clip(b.opts), mongotest.Through(proxy))...), change), proxy
+}
+
+// requireAckMatchesOneExecution lets b get the sequence number of a's entry while one claim holds
+// both, and lets one command ack both.
+func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, beside mongostore.Changes) {
+	withTimers := entry
+	withTimers.Timers = beside.Timers
+	for _, id := range []string{"first", "b", "a"} {
+		b.create(t, id, withTimers)
+		b.clock.Advance(time.Second)
+	}
+	store, proxy := b.proxied(t, func(*mongostore.Config) {})
+	var got deliveries
+	queued := make(chan struct{})
+	got.fail = func(e mongostore.Entry, _ int) error {
+		switch len(got.list()) {
+		case 1: // a slow first ack lets the next two share a command
+			proxy.OnRequest(mongotest.Once(mongotest.Hold(queued), "update"))
+		case 2:
+			assert.Eventually(t, func() bool { return proxy.Requests().Held == 1 }, mongotest.Timeout, time.Millisecond)
+			b.restoreCounters(t, 2)
+			return b.apply(t.Context(), "b", entry)
+		case 4:
+			close(queued)
+		}
+		return nil
+	}
+	b.create(t, "last", emit("x"))
+	r, err := store.NewRelay(got.handlers(), mongostore.RelayConfig{Workers: 1})
+	require.NoError(t, err)
+	require.Equal(t, 5, drain(t, r), "%v", got.list())
+}
+
+// longIDs gives ids that exceed the size of a command together.
+func longIDs() []string {
+	return numbered(filler(mebibyte/2), 36)
+}
+
+var batchTests = tests{
+	"AnAckMatchesNoEventOfAnotherExecution": func(t *testing.T, b *bundle) {
+		requireAckMatchesOneExecution(t, b, emit("x"), mongostore.Changes{})
+	},
+
+	"AnAckMatchesNoEventOfAnotherExecutionBesideATimer": func(t *testing.T, b *bundle) {
+		requireAckMatchesOneExecution(t, b, emit("x"), arms(arm("later", 4e9)))
+	},
+
+	"AnAckMatchesNoSpawnOfAnotherExecution": func(t *testing.T, b *bundle) {
+		requireAckMatchesOneExecution(t, b, entryKinds["Spawn"](b), mongostore.Changes{})
+	},
+
+	"AClaimMatchesNoEntryOfAnotherExecution": func(t *testing.T, b *bundle) {
+		b.create(t, "b", emit("old"))
+		b.clock.Advance(time.Second)
+		b.create(t, "a", emit("x"))
+		store, proxy := b.proxied(t, func(*mongostore.Config) {})
+		var once sync.Once
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "update" { // between the claim's read and its write
+				once.Do(func() {
+					b.restoreCounters(t, 1)
+					assert.NoError(t, b.apply(t.Context(), "b", mongostore.Changes{
+						Acks: []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: "b", Seq: 1}}, Emits: emit("new").Emits,
+					}))
+				})
+			}
+			return mongotest.Pass
+		})
+		leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
+		require.NoError(t, err)
+		leases = append(leases, b.claim(t, 0)...)
+		require.Equal(t, []string{"a", "b"}, slices.Sorted(slices.Values(leasedIDs(leases))))
+		for _, l := range leases {
+			require.Equal(t, []int64{2}, outboxSeqs(l.Outbox), l.ExecutionID)
+		}
+	},
+
+	"LongIDsAreClaimedAndAcked": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "stores 36 MiB")
+		b.byHand = true
+		for i, id := range longIDs() {
+			b.insert(t, d("_id", id, "outbox", []any{d("seq", i+1, "event", "1")}, "timers", d(), "due_at", 1.0))
+		}
+		r, err := b.store.NewRelay(handleAll(func(context.Context, mongostore.Entry) error { return nil }), mongostore.RelayConfig{Batch: 100})
+		require.NoError(t, err)
+		require.Equal(t, len(longIDs()), drain(t, r))
+	},
+
+	"LongIDsThatOnlyLookDueAreRepaired": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "stores 36 MiB")
+		for _, id := range longIDs() {
+			b.insert(t, d("_id", id, "due_at", 1.0, "timer_at", 1.0))
+		}
+		require.Empty(t, b.due(t, 2, 100))
+		stale, err := b.executions.CountDocuments(t.Context(), d("timer_at", 1.0))
+		require.NoError(t, err)
+		require.Zero(t, stale)
+		require.Empty(t, b.claim(t, 100))
+	},
+
+	"LongTimerPathsAreAcked": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "stores 12 MiB")
+		var ch mongostore.Changes
+		for i := range 24 {
+			ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: fmt.Sprint("$", i, filler(mebibyte/2)), FireAt: b.clock.Now()})
+		}
+		b.create(t, "o", ch)
+		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), 0, errors.New("not now")))
+		require.NoError(t, b.store.Complete(t.Context(), b.claimOnly(t)))
+		require.Less(t, len(timersOf(t, b.doc(t, "o"))), len(ch.Timers))
+	},
+}

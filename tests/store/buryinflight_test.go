@@ -1,0 +1,167 @@
+package store_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+)
+
+// exerciseBuryInFlight: an entry that is buried while its handler runs takes effect once.
+func exerciseBuryInFlight(t *testing.T, h *harness) {
+	for kind, create := range entryKinds {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			run(t, func(t *testing.T) *bundle {
+				b := h.withIndexes(t)
+				b.create(t, "o", create(b))
+				return b
+			}, buryInFlightTests)
+		})
+	}
+}
+
+// entryKinds are changes that make one entry due.
+var entryKinds = map[string]func(b *bundle) mongostore.Changes{
+	"Event": func(*bundle) mongostore.Changes { return emit("pay") },
+	"Spawn": func(*bundle) mongostore.Changes {
+		return mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}}
+	},
+	"Timer": func(b *bundle) mongostore.Changes {
+		return arms(mongostore.TimerOp{Path: "$a.b", FireAt: b.clock.Now()})
+	},
+}
+
+// handleAll gives handlers that treat all kinds of entries alike.
+func handleAll(handle func(context.Context, mongostore.Entry) error) mongostore.Handlers {
+	return mongostore.Handlers{
+		Outbox: func(ctx context.Context, e mongostore.OutboxEntry) error { return handle(ctx, e) },
+		Spawn:  func(ctx context.Context, e mongostore.SpawnEntry) error { return handle(ctx, e) },
+		Timer:  func(ctx context.Context, e mongostore.Timer) error { return handle(ctx, e) },
+	}
+}
+
+func entriesOf(l *mongostore.Lease) (all []mongostore.Entry) {
+	for _, e := range l.Spawns {
+		all = append(all, e)
+	}
+	for _, e := range l.Outbox {
+		all = append(all, e)
+	}
+	for _, e := range l.Timers {
+		all = append(all, e)
+	}
+	return all
+}
+
+// ack is AckOutbox, AckSpawn or DeleteTimer.
+func (b *bundle) ack(ctx context.Context, e mongostore.Entry) error {
+	switch e := e.(type) {
+	case mongostore.OutboxEntry:
+		return b.store.AckOutbox(ctx, e)
+	case mongostore.SpawnEntry:
+		return b.store.AckSpawn(ctx, e)
+	}
+	return b.store.DeleteTimer(ctx, e.(mongostore.Timer))
+}
+
+// deadAfter drains with a handler, and counts the dead letters that are left.
+func (b *bundle) deadAfter(t *testing.T, handle func(context.Context, mongostore.Entry) error) int {
+	t.Helper()
+	r, err := b.store.NewRelay(handleAll(handle), mongostore.RelayConfig{})
+	require.NoError(t, err)
+	require.Equal(t, 1, drain(t, r))
+	return len(b.inspect(t, "o").Dead)
+}
+
+// buryAsOperator buries an entry as the command does: without the lease.
+func (b *bundle) buryAsOperator(t *testing.T, e mongostore.Entry) error {
+	return b.store.Bury(t.Context(), withoutToken(e), errors.New("by an operator"))
+}
+
+var buryInFlightTests = tests{
+	"TheHandlersCommitRemovesTheLetter": func(t *testing.T, b *bundle) {
+		var entry mongostore.Entry
+		require.Zero(t, b.deadAfter(t, func(ctx context.Context, e mongostore.Entry) error {
+			entry = e
+			return errors.Join(b.buryAsOperator(t, e), b.apply(ctx, "o", acks(e)))
+		}))
+		n, err := b.store.Requeue(t.Context(), entry)
+		require.NoError(t, err)
+		require.Zero(t, n)
+	},
+
+	"ACommitRemovesOnlyTheLettersThatItAcks": func(t *testing.T, b *bundle) {
+		e := b.pending(t)
+		require.NoError(t, b.buryAsOperator(t, e))
+		for _, create := range entryKinds {
+			ch := create(b)
+			for i := range ch.Timers {
+				ch.Timers[i].FireAt = ch.Timers[i].FireAt.Add(-time.Second)
+			}
+			require.NoError(t, b.apply(t.Context(), "o", ch))
+			require.NoError(t, b.buryAsOperator(t, b.pending(t)))
+		}
+		require.NoError(t, b.apply(t.Context(), "o", mongostore.Changes{Acks: []mongostore.Entry{e}, Emits: emit("next").Emits}))
+		in := b.inspect(t, "o")
+		require.Len(t, in.Outbox, 1)
+		require.Len(t, in.Dead, len(entryKinds))
+		for _, letter := range in.Dead {
+			require.NotEqual(t, e.EntryID(), letter.Entry.EntryID())
+		}
+	},
+
+	"TheHandlersSuccessRemovesTheLetter": func(t *testing.T, b *bundle) {
+		require.Zero(t, b.deadAfter(t, func(_ context.Context, e mongostore.Entry) error { return b.buryAsOperator(t, e) }))
+	},
+
+	"TheHoldersAckRemovesTheLetter": func(t *testing.T, b *bundle) {
+		e := entriesOf(b.claimOnly(t))[0]
+		require.NoError(t, b.buryAsOperator(t, e))
+		require.NoError(t, b.ack(t.Context(), withoutToken(e)))
+		require.Len(t, b.inspect(t, "o").Dead, 1, "an ack without a lease leaves it")
+		require.NoError(t, b.ack(t.Context(), e))
+		require.Empty(t, b.inspect(t, "o").Dead)
+	},
+
+	"TheHandlersOwnBurialStays": func(t *testing.T, b *bundle) {
+		require.Equal(t, 1, b.deadAfter(t, func(ctx context.Context, e mongostore.Entry) error {
+			return b.store.Bury(ctx, withoutToken(e), nil)
+		}))
+	},
+
+	"ARequeueOfTheHandlersOwnBurialIsDelivered": func(t *testing.T, b *bundle) {
+		calls := 0
+		r, err := b.store.NewRelay(handleAll(func(ctx context.Context, e mongostore.Entry) error {
+			if calls++; calls > 1 {
+				return nil
+			}
+			buried := b.store.Bury(ctx, e, nil)
+			_, err := b.store.Requeue(t.Context(), e)
+			return errors.Join(buried, err)
+		}), mongostore.RelayConfig{})
+		require.NoError(t, err)
+		drain(t, r)
+		require.Equal(t, 2, calls)
+	},
+
+	"TheLetterStaysIfTheHolderBuriesItToo": func(t *testing.T, b *bundle) {
+		l := b.claimOnly(t)
+		require.NoError(t, b.buryAsOperator(t, entriesOf(l)[0]))
+		require.NoError(t, b.store.Bury(t.Context(), entriesOf(l)[0], nil))
+		require.NoError(t, b.store.Complete(t.Context(), l))
+		require.Len(t, b.inspect(t, "o").Dead, 1)
+	},
+
+	"TheLetterStaysIfTheHandlerFails": func(t *testing.T, b *bundle) {
+		l := b.claimOnly(t)
+		require.NoError(t, b.buryAsOperator(t, entriesOf(l)[0]))
+		require.NoError(t, b.store.Retry(t.Context(), l, 0, nil))
+		require.Len(t, b.inspect(t, "o").Dead, 1)
+		b.unset(t, "o", "lease")
+	},
+}

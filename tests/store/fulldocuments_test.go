@@ -1,0 +1,87 @@
+package store_test
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseFullDocuments: a document without space for a lease drains without an operator.
+func exerciseFullDocuments(t *testing.T, h *harness) {
+	run(t, h.bundle, fullDocumentTests)
+}
+
+const backlog = 41
+
+// requireDrained checks that the backlog is gone, and that the execution still loads and commits.
+func (b *bundle) requireDrained(t *testing.T, id string) {
+	t.Helper()
+	require.Empty(t, b.inspect(t, id).Outbox)
+	require.Empty(t, b.damage.take())
+	b.unset(t, id, "pad")
+	b.commit(t, b.load(t, id), oneOfEach("after"))
+}
+
+var fullDocumentTests = tests{
+	"DrainAfterAnOutageOfTheReceiver": func(t *testing.T, b *bundle) {
+		b.create(t, "full", emit(make([]any, backlog)...))
+		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), time.Minute, errors.New("down")))
+		b.fillUp(t, "full", 0)
+		b.clock.Advance(time.Minute)
+		require.Equal(t, backlog, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{})))
+		b.requireDrained(t, "full")
+	},
+
+	"DrainAfterAnOutageOfTheRelays": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes 16 MiB many times")
+		o := newOrder("full")
+		o.ParentID, o.ActivePath = "parent", "Pay.Wait"
+		ch := oneOfEach("e")
+		ch.Emits, ch.Spawns, ch.Timers = emit(make([]any, backlog)...).Emits, nil, []mongostore.TimerOp{arm("later", 4e9)}
+		b.commit(t, o, ch)
+		b.fillUp(t, "full", 0)
+		require.Equal(t, backlog, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{})))
+		b.requireDrained(t, "full")
+		require.Equal(t, []int64{0, 1}, indexes(t, b.doc(t, "full")))
+	},
+
+	"BackOffWhileTheOutageLasts": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes 16 MiB many times")
+		b.create(t, "full", emit(make([]any, backlog)...))
+		b.fillUp(t, "full", 20)
+		got := deliveries{fail: func(_ mongostore.Entry, _ int) error { return errors.New(filler(1000)) }}
+		r := b.relay(t, &got, mongostore.RelayConfig{})
+		for attempt := 1; attempt <= 2; attempt++ {
+			require.Zero(t, drain(t, r))
+			require.Equal(t, attempt, got.what("retried"))
+			b.clock.Advance(time.Minute)
+		}
+		require.Zero(t, got.what("lease_lost"))
+		got.fail = nil
+		require.Equal(t, backlog, drain(t, r))
+		b.requireDrained(t, "full")
+	},
+
+	"DrainPastAnEntryWithoutSpaceForItsDeadLetter": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes 16 MiB many times")
+		b.create(t, "full", emit(make([]any, backlog)...))
+		b.fillUp(t, "full", 0)
+		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
+			if e.EntryID() == "outbox:full:1" {
+				return mongostore.Permanent(errors.New("rejected"))
+			}
+			return nil
+		}}
+		r := b.relay(t, &got, mongostore.RelayConfig{})
+		require.Equal(t, backlog-1, drain(t, r))
+		b.clock.Advance(time.Minute)
+		require.Zero(t, drain(t, r))
+		require.Len(t, b.inspect(t, "full").Dead, 1)
+		b.requireDrained(t, "full")
+	},
+}
