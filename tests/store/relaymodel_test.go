@@ -106,8 +106,10 @@ func (m *relayModel) handle(ctx context.Context, e mongostore.Entry) error {
 	case m.quiet || choice < 5:
 		m.accountOf(e).succeeded++
 		return nil
-	case choice < 8:
+	case choice < 6:
 		return m.consume(ctx, e)
+	case choice < 8:
+		return errors.Join(m.consume(ctx, e), mongostore.RetryAfter(time.Second, errors.New("after the commit")))
 	case choice < 9:
 		return mongostore.RetryAfter(time.Second, errors.New("not now"))
 	}
