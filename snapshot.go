@@ -103,13 +103,13 @@ func (s *Store) snapshot(ctx context.Context, h *Header, exe Execution) ([]byte,
 	if kept == nil {
 		return data, nil
 	}
+	return lossless.Merge(kept.text, data, mergeType(exe)), nil
+}
+
+func mergeType(exe Execution) lossless.Type {
 	_, encodes := exe.(json.Marshaler)
 	_, decodes := exe.(json.Unmarshaler)
-	return lossless.Merge(kept.text, data, lossless.Type{
-		Again: func(text []byte) ([]byte, bool) { return again(reflect.TypeOf(exe), text) },
-		Whole: encodes || decodes,
-		Plain: headerKeys,
-	}), nil
+	return lossless.Type{Of: reflect.TypeOf(exe).Elem(), Codec: jsonCodec{}, Whole: encodes || decodes, Plain: headerKeys}
 }
 
 // decode reads a snapshot into exe, which is zero: text by JSON, whatever the codec is today.
@@ -153,18 +153,6 @@ func (s *Store) recollect(ctx context.Context, h *Header) error {
 	}
 	h.known = known{Known: k, id: h.ID, open: h.known.open, kept: &keptText{data}}
 	return nil
-}
-
-// again is what a program writes that loads text into a t, and changes nothing. A decoder
-// that panics, as it may on a part of a text, refuses.
-func again(t reflect.Type, text []byte) (data []byte, ok bool) {
-	defer func() { ok = recover() == nil && ok }()
-	fresh := reflect.New(t.Elem()).Interface()
-	if err := (jsonCodec{}).Unmarshal(text, fresh); err != nil {
-		return nil, false
-	}
-	data, err := jsonCodec{}.Marshal(fresh)
-	return data, err == nil
 }
 
 // headerKeys are the members of a snapshot that are the Header's.

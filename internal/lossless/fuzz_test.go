@@ -25,6 +25,9 @@ type odd struct {
 	Old     versioned       `json:"old,omitzero"`
 	One     int             `json:"One,omitempty"`
 	Other   int             `json:"one,omitempty"`
+	Cards   []entry[sealed] `json:"cards,omitempty"`
+	Contact contact         `json:"contact,omitzero"`
+	Sorted  byRank          `json:"sorted,omitempty"`
 }
 
 // ordered is a map that keeps the order of its keys.
@@ -90,7 +93,10 @@ func FuzzMergedTextLoadsAsWhatWasCommitted(f *testing.F) {
 		`{"id":"a","version":2,"any":{"n":1.0},"raw":[1, 2],"by_n":{"01":{"city":"y"}},"pair":[{"far":1},{"far":3}],"hidden":{"x":[1.0]}}`,
 		`{"ordered":{"z":1,"a":{"h":2}},"set":["b","a","b"],"state":"PAUSED","amount":{"pennies":5},"strict":{"n":1},"first":[2,1,3]}`,
 		`{"ordered":{"a":{"h":2},"z":2},"set":["a"],"state":"DONE","amount":{"cents":6},"strict":{},"first":[2,1]}`,
-		`{"old":{"schema":1,"total":5},"One":1,"one":2,"ONE":3,"\u0069d":"b"}`, `{"old":{"schema":2,"total":0},"one":1}`, `{"first":[]}`, `null`, `{}`, ` { } `,
+		`{"old":{"schema":1,"total":5},"One":1,"one":2,"ONE":3,"\u0069d":"b"}`, `{"old":{"schema":2,"total":0},"one":1}`, `{"first":[]}`,
+		`{"cards":[{"id":1,"card":"4111","h":1},{"n":1,"card":"enc:YQ==","h":2}],"contact":{"mail":"a","h":1},"sorted":[{"rank":2,"h":2},{"rank":1}]}`,
+		`{"cards":[{"n":1,"card":"a"},{"id":1,"n":2}],"contact":{"email":"","mail":""},"sorted":[{"rank":2}],"unknown":[1.0]}`,
+		`null`, `{}`, ` { } `,
 	}
 	for _, a := range texts {
 		for _, b := range texts {
@@ -101,25 +107,34 @@ func FuzzMergedTextLoadsAsWhatWasCommitted(f *testing.F) {
 		requireMerges(t, a, b, typeOf[odd](false))
 		requireMerges(t, a, b, typeOf[versioned](true))
 		requireMerges(t, a, b, typeOf[older](false))
+		requireMerges(t, a, b, typeOf[contact](true))
 	})
 }
 
 func requireMerges(t *testing.T, a, b []byte, typ Type) {
-	if _, ok := typ.Again(a); !ok {
+	if _, ok := typ.again(a); !ok {
 		return // no program has loaded it
 	}
-	committed, ok := typ.Again(b)
+	committed, ok := typ.again(b)
 	if !ok {
 		return
 	}
-	want, ok := typ.Again(committed)
+	want, ok := typ.again(committed)
 	if !ok {
 		return // the type does not read what it writes
 	}
 	merged := Merge(a, committed, typ)
-	loaded, ok := typ.Again(merged)
+	loaded, ok := typ.again(merged)
 	if !json.Valid(merged) || !ok || !bytes.Equal(loaded, want) && !bytes.Equal(loaded, committed) {
 		t.Fatalf("%s\nover %s\nis %s\nwhich loads as %s", committed, a, merged, loaded)
+	}
+	// No type here reads this member, so no conflict elsewhere may cost it.
+	const unknown = `"never read":[1.0]`
+	if len(parse(a, nil).members) > 0 && isObject(committed) {
+		with := append([]byte("{"+unknown+","), bytes.TrimSpace(a)[1:]...)
+		if _, ok := typ.again(with); ok && !bytes.Contains(Merge(with, committed, typ), []byte(unknown)) {
+			t.Fatalf("%s\nover %s\nloses the unknown member", committed, with)
+		}
 	}
 	if again := Merge(a, committed, typ); !bytes.Equal(merged, again) {
 		t.Fatalf("%s, and the next time %s", merged, again)

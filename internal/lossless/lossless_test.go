@@ -12,17 +12,31 @@ import (
 
 // typeOf is T as a store describes it.
 func typeOf[T any](whole bool) Type {
-	return Type{Again: again[T], Whole: whole, Plain: []string{"id", "version"}}
+	return Type{Of: reflect.TypeFor[T](), Codec: codec{}, Whole: whole, Plain: plainNames}
 }
 
-func again[T any](text []byte) (data []byte, ok bool) {
-	defer func() { ok = recover() == nil && ok }()
-	var v T
-	if err := json.Unmarshal(text, &v); err != nil {
-		return nil, false
-	}
-	data, err := json.Marshal(v)
-	return data, err == nil
+var plainNames = []string{"id", "version"}
+
+type codec struct{}
+
+func (codec) Marshal(v any) ([]byte, error)      { return json.Marshal(v) }
+func (codec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
+
+// recorder is a codec that records what it decodes.
+type recorder struct {
+	codec
+	asked []string
+}
+
+func (r *recorder) Unmarshal(data []byte, v any) error {
+	r.asked = append(r.asked, string(data))
+	return json.Unmarshal(data, v)
+}
+
+// again decodes and encodes text.
+func (typ Type) again(text []byte) ([]byte, bool) {
+	r, ok := typ.read(text)
+	return r.encoded, ok
 }
 
 // commit loads text into a T, changes it, and merges.
@@ -117,9 +131,9 @@ func TestMerge(t *testing.T) {
 		"a raw value in another order":     {`{"id":"a","version":1,"x":1,"raw":{"a":1,"b":2.0}}`, func(v *task) { v.Raw = []byte(`{"b":2.0,"a":3}`) }, `{"id":"a","version":1,"raw":{"b":2.0,"a":3},"x":1}`},
 		"an array that did not change":     {`{"id":"a","version":1,"steps":[{"n":1,"x":1},{"n":2}]}`, func(v *task) { v.Total = 1 }, `{"id":"a","version":1,"total":1,"steps":[{"n":1,"x":1},{"n":2}]}`},
 		"the spaces in an array":           {`{"id":"a","version":1,"x":1,"steps":[ {"n":1}]}`, func(v *task) { v.Total = 1 }, `{"id":"a","version":1,"total":1,"steps":[ {"n":1}],"x":1}`},
-		"an array that did":                {`{"id":"a","version":1,"steps":[{"n":1,"x":1},{"n":2}]}`, func(v *task) { v.Steps[1].N = 3 }, `{"id":"a","version":1,"steps":[{"n":1},{"n":3}]}`},
+		"an array that did":                {`{"id":"a","version":1,"steps":[{"n":1,"x":1},{"n":2}]}`, func(v *task) { v.Steps[1].N = 3 }, `{"id":"a","version":1,"steps":[{"n":1,"x":1},{"n":3}]}`},
 		"an array of a fixed length":       {`{"id":"a","version":1,"pair":[{"n":1},{"n":2,"x":1}]}`, func(v *task) { v.Total = 1 }, `{"id":"a","version":1,"total":1,"pair":[{"n":1},{"n":2,"x":1}]}`},
-		"a decoder with a name of its own": {`{"id":"a","version":1,"x":1,"amount":{"pennies":5}}`, func(v *task) { v.Amount.Cents = 6 }, `{"id":"a","version":1,"amount":{"cents":6}}`},
+		"a decoder with a name of its own": {`{"id":"a","version":1,"x":1,"amount":{"pennies":5}}`, func(v *task) { v.Amount.Cents = 6 }, `{"id":"a","version":1,"amount":{"cents":6},"x":1}`},
 		"no object":                        {`null`, func(v *task) { v.ID = "a" }, `{"id":"a","version":0}`},
 		"text that is not UTF-8":           {"{\"id\":\"a\",\"version\":1,\"x\":\"\xff\"}", func(v *task) {}, `{"id":"a","version":1}`},
 	} {
@@ -149,7 +163,7 @@ func TestATypeWithADecoderOfItsOwnGetsTheWholeText(t *testing.T) {
 	for total, want := range map[int]string{0: `{"schema":2,"total":0,"x":1}`, 5: `{"schema":2,"total":5,"x":1}`} {
 		require.Equal(t, want, commit(t, `{"schema":2,"total":5,"x":1}`, func(v *versioned) { v.Total = total }))
 	}
-	require.Equal(t, `{"schema":1,"total":5,"x":1}`, commit(t, `{"schema":1,"total":5,"x":1}`, func(*versioned) {}))
+	require.Equal(t, `{"schema":2,"total":500,"x":1}`, commit(t, `{"schema":1,"total":5,"x":1}`, func(*versioned) {}))
 }
 
 // What the program changed outside of what it may have lost costs the type nothing.
@@ -166,14 +180,10 @@ func TestWhatTheTypeIsAsked(t *testing.T) {
 		"an item added":             {`{"total":5,` + long + `}`, `{"total":5,` + strings.Replace(long, "[", `[{"n":7},`, 1) + `}`, nil},
 		"an item changed":           {`{"total":5,` + long + `}`, `{"total":5,` + strings.Replace(long, `{"n":2}`, `{"n":3}`, 1) + `}`, []string{`{"steps":[{"n":2}]}`}},
 	} {
-		var asked []string
-		typ := typeOf[task](false)
-		typ.Again = func(text []byte) ([]byte, bool) {
-			asked = append(asked, string(text))
-			return again[task]([]byte(strings.Replace(string(text), `{`, `{"id":"","version":0,`, 1)))
-		}
+		typ, r := typeOf[task](false), &recorder{}
+		typ.Codec = r
 		require.Equal(t, c.new, string(Merge([]byte(c.text), []byte(c.new), typ)), name)
-		require.Equal(t, c.want, asked, name)
+		require.Equal(t, c.want, r.asked, name)
 	}
 }
 

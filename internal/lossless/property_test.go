@@ -41,12 +41,7 @@ type deepest struct {
 // some of it, and commits one to three times without loading.
 func TestWhatIsNotChangedStays(t *testing.T) {
 	t.Parallel()
-	seed, err := strconv.ParseUint(os.Getenv("MONGOSTORE_TEST_SEED"), 10, 64)
-	if err != nil {
-		seed = rand.Uint64()
-	}
-	t.Logf("MONGOSTORE_TEST_SEED=%d", seed)
-	g := &writer{rand.New(rand.NewPCG(seed, 0))}
+	g := newWriter(t)
 	for range 3_000 {
 		text := g.order()
 		var v older
@@ -60,9 +55,9 @@ func TestWhatIsNotChangedStays(t *testing.T) {
 			require.Equal(t, merged, string(Merge([]byte(text), data, typeOf[older](false))), "the same again")
 			requireKept(t, text, merged, changed)
 			requireNoItemHasAnothers(t, text, merged, data)
-			loaded, ok := again[older]([]byte(merged))
+			loaded, ok := typeOf[older](false).again([]byte(merged))
 			require.True(t, ok, merged)
-			want, _ := again[older](data)
+			want, _ := typeOf[older](false).again(data)
 			require.Equal(t, string(want), string(loaded), "from %s to %s", text, merged)
 			text = merged
 		}
@@ -88,22 +83,18 @@ func requireKept(t *testing.T, text, merged string, changed map[string]bool) {
 	}
 }
 
-// requireNoItemHasAnothers: an item has the hidden members that it came with, or none. So a list
-// is either the one that was loaded, byte by byte, or the one that the program wrote.
+// requireNoItemHasAnothers: these items have no identifier, so one that has more than the program
+// wrote is an item that was loaded, with the same members.
 func requireNoItemHasAnothers(t *testing.T, text, merged string, data []byte) {
 	t.Helper()
-	was, is, wrote := parse([]byte(text), nil), parse([]byte(merged), nil), parse(data, nil)
-	written := wrote.find([]byte("steps"))
-	if written == nil {
-		return
-	}
-	for _, m := range is.members {
-		if !strings.EqualFold(string(m.name), "steps") || string(m.value) == string(written.value) {
-			continue
+	steps := func(text []byte) []*node { return newTree(text).findFolded([]byte("steps")).kids() }
+	withoutZeros := func(item *node) string { return strings.Join(facts(item), " ") }
+	written := steps(data)
+	for i, item := range steps([]byte(merged)) {
+		if !item.equals(written[i]) {
+			same := func(loaded *node) bool { return withoutZeros(loaded) == withoutZeros(item) }
+			require.True(t, slices.ContainsFunc(steps([]byte(text)), same), "%s in %s from %s", item.value, merged, text)
 		}
-		loaded := was.find(m.name)
-		require.NotNil(t, loaded, "%s from %s", merged, text)
-		require.Equal(t, string(loaded.value), string(m.value), "%s from %s", merged, text)
 	}
 }
 
@@ -118,12 +109,24 @@ func requireHiddenKept(t *testing.T, text, merged string) {
 			require.Equal(t, string(m.value), string(now.value))
 		case isObject(m.value) && now != nil:
 			requireHiddenKept(t, string(m.value), string(now.value))
+		case strings.EqualFold(string(m.name), "deep"):
+			requireHiddenKept(t, string(m.value), "{}")
 		}
 	}
 }
 
 // writer writes texts as other programs might.
 type writer struct{ *rand.Rand }
+
+func newWriter(t *testing.T) *writer {
+	t.Helper()
+	seed, err := strconv.ParseUint(os.Getenv("MONGOSTORE_TEST_SEED"), 10, 64)
+	if err != nil {
+		seed = rand.Uint64()
+	}
+	t.Logf("MONGOSTORE_TEST_SEED=%d", seed)
+	return &writer{rand.New(rand.NewPCG(seed, 0))}
+}
 
 func (g *writer) order() string {
 	return g.object(true, "id", `"a"`, "version", "3", "weight", g.number(), "note", g.text(), "inner", g.inner(), "to", g.inner(),
@@ -189,6 +192,7 @@ func (g *writer) change(v *older) map[string]bool {
 		{"note", func() { v.Note = "" }},
 		{"inner", func() { v.Inner.City += "x" }},
 		{"inner", func() { v.Inner.Deep.N++ }},
+		{"inner", func() { v.Inner.Deep.N = 0 }},
 		{"to", func() { v.To = nil }},
 		{"to", func() { v.To = &inner{City: "new"} }},
 		{"bag", func() { delete(v.Bag, "a") }},

@@ -163,8 +163,16 @@ const few = 16
 
 // find gives the member of that name; nil: there is none.
 func (o *object) find(name []byte) *member {
+	if at := o.position(name); at >= 0 {
+		return &o.members[at]
+	}
+	return nil
+}
+
+// position returns the index of the member of that name, or -1.
+func (o *object) position(name []byte) int {
 	if o == nil {
-		return nil
+		return -1
 	}
 	if o.next < len(o.members) && bytes.Equal(o.members[o.next].name, name) {
 		return o.found(o.next, true)
@@ -180,8 +188,8 @@ func (o *object) find(name []byte) *member {
 	return o.found(at, ok)
 }
 
-// like finds a member as encoding/json does where none has the very name.
-func (o *object) like(name []byte) *member {
+// foldedPosition is position ignoring case, as encoding/json does where no name matches exactly.
+func (o *object) foldedPosition(name []byte) int {
 	if o.folded == nil {
 		o.folded = o.index(fold)
 	}
@@ -189,12 +197,12 @@ func (o *object) like(name []byte) *member {
 	return o.found(at, ok)
 }
 
-func (o *object) found(at int, ok bool) *member {
+func (o *object) found(at int, ok bool) int {
 	if !ok {
-		return nil
+		return -1
 	}
 	o.next = at + 1
-	return &o.members[at]
+	return at
 }
 
 func (o *object) index(by func(string) string) map[string]int {

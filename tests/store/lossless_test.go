@@ -13,6 +13,8 @@ import (
 // exerciseLossless: a commit keeps what the program did not change in the snapshot.
 func exerciseLossless(t *testing.T, h *harness) {
 	run(t, h.bundle, losslessTests)
+	run(t, h.bundle, migrationTests)
+	run(t, h.bundle, olderReleaseTests)
 	if h.hasTransactions {
 		t.Run("InATransaction", func(t *testing.T) { t.Parallel(); run(t, h.bundle, losslessInTransaction) })
 	}

@@ -1,0 +1,143 @@
+package lossless
+
+import (
+	"bytes"
+	"encoding/json"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// dropRepresented drops the candidates that the Go value represents, such as plain text that the type
+// now encrypts, or a member that it reads under a former name. The tree t is the stored text.
+func (m *merger) dropRepresented(t *node) {
+	suspects := map[*node]bool{}
+	var removals []*patch
+	for _, c := range m.candidates {
+		switch {
+		case c.kind == otherForm:
+			suspects[c.stored] = true
+		case c.kind == hidden && !isEmpty(c.stored):
+			suspects[c.stored] = true
+			removals = append(removals, &patch{at: c.stored})
+		}
+	}
+	for _, p := range m.stored.unnoticed(t, removals, sameEncoding) {
+		delete(suspects, p.at)
+	}
+	m.clearPartlyRead(t, suspects)
+	m.candidates = slices.DeleteFunc(m.candidates, func(c candidate) bool {
+		if c.kind != hidden && c.kind != otherForm || !suspects[c.stored] {
+			return false
+		}
+		c.stored.markRewritten()
+		return true
+	})
+}
+
+// clearPartlyRead removes from suspects each value with a scalar that can change without the type noticing.
+func (m *merger) clearPartlyRead(t *node, suspects map[*node]bool) {
+	for round := 0; len(suspects) > 0 && round < maxNeighbours; round++ {
+		var patches []*patch
+		owners := map[*patch]*node{}
+		for _, c := range m.candidates {
+			if c.kind != hidden && c.kind != otherForm || !suspects[c.stored] {
+				continue
+			}
+			for _, scalar := range appendScalars(nil, c.stored) {
+				if others := neighbours(scalar.value); round < len(others) && (scalar == c.stored || !isEmpty(scalar)) {
+					p := &patch{at: scalar, value: others[round]}
+					patches, owners[p] = append(patches, p), c.stored
+				}
+			}
+		}
+		for _, p := range m.stored.unnoticed(t, patches, sameValue) {
+			delete(suspects, owners[p])
+		}
+	}
+}
+
+func appendScalars(dst []*node, n *node) []*node {
+	if !n.isContainer() {
+		return append(dst, n)
+	}
+	for _, kid := range n.kids() {
+		dst = appendScalars(dst, kid)
+	}
+	return dst
+}
+
+const maxNeighbours = 2
+
+// neighbours returns values that differ from a scalar in its last place, where a type that rounds,
+// truncates or maps unknown values to a default does not look.
+func neighbours(scalar []byte) [][]byte {
+	switch scalar[0] {
+	case 'n':
+		return nil
+	case 't':
+		return [][]byte{[]byte("false")}
+	case 'f':
+		return [][]byte{[]byte("true")}
+	case '"':
+		if inner := scalar[1 : len(scalar)-1]; bytes.Contains(inner, []byte{'.'}) && isNumber(inner) {
+			return numberNeighbours(scalar)
+		}
+		return stringNeighbours(string(unescaped(scalar)))
+	}
+	return numberNeighbours(scalar)
+}
+
+func isNumber(text []byte) bool {
+	return (text[0] == '-' || text[0] >= '0' && text[0] <= '9') && json.Valid(text)
+}
+
+// numberNeighbours moves the last significant digit up and down: one of the two rounds as the number does.
+func numberNeighbours(number []byte) (others [][]byte) {
+	digits := bytes.TrimSuffix(number, []byte{'"'})
+	if exponent := bytes.IndexAny(digits, "eE"); exponent >= 0 {
+		digits = digits[:exponent]
+	}
+	if bytes.Contains(digits, []byte{'.'}) {
+		digits = bytes.TrimSuffix(bytes.TrimRight(digits, "0"), []byte{'.'})
+	}
+	last := len(digits) - 1
+	for _, digit := range []byte{number[last] + 1, number[last] - 1} {
+		if digit >= '0' && digit <= '9' {
+			others = append(others, slices.Concat(number[:last], []byte{digit}, number[last+1:]))
+		}
+	}
+	return others
+}
+
+// stringNeighbours changes the last digit, and the last letter. Both move far enough to change more than
+// the padding bits of base64.
+func stringNeighbours(s string) (others [][]byte) {
+	add := func(other string) {
+		text, _ := json.Marshal(other) // a string always encodes
+		others = append(others, text)
+	}
+	if at := strings.LastIndexAny(s, "0123456789"); at >= 0 {
+		add(s[:at] + string('0'+rune(s[at]-'0'+5)%10) + s[at+1:])
+	}
+	if at := strings.LastIndexFunc(s, unicode.IsLetter); at >= 0 {
+		letter, size := utf8.DecodeRuneInString(s[at:])
+		add(s[:at] + string(otherLetter(letter)) + s[at+size:])
+	}
+	if len(others) == 0 {
+		add(s + "x")
+	}
+	return others
+}
+
+// otherLetter returns the next letter, and in ASCII also changes the case.
+func otherLetter(r rune) rune {
+	switch {
+	case r >= 'a' && r <= 'z':
+		return 'A' + (r-'a'+1)%26
+	case r >= 'A' && r <= 'Z':
+		return 'a' + (r-'A'+1)%26
+	}
+	return r + 1
+}
