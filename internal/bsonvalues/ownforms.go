@@ -40,6 +40,18 @@ func ownForm(v reflect.Value) (form any, ok bool, err error) {
 	return nil, false, nil
 }
 
+// hasNoForm reports whether the marshaler of v fails or panics, as it may for a value that was never set.
+func hasNoForm(v reflect.Value) (fails bool) {
+	defer func() { fails = recover() != nil || fails }()
+	_, _, err := ownForm(v)
+	return err != nil && !errors.As(err, new(textProblem))
+}
+
+// textProblem is the error for a form that exists but cannot be stored.
+type textProblem string
+
+func (p textProblem) Error() string { return string(p) }
+
 func encodeForm(ec bson.EncodeContext, vw bson.ValueWriter, form any) error {
 	if form == nil {
 		return vw.WriteNull()
@@ -57,7 +69,7 @@ func jsonForm(m json.Marshaler) (any, error) {
 		return nil, err
 	}
 	if reason := jsontext.Problem(text, m); reason != "" {
-		return nil, errors.New(reason)
+		return nil, textProblem(reason)
 	}
 	dec := json.NewDecoder(bytes.NewReader(text))
 	dec.UseNumber()

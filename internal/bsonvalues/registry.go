@@ -3,6 +3,7 @@ package bsonvalues
 import (
 	"encoding/json"
 	"fmt"
+	"math"
 	"math/big"
 	"reflect"
 	"strconv"
@@ -63,6 +64,7 @@ func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 	s := shapeOf(v.Type())
 	switch {
 	case s.whole():
+	case !s.shows && v.IsZero() && hasNoForm(addressable(v)): // the driver's empty document decodes as zero
 	case !s.shows:
 		form, ok, err := ownForm(addressable(v))
 		if err != nil {
@@ -81,8 +83,10 @@ func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 			}
 		}
 		return hides(v.Type())
+	case s.aliased != nil:
+		v, vw = view(addressable(v), s.aliased), aliasWriter{vw, s.aliases}
 	case s.flat != nil:
-		v = s.flatten(addressable(v))
+		v = view(addressable(v), s.flat)
 	}
 	return c.ValueEncoder.EncodeValue(ec, vw, v)
 }
@@ -98,8 +102,10 @@ func (c structCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v r
 	case s.whole() || !v.CanSet():
 	case (!s.shows || vr.Type() == bson.TypeString) && readsItself(v):
 		return decodeForm(dc, vr, v)
+	case s.aliased != nil:
+		return c.decodeAliased(dc, vr, v, s)
 	case s.flat != nil:
-		v = s.flatten(v)
+		v = view(v, s.flat)
 	}
 	return c.ValueDecoder.DecodeValue(dc, vr, v)
 }
@@ -114,14 +120,17 @@ func (c numberCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 	if _, err := n.Int64(); err == nil {
 		return c.ValueEncoder.EncodeValue(ec, vw, v)
 	}
-	if f, err := n.Float64(); err == nil && sameNumber(n.String(), strconv.FormatFloat(f, 'g', -1, 64)) {
+	f, notFloat := n.Float64()
+	if notFloat == nil && sameNumber(n.String(), strconv.FormatFloat(f, 'g', -1, 64)) {
 		return c.ValueEncoder.EncodeValue(ec, vw, v)
 	}
-	d, err := bson.ParseDecimal128(n.String())
-	if err != nil || !sameNumber(n.String(), d.String()) {
-		return &lossError{reason: "is no number that BSON can hold as it is"}
+	if d, err := bson.ParseDecimal128(n.String()); err == nil && sameNumber(n.String(), d.String()) {
+		return vw.WriteDecimal128(d)
 	}
-	return vw.WriteDecimal128(d)
+	if notFloat == nil && (math.IsNaN(f) || math.IsInf(f, 0) || sameNumber(n.String(), strconv.FormatFloat(f, 'x', -1, 64))) {
+		return vw.WriteDouble(f) // exactly a double, though not in its shortest spelling
+	}
+	return &lossError{reason: "is no number that BSON can hold as it is"}
 }
 
 // DecodeValue reads what EncodeValue wrote.

@@ -17,6 +17,10 @@ type shape struct {
 	pointer []int        // those of them that are embedded pointers to structs
 	flat    reflect.Type // the type as the driver sees all that JSON sees; nil: as it is
 	locks   bool
+
+	aliased reflect.Type // flat with aliases for JSON names that are bson options; nil: it has none
+	aliases []string     // those names
+	inlined bool         // one of them is "inline", on a field that the driver can inline
 }
 
 var shapes sync.Map // reflect.Type: shape
@@ -30,10 +34,10 @@ func shapeOf(t reflect.Type) shape {
 }
 
 // whole is whether the driver sees all there is.
-func (s shape) whole() bool { return len(s.hidden) == 0 && s.flat == nil }
+func (s shape) whole() bool { return len(s.hidden) == 0 && s.flat == nil && s.aliased == nil }
 
 func describe(t reflect.Type) (s shape) {
-	flat, embeds := make([]reflect.StructField, t.NumField()), false
+	flat, differs := make([]reflect.StructField, t.NumField()), false
 	for i := range flat {
 		f := t.Field(i)
 		flat[i] = reflect.StructField{Name: f.Name, Type: f.Type, Tag: f.Tag}
@@ -45,13 +49,13 @@ func describe(t reflect.Type) (s shape) {
 		switch {
 		case isLock(t) || isLock(f.Type):
 			s.locks = true
-		case f.Name == "_" || f.Type.Kind() == reflect.Func || f.Type.Kind() == reflect.Chan:
+		case f.Name == "_" || holdsNoData(f.Type):
 		case f.Anonymous && f.Type.Kind() == reflect.Struct && shapeOf(f.Type).shows && !leftOut(f):
 			flat[i].Tag = f.Tag
 			if name, _, _ := strings.Cut(tagOf(f), ","); name == "" {
-				flat[i].Type, flat[i].Tag = shapeOf(f.Type).seen(f.Type), `bson:",inline"`
+				flat[i].Type, flat[i].Tag = dataOnly(shapeOf(f.Type).seen(f.Type)), `bson:",inline"`
 			}
-			s.shows, embeds = true, true
+			s.shows, differs = true, true
 		default:
 			s.hidden = append(s.hidden, i)
 			if f.Anonymous && f.Type.Kind() == reflect.Pointer && f.Type.Elem().Kind() == reflect.Struct && !leftOut(f) {
@@ -59,10 +63,26 @@ func describe(t reflect.Type) (s shape) {
 			}
 		}
 	}
-	if embeds {
+	if differs {
 		s.flat = reflect.StructOf(flat)
 	}
+	s.aliasOptionNames(flat)
 	return s
+}
+
+func holdsNoData(t reflect.Type) bool { return t.Kind() == reflect.Func || t.Kind() == reflect.Chan }
+
+// dataOnly returns an embedded struct without its funcs and channels, which the driver would refuse.
+func dataOnly(t reflect.Type) reflect.Type {
+	fields := make([]reflect.StructField, t.NumField())
+	for i := range fields {
+		f := t.Field(i)
+		fields[i] = reflect.StructField{Name: f.Name, Type: f.Type, Tag: f.Tag}
+		if !f.IsExported() || holdsNoData(f.Type) && reflect.PointerTo(f.Type).NumMethod() == 0 {
+			fields[i].Name, fields[i].Tag = "Omitted_"+strconv.Itoa(i), `bson:"-"`
+		}
+	}
+	return reflect.StructOf(fields)
 }
 
 // seen is t as the driver is to see it.
@@ -73,9 +93,9 @@ func (s shape) seen(t reflect.Type) reflect.Type {
 	return t
 }
 
-// flatten gives the same memory as the flat type, which has the same fields in it.
-func (s shape) flatten(v reflect.Value) reflect.Value {
-	return reflect.NewAt(s.flat, v.Addr().UnsafePointer()).Elem()
+// view returns the memory of v as type t, which has the same fields under other names and tags.
+func view(v reflect.Value, t reflect.Type) reflect.Value {
+	return reflect.NewAt(t, v.Addr().UnsafePointer()).Elem()
 }
 
 // tagOf is the tag that the driver goes by.

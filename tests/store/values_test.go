@@ -278,6 +278,30 @@ var valueTests = tests{
 		}
 	},
 
+	"AJSONNameIsNeverABSONOption": func(t *testing.T, b *bundle) {
+		type options struct {
+			Inline    bool   `json:"inline"`
+			OmitEmpty string `json:"omitempty"`
+			MinSize   int64  `json:"minsize"`
+			Dash      int    `json:"-,"` //nolint:staticcheck // the name is the point
+		}
+		type input struct {
+			Inline options   `json:"inline"`
+			List   []options `json:"list"`
+		}
+		want := input{options{true, "", 1, 2}, []options{{true, "", 1, 2}}}
+		b.create(t, "o-1", mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c", Input: want}}, Trace: want})
+		b.appendTrace(t, "o-1", &want)
+
+		spawn, stored := b.spawns(t, 0)[0], d("inline", true, "omitempty", "", "minsize", int64(1), "-", 2)
+		require.Equal(t, encoded(t, d("inline", stored, "list", bson.A{stored})), spawn.Input)
+		var got input
+		require.NoError(t, spawn.Decode(&got))
+		var steps []input
+		require.NoError(t, b.store.ReadTrace(t.Context(), "o-1", &steps))
+		require.Equal(t, []input{want, want, want}, append(steps, got))
+	},
+
 	"WholeNumbersStayExact": func(t *testing.T, b *bundle) {
 		const big = 1<<62 + 1
 		b.create(t, "o-1", mongostore.Changes{
