@@ -24,9 +24,14 @@ var escapesBroken = func() bool {
 	return err == nil && text[1] == '\\'
 }()
 
+// HalfSurrogate is the only reason for which text still holds v unaltered and Go can read it.
+// Decoders in some other languages cannot.
+const HalfSurrogate = "holds half of a surrogate pair"
+
 // Problem says why text, the JSON that encoding/json has made of v, does not hold v, or
 // cannot be read; empty: it is fine. What is fine costs a scan of the bytes: v is only
 // looked at where they hold a U+FFFD, which a json.RawMessage may have brought along.
+// It returns HalfSurrogate only if there is no other reason.
 func Problem(text []byte, v any) (reason string) {
 	if !utf8.Valid(text) {
 		return notUTF8
@@ -35,14 +40,11 @@ func Problem(text []byte, v any) (reason string) {
 		return "is nested too deep to be read again"
 	}
 	lone, replaced := escapes(text)
-	if lone {
-		return "holds half of a surrogate pair"
-	}
-	if !escapesBroken {
-		replaced = bytes.Contains(text, []byte("\uFFFD"))
-	}
 	if replaced && brokenText(v) {
 		return notUTF8
+	}
+	if lone {
+		return HalfSurrogate
 	}
 	return ""
 }
@@ -53,12 +55,13 @@ func openings(text []byte) int {
 }
 
 // escapes looks for \ud800 and the like without its other half, which no UTF-8 can hold, and
-// for \ufffd. It goes from one backslash to the next.
+// for U+FFFD as encoding/json writes it for a broken byte. It goes from one backslash to the next.
 func escapes(text []byte) (lone, replaced bool) {
+	replaced = !escapesBroken && bytes.Contains(text, []byte("\uFFFD"))
 	for {
 		next := bytes.IndexByte(text, '\\')
 		if next < 0 {
-			return false, replaced
+			return lone, replaced
 		}
 		text = text[next:]
 		if text[1] != 'u' {
@@ -69,14 +72,15 @@ func escapes(text []byte) (lone, replaced bool) {
 		text = text[6:]
 		switch {
 		case unit == utf8.RuneError:
-			replaced = true
+			replaced = replaced || escapesBroken
 		case unit >= 0xDC00 && unit <= 0xDFFF:
-			return true, replaced
+			lone = true
 		case unit >= 0xD800 && unit <= 0xDBFF:
-			if low, ok := escapedUnit(text); !ok || low < 0xDC00 || low > 0xDFFF {
-				return true, replaced
+			if low, ok := escapedUnit(text); ok && low >= 0xDC00 && low <= 0xDFFF {
+				text = text[6:]
+			} else {
+				lone = true
 			}
-			text = text[6:]
 		}
 	}
 }
@@ -108,6 +112,9 @@ type place struct {
 func (w walk) broken(v reflect.Value) bool {
 	if text, ok := ownText(v); ok {
 		return !utf8.Valid(text)
+	}
+	if writesIntact(v) {
+		return false
 	}
 	switch v.Kind() {
 	case reflect.String:
@@ -173,6 +180,20 @@ func (w walk) brokenField(v reflect.Value) bool {
 }
 
 var marshaler = reflect.TypeFor[json.Marshaler]()
+
+// writesIntact reports whether v has its own JSON and nothing in it was replaced. Its strings may
+// then be binary, such as a key that it writes as hex.
+func writesIntact(v reflect.Value) bool {
+	if v.CanAddr() {
+		v = v.Addr()
+	}
+	if !v.IsValid() || !v.CanInterface() || !v.Type().Implements(marshaler) {
+		return false
+	}
+	text, err := json.Marshal(v.Interface())
+	_, replaced := escapes(text)
+	return err == nil && !replaced
+}
 
 // ownText is what JSON holds of a v that writes itself as text.
 func ownText(v reflect.Value) (text []byte, ok bool) {

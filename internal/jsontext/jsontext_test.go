@@ -24,7 +24,10 @@ type (
 	ownJSON struct{ text string }
 	ownText struct{ id string }
 	base    struct{ Note string }
+	digest  string
 )
+
+func (d digest) MarshalJSON() ([]byte, error) { return json.Marshal([]byte(d)) }
 
 func (o ownJSON) MarshalJSON() ([]byte, error)  { return json.Marshal(o.text) }
 func (o *ownText) MarshalText() ([]byte, error) { return []byte("id-" + o.id), nil }
@@ -44,7 +47,7 @@ func TestWhatComesOutAsItWasIsNoProblem(t *testing.T) {
 	}
 	for _, v := range []any{
 		nil, "", "\uFFFD", "\U0001F600\u2028\x00<", `\ufffd \ud800`, []byte(broken), map[string]any{"\uFFFD": 1},
-		json.RawMessage(`"\ud83d\ude00\\\ud83d\ude00\""`), replaced, []any{replaced, nil, (*ownText)(nil), &ownText{"x"}, []byte(broken)}, tree,
+		json.RawMessage(`"\ud83d\ude00\\\ud83d\ude00\""`), replaced, []any{replaced, nil, (*ownText)(nil), &ownText{"x"}, []byte(broken), digest(broken)}, tree,
 	} {
 		require.Empty(t, problem(t, v), "%v", v)
 	}
@@ -54,6 +57,7 @@ func TestTextThatIsNotUTF8IsFoundWhereverItStands(t *testing.T) {
 	for _, v := range []any{
 		broken, []string{"", broken}, [1]string{broken}, map[string]int{broken: 1}, map[string]any{"a": map[string]string{"b": broken}},
 		&node{Name: broken}, node{Next: []*node{{Name: broken}}}, struct{ base }{base{broken}}, ownJSON{broken}, &ownText{broken}, []any{&ownText{broken}},
+		[]any{json.RawMessage(`"\ud800"`), broken},
 	} {
 		require.Equal(t, "holds text that is not UTF-8", problem(t, v), "%#v", v)
 	}
