@@ -18,7 +18,6 @@ import (
 
 	"github.com/execstore/mongostore/internal/bsonvalues"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/jsontext"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -43,6 +42,12 @@ type Changes struct {
 	// fail with ErrLeaseLost once the lease is not held any more. A timer goes only
 	// if it still stands at its FireAt.
 	Acks []Entry
+	// ReplaceSnapshot stores exactly the encoding of the value, and exactly its labels if it is
+	// Labeled. By default a commit keeps the stored members that the value's type does not have.
+	// Set it to erase those, such as a field that was removed or is now tagged json:"-"; it also
+	// erases those that a newer release of the program wrote. It needs no read, and has no effect
+	// on a new execution or with another Config.Codec.
+	ReplaceSnapshot bool
 }
 
 // Emit is an event for another execution, or for the outside.
@@ -50,7 +55,7 @@ type Emit struct {
 	// TargetID is the execution to deliver to; empty: no target.
 	TargetID string
 	// Event is encoded by Config.Codec, nil too; a json.RawMessage is stored as it is. JSON
-	// that holds text which is not UTF-8, or half of a surrogate pair, is refused.
+	// that holds text which is not UTF-8 is refused; see also Config.StrictJSON.
 	Event any
 }
 
@@ -108,8 +113,13 @@ func (s *Store) contents(ctx context.Context, h *Header, exe Execution, ch *Chan
 	if err != nil {
 		return nil, err
 	}
-	if c.Data, err = s.snapshot(ctx, h, exe); err != nil {
+	if c.Data, err = s.snapshot(h, exe); err != nil {
 		return nil, err
+	}
+	if s.textCodec && !ch.ReplaceSnapshot {
+		if err := s.keepUnknown(ctx, c, h, exe); err != nil {
+			return nil, err
+		}
 	}
 	c.Carried = s.carry(ctx, c)
 	size := c.Size()
@@ -154,7 +164,7 @@ func (s *Store) addEmits(c *document.Contents, emits []Emit) error {
 		c.Emits = make([]document.Emit, 0, len(emits))
 	}
 	for i, emit := range emits {
-		e, err := s.encodeEvent(emit.Event)
+		e, err := s.encodeEvent(c.ID, emit.Event)
 		if err == nil {
 			err = optionalText(".TargetID", emit.TargetID)
 		}
@@ -167,17 +177,14 @@ func (s *Store) addEmits(c *document.Contents, emits []Emit) error {
 	return nil
 }
 
-func (s *Store) encodeEvent(event any) (document.Emit, error) {
+func (s *Store) encodeEvent(id string, event any) (document.Emit, error) {
 	if raw, ok := event.(json.RawMessage); ok {
 		if !json.Valid(raw) {
 			return document.Emit{}, invalid(".Event", "is a json.RawMessage that is not JSON")
 		}
-		if reason := jsontext.Problem(raw, raw); reason != "" {
-			return document.Emit{}, invalid(".Event", reason)
-		}
-		return document.Emit{Event: bytes.Clone(raw), Text: true}, nil
+		return document.Emit{Event: bytes.Clone(raw), Text: true}, s.checkJSON(id, ".Event", raw, raw)
 	}
-	data, err := s.encode(".Event", event)
+	data, err := s.encode(id, ".Event", event)
 	return document.Emit{Event: data, Text: s.textCodec}, err
 }
 

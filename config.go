@@ -41,6 +41,12 @@ type Config struct {
 	// text; the bytes of any other codec are stored as BSON binary. It must give the
 	// same bytes for the same value, so that a repeated Commit is known again.
 	Codec Codec
+	// StrictJSON makes Commit return ErrInvalid for JSON that can be stored unaltered but that
+	// some reader cannot load: a snapshot that encoding/json cannot decode into the committed
+	// type, and half of a surrogate pair in a snapshot or an event. By default Commit stores
+	// both and logs a rate-limited warning. With another Codec it applies only to events of
+	// type json.RawMessage.
+	StrictJSON bool
 	// Clock is where the store reads time. Nil is time.Now. While it is outside the years 1
 	// to 9999, whatever writes its time returns ErrInvalid, and a relay does not run.
 	Clock Clock

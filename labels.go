@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/lossless"
 	"github.com/execstore/mongostore/internal/names"
 )
 
@@ -21,6 +22,11 @@ import (
 // Each Commit calls the method once, on the caller's goroutine, and writes the labels with the snapshot if they
 // have changed. An empty or nil map removes them all; the store keeps no map. The same value must always give the
 // same labels: what depends on the time of day is true at the commit, and no longer.
+//
+// A stored label that a non-empty map lacks is removed, unless it describes a snapshot member that the type does
+// not have, as after a newer release of the program: its key is the member's name, ignoring case and punctuation,
+// or its value is the member's value. To rule out that such a label is the type's own, Commit also calls the method
+// on a value decoded from the stored snapshot. Changes.ReplaceSnapshot removes these labels too.
 //
 // An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL;
 // Commit returns ErrInvalid for any other.
@@ -56,6 +62,53 @@ func addLabels(c *document.Contents, exe Execution) error {
 	}
 	c.Labels = document.LabelsOf(labels)
 	return nil
+}
+
+// keepUnknownLabels adds to c the stored labels that describe the unknown members in c.Data; own is the snapshot
+// without them. A label that is merely missing from the type's map may have been removed on purpose.
+func keepUnknownLabels(c *document.Contents, h *Header, exe Execution, own []byte) {
+	stored := h.known.Labels
+	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {
+		return
+	}
+	labels, missing := c.Labels.ByKey(), stored.ByKey()
+	deleteKeys(missing, labels)
+	if len(missing) == 0 {
+		return
+	}
+	kept := lossless.KeptIn(c.Data, own)
+	maps.DeleteFunc(missing, func(key, value string) bool { return !kept.HasName(key) && !kept.HasValue(value) })
+	if len(missing) == 0 {
+		return
+	}
+	before, ok := labelsOfText(exe, h.keptText().text)
+	if !ok {
+		return
+	}
+	deleteKeys(missing, before)
+	for _, key := range slices.Sorted(maps.Keys(missing)) {
+		if len(labels) < maxLabels {
+			labels[key] = missing[key]
+		}
+	}
+	c.Labels = document.LabelsOf(labels)
+}
+
+func deleteKeys(from, keys map[string]string) {
+	for key := range keys {
+		delete(from, key)
+	}
+}
+
+// labelsOfText returns the labels that exe's type gives a snapshot. The method may panic there, because
+// a decoded value lacks whatever the program sets after a load.
+func labelsOfText(exe Execution, text []byte) (labels map[string]string, ok bool) {
+	defer func() { ok = recover() == nil && ok }()
+	v, ok := mergeType(exe).Load(text)
+	if !ok {
+		return nil, false
+	}
+	return v.(Labeled).ExecutionLabels(), true
 }
 
 func validLabels(field string, labels map[string]string) error {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"reflect"
 	"strconv"
+	"strings"
 	"sync"
 
 	"github.com/execstore/mongostore/internal/document"
@@ -63,9 +64,8 @@ func (w *jsonWriter) free() {
 	jsonWriters.Put(w)
 }
 
-// encode encodes an execution or an event. What JSON text would lose or could not hold is refused;
-// what another codec writes is its own affair.
-func (s *Store) encode(field string, v any) ([]byte, error) {
+// encode encodes the snapshot or an event of execution id. Only the default codec's output is checked.
+func (s *Store) encode(id, field string, v any) ([]byte, error) {
 	data, err := s.cfg.Codec.Marshal(v)
 	if err != nil {
 		return nil, &ValidationError{Field: field, Reason: "cannot be encoded: " + err.Error(), cause: err}
@@ -73,37 +73,64 @@ func (s *Store) encode(field string, v any) ([]byte, error) {
 	if !s.textCodec {
 		return bytes.Clone(data), nil // the codec may have given what its caller uses again, and a commit is remembered
 	}
-	if reason := jsontext.Problem(data, v); reason != "" {
-		return nil, invalid(field, reason)
-	}
-	return data, nil
+	return data, s.checkJSON(id, field, data, v)
 }
 
-// snapshot encodes exe as of its next version. In JSON it keeps what the program did not change as
-// it stands in the document, also what exe's type does not have.
-func (s *Store) snapshot(ctx context.Context, h *Header, exe Execution) ([]byte, error) {
+// checkJSON refuses text, the JSON of v, if encoding has altered v or nothing could decode it.
+func (s *Store) checkJSON(id, field string, text []byte, v any) error {
+	switch reason := jsontext.Problem(text, v); reason {
+	case "":
+		return nil
+	case jsontext.HalfSurrogate:
+		return s.refuseIfStrict(id, &ValidationError{Field: field, Reason: reason})
+	default:
+		return invalid(field, reason)
+	}
+}
+
+// refuseIfStrict returns problem if Config.StrictJSON is set, and otherwise logs it.
+func (s *Store) refuseIfStrict(id string, problem *ValidationError) error {
+	if s.cfg.StrictJSON {
+		return problem
+	}
+	s.seldom.Warn("mongostore: committing JSON that some readers cannot load; Config.StrictJSON refuses it",
+		"execution", id, "field", strings.TrimPrefix(problem.Field, "."), "reason", problem.Reason)
+	return nil
+}
+
+// snapshot encodes exe as of its next version.
+func (s *Store) snapshot(h *Header, exe Execution) ([]byte, error) {
 	data, err := func() ([]byte, error) {
 		h.Version++
 		defer func() { h.Version-- }() // also when the codec panics
-		return s.encode("Execution", exe)
+		return s.encode(h.ID, "Execution", exe)
 	}()
 	if err != nil || !s.textCodec {
 		return data, err
 	}
-	if err := readable(exe, data); err != nil {
-		return nil, err
+	if problem := unreadable(exe, data); problem != nil {
+		return data, s.refuseIfStrict(h.ID, problem)
 	}
-	kept := h.keptText()
-	if kept == nil && h.Version > 0 {
+	return data, nil
+}
+
+// keepUnknown adds to c the parts of the stored snapshot that exe's type cannot represent, and their labels.
+func (s *Store) keepUnknown(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
+	if h.keptText() == nil && h.Version > 0 {
 		if err := s.recollect(ctx, h); err != nil {
-			return nil, wrapErr("commit", h.ID, err)
+			return wrapErr("commit", h.ID, err)
 		}
-		kept = h.keptText()
 	}
-	if kept == nil {
-		return data, nil
+	stored := h.keptText()
+	if stored == nil {
+		return nil
 	}
-	return lossless.Merge(kept.text, data, mergeType(exe)), nil
+	own := c.Data
+	c.Data = lossless.Merge(stored.text, own, mergeType(exe))
+	if !bytes.Equal(c.Data, own) {
+		keepUnknownLabels(c, h, exe, own)
+	}
+	return nil
 }
 
 func mergeType(exe Execution) lossless.Type {
@@ -165,8 +192,8 @@ var headerKeys = func() (keys []string) {
 	return keys
 }()
 
-// readable refuses JSON of exe that could never be loaded into its type again.
-func readable(exe Execution, text []byte) error {
+// unreadable says why text, the JSON of exe, cannot be loaded into its type; nil: it can.
+func unreadable(exe Execution, text []byte) *ValidationError {
 	v := reflect.ValueOf(exe).Elem()
 	if holdsExecution(exe, text) && !gotypes.WritesOneWay(v) {
 		return nil

@@ -20,6 +20,7 @@ import (
 // exerciseGoTypes: what users' types hold beside plain data.
 func exerciseGoTypes(t *testing.T, h *harness) {
 	run(t, h.bundle, goTypeTests)
+	run(t, h.bundle, lenientTests)
 }
 
 // guarded is an order that several goroutines look at, with what it has computed.
@@ -133,6 +134,7 @@ func (shapeCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(da
 
 var goTypeTests = tests{
 	"WhatJSONWritesAndNeverReadsIsRefused": func(t *testing.T, b *bundle) {
+		b.store = b.with(t, strictJSON)
 		header := func(id string) mongostore.Header { return mongostore.Header{ID: id, Status: "NEW"} }
 		stored := &drawing{Header: header("o-1")}
 		b.commit(t, stored, mongostore.Changes{})
@@ -160,6 +162,7 @@ var goTypeTests = tests{
 	},
 
 	"WhatMayBeReadIsNotRefused": func(t *testing.T, b *bundle) {
+		b.store = b.with(t, strictJSON)
 		header := mongostore.Header{ID: "o-1", Status: "NEW"}
 		o := &drawing{Header: header, Any: square{2}, Cache: square{3}, Pages: []map[string]*figure{{"front": nil}}}
 		b.commit(t, o, mongostore.Changes{})
@@ -182,7 +185,7 @@ var goTypeTests = tests{
 		require.NoError(t, b.store.Delete(t.Context(), "o-3", 1)) // invariants are checked on objects
 
 		header.ID = "o-4"
-		other := b.with(t, func(c *mongostore.Config) { c.Codec = shapeCodec{} })
+		other := b.with(t, func(c *mongostore.Config) { c.Codec, c.StrictJSON = shapeCodec{}, true })
 		_, err := other.Commit(t.Context(), &drawing{Header: header, Shape: square{2}}, mongostore.Changes{})
 		require.NoError(t, err, "what another codec reads is its own affair")
 	},

@@ -19,6 +19,7 @@ import (
 // exerciseLabels: what an execution can be listed by, beside its Header.
 func exerciseLabels(t *testing.T, h *harness) {
 	run(t, h.withIndexes, labelTests)
+	run(t, h.withIndexes, newerLabelTests)
 }
 
 // labels is short for what most of these tests are about.

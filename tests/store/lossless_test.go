@@ -15,6 +15,7 @@ func exerciseLossless(t *testing.T, h *harness) {
 	run(t, h.bundle, losslessTests)
 	run(t, h.bundle, migrationTests)
 	run(t, h.bundle, olderReleaseTests)
+	run(t, h.bundle, erasureTests)
 	if h.hasTransactions {
 		t.Run("InATransaction", func(t *testing.T) { t.Parallel(); run(t, h.bundle, losslessInTransaction) })
 	}

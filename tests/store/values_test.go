@@ -106,6 +106,7 @@ var valueTests = tests{
 	},
 
 	"OfBrokenTextAreRefused": func(t *testing.T, b *bundle) {
+		b.store = b.with(t, strictJSON)
 		type state struct {
 			order
 			Any any `json:"any"`
