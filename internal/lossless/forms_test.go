@@ -40,6 +40,9 @@ func (s salted) MarshalText() ([]byte, error) {
 
 func (s *salted) UnmarshalText(text []byte) error { return (*sealed)(s).UnmarshalText(text) }
 
+// sealedKey is a struct because encoding/json does not call MarshalText on a map key of kind string.
+type sealedKey struct{ sealed }
+
 // redacted holds what it has read, and writes a constant.
 type redacted string
 
@@ -108,21 +111,22 @@ func (b *byRank) UnmarshalJSON(text []byte) error {
 }
 
 type forms struct {
-	Sealed    sealed             `json:"sealed,omitempty"`
-	Redacted  redacted           `json:"redacted,omitempty"`
-	Contact   contact            `json:"contact,omitzero"`
-	Contacts  []contact          `json:"contacts,omitempty"`
-	Packed    packed             `json:"packed,omitzero"`
-	Retaining *retaining         `json:"retaining,omitempty"`
-	Retries   *retries           `json:"retries,omitempty"`
-	Sorted    byRank             `json:"sorted,omitempty"`
-	Set       set                `json:"set,omitempty"`
-	Small     float32            `json:"small,omitempty"`
-	At        time.Time          `json:"at,omitzero"`
-	ByName    map[string]address `json:"by_name,omitempty"`
-	Steps     []step             `json:"steps,omitempty"`
-	Numbers   []float64          `json:"numbers,omitempty"`
-	Err       fmt.Stringer       `json:"err,omitempty"`
+	Sealed    sealed                 `json:"sealed,omitempty"`
+	Redacted  redacted               `json:"redacted,omitempty"`
+	Contact   contact                `json:"contact,omitzero"`
+	Contacts  []contact              `json:"contacts,omitempty"`
+	Packed    packed                 `json:"packed,omitzero"`
+	Retaining *retaining             `json:"retaining,omitempty"`
+	Retries   *retries               `json:"retries,omitempty"`
+	Sorted    byRank                 `json:"sorted,omitempty"`
+	Set       set                    `json:"set,omitempty"`
+	Small     float32                `json:"small,omitempty"`
+	At        time.Time              `json:"at,omitzero"`
+	ByName    map[string]address     `json:"by_name,omitempty"`
+	Keys      map[sealedKey]struct{} `json:"keys,omitempty"`
+	Steps     []step                 `json:"steps,omitempty"`
+	Numbers   []float64              `json:"numbers,omitempty"`
+	Err       fmt.Stringer           `json:"err,omitempty"`
 }
 
 func TestStoredTextStaysOnlyWhereTheValueCannotRepresentIt(t *testing.T) {
@@ -134,6 +138,7 @@ func TestStoredTextStaysOnlyWhereTheValueCannotRepresentIt(t *testing.T) {
 		"a former key":                       {`{"sealed":"old:YQ=="}`, `{"sealed":"enc:YQ=="}`},
 		"a former key, ending in a digit":    {`{"sealed":"old:YW0="}`, `{"sealed":"enc:YW0="}`},
 		"text that is now redacted":          {`{"redacted":"4111"}`, `{"redacted":"***"}`},
+		"a map key":                          {`{"keys":{"a":{}}}`, `{"keys":{"enc:YQ==":{}}}`},
 		"a former name":                      {`{"contact":{"mail":"a","x":1}}`, `{"contact":{"email":"a","x":1}}`},
 		"an object that becomes a string":    {`{"packed":{"city":"a"}}`, `{"packed":"enc:YQ=="}`},
 		"a list that the type sorts":         {`{"sorted":[{"rank":2,"x":2},{"rank":1,"x":1}]}`, `{"sorted":[{"rank":1,"x":1},{"rank":2,"x":2}]}`},

@@ -18,16 +18,19 @@ type candidate struct {
 type kind int
 
 const (
-	spelling  kind = iota // the same JSON value or name, written differently
-	hidden                // a member that the type does not write
-	otherForm             // an unchanged value that the type writes as another value
-	verbatim              // an unchanged object or array, with its order and spaces
+	spelling    kind = iota // the same JSON value or name, written differently
+	hidden                  // a member that the type does not write
+	otherForm               // an unchanged value that the type writes as another value
+	verbatim                // an unchanged object or array, with its order and spaces
+	zero                    // a zero value that the type reads and omits, which may override a default of its decoder
+	represented             // not to be kept: the new text has it in another form
+	kinds
 )
 
 // merger collects the candidates of one merge.
 type merger struct {
 	stored     reading
-	candidates []candidate
+	candidates []*candidate
 }
 
 // merge is the slow path of Merge. It reuses first if that is a reading of the text that it needs.
@@ -39,18 +42,22 @@ func (typ Type) merge(text, new []byte, first reading) []byte {
 	}
 	m := merger{stored: stored}
 	m.object(t, newTree(stored.encoded), n)
-	m.dropRepresented(t)
+	m.markRepresented(t)
 
-	var patches, whole []*patch
+	var byKind [kinds][]*patch
 	for _, c := range m.candidates {
-		switch {
-		case c.kind != verbatim:
-			patches = append(patches, c.patch)
-		case !c.stored.rewritten:
-			whole = append(whole, c.patch)
+		if c.kind != verbatim || !c.stored.rewritten {
+			byKind[c.kind] = append(byKind[c.kind], c.patch)
 		}
 	}
-	return typ.apply(n, patches, whole)
+	patches := typ.harmless(n, slices.Concat(byKind[hidden], byKind[otherForm], byKind[spelling]), byKind[verbatim])
+	merged := render(n, patches, true)
+	if len(byKind[zero]) > 0 && !typ.encodesAs(merged, n.value) {
+		if withZeros := render(n, slices.Concat(patches, byKind[zero]), true); typ.encodesAs(withZeros, n.value) {
+			return withZeros
+		}
+	}
+	return merged
 }
 
 // readChanged reads the stored text, if possible without the members that the new text has too.
@@ -72,23 +79,25 @@ func (typ Type) readChanged(t, n *node, first reading) (reading, bool) {
 	return typ.readTree(t)
 }
 
-// apply patches the new text as far as it still loads as before. The whole patches only restore
-// order and spaces, so they are tried last.
-func (typ Type) apply(n *node, patches, whole []*patch) []byte {
-	merged := render(n, slices.Concat(patches, whole), true)
-	if bytes.Equal(merged, n.value) {
-		return n.value
-	}
-	if r, ok := typ.read(merged); ok && bytes.Equal(r.encoded, n.value) {
-		return merged
+// harmless returns the patches with which the new text still loads as before. The whole patches only
+// restore order and spaces, so they are tried last.
+func (typ Type) harmless(n *node, patches, whole []*patch) []*patch {
+	all := slices.Concat(patches, whole)
+	if len(all) == 0 || typ.encodesAs(render(n, all, true), n.value) {
+		return all
 	}
 	want, ok := typ.readTree(n)
 	if !ok {
-		return n.value
+		return nil
 	}
 	unverifiable := func(p *patch) bool { return p.at.withinSkipped() }
 	patches, whole = slices.DeleteFunc(patches, unverifiable), slices.DeleteFunc(whole, unverifiable)
-	return render(n, want.bisect(n, want.unnoticed(n, patches, sameEncoding), whole, sameEncoding), true)
+	return want.bisect(n, want.unnoticed(n, patches, sameEncoding), whole, sameEncoding)
+}
+
+func (typ Type) encodesAs(text, want []byte) bool {
+	r, ok := typ.read(text)
+	return ok && bytes.Equal(r.encoded, want)
 }
 
 func (m *merger) add(k kind, t *node, p *patch) {
@@ -96,7 +105,7 @@ func (m *merger) add(k kind, t *node, p *patch) {
 		t.markRewritten()
 		return
 	}
-	m.candidates = append(m.candidates, candidate{patch: p, stored: t, kind: k})
+	m.candidates = append(m.candidates, &candidate{patch: p, stored: t, kind: k})
 }
 
 // value compares one value; b is nil if the base has none.

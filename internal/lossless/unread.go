@@ -9,53 +9,56 @@ import (
 	"unicode/utf8"
 )
 
-// dropRepresented drops the candidates that the Go value represents, such as plain text that the type
+// markRepresented marks the candidates that the Go value represents, such as plain text that the type
 // now encrypts, or a member that it reads under a former name. The tree t is the stored text.
-func (m *merger) dropRepresented(t *node) {
-	suspects := map[*node]bool{}
+func (m *merger) markRepresented(t *node) {
 	var removals []*patch
 	for _, c := range m.candidates {
-		switch {
-		case c.kind == otherForm:
-			suspects[c.stored] = true
-		case c.kind == hidden && !isEmpty(c.stored):
-			suspects[c.stored] = true
+		if c.kind == hidden {
 			removals = append(removals, &patch{at: c.stored})
 		}
 	}
+	unread := map[*node]bool{}
 	for _, p := range m.stored.unnoticed(t, removals, sameEncoding) {
-		delete(suspects, p.at)
+		unread[p.at] = true
 	}
-	m.clearPartlyRead(t, suspects)
-	m.candidates = slices.DeleteFunc(m.candidates, func(c candidate) bool {
-		if c.kind != hidden && c.kind != otherForm || !suspects[c.stored] {
-			return false
+	var suspects []*candidate
+	for _, c := range m.candidates {
+		if c.kind == otherForm || c.kind == hidden && !unread[c.stored] {
+			suspects = append(suspects, c)
 		}
+	}
+	for round := range maxNeighbours {
+		suspects = m.fullyRead(t, suspects, round)
+	}
+	for _, c := range suspects {
 		c.stored.markRewritten()
-		return true
-	})
+		if c.kind == hidden && isEmpty(c.stored) {
+			c.kind = zero
+		} else {
+			c.kind = represented
+		}
+	}
 }
 
-// clearPartlyRead removes from suspects each value with a scalar that can change without the type noticing.
-func (m *merger) clearPartlyRead(t *node, suspects map[*node]bool) {
-	for round := 0; len(suspects) > 0 && round < maxNeighbours; round++ {
-		var patches []*patch
-		owners := map[*patch]*node{}
-		for _, c := range m.candidates {
-			if c.kind != hidden && c.kind != otherForm || !suspects[c.stored] {
-				continue
+// fullyRead replaces each scalar of the suspects by its neighbour of that index, and returns the
+// suspects in which the type notices every replacement.
+func (m *merger) fullyRead(t *node, suspects []*candidate, neighbour int) []*candidate {
+	var patches []*patch
+	owners := map[*patch]*candidate{}
+	for _, c := range suspects {
+		for _, scalar := range appendScalars(nil, c.stored) {
+			if others := neighbours(scalar.value); neighbour < len(others) && (scalar == c.stored || !isEmpty(scalar)) {
+				p := &patch{at: scalar, value: others[neighbour]}
+				patches, owners[p] = append(patches, p), c
 			}
-			for _, scalar := range appendScalars(nil, c.stored) {
-				if others := neighbours(scalar.value); round < len(others) && (scalar == c.stored || !isEmpty(scalar)) {
-					p := &patch{at: scalar, value: others[round]}
-					patches, owners[p] = append(patches, p), c.stored
-				}
-			}
-		}
-		for _, p := range m.stored.unnoticed(t, patches, sameValue) {
-			delete(suspects, owners[p])
 		}
 	}
+	partlyRead := map[*candidate]bool{}
+	for _, p := range m.stored.unnoticed(t, patches, sameValue) {
+		partlyRead[owners[p]] = true
+	}
+	return slices.DeleteFunc(suspects, func(c *candidate) bool { return partlyRead[c] })
 }
 
 func appendScalars(dst []*node, n *node) []*node {
