@@ -20,13 +20,12 @@ import (
 //
 // A lost reply is settled by asking the server, for Config.OutcomeTimeout even when
 // ctx has ended. After any error the Version in memory is what it was, and calling
-// Commit again with the same value and changes lands at most once.
+// Commit again with the same value and changes lands at most once. If the value's encoding is
+// randomised, that call reports an applied commit by a *ConflictError with Own set.
 //
-// With the default Codec what the program did not change stays in the snapshot as it is:
-// members that exe's type does not have, at any depth, and numbers that it cannot hold. A
-// list that was changed is stored as exe has it, and what was removed is gone with all that
-// was in it. A value that was not loaded or committed before is compared with the document,
-// for one round trip more.
+// With the default Codec the snapshot keeps what exe's type cannot represent, such as unknown
+// members and extra digits, unless ch.ReplaceSnapshot is set; docs/snapshots.md has the rules. A
+// value that was not loaded or committed before needs one more round trip for that.
 //
 // With an open transaction in ctx the update is part of it, the Version in memory
 // moves at once, and nothing is retried: load inside the callback, drop the value
@@ -40,21 +39,37 @@ import (
 // Returns ErrDamaged if the document or a counter has a field of a wrong type.
 // Returns ErrUnknownOutcome if the server did not tell in time what became of it.
 func (s *Store) Commit(ctx context.Context, exe Execution, ch Changes) (CommitResult, error) {
-	h, err := headerOf(exe)
+	c, err := s.encodeCommit(ctx, exe, &ch)
 	if err != nil {
 		return CommitResult{}, err
+	}
+	return s.commit(ctx, c)
+}
+
+// encodedCommit is a validated commit. Unlike its value, whose encoding may be randomised, it is the
+// same each time it is sent.
+type encodedCommit struct {
+	header        *Header
+	contents      *document.Contents
+	inTransaction bool
+}
+
+func (s *Store) encodeCommit(ctx context.Context, exe Execution, ch *Changes) (c encodedCommit, err error) {
+	if c.header, err = headerOf(exe); err != nil {
+		return c, err
 	}
 	if err := ctx.Err(); err != nil {
-		return CommitResult{}, wrapErr("commit", h.ID, err)
+		return c, wrapErr("commit", c.header.ID, err)
 	}
-	inTransaction, err := joins(ctx)
-	if err != nil {
-		return CommitResult{}, err
+	if c.inTransaction, err = joins(ctx); err != nil {
+		return c, err
 	}
-	contents, err := s.contents(ctx, h, exe, &ch)
-	if err != nil {
-		return CommitResult{}, err
-	}
+	c.contents, err = s.contents(ctx, c.header, exe, ch)
+	return c, err
+}
+
+func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, error) {
+	h, contents, inTransaction := c.header, c.contents, c.inTransaction
 	turn := s.turnOn(ctx, h.ID)
 	contents.Acks.All = turn.consumes(contents.Acks)
 	a, err := s.write(ctx, h, contents, inTransaction)

@@ -160,9 +160,8 @@
 // handled again. Times are by Config.Clock, never the server's, and kept to the microsecond or
 // finer. Delivery is at least once.
 //
-// A commit leaves in the snapshot what the program did not change, also fields that its
-// type does not have: a newer program may have written them. A list that it changed is
-// stored as the program has it.
+// A commit keeps the members of the stored snapshot that its type does not have, because a newer
+// program may have written them. Changes.ReplaceSnapshot erases them.
 //
 // See the example Limits.
 package mongostore

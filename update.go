@@ -91,18 +91,25 @@ func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts U
 	if opts.EventID != "" {
 		ch.Processed = opts.EventID
 	}
-	res, err = s.Commit(ctx, exe, ch)
-	for canSettle(err) && ctx.Err() == nil {
-		if !wait.For(ctx, jitter()) {
-			break
-		}
-		res, err = s.Commit(ctx, exe, ch)
-	}
+	res, err = s.commitUntilKnown(ctx, exe, &ch)
 	again = s.startsOver(err, opts)
 	if again && recalled {
 		return s.updateOnce(ctx, id, exe, opts, fn)
 	}
 	return res, again, err
+}
+
+// commitUntilKnown commits, and repeats the same commit while its outcome is unknown.
+func (s *Store) commitUntilKnown(ctx context.Context, exe Execution, ch *Changes) (CommitResult, error) {
+	c, err := s.encodeCommit(ctx, exe, ch)
+	if err != nil {
+		return CommitResult{}, err
+	}
+	res, err := s.commit(ctx, c)
+	for canSettle(err) && ctx.Err() == nil && wait.For(ctx, jitter()) {
+		res, err = s.commit(ctx, c)
+	}
+	return res, err
 }
 
 // startsOver reports whether fn is to run again after a commit that ended with err. It looks

@@ -186,7 +186,7 @@ var halfASurrogate = json.RawMessage(`{"a":"\ud800"}`)
 func TestHalfASurrogateIsRefused(t *testing.T) {
 	t.Parallel()
 	client, name := mongotest.ReplicaSet(t).Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: name})
+	store, err := mongostore.New(client, mongostore.Config{Database: name, StrictJSON: true})
 	require.NoError(t, err)
 	_, err = store.Commit(t.Context(), &counter{Header: mongostore.Header{ID: "x"}}, mongostore.Changes{Emits: []mongostore.Emit{{Event: halfASurrogate}}})
 	refuses(t, err, "Changes.Emits[0].Event", string(halfASurrogate))

@@ -125,6 +125,23 @@ var outcomeUnknownTests = serverTests{
 		}
 	},
 
+	"AnUpdateWithARandomisedEncodingIsAppliedOnce": func(t *testing.T, h *harness) {
+		b := h.bundle(t).behind(t, quick)
+		b.create(t, "o")
+		b.leaves("update", 3*time.Second) // longer than the first commit waits
+		var o struct {
+			mongostore.Header
+			Total int    `json:"total"`
+			Card  salted `json:"card"`
+		}
+		_, err := b.store.Update(t.Context(), "o", &o, mongostore.UpdateOptions{}, func(*mongostore.Changes) error {
+			o.Total++
+			return nil
+		})
+		require.NoError(t, err)
+		require.Equal(t, 1, b.load(t, "o").Total)
+	},
+
 	// Does the same to an Update, whose fn must not run again: it could apply its event twice.
 	"AnUpdateWhoseServerGoesAwayHasAnUnknownOutcome": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t, quick)
