@@ -44,7 +44,7 @@ func (s *server) standalone(ctx context.Context) (bool, error) {
 			return now.standalone, nil
 		case last != nil && !last.standalone: // the driver repeats a write that fails, but no question
 			return false, nil
-		case mongoerr.IsCommandError(err) && !mongoerr.IsOpen(err): // it does not know the question, or refuses the write too
+		case mongoerr.IsRefusal(err): // it does not know the question, or refuses the write too
 			return false, nil
 		case !mongoerr.IsOpen(err) || !wait.For(ctx, 50*time.Millisecond):
 			return false, fmt.Errorf("%w: the server does not say what it is: %w", mongoerr.ErrNotSent, err)

@@ -1,6 +1,6 @@
 // Package mongoerr tells what an error of the driver means for a write: which code
 // the server gave, and whether the write may have landed. It reads codes and labels,
-// never texts.
+// and messages only where Atlas uses one code for everything.
 package mongoerr
 
 import (
@@ -24,7 +24,7 @@ const (
 	IndexConflict   = 85    // an index with the name or the keys has other options
 	IndexKeyClash   = 86    // an index with the name has other keys
 	NoMechanism     = 334   // no login in this way
-	Atlas           = 8000  // what MongoDB's cloud refuses by itself, a login above all
+	Atlas           = 8000  // any error of Atlas itself: a login, a privilege, a quota
 	ObjectTooLarge  = 10334 // the document would pass 16 MiB
 	IndexesInWork   = 12587 // indexes of the collection are being made
 	UpdateTooLarge  = 17419 // the document would pass 16 MiB after an update
@@ -40,12 +40,32 @@ var openCodes = []int{
 	9001, 11600, 11601, 11602, // socket, interrupted
 }
 
-// HasCode reports whether the server answered with one of the codes, anywhere in
-// err. It is false for nil and for an error that is not the server's.
+// atlasMessages identify the errors that Atlas sends with its own code in place of mongod's.
+var atlasMessages = map[int][]string{
+	LoginFailed:  {"bad auth", "Authentication failed", "authentication failed"},
+	Unauthorized: {"user is not allowed to do action", "(Unauthorized)", "not authorized on"},
+}
+
+// HasCode reports whether the server answered with one of the codes, anywhere in err.
+// LoginFailed and Unauthorized also match their Atlas forms. It is false for nil and for an
+// error that is not the server's.
 func HasCode(err error, codes ...int) bool {
 	var se mongo.ServerError
-	return errors.As(err, &se) && slices.ContainsFunc(codes, se.HasErrorCode)
+	if !errors.As(err, &se) {
+		return false
+	}
+	fromAtlas := func(message string) bool { return se.HasErrorCodeWithMessage(Atlas, message) }
+	return slices.ContainsFunc(codes, func(code int) bool {
+		return se.HasErrorCode(code) || slices.ContainsFunc(atlasMessages[code], fromAtlas)
+	})
 }
+
+// IsLoginFailure reports whether the server rejected the credentials or their mechanism.
+func IsLoginFailure(err error) bool { return HasCode(err, LoginFailed, NoMechanism) }
+
+// IsRefusal reports whether the server rejected a command, as opposed to a timeout, an
+// interruption or a lost connection. It is false for nil.
+func IsRefusal(err error) bool { return IsCommandError(err) && !IsOpen(err) }
 
 // IsOpen reports whether a write that ended with err may have landed, or may yet.
 // It is false for nil, and true for an error that is not the driver's, such as the

@@ -74,3 +74,22 @@ func TestCodes(t *testing.T) {
 	require.False(t, mongoerr.NeverMet(refused(11000)))
 	require.False(t, mongoerr.NeverMet(nil))
 }
+
+func TestAtlasErrorsAreClassifiedByMessage(t *testing.T) {
+	t.Parallel()
+	for message, c := range map[string]struct{ login, unauthorized bool }{
+		"bad auth : Authentication failed.":                         {true, false},
+		"bad auth Authentication failed.":                           {true, false},
+		"user is not allowed to do action [find] on [shop.orders]":  {false, true},
+		"(Unauthorized) not authorized on admin to execute command": {false, true},
+		"you are over your space quota, using 512 MB of 512 MB":     {false, false},
+		"": {false, false},
+	} {
+		err := fmt.Errorf("load: %w", mongo.CommandError{Code: mongoerr.Atlas, Message: message})
+		require.Equal(t, c.login, mongoerr.IsLoginFailure(err), message)
+		require.Equal(t, c.unauthorized, mongoerr.HasCode(err, mongoerr.Unauthorized), message)
+		require.True(t, mongoerr.IsRefusal(err), message)
+		quoting := mongo.CommandError{Code: mongoerr.BadValue, Message: message}
+		require.False(t, mongoerr.HasCode(quoting, mongoerr.LoginFailed, mongoerr.Unauthorized), "messages count only with the code of Atlas")
+	}
+}
