@@ -7,12 +7,9 @@
 package indexes
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"math"
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -20,6 +17,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // Spec is an index that is needed.
@@ -80,8 +78,8 @@ func CreateCollection(ctx context.Context, coll *mongo.Collection) error {
 	if err != nil || len(found) == 0 {
 		return err
 	}
-	if collation, err := found[0].Options.LookupErr("collation"); err == nil {
-		return &Mismatch{Name: coll.Name(), Reason: "has the collation " + collation.String() + ", ids must compare byte by byte"}
+	if opts := found[0].Options; HasCollation(opts) {
+		return &Mismatch{Name: coll.Name(), Reason: "has the collation " + opts.Lookup("collation").String() + ", ids must compare byte by byte"}
 	}
 	return nil
 }
@@ -136,10 +134,10 @@ func plan(coll string, specs []Spec, have []bson.Raw) (models []mongo.IndexModel
 // that another process is making ends that process's Create with an error. What stays costs a little
 // and breaks nothing, so neither an index that is being made nor a missing right is an error.
 func drop(ctx context.Context, bounded func(context.Context) (context.Context, context.CancelFunc), coll *mongo.Collection, names []string) error {
-	ctx, cancel := bounded(ctx)
-	defer cancel()
 	for _, name := range names {
-		err := coll.Indexes().DropOne(ctx, name)
+		limited, cancel := bounded(ctx)
+		err := coll.Indexes().DropOne(limited, name)
+		cancel()
 		if err != nil && !mongoerr.HasCode(err, mongoerr.IndexNotFound, mongoerr.IndexesInWork, mongoerr.Unauthorized) {
 			return err
 		}
@@ -147,12 +145,16 @@ func drop(ctx context.Context, bounded func(context.Context) (context.Context, c
 	return nil
 }
 
-// MissingNames are the names of those of specs that coll has neither as they are nor as earlier
-// releases made them; none if that cannot be told.
-func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) (names []string) {
+// MissingNames returns the names of the specs that coll has neither in their present form nor in that of
+// earlier releases. The result is nil only if the server did not answer, so that a later call may know more.
+// It is empty if the server refuses to list indexes, or if an index is wrong.
+func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []string {
 	state, err := Look(ctx, coll, specs)
-	if err != nil || len(state.Wrong) > 0 {
+	switch {
+	case err != nil && !mongoerr.IsRefusal(err):
 		return nil
+	case len(state.Wrong) > 0 || len(state.Missing) == 0:
+		return []string{}
 	}
 	return state.Missing
 }
@@ -208,7 +210,7 @@ func (want Spec) partial() bson.Raw {
 	if want.Only == "" {
 		return nil
 	}
-	return mustEncode(bson.D{{Key: want.Only, Value: bson.D{{Key: "$exists", Value: true}}}})
+	return rawbson.Must(bson.D{{Key: want.Only, Value: bson.D{{Key: "$exists", Value: true}}}})
 }
 
 // find gives the name of an index that serves; empty: there is none. One that the server would not
@@ -238,58 +240,7 @@ func (want Spec) isFormer(index bson.Raw) bool {
 	return difference == ""
 }
 
-// difference says in what an index is not the wanted one; empty: in nothing. They clash if that is
-// nothing by which the server tells two indexes apart.
-func (want Spec) difference(index bson.Raw, sparse bool) (what string, clashes bool) {
-	if keys, _ := index.Lookup("key").DocumentOK(); !equalKeys(keys, mustEncode(want.Keys)) {
-		return fmt.Sprintf("has the keys %s, needed are %v", keys, mustEncode(want.Keys)), false
-	}
-	if have, _ := index.Lookup("sparse").BooleanOK(); have != sparse {
-		return fmt.Sprintf("has sparse %t, needed is %t", have, sparse), false
-	}
-	if have, _ := index.Lookup("partialFilterExpression").DocumentOK(); !bytes.Equal(have, want.partial()) {
-		return fmt.Sprintf("has the partial filter %v, needed is %v", have, want.partial()), false
-	}
-	for _, option := range []string{"unique", "collation", "hidden", "expireAfterSeconds"} {
-		v := index.Lookup(option)
-		if on, isBool := v.BooleanOK(); v.Type != 0 && (!isBool || on) {
-			return fmt.Sprintf("has %s %s, needed is none", option, v), option == "hidden" || option == "expireAfterSeconds"
-		}
-	}
-	return "", false
-}
-
 func nameOf(index bson.Raw) string {
 	name, _ := index.Lookup("name").StringValueOK()
 	return name
-}
-
-// equalKeys compares key patterns; a direction may be a number of any width.
-func equalKeys(have, want bson.Raw) bool {
-	a, err := have.Elements()
-	if err != nil {
-		return false
-	}
-	b, _ := want.Elements() // our own
-	return slices.EqualFunc(a, b, func(a, b bson.RawElement) bool {
-		return a.Key() == b.Key() && direction(a.Value()) == direction(b.Value())
-	})
-}
-
-// direction is NaN for a kind of index that has none, which then equals no other.
-func direction(v bson.RawValue) float64 {
-	switch v.Type {
-	case bson.TypeInt32, bson.TypeInt64, bson.TypeDouble:
-		return v.AsFloat64()
-	}
-	return math.NaN()
-}
-
-// mustEncode encodes what the program itself made.
-func mustEncode(d bson.D) bson.Raw {
-	raw, err := bson.Marshal(d)
-	if err != nil {
-		panic(err)
-	}
-	return raw
 }

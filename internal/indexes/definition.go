@@ -1,0 +1,100 @@
+package indexes
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/rawbson"
+)
+
+// Definitions are compared by meaning, because servers and tools spell the same index in several ways.
+
+// difference describes how an index differs from the wanted one; empty: it does not. They clash if the
+// server refuses to have both, because they differ only in an option that is not part of an index's identity.
+func (want Spec) difference(index bson.Raw, sparse bool) (what string, clashes bool) {
+	if keys, _ := index.Lookup("key").DocumentOK(); !equalKeys(keys, rawbson.Must(want.Keys)) {
+		return fmt.Sprintf("has the keys %s, needed are %v", keys, rawbson.Must(want.Keys)), false
+	}
+	if have := isTrue(index.Lookup("sparse")); have != sparse {
+		return fmt.Sprintf("has sparse %t, needed is %t", have, sparse), false
+	}
+	if have, _ := index.Lookup("partialFilterExpression").DocumentOK(); !selectsOnly(have, want.Only) {
+		return fmt.Sprintf("has the partial filter %v, needed is %v", have, want.partial()), false
+	}
+	unwanted := func(option string) string {
+		return fmt.Sprintf("has %s %s, needed is none", option, index.Lookup(option))
+	}
+	switch {
+	case isTrue(index.Lookup("unique")):
+		return unwanted("unique"), false
+	case HasCollation(index):
+		return unwanted("collation"), false
+	case isTrue(index.Lookup("hidden")):
+		return unwanted("hidden"), true
+	case !rawbson.Missing(index.Lookup("expireAfterSeconds")): // 0 expires documents too
+		return unwanted("expireAfterSeconds"), true
+	}
+	return "", false
+}
+
+// HasCollation reports whether an index definition, or the options of a collection, compare strings other
+// than byte by byte. Some MongoDB 9 releases list that default as the locale "simple" (SERVER-89953).
+func HasCollation(options bson.Raw) bool {
+	locale, _ := rawbson.Within(options, "collation", "locale").StringValueOK()
+	return locale != "" && locale != "simple"
+}
+
+// equalKeys compares key patterns, in which the order of the fields matters.
+func equalKeys(have, want bson.Raw) bool {
+	a, _ := have.Elements()
+	b, _ := want.Elements()
+	return slices.EqualFunc(a, b, func(a, b bson.RawElement) bool {
+		return a.Key() == b.Key() && number(a.Value()) == number(b.Value())
+	})
+}
+
+// selectsOnly reports whether a partial filter selects exactly the documents that have the field, or all
+// documents if field is empty.
+func selectsOnly(filter bson.Raw, field string) bool {
+	if field == "" {
+		conditions, _ := filter.Elements()
+		return len(conditions) == 0
+	}
+	if clauses, ok := sole(filter, "$and").ArrayOK(); ok {
+		clause, _ := sole(bson.Raw(clauses), "0").DocumentOK()
+		return selectsOnly(clause, field)
+	}
+	condition, _ := sole(filter, field).DocumentOK()
+	return isTrue(sole(condition, "$exists"))
+}
+
+// sole returns the value of a key if doc has no other, else the zero value.
+func sole(doc bson.Raw, key string) bson.RawValue {
+	if elements, _ := doc.Elements(); len(elements) != 1 {
+		return bson.RawValue{}
+	}
+	return doc.Lookup(key)
+}
+
+// isTrue reads a flag as the server does: any number but zero is true.
+func isTrue(v bson.RawValue) bool {
+	flag, _ := v.BooleanOK()
+	return flag || math.Abs(number(v)) > 0
+}
+
+// number returns a number of any type, and otherwise NaN, which equals nothing.
+func number(v bson.RawValue) float64 {
+	switch v.Type {
+	case bson.TypeInt32, bson.TypeInt64, bson.TypeDouble:
+		return v.AsFloat64()
+	case bson.TypeDecimal128:
+		if n, err := strconv.ParseFloat(v.Decimal128().String(), 64); err == nil {
+			return n
+		}
+	}
+	return math.NaN()
+}
