@@ -28,7 +28,7 @@ const Collection = "bell"
 
 const (
 	ringsApart   = 20 * time.Millisecond // two rings of one process, at least
-	ringPatience = time.Second           // a server that takes longer has other worries
+	ringPatience = 5 * time.Second       // for one ring: a new connection and a write, on a slow server
 	muteFor      = time.Minute           // after the server has refused a ring, or has too many
 	size         = 64 << 10              // bytes of the collection: more than a thousand rings
 	mostRings    = 10_000                // are never in there

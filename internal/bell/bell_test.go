@@ -226,12 +226,7 @@ func TestAClientWithOneConnection(t *testing.T) {
 	said.await(t)
 	require.False(t, b.Hears())
 	require.NoError(t, client.Ping(t.Context(), nil))
-	require.Contains(t, sent.Names(), "getMore")
-	for _, command := range sent.Commands() {
-		if command.Name == "getMore" {
-			require.Less(t, command.Body.Lookup("maxTimeMS").AsInt64(), int64(10_000), "a long wait would block the only connection")
-		}
-	}
+	require.NotContains(t, sent.Names(), "getMore", "any wait would block the only connection")
 }
 
 // TestManyStoresOfOneClient must leave it connections for their own commands.
@@ -272,8 +267,8 @@ func TestACopyThatIsNotCappedDoesNotGrow(t *testing.T) {
 	require.LessOrEqual(t, int(n), copied+1)
 }
 
-// TestAClientThatWasBusyHearsLater: what looks like too few connections may only have been much to do.
-func TestAClientThatWasBusyHearsLater(t *testing.T) {
+// TestABusyClientListens: a pool whose connections are in use is not too small.
+func TestABusyClientListens(t *testing.T) {
 	t.Parallel()
 	s := newScene(t, mongotest.Standalone(t))
 	require.NoError(t, s.sender.Make(t.Context()))
@@ -290,9 +285,10 @@ func TestAClientThatWasBusyHearsLater(t *testing.T) {
 	var said log
 	l := &listener{bell.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&said, nil))), make(chan float64, 10_000)}
 	defer l.Listen(func(due float64) { l.heard <- due })()
-	said.await(t)
+	l.until(t, true)
 	close(release)
 	s.sender.Ring(2)
 	l.await(t, 2)
+	require.Zero(t, said.lines())
 	require.NoError(t, <-busy)
 }

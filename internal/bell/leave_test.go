@@ -23,7 +23,7 @@ func TestWhoLeavesABusyClientLeavesNoCursor(t *testing.T) {
 	l := &listener{bell.New(client.Database(s.db.Name()), "", discard), make(chan float64, 10)}
 	leave := l.Listen(func(due float64) { l.heard <- due })
 	l.until(t, true)
-	s.sender.Ring(1) // the first wait is a short one, that looks for room
+	s.sender.Ring(1)
 	l.await(t, 1)
 
 	proxy.OnRequest(mongotest.Always(mongotest.Delay(2*time.Second), "dbStats"))

@@ -82,10 +82,7 @@ func (b *Bell) listen(ctx context.Context) {
 		if err != nil {
 			b.say(err)
 		}
-		switch {
-		case errors.Is(err, errNoRoom):
-			pause = roomAfter
-		case time.Since(opened) > patience:
+		if time.Since(opened) > patience {
 			pause = firstPause
 		}
 		if !wait.For(ctx, pause) {
@@ -113,11 +110,6 @@ func after(ctx context.Context, d time.Duration) (context.Context, context.Cance
 // follow tells what rings until its cursor ends, or ctx. What it has sent by then goes on until patient
 // ends: the server would keep a cursor of which nobody has read the reply.
 func (b *Bell) follow(ctx, patient context.Context) error {
-	place, err := takePlace(b.coll.Database().Client())
-	if err != nil {
-		return err
-	}
-	defer place.leave()
 	cursor, err := b.lookAtRings(patient)
 	if err != nil {
 		return err
@@ -126,16 +118,18 @@ func (b *Bell) follow(ctx, patient context.Context) error {
 	if cursor.ID() == 0 {
 		return errEmpty
 	}
+	release, err := reserveConnection(b.coll.Database().Client(), cursor)
+	if err != nil {
+		return err
+	}
+	defer release()
 	defer context.AfterFunc(ctx, func() { b.endWait(patient) })()
 	defer b.deafened(ctx)
 	b.open.Store(true)
 	b.tell(0)
 	for ctx.Err() == nil {
-		rang, err := place.await(patient, cursor)
 		switch {
-		case err != nil:
-			return err
-		case rang:
+		case awaitNext(patient, cursor):
 			if due, _ := cursor.Current.Lookup("due").AsFloat64OK(); due != never {
 				b.tell(due)
 			}
@@ -149,6 +143,14 @@ func (b *Bell) follow(ctx, patient context.Context) error {
 		}
 	}
 	return nil
+}
+
+// awaitNext waits for a notification, in one command. Its deadline overrides the client's Timeout, which may be
+// shorter than the wait.
+func awaitNext(ctx context.Context, cursor *mongo.Cursor) bool {
+	ctx, cancel := context.WithTimeout(ctx, awaitFor+patience)
+	defer cancel()
+	return cursor.TryNext(ctx)
 }
 
 func (b *Bell) lookAtRings(ctx context.Context) (*mongo.Cursor, error) {

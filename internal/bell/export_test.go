@@ -1,5 +1,0 @@
-package bell
-
-import "time"
-
-func init() { roomAfter = 2 * time.Second }
