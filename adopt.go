@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 )
 
-// adoptBatch is how many documents Adopt reads and writes at a time.
+// adoptBatch is the most documents that Adopt reads and writes at a time.
 const adoptBatch = 200
 
 // Adopt gives the documents that harel wrote, or wrote last, the fields of the
@@ -31,7 +31,7 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	}
 	var changed int64
 	for after := ""; ; {
-		docs, err := s.find(ctx, document.Adoptees(after, adoptBatch))
+		docs, _, err := s.findPage(ctx, document.Adoptees(after, adoptBatch))
 		if err != nil {
 			return changed, wrapErr("adopt", "", err)
 		}

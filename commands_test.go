@@ -145,6 +145,13 @@ func commandsSent(t *testing.T, server *mongotest.Server, number ...string) {
 	done.Status, done.ParentID = "DONE", "o"
 	require.NoError(t, commit(store, done, mongostore.Changes{})())
 	count("Purge of a child", purge, "find", "find", "delete", "delete")
+	kept := newOrder("kept")
+	kept.Status, kept.ParentID = "DONE", "o"
+	require.NoError(t, commit(store, kept, mongostore.Changes{})())
+	count("Purge that keeps a child", func() error {
+		_, err := store.Purge(ctx, mongostore.PurgeOptions{FinishedBefore: time.Now().Add(time.Hour), KeepWhileParentRuns: true})
+		return err
+	}, "find", "find")
 }
 
 // TestCommandsSentByAValueFromElsewhere commits by a value that remembers nothing of its

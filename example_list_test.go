@@ -94,7 +94,38 @@ func ExampleStore_All() {
 	// c NEW 1
 }
 
-// Retention: delete what has been finished for a month and owes nothing any more.
+// Retention: delete what finished more than a week ago, except children whose parent may still read their result.
+func ExampleStore_Purge() {
+	ctx := context.Background()
+	clock := &mongostoretest.Clock{}
+	store, done := exampleStore(mongostore.Config{Clock: clock})
+	defer done()
+	for _, header := range []mongostore.Header{
+		{ID: "order-1", Status: "DONE"},
+		{ID: "order-1/payment", ParentID: "order-1", Status: "DONE"},
+		{ID: "order-2", Status: "OPEN"},
+		{ID: "order-2/payment", ParentID: "order-2", Status: "FAILED"},
+	} {
+		_, err := store.Commit(ctx, &Order{Header: header}, mongostore.Changes{})
+		check(err)
+	}
+
+	now := clock.Advance(8 * 24 * time.Hour)
+	n, err := store.Purge(ctx, mongostore.PurgeOptions{FinishedBefore: now.AddDate(0, 0, -7), KeepWhileParentRuns: true})
+	check(err)
+	fmt.Println("deleted:", n)
+	for row, err := range store.All(ctx, mongostore.ListOptions{}) {
+		check(err)
+		fmt.Println("kept:", row.ID)
+	}
+	// Output:
+	// deleted: 2
+	// kept: order-2
+	// kept: order-2/payment
+}
+
+// Retention by your own rules: delete what has been finished for a month and has no pending entries. Purge also
+// takes care of dead letters and children.
 func ExampleStore_Delete() {
 	ctx := context.Background()
 	clock := &mongostoretest.Clock{}

@@ -108,6 +108,11 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 		_, err := store.Purge(ctx, mongostore.PurgeOptions{FinishedBefore: time.Unix(before, 0), Batch: 10})
 		return err
 	}
+	purgeKeepingChildren := func() error {
+		n, err := store.Purge(ctx, mongostore.PurgeOptions{FinishedBefore: time.Unix(1_000, 0), KeepWhileParentRuns: true})
+		require.EqualValues(t, 2, n, "two of the four are children of a running parent")
+		return err
+	}
 	numbered := 20
 	firstNumber := func() error { // by a process that meets no counter
 		numbered++
@@ -127,6 +132,7 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 	for i, name := range []string{"Claim's look", "Claim's update", "Claim's reading back", "Complete"} {
 		queries = append(queries, query{name, claim, i})
 	}
+	queries = append(queries, query{"Purge's query for running parents", purgeKeepingChildren, 1})
 	queries = append(queries, query{"Purge's look", purge, 0}, query{"Purge's look at parents", purge, 1}, query{"Purge's counters", purge, 3}, query{"Purge's next look", purge, 4})
 	queries = append(queries, query{"DeadLetters", deadLetters, 0})
 	for _, filter := range listFilters() {

@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
@@ -19,109 +20,142 @@ type PurgeOptions struct {
 	// FinishedBefore leaves what finished at that time or later. Zero is refused: it
 	// would mean everything.
 	FinishedBefore time.Time
-	// Batch is how many executions are looked at in one round trip. 0 is 500; negative
-	// is refused.
+	// Batch is the most executions that one round trip reads or deletes; it is fewer where
+	// a command would be too large. 0 is 500; negative is refused.
 	Batch int
+	// KeepWhileParentRuns keeps a child, however long ago it finished, while its parent
+	// may still read its result: until the parent has finished and has no entries, timers,
+	// dead letters or lease left. Only the direct parent counts, and a deleted parent keeps
+	// nothing. A parent that harel finished counts as running until Adopt has seen it.
+	// It costs no additional round trip. The default is false.
+	KeepWhileParentRuns bool
 }
 
-const defaultPurge = 500
+const (
+	defaultPurge = 500
+	// deleteOverhead is an upper bound for the bytes of a delete statement beside its ID.
+	deleteOverhead = 2 << 10
+)
 
 // Purge deletes executions that finished before a time, with the trace counters that
 // harel may have made for them, and returns how many. What still owes something stays:
 // entries, timers, dead letters, or a lease that somebody holds. So does a child that its
-// parent still has an entry for, also a dead one: a relay would create it again. Steps that
+// parent still has an entry for, also a dead one: a relay would create it again. Other children
+// are deleted even if their parent is running, unless opts.KeepWhileParentRuns is set. Steps that
 // AppendTrace stored and no commit has followed go, and count, if the newest is from before
 // that time. It goes on past what stays in batches of four round trips, is safe while
 // workers run, and may be called again after an error.
 // Returns ErrInvalid if opts make no sense, Config.Clock gives a time outside the years 1
 // to 9999, or ctx has an open transaction.
 func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
+	return s.walkPurgeable(ctx, opts, func(ctx context.Context, docs []bson.Raw) (int64, error) {
+		return s.deletePurgeable(ctx, docs, document.Seconds(opts.FinishedBefore))
+	})
+}
+
+// CountPurgeable returns how many executions Purge would delete now.
+func (g glancer) CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error) {
+	return g.walkPurgeable(ctx, opts, func(_ context.Context, docs []bson.Raw) (int64, error) { return int64(len(docs)), nil })
+}
+
+func (o PurgeOptions) validate() error {
 	switch {
-	case opts.FinishedBefore.IsZero():
-		return 0, invalid("PurgeOptions.FinishedBefore", "is zero, which would be everything that is finished")
-	case !document.FitsTime(opts.FinishedBefore):
-		return 0, invalid("PurgeOptions.FinishedBefore", "is outside the years 1 to 9999")
-	case opts.Batch < 0:
-		return 0, invalid("PurgeOptions.Batch", "is negative")
+	case o.FinishedBefore.IsZero():
+		return invalid("PurgeOptions.FinishedBefore", "is zero, which would be everything that is finished")
+	case !document.FitsTime(o.FinishedBefore):
+		return invalid("PurgeOptions.FinishedBefore", "is outside the years 1 to 9999")
+	case o.Batch < 0:
+		return invalid("PurgeOptions.Batch", "is negative")
+	}
+	return nil
+}
+
+// walkPurgeable passes the executions that opts select to visit, in batches that fit into one command, and
+// sums its results.
+func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func(context.Context, []bson.Raw) (int64, error)) (total int64, err error) {
+	if err := opts.validate(); err != nil {
+		return 0, err
 	}
 	if _, err := s.soundNow(); err != nil { // it tells which leases are held
 		return 0, err
 	}
-	ctx, err := refuseTransaction(ctx)
-	if err != nil {
+	if ctx, err = refuseTransaction(ctx); err != nil {
 		return 0, err
 	}
-	before, batch := document.Seconds(opts.FinishedBefore), min(cmp.Or(opts.Batch, defaultPurge), maxLimit)
-	var purged int64
+	before, limit := document.Seconds(opts.FinishedBefore), min(cmp.Or(opts.Batch, defaultPurge), maxLimit)
 	for after := (bson.Raw)(nil); ; {
-		docs, err := s.find(ctx, document.Finished(before, s.now(), after, batch))
+		page, more, err := s.findPage(ctx, document.Finished(before, s.now(), after, limit))
 		if err != nil {
-			return purged, wrapErr("purge", "", err)
+			return total, wrapErr("purge", "", err)
 		}
-		n, err := s.purge(ctx, docs, before)
-		purged += n
-		if err != nil {
-			return purged, wrapErr("purge", "", err)
+		for _, docs := range batch.Split(page, func(doc bson.Raw) int { return len(doc) + deleteOverhead }) {
+			docs, err := s.selectPurgeable(ctx, docs, opts.KeepWhileParentRuns)
+			if len(docs) > 0 {
+				var n int64
+				n, err = visit(ctx, docs)
+				total += n
+			}
+			if err != nil {
+				return total, wrapErr("purge", "", err)
+			}
 		}
-		if len(docs) < batch {
-			return purged, nil
+		if !more {
+			return total, nil
 		}
-		after = docs[len(docs)-1]
+		after = page[len(page)-1]
 	}
 }
 
-// purge deletes those that owe nothing, each only while it is as it was read.
-func (s *Store) purge(ctx context.Context, docs []bson.Raw, before float64) (int64, error) {
-	docs = slices.DeleteFunc(slices.Clone(docs), func(doc bson.Raw) bool {
-		owes, _ := doc.Lookup("owes").BooleanOK()
-		return owes
-	})
-	wanted, err := s.stillWanted(ctx, docs)
-	if err != nil {
-		return 0, err
+// selectPurgeable returns the finished executions that have no pending work and that no parent needs. A
+// purgeable parent needs no child, so the order of deletion does not change the result.
+func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
+	docs := slices.DeleteFunc(slices.Clone(finished), document.HasPendingWork)
+	query, some := document.Parents(docs, s.now())
+	if !some {
+		return docs, nil
 	}
+	parents, err := s.find(ctx, query)
+	if err != nil {
+		return nil, err
+	}
+	spawning := map[string]map[string]bool{} // for each running parent, the children that it has entries for
+	for _, parent := range parents {
+		children := map[string]bool{}
+		for _, child := range document.Children(parent) {
+			children[child] = true
+		}
+		spawning[textField(parent, "_id")] = children
+	}
+	return slices.DeleteFunc(docs, func(doc bson.Raw) bool {
+		children, running := spawning[textField(doc, "parent_id")]
+		return running && (keepWhileParentRuns || children[textField(doc, "_id")])
+	}), nil
+}
+
+// deletePurgeable deletes each execution only if it is unchanged since it was read.
+func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, before float64) (deleted int64, err error) {
 	var writes []mongo.WriteModel
 	var traces []string
 	for _, doc := range docs {
-		id, _ := rawbson.Text(doc.Lookup("_id"))
-		if wanted[id] {
-			continue
-		}
 		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(document.Purgeable(doc, before, s.now())))
-		traces = append(traces, traceCounter(id))
+		traces = append(traces, traceCounter(textField(doc, "_id")))
 	}
-	if len(writes) == 0 {
-		return 0, nil
+	first, cancelFirst := s.bounded(ctx)
+	defer cancelFirst()
+	res, err := s.executions.BulkWrite(first, writes, options.BulkWrite().SetOrdered(false))
+	if res != nil {
+		deleted = res.DeletedCount
 	}
-	ctx, cancel := s.bounded(ctx)
-	defer cancel()
-	res, err := s.executions.BulkWrite(ctx, writes, options.BulkWrite().SetOrdered(false))
-	if err != nil {
-		if res != nil {
-			return res.DeletedCount, err
-		}
-		return 0, err
+	if err != nil || deleted < int64(len(writes)) {
+		return deleted, err // whose counter goes is not known: harel's own, and small
 	}
-	if res.DeletedCount < int64(len(writes)) {
-		return res.DeletedCount, nil // whose counter goes is not known: harel's own, and small
-	}
-	_, err = s.counters.DeleteMany(ctx, document.AnyID(traces))
-	return res.DeletedCount, err
+	second, cancelSecond := s.bounded(ctx)
+	defer cancelSecond()
+	_, err = s.counters.DeleteMany(second, document.AnyID(traces))
+	return deleted, err
 }
 
-// stillWanted gives the ids of the children that their parents have an entry for, which may be
-// delivered once more.
-func (s *Store) stillWanted(ctx context.Context, docs []bson.Raw) (map[string]bool, error) {
-	query, some := document.Parents(docs)
-	if !some {
-		return nil, nil
-	}
-	parents, err := s.find(ctx, query)
-	wanted := map[string]bool{}
-	for _, parent := range parents {
-		for _, id := range document.Children(parent) {
-			wanted[id] = true
-		}
-	}
-	return wanted, err
+func textField(doc bson.Raw, field string) string {
+	text, _ := rawbson.Text(doc.Lookup(field))
+	return text
 }

@@ -65,17 +65,24 @@ func owesAnything(now float64) bson.D {
 	)
 }
 
-// Parents finds those of some documents' parents that still have an entry for one of them, also a
-// dead one. Children reads which.
-func Parents(docs []bson.Raw) (q Query, some bool) {
-	var parents, children []bson.RawValue
+// HasPendingWork reports whether a document that Finished has found must be kept.
+func HasPendingWork(doc bson.Raw) bool {
+	pending, _ := doc.Lookup("owes").BooleanOK()
+	return pending
+}
+
+// Parents finds those parents of docs that may still need a child: they are unfinished or have pending work.
+// A document that only AppendTrace has written is no parent. Children reads their spawn entries. some is
+// false if none of docs has a parent.
+func Parents(docs []bson.Raw, now float64) (q Query, some bool) {
+	var parents []bson.RawValue
 	for _, doc := range docs {
 		if parent := doc.Lookup("parent_id"); parent.Type == bson.TypeString {
-			parents, children = append(parents, parent), append(children, doc.Lookup("_id"))
+			parents = append(parents, parent)
 		}
 	}
-	asking := bson.A{op("spawns.child_id", op("$in", children)), op("dead.entry.child_id", op("$in", children))}
-	return Query{Filter: append(AnyID(parents), e("$or", asking)), Fields: bson.D{e("spawns.child_id", 1), e("dead.entry.child_id", 1)}}, len(parents) > 0
+	running := or(and(not(neverCommitted), not(isTime("$finished_at"))), owesAnything(now))
+	return Query{Filter: append(AnyID(parents), e("$expr", running)), Fields: bson.D{e("spawns.child_id", 1), e("dead.entry.child_id", 1)}}, len(parents) > 0
 }
 
 // Children gives the ids of the children that a parent has entries for.

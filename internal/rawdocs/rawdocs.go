@@ -26,6 +26,18 @@ func All(ctx context.Context, cur *mongo.Cursor) ([]bson.Raw, error) {
 	return docs, cur.Err()
 }
 
+// FirstBatch returns the documents of a cursor's first batch that has any, and closes the cursor.
+// truncated reports that the server may have had more.
+func FirstBatch(ctx context.Context, cur *mongo.Cursor) (docs []bson.Raw, truncated bool, err error) {
+	defer end(ctx, cur)
+	for cur.Next(ctx) {
+		if docs = append(docs, slices.Clone(cur.Current)); cur.RemainingBatchLength() == 0 {
+			return docs, cur.ID() != 0, nil
+		}
+	}
+	return nil, false, cur.Err()
+}
+
 // end closes a cursor also after ctx has ended, and waits a second for that: the server may be silent.
 func end(ctx context.Context, cur *mongo.Cursor) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)

@@ -2,12 +2,14 @@ package store_test
 
 import (
 	"math"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exercisePurge: what is finished and owes nothing goes; and the counts of the rest.
@@ -27,6 +29,13 @@ func (b *bundle) purge(t *testing.T, before time.Time, batch int) int64 {
 	n, err := b.store.Purge(t.Context(), mongostore.PurgeOptions{FinishedBefore: before, Batch: batch})
 	require.NoError(t, err)
 	return n
+}
+
+func (b *bundle) failedChild(t *testing.T, id, parent string) {
+	t.Helper()
+	o := newOrder(id)
+	o.Status, o.ParentID = "FAILED", parent
+	b.commit(t, o, mongostore.Changes{})
 }
 
 var purgeTests = tests{
@@ -109,6 +118,54 @@ var purgeTests = tests{
 		require.NoError(t, b.store.AckSpawn(t.Context(), e))
 		require.EqualValues(t, 1, b.purge(t, limit, 1))
 		require.Equal(t, []string{"p-1", "p-2"}, b.list(t, mongostore.ListOptions{}))
+	},
+
+	"KeepsChildrenWhileTheirParentRuns": func(t *testing.T, b *bundle) {
+		running := b.create(t, "running")
+		b.finished(t, "done", mongostore.Changes{})
+		b.finished(t, "with-event", emit("x"))
+		b.finished(t, "with-timer", arms(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now().Add(time.Hour)}))
+		require.NoError(t, b.store.Bury(t.Context(), b.spawned(t, "with-dead", "other"), nil))
+		withDead := b.load(t, "with-dead")
+		withDead.Status = "DONE"
+		b.commit(t, withDead, mongostore.Changes{})
+		b.insert(t, harel("harel-running", `{"id":"harel-running","status":"RUNNING"}`, d()))
+		b.insert(t, harel("harel-done", `{"id":"harel-done","status":"DONE"}`, d()))
+		b.appendTrace(t, "only-steps", d("n", 0))
+		for _, parent := range []string{"running", "running/c", "done", "gone", "with-event", "with-timer", "with-dead", "harel-running", "harel-done", "only-steps"} {
+			b.failedChild(t, parent+"/c", parent)
+		}
+		purge := func() []string {
+			t.Helper()
+			opts := mongostore.PurgeOptions{FinishedBefore: b.clock.Advance(time.Second), Batch: 3, KeepWhileParentRuns: true}
+			_, err := b.store.Purge(t.Context(), opts)
+			require.NoError(t, err)
+			return b.list(t, mongostore.ListOptions{Statuses: []string{"FAILED"}})
+		}
+		require.Equal(t, []string{"harel-done/c", "harel-running/c", "running/c", "with-dead/c", "with-event/c", "with-timer/c"}, purge())
+
+		b.adopt(t)
+		running.Status = "DONE"
+		b.commit(t, running, mongostore.Changes{})
+		require.NoError(t, b.store.AckOutbox(t.Context(), b.outbox(t, 0)[0]))
+		require.Equal(t, []string{"harel-running/c", "with-dead/c", "with-timer/c"}, purge())
+		require.EqualValues(t, 3, b.purge(t, b.clock.Now(), 0), "by default they are deleted")
+	},
+
+	"TakesIDsThatExceedOneCommandTogether": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "stores more than 16 MiB")
+		long := strings.Repeat("x", 1<<20)
+		for _, family := range []string{"", "parent"} { // the IDs of trace counters, then those of parents
+			for _, id := range numbered(long, 17) {
+				doc := d("_id", id, "version", 1, "data", "{}", "status", "DONE", "finished_at", 1.0)
+				if family != "" {
+					doc = append(d("_id", id[len(long):], "parent_id", id), doc[1:]...)
+				}
+				b.insert(t, doc)
+			}
+			require.EqualValues(t, 17, b.purge(t, b.clock.Now(), math.MaxInt), family)
+			require.Zero(t, b.count(t))
+		}
 	},
 
 	"RefusesWhatWouldMeanEverything": func(t *testing.T, b *bundle) {
