@@ -17,7 +17,8 @@ import (
 // Connect makes a client from uri and a Store on it, and pings the server until it
 // answers or ctx ends, so that a process may start beside its server. Without a
 // deadline it tries for 30 s. While it waits it says why to Config.Logger, at first and
-// once a minute. A login that the server refuses is tried three times, within 3 s. The
+// once a minute. A login that the server refuses is tried three times, 1 s and 2 s apart, and so
+// is a ping that Atlas refuses for another reason; the error has the server's message. The
 // database is that of cfg, whatever uri names. Close disconnects the client.
 // Returns ErrInvalid if uri or cfg makes no sense, else the last error of the ping.
 func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
@@ -52,6 +53,9 @@ func (s *Store) warnOfDatabase(uri string, cfg Config) {
 const (
 	logins     = 3 // of a user that the server refuses: more could lock the account
 	sayAgainIn = time.Minute
+
+	firstPingTimeout = 2 * time.Second  // short, so that the log soon says why the server is unavailable
+	pingTimeout      = 10 * time.Second // enough for TLS and a login on a distant server
 )
 
 // awaitServer pings until the server answers. A refused login is tried a few times, because
@@ -63,16 +67,24 @@ func (s *Store) awaitServer(ctx context.Context) error {
 		defer cancel()
 	}
 	var said time.Time
-	for refused := 0; ; {
-		err := s.ping(ctx)
+	var refusal error // the server's last, which a ping that times out must not hide
+	for refused, timeout := 0, firstPingTimeout; ; timeout = pingTimeout {
+		err := s.ping(ctx, timeout)
 		if err == nil {
 			return nil
 		}
 		pause := 100 * time.Millisecond
-		if mongoerr.HasCode(err, mongoerr.LoginFailed, mongoerr.NoMechanism, mongoerr.Atlas) {
+		if mongoerr.IsLoginFailure(err) || mongoerr.HasCode(err, mongoerr.Atlas) { // which may be a login in other words
 			refused++
 			pause = time.Duration(refused) * time.Second
+		}
+		if mongoerr.IsLoginFailure(err) {
 			err = fmt.Errorf("the server refuses the login: %w", err)
+		}
+		if mongoerr.IsCommandError(err) {
+			refusal = err
+		} else if refusal != nil {
+			err = fmt.Errorf("%w; earlier: %w", err, refusal)
 		}
 		if time.Since(said) > sayAgainIn {
 			s.cfg.Logger.Warn("mongostore: waiting for the server", "error", err)
@@ -84,8 +96,8 @@ func (s *Store) awaitServer(ctx context.Context) error {
 	}
 }
 
-func (s *Store) ping(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+func (s *Store) ping(ctx context.Context, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return s.client.Ping(ctx, readpref.Primary())
 }
