@@ -121,7 +121,7 @@ func parse(flags *flag.FlagSet, args []string) (others []string, err error) {
 
 // onlyOf are the flags that mean something to one of the stores alone; true: to the outbox.
 var onlyOf = map[string]bool{
-	"execution": false, "definition": false, "parent": false, "begins": false, "label": false,
+	"execution": false, "definition": false, "parent": false, "begins": false, "label": false, "keep-while-parent-runs": false,
 	"handler": true, "key": true, "type": true, "dead": true,
 }
 

@@ -12,12 +12,13 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/glance"
 	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/mongoerr"
 	"github.com/execstore/mongostore/internal/uris"
 	"github.com/execstore/mongostore/outbox"
 )
 
 const (
-	findServerFor = 5 * time.Second      // unless the connection string says how long
+	findServerFor = 10 * time.Second     // and connect to it, unless the connection string says how long
 	readFor       = time.Minute          // one question to the server
 	appName       = "mongostore command" // in the log of the server
 )
@@ -51,11 +52,11 @@ func (a *app) disconnect() {
 	if a.client == nil {
 		return
 	}
+	if a.store != nil {
+		_ = a.store.Close(context.Background()) // a notification has its own timeout, and its loss only delays relays
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	if a.store != nil {
-		_ = a.store.Close(ctx) // the program ends, whatever comes of it
-	}
 	_ = a.client.Disconnect(ctx)
 }
 
@@ -95,10 +96,14 @@ func (a *app) openOutbox(ctx context.Context) (*deliveries, error) {
 func (a *app) executions(ctx context.Context) (*executions, error) {
 	db := a.client.Database(a.db)
 	cfg := mongostore.Config{Database: a.db, Prefix: a.prefix, OpTimeout: readFor, OnDamaged: a.passedBy}
-	readSettings(ctx, db.Collection(a.prefix+"counters")).apply(&cfg)
+	stored, err := readSettings(ctx, db.Collection(a.prefix+"counters"))
+	if err != nil && !mongoerr.HasCode(err, mongoerr.Unauthorized) {
+		return nil, err // with the defaults it could write differently from the programs
+	}
+	stored.apply(&cfg)
 	store, err := mongostore.New(a.client, cfg)
 	a.store = store
-	return &executions{Store: store, app: a, coll: db.Collection(a.prefix + "executions")}, err
+	return &executions{Store: store, app: a}, err
 }
 
 // deliveries is the store of the outbox.
@@ -124,7 +129,9 @@ func (a *app) reach(ctx context.Context, name string, needed []indexes.Spec) err
 	}
 	state, err := indexes.Look(ctx, a.client.Database(a.db).Collection(name), needed)
 	switch {
-	case err != nil: // the user may not know
+	case mongoerr.IsRefusal(err): // the user may not list indexes
+	case err != nil:
+		return err
 	case !state.Exists:
 		return a.nothingHere(ctx, name)
 	case len(state.Missing) > 0:

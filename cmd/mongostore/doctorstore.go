@@ -13,6 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/bell"
 	"github.com/execstore/mongostore/internal/hello"
 	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/mongoerr"
 )
 
 // What doctor finds about the collections, and about what processes have left of their settings.
@@ -21,6 +22,7 @@ import (
 func lookAtDatabase(ctx context.Context, x *examination) error {
 	found, err := x.database.ListCollectionSpecifications(ctx, bson.D{})
 	if err != nil {
+		x.over = !mongoerr.IsRefusal(err) // later checks would take the collections for absent, and pass
 		return err
 	}
 	x.collections = map[string]*mongo.CollectionSpecification{}
@@ -67,9 +69,13 @@ func lookAtOutbox(ctx context.Context, x *examination) error {
 	if !x.hasOutbox() {
 		return nil
 	}
-	if standalone, err := hello.Standalone(ctx, x.client); err != nil || standalone {
-		x.found(isWrong, "the outbox needs a replica set, and the server is a standalone", "make it a replica set; one member is enough")
+	standalone, err := hello.Standalone(ctx, x.client)
+	if err != nil {
 		return err
+	}
+	if standalone {
+		x.found(isWrong, "the outbox needs a replica set, and the server is a standalone", "make it a replica set; one member is enough")
+		return nil
 	}
 	return x.lookAtCollections(ctx, x.outboxPrefix, "deliveries", indexes.Deliveries, "events", "keys")
 }
@@ -77,7 +83,7 @@ func lookAtOutbox(ctx context.Context, x *examination) error {
 // lookAtCollections compares those of a store with what Setup makes.
 func (x *examination) lookAtCollections(ctx context.Context, prefix, indexed string, specs []indexes.Spec, others ...string) error {
 	for _, name := range append(others, indexed) {
-		if spec := x.collections[prefix+name]; spec != nil && spec.Options.Lookup("collation").Type != 0 {
+		if spec := x.collections[prefix+name]; spec != nil && indexes.HasCollation(spec.Options) {
 			x.found(isWrong, x.db+"."+prefix+name+" has a collation, by which two ids may be one",
 				"copy its documents into a collection without one, while the programs are stopped")
 		}
@@ -106,13 +112,13 @@ func (x *examination) lookAtCollections(ctx context.Context, prefix, indexed str
 }
 
 // lookAtSettings tells of processes that differ where all must agree, and of commits that may be lost.
-func lookAtSettings(ctx context.Context, x *examination) error {
+func lookAtSettings(ctx context.Context, x *examination) (err error) {
 	if !x.hasExecutions() {
 		return nil
 	}
-	x.settings = readSettings(ctx, x.database.Collection(x.prefix+"counters"))
+	x.settings, err = readSettings(ctx, x.database.Collection(x.prefix+"counters"))
 	if x.settings == nil {
-		return nil
+		return err
 	}
 	switch n, what := x.settings.changes(x.now().Add(-24 * time.Hour)); {
 	case n == 1: // as a new release does

@@ -11,18 +11,15 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
-	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/rawdocs"
+	"github.com/execstore/mongostore/internal/glance"
 )
 
 // executions is the store of the root package as a keeper.
 type executions struct {
 	*mongostore.Store
-	app  *app
-	coll *mongo.Collection
+	app *app
 }
 
 func (x *executions) stats(ctx context.Context) (stats, error) {
@@ -257,25 +254,21 @@ func (x *executions) bury(ctx context.Context, e entry, cause error) error {
 	return x.Bury(ctx, e.owed, cause)
 }
 
+// purgeCounter counts by the rules of Purge, which no exported method of the store does.
+type purgeCounter interface {
+	CountPurgeable(ctx context.Context, opts mongostore.PurgeOptions) (int64, error)
+}
+
 func (x *executions) finished(ctx context.Context, p purging) (int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, readFor)
-	defer cancel()
-	q := document.Finished(document.Seconds(p.before), document.Seconds(x.app.now()), nil, 0)
-	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }
-	cursor, err := x.coll.Aggregate(ctx, mongo.Pipeline{
-		stage("$match", q.Filter), stage("$project", q.Fields), stage("$match", stage("owes", false)), stage("$count", "n"),
-	})
-	if err != nil {
-		return 0, err
-	}
-	docs, err := rawdocs.All(ctx, cursor)
-	if err != nil || len(docs) == 0 {
-		return 0, err
-	}
-	n, _ := docs[0].Lookup("n").AsInt64OK()
-	return n, nil
+	opts := p.ofExecutions()
+	opts.Batch = 50_000 // saves round trips
+	return glance.Executions(x.Store).(purgeCounter).CountPurgeable(ctx, opts)
 }
 
 func (x *executions) purge(ctx context.Context, p purging) (int64, error) {
-	return x.Purge(ctx, mongostore.PurgeOptions{FinishedBefore: p.before})
+	return x.Purge(ctx, p.ofExecutions())
+}
+
+func (p purging) ofExecutions() mongostore.PurgeOptions {
+	return mongostore.PurgeOptions{FinishedBefore: p.before, KeepWhileParentRuns: p.keepChildren}
 }

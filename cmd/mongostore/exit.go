@@ -79,10 +79,12 @@ func explain(err error) *failure {
 		return &failure{exitStopped, "stopped", ""}
 	case errors.As(err, &nowhere):
 		return noServer(nowhere.Desc)
-	case mongoerr.HasCode(err, mongoerr.LoginFailed, mongoerr.NoMechanism, mongoerr.Atlas):
-		return &failure{exitServer, "the server refuses the login", "check user, password and authSource in the connection string"}
+	case mongoerr.IsLoginFailure(err):
+		return &failure{exitServer, "the server refuses the login (" + serverMessage(err) + ")", "check user, password and authSource in the connection string"}
 	case mongoerr.HasCode(err, mongoerr.Unauthorized):
 		return &failure{exitServer, refusal(err), seeRights}
+	case mongoerr.HasCode(err, mongoerr.Atlas):
+		return &failure{exitServer, "Atlas refuses the command (" + serverMessage(err) + ")", "see Atlas in docs/servers.md"}
 	case errors.Is(err, outbox.ErrNoTransactions):
 		return &failure{exitServer, "the server is a standalone, and the outbox needs a replica set", "one member is enough"}
 	case errors.Is(err, mongostore.ErrDamaged):
@@ -137,14 +139,20 @@ func innermost(err error) string {
 
 var refusedCommand = regexp.MustCompile(`not authorized on (\S+) to execute command \{ (\w+)`)
 
-// refusal is what the server says to a user without a right, without the command.
+// refusal is the server's message for a missing privilege, without the command's contents.
 func refusal(err error) string {
+	message := serverMessage(err)
+	if m := refusedCommand.FindStringSubmatch(message); m != nil {
+		return "the user may not " + m[2] + " in the database " + m[1] + " (" + m[0] + " ... })"
+	}
+	return message
+}
+
+// serverMessage is the server's own text in an error, without what the driver and the stores have added.
+func serverMessage(err error) string {
 	var refused mongo.CommandError
-	if !errors.As(err, &refused) {
-		return "the user lacks a right"
+	if errors.As(err, &refused) {
+		return refused.Message
 	}
-	if m := refusedCommand.FindStringSubmatch(refused.Message); m != nil {
-		return "the user may not " + m[2] + " in the database " + m[1]
-	}
-	return refused.Message
+	return err.Error()
 }

@@ -25,7 +25,7 @@ type keeper interface {
 	owedEntry(ctx context.Context, id string) (entry, error)
 	requeue(ctx context.Context, some []entry) (int, error)
 	bury(ctx context.Context, e entry, cause error) error
-	// finished counts what a purge would delete, or a little more.
+	// finished counts what a purge would delete.
 	finished(ctx context.Context, p purging) (int64, error)
 	purge(ctx context.Context, p purging) (int64, error)
 }

@@ -12,11 +12,14 @@ import (
 type purging struct {
 	before time.Time
 	dead   bool // dead letters of the outbox, in place of what is completed
+
+	keepChildren bool // of parents that are still running
 }
 
 func purge(flags *flag.FlagSet) action {
 	older := flags.String("older", "", "what was finished more than this `AGE` ago, such as 30d or 12h")
 	dead := flags.Bool("dead", false, "with -outbox: dead letters, in place of what is completed")
+	keepChildren := flags.Bool("keep-while-parent-runs", false, "keep a child until its parent has finished")
 	return func(ctx context.Context, a *app, _ []string) error {
 		age, err := readAge(*older)
 		if err != nil {
@@ -26,7 +29,7 @@ func purge(flags *flag.FlagSet) action {
 		if err != nil {
 			return err
 		}
-		p := purging{before: a.now().Add(-age), dead: *dead}
+		p := purging{before: a.now().Add(-age), dead: *dead, keepChildren: *keepChildren}
 		n, err := k.finished(ctx, p)
 		if err != nil {
 			return err

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -25,13 +26,19 @@ type settings struct {
 	SetUp []bson.Raw `bson:"set_up"` // what the last processes had, each with its time
 }
 
-// readSettings gives what the processes have agreed on; nil: that is not known.
-func readSettings(ctx context.Context, counters *mongo.Collection) *settings {
-	var s settings
-	if counters.FindOne(ctx, bson.D{{Key: "_id", Value: "settings"}}).Decode(&s) != nil {
-		return nil
+// readSettings returns the stored settings, or nil if there are none that can be decoded.
+func readSettings(ctx context.Context, counters *mongo.Collection) (*settings, error) {
+	ctx, cancel := context.WithTimeout(ctx, readFor)
+	defer cancel()
+	found := counters.FindOne(ctx, bson.D{{Key: "_id", Value: "settings"}})
+	if err := found.Err(); err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
+		return nil, err
 	}
-	return &s
+	var s settings
+	if found.Decode(&s) != nil {
+		return nil, nil
+	}
+	return &s, nil
 }
 
 // apply makes the command write as the processes do: what it requeues becomes due for their relays alone.

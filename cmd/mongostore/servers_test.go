@@ -1,0 +1,128 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/imitate"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// levels runs doctor and returns the last level of each check.
+func (s *site) levels(t *testing.T) map[any]any {
+	t.Helper()
+	levels := map[any]any{}
+	for _, f := range s.run(t, "doctor", "-json").lines(t) {
+		levels[f["check"]] = f["level"]
+	}
+	return levels
+}
+
+func TestDoctorOnMongoDB9(t *testing.T) {
+	t.Parallel()
+	server := mongotest.ReplicaSet(t)
+	s := newSite(t, server)
+	s.executions(t, mongostore.Config{})
+	s.events(t)
+	s.uri = imitate.MongoDB9(t, server.Addr(t))
+	r := s.run(t, "doctor")
+	require.Equal(t, exitDone, r.code, r.out)
+}
+
+func TestErrorsOfAtlas(t *testing.T) {
+	t.Parallel()
+	server := mongotest.Standalone(t)
+	s := newSite(t, server)
+	s.executions(t, mongostore.Config{})
+	for _, c := range []struct {
+		message, command, check string
+		level                   level
+		do                      string
+	}{
+		{imitate.BadAuth, "saslStart", "server", isWrong, "authSource"},
+		{imitate.OverQuota, "aggregate", "work", isWrong, "docs/servers.md"},
+		{imitate.NotAllowed, "aggregate", "work", isMinor, "role read"},
+	} {
+		s.uri = imitate.Atlas(t, server.Addr(t), c.message, c.command)
+		isLogin, message := c.message == imitate.BadAuth, strings.TrimSuffix(c.message, ".")
+		if isLogin {
+			s.uri = strings.Replace(s.uri, "://", "://ann:wr0ng@", 1)
+		}
+		r := s.run(t, "stats")
+		require.Equal(t, exitServer, r.code)
+		require.Contains(t, r.err, message)
+		require.Equal(t, isLogin, strings.Contains(r.err, "login"), r.err)
+		s.requireFinding(t, c.check, c.level, message, c.do)
+	}
+}
+
+// TestATimeoutIsNoResult lets the server time out on one command, and answer all others.
+func TestATimeoutIsNoResult(t *testing.T) {
+	t.Parallel()
+	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
+	client := cluster.Client()
+	s := &site{uri: cluster.URI(), client: client, db: client.Database("shop")}
+	commit(t, s.executions(t, mongostore.Config{}), order{Header: mongostore.Header{ID: "o-1"}}, emits("mailer"))
+	s.events(t)
+	timingOut := func(name, command string, test func(t *testing.T)) {
+		t.Run(name, func(t *testing.T) {
+			const maxTimeMSExpired = 50
+			mongotest.FailCommand(t, client, mongotest.FailPoint{Commands: []string{command}, ErrorCode: maxTimeMSExpired, AppName: appName})
+			test(t)
+		})
+	}
+	timingOut("of the indexes", "listIndexes", func(t *testing.T) {
+		require.Equal(t, exitServer, s.run(t, "stats", "-prefix", "absent_").code)
+	})
+	timingOut("of the settings", "find", func(t *testing.T) {
+		require.Equal(t, exitServer, s.run(t, "stats").code, "other commands would write with default settings")
+	})
+	timingOut("of doctor's settings", "find", func(t *testing.T) {
+		require.Equal(t, "bad", s.levels(t)["settings"])
+	})
+	timingOut("of doctor's collections", "listCollections", func(t *testing.T) {
+		levels := s.levels(t)
+		require.Equal(t, "bad", levels["database"])
+		for _, check := range []string{"setup", "outbox-setup", "outbox-work"} {
+			require.NotEqual(t, "ok", levels[check], check)
+		}
+	})
+	t.Run("of doctor's topology", func(t *testing.T) {
+		x := &examination{app: &app{client: client}, database: s.db}
+		x.outboxPrefix = "outbox_"
+		require.NoError(t, lookAtDatabase(t.Context(), x))
+		ctx, expire := mongotest.ManualDeadline(t)
+		expire()
+		require.ErrorIs(t, lookAtOutbox(ctx, x), context.DeadlineExceeded)
+		require.Empty(t, x.findings, "the server is no standalone")
+	})
+}
+
+func TestADistantServer(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for a slow server")
+	server := mongotest.ReplicaSet(t)
+	s := newSite(t, server)
+	store := s.executions(t, mongostore.Config{})
+	s.events(t)
+	failed(t, store, func(l *mongostore.Lease) error { return store.Bury(t.Context(), l.Outbox[0], errors.New("no")) })
+	require.NoError(t, store.Close(t.Context()))
+	notifications := func() int64 {
+		n, err := s.coll("bell").CountDocuments(t.Context(), bson.D{})
+		require.NoError(t, err)
+		return n
+	}
+	before := notifications()
+	s.uri = imitate.Distant(t, server.Addr(t))
+	r := s.run(t, "requeue", "-all", "-yes")
+	require.Equal(t, exitDone, r.code, r.err)
+	require.Greater(t, notifications(), before, "relays are notified before the command exits")
+	r = s.run(t, "doctor")
+	require.Equal(t, exitDone, r.code, r.out)
+}
