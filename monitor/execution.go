@@ -34,7 +34,7 @@ func (m *monitor) execution(r *request) (view, error) {
 	}
 	data := &executionPage{
 		Inspection: in, ID: id, Updated: r.at(in.Summary.UpdatedAt), Finished: r.at(in.Summary.FinishedAt), Labels: labelsOf(in.Summary.Labels(), filter{}.WithLabel),
-		Why: r.why(in), Letters: m.deadTable(r, in.Dead[:min(len(in.Dead), many)]),
+		Why: r.why(in), Letters: m.deadTable(r, fittingOneForm(in.Dead[:min(len(in.Dead), many)])),
 	}
 	data.Owes, data.MoreOwed = m.owes(r, in)
 	data.Steps, data.MoreSteps = m.timeline(r, in)

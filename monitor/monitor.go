@@ -25,9 +25,6 @@ type Options struct {
 	Payload func(Payload) string
 }
 
-// timeout limits all that one page asks of the servers.
-const timeout = 5 * time.Second
-
 // New gives the handler of the pages. It is safe for concurrent use, and asks the servers for nothing until
 // it is asked for a page. store may be nil where there is only Options.Outbox to show.
 func New(store *mongostore.Store, opts Options) http.Handler {
@@ -84,9 +81,8 @@ var pages = map[string]page{
 
 // ServeHTTP never looks at the path, so that it does not matter where it is mounted.
 func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	ctx, cancel := context.WithTimeout(r.Context(), timeout)
-	defer cancel()
-	asked := &request{ctx: ctx, query: r.URL.Query(), now: m.now()}
+	// A page may need a hundred round trips, so it has no deadline. The stores limit each command.
+	asked := &request{ctx: r.Context(), query: r.URL.Query(), now: m.now()}
 	switch {
 	case r.Method == http.MethodPost:
 		m.act(w, r, asked)

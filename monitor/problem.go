@@ -42,10 +42,12 @@ func meaning(err error) *problem {
 		return &problem{Code: http.StatusConflict, Title: "Not now", Text: "A handler has it, or it is done."}
 	case mongoerr.HasCode(err, mongoerr.Unauthorized):
 		return &problem{Code: http.StatusInternalServerError, Title: "The database refuses this", Text: "The program is connected as a user who lacks a right."}
-	case mongoerr.HasCode(err, mongoerr.LoginFailed, mongoerr.NoMechanism, mongoerr.Atlas):
+	case mongoerr.IsLoginFailure(err):
 		return &problem{Code: http.StatusInternalServerError, Title: "The database refuses the login", Text: "Look at the connection string of the program."}
+	case mongoerr.HasCode(err, mongoerr.Atlas):
+		return &problem{Code: http.StatusInternalServerError, Title: "The database refuses this", Text: "Atlas has rejected a command, for example because the cluster has reached a limit."}
 	case !mongoerr.NeverSent(err) && (errors.Is(err, context.DeadlineExceeded) || mongo.IsTimeout(err)):
-		return &problem{Code: http.StatusGatewayTimeout, Title: "The database is slow", Text: "It has not answered in " + timeout.String() + "."}
+		return &problem{Code: http.StatusGatewayTimeout, Title: "The database is slow", Text: "It has not answered a command in time."}
 	case mongoerr.NeverSent(err), mongoerr.IsOpen(err):
 		return &problem{Code: http.StatusServiceUnavailable, Title: "The database is away", Text: "No server has answered, or it was interrupted. The page works again once one does."}
 	}

@@ -226,7 +226,7 @@ func TestSixteenMegabytes(t *testing.T) {
 // getLate asks again while the page says that the database is slow, as it is for what is large on a busy machine.
 func getLate(t *testing.T, pages http.Handler, path string) (page monitortest.Answer) {
 	t.Helper()
-	for range 12 { // of 5 s each
+	for range 6 { // of 10 s each
 		if page = monitortest.Get(t, pages, path); page.Code != http.StatusGatewayTimeout {
 			break
 		}

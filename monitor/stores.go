@@ -64,7 +64,7 @@ func deliveriesOf(store *outbox.Store) deliveries {
 	return glance.Deliveries(store).(deliveries)
 }
 
-// indexed is a store that tells which of its indexes are missing.
+// indexed is a store that tells which of its indexes are missing; nil: the server did not answer.
 type indexed interface {
 	MissingIndexes(ctx context.Context) []string
 }
@@ -91,18 +91,17 @@ func (m *monitor) checkAny(ctx context.Context) error {
 	return nil
 }
 
-// check returns a problem as long as indexes are missing, because a page would scan the collection. It
-// takes a part of the time at most: a server that is away is for the page to report.
+// check returns a problem as long as indexes are missing, because a page would scan the collection. If the
+// server does not answer, the page's own queries report that, and the next page checks again.
 func check(ctx context.Context, store indexed, ready *atomic.Bool, setup string) error {
 	if ready.Load() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout/3)
-	defer cancel()
-	if missing := store.MissingIndexes(ctx); len(missing) > 0 {
+	missing := store.MissingIndexes(ctx)
+	if len(missing) > 0 {
 		text := fmt.Sprintf("The database has no index %s. Pages would have to read all that is stored, so there are none until the program has called %s.", strings.Join(missing, ", "), setup)
 		return &problem{Code: http.StatusServiceUnavailable, Title: "Not set up", Text: text}
 	}
-	ready.Store(ctx.Err() == nil)
+	ready.Store(missing != nil)
 	return nil
 }

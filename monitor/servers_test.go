@@ -1,0 +1,104 @@
+package monitor_test
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/imitate"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/monitortest"
+	"github.com/execstore/mongostore/monitor"
+)
+
+// pagesAt returns a monitor of both stores in the database, on a client for uri.
+func pagesAt(t *testing.T, uri, database string) http.Handler {
+	t.Helper()
+	store, events := storesOn(t, mongotest.Connect(t, uri), database)
+	t.Cleanup(func() { _ = store.Close(t.Context()) })
+	return monitor.New(store, monitor.Options{Outbox: events, Actions: true})
+}
+
+func TestAMissingIndexOnMongoDB9(t *testing.T) {
+	t.Parallel()
+	server := mongotest.ReplicaSet(t)
+	client, database := server.Database(t)
+	monitortest.SetUpShop(t, client, database)
+	require.NoError(t, client.Database(database).Collection("executions").Indexes().DropOne(t.Context(), "stuck_at_id"))
+	pages := pagesAt(t, imitate.MongoDB9(t, server.Addr(t)), database)
+	requireProblem(t, monitortest.Get(t, pages, "/?page=stuck"), http.StatusServiceUnavailable, "no index stuck_at_id.")
+	require.Equal(t, http.StatusOK, monitortest.Get(t, pages, "/?page=outbox").Code)
+}
+
+func TestErrorsOfAtlas(t *testing.T) {
+	t.Parallel()
+	s := monitortest.NewShop(t)
+	for message, words := range map[string]string{imitate.BadAuth: "refuses the login", imitate.OverQuota: "a limit", imitate.NotAllowed: "lacks a right"} {
+		page := monitortest.Get(t, pagesAt(t, imitate.Atlas(t, mongotest.ReplicaSet(t).Addr(t), message, "find"), s.Database), "/?page=stuck")
+		requireProblem(t, page, http.StatusInternalServerError, words)
+		require.Contains(t, page.Body, message)
+		require.Equal(t, message == imitate.BadAuth, strings.Contains(page.Body, "login"), message)
+	}
+}
+
+func TestAnIndexCheckWithoutAnAnswerIsRepeated(t *testing.T) {
+	t.Parallel()
+	server := mongotest.Standalone(t)
+	_, database := server.Database(t)
+	proxy := mongotest.NewProxy(t, server.Addr(t))
+	pages := pagesAt(t, proxy.URI(), database)
+	proxy.OnRequest(mongotest.Always(mongotest.Cut, "listIndexes"))
+	monitortest.Get(t, pages, "/?page=stuck")
+	proxy.OnRequest(nil)
+	requireProblem(t, monitortest.Get(t, pages, "/?page=stuck"), http.StatusServiceUnavailable, "Not set up")
+}
+
+func TestADistantServer(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for a slow server")
+	s := monitortest.NewShop(t)
+	for i := range 12 { // the overview needs two commands for each status
+		s.Commit(t, &monitortest.Order{Header: mongostore.Header{ID: fmt.Sprint("o-", i), Status: fmt.Sprint("S", i)}}, mongostore.Changes{})
+	}
+	s.Commit(t, &monitortest.Order{Header: mongostore.Header{ID: "o"}}, mongostore.Changes{Emits: make([]mongostore.Emit, 3)})
+	pending, err := s.Store.PendingOutbox(t.Context(), 0)
+	require.NoError(t, err)
+	form := url.Values{"do": {"give up"}}
+	for _, e := range pending {
+		form.Add("entry", keyOf(e.ExecutionID, e.Seq))
+	}
+	pages := pagesAt(t, imitate.Distant(t, mongotest.ReplicaSet(t).Addr(t)), s.Database)
+	t.Run("Page", func(t *testing.T) { require.Equal(t, http.StatusOK, monitortest.Get(t, pages, "/").Code) })
+	t.Run("Action", func(t *testing.T) { require.Equal(t, http.StatusSeeOther, post(t, pages, "/", form).Code) })
+}
+
+func TestDeadLettersWithLongIDsFitTheirForm(t *testing.T) {
+	t.Parallel()
+	const letters = 20
+	s := monitortest.NewShop(t)
+	id := strings.Repeat("x", 100_000)
+	s.Commit(t, &monitortest.Order{Header: mongostore.Header{ID: id}}, mongostore.Changes{Emits: make([]mongostore.Emit, letters)})
+	pages := monitor.New(s.Store, monitor.Options{Actions: true})
+	for _, address := range []string{"/?page=dead", "/?page=execution&id=" + id} {
+		pending, err := s.Store.PendingOutbox(t.Context(), 0)
+		require.NoError(t, err)
+		require.Len(t, pending, letters)
+		for _, e := range pending {
+			require.NoError(t, s.Store.Bury(t.Context(), e, errors.New("no")))
+		}
+		for requeued := 0; requeued < letters; {
+			var shown []string
+			for _, rest := range strings.Split(monitortest.Get(t, pages, address).Body, `name="shown" value="`)[1:] {
+				shown = append(shown, rest[:strings.IndexByte(rest, '"')])
+			}
+			require.Equal(t, http.StatusSeeOther, post(t, pages, address, url.Values{"do": {"requeue"}, "entry": shown, "shown": shown}).Code)
+			requeued += len(shown)
+		}
+	}
+}
