@@ -17,4 +17,7 @@
 // Names and units are those of the semantic conventions for messaging, where they have any. They
 // are in development still, and may change with a release of this module. No metric has an id
 // or an attempt among its attributes, so their number does not grow.
+//
+// In all text of spans and metrics, invalid UTF-8 is replaced by U+FFFD. Text longer than
+// 4,096 bytes is cut there and ends with "...".
 package otelmongostore

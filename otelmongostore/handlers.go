@@ -34,7 +34,7 @@ func (t Telemetry) Handlers(h mongostore.Handlers) mongostore.Handlers {
 func Subscribe[T outbox.Payload](t Telemetry, b *outbox.Bus, id string, h func(context.Context, outbox.Event[T]) error, opts outbox.SubscribeOptions) error {
 	typ := sync.OnceValue(eventType[T]) // when the first event comes, outbox has checked it
 	handler := processed(t.newProcessor(), h, func(e outbox.Event[T]) delivery {
-		return delivery{destination: typ(), group: id, id: e.ID, conversation: e.Key, attempt: e.Attempt, carried: texts(e.Headers)}
+		return delivery{destination: typ(), group: id, id: e.ID, conversation: e.Key, attempt: e.Attempt, carried: textHeaders(e.Headers)}
 	})
 	return outbox.Subscribe(b, id, handler, opts)
 }
@@ -48,8 +48,8 @@ func eventType[T outbox.Payload]() string {
 	return payload.EventType()
 }
 
-// texts are the headers that are text.
-func texts(headers map[string]any) map[string]string {
+// textHeaders returns the headers whose values are strings.
+func textHeaders(headers map[string]any) map[string]string {
 	all := make(map[string]string, len(headers))
 	for name, value := range headers {
 		if text, ok := value.(string); ok {

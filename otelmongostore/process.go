@@ -17,6 +17,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/texts"
 )
 
 // What the conventions call the system, and what it does with a message.
@@ -63,9 +64,9 @@ func (p *processor) process(ctx context.Context, d delivery, handle func(context
 	err = errEnded
 	defer func() {
 		if err != nil {
-			few = append(few, semconv.ErrorType(unwrapped(err)))
+			few = append(few, sanitize(semconv.ErrorType(unwrapped(err)))...)
 			span.SetAttributes(few[len(few)-1])
-			span.SetStatus(codes.Error, err.Error())
+			span.SetStatus(codes.Error, texts.OfError(err))
 		}
 		p.duration.Record(ctx, time.Since(began).Seconds(), operation, system, few...)
 		p.consumed.Add(ctx, 1, operation, system, few...)
@@ -81,7 +82,7 @@ func (p *processor) attributes(d delivery) []attribute.KeyValue {
 	if d.group != "" {
 		few = append(few, semconv.MessagingConsumerGroupName(d.group))
 	}
-	return few
+	return sanitize(few...)
 }
 
 // start begins the span of a delivery. It links to the commit or publisher, of whose trace it is a part
@@ -94,11 +95,11 @@ func (p *processor) start(ctx context.Context, d delivery, few []attribute.KeyVa
 		trace.WithAttributes(few...),
 		trace.WithAttributes(
 			semconv.MessagingSystemKey.String(system), semconv.MessagingOperationName(operation), semconv.MessagingOperationTypeProcess,
-			semconv.MessagingMessageID(d.id), attribute.Int("messaging.mongostore.attempt", d.attempt),
+			semconv.MessagingMessageID(texts.Clip(d.id)), attribute.Int("messaging.mongostore.attempt", d.attempt),
 		),
 	}
 	if d.conversation != "" {
-		options = append(options, trace.WithAttributes(semconv.MessagingMessageConversationID(d.conversation)))
+		options = append(options, trace.WithAttributes(semconv.MessagingMessageConversationID(texts.Clip(d.conversation))))
 	}
 	if creation := trace.SpanContextFromContext(ctx); !creation.Equal(around) {
 		options = append(options, trace.WithLinks(linksTo(creation, around)...))
@@ -106,7 +107,7 @@ func (p *processor) start(ctx context.Context, d delivery, few []attribute.KeyVa
 	if p.NewTraces {
 		options = append(options, trace.WithNewRoot())
 	}
-	return p.tracer.Start(ctx, operation+" "+d.destination, options...)
+	return p.tracer.Start(ctx, texts.Clip(operation+" "+d.destination), options...)
 }
 
 func linksTo(spans ...trace.SpanContext) (links []trace.Link) {

@@ -107,7 +107,7 @@ func (t Telemetry) watch(store string, read func(context.Context) (amounts, erro
 		}
 		observed[i], instruments[i] = gauge, gauge
 	}
-	attributes := metric.WithAttributes(append([]attribute.KeyValue{attribute.String("mongostore.store", store)}, t.Attributes...)...)
+	attributes := metric.WithAttributes(append([]attribute.KeyValue{attribute.String("mongostore.store", store)}, sanitize(t.Attributes...)...)...)
 	stats := &question{ask: read}
 	return meter.RegisterCallback(func(ctx context.Context, o metric.Observer) error {
 		now, err := stats.latest(ctx)

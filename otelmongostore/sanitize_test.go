@@ -1,0 +1,92 @@
+package otelmongostore_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"unicode/utf8"
+
+	"github.com/stretchr/testify/require"
+	"go.opentelemetry.io/otel/attribute"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/otelmongostore"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// unexportable is invalid UTF-8, and a character straddles the limit of its length.
+var unexportable = "\xff!" + strings.Repeat("€", 5000)
+
+type unexportableError struct{}
+
+func (unexportableError) Error() string     { return unexportable }
+func (unexportableError) ErrorType() string { return unexportable }
+
+func TestUserTextIsValidAndBounded(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	b.Attributes = []attribute.KeyValue{
+		attribute.String(unexportable, unexportable), attribute.StringSlice("list", []string{unexportable}),
+		attribute.Slice("nested", attribute.SliceValue(attribute.StringValue(unexportable))), attribute.Int("shard", 7),
+	}
+	_, err := b.Watch(b.store)
+	require.NoError(t, err)
+	failure := mongostore.Permanent(unexportableError{})
+	handlers := b.Handlers(mongostore.Handlers{
+		Outbox: func(context.Context, mongostore.OutboxEntry) error { return failure },
+		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return failure },
+		Timer:  func(context.Context, mongostore.Timer) error { panic(unexportable) },
+	})
+	require.Equal(t, failure, handlers.Outbox(t.Context(), mongostore.OutboxEntry{ExecutionID: unexportable}), "the relay gets the original")
+	require.Equal(t, failure, handlers.Spawn(t.Context(), mongostore.SpawnEntry{ParentID: unexportable}))
+	require.PanicsWithValue(t, unexportable, func() { _ = handlers.Timer(t.Context(), mongostore.Timer{Path: unexportable}) })
+
+	bus, err := outbox.NewBus(b.events, outbox.BusConfig{})
+	require.NoError(t, err)
+	mail := func(context.Context, outbox.Event[*placed]) error { return failure }
+	require.NoError(t, otelmongostore.Subscribe(b.Telemetry, bus, "mailer", mail, outbox.SubscribeOptions{}))
+	require.NoError(t, b.events.Transaction(t.Context(), func(ctx context.Context) error {
+		return bus.Publish(ctx, outbox.PublishOptions{}, &placed{"o-1"})
+	}))
+	_, err = bus.Drain(t.Context())
+	require.NoError(t, err)
+
+	spans := b.spans.GetSpans()
+	require.Len(t, spans, 4)
+	require.True(t, strings.HasPrefix(spans[0].Status.Description, "\uFFFD!€"))
+	for _, span := range spans {
+		requireExportable(t, attribute.StringSliceValue([]string{span.Name, span.Status.Description}))
+		requireExportableAttributes(t, span.Attributes)
+		require.Contains(t, span.Attributes, attribute.Int("shard", 7))
+	}
+	metrics := b.collect(t)
+	require.Contains(t, metrics, "mongostore.due")
+	for _, series := range metrics {
+		for attributes := range series {
+			requireExportableAttributes(t, attributes.ToSlice())
+		}
+	}
+	require.Equal(t, unexportable, b.Attributes[0].Value.AsString(), "the caller's slice is not modified")
+}
+
+func requireExportableAttributes(t *testing.T, attributes []attribute.KeyValue) {
+	t.Helper()
+	for _, a := range attributes {
+		requireExportable(t, attribute.SliceValue(attribute.StringValue(string(a.Key)), a.Value))
+	}
+}
+
+func requireExportable(t *testing.T, v attribute.Value) {
+	t.Helper()
+	for _, item := range v.AsSlice() {
+		requireExportable(t, item)
+	}
+	texts := v.AsStringSlice()
+	if v.Type() == attribute.STRING {
+		texts = []string{v.AsString()}
+	}
+	for _, text := range texts {
+		require.True(t, utf8.ValidString(text), "%.20q", text)
+		require.LessOrEqual(t, len(text), 4096+len("..."), "%.20q", text)
+	}
+}
