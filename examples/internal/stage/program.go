@@ -55,7 +55,7 @@ func Connect(ctx context.Context, uri string, opts ...*options.ClientOptions) (*
 // Leave drops the database of a demo and disconnects. It is kept where it was named, or
 // where what went wrong can be seen in it.
 func Leave(ctx context.Context, db *mongo.Database, keep bool, name string, out *Screen) {
-	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), 3*time.Second)
+	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
 	if keep {
 		out.Line("%s: the database %s is kept", name, db.Name())
