@@ -49,13 +49,11 @@ func TestErrorsOfAtlas(t *testing.T) {
 
 func TestAnIndexCheckWithoutAnAnswerIsRepeated(t *testing.T) {
 	t.Parallel()
-	server := mongotest.Standalone(t)
-	_, database := server.Database(t)
-	proxy := mongotest.NewProxy(t, server.Addr(t))
-	pages := pagesAt(t, proxy.URI(), database)
-	proxy.OnRequest(mongotest.Always(mongotest.Cut, "listIndexes"))
+	const maxTimeMSExpired = 50
+	server := mongotest.Start(t, mongotest.Options{})
+	pages := pagesAt(t, server.URI(), "shop")
+	mongotest.FailCommand(t, server.Client(), mongotest.FailPoint{Commands: []string{"listIndexes"}, Times: 1, ErrorCode: maxTimeMSExpired})
 	monitortest.Get(t, pages, "/?page=stuck")
-	proxy.OnRequest(nil)
 	requireProblem(t, monitortest.Get(t, pages, "/?page=stuck"), http.StatusServiceUnavailable, "Not set up")
 }
 

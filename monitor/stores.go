@@ -64,7 +64,7 @@ func deliveriesOf(store *outbox.Store) deliveries {
 	return glance.Deliveries(store).(deliveries)
 }
 
-// indexed is a store that tells which of its indexes are missing; nil: the server did not answer.
+// indexed is a store that tells which of its indexes are missing; nil: the check failed.
 type indexed interface {
 	MissingIndexes(ctx context.Context) []string
 }

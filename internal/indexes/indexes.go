@@ -146,12 +146,12 @@ func drop(ctx context.Context, bounded func(context.Context) (context.Context, c
 }
 
 // MissingNames returns the names of the specs that coll has neither in their present form nor in that of
-// earlier releases. The result is nil only if the server did not answer, so that a later call may know more.
-// It is empty if the server refuses to list indexes, or if an index is wrong.
+// earlier releases. The result is nil only after an error, so that a later call may know more.
+// It is empty if the user may not list indexes, or if an index is wrong.
 func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []string {
 	state, err := Look(ctx, coll, specs)
 	switch {
-	case err != nil && !mongoerr.IsRefusal(err):
+	case err != nil && !mongoerr.HasCode(err, mongoerr.Unauthorized):
 		return nil
 	case len(state.Wrong) > 0 || len(state.Missing) == 0:
 		return []string{}
