@@ -184,8 +184,12 @@ func TestDoctorOnAReplicaSetWithoutMajority(t *testing.T) {
 			n.Kill()
 		}
 	}
-	impatient := cluster.Client(options.Client().SetServerSelectionTimeout(100 * time.Millisecond))
-	require.Eventually(t, func() bool { return impatient.Ping(t.Context(), nil) != nil }, mongotest.Timeout, 100*time.Millisecond)
+	admin := primary.Client().Database("admin")
+	require.Eventually(t, func() bool {
+		reply, _ := admin.RunCommand(t.Context(), bson.D{{Key: "hello", Value: 1}}).Raw()
+		writable, answered := reply.Lookup("isWritablePrimary").BooleanOK()
+		return answered && !writable
+	}, mongotest.Timeout, 100*time.Millisecond)
 	s.uri += "&serverSelectionTimeoutMS=1000"
 	s.requireFinding(t, "server", isWrong, "has no primary", "more than half of them must run")
 }
