@@ -78,6 +78,7 @@ func TestADistantServer(t *testing.T) {
 
 func TestDeadLettersWithLongIDsFitTheirForm(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "renders pages of several MiB")
 	const letters = 20
 	s := monitortest.NewShop(t)
 	id := strings.Repeat("x", 100_000)
