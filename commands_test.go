@@ -19,16 +19,16 @@ func TestCommandsSent(t *testing.T) {
 	t.Parallel()
 	t.Run("Standalone", func(t *testing.T) {
 		t.Parallel()
-		commandsSent(t, mongotest.Standalone(t), "find")
+		commandsSent(t, mongotest.Standalone(t), []string{"find", "update"}, "find")
 	})
 	t.Run("ReplicaSet", func(t *testing.T) {
 		t.Parallel()
-		commandsSent(t, mongotest.ReplicaSet(t), "findAndModify", "findAndModify")
+		commandsSent(t, mongotest.ReplicaSet(t), []string{"find"}, "findAndModify", "findAndModify")
 	})
 }
 
-// commandsSent is given what a commit sends for its numbers of events and of children.
-func commandsSent(t *testing.T, server *mongotest.Server, number ...string) {
+// commandsSent is given what a sweep sends, and what a commit sends for its numbers of events and of children.
+func commandsSent(t *testing.T, server *mongotest.Server, sweep []string, number ...string) {
 	_, database := server.Database(t)
 	var sent mongotest.Commands
 	client := server.Client(t, options.Client().SetMonitor(sent.Monitor()))
@@ -103,9 +103,9 @@ func commandsSent(t *testing.T, server *mongotest.Server, number ...string) {
 	count("AppendTrace of a new one", func() error { return store.AppendTrace(ctx, "new", bson.D{{Key: "a", Value: 1}}) }, "update")
 	count("ReadTrace", func() error { var steps []bson.M; return store.ReadTrace(ctx, "o", &steps) }, "find")
 	count("Inspect", func() error { _, err := store.Inspect(ctx, "o"); return err }, "find")
-	count("PendingOutbox", func() error { _, err := store.PendingOutbox(ctx, 0); return err }, "find")
-	count("PendingSpawns", func() error { _, err := store.PendingSpawns(ctx, 0); return err }, "find")
-	count("DueTimers", func() error { _, err := store.DueTimers(ctx, someTime, 0); return err }, "find")
+	count("PendingOutbox", func() error { _, err := store.PendingOutbox(ctx, 0); return err }, sweep...)
+	count("PendingSpawns", func() error { _, err := store.PendingSpawns(ctx, 0); return err }, sweep...)
+	count("DueTimers", func() error { _, err := store.DueTimers(ctx, someTime, 0); return err }, sweep...)
 	count("List", func() error { _, err := store.List(ctx, mongostore.ListOptions{}); return err }, "find")
 	entries, err := store.PendingOutbox(ctx, 2)
 	require.NoError(t, err)

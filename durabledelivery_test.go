@@ -84,6 +84,23 @@ func TestOnlyDurableEventsAreDelivered(t *testing.T) {
 		require.True(t, <-durable)
 	})
 
+	for name, sweep := range map[string]func(context.Context, *mongostore.Store) (any, error){
+		"ByPendingOutbox": func(ctx context.Context, s *mongostore.Store) (any, error) { return s.PendingOutbox(ctx, 0) },
+		"ByDueTimers": func(ctx context.Context, s *mongostore.Store) (any, error) {
+			return s.DueTimers(ctx, time.Unix(4e9, 0), 0)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			j := newJournalTest(t, node, name)
+			store := newStore(t, node.Client(), name, j.cfg)
+			j.emitUnjournaled(t)
+			entries, err := sweep(t.Context(), store)
+			require.NoError(t, err)
+			require.NotEmpty(t, entries)
+			require.True(t, j.flushing.Load())
+		})
+	}
+
 	t.Run("ByAClaimThatReadsItsLeaseBack", func(t *testing.T) {
 		j := newJournalTest(t, node, "claims")
 		proxy := mongotest.NewProxy(t, node.Addr())

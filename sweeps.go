@@ -21,7 +21,8 @@ import (
 
 // PendingOutbox returns the emitted events that wait for delivery, those with the
 // lowest numbers first, at most limit; 0 is 100. Documents that cannot be read are
-// left out and told to Config.OnDamaged. One round trip in the steady state.
+// left out and told to Config.OnDamaged. One round trip in the steady state; on a standalone
+// a second one waits until the entries are in the journal.
 // Returns ErrInvalid if limit is negative.
 func (s *Store) PendingOutbox(ctx context.Context, limit int) ([]OutboxEntry, error) {
 	return pending(ctx, s, document.Outbox, limit, s.readOutboxEntry, func(e OutboxEntry) int64 { return e.Seq })
@@ -29,7 +30,7 @@ func (s *Store) PendingOutbox(ctx context.Context, limit int) ([]OutboxEntry, er
 
 // PendingSpawns returns the child executions that wait for their creation, those
 // with the lowest numbers first, at most limit; 0 is 100. Documents that cannot be
-// read are left out and told to Config.OnDamaged. One round trip in the steady state.
+// read are left out and told to Config.OnDamaged. Round trips are as in PendingOutbox.
 // Returns ErrInvalid if limit is negative.
 func (s *Store) PendingSpawns(ctx context.Context, limit int) ([]SpawnEntry, error) {
 	return pending(ctx, s, document.Spawns, limit, readSpawnEntry, func(e SpawnEntry) int64 { return e.Seq })
@@ -75,11 +76,29 @@ func pending[E any](ctx context.Context, s *Store, kind document.Kind, limit int
 			for _, damage := range found.damage {
 				s.reportDamage(damage)
 			}
-			return found.entries[:min(limit, len(found.entries))], nil
+			return durableEntries(ctx, s, found.entries[:min(limit, len(found.entries))])
 		default:
 			documents = min(2*documents, limit+1+len(docs)-found.sound)
 		}
 	}
+}
+
+// durableEntries returns what a sweep has read, once a crash of the server cannot undo it. A user who may
+// only read cannot wait for that, and cannot ack a delivery either.
+func durableEntries[E any](ctx context.Context, s *Store, entries []E) ([]E, error) {
+	if len(entries) == 0 {
+		return entries, nil
+	}
+	ctx, cancel := s.bounded(outside(ctx))
+	defer cancel()
+	ahead, err := s.executions.ReadsAhead(ctx)
+	if ahead {
+		err = s.awaitWrites(ctx)
+	}
+	if err != nil && !mongoerr.HasCode(err, mongoerr.Unauthorized) {
+		return nil, wrapErr("wait for the journal", "", err)
+	}
+	return entries, nil
 }
 
 // foundEntries is what some documents, in the order of their lowest number, hold.

@@ -17,7 +17,7 @@ import (
 // DueTimers returns the timers that fire at now or before, the earliest first, at
 // most limit; 0 is 100. It removes nothing: deliver, then DeleteTimer. Documents
 // that cannot be read are left out and told to Config.OnDamaged. Timers that harel
-// armed are found after Adopt. One round trip in the steady state.
+// armed are found after Adopt. Round trips are as in PendingOutbox.
 // Returns ErrInvalid if limit is negative.
 func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Timer, error) {
 	limit, err := validLimit("limit", limit)
@@ -41,7 +41,7 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 		complete := len(docs) < documents || sound > limit
 		if complete || len(due) == limit && document.Seconds(due[limit-1].FireAt) <= found.bound {
 			s.pending[document.Timers].saw(len(found.due), sound)
-			return due, nil
+			return durableEntries(ctx, s, due)
 		}
 		if !mends { // who may only read, reads past them each time
 			found.unreadable += len(found.stale)

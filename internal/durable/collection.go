@@ -54,6 +54,15 @@ func onStandalone(given *writeconcern.WriteConcern) *writeconcern.WriteConcern {
 	return &writeconcern.WriteConcern{W: 1, Journal: &journal}
 }
 
+// ReadsAhead reports whether a read may show writes that are not yet as durable as the write concern asks, though
+// that is a majority. A standalone shows a write before its journal has it.
+func (c *Collection) ReadsAhead(ctx context.Context) (bool, error) {
+	if c.server == nil {
+		return false, nil
+	}
+	return c.server.standalone(ctx)
+}
+
 // writer gives the collection for the next write. Returns [mongoerr.ErrNotSent] if nobody knows what it will meet.
 func (c *Collection) writer(ctx context.Context) (*mongo.Collection, error) {
 	if c.server == nil || mongo.SessionFromContext(ctx) != nil { // a transaction's commit has a concern of its own
