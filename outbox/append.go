@@ -22,8 +22,11 @@ const (
 
 // Append stores events and their deliveries in the transaction that ctx carries: one that
 // Transaction has started, or the caller's own. All of it commits with that transaction, or
-// none. An event whose id is known already must be the same event. It is not stored again, and
-// gains deliveries only to handlers that have none.
+// none.
+//
+// An event whose ID is known already, or occurs earlier in the call, is not stored again. It gains
+// deliveries only to handlers that it never had. If its payload differs and it adds no handler, it
+// is skipped with a rate-limited warning in the log. An ID is known until the event is purged.
 //
 // Each key is numbered in the order of commits. So two open transactions that append to one key
 // conflict, and one of them has to start again, which Transaction does. On hot keys append
@@ -35,7 +38,8 @@ const (
 // transaction. Returns ErrInvalid, and nothing is written,
 //   - if a message lacks id, type or handlers, cannot be held by JSON, is not UTF-8, or has an
 //     id, a type, a key or a handler of more than 2,048 bytes,
-//   - if its type, key or payload is another than that of the event that has its id,
+//   - if its type or key differs from that of the event that has its ID,
+//   - if its payload differs from that event's, and it adds a handler or Config.StrictAppend is set,
 //   - or if the session is another client's.
 //
 // Returns an error that is both ErrTooLarge and ErrInvalid if an event would pass 16 MiB less

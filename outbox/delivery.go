@@ -142,11 +142,15 @@ func (s *Store) eventsOf(ctx context.Context, ids []string) (map[string]bson.Raw
 		return nil, nil
 	}
 	docs, err := s.find(ctx, s.events, kv("_id", in(ids)))
-	events := make(map[string]bson.Raw, len(docs))
+	return byID(docs), err
+}
+
+func byID(docs []bson.Raw) map[string]bson.Raw {
+	all := make(map[string]bson.Raw, len(docs))
 	for _, doc := range docs {
-		events[text(doc.Lookup("_id"))] = doc
+		all[text(doc.Lookup("_id"))] = doc
 	}
-	return events, err
+	return all
 }
 
 // event fills in the event. It returns why that cannot be read; empty if it can.

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
@@ -18,9 +20,10 @@ const upsertMost = 64
 // knownEvents are events that are stored already: their handlers, by their id.
 type knownEvents map[string][]string
 
-// askFirst finds the known ones of many events. Of few it gives nil.
+// askFirst finds the known events before anything is written. It returns nil where the upserts
+// can find them: for a few events whose messages agree with each other.
 func (s *Store) askFirst(ctx context.Context, entries []entry) (knownEvents, error) {
-	if len(entries) <= upsertMost {
+	if len(entries) <= upsertMost && !slices.ContainsFunc(entries, entry.inconsistent) {
 		return nil, nil
 	}
 	all := knownEvents{}
@@ -93,26 +96,50 @@ func (s *Store) insertEvents(ctx context.Context, entries []entry, known knownEv
 	return err
 }
 
-// knownOf reads which entries are stored, and refuses one that is another event.
+// knownOf reads which entries are stored, and checks the messages of each against the event that
+// its handlers will receive.
 func (s *Store) knownOf(ctx context.Context, entries []entry) (knownEvents, error) {
-	byID := make(map[string]entry, len(entries))
-	for _, e := range entries {
-		byID[e.id] = e
-	}
-	docs, err := s.find(ctx, s.events, kv("_id", in(keysOf(byID))),
+	docs, err := s.find(ctx, s.events, kv("_id", in(mapped(entries, func(e entry) string { return e.id }))),
 		options.Find().SetProjection(kv("type", 1, "key", 1, "payload", 1, "handlers", 1)))
 	if err != nil {
 		return nil, err
 	}
-	known := make(knownEvents, len(docs))
-	for _, doc := range docs {
-		e := byID[text(doc.Lookup("_id"))]
-		if err := e.sameAs(doc); err != nil {
-			return nil, at(fmt.Sprintf("Message[%d].", e.at), err)
+	known, events := make(knownEvents, len(docs)), byID(docs)
+	for _, e := range entries {
+		event, stored := events[e.id]
+		if stored {
+			known[e.id] = textsOf(event.Lookup("handlers"))
+		} else {
+			event = e.doc
 		}
-		known[e.id] = textsOf(doc.Lookup("handlers"))
+		if err := s.checkRepeats(e, event, known[e.id]); err != nil {
+			return nil, err
+		}
 	}
 	return known, nil
+}
+
+// checkRepeats compares the messages of e, in order, with the event that has their ID and is
+// already addressed to handlers. A retried publish may differ in its payload, such as in a
+// timestamp. That is harmless unless the message adds a handler, which would receive a payload
+// that nobody has published to it.
+func (s *Store) checkRepeats(e entry, event bson.Raw, handlers []string) error {
+	addressed, skipped := setOf(handlers), false
+	for _, m := range e.messages() {
+		added := without(m.handlers, addressed)
+		switch field := m.difference(event); {
+		case field == "":
+			maps.Copy(addressed, setOf(added))
+		case field == "Payload" && len(added) == 0 && !s.cfg.StrictAppend:
+			skipped = true
+		default:
+			return invalid(fmt.Sprintf("Message[%d].%s", m.at, field), "is another than that of the event that has this ID")
+		}
+	}
+	if skipped {
+		s.limitedLog.Warn("outbox: an event was published again with a different payload; the first payload is kept", "event", e.id, "type", e.typ)
+	}
+	return nil
 }
 
 // lacking leaves of each entry the handlers that have no delivery yet. A known event that

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/outbox"
@@ -22,23 +21,53 @@ var others = map[string]func(m *outbox.Message){
 	"Payload": func(m *outbox.Message) { m.Payload = map[string]any{"n": 2} },
 }
 
+// strict is another store, with Config.StrictAppend.
+func (b *bundle) strict(t testing.TB) *outbox.Store {
+	t.Helper()
+	s, err := outbox.New(b.server.Client(t), outbox.Config{Database: b.db.Name(), Clock: b.clock, StrictAppend: true})
+	require.NoError(t, err)
+	return s
+}
+
 var knownTests = tests{
+	"StrictAppendRefusesEveryDifferentPayload": func(t *testing.T, b *bundle) {
+		s := b.strict(t)
+		require.Equal(t, "Message[1].Payload", invalidField(appendBy(t.Context(), s, withPayload("a"), withPayload("b"))))
+		b.requireEmpty(t)
+		bus := newBusOn(t, s, outbox.BusConfig{})
+		subscribe(t, bus, "h", nil, outbox.SubscribeOptions{})
+		forward := bus.Forward(always("placed"))
+		for range 2 {
+			require.NoError(t, forward(t.Context(), emitted("x", 1, `{"n":1}`)))
+		}
+		err := forward(t.Context(), emitted("x", 1, `{"n":2}`))
+		require.Equal(t, "Message[0].Payload", invalidField(err))
+		require.True(t, b.isPermanent(t, err))
+	},
+
 	"AnotherEventUnderAKnownIDIsRefused_AndWritesNothing": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "k"))
-		before := [][]bson.Raw{all(t, b.events), all(t, b.deliveries), all(t, b.keys)}
+		before := b.contents(t)
+		strict := b.strict(t)
 		for field, change := range others {
-			for _, handler := range []string{"h", "new"} {
+			for _, c := range []struct {
+				store   *outbox.Store
+				handler string
+			}{{strict, "h"}, {strict, "new"}, {b.store, "h"}, {b.store, "new"}} {
+				if field == "Payload" && c.store == b.store && c.handler == "h" {
+					continue // see TestIdempotentAppend
+				}
 				for _, many := range []int{0, 1, 70} { // each way of finding out what is known
-					m := msg("e", "k", handler)
+					m := msg("e", "k", c.handler)
 					change(&m)
 					var refused error
-					require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
-						refused = b.store.Append(ctx, append(msgs("beside", "k", many), m)...)
+					require.NoError(t, c.store.Transaction(t.Context(), func(ctx context.Context) error {
+						refused = c.store.Append(ctx, append(msgs("beside", "k", many), m)...)
 						return nil // who goes on commits nothing of it
 					}))
 					require.ErrorIs(t, refused, mongostore.ErrInvalid)
 					require.Equal(t, fmt.Sprintf("Message[%d].%s", many, field), invalidField(refused))
-					require.Equal(t, before, [][]bson.Raw{all(t, b.events), all(t, b.deliveries), all(t, b.keys)}, "%s with %d others", field, many)
+					require.Equal(t, before, b.contents(t), "%s with %d others", field, many)
 				}
 			}
 		}
@@ -65,6 +94,8 @@ var knownTests = tests{
 		require.Equal(t, "k", d.Message.Key)
 		require.Nil(t, d.Message.Headers, "the event is the one that was stored")
 		m.Payload = json.RawMessage(`{"a":[9007199254740992,null],"b":1.50}`)
+		require.Equal(t, "Message[0].Payload", invalidField(appendBy(t.Context(), b.strict(t), m)))
+		m.Handlers = []string{"third"}
 		require.Equal(t, "Message[0].Payload", invalidField(appendBy(t.Context(), b.store, m)))
 	},
 

@@ -22,7 +22,7 @@ import (
 // handlers have at most 2,048 bytes each.
 type Message struct {
 	// ID names the event for ever. An event whose ID is known already is not stored again,
-	// and must have the same Type, Key and Payload.
+	// and must have the same Type and Key. Store.Append says when its Payload may differ.
 	ID string
 	// Type is what happened, such as order.placed.v1.
 	Type string
@@ -54,14 +54,16 @@ type entry struct {
 	handlers     []string
 	due          time.Time
 	doc          bson.Raw // the event
+	parts        []entry  // one for each message, if several of the call have this ID
 }
 
-// prepare checks and encodes messages. Those with one ID must be one event, and become one
-// entry, for the handlers of all.
+// prepare checks and encodes messages. Those with one ID become one entry: the first of them,
+// with the handlers of all.
 func prepare(msgs []Message, now time.Time) ([]entry, error) {
 	entries, places := make([]entry, 0, len(msgs)), make(map[string]int, len(msgs))
 	for i, m := range msgs {
 		e, err := m.entry(now)
+		e.at = i
 		place, again := places[m.ID]
 		if err == nil && again {
 			err = entries[place].join(e)
@@ -70,7 +72,7 @@ func prepare(msgs []Message, now time.Time) ([]entry, error) {
 			return nil, at(fmt.Sprintf("Message[%d].", i), err)
 		}
 		if !again {
-			e.at, places[m.ID] = i, len(entries)
+			places[m.ID] = len(entries)
 			entries = append(entries, e)
 		}
 	}
@@ -118,9 +120,7 @@ func (m Message) entry(now time.Time) (entry, error) {
 
 // join adds the handlers of another entry for the same event.
 func (e *entry) join(other entry) error {
-	if err := other.sameAs(e.doc); err != nil {
-		return err
-	}
+	e.parts = append(e.messages(), other)
 	e.handlers = slices.Concat(e.handlers, without(other.handlers, setOf(e.handlers)))
 	var doc bson.D
 	if err := bson.Unmarshal(e.doc, &doc); err != nil {
@@ -132,19 +132,31 @@ func (e *entry) join(other entry) error {
 	return err
 }
 
-// sameAs returns an ErrInvalid that names the first field in which a stored event with the
-// same id differs. Headers may differ: they say how an event came, not what it is.
-func (e entry) sameAs(event bson.Raw) error {
-	const reason = "is another than that of the event that has this ID"
+// messages returns an entry for each message that e was made of.
+func (e entry) messages() []entry {
+	if e.parts == nil {
+		return []entry{e}
+	}
+	return e.parts
+}
+
+// difference names the first field in which an event with the same id differs, and is empty if
+// there is none. Headers may differ: they say how an event came, not what it is.
+func (e entry) difference(event bson.Raw) (field string) {
 	switch {
 	case text(event.Lookup("type")) != e.typ:
-		return invalid("Type", reason)
+		return "Type"
 	case text(event.Lookup("key")) != e.key:
-		return invalid("Key", reason)
+		return "Key"
 	case !sameJSON(text(event.Lookup("payload")), text(e.doc.Lookup("payload"))):
-		return invalid("Payload", reason)
+		return "Payload"
 	}
-	return nil
+	return ""
+}
+
+// inconsistent reports whether the messages that e was made of differ from each other.
+func (e entry) inconsistent() bool {
+	return slices.ContainsFunc(e.parts, func(m entry) bool { return m.difference(e.doc) != "" })
 }
 
 func (m Message) valid() error {

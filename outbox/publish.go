@@ -16,7 +16,8 @@ import (
 // PublishOptions are what Publish stores beside a payload.
 type PublishOptions struct {
 	// ID names the event for ever. An event whose ID is known already is not stored again, and
-	// must have the same type, Key and payload. Publish makes an ID if this is empty.
+	// must have the same type and Key. Store.Append says when its payload may differ. Publish
+	// makes an ID if this is empty.
 	ID string
 	// Key orders: each handler gets the events of one key in the order of their commits.
 	// Events with an empty Key have no order.
@@ -69,7 +70,7 @@ func (b *Bus) subscribed(typ string) []string {
 // published. An entry that is meant for another execution needs a handler of your own around
 // this one.
 // The error is Permanent for a type to which nobody subscribed, for an event that is no
-// JSON, and for one that was published before as another type.
+// JSON, and for one that Store.Append refuses because it differs from the event with its ID.
 func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Context, mongostore.OutboxEntry) error {
 	return func(ctx context.Context, e mongostore.OutboxEntry) error {
 		if typ == nil {

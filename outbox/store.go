@@ -39,6 +39,10 @@ type Config struct {
 	Clock mongostore.Clock
 	// Logger is told what no returned error tells. Nil logs nothing.
 	Logger *slog.Logger
+	// StrictAppend makes Append, Publish and Forward return ErrInvalid whenever an event with a
+	// known ID has a different payload. By default such an event is skipped with a warning in
+	// the log, unless it adds a handler.
+	StrictAppend bool
 }
 
 // opTimeout limits one command where neither ctx nor the client has a shorter limit.
@@ -48,6 +52,7 @@ const opTimeout = 10 * time.Second
 // between calls, but for some milliseconds after a transaction that wakes other processes.
 type Store struct {
 	cfg        Config
+	limitedLog *slog.Logger // rate-limited, for what may happen on every call
 	client     *mongo.Client
 	events     *mongo.Collection // one document for each event, with its payload
 	deliveries *mongo.Collection // one document for each event and handler
@@ -90,7 +95,8 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(bson.NewRegistry()))
 	return &Store{
-		cfg: cfg, client: client, pace: time.Now, opTimeout: limit, commitGrace: commitPatience - commitTry, lockTimeout: lockPatience,
+		cfg: cfg, limitedLog: texts.Seldom(cfg.Logger), client: client, pace: time.Now,
+		opTimeout: limit, commitGrace: commitPatience - commitTry, lockTimeout: lockPatience,
 		events:     db.Collection(cfg.Prefix + "events"),
 		deliveries: db.Collection(cfg.Prefix + "deliveries"),
 		durables:   db.Collection(cfg.Prefix+"deliveries", options.Collection().SetReadConcern(readconcern.Majority())),
