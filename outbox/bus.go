@@ -6,7 +6,6 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,7 +14,6 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/texts"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // BusConfig says how a Bus works. The zero value of each field is its default. Negative values
@@ -30,8 +28,9 @@ type BusConfig struct {
 	PollEvery time.Duration
 	// StopTimeout is how long handlers may go on after Run's ctx has ended. 0 is 10 s.
 	StopTimeout time.Duration
-	// PurgeEvery is how often what is older than KeepCompleted and KeepDead is deleted.
-	// 0 is 1 h; negative is never.
+	// PurgeEvery is how often Run deletes the deliveries that are older than KeepCompleted and
+	// KeepDead. That covers only the handlers that this bus runs, not those subscribed with a
+	// nil function; Store.Purge covers all. 0 is 1 h; negative is never.
 	PurgeEvery time.Duration
 	// KeepCompleted is how long completed deliveries stay. 0 is 7 days; negative is for ever.
 	KeepCompleted time.Duration
@@ -115,7 +114,7 @@ func (b *Bus) Run(ctx context.Context) error {
 	}
 	defer b.store.bell.Listen(b.hear)()
 	all.Go(func() { b.poll(ctx, handlersOf(subs)) })
-	all.Go(func() { b.purgeOnSchedule(ctx) })
+	all.Go(func() { b.purgeOnSchedule(ctx, handlersOf(subs)) })
 	<-ctx.Done() // also where there is nothing to do
 	all.Wait()
 	return nil
@@ -196,29 +195,4 @@ func (b *Bus) end() {
 
 func handlersOf(subs []*subscription) []string {
 	return mapped(subs, func(sub *subscription) string { return sub.id })
-}
-
-// purgeOnSchedule waits for a random part of PurgeEvery before it begins, so that processes
-// that were started together do not purge together.
-func (b *Bus) purgeOnSchedule(ctx context.Context) {
-	if b.cfg.PurgeEvery < 0 || b.cfg.KeepCompleted < 0 && b.cfg.KeepDead <= 0 {
-		return
-	}
-	for pause := rand.N(b.cfg.PurgeEvery) + 1; wait.For(ctx, pause); pause = b.cfg.PurgeEvery {
-		n, err := b.store.Purge(ctx, b.retention())
-		if err != nil && ctx.Err() == nil {
-			b.store.cfg.Logger.Warn("outbox: the scheduled purge failed", "deleted", n, "error", err)
-		}
-	}
-}
-
-func (b *Bus) retention() (opts PurgeOptions) {
-	now := b.store.now()
-	if b.cfg.KeepCompleted >= 0 {
-		opts.CompletedBefore = now.Add(-b.cfg.KeepCompleted)
-	}
-	if b.cfg.KeepDead > 0 {
-		opts.DeadBefore = now.Add(-b.cfg.KeepDead)
-	}
-	return opts
 }

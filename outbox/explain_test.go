@@ -140,6 +140,20 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 			}
 			return nil
 		}},
+		{"Scheduled purge behind the older deliveries of another handler", 60, func() error {
+			b.append(t, msgs("own", "", 2, "own")...)
+			own := b.claim(t, 2, "own")
+			b.complete(t, own[0])
+			require.NoError(t, b.store.Bury(ctx, own[1], nil))
+			b.clock.Advance(2 * time.Millisecond)
+			n, err := newBusOn(t, s, outbox.BusConfig{KeepCompleted: time.Millisecond, KeepDead: time.Millisecond}).PurgeNow(ctx, "own", "g")
+			require.EqualValues(t, 2, n)
+			return err
+		}},
+		{"Scheduled purge of nothing", 60, func() error {
+			_, err := newBusOn(t, s, outbox.BusConfig{KeepDead: 7 * 24 * time.Hour}).PurgeNow(ctx, "h")
+			return err
+		}},
 		{"Purge", 1000, func() error {
 			_, err := s.Purge(ctx, outbox.PurgeOptions{CompletedBefore: b.clock.Now().Add(-4900 * time.Minute), DeadBefore: b.clock.Now().Add(-4900 * time.Minute), Batch: 100})
 			return err

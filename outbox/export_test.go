@@ -31,3 +31,8 @@ func (s *Store) ExpectNoLocks() { s.lockTimeout = opTimeout }
 
 // FlushNotifications waits for the notifications that are sent in the background.
 func (s *Store) FlushNotifications(ctx context.Context) error { return s.bell.Idle(ctx) }
+
+// PurgeNow runs one scheduled purge for the handlers.
+func (b *Bus) PurgeNow(ctx context.Context, handlers ...string) (int64, error) {
+	return b.purge(ctx, handlers)
+}

@@ -86,7 +86,7 @@ func (g glancer) runs() []string {
 // Now is the time by which something is due.
 func (g glancer) Now() time.Time { return g.now() }
 
-// MissingIndexes names the indexes that Setup would make; none if that cannot be told.
+// MissingIndexes names the missing indexes of those that the admin queries need; none if that cannot be told.
 func (g glancer) MissingIndexes(ctx context.Context) []string {
 	ctx, cancel := g.bounded(outside(ctx))
 	defer cancel()

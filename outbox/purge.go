@@ -29,8 +29,8 @@ const (
 	purgeNames   = 4 << 20 // bytes of ids and keys that one transaction names
 )
 
-// Purge deletes finished deliveries, and the events of which no delivery is left, and tells how
-// many deliveries. It works in batches. Each is a transaction, so there is never an event
+// Purge deletes finished deliveries of all handlers, and the events of which no delivery is left, and
+// returns how many deliveries. It works in batches. Each is a transaction, so there is never an event
 // without deliveries, nor a delivery without its event. A key of which nothing is left begins
 // with sequence 1 again. Purge is safe beside Append, Requeue and other purges: where they need
 // what it deletes, the transactions conflict, and one of them runs again.
@@ -53,12 +53,17 @@ func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	var total int64
+	return s.purge(ctx, opts, nil)
+}
+
+// purge deletes what opts select of the deliveries that match scope.
+func (s *Store) purge(ctx context.Context, opts PurgeOptions, scope bson.D) (total int64, err error) {
 	for status, before := range map[string]time.Time{completed: opts.CompletedBefore, dead: opts.DeadBefore} {
 		if before.IsZero() {
 			continue
 		}
-		n, err := s.purge(ctx, status, before, cmp.Or(opts.Batch, defaultPurge))
+		finished := slices.Concat(scope, kv("status", status, "finished_at", kv("$lt", before)))
+		n, err := s.purgeMatching(ctx, finished, cmp.Or(opts.Batch, defaultPurge))
 		if total += n; err != nil {
 			return total, wrapErr("purge", err)
 		}
@@ -66,9 +71,8 @@ func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	return total, nil
 }
 
-// purge deletes batch after batch of one state, the longest finished first.
-func (s *Store) purge(ctx context.Context, status string, before time.Time, batch int) (total int64, err error) {
-	finished := kv("status", status, "finished_at", kv("$lt", before))
+// purgeMatching deletes batch after batch of finished deliveries, the longest finished first.
+func (s *Store) purgeMatching(ctx context.Context, finished bson.D, batch int) (total int64, err error) {
 	for {
 		docs, err := s.find(ctx, s.deliveries, finished, options.Find().SetLimit(int64(batch)).
 			SetSort(kv("finished_at", 1, "_id", 1)).SetProjection(kv("event_id", 1, "key", 1)))

@@ -2,13 +2,14 @@ package outbox
 
 import (
 	"context"
+	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/indexes"
 )
 
-func init() { indexes.Deliveries = deliveryIndexes }
+func init() { indexes.Deliveries = allIndexes }
 
 // deliveryIndexes are the indexes of the deliveries. Each leaves out the deliveries that lack
 // the field Only. So the first does not grow with what waits or is finished, and a claim costs
@@ -22,6 +23,11 @@ var deliveryIndexes = []indexes.Spec{
 	{Name: "finished", Keys: indexes.Ascending("status", "finished_at", "_id"), Only: "finished_at"}, // for Purge, List and Stats
 	{Name: "by_key", Keys: indexes.Ascending("key", "sequence", "_id"), Only: "key"},                 // for Append, Purge and List
 }
+
+// allIndexes adds the index for the scheduled purge. The monitor refuses to work without one of
+// deliveryIndexes, and must not do so on a database that an earlier release has set up.
+var allIndexes = append(slices.Clip(deliveryIndexes),
+	indexes.Spec{Name: "retention", Keys: indexes.Ascending("handler", "status", "finished_at", "_id"), Only: "finished_at"})
 
 // Setup makes the collections and their indexes, and the collection bell, by which processes wake
 // each other. It is idempotent, safe from many processes at
@@ -40,7 +46,7 @@ func (s *Store) Setup(ctx context.Context) error {
 		err = s.createCollections(ctx)
 	}
 	if err == nil {
-		err = indexes.Create(ctx, s.bounded, s.deliveries, deliveryIndexes)
+		err = indexes.Create(ctx, s.bounded, s.deliveries, allIndexes)
 	}
 	if err == nil {
 		s.makeBell(ctx)
@@ -63,15 +69,15 @@ func (s *Store) createCollections(ctx context.Context) error {
 }
 
 // sayWhatIsMissing returns an error if the server has no transactions, or does not answer. It
-// warns in the log if indexes are missing, because each claim would scan the collection.
+// warns in the log if indexes are missing, because claims or purges would scan the collection.
 func (s *Store) sayWhatIsMissing(ctx context.Context) error {
 	ctx, cancel := s.bounded(outside(ctx))
 	defer cancel()
 	if err := s.requireTransactions(ctx); err != nil {
 		return err
 	}
-	if missing := indexes.MissingNames(ctx, s.deliveries, deliveryIndexes); len(missing) > 0 {
-		s.cfg.Logger.Warn("outbox: Store.Setup was not called, every claim scans the collection",
+	if missing := indexes.MissingNames(ctx, s.deliveries, allIndexes); len(missing) > 0 {
+		s.cfg.Logger.Warn("outbox: Store.Setup was not called, and queries are slow without their indexes",
 			"collection", s.deliveries.Name(), "missing", missing)
 	}
 	return nil

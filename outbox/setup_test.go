@@ -37,7 +37,7 @@ func (b *bundle) index(t testing.TB, keys bson.D, opts *options.IndexOptionsBuil
 	require.NoError(t, err)
 }
 
-const ownIndexes = 7 // beside that of _id
+const ownIndexes = 8 // beside that of _id
 
 var setupTests = tests{
 	"MakesCollectionsAndIndexes_AndThenChangesNothing": func(t *testing.T, b *bundle) {
