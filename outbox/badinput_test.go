@@ -213,6 +213,7 @@ var timesTests = tests{
 					return err
 				},
 				"Requeue": func(ctx context.Context) error { _, err := s.Requeue(ctx, "dead:e-3"); return err },
+				"Discard": func(ctx context.Context) error { _, err := s.Discard(ctx, "dead:e-3"); return err },
 				"Run":     bus.Run,
 				"Drain":   func(ctx context.Context) error { _, err := bus.Drain(ctx); return err },
 				"Complete in a transaction": func(ctx context.Context) error {

@@ -114,6 +114,12 @@ var commandsTests = tests{
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
 		require.LessOrEqual(t, len(sent.Names()), 4, "%v", sent.Names())
+		require.NoError(t, s.Bury(t.Context(), b.claimOne(t, "Bury"), nil))
+		sent.Reset()
+		n, err = s.Discard(t.Context(), "Bury:e-Bury")
+		require.NoError(t, err)
+		require.Equal(t, 1, n)
+		require.Equal(t, []string{"update"}, sent.Names())
 	},
 
 	"OfAppend": func(t *testing.T, b *bundle) {

@@ -41,7 +41,8 @@
 // # Delivery
 //
 // A handler that returns nil completes the delivery. One that returns an error gets it again,
-// later. After a week of errors the delivery is a dead letter, which [Store.Requeue] puts back.
+// later. After a week of errors the delivery is a dead letter, which [Store.Requeue] puts back
+// and [Store.Discard] gives up for good.
 //
 // A handler may see an event again: after a crash, or when its lease was lost. Deduplicate by
 // the event's id. Or subscribe with Transactional: then what the handler writes with its ctx

@@ -128,6 +128,7 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 		{"Bury", 60, func() error { return s.Bury(ctx, held[6], errors.New("no")) }},
 		{"Bury without a token", 60, func() error { return s.Bury(ctx, &outbox.Delivery{ID: held[4].ID}, nil) }},
 		{"Requeue", 60, func() error { _, err := s.Requeue(ctx, held[6].ID, "h:old-1"); return err }},
+		{"Discard", 60, func() error { _, err := s.Discard(ctx, "h:old-3", "h:old-4", "h:never"); return err }},
 		{"Claim of what was requeued", 100, func() error { claim("h", "g"); return nil }},
 		{"Append to a hot key", 60, func() error { return appendBy(ctx, s, msg("n-1", "hot", "h", "g")) }},
 		{"Append of many", 1000, func() error {

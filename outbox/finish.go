@@ -61,8 +61,8 @@ func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
 	return leaseLost(lost...)
 }
 
-// Bury makes a delivery a dead letter, which stays until Requeue or Purge, and holds back nothing
-// of its key. cause, which may be nil, is kept as its LastError. One that has no token, because
+// Bury makes a delivery a dead letter, which stays until Requeue, Discard or Purge, and holds back
+// nothing of its key. cause, which may be nil, is kept as its LastError. One that has no token, because
 // List or Stuck gave it, is buried if it is pending, or if its lease has run out.
 // Returns ErrLeaseLost, and nothing is changed, if its token does not hold it, or if it has
 // none and cannot be buried without; ErrInvalid if it has no id, or ctx has an open

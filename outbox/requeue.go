@@ -17,6 +17,11 @@ import (
 // Returns ErrUnknownOutcome if the reply was lost: requeue the same ids again. What was requeued
 // by then does not count.
 func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error) {
+	return s.inBatches(ctx, "requeue", deliveryIDs, s.requeue)
+}
+
+// inBatches validates all ids, then calls do with as many as fit into a command, and sums its results.
+func (s *Store) inBatches(ctx context.Context, op string, deliveryIDs []string, do func(context.Context, []string) (int, error)) (int, error) {
 	for i, id := range deliveryIDs {
 		if err := validDelivery(fmt.Sprintf("deliveryIDs[%d]", i), id); err != nil {
 			return 0, err
@@ -28,9 +33,9 @@ func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error)
 	}
 	total := 0
 	for some := range slices.Chunk(deliveryIDs, commandMost) {
-		n, err := s.requeue(ctx, some)
+		n, err := do(ctx, some)
 		if total += n; err != nil {
-			return total, wrapErr("requeue", err)
+			return total, wrapErr(op, err)
 		}
 	}
 	return total, nil
@@ -40,11 +45,10 @@ func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error)
 // turn. Those without a key are pending at once.
 func (s *Store) requeue(ctx context.Context, ids []string) (int, error) {
 	now := s.now()
-	isText := func(field string) bson.D { return kv("$eq", bson.A{kv("$type", field), "string"}) }
 	keyed := kv("$and", bson.A{isText("$handler"), isText("$key"), kv("$gt", bson.A{"$key", ""})}) // a damaged one would wait in a lane that nobody looks at
 	either := func(ifKeyed, otherwise any) bson.D { return kv("$cond", bson.A{keyed, ifKeyed, otherwise}) }
 	const remove = "$$REMOVE"
-	matched, err := s.write(ctx, mongo.NewUpdateManyModel().SetFilter(kv("_id", in(ids), "status", dead)).SetUpdate(bson.A{
+	matched, err := s.updateDead(ctx, "requeue", ids, bson.A{
 		kv("$set", kv(
 			"status", either(waiting, pending),
 			"available_at", now,
@@ -55,11 +59,8 @@ func (s *Store) requeue(ctx context.Context, ids []string) (int, error) {
 			"suspect_since", either(now, remove),
 		)),
 		kv("$unset", bson.A{"finished_at", "token", "runs", "deaths", "failing_since", "stuck_at"}),
-	}))
-	switch {
-	case isOpen(err):
-		return 0, unknownOutcome("requeue", err, ctx.Err())
-	case err != nil:
+	})
+	if err != nil {
 		return 0, err
 	}
 	docs, err := s.find(ctx, s.deliveries, kv("_id", in(ids)))
@@ -74,5 +75,17 @@ func (s *Store) requeue(ctx context.Context, ids []string) (int, error) {
 		err = s.promoteHeads(ctx, keysOf(lanes))
 	}
 	s.call(handlers, now)
+	return matched, err
+}
+
+// updateDead applies a pipeline to those of ids that are dead, and returns how many.
+func (s *Store) updateDead(ctx context.Context, op string, ids []string, pipeline bson.A) (int, error) {
+	matched, err := s.write(ctx, mongo.NewUpdateManyModel().SetFilter(kv("_id", in(ids), "status", dead)).SetUpdate(pipeline))
+	if isOpen(err) {
+		return 0, unknownOutcome(op, err, ctx.Err())
+	}
 	return int(matched), err
 }
+
+// isText is an expression that is true if the field holds a string.
+func isText(field string) bson.D { return kv("$eq", bson.A{kv("$type", field), "string"}) }
