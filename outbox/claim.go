@@ -305,7 +305,7 @@ func (c *claim) keep(ctx context.Context, all []held, events map[string]bson.Raw
 	maps.Copy(events, late)
 	for _, h := range all {
 		d := h.delivery()
-		d.looked, d.inherited = true, h.before.status == processing
+		d.Token, d.looked, d.inherited = h.token, true, h.before.status == processing
 		if h.view != nil {
 			d.next, d.nextDue = h.view.next, h.view.due
 		}

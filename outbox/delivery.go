@@ -122,7 +122,7 @@ func readStored(doc bson.Raw) stored {
 	return d
 }
 
-// delivery is d without its event.
+// delivery is d without its event, and without the token, which only a claim may hand out.
 func (d stored) delivery() *Delivery {
 	out := &Delivery{
 		ID: d.id, Handler: d.handler, Status: d.status, LastError: d.lastError,
@@ -131,7 +131,7 @@ func (d stored) delivery() *Delivery {
 		runs: int(d.runs), deaths: int(d.deaths), failingSince: d.failingSince,
 	}
 	if d.status == processing {
-		out.Token, out.Until = d.token, d.dueAt
+		out.Until = d.dueAt
 	}
 	return out
 }

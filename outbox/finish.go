@@ -23,7 +23,8 @@ import (
 // once. A lease that has run out counts as long as nobody else took the delivery.
 //
 // With an open transaction in ctx it joins that: the deliveries are completed if the
-// transaction commits, together with what the handler has written in it.
+// transaction commits, together with what the handler has written in it. A delivery that was
+// completed before that transaction is not held any more, so those writes commit only once.
 //
 // Returns a *LeaseLostError with the deliveries that are not held any more. Outside a
 // transaction the others are completed. Inside one, return the error, so that nothing is.
@@ -254,8 +255,7 @@ func (s *Store) finishInside(ctx context.Context, fs []finish) error {
 		return err
 	}
 	if matched < int64(len(fs)) {
-		open, lost, err := s.stillHeld(ctx, fs, nil)
-		if err = cmp.Or(err, leaseLost(append(lost, mapped(open, finish.id)...)...)); err != nil {
+		if err := s.requireCompletedInside(ctx, fs); err != nil {
 			return err
 		}
 	}
@@ -268,6 +268,28 @@ func (s *Store) finishInside(ctx context.Context, fs []finish) error {
 		}
 	}
 	return nil
+}
+
+// requireCompletedInside returns a *LeaseLostError with the deliveries that the transaction in ctx has
+// not completed. That includes one that an earlier transaction has completed with the same token:
+// this one would commit the handler's writes a second time.
+func (s *Store) requireCompletedInside(ctx context.Context, fs []finish) error {
+	ids := mapped(fs, finish.id)
+	inside, err := s.ends(ctx, ids, nil)
+	if err != nil {
+		return err
+	}
+	committed, err := s.ends(outside(ctx), ids, nil)
+	if err != nil {
+		return err
+	}
+	var lost []string
+	for _, f := range fs {
+		if own := inside[f.d.ID]; own.token != f.d.Token || own.status != completed || committed[f.d.ID].status == completed {
+			lost = append(lost, f.d.ID)
+		}
+	}
+	return leaseLost(lost...)
 }
 
 // shelve buries a delivery that cannot be read, whatever its fields hold.

@@ -222,7 +222,6 @@ func (s *Store) items(ctx context.Context, docs []bson.Raw) ([]Delivery, error) 
 		if damage := item.event(events[d.eventID]); damage != "" && item.LastError == "" {
 			item.LastError = "damaged: " + damage
 		}
-		item.Token = ""
 		return *item
 	}), nil
 }

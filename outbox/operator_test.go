@@ -1,0 +1,156 @@
+package outbox_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/glance"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// TestOperatorActionsDuringAHandler acts on a delivery from inside its first run. An effect that
+// is acknowledged must happen exactly once.
+func TestOperatorActionsDuringAHandler(t *testing.T) { run(t, operatorTests) }
+
+// interfere delivers the event e to a handler that counts its runs in the business collection,
+// and calls act during the first one. It returns the bus.
+func (b *bundle) interfere(t *testing.T, opts outbox.SubscribeOptions, act func()) *outbox.Bus {
+	t.Helper()
+	require.NoError(t, insert(t.Context(), b.business(), "c"))
+	bus := b.newBus(t, outbox.BusConfig{LeaseFor: time.Hour}) // no renewal during the test
+	first := true
+	subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
+		err := b.add(ctx, "c")
+		if first {
+			first = false
+			act()
+		}
+		return err
+	}, opts)
+	b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
+	return bus
+}
+
+// buryExpired lets the lease on h:e expire and buries the delivery, in one step for the bus.
+func (b *bundle) buryExpired(t *testing.T) {
+	t.Helper()
+	later, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Clock: fixedClock(b.clock.Now().Add(2 * time.Hour))})
+	if assert.NoError(t, err) {
+		assert.NoError(t, later.Bury(t.Context(), &outbox.Delivery{ID: "h:e"}, nil))
+	}
+}
+
+type fixedClock time.Time
+
+func (c fixedClock) Now() time.Time { return time.Time(c) }
+
+func (b *bundle) purgeEverything(t *testing.T) int64 {
+	t.Helper()
+	future := b.clock.Now().Add(24 * time.Hour)
+	n, err := b.store.Purge(t.Context(), outbox.PurgeOptions{CompletedBefore: future, DeadBefore: future})
+	assert.NoError(t, err)
+	return n
+}
+
+var operatorTests = tests{
+	"UnderALiveLeaseNothingChanges": func(t *testing.T, _ *bundle) {
+		for _, transactional := range []bool{false, true} {
+			t.Run(fmt.Sprint("transactional ", transactional), func(t *testing.T) {
+				t.Parallel()
+				b := newBundle(t)
+				bus := b.interfere(t, outbox.SubscribeOptions{Transactional: transactional}, func() {
+					assert.ErrorIs(t, b.store.Bury(t.Context(), &outbox.Delivery{ID: "h:e"}, nil), mongostore.ErrLeaseLost)
+					assert.Zero(t, b.requeue(t, "h:e"))
+					assert.Zero(t, b.discard(t, "h:e"))
+					assert.Zero(t, b.purgeEverything(t))
+				})
+				require.Equal(t, 1, drain(t, bus))
+				require.Zero(t, b.requeue(t, "h:e"))
+				require.EqualValues(t, 1, b.counted(t, "c"))
+			})
+		}
+	},
+
+	"AfterItsLeaseATransactionalHandlerCommitsNothing": func(t *testing.T, _ *bundle) {
+		for name, c := range map[string]struct {
+			then    func(t *testing.T, b *bundle)
+			effects int
+		}{
+			"buried":    {func(*testing.T, *bundle) {}, 1}, // by the requeue below
+			"requeued":  {func(t *testing.T, b *bundle) { assert.Equal(t, 1, b.requeue(t, "h:e")) }, 1},
+			"discarded": {func(t *testing.T, b *bundle) { assert.Equal(t, 1, b.discard(t, "h:e")) }, 0},
+			"purged":    {func(t *testing.T, b *bundle) { assert.EqualValues(t, 1, b.purgeEverything(t)) }, 0},
+		} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				b := newBundle(t)
+				bus := b.interfere(t, transactionally, func() { b.buryExpired(t); c.then(t, b) })
+				delivered := drain(t, bus)
+				b.requeue(t, "h:e")
+				require.Equal(t, c.effects, delivered+drain(t, bus))
+				require.EqualValues(t, c.effects, b.counted(t, "c"))
+			})
+		}
+	},
+
+	"AfterItsLeaseAPlainHandlerIsNotAcknowledged": func(t *testing.T, b *bundle) {
+		bus := b.interfere(t, outbox.SubscribeOptions{}, func() { b.buryExpired(t) })
+		require.Zero(t, drain(t, bus))
+		require.Equal(t, 1, b.requeue(t, "h:e"))
+		require.Equal(t, 1, drain(t, bus))
+	},
+
+	"NoListingRevealsTheTokenThatWouldBuryARunningDelivery": func(t *testing.T, b *bundle) {
+		b.append(t, msg("e", "k"))
+		require.NoError(t, b.store.Retry(t.Context(), b.claimOne(t), 0, errors.New("no")))
+		b.claimOne(t)
+		admin := glance.Deliveries(b.store).(interface {
+			Rows(context.Context, outbox.ListOptions) (*outbox.Page, error)
+			StuckRows(context.Context, outbox.StuckOptions) (*outbox.Page, error)
+			Head(ctx context.Context, handler, key string) (*outbox.Delivery, error)
+		})
+		rows, rowsErr := admin.Rows(t.Context(), outbox.ListOptions{})
+		stuck, stuckErr := admin.StuckRows(t.Context(), outbox.StuckOptions{})
+		head, headErr := admin.Head(t.Context(), "h", "k")
+		require.NoError(t, errors.Join(rowsErr, stuckErr, headErr))
+		for _, d := range []*outbox.Delivery{&rows.Items[0], &stuck.Items[0], head} {
+			require.ErrorIs(t, b.store.Bury(t.Context(), d, nil), mongostore.ErrLeaseLost)
+		}
+	},
+}
+
+// A caller that repeats a transaction, such as after ErrUnknownOutcome, must not commit its effect again.
+func TestASecondTransactionCannotCompleteTheSameDelivery(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	require.NoError(t, insert(t.Context(), b.business(), "c"))
+	b.append(t, msg("e", "k"))
+	d := b.claimOne(t)
+	handle := func(ctx context.Context) error {
+		if err := errors.Join(b.add(ctx, "c"), b.store.Complete(ctx, d, d)); err != nil {
+			return err
+		}
+		return b.store.Complete(ctx, d) // a repeat within the transaction is harmless
+	}
+	require.NoError(t, b.store.Transaction(t.Context(), handle))
+	require.ErrorIs(t, b.store.Transaction(t.Context(), handle), mongostore.ErrLeaseLost)
+	require.EqualValues(t, 1, b.counted(t, "c"))
+}
+
+// Each statement of a batched completion must match one token's deliveries only.
+func TestATokenCompletesNoDeliveryOfAnotherClaim(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	b.append(t, msgs("e", "", 2)...)
+	x, y := b.claim(t, 1)[0], b.claim(t, 1)[0]
+	err := b.store.Complete(t.Context(), &outbox.Delivery{ID: x.ID, Token: y.Token}, &outbox.Delivery{ID: y.ID, Token: x.Token})
+	require.ErrorIs(t, err, mongostore.ErrLeaseLost)
+	require.EqualValues(t, 2, b.stats(t).Processing)
+}
