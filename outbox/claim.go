@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"maps"
 	mrand "math/rand/v2"
 	"slices"
 	"time"
@@ -145,12 +144,16 @@ func (c *claim) page(ctx context.Context, skip, size, want int) (page, error) {
 	if err != nil || len(candidates) == 0 {
 		return p, err
 	}
-	events := beside(func() (map[string]bson.Raw, error) {
-		return c.eventsOf(ctx, mapped(candidates, func(d stored) string { return d.eventID }))
-	})
 	token := rand.Text()
 	leaseErr := c.lease(ctx, candidates, now, token)
 	leave()
+	// Until its delivery is leased, an event can be purged or rolled back, and be published again.
+	events := func() (map[string]bson.Raw, error) {
+		return c.eventsOf(ctx, mapped(candidates, func(d stored) string { return d.eventID }))
+	}
+	if leaseErr == nil { // else the lease may be applied as late as the second look
+		events = beside(events)
+	}
 	held, blocked, err := c.secondLook(ctx, candidates, now, token, leaseErr)
 	found, eventsErr := events()
 	if err != nil {
@@ -289,20 +292,8 @@ func (c *claim) giveWay(ctx context.Context, blocked []held, now time.Time) erro
 	return c.promoteHeads(ctx, lanes)
 }
 
-// keep gives out what is held, with its event. It reads again the events that were not there
-// beside the lease: one can have been purged, and published anew, between the two.
+// keep gives out what is held, with its event.
 func (c *claim) keep(ctx context.Context, all []held, events map[string]bson.Raw) error {
-	var missing []string
-	for _, h := range all {
-		if events[h.eventID] == nil {
-			missing = append(missing, h.eventID)
-		}
-	}
-	late, err := c.eventsOf(ctx, missing)
-	if err != nil {
-		return err
-	}
-	maps.Copy(events, late)
 	for _, h := range all {
 		d := h.delivery()
 		d.Token, d.looked, d.inherited = h.token, true, h.before.status == processing
