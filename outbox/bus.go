@@ -122,8 +122,8 @@ func (b *Bus) Run(ctx context.Context) error {
 
 // Drain works until nothing is due by the store's Clock, not even what handlers published
 // meanwhile, and returns how many deliveries it completed. It is for tests, and for jobs that
-// run from time to time. What failed and is kept back, is delayed, or is leased by others is
-// not due. At most one Run or Drain works at a time.
+// run from time to time. What failed and is kept back, is delayed, or is leased or locked by
+// others is not due. At most one Run or Drain works at a time.
 // Returns ErrInvalid if the bus runs already, or ctx has an open transaction;
 // ErrNoTransactions on a standalone server; else ctx's error, or that of a claim.
 func (b *Bus) Drain(ctx context.Context) (int, error) { return b.drainBy(ctx, b.drain) }
@@ -155,12 +155,17 @@ func (b *Bus) drain(ctx context.Context, subs []*subscription) error {
 		if err := cmp.Or(errs...); err != nil {
 			return err
 		}
-		due, _, err := b.store.dueHandlers(ctx, handlersOf(subs), 0)
 		worked := false
 		for _, sub := range subs {
 			worked = sub.claims.Swap(0) > 0 || worked
 		}
-		if err != nil || len(due) == 0 || !worked { // what is due and was not claimed is blocked by what others hold
+		if !worked { // what is due and was not claimed is blocked by what others hold
+			return nil
+		}
+		if err := b.store.repair(ctx); err != nil { // a promotion may have failed
+			return err
+		}
+		if due, _, err := b.store.dueHandlers(ctx, handlersOf(subs), 0); err != nil || len(due) == 0 {
 			return err
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	mrand "math/rand/v2"
 	"slices"
@@ -31,14 +32,15 @@ const (
 	minLeaseFor  = 100 * time.Millisecond // leaves time to renew the lease
 	maxLeaseFor  = 365 * 24 * time.Hour
 
-	claimPages   = 8                      // pages in which all is blocked, until a claim gives up
-	claimLooks   = 1000                   // deliveries in one page
-	lockPatience = 250 * time.Millisecond // for deliveries that an open transaction may have locked
-	lockPause    = 2 * time.Second        // until those are tried again
+	claimPages = 8    // pages in which all is blocked, until a claim gives up
+	claimLooks = 1000 // deliveries in one page
 )
 
-// Claim leases deliveries that are due. If nothing is, it returns none, and no error. The
-// longest due come first, as far as no other claimer is faster. Where much is due, a delivery
+// Claim leases deliveries that are due. If nothing is, it returns none, and no error. If it gets
+// none because a command failed or timed out, it returns that error. It skips deliveries that an
+// open transaction has locked.
+//
+// The longest due come first, as far as no other claimer is faster. Where much is due, a delivery
 // that another process, or a session of the caller's own, makes due before all others may come
 // a second after its turn.
 //
@@ -166,12 +168,17 @@ func (c *claim) page(ctx context.Context, skip, size, want int) (page, error) {
 	if eventsErr != nil && len(held) > 0 {
 		return p, eventsErr
 	}
-	return p, c.keep(ctx, held, found)
+	err = c.keep(ctx, held, found)
+	switch {
+	case errors.Is(leaseErr, errPartialTakeover):
+		p.whole = false
+	case p.lost > 0: // after a failed lease they may still be due
+		err = cmp.Or(err, leaseErr)
+	}
+	return p, err
 }
 
-// lease takes candidates. It takes those apart whose last lease has run out, and with little
-// patience: a worker that died inside its transaction keeps its delivery locked until the
-// server ends that, and no claim may wait so long.
+// lease takes candidates. Those whose last lease has expired may be locked, and are taken separately.
 func (c *claim) lease(ctx context.Context, candidates []stored, now time.Time, token string) error {
 	var fresh, expired []string
 	for _, d := range candidates {
@@ -181,16 +188,13 @@ func (c *claim) lease(ctx context.Context, candidates []stored, now time.Time, t
 			fresh = append(fresh, d.id)
 		}
 	}
-	if err := c.take(ctx, fresh, now, token); err != nil {
-		return err
+	if len(expired) == 0 {
+		return c.take(ctx, fresh, now, token)
 	}
-	short, cancel := context.WithTimeout(ctx, c.lockTimeout)
-	defer cancel()
-	err := c.take(short, expired, now, token, markStuck(expired, now)...)
-	if err != nil && short.Err() != nil && ctx.Err() == nil {
-		c.locked.Store(time.Now().Add(lockPause).UnixNano())
-	}
-	return err
+	took := beside(func() (struct{}, error) { return struct{}{}, c.take(ctx, fresh, now, token) })
+	takeoverErr := c.takeOver(ctx, expired, now, token)
+	_, err := took()
+	return cmp.Or(err, takeoverErr)
 }
 
 // take leases those of ids that are still due, after some other updates. One that another has leased

@@ -108,7 +108,7 @@ func (c *claim) choose(ctx context.Context, due []stored, now time.Time) ([]stor
 			continue
 		}
 		first, there := lowest[place(d)]
-		locked := d.status == processing && time.Now().UnixNano() < c.locked.Load()
+		locked := d.status == processing && c.locks.skips(d.id)
 		if !locked && !c.taken[d.lane] && (!there || d.sequence <= first.sequence) {
 			lowest[place(d)] = d
 		}

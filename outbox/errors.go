@@ -23,6 +23,7 @@ var (
 // The codes of the server that are judged only here.
 const (
 	codeIllegalOperation  = 20  // "Transaction numbers are only allowed on a replica set member or mongos"
+	codeWriteConflict     = 112 // another transaction has written the document
 	codeNoSuchTransaction = 251 // also after the server has aborted it
 	codeNotBegun          = 263 // "Cannot start a transaction with an abort"
 )

@@ -26,8 +26,8 @@ func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
 	return d
 }
 
-// ExpectNoLocks keeps a Store from taking a slow claim of expired leases for one that waits for a lock.
-func (s *Store) ExpectNoLocks() { s.lockTimeout = opTimeout }
+// ExpectNoLocks keeps a Store from probing for locks when a claim of expired leases is slow.
+func (s *Store) ExpectNoLocks() { s.takeoverTimeout = opTimeout }
 
 // FlushNotifications waits for the notifications that are sent in the background.
 func (s *Store) FlushNotifications(ctx context.Context) error { return s.bell.Idle(ctx) }

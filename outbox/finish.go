@@ -99,7 +99,7 @@ type finish struct {
 }
 
 const (
-	settleFor   = 2 * time.Second // how long a call asks what became of its write
+	settleFor   = 2 * time.Second // how long a call resends a write, and asks for its outcome after ctx has ended
 	commandMost = 1000            // deliveries in one command
 )
 
@@ -124,14 +124,14 @@ func (s *Store) finish(ctx context.Context, fs []finish) error {
 			left = nil
 			continue
 		}
-		settling, cancel := patient(ctx, settleFor)
+		settling, cancel := withGrace(ctx, s.opTimeout, settleFor)
 		open, gone, readErr := s.stillHeld(settling, left, err)
 		cancel()
 		if readErr != nil {
 			return unknownOutcome("finish deliveries", errors.Join(err, readErr), ctx.Err())
 		}
 		left, lost = open, append(lost, gone...)
-		if len(left) > 0 && (time.Since(began) > settleFor || !wait.For(ctx, conflictBackoff(try))) {
+		if len(left) > 0 && (try > 0 && time.Since(began) > settleFor || !wait.For(ctx, conflictBackoff(try))) {
 			return unknownOutcome("finish deliveries", cmp.Or(err, errors.New("the update misses deliveries that are held")), ctx.Err())
 		}
 	}

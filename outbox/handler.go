@@ -242,7 +242,7 @@ func (sub *subscription) breakOff(ctx context.Context, d *Delivery, done func())
 	if !errors.Is(context.Cause(ctx), runner.ErrStopped) {
 		sub.bus.gaveUp(d, mongostore.ErrLeaseLost)
 	}
-	ctx, cancel := patient(ctx, settleFor)
+	ctx, cancel := patient(ctx, opTimeout)
 	defer cancel()
 	asBefore := append(released(), kv("runs", int64(d.runs-1), "deaths", int64(d.deaths-1))...)
 	_, _ = sub.bus.store.putBackAll(ctx, []*Delivery{d}, asBefore) // else the lease runs out by itself

@@ -178,7 +178,7 @@ func (s *Store) putBackAll(ctx context.Context, ds []*Delivery, set bson.D) (los
 	if err == nil && matched == int64(len(ds)) || refused && !mongoerr.IsCommandError(err) {
 		return nil, err
 	}
-	settling, cancel := patient(ctx, settleFor)
+	settling, cancel := withGrace(ctx, s.opTimeout, settleFor)
 	defer cancel()
 	ends, readErr := s.ends(settling, mapped(ds, idOf), err)
 	switch {

@@ -67,19 +67,28 @@ func patient(ctx context.Context, d time.Duration) (context.Context, context.Can
 	return context.WithTimeout(context.WithoutCancel(ctx), d)
 }
 
+// withGrace returns a context for commands that resolve or undo a write. It lasts for limit, as a
+// slow server needs, but ends at most grace after ctx does, because the caller wants to leave.
+func withGrace(ctx context.Context, limit, grace time.Duration) (context.Context, context.CancelFunc) {
+	if ctx.Err() != nil {
+		return patient(ctx, grace)
+	}
+	out, cancel := patient(ctx, max(limit, grace))
+	stop := context.AfterFunc(ctx, func() {
+		if wait.For(out, grace) {
+			cancel()
+		}
+	})
+	return out, func() { stop(); cancel() }
+}
+
 // lingering gives optional clean-up a short time to finish after ctx has ended: settleFor, or
 // abortPatience if ctx has ended already.
 func lingering(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
 		return patient(ctx, abortPatience)
 	}
-	out, cancel := patient(ctx, opTimeout)
-	stop := context.AfterFunc(ctx, func() {
-		if wait.For(out, settleFor) {
-			cancel()
-		}
-	})
-	return out, func() { stop(); cancel() }
+	return withGrace(ctx, opTimeout, settleFor)
 }
 
 // commit sends the commit until the server says what became of it. A commit that is on its
@@ -165,7 +174,7 @@ func (st *state) refused(ctx context.Context, err error) error {
 // the transaction's name into other commands only after a second commit, so that one comes
 // first, with a context that has ended: nothing is sent.
 func (st *state) revoke(ctx context.Context) error {
-	ctx, cancel := patient(ctx, revokePatience)
+	ctx, cancel := withGrace(ctx, st.store.opTimeout, revokePatience)
 	defer cancel()
 	over, end := context.WithDeadline(ctx, time.Now())
 	defer end()
@@ -195,7 +204,7 @@ func (st *state) hasEnded(ctx context.Context, err error) bool {
 	case st.store.onRouter(), ctx.Err() != nil:
 		return true
 	}
-	ctx, cancel := patient(ctx, abortPatience)
+	ctx, cancel := withGrace(ctx, st.store.opTimeout, abortPatience)
 	defer cancel()
 	said := st.sendAbort(ctx)
 	if said != nil && !mongoerr.HasCode(said, codeNotBegun) {

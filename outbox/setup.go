@@ -55,13 +55,14 @@ func (s *Store) Setup(ctx context.Context) error {
 }
 
 func (s *Store) createCollections(ctx context.Context) error {
-	ctx, cancel := s.bounded(ctx)
-	defer cancel()
 	if err := s.requireTransactions(ctx); err != nil {
 		return err
 	}
 	for _, coll := range []*mongo.Collection{s.events, s.deliveries, s.keys} {
-		if err := indexes.CreateCollection(ctx, coll); err != nil {
+		ctx, cancel := s.bounded(ctx)
+		err := indexes.CreateCollection(ctx, coll)
+		cancel()
+		if err != nil {
 			return err
 		}
 	}

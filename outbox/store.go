@@ -59,17 +59,17 @@ type Store struct {
 	durables   *mongo.Collection // the deliveries again, read as the majority of the members has them
 	keys       *mongo.Collection // one counter for each key
 
-	opTimeout   time.Duration                // the limit for one command where ctx has no deadline
-	commitGrace time.Duration                // how long a commit in flight continues after its ctx has ended
-	lockTimeout time.Duration                // for the claim of expired leases
-	pace        func() time.Time             // the real time, for what is done once in a while
-	server      atomic.Pointer[hello.Server] // what the server is; nil until it is known to have transactions
-	front       front
-	contended   atomic.Bool  // another process took deliveries that the last claim wanted
-	locked      atomic.Int64 // until this time, in nanoseconds, claims leave expired leases alone
-	repairs     repairs
-	running     sync.Map // the *subscription whose handlers run in this process
-	bell        *bell.Bell
+	opTimeout       time.Duration                // the limit for one command where ctx has no deadline
+	commitGrace     time.Duration                // how long a commit in flight continues after its ctx has ended
+	takeoverTimeout time.Duration                // for the first attempt to claim expired leases
+	pace            func() time.Time             // the real time, for what is done once in a while
+	server          atomic.Pointer[hello.Server] // what the server is; nil until it is known to have transactions
+	front           front
+	contended       atomic.Bool // another process took deliveries that the last claim wanted
+	locks           locks
+	repairs         repairs
+	running         sync.Map // the *subscription whose handlers run in this process
+	bell            *bell.Bell
 }
 
 // New makes a Store on client without network work. Whatever the client's defaults are,
@@ -96,7 +96,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		SetRegistry(bson.NewRegistry()))
 	return &Store{
 		cfg: cfg, limitedLog: texts.Seldom(cfg.Logger), client: client, pace: time.Now,
-		opTimeout: limit, commitGrace: commitPatience - commitTry, lockTimeout: lockPatience,
+		opTimeout: limit, commitGrace: commitPatience - commitTry, takeoverTimeout: takeoverTimeout,
 		events:     db.Collection(cfg.Prefix + "events"),
 		deliveries: db.Collection(cfg.Prefix + "deliveries"),
 		durables:   db.Collection(cfg.Prefix+"deliveries", options.Collection().SetReadConcern(readconcern.Majority())),

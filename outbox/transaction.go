@@ -18,12 +18,12 @@ import (
 )
 
 const (
-	transactionLimit = 120 * time.Second // for all runs, where ctx has no deadline
-	firstTryLimit    = 10 * time.Second  // for the first try to commit, after a transaction that took long
-	commitTry        = time.Second       // the shortest time for a try to commit
-	commitPatience   = 2 * time.Second   // for a commit that is on its way when ctx ends
-	abortPatience    = 700 * time.Millisecond
-	revokePatience   = 1500 * time.Millisecond // after a network error the driver looks for the server at most every 500 ms
+	transactionLimit = 120 * time.Second       // for all runs, where ctx has no deadline
+	firstTryLimit    = 10 * time.Second        // for the first try to commit, after a transaction that took long
+	commitTry        = time.Second             // the shortest time for a try to commit
+	commitPatience   = 2 * time.Second         // for a commit that is on its way when ctx ends
+	abortPatience    = 700 * time.Millisecond  // for an abort after ctx has ended
+	revokePatience   = 1500 * time.Millisecond // the same after a commit; after a network error the driver looks for the server at most every 500 ms
 
 	mostStrange = 10 // runs in a row that may end with a lost connection which is not the transaction's own
 
@@ -178,7 +178,7 @@ func (st *state) abort(ctx context.Context) {
 	case st.committing && st.store.onRouter(): // the abort could reach another mongos, and run beside the commit
 		st.forget(ctx)
 	case st.session.TransactionRunning():
-		ctx, cancel := patient(ctx, abortPatience)
+		ctx, cancel := withGrace(ctx, st.store.opTimeout, abortPatience)
 		defer cancel()
 		_ = st.session.AbortTransaction(ctx)
 	case st.unknown:

@@ -1,0 +1,148 @@
+package outbox_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// slowly delays each command by a round trip of 300 ms, and each write by 2 s more.
+func slowly(m *mongotest.Message) mongotest.Action {
+	const roundTrip, write = 300 * time.Millisecond, 2 * time.Second
+	if slices.Contains([]string{"insert", "update", "delete", "findAndModify", "commitTransaction", "abortTransaction"}, m.Command) {
+		return mongotest.Delay(roundTrip + write)
+	}
+	return mongotest.Delay(roundTrip)
+}
+
+// slowBundle has a store with default settings behind a slow proxy. The embedded bundle's own
+// store is fast, and prepares and checks the data.
+type slowBundle struct {
+	*bundle
+	slow       *outbox.Store
+	slowClient *mongo.Client
+	proxy      *mongotest.Proxy
+}
+
+func TestASlowServer(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for writes of 2 s")
+	for name, test := range slowTests {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := &slowBundle{bundle: newOwnBundle(t)} // a write that timed out may arrive after the test
+			b.proxy = mongotest.NewProxy(t, b.server.Addr(t))
+			b.proxy.ShowHousekeeping(true)
+			b.proxy.OnRequest(slowly)
+			b.slowClient = b.server.Client(t, mongotest.Through(b.proxy))
+			b.slow = b.on(t, b.slowClient)
+			test(t, b)
+		})
+	}
+}
+
+var slowTests = map[string]func(t *testing.T, b *slowBundle){
+	"Publishes": func(t *testing.T, b *slowBundle) {
+		bus := newBusOn(t, b.slow, outbox.BusConfig{})
+		subscribe(t, bus, "h", nil, outbox.SubscribeOptions{})
+		require.NoError(t, b.slow.Transaction(t.Context(), func(ctx context.Context) error {
+			return bus.Publish(ctx, outbox.PublishOptions{Key: "k"}, placed{})
+		}))
+		b.claimOne(t)
+	},
+
+	"AbortsATransaction": func(t *testing.T, b *slowBundle) {
+		var session bson.RawValue
+		require.ErrorIs(t, b.slow.Transaction(t.Context(), func(ctx context.Context) error {
+			session = sessionID(ctx)
+			return errors.Join(errRefused, insert(ctx, b.slowClient.Database(b.db.Name()).Collection("business"), "b"))
+		}), errRefused)
+		require.False(t, b.isOpen(t, session))
+	},
+
+	"DoesNotRepeatATransactionForAnotherClientsConflict": func(t *testing.T, b *slowBundle) {
+		foreign, runs := mongo.CommandError{Code: 112, Labels: []string{"TransientTransactionError"}}, 0
+		err := b.slow.Transaction(t.Context(), func(ctx context.Context) error {
+			if runs++; runs > 1 {
+				return errRefused
+			}
+			return errors.Join(foreign, insert(ctx, b.slowClient.Database(b.db.Name()).Collection("business"), "b"))
+		})
+		require.Error(t, err)
+		require.Equal(t, 1, runs)
+	},
+
+	"DrainCompletesRetriesAndBuries": func(t *testing.T, b *slowBundle) {
+		bus := newBusOn(t, b.slow, outbox.BusConfig{})
+		results := map[string]error{"good": nil, "later": errNotYet, "bad": mongostore.Permanent(errNotYet)}
+		subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error { return results[e.ID] }, outbox.SubscribeOptions{})
+		for id := range results {
+			b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: id, Key: id}, placed{})
+		}
+		require.Equal(t, 1, drain(t, bus))
+		require.Equal(t, []string{"completed", "pending", "dead"}, []string{b.status(t, "h:good"), b.status(t, "h:later"), b.status(t, "h:bad")})
+	},
+
+	"DrainTakesOverExpiredLeases": func(t *testing.T, b *slowBundle) {
+		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{}, orders(3)...)
+		require.Len(t, b.claim(t, 3), 3)
+		b.clock.Advance(time.Minute)
+		bus := newBusOn(t, b.slow, outbox.BusConfig{})
+		subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
+		require.Equal(t, 3, drain(t, bus))
+	},
+
+	"RunServesATransactionalHandler": func(t *testing.T, b *slowBundle) {
+		require.NoError(t, insert(t.Context(), b.business(), "c"))
+		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
+		bus := newBusOn(t, b.slow, outbox.BusConfig{})
+		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
+			_, err := b.slowClient.Database(b.db.Name()).Collection("business").UpdateOne(ctx, kv("_id", "c"), kv("$inc", kv("n", 1)))
+			return err
+		}, transactionally)
+		running(t, bus)
+		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "it is delivered")
+		require.EqualValues(t, 1, b.counted(t, "c"))
+	},
+
+	"BuriesAndRequeues": func(t *testing.T, b *slowBundle) {
+		b.append(t, msg("e", "k"))
+		require.NoError(t, b.slow.Bury(t.Context(), &outbox.Delivery{ID: "h:e"}, nil))
+		n, err := b.slow.Requeue(t.Context(), "h:e")
+		require.NoError(t, err)
+		require.Equal(t, 1, n)
+		require.Equal(t, "pending", b.status(t, "h:e"))
+	},
+
+	"ResendsALostCompletion": func(t *testing.T, b *slowBundle) {
+		b.append(t, msg("e", ""))
+		b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "update" && m.N == 1 {
+				return mongotest.Cut
+			}
+			return slowly(m)
+		})
+		require.NoError(t, b.slow.Complete(t.Context(), b.claimOne(t)))
+	},
+
+	"ResolvesALostReplyToARetry": func(t *testing.T, b *slowBundle) {
+		b.append(t, msg("e", ""))
+		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "update" && m.N <= 2 { // the driver sends it twice
+				return mongotest.Cut
+			}
+			return mongotest.Pass
+		})
+		require.NoError(t, b.slow.Retry(t.Context(), b.claimOne(t), 0, nil))
+	},
+}

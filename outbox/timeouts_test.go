@@ -1,0 +1,142 @@
+package outbox_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// TestAFailedCommandDoesNotMeanThatNothingIsDue loses single commands of a claim or a drain.
+func TestAFailedCommandDoesNotMeanThatNothingIsDue(t *testing.T) { run(t, timeoutTests) }
+
+// expire publishes n events whose leases have expired, and returns those leases.
+func (b *bundle) expire(t testing.TB, n int) []*outbox.Delivery {
+	t.Helper()
+	b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{}, orders(n)...)
+	ds := b.claim(t, n)
+	require.Len(t, ds, n)
+	b.clock.Advance(time.Minute)
+	return ds
+}
+
+func ignoringBus(t testing.TB, s *outbox.Store) *outbox.Bus {
+	t.Helper()
+	bus := newBusOn(t, s, outbox.BusConfig{})
+	subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
+	return bus
+}
+
+var timeoutTests = tests{
+	"DrainReportsALeaseThatTimedOut": func(t *testing.T, b *bundle) {
+		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{}, placed{})
+		s, proxy := b.behind(t, options.Client().SetTimeout(time.Second))
+		proxy.OnRequest(mongotest.Once(mongotest.Drop, "update"))
+		_, err := ignoringBus(t, s).Drain(t.Context())
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+	},
+
+	"ClaimReportsALeaseThatWasLost": func(t *testing.T, b *bundle) {
+		b.append(t, msg("e", "k"))
+		s, proxy := b.proxied(t)
+		proxy.OnRequest(mongotest.Once(mongotest.Cut, "update"))
+		_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
+		require.Error(t, err)
+	},
+
+	"ASlowTakeoverIsNotTakenForALock": func(t *testing.T, b *bundle) {
+		const many = 40 // more than one round of probes
+		b.expire(t, many)
+		s, proxy := b.proxied(t)
+		proxy.OnRequest(mongotest.Once(mongotest.Drop, "update"))
+		ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: many})
+		require.NoError(t, err)
+		require.NotEmpty(t, ds)
+		for _, d := range ds {
+			require.Equal(t, 2, d.Attempt)
+			require.Zero(t, b.doc(t, d.ID).Lookup("probe"), "a probe leaves nothing behind")
+		}
+		b.complete(t, ds...)
+		require.Equal(t, many-len(ds), drain(t, ignoringBus(t, s)))
+	},
+
+	"ATakeoverWhoseProbeFailsIsAnError": func(t *testing.T, b *bundle) {
+		b.expire(t, 1)
+		s, proxy := b.proxied(t)
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			switch {
+			case m.Command == "update" && m.N == 1:
+				return mongotest.Drop
+			case m.Command == "findAndModify":
+				return mongotest.Cut
+			}
+			return mongotest.Pass
+		})
+		_, err := ignoringBus(t, s).Drain(t.Context())
+		require.Error(t, err)
+	},
+
+	"LockedDeliveriesDoNotHoldUpOtherExpiredOnes": func(t *testing.T, b *bundle) {
+		const locked, free = 12, 5 // the locked ones fill the first claim
+		ds := b.expire(t, locked+free)
+		ctx, _ := b.begin(t)
+		require.NoError(t, b.store.Complete(ctx, ds[:locked]...))
+		require.Equal(t, free, drain(t, ignoringBus(t, b.on(t, b.client))))
+	},
+
+	"ManyLockedDeliveriesDoNotHoldUpPendingOnes": func(t *testing.T, b *bundle) {
+		ds := b.expire(t, 100)
+		ctx, _ := b.begin(t)
+		require.NoError(t, b.store.Complete(ctx, ds...))
+		b.append(t, msg("free", ""))
+		claimed, err := b.on(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: 1})
+		require.NoError(t, err)
+		require.Equal(t, []string{"h:free"}, idsOf(claimed))
+	},
+
+	"DrainFindsTheDeliveryWhosePromotionFailed": func(t *testing.T, b *bundle) {
+		s, proxy := b.proxied(t)
+		s.SetPace(b.clock.Now) // claims repair only once
+		var handled atomic.Bool
+		publisher, bus := b.publisher(t, "h"), newBusOn(t, s, outbox.BusConfig{})
+		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
+			if !handled.Swap(true) {
+				assert.NoError(t, b.publishing(ctx, publisher, outbox.PublishOptions{Key: "k"}, placed{}))
+				proxy.OnRequest(mongotest.Once(mongotest.Cut, "aggregate"))
+			}
+			return nil
+		}, outbox.SubscribeOptions{})
+		b.publish(t, publisher, outbox.PublishOptions{Key: "k"}, placed{})
+		require.Equal(t, 2, drain(t, bus))
+	},
+}
+
+func TestACancelledRunIsReleasedWithTheUsualTimeout(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	s, sent := b.monitored(t)
+	bus, begun := newBusOn(t, s, outbox.BusConfig{StopTimeout: time.Millisecond}), make(chan bool, 1)
+	subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
+		begun <- true
+		<-ctx.Done()
+		return ctx.Err()
+	}, outbox.SubscribeOptions{})
+	b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e"}, placed{})
+	stop := running(t, bus)
+	within(t, begun)
+	sent.Reset()
+	stop()
+	require.Equal(t, "pending", b.status(t, "h:e"))
+	for _, c := range sent.Commands() {
+		if c.Name == "update" {
+			require.Greater(t, c.TimeLeft, 2*time.Second)
+		}
+	}
+}
