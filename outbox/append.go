@@ -43,7 +43,8 @@ const (
 //   - or if the session is another client's.
 //
 // Returns an error that is both ErrTooLarge and ErrInvalid if an event would pass 16 MiB less
-// 64 KiB. Returns ErrNoTransactions on a standalone server.
+// 64 KiB, or if handlers that later calls add use up those 64 KiB. Returns ErrNoTransactions on a
+// standalone server.
 func (s *Store) Append(ctx context.Context, msgs ...Message) error {
 	defer s.takeTurn(ctx)()
 	in, err := s.inTransaction(ctx)
@@ -69,13 +70,12 @@ func (s *Store) Append(ctx context.Context, msgs ...Message) error {
 
 // appendable is how many entries one command can take, at least one.
 func appendable(entries []entry) int {
-	const each = 16 // bytes around a name in a list
 	ids, lanes, names := 0, 0, 0
 	for i, e := range entries {
-		ids += len(e.id) + each
+		ids += len(e.id) + nameOverhead
 		for _, h := range e.handlers {
 			if e.key != "" {
-				lanes, names = lanes+1, names+len(h)+len(e.key)+each
+				lanes, names = lanes+1, names+len(h)+len(e.key)+nameOverhead
 			}
 		}
 		if i > 0 && (i == appendMost || lanes > appendLanes || max(ids, names) > appendNames) {
@@ -169,7 +169,7 @@ func (s *Store) hint(ctx context.Context, entries []entry, foreign bool) (h hint
 
 // busyLanes are those in which something is pending or processing.
 func (s *Store) busyLanes(ctx context.Context, lanes []string) (map[string]bool, error) {
-	docs, err := s.find(ctx, s.deliveries, kv("active_lane", in(lanes)), options.Find().SetProjection(kv("_id", 0, "active_lane", 1)))
+	docs, err := s.findIn(ctx, s.deliveries, "active_lane", lanes, options.Find().SetProjection(kv("_id", 0, "active_lane", 1)))
 	return setOf(column(docs, "active_lane")), err
 }
 

@@ -138,10 +138,7 @@ func (d stored) delivery() *Delivery {
 
 // eventsOf reads events by id.
 func (s *Store) eventsOf(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
-	if len(ids) == 0 {
-		return nil, nil
-	}
-	docs, err := s.find(ctx, s.events, kv("_id", in(ids)))
+	docs, err := s.findIn(ctx, s.events, "_id", ids)
 	return byID(docs), err
 }
 

@@ -77,10 +77,7 @@ func (c *claim) due(ctx context.Context, m *mark, from, now time.Time, skip, wan
 		if !from.IsZero() {
 			when = append(when, kv("$gte", from)...)
 		}
-		var docs []bson.Raw
-		docs, err = c.find(ctx, c.deliveries, kv("handler", in(c.opts.Handlers), "due_at", when),
-			options.Find().SetSort(kv("due_at", 1, "_id", 1)).SetSkip(int64(skip)).SetLimit(int64(want)+1))
-		due = mapped(docs, readStored)
+		due, err = c.readDue(ctx, when, skip, want+1)
 	}
 	if read(from); err == nil && len(due) < want && !from.IsZero() {
 		read(time.Time{})
@@ -92,6 +89,25 @@ func (c *claim) due(ctx context.Context, m *mark, from, now time.Time, skip, wan
 		m.saw(earlier(due[0].dueAt, now.Add(-frontSlack)))
 	}
 	return due[:min(len(due), want)], err
+}
+
+// readDue reads up to limit deliveries whose due_at matches when, behind skip others. Where the
+// names of the handlers need several commands, it merges their results.
+func (c *claim) readDue(ctx context.Context, when bson.D, skip, limit int) (due []stored, err error) {
+	groups, drop := batches(c.opts.Handlers), 0
+	if len(groups) > 1 {
+		skip, drop = 0, skip
+	}
+	for _, handlers := range groups {
+		docs, err := c.find(ctx, c.deliveries, kv("handler", in(handlers), "due_at", when),
+			options.Find().SetSort(kv("due_at", 1, "_id", 1)).SetSkip(int64(skip)).SetLimit(int64(drop+limit)))
+		if err != nil {
+			return nil, err
+		}
+		due = append(due, mapped(docs, readStored)...)
+	}
+	slices.SortStableFunc(due, func(a, b stored) int { return a.dueAt.Compare(b.dueAt) })
+	return due[min(drop, len(due)):min(drop+limit, len(due))], nil
 }
 
 // choose leaves the lowest of each lane, and buries what is damaged. Where a lease has run

@@ -44,6 +44,11 @@ func at(whole string, err error) error {
 // tooLargeError is both an ErrInvalid, which names the field, and an ErrTooLarge.
 type tooLargeError struct{ *mongostore.ValidationError }
 
+func tooLarge(field string, size, limit int) error {
+	reason := fmt.Sprintf("makes a document of %d bytes, %d are allowed", size, limit)
+	return tooLargeError{&mongostore.ValidationError{Field: field, Reason: reason}}
+}
+
 func (e tooLargeError) Is(target error) bool {
 	return target == mongostore.ErrTooLarge || e.ValidationError.Is(target)
 }

@@ -1,11 +1,13 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -21,9 +23,9 @@ const upsertMost = 64
 type knownEvents map[string][]string
 
 // askFirst finds the known events before anything is written. It returns nil where the upserts
-// can find them: for a few events whose messages agree with each other.
+// can find them: for a few events that fit into one command, and whose messages agree with each other.
 func (s *Store) askFirst(ctx context.Context, entries []entry) (knownEvents, error) {
-	if len(entries) <= upsertMost && !slices.ContainsFunc(entries, entry.inconsistent) {
+	if len(entries) <= upsertMost && appendable(entries) == len(entries) && !slices.ContainsFunc(entries, entry.inconsistent) {
 		return nil, nil
 	}
 	all := knownEvents{}
@@ -100,7 +102,7 @@ func (s *Store) insertEvents(ctx context.Context, entries []entry, known knownEv
 // its handlers will receive.
 func (s *Store) knownOf(ctx context.Context, entries []entry) (knownEvents, error) {
 	docs, err := s.find(ctx, s.events, kv("_id", in(mapped(entries, func(e entry) string { return e.id }))),
-		options.Find().SetProjection(kv("type", 1, "key", 1, "payload", 1, "handlers", 1)))
+		options.Find().SetProjection(kv("type", 1, "key", 1, "payload", 1, "handlers", 1, "size", kv("$bsonSize", "$$ROOT"))))
 	if err != nil {
 		return nil, err
 	}
@@ -112,7 +114,7 @@ func (s *Store) knownOf(ctx context.Context, entries []entry) (knownEvents, erro
 		} else {
 			event = e.doc
 		}
-		if err := s.checkRepeats(e, event, known[e.id]); err != nil {
+		if err := cmp.Or(s.checkRepeats(e, event, known[e.id]), checkGrowth(e, event, known[e.id])); err != nil {
 			return nil, err
 		}
 	}
@@ -138,6 +140,23 @@ func (s *Store) checkRepeats(e entry, event bson.Raw, handlers []string) error {
 	}
 	if skipped {
 		s.limitedLog.Warn("outbox: an event was published again with a different payload; the first payload is kept", "event", e.id, "type", e.typ)
+	}
+	return nil
+}
+
+// checkGrowth refuses the handlers that e adds to a stored event if its document cannot hold them.
+func checkGrowth(e entry, event bson.Raw, handlers []string) error {
+	size, stored := event.Lookup("size").AsInt64OK()
+	added := without(e.handlers, setOf(handlers))
+	if !stored || len(added) == 0 {
+		return nil
+	}
+	for i, h := range added {
+		const framing = 7 // of a string in an array: its type, its length and two terminators
+		size += int64(framing + len(strconv.Itoa(len(handlers)+i)) + len(h))
+	}
+	if size > maxGrown {
+		return tooLarge(fmt.Sprintf("Message[%d].Handlers", e.at), int(size), maxGrown)
 	}
 	return nil
 }

@@ -145,7 +145,7 @@ func (s *Store) findNext(ctx context.Context, fs []finish) error {
 	if len(unknown) == 0 {
 		return nil
 	}
-	docs, err := s.find(ctx, s.deliveries, kv("_id", in(mapped(unknown, finish.id))), options.Find().SetProjection(kv("active_lane", 1)))
+	docs, err := s.findIn(ctx, s.deliveries, "_id", mapped(unknown, finish.id), options.Find().SetProjection(kv("active_lane", 1)))
 	if err != nil {
 		return err
 	}
@@ -201,8 +201,10 @@ func (s *Store) endings(fs []finish) (models []mongo.WriteModel) {
 		if k.cause != "" {
 			set = append(set, kv("last_error", k.cause)...)
 		}
-		models = append(models, mongo.NewUpdateManyModel().SetFilter(heldBy(ids, k.token)).
-			SetUpdate(kv("$set", set, "$unset", kv("due_at", "", "active_lane", "", "stuck_at", ""))))
+		for _, some := range batches(ids) {
+			models = append(models, mongo.NewUpdateManyModel().SetFilter(heldBy(some, k.token)).
+				SetUpdate(kv("$set", set, "$unset", kv("due_at", "", "active_lane", "", "stuck_at", ""))))
+		}
 	}
 	return models
 }

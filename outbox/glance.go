@@ -133,7 +133,7 @@ func (g glancer) Named(ctx context.Context, id string) ([]Delivery, error) {
 	for _, handler := range textsOf(events[id].Lookup("handlers")) {
 		ids = append(ids, handler+":"+id)
 	}
-	docs, err := g.find(ctx, g.deliveries, kv("_id", in(ids)))
+	docs, err := g.findIn(ctx, g.deliveries, "_id", ids)
 	if err != nil {
 		return nil, wrapErr("read an event", err)
 	}

@@ -13,7 +13,6 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/jsontext"
 	"github.com/execstore/mongostore/internal/names"
 )
@@ -44,6 +43,7 @@ type Message struct {
 const (
 	maxDocument = 16 << 20
 	maxEvent    = maxDocument - 64<<10 // leaves room for more handlers, and for what a purge notes
+	maxGrown    = maxDocument - 64     // with the handlers that later calls add; a purge must still be able to write it
 	maxName     = 2048                 // bytes of an id, a key, a type or a handler, because commands name many of them
 )
 
@@ -108,8 +108,7 @@ func (m Message) entry(now time.Time) (entry, error) {
 	case err != nil:
 		return entry{}, invalid("Payload", err.Error())
 	case len(raw) > maxEvent:
-		reason := fmt.Sprintf("makes a document of %d bytes, %d are allowed", len(raw), maxEvent)
-		return entry{}, tooLargeError{&mongostore.ValidationError{Field: largest, Reason: reason}}
+		return entry{}, tooLarge(largest, len(raw), maxEvent)
 	}
 	due := now
 	if !m.NotBefore.IsZero() {
@@ -128,7 +127,9 @@ func (e *entry) join(other entry) error {
 	}
 	doc[len(doc)-1].Value = e.handlers // they are the last field
 	raw, err := bson.Marshal(doc)
-	e.doc = raw
+	if e.doc = raw; len(raw) > maxEvent {
+		return tooLarge("Handlers", len(raw), maxEvent)
+	}
 	return err
 }
 

@@ -89,24 +89,38 @@ func (v *view) leased() bool {
 	return slices.ContainsFunc(v.active, func(d stored) bool { return d.status == processing })
 }
 
-// look reads lanes in one command, whose cost does not grow with what waits in them. The
+// look reads lanes, each in one command, at a cost that does not grow with what waits in them. The
 // deliveries without a lane that match loose come along, in the view of the empty name.
 func (s *Store) look(ctx context.Context, lanes []string, loose ...bson.D) (map[string]*view, error) {
 	views := make(map[string]*view, len(lanes)+1)
-	var pipelines []bson.A
-	if len(lanes) > 0 {
-		pipelines = append(pipelines, firstOfLanes(in(lanes)), bson.A{kv("$match", kv("active_lane", in(lanes)))})
-	}
+	var distinct []string
 	for _, lane := range lanes {
-		views[lane] = &view{}
+		if views[lane] == nil {
+			distinct, views[lane] = append(distinct, lane), &view{}
+		}
+	}
+	var commands [][]bson.A
+	for _, some := range batches(distinct) {
+		commands = append(commands, []bson.A{firstOfLanes(in(some)), {kv("$match", kv("active_lane", in(some)))}})
 	}
 	for _, filter := range loose {
-		pipelines, views[""] = append(pipelines, bson.A{kv("$match", filter)}), &view{}
+		if commands == nil {
+			commands = [][]bson.A{nil}
+		}
+		commands[0], views[""] = append(commands[0], bson.A{kv("$match", filter)}), &view{}
 	}
-	if len(pipelines) == 0 {
-		return views, nil
+	for _, pipelines := range commands {
+		docs, err := s.aggregate(ctx, pipelines...)
+		if err != nil {
+			return views, err
+		}
+		fillViews(views, docs)
 	}
-	docs, err := s.aggregate(ctx, pipelines...)
+	return views, nil
+}
+
+// fillViews sorts the results of a look into the views of their lanes.
+func fillViews(views map[string]*view, docs []bson.Raw) {
 	for _, doc := range docs {
 		if first := doc.Lookup("first"); first.Type == 0 {
 			if v := views[text(doc.Lookup("active_lane"))]; v != nil {
@@ -120,7 +134,6 @@ func (s *Store) look(ctx context.Context, lanes []string, loose ...bson.D) (map[
 			}
 		}
 	}
-	return views, err
 }
 
 // firstOfLanes finds the first that waits in each lane. It reads one index key for each.
@@ -163,15 +176,14 @@ func (s *Store) promoteStuck(ctx context.Context, views map[string]*view) error 
 
 // promotion moves deliveries from waiting to pending.
 func promotion(ids []string) []mongo.WriteModel {
-	if len(ids) == 0 {
-		return nil
-	}
-	return []mongo.WriteModel{mongo.NewUpdateManyModel().
-		SetFilter(kv("_id", in(ids), "status", waiting)).
-		SetUpdate(bson.A{
-			kv("$set", kv("status", pending, "due_at", availableAt(), "active_lane", "$waiting_lane")),
-			kv("$unset", bson.A{"waiting_lane", "suspect_since"}),
-		})}
+	return mapped(batches(ids), func(some []string) mongo.WriteModel {
+		return mongo.NewUpdateManyModel().
+			SetFilter(kv("_id", in(some), "status", waiting)).
+			SetUpdate(bson.A{
+				kv("$set", kv("status", pending, "due_at", availableAt(), "active_lane", "$waiting_lane")),
+				kv("$unset", bson.A{"waiting_lane", "suspect_since"}),
+			})
+	})
 }
 
 // demotion moves a pending delivery back to waiting. It is suspect, because whoever finished

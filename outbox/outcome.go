@@ -40,7 +40,7 @@ func (s *Store) ends(ctx context.Context, ids []string, writeErr error) (map[str
 			return nil, err
 		}
 	}
-	docs, err := s.find(ctx, from, kv("_id", in(ids)))
+	docs, err := s.findIn(ctx, from, "_id", ids)
 	ends := make(map[string]stored, len(docs))
 	for _, d := range mapped(docs, readStored) {
 		ends[d.id] = d

@@ -122,7 +122,7 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 			possible = append(possible, h+":"+id)
 		}
 	}
-	left, err := s.find(ctx, s.deliveries, kv("_id", in(possible)), options.Find().SetProjection(kv("event_id", 1)))
+	left, err := s.findIn(ctx, s.deliveries, "_id", possible, options.Find().SetProjection(kv("event_id", 1)))
 	if err != nil {
 		return 0, err
 	}

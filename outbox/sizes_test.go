@@ -1,0 +1,188 @@
+package outbox_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// longNames are n different names of the greatest length.
+func longNames(prefix string, n int) []string {
+	names := make([]string, n)
+	for i := range names {
+		names[i] = longest(fmt.Sprintf("%s%05d", prefix, i))
+	}
+	return names
+}
+
+// TestMembersThatAreTooLargeTogether gives each call more than 16 MiB of valid names. The cases
+// share a server with a cache that is large enough, and run one after the other.
+func TestMembersThatAreTooLargeTogether(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "stores hundreds of megabytes")
+	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true, CacheGB: 2}).Client()
+	for name, test := range sizeTests {
+		t.Run(name, func(t *testing.T) { //nolint:paralleltest // one cache
+			b := bundleIn(t, client, name)
+			defer func() { require.NoError(t, b.db.Drop(t.Context())) }()
+			require.NoError(t, b.store.Setup(t.Context()))
+			ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
+			defer cancel()
+			test(ctx, t, b)
+		})
+	}
+}
+
+// claimAll leases n deliveries of the handlers.
+func (b *bundle) claimAll(ctx context.Context, t *testing.T, n int, handlers ...string) []*outbox.Delivery {
+	t.Helper()
+	ds, err := b.store.Claim(ctx, outbox.ClaimOptions{Handlers: handlers, Limit: n})
+	require.NoError(t, err)
+	require.Len(t, ds, n)
+	return ds
+}
+
+var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
+	"List": func(ctx context.Context, t *testing.T, b *bundle) {
+		const n = 8300
+		for ids := range slices.Chunk(longNames("e", n), 1000) {
+			var some []outbox.Message
+			for _, id := range ids {
+				some = append(some, outbox.Message{ID: id, Type: "t", Payload: 1, Handlers: []string{"h"}})
+			}
+			require.NoError(t, appendBy(ctx, b.store, some...))
+		}
+		page, err := b.store.List(ctx, outbox.ListOptions{Limit: 10_000})
+		require.NoError(t, err)
+		require.Len(t, page.Items, n)
+		require.Empty(t, page.Items[n-1].LastError)
+	},
+
+	"Purge": func(ctx context.Context, t *testing.T, b *bundle) {
+		const n = 500 // one default batch, whose events have 10 handlers each
+		handlers := longNames("h", 8)
+		for ids := range slices.Chunk(longNames("e", n), 100) {
+			var some []outbox.Message
+			for _, id := range ids {
+				some = append(some, msg(id, "", append(handlers, longest("g"), "h")...))
+			}
+			require.NoError(t, appendBy(ctx, b.store, some...))
+		}
+		require.NoError(t, b.store.Complete(ctx, b.claimAll(ctx, t, n, "h")...))
+		b.clock.Advance(time.Second)
+		purged, err := b.store.Purge(ctx, b.purging("completed"))
+		require.NoError(t, err)
+		require.EqualValues(t, n, purged)
+		require.EqualValues(t, n, b.count(t, b.events))
+	},
+
+	"AppendForManyHandlers": func(_ context.Context, t *testing.T, b *bundle) {
+		const n = 4200
+		ctx, sess := b.begin(t)
+		require.NoError(t, b.store.Append(ctx, msg("e", longest("k"), longNames("h", n)...)))
+		require.NoError(t, sess.CommitTransaction(ctx))
+		require.EqualValues(t, n, b.stats(t).Pending)
+	},
+
+	"CompleteInATransaction": func(ctx context.Context, t *testing.T, b *bundle) {
+		const n = 4200
+		var held []*outbox.Delivery
+		var docs []any // only the fields that a completion reads, which is much faster than publishing
+		for _, name := range longNames("e", n) {
+			id, lane := longest("h")+":"+name, longest("h")+":"+name[:8]
+			held = append(held, &outbox.Delivery{ID: id, Token: "t"})
+			docs = append(docs, kv("_id", id, "sequence", 1, "status", "processing", "token", "t", "active_lane", lane),
+				kv("_id", id[:len(id)-1]+"y", "sequence", 2, "status", "waiting", "waiting_lane", lane))
+		}
+		_, err := b.deliveries.InsertMany(ctx, docs)
+		require.NoError(t, err)
+		require.NoError(t, b.store.Transaction(ctx, func(ctx context.Context) error { return b.store.Complete(ctx, held...) }))
+		for _, status := range []string{"completed", "pending"} {
+			count, err := b.deliveries.CountDocuments(ctx, kv("status", status))
+			require.NoError(t, err)
+			require.EqualValues(t, n, count, status)
+		}
+	},
+
+	"ClaimForManyHandlers": func(ctx context.Context, t *testing.T, b *bundle) {
+		handlers := longNames("h", 8300)
+		for i, h := range []string{handlers[8299], handlers[0], handlers[4000]} {
+			b.append(t, msg(fmt.Sprint(i), "", h))
+			b.clock.Advance(time.Second)
+		}
+		ds := b.claimAll(ctx, t, 2, handlers...)
+		require.Equal(t, []string{"0", "1"}, []string{ds[0].Message.ID, ds[1].Message.ID}, "the longest due first")
+	},
+
+	"TheLargestEvents": func(ctx context.Context, t *testing.T, b *bundle) {
+		const n = 4 // more than one message to the server holds
+		var large []outbox.Message
+		for _, id := range longNames("e", n) {
+			large = append(large, largest(id))
+		}
+		require.NoError(t, appendBy(ctx, b.store, large...))
+		require.NoError(t, appendBy(ctx, b.store, large...))
+		cause := errors.New(strings.Repeat("x", 5000))
+		for _, d := range b.claimAll(ctx, t, n, "h") {
+			require.NoError(t, b.store.Retry(ctx, d, 0, cause))
+		}
+		ds := b.claimAll(ctx, t, n, "h")
+		for _, d := range ds {
+			require.NoError(t, b.store.Bury(ctx, d, cause))
+		}
+		require.Equal(t, n, b.requeue(t, idsOf(ds)...))
+		require.NoError(t, b.store.Complete(ctx, b.claimAll(ctx, t, n, "h")...))
+		require.EqualValues(t, n, b.purgeEverything(t))
+	},
+
+	"HandlersThatOverfillAnEventAreRefused": func(ctx context.Context, t *testing.T, b *bundle) {
+		first, more := largest("e"), largest("e")
+		require.NoError(t, appendBy(ctx, b.store, first))
+		var err error
+		for i := 0; err == nil; i++ { // each message alone is valid
+			more.Handlers = longNames(fmt.Sprint("g", i), 3)
+			require.NoError(t, b.store.Transaction(ctx, func(ctx context.Context) error {
+				if err = b.store.Append(ctx, msg(fmt.Sprint("beside-", i), ""), more); invalidField(err) != "" {
+					return nil
+				}
+				return err
+			}), "the refusal leaves the transaction usable")
+		}
+		require.ErrorIs(t, err, mongostore.ErrTooLarge)
+		require.Equal(t, "Message[1].Handlers", invalidField(err))
+		b.requireWhole(t)
+
+		first.ID, more.ID = "f", "f"
+		first.Handlers = longNames("h", 3)
+		err = appendBy(ctx, b.store, first, more)
+		require.ErrorIs(t, err, mongostore.ErrTooLarge)
+		require.Equal(t, "Message[1].Handlers", invalidField(err))
+	},
+
+	"ARefusedAppendOfSeveralBatchesWritesNothing": func(ctx context.Context, t *testing.T, b *bundle) {
+		b.append(t, msg("known", "k"))
+		require.NoError(t, b.store.Transaction(ctx, func(ctx context.Context) error {
+			err := b.store.Append(ctx, msg("e", longest("k"), longNames("h", 2100)...), msg("known", "other"))
+			require.Equal(t, "Message[1].Key", invalidField(err))
+			return nil
+		}))
+		require.Equal(t, []string{"known"}, idsIn(t, b.events))
+	},
+}
+
+// largest is an event with room for 8 KiB of names.
+func largest(id string) outbox.Message {
+	m := msg(id, "")
+	m.Payload = strings.Repeat("x", 16<<20-64<<10-8<<10)
+	return m
+}
