@@ -36,3 +36,12 @@ func (s *Store) FlushNotifications(ctx context.Context) error { return s.bell.Id
 func (b *Bus) PurgeNow(ctx context.Context, handlers ...string) (int64, error) {
 	return b.purge(ctx, handlers)
 }
+
+// Renew renews a lease as the heartbeat of its handler does.
+func (b *Bus) Renew(ctx context.Context, d *Delivery) error {
+	_, err := b.subs[d.Handler].Extend(ctx, []*Delivery{d})
+	return err
+}
+
+// Enter prepares a transactional run of a delivery.
+func (b *Bus) Enter(ctx context.Context, d *Delivery) error { return b.subs[d.Handler].enter(ctx, d) }

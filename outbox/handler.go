@@ -44,13 +44,15 @@ func (sub *subscription) ClaimOne(context.Context, string) (*Delivery, bool, err
 // Extend is for the runner. It leaves out the deliveries that are in their transaction: to
 // renew their leases would conflict with their completion, and enter has made them last.
 func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*Delivery, err error) {
+	done := make(chan struct{})
+	defer close(done)
 	sub.mu.Lock()
 	var copies []*Delivery // because a worker may use the original meanwhile
 	original := make(map[*Delivery]*Delivery)
 	for _, d := range held {
 		if !sub.inside[d] {
 			c := &Delivery{ID: d.ID, Token: d.Token, Until: d.Until}
-			copies, original[c] = append(copies, c), d
+			copies, original[c], sub.renewing[d] = append(copies, c), d, done
 		}
 	}
 	sub.mu.Unlock()
@@ -61,16 +63,10 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
 	for c, d := range original {
-		d.lasts(c.Until)
+		d.Until = c.Until
+		delete(sub.renewing, d)
 	}
 	return mapped(gone, func(c *Delivery) *Delivery { return original[c] }), wrapErr("extend leases", err)
-}
-
-// lasts notes the end of a lease, unless a later one is known.
-func (d *Delivery) lasts(until time.Time) {
-	if until.After(d.Until) {
-		d.Until = until
-	}
 }
 
 // Release is for the runner.
@@ -145,10 +141,10 @@ func (sub *subscription) begin(ctx context.Context, d *Delivery) error {
 // and says nothing of this delivery.
 func (sub *subscription) run(ctx context.Context, d *Delivery) (theirs bool, err error) {
 	if sub.opts.Transactional {
+		defer sub.leave(d)
 		if err := sub.enter(ctx, d); err != nil {
 			return false, err
 		}
-		defer sub.leave(d)
 	}
 	if sub.opts.Timeout > 0 {
 		var cancel context.CancelFunc
@@ -171,20 +167,23 @@ func (sub *subscription) run(ctx context.Context, d *Delivery) (theirs bool, err
 	return theirs, err
 }
 
-// enter stops the renewal of a lease, and first renews it once more if the run could outlast it.
+// enter stops the renewal of a lease until leave is called, and renews it once more if the run
+// could outlast it. It waits for a renewal in flight, which would conflict with the transaction.
 func (sub *subscription) enter(ctx context.Context, d *Delivery) error {
 	sub.mu.Lock()
-	renewed := &Delivery{ID: d.ID, Token: d.Token, Until: d.Until}
+	sub.inside[d] = true
+	inFlight := sub.renewing[d]
 	sub.mu.Unlock()
-	if need := sub.opts.Timeout + transactRoom; renewed.Until.Sub(sub.bus.store.now()) < need {
-		if err := sub.bus.store.Extend(ctx, renewed, max(need, sub.bus.cfg.LeaseFor)); err != nil {
-			return err
+	if inFlight != nil {
+		select {
+		case <-inFlight: // after an eighth of a lease at most
+		case <-ctx.Done():
+			return ctx.Err()
 		}
 	}
-	sub.mu.Lock()
-	defer sub.mu.Unlock()
-	d.lasts(renewed.Until)
-	sub.inside[d] = true
+	if need := sub.opts.Timeout + transactRoom; d.Until.Sub(sub.bus.store.now()) < need {
+		return sub.bus.store.Extend(ctx, d, max(need, sub.bus.cfg.LeaseFor))
+	}
 	return nil
 }
 

@@ -165,9 +165,10 @@ func (s *Store) once(ctx context.Context, fn func(ctx context.Context) error) er
 	if err != nil {
 		return err
 	}
-	defer sess.EndSession(context.WithoutCancel(ctx))
+	all := &runs{store: s, session: sess, once: true}
+	defer all.endSession(ctx)
 	ctx, cancel := lingering(ctx)
 	defer cancel()
-	_, err = newState(&runs{store: s, session: sess, once: true}).run(ctx, fn)
+	_, err = newState(all).run(ctx, fn)
 	return err
 }

@@ -49,7 +49,8 @@ type Config struct {
 const opTimeout = 10 * time.Second
 
 // Store keeps events and their deliveries. It is safe for concurrent use. No goroutine of it runs
-// between calls, but for some milliseconds after a transaction that wakes other processes.
+// between calls, but for some milliseconds after a transaction that wakes other processes, and for up
+// to 10 s while a slow server aborts a transaction whose ctx has ended.
 type Store struct {
 	cfg        Config
 	limitedLog *slog.Logger // rate-limited, for what may happen on every call

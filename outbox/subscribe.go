@@ -85,8 +85,9 @@ type subscription struct {
 
 	patience runner.Patience
 
-	mu     sync.Mutex
-	inside map[*Delivery]bool // those in their transaction, whose leases must not be renewed
+	mu       sync.Mutex
+	inside   map[*Delivery]bool          // those in their transaction, whose leases must not be renewed
+	renewing map[*Delivery]chan struct{} // those with a renewal in flight; the channel is closed when it ends
 }
 
 // Subscribe names a handler for the events of T's type. Each such event that is published from
@@ -113,7 +114,7 @@ func Subscribe[T Payload](b *Bus, id string, h func(context.Context, Event[T]) e
 	if err != nil {
 		return err
 	}
-	sub := &subscription{bus: b, id: id, opts: opts, inside: map[*Delivery]bool{}}
+	sub := &subscription{bus: b, id: id, opts: opts, inside: map[*Delivery]bool{}, renewing: map[*Delivery]chan struct{}{}}
 	if h != nil {
 		sub.handle = func(ctx context.Context, d *Delivery) error {
 			if d.Message.Type != typ { // id was subscribed to another type when this was published

@@ -118,6 +118,53 @@ var timeoutTests = tests{
 	},
 }
 
+// The server keeps the locks of a transaction that nobody aborts for a minute.
+func TestAnAbortOutlastsTheCallerWhoHasLeft(t *testing.T) {
+	t.Parallel()
+	u := newUnsure(t)
+	release := make(chan struct{})
+	u.proxy.ShowHousekeeping(true)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	err := u.write(ctx, func(ctx context.Context) error {
+		u.proxy.OnRequest(mongotest.Always(mongotest.Hold(release)))
+		u.proxy.CutAll() // as a timeout does: the abort needs a new connection, and a slow handshake
+		cancel()
+		return ctx.Err()
+	})
+	require.ErrorIs(t, err, context.Canceled)
+	close(release)
+	u.closesSoon(t, u.session)
+}
+
+// A renewal that is applied after the transaction's snapshot conflicts with the completion. On a
+// slow server the second run of the handler would then exceed its timeout.
+func TestATransactionalRunWaitsForARenewalInFlight(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	s, proxy := b.behind(t)
+	bus := newBusOn(t, s, outbox.BusConfig{})
+	subscribe(t, bus, "h", ignore[placed], transactionally)
+	b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{}, placed{})
+	d := b.claimOne(t)
+	renewing, release, renewed := make(chan bool, 1), make(chan struct{}), make(chan error, 1)
+	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		if m.Command != "update" || m.N > 1 {
+			return mongotest.Pass
+		}
+		renewing <- true
+		return mongotest.Hold(release)
+	})
+	go func() { renewed <- bus.Renew(t.Context(), d) }()
+	within(t, renewing)
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	require.ErrorIs(t, bus.Enter(ended, d), context.Canceled, "it has to wait")
+	close(release)
+	require.NoError(t, within(t, renewed))
+	require.NoError(t, bus.Enter(ended, d), "it has nothing to wait for")
+}
+
 func TestACancelledRunIsReleasedWithTheUsualTimeout(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)

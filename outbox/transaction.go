@@ -22,7 +22,7 @@ const (
 	firstTryLimit    = 10 * time.Second        // for the first try to commit, after a transaction that took long
 	commitTry        = time.Second             // the shortest time for a try to commit
 	commitPatience   = 2 * time.Second         // for a commit that is on its way when ctx ends
-	abortPatience    = 700 * time.Millisecond  // for an abort after ctx has ended
+	abortPatience    = 700 * time.Millisecond  // how long a caller waits for an abort after ctx has ended
 	revokePatience   = 1500 * time.Millisecond // the same after a commit; after a network error the driver looks for the server at most every 500 ms
 
 	mostStrange = 10 // runs in a row that may end with a lost connection which is not the transaction's own
@@ -86,8 +86,8 @@ func (s *Store) transaction(ctx context.Context, fn func(ctx context.Context) er
 	if err != nil {
 		return nil, wrapErr("start a session", err)
 	}
-	defer sess.EndSession(context.WithoutCancel(ctx))
 	all := &runs{store: s, session: sess}
+	defer all.endSession(ctx)
 	for try := 0; ; try++ {
 		if err := ctx.Err(); err != nil {
 			return nil, wrapErr("transaction", err)
@@ -116,6 +116,20 @@ type runs struct {
 	once     bool          // there is only one run, for which nobody waits, and its commit gets no time beyond ctx
 	patience time.Duration // for the next try to commit
 	strange  int           // how many in a row have ended with a lost connection that may be another's
+	aborting chan struct{} // closed when the abort that outlasts the call has ended; nil if there is none
+}
+
+// endSession ends the session once no abort uses it.
+func (r *runs) endSession(ctx context.Context) {
+	ctx = context.WithoutCancel(ctx)
+	if r.aborting == nil {
+		r.session.EndSession(ctx)
+		return
+	}
+	go func() {
+		<-r.aborting
+		r.session.EndSession(ctx)
+	}()
 }
 
 // state is one run of a transaction, and what there is to do after its commit.
@@ -178,11 +192,31 @@ func (st *state) abort(ctx context.Context) {
 	case st.committing && st.store.onRouter(): // the abort could reach another mongos, and run beside the commit
 		st.forget(ctx)
 	case st.session.TransactionRunning():
-		ctx, cancel := withGrace(ctx, st.store.opTimeout, abortPatience)
-		defer cancel()
-		_ = st.session.AbortTransaction(ctx)
+		st.abortRunning(ctx)
 	case st.unknown:
 		_ = st.revoke(ctx)
+	}
+}
+
+// abortRunning waits for the abort until abortPatience after the end of ctx, and then lets it
+// continue in the background. After a timeout it needs a new connection, which can take longer.
+func (st *state) abortRunning(ctx context.Context) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		ctx, cancel := patient(ctx, max(st.store.opTimeout, abortPatience))
+		defer cancel()
+		_ = st.session.AbortTransaction(ctx)
+	}()
+	select {
+	case <-done:
+		return
+	case <-ctx.Done():
+	}
+	select {
+	case <-done:
+	case <-time.After(abortPatience):
+		st.aborting = done
 	}
 }
 
