@@ -65,13 +65,15 @@ var operatorTests = tests{
 			t.Run(fmt.Sprint("transactional ", transactional), func(t *testing.T) {
 				t.Parallel()
 				b := newBundle(t)
+				var buryErr error
 				bus := b.interfere(t, outbox.SubscribeOptions{Transactional: transactional}, func() {
-					assert.ErrorIs(t, b.store.Bury(t.Context(), &outbox.Delivery{ID: "h:e"}, nil), mongostore.ErrLeaseLost)
+					buryErr = b.store.Bury(t.Context(), &outbox.Delivery{ID: "h:e"}, nil)
 					assert.Zero(t, b.requeue(t, "h:e"))
 					assert.Zero(t, b.discard(t, "h:e"))
 					assert.Zero(t, b.purgeEverything(t))
 				})
 				require.Equal(t, 1, drain(t, bus))
+				require.ErrorIs(t, buryErr, mongostore.ErrLeaseLost)
 				require.Zero(t, b.requeue(t, "h:e"))
 				require.EqualValues(t, 1, b.counted(t, "c"))
 			})

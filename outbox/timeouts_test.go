@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
@@ -107,11 +106,11 @@ var timeoutTests = tests{
 		var handled atomic.Bool
 		publisher, bus := b.publisher(t, "h"), newBusOn(t, s, outbox.BusConfig{})
 		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
-			if !handled.Swap(true) {
-				assert.NoError(t, b.publishing(ctx, publisher, outbox.PublishOptions{Key: "k"}, placed{}))
-				proxy.OnRequest(mongotest.Once(mongotest.Cut, "aggregate"))
+			if handled.Swap(true) {
+				return nil
 			}
-			return nil
+			proxy.OnRequest(mongotest.Once(mongotest.Cut, "aggregate"))
+			return b.publishing(ctx, publisher, outbox.PublishOptions{Key: "k"}, placed{})
 		}, outbox.SubscribeOptions{})
 		b.publish(t, publisher, outbox.PublishOptions{Key: "k"}, placed{})
 		require.Equal(t, 2, drain(t, bus))
