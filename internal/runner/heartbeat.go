@@ -17,6 +17,8 @@ func (st *stage[T]) heartbeat(ctx context.Context) {
 			return
 		case <-tick.C:
 			st.renew(ctx)
+		case <-st.late:
+			st.renew(ctx)
 		}
 	}
 }

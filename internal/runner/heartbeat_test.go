@@ -53,3 +53,29 @@ func TestWorkContinuesWhileItsLeaseIsExtended(t *testing.T) {
 		})
 	}
 }
+
+// slowClaims has claims that take a third of a lease, and renewals that take a tenth.
+type slowClaims struct{ slowSource }
+
+func (s *slowClaims) Claim(ctx context.Context, limit int) ([]*lease, error) {
+	time.Sleep(10 * time.Second)
+	return s.slowSource.Claim(ctx, limit)
+}
+
+func (s *slowClaims) Extend(context.Context, []*lease) ([]*lease, error) {
+	time.Sleep(3 * time.Second)
+	return nil, nil
+}
+
+func TestTheLeaseOfASlowClaimIsRenewedAtOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		source := &slowClaims{}
+		source.left.Store(1)
+		r := runner.New[*lease](source, runner.Config{
+			Workers: 1, Batch: 1, PollEvery: time.Hour, LeaseFor: 30 * time.Second, StopTimeout: time.Second, Lost: errLost, Logger: slog.New(slog.DiscardHandler),
+		})
+		require.NoError(t, r.Drain(t.Context()))
+		require.NoError(t, source.cause)
+	})
+}

@@ -163,6 +163,7 @@ type stage[T comparable] struct {
 	queue   chan T
 	patient context.Context // the workers': outlives the run's
 	leases  sync.WaitGroup  // that are held
+	late    chan struct{}   // holds one when a slow claim's leases cannot wait for the next heartbeat
 }
 
 func (r *Runner[T]) run(ctx context.Context, claims func(*stage[T]) error) error {
@@ -174,7 +175,7 @@ func (r *Runner[T]) run(ctx context.Context, claims func(*stage[T]) error) error
 	defer hurry(nil)
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(r.cfg.StopTimeout, func() { hurry(ErrStopped) }) })
 	defer stop()
-	st := &stage[T]{Runner: r, ended: ctx, queue: make(chan T, r.capacity()), patient: patient}
+	st := &stage[T]{Runner: r, ended: ctx, queue: make(chan T, r.capacity()), patient: patient, late: make(chan struct{}, 1)}
 	var workers, heart sync.WaitGroup
 	for range r.cfg.Workers {
 		workers.Go(st.work)
@@ -371,6 +372,9 @@ func (st *stage[T]) enqueue(l T, sent time.Time) {
 	st.mu.Lock()
 	st.held[l], st.byID[st.source.ID(l)] = h, h
 	st.mu.Unlock()
+	if time.Since(sent) > st.cfg.LeaseFor/8 {
+		signal(st.late)
+	}
 	st.leases.Add(1)
 	st.queue <- l // has room for all that is held
 }
