@@ -6,26 +6,15 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/batch"
 )
 
-const (
-	batchBytes   = 4 << 20 // a quarter of what a command may have, because some name a list twice
-	nameOverhead = 16      // bytes around a name in a list
-)
+const nameOverhead = 16 // bytes around a name in a list
 
 // batches cuts a list of ids, keys, lanes or handlers into parts that fit into one command each.
-func batches(names []string) (parts [][]string) {
-	start, sum := 0, 0
-	for i, name := range names {
-		if sum += len(name) + nameOverhead; sum > batchBytes && i > start {
-			parts = append(parts, names[start:i])
-			start, sum = i, len(name)+nameOverhead
-		}
-	}
-	if start < len(names) {
-		parts = append(parts, names[start:])
-	}
-	return parts
+func batches(names []string) [][]string {
+	return batch.Split(names, func(name string) int { return len(name) + nameOverhead })
 }
 
 // findIn finds the documents whose field has one of the values, in as many commands as that needs.

@@ -456,6 +456,11 @@ func outboxMethods() []method {
 				_, err := s.events.Requeue(ctx, d.(*outbox.Delivery).ID)
 				return err
 			}},
+		{name: "outbox: Discard", prepare: ended(func(ctx context.Context, s *outbox.Store, d *outbox.Delivery) error { return s.Bury(ctx, d, nil) }),
+			call: func(ctx context.Context, s stores, d any) error {
+				_, err := s.events.Discard(ctx, d.(*outbox.Delivery).ID)
+				return err
+			}},
 		{name: "outbox: List", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.events.List(ctx, outbox.ListOptions{})
 			return err

@@ -150,6 +150,10 @@ var outboxOperations = []operation{
 		ids, store := s.buried(), s.outbox(s.far)
 		return func(ctx context.Context) error { _, err := store.Requeue(ctx, ids...); return err }
 	}},
+	{name: "Discard", collections: outboxCollections, ignored: []string{"suspect_since"}, prepare: func(s *scene) call {
+		ids, store := s.buried(), s.outbox(s.far)
+		return func(ctx context.Context) error { _, err := store.Discard(ctx, ids...); return err }
+	}},
 	// A purge that was cut off may leave the counter of a key, which does no harm.
 	{name: "Purge", collections: outboxCollections, ignored: []string{"outbox_keys"}, prepare: func(s *scene) call {
 		s.completed()
