@@ -57,9 +57,31 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	return leases, wrapErr("claim", "", err)
 }
 
-// claim takes what is due longest. What only looks due is mended, and then more is looked at, in turns
+// claim is claimDue, repeated with a longer timeout where the server may be slow.
+func (s *Store) claim(ctx context.Context, limit int, until float64) (leases []*Lease, err error) {
+	for range claimRuns {
+		if leases, err = s.claimDue(ctx, limit, until); err != nil && !isUnclaimed(err) {
+			return leases, err
+		}
+		late, failed := s.releaseLate(ctx)
+		switch {
+		case len(leases) > 0:
+			return leases, nil
+		case failed != nil:
+			return nil, failed
+		case late:
+			err = unclaimedError{context.DeadlineExceeded}
+		case !mongo.IsTimeout(err) || !s.mayTryLonger():
+			return nil, err
+		}
+		s.assumeSlow(late)
+	}
+	return nil, err
+}
+
+// claimDue takes what is due longest. What only looks due is mended, and then more is looked at, in turns
 // from both ends of the line, so that no heap of it holds back what is really due.
-func (s *Store) claim(ctx context.Context, limit int, until float64) ([]*Lease, error) {
+func (s *Store) claimDue(ctx context.Context, limit int, until float64) ([]*Lease, error) {
 	line, err := s.placeInLine(ctx, limit)
 	if err != nil {
 		return nil, err

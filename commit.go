@@ -3,6 +3,7 @@ package mongostore
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -72,8 +73,13 @@ func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, erro
 	h, contents, inTransaction := c.header, c.contents, c.inTransaction
 	turn := s.turnOn(ctx, h.ID)
 	contents.Acks.All = turn.consumes(contents.Acks)
+	began := time.Now()
 	a, err := s.write(ctx, h, contents, inTransaction)
 	if err != nil && !inTransaction && s.leaveBehind(a, err) {
+		a, err = s.write(ctx, h, contents, inTransaction)
+	}
+	if isFull(err) && !inTransaction && contents.Acks.Token != "" && len(contents.Timers) == 0 {
+		contents.Acks.Unrecorded = true
 		a, err = s.write(ctx, h, contents, inTransaction)
 	}
 	if err != nil {
@@ -82,7 +88,7 @@ func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, erro
 	h.landed(a)
 	woke := s.wakeFor(a, inTransaction)
 	if !inTransaction { // else it is not there yet
-		turn.landed(h, a, woke)
+		turn.landed(h, a, woke, time.Since(began))
 	}
 	return CommitResult{
 		Version:      h.Version,

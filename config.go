@@ -38,8 +38,8 @@ type Config struct {
 	// none; "harel_" is what harel 0.9.0 uses.
 	Prefix string
 	// Codec makes and reads the snapshot and the events. Nil is JSON, stored as
-	// text; the bytes of any other codec are stored as BSON binary. It must give the
-	// same bytes for the same value, so that a repeated Commit is known again.
+	// text; the bytes of any other codec are stored as BSON binary. It should give the
+	// same bytes for the same value, so that a repeated Commit is known again; see Commit.
 	Codec Codec
 	// StrictJSON makes Commit return ErrInvalid for JSON that can be stored unaltered but that
 	// some reader cannot load: a snapshot that encoding/json cannot decode into the committed

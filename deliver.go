@@ -34,8 +34,9 @@ type delivery struct {
 
 // progress is how far the relay has come with the entries of one lease.
 type progress struct {
-	handled  []document.Key // delivered, and not acked yet
-	unburied *failure       // the first entry whose dead letter did not fit the document
+	handled   []document.Key // delivered, and not acked yet
+	delivered int
+	unburied  *failure // the first entry whose dead letter did not fit the document
 }
 
 // failure is an attempt that failed.
@@ -55,6 +56,9 @@ func (r *Relay) work(ctx context.Context, t *turn, done func()) {
 		}
 	}
 	if p.unburied != nil { // the acks make space for the next attempt's letter
+		if p.delivered == 0 {
+			r.store.reportDamage(&DamagedError{ExecutionID: l.ExecutionID, Field: "dead", Reason: "has no space for a dead letter in a document of 16 MiB; acknowledge the entry or commit a smaller snapshot"})
+		}
 		r.retry(l, *p.unburied, p.handled, done)
 		return
 	}
@@ -90,6 +94,7 @@ func (r *Relay) deliver(ctx context.Context, t *turn, place int, e Entry, p *pro
 	p.handled = t.unresolved(p.handled)
 	switch {
 	case err == nil:
+		p.delivered++
 		r.counted.Add(1)
 		r.observe("delivered", d, took, nil)
 		return place == l.size()-1 || r.ackEarly(ctx, l, d, p, done)
@@ -137,7 +142,7 @@ func (r *Relay) goOn(ctx context.Context, t *turn, handled []document.Key) *turn
 // readOn reads what an execution owes by now, if nothing of it was handled.
 func (r *Relay) readOn(ctx context.Context, t *turn, handled []document.Key) *Lease {
 	now := r.store.now()
-	docs, err := r.store.readLeased(ctx, t.lease.Token, t.durable())
+	docs, err := r.store.readDurable(ctx, document.Undisturbed(t.lease.ExecutionID, t.lease.Token), t.durable())
 	if err != nil || len(docs) != 1 || document.StillOwes(docs[0], handled) {
 		return nil
 	}

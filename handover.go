@@ -43,14 +43,15 @@ func (s *Store) handOver(ctx context.Context, leases []*Lease, hs []handover, no
 	case err != nil && alone && !mayHaveLanded(err) && !isFull(err):
 		return nil, err
 	}
-	docs, err := s.owedBy(ctx, leases...)
+	replyLost := err != nil
+	docs, err := s.owedBy(ctx, executionIDs(leases)...)
 	if err != nil {
 		return nil, err
 	}
 	var failed error
 	together := !alone && s.handOverHeld(ctx, leases, hs, docs, now)
 	for i, l := range leases {
-		done := hs[i].stands(docs[l.ExecutionID])
+		done := hs[i].stands(docs[l.ExecutionID], replyLost)
 		if document.LeaseOf(docs[l.ExecutionID]).Token == l.Token {
 			if done = together; !done {
 				done, err = s.handOverAlone(ctx, l, hs[i], now)
@@ -70,6 +71,12 @@ func (s *Store) handOver(ctx context.Context, leases []*Lease, hs []handover, no
 		s.cfg.Logger.Warn("mongostore: leases could not be handed over", "error", failed)
 	}
 	return lost, nil
+}
+
+// releaseAll frees leases as if they had never been claimed, and gives those that were lost.
+func (s *Store) releaseAll(ctx context.Context, leases []*Lease) (lost []*Lease, err error) {
+	now := s.now()
+	return s.handOver(ctx, leases, slices.Repeat([]handover{{lease: s.rules.Released(now)}}, len(leases)), now)
 }
 
 // handOverHeld is for those of a batch that are still held, because they owe more than when they were
@@ -101,15 +108,15 @@ func (s *Store) handOverAlone(ctx context.Context, l *Lease, h handover, now flo
 	if err != nil || matched == 1 {
 		return matched == 1, err
 	}
-	docs, err := s.owedBy(ctx, l)
-	return err == nil && h.stands(docs[l.ExecutionID]), err
+	docs, err := s.owedBy(ctx, l.ExecutionID)
+	return err == nil && h.stands(docs[l.ExecutionID], false), err
 }
 
 // owedBy reads who holds some executions, and which entries wait in them.
-func (s *Store) owedBy(ctx context.Context, leases ...*Lease) (map[string]bson.Raw, error) {
-	byID := make(map[string]bson.Raw, len(leases))
-	for _, ids := range batch.Split(executionIDs(leases), idSize) {
-		docs, err := s.find(ctx, document.Query{Filter: document.AnyID(ids), Fields: document.OwedFields})
+func (s *Store) owedBy(ctx context.Context, ids ...string) (map[string]bson.Raw, error) {
+	byID := make(map[string]bson.Raw, len(ids))
+	for _, some := range batch.Split(ids, idSize) {
+		docs, err := s.find(ctx, document.Query{Filter: document.AnyID(some), Fields: document.OwedFields})
 		if err != nil {
 			return nil, err
 		}
@@ -122,12 +129,18 @@ func (s *Store) owedBy(ctx context.Context, leases ...*Lease) (map[string]bson.R
 }
 
 // stands reports whether a handover whose lease is gone has landed before: no entry that it acked is
-// there, or, where it acked none, nobody has the lease.
-func (h handover) stands(doc bson.Raw) bool {
-	if len(h.acked) == 0 {
-		return document.LeaseOf(doc).Token == ""
+// there, or, where it acked none, nobody has the lease. After a lost reply its timers prove nothing: they
+// may have been armed again.
+func (h handover) stands(doc bson.Raw, replyLost bool) bool {
+	free := document.LeaseOf(doc).Token == ""
+	acked := h.acked
+	if free && replyLost {
+		acked = slices.DeleteFunc(slices.Clone(acked), func(k document.Key) bool { return k.Kind == document.Timers })
 	}
-	return !document.StillOwes(doc, h.acked)
+	if len(acked) == 0 {
+		return free
+	}
+	return !document.StillOwes(doc, acked)
 }
 
 // sendHandovers sends one command, with one update for each group of alike handovers.

@@ -19,6 +19,22 @@ func (s *Store) lockTimeout() time.Duration {
 	return min(s.cfg.OpTimeout, lockWait+2*time.Duration(s.writeLatency.Load()))
 }
 
+// assumeSlow gives the next write about half of Config.OpTimeout, or all of it if the server is known to be slow.
+func (s *Store) assumeSlow(known bool) {
+	latency := s.cfg.OpTimeout / 5
+	if known {
+		latency = s.cfg.OpTimeout
+	}
+	s.writeLatency.Store(int64(latency))
+}
+
+// mayTryLonger is true once a minute. A server that is slow only for writes that change a document looks like
+// a lock, and waiting for a lock delays all other claims.
+func (s *Store) mayTryLonger() bool {
+	last, now := s.longerTry.Load(), time.Now()
+	return (last == nil || now.Sub(*last) > time.Minute) && s.longerTry.CompareAndSwap(last, &now)
+}
+
 // withLockTimeout runs such a write.
 func (s *Store) withLockTimeout(ctx context.Context, write func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, s.lockTimeout())

@@ -276,12 +276,8 @@ func (r relaySource) Work(ctx context.Context, l *Lease, done func()) {
 }
 
 func (r relaySource) Release(ctx context.Context, leases []*Lease) {
-	now, hs := r.store.now(), make([]handover, len(leases))
-	for i := range hs {
-		hs[i] = handover{lease: r.store.rules.Released(now)}
-	}
-	lost, err := r.store.handOver(ctx, leases, hs, now)
-	r.store.bell.Ring(now) // who stops leaves them to others
+	lost, err := r.store.releaseAll(ctx, leases)
+	r.store.bell.Ring(r.store.now()) // who stops leaves them to others
 	if err != nil {
 		lost = leases
 	}

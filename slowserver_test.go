@@ -117,7 +117,7 @@ func TestAClaimThatTimesOutIsAnError(t *testing.T) {
 	commitEvents(t, newStore(t, client, database, mongostore.Config{}), 3)
 	proxy := mongotest.NewProxy(t, server.Addr(t))
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
-		if m.Command == "findAndModify" || m.Command == "update" && !slices.Equal(lookupKeys(m.Request, "updates", "0", "q"), []string{"_id"}) {
+		if changesDocuments(m) {
 			return mongotest.Drop
 		}
 		return mongotest.Pass
@@ -128,6 +128,44 @@ func TestAClaimThatTimesOutIsAnError(t *testing.T) {
 	require.True(t, mongo.IsTimeout(err), "Claim: %v", err)
 	_, err = eventRelay(t, store, accept).Drain(t.Context())
 	require.True(t, mongo.IsTimeout(err), "Drain: %v", err)
+}
+
+// Only writes that change a document are slow here, so no cheap command shows how slow the server is.
+func TestClaimsAdaptToSlowChanges(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for slow writes")
+	const slow = 3 * time.Second
+	for name, interruptible := range map[string]bool{"AppliedAfterTheirTimeout": false, "InterruptedAtTheirTimeout": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			server := mongotest.Standalone(t)
+			client, database := server.Database(t)
+			commitEvents(t, newStore(t, client, database, mongostore.Config{}), 3)
+			proxy := mongotest.NewProxy(t, server.Addr(t))
+			proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+				switch {
+				case !changesDocuments(m):
+					return mongotest.Pass
+				case interruptible && m.Request.Lookup("maxTimeMS").AsInt64() < slow.Milliseconds():
+					return mongotest.Drop
+				}
+				return mongotest.Delay(slow)
+			})
+			store, err := mongostore.New(server.Client(t, mongotest.Through(proxy)), mongostore.Config{Database: database, OpTimeout: 20 * time.Second})
+			require.NoError(t, err)
+			n, err := eventRelay(t, store, func(_ context.Context, e mongostore.OutboxEntry) error {
+				assert.Equal(t, 1, e.Attempt)
+				return nil
+			}).Drain(t.Context())
+			require.NoError(t, err)
+			require.Equal(t, 3, n)
+		})
+	}
+}
+
+// changesDocuments reports whether a command is a write, other than one that only waits for the journal.
+func changesDocuments(m *mongotest.Message) bool {
+	return m.Command == "findAndModify" || m.Command == "update" && !slices.Equal(lookupKeys(m.Request, "updates", "0", "q"), []string{"_id"})
 }
 
 // lookupKeys gives the keys of a document within a command.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync/atomic"
+	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -48,7 +49,9 @@ type Store struct {
 	aside     atomic.Int32       // claims that begin anywhere in the line, because others were met
 	seldom    *slog.Logger       // of what may happen at each commit
 
-	writeLatency atomic.Int64 // of a claim's latest write, in nanoseconds
+	writeLatency atomic.Int64              // of a claim's latest write, in nanoseconds
+	longerTry    atomic.Pointer[time.Time] // when a claim last waited longer on a guess
+	late         lateLeases
 }
 
 // New makes a Store on client without network work; zero cfg works. The client's

@@ -133,7 +133,7 @@ func (s *Store) readBack(ctx context.Context, candidates []*Lease, token string,
 			return nil, err
 		}
 	}
-	docs, err := s.readLeased(ctx, token, candidates...)
+	docs, err := s.readDurable(ctx, document.Leased(executionIDs(candidates), token), candidates...)
 	if err != nil {
 		return nil, err
 	}
@@ -142,7 +142,11 @@ func (s *Store) readBack(ctx context.Context, candidates []*Lease, token string,
 		return leases, nil
 	}
 	var more []*Lease
-	switch rest := without(candidates, leases); {
+	rest := without(candidates, leases)
+	if isOpen(cause) {
+		s.expectLate(token, executionIDs(rest)...)
+	}
+	switch {
 	case len(rest) == 0:
 	case mongo.IsTimeout(cause) && s.lockTimeout() >= 2*timeout: // the server is slow for all writes
 		more, err = s.take(ctx, rest, until)
@@ -163,10 +167,10 @@ func without(candidates, taken []*Lease) []*Lease {
 	return slices.DeleteFunc(slices.Clone(candidates), func(l *Lease) bool { return ids[l.ExecutionID] })
 }
 
-// readLeased reads those of some executions that a token holds, and waits until what it read is durable:
-// a standalone shows a commit before its journal has it. The versions in known are durable already.
-func (s *Store) readLeased(ctx context.Context, token string, known ...*Lease) ([]bson.Raw, error) {
-	docs, err := s.find(ctx, document.Leased(executionIDs(known), token))
+// readDurable reads leased executions, and waits until what it read is durable: a standalone shows a
+// commit before its journal has it. The versions in known are durable already.
+func (s *Store) readDurable(ctx context.Context, leased document.Query, known ...*Lease) ([]bson.Raw, error) {
+	docs, err := s.find(ctx, leased)
 	if err != nil {
 		return nil, err
 	}
@@ -255,13 +259,14 @@ func (s *Store) readTaken(ctx context.Context, id, token string, cause error) (b
 	if err := s.awaitWrites(ctx); err != nil {
 		return nil, err
 	}
-	docs, err := s.readLeased(ctx, token, &Lease{ExecutionID: id})
+	docs, err := s.readDurable(ctx, document.Leased([]string{id}, token))
 	switch {
 	case err != nil:
 		return nil, err
 	case len(docs) > 0:
 		return docs[0], nil
 	case isOpen(cause):
+		s.expectLate(token, id)
 		return nil, unclaimedError{cause}
 	}
 	return nil, cause

@@ -15,8 +15,9 @@ import (
 )
 
 // DueTimers returns the timers that fire at now or before, the earliest first, at
-// most limit; 0 is 100. It removes nothing: deliver, then DeleteTimer. Documents
-// that cannot be read are left out and told to Config.OnDamaged. Timers that harel
+// most limit; 0 is 100. It removes nothing: deliver, then DeleteTimer, or ack the timer in a
+// commit. Do not do both: DeleteTimer would remove a timer that the commit has armed for the
+// same time. Documents that cannot be read are left out and told to Config.OnDamaged. Timers that harel
 // armed are found after Adopt. Round trips are as in PendingOutbox.
 // Returns ErrInvalid if limit is negative.
 func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Timer, error) {

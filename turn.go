@@ -33,8 +33,10 @@ type turn struct {
 	resolved []document.Key   // entries that the handlers have buried, and timers that they have acked
 }
 
-// cacheFor is how long after a commit Update may use its result in place of a read.
-const cacheFor = 5 * time.Millisecond
+const (
+	cacheFor   = 5 * time.Millisecond  // after a commit's return, in which Update may use its result in place of a read
+	slowCommit = 50 * time.Millisecond // the result of one that takes longer is too old when it returns
+)
 
 // cachedExecution is the result of a commit, and when that returned.
 type cachedExecution struct {
@@ -105,7 +107,7 @@ func (t *turn) consumes(acks document.Acks) bool {
 }
 
 // landed keeps what a commit has left.
-func (t *turn) landed(h *Header, a *attempt, woke bool) {
+func (t *turn) landed(h *Header, a *attempt, woke bool, took time.Duration) {
 	if t == nil {
 		return
 	}
@@ -113,11 +115,11 @@ func (t *turn) landed(h *Header, a *attempt, woke bool) {
 	defer t.mu.Unlock()
 	t.left, t.next = nil, nil
 	t.version = h.Version
-	if h.known.kept != nil && !a.alone { // a commit whose reply was lost may be old by now
+	if h.known.kept != nil && took <= slowCommit {
 		t.left = &cachedExecution{header: *h, at: time.Now(), clock: t.store.cfg.Clock.Now()}
 	}
 	for _, k := range a.Acks.Keys {
-		if k.Kind == document.Timers && k.Leased {
+		if k.Kind == document.Timers {
 			t.resolved = append(t.resolved, k)
 		}
 	}

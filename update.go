@@ -33,9 +33,10 @@ type UpdateOptions struct {
 // unexported field is nil. Let fn take such services from the variables around it, or set
 // those fields first thing in fn.
 //
-// In a relay's handler, without opts.EventID, Update saves the read if that relay's handlers
-// committed this execution at most 5 ms before: fn then starts from that commit's result. If
-// another writer came in between, fn runs again on what is stored.
+// In a relay's handler, without opts.EventID, Update saves the read if a commit of this
+// execution by that relay's handlers returned at most 5 ms before, and took at most 50 ms: fn
+// then starts from that commit's result. If another writer came in between, fn runs again on
+// what is stored.
 //
 // With an open transaction in ctx it tries once and returns the conflict.
 //

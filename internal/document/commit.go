@@ -50,6 +50,8 @@ type Acks struct {
 	Ambiguous bool   // a path is acked at two times: only the document tells which one stands
 	Token     string // of the lease that must be held; empty: none
 	All       bool   // there was nothing else to deliver when they were claimed, and they are events
+
+	Unrecorded bool // the lease gets no note of them, because the document has no space for one
 }
 
 // AckedTimer is removed if it still stands at its time.

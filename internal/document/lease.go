@@ -58,6 +58,14 @@ func Leased(ids []string, token string) Query {
 	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: leasedFields}
 }
 
+// Undisturbed is Leased for one execution, unless somebody has buried an entry that the lease carries.
+// Such a dead letter waits for the holder's ack.
+func Undisturbed(id, token string) Query {
+	q := Leased([]string{id}, token)
+	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)))
+	return q
+}
+
 // StillCommitted finds a document that Leased has read, as long as it holds the commit that was its
 // last one then. A standalone that was killed since may have lost that.
 func StillCommitted(doc bson.Raw) bson.D {

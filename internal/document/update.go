@@ -50,7 +50,7 @@ func (r *Rules) appendSet(dst []byte, c *Commit) []byte {
 			dst = rawbson.AppendWhole(dst, "seq_hi."+kind.Name(), c.Last(kind))
 		}
 	}
-	if c.Acks.Token != "" { // what comes first by then was not tried yet, whoever claims it next
+	if c.Acks.Token != "" && !c.Acks.Unrecorded { // what comes first by then was not tried yet, whoever claims it next
 		dst = bsoncore.AppendStringElement(dst, "lease.head", ackedHead)
 		for _, name := range leasedTimerNames(c.Acks.Keys) {
 			dst = bsoncore.AppendBooleanElement(dst, ackedTimers+"."+name, true)

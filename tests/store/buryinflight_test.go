@@ -119,6 +119,17 @@ var buryInFlightTests = tests{
 		require.Zero(t, b.deadAfter(t, func(_ context.Context, e mongostore.Entry) error { return b.buryAsOperator(t, e) }))
 	},
 
+	"TheHandlersSuccessRemovesTheLetterIfItHasEmitted": func(t *testing.T, b *bundle) {
+		first := b.pending(t).EntryID()
+		b.runUntilIdle(t, handleAll(func(ctx context.Context, e mongostore.Entry) error {
+			if e.EntryID() != first {
+				return nil
+			}
+			return errors.Join(b.apply(ctx, "o", emit("next")), b.buryAsOperator(t, e))
+		}))
+		require.Empty(t, b.inspect(t, "o").Dead)
+	},
+
 	"TheHoldersAckRemovesTheLetter": func(t *testing.T, b *bundle) {
 		e := entriesOf(b.claimOnly(t))[0]
 		require.NoError(t, b.buryAsOperator(t, e))

@@ -1,6 +1,7 @@
 package store_test
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
@@ -48,6 +49,30 @@ var fullDocumentTests = tests{
 		require.Equal(t, backlog, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{})))
 		b.requireDrained(t, "full")
 		require.Equal(t, []int64{0, 1}, indexes(t, b.doc(t, "full")))
+	},
+
+	"DrainTimersThatACommitAcks": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes 16 MiB many times")
+		o := newOrder("full")
+		o.ParentID = "parent"
+		ch := oneOfEach("e")
+		ch.Emits, ch.Spawns, ch.Timers = nil, nil, []mongostore.TimerOp{arm("Pay.Late", 1), arm("Pay.Remind", 2)}
+		b.commit(t, o, ch)
+		b.fillUp(t, "full", 30)
+		r, err := b.store.NewRelay(handleAll(func(ctx context.Context, e mongostore.Entry) error {
+			return b.apply(ctx, "full", acks(e))
+		}), mongostore.RelayConfig{})
+		require.NoError(t, err)
+		require.Equal(t, 2, drain(t, r))
+	},
+
+	"ReportAnEntryThatCanNeverBeBuried": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes 16 MiB many times")
+		b.create(t, "full", emit("x"))
+		b.fillUp(t, "full", 0)
+		got := deliveries{fail: func(mongostore.Entry, int) error { return mongostore.Permanent(errors.New("rejected")) }}
+		require.Zero(t, drain(t, b.relay(t, &got, mongostore.RelayConfig{})))
+		require.Equal(t, []string{"full dead"}, b.damage.take())
 	},
 
 	"BackOffWhileTheOutageLasts": func(t *testing.T, b *bundle) {

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseRearm: a timer that is armed after the ack of its predecessor is a new timer, even
@@ -69,6 +70,22 @@ var rearmTests = tests{
 		require.Equal(t, 2, b.countFirings(t, func(_ context.Context, tm mongostore.Timer) error {
 			return b.apply(t.Context(), "o", ackAndArmAgain(tm))
 		}))
+	},
+
+	"AfterAnAckWithoutTheToken": func(t *testing.T, b *bundle) {
+		require.Equal(t, 2, b.countFirings(t, func(ctx context.Context, tm mongostore.Timer) error {
+			return b.apply(ctx, "o", ackAndArmAgain(withoutToken(tm).(mongostore.Timer)))
+		}))
+	},
+
+	"IsNoLostLeaseIfTheReplyToCompleteIsLost": func(t *testing.T, b *bundle) {
+		b.create(t, "o", entryKinds["Timer"](b))
+		l := b.claimOnly(t)
+		require.NoError(t, b.apply(t.Context(), "o", ackAndArmAgain(l.Timers[0])))
+		lossy := b.behind(t)
+		lossy.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
+		require.NoError(t, lossy.store.Complete(t.Context(), l))
+		require.Len(t, b.inspect(t, "o").Timers, 1)
 	},
 
 	"InALaterCommit": func(t *testing.T, b *bundle) {

@@ -152,6 +152,29 @@ var stepTests = tests{
 		}
 	},
 
+	"UpdateSeesACancellationDuringASlowCommit": func(t *testing.T, b *bundle) {
+		w := newWorkflow(b)
+		var proxy *mongotest.Proxy
+		b.store, proxy = b.proxied(t, func(*mongostore.Config) {})
+		t.Cleanup(func() { assertNoError(t, b.store.Close(context.Background())) })
+		var seen []string
+		w.fails = func(_ string, o *order) error {
+			if seen = append(seen, o.Status); len(seen) == 1 {
+				proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+					if m.Command != "update" || m.Request.Lookup("updates", "0", "q", "version").Type == 0 {
+						return mongotest.Pass
+					}
+					proxy.OnReply(nil)
+					w.otherwise(t, mongostore.Changes{}, func(o *order) { o.Status = "CANCELLED" })
+					return mongotest.Delay(100 * time.Millisecond)
+				})
+			}
+			return nil
+		}
+		w.run(t)
+		require.Equal(t, []string{"RUNNING", "CANCELLED", "CANCELLED", "CANCELLED"}, seen)
+	},
+
 	"AnErrorThatAnotherWriterHasMendedIsNone": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		w.then["1"] = func(context.Context, mongostore.OutboxEntry) {
