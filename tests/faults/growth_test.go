@@ -229,23 +229,11 @@ func (g *grown) goesOn(t *testing.T, part string) {
 	require.NoError(t, err)
 	leases, err := g.store.Claim(ctx, mongostore.ClaimOptions{})
 	require.NoError(t, err)
-	require.Empty(t, leases, "there is no room for a lease")
-	require.EqualValues(t, 1, g.damage.Load(), "and that is told")
-	if part == "outbox" {
-		entries, err := g.store.PendingOutbox(ctx, 1)
-		require.NoError(t, err)
-		require.NoError(t, g.store.AckOutbox(ctx, entries...))
-	} else {
-		entries, err := g.store.PendingSpawns(ctx, 1)
-		require.NoError(t, err)
-		require.NoError(t, g.store.AckSpawn(ctx, entries...))
-	}
-	_, err = g.coll.UpdateOne(ctx, bson.D{{Key: "_id", Value: "x"}}, bson.D{{Key: "$set", Value: bson.D{{Key: "due_at", Value: 1.5}}}})
-	require.NoError(t, err)
-	leases, err = g.store.Claim(ctx, mongostore.ClaimOptions{})
-	require.NoError(t, err)
-	require.Len(t, leases, 1, "acknowledging makes room")
+	require.Len(t, leases, 1, "a smaller lease fits")
+	require.Zero(t, g.damage.Load())
+	before := g.bytes(t)
 	require.NoError(t, g.store.Complete(ctx, leases[0]))
+	require.Less(t, g.bytes(t), before, "acknowledging makes room")
 }
 
 // TestAnEventOlderThanTheWindowIsHandledAgain shows the limit that docs/limits.md states.

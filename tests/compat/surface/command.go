@@ -39,6 +39,7 @@ var CommandLines = []string{
 	"requeue -json -all", "requeue -json -execution dead", "requeue -json -yes -cause 503", "requeue -json -yes outbox:stuck:1",
 	"requeue -json -yes -outbox -handler stuck",
 	"purge -json -older 30d", "purge -json -yes -older 30d", "purge -json -yes -outbox -older 12h", "purge -json -yes -outbox -dead -older 12h",
+	"purge -json -older 30d -keep-while-parent-runs",
 }
 
 // Command runs the program on db, which is at uri, and returns its exit codes and JSON fields.
