@@ -44,6 +44,7 @@ func BenchmarkMerge(b *testing.B) {
 			}
 		})
 		hidden := append(text[:len(text)-1:len(text)-1], `,"newer":{"n":1}}`...)
+		inItems := []byte(strings.ReplaceAll(string(text), `"cents"`, `"newer":1,"cents"`))
 		for _, c := range []struct {
 			name   string
 			text   []byte
@@ -59,6 +60,8 @@ func BenchmarkMerge(b *testing.B) {
 				}
 			}},
 			{"the Header, with a hidden member", hidden, func(*parcel) {}},
+			{"the Header, with hidden members in items", inItems, func(*parcel) {}},
+			{"an item edited, with hidden members in items", inItems, func(v *parcel) { v.Steps[steps/2].Status = "DONE" }},
 		} {
 			v := made()
 			v.Version++

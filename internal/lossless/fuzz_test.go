@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"reflect"
 	"slices"
 	"testing"
 )
@@ -28,6 +29,9 @@ type odd struct {
 	Cards   []entry[sealed] `json:"cards,omitempty"`
 	Contact contact         `json:"contact,omitzero"`
 	Sorted  byRank          `json:"sorted,omitempty"`
+	Omitted *omitted        `json:"omitted,omitzero"`
+	Null    *nullable       `json:"null,omitempty"`
+	User    unwritten       `json:"user,omitzero"`
 }
 
 // ordered is a map that keeps the order of its keys.
@@ -96,6 +100,7 @@ func FuzzMergedTextLoadsAsWhatWasCommitted(f *testing.F) {
 		`{"old":{"schema":1,"total":5},"One":1,"one":2,"ONE":3,"\u0069d":"b"}`, `{"old":{"schema":2,"total":0},"one":1}`, `{"first":[]}`,
 		`{"cards":[{"id":1,"card":"4111","h":1},{"n":1,"card":"enc:YQ==","h":2}],"contact":{"mail":"a","h":1},"sorted":[{"rank":2,"h":2},{"rank":1}]}`,
 		`{"cards":[{"n":1,"card":"a"},{"id":1,"n":2}],"contact":{"email":"","mail":""},"sorted":[{"rank":2}],"unknown":[1.0]}`,
+		`{"omitted":{"city":"a","h":1},"null":{"h":1},"user":{"Name":"a","Card":"4111","h":1}}`,
 		`null`, `{}`, ` { } `,
 	}
 	for _, a := range texts {
@@ -128,6 +133,7 @@ func requireMerges(t *testing.T, a, b []byte, typ Type) {
 	if !json.Valid(merged) || !ok || !bytes.Equal(loaded, want) && !bytes.Equal(loaded, committed) {
 		t.Fatalf("%s\nover %s\nis %s\nwhich loads as %s", committed, a, merged, loaded)
 	}
+	requireSameUnwrittenState(t, merged, committed, typ)
 	// No type here reads this member, so no conflict elsewhere may cost it.
 	const unknown = `"never read":[1.0]`
 	if len(parse(a, nil).members) > 0 && isObject(committed) {
@@ -138,5 +144,16 @@ func requireMerges(t *testing.T, a, b []byte, typ Type) {
 	}
 	if again := Merge(a, committed, typ); !bytes.Equal(merged, again) {
 		t.Fatalf("%s, and the next time %s", merged, again)
+	}
+}
+
+// requireSameUnwrittenState compares the fields whose differences do not show in the encoding.
+func requireSameUnwrittenState(t *testing.T, merged, committed []byte, typ Type) {
+	a, _ := typ.Load(merged)
+	b, _ := typ.Load(committed)
+	got, isOdd := a.(*odd)
+	want, _ := b.(*odd)
+	if isOdd && (got.User != want.User || !reflect.DeepEqual(got.Omitted, want.Omitted) || !reflect.DeepEqual(got.Null, want.Null)) {
+		t.Fatalf("%s loads as another value than %s", merged, committed)
 	}
 }

@@ -16,12 +16,13 @@ const none = -1
 // list compares the items of t. It returns false if the list is unchanged but the type drops or
 // adds items, so that it can only be kept or replaced as a whole.
 func (m *merger) list(t, b, n *node) bool {
-	if t.equals(b) {
+	if t.equals(b) || m.onlyRandomised(t, b, n) {
 		return true
 	}
-	stored, inOrder := origins(t.kids(), b.kids())
+	stored, inOrder := m.origins(t.kids(), b.kids())
 	if !inOrder {
-		if b.equals(n) && (len(stored) != len(t.kids()) || slices.Contains(stored, nil)) {
+		// If the type writes anything that is not stored, the list may hold the plain text of it.
+		if b.equals(n) && (len(stored) != len(t.kids()) || slices.Contains(stored, nil)) && !hasMore(facts(b), facts(t)) {
 			return false
 		}
 		t.markRewritten()
@@ -42,10 +43,15 @@ func (m *merger) list(t, b, n *node) bool {
 	return true
 }
 
+// onlyRandomised reports whether t differs from b only where each encoding does, which leaves nothing to keep.
+func (m *merger) onlyRandomised(t, b, n *node) bool {
+	return !b.equals(n) && m.stored.randomised() && equalWhereStable(b, b.in(m.stored.second), t)
+}
+
 // origins returns the stored item of each base item, or nil. It is the one at the same index, unless the
 // type sorts or filters the list.
-func origins(t, b []*node) (stored []*node, inOrder bool) {
-	if len(t) == len(b) && !moved(t, b) {
+func (m *merger) origins(t, b []*node) (stored []*node, inOrder bool) {
+	if len(t) == len(b) && m.inOrder(t, b) {
 		return t, true
 	}
 	stored = make([]*node, len(b))
@@ -57,31 +63,53 @@ func origins(t, b []*node) (stored []*node, inOrder bool) {
 	return stored, false
 }
 
-// moved reports whether a fact has left one index and appeared at another.
-func moved(t, b []*node) bool {
+// inOrder reports whether each base item comes from the stored item at its index.
+func (m *merger) inOrder(t, b []*node) bool {
+	moved, rewritten := compareFacts(t, b)
+	if moved || len(rewritten) == 0 {
+		return !moved
+	}
+	// A fact that changes form does not show where it went. Unless other facts identify its item, the type must confirm it.
+	identified := matchUnique(signatures(t, b))
+	return !slices.ContainsFunc(rewritten, func(i int) bool {
+		if identified[i] == i {
+			return false
+		}
+		r, whole, ok := m.stored.typ.readAlone(t[i], m.retries)
+		return !ok || !sameEncoding(&r, isolate(t[i], nil, b[i].value, whole))
+	})
+}
+
+// compareFacts reports whether a fact has left one index and appeared at another, and returns the indexes
+// of the objects and arrays that have both lost and gained facts.
+func compareFacts(t, b []*node) (moved bool, rewritten []int) {
 	lost, gained := map[string]bool{}, map[string]bool{}
 	for i := range t {
 		if t[i].equals(b[i]) {
 			continue
 		}
 		was, is := facts(t[i]), facts(b[i])
-		addMissing(lost, was, is)
-		addMissing(gained, is, was)
+		loses, gains := addMissing(lost, was, is), addMissing(gained, is, was)
+		if loses && gains && t[i].isContainer() {
+			rewritten = append(rewritten, i)
+		}
 	}
 	for fact := range lost {
 		if gained[fact] {
-			return true
+			return true, nil
 		}
 	}
-	return false
+	return false, rewritten
 }
 
-func addMissing(set map[string]bool, facts, sorted []string) {
+// addMissing adds to set the facts that sorted lacks, and reports whether there were any.
+func addMissing(set map[string]bool, facts, sorted []string) (missing bool) {
 	for _, fact := range facts {
 		if _, found := slices.BinarySearch(sorted, fact); !found {
-			set[fact] = true
+			set[fact], missing = true, true
 		}
 	}
+	return missing
 }
 
 // facts returns the scalars of an item that are not empty, each with its path, sorted.
@@ -241,26 +269,46 @@ func (m *merger) classify(b, n *node) (was, is []string) {
 		classes[i] = string(item.value)
 	}
 	if !b.equals(n) && slices.ContainsFunc(b.kids(), (*node).isContainer) && m.stored.randomised() {
-		ofB, ofN := signatures(b.kids(), n.kids())
-		m.stored.typ.joinEqualValues(classes, slices.Concat(ofB, ofN), items)
+		values := m.stored.typ.loadItems(items)
+		if count := len(b.kids()); startsWith(values[count:], values[:count]) {
+			copy(classes[count:], classes[:count])
+		} else {
+			ofB, ofN := signatures(b.kids(), n.kids())
+			joinEqualValues(classes, slices.Concat(ofB, ofN), values)
+		}
 	}
 	return classes[:len(b.kids())], classes[len(b.kids()):]
 }
 
-// joinEqualValues gives one class to items that have the same signature and decode to equal Go values.
-func (typ Type) joinEqualValues(classes, signatures []string, items []*node) {
-	absent, _ := typ.Load(isolate(items[0], nil, nil))
-	alike, values := map[string][]int{}, make([]any, len(items))
+// loadItems decodes each item alone. The value is nil if the type does not read the item out of context.
+func (typ Type) loadItems(items []*node) []any {
+	absent, _ := typ.Load(isolate(items[0], nil, nil, 0))
+	values := make([]any, len(items))
+	for i, item := range items {
+		if v, ok := typ.Load(isolate(items[0], nil, item.value, 0)); ok && !reflect.DeepEqual(v, absent) {
+			values[i] = v
+		}
+	}
+	return values
+}
+
+func startsWith(values, prefix []any) bool {
+	return len(values) >= len(prefix) &&
+		slices.EqualFunc(values[:len(prefix)], prefix, func(a, b any) bool { return a != nil && reflect.DeepEqual(a, b) })
+}
+
+// joinEqualValues gives one class to items that have the same signature and equal Go values.
+func joinEqualValues(classes, signatures []string, values []any) {
+	alike := map[string][]int{}
 	for i, signature := range signatures {
-		v, ok := typ.Load(isolate(items[0], nil, items[i].value))
-		if !ok || reflect.DeepEqual(v, absent) { // the type does not read the item out of context
+		if values[i] == nil {
 			continue
 		}
-		at := slices.IndexFunc(alike[signature], func(other int) bool { return reflect.DeepEqual(v, values[other]) })
+		at := slices.IndexFunc(alike[signature], func(other int) bool { return reflect.DeepEqual(values[i], values[other]) })
 		if at >= 0 {
 			classes[i] = classes[alike[signature][at]]
 		} else if len(alike[signature]) < maxAlike {
-			alike[signature], values[i] = append(alike[signature], i), v
+			alike[signature] = append(alike[signature], i)
 		}
 	}
 }

@@ -8,7 +8,9 @@
 //     is a candidate (merge.go, lists.go).
 //  2. Remove or alter each candidate in the stored text. If the type notices, it has read the
 //     fragment and writes it in another form, so the candidate is dropped (unread.go).
-//  3. Patch the new text with the other candidates, except those that change how it loads (reading.go).
+//  3. Patch the new text with the other candidates, except those that change how it loads (verify.go).
+//
+// Where a test is inconclusive, the candidate is dropped: a wrong or stale value is worse than a lost one.
 package lossless
 
 import "reflect"

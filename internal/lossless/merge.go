@@ -2,7 +2,6 @@ package lossless
 
 import (
 	"bytes"
-	"slices"
 	"unicode/utf8"
 )
 
@@ -31,6 +30,7 @@ const (
 type merger struct {
 	stored     reading
 	candidates []*candidate
+	retries    *budget // for reading parts of the stored text alone
 }
 
 // merge is the slow path of Merge. It reuses first if that is a reading of the text that it needs.
@@ -40,7 +40,7 @@ func (typ Type) merge(text, new []byte, first reading) []byte {
 	if !ok {
 		return new
 	}
-	m := merger{stored: stored}
+	m := merger{stored: stored, retries: newBudget(stored.text)}
 	m.object(t, newTree(stored.encoded), n)
 	m.markRepresented(t)
 
@@ -50,14 +50,7 @@ func (typ Type) merge(text, new []byte, first reading) []byte {
 			byKind[c.kind] = append(byKind[c.kind], c.patch)
 		}
 	}
-	patches := typ.harmless(n, slices.Concat(byKind[hidden], byKind[otherForm], byKind[spelling]), byKind[verbatim])
-	merged := render(n, patches, true)
-	if len(byKind[zero]) > 0 && !typ.encodesAs(merged, n.value) {
-		if withZeros := render(n, slices.Concat(patches, byKind[zero]), true); typ.encodesAs(withZeros, n.value) {
-			return withZeros
-		}
-	}
-	return merged
+	return typ.withZeros(n, m.harmless(n, &byKind), byKind[zero])
 }
 
 // readChanged reads the stored text, if possible without the members that the new text has too.
@@ -73,31 +66,8 @@ func (typ Type) readChanged(t, n *node, first reading) (reading, bool) {
 	if r, ok := typ.read(changed); ok {
 		return r, true
 	}
-	for _, kid := range t.kids() {
-		kid.skipped = false
-	}
+	t.skipAll(false)
 	return typ.readTree(t)
-}
-
-// harmless returns the patches with which the new text still loads as before. The whole patches only
-// restore order and spaces, so they are tried last.
-func (typ Type) harmless(n *node, patches, whole []*patch) []*patch {
-	all := slices.Concat(patches, whole)
-	if len(all) == 0 || typ.encodesAs(render(n, all, true), n.value) {
-		return all
-	}
-	want, ok := typ.readTree(n)
-	if !ok {
-		return nil
-	}
-	unverifiable := func(p *patch) bool { return p.at.withinSkipped() }
-	patches, whole = slices.DeleteFunc(patches, unverifiable), slices.DeleteFunc(whole, unverifiable)
-	return want.bisect(n, want.unnoticed(n, patches, sameEncoding), whole, sameEncoding)
-}
-
-func (typ Type) encodesAs(text, want []byte) bool {
-	r, ok := typ.read(text)
-	return ok && bytes.Equal(r.encoded, want)
 }
 
 func (m *merger) add(k kind, t *node, p *patch) {

@@ -3,8 +3,6 @@ package lossless
 import (
 	"bytes"
 	"reflect"
-	"slices"
-	"strings"
 )
 
 // reading is a text as the type sees it.
@@ -13,7 +11,7 @@ type reading struct {
 	text    []byte
 	value   any    // text, decoded
 	encoded []byte // value, encoded
-	second  []byte // value, encoded once more; nil until it is needed
+	second  *node  // value, encoded once more; nil until it is needed
 }
 
 func (typ Type) read(text []byte) (r reading, ok bool) {
@@ -42,12 +40,13 @@ func (typ Type) readTree(root *node) (reading, bool) {
 // randomised reports whether the encoding differs from call to call, as ciphertext with a nonce does.
 func (r *reading) randomised() bool {
 	if r.second == nil {
-		var ok bool
-		if r.second, ok = r.typ.encode(r.value); !ok {
-			r.second = r.encoded
+		second, ok := r.typ.encode(r.value)
+		if !ok {
+			second = r.encoded
 		}
+		r.second = newTree(second)
 	}
-	return !bytes.Equal(r.encoded, r.second)
+	return !bytes.Equal(bytes.TrimSpace(r.encoded), r.second.value)
 }
 
 // comparison reports whether the type takes another text for the one that it has read.
@@ -56,7 +55,7 @@ type comparison func(r *reading, other []byte) bool
 // sameEncoding is the comparison by what the type would write.
 func sameEncoding(r *reading, other []byte) bool { return r.same(other, true) }
 
-// sameValue is the comparison by what the type holds, which is more if its encoder redacts something.
+// sameValue is the comparison by what the type holds, which is more if its encoder omits or redacts something.
 func sameValue(r *reading, other []byte) bool { return r.same(other, false) }
 
 func (r *reading) same(other []byte, encodingDecides bool) bool {
@@ -72,13 +71,15 @@ func (r *reading) same(other []byte, encodingDecides bool) bool {
 	if encodingDecides && (equal || bytes.Equal(encoded, r.text)) {
 		return true
 	}
-	if !equal && (!r.randomised() || !equalWhereStable(newTree(r.encoded), newTree(r.second), newTree(encoded))) {
+	if !equal && (!r.randomised() || !equalWhereStable(newTree(r.encoded), r.second, newTree(encoded))) {
 		return false
 	}
-	// Only the Go values differ. That means nothing if a mere space changes them too, as it does
-	// in a type that retains its input.
-	control, ok := r.typ.Load(spaceAtDifference(r.text, other))
-	return ok && !reflect.DeepEqual(r.value, control)
+	// The control is decoded last, so that it differs too if a clock that the decoder reads has advanced.
+	control, ok := r.typ.Load(spaced(r.text))
+	if !ok {
+		control = r.value
+	}
+	return equalContent(r.value, control, v)
 }
 
 // equalWhereStable compares other with two encodings of one value, wherever those agree.
@@ -92,69 +93,30 @@ func equalWhereStable(first, second, other *node) bool {
 		return false
 	}
 	for i, kid := range first.kids() {
-		if !equalWhereStable(kid, second.kids()[i], other.kids()[i]) {
+		again, compared := second.kids()[i], other.kids()[i]
+		if !bytes.Equal(kid.key, again.key) {
+			return true // randomised keys are in random order
+		}
+		if !bytes.Equal(kid.key, compared.key) || !equalWhereStable(kid, again, compared) {
 			return false
 		}
 	}
 	return true
 }
 
-// spaceAtDifference returns text with a space at the last token boundary before it differs from other.
-func spaceAtDifference(text, other []byte) []byte {
-	common := 0
-	for common < min(len(text), len(other)) && text[common] == other[common] {
-		common++
-	}
-	boundary := 0
-	for s := (scanner{text: text}); s.at <= common && s.at < len(text); {
-		c := text[s.at]
-		if strings.IndexByte(",]}", c) >= 0 || s.at > 0 && strings.IndexByte("{[,:", text[s.at-1]) >= 0 {
-			boundary = s.at
+// spaced returns text with a space in every object and array.
+func spaced(text []byte) (dst []byte) {
+	for s := (scanner{text: text}); s.at < len(text); {
+		switch c := text[s.at]; c {
+		case '"':
+			dst = append(dst, s.value()...)
+			continue
+		case '{', '[':
+			dst = append(dst, c, ' ')
+		default:
+			dst = append(dst, c)
 		}
-		if c == '"' {
-			s.quoted()
-		} else {
-			s.at++
-		}
+		s.at++
 	}
-	return slices.Concat(text[:boundary], []byte{' '}, text[boundary:])
-}
-
-// unnoticed returns patches of root, the tree that r has read, which the type does not notice when
-// they are applied together.
-func (r *reading) unnoticed(root *node, patches []*patch, same comparison) []*patch {
-	if len(patches) > few {
-		if same(r, render(root, patches, false)) {
-			return patches
-		}
-		// Bisection decodes the whole text for each noticed patch, which is quadratic if many are.
-		patches = slices.DeleteFunc(slices.Clone(patches), func(p *patch) bool { return r.typ.noticesAlone(p, same) })
-	}
-	return r.bisect(root, nil, patches, same)
-}
-
-func (r *reading) bisect(root *node, accepted, patches []*patch, same comparison) []*patch {
-	if len(patches) == 0 {
-		return accepted
-	}
-	if all := slices.Concat(accepted, patches); same(r, render(root, all, false)) {
-		return all
-	}
-	if len(patches) == 1 {
-		return accepted
-	}
-	half := len(patches) / 2
-	return r.bisect(root, r.bisect(root, accepted, patches[:half], same), patches[half:], same)
-}
-
-// noticesAlone tests one patch in a small text. It returns false if that text does not load.
-func (typ Type) noticesAlone(p *patch, same comparison) bool {
-	r, ok := typ.read(isolate(p.at, p.at.key, p.at.value))
-	if !ok {
-		return false
-	}
-	if p.key != nil {
-		return !same(&r, isolate(p.at, p.key, p.at.value))
-	}
-	return !same(&r, isolate(p.at, p.at.key, p.value))
+	return dst
 }

@@ -4,11 +4,15 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 	"unicode"
 )
 
-// canonical returns one spelling for all that denote the same string, or the same float64.
+// canonical returns one spelling for all that denote the same string, instant or float64.
 func canonical(scalar *node) string {
+	if at, ok := instant(scalar); ok {
+		return at.UTC().Format(time.RFC3339Nano)
+	}
 	if scalar.is('"') {
 		return `"` + string(unescaped(scalar.value))
 	}
@@ -26,6 +30,30 @@ func sameScalar(a, b *node) bool {
 	return !a.isContainer() && !b.isContainer() && canonical(a) == canonical(b)
 }
 
+// instant parses an RFC 3339 time. The shape is checked first, because a parse error allocates.
+func instant(n *node) (at time.Time, ok bool) {
+	ok = n.is('"') && len(n.value) > len(time.DateTime) && n.value[len(`"2006`)] == '-' && at.UnmarshalJSON(n.value) == nil
+	return at, ok
+}
+
+// narrows reports whether written looks like a part of stored rather than a new form of it: another
+// number, another time, or some of its words.
+func narrows(stored, written *node) bool {
+	if !stored.is('"') || !written.is('"') {
+		return isNumber(stored.value) && isNumber(written.value)
+	}
+	if _, isTime := instant(stored); isTime {
+		_, alsoTime := instant(written)
+		return alsoTime
+	}
+	was, is := words(stored), words(written)
+	return hasMore(was, is) && !hasMore(is, was)
+}
+
+func words(n *node) []string {
+	return strings.FieldsFunc(string(unescaped(n.value)), func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
+}
+
 // isEmpty reports whether n is the JSON of a Go zero value.
 func isEmpty(n *node) bool {
 	switch {
@@ -35,8 +63,13 @@ func isEmpty(n *node) bool {
 		return len(n.kids()) == 0
 	case n.is('"'):
 		return len(n.value) == len(`""`)
+	case n.is('t'):
+		return false
+	case n.isNull(), n.is('f'):
+		return true
 	}
-	return n.isNull() || n.is('f') || canonical(n) == "0"
+	f, err := strconv.ParseFloat(string(n.value), 64)
+	return err == nil && f == 0
 }
 
 // Kept describes what Merge has added to a new text.

@@ -1,11 +1,15 @@
 package lossless
 
-import "bytes"
+import (
+	"bytes"
+	"cmp"
+)
 
 // node is a value in a JSON text. Its children are parsed on first use. A nil node has no children.
 type node struct {
 	member // key and name are nil for the root and for items; value is nil for a placeholder
 	parent *node
+	place  int // among the children of parent
 
 	index        *object
 	children     []*node
@@ -35,7 +39,7 @@ func (n *node) kids() []*node {
 		s, _ := open(n.value, n.value[0])
 		for m, ok := s.next(n.is('{'), nil); ok; m, ok = s.next(n.is('{'), nil) {
 			n.index.members = append(n.index.members, m)
-			n.children = append(n.children, &node{member: m, parent: n})
+			n.children = append(n.children, &node{member: m, parent: n, place: len(n.children)})
 		}
 	}
 	return n.children
@@ -59,14 +63,42 @@ func (n *node) lookup(position func(*object, []byte) int, name []byte) *node {
 
 // placeholder adds a member that is rendered only if it, or a placeholder in it, is patched.
 func (n *node) placeholder(key []byte) *node {
-	p := &node{member: member{key: key}, parent: n}
+	p := &node{member: member{key: key, name: unescaped(key)}, parent: n}
 	n.placeholders = append(n.placeholders, p)
 	return p
+}
+
+// in returns the node that has the path of n in another tree, or nil.
+func (n *node) in(root *node) *node {
+	if n.parent == nil {
+		return root
+	}
+	parent := n.parent.in(root)
+	switch {
+	case n.key != nil:
+		return cmp.Or(parent.find(n.name), parent.findFolded(n.name))
+	case parent.is('[') && n.place < len(parent.kids()):
+		return parent.kids()[n.place]
+	}
+	return nil
+}
+
+func (n *node) depth() (depth int) {
+	for ; n.parent != nil; n = n.parent {
+		depth++
+	}
+	return depth
 }
 
 func (n *node) markRewritten() {
 	for ; n != nil && !n.rewritten; n = n.parent {
 		n.rewritten = true
+	}
+}
+
+func (n *node) skipAll(skipped bool) {
+	for _, kid := range n.kids() {
+		kid.skipped = skipped
 	}
 }
 
@@ -154,27 +186,4 @@ func appendElement(dst, key, value []byte) []byte {
 		dst = append(dst, ',')
 	}
 	return append(dst, value...)
-}
-
-// maxSibling is the length in bytes up to which a sibling may be a type tag or a schema version.
-const maxSibling = 64
-
-// isolate returns a small text that has key and value in the place of n. Of the objects around n it keeps
-// only a few short members, so that testing each item of a long list takes linear time in total.
-func isolate(n *node, key, value []byte) []byte {
-	for p := n.parent; p != nil; n, p, key = p, p.parent, p.key {
-		if value == nil && !p.isContainer() {
-			value = p.value
-			continue
-		}
-		opening, closing := p.brackets()
-		text := []byte{opening}
-		for _, sibling := range p.kids()[:min(few, len(p.kids()))] {
-			if p.is('{') && sibling != n && !sibling.skipped && len(sibling.value) <= maxSibling {
-				text = appendElement(text, sibling.key, sibling.value)
-			}
-		}
-		value = append(appendElement(text, key, value), closing)
-	}
-	return value
 }

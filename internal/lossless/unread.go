@@ -12,26 +12,7 @@ import (
 // markRepresented marks the candidates that the Go value represents, such as plain text that the type
 // now encrypts, or a member that it reads under a former name. The tree t is the stored text.
 func (m *merger) markRepresented(t *node) {
-	var removals []*patch
-	for _, c := range m.candidates {
-		if c.kind == hidden {
-			removals = append(removals, &patch{at: c.stored})
-		}
-	}
-	unread := map[*node]bool{}
-	for _, p := range m.stored.unnoticed(t, removals, sameEncoding) {
-		unread[p.at] = true
-	}
-	var suspects []*candidate
-	for _, c := range m.candidates {
-		if c.kind == otherForm || c.kind == hidden && !unread[c.stored] {
-			suspects = append(suspects, c)
-		}
-	}
-	for round := range maxNeighbours {
-		suspects = m.fullyRead(t, suspects, round)
-	}
-	for _, c := range suspects {
+	for _, c := range slices.Concat(m.readMembers(t), m.readValues(t)) {
 		c.stored.markRewritten()
 		if c.kind == hidden && isEmpty(c.stored) {
 			c.kind = zero
@@ -39,6 +20,38 @@ func (m *merger) markRepresented(t *node) {
 			c.kind = represented
 		}
 	}
+}
+
+func (m *merger) ofKind(k kind) []*candidate {
+	return slices.DeleteFunc(slices.Clone(m.candidates), func(c *candidate) bool { return c.kind != k })
+}
+
+// readMembers returns the hidden members whose removal the type notices. They go even if the type reads
+// only a part of them: the rest is not worth a stale copy of that part.
+func (m *merger) readMembers(t *node) []*candidate {
+	members := m.ofKind(hidden)
+	removals := make([]*patch, len(members))
+	for i, c := range members {
+		removals[i] = &patch{at: c.stored}
+	}
+	unread := map[*node]bool{}
+	for _, p := range m.stored.unnoticed(t, nil, removals, sameValue) {
+		unread[p.at] = true
+	}
+	return slices.DeleteFunc(members, func(c *candidate) bool { return unread[c.stored] })
+}
+
+// readValues returns the values in another form of which the type loses nothing.
+func (m *merger) readValues(t *node) []*candidate {
+	suspects := m.ofKind(otherForm)
+	for round := range maxNeighbours {
+		suspects = m.fullyRead(t, suspects, round)
+	}
+	// Each is tested alone: a schema version and a value in its unit go unnoticed when both are replaced.
+	return slices.DeleteFunc(suspects, func(c *candidate) bool {
+		written := c.patch.at
+		return narrows(c.stored, written) && !m.stored.typ.noticesAlone(&patch{at: c.stored, value: written.value}, sameValue, m.retries)
+	})
 }
 
 // fullyRead replaces each scalar of the suspects by its neighbour of that index, and returns the
@@ -55,7 +68,7 @@ func (m *merger) fullyRead(t *node, suspects []*candidate, neighbour int) []*can
 		}
 	}
 	partlyRead := map[*candidate]bool{}
-	for _, p := range m.stored.unnoticed(t, patches, sameValue) {
+	for _, p := range m.stored.unnoticed(t, nil, patches, sameValue) {
 		partlyRead[owners[p]] = true
 	}
 	return slices.DeleteFunc(suspects, func(c *candidate) bool { return partlyRead[c] })
