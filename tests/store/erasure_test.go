@@ -87,6 +87,25 @@ var erasureTests = tests{
 		require.NotContains(t, b.doc(t, "o-1").String(), "card-4111", "the next delivery removes the last error")
 	},
 
+	"BuryAndDiscardEraseTheLastHandlerError": func(t *testing.T, b *bundle) {
+		ch := emit("card-4111")
+		ch.Spawns = []mongostore.Spawn{{ChildID: "c", Input: d("card", "card-4111")}}
+		b.commit(t, newOrder("o-1"), ch)
+		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), 0, errors.New("card-4111 was declined")))
+
+		stuck := b.inspect(t, "o-1").Stuck
+		require.NotNil(t, stuck)
+		require.NoError(t, b.store.Bury(t.Context(), stuck.Entry, nil))
+		discarded, err := b.store.Discard(t.Context(), stuck.Entry)
+		require.NoError(t, err)
+		require.Equal(t, 1, discarded)
+
+		in := b.inspect(t, "o-1")
+		require.NoError(t, b.store.AckOutbox(t.Context(), in.Outbox...))
+		require.NoError(t, b.store.AckSpawn(t.Context(), in.Spawns...))
+		require.NotContains(t, b.doc(t, "o-1").String(), "card-4111", "without another delivery")
+	},
+
 	"TraceStepsAreDisplacedByAStoreThatKeepsOne": func(t *testing.T, b *bundle) {
 		for range 3 {
 			b.appendTrace(t, "o-1", d("card", "card-4111"))
