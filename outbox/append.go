@@ -46,6 +46,11 @@ const (
 // 64 KiB, or if handlers that later calls add use up those 64 KiB. Returns ErrNoTransactions on a
 // standalone server.
 func (s *Store) Append(ctx context.Context, msgs ...Message) error {
+	return s.appendMessages(ctx, msgs, s.cfg.StrictAppend)
+}
+
+// appendMessages is Append. If strict is set, it refuses every different payload for a known ID.
+func (s *Store) appendMessages(ctx context.Context, msgs []Message, strict bool) error {
 	defer s.takeTurn(ctx)()
 	in, err := s.inTransaction(ctx)
 	if err == nil && !in {
@@ -55,7 +60,7 @@ func (s *Store) Append(ctx context.Context, msgs ...Message) error {
 		return err
 	}
 	now := s.now()
-	entries, err := prepare(msgs, now)
+	entries, err := prepare(msgs, now, strict)
 	if err != nil {
 		return err
 	}

@@ -114,7 +114,7 @@ func (s *Store) knownOf(ctx context.Context, entries []entry) (knownEvents, erro
 		} else {
 			event = e.doc
 		}
-		if err := cmp.Or(s.checkRepeats(e, event, known[e.id]), checkGrowth(e, event, known[e.id])); err != nil {
+		if err := cmp.Or(s.checkRepeats(e, event, stored, known[e.id]), checkGrowth(e, event, known[e.id])); err != nil {
 			return nil, err
 		}
 	}
@@ -125,23 +125,31 @@ func (s *Store) knownOf(ctx context.Context, entries []entry) (knownEvents, erro
 // already addressed to handlers. A retried publish may differ in its payload, such as in a
 // timestamp. That is harmless unless the message adds a handler, which would receive a payload
 // that nobody has published to it.
-func (s *Store) checkRepeats(e entry, event bson.Raw, handlers []string) error {
+func (s *Store) checkRepeats(e entry, event bson.Raw, stored bool, handlers []string) error {
 	addressed, skipped := setOf(handlers), false
 	for _, m := range e.messages() {
 		added := without(m.handlers, addressed)
 		switch field := m.difference(event); {
 		case field == "":
 			maps.Copy(addressed, setOf(added))
-		case field == "Payload" && len(added) == 0 && !s.cfg.StrictAppend:
+		case field == "Payload" && len(added) == 0 && !e.strict:
 			skipped = true
 		default:
-			return invalid(fmt.Sprintf("Message[%d].%s", m.at, field), "is another than that of the event that has this ID")
+			return invalid(fmt.Sprintf("Message[%d].%s", m.at, field), differsFrom(e.id, stored))
 		}
 	}
 	if skipped {
 		s.limitedLog.Warn("outbox: an event was published again with a different payload; the first payload is kept", "event", e.id, "type", e.typ)
 	}
 	return nil
+}
+
+// differsFrom is the reason for refusing a message whose ID another event has.
+func differsFrom(id string, stored bool) string {
+	if stored {
+		return fmt.Sprintf("differs from that of the stored event %q", id)
+	}
+	return fmt.Sprintf("differs from that of an earlier message with the ID %q", id)
 }
 
 // checkGrowth refuses the handlers that e adds to a stored event if its document cannot hold them.

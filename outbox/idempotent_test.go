@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -86,18 +85,28 @@ var idempotentTests = tests{
 		require.Equal(t, before, b.contents(t))
 	},
 
-	"Forward": func(t *testing.T, b *bundle) {
+	// After a restore an execution can use a sequence number again, for another event.
+	"ForwardRefusesEveryDifferentPayload": func(t *testing.T, b *bundle) {
 		forward := func(event string, handlers ...string) error {
-			handler := b.publisher(t, handlers...).Forward(func(mongostore.OutboxEntry) string { return placed{}.EventType() })
-			return handler(t.Context(), mongostore.OutboxEntry{ExecutionID: "x", Seq: 1, Event: []byte(event)})
+			return b.publisher(t, handlers...).Forward(always("placed"))(t.Context(), emitted("x", 1, event))
 		}
 		require.NoError(t, forward(`{"n":1}`, "h"))
 		before := b.contents(t)
-		require.NoError(t, forward(`{"n":2}`, "h"))
-		err := forward(`{"n":2}`, "h", "new")
+		require.NoError(t, forward(`{"n":1}`, "h"))
+		refusals := []error{forward(`{"n":2}`, "h"), forward(`{"n":2}`, "h", "new")}
 		require.Equal(t, before, b.contents(t))
-		require.Equal(t, "Message[0].Payload", invalidField(err))
-		require.True(t, b.isPermanent(t, err))
+		for _, err := range refusals {
+			require.Equal(t, "Message[0].Payload", invalidField(err))
+			require.True(t, b.isPermanent(t, err))
+		}
+	},
+
+	"ARefusalNamesTheEvent": func(t *testing.T, b *bundle) {
+		err := appendBy(t.Context(), b.store, withPayload("a", "h"), withPayload("b", "g"))
+		require.ErrorContains(t, err, `Message[1].Payload: differs from that of an earlier message with the ID "e"`)
+		b.append(t, withPayload("a"))
+		err = appendBy(t.Context(), b.strict(t), withPayload("b"))
+		require.ErrorContains(t, err, `Message[0].Payload: differs from that of the stored event "e"`)
 	},
 
 	"OneCallActsLikeOneCallForEachMessage": func(t *testing.T, _ *bundle) {

@@ -55,15 +55,16 @@ type entry struct {
 	due          time.Time
 	doc          bson.Raw // the event
 	parts        []entry  // one for each message, if several of the call have this ID
+	strict       bool     // a different payload is refused even if it adds no handler
 }
 
 // prepare checks and encodes messages. Those with one ID become one entry: the first of them,
 // with the handlers of all.
-func prepare(msgs []Message, now time.Time) ([]entry, error) {
+func prepare(msgs []Message, now time.Time, strict bool) ([]entry, error) {
 	entries, places := make([]entry, 0, len(msgs)), make(map[string]int, len(msgs))
 	for i, m := range msgs {
 		e, err := m.entry(now)
-		e.at = i
+		e.at, e.strict = i, strict
 		place, again := places[m.ID]
 		if err == nil && again {
 			err = entries[place].join(e)

@@ -70,7 +70,8 @@ func (b *Bus) subscribed(typ string) []string {
 // published. An entry that is meant for another execution needs a handler of your own around
 // this one.
 // The error is Permanent for a type to which nobody subscribed, for an event that is no
-// JSON, and for one that Store.Append refuses because it differs from the event with its ID.
+// JSON, and for one whose type, key or payload differs from that of the stored event with its
+// ID, whatever Config.StrictAppend says.
 func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Context, mongostore.OutboxEntry) error {
 	return func(ctx context.Context, e mongostore.OutboxEntry) error {
 		if typ == nil {
@@ -90,7 +91,8 @@ func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Cont
 		for name, text := range e.Carried() {
 			m.Headers[name] = text
 		}
-		err := b.store.Transaction(ctx, func(ctx context.Context) error { return b.store.Append(ctx, m) })
+		const strict = true // the payload is stored bytes, so one that differs is another event, not a retry
+		err := b.store.Transaction(ctx, func(ctx context.Context) error { return b.store.appendMessages(ctx, []Message{m}, strict) })
 		if errors.Is(err, mongostore.ErrInvalid) {
 			return mongostore.Permanent(err)
 		}

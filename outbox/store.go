@@ -39,9 +39,9 @@ type Config struct {
 	Clock mongostore.Clock
 	// Logger is told what no returned error tells. Nil logs nothing.
 	Logger *slog.Logger
-	// StrictAppend makes Append, Publish and Forward return ErrInvalid whenever an event with a
-	// known ID has a different payload. By default such an event is skipped with a warning in
-	// the log, unless it adds a handler.
+	// StrictAppend makes Append and Publish return ErrInvalid whenever an event with a known ID
+	// has a different payload, as Forward always does. By default such an event is skipped with
+	// a warning in the log, unless it adds a handler.
 	StrictAppend bool
 }
 
