@@ -63,7 +63,8 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, erro
 	}
 	s.repairIfDue(ctx)
 	opts.Limit, opts.LeaseFor = cmp.Or(opts.Limit, defaultClaim), cmp.Or(opts.LeaseFor, leaseFor)
-	c := &claim{Store: s, opts: opts, taken: map[string]bool{}}
+	c := &claim{Store: s, opts: opts, taken: map[string]bool{}, locks: &s.front.of(opts.Handlers).locks}
+	c.locks.expire()
 	err = c.run(ctx)
 	if err != nil && len(c.out) > 0 { // a caller that gets an error would let these wait for the end of their leases
 		c.cfg.Logger.Warn("outbox: a claim ended early", "claimed", len(c.out), "error", err)
@@ -94,6 +95,9 @@ type claim struct {
 	opts  ClaimOptions
 	out   []*Delivery
 	taken map[string]bool // lanes of which this call has leased one, or tried to
+
+	locks   *locks
+	surplus []string // expired leases of the current page that exceed the limit
 }
 
 // page is what a claim has learned from one page.
@@ -101,6 +105,8 @@ type page struct {
 	whole bool // nothing more was due than what it looked at
 	stay  int  // how many are still due, because they are blocked
 	lost  int  // how many others took
+
+	probed bool // a takeover left expired leases behind, which takes seconds on a slow server
 }
 
 // run claims page after page, as long as blocked deliveries use up the limit. After it met
@@ -126,7 +132,7 @@ func (c *claim) run(ctx context.Context) error {
 		}
 		more := want == claimLooks && len(c.out) > before // the limit is larger than a page
 		switch {
-		case len(c.out) == c.opts.Limit:
+		case len(c.out) == c.opts.Limit, p.probed && len(c.out) > 0:
 			return nil
 		case p.whole && skip > 0:
 			skip = 0 // what is left is in front
@@ -171,7 +177,7 @@ func (c *claim) page(ctx context.Context, skip, size, want int) (page, error) {
 	err = c.keep(ctx, held, found)
 	switch {
 	case errors.Is(leaseErr, errPartialTakeover):
-		p.whole = false
+		p.whole, p.probed = false, true
 	case p.lost > 0: // after a failed lease they may still be due
 		err = cmp.Or(err, leaseErr)
 	}
@@ -220,7 +226,7 @@ type held struct {
 // secondLook reads back what this claim has leased, and with it the lanes, and decides what
 // it may keep. leaseErr is how the lease has ended: after a lost reply this tells what landed.
 func (c *claim) secondLook(ctx context.Context, candidates []stored, now time.Time, token string, leaseErr error) (kept, blocked []held, err error) {
-	if leaseErr != nil && !isOpen(leaseErr) {
+	if leaseErr != nil && !isOpen(leaseErr) && len(expiredOf(candidates)) == 0 { // a takeover has several writes
 		return nil, nil, leaseErr
 	}
 	var lanes, unkeyed []string

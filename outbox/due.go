@@ -63,8 +63,9 @@ func (c *claim) candidates(ctx context.Context, now time.Time, skip, size, want 
 		return nil, p, nil, err
 	}
 	p.stay = len(due) - len(chosen)
+	c.surplus = nil
 	if len(chosen) > want {
-		chosen, p.whole = chosen[:want], false
+		chosen, c.surplus, p.whole = chosen[:want], expiredOf(chosen[want:]), false
 	}
 	return chosen, p, m.choose(chosen), nil
 }
@@ -154,7 +155,8 @@ type front struct {
 // mark is the front for some handlers. Claims take turns at choosing, each past what the
 // others have chosen: together they would all want the first, and most would get little.
 type mark struct {
-	turn chan struct{} // full while a claim chooses
+	turn  chan struct{} // full while a claim chooses
+	locks locks
 
 	mu     *sync.Mutex     // the front's
 	chosen map[string]bool // ids whose leases are under way

@@ -45,3 +45,6 @@ func (b *Bus) Renew(ctx context.Context, d *Delivery) error {
 
 // Enter prepares a transactional run of a delivery.
 func (b *Bus) Enter(ctx context.Context, d *Delivery) error { return b.subs[d.Handler].enter(ctx, d) }
+
+// EndLockPause lets the time pass for which claims for the handler skip locked deliveries.
+func (s *Store) EndLockPause(handler string) { s.front.of([]string{handler}).locks.until = time.Time{} }

@@ -50,7 +50,7 @@ const opTimeout = 10 * time.Second
 
 // Store keeps events and their deliveries. It is safe for concurrent use. No goroutine of it runs
 // between calls, but for some milliseconds after a transaction that wakes other processes, and for up
-// to 10 s while a slow server aborts a transaction whose ctx has ended.
+// to 10 s while a slow server aborts a transaction whose ctx has ended, or a minute if a claim started it.
 type Store struct {
 	cfg        Config
 	limitedLog *slog.Logger // rate-limited, for what may happen on every call
@@ -67,7 +67,6 @@ type Store struct {
 	server          atomic.Pointer[hello.Server] // what the server is; nil until it is known to have transactions
 	front           front
 	contended       atomic.Bool // another process took deliveries that the last claim wanted
-	locks           locks
 	repairs         repairs
 	running         sync.Map // the *subscription whose handlers run in this process
 	bell            *bell.Bell

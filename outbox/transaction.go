@@ -117,6 +117,8 @@ type runs struct {
 	patience time.Duration // for the next try to commit
 	strange  int           // how many in a row have ended with a lost connection that may be another's
 	aborting chan struct{} // closed when the abort that outlasts the call has ended; nil if there is none
+
+	abortTimeout time.Duration // for an abort that needs longer than other commands
 }
 
 // endSession ends the session once no abort uses it.
@@ -204,7 +206,7 @@ func (st *state) abortRunning(ctx context.Context) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		ctx, cancel := patient(ctx, max(st.store.opTimeout, abortPatience))
+		ctx, cancel := patient(ctx, max(st.store.opTimeout, abortPatience, st.abortTimeout))
 		defer cancel()
 		_ = st.session.AbortTransaction(ctx)
 	}()

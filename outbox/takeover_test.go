@@ -1,0 +1,149 @@
+package outbox_test
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// TestTakeover claims expired leases whose first attempt times out.
+func TestTakeover(t *testing.T) { run(t, takeoverTests) }
+
+// lock leaves a transaction open that has written the deliveries, as a killed worker does.
+func (b *bundle) lock(t testing.TB, ds ...*outbox.Delivery) {
+	t.Helper()
+	ctx, _ := b.begin(t)
+	require.NoError(t, b.store.Complete(ctx, ds...))
+}
+
+// probing is a store behind a proxy, whose time for probes runs by the bundle's clock.
+func (b *bundle) probing(t testing.TB, opts ...*options.ClientOptions) (*outbox.Store, *mongotest.Proxy) {
+	t.Helper()
+	s, proxy := b.behind(t, opts...)
+	s.SetPace(b.clock.Now)
+	return s, proxy
+}
+
+func claimBy(t testing.TB, s *outbox.Store, limit int) []string {
+	t.Helper()
+	ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: limit})
+	require.NoError(t, err)
+	return idsOf(ds)
+}
+
+func isProbe(command bson.Raw) bool { return command.Lookup("startTransaction").Type != 0 }
+
+// refuseProbe answers a probe with an error: its session has begun that transaction already.
+var refuseProbe = mongotest.Twice
+
+var takeoverTests = tests{
+	"ProbesOnceIfNothingIsLocked": func(t *testing.T, b *bundle) {
+		ds := b.expire(t, 40)
+		s, proxy := b.probing(t)
+		proxy.OnRequest(mongotest.Once(mongotest.Drop, "update"))
+		require.Equal(t, idsOf(ds), claimBy(t, s, 40))
+		require.LessOrEqual(t, proxy.Seen("abortTransaction"), 1)
+	},
+
+	"ProbesTwoAtATime": func(t *testing.T, b *bundle) {
+		ds := b.expire(t, 12)
+		b.lock(t, ds[0])
+		var sent mongotest.Commands
+		s, _ := b.probing(t, options.Client().SetMonitor(sent.Monitor()))
+		require.Equal(t, idsOf(ds[1:]), claimBy(t, s, 12))
+		open := map[string]bool{}
+		for _, c := range sent.Commands() {
+			if session := c.Body.Lookup("lsid").String(); isProbe(c.Body) {
+				open[session] = true
+			} else if c.Name == "abortTransaction" {
+				delete(open, session)
+			}
+			require.LessOrEqual(t, len(open), 2)
+		}
+		require.Empty(t, open)
+	},
+
+	"StopsProbingBeforeItsOtherLeasesAge": func(t *testing.T, b *bundle) {
+		ds := b.expire(t, 12)
+		b.lock(t, ds[11])
+		s, proxy := b.probing(t)
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "findAndModify" {
+				b.clock.Advance(2300 * time.Millisecond)
+			}
+			return mongotest.Pass
+		})
+		require.NotEmpty(t, claimBy(t, s, 12))
+		require.LessOrEqual(t, proxy.Seen("findAndModify"), 2)
+	},
+
+	"AFailedProbeKeepsTheResultsOfTheOthers": func(t *testing.T, b *bundle) {
+		ds := b.expire(t, 5)
+		b.lock(t, ds[0])
+		s, proxy := b.probing(t)
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "findAndModify" && bytes.Contains(m.Request, []byte(ds[1].ID)) {
+				return refuseProbe
+			}
+			return mongotest.Pass
+		})
+		require.Equal(t, idsOf(ds[2:]), claimBy(t, s, 5))
+	},
+
+	"AFailedProbeKeepsThePendingDeliveries": func(t *testing.T, b *bundle) {
+		b.lock(t, b.expire(t, 1)...)
+		b.append(t, msg("fresh", ""))
+		s, proxy := b.probing(t)
+		proxy.OnRequest(mongotest.Always(refuseProbe, "findAndModify"))
+		require.Equal(t, []string{"h:fresh"}, claimBy(t, s, 2))
+	},
+
+	// An abort that gave up in the queue for a connection would leave the delivery locked.
+	"TheAbortOfAProbeOutlastsTheUsualTimeout": func(t *testing.T, b *bundle) {
+		ds := b.expire(t, 2)
+		b.lock(t, ds[0])
+		var sent mongotest.Commands
+		s, _ := b.probing(t, options.Client().SetMonitor(sent.Monitor()))
+		require.Equal(t, idsOf(ds[1:]), claimBy(t, s, 2))
+		var longest time.Duration
+		for _, c := range sent.Commands() {
+			if c.Name == "abortTransaction" {
+				longest = max(longest, c.TimeLeft)
+			}
+		}
+		require.Greater(t, longest, 10*time.Second)
+	},
+
+	"OneClaimOfOneGetsPastThreeLockedDeliveries": func(t *testing.T, b *bundle) {
+		ds := b.expire(t, 4)
+		b.lock(t, ds[:3]...)
+		s, _ := b.probing(t)
+		require.Equal(t, idsOf(ds[3:]), claimBy(t, s, 1))
+	},
+
+	"TheNextClaimContinuesBehindTheLockedDeliveries": func(t *testing.T, b *bundle) {
+		const locked = 25 // more than one claim of one probes
+		ds := b.expire(t, locked+1)
+		b.lock(t, ds[:locked]...)
+		s, _ := b.probing(t)
+		require.Empty(t, claimBy(t, s, 1))
+		s.EndLockPause("h")
+		require.Equal(t, idsOf(ds[locked:]), claimBy(t, s, 1))
+	},
+
+	"TheLocksOfOneHandlerDoNotPauseAnother": func(t *testing.T, b *bundle) {
+		b.append(t, msg("e", "", "g"))
+		b.claimOne(t, "g")
+		b.lock(t, b.expire(t, 25)...)
+		b.store, _ = b.probing(t)
+		require.Empty(t, b.claim(t, 1))
+		b.claimOne(t, "g")
+	},
+}
