@@ -19,6 +19,8 @@ import (
 const (
 	finishBatch  = 100                     // deliveries in one command
 	transactRoom = 2500 * time.Millisecond // that a lease must last beyond the timeout of a transactional run
+
+	breakOffTimeout = 4 * time.Second // for the release of a cancelled run: enough for a slow write, but a stop waits for it
 )
 
 var errExhausted = errors.New("attempts exhausted")
@@ -241,10 +243,10 @@ func (sub *subscription) breakOff(ctx context.Context, d *Delivery, done func())
 	if !errors.Is(context.Cause(ctx), runner.ErrStopped) {
 		sub.bus.gaveUp(d, mongostore.ErrLeaseLost)
 	}
-	ctx, cancel := patient(ctx, opTimeout)
+	ctx, cancel := patient(ctx, breakOffTimeout)
 	defer cancel()
 	asBefore := append(released(), kv("runs", int64(d.runs-1), "deaths", int64(d.deaths-1))...)
-	_, _ = sub.bus.store.putBackAll(ctx, []*Delivery{d}, asBefore) // else the lease runs out by itself
+	_, _ = sub.bus.store.writePending(ctx, []*Delivery{d}, asBefore) // not read back: after a failure the lease runs out by itself
 }
 
 // finishing is one delivery that the bus ends.

@@ -169,11 +169,7 @@ func (s *Store) putBack(ctx context.Context, what string, d *Delivery, set bson.
 // tells after a lost reply whether the write has landed. A refusal of the whole command
 // proves nothing: the driver may have sent the write twice, and only the second was refused.
 func (s *Store) putBackAll(ctx context.Context, ds []*Delivery, set bson.D) (lost []*Delivery, err error) {
-	update := bson.A{kv("$set", append(kv("status", pending), set...))}
-	matched, err := s.write(ctx, mapped(ds, func(d *Delivery) mongo.WriteModel {
-		return mongo.NewUpdateOneModel().SetFilter(heldBy([]string{d.ID}, d.Token)).SetUpdate(update)
-	})...)
-	s.front.lower(mapped(ds, func(d *Delivery) time.Time { return d.Message.NotBefore })...)
+	matched, err := s.writePending(ctx, ds, set)
 	refused := err != nil && !isOpen(err)
 	if err == nil && matched == int64(len(ds)) || refused && !mongoerr.IsCommandError(err) {
 		return nil, err
@@ -201,4 +197,14 @@ func (s *Store) putBackAll(ctx context.Context, ds []*Delivery, set bson.D) (los
 		}
 	}
 	return lost, nil
+}
+
+// writePending is the write of putBackAll, without resolving an unknown outcome.
+func (s *Store) writePending(ctx context.Context, ds []*Delivery, set bson.D) (matched int64, err error) {
+	update := bson.A{kv("$set", append(kv("status", pending), set...))}
+	matched, err = s.write(ctx, mapped(ds, func(d *Delivery) mongo.WriteModel {
+		return mongo.NewUpdateOneModel().SetFilter(heldBy([]string{d.ID}, d.Token)).SetUpdate(update)
+	})...)
+	s.front.lower(mapped(ds, func(d *Delivery) time.Time { return d.Message.NotBefore })...)
+	return matched, err
 }

@@ -51,7 +51,7 @@ var timeoutTests = tests{
 	},
 
 	"ASlowTakeoverIsNotTakenForALock": func(t *testing.T, b *bundle) {
-		const many = 40 // more than one round of probes
+		const many = 40 // more than are probed one by one
 		b.expire(t, many)
 		s, proxy := b.proxied(t)
 		proxy.OnRequest(mongotest.Once(mongotest.Drop, "update"))
@@ -87,7 +87,8 @@ var timeoutTests = tests{
 		ds := b.expire(t, locked+free)
 		ctx, _ := b.begin(t)
 		require.NoError(t, b.store.Complete(ctx, ds[:locked]...))
-		require.Equal(t, free, drain(t, ignoringBus(t, b.on(t, b.client))))
+		s, _ := b.monitored(t)
+		require.Equal(t, free, drain(t, ignoringBus(t, s)))
 	},
 
 	"ManyLockedDeliveriesDoNotHoldUpPendingOnes": func(t *testing.T, b *bundle) {
@@ -164,19 +165,26 @@ func TestATransactionalRunWaitsForARenewalInFlight(t *testing.T) {
 	require.NoError(t, bus.Enter(ended, d), "it has nothing to wait for")
 }
 
-func TestACancelledRunIsReleasedWithTheUsualTimeout(t *testing.T) {
-	t.Parallel()
-	b := newBundle(t)
-	s, sent := b.monitored(t)
-	bus, begun := newBusOn(t, s, outbox.BusConfig{StopTimeout: time.Millisecond}), make(chan bool, 1)
+// blockedBus runs a bus whose handler has begun the event e, and returns only when it is cancelled.
+func (b *bundle) blockedBus(t testing.TB, s *outbox.Store) (stop func()) {
+	t.Helper()
+	bus, begun := newBusOn(t, s, outbox.BusConfig{StopTimeout: time.Millisecond, LeaseFor: time.Hour}), make(chan bool, 1)
 	subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
 		begun <- true
 		<-ctx.Done()
 		return ctx.Err()
 	}, outbox.SubscribeOptions{})
 	b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e"}, placed{})
-	stop := running(t, bus)
+	stop = running(t, bus)
 	within(t, begun)
+	return stop
+}
+
+func TestTheReleaseOfACancelledRunHasTimeForASlowWrite(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	s, sent := b.monitored(t)
+	stop := b.blockedBus(t, s)
 	sent.Reset()
 	stop()
 	require.Equal(t, "pending", b.status(t, "h:e"))
@@ -185,4 +193,24 @@ func TestACancelledRunIsReleasedWithTheUsualTimeout(t *testing.T) {
 			require.Greater(t, c.TimeLeft, 2*time.Second)
 		}
 	}
+}
+
+// The writes fail at once here. Their time limits add up to what a silent server would cost.
+func TestAStopDoesNotWaitLongForAServerThatIsUnavailable(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	var sent mongotest.Commands
+	s, proxy := b.behind(t, options.Client().SetMonitor(sent.Monitor()).SetRetryWrites(false))
+	stop := b.blockedBus(t, s)
+	proxy.OnRequest(mongotest.Always(mongotest.Cut, "update"))
+	sent.Reset()
+	stop()
+	var total time.Duration
+	for _, c := range sent.Commands() {
+		if c.Name == "update" {
+			total += c.TimeLeft
+		}
+	}
+	require.Positive(t, total)
+	require.LessOrEqual(t, total, 4*time.Second)
 }
