@@ -20,7 +20,7 @@ func TestAnEventIsNotDeliveredBeforeTheMajorityHasIt(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "starts a replica set of two")
 	set := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 2})
-	client := set.Client(options.Client().SetTimeout(2 * time.Second))
+	client := set.Client(options.Client().SetTimeout(500 * time.Millisecond))
 	patient, err := outbox.New(set.Client(), outbox.Config{})
 	require.NoError(t, err)
 	require.NoError(t, patient.Setup(t.Context()))
@@ -41,7 +41,7 @@ func TestAnEventIsNotDeliveredBeforeTheMajorityHasIt(t *testing.T) {
 	require.NoError(t, sess.StartTransaction(options.Transaction().SetWriteConcern(writeconcern.W1())))
 	require.NoError(t, s.Append(mongo.NewSessionContext(ctx, sess), msg("e", "k")))
 	require.NoError(t, sess.CommitTransaction(ctx))
-	claim := outbox.ClaimOptions{Handlers: []string{"h"}, LeaseFor: time.Second}
+	claim := outbox.ClaimOptions{Handlers: []string{"h"}, LeaseFor: 100 * time.Millisecond}
 	ds, err := s.Claim(t.Context(), claim)
 	require.Error(t, err)
 	require.Empty(t, ds)

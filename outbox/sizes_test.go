@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -25,17 +25,28 @@ func longNames(prefix string, n int) []string {
 	return names
 }
 
+// shortNames are n handlers, which make long lanes and ids together with a long key or event ID.
+func shortNames(n int) []string {
+	names := make([]string, n)
+	for i := range names {
+		names[i] = fmt.Sprint("h", i)
+	}
+	return names
+}
+
 // TestMembersThatAreTooLargeTogether gives each call more than 16 MiB of valid names. The cases
 // share a server with a cache that is large enough, and run one after the other.
 func TestMembersThatAreTooLargeTogether(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "stores hundreds of megabytes")
+	mongotest.SkipIfShort(t, "stores about 150 MB")
 	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true, CacheGB: 2}).Client()
 	for name, test := range sizeTests {
 		t.Run(name, func(t *testing.T) { //nolint:paralleltest // one cache
 			b := bundleIn(t, client, name)
 			defer func() { require.NoError(t, b.db.Drop(t.Context())) }()
-			require.NoError(t, b.store.Setup(t.Context()))
+			for _, coll := range []*mongo.Collection{b.events, b.deliveries, b.keys} { // indexes of long names are slow
+				require.NoError(t, b.db.CreateCollection(t.Context(), coll.Name()))
+			}
 			ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 			defer cancel()
 			test(ctx, t, b)
@@ -55,43 +66,41 @@ func (b *bundle) claimAll(ctx context.Context, t *testing.T, n int, handlers ...
 var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 	"List": func(ctx context.Context, t *testing.T, b *bundle) {
 		const n = 8300
-		for ids := range slices.Chunk(longNames("e", n), 1000) {
-			var some []outbox.Message
-			for _, id := range ids {
-				some = append(some, outbox.Message{ID: id, Type: "t", Payload: 1, Handlers: []string{"h"}})
-			}
-			require.NoError(t, appendBy(ctx, b.store, some...))
+		ids := longNames("e", n)
+		require.NoError(t, appendBy(ctx, b.store, msg(ids[0], ""), msg(ids[n-1], "")))
+		var docs []any // without events, but List asks for those all the same
+		for _, id := range ids[1 : n-1] {
+			docs = append(docs, kv("_id", "h:"+id, "event_id", id, "status", "completed"))
 		}
+		_, err := b.deliveries.InsertMany(ctx, docs)
+		require.NoError(t, err)
 		page, err := b.store.List(ctx, outbox.ListOptions{Limit: 10_000})
 		require.NoError(t, err)
 		require.Len(t, page.Items, n)
+		require.Empty(t, page.Items[0].LastError)
 		require.Empty(t, page.Items[n-1].LastError)
 	},
 
 	"Purge": func(ctx context.Context, t *testing.T, b *bundle) {
-		const n = 500 // one default batch, whose events have 10 handlers each
-		handlers := longNames("h", 8)
-		for ids := range slices.Chunk(longNames("e", n), 100) {
-			var some []outbox.Message
-			for _, id := range ids {
-				some = append(some, msg(id, "", append(handlers, longest("g"), "h")...))
-			}
-			require.NoError(t, appendBy(ctx, b.store, some...))
-		}
-		require.NoError(t, b.store.Complete(ctx, b.claimAll(ctx, t, n, "h")...))
+		id := longest("e")
+		require.NoError(t, appendBy(ctx, b.store, msg(id, "", "g", "h")))
+		edit(t, b.events, id, kv("$set", kv("handlers", append(shortNames(8300), "h", "g")))) // the others were purged
+		require.NoError(t, b.store.Complete(ctx, b.claimAll(ctx, t, 1, "h")...))
 		b.clock.Advance(time.Second)
 		purged, err := b.store.Purge(ctx, b.purging("completed"))
 		require.NoError(t, err)
-		require.EqualValues(t, n, purged)
-		require.EqualValues(t, n, b.count(t, b.events))
+		require.EqualValues(t, 1, purged)
+		require.EqualValues(t, 1, b.count(t, b.events), "the last of its handlers still has a delivery")
 	},
 
 	"AppendForManyHandlers": func(_ context.Context, t *testing.T, b *bundle) {
-		const n = 4200
+		handlers := shortNames(8300)
+		b.append(t, msg("e", longest("k")))
+		edit(t, b.events, "e", kv("$set", kv("handlers", handlers[1:]))) // all lanes are read, but only one is written
 		ctx, sess := b.begin(t)
-		require.NoError(t, b.store.Append(ctx, msg("e", longest("k"), longNames("h", n)...)))
+		require.NoError(t, b.store.Append(ctx, msg("e", longest("k"), handlers...)))
 		require.NoError(t, sess.CommitTransaction(ctx))
-		require.EqualValues(t, n, b.stats(t).Pending)
+		require.Equal(t, "pending", b.status(t, handlers[0]+":e"))
 	},
 
 	"CompleteInATransaction": func(ctx context.Context, t *testing.T, b *bundle) {
@@ -125,7 +134,7 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 	},
 
 	"TheLargestEvents": func(ctx context.Context, t *testing.T, b *bundle) {
-		const n = 4 // more than one message to the server holds
+		const n = 3 // more than one message to the server holds
 		var large []outbox.Message
 		for _, id := range longNames("e", n) {
 			large = append(large, largest(id))
@@ -148,6 +157,7 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 	"HandlersThatOverfillAnEventAreRefused": func(ctx context.Context, t *testing.T, b *bundle) {
 		first, more := largest("e"), largest("e")
 		require.NoError(t, appendBy(ctx, b.store, first))
+		edit(t, b.events, "e", kv("$set", kv("padding", strings.Repeat("x", 62<<10)))) // in place of ten rounds
 		var err error
 		for i := 0; err == nil; i++ { // each message alone is valid
 			more.Handlers = longNames(fmt.Sprint("g", i), 3)

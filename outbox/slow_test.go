@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -37,18 +39,24 @@ type slowBundle struct {
 func TestASlowServer(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "waits for writes of 2 s")
+	var all sync.WaitGroup
+	defer all.Wait()
 	for name, test := range slowTests {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			b := &slowBundle{bundle: newOwnBundle(t)} // a write that timed out may arrive after the test
-			b.proxy = mongotest.NewProxy(t, b.server.Addr(t))
-			b.proxy.ShowHousekeeping(true)
-			b.proxy.OnRequest(slowly)
-			b.slowClient = b.server.Client(t, mongotest.Through(b.proxy))
-			b.slow = b.on(t, b.slowClient)
-			test(t, b)
+		all.Go(func() { // the cases only wait, so they share one of the slots that -parallel allows
+			t.Run(name, func(t *testing.T) { test(t, newSlowBundle(t)) })
 		})
 	}
+}
+
+func newSlowBundle(t *testing.T) *slowBundle {
+	t.Helper()
+	b := &slowBundle{bundle: newOwnBundle(t)} // a write that timed out may arrive after the test
+	b.proxy = mongotest.NewProxy(t, b.server.Addr(t))
+	b.proxy.ShowHousekeeping(true)
+	b.proxy.OnRequest(slowly)
+	b.slowClient = b.server.Client(t, mongotest.Through(b.proxy))
+	b.slow = b.on(t, b.slowClient)
+	return b
 }
 
 var slowTests = map[string]func(t *testing.T, b *slowBundle){
@@ -102,6 +110,13 @@ var slowTests = map[string]func(t *testing.T, b *slowBundle){
 		require.Equal(t, 3, drain(t, bus))
 	},
 
+	"TakesOverExpiredLeasesWithASmallPool": func(t *testing.T, b *slowBundle) {
+		b.expire(t, 12)
+		b.append(t, msg("fresh", ""))
+		s := b.on(t, b.server.Client(t, mongotest.Through(b.proxy), options.Client().SetMaxPoolSize(2)))
+		require.Len(t, claimBy(t, s, 13), 13)
+	},
+
 	"RunServesATransactionalHandler": func(t *testing.T, b *slowBundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
@@ -113,6 +128,14 @@ var slowTests = map[string]func(t *testing.T, b *slowBundle){
 		running(t, bus)
 		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "it is delivered")
 		require.EqualValues(t, 1, b.counted(t, "c"))
+	},
+
+	"AStopReleasesACancelledRun": func(t *testing.T, b *slowBundle) {
+		b.proxy.OnRequest(nil)
+		stop := b.blockedBus(t, b.slow)
+		b.proxy.OnRequest(slowly)
+		stop()
+		require.Equal(t, "pending", b.status(t, "h:e"))
 	},
 
 	"BuriesAndRequeues": func(t *testing.T, b *slowBundle) {
