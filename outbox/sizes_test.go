@@ -142,22 +142,18 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 		require.NoError(t, appendBy(ctx, b.store, large...))
 		require.NoError(t, appendBy(ctx, b.store, large...))
 		cause := errors.New(strings.Repeat("x", 5000))
-		for _, d := range b.claimAll(ctx, t, n, "h") {
-			require.NoError(t, b.store.Retry(ctx, d, 0, cause))
-		}
 		ds := b.claimAll(ctx, t, n, "h")
-		for _, d := range ds {
-			require.NoError(t, b.store.Bury(ctx, d, cause))
-		}
-		require.Equal(t, n, b.requeue(t, idsOf(ds)...))
-		require.NoError(t, b.store.Complete(ctx, b.claimAll(ctx, t, n, "h")...))
+		require.NoError(t, b.store.Retry(ctx, ds[0], 0, cause)) // one is enough, as each claim reads its event again
+		require.NoError(t, b.store.Bury(ctx, b.claimAll(ctx, t, 1, "h")[0], cause))
+		require.Equal(t, 1, b.requeue(t, ds[0].ID))
+		require.NoError(t, b.store.Complete(ctx, append(b.claimAll(ctx, t, 1, "h"), ds[1:]...)...))
 		require.EqualValues(t, n, b.purgeEverything(t))
 	},
 
 	"HandlersThatOverfillAnEventAreRefused": func(ctx context.Context, t *testing.T, b *bundle) {
-		first, more := largest("e"), largest("e")
+		first, more := msg("e", ""), msg("e", "")
 		require.NoError(t, appendBy(ctx, b.store, first))
-		edit(t, b.events, "e", kv("$set", kv("padding", strings.Repeat("x", 62<<10)))) // in place of ten rounds
+		edit(t, b.events, "e", kv("$set", kv("padding", strings.Repeat("x", 16<<20-10<<10)))) // cheaper than a large payload
 		var err error
 		for i := 0; err == nil; i++ { // each message alone is valid
 			more.Handlers = longNames(fmt.Sprint("g", i), 3)
@@ -172,8 +168,8 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 		require.Equal(t, "Message[1].Handlers", invalidField(err))
 		b.requireWhole(t)
 
-		first.ID, more.ID = "f", "f"
-		first.Handlers = longNames("h", 3)
+		first, more = largest("f"), largest("f")
+		first.Handlers, more.Handlers = longNames("h", 3), longNames("g", 3)
 		err = appendBy(ctx, b.store, first, more)
 		require.ErrorIs(t, err, mongostore.ErrTooLarge)
 		require.Equal(t, "Message[1].Handlers", invalidField(err))
