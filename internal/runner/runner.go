@@ -52,7 +52,7 @@ var ErrStopped = errors.New("the relay stops")
 var ErrRunning = errors.New("is running already")
 
 // releaseTimeout is the least that giving back what was not begun may take.
-const releaseTimeout = 2 * time.Second
+const releaseTimeout = 4 * time.Second
 
 // firstPoll is how soon the runner looks again after it had work.
 const firstPoll = 50 * time.Millisecond
