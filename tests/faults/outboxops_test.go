@@ -2,11 +2,13 @@ package faults_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -133,9 +135,17 @@ var outboxOperations = []operation{
 		}
 		return s.Complete(ctx, plain...)
 	}),
-	onHeld("Complete in a transaction", false, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error {
-		return s.Transaction(ctx, func(ctx context.Context) error { return s.Complete(ctx, ds...) })
-	}),
+	{name: "Complete in a transaction", collections: outboxCollections, prepare: func(s *scene) call {
+		ds, store, mayBeCommitted := s.held(), s.outbox(s.far), false
+		return func(ctx context.Context) error {
+			err := store.Transaction(ctx, func(ctx context.Context) error { return store.Complete(ctx, ds...) })
+			if mayBeCommitted && errors.Is(err, mongostore.ErrLeaseLost) {
+				return nil // the repetition is fenced out; the state shows whether that was right
+			}
+			mayBeCommitted = mayBeCommitted || errors.Is(err, mongostore.ErrUnknownOutcome)
+			return err
+		}
+	}},
 	onHeld("Extend", false, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error {
 		return s.Extend(ctx, ds[0], 2*longLease)
 	}),

@@ -3,14 +3,12 @@ package store_test
 import (
 	"context"
 	"fmt"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -22,18 +20,6 @@ func exerciseAdopt(t *testing.T, h *harness) {
 }
 
 var adoptTests = tests{
-	// A batch of 200 large documents would take gigabytes, and more than one OpTimeout to read.
-	"ReadsOneReplyAtATime": func(t *testing.T, b *bundle) {
-		mongotest.SkipIfShort(t, "stores more than 16 MiB")
-		for _, id := range numbered(strings.Repeat("x", 1<<20), 17) {
-			b.insert(t, harel(id, `{"status":"RUNNING"}`, d()))
-		}
-		var sent mongotest.Commands
-		b.store = b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(*mongostore.Config) {})
-		require.EqualValues(t, 17, b.adopt(t))
-		require.NotContains(t, sent.Names(), "getMore")
-	},
-
 	"GivesDocumentsOfHarelTheirFieldsOnce": func(t *testing.T, b *bundle) {
 		b.insert(t, harel("o-1", `{"id":"o-1","definition_id":"M","status":"RUNNING","outcome":null,"active_path":"Wait","parent_id":null,"updated_at":1704067200.5}`, d("Wait", 500.5, "Idle", 400)))
 		b.insert(t, harel("o-2", `{"id":"o-2","definition_id":"M","status":"DONE","outcome":"ok","active_path":null,"parent_id":"o-1","finished_at":1704067201.5}`, d()))

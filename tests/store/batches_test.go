@@ -1,9 +1,6 @@
 package store_test
 
 import (
-	"context"
-	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"testing"
@@ -69,11 +66,6 @@ func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, beside mongos
 	require.Equal(t, 5, drain(t, r), "%v", got.list())
 }
 
-// longIDs gives ids that exceed the size of a command together.
-func longIDs() []string {
-	return numbered(filler(mebibyte/2), 36)
-}
-
 var batchTests = tests{
 	"AnAckMatchesNoEventOfAnotherExecution": func(t *testing.T, b *bundle) {
 		requireAckMatchesOneExecution(t, b, emit("x"), mongostore.Changes{})
@@ -111,40 +103,5 @@ var batchTests = tests{
 		for _, l := range leases {
 			require.Equal(t, []int64{2}, outboxSeqs(l.Outbox), l.ExecutionID)
 		}
-	},
-
-	"LongIDsAreClaimedAndAcked": func(t *testing.T, b *bundle) {
-		mongotest.SkipIfShort(t, "stores 36 MiB")
-		b.byHand = true
-		for i, id := range longIDs() {
-			b.insert(t, d("_id", id, "outbox", []any{d("seq", i+1, "event", "1")}, "timers", d(), "due_at", 1.0))
-		}
-		r, err := b.store.NewRelay(handleAll(func(context.Context, mongostore.Entry) error { return nil }), mongostore.RelayConfig{Batch: 100})
-		require.NoError(t, err)
-		require.Equal(t, len(longIDs()), drain(t, r))
-	},
-
-	"LongIDsThatOnlyLookDueAreRepaired": func(t *testing.T, b *bundle) {
-		mongotest.SkipIfShort(t, "stores 36 MiB")
-		for _, id := range longIDs() {
-			b.insert(t, d("_id", id, "due_at", 1.0, "timer_at", 1.0))
-		}
-		require.Empty(t, b.due(t, 2, 100))
-		stale, err := b.executions.CountDocuments(t.Context(), d("timer_at", 1.0))
-		require.NoError(t, err)
-		require.Zero(t, stale)
-		require.Empty(t, b.claim(t, 100))
-	},
-
-	"LongTimerPathsAreAcked": func(t *testing.T, b *bundle) {
-		mongotest.SkipIfShort(t, "stores 12 MiB")
-		var ch mongostore.Changes
-		for i := range 24 {
-			ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: fmt.Sprint("$", i, filler(mebibyte/2)), FireAt: b.clock.Now()})
-		}
-		b.create(t, "o", ch)
-		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), 0, errors.New("not now")))
-		require.NoError(t, b.store.Complete(t.Context(), b.claimOnly(t)))
-		require.Less(t, len(timersOf(t, b.doc(t, "o"))), len(ch.Timers))
 	},
 }

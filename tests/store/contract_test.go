@@ -11,7 +11,7 @@
 //   - a damaged document: damagedfields_test.go for calls on it, damaged_test.go for work on many
 //     documents that meets it
 //   - a transaction or session of the caller: transactions_test.go
-//   - the limit of 16 MiB: size_test.go; fulldocuments_test.go for delivery, batches_test.go for commands
+//   - the limit of 16 MiB: size_test.go; fulldocuments_test.go for delivery, largebatches_test.go for commands
 //   - numbers of other widths, as other languages write them: foreign_test.go
 //   - a commit that loses to another: conflict_test.go
 //   - an argument that makes no sense: badinput_test.go, and for Go types gotypes_test.go
@@ -73,6 +73,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"Rearm":          exerciseRearm,
 	"BuryInFlight":   exerciseBuryInFlight,
 	"Batches":        exerciseBatches,
+	"LargeBatches":   exerciseLargeBatches,
 	"FullDocuments":  exerciseFullDocuments,
 
 	"List":    exerciseList,
@@ -105,9 +106,12 @@ var topics = map[string]func(*testing.T, *harness){
 // onceOnly are the topics that have clients of their own, or are only large: they are the
 // same in a suite that runs once more with other client options.
 var onceOnly = []string{
-	"ClientOptions", "Access", "Size", "FullDocuments", "Batches", "RelayProcesses",
+	"ClientOptions", "Access", "Size", "Batches", "RelayProcesses",
 	"Outcome", "OutcomeUnknown", "OutcomeOfOthers", "OutcomeOfRepeats", "OutcomeOfMany",
 }
+
+// standaloneOnly are the topics that move many documents of 16 MiB, and do not depend on the topology.
+var standaloneOnly = []string{"FullDocuments", "LargeBatches"}
 
 // onSetsOnly are the topics that need transactions.
 var onSetsOnly = []string{"Transactions", "OutcomeOfRepeats"}
@@ -124,9 +128,9 @@ func TestContract(t *testing.T) {
 		t.Run("ReplicaSet", func(t *testing.T) { runTopics(t, mongotest.ReplicaSet, onSetsOnly) })
 		return
 	}
-	t.Run("ReplicaSet", func(t *testing.T) { runTopics(t, mongotest.ReplicaSet, topicsExcept(nil)) })
+	t.Run("ReplicaSet", func(t *testing.T) { runTopics(t, mongotest.ReplicaSet, topicsExcept(standaloneOnly)) })
 	t.Run("ReplicaSetForeignClient", func(t *testing.T) {
-		runTopics(t, mongotest.ReplicaSet, topicsExcept(onceOnly), mongotest.EveryClientOption(), options.Client().SetRetryWrites(false))
+		runTopics(t, mongotest.ReplicaSet, topicsExcept(slices.Concat(onceOnly, standaloneOnly)), mongotest.EveryClientOption(), options.Client().SetRetryWrites(false))
 	})
 }
 

@@ -2,14 +2,12 @@ package store_test
 
 import (
 	"math"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exercisePurge: what is finished and owes nothing goes; and the counts of the rest.
@@ -150,22 +148,6 @@ var purgeTests = tests{
 		require.NoError(t, b.store.AckOutbox(t.Context(), b.outbox(t, 0)[0]))
 		require.Equal(t, []string{"harel-running/c", "with-dead/c", "with-timer/c"}, purge())
 		require.EqualValues(t, 3, b.purge(t, b.clock.Now(), 0), "by default they are deleted")
-	},
-
-	"TakesIDsThatExceedOneCommandTogether": func(t *testing.T, b *bundle) {
-		mongotest.SkipIfShort(t, "stores more than 16 MiB")
-		long := strings.Repeat("x", 1<<20)
-		for _, family := range []string{"", "parent"} { // the IDs of trace counters, then those of parents
-			for _, id := range numbered(long, 17) {
-				doc := d("_id", id, "version", 1, "data", "{}", "status", "DONE", "finished_at", 1.0)
-				if family != "" {
-					doc = append(d("_id", id[len(long):], "parent_id", id), doc[1:]...)
-				}
-				b.insert(t, doc)
-			}
-			require.EqualValues(t, 17, b.purge(t, b.clock.Now(), math.MaxInt), family)
-			require.Zero(t, b.count(t))
-		}
 	},
 
 	"RefusesWhatWouldMeanEverything": func(t *testing.T, b *bundle) {

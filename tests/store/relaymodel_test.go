@@ -25,7 +25,7 @@ func testRelayModel(t *testing.T, b *bundle) {
 	proxy.OnRequest(mongotest.Always(mongotest.Delay(10*time.Millisecond), "update")) // lets acks share commands
 	r, err := m.relayStore.NewRelay(handleAll(m.handle), mongostore.RelayConfig{Workers: 1, MaxAttempts: -1})
 	require.NoError(t, err)
-	for range setting(t, "MONGOSTORE_TEST_STEPS", mongotest.Scale(400, 150)) / 10 {
+	for range max(b.rounds(setting(t, "MONGOSTORE_TEST_STEPS", 400)), 150) / 10 {
 		for range 6 {
 			m.commit(m.anyID())
 		}

@@ -1,0 +1,91 @@
+package store_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseLargeBatches: members that are valid by themselves do not exceed a command together.
+func exerciseLargeBatches(t *testing.T, h *harness) {
+	run(t, h.withIndexes, largeBatchTests)
+}
+
+// longIDs gives ids that exceed the size of a command together.
+func longIDs() []string {
+	return numbered(filler(mebibyte/2), 36)
+}
+
+var largeBatchTests = tests{
+	"LongIDsAreClaimedAndAcked": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "stores 36 MiB")
+		b.byHand = true
+		for i, id := range longIDs() {
+			b.insert(t, d("_id", id, "outbox", []any{d("seq", i+1, "event", "1")}, "timers", d(), "due_at", 1.0))
+		}
+		r, err := b.store.NewRelay(handleAll(func(context.Context, mongostore.Entry) error { return nil }), mongostore.RelayConfig{Batch: 100})
+		require.NoError(t, err)
+		require.Equal(t, len(longIDs()), drain(t, r))
+	},
+
+	"LongIDsThatOnlyLookDueAreRepaired": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "stores 36 MiB")
+		for _, id := range longIDs() {
+			b.insert(t, d("_id", id, "due_at", 1.0, "timer_at", 1.0))
+		}
+		require.Empty(t, b.due(t, 2, 100))
+		stale, err := b.executions.CountDocuments(t.Context(), d("timer_at", 1.0))
+		require.NoError(t, err)
+		require.Zero(t, stale)
+		require.Empty(t, b.claim(t, 100))
+	},
+
+	"LongTimerPathsAreAcked": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "stores 12 MiB")
+		var ch mongostore.Changes
+		for i := range 24 {
+			ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: fmt.Sprint("$", i, filler(mebibyte/2)), FireAt: b.clock.Now()})
+		}
+		b.create(t, "o", ch)
+		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), 0, errors.New("not now")))
+		require.NoError(t, b.store.Complete(t.Context(), b.claimOnly(t)))
+		require.Less(t, len(timersOf(t, b.doc(t, "o"))), len(ch.Timers))
+	},
+
+	"PurgeTakesIDsThatExceedOneCommandTogether": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "stores more than 16 MiB")
+		long := strings.Repeat("x", 1<<20)
+		for _, family := range []string{"", "parent"} { // the IDs of trace counters, then those of parents
+			for _, id := range numbered(long, 17) {
+				doc := d("_id", id, "version", 1, "data", "{}", "status", "DONE", "finished_at", 1.0)
+				if family != "" {
+					doc = append(d("_id", id[len(long):], "parent_id", id), doc[1:]...)
+				}
+				b.insert(t, doc)
+			}
+			require.EqualValues(t, 17, b.purge(t, b.clock.Now(), math.MaxInt), family)
+			require.Zero(t, b.count(t))
+		}
+	},
+
+	// A batch of 200 large documents would take gigabytes, and more than one OpTimeout to read.
+	"AdoptReadsOneReplyAtATime": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "stores more than 16 MiB")
+		for _, id := range numbered(strings.Repeat("x", 1<<20), 17) {
+			b.insert(t, harel(id, `{"status":"RUNNING"}`, d()))
+		}
+		var sent mongotest.Commands
+		b.store = b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(*mongostore.Config) {})
+		require.EqualValues(t, 17, b.adopt(t))
+		require.NotContains(t, sent.Names(), "getMore")
+	},
+}
