@@ -111,23 +111,32 @@ func (s *Store) buryMisfits(ctx context.Context, l *Lease, misfits []document.Mi
 // Returns ErrInvalid if something is no entry or names no execution, before anything
 // is written, or ctx has an open transaction.
 func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
+	return countEach(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
+		moved, err := s.requeue(ctx, key)
+		if moved {
+			s.wakeRelays(key.execution, s.now())
+		}
+		return moved, wrapErr("requeue an entry of", key.execution, err)
+	})
+}
+
+// countEach validates all entries, then calls change for each until one fails, and counts those
+// that it changed.
+func countEach(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
 	keys, err := validKeys(entries)
 	if err != nil {
 		return 0, err
 	}
-	ctx, err = refuseTransaction(ctx)
-	if err != nil {
+	if ctx, err = refuseTransaction(ctx); err != nil {
 		return 0, err
 	}
-	count := 0
 	for _, key := range keys {
-		moved, err := s.requeue(ctx, key)
-		if moved {
+		changed, err := change(ctx, key)
+		if changed {
 			count++
-			s.wakeRelays(key.execution, s.now())
 		}
 		if err != nil {
-			return count, wrapErr("requeue an entry of", key.execution, err)
+			return count, err
 		}
 	}
 	return count, nil

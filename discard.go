@@ -14,25 +14,10 @@ import (
 // Returns ErrInvalid if something is no entry or names no execution, before anything
 // is written, or ctx has an open transaction.
 func (s *Store) Discard(ctx context.Context, entries ...Entry) (int, error) {
-	keys, err := validKeys(entries)
-	if err != nil {
-		return 0, err
-	}
-	ctx, err = refuseTransaction(ctx)
-	if err != nil {
-		return 0, err
-	}
-	count := 0
-	for _, key := range keys {
+	return countEach(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
 		removed, err := s.discard(ctx, key)
-		if err != nil {
-			return count, wrapErr("discard a dead letter of", key.execution, err)
-		}
-		if removed {
-			count++
-		}
-	}
-	return count, nil
+		return removed, wrapErr("discard a dead letter of", key.execution, err)
+	})
 }
 
 func (s *Store) discard(ctx context.Context, key entryKey) (removed bool, err error) {
