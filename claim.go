@@ -79,8 +79,8 @@ func (s *Store) claim(ctx context.Context, limit int, until float64) (leases []*
 	return nil, err
 }
 
-// claimDue takes what is due longest. What only looks due is mended, and then more is looked at, in turns
-// from both ends of the line, so that no heap of it holds back what is really due.
+// claimDue leases the executions that have been due longest. It recomputes a stale due_at and then reads
+// more, from both ends of the queue in turn, so that many stale executions cannot hide a due one.
 func (s *Store) claimDue(ctx context.Context, limit int, until float64) ([]*Lease, error) {
 	line, err := s.placeInLine(ctx, limit)
 	if err != nil {

@@ -28,8 +28,8 @@ func (e unclaimedError) Unwrap() error { return e.error }
 
 func isUnclaimed(err error) bool { return errors.As(err, new(unclaimedError)) }
 
-// gravest gives the first error that is no unclaimedError, else the first that is one.
-func gravest(errs ...error) error {
+// firstFatal returns the first error that is not an unclaimedError, or else the first unclaimedError.
+func firstFatal(errs ...error) error {
 	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil && !isUnclaimed(err) }); i >= 0 {
 		return errs[i]
 	}
@@ -37,14 +37,14 @@ func gravest(errs ...error) error {
 }
 
 // takeSome claims as many candidates as fit one command, and gives those that it got in their order.
-func (s *Store) takeSome(ctx context.Context, owing []candidate, until float64) (leases []*Lease, err error) {
-	if len(owing) == 0 {
+func (s *Store) takeSome(ctx context.Context, candidates []candidate, until float64) (leases []*Lease, err error) {
+	if len(candidates) == 0 {
 		return nil, nil
 	}
 	var read, rest []*Lease
-	place := make(map[string]int, len(owing))
+	place := make(map[string]int, len(candidates))
 	size := func(c candidate) int { return idSize(c.ExecutionID) + quickEntries*document.SeqSize }
-	for i, c := range batch.Split(owing, size)[0] {
+	for i, c := range batch.Split(candidates, size)[0] {
 		place[c.ExecutionID] = i
 		if c.read && !document.HeldLong(s.now(), until) {
 			read = append(read, c.Lease)
@@ -57,7 +57,7 @@ func (s *Store) takeSome(ctx context.Context, owing []candidate, until float64) 
 	}
 	if (err == nil || isUnclaimed(err)) && len(rest) > 0 {
 		more, failed := s.take(ctx, rest, until)
-		leases, err = append(leases, more...), gravest(err, failed)
+		leases, err = append(leases, more...), firstFatal(err, failed)
 	}
 	slices.SortFunc(leases, func(a, b *Lease) int { return place[a.ExecutionID] - place[b.ExecutionID] })
 	return leases, err
@@ -142,7 +142,7 @@ func (s *Store) readBack(ctx context.Context, candidates []*Lease, token string,
 		return leases, nil
 	}
 	var more []*Lease
-	rest := without(candidates, leases)
+	rest := notTaken(candidates, leases)
 	if isOpen(cause) {
 		s.expectLate(token, executionIDs(rest)...)
 	}
@@ -158,8 +158,8 @@ func (s *Store) readBack(ctx context.Context, candidates []*Lease, token string,
 	return append(leases, more...), err
 }
 
-// without gives the candidates whose executions are not among those taken.
-func without(candidates, taken []*Lease) []*Lease {
+// notTaken gives the candidates whose executions are not among those taken.
+func notTaken(candidates, taken []*Lease) []*Lease {
 	ids := make(map[string]bool, len(taken))
 	for _, l := range taken {
 		ids[l.ExecutionID] = true
@@ -205,7 +205,7 @@ func isFull(err error) bool {
 func (s *Store) takeEach(ctx context.Context, candidates []*Lease, until float64) ([]*Lease, error) {
 	leases, errs := make([]*Lease, len(candidates)), make([]error, len(candidates))
 	runner.SideBySide(len(candidates), func(i int) { leases[i], errs[i] = s.claimOne(ctx, candidates[i].ExecutionID, until) })
-	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), gravest(errs...)
+	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), firstFatal(errs...)
 }
 
 // claimOne claims one execution if it is due and free; nil: it is not. A full document gets a smaller
