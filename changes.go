@@ -40,8 +40,9 @@ type Changes struct {
 	// Acks are entries of this same execution, an OutboxEntry, SpawnEntry or Timer
 	// each, that are gone with the same update. Those with a Token make the commit
 	// fail with ErrLeaseLost once the lease is not held any more. A timer goes only
-	// if it still stands at its FireAt; one that this commit, or a later one, arms again
-	// is a new timer, even for the same time. The dead letter of an acked entry goes too.
+	// if it still stands at its FireAt. If this commit arms it again, or a later one under the
+	// lease of its Token, that is a new timer, even for the same time. The dead letter of an
+	// acked entry is removed too.
 	Acks []Entry
 	// ReplaceSnapshot stores exactly the encoding of the value, and exactly its labels if it is
 	// Labeled. By default a commit keeps the stored members that the value's type does not have.

@@ -40,8 +40,9 @@ type DeadLetter struct {
 // execution stays. One that is gone is no error. With a Token the lease must be held.
 // cause may be nil.
 //
-// Bury does not stop a relay that has claimed the entry already. If its handler succeeds,
-// or a commit acks the entry, the dead letter is removed: Requeue cannot repeat the effect.
+// Bury does not stop a relay that has claimed the entry already. A commit that acks the entry
+// removes its dead letter, so that Requeue cannot repeat the effect. So does the handler's
+// success, unless the entry was buried with its Token or with the handler's ctx.
 //
 // Returns ErrLeaseLost, and nothing is changed, if the entry has a Token that does not
 // hold the lease.

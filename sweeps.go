@@ -22,7 +22,8 @@ import (
 // PendingOutbox returns the emitted events that wait for delivery, those with the
 // lowest numbers first, at most limit; 0 is 100. Documents that cannot be read are
 // left out and told to Config.OnDamaged. One round trip in the steady state; on a standalone
-// a second one waits until the entries are in the journal.
+// with a majority write concern, the default, a second one waits until the entries are in the
+// journal. That wait needs the privilege to update, and is skipped without it.
 // Returns ErrInvalid if limit is negative.
 func (s *Store) PendingOutbox(ctx context.Context, limit int) ([]OutboxEntry, error) {
 	return pending(ctx, s, document.Outbox, limit, s.readOutboxEntry, func(e OutboxEntry) int64 { return e.Seq })
