@@ -1,0 +1,25 @@
+package outbox
+
+import (
+	"context"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+)
+
+// A long-running attempt is stored as running_since, with the token of its lease in running_token.
+// Claims do not clear these fields, so they count only while that lease lasts.
+
+// markLongRunning records that the attempt running under d's lease began at since, for Stuck and Stats.
+// It is idempotent, and reads only d.ID and d.Token, so it may run concurrently with the handler.
+// Returns ErrLeaseLost, and nothing is changed, if the token does not hold the lease.
+func (s *Store) markLongRunning(ctx context.Context, d *Delivery, since time.Time) error {
+	set := kv("running_since", since, "running_token", "$token", "stuck_at", stuckSince(since))
+	matched, err := s.write(outside(ctx),
+		mongo.NewUpdateOneModel().SetFilter(heldBy([]string{d.ID}, d.Token)).SetUpdate(bson.A{kv("$set", set)}))
+	if err == nil && matched == 0 {
+		err = leaseLost(d.ID)
+	}
+	return wrapErr("record a long-running attempt", err)
+}
