@@ -30,7 +30,7 @@ type Inspection struct {
 	// LeasedUntil is the end of the lease that somebody holds, also when it has passed;
 	// zero: free, or backing off.
 	LeasedUntil time.Time
-	// Stuck is what it cannot get rid of, and why; nil: nothing waits that was tried.
+	// Stuck describes its failing or long-running entry, as Store.Stuck does; nil if it has none.
 	Stuck *Stuck
 }
 

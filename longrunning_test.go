@@ -66,6 +66,95 @@ func (h *heldExecution) requireMarked(t *testing.T) {
 	require.Equal(t, document.Seconds(h.began), doc.Lookup("stuck_at").Double())
 }
 
+// reported returns the execution as Stuck lists it, or nil, and checks that Inspect and Stats agree.
+func (h *heldExecution) reported(t *testing.T) (found *Stuck) {
+	t.Helper()
+	page, err := h.store.Stuck(t.Context(), StuckOptions{})
+	require.NoError(t, err)
+	if len(page.Items) > 0 {
+		found = &page.Items[0]
+	}
+	in, err := h.store.Inspect(t.Context(), "x")
+	require.NoError(t, err)
+	require.Equal(t, found, in.Stuck)
+	stats, err := h.store.Stats(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, found != nil && !found.RunningSince.IsZero(), stats.LongRunning == 1)
+	return found
+}
+
+// entry is the event at an index of the lease, as Stuck shows it.
+func (h *heldExecution) entry(i int) OutboxEntry {
+	e := h.lease.Outbox[i]
+	e.Token, e.Attempt = "", 0
+	return e
+}
+
+// failOnce fails the current attempt, and claims the next a minute later.
+func (h *heldExecution) failOnce(t *testing.T) {
+	t.Helper()
+	require.NoError(t, h.store.Retry(t.Context(), h.lease, 0, errors.New("down")))
+	h.began = h.began.Add(time.Minute)
+	h.claim(t)
+}
+
+func TestLongRunningAttemptIsReportedWhileItsLeaseLasts(t *testing.T) {
+	t.Parallel()
+	h := newHeldExecution(t, 2)
+	require.Nil(t, h.reported(t))
+	require.NoError(t, h.mark(t, 0))
+	require.Equal(t, &Stuck{Entry: h.entry(0), Attempts: 1, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reported(t))
+	h.elapsed.Add(int64(time.Hour))
+	require.Equal(t, &Stuck{Entry: h.entry(0), Attempts: 1}, h.reported(t), "its holder has crashed")
+}
+
+func TestLongRunningRetryKeepsTheFailuresOfItsOwnEntryOnly(t *testing.T) {
+	t.Parallel()
+	h := newHeldExecution(t, 2)
+	failed := h.began
+	h.failOnce(t)
+	require.NoError(t, h.mark(t, 0))
+	require.Equal(t, &Stuck{Entry: h.entry(0), Attempts: 2, LastError: "down", Since: failed, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reported(t))
+	require.Equal(t, document.Seconds(failed), h.doc(t).Lookup("stuck_at").Double(), "it keeps its place in the listing")
+	require.NoError(t, h.mark(t, 1))
+	require.Equal(t, &Stuck{Entry: h.entry(1), Attempts: 1, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reported(t))
+}
+
+func TestLongRunningHandlerIsReportedWithoutItsEntry(t *testing.T) {
+	t.Parallel()
+	consume := func(t *testing.T, h *heldExecution) {
+		_, err := h.store.Commit(t.Context(), h.exe, Changes{Acks: h.lease.entries()})
+		require.NoError(t, err)
+	}
+	bury := func(t *testing.T, h *heldExecution) {
+		require.NoError(t, h.store.Bury(t.Context(), h.entry(0), errors.New("it hangs")))
+	}
+	mark := func(t *testing.T, h *heldExecution) { require.NoError(t, h.mark(t, 0)) }
+	renew := func(t *testing.T, h *heldExecution) {
+		require.NoError(t, h.store.Extend(t.Context(), h.lease, time.Hour))
+	}
+	for name, steps := range map[string][]func(*testing.T, *heldExecution){
+		"ConsumedBefore": {consume, mark}, "ConsumedAfter": {mark, consume, renew},
+		"BuriedBefore": {bury, mark}, "BuriedAfter": {mark, bury, renew},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			h := newHeldExecution(t, 1)
+			for _, step := range steps {
+				step(t, h)
+			}
+			want := &Stuck{Entry: OutboxEntry{ExecutionID: "x"}, EntryGone: true, Attempts: 1, LeasedUntil: h.lease.Until, RunningSince: h.began}
+			require.Equal(t, want, h.reported(t))
+			require.NoError(t, h.store.Bury(t.Context(), want.Entry, nil), "there is nothing to bury")
+			renew(t, h) // Bury has removed due_at, by which Stats finds the lease
+			require.Equal(t, want, h.reported(t))
+			require.NoError(t, h.store.Complete(t.Context(), h.lease))
+			require.Nil(t, h.reported(t))
+			require.Zero(t, h.doc(t).Lookup("stuck_at").Type)
+		})
+	}
+}
+
 func TestMarkLongRunningAcksHandledEntries(t *testing.T) {
 	t.Parallel()
 	h := newHeldExecution(t, 3)
@@ -103,6 +192,9 @@ func TestLongRunningMarkerEndsWithTheLease(t *testing.T) {
 			doc := h.doc(t)
 			require.Zero(t, doc.Lookup("lease", "running_since").Type)
 			require.Equal(t, doc.Lookup("lease", "stuck"), doc.Lookup("stuck_at"))
+			if stuck := h.reported(t); stuck != nil {
+				require.Zero(t, stuck.RunningSince)
+			}
 		})
 	}
 }

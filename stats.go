@@ -28,6 +28,9 @@ type Stats struct {
 	Dead int64
 	// OldestDue is since when the longest of Due could be claimed; zero: none is due.
 	OldestDue time.Time
+	// LongRunning counts those of Leased whose current handler call has run for
+	// RelayConfig.StuckAfter or longer, and may hang. Stuck lists them.
+	LongRunning int64
 }
 
 // Stats counts, by the clock of the store. It costs what is pending and what is dead,
@@ -56,6 +59,7 @@ func (s *Store) countOwing(ctx context.Context, stages mongo.Pipeline) (st Stats
 	st.Due, _ = rawbson.WholeNumber(owing.Lookup("due"))
 	st.Leased, _ = rawbson.WholeNumber(owing.Lookup("leased"))
 	st.BackingOff, _ = rawbson.WholeNumber(owing.Lookup("backing"))
+	st.LongRunning, _ = rawbson.WholeNumber(owing.Lookup("running"))
 	if oldest, ok := document.ReadSeconds(owing.Lookup("oldest")); ok {
 		st.OldestDue = document.Time(oldest)
 	}

@@ -12,22 +12,31 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 )
 
-// Stuck is what an execution cannot get rid of: its first entry was tried, and is not delivered.
+// Stuck describes an execution whose first entry was tried and is not delivered: an attempt has
+// failed, or the current one is long-running.
 type Stuck struct {
 	// Entry is the first that the execution owes; it holds back all after it. It has no Token, so
 	// Bury gives it up whoever holds the lease.
 	Entry Entry
 	// Attempts is how often it was tried, counting the attempt that is under way.
 	Attempts int
-	// LastError is what the last attempt said that returned an error. It is empty if none did:
-	// then the processes died that tried it, or lost their leases.
+	// LastError is the last error that its handler returned. It is empty if there was none: the
+	// processes that tried it crashed or lost their leases, or the first attempt is still running.
 	LastError string
-	// Since is when the first of these attempts failed, or when its lease ran out; zero: not known.
+	// Since is when the first of these attempts failed, or when its lease ran out; zero: not known,
+	// or none has failed.
 	Since time.Time
 	// RetryAt is when it can be tried next; zero: it is being tried now, or can be at once.
 	RetryAt time.Time
 	// LeasedUntil is the end of the lease of who tries it now; zero: nobody.
 	LeasedUntil time.Time
+	// RunningSince is when the current handler call began, by Config.Clock, once it has run for
+	// RelayConfig.StuckAfter; otherwise it is zero. The handler may hang. If its own entry is gone
+	// already, by Changes.Acks or Bury, Entry is the next one, which waits for it.
+	RunningSince time.Time
+	// EntryGone is true if the entry of a long-running handler is gone and no other is due. Entry is
+	// then an OutboxEntry with only ExecutionID set, which names no stored entry.
+	EntryGone bool
 }
 
 // StuckOptions say which page to read.
@@ -46,7 +55,9 @@ type StuckPage struct {
 }
 
 // Stuck gives one page of the executions whose first entry was tried and is not delivered, the
-// longest stuck first. What is stuck throughout appears exactly once over the pages. A page
+// longest stuck first: those with a failed attempt, and those with a long-running one (see
+// Stuck.RunningSince). What is stuck throughout appears exactly once over the pages, except that a
+// long-running first attempt moves to the end when it fails. A page
 // costs what it returns, whatever else is owed or stored. What a process left that died
 // appears when another one has taken it over; and what relays of commit 374b649 have tried,
 // when a later one has.
@@ -84,26 +95,31 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 	}
 }
 
-// stuckOn tells on what an execution is stuck; nil: on nothing.
+// stuckOn describes the failing or long-running entry of an execution; nil if it has none.
 func (s *Store) stuckOn(id string, doc bson.Raw) *Stuck {
 	held, now := document.LeaseOf(doc), s.now()
-	if held.Attempts == 0 {
+	began, running := document.RunningSince(doc, now)
+	if held.Attempts == 0 && !running {
 		return nil
 	}
-	l, _ := s.lease(id, doc, now)
-	l.Token, l.Attempt = "", 0 // who is shown an entry holds no lease on it
-	l.sign()
-	entries := l.entries()
-	if len(entries) == 0 {
+	first := s.firstEntry(id, doc, now)
+	key, err := keyOf(first) // fails if there is none
+	var found *Stuck
+	switch {
+	case err == nil && held.IsStuckOn(key.Key, now):
+		found = &Stuck{Entry: first, Attempts: held.Attempts, LastError: held.Cause}
+		if held.Stuck != 0 {
+			found.Since = document.Time(held.Stuck)
+		}
+	case !running:
 		return nil
+	case first == nil:
+		found = &Stuck{Entry: OutboxEntry{ExecutionID: id}, Attempts: 1, EntryGone: true}
+	default: // any failures in the lease are those of an earlier entry
+		found = &Stuck{Entry: first, Attempts: 1}
 	}
-	first, _ := keyOf(entries[0]) // it was read from a document
-	if !held.IsStuckOn(first.Key, now) {
-		return nil
-	}
-	found := &Stuck{Entry: entries[0], Attempts: held.Attempts, LastError: held.Cause}
-	if held.Stuck != 0 {
-		found.Since = document.Time(held.Stuck)
+	if running {
+		found.RunningSince = document.Time(began)
 	}
 	switch {
 	case held.Holds(now):
@@ -112,6 +128,17 @@ func (s *Store) stuckOn(id string, doc bson.Raw) *Stuck {
 		found.RetryAt = document.Time(held.Until)
 	}
 	return found
+}
+
+// firstEntry returns the first due entry of a document, without a token; nil if there is none.
+func (s *Store) firstEntry(id string, doc bson.Raw, now float64) Entry {
+	l, _ := s.lease(id, doc, now)
+	l.Token, l.Attempt = "", 0
+	l.sign()
+	if entries := l.entries(); len(entries) > 0 {
+		return entries[0]
+	}
+	return nil
 }
 
 // stuckPlace is where a page of Stuck ends. Without an id it is before the first.

@@ -23,12 +23,13 @@ type deliveryTable struct {
 // deliveryRow is a delivery in a list.
 type deliveryRow struct {
 	outbox.Delivery
-	Due   moment
-	Since moment // since when it fails
+	Due     moment
+	Since   moment // since when it fails
+	Running moment // the start of a long-running attempt
 }
 
 func (r *request) deliveryRow(d *outbox.Delivery) *deliveryRow {
-	return &deliveryRow{*d, r.at(d.DueAt), r.at(d.StuckSince)}
+	return &deliveryRow{*d, r.at(d.DueAt), r.at(d.StuckSince), r.at(d.RunningSince)}
 }
 
 func (r *request) deliveryRows(items []outbox.Delivery) (rows []deliveryRow) {

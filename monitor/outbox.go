@@ -1,8 +1,7 @@
 package monitor
 
 import (
-	"time"
-
+	"github.com/execstore/mongostore/internal/glance"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -13,10 +12,11 @@ type handlers struct {
 }
 
 type handler struct {
-	Name                               string
-	Due, Claimed, Later, Waiting, Dead int
-	Oldest                             moment // since when something is due
-	MoreDead                           bool   // dead letters of others were counted, and the count has ended
+	glance.Active
+	Name          string
+	Waiting, Dead int
+	Oldest        moment // since when something is due
+	MoreDead      bool   // dead letters of others were counted, and the count has ended
 }
 
 func (m *monitor) readHandlers(r *request, after string, number int) (*handlers, error) {
@@ -31,11 +31,10 @@ func (m *monitor) readHandlers(r *request, after string, number int) (*handlers,
 	data := &handlers{}
 	for _, name := range names {
 		h := handler{Name: name, Dead: dead[name], MoreDead: all > most}
-		var oldest time.Time
-		if h.Due, h.Claimed, h.Later, oldest, err = m.deliveries.Active(r.ctx, name, most+1); err != nil {
+		if h.Active, err = m.deliveries.Active(r.ctx, name, most+1); err != nil {
 			return nil, err
 		}
-		h.Oldest = r.at(oldest)
+		h.Oldest = r.at(h.OldestDue)
 		if h.Waiting, err = m.deliveries.Waiting(r.ctx, name, "", most+1); err != nil {
 			return nil, err
 		}

@@ -37,7 +37,7 @@ type deliveries interface {
 	Now() time.Time
 	MissingIndexes(ctx context.Context) []string
 	Handlers(ctx context.Context, after string, most int) ([]string, error)
-	Active(ctx context.Context, handler string, most int) (due, claimed, later int, oldest time.Time, err error)
+	Active(ctx context.Context, handler string, most int) (glance.Active, error)
 	Waiting(ctx context.Context, handler, key string, most int) (int, error)
 	Dead(ctx context.Context, most int) (of map[string]int, all int, err error)
 	Lanes(ctx context.Context, after string, most int) ([]outbox.Delivery, error)

@@ -10,10 +10,12 @@ type stuckPage struct {
 // stuckRow is what an execution cannot get rid of.
 type stuckRow struct {
 	entry
-	Error       string // empty: the process died that tried it
+	Error       string // empty: the process that tried it crashed, or is still running
 	Attempts    int
 	Since, Next moment
-	Trying      bool // somebody does right now
+	Trying      bool   // somebody does right now
+	Running     moment // the start of a long-running attempt
+	EntryGone   bool   // only Execution is known of the entry
 }
 
 // stuck shows the executions that cannot get rid of something, the longest stuck first.
@@ -38,5 +40,6 @@ func (r *request) stuckRow(s *mongostore.Stuck) stuckRow {
 	return stuckRow{
 		entry: r.entry(s.Entry), Error: s.LastError, Attempts: s.Attempts,
 		Since: r.at(s.Since), Next: r.at(s.RetryAt), Trying: s.LeasedUntil.After(r.now),
+		Running: r.at(s.RunningSince), EntryGone: s.EntryGone,
 	}
 }

@@ -39,6 +39,10 @@ type Delivery struct {
 	// StuckSince is when the first of its attempts failed, or when the lease of a worker that
 	// died with it ran out. It is zero if it was not tried in vain, or is finished.
 	StuckSince time.Time
+	// RunningSince is when the current handler call began, by Config.Clock, once it has run for
+	// SubscribeOptions.StuckAfter; otherwise it is zero. The handler may hang. It is set only in
+	// listings, and never for a transactional handler.
+	RunningSince time.Time
 
 	inherited   bool      // from a worker whose lease ran out
 	looked      bool      // the three below are known; they are not where a caller made the Delivery
@@ -134,6 +138,13 @@ func (d stored) delivery() *Delivery {
 		out.Until = d.dueAt
 	}
 	return out
+}
+
+// listed reads a delivery as listings show it, without its event.
+func (s *Store) listed(doc bson.Raw) *Delivery {
+	d := readStored(doc).delivery()
+	d.RunningSince = runningSince(doc, s.now())
+	return d
 }
 
 // eventsOf reads events by id.

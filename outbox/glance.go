@@ -184,29 +184,31 @@ func (g glancer) Head(ctx context.Context, handler, key string) (*Delivery, erro
 	if err != nil || len(docs) == 0 {
 		return nil, wrapErr("read a key", err)
 	}
-	return readStored(docs[0]).delivery(), nil
+	return g.listed(docs[0]), nil
 }
 
-// Active counts what a handler could claim now, what is claimed, and what is due later, among the first
-// that are due; oldest is since when the first is.
-func (g glancer) Active(ctx context.Context, handler string, most int) (due, claimed, later int, oldest time.Time, err error) {
+// Active counts a handler's deliveries that are due, claimed or due later, among the first that are due.
+func (g glancer) Active(ctx context.Context, handler string, most int) (n glance.Active, err error) {
 	now := g.now()
 	docs, err := g.find(outside(ctx), g.deliveries, kv("handler", handler, "due_at", kv("$exists", true)), options.Find().
 		SetSort(indexes.Ascending("handler", "due_at", "_id")).SetLimit(int64(most)).
-		SetProjection(kv("_id", 0, "status", 1, "due_at", 1)))
+		SetProjection(kv("_id", 0, "status", 1, "due_at", 1, "token", 1, "running_token", 1, "running_since", 1)))
 	for _, doc := range docs {
 		switch at := date(doc.Lookup("due_at")); {
 		case at.After(now) && text(doc.Lookup("status")) == processing:
-			claimed++
+			n.Claimed++
+			if !runningSince(doc, now).IsZero() {
+				n.LongRunning++
+			}
 		case at.After(now):
-			later++
+			n.Later++
 		default:
-			if due++; due == 1 {
-				oldest = at
+			if n.Due++; n.Due == 1 {
+				n.OldestDue = at
 			}
 		}
 	}
-	return due, claimed, later, oldest, wrapErr("count what is due", err)
+	return n, wrapErr("count what is due", err)
 }
 
 // Waiting counts what waits behind others of its key, for a handler, or in one lane of it.

@@ -94,7 +94,7 @@ func (s *Store) page(ctx context.Context, l listing) (*Page, error) {
 		page.Next = cursor.Encode(position(docs[limit-1], l.order), l.digest)
 	}
 	if l.bare {
-		page.Items = mapped(docs, func(doc bson.Raw) Delivery { return *readStored(doc).delivery() })
+		page.Items = mapped(docs, func(doc bson.Raw) Delivery { return *s.listed(doc) })
 		return page, nil
 	}
 	page.Items, err = s.items(ctx, docs)
@@ -217,9 +217,8 @@ func (s *Store) items(ctx context.Context, docs []bson.Raw) ([]Delivery, error) 
 		return nil, err
 	}
 	return mapped(docs, func(doc bson.Raw) Delivery {
-		d := readStored(doc)
-		item := d.delivery()
-		if damage := item.event(events[d.eventID]); damage != "" && item.LastError == "" {
+		item := s.listed(doc)
+		if damage := item.event(events[item.Message.ID]); damage != "" && item.LastError == "" {
 			item.LastError = "damaged: " + damage
 		}
 		return *item

@@ -23,3 +23,23 @@ func (s *Store) markLongRunning(ctx context.Context, d *Delivery, since time.Tim
 	}
 	return wrapErr("record a long-running attempt", err)
 }
+
+// isLongRunning is an expression: the delivery has a long-running attempt under a lease that lasts beyond now.
+func isLongRunning(now time.Time) bson.D {
+	return kv("$and", bson.A{
+		kv("$eq", bson.A{"$status", processing}), kv("$gt", bson.A{"$due_at", now}),
+		kv("$eq", bson.A{"$running_token", "$token"}), kv("$eq", bson.A{kv("$type", "$running_since"), "date"}),
+	})
+}
+
+// runningSince is the start of the attempt in a document for which isLongRunning holds; otherwise zero.
+func runningSince(doc bson.Raw, now time.Time) time.Time {
+	leased := text(doc.Lookup("status")) == processing && date(doc.Lookup("due_at")).After(now)
+	if !leased || !doc.Lookup("running_token").Equal(doc.Lookup("token")) {
+		return time.Time{}
+	}
+	return date(doc.Lookup("running_since"))
+}
+
+// stuckByMarker is an expression: stuck_at was set by a long-running attempt, not by a failure.
+func stuckByMarker() bson.D { return kv("$eq", bson.A{"$stuck_at", "$running_since"}) }

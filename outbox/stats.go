@@ -18,6 +18,9 @@ type Stats struct {
 	// OldestDue is the earliest time at which one of Pending could be claimed, or at which a
 	// lease of Processing runs out. It lies ahead where Due is 0. It is zero if there are none.
 	OldestDue time.Time
+	// LongRunning is how many of Processing have a handler call that has run for
+	// SubscribeOptions.StuckAfter or longer, and may hang. Stuck lists them.
+	LongRunning int64
 }
 
 // Stats counts the deliveries. It reads one index key for each.
@@ -27,11 +30,12 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 		return bson.A{kv("$match", kv("status", status, "finished_at", kv("$exists", true))), kv("$count", "n"), kv("$set", kv("_id", status))}
 	}
 	count := func(when bson.D) bson.D { return kv("$sum", kv("$cond", bson.A{when, 1, 0})) }
-	isDue := kv("$lte", bson.A{"$due_at", s.now()})
+	now := s.now()
+	isDue := kv("$lte", bson.A{"$due_at", now})
 	docs, err := s.aggregate(outside(ctx),
 		bson.A{
 			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))), // any handler, so that the index claim serves
-			kv("$group", kv("_id", "$status", "n", kv("$sum", 1), "oldest", kv("$min", "$due_at"),
+			kv("$group", kv("_id", "$status", "n", kv("$sum", 1), "oldest", kv("$min", "$due_at"), "long_running", count(isLongRunning(now)),
 				"due", count(isDue), "kept_back", count(kv("$and", bson.A{kv("$gt", bson.A{"$attempts", 0}), kv("$not", bson.A{isDue})})))),
 		},
 		bson.A{kv("$match", kv("waiting_lane", kv("$gte", ""))), kv("$count", "n"), kv("$set", kv("_id", waiting))},
@@ -46,8 +50,11 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 		if due, ok := doc.Lookup("due").AsInt64OK(); ok {
 			out.Due += due
 		}
-		if status == pending {
+		switch status {
+		case pending:
 			out.BackingOff, _ = doc.Lookup("kept_back").AsInt64OK()
+		case processing:
+			out.LongRunning, _ = doc.Lookup("long_running").AsInt64OK()
 		}
 		if oldest := date(doc.Lookup("oldest")); !oldest.IsZero() && (out.OldestDue.IsZero() || oldest.Before(out.OldestDue)) {
 			out.OldestDue = oldest

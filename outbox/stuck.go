@@ -25,15 +25,24 @@ type StuckOptions struct {
 }
 
 // Stuck gives the deliveries that were tried and are not finished, the longest stuck first: those that
-// are kept back after a failure, and those that are being tried again. Each holds back what comes after it
-// in its key. A page costs what it returns. One that is stuck throughout appears exactly once. What a
+// are kept back after a failure, those that are being tried again, and those with a long-running attempt
+// (see Delivery.RunningSince). Each holds back what comes after it in its key. A page costs what it
+// returns. One that is stuck throughout appears exactly once, except that a long-running first attempt
+// moves to the end when it fails. What a
 // process left that died appears when another one has taken it over.
 // Returns ErrInvalid for a Limit that makes no sense, or a Cursor that is not from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	order := []string{"stuck_at", "_id"}
 	filter := kv("status", in([]string{pending, processing}), "attempts", kv("$gt", 0), order[0], orderable(order[0], ""), order[1], orderable(order[1], ""))
+	// A long-running first attempt that was released, or whose lease ran out, has left stuck_at behind.
+	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{stuckByMarker()}), hasFailed(), isLongRunning(s.now())}))...)
 	page, err := s.page(outside(ctx), listing{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.bare})
 	return page, wrapErr("read what is stuck", err)
+}
+
+// hasFailed is an expression for a delivery with attempts: one of them has ended without success.
+func hasFailed() bson.D {
+	return kv("$or", bson.A{kv("$eq", bson.A{"$status", pending}), kv("$gt", bson.A{"$attempts", 1})})
 }
 
 // stuckSince is for one that has just failed: since its first failure, if there was one before.
@@ -43,6 +52,7 @@ func stuckSince(now time.Time) bson.D {
 
 // markStuck is for what workers have left that died: it is stuck since its first lease ran out.
 func markStuck(ids []string, now time.Time) []mongo.WriteModel {
+	failedAt := kv("$cond", bson.A{stuckByMarker(), nil, "$stuck_at"})
 	return []mongo.WriteModel{mongo.NewUpdateManyModel().SetFilter(kv("_id", in(ids), "status", processing, "due_at", kv("$lte", now))).
-		SetUpdate(bson.A{kv("$set", kv("stuck_at", kv("$min", bson.A{"$stuck_at", "$due_at"})))})}
+		SetUpdate(bson.A{kv("$set", kv("stuck_at", kv("$min", bson.A{failedAt, "$due_at"})))})}
 }

@@ -8,7 +8,8 @@ import (
 // CountOwing counts, over the index on due_at, the executions that owe something (pending), that
 // a claim could take (due), that somebody holds (leased) and that nobody does but that are kept back
 // (backing), and tells since when the one that is due longest has been so (oldest). What only looks due
-// does not count: due_at tells since when entries wait, and not whether there are any.
+// does not count: due_at tells since when entries wait, and not whether there are any. Of the leased it
+// counts those with a long-running attempt (running).
 func (r *Rules) CountOwing(now float64) mongo.Pipeline {
 	held, owes := compare(heldUntil(now), "$ne", nil), compare("$since", "$ne", nil)
 	due := and(compare("$due_at", "$lte", now), owes, compare("$since", "$lte", now), not("$held"))
@@ -18,10 +19,11 @@ func (r *Rules) CountOwing(now float64) mongo.Pipeline {
 		op("$project", bson.D{
 			e("due_at", 1), e("since", r.owed("$due_at")), e("held", held),
 			e("leased", and(held, compare(op("$type", "$lease.token"), "$eq", "string"))),
+			e("marked", isTime("$"+runningSince)),
 		}),
 		op("$group", bson.D{
 			e("_id", nil), e("pending", count(owes)), e("due", count(due)), e("leased", count("$leased")),
-			e("backing", count(and("$held", not("$leased"), owes))),
+			e("backing", count(and("$held", not("$leased"), owes))), e("running", count(and("$leased", "$marked"))),
 			e("oldest", op("$min", cond(due, op("$max", bson.A{"$since", "$due_at"}), nil))), // a timer that was kept back is due since the end of that
 		}),
 	}

@@ -22,6 +22,13 @@ type Owing struct {
 	Next time.Time // when there is something to do for it, and nobody else holds it
 }
 
+// Active counts the deliveries of one handler that are next in their keys.
+type Active struct {
+	Due, Claimed, Later int
+	LongRunning         int       // of Claimed
+	OldestDue           time.Time // zero: none is due
+}
+
 // Tally is how often a name is in use, as far as it was counted.
 type Tally struct {
 	Name  string
