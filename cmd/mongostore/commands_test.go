@@ -61,7 +61,7 @@ func TestCommandsAboutExecutions(t *testing.T) {
 		}
 	}
 	s.requireExamples(t, []example{
-		{"stats", []string{"1  executions owe something", "1  were tried, and wait", "see mongostore stuck", "1  entries were given up"}, `{"backing_off":1,"dead":1,"due":0,"leased":0,"pending":1}`},
+		{"stats", []string{"1  executions owe something", "1  were tried, and wait", "see mongostore stuck", "1  entries were given up"}, `{"backing_off":1,"dead":1,"due":0,"leased":0,"long_running":0,"pending":1}`},
 		{"list", []string{"UPDATED  STATUS  DEFINITION  ID\n", "PAID    checkout    o-1\n"}, `{"id":"o-1","definition":"checkout","status":"PAID","active_path":"pay","labels":{"step":"PAID"},"version":1,"updated_at":"`},
 		{"list -label step=PAID", []string{"ID\n0s       PAID    checkout    o-1\n"}, `{"id":"o-1",`},
 		{"list -status NEW,OLD -parent o-1 -begins o", []string{"o-2"}, `{"id":"o-2","parent":"o-1","status":"NEW","labels":{"step":"NEW"},"version":1`},

@@ -36,6 +36,7 @@ func (d *deliveries) stats(ctx context.Context) (stats, error) {
 		{"due", s.Due, "are due: a process with the handler can take them now", ""},
 		{"waiting", s.Waiting, "wait behind another one of their key", ""},
 		{"processing", s.Processing, "are held by a handler", ""},
+		{"long_running", s.LongRunning, "of those have a long-running handler, which may hang", "stuck -outbox"},
 		{"backing_off", s.BackingOff, "were tried, and wait for the next try", "stuck -outbox"},
 		{"completed", s.Completed, "are done", "purge -outbox"},
 		{"dead", s.Dead, "were given up", "dead -outbox -causes"},
@@ -46,6 +47,7 @@ func entryOfDelivery(d outbox.Delivery) entry {
 	return entry{
 		ID: d.ID, Kind: "delivery", Handler: d.Handler, Type: d.Message.Type, Key: d.Message.Key, Status: d.Status,
 		Attempts: d.Attempt, Error: d.LastError, FailingSince: d.StuckSince, DueAt: d.DueAt, LeasedUntil: d.Until,
+		RunningSince: d.RunningSince,
 	}
 }
 

@@ -53,6 +53,11 @@ func (x *examination) lookAtStats(ctx context.Context, k keeper, flag, running s
 	default:
 		x.found(isWrong, "work has been due for "+age(waits)+", though some is done", "see by `mongostore watch"+flag+"` whether it gets less; if not, run more workers or processes")
 	}
+	if n := s.count("long_running"); n > 0 {
+		x.found(isWrong, number(n, "handler has", "handlers have")+" been running for longer than StuckAfter, and may hang",
+			"see `mongostore stuck"+flag+"` for which; take a goroutine dump of the process, then restart it. "+
+				"Give the handler a timeout, or raise StuckAfter if it needs this long")
+	}
 	if n := s.count("dead"); n > 0 {
 		x.found(isWrong, number(n, "dead letter waits", "dead letters wait")+" for somebody", "see `mongostore dead -causes"+flag+"`, mend the cause, then have them delivered again by `mongostore requeue"+flag+" -cause TEXT -yes`")
 	}

@@ -28,6 +28,7 @@ func (x *executions) stats(ctx context.Context) (stats, error) {
 		{"pending", s.Pending, "executions owe something, now or later", ""},
 		{"due", s.Due, "of them are due: a relay can take them now", ""},
 		{"leased", s.Leased, "are held by a relay", ""},
+		{"long_running", s.LongRunning, "of those have a long-running handler, which may hang", "stuck"},
 		{"backing_off", s.BackingOff, "were tried, and wait for the next try", "stuck"},
 		{"dead", s.Dead, "entries were given up", "dead -causes"},
 	}}, err
@@ -125,7 +126,11 @@ func extended(doc bson.Raw) json.RawMessage {
 
 func entryOfStuck(s mongostore.Stuck) entry {
 	e := entryOf(s.Entry, s.Attempts)
-	e.Error, e.FailingSince, e.DueAt, e.LeasedUntil = s.LastError, s.Since, s.RetryAt, s.LeasedUntil
+	if s.EntryGone {
+		e.ID, e.Kind = e.Execution, "execution"
+	}
+	e.Error, e.FailingSince, e.DueAt = s.LastError, s.Since, s.RetryAt
+	e.LeasedUntil, e.RunningSince = s.LeasedUntil, s.RunningSince
 	return e
 }
 
@@ -212,7 +217,7 @@ func owedBy(in *mongostore.Inspection) (all []entry) {
 	for _, e := range in.Timers {
 		all = append(all, entryOf(e, 0))
 	}
-	if in.Stuck != nil {
+	if in.Stuck != nil && !in.Stuck.EntryGone {
 		first := entryOfStuck(*in.Stuck)
 		if i := slices.IndexFunc(all, func(e entry) bool { return e.ID == first.ID }); i >= 0 {
 			all[i] = first

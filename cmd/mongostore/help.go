@@ -12,7 +12,7 @@ const overview = `mongostore shows and mends what the Go package of that name ke
 
   export MONGOSTORE_URI=mongodb://localhost:27017 MONGOSTORE_DB=shop
   mongostore doctor               what is wrong here, and what to do about it
-  mongostore stuck                what fails and is tried again, with the error
+  mongostore stuck                what fails or hangs, with the last error
   mongostore show ID              one execution: why it waits, what it owes
   mongostore dead -causes         what was given up, by cause
   mongostore requeue -cause TEXT  tries that again, once the cause is mended

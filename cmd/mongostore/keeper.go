@@ -37,7 +37,7 @@ type row interface{ cells(a *app) []string }
 // delivery of the outbox. The names of its fields are for scripts, and stay as they are.
 type entry struct {
 	ID        string `json:"id"`
-	Kind      string `json:"kind"`                // event, child, timer or delivery
+	Kind      string `json:"kind"`                // event, child, timer, delivery, or execution for a handler whose entry is gone
 	Execution string `json:"execution,omitempty"` // that owes it
 	Target    string `json:"target,omitempty"`    // for whom an event is, the id of a child, the path of a timer
 	Handler   string `json:"handler,omitempty"`   // these four are of the outbox
@@ -50,6 +50,7 @@ type entry struct {
 	DueAt        time.Time       `json:"due_at,omitzero"`
 	FailingSince time.Time       `json:"failing_since,omitzero"`
 	LeasedUntil  time.Time       `json:"leased_until,omitzero"`
+	RunningSince time.Time       `json:"running_since,omitzero"`
 	BuriedAt     time.Time       `json:"buried_at,omitzero"`
 	Content      json.RawMessage `json:"content,omitempty"` // the event, or the input of a child
 
@@ -91,6 +92,8 @@ func (e entry) fate(a *app) string {
 		words = append(words, "given up")
 	case e.Status == "completed", e.Status == "waiting":
 		words = append(words, e.Status)
+	case !e.RunningSince.IsZero():
+		words = append(words, "still running after "+a.ago(e.RunningSince))
 	case e.LeasedUntil.After(now):
 		words = append(words, "being tried")
 	case e.DueAt.After(now) && e.Attempts > 0:

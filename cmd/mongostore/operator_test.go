@@ -51,7 +51,9 @@ func TestAnOperatorsNight(t *testing.T) {
 	require.Contains(t, s.run(t, "requeue", "-cause", "mailbox", "-yes").out, "requeue: 20 of 20 dead letters")
 	watching, enough := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer enough()
-	drained := func(out string) bool { return strings.Contains(out, `"dead":0,"due":0,"leased":0,"pending":0`) }
+	drained := func(out string) bool {
+		return strings.Contains(out, `"dead":0,"due":0,"leased":0,"long_running":0,"pending":0`)
+	}
 	seen := s.runUntil(t, watching, func(out string) {
 		if drained(out) {
 			enough()

@@ -57,13 +57,14 @@ func (x *executions) inspect(ctx context.Context, id string) (*mongostore.Inspec
 // they are.
 type details struct {
 	execution
-	Why         string          `json:"why"` // it waits
-	Bytes       int             `json:"bytes"`
-	Handled     int             `json:"handled_events"` // that it remembers
-	LeasedUntil time.Time       `json:"leased_until,omitzero"`
-	Owes        []entry         `json:"owes"`
-	Dead        []entry         `json:"dead"`
-	State       json.RawMessage `json:"state"`
+	Why          string          `json:"why"` // it waits
+	Bytes        int             `json:"bytes"`
+	Handled      int             `json:"handled_events"` // that it remembers
+	LeasedUntil  time.Time       `json:"leased_until,omitzero"`
+	RunningSince time.Time       `json:"running_since,omitzero"`
+	Owes         []entry         `json:"owes"`
+	Dead         []entry         `json:"dead"`
+	State        json.RawMessage `json:"state"`
 }
 
 func detailsOf(in *mongostore.Inspection, now time.Time) details {
@@ -77,12 +78,18 @@ func detailsOf(in *mongostore.Inspection, now time.Time) details {
 	for _, l := range in.Dead {
 		d.Dead = append(d.Dead, entryOfLetter(l).withContent())
 	}
+	if in.Stuck != nil {
+		d.RunningSince = in.Stuck.RunningSince
+	}
 	d.Why = d.why(now)
 	return d
 }
 
 // why says what an execution waits for. The first entry that it owes holds back all others.
 func (d details) why(now time.Time) string {
+	if !d.RunningSince.IsZero() {
+		return "a handler is still running after " + age(now.Sub(d.RunningSince)) + ", and may hang"
+	}
 	if len(d.Owes) == 0 {
 		switch {
 		case len(d.Dead) > 0:

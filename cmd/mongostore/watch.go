@@ -51,8 +51,8 @@ func (a *app) tick(s stats, lines int) error {
 	const screen = 20 // lines, less than a terminal has
 	var head, counts strings.Builder
 	for _, c := range s.counts {
-		if c.name == "completed" {
-			continue // it only grows, and a line has 80 columns
+		if c.name == "completed" || c.name == "long_running" {
+			continue // a line has 80 columns, and these say least about progress
 		}
 		fmt.Fprintf(&head, "  %7s", c.name)
 		fmt.Fprintf(&counts, "  %*d", max(7, len(c.name)), c.n)
