@@ -15,8 +15,8 @@ import (
 
 // amounts are what the Stats of either store tell of now.
 type amounts struct {
-	due, leased, backingOff, dead int64
-	oldestDue                     time.Time // zero: nothing is due
+	due, leased, longRunning, backingOff, dead int64
+	oldestDue                                  time.Time // zero: nothing is due
 }
 
 var gauges = []struct {
@@ -25,6 +25,7 @@ var gauges = []struct {
 }{
 	{"mongostore.due", "{item}", "Executions, or deliveries, that could be worked on now.", func(a amounts) float64 { return float64(a.due) }},
 	{"mongostore.leased", "{item}", "Executions, or deliveries, that somebody works on.", func(a amounts) float64 { return float64(a.leased) }},
+	{"mongostore.long_running", "{item}", "Executions, or deliveries, whose handler has run for StuckAfter or longer.", func(a amounts) float64 { return float64(a.longRunning) }},
 	{"mongostore.backing_off", "{item}", "Executions, or deliveries, that wait because a handler failed.", func(a amounts) float64 { return float64(a.backingOff) }},
 	{"mongostore.dead", "{item}", "Entries, or deliveries, that were given up.", func(a amounts) float64 { return float64(a.dead) }},
 	{"mongostore.oldest_due.age", "s", "For how long the oldest of what is due has been waiting.", amounts.waited},
@@ -43,6 +44,7 @@ func (a amounts) waited() float64 {
 //
 //	mongostore.due             executions that a relay could take now
 //	mongostore.leased          executions that a relay has now
+//	mongostore.long_running    those of them whose handler has run for StuckAfter or longer
 //	mongostore.backing_off     executions that wait because a handler failed
 //	mongostore.dead            entries that were given up
 //	mongostore.oldest_due.age  for how long the longest due execution has been waiting, in seconds
@@ -56,7 +58,7 @@ func (a amounts) waited() float64 {
 func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 	return t.watch("executions", func(ctx context.Context) (amounts, error) {
 		st, err := store.Stats(ctx)
-		return amounts{st.Due, st.Leased, st.BackingOff, st.Dead, st.OldestDue}, err
+		return amounts{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
 	})
 }
 
@@ -65,7 +67,7 @@ func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error) {
 	return t.watch("outbox", func(ctx context.Context) (amounts, error) {
 		st, err := store.Stats(ctx)
-		return amounts{st.Due, st.Processing, st.BackingOff, st.Dead, st.OldestDue}, err
+		return amounts{st.Due, st.Processing, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
 	})
 }
 

@@ -30,7 +30,7 @@ func TestWhatWaitsIsReported(t *testing.T) {
 
 	metrics := b.collect(t)
 	ofExecutions, ofOutbox := set("mongostore.store", "executions"), set("mongostore.store", "outbox")
-	for name, want := range map[string]float64{"mongostore.due": 2, "mongostore.leased": 0, "mongostore.backing_off": 0, "mongostore.dead": 1} {
+	for name, want := range map[string]float64{"mongostore.due": 2, "mongostore.leased": 0, "mongostore.long_running": 0, "mongostore.backing_off": 0, "mongostore.dead": 1} {
 		require.Equal(t, want, metrics[name][ofExecutions], name)
 		require.Contains(t, metrics[name], ofOutbox, name)
 	}
