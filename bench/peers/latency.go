@@ -78,25 +78,11 @@ type child struct {
 }
 
 func startChild(ctx context.Context, s side) (*child, error) {
-	self, err := os.Executable()
+	cmd, in, out, err := startSelf(ctx, envChild+"="+s.name, envChildURI+"="+s.uri)
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.CommandContext(ctx, self)
-	cmd.Env = append(os.Environ(), envChild+"="+s.name, envChildURI+"="+s.uri)
-	cmd.Stderr = os.Stderr
-	in, err := cmd.StdinPipe()
-	if err != nil {
-		return nil, err
-	}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		return nil, err
-	}
-	c := &child{cmd, in, bufio.NewReader(out)}
-	if err := cmd.Start(); err != nil {
-		return nil, err
-	}
+	c := &child{cmd, in, out}
 	_, err = c.started() // the first line says that it works
 	return c, err
 }

@@ -2,8 +2,9 @@ package main
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"net/url"
+	"os"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -17,9 +18,11 @@ type mongoServer struct {
 	client *mongo.Client
 }
 
-func openMongo(uri string) (*mongoServer, error) {
+// openMongo connects to the server in an environment variable, which a make target sets.
+func openMongo(env, target string) (*mongoServer, error) {
+	uri := os.Getenv(env)
 	if uri == "" {
-		return nil, errors.New("MONGOSTORE_TEST_URI names no server: run `make bench/peers`, which starts one")
+		return nil, fmt.Errorf("%s names no server: run `make %s`, which starts one", env, target)
 	}
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
 	return &mongoServer{uri, client}, err

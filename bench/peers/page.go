@@ -27,20 +27,28 @@ var texts = []struct{ name, text string }{
 	{"latency/remote", "… in another process, µs"},
 }
 
-// writePage writes the table of docs/performance.md anew.
-func writePage(what string) error {
-	if what != "pages" {
-		return fmt.Errorf("%q is not pages", what)
-	}
+// slowBlock names the markers around the table of the rows with slow handlers.
+const slowBlock = "peers-slow"
+
+// writePage regenerates the tables of docs/performance.md from results.json.
+func writePage() error {
 	results, err := readResults()
 	if err != nil {
 		return err
 	}
+	if err := writeBlock("peers", results.markdown()); err != nil || results.Slow == nil {
+		return err
+	}
+	return writeBlock(slowBlock, results.Slow.markdown())
+}
+
+// writeBlock replaces the text between a pair of markers.
+func writeBlock(name, block string) error {
 	text, err := os.ReadFile(page)
 	if err != nil {
 		return err
 	}
-	written, err := markdown.Between(string(text), "peers", results.markdown())
+	written, err := markdown.Between(string(text), name, block)
 	if err != nil {
 		return fmt.Errorf("%s %w", page, err)
 	}

@@ -15,9 +15,10 @@ import (
 
 // Results is results.json.
 type Results struct {
-	Versions []string `json:"versions"`
-	Cores    int      `json:"cores"`
-	Rows     []Result `json:"rows"`
+	Versions []string     `json:"versions"`
+	Cores    int          `json:"cores"`
+	Rows     []Result     `json:"rows"`
+	Slow     *SlowResults `json:"slow,omitempty"`
 }
 
 // Result is one gauge of a row: the medians of the peers, and how many times ours is theirs.
@@ -54,16 +55,11 @@ func gauges(row string) []gauge {
 }
 
 func resultsOf(ctx context.Context, all samples, mongo *mongoServer, postgres *postgresServer) (*Results, error) {
-	r := &Results{Versions: versions(), Cores: runtime.NumCPU()}
-	for _, server := range []interface {
-		version(context.Context) (string, error)
-	}{mongo, postgres} {
-		version, err := server.version(ctx)
-		if err != nil {
-			return nil, err
-		}
-		r.Versions = append(r.Versions, version)
+	servers, err := serverVersions(ctx, mongo, postgres)
+	if err != nil {
+		return nil, err
 	}
+	r := &Results{Versions: append(versions("river", "DBOS"), servers...), Cores: runtime.NumCPU()}
 	for _, row := range rows {
 		for _, g := range gauges(row.name) {
 			if byPeer := all[row.name]; byPeer != nil {
@@ -108,20 +104,29 @@ func round(v float64) float64 {
 	return math.Round(v*scale) / scale
 }
 
+var modulePaths = map[string]string{"river": "github.com/riverqueue/river", "DBOS": "github.com/dbos-inc/dbos-transact-golang"}
+
 // versions are those of Go and of the engines.
-func versions() []string {
+func versions(engines ...string) []string {
 	all := []string{"Go " + strings.TrimPrefix(runtime.Version(), "go")}
 	info, _ := debug.ReadBuildInfo()
-	for _, engine := range []struct{ name, path string }{
-		{"river", "github.com/riverqueue/river"}, {"DBOS", "github.com/dbos-inc/dbos-transact-golang"},
-	} {
+	for _, engine := range engines {
 		for _, m := range info.Deps {
-			if m.Path == engine.path {
-				all = append(all, engine.name+" "+strings.TrimPrefix(m.Version, "v"))
+			if m.Path == modulePaths[engine] {
+				all = append(all, engine+" "+strings.TrimPrefix(m.Version, "v"))
 			}
 		}
 	}
 	return all
+}
+
+func serverVersions(ctx context.Context, mongo *mongoServer, postgres *postgresServer) ([]string, error) {
+	mongoVersion, err := mongo.version(ctx)
+	if err != nil {
+		return nil, err
+	}
+	postgresVersion, err := postgres.version(ctx)
+	return []string{mongoVersion, postgresVersion}, err
 }
 
 func (r *Results) print(w io.Writer) {

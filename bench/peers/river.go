@@ -24,7 +24,9 @@ type riverJob struct {
 
 func (riverJob) Kind() string { return "job" }
 
-func openRiver(ctx context.Context, uri string) (engine, error) {
+func openRiver(ctx context.Context, uri string) (engine, error) { return connectRiver(ctx, uri) }
+
+func connectRiver(ctx context.Context, uri string) (*riverOn, error) {
 	pool, err := pgxpool.New(ctx, uri)
 	if err != nil {
 		return nil, err

@@ -1,0 +1,49 @@
+package main
+
+import (
+	"math/rand/v2"
+	"slices"
+	"time"
+)
+
+const (
+	processes         = 4
+	workersPerProcess = 4 // the default of RelayConfig.Workers
+)
+
+// scenario is a backlog of jobs whose handlers sleep.
+type scenario struct {
+	name, label string
+	jobs        []time.Duration // in the order of enqueueing
+	joinAfter   time.Duration   // how long the first process works alone
+}
+
+var scenarios = []scenario{
+	{name: "slow/uniform", label: "560 jobs of 200 ms", jobs: equalJobs(560, 200*time.Millisecond)},
+	{name: "slow/mixed", label: "600 jobs, 95 % of 5 ms and 5 % of 5 s", jobs: mixedJobs(600)},
+	{
+		name: "slow/late", label: "48 jobs of 2 s, three processes join after 0.5 s",
+		jobs: equalJobs(48, 2*time.Second), joinAfter: 500 * time.Millisecond,
+	},
+}
+
+func equalJobs(n int, d time.Duration) []time.Duration { return slices.Repeat([]time.Duration{d}, n) }
+
+// mixedJobs has exactly 5 % long jobs, in the same order in every run.
+func mixedJobs(n int) []time.Duration {
+	jobs := slices.Concat(equalJobs(n/20, 5*time.Second), equalJobs(n-n/20, 5*time.Millisecond))
+	rand.New(rand.NewPCG(1, 2)).Shuffle(n, func(i, j int) { jobs[i], jobs[j] = jobs[j], jobs[i] })
+	return jobs
+}
+
+// shortened is the scenario for a smoke run, whose figures mean nothing.
+func (s scenario) shortened() scenario {
+	const jobs, speedup = 40, 20
+	s.jobs = slices.Clone(s.jobs[:jobs])
+	for i := range s.jobs {
+		s.jobs[i] /= speedup
+	}
+	s.joinAfter /= speedup
+	s.label = s.name + ", shortened"
+	return s
+}

@@ -1,0 +1,81 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// span is one run of a handler. Its times count from the start of the first process.
+type span struct {
+	job        int
+	start, end time.Duration
+}
+
+// schedule is what the worker processes did with one backlog.
+type schedule struct {
+	joins []time.Duration // when each process was told to start
+	spans []span
+}
+
+// score compares a schedule with the ideal one.
+type score struct {
+	total, ideal time.Duration
+	utilisation  float64 // from 0 to 1
+	duplicates   int
+}
+
+// score fails unless every job has run. Only the first run of a job counts as useful work.
+func (s schedule) score(jobs []time.Duration, workers int) (score, error) {
+	first := firstRuns(s.spans)
+	if len(first) != len(jobs) {
+		return score{}, fmt.Errorf("%d of %d jobs ran", len(first), len(jobs))
+	}
+	got := score{
+		ideal:       idealTotal(jobs, s.joins, workers),
+		utilisation: utilisation(first, s.joins, workers),
+		duplicates:  len(s.spans) - len(first),
+	}
+	for _, run := range first {
+		got.total = max(got.total, run.end)
+	}
+	return got, nil
+}
+
+func firstRuns(spans []span) map[int]span {
+	first := map[int]span{}
+	for _, run := range spans {
+		if other, seen := first[run.job]; !seen || run.start < other.start {
+			first[run.job] = run
+		}
+	}
+	return first
+}
+
+// utilisation is busy worker time divided by available worker time, until the last job starts.
+// After that no work is due, so an idle worker is no loss.
+func utilisation(runs map[int]span, joins []time.Duration, workers int) float64 {
+	var lastStart, busy, available time.Duration
+	for _, run := range runs {
+		lastStart = max(lastStart, run.start)
+	}
+	for _, run := range runs {
+		busy += min(run.end, lastStart) - run.start
+	}
+	for _, join := range joins {
+		available += time.Duration(workers) * max(lastStart-join, 0)
+	}
+	return float64(busy) / float64(available)
+}
+
+// idealTotal simulates a FIFO list schedule without overhead: each job in turn goes to the
+// worker that is free first.
+func idealTotal(jobs, joins []time.Duration, workers int) (total time.Duration) {
+	freeAt := slices.Repeat(joins, workers)
+	for _, job := range jobs {
+		next := slices.Index(freeAt, slices.Min(freeAt))
+		freeAt[next] += job
+		total = max(total, freeAt[next])
+	}
+	return total
+}

@@ -1,0 +1,98 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+const slowRounds = 3
+
+// slowPlan is which scenarios a run measures, and how often.
+type slowPlan struct {
+	scenarios []scenario
+	rounds    int
+	publish   bool // only a complete run replaces the published figures
+}
+
+func slowPlanFromEnv() (slowPlan, error) {
+	prefix, rounds, short := os.Getenv("BENCH"), os.Getenv("BENCH_ROUNDS"), os.Getenv("BENCH_SHORT") != ""
+	plan := slowPlan{rounds: slowRounds, publish: prefix == "" && rounds == "" && !short}
+	if short {
+		plan.rounds = 1
+	}
+	if rounds != "" {
+		if plan.rounds, _ = strconv.Atoi(rounds); plan.rounds < 1 {
+			return plan, fmt.Errorf("BENCH_ROUNDS=%q is not a positive number", rounds)
+		}
+	}
+	for _, s := range scenarios {
+		if short {
+			s = s.shortened()
+		}
+		if strings.HasPrefix(s.name, prefix) {
+			plan.scenarios = append(plan.scenarios, s)
+		}
+	}
+	if len(plan.scenarios) == 0 {
+		return plan, fmt.Errorf("no row with slow handlers starts with BENCH=%q", prefix)
+	}
+	return plan, nil
+}
+
+// runSlow measures the scenarios with slow handlers, on a replica set and beside river.
+func runSlow(ctx context.Context) error {
+	plan, err := slowPlanFromEnv()
+	if err != nil {
+		return err
+	}
+	mongo, err := openMongo("MONGOSTORE_TEST_RS_URI", "bench/peers/slow")
+	if err != nil {
+		return err
+	}
+	defer mongo.close()
+	postgres, err := startPostgres(ctx)
+	if err != nil {
+		return err
+	}
+	defer postgres.stop()
+	results := &SlowResults{Cores: runtime.NumCPU(), Rounds: plan.rounds}
+	if results.Versions, err = serverVersions(ctx, mongo, postgres); err != nil {
+		return err
+	}
+	results.Versions = append(versions("river"), results.Versions...)
+	for _, s := range plan.scenarios {
+		scores, err := runRounds(ctx, s, []peer{{ours, mongo}, {"river", postgres}}, plan.rounds)
+		if err != nil {
+			return err
+		}
+		results.Rows = append(results.Rows, slowResultOf(s, scores))
+	}
+	fmt.Print("\n", results.markdown())
+	if !plan.publish {
+		return nil
+	}
+	return results.publish()
+}
+
+// runRounds returns the scores by engine. The order alternates, so that drift affects both alike.
+func runRounds(ctx context.Context, s scenario, peers []peer, rounds int) (map[string][]score, error) {
+	scores := map[string][]score{}
+	for round := range rounds {
+		for _, p := range peers {
+			got, err := runTrial(ctx, p, s)
+			if err != nil {
+				return nil, fmt.Errorf("%s of %s: %w", s.name, p.name, err)
+			}
+			fmt.Printf("%-12s round %d  %-10s  total %6.3f s  ideal %6.3f s  utilisation %5.1f %%  duplicates %d\n",
+				s.name, round+1, p.name, got.total.Seconds(), got.ideal.Seconds(), 100*got.utilisation, got.duplicates)
+			scores[p.name] = append(scores[p.name], got)
+		}
+		slices.Reverse(peers)
+	}
+	return scores, nil
+}

@@ -1,0 +1,93 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"time"
+)
+
+// A worker process is this program again. It connects and prints readyLine, starts its workers when
+// it reads a line, prints a handlerRun for each job, and stops when its input is closed.
+const (
+	envWorker = "MONGOSTORE_PEERS_WORKER" // the name of the engine
+	readyLine = "ready\n"
+)
+
+// handlerRun has wall clock times, which all processes on a machine share.
+type handlerRun struct {
+	Job        int
+	Start, End time.Time
+}
+
+// runWorkerProcess is the main function of a worker process.
+func runWorkerProcess(ctx context.Context, engine string) error {
+	q, err := queueOpeners[engine](ctx, os.Getenv(envChildURI))
+	if err != nil {
+		return err
+	}
+	defer q.close()
+	fmt.Print(readyLine)
+	in := bufio.NewReader(os.Stdin)
+	if _, err := in.ReadString('\n'); err != nil {
+		return fmt.Errorf("wait for the start signal: %w", err)
+	}
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	go func() {
+		_, _ = io.Copy(io.Discard, in)
+		stop()
+	}()
+	return q.work(ctx, sleepAndReport)
+}
+
+func sleepAndReport(job sleepJob) {
+	start := time.Now()
+	time.Sleep(job.Sleep)
+	// One write a line, so concurrent handlers do not interleave. It fails only if the parent is gone.
+	_ = json.NewEncoder(os.Stdout).Encode(handlerRun{job.Index, start, time.Now()})
+}
+
+// workerProcess is the parent's handle on a worker process.
+type workerProcess struct {
+	cmd *exec.Cmd
+	in  io.WriteCloser
+	out *bufio.Reader
+}
+
+// spawnWorkerProcess returns when the process is ready. It is killed when ctx ends.
+func spawnWorkerProcess(ctx context.Context, engine, uri string) (*workerProcess, error) {
+	cmd, in, out, err := startSelf(ctx, envWorker+"="+engine, envChildURI+"="+uri)
+	if err != nil {
+		return nil, err
+	}
+	if line, _ := out.ReadString('\n'); line != readyLine {
+		_ = in.Close()
+		return nil, errors.Join(errors.New("worker process did not become ready"), cmd.Wait())
+	}
+	return &workerProcess{cmd, in, out}, nil
+}
+
+func (p *workerProcess) start() error {
+	_, err := io.WriteString(p.in, "\n")
+	return err
+}
+
+func (p *workerProcess) stop() { _ = p.in.Close() }
+
+// collect passes on the runs of the process until it exits.
+func (p *workerProcess) collect(record func(handlerRun)) error {
+	for decoder := json.NewDecoder(p.out); ; {
+		var run handlerRun
+		if decoder.Decode(&run) != nil {
+			p.stop()
+			return p.cmd.Wait()
+		}
+		record(run)
+	}
+}
