@@ -75,18 +75,26 @@ var everywhere = []labelled{
 	{"commit/hop", "4 processes in turn, time"},
 }
 
+// relayDefaults are the rows of the zero RelayConfig.
+var relayDefaults = []labelled{
+	{defaultDrainRow, "drain rate; baseline: `Workers: 200, Batch: 200`"},
+	{eventCommandsRow, "eight relays, events; baseline: one relay"},
+	{timerCommandsRow, "… timers with the same fire time"},
+}
+
 // writePages writes the figures between the marks of the README and of docs/performance.md anew.
 func writePages(root string, results []Result) error {
-	for page, figures := range map[string]string{
-		"README.md":           headlineTable(results),
-		"docs/performance.md": timesTable(results) + "\n" + ratiosTable(results),
+	for _, block := range []struct{ page, marker, figures string }{
+		{"README.md", "figures", headlineTable(results)},
+		{"docs/performance.md", "figures", timesTable(results) + "\n" + ratiosTable(results)},
+		{"docs/performance.md", "relay-default", relayDefaultsTable(results)},
 	} {
-		path := filepath.Join(root, page)
+		path := filepath.Join(root, block.page)
 		text, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
-		written, err := markdown.Between(string(text), "figures", figures)
+		written, err := markdown.Between(string(text), block.marker, block.figures)
 		if err != nil {
 			return fmt.Errorf("%s %w", path, err)
 		}
@@ -130,6 +138,18 @@ func timesTable(results []Result) string {
 		t.Row(row.text, whole(r.Ours)+" "+r.Unit, whole(r.Floor), fmt.Sprintf("%.2f", r.Ratio), r.barInWords(), seed)
 	}
 	return t.String()
+}
+
+// relayDefaultsTable is empty until the rows have been measured.
+func relayDefaultsTable(results []Result) string {
+	t, table := markdown.NewTable("", "measured", "baseline", "ratio", "target"), ""
+	for _, row := range relayDefaults {
+		if r, ok := find(results, row.name); ok {
+			t.Row(row.text, whole(r.Ours)+" "+r.Unit, whole(r.Floor), fmt.Sprintf("%.2f", r.Ratio), r.barInWords())
+			table = t.String()
+		}
+	}
+	return table
 }
 
 func ratiosTable(results []Result) string {

@@ -26,7 +26,7 @@ const drainWorkers = 16
 func relayParts() []part {
 	return []part{
 		drainPart("relay/drain/n=1", 20_000, 1, 6), drainPart("relay/drain/n=20", 1_000, 20, 3),
-		latencyPart(), stalePart(), idlePart(), claimPart(), armedPart(),
+		latencyPart(), stalePart(), idlePart(), claimPart(), armedPart(), defaultRelayPart(),
 	}
 }
 

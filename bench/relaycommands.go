@@ -1,0 +1,106 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	driverevent "go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+)
+
+// backlogTimeout ends a run in which an entry is never delivered.
+const backlogTimeout = 2 * time.Minute
+
+// commandsMeasure compares the commands that eight relays send for a backlog with those of one.
+func commandsMeasure(b *bench, work backlog) measure {
+	relays := func(name string, n int) side {
+		return backlogSide(name, work, func(ctx context.Context) (float64, error) { return countCommands(ctx, work, n) })
+	}
+	return measure{workers: 1, ops: 1, pairs: b.size(3, 1), sides: []side{relays("eight", 8), relays("one", 1)}}
+}
+
+// countCommands delivers a backlog with n relays, each with its own client and Store.
+func countCommands(ctx context.Context, work backlog, n int) (float64, error) {
+	running, stop := context.WithTimeout(ctx, backlogTimeout)
+	defer stop()
+	var deliveries atomic.Int64
+	deliver := func() {
+		if deliveries.Add(1) == int64(work.size) {
+			stop()
+		}
+	}
+	handlers := noop()
+	handlers.Outbox = func(context.Context, mongostore.OutboxEntry) error { deliver(); return nil }
+	handlers.Timer = func(context.Context, mongostore.Timer) error { deliver(); return nil }
+
+	sent := &commandCounter{byName: map[string]int{}}
+	relays := make([]*mongostore.Relay, n)
+	for i := range relays {
+		own, err := newTarget(work.target.topology, work.target.uri, options.Client().SetMonitor(sent.monitor()))
+		if err != nil {
+			return 0, err
+		}
+		defer own.close()
+		store, err := mongostore.New(own.client, mongostore.Config{Database: work.database})
+		if err != nil {
+			return 0, err
+		}
+		if relays[i], err = store.NewRelay(handlers, mongostore.RelayConfig{}); err != nil {
+			return 0, err
+		}
+	}
+	if err := runRelays(running, relays); err != nil {
+		return 0, err
+	}
+	if os.Getenv("BENCH_VERBOSE") != "" {
+		fmt.Printf("  relays: %d, commands: %s\n", n, sent)
+	}
+	return float64(sent.total()), work.checkDrained(ctx, int(deliveries.Load()))
+}
+
+func runRelays(ctx context.Context, relays []*mongostore.Relay) error {
+	errs := make([]error, len(relays))
+	var wg sync.WaitGroup
+	for i, relay := range relays {
+		wg.Go(func() { errs[i] = relay.Run(ctx) })
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// commandCounter counts every command that the driver reports. mongotest.Commands would omit
+// some, and copy the body of the others.
+type commandCounter struct {
+	mu     sync.Mutex
+	byName map[string]int
+}
+
+func (c *commandCounter) monitor() *driverevent.CommandMonitor {
+	return &driverevent.CommandMonitor{Started: func(_ context.Context, e *driverevent.CommandStartedEvent) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.byName[e.CommandName]++
+	}}
+}
+
+func (c *commandCounter) total() (n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, count := range c.byName {
+		n += count
+	}
+	return n
+}
+
+func (c *commandCounter) String() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return fmt.Sprint(c.byName)
+}
