@@ -41,7 +41,7 @@ ALL_PKGS = ./tests/store ./outbox ./...
 NARROWED = $(PKGS)$(filter -run%,$(TESTFLAGS))
 
 # Benchmarks measure local processes, even if a Docker engine answers.
-bench bench/peers: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
+bench bench/relay bench/peers bench/peers/slow: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
 
 .DEFAULT_GOAL := help
 .PHONY: help
@@ -131,11 +131,20 @@ fuzz: ## fuzz each target for FUZZTIME
 bench: ## measure against raw driver calls, and write bench/results.json; BENCH_SHORT=1: only see that it runs
 	@cd bench && $(GO) run .
 
+.PHONY: bench/relay
+bench/relay: ## measure the zero RelayConfig: its drain rate, and the commands of eight relays; writes these rows of bench/results.json
+	@cd bench && BENCH=relay/default $(GO) run .
+
 .PHONY: bench/peers
 bench/peers: ## measure beside river and DBOS for Go on PostgreSQL, and write bench/peers/results.json; BENCH_SHORT=1: only see that it runs
 	@echo "mongostore: building the benchmark (the first time this takes minutes)"
 	@$(TOOLS) && cd bench/peers && $(GO) build -o ../../.bin/peers .
 	@cd bench/peers && ../../$(WITHMONGO) -only standalone -cache 4 -- ../../.bin/peers
+
+.PHONY: bench/peers/slow
+bench/peers/slow: ## measure slow handlers in four processes beside river, and write their results and table; BENCH_ROUNDS=1: one round, writes nothing
+	@$(TOOLS) && cd bench/peers && $(GO) build -o ../../.bin/peers .
+	@cd bench/peers && ../../$(WITHMONGO) -only replicaset -cache 2 -- ../../.bin/peers slow
 
 .PHONY: fmt
 fmt: ## format the code
