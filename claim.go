@@ -3,7 +3,6 @@ package mongostore
 import (
 	"cmp"
 	"context"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -22,6 +21,9 @@ type ClaimOptions struct {
 	Limit int
 	// LeaseFor is how long the leases last without Extend. 0 is 30 s; negative is refused.
 	LeaseFor time.Duration
+	// Definitions limits the claim to executions with one of these DefinitionIDs, at most 100.
+	// Empty is all. It needs Config.ClaimByDefinition.
+	Definitions []string
 }
 
 const (
@@ -29,8 +31,6 @@ const (
 	defaultLeaseFor = 30 * time.Second
 	claimWindow     = 1000 // executions that one look finds at most
 	claimRuns       = 4    // tries to take something while others take the same
-	claimsAside     = 20   // claims that begin anywhere after others were met
-	claimPlaces     = 32   // times the limit: how far from the front that may be
 )
 
 // Claim takes leases on executions that are due, the longest due first as far as no
@@ -49,18 +49,40 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	if err != nil {
 		return nil, err
 	}
+	definitions, err := s.validDefinitions("ClaimOptions.Definitions", opts.Definitions)
+	if err != nil {
+		return nil, err
+	}
 	ctx, err = refuseTransaction(ctx)
 	if err != nil {
 		return nil, err
 	}
-	leases, err := s.claim(ctx, min(cmp.Or(opts.Limit, defaultClaim), maxLimit/claimPlaces), until)
+	c := &claim{
+		terms: document.Terms{Until: until, Definitions: definitions},
+		limit: min(cmp.Or(opts.Limit, defaultClaim), maxLimit/claimSpread), place: &s.claims,
+	}
+	if len(definitions) > 0 {
+		c.place = new(queuePlace) // their queue is another one
+	}
+	leases, err := s.claim(ctx, c)
 	return leases, wrapErr("claim", "", err)
 }
 
+// claim is one request for leases.
+type claim struct {
+	terms         document.Terms
+	limit         int
+	idle          int  // of a relay: how many of the leases can start at once
+	firstAttempts bool // it leaves out retries
+	place         *queuePlace
+
+	more bool // set by the claim: another one would probably find due work too
+}
+
 // claim is claimDue, repeated with a longer timeout where the server may be slow.
-func (s *Store) claim(ctx context.Context, limit int, until float64) (leases []*Lease, err error) {
+func (s *Store) claim(ctx context.Context, c *claim) (leases []*Lease, err error) {
 	for range claimRuns {
-		if leases, err = s.claimDue(ctx, limit, until); err != nil && !isUnclaimed(err) {
+		if leases, err = s.claimDue(ctx, c); err != nil && !isUnclaimed(err) {
 			return leases, err
 		}
 		late, failed := s.releaseLate(ctx)
@@ -79,68 +101,69 @@ func (s *Store) claim(ctx context.Context, limit int, until float64) (leases []*
 	return nil, err
 }
 
-// claimDue leases the executions that have been due longest. It recomputes a stale due_at and then reads
-// more, from both ends of the queue in turn, so that many stale executions cannot hide a due one.
-func (s *Store) claimDue(ctx context.Context, limit int, until float64) ([]*Lease, error) {
-	line, err := s.placeInLine(ctx, limit)
-	if err != nil {
-		return nil, err
-	}
+// claimDue leases due executions, from the claimer's place in the queue. It recomputes a stale due_at and then
+// reads more, from both ends of the queue in turn, so that many stale executions cannot hide a due one.
+func (s *Store) claimDue(ctx context.Context, c *claim) ([]*Lease, error) {
 	var unclaimed error
+	line := c.place.line(c.limit)
 	for runs, mended := 0, 0; runs < claimRuns; {
-		docs, err := s.find(ctx, document.Due(s.now(), line))
-		if err != nil {
-			return nil, err
-		}
-		if line.Backwards {
-			slices.Reverse(docs)
-		}
-		var leases []*Lease
-		owing, err := s.clearTheWay(ctx, docs)
-		if err == nil {
-			leases, err = s.takeSome(ctx, someOf(owing, limit, runs > 0), until)
-		}
-		if unclaimed = nil; isUnclaimed(err) {
+		page, err := s.claimPage(ctx, c, line)
+		if isUnclaimed(err) {
 			unclaimed, err = err, nil
+		} else if page.wanted > 0 {
+			unclaimed = nil
 		}
-		all := len(docs) < line.Limit && line.From == 0
+		next := c.place.move(line, page, c.limit)
 		switch {
-		case err != nil || len(leases) > 0:
-			return leases, err
-		case all && (len(owing) == 0 || len(owing) <= limit && mongo.IsTimeout(unclaimed)):
+		case err != nil || len(page.leases) > 0:
+			c.more = page.more
+			return page.leases, err
+		case !page.more && (page.wanted == 0 || page.locked), page.locked && page.last:
 			return nil, unclaimed
-		case len(owing) > 0 || unclaimed != nil: // others were faster, or have a lock
-			runs++
-			line = document.Line{Limit: min(8*limit, max(limit, claimWindow))}
+		case page.wanted > 0 || page.locked: // others were faster, or have a lock
+			runs, line = runs+1, next
+		case page.found == 0:
+			line = next
 		default:
 			mended++
-			line = document.Line{Backwards: mended%2 == 0, Limit: min(4*line.Limit, max(limit, claimWindow))}
+			line = document.Line{Backwards: mended%2 == 0, Limit: min(4*line.Limit, max(c.limit, claimWindow))}
 		}
 	}
 	return nil, unclaimed
 }
 
-// someOf are the first, or a run that begins anywhere: many that all want the first come home empty.
-func someOf(owing []candidate, limit int, anywhere bool) []candidate {
-	from := 0
-	if more := len(owing) - limit; anywhere && more > 0 {
-		from = rand.IntN(more + 1)
-	}
-	return owing[from:min(from+limit, len(owing))]
+// duePage is the result of one query for due executions, and of the write that claims them.
+type duePage struct {
+	leases        []*Lease
+	found, wanted int     // executions that look due, and those of them that the write named
+	from, to      float64 // the due_at of the first and of the last that were found
+	more          bool    // others may be due, before or after them
+	last          bool    // none is due after them
+	locked        bool    // the write timed out
 }
 
-// placeInLine is the front, as a rule. After a claim has met others, the next ones begin anywhere among
-// the first, because many that begin at the front take the same.
-func (s *Store) placeInLine(ctx context.Context, limit int) (document.Line, error) {
-	line := document.Line{Limit: limit}
-	if s.aside.Load() <= 0 || s.aside.Add(-1)%16 == 0 {
-		return line, nil
+func (s *Store) claimPage(ctx context.Context, c *claim, line document.Line) (p duePage, err error) {
+	line.FirstAttempts = c.firstAttempts
+	docs, err := s.find(ctx, document.Due(s.now(), c.terms.Definitions, line))
+	if line.Backwards {
+		slices.Reverse(docs)
 	}
-	docs, err := s.find(ctx, document.DueAt(s.now(), rand.IntN(claimPlaces*limit)))
-	if err == nil && len(docs) > 0 {
-		line.From, _ = document.ReadSeconds(docs[0].Lookup("due_at"))
+	if p.found = len(docs); p.found > 0 {
+		p.from, _ = document.ReadSeconds(docs[0].Lookup("due_at"))
+		p.to, _ = document.ReadSeconds(docs[p.found-1].Lookup("due_at"))
 	}
-	return line, err
+	var owing []candidate
+	if err == nil {
+		owing, err = s.clearTheWay(ctx, docs)
+	}
+	p.wanted, p.last = min(len(owing), c.limit), p.found < line.Limit && len(owing) <= c.limit
+	if err == nil {
+		owing, terms := owing[:p.wanted], c.terms
+		terms.Queued = terms.Relay && (p.wanted > c.idle || slices.ContainsFunc(owing, candidate.followsCrash))
+		p.leases, err = s.takeSome(ctx, owing, terms)
+	}
+	p.more, p.locked = !p.last || line.From > 0 || line.Skip > 0, isUnclaimed(err) && mongo.IsTimeout(err)
+	return p, err
 }
 
 // candidate is an execution that a look has found, and what it owes by then.
@@ -148,6 +171,9 @@ type candidate struct {
 	*Lease
 	read bool // that is all it owes, and can be taken as it was read
 }
+
+// followsCrash is true of a possible suspect, which may keep the leases claimed with it from starting.
+func (c candidate) followsCrash() bool { return c.Token != "" || c.crashed }
 
 // clearTheWay gives those that owe something now. The others leave the front of the line: what owes
 // nothing yet, what is held for long, and for good what is no execution, because no call could name it.
@@ -169,7 +195,7 @@ func (s *Store) clearTheWay(ctx context.Context, docs []bson.Raw) (owing []candi
 		case held.Ends && held.Until > now, n+len(l.Timers)+len(misfits) == 0:
 			others = append(others, id)
 		default:
-			simple, lease := len(misfits)+len(l.Timers) == 0 && !l.more && n <= quickEntries, doc.Lookup("lease")
+			simple, lease := len(misfits)+len(l.Timers) == 0 && !l.more && n <= document.QuickEntries, doc.Lookup("lease")
 			free := rawbson.Missing(lease) && lease.Type != bson.TypeUndefined // which MongoDB 8 does not take for null
 			owing = append(owing, candidate{l, simple && free})
 		}

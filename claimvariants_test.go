@@ -52,7 +52,7 @@ func TestClaimsLeaveNothingThatLooksDue(t *testing.T) {
 		taken += len(leases)
 	}
 	t.Logf("%d of %d were claimed", taken, len(docs))
-	cursor, err := s.executions.Find(t.Context(), document.Free(s.now()))
+	cursor, err := s.executions.Find(t.Context(), document.Terms{}.Free(s.now()))
 	require.NoError(t, err)
 	var left []bson.Raw
 	require.NoError(t, cursor.All(t.Context(), &left))

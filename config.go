@@ -87,12 +87,17 @@ type Config struct {
 	// RelayKinds says which of outbox, spawns and timers make an execution due for a
 	// claim and a relay. 0 is all three.
 	RelayKinds Kind
+	// ClaimByDefinition allows RelayConfig.Definitions and ClaimOptions.Definitions. Setup then
+	// adds an index by which their cost does not depend on the backlogs of other definitions.
+	// Processes need not agree on it.
+	ClaimByDefinition bool
 	// OpTimeout bounds each server command where ctx has no deadline, but not the one by
 	// which Setup builds indexes. A shorter Timeout of the client counts in its place. 0 is
 	// 10 s; negative is refused.
 	OpTimeout time.Duration
 	// OutcomeTimeout is how long Commit asks what became of a write whose reply was
-	// lost, even when ctx has ended. 0 is 2 s; negative is refused.
+	// lost, even when ctx has ended. In a handler, the end of RelayConfig.StopTimeout cuts it
+	// short. 0 is 2 s; negative is refused.
 	OutcomeTimeout time.Duration
 }
 

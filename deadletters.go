@@ -63,7 +63,7 @@ func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 		turn.resolve(key.Key)
 	}
 	if key.token == "" { // else whoever holds the lease goes on
-		s.wakeRelays(key.execution, s.now())
+		s.wakeRelays(key.execution, nil, s.now())
 	}
 	return err
 }
@@ -115,7 +115,7 @@ func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
 	return countEach(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
 		moved, err := s.requeue(ctx, key)
 		if moved {
-			s.wakeRelays(key.execution, s.now())
+			s.wakeRelays(key.execution, nil, s.now())
 		}
 		return moved, wrapErr("requeue an entry of", key.execution, err)
 	})

@@ -100,7 +100,7 @@ func readAll(t *testing.T, s *Store, doc bson.Raw) {
 	acked := new(document.EntrySet)
 	acked.Add("x", keysOf(l.entries()))
 	filter, update := s.rules.AckAll(acked, []string{"t"})
-	requireEncodes(t, sound, filter, update, s.rules.HandOver(acked, document.NoLease, 7))
+	requireEncodes(t, sound, filter, update, s.rules.HandOver(acked, document.NoLease, 7, false))
 	s.reportUnreadable(doc)
 	filter, adopt := s.rules.Adopt(doc, 7)
 	requireEncodes(t, sound, filter, adopt)

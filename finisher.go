@@ -15,6 +15,7 @@ type finisher struct {
 }
 
 type finishing struct {
+	ctx      context.Context // ends when the relay has to return
 	lease    *Lease
 	handover handover
 	done     func(err error)
@@ -26,14 +27,16 @@ const finishBatch = 200
 func (f *finisher) init(s *Store) { f.store, f.Send, f.Most = s, f.send, finishBatch }
 
 // finish hands l over, and calls done with the error, a *LeaseLostError too.
-func (f *finisher) finish(l *Lease, h handover, done func(err error)) { f.Add(finishing{l, h, done}) }
+func (f *finisher) finish(ctx context.Context, l *Lease, h handover, done func(err error)) {
+	f.Add(finishing{ctx, l, h, done})
+}
 
 func (f *finisher) send(all []finishing) {
 	leases, hs := make([]*Lease, 0, len(all)), make([]handover, 0, len(all))
 	for _, one := range all {
 		leases, hs = append(leases, one.lease), append(hs, one.handover)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), max(f.store.cfg.OpTimeout/4, f.store.lockTimeout()))
+	ctx, cancel := context.WithTimeout(outside(all[len(all)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.lockTimeout()))
 	lost, err := f.store.handOver(ctx, leases, hs, f.store.now())
 	cancel()
 	if mongo.IsTimeout(err) {
@@ -56,7 +59,7 @@ func (f *finisher) send(all []finishing) {
 // sendEach is for a batch that took long, and lets the next one go: a transaction of the user's may hold
 // up one execution.
 func (f *finisher) sendEach(all []finishing) {
-	ctx, cancel := f.store.bounded(context.Background())
+	ctx, cancel := f.store.bounded(outside(all[len(all)-1].ctx))
 	defer cancel()
 	runner.SideBySide(len(all), func(i int) {
 		one := all[i]

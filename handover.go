@@ -21,6 +21,8 @@ type handover struct {
 	lease   any
 	compact any  // replaces lease where the document has no space for that; nil: lease needs none
 	whole   bool // acked is all that the execution owed when it was claimed
+
+	released bool // the attempt is taken back, and the execution keeps its place in the queue
 }
 
 func keysOf(entries []Entry) (keys []document.Key) {
@@ -76,7 +78,7 @@ func (s *Store) handOver(ctx context.Context, leases []*Lease, hs []handover, no
 // releaseAll frees leases as if they had never been claimed, and gives those that were lost.
 func (s *Store) releaseAll(ctx context.Context, leases []*Lease) (lost []*Lease, err error) {
 	now := s.now()
-	return s.handOver(ctx, leases, slices.Repeat([]handover{{lease: s.rules.Released(now)}}, len(leases)), now)
+	return s.handOver(ctx, leases, slices.Repeat([]handover{s.released(now, nil)}, len(leases)), now)
 }
 
 // handOverHeld is for those of a batch that are still held, because they owe more than when they were
@@ -86,7 +88,9 @@ func (s *Store) handOverHeld(ctx context.Context, leases []*Lease, hs []handover
 	var theirs []handover
 	for i, l := range leases {
 		if document.LeaseOf(docs[l.ExecutionID]).Token == l.Token {
-			held, theirs = append(held, l), append(theirs, handover{acked: hs[i].acked, lease: hs[i].lease})
+			h := hs[i]
+			h.whole = false
+			held, theirs = append(held, l), append(theirs, h)
 		}
 	}
 	if len(held) < 2 {
@@ -159,7 +163,7 @@ func (s *Store) sendHandovers(ctx context.Context, leases []*Lease, hs []handove
 			filter, update := s.rules.AckAll(&acked, tokens)
 			writes = append(writes, write.SetFilter(filter).SetUpdate(update))
 		} else {
-			writes = append(writes, write.SetFilter(document.HeldByAny(acked.IDs(), tokens)).SetUpdate(s.rules.HandOver(&acked, h.lease, now)))
+			writes = append(writes, write.SetFilter(document.HeldByAny(acked.IDs(), tokens)).SetUpdate(s.rules.HandOver(&acked, h.lease, now, h.released)))
 		}
 	}
 	ctx, cancel := s.bounded(ctx)
@@ -172,12 +176,12 @@ func (s *Store) sendHandovers(ctx context.Context, leases []*Lease, hs []handove
 }
 
 // groupAlike gives the indexes of handovers that one update can serve. Those of one claim are alike if they
-// leave nothing pending, or if they only ack events and spawns. So are those that were claimed alone.
+// leave nothing pending, only ack events and spawns, or only release. So are those that were claimed alone.
 func groupAlike(leases []*Lease, hs []handover) (groups [][]int) {
 	type kind struct {
-		whole bool
-		alone int    // above 0: like no other
-		token string // of a claim that took many: it must not meet an execution whose lease was lost, and that it took anew
+		whole, released bool
+		alone           int    // above 0: like no other
+		token           string // of a claim that took many: it must not meet an execution whose lease was lost, and that it took anew
 	}
 	var kinds []kind
 	alike := map[kind][]int{}
@@ -186,6 +190,8 @@ func groupAlike(leases []*Lease, hs []handover) (groups [][]int) {
 		switch {
 		case h.whole:
 			k = kind{whole: true}
+		case h.released && len(h.acked) == 0:
+			k = kind{released: true}
 		case h.lease == document.NoLease && !slices.ContainsFunc(h.acked, func(k document.Key) bool { return k.Kind == document.Timers }):
 			k = kind{}
 		}
@@ -207,11 +213,8 @@ func groupAlike(leases []*Lease, hs []handover) (groups [][]int) {
 	return groups
 }
 
-// quickEntries is up to how many entries an update is worth a filter that names them all.
-const quickEntries = 20
-
 // canBeWhole reports whether a classic update can complete l, if nothing has been added to the document
 // since the claim.
 func canBeWhole(l *Lease) bool {
-	return l.untimed && !l.more && len(l.Outbox)+len(l.Spawns) <= quickEntries
+	return l.untimed && !l.more && len(l.Outbox)+len(l.Spawns) <= document.QuickEntries
 }

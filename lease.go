@@ -23,6 +23,8 @@ import (
 type Lease struct {
 	// ExecutionID is the execution; Token fences every write under this lease.
 	ExecutionID, Token string
+	// DefinitionID is that of the execution when it was claimed.
+	DefinitionID string
 	// Until is when the lease ends, by Config.Clock. At that very instant it has ended.
 	// Until somebody else claims, its holder's writes are honoured all the same.
 	Until time.Time
@@ -43,6 +45,9 @@ type Lease struct {
 	failingSince time.Time // since when the handler of the first entry returns errors; zero: it does not
 	stuckSince   time.Time // since when it is tried in vain; zero: not known
 	deaths       int       // holders in a row that died, or lost the lease, before this one
+	crashed      bool      // a lease before this one expired, whether or not that counted
+	queued       bool      // a crash does not count against it yet
+	excused      int       // earlier attempts that ended while they were queued
 }
 
 // lease reads one document that is held, and apart what in it cannot be read.
@@ -50,8 +55,10 @@ func (s *Store) lease(id string, doc bson.Raw, now float64) (l *Lease, misfits [
 	held, work := document.LeaseOf(doc), s.rules.Work(doc, now)
 	l = &Lease{
 		ExecutionID: id, Token: held.Token, Until: document.Time(held.Until), Attempt: max(held.Attempts, 1),
-		more: work.More, untimed: work.NoTimers || !s.rules.Relayed.Has(document.Timers), deaths: held.Deaths,
+		more: work.More, untimed: work.NoTimers || !s.rules.Relayed.Has(document.Timers),
+		deaths: held.Deaths, crashed: held.Crashed, queued: held.Queued, excused: held.Excused,
 	}
+	l.DefinitionID, _ = rawbson.Text(doc.Lookup("definition_id"))
 	l.version, _ = rawbson.WholeNumber(doc.Lookup("version"))
 	if held.Fails {
 		l.failingSince = document.Time(held.Since)
@@ -134,12 +141,15 @@ func (l *Lease) entries() []Entry {
 	return all
 }
 
+// charged is how many attempts before this one may count against the first entry.
+func (l *Lease) charged() int { return max(l.Attempt-1-l.excused, 0) }
+
 // size is the number of entries.
 func (l *Lease) size() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
 
 // onlyEvents reports whether a few events are all that the execution owed when it was claimed.
 func (l *Lease) onlyEvents() bool {
-	return !l.more && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= quickEntries
+	return !l.more && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.QuickEntries
 }
 
 func (l *Lease) valid() error {
@@ -167,7 +177,7 @@ func (s *Store) Complete(ctx context.Context, l *Lease) error {
 // Returns ErrLeaseLost, and nothing is changed, if the token does not hold it.
 // Returns ErrInvalid if l has no id or no token, or ctx has an open transaction.
 func (s *Store) Release(ctx context.Context, l *Lease) error {
-	return s.under(ctx, "release", l, func(now float64) handover { return handover{lease: s.rules.Released(now)} })
+	return s.under(ctx, "release", l, func(now float64) handover { return s.released(now, nil) })
 }
 
 // Retry gives l up and keeps the execution back for the given time, rounded to the
@@ -181,6 +191,11 @@ func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause 
 		return invalid("after", "reaches beyond the year 9999")
 	}
 	return s.under(ctx, "retry", l, func(now float64) handover { return s.retried(now, after, cause, nil, keysOf(l.entries())) })
+}
+
+// released is the handover that acks some entries and leaves the rest as if it had not been claimed.
+func (s *Store) released(now float64, acked []document.Key) handover {
+	return handover{acked: acked, lease: s.rules.Released(now), released: true}
 }
 
 // retried is the handover that acks some entries and backs off for those that may have failed.
@@ -209,7 +224,7 @@ func (s *Store) under(ctx context.Context, what string, l *Lease, made func(now 
 	if err == nil && len(lost) > 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
 	}
-	s.wakeRelays(l.ExecutionID, now)
+	s.wakeRelays(l.ExecutionID, nil, now)
 	return wrapErr(what+" the lease of", l.ExecutionID, err)
 }
 

@@ -129,7 +129,7 @@ func (s *Store) touch(ctx context.Context, filter bson.D, id string) (found bool
 
 // untilOutcome gives a context that outlives the caller's: it ends with the
 // caller's, or Config.OutcomeTimeout from now, whichever is later. Without any
-// deadline it ends after Config.OpTimeout.
+// deadline it ends after Config.OpTimeout. The stop of a relay ends it earlier.
 func (s *Store) untilOutcome(ctx context.Context) (context.Context, context.CancelFunc) {
 	least := time.Now().Add(s.cfg.OutcomeTimeout)
 	last, limited := ctx.Deadline()
@@ -139,11 +139,12 @@ func (s *Store) untilOutcome(ctx context.Context) (context.Context, context.Canc
 	if last.Before(least) {
 		last = least
 	}
-	detached, cancel := context.WithDeadline(outside(context.WithoutCancel(ctx)), last)
+	detached, release := wait.Detach(ctx)
+	detached, cancel := context.WithDeadline(outside(detached), last)
 	stop := context.AfterFunc(ctx, func() {
 		if wait.For(detached, time.Until(least)) {
 			cancel()
 		}
 	})
-	return detached, func() { stop(); cancel() }
+	return detached, func() { stop(); cancel(); release() }
 }

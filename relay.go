@@ -41,13 +41,18 @@ type Handlers struct {
 type RelayConfig struct {
 	// Workers is how many executions are delivered at a time. 0 is 4, most 10,000.
 	Workers int
-	// Batch is how many executions are claimed at a time. Twice as many wait for a worker at most.
-	// 0 is 10, most 10,000.
+	// Batch is the most executions that are claimed at a time. The relay claims only what its
+	// workers will start within about 200 ms, at the rate it measures, and at most twice Batch
+	// wait for a worker. 0 adapts, up to 200; most 10,000.
 	Batch int
+	// Definitions limits the relay to executions with one of these DefinitionIDs, at most 100.
+	// Empty is all. It needs Config.ClaimByDefinition.
+	Definitions []string
 	// MaxAttempts is after how many failed deliveries an entry is buried. One that a
-	// process died of counts, one that an orderly stop cut off does not; one that stands
-	// behind others may kill its process two times more. 0 is 10; negative buries only what
-	// is Permanent or cannot be read, so that the order is strict.
+	// process died of counts; one that had not started, or that an orderly stop cut off, does
+	// not. An entry that was prefetched or stands behind others may kill its process two times
+	// more. 0 is 10; negative buries only what is Permanent or cannot be read, so that the order
+	// is strict.
 	MaxAttempts int
 	// GiveUpAfter is how long an entry is kept whose handler returns errors, counted from the
 	// first of them: a receiver may be away for long. MaxAttempts then counts the processes
@@ -64,6 +69,14 @@ type RelayConfig struct {
 	PollEvery time.Duration
 	// StopTimeout is how long handlers may go on after Run's ctx has ended. 0 is 10 s.
 	StopTimeout time.Duration
+	// HandlerTimeout is when a handler's ctx ends, counted from the call. An error that the
+	// handler then returns is a failed attempt. A handler that ignores its ctx keeps its worker
+	// and its lease. 0 is never.
+	HandlerTimeout time.Duration
+	// StuckAfter is how long a handler may run, by Config.Clock, before Stuck, Stats and the log
+	// report it, at most a quarter of LeaseFor later. The handler is not interrupted. 0 is
+	// 5 minutes; negative is never.
+	StuckAfter time.Duration
 	// Backoff is how long a failed entry is kept back after attempt number 1, 2, ... Nil
 	// is a random time up to 200 ms, doubling up to 5 minutes (full jitter), or to 1 minute
 	// if MaxAttempts alone decides.
@@ -97,6 +110,7 @@ type Relay struct {
 	log      *slog.Logger // of what may happen at each attempt
 	runner   *runner.Runner[*Lease]
 	finisher finisher
+	places   struct{ all, firstAttempts queuePlace }
 	counted  atomic.Int64  // delivered entries
 	longest  time.Duration // between two looks where the bell can be heard
 }
@@ -119,6 +133,9 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 	if err != nil {
 		return nil, err
 	}
+	if cfg.Definitions, err = s.validDefinitions("RelayConfig.Definitions", cfg.Definitions); err != nil {
+		return nil, err
+	}
 	r := &Relay{
 		store: s, handlers: h, cfg: cfg, longest: longest,
 		patience: runner.NewPatience(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), log: texts.Seldom(s.cfg.Logger),
@@ -126,7 +143,7 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 	r.finisher.init(s)
 	r.runner = runner.New[*Lease](relaySource{r}, runner.Config{
 		Workers: cfg.Workers, Batch: cfg.Batch, PollEvery: cfg.PollEvery, LeaseFor: cfg.LeaseFor, StopTimeout: cfg.StopTimeout,
-		Lost: ErrLeaseLost, Logger: s.cfg.Logger, Rest: r.rest,
+		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.suspects, Lost: ErrLeaseLost, Logger: s.cfg.Logger, Rest: r.rest,
 	})
 	return r, nil
 }
@@ -137,13 +154,13 @@ func (c RelayConfig) withDefaults() (RelayConfig, error) {
 		negative bool
 	}{
 		{"Workers", c.Workers < 0}, {"Batch", c.Batch < 0}, {"LeaseFor", c.LeaseFor < 0},
-		{"PollEvery", c.PollEvery < 0}, {"StopTimeout", c.StopTimeout < 0},
+		{"PollEvery", c.PollEvery < 0}, {"StopTimeout", c.StopTimeout < 0}, {"HandlerTimeout", c.HandlerTimeout < 0},
 	} {
 		if f.negative {
 			return c, invalid("RelayConfig."+f.name, "is negative")
 		}
 	}
-	c.Workers, c.Batch = cmp.Or(c.Workers, 4), cmp.Or(c.Batch, defaultClaim)
+	c.Workers, c.StuckAfter = cmp.Or(c.Workers, 4), cmp.Or(c.StuckAfter, runner.DefaultStuckAfter)
 	c.LeaseFor, c.PollEvery = cmp.Or(c.LeaseFor, defaultLeaseFor), cmp.Or(c.PollEvery, time.Second)
 	c.StopTimeout = cmp.Or(c.StopTimeout, 10*time.Second)
 	switch {
@@ -154,9 +171,6 @@ func (c RelayConfig) withDefaults() (RelayConfig, error) {
 	case c.Workers > mostLeases || c.Batch > mostLeases:
 		return c, invalid("RelayConfig.Workers and Batch", fmt.Sprintf("are above %d", mostLeases))
 	}
-	if c.Observe == nil {
-		c.Observe = func(RelayEvent) {}
-	}
 	return c, nil
 }
 
@@ -166,9 +180,12 @@ const (
 	mostLeases  = 10_000 // held by one process
 )
 
-// Run delivers until ctx ends, and returns nil then: what was claimed and not begun is
-// released, handlers get StopTimeout, and those that go on longer have their ctx
-// cancelled and are waited for. It goes on through errors of the server. It warns in
+// Run delivers until ctx ends, and returns nil then. From then on no handler starts, and the
+// entries that have not started are released. Running handlers get StopTimeout; those that go
+// on longer have their ctx cancelled and are waited for. Unless one ignores its ctx, Run returns
+// within StopTimeout plus 2 s, even if the server is unavailable.
+//
+// Run goes on through errors of the server. It warns in
 // the log if Setup was forgotten, or was called by a process with another Config where all
 // must agree. At most one Run or Drain at a time.
 // Returns ErrInvalid if the relay runs already, ctx has an open transaction, or Config.Clock
@@ -186,7 +203,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	leave := r.store.relays.add(r)
 	defer leave()
 	defer context.AfterFunc(ctx, leave)() // one that stops is not woken any more
-	defer r.store.bell.Listen(r.hear)()
+	defer r.store.bell.Listen(ctx, runner.StopLimit(r.cfg.StopTimeout), r.hear)()
 	return running(r.runner.Run(ctx))
 }
 
@@ -232,66 +249,11 @@ func running(err error) error {
 func (r *Relay) warnWithoutSetup(ctx context.Context) {
 	bounded, cancel := r.store.bounded(outside(ctx))
 	defer cancel()
-	if missing := indexes.MissingNames(bounded, r.store.executions.Collection, executionIndexes); len(missing) > 0 {
+	if missing := indexes.MissingNames(bounded, r.store.executions.Collection, r.store.indexes()); len(missing) > 0 {
 		r.store.cfg.Logger.Warn("mongostore: indexes are missing, and what needs them scans the collection: call Store.Setup",
 			"collection", r.store.executions.Name(), "missing", missing)
 	}
 }
-
-// relaySource is the Relay as the runner sees it.
-type relaySource struct{ *Relay }
-
-func (r relaySource) Claim(ctx context.Context, limit int) ([]*Lease, error) {
-	leases, err := r.store.Claim(ctx, ClaimOptions{Limit: limit, LeaseFor: r.cfg.LeaseFor})
-	for _, l := range leases {
-		r.claimed(l)
-	}
-	return leases, err
-}
-
-func (r relaySource) ClaimOne(ctx context.Context, id string) (*Lease, bool, error) {
-	until, err := r.store.leaseEnd("RelayConfig.LeaseFor", r.cfg.LeaseFor)
-	if err != nil {
-		return nil, false, err
-	}
-	l, err := r.store.claimOne(outside(ctx), id, until)
-	if err != nil || l == nil {
-		return nil, false, wrapErr("claim", id, err)
-	}
-	r.claimed(l)
-	return l, true, nil
-}
-
-func (r relaySource) Extend(ctx context.Context, held []*Lease) (lost []*Lease, err error) {
-	until, err := r.store.leaseEnd("RelayConfig.LeaseFor", r.cfg.LeaseFor)
-	if err != nil {
-		return nil, err
-	}
-	lost, err = r.store.extend(ctx, held, until)
-	return lost, wrapErr("extend leases", "", err)
-}
-
-func (r relaySource) Work(ctx context.Context, l *Lease, done func()) {
-	r.work(ctx, &turn{store: r.store, lease: l, began: r.store.now()}, done)
-}
-
-func (r relaySource) Release(ctx context.Context, leases []*Lease) {
-	lost, err := r.store.releaseAll(ctx, leases)
-	r.store.bell.Ring(r.store.now()) // who stops leaves them to others
-	if err != nil {
-		lost = leases
-	}
-	for _, l := range lost {
-		r.gaveUp(l, cmp.Or(err, error(&LeaseLostError{IDs: []string{l.ExecutionID}})))
-	}
-}
-
-// Suspect is for what two holders in a row have died with, or one if this is its last attempt.
-func (r relaySource) Suspect(l *Lease) bool {
-	return l.deaths > 1 || l.deaths == 1 && r.patience.Exhausted(l.Attempt, 2)
-}
-
-func (r relaySource) ID(l *Lease) string { return l.ExecutionID }
 
 // relaySet are the relays that run in this process on one store.
 type relaySet struct {

@@ -44,7 +44,7 @@ func (s *Store) Setup(ctx context.Context) error {
 			return setupErr(coll, err)
 		}
 	}
-	if err := indexes.Create(ctx, s.bounded, s.executions.Collection, executionIndexes); err != nil {
+	if err := indexes.Create(ctx, s.bounded, s.executions.Collection, s.indexes()); err != nil {
 		return setupErr(s.executions.Collection, err)
 	}
 	s.leaveSettings(ctx)

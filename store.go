@@ -24,6 +24,7 @@ import (
 	"github.com/execstore/mongostore/internal/numbers"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/rawdocs"
+	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/sessions"
 	"github.com/execstore/mongostore/internal/texts"
 )
@@ -46,7 +47,8 @@ type Store struct {
 	relays    relaySet           // that run on this store
 	bell      *bell.Bell         // wakes those of other processes
 	pending   [3]sweep           // by document.Kind
-	aside     atomic.Int32       // claims that begin anywhere in the line, because others were met
+	claims    queuePlace         // of Claim for all definitions
+	suspects  runner.Suspects    // of the relays
 	seldom    *slog.Logger       // of what may happen at each commit
 
 	writeLatency atomic.Int64              // of a claim's latest write, in nanoseconds
@@ -154,7 +156,13 @@ func (s *Store) find(ctx context.Context, q document.Query) ([]bson.Raw, error) 
 	if q.Limit > 0 {
 		opts.SetLimit(int64(q.Limit))
 	}
-	cursor, err := s.executions.Find(ctx, q.Filter, opts)
+	if q.Skip > 0 {
+		opts.SetSkip(int64(q.Skip))
+	}
+	cursor, err := s.executions.Find(ctx, q.Filter, opts, options.Find().SetHint(q.Hint))
+	if q.Hint != nil && mongoerr.HasCode(err, mongoerr.BadValue) { // everything works without Setup
+		cursor, err = s.executions.Find(ctx, q.Filter, opts)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -37,26 +37,26 @@ func firstFatal(errs ...error) error {
 }
 
 // takeSome claims as many candidates as fit one command, and gives those that it got in their order.
-func (s *Store) takeSome(ctx context.Context, candidates []candidate, until float64) (leases []*Lease, err error) {
+func (s *Store) takeSome(ctx context.Context, candidates []candidate, terms document.Terms) (leases []*Lease, err error) {
 	if len(candidates) == 0 {
 		return nil, nil
 	}
 	var read, rest []*Lease
 	place := make(map[string]int, len(candidates))
-	size := func(c candidate) int { return idSize(c.ExecutionID) + quickEntries*document.SeqSize }
+	size := func(c candidate) int { return idSize(c.ExecutionID) + document.QuickEntries*document.SeqSize }
 	for i, c := range batch.Split(candidates, size)[0] {
 		place[c.ExecutionID] = i
-		if c.read && !document.HeldLong(s.now(), until) {
+		if c.read && !document.HeldLong(s.now(), terms.Until) {
 			read = append(read, c.Lease)
 		} else {
 			rest = append(rest, c.Lease)
 		}
 	}
 	if len(read) > 0 {
-		leases, err = s.takeRead(ctx, read, until)
+		leases, err = s.takeRead(ctx, read, terms)
 	}
 	if (err == nil || isUnclaimed(err)) && len(rest) > 0 {
-		more, failed := s.take(ctx, rest, until)
+		more, failed := s.take(ctx, rest, terms)
 		leases, err = append(leases, more...), firstFatal(err, failed)
 	}
 	slices.SortFunc(leases, func(a, b *Lease) int { return place[a.ExecutionID] - place[b.ExecutionID] })
@@ -76,37 +76,37 @@ func executionIDs(leases []*Lease) []string {
 
 // takeRead claims executions whose pending entries were all read. Where none has changed since, the
 // leases carry what was read.
-func (s *Store) takeRead(ctx context.Context, read []*Lease, until float64) ([]*Lease, error) {
+func (s *Store) takeRead(ctx context.Context, read []*Lease, terms document.Terms) ([]*Lease, error) {
 	var entries document.EntrySet
 	for _, l := range read {
 		entries.Add(l.ExecutionID, keysOf(l.entries()))
 	}
 	token := rand.Text()
-	filter, update := s.rules.TakeRead(&entries, s.now(), until, token)
+	filter, update := s.rules.TakeRead(&entries, s.now(), terms, token)
 	taken, err := s.updateUnlessLocked(ctx, filter, update)
 	if err != nil {
-		return s.readBack(ctx, read, token, until, err)
+		return s.readBack(ctx, read, token, terms, err)
 	}
 	if taken < len(read) {
-		s.aside.Store(claimsAside)
-		return s.readBack(ctx, read, token, until, nil)
+		return s.readBack(ctx, read, token, terms, nil)
 	}
 	for _, l := range read {
-		l.Token, l.Until, l.Attempt = token, document.Time(until), 1
+		l.Token, l.Until, l.Attempt = token, document.Time(terms.Until), 1
+		l.queued = terms.Queued
 		l.sign()
 	}
 	return read, nil
 }
 
 // take claims those of the candidates that are still free, whatever is pending in them.
-func (s *Store) take(ctx context.Context, candidates []*Lease, until float64) ([]*Lease, error) {
+func (s *Store) take(ctx context.Context, candidates []*Lease, terms document.Terms) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
-	filter := append(document.AnyID(executionIDs(candidates)), document.Free(now)...)
-	taken, err := s.updateUnlessLocked(ctx, filter, s.rules.Take(now, until, token, document.FullLease))
+	filter := append(document.AnyID(executionIDs(candidates)), terms.Free(now)...)
+	taken, err := s.updateUnlessLocked(ctx, filter, s.rules.Take(now, terms, token, document.FullLease))
 	if err == nil && taken == 0 {
 		return nil, nil
 	}
-	return s.readBack(ctx, candidates, token, until, err)
+	return s.readBack(ctx, candidates, token, terms, err)
 }
 
 // updateUnlessLocked updates executions that a filter names by their IDs.
@@ -123,7 +123,7 @@ func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update an
 
 // readBack reads what a claim that ended with cause, or with none, has taken: only the documents show
 // who holds them. It tries the other candidates again if one of them may have failed the batch.
-func (s *Store) readBack(ctx context.Context, candidates []*Lease, token string, until float64, cause error) ([]*Lease, error) {
+func (s *Store) readBack(ctx context.Context, candidates []*Lease, token string, terms document.Terms, cause error) ([]*Lease, error) {
 	timeout := s.lockTimeout()
 	switch {
 	case cause != nil && !isOpen(cause) && !isFull(cause):
@@ -149,9 +149,9 @@ func (s *Store) readBack(ctx context.Context, candidates []*Lease, token string,
 	switch {
 	case len(rest) == 0:
 	case mongo.IsTimeout(cause) && s.lockTimeout() >= 2*timeout: // the server is slow for all writes
-		more, err = s.take(ctx, rest, until)
+		more, err = s.take(ctx, rest, terms)
 	case mongo.IsTimeout(cause) || isFull(cause):
-		more, err = s.takeEach(ctx, rest, until)
+		more, err = s.takeEach(ctx, rest, terms)
 	default:
 		err = unclaimedError{cause}
 	}
@@ -202,20 +202,20 @@ func isFull(err error) bool {
 
 // takeEach claims one by one, concurrently, what a batch did not: one of its documents has no space for a
 // lease, or is locked by a user's transaction.
-func (s *Store) takeEach(ctx context.Context, candidates []*Lease, until float64) ([]*Lease, error) {
+func (s *Store) takeEach(ctx context.Context, candidates []*Lease, terms document.Terms) ([]*Lease, error) {
 	leases, errs := make([]*Lease, len(candidates)), make([]error, len(candidates))
-	runner.SideBySide(len(candidates), func(i int) { leases[i], errs[i] = s.claimOne(ctx, candidates[i].ExecutionID, until) })
+	runner.SideBySide(len(candidates), func(i int) { leases[i], errs[i] = s.claimOne(ctx, candidates[i].ExecutionID, terms) })
 	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), firstFatal(errs...)
 }
 
 // claimOne claims one execution if it is due and free; nil: it is not. A full document gets a smaller
 // lease. One without space for the smallest is postponed.
-func (s *Store) claimOne(ctx context.Context, id string, until float64) (*Lease, error) {
+func (s *Store) claimOne(ctx context.Context, id string, terms document.Terms) (*Lease, error) {
 	const shortToken, postponement = 8, 60 // characters; seconds
-	l, err := s.takeOne(ctx, id, rand.Text(), until, document.FullLease)
+	l, err := s.takeOne(ctx, id, rand.Text(), terms, document.FullLease)
 	for size := document.CompactLease; isFull(err) && size <= document.MinimalLease; size++ {
 		s.seldom.Warn("mongostore: the document has no space for an ordinary lease, trying a smaller one", "execution", id)
-		l, err = s.takeOne(ctx, id, rand.Text()[:shortToken], until, size)
+		l, err = s.takeOne(ctx, id, rand.Text()[:shortToken], terms, size)
 	}
 	if isFull(err) {
 		s.reportDamage(&DamagedError{ExecutionID: id, Field: "lease", Reason: "does not fit a document of 16 MiB; acknowledge an entry or commit a smaller snapshot", cause: err})
@@ -225,12 +225,12 @@ func (s *Store) claimOne(ctx context.Context, id string, until float64) (*Lease,
 }
 
 // takeOne claims one execution in one round trip.
-func (s *Store) takeOne(ctx context.Context, id, token string, until float64, size document.LeaseSize) (*Lease, error) {
+func (s *Store) takeOne(ctx context.Context, id, token string, terms document.Terms, size document.LeaseSize) (*Lease, error) {
 	now := s.now()
 	var doc bson.Raw
 	err := s.withLockTimeout(ctx, func(ctx context.Context) (err error) {
-		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), document.Free(now)...), s.rules.Take(now, until, token, size),
-			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.WorkFields)).Raw()
+		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), terms.Free(now)...), s.rules.Take(now, terms, token, size),
+			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields)).Raw()
 		return err
 	})
 	switch {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/gotypes"
+	"github.com/execstore/mongostore/internal/runner"
 )
 
 // A workflow with events between its steps has a handler that commits to the very execution which it
@@ -20,17 +21,19 @@ import (
 // turn is the work of a relay on what one lease carries. It travels in the ctx of the handlers.
 type turn struct {
 	store  *Store
+	job    *runner.Job
 	lease  *Lease
 	rounds int     // how often the relay has gone on under the lease
 	began  float64 // when it got its worker
 
-	mu       sync.Mutex
-	left     *cachedExecution // as the last commit has left it; nil: not known
-	next     []OutboxEntry    // all that it owes since then, if no timer is armed; nil: not known
-	version  int64            // of the last commit; 0: there was none
-	woke     int              // how many commits have woken the relay
-	armed    bool             // a commit has armed a timer
-	resolved []document.Key   // entries that the handlers have buried, and timers that they have acked
+	mu         sync.Mutex
+	left       *cachedExecution // as the last commit has left it; nil: not known
+	next       []OutboxEntry    // all that it owes since then, if no timer is armed; nil: not known
+	version    int64            // of the last commit; 0: there was none
+	definition string           // since the last commit
+	woke       int              // how many commits have woken the relay
+	armed      bool             // a commit has armed a timer
+	resolved   []document.Key   // entries that the handlers have buried, and timers that they have acked
 }
 
 const (
@@ -114,7 +117,7 @@ func (t *turn) landed(h *Header, a *attempt, woke bool, took time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.left, t.next = nil, nil
-	t.version = h.Version
+	t.version, t.definition = h.Version, h.DefinitionID
 	if h.known.kept != nil && took <= slowCommit {
 		t.left = &cachedExecution{header: *h, at: time.Now(), clock: t.store.cfg.Clock.Now()}
 	}
@@ -170,7 +173,7 @@ func (t *turn) follow(woken int) (next *Lease, left *cachedExecution) {
 		return nil, t.left
 	}
 	l := *t.lease
-	l.Outbox, l.Attempt, l.version = t.next, 1, t.version
+	l.Outbox, l.Attempt, l.version, l.DefinitionID = t.next, 1, t.version, t.definition
 	l.sign()
 	return &l, t.left
 }

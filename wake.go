@@ -29,13 +29,24 @@ func (s *Store) wakeFor(a *attempt, inTransaction bool) (atOnce bool) {
 	if inTransaction {
 		due = max(due, s.now()+landsSoon)
 	}
-	return owes && s.wakeRelays(a.ID, due)
+	return owes && s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due)
 }
 
 // wakeRelays lets a relay look at an execution when it is due: one of this process, and those of
-// others where none runs here or all its workers are busy.
-func (s *Store) wakeRelays(id string, due float64) (atOnce bool) {
-	if r := s.relays.oneFor(id); r != nil {
+// others where none runs here or all its workers are busy. A nil definition is not known: then the
+// relays that serve only some are all woken.
+func (s *Store) wakeRelays(id string, definition *string, due float64) (atOnce bool) {
+	var able []*Relay
+	for _, r := range s.relays.all() {
+		switch {
+		case len(r.cfg.Definitions) == 0, definition != nil && r.serves(*definition):
+			able = append(able, r)
+		case definition == nil:
+			r.wakeAt(id, due)
+		}
+	}
+	if len(able) > 0 {
+		r := oneFor(id, able)
 		if atOnce = r.wakeAt(id, due); r.runner.Holds(id) || !r.runner.Busy() {
 			return atOnce
 		}
@@ -46,12 +57,8 @@ func (s *Store) wakeRelays(id string, due float64) (atOnce bool) {
 	return atOnce
 }
 
-// oneFor is the relay that holds an execution, else any; nil: none runs.
-func (rs *relaySet) oneFor(id string) *Relay {
-	relays := rs.all()
-	if len(relays) == 0 {
-		return nil
-	}
+// oneFor is the relay that holds an execution, else any.
+func oneFor(id string, relays []*Relay) *Relay {
 	if i := slices.IndexFunc(relays, func(r *Relay) bool { return r.runner.Holds(id) }); i >= 0 {
 		return relays[i]
 	}
@@ -83,12 +90,12 @@ func (r *Relay) hear(due float64) {
 // which nobody rings.
 func (r *Relay) rest(ctx context.Context, usual time.Duration) time.Duration {
 	now := r.store.now()
-	first, err := r.store.nextDue(ctx, math.Inf(-1))
+	first, err := r.nextDue(ctx, math.Inf(-1))
 	if err == nil && first > now && r.store.bell.Hears() {
 		usual = r.longest
 	}
 	if err == nil && first <= now {
-		first, err = r.store.nextDue(ctx, now)
+		first, err = r.nextDue(ctx, now)
 	}
 	if err != nil {
 		return usual
@@ -96,9 +103,9 @@ func (r *Relay) rest(ctx context.Context, usual time.Duration) time.Duration {
 	return min(usual, max(duration(first-now), leastRest))
 }
 
-// nextDue is when an execution is due first after a time; infinite: none is.
-func (s *Store) nextDue(ctx context.Context, after float64) (float64, error) {
-	docs, err := s.find(ctx, document.NextDue(after))
+// nextDue is when an execution of the relay is due first after a time; infinite: none is.
+func (r *Relay) nextDue(ctx context.Context, after float64) (float64, error) {
+	docs, err := r.store.find(ctx, document.NextDue(after, r.cfg.Definitions))
 	if err != nil || len(docs) == 0 {
 		return math.Inf(1), err
 	}

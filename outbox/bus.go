@@ -58,7 +58,8 @@ type Bus struct {
 
 	sooner   chan struct{} // holds one when the bus is to look before it would
 	finisher runner.Combiner[finishing]
-	counted  atomic.Int64 // completed deliveries
+	suspects runner.Suspects // of all handlers, because a crash ends them all
+	counted  atomic.Int64    // completed deliveries
 }
 
 // NewBus makes a Bus on a store, without network work.
@@ -80,9 +81,6 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 	case cfg.LeaseFor < minLeaseFor || cfg.LeaseFor > maxLeaseFor:
 		return nil, invalid("BusConfig.LeaseFor", "is not between 100 ms and a year")
 	}
-	if cfg.Observe == nil {
-		cfg.Observe = func(mongostore.RelayEvent) {}
-	}
 	b := &Bus{
 		store: store, cfg: cfg, log: texts.Seldom(store.cfg.Logger),
 		subs: map[string]*subscription{}, types: map[string][]string{}, sooner: make(chan struct{}, 1),
@@ -91,9 +89,12 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 	return b, nil
 }
 
-// Run works until ctx ends, and then returns nil. First it releases what it has claimed and
-// not begun, and gives handlers StopTimeout. It cancels the ctx of those that go on longer, and
-// waits for them. It goes on through errors of the server. It does not call Setup, but warns in
+// Run works until ctx ends, and then returns nil. From then on no handler starts, and the
+// deliveries that have not started are released. Running handlers get StopTimeout; Run cancels
+// the ctx of those that go on longer, and waits for them. Unless one ignores its ctx, Run returns
+// within StopTimeout plus 2 s, even if the server is unavailable.
+//
+// Run goes on through errors of the server. It does not call Setup, but warns in
 // the log if that was forgotten. At most one Run or Drain works at a time.
 // Returns ErrInvalid if the bus runs already, or ctx has an open transaction;
 // ErrNoTransactions on a standalone server.
@@ -112,7 +113,7 @@ func (b *Bus) Run(ctx context.Context) error {
 		defer b.store.running.Delete(sub)
 		all.Go(func() { _ = sub.runner.Run(ctx) }) // the bus runs once, so this does
 	}
-	defer b.store.bell.Listen(b.hear)()
+	defer b.store.bell.Listen(ctx, runner.StopLimit(b.cfg.StopTimeout), b.hear)()
 	all.Go(func() { b.poll(ctx, handlersOf(subs)) })
 	all.Go(func() { b.purgeOnSchedule(ctx, handlersOf(subs)) })
 	<-ctx.Done() // also where there is nothing to do

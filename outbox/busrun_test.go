@@ -156,7 +156,6 @@ var busRunTests = tests{
 		ended := make(chan error, 1)
 		go func() { ended <- bus.Run(ctx) }()
 		within(t, h.begun)
-		eventually(t, func() bool { return len(seen.what("claimed")) == 8 }, "the others are claimed, and wait for a worker")
 		cancel()
 		eventually(t, func() bool { return b.stats(t).Pending == 7 }, "what was not begun is given back")
 		require.Empty(t, ended, "Run waits for what was begun")
@@ -206,21 +205,15 @@ var busRunTests = tests{
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{Concurrency: 1})
 		running(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
-		b.publish(t, bus, outbox.PublishOptions{ID: "queued"}, placed{})
 		within(t, h.begun)
-		eventually(t, func() bool { return b.stats(t).Processing == 2 }, "the other waits for a worker")
 		for range mongotest.Scale(2, 1) {
 			until := b.clock.Advance(20 * time.Second)
-			for _, id := range []string{"h:e", "h:queued"} {
-				eventually(t, func() bool { return b.doc(t, id).Lookup("due_at").Time().After(until.Add(20 * time.Second)) }, "it is renewed")
-			}
+			eventually(t, func() bool { return b.doc(t, "h:e").Lookup("due_at").Time().After(until.Add(20 * time.Second)) }, "it is renewed")
 		}
 		b.clock.Advance(20 * time.Second)
 		require.Empty(t, b.claim(t, 10), "after the end of the first lease nobody else gets it")
 		h.goOn <- nil
-		h.goOn <- nil
-		within(t, h.begun)
-		eventually(t, func() bool { return b.stats(t).Completed == 2 }, "both are completed")
+		eventually(t, func() bool { return b.stats(t).Completed == 1 }, "it is completed")
 		require.EqualValues(t, 1, b.doc(t, "h:e").Lookup("attempts").AsInt64())
 	},
 

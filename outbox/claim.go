@@ -57,20 +57,26 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, erro
 	if err := opts.valid(); err != nil {
 		return nil, err
 	}
-	ctx, err := s.alone(ctx)
-	if err != nil {
-		return nil, err
+	ds, _, err := s.claim(ctx, opts, false)
+	return ds, err
+}
+
+// claim is Claim for valid options. With firstAttempts it leaves out retries. more reports that another
+// claim would probably find due deliveries too.
+func (s *Store) claim(ctx context.Context, opts ClaimOptions, firstAttempts bool) (_ []*Delivery, more bool, err error) {
+	if ctx, err = s.alone(ctx); err != nil {
+		return nil, false, err
 	}
 	s.repairIfDue(ctx)
 	opts.Limit, opts.LeaseFor = cmp.Or(opts.Limit, defaultClaim), cmp.Or(opts.LeaseFor, leaseFor)
-	c := &claim{Store: s, opts: opts, taken: map[string]bool{}, locks: &s.front.of(opts.Handlers).locks}
+	c := &claim{Store: s, opts: opts, firstAttempts: firstAttempts, taken: map[string]bool{}, locks: &s.front.of(opts.Handlers).locks}
 	c.locks.expire()
 	err = c.run(ctx)
 	if err != nil && len(c.out) > 0 { // a caller that gets an error would let these wait for the end of their leases
 		c.cfg.Logger.Warn("outbox: a claim ended early", "claimed", len(c.out), "error", err)
 		err = nil
 	}
-	return c.out, wrapErr("claim", err)
+	return c.out, len(c.out) == opts.Limit || len(c.out) > 0 && c.contended.Load(), wrapErr("claim", err)
 }
 
 func (o ClaimOptions) valid() error {
@@ -95,6 +101,8 @@ type claim struct {
 	opts  ClaimOptions
 	out   []*Delivery
 	taken map[string]bool // lanes of which this call has leased one, or tried to
+
+	firstAttempts bool // it leaves out retries
 
 	locks   *locks
 	surplus []string // expired leases of the current page that exceed the limit

@@ -84,6 +84,7 @@ func (c *claim) due(ctx context.Context, m *mark, from, now time.Time, skip, wan
 		read(time.Time{})
 	}
 	switch {
+	case c.firstAttempts: // it has not seen the retries before these
 	case err != nil || len(due) <= want: // nothing is left behind these
 		m.saw(time.Time{})
 	case skip == 0:
@@ -100,7 +101,11 @@ func (c *claim) readDue(ctx context.Context, when bson.D, skip, limit int) (due 
 		skip, drop = 0, skip
 	}
 	for _, handlers := range groups {
-		docs, err := c.find(ctx, c.deliveries, kv("handler", in(handlers), "due_at", when),
+		filter := kv("handler", in(handlers), "due_at", when)
+		if c.firstAttempts {
+			filter = append(filter, kv("attempts", 0)...)
+		}
+		docs, err := c.find(ctx, c.deliveries, filter,
 			options.Find().SetSort(kv("due_at", 1, "_id", 1)).SetSkip(int64(skip)).SetLimit(int64(drop+limit)))
 		if err != nil {
 			return nil, err

@@ -3,6 +3,7 @@ package outbox
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // How the bus runs a handler. A subscription is the source from which internal/runner takes
@@ -20,14 +22,18 @@ const (
 	finishBatch  = 100                     // deliveries in one command
 	transactRoom = 2500 * time.Millisecond // that a lease must last beyond the timeout of a transactional run
 
-	breakOffTimeout = 4 * time.Second // for the release of a cancelled run: enough for a slow write, but a stop waits for it
+	breakOffTimeout = 4 * time.Second // for the release of a cancelled run
 )
 
-var errExhausted = errors.New("attempts exhausted")
+var (
+	errExhausted  = errors.New("attempts exhausted")
+	errNotStarted = errors.New("the bus stops, or the lease is lost")
+)
 
 // Claim is for the runner.
-func (sub *subscription) Claim(ctx context.Context, limit int) ([]*Delivery, error) {
-	ds, err := sub.bus.store.Claim(ctx, ClaimOptions{Handlers: []string{sub.id}, Limit: limit, LeaseFor: sub.bus.cfg.LeaseFor})
+func (sub *subscription) Claim(ctx context.Context, demand runner.Demand) (ds []*Delivery, more bool, err error) {
+	opts := ClaimOptions{Handlers: []string{sub.id}, Limit: demand.Limit, LeaseFor: sub.bus.cfg.LeaseFor}
+	ds, more, err = sub.bus.store.claim(ctx, opts, demand.FirstAttempts)
 	sub.claims.Add(int64(len(ds)))
 	for _, d := range ds {
 		if d.inherited {
@@ -35,12 +41,12 @@ func (sub *subscription) Claim(ctx context.Context, limit int) ([]*Delivery, err
 		}
 		sub.bus.observe("claimed", d, 0, nil)
 	}
-	return ds, err
+	return ds, more, err
 }
 
 // ClaimOne is for a runner that is woken for one delivery. The bus never does that.
-func (sub *subscription) ClaimOne(context.Context, string) (*Delivery, bool, error) {
-	return nil, false, nil
+func (sub *subscription) ClaimOne(context.Context, string, runner.Demand) ([]*Delivery, error) {
+	return nil, nil
 }
 
 // Extend is for the runner. It leaves out the deliveries that are in their transaction: to
@@ -82,43 +88,51 @@ func (sub *subscription) Release(ctx context.Context, ds []*Delivery) {
 	}
 }
 
-// Suspect is for the runner. Only a run that has begun counts against a delivery, so none is set apart.
-func (sub *subscription) Suspect(*Delivery) bool { return false }
+// Describe is for the runner.
+func (sub *subscription) Describe(d *Delivery) runner.Item {
+	payload, _ := d.Message.Payload.(json.RawMessage)
+	item := runner.Item{
+		ID: d.ID, Retry: d.Attempt > 1, Crashes: d.deaths, LastAttempt: sub.patience.Exhausted(d.runs+1, d.deaths+1), Bytes: len(payload),
+	}
+	if item.Retry && d.runs == 0 {
+		item.Crashes = 1 // a crash in the first run is not stored
+	}
+	return item
+}
 
-// ID is for the runner.
-func (sub *subscription) ID(d *Delivery) string { return d.ID }
+// Notify is for the runner.
+func (sub *subscription) Notify() { sub.bus.store.bell.Ring(seconds(sub.bus.store.now())) }
 
-// Work runs the handler, and then completes the delivery, keeps it back for a while, or
-// buries it. done tells the runner that the lease is handed over.
-func (sub *subscription) Work(ctx context.Context, d *Delivery, done func()) {
+// Work runs the handler, and then completes the delivery, keeps it back for a while, or buries it.
+func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 	if sub.patience.Exhausted(d.runs, d.deaths) {
 		d.Attempt-- // it is not tried this time
-		sub.end(d, dead, errExhausted, 0, done)
+		sub.end(job, d, dead, errExhausted, 0)
 		return
 	}
-	if err := sub.begin(ctx, d); err != nil {
+	if err := sub.begin(job.Context(), d); err != nil {
 		sub.bus.gaveUp(d, err)
-		done()
+		job.Done()
 		return
 	}
 	start := time.Now()
-	theirs, err := sub.run(ctx, d)
+	theirs, err := sub.run(job, d)
 	took := time.Since(start)
 	switch {
 	case err == nil && sub.opts.Transactional: // the transaction has completed it
 		sub.bus.delivered(d, took)
-		done()
+		job.Done()
 	case err == nil:
-		sub.end(d, completed, nil, took, done)
+		sub.end(job, d, completed, nil, took)
 	case !theirs && (errors.Is(err, mongostore.ErrLeaseLost) || errors.Is(err, mongostore.ErrUnknownOutcome)):
 		sub.bus.gaveUp(d, err)
-		done()
-	case context.Cause(ctx) != nil:
-		sub.breakOff(ctx, d, done)
+		job.Done()
+	case job.Context().Err() != nil, errors.Is(err, errNotStarted):
+		sub.breakOff(job, d)
 	case runner.IsPermanent(err):
-		sub.end(d, dead, err, took, done)
+		sub.end(job, d, dead, err, took)
 	default:
-		sub.fail(d, err, took, done)
+		sub.fail(job, d, err, took)
 	}
 }
 
@@ -130,7 +144,9 @@ func (sub *subscription) begin(ctx context.Context, d *Delivery) error {
 	if d.Attempt <= 1 || sub.opts.MaxAttempts < 0 {
 		return nil
 	}
-	matched, err := sub.bus.store.write(context.WithoutCancel(ctx), mongo.NewUpdateOneModel().
+	ctx, release := wait.Detach(ctx)
+	defer release()
+	matched, err := sub.bus.store.write(ctx, mongo.NewUpdateOneModel().
 		SetFilter(heldBy([]string{d.ID}, d.Token)).SetUpdate(kv("$set", kv("runs", int64(d.runs), "deaths", int64(d.deaths)))))
 	if err == nil && matched == 0 {
 		err = leaseLost(d.ID)
@@ -141,8 +157,11 @@ func (sub *subscription) begin(ctx context.Context, d *Delivery) error {
 // run calls the handler, and a transactional one together with the completion. theirs is
 // whether the error is the handler's own. Such an error may speak of other leases and writes,
 // and says nothing of this delivery.
-func (sub *subscription) run(ctx context.Context, d *Delivery) (theirs bool, err error) {
+func (sub *subscription) run(job *runner.Job, d *Delivery) (theirs bool, err error) {
+	ctx := job.Context()
+	mark := func(ctx context.Context, since time.Time) error { return sub.bus.store.markLongRunning(ctx, d, since) }
 	if sub.opts.Transactional {
+		mark = nil // its write would conflict with the transaction
 		defer sub.leave(d)
 		if err := sub.enter(ctx, d); err != nil {
 			return false, err
@@ -153,7 +172,11 @@ func (sub *subscription) run(ctx context.Context, d *Delivery) (theirs bool, err
 		ctx, cancel = context.WithTimeout(ctx, sub.opts.Timeout)
 		defer cancel()
 	}
+	defer job.Attempt(d.ID, mark)()
 	handler := func(ctx context.Context) error {
+		if !job.MayStart() {
+			return errNotStarted
+		}
 		return runner.Handle(sub.bus.log, d.ID, func() error { return sub.handle(ctx, d) })
 	}
 	if !sub.opts.Transactional {
@@ -196,10 +219,10 @@ func (sub *subscription) leave(d *Delivery) {
 }
 
 // end completes or buries a delivery, in the background and together with others.
-func (sub *subscription) end(d *Delivery, status string, cause error, took time.Duration, done func()) {
+func (sub *subscription) end(job *runner.Job, d *Delivery, status string, cause error, took time.Duration) {
 	f := finish{d: d, status: status, cause: texts.OfError(cause)}
-	sub.bus.finisher.Add(finishing{finish: f, sub: sub, done: func(err error) {
-		defer done()
+	sub.bus.finisher.Add(finishing{finish: f, ctx: job.Cleanup(), sub: sub, done: func(err error) {
+		defer job.Done()
 		switch {
 		case err != nil:
 			sub.bus.gaveUp(d, err)
@@ -213,18 +236,18 @@ func (sub *subscription) end(d *Delivery, status string, cause error, took time.
 }
 
 // fail keeps a delivery back for a while, or buries it when it has failed for too long.
-func (sub *subscription) fail(d *Delivery, cause error, took time.Duration, done func()) {
+func (sub *subscription) fail(job *runner.Job, d *Delivery, cause error, took time.Duration) {
 	now := sub.bus.store.now()
 	if d.failingSince.IsZero() {
 		d.failingSince = now
 	}
 	if sub.patience.GivesUp(d.runs, now.Sub(d.failingSince)) {
-		sub.end(d, dead, cause, took, done)
+		sub.end(job, d, dead, cause, took)
 		return
 	}
-	defer done()
+	defer job.Done()
 	after := sub.patience.Pause(sub.bus.log, d.Attempt, cause)
-	ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
+	ctx, cancel := context.WithTimeout(job.Cleanup(), opTimeout)
 	defer cancel()
 	failing := kv("runs", int64(d.runs), "deaths", int64(0), "failing_since", d.failingSince)
 	if err := sub.bus.store.retry(ctx, d, after, cause, failing...); err != nil {
@@ -238,12 +261,12 @@ func (sub *subscription) fail(d *Delivery, cause error, took time.Duration, done
 
 // breakOff ends a run that was cancelled, because the bus stops, or because the lease cannot be
 // trusted any more. If its token still holds the delivery, that is as if it was never claimed.
-func (sub *subscription) breakOff(ctx context.Context, d *Delivery, done func()) {
-	defer done()
-	if !errors.Is(context.Cause(ctx), runner.ErrStopped) {
+func (sub *subscription) breakOff(job *runner.Job, d *Delivery) {
+	defer job.Done()
+	if job.Lost() {
 		sub.bus.gaveUp(d, mongostore.ErrLeaseLost)
 	}
-	ctx, cancel := patient(ctx, breakOffTimeout)
+	ctx, cancel := context.WithTimeout(job.Cleanup(), breakOffTimeout)
 	defer cancel()
 	asBefore := append(released(), kv("runs", int64(d.runs-1), "deaths", int64(d.deaths-1))...)
 	_, _ = sub.bus.store.writePending(ctx, []*Delivery{d}, asBefore) // not read back: after a failure the lease runs out by itself
@@ -252,6 +275,7 @@ func (sub *subscription) breakOff(ctx context.Context, d *Delivery, done func())
 // finishing is one delivery that the bus ends.
 type finishing struct {
 	finish
+	ctx  context.Context // ends when the bus has to return
 	sub  *subscription
 	done func(err error)
 }
@@ -259,7 +283,7 @@ type finishing struct {
 // sendFinished ends many deliveries in one command, and wakes the handlers for which it has
 // promoted the next ones.
 func (b *Bus) sendFinished(batch []finishing) {
-	ctx, cancel := context.WithTimeout(context.Background(), opTimeout) // for all of it, because a stop waits for it
+	ctx, cancel := context.WithTimeout(batch[len(batch)-1].ctx, opTimeout)
 	defer cancel()
 	err := b.store.finish(ctx, mapped(batch, func(one finishing) finish { return one.finish }))
 	var lost *mongostore.LeaseLostError
@@ -295,6 +319,9 @@ func (b *Bus) gaveUp(d *Delivery, err error) {
 
 // observe calls Observe, and survives a panic of it.
 func (b *Bus) observe(what string, d *Delivery, took time.Duration, err error) {
+	if b.cfg.Observe == nil {
+		return
+	}
 	event := mongostore.RelayEvent{What: what, ID: d.ID, Handler: d.Handler, Key: d.Message.Key, Attempt: d.Attempt, Duration: took, Err: err}
 	runner.Guarded(b.log, "BusConfig.Observe", func() { b.cfg.Observe(event) })
 }

@@ -62,9 +62,11 @@ func unknownOutcome(op string, cause, ended error) error {
 	return err
 }
 
-// patient gives a context that lasts for d, also when ctx is cancelled.
+// patient gives a context that lasts for d, also when ctx is cancelled. The stop of a bus ends it earlier.
 func patient(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(ctx), d)
+	ctx, release := wait.Detach(ctx)
+	ctx, cancel := context.WithTimeout(ctx, d)
+	return ctx, func() { cancel(); release() }
 }
 
 // withGrace returns a context for commands that resolve or undo a write. It lasts for limit, as a
@@ -95,7 +97,9 @@ func lingering(ctx context.Context) (context.Context, context.CancelFunc) {
 // way when ctx ends cannot be taken back. It gets 1 s more, and then 1 s to ask once again.
 func (st *state) commit(ctx context.Context) error {
 	st.committing = true
-	sending, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	detached, release := wait.Detach(ctx)
+	defer release()
+	sending, cancel := context.WithCancel(detached)
 	defer cancel()
 	grace := st.store.commitGrace
 	if st.once {
@@ -105,7 +109,7 @@ func (st *state) commit(ctx context.Context) error {
 	defer stop()
 	for try := 0; ; try++ {
 		last := sending.Err() != nil
-		cutShort, err := st.sendCommit(ctx, sending)
+		cutShort, err := st.sendCommit(detached, sending)
 		switch {
 		case err == nil:
 			return nil
@@ -125,10 +129,10 @@ func (st *state) commit(ctx context.Context) error {
 // sendCommit tries once. A server aborts a transaction if its commit is given up before that
 // has ended, so each try has twice the time of the one before. The end of ctx cuts a try
 // short, but for the last, which has commitTry.
-func (st *state) sendCommit(ctx, sending context.Context) (cutShort bool, err error) {
+func (st *state) sendCommit(detached, sending context.Context) (cutShort bool, err error) {
 	patience := st.patience
 	if patience == commitTry || sending.Err() != nil {
-		patience, sending = commitTry, context.WithoutCancel(ctx)
+		patience, sending = commitTry, detached
 	}
 	try, cancel := context.WithTimeout(sending, patience)
 	defer cancel()

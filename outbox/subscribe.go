@@ -67,6 +67,10 @@ type SubscribeOptions struct {
 	// transactional delivery is renewed before its run, to last as long as that may take, and
 	// not during it, because the two would conflict.
 	Timeout time.Duration
+	// StuckAfter is how long a run may take, by the store's Clock, before Stuck, Stats and the
+	// log report it, at most a quarter of BusConfig.LeaseFor later. Only the log reports a
+	// transactional one. The handler is not interrupted. 0 is 5 minutes; negative is never.
+	StuckAfter time.Duration
 }
 
 const (
@@ -169,7 +173,7 @@ func (b *Bus) subscribe(sub *subscription, typ string) error {
 	}
 	sub.patience = runner.NewPatience(sub.opts.MaxAttempts, sub.opts.GiveUpAfter, sub.opts.Backoff)
 	sub.runner = runner.New[*Delivery](sub, runner.Config{
-		Workers: sub.opts.Concurrency, Batch: max(sub.opts.Concurrency, defaultClaim),
+		Workers: sub.opts.Concurrency, StuckAfter: sub.opts.StuckAfter, Now: b.store.now, Suspects: &b.suspects,
 		PollEvery: time.Hour, // the bus polls for all
 		Rest:      func(_ context.Context, usual time.Duration) time.Duration { return max(usual, b.minIdlePause) },
 		LeaseFor:  b.cfg.LeaseFor, StopTimeout: b.cfg.StopTimeout, Lost: mongostore.ErrLeaseLost, Logger: b.store.cfg.Logger,
@@ -199,7 +203,7 @@ func (o *SubscribeOptions) fill() error {
 	case o.Timeout > maxLeaseFor/2:
 		return invalid("SubscribeOptions.Timeout", "is above half a year")
 	}
-	o.Concurrency = cmp.Or(o.Concurrency, 4)
+	o.Concurrency, o.StuckAfter = cmp.Or(o.Concurrency, 4), cmp.Or(o.StuckAfter, runner.DefaultStuckAfter)
 	if o.Transactional {
 		o.Timeout = cmp.Or(o.Timeout, transactionalTimeout)
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -226,57 +225,6 @@ var transactionalTests = tests{
 		h.goOn <- nil
 		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "it is completed")
 		require.EqualValues(t, 1, runs.Load())
-	},
-
-	"WhatWaitsForAWorkerIsRenewedUntilItsRun": func(t *testing.T, b *bundle) {
-		bus := b.newBus(t, slowPoll)
-		h := newBlocking()
-		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{Transactional: true, Concurrency: 1, Timeout: time.Minute})
-		b.publish(t, bus, outbox.PublishOptions{}, orders(2)...)
-		running(t, bus)
-		first := within(t, h.begun)
-		eventually(t, func() bool { return b.stats(t).Processing == 2 }, "both are claimed")
-		now := b.clock.Advance(20 * time.Second)
-		eventually(t, func() bool {
-			renewed := 0
-			for _, doc := range all(t, b.deliveries) {
-				if doc.Lookup("due_at").Time().Equal(now.Add(30 * time.Second)) {
-					renewed++
-				}
-			}
-			return renewed == 1
-		}, "the one that waits")
-		h.goOn <- nil
-		h.goOn <- nil
-		require.NotEqual(t, first, within(t, h.begun))
-		eventually(t, func() bool { return b.stats(t).Completed == 2 }, "both are completed")
-	},
-
-	"ARenewalThatIsOnItsWayWhenTheRunBeginsDoesNoHarm": func(t *testing.T, b *bundle) {
-		store, proxy := b.behind(t)
-		bus := newBusOn(t, store, slowPoll)
-		h := newBlocking()
-		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{Transactional: true, Concurrency: 1})
-		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{}, orders(2)...)
-		running(t, bus)
-		within(t, h.begun)
-		eventually(t, func() bool { return b.stats(t).Processing == 2 }, "the other one waits")
-		renewing, release := make(chan bool), make(chan struct{})
-		var once sync.Once
-		proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
-			if m.Request.Lookup("updates", "0", "u", "$max").Type == 0 {
-				return mongotest.Pass
-			}
-			once.Do(func() { close(renewing) })
-			return mongotest.Hold(release)
-		})
-		within(t, renewing)
-		h.goOn <- nil
-		within(t, h.begun) // the one that is being renewed
-		close(release)
-		eventually(t, func() bool { return proxy.Seen("aggregate") > 0 }, "the renewal goes on")
-		h.goOn <- nil
-		eventually(t, func() bool { return b.stats(t).Completed == 2 }, "both are completed")
 	},
 
 	"TheReplyToItsCommitIsLost": func(t *testing.T, b *bundle) {

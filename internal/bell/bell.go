@@ -53,7 +53,7 @@ type Bell struct {
 	rings int                // how often it has rung
 
 	ears   map[*ear]bool
-	deafen func() // ends listening, and waits for that
+	deafen func(grace time.Duration) // ends listening, and waits for that
 	open   atomic.Bool
 	said   sync.Once
 }

@@ -2,6 +2,7 @@ package bell_test
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -46,7 +47,7 @@ func newScene(t *testing.T, server *mongotest.Server) *scene {
 func (s *scene) listen(t *testing.T, opts ...*options.ClientOptions) *listener {
 	t.Helper()
 	l := &listener{bell.New(s.server.Client(t, opts...).Database(s.db.Name()), "", discard), make(chan float64, 10_000)}
-	t.Cleanup(l.Listen(func(due float64) { l.heard <- due }))
+	t.Cleanup(l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.heard <- due }))
 	l.until(t, true)
 	return l
 }
@@ -202,7 +203,7 @@ func TestAnotherCollectionOfThatNameIsLeftAlone(t *testing.T) {
 	require.NoError(t, err)
 	var said log
 	b := bell.New(s.db, "", slog.New(slog.NewTextHandler(&said, nil)))
-	leave := b.Listen(func(float64) {})
+	leave := b.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
 	said.await(t)
 	require.False(t, b.Hears())
 	<-time.After(500 * time.Millisecond) // it tries again, and says nothing
@@ -222,7 +223,7 @@ func TestAClientWithOneConnection(t *testing.T) {
 	sent := mongotest.Commands{Bells: true}
 	client := s.server.Client(t, options.Client().SetMaxPoolSize(1).SetMonitor(sent.Monitor()))
 	b := bell.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&said, nil)))
-	defer b.Listen(func(float64) {})()
+	defer b.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
 	said.await(t)
 	require.False(t, b.Hears())
 	require.NoError(t, client.Ping(t.Context(), nil))
@@ -238,7 +239,7 @@ func TestManyStoresOfOneClient(t *testing.T) {
 	for i := range 8 {
 		var said log
 		b := bell.New(client.Database(s.db.Name()), fmt.Sprint("store", i), slog.New(slog.NewTextHandler(&said, nil)))
-		defer b.Listen(func(float64) {})()
+		defer b.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
 		require.Eventually(t, func() bool { return b.Hears() || said.lines() > 0 }, time.Minute, time.Millisecond)
 		if b.Hears() {
 			hear++
@@ -284,7 +285,7 @@ func TestABusyClientListens(t *testing.T) {
 
 	var said log
 	l := &listener{bell.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&said, nil))), make(chan float64, 10_000)}
-	defer l.Listen(func(due float64) { l.heard <- due })()
+	defer l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.heard <- due })()
 	l.until(t, true)
 	close(release)
 	s.sender.Ring(2)

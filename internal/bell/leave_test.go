@@ -1,6 +1,7 @@
 package bell_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -21,7 +22,7 @@ func TestWhoLeavesABusyClientLeavesNoCursor(t *testing.T) {
 	proxy := mongotest.NewProxy(t, s.server.Addr(t))
 	client := s.server.Client(t, mongotest.Through(proxy), options.Client().SetMaxPoolSize(2))
 	l := &listener{bell.New(client.Database(s.db.Name()), "", discard), make(chan float64, 10)}
-	leave := l.Listen(func(due float64) { l.heard <- due })
+	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.heard <- due })
 	l.until(t, true)
 	s.sender.Ring(1)
 	l.await(t, 1)

@@ -3,6 +3,7 @@ package bell
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -27,31 +28,43 @@ const (
 type ear struct{ hear func(due float64) }
 
 // Listen calls hear with the time from when on something is due, whenever another process rings,
-// until leave is called. It also calls it, with 0, when rings can be heard from then on, and when they
-// cannot any more: something may have come meanwhile. hear must not block. All who listen
-// share one cursor, and the last who leaves waits for its end.
-func (b *Bell) Listen(hear func(due float64)) (leave func()) {
+// until ctx ends or leave is called. It also calls it, with 0, when rings can be heard from then on, and
+// when they cannot any more: something may have come meanwhile. hear must not block. All listeners
+// share one cursor. The last one's leave waits until that is closed, for at most grace from when it left.
+func (b *Bell) Listen(ctx context.Context, grace time.Duration, hear func(due float64)) (leave func()) {
 	e := &ear{hear}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.ears[e] = true; len(b.ears) == 1 {
 		b.open.Store(false)
-		ctx, cancel := context.WithCancel(context.Background())
-		ended := make(chan struct{})
-		go func() { defer close(ended); b.listen(ctx) }()
-		b.deafen = func() { cancel(); <-ended }
+		b.deafen = b.startListening()
 	}
-	return func() { b.leave(e) }
+	once := sync.OnceFunc(func() { b.leave(e, min(grace, leaveFor)) })
+	stop := context.AfterFunc(ctx, once)
+	return func() { stop(); once() }
 }
 
-func (b *Bell) leave(e *ear) {
+func (b *Bell) startListening() (stop func(grace time.Duration)) {
+	patient, abandon := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(patient)
+	ended := make(chan struct{})
+	go func() { defer close(ended); b.listen(ctx, patient) }()
+	return func(grace time.Duration) {
+		defer abandon()
+		defer time.AfterFunc(grace, abandon).Stop()
+		cancel()
+		<-ended
+	}
+}
+
+func (b *Bell) leave(e *ear, grace time.Duration) {
 	b.mu.Lock()
-	deafen := func() {}
+	deafen := func(time.Duration) {}
 	if delete(b.ears, e); len(b.ears) == 0 {
 		deafen = b.deafen
 	}
 	b.mu.Unlock()
-	deafen()
+	deafen(grace)
 }
 
 // Hears reports whether rings can be heard, so that who listens may look by himself less often.
@@ -67,9 +80,7 @@ func (b *Bell) tell(due float64) {
 }
 
 // listen opens one cursor after the other, and longer and longer after each that did not last.
-func (b *Bell) listen(ctx context.Context) {
-	patient, end := after(ctx, leaveFor)
-	defer end()
+func (b *Bell) listen(ctx, patient context.Context) {
 	for pause := firstPause; ; pause = min(2*pause, mostPause) {
 		opened := time.Now()
 		err := b.follow(ctx, patient)
@@ -99,13 +110,6 @@ func (b *Bell) say(err error) {
 }
 
 var errEmpty = errors.New("the collection is empty, or not there")
-
-// after gives a context that ends a time after ctx.
-func after(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	later, end := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() { wait.For(later, d); end() })
-	return later, func() { stop(); end() }
-}
 
 // follow tells what rings until its cursor ends, or ctx. What it has sent by then goes on until patient
 // ends: the server would keep a cursor of which nobody has read the reply.

@@ -1,6 +1,7 @@
 package bell_test
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -22,7 +23,7 @@ func startListening(t *testing.T, db *mongo.Database, prefix string) (b *bell.Be
 	t.Helper()
 	var said log
 	b = bell.New(db, prefix, slog.New(slog.NewTextHandler(&said, nil)))
-	leave = b.Listen(func(float64) {})
+	leave = b.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
 	require.Eventually(t, func() bool { return b.Hears() || said.lines() > 0 }, mongotest.Timeout, time.Millisecond)
 	return b, leave
 }
@@ -97,7 +98,7 @@ func TestADistantServer(t *testing.T) {
 	}
 	var said log
 	l := &listener{distant(t, slog.New(slog.NewTextHandler(&said, nil))), make(chan float64, 100)}
-	leave := l.Listen(func(due float64) { l.heard <- due })
+	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.heard <- due })
 	l.until(t, true)
 	t.Run("Sends", func(t *testing.T) {
 		sender := distant(t, discard)

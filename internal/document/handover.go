@@ -30,14 +30,19 @@ func (k Key) Is(other Key) bool {
 const NoLease = remove
 
 // HandOver is the update that ends the work under a lease: the acked entries go, and the lease
-// becomes what the expression says. Every field is behind a check of its type.
-func (r *Rules) HandOver(acked *EntrySet, lease any, now float64) bson.A {
+// becomes what the expression says. The execution is not due before the end of that lease, or with
+// keepPlace stays where it is in the queue. Every field is behind a check of its type.
+func (r *Rules) HandOver(acked *EntrySet, lease any, now float64, keepPlace bool) bson.A {
 	var stages bson.A
 	last := op("lease", lease) // after the acks: it looks at what is first then
 	if set := withoutAcked(acked); len(set) > 0 {
 		stages, last = bson.A{op("$set", set)}, append(last, dropEmptyDead...)
 	}
-	return append(stages, op("$set", last), r.whenDue(now), findStuck)
+	due := op("$max", bson.A{"$$owed", timeOrNull("$lease.until")})
+	if keepPlace {
+		due = cond(compare("$$owed", "$lte", now), op("$min", bson.A{"$$owed", timeOrNull("$due_at")}), "$$owed")
+	}
+	return append(stages, op("$set", last), op("$set", r.dueFields(now, due)), findStuck)
 }
 
 // Released is a lease without a holder, from which the attempt is taken back that the claim has
@@ -47,6 +52,7 @@ func (r *Rules) Released(now float64) bson.D {
 		bson.D{
 			e("until", now), e("attempts", op("$subtract", bson.A{"$lease.attempts", 1})), e("head", "$lease.head"),
 			e("since", "$lease.since"), e("deaths", "$lease.deaths"), e("stuck", "$lease.stuck"), e("cause", "$lease.cause"),
+			e("excused", "$lease.excused"),
 		},
 		NoLease)
 }
@@ -62,7 +68,7 @@ func (r *Rules) Retried(now, until float64, cause string, failed []Key) bson.D {
 	}
 	counts := or(len(names) == 0, op("$in", bson.A{r.head(), names}))
 	tried := let("tried", r.headIsTried(), bson.D{
-		e("attempts", cond("$$tried", "$lease.attempts", 1)),
+		e("attempts", cond("$$tried", "$lease.attempts", 1)), e("excused", cond("$$tried", "$lease.excused", remove)),
 		e("since", op("$min", bson.A{cond("$$tried", timeOrNull("$lease.since"), nil), now})),
 		e("stuck", op("$min", bson.A{cond("$$tried", timeOrNull("$lease.stuck"), nil), now})),
 	})

@@ -13,6 +13,9 @@ type Lease struct {
 	Ends     bool    // Until is known
 	Attempts int     // at the entry that was first when it was claimed
 	Deaths   int     // the last of them before this one whose holders told nothing
+	Crashed  bool    // a lease before this one expired, and no error was stored since
+	Queued   bool    // a crash of its holder does not count
+	Excused  int     // those of the attempts that ended so
 	Since    float64 // when the handler of that entry returned its first error
 	Fails    bool    // Since is known
 	Head     string  // names that entry; empty: it is whatever is first
@@ -26,8 +29,10 @@ func LeaseOf(doc bson.Raw) (l Lease) {
 	l.Token, _ = rawbson.Text(rawbson.Inside(lease, "token"))
 	l.Until, l.Ends = ReadSeconds(rawbson.Inside(lease, "until"))
 	attempts, _ := rawbson.WholeNumber(rawbson.Inside(lease, "attempts"))
-	deaths, _ := rawbson.WholeNumber(rawbson.Inside(lease, "deaths"))
-	l.Attempts, l.Deaths = int(attempts), int(deaths)
+	deaths, crashed := rawbson.WholeNumber(rawbson.Inside(lease, "deaths"))
+	excused, _ := rawbson.WholeNumber(rawbson.Inside(lease, "excused"))
+	l.Attempts, l.Deaths, l.Crashed, l.Excused = int(attempts), int(deaths), crashed, int(excused)
+	l.Queued, _ = rawbson.Inside(lease, "queued").BooleanOK()
 	l.Since, l.Fails = ReadSeconds(rawbson.Inside(lease, "since"))
 	l.Head, _ = rawbson.Text(rawbson.Inside(lease, "head"))
 	l.Cause, _ = rawbson.Text(rawbson.Inside(lease, "cause"))
@@ -55,7 +60,7 @@ func Extend(until float64) bson.D {
 
 // Leased finds those of some executions that a token holds, and ships what Work and StillCommitted read.
 func Leased(ids []string, token string) Query {
-	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: leasedFields}
+	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: LeasedFields}
 }
 
 // Undisturbed is Leased for one execution, unless somebody has buried an entry that the lease carries.

@@ -7,6 +7,7 @@ type Query struct {
 	Filter bson.D
 	Fields any // what is shipped; nil: all
 	Sort   any // nil: in no order
+	Hint   any // the keys of the index to use, if it exists; nil: the planner chooses
 	Skip   int // documents that are left out at the beginning
 	Limit  int // the most documents; 0: all
 }

@@ -9,7 +9,7 @@ import (
 
 // heartbeat renews what is held, four times in the life of a lease.
 func (st *stage[T]) heartbeat(ctx context.Context) {
-	tick := time.NewTicker(max(st.cfg.LeaseFor/4, time.Millisecond))
+	tick := time.NewTicker(st.renewEvery())
 	defer tick.Stop()
 	for {
 		select {
@@ -22,6 +22,8 @@ func (st *stage[T]) heartbeat(ctx context.Context) {
 		}
 	}
 }
+
+func (st *stage[T]) renewEvery() time.Duration { return max(st.cfg.LeaseFor/4, time.Millisecond) }
 
 func (st *stage[T]) renew(ctx context.Context) {
 	st.mu.Lock()

@@ -1,4 +1,4 @@
-// Package wait pauses.
+// Package wait pauses, and limits how long work may outlast its context.
 package wait
 
 import (

@@ -128,31 +128,20 @@ var awakeTests = tests{
 
 	"WhatARelayLeavesWhenItStopsGoesToAnotherAtOnce": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) { c.Clock = nil })
-		for _, id := range numbered("o-", 5) {
-			_, err := store.Commit(t.Context(), newOrder(id), emit("x"))
-			require.NoError(t, err)
-		}
-		claimed, begun, goOn := make(chan bool, 10), make(chan bool, 10), make(chan bool)
+		_, err := store.Commit(t.Context(), newOrder("o-1"), emit("first", "second"))
+		require.NoError(t, err)
+		begun, goOn := make(chan bool, 10), make(chan bool)
 		slow := deliveries{fail: func(mongostore.Entry, int) error { begun <- true; <-goOn; return nil }}
-		first, err := store.NewRelay(slow.handlers(), mongostore.RelayConfig{Workers: 1, LeaseFor: time.Hour, Observe: func(e mongostore.RelayEvent) {
-			if e.What == "claimed" {
-				claimed <- true
-			}
-		}})
+		first, err := store.NewRelay(slow.handlers(), mongostore.RelayConfig{LeaseFor: time.Hour})
 		require.NoError(t, err)
 		ctx, stop := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() { ended <- first.Run(ctx) }()
-		for range 5 {
-			<-claimed
-		}
-		<-begun // one: else all are left
+		<-begun
 		a := startAwake(t, b)
 		stop()
-		for range 4 {
-			a.await(t)
-		}
 		close(goOn)
+		require.Equal(t, "outbox:o-1:2", a.await(t))
 		require.NoError(t, <-ended)
 	},
 

@@ -124,10 +124,11 @@ var outageTests = tests{
 		require.Equal(t, "attempts exhausted", b.letters(t, mongostore.DeadLetterOptions{})[0].Cause)
 	},
 
-	"AfterTwoDeathsAnExecutionIsWorkedAloneForAsLongAsALeaseLasts": func(t *testing.T, b *bundle) {
+	"OnItsLastAttemptASuspectRunsAloneForAsLongAsALeaseLasts": func(t *testing.T, b *bundle) {
 		const lease = time.Second
 		b.create(t, "suspect", emit("x"))
-		b.diesOf(t, 2)
+		b.diesOf(t, 9)
+		b.clock.Advance(time.Second)
 		b.create(t, "other", emit("x"))
 		var alone time.Duration
 		began := time.Now()

@@ -1,0 +1,130 @@
+package runner
+
+import (
+	"context"
+	"time"
+)
+
+// hold is a lease that is queued, running or being ended.
+type hold[T any] struct {
+	Job
+	task[*hold[T]]
+	of       T
+	distrust *time.Timer
+	woken    int // calls of Wake while it was held
+}
+
+// enqueue holds the leases of a claim that was sent at a time. Each is trusted for half of LeaseFor,
+// counted from then: clocks may differ by a quarter, and a cancelled handler needs the rest to notice.
+func (st *stage[T]) enqueue(leases []T, d Demand, sent time.Time) {
+	tasks := make([]*task[*hold[T]], len(leases))
+	trust := st.cfg.LeaseFor/2 - time.Since(sent)
+	for i, l := range leases {
+		h := &hold[T]{of: l}
+		h.Item, h.lease = st.source.Describe(l), h
+		h.ctx, h.cancel = context.WithCancelCause(st.handling)
+		h.stop, h.now, h.done = st.stop, st.cfg.Now, func() { st.letGo(h) }
+		if trust <= 0 {
+			h.cancel(st.cfg.Lost) // before a worker sees it
+		}
+		h.distrust = time.AfterFunc(trust, func() { h.cancel(st.cfg.Lost) })
+		tasks[i] = &h.task
+	}
+	st.active.Add(len(tasks))
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, t := range tasks {
+		st.held[t.lease.of], st.byID[t.ID] = t.lease, t.lease
+	}
+	st.policy.add(time.Now(), sent, d, tasks)
+	st.dispatchLocked(false)
+	if len(leases) > 0 && time.Since(sent) > st.cfg.LeaseFor/8 {
+		signal(st.late)
+	}
+}
+
+// dispatch releases and starts queued leases, as the policy says.
+func (st *stage[T]) dispatch() {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.dispatchLocked(false)
+}
+
+// dispatchLocked is dispatch. If the caller is a worker, it returns the first lease for it to run.
+func (st *stage[T]) dispatchLocked(worker bool) (own *hold[T]) {
+	now := time.Now()
+	unstarted := st.policy.expire(now)
+	if st.starting.Err() != nil {
+		unstarted = append(unstarted, st.policy.clear()...)
+	}
+	if len(unstarted) > 0 {
+		go st.release(unstarted)
+	}
+	for t := st.policy.start(now); t != nil; t = st.policy.start(now) {
+		if worker && own == nil {
+			own = t.lease
+		} else {
+			st.active.Go(func() { st.work(t.lease) })
+		}
+	}
+	if at := st.policy.nextExpiry(); !at.IsZero() && st.expiry == nil {
+		st.expiry = time.AfterFunc(at.Sub(now), st.expire)
+	}
+	return own
+}
+
+func (st *stage[T]) expire() {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.expiry = nil
+	st.dispatchLocked(false)
+}
+
+// work runs one lease after the other, as long as there is one to start.
+func (st *stage[T]) work(h *hold[T]) {
+	for h != nil {
+		st.source.Work(&h.Job, h.of)
+		st.mu.Lock()
+		st.policy.complete(time.Now(), &h.task)
+		h = st.dispatchLocked(true)
+		st.mu.Unlock()
+		signal(st.changed)
+	}
+}
+
+// release ends leases that were not started. They are due again, here and elsewhere.
+func (st *stage[T]) release(tasks []*task[*hold[T]]) {
+	leases := make([]T, len(tasks))
+	for i, t := range tasks {
+		leases[i] = t.lease.of
+	}
+	st.source.Release(st.cleaning, leases)
+	st.source.Notify()
+	st.Wake("")
+	for _, t := range tasks {
+		st.letGo(t.lease)
+	}
+}
+
+// letGo forgets a lease that has ended.
+func (st *stage[T]) letGo(h *hold[T]) {
+	st.mu.Lock()
+	now := time.Now()
+	st.policy.forget(now, &h.task)
+	delete(st.held, h.of)
+	if st.byID[h.ID] == h {
+		delete(st.byID, h.ID)
+	}
+	if h.woken > 0 {
+		st.wakeLocked(h.ID)
+	}
+	if st.starting.Err() != nil {
+		st.source.Notify() // this runner will not claim what is left
+	}
+	st.pollAtLocked(now.Add(firstPoll)) // it may have left something behind that is due soon
+	st.mu.Unlock()
+	h.distrust.Stop()
+	h.cancel(nil)
+	signal(st.changed)
+	st.active.Done()
+}
