@@ -7,8 +7,9 @@ import (
 
 const (
 	firstPoll    = 50 * time.Millisecond  // after the runner had work
-	recheckEvery = 100 * time.Millisecond // while it has no demand
-	notifyEvery  = time.Second            // at most, while it has more due work than it can start
+	recheckEvery = minHorizon / 2         // while it has no demand, which also grows with time
+	notifyAfter  = 100 * time.Millisecond // for which due work has waited for its workers
+	notifyEvery  = time.Second            // at most
 )
 
 // claimUntil feeds the workers until ctx ends.
@@ -108,7 +109,7 @@ func (st *stage[T]) claim(d Demand) (got int, more bool, err error) {
 // awaitDemand waits until the policy wants a claim, or ctx ends. If due work has to wait meanwhile, it
 // wakes other processes.
 func (st *stage[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
-	recheck := time.NewTicker(recheckEvery) // a pause for a suspect ends without a signal
+	recheck := time.NewTicker(recheckEvery)
 	defer recheck.Stop()
 	for notified := false; ctx.Err() == nil; {
 		st.mu.Lock()
@@ -122,7 +123,7 @@ func (st *stage[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
 		case <-st.changed:
 		case <-ctx.Done():
 		case now := <-recheck.C:
-			if !notified && !dueAt.IsZero() && dueAt.Before(now) && now.Sub(st.notified) >= notifyEvery {
+			if !notified && !dueAt.IsZero() && now.Sub(dueAt) >= notifyAfter && now.Sub(st.notified) >= notifyEvery {
 				notified, st.notified = true, now
 				st.source.Notify()
 			}

@@ -2,7 +2,6 @@ package runner
 
 import (
 	"cmp"
-	"math"
 	"slices"
 	"time"
 )
@@ -24,29 +23,27 @@ type Demand struct {
 }
 
 const (
-	prefetchTime = 200 * time.Millisecond // of work, at the measured rate
-	maxQueueTime = 500 * time.Millisecond // after which a lease that has not started is released
-	rateWindow   = time.Second            // time constant of the measured rate
-	rampUp       = 16                     // leases that each recent completion allows to be prefetched
-
 	adaptiveBatch = 200      // the largest claim where Config.Batch is 0
 	claimBytes    = 16 << 20 // about the most that one claim reads
-	maxRetryLead  = 30 * time.Second
+	queueHorizons = 4        // how long a lease may wait for a worker, in horizons of the forecast
+
+	maxRetryLead        = 30 * time.Second // bounds how long first attempts are preferred after a flood of retries
+	maxFirstAttemptsGap = 2 * time.Second  // between two searches for first attempts that find few
 )
 
 // task is a lease as the policy sees it.
 type task[T any] struct {
 	Item
-	lease   T
-	claimed time.Time
+	lease            T
+	expires, started time.Time
 }
 
 // policy decides how much to claim, what to start and what to release. It has no clock, no goroutine
 // and no lock, so a simulation can drive it. It keeps these invariants:
 //
-//   - It holds no more than its workers will start within prefetchTime, and no lease waits longer
-//     than maxQueueTime. So no work waits here while a worker elsewhere is idle.
-//   - Retries get half of the workers' time at most while first attempts are due.
+//   - It claims only what its workers are expected to start before the next claim returns, and releases
+//     a lease that waits much longer. So no work waits here while a worker elsewhere is idle.
+//   - While first attempts are due, retries get about half of the workers' time at most.
 //   - Suspects start only as Suspects allows, and do not keep other work from being claimed.
 type policy[T any] struct {
 	workers, batch int
@@ -54,53 +51,31 @@ type policy[T any] struct {
 	suspects       *Suspects
 
 	queue   []*task[T] // claimed and not started, the oldest first
-	running int
+	running []*task[T]
 	held    int // queued, running, or being finished or released
-	retries int // among those held
 
-	measured  time.Time // when the figures below were last brought up to date
-	completed float64   // recent completions, decaying by rateWindow
-	busy      float64   // recent seconds of work, decaying likewise; includes calls in flight
-	leaseSize int       // mean bytes of the latest claim's leases
+	forecast  forecast
+	window    int // bounds the prefetch: 0 after a wrong forecast, and one more with each completion
+	leaseSize int // mean bytes of the latest claim's leases
 
-	retryLead    float64   // seconds by which retries have exceeded their share
-	noFirstUntil time.Time // no first attempts are looked for until then
+	retries      int           // among those held
+	retryLead    time.Duration // by which retries have exceeded their share
+	leadAt       time.Time     // when retryLead was computed
+	noFirstUntil time.Time     // no first attempts are searched for until then
 }
 
 func newPolicy[T any](cfg Config) *policy[T] {
-	return &policy[T]{workers: cfg.Workers, batch: cmp.Or(cfg.Batch, adaptiveBatch), leaseFor: cfg.LeaseFor, suspects: cfg.Suspects}
-}
-
-// advance accounts for the time since the last event.
-func (p *policy[T]) advance(now time.Time) {
-	elapsed := now.Sub(p.measured).Seconds()
-	if elapsed <= 0 {
-		return
-	}
-	window := rateWindow.Seconds()
-	decay := math.Exp(-elapsed / window)
-	p.completed *= decay
-	p.busy = p.busy*decay + float64(p.running)*window*(1-decay)
-	excess := 2*float64(min(p.retries, p.workers))/float64(p.workers) - 1
-	p.retryLead = min(max(p.retryLead+excess*elapsed, 0), maxRetryLead.Seconds())
-	p.measured = now
-}
-
-// prefetch is how many leases should be queued. It uses the rate at which busy workers complete
-// leases, not the throughput, which a small prefetch would itself keep low.
-func (p *policy[T]) prefetch(batch int) int {
-	rate := float64(p.workers) * p.completed / max(p.busy, 1e-9)
-	return int(min(rate*prefetchTime.Seconds(), rampUp*p.completed, float64(2*batch)))
+	batch := cmp.Or(cfg.Batch, adaptiveBatch)
+	return &policy[T]{workers: cfg.Workers, batch: batch, leaseFor: cfg.LeaseFor, suspects: cfg.Suspects, window: 2 * batch}
 }
 
 // demand is what to claim now. Its Limit is 0 while a claim would be too small to be worth a command.
 func (p *policy[T]) demand(now time.Time) Demand {
-	p.advance(now)
 	if p.suspects.pauseEnd().After(now) {
 		return Demand{}
 	}
 	batch := min(p.batch, max(claimBytes/max(p.leaseSize, 1), 1))
-	idle, prefetch, queued := p.workers-p.running, p.prefetch(batch), len(p.queue)
+	idle, prefetch, queued := p.workers-len(p.running), p.prefetch(now, min(p.window, 2*batch)), len(p.queue)
 	if idle > 0 {
 		queued = 0 // only suspects wait beside an idle worker
 	}
@@ -108,38 +83,57 @@ func (p *policy[T]) demand(now time.Time) Demand {
 	if limit < max(min(prefetch/2, batch), 1) {
 		return Demand{}
 	}
+	p.countRetries(now, 0)
 	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.retryLead > 0 && !now.Before(p.noFirstUntil)}
+}
+
+// prefetch is how many leases should be queued, up to a limit.
+func (p *policy[T]) prefetch(now time.Time, limit int) int {
+	n := (p.workers - len(p.running)) * p.forecast.starts(0)
+	for i := 0; i < len(p.running) && n < limit; i++ {
+		n += p.forecast.starts(now.Sub(p.running[i].started))
+	}
+	return min(n, limit)
+}
+
+// countRetries changes the number of held retries. Their lead grows while they hold more than half of
+// the workers, and shrinks while they hold less.
+func (p *policy[T]) countRetries(now time.Time, change int) {
+	excess := 2*float64(min(p.retries, p.workers))/float64(p.workers) - 1
+	lead := float64(p.retryLead) + excess*float64(now.Sub(p.leadAt))
+	p.retryLead, p.leadAt, p.retries = time.Duration(min(max(lead, 0), float64(maxRetryLead))), now, p.retries+change
 }
 
 // add queues the result of a claim that was sent at a time. The caller then starts all it can.
 func (p *policy[T]) add(now, sent time.Time, d Demand, tasks []*task[T]) {
-	p.advance(now)
+	took := now.Sub(sent)
 	if d.FirstAttempts && len(tasks) < d.Limit { // that query has passed over every due retry
-		p.noFirstUntil = now.Add(min(max(10*now.Sub(sent), prefetchTime), 2*time.Second))
+		p.noFirstUntil = now.Add(min(max(10*took, maxHorizon), maxFirstAttemptsGap))
 	}
+	if len(tasks) == 0 {
+		return
+	}
+	p.forecast.observeClaim(took)
 	bytes := 0
 	for _, t := range tasks {
-		t.claimed, bytes = now, bytes+t.Bytes
-		if p.held++; t.Retry {
-			p.retries++
+		t.expires, bytes = now.Add(queueHorizons*p.forecast.horizon()), bytes+t.Bytes
+		if t.Retry {
+			p.countRetries(now, 1)
 		}
 	}
-	if len(tasks) > 0 {
-		p.queue, p.leaseSize = append(p.queue, tasks...), bytes/len(tasks)
-	}
+	p.queue, p.held, p.leaseSize = append(p.queue, tasks...), p.held+len(tasks), bytes/len(tasks)
 }
 
 // start takes the next task for an idle worker; nil: none may start.
 func (p *policy[T]) start(now time.Time) *task[T] {
-	if p.running == p.workers || len(p.queue) == 0 || p.suspects.pauseEnd().After(now) {
+	if len(p.running) == p.workers || len(p.queue) == 0 || p.suspects.pauseEnd().After(now) {
 		return nil
 	}
 	for i, t := range p.queue {
 		if p.suspects.admit(now, &t.Item, p.workers, p.leaseFor) {
-			p.advance(now)
 			copy(p.queue[1:i+1], p.queue[:i])
 			p.queue[0], p.queue = nil, p.queue[1:]
-			p.running++
+			t.started, p.running = now, append(p.running, t)
 			return t
 		}
 	}
@@ -148,33 +142,31 @@ func (p *policy[T]) start(now time.Time) *task[T] {
 
 // complete frees the worker of a task.
 func (p *policy[T]) complete(now time.Time, t *task[T]) {
-	p.advance(now)
-	p.running--
-	p.completed++
+	i := slices.Index(p.running, t)
+	p.running = slices.Delete(p.running, i, i+1)
+	p.window = min(p.window+1, 2*p.batch)
+	p.forecast.observeWork(now.Sub(t.started))
 	p.suspects.leave(now, &t.Item)
 }
 
 // forget is called when the lease of a task has ended.
 func (p *policy[T]) forget(now time.Time, t *task[T]) {
-	p.advance(now)
 	if p.held--; t.Retry {
-		p.retries--
+		p.countRetries(now, -1)
 	}
 }
 
-// expire takes the tasks that have waited too long out of the queue. The measured rate was wrong
-// then, so it is measured again.
+// expire takes the tasks that have waited too long out of the queue.
 func (p *policy[T]) expire(now time.Time) []*task[T] {
-	n := slices.IndexFunc(p.queue, func(t *task[T]) bool { return now.Sub(t.claimed) < maxQueueTime })
-	if n < 0 {
-		n = len(p.queue)
+	n := 0
+	for n < len(p.queue) && !now.Before(p.queue[n].expires) {
+		n++
 	}
 	if n == 0 {
 		return nil
 	}
-	p.completed = 0
 	expired := slices.Clone(p.queue[:n])
-	p.queue = slices.Delete(p.queue, 0, n)
+	p.queue, p.window = slices.Delete(p.queue, 0, n), 0
 	return expired
 }
 
@@ -189,5 +181,5 @@ func (p *policy[T]) nextExpiry() time.Time {
 	if len(p.queue) == 0 {
 		return time.Time{}
 	}
-	return p.queue[0].claimed.Add(maxQueueTime)
+	return p.queue[0].expires
 }

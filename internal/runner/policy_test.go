@@ -1,0 +1,95 @@
+package runner
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestThePolicyKeepsItsInvariants drives it with random events. The same seed gives the same run.
+func TestThePolicyKeepsItsInvariants(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(100) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		p := newPolicy[int](Config{Workers: 1 + r.IntN(16), Batch: r.IntN(20), LeaseFor: time.Second, Suspects: new(Suspects)})
+		s := simulation{t: t, seed: seed, random: r, p: p, now: time.Unix(1e9, 0), claimed: map[*task[int]]time.Time{}}
+		for range 500 {
+			s.now = s.now.Add(time.Duration(r.ExpFloat64() * float64(time.Millisecond<<(seed%8))))
+			[]func(){s.claim, s.complete, s.complete, s.forget}[r.IntN(4)]()
+			s.dispatch()
+			s.check()
+		}
+	}
+}
+
+type simulation struct {
+	t       *testing.T
+	seed    uint64
+	random  *rand.Rand
+	p       *policy[int]
+	now     time.Time
+	claimed map[*task[int]]time.Time
+	ending  []*task[int]
+}
+
+func (s *simulation) require(ok bool, invariant string) {
+	if !ok {
+		require.Fail(s.t, invariant, "seed %d", s.seed)
+	}
+}
+
+func (s *simulation) claim() {
+	d := s.p.demand(s.now)
+	s.require(d.Limit <= s.p.batch, "Batch bounds a claim")
+	tasks := make([]*task[int], s.random.IntN(d.Limit+1))
+	for i := range tasks {
+		tasks[i] = &task[int]{}
+		if !d.FirstAttempts && s.random.IntN(10) == 0 {
+			crashes := s.random.IntN(6)
+			tasks[i].Item = Item{Retry: true, Crashes: crashes, LastAttempt: crashes == 5}
+		}
+		s.claimed[tasks[i]] = s.now
+	}
+	s.p.add(s.now, s.now.Add(-time.Duration(s.random.IntN(300))*time.Millisecond), d, tasks)
+}
+
+func (s *simulation) complete() {
+	if n := len(s.p.running); n > 0 {
+		t := s.p.running[s.random.IntN(n)]
+		s.p.complete(s.now, t)
+		s.ending = append(s.ending, t)
+	}
+}
+
+func (s *simulation) forget() {
+	for _, t := range s.ending {
+		s.p.forget(s.now, t)
+		delete(s.claimed, t)
+	}
+	s.ending = nil
+}
+
+func (s *simulation) dispatch() {
+	s.ending = append(s.ending, s.p.expire(s.now)...)
+	for t := s.p.start(s.now); t != nil; t = s.p.start(s.now) {
+		s.require(s.now.Sub(s.claimed[t]) < time.Second, "no lease starts after it has waited for a second")
+	}
+}
+
+func (s *simulation) check() {
+	p, paused := s.p, s.p.suspects.pauseEnd().After(s.now)
+	s.require(len(p.running) <= p.workers, "no more run than there are workers")
+	s.require(p.held == len(s.claimed) && p.held <= p.workers+2*p.batch, "held leases are counted and bounded")
+	if len(p.running) < p.workers && !paused {
+		s.require(!slices.ContainsFunc(p.queue, func(t *task[int]) bool { return !t.isSuspect() }), "only suspects wait beside an idle worker")
+		s.require(p.held > len(p.running) || p.demand(s.now).Limit > 0, "an idle worker asks for work")
+	}
+	suspects := slices.DeleteFunc(slices.Clone(p.running), func(t *task[int]) bool { return !t.isSuspect() })
+	for _, t := range suspects {
+		s.require(len(suspects) <= max(p.workers>>(t.Crashes-1), 1), "each crash halves the suspects that run together")
+		s.require(!t.LastAttempt || len(suspects) == 1, "a last attempt is the only suspect")
+	}
+}
