@@ -21,6 +21,7 @@ const believed = time.Second
 type server struct {
 	client *mongo.Client
 	last   atomic.Pointer[answer] // nil: there was none
+	asking atomic.Bool
 }
 
 type answer struct {
@@ -33,6 +34,12 @@ func (s *server) standalone(ctx context.Context) (bool, error) {
 	last := s.last.Load()
 	if last != nil && time.Since(last.at) < believed {
 		return last.standalone, nil
+	}
+	if last != nil && !last.standalone { // as after an error below, the old answer serves while another write asks
+		if !s.asking.CompareAndSwap(false, true) {
+			return false, nil
+		}
+		defer s.asking.Store(false)
 	}
 	for {
 		now := answer{at: time.Now()}
