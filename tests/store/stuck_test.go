@@ -17,6 +17,7 @@ import (
 // exerciseStuck: what was tried in vain is found, with the reason.
 func exerciseStuck(t *testing.T, h *harness) {
 	run(t, h.withIndexes, stuckTests)
+	run(t, h.withIndexes, longRunningTests)
 }
 
 // stuck gives all that is stuck, page by page. Inspect must tell the same.

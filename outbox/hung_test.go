@@ -1,0 +1,77 @@
+package outbox_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/outbox"
+)
+
+func TestHungHandlers(t *testing.T) { run(t, hungHandlerTests) }
+
+// hungBus is a running bus whose handler hangs at the delivery id.
+type hungBus struct {
+	*bundle
+	log     *logged
+	id      string
+	unblock func()
+}
+
+func startHungBus(t *testing.T, b *bundle, stuckAfter time.Duration) *hungBus {
+	t.Helper()
+	entered, blocked := make(chan string, 10), make(chan struct{})
+	store, log := b.logging(t, b.client)
+	bus := newBusOn(t, store, outbox.BusConfig{LeaseFor: time.Second, PollEvery: time.Hour})
+	bus.StopPollingWhenIdle()
+	subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error {
+		entered <- "h:" + e.ID
+		<-blocked
+		return nil
+	}, outbox.SubscribeOptions{Concurrency: 1, StuckAfter: stuckAfter})
+	b.publish(t, bus, outbox.PublishOptions{}, orders(1)...)
+	running(t, bus)
+	h := &hungBus{bundle: b, log: log, unblock: sync.OnceFunc(func() { close(blocked) })}
+	t.Cleanup(h.unblock)
+	h.id = within(t, entered)
+	return h
+}
+
+// advance moves the clock, and waits for the next renewal of the lease.
+func (h *hungBus) advance(t *testing.T, by time.Duration) {
+	t.Helper()
+	now := h.clock.Advance(by)
+	eventually(t, func() bool { return h.doc(t, h.id).Lookup("due_at").Time().After(now) }, "the lease is renewed")
+}
+
+// requireUnreportedAfter checks after a second renewal, by which the first has had its effect.
+func (h *hungBus) requireUnreportedAfter(t *testing.T, elapsed time.Duration) {
+	t.Helper()
+	h.advance(t, elapsed-time.Second)
+	h.advance(t, time.Second)
+	h.requireNothingStuck(t)
+	require.NotContains(t, h.log.String(), h.id)
+}
+
+var hungHandlerTests = tests{
+	"AreReportedByDefault": func(t *testing.T, b *bundle) {
+		began := b.clock.Now()
+		h := startHungBus(t, b, 0)
+		h.requireUnreportedAfter(t, 5*time.Minute-time.Second)
+		h.advance(t, time.Second)
+		eventually(t, func() bool { return b.stats(t).LongRunning == 1 }, "the attempt is reported")
+		b.requireStuck(t, time.Time{}, began)
+
+		h.unblock()
+		eventually(t, func() bool { return b.stats(t).Completed == 1 }, "the delivery is completed")
+		b.requireNothingStuck(t)
+		require.Contains(t, h.log.String(), h.id)
+	},
+
+	"AreNotReportedWithANegativeStuckAfter": func(t *testing.T, b *bundle) {
+		startHungBus(t, b, -1).requireUnreportedAfter(t, 6*time.Hour)
+	},
+}
