@@ -15,7 +15,7 @@ const (
 	eventCommandsRow = "relay/default/commands/events"
 	timerCommandsRow = "relay/default/commands/timers"
 
-	defaultBacklogSize = 10_000
+	defaultBacklogSize = 50_000 // enough that starting and stopping eight relays is a small part of their commands
 )
 
 func defaultRelayRows() []row {
