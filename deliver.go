@@ -312,7 +312,7 @@ func (r *Relay) breakOff(t *turn, handled []document.Key) {
 	if t.job.Lost() {
 		r.gaveUp(t.lease, ErrLeaseLost)
 	}
-	r.finisher.finish(t.job.Cleanup(), t.lease, r.store.released(r.store.now(), handled), func(error) { t.job.Done() })
+	r.finisher.finish(t.job.Cleanup(), t.lease, r.store.released(r.store.now(), handled), func(error) { t.job.Requeue() })
 }
 
 // finish hands the lease over in the background, and then calls handedOver if it went well.

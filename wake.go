@@ -45,13 +45,18 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (atOnce b
 			r.wakeAt(id, due)
 		}
 	}
+	soon := due < s.now()+ringsAhead
 	if len(able) > 0 {
 		r := oneFor(id, able)
-		if atOnce = r.wakeAt(id, due); r.runner.Holds(id) || !r.runner.Busy() {
+		held, free := r.runner.Holds(id), !r.runner.Busy()
+		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) { // else the end of its lease does
+			r.runner.Entrust(time.Now().Add(duration(ahead)))
+		}
+		if atOnce = r.wakeAt(id, due); held || free {
 			return atOnce
 		}
 	}
-	if due < s.now()+ringsAhead {
+	if soon {
 		s.bell.Ring(due)
 	}
 	return atOnce

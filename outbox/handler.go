@@ -44,9 +44,10 @@ func (sub *subscription) Claim(ctx context.Context, demand runner.Demand) (ds []
 	return ds, more, err
 }
 
-// ClaimOne is for a runner that is woken for one delivery. The bus never does that.
-func (sub *subscription) ClaimOne(context.Context, string, runner.Demand) ([]*Delivery, error) {
-	return nil, nil
+// ClaimOne is an ordinary claim, because the lanes decide which delivery is next.
+func (sub *subscription) ClaimOne(ctx context.Context, _ string, demand runner.Demand) ([]*Delivery, error) {
+	ds, _, err := sub.Claim(ctx, demand)
+	return ds, err
 }
 
 // Extend is for the runner. It leaves out the deliveries that are in their transaction: to
@@ -262,7 +263,7 @@ func (sub *subscription) fail(job *runner.Job, d *Delivery, cause error, took ti
 // breakOff ends a run that was cancelled, because the bus stops, or because the lease cannot be
 // trusted any more. If its token still holds the delivery, that is as if it was never claimed.
 func (sub *subscription) breakOff(job *runner.Job, d *Delivery) {
-	defer job.Done()
+	defer job.Requeue()
 	if job.Lost() {
 		sub.bus.gaveUp(d, mongostore.ErrLeaseLost)
 	}

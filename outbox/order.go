@@ -169,7 +169,7 @@ func (s *Store) promoteStuck(ctx context.Context, views map[string]*view) error 
 	_, err := s.write(ctx, promotion(heads)...)
 	s.front.lower(dues...) // also after an error: the write may have landed
 	if err == nil {
-		s.wake(handlers)
+		s.wake(handlers, false)
 	}
 	return err
 }

@@ -28,7 +28,7 @@ func (b *Bus) poll(ctx context.Context, handlers []string) {
 			b.store.cfg.Logger.Warn("outbox: what is due could not be looked for", "error", err)
 		}
 		rest = max(next.Sub(b.store.now()), time.Millisecond)
-		if b.store.wake(setOf(due)); len(due) > 0 {
+		if b.store.wake(setOf(due), false); len(due) > 0 {
 			pause = min(firstPoll, b.cfg.PollEvery)
 			rest = min(rest, pause)
 		}
@@ -64,14 +64,18 @@ func (b *Bus) hear(due float64) {
 }
 
 // wake lets the handlers that run in this process look for work at once. It reports whether all of
-// them do run here, and have a worker that is free.
-func (s *Store) wake(handlers map[string]bool) (all bool) {
+// them do run here, and have a worker that is free. With entrust, those notify other processes if the work
+// has to wait after all.
+func (s *Store) wake(handlers map[string]bool, entrust bool) (all bool) {
 	awake := 0
 	for sub := range s.running.Range {
 		if sub := sub.(*subscription); handlers[sub.id] {
-			if sub.runner.Wake(""); !sub.runner.Busy() {
-				awake++
+			if !sub.runner.Busy() {
+				if awake++; entrust {
+					sub.runner.Entrust(time.Now())
+				}
 			}
+			sub.runner.Wake("")
 		}
 	}
 	return awake >= len(handlers)
@@ -84,7 +88,7 @@ func (s *Store) call(handlers map[string]bool, due time.Time) {
 	if due.IsZero() {
 		due = now
 	}
-	if !s.wake(handlers) && due.Before(now.Add(ringsAhead)) {
+	if !s.wake(handlers, true) && due.Before(now.Add(ringsAhead)) {
 		s.bell.Ring(seconds(due))
 	}
 }

@@ -9,7 +9,6 @@ const (
 	firstPoll    = 50 * time.Millisecond  // after the runner had work
 	recheckEvery = minHorizon / 2         // while it has no demand, which also grows with time
 	notifyAfter  = 100 * time.Millisecond // for which due work has waited for its workers
-	notifyEvery  = time.Second            // at most
 )
 
 // claimUntil feeds the workers until ctx ends.
@@ -55,6 +54,7 @@ func (st *stage[T]) claimRound(ctx context.Context, d Demand, polled bool) (got 
 	if ids := st.takeWakes(); len(ids) == 1 && ids[0] != "" && !polled {
 		sent := time.Now()
 		d.FirstAttempts = false
+		st.takeEntrusted(sent)
 		leases, err := st.source.ClaimOne(st.resolving, ids[0], d)
 		st.enqueue(leases, d, sent)
 		return len(leases), err
@@ -98,23 +98,23 @@ func (st *stage[T]) claimAll(ctx context.Context) error {
 // claim is not cancelled with the run: the leases that it took on the server could not be released then.
 func (st *stage[T]) claim(d Demand) (got int, more bool, err error) {
 	sent := time.Now()
+	entrusted := st.takeEntrusted(sent)
 	leases, more, err := st.source.Claim(st.resolving, d)
 	st.enqueue(leases, d, sent)
-	if more {
-		st.expectWork(sent)
+	if more = more || d.FirstAttempts; more && !entrusted.IsZero() {
+		st.Entrust(entrusted)
 	}
-	return len(leases), more || d.FirstAttempts, err
+	return len(leases), more, err
 }
 
-// awaitDemand waits until the policy wants a claim, or ctx ends. If due work has to wait meanwhile, it
-// wakes other processes.
+// awaitDemand waits until the policy wants a claim, or ctx ends. If entrusted work has to wait
+// meanwhile, it notifies other processes.
 func (st *stage[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
 	recheck := time.NewTicker(recheckEvery)
 	defer recheck.Stop()
-	for notified := false; ctx.Err() == nil; {
+	for ctx.Err() == nil {
 		st.mu.Lock()
 		d = st.policy.demand(time.Now())
-		dueAt := st.dueAt
 		st.mu.Unlock()
 		if d.Limit > 0 {
 			return d, true
@@ -123,8 +123,7 @@ func (st *stage[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
 		case <-st.changed:
 		case <-ctx.Done():
 		case now := <-recheck.C:
-			if !notified && !dueAt.IsZero() && now.Sub(dueAt) >= notifyAfter && now.Sub(st.notified) >= notifyEvery {
-				notified, st.notified = true, now
+			if !st.takeEntrusted(now.Add(-notifyAfter)).IsZero() {
 				st.source.Notify()
 			}
 		}

@@ -15,7 +15,7 @@ type Job struct {
 	cancel  context.CancelCauseFunc
 	stop    *stop
 	now     func() time.Time
-	done    func()
+	done    func(due bool)
 	attempt atomic.Pointer[attempt] // nil: no handler is running
 }
 
@@ -40,5 +40,8 @@ func (j *Job) Cleanup() context.Context {
 	return wait.WithLimit(ctx, ctx)
 }
 
+// Requeue is Done for a lease whose work is due again, here or in another process.
+func (j *Job) Requeue() { j.done(true) }
+
 // Done must be called once, when the lease has ended.
-func (j *Job) Done() { j.done() }
+func (j *Job) Done() { j.done(false) }

@@ -23,7 +23,9 @@ type Demand struct {
 }
 
 const (
-	adaptiveBatch = 200      // the largest claim where Config.Batch is 0
+	adaptiveBatch = 200 // the largest claim where Config.Batch is 0
+	smallBatch    = 10  // to which slow claims shrink
+	slowClaim     = 500 * time.Millisecond
 	claimBytes    = 16 << 20 // about the most that one claim reads
 	queueHorizons = 4        // how long a lease may wait for a worker, in horizons of the forecast
 
@@ -56,7 +58,7 @@ type policy[T any] struct {
 
 	forecast  forecast
 	window    int // bounds the prefetch: 0 after a wrong forecast, and one more with each completion
-	leaseSize int // mean bytes of the latest claim's leases
+	claimSize int // the largest claim, which shrinks while claims are slow or large
 
 	retries      int           // among those held
 	retryLead    time.Duration // by which retries have exceeded their share
@@ -66,7 +68,7 @@ type policy[T any] struct {
 
 func newPolicy[T any](cfg Config) *policy[T] {
 	batch := cmp.Or(cfg.Batch, adaptiveBatch)
-	return &policy[T]{workers: cfg.Workers, batch: batch, leaseFor: cfg.LeaseFor, suspects: cfg.Suspects, window: 2 * batch}
+	return &policy[T]{workers: cfg.Workers, batch: batch, leaseFor: cfg.LeaseFor, suspects: cfg.Suspects, window: 2 * batch, claimSize: batch}
 }
 
 // demand is what to claim now. Its Limit is 0 while a claim would be too small to be worth a command.
@@ -74,7 +76,7 @@ func (p *policy[T]) demand(now time.Time) Demand {
 	if p.suspects.pauseEnd().After(now) {
 		return Demand{}
 	}
-	batch := min(p.batch, max(claimBytes/max(p.leaseSize, 1), 1))
+	batch := p.claimSize
 	idle, prefetch, queued := p.workers-len(p.running), p.prefetch(now, min(p.window, 2*batch)), len(p.queue)
 	if idle > 0 {
 		queued = 0 // only suspects wait beside an idle worker
@@ -121,7 +123,19 @@ func (p *policy[T]) add(now, sent time.Time, d Demand, tasks []*task[T]) {
 			p.countRetries(now, 1)
 		}
 	}
-	p.queue, p.held, p.leaseSize = append(p.queue, tasks...), p.held+len(tasks), bytes/len(tasks)
+	p.queue, p.held = append(p.queue, tasks...), p.held+len(tasks)
+	p.resize(took, bytes/len(tasks))
+}
+
+// resize keeps claims short enough not to time out on an overloaded server, and small enough for memory.
+func (p *policy[T]) resize(took time.Duration, leaseBytes int) {
+	size := 2 * p.claimSize
+	if took > slowClaim {
+		size = max(p.claimSize/2, smallBatch)
+	} else if took > slowClaim/2 {
+		size = max(p.claimSize, smallBatch)
+	}
+	p.claimSize = min(size, p.batch, max(claimBytes/max(leaseBytes, 1), 1))
 }
 
 // start takes the next task for an idle worker; nil: none may start.

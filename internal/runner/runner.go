@@ -72,16 +72,16 @@ type Runner[T comparable] struct {
 	source Source[T]
 	cfg    Config
 
-	mu      sync.Mutex
-	running bool
-	held    map[T]*hold[T]
-	byID    map[string]*hold[T]
-	woken   []string      // what is said to be due, at most wakesKept
-	dueAt   time.Time     // from when unclaimed work is known to be due; zero: none is known
-	next    time.Time     // when the claimer polls next; zero: it is polling
-	wake    chan struct{} // holds one when Wake was called
-	sooner  chan struct{} // holds one when next was moved
-	changed chan struct{} // holds one when the policy's demand may have grown
+	mu        sync.Mutex
+	running   bool
+	held      map[T]*hold[T]
+	byID      map[string]*hold[T]
+	woken     []string      // what is said to be due, at most wakesKept
+	entrusted time.Time     // see Entrust; zero: nothing is
+	next      time.Time     // when the claimer polls next; zero: it is polling
+	wake      chan struct{} // holds one when Wake was called
+	sooner    chan struct{} // holds one when next was moved
+	changed   chan struct{} // holds one when the policy's demand may have grown
 }
 
 // New makes a Runner.
@@ -110,11 +110,10 @@ func (r *Runner[T]) Drain(ctx context.Context) error {
 type stage[T comparable] struct {
 	*Runner[T]
 	*stop
-	policy   *policy[*hold[T]]
-	active   sync.WaitGroup // leases and workers
-	expiry   *time.Timer    // of the oldest queued lease; nil: not armed
-	late     chan struct{}  // holds one when a slow claim's leases cannot wait for the next heartbeat
-	notified time.Time      // when the claimer last called Source.Notify
+	policy *policy[*hold[T]]
+	active sync.WaitGroup // leases and workers
+	expiry *time.Timer    // of the oldest queued lease; nil: not armed
+	late   chan struct{}  // holds one when a slow claim's leases cannot wait for the next heartbeat
 }
 
 // stop holds the contexts of a run, in the order in which they end.
@@ -169,7 +168,7 @@ func (r *Runner[T]) begin() bool {
 	if r.running {
 		return false
 	}
-	r.running, r.woken, r.dueAt = true, nil, time.Time{}
+	r.running, r.woken, r.entrusted = true, nil, time.Time{}
 	return true
 }
 

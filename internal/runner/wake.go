@@ -26,7 +26,6 @@ func (r *Runner[T]) wakeLocked(id string) {
 	if len(r.woken) < wakesKept {
 		r.woken = append(r.woken, id)
 	}
-	r.dueAt = earliest(r.dueAt, time.Now())
 	signal(r.wake)
 }
 
@@ -34,7 +33,6 @@ func (r *Runner[T]) wakeLocked(id string) {
 func (r *Runner[T]) WakeAt(t time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.dueAt = earliest(r.dueAt, t)
 	r.pollAtLocked(t)
 }
 
@@ -73,20 +71,28 @@ func (r *Runner[T]) holding() int {
 	return len(r.held)
 }
 
-// expectWork notes that unclaimed work has been due since a time.
-func (r *Runner[T]) expectWork(since time.Time) {
+// Entrust says that no other process was notified of work that is due from a time on. The runner does that
+// if the work has to wait for its workers.
+func (r *Runner[T]) Entrust(due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.dueAt = earliest(r.dueAt, since)
+	r.entrusted = earliest(r.entrusted, due)
 }
 
-// takeWakes is called before a claim, which will find all that is due by now.
+// takeEntrusted forgets, and returns, the time given to Entrust if that is not after by; else it is zero.
+func (r *Runner[T]) takeEntrusted(by time.Time) (due time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.entrusted.After(by) {
+		due, r.entrusted = r.entrusted, time.Time{}
+	}
+	return due
+}
+
 func (r *Runner[T]) takeWakes() (ids []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if ids, r.woken = r.woken, nil; !r.dueAt.After(time.Now()) {
-		r.dueAt = time.Time{}
-	}
+	ids, r.woken = r.woken, nil
 	return ids
 }
 

@@ -23,7 +23,7 @@ func (st *stage[T]) enqueue(leases []T, d Demand, sent time.Time) {
 		h := &hold[T]{of: l}
 		h.Item, h.lease = st.source.Describe(l), h
 		h.ctx, h.cancel = context.WithCancelCause(st.handling)
-		h.stop, h.now, h.done = st.stop, st.cfg.Now, func() { st.letGo(h) }
+		h.stop, h.now, h.done = st.stop, st.cfg.Now, func(due bool) { st.letGo(h, due) }
 		if trust <= 0 {
 			h.cancel(st.cfg.Lost) // before a worker sees it
 		}
@@ -102,12 +102,12 @@ func (st *stage[T]) release(tasks []*task[*hold[T]]) {
 	st.source.Notify()
 	st.Wake("")
 	for _, t := range tasks {
-		st.letGo(t.lease)
+		st.letGo(t.lease, false)
 	}
 }
 
-// letGo forgets a lease that has ended.
-func (st *stage[T]) letGo(h *hold[T]) {
+// letGo forgets a lease that has ended. due says that it has left work behind.
+func (st *stage[T]) letGo(h *hold[T], due bool) {
 	st.mu.Lock()
 	now := time.Now()
 	st.policy.forget(now, &h.task)
@@ -115,11 +115,13 @@ func (st *stage[T]) letGo(h *hold[T]) {
 	if st.byID[h.ID] == h {
 		delete(st.byID, h.ID)
 	}
-	if h.woken > 0 {
+	switch {
+	case !due && h.woken == 0:
+	case st.starting.Err() != nil:
+		st.source.Notify() // this runner will not claim it
+	default:
 		st.wakeLocked(h.ID)
-	}
-	if st.starting.Err() != nil {
-		st.source.Notify() // this runner will not claim what is left
+		st.entrusted = earliest(st.entrusted, now)
 	}
 	st.pollAtLocked(now.Add(firstPoll)) // it may have left something behind that is due soon
 	st.mu.Unlock()
