@@ -131,6 +131,9 @@ func executionText(in *mongostore.Inspection) string {
 }
 
 func stuckText(s *mongostore.Stuck) string {
+	if !s.RunningSince.IsZero() {
+		return "a handler has been running since " + timeText(s.RunningSince)
+	}
 	text := fmt.Sprintf("%s was tried %s", entryName(s.Entry), times(s.Attempts))
 	if !s.RetryAt.IsZero() {
 		text += ", next at " + timeText(s.RetryAt)
