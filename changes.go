@@ -42,7 +42,8 @@ type Changes struct {
 	// fail with ErrLeaseLost once the lease is not held any more. A timer goes only
 	// if it still stands at its FireAt. If this commit arms it again, or a later one under the
 	// lease of its Token, that is a new timer, even for the same time. The dead letter of an
-	// acked entry is removed too.
+	// acked entry is removed too. A timer's handler withdraws a pending event by acking it: see
+	// PassedEntries.
 	Acks []Entry
 	// ReplaceSnapshot stores exactly the encoding of the value, and exactly its labels if it is
 	// Labeled. By default a commit keeps the stored members that the value's type does not have.

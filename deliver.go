@@ -15,7 +15,7 @@ import (
 
 // A relay delivers what a lease carries one entry after the other: children first, then events, then
 // timers, each kind in the order in which it was committed or is due. One that fails holds back all
-// that its execution owes after it.
+// that its execution owes after it, except timers with RelayConfig.TimersPassBackoff.
 
 // Permanent marks an error of a handler as one that no retry can mend: the entry is
 // buried at once. ErrExists from a Spawn handler, as CreateChild gives it, is permanent
@@ -173,7 +173,7 @@ func (r *Relay) attempt(ctx context.Context, t *turn, e Entry, handled []documen
 // Nil: hand the lease over.
 func (r *Relay) goOn(t *turn, handled []document.Key) *turn {
 	l := t.lease
-	if t.rounds == mostRounds || r.isOver(t) || l.Attempt > 1 || l.crashed || !t.job.MayStart() {
+	if t.rounds == mostRounds || r.isOver(t) || l.Attempt > 1 || l.crashed || l.split || !t.job.MayStart() {
 		return nil
 	}
 	woken := r.runner.Rewoken(l.ExecutionID)
@@ -298,7 +298,11 @@ func (r *Relay) yield(t *turn, handled []document.Key, entries int) {
 // retry keeps back the entry and all that its execution owes after it.
 func (r *Relay) retry(t *turn, f failure, handled []document.Key) {
 	after := r.patience.Pause(r.log, f.attempt, f.err)
-	r.finish(t, r.store.retried(r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
+	backOff := retried
+	if r.timersPass() && f.Kind != document.Timers {
+		backOff = retriedPassable
+	}
+	r.finish(t, backOff(r.store.rulesFor(t.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
 		r.log.Info("mongostore: a delivery failed", "entry", f.entry.EntryID(), "attempt", f.attempt, "again_in", after, "error", f.err)
 		r.observe("retried", f.delivery, f.took, f.err)
 		r.wakeAt("", r.store.now()+after.Seconds())
@@ -312,7 +316,7 @@ func (r *Relay) breakOff(t *turn, handled []document.Key) {
 	if t.job.Lost() {
 		r.gaveUp(t.lease, ErrLeaseLost)
 	}
-	r.finisher.finish(t.job.Cleanup(), t.lease, r.store.released(r.store.now(), handled), func(error) { t.job.Requeue() })
+	r.finisher.finish(t.job.Cleanup(), t.lease, released(r.store.rulesFor(t.lease), r.store.now(), handled), func(error) { t.job.Requeue() })
 }
 
 // finish hands the lease over in the background, and then calls handedOver if it went well.
@@ -324,5 +328,8 @@ func (r *Relay) finish(t *turn, h handover, handedOver func()) {
 			return
 		}
 		handedOver()
+		if t.lease.split || h.splits && !t.lease.untimed { // only the document knows which entry is due next, and when
+			r.runner.WakeAt(time.Now())
+		}
 	})
 }

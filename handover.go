@@ -23,6 +23,7 @@ type handover struct {
 	whole   bool // acked is all that the execution owed when it was claimed
 
 	released bool // the attempt is taken back, and the execution keeps its place in the queue
+	splits   bool // lease starts a backoff that timers may pass
 }
 
 func keysOf(entries []Entry) (keys []document.Key) {
@@ -78,7 +79,13 @@ func (s *Store) handOver(ctx context.Context, leases []*Lease, hs []handover, no
 // releaseAll frees leases as if they had never been claimed, and gives those that were lost.
 func (s *Store) releaseAll(ctx context.Context, leases []*Lease) (lost []*Lease, err error) {
 	now := s.now()
-	return s.handOver(ctx, leases, slices.Repeat([]handover{s.released(now, nil)}, len(leases)), now)
+	hs := slices.Repeat([]handover{released(&s.rules, now, nil)}, len(leases))
+	for i, l := range leases {
+		if l.maySplit() {
+			hs[i] = released(s.rulesFor(l), now, nil)
+		}
+	}
+	return s.handOver(ctx, leases, hs, now)
 }
 
 // handOverHeld is for those of a batch that are still held, because they owe more than when they were
@@ -159,11 +166,15 @@ func (s *Store) sendHandovers(ctx context.Context, leases []*Lease, hs []handove
 		}
 		tokens = slices.Compact(tokens)
 		write := mongo.NewUpdateManyModel().SetHint(document.OnlyID)
-		if h := hs[group[0]]; h.whole {
-			filter, update := s.rules.AckAll(&acked, tokens)
+		h, rules := hs[group[0]], s.rulesFor(leases[group[0]])
+		if h.splits {
+			rules = rules.Passing()
+		}
+		if h.whole {
+			filter, update := rules.AckAll(&acked, tokens)
 			writes = append(writes, write.SetFilter(filter).SetUpdate(update))
 		} else {
-			writes = append(writes, write.SetFilter(document.HeldByAny(acked.IDs(), tokens)).SetUpdate(s.rules.HandOver(&acked, h.lease, now, h.released)))
+			writes = append(writes, write.SetFilter(document.HeldByAny(acked.IDs(), tokens)).SetUpdate(rules.HandOver(&acked, h.lease, now, h.released)))
 		}
 	}
 	ctx, cancel := s.bounded(ctx)
@@ -180,6 +191,7 @@ func (s *Store) sendHandovers(ctx context.Context, leases []*Lease, hs []handove
 func groupAlike(leases []*Lease, hs []handover) (groups [][]int) {
 	type kind struct {
 		whole, released bool
+		split           bool
 		alone           int    // above 0: like no other
 		token           string // of a claim that took many: it must not meet an execution whose lease was lost, and that it took anew
 	}
@@ -195,6 +207,7 @@ func groupAlike(leases []*Lease, hs []handover) (groups [][]int) {
 		case h.lease == document.NoLease && !slices.ContainsFunc(h.acked, func(k document.Key) bool { return k.Kind == document.Timers }):
 			k = kind{}
 		}
+		k.split = !h.whole && leases[i].maySplit()
 		if !leases[i].single {
 			k.token = leases[i].Token
 		}

@@ -48,14 +48,28 @@ type Lease struct {
 	crashed      bool      // a lease before this one expired, whether or not that counted
 	queued       bool      // a crash does not count against it yet
 	excused      int       // earlier attempts that ended while they were queued
+
+	split  bool   // the document also keeps the attempts of an entry that the lease does not carry
+	passed *Lease // the spawns and events that its timer passes; nil: it passes none
 }
 
 // lease reads one document that is held, and apart what in it cannot be read.
 func (s *Store) lease(id string, doc bson.Raw, now float64) (l *Lease, misfits []document.Misfit) {
-	held, work := document.LeaseOf(doc), s.rules.Work(doc, now)
+	work := s.rules.Work(doc, now)
+	l, misfits = s.leaseWith(id, doc, document.LeaseOf(doc), work)
+	if work.Passed != nil {
+		state, _ := document.PassedLease(doc)
+		state.Token = l.Token
+		l.passed, _ = s.leaseWith(id, doc, state, *work.Passed) // malformed events wait for their own turn
+	}
+	return l, misfits
+}
+
+// leaseWith makes a lease that carries work.
+func (s *Store) leaseWith(id string, doc bson.Raw, held document.Lease, work document.Work) (l *Lease, misfits []document.Misfit) {
 	l = &Lease{
 		ExecutionID: id, Token: held.Token, Until: document.Time(held.Until), Attempt: max(held.Attempts, 1),
-		more: work.More, untimed: work.NoTimers || !s.rules.Relayed.Has(document.Timers),
+		more: work.More, split: work.Split, untimed: work.NoTimers || !s.rules.Relayed.Has(document.Timers),
 		deaths: held.Deaths, crashed: held.Crashed, queued: held.Queued, excused: held.Excused,
 	}
 	l.DefinitionID, _ = rawbson.Text(doc.Lookup("definition_id"))
@@ -177,7 +191,7 @@ func (s *Store) Complete(ctx context.Context, l *Lease) error {
 // Returns ErrLeaseLost, and nothing is changed, if the token does not hold it.
 // Returns ErrInvalid if l has no id or no token, or ctx has an open transaction.
 func (s *Store) Release(ctx context.Context, l *Lease) error {
-	return s.under(ctx, "release", l, func(now float64) handover { return s.released(now, nil) })
+	return s.under(ctx, "release", l, func(now float64) handover { return released(s.rulesFor(l), now, nil) })
 }
 
 // Retry gives l up and keeps the execution back for the given time, rounded to the
@@ -190,19 +204,28 @@ func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause 
 	if now, err := s.soundNow(); err == nil && !document.FitsSeconds(now+after.Seconds()) {
 		return invalid("after", "reaches beyond the year 9999")
 	}
-	return s.under(ctx, "retry", l, func(now float64) handover { return s.retried(now, after, cause, nil, keysOf(l.entries())) })
+	return s.under(ctx, "retry", l, func(now float64) handover { return retried(s.rulesFor(l), now, after, cause, nil, keysOf(l.entries())) })
 }
 
 // released is the handover that acks some entries and leaves the rest as if it had not been claimed.
-func (s *Store) released(now float64, acked []document.Key) handover {
-	return handover{acked: acked, lease: s.rules.Released(now), released: true}
+func released(rules *document.Rules, now float64, acked []document.Key) handover {
+	return handover{acked: acked, lease: rules.Released(now), released: true}
 }
 
 // retried is the handover that acks some entries and backs off for those that may have failed.
-func (s *Store) retried(now float64, after time.Duration, cause error, acked, failed []document.Key) handover {
+func retried(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) handover {
 	until := now + math.Max(after.Seconds(), 0)
 	return handover{
-		acked: acked, lease: s.rules.Retried(now, until, texts.OfError(cause), failed),
+		acked: acked, lease: rules.Retried(now, until, texts.OfError(cause), failed),
+		compact: document.RetriedCompact(now, until, len(acked) > 0),
+	}
+}
+
+// retriedPassable is retried for an event or a spawn whose backoff does not hold back timers.
+func retriedPassable(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) handover {
+	until := now + math.Max(after.Seconds(), 0)
+	return handover{
+		acked: acked, lease: rules.RetriedPassable(now, until, texts.OfError(cause), failed), splits: true,
 		compact: document.RetriedCompact(now, until, len(acked) > 0),
 	}
 }

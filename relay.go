@@ -20,7 +20,8 @@ import (
 
 // Handlers deliver what executions owe. A handler that returns nil has delivered; an
 // error by Permanent buries the entry; one by RetryAfter, and any other, keeps back the
-// entry and all that its execution owes after it. Handlers are called concurrently: never
+// entry and all that its execution owes after it (but see RelayConfig.TimersPassBackoff).
+// Handlers are called concurrently: never
 // two at a time for the execution that owes the entry, but several may write to one
 // target, so a handler shares no value with others. An entry is delivered at least once:
 // deduplicate by EntryID, or consume it with Changes.Acks in the commit that handles it.
@@ -81,6 +82,13 @@ type RelayConfig struct {
 	// is a random time up to 200 ms, doubling up to 5 minutes (full jitter), or to 1 minute
 	// if MaxAttempts alone decides.
 	Backoff func(attempt int) time.Duration
+	// TimersPassBackoff lets due timers pass an event or spawn that is backing off, so that
+	// timeouts fire while a receiver is down. Events and spawns keep their order, and an execution
+	// still runs one handler at a time: a timer waits for a running attempt, which HandlerTimeout
+	// can bound. The timer's handler can withdraw what it has passed; see PassedEntries. Set it on
+	// every relay that serves the execution: one without it may retry the event early and hold
+	// the timer back. False makes timers wait until the event is delivered or buried.
+	TimersPassBackoff bool
 	// Observe is told what happens, concurrently, and must not block. Nil: nobody.
 	Observe func(RelayEvent)
 }

@@ -13,7 +13,7 @@ type relaySource struct{ *Relay }
 
 func (r relaySource) terms() (document.Terms, error) {
 	until, err := r.store.leaseEnd("RelayConfig.LeaseFor", r.cfg.LeaseFor)
-	return document.Terms{Until: until, Definitions: r.cfg.Definitions, Relay: true}, err
+	return document.Terms{Until: until, Definitions: r.cfg.Definitions, Relay: true, TimersPass: r.timersPass()}, err
 }
 
 func (r relaySource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
@@ -72,6 +72,9 @@ func (r relaySource) Describe(l *Lease) runner.Item {
 	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.patience.Exhausted(l.charged()+1, l.deaths+1)}
 	if l.crashed {
 		item.Crashes = max(l.deaths, 1)
+	}
+	if l.passed != nil {
+		l = l.passed // a timer has no payload
 	}
 	for _, e := range l.Outbox {
 		item.Bytes += len(e.Event)

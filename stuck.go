@@ -16,7 +16,8 @@ import (
 // failed, or the current one is long-running.
 type Stuck struct {
 	// Entry is the first that the execution owes; it holds back all after it. It has no Token, so
-	// Bury gives it up whoever holds the lease.
+	// Bury gives it up whoever holds the lease. With RelayConfig.TimersPassBackoff it is still the
+	// event or spawn that timers pass, except while the handler of such a timer is long-running.
 	Entry Entry
 	// Attempts is how often it was tried, counting the attempt that is under way.
 	Attempts int
@@ -102,7 +103,13 @@ func (s *Store) stuckOn(id string, doc bson.Raw) *Stuck {
 	if held.Attempts == 0 && !running {
 		return nil
 	}
-	first := s.firstEntry(id, doc, now)
+	rules := &s.rules
+	if passed, ok := document.PassedLease(doc); ok && running {
+		rules = rules.OnlyTimers()
+	} else if ok {
+		held = passed
+	}
+	first := s.firstEntry(id, doc, rules.Pending(doc, now))
 	key, err := keyOf(first) // fails if there is none
 	var found *Stuck
 	switch {
@@ -126,14 +133,16 @@ func (s *Store) stuckOn(id string, doc bson.Raw) *Stuck {
 		found.LeasedUntil = document.Time(held.Until)
 	case held.Token == "" && held.Ends && held.Until > now:
 		found.RetryAt = document.Time(held.Until)
+	case held.RetryAt > now:
+		found.RetryAt = document.Time(held.RetryAt)
 	}
 	return found
 }
 
 // firstEntry returns the first due entry of a document, without a token; nil if there is none.
-func (s *Store) firstEntry(id string, doc bson.Raw, now float64) Entry {
-	l, _ := s.lease(id, doc, now)
-	l.Token, l.Attempt = "", 0
+func (s *Store) firstEntry(id string, doc bson.Raw, work document.Work) Entry {
+	l, _ := s.leaseWith(id, doc, document.Lease{}, work)
+	l.Attempt = 0
 	l.sign()
 	if entries := l.entries(); len(entries) > 0 {
 		return entries[0]

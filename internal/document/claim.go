@@ -29,6 +29,7 @@ type Terms struct {
 	Definitions []string // of the executions that it may take; empty: all
 	Relay       bool     // its holder follows the rules of lease.queued and lease.carry
 	Queued      bool     // the holder may not start its leases at once
+	TimersPass  bool     // due timers pass an event that is backing off
 }
 
 // Free finds what a claim may take: executions that are due and that nobody holds.
@@ -96,23 +97,39 @@ func (r *Rules) TakeRead(read *EntrySet, now float64, t Terms, token string) (fi
 // Take is the update of any claim: a lease where something is owed by now, else a due_at that is
 // true. It checks the type of what it reads, because one damaged document would fail the batch.
 func (r *Rules) Take(now float64, t Terms, token string, size LeaseSize) bson.A {
-	tried := and(isTried("$$head"), isNumber("$lease.attempts"))
+	if t.TimersPass {
+		return r.Passing().takePassing(now, t, token, size)
+	}
+	return append(bson.A{op("$set", op("due_at", r.owed(now)))}, r.grant(now, t, r.takenLease(now, t, token), size)...)
+}
+
+// takenLease is the lease that a claim stores. It reads $$head and $$tried.
+func (r *Rules) takenLease(now float64, t Terms, token string) bson.D {
 	lease := bson.D{
 		e("token", literal(token)), e("until", t.Until),
 		e("attempts", cond("$$tried", op("$add", bson.A{"$lease.attempts", 1}), 1)), e("head", "$$head"),
 		e("since", cond("$$tried", "$lease.since", remove)), e("deaths", deaths), e("excused", cond("$$tried", excused, remove)),
 		e("stuck", cond("$$tried", stuckSince(now), remove)), e("cause", cond("$$tried", "$lease.cause", remove)),
 	}
-	if t.Relay {
-		lease = append(lease, e("queued", cond(or(t.Queued, followsCrash), true, remove)), e("carry", carry))
+	if !t.Relay {
+		return lease
 	}
-	owes, due := compare("$due_at", "$ne", nil), compare("$due_at", "$lte", now)
+	carried := carry
+	if r.passing { // a timer's handler sees the events that it passes
+		carried = cond(isDocument(passedState), remove, carry)
+	}
+	return append(lease, e("queued", cond(or(t.Queued, followsCrash), true, remove)), e("carry", carried))
+}
+
+// grant stores a lease where due_at, which an earlier stage has recomputed, has come.
+func (r *Rules) grant(now float64, t Terms, lease bson.D, size LeaseSize) bson.A {
+	tried := and(isTried("$$head"), isNumber("$lease.attempts"))
+	owes, due := compare(orElse("$due_at", nil), "$ne", nil), compare("$due_at", "$lte", now)
 	last := findStuck
 	if size != FullLease {
 		last = shrink(size)
 	}
 	return bson.A{
-		op("$set", op("due_at", r.owed(now))),
 		op("$set", bson.D{ // in a second step, because $set merges a document into the one that stands there
 			e("lease", cond(and(owes, due), let("head", r.head(), let("tried", tried, lease)), orElse("$lease", remove))),
 			e("due_at", cond(owes, cond(due, t.Until, "$due_at"), remove)),
@@ -124,15 +141,21 @@ func (r *Rules) Take(now float64, t Terms, token string, size LeaseSize) bson.A 
 // head names the first entry in the order of delivery, whose attempts a lease counts: an event or a
 // child by its number, a timer by its time and its key.
 func (r *Rules) head() any {
-	head := any(let("timer", firstTimer, timerNamed("$$timer.v", orElse("$$timer.k", ""))))
+	head := timerHead
 	for _, kind := range Numbered { // children come before events, so they are asked last
 		if path := "$" + kind.Field(); r.Relayed.Has(kind) {
-			some := and(op("$isArray", path), compare(path, "$ne", bson.A{}))
-			head = cond(some, named(kind, op("$arrayElemAt", bson.A{path + ".seq", 0})), head)
+			some := bson.A{op("$isArray", path), compare(path, "$ne", bson.A{})}
+			if r.passing {
+				some = append(some, not(isDocument(passedState)))
+			}
+			head = cond(and(some...), named(kind, op("$arrayElemAt", bson.A{path + ".seq", 0})), head)
 		}
 	}
 	return head
 }
+
+// timerHead names the first timer.
+var timerHead = let("timer", firstTimer, timerNamed("$$timer.v", orElse("$$timer.k", "")))
 
 func named(kind Kind, number any) bson.D {
 	return op("$concat", bson.A{kind.Name() + ":", cond(op("$isNumber", number), op("$toString", number), "")}) // a date may have no text, and fail the batch
@@ -161,4 +184,4 @@ func isTried(head any) bson.D {
 }
 
 // Mend is the update that makes due_at true, and with it stuck_at.
-func (r *Rules) Mend(now float64) bson.A { return bson.A{r.whenDue(now), findStuck} }
+func (r *Rules) Mend(now float64) bson.A { return bson.A{r.Passing().whenDue(now), findStuck} }

@@ -45,9 +45,14 @@ func (r *Rules) Bury(k Key, b Burial, now float64) bson.A {
 		stages = append(stages, op("$set", op("dead", orElse(mapped("$dead", cond(and(isDocument("$$this"), entriesOf(k).hasLetter()), final, "$$this")), remove))))
 	}
 	if !k.Leased {
-		stages = slices.Concat(bson.A{r.nameHead()}, stages, bson.A{r.endPause(), r.whenDue(now), findStuck})
+		stages = slices.Concat(bson.A{r.nameHead()}, stages, r.reschedule(now))
 	}
 	return stages
+}
+
+// reschedule follows a change of the pending entries by somebody who does not hold the lease.
+func (r *Rules) reschedule(now float64) bson.A {
+	return bson.A{r.dropStale(now, isNothing("$lease.token")), r.endPause(), r.Passing().whenDue(now), findStuck}
 }
 
 // nameHead says whose attempts those in the lease are, before another entry is the first: TakeRead leaves
@@ -151,7 +156,7 @@ func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	none := compare(rest, "$eq", bson.A{})
 	set := append(k.putBack(filtered("$dead", is)), e("dead", cond(none, remove, rest)), e("dead_at", cond(none, remove, "$dead_at")), forget(k.names()[0]))
 	conditions = bson.D{e("dead", op("$elemMatch", match)), e("$expr", isNothingOr("$"+k.Kind.Field(), kind))}
-	return conditions, bson.A{r.nameHead(), op("$set", set), r.endPause(), r.whenDue(now), findStuck}
+	return conditions, append(bson.A{r.nameHead(), op("$set", set), forgetNested(k)}, r.reschedule(now)...)
 }
 
 // forget makes the attempts in the lease those of no entry, if they are those of the named one.

@@ -37,4 +37,6 @@ type Rules struct {
 	Finished     map[string]bool // the statuses that end an execution
 	ProcessedMax int             // how many event ids are kept; negative: all
 	TraceMax     int             // how many steps of the timeline are kept; negative: all
+
+	passing bool // leases may be split; see passing.go
 }

@@ -7,15 +7,24 @@ import "go.mongodb.org/mongo-driver/v2/bson"
 // on it holds only executions that owe something.
 
 // owed is when the document needs a relay, whoever holds it: now where there is an entry or
-// something that should be one, else the earliest time of a timer; null: never.
+// something that should be one, else the earliest time of a timer; null: never. Passing rules
+// also wait for the backoffs in a split lease.
 func (r *Rules) owed(now any) bson.D {
 	var times bson.A
+	events := now
+	if r.passing {
+		events = eventsOwed(now)
+	}
 	for _, kind := range Numbered {
 		if r.Relayed.Has(kind) {
-			times = append(times, cond(holdsEntries(kind.Field()), now, nil))
+			times = append(times, cond(holdsEntries(kind.Field()), events, nil))
 		}
 	}
-	if r.Relayed.Has(Timers) {
+	switch {
+	case !r.Relayed.Has(Timers):
+	case r.passing:
+		times = append(times, timersOwed(now))
+	default:
 		times = append(times, cond(timersAreDamaged, now, nil), earliestOrNull)
 	}
 	return op("$min", times)

@@ -34,15 +34,23 @@ const NoLease = remove
 // keepPlace stays where it is in the queue. Every field is behind a check of its type.
 func (r *Rules) HandOver(acked *EntrySet, lease any, now float64, keepPlace bool) bson.A {
 	var stages bson.A
-	last := op("lease", lease) // after the acks: it looks at what is first then
+	var last bson.D
 	if set := withoutAcked(acked); len(set) > 0 {
-		stages, last = bson.A{op("$set", set)}, append(last, dropEmptyDead...)
+		stages, last = bson.A{op("$set", set)}, slices.Clone(dropEmptyDead)
+	}
+	if r.passing { // after the acks: the lease looks at what is first then
+		stages = append(stages, r.endSplit(lease, now)...)
+	} else {
+		last = append(last, e("lease", lease))
+	}
+	if len(last) > 0 {
+		stages = append(stages, op("$set", last))
 	}
 	due := op("$max", bson.A{"$$owed", timeOrNull("$lease.until")})
 	if keepPlace {
 		due = cond(compare("$$owed", "$lte", now), op("$min", bson.A{"$$owed", timeOrNull("$due_at")}), "$$owed")
 	}
-	return append(stages, op("$set", last), op("$set", r.dueFields(now, due)), findStuck)
+	return append(stages, op("$set", r.dueFields(now, due)), findStuck)
 }
 
 // Released is a lease without a holder, from which the attempt is taken back that the claim has

@@ -21,11 +21,13 @@ type Lease struct {
 	Head     string  // names that entry; empty: it is whatever is first
 	Cause    string  // the last error that a handler returned for it
 	Stuck    float64 // since when it is tried in vain; 0: not known
+	RetryAt  float64 // the end of its backoff, if timers may pass it; 0: none
 }
 
 // LeaseOf reads the lease of a document; zero: it is free.
-func LeaseOf(doc bson.Raw) (l Lease) {
-	lease := doc.Lookup("lease")
+func LeaseOf(doc bson.Raw) Lease { return readLease(doc.Lookup("lease")) }
+
+func readLease(lease bson.RawValue) (l Lease) {
 	l.Token, _ = rawbson.Text(rawbson.Inside(lease, "token"))
 	l.Until, l.Ends = ReadSeconds(rawbson.Inside(lease, "until"))
 	attempts, _ := rawbson.WholeNumber(rawbson.Inside(lease, "attempts"))
@@ -37,6 +39,7 @@ func LeaseOf(doc bson.Raw) (l Lease) {
 	l.Head, _ = rawbson.Text(rawbson.Inside(lease, "head"))
 	l.Cause, _ = rawbson.Text(rawbson.Inside(lease, "cause"))
 	l.Stuck, _ = ReadSeconds(rawbson.Inside(lease, "stuck"))
+	l.RetryAt, _ = ReadSeconds(rawbson.Inside(lease, "retry_at"))
 	return l
 }
 

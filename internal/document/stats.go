@@ -17,13 +17,13 @@ func (r *Rules) CountOwing(now float64) mongo.Pipeline {
 	return mongo.Pipeline{
 		op("$match", op("due_at", op("$exists", true))),
 		op("$project", bson.D{
-			e("due_at", 1), e("since", r.owed("$due_at")), e("held", held),
+			e("due_at", 1), e("since", r.Passing().owed("$due_at")), e("held", held),
 			e("leased", and(held, compare(op("$type", "$lease.token"), "$eq", "string"))),
-			e("marked", isTime("$"+runningSince)),
+			e("passable", isTime(retryAt)), e("marked", isTime("$"+runningSince)),
 		}),
 		op("$group", bson.D{
 			e("_id", nil), e("pending", count(owes)), e("due", count(due)), e("leased", count("$leased")),
-			e("backing", count(and("$held", not("$leased"), owes))), e("running", count(and("$leased", "$marked"))),
+			e("backing", count(and(or("$held", and("$passable", not(due))), not("$leased"), owes))), e("running", count(and("$leased", "$marked"))),
 			e("oldest", op("$min", cond(due, op("$max", bson.A{"$since", "$due_at"}), nil))), // a timer that was kept back is due since the end of that
 		}),
 	}

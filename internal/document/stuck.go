@@ -25,8 +25,11 @@ func stuckSince(now float64) bson.D {
 // findStuck recomputes stuck_at from lease and due_at. A long-running attempt keeps it even if nothing is
 // pending, because its handler still occupies a worker after its entry was consumed or buried.
 var findStuck = op("$set", op("stuck_at", cond(op("$isNumber", "$"+runningSince),
-	op("$min", bson.A{"$lease.stuck", "$" + runningSince}),
-	cond(isNothing("$due_at"), remove, "$lease.stuck"))))
+	op("$min", bson.A{firstStuck, "$" + runningSince}),
+	cond(isNothing("$due_at"), remove, firstStuck))))
+
+// firstStuck is since when the first entry is stuck, also while a timer passes it.
+var firstStuck = orElse(passedState+".stuck", "$lease.stuck")
 
 // LongestStuck finds the executions that may be stuck, the longest first, over the index on stuck_at. They begin
 // behind the one that has been so since a time and has the id after; without one, at the first. It ships

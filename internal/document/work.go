@@ -45,7 +45,7 @@ var candidateFields = rawbson.Must(workFields(cond("$lease", 1, QuickEntries+1))
 // LeasedFields ships what a lease carries, whether that leaves out events or spawns, and the commit IDs.
 var LeasedFields = func() bson.Raw {
 	n := cond(and(isA("$lease.carry", "int"), compare("$lease.carry", "$gt", 0)), op("$min", bson.A{"$lease.carry", LeaseEntries}), LeaseEntries)
-	fields := append(workFields(n), e("commits", 1))
+	fields := append(workFields(n), e("commits", 1), e("claimed", literal(true)))
 	for _, kind := range Numbered {
 		fields = append(fields, e(truncated[kind], compare(op("$size", orEmptyArray("$"+kind.Field())), "$gt", n)))
 	}
@@ -61,6 +61,8 @@ type Work struct {
 	More           bool    // there is more than this
 	NoTimers       bool    // none is armed
 	Misfits        []Misfit
+	Split          bool  // the lease keeps the state of an entry that it does not carry
+	Passed         *Work // the events and spawns that its timer passes; nil: it passes none
 }
 
 // Misfit is a value that no entry can be read from.
@@ -72,9 +74,9 @@ type Misfit struct {
 	Value bson.RawValue // of an event or a child
 }
 
-// Work reads what there is to deliver by now, in the order of delivery: no event before all
+// Pending reads what is pending by now, ignoring backoffs, in the order of delivery: no event before all
 // children, so that a child exists before the event for it, and no timer before all events.
-func (r *Rules) Work(doc bson.Raw, now float64) (w Work) {
+func (r *Rules) Pending(doc bson.Raw, now float64) (w Work) {
 	for _, of := range []struct {
 		kind Kind
 		to   *[]bson.RawValue

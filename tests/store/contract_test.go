@@ -66,6 +66,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"Handlers":       exerciseHandlers,
 	"Steps":          exerciseSteps,
 	"Outage":         exerciseOutage,
+	"TimersPass":     exerciseTimersPass,
 	"RelayProcesses": exerciseRelayProcesses,
 	"DeadLetters":    exerciseDeadLetters,
 	"Stuck":          exerciseStuck,

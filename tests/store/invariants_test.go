@@ -98,13 +98,15 @@ func (b *bundle) checkTimes(t *testing.T, doc bson.Raw) {
 	require.NoError(t, err)
 	owes := len(values(t, doc, "outbox")) > 0 || len(values(t, doc, "spawns")) > 0
 	held, _ := doc.Lookup("lease", "until").DoubleOK() // nothing is due before
+	retry, _ := doc.Lookup("lease", "retry_at").DoubleOK()
+	timerRetry, _ := doc.Lookup("lease", "timer", "until").DoubleOK()
 	for _, e := range elements {
 		fire := e.Value().Double()
 		require.LessOrEqual(t, doc.Lookup("timer_at").Double(), fire, "timer_at of %s", doc)
-		require.LessOrEqual(t, doc.Lookup("due_at").Double(), max(fire, held), "due_at of %s", doc)
+		require.LessOrEqual(t, doc.Lookup("due_at").Double(), max(fire, held, timerRetry), "due_at of %s", doc)
 	}
 	if owes {
-		require.LessOrEqual(t, doc.Lookup("due_at").Double(), max(seconds(b.clock.Now()), held), "due_at of %s", doc)
+		require.LessOrEqual(t, doc.Lookup("due_at").Double(), max(seconds(b.clock.Now()), held, retry), "due_at of %s", doc)
 	}
 }
 
