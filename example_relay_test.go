@@ -74,6 +74,50 @@ func Example_relay() {
 	// delivered: 1
 }
 
+// A timeout fires while the receiver of a charge is down, and its handler withdraws the charge.
+func ExamplePassedEntries() {
+	ctx := context.Background()
+	clock := &mongostoretest.Clock{}
+	store, done := exampleStore(mongostore.Config{Clock: clock})
+	defer done()
+
+	order := Order{Header: mongostore.Header{ID: "order-1", Status: "PAYING"}}
+	_, err := store.Commit(ctx, &order, mongostore.Changes{
+		Emits:  []mongostore.Emit{{TargetID: "bill-7", Event: PaymentDue{OrderID: "order-1", Cents: 4200}}},
+		Timers: []mongostore.TimerOp{{Path: "Pay.Late", FireAt: clock.Now().Add(15 * time.Minute)}},
+	})
+	check(err)
+
+	relay, err := store.NewRelay(mongostore.Handlers{
+		Spawn: func(context.Context, mongostore.SpawnEntry) error { return nil },
+		Outbox: func(_ context.Context, e mongostore.OutboxEntry) error {
+			fmt.Println("failed to deliver", e.EntryID())
+			return mongostore.RetryAfter(time.Hour, errors.New("bill-7 is down"))
+		},
+		Timer: func(ctx context.Context, t mongostore.Timer) error {
+			var o Order
+			passed := mongostore.PassedEntries(ctx)
+			_, err := store.Update(ctx, t.ExecutionID, &o, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
+				o.Status = "CANCELLED"
+				ch.Acks = append([]mongostore.Entry{t}, passed...)
+				return nil
+			})
+			fmt.Println("fired", t.Path, "- withdrawn:", len(passed))
+			return err
+		},
+	}, mongostore.RelayConfig{TimersPassBackoff: true})
+	check(err)
+
+	for _, wait := range []time.Duration{0, 15 * time.Minute, 48 * time.Hour} {
+		clock.Advance(wait)
+		_, err := relay.Drain(ctx)
+		check(err)
+	}
+	// Output:
+	// failed to deliver outbox:order-1:1
+	// fired Pay.Late - withdrawn: 1
+}
+
 // Parcel is the child of an order.
 type Parcel struct {
 	mongostore.Header

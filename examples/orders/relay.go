@@ -20,10 +20,11 @@ const (
 // execution; the lease keeps the others away from it, and what a killed worker held is
 // taken over when its lease ends. An entry may then be delivered again: its id makes
 // that a no-op. A failed delivery is never given up here, because nothing may get lost.
+// An order's timeout fires even while its charge is backing off; the void then follows the charge.
 func newRelay(e *Engine, ledger *Ledger, log *slog.Logger) (*mongostore.Relay, error) {
 	return e.Store.NewRelay(newHandlers(e, ledger), mongostore.RelayConfig{
 		Workers: atOnce, LeaseFor: leaseFor, PollEvery: pollEvery, StopTimeout: stopWithin, MaxAttempts: -1,
-		Backoff: func(int) time.Duration { return pollEvery },
+		TimersPassBackoff: true, Backoff: func(int) time.Duration { return pollEvery },
 		Observe: func(ev mongostore.RelayEvent) {
 			switch ev.What {
 			case "retried":
