@@ -26,7 +26,8 @@ var carry = cond(followsCrash, remove, cond(and("$$tried", compare("$lease.attem
 // Yielded is a lease without a holder that sends its execution to the end of the queue. The next one carries
 // up to n entries of a kind.
 func Yielded(now float64, n int) bson.D {
-	return bson.D{e("until", now), e("carry", int32(min(n, LeaseEntries)))}
+	// As a literal it replaces the lease. $set would merge a plain document into it, and keep the token.
+	return literal(bson.D{e("until", now), e("carry", int32(min(n, LeaseEntries)))})
 }
 
 // workFields ships what Work reads, with the first n events and spawns.

@@ -345,6 +345,16 @@ var passingLeaseTests = tests{
 		require.IsType(t, mongostore.Timer{}, b.inspect(t, "o-1").Dead[0].Entry)
 	},
 
+	"ATurnThatRunsOutOfTimeIsNoCrash": func(t *testing.T, b *bundle) {
+		c := b.checkout(t, mongostore.RelayConfig{}, "receipt")
+		c.onEvent = func(mongostore.OutboxEntry) error {
+			b.clock.Advance(time.Second)
+			return nil
+		}
+		drain(t, c.relay)
+		c.runUntil(time.Minute, "charge#1@0s", "receipt#1@1s")
+	},
+
 	"AStopCountsNoAttempt": func(t *testing.T, b *bundle) {
 		c := b.checkout(t, mongostore.RelayConfig{StopTimeout: time.Millisecond})
 		c.untilTimerIsDue()
