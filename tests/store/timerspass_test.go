@@ -60,7 +60,7 @@ func (c *checkout) newRelay(cfg mongostore.RelayConfig) *mongostore.Relay {
 		},
 		Outbox: func(_ context.Context, e mongostore.OutboxEntry) error {
 			var name string
-			assert.NoError(c.t, e.Decode(&name))
+			assertNoError(c.t, e.Decode(&name))
 			switch c.record(name, e.Attempt); {
 			case c.onEvent != nil:
 				return c.onEvent(e)
@@ -110,11 +110,11 @@ func (c *checkout) withdraw(ctx context.Context, entries ...mongostore.Entry) er
 // assertChargeStuck checks what Stuck and Inspect report of the charge.
 func (c *checkout) assertChargeStuck(attempts int, retryAt time.Duration) {
 	page, err := c.store.Stuck(c.t.Context(), mongostore.StuckOptions{})
-	if !assert.NoError(c.t, err) || !assert.Len(c.t, page.Items, 1) {
+	if !assertNoError(c.t, err) || !assert.Len(c.t, page.Items, 1) {
 		return
 	}
 	in, err := c.store.Inspect(c.t.Context(), "o-1")
-	if assert.NoError(c.t, err) {
+	if assertNoError(c.t, err) {
 		want := mongostore.Stuck{Entry: in.Outbox[0], Attempts: attempts, LastError: errReceiverDown.Error(), Since: c.began, RetryAt: c.began.Add(retryAt)}
 		assert.Equal(c.t, want, page.Items[0])
 		assert.Equal(c.t, &want, in.Stuck)
@@ -131,7 +131,7 @@ func (c *checkout) crashOnTimer(before func(ctx context.Context, t mongostore.Ti
 	c.onTimer = func(ctx context.Context, t mongostore.Timer) (err error) {
 		defer stop()
 		if held = append(mongostore.PassedEntries(ctx), t); before != nil {
-			assert.NoError(c.t, before(ctx, t))
+			assertNoError(c.t, before(ctx, t))
 		}
 		doc, err = c.executions.FindOne(ctx, d("_id", "o-1")).Raw()
 		return err
@@ -380,7 +380,7 @@ var passingLeaseTests = tests{
 		c := b.checkout(t, mongostore.RelayConfig{})
 		charge := b.outbox(t, 1)[0]
 		c.onTimer = func(context.Context, mongostore.Timer) error {
-			assert.NoError(t, b.store.Bury(t.Context(), charge, nil))
+			assertNoError(t, b.store.Bury(t.Context(), charge, nil))
 			_, err := b.store.Requeue(t.Context(), charge)
 			return err
 		}
