@@ -114,7 +114,9 @@ func (b *bundle) checkTimes(t *testing.T, doc bson.Raw) {
 func checkLease(t *testing.T, doc bson.Raw) {
 	if lease := doc.Lookup("lease"); lease.Type != 0 && lease.Type != bson.TypeNull {
 		require.Equal(t, bson.TypeDouble, doc.Lookup("lease", "until").Type, "lease of %s", doc)
-		require.Positive(t, doc.Lookup("lease", "attempts").AsInt64(), "lease of %s", doc)
+		attempts, _ := doc.Lookup("lease", "attempts").AsInt64OK()
+		untried := doc.Lookup("lease", "carry").Type != 0 || doc.Lookup("lease", "timer").Type != 0 // after a full turn, or beside a failing timer
+		require.True(t, attempts > 0 || untried, "lease of %s", doc)
 		token := doc.Lookup("lease", "token")
 		require.True(t, token.Type == 0 || token.StringValue() != "", "lease of %s", doc)
 	}
