@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,22 +15,40 @@ import (
 // TestAPI fails if apidiff finds an incompatible change in a public package since any release.
 func TestAPI(t *testing.T) {
 	t.Parallel()
+	var (
+		once       sync.Once // for all releases: loading a module takes seconds
+		current    map[string]string
+		currentDir = t.TempDir()
+	)
 	eachRelease(t, "executions.json", func(t *testing.T, folder string) {
 		source := sourceOf(t, filepath.Base(folder))
 		apidiff := runIn(t, filepath.Join(moduleRoot, "tools"), "go", "tool", "-n", "apidiff")
-		for _, module := range []string{".", "otelmongostore"} {
-			if _, err := os.Stat(filepath.Join(source, module)); os.IsNotExist(err) {
-				continue // added after this release
-			}
-			released, path := filepath.Join(t.TempDir(), "api"), filepath.Join("github.com/execstore/mongostore", module)
-			runIn(t, filepath.Join(source, module), apidiff, "-m", "-w", released, path)
-			for change := range strings.Lines(runIn(t, filepath.Join(moduleRoot, module), apidiff, "-m", "-incompatible", released, path)) {
+		exported := exportAPI(t, apidiff, source, t.TempDir())
+		once.Do(func() { current = exportAPI(t, apidiff, moduleRoot, currentDir) })
+		for path, released := range exported {
+			require.Contains(t, current, path)
+			for change := range strings.Lines(runIn(t, moduleRoot, apidiff, "-m", "-incompatible", released, current[path])) {
 				if !notPublic.MatchString(change) {
 					t.Errorf("%s %s", path, change)
 				}
 			}
 		}
 	})
+}
+
+// exportAPI writes the API of each module under root to a file in dir, and returns the files by module path.
+func exportAPI(t *testing.T, apidiff, root, dir string) map[string]string {
+	t.Helper()
+	files := map[string]string{}
+	for _, module := range []string{".", "otelmongostore"} {
+		if _, err := os.Stat(filepath.Join(root, module)); os.IsNotExist(err) {
+			continue // added after this release
+		}
+		path := filepath.Join("github.com/execstore/mongostore", module)
+		files[path] = filepath.Join(dir, filepath.Base(path))
+		runIn(t, filepath.Join(root, module), apidiff, "-m", "-w", files[path], path)
+	}
+	return files
 }
 
 // notPublic matches a change in a package that is outside internal/ but not for users to import.
