@@ -37,6 +37,12 @@ func sideBySide(t *testing.T, commit string) {
 	require.NoError(t, release.Build(t.Context(), source, "tests/compat/peer", programs["old"]))
 	require.NoError(t, release.Build(t.Context(), moduleRoot, "tests/compat/peer", programs["new"]))
 
+	if commit == latest {
+		t.Run("SlowHandlers", func(t *testing.T) {
+			t.Parallel()
+			slowSideBySide(t, programs)
+		})
+	}
 	for name, server := range map[string]func(testing.TB) *mongotest.Server{"Standalone": mongotest.Standalone, "ReplicaSet": mongotest.ReplicaSet} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -310,9 +316,9 @@ type peer struct {
 	replies *bufio.Reader
 }
 
-func start(t *testing.T, server *mongotest.Server, database, program, name string) *peer {
+func start(t *testing.T, server *mongotest.Server, database, program, name string, args ...string) *peer {
 	t.Helper()
-	cmd := exec.Command(program, server.URI(), database, name)
+	cmd := exec.Command(program, append([]string{server.URI(), database, name}, args...)...)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	require.NoError(t, err)
