@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -76,6 +77,14 @@ func hostileChanges(text string) mongostore.Changes {
 func TestTextsThatLookLikeOperatorsAreTextsToTheStore(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
+	var shares concurrentSubtests // each call waits for the journal
+	for texts := range slices.Chunk(hostile, len(hostile)/4+1) {
+		shares.run(t, "", func(t *testing.T) { textsToTheStore(t, texts) })
+	}
+	shares.Wait()
+}
+
+func textsToTheStore(t *testing.T, texts []string) {
 	client, name := mongotest.ReplicaSet(t).Database(t)
 	store, err := mongostore.New(client, mongostore.Config{Database: name})
 	require.NoError(t, err)
@@ -84,7 +93,7 @@ func TestTextsThatLookLikeOperatorsAreTextsToTheStore(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, makeForLater(t, client.Database(name).Collection("executions"), "victim"))
 	check := untouched(t, client.Database(name).Collection("executions"), "victim")
-	for _, text := range hostile {
+	for _, text := range texts {
 		if storable(text) {
 			comesBack(t, store, text, false)
 			comesBack(t, store, text, true)

@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -42,4 +43,11 @@ func seed(t *testing.T) uint64 {
 func times(t *testing.T, short int) int {
 	t.Helper()
 	return max(short, int(duration(t).Seconds()/10)*short)
+}
+
+// concurrentSubtests run at once within their parent's slot of -parallel. They are for work that mostly waits.
+type concurrentSubtests struct{ sync.WaitGroup }
+
+func (c *concurrentSubtests) run(t *testing.T, name string, test func(t *testing.T)) {
+	c.Go(func() { t.Run(name, test) })
 }
