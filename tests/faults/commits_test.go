@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -163,6 +164,7 @@ func genOf(id string) int64 {
 // changes carry the operation's id, and at random the other parts of a commit.
 func changes(op string, rnd *rand.Rand) mongostore.Changes {
 	ch := mongostore.Changes{Processed: op, Emits: []mongostore.Emit{{Event: map[string]string{"op": op}}}}
+	ch.Emits = slices.Repeat(ch.Emits, eventsOf(op))
 	if rnd.IntN(2) == 0 {
 		ch.Spawns = []mongostore.Spawn{{ChildID: "c-" + op, RootPath: "A"}}
 	}

@@ -22,7 +22,8 @@ import (
 // event in one transaction, workers claim and complete. Everybody remembers what they
 // were told.
 type events struct {
-	keys int
+	keys   int
+	byHand []string // the handlers whose deliveries consume claims
 
 	mu        sync.Mutex
 	published map[string]bool            // acknowledged event ids
@@ -43,7 +44,7 @@ var eventHandlers = []string{"mailer", "ledger"}
 func newEvents(keys int, r *row) *events {
 	r.Store = "outbox"
 	return &events{
-		keys: keys, row: r, published: map[string]bool{}, delivered: map[string][]deliveredOnce{},
+		keys: keys, byHand: eventHandlers, row: r, published: map[string]bool{}, delivered: map[string][]deliveredOnce{},
 		seen: map[string]bool{}, completed: map[string]int{},
 	}
 }
@@ -100,7 +101,7 @@ func (e *events) publishOne(store *outbox.Store, orders *mongo.Collection, id, k
 func (e *events) consume(ctx context.Context, t *testing.T, store *outbox.Store, rnd *rand.Rand) {
 	for ctx.Err() == nil && !t.Failed() {
 		one, cancel := context.WithTimeout(ctx, 10*time.Second)
-		ds, err := store.Claim(one, outbox.ClaimOptions{Handlers: eventHandlers, Limit: 1 + rnd.IntN(20), LeaseFor: leaseTime})
+		ds, err := store.Claim(one, outbox.ClaimOptions{Handlers: e.byHand, Limit: 1 + rnd.IntN(20), LeaseFor: leaseTime})
 		cancel()
 		if err != nil {
 			e.fails.Add(1)
@@ -117,15 +118,18 @@ func (e *events) consume(ctx context.Context, t *testing.T, store *outbox.Store,
 const leaseTime = 3 * time.Second
 
 func (e *events) claimed(ds []*outbox.Delivery) {
+	for _, d := range ds {
+		e.record(d.Handler+":"+d.Message.Key, deliveredOnce{d.ID, d.Sequence})
+	}
+}
+
+// record keeps the order of first deliveries.
+func (e *events) record(lane string, d deliveredOnce) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for _, d := range ds {
-		if e.seen[d.ID] {
-			continue
-		}
-		e.seen[d.ID] = true
-		lane := d.Handler + ":" + d.Message.Key
-		e.delivered[lane] = append(e.delivered[lane], deliveredOnce{d.ID, d.Sequence})
+	if !e.seen[d.id] {
+		e.seen[d.id] = true
+		e.delivered[lane] = append(e.delivered[lane], d)
 	}
 }
 

@@ -46,7 +46,7 @@ func TestThePrimaryIsTakenAway(t *testing.T) {
 			rnd := rand.New(rand.NewPCG(from, 1000))
 			cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
 			w := crowd{
-				fault: fault.fault, topology: setOfThree, seed: from, committers: 32, others: 4, transactions: true,
+				fault: fault.fault, topology: setOfThree, seed: from, committers: 32, others: 4, transactions: true, requireSlowPaths: true,
 				sound: cluster.Client(patientSelection), client: among(cluster.Client(impatientSelection), cluster.Client(impatientSelection)),
 			}.start(t)
 			for range times(t, 2) {

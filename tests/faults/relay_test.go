@@ -1,14 +1,18 @@
 package faults_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -22,11 +26,12 @@ import (
 type relayed struct {
 	emits *commits
 	row   *row
+	slow  *slowHandlers
 
 	mu      sync.Mutex
 	first   map[string][]int64    // numbers by execution, in the order of first deliveries
 	seen    map[entryID]bool      // delivered before
-	ops     map[string]bool       // operations whose event was delivered
+	ops     map[string]int        // distinct events delivered, by operation
 	acked   map[entryID]time.Time // when the end of an entry was acknowledged
 	ended   int64                 // acknowledged completions and effects
 	unknown int64                 // effects whose outcome was not known
@@ -37,16 +42,50 @@ type entryID struct {
 	seq       int64
 }
 
-func newRelayed(slots int, r *row) *relayed {
-	emits := newCommits(slots, r)
+func newRelayed(slots int, r *row, slow *slowHandlers) *relayed {
+	emits := newCommits(slots+slowSlots, r)
+	emits.slots = slots // only emitSlow writes to the others
 	r.Store = "relay"
-	return &relayed{emits: emits, row: r, first: map[string][]int64{}, seen: map[entryID]bool{}, ops: map[string]bool{}, acked: map[entryID]time.Time{}}
+	return &relayed{emits: emits, row: r, slow: slow, first: map[string][]int64{}, seen: map[entryID]bool{}, ops: map[string]int{}, acked: map[entryID]time.Time{}}
+}
+
+const (
+	slowSlots  = 5 // executions whose events are slow to handle
+	slowBurst  = 6 // events in one commit to them
+	slowPrefix = "slow-"
+)
+
+// eventsOf returns how many events an operation emits.
+func eventsOf(op string) int {
+	if strings.HasPrefix(op, slowPrefix) {
+		return slowBurst
+	}
+	return 1
+}
+
+func isSlow(e mongostore.OutboxEntry) bool { return bytes.Contains(e.Event, []byte(slowPrefix)) }
+
+// emitSlow commits the n-th burst of slow events.
+func (r *relayed) emitSlow(t *testing.T, store *mongostore.Store, n int, rnd *rand.Rand) {
+	assert.NoError(t, r.emits.operation(store, r.emits.slots+n%slowSlots, fmt.Sprint(slowPrefix, n), rnd))
+}
+
+// refillSlow keeps about half of the workers busy with slow events until ctx ends.
+func (r *relayed) refillSlow(ctx context.Context, t *testing.T, store *mongostore.Store, rnd *rand.Rand) {
+	for n := slowSlots; ; n++ {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(1500 * time.Millisecond):
+			r.emitSlow(t, store, n, rnd)
+		}
+	}
 }
 
 // relay runs one relay until ctx ends.
-func (r *relayed) relay(ctx context.Context, t *testing.T, store *mongostore.Store) {
+func (r *relayed) relay(ctx context.Context, t *testing.T, store *mongostore.Store, workers int) {
 	t.Helper()
-	relay, err := r.newRelay(store)
+	relay, err := r.newRelay(store, workers)
 	if err == nil {
 		err = relay.Run(ctx)
 	}
@@ -55,12 +94,34 @@ func (r *relayed) relay(ctx context.Context, t *testing.T, store *mongostore.Sto
 	}
 }
 
-func (r *relayed) newRelay(store *mongostore.Store) (*mongostore.Relay, error) {
+func (r *relayed) newRelay(store *mongostore.Store, workers int) (*mongostore.Relay, error) {
 	return store.NewRelay(mongostore.Handlers{
-		Outbox: func(ctx context.Context, e mongostore.OutboxEntry) error { return r.deliver(ctx, store, e) },
+		Outbox: func(ctx context.Context, e mongostore.OutboxEntry) error { return r.handle(ctx, store, e) },
 		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return nil },
 		Timer:  func(context.Context, mongostore.Timer) error { return errors.New("no timer is due") },
-	}, mongostore.RelayConfig{MaxAttempts: -1, LeaseFor: leaseTime, PollEvery: 100 * time.Millisecond})
+	}, mongostore.RelayConfig{
+		Workers: workers, MaxAttempts: -1, LeaseFor: leaseTime, PollEvery: 100 * time.Millisecond, Backoff: shortBackoff, Observe: r.observe,
+	})
+}
+
+// shortBackoff does not grow, so that the final drain does not wait for entries that failed often.
+func shortBackoff(int) time.Duration { return 100 * time.Millisecond }
+
+func (r *relayed) observe(e mongostore.RelayEvent) {
+	if e.Handler != "spawn" {
+		r.slow.observe(e.What, e.Key, e.ID)
+	}
+}
+
+// handle is the handler of the relays.
+func (r *relayed) handle(ctx context.Context, store *mongostore.Store, e mongostore.OutboxEntry) error {
+	defer r.slow.enter(ctx, e.ExecutionID, e.EntryID())()
+	if isSlow(e) {
+		if err := r.slow.delay(ctx, e.EntryID()); err != nil {
+			return err
+		}
+	}
+	return r.deliver(ctx, store, e)
 }
 
 // deliver notes that an event has come, and has its effect.
@@ -72,7 +133,8 @@ func (r *relayed) deliver(ctx context.Context, store *mongostore.Store, e mongos
 	id := entryID{e.ExecutionID, e.Seq}
 	r.mu.Lock()
 	if !r.seen[id] {
-		r.seen[id], r.ops[event.Op] = true, true
+		r.seen[id] = true
+		r.ops[event.Op]++
 		r.first[e.ExecutionID] = append(r.first[e.ExecutionID], e.Seq)
 	}
 	r.mu.Unlock()
@@ -112,13 +174,18 @@ func (r *relayed) hold(ctx context.Context, store *mongostore.Store, rnd *rand.R
 		claimed := time.Now()
 		leases, _ := store.Claim(one, mongostore.ClaimOptions{Limit: 1 + rnd.IntN(4), LeaseFor: leaseTime}) // after an error they run out
 		cancel()
+		pause := 10 * time.Millisecond
 		for _, l := range leases {
 			r.held(claimed, l)
+			if slices.ContainsFunc(l.Outbox, isSlow) { // left to the relays
+				_ = store.Release(context.WithoutCancel(ctx), l) // else it runs out
+				pause *= 2
+				continue
+			}
 			r.work(ctx, store, l)
+			pause = 0
 		}
-		if len(leases) == 0 {
-			time.Sleep(10 * time.Millisecond)
-		}
+		time.Sleep(pause)
 	}
 }
 
@@ -127,6 +194,7 @@ func (r *relayed) held(claimed time.Time, l *mongostore.Lease) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, e := range l.Outbox {
+		r.slow.claimedByHand(l.ExecutionID, e.EntryID())
 		if at := r.acked[entryID{l.ExecutionID, e.Seq}]; !at.IsZero() && at.Before(claimed) {
 			r.row.Lost++
 		}
@@ -139,7 +207,7 @@ func (r *relayed) work(ctx context.Context, store *mongostore.Store, l *mongosto
 	one, cancel := context.WithDeadline(context.WithoutCancel(ctx), trusted)
 	defer cancel()
 	for _, e := range l.Outbox {
-		if one.Err() != nil || r.deliver(one, store, e) != nil {
+		if one.Err() != nil || r.deliverByHand(one, store, e) != nil {
 			_ = store.Release(context.WithoutCancel(ctx), l) // else it runs out
 			return
 		}
@@ -154,21 +222,26 @@ func (r *relayed) work(ctx context.Context, store *mongostore.Store, l *mongosto
 	}
 }
 
+func (r *relayed) deliverByHand(ctx context.Context, store *mongostore.Store, e mongostore.OutboxEntry) error {
+	defer r.slow.enter(ctx, e.ExecutionID, e.EntryID())()
+	return r.deliver(ctx, store, e)
+}
+
 // check delivers what is left, and compares what was told with what is stored.
 func (r *relayed) check(t *testing.T, store *mongostore.Store, db *mongo.Database) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	r.drain(ctx, t, store, db)
+	r.slow.check(t)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.row.Acknowledged += r.ended
 	r.row.Unknown += r.unknown
 	r.row.Resolved += r.unknown // each entry is gone, and the effects are counted
 	for op := range r.emits.told {
-		if !r.ops[op] {
-			r.row.Lost++
-		}
+		r.row.Lost += int64(max(eventsOf(op)-r.ops[op], 0))
+		r.row.Doubled += int64(max(r.ops[op]-eventsOf(op), 0))
 		delete(r.ops, op)
 	}
 	for op := range r.ops {
@@ -203,7 +276,7 @@ func (r *relayed) check(t *testing.T, store *mongostore.Store, db *mongo.Databas
 // drain delivers until nothing is owed, leases that died included.
 func (r *relayed) drain(ctx context.Context, t *testing.T, store *mongostore.Store, db *mongo.Database) {
 	t.Helper()
-	relay, err := r.newRelay(store)
+	relay, err := r.newRelay(store, len(r.emits.gens))
 	require.NoError(t, err)
 	some := bson.D{{Key: "$exists", Value: true}}
 	owed := bson.D{{Key: "$or", Value: bson.A{bson.D{{Key: "outbox.0", Value: some}}, bson.D{{Key: "spawns.0", Value: some}}}}}
