@@ -1,0 +1,298 @@
+package faults_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/outbox"
+)
+
+const (
+	stopTimeout = 200 * time.Millisecond
+	stopBound   = stopTimeout + 2*time.Second // what Run promises
+
+	// stopSlack is for a busy machine. With it the limit is still far below the 10 s that the outbox
+	// allows a command, which is the only timeout that this test cannot set to longTimeout.
+	stopSlack   = 3 * time.Second
+	longTimeout = time.Hour
+)
+
+// TestRunStopsWithoutAServer cancels Run during an outage that began at each step of a delivery.
+// Run must return within StopTimeout plus two seconds.
+func TestRunStopsWithoutAServer(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "belongs to make test/faults")
+	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
+	t.Run("Silent", func(t *testing.T) { stopAll(t, cluster, func() {}, func() {}) })
+	t.Run("Killed", func(t *testing.T) { stopAll(t, cluster, cluster.Node(0).Kill, cluster.Node(0).Restart) })
+}
+
+// stopCase says when the outage begins.
+type stopCase struct {
+	name          string
+	relay, bus    bool
+	transactional bool
+	backlog       int                                        // executions or keys beyond the first
+	beforeRun     func(o *outage)                            // may be nil
+	handle        func(ctx context.Context, o *outage) error // may be nil
+}
+
+var stopCases = []stopCase{
+	{name: "Startup", relay: true, bus: true, beforeRun: (*outage).beginAtNextCommand},
+	{name: "Claim", relay: true, bus: true, beforeRun: (*outage).beginAtLeaseWrite},
+	{name: "HandlersRunning", relay: true, bus: true, backlog: 20, handle: returnWhenCancelled(context.Canceled)},
+	{name: "HandlerSucceedsLate", relay: true, bus: true, handle: returnWhenCancelled(nil)},
+	{name: "Acknowledgement", relay: true, bus: true, handle: loseResult(nil)},
+	{name: "Retry", relay: true, bus: true, handle: loseResult(errors.New("failed"))},
+	{name: "DeadLetter", relay: true, bus: true, handle: loseResult(mongostore.Permanent(errors.New("failed")))},
+	{name: "UpdateInHandler", relay: true, handle: writeUntil("update")},
+	{name: "WriteInTransaction", bus: true, transactional: true, handle: writeUntil("insert")},
+	{name: "CommitOfTransaction", bus: true, transactional: true, handle: writeUntil("commitTransaction")},
+}
+
+func returnWhenCancelled(result error) func(context.Context, *outage) error {
+	return func(ctx context.Context, o *outage) error {
+		o.begin()
+		<-ctx.Done()
+		return result
+	}
+}
+
+// loseResult loses the reply to the write that stores the handler's result.
+func loseResult(result error) func(context.Context, *outage) error {
+	return func(_ context.Context, o *outage) error {
+		o.beginAtLeaseWrite()
+		return result
+	}
+}
+
+// writeUntil writes in the handler, and loses the reply to the command.
+func writeUntil(command string) func(context.Context, *outage) error {
+	return func(ctx context.Context, o *outage) error {
+		o.beginAt(func(m *mongotest.Message) bool { return m.Command == command })
+		return o.write(ctx)
+	}
+}
+
+// stopAll brings all cases to their outage, applies the fault and cancels them together.
+func stopAll(t *testing.T, cluster *mongotest.Cluster, fault, repair func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	runs := prepareOutages(t, cluster)
+	for _, o := range runs {
+		o.start(ctx)
+	}
+	for _, o := range runs {
+		select {
+		case <-o.begun:
+		case <-time.After(mongotest.Timeout):
+			t.Fatalf("%s: the step was not reached", o.name)
+		}
+	}
+	fault()
+	cancelled := time.Now()
+	cancel()
+	limit := afterScheduled(t.Context(), stopBound+stopSlack)
+	for _, o := range runs {
+		o.requireStopped(t, cancelled, limit)
+	}
+	repair()
+	var ends sync.WaitGroup
+	for _, o := range runs {
+		ends.Go(func() { o.end(t) })
+	}
+	ends.Wait()
+}
+
+func prepareOutages(t *testing.T, cluster *mongotest.Cluster) (runs []*outage) {
+	direct, database := cluster.Client(), fmt.Sprint("stop_", time.Now().UnixNano())
+	defer func() { require.NoError(t, direct.Disconnect(t.Context())) }() // while the server is up
+	for i, c := range stopCases {
+		database := fmt.Sprint(database, "_", i)
+		if c.relay {
+			runs = append(runs, newOutage(t, cluster, "Relay", c).withRelay(t, direct, database))
+		}
+		if c.bus {
+			runs = append(runs, newOutage(t, cluster, "Bus", c).withBus(t, direct, database))
+		}
+	}
+	return runs
+}
+
+// afterScheduled measures d in short sleeps, so that time in which the process gets no CPU does not count.
+func afterScheduled(ctx context.Context, d time.Duration) <-chan struct{} {
+	const step = 50 * time.Millisecond
+	elapsed := make(chan struct{})
+	go func() {
+		defer close(elapsed)
+		for range d / step {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(step):
+			}
+		}
+	}()
+	return elapsed
+}
+
+// outage is a relay or a bus behind a proxy that swallows all traffic from some point on.
+type outage struct {
+	stopCase
+	proxy  *mongotest.Proxy
+	client *mongo.Client
+	run    func(context.Context) error
+	write  func(context.Context) error // what a handler writes
+
+	begin func()
+	begun chan struct{}
+
+	returned   chan struct{}
+	returnedAt time.Time
+	err        error
+}
+
+func newOutage(t *testing.T, cluster *mongotest.Cluster, kind string, c stopCase) *outage {
+	o := &outage{stopCase: c, proxy: mongotest.NewProxy(t, cluster.Node(0).Addr()), begun: make(chan struct{}), returned: make(chan struct{})}
+	o.name = kind + "/" + c.name
+	o.client = mongotest.Connect(t, cluster.URI(), mongotest.Through(o.proxy), options.Client().SetServerSelectionTimeout(longTimeout).SetConnectTimeout(longTimeout))
+	o.begin = sync.OnceFunc(func() {
+		o.proxy.OnRequest(mongotest.Always(mongotest.Drop))
+		o.proxy.ShowHousekeeping(true)
+		close(o.begun)
+	})
+	o.beginAt(func(*mongotest.Message) bool { return false })
+	return o
+}
+
+// beginAt lets the server apply the next matching command, and begins the outage before its reply.
+func (o *outage) beginAt(matches func(*mongotest.Message) bool) {
+	o.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if matches(m) {
+			o.begin()
+		}
+		if isClosed(o.begun) {
+			return mongotest.Drop
+		}
+		return mongotest.Pass
+	})
+}
+
+// end lets the client find the server before it is disconnected. Commands that outlive Run
+// would otherwise spin in the driver's server selection until they time out.
+func (o *outage) end(t *testing.T) {
+	o.proxy.OnRequest(nil)
+	o.proxy.OnReply(nil)
+	o.proxy.CutAll()
+	assert.Eventually(t, func() bool { return o.client.Ping(t.Context(), nil) == nil }, mongotest.Timeout, 10*time.Millisecond, o.name)
+}
+
+func (o *outage) beginAtNextCommand() { o.beginAt(func(*mongotest.Message) bool { return true }) }
+
+// beginAtLeaseWrite waits for a command that takes or ends a lease.
+func (o *outage) beginAtLeaseWrite() {
+	o.beginAt(func(m *mongotest.Message) bool {
+		collection, _ := m.Request.Lookup(m.Command).StringValueOK()
+		return (m.Command == "update" || m.Command == "findAndModify") && (collection == "executions" || collection == "outbox_deliveries")
+	})
+}
+
+func (o *outage) handler(ctx context.Context) error {
+	if o.handle == nil {
+		return nil
+	}
+	return o.handle(ctx, o)
+}
+
+func (o *outage) withRelay(t *testing.T, direct *mongo.Client, database string) *outage {
+	for i := range 1 + o.backlog {
+		x := &counter{Header: mongostore.Header{ID: fmt.Sprint("x-", i)}}
+		_, err := executionsOn(t, direct, database).Commit(t.Context(), x, mongostore.Changes{Emits: []mongostore.Emit{{Event: i}}})
+		require.NoError(t, err)
+	}
+	store, err := mongostore.New(o.client, mongostore.Config{Database: database, OpTimeout: longTimeout, OutcomeTimeout: longTimeout})
+	require.NoError(t, err)
+	relay, err := store.NewRelay(mongostore.Handlers{
+		Outbox: func(ctx context.Context, _ mongostore.OutboxEntry) error { return o.handler(ctx) },
+		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return nil },
+		Timer:  func(context.Context, mongostore.Timer) error { return nil },
+	}, mongostore.RelayConfig{StopTimeout: stopTimeout, LeaseFor: longTimeout})
+	require.NoError(t, err)
+	o.run = relay.Run
+	o.write = func(ctx context.Context) error {
+		var x counter
+		_, err := store.Update(ctx, "x-0", &x, mongostore.UpdateOptions{}, func(*mongostore.Changes) error {
+			x.Handled++
+			return nil
+		})
+		return err
+	}
+	return o
+}
+
+func (o *outage) withBus(t *testing.T, direct *mongo.Client, database string) *outage {
+	publisher := eventsOn(t, direct, database)
+	var messages []outbox.Message
+	for i := range 1 + o.backlog {
+		id := fmt.Sprint("e-", i)
+		messages = append(messages, outbox.Message{ID: id, Type: "t", Key: id, Payload: id, Handlers: []string{"handler"}})
+	}
+	require.NoError(t, publisher.Transaction(t.Context(), func(ctx context.Context) error { return publisher.Append(ctx, messages...) }))
+	bus, err := outbox.NewBus(eventsOn(t, o.client, database), outbox.BusConfig{StopTimeout: stopTimeout, LeaseFor: longTimeout})
+	require.NoError(t, err)
+	handle := func(ctx context.Context, _ outbox.Event[eventID]) error { return o.handler(ctx) }
+	require.NoError(t, outbox.Subscribe(bus, "handler", handle, outbox.SubscribeOptions{Transactional: o.transactional, Timeout: longTimeout / 2}))
+	o.run = bus.Run
+	o.write = func(ctx context.Context) error {
+		_, err := o.client.Database(database).Collection("effects").InsertOne(ctx, bson.D{})
+		return err
+	}
+	return o
+}
+
+func (o *outage) start(ctx context.Context) {
+	if o.beforeRun != nil {
+		o.beforeRun(o)
+	}
+	go func() {
+		defer close(o.returned)
+		o.err = o.run(ctx)
+		o.returnedAt = time.Now()
+	}()
+}
+
+func (o *outage) requireStopped(t *testing.T, cancelled time.Time, limit <-chan struct{}) {
+	select {
+	case <-o.returned:
+	case <-limit:
+	}
+	switch {
+	case !isClosed(o.returned):
+		t.Errorf("%s: Run has not returned after %s; the bound is %s", o.name, time.Since(cancelled).Round(time.Millisecond), stopBound)
+	case o.err != nil || o.returnedAt.Before(cancelled):
+		t.Errorf("%s: Run returned %v, %s after its ctx ended", o.name, o.err, o.returnedAt.Sub(cancelled))
+	default:
+		t.Logf("%s: Run returned after %s; the bound is %s", o.name, o.returnedAt.Sub(cancelled).Round(time.Millisecond), stopBound)
+	}
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
