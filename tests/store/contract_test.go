@@ -62,6 +62,11 @@ var topics = map[string]func(*testing.T, *harness){
 	"Claims":         exerciseClaims,
 	"DueWork":        exerciseDueWork,
 	"Relay":          exerciseRelay,
+	"Scheduling":     exerciseScheduling,
+	"Crashes":        exerciseCrashes,
+	"Contention":     exerciseContention,
+	"HandlerTimeout": exerciseHandlerTimeout,
+	"Definitions":    exerciseDefinitions,
 	"Awake":          exerciseAwake,
 	"Handlers":       exerciseHandlers,
 	"Steps":          exerciseSteps,
@@ -111,8 +116,9 @@ var onceOnly = []string{
 	"Outcome", "OutcomeUnknown", "OutcomeOfOthers", "OutcomeOfRepeats", "OutcomeOfMany",
 }
 
-// standaloneOnly are the topics that move many documents of 16 MiB, and do not depend on the topology.
-var standaloneOnly = []string{"FullDocuments", "LargeBatches"}
+// standaloneOnly are the topics that run once, because they depend on neither the topology nor the
+// client's options.
+var standaloneOnly = []string{"FullDocuments", "LargeBatches", "Scheduling", "Crashes", "Contention", "HandlerTimeout", "Definitions"}
 
 // onSetsOnly are the topics that need transactions.
 var onSetsOnly = []string{"Transactions", "OutcomeOfRepeats"}

@@ -1,0 +1,111 @@
+package store_test
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	driverevent "go.mongodb.org/mongo-driver/v2/event"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// exerciseContention: claimers that compete for the head of the queue spread out.
+func exerciseContention(t *testing.T, h *harness) {
+	run(t, h.withIndexes, contentionTests)
+}
+
+// contender is a store that loses executions to a rival between the read and the write of a claim.
+type contender struct {
+	*mongostore.Store
+	lose    atomic.Int64 // how many the rival takes after the next read
+	skipped atomic.Int64 // reads with a skip
+}
+
+func (b *bundle) contender(t *testing.T) *contender {
+	t.Helper()
+	c := &contender{}
+	c.Store = b.monitored(t, &driverevent.CommandMonitor{
+		Started: func(_ context.Context, e *driverevent.CommandStartedEvent) {
+			if skip, _ := e.Command.Lookup("skip").AsInt64OK(); skip > 0 {
+				c.skipped.Add(1)
+			}
+		},
+		Succeeded: func(_ context.Context, e *driverevent.CommandSucceededEvent) {
+			if e.Reply.Lookup("cursor", "firstBatch", "0", "due_at").IsZero() {
+				return
+			}
+			if n := int(c.lose.Swap(0)); n > 0 {
+				leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{Limit: n})
+				assert.NoError(t, err)
+				assert.Len(t, leases, n)
+			}
+		},
+	})
+	return c
+}
+
+// claimAndRelease claims a page of two executions and returns their IDs.
+func (c *contender) claimAndRelease(t *testing.T) []string {
+	t.Helper()
+	leases, err := c.Claim(t.Context(), mongostore.ClaimOptions{Limit: 2})
+	assertNoError(t, err)
+	for _, l := range leases {
+		assertNoError(t, c.Release(t.Context(), l))
+	}
+	return leasedIDs(leases)
+}
+
+var contentionTests = tests{
+	"AClaimerThatLostItsPageReadsElsewhereAndReturnsToTheHead": func(t *testing.T, b *bundle) {
+		ids := numbered("o-", 72)
+		for _, id := range ids { // all due at one time, so that the claimer cannot reach the end of the queue
+			b.create(t, id, emitN(1))
+		}
+		c := b.contender(t)
+		require.Equal(t, ids[:2], c.claimAndRelease(t))
+		require.Zero(t, c.skipped.Load(), "without a rival it stays at the head")
+
+		c.lose.Store(2)
+		got := c.claimAndRelease(t)
+		require.Positive(t, c.skipped.Load())
+		require.Len(t, except(got, ids[:4]), 2, "neither the lost page nor the new head: %v", got)
+		require.Eventually(t, func() bool { return slices.Equal(c.claimAndRelease(t), ids[2:4]) }, mongotest.Timeout, 200*time.Millisecond)
+	},
+
+	"AClaimerThatLostPartOfItsPageReadsElsewhereNext": func(t *testing.T, b *bundle) {
+		const tries = 10 // after a pause of a second between two claims it is back at the head
+		b.enqueue(t, emitN(1), numbered("o-", tries+2)...)
+		c := b.contender(t)
+		for try := 0; try < tries && c.skipped.Load() == 0; try++ {
+			c.lose.Store(1)
+			require.NotEmpty(t, c.claimAndRelease(t))
+			require.NotEmpty(t, c.claimAndRelease(t))
+		}
+		require.Positive(t, c.skipped.Load())
+	},
+
+	"AClaimerThatSkipsPastAShortQueueFindsItsWork": func(t *testing.T, b *bundle) {
+		b.enqueue(t, emitN(1), "lost-1", "lost-2", "left")
+		c := b.contender(t)
+		c.lose.Store(2)
+		require.Equal(t, []string{"left"}, c.claimAndRelease(t))
+		require.Positive(t, c.skipped.Load())
+	},
+
+	"ARelayThatLostItsPageSkipsAndLeavesNothing": func(t *testing.T, b *bundle) {
+		ids := numbered("o-", 20)
+		b.enqueue(t, emitN(1), ids...)
+		c := b.contender(t)
+		c.lose.Store(2)
+		var calls callLog
+		drain(t, newRelay(t, c.Store, mongostore.RelayConfig{Workers: 2, Batch: 2}, calls.accept))
+		require.ElementsMatch(t, ids[2:], calls.owners())
+		require.Positive(t, c.skipped.Load())
+	},
+}

@@ -1,0 +1,155 @@
+package store_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+)
+
+// exerciseCrashes: a crash counts only against started work, and repeats little of it.
+func exerciseCrashes(t *testing.T, h *harness) {
+	run(t, h.withIndexes, crashTests)
+	for name, position := range poisonPositions {
+		for _, maxAttempts := range position.maxAttempts {
+			run(t, h.withIndexes, tests{fmt.Sprintf("OnlyAPoisonMessage%sIsDeadLetteredAfter%d", name, maxAttempts): func(t *testing.T, b *bundle) {
+				position.arrange(t, b)
+				requirePoisonIsolated(t, b, maxAttempts)
+			}})
+		}
+	}
+}
+
+var crashTests = tests{
+	"PrefetchedWorkKeepsItsOnlyAttempt": func(t *testing.T, b *bundle) { requireUnstartedNotCharged(t, b, 1) },
+	"PrefetchedWorkKeepsAllItsAttempts": func(t *testing.T, b *bundle) { requireUnstartedNotCharged(t, b, 2) },
+
+	"JobsOfTwoCrashesRunConcurrentlyAndHoldUpNoNewJob": func(t *testing.T, b *bundle) {
+		const jobs = 20
+		cfg := mongostore.RelayConfig{Workers: 32, StopTimeout: time.Millisecond}
+		b.enqueue(t, emitN(1), numbered("o-", jobs)...)
+		for range 2 {
+			m := b.mortal(t)
+			var started atomic.Int64
+			require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(context.Context, mongostore.Entry) error {
+				if started.Add(1) == jobs {
+					m.crash()
+				}
+				<-t.Context().Done()
+				return nil
+			})))
+		}
+		handle, started := blockingHandler(t)
+		startRelay(t, newRelay(t, b.store, mongostore.RelayConfig{Workers: 32}, handle))
+		for range jobs / 2 {
+			receive(t, started, "half of the jobs to run concurrently")
+		}
+		b.create(t, "new", emitN(1))
+		for id := ""; id != "new"; {
+			id = ownerOf(receive(t, started, "the new job"))
+		}
+	},
+
+	"AtMostASecondOfCompletedWorkIsRepeated": func(t *testing.T, b *bundle) {
+		const mails, crashAt = 100, 91
+		b.create(t, "o", emitN(mails))
+		m := b.mortal(t)
+		var sent atomic.Int64
+		cfg := mongostore.RelayConfig{StopTimeout: time.Millisecond}
+		require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(context.Context, mongostore.Entry) error {
+			if sent.Add(1) == crashAt {
+				m.crash()
+				<-t.Context().Done()
+			}
+			b.clock.Advance(200 * time.Millisecond)
+			return nil
+		})))
+		repeated := drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{})) - (mails - crashAt + 1)
+		require.GreaterOrEqual(t, repeated, 0)
+		require.LessOrEqual(t, repeated, 5)
+	},
+}
+
+// requireUnstartedNotCharged crashes a relay that holds prefetched leases. Their entries must then
+// survive maxAttempts-1 errors.
+func requireUnstartedNotCharged(t *testing.T, b *bundle, maxAttempts int) {
+	ids := numbered("o-", 16)
+	b.enqueue(t, emitN(1), ids...)
+	m, slow := b.mortal(t), newSlowdown()
+	slow.beforeBlocking = m.crash
+	require.True(t, b.drainUntilCrash(t, m, slow.relay(t, m.Store, mongostore.RelayConfig{MaxAttempts: maxAttempts, StopTimeout: time.Millisecond})))
+
+	var calls, delivered callLog
+	r := newRelay(t, b.store, mongostore.RelayConfig{MaxAttempts: maxAttempts}, func(ctx context.Context, e mongostore.Entry) error {
+		calls.add(e)
+		if own := slices.DeleteFunc(calls.owners(), func(id string) bool { return id != ownerOf(e) }); len(own) < maxAttempts {
+			return mongostore.RetryAfter(0, errors.New("down"))
+		}
+		return delivered.accept(ctx, e)
+	})
+	drain(t, r)
+	require.Subset(t, delivered.owners(), except(ids, slow.owners()))
+}
+
+// poisonPositions create the execution "poison", whose event "kill" crashes the process.
+var poisonPositions = map[string]struct {
+	maxAttempts []int
+	arrange     func(t *testing.T, b *bundle)
+}{
+	"": {[]int{2, 5}, func(t *testing.T, b *bundle) { b.enqueue(t, emit("kill"), "poison") }},
+	"ThatWasPrefetched": {[]int{5}, func(t *testing.T, b *bundle) {
+		b.enqueue(t, emitN(1), "fast")
+		b.enqueue(t, emit("kill"), "poison")
+		b.enqueue(t, emitN(1), "last")
+	}},
+	"BehindOtherEvents": {[]int{5}, func(t *testing.T, b *bundle) { b.enqueue(t, emit(1, 2, "kill", 4), "poison") }},
+}
+
+// requirePoisonIsolated restarts a relay until it survives. Two neighbours are first in the queue. They
+// take longer than the poison message, so they are running at each crash unless the relay separates them.
+func requirePoisonIsolated(t *testing.T, b *bundle, maxAttempts int) {
+	neighbours := []string{"neighbour-1", "neighbour-2"}
+	b.enqueue(t, arms(arm("due", 1)), neighbours...)
+	isPoison := func(e mongostore.Entry) bool {
+		event, ok := e.(mongostore.OutboxEntry)
+		return ok && string(event.Event) == `"kill"`
+	}
+	cfg := mongostore.RelayConfig{Workers: 3, MaxAttempts: maxAttempts, StopTimeout: time.Millisecond}
+	crashes := 0
+	for ; ; crashes++ {
+		require.LessOrEqual(t, crashes, maxAttempts+2)
+		m := b.mortal(t)
+		if !b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(_ context.Context, e mongostore.Entry) error {
+			switch {
+			case isPoison(e):
+				<-time.After(50 * time.Millisecond)
+				m.crash()
+			case slices.Contains(neighbours, ownerOf(e)):
+				select {
+				case <-m.crashed:
+				case <-time.After(300 * time.Millisecond):
+				}
+			}
+			return nil
+		})) {
+			break
+		}
+	}
+	var dead []mongostore.Entry
+	for _, letter := range b.letters(t, mongostore.DeadLetterOptions{}) {
+		dead = append(dead, letter.Entry)
+	}
+	require.Len(t, entryIDs(dead), 1, "after %d crashes", crashes)
+	require.True(t, isPoison(dead[0]), dead[0].EntryID())
+	require.GreaterOrEqual(t, crashes, maxAttempts)
+	stats, err := b.store.Stats(t.Context())
+	require.NoError(t, err)
+	require.Zero(t, stats.Pending)
+}

@@ -1,0 +1,229 @@
+package store_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	driverevent "go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore"
+)
+
+// exerciseDefinitions: services that share a store take only the work of their own definitions.
+func exerciseDefinitions(t *testing.T, h *harness) {
+	run(t, h.withDefinitionIndex, definitionTests)
+	run(t, h.withIndexes, definitionSettingTests)
+	run(t, h.bundle, tests{"WorkWithoutSetup": func(t *testing.T, b *bundle) {
+		b.store = b.with(t, claimByDefinition)
+		requireSeparateDrains(t, b)
+	}})
+}
+
+func claimByDefinition(c *mongostore.Config) { c.ClaimByDefinition = true }
+
+// withDefinitionIndex is withIndexes for Config.ClaimByDefinition.
+func (h *harness) withDefinitionIndex(t *testing.T) *bundle {
+	t.Helper()
+	plain, name := h.server.IndexedDatabase(t, "definitions", func(_ *mongo.Client, name string) {
+		store, err := mongostore.New(h.client, mongostore.Config{Database: name, ClaimByDefinition: true})
+		require.NoError(t, err)
+		require.NoError(t, store.Setup(t.Context()))
+	})
+	b := h.bundleIn(t, plain, name)
+	b.cfg.ClaimByDefinition = true
+	b.store = b.with(t, claimByDefinition)
+	return b
+}
+
+func (b *bundle) createOf(t *testing.T, definition, id string, ch mongostore.Changes) *order {
+	t.Helper()
+	o := newOrder(id)
+	o.DefinitionID = definition
+	b.commit(t, o, ch)
+	return o
+}
+
+// redefine commits changes that move an execution to another definition.
+func (b *bundle) redefine(ctx context.Context, id, definition string, changes mongostore.Changes) error {
+	var o order
+	_, err := b.store.Update(ctx, id, &o, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
+		o.DefinitionID, *ch = definition, changes
+		return nil
+	})
+	return err
+}
+
+// startServices runs a relay for each of "billing" and "mail" on b.store, in real time. They poll once an
+// hour. After handle, each call is reported as "service execution".
+func (b *bundle) startServices(t *testing.T, handle entryHandler) <-chan string {
+	t.Helper()
+	b.store = b.on(t, b.server.Client(t), func(c *mongostore.Config) { c.Clock = nil })
+	t.Cleanup(func() { b.clock.Advance(time.Since(b.clock.Now()) + time.Second) }) // the check of invariants reads it
+	calls := make(chan string, 100)
+	for _, service := range []string{"billing", "mail"} {
+		cfg := mongostore.RelayConfig{Definitions: []string{service}, PollEvery: time.Hour}
+		startRelay(t, newRelay(t, b.store, cfg, func(ctx context.Context, e mongostore.Entry) error {
+			assert.Equal(t, service, mongostore.DefinitionID(ctx))
+			defer func() { calls <- service + " " + ownerOf(e) }()
+			return handle(ctx, e)
+		}))
+	}
+	return calls
+}
+
+func requireSeparateDrains(t *testing.T, b *bundle) {
+	ch := emitN(1)
+	ch.Spawns, ch.Timers = []mongostore.Spawn{{ChildID: "c"}}, []mongostore.TimerOp{arm("due", 1)}
+	for _, definition := range []string{"billing", "mail", "audit", "other"} {
+		b.createOf(t, definition, definition+"-event", emitN(1))
+		b.createOf(t, definition, definition+"-all", ch)
+	}
+	for _, definitions := range [][]string{{"unknown"}, {"mail"}, {"billing", "audit"}, nil} {
+		var want []string
+		for _, definition := range definitions {
+			if definition != "unknown" {
+				want = append(want, definition+"-event", definition+"-all", definition+"-all", definition+"-all")
+			}
+		}
+		if definitions == nil {
+			want = []string{"other-event", "other-all", "other-all", "other-all"}
+		}
+		var calls callLog
+		drain(t, newRelay(t, b.store, mongostore.RelayConfig{Definitions: definitions}, func(ctx context.Context, e mongostore.Entry) error {
+			definition, _, _ := strings.Cut(ownerOf(e), "-")
+			assert.Equal(t, definition, mongostore.DefinitionID(ctx))
+			return calls.accept(ctx, e)
+		}))
+		require.ElementsMatch(t, want, calls.owners(), "%v", definitions)
+	}
+	require.Empty(t, mongostore.DefinitionID(t.Context()))
+}
+
+var definitionTests = tests{
+	"ARelayDrainsOnlyItsOwn": requireSeparateDrains,
+
+	"AClaimTakesOnlyItsOwnTheLongestDueFirst": func(t *testing.T, b *bundle) {
+		for _, id := range []string{"other-1", "mail-1", "billing-1", "other-2", "mail-2"} {
+			definition, _, _ := strings.Cut(id, "-")
+			b.createOf(t, definition, id, emitN(1))
+			b.clock.Advance(time.Second)
+		}
+		b.createOf(t, "billing", "billing-timer", arms(arm("due", 1)))
+		claim := func(definitions ...string) (got []string) {
+			leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{Definitions: definitions})
+			require.NoError(t, err)
+			for _, l := range leases {
+				got = append(got, l.DefinitionID+" "+l.ExecutionID)
+			}
+			return got
+		}
+		require.Equal(t, []string{"billing billing-timer", "mail mail-1", "billing billing-1", "mail mail-2"}, claim("billing", "mail"))
+		require.Equal(t, []string{"other other-1", "other other-2"}, claim())
+	},
+
+	"AClaimLeavesAnExecutionThatChangedItsDefinitionAfterTheRead": func(t *testing.T, b *bundle) {
+		b.createOf(t, "billing", "event", emitN(1))
+		b.createOf(t, "billing", "timer", arms(arm("due", 1)))
+		var once sync.Once
+		store := b.monitored(t, &driverevent.CommandMonitor{Succeeded: func(_ context.Context, e *driverevent.CommandSucceededEvent) {
+			if e.CommandName == "find" {
+				once.Do(func() {
+					assert.NoError(t, b.redefine(t.Context(), "event", "mail", mongostore.Changes{}))
+					assert.NoError(t, b.redefine(t.Context(), "timer", "mail", mongostore.Changes{}))
+				})
+			}
+		}})
+		leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{Definitions: []string{"billing"}})
+		require.NoError(t, err)
+		require.Empty(t, leasedIDs(leases))
+	},
+
+	"ACommitOrATimerWakesTheRightRelay": func(t *testing.T, b *bundle) {
+		calls := b.startServices(t, new(callLog).accept)
+		for _, n := range numbered("-", 3) {
+			b.createOf(t, "other", "other"+n, emitN(1))
+			for _, service := range []string{"billing", "mail"} {
+				o := b.createOf(t, service, service+n, emitN(1))
+				require.Equal(t, service+" "+o.ID, receive(t, calls, "the event"))
+				b.commit(t, o, arms(mongostore.TimerOp{Path: "soon", FireAt: time.Now().Add(70 * time.Millisecond)}))
+				require.Equal(t, service+" "+o.ID, receive(t, calls, "the timer"))
+			}
+		}
+	},
+
+	"RequeueWakesTheRightRelay": func(t *testing.T, b *bundle) {
+		for _, definition := range []string{"other", "billing", "mail"} {
+			b.createOf(t, definition, definition, emitN(1))
+		}
+		entries := b.outbox(t, 0)
+		for _, e := range entries {
+			require.NoError(t, b.store.Bury(t.Context(), e, errors.New("rejected")))
+		}
+		calls := b.startServices(t, new(callLog).accept)
+		for _, e := range entries {
+			n, err := b.store.Requeue(t.Context(), e)
+			require.NoError(t, err)
+			require.Equal(t, 1, n)
+			if e.ExecutionID != "other" {
+				require.Equal(t, e.ExecutionID+" "+e.ExecutionID, receive(t, calls, "the requeued event"))
+			}
+		}
+	},
+
+	"ACommitThatChangesTheDefinitionWakesTheNewRelay": func(t *testing.T, b *bundle) {
+		calls := b.startServices(t, new(callLog).accept)
+		for _, id := range numbered("o-", 3) {
+			b.createOf(t, "other", id, emitN(1))
+			require.NoError(t, b.redefine(t.Context(), id, "mail", emitN(1)))
+			for range 2 {
+				require.Equal(t, "mail "+id, receive(t, calls, "the events"))
+			}
+		}
+	},
+
+	"AreValidated": func(t *testing.T, b *bundle) {
+		requireDefinitionsRefused(t, b.store, numbered("d", 101), "Definitions")
+		requireDefinitionsRefused(t, b.store, []string{"mail", "\xff"}, "Definitions[1]")
+		_, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{Definitions: numbered("d", 100)})
+		require.NoError(t, err)
+	},
+
+	"AreCopiedByNewRelay": func(t *testing.T, b *bundle) {
+		b.createOf(t, "mail", "o", emitN(1))
+		definitions := []string{"billing"}
+		r := b.relay(t, &deliveries{}, mongostore.RelayConfig{Definitions: definitions})
+		definitions[0] = "mail"
+		require.Zero(t, drain(t, r))
+	},
+}
+
+var definitionSettingTests = tests{
+	"NeedClaimByDefinition": func(t *testing.T, b *bundle) {
+		requireDefinitionsRefused(t, b.store, []string{"mail"}, "Definitions")
+	},
+
+	"HaveAnIndexOnlyWithTheSetting": func(t *testing.T, b *bundle) {
+		before := b.indexNames(t)
+		require.NotContains(t, before, "definition_due_at")
+		require.NoError(t, b.with(t, claimByDefinition).Setup(t.Context()))
+		require.NoError(t, b.store.Setup(t.Context()), "a process without the setting leaves the index")
+		after := b.indexNames(t)
+		require.Contains(t, after, "definition_due_at")
+		require.Len(t, after, len(before)+1)
+	},
+}
+
+func requireDefinitionsRefused(t *testing.T, store *mongostore.Store, definitions []string, field string) {
+	t.Helper()
+	_, err := store.Claim(t.Context(), mongostore.ClaimOptions{Definitions: definitions})
+	requireInvalid(t, err, "ClaimOptions."+field)
+	_, err = store.NewRelay((&deliveries{}).handlers(), mongostore.RelayConfig{Definitions: definitions})
+	requireInvalid(t, err, "RelayConfig."+field)
+}

@@ -1,0 +1,232 @@
+package store_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	driverevent "go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
+)
+
+// exerciseScheduling: a relay holds only what it will start soon, and shares its workers fairly.
+func exerciseScheduling(t *testing.T, h *harness) {
+	run(t, h.withIndexes, schedulingTests)
+}
+
+var schedulingTests = tests{
+	"ABusyRelayLeavesTheRestToAnother": func(t *testing.T, b *bundle) {
+		b.enqueue(t, emitN(1), numbered("o-", 20)...)
+		var first deliveries
+		handle, started := blockingHandler(t)
+		startRelay(t, newRelay(t, b.store, mongostore.RelayConfig{Observe: first.observe}, handle))
+		for range 4 {
+			receive(t, started, "the first relay's jobs")
+		}
+		startRelay(t, newRelay(t, b.with(t, func(*mongostore.Config) {}), mongostore.RelayConfig{Workers: 16}, handle))
+		for range 16 {
+			require.Equal(t, 1, attemptOf(receive(t, started, "the second relay's jobs")))
+		}
+		require.Equal(t, 4, first.what("claimed"))
+	},
+
+	"PrefetchedLeasesAreReleasedInPlace": func(t *testing.T, b *bundle) {
+		requireReleasedInPlace(t, b, emitN(1), mongostore.RelayConfig{})
+	},
+
+	"PrefetchedLeasesOfTimersAreReleasedInPlace": func(t *testing.T, b *bundle) {
+		requireReleasedInPlace(t, b, arms(arm("due", 1)), mongostore.RelayConfig{})
+	},
+
+	"AnIdleRelayIsWokenForReleasedLeases": func(t *testing.T, b *bundle) {
+		ids := numbered("o-", 20)
+		b.enqueue(t, emitN(1), ids...)
+		// By its own clock nothing is due for the idle relay until the other one blocks.
+		lagging := mongostoretest.NewClock(b.clock.Now().Add(-2 * time.Hour))
+		sent := mongotest.Commands{Bells: true}
+		other := b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(c *mongostore.Config) { c.Clock = lagging })
+		var idle callLog
+		startRelay(t, newRelay(t, other, mongostore.RelayConfig{PollEvery: time.Hour}, idle.accept))
+		require.Eventually(t, func() bool { return slices.Contains(sent.Names(), "getMore") }, mongotest.Timeout, 10*time.Millisecond, "it listens")
+
+		slow := newSlowdown()
+		slow.beforeBlocking = func() { lagging.Advance(2 * time.Hour) }
+		startRelay(t, slow.relay(t, b.store, mongostore.RelayConfig{LeaseFor: time.Hour}))
+		receive(t, slow.blocked, "a prefetch")
+		rest := except(ids, slow.owners())
+		require.Eventually(t, func() bool { return len(idle.all()) >= len(rest) }, mongotest.Timeout, 10*time.Millisecond)
+		require.ElementsMatch(t, rest, idle.owners())
+	},
+
+	"BatchIsAnUpperBound": func(t *testing.T, b *bundle) {
+		require.EqualValues(t, 3, b.largestClaim(t, 30, mongostore.RelayConfig{Workers: 8, Batch: 3}))
+	},
+
+	"BatchZeroGrowsForFastHandlers": func(t *testing.T, b *bundle) {
+		require.Greater(t, b.largestClaim(t, 100, mongostore.RelayConfig{Workers: 8}), int64(16))
+	},
+
+	"ManyEventsDelayAnotherExecutionByOneTurn": func(t *testing.T, b *bundle) {
+		requireFairTurns(t, b, emitN(20))
+	},
+
+	"ManyDueTimersDelayAnotherExecutionByOneTurn": func(t *testing.T, b *bundle) {
+		var ch mongostore.Changes
+		for i, path := range numbered("t", 20) {
+			ch.Timers = append(ch.Timers, arm(path, float64(1+i)))
+		}
+		requireFairTurns(t, b, ch)
+	},
+
+	"RetriesDoNotCrowdOutAFirstAttempt": func(t *testing.T, b *bundle) {
+		const retries = 12
+		b.enqueue(t, emitN(1), numbered("failing-", retries)...)
+		for _, l := range b.claim(t, retries) {
+			require.NoError(t, b.store.Retry(t.Context(), l, 0, errors.New("down")))
+		}
+		b.clock.Advance(time.Second)
+		b.create(t, "new", emitN(1))
+		var calls callLog
+		delivered := make(chan struct{})
+		drain(t, newRelay(t, b.store, mongostore.RelayConfig{Workers: 1}, func(_ context.Context, e mongostore.Entry) error {
+			if calls.add(e); ownerOf(e) == "new" {
+				close(delivered)
+				return nil
+			}
+			select { // the scheduler measures the share of retries in real time
+			case <-delivered:
+			case <-time.After(250 * time.Millisecond):
+			}
+			return mongostore.RetryAfter(time.Hour, errors.New("down"))
+		}))
+		require.Len(t, calls.all(), retries+1, "no retry is starved either")
+		require.Less(t, slices.Index(calls.owners(), "new"), retries/2)
+	},
+
+	"NoHandlerStartsAfterTheContextEnds": func(t *testing.T, b *bundle) {
+		const executions, events = 20, 3
+		b.enqueue(t, emitN(events), numbered("o-", executions)...)
+		slow := newSlowdown()
+		cancel, ended := startRelay(t, slow.relay(t, b.store, mongostore.RelayConfig{StopTimeout: time.Hour}))
+		receive(t, slow.blocked, "a prefetch")
+		completed := entryIDs(slow.all())
+		cancel()
+		close(slow.resume)
+		receive(t, ended, "Run to return")
+		require.Equal(t, completed, entryIDs(slow.all()))
+
+		var next callLog
+		require.Equal(t, executions*events-len(completed), drain(t, newRelay(t, b.store, mongostore.RelayConfig{}, next.accept)))
+		for _, e := range next.all() {
+			require.NotContains(t, completed, e.EntryID())
+			require.Equal(t, 1, attemptOf(e), e.EntryID())
+		}
+	},
+
+	"ARetryOfAnEventReadsOneEntry": func(t *testing.T, b *bundle) { requireCheapRetries(t, b, 3) },
+	"ARetryOfASpawnReadsOneEntry":  func(t *testing.T, b *bundle) { requireCheapRetries(t, b, 0) },
+}
+
+// requireReleasedInPlace checks that leases prefetched behind a blocked handler return to their place in
+// the queue, without an attempt counted.
+func requireReleasedInPlace(t *testing.T, b *bundle, ch mongostore.Changes, cfg mongostore.RelayConfig) {
+	ids := numbered("o-", 24)
+	b.enqueue(t, ch, ids...)
+	slow := newSlowdown()
+	cancel, ended := startRelay(t, slow.relay(t, b.store, cfg))
+	receive(t, slow.blocked, "a prefetch")
+	require.Eventually(t, func() bool {
+		stats, err := b.store.Stats(t.Context())
+		return err == nil && stats.Leased == 1
+	}, mongotest.Timeout, 100*time.Millisecond, "only the running lease is kept")
+	cancel()
+	close(slow.resume)
+	receive(t, ended, "Run to return")
+
+	leases := b.claim(t, len(ids))
+	for _, l := range leases {
+		require.Equal(t, 1, l.Attempt, l.ExecutionID)
+	}
+	require.Equal(t, except(ids, slow.owners()), except(leasedIDs(leases), slow.owners()))
+}
+
+// largestClaim drains n executions, and returns the most that one claim asked for.
+func (b *bundle) largestClaim(t *testing.T, n int, cfg mongostore.RelayConfig) (largest int64) {
+	t.Helper()
+	b.enqueue(t, emitN(1), numbered("o-", n)...)
+	sent := b.recordCommands(t)
+	require.Equal(t, n, drain(t, b.relay(t, &deliveries{}, cfg)))
+	for _, c := range sent.Commands() {
+		if limit, ok := c.Body.Lookup("limit").AsInt64OK(); ok && !c.Body.Lookup("filter", "due_at").IsZero() {
+			largest = max(largest, limit)
+		}
+	}
+	return largest
+}
+
+// requireFairTurns puts two executions with long backlogs before a third. Each call takes 200 ms.
+func requireFairTurns(t *testing.T, b *bundle, long mongostore.Changes) {
+	b.enqueue(t, long, "long-1", "long-2")
+	var inOrder []string
+	for _, l := range b.claim(t, 2) {
+		inOrder = append(inOrder, entryIDs(entriesOf(l))...)
+		require.NoError(t, b.store.Release(t.Context(), l))
+		b.clock.Advance(time.Millisecond)
+	}
+	b.enqueue(t, emitN(1), "waiting")
+	var calls callLog
+	drain(t, newRelay(t, b.store, mongostore.RelayConfig{Workers: 1}, func(ctx context.Context, e mongostore.Entry) error {
+		b.clock.Advance(200 * time.Millisecond)
+		return calls.accept(ctx, e)
+	}))
+	require.LessOrEqual(t, slices.Index(calls.owners(), "waiting"), 2*6, "calls before it")
+
+	got := slices.DeleteFunc(calls.all(), func(e mongostore.Entry) bool { return ownerOf(e) == "waiting" })
+	slices.SortStableFunc(got, func(x, y mongostore.Entry) int { return strings.Compare(ownerOf(x), ownerOf(y)) })
+	require.Equal(t, inOrder, entryIDs(got), "each once, in order")
+}
+
+// requireCheapRetries lets the entry at an index fail three times, among 3 spawns, 100 events of 20 KB and
+// 2 due timers.
+func requireCheapRetries(t *testing.T, b *bundle, failing int) {
+	const size, failures = 20_000, 3
+	ch := emit(slices.Repeat([]any{filler(size)}, 100)...)
+	ch.Spawns = []mongostore.Spawn{{ChildID: "c1"}, {ChildID: "c2"}, {ChildID: "c3"}}
+	ch.Timers = []mongostore.TimerOp{arm("first", 1), arm("second", 2)}
+	b.create(t, "o", ch)
+	l := b.claimOnly(t)
+	inOrder := entryIDs(entriesOf(l))
+	require.Len(t, inOrder, 105)
+	require.NoError(t, b.store.Release(t.Context(), l))
+
+	var read atomic.Int64
+	b.store = b.monitored(t, &driverevent.CommandMonitor{
+		Succeeded: func(_ context.Context, e *driverevent.CommandSucceededEvent) { read.Add(int64(len(e.Reply))) },
+	})
+	got := deliveries{fail: func(e mongostore.Entry, attempt int) error {
+		if e.EntryID() == inOrder[failing] && attempt <= failures {
+			return errors.New("down")
+		}
+		return nil
+	}}
+	r := b.relay(t, &got, mongostore.RelayConfig{})
+	for attempt := 1; attempt <= failures; attempt++ {
+		read.Store(0)
+		drain(t, r)
+		if attempt > 1 {
+			require.Less(t, read.Load(), int64(3*size), "bytes read for attempt %d", attempt)
+		}
+		b.clock.Advance(time.Second)
+	}
+	drain(t, r)
+	require.Equal(t, slices.Insert(inOrder, failing, slices.Repeat(inOrder[failing:failing+1], failures)...), got.list())
+}
