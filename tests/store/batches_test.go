@@ -1,8 +1,11 @@
 package store_test
 
 import (
+	"bytes"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -45,25 +48,37 @@ func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, beside mongos
 		b.clock.Advance(time.Second)
 	}
 	store, proxy := b.proxied(t, func(*mongostore.Config) {})
-	var got deliveries
 	queued := make(chan struct{})
+	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action { // a slow first ack lets the next two share a command
+		if m.Command == "update" && m.N > 1 && bytes.Contains(m.Request, []byte("\x00first\x00")) { // the first update is the claim
+			return mongotest.Hold(queued)
+		}
+		return mongotest.Pass
+	})
+	// When these three run, each worker has queued its ack.
+	b.enqueue(t, emit("x"), numbered("last-", 3)...)
+	var last atomic.Int64
+	var got deliveries
 	got.fail = func(e mongostore.Entry, _ int) error {
-		switch len(got.list()) {
-		case 1: // a slow first ack lets the next two share a command
-			proxy.OnRequest(mongotest.Once(mongotest.Hold(queued), "update"))
-		case 2:
-			assert.Eventually(t, func() bool { return proxy.Requests().Held == 1 }, mongotest.Timeout, time.Millisecond)
+		id := ownerOf(e)
+		if id == "a" || id == "b" {
+			assert.Eventually(t, func() bool { return proxy.Requests().Held > 0 }, mongotest.Timeout, time.Millisecond)
+		}
+		switch {
+		case id == "b" && b.load(t, "b").Version == 1:
 			b.restoreCounters(t, 2)
 			return b.apply(t.Context(), "b", entry)
-		case 4:
-			close(queued)
+		case strings.HasPrefix(id, "last-"):
+			if last.Add(1) == 3 {
+				close(queued)
+			}
+			<-queued
 		}
 		return nil
 	}
-	b.create(t, "last", emit("x"))
-	r, err := store.NewRelay(got.handlers(), mongostore.RelayConfig{Workers: 1})
+	r, err := store.NewRelay(got.handlers(), mongostore.RelayConfig{Workers: 3})
 	require.NoError(t, err)
-	require.Equal(t, 5, drain(t, r), "%v", got.list())
+	require.Equal(t, 7, drain(t, r), "%v", got.list())
 }
 
 var batchTests = tests{

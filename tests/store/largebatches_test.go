@@ -32,7 +32,7 @@ var largeBatchTests = tests{
 		for i, id := range longIDs() {
 			b.insert(t, d("_id", id, "outbox", []any{d("seq", i+1, "event", "1")}, "timers", d(), "due_at", 1.0))
 		}
-		r, err := b.store.NewRelay(handleAll(func(context.Context, mongostore.Entry) error { return nil }), mongostore.RelayConfig{Batch: 100})
+		r, err := b.store.NewRelay(handleAll(func(context.Context, mongostore.Entry) error { return nil }), mongostore.RelayConfig{Workers: len(longIDs())})
 		require.NoError(t, err)
 		require.Equal(t, len(longIDs()), drain(t, r))
 	},
