@@ -232,3 +232,46 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 	}
 	t.Log(seen)
 }
+
+// The query for first attempts passes over the due retries before them, and reads no further than its limit.
+func TestAClaimOfFirstAttemptsUsesTheIndex(t *testing.T) {
+	t.Parallel()
+	const retries = 10
+	b := newOwnBundle(t)
+	b.enqueue(t, "h", "", jobIDs("failing", retries)...)
+	for _, d := range b.claim(t, retries) {
+		require.NoError(t, b.store.Retry(t.Context(), d, 0, errors.New("down")))
+	}
+	s, sent := b.monitored(t)
+	query := func() bson.Raw {
+		for _, c := range sent.Commands() {
+			if !c.Body.Lookup("filter", "attempts").IsZero() {
+				return c.Body
+			}
+		}
+		return nil
+	}
+	drain(t, busWith(t, s, outbox.BusConfig{}, outbox.SubscribeOptions{Concurrency: 1}, func(context.Context, outbox.Event[placed]) error {
+		if query() == nil {
+			<-time.After(250 * time.Millisecond) // the retries exceed their share of the worker's time
+		}
+		return nil
+	}))
+	require.NotNil(t, query())
+
+	var docs []any
+	for i := range 500 {
+		attempts := int64(0)
+		if i < retries {
+			attempts = 1
+		}
+		docs = append(docs, kv("_id", fmt.Sprint("h:", i), "handler", "h", "status", "pending", "attempts", attempts, "due_at", time.Unix(int64(i), 0)))
+	}
+	_, err := b.deliveries.InsertMany(t.Context(), docs)
+	require.NoError(t, err)
+	totals := mongotest.Explain(t, b.db, query())
+	require.False(t, totals.CollectionScan() || totals.Stages["SORT"], "%v", totals.Stages)
+	require.Positive(t, totals.Returned)
+	require.LessOrEqual(t, totals.KeysExamined, retries+totals.Returned+1)
+	require.LessOrEqual(t, totals.DocsExamined, retries+totals.Returned)
+}
