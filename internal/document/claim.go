@@ -78,7 +78,7 @@ func Due(now float64, definitions []string, line Line) Query {
 	}
 	filter := ofDefinitions(definitions, e("due_at", since), notHeld(now, now+heldLong))
 	if line.FirstAttempts {
-		filter = append(filter, e("lease.attempts", op("$not", op("$gt", 0))))
+		filter = append(filter, e("$or", bson.A{op("lease.attempts", op("$not", op("$gt", 0))), timerMayPass(now)}))
 	}
 	return Query{Filter: filter, Fields: candidateFields, Sort: op("due_at", order), Hint: dueIndex(definitions), Skip: line.Skip, Limit: line.Limit}
 }

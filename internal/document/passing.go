@@ -34,6 +34,11 @@ func (r *Rules) RetriedPassable(now, until float64, cause string, failed []Key) 
 	return merged(r.Retried(now, now, cause, failed), op("retry_at", until))
 }
 
+// timerMayPass finds an execution with a due timer that may pass a backoff, and that has not failed itself.
+func timerMayPass(now float64) bson.D {
+	return bson.D{e("lease.retry_at", op("$exists", true)), e("lease.timer", nil), e("timer_at", op("$lte", now))}
+}
+
 // timersOwed is when a timer of a split lease needs a relay; null: never.
 func timersOwed(now any) bson.D {
 	at := op("$min", bson.A{cond(timersAreDamaged, now, nil), earliestOrNull})
