@@ -21,9 +21,9 @@ type ClaimOptions struct {
 	Limit int
 	// LeaseFor is how long the leases last without Extend. 0 is 30 s; negative is refused.
 	LeaseFor time.Duration
-	// Definitions limits the claim to executions with one of these DefinitionIDs, at most 100.
-	// Empty is all. It needs Config.ClaimByDefinition.
-	Definitions []string
+	// DefinitionID limits the claim to the executions of one definition. Empty is all. It needs
+	// Config.ClaimByDefinition.
+	DefinitionID string
 }
 
 const (
@@ -49,20 +49,16 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	if err != nil {
 		return nil, err
 	}
-	definitions, err := s.validDefinitions("ClaimOptions.Definitions", opts.Definitions)
-	if err != nil {
+	if err := s.validDefinition("ClaimOptions.DefinitionID", opts.DefinitionID); err != nil {
 		return nil, err
 	}
 	ctx, err = refuseTransaction(ctx)
 	if err != nil {
 		return nil, err
 	}
-	c := &claim{
-		terms: document.Terms{Until: until, Definitions: definitions},
-		limit: min(cmp.Or(opts.Limit, defaultClaim), maxLimit/claimSpread), place: &s.claims,
-	}
-	if len(definitions) > 0 {
-		c.place = new(queuePlace) // their queue is another one
+	c := &claim{terms: document.Terms{Until: until}, limit: min(cmp.Or(opts.Limit, defaultClaim), maxLimit/claimSpread), place: &s.claims}
+	if opts.DefinitionID != "" {
+		c.terms.Definitions, c.place = []string{opts.DefinitionID}, new(queuePlace) // its queue is another one
 	}
 	leases, err := s.claim(ctx, c)
 	return leases, wrapErr("claim", "", err)

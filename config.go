@@ -87,7 +87,7 @@ type Config struct {
 	// RelayKinds says which of outbox, spawns and timers make an execution due for a
 	// claim and a relay. 0 is all three.
 	RelayKinds Kind
-	// ClaimByDefinition allows RelayConfig.Definitions and ClaimOptions.Definitions. Setup then
+	// ClaimByDefinition allows RelayConfig.Definitions and ClaimOptions.DefinitionID. Setup then
 	// adds an index by which their cost does not depend on the backlogs of other definitions.
 	// Processes need not agree on it.
 	ClaimByDefinition bool

@@ -12,13 +12,23 @@ import (
 // maxDefinitions keeps a claim within the number of index scans that the server merges without sorting.
 const maxDefinitions = 100
 
+const needsIndex = "needs Config.ClaimByDefinition, with which Setup creates its index"
+
+// validDefinition checks a filter for one definition; empty is no filter.
+func (s *Store) validDefinition(field, id string) error {
+	if id != "" && !s.cfg.ClaimByDefinition {
+		return invalid(field, needsIndex)
+	}
+	return optionalText(field, id)
+}
+
 // validDefinitions checks a definition filter, and returns a copy.
 func (s *Store) validDefinitions(field string, definitions []string) ([]string, error) {
 	switch {
 	case len(definitions) == 0:
 		return nil, nil
 	case !s.cfg.ClaimByDefinition:
-		return nil, invalid(field, "needs Config.ClaimByDefinition, with which Setup creates its index")
+		return nil, invalid(field, needsIndex)
 	case len(definitions) > maxDefinitions:
 		return nil, invalid(field, fmt.Sprintf("has more than %d definitions", maxDefinitions))
 	}
