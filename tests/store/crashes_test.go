@@ -104,12 +104,12 @@ var poisonPositions = map[string]struct {
 	arrange     func(t *testing.T, b *bundle)
 }{
 	"": {[]int{2, 5}, func(t *testing.T, b *bundle) { b.enqueue(t, emit("kill"), "poison") }},
-	"ThatWasPrefetched": {[]int{5}, func(t *testing.T, b *bundle) {
+	"ThatWasPrefetched": {[]int{2, 3, 5}, func(t *testing.T, b *bundle) {
 		b.enqueue(t, emitN(1), "fast")
 		b.enqueue(t, emit("kill"), "poison")
 		b.enqueue(t, emitN(1), "last")
 	}},
-	"BehindOtherEvents": {[]int{5}, func(t *testing.T, b *bundle) { b.enqueue(t, emit(1, 2, "kill", 4), "poison") }},
+	"BehindOtherEvents": {[]int{2, 3, 5}, func(t *testing.T, b *bundle) { b.enqueue(t, emit(1, 2, "kill", 4), "poison") }},
 }
 
 // requirePoisonIsolated restarts a relay until it survives. Two neighbours are first in the queue. They

@@ -177,6 +177,19 @@ var definitionTests = tests{
 		}
 	},
 
+	"AHandlerThatChangesTheDefinitionPassesTheExecutionOn": func(t *testing.T, b *bundle) {
+		calls := b.startServices(t, func(ctx context.Context, e mongostore.Entry) error {
+			if mongostore.DefinitionID(ctx) != "billing" {
+				return nil
+			}
+			return b.redefine(ctx, ownerOf(e), "mail", mongostore.Changes{Acks: []mongostore.Entry{e}, Emits: emitN(1).Emits})
+		})
+		for _, id := range numbered("o-", 3) {
+			b.createOf(t, "billing", id, emitN(1))
+			require.ElementsMatch(t, []string{"billing " + id, "mail " + id}, []string{receive(t, calls, "the first event"), receive(t, calls, "the second event")})
+		}
+	},
+
 	"ACommitThatChangesTheDefinitionWakesTheNewRelay": func(t *testing.T, b *bundle) {
 		calls := b.startServices(t, new(callLog).accept)
 		for _, id := range numbered("o-", 3) {

@@ -47,6 +47,14 @@ var schedulingTests = tests{
 		requireReleasedInPlace(t, b, arms(arm("due", 1)), mongostore.RelayConfig{})
 	},
 
+	"PrefetchedLeasesOfManyEventsAreReleasedInPlace": func(t *testing.T, b *bundle) {
+		requireReleasedInPlace(t, b, emitN(25), mongostore.RelayConfig{})
+	},
+
+	"PrefetchedLongLeasesAreReleasedInPlace": func(t *testing.T, b *bundle) {
+		requireReleasedInPlace(t, b, emitN(1), mongostore.RelayConfig{LeaseFor: 2 * time.Minute})
+	},
+
 	"AnIdleRelayIsWokenForReleasedLeases": func(t *testing.T, b *bundle) {
 		ids := numbered("o-", 20)
 		b.enqueue(t, emitN(1), ids...)
