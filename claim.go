@@ -69,6 +69,7 @@ type claim struct {
 	terms         document.Terms
 	limit         int
 	idle          int  // of a relay: how many of the leases can start at once
+	pastLocks     int  // of a relay: the limit once it has met a lock, because each page then takes seconds
 	firstAttempts bool // it leaves out retries
 	place         *queuePlace
 
@@ -78,7 +79,11 @@ type claim struct {
 // claim is claimDue, repeated with a longer timeout where the server may be slow.
 func (s *Store) claim(ctx context.Context, c *claim) (leases []*Lease, err error) {
 	for range claimRuns {
-		if leases, err = s.claimDue(ctx, c); err != nil && !isUnclaimed(err) {
+		locked := s.locked.current()
+		if leases, err = s.claimDue(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 {
+			leases, err = s.claimDue(ctx, c, nil)
+		}
+		if err != nil && !isUnclaimed(err) {
 			return leases, err
 		}
 		late, failed := s.releaseLate(ctx)
@@ -97,26 +102,29 @@ func (s *Store) claim(ctx context.Context, c *claim) (leases []*Lease, err error
 	return nil, err
 }
 
-// claimDue leases due executions, from the claimer's place in the queue. It recomputes a stale due_at and then
-// reads more, from both ends of the queue in turn, so that many stale executions cannot hide a due one.
-func (s *Store) claimDue(ctx context.Context, c *claim) ([]*Lease, error) {
+// claimDue leases due executions, except some, from the claimer's place in the queue. It recomputes a stale
+// due_at and then reads more, from both ends of the queue in turn, so that many stale executions cannot hide
+// a due one.
+func (s *Store) claimDue(ctx context.Context, c *claim, except []string) ([]*Lease, error) {
 	var unclaimed error
 	line := c.place.line(c.limit)
 	for runs, mended := 0, 0; runs < claimRuns; {
+		line.FirstAttempts, line.Except = c.firstAttempts, except
 		page, err := s.claimPage(ctx, c, line)
 		if isUnclaimed(err) {
 			unclaimed, err = err, nil
-		} else if page.wanted > 0 {
-			unclaimed = nil
+		}
+		if s.locked.update(page.locked, page.leases); len(page.locked) > 0 {
+			except, c.limit = batch.Split(slices.Concat(page.locked, except), idSize)[0], max(c.limit, c.pastLocks)
 		}
 		next := c.place.move(line, page, c.limit)
 		switch {
 		case err != nil || len(page.leases) > 0:
 			c.more = page.more
 			return page.leases, err
-		case !page.more && (page.wanted == 0 || page.locked), page.locked && page.last:
+		case !page.more && (page.wanted == 0 || page.timedOut):
 			return nil, unclaimed
-		case page.wanted > 0 || page.locked: // others were faster, or have a lock
+		case page.wanted > 0 || page.timedOut: // others were faster, or have a lock
 			runs, line = runs+1, next
 		case page.found == 0:
 			line = next
@@ -130,16 +138,18 @@ func (s *Store) claimDue(ctx context.Context, c *claim) ([]*Lease, error) {
 
 // duePage is the result of one query for due executions, and of the write that claims them.
 type duePage struct {
-	leases        []*Lease
-	found, wanted int     // executions that look due, and those of them that the write named
-	from, to      float64 // the due_at of the first and of the last that were found
-	more          bool    // others may be due, before or after them
-	last          bool    // none is due after them
-	locked        bool    // the write timed out
+	leases   []*Lease
+	found    int     // executions that look due
+	wanted   int     // those that the write named, without damaged ones, which may yield no lease
+	from, to float64 // the due_at of the first and of the last that were found
+	more     bool    // others may be due, before or after them
+	last     bool    // none is due after them
+
+	timedOut bool     // a write did
+	locked   []string // the executions that it named and did not get
 }
 
 func (s *Store) claimPage(ctx context.Context, c *claim, line document.Line) (p duePage, err error) {
-	line.FirstAttempts = c.firstAttempts
 	docs, err := s.find(ctx, document.Due(s.now(), c.terms.Definitions, line))
 	if line.Backwards {
 		slices.Reverse(docs)
@@ -152,20 +162,30 @@ func (s *Store) claimPage(ctx context.Context, c *claim, line document.Line) (p 
 	if err == nil {
 		owing, err = s.clearTheWay(ctx, docs)
 	}
-	p.wanted, p.last = min(len(owing), c.limit), p.found < line.Limit && len(owing) <= c.limit
-	if err == nil {
-		owing, terms := owing[:p.wanted], c.terms
-		terms.Queued = terms.Relay && (p.wanted > c.idle || slices.ContainsFunc(owing, candidate.followsCrash))
+	p.last = p.found < line.Limit && len(owing) <= c.limit
+	p.more = !p.last || line.From > 0 || line.Skip > 0
+	if owing = owing[:min(len(owing), c.limit)]; err == nil {
+		terms := c.terms
+		terms.Queued = terms.Relay && (len(owing) > c.idle || slices.ContainsFunc(owing, candidate.followsCrash))
 		p.leases, err = s.takeSome(ctx, owing, terms)
 	}
-	p.more, p.locked = !p.last || line.From > 0 || line.Skip > 0, isUnclaimed(err) && mongo.IsTimeout(err)
+	named := make([]*Lease, len(owing))
+	for i, one := range owing {
+		if named[i] = one.Lease; !one.damaged || err != nil {
+			p.wanted++
+		}
+	}
+	if p.timedOut = isUnclaimed(err) && mongo.IsTimeout(err); p.timedOut {
+		p.locked = executionIDs(notTaken(named, p.leases))
+	}
 	return p, err
 }
 
 // candidate is an execution that a look has found, and what it owes by then.
 type candidate struct {
 	*Lease
-	read bool // that is all it owes, and can be taken as it was read
+	read    bool // that is all it owes, and can be taken as it was read
+	damaged bool // it has an entry that cannot be read
 }
 
 // followsCrash is true of a possible suspect, which may keep the leases claimed with it from starting.
@@ -193,7 +213,7 @@ func (s *Store) clearTheWay(ctx context.Context, docs []bson.Raw) (owing []candi
 		default:
 			simple, lease := len(misfits)+len(l.Timers) == 0 && !l.more && n <= document.QuickEntries, doc.Lookup("lease")
 			free := rawbson.Missing(lease) && lease.Type != bson.TypeUndefined // which MongoDB 8 does not take for null
-			owing = append(owing, candidate{l, simple && free})
+			owing = append(owing, candidate{l, simple && free, len(misfits) > 0})
 		}
 	}
 	if len(others) == 0 {

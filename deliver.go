@@ -289,9 +289,10 @@ func (r *Relay) complete(t *turn, handled []document.Key) {
 	})
 }
 
-// yield ends a turn that has run out of time after some entries. The next one reads twice as many.
+// yield ends a turn that has run out of time after some entries.
 func (r *Relay) yield(t *turn, handled []document.Key, entries int) {
-	h := handover{acked: handled, lease: document.Yielded(r.store.now(), 2*entries), compact: document.NoLease}
+	rest := keysOf(t.lease.entries()[entries:])
+	h := handover{acked: handled, lease: document.Yielded(r.store.now(), entries, rest), compact: document.NoLease}
 	r.finish(t, h, func() { r.runner.Wake(t.lease.ExecutionID) })
 }
 
@@ -328,6 +329,9 @@ func (r *Relay) finish(t *turn, h handover, handedOver func()) {
 			return
 		}
 		handedOver()
+		if definition := t.latestDefinition(); !r.serves(definition) {
+			r.store.wakeRelays(t.lease.ExecutionID, &definition, r.store.now())
+		}
 		if t.lease.split || h.splits && !t.lease.untimed { // only the document knows which entry is due next, and when
 			r.runner.WakeAt(time.Now())
 		}

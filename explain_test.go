@@ -467,8 +467,10 @@ func schedulerQueries(t *testing.T, database string, rival *mongostore.Store, de
 		return !slices.ContainsFunc(kinds, func(kind string) bool { return queries[kind] == nil })
 	}
 	compete := sync.OnceFunc(func() {
-		_, err := rival.Claim(t.Context(), mongostore.ClaimOptions{Limit: 1, Definitions: definitions})
-		assert.NoError(t, err)
+		for _, id := range append(slices.Clone(definitions), "")[:max(len(definitions), 1)] {
+			_, err := rival.Claim(t.Context(), mongostore.ClaimOptions{Limit: 1, DefinitionID: id})
+			assert.NoError(t, err)
+		}
 	})
 	monitor := &event.CommandMonitor{
 		Started: func(_ context.Context, e *event.CommandStartedEvent) {
@@ -512,7 +514,7 @@ func schedulerQueryKind(command bson.Raw) string {
 		return "next due"
 	case !has("filter", "due_at", "$lte"):
 		return ""
-	case has("filter", "lease.attempts"):
+	case has("filter", "$or"):
 		return "first attempts"
 	case has("skip"):
 		return "skip"
@@ -531,8 +533,8 @@ func TestAClaimByDefinitionCostsTheSameBehindAnotherBacklog(t *testing.T) {
 		require.NoError(t, err)
 		storeBacklogs(t, db.Collection("executions"), others, 20, 4)
 		for _, c := range profiled(t, db, func() {
-			for _, definitions := range [][]string{{"mail"}, {"billing", "mail"}, {"none"}} {
-				_, err := store.Claim(t.Context(), mongostore.ClaimOptions{Limit: 5, Definitions: definitions})
+			for _, id := range []string{"mail", "billing", "none"} {
+				_, err := store.Claim(t.Context(), mongostore.ClaimOptions{Limit: 5, DefinitionID: id})
 				require.NoError(t, err)
 			}
 		}) {

@@ -76,18 +76,6 @@ func (s *Store) handOver(ctx context.Context, leases []*Lease, hs []handover, no
 	return lost, nil
 }
 
-// releaseAll frees leases as if they had never been claimed, and gives those that were lost.
-func (s *Store) releaseAll(ctx context.Context, leases []*Lease) (lost []*Lease, err error) {
-	now := s.now()
-	hs := slices.Repeat([]handover{released(&s.rules, now, nil)}, len(leases))
-	for i, l := range leases {
-		if l.maySplit() {
-			hs[i] = released(s.rulesFor(l), now, nil)
-		}
-	}
-	return s.handOver(ctx, leases, hs, now)
-}
-
 // handOverHeld is for those of a batch that are still held, because they owe more than when they were
 // claimed: a handler may have armed a timer in each. It reports whether one command was enough.
 func (s *Store) handOverHeld(ctx context.Context, leases []*Lease, hs []handover, docs map[string]bson.Raw, now float64) bool {

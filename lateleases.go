@@ -56,7 +56,8 @@ func (s *Store) releaseLate(ctx context.Context) (found bool, err error) {
 		}
 	}
 	if len(leases) > 0 {
-		_, err = s.releaseAll(ctx, leases)
+		now := s.now() // the leases were never read, so they may be split
+		_, err = s.handOver(ctx, leases, slices.Repeat([]handover{released(s.rules.Passing(), now, nil)}, len(leases)), now)
 	}
 	return len(leases) > 0, err
 }

@@ -38,7 +38,7 @@ func (q *queuePlace) move(read document.Line, page duePage, limit int) document.
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.at = nextPlace(read, page, limit)
-	if page.locked || read.From == 0 && read.Skip == 0 {
+	if read.From == 0 && read.Skip == 0 {
 		q.left = time.Now()
 	}
 	q.at.Limit = limit
@@ -49,10 +49,8 @@ func nextPlace(read document.Line, page duePage, limit int) document.Line {
 	switch {
 	case page.found == 0 && read.From == 0: // it has skipped past the end
 		return document.Line{Skip: read.Skip / limit / 2 * limit}
-	case page.last || read.Backwards:
+	case page.last || read.Backwards || len(page.locked) > 0: // the next query leaves out locked executions
 		return document.Line{}
-	case page.locked: // those are still due
-		return document.Line{From: read.From, Skip: read.Skip + page.wanted - len(page.leases)}
 	case len(page.leases) < page.wanted:
 		return document.Line{Skip: limit * (1 + rand.IntN(claimSpread))}
 	case read.From == 0 && read.Skip == 0, page.from == page.to: // equal times do not tell where to continue

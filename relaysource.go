@@ -18,6 +18,7 @@ func (r relaySource) terms() (document.Terms, error) {
 
 func (r relaySource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
 	c := &claim{limit: d.Limit, idle: d.Idle, firstAttempts: d.FirstAttempts, place: &r.places.all}
+	c.pastLocks = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaim), defaultClaim))
 	if d.FirstAttempts {
 		c.place = &r.places.firstAttempts
 	}
@@ -58,19 +59,22 @@ func (r relaySource) Work(job *runner.Job, l *Lease) {
 	r.work(&turn{store: r.store, job: job, lease: l, began: r.store.now()})
 }
 
-func (r relaySource) Release(ctx context.Context, leases []*Lease) {
-	lost, err := r.store.releaseAll(ctx, leases)
-	if err != nil {
-		lost = leases
-	}
-	for _, l := range lost {
-		r.gaveUp(l, cmp.Or(err, error(&LeaseLostError{IDs: []string{l.ExecutionID}})))
+// Release uses the finisher, which does not let one locked execution delay the others.
+func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Lease)) {
+	now := r.store.now()
+	for _, l := range leases {
+		r.finisher.finish(ctx, l, released(r.store.rulesFor(l), now, nil), func(err error) {
+			if err != nil {
+				r.gaveUp(l, err)
+			}
+			done(l)
+		})
 	}
 }
 
 func (r relaySource) Describe(l *Lease) runner.Item {
 	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.patience.Exhausted(l.charged()+1, l.deaths+1)}
-	if l.crashed {
+	if l.crashed && !r.patience.Exhausted(l.charged(), l.deaths) { // else it is buried without a handler
 		item.Crashes = max(l.deaths, 1)
 	}
 	if l.passed != nil {

@@ -54,6 +54,7 @@ type Store struct {
 	writeLatency atomic.Int64              // of a claim's latest write, in nanoseconds
 	longerTry    atomic.Pointer[time.Time] // when a claim last waited longer on a guess
 	late         lateLeases
+	locked       lockedExecutions
 }
 
 // New makes a Store on client without network work; zero cfg works. The client's

@@ -101,6 +101,16 @@ func (t *turn) durable() *Lease {
 	return &Lease{ExecutionID: t.lease.ExecutionID, version: max(t.lease.version, t.version)}
 }
 
+// latestDefinition is that of the execution after the commits of this turn.
+func (t *turn) latestDefinition() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.version == 0 {
+		return t.lease.DefinitionID
+	}
+	return t.definition
+}
+
 // consumes reports whether a commit acks all that the lease carries, which is a few events.
 func (t *turn) consumes(acks document.Acks) bool {
 	if t == nil || acks.Token != t.lease.Token || !t.lease.onlyEvents() {

@@ -79,13 +79,16 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 }
 
 // Release is for the runner.
-func (sub *subscription) Release(ctx context.Context, ds []*Delivery) {
+func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(*Delivery)) {
 	lost, err := sub.bus.store.putBackAll(ctx, ds, released())
 	if err != nil {
 		lost = ds
 	}
 	for _, d := range lost {
 		sub.bus.gaveUp(d, cmp.Or(err, leaseLost(d.ID)))
+	}
+	for _, d := range ds {
+		done(d)
 	}
 }
 

@@ -46,10 +46,11 @@ func ofDefinitions(definitions []string, conditions ...bson.E) bson.D {
 
 // Line is the part of what is due that a claim looks at.
 type Line struct {
-	From          float64 // the due_at that it begins at; 0: the first
-	Skip          int     // executions that it passes over from there
-	Backwards     bool    // it begins at the last
-	FirstAttempts bool    // it leaves out retries
+	From          float64  // the due_at that it begins at; 0: the first
+	Skip          int      // executions that it passes over from there
+	Backwards     bool     // it begins at the last
+	FirstAttempts bool     // it leaves out retries
+	Except        []string // executions that it leaves out
 	Limit         int
 }
 
@@ -77,6 +78,9 @@ func Due(now float64, definitions []string, line Line) Query {
 		order = -1
 	}
 	filter := ofDefinitions(definitions, e("due_at", since), notHeld(now, now+heldLong))
+	if len(line.Except) > 0 {
+		filter = append(filter, e("_id", op("$nin", line.Except)))
+	}
 	if line.FirstAttempts {
 		filter = append(filter, e("$or", bson.A{op("lease.attempts", op("$not", op("$gt", 0))), timerMayPass(now)}))
 	}
@@ -100,7 +104,7 @@ func (r *Rules) Take(now float64, t Terms, token string, size LeaseSize) bson.A 
 	if t.TimersPass {
 		return r.Passing().takePassing(now, t, token, size)
 	}
-	return append(bson.A{op("$set", op("due_at", r.owed(now)))}, r.grant(now, t, r.takenLease(now, t, token), size)...)
+	return append(bson.A{op("$set", op("due_at", let("owed", r.owed(now), inPlace(now))))}, r.grant(now, t, r.takenLease(now, t, token), size)...)
 }
 
 // takenLease is the lease that a claim stores. It reads $$head and $$tried.
@@ -114,11 +118,14 @@ func (r *Rules) takenLease(now float64, t Terms, token string) bson.D {
 	if !t.Relay {
 		return lease
 	}
-	carried := carry
+	carried := carry(now)
 	if r.passing { // a timer's handler sees the events that it passes
-		carried = cond(isDocument(passedState), remove, carry)
+		carried = cond(isDocument(passedState), remove, carried)
 	}
-	return append(lease, e("queued", cond(or(t.Queued, followsCrash), true, remove)), e("carry", carried))
+	return append(lease,
+		e("queued", cond(or(t.Queued, followsCrash), true, remove)), e("carry", carried), e("round", cond(expired, remove, "$lease.round")),
+		e("due", cond(and(t.Queued, not(followsCrash)), "$due_at", remove)), // for a release; suspects must not block the head
+	)
 }
 
 // grant stores a lease where due_at, which an earlier stage has recomputed, has come.

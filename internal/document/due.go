@@ -46,6 +46,12 @@ func (r *Rules) whenDue(now float64) bson.D {
 	return op("$set", r.dueFields(now, op("$max", bson.A{"$$owed", heldUntil(now)})))
 }
 
+// inPlace is a due_at from $$owed that keeps a due execution where it is in the queue.
+func inPlace(now float64) bson.D {
+	due := and(compare("$$owed", "$ne", nil), compare("$$owed", "$lte", now))
+	return cond(due, op("$min", bson.A{"$$owed", timeOrNull("$due_at")}), "$$owed")
+}
+
 // dueFields gives timer_at, and due_at: the value of at, if something is owed.
 func (r *Rules) dueFields(now float64, at bson.D) bson.D {
 	return bson.D{

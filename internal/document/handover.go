@@ -48,7 +48,8 @@ func (r *Rules) HandOver(acked *EntrySet, lease any, now float64, keepPlace bool
 	}
 	due := op("$max", bson.A{"$$owed", timeOrNull("$lease.until")})
 	if keepPlace {
-		due = cond(compare("$$owed", "$lte", now), op("$min", bson.A{"$$owed", timeOrNull("$due_at")}), "$$owed")
+		due = inPlace(now)
+		stages = slices.Insert(stages, 0, any(op("$set", op("due_at", op("$min", bson.A{"$due_at", timeOrNull("$lease.due")})))))
 	}
 	return append(stages, op("$set", r.dueFields(now, due)), findStuck)
 }

@@ -33,7 +33,7 @@ func readLease(lease bson.RawValue) (l Lease) {
 	attempts, _ := rawbson.WholeNumber(rawbson.Inside(lease, "attempts"))
 	deaths, crashed := rawbson.WholeNumber(rawbson.Inside(lease, "deaths"))
 	excused, _ := rawbson.WholeNumber(rawbson.Inside(lease, "excused"))
-	l.Attempts, l.Deaths, l.Crashed, l.Excused = int(attempts), int(deaths), crashed, int(excused)
+	l.Attempts, l.Deaths, l.Crashed, l.Excused = int(attempts), int(deaths), crashed, int(max(excused, 0))
 	l.Queued, _ = rawbson.Inside(lease, "queued").BooleanOK()
 	l.Since, l.Fails = ReadSeconds(rawbson.Inside(lease, "since"))
 	l.Head, _ = rawbson.Text(rawbson.Inside(lease, "head"))

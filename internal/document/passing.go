@@ -54,7 +54,7 @@ func (r *Rules) takePassing(now float64, t Terms, token string, size LeaseSize) 
 	// The token of a timer's expired lease shows the crash, but must not hold again when that state returns
 	// to the top level.
 	crashed := merged("$lease", op("token", cond(expired, "expired", remove)))
-	stages := bson.A{restoreEvent(now, crashed), r.dropStale(now, true), r.whenDue(now)}
+	stages := bson.A{restoreEvent(now, crashed), r.dropStale(now, true), op("$set", r.dueFields(now, op("$max", bson.A{inPlace(now), heldUntil(now)})))}
 	if size == FullLease {
 		stages = append(stages, chooseTimer(now))
 	}
@@ -146,7 +146,7 @@ func (r *Rules) Work(doc bson.Raw, now float64) Work {
 		w.More, w.Split = true, true
 		return w
 	}
-	return r.Pending(doc, now)
+	return r.Pending(doc, now).within(rawbson.Inside(lease, "round"))
 }
 
 // OnlyTimers returns rules by which Pending leaves out events and spawns.

@@ -17,19 +17,6 @@ const (
 	QuickEntries = 20
 )
 
-// lease.carry lowers how many events and spawns a relay reads under a lease, to about as many as it will
-// get to. A retry after an error carries one. A turn that ran out of time leaves a count for the next.
-
-// carry is lease.carry in a claim. After a crash it is not limited: the entry that caused it may be any.
-var carry = cond(followsCrash, remove, cond(and("$$tried", compare("$lease.attempts", "$gt", 0)), 1, "$lease.carry"))
-
-// Yielded is a lease without a holder that sends its execution to the end of the queue. The next one carries
-// up to n entries of a kind.
-func Yielded(now float64, n int) bson.D {
-	// As a literal it replaces the lease. $set would merge a plain document into it, and keep the token.
-	return literal(bson.D{e("until", now), e("carry", int32(min(n, LeaseEntries)))})
-}
-
 // workFields ships what Work reads, with the first n events and spawns.
 func workFields(n any) bson.D {
 	fields := bson.D{e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1)}

@@ -53,6 +53,7 @@ type policy[T any] struct {
 	suspects       *Suspects
 
 	queue   []*task[T] // claimed and not started, the oldest first
+	last    *task[T]   // a last attempt that waits for other work to end; it does not expire
 	running []*task[T]
 	held    int // queued, running, or being finished or released
 
@@ -73,7 +74,7 @@ func newPolicy[T any](cfg Config) *policy[T] {
 
 // demand is what to claim now. Its Limit is 0 while a claim would be too small to be worth a command.
 func (p *policy[T]) demand(now time.Time) Demand {
-	if p.suspects.pauseEnd().After(now) {
+	if p.suspects.paused(now) {
 		return Demand{}
 	}
 	batch := p.claimSize
@@ -119,6 +120,9 @@ func (p *policy[T]) add(now, sent time.Time, d Demand, tasks []*task[T]) {
 	bytes := 0
 	for _, t := range tasks {
 		t.expires, bytes = now.Add(queueHorizons*p.forecast.horizon()), bytes+t.Bytes
+		if t.isSuspect() { // it may be held back for long, and is claimed again each time
+			t.expires = now.Add(queueHorizons * maxHorizon)
+		}
 		if t.Retry {
 			p.countRetries(now, 1)
 		}
@@ -140,14 +144,34 @@ func (p *policy[T]) resize(took time.Duration, leaseBytes int) {
 
 // start takes the next task for an idle worker; nil: none may start.
 func (p *policy[T]) start(now time.Time) *task[T] {
-	if len(p.running) == p.workers || len(p.queue) == 0 || p.suspects.pauseEnd().After(now) {
+	if len(p.running) == p.workers {
+		return nil
+	}
+	var t *task[T]
+	if p.last == nil {
+		if t = p.dequeue(now); t != nil && t.isSuspect() && t.LastAttempt {
+			p.last, t = t, nil
+		}
+	}
+	if p.last != nil && p.suspects.quiet(now) {
+		p.last, t = nil, p.last
+	}
+	if t != nil {
+		t.started, p.running = now, append(p.running, t)
+		p.suspects.count(1)
+	}
+	return t
+}
+
+// dequeue takes the first task that suspects do not hold back.
+func (p *policy[T]) dequeue(now time.Time) *task[T] {
+	if len(p.queue) == 0 || p.suspects.paused(now) {
 		return nil
 	}
 	for i, t := range p.queue {
-		if p.suspects.admit(now, &t.Item, p.workers, p.leaseFor) {
+		if !t.isSuspect() || p.suspects.admit(now, &t.Item, p.workers, p.leaseFor) {
 			copy(p.queue[1:i+1], p.queue[:i])
 			p.queue[0], p.queue = nil, p.queue[1:]
-			t.started, p.running = now, append(p.running, t)
 			return t
 		}
 	}
@@ -160,7 +184,9 @@ func (p *policy[T]) complete(now time.Time, t *task[T]) {
 	p.running = slices.Delete(p.running, i, i+1)
 	p.window = min(p.window+1, 2*p.batch)
 	p.forecast.observeWork(now.Sub(t.started))
-	p.suspects.leave(now, &t.Item)
+	if p.suspects.count(-1); t.isSuspect() {
+		p.suspects.dismiss(now, &t.Item)
+	}
 }
 
 // forget is called when the lease of a task has ended.
@@ -184,16 +210,22 @@ func (p *policy[T]) expire(now time.Time) []*task[T] {
 	return expired
 }
 
-// clear empties the queue.
-func (p *policy[T]) clear() (queued []*task[T]) {
-	queued, p.queue = p.queue, nil
-	return queued
+// clear takes all tasks that have not started.
+func (p *policy[T]) clear(now time.Time) (unstarted []*task[T]) {
+	if unstarted, p.queue = p.queue, nil; p.last != nil {
+		p.suspects.dismiss(now, &p.last.Item)
+		unstarted, p.last = append(unstarted, p.last), nil
+	}
+	return unstarted
 }
 
-// nextExpiry is when expire has to be called; zero: nothing is queued.
-func (p *policy[T]) nextExpiry() time.Time {
-	if len(p.queue) == 0 {
+// deadline is when expire and start have to be called again without another event; zero: never.
+func (p *policy[T]) deadline(now time.Time) time.Time {
+	switch {
+	case len(p.queue) == 0 && p.last == nil:
 		return time.Time{}
+	case p.last != nil || len(p.running) < p.workers: // what it waits for may end in another runner
+		return now.Add(minHorizon)
 	}
 	return p.queue[0].expires
 }

@@ -75,19 +75,21 @@ func (s *simulation) forget() {
 func (s *simulation) dispatch() {
 	s.ending = append(s.ending, s.p.expire(s.now)...)
 	for t := s.p.start(s.now); t != nil; t = s.p.start(s.now) {
-		s.require(s.now.Sub(s.claimed[t]) < time.Second, "no lease starts after it has waited for a second")
+		s.require(t.LastAttempt || s.now.Sub(s.claimed[t]) < time.Second, "only a last attempt starts after it has waited for a second")
 	}
 }
 
 func (s *simulation) check() {
-	p, paused := s.p, s.p.suspects.pauseEnd().After(s.now)
+	p, paused := s.p, s.p.suspects.paused(s.now)
 	s.require(len(p.running) <= p.workers, "no more run than there are workers")
 	s.require(p.held == len(s.claimed) && p.held <= p.workers+2*p.batch, "held leases are counted and bounded")
 	if len(p.running) < p.workers && !paused {
 		s.require(!slices.ContainsFunc(p.queue, func(t *task[int]) bool { return !t.isSuspect() }), "only suspects wait beside an idle worker")
 		s.require(p.held > len(p.running) || p.demand(s.now).Limit > 0, "an idle worker asks for work")
 	}
-	suspects := slices.DeleteFunc(slices.Clone(p.running), func(t *task[int]) bool { return !t.isSuspect() })
+	suspects := slices.DeleteFunc(slices.Clone(p.running), func(t *task[int]) bool {
+		return !s.now.Before(p.suspects.admitted[&t.Item].until) // no suspect, or one that may hang
+	})
 	for _, t := range suspects {
 		s.require(len(suspects) <= max(p.workers>>(t.Crashes-1), 1), "each crash halves the suspects that run together")
 		s.require(!t.LastAttempt || len(suspects) == 1, "a last attempt is the only suspect")

@@ -25,8 +25,8 @@ type Source[T comparable] interface {
 	// Work delivers a lease and ends it. It may return before job.Done is called, so that the
 	// worker takes the next lease.
 	Work(job *Job, lease T)
-	// Release ends leases that were not started.
-	Release(ctx context.Context, leases []T)
+	// Release ends leases that were not started, and calls done for each, possibly after it has returned.
+	Release(ctx context.Context, leases []T, done func(T))
 	// Describe returns what the scheduler has to know about a lease.
 	Describe(lease T) Item
 	// Notify wakes other processes, because due work is left for them. It must not block.
@@ -110,10 +110,11 @@ func (r *Runner[T]) Drain(ctx context.Context) error {
 type stage[T comparable] struct {
 	*Runner[T]
 	*stop
-	policy *policy[*hold[T]]
-	active sync.WaitGroup // leases and workers
-	expiry *time.Timer    // of the oldest queued lease; nil: not armed
-	late   chan struct{}  // holds one when a slow claim's leases cannot wait for the next heartbeat
+	policy   *policy[*hold[T]]
+	active   sync.WaitGroup // leases and workers
+	timer    *time.Timer    // calls dispatch at deadline
+	deadline time.Time
+	late     chan struct{} // holds one when a slow claim's leases cannot wait for the next heartbeat
 }
 
 // stop holds the contexts of a run, in the order in which they end.
@@ -148,6 +149,8 @@ func (r *Runner[T]) run(ctx context.Context, claims func(*stage[T]) error) error
 	stop, unwatch := newStop(ctx, r.cfg.StopTimeout)
 	defer unwatch()
 	st := &stage[T]{Runner: r, stop: stop, policy: newPolicy[*hold[T]](r.cfg), late: make(chan struct{}, 1)}
+	st.timer = time.AfterFunc(time.Hour, st.dispatch)
+	defer st.timer.Stop()
 	defer context.AfterFunc(ctx, st.dispatch)() // the claimer may be waiting for the server
 
 	var background sync.WaitGroup

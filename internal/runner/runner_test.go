@@ -167,6 +167,30 @@ func TestLastAttemptsRunApartAndDelayOtherWorkByOneLease(t *testing.T) {
 	})
 }
 
+func TestALastAttemptWaitsForTheWorkOfAllRunners(t *testing.T) {
+	t.Parallel()
+	simulate(t, 5*ms, func(t *testing.T, w *world) {
+		shared := new(runner.Suspects)
+		other := w.add(1, job{takes: 3 * time.Second})
+		w.run(t, runner.Config{Workers: 1, Suspects: shared})
+		time.Sleep(time.Second)
+		last := w.add(1, job{takes: ms, Item: runner.Item{Retry: true, Crashes: 9, LastAttempt: true}})
+		w.run(t, runner.Config{Suspects: shared})
+		require.InDelta(t, w.await(other)+30*ms, w.await(last), float64(30*ms))
+	})
+}
+
+func TestAHungSuspectHoldsBackOthersForOneLease(t *testing.T) {
+	t.Parallel()
+	simulate(t, 5*ms, func(t *testing.T, w *world) {
+		suspect := runner.Item{Retry: true, Crashes: 3}
+		w.add(1, job{takes: time.Hour, Item: suspect})
+		others := w.add(3, job{takes: ms, Item: suspect})
+		w.run(t, runner.Config{})
+		require.InDelta(t, 30, w.await(others).Seconds(), 1)
+	})
+}
+
 func TestAStop(t *testing.T) {
 	t.Parallel()
 	for _, down := range []bool{false, true} {

@@ -55,7 +55,7 @@ func (st *stage[T]) dispatchLocked(worker bool) (own *hold[T]) {
 	now := time.Now()
 	unstarted := st.policy.expire(now)
 	if st.starting.Err() != nil {
-		unstarted = append(unstarted, st.policy.clear()...)
+		unstarted = append(unstarted, st.policy.clear(now)...)
 	}
 	if len(unstarted) > 0 {
 		go st.release(unstarted)
@@ -67,17 +67,11 @@ func (st *stage[T]) dispatchLocked(worker bool) (own *hold[T]) {
 			st.active.Go(func() { st.work(t.lease) })
 		}
 	}
-	if at := st.policy.nextExpiry(); !at.IsZero() && st.expiry == nil {
-		st.expiry = time.AfterFunc(at.Sub(now), st.expire)
+	if at := st.policy.deadline(now); !at.IsZero() && (!st.deadline.After(now) || at.Before(st.deadline)) {
+		st.deadline = at
+		st.timer.Reset(at.Sub(now))
 	}
 	return own
-}
-
-func (st *stage[T]) expire() {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	st.expiry = nil
-	st.dispatchLocked(false)
 }
 
 // work runs one lease after the other, as long as there is one to start.
@@ -94,16 +88,15 @@ func (st *stage[T]) work(h *hold[T]) {
 
 // release ends leases that were not started. They are due again, here and elsewhere.
 func (st *stage[T]) release(tasks []*task[*hold[T]]) {
-	leases := make([]T, len(tasks))
+	leases, holds := make([]T, len(tasks)), make(map[T]*hold[T], len(tasks))
 	for i, t := range tasks {
-		leases[i] = t.lease.of
+		leases[i], holds[t.lease.of] = t.lease.of, t.lease
 	}
-	st.source.Release(st.cleaning, leases)
-	st.source.Notify()
-	st.Wake("")
-	for _, t := range tasks {
-		st.letGo(t.lease, false)
-	}
+	st.source.Release(st.cleaning, leases, func(l T) {
+		st.source.Notify()
+		st.Wake("")
+		st.letGo(holds[l], false)
+	})
 }
 
 // letGo forgets a lease that has ended. due says that it has left work behind.
@@ -115,16 +108,15 @@ func (st *stage[T]) letGo(h *hold[T], due bool) {
 	if st.byID[h.ID] == h {
 		delete(st.byID, h.ID)
 	}
-	switch {
-	case !due && h.woken == 0:
-	case st.starting.Err() != nil:
-		st.source.Notify() // this runner will not claim it
-	default:
+	if due = due || h.woken > 0; due {
 		st.wakeLocked(h.ID)
 		st.entrusted = earliest(st.entrusted, now)
 	}
 	st.pollAtLocked(now.Add(firstPoll)) // it may have left something behind that is due soon
 	st.mu.Unlock()
+	if due && st.starting.Err() != nil { // this runner will not claim it
+		st.source.Notify() // without the lock: a listener holds the notifier's while it calls Wake
+	}
 	h.distrust.Stop()
 	h.cancel(nil)
 	signal(st.changed)

@@ -139,21 +139,27 @@ func (w *world) Extend(ctx context.Context, _ []*job) ([]*job, error) {
 	return nil, cmp.Or(w.command(ctx, func() {}), w.extendErr)
 }
 
-func (w *world) Release(ctx context.Context, jobs []*job) {
+func (w *world) Release(ctx context.Context, jobs []*job, done func(*job)) {
 	_ = w.command(ctx, func() {
 		for _, j := range jobs {
 			j.leased, j.releases = false, j.releases+1
 		}
 	})
+	for _, j := range jobs {
+		done(j)
+	}
 }
 
 func (w *world) Work(run *runner.Job, j *job) {
 	if run.MayStart() {
 		w.handle(run, j)
 	}
-	ctx := run.Cleanup()
+	ctx, done := run.Cleanup(), run.Done
+	if run.Context().Err() != nil {
+		done = run.Requeue
+	}
 	go func() {
-		defer run.Done()
+		defer done()
 		_ = w.command(ctx, func() {})
 	}()
 }
@@ -179,15 +185,14 @@ func (w *world) handle(run *runner.Job, j *job) {
 
 func (w *world) Describe(j *job) runner.Item { return j.Item }
 
+// Notify calls Wake directly, as a listener may that holds the notifier's lock.
 func (w *world) Notify() {
-	go func() {
-		w.mu.Lock()
-		runners := slices.Clone(w.runners)
-		w.mu.Unlock()
-		for _, r := range runners {
-			r.Wake("")
-		}
-	}()
+	w.mu.Lock()
+	runners := slices.Clone(w.runners)
+	w.mu.Unlock()
+	for _, r := range runners {
+		r.Wake("")
+	}
 }
 
 // ideal is when the last job ends if each goes to the first free worker at no cost.

@@ -116,16 +116,17 @@ var definitionTests = tests{
 			b.clock.Advance(time.Second)
 		}
 		b.createOf(t, "billing", "billing-timer", arms(arm("due", 1)))
-		claim := func(definitions ...string) (got []string) {
-			leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{Definitions: definitions})
+		claim := func(definition string) (got []string) {
+			leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{DefinitionID: definition})
 			require.NoError(t, err)
 			for _, l := range leases {
 				got = append(got, l.DefinitionID+" "+l.ExecutionID)
 			}
 			return got
 		}
-		require.Equal(t, []string{"billing billing-timer", "mail mail-1", "billing billing-1", "mail mail-2"}, claim("billing", "mail"))
-		require.Equal(t, []string{"other other-1", "other other-2"}, claim())
+		require.Equal(t, []string{"billing billing-timer", "billing billing-1"}, claim("billing"))
+		require.Equal(t, []string{"mail mail-1", "mail mail-2"}, claim("mail"))
+		require.Equal(t, []string{"other other-1", "other other-2"}, claim(""))
 	},
 
 	"AClaimLeavesAnExecutionThatChangedItsDefinitionAfterTheRead": func(t *testing.T, b *bundle) {
@@ -140,7 +141,7 @@ var definitionTests = tests{
 				})
 			}
 		}})
-		leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{Definitions: []string{"billing"}})
+		leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{DefinitionID: "billing"})
 		require.NoError(t, err)
 		require.Empty(t, leasedIDs(leases))
 	},
@@ -204,8 +205,9 @@ var definitionTests = tests{
 	"AreValidated": func(t *testing.T, b *bundle) {
 		requireDefinitionsRefused(t, b.store, numbered("d", 101), "Definitions")
 		requireDefinitionsRefused(t, b.store, []string{"mail", "\xff"}, "Definitions[1]")
-		_, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{Definitions: numbered("d", 100)})
-		require.NoError(t, err)
+		require.Zero(t, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{Definitions: numbered("d", 100)})))
+		_, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{DefinitionID: "\xff"})
+		requireInvalid(t, err, "ClaimOptions.DefinitionID")
 	},
 
 	"AreCopiedByNewRelay": func(t *testing.T, b *bundle) {
@@ -220,6 +222,8 @@ var definitionTests = tests{
 var definitionSettingTests = tests{
 	"NeedClaimByDefinition": func(t *testing.T, b *bundle) {
 		requireDefinitionsRefused(t, b.store, []string{"mail"}, "Definitions")
+		_, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{DefinitionID: "mail"})
+		requireInvalid(t, err, "ClaimOptions.DefinitionID")
 	},
 
 	"HaveAnIndexOnlyWithTheSetting": func(t *testing.T, b *bundle) {
@@ -235,8 +239,6 @@ var definitionSettingTests = tests{
 
 func requireDefinitionsRefused(t *testing.T, store *mongostore.Store, definitions []string, field string) {
 	t.Helper()
-	_, err := store.Claim(t.Context(), mongostore.ClaimOptions{Definitions: definitions})
-	requireInvalid(t, err, "ClaimOptions."+field)
-	_, err = store.NewRelay((&deliveries{}).handlers(), mongostore.RelayConfig{Definitions: definitions})
+	_, err := store.NewRelay((&deliveries{}).handlers(), mongostore.RelayConfig{Definitions: definitions})
 	requireInvalid(t, err, "RelayConfig."+field)
 }

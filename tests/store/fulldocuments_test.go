@@ -92,6 +92,16 @@ var fullDocumentTests = tests{
 		b.requireDrained(t, "full")
 	},
 
+	"ARetryCarriesTheEntriesThatCanMakeSpace": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes 16 MiB many times")
+		b.create(t, "full", emitN(3))
+		b.fillUp(t, "full", 1000)
+		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), 0, errors.New("down")))
+		got := deliveries{fail: func(mongostore.Entry, int) error { return errors.New("down") }}
+		drain(t, b.relay(t, &got, mongostore.RelayConfig{Backoff: func(int) time.Duration { return time.Hour }}))
+		require.Equal(t, 3, got.what("claimed"))
+	},
+
 	"DrainPastAnEntryWithoutSpaceForItsDeadLetter": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
 		b.create(t, "full", emit(make([]any, backlog)...))

@@ -94,6 +94,41 @@ var lockedTests = tests{
 		require.Positive(t, requireShortWrites(t, sent, "a-locked"))
 	},
 
+	"ALockedExecutionDelaysOneClaimOnly": func(t *testing.T, b *bundle) {
+		locked := b.create(t, "a-locked", emit("1"))
+		b.clock.Advance(time.Second)
+		b.enqueue(t, emit("1"), "b-free", "c-free")
+		tx := b.begin(t)
+		_, err := b.store.Commit(tx, locked, mongostore.Changes{})
+		require.NoError(t, err)
+		sent := b.recordCommands(t)
+		first := b.claim(t, 1)
+		sent.Reset()
+		second := b.claim(t, 1)
+		tx.abort(t)
+		require.Equal(t, []string{"b-free", "c-free"}, leasedIDs(append(first, second...)))
+		require.NotContains(t, sent.Names(), "findAndModify", "no write has timed out")
+		require.Equal(t, "a-locked", b.claimOnly(t).ExecutionID, "it is claimed when nothing else is due")
+	},
+
+	"AnOpenTransactionOnOneExecutionHoldsUpNoReleaseOfAnother": func(t *testing.T, b *bundle) {
+		b.enqueue(t, emit("1"), numbered("o-", 20)...)
+		tx, slow := b.begin(t), newSlowdown()
+		var prefetched []string
+		slow.beforeBlocking = func() {
+			prefetched = slices.Sorted(slices.Values(slow.prefetched()))
+			var o order
+			assertNoError(t, b.store.Load(tx, prefetched[0], &o))
+			_, _ = b.store.Commit(tx, &o, mongostore.Changes{}) // it conflicts if the release was faster
+		}
+		startRelay(t, slow.relay(t, b.store, mongostore.RelayConfig{LeaseFor: time.Hour}))
+		receive(t, slow.blocked, "a prefetch")
+		released := assert.Eventually(t, func() bool { return b.inspect(t, prefetched[1]).LeasedUntil.IsZero() }, mongotest.Timeout, 50*time.Millisecond)
+		tx.abort(t)
+		close(slow.resume)
+		require.True(t, released)
+	},
+
 	"DrainWaitsForAnExecutionThatATransactionHasLocked": func(t *testing.T, b *bundle) {
 		locked := b.create(t, "locked", emit("1"))
 		tx := b.begin(t)

@@ -3,6 +3,7 @@ package store_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -93,6 +94,38 @@ var schedulingTests = tests{
 			ch.Timers = append(ch.Timers, arm(path, float64(1+i)))
 		}
 		requireFairTurns(t, b, ch)
+	},
+
+	"ASteadyFlowOfSlowEventsDoesNotStarveATimer": func(t *testing.T, b *bundle) {
+		for _, backlog := range []int{1, 3} {
+			ch := emitN(backlog)
+			ch.Timers = []mongostore.TimerOp{{Path: "deadline", FireAt: b.clock.Now().Add(3 * time.Second)}}
+			o := b.create(t, fmt.Sprint("loop-", backlog), ch)
+			steps, fired := 0, 0
+			drain(t, newRelay(t, b.store, mongostore.RelayConfig{}, func(ctx context.Context, e mongostore.Entry) (err error) {
+				if _, timer := e.(mongostore.Timer); timer {
+					fired = steps
+					return nil
+				}
+				b.clock.Advance(1100 * time.Millisecond)
+				if steps++; fired == 0 && steps < 20 {
+					_, err = b.store.Commit(ctx, o, emitN(1))
+				}
+				return err
+			}))
+			require.Equal(t, 3+backlog, fired, "it follows the events that were pending when it became due")
+		}
+	},
+
+	"DamagedExecutionsDoNotEndADrain": func(t *testing.T, b *bundle) {
+		damaged := numbered("damaged-", 12)
+		b.enqueue(t, emitN(1), damaged...)
+		for _, id := range damaged {
+			b.set(t, id, d("outbox.0.event", "{no JSON"))
+		}
+		b.create(t, "valid", emitN(1))
+		require.Equal(t, 1, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{Workers: 1})))
+		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), len(damaged))
 	},
 
 	"RetriesDoNotCrowdOutAFirstAttempt": func(t *testing.T, b *bundle) {
