@@ -107,7 +107,7 @@ func (s *Store) claim(ctx context.Context, c *claim) (leases []*Lease, err error
 // a due one.
 func (s *Store) claimDue(ctx context.Context, c *claim, except []string) ([]*Lease, error) {
 	var unclaimed error
-	line := c.place.line(c.limit)
+	line := c.place.line(s.now(), c.limit)
 	for runs, mended := 0, 0; runs < claimRuns; {
 		line.FirstAttempts, line.Except = c.firstAttempts, except
 		page, err := s.claimPage(ctx, c, line)
@@ -117,7 +117,7 @@ func (s *Store) claimDue(ctx context.Context, c *claim, except []string) ([]*Lea
 		if s.locked.update(page.locked, page.leases); len(page.locked) > 0 {
 			except, c.limit = batch.Split(slices.Concat(page.locked, except), idSize)[0], max(c.limit, c.pastLocks)
 		}
-		next := c.place.move(line, page, c.limit)
+		next := c.place.move(s.now(), line, page, c.limit)
 		switch {
 		case err != nil || len(page.leases) > 0:
 			c.more = page.more

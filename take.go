@@ -87,6 +87,9 @@ func (s *Store) takeRead(ctx context.Context, read []*Lease, terms document.Term
 	if err != nil {
 		return s.readBack(ctx, read, token, terms, err)
 	}
+	if taken == 0 {
+		return nil, nil
+	}
 	if taken < len(read) {
 		return s.readBack(ctx, read, token, terms, nil)
 	}

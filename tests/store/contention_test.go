@@ -2,7 +2,6 @@ package store_test
 
 import (
 	"context"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,7 +11,6 @@ import (
 	driverevent "go.mongodb.org/mongo-driver/v2/event"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseContention: claimers that compete for the head of the queue spread out.
@@ -75,18 +73,16 @@ var contentionTests = tests{
 		got := c.claimAndRelease(t)
 		require.Positive(t, c.skipped.Load())
 		require.Len(t, except(got, ids[:4]), 2, "neither the lost page nor the new head: %v", got)
-		require.Eventually(t, func() bool { return slices.Equal(c.claimAndRelease(t), ids[2:4]) }, mongotest.Timeout, 200*time.Millisecond)
+		b.clock.Advance(6 * time.Second)
+		require.Equal(t, ids[2:4], c.claimAndRelease(t))
 	},
 
 	"AClaimerThatLostPartOfItsPageReadsElsewhereNext": func(t *testing.T, b *bundle) {
-		const tries = 10 // after a pause of a second between two claims it is back at the head
-		b.enqueue(t, emitN(1), numbered("o-", tries+2)...)
+		b.enqueue(t, emitN(1), numbered("o-", 4)...)
 		c := b.contender(t)
-		for try := 0; try < tries && c.skipped.Load() == 0; try++ {
-			c.lose.Store(1)
-			require.NotEmpty(t, c.claimAndRelease(t))
-			require.NotEmpty(t, c.claimAndRelease(t))
-		}
+		c.lose.Store(1)
+		require.NotEmpty(t, c.claimAndRelease(t))
+		require.NotEmpty(t, c.claimAndRelease(t))
 		require.Positive(t, c.skipped.Load())
 	},
 
