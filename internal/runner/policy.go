@@ -196,11 +196,15 @@ func (p *policy[T]) forget(now time.Time, t *task[T]) {
 	}
 }
 
-// expire takes the tasks that have waited too long out of the queue.
+// expire takes the tasks that have waited too long out of the queue. That is all of them once every worker
+// is overdue.
 func (p *policy[T]) expire(now time.Time) []*task[T] {
 	n := 0
 	for n < len(p.queue) && !now.Before(p.queue[n].expires) {
 		n++
+	}
+	if len(p.running) == p.workers && !now.Before(p.overdue()) {
+		n = len(p.queue)
 	}
 	if n == 0 {
 		return nil
@@ -208,6 +212,11 @@ func (p *policy[T]) expire(now time.Time) []*task[T] {
 	expired := slices.Clone(p.queue[:n])
 	p.queue, p.window = slices.Delete(p.queue, 0, n), 0
 	return expired
+}
+
+// overdue is when the latest of the running tasks has taken longer than the forecast allows.
+func (p *policy[T]) overdue() time.Time {
+	return p.running[len(p.running)-1].started.Add(p.forecast.typical + p.forecast.horizon())
 }
 
 // clear takes all tasks that have not started.
@@ -227,5 +236,5 @@ func (p *policy[T]) deadline(now time.Time) time.Time {
 	case p.last != nil || len(p.running) < p.workers: // what it waits for may end in another runner
 		return now.Add(minHorizon)
 	}
-	return p.queue[0].expires
+	return earliest(p.queue[0].expires, p.overdue())
 }
