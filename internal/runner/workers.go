@@ -14,21 +14,26 @@ type hold[T any] struct {
 	woken    int // calls of Wake while it was held
 }
 
-// enqueue holds the leases of a claim that was sent at a time. Each is trusted for half of LeaseFor,
-// counted from then: clocks may differ by a quarter, and a cancelled handler needs the rest to notice.
+// newHold holds a lease that was claimed at a time. It is trusted for half of LeaseFor, counted from then:
+// clocks may differ by a quarter, and a cancelled handler needs the rest to notice.
+func (st *stage[T]) newHold(l T, sent time.Time) *hold[T] {
+	h := &hold[T]{of: l}
+	h.Item, h.lease = st.source.Describe(l), h
+	h.ctx, h.cancel = context.WithCancelCause(st.handling)
+	h.stop, h.now, h.done = st.stop, st.cfg.Now, func(due bool) { st.letGo(h, due) }
+	trust := st.cfg.LeaseFor/2 - time.Since(sent)
+	if trust <= 0 {
+		h.cancel(st.cfg.Lost) // before a worker sees it
+	}
+	h.distrust = time.AfterFunc(trust, func() { h.cancel(st.cfg.Lost) })
+	return h
+}
+
+// enqueue queues the leases of a claim that was sent at a time.
 func (st *stage[T]) enqueue(leases []T, d Demand, sent time.Time) {
 	tasks := make([]*task[*hold[T]], len(leases))
-	trust := st.cfg.LeaseFor/2 - time.Since(sent)
 	for i, l := range leases {
-		h := &hold[T]{of: l}
-		h.Item, h.lease = st.source.Describe(l), h
-		h.ctx, h.cancel = context.WithCancelCause(st.handling)
-		h.stop, h.now, h.done = st.stop, st.cfg.Now, func(due bool) { st.letGo(h, due) }
-		if trust <= 0 {
-			h.cancel(st.cfg.Lost) // before a worker sees it
-		}
-		h.distrust = time.AfterFunc(trust, func() { h.cancel(st.cfg.Lost) })
-		tasks[i] = &h.task
+		tasks[i] = &st.newHold(l, sent).task
 	}
 	st.active.Add(len(tasks))
 	st.mu.Lock()

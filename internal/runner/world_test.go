@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/execstore/mongostore/internal/runner"
 )
 
@@ -82,7 +84,7 @@ func (w *world) run(t *testing.T, cfg runner.Config) (stop func() time.Duration)
 	stop = sync.OnceValue(func() time.Duration {
 		start := time.Now()
 		cancel()
-		<-ended
+		assert.NoError(t, <-ended)
 		return time.Since(start)
 	})
 	t.Cleanup(func() { stop() })
