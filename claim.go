@@ -6,13 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // ClaimOptions say how much to claim and for how long.
@@ -80,7 +77,7 @@ type claim struct {
 func (s *Store) claim(ctx context.Context, c *claim) (leases []*Lease, err error) {
 	for range claimRuns {
 		locked := s.locked.current()
-		if leases, err = s.claimDue(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 {
+		if leases, err = s.claimDue(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 && !c.firstAttempts {
 			leases, err = s.claimDue(ctx, c, nil)
 		}
 		if err != nil && !isUnclaimed(err) {
@@ -108,7 +105,7 @@ func (s *Store) claim(ctx context.Context, c *claim) (leases []*Lease, err error
 func (s *Store) claimDue(ctx context.Context, c *claim, except []string) ([]*Lease, error) {
 	var unclaimed error
 	line := c.place.line(s.now(), c.limit)
-	for runs, mended := 0, 0; runs < claimRuns; {
+	for runs, mended, reread := 0, 0, 0; runs < claimRuns; {
 		line.FirstAttempts, line.Except = c.firstAttempts, except
 		page, err := s.claimPage(ctx, c, line)
 		if isUnclaimed(err) {
@@ -117,11 +114,17 @@ func (s *Store) claimDue(ctx context.Context, c *claim, except []string) ([]*Lea
 		if s.locked.update(page.locked, page.leases); len(page.locked) > 0 {
 			except, c.limit = batch.Split(slices.Concat(page.locked, except), idSize)[0], max(c.limit, c.pastLocks)
 		}
-		next := c.place.move(s.now(), line, page, c.limit)
+		next := line
+		if !page.changed {
+			next = c.place.move(s.now(), line, page, c.limit)
+		}
 		switch {
 		case err != nil || len(page.leases) > 0:
 			c.more = page.more
 			return page.leases, err
+		case page.changed && !page.timedOut && reread < claimWindow:
+			reread++
+			line.Limit = c.limit
 		case !page.more && (page.wanted == 0 || page.timedOut):
 			return nil, unclaimed
 		case page.wanted > 0 || page.timedOut: // others were faster, or have a lock
@@ -134,122 +137,4 @@ func (s *Store) claimDue(ctx context.Context, c *claim, except []string) ([]*Lea
 		}
 	}
 	return nil, unclaimed
-}
-
-// duePage is the result of one query for due executions, and of the write that claims them.
-type duePage struct {
-	leases   []*Lease
-	found    int     // executions that look due
-	wanted   int     // those that the write named, without damaged ones, which may yield no lease
-	from, to float64 // the due_at of the first and of the last that were found
-	more     bool    // others may be due, before or after them
-	last     bool    // none is due after them
-
-	timedOut bool     // a write did
-	locked   []string // the executions that it named and did not get
-}
-
-func (s *Store) claimPage(ctx context.Context, c *claim, line document.Line) (p duePage, err error) {
-	docs, err := s.find(ctx, document.Due(s.now(), c.terms.Definitions, line))
-	if line.Backwards {
-		slices.Reverse(docs)
-	}
-	if p.found = len(docs); p.found > 0 {
-		p.from, _ = document.ReadSeconds(docs[0].Lookup("due_at"))
-		p.to, _ = document.ReadSeconds(docs[p.found-1].Lookup("due_at"))
-	}
-	var owing []candidate
-	if err == nil {
-		owing, err = s.clearTheWay(ctx, docs)
-	}
-	p.last = p.found < line.Limit && len(owing) <= c.limit
-	p.more = !p.last || line.From > 0 || line.Skip > 0
-	if owing = owing[:min(len(owing), c.limit)]; err == nil {
-		terms := c.terms
-		terms.Queued = terms.Relay && (len(owing) > c.idle || slices.ContainsFunc(owing, candidate.followsCrash))
-		p.leases, err = s.takeSome(ctx, owing, terms)
-	}
-	named := make([]*Lease, len(owing))
-	for i, one := range owing {
-		if named[i] = one.Lease; !one.damaged || err != nil {
-			p.wanted++
-		}
-	}
-	if p.timedOut = isUnclaimed(err) && mongo.IsTimeout(err); p.timedOut {
-		p.locked = executionIDs(notTaken(named, p.leases))
-	}
-	return p, err
-}
-
-// candidate is an execution that a look has found, and what it owes by then.
-type candidate struct {
-	*Lease
-	read    bool // that is all it owes, and can be taken as it was read
-	damaged bool // it has an entry that cannot be read
-}
-
-// followsCrash is true of a possible suspect, which may keep the leases claimed with it from starting.
-func (c candidate) followsCrash() bool { return c.Token != "" || c.crashed }
-
-// clearTheWay gives those that owe something now. The others leave the front of the line: what owes
-// nothing yet, what is held for long, and for good what is no execution, because no call could name it.
-func (s *Store) clearTheWay(ctx context.Context, docs []bson.Raw) (owing []candidate, err error) {
-	now := s.now()
-	var others []string
-	for _, doc := range docs {
-		id, ok := doc.Lookup("_id").StringValueOK()
-		if !ok || id == "" {
-			if err := s.buryStranger(ctx, doc.Lookup("_id")); err != nil {
-				return nil, err
-			}
-			continue
-		}
-		held := document.LeaseOf(doc)
-		l, misfits := s.lease(id, doc, now)
-		n := len(l.Outbox) + len(l.Spawns)
-		switch {
-		case held.Ends && held.Until > now, n+len(l.Timers)+len(misfits) == 0:
-			others = append(others, id)
-		default:
-			simple, lease := len(misfits)+len(l.Timers) == 0 && !l.more && n <= document.QuickEntries, doc.Lookup("lease")
-			free := rawbson.Missing(lease) && lease.Type != bson.TypeUndefined // which MongoDB 8 does not take for null
-			owing = append(owing, candidate{l, simple && free, len(misfits) > 0})
-		}
-	}
-	if len(others) == 0 {
-		return owing, nil
-	}
-	err = s.mend(ctx, others, now)
-	if len(owing) > 0 {
-		return owing, nil // the others are looked at again
-	}
-	if !mayHaveLanded(err) {
-		return nil, err
-	}
-	if err := s.awaitWrites(ctx); err != nil { // a slow server gets more time then
-		return nil, err
-	}
-	if err = s.mend(ctx, others, now); mongo.IsTimeout(err) {
-		err = unclaimedError{err}
-	}
-	return nil, err
-}
-
-// mend lets executions look due at the time at which they owe something next.
-func (s *Store) mend(ctx context.Context, ids []string, now float64) error {
-	for _, some := range batch.Split(ids, idSize) {
-		if _, err := s.updateUnlessLocked(ctx, document.AnyID(some), s.rules.Mend(now)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// buryStranger takes a document out of the line that is no execution.
-func (s *Store) buryStranger(ctx context.Context, id bson.RawValue) error {
-	damage := &DamagedError{ExecutionID: id.String(), Field: "_id", Reason: "is " + rawbson.TypeName(id) + ", not a string"}
-	s.reportDamage(damage)
-	filter, update := document.BuryDocument(id, texts.OfError(damage), s.now())
-	_, err := s.updateTwice(ctx, filter, update)
-	return err
 }

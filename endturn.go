@@ -30,7 +30,7 @@ func (r *Relay) yield(t *turn, handled []document.Key, entries int) {
 func (r *Relay) retry(t *turn, f failure, handled []document.Key) {
 	after := r.patience.Pause(r.log, f.attempt, f.err)
 	backOff := retried
-	if r.timersPass() && f.Kind != document.Timers {
+	if r.timersPass() && f.Kind != document.Timers && !t.lease.compact { // a compact lease cannot be split, so the event would be retried at once
 		backOff = retriedPassable
 	}
 	r.finish(t, backOff(r.store.rulesFor(t.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {

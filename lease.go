@@ -39,6 +39,7 @@ type Lease struct {
 
 	more    bool  // there is more than it carries
 	untimed bool  // no timer that a relay delivers was armed when it was claimed
+	compact bool  // its document had no space for an ordinary one
 	single  bool  // its token stands in one document only
 	version int64 // of the execution, when it was read
 

@@ -219,6 +219,9 @@ func (s *Store) claimOne(ctx context.Context, id string, terms document.Terms) (
 	for size := document.CompactLease; isFull(err) && size <= document.MinimalLease; size++ {
 		s.seldom.Warn("mongostore: the document has no space for an ordinary lease, trying a smaller one", "execution", id)
 		l, err = s.takeOne(ctx, id, rand.Text()[:shortToken], terms, size)
+		if l != nil {
+			l.compact = true
+		}
 	}
 	if isFull(err) {
 		s.reportDamage(&DamagedError{ExecutionID: id, Field: "lease", Reason: "does not fit a document of 16 MiB; acknowledge an entry or commit a smaller snapshot", cause: err})

@@ -24,7 +24,7 @@ func lookAtWork(ctx context.Context, x *examination) error {
 	if err != nil {
 		return err
 	}
-	return x.lookAtStats(ctx, k, "", "a relay (Relay.Run) runs in some process")
+	return x.lookAtStats(ctx, k, "", "a relay (Relay.Run) runs in some process, and that its Definitions leave out none")
 }
 
 func lookAtOutboxWork(ctx context.Context, x *examination) error {
@@ -56,7 +56,7 @@ func (x *examination) lookAtStats(ctx context.Context, k keeper, flag, running s
 	if n := s.count("long_running"); n > 0 {
 		x.found(isWrong, number(n, "handler has", "handlers have")+" been running for longer than StuckAfter, and may hang",
 			"see `mongostore stuck"+flag+"` for which; take a goroutine dump of the process, then restart it. "+
-				"Give the handler a timeout, or raise StuckAfter if it needs this long")
+				"Give the handler a timeout that it obeys, or raise StuckAfter if it needs this long")
 	}
 	if n := s.count("dead"); n > 0 {
 		x.found(isWrong, number(n, "dead letter waits", "dead letters wait")+" for somebody", "see `mongostore dead -causes"+flag+"`, mend the cause, then have them delivered again by `mongostore requeue"+flag+" -cause TEXT -yes`")

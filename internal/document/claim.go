@@ -109,9 +109,13 @@ func (r *Rules) Take(now float64, t Terms, token string, size LeaseSize) bson.A 
 
 // takenLease is the lease that a claim stores. It reads $$head and $$tried.
 func (r *Rules) takenLease(now float64, t Terms, token string) bson.D {
+	round, head := and(isDocument("$lease.round"), not(expired)), any("$$head")
+	if t.Relay { // a round may leave out the first entry, which a crash must not count against then
+		head = cond(round, ackedHead, head)
+	}
 	lease := bson.D{
 		e("token", literal(token)), e("until", t.Until),
-		e("attempts", cond("$$tried", op("$add", bson.A{"$lease.attempts", 1}), 1)), e("head", "$$head"),
+		e("attempts", cond("$$tried", op("$add", bson.A{"$lease.attempts", 1}), 1)), e("head", head),
 		e("since", cond("$$tried", "$lease.since", remove)), e("deaths", deaths), e("excused", cond("$$tried", excused, remove)),
 		e("stuck", cond("$$tried", stuckSince(now), remove)), e("cause", cond("$$tried", "$lease.cause", remove)),
 	}
@@ -123,7 +127,7 @@ func (r *Rules) takenLease(now float64, t Terms, token string) bson.D {
 		carried = cond(isDocument(passedState), remove, carried)
 	}
 	return append(lease,
-		e("queued", cond(or(t.Queued, followsCrash), true, remove)), e("carry", carried), e("round", cond(expired, remove, "$lease.round")),
+		e("queued", cond(or(t.Queued, followsCrash), true, remove)), e("carry", carried), e("round", cond(round, "$lease.round", remove)),
 		e("due", cond(and(t.Queued, not(followsCrash)), "$due_at", remove)), // for a release; suspects must not block the head
 	)
 }
@@ -191,4 +195,6 @@ func isTried(head any) bson.D {
 }
 
 // Mend is the update that makes due_at true, and with it stuck_at.
-func (r *Rules) Mend(now float64) bson.A { return bson.A{r.Passing().whenDue(now), findStuck} }
+func (r *Rules) Mend(now float64) bson.A {
+	return bson.A{r.Passing().dropStale(now, isNothing("$lease.token")), r.Passing().whenDue(now), findStuck}
+}

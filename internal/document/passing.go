@@ -117,6 +117,11 @@ func without(field string, doc any) bson.D {
 	return op("$unsetField", bson.D{e("field", field), e("input", doc)})
 }
 
+// IsSplit reports whether a document's lease keeps the backoff of an event apart from its timers.
+func IsSplit(doc bson.Raw) bool {
+	return !rawbson.Missing(rawbson.Within(doc, "lease", "retry_at")) || !rawbson.Missing(rawbson.Within(doc, "lease", "timer"))
+}
+
 // PassedLease reads the state of the event that a timer is passing. ok is false if the lease is not a timer's.
 func PassedLease(doc bson.Raw) (l Lease, ok bool) {
 	passed := rawbson.Within(doc, "lease", "passed")
@@ -146,7 +151,7 @@ func (r *Rules) Work(doc bson.Raw, now float64) Work {
 		w.More, w.Split = true, true
 		return w
 	}
-	return r.Pending(doc, now).within(rawbson.Inside(lease, "round"))
+	return r.inRound(doc, now, rawbson.Inside(lease, "round"))
 }
 
 // OnlyTimers returns rules by which Pending leaves out events and spawns.

@@ -51,20 +51,28 @@ func roundOf(rest []Key) (round bson.D) {
 	return round
 }
 
-// within limits the work to a round, unless nothing of that is left.
-func (w Work) within(round bson.RawValue) Work {
+// inRound is Pending limited to a round, unless there is none or nothing of it is left. It reads each kind
+// by itself, because many new entries of one would hide the next.
+func (r *Rules) inRound(doc bson.Raw, now float64, round bson.RawValue) Work {
 	if round.Type != bson.TypeEmbeddedDocument {
-		return w
+		return r.Pending(doc, now)
 	}
-	some := w
-	some.Spawns, some.Outbox = upTo(w.Spawns, rawbson.Inside(round, "spawns")), upTo(w.Outbox, rawbson.Inside(round, "outbox"))
+	var of [3]Work
+	for kind := range of {
+		one := *r
+		one.Relayed &= 1 << kind
+		of[kind] = one.Pending(doc, now)
+	}
 	last, timed := ReadSeconds(rawbson.Inside(round, "timers"))
-	some.Timers = slices.DeleteFunc(slices.Clone(w.Timers), func(t Armed) bool { return !timed || t.At > last })
-	if len(some.Spawns)+len(some.Outbox)+len(some.Timers) == 0 {
-		return w
+	w := Work{
+		Spawns: upTo(of[Spawns].Spawns, rawbson.Inside(round, "spawns")), Outbox: upTo(of[Outbox].Outbox, rawbson.Inside(round, "outbox")),
+		Timers:  slices.DeleteFunc(of[Timers].Timers, func(t Armed) bool { return !timed || t.At > last }),
+		Misfits: slices.Concat(of[Spawns].Misfits, of[Outbox].Misfits, of[Timers].Misfits), More: true,
 	}
-	some.More = true
-	return some
+	if len(w.Spawns)+len(w.Outbox)+len(w.Timers) == 0 {
+		return r.Pending(doc, now)
+	}
+	return w
 }
 
 // upTo returns the entries before the first one whose sequence number is above last.

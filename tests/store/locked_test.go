@@ -94,6 +94,19 @@ var lockedTests = tests{
 		require.Positive(t, requireShortWrites(t, sent, "a-locked"))
 	},
 
+	"ALockedExecutionThatOnlyLooksDueHoldsUpNoClaim": func(t *testing.T, b *bundle) {
+		locked := b.create(t, "a-locked", arms(arm("a", 1)))
+		b.commit(t, locked, arms(arm("a", 4e9)))
+		b.create(t, "b-free", emit("1"))
+		tx := b.begin(t)
+		_, err := b.store.Commit(tx, locked, mongostore.Changes{})
+		require.NoError(t, err)
+		leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{Limit: 1})
+		tx.abort(t)
+		require.NoError(t, err)
+		require.Equal(t, []string{"b-free"}, leasedIDs(leases))
+	},
+
 	"ALockedExecutionDelaysOneClaimOnly": func(t *testing.T, b *bundle) {
 		locked := b.create(t, "a-locked", emit("1"))
 		b.clock.Advance(time.Second)

@@ -117,6 +117,43 @@ var schedulingTests = tests{
 		}
 	},
 
+	"ATimerLeftByATurnComesBeforeAnyNumberOfNewEvents": func(t *testing.T, b *bundle) {
+		o := b.create(t, "o", mongostore.Changes{Emits: emitN(1).Emits, Timers: []mongostore.TimerOp{arm("due", 1)}})
+		var calls callLog
+		drain(t, newRelay(t, b.store, mongostore.RelayConfig{}, func(ctx context.Context, e mongostore.Entry) (err error) {
+			if calls.add(e); len(calls.all()) == 1 {
+				b.clock.Advance(time.Second)
+				_, err = b.store.Commit(ctx, o, emitN(150))
+			}
+			return err
+		}))
+		require.Len(t, calls.all(), 152)
+		require.IsType(t, mongostore.Timer{}, calls.all()[1])
+	},
+
+	"ACrashInATimerLeftByATurnDoesNotCountAgainstANewEvent": func(t *testing.T, b *bundle) {
+		o := b.create(t, "o", mongostore.Changes{Emits: emitN(1).Emits, Timers: []mongostore.TimerOp{arm("due", 1)}})
+		m, cfg := b.mortal(t), mongostore.RelayConfig{MaxAttempts: 1}
+		require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(ctx context.Context, e mongostore.Entry) (err error) {
+			if _, timer := e.(mongostore.Timer); timer {
+				m.crash()
+				return nil
+			}
+			b.clock.Advance(time.Second)
+			_, err = b.store.Commit(ctx, o, emitN(1))
+			return err
+		})))
+		b.clock.Advance(time.Minute)
+		require.Equal(t, 2, drain(t, b.relay(t, &deliveries{}, cfg)))
+	},
+
+	"ARetryThatCannotBeReadDoesNotEndADrain": func(t *testing.T, b *bundle) {
+		b.create(t, "o", emitN(2))
+		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), 0, errors.New("down")))
+		b.set(t, "o", d("outbox.0.event", "{no JSON"))
+		require.Equal(t, 1, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{})))
+	},
+
 	"DamagedExecutionsDoNotEndADrain": func(t *testing.T, b *bundle) {
 		damaged := numbered("damaged-", 12)
 		b.enqueue(t, emitN(1), damaged...)

@@ -202,6 +202,16 @@ var timersPassTests = tests{
 		require.Equal(t, 3, b.inspect(t, "o-1").Dead[0].Attempts)
 	},
 
+	"TheBackoffOfACancelledTimerHoldsBackNoOther": func(t *testing.T, b *bundle) {
+		c := b.checkout(t, mongostore.RelayConfig{})
+		c.onTimer = func(context.Context, mongostore.Timer) error { return mongostore.RetryAfter(10*time.Hour, nil) }
+		c.runUntil(time.Hour, "charge#1@0s", "late#1@15m0s")
+		ch := c.timer("other", 2*time.Hour)
+		ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: "late", Cancel: true})
+		b.commit(t, b.load(t, "o-1"), ch)
+		c.runUntil(3*time.Hour, "other#1@2h0m0s")
+	},
+
 	"AFailingTimerHasItsOwnBackoffAndCount": func(t *testing.T, b *bundle) {
 		c := b.checkout(t, mongostore.RelayConfig{MaxAttempts: 3})
 		c.onTimer = func(context.Context, mongostore.Timer) error {
