@@ -95,7 +95,8 @@ type RelayConfig struct {
 
 // RelayEvent is something that happened to an entry, or to a lease.
 type RelayEvent struct {
-	// What is claimed, delivered, retried, buried or lease_lost.
+	// What is claimed, delivered, retried, buried or lease_lost. An entry that is released
+	// before it starts is claimed again.
 	What string
 	// ID is the EntryID; for lease_lost empty. Handler is outbox, spawn or timer. Key is
 	// the execution.

@@ -130,12 +130,18 @@ var slowTests = map[string]func(t *testing.T, b *slowBundle){
 		require.EqualValues(t, 1, b.counted(t, "c"))
 	},
 
-	"AStopReleasesACancelledRun": func(t *testing.T, b *slowBundle) {
+	"AStopWaitsForTheCompletionOfARunningHandler": func(t *testing.T, b *slowBundle) {
 		b.proxy.OnRequest(nil)
-		stop := b.blockedBus(t, b.slow)
-		b.proxy.OnRequest(slowly)
-		stop()
-		require.Equal(t, "pending", b.status(t, "h:e"))
+		ctx, stop := context.WithCancel(t.Context())
+		bus := newBusOn(t, b.slow, outbox.BusConfig{})
+		subscribe(t, bus, "h", func(context.Context, outbox.Event[placed]) error {
+			b.proxy.OnRequest(slowly)
+			stop()
+			return nil
+		}, outbox.SubscribeOptions{})
+		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e"}, placed{})
+		require.NoError(t, bus.Run(ctx))
+		require.Equal(t, "completed", b.status(t, "h:e"))
 	},
 
 	"BuriesAndRequeues": func(t *testing.T, b *slowBundle) {

@@ -122,7 +122,13 @@ var relayTests = tests{
 		require.NoError(t, err)
 		require.Zero(t, st)
 		require.Equal(t, 30*7, got.what("delivered"))
-		require.Equal(t, 30*7, got.what("claimed"))
+		claimed := map[string]bool{} // a prefetched lease may be released, and claimed again
+		for _, e := range got.events {
+			if e.What == "claimed" {
+				claimed[e.ID] = true
+			}
+		}
+		require.Len(t, claimed, 30*7)
 	},
 
 	"RunIsWokenByCommitsOfItsOwnProcess": func(t *testing.T, b *bundle) {
