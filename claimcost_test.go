@@ -131,3 +131,25 @@ func TestWhatOnlyLooksDueHoldsBackNothing(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 1, left, "what is held")
 }
+
+// After a large page of single events a claim reads less of each execution.
+func TestAClaimAfterManySingleEventsCarriesAllEntries(t *testing.T) {
+	t.Parallel()
+	const page, events = 100, 5
+	client, database := mongotest.Standalone(t).Database(t)
+	store := newStore(t, client, database, mongostore.Config{})
+	storeDue(t, client.Database(database).Collection("executions"), 2*page, func(i int) (outbox bson.A) {
+		for k := range 1 + i/page*(events-1) {
+			outbox = append(outbox, oneEvent(i*events+k)...)
+		}
+		return outbox
+	})
+	for _, want := range []int{1, events} {
+		leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{Limit: page})
+		require.NoError(t, err)
+		require.Len(t, leases, page)
+		for _, l := range leases {
+			require.Len(t, l.Outbox, want)
+		}
+	}
+}

@@ -13,6 +13,9 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
+// shallowPage is from how many executions on a cheaper projection is worth the risk of a second read.
+const shallowPage = 100
+
 // duePage is the result of one query for due executions, and of the write that claims them.
 type duePage struct {
 	leases   []*Lease
@@ -22,6 +25,8 @@ type duePage struct {
 	from, to float64 // the due_at of the first and of the last that were found
 	more     bool    // others may be due, before or after them
 	last     bool    // none is due after them
+
+	shallow bool // it was large, and each execution had one entry
 
 	timedOut bool     // a write did
 	locked   []string // the executions that such a write named and did not get
@@ -39,6 +44,12 @@ func (s *Store) claimPage(ctx context.Context, c *claim, line document.Line) (p 
 	var owing []candidate
 	if err == nil {
 		owing, p.locked, err = s.clearTheWay(ctx, docs)
+	}
+	p.shallow = len(owing) >= shallowPage
+	for i, one := range owing {
+		if max(len(one.Outbox), len(one.Spawns)) >= document.ShallowEntries {
+			p.shallow, owing[i].read = false, one.read && !line.Shallow
+		}
 	}
 	p.last = p.found < line.Limit && len(owing) <= c.limit
 	p.more = !p.last || line.From > 0 || line.Skip > 0

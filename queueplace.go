@@ -28,7 +28,7 @@ func (q *queuePlace) line(now float64, limit int) document.Line {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if now-q.left > offHeadFor {
-		q.at = document.Line{}
+		q.at = document.Line{Shallow: q.at.Shallow}
 	}
 	q.at.Limit = limit
 	return q.at
@@ -39,6 +39,7 @@ func (q *queuePlace) move(now float64, read document.Line, page duePage, limit i
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.at = q.next(read, page, limit)
+	q.at.Shallow = page.shallow
 	if read.From == 0 && read.Skip == 0 {
 		q.left = now
 	}

@@ -51,6 +51,7 @@ type Line struct {
 	Backwards     bool     // it begins at the last
 	FirstAttempts bool     // it leaves out retries
 	Except        []string // executions that it leaves out
+	Shallow       bool     // it ships ShallowEntries of a kind at most
 	Limit         int
 }
 
@@ -84,7 +85,11 @@ func Due(now float64, definitions []string, line Line) Query {
 	if line.FirstAttempts {
 		filter = append(filter, e("$or", bson.A{op("lease.attempts", op("$not", op("$gt", 0))), timerMayPass(now)}))
 	}
-	return Query{Filter: filter, Fields: candidateFields, Sort: op("due_at", order), Hint: dueIndex(definitions), Skip: line.Skip, Limit: line.Limit}
+	fields := candidateFields
+	if line.Shallow {
+		fields = shallowFields
+	}
+	return Query{Filter: filter, Fields: fields, Sort: op("due_at", order), Hint: dueIndex(definitions), Skip: line.Skip, Limit: line.Limit}
 }
 
 // TakeRead is a claim of executions whose pending entries were all read. It takes those that still have

@@ -30,6 +30,15 @@ func workFields(n any) bson.D {
 // candidateFields ships enough to claim an execution by TakeRead, or else to tell whether anything is pending.
 var candidateFields = rawbson.Must(workFields(cond("$lease", 1, QuickEntries+1)))
 
+// ShallowEntries is how many events and spawns shallowFields ships.
+const ShallowEntries = 2
+
+// shallowFields is candidateFields for executions with one entry, and cheaper because it computes nothing.
+var shallowFields = rawbson.Must(bson.D{
+	e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
+	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
+})
+
 // LeasedFields ships what a lease carries, whether that leaves out events or spawns, and the commit IDs.
 var LeasedFields = func() bson.Raw {
 	n := cond(and(isA("$lease.carry", "int"), compare("$lease.carry", "$gt", 0)), op("$min", bson.A{"$lease.carry", LeaseEntries}), LeaseEntries)
