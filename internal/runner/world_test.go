@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/internal/runner"
 )
@@ -84,7 +84,7 @@ func (w *world) run(t *testing.T, cfg runner.Config) (stop func() time.Duration)
 	stop = sync.OnceValue(func() time.Duration {
 		start := time.Now()
 		cancel()
-		assert.NoError(t, <-ended)
+		require.NoError(t, <-ended)
 		return time.Since(start)
 	})
 	t.Cleanup(func() { stop() })
