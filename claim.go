@@ -63,12 +63,12 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 
 // claim is one request for leases.
 type claim struct {
-	terms         document.Terms
-	limit         int
-	idle          int  // of a relay: how many of the leases can start at once
-	pastLocks     int  // of a relay: the limit once it has met a lock, because each page then takes seconds
-	firstAttempts bool // it leaves out retries
-	place         *queuePlace
+	terms          document.Terms
+	limit          int
+	idle           int  // of a relay: how many of the leases can start at once
+	limitAfterLock int  // of a relay: the limit once it has met a lock, because each page then takes seconds
+	firstAttempts  bool // it leaves out retries
+	place          *queuePlace
 
 	more bool // set by the claim: another one would probably find due work too
 }
@@ -112,7 +112,7 @@ func (s *Store) claimDue(ctx context.Context, c *claim, except []string) ([]*Lea
 			unclaimed, err = err, nil
 		}
 		if s.locked.update(page.locked, page.leases); len(page.locked) > 0 {
-			except, c.limit = batch.Split(slices.Concat(page.locked, except), idSize)[0], max(c.limit, c.pastLocks)
+			except, c.limit = batch.Split(slices.Concat(page.locked, except), idSize)[0], max(c.limit, c.limitAfterLock)
 		}
 		next := line
 		if !page.changed {

@@ -47,7 +47,7 @@ func (r *Relay) breakOff(t *turn, handled []document.Key) {
 	if t.job.Lost() {
 		r.gaveUp(t.lease, ErrLeaseLost)
 	}
-	r.finisher.finish(t.job.Cleanup(), t.lease, released(r.store.rulesFor(t.lease), r.store.now(), handled), func(error) { t.job.Requeue() })
+	r.finisher.finish(t.job.Cleanup(), t.lease, released(r.store.rulesFor(t.lease), r.store.now(), handled), func(error) { t.job.DoneButDue() })
 }
 
 // finish hands the lease over in the background, and then calls handedOver if it went well.

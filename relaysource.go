@@ -18,7 +18,7 @@ func (r relaySource) terms() (document.Terms, error) {
 
 func (r relaySource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
 	c := &claim{limit: d.Limit, idle: d.Idle, firstAttempts: d.FirstAttempts, place: &r.places.all}
-	c.pastLocks = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaim), defaultClaim))
+	c.limitAfterLock = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaim), defaultClaim))
 	if d.FirstAttempts {
 		c.place = &r.places.firstAttempts
 	}

@@ -49,8 +49,8 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (atOnce b
 	if len(able) > 0 {
 		r := oneFor(id, able)
 		held, free := r.runner.Holds(id), !r.runner.Busy()
-		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) { // else the end of its lease does
-			r.runner.Entrust(time.Now().Add(duration(ahead)))
+		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) { // for held work that is due, the end of its lease does this
+			r.runner.NotifyIfDelayed(time.Now().Add(duration(ahead)))
 		}
 		if atOnce = r.wakeAt(id, due); held || free {
 			return atOnce

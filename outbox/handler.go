@@ -266,7 +266,7 @@ func (sub *subscription) fail(job *runner.Job, d *Delivery, cause error, took ti
 // breakOff ends a run that was cancelled, because the bus stops, or because the lease cannot be
 // trusted any more. If its token still holds the delivery, that is as if it was never claimed.
 func (sub *subscription) breakOff(job *runner.Job, d *Delivery) {
-	defer job.Requeue()
+	defer job.DoneButDue()
 	if job.Lost() {
 		sub.bus.gaveUp(d, mongostore.ErrLeaseLost)
 	}

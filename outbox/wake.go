@@ -64,15 +64,15 @@ func (b *Bus) hear(due float64) {
 }
 
 // wake lets the handlers that run in this process look for work at once. It reports whether all of
-// them do run here, and have a worker that is free. With entrust, those notify other processes if the work
+// them do run here, and have a worker that is free. With notifyIfDelayed, those notify other processes if the work
 // has to wait after all.
-func (s *Store) wake(handlers map[string]bool, entrust bool) (all bool) {
+func (s *Store) wake(handlers map[string]bool, notifyIfDelayed bool) (all bool) {
 	awake := 0
 	for sub := range s.running.Range {
 		if sub := sub.(*subscription); handlers[sub.id] {
 			if !sub.runner.Busy() {
-				if awake++; entrust {
-					sub.runner.Entrust(time.Now())
+				if awake++; notifyIfDelayed {
+					sub.runner.NotifyIfDelayed(time.Now())
 				}
 			}
 			sub.runner.Wake("")

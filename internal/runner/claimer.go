@@ -54,7 +54,7 @@ func (st *stage[T]) claimRound(ctx context.Context, d Demand, polled bool) (got 
 	if ids := st.takeWakes(); len(ids) == 1 && ids[0] != "" && !polled {
 		sent := time.Now()
 		d.FirstAttempts = false
-		st.takeEntrusted(sent)
+		st.takeUnannounced(sent)
 		leases, err := st.source.ClaimOne(st.resolving, ids[0], d)
 		st.enqueue(leases, d, sent)
 		return len(leases), err
@@ -98,16 +98,16 @@ func (st *stage[T]) claimAll(ctx context.Context) error {
 // claim is not cancelled with the run: the leases that it took on the server could not be released then.
 func (st *stage[T]) claim(d Demand) (got int, more bool, err error) {
 	sent := time.Now()
-	entrusted := st.takeEntrusted(sent)
+	unannounced := st.takeUnannounced(sent)
 	leases, more, err := st.source.Claim(st.resolving, d)
 	st.enqueue(leases, d, sent)
-	if more = more || d.FirstAttempts; more && !entrusted.IsZero() {
-		st.Entrust(entrusted)
+	if more = more || d.FirstAttempts; more && !unannounced.IsZero() {
+		st.NotifyIfDelayed(unannounced)
 	}
 	return len(leases), more, err
 }
 
-// awaitDemand waits until the policy wants a claim, or ctx ends. If entrusted work has to wait
+// awaitDemand waits until the policy wants a claim, or ctx ends. If unannounced work has to wait
 // meanwhile, it notifies other processes.
 func (st *stage[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
 	recheck := time.NewTicker(recheckEvery)
@@ -123,7 +123,7 @@ func (st *stage[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
 		case <-st.changed:
 		case <-ctx.Done():
 		case now := <-recheck.C:
-			if !st.takeEntrusted(now.Add(-notifyAfter)).IsZero() {
+			if !st.takeUnannounced(now.Add(-notifyAfter)).IsZero() {
 				st.source.Notify()
 			}
 		}

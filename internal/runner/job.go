@@ -40,8 +40,8 @@ func (j *Job) Cleanup() context.Context {
 	return wait.WithLimit(ctx, ctx)
 }
 
-// Requeue is Done for a lease whose work is due again, here or in another process.
-func (j *Job) Requeue() { j.done(true) }
+// DoneButDue is Done for a lease whose work is due again, here or in another process.
+func (j *Job) DoneButDue() { j.done(true) }
 
 // Done must be called once, when the lease has ended.
 func (j *Job) Done() { j.done(false) }

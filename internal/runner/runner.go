@@ -72,16 +72,16 @@ type Runner[T comparable] struct {
 	source Source[T]
 	cfg    Config
 
-	mu        sync.Mutex
-	running   bool
-	held      map[T]*hold[T]
-	byID      map[string]*hold[T]
-	woken     []string      // what is said to be due, at most wakesKept
-	entrusted time.Time     // see Entrust; zero: nothing is
-	next      time.Time     // when the claimer polls next; zero: it is polling
-	wake      chan struct{} // holds one when Wake was called
-	sooner    chan struct{} // holds one when next was moved
-	changed   chan struct{} // holds one when the policy's demand may have grown
+	mu          sync.Mutex
+	running     bool
+	held        map[T]*hold[T]
+	byID        map[string]*hold[T]
+	woken       []string      // what is said to be due, at most wakesKept
+	unannounced time.Time     // see NotifyIfDelayed; zero: nothing is
+	next        time.Time     // when the claimer polls next; zero: it is polling
+	wake        chan struct{} // holds one when Wake was called
+	sooner      chan struct{} // holds one when next was moved
+	changed     chan struct{} // holds one when the policy's demand may have grown
 }
 
 // New makes a Runner.
@@ -171,7 +171,7 @@ func (r *Runner[T]) begin() bool {
 	if r.running {
 		return false
 	}
-	r.running, r.woken, r.entrusted = true, nil, time.Time{}
+	r.running, r.woken, r.unannounced = true, nil, time.Time{}
 	return true
 }
 

@@ -89,7 +89,7 @@ func TestABusyRunnerWakesTheOthers(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		long := w.add(8, job{takes: time.Hour})
-		w.runners[0].Entrust(time.Now())
+		w.runners[0].NotifyIfDelayed(time.Now())
 		w.runners[0].Wake("")
 		time.Sleep(200 * ms)
 		require.Equal(t, 1, w.read(long[7]).runs)

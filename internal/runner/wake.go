@@ -71,20 +71,20 @@ func (r *Runner[T]) holding() int {
 	return len(r.held)
 }
 
-// Entrust says that no other process was notified of work that is due from a time on. The runner does that
-// if the work has to wait for its workers.
-func (r *Runner[T]) Entrust(due time.Time) {
+// NotifyIfDelayed makes the runner notify other processes if work that is due from a time on has to wait
+// for its workers. It is for callers that have not notified them, because a worker was idle.
+func (r *Runner[T]) NotifyIfDelayed(due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.entrusted = earliest(r.entrusted, due)
+	r.unannounced = earliest(r.unannounced, due)
 }
 
-// takeEntrusted forgets, and returns, the time given to Entrust if that is not after by; else it is zero.
-func (r *Runner[T]) takeEntrusted(by time.Time) (due time.Time) {
+// takeUnannounced forgets, and returns, the time given to NotifyIfDelayed if that is not after by; else it is zero.
+func (r *Runner[T]) takeUnannounced(by time.Time) (due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.entrusted.After(by) {
-		due, r.entrusted = r.entrusted, time.Time{}
+	if !r.unannounced.After(by) {
+		due, r.unannounced = r.unannounced, time.Time{}
 	}
 	return due
 }

@@ -115,7 +115,7 @@ func (st *stage[T]) letGo(h *hold[T], due bool) {
 	}
 	if due = due || h.woken > 0; due {
 		st.wakeLocked(h.ID)
-		st.entrusted = earliest(st.entrusted, now)
+		st.unannounced = earliest(st.unannounced, now)
 	}
 	st.pollAtLocked(now.Add(firstPoll)) // it may have left something behind that is due soon
 	st.mu.Unlock()

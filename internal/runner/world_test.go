@@ -158,7 +158,7 @@ func (w *world) Work(run *runner.Job, j *job) {
 	}
 	ctx, done := run.Cleanup(), run.Done
 	if run.Context().Err() != nil {
-		done = run.Requeue
+		done = run.DoneButDue
 	}
 	go func() {
 		defer done()
