@@ -35,6 +35,10 @@ const (
 // hold one execution at the same time, as long as their clocks differ by no more than
 // a quarter of LeaseFor. An entry that cannot be read is buried at once, with the
 // reason, and told to Config.OnDamaged. Two round trips in the steady state.
+//
+// After another claimer was faster, a Store's claims begin further down the queue for up to 5 s.
+// An execution whose claim timed out on a lock comes last for 30 s.
+//
 // Returns ErrInvalid if opts make no sense or ctx has an open transaction.
 // Returns the driver's timeout error if executions are due and none could be claimed in time, as when
 // open transactions have locked them all.

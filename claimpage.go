@@ -13,7 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// shallowPage is from how many executions on a cheaper projection is worth the risk of a second read.
+// shallowPage is the smallest page after which the next one is read with the cheaper projection.
 const shallowPage = 100
 
 // duePage is the result of one query for due executions, and of the write that claims them.
@@ -32,6 +32,7 @@ type duePage struct {
 	locked   []string // the executions that such a write named and did not get
 }
 
+// claimPage reads one page of the queue, and claims the executions on it that have pending entries.
 func (s *Store) claimPage(ctx context.Context, c *claim, line document.Line) (p duePage, err error) {
 	docs, err := s.find(ctx, document.Due(s.now(), c.terms.Definitions, line))
 	if line.Backwards {
@@ -41,29 +42,29 @@ func (s *Store) claimPage(ctx context.Context, c *claim, line document.Line) (p 
 		p.from, _ = document.ReadSeconds(docs[0].Lookup("due_at"))
 		p.to, _ = document.ReadSeconds(docs[p.found-1].Lookup("due_at"))
 	}
-	var owing []candidate
+	var pending []candidate
 	if err == nil {
-		owing, p.locked, err = s.clearTheWay(ctx, docs)
+		pending, p.locked, err = s.clearTheWay(ctx, docs)
 	}
-	p.shallow = len(owing) >= shallowPage
-	for i, one := range owing {
-		if max(len(one.Outbox), len(one.Spawns)) >= document.ShallowEntries {
-			p.shallow, owing[i].read = false, one.read && !line.Shallow
+	p.shallow = len(pending) >= shallowPage && !slices.ContainsFunc(pending, candidate.hasSeveral)
+	p.last = p.found < line.Limit && len(pending) <= c.limit
+	p.more = !p.last || line.From > 0 || line.Skip > 0
+	pending = pending[:min(len(pending), c.limit)]
+	p.wanted = len(pending)
+	p.changed = slices.ContainsFunc(pending, candidate.isDamaged) || p.wanted == 0 && slices.ContainsFunc(docs, document.IsSplit)
+
+	named := make([]*Lease, len(pending))
+	for i, one := range pending {
+		named[i] = one.Lease
+		if line.Shallow && one.hasSeveral() {
+			pending[i].read = false // it may have more than the query shipped
 		}
 	}
-	p.last = p.found < line.Limit && len(owing) <= c.limit
-	p.more = !p.last || line.From > 0 || line.Skip > 0
-	if owing = owing[:min(len(owing), c.limit)]; err == nil {
+	if err == nil {
 		terms := c.terms
-		terms.Queued = terms.Relay && (len(owing) > c.idle || slices.ContainsFunc(owing, candidate.followsCrash))
-		p.leases, err = s.takeSome(ctx, owing, terms)
+		terms.Queued = terms.Relay && (len(pending) > c.idle || slices.ContainsFunc(pending, candidate.followsCrash))
+		p.leases, err = s.takeSome(ctx, pending, terms)
 	}
-	named := make([]*Lease, len(owing))
-	for i, one := range owing {
-		named[i], p.changed = one.Lease, p.changed || one.damaged
-	}
-	p.wanted = len(owing)
-	p.changed = p.changed || p.wanted == 0 && slices.ContainsFunc(docs, document.IsSplit)
 	if p.timedOut = isUnclaimed(err) && mongo.IsTimeout(err); p.timedOut {
 		p.locked = append(p.locked, executionIDs(notTaken(named, p.leases))...)
 	}
@@ -75,6 +76,13 @@ type candidate struct {
 	*Lease
 	read    bool // that is all it owes, and can be taken as it was read
 	damaged bool // it has an entry that cannot be read
+}
+
+func (c candidate) isDamaged() bool { return c.damaged }
+
+// hasSeveral reports whether it has as many events or spawns as the cheaper projection ships.
+func (c candidate) hasSeveral() bool {
+	return max(len(c.Outbox), len(c.Spawns)) >= document.ShallowEntries
 }
 
 // followsCrash is true of a possible suspect, which may keep the leases claimed with it from starting.
