@@ -18,6 +18,9 @@ func (r *Relay) claimed(l *Lease) {
 	if l.crashed {
 		r.log.Info("mongostore: the work of a process that died or hangs is taken over", "execution", l.ExecutionID, "attempt", l.Attempt, "since", l.stuckSince)
 	}
+	if r.cfg.Observe == nil {
+		return
+	}
 	for _, e := range l.entries() {
 		key, _ := keyOf(e)
 		r.observe("claimed", delivery{key, e}, 0, nil)

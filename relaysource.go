@@ -62,8 +62,13 @@ func (r relaySource) Work(job *runner.Job, l *Lease) {
 // Release uses the finisher, which does not let one locked execution delay the others.
 func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Lease)) {
 	now := r.store.now()
+	plain := released(&r.store.rules, now, nil)
 	for _, l := range leases {
-		r.finisher.finish(ctx, l, released(r.store.rulesFor(l), now, nil), func(err error) {
+		h := plain
+		if l.maySplit() {
+			h = released(r.store.rulesFor(l), now, nil)
+		}
+		r.finisher.finish(ctx, l, h, func(err error) {
 			if err != nil {
 				r.gaveUp(l, err)
 			}
