@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseTimersPass: with RelayConfig.TimersPassBackoff, due timers pass an entry that is backing off.
@@ -200,6 +201,17 @@ var timersPassTests = tests{
 		require.Equal(t, mongostore.Stats{Pending: 1, BackingOff: 1}, stats)
 		c.runUntil(3*day, "charge#3@48h0m0s", "receipt#1@48h0m0s")
 		require.Equal(t, 3, b.inspect(t, "o-1").Dead[0].Attempts)
+	},
+
+	"ANearlyFullDocumentKeepsItsBackoff": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes 16 MiB")
+		c := b.checkout(t, mongostore.RelayConfig{MaxAttempts: 5})
+		c.untilTimerIsDue()
+		b.unset(t, "o-1", "outcome", "active_path", "parent_id", "spawns", "trace", "processed", "trace_next")
+		b.fillUp(t, "o-1", 20)
+		drain(t, c.relay)
+		require.Len(t, c.calls, 1, "one early retry, and then the backoff")
+		require.Empty(t, b.inspect(t, "o-1").Dead)
 	},
 
 	"TheBackoffOfACancelledTimerHoldsBackNoOther": func(t *testing.T, b *bundle) {

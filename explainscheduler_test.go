@@ -1,0 +1,197 @@
+package mongostore_test
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// storeBacklogs stores due executions: first those of "other", then some of "billing" and "mail" in turn. The
+// first retries of those have failed before.
+func storeBacklogs(t *testing.T, executions *mongo.Collection, others, own, retries int) {
+	t.Helper()
+	var docs []any
+	for i := range others + own {
+		definition := "other"
+		if i >= others {
+			definition = []string{"billing", "mail"}[i%2]
+		}
+		doc := bson.D{
+			{Key: "_id", Value: fmt.Sprintf("x-%05d", i)}, {Key: "definition_id", Value: definition}, {Key: "outbox", Value: oneEvent(i)},
+			{Key: "spawns", Value: bson.A{}}, {Key: "timers", Value: bson.D{}}, {Key: "due_at", Value: float64(1 + i)},
+		}
+		if i >= others && i < others+retries {
+			doc = append(doc, bson.E{Key: "lease", Value: bson.D{{Key: "until", Value: 1.0}, {Key: "attempts", Value: 1}}})
+		}
+		docs = append(docs, doc)
+	}
+	_, err := executions.InsertMany(t.Context(), docs)
+	require.NoError(t, err)
+}
+
+// TestSchedulerQueriesUseTheirIndex captures the queries of a relay that meets a rival and retries, and
+// explains them behind the backlog of another definition.
+func TestSchedulerQueriesUseTheirIndex(t *testing.T) {
+	t.Parallel()
+	const retries = 10
+	for name, definitions := range map[string][]string{"All": nil, "OneDefinition": {"mail"}, "SeveralDefinitions": {"billing", "mail", "none"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			client, database := mongotest.Standalone(t).Database(t)
+			db := client.Database(database)
+			executions := db.Collection("executions")
+			rival := newStore(t, client, database, mongostore.Config{ClaimByDefinition: true})
+			storeBacklogs(t, executions, 0, 2*retries, 2*retries)
+			queries := schedulerQueries(t, database, rival, definitions)
+
+			_, err := executions.DeleteMany(t.Context(), bson.D{})
+			require.NoError(t, err)
+			storeBacklogs(t, executions, min(len(definitions), 1)*500, 300, retries)
+			for kind, query := range queries {
+				skip, _ := query.Lookup("skip").AsInt64OK()
+				most := skip + query.Lookup("limit").AsInt64() + int64(len(definitions)) + 1
+				if kind == "first attempts" {
+					most += retries
+				}
+				totals := mongotest.Explain(t, db, query)
+				require.False(t, totals.CollectionScan() || totals.Stages["SORT"], "%s: %v", kind, totals.Stages)
+				require.Positive(t, totals.Returned, kind)
+				require.LessOrEqual(t, totals.KeysExamined, most, "%s: %s", kind, query)
+				require.LessOrEqual(t, totals.DocsExamined, most, "%s: %s", kind, query)
+				if kind == "next due" {
+					require.Zero(t, totals.DocsExamined, "the index covers it")
+				}
+			}
+		})
+	}
+}
+
+// schedulerQueries runs a relay until it has sent each kind of query, and returns the first of each. The
+// rival takes the relay's first page.
+func schedulerQueries(t *testing.T, database string, rival *mongostore.Store, definitions []string) map[string]bson.Raw {
+	t.Helper()
+	var mu sync.Mutex
+	queries := map[string]bson.Raw{}
+	has := func(kinds ...string) bool {
+		mu.Lock()
+		defer mu.Unlock()
+		return !slices.ContainsFunc(kinds, func(kind string) bool { return queries[kind] == nil })
+	}
+	compete := sync.OnceFunc(func() {
+		for _, id := range append(slices.Clone(definitions), "")[:max(len(definitions), 1)] {
+			_, err := rival.Claim(t.Context(), mongostore.ClaimOptions{Limit: 1, DefinitionID: id})
+			assert.NoError(t, err)
+		}
+	})
+	monitor := &event.CommandMonitor{
+		Started: func(_ context.Context, e *event.CommandStartedEvent) {
+			mu.Lock()
+			defer mu.Unlock()
+			if kind := schedulerQueryKind(e.Command); kind != "" && queries[kind] == nil {
+				queries[kind] = slices.Clone(e.Command)
+			}
+		},
+		Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {
+			if !e.Reply.Lookup("cursor", "firstBatch", "0", "due_at").IsZero() {
+				compete()
+			}
+		},
+	}
+	store, err := mongostore.New(mongotest.Standalone(t).Client(t, options.Client().SetMonitor(monitor)), mongostore.Config{
+		Database: database, ClaimByDefinition: true, RelayKinds: mongostore.KindOutbox,
+	})
+	require.NoError(t, err)
+	relay, err := store.NewRelay(mongostore.Handlers{Outbox: func(context.Context, mongostore.OutboxEntry) error {
+		if !has("first attempts") {
+			<-time.After(250 * time.Millisecond) // the retries exceed their share of the worker's time
+		}
+		return nil
+	}}, mongostore.RelayConfig{Workers: 1, Definitions: definitions})
+	require.NoError(t, err)
+	ctx, stop := context.WithCancel(t.Context())
+	ended := make(chan error, 1)
+	go func() { ended <- relay.Run(ctx) }()
+	all := assert.Eventually(t, func() bool { return has("head", "skip", "first attempts", "next due") }, mongotest.Timeout, 10*time.Millisecond)
+	stop()
+	require.NoError(t, <-ended)
+	require.True(t, all, "sent: %v", slices.Collect(maps.Keys(queries)))
+	return queries
+}
+
+func schedulerQueryKind(command bson.Raw) string {
+	has := func(path ...string) bool { return !command.Lookup(path...).IsZero() }
+	switch {
+	case has("filter", "due_at", "$gt"):
+		return "next due"
+	case !has("filter", "due_at", "$lte"):
+		return ""
+	case has("filter", "$or"):
+		return "first attempts"
+	case has("skip"):
+		return "skip"
+	}
+	return "head"
+}
+
+// The profiler covers the writes too, and the plans that the server has cached.
+func TestAClaimByDefinitionCostsTheSameBehindAnotherBacklog(t *testing.T) {
+	t.Parallel()
+	client, database := mongotest.Standalone(t).Database(t)
+	db := client.Database(database)
+	store := newStore(t, client, database, mongostore.Config{ClaimByDefinition: true})
+	cost := func(others int) (total examined) {
+		_, err := db.Collection("executions").DeleteMany(t.Context(), bson.D{})
+		require.NoError(t, err)
+		storeBacklogs(t, db.Collection("executions"), others, 20, 4)
+		for _, c := range profiled(t, db, func() {
+			for _, id := range []string{"mail", "billing", "none"} {
+				_, err := store.Claim(t.Context(), mongostore.ClaimOptions{Limit: 5, DefinitionID: id})
+				require.NoError(t, err)
+			}
+		}) {
+			total = examined{total.KeysExamined + c.KeysExamined, total.DocsExamined + c.DocsExamined}
+		}
+		return total
+	}
+	small := cost(2)
+	require.Positive(t, small.DocsExamined)
+	require.Equal(t, small, cost(1000))
+}
+
+// The condition on _id must not lead the planner to that index, and to a sort.
+func TestAClaimPastLockedExecutionsUsesTheIndex(t *testing.T) {
+	t.Parallel()
+	const limit = 5
+	client, database := mongotest.Standalone(t).Database(t)
+	db := client.Database(database)
+	newStore(t, client, database, mongostore.Config{})
+	storeDue(t, db.Collection("executions"), 500, oneEvent)
+	locked := []string{"x-0000000", "x-0000419"} // the first two in the queue
+	for _, shallow := range []bool{false, true} {
+		q := document.Due(1000, nil, document.Line{Except: locked, Shallow: shallow, Limit: limit})
+		find, err := bson.Marshal(bson.D{
+			{Key: "find", Value: "executions"}, {Key: "filter", Value: q.Filter}, {Key: "projection", Value: q.Fields},
+			{Key: "sort", Value: q.Sort}, {Key: "limit", Value: q.Limit},
+		})
+		require.NoError(t, err)
+		totals := mongotest.Explain(t, db, find)
+		require.False(t, totals.CollectionScan() || totals.Stages["SORT"], "%v", totals.Stages)
+		require.EqualValues(t, limit, totals.Returned)
+		require.EqualValues(t, limit+len(locked), totals.DocsExamined)
+	}
+}
