@@ -11,7 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // What Config.Carry returns at a commit is stored with each entry of it, as JSON text, and comes back with
@@ -81,7 +81,7 @@ func fitting(given map[string]string) (kept map[string]string, leftOut []string)
 // leaveBehind lets the commit go without what goes along, if that is why it was refused, and reports whether
 // it did: the document has no room for it, or somebody has written something else into its field.
 func (s *Store) leaveBehind(a *attempt, refusal error) bool {
-	if a == nil || a.Carried == "" || !errors.Is(refusal, ErrTooLarge) && !mongoerr.HasCode(refusal, damageCodes...) {
+	if a == nil || a.Carried == "" || !errors.Is(refusal, ErrTooLarge) && !mongox.HasCode(refusal, damageCodes...) {
 		return false
 	}
 	s.seldom.Warn("mongostore: what Config.Carry gave is left out, the document does not take it", "execution", a.ID, "error", refusal)

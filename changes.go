@@ -16,7 +16,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/bsonvalues"
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
@@ -206,7 +206,7 @@ func addSpawns(c *document.Contents, spawns []Spawn) error {
 }
 
 func addTrace(c *document.Contents, step any) (err error) {
-	if bsonvalues.IsNil(step) {
+	if codec.IsNil(step) {
 		return nil
 	}
 	c.Trace, err = encodeDocument("Changes.Trace", step)
@@ -215,8 +215,8 @@ func addTrace(c *document.Contents, step any) (err error) {
 
 // encodeDocument encodes a value of the user that is stored as BSON.
 func encodeDocument(field string, v any) (bson.Raw, error) {
-	doc, err := bsonvalues.Document(v)
-	var refused *bsonvalues.Refusal
+	doc, err := codec.EncodeDocument(v)
+	var refused *codec.Refusal
 	if errors.As(err, &refused) {
 		return nil, &ValidationError{Field: field + refused.Path, Reason: refused.Reason, cause: refused.Cause}
 	}

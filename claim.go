@@ -8,8 +8,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // ClaimOptions say how much to claim and for how long.
@@ -116,7 +116,7 @@ func (s *Store) claimDue(ctx context.Context, c *claim, except []string) ([]*Lea
 			unclaimed, err = err, nil
 		}
 		if s.locked.update(page.locked, page.leases); len(page.locked) > 0 {
-			except, c.limit = batch.Split(slices.Concat(page.locked, except), idSize)[0], max(c.limit, c.limitAfterLock)
+			except, c.limit = mongox.SplitBatches(slices.Concat(page.locked, except), idSize)[0], max(c.limit, c.limitAfterLock)
 		}
 		next := line
 		if !page.changed {

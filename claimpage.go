@@ -7,8 +7,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/texts"
 )
@@ -134,7 +134,7 @@ func (s *Store) clearTheWay(ctx context.Context, docs []bson.Raw) (owing []candi
 
 // mend lets executions look due at the time at which they owe something next.
 func (s *Store) mend(ctx context.Context, ids []string, now float64) error {
-	for _, some := range batch.Split(ids, idSize) {
+	for _, some := range mongox.SplitBatches(ids, idSize) {
 		if _, err := s.updateUnlessLocked(ctx, document.AnyID(some), s.rules.Mend(now)); err != nil {
 			return err
 		}

@@ -9,8 +9,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongoerr"
-	"github.com/execstore/mongostore/internal/numbers"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/sequence"
 )
 
 // Commit writes the snapshot of exe and all of ch in one update that applies only
@@ -146,8 +146,8 @@ func (s *Store) prepare(ctx context.Context, h *Header, contents *document.Conte
 
 // number takes numbers for the emits and the spawns in one wait.
 func (s *Store) number(ctx context.Context, a *attempt) (err error) {
-	count := numbers.Counts{a.Count(document.Outbox), a.Count(document.Spawns)}
-	if count == (numbers.Counts{}) {
+	count := sequence.Counts{a.Count(document.Outbox), a.Count(document.Spawns)}
+	if count == (sequence.Counts{}) {
 		return nil
 	}
 	a.Firsts, err = s.numbers.Allocate(outside(ctx), count, a.Base.SeqHigh)
@@ -174,8 +174,8 @@ func (s *Store) land(ctx context.Context, h *Header, a *attempt) error {
 			answered = nil // it found another document than none
 		}
 		landed, err := s.judge(ctx, h, a, answered)
-		unasked := mongoerr.NeverSent(err) && !mongoerr.NeverSent(refusal) // the write may have come twice, and been in its own way
-		if s.mustSettle(h, err) || unasked || landed && answered != nil {  // a write that is refused has not waited for the journal
+		unasked := mongox.NeverSent(err) && !mongox.NeverSent(refusal)    // the write may have come twice, and been in its own way
+		if s.mustSettle(h, err) || unasked || landed && answered != nil { // a write that is refused has not waited for the journal
 			return s.settle(ctx, h, a, cmp.Or(err, refusal))
 		}
 		if landed || err != nil {
@@ -191,7 +191,7 @@ func (s *Store) land(ctx context.Context, h *Header, a *attempt) error {
 // mustSettle reports that the write may have landed, or that an earlier try of it may have and the
 // server cannot be asked right now.
 func (s *Store) mustSettle(h *Header, err error) bool {
-	return isOpen(err) || h.openTries() != nil && mongoerr.NeverSent(err)
+	return isOpen(err) || h.openTries() != nil && mongox.NeverSent(err)
 }
 
 // landInTransaction sends once, and once more what could be mended: what goes wrong is for

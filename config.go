@@ -11,7 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/names"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -160,10 +160,10 @@ func (c Config) rules() document.Rules {
 
 // validate checks a Config that has its defaults.
 func (c Config) validate() error {
-	if reason := names.Database(c.Database); reason != "" {
+	if reason := mongox.DatabaseNameProblem(c.Database); reason != "" {
 		return invalid("Config.Database", reason)
 	}
-	if reason := names.Prefix(c.Database, c.Prefix, "executions"); reason != "" {
+	if reason := mongox.PrefixProblem(c.Database, c.Prefix, "executions"); reason != "" {
 		return invalid("Config.Prefix", reason)
 	}
 	if reason := hopelessConcern(c.WriteConcern); reason != "" {

@@ -10,7 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -32,16 +32,16 @@ func (s *Store) look(ctx context.Context, a *attempt) (bson.Raw, error) {
 func (s *Store) judge(ctx context.Context, h *Header, a *attempt, refusal error) (landed bool, err error) {
 	switch {
 	case refusal == nil:
-	case mongoerr.IsCommandError(refusal):
+	case mongox.IsCommandError(refusal):
 		if !s.standalone(ctx) { // the driver may have sent it twice, and tells only what became of the last try
 			h.remember(a)
 		}
-	case !mongoerr.HasCode(refusal, damageCodes...):
+	case !mongox.HasCode(refusal, damageCodes...):
 		return false, refusal
 	}
 	doc, err := s.look(ctx, a)
 	switch {
-	case err != nil && refusal != nil && !isOpen(err) && !mongoerr.NeverSent(err):
+	case err != nil && refusal != nil && !isOpen(err) && !mongox.NeverSent(err):
 		return false, refusal // and so is the question
 	case err != nil:
 		return false, err
@@ -115,12 +115,12 @@ func (a *attempt) sameIncarnation(doc bson.Raw) bool {
 }
 
 // damageCodes are what the server answers to an update that reaches into a field of a wrong type.
-var damageCodes = []int{mongoerr.BadValue, mongoerr.TypeMismatch, mongoerr.PathNotViable}
+var damageCodes = []int{mongox.CodeBadValue, mongox.CodeTypeMismatch, mongox.CodePathNotViable}
 
 // mendNulls makes empty what another writer left null, so that the update applies. Where
 // nothing is null, the refusal is final.
 func (s *Store) mendNulls(ctx context.Context, a *attempt, doc bson.Raw, refusal error) error {
-	if !mongoerr.HasCode(refusal, damageCodes...) {
+	if !mongox.HasCode(refusal, damageCodes...) {
 		return refusal
 	}
 	nulls, damage := document.Unsound(doc)
@@ -145,7 +145,7 @@ func (s *Store) mendNulls(ctx context.Context, a *attempt, doc bson.Raw, refusal
 // else the refusal. Null is damage too: the refusal has ended the transaction, so nothing can
 // be mended in it.
 func (s *Store) nameDamage(ctx context.Context, a *attempt, refusal error) error {
-	if !mongoerr.HasCode(refusal, damageCodes...) {
+	if !mongox.HasCode(refusal, damageCodes...) {
 		return refusal
 	}
 	doc, err := s.look(outside(ctx), a)

@@ -9,8 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 
-	"github.com/execstore/mongostore/internal/mongoerr"
-	"github.com/execstore/mongostore/internal/uris"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -24,7 +23,7 @@ import (
 func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
 	if err != nil {
-		return nil, invalid("uri", uris.Refused(uri, err))
+		return nil, invalid("uri", mongox.InvalidURIReason(uri, err))
 	}
 	s, err := New(client, cfg)
 	if err == nil {
@@ -42,7 +41,7 @@ func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
 // warnOfDatabase says that the database in uri is not used, where that may surprise: one
 // that Config names is meant, and admin is where users are.
 func (s *Store) warnOfDatabase(uri string, cfg Config) {
-	named := uris.Database(uri)
+	named := mongox.URIDatabase(uri)
 	if named == "" || cfg.Database != "" || named == s.cfg.Database {
 		return
 	}
@@ -74,14 +73,14 @@ func (s *Store) awaitServer(ctx context.Context) error {
 			return nil
 		}
 		pause := 100 * time.Millisecond
-		if mongoerr.IsLoginFailure(err) || mongoerr.HasCode(err, mongoerr.Atlas) { // which may be a login in other words
+		if mongox.IsLoginFailure(err) || mongox.HasCode(err, mongox.CodeAtlasError) { // which may be a login in other words
 			refused++
 			pause = time.Duration(refused) * time.Second
 		}
-		if mongoerr.IsLoginFailure(err) {
+		if mongox.IsLoginFailure(err) {
 			err = fmt.Errorf("the server refuses the login: %w", err)
 		}
-		if mongoerr.IsCommandError(err) {
+		if mongox.IsCommandError(err) {
 			refusal = err
 		} else if refusal != nil {
 			err = fmt.Errorf("%w; earlier: %w", err, refusal)

@@ -11,13 +11,13 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongoerr"
-	"github.com/execstore/mongostore/internal/numbers"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/sequence"
 )
 
 // The numbers of events and of children come from two documents of the collection counters, one
-// for each kind. internal/numbers decides when one is asked.
+// for each kind. internal/sequence decides when one is asked.
 
 // counters are the two documents, as the source of an allocator.
 type counters struct {
@@ -39,7 +39,7 @@ func newCounters(s *Store) *counters {
 	return c
 }
 
-// Increment implements numbers.Source. A counter may be lost, or come back from a backup that is
+// Increment implements sequence.Source. A counter may be lost, or come back from a backup that is
 // older than the executions. Its numbers must not be given again: an entry is known by its number
 // for ever, also to those who have received it. What was given and delivered is stored nowhere, so
 // a counter that was lost goes on from a number that none can have reached.
@@ -65,8 +65,8 @@ func (c *counters) Increment(ctx context.Context, kind int, n, above int64, mark
 	}
 }
 
-// Read implements numbers.Source.
-func (c *counters) Read(ctx context.Context, wanted numbers.Counts) (*[2]numbers.Counter, error) {
+// Read implements sequence.Source.
+func (c *counters) Read(ctx context.Context, wanted sequence.Counts) (*[2]sequence.Counter, error) {
 	ctx, cancel := c.store.bounded(ctx)
 	defer cancel()
 	set := 0
@@ -82,7 +82,7 @@ func (c *counters) Read(ctx context.Context, wanted numbers.Counts) (*[2]numbers
 	if !rawbson.Missing(reply.Lookup("operationTime")) { // only members of a replica set have one
 		return nil, nil
 	}
-	var found [2]numbers.Counter
+	var found [2]sequence.Counter
 	batch, _ := rawbson.Within(reply, "cursor", "firstBatch").ArrayOK()
 	for e := range rawbson.Elements(bson.Raw(batch)) {
 		doc, _ := e.Value().DocumentOK()
@@ -96,10 +96,10 @@ func (c *counters) Read(ctx context.Context, wanted numbers.Counts) (*[2]numbers
 	return &found, nil
 }
 
-// Open implements numbers.Source.
+// Open implements sequence.Source.
 func (*counters) Open(err error) bool { return isOpen(err) }
 
-// Standalone implements numbers.Source.
+// Standalone implements sequence.Source.
 func (c *counters) Standalone(ctx context.Context) bool { return c.store.standalone(ctx) }
 
 // change returns mongo.ErrNoDocuments if there is no counter.
@@ -153,14 +153,14 @@ func beyond(above int64) int64 { return max(above, time.Now().UnixMicro()) }
 // thousand executions only: they are the oldest where ids rise, and a sample where they do not.
 func (c *counters) mayBeGiven(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.find(ctx, document.Oldest(1000))
-	if mongoerr.HasCode(err, mongoerr.Unauthorized) {
+	if mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return true, nil // a user who may only write needs no other right for this
 	}
 	return slices.ContainsFunc(docs, func(doc bson.Raw) bool { return document.HasNumbers(doc, kind) }), err
 }
 
 func counterError(kind document.Kind, err error) error {
-	if mongoerr.HasCode(err, mongoerr.TypeMismatch) {
+	if mongox.HasCode(err, mongox.CodeTypeMismatch) {
 		return &DamagedError{ExecutionID: kind.Name(), Field: "counters.n", Reason: "is not a number", cause: err}
 	}
 	return wrapErr("allocate "+kind.Name()+" numbers", "", err)

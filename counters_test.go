@@ -13,8 +13,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/numbers"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/sequence"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -38,11 +38,11 @@ func TestALostReplyHoldsNobodyUpForLongerThanOneCommandMay(t *testing.T) {
 	defer cancel()
 	first := make(chan error, 1)
 	go func() {
-		_, err := s.numbers.Allocate(patient, numbers.Counts{1}, numbers.Counts{})
+		_, err := s.numbers.Allocate(patient, sequence.Counts{1}, sequence.Counts{})
 		first <- err
 	}()
 	<-lost
-	_, err = s.numbers.Allocate(t.Context(), numbers.Counts{1}, numbers.Counts{})
+	_, err = s.numbers.Allocate(t.Context(), sequence.Counts{1}, sequence.Counts{})
 	require.NoError(t, err)
 	require.NoError(t, <-first)
 }
@@ -113,7 +113,7 @@ func TestNoNumberIsGivenTwice(t *testing.T) {
 		wg.Go(func() {
 			for range each {
 				ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-				n, err := s.numbers.Allocate(ctx, numbers.Counts{2}, numbers.Counts{})
+				n, err := s.numbers.Allocate(ctx, sequence.Counts{2}, sequence.Counts{})
 				cancel()
 				if err != nil {
 					t.Error(err)

@@ -43,9 +43,9 @@ func (s *Store) validDefinitions(field string, definitions []string) ([]string, 
 // indexes are those that the store's Config needs on the executions.
 func (s *Store) indexes() []indexes.Spec {
 	if !s.cfg.ClaimByDefinition {
-		return executionIndexes
+		return indexes.Executions
 	}
-	return append(slices.Clip(executionIndexes), indexes.Spec{Name: "definition_due_at", Keys: document.ByDefinition, Only: "due_at"})
+	return append(slices.Clip(indexes.Executions), indexes.Spec{Name: "definition_due_at", Keys: document.ByDefinition, Only: "due_at"})
 }
 
 // DefinitionID returns the Header.DefinitionID of the execution whose entry a relay's handler was called

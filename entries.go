@@ -12,7 +12,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/bsonvalues"
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
@@ -92,7 +92,7 @@ func (e OutboxEntry) Decode(v any) error {
 // Decode reads Input into v, by bson tags, else json tags; documents inside a
 // map[string]any become maps. Returns ErrDamaged if it cannot be decoded.
 func (e SpawnEntry) Decode(v any) error {
-	if err := bsonvalues.Decode(e.Input, v); err != nil {
+	if err := codec.DecodeDocument(e.Input, v); err != nil {
 		return undecodable(e.ParentID, "spawns.context", v, e.Input.Validate() == nil, err).ofSeq(e.Seq)
 	}
 	return nil

@@ -7,8 +7,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongoerr"
-	"github.com/execstore/mongostore/internal/names"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // The errors that callers act on. Test for them with errors.Is; the facts are in
@@ -220,7 +219,7 @@ func validText(field, s string) error {
 
 // optionalText checks a text that may be empty.
 func optionalText(field, s string) error {
-	if reason := names.Text(s); reason != "" {
+	if reason := mongox.TextProblem(s); reason != "" {
 		return invalid(field, reason)
 	}
 	return nil
@@ -272,7 +271,7 @@ func wrapErr(op, id string, err error) error {
 		return err
 	}
 	wrapped := &opError{op: op, id: id, cause: err}
-	if mongoerr.HasCode(err, mongoerr.ObjectTooLarge, mongoerr.UpdateTooLarge) {
+	if mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge) {
 		wrapped.sentinel = ErrTooLarge
 	}
 	return wrapped
@@ -287,13 +286,13 @@ func tooLarge(op, id string, bytes int) error {
 }
 
 // isOpen reports whether a write that ended with err may have landed, or may yet.
-func isOpen(err error) bool { return !isFinal(err) && mongoerr.IsOpen(err) }
+func isOpen(err error) bool { return !isFinal(err) && mongox.IsOutcomeUnknown(err) }
 
 // mayHaveLanded reports whether a write may have been applied though it ended with err: its
 // outcome is open, or the whole command was refused. After a lost reply the driver sends a
 // command again, and tells only what became of the last try.
 func mayHaveLanded(err error) bool {
-	return isOpen(err) || !isFinal(err) && mongoerr.IsCommandError(err)
+	return isOpen(err) || !isFinal(err) && mongox.IsCommandError(err)
 }
 
 // isFinal reports whether err is a verdict of the store itself.

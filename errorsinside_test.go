@@ -7,12 +7,12 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 func TestErrorsOfTheFunnel(t *testing.T) {
 	t.Parallel()
-	driver := mongo.WriteException{WriteErrors: mongo.WriteErrors{{Code: mongoerr.UpdateTooLarge}}, Labels: []string{"mine"}}
+	driver := mongo.WriteException{WriteErrors: mongo.WriteErrors{{Code: mongox.CodeUpdateTooLarge}}, Labels: []string{"mine"}}
 	err := wrapErr("commit", "o", driver)
 	require.ErrorIs(t, err, ErrTooLarge)
 	var labelled mongo.LabeledError

@@ -4,8 +4,8 @@ import (
 	"reflect"
 	"sync"
 
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/gotypes"
 )
 
 // Header is what the store knows of an execution. Embed it by value in a struct of
@@ -62,7 +62,7 @@ func headerOf(exe Execution) (*Header, error) {
 	t := v.Type()
 	result, known := checkedTypes.Load(t)
 	if !known {
-		result, _ = checkedTypes.LoadOrStore(t, gotypes.EmbeddingProblem(t, headerType))
+		result, _ = checkedTypes.LoadOrStore(t, codec.EmbeddingProblem(t, headerType))
 	}
 	if problem := result.(string); problem != "" {
 		return nil, invalid("Execution", problem)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore/internal/gotypes"
+	"github.com/execstore/mongostore/internal/codec"
 )
 
 type (
@@ -118,5 +118,5 @@ func TestTypesThatCannot(t *testing.T) {
 			}
 		})
 	}
-	require.Contains(t, gotypes.EmbeddingProblem(reflect.TypeFor[*pointer](), headerType), "by value")
+	require.Contains(t, codec.EmbeddingProblem(reflect.TypeFor[*pointer](), headerType), "by value")
 }

@@ -9,9 +9,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // handover is what ends the work under a lease: some entries go, and the lease becomes what the
@@ -60,7 +59,7 @@ func (s *Store) handOver(ctx context.Context, leases []*Lease, hs []handover, no
 				done, err = s.handOverAlone(ctx, l, hs[i], now)
 			}
 		}
-		if isOpen(err) || mongoerr.NeverSent(err) {
+		if isOpen(err) || mongox.NeverSent(err) {
 			return nil, err // the server cannot be asked about the rest either
 		}
 		if failed = cmp.Or(err, failed); !done { // one that is refused must not cost the others of the batch their leases
@@ -114,7 +113,7 @@ func (s *Store) handOverAlone(ctx context.Context, l *Lease, h handover, now flo
 // owedBy reads who holds some executions, and which entries wait in them.
 func (s *Store) owedBy(ctx context.Context, ids ...string) (map[string]bson.Raw, error) {
 	byID := make(map[string]bson.Raw, len(ids))
-	for _, some := range batch.Split(ids, idSize) {
+	for _, some := range mongox.SplitBatches(ids, idSize) {
 		docs, err := s.find(ctx, document.Query{Filter: document.AnyID(some), Fields: document.OwedFields})
 		if err != nil {
 			return nil, err
@@ -209,7 +208,7 @@ func groupAlike(leases []*Lease, hs []handover) (groups [][]int) {
 		return mentions*idSize(leases[i].ExecutionID) + len(hs[i].acked)*document.SeqSize
 	}
 	for _, k := range kinds {
-		groups = append(groups, batch.Split(alike[k], size)...)
+		groups = append(groups, mongox.SplitBatches(alike[k], size)...)
 	}
 	return groups
 }

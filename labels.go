@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/lossless"
-	"github.com/execstore/mongostore/internal/names"
+	"github.com/execstore/mongostore/internal/jsonmerge"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // Labeled is an Execution that can be listed by fields of its own, such as who has to act next:
@@ -76,7 +76,7 @@ func keepUnknownLabels(c *document.Contents, h *Header, exe Execution, own []byt
 	if len(missing) == 0 {
 		return
 	}
-	kept := lossless.KeptIn(c.Data, own)
+	kept := jsonmerge.KeptIn(c.Data, own)
 	maps.DeleteFunc(missing, func(key, value string) bool { return !kept.HasName(key) && !kept.HasValue(value) })
 	if len(missing) == 0 {
 		return
@@ -132,7 +132,7 @@ func validLabel(key, value string) error {
 		if len(part.text) < part.least || len(part.text) > part.most {
 			return invalid("", fmt.Sprintf("has a %s of %d bytes, %d to %d are allowed", part.name, len(part.text), part.least, part.most))
 		}
-		if reason := names.Text(part.text); reason != "" {
+		if reason := mongox.TextProblem(part.text); reason != "" {
 			return invalid("", "has a "+part.name+" that "+reason)
 		}
 	}

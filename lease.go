@@ -9,8 +9,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/texts"
 )
@@ -295,7 +295,7 @@ func (s *Store) leaseEnd(field string, d time.Duration) (float64, error) {
 
 // extend moves the ends of many leases, in one update as a rule, and names those that are lost.
 func (s *Store) extend(ctx context.Context, leases []*Lease, until float64) (lost []*Lease, err error) {
-	for _, some := range batch.Split(leases, func(l *Lease) int { return idSize(l.ExecutionID) }) {
+	for _, some := range mongox.SplitBatches(leases, func(l *Lease) int { return idSize(l.ExecutionID) }) {
 		gone, err := s.extendBatch(ctx, some, until)
 		if err != nil {
 			return nil, err

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/execstore/mongostore/internal/batch"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 const (
@@ -29,7 +29,7 @@ func (l *lockedExecutions) current() []string {
 	if len(l.until) == 0 {
 		return nil
 	}
-	return batch.Split(slices.Collect(maps.Keys(l.until)), idSize)[0]
+	return mongox.SplitBatches(slices.Collect(maps.Keys(l.until)), idSize)[0]
 }
 
 // update records the result of a claim.

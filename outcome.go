@@ -10,7 +10,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/groupcommit"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -33,13 +33,13 @@ func (s *Store) settle(ctx context.Context, h *Header, a *attempt, cause error) 
 		round, cancel := context.WithTimeout(detached, timeout)
 		landed, verdict, err := s.askAgain(round, h, a, &seen)
 		cancel()
-		if mongo.IsTimeout(err) && !mongoerr.NeverSent(err) { // the server may be slow
+		if mongo.IsTimeout(err) && !mongox.NeverSent(err) { // the server may be slow
 			timeout = min(2*timeout, max(timeout, s.cfg.OpTimeout))
 		}
 		if landed || verdict != nil {
 			return s.conclude(detached, h, a, first, verdict)
 		}
-		if mongoerr.NeverMet(err) {
+		if mongox.NeverMet(err) {
 			return err // however often it is asked
 		}
 		if err != nil {
@@ -97,15 +97,15 @@ func (s *Store) askAgain(ctx context.Context, h *Header, a *attempt, seen *bool)
 	}
 	h.remember(a) // as it was mended, for its numbers
 	matched, err := s.send(ctx, a)
-	a.lost = a.lost || err != nil && !mongoerr.NeverSent(err) // an error may be that of what the driver sent again
+	a.lost = a.lost || err != nil && !mongox.NeverSent(err) // an error may be that of what the driver sent again
 	switch {
 	case err == nil || a.Mode == document.ToInsert && mongo.IsDuplicateKeyError(err):
 		return matched, nil, nil
-	case isOpen(err) || mongoerr.NeverSent(err):
+	case isOpen(err) || mongox.NeverSent(err):
 		return false, nil, err
 	}
 	*seen, err = s.judge(ctx, h, a, err)
-	if isOpen(err) || mongoerr.NeverSent(err) {
+	if isOpen(err) || mongox.NeverSent(err) {
 		return false, nil, err
 	}
 	return false, err, nil // nil: mended, to be sent again, or seen

@@ -7,7 +7,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/rawdocs"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // findPage reads the first results of a query with a limit: as many as fit into one reply of 16 MiB. That
@@ -16,11 +16,11 @@ import (
 func (s *Store) findPage(ctx context.Context, q document.Query) (page []bson.Raw, more bool, err error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetLimit(int64(q.Limit)).SetBatchSize(rawdocs.OneBatch)
+	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetLimit(int64(q.Limit)).SetBatchSize(rawbson.OneBatch)
 	cursor, err := s.executions.Find(ctx, q.Filter, opts)
 	if err != nil {
 		return nil, false, err
 	}
-	page, truncated, err := rawdocs.FirstBatch(ctx, cursor)
+	page, truncated, err := rawbson.FirstBatch(ctx, cursor)
 	return page, truncated || len(page) == q.Limit, err
 }

@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -54,7 +54,7 @@ func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 }
 
 // CountPurgeable returns how many executions Purge would delete now.
-func (g glancer) CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error) {
+func (g adminQueries) CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error) {
 	return g.walkPurgeable(ctx, opts, func(_ context.Context, docs []bson.Raw) (int64, error) { return int64(len(docs)), nil })
 }
 
@@ -88,7 +88,7 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 		if err != nil {
 			return total, wrapErr("purge", "", err)
 		}
-		for _, docs := range batch.Split(page, func(doc bson.Raw) int { return len(doc) + deleteOverhead }) {
+		for _, docs := range mongox.SplitBatches(page, func(doc bson.Raw) int { return len(doc) + deleteOverhead }) {
 			docs, err := s.selectPurgeable(ctx, docs, opts.KeepWhileParentRuns)
 			if len(docs) > 0 {
 				var n int64

@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/gotypes"
 )
 
 // Load reads the execution into exe, which is zeroed first, once a document was
@@ -113,9 +113,9 @@ func (s *Store) fill(exe Execution, h *Header, id string, doc bson.Raw) error {
 		return err
 	}
 	target := reflect.ValueOf(exe).Elem()
-	gotypes.Clear(target)
+	codec.Clear(target)
 	if err := s.decode(data, text, exe); err != nil {
-		gotypes.Clear(target) // half an execution must not be committed
+		codec.Clear(target) // half an execution must not be committed
 		return undecodable(id, "data", exe, text && json.Valid(data), err)
 	}
 	k := known{Known: r.Known(version), id: id}
@@ -130,7 +130,7 @@ func (s *Store) fill(exe Execution, h *Header, id string, doc bson.Raw) error {
 		h.DefinitionID = r.Text("definition_id")
 	}
 	if r.Damage != nil {
-		gotypes.Clear(target)
+		codec.Clear(target)
 	}
 	return damageOf(r)
 }

@@ -12,10 +12,9 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/gotypes"
-	"github.com/execstore/mongostore/internal/jsontext"
-	"github.com/execstore/mongostore/internal/lossless"
+	"github.com/execstore/mongostore/internal/jsonmerge"
 )
 
 // Codec turns a snapshot or an event into bytes and back. It gets what Commit and
@@ -78,10 +77,10 @@ func (s *Store) encode(id, field string, v any) ([]byte, error) {
 
 // checkJSON refuses text, the JSON of v, if encoding has altered v or nothing could decode it.
 func (s *Store) checkJSON(id, field string, text []byte, v any) error {
-	switch reason := jsontext.Problem(text, v); reason {
+	switch reason := codec.JSONTextProblem(text, v); reason {
 	case "":
 		return nil
-	case jsontext.HalfSurrogate:
+	case codec.HalfSurrogate:
 		return s.refuseIfStrict(id, &ValidationError{Field: field, Reason: reason})
 	default:
 		return invalid(field, reason)
@@ -126,17 +125,17 @@ func (s *Store) keepUnknown(ctx context.Context, c *document.Contents, h *Header
 		return nil
 	}
 	own := c.Data
-	c.Data = lossless.Merge(stored.text, own, mergeType(exe))
+	c.Data = jsonmerge.Merge(stored.text, own, mergeType(exe))
 	if !bytes.Equal(c.Data, own) {
 		keepUnknownLabels(c, h, exe, own)
 	}
 	return nil
 }
 
-func mergeType(exe Execution) lossless.Type {
+func mergeType(exe Execution) jsonmerge.Type {
 	_, encodes := exe.(json.Marshaler)
 	_, decodes := exe.(json.Unmarshaler)
-	return lossless.Type{Of: reflect.TypeOf(exe).Elem(), Codec: jsonCodec{}, Whole: encodes || decodes, Plain: headerKeys}
+	return jsonmerge.Type{Of: reflect.TypeOf(exe).Elem(), Codec: jsonCodec{}, Whole: encodes || decodes, Plain: headerKeys}
 }
 
 // decode reads a snapshot into exe, which is zero: text by JSON, whatever the codec is today.
@@ -186,7 +185,7 @@ func (s *Store) recollect(ctx context.Context, h *Header) error {
 var headerKeys = func() (keys []string) {
 	for i := range headerType.NumField() {
 		if f := headerType.Field(i); f.IsExported() {
-			keys = append(keys, gotypes.JSONKey(f))
+			keys = append(keys, codec.JSONKey(f))
 		}
 	}
 	return keys
@@ -195,7 +194,7 @@ var headerKeys = func() (keys []string) {
 // unreadable says why text, the JSON of exe, cannot be loaded into its type; nil: it can.
 func unreadable(exe Execution, text []byte) *ValidationError {
 	v := reflect.ValueOf(exe).Elem()
-	if holdsExecution(exe, text) && !gotypes.WritesOneWay(v) {
+	if holdsExecution(exe, text) && !codec.WritesOneWay(v) {
 		return nil
 	}
 	again := reflect.New(v.Type()).Interface().(Execution)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/rawdocs"
 )
 
 // Stats counts what executions owe.
@@ -74,7 +73,7 @@ func (s *Store) aggregateOne(ctx context.Context, stages mongo.Pipeline) (bson.R
 	if err != nil {
 		return nil, err
 	}
-	docs, err := rawdocs.All(ctx, cursor)
+	docs, err := rawbson.ReadAll(ctx, cursor)
 	if err != nil || len(docs) == 0 {
 		return rawbson.Empty, err
 	}

@@ -13,19 +13,14 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 
-	"github.com/execstore/mongostore/internal/bell"
-	"github.com/execstore/mongostore/internal/bsonvalues"
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/durable"
 	"github.com/execstore/mongostore/internal/groupcommit"
-	"github.com/execstore/mongostore/internal/hello"
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/mongoerr"
-	"github.com/execstore/mongostore/internal/numbers"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/notify"
 	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/rawdocs"
 	"github.com/execstore/mongostore/internal/runner"
-	"github.com/execstore/mongostore/internal/sessions"
+	"github.com/execstore/mongostore/internal/sequence"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -36,20 +31,20 @@ type Store struct {
 	cfg         Config
 	client      *mongo.Client
 	owned       bool // Connect opened the client
-	executions  *durable.Collection
-	counters    *durable.Collection
+	executions  *mongox.DurableCollection
+	counters    *mongox.DurableCollection
 	readConcern bson.Raw // as commands carry it
 
 	rules     document.Rules
-	textCodec bool               // snapshots and events are JSON text
-	updates   *groupcommit.Group // of commits that come at the same time
-	numbers   *numbers.Allocator // of events and children
-	relays    relaySet           // that run on this store
-	bell      *bell.Bell         // wakes those of other processes
-	pending   [3]sweep           // by document.Kind
-	claims    queuePlace         // of Claim for all definitions
-	suspects  runner.Suspects    // of the relays
-	seldom    *slog.Logger       // of what may happen at each commit
+	textCodec bool                // snapshots and events are JSON text
+	updates   *groupcommit.Group  // of commits that come at the same time
+	numbers   *sequence.Allocator // of events and children
+	relays    relaySet            // that run on this store
+	bell      *notify.Notifier    // wakes those of other processes
+	pending   [3]sweep            // by document.Kind
+	claims    queuePlace          // of Claim for all definitions
+	suspects  runner.Suspects     // of the relays
+	seldom    *slog.Logger        // of what may happen at each commit
 
 	writeLatency atomic.Int64              // of a claim's latest write, in nanoseconds
 	longerTry    atomic.Pointer[time.Time] // when a claim last waited longer on a guess
@@ -69,19 +64,19 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	if limit := limits.OfClient(client); limit > 0 {
+	if limit := mongox.ClientTimeout(client); limit > 0 {
 		cfg.OpTimeout = min(cfg.OpTimeout, limit)
 	}
 	db := client.Database(cfg.Database, ownOptions(cfg))
-	journaled := durable.In(db, cfg.WriteConcern)
+	journaled := mongox.NewDurableDatabase(db, cfg.WriteConcern)
 	s := &Store{
 		cfg: cfg, client: client, executions: journaled.Collection(cfg.Prefix + "executions"), counters: journaled.Collection(cfg.Prefix + "counters"),
 		rules: cfg.rules(), readConcern: rawbson.Must(rawbson.Op("level", readConcern(cfg).Level)), seldom: texts.Seldom(cfg.Logger),
 	}
 	_, s.textCodec = cfg.Codec.(jsonCodec)
 	s.updates = groupcommit.New(groupcommit.Config{Coll: s.executions, Bounded: s.bounded, Standalone: s.standalone})
-	s.numbers = numbers.New(newCounters(s), cfg.SeqBlock)
-	s.bell = bell.New(db, cfg.Prefix, cfg.Logger)
+	s.numbers = sequence.New(newCounters(s), cfg.SeqBlock)
+	s.bell = notify.New(db, cfg.Prefix, cfg.Logger)
 	return s, nil
 }
 
@@ -101,7 +96,7 @@ func ownOptions(cfg Config) *options.DatabaseOptionsBuilder {
 		SetReadPreference(readpref.Primary()).
 		SetReadConcern(readConcern(cfg)).
 		SetBSONOptions(&options.BSONOptions{UseJSONStructTags: true}).
-		SetRegistry(bsonvalues.Registry)
+		SetRegistry(codec.Registry)
 }
 
 // Close waits until the store's calls to the server have ended, or ctx has, and
@@ -145,7 +140,7 @@ func (s *Store) soundNow() (float64, error) {
 func (s *Store) standalone(ctx context.Context) bool {
 	ctx, cancel := s.bounded(outside(ctx))
 	defer cancel()
-	is, err := hello.Standalone(ctx, s.client)
+	is, err := mongox.IsStandalone(ctx, s.client)
 	return err == nil && is
 }
 
@@ -153,7 +148,7 @@ func (s *Store) standalone(ctx context.Context) bool {
 func (s *Store) find(ctx context.Context, q document.Query) ([]bson.Raw, error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetBatchSize(rawdocs.OneBatch)
+	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetBatchSize(rawbson.OneBatch)
 	if q.Limit > 0 {
 		opts.SetLimit(int64(q.Limit))
 	}
@@ -161,13 +156,13 @@ func (s *Store) find(ctx context.Context, q document.Query) ([]bson.Raw, error) 
 		opts.SetSkip(int64(q.Skip))
 	}
 	cursor, err := s.executions.Find(ctx, q.Filter, opts, options.Find().SetHint(q.Hint))
-	if q.Hint != nil && mongoerr.HasCode(err, mongoerr.BadValue) { // everything works without Setup
+	if q.Hint != nil && mongox.HasCode(err, mongox.CodeBadValue) { // everything works without Setup
 		cursor, err = s.executions.Find(ctx, q.Filter, opts)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return rawdocs.All(ctx, cursor)
+	return rawbson.ReadAll(ctx, cursor)
 }
 
 // findOne reads some fields of one document. Returns mongo.ErrNoDocuments if there is none. As a command
@@ -188,7 +183,7 @@ func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, erro
 			}
 			return doc, nil
 		}
-		if mongoerr.NeverSent(err) {
+		if mongox.NeverSent(err) {
 			return nil, err // the driver has waited for a server
 		}
 	}
@@ -236,12 +231,12 @@ func joins(ctx context.Context) (bool, error) {
 }
 
 // outside gives ctx without its session, for what must not be part of a transaction.
-func outside(ctx context.Context) context.Context { return sessions.Outside(ctx) }
+func outside(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
 // refuseTransaction is for writes that would commit outside of the caller's
 // transaction, or wait for its locks.
 func refuseTransaction(ctx context.Context) (context.Context, error) {
-	ctx, reason := sessions.Refuse(ctx)
+	ctx, reason := mongox.RejectTransaction(ctx)
 	if reason != "" {
 		return nil, invalid("ctx", reason)
 	}

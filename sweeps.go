@@ -12,7 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // The sweeps are for a relay of one's own: what is pending, the oldest first, and its
@@ -96,7 +96,7 @@ func durableEntries[E any](ctx context.Context, s *Store, entries []E) ([]E, err
 	if ahead {
 		err = s.awaitWrites(ctx)
 	}
-	if err != nil && !mongoerr.HasCode(err, mongoerr.Unauthorized) {
+	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return nil, wrapErr("wait for the journal", "", err)
 	}
 	return entries, nil
@@ -216,7 +216,7 @@ func (s *Store) ackOnce(ctx context.Context, all []*acks, inTransaction bool) (l
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
 	isPassed := func(err error) bool {
-		return mongoerr.HasCode(err, mongoerr.BadValue) && !isOpen(err) && !inTransaction
+		return mongox.HasCode(err, mongox.CodeBadValue) && !isOpen(err) && !inTransaction
 	}
 	var plain []mongo.WriteModel // without a token nobody asks which ones matched
 	for _, a := range all {

@@ -12,9 +12,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runner"
 )
 
@@ -44,7 +43,7 @@ func (s *Store) takeSome(ctx context.Context, candidates []candidate, terms docu
 	var read, rest []*Lease
 	place := make(map[string]int, len(candidates))
 	size := func(c candidate) int { return idSize(c.ExecutionID) + document.QuickEntries*document.SeqSize }
-	for i, c := range batch.Split(candidates, size)[0] {
+	for i, c := range mongox.SplitBatches(candidates, size)[0] {
 		place[c.ExecutionID] = i
 		if c.read && !document.HeldLong(s.now(), terms.Until) {
 			read = append(read, c.Lease)
@@ -200,7 +199,7 @@ func (s *Store) readDurable(ctx context.Context, leased document.Query, known ..
 
 // isFull reports an update that the server refused because the document would pass 16 MiB.
 func isFull(err error) bool {
-	return mongoerr.HasCode(err, mongoerr.ObjectTooLarge, mongoerr.UpdateTooLarge)
+	return mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge)
 }
 
 // takeEach claims one by one, concurrently, what a batch did not: one of its documents has no space for a

@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // DueTimers returns the timers that fire at now or before, the earliest first, at
@@ -98,7 +98,7 @@ func earliest(timers []Timer, limit int) []Timer {
 func (s *Store) mendTimerAt(ctx context.Context, ids []bson.RawValue, now float64) error {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	for _, some := range batch.Split(ids, func(id bson.RawValue) int { return idSize("") + len(id.Value) }) {
+	for _, some := range mongox.SplitBatches(ids, func(id bson.RawValue) int { return idSize("") + len(id.Value) }) {
 		filter, update := document.MendTimerAt(some, now)
 		if _, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID)); err != nil {
 			return err

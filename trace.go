@@ -12,9 +12,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/bsonvalues"
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -37,7 +37,7 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	if err := validText("id", id); err != nil {
 		return err
 	}
-	if bsonvalues.IsNil(step) {
+	if codec.IsNil(step) {
 		return invalid("step", "is nil")
 	}
 	doc, err := encodeDocument("step", step)
@@ -64,7 +64,7 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 		res, err = s.appendTrace(ctx, id, doc, now)
 	}
 	switch {
-	case mongoerr.NeverMet(err): // the step stands there, and more than the server's own words cannot be said
+	case mongox.NeverMet(err): // the step stands there, and more than the server's own words cannot be said
 	case isOpen(err) || err != nil && s.mayHaveAppended(ctx, id, doc):
 		return &unknownError{id: id, final: true, cause: err}
 	case err == nil && res.ModifiedCount+res.UpsertedCount == 0:
@@ -134,7 +134,7 @@ func decodeSteps(id string, doc bson.Raw, target reflect.Value) error {
 			*raw = bytes.Clone(step)
 			continue
 		}
-		if err := bsonvalues.Decode(step, into); err != nil {
+		if err := codec.DecodeDocument(step, into); err != nil {
 			return undecodable(id, fmt.Sprintf("trace.%d", i), into, step.Validate() == nil, err)
 		}
 	}

@@ -9,8 +9,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/gotypes"
 	"github.com/execstore/mongostore/internal/runner"
 )
 
@@ -166,7 +166,7 @@ func (t *turn) recall(exe Execution) bool {
 	if t.left = nil; !left.fresh(t.store.cfg.Clock) {
 		return false
 	}
-	gotypes.Clear(reflect.ValueOf(exe).Elem())
+	codec.Clear(reflect.ValueOf(exe).Elem())
 	if err := decodeText(left.header.known.kept.text, exe); err != nil {
 		return false
 	}

@@ -9,7 +9,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/gotypes"
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -143,7 +143,7 @@ func zero(exe Execution, id string) error {
 	if err != nil {
 		return err
 	}
-	gotypes.Clear(reflect.ValueOf(exe).Elem())
+	codec.Clear(reflect.ValueOf(exe).Elem())
 	h.ID = id
 	return nil
 }

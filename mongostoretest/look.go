@@ -11,8 +11,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/bell"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/notify"
 )
 
 // sight is what stands in a database: the fields of each document, by its place.
@@ -21,7 +21,7 @@ type sight map[place]fields
 type place struct{ collection, id string }
 
 // look reads a database.
-func look(ctx context.Context, r room) (sight, error) {
+func look(ctx context.Context, r backend) (sight, error) {
 	db := r.Database()
 	names, err := db.ListCollectionNames(ctx, bson.D{{Key: "type", Value: "collection"}})
 	if err != nil {
@@ -59,7 +59,7 @@ func readerFor(collection string, all []string) func(map[string]any) fields {
 	}
 	switch {
 	case strings.HasPrefix(collection, "system."),
-		beside(bell.Collection, "executions"), beside(bell.Collection, "deliveries"),
+		beside(notify.Collection, "executions"), beside(notify.Collection, "deliveries"),
 		beside("counters", "executions"), beside("keys", "deliveries", "events"), beside("deliveries", "keys", "events"):
 		return nil
 	case beside("executions"):

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -42,7 +43,7 @@ func RequireTimers(tb testing.TB, store *mongostore.Store, id string, paths ...s
 func RequireEmitted(tb testing.TB, store *mongostore.Store, id string, events ...any) {
 	tb.Helper()
 	in := inspect(tb, store, id)
-	got := emittedBy(worldOf(executionsOf(store).Database().Name()), in)
+	got := emittedBy(worldOf(admin.ForStore(store).Database().Name()), in)
 	for i := range max(len(got), len(events)) {
 		if i < len(got) && i < len(events) && isEvent(got[i], events[i]) {
 			continue
@@ -107,7 +108,7 @@ func RequireNothingPending(tb testing.TB, relays ...Relay) {
 	tb.Helper()
 	lines := waiting(tb, relays)
 	for _, relay := range relays {
-		lines = append(lines, deadOf(tb, roomOf(relay))...)
+		lines = append(lines, deadOf(tb, backendOf(relay))...)
 	}
 	if len(lines) > 0 {
 		tb.Fatalf("mongostoretest: something is pending:\n  %s", strings.Join(lines, "\n  "))
@@ -115,18 +116,18 @@ func RequireNothingPending(tb testing.TB, relays ...Relay) {
 }
 
 // deadOf tells what was given up.
-func deadOf(tb testing.TB, r room) (lines []string) {
+func deadOf(tb testing.TB, r backend) (lines []string) {
 	tb.Helper()
 	var err error
 	switch store := r.(type) {
-	case executions:
+	case *admin.Executions:
 		var page *mongostore.DeadLetterPage
 		if page, err = store.DeadLetters(tb.Context(), mongostore.DeadLetterOptions{}); err == nil {
 			for _, dead := range page.Items {
 				lines = append(lines, ownerOf(dead.Entry)+" has given up "+deadText(dead))
 			}
 		}
-	case deliveries:
+	case *admin.Deliveries:
 		var page *outbox.Page
 		if page, err = store.List(tb.Context(), outbox.ListOptions{Status: "dead"}); err == nil {
 			for _, d := range page.Items {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runner"
 )
 
@@ -47,7 +48,7 @@ func (c *Clock) run(tb testing.TB, end time.Time, relays []Relay) {
 	ctx, cancel := context.WithTimeout(tb.Context(), c.patience())
 	defer cancel()
 	for _, relay := range relays {
-		if roomOf(relay).Clock() != mongostore.Clock(c) {
+		if backendOf(relay).Clock() != mongostore.Clock(c) {
 			tb.Fatalf("mongostoretest: the store of this %T goes by another clock: put this one into its Config.Clock", relay)
 		}
 	}
@@ -110,7 +111,7 @@ func drain(ctx context.Context, relays []Relay) (delivered int, err error) {
 	for {
 		round := 0
 		for _, relay := range relays {
-			if bus, is := roomOf(relay).(deliveries); is {
+			if bus, is := backendOf(relay).(*admin.Deliveries); is {
 				relay = bus
 			}
 			n, err := relay.Drain(ctx)
@@ -128,7 +129,7 @@ func drain(ctx context.Context, relays []Relay) (delivered int, err error) {
 // nextOf is when a relay has something to do next, and for how many; zero: never.
 func nextOf(ctx context.Context, relays []Relay) (next time.Time, all int, err error) {
 	for _, relay := range relays {
-		owing, err := roomOf(relay).Owing(ctx)
+		owing, err := backendOf(relay).Owing(ctx)
 		if err != nil {
 			return next, all, err
 		}

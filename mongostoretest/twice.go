@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -27,8 +28,8 @@ import (
 // which also lets the handlers of a bus work one after the other, and not beside other writers.
 func Twice(tb testing.TB, store *mongostore.Store, h mongostore.Handlers, except ...string) mongostore.Handlers {
 	tb.Helper()
-	room := executionsOf(store)
-	r := &repeater{tb: tb, room: room, world: rememberIn(tb, room.Database().Name()), except: except}
+	backend := admin.ForStore(store)
+	r := &repeater{tb: tb, backend: backend, world: rememberIn(tb, backend.Database().Name()), except: except}
 	deliver := eachTwice(r, store, h.Outbox, forEntries)
 	if deliver != nil {
 		h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
@@ -44,8 +45,8 @@ func Twice(tb testing.TB, store *mongostore.Store, h mongostore.Handlers, except
 // once, because its work and its receipt are one transaction.
 func EventTwice[T outbox.Payload](tb testing.TB, store *outbox.Store, handle func(context.Context, outbox.Event[T]) error, except ...string) func(context.Context, outbox.Event[T]) error {
 	tb.Helper()
-	room := deliveriesOf(store)
-	r := &repeater{tb: tb, room: room, world: rememberIn(tb, room.Database().Name()), except: except}
+	backend := admin.ForOutbox(store)
+	r := &repeater{tb: tb, backend: backend, world: rememberIn(tb, backend.Database().Name()), except: except}
 	return func(ctx context.Context, e outbox.Event[T]) error {
 		if mongo.SessionFromContext(ctx) != nil {
 			return handle(ctx, e)
@@ -79,11 +80,11 @@ func owes(ctx context.Context, store *mongostore.Store, e mongostore.Entry) (boo
 
 // repeater runs handlers twice.
 type repeater struct {
-	tb     testing.TB
-	room   room
-	world  *world
-	except []string
-	told   int
+	tb      testing.TB
+	backend backend
+	world   *world
+	except  []string
+	told    int
 }
 
 // delivery is what is done twice.
@@ -126,7 +127,7 @@ func (r *repeater) run(ctx context.Context, d delivery) error {
 	if again, err := d.comesAgain(); err != nil || !again {
 		return err
 	}
-	before, err := look(ctx, r.room)
+	before, err := look(ctx, r.backend)
 	if err != nil {
 		return err
 	}
@@ -134,7 +135,7 @@ func (r *repeater) run(ctx context.Context, d delivery) error {
 		r.tell(d, "its handler failed: "+err.Error())
 		return nil
 	}
-	after, err := look(ctx, r.room)
+	after, err := look(ctx, r.backend)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/execstore/mongostore/internal/glance"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -19,8 +19,8 @@ func waiting(tb testing.TB, relays []Relay) (lines []string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(tb.Context()), 10*time.Second)
 	defer cancel()
 	for _, relay := range relays {
-		room := roomOf(relay)
-		owing, err := room.Owing(ctx)
+		backend := backendOf(relay)
+		owing, err := backend.Owing(ctx)
 		if err != nil {
 			return append(lines, "it cannot be read: "+err.Error())
 		}
@@ -29,20 +29,20 @@ func waiting(tb testing.TB, relays []Relay) (lines []string) {
 				lines = append(lines, fmt.Sprintf("and %d more", len(owing)-i))
 				break
 			}
-			lines = append(lines, strings.ReplaceAll(owingText(ctx, room, o), "\n", "\n  "))
+			lines = append(lines, strings.ReplaceAll(owingText(ctx, backend, o), "\n", "\n  "))
 		}
 	}
 	return lines
 }
 
-func owingText(ctx context.Context, r room, o glance.Owing) string {
+func owingText(ctx context.Context, r backend, o admin.Pending) string {
 	due := "due at " + timeText(o.Next)
 	switch store := r.(type) {
-	case executions:
+	case *admin.Executions:
 		if in, err := store.Inspect(ctx, o.ID); err == nil {
 			return executionText(in)
 		}
-	case deliveries:
+	case *admin.Deliveries:
 		for _, status := range []string{"pending", "processing"} {
 			page, err := store.List(ctx, outbox.ListOptions{Status: status, Limit: 1000})
 			if err != nil {

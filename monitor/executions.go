@@ -7,13 +7,13 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/glance"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 type executionsPage struct {
 	Filter      filter
-	Statuses    []glance.Tally // to choose from
-	Definitions []glance.Tally // to choose from
+	Statuses    []admin.NameCount // to choose from
+	Definitions []admin.NameCount // to choose from
 	Rows        []executionRow
 	Pager       pager
 }

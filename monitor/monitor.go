@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -28,7 +29,7 @@ type Options struct {
 // New gives the handler of the pages. It is safe for concurrent use, and asks the servers for nothing until
 // it is asked for a page. store may be nil where there is only Options.Outbox to show.
 func New(store *mongostore.Store, opts Options) http.Handler {
-	m := &monitor{opts: opts, executions: executionsOf(store), deliveries: deliveriesOf(opts.Outbox)}
+	m := &monitor{opts: opts, executions: admin.ForStore(store), deliveries: admin.ForOutbox(opts.Outbox)}
 	guard := http.NewCrossOriginProtection()
 	guard.SetDenyHandler(http.HandlerFunc(m.denyForeign))
 	return guard.Handler(m)
@@ -36,8 +37,8 @@ func New(store *mongostore.Store, opts Options) http.Handler {
 
 type monitor struct {
 	opts       Options
-	executions executions // nil: not to be shown
-	deliveries deliveries // nil: not to be shown
+	executions *admin.Executions // nil: not to be shown
+	deliveries *admin.Deliveries // nil: not to be shown
 
 	executionsReady, deliveriesReady atomic.Bool // Setup was called
 }

@@ -1,7 +1,7 @@
 package monitor
 
 import (
-	"github.com/execstore/mongostore/internal/glance"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -12,7 +12,7 @@ type handlers struct {
 }
 
 type handler struct {
-	glance.Active
+	admin.ActiveCounts
 	Name          string
 	Waiting, Dead int
 	Oldest        moment // since when something is due
@@ -31,7 +31,7 @@ func (m *monitor) readHandlers(r *request, after string, number int) (*handlers,
 	data := &handlers{}
 	for _, name := range names {
 		h := handler{Name: name, Dead: dead[name], MoreDead: all > most}
-		if h.Active, err = m.deliveries.Active(r.ctx, name, most+1); err != nil {
+		if h.ActiveCounts, err = m.deliveries.Active(r.ctx, name, most+1); err != nil {
 			return nil, err
 		}
 		h.Oldest = r.at(h.OldestDue)

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/glance"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // few is how many rows the overview shows of a table, and many how many a page does.
@@ -20,7 +20,7 @@ type overview struct {
 	Late     bool // relays should have taken the oldest by now
 	Stuck    []stuckRow
 	More     bool // more are stuck
-	Statuses []glance.Tally
+	Statuses []admin.NameCount
 
 	Handlers *handlers // of the outbox; nil: there is none, or it cannot be read
 	Problem  *problem  // with the outbox

@@ -8,7 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // problem is why there is not the page that was asked for, in words for whoever runs the program.
@@ -40,15 +40,15 @@ func meaning(err error) *problem {
 		return &problem{Code: http.StatusBadRequest, Title: "This cannot be asked", Text: "Something in the address is wrong, or comes from another listing."}
 	case errors.Is(err, mongostore.ErrLeaseLost):
 		return &problem{Code: http.StatusConflict, Title: "Not now", Text: "A handler has it, or it is done."}
-	case mongoerr.HasCode(err, mongoerr.Unauthorized):
+	case mongox.HasCode(err, mongox.CodeUnauthorized):
 		return &problem{Code: http.StatusInternalServerError, Title: "The database refuses this", Text: "The program is connected as a user who lacks a right."}
-	case mongoerr.IsLoginFailure(err):
+	case mongox.IsLoginFailure(err):
 		return &problem{Code: http.StatusInternalServerError, Title: "The database refuses the login", Text: "Look at the connection string of the program."}
-	case mongoerr.HasCode(err, mongoerr.Atlas):
+	case mongox.HasCode(err, mongox.CodeAtlasError):
 		return &problem{Code: http.StatusInternalServerError, Title: "The database refuses this", Text: "Atlas has rejected a command, for example because the cluster has reached a limit."}
-	case !mongoerr.NeverSent(err) && (errors.Is(err, context.DeadlineExceeded) || mongo.IsTimeout(err)):
+	case !mongox.NeverSent(err) && (errors.Is(err, context.DeadlineExceeded) || mongo.IsTimeout(err)):
 		return &problem{Code: http.StatusGatewayTimeout, Title: "The database is slow", Text: "It has not answered a command in time."}
-	case mongoerr.NeverSent(err), mongoerr.IsOpen(err):
+	case mongox.NeverSent(err), mongox.IsOutcomeUnknown(err):
 		return &problem{Code: http.StatusServiceUnavailable, Title: "The database is away", Text: "No server has answered, or it was interrupted. The page works again once one does."}
 	}
 	return &problem{Code: http.StatusInternalServerError, Title: "Something is wrong"}

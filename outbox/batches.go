@@ -7,14 +7,14 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/batch"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 const nameOverhead = 16 // bytes around a name in a list
 
 // batches cuts a list of ids, keys, lanes or handlers into parts that fit into one command each.
 func batches(names []string) [][]string {
-	return batch.Split(names, func(name string) int { return len(name) + nameOverhead })
+	return mongox.SplitBatches(names, func(name string) int { return len(name) + nameOverhead })
 }
 
 // findIn finds the documents whose field has one of the values, in as many commands as that needs.

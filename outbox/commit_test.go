@@ -14,7 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -362,7 +362,7 @@ func TestACommitThatFindsNoServerHasNotLanded(t *testing.T) {
 		eventually(t, func() bool { // the driver has noticed
 			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 			defer cancel()
-			return mongoerr.NeverSent(client.Ping(ctx, nil))
+			return mongox.NeverSent(client.Ping(ctx, nil))
 		}, "no server is known")
 		return nil
 	})

@@ -6,7 +6,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // The errors that only this package has. All others are those of the root package:
@@ -74,9 +74,9 @@ func wrapErr(op string, err error) error {
 		return invalid(mismatch.Name, mismatch.Reason)
 	case isVerdict(err), errors.As(err, new(*opError)):
 		return err
-	case mongoerr.HasCode(err, mongoerr.ObjectTooLarge, mongoerr.UpdateTooLarge):
+	case mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge):
 		return fmt.Errorf("outbox: %s: %w: %w", op, mongostore.ErrTooLarge, err)
-	case mongoerr.HasCode(err, codeIllegalOperation):
+	case mongox.HasCode(err, codeIllegalOperation):
 		return fmt.Errorf("%w (%s: %w)", ErrNoTransactions, op, err)
 	}
 	return &opError{op: op, cause: err}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/execstore/mongostore/internal/hello"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // SetPace says by which clock a Store does what it does once in a while, so that a test
@@ -15,7 +15,7 @@ func (s *Store) SetPace(now func() time.Time) { s.pace = now }
 var WasAborted = wasAborted
 
 // TakeForRouter lets a Store believe that its server is a mongos.
-func (s *Store) TakeForRouter() { s.server.Store(&hello.Server{Router: true, Sessions: true}) }
+func (s *Store) TakeForRouter() { s.server.Store(&mongox.ServerInfo{Router: true, Sessions: true}) }
 
 // StopPollingWhenIdle leaves only notifications to wake an idle Bus. Call it before Run.
 func (b *Bus) StopPollingWhenIdle() { b.minIdlePause = time.Hour }

@@ -14,7 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -116,7 +116,7 @@ func (s *Store) finish(ctx context.Context, fs []finish) error {
 		next := nextsOf(left)
 		matched, err := s.write(ctx, append(promotion(next), s.endings(left)...)...)
 		switch {
-		case try > 0 && mongoerr.NeverSent(err): // but one before it was
+		case try > 0 && mongox.NeverSent(err): // but one before it was
 			return unknownOutcome("finish deliveries", err, ctx.Err())
 		case err != nil && !isOpen(err):
 			return err

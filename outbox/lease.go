@@ -9,7 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -171,14 +171,14 @@ func (s *Store) putBack(ctx context.Context, what string, d *Delivery, set bson.
 func (s *Store) putBackAll(ctx context.Context, ds []*Delivery, set bson.D) (lost []*Delivery, err error) {
 	matched, err := s.writePending(ctx, ds, set)
 	refused := err != nil && !isOpen(err)
-	if err == nil && matched == int64(len(ds)) || refused && !mongoerr.IsCommandError(err) {
+	if err == nil && matched == int64(len(ds)) || refused && !mongox.IsCommandError(err) {
 		return nil, err
 	}
 	settling, cancel := withGrace(ctx, s.opTimeout, settleFor)
 	defer cancel()
 	ends, readErr := s.ends(settling, mapped(ds, idOf), err)
 	switch {
-	case readErr != nil && refused && mongoerr.IsCommandError(readErr):
+	case readErr != nil && refused && mongox.IsCommandError(readErr):
 		return nil, err // the server refuses the question too
 	case readErr != nil:
 		return nil, unknownOutcome("give back deliveries", cmp.Or(err, readErr), ctx.Err())

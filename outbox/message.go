@@ -13,8 +13,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/jsontext"
-	"github.com/execstore/mongostore/internal/names"
+	"github.com/execstore/mongostore/internal/codec"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // Message is an event to append, with the handlers that it is for. Its ID, Type, Key and
@@ -206,7 +206,7 @@ func validText(field, s string) error { return validLength(field, s, 1, maxName)
 func optionalText(field, s string) error { return validLength(field, s, 0, maxName) }
 
 func validLength(field, s string, least, most int) error {
-	switch reason := names.Text(s); {
+	switch reason := mongox.TextProblem(s); {
 	case len(s) < least:
 		return invalid(field, "is empty")
 	case len(s) > most:
@@ -227,7 +227,7 @@ func jsonText(v any) (string, error) {
 		return "", err
 	}
 	text := bytes.TrimSuffix(buf.Bytes(), []byte{'\n'})
-	if reason := jsontext.Problem(text, v); reason != "" {
+	if reason := codec.JSONTextProblem(text, v); reason != "" {
 		return "", errors.New(reason)
 	}
 	return string(text), nil

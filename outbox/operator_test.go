@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/glance"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -113,14 +113,10 @@ var operatorTests = tests{
 		b.append(t, msg("e", "k"))
 		require.NoError(t, b.store.Retry(t.Context(), b.claimOne(t), 0, errors.New("no")))
 		b.claimOne(t)
-		admin := glance.Deliveries(b.store).(interface {
-			Rows(context.Context, outbox.ListOptions) (*outbox.Page, error)
-			StuckRows(context.Context, outbox.StuckOptions) (*outbox.Page, error)
-			Head(ctx context.Context, handler, key string) (*outbox.Delivery, error)
-		})
-		rows, rowsErr := admin.Rows(t.Context(), outbox.ListOptions{})
-		stuck, stuckErr := admin.StuckRows(t.Context(), outbox.StuckOptions{})
-		head, headErr := admin.Head(t.Context(), "h", "k")
+		queries := admin.ForOutbox(b.store)
+		rows, rowsErr := queries.Rows(t.Context(), outbox.ListOptions{})
+		stuck, stuckErr := queries.StuckRows(t.Context(), outbox.StuckOptions{})
+		head, headErr := queries.Head(t.Context(), "h", "k")
 		require.NoError(t, errors.Join(rowsErr, stuckErr, headErr))
 		for _, d := range []*outbox.Delivery{&rows.Items[0], &stuck.Items[0], head} {
 			require.ErrorIs(t, b.store.Bury(t.Context(), d, nil), mongostore.ErrLeaseLost)

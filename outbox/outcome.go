@@ -14,7 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/topology"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -51,7 +51,7 @@ func (s *Store) ends(ctx context.Context, ids []string, writeErr error) (map[str
 // isOpen reports whether a write that ended with err may have landed, or may yet. A write that
 // was never sent has not landed, also where ctx ended while it waited for a connection.
 func isOpen(err error) bool {
-	return err != nil && !mongoerr.NeverSent(err) && (mongoerr.IsOpen(err) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled))
+	return err != nil && !mongox.NeverSent(err) && (mongox.IsOutcomeUnknown(err) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled))
 }
 
 func unknownOutcome(op string, cause, ended error) error {
@@ -115,7 +115,7 @@ func (st *state) commit(ctx context.Context) error {
 			return nil
 		case wasAborted(err):
 			return err
-		case try == 0 && mongoerr.NeverSent(err):
+		case try == 0 && mongox.NeverSent(err):
 			return wrapErr("commit", err)
 		case !isUnknownCommit(err):
 			return st.refused(ctx, err)
@@ -150,7 +150,7 @@ func (st *state) sendCommit(detached, sending context.Context) (cutShort bool, e
 func isUnknownCommit(err error) bool {
 	var labeled mongo.LabeledError
 	return errors.As(err, &labeled) && labeled.HasErrorLabel(labelUnknownCommit) ||
-		isOpen(err) || mongoerr.NeverSent(err) || mongoerr.HasCode(err, codeNoSuchTransaction)
+		isOpen(err) || mongox.NeverSent(err) || mongox.HasCode(err, codeNoSuchTransaction)
 }
 
 // wasAborted is whether the server said that nothing of the transaction landed. An error
@@ -168,7 +168,7 @@ func (st *state) refused(ctx context.Context, err error) error {
 	if st.store.onRouter() {
 		return st.leaveUnknown(ctx, err)
 	}
-	if said := st.revoke(ctx); said != nil && !mongoerr.HasCode(said, codeNoSuchTransaction) {
+	if said := st.revoke(ctx); said != nil && !mongox.HasCode(said, codeNoSuchTransaction) {
 		return st.leaveUnknown(ctx, err)
 	}
 	return wrapErr("commit", err)
@@ -211,8 +211,8 @@ func (st *state) hasEnded(ctx context.Context, err error) bool {
 	ctx, cancel := withGrace(ctx, st.store.opTimeout, abortPatience)
 	defer cancel()
 	said := st.sendAbort(ctx)
-	if said != nil && !mongoerr.HasCode(said, codeNotBegun) {
-		if st.strange = 0; mongoerr.HasCode(said, codeNoSuchTransaction) {
+	if said != nil && !mongox.HasCode(said, codeNotBegun) {
+		if st.strange = 0; mongox.HasCode(said, codeNoSuchTransaction) {
 			st.forget(ctx)
 		}
 		return true
@@ -242,7 +242,7 @@ func transientIn(err error) (transient, answered bool) {
 		if isTransient(err) {
 			transient = true
 			// a server that knows no such transaction may have got this command before the one that begins it
-			answered = answered && !mongoerr.IsOpen(err) && !mongoerr.NeverSent(err) && !mongoerr.HasCode(err, codeNoSuchTransaction)
+			answered = answered && !mongox.IsOutcomeUnknown(err) && !mongox.NeverSent(err) && !mongox.HasCode(err, codeNoSuchTransaction)
 		}
 	})
 	return transient, answered

@@ -9,7 +9,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runner"
 )
 
@@ -82,7 +82,7 @@ func (s *Store) probe(ctx context.Context, ids []string) (locked bool, err error
 		return cmp.Or(s.writeProbe(ctx, ids), errNotLocked)
 	})
 	switch {
-	case mongoerr.HasCode(err, codeWriteConflict):
+	case mongox.HasCode(err, codeWriteConflict):
 		return true, nil
 	case !errors.Is(err, errNotLocked) && !errors.Is(err, mongo.ErrNoDocuments):
 		return false, err

@@ -1,14 +1,13 @@
 package outbox_test
 
 import (
-	"context"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore/internal/glance"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -51,9 +50,7 @@ var scheduledPurgeTests = tests{
 		_, err := b.newBus(t, outbox.BusConfig{}).PurgeNow(t.Context(), "h")
 		require.NoError(t, err)
 		require.Equal(t, []string{"g:e"}, idsIn(t, b.deliveries))
-		admin := glance.Deliveries(b.store).(interface {
-			MissingIndexes(context.Context) []string
-		})
-		require.Empty(t, admin.MissingIndexes(t.Context()))
+		queries := admin.ForOutbox(b.store)
+		require.Empty(t, queries.MissingIndexes(t.Context()))
 	},
 }

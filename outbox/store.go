@@ -18,11 +18,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/bell"
-	"github.com/execstore/mongostore/internal/hello"
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/names"
-	"github.com/execstore/mongostore/internal/rawdocs"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/notify"
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -60,16 +58,16 @@ type Store struct {
 	durables   *mongo.Collection // the deliveries again, read as the majority of the members has them
 	keys       *mongo.Collection // one counter for each key
 
-	opTimeout       time.Duration                // the limit for one command where ctx has no deadline
-	commitGrace     time.Duration                // how long a commit in flight continues after its ctx has ended
-	takeoverTimeout time.Duration                // for the first attempt to claim expired leases
-	pace            func() time.Time             // the real time, for what is done once in a while
-	server          atomic.Pointer[hello.Server] // what the server is; nil until it is known to have transactions
+	opTimeout       time.Duration                     // the limit for one command where ctx has no deadline
+	commitGrace     time.Duration                     // how long a commit in flight continues after its ctx has ended
+	takeoverTimeout time.Duration                     // for the first attempt to claim expired leases
+	pace            func() time.Time                  // the real time, for what is done once in a while
+	server          atomic.Pointer[mongox.ServerInfo] // what the server is; nil until it is known to have transactions
 	front           front
 	contended       atomic.Bool // another process took deliveries that the last claim wanted
 	repairs         repairs
 	running         sync.Map // the *subscription whose handlers run in this process
-	bell            *bell.Bell
+	bell            *notify.Notifier
 }
 
 // New makes a Store on client without network work. Whatever the client's defaults are,
@@ -85,7 +83,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		return nil, err
 	}
 	limit := opTimeout
-	if ofClient := limits.OfClient(client); ofClient > 0 {
+	if ofClient := mongox.ClientTimeout(client); ofClient > 0 {
 		limit = min(limit, ofClient)
 	}
 	db := client.Database(cfg.Database, options.Database().
@@ -101,7 +99,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		deliveries: db.Collection(cfg.Prefix + "deliveries"),
 		durables:   db.Collection(cfg.Prefix+"deliveries", options.Collection().SetReadConcern(readconcern.Majority())),
 		keys:       db.Collection(cfg.Prefix + "keys"),
-		bell:       bell.New(db, cfg.Prefix, cfg.Logger),
+		bell:       notify.New(db, cfg.Prefix, cfg.Logger),
 	}, nil
 }
 
@@ -116,10 +114,10 @@ func (c Config) withDefaults() (Config, error) {
 		c.Clock = systemClock{}
 	}
 	c.Logger = texts.Logger(c.Logger)
-	if reason := names.Database(c.Database); reason != "" {
+	if reason := mongox.DatabaseNameProblem(c.Database); reason != "" {
 		return c, invalid("Config.Database", reason)
 	}
-	if reason := names.Prefix(c.Database, c.Prefix, "deliveries"); reason != "" {
+	if reason := mongox.PrefixProblem(c.Database, c.Prefix, "deliveries"); reason != "" {
 		return c, invalid("Config.Prefix", reason)
 	}
 	return c, nil
@@ -164,9 +162,9 @@ func limited(ctx context.Context, d time.Duration) (context.Context, context.Can
 func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D, opts ...options.Lister[options.FindOptions]) (docs []bson.Raw, err error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	cur, err := coll.Find(ctx, filter, append(opts, options.Find().SetBatchSize(rawdocs.OneBatch))...)
+	cur, err := coll.Find(ctx, filter, append(opts, options.Find().SetBatchSize(rawbson.OneBatch))...)
 	if err == nil {
-		docs, err = rawdocs.All(ctx, cur)
+		docs, err = rawbson.ReadAll(ctx, cur)
 	}
 	return docs, err
 }
@@ -180,9 +178,9 @@ func (s *Store) aggregate(ctx context.Context, pipelines ...bson.A) (docs []bson
 	}
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	cur, err := s.deliveries.Aggregate(ctx, whole, options.Aggregate().SetBatchSize(rawdocs.OneBatch))
+	cur, err := s.deliveries.Aggregate(ctx, whole, options.Aggregate().SetBatchSize(rawbson.OneBatch))
 	if err == nil {
-		docs, err = rawdocs.All(ctx, cur)
+		docs, err = rawbson.ReadAll(ctx, cur)
 	}
 	return docs, err
 }

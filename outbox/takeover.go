@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // A worker that dies inside its transaction leaves its delivery locked until the server ends
@@ -25,7 +25,7 @@ func (c *claim) takeOver(ctx context.Context, ids []string, now time.Time, token
 	short, cancel := context.WithTimeout(ctx, c.takeoverTimeout)
 	defer cancel()
 	err := c.take(short, ids, now, token, markStuck(ids, now)...)
-	if ctx.Err() != nil || !isOpen(err) && !mongoerr.NeverSent(err) {
+	if ctx.Err() != nil || !isOpen(err) && !mongox.NeverSent(err) {
 		return err
 	}
 	// Probing the surplus too lets a claim with a small limit get past many locks.

@@ -12,8 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 
-	"github.com/execstore/mongostore/internal/hello"
-	"github.com/execstore/mongostore/internal/sessions"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -282,7 +281,7 @@ func (s *Store) inTransaction(ctx context.Context) (bool, error) {
 }
 
 // outside gives ctx without its session, for what must not be part of a transaction.
-func outside(ctx context.Context) context.Context { return sessions.Outside(ctx) }
+func outside(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
 // alone gives ctx without its session, for calls that write, and refuses one with an open
 // transaction: they would commit outside of it, or wait for its locks.
@@ -295,7 +294,7 @@ func (s *Store) alone(ctx context.Context) (context.Context, error) {
 
 // refuseTransaction is alone for calls that do not store the time.
 func refuseTransaction(ctx context.Context) (context.Context, error) {
-	ctx, reason := sessions.Refuse(ctx)
+	ctx, reason := mongox.RejectTransaction(ctx)
 	if reason != "" {
 		return nil, invalid("ctx", reason)
 	}
@@ -311,9 +310,9 @@ func (s *Store) requireTransactions(ctx context.Context) error {
 	}
 	ctx, cancel := s.bounded(outside(ctx))
 	defer cancel()
-	server, err := hello.Ask(ctx, s.client)
+	server, err := mongox.Hello(ctx, s.client)
 	for try := 0; lostConnection(err) && wait.For(ctx, conflictBackoff(try)); try++ { // the driver does not ask again
-		server, err = hello.Ask(ctx, s.client)
+		server, err = mongox.Hello(ctx, s.client)
 	}
 	switch {
 	case err != nil:

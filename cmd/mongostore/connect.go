@@ -10,10 +10,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/glance"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/mongoerr"
-	"github.com/execstore/mongostore/internal/uris"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -30,10 +29,10 @@ func (a *app) connect() error {
 	}
 	client, err := mongo.Connect(a.clientOptions())
 	if err != nil {
-		return usage("-uri %s", uris.Refused(a.uri, err))
+		return usage("-uri %s", mongox.InvalidURIReason(a.uri, err))
 	}
 	a.client = client
-	a.db = cmp.Or(a.db, uris.Database(a.uri))
+	a.db = cmp.Or(a.db, mongox.URIDatabase(a.uri))
 	a.unnamed = a.db == ""
 	a.db = cmp.Or(a.db, "harel")
 	a.outboxPrefix = cmp.Or(a.outboxPrefix, "outbox_")
@@ -97,7 +96,7 @@ func (a *app) executions(ctx context.Context) (*executions, error) {
 	db := a.client.Database(a.db)
 	cfg := mongostore.Config{Database: a.db, Prefix: a.prefix, OpTimeout: readFor, OnDamaged: a.passedBy}
 	stored, err := readSettings(ctx, db.Collection(a.prefix+"counters"))
-	if err != nil && !mongoerr.HasCode(err, mongoerr.Unauthorized) {
+	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return nil, err // with the defaults it could write differently from the programs
 	}
 	stored.apply(&cfg)
@@ -112,7 +111,7 @@ func (a *app) deliveries() (*deliveries, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &deliveries{Store: store, finder: glance.Deliveries(store).(finder), app: a,
+	return &deliveries{Deliveries: admin.ForOutbox(store), app: a,
 		coll: a.client.Database(a.db).Collection(a.outboxPrefix + "deliveries")}, nil
 }
 
@@ -129,7 +128,7 @@ func (a *app) reach(ctx context.Context, name string, needed []indexes.Spec) err
 	}
 	state, err := indexes.Look(ctx, a.client.Database(a.db).Collection(name), needed)
 	switch {
-	case mongoerr.IsRefusal(err): // the user may not list indexes
+	case mongox.IsRejection(err): // the user may not list indexes
 	case err != nil:
 		return err
 	case !state.Exists:

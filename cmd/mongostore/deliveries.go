@@ -10,21 +10,15 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
 // deliveries is the store of package outbox as a keeper.
 type deliveries struct {
-	*outbox.Store
-	finder
+	*admin.Deliveries
 	app  *app
 	coll *mongo.Collection
-}
-
-// finder is what no exported method of that store does.
-type finder interface {
-	Delivery(ctx context.Context, id string) (*outbox.Delivery, error)
-	Named(ctx context.Context, id string) ([]outbox.Delivery, error)
 }
 
 func (d *deliveries) stats(ctx context.Context) (stats, error) {

@@ -8,7 +8,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // checks are what doctor looks at, one after the other. Each writes down what it finds; where it finds
@@ -92,7 +92,7 @@ func (x *examination) examine(ctx context.Context, name string, look func(contex
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case mongoerr.HasCode(err, mongoerr.Unauthorized):
+	case mongox.HasCode(err, mongox.CodeUnauthorized):
 		x.found(isMinor, "this cannot be looked at, because "+explain(err).what, "use a user with the role read on the database")
 	case err != nil:
 		f := explain(err)

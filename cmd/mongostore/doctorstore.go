@@ -10,10 +10,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/bell"
-	"github.com/execstore/mongostore/internal/hello"
 	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/notify"
 )
 
 // What doctor finds about the collections, and about what processes have left of their settings.
@@ -22,7 +21,7 @@ import (
 func lookAtDatabase(ctx context.Context, x *examination) error {
 	found, err := x.database.ListCollectionSpecifications(ctx, bson.D{})
 	if err != nil {
-		x.over = !mongoerr.IsRefusal(err) // later checks would take the collections for absent, and pass
+		x.over = !mongox.IsRejection(err) // later checks would take the collections for absent, and pass
 		return err
 	}
 	x.collections = map[string]*mongo.CollectionSpecification{}
@@ -69,7 +68,7 @@ func lookAtOutbox(ctx context.Context, x *examination) error {
 	if !x.hasOutbox() {
 		return nil
 	}
-	standalone, err := hello.Standalone(ctx, x.client)
+	standalone, err := mongox.IsStandalone(ctx, x.client)
 	if err != nil {
 		return err
 	}
@@ -103,10 +102,10 @@ func (x *examination) lookAtCollections(ctx context.Context, prefix, indexed str
 		index := strings.TrimPrefix(wrong.Name, prefix+indexed+".")
 		x.found(isWrong, "the index "+wrong.Error()+", so Store.Setup fails", fmt.Sprintf("db.getCollection(%q).dropIndex(%q), then call Store.Setup", prefix+indexed, index))
 	}
-	if spec := x.collections[prefix+bell.Collection]; spec == nil {
-		x.found(isMinor, "there is no collection "+x.db+"."+prefix+bell.Collection+", so processes cannot wake each other, and look every second", setUp)
+	if spec := x.collections[prefix+notify.Collection]; spec == nil {
+		x.found(isMinor, "there is no collection "+x.db+"."+prefix+notify.Collection+", so processes cannot wake each other, and look every second", setUp)
 	} else if capped, _ := spec.Options.Lookup("capped").BooleanOK(); !capped {
-		x.found(isMinor, x.db+"."+prefix+bell.Collection+" is not capped, so processes cannot wake each other, and look every second", "drop it, and call Store.Setup")
+		x.found(isMinor, x.db+"."+prefix+notify.Collection+" is not capped, so processes cannot wake each other, and look every second", "drop it, and call Store.Setup")
 	}
 	return nil
 }
@@ -127,7 +126,7 @@ func lookAtSettings(ctx context.Context, x *examination) (err error) {
 		x.found(isWrong, "processes that were set up within a day had different settings, by turns: "+what,
 			"give all processes the same Config, restart them, and call Store.Adopt once")
 	}
-	standalone, err := hello.Standalone(ctx, x.client)
+	standalone, err := mongox.IsStandalone(ctx, x.client)
 	if err == nil && !standalone && x.settings.mayLose() {
 		x.found(isMinor, "the write concern of the programs is weaker than majority, so a failover can lose commits that were acknowledged",
 			"leave Config.WriteConcern nil, in all processes at the same time")
@@ -143,10 +142,10 @@ func (s *settings) mayLose() bool {
 // process, and the collection the order in which they came.
 func lookAtProcessClocks(ctx context.Context, x *examination) error {
 	for _, prefix := range []string{x.prefix, x.outboxPrefix} {
-		if x.collections[prefix+bell.Collection] == nil {
+		if x.collections[prefix+notify.Collection] == nil {
 			continue
 		}
-		cursor, err := x.database.Collection(prefix+bell.Collection).Find(ctx, bson.D{}, options.Find().SetProjection(bson.D{{Key: "_id", Value: 1}}))
+		cursor, err := x.database.Collection(prefix+notify.Collection).Find(ctx, bson.D{}, options.Find().SetProjection(bson.D{{Key: "_id", Value: 1}}))
 		if err != nil {
 			return err
 		}

@@ -8,7 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/rawdocs"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // What doctor finds about the work: whether somebody does it.
@@ -116,7 +116,7 @@ func (x *examination) firstOf(ctx context.Context, found bson.D, by string, so b
 	if err != nil {
 		return "", err
 	}
-	docs, err := rawdocs.All(ctx, cursor)
+	docs, err := rawbson.ReadAll(ctx, cursor)
 	if len(docs) > 0 {
 		id, _ = docs[0].Lookup("_id").StringValueOK()
 	}

@@ -13,7 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/glance"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // executions is the store of the root package as a keeper.
@@ -259,15 +259,10 @@ func (x *executions) bury(ctx context.Context, e entry, cause error) error {
 	return x.Bury(ctx, e.owed, cause)
 }
 
-// purgeCounter counts by the rules of Purge, which no exported method of the store does.
-type purgeCounter interface {
-	CountPurgeable(ctx context.Context, opts mongostore.PurgeOptions) (int64, error)
-}
-
 func (x *executions) finished(ctx context.Context, p purging) (int64, error) {
 	opts := p.ofExecutions()
 	opts.Batch = 50_000 // saves round trips
-	return glance.Executions(x.Store).(purgeCounter).CountPurgeable(ctx, opts)
+	return admin.ForStore(x.Store).CountPurgeable(ctx, opts)
 }
 
 func (x *executions) purge(ctx context.Context, p purging) (int64, error) {

@@ -13,7 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/topology"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -79,11 +79,11 @@ func explain(err error) *failure {
 		return &failure{exitStopped, "stopped", ""}
 	case errors.As(err, &nowhere):
 		return noServer(nowhere.Desc)
-	case mongoerr.IsLoginFailure(err):
+	case mongox.IsLoginFailure(err):
 		return &failure{exitServer, "the server refuses the login (" + serverMessage(err) + ")", "check user, password and authSource in the connection string"}
-	case mongoerr.HasCode(err, mongoerr.Unauthorized):
+	case mongox.HasCode(err, mongox.CodeUnauthorized):
 		return &failure{exitServer, refusal(err), seeRights}
-	case mongoerr.HasCode(err, mongoerr.Atlas):
+	case mongox.HasCode(err, mongox.CodeAtlasError):
 		return &failure{exitServer, "Atlas refuses the command (" + serverMessage(err) + ")", "see Atlas in docs/servers.md"}
 	case errors.Is(err, outbox.ErrNoTransactions):
 		return &failure{exitServer, "the server is a standalone, and the outbox needs a replica set", "one member is enough"}

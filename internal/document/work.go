@@ -6,7 +6,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/batch"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -125,7 +125,7 @@ func (w *Work) dueTimers(timers bson.RawValue, now float64) {
 	slices.SortFunc(w.Timers, func(a, b Armed) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
 	w.Timers = w.Timers[:min(len(w.Timers), LeaseEntries)]
 	const mentions = 8 // of a path in the update that ends the lease, which must fit one command
-	if runs := batch.Split(w.Timers, func(t Armed) int { return mentions * len(t.Field) }); len(runs) > 1 {
+	if runs := mongox.SplitBatches(w.Timers, func(t Armed) int { return mentions * len(t.Field) }); len(runs) > 1 {
 		w.Timers, w.More = runs[0], true
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
 
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -57,7 +57,7 @@ func answers(n int, res *mongo.BulkWriteResult, err error) []Answer {
 	var failed mongo.BulkWriteException
 	switch {
 	case err == nil:
-	case mongoerr.IsOpen(err):
+	case mongox.IsOutcomeUnknown(err):
 		return slices.Repeat([]Answer{{Err: err}}, n)
 	case !errors.As(err, &failed):
 		return slices.Repeat([]Answer{{Refused: true}}, n)
@@ -68,7 +68,7 @@ func answers(n int, res *mongo.BulkWriteResult, err error) []Answer {
 		}
 	}
 	for _, e := range failed.WriteErrors {
-		got[e.Index] = Answer{Refused: e.Code != mongoerr.ImmutableField}
+		got[e.Index] = Answer{Refused: e.Code != mongox.CodeImmutableField}
 	}
 	return got
 }

@@ -14,8 +14,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/durable"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // most is how many updates one command has at most.
@@ -23,7 +22,7 @@ const most = 100
 
 // Config is what a Group works with. Places and the durations have defaults.
 type Config struct {
-	Coll       *durable.Collection
+	Coll       *mongox.DurableCollection
 	Bounded    func(context.Context) (context.Context, context.CancelFunc) // limits one command
 	Standalone func(context.Context) bool                                  // whether the server is one
 
@@ -139,7 +138,7 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 			return got.Matched, got.Err
 		case <-ctx.Done():
 			if g.leave(m) {
-				return false, errors.Join(mongoerr.ErrNotSent, ctx.Err())
+				return false, errors.Join(mongox.ErrNotSent, ctx.Err())
 			}
 			return false, &HeldUp{answer: m.answer, cause: ctx.Err()}
 		case <-slow.C:

@@ -16,7 +16,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -34,13 +34,6 @@ type Spec struct {
 	// empty: they made none.
 	Replaces string
 }
-
-// What the two stores need. Their packages set it when a program starts, for cmd/mongostore, which tells
-// what is missing or different.
-var (
-	Executions []Spec // of the executions
-	Deliveries []Spec // of the outbox's deliveries
-)
 
 // Mismatch says that what is there is not what is needed, and is left as it is.
 type Mismatch struct {
@@ -71,7 +64,7 @@ func Ascending(fields ...string) (keys bson.D) {
 func CreateCollection(ctx context.Context, coll *mongo.Collection) error {
 	db := coll.Database()
 	err := db.CreateCollection(ctx, coll.Name())
-	if err == nil || !mongoerr.HasCode(err, mongoerr.NamespaceExists) {
+	if err == nil || !mongox.HasCode(err, mongox.CodeNamespaceExists) {
 		return err
 	}
 	found, err := db.ListCollectionSpecifications(ctx, bson.D{{Key: "name", Value: coll.Name()}})
@@ -102,7 +95,7 @@ func Create(ctx context.Context, bounded func(context.Context) (context.Context,
 		return err
 	}
 	_, err = coll.Indexes().CreateMany(ctx, models)
-	if mongoerr.HasCode(err, mongoerr.IndexConflict, mongoerr.IndexKeyClash) { // another process was faster
+	if mongox.HasCode(err, mongox.CodeIndexOptionsConflict, mongox.CodeIndexKeySpecsConflict) { // another process was faster
 		return &Mismatch{Name: coll.Name(), Reason: "an index was made differently meanwhile: " + err.Error(), cause: err}
 	}
 	if err != nil {
@@ -138,7 +131,7 @@ func drop(ctx context.Context, bounded func(context.Context) (context.Context, c
 		limited, cancel := bounded(ctx)
 		err := coll.Indexes().DropOne(limited, name)
 		cancel()
-		if err != nil && !mongoerr.HasCode(err, mongoerr.IndexNotFound, mongoerr.IndexesInWork, mongoerr.Unauthorized) {
+		if err != nil && !mongox.HasCode(err, mongox.CodeIndexNotFound, mongox.CodeIndexBuildInProgress, mongox.CodeUnauthorized) {
 			return err
 		}
 	}
@@ -151,7 +144,7 @@ func drop(ctx context.Context, bounded func(context.Context) (context.Context, c
 func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []string {
 	state, err := Look(ctx, coll, specs)
 	switch {
-	case err != nil && !mongoerr.HasCode(err, mongoerr.Unauthorized):
+	case err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized):
 		return nil
 	case len(state.Wrong) > 0 || len(state.Missing) == 0:
 		return []string{}

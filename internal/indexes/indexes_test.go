@@ -12,7 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -163,8 +163,8 @@ func TestAnIndexMadeDifferentlyMeanwhile(t *testing.T) {
 		opts *options.IndexOptionsBuilder
 		code int
 	}{
-		"OtherOptions": {indexes.Ascending("a", "b"), options.Index().SetName("a_b").SetUnique(true), mongoerr.IndexKeyClash},
-		"OtherName":    {indexes.Ascending("a", "b"), options.Index().SetName("theirs"), mongoerr.IndexConflict},
+		"OtherOptions": {indexes.Ascending("a", "b"), options.Index().SetName("a_b").SetUnique(true), mongox.CodeIndexKeySpecsConflict},
+		"OtherName":    {indexes.Ascending("a", "b"), options.Index().SetName("theirs"), mongox.CodeIndexOptionsConflict},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -182,7 +182,7 @@ func TestAnIndexMadeDifferentlyMeanwhile(t *testing.T) {
 			mine := mongotest.Standalone(t).Client(t, options.Client().SetMonitor(monitor)).Database(coll.Database().Name()).Collection("c")
 			err := indexes.Create(t.Context(), context.WithCancel, mine, specs)
 			requireMismatch(t, err, "c", "made differently meanwhile")
-			require.True(t, mongoerr.HasCode(err, theirs.code), "the server's error stays inside")
+			require.True(t, mongox.HasCode(err, theirs.code), "the server's error stays inside")
 		})
 	}
 }
@@ -191,9 +191,9 @@ func TestErrorsOfTheServerStayAsTheyAre(t *testing.T) {
 	t.Parallel()
 	const invalidNamespace, notOnAView = 73, 166
 	db := collection(t).Database()
-	require.True(t, mongoerr.HasCode(indexes.CreateCollection(t.Context(), db.Collection("$c")), invalidNamespace))
+	require.True(t, mongox.HasCode(indexes.CreateCollection(t.Context(), db.Collection("$c")), invalidNamespace))
 
 	require.NoError(t, db.CreateView(t.Context(), "view", "c", mongo.Pipeline{}))
 	err := indexes.Create(t.Context(), context.WithCancel, db.Collection("view"), specs)
-	require.True(t, mongoerr.HasCode(err, notOnAView), "%v", err)
+	require.True(t, mongox.HasCode(err, notOnAView), "%v", err)
 }

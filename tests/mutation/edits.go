@@ -77,12 +77,12 @@ var ofRoot = []Edit{
 		New: "return filter, op(",
 	},
 	{
-		Rule: "counter that repeats", File: "internal/numbers/allocator.go",
+		Rule: "counter that repeats", File: "internal/sequence/allocator.go",
 		Old: "t.batch.first[kind] + t.offset[kind]",
 		New: "t.batch.first[kind]",
 	},
 	{
-		Rule: "reserve without a look", File: "internal/numbers/reserve.go",
+		Rule: "reserve without a look", File: "internal/sequence/reserve.go",
 		Old: "counters[kind] != r.held[kind].left",
 		New: "counters[kind].Last < 0",
 	},

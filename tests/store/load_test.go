@@ -8,7 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -44,7 +44,7 @@ var loadTests = tests{
 		store, err := mongostore.New(client, mongostore.Config{})
 		require.NoError(t, err)
 		err = store.Load(t.Context(), "o", newOrder("o"))
-		require.True(t, mongoerr.NeverSent(err), "%v", err)
+		require.True(t, mongox.NeverSent(err), "%v", err)
 		require.EqualValues(t, 1, failures.Load())
 	},
 }

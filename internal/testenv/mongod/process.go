@@ -29,7 +29,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/mongoerr"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // Config says what to start.
@@ -202,7 +202,7 @@ func (p *Process) checkOurs(ctx context.Context) error {
 	err := withClient(ctx, p.URI(), func(client *mongo.Client) error {
 		return client.Database("admin").RunCommand(ctx, bson.D{{Key: "getCmdLineOpts", Value: 1}}).Decode(&opts)
 	})
-	if mongoerr.HasCode(err, mongoerr.Unauthorized) {
+	if mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return nil // ours wants to know who asks; another one would hardly
 	}
 	if err != nil {

@@ -10,14 +10,14 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/uris"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // AddrOf returns host:port of the server at uri that takes the writes, for [New].
 func AddrOf(ctx context.Context, uri string) (string, error) {
 	opts := options.Client().ApplyURI(uri)
 	if err := opts.Validate(); err != nil {
-		return "", errors.New("the URI of the server " + uris.Refused(uri, err))
+		return "", errors.New("the URI of the server " + mongox.InvalidURIReason(uri, err))
 	}
 	if opts.TLSConfig != nil {
 		return "", errors.New("the proxy reads what goes over the connection, which TLS hides: take a server without TLS")

@@ -1,0 +1,67 @@
+// Package admin gives the monitor, the command and the test kit queries that the stores do not export,
+// such as capped counts and the statuses in use. Exporting them would freeze them as public API.
+package admin
+
+import (
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// The results of the queries, and the queries that both stores have.
+type (
+	Pending      = hook.Pending
+	ActiveCounts = hook.ActiveCounts
+	NameCount    = hook.NameCount
+	Queries      = hook.Queries[mongostore.Clock]
+)
+
+type (
+	executionQueries = hook.ExecutionQueries[mongostore.Clock, mongostore.Stats, mongostore.PurgeOptions]
+	deliveryQueries  = hook.DeliveryQueries[mongostore.Clock, outbox.Delivery, outbox.Page, outbox.ListOptions, outbox.StuckOptions]
+)
+
+var (
+	executions = hook.Lookup[mongostore.Store, mongostore.Relay, executionQueries]()
+	deliveries = hook.Lookup[outbox.Store, outbox.Bus, deliveryQueries]()
+)
+
+// Executions is an execution store with its admin queries.
+type Executions struct {
+	*mongostore.Store
+	executionQueries
+}
+
+// Deliveries is an outbox store with its admin queries.
+type Deliveries struct {
+	*outbox.Store
+	deliveryQueries
+}
+
+// ForStore adds the admin queries to store. It returns nil if store is nil.
+func ForStore(store *mongostore.Store) *Executions {
+	if store == nil {
+		return nil
+	}
+	return &Executions{store, executions.OfStore(store)}
+}
+
+// ForRelay returns the store of relay with its admin queries.
+func ForRelay(relay *mongostore.Relay) *Executions {
+	store, queries := executions.OfRunner(relay)
+	return &Executions{store, queries}
+}
+
+// ForOutbox adds the admin queries to store. It returns nil if store is nil.
+func ForOutbox(store *outbox.Store) *Deliveries {
+	if store == nil {
+		return nil
+	}
+	return &Deliveries{store, deliveries.OfStore(store)}
+}
+
+// ForBus returns the store of bus with its admin queries, including those that need the bus's handlers.
+func ForBus(bus *outbox.Bus) *Deliveries {
+	store, queries := deliveries.OfRunner(bus)
+	return &Deliveries{store, queries}
+}

@@ -1,0 +1,62 @@
+package hook
+
+import (
+	"context"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+)
+
+// Queries are the admin queries that both stores have. The implementations, in admin.go of each store,
+// document every method.
+type Queries[Clock any] interface {
+	Clock() Clock
+	Now() time.Time
+	Database() *mongo.Database
+	MissingIndexes(ctx context.Context) []string
+	Owing(ctx context.Context) ([]Pending, error)
+}
+
+// ExecutionQueries are the admin queries of a mongostore.Store.
+type ExecutionQueries[Clock, Stats, PurgeOptions any] interface {
+	Queries[Clock]
+	FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error)
+	Statuses(ctx context.Context, maxNames, maxCount int) ([]NameCount, error)
+	Definitions(ctx context.Context, maxNames int) ([]NameCount, error)
+	CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error)
+}
+
+// DeliveryQueries are the admin queries of an outbox.Store.
+type DeliveryQueries[Clock, Delivery, Page, ListOptions, StuckOptions any] interface {
+	Queries[Clock]
+	Handlers(ctx context.Context, after string, limit int) ([]string, error)
+	Active(ctx context.Context, handler string, limit int) (ActiveCounts, error)
+	Waiting(ctx context.Context, handler, key string, limit int) (int, error)
+	Dead(ctx context.Context, limit int) (byHandler map[string]int, total int, err error)
+	Lanes(ctx context.Context, after string, limit int) ([]Delivery, error)
+	Head(ctx context.Context, handler, key string) (*Delivery, error)
+	Rows(ctx context.Context, opts ListOptions) (*Page, error)
+	StuckRows(ctx context.Context, opts StuckOptions) (*Page, error)
+	Delivery(ctx context.Context, id string) (*Delivery, error)
+	Named(ctx context.Context, id string) ([]Delivery, error)
+	Drain(ctx context.Context) (int, error)
+}
+
+// Pending is an execution with pending entries, or a pending delivery.
+type Pending struct {
+	ID   string
+	Next time.Time // the earliest time at which it can be claimed
+}
+
+// ActiveCounts counts the deliveries of one handler that are at the head of their key's queue.
+type ActiveCounts struct {
+	Due, Claimed, Later int
+	LongRunning         int       // a subset of Claimed
+	OldestDue           time.Time // zero if none is due
+}
+
+// NameCount is the number of executions with a status or definition, capped at the query's limit.
+type NameCount struct {
+	Name  string
+	Count int
+}

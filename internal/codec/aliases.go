@@ -1,0 +1,141 @@
+package codec
+
+import (
+	"bytes"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
+
+// The driver takes every part of a tag for an option, the name too: json:"inline" would inline the
+// field. No tag avoids that, so the driver sees such a field under an alias, and the key is
+// translated as it is written and read.
+
+var optionNames = []string{"inline", "omitempty", "minsize", "truncate"}
+
+const aliasPrefix = "json:"
+
+// aliasOptionNames sets aliased, aliases and inlined from the fields as the driver is to see them.
+func (s *shape) aliasOptionNames(fields []reflect.StructField) {
+	for i, f := range fields {
+		tag := strings.Split(tagOf(f), ",")
+		_, isBSON := f.Tag.Lookup("bson")
+		inner := pointed(f.Type)
+		if !isBSON && slices.Contains(optionNames, tag[0]) {
+			s.aliases = append(s.aliases, tag[0])
+			s.inlined = s.inlined || tag[0] == "inline" && canInline(f.Type, maxDepth)
+			tag[0] = aliasPrefix + tag[0]
+			fields[i].Tag = reflect.StructTag("bson:" + strconv.Quote(strings.Join(tag, ",")))
+		}
+		// The driver reads the tags of an inlined struct itself, without calling this package.
+		if inner.Kind() != reflect.Struct || !slices.Contains(tag, "inline") {
+			continue
+		}
+		if part := shapeOf(inner); part.aliased != nil {
+			s.aliases, s.inlined = append(s.aliases, part.aliases...), s.inlined || part.inlined
+			if fields[i].Type = part.aliased; inner != f.Type {
+				fields[i].Type = reflect.PointerTo(part.aliased)
+			}
+		}
+	}
+	if len(s.aliases) > 0 {
+		s.aliased = reflect.StructOf(fields)
+	}
+}
+
+func pointed(t reflect.Type) reflect.Type {
+	if t.Kind() == reflect.Pointer {
+		return t.Elem()
+	}
+	return t
+}
+
+// canInline reports whether the driver can inline a t. It overflows the stack on a type that inlines itself.
+func canInline(t reflect.Type, levels int) bool {
+	st := pointed(t)
+	if st.Kind() != reflect.Struct || levels == 0 {
+		return t.Kind() == reflect.Map
+	}
+	for i := range st.NumField() {
+		if f := st.Field(i); slices.Contains(strings.Split(tagOf(f), ","), "inline") && !canInline(f.Type, levels-1) {
+			return false
+		}
+	}
+	return true
+}
+
+// decodeAliased also reads documents in which a plain driver has inlined the field named "inline".
+func (c structCodec) decodeAliased(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value, s shape) error {
+	if s.inlined && (vr.Type() == 0 || vr.Type() == bson.TypeEmbeddedDocument) {
+		raw, err := readValue(dc, vr)
+		if err != nil {
+			return err
+		}
+		vr = bson.NewDocumentReader(bytes.NewReader(raw.Value))
+		if _, err := bson.Raw(raw.Value).LookupErr("inline"); err != nil && c.decodesInlined(dc, raw.Value, v, s) {
+			return nil
+		}
+	}
+	return c.ValueDecoder.DecodeValue(dc, aliasReader{vr, s.aliases}, view(v, s.aliased))
+}
+
+// decodesInlined leaves v unchanged if it fails: the field may simply have been omitted.
+func (c structCodec) decodesInlined(dc bson.DecodeContext, doc []byte, v reflect.Value, s shape) bool {
+	trial := reflect.New(v.Type()).Elem()
+	trial.Set(v)
+	if c.ValueDecoder.DecodeValue(dc, bson.NewDocumentReader(bytes.NewReader(doc)), view(trial, s.seen(v.Type()))) != nil {
+		return false
+	}
+	v.Set(trial)
+	return true
+}
+
+// aliasWriter writes one document, with the names in place of their aliases.
+type aliasWriter struct {
+	bson.ValueWriter
+	names []string
+}
+
+func (w aliasWriter) WriteDocument() (bson.DocumentWriter, error) {
+	doc, err := w.ValueWriter.WriteDocument()
+	return aliasDocumentWriter{doc, w.names}, err
+}
+
+type aliasDocumentWriter struct {
+	bson.DocumentWriter
+	names []string
+}
+
+func (w aliasDocumentWriter) WriteDocumentElement(key string) (bson.ValueWriter, error) {
+	if name, ok := strings.CutPrefix(key, aliasPrefix); ok && slices.Contains(w.names, name) {
+		key = name
+	}
+	return w.DocumentWriter.WriteDocumentElement(key)
+}
+
+// aliasReader reads one document, with the aliases in place of the names.
+type aliasReader struct {
+	bson.ValueReader
+	names []string
+}
+
+func (r aliasReader) ReadDocument() (bson.DocumentReader, error) {
+	doc, err := r.ValueReader.ReadDocument()
+	return aliasDocumentReader{doc, r.names}, err
+}
+
+type aliasDocumentReader struct {
+	bson.DocumentReader
+	names []string
+}
+
+func (r aliasDocumentReader) ReadElement() (string, bson.ValueReader, error) {
+	key, value, err := r.DocumentReader.ReadElement()
+	if slices.Contains(r.names, key) {
+		key = aliasPrefix + key
+	}
+	return key, value, err
+}

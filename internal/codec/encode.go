@@ -1,0 +1,97 @@
+package codec
+
+import (
+	"bytes"
+	"fmt"
+	"reflect"
+	"sync"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/rawbson"
+)
+
+// encode encodes a user's value as a document, by bson tags, else json tags.
+func encode(v any) (bson.Raw, error) {
+	if IsNil(v) {
+		return rawbson.Empty, nil
+	}
+	if raw, ok := v.(bson.Raw); ok {
+		return bytes.Clone(raw), raw.Validate()
+	}
+	if !isDocument(v) {
+		return nil, fmt.Errorf("%T is no document; give a struct, a map or a bson.D", v)
+	}
+	w := bsonWriters.Get().(*bsonWriter)
+	w.trail.start(w.doc)
+	if err := w.enc.Encode(v); err != nil {
+		return nil, &placedError{w.trail.path(), err} // and the writer stays away: it may be in the middle of a document
+	}
+	defer w.free()
+	return bytes.Clone(w.buf.Bytes()), nil
+}
+
+// isDocument is whether v can be a document at all: text, numbers and lists cannot.
+func isDocument(v any) bool {
+	switch v.(type) {
+	case bson.D, bson.Marshaler, bson.ValueMarshaler:
+		return true
+	}
+	t := reflect.TypeOf(v)
+	for t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return t.Kind() == reflect.Struct || t.Kind() == reflect.Map || t == reflect.TypeFor[bson.D]() || t == reflect.TypeFor[bson.Raw]()
+}
+
+// bsonWriter is an encoder with its buffer, kept for the next document.
+type bsonWriter struct {
+	buf   bytes.Buffer
+	doc   bson.ValueWriter
+	trail trail
+	enc   *bson.Encoder
+}
+
+var bsonWriters = sync.Pool{New: func() any {
+	w := new(bsonWriter)
+	w.doc = bson.NewDocumentWriter(&w.buf)
+	w.enc = bson.NewEncoder(&w.trail)
+	w.enc.SetRegistry(Registry)
+	w.enc.UseJSONStructTags()
+	return w
+}}
+
+func (w *bsonWriter) free() {
+	if w.buf.Cap() > keptWriter {
+		return
+	}
+	w.buf.Reset()
+	bsonWriters.Put(w)
+}
+
+// DecodeDocument reads a document that encodeBSON wrote.
+func DecodeDocument(doc bson.Raw, v any) error {
+	if doc == nil {
+		doc = rawbson.Empty
+	}
+	dec := bson.NewDecoder(bson.NewDocumentReader(bytes.NewReader(doc)))
+	dec.SetRegistry(Registry)
+	dec.UseJSONStructTags()
+	dec.DefaultDocumentMap()
+	return dec.Decode(v)
+}
+
+// IsNil reports whether v is nil, or a map, pointer or slice that is.
+func IsNil(v any) bool {
+	if v == nil {
+		return true
+	}
+	switch rv := reflect.ValueOf(v); rv.Kind() {
+	case reflect.Map, reflect.Pointer, reflect.Slice:
+		return rv.IsNil()
+	}
+	return false
+}
+
+// keptWriter is the largest buffer that waits for the next document, in bytes.
+const keptWriter = 1 << 20

@@ -1,0 +1,153 @@
+package codec
+
+import (
+	"encoding/json"
+	"fmt"
+	"math"
+	"math/big"
+	"reflect"
+	"strconv"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
+
+// Registry stores values as the driver does, byte for byte, but for those that the
+// driver changes without a word: it leaves out the unexported fields of a struct, which are
+// all that a decimal, a big.Int or a netip.Addr has, and rounds a json.Number. They are
+// stored so that they come back, or refused by a lossError.
+var Registry = newRegistry()
+
+// lossError refuses a value that BSON would not give back.
+type lossError struct {
+	reason string
+	cause  error
+}
+
+func (e *lossError) Error() string { return e.reason }
+func (e *lossError) Unwrap() error { return e.cause }
+
+func newRegistry() *bson.Registry {
+	r := bson.NewRegistry()
+	structs, numbers := reflect.TypeFor[struct{}](), reflect.TypeFor[json.Number]()
+	r.RegisterKindEncoder(reflect.Struct, structCodec{codecOf(r, structs)})
+	r.RegisterKindDecoder(reflect.Struct, structCodec{codecOf(r, structs)})
+	number := numberCodec{codecOf(r, numbers)}
+	r.RegisterTypeEncoder(numbers, number)
+	r.RegisterTypeDecoder(numbers, number)
+	for _, kind := range []reflect.Kind{reflect.Func, reflect.Chan, reflect.Complex64, reflect.Complex128, reflect.Uintptr, reflect.UnsafePointer} {
+		r.RegisterKindEncoder(kind, bson.ValueEncoderFunc(refuseValue)) // the driver refuses before it is at the field
+	}
+	return r
+}
+
+func refuseValue(_ bson.EncodeContext, _ bson.ValueWriter, v reflect.Value) error {
+	return fmt.Errorf("a %s is no value that can be stored", v.Type())
+}
+
+// valueCodec is the driver's for a type or a kind.
+type valueCodec struct {
+	bson.ValueEncoder
+	bson.ValueDecoder
+}
+
+func codecOf(r *bson.Registry, t reflect.Type) (c valueCodec) {
+	c.ValueEncoder, _ = r.LookupEncoder(t) // the driver has them
+	c.ValueDecoder, _ = r.LookupDecoder(t)
+	return c
+}
+
+// structCodec is for structs that are no type of the driver's and have no BSON form.
+type structCodec struct{ valueCodec }
+
+// EncodeValue writes a struct by its fields, or by its own form if it shows none.
+func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
+	s := shapeOf(v.Type())
+	switch {
+	case s.whole():
+	case !s.shows && v.IsZero() && hasNoForm(addressable(v)): // the driver's empty document decodes as zero
+	case !s.shows:
+		form, ok, err := ownForm(addressable(v))
+		if err != nil {
+			return &lossError{reason: "cannot be encoded: " + err.Error(), cause: err}
+		}
+		if ok {
+			return encodeForm(ec, vw, form)
+		}
+		if anySet(v, s.hidden) {
+			return hides(v.Type())
+		}
+	case s.losesPart(v):
+		if form, ok, err := ownForm(addressable(v)); ok && err == nil {
+			if text, ok := form.(string); ok { // which no reader takes for its fields
+				return vw.WriteString(text)
+			}
+		}
+		return hides(v.Type())
+	case s.aliased != nil:
+		v, vw = view(addressable(v), s.aliased), aliasWriter{vw, s.aliases}
+	case s.flat != nil:
+		v = view(addressable(v), s.flat)
+	}
+	return c.ValueEncoder.EncodeValue(ec, vw, v)
+}
+
+func hides(t reflect.Type) error {
+	return &lossError{reason: fmt.Sprintf("is a %s, of which BSON would leave out unexported fields: give it a MarshalBSONValue, or pass it as text", t)}
+}
+
+// DecodeValue reads what EncodeValue wrote, and what the driver did.
+func (c structCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
+	s := shapeOf(v.Type())
+	switch {
+	case s.whole() || !v.CanSet():
+	case (!s.shows || vr.Type() == bson.TypeString) && readsItself(v):
+		return decodeForm(dc, vr, v)
+	case s.aliased != nil:
+		return c.decodeAliased(dc, vr, v, s)
+	case s.flat != nil:
+		v = view(v, s.flat)
+	}
+	return c.ValueDecoder.DecodeValue(dc, vr, v)
+}
+
+// numberCodec is for json.Number, of which the driver makes a double where it is no int64.
+// Where that would be another number, it is a Decimal128.
+type numberCodec struct{ valueCodec }
+
+// EncodeValue writes a number that comes back as the same.
+func (c numberCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
+	n := json.Number(v.String())
+	if _, err := n.Int64(); err == nil {
+		return c.ValueEncoder.EncodeValue(ec, vw, v)
+	}
+	f, notFloat := n.Float64()
+	if notFloat == nil && sameNumber(n.String(), strconv.FormatFloat(f, 'g', -1, 64)) {
+		return c.ValueEncoder.EncodeValue(ec, vw, v)
+	}
+	if d, err := bson.ParseDecimal128(n.String()); err == nil && sameNumber(n.String(), d.String()) {
+		return vw.WriteDecimal128(d)
+	}
+	if notFloat == nil && (math.IsNaN(f) || math.IsInf(f, 0) || sameNumber(n.String(), strconv.FormatFloat(f, 'x', -1, 64))) {
+		return vw.WriteDouble(f) // exactly a double, though not in its shortest spelling
+	}
+	return &lossError{reason: "is no number that BSON can hold as it is"}
+}
+
+// DecodeValue reads what EncodeValue wrote.
+func (c numberCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
+	if vr.Type() != bson.TypeDecimal128 {
+		return c.ValueDecoder.DecodeValue(dc, vr, v)
+	}
+	d, err := vr.ReadDecimal128()
+	if err == nil {
+		v.SetString(d.String())
+	}
+	return err
+}
+
+// sameNumber compares what is written. It is false for exponents far beyond BSON's.
+func sameNumber(a, b string) bool {
+	x, okX := new(big.Rat).SetString(a)
+	y, okY := new(big.Rat).SetString(b)
+	return okX && okY && x.Cmp(y) == 0
+}

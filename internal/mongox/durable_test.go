@@ -1,0 +1,97 @@
+package mongox_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+func TestOnStandalone(t *testing.T) {
+	t.Parallel()
+	yes, no := true, false
+	for name, c := range map[string]struct{ given, want *writeconcern.WriteConcern }{
+		"the default":         {&writeconcern.WriteConcern{W: "majority", Journal: &yes}, &writeconcern.WriteConcern{W: 1, Journal: &yes}},
+		"a majority":          {writeconcern.Majority(), &writeconcern.WriteConcern{W: 1, Journal: &yes}},
+		"one without journal": {&writeconcern.WriteConcern{W: "majority", Journal: &no}, &writeconcern.WriteConcern{W: 1, Journal: &no}},
+		"one server":          {writeconcern.W1(), writeconcern.W1()},
+	} {
+		require.Equal(t, c.want, mongox.StandaloneConcern(c.given), name)
+	}
+}
+
+// TestAWriteSuitsTheServer: what was known of it before is old, and wrong.
+func TestAWriteSuitsTheServer(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		server *mongotest.Server
+		before bool
+		w      any
+	}{
+		"standalone":  {mongotest.Standalone(t), false, int32(1)},
+		"replica set": {mongotest.ReplicaSet(t), true, "majority"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			require.Equal(t, c.w, concernOf(t, t.Context(), c.server, c.before, nil))
+		})
+	}
+}
+
+// TestAWriteWithoutAnAnswer waits for one if the server was a standalone: by then it may be a member of a set.
+func TestAWriteWithoutAnAnswer(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		before bool
+		lost   int
+		w      any
+	}{
+		"some are lost":             {true, 5, int32(1)},
+		"all are lost":              {true, 1000, nil},
+		"it was no standalone once": {false, 1000, "majority"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var asked atomic.Int32
+			ctx, expire := mongotest.ManualDeadline(t)
+			require.Equal(t, c.w, concernOf(t, ctx, mongotest.Standalone(t), c.before, func(m *mongotest.Message) mongotest.Action {
+				if m.Command != "hello" || m.Request.Lookup("lsid").Type == 0 || int(asked.Add(1)) > c.lost { // the driver's own have no session
+					return mongotest.Pass
+				}
+				if asked.Load() > 6 {
+					expire()
+				}
+				return mongotest.Cut
+			}))
+		})
+	}
+}
+
+// concernOf gives the w of a write to a server that was something before. It is nil if nothing was sent.
+func concernOf(t *testing.T, ctx context.Context, server *mongotest.Server, before bool, onRequest mongotest.Hook) (w any) {
+	_, name := server.Database(t)
+	proxy := mongotest.NewProxy(t, server.Addr(t))
+	proxy.ShowHousekeeping(true)
+	proxy.OnRequest(onRequest)
+	var sent mongotest.Commands
+	client := server.Client(t, mongotest.Through(proxy), options.Client().SetMonitor(sent.Monitor()))
+	concern := writeconcern.Majority()
+	coll := mongox.NewDurableDatabase(client.Database(name, options.Database().SetWriteConcern(concern)), concern).Collection("c")
+	coll.SetExpiredTopology(before)
+	err := coll.FindOneAndUpdate(ctx, bson.D{{Key: "_id", Value: 1}}, bson.D{{Key: "$set", Value: bson.D{{Key: "n", Value: 1}}}}).Err()
+	if len(sent.Commands()) == 0 {
+		require.ErrorIs(t, err, mongox.ErrNotSent)
+		return nil
+	}
+	require.ErrorIs(t, err, mongo.ErrNoDocuments)
+	require.NoError(t, sent.Commands()[0].Body.Lookup("writeConcern", "w").Unmarshal(&w))
+	return w
+}

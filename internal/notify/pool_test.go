@@ -1,0 +1,113 @@
+package notify_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/notify"
+	"github.com/execstore/mongostore/internal/testenv/imitate"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// startListening returns once a new store on db listens, or has logged that it polls.
+func startListening(t *testing.T, db *mongo.Database, prefix string) (b *notify.Notifier, leave func()) {
+	t.Helper()
+	var said log
+	b = notify.New(db, prefix, slog.New(slog.NewTextHandler(&said, nil)))
+	leave = b.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
+	require.Eventually(t, func() bool { return b.Hears() || said.lines() > 0 }, mongotest.Timeout, time.Millisecond)
+	return b, leave
+}
+
+func TestTheOnlyConnectionIsNeverHeld(t *testing.T) {
+	t.Parallel()
+	for _, interval := range []time.Duration{20 * time.Millisecond, 400 * time.Millisecond} {
+		t.Run(interval.String(), func(t *testing.T) {
+			t.Parallel()
+			s := newScene(t, mongotest.Standalone(t))
+			require.NoError(t, s.sender.Make(t.Context()))
+			sent := mongotest.Commands{Bells: true}
+			db := s.server.Client(t, options.Client().SetMaxPoolSize(1).SetMonitor(sent.Monitor())).Database(s.db.Name())
+			b, leave := startListening(t, db, "")
+			defer leave()
+			attempts := func() int {
+				return len(slices.DeleteFunc(sent.Names(), func(name string) bool { return name != "find" }))
+			}
+			require.Eventually(t, func() bool {
+				s.sender.Ring(1)
+				return attempts() > 3 || slices.Contains(sent.Names(), "getMore")
+			}, mongotest.Timeout, interval)
+			require.NoError(t, s.sender.Idle(t.Context()))
+			require.NotContains(t, sent.Names(), "getMore")
+			require.False(t, b.Hears())
+		})
+	}
+}
+
+func TestListenersLeaveAConnectionFree(t *testing.T) {
+	t.Parallel()
+	for size, want := range map[uint64]int{1: 0, 2: 1, 3: 2, 4: 3, 5: 4, 100: 4, 0: 4} {
+		t.Run(fmt.Sprint("MaxPoolSize ", size), func(t *testing.T) {
+			t.Parallel()
+			s := newScene(t, mongotest.Standalone(t))
+			db := s.server.Client(t, options.Client().SetMaxPoolSize(size)).Database(s.db.Name())
+			listening := 0
+			for i := range want + 1 {
+				b, leave := startListening(t, db, fmt.Sprint("store", i))
+				defer leave()
+				if b.Hears() {
+					listening++
+				}
+			}
+			require.Equal(t, want, listening)
+		})
+	}
+}
+
+func TestAStoreTakesOverTheConnectionOfOneThatLeft(t *testing.T) {
+	t.Parallel()
+	s := newScene(t, mongotest.Standalone(t))
+	db := s.server.Client(t, options.Client().SetMaxPoolSize(2)).Database(s.db.Name())
+	_, leaveFirst := startListening(t, db, "first")
+	second, leaveSecond := startListening(t, db, "second")
+	defer leaveSecond()
+	listened := second.Hears()
+	leaveFirst()
+	require.False(t, listened)
+	require.Eventually(t, second.Hears, mongotest.Timeout, time.Millisecond)
+}
+
+func TestADistantServer(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for a slow server")
+	s := newScene(t, mongotest.Standalone(t))
+	require.NoError(t, s.sender.Make(t.Context()))
+	distant := func(t *testing.T, logger *slog.Logger) *notify.Notifier {
+		client := mongotest.Connect(t, imitate.Distant(t, s.server.Addr(t)))
+		require.NoError(t, client.Ping(t.Context(), nil))
+		return notify.New(client.Database(s.db.Name()), "", logger)
+	}
+	var said log
+	l := &listener{distant(t, slog.New(slog.NewTextHandler(&said, nil))), make(chan float64, 100)}
+	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.heard <- due })
+	l.until(t, true)
+	t.Run("Sends", func(t *testing.T) {
+		sender := distant(t, discard)
+		sender.Ring(7)
+		require.NoError(t, sender.Idle(t.Context()))
+		require.NoError(t, s.db.Collection(notify.Collection).FindOne(t.Context(), bson.D{{Key: "due", Value: 7}}).Err())
+		l.await(t, 7)
+	})
+	leave()
+	require.Zero(t, said.lines(), "a slow connection is not a full pool")
+	require.Empty(t, s.cursors(t))
+}

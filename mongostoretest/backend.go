@@ -1,0 +1,22 @@
+package mongostoretest
+
+import (
+	"fmt"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// backend is the store behind a relay or a bus: an *admin.Executions or an *admin.Deliveries.
+type backend = admin.Queries
+
+func backendOf(relay Relay) backend {
+	switch relay := relay.(type) {
+	case *mongostore.Relay:
+		return admin.ForRelay(relay)
+	case *outbox.Bus:
+		return admin.ForBus(relay)
+	}
+	panic(fmt.Sprintf("mongostoretest: a %T is neither a *mongostore.Relay nor an *outbox.Bus", relay))
+}
