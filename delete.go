@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -147,3 +150,148 @@ func (s *Store) deleteTraceCounter(ctx context.Context, id string) error {
 
 // traceCounter is the name of the counter that harel makes for the timeline of an execution.
 func traceCounter(id string) string { return "trace:" + id }
+
+// PurgeOptions say what to purge.
+type PurgeOptions struct {
+	// FinishedBefore leaves what finished at that time or later. Zero is refused: it
+	// would mean everything.
+	FinishedBefore time.Time
+	// Batch is the most executions that one round trip reads or deletes; it is fewer where
+	// a command would be too large. 0 is 500; negative is refused.
+	Batch int
+	// KeepWhileParentRuns keeps a child, however long ago it finished, while its parent
+	// may still read its result: until the parent has finished and has no entries, timers,
+	// dead letters or lease left. Only the direct parent counts, and a deleted parent keeps
+	// nothing. A parent that harel finished counts as running until Adopt has seen it.
+	// It costs no additional round trip. The default is false.
+	KeepWhileParentRuns bool
+}
+
+const (
+	defaultPurge = 500
+	// deleteOverhead is an upper bound for the bytes of a delete statement beside its ID.
+	deleteOverhead = 2 << 10
+)
+
+// Purge deletes executions that finished before a time, with the trace counters that
+// harel may have made for them, and returns how many. What still owes something stays:
+// entries, timers, dead letters, or a lease that somebody holds. So does a child that its
+// parent still has an entry for, also a dead one: a relay would create it again. Other children
+// are deleted even if their parent is running, unless opts.KeepWhileParentRuns is set. Steps that
+// AppendTrace stored and no commit has followed go, and count, if the newest is from before
+// that time. It goes on past what stays in batches of four round trips, is safe while
+// workers run, and may be called again after an error.
+// Returns ErrInvalid if opts make no sense, Config.Clock gives a time outside the years 1
+// to 9999, or ctx has an open transaction.
+func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
+	return s.walkPurgeable(ctx, opts, func(ctx context.Context, docs []bson.Raw) (int64, error) {
+		return s.deletePurgeable(ctx, docs, document.Seconds(opts.FinishedBefore))
+	})
+}
+
+// CountPurgeable returns how many executions Purge would delete now.
+func (g adminQueries) CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error) {
+	return g.walkPurgeable(ctx, opts, func(_ context.Context, docs []bson.Raw) (int64, error) { return int64(len(docs)), nil })
+}
+
+func (o PurgeOptions) validate() error {
+	switch {
+	case o.FinishedBefore.IsZero():
+		return invalid("PurgeOptions.FinishedBefore", "is zero, which would be everything that is finished")
+	case !document.FitsTime(o.FinishedBefore):
+		return invalid("PurgeOptions.FinishedBefore", "is outside the years 1 to 9999")
+	case o.Batch < 0:
+		return invalid("PurgeOptions.Batch", "is negative")
+	}
+	return nil
+}
+
+// walkPurgeable passes the executions that opts select to visit, in batches that fit into one command, and
+// sums its results.
+func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func(context.Context, []bson.Raw) (int64, error)) (total int64, err error) {
+	if err := opts.validate(); err != nil {
+		return 0, err
+	}
+	if _, err := s.soundNow(); err != nil { // it tells which leases are held
+		return 0, err
+	}
+	if ctx, err = refuseTransaction(ctx); err != nil {
+		return 0, err
+	}
+	before, limit := document.Seconds(opts.FinishedBefore), min(cmp.Or(opts.Batch, defaultPurge), maxLimit)
+	for after := (bson.Raw)(nil); ; {
+		page, more, err := s.findPage(ctx, document.Finished(before, s.now(), after, limit))
+		if err != nil {
+			return total, wrapErr("purge", "", err)
+		}
+		for _, docs := range mongox.SplitBatches(page, func(doc bson.Raw) int { return len(doc) + deleteOverhead }) {
+			docs, err := s.selectPurgeable(ctx, docs, opts.KeepWhileParentRuns)
+			if len(docs) > 0 {
+				var n int64
+				n, err = visit(ctx, docs)
+				total += n
+			}
+			if err != nil {
+				return total, wrapErr("purge", "", err)
+			}
+		}
+		if !more {
+			return total, nil
+		}
+		after = page[len(page)-1]
+	}
+}
+
+// selectPurgeable returns the finished executions that have no pending work and that no parent needs. A
+// purgeable parent needs no child, so the order of deletion does not change the result.
+func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
+	docs := slices.DeleteFunc(slices.Clone(finished), document.HasPendingWork)
+	query, some := document.Parents(docs, s.now())
+	if !some {
+		return docs, nil
+	}
+	parents, err := s.find(ctx, query)
+	if err != nil {
+		return nil, err
+	}
+	spawning := map[string]map[string]bool{} // for each running parent, the children that it has entries for
+	for _, parent := range parents {
+		children := map[string]bool{}
+		for _, child := range document.Children(parent) {
+			children[child] = true
+		}
+		spawning[textField(parent, "_id")] = children
+	}
+	return slices.DeleteFunc(docs, func(doc bson.Raw) bool {
+		children, running := spawning[textField(doc, "parent_id")]
+		return running && (keepWhileParentRuns || children[textField(doc, "_id")])
+	}), nil
+}
+
+// deletePurgeable deletes each execution only if it is unchanged since it was read.
+func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, before float64) (deleted int64, err error) {
+	var writes []mongo.WriteModel
+	var traces []string
+	for _, doc := range docs {
+		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(document.Purgeable(doc, before, s.now())))
+		traces = append(traces, traceCounter(textField(doc, "_id")))
+	}
+	first, cancelFirst := s.bounded(ctx)
+	defer cancelFirst()
+	res, err := s.executions.BulkWrite(first, writes, options.BulkWrite().SetOrdered(false))
+	if res != nil {
+		deleted = res.DeletedCount
+	}
+	if err != nil || deleted < int64(len(writes)) {
+		return deleted, err // whose counter goes is not known: harel's own, and small
+	}
+	second, cancelSecond := s.bounded(ctx)
+	defer cancelSecond()
+	_, err = s.counters.DeleteMany(second, document.AnyID(traces))
+	return deleted, err
+}
+
+func textField(doc bson.Raw, field string) string {
+	text, _ := rawbson.Text(doc.Lookup(field))
+	return text
+}

@@ -7,8 +7,12 @@ import (
 	"iter"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
 	"github.com/execstore/mongostore/internal/cursor"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // ListOptions filter a listing; what is left zero does not filter.
@@ -206,4 +210,19 @@ func (s *Store) reportDamage(err error) {
 	if damage, ok := err.(*DamagedError); ok {
 		s.cfg.OnDamaged(damage)
 	}
+}
+
+// findPage reads the first results of a query with a limit: as many as fit into one reply of 16 MiB. That
+// bounds the memory and the time of a scan, however large the documents are. If more is true, the page is
+// not empty and the query may have further results.
+func (s *Store) findPage(ctx context.Context, q document.Query) (page []bson.Raw, more bool, err error) {
+	ctx, cancel := s.bounded(ctx)
+	defer cancel()
+	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetLimit(int64(q.Limit)).SetBatchSize(rawbson.OneBatch)
+	cursor, err := s.executions.Find(ctx, q.Filter, opts)
+	if err != nil {
+		return nil, false, err
+	}
+	page, truncated, err := rawbson.FirstBatch(ctx, cursor)
+	return page, truncated || len(page) == q.Limit, err
 }

@@ -42,7 +42,7 @@ var ofRoot = []Edit{
 		New: "",
 	},
 	{
-		Rule: "old version is final after a lost reply", File: "outcome.go",
+		Rule: "old version is final after a lost reply", File: "commit_outcome.go",
 		Old: "h.remember(a) // as it was mended",
 		New: `return false, errors.New("the version has not moved"), nil // as it was mended`,
 	},

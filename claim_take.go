@@ -5,7 +5,9 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -311,4 +313,147 @@ func (s *Store) setAside(ctx context.Context, l *Lease, misfits []document.Misfi
 		return false
 	}
 	return true
+}
+
+const (
+	skipLockedFor = 30 * time.Second
+	maxLocked     = 1000
+)
+
+// lockedExecutions are those whose claim has lately timed out, probably on the lock of a user's transaction.
+// Each such claim delays all others, so they are claimed only when nothing else is due.
+type lockedExecutions struct {
+	mu    sync.Mutex
+	until map[string]time.Time
+}
+
+// current returns as many as fit one command.
+func (l *lockedExecutions) current() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.until, func(_ string, at time.Time) bool { return time.Now().After(at) })
+	if len(l.until) == 0 {
+		return nil
+	}
+	return mongox.SplitBatches(slices.Collect(maps.Keys(l.until)), idSize)[0]
+}
+
+// update records the result of a claim.
+func (l *lockedExecutions) update(locked []string, claimed []*Lease) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.until == nil {
+		l.until = map[string]time.Time{}
+	}
+	for _, lease := range claimed {
+		delete(l.until, lease.ExecutionID)
+	}
+	for _, id := range locked[:min(len(locked), maxLocked-len(l.until))] {
+		l.until[id] = time.Now().Add(skipLockedFor)
+	}
+}
+
+// A user's open transaction blocks every write to its execution, and with it the other executions
+// in the same command. A relay's batched writes therefore time out early, and the executions are
+// then written one by one. What is early depends on how long the server takes for any write.
+
+// lockWait is how long such a write waits for a lock.
+const lockWait = time.Second
+
+// lockTimeout is the timeout of a write that a transaction may block.
+func (s *Store) lockTimeout() time.Duration {
+	return min(s.cfg.OpTimeout, lockWait+2*time.Duration(s.writeLatency.Load()))
+}
+
+// assumeSlow gives the next write about half of Config.OpTimeout, or all of it if the server is known to be slow.
+func (s *Store) assumeSlow(known bool) {
+	latency := s.cfg.OpTimeout / 5
+	if known {
+		latency = s.cfg.OpTimeout
+	}
+	s.writeLatency.Store(int64(latency))
+}
+
+// mayTryLonger is true once a minute. A server that is slow only for writes that change a document looks like
+// a lock, and waiting for a lock delays all other claims.
+func (s *Store) mayTryLonger() bool {
+	last, now := s.longerTry.Load(), time.Now()
+	return (last == nil || now.Sub(*last) > time.Minute) && s.longerTry.CompareAndSwap(last, &now)
+}
+
+// withLockTimeout runs such a write.
+func (s *Store) withLockTimeout(ctx context.Context, write func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, s.lockTimeout())
+	defer cancel()
+	return s.measure(ctx, write)
+}
+
+// awaitWrites waits until all earlier writes are as durable as Config.WriteConcern asks. No
+// transaction can block it, so it also shows how slow the server is.
+func (s *Store) awaitWrites(ctx context.Context) error {
+	return s.measure(ctx, func(ctx context.Context) error {
+		_, err := s.touch(ctx, document.ByID(""), "") // matches nothing
+		return err
+	})
+}
+
+func (s *Store) measure(ctx context.Context, write func(context.Context) error) error {
+	start := time.Now()
+	err := write(ctx)
+	if err == nil {
+		s.writeLatency.Store(int64(time.Since(start)))
+	}
+	return err
+}
+
+// lateLeases are the leases that the server may still grant, although their claim has timed out. Nobody
+// would hold such a lease: it would hide due work until it expires, and then count as a crash.
+type lateLeases struct {
+	mu      sync.Mutex
+	expires map[lateLease]time.Time
+}
+
+type lateLease struct{ execution, token string }
+
+// current gives those that are still expected.
+func (l *lateLeases) current() map[lateLease]time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.expires, func(_ lateLease, at time.Time) bool { return time.Now().After(at) })
+	return maps.Clone(l.expires)
+}
+
+// expectLate notes executions that a claim with an unknown outcome has not leased so far.
+func (s *Store) expectLate(token string, ids ...string) {
+	s.late.mu.Lock()
+	defer s.late.mu.Unlock()
+	if s.late.expires == nil {
+		s.late.expires = map[lateLease]time.Time{}
+	}
+	for _, id := range ids {
+		s.late.expires[lateLease{id, token}] = time.Now().Add(2 * s.cfg.OpTimeout)
+	}
+}
+
+// releaseLate releases the leases that were granted late, and reports whether there were any.
+func (s *Store) releaseLate(ctx context.Context) (found bool, err error) {
+	expected := s.late.current()
+	var ids []string
+	for l := range expected {
+		ids = append(ids, l.execution)
+	}
+	slices.Sort(ids)
+	docs, err := s.owedBy(ctx, slices.Compact(ids)...) // no command for no IDs
+	var leases []*Lease
+	for id, doc := range docs {
+		token := document.LeaseOf(doc).Token
+		if _, late := expected[lateLease{id, token}]; late {
+			leases = append(leases, &Lease{ExecutionID: id, Token: token})
+		}
+	}
+	if len(leases) > 0 {
+		now := s.now() // the leases were never read, so they may be split
+		_, err = s.handOver(ctx, leases, slices.Repeat([]handover{released(s.rules.Passing(), now, nil)}, len(leases)), now)
+	}
+	return len(leases) > 0, err
 }

@@ -277,3 +277,119 @@ func (r *Relay) write(t *turn, write func(context.Context) error) (ok bool) {
 	}
 	return err == nil
 }
+
+// The ways in which a relay's turn on an execution ends its lease.
+
+// complete hands the lease over when all that it carries is delivered or buried.
+func (r *Relay) complete(t *turn, handled []document.Key) {
+	l := t.lease
+	whole := len(handled) == l.size()
+	r.finish(t, handover{acked: handled, lease: document.NoLease, whole: whole && canBeWhole(l)}, func() {
+		if l.more {
+			r.runner.Wake(l.ExecutionID)
+		}
+	})
+}
+
+// yield ends a turn that has run out of time after some entries.
+func (r *Relay) yield(t *turn, handled []document.Key, entries int) {
+	rest := keysOf(t.lease.entries()[entries:])
+	h := handover{acked: handled, lease: document.Yielded(r.store.now(), entries, rest), compact: document.NoLease}
+	r.finish(t, h, func() { r.runner.Wake(t.lease.ExecutionID) })
+}
+
+// retry keeps back the entry and all that its execution owes after it.
+func (r *Relay) retry(t *turn, f failure, handled []document.Key) {
+	after := r.patience.Pause(r.log, f.attempt, f.err)
+	backOff := retried
+	if r.timersPass() && f.Kind != document.Timers && !t.lease.compact { // a compact lease cannot be split, so the event would be retried at once
+		backOff = retriedPassable
+	}
+	r.finish(t, backOff(r.store.rulesFor(t.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
+		r.log.Info("mongostore: a delivery failed", "entry", f.entry.EntryID(), "attempt", f.attempt, "again_in", after, "error", f.err)
+		r.observe("retried", f.delivery, f.took, f.err)
+		r.wakeAt("", r.store.now()+after.Seconds())
+	})
+}
+
+// breakOff ends the work on a lease that cannot be trusted any more, or that has to stop. What was
+// handled is acked and the rest is as if never claimed, if the token still holds: a lease that was
+// only distrusted need not run out.
+func (r *Relay) breakOff(t *turn, handled []document.Key) {
+	if t.job.Lost() {
+		r.gaveUp(t.lease, ErrLeaseLost)
+	}
+	r.finisher.finish(t.job.Cleanup(), t.lease, released(r.store.rulesFor(t.lease), r.store.now(), handled), func(error) { t.job.DoneButDue() })
+}
+
+// finish hands the lease over in the background, and then calls handedOver if it went well.
+func (r *Relay) finish(t *turn, h handover, handedOver func()) {
+	r.finisher.finish(t.job.Cleanup(), t.lease, h, func(err error) {
+		defer t.job.Done()
+		if err != nil {
+			r.gaveUp(t.lease, err)
+			return
+		}
+		handedOver()
+		if definition := t.latestDefinition(); !r.serves(definition) {
+			r.store.wakeRelays(t.lease.ExecutionID, &definition, r.store.now())
+		}
+		if t.lease.split || h.splits && !t.lease.untimed { // only the document knows which entry is due next, and when
+			r.runner.WakeAt(time.Now())
+		}
+	})
+}
+
+// What a relay reports to the log and to RelayConfig.Observe.
+
+// gaveUp is the end of a lease that could not be handed over: it runs out by itself.
+func (r *Relay) gaveUp(l *Lease, err error) {
+	r.store.cfg.Logger.Warn("mongostore: a lease is given up", "execution", l.ExecutionID, "error", err)
+	r.emit(RelayEvent{What: "lease_lost", Key: l.ExecutionID, Attempt: l.Attempt, Err: err})
+}
+
+func (r *Relay) claimed(l *Lease) {
+	if l.crashed {
+		r.log.Info("mongostore: the work of a process that died or hangs is taken over", "execution", l.ExecutionID, "attempt", l.Attempt, "since", l.stuckSince)
+	}
+	if r.cfg.Observe == nil {
+		return
+	}
+	for _, e := range l.entries() {
+		key, _ := keyOf(e)
+		r.observe("claimed", delivery{key, e}, 0, nil)
+	}
+}
+
+func (r *Relay) observe(what string, d delivery, took time.Duration, err error) {
+	r.emit(RelayEvent{What: what, ID: d.entry.EntryID(), Handler: d.Kind.Name(), Key: d.execution, Attempt: d.attempt, Duration: took, Err: err})
+}
+
+// emit tells Observe, which is the user's code.
+func (r *Relay) emit(event RelayEvent) {
+	if r.cfg.Observe != nil {
+		runner.Guarded(r.log, "RelayConfig.Observe", func() { r.cfg.Observe(event) })
+	}
+}
+
+// markLongRunning records that the attempt running under l began at since, for Stuck, Inspect and Stats.
+// It acks handled, the entries delivered earlier under l, so that the running entry becomes the first.
+// It is idempotent, and reads only l.ExecutionID and l.Token, so it may run concurrently with the handler.
+//
+// The marker lasts as long as the lease. When the attempt returns, the caller must therefore end the
+// lease rather than start another entry under it.
+//
+// Returns ErrLeaseLost, and nothing is changed, if the token does not hold the lease.
+func (s *Store) markLongRunning(ctx context.Context, l *Lease, handled []document.Key, since time.Time) error {
+	ctx, cancel := s.bounded(outside(ctx))
+	defer cancel()
+	held, began := document.HeldBy(l.ExecutionID, l.Token), document.Seconds(since)
+	res, err := s.executions.UpdateOne(ctx, held, document.MarkLongRunning(handled, began, false))
+	if isFull(err) {
+		res, err = s.executions.UpdateOne(ctx, held, document.MarkLongRunning(handled, began, true))
+	}
+	if err == nil && res.MatchedCount == 0 {
+		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
+	}
+	return wrapErr("record a long-running attempt of", l.ExecutionID, err)
+}
