@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -49,11 +50,11 @@ func (t *target) by(topology string) {
 
 // openServer starts the server of a topology from the sources of the tests.
 func openServer(ctx context.Context, topology string) (*mongotest.Server, error) {
-	kind := mongotest.StandaloneServer
+	kind := mongod.StandaloneServer
 	if topology == replicaset {
-		kind = mongotest.ReplicaSetOfOne
+		kind = mongod.ReplicaSetOfOne
 	}
-	return mongotest.Open(ctx, kind, mongotest.OpenOptions{CacheGB: cacheGB})
+	return mongotest.Open(ctx, kind, mongod.OpenOptions{CacheGB: cacheGB})
 }
 
 func newTarget(topology, uri string, opts ...*options.ClientOptions) (*target, error) {

@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.uber.org/goleak"
 
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
@@ -62,7 +63,7 @@ func TestDatabaseSaysWhatToInstallWhereThereIsNoServer(t *testing.T) {
 	docker := filepath.Join(t.TempDir(), "docker")
 	require.NoError(t, os.WriteFile(docker, []byte("#!/bin/sh\necho 'the engine sleeps' >&2\nexit 1\n"), 0o755))
 	for path, reason := range map[string]string{"": "no docker on PATH", filepath.Dir(docker): "docker version: the engine sleeps"} {
-		out, err := runAgain(t, "PATH="+path, "HOME="+t.TempDir(), "XDG_CACHE_HOME=", mongotest.EnvServer+"=")
+		out, err := runAgain(t, "PATH="+path, "HOME="+t.TempDir(), "XDG_CACHE_HOME=", mongod.EnvServer+"=")
 		require.Error(t, err)
 		require.Contains(t, out, "--- FAIL")
 		require.Regexp(t, "mongostoretest: no MongoDB server: install .*mongod.* or set "+mongostoretest.EnvURI+" .*"+reason, out)

@@ -14,8 +14,8 @@ import (
 )
 
 type (
-	polygon  interface{ Area() int }
-	square struct{ Side int }
+	polygon interface{ Area() int }
+	square  struct{ Side int }
 
 	writesJSON struct{ Cents int } // as text, which no struct reads
 	secret     string              // writes stars, which a string reads

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -133,7 +134,7 @@ func goCommand(t *testing.T, dir string, server *mongotest.Server, args ...strin
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", args...)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod", mongotest.EnvURI+"="+server.URI())
+	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod", mongod.EnvURI+"="+server.URI())
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "go %q: %s", args, out)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -74,7 +75,7 @@ func failedTest(t *testing.T, module string, server *mongotest.Server) string {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", "test", ".")
 	cmd.Dir = module
-	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod", mongotest.EnvURI+"="+server.URI())
+	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod", mongod.EnvURI+"="+server.URI())
 	out, err := cmd.CombinedOutput()
 	require.Error(t, err, "%s", out)
 	return string(out)

@@ -275,25 +275,30 @@ func cursorsOf(ctx context.Context, admin *mongo.Database) (lines string) {
 	return lines
 }
 
-// TestEveryPackageLooksForLeaks finds packages with tests whose TestMain looks for no
-// goroutines that are left.
+// TestEveryPackageLooksForLeaks requires a goroutine leak check in each tested package that starts
+// goroutines or connects to a server.
 func TestEveryPackageLooksForLeaks(t *testing.T) {
 	t.Parallel()
-	looks := regexp.MustCompile(`mongotest\.Main\w*\(m\b|goleak\.VerifyTestMain\(m\b|\bMain\(m\)`)
-	found := map[string]bool{}
+	startsGoroutine := regexp.MustCompile(`(?m)^\s*go [\w.]+[(\[]|\.Go\(|AfterFunc\(|mongo\.Connect\(|/testenv/mongotest"`)
+	checksLeaks := regexp.MustCompile(`mongotest\.Main\w*\(m\b|goleak\.VerifyTestMain\(m\b|\bMain\(m\)`)
+	concurrent, checked := map[string]bool{}, map[string]bool{}
 	err := filepath.WalkDir(filepath.Join("..", ".."), func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !strings.HasSuffix(path, "_test.go") || strings.Contains(path, string(filepath.Separator)+"_") || strings.Contains(path, "testdata") {
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.Contains(path, string(filepath.Separator)+"_") || strings.Contains(path, "testdata") {
 			return err
 		}
 		text, err := os.ReadFile(path)
-		found[filepath.Dir(path)] = found[filepath.Dir(path)] || looks.Match(text)
+		dir := filepath.Dir(path)
+		concurrent[dir] = concurrent[dir] || startsGoroutine.Match(text)
+		if strings.HasSuffix(path, "_test.go") {
+			checked[dir] = checked[dir] || checksLeaks.Match(text)
+		}
 		return err
 	})
 	require.NoError(t, err)
-	require.Greater(t, len(found), 10)
-	for dir, does := range found {
-		if !does {
-			t.Errorf("%s has tests and no TestMain with mongotest.Main or goleak.VerifyTestMain", dir)
+	require.Greater(t, len(checked), 10)
+	for dir, ok := range checked {
+		if concurrent[dir] && !ok {
+			t.Errorf("%s starts goroutines and has no TestMain with mongotest.Main or goleak.VerifyTestMain", dir)
 		}
 	}
 }

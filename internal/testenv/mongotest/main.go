@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"go.uber.org/goleak"
+
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
 // reaperConnection is a goroutine of testcontainers-go that may last as long as the process.
@@ -34,9 +36,9 @@ func Main(m *testing.M) {
 // MainWithReplicaSet is [Main] for a package whose tests call mongostoretest.Database: it makes
 // that function use the shared replica set.
 func MainWithReplicaSet(m *testing.M) {
-	server, err := Shared(ReplicaSetOfOne)
+	server, err := Shared(mongod.ReplicaSetOfOne)
 	if err == nil {
-		err = os.Setenv(EnvRSURI, server.URI())
+		err = os.Setenv(mongod.EnvRSURI, server.URI())
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "mongostore:", err)

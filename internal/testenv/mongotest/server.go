@@ -26,7 +26,7 @@ type Server struct {
 }
 
 // shared holds the servers of this process, each started at its first use.
-var shared = map[Topology]*slot{StandaloneServer: {}, ReplicaSetOfOne: {}}
+var shared = map[mongod.Topology]*slot{mongod.StandaloneServer: {}, mongod.ReplicaSetOfOne: {}}
 
 type slot struct {
 	mu     sync.Mutex
@@ -38,17 +38,17 @@ type slot struct {
 // share. It fails the test if none is to be had.
 func Standalone(tb testing.TB) *Server {
 	tb.Helper()
-	return sharedServer(tb, StandaloneServer)
+	return sharedServer(tb, mongod.StandaloneServer)
 }
 
 // ReplicaSet returns the replica set of one that all tests of this process
 // share. It fails the test if none is to be had.
 func ReplicaSet(tb testing.TB) *Server {
 	tb.Helper()
-	return sharedServer(tb, ReplicaSetOfOne)
+	return sharedServer(tb, mongod.ReplicaSetOfOne)
 }
 
-func sharedServer(tb testing.TB, topology Topology) *Server {
+func sharedServer(tb testing.TB, topology mongod.Topology) *Server {
 	tb.Helper()
 	server, err := Shared(topology)
 	if err != nil {
@@ -59,13 +59,13 @@ func sharedServer(tb testing.TB, topology Topology) *Server {
 
 // Shared returns what [Standalone] and [ReplicaSet] do, for a runnable example,
 // which has no test to fail.
-func Shared(topology Topology) (*Server, error) {
+func Shared(topology mongod.Topology) (*Server, error) {
 	s := shared[topology]
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.server == nil && s.err == nil {
 		// no test's context: the server outlives them
-		s.server, s.err = Open(context.Background(), topology, OpenOptions{CacheGB: 1, Memory: true})
+		s.server, s.err = Open(context.Background(), topology, mongod.OpenOptions{CacheGB: 1, Memory: true})
 	}
 	return s.server, s.err
 }

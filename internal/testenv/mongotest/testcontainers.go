@@ -19,7 +19,7 @@ import (
 func init() { log.SetDefault(log.NewNoopLogger()) } // package mongod prints one line for each server
 
 // openTestcontainer starts a server with testcontainers-go, if a Docker engine answers.
-func openTestcontainer(ctx context.Context, topology Topology, opts OpenOptions) (*mongod.Server, error) {
+func openTestcontainer(ctx context.Context, topology mongod.Topology, opts mongod.OpenOptions) (*mongod.Server, error) {
 	host, err := dockerHost(ctx)
 	if err != nil {
 		return nil, &mongod.UnavailableError{Reason: "no Docker engine answers"}

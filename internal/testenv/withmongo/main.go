@@ -20,6 +20,7 @@ import (
 	"os/signal"
 	"sync"
 
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -27,7 +28,7 @@ func main() { os.Exit(run()) }
 
 // server is one that is started for the command.
 type server struct {
-	topology mongotest.Topology
+	topology mongod.Topology
 	env      string // the variable that tells its URI
 	*mongotest.Server
 	err error
@@ -40,8 +41,8 @@ func run() int {
 	flag.Usage = usage
 	flag.Parse()
 	servers := map[string][]*server{
-		"standalone": {{topology: mongotest.StandaloneServer, env: mongotest.EnvURI}},
-		"replicaset": {{topology: mongotest.ReplicaSetOfOne, env: mongotest.EnvRSURI}},
+		"standalone": {{topology: mongod.StandaloneServer, env: mongod.EnvURI}},
+		"replicaset": {{topology: mongod.ReplicaSetOfOne, env: mongod.EnvRSURI}},
 	}
 	servers[""] = append(servers["standalone"], servers["replicaset"]...)
 	wanted := servers[*only]
@@ -52,7 +53,7 @@ func run() int {
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, stopSignals...)
 	defer stop(wanted)
-	if code := start(wanted, mongotest.OpenOptions{CacheGB: *cacheGB, Memory: *memory}, signals); code != 0 {
+	if code := start(wanted, mongod.OpenOptions{CacheGB: *cacheGB, Memory: *memory}, signals); code != 0 {
 		return code
 	}
 	return command(flag.Args(), environment(wanted), signals)
@@ -65,7 +66,7 @@ func usage() {
 
 // start starts the servers in turn, so that a failed download is not repeated. It returns the
 // exit code if that fails or a signal comes meanwhile.
-func start(servers []*server, opts mongotest.OpenOptions, signals <-chan os.Signal) int {
+func start(servers []*server, opts mongod.OpenOptions, signals <-chan os.Signal) int {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	started := make(chan struct{})
@@ -109,9 +110,9 @@ func environment(servers []*server) []string {
 	for _, s := range servers {
 		env = append(env, s.env+"="+s.URI())
 	}
-	if allowed := os.Getenv(mongotest.EnvServer); allowed != "" {
+	if allowed := os.Getenv(mongod.EnvServer); allowed != "" {
 		// what was allowed for these servers goes on holding for the command's own
-		env = append(env, mongotest.EnvServer+"="+mongotest.AllowURI(allowed))
+		env = append(env, mongod.EnvServer+"="+mongod.AllowURI(allowed))
 	}
 	return env
 }

@@ -18,6 +18,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/connstring"
 	"go.uber.org/goleak"
 
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -37,7 +38,7 @@ func wrapper(t *testing.T, args ...string) (cmd *exec.Cmd, tmp string) {
 	t.Helper()
 	tmp = t.TempDir()
 	cmd = exec.Command(os.Args[0], args...)
-	cmd.Env = append(os.Environ(), wrapperEnv+"=1", "TMPDIR="+tmp, mongotest.EnvURI+"=", mongotest.EnvRSURI+"=")
+	cmd.Env = append(os.Environ(), wrapperEnv+"=1", "TMPDIR="+tmp, mongod.EnvURI+"=", mongod.EnvRSURI+"=")
 	return cmd, tmp
 }
 
@@ -117,9 +118,9 @@ func TestSaysWhatIsWrong(t *testing.T) {
 		"NoCommand":      {nil, nil, 2, "usage: withmongo"},
 		"UnknownServer":  {[]string{"-only", "five", "true"}, nil, 2, "usage: withmongo"},
 		"UnknownCommand": {[]string{"-only", "standalone", "no-such-command"}, nil, 127, "no-such-command"},
-		"NoServer": {[]string{"true"}, []string{"PATH=", "HOME=" + t.TempDir(), "XDG_CACHE_HOME=", mongotest.EnvServer + "=path"}, 1,
+		"NoServer": {[]string{"true"}, []string{"PATH=", "HOME=" + t.TempDir(), "XDG_CACHE_HOME=", mongod.EnvServer + "=path"}, 1,
 			"no MongoDB server: install Docker"},
-		"UnknownRung": {[]string{"true"}, []string{mongotest.EnvServer + "=cloud"}, 1, `"cloud" is none of uri, docker, path, conda`},
+		"UnknownRung": {[]string{"true"}, []string{mongod.EnvServer + "=cloud"}, 1, `"cloud" is none of uri, docker, path, conda`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -140,7 +141,7 @@ func TestASignalEndsTheWaitForAHungDockerEngine(t *testing.T) {
 	defer func() { _ = engine.Close() }()
 	require.NoError(t, engine.SetDeadline(time.Now().Add(mongotest.Timeout)))
 	cmd, tmp := wrapper(t, "true")
-	cmd.Env = append(cmd.Env, "HOME="+tmp, "DOCKER_HOST=tcp://"+engine.Addr().String(), mongotest.EnvServer+"=docker")
+	cmd.Env = append(cmd.Env, "HOME="+tmp, "DOCKER_HOST=tcp://"+engine.Addr().String(), mongod.EnvServer+"=docker")
 	require.NoError(t, cmd.Start())
 	conn, err := engine.Accept()
 	require.NoError(t, err)
