@@ -6,73 +6,71 @@ import (
 	"sync"
 )
 
-// Allocator hands out runs of numbers from the counters. Callers that wait at the
-// same time are served by one increment of their sums: at most one is in flight,
-// and nobody joins a batch that has been sent. A caller who meets nobody increments
-// by itself. With a block above 1 it reserves ahead, and most callers wait for nothing.
+// Allocator allocates ranges of sequence numbers and is safe for concurrent use. At most one increment is
+// in flight; callers that arrive meanwhile form a batch, which is served by one increment of their sum.
+// With a block size above 1, most callers are served from a reserved block without a round trip.
 type Allocator struct {
-	increment func(ctx context.Context, count, above Counts) numbered
-	open      func(error) bool // whether an increment may have been applied
-	block     int64
+	increment        func(ctx context.Context, count, above Counts) incrementResult
+	isOutcomeUnknown func(error) bool // reports whether a failed increment may have been applied
+	blockSize        int64
 
-	mu         sync.Mutex
-	left, last Counts        // the first and the last of what is left of the reserved blocks
-	gathering  *batch        // joins are welcome; sent when the one in flight returns
-	flying     chan struct{} // closed when no call is in flight any more; nil: none is
+	mu                   sync.Mutex
+	blockNext, blockLast Counts        // the unused range of each reserved block
+	openBatch            *batch        // collects callers; sent when the increment in flight returns
+	idle                 chan struct{} // closed when the last increment returns; nil while idle
 }
 
-// batch is what one increment serves.
+// batch is a group of callers that share one increment.
 type batch struct {
-	count   Counts // numbers wanted
-	above   Counts // every waiter's numbers must be higher
-	waiting int    // waiters that have not left
+	count   Counts // the sum of the callers' requests
+	above   Counts // the allocated numbers must exceed these values
+	waiters int    // callers that are still waiting
 	done    chan struct{}
-	ctx     context.Context // of the call; detached from the waiters'
+	ctx     context.Context // for the increment; detached from the callers' contexts
 	cancel  context.CancelFunc
 	first   Counts
 	errs    [2]error
 }
 
-// New makes an Allocator that reserves block numbers at a time; with 1 it takes what is wanted.
+// New returns an Allocator that reserves block numbers per increment; a block of 1 reserves none.
 func New(source Source, block int) *Allocator {
-	return &Allocator{increment: newReserve(source, block).take, open: source.Open, block: int64(block)}
+	return &Allocator{increment: newReserve(source, block).take, isOutcomeUnknown: source.Open, blockSize: int64(block)}
 }
 
-// ticket is a caller's place in a batch, or numbers already had.
+// ticket is one caller's position in a batch, or its numbers if the reserved blocks had enough.
 type ticket struct {
 	count, first, offset Counts
-	batch                *batch // nil: all had
-	leads                bool   // the caller is alone in the batch, and serves it by waiting
+	batch                *batch // nil if the reserved blocks served the whole request
+	sendsBatch           bool   // no increment was in flight, so this caller sends its own
 }
 
-// Allocate gives the first of as many numbers of each kind as are wanted, all above the
-// given ones.
+// Allocate returns the first of count consecutive numbers from each counter, all greater than above.
 func (a *Allocator) Allocate(ctx context.Context, count, above Counts) (Counts, error) {
-	return a.wait(ctx, a.ask(count, above))
+	return a.wait(ctx, a.enqueue(count, above))
 }
 
-// ask takes a place among those that want numbers. Who has one must wait.
-func (a *Allocator) ask(count, above Counts) ticket {
+// enqueue serves a request from the reserved blocks or adds it to a batch. The caller must then call wait.
+func (a *Allocator) enqueue(count, above Counts) ticket {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	t := ticket{count: count}
 	want := Counts{}
 	for kind, n := range count {
-		if n > 0 && !a.fromBlock(kind, n, above[kind], &t) {
+		if n > 0 && !a.takeFromBlock(kind, n, above[kind], &t) {
 			want[kind] = n
 		}
 	}
 	if want == (Counts{}) {
 		return t
 	}
-	b := a.gathering
+	b := a.openBatch
 	if b == nil {
 		b = &batch{done: make(chan struct{})}
 	}
-	if t.leads = a.flying == nil; t.leads {
-		a.flying = make(chan struct{})
+	if t.sendsBatch = a.idle == nil; t.sendsBatch {
+		a.idle = make(chan struct{})
 	} else {
-		a.gathering = b
+		a.openBatch = b
 	}
 	t.batch, t.offset = b, b.count
 	for kind, n := range want {
@@ -81,31 +79,30 @@ func (a *Allocator) ask(count, above Counts) ticket {
 			b.above[kind] = max(b.above[kind], above[kind])
 		}
 	}
-	b.waiting++
+	b.waiters++
 	return t
 }
 
-// fromBlock takes numbers of a kind from what is reserved, if there are enough.
-func (a *Allocator) fromBlock(kind int, n, above int64, t *ticket) bool {
-	if a.left[kind] <= above {
-		a.left[kind], a.last[kind] = 0, -1 // another process numbered this execution since: order needs a fresh block
+// takeFromBlock serves n numbers from a counter's reserved block, and reports whether it had enough.
+func (a *Allocator) takeFromBlock(kind int, n, above int64, t *ticket) bool {
+	if a.blockNext[kind] <= above {
+		a.blockNext[kind], a.blockLast[kind] = 0, -1 // another process gave the execution higher numbers, so the block is stale
 	}
-	if a.left[kind] == 0 || a.last[kind]-a.left[kind]+1 < n {
+	if a.blockNext[kind] == 0 || a.blockLast[kind]-a.blockNext[kind]+1 < n {
 		return false
 	}
-	t.first[kind] = a.left[kind]
-	a.left[kind] += n
+	t.first[kind] = a.blockNext[kind]
+	a.blockNext[kind] += n
 	return true
 }
 
-// wait gives the first of the numbers of each kind. A caller whose ctx ends leaves; its
-// numbers are a gap.
+// wait returns the ticket's first number from each counter. If ctx ends first, its numbers stay unused.
 func (a *Allocator) wait(ctx context.Context, t ticket) (Counts, error) {
 	if t.batch == nil {
 		return t.first, nil
 	}
-	if t.leads {
-		a.lead(ctx, t.batch)
+	if t.sendsBatch {
+		a.sendFirstBatch(ctx, t.batch)
 	}
 	select {
 	case <-t.batch.done:
@@ -125,62 +122,62 @@ func (a *Allocator) wait(ctx context.Context, t ticket) (Counts, error) {
 	return t.first, nil
 }
 
-// leave cancels a call that nobody waits for any more.
+// leave removes a caller from b, and cancels the increment if no caller is left.
 func (a *Allocator) leave(b *batch) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	b.waiting--
-	if b.waiting == 0 && b.cancel != nil {
+	b.waiters--
+	if b.waiters == 0 && b.cancel != nil {
 		b.cancel()
 	}
 }
 
-// lead serves the caller who is alone in b, and then lets those go that came meanwhile.
-func (a *Allocator) lead(ctx context.Context, b *batch) {
-	detached := context.WithoutCancel(ctx) // from its deadline too: the next ones wait for this call
-	defer func() {                         // a monitor of the caller's may panic
-		if next := a.next(detached); next != nil {
+// sendFirstBatch serves b on the caller's goroutine, then starts a goroutine for the batches queued meanwhile.
+func (a *Allocator) sendFirstBatch(ctx context.Context, b *batch) {
+	detached := context.WithoutCancel(ctx) // drops the deadline too, because later callers wait for this increment
+	defer func() {                         // deferred because the user's command monitor may panic
+		if next := a.nextBatch(detached); next != nil {
 			go func() {
-				for ; next != nil; next = a.next(detached) {
-					a.serve(next)
+				for ; next != nil; next = a.nextBatch(detached) {
+					a.sendBatch(next)
 				}
 			}()
 		}
 	}()
 	b.ctx, b.cancel = context.WithCancel(detached)
 	defer context.AfterFunc(ctx, b.cancel)()
-	a.serve(b)
+	a.sendBatch(b)
 }
 
-// next closes the gathering batch for joins; nil: nobody waits, and the flight is over.
-func (a *Allocator) next(ctx context.Context) *batch {
+// nextBatch closes the open batch to new callers and returns it, or returns nil and marks the Allocator idle.
+func (a *Allocator) nextBatch(ctx context.Context) *batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	b := a.gathering
-	a.gathering = nil
-	if b == nil || b.waiting == 0 {
-		close(a.flying)
-		a.flying = nil
+	b := a.openBatch
+	a.openBatch = nil
+	if b == nil || b.waiters == 0 {
+		close(a.idle)
+		a.idle = nil
 		return nil
 	}
 	b.ctx, b.cancel = context.WithCancel(ctx)
 	return b
 }
 
-func (a *Allocator) serve(b *batch) {
+func (a *Allocator) sendBatch(b *batch) {
 	defer close(b.done)
 	defer b.cancel()
 	var size Counts
 	for kind, n := range b.count {
 		if n > 0 {
-			size[kind] = max(n, a.block)
+			size[kind] = max(n, a.blockSize)
 		}
 	}
 	got := a.increment(b.ctx, size, b.above)
 	var again Counts
 	for kind, err := range got.errs {
-		if err != nil && a.open(err) && b.ctx.Err() == nil {
-			again[kind] = size[kind] // the lost numbers are a gap
+		if err != nil && a.isOutcomeUnknown(err) && b.ctx.Err() == nil {
+			again[kind] = size[kind] // numbers allocated by the first try stay unused
 		}
 	}
 	if again != (Counts{}) {
@@ -191,11 +188,11 @@ func (a *Allocator) serve(b *batch) {
 			}
 		}
 	}
-	a.deal(b, size, got)
+	a.distribute(b, size, got)
 }
 
-// deal gives a batch its numbers, and keeps what is left of a block.
-func (a *Allocator) deal(b *batch, size Counts, got numbered) {
+// distribute assigns the allocated numbers to b and keeps the remainder as the reserved block.
+func (a *Allocator) distribute(b *batch, size Counts, got incrementResult) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for kind, n := range size {
@@ -203,22 +200,22 @@ func (a *Allocator) deal(b *batch, size Counts, got numbered) {
 			continue
 		}
 		b.first[kind] = got.last[kind] - n + 1
-		if a.block > 1 && n > b.count[kind] {
-			a.left[kind], a.last[kind] = b.first[kind]+b.count[kind], got.last[kind]
+		if a.blockSize > 1 && n > b.count[kind] {
+			a.blockNext[kind], a.blockLast[kind] = b.first[kind]+b.count[kind], got.last[kind]
 		}
 	}
 }
 
-// Idle waits until no call is in flight.
+// Idle waits until no increment is in flight. It returns ctx's error if ctx ends first.
 func (a *Allocator) Idle(ctx context.Context) error {
 	a.mu.Lock()
-	flying := a.flying
+	idle := a.idle
 	a.mu.Unlock()
-	if flying == nil {
+	if idle == nil {
 		return nil
 	}
 	select {
-	case <-flying:
+	case <-idle:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()

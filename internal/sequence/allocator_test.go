@@ -11,8 +11,8 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// gate is a counter in memory whose calls wait to be let through.
-type gate struct {
+// gatedCounter is an in-memory counter whose increments block until the test releases them.
+type gatedCounter struct {
 	mu      sync.Mutex
 	n       int64
 	counts  []int64
@@ -20,104 +20,102 @@ type gate struct {
 	pass    chan error
 }
 
-func newGate() *gate {
-	return &gate{entered: make(chan struct{}, 100), pass: make(chan error, 100)}
+func newGatedCounter() *gatedCounter {
+	return &gatedCounter{entered: make(chan struct{}, 100), pass: make(chan error, 100)}
 }
 
-func (g *gate) increment(ctx context.Context, count, _ Counts) numbered {
+func (g *gatedCounter) increment(ctx context.Context, count, _ Counts) incrementResult {
 	g.entered <- struct{}{}
 	select {
 	case err := <-g.pass:
 		if err != nil {
-			return numbered{errs: [2]error{0: err}}
+			return incrementResult{errs: [2]error{0: err}}
 		}
 	case <-ctx.Done():
-		return numbered{errs: [2]error{0: ctx.Err()}}
+		return incrementResult{errs: [2]error{0: ctx.Err()}}
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.n += count[0]
 	g.counts = append(g.counts, count[0])
-	return numbered{last: Counts{0: g.n}}
+	return incrementResult{last: Counts{0: g.n}}
 }
 
-// allocator makes one that asks a function in place of a Source.
-func allocator(increment func(ctx context.Context, count, above Counts) numbered, block int64) *Allocator {
-	return &Allocator{increment: increment, open: mongox.IsOutcomeUnknown, block: block}
+func newTestAllocator(increment func(ctx context.Context, count, above Counts) incrementResult, block int64) *Allocator {
+	return &Allocator{increment: increment, isOutcomeUnknown: mongox.IsOutcomeUnknown, blockSize: block}
 }
 
-// events is so many numbers for events.
+// events returns a request for n event sequence numbers.
 func events(n int64) Counts { return Counts{0: n} }
 
-// given is what a caller got who waits in the background.
-type given struct {
+// allocation is the result of a request that ran in the background.
+type allocation struct {
 	first int64
 	err   error
 }
 
-// waiting is a caller who asks for n events and waits for them.
-func waiting(ctx context.Context, a *Allocator, n int64) <-chan given {
-	got, ticket := make(chan given, 1), a.ask(events(n), Counts{})
+// allocateAsync requests n event sequence numbers and waits for them in the background.
+func allocateAsync(ctx context.Context, a *Allocator, n int64) <-chan allocation {
+	got, ticket := make(chan allocation, 1), a.enqueue(events(n), Counts{})
 	go func() {
 		first, err := a.wait(ctx, ticket)
-		got <- given{first[0], err}
+		got <- allocation{first[0], err}
 	}()
 	return got
 }
 
-func TestWhoWaitsTogetherIsServedTogether(t *testing.T) {
+func TestConcurrentCallersShareOneIncrement(t *testing.T) {
 	t.Parallel()
-	g := newGate()
-	a := allocator(g.increment, 1)
-	first := waiting(t.Context(), a, 1)
-	<-g.entered // the first call is on its way: nobody joins it
-	var others []<-chan given
+	g := newGatedCounter()
+	a := newTestAllocator(g.increment, 1)
+	first := allocateAsync(t.Context(), a, 1)
+	<-g.entered // the first increment is in flight, so later callers form a new batch
+	var others []<-chan allocation
 	for range 5 {
-		others = append(others, waiting(t.Context(), a, 2))
+		others = append(others, allocateAsync(t.Context(), a, 2))
 	}
 	g.pass <- nil
-	require.Equal(t, given{first: 1}, <-first)
+	require.Equal(t, allocation{first: 1}, <-first)
 	<-g.entered
 	g.pass <- nil
 	for i, other := range others {
-		require.Equal(t, given{first: int64(2 + 2*i)}, <-other)
+		require.Equal(t, allocation{first: int64(2 + 2*i)}, <-other)
 	}
 	require.NoError(t, a.Idle(t.Context()))
 	require.Equal(t, []int64{1, 10}, g.counts, "one increment of the sum")
 }
 
-func TestAWaiterWhoLeavesLeavesAGap(t *testing.T) {
+func TestCancelledCallerLeavesAGap(t *testing.T) {
 	t.Parallel()
-	g := newGate()
-	a := allocator(g.increment, 1)
-	holding := waiting(t.Context(), a, 1)
+	g := newGatedCounter()
+	a := newTestAllocator(g.increment, 1)
+	holding := allocateAsync(t.Context(), a, 1)
 	<-g.entered
 	ctx, leave := context.WithCancel(t.Context())
-	gone, stays := waiting(ctx, a, 3), waiting(t.Context(), a, 2)
+	gone, stays := allocateAsync(ctx, a, 3), allocateAsync(t.Context(), a, 2)
 	leave()
 	require.ErrorIs(t, (<-gone).err, context.Canceled)
 	g.pass <- nil
 	require.NoError(t, (<-holding).err)
 	<-g.entered
 	g.pass <- nil
-	require.Equal(t, given{first: 5}, <-stays)
+	require.Equal(t, allocation{first: 5}, <-stays)
 }
 
-// Whoever is the last to wait takes the call along: it goes on for nobody.
-func TestTheLastWaiterTakesTheCallAlong(t *testing.T) {
+func TestIncrementIsCancelledWithItsLastCaller(t *testing.T) {
 	t.Parallel()
 	for name, before := range map[string]int{"alone": 0, "behind another": 1} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			g := newGate()
-			a := allocator(g.increment, 1)
+			g := newGatedCounter()
+			a := newTestAllocator(g.increment, 1)
 			for range before {
-				holding := waiting(t.Context(), a, 1)
+				holding := allocateAsync(t.Context(), a, 1)
 				<-g.entered
 				defer func() { require.NoError(t, (<-holding).err) }()
 			}
 			ctx, leave := context.WithCancel(t.Context())
-			got := waiting(ctx, a, 1)
+			got := allocateAsync(ctx, a, 1)
 			for range before {
 				g.pass <- nil
 			}
@@ -130,19 +128,19 @@ func TestTheLastWaiterTakesTheCallAlong(t *testing.T) {
 	}
 }
 
-// A command monitor of the caller's runs on its goroutine, and may panic.
-func TestAPanicEndsNobodyElsesNumbers(t *testing.T) {
+// The user's command monitor runs on the caller's goroutine, and may panic.
+func TestPanicDoesNotBlockLaterCallers(t *testing.T) {
 	t.Parallel()
-	a := allocator(func(context.Context, Counts, Counts) numbered { panic("a bug") }, 1)
+	a := newTestAllocator(func(context.Context, Counts, Counts) incrementResult { panic("a bug") }, 1)
 	require.Panics(t, func() { _, _ = a.Allocate(t.Context(), events(1), Counts{}) })
 	require.NoError(t, a.Idle(t.Context()))
-	a.increment = func(context.Context, Counts, Counts) numbered { return numbered{last: events(7)} }
+	a.increment = func(context.Context, Counts, Counts) incrementResult { return incrementResult{last: events(7)} }
 	n, err := a.Allocate(t.Context(), events(1), Counts{})
 	require.NoError(t, err)
 	require.EqualValues(t, 7, n[0])
 }
 
-func TestALostReplyOfACounterIsRepeatedOnce(t *testing.T) {
+func TestIncrementIsRetriedOnceAfterALostReply(t *testing.T) {
 	t.Parallel()
 	lost := mongo.CommandError{Labels: []string{"NetworkError"}}
 	refused := mongo.CommandError{Code: 13}
@@ -156,11 +154,11 @@ func TestALostReplyOfACounterIsRepeatedOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			g := newGate()
+			g := newGatedCounter()
 			for _, err := range c.replies {
 				g.pass <- err
 			}
-			a := allocator(g.increment, 1)
+			a := newTestAllocator(g.increment, 1)
 			_, err := a.Allocate(t.Context(), events(1), Counts{})
 			if c.want == nil {
 				require.NoError(t, err)
@@ -172,13 +170,13 @@ func TestALostReplyOfACounterIsRepeatedOnce(t *testing.T) {
 	}
 }
 
-func TestABlockServesUntilItIsUsedUpOrBehind(t *testing.T) {
+func TestBlockIsUsedUntilExhaustedOrStale(t *testing.T) {
 	t.Parallel()
-	g := newGate()
+	g := newGatedCounter()
 	for range 10 {
 		g.pass <- nil
 	}
-	a := allocator(g.increment, 10)
+	a := newTestAllocator(g.increment, 10)
 	take := func(count, above int64) int64 {
 		n, err := a.Allocate(t.Context(), events(count), events(above))
 		require.NoError(t, err)

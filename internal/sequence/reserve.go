@@ -7,65 +7,62 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// reserve takes numbers from the counter documents, and some more than are wanted. The
-// next time it only looks: a counter that stands where it was left says that nobody has
-// taken numbers since, so those it holds are higher than all that were ever given, as new
-// ones would be. A look does not wait for the journal. It is believed of a standalone only:
-// of a replica set, who answers may have been replaced without knowing.
-//
-// The Allocator calls it one at a time.
+// reserve replaces most increments, which wait for the journal, with reads. It allocates more numbers than
+// requested. If a later read finds the counter unchanged, no other process has allocated since, so the
+// spare numbers are still the highest. Only a standalone is trusted with that read, because a deposed
+// primary could return a stale counter. The Allocator serializes the calls.
 type reserve struct {
-	source Source
-	ahead  int64    // how many more than wanted; 0: none, and nobody looks
-	held   [2]block // by kind
-	taken  Counts   // the highest that was ever taken from the counters, to know when they are lost
+	source           Source
+	spareCount       int64    // spare numbers per reservation; 0 disables reserving
+	reserved         [2]block // indexed by counter
+	highestAllocated Counts   // the highest numbers allocated so far, to detect a lost counter
 
-	// Reserved numbers are wasted when another process takes numbers first. So there is a
-	// reserve only after calm increments in a row met nobody else: needed ones, twice as many
-	// after a loss, or half as many if it had served as often before.
-	calm, needed, served int
+	// Another process's increment wastes a reservation, so reserving starts only when uncontendedRun reaches
+	// requiredRun. That threshold doubles after each wasted reservation, and halves if the reservation had
+	// more hits than the doubled threshold. No fixed threshold is as cheap under both rare and heavy contention.
+	uncontendedRun, requiredRun, reservationHits int
 }
 
-// block is what is held of one counter.
+// block is the range of numbers reserved from one counter.
 type block struct {
-	next int64   // not given yet
-	left Counter // how the counter was left; zero: not known
+	next        int64   // the first unused number
+	lastWritten Counter // the counter after our last increment; zero if unknown
 }
 
 const (
-	reserveAhead = 100
-	mostNeeded   = 1024
+	sparesPerReservation = 100
+	maxRequiredRun       = 1024
 )
 
 func newReserve(source Source, block int) *reserve {
-	r := &reserve{source: source, needed: 1}
-	if block == 1 { // else the allocator holds blocks
-		r.ahead = reserveAhead
+	r := &reserve{source: source, requiredRun: 1}
+	if block == 1 { // with a larger block, the Allocator itself reserves numbers
+		r.spareCount = sparesPerReservation
 	}
 	return r
 }
 
-// take gives the last of as many numbers of each kind as are wanted, all above the given
-// ones and above all that it gave before, even if a counter was lost.
-func (r *reserve) take(ctx context.Context, count, above Counts) (got numbered) {
-	if r.holds(count, above) {
-		untouched, err := r.untouched(ctx, count)
-		if untouched {
-			return r.give(count)
+// take allocates count numbers from each counter and returns the last ones. They exceed above and every
+// number allocated before, even if a counter was lost.
+func (r *reserve) take(ctx context.Context, count, above Counts) (got incrementResult) {
+	if r.hasEnough(count, above) {
+		unchanged, err := r.isUnchanged(ctx, count)
+		if unchanged {
+			return r.takeReserved(count)
 		}
 		if err == nil {
-			r.lost()
+			r.recordMiss()
 		}
 	}
 	ahead := int64(0)
-	if r.ahead > 0 && r.calm >= r.needed {
+	if r.spareCount > 0 && r.uncontendedRun >= r.requiredRun {
 		if r.source.Standalone(ctx) {
-			ahead = r.ahead
+			ahead = r.spareCount
 		} else {
-			r.calm, r.needed = 0, mostNeeded // ask again after many more increments
+			r.uncontendedRun, r.requiredRun = 0, maxRequiredRun // postpone the next topology check
 		}
 	}
-	before := r.held
+	before := r.reserved
 	var wg sync.WaitGroup
 	for kind, n := range count {
 		if n > 0 {
@@ -73,69 +70,68 @@ func (r *reserve) take(ctx context.Context, count, above Counts) (got numbered) 
 		}
 	}
 	wg.Wait()
-	r.calm++
+	r.uncontendedRun++
 	for kind, n := range count {
-		if n > 0 && (got.errs[kind] != nil || got.last[kind]-n != before[kind].left.Last) {
-			r.calm = 0
+		if n > 0 && (got.errs[kind] != nil || got.last[kind]-n != before[kind].lastWritten.Last) {
+			r.uncontendedRun = 0
 		}
 	}
 	return got
 }
 
-// give takes numbers from what is held.
-func (r *reserve) give(count Counts) (got numbered) {
-	r.served++
+func (r *reserve) takeReserved(count Counts) (got incrementResult) {
+	r.reservationHits++
 	for kind, n := range count {
-		r.held[kind].next += n
-		got.last[kind] = r.held[kind].next - 1
+		r.reserved[kind].next += n
+		got.last[kind] = r.reserved[kind].next - 1
 	}
 	return got
 }
 
-// lost is called when others have passed a reserve.
-func (r *reserve) lost() {
-	if r.needed *= 2; r.served > r.needed {
-		r.needed /= 4
+// recordMiss adjusts requiredRun after another process has invalidated a reservation.
+func (r *reserve) recordMiss() {
+	if r.requiredRun *= 2; r.reservationHits > r.requiredRun {
+		r.requiredRun /= 4
 	}
-	r.needed = min(max(r.needed, 1), mostNeeded)
-	r.calm, r.served = 0, 0
+	r.requiredRun = min(max(r.requiredRun, 1), maxRequiredRun)
+	r.uncontendedRun, r.reservationHits = 0, 0
 }
 
-// holds is whether enough is held of all that is wanted.
-func (r *reserve) holds(count, above Counts) bool {
+// hasEnough reports whether the reserved numbers can serve the whole request.
+func (r *reserve) hasEnough(count, above Counts) bool {
 	for kind, n := range count {
-		if b := r.held[kind]; n > 0 && (b.next+n-1 > b.left.Last || b.next <= above[kind]) {
+		if b := r.reserved[kind]; n > 0 && (b.next+n-1 > b.lastWritten.Last || b.next <= above[kind]) {
 			return false
 		}
 	}
 	return true
 }
 
-// increment moves one counter, and holds what is more than wanted.
+// increment allocates count+ahead numbers from one counter and keeps the last ahead of them in reserve.
 func (r *reserve) increment(ctx context.Context, kind int, count, ahead, above int64) (last int64, err error) {
 	b := block{}
 	if ahead > 0 {
-		b.left.Mark = bson.NewObjectID()
+		b.lastWritten.Mark = bson.NewObjectID()
 	}
-	b.left.Last, err = r.source.Increment(ctx, kind, count+ahead, max(above, r.taken[kind]), b.left.Mark)
+	b.lastWritten.Last, err = r.source.Increment(ctx, kind, count+ahead, max(above, r.highestAllocated[kind]), b.lastWritten.Mark)
 	if err != nil {
-		r.held[kind] = block{}
+		r.reserved[kind] = block{}
 		return 0, err
 	}
-	r.taken[kind] = b.left.Last
-	b.next = b.left.Last - ahead + 1
-	r.held[kind] = b
+	r.highestAllocated[kind] = b.lastWritten.Last
+	b.next = b.lastWritten.Last - ahead + 1
+	r.reserved[kind] = b
 	return b.next - 1, nil
 }
 
-// untouched tells whether the wanted counters stand as they were left.
-func (r *reserve) untouched(ctx context.Context, count Counts) (bool, error) {
+// isUnchanged reports whether the requested counters are still as our last increment left them.
+func (r *reserve) isUnchanged(ctx context.Context, count Counts) (bool, error) {
 	counters, err := r.source.Read(ctx, count)
 	if err != nil || counters == nil {
 		return false, err
 	}
 	for kind, n := range count {
-		if n > 0 && counters[kind] != r.held[kind].left {
+		if n > 0 && counters[kind] != r.reserved[kind].lastWritten {
 			return false, nil
 		}
 	}

@@ -1,5 +1,5 @@
-// Package sequence hands out rising numbers to many callers, from two counters that stand on a
-// server. Callers that wait at the same time are served by one increment.
+// Package sequence allocates increasing sequence numbers from two counters on the server, one for events
+// and one for spawns. Concurrent callers share one increment.
 package sequence
 
 import (
@@ -8,31 +8,30 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Counts is a number for each of the two counters.
+// Counts holds one value for each of the two counters.
 type Counts [2]int64
 
-// Source is where the counters are.
+// Source stores the counters.
 type Source interface {
-	// Increment moves a counter by n and returns its new value. What it was before is not below
-	// the given number. With a mark, that stands in the counter afterwards.
-	Increment(ctx context.Context, counter int, n, above int64, mark bson.ObjectID) (last int64, err error)
-	// Read gives the wanted counters, those of which the count is above 0. Nil: the server is
-	// one that may answer with what is old.
+	// Increment adds n to a counter and returns the new value. The n numbers are all greater than above.
+	// A non-zero reservation ID is stored in the counter.
+	Increment(ctx context.Context, counter int, n, above int64, reservation bson.ObjectID) (last int64, err error)
+	// Read returns the counters whose entry in wanted is positive, or nil if the server may return stale data.
 	Read(ctx context.Context, wanted Counts) (*[2]Counter, error)
-	// Open reports whether an increment that ended with err may have been applied.
+	// IsOutcomeUnknown reports whether an increment that failed with err may have been applied.
 	Open(err error) bool
-	// Standalone reports whether the server is one that never answers with what is old.
+	// Standalone reports whether the server is a standalone, whose reads are never stale.
 	Standalone(ctx context.Context) bool
 }
 
-// Counter is how a counter stands: its last number, and the mark of who left it there.
+// Counter is the stored state of a counter: its last number, and the ID of the last reservation.
 type Counter struct {
 	Last int64
 	Mark bson.ObjectID
 }
 
-// numbered is what one increment of the counters gave: the last number of each, or why not.
-type numbered struct {
+// incrementResult is the last allocated number, or the error, of each counter.
+type incrementResult struct {
 	last Counts
 	errs [2]error
 }
