@@ -17,8 +17,8 @@ import (
 	"github.com/execstore/mongostore/internal/indexes"
 )
 
-// adminQueries is a Store, and the Bus on it if there is one, with the questions that only packages of this module ask.
-// None reads more than it tells, however much is stored.
+// adminQueries implements the internal queries that the monitor, the command and the test helpers run on a
+// Store. Each query reads only the documents that it reports on. bus may be nil.
 type adminQueries struct {
 	*Store
 	bus *Bus
@@ -32,29 +32,29 @@ func init() {
 	})
 }
 
-// Clock is that of the Config.
+// Clock returns Config.Clock.
 func (g adminQueries) Clock() mongostore.Clock { return g.cfg.Clock }
 
-// Database shows what is stored, as soon as the primary has it.
+// Database returns the store's database, configured to read from the primary with local read concern.
 func (g adminQueries) Database() *mongo.Database {
 	return g.client.Database(g.cfg.Database, options.Database().SetReadPreference(readpref.Primary()).SetReadConcern(readconcern.Local()))
 }
 
-// Owing gives all deliveries for the handlers that the bus runs, the next first. What waits behind them comes
-// when they are done.
+// Pending returns the pending and leased deliveries of the handlers that the bus runs, earliest due first.
+// Deliveries that wait behind another with the same key are not included.
 func (g adminQueries) Owing(ctx context.Context) ([]hook.Pending, error) {
 	docs, err := g.find(outside(ctx), g.deliveries, kv("handler", in(g.runs()), "due_at", kv("$exists", true)),
 		options.Find().SetSort(indexes.Ascending("due_at", "_id")).SetProjection(kv("due_at", 1)))
 	if err != nil {
-		return nil, wrapErr("read what is owed", err)
+		return nil, wrapErr("list pending deliveries", err)
 	}
 	return mapped(docs, func(doc bson.Raw) hook.Pending {
 		return hook.Pending{ID: text(doc.Lookup("_id")), Next: date(doc.Lookup("due_at"))}
 	}), nil
 }
 
-// Drain is that of the bus, but one handler works after the other, so that who compares what is stored sees
-// the work of one.
+// Drain is like Bus.Drain but runs the handlers sequentially, so that a test that compares stored documents
+// can attribute each change to one handler.
 func (g adminQueries) Drain(ctx context.Context) (int, error) {
 	return g.bus.drainBy(ctx, func(ctx context.Context, subs []*subscription) error {
 		for _, sub := range subs {
@@ -66,7 +66,7 @@ func (g adminQueries) Drain(ctx context.Context) (int, error) {
 	})
 }
 
-// runs are the handlers that the bus runs.
+// localHandlers returns the IDs of the handlers that the bus runs in this process.
 func (g adminQueries) runs() []string {
 	here := []string{}
 	if g.bus == nil {
@@ -82,29 +82,30 @@ func (g adminQueries) runs() []string {
 	return here
 }
 
-// Now is the time by which something is due.
+// Now returns the store's current time, against which due times are compared.
 func (g adminQueries) Now() time.Time { return g.now() }
 
-// MissingIndexes names the missing indexes of those that the admin queries need; none if that cannot be told.
+// MissingIndexes returns the names of the indexes that the admin queries need but that do not exist. It
+// returns none if the indexes cannot be listed.
 func (g adminQueries) MissingIndexes(ctx context.Context) []string {
 	ctx, cancel := g.bounded(outside(ctx))
 	defer cancel()
 	return indexes.MissingNames(ctx, g.deliveries, indexes.RequiredDeliveries)
 }
 
-// Rows is List without the payloads and headers of the events.
+// Rows is like List but omits event payloads and headers.
 func (g adminQueries) Rows(ctx context.Context, opts ListOptions) (*Page, error) {
 	opts.bare = true
 	return g.List(ctx, opts)
 }
 
-// StuckRows is Stuck without the payloads and headers of the events.
+// StuckRows is like Stuck but omits event payloads and headers.
 func (g adminQueries) StuckRows(ctx context.Context, opts StuckOptions) (*Page, error) {
 	opts.bare = true
 	return g.Stuck(ctx, opts)
 }
 
-// Delivery reads one delivery with its event; nil: there is none.
+// Delivery returns the delivery with the given ID and its event, or nil if it does not exist.
 func (g adminQueries) Delivery(ctx context.Context, id string) (*Delivery, error) {
 	if err := validDelivery("id", id); err != nil {
 		return nil, err
@@ -112,21 +113,21 @@ func (g adminQueries) Delivery(ctx context.Context, id string) (*Delivery, error
 	ctx = outside(ctx)
 	docs, err := g.find(ctx, g.deliveries, kv("_id", id), options.Find().SetLimit(1))
 	if err != nil || len(docs) == 0 {
-		return nil, wrapErr("read a delivery", err)
+		return nil, wrapErr("read delivery", err)
 	}
 	items, err := g.items(ctx, docs)
 	if err != nil {
-		return nil, wrapErr("read a delivery", err)
+		return nil, wrapErr("read delivery", err)
 	}
 	return &items[0], nil
 }
 
-// Named gives the delivery of an id, and all deliveries of the event of that id.
+// Named looks up id as both a delivery ID and an event ID, and returns all matching deliveries.
 func (g adminQueries) Named(ctx context.Context, id string) ([]Delivery, error) {
 	ctx = outside(ctx)
 	events, err := g.eventsOf(ctx, []string{id})
 	if err != nil {
-		return nil, wrapErr("read an event", err)
+		return nil, wrapErr("read event", err)
 	}
 	ids := []string{id}
 	for _, handler := range textsOf(events[id].Lookup("handlers")) {
@@ -134,19 +135,20 @@ func (g adminQueries) Named(ctx context.Context, id string) ([]Delivery, error) 
 	}
 	docs, err := g.findIn(ctx, g.deliveries, "_id", ids)
 	if err != nil {
-		return nil, wrapErr("read an event", err)
+		return nil, wrapErr("read event", err)
 	}
 	found, err := g.items(ctx, docs)
-	return found, wrapErr("read an event", err)
+	return found, wrapErr("read event", err)
 }
 
-// Handlers gives the first handlers behind one, in the order of their names, that have deliveries.
+// Handlers returns up to limit IDs of handlers that have deliveries, in index order, starting after the given
+// ID.
 func (g adminQueries) Handlers(ctx context.Context, after string, most int) (names []string, err error) {
 	ctx = outside(ctx)
 	for from := following(after); len(names) < most; from = following(after) {
 		id, err := g.first(ctx, "_id", kv("$gte", from))
 		if err != nil || id == "" {
-			return names, wrapErr("read handlers", err)
+			return names, wrapErr("list handlers", err)
 		}
 		after, _, _ = strings.Cut(id, ":")
 		names = append(names, after)
@@ -154,7 +156,8 @@ func (g adminQueries) Handlers(ctx context.Context, after string, most int) (nam
 	return names, nil
 }
 
-// following is the lowest id that may come after all those of a handler: ; comes after :
+// handlerUpperBound returns a string that sorts just after all delivery IDs and lane names of handler. These
+// start with "handler:", and ';' is the byte after ':'.
 func following(handler string) string {
 	if handler == "" {
 		return ""
@@ -162,14 +165,15 @@ func following(handler string) string {
 	return handler + ";"
 }
 
-// Lanes gives the first lanes behind one in which something waits, each by its first that does.
+// Lanes returns the first waiting delivery of up to limit lanes (handler and key), starting after the given
+// lane.
 func (g adminQueries) Lanes(ctx context.Context, after string, most int) (waits []Delivery, err error) {
 	ctx = outside(ctx)
 	for len(waits) < most {
 		docs, err := g.find(ctx, g.deliveries, kv("waiting_lane", kv("$gt", after)),
 			options.Find().SetSort(indexes.Ascending("waiting_lane", "sequence")).SetLimit(1))
 		if err != nil || len(docs) == 0 {
-			return waits, wrapErr("read keys", err)
+			return waits, wrapErr("list keys with waiting deliveries", err)
 		}
 		after = text(docs[0].Lookup("waiting_lane"))
 		waits = append(waits, *readStored(docs[0]).delivery())
@@ -177,16 +181,17 @@ func (g adminQueries) Lanes(ctx context.Context, after string, most int) (waits 
 	return waits, nil
 }
 
-// Head gives what holds up a handler and key; nil: nothing does.
+// Head returns the pending or leased delivery of a handler and key, or nil if there is none.
 func (g adminQueries) Head(ctx context.Context, handler, key string) (*Delivery, error) {
 	docs, err := g.find(outside(ctx), g.deliveries, kv("active_lane", laneOf(handler, key)), options.Find().SetLimit(1))
 	if err != nil || len(docs) == 0 {
-		return nil, wrapErr("read a key", err)
+		return nil, wrapErr("read first delivery of key", err)
 	}
 	return g.listed(docs[0]), nil
 }
 
-// Active counts a handler's deliveries that are due, claimed or due later, among the first that are due.
+// Active counts a handler's deliveries that are due, leased or due later. It examines at most limit
+// deliveries, earliest due first.
 func (g adminQueries) Active(ctx context.Context, handler string, most int) (n hook.ActiveCounts, err error) {
 	now := g.now()
 	docs, err := g.find(outside(ctx), g.deliveries, kv("handler", handler, "due_at", kv("$exists", true)), options.Find().
@@ -207,10 +212,10 @@ func (g adminQueries) Active(ctx context.Context, handler string, most int) (n h
 			}
 		}
 	}
-	return n, wrapErr("count what is due", err)
+	return n, wrapErr("count active deliveries", err)
 }
 
-// Waiting counts what waits behind others of its key, for a handler, or in one lane of it.
+// Waiting counts up to limit waiting deliveries of a handler, restricted to key unless key is empty.
 func (g adminQueries) Waiting(ctx context.Context, handler, key string, most int) (int, error) {
 	lane := kv("$gte", handler+":", "$lt", following(handler))
 	if key != "" {
@@ -219,9 +224,9 @@ func (g adminQueries) Waiting(ctx context.Context, handler, key string, most int
 	return g.countUpTo(ctx, kv("waiting_lane", lane), most)
 }
 
-// Dead counts the dead letters of each handler, among the first that died.
+// Dead counts dead letters by handler. It examines at most limit dead letters, oldest first.
 func (g adminQueries) Dead(ctx context.Context, most int) (of map[string]int, all int, err error) {
-	// By $gte the index alone tells, which it does not by $exists.
+	// Unlike $exists, $gte lets the server answer the query from the index alone.
 	docs, err := g.find(outside(ctx), g.deliveries, kv("status", dead, "finished_at", kv("$gte", time.Time{})), options.Find().
 		SetSort(indexes.Ascending("status", "finished_at", "_id")).SetLimit(int64(most)).SetProjection(kv("_id", 1)))
 	of = map[string]int{}
@@ -232,7 +237,7 @@ func (g adminQueries) Dead(ctx context.Context, most int) (of map[string]int, al
 	return of, len(docs), wrapErr("count dead letters", err)
 }
 
-// first gives the lowest value of an indexed field under a condition; empty: there is none.
+// minValue returns the smallest value of an indexed string field that matches cond, or "" if none does.
 func (g adminQueries) first(ctx context.Context, field string, is bson.D) (string, error) {
 	ctx, cancel := g.bounded(ctx)
 	defer cancel()
@@ -247,5 +252,5 @@ func (g adminQueries) countUpTo(ctx context.Context, filter bson.D, most int) (i
 	ctx, cancel := g.bounded(outside(ctx))
 	defer cancel()
 	n, err := g.deliveries.CountDocuments(ctx, filter, options.Count().SetLimit(int64(most)))
-	return int(n), wrapErr("count what waits", err)
+	return int(n), wrapErr("count waiting deliveries", err)
 }

@@ -13,43 +13,41 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// What one command of an append may name at most.
+// Limits for one batch of appended events, which keep each command within the server's size limit.
 const (
-	appendMost  = 20_000  // events
-	appendLanes = 100_000 // lanes
-	appendNames = 8 << 20 // bytes of ids, and of lanes
+	appendMost  = 20_000
+	appendLanes = 100_000
+	appendNames = 8 << 20 // applies separately to event IDs and to lane names
 )
 
-// Append stores events and their deliveries in the transaction that ctx carries: one that
-// Transaction has started, or the caller's own. All of it commits with that transaction, or
-// none.
+// Append stores events and their deliveries in the transaction that ctx carries, which may have been started
+// by Transaction or by the caller. The writes commit or abort with that transaction.
 //
-// An event whose ID is known already, or occurs earlier in the call, is not stored again. It gains
-// deliveries only to handlers that it never had. If its payload differs and it adds no handler, it
-// is skipped with a rate-limited warning in the log. An ID is known until the event is purged.
+// Append is idempotent by event ID until the event is purged. If the ID is already stored or occurs earlier
+// in the call, Append only adds deliveries for handlers that the event did not have. A duplicate that has a
+// different payload and adds no handler is skipped, with a rate-limited warning in the log.
 //
-// Each key is numbered in the order of commits. So two open transactions that append to one key
-// conflict, and one of them has to start again, which Transaction does. On hot keys append
-// first, and keep the transaction short.
+// Events get per-key sequence numbers in commit order. Two open transactions that append to the same key
+// therefore conflict, and one must be retried, which Transaction does automatically. On hot keys, append
+// first and keep the transaction short.
 //
-// An error of the server dooms the transaction: return it from the callback at once.
+// A server error aborts the transaction, so return it from the callback immediately.
 //
-// Returns ErrOutsideTransaction, and nothing is written, if ctx carries no started
-// transaction. Returns ErrInvalid, and nothing is written,
-//   - if a message lacks id, type or handlers, cannot be held by JSON, is not UTF-8, or has an
-//     id, a type, a key or a handler of more than 2,048 bytes,
-//   - if its type or key differs from that of the event that has its ID,
-//   - if its payload differs from that event's, and it adds a handler or Config.StrictAppend is set,
-//   - or if the session is another client's.
+// Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid, and
+// writes nothing, if:
+//   - a message has no ID, type or handlers, cannot be encoded as JSON, is not valid UTF-8, or has an ID,
+//     type, key or handler longer than 2,048 bytes;
+//   - a duplicate has a different type or key;
+//   - a duplicate has a different payload, and it adds a handler or Config.StrictAppend is set; or
+//   - the session belongs to another client.
 //
-// Returns an error that is both ErrTooLarge and ErrInvalid if an event would pass 16 MiB less
-// 64 KiB, or if handlers that later calls add use up those 64 KiB. Returns ErrNoTransactions on a
-// standalone server.
+// Returns an error that matches both ErrTooLarge and ErrInvalid if an event exceeds 16 MiB minus 64 KiB, or
+// if handlers added by later calls use up those 64 KiB. Returns ErrNoTransactions on a standalone server.
 func (s *Store) Append(ctx context.Context, msgs ...Message) error {
 	return s.appendMessages(ctx, msgs, s.cfg.StrictAppend)
 }
 
-// appendMessages is Append. If strict is set, it refuses every different payload for a known ID.
+// appendMessages implements Append. If strict is set, it rejects any duplicate ID with a different payload.
 func (s *Store) appendMessages(ctx context.Context, msgs []Message, strict bool) error {
 	defer s.takeTurn(ctx)()
 	in, err := s.inTransaction(ctx)
@@ -73,7 +71,7 @@ func (s *Store) appendMessages(ctx context.Context, msgs []Message, strict bool)
 	return wrapErr("append", err)
 }
 
-// appendable is how many entries one command can take, at least one.
+// appendBatchLen returns how many leading entries fit in one command, and at least 1 if there are any.
 func appendable(entries []entry) int {
 	ids, lanes, names := 0, 0, 0
 	for i, e := range entries {
@@ -90,9 +88,8 @@ func appendable(entries []entry) int {
 	return len(entries)
 }
 
-// append sends three commands in the transaction: it stores the events, numbers them, and
-// stores their deliveries. While the first two run it looks at the lanes, outside of the
-// transaction.
+// appendBatch stores the events, allocates their sequence numbers and inserts their deliveries, all in the
+// transaction. During the first two steps it reads the state of the lanes, outside the transaction.
 func (s *Store) append(ctx context.Context, entries []entry, known knownEvents, now time.Time) error {
 	st := stateOf(ctx, s)
 	looked := beside(func() (hint, error) { return s.hint(outside(ctx), entries, st == nil) })
@@ -115,13 +112,13 @@ func (s *Store) append(ctx context.Context, entries []entry, known knownEvents, 
 		return err
 	}
 	for key, n := range counts {
-		last[key] -= n // where the numbers of fresh begin
+		last[key] -= n // now the sequence number just before the first new event
 	}
 	_, err = s.deliveries.InsertMany(ctx, deliveriesOf(fresh, last, hint, st, now))
 	return err
 }
 
-// beside runs f in a goroutine. The function that it returns waits for the result.
+// startAsync runs f in a goroutine and returns a function that waits for its result.
 func beside[T any](f func() (T, error)) (wait func() (T, error)) {
 	var result T
 	var err error
@@ -136,16 +133,16 @@ func beside[T any](f func() (T, error)) (wait func() (T, error)) {
 	}
 }
 
-// hint is what the newest state, outside of the transaction, says of the lanes. It saves
-// work where it is right, and does no harm where it is wrong.
+// laneHint is the state of the lanes (handler and key) that an append writes to, read outside the
+// transaction. It only saves work: a stale hint does not affect correctness.
 type hint struct {
-	busy    map[string]bool  // lanes in which something is pending or processing
-	highest map[string]int64 // the highest number that a delivery of each key has
-	counter map[string]int64 // the committed counter of each key, only for a foreign transaction
+	busy    map[string]bool  // lanes that have a pending or processing delivery
+	highest map[string]int64 // highest stored sequence number of each key
+	counter map[string]int64 // committed counter of each key; read only if the caller started the transaction
 }
 
-// hint looks at the lanes of entries. A foreign transaction was not started by the Store:
-// what the caller appended to it before is not known.
+// readLaneHint reads the state of the entries' lanes. external means that the caller started the transaction,
+// so the Store does not know about earlier appends in it.
 func (s *Store) hint(ctx context.Context, entries []entry, foreign bool) (h hint, err error) {
 	keySet, laneSet := map[string]bool{}, map[string]bool{}
 	for _, e := range entries {
@@ -172,7 +169,7 @@ func (s *Store) hint(ctx context.Context, entries []entry, foreign bool) (h hint
 	return h, errors.Join(errs[:]...)
 }
 
-// busyLanes are those in which something is pending or processing.
+// findBusyLanes returns the given lanes that have a pending or processing delivery.
 func (s *Store) busyLanes(ctx context.Context, lanes []string) (map[string]bool, error) {
 	docs, err := s.findIn(ctx, s.deliveries, "active_lane", lanes, options.Find().SetProjection(kv("_id", 0, "active_lane", 1)))
 	return setOf(column(docs, "active_lane")), err
@@ -187,9 +184,9 @@ func (s *Store) highestNumbers(ctx context.Context, keys []string) (map[string]i
 	return numbers(docs), err
 }
 
-// lastOfKey answers for one key, in one command, what needs two for many. It reads as many
-// of the last deliveries as there are lanes. A lane whose last delivery is not finished is
-// busy, and so may be one of which none was read.
+// readKeyHint reads the busy lanes and highest sequence number of a single key in one command instead of two.
+// It fetches the key's last len(lanes) deliveries. A lane counts as busy if its last delivery is unfinished,
+// or if the limit was reached without seeing the lane.
 func (s *Store) lastOfKey(ctx context.Context, key string, lanes []string) (busy map[string]bool, highest map[string]int64, err error) {
 	docs, err := s.find(ctx, s.deliveries, kv("key", key), options.Find().SetLimit(int64(len(lanes))).
 		SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("handler", 1, "sequence", 1, "finished_at", 1)))
@@ -197,7 +194,7 @@ func (s *Store) lastOfKey(ctx context.Context, key string, lanes []string) (busy
 	if len(docs) == len(lanes) {
 		busy = setOf(lanes)
 	}
-	for _, doc := range slices.Backward(docs) { // the last of each lane decides
+	for _, doc := range slices.Backward(docs) { // ascending, so that each lane's last delivery wins
 		number, _ := doc.Lookup("sequence").AsInt64OK()
 		highest[key] = max(highest[key], number)
 		busy[laneOf(text(doc.Lookup("handler")), key)] = doc.Lookup("finished_at").Type == 0
@@ -210,7 +207,7 @@ func (s *Store) counters(ctx context.Context, keys []string) (map[string]int64, 
 	return numbers(docs), err
 }
 
-// numbers reads n of each document, by its _id.
+// sequencesByKey maps the _id (an event key) of each document to its field n (a sequence number).
 func numbers(docs []bson.Raw) map[string]int64 {
 	all := make(map[string]int64, len(docs))
 	for _, doc := range docs {
@@ -219,9 +216,9 @@ func numbers(docs []bson.Raw) map[string]int64 {
 	return all
 }
 
-// number counts the keys up, and gives the last number of each.
+// allocateSequences adds counts to the keys' counters and returns the last sequence number of each key.
 func (s *Store) number(ctx context.Context, counts map[string]int64) (map[string]int64, error) {
-	keys := slices.Sorted(maps.Keys(counts)) // in one order, so that appenders do not conflict crosswise
+	keys := slices.Sorted(maps.Keys(counts)) // a fixed order keeps two appenders from aborting each other
 	if len(keys) == 1 {
 		doc, err := s.keys.FindOneAndUpdate(ctx, kv("_id", keys[0]), countUp(counts[keys[0]]),
 			options.FindOneAndUpdate().SetUpsert(true).SetReturnDocument(options.After)).Raw()
@@ -239,15 +236,16 @@ func (s *Store) number(ctx context.Context, counts map[string]int64) (map[string
 	return s.counters(ctx, keys)
 }
 
-// countUp adds to a counter. One that is damaged begins anew, and mendCounters sets it right.
+// counterIncrement returns an update pipeline that increments a key's counter. A damaged counter restarts at
+// 0, and repairCounters then corrects it.
 func countUp(by int64) bson.A {
 	sound := kv("$and", bson.A{kv("$isNumber", "$n"), kv("$gte", bson.A{"$n", int64(0)}), kv("$lt", bson.A{"$n", int64(1) << 53})})
 	from := kv("$cond", bson.A{sound, kv("$toLong", "$n"), int64(0)})
 	return bson.A{kv("$set", kv("n", kv("$add", bson.A{from, by})))}
 }
 
-// mendCounters lets a counter go on behind the highest number that is stored, where somebody
-// has deleted or damaged the counter by hand.
+// repairCounters advances any counter that is behind the key's highest stored sequence number, and updates
+// last to match. That happens only if the counter was deleted or damaged by hand.
 func (s *Store) mendCounters(ctx context.Context, last, counts, highest map[string]int64) error {
 	for _, key := range slices.Sorted(maps.Keys(last)) {
 		if last[key]-counts[key] >= highest[key] {
@@ -261,12 +259,11 @@ func (s *Store) mendCounters(ctx context.Context, last, counts, highest map[stri
 	return nil
 }
 
-// deliveriesOf makes the deliveries of entries: pending where the lane looks free, else
-// waiting. last holds the number that each key had before them. Into st goes what there is to
-// do after the commit.
+// buildDeliveryDocs returns the delivery documents for entries: pending if the lane appears idle, otherwise
+// waiting. last holds each key's previous sequence number. Post-commit work is recorded in st.
 //
-// The first that waits in a lane is marked as suspect: should the lane be free after all, and
-// this process die before it can put that right, a repair finds the mark.
+// The first waiting delivery of each lane gets suspect_since, so that a repair finds it if the lane was in
+// fact idle and this process crashes before promoting it.
 func deliveriesOf(entries []entry, last map[string]int64, hint hint, st *state, now time.Time) (docs []any) {
 	foreign := st == nil
 	if foreign {
@@ -277,7 +274,7 @@ func deliveriesOf(entries []entry, last map[string]int64, hint hint, st *state, 
 		if e.key != "" {
 			next[e.key]++
 		}
-		earlier := foreign && last[e.key] != hint.counter[e.key] // the transaction has numbered others of the key
+		earlier := foreign && last[e.key] != hint.counter[e.key] // this transaction has already appended to the key
 		for _, h := range e.handlers {
 			lane := laneOf(h, e.key)
 			_, again := st.lanes[lane]

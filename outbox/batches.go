@@ -10,14 +10,14 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-const nameOverhead = 16 // bytes around a name in a list
+const nameOverhead = 16 // BSON framing of one string in an array
 
-// batches cuts a list of ids, keys, lanes or handlers into parts that fit into one command each.
+// splitNames splits IDs, keys, lane names or handler IDs into batches that each fit in one command.
 func batches(names []string) [][]string {
 	return mongox.SplitBatches(names, func(name string) int { return len(name) + nameOverhead })
 }
 
-// findIn finds the documents whose field has one of the values, in as many commands as that needs.
+// findIn returns the documents whose field equals any of values, using several commands if necessary.
 func (s *Store) findIn(ctx context.Context, coll *mongo.Collection, field string, values []string, opts ...options.Lister[options.FindOptions]) (all []bson.Raw, err error) {
 	for _, some := range batches(values) {
 		docs, err := s.find(ctx, coll, kv(field, in(some)), opts...)

@@ -16,57 +16,56 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// BusConfig says how a Bus works. The zero value of each field is its default. Negative values
-// are refused where a field does not say otherwise.
+// BusConfig configures a Bus. The zero value of each field selects its default. Negative values are invalid
+// unless the field says otherwise.
 type BusConfig struct {
-	// LeaseFor is how long a lease lasts that is not renewed, and so how long the work of a
-	// process that died waits. The bus renews a lease four times in that. A quarter of it is
-	// how much the clocks of two processes may differ. 0 is 30 s; less than 100 ms, and more
-	// than a year, is refused.
+	// LeaseFor is how long a lease lasts without renewal, and thus how long a crashed process delays its
+	// deliveries. The bus renews leases four times per LeaseFor. Process clocks may differ by up to a quarter
+	// of it. The default is 30 s; it must be between 100 ms and one year.
 	LeaseFor time.Duration
-	// PollEvery is the longest pause between two looks at what is due. 0 is 1 s.
+	// PollEvery is the maximum interval between polls for due deliveries. The default is 1 s.
 	PollEvery time.Duration
-	// StopTimeout is how long handlers may go on after Run's ctx has ended. 0 is 10 s.
+	// StopTimeout is how long running handlers may continue after Run's ctx is done. The default is 10 s.
 	StopTimeout time.Duration
-	// PurgeEvery is how often Run deletes the deliveries that are older than KeepCompleted and
-	// KeepDead. That covers only the handlers that this bus runs, not those subscribed with a
-	// nil function; Store.Purge covers all. 0 is 1 h; negative is never.
+	// PurgeEvery is how often Run deletes deliveries older than KeepCompleted and KeepDead. Run purges only
+	// the handlers that this bus runs, not those subscribed with a nil function; Store.Purge covers all
+	// handlers. The default is 1 h; a negative value disables purging.
 	PurgeEvery time.Duration
-	// KeepCompleted is how long completed deliveries stay. 0 is 7 days; negative is for ever.
+	// KeepCompleted is how long completed deliveries are kept. The default is 7 days; a negative value keeps
+	// them forever.
 	KeepCompleted time.Duration
-	// KeepDead is how long dead letters stay. 0, and negative, is for ever.
+	// KeepDead is how long dead letters are kept. Zero or a negative value keeps them forever.
 	KeepDead time.Duration
-	// Observe is told what happens to deliveries. It is called concurrently, and must not
-	// block. In the event, ID is the delivery's, Handler its handler and Key its key.
+	// Observe, if not nil, is called for each claim and outcome of a delivery, with the delivery's ID,
+	// handler and key in the event. It is called concurrently and must not block.
 	Observe func(mongostore.RelayEvent)
 }
 
-// Bus publishes events to those who subscribed, and runs their handlers. Any number of
-// processes share the work. Its methods are safe for concurrent use; Subscribe comes before
-// Run. Make it by NewBus.
+// Bus publishes events to subscribers and runs their handlers. Any number of processes can share the work.
+// Create a Bus with NewBus, and call Subscribe before Run. Its methods are safe for concurrent use.
 type Bus struct {
 	store *Store
 	cfg   BusConfig
-	log   *slog.Logger // of what may happen at each attempt
+	log   *slog.Logger // rate-limited, for messages that can occur on every attempt
 
 	mu      sync.Mutex
-	subs    map[string]*subscription // by the handler's id
-	types   map[string][]string      // ids of the handlers, by the type of the event
+	subs    map[string]*subscription // by handler ID
+	types   map[string][]string      // handler IDs by event type
 	running bool
 
-	minIdlePause time.Duration // after a poll that found nothing; tests raise it to rule polling out
+	minIdlePause time.Duration // minimum interval after an empty poll; tests raise it to disable polling
 
-	sooner   chan struct{} // holds one when the bus is to look before it would
+	sooner   chan struct{} // a send makes the poll loop run immediately
 	finisher runner.Combiner[finishing]
-	suspects runner.Suspects // of all handlers, because a crash ends them all
-	counted  atomic.Int64    // completed deliveries
+	suspects runner.Suspects // possible poison messages; shared because a crash kills all handlers
+	counted  atomic.Int64    // deliveries completed by this bus
 }
 
-// NewBus makes a Bus on a store, without network work.
-// Returns ErrInvalid if store is nil or a field of cfg makes no sense.
+// NewBus returns a Bus that uses store. It does not contact the server. Returns ErrInvalid if store is nil or
+// a field of cfg is invalid.
 func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 	if store == nil {
-		return nil, invalid("store", "is nil")
+		return nil, invalid("store", "must not be nil")
 	}
 	cfg.LeaseFor = cmp.Or(cfg.LeaseFor, leaseFor)
 	cfg.PollEvery = cmp.Or(cfg.PollEvery, time.Second)
@@ -75,11 +74,11 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 	cfg.KeepCompleted = cmp.Or(cfg.KeepCompleted, 7*24*time.Hour)
 	switch {
 	case cfg.PollEvery < 0:
-		return nil, invalid("BusConfig.PollEvery", "is negative")
+		return nil, invalid("BusConfig.PollEvery", "must not be negative")
 	case cfg.StopTimeout < 0:
-		return nil, invalid("BusConfig.StopTimeout", "is negative")
+		return nil, invalid("BusConfig.StopTimeout", "must not be negative")
 	case cfg.LeaseFor < minLeaseFor || cfg.LeaseFor > maxLeaseFor:
-		return nil, invalid("BusConfig.LeaseFor", "is not between 100 ms and a year")
+		return nil, invalid("BusConfig.LeaseFor", "must be between 100 ms and one year")
 	}
 	b := &Bus{
 		store: store, cfg: cfg, log: texts.Seldom(store.cfg.Logger),
@@ -89,15 +88,14 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 	return b, nil
 }
 
-// Run works until ctx ends, and then returns nil. From then on no handler starts, and the
-// deliveries that have not started are released. Running handlers get StopTimeout; Run cancels
-// the ctx of those that go on longer, and waits for them. Unless one ignores its ctx, Run returns
-// within StopTimeout plus 2 s, even if the server is unavailable.
+// Run delivers events until ctx is done, and then returns nil. At that point it starts no more handlers and
+// releases the claimed deliveries that have not started. Running handlers get StopTimeout to finish; then Run
+// cancels their contexts and waits for them. Unless a handler ignores its ctx, Run returns within StopTimeout
+// plus 2 s, even if the server is unavailable.
 //
-// Run goes on through errors of the server. It does not call Setup, but warns in
-// the log if that was forgotten. At most one Run or Drain works at a time.
-// Returns ErrInvalid if the bus runs already, or ctx has an open transaction;
-// ErrNoTransactions on a standalone server.
+// Server errors do not stop Run. It does not call Setup, but logs a warning if indexes are missing. Only one
+// Run or Drain may be active at a time. Returns ErrInvalid if the bus is already running or ctx has an open
+// transaction, and ErrNoTransactions on a standalone server.
 func (b *Bus) Run(ctx context.Context) error {
 	ctx, subs, err := b.begin(ctx)
 	if err != nil {
@@ -105,28 +103,29 @@ func (b *Bus) Run(ctx context.Context) error {
 	}
 	defer b.end()
 	if err := b.store.sayWhatIsMissing(ctx); errors.Is(err, ErrNoTransactions) {
-		return wrapErr("run", err)
+		return wrapErr("run bus", err)
 	}
 	var all sync.WaitGroup
 	for _, sub := range subs {
 		b.store.running.Store(sub, nil)
 		defer b.store.running.Delete(sub)
-		all.Go(func() { _ = sub.runner.Run(ctx) }) // the bus runs once, so this does
+		all.Go(func() { _ = sub.runner.Run(ctx) }) // fails only if already running, which beginRun rules out
 	}
 	defer b.store.bell.Listen(ctx, runner.StopLimit(b.cfg.StopTimeout), b.hear)()
 	all.Go(func() { b.poll(ctx, handlersOf(subs)) })
 	all.Go(func() { b.purgeOnSchedule(ctx, handlersOf(subs)) })
-	<-ctx.Done() // also where there is nothing to do
+	<-ctx.Done() // block even if no handler runs in this process
 	all.Wait()
 	return nil
 }
 
-// Drain works until nothing is due by the store's Clock, not even what handlers published
-// meanwhile, and returns how many deliveries it completed. It is for tests, and for jobs that
-// run from time to time. What failed and is kept back, is delayed, or is leased or locked by
-// others is not due. At most one Run or Drain works at a time.
-// Returns ErrInvalid if the bus runs already, or ctx has an open transaction;
-// ErrNoTransactions on a standalone server; else ctx's error, or that of a claim.
+// Drain delivers events until none is due by the store's Clock, including events that handlers publish
+// meanwhile, and returns the number of deliveries it completed. It is meant for tests and periodic jobs. It
+// does not wait for deliveries that are backing off, delayed, or leased or locked by other workers. Only one
+// Run or Drain may be active at a time.
+//
+// Returns ErrInvalid if the bus is already running or ctx has an open transaction, and ErrNoTransactions on a
+// standalone server. Any other error comes from ctx or from a failed claim.
 func (b *Bus) Drain(ctx context.Context) (int, error) { return b.drainBy(ctx, b.drain) }
 
 func (b *Bus) drainBy(ctx context.Context, drain func(context.Context, []*subscription) error) (int, error) {
@@ -139,7 +138,7 @@ func (b *Bus) drainBy(ctx context.Context, drain func(context.Context, []*subscr
 		return 0, wrapErr("drain", err)
 	}
 	before := b.counted.Load()
-	if err = b.store.repair(ctx); err == nil { // however short ago the last repair was, so that tests do not depend on it
+	if err = b.store.repair(ctx); err == nil { // ignore repairInterval, so that tests do not depend on timing
 		err = drain(ctx, subs)
 	}
 	return int(b.counted.Load() - before), wrapErr("drain", err)
@@ -160,10 +159,10 @@ func (b *Bus) drain(ctx context.Context, subs []*subscription) error {
 		for _, sub := range subs {
 			worked = sub.claims.Swap(0) > 0 || worked
 		}
-		if !worked { // what is due and was not claimed is blocked by what others hold
+		if !worked { // any remaining due deliveries are blocked by other workers
 			return nil
 		}
-		if err := b.store.repair(ctx); err != nil { // a promotion may have failed
+		if err := b.store.repair(ctx); err != nil { // a waiting delivery may have missed its promotion to pending
 			return err
 		}
 		if due, _, err := b.store.dueHandlers(ctx, handlersOf(subs), 0); err != nil || len(due) == 0 {
@@ -172,7 +171,7 @@ func (b *Bus) drain(ctx context.Context, subs []*subscription) error {
 	}
 }
 
-// begin gives the subscriptions that have a handler here, until end is called.
+// beginRun marks the bus as running until endRun, and returns the subscriptions that run in this process.
 func (b *Bus) begin(ctx context.Context) (context.Context, []*subscription, error) {
 	ctx, err := b.store.alone(ctx)
 	if err != nil {
@@ -181,7 +180,7 @@ func (b *Bus) begin(ctx context.Context) (context.Context, []*subscription, erro
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.running {
-		return nil, nil, invalid("Bus", "runs already")
+		return nil, nil, invalid("Bus", "is already running")
 	}
 	b.running = true
 	var subs []*subscription

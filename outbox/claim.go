@@ -14,14 +14,13 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// ClaimOptions say what to claim and for how long.
+// ClaimOptions configures Store.Claim.
 type ClaimOptions struct {
-	// Handlers are those whose deliveries are claimed, at least one.
+	// Handlers lists the IDs of the handlers whose deliveries are claimed. It must not be empty.
 	Handlers []string
-	// Limit is the most deliveries. 0 is 10; negative, and more than 10,000, is refused.
+	// Limit is the maximum number of deliveries to claim, from 1 to 10,000. Zero means 10.
 	Limit int
-	// LeaseFor is how long the leases last without Extend. 0 is 30 s; negative, and more
-	// than a year, is refused.
+	// LeaseFor is how long the leases last unless extended, at most one year. Zero means 30 s.
 	LeaseFor time.Duration
 }
 
@@ -32,27 +31,27 @@ const (
 	minLeaseFor  = 100 * time.Millisecond // leaves time to renew the lease
 	maxLeaseFor  = 365 * 24 * time.Hour
 
-	claimPages = 8    // pages in which all is blocked, until a claim gives up
-	claimLooks = 1000 // deliveries in one page
+	claimPages = 8    // a claim stops after this many pages that yield no delivery
+	claimLooks = 1000 // due deliveries examined per page
 )
 
-// Claim leases deliveries that are due. If nothing is, it returns none, and no error. If it gets
-// none because a command failed or timed out, it returns that error. It skips deliveries that an
-// open transaction has locked.
+// Claim leases due deliveries and returns them. If none is due, it returns no deliveries and a nil error. It
+// skips deliveries that are locked by an open transaction, and dead-letters malformed ones.
 //
-// The longest due come first, as far as no other claimer is faster. Where much is due, a delivery
-// that another process, or a session of the caller's own, makes due before all others may come
-// a second after its turn.
+// Deliveries are claimed earliest due first, unless a concurrent claim takes them. With a large backlog, a
+// delivery may be claimed up to a second late if another process, or a transaction that the caller manages,
+// makes it due before all others.
 //
-// Of one handler and key it never gives two, nor one behind an unfinished one, nor any while
-// another is under a live lease. So each handler gets the events of a key one after the other,
-// in the order of their commits.
+// For each handler and key, Claim returns at most one delivery, and only if no earlier one is unfinished and
+// no other one has an unexpired lease. Each handler therefore receives the events of a key one at a time, in
+// commit order.
 //
-// A claim takes four commands as a rule, two of them side by side, and one when nothing is due.
-// What waits costs nothing. Once a second it first looks for lanes that a crash has left behind.
-// A delivery that cannot be read is buried at once. With an error it gives none, and what it
-// has leased by then comes back when the leases end.
-// Returns ErrInvalid if opts make no sense or ctx has an open transaction.
+// A claim normally takes four commands, two of them concurrent, or one command if nothing is due. Waiting
+// deliveries add no cost. Once a second, Claim first repairs keys that a crash left stalled.
+//
+// If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries;
+// leases it had already taken expire normally. Returns ErrInvalid if opts is invalid or ctx has an open
+// transaction.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, error) {
 	if err := opts.valid(); err != nil {
 		return nil, err
@@ -61,8 +60,8 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, erro
 	return ds, err
 }
 
-// claim is Claim for valid options. With firstAttempts it leaves out retries. more reports that another
-// claim would probably find due deliveries too.
+// claim implements Claim for validated options. If firstAttempts is set, it skips retries. more reports
+// whether another claim would probably find due deliveries.
 func (s *Store) claim(ctx context.Context, opts ClaimOptions, firstAttempts bool) (_ []*Delivery, more bool, err error) {
 	if ctx, err = s.alone(ctx); err != nil {
 		return nil, false, err
@@ -72,8 +71,8 @@ func (s *Store) claim(ctx context.Context, opts ClaimOptions, firstAttempts bool
 	c := &claim{Store: s, opts: opts, firstAttempts: firstAttempts, taken: map[string]bool{}, locks: &s.front.of(opts.Handlers).locks}
 	c.locks.expire()
 	err = c.run(ctx)
-	if err != nil && len(c.out) > 0 { // a caller that gets an error would let these wait for the end of their leases
-		c.cfg.Logger.Warn("outbox: a claim ended early", "claimed", len(c.out), "error", err)
+	if err != nil && len(c.out) > 0 { // on an error the caller would drop these deliveries until their leases expire
+		c.cfg.Logger.Warn("outbox: claim failed partway; returning the deliveries claimed so far", "claimed", len(c.out), "error", err)
 		err = nil
 	}
 	return c.out, len(c.out) == opts.Limit || len(c.out) > 0 && c.contended.Load(), wrapErr("claim", err)
@@ -82,43 +81,43 @@ func (s *Store) claim(ctx context.Context, opts ClaimOptions, firstAttempts bool
 func (o ClaimOptions) valid() error {
 	switch {
 	case o.Limit < 0:
-		return invalid("ClaimOptions.Limit", "is negative")
+		return invalid("ClaimOptions.Limit", "must not be negative")
 	case o.Limit > mostClaimed:
-		return invalid("ClaimOptions.Limit", fmt.Sprintf("is above %d", mostClaimed))
+		return invalid("ClaimOptions.Limit", fmt.Sprintf("must be at most %d", mostClaimed))
 	case o.LeaseFor < 0:
-		return invalid("ClaimOptions.LeaseFor", "is negative")
+		return invalid("ClaimOptions.LeaseFor", "must not be negative")
 	case o.LeaseFor > maxLeaseFor:
-		return invalid("ClaimOptions.LeaseFor", "is above a year")
+		return invalid("ClaimOptions.LeaseFor", "must be at most one year")
 	}
 	return validHandlers("ClaimOptions.Handlers", o.Handlers)
 }
 
-// claim is one call of Claim. It works page by page. For each it chooses deliveries by the index
-// claim (due.go) and leases them. Then it looks at their lanes, and gives back what may not run.
-// The look comes second, so that of two claims that overlap at least one sees the other's lease.
+// claimCall is the state of one call to Claim. For each page of due deliveries it selects candidates
+// (due.go), leases them, and then reads their lanes and releases any candidate that would break ordering.
+// Leasing before reading ensures that of two overlapping claims at least one sees the other's lease.
 type claim struct {
 	*Store
 	opts  ClaimOptions
 	out   []*Delivery
-	taken map[string]bool // lanes of which this call has leased one, or tried to
+	taken map[string]bool // lanes (handler and key) in which this call has already leased a delivery
 
-	firstAttempts bool // it leaves out retries
+	firstAttempts bool // skip deliveries that were attempted before
 
 	locks   *locks
-	surplus []string // expired leases of the current page that exceed the limit
+	surplus []string // IDs of expired leases on the current page beyond the claim's limit
 }
 
-// page is what a claim has learned from one page.
+// pageResult summarizes one page of a claim.
 type page struct {
-	whole bool // nothing more was due than what it looked at
-	stay  int  // how many are still due, because they are blocked
-	lost  int  // how many others took
+	whole bool // no deliveries are due beyond this page
+	stay  int  // deliveries that remain due because they cannot run yet
+	lost  int  // candidates that concurrent claims leased first
 
-	probed bool // a takeover left expired leases behind, which takes seconds on a slow server
+	probed bool // some expired leases were skipped after probing for locks, which can take seconds
 }
 
-// run claims page after page, as long as blocked deliveries use up the limit. After it met
-// other claimers it begins somewhere behind the front, where there may be fewer.
+// run claims page by page, skipping past blocked deliveries. If the previous claim lost candidates to another
+// process, it starts at a random offset to reduce contention.
 func (c *claim) run(ctx context.Context) error {
 	skip := 0
 	if c.contended.Swap(false) {
@@ -135,15 +134,15 @@ func (c *claim) run(ctx context.Context) error {
 		if p.lost > 0 {
 			c.contended.Store(true)
 		}
-		if len(c.out) == before { // what stands in front may be blocked for long
+		if len(c.out) == before { // the earliest deliveries may stay blocked for long, so read larger pages
 			empty, size = empty+1, min(4*size, claimLooks)
 		}
-		more := want == claimLooks && len(c.out) > before // the limit is larger than a page
+		more := want == claimLooks && len(c.out) > before // the limit spans several pages
 		switch {
 		case len(c.out) == c.opts.Limit, p.probed && len(c.out) > 0:
 			return nil
 		case p.whole && skip > 0:
-			skip = 0 // what is left is in front
+			skip = 0 // only the deliveries skipped at the start remain
 		case p.whole, p.stay == 0 && len(c.out) > 0 && !more:
 			return nil
 		default:
@@ -153,7 +152,7 @@ func (c *claim) run(ctx context.Context) error {
 	return nil
 }
 
-// page claims up to want deliveries of the next size that are due behind skip others.
+// claimPage reads size due deliveries at offset skip, and claims up to want of them.
 func (c *claim) page(ctx context.Context, skip, size, want int) (page, error) {
 	now := c.now()
 	candidates, p, leave, err := c.candidates(ctx, now, skip, size, want)
@@ -163,11 +162,11 @@ func (c *claim) page(ctx context.Context, skip, size, want int) (page, error) {
 	token := rand.Text()
 	leaseErr := c.lease(ctx, candidates, now, token)
 	leave()
-	// Until its delivery is leased, an event can be purged or rolled back, and be published again.
+	// Read the events only after leasing: until then an event can be purged or rolled back, and republished.
 	events := func() (map[string]bson.Raw, error) {
 		return c.eventsOf(ctx, mapped(candidates, func(d stored) string { return d.eventID }))
 	}
-	if leaseErr == nil { // else the lease may be applied as late as the second look
+	if leaseErr == nil { // after an error the lease may be applied late, so the read must wait for verifyLeases
 		events = beside(events)
 	}
 	held, blocked, err := c.secondLook(ctx, candidates, now, token, leaseErr)
@@ -186,13 +185,14 @@ func (c *claim) page(ctx context.Context, skip, size, want int) (page, error) {
 	switch {
 	case errors.Is(leaseErr, errPartialTakeover):
 		p.whole, p.probed = false, true
-	case p.lost > 0: // after a failed lease they may still be due
+	case p.lost > 0: // the lease write failed, so the missing candidates may still be due
 		err = cmp.Or(err, leaseErr)
 	}
 	return p, err
 }
 
-// lease takes candidates. Those whose last lease has expired may be locked, and are taken separately.
+// leaseCandidates leases the candidates with token. Those with an expired lease are written separately,
+// because a crashed worker's transaction may still lock them.
 func (c *claim) lease(ctx context.Context, candidates []stored, now time.Time, token string) error {
 	var fresh, expired []string
 	for _, d := range candidates {
@@ -211,8 +211,8 @@ func (c *claim) lease(ctx context.Context, candidates []stored, now time.Time, t
 	return cmp.Or(err, takeoverErr)
 }
 
-// take leases those of ids that are still due, after some other updates. One that another has leased
-// is due later, and one that was finished is never due.
+// leaseIfDue applies the updates in first, then leases the given deliveries that are still due. The due_at
+// filter excludes deliveries that another claim has leased or finished.
 func (c *claim) take(ctx context.Context, ids []string, now time.Time, token string, first ...mongo.WriteModel) error {
 	if len(ids) == 0 {
 		return nil
@@ -223,18 +223,19 @@ func (c *claim) take(ctx context.Context, ids []string, now time.Time, token str
 	return err
 }
 
-// held is a delivery that this claim has leased.
+// leasedDelivery is a delivery that the current claim has leased but not yet returned.
 type held struct {
 	stored
-	before stored // what it was when it was chosen
-	view   *view  // of its lane; nil if it has none
+	before stored // the document before this claim leased it
+	view   *view  // nil if the delivery has no key
 	why    block
 }
 
-// secondLook reads back what this claim has leased, and with it the lanes, and decides what
-// it may keep. leaseErr is how the lease has ended: after a lost reply this tells what landed.
+// verifyLeases reads back which candidates token holds, along with their lanes, and separates those that may
+// run from those that would break ordering. leaseErr is the result of the lease write; if its outcome is
+// unknown, this read resolves it.
 func (c *claim) secondLook(ctx context.Context, candidates []stored, now time.Time, token string, leaseErr error) (kept, blocked []held, err error) {
-	if leaseErr != nil && !isOpen(leaseErr) && len(expiredOf(candidates)) == 0 { // a takeover has several writes
+	if leaseErr != nil && !isOpen(leaseErr) && len(expiredOf(candidates)) == 0 { // a takeover makes several writes, and some may have been applied
 		return nil, nil, leaseErr
 	}
 	var lanes, unkeyed []string
@@ -260,7 +261,7 @@ func (c *claim) secondLook(ctx context.Context, candidates []stored, now time.Ti
 		}
 	}
 	delete(views, "")
-	for _, candidate := range candidates { // in their order, the longest due first
+	for _, candidate := range candidates { // preserves the order, earliest due first
 		h := held{stored: found[candidate.id], before: candidate, view: views[candidate.lane]}
 		if h.token != token || h.status != processing {
 			continue
@@ -282,8 +283,8 @@ func (c *claim) secondLook(ctx context.Context, candidates []stored, now time.Ti
 	return slices.DeleteFunc(kept, func(h held) bool { return ends[h.id].token != token }), blocked, err
 }
 
-// giveWay puts blocked deliveries back as they were chosen, with the lease of a worker that
-// crashed, if they had one. One that stands behind an unfinished one has to wait again.
+// releaseBlocked restores blocked deliveries to their state before the claim, including any expired lease. A
+// pending delivery with an unfinished predecessor is also demoted to waiting.
 func (c *claim) giveWay(ctx context.Context, blocked []held, now time.Time) error {
 	var models []mongo.WriteModel
 	var lanes []string
@@ -310,7 +311,8 @@ func (c *claim) giveWay(ctx context.Context, blocked []held, now time.Time) erro
 	return c.promoteHeads(ctx, lanes)
 }
 
-// keep gives out what is held, with its event.
+// acceptLeased adds the leased deliveries and their events to the claim's result. It dead-letters deliveries
+// whose event is missing or malformed.
 func (c *claim) keep(ctx context.Context, all []held, events map[string]bson.Raw) error {
 	for _, h := range all {
 		d := h.delivery()
@@ -319,7 +321,7 @@ func (c *claim) keep(ctx context.Context, all []held, events map[string]bson.Raw
 			d.next, d.nextDue = h.view.next, h.view.due
 		}
 		if damage := d.event(events[h.eventID]); damage != "" {
-			c.cfg.Logger.Error("outbox: a delivery is buried, it cannot be read", "delivery", d.ID, "reason", damage)
+			c.cfg.Logger.Error("outbox: dead-lettering malformed delivery", "delivery", d.ID, "reason", damage)
 			if err := c.finish(ctx, []finish{{d: d, status: dead, cause: "damaged: " + damage}}); err != nil {
 				return err
 			}

@@ -10,75 +10,75 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Delivery is one event on its way to one handler. It is plain data: its ID and Token are
-// enough to hand it over, also from another process.
+// Delivery tracks the delivery of one event to one handler. It is plain data: ID and Token are enough to
+// complete, release or retry it, even from another process.
 type Delivery struct {
-	// ID is the handler, a colon and the event's id.
+	// ID has the form "<handler ID>:<event ID>".
 	ID string
-	// Handler is whom it is for.
+	// Handler is the ID of the receiving handler.
 	Handler string
-	// Token names the lease under which it was claimed. It is empty in a listing.
+	// Token is the lease token from Claim. It is empty in listings.
 	Token string
-	// Status is waiting (behind another of its key), pending, processing, completed or
-	// dead.
+	// Status is "waiting" (behind an earlier delivery with the same key), "pending", "processing",
+	// "completed" or "dead".
 	Status string
-	// LastError is why it failed last; of a long text the first 4,096 bytes. It is empty if
-	// the delivery has not failed.
+	// LastError is the text of the most recent failure, truncated to 4,096 bytes, or empty if the delivery
+	// has not failed.
 	LastError string
 	// Message is the event. Its Payload is a json.RawMessage.
 	Message Message
-	// Sequence is its place among the events of its key, 0 without a key.
+	// Sequence is the event's sequence number within its key, or 0 if it has no key.
 	Sequence int64
-	// Attempt counts its claims. The first is 1. A claim that was released does not count.
+	// Attempt is the number of times the delivery was claimed, starting at 1. Released claims do not count.
 	Attempt int
-	// DueAt is when it can be claimed, or, while it is leased, when it can be claimed again.
-	// It is zero for one that waits, or is finished.
+	// DueAt is when the delivery can next be claimed; for a leased delivery, that is when the lease expires.
+	// It is zero if the delivery is waiting or finished.
 	DueAt time.Time
-	// Until is when its lease ends, by Config.Clock. It is zero without a lease.
+	// Until is when the lease expires, by Config.Clock, or zero if the delivery is not leased.
 	Until time.Time
-	// StuckSince is when the first of its attempts failed, or when the lease of a worker that
-	// died with it ran out. It is zero if it was not tried in vain, or is finished.
+	// StuckSince is when the first attempt failed, or when the lease of a worker that crashed while holding
+	// the delivery expired. It is zero if no attempt has failed or the delivery is finished.
 	StuckSince time.Time
 	// RunningSince is when the current handler call began, by Config.Clock, once it has run for
 	// SubscribeOptions.StuckAfter; otherwise it is zero. The handler may hang. It is set only in
 	// listings, and never for a transactional handler.
 	RunningSince time.Time
 
-	inherited   bool      // from a worker whose lease ran out
-	looked      bool      // the three below are known; they are not where a caller made the Delivery
-	lane        string    // empty without a key
-	next        string    // the id of what waited behind it in its lane; empty if nothing did
-	nextDue     time.Time // from when on next is due
+	inherited   bool      // claimed after another worker's lease expired
+	looked      bool      // lane, nextID and nextDue are set; false if the caller built the Delivery
+	lane        string    // "handler:key", or empty if the event has no key
+	next        string    // first delivery waiting behind this one, or empty if none was seen
+	nextDue     time.Time // when the delivery nextID becomes due
 	publishedAt time.Time
 
-	runs         int       // runs of its handler that have begun, as the bus counts them
-	deaths       int       // the last of them that ended without a word
-	failingSince time.Time // when its handler returned the first error; zero if it has not
+	runs         int       // handler calls started by the bus
+	deaths       int       // consecutive most recent handler calls that recorded no result; stored as "deaths"
+	failingSince time.Time // when the handler first returned an error; zero if it never has
 }
 
 func idOf(d *Delivery) string { return d.ID }
 
-// valid checks what a caller hands over: the id and the token.
+// validate checks the ID and token of a delivery supplied by the caller.
 func (d *Delivery) valid() error {
 	switch {
 	case d == nil:
-		return invalid("ID", "is empty: the delivery is nil")
+		return invalid("ID", "is missing: the delivery must not be nil")
 	case d.Token == "":
-		return invalid("Token", "is empty: claim the delivery first")
+		return invalid("Token", "must not be empty: claim the delivery first")
 	}
 	return validDelivery("ID", d.ID)
 }
 
-// The states of a delivery, in documents, filters and statistics alike.
+// Delivery statuses, as stored in the status field.
 const (
-	waiting    = "waiting"    // behind another one of its lane
-	pending    = "pending"    // can be claimed from due_at on
+	waiting    = "waiting"    // queued behind an earlier delivery with the same handler and key
+	pending    = "pending"    // claimable once due_at has passed
 	processing = "processing" // leased until due_at
 	completed  = "completed"
 	dead       = "dead"
 )
 
-// stored is the document of a delivery. A field that is missing, or of another type, is zero.
+// storedDelivery is a decoded delivery document. Fields that are missing or have the wrong type are zero.
 type stored struct {
 	id, handler, eventID, typ, key, status, token, lastError, lane string
 
@@ -86,8 +86,8 @@ type stored struct {
 	attempts, requeues, runs, deaths int64
 	failingSince, stuckSince         time.Time
 	availableAt, dueAt               time.Time
-	idValue                          bson.RawValue // _id, whatever its type
-	damaged                          string        // why the document cannot be used; empty if it can
+	idValue                          bson.RawValue // raw _id, which may not be a string in a damaged document
+	damaged                          string        // why the document is unusable; empty if it is valid
 }
 
 func readStored(doc bson.Raw) stored {
@@ -102,11 +102,11 @@ func readStored(doc bson.Raw) stored {
 	d.attempts, counted = doc.Lookup("attempts").AsInt64OK()
 	d.requeues, _ = doc.Lookup("requeues").AsInt64OK()
 	d.runs, _ = doc.Lookup("runs").AsInt64OK()
-	if d.attempts > 1 { // else it was requeued, by a process that leaves these
+	if d.attempts > 1 { // otherwise these fields are stale: earlier releases do not clear them on requeue
 		d.deaths, _ = doc.Lookup("deaths").AsInt64OK()
 		d.failingSince = date(doc.Lookup("failing_since"))
 	}
-	if d.status == pending && d.attempts > 0 || d.status == processing && d.attempts > 1 { // the same
+	if d.status == pending && d.attempts > 0 || d.status == processing && d.attempts > 1 { // otherwise stuck_at may predate a requeue
 		d.stuckSince = date(doc.Lookup("stuck_at"))
 	}
 	active := doc.Lookup("active_lane").Type != 0
@@ -126,7 +126,8 @@ func readStored(doc bson.Raw) stored {
 	return d
 }
 
-// delivery is d without its event, and without the token, which only a claim may hand out.
+// toDelivery converts d to a Delivery without the event's payload or the lease token. Only a claim may expose
+// the token.
 func (d stored) delivery() *Delivery {
 	out := &Delivery{
 		ID: d.id, Handler: d.handler, Status: d.status, LastError: d.lastError,
@@ -140,14 +141,14 @@ func (d stored) delivery() *Delivery {
 	return out
 }
 
-// listed reads a delivery as listings show it, without its event.
+// listedDelivery decodes a delivery document for a listing, without loading its event.
 func (s *Store) listed(doc bson.Raw) *Delivery {
 	d := readStored(doc).delivery()
 	d.RunningSince = runningSince(doc, s.now())
 	return d
 }
 
-// eventsOf reads events by id.
+// readEvents returns the event documents with the given IDs, keyed by ID.
 func (s *Store) eventsOf(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
 	docs, err := s.findIn(ctx, s.events, "_id", ids)
 	return byID(docs), err
@@ -161,7 +162,8 @@ func byID(docs []bson.Raw) map[string]bson.Raw {
 	return all
 }
 
-// event fills in the event. It returns why that cannot be read; empty if it can.
+// attachEvent fills in d.Message from the event document. It returns the reason if the event is missing or
+// malformed, and "" otherwise.
 func (d *Delivery) event(doc bson.Raw) (damage string) {
 	if doc == nil {
 		return "its event is not stored"

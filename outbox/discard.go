@@ -6,23 +6,23 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Discard gives up dead letters for good, and returns how many. An id that names no delivery, or
-// one that is not dead, does not count and is no error. Of a concurrent Discard and Requeue of one
-// dead letter, exactly one succeeds.
+// Discard permanently drops dead letters and returns how many it dropped. IDs that do not exist or are not
+// dead letters are ignored. If Discard and Requeue race for a dead letter, exactly one succeeds.
 //
-// A discarded delivery is completed without running its handler, and its LastError begins with
-// "discarded". Stats and List count it as completed. It stays, with its event, until completed
-// deliveries are purged, so that publishing the event again does not bring it back.
+// A discarded delivery is marked completed without running its handler, and its LastError begins with
+// "discarded". Stats and List count it as completed. It is kept, with its event, until completed deliveries
+// are purged, so that publishing the event again does not recreate it.
 //
-// Returns ErrInvalid if an id is empty, too long or not UTF-8, or ctx has an open transaction.
-// Returns ErrUnknownOutcome if the reply was lost: discard the same ids again. What was discarded
-// by then does not count.
+// Returns ErrInvalid if an ID is empty, too long or not valid UTF-8, or if ctx has an open transaction.
+// Returns ErrUnknownOutcome if the reply was lost; call Discard again with the same IDs, which does not count
+// the deliveries that were already discarded.
 func (s *Store) Discard(ctx context.Context, deliveryIDs ...string) (int, error) {
 	return s.inBatches(ctx, "discard", deliveryIDs, s.discard)
 }
 
-// discard removes the token, or a late Complete by its holder would take the status for its own
-// write. It promotes nothing, because a dead letter holds back nothing.
+// discard marks dead letters as completed. It removes the token so that a late Complete by the former lease
+// holder does not mistake the status for its own write. Dead letters block nothing, so no promotion is
+// needed.
 func (s *Store) discard(ctx context.Context, ids []string) (int, error) {
 	reason := kv("$cond", bson.A{isText("$last_error"), kv("$concat", bson.A{"discarded: ", "$last_error"}), "discarded"})
 	return s.updateDead(ctx, "discard", ids, bson.A{

@@ -1,6 +1,6 @@
-// Package outbox keeps events in your own MongoDB transaction, and delivers each to the
-// handlers that subscribed to it. A change in your collections and its event are stored both,
-// or neither.
+// Package outbox implements the transactional outbox pattern on MongoDB. It stores events in the same
+// transaction as your own writes, so that both commit or neither does, and then delivers each event to the
+// handlers subscribed to its type.
 //
 //	type OrderPlaced struct {
 //		OrderID string `json:"order_id"`
@@ -23,62 +23,64 @@
 //		return bus.Publish(ctx, outbox.PublishOptions{Key: order.CustomerID}, OrderPlaced{order.ID})
 //	})
 //
-//	err = bus.Run(ctx) // until ctx ends
+//	err = bus.Run(ctx) // blocks until ctx is done
 //
-// Every handler gets each event at least once, and the events of one key in the order of their
-// commits. The package needs a replica set; one member is enough.
+// Delivery is at least once, and events with the same key are delivered in commit order. The package requires
+// a replica set; a single member is enough.
 //
 // # Publishing
 //
-// Call both contexts ctx, as above, so that the inner one, which carries the session, hides the
-// outer. Return errors of the server as they are, because the function runs again after a
-// conflict. What it does outside the transaction must bear that. A transaction of your own
-// serves as well: mongo.NewSessionContext, or WithTransaction of a session.
+// Name the callback's context ctx, as above, so that it shadows the outer context, which does not carry the
+// session. Return server errors from the callback: it is retried after a write conflict, so its side effects
+// outside the transaction must be safe to repeat. You can also publish in a transaction that you manage
+// yourself, with mongo.NewSessionContext or Session.WithTransaction.
 //
-// Each delivery is made for the handlers that the publishing process knows. So every
-// process subscribes all handlers, with a nil function for those that run elsewhere.
+// Publishing creates one [Delivery] for each subscribed handler that the publishing process knows. Every
+// publisher must therefore subscribe all handlers, passing a nil function for those that run in other
+// processes.
 //
 // # Delivery
 //
-// A handler that returns nil completes the delivery. One that returns an error gets it again,
-// later. After a week of errors the delivery is a dead letter, which [Store.Requeue] puts back
-// and [Store.Discard] gives up for good.
+// A handler completes a delivery by returning nil. If it returns an error, the delivery is retried with
+// backoff. By default a delivery that has failed for a week becomes a dead letter. [Store.Requeue] retries
+// dead letters, and [Store.Discard] drops them permanently.
 //
-// A handler may see an event again: after a crash, or when its lease was lost. Deduplicate by
-// the event's id. Or subscribe with Transactional: then what the handler writes with its ctx
-// and the completion are one transaction.
+// A handler may receive an event more than once, after a crash or a lost lease. Either deduplicate by event
+// ID, or set [SubscribeOptions].Transactional, which commits the handler's writes and the completion of the
+// delivery in one transaction.
 //
-// Per handler and key, events are delivered in the order in which their transactions
-// committed, one at a time, over all processes. A failing event holds back those after
-// it; a dead one does not. Events without a key have no order.
+// Each handler receives the events of a key one at a time and in commit order, across all processes. A
+// failing event blocks later events with the same key; a dead letter does not. Events without a key are
+// unordered.
 //
 // # Leases
 //
-// A claimed delivery is leased for 30 s, and the bus renews that. A worker that has lost its
-// lease cannot change the delivery any more, because every write carries the lease's token. A
-// lease that has run out counts as long as nobody else took it. Time is [Config].Clock of each
-// process; the clocks may differ by a quarter of a lease.
+// A claimed delivery is leased for 30 s by default, and the bus renews the lease. Every write checks the
+// lease token, so a worker that has lost its lease cannot modify the delivery. An expired lease remains
+// usable until another worker claims the delivery. Each process measures time with its own [Config].Clock;
+// clocks may differ by up to a quarter of the lease duration.
 //
-// # Beside the root package
+// # Use with package mongostore
 //
-// [Bus.Forward] is a handler for the Outbox of a mongostore.Relay: what an execution emits
-// then reaches all who subscribed here. A commit of an execution can join a transaction, too:
-// what mongostore's Store.Commit and Append write with one ctx is stored both, or neither.
+// [Bus.Forward] returns an Outbox handler for a mongostore.Relay, which publishes the events that
+// executions emit to the subscribers of the bus. A commit of an execution can also join a
+// transaction: mongostore's Store.Commit and [Store.Append] are atomic when given the same ctx.
 //
 // # Limits
 //
-//   - Publishers of one key wait for each other, because its number is part of the transaction.
-//     On hot keys append first, keep the transaction short, and publish several at once.
-//   - Handlers start at once, in any process. What one was not woken for, such as an event of a
-//     transaction that Store.Transaction did not run, it finds by polling, within
-//     BusConfig.PollEvery.
-//   - After a crash between two commands of a publisher or a worker, a key may wait for
-//     about a second, until somebody claims and finds it.
-//   - A process that is killed inside a transaction leaves that open on the server until
-//     transactionLifetimeLimitSeconds, 60 by default. So long all that it wrote is locked: the
-//     keys that it published to, the delivery that it was completing, and documents of yours,
-//     with all transactions that write them too.
-//   - A transactional handler that goes on after its Timeout, without a look at its ctx, can
-//     run beside the next try; it commits nothing then.
-//   - A delivery holds no payload; its event does, of up to 16 MiB less 64 KiB.
+//   - Publishers to the same key are serialized, because each transaction increments the key's
+//     sequence counter. On hot keys, append first, keep transactions short, and publish in batches.
+//   - Handlers are normally notified of new events immediately, in any process. Events that send no
+//     notification, such as those published in a transaction that [Store.Transaction] did not
+//     start, are found by polling, within [BusConfig].PollEvery.
+//   - If a publisher or worker crashes between two commands, a key may stall for about a second,
+//     until a claim repairs it.
+//   - If a process is killed inside a transaction, the server keeps the transaction open for up to
+//     transactionLifetimeLimitSeconds (60 by default). Until then its writes stay locked: the keys
+//     it published to, the delivery it was completing, and your own documents. Other transactions
+//     that write any of them are blocked.
+//   - A transactional handler that ignores its ctx and runs past its Timeout may overlap with the
+//     next attempt. Its writes are not committed.
+//   - An event, including its payload, is limited to 16 MiB minus 64 KiB. The payload is stored
+//     once per event, not once per delivery.
 package outbox

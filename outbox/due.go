@@ -13,8 +13,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// dueHandlers are those that have something due, and next is when the first of the others has, if that
-// is within the time given. It reads one index key for each.
+// findDueHandlers returns the handlers that have a due delivery, and the earliest due time of the other
+// handlers, capped at now plus within. It reads one index key per handler.
 func (s *Store) dueHandlers(ctx context.Context, handlers []string, within time.Duration) (due []string, next time.Time, err error) {
 	now := s.now()
 	next = now.Add(within)
@@ -39,9 +39,8 @@ func (s *Store) dueHandlers(ctx context.Context, handlers []string, within time.
 	return due, next, nil
 }
 
-// candidates chooses up to want deliveries of the next size that are due behind skip others.
-// The other claims of this process for the same handlers choose none of them until leave is
-// called.
+// selectCandidates reads size due deliveries at offset skip and selects up to want of them to lease. Other
+// claims in this process for the same handlers skip the selected deliveries until unreserve is called.
 func (c *claim) candidates(ctx context.Context, now time.Time, skip, size, want int) (_ []stored, p page, leave func(), err error) {
 	m := c.front.of(c.opts.Handlers)
 	select {
@@ -50,7 +49,7 @@ func (c *claim) candidates(ctx context.Context, now time.Time, skip, size, want 
 	case <-ctx.Done():
 		return nil, p, nil, ctx.Err()
 	}
-	others, from := m.begin(c.pace(), now) // before the look, which may still see what they are leasing
+	others, from := m.begin(c.pace(), now) // before the read, which may still see deliveries that other claims are leasing
 	size += len(others)
 	due, err := c.due(ctx, m, from, now, skip, size)
 	if err != nil {
@@ -70,8 +69,8 @@ func (c *claim) candidates(ctx context.Context, now time.Time, skip, size, want 
 	return chosen, p, m.choose(chosen), nil
 }
 
-// due reads what looks due, the longest due first, over all handlers. It looks from the front
-// that m remembers, and from the beginning where that gives too few.
+// scanDue returns up to want due deliveries of the claim's handlers, earliest first, and updates the
+// low-water mark. It scans from the time from, and rescans from the start of the index if that finds too few.
 func (c *claim) due(ctx context.Context, m *mark, from, now time.Time, skip, want int) (due []stored, err error) {
 	read := func(from time.Time) {
 		when := kv("$lte", now)
@@ -84,8 +83,8 @@ func (c *claim) due(ctx context.Context, m *mark, from, now time.Time, skip, wan
 		read(time.Time{})
 	}
 	switch {
-	case c.firstAttempts: // it has not seen the retries before these
-	case err != nil || len(due) <= want: // nothing is left behind these
+	case c.firstAttempts: // keep the mark: the filtered scan did not see earlier retries
+	case err != nil || len(due) <= want: // the scan failed or reached the end, so the next one starts from the beginning
 		m.saw(time.Time{})
 	case skip == 0:
 		m.saw(earlier(due[0].dueAt, now.Add(-frontSlack)))
@@ -93,8 +92,8 @@ func (c *claim) due(ctx context.Context, m *mark, from, now time.Time, skip, wan
 	return due[:min(len(due), want)], err
 }
 
-// readDue reads up to limit deliveries whose due_at matches when, behind skip others. Where the
-// names of the handlers need several commands, it merges their results.
+// readDue returns up to limit deliveries whose due_at matches when, at offset skip. If the handler IDs do not
+// fit in one command, it merges the results of several.
 func (c *claim) readDue(ctx context.Context, when bson.D, skip, limit int) (due []stored, err error) {
 	groups, drop := batches(c.opts.Handlers), 0
 	if len(groups) > 1 {
@@ -116,11 +115,11 @@ func (c *claim) readDue(ctx context.Context, when bson.D, skip, limit int) (due 
 	return due[min(drop, len(due)):min(drop+limit, len(due))], nil
 }
 
-// choose leaves the lowest of each lane, and buries what is damaged. Where a lease has run
-// out, or somebody has requeued a delivery, it looks at the lane before the claim leases
-// anything. That is not needed for the order, but such a delivery may stay blocked for long.
+// selectClaimable keeps the delivery with the lowest sequence number in each lane, and dead-letters damaged
+// ones. For expired leases and requeued deliveries it also checks the lane before leasing. Ordering does not
+// depend on that check, but it avoids repeatedly leasing a delivery that may stay blocked for long.
 func (c *claim) choose(ctx context.Context, due []stored, now time.Time) ([]stored, error) {
-	place := func(d stored) string { return cmp.Or(d.lane, "\x00"+d.id) } // without a key it stands alone
+	place := func(d stored) string { return cmp.Or(d.lane, "\x00"+d.id) } // a delivery without a key forms its own group
 	lowest := make(map[string]stored, len(due))
 	for _, d := range due {
 		if d.damaged != "" {
@@ -148,39 +147,38 @@ func (c *claim) choose(ctx context.Context, due []stored, now time.Time) ([]stor
 	}), err
 }
 
-// front remembers, for claims for the same handlers, where in the index claim the first
-// delivery was that is due. What was claimed and finished leaves deleted keys before it, and
-// the server walks over those for minutes. With much to do, each look from the beginning
-// would cost more than the one before.
+// claimScans tracks a low-water mark in the claim index for each set of handlers. Finished deliveries leave
+// deleted keys at the start of the index, which the server steps over for minutes. Under load, each scan from
+// the start would therefore be slower than the last.
 type front struct {
 	mu    sync.Mutex
-	marks map[string]*mark // by handlers
+	marks map[string]*mark // keyed by the joined handler IDs
 }
 
-// mark is the front for some handlers. Claims take turns at choosing, each past what the
-// others have chosen: together they would all want the first, and most would get little.
+// scanState is shared by this process's claims for one set of handlers. They select candidates one at a time
+// and skip each other's selections; otherwise all would compete for the earliest deliveries.
 type mark struct {
-	turn  chan struct{} // full while a claim chooses
+	turn  chan struct{} // semaphore held while a claim selects candidates
 	locks locks
 
-	mu     *sync.Mutex     // the front's
-	chosen map[string]bool // ids whose leases are under way
-	from   time.Time       // nothing before it is due; zero if that is not known
-	low    time.Time       // the first that became due since the last look began
-	began  time.Time       // when a claim last looked from the beginning
+	mu     *sync.Mutex     // points to claimScans.mu and guards the fields below
+	chosen map[string]bool // IDs of deliveries with a lease write in flight
+	from   time.Time       // no delivery is due before this time; zero if unknown
+	low    time.Time       // earliest due time that this process has written since the last scan began
+	began  time.Time       // when a claim last scanned from the start of the index
 
-	minute        time.Time // when the count of taken began
-	taken, before int       // how many were chosen in this minute, and in the one before
+	minute        time.Time // start of the current one-minute counting window
+	taken, before int       // candidates selected in the current and previous window
 }
 
 const (
-	frontTrust = time.Second // a mark knows nothing of what other processes make due
-	frontSlack = time.Second // a transaction that commits late makes due what was due when it began
-	frontWorth = 1000        // chosen in a minute: fewer leave too few deleted keys to matter
-	frontMarks = 1000        // sets of handlers that are remembered
+	frontTrust = time.Second // the mark misses deliveries that other processes make due
+	frontSlack = time.Second // a transaction that commits late adds deliveries with past due times
+	frontWorth = 1000        // candidates per minute; fewer leave too few deleted keys to matter
+	frontMarks = 1000        // one per set of handlers
 )
 
-// of gives the mark for some handlers.
+// stateFor returns the scan state for a set of handlers, creating it if necessary.
 func (f *front) of(handlers []string) *mark {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -196,8 +194,8 @@ func (f *front) of(handlers []string) *mark {
 	return m
 }
 
-// begin starts a look, and says from when on; zero is the beginning. others are what other
-// claims have chosen.
+// beginScan returns the IDs reserved by other claims and the due time to scan from, which is zero for the
+// start of the index.
 func (m *mark) begin(pace, now time.Time) (others map[string]bool, from time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -211,14 +209,14 @@ func (m *mark) begin(pace, now time.Time) (others map[string]bool, from time.Tim
 	return maps.Clone(m.chosen), m.from
 }
 
-// saw notes from when on the next claim has to look; zero is the beginning.
+// setLowWater records the due time from which the next claim scans. Zero means the start of the index.
 func (m *mark) saw(first time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.from = earlier(first, m.low)
 }
 
-// choose hides candidates from other claims until leave is called.
+// reserve hides candidates from other claims in this process until unreserve is called.
 func (m *mark) choose(candidates []stored) (leave func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -235,15 +233,15 @@ func (m *mark) choose(candidates []stored) (leave func()) {
 	}
 }
 
-// lower is told from when on deliveries are due that this process has put into the index
-// claim. Zero stands for a time that is not known.
+// lowerMarks moves every low-water mark back to cover deliveries that this process has made due at the given
+// times. A zero time means that the due time is unknown.
 func (f *front) lower(dues ...time.Time) {
 	if len(dues) == 0 {
 		return
 	}
 	first := slices.MinFunc(dues, time.Time.Compare)
 	if first.IsZero() {
-		first = time.UnixMilli(0) // nothing is due before it
+		first = time.UnixMilli(0) // no delivery is due before the epoch
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -9,22 +9,22 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// The errors that only this package has. All others are those of the root package:
-// mongostore.ErrInvalid, ErrLeaseLost, ErrTooLarge, ErrUnknownOutcome, with their types.
+// Errors specific to this package. It also returns ErrInvalid, ErrLeaseLost, ErrTooLarge and
+// ErrUnknownOutcome of package mongostore, with the corresponding error types.
 var (
-	// ErrNoTransactions is returned on a standalone server. Nothing was created.
+	// ErrNoTransactions means that the server does not support transactions, for example because it is a
+	// standalone. Nothing was created.
 	ErrNoTransactions = errors.New("outbox: the server has no transactions, use a replica set; one member is enough")
-	// ErrOutsideTransaction is returned where a write must be part of the caller's
-	// transaction and there is none: no session in ctx, or one whose transaction was not
-	// started, or has ended.
+	// ErrOutsideTransaction means that a write requires an open transaction, but ctx has no session, or the
+	// session's transaction has not started or has ended.
 	ErrOutsideTransaction = errors.New("outbox: no started transaction in ctx, use Store.Transaction")
 )
 
-// The codes of the server that are judged only here.
+// MongoDB error codes that only this package checks.
 const (
 	codeIllegalOperation  = 20  // "Transaction numbers are only allowed on a replica set member or mongos"
 	codeWriteConflict     = 112 // another transaction has written the document
-	codeNoSuchTransaction = 251 // also after the server has aborted it
+	codeNoSuchTransaction = 251 // also returned after the server has aborted the transaction
 	codeNotBegun          = 263 // "Cannot start a transaction with an abort"
 )
 
@@ -32,7 +32,7 @@ func invalid(field, reason string) error {
 	return &mongostore.ValidationError{Field: field, Reason: reason}
 }
 
-// at puts the name of the whole before the field that an error about a part names.
+// prefixField prepends prefix to the Field of err if err is a ValidationError, and returns err.
 func at(whole string, err error) error {
 	var v *mongostore.ValidationError
 	if errors.As(err, &v) {
@@ -41,11 +41,11 @@ func at(whole string, err error) error {
 	return err
 }
 
-// tooLargeError is both an ErrInvalid, which names the field, and an ErrTooLarge.
+// tooLargeError is a ValidationError that also matches ErrTooLarge.
 type tooLargeError struct{ *mongostore.ValidationError }
 
 func tooLarge(field string, size, limit int) error {
-	reason := fmt.Sprintf("makes a document of %d bytes, %d are allowed", size, limit)
+	reason := fmt.Sprintf("makes the event document %d bytes long; the limit is %d", size, limit)
 	return tooLargeError{&mongostore.ValidationError{Field: field, Reason: reason}}
 }
 
@@ -55,7 +55,7 @@ func (e tooLargeError) Is(target error) bool {
 
 func (e tooLargeError) Unwrap() error { return e.ValidationError }
 
-// leaseLost names deliveries whose leases are lost; it is nil if none is named.
+// leaseLostError returns a LeaseLostError for the given deliveries, or nil if there are none.
 func leaseLost(ids ...string) error {
 	if len(ids) == 0 {
 		return nil
@@ -63,8 +63,8 @@ func leaseLost(ids ...string) error {
 	return &mongostore.LeaseLostError{IDs: ids}
 }
 
-// wrapErr turns an error of the driver into one of this package, and nothing else does. It
-// judges by codes, never by texts. The driver's error stays inside, with its labels.
+// wrapErr converts a driver error to an error of this package, and is the only function that classifies them.
+// It uses error codes, never message text, and wraps the driver's error so that its labels are preserved.
 func wrapErr(op string, err error) error {
 	var mismatch *indexes.Mismatch
 	switch {
@@ -82,7 +82,7 @@ func wrapErr(op string, err error) error {
 	return &opError{op: op, cause: err}
 }
 
-// opError is an error of the driver with the operation that met it.
+// opError wraps a driver error with the name of the operation that failed.
 type opError struct {
 	op    string
 	cause error
@@ -92,7 +92,7 @@ func (e *opError) Error() string { return "outbox: " + e.op + ": " + e.cause.Err
 
 func (e *opError) Unwrap() error { return e.cause }
 
-// isVerdict reports whether this package, or the root package, has judged err already.
+// isClassified reports whether err already matches a sentinel error of this package or of mongostore.
 func isVerdict(err error) bool {
 	for _, sentinel := range []error{
 		ErrNoTransactions, ErrOutsideTransaction,

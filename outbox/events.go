@@ -14,16 +14,16 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// An append stores the events that are new, and finds out which are known already. It asks
-// for those first where there are more than upsertMost; the upserts of fewer tell it.
-
+// maxUpsertEvents is the largest append that detects duplicate events with upserts. Larger appends query for
+// duplicates before writing.
 const upsertMost = 64
 
-// knownEvents are events that are stored already: their handlers, by their id.
+// knownEvents maps the IDs of already stored events to their handler IDs.
 type knownEvents map[string][]string
 
-// askFirst finds the known events before anything is written. It returns nil where the upserts
-// can find them: for a few events that fit into one command, and whose messages agree with each other.
+// prefetchKnownEvents finds the entries that are already stored, before anything is written. It returns nil
+// if upserts can find them instead: the entries are few, fit in one command, and contain no conflicting
+// duplicates.
 func (s *Store) askFirst(ctx context.Context, entries []entry) (knownEvents, error) {
 	if len(entries) <= upsertMost && appendable(entries) == len(entries) && !slices.ContainsFunc(entries, entry.inconsistent) {
 		return nil, nil
@@ -41,9 +41,9 @@ func (s *Store) askFirst(ctx context.Context, entries []entry) (knownEvents, err
 	return all, nil
 }
 
-// writeEvents stores the events that are new, and gives the entries whose handlers need a
-// delivery still. It never meets a duplicate key: where another transaction has stored an
-// event that this one's snapshot does not show, the server reports a write conflict.
+// writeEvents stores the new events and returns the entries that still need deliveries. It never gets a
+// duplicate key error: if another transaction stored an event after this one's snapshot, the server reports a
+// write conflict instead.
 func (s *Store) writeEvents(ctx context.Context, entries []entry, known knownEvents) (fresh []entry, err error) {
 	if known != nil {
 		err = s.insertEvents(ctx, entries, known)
@@ -56,8 +56,8 @@ func (s *Store) writeEvents(ctx context.Context, entries []entry, known knownEve
 	return s.lacking(ctx, entries, known)
 }
 
-// upsertEvents gives the events that were known. If one of them is another event than its
-// entry, the new ones are deleted again, because the caller may go on and commit.
+// upsertEvents stores the new events and returns those that already existed. If it rejects a duplicate, it
+// deletes the new events again, because the caller may ignore the error and commit.
 func (s *Store) upsertEvents(ctx context.Context, entries []entry) (knownEvents, error) {
 	models := mapped(entries, func(e entry) mongo.WriteModel {
 		return mongo.NewUpdateOneModel().SetUpsert(true).SetFilter(kv("_id", e.id)).SetUpdate(kv("$setOnInsert", e.doc))
@@ -98,8 +98,8 @@ func (s *Store) insertEvents(ctx context.Context, entries []entry, known knownEv
 	return err
 }
 
-// knownOf reads which entries are stored, and checks the messages of each against the event that
-// its handlers will receive.
+// readKnownEvents returns the entries that are already stored. It also validates each entry's messages
+// against the event that its handlers will receive.
 func (s *Store) knownOf(ctx context.Context, entries []entry) (knownEvents, error) {
 	docs, err := s.find(ctx, s.events, kv("_id", in(mapped(entries, func(e entry) string { return e.id }))),
 		options.Find().SetProjection(kv("type", 1, "key", 1, "payload", 1, "handlers", 1, "size", kv("$bsonSize", "$$ROOT"))))
@@ -121,10 +121,9 @@ func (s *Store) knownOf(ctx context.Context, entries []entry) (knownEvents, erro
 	return known, nil
 }
 
-// checkRepeats compares the messages of e, in order, with the event that has their ID and is
-// already addressed to handlers. A retried publish may differ in its payload, such as in a
-// timestamp. That is harmless unless the message adds a handler, which would receive a payload
-// that nobody has published to it.
+// checkDuplicates compares the messages of e, in order, with the event that has their ID and is already
+// addressed to handlers. A retried publish may have a different payload, such as a new timestamp. That is
+// harmless unless the message adds a handler, which would receive a payload that was never published to it.
 func (s *Store) checkRepeats(e entry, event bson.Raw, stored bool, handlers []string) error {
 	addressed, skipped := setOf(handlers), false
 	for _, m := range e.messages() {
@@ -144,7 +143,7 @@ func (s *Store) checkRepeats(e entry, event bson.Raw, stored bool, handlers []st
 	return nil
 }
 
-// differsFrom is the reason for refusing a message whose ID another event has.
+// mismatchReason returns the validation reason for a message that differs from another with the same ID.
 func differsFrom(id string, stored bool) string {
 	if stored {
 		return fmt.Sprintf("differs from that of the stored event %q", id)
@@ -152,7 +151,7 @@ func differsFrom(id string, stored bool) string {
 	return fmt.Sprintf("differs from that of an earlier message with the ID %q", id)
 }
 
-// checkGrowth refuses the handlers that e adds to a stored event if its document cannot hold them.
+// checkGrowth returns an error if the handlers that e adds would make the stored event too large.
 func checkGrowth(e entry, event bson.Raw, handlers []string) error {
 	size, stored := event.Lookup("size").AsInt64OK()
 	added := without(e.handlers, setOf(handlers))
@@ -160,7 +159,7 @@ func checkGrowth(e entry, event bson.Raw, handlers []string) error {
 		return nil
 	}
 	for i, h := range added {
-		const framing = 7 // of a string in an array: its type, its length and two terminators
+		const framing = 7 // BSON overhead of a string in an array: type, length and two terminators
 		size += int64(framing + len(strconv.Itoa(len(handlers)+i)) + len(h))
 	}
 	if size > maxGrown {
@@ -169,8 +168,8 @@ func checkGrowth(e entry, event bson.Raw, handlers []string) error {
 	return nil
 }
 
-// lacking leaves of each entry the handlers that have no delivery yet. A known event that
-// gains handlers is written, so that a purge of it conflicts with this transaction.
+// addMissingHandlers adds new handlers to known events and returns the entries reduced to the handlers that
+// have no delivery yet. Writing the event also makes a concurrent purge of it conflict with this transaction.
 func (s *Store) lacking(ctx context.Context, entries []entry, known knownEvents) (fresh []entry, err error) {
 	var models []mongo.WriteModel
 	for _, e := range entries {

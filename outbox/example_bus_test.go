@@ -12,18 +12,18 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// OrderPlaced is an event.
+// OrderPlaced is an event payload.
 type OrderPlaced struct {
 	OrderID string `json:"order_id"`
 	Cents   int    `json:"cents"`
 }
 
-// EventType ties the Go type to the stored one.
+// EventType returns the type under which the event is stored.
 func (OrderPlaced) EventType() string { return "order.placed.v1" }
 
-// A change and its events are stored together, and each handler gets them in the order
-// of the commits of their key. What a transactional handler writes by its ctx is there
-// once, together with the completion of its delivery.
+// This example stores orders and their events atomically. Each handler receives the events of a key in commit
+// order. The transactional handler's write commits exactly once, together with the completion of its
+// delivery.
 func Example_bus() {
 	ctx := context.Background()
 	client, database, done := exampleDatabase()
@@ -36,7 +36,7 @@ func Example_bus() {
 	check(err)
 
 	check(outbox.Subscribe(bus, "mailer", func(_ context.Context, e outbox.Event[OrderPlaced]) error {
-		fmt.Println("mail about", e.Payload.OrderID, "number", e.Sequence, "of", e.Key)
+		fmt.Println("mail about", e.Payload.OrderID, "sequence", e.Sequence, "key", e.Key)
 		return nil
 	}, outbox.SubscribeOptions{}))
 	check(outbox.Subscribe(bus, "totals", func(ctx context.Context, e outbox.Event[OrderPlaced]) error {
@@ -56,21 +56,20 @@ func Example_bus() {
 		}))
 	}
 
-	n, err := bus.Drain(ctx) // a service calls Run(ctx) instead
+	n, err := bus.Drain(ctx) // a long-running service would call Run instead
 	check(err)
 	fmt.Println("completed:", n)
 	var total struct{ Cents int }
 	check(db.Collection("totals").FindOne(ctx, bson.D{{Key: "_id", Value: "customer-1"}}).Decode(&total))
 	fmt.Println("total:", total.Cents)
 	// Output:
-	// mail about order-1 number 1 of customer-1
-	// mail about order-2 number 2 of customer-1
+	// mail about order-1 sequence 1 key customer-1
+	// mail about order-2 sequence 2 key customer-1
 	// completed: 4
 	// total: 4200
 }
 
-// exampleDatabase gives an example a database of its own on a replica set. A program has
-// mongo.Connect.
+// exampleDatabase returns a fresh database on a test replica set. A real program would call mongo.Connect.
 func exampleDatabase() (client *mongo.Client, name string, done func()) {
 	tb := &exampleTB{}
 	client, name = mongotest.ReplicaSet(tb).Database(tb)
@@ -83,8 +82,7 @@ func check(err error) {
 	}
 }
 
-// exampleTB is what an example has in place of a testing.TB: package mongotest wants
-// one, examples get none.
+// exampleTB is a minimal testing.TB, because package mongotest needs one and examples have none.
 type exampleTB struct {
 	testing.TB
 	cleanups []func()

@@ -9,14 +9,14 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Order is an execution.
+// Order is the state of an execution.
 type Order struct {
 	mongostore.Header
 	Cents int `json:"cents"`
 }
 
-// A commit of an execution joins the transaction too: execution and event are both
-// stored, or neither.
+// This example commits an execution and appends an event in one transaction, so that both are stored or
+// neither is.
 func ExampleStore_Append_withACommit() {
 	ctx := context.Background()
 	client, database, done := exampleDatabase()
@@ -30,7 +30,7 @@ func ExampleStore_Append_withACommit() {
 
 	place := func(id string, cents int) error {
 		return events.Transaction(ctx, func(ctx context.Context) error {
-			order := Order{Header: mongostore.Header{ID: id, Status: "PLACED"}, Cents: cents} // made anew in each run
+			order := Order{Header: mongostore.Header{ID: id, Status: "PLACED"}, Cents: cents} // built inside the callback, which may be retried
 			if _, err := executions.Commit(ctx, &order, mongostore.Changes{}); err != nil {
 				return err
 			}

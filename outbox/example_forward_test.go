@@ -8,8 +8,8 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// What executions emit reaches all who subscribed: Forward is the handler of a relay for
-// their outbox. What is meant for another execution is not published.
+// This example uses Forward as a relay's Outbox handler, so that subscribers receive the events that
+// executions emit. Events addressed to another execution are not published.
 func ExampleBus_Forward() {
 	ctx := context.Background()
 	client, database, done := exampleDatabase()
@@ -23,13 +23,13 @@ func ExampleBus_Forward() {
 	bus, err := outbox.NewBus(events, outbox.BusConfig{})
 	check(err)
 	check(outbox.Subscribe(bus, "mailer", func(_ context.Context, e outbox.Event[OrderPlaced]) error {
-		fmt.Println("mail about", e.Payload.OrderID, "by", e.ID)
+		fmt.Println("mail about", e.Payload.OrderID, "event", e.ID)
 		return nil
 	}, outbox.SubscribeOptions{}))
 
 	forward := bus.Forward(func(e mongostore.OutboxEntry) string {
 		if e.TargetID != "" {
-			return "" // for an execution
+			return "" // addressed to another execution, so do not publish it
 		}
 		return OrderPlaced{}.EventType()
 	})
@@ -54,6 +54,6 @@ func ExampleBus_Forward() {
 	fmt.Println("completed:", n)
 	// Output:
 	// relayed: 2
-	// mail about order-1 by outbox:order-1:1
+	// mail about order-1 event outbox:order-1:1
 	// completed: 1
 }

@@ -19,18 +19,17 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Complete ends deliveries that were handled. The next ones of their keys can be claimed at
-// once. A lease that has run out counts as long as nobody else took the delivery.
+// Complete marks deliveries as successfully handled, which makes the next delivery of each key claimable. An
+// expired lease is accepted unless another worker has claimed the delivery.
 //
-// With an open transaction in ctx it joins that: the deliveries are completed if the
-// transaction commits, together with what the handler has written in it. A delivery that was
-// completed before that transaction is not held any more, so those writes commit only once.
+// If ctx has an open transaction, Complete joins it, so that the completion commits together with the
+// handler's writes. A delivery that was completed before that transaction counts as a lost lease, so those
+// writes commit only once.
 //
-// Returns a *LeaseLostError with the deliveries that are not held any more. Outside a
-// transaction the others are completed. Inside one, return the error, so that nothing is.
-// Returns ErrInvalid if a delivery has no id or no token; ErrOutsideTransaction if the
-// session in ctx has no open transaction; ErrUnknownOutcome if the server could not be
-// asked whether it landed: complete the same deliveries again.
+// Returns a *LeaseLostError listing the deliveries whose leases were lost. Outside a transaction, the other
+// deliveries are still completed; inside one, return the error to abort it. Returns ErrInvalid if a delivery
+// has no ID or token, and ErrOutsideTransaction if ctx has a session without an open transaction. Returns
+// ErrUnknownOutcome if the write could not be confirmed; call Complete again with the same deliveries.
 func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
 	fs := make([]finish, 0, len(ds))
 	for i, d := range ds {
@@ -62,12 +61,13 @@ func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
 	return leaseLost(lost...)
 }
 
-// Bury makes a delivery a dead letter, which stays until Requeue, Discard or Purge, and holds back
-// nothing of its key. cause, which may be nil, is kept as its LastError. One that has no token, because
-// List or Stuck gave it, is buried if it is pending, or if its lease has run out.
-// Returns ErrLeaseLost, and nothing is changed, if its token does not hold it, or if it has
-// none and cannot be buried without; ErrInvalid if it has no id, or ctx has an open
-// transaction; ErrUnknownOutcome as Complete.
+// Bury makes a delivery a dead letter, which no longer blocks its key and is kept until Requeue, Discard or
+// Purge. cause, which may be nil, is stored as LastError. A delivery without a token, as returned by List or
+// Stuck, can be buried if it is pending or its lease has expired.
+//
+// Returns ErrLeaseLost, and changes nothing, if the token does not hold the lease, or if d has no token and
+// cannot be buried without one. Returns ErrInvalid if d has no ID or ctx has an open transaction, and
+// ErrUnknownOutcome as Complete does.
 func (s *Store) Bury(ctx context.Context, d *Delivery, cause error) error {
 	if d != nil && d.Token == "" {
 		return s.buryFree(ctx, d.ID, cause)
@@ -79,7 +79,8 @@ func (s *Store) Bury(ctx context.Context, d *Delivery, cause error) error {
 	return wrapErr("bury", s.finish(ctx, []finish{{d: d, status: dead, cause: texts.OfError(cause)}}))
 }
 
-// buryFree buries a delivery that nobody holds, and lets its handler go on with what waited behind it.
+// buryUnleased leases and dead-letters a delivery that no worker holds, then wakes its handler for the next
+// one.
 func (s *Store) buryFree(ctx context.Context, id string, cause error) error {
 	d, err := s.hold(ctx, id)
 	if err != nil {
@@ -91,7 +92,7 @@ func (s *Store) buryFree(ctx context.Context, id string, cause error) error {
 	return err
 }
 
-// finish is one delivery to end.
+// finishOp is a request to complete or dead-letter one delivery.
 type finish struct {
 	d      *Delivery
 	status string // completed or dead
@@ -99,24 +100,24 @@ type finish struct {
 }
 
 const (
-	settleFor   = 2 * time.Second // how long a call resends a write, and asks for its outcome after ctx has ended
-	commandMost = 1000            // deliveries in one command
+	settleFor   = 2 * time.Second // how long a call resends a write, and keeps resolving its outcome after ctx is done
+	commandMost = 1000
 )
 
-// finish ends deliveries and promotes what waits behind them, in one command. The promotion
-// stands first, because a server may die between the two. One that was promoted too early
-// does no harm, and one that is never promoted would wait for a repair.
+// finish completes or dead-letters deliveries and promotes their successors, in one command. The promotions
+// come first in case the server crashes in between: an early promotion is harmless, whereas a missed one
+// stalls the key until a repair.
 func (s *Store) finish(ctx context.Context, fs []finish) error {
 	if err := s.findNext(ctx, fs); err != nil {
 		return err
 	}
-	defer s.lowerFront(fs) // also after an error: the write may have landed
+	defer s.lowerFront(fs) // even after an error, because the write may have been applied
 	left, lost := fs, []string(nil)
 	for try, began := 0, time.Now(); len(left) > 0; try++ {
 		next := nextsOf(left)
 		matched, err := s.write(ctx, append(promotion(next), s.endings(left)...)...)
 		switch {
-		case try > 0 && mongox.NeverSent(err): // but one before it was
+		case try > 0 && mongox.NeverSent(err): // an earlier try was sent, and its outcome is still unknown
 			return unknownOutcome("finish deliveries", err, ctx.Err())
 		case err != nil && !isOpen(err):
 			return err
@@ -132,14 +133,14 @@ func (s *Store) finish(ctx context.Context, fs []finish) error {
 		}
 		left, lost = open, append(lost, gone...)
 		if len(left) > 0 && (try > 0 && time.Since(began) > settleFor || !wait.For(ctx, conflictBackoff(try))) {
-			return unknownOutcome("finish deliveries", cmp.Or(err, errors.New("the update misses deliveries that are held")), ctx.Err())
+			return unknownOutcome("finish deliveries", cmp.Or(err, errors.New("update did not match deliveries that are still leased")), ctx.Err())
 		}
 	}
 	s.promoteAfter(ctx, fs)
 	return leaseLost(lost...)
 }
 
-// findNext finds what waits behind deliveries that a caller made of an id and a token.
+// loadSuccessors looks up the lane and next waiting delivery of each Delivery that did not come from Claim.
 func (s *Store) findNext(ctx context.Context, fs []finish) error {
 	unknown := slices.DeleteFunc(slices.Clone(fs), func(f finish) bool { return f.d.looked })
 	if len(unknown) == 0 {
@@ -179,7 +180,7 @@ func nextsOf(fs []finish) (ids []string) {
 	return ids
 }
 
-// lowerFront tells from when on what was promoted with fs is due.
+// lowerMarksForSuccessors makes claims scan far enough back to see the successors that fs promoted.
 func (s *Store) lowerFront(fs []finish) {
 	for _, f := range fs {
 		if f.d.next != "" {
@@ -188,7 +189,7 @@ func (s *Store) lowerFront(fs []finish) {
 	}
 }
 
-// endings are the updates that end deliveries, one for all that were completed under one token.
+// finishUpdates returns the updates that finish fs, grouped by lease token, status and cause.
 func (s *Store) endings(fs []finish) (models []mongo.WriteModel) {
 	type kind struct{ token, status, cause string }
 	alike := make(map[kind][]string)
@@ -197,7 +198,7 @@ func (s *Store) endings(fs []finish) (models []mongo.WriteModel) {
 		alike[k] = append(alike[k], f.d.ID)
 	}
 	for k, ids := range alike {
-		set := kv("status", k.status, "finished_at", s.now()) // the token stays: it tells later whose write this was
+		set := kv("status", k.status, "finished_at", s.now()) // keep the token, which identifies this write if the reply is lost
 		if k.cause != "" {
 			set = append(set, kv("last_error", k.cause)...)
 		}
@@ -209,8 +210,9 @@ func (s *Store) endings(fs []finish) (models []mongo.WriteModel) {
 	return models
 }
 
-// stillHeld sorts deliveries after a write that was to end them, and that ended with writeErr.
-// open are those that their tokens hold still. lost are those that others have taken, or ended.
+// resolveFinish reads deliveries back after a finishing write that returned writeErr. It returns those that
+// are still leased, which need the write again, and the IDs of those that another worker has claimed or
+// finished.
 func (s *Store) stillHeld(ctx context.Context, fs []finish, writeErr error) (open []finish, lost []string, err error) {
 	ends, err := s.ends(ctx, mapped(fs, finish.id), writeErr)
 	for _, f := range fs {
@@ -225,8 +227,8 @@ func (s *Store) stillHeld(ctx context.Context, fs []finish, writeErr error) (ope
 	return open, lost, err
 }
 
-// promoteAfter looks at the lanes in which nothing was known to wait, because something may
-// have come meanwhile.
+// promoteLateArrivals rechecks the lanes in which no successor was known, because one may have been appended
+// since the claim.
 func (s *Store) promoteAfter(ctx context.Context, fs []finish) {
 	lanes := make(map[string]bool)
 	for _, f := range fs {
@@ -234,15 +236,15 @@ func (s *Store) promoteAfter(ctx context.Context, fs []finish) {
 			lanes[f.d.lane] = true
 		}
 	}
-	ctx, cancel := lingering(ctx) // the deliveries are finished, and what waits must not pay for a ctx that ends here
+	ctx, cancel := lingering(ctx) // the deliveries are finished, so a cancellation must not stall their successors
 	defer cancel()
 	if err := s.promoteHeads(ctx, keysOf(lanes)); err != nil {
-		s.cfg.Logger.Warn("outbox: lanes could not be looked at, a repair will", "lanes", len(lanes), "error", err)
+		s.cfg.Logger.Warn("outbox: failed to schedule the next deliveries after finishing; the periodic repair will retry", "lanes", len(lanes), "error", err)
 	}
 }
 
-// finishInside completes deliveries in the caller's transaction. It promotes what waits
-// before, and outside of the transaction: should that abort, claims let it wait again.
+// completeInTxn completes deliveries in the caller's transaction. It first promotes their successors outside
+// the transaction; if the transaction aborts, a claim demotes them again.
 func (s *Store) finishInside(ctx context.Context, fs []finish) error {
 	if err := s.findNext(outside(ctx), fs); err != nil {
 		return err
@@ -264,7 +266,7 @@ func (s *Store) finishInside(ctx context.Context, fs []finish) error {
 	if st := stateOf(ctx, s); st != nil {
 		for _, f := range fs {
 			st.handlers[f.d.Handler] = true
-			if f.d.lane != "" { // also where next was promoted: a claim may have let it wait again before the commit
+			if f.d.lane != "" { // even if the successor was promoted: a claim may demote it before the commit
 				st.finished[f.d.lane] = true
 			}
 		}
@@ -272,9 +274,9 @@ func (s *Store) finishInside(ctx context.Context, fs []finish) error {
 	return nil
 }
 
-// requireCompletedInside returns a *LeaseLostError with the deliveries that the transaction in ctx has
-// not completed. That includes one that an earlier transaction has completed with the same token:
-// this one would commit the handler's writes a second time.
+// requireCompletedInTxn returns a *LeaseLostError listing the deliveries that the transaction in ctx did not
+// complete. That includes any that an earlier transaction completed with the same token, because this one
+// would commit the handler's writes a second time.
 func (s *Store) requireCompletedInside(ctx context.Context, fs []finish) error {
 	ids := mapped(fs, finish.id)
 	inside, err := s.ends(ctx, ids, nil)
@@ -294,9 +296,9 @@ func (s *Store) requireCompletedInside(ctx context.Context, fs []finish) error {
 	return leaseLost(lost...)
 }
 
-// shelve buries a delivery that cannot be read, whatever its fields hold.
+// buryDamaged dead-letters a delivery whose document is damaged, without leasing it.
 func (s *Store) shelve(ctx context.Context, d stored) error {
-	s.cfg.Logger.Error("outbox: a delivery is buried, it cannot be read", "delivery", d.idValue.String(), "reason", d.damaged)
+	s.cfg.Logger.Error("outbox: dead-lettering malformed delivery", "delivery", d.idValue.String(), "reason", d.damaged)
 	_, err := s.write(ctx, mongo.NewUpdateOneModel().
 		SetFilter(kv("_id", d.idValue, "due_at", kv("$lte", s.now()))).
 		SetUpdate(kv(
@@ -306,5 +308,5 @@ func (s *Store) shelve(ctx context.Context, d stored) error {
 	if err != nil {
 		return err
 	}
-	return s.promoteHeads(ctx, []string{d.lane, laneOf(d.handler, d.key)}) // which of the two is damaged is not known
+	return s.promoteHeads(ctx, []string{d.lane, laneOf(d.handler, d.key)}) // either active_lane or handler and key may be the damaged part
 }

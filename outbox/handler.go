@@ -15,48 +15,49 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// How the bus runs a handler. A subscription is the source from which internal/runner takes
-// deliveries, and with which it renews their leases and gives them back.
+// This file runs handlers. A subscription is the source through which internal/runner claims, renews and
+// releases deliveries.
 
 const (
-	finishBatch  = 100                     // deliveries in one command
-	transactRoom = 2500 * time.Millisecond // that a lease must last beyond the timeout of a transactional run
+	finishBatch  = 100                     // deliveries that the bus finishes per command
+	transactRoom = 2500 * time.Millisecond // how long a lease must outlast a transactional handler's timeout
 
-	breakOffTimeout = 4 * time.Second // for the release of a cancelled run
+	breakOffTimeout = 4 * time.Second // for releasing a delivery whose handler was canceled
 )
 
 var (
 	errExhausted  = errors.New("attempts exhausted")
-	errNotStarted = errors.New("the bus stops, or the lease is lost")
+	errNotStarted = errors.New("handler not started: the bus is stopping or the lease was lost")
 )
 
-// Claim is for the runner.
+// Claim leases due deliveries of this subscription for the runner.
 func (sub *subscription) Claim(ctx context.Context, demand runner.Demand) (ds []*Delivery, more bool, err error) {
 	opts := ClaimOptions{Handlers: []string{sub.id}, Limit: demand.Limit, LeaseFor: sub.bus.cfg.LeaseFor}
 	ds, more, err = sub.bus.store.claim(ctx, opts, demand.FirstAttempts)
 	sub.claims.Add(int64(len(ds)))
 	for _, d := range ds {
 		if d.inherited {
-			sub.bus.log.Info("outbox: the work of a process that died or hangs is taken over", "delivery", d.ID, "attempt", d.Attempt, "since", d.StuckSince)
+			sub.bus.log.Info("outbox: took over expired lease from a crashed or hung process", "delivery", d.ID, "attempt", d.Attempt, "since", d.StuckSince)
 		}
 		sub.bus.observe("claimed", d, 0, nil)
 	}
 	return ds, more, err
 }
 
-// ClaimOne is an ordinary claim, because the lanes decide which delivery is next.
+// ClaimOne ignores the requested ID and calls Claim, because per-key ordering decides which delivery is next.
 func (sub *subscription) ClaimOne(ctx context.Context, _ string, demand runner.Demand) ([]*Delivery, error) {
 	ds, _, err := sub.Claim(ctx, demand)
 	return ds, err
 }
 
-// Extend is for the runner. It leaves out the deliveries that are in their transaction: to
-// renew their leases would conflict with their completion, and enter has made them last.
+// Extend renews the given leases and returns those that were lost. It skips deliveries whose transactional
+// handler is running: a renewal would conflict with the transaction, and suspendRenewal has already extended
+// them.
 func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*Delivery, err error) {
 	done := make(chan struct{})
 	defer close(done)
 	sub.mu.Lock()
-	var copies []*Delivery // because a worker may use the original meanwhile
+	var copies []*Delivery // a worker may be using the originals concurrently
 	original := make(map[*Delivery]*Delivery)
 	for _, d := range held {
 		if !sub.inside[d] {
@@ -78,7 +79,7 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	return mapped(gone, func(c *Delivery) *Delivery { return original[c] }), wrapErr("extend leases", err)
 }
 
-// Release is for the runner.
+// Release returns claimed deliveries that were never started to pending, and calls done for each.
 func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(*Delivery)) {
 	lost, err := sub.bus.store.putBackAll(ctx, ds, released())
 	if err != nil {
@@ -92,7 +93,7 @@ func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(
 	}
 }
 
-// Describe is for the runner.
+// Describe returns the properties of d that the runner needs to schedule it.
 func (sub *subscription) Describe(d *Delivery) runner.Item {
 	payload, _ := d.Message.Payload.(json.RawMessage)
 	item := runner.Item{
@@ -104,13 +105,13 @@ func (sub *subscription) Describe(d *Delivery) runner.Item {
 	return item
 }
 
-// Notify is for the runner.
+// Notify wakes other processes so that they claim due deliveries.
 func (sub *subscription) Notify() { sub.bus.store.bell.Ring(seconds(sub.bus.store.now())) }
 
-// Work runs the handler, and then completes the delivery, keeps it back for a while, or buries it.
+// Work runs the handler, then completes the delivery, schedules a retry, or dead-letters it.
 func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 	if sub.patience.Exhausted(d.runs, d.deaths) {
-		d.Attempt-- // it is not tried this time
+		d.Attempt-- // the handler does not run, so this claim is not an attempt
 		sub.end(job, d, dead, errExhausted, 0)
 		return
 	}
@@ -123,7 +124,7 @@ func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 	theirs, err := sub.run(job, d)
 	took := time.Since(start)
 	switch {
-	case err == nil && sub.opts.Transactional: // the transaction has completed it
+	case err == nil && sub.opts.Transactional: // the handler's transaction has already completed the delivery
 		sub.bus.delivered(d, took)
 		job.Done()
 	case err == nil:
@@ -140,9 +141,9 @@ func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 	}
 }
 
-// begin counts a run before it begins, so that a delivery of which processes die is buried in
-// the end. Claims do not count, because a process may have died of another delivery while this
-// one waited in its queue. A first run is counted only when it fails, and so costs nothing.
+// recordRunStart counts a handler call as a crash before it starts, so that a poison message is eventually
+// dead-lettered. Claims cannot be counted instead, because another delivery may have crashed the process
+// while this one was queued. To save a write, a first attempt is recorded only if it fails.
 func (sub *subscription) begin(ctx context.Context, d *Delivery) error {
 	d.runs, d.deaths = d.runs+1, d.deaths+1
 	if d.Attempt <= 1 || sub.opts.MaxAttempts < 0 {
@@ -158,14 +159,14 @@ func (sub *subscription) begin(ctx context.Context, d *Delivery) error {
 	return err
 }
 
-// run calls the handler, and a transactional one together with the completion. theirs is
-// whether the error is the handler's own. Such an error may speak of other leases and writes,
-// and says nothing of this delivery.
+// callHandler calls the handler; a transactional handler runs in a transaction that also completes d.
+// fromHandler reports whether the handler returned err, in which case an ErrLeaseLost or ErrUnknownOutcome in
+// it does not refer to d.
 func (sub *subscription) run(job *runner.Job, d *Delivery) (theirs bool, err error) {
 	ctx := job.Context()
 	mark := func(ctx context.Context, since time.Time) error { return sub.bus.store.markLongRunning(ctx, d, since) }
 	if sub.opts.Transactional {
-		mark = nil // its write would conflict with the transaction
+		mark = nil // recording a long-running attempt would conflict with the transaction
 		defer sub.leave(d)
 		if err := sub.enter(ctx, d); err != nil {
 			return false, err
@@ -196,8 +197,8 @@ func (sub *subscription) run(job *runner.Job, d *Delivery) (theirs bool, err err
 	return theirs, err
 }
 
-// enter stops the renewal of a lease until leave is called, and renews it once more if the run
-// could outlast it. It waits for a renewal in flight, which would conflict with the transaction.
+// suspendRenewal stops renewing d's lease until resumeRenewal, and extends it once if the handler could
+// outlast it. It waits for any renewal in flight, which would conflict with the handler's transaction.
 func (sub *subscription) enter(ctx context.Context, d *Delivery) error {
 	sub.mu.Lock()
 	sub.inside[d] = true
@@ -205,7 +206,7 @@ func (sub *subscription) enter(ctx context.Context, d *Delivery) error {
 	sub.mu.Unlock()
 	if inFlight != nil {
 		select {
-		case <-inFlight: // after an eighth of a lease at most
+		case <-inFlight: // a renewal times out after an eighth of the lease duration
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -222,7 +223,7 @@ func (sub *subscription) leave(d *Delivery) {
 	delete(sub.inside, d)
 }
 
-// end completes or buries a delivery, in the background and together with others.
+// queueFinish queues d to be completed or dead-lettered in a background batch.
 func (sub *subscription) end(job *runner.Job, d *Delivery, status string, cause error, took time.Duration) {
 	f := finish{d: d, status: status, cause: texts.OfError(cause)}
 	sub.bus.finisher.Add(finishing{finish: f, ctx: job.Cleanup(), sub: sub, done: func(err error) {
@@ -233,13 +234,13 @@ func (sub *subscription) end(job *runner.Job, d *Delivery, status string, cause 
 		case status == completed:
 			sub.bus.delivered(d, took)
 		default:
-			sub.bus.store.cfg.Logger.Warn("outbox: a delivery is buried", "delivery", d.ID, "attempt", d.Attempt, "error", cause)
+			sub.bus.store.cfg.Logger.Warn("outbox: delivery dead-lettered", "delivery", d.ID, "attempt", d.Attempt, "error", cause)
 			sub.bus.observe("buried", d, took, cause)
 		}
 	}})
 }
 
-// fail keeps a delivery back for a while, or buries it when it has failed for too long.
+// retryOrBury schedules a retry of a failed delivery, or dead-letters it if the retry policy is exhausted.
 func (sub *subscription) fail(job *runner.Job, d *Delivery, cause error, took time.Duration) {
 	now := sub.bus.store.now()
 	if d.failingSince.IsZero() {
@@ -259,12 +260,12 @@ func (sub *subscription) fail(job *runner.Job, d *Delivery, cause error, took ti
 		return
 	}
 	sub.bus.hear(seconds(sub.bus.store.now().Add(after)))
-	sub.bus.log.Info("outbox: a delivery failed", "delivery", d.ID, "attempt", d.Attempt, "again_in", after, "error", cause)
+	sub.bus.log.Info("outbox: delivery failed and will be retried", "delivery", d.ID, "attempt", d.Attempt, "again_in", after, "error", cause)
 	sub.bus.observe("retried", d, took, cause)
 }
 
-// breakOff ends a run that was cancelled, because the bus stops, or because the lease cannot be
-// trusted any more. If its token still holds the delivery, that is as if it was never claimed.
+// releaseCanceled releases a delivery whose handler was canceled because the bus is stopping or the lease may
+// be lost. If the token still holds the lease, the attempt does not count.
 func (sub *subscription) breakOff(job *runner.Job, d *Delivery) {
 	defer job.DoneButDue()
 	if job.Lost() {
@@ -273,19 +274,19 @@ func (sub *subscription) breakOff(job *runner.Job, d *Delivery) {
 	ctx, cancel := context.WithTimeout(job.Cleanup(), breakOffTimeout)
 	defer cancel()
 	asBefore := append(released(), kv("runs", int64(d.runs-1), "deaths", int64(d.deaths-1))...)
-	_, _ = sub.bus.store.writePending(ctx, []*Delivery{d}, asBefore) // not read back: after a failure the lease runs out by itself
+	_, _ = sub.bus.store.writePending(ctx, []*Delivery{d}, asBefore) // best effort: if the write fails, the lease expires
 }
 
-// finishing is one delivery that the bus ends.
+// queuedFinish is a delivery that the bus will complete or dead-letter in its next batch.
 type finishing struct {
 	finish
-	ctx  context.Context // ends when the bus has to return
+	ctx  context.Context // done when the bus's shutdown deadline passes
 	sub  *subscription
 	done func(err error)
 }
 
-// sendFinished ends many deliveries in one command, and wakes the handlers for which it has
-// promoted the next ones.
+// finishBatch finishes a batch of deliveries in one command, and wakes the handlers whose next delivery it
+// promoted.
 func (b *Bus) sendFinished(batch []finishing) {
 	ctx, cancel := context.WithTimeout(batch[len(batch)-1].ctx, opTimeout)
 	defer cancel()
@@ -315,13 +316,14 @@ func (b *Bus) delivered(d *Delivery, took time.Duration) {
 	b.observe("delivered", d, took, nil)
 }
 
-// gaveUp tells of a lease that could not be handed over. It runs out by itself.
+// reportLeaseLost logs and observes a lease that was lost or could not be finished. Such a lease is left to
+// expire.
 func (b *Bus) gaveUp(d *Delivery, err error) {
-	b.store.cfg.Logger.Warn("outbox: a lease is given up", "delivery", d.ID, "error", err)
+	b.store.cfg.Logger.Warn("outbox: abandoning lease that was lost or could not be updated", "delivery", d.ID, "error", err)
 	b.observe("lease_lost", d, 0, err)
 }
 
-// observe calls Observe, and survives a panic of it.
+// observe calls BusConfig.Observe, if set, and recovers from a panic in it.
 func (b *Bus) observe(what string, d *Delivery, took time.Duration, err error) {
 	if b.cfg.Observe == nil {
 		return

@@ -13,47 +13,48 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// Extend lets a delivery's lease last for the given time from now on, and sets d.Until. It never
-// shortens a lease. One that has run out is extended too, unless somebody took the delivery,
-// or another one of its handler and key, meanwhile.
-// Returns ErrLeaseLost if the token does not hold it; ErrInvalid if d has no id or no
-// token, by is not positive or above a year, or ctx has an open transaction.
+// Extend renews d's lease so that it lasts for the duration by from now, and updates d.Until. It never
+// shortens a lease. An expired lease is also renewed, unless another worker has since claimed the delivery or
+// another one with the same handler and key.
+//
+// Returns ErrLeaseLost if the token does not hold the lease. Returns ErrInvalid if d has no ID or token, by
+// is not positive or exceeds one year, or ctx has an open transaction.
 func (s *Store) Extend(ctx context.Context, d *Delivery, by time.Duration) error {
 	ctx, err := s.holding(ctx, d)
 	if err != nil {
 		return err
 	}
 	if by <= 0 || by > maxLeaseFor {
-		return invalid("by", "is not between 0 and a year")
+		return invalid("by", "must be positive and at most one year")
 	}
 	lost, err := s.extend(ctx, []*Delivery{d}, by)
 	return wrapErr("extend", cmp.Or(err, leaseLost(mapped(lost, idOf)...)))
 }
 
-// Release gives a delivery back as if it had never been claimed: it is due as before, and the
-// attempt does not count.
-// Returns ErrLeaseLost, and nothing is changed, if its token does not hold it; ErrInvalid
-// if it has no id or no token, or ctx has an open transaction.
+// Release undoes a claim: the delivery gets its previous due time, and the attempt does not count.
+//
+// Returns ErrLeaseLost, and changes nothing, if the token does not hold the lease. Returns ErrInvalid if d
+// has no ID or token, or ctx has an open transaction.
 func (s *Store) Release(ctx context.Context, d *Delivery) error {
 	return s.putBack(ctx, "release", d, released())
 }
 
-// Retry gives a delivery back, to be due after a while. Later ones of its key wait for it. With
-// 0 it is due at once. The attempt counts. cause, which may be nil, is kept as its LastError.
-// Other libraries call this reschedule.
-// Returns ErrLeaseLost, and nothing is changed, if its token does not hold it; ErrInvalid
-// if it has no id or no token, after is negative or above a year, or ctx has an open
-// transaction.
+// Retry ends d's lease and reschedules the delivery to be due after the given delay, or immediately if it is
+// 0. The attempt counts, and later deliveries with the same key keep waiting. cause, which may be nil, is
+// stored as LastError.
+//
+// Returns ErrLeaseLost, and changes nothing, if the token does not hold the lease. Returns ErrInvalid if d
+// has no ID or token, after is negative or exceeds one year, or ctx has an open transaction.
 func (s *Store) Retry(ctx context.Context, d *Delivery, after time.Duration, cause error) error {
 	return s.retry(ctx, d, after, cause)
 }
 
-// heldBy finds those of ids that are under a lease with that token, also where it has run out.
+// leasedByFilter matches the given deliveries that are leased with token, even if the lease has expired.
 func heldBy(ids []string, token string) bson.D {
 	return kv("_id", in(ids), "status", processing, "token", token)
 }
 
-// holding checks d, and ctx as alone does.
+// prepareLeaseWrite validates d, then checks ctx and removes its session as prepareWrite does.
 func (s *Store) holding(ctx context.Context, d *Delivery) (context.Context, error) {
 	if err := d.valid(); err != nil {
 		return nil, at("Delivery.", err)
@@ -61,8 +62,8 @@ func (s *Store) holding(ctx context.Context, d *Delivery) (context.Context, erro
 	return s.alone(ctx)
 }
 
-// hold leases a delivery whose turn it is, due or not, for as long as a claim does by default. The attempt
-// does not count.
+// leaseByID leases a delivery that is pending, due or not, or whose lease has expired. It uses the default
+// lease duration and does not count an attempt.
 func (s *Store) hold(ctx context.Context, id string) (*Delivery, error) {
 	if err := validDelivery("Delivery.ID", id); err != nil {
 		return nil, err
@@ -81,9 +82,9 @@ func (s *Store) hold(ctx context.Context, id string) (*Delivery, error) {
 	return &Delivery{ID: id, Token: token}, err
 }
 
-// extend renews leases. Where one had run out, or by the clock of another process could have,
-// it looks at the lane too, because a claim may have given the turn to another delivery. As
-// long as a lease lasts, no claim keeps another one of its lane.
+// extendLeases renews leases and returns those that were lost. If a lease had expired, or may have by another
+// process's clock, it also checks the lane, because a claim may have leased another delivery with the same
+// handler and key. That cannot happen while a lease is unexpired.
 func (s *Store) extend(ctx context.Context, ds []*Delivery, by time.Duration) (lost []*Delivery, err error) {
 	now := s.now()
 	until := now.Add(by).Truncate(time.Millisecond)
@@ -120,7 +121,7 @@ func (s *Store) extend(ctx context.Context, ds []*Delivery, by time.Duration) (l
 		case end.token != d.Token || end.status != processing:
 			lost = append(lost, d)
 		case end.dueAt.Before(until) && writeErr != nil:
-			err = writeErr // it is held still, but no longer than before
+			err = writeErr // the lease is still held but was not extended
 		case end.dueAt.Before(until):
 			lost = append(lost, d)
 		case v != nil && v.heldByOther(end, now):
@@ -137,14 +138,15 @@ func (s *Store) extend(ctx context.Context, ds []*Delivery, by time.Duration) (l
 	return lost, err
 }
 
-// released sets what a delivery was before it was claimed.
+// releaseFields returns the $set fields that restore a delivery's due time and attempt count from before its
+// claim.
 func released() bson.D {
 	return kv("due_at", availableAt(), "attempts", kv("$max", bson.A{int64(0), kv("$subtract", bson.A{"$attempts", int64(1)})}))
 }
 
 func (s *Store) retry(ctx context.Context, d *Delivery, after time.Duration, cause error, more ...bson.E) error {
 	if after < 0 || after > maxLeaseFor {
-		return invalid("after", "is not between 0 and a year")
+		return invalid("after", "must be between 0 and one year")
 	}
 	now := s.now()
 	due := now.Add(after).Truncate(time.Millisecond)
@@ -164,10 +166,9 @@ func (s *Store) putBack(ctx context.Context, what string, d *Delivery, set bson.
 	return wrapErr(what, cmp.Or(err, leaseLost(mapped(lost, idOf)...)))
 }
 
-// putBackAll makes deliveries pending again, in one command, and tells which were not held.
-// What waits behind them goes on waiting. They keep their token until the next claim, which
-// tells after a lost reply whether the write has landed. A refusal of the whole command
-// proves nothing: the driver may have sent the write twice, and only the second was refused.
+// returnAllToPending makes leased deliveries pending again, in one command, and returns those whose leases
+// were lost. They keep their token until the next claim, which shows whether the write was applied if the
+// reply is lost. A command-level error proves nothing: the driver may have retried a write that was applied.
 func (s *Store) putBackAll(ctx context.Context, ds []*Delivery, set bson.D) (lost []*Delivery, err error) {
 	matched, err := s.writePending(ctx, ds, set)
 	refused := err != nil && !isOpen(err)
@@ -179,19 +180,19 @@ func (s *Store) putBackAll(ctx context.Context, ds []*Delivery, set bson.D) (los
 	ends, readErr := s.ends(settling, mapped(ds, idOf), err)
 	switch {
 	case readErr != nil && refused && mongox.IsCommandError(readErr):
-		return nil, err // the server refuses the question too
+		return nil, err // the server rejects the read too, so report the write's error
 	case readErr != nil:
-		return nil, unknownOutcome("give back deliveries", cmp.Or(err, readErr), ctx.Err())
+		return nil, unknownOutcome("return deliveries to pending", cmp.Or(err, readErr), ctx.Err())
 	}
 	for _, d := range ds {
 		end := ends[d.ID]
 		held := end.token == d.Token && end.status == processing
 		switch {
-		case end.token == d.Token && end.status == pending: // it has landed, and nobody has claimed the delivery since
+		case end.token == d.Token && end.status == pending: // the write was applied, and the delivery has not been claimed since
 		case held && refused:
 			return nil, err
 		case held && err != nil:
-			return nil, unknownOutcome("give back deliveries", err, ctx.Err())
+			return nil, unknownOutcome("return deliveries to pending", err, ctx.Err())
 		default:
 			lost = append(lost, d)
 		}
@@ -199,7 +200,8 @@ func (s *Store) putBackAll(ctx context.Context, ds []*Delivery, set bson.D) (los
 	return lost, nil
 }
 
-// writePending is the write of putBackAll, without resolving an unknown outcome.
+// writePending makes leased deliveries pending and sets the given fields, without resolving an unknown
+// outcome.
 func (s *Store) writePending(ctx context.Context, ds []*Delivery, set bson.D) (matched int64, err error) {
 	update := bson.A{kv("$set", append(kv("status", pending), set...))}
 	matched, err = s.write(ctx, mapped(ds, func(d *Delivery) mongo.WriteModel {

@@ -13,27 +13,26 @@ import (
 	"github.com/execstore/mongostore/internal/cursor"
 )
 
-// ListOptions filter deliveries. An empty field leaves none out.
+// ListOptions filters and paginates Store.List. An empty filter field matches all deliveries.
 type ListOptions struct {
-	// Handler, Key and Type are compared exactly. List reads all that the most selective of the
-	// filters matches, which is never Type, and leaves out what the others do not match.
+	// Handler, Type and Key must match exactly. List scans the deliveries that match the most selective
+	// indexed filter and applies the others to them. Type is not indexed.
 	Handler, Type, Key string
-	// Status is waiting, pending, processing, completed or dead.
+	// Status is "waiting", "pending", "processing", "completed" or "dead".
 	Status string
-	// Limit is the most items of a page. 0 is 100; negative, and more than 10,000, is
-	// refused.
+	// Limit is the maximum number of items per page, from 1 to 10,000. Zero means 100.
 	Limit int
-	// Cursor is the Next of the page before.
+	// Cursor is Page.Next of the previous page, or empty for the first page.
 	Cursor string
 
-	bare bool // without what stands in the events alone
+	bare bool // do not load event payloads and headers
 }
 
-// Page is a part of a listing.
+// Page is one page of results from List or Stuck.
 type Page struct {
-	// Items have no Token, because a listing leases nothing.
+	// Items are the deliveries. Their Token is empty, because listing does not lease them.
 	Items []Delivery
-	// Next is the Cursor of the next page. It is empty on the last.
+	// Next is the cursor for the next page, or empty on the last page.
 	Next string
 }
 
@@ -42,12 +41,13 @@ const (
 	mostListed  = 10_000
 )
 
-// List gives deliveries with their events, page by page. Those of a key are ordered by their
-// sequence, finished ones by when they were finished, waiting ones by handler and key, and all
-// others by id. A delivery that exists throughout, and does not change what orders it, appears
-// exactly once.
-// Returns ErrInvalid for a status that is none, a text that is not UTF-8, a Limit that
-// makes no sense, or a Cursor that is not from a List with the same filter.
+// List returns one page of deliveries with their events. The order depends on the filter: by sequence number
+// with a Key; by finish time for dead letters, and for completed deliveries without a Handler; by handler and
+// key for waiting deliveries; and otherwise by ID. A delivery appears exactly once if it exists throughout
+// the listing and its sort fields do not change.
+//
+// Returns ErrInvalid for an unknown Status, a filter that is not valid UTF-8, a Limit out of range, or a
+// Cursor that did not come from List with the same filter.
 func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 	if err := opts.valid(); err != nil {
 		return nil, err
@@ -56,23 +56,23 @@ func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 	return page, wrapErr("list", err)
 }
 
-// listing is what a page is read from.
+// pageQuery describes one page to read for List or Stuck.
 type listing struct {
-	options string // the name of the type that a caller gave
+	options string // name of the caller's options type, for validation errors
 	filter  bson.D
 	order   []string
-	digest  []byte // of the filter
+	digest  []byte // hash of the filter, which ties a cursor to its query
 	limit   int
 	cursor  string
-	bare    bool // without what stands in the events alone
+	bare    bool // do not load event payloads and headers
 }
 
 func (s *Store) page(ctx context.Context, l listing) (*Page, error) {
 	switch {
 	case l.limit < 0:
-		return nil, invalid(l.options+".Limit", "is negative")
+		return nil, invalid(l.options+".Limit", "must not be negative")
 	case l.limit > mostListed:
-		return nil, invalid(l.options+".Limit", fmt.Sprintf("is above %d", mostListed))
+		return nil, invalid(l.options+".Limit", fmt.Sprintf("must be at most %d", mostListed))
 	}
 	filter := l.filter
 	after, reason := cursor.Decode(l.cursor, l.digest)
@@ -106,7 +106,7 @@ func (o ListOptions) valid() error {
 		return at("ListOptions.", err)
 	}
 	if o.Status != "" && !slices.Contains([]string{waiting, pending, processing, completed, dead}, o.Status) {
-		return invalid("ListOptions.Status", "is none of waiting, pending, processing, completed and dead")
+		return invalid("ListOptions.Status", "must be waiting, pending, processing, completed or dead")
 	}
 	return nil
 }
@@ -115,8 +115,7 @@ func (o ListOptions) digest() []byte {
 	return cursor.Digest("%q %q %q %q", o.Handler, o.Status, o.Type, o.Key)
 }
 
-// order names the fields by which the listing is ordered: those of the index that serves the
-// filter best.
+// sortFields returns the fields to sort by, which are those of the index that best serves the filter.
 func (o ListOptions) order() []string {
 	switch {
 	case o.Key != "":
@@ -137,7 +136,7 @@ func (o ListOptions) filter() bson.D {
 		}
 	}
 	for i, field := range o.order() {
-		handler := "" // ids have a range by their handler only where they come first in the order
+		handler := "" // a range on the handler prefix applies only to the first sort field
 		if i == 0 {
 			handler = o.Handler
 		}
@@ -146,9 +145,9 @@ func (o ListOptions) filter() bson.D {
 	return filter
 }
 
-// orderable is what a field must hold, so that a page can end there: the next page begins with
-// a comparison, which finds no value of another type, and would leave out what comes after.
-// Only damaged deliveries hold anything else.
+// sortableCondition returns a condition that restricts a sort field to its expected BSON type, and to
+// handler's prefix if given. MongoDB compares only values of the same type, so a page that ended on a damaged
+// value would make the next page skip the remaining deliveries.
 func orderable(field, handler string) bson.D {
 	switch field {
 	case "sequence":
@@ -157,25 +156,25 @@ func orderable(field, handler string) bson.D {
 		return kv("$exists", true, "$type", "date", "$not", kv("$type", "array"))
 	}
 	if handler == "" {
-		return kv("$gte", "", "$type", "string") // the type leaves out symbols
+		return kv("$gte", "", "$type", "string") // $type excludes BSON symbols, which compare as strings
 	}
-	return kv("$gte", handler+":", "$lt", handler+";", "$type", "string") // ids and lanes begin with the handler, and ; comes after :
+	return kv("$gte", handler+":", "$lt", handler+";", "$type", "string") // IDs and lane names start with "handler:", and ';' follows ':'
 }
 
-// position is where a document stands in an order, as BSON, because JSON would change text
-// that is not UTF-8.
+// encodePosition encodes a document's sort fields for a cursor. It uses BSON because JSON would alter invalid
+// UTF-8.
 func position(doc bson.Raw, order []string) string {
 	raw, err := bson.Marshal(bson.D(mapped(order, func(field string) bson.E { return bson.E{Key: field, Value: doc.Lookup(field)} })))
 	if err != nil {
-		return "" // what the server sent is encoded already
+		return "" // cannot happen: the values are valid BSON from the server
 	}
 	return string(raw)
 }
 
-// afterPosition lets a filter find only what stands behind a position. reason says why text
-// is no position; empty if it is one.
+// filterAfterPosition restricts filter to documents that sort after an encoded position. It returns a
+// non-empty validation reason if the position is malformed.
 func afterPosition(filter bson.D, order []string, text string) (_ bson.D, reason string) {
-	const foreign = "is not a cursor that List gave"
+	const foreign = "must be a cursor returned with a previous page"
 	var at bson.D
 	if err := bson.Unmarshal([]byte(text), &at); err != nil || len(at) != len(order) {
 		return nil, foreign
@@ -194,8 +193,8 @@ func afterPosition(filter bson.D, order []string, text string) (_ bson.D, reason
 	return append(filter, kv("$and", behind)...), ""
 }
 
-// standsIn is whether a document that orderable lets through can have v in field. A cursor comes
-// from outside, and must not bring operators into the query.
+// isValidSortValue reports whether v has the expected type for a sort field. Cursors are untrusted input and
+// must not inject operators into the query.
 func standsIn(field string, v any) bool {
 	switch v := v.(type) {
 	case string:
@@ -210,7 +209,8 @@ func standsIn(field string, v any) bool {
 	return false
 }
 
-// items are deliveries with what can be read of their events.
+// withEvents decodes delivery documents and attaches their events. A missing or malformed event is reported
+// in LastError if that is empty.
 func (s *Store) items(ctx context.Context, docs []bson.Raw) ([]Delivery, error) {
 	events, err := s.eventsOf(ctx, column(docs, "event_id"))
 	if err != nil {

@@ -7,17 +7,17 @@ import (
 )
 
 const (
-	lockPause     = 2 * time.Second // the minimum until locked deliveries are tried again
-	maxLockRounds = 3               // takeovers that find locks, until all expired leases are skipped
+	lockPause     = 2 * time.Second // minimum time before a claim retries a locked delivery
+	maxLockRounds = 3               // after this many takeovers find locks, claims skip all expired leases
 )
 
-// locks are the deliveries that takeovers for one set of handlers have found locked. It is safe
-// for concurrent use.
+// lockTracker remembers which expired leases are locked by an open transaction, so that claims for one set of
+// handlers can skip them for a while. It is safe for concurrent use.
 type locks struct {
 	mu     sync.Mutex
 	ids    map[string]bool
-	rounds int       // takeovers that have added to ids since the last pause ended
-	until  time.Time // the end of the pause
+	rounds int       // takeovers that have found locks since the last pause ended
+	until  time.Time // when claims may retry the locked deliveries
 }
 
 func (l *locks) add(ids []string, pause time.Duration) {
@@ -33,9 +33,8 @@ func (l *locks) add(ids []string, pause time.Duration) {
 	l.rounds, l.until = l.rounds+1, time.Now().Add(pause)
 }
 
-// expire ends a pause whose time has passed; each claim calls it first. If the takeovers stopped at
-// maxLockRounds, the known locks are kept for another pause. Otherwise the next takeovers would
-// stop at the same ones, and never reach the deliveries behind them.
+// expire forgets the known locks once the pause has elapsed; each claim calls it first. If takeovers reached
+// maxLockRounds, it keeps the locks for another pause instead, so that the next takeovers get past them.
 func (l *locks) expire() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -48,8 +47,8 @@ func (l *locks) expire() {
 	}
 }
 
-// skips reports whether claims leave an expired lease alone for now. Where many are locked they
-// leave all alone, or the probes would hold up the pending deliveries.
+// shouldSkip reports whether claims should skip the expired lease of a delivery for now. If many are locked
+// it skips them all, because probing them would delay the pending deliveries.
 func (l *locks) skips(id string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -8,8 +8,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// A long-running attempt is stored as running_since, with the token of its lease in running_token.
-// Claims do not clear these fields, so they count only while that lease lasts.
+// A long-running attempt is stored as running_since, with its lease token in running_token. Claims do not
+// clear these fields, so they are valid only while that lease lasts.
 
 // markLongRunning records that the attempt running under d's lease began at since, for Stuck and Stats.
 // It is idempotent, and reads only d.ID and d.Token, so it may run concurrently with the handler.
@@ -21,10 +21,11 @@ func (s *Store) markLongRunning(ctx context.Context, d *Delivery, since time.Tim
 	if err == nil && matched == 0 {
 		err = leaseLost(d.ID)
 	}
-	return wrapErr("record a long-running attempt", err)
+	return wrapErr("record long-running attempt", err)
 }
 
-// isLongRunning is an expression: the delivery has a long-running attempt under a lease that lasts beyond now.
+// isLongRunningExpr returns an aggregation expression that matches a long-running attempt with an unexpired
+// lease.
 func isLongRunning(now time.Time) bson.D {
 	return kv("$and", bson.A{
 		kv("$eq", bson.A{"$status", processing}), kv("$gt", bson.A{"$due_at", now}),
@@ -32,7 +33,7 @@ func isLongRunning(now time.Time) bson.D {
 	})
 }
 
-// runningSince is the start of the attempt in a document for which isLongRunning holds; otherwise zero.
+// runningSince returns when the delivery's long-running attempt began, or zero if it has none.
 func runningSince(doc bson.Raw, now time.Time) time.Time {
 	leased := text(doc.Lookup("status")) == processing && date(doc.Lookup("due_at")).After(now)
 	if !leased || !doc.Lookup("running_token").Equal(doc.Lookup("token")) {
@@ -41,5 +42,6 @@ func runningSince(doc bson.Raw, now time.Time) time.Time {
 	return date(doc.Lookup("running_since"))
 }
 
-// stuckByMarker is an expression: stuck_at was set by a long-running attempt, not by a failure.
+// stuckByLongRunExpr returns an aggregation expression that is true if a long-running attempt, not a failure,
+// set stuck_at.
 func stuckByMarker() bson.D { return kv("$eq", bson.A{"$stuck_at", "$running_since"}) }

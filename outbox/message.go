@@ -17,49 +17,50 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// Message is an event to append, with the handlers that it is for. Its ID, Type, Key and
-// handlers have at most 2,048 bytes each.
+// Message is an event to append, together with the handlers that receive it. ID, Type, Key and each handler
+// ID are limited to 2,048 bytes.
 type Message struct {
-	// ID names the event for ever. An event whose ID is known already is not stored again,
-	// and must have the same Type and Key. Store.Append says when its Payload may differ.
+	// ID uniquely identifies the event. A message whose ID is already stored is not stored again, and must
+	// have the same Type and Key. See Store.Append for when its Payload may differ.
 	ID string
-	// Type is what happened, such as order.placed.v1.
+	// Type is the event type, such as "order.placed.v1".
 	Type string
-	// Key orders: each handler gets the events of one key in the order of their commits.
-	// Events with an empty Key have no order.
+	// Key is the ordering key: each handler receives events with the same key in commit order. Events with an
+	// empty Key are unordered.
 	Key string
-	// Payload is stored as its JSON text. The text of a json.RawMessage is kept, but for white
-	// space. In a Delivery it is always a json.RawMessage.
+	// Payload is stored as JSON text. A json.RawMessage is stored unchanged except for white space. In a
+	// Delivery, Payload is always a json.RawMessage.
 	Payload any
-	// Headers are stored as JSON text too. In a Delivery their numbers are json.Number, exact.
+	// Headers are stored as JSON text. In a Delivery, numbers are json.Number, so no precision is lost.
 	Headers map[string]any
-	// Handlers are the ids of those who get the event, at least one. An id may not hold a colon.
+	// Handlers lists the IDs of the receiving handlers. It must not be empty, and an ID must not contain a
+	// colon.
 	Handlers []string
-	// NotBefore is when the event may be delivered first, to the millisecond. Later events of
-	// its key wait for it. Zero is now.
+	// NotBefore is the earliest delivery time, truncated to milliseconds. Later events with the same key wait
+	// for this one. Zero means now.
 	NotBefore time.Time
 }
 
 const (
 	maxDocument = 16 << 20
-	maxEvent    = maxDocument - 64<<10 // leaves room for more handlers, and for what a purge notes
-	maxGrown    = maxDocument - 64     // with the handlers that later calls add; a purge must still be able to write it
-	maxName     = 2048                 // bytes of an id, a key, a type or a handler, because commands name many of them
+	maxEvent    = maxDocument - 64<<10 // leaves space for handlers added later and for the purges counter
+	maxGrown    = maxDocument - 64     // including handlers added later; leaves space for the purges counter
+	maxName     = 2048                 // for an ID, key, type or handler, because one command lists many of them
 )
 
-// entry is a Message that was checked and encoded.
+// encodedMessage is a validated Message with its encoded event document.
 type entry struct {
-	at           int // the index of its message in the call
+	at           int // position of the message in the Append call
 	id, typ, key string
 	handlers     []string
 	due          time.Time
-	doc          bson.Raw // the event
-	parts        []entry  // one for each message, if several of the call have this ID
-	strict       bool     // a different payload is refused even if it adds no handler
+	doc          bson.Raw // the event document
+	parts        []entry  // the individual messages, if several in the call share this ID
+	strict       bool     // reject a duplicate with a different payload even if it adds no handler
 }
 
-// prepare checks and encodes messages. Those with one ID become one entry: the first of them,
-// with the handlers of all.
+// encodeMessages validates and encodes messages. Messages that share an ID are merged into the first, which
+// gets the handlers of all of them.
 func prepare(msgs []Message, now time.Time, strict bool) ([]entry, error) {
 	entries, places := make([]entry, 0, len(msgs)), make(map[string]int, len(msgs))
 	for i, m := range msgs {
@@ -118,7 +119,7 @@ func (m Message) entry(now time.Time) (entry, error) {
 	return entry{id: m.ID, typ: m.Type, key: m.Key, handlers: m.Handlers, due: due, doc: raw}, nil
 }
 
-// join adds the handlers of another entry for the same event.
+// merge adds the handlers of another message with the same event ID.
 func (e *entry) join(other entry) error {
 	e.parts = append(e.messages(), other)
 	e.handlers = slices.Concat(e.handlers, without(other.handlers, setOf(e.handlers)))
@@ -126,7 +127,7 @@ func (e *entry) join(other entry) error {
 	if err := bson.Unmarshal(e.doc, &doc); err != nil {
 		return err
 	}
-	doc[len(doc)-1].Value = e.handlers // they are the last field
+	doc[len(doc)-1].Value = e.handlers // handlers is the last field of the event document
 	raw, err := bson.Marshal(doc)
 	if e.doc = raw; len(raw) > maxEvent {
 		return tooLarge("Handlers", len(raw), maxEvent)
@@ -134,7 +135,7 @@ func (e *entry) join(other entry) error {
 	return err
 }
 
-// messages returns an entry for each message that e was made of.
+// messages returns the individual messages that were merged into e, or just e if there was only one.
 func (e entry) messages() []entry {
 	if e.parts == nil {
 		return []entry{e}
@@ -142,8 +143,8 @@ func (e entry) messages() []entry {
 	return e.parts
 }
 
-// difference names the first field in which an event with the same id differs, and is empty if
-// there is none. Headers may differ: they say how an event came, not what it is.
+// differingField returns the name of the first Message field in which e differs from the event document, or
+// "" if none does. Headers are transport metadata and may differ.
 func (e entry) difference(event bson.Raw) (field string) {
 	switch {
 	case text(event.Lookup("type")) != e.typ:
@@ -156,7 +157,7 @@ func (e entry) difference(event bson.Raw) (field string) {
 	return ""
 }
 
-// inconsistent reports whether the messages that e was made of differ from each other.
+// hasConflictingParts reports whether the messages merged into e differ in type, key or payload.
 func (e entry) inconsistent() bool {
 	return slices.ContainsFunc(e.parts, func(m entry) bool { return m.difference(e.doc) != "" })
 }
@@ -166,14 +167,14 @@ func (m Message) valid() error {
 		return err
 	}
 	if !m.NotBefore.IsZero() && !within(m.NotBefore, 1970) {
-		return invalid("NotBefore", "is not between the years 1970 and 9999")
+		return invalid("NotBefore", "must be between the years 1970 and 9999")
 	}
 	return validHandlers("Handlers", m.Handlers)
 }
 
 func validHandlers(field string, handlers []string) error {
 	if len(handlers) == 0 {
-		return invalid(field, "is empty")
+		return invalid(field, "must not be empty")
 	}
 	seen := make(map[string]bool, len(handlers))
 	for i, h := range handlers {
@@ -182,23 +183,22 @@ func validHandlers(field string, handlers []string) error {
 			return err
 		}
 		if seen[h] {
-			return invalid(name, "is there twice")
+			return invalid(name, "must not repeat an earlier handler")
 		}
 		seen[h] = true
 	}
 	return nil
 }
 
-// validHandler refuses a colon too: the ids of deliveries and of lanes have one behind the
-// handler.
+// validateHandlerID also rejects colons, because a colon ends the handler ID in delivery IDs and lane names.
 func validHandler(field, id string) error {
 	if strings.Contains(id, ":") {
-		return invalid(field, "holds a colon")
+		return invalid(field, "must not contain a colon")
 	}
 	return validText(field, id)
 }
 
-// validDelivery checks the id of a delivery: a handler, a colon and the id of an event.
+// validateDeliveryID allows enough bytes for a handler ID, a colon and an event ID.
 func validDelivery(field, id string) error { return validLength(field, id, 1, 2*maxName+1) }
 
 func validText(field, s string) error { return validLength(field, s, 1, maxName) }
@@ -208,17 +208,17 @@ func optionalText(field, s string) error { return validLength(field, s, 0, maxNa
 func validLength(field, s string, least, most int) error {
 	switch reason := mongox.TextProblem(s); {
 	case len(s) < least:
-		return invalid(field, "is empty")
+		return invalid(field, "must not be empty")
 	case len(s) > most:
-		return invalid(field, fmt.Sprintf("has %d bytes, %d are allowed", len(s), most))
+		return invalid(field, fmt.Sprintf("must be at most %d bytes, got %d", most, len(s)))
 	case reason != "":
 		return invalid(field, reason)
 	}
 	return nil
 }
 
-// jsonText is the JSON of v, compact, with <, > and & as they are. It refuses what a reader
-// would not get back as it was.
+// encodeJSON returns v as compact JSON without HTML escaping. It rejects values that would not survive a
+// round trip.
 func jsonText(v any) (string, error) {
 	var buf bytes.Buffer
 	enc := json.NewEncoder(&buf)
@@ -233,7 +233,7 @@ func jsonText(v any) (string, error) {
 	return string(text), nil
 }
 
-// sameJSON is whether two texts say the same. The members of an object may stand in any order.
+// equalJSON reports whether two JSON texts are equal, ignoring the order of object members.
 func sameJSON(a, b string) bool {
 	if a == b {
 		return true
@@ -243,7 +243,7 @@ func sameJSON(a, b string) bool {
 	return errX == nil && errY == nil && reflect.DeepEqual(x, y)
 }
 
-// decodeJSON reads a text and keeps its numbers as they are written.
+// decodeJSON decodes text, keeping numbers as json.Number.
 func decodeJSON[T any](text string) (v T, err error) {
 	dec := json.NewDecoder(strings.NewReader(text))
 	dec.UseNumber()

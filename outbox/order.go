@@ -11,23 +11,20 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// Each handler gets the events of one key in the order in which their transactions committed,
-// one at a time. This is how:
+// Each handler receives the events of a key one at a time, in commit order:
 //
-//   - Append counts up the key's counter inside the publisher's transaction, and stores the
-//     number as the delivery's sequence. Of two open transactions with one key the second has
-//     to start again, so the numbers rise in the order of the commits.
-//   - The deliveries of one handler and key are a lane. Only the first of a lane that is not
-//     finished can be claimed: it is pending, and has due_at and active_lane, which the index
-//     claim needs. The others are waiting, and have waiting_lane.
-//   - Whoever finishes a delivery promotes the next one, from waiting to pending, in the same
-//     command.
-//   - A claim looks at the lane after it has leased a delivery, and gives back one that stands
-//     behind an unfinished one, or beside one under a live lease. So a delivery that was
-//     promoted too early does no harm. One that was promoted too late would never be claimed:
-//     repair.go finds those.
+//   - Append increments the key's counter in the publisher's transaction and stores the result as the
+//     delivery's sequence number. Two open transactions on one key conflict and the second restarts, so
+//     sequence numbers increase in commit order.
+//   - The deliveries of one handler and key form a lane. Only the head, its first unfinished delivery, is
+//     claimable: it is pending and has due_at, which puts it in the claim index, and active_lane. The others
+//     are waiting and have waiting_lane.
+//   - The command that finishes a delivery also promotes its successor from waiting to pending.
+//   - A claim reads the lane after leasing a delivery, and releases the delivery if an earlier one is
+//     unfinished or another one has an unexpired lease. An early promotion is therefore harmless. A missed
+//     promotion stalls the lane until a repair (repair.go).
 
-// laneOf is the name of a lane. A delivery without a key has none.
+// laneName returns the name of the ordered queue for a handler and key, or "" if key is empty.
 func laneOf(handler, key string) string {
 	if key == "" {
 		return ""
@@ -35,24 +32,24 @@ func laneOf(handler, key string) string {
 	return handler + ":" + key
 }
 
-// view is what a lane looked like at one time.
+// laneView is a snapshot of a lane, the ordered queue of one handler and key.
 type view struct {
-	next   string    // the id of the first that waits; empty if none does
-	number int64     // the sequence of next
-	due    time.Time // from when on next is due
-	active []stored  // what is pending or processing
+	next   string    // first waiting delivery; empty if none is waiting
+	number int64     // sequence number of the delivery nextID
+	due    time.Time // when the delivery nextID becomes due
+	active []stored  // pending and processing deliveries
 }
 
-// block is why a delivery may not run.
+// blockReason is the reason why a delivery may not run yet.
 type block int
 
 const (
 	free    block = iota
-	behind        // an unfinished one stands before it
-	running       // another one of the lane is under a live lease
+	behind        // an earlier delivery with the same handler and key is unfinished
+	running       // a later delivery with the same handler and key has an unexpired lease
 )
 
-// blocks says whether d may run.
+// blockReasonFor returns why d may not run, or notBlocked if it may.
 func (v *view) blocks(d stored, now time.Time) block {
 	why := free
 	for _, other := range v.active {
@@ -70,27 +67,29 @@ func (v *view) blocks(d stored, now time.Time) block {
 	return why
 }
 
-// heldByOther is whether own has lost its turn to another one, which is under a live lease
-// and may keep that. One behind own may not: its claim sees own, which was unfinished all
-// the time, and gives it back. Only where own was requeued the other may have come first.
+// isLeasedByOther reports whether another delivery in the lane has an unexpired lease that takes precedence
+// over own. A later delivery normally does not, because its claim sees the unfinished own and releases it.
+// The exception is a requeued own, which was dead when the later delivery may have been claimed.
 func (v *view) heldByOther(own stored, now time.Time) bool {
 	return slices.ContainsFunc(v.active, func(d stored) bool {
 		return d.id != own.id && d.status == processing && d.dueAt.After(now) && (d.sequence < own.sequence || own.requeues > 0)
 	})
 }
 
-// stuck is whether next stands before all that is active. Nobody would ever promote it.
+// isStalled reports whether the lane's first unfinished delivery is waiting, so that no worker would ever
+// promote it.
 func (v *view) stuck() bool {
 	return v.next != "" && !slices.ContainsFunc(v.active, func(d stored) bool { return d.sequence <= v.number })
 }
 
-// leased is whether a worker holds a delivery of the lane, or held it until its lease ended.
+// hasLease reports whether any delivery in the lane is leased, even if the lease has expired.
 func (v *view) leased() bool {
 	return slices.ContainsFunc(v.active, func(d stored) bool { return d.status == processing })
 }
 
-// look reads lanes, each in one command, at a cost that does not grow with what waits in them. The
-// deliveries without a lane that match loose come along, in the view of the empty name.
+// readLanes returns a view of each lane, each read in a single command whose cost does not depend on the
+// number of waiting deliveries. Deliveries without a key that match an unkeyed filter are returned in the
+// view named "".
 func (s *Store) look(ctx context.Context, lanes []string, loose ...bson.D) (map[string]*view, error) {
 	views := make(map[string]*view, len(lanes)+1)
 	var distinct []string
@@ -119,7 +118,7 @@ func (s *Store) look(ctx context.Context, lanes []string, loose ...bson.D) (map[
 	return views, nil
 }
 
-// fillViews sorts the results of a look into the views of their lanes.
+// fillViews distributes the documents that readLanes fetched to the views of their lanes.
 func fillViews(views map[string]*view, docs []bson.Raw) {
 	for _, doc := range docs {
 		if first := doc.Lookup("first"); first.Type == 0 {
@@ -130,13 +129,14 @@ func fillViews(views map[string]*view, docs []bson.Raw) {
 			v.next, v.due = text(first), date(doc.Lookup("due"))
 			var numbered bool
 			if v.number, numbered = doc.Lookup("sequence").AsInt64OK(); !numbered {
-				v.number = math.MaxInt64 // it is damaged, and must not hold up what can be read
+				v.number = math.MaxInt64 // a damaged sequence number must not block valid deliveries
 			}
 		}
 	}
 }
 
-// firstOfLanes finds the first that waits in each lane. It reads one index key for each.
+// firstWaitingPipeline returns a pipeline that finds the first waiting delivery of each matching lane,
+// reading one index key per lane.
 func firstOfLanes(lanes bson.D) bson.A {
 	return bson.A{
 		kv("$match", kv("waiting_lane", lanes)),
@@ -146,7 +146,7 @@ func firstOfLanes(lanes bson.D) bson.A {
 	}
 }
 
-// promoteHeads promotes the first of each lane where nothing is active before it.
+// promoteHeads reads the lanes and makes each lane's first unfinished delivery pending if it is waiting.
 func (s *Store) promoteHeads(ctx context.Context, lanes []string) error {
 	views, err := s.look(ctx, lanes)
 	if err != nil {
@@ -155,7 +155,7 @@ func (s *Store) promoteHeads(ctx context.Context, lanes []string) error {
 	return s.promoteStuck(ctx, views)
 }
 
-// promoteStuck promotes the first of each lane that is stuck, and wakes its handler.
+// promoteStalled makes the first waiting delivery of each stalled lane pending, and wakes its handler.
 func (s *Store) promoteStuck(ctx context.Context, views map[string]*view) error {
 	var heads []string
 	var dues []time.Time
@@ -167,14 +167,14 @@ func (s *Store) promoteStuck(ctx context.Context, views map[string]*view) error 
 		}
 	}
 	_, err := s.write(ctx, promotion(heads)...)
-	s.front.lower(dues...) // also after an error: the write may have landed
+	s.front.lower(dues...) // even after an error, because the write may have been applied
 	if err == nil {
 		s.wake(handlers, false)
 	}
 	return err
 }
 
-// promotion moves deliveries from waiting to pending.
+// promoteUpdates returns the updates that move deliveries from waiting to pending.
 func promotion(ids []string) []mongo.WriteModel {
 	return mapped(batches(ids), func(some []string) mongo.WriteModel {
 		return mongo.NewUpdateManyModel().
@@ -186,8 +186,8 @@ func promotion(ids []string) []mongo.WriteModel {
 	})
 }
 
-// demotion moves a pending delivery back to waiting. It is suspect, because whoever finished
-// the one before it may have looked before this.
+// demoteUpdate returns the update that moves a pending delivery back to waiting. It sets suspect_since,
+// because the worker that finished the predecessor may already have checked the lane for waiting deliveries.
 func demotion(id string, now time.Time) mongo.WriteModel {
 	return mongo.NewUpdateOneModel().
 		SetFilter(kv("_id", id, "status", pending, "active_lane", kv("$exists", true))).
@@ -197,8 +197,8 @@ func demotion(id string, now time.Time) mongo.WriteModel {
 		})
 }
 
-// availableAt is the field available_at. Where that is damaged it is a time long ago, because
-// without a date nothing would ever be due.
+// availableAtExpr returns an aggregation expression for available_at. A damaged value yields the epoch,
+// because a delivery without a valid due time would never be claimed.
 func availableAt() bson.D {
 	isDate := kv("$eq", bson.A{kv("$type", "$available_at"), "date"})
 	return kv("$cond", bson.A{isDate, "$available_at", time.UnixMilli(0)})

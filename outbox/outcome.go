@@ -10,7 +10,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver"
-	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/session" //nolint:staticcheck // the driver tells an aborted transaction from a committed one nowhere else
+	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/session" //nolint:staticcheck // only this package distinguishes an aborted transaction from a committed one
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/topology"
 
 	"github.com/execstore/mongostore"
@@ -18,20 +18,17 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// When the reply to a write is lost, it may have landed or not, and may land yet. Each call
-// finds out before it returns:
+// If the reply to a write is lost, its outcome is unknown: it may have been applied, or may still be. Each
+// call resolves the outcome before it returns:
 //
-//   - Claim, Extend, Release, Retry, Complete and Bury read the deliveries back. Every write
-//     leaves the token of its lease in the document, and so shows whose write it was.
-//   - Transaction sends its commit again, which lands once, until the server says what became
-//     of it.
-//   - Where the server does not answer in time either, the call returns ErrUnknownOutcome, and
-//     can be repeated.
+//   - Claim, Extend, Release, Retry, Complete and Bury read the deliveries back. Every write leaves its lease
+//     token in the document, which identifies the writer.
+//   - Transaction resends the commit, which is idempotent, until the server reports the result.
+//   - If the server does not answer in time, the call returns ErrUnknownOutcome and is safe to repeat.
 
-// ends reads deliveries, by id, after a write to them that ended with writeErr. After a lost
-// reply it reads what the majority has, because a primary that is cut off from the others may
-// show what it will lose again. The majority may be behind, so an update of nothing goes
-// first: once that is acknowledged, the majority has all that was written before.
+// readBack returns deliveries by ID after a write that returned writeErr. After an error it uses majority
+// read concern, because a partitioned primary may show writes that will be rolled back. The majority snapshot
+// can lag, so it first sends a no-op majority write, whose acknowledgment covers all earlier writes.
 func (s *Store) ends(ctx context.Context, ids []string, writeErr error) (map[string]stored, error) {
 	from := s.deliveries
 	if writeErr != nil {
@@ -48,8 +45,8 @@ func (s *Store) ends(ctx context.Context, ids []string, writeErr error) (map[str
 	return ends, err
 }
 
-// isOpen reports whether a write that ended with err may have landed, or may yet. A write that
-// was never sent has not landed, also where ctx ended while it waited for a connection.
+// isOutcomeUnknown reports whether a write that returned err may have been applied, or may still be. It is
+// false for a write that was never sent, for example because ctx ended while waiting for a connection.
 func isOpen(err error) bool {
 	return err != nil && !mongox.NeverSent(err) && (mongox.IsOutcomeUnknown(err) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled))
 }
@@ -62,15 +59,16 @@ func unknownOutcome(op string, cause, ended error) error {
 	return err
 }
 
-// patient gives a context that lasts for d, also when ctx is cancelled. The stop of a bus ends it earlier.
+// detachWithTimeout returns a context that ignores ctx's cancellation and ends after d, or at the bus's
+// shutdown deadline.
 func patient(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	ctx, release := wait.Detach(ctx)
 	ctx, cancel := context.WithTimeout(ctx, d)
 	return ctx, func() { cancel(); release() }
 }
 
-// withGrace returns a context for commands that resolve or undo a write. It lasts for limit, as a
-// slow server needs, but ends at most grace after ctx does, because the caller wants to leave.
+// withGrace returns a context for commands that resolve or undo a write. It lasts for limit, to allow for a
+// slow server, but ends at most grace after ctx is done, so that the caller is not held up.
 func withGrace(ctx context.Context, limit, grace time.Duration) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
 		return patient(ctx, grace)
@@ -84,8 +82,8 @@ func withGrace(ctx context.Context, limit, grace time.Duration) (context.Context
 	return out, func() { stop(); cancel() }
 }
 
-// lingering gives optional clean-up a short time to finish after ctx has ended: settleFor, or
-// abortPatience if ctx has ended already.
+// withCleanupGrace returns a context for optional cleanup that outlasts ctx by resolveTimeout, or by
+// abortGrace if ctx is already done.
 func lingering(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
 		return patient(ctx, abortPatience)
@@ -93,8 +91,8 @@ func lingering(ctx context.Context) (context.Context, context.CancelFunc) {
 	return withGrace(ctx, opTimeout, settleFor)
 }
 
-// commit sends the commit until the server says what became of it. A commit that is on its
-// way when ctx ends cannot be taken back. It gets 1 s more, and then 1 s to ask once again.
+// commit resends the commit until the server reports its outcome. A commit in flight cannot be canceled, so
+// when ctx is done it gets 1 s to finish, and then 1 s for a final retry.
 func (st *state) commit(ctx context.Context) error {
 	st.committing = true
 	detached, release := wait.Detach(ctx)
@@ -119,16 +117,16 @@ func (st *state) commit(ctx context.Context) error {
 			return wrapErr("commit", err)
 		case !isUnknownCommit(err):
 			return st.refused(ctx, err)
-		case cutShort && !last && !st.once: // one more try asks what became of it
+		case cutShort && !last && !st.once: // ctx interrupted the commit, so retry once to learn its outcome
 		case sending.Err() != nil, !wait.For(sending, conflictBackoff(try)):
 			return st.leaveUnknown(ctx, err)
 		}
 	}
 }
 
-// sendCommit tries once. A server aborts a transaction if its commit is given up before that
-// has ended, so each try has twice the time of the one before. The end of ctx cuts a try
-// short, but for the last, which has commitTry.
+// sendCommit makes one commit attempt. The server aborts a transaction whose commit times out, so each
+// timeout doubles the time for the next attempt. The end of sending interrupts an attempt, unless it is the
+// final one or has only minCommitTimeout.
 func (st *state) sendCommit(detached, sending context.Context) (cutShort bool, err error) {
 	patience := st.patience
 	if patience == commitTry || sending.Err() != nil {
@@ -143,27 +141,25 @@ func (st *state) sendCommit(detached, sending context.Context) (cutShort bool, e
 	return sending.Err() != nil, err
 }
 
-// isUnknownCommit is whether a commit may have landed, or may yet. A server that knows no such
-// transaction may have forgotten one that an earlier try has committed. It is believed only
-// where its error has the label of an aborted transaction, which wasAborted looks for: then
-// the majority has heard of the end.
+// isCommitOutcomeUnknown reports whether a commit may have been applied, or may still be. NoSuchTransaction
+// counts as unknown, because the server may have forgotten a transaction that an earlier attempt committed.
+// Only with the transient label, which wasAborted checks first, does it prove a majority-acknowledged abort.
 func isUnknownCommit(err error) bool {
 	var labeled mongo.LabeledError
 	return errors.As(err, &labeled) && labeled.HasErrorLabel(labelUnknownCommit) ||
 		isOpen(err) || mongox.NeverSent(err) || mongox.HasCode(err, codeNoSuchTransaction)
 }
 
-// wasAborted is whether the server said that nothing of the transaction landed. An error
-// without a code is the driver's own. It has the same label where a commit could not be sent
-// again after its reply was lost.
+// wasAborted reports whether the server confirmed that the transaction was aborted. An error without a code
+// comes from the driver, which uses the same label when it cannot resend a commit whose reply was lost.
 func wasAborted(err error) bool {
 	var answer mongo.CommandError
 	return errors.As(err, &answer) && answer.Code != 0 && answer.HasErrorLabel(labelTransient)
 }
 
-// refused finds out what became of a commit that the server refused. One that the driver sent
-// before may have landed, and then the transaction cannot be aborted any more. On a mongos the
-// answer would prove nothing, because the abort may reach another one.
+// resolveRejectedCommit determines the outcome of a commit that returned a server error. The driver may have
+// sent an earlier commit that was applied, in which case an abort fails. On a mongos the abort proves
+// nothing, because it may reach a different mongos.
 func (st *state) refused(ctx context.Context, err error) error {
 	if st.store.onRouter() {
 		return st.leaveUnknown(ctx, err)
@@ -174,9 +170,9 @@ func (st *state) refused(ctx context.Context, err error) error {
 	return wrapErr("commit", err)
 }
 
-// revoke aborts a transaction after its commit was sent. The driver itself would not. It puts
-// the transaction's name into other commands only after a second commit, so that one comes
-// first, with a context that has ended: nothing is sent.
+// abortAfterCommit aborts a transaction whose commit was already sent, which the driver refuses to do. The
+// driver attaches the transaction ID to other commands only after a second commit, so this first commits with
+// an expired context, which sends nothing.
 func (st *state) revoke(ctx context.Context) error {
 	ctx, cancel := withGrace(ctx, st.store.opTimeout, revokePatience)
 	defer cancel()
@@ -191,20 +187,20 @@ func (st *state) leaveUnknown(ctx context.Context, err error) error {
 	return unknownOutcome("commit", err, ctx.Err())
 }
 
-// hasEnded reports whether err, which fn returned, says that this transaction has ended, so that
-// another run may succeed. It aborts the transaction first.
+// abortAndCheckRetry reports whether the callback's error means that this transaction failed transiently and
+// should be retried. To find out, it may abort the transaction.
 //
-// The error alone does not tell: the driver labels a conflict of another client in fn alike. The
-// server's reply to the abort does, because after a conflict it has given the transaction up
-// already. A lost connection leaves the transaction open, whoever lost it; that counts as this
-// transaction's own, but only mostStrange times in a row. On a mongos the label alone decides.
+// The error alone is ambiguous, because a conflict on another client that the callback uses has the same
+// label. The reply to the abort resolves that: after a conflict the server has already aborted the
+// transaction. A network error on either client leaves the transaction open, so it counts as this
+// transaction's own, for up to maxNetworkRetries consecutive attempts. On a mongos the label alone decides.
 func (st *state) hasEnded(ctx context.Context, err error) bool {
 	transient, answered := transientIn(err)
 	switch {
 	case !transient, errors.Is(err, mongostore.ErrUnknownOutcome):
 		return false
-	case !st.session.TransactionRunning(): // fn has ended it itself; what it has committed must not land twice
-		return errors.Is(st.session.AbortTransaction(ctx), session.ErrAbortTwice) //nolint:staticcheck // as at its import
+	case !st.session.TransactionRunning(): // the callback ended the transaction; retry only if it aborted, to avoid committing twice
+		return errors.Is(st.session.AbortTransaction(ctx), session.ErrAbortTwice) //nolint:staticcheck // see the import of package session
 	case st.store.onRouter(), ctx.Err() != nil:
 		return true
 	}
@@ -222,36 +218,36 @@ func (st *state) hasEnded(ctx context.Context, err error) bool {
 	return !answered && st.strange < mostStrange
 }
 
-// sendAbort sends an abort of its own, because the driver's method does not return the reply.
+// sendAbort runs the abortTransaction command directly, because Session.AbortTransaction discards the reply.
 func (st *state) sendAbort(ctx context.Context) error {
 	return st.store.client.Database("admin").RunCommand(mongo.NewSessionContext(ctx, st.session), kv("abortTransaction", 1)).Err()
 }
 
-// lostConnection is whether a question can be asked again.
+// isRetryable reports whether err is a transient or network error, after which a read can be retried.
 func lostConnection(err error) bool {
 	transient, _ := transientIn(err)
 	return transient || mongo.IsNetworkError(err)
 }
 
-// transientIn looks through all that err wraps. transient is whether the driver says anywhere
-// that a transaction may be run again. answered is whether it was a server that said so each
-// time, and not a connection that was lost.
+// classifyTransient examines err and all errors that it wraps. transient reports whether any of them allows
+// retrying the transaction. fromServer reports whether all of those are definite server replies, not network
+// errors.
 func transientIn(err error) (transient, answered bool) {
 	answered = true
 	each(err, func(err error) {
 		if isTransient(err) {
 			transient = true
-			// a server that knows no such transaction may have got this command before the one that begins it
+			// NoSuchTransaction is not definite: the command may have overtaken the one that starts the
+			// transaction.
 			answered = answered && !mongox.IsOutcomeUnknown(err) && !mongox.NeverSent(err) && !mongox.HasCode(err, codeNoSuchTransaction)
 		}
 	})
 	return transient, answered
 }
 
-// isTransient judges err without what it wraps. Only the driver can make a mongo.ServerError.
-// An error of the driver's pool may come without a label, where another call has lost the
-// connections. It has the method Retryable instead, but so have errors of clients for mail or
-// the web, and therefore its package counts.
+// isTransient reports whether err itself, ignoring wrapped errors, allows retrying the transaction. A
+// connection pool error may lack the label if another call cleared the pool. It has a Retryable method
+// instead, but so do errors of unrelated libraries, so its package is checked too.
 func isTransient(err error) bool {
 	switch err := err.(type) {
 	case mongo.ServerError:
@@ -264,7 +260,7 @@ func isTransient(err error) bool {
 
 var poolPackage = reflect.TypeFor[topology.ConnectionError]().PkgPath()
 
-// each calls f with err and all that it wraps.
+// walkErrors calls f for err and for every error that it wraps.
 func each(err error, f func(error)) {
 	if err == nil {
 		return

@@ -17,27 +17,28 @@ import (
 // fails at once with a write conflict. A probe is such a write, in a transaction that is aborted.
 
 const (
-	maxProbes         = 32              // deliveries that one takeover probes one by one
+	maxProbes         = 32              // deliveries that one takeover probes individually
 	concurrentProbes  = 2               // more would time out while they wait for a small pool's connections
-	probeBudget       = 2 * time.Second // no probe starts later, because the claim's other leases are running
-	probeAbortTimeout = time.Minute     // the server's default lifetime of a transaction
+	probeBudget       = 2 * time.Second // total time for starting probes; the claim's other leases are already running
+	probeAbortTimeout = time.Minute     // the server's default transaction lifetime
 )
 
 var (
-	errNotLocked     = errors.New("the delivery is not locked")
-	errAbortInFlight = errors.New("the abort of a probe for locks timed out")
+	errNotLocked     = errors.New("delivery is not locked")
+	errAbortInFlight = errors.New("timed out aborting the transaction that checks for locked deliveries")
 )
 
-// probed is the result of probes. A delivery whose probe failed or was not sent is in neither field.
+// probeResult lists free and locked deliveries. A delivery whose probe failed or was not sent is in neither
+// field.
 type probed struct {
 	free   map[string]bool
 	locked []string
 }
 
-// findLocked finds out which of ids an open transaction has written. The result is valid even
-// with an error, which is that of the first probe that failed.
+// findLocked determines which deliveries are locked by an open transaction. It returns the first probe error,
+// if any, but the result is valid either way.
 func (s *Store) findLocked(ctx context.Context, ids []string) (probed, error) {
-	if len(ids) > 1 { // on a server that is merely slow, one probe covers all
+	if len(ids) > 1 { // if the server was merely slow, a single probe clears all deliveries
 		switch locked, err := s.probe(ctx, ids); {
 		case err != nil:
 			return probed{}, err
@@ -48,7 +49,7 @@ func (s *Store) findLocked(ctx context.Context, ids []string) (probed, error) {
 	return s.probeEach(ctx, ids[:min(len(ids), maxProbes)])
 }
 
-// probeEach probes deliveries one by one, in order, until probeBudget is used up.
+// probeEach probes deliveries for locks individually, in order, until probeBudget is used up.
 func (s *Store) probeEach(ctx context.Context, ids []string) (found probed, err error) {
 	found.free = make(map[string]bool, len(ids))
 	began := s.pace()
@@ -72,8 +73,8 @@ func (s *Store) probeEach(ctx context.Context, ids []string) (found probed, err 
 	return found, err
 }
 
-// probe reports whether any of ids is locked. It locks them itself until it is aborted, so a late
-// abort continues in the background for as long as the server would keep those locks.
+// probeLocks reports whether any of the deliveries is locked. The probe holds their locks until it is
+// aborted, so a slow abort continues in the background for as long as the server would keep those locks.
 func (s *Store) probe(ctx context.Context, ids []string) (locked bool, err error) {
 	var st *state
 	err = s.once(ctx, func(ctx context.Context) error {

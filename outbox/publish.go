@@ -13,30 +13,30 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// PublishOptions are what Publish stores beside a payload.
+// PublishOptions holds the metadata that Publish stores with each payload.
 type PublishOptions struct {
-	// ID names the event for ever. An event whose ID is known already is not stored again, and
-	// must have the same type and Key. Store.Append says when its payload may differ. Publish
-	// makes an ID if this is empty.
+	// ID uniquely identifies the event; Publish generates one if it is empty. An event whose ID is already
+	// stored is not stored again, and must have the same type and Key. See Store.Append for when its payload
+	// may differ.
 	ID string
-	// Key orders: each handler gets the events of one key in the order of their commits.
-	// Events with an empty Key have no order.
+	// Key is the ordering key: each handler receives events with the same key in commit order. Events with an
+	// empty Key are unordered.
 	Key string
 	// Headers are stored as JSON.
 	Headers map[string]any
-	// NotBefore is when the event may be delivered first. Zero is now.
+	// NotBefore is the earliest delivery time. Zero means now.
 	NotBefore time.Time
 }
 
-// Publish appends events for all who subscribed to them, in the transaction that ctx
-// carries. Several payloads get their place within the key in the order given.
-// Returns ErrOutsideTransaction, and nothing is written, if ctx carries no started
-// transaction. Returns ErrInvalid if nobody subscribed to a payload's type, several
-// payloads are to share opts.ID, or a payload is nil or cannot be held by JSON. Else
-// returns what Store.Append does.
+// Publish appends one event per payload, addressed to all handlers subscribed to its type, in the transaction
+// that ctx carries. The events are sequenced within the key in argument order.
+//
+// Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid if a
+// payload's type has no subscriber, opts.ID is set for more than one payload, or a payload is nil or cannot
+// be encoded as JSON. Other errors are those of Store.Append.
 func (b *Bus) Publish(ctx context.Context, opts PublishOptions, ps ...Payload) error {
 	if len(ps) > 1 && opts.ID != "" {
-		return invalid("PublishOptions.ID", "cannot be that of several events")
+		return invalid("PublishOptions.ID", "must be empty when publishing more than one event")
 	}
 	msgs := make([]Message, 0, len(ps))
 	for i, p := range ps {
@@ -46,7 +46,7 @@ func (b *Bus) Publish(ctx context.Context, opts PublishOptions, ps ...Payload) e
 		}
 		handlers := b.subscribed(typ)
 		if len(handlers) == 0 {
-			return invalid(fmt.Sprintf("Payload[%d]", i), "has the type "+typ+", to which nobody subscribed: it would be gone")
+			return invalid(fmt.Sprintf("Payload[%d]", i), "has event type "+typ+", which has no subscribers")
 		}
 		msgs = append(msgs, Message{
 			ID: cmp.Or(opts.ID, bson.NewObjectID().Hex()), Type: typ, Key: opts.Key, Payload: p,
@@ -62,20 +62,21 @@ func (b *Bus) subscribed(typ string) []string {
 	return b.types[typ]
 }
 
-// Forward makes a handler for the Outbox of a mongostore.Relay, which publishes the events of
-// executions here. An event gets the id of its entry, so that one that is delivered twice is
-// stored once. Its key is the execution's id, so that handlers get the events of an execution
-// in the order of its commits. Its Headers are what the entry carried (mongostore.Config.Carry).
-// typ tells the type of an entry. Where it returns "", the entry is done with, and nothing is
-// published. An entry that is meant for another execution needs a handler of your own around
-// this one.
-// The error is Permanent for a type to which nobody subscribed, for an event that is no
-// JSON, and for one whose type, key or payload differs from that of the stored event with its
-// ID, whatever Config.StrictAppend says.
+// Forward returns an Outbox handler for a mongostore.Relay that publishes the events of executions on this
+// bus. The event ID is the entry's ID, so a redelivered entry is stored only once. The key is the execution
+// ID, so handlers receive an execution's events in commit order. The headers are the entry's propagated
+// metadata (see mongostore.Config.Carry).
+//
+// typ returns the event type for an entry. If it returns "", the entry is acknowledged without being
+// published. To deliver entries that target another execution, wrap the handler in your own.
+//
+// The handler returns a Permanent error if the type has no subscriber, the event is not valid JSON, or its
+// type, key or payload differs from that of a stored event with the same ID, regardless of
+// Config.StrictAppend.
 func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Context, mongostore.OutboxEntry) error {
 	return func(ctx context.Context, e mongostore.OutboxEntry) error {
 		if typ == nil {
-			return mongostore.Permanent(invalid("typ", "is nil"))
+			return mongostore.Permanent(invalid("typ", "must not be nil"))
 		}
 		t := typ(e)
 		if t == "" {
@@ -83,7 +84,7 @@ func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Cont
 		}
 		handlers := b.subscribed(t)
 		if len(handlers) == 0 {
-			return mongostore.Permanent(invalid("typ", "gives the type "+t+", to which nobody subscribed"))
+			return mongostore.Permanent(invalid("typ", "returned event type "+t+", which has no subscribers"))
 		}
 		m := Message{
 			ID: e.EntryID(), Type: t, Key: e.ExecutionID, Payload: json.RawMessage(e.Event), Handlers: handlers, Headers: map[string]any{},
@@ -91,7 +92,7 @@ func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Cont
 		for name, text := range e.Carried() {
 			m.Headers[name] = text
 		}
-		const strict = true // the payload is stored bytes, so one that differs is another event, not a retry
+		const strict = true // a redelivered entry has identical bytes, so a different payload is a different event
 		err := b.store.Transaction(ctx, func(ctx context.Context) error { return b.store.appendMessages(ctx, []Message{m}, strict) })
 		if errors.Is(err, mongostore.ErrInvalid) {
 			return mongostore.Permanent(err)

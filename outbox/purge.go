@@ -12,42 +12,42 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// PurgeOptions say what to delete. At least one time must be set.
+// PurgeOptions selects the deliveries that Store.Purge deletes. At least one time must be set.
 type PurgeOptions struct {
-	// CompletedBefore deletes deliveries completed before it. Zero deletes none.
+	// CompletedBefore selects deliveries completed before this time. Zero selects none.
 	CompletedBefore time.Time
-	// DeadBefore deletes dead letters buried before it. Zero deletes none.
+	// DeadBefore selects deliveries dead-lettered before this time. Zero selects none.
 	DeadBefore time.Time
-	// Batch is how many deliveries one transaction deletes. 0 is 500; negative, and more
-	// than 10,000, is refused.
+	// Batch is the number of deliveries deleted per transaction, from 1 to 10,000. Zero means 500.
 	Batch int
 }
 
 const (
 	defaultPurge = 500
 	mostPurged   = 10_000
-	purgeNames   = 4 << 20 // bytes of ids and keys that one transaction names
+	purgeNames   = 4 << 20 // total size of the IDs and keys in one purge transaction
 )
 
-// Purge deletes finished deliveries of all handlers, and the events of which no delivery is left, and
-// returns how many deliveries. It works in batches. Each is a transaction, so there is never an event
-// without deliveries, nor a delivery without its event. A key of which nothing is left begins
-// with sequence 1 again. Purge is safe beside Append, Requeue and other purges: where they need
-// what it deletes, the transactions conflict, and one of them runs again.
-// Returns ErrInvalid if both times are zero, one is outside the years 1 to 9999, Batch makes
-// no sense, or ctx has an open transaction.
+// Purge deletes finished deliveries of all handlers, and events that have no deliveries left. It returns the
+// number of deliveries deleted. Each batch is a transaction, so an event never exists without deliveries, nor
+// a delivery without its event. A key with no deliveries left restarts at sequence number 1. Purge is safe to
+// run concurrently with Append, Requeue and other purges: if they overlap, the transactions conflict and one
+// is retried.
+//
+// Returns ErrInvalid if both times are zero, a time is outside the years 1 to 9999, Batch is out of range, or
+// ctx has an open transaction.
 func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	switch {
 	case opts.CompletedBefore.IsZero() && opts.DeadBefore.IsZero():
-		return 0, invalid("PurgeOptions.CompletedBefore", "and DeadBefore are zero: that would purge nothing")
+		return 0, invalid("PurgeOptions.CompletedBefore", "must be set if DeadBefore is zero")
 	case !within(opts.CompletedBefore, 1):
-		return 0, invalid("PurgeOptions.CompletedBefore", "is outside the years 1 to 9999")
+		return 0, invalid("PurgeOptions.CompletedBefore", "must be between the years 1 and 9999")
 	case !within(opts.DeadBefore, 1):
-		return 0, invalid("PurgeOptions.DeadBefore", "is outside the years 1 to 9999")
+		return 0, invalid("PurgeOptions.DeadBefore", "must be between the years 1 and 9999")
 	case opts.Batch < 0:
-		return 0, invalid("PurgeOptions.Batch", "is negative")
+		return 0, invalid("PurgeOptions.Batch", "must not be negative")
 	case opts.Batch > mostPurged:
-		return 0, invalid("PurgeOptions.Batch", fmt.Sprintf("is above %d", mostPurged))
+		return 0, invalid("PurgeOptions.Batch", fmt.Sprintf("must be at most %d", mostPurged))
 	}
 	ctx, err := refuseTransaction(ctx)
 	if err != nil {
@@ -56,7 +56,7 @@ func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	return s.purge(ctx, opts, nil)
 }
 
-// purge deletes what opts select of the deliveries that match scope.
+// purge deletes the deliveries that match both opts and the filter scope.
 func (s *Store) purge(ctx context.Context, opts PurgeOptions, scope bson.D) (total int64, err error) {
 	for status, before := range map[string]time.Time{completed: opts.CompletedBefore, dead: opts.DeadBefore} {
 		if before.IsZero() {
@@ -71,7 +71,7 @@ func (s *Store) purge(ctx context.Context, opts PurgeOptions, scope bson.D) (tot
 	return total, nil
 }
 
-// purgeMatching deletes batch after batch of finished deliveries, the longest finished first.
+// purgeMatching deletes the deliveries that match the filter finished, in batches, oldest first.
 func (s *Store) purgeMatching(ctx context.Context, finished bson.D, batch int) (total int64, err error) {
 	for {
 		docs, err := s.find(ctx, s.deliveries, finished, options.Find().SetLimit(int64(batch)).
@@ -99,11 +99,11 @@ func (s *Store) purgeMatching(ctx context.Context, finished bson.D, batch int) (
 	}
 }
 
-// purgeBatch deletes deliveries, and then the events that have none left. An event that keeps
-// some is written: of two purges that each delete a part of its deliveries, one has to start
-// again, and see what the other did.
+// purgeBatch deletes deliveries, and then the events that have none left. It also writes to the surviving
+// events, so that two purges that each delete some deliveries of an event conflict, and the retried one
+// deletes it.
 func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[string]bool) (int64, error) {
-	byID := options.DeleteMany().SetHint(kv("_id", 1)) // else the server may examine all that is finished
+	byID := options.DeleteMany().SetHint(kv("_id", 1)) // without the hint the server may scan all finished deliveries
 	res, err := s.deliveries.DeleteMany(ctx, deliveries, byID)
 	if err != nil {
 		return 0, err
@@ -116,7 +116,7 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 	for _, doc := range docs {
 		id, handlers := text(doc.Lookup("_id")), textsOf(doc.Lookup("handlers"))
 		if len(handlers) == 0 {
-			keeps[id] = true // it is damaged, and nobody knows whom it is for
+			keeps[id] = true // keep a damaged event: without its handlers, its deliveries cannot be found
 		}
 		for _, h := range handlers {
 			possible = append(possible, h+":"+id)
@@ -140,8 +140,8 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 	return res.DeletedCount, nil
 }
 
-// cleanCounters deletes the counters of keys that have no delivery left. It tries once, in a
-// transaction: a conflict means that somebody is appending to a key.
+// deleteUnusedCounters deletes the sequence counters of keys that have no deliveries left. Its transaction is
+// not retried, because a conflict means that a publisher is appending to one of the keys.
 func (s *Store) cleanCounters(ctx context.Context, keys map[string]bool) {
 	delete(keys, "")
 	if len(keys) == 0 {
@@ -155,11 +155,11 @@ func (s *Store) cleanCounters(ctx context.Context, keys map[string]bool) {
 		return err
 	})
 	if conflict, _ := transientIn(err); err != nil && !conflict {
-		s.cfg.Logger.Warn("outbox: counters of keys could not be cleaned", "error", err)
+		s.cfg.Logger.Warn("outbox: failed to delete the sequence counters of purged keys", "error", err)
 	}
 }
 
-// once is a transaction that is not tried again.
+// transactOnce runs fn in a transaction without retrying it.
 func (s *Store) once(ctx context.Context, fn func(ctx context.Context) error) error {
 	sess, err := s.client.StartSession()
 	if err != nil {

@@ -10,29 +10,30 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// A lane is stuck when its first delivery waits though nothing stands before it. Two things
-// can leave it so: a process that dies between two commands, and a transaction that the Store
-// has not started, after which it can do nothing. Each write that may lead to that marks the
-// delivery as suspect, by suspect_since. Claims and the bus look at the marks once a second.
+// A lane (handler and key) is stalled when its first unfinished delivery is waiting instead of pending. That
+// can happen if a process crashes between two commands, or after a transaction that the caller started, for
+// which the Store runs no post-commit step. Every write that could stall a lane marks the delivery as a
+// suspect by setting suspect_since. Claims and the bus check the suspects once a second.
 
 const (
 	repairEvery = time.Second
 	repairPage  = 1000
-	sweepEvery  = 5 * time.Minute // for lanes that somebody has edited by hand, without a mark
+	sweepEvery  = 5 * time.Minute // finds lanes stalled by manual edits, which set no suspect_since
 )
 
-// repairs is when the Store has looked last, by its pace.
+// repairState records when the Store last checked for stalled lanes, in real time.
 type repairs struct {
 	mu      sync.Mutex
 	last    time.Time
 	swept   time.Time
-	sweepAt string // the lane behind which the sweep goes on; empty while it rests
+	sweepAt string // lane after which the sweep resumes; empty between sweeps
 }
 
-// repairIfDue repairs once a second. If it cannot, the caller's own work goes on.
+// repairIfDue repairs stalled lanes at most once per repairInterval. It logs errors instead of failing the
+// caller.
 func (s *Store) repairIfDue(ctx context.Context) {
 	if !s.repairs.mu.TryLock() {
-		return // another call is at it
+		return // another goroutine is already repairing
 	}
 	defer s.repairs.mu.Unlock()
 	now := s.pace()
@@ -45,11 +46,12 @@ func (s *Store) repairIfDue(ctx context.Context) {
 		err = s.sweep(ctx, now)
 	}
 	if err != nil && ctx.Err() == nil {
-		s.cfg.Logger.Warn("outbox: lanes could not be repaired, the next claims try again", "error", err)
+		s.cfg.Logger.Warn("outbox: failed to repair stalled keys; a later claim will retry", "error", err)
 	}
 }
 
-// repair looks at the lanes of all suspects and promotes what is stuck.
+// repairSuspects checks the lane of every delivery with suspect_since, and promotes the heads of stalled
+// lanes.
 func (s *Store) repair(ctx context.Context) error {
 	filter := kv("suspect_since", kv("$exists", true))
 	for {
@@ -78,11 +80,11 @@ func (s *Store) repair(ctx context.Context) error {
 	}
 }
 
-// clearing removes the marks of suspects whose lanes go on by themselves: they are not stuck,
-// and no worker holds a delivery that it could finish without having seen the suspect. It
-// removes only the mark that was read, because a newer one has a reason of its own.
+// clearSuspectUpdates returns updates that unset suspect_since in lanes that will progress unaided: the lane
+// is not stalled, and no worker holds a lease that it could finish without having seen the suspect. Each
+// update matches only the timestamp that was read, because a newer one needs its own check.
 func clearing(suspects []bson.Raw, views map[string]*view) (models []mongo.WriteModel) {
-	marks, ids := make(map[string]bson.RawValue), make(map[string]bson.A) // by the bytes of the mark
+	marks, ids := make(map[string]bson.RawValue), make(map[string]bson.A) // keyed by the raw bytes of suspect_since
 	for _, doc := range suspects {
 		if v := views[text(doc.Lookup("waiting_lane"))]; v == nil || !v.stuck() && !v.leased() {
 			mark := doc.Lookup("suspect_since")
@@ -97,8 +99,8 @@ func clearing(suspects []bson.Raw, views map[string]*view) (models []mongo.Write
 	return models
 }
 
-// sweep walks over all lanes where something waits, one page in each repair, and then rests
-// for five minutes.
+// sweepLanes checks one page of the lanes that have waiting deliveries, suspect or not. After the last page
+// it pauses for sweepInterval.
 func (s *Store) sweep(ctx context.Context, now time.Time) error {
 	r := &s.repairs
 	if r.sweepAt == "" && now.Sub(r.swept) < sweepEvery {

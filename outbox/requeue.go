@@ -9,18 +9,19 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// Requeue lets dead letters be delivered again, with their attempts counted anew, and tells how
-// many. An id that names no delivery, or one that is not dead, does not count. Each takes its
-// place among those of its key that were not delivered yet. It cannot start while a later one
-// of its key is running.
-// Returns ErrInvalid if an id is empty, too long or not UTF-8, or ctx has an open transaction.
-// Returns ErrUnknownOutcome if the reply was lost: requeue the same ids again. What was requeued
-// by then does not count.
+// Requeue schedules dead letters for delivery again, with their attempt counts reset, and returns how many it
+// requeued. IDs that do not exist or are not dead letters are ignored. A requeued delivery is ordered by its
+// original sequence number among the unfinished deliveries of its key, but does not start while a later one
+// is running.
+//
+// Returns ErrInvalid if an ID is empty, too long or not valid UTF-8, or if ctx has an open transaction.
+// Returns ErrUnknownOutcome if the reply was lost; call Requeue again with the same IDs, which does not count
+// the deliveries that were already requeued.
 func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error) {
 	return s.inBatches(ctx, "requeue", deliveryIDs, s.requeue)
 }
 
-// inBatches validates all ids, then calls do with as many as fit into a command, and sums its results.
+// applyInBatches validates all IDs, calls do for each batch that fits in a command, and sums the results.
 func (s *Store) inBatches(ctx context.Context, op string, deliveryIDs []string, do func(context.Context, []string) (int, error)) (int, error) {
 	for i, id := range deliveryIDs {
 		if err := validDelivery(fmt.Sprintf("deliveryIDs[%d]", i), id); err != nil {
@@ -41,11 +42,11 @@ func (s *Store) inBatches(ctx context.Context, op string, deliveryIDs []string, 
 	return total, nil
 }
 
-// requeue lets the dead ones of ids wait in their lanes, and promotes them where it is their
-// turn. Those without a key are pending at once.
+// requeue moves dead letters back to waiting, then promotes those at the head of their lane. Deliveries
+// without a key become pending directly.
 func (s *Store) requeue(ctx context.Context, ids []string) (int, error) {
 	now := s.now()
-	keyed := kv("$and", bson.A{isText("$handler"), isText("$key"), kv("$gt", bson.A{"$key", ""})}) // a damaged one would wait in a lane that nobody looks at
+	keyed := kv("$and", bson.A{isText("$handler"), isText("$key"), kv("$gt", bson.A{"$key", ""})}) // with a damaged handler or key, the delivery would wait in a lane that is never read
 	either := func(ifKeyed, otherwise any) bson.D { return kv("$cond", bson.A{keyed, ifKeyed, otherwise}) }
 	const remove = "$$REMOVE"
 	matched, err := s.updateDead(ctx, "requeue", ids, bson.A{
@@ -78,7 +79,8 @@ func (s *Store) requeue(ctx context.Context, ids []string) (int, error) {
 	return matched, err
 }
 
-// updateDead applies a pipeline to those of ids that are dead, and returns how many.
+// updateDead applies an update pipeline to the given deliveries that are dead letters, and returns how many
+// matched.
 func (s *Store) updateDead(ctx context.Context, op string, ids []string, pipeline bson.A) (int, error) {
 	matched, err := s.write(ctx, mongo.NewUpdateManyModel().SetFilter(kv("_id", in(ids), "status", dead)).SetUpdate(pipeline))
 	if isOpen(err) {
@@ -87,5 +89,5 @@ func (s *Store) updateDead(ctx context.Context, op string, ids []string, pipelin
 	return int(matched), err
 }
 
-// isText is an expression that is true if the field holds a string.
+// isStringExpr returns an aggregation expression that is true if the field holds a string.
 func isText(field string) bson.D { return kv("$eq", bson.A{kv("$type", field), "string"}) }

@@ -7,8 +7,8 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// purgeOnSchedule waits for a random part of PurgeEvery before it begins, so that processes
-// that were started together do not purge together.
+// purgeOnSchedule purges every PurgeEvery until ctx is done. The first delay is random, so that processes
+// that start together do not purge together.
 func (b *Bus) purgeOnSchedule(ctx context.Context, handlers []string) {
 	if b.cfg.PurgeEvery < 0 {
 		return
@@ -16,7 +16,7 @@ func (b *Bus) purgeOnSchedule(ctx context.Context, handlers []string) {
 	for pause := rand.N(b.cfg.PurgeEvery) + 1; wait.For(ctx, pause); pause = b.cfg.PurgeEvery {
 		n, err := b.purge(ctx, handlers)
 		if err != nil && ctx.Err() == nil {
-			b.store.cfg.Logger.Warn("outbox: the scheduled purge failed", "deleted", n, "error", err)
+			b.store.cfg.Logger.Warn("outbox: scheduled purge failed", "deleted", n, "error", err)
 		}
 	}
 }

@@ -8,17 +8,18 @@ import (
 	"github.com/execstore/mongostore/internal/indexes"
 )
 
-// Setup makes the collections and their indexes, and the collection bell, by which processes wake
-// each other. It is idempotent, safe from many processes at
-// once, and leaves indexes of others alone. An index with the same keys and options under
-// another name serves as well. Call it before the first Append, because transactions that make
-// a collection at the same time conflict. Where there are many deliveries already, it takes as
-// long as their indexes do on every member that votes and holds data, also on one that is down,
-// unless ctx ends.
-// Returns ErrNoTransactions, and creates nothing, on a standalone server. Returns ErrInvalid,
-// naming collection, index and difference, if an index has the name of one that is needed, or its
-// keys and filter, and is another, if a collection has a collation that does not compare ids byte by
-// byte, or if ctx has an open transaction.
+// Setup creates the collections and their indexes, including the "bell" collection through which processes
+// notify each other. It is idempotent and safe to run from many processes at once. It leaves unrelated
+// indexes alone, and accepts an index with the same keys and options under another name.
+//
+// Call Setup before the first Append, because transactions that create a collection concurrently conflict. If
+// many deliveries already exist, Setup waits until every voting, data-bearing member has built the indexes,
+// even a member that is down, or until ctx is done.
+//
+// Returns ErrNoTransactions, and creates nothing, on a standalone server. Returns ErrInvalid if an existing
+// index has the name, or the keys and filter, of a required index but differs from it (the error names the
+// collection, index and difference), if a collection's collation does not compare IDs byte by byte, or if ctx
+// has an open transaction.
 func (s *Store) Setup(ctx context.Context) error {
 	ctx, err := refuseTransaction(ctx)
 	if err == nil {
@@ -48,8 +49,8 @@ func (s *Store) createCollections(ctx context.Context) error {
 	return nil
 }
 
-// sayWhatIsMissing returns an error if the server has no transactions, or does not answer. It
-// warns in the log if indexes are missing, because claims or purges would scan the collection.
+// checkSetup returns an error if the server is unreachable or does not support transactions. It logs a
+// warning if indexes are missing, because claims or purges would scan the collection.
 func (s *Store) sayWhatIsMissing(ctx context.Context) error {
 	ctx, cancel := s.bounded(outside(ctx))
 	defer cancel()
@@ -57,7 +58,7 @@ func (s *Store) sayWhatIsMissing(ctx context.Context) error {
 		return err
 	}
 	if missing := indexes.MissingNames(ctx, s.deliveries, indexes.Deliveries); len(missing) > 0 {
-		s.cfg.Logger.Warn("outbox: Store.Setup was not called, and queries are slow without their indexes",
+		s.cfg.Logger.Warn("outbox: indexes are missing, so queries will be slow; call Store.Setup",
 			"collection", s.deliveries.Name(), "missing", missing)
 	}
 	return nil

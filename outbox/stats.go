@@ -7,23 +7,23 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Stats are numbers of deliveries by their state.
+// Stats holds delivery counts by status.
 type Stats struct {
 	Pending, Waiting, Processing, Completed, Dead int64
-	// Due is how many could be claimed now: of Pending, and of Processing where the lease has
-	// run out.
+	// Due is the number of deliveries that can be claimed now: pending ones whose due time has passed, and
+	// processing ones whose lease has expired.
 	Due int64
-	// BackingOff is how many of Pending are kept back for a while after a failure.
+	// BackingOff is the number of pending deliveries that are waiting for a retry after a failure.
 	BackingOff int64
-	// OldestDue is the earliest time at which one of Pending could be claimed, or at which a
-	// lease of Processing runs out. It lies ahead where Due is 0. It is zero if there are none.
+	// OldestDue is the earliest due time of a pending delivery or lease expiry of a processing one. It is in
+	// the future if Due is 0, and zero if no delivery is pending or processing.
 	OldestDue time.Time
-	// LongRunning is how many of Processing have a handler call that has run for
-	// SubscribeOptions.StuckAfter or longer, and may hang. Stuck lists them.
+	// LongRunning is the number of processing deliveries whose handler has run for at least
+	// SubscribeOptions.StuckAfter and may be hung. Stuck lists them.
 	LongRunning int64
 }
 
-// Stats counts the deliveries. It reads one index key for each.
+// Stats counts the deliveries by status. It reads one index key per delivery.
 func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	var out Stats
 	finished := func(status string) bson.A {
@@ -34,7 +34,7 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	isDue := kv("$lte", bson.A{"$due_at", now})
 	docs, err := s.aggregate(outside(ctx),
 		bson.A{
-			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))), // any handler, so that the index claim serves
+			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))), // matches any handler, so that the claim index is used
 			kv("$group", kv("_id", "$status", "n", kv("$sum", 1), "oldest", kv("$min", "$due_at"), "long_running", count(isLongRunning(now)),
 				"due", count(isDue), "kept_back", count(kv("$and", bson.A{kv("$gt", bson.A{"$attempts", 0}), kv("$not", bson.A{isDue})})))),
 		},

@@ -24,59 +24,59 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// Config says where a Store keeps its collections and what it uses. The zero Config works.
+// Config configures a Store. The zero value is valid.
 type Config struct {
-	// Database holds the collections. Empty is harel, as in the root package.
+	// Database is the name of the database. The default is "harel", as in package mongostore.
 	Database string
-	// Prefix stands in front of the names of the collections events, deliveries and
-	// keys. Empty is outbox_.
+	// Prefix is prepended to the collection names "events", "deliveries", "keys" and "bell". The default is
+	// "outbox_".
 	Prefix string
-	// Clock tells the time that is stored, and that stored times are compared with. The
-	// server's clock is never used. While Clock is outside the years 1 to 9999, calls that
-	// write return ErrInvalid and write nothing. Nil is the system's clock.
+	// Clock supplies the time that is stored and compared with stored times; the server's clock is never
+	// used. While Clock is outside the years 1 to 9999, calls that write return ErrInvalid and write nothing.
+	// The default is the system clock.
 	Clock mongostore.Clock
-	// Logger is told what no returned error tells. Nil logs nothing.
+	// Logger receives events and errors that are not returned to a caller. Nil disables logging.
 	Logger *slog.Logger
-	// StrictAppend makes Append and Publish return ErrInvalid whenever an event with a known ID
-	// has a different payload, as Forward always does. By default such an event is skipped with
-	// a warning in the log, unless it adds a handler.
+	// StrictAppend makes Append and Publish return ErrInvalid whenever a duplicate event ID has a different
+	// payload, as Forward always does. By default such an event is skipped with a warning in the log, unless
+	// it adds a handler.
 	StrictAppend bool
 }
 
-// opTimeout limits one command where neither ctx nor the client has a shorter limit.
+// defaultOpTimeout limits a single command, unless ctx has a deadline or the client has a shorter timeout.
 const opTimeout = 10 * time.Second
 
-// Store keeps events and their deliveries. It is safe for concurrent use. No goroutine of it runs
-// between calls, but for some milliseconds after a transaction that wakes other processes, and for up
-// to 10 s while a slow server aborts a transaction whose ctx has ended, or a minute if a claim started it.
+// Store stores events and their deliveries. It is safe for concurrent use. It runs no goroutines between
+// calls, with two exceptions: for a few milliseconds after a transaction, to notify other processes; and
+// while a slow server aborts a transaction whose ctx is done, for up to 10 s (a minute if a claim started the
+// transaction).
 type Store struct {
 	cfg        Config
-	limitedLog *slog.Logger // rate-limited, for what may happen on every call
+	limitedLog *slog.Logger // rate-limited, for messages that can occur on every call
 	client     *mongo.Client
-	events     *mongo.Collection // one document for each event, with its payload
-	deliveries *mongo.Collection // one document for each event and handler
-	durables   *mongo.Collection // the deliveries again, read as the majority of the members has them
-	keys       *mongo.Collection // one counter for each key
+	events     *mongo.Collection // one document per event, with its payload
+	deliveries *mongo.Collection // one document per event and handler
+	durables   *mongo.Collection // the deliveries collection with majority read concern
+	keys       *mongo.Collection // one sequence counter per event key
 
-	opTimeout       time.Duration                     // the limit for one command where ctx has no deadline
-	commitGrace     time.Duration                     // how long a commit in flight continues after its ctx has ended
-	takeoverTimeout time.Duration                     // for the first attempt to claim expired leases
-	pace            func() time.Time                  // the real time, for what is done once in a while
-	server          atomic.Pointer[mongox.ServerInfo] // what the server is; nil until it is known to have transactions
+	opTimeout       time.Duration                     // limits a single command if ctx has no deadline
+	commitGrace     time.Duration                     // how long a commit in flight continues after its ctx is done
+	takeoverTimeout time.Duration                     // limits the first write that claims expired leases
+	pace            func() time.Time                  // schedules periodic work, independently of Config.Clock
+	server          atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
 	front           front
-	contended       atomic.Bool // another process took deliveries that the last claim wanted
+	contended       atomic.Bool // the last claim lost candidates to another process
 	repairs         repairs
-	running         sync.Map // the *subscription whose handlers run in this process
+	running         sync.Map // set of *subscription whose handlers are running in this process
 	bell            *notify.Notifier
 }
 
-// New makes a Store on client without network work. Whatever the client's defaults are,
-// writes are acknowledged by the majority and journaled, and reads go to the primary. Who
-// made the client closes it.
-// Returns ErrInvalid if client is nil or a field of cfg makes no sense.
+// New returns a Store that uses client. It does not contact the server. Regardless of the client's defaults,
+// the Store writes with journaled majority write concern and reads from the primary. The caller remains
+// responsible for disconnecting the client. Returns ErrInvalid if client is nil or a field of cfg is invalid.
 func New(client *mongo.Client, cfg Config) (*Store, error) {
 	if client == nil {
-		return nil, invalid("client", "is nil")
+		return nil, invalid("client", "must not be nil")
 	}
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -89,7 +89,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	db := client.Database(cfg.Database, options.Database().
 		SetWriteConcern(majority()).
 		SetReadPreference(readpref.Primary()).
-		SetReadConcern(readconcern.Local()). // what follows from a read is a majority write, later in the same log
+		SetReadConcern(readconcern.Local()). // safe because any action on a read is a majority write, later in the same oplog
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(bson.NewRegistry()))
 	return &Store{
@@ -127,31 +127,31 @@ type systemClock struct{}
 
 func (systemClock) Now() time.Time { return time.Now() }
 
-// now is the store's clock, to the millisecond, as BSON holds times.
+// now returns the store's time in UTC, truncated to BSON's millisecond precision.
 func (s *Store) now() time.Time { return s.cfg.Clock.Now().UTC().Truncate(time.Millisecond) }
 
-// requireClock refuses a write that would store the time of a clock far off: no other clock
-// would ever reach that time, so nothing would be due.
+// requireValidClock rejects writes while Config.Clock is out of range. No other clock would reach the stored
+// times, so the deliveries would never become due.
 func (s *Store) requireClock() error {
 	if !within(s.cfg.Clock.Now(), 1) {
-		return invalid("Config.Clock", "gives a time outside the years 1 to 9999")
+		return invalid("Config.Clock", "must return a time between the years 1 and 9999")
 	}
 	return nil
 }
 
-// within is whether t lies in the years from first to 9999. It compares seconds, because the
-// year of a time far away wraps around.
+// inYearRange reports whether t is in the years firstYear to 9999. It compares Unix seconds, because
+// Time.Year overflows for extreme times.
 func within(t time.Time, first int) bool {
 	start := func(year int) int64 { return time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC).Unix() }
 	return t.Unix() >= start(first) && t.Unix() < start(10_000)
 }
 
-// bounded limits one command where ctx has no deadline of its own.
+// withOpTimeout applies the timeout for a single command, unless ctx already has a deadline.
 func (s *Store) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	return limited(ctx, s.opTimeout)
 }
 
-// limited gives ctx a deadline if it has none.
+// withDefaultTimeout applies the timeout d unless ctx already has a deadline.
 func limited(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	if _, has := ctx.Deadline(); has {
 		return ctx, func() {}
@@ -169,8 +169,8 @@ func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D,
 	return docs, err
 }
 
-// aggregate runs pipelines over the deliveries as one command, and gives what each finds,
-// one after the other.
+// aggregate runs pipelines on the deliveries collection in one command and returns their concatenated
+// results.
 func (s *Store) aggregate(ctx context.Context, pipelines ...bson.A) (docs []bson.Raw, err error) {
 	whole := slices.Clone(pipelines[0])
 	for _, p := range pipelines[1:] {
@@ -185,7 +185,7 @@ func (s *Store) aggregate(ctx context.Context, pipelines ...bson.A) (docs []bson
 	return docs, err
 }
 
-// write sends updates of deliveries as one command, which applies them in order.
+// updateDeliveries sends updates to the deliveries collection as one ordered bulk write.
 func (s *Store) write(ctx context.Context, models ...mongo.WriteModel) (matched int64, err error) {
 	if len(models) == 0 {
 		return 0, nil
@@ -199,7 +199,7 @@ func (s *Store) write(ctx context.Context, models ...mongo.WriteModel) (matched 
 	return res.MatchedCount, nil
 }
 
-// kv is a document of the given keys and values, by turns.
+// kv builds a bson.D from alternating keys and values.
 func kv(pairs ...any) bson.D {
 	doc := make(bson.D, 0, len(pairs)/2)
 	for i := 0; i < len(pairs); i += 2 {
@@ -208,16 +208,16 @@ func kv(pairs ...any) bson.D {
 	return doc
 }
 
-// in is a condition: the field is one of these.
+// in returns the query condition {$in: values}.
 func in[T any](values []T) bson.D { return kv("$in", values) }
 
-// text is the string in v, and empty where v holds something else.
+// asString returns the string in v, or "" if v has another type.
 func text(v bson.RawValue) string {
 	s, _ := v.StringValueOK()
 	return s
 }
 
-// date is the time in v, and zero where v holds something else.
+// asTime returns the date in v, or the zero time if v has another type.
 func date(v bson.RawValue) time.Time {
 	if ms, ok := v.DateTimeOK(); ok {
 		return time.UnixMilli(ms).UTC()
@@ -225,20 +225,20 @@ func date(v bson.RawValue) time.Time {
 	return time.Time{}
 }
 
-// textsOf are the strings in an array.
+// asStrings returns the elements of the BSON array v as strings.
 func textsOf(v bson.RawValue) []string {
 	list, _ := v.ArrayOK()
 	values, _ := list.Values()
 	return mapped(values, text)
 }
 
-// column is one field of each document.
+// fieldValues returns the value of a string field from each document.
 func column(docs []bson.Raw, field string) []string {
 	return mapped(docs, func(doc bson.Raw) string { return text(doc.Lookup(field)) })
 }
 
-// mapped gives what f makes of each item. The result is never nil, because a nil slice is
-// null in BSON, and the server refuses that in a filter.
+// mapSlice returns the result of f for each item. The result is never nil, because a nil slice encodes as
+// BSON null, which the server rejects in a filter.
 func mapped[T, U any](items []T, f func(T) U) []U {
 	out := make([]U, 0, len(items))
 	for _, item := range items {
@@ -255,12 +255,12 @@ func setOf(items []string) map[string]bool {
 	return set
 }
 
-// keysOf are the members of a set, never nil, as with mapped.
+// mapKeys returns the keys of set. The result is never nil, so it is safe to use in a filter.
 func keysOf[V any](set map[string]V) []string {
 	return slices.AppendSeq(make([]string, 0, len(set)), maps.Keys(set))
 }
 
-// without are the items that are no keys of set.
+// without returns the items that are not keys of set.
 func without[V any](items []string, set map[string]V) []string {
 	return slices.DeleteFunc(slices.Clone(items), func(item string) bool {
 		_, there := set[item]

@@ -14,62 +14,60 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// Payload is what an event says. EventType ties the Go type to the stored one, so that nobody
-// subscribes to one event and decodes another.
+// Payload is the body of an event. EventType binds the Go type to the stored event type, so that a handler
+// cannot subscribe to one type and decode another.
 type Payload interface {
-	// EventType is a constant, such as "order.placed.v1". It is called on a zero value.
+	// EventType returns a constant, such as "order.placed.v1". It is called on a zero value.
 	EventType() string
 }
 
-// Event is what a handler gets.
+// Event is a decoded event as a handler receives it.
 type Event[T Payload] struct {
-	// ID is the event's. It is the same at each attempt: deduplicate by it.
+	// ID identifies the event. It is the same on every attempt, so use it to deduplicate.
 	ID string
-	// Key is the key that it was published with. Events of one key come in order.
+	// Key is the ordering key. Events with the same key arrive in commit order.
 	Key string
-	// Sequence is its place among the events of its key, 0 without a key.
+	// Sequence is the event's sequence number within its key, or 0 if it has no key.
 	Sequence int64
-	// Attempt counts the attempts to deliver it to this handler. The first is 1.
+	// Attempt is the number of this delivery attempt to this handler, starting at 1.
 	Attempt int
-	// PublishedAt is when it was published, by the clock of the process that did.
+	// PublishedAt is when the event was published, by the publisher's clock.
 	PublishedAt time.Time
-	// Headers are as they were published. Numbers are json.Number, exact.
+	// Headers are the published headers. Numbers are json.Number, so no precision is lost.
 	Headers map[string]any
-	// Payload is decoded from JSON.
+	// Payload is the event's body, decoded from JSON.
 	Payload T
 }
 
-// SubscribeOptions say how a handler is run. The zero value of each field is its default.
+// SubscribeOptions configures how a handler runs. The zero value of each field selects its default.
 type SubscribeOptions struct {
-	// Transactional runs the handler in a transaction that also completes the delivery. What
-	// the handler writes with its ctx is stored once, together with the completion. It may
-	// run more than once for that, so all that it does must go through ctx.
+	// Transactional runs the handler in a transaction that also completes the delivery, so writes made with
+	// the handler's ctx commit exactly once. The handler itself may run more than once, so all its side
+	// effects must go through ctx.
 	Transactional bool
-	// MaxAttempts is after how many failed runs a delivery is buried. A run that the process
-	// died of counts, but for the first. One that an orderly stop cut off does not count, nor
-	// does a claim whose run never began. 0 is 10. With a negative number only those are
-	// buried whose error is Permanent, or that cannot be decoded.
+	// MaxAttempts is the number of failed attempts after which a delivery is dead-lettered; see also
+	// GiveUpAfter. A process crash counts as a failure, except on the first attempt. Attempts interrupted by
+	// a graceful shutdown, and claims whose handler never started, do not count. The default is 10. If it is
+	// negative, only Permanent errors and undecodable events are dead-lettered.
 	MaxAttempts int
-	// GiveUpAfter is how long a delivery is kept whose handler returns errors, counted from the
-	// first of them: a receiver may be away for long. MaxAttempts then counts the processes
-	// that died of it, one after the other, and is how often it is tried at least. 0 is 7 days,
-	// or, if MaxAttempts or Backoff is set, leaves it to MaxAttempts alone; negative is for ever.
+	// GiveUpAfter is how long a delivery is retried after its handler first returns an error, so that it
+	// survives a long downstream outage. When it applies, MaxAttempts limits only consecutive crashes, and is
+	// also the minimum number of attempts. The default is 7 days, unless MaxAttempts or Backoff is set, in
+	// which case MaxAttempts alone decides. A negative value retries errors forever.
 	GiveUpAfter time.Duration
-	// Concurrency is how many deliveries run at a time in this process. 0 is 4; negative,
-	// and more than 1,000, is refused.
+	// Concurrency is the maximum number of concurrent handler calls in this process, from 1 to 1,000. Zero
+	// means 4.
 	Concurrency int
-	// Backoff is how long a failed delivery is kept back after attempt 1, 2, ... Nil is a
-	// random time up to 200 ms, doubling up to 5 minutes (full jitter), or to 1 minute if
-	// MaxAttempts alone decides.
+	// Backoff returns the delay after failed attempt 1, 2, and so on. The default is exponential backoff with
+	// full jitter, from 200 ms up to 5 minutes, or up to 1 minute if MaxAttempts alone decides.
 	Backoff func(attempt int) time.Duration
-	// Timeout is when the handler's ctx ends, counted from the beginning of a run. 0 is
-	// never, and 20 s for a transactional handler; negative is refused. The lease of a
-	// transactional delivery is renewed before its run, to last as long as that may take, and
-	// not during it, because the two would conflict.
+	// Timeout limits each handler call through its ctx, and must not be negative. The default is no timeout,
+	// or 20 s for a transactional handler. A transactional delivery's lease is extended beforehand to cover
+	// Timeout, because renewing it during the call would conflict with the transaction.
 	Timeout time.Duration
-	// StuckAfter is how long a run may take, by the store's Clock, before Stuck, Stats and the
-	// log report it, at most a quarter of BusConfig.LeaseFor later. Only the log reports a
-	// transactional one. The handler is not interrupted. 0 is 5 minutes; negative is never.
+	// StuckAfter is how long a handler call may run, by the store's Clock, before Stuck, Stats and the log
+	// report it; the report may lag by a quarter of BusConfig.LeaseFor. Transactional handlers are only
+	// logged. The handler is not interrupted. The default is 5 minutes; a negative value disables the report.
 	StuckAfter time.Duration
 }
 
@@ -78,41 +76,41 @@ const (
 	transactionalTimeout = 20 * time.Second
 )
 
-// subscription is a handler and how it is run. handler.go runs it.
+// subscription is a subscribed handler with its options and runtime state. See handler.go.
 type subscription struct {
 	bus    *Bus
 	id     string
 	opts   SubscribeOptions
 	handle func(ctx context.Context, d *Delivery) error // nil if the handler runs in another process
 	runner *runner.Runner[*Delivery]
-	claims atomic.Int64 // deliveries that were claimed since Drain asked last
+	claims atomic.Int64 // deliveries claimed since Drain last reset the count
 
 	patience runner.Patience
 
 	mu       sync.Mutex
-	inside   map[*Delivery]bool          // those in their transaction, whose leases must not be renewed
-	renewing map[*Delivery]chan struct{} // those with a renewal in flight; the channel is closed when it ends
+	inside   map[*Delivery]bool          // deliveries whose handler transaction is open; their leases must not be renewed
+	renewing map[*Delivery]chan struct{} // deliveries with a lease renewal in flight; the channel is closed when it ends
 }
 
-// Subscribe names a handler for the events of T's type. Each such event that is published from
-// then on is delivered to it. What h returns decides what becomes of the delivery:
+// Subscribe registers h under the handler ID id for events of T's type. Every such event published from then
+// on is delivered to h, whose result decides the outcome:
 //
-//   - nil completes it.
-//   - An error by mongostore.Permanent buries it.
-//   - Any other error keeps it back for a while, and with it all that its key has after it.
-//     mongostore.RetryAfter says for how long.
+//   - nil completes the delivery.
+//   - An error wrapped with mongostore.Permanent dead-letters it.
+//   - Any other error schedules a retry, and later events with the same key wait for it. Use
+//     mongostore.RetryAfter to choose the delay.
 //
-// h is called concurrently, but never for two events of one key at a time, in all processes
-// together. Its ctx ends when the bus stops, and also when the lease cannot be trusted any
-// more; then the cause is ErrLeaseLost. With a nil h the handler runs in another process, and
-// this one only publishes to it. Every process that publishes must subscribe all handlers.
+// h is called concurrently, but never for two events with the same key at once, across all processes. Its ctx
+// is canceled when the bus stops, or with cause ErrLeaseLost when the lease may have been lost. A nil h
+// declares a handler that runs in another process, so that this process can publish to it. Every process that
+// publishes must subscribe all handlers.
 //
-// Returns ErrInvalid if b is nil, id is empty, holds a colon, is not UTF-8 or is taken,
-// T's EventType is empty or panics on a zero value, a field of opts makes no sense, or
-// the bus runs.
+// Returns ErrInvalid if b is nil or already running; if id is empty, contains a colon, is not valid UTF-8 or
+// is already subscribed; if T's EventType is empty or panics on a zero value; or if a field of opts is
+// invalid.
 func Subscribe[T Payload](b *Bus, id string, h func(context.Context, Event[T]) error, opts SubscribeOptions) error {
 	if b == nil {
-		return invalid("b", "is nil")
+		return invalid("b", "must not be nil")
 	}
 	typ, err := typeOf(zero[T]())
 	if err != nil {
@@ -121,7 +119,7 @@ func Subscribe[T Payload](b *Bus, id string, h func(context.Context, Event[T]) e
 	sub := &subscription{bus: b, id: id, opts: opts, inside: map[*Delivery]bool{}, renewing: map[*Delivery]chan struct{}{}}
 	if h != nil {
 		sub.handle = func(ctx context.Context, d *Delivery) error {
-			if d.Message.Type != typ { // id was subscribed to another type when this was published
+			if d.Message.Type != typ { // the handler ID was subscribed to another type when the event was published
 				return mongostore.Permanent(fmt.Errorf("the event is a %q, and the handler is subscribed to %q", d.Message.Type, typ))
 			}
 			return handleTyped(ctx, d, h)
@@ -130,7 +128,8 @@ func Subscribe[T Payload](b *Bus, id string, h func(context.Context, Event[T]) e
 	return b.subscribe(sub, typ)
 }
 
-// zero is a value on which EventType can be called, also where T is a pointer.
+// zeroPayload returns a zero T on which EventType can be called. If T is a pointer, it points to a zero
+// value.
 func zero[T Payload]() (v T) {
 	if t := reflect.TypeFor[T](); t.Kind() == reflect.Pointer {
 		v, _ = reflect.New(t.Elem()).Interface().(T)
@@ -138,15 +137,15 @@ func zero[T Payload]() (v T) {
 	return v
 }
 
-// typeOf asks p for its type, and survives a panic.
+// eventTypeOf returns p's validated event type. It converts a panic in EventType to an error.
 func typeOf(p Payload) (typ string, err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			err = invalid("EventType", fmt.Sprintf("of %T panics: %v", p, r))
+			err = invalid("EventType", fmt.Sprintf("panicked for %T: %v", p, r))
 		}
 	}()
 	if v := reflect.ValueOf(p); p == nil || v.Kind() == reflect.Pointer && v.IsNil() {
-		return "", invalid("Payload", "is nil")
+		return "", invalid("Payload", "must not be nil")
 	}
 	typ = p.EventType()
 	return typ, validText("EventType", typ)
@@ -174,7 +173,7 @@ func (b *Bus) subscribe(sub *subscription, typ string) error {
 	sub.patience = runner.NewPatience(sub.opts.MaxAttempts, sub.opts.GiveUpAfter, sub.opts.Backoff)
 	sub.runner = runner.New[*Delivery](sub, runner.Config{
 		Workers: sub.opts.Concurrency, StuckAfter: sub.opts.StuckAfter, Now: b.store.now, Suspects: &b.suspects,
-		PollEvery: time.Hour, // the bus polls for all
+		PollEvery: time.Hour, // the bus polls on behalf of all subscriptions
 		Rest:      func(_ context.Context, usual time.Duration) time.Duration { return max(usual, b.minIdlePause) },
 		LeaseFor:  b.cfg.LeaseFor, StopTimeout: b.cfg.StopTimeout, Lost: mongostore.ErrLeaseLost, Logger: b.store.cfg.Logger,
 	})
@@ -182,26 +181,26 @@ func (b *Bus) subscribe(sub *subscription, typ string) error {
 	defer b.mu.Unlock()
 	switch {
 	case b.running:
-		return invalid("Bus", "runs already")
+		return invalid("Bus", "is already running")
 	case b.subs[sub.id] != nil:
-		return invalid("id", fmt.Sprintf("%q is taken by another handler", sub.id))
+		return invalid("id", fmt.Sprintf("handler %q is already subscribed", sub.id))
 	}
 	b.subs[sub.id] = sub
 	b.types[typ] = append(b.types[typ], sub.id)
 	return nil
 }
 
-// fill sets the defaults, and refuses what makes no sense.
+// validateAndSetDefaults rejects out-of-range options and replaces zero values with defaults.
 func (o *SubscribeOptions) fill() error {
 	switch {
 	case o.Concurrency < 0:
-		return invalid("SubscribeOptions.Concurrency", "is negative")
+		return invalid("SubscribeOptions.Concurrency", "must not be negative")
 	case o.Concurrency > mostConcurrent:
-		return invalid("SubscribeOptions.Concurrency", fmt.Sprintf("is above %d", mostConcurrent))
+		return invalid("SubscribeOptions.Concurrency", fmt.Sprintf("must be at most %d", mostConcurrent))
 	case o.Timeout < 0:
-		return invalid("SubscribeOptions.Timeout", "is negative")
+		return invalid("SubscribeOptions.Timeout", "must not be negative")
 	case o.Timeout > maxLeaseFor/2:
-		return invalid("SubscribeOptions.Timeout", "is above half a year")
+		return invalid("SubscribeOptions.Timeout", "must be at most half a year")
 	}
 	o.Concurrency, o.StuckAfter = cmp.Or(o.Concurrency, 4), cmp.Or(o.StuckAfter, runner.DefaultStuckAfter)
 	if o.Transactional {

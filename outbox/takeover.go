@@ -10,16 +10,16 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// A worker that dies inside its transaction leaves its delivery locked until the server ends
-// that transaction, which is later than the lease ends. A plain write waits for such a lock, and
-// no claim may wait so long.
+// A worker that crashes inside its transaction leaves its delivery locked until the server aborts the
+// transaction, which happens after the lease expires. A plain write would wait for that lock, so a takeover
+// uses a short timeout and then probes for locks.
 
-const takeoverTimeout = 250 * time.Millisecond // for the first attempt, before the locks are probed
+const takeoverTimeout = 250 * time.Millisecond // for the first write to expired leases, before probing for locks
 
-var errPartialTakeover = errors.New("some expired leases are locked or were not probed")
+var errPartialTakeover = errors.New("some expired leases were skipped because their deliveries are or may be locked")
 
-// takeOver leases deliveries whose leases have expired. It returns errPartialTakeover if it has
-// left some to a later page or claim. After any error it may have leased some.
+// takeOverExpired leases deliveries whose leases have expired. It returns errPartialTakeover if it left some
+// for a later page or claim. Even after an error it may have leased some.
 func (c *claim) takeOver(ctx context.Context, ids []string, now time.Time, token string) error {
 	began := time.Now()
 	short, cancel := context.WithTimeout(ctx, c.takeoverTimeout)
@@ -28,18 +28,19 @@ func (c *claim) takeOver(ctx context.Context, ids []string, now time.Time, token
 	if ctx.Err() != nil || !isOpen(err) && !mongox.NeverSent(err) {
 		return err
 	}
-	// Probing the surplus too lets a claim with a small limit get past many locks.
+	// Also probe the expired leases beyond the limit, so that a small claim can get past many locks.
 	found, probeErr := c.findLocked(ctx, slices.Concat(ids, c.surplus))
 	unlocked := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !found.free[id] })
 	err = c.take(ctx, unlocked, now, token, markStuck(unlocked, now)...)
-	c.locks.add(found.locked, max(lockPause, 2*time.Since(began))) // a slow server must not spend all its time on probes
+	c.locks.add(found.locked, max(lockPause, 2*time.Since(began))) // scale the pause so that a slow server is not probed constantly
 	if err == nil && len(unlocked) < len(ids) {
 		return cmp.Or(probeErr, errPartialTakeover)
 	}
 	return err
 }
 
-// expiredOf returns the ids of the due deliveries that still have a lease.
+// expiredLeaseIDs returns the IDs of the due deliveries that are still processing, which means that their
+// lease has expired.
 func expiredOf(due []stored) (ids []string) {
 	for _, d := range due {
 		if d.status == processing {

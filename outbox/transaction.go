@@ -17,51 +17,50 @@ import (
 )
 
 const (
-	transactionLimit = 120 * time.Second       // for all runs, where ctx has no deadline
-	firstTryLimit    = 10 * time.Second        // for the first try to commit, after a transaction that took long
-	commitTry        = time.Second             // the shortest time for a try to commit
-	commitPatience   = 2 * time.Second         // for a commit that is on its way when ctx ends
-	abortPatience    = 700 * time.Millisecond  // how long a caller waits for an abort after ctx has ended
-	revokePatience   = 1500 * time.Millisecond // the same after a commit; after a network error the driver looks for the server at most every 500 ms
+	transactionLimit = 120 * time.Second // covers all attempts, if ctx has no deadline
+	firstTryLimit    = 10 * time.Second  // caps the first commit's timeout, which grows with the transaction's duration
+	commitTry        = time.Second
+	commitPatience   = 2 * time.Second         // extra time for a commit in flight when ctx is done
+	abortPatience    = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
+	revokePatience   = 1500 * time.Millisecond // longer, because after a network error the driver checks the server only every 500 ms
 
-	mostStrange = 10 // runs in a row that may end with a lost connection which is not the transaction's own
+	mostStrange = 10 // consecutive attempts that may fail with a network error of unknown origin
 
 	labelTransient     = "TransientTransactionError"
 	labelUnknownCommit = "UnknownTransactionCommitResult"
 )
 
-// Transaction runs fn in a transaction, and commits that if fn returns nil. It reads a snapshot,
-// and the majority has what it has committed. fn's ctx carries the session. Pass it to every
-// call that is to be part of the transaction, also to those on your own collections. Name both
-// contexts ctx, so that the outer one is hidden.
+// Transaction runs fn in a transaction and commits it if fn returns nil. The transaction uses snapshot read
+// concern and majority write concern. The ctx passed to fn carries the session: pass it to every call that
+// belongs to the transaction, including calls on your own collections. Name it ctx, so that it shadows the
+// outer context.
 //
-// After a conflict fn runs again, on a new snapshot, as often as needed until ctx ends, or for
-// 120 s if that has no deadline. What fn does outside the transaction must bear that. fn must
-// return an error of the server, as it is or wrapped. Any other error of fn ends the
-// transaction, also a conflict that another client had in fn. A lost connection does not say
-// whose it was: fn runs at most 10 times in a row for that. On a mongos fn runs again after
-// everything that the driver calls a TransientTransactionError.
+// After a conflict, fn is retried on a new snapshot until ctx is done, or for 120 s if ctx has no deadline.
+// Its side effects outside the transaction must be safe to repeat. fn must return server errors, wrapped or
+// not. Any other error from fn aborts the transaction, as does a conflict on another client that fn uses. A
+// network error cannot be attributed to a client, so fn runs at most 10 consecutive times for such errors. On
+// a mongos, every TransientTransactionError is retried.
 //
-// Calls of this package from several goroutines of fn follow each other. Commands of your own
-// must not run beside them, as in any transaction.
+// If several goroutines in fn call this package, the calls are serialized. As in any transaction, your own
+// commands must not run concurrently with them.
 //
-// If ctx carries an open transaction already, fn joins it and runs once. Whoever started that
+// If ctx already carries an open transaction, fn joins it and runs once; the code that started that
 // transaction commits it.
 //
-// Returns fn's error, and nothing is committed. Other errors are:
-//   - ErrNoTransactions on a server without transactions. fn is not called.
-//   - ErrUnknownOutcome if the reply to the commit was lost and could not be had within 2 s
-//     after the end of ctx; on a mongos also if the commit was refused.
-//   - ctx's error if that ended before the commit was sent. Nothing is committed.
-//   - ErrOutsideTransaction if ctx carries a session without an open transaction, and ErrInvalid
-//     if it carries a session of another client.
+// If fn returns an error, Transaction returns it and commits nothing. It can also return:
+//   - ErrNoTransactions if the server does not support transactions. fn is not called.
+//   - ErrUnknownOutcome if the reply to the commit was lost and the outcome was still unknown 2 s after ctx
+//     was done, or if a mongos rejected the commit.
+//   - ctx's error if ctx was done before the commit was sent. Nothing is committed.
+//   - ErrOutsideTransaction if ctx carries a session without an open transaction.
+//   - ErrInvalid if ctx carries a session of another client.
 func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) error) error {
 	joined, err := s.inTransaction(ctx)
 	switch {
 	case err != nil:
 		return err
 	case fn == nil:
-		return invalid("fn", "is nil")
+		return invalid("fn", "must not be nil")
 	case joined:
 		return fn(ctx)
 	}
@@ -74,16 +73,16 @@ func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) er
 	return err
 }
 
-// transaction runs fn until a commit has landed, or another run would not help. The driver's
-// WithTransaction is no use here: it ends after 120 s whatever ctx says, and runs fn without a
-// pause all that time if fn does not return an error of the server at once.
+// transactWithRetry runs fn in a transaction until it commits or fails permanently. The driver's
+// WithTransaction is unsuitable: it gives up after 120 s regardless of ctx, and retries without backoff for
+// all that time if fn does not return a server error immediately.
 func (s *Store) transaction(ctx context.Context, fn func(ctx context.Context) error) (*state, error) {
 	if err := s.requireTransactions(ctx); err != nil {
 		return nil, wrapErr("transaction", err)
 	}
 	sess, err := s.client.StartSession()
 	if err != nil {
-		return nil, wrapErr("start a session", err)
+		return nil, wrapErr("start session", err)
 	}
 	all := &runs{store: s, session: sess}
 	defer all.endSession(ctx)
@@ -102,25 +101,25 @@ func (s *Store) transaction(ctx context.Context, fn func(ctx context.Context) er
 	}
 }
 
-// conflictBackoff is a random time up to 5 ms, doubling up to 250 ms.
+// conflictBackoff returns a random delay whose upper bound doubles with each try, from 5 ms to 250 ms.
 func conflictBackoff(try int) time.Duration {
 	const first, most = 5 * time.Millisecond, 250 * time.Millisecond
 	return rand.N(min(first<<min(try, 10), most)) + 1
 }
 
-// runs is what all runs of one transaction share.
+// txnSession is the state shared by all attempts of one transaction.
 type runs struct {
 	store    *Store
 	session  *mongo.Session
-	once     bool          // there is only one run, for which nobody waits, and its commit gets no time beyond ctx
-	patience time.Duration // for the next try to commit
-	strange  int           // how many in a row have ended with a lost connection that may be another's
-	aborting chan struct{} // closed when the abort that outlasts the call has ended; nil if there is none
+	once     bool          // best-effort transaction: it is not retried, and its commit gets no grace period after ctx
+	patience time.Duration // for the next commit attempt
+	strange  int           // consecutive attempts that failed with a network error, possibly from another client
+	aborting chan struct{} // closed when a background abort finishes; nil if there is none
 
-	abortTimeout time.Duration // for an abort that needs longer than other commands
+	abortTimeout time.Duration // if longer than the usual command timeout, replaces it for the abort
 }
 
-// endSession ends the session once no abort uses it.
+// endSession ends the session, after any background abort has finished.
 func (r *runs) endSession(ctx context.Context) {
 	ctx = context.WithoutCancel(ctx)
 	if r.aborting == nil {
@@ -133,17 +132,17 @@ func (r *runs) endSession(ctx context.Context) {
 	}()
 }
 
-// state is one run of a transaction, and what there is to do after its commit.
+// txnAttempt is one attempt of a transaction, with the work to do after it commits.
 type state struct {
 	*runs
-	turn       sync.Mutex // held by the call that uses the session
-	committing bool       // a commit may be on its way
-	unknown    bool       // nobody knows what became of the commit
+	turn       sync.Mutex // serializes calls that use the session
+	committing bool       // a commit may have been sent
+	unknown    bool       // the outcome of the commit could not be determined
 
-	lanes    map[string]bool // to which the run has appended; true where something waits
-	finished map[string]bool // lanes in which it has completed a delivery
-	handlers map[string]bool // for which it has appended or completed something
-	first    time.Time       // from when on the first of what it has appended is due; zero if nothing is
+	lanes    map[string]bool // lanes (handler and key) appended to; true if a new delivery is waiting
+	finished map[string]bool // lanes in which this attempt completed a delivery
+	handlers map[string]bool // handlers to wake after the commit
+	first    time.Time       // earliest due time of the pending deliveries appended; zero if there are none
 }
 
 func newState(all *runs) *state {
@@ -152,8 +151,7 @@ func newState(all *runs) *state {
 
 type stateKey struct{}
 
-// stateOf is the state of the transaction in ctx. It is nil for a foreign one, which the Store
-// has not started.
+// txnAttemptFrom returns the transaction attempt in ctx, or nil if s did not start the transaction.
 func stateOf(ctx context.Context, s *Store) *state {
 	st, _ := ctx.Value(stateKey{}).(*state)
 	if st == nil || st.store != s || st.session != mongo.SessionFromContext(ctx) {
@@ -162,35 +160,35 @@ func stateOf(ctx context.Context, s *Store) *state {
 	return st
 }
 
-// run calls fn and commits. again is whether another run may succeed after the error.
+// run calls fn and commits. retry reports whether another attempt may succeed.
 func (st *state) run(ctx context.Context, fn func(ctx context.Context) error) (again bool, err error) {
 	began := time.Now()
 	err = st.session.StartTransaction(options.Transaction().
 		SetReadConcern(readconcern.Snapshot()).SetReadPreference(readpref.Primary()).
 		SetWriteConcern(majority()))
 	if err != nil {
-		return false, wrapErr("start a transaction", err)
+		return false, wrapErr("start transaction", err)
 	}
-	defer st.abort(ctx) // does nothing after a commit; a panic in fn passes through
+	defer st.abort(ctx) // no-op after a commit; also runs if fn panics
 	if err := fn(mongo.NewSessionContext(context.WithValue(ctx, stateKey{}, st), st.session)); err != nil {
 		return st.hasEnded(ctx, err), err
 	}
 	if !st.session.TransactionRunning() {
-		return false, nil // fn has aborted or committed it itself
+		return false, nil // fn has committed or aborted the transaction itself
 	}
 	if err := ctx.Err(); err != nil {
 		return false, wrapErr("transaction", err)
 	}
-	st.patience = max(st.patience, commitTry, min(time.Since(began), firstTryLimit)) // a transaction that took long commits long
+	st.patience = max(st.patience, commitTry, min(time.Since(began), firstTryLimit)) // a long transaction needs longer to commit
 	err = st.commit(ctx)
 	return wasAborted(err), err
 }
 
-// abort ends a transaction that is still open, also when ctx has ended, because the server
-// would keep its locks for a minute. An error does not matter: the server ends it then.
+// abort aborts the transaction if it is still open, even if ctx is done, because the server would otherwise
+// hold its locks for a minute. Errors are ignored, since the server aborts the transaction eventually.
 func (st *state) abort(ctx context.Context) {
 	switch {
-	case st.committing && st.store.onRouter(): // the abort could reach another mongos, and run beside the commit
+	case st.committing && st.store.onRouter(): // an abort could reach a different mongos and race with the commit
 		st.forget(ctx)
 	case st.session.TransactionRunning():
 		st.abortRunning(ctx)
@@ -199,8 +197,8 @@ func (st *state) abort(ctx context.Context) {
 	}
 }
 
-// abortRunning waits for the abort until abortPatience after the end of ctx, and then lets it
-// continue in the background. After a timeout it needs a new connection, which can take longer.
+// abortRunning sends an abort and waits for it until abortGrace after ctx is done; then the abort continues
+// in the background. After a timeout the abort needs a new connection, which can take longer than that.
 func (st *state) abortRunning(ctx context.Context) {
 	done := make(chan struct{})
 	go func() {
@@ -221,15 +219,16 @@ func (st *state) abortRunning(ctx context.Context) {
 	}
 }
 
-// forget ends the transaction for the driver alone: with a ctx that has ended, nothing is sent.
+// abortLocally marks the transaction as aborted in the driver only: with an expired context, no command is
+// sent.
 func (st *state) forget(ctx context.Context) {
 	over, end := context.WithDeadline(ctx, time.Now())
 	defer end()
 	_ = st.session.AbortTransaction(over)
 }
 
-// settle promotes what the transaction left waiting in free lanes, and wakes the handlers. The transaction has landed, so an error here is none of Transaction: suspect
-// marks let a repair do the same within a second.
+// afterCommit promotes deliveries that the transaction left waiting in idle lanes, and wakes their handlers.
+// It only logs errors: the transaction has committed, and a repair does the same work within a second.
 func (s *Store) settle(ctx context.Context, st *state) {
 	if !st.first.IsZero() {
 		s.front.lower(st.first)
@@ -242,19 +241,18 @@ func (s *Store) settle(ctx context.Context, st *state) {
 	}
 	ctx, cancel := lingering(outside(ctx))
 	defer cancel()
-	if len(appended) > 0 { // where anything is active, whoever finishes that sees what waits
-		busy, _ := s.busyLanes(ctx, appended) // after an error all are looked at
+	if len(appended) > 0 { // skip busy lanes: the worker that finishes the active delivery promotes the next
+		busy, _ := s.busyLanes(ctx, appended) // on an error, all lanes are checked
 		appended = without(appended, busy)
 	}
 	if err := s.promoteHeads(ctx, append(appended, keysOf(st.finished)...)); err != nil {
-		s.cfg.Logger.Warn("outbox: what a transaction left waiting could not be looked at, a repair will", "error", err)
+		s.cfg.Logger.Warn("outbox: failed to schedule waiting deliveries after commit; the periodic repair will retry", "error", err)
 	}
 	s.call(st.handlers, st.first)
 }
 
-// takeTurn waits until no other call uses the session of the transaction in ctx, because a
-// session takes one command at a time. leave lets the next one begin. For a foreign
-// transaction it does nothing.
+// lockSession serializes use of the session in ctx, because a session runs one command at a time. It does
+// nothing if the caller started the transaction.
 func (s *Store) takeTurn(ctx context.Context) (leave func()) {
 	st := stateOf(ctx, s)
 	if st == nil {
@@ -264,27 +262,26 @@ func (s *Store) takeTurn(ctx context.Context) (leave func()) {
 	return st.turn.Unlock
 }
 
-// inTransaction reports whether ctx carries an open transaction of the store's client. It
-// refuses a session without one, because the caller expects what is written in a session to
-// be a unit.
+// inTransaction reports whether ctx carries an open transaction of the store's client. A session without an
+// open transaction is an error, because the caller probably expects its writes to be atomic.
 func (s *Store) inTransaction(ctx context.Context) (bool, error) {
 	sess := mongo.SessionFromContext(ctx)
 	switch {
 	case sess == nil:
 		return false, nil
 	case sess.Client() != s.client:
-		return false, invalid("ctx", "carries a session of another client")
+		return false, invalid("ctx", "must not carry a session of another client")
 	case !sess.TransactionRunning():
 		return false, ErrOutsideTransaction
 	}
 	return true, s.requireTransactions(ctx)
 }
 
-// outside gives ctx without its session, for what must not be part of a transaction.
+// withoutSession returns ctx without its session, for commands that must run outside any transaction.
 func outside(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
-// alone gives ctx without its session, for calls that write, and refuses one with an open
-// transaction: they would commit outside of it, or wait for its locks.
+// prepareWrite checks the clock and returns ctx without its session. It rejects an open transaction, because
+// the write would commit independently of it or wait for its locks.
 func (s *Store) alone(ctx context.Context) (context.Context, error) {
 	if err := s.requireClock(); err != nil {
 		return nil, err
@@ -292,7 +289,7 @@ func (s *Store) alone(ctx context.Context) (context.Context, error) {
 	return refuseTransaction(ctx)
 }
 
-// refuseTransaction is alone for calls that do not store the time.
+// rejectTransaction returns ctx without its session, or ErrInvalid if ctx has an open transaction.
 func refuseTransaction(ctx context.Context) (context.Context, error) {
 	ctx, reason := mongox.RejectTransaction(ctx)
 	if reason != "" {
@@ -301,9 +298,9 @@ func refuseTransaction(ctx context.Context) (context.Context, error) {
 	return ctx, nil
 }
 
-// requireTransactions asks the server whether it has transactions, once for the life of the
-// Store, and before the first one. A server that is only like MongoDB may take the writes of a
-// transaction one by one, and half of them would stay.
+// requireTransactions returns ErrNoTransactions unless the server supports transactions, and caches a
+// positive answer. The check must precede the first transaction, because a MongoDB-compatible server might
+// apply its writes individually and keep some of them.
 func (s *Store) requireTransactions(ctx context.Context) error {
 	if s.server.Load() != nil {
 		return nil
@@ -311,7 +308,7 @@ func (s *Store) requireTransactions(ctx context.Context) error {
 	ctx, cancel := s.bounded(outside(ctx))
 	defer cancel()
 	server, err := mongox.Hello(ctx, s.client)
-	for try := 0; lostConnection(err) && wait.For(ctx, conflictBackoff(try)); try++ { // the driver does not ask again
+	for try := 0; lostConnection(err) && wait.For(ctx, conflictBackoff(try)); try++ { // the driver does not retry this command
 		server, err = mongox.Hello(ctx, s.client)
 	}
 	switch {
@@ -324,7 +321,7 @@ func (s *Store) requireTransactions(ctx context.Context) error {
 	return nil
 }
 
-// onRouter is whether transactions go through a mongos.
+// isMongos reports whether the store is connected to a mongos.
 func (s *Store) onRouter() bool {
 	server := s.server.Load()
 	return server != nil && server.Router

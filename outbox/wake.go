@@ -5,16 +5,16 @@ import (
 	"time"
 )
 
-// When handlers look for work: at once where their own process or the bell says that there is some, at
-// the time at which something is due next, and else by polling, on which alone everything depends.
+// Handlers claim deliveries when this process or a notification signals new work, when the next known
+// delivery becomes due, and on each poll. Only polling is required for correctness.
 
 const (
-	firstPoll  = 50 * time.Millisecond // after something was due
-	ringsAhead = time.Minute           // what is due later is found by polling
+	firstPoll  = 50 * time.Millisecond // used after a poll finds due deliveries; doubles while idle
+	ringsAhead = time.Minute           // deliveries due later than this are left to polling
 )
 
-// poll looks for all handlers at once, so that many cost no more than one when nothing
-// is due.
+// poll checks for due deliveries until ctx is done. One query covers all handlers, so the idle cost does not
+// grow with their number.
 func (b *Bus) poll(ctx context.Context, handlers []string) {
 	if len(handlers) == 0 {
 		return
@@ -25,7 +25,7 @@ func (b *Bus) poll(ctx context.Context, handlers []string) {
 		pause = max(min(2*pause, b.cfg.PollEvery), b.minIdlePause)
 		due, next, err := b.store.dueHandlers(ctx, handlers, pause)
 		if err != nil && ctx.Err() == nil {
-			b.store.cfg.Logger.Warn("outbox: what is due could not be looked for", "error", err)
+			b.store.cfg.Logger.Warn("outbox: failed to poll for due deliveries", "error", err)
 		}
 		rest = max(next.Sub(b.store.now()), time.Millisecond)
 		if b.store.wake(setOf(due), false); len(due) > 0 {
@@ -35,7 +35,7 @@ func (b *Bus) poll(ctx context.Context, handlers []string) {
 	}
 }
 
-// sleep pauses until the bus is to look again, and reports whether ctx still goes on.
+// waitForPoll waits for d or until a poll is requested. It returns false if ctx is done.
 func (b *Bus) sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -48,7 +48,7 @@ func (b *Bus) sleep(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// hear lets the bus look when something is due.
+// schedulePoll requests a poll at the time due, in Unix seconds, or after notifyHorizon if that is sooner.
 func (b *Bus) hear(due float64) {
 	look := func() {
 		select {
@@ -63,9 +63,9 @@ func (b *Bus) hear(due float64) {
 	look()
 }
 
-// wake lets the handlers that run in this process look for work at once. It reports whether all of
-// them do run here, and have a worker that is free. With notifyIfDelayed, those notify other processes if the work
-// has to wait after all.
+// wakeLocal wakes the given handlers that run in this process, and reports whether all of them run here and
+// have an idle worker. With notifyIfDelayed, those handlers notify other processes if they cannot start the
+// work promptly.
 func (s *Store) wake(handlers map[string]bool, notifyIfDelayed bool) (all bool) {
 	awake := 0
 	for sub := range s.running.Range {
@@ -81,8 +81,8 @@ func (s *Store) wake(handlers map[string]bool, notifyIfDelayed bool) (all bool) 
 	return awake >= len(handlers)
 }
 
-// call lets handlers look for work that is due from a time on; zero is now. Where one does not run
-// in this process, or is busy, it calls those in others.
+// wakeHandlers signals that handlers have work at the time due; zero means now. It notifies other processes
+// if a handler is busy or does not run in this process.
 func (s *Store) call(handlers map[string]bool, due time.Time) {
 	now := s.now()
 	if due.IsZero() {
@@ -93,12 +93,13 @@ func (s *Store) call(handlers map[string]bool, due time.Time) {
 	}
 }
 
-// makeBell goes without where it may not make the collection: then the bus polls.
+// setUpNotifier creates the notification collection. A failure is only logged, because the bus can poll
+// instead.
 func (s *Store) makeBell(ctx context.Context) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
 	if err := s.bell.Make(ctx); err != nil {
-		s.cfg.Logger.Info("outbox: the collection by which processes wake each other cannot be made, handlers will poll", "error", err)
+		s.cfg.Logger.Info("outbox: failed to create the notification collection; handlers will rely on polling", "error", err)
 	}
 }
 
