@@ -33,32 +33,32 @@ func init() {
 }
 
 // Clock returns Config.Clock.
-func (g adminQueries) Clock() mongostore.Clock { return g.cfg.Clock }
+func (q adminQueries) Clock() mongostore.Clock { return q.cfg.Clock }
 
 // Database returns the store's database, configured to read from the primary with local read concern.
-func (g adminQueries) Database() *mongo.Database {
-	return g.client.Database(g.cfg.Database, options.Database().SetReadPreference(readpref.Primary()).SetReadConcern(readconcern.Local()))
+func (q adminQueries) Database() *mongo.Database {
+	return q.client.Database(q.cfg.Database, options.Database().SetReadPreference(readpref.Primary()).SetReadConcern(readconcern.Local()))
 }
 
 // Pending returns the pending and leased deliveries of the handlers that the bus runs, earliest due first.
 // Deliveries that wait behind another with the same key are not included.
-func (g adminQueries) Owing(ctx context.Context) ([]hook.Pending, error) {
-	docs, err := g.find(outside(ctx), g.deliveries, kv("handler", in(g.runs()), "due_at", kv("$exists", true)),
+func (q adminQueries) Owing(ctx context.Context) ([]hook.Pending, error) {
+	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("handler", in(q.localHandlers()), "due_at", kv("$exists", true)),
 		options.Find().SetSort(indexes.Ascending("due_at", "_id")).SetProjection(kv("due_at", 1)))
 	if err != nil {
 		return nil, wrapErr("list pending deliveries", err)
 	}
-	return mapped(docs, func(doc bson.Raw) hook.Pending {
-		return hook.Pending{ID: text(doc.Lookup("_id")), Next: date(doc.Lookup("due_at"))}
+	return mapSlice(docs, func(doc bson.Raw) hook.Pending {
+		return hook.Pending{ID: asString(doc.Lookup("_id")), Next: asTime(doc.Lookup("due_at"))}
 	}), nil
 }
 
 // Drain is like Bus.Drain but runs the handlers sequentially, so that a test that compares stored documents
 // can attribute each change to one handler.
-func (g adminQueries) Drain(ctx context.Context) (int, error) {
-	return g.bus.drainBy(ctx, func(ctx context.Context, subs []*subscription) error {
+func (q adminQueries) Drain(ctx context.Context) (int, error) {
+	return q.bus.drainWith(ctx, func(ctx context.Context, subs []*subscription) error {
 		for _, sub := range subs {
-			if err := g.bus.drain(ctx, []*subscription{sub}); err != nil {
+			if err := q.bus.drainSubscriptions(ctx, []*subscription{sub}); err != nil {
 				return err
 			}
 		}
@@ -67,55 +67,55 @@ func (g adminQueries) Drain(ctx context.Context) (int, error) {
 }
 
 // localHandlers returns the IDs of the handlers that the bus runs in this process.
-func (g adminQueries) runs() []string {
-	here := []string{}
-	if g.bus == nil {
-		return here
+func (q adminQueries) localHandlers() []string {
+	ids := []string{}
+	if q.bus == nil {
+		return ids
 	}
-	g.bus.mu.Lock()
-	defer g.bus.mu.Unlock()
-	for id, sub := range g.bus.subs {
+	q.bus.mu.Lock()
+	defer q.bus.mu.Unlock()
+	for id, sub := range q.bus.subs {
 		if sub.handle != nil {
-			here = append(here, id)
+			ids = append(ids, id)
 		}
 	}
-	return here
+	return ids
 }
 
 // Now returns the store's current time, against which due times are compared.
-func (g adminQueries) Now() time.Time { return g.now() }
+func (q adminQueries) Now() time.Time { return q.now() }
 
 // MissingIndexes returns the names of the indexes that the admin queries need but that do not exist. It
 // returns none if the indexes cannot be listed.
-func (g adminQueries) MissingIndexes(ctx context.Context) []string {
-	ctx, cancel := g.bounded(outside(ctx))
+func (q adminQueries) MissingIndexes(ctx context.Context) []string {
+	ctx, cancel := q.withOpTimeout(withoutSession(ctx))
 	defer cancel()
-	return indexes.MissingNames(ctx, g.deliveries, indexes.RequiredDeliveries)
+	return indexes.MissingNames(ctx, q.deliveries, indexes.RequiredDeliveries)
 }
 
 // Rows is like List but omits event payloads and headers.
-func (g adminQueries) Rows(ctx context.Context, opts ListOptions) (*Page, error) {
-	opts.bare = true
-	return g.List(ctx, opts)
+func (q adminQueries) Rows(ctx context.Context, opts ListOptions) (*Page, error) {
+	opts.omitEvents = true
+	return q.List(ctx, opts)
 }
 
 // StuckRows is like Stuck but omits event payloads and headers.
-func (g adminQueries) StuckRows(ctx context.Context, opts StuckOptions) (*Page, error) {
-	opts.bare = true
-	return g.Stuck(ctx, opts)
+func (q adminQueries) StuckRows(ctx context.Context, opts StuckOptions) (*Page, error) {
+	opts.omitEvents = true
+	return q.Stuck(ctx, opts)
 }
 
 // Delivery returns the delivery with the given ID and its event, or nil if it does not exist.
-func (g adminQueries) Delivery(ctx context.Context, id string) (*Delivery, error) {
-	if err := validDelivery("id", id); err != nil {
+func (q adminQueries) Delivery(ctx context.Context, id string) (*Delivery, error) {
+	if err := validateDeliveryID("id", id); err != nil {
 		return nil, err
 	}
-	ctx = outside(ctx)
-	docs, err := g.find(ctx, g.deliveries, kv("_id", id), options.Find().SetLimit(1))
+	ctx = withoutSession(ctx)
+	docs, err := q.find(ctx, q.deliveries, kv("_id", id), options.Find().SetLimit(1))
 	if err != nil || len(docs) == 0 {
 		return nil, wrapErr("read delivery", err)
 	}
-	items, err := g.items(ctx, docs)
+	items, err := q.withEvents(ctx, docs)
 	if err != nil {
 		return nil, wrapErr("read delivery", err)
 	}
@@ -123,30 +123,29 @@ func (g adminQueries) Delivery(ctx context.Context, id string) (*Delivery, error
 }
 
 // Named looks up id as both a delivery ID and an event ID, and returns all matching deliveries.
-func (g adminQueries) Named(ctx context.Context, id string) ([]Delivery, error) {
-	ctx = outside(ctx)
-	events, err := g.eventsOf(ctx, []string{id})
+func (q adminQueries) Named(ctx context.Context, id string) ([]Delivery, error) {
+	ctx = withoutSession(ctx)
+	events, err := q.readEvents(ctx, []string{id})
 	if err != nil {
 		return nil, wrapErr("read event", err)
 	}
 	ids := []string{id}
-	for _, handler := range textsOf(events[id].Lookup("handlers")) {
+	for _, handler := range asStrings(events[id].Lookup("handlers")) {
 		ids = append(ids, handler+":"+id)
 	}
-	docs, err := g.findIn(ctx, g.deliveries, "_id", ids)
+	docs, err := q.findIn(ctx, q.deliveries, "_id", ids)
 	if err != nil {
 		return nil, wrapErr("read event", err)
 	}
-	found, err := g.items(ctx, docs)
+	found, err := q.withEvents(ctx, docs)
 	return found, wrapErr("read event", err)
 }
 
-// Handlers returns up to limit IDs of handlers that have deliveries, in index order, starting after the given
-// ID.
-func (g adminQueries) Handlers(ctx context.Context, after string, most int) (names []string, err error) {
-	ctx = outside(ctx)
-	for from := following(after); len(names) < most; from = following(after) {
-		id, err := g.first(ctx, "_id", kv("$gte", from))
+// Handlers returns up to limit IDs of handlers that have deliveries, starting after the given ID.
+func (q adminQueries) Handlers(ctx context.Context, after string, limit int) (names []string, err error) {
+	ctx = withoutSession(ctx)
+	for from := handlerUpperBound(after); len(names) < limit; from = handlerUpperBound(after) {
+		id, err := q.minValue(ctx, "_id", kv("$gte", from))
 		if err != nil || id == "" {
 			return names, wrapErr("list handlers", err)
 		}
@@ -158,48 +157,47 @@ func (g adminQueries) Handlers(ctx context.Context, after string, most int) (nam
 
 // handlerUpperBound returns a string that sorts just after all delivery IDs and lane names of handler. These
 // start with "handler:", and ';' is the byte after ':'.
-func following(handler string) string {
+func handlerUpperBound(handler string) string {
 	if handler == "" {
 		return ""
 	}
 	return handler + ";"
 }
 
-// Lanes returns the first waiting delivery of up to limit lanes (handler and key), starting after the given
-// lane.
-func (g adminQueries) Lanes(ctx context.Context, after string, most int) (waits []Delivery, err error) {
-	ctx = outside(ctx)
-	for len(waits) < most {
-		docs, err := g.find(ctx, g.deliveries, kv("waiting_lane", kv("$gt", after)),
+// Lanes returns the first waiting delivery of up to limit lanes (handler and key) after the given lane.
+func (q adminQueries) Lanes(ctx context.Context, after string, limit int) (firstWaiting []Delivery, err error) {
+	ctx = withoutSession(ctx)
+	for len(firstWaiting) < limit {
+		docs, err := q.find(ctx, q.deliveries, kv("waiting_lane", kv("$gt", after)),
 			options.Find().SetSort(indexes.Ascending("waiting_lane", "sequence")).SetLimit(1))
 		if err != nil || len(docs) == 0 {
-			return waits, wrapErr("list keys with waiting deliveries", err)
+			return firstWaiting, wrapErr("list keys with waiting deliveries", err)
 		}
-		after = text(docs[0].Lookup("waiting_lane"))
-		waits = append(waits, *readStored(docs[0]).delivery())
+		after = asString(docs[0].Lookup("waiting_lane"))
+		firstWaiting = append(firstWaiting, *decodeDelivery(docs[0]).toDelivery())
 	}
-	return waits, nil
+	return firstWaiting, nil
 }
 
 // Head returns the pending or leased delivery of a handler and key, or nil if there is none.
-func (g adminQueries) Head(ctx context.Context, handler, key string) (*Delivery, error) {
-	docs, err := g.find(outside(ctx), g.deliveries, kv("active_lane", laneOf(handler, key)), options.Find().SetLimit(1))
+func (q adminQueries) Head(ctx context.Context, handler, key string) (*Delivery, error) {
+	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("active_lane", laneName(handler, key)), options.Find().SetLimit(1))
 	if err != nil || len(docs) == 0 {
 		return nil, wrapErr("read first delivery of key", err)
 	}
-	return g.listed(docs[0]), nil
+	return q.listedDelivery(docs[0]), nil
 }
 
 // Active counts a handler's deliveries that are due, leased or due later. It examines at most limit
 // deliveries, earliest due first.
-func (g adminQueries) Active(ctx context.Context, handler string, most int) (n hook.ActiveCounts, err error) {
-	now := g.now()
-	docs, err := g.find(outside(ctx), g.deliveries, kv("handler", handler, "due_at", kv("$exists", true)), options.Find().
-		SetSort(indexes.Ascending("handler", "due_at", "_id")).SetLimit(int64(most)).
+func (q adminQueries) Active(ctx context.Context, handler string, limit int) (n hook.ActiveCounts, err error) {
+	now := q.now()
+	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("handler", handler, "due_at", kv("$exists", true)), options.Find().
+		SetSort(indexes.Ascending("handler", "due_at", "_id")).SetLimit(int64(limit)).
 		SetProjection(kv("_id", 0, "status", 1, "due_at", 1, "token", 1, "running_token", 1, "running_since", 1)))
 	for _, doc := range docs {
-		switch at := date(doc.Lookup("due_at")); {
-		case at.After(now) && text(doc.Lookup("status")) == processing:
+		switch at := asTime(doc.Lookup("due_at")); {
+		case at.After(now) && asString(doc.Lookup("status")) == statusProcessing:
 			n.Claimed++
 			if !runningSince(doc, now).IsZero() {
 				n.LongRunning++
@@ -216,41 +214,41 @@ func (g adminQueries) Active(ctx context.Context, handler string, most int) (n h
 }
 
 // Waiting counts up to limit waiting deliveries of a handler, restricted to key unless key is empty.
-func (g adminQueries) Waiting(ctx context.Context, handler, key string, most int) (int, error) {
-	lane := kv("$gte", handler+":", "$lt", following(handler))
+func (q adminQueries) Waiting(ctx context.Context, handler, key string, limit int) (int, error) {
+	lane := kv("$gte", handler+":", "$lt", handlerUpperBound(handler))
 	if key != "" {
-		lane = kv("$eq", laneOf(handler, key))
+		lane = kv("$eq", laneName(handler, key))
 	}
-	return g.countUpTo(ctx, kv("waiting_lane", lane), most)
+	return q.countUpTo(ctx, kv("waiting_lane", lane), limit)
 }
 
 // Dead counts dead letters by handler. It examines at most limit dead letters, oldest first.
-func (g adminQueries) Dead(ctx context.Context, most int) (of map[string]int, all int, err error) {
+func (q adminQueries) Dead(ctx context.Context, limit int) (byHandler map[string]int, total int, err error) {
 	// Unlike $exists, $gte lets the server answer the query from the index alone.
-	docs, err := g.find(outside(ctx), g.deliveries, kv("status", dead, "finished_at", kv("$gte", time.Time{})), options.Find().
-		SetSort(indexes.Ascending("status", "finished_at", "_id")).SetLimit(int64(most)).SetProjection(kv("_id", 1)))
-	of = map[string]int{}
-	for _, id := range column(docs, "_id") {
+	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("status", statusDead, "finished_at", kv("$gte", time.Time{})), options.Find().
+		SetSort(indexes.Ascending("status", "finished_at", "_id")).SetLimit(int64(limit)).SetProjection(kv("_id", 1)))
+	byHandler = map[string]int{}
+	for _, id := range fieldValues(docs, "_id") {
 		handler, _, _ := strings.Cut(id, ":")
-		of[handler]++
+		byHandler[handler]++
 	}
-	return of, len(docs), wrapErr("count dead letters", err)
+	return byHandler, len(docs), wrapErr("count dead letters", err)
 }
 
 // minValue returns the smallest value of an indexed string field that matches cond, or "" if none does.
-func (g adminQueries) first(ctx context.Context, field string, is bson.D) (string, error) {
-	ctx, cancel := g.bounded(ctx)
+func (q adminQueries) minValue(ctx context.Context, field string, cond bson.D) (string, error) {
+	ctx, cancel := q.withOpTimeout(ctx)
 	defer cancel()
-	doc, err := g.deliveries.FindOne(ctx, kv(field, is), options.FindOne().SetSort(kv(field, 1)).SetProjection(kv(field, 1))).Raw()
+	doc, err := q.deliveries.FindOne(ctx, kv(field, cond), options.FindOne().SetSort(kv(field, 1)).SetProjection(kv(field, 1))).Raw()
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return "", nil
 	}
-	return text(doc.Lookup(field)), err
+	return asString(doc.Lookup(field)), err
 }
 
-func (g adminQueries) countUpTo(ctx context.Context, filter bson.D, most int) (int, error) {
-	ctx, cancel := g.bounded(outside(ctx))
+func (q adminQueries) countUpTo(ctx context.Context, filter bson.D, limit int) (int, error) {
+	ctx, cancel := q.withOpTimeout(withoutSession(ctx))
 	defer cancel()
-	n, err := g.deliveries.CountDocuments(ctx, filter, options.Count().SetLimit(int64(most)))
+	n, err := q.deliveries.CountDocuments(ctx, filter, options.Count().SetLimit(int64(limit)))
 	return int(n), wrapErr("count waiting deliveries", err)
 }

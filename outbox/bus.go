@@ -31,8 +31,7 @@ type BusConfig struct {
 	// the handlers that this bus runs, not those subscribed with a nil function; Store.Purge covers all
 	// handlers. The default is 1 h; a negative value disables purging.
 	PurgeEvery time.Duration
-	// KeepCompleted is how long completed deliveries are kept. The default is 7 days; a negative value keeps
-	// them forever.
+	// KeepCompleted is how long completed deliveries are kept: 7 days by default, forever if negative.
 	KeepCompleted time.Duration
 	// KeepDead is how long dead letters are kept. Zero or a negative value keeps them forever.
 	KeepDead time.Duration
@@ -44,21 +43,21 @@ type BusConfig struct {
 // Bus publishes events to subscribers and runs their handlers. Any number of processes can share the work.
 // Create a Bus with NewBus, and call Subscribe before Run. Its methods are safe for concurrent use.
 type Bus struct {
-	store *Store
-	cfg   BusConfig
-	log   *slog.Logger // rate-limited, for messages that can occur on every attempt
+	store      *Store
+	cfg        BusConfig
+	limitedLog *slog.Logger // rate-limited, for messages that can occur on every attempt
 
-	mu      sync.Mutex
-	subs    map[string]*subscription // by handler ID
-	types   map[string][]string      // handler IDs by event type
-	running bool
+	mu             sync.Mutex
+	subs           map[string]*subscription // by handler ID
+	handlersByType map[string][]string      // handler IDs by event type
+	running        bool
 
-	minIdlePause time.Duration // minimum interval after an empty poll; tests raise it to disable polling
+	minIdlePollInterval time.Duration // minimum interval after an empty poll; tests raise it to disable polling
 
-	sooner   chan struct{} // a send makes the poll loop run immediately
-	finisher runner.Combiner[finishing]
-	suspects runner.Suspects // possible poison messages; shared because a crash kills all handlers
-	counted  atomic.Int64    // deliveries completed by this bus
+	pollNow        chan struct{} // a send makes the poll loop run immediately
+	finishBatcher  runner.Combiner[queuedFinish]
+	crashSuspects  runner.Suspects // possible poison messages; shared because a crash kills all handlers
+	completedCount atomic.Int64    // deliveries completed by this bus
 }
 
 // NewBus returns a Bus that uses store. It does not contact the server. Returns ErrInvalid if store is nil or
@@ -67,7 +66,7 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 	if store == nil {
 		return nil, invalid("store", "must not be nil")
 	}
-	cfg.LeaseFor = cmp.Or(cfg.LeaseFor, leaseFor)
+	cfg.LeaseFor = cmp.Or(cfg.LeaseFor, defaultLeaseFor)
 	cfg.PollEvery = cmp.Or(cfg.PollEvery, time.Second)
 	cfg.StopTimeout = cmp.Or(cfg.StopTimeout, 10*time.Second)
 	cfg.PurgeEvery = cmp.Or(cfg.PurgeEvery, time.Hour)
@@ -81,10 +80,10 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 		return nil, invalid("BusConfig.LeaseFor", "must be between 100 ms and one year")
 	}
 	b := &Bus{
-		store: store, cfg: cfg, log: texts.Seldom(store.cfg.Logger),
-		subs: map[string]*subscription{}, types: map[string][]string{}, sooner: make(chan struct{}, 1),
+		store: store, cfg: cfg, limitedLog: texts.Seldom(store.cfg.Logger),
+		subs: map[string]*subscription{}, handlersByType: map[string][]string{}, pollNow: make(chan struct{}, 1),
 	}
-	b.finisher.Send, b.finisher.Most = b.sendFinished, finishBatch
+	b.finishBatcher.Send, b.finishBatcher.Most = b.finishBatch, maxFinishBatchSize
 	return b, nil
 }
 
@@ -97,25 +96,25 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 // Run or Drain may be active at a time. Returns ErrInvalid if the bus is already running or ctx has an open
 // transaction, and ErrNoTransactions on a standalone server.
 func (b *Bus) Run(ctx context.Context) error {
-	ctx, subs, err := b.begin(ctx)
+	ctx, subs, err := b.beginRun(ctx)
 	if err != nil {
 		return err
 	}
-	defer b.end()
-	if err := b.store.sayWhatIsMissing(ctx); errors.Is(err, ErrNoTransactions) {
+	defer b.endRun()
+	if err := b.store.checkSetup(ctx); errors.Is(err, ErrNoTransactions) {
 		return wrapErr("run bus", err)
 	}
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, sub := range subs {
-		b.store.running.Store(sub, nil)
-		defer b.store.running.Delete(sub)
-		all.Go(func() { _ = sub.runner.Run(ctx) }) // fails only if already running, which beginRun rules out
+		b.store.runningSubs.Store(sub, nil)
+		defer b.store.runningSubs.Delete(sub)
+		wg.Go(func() { _ = sub.runner.Run(ctx) }) // fails only if already running, which beginRun rules out
 	}
-	defer b.store.bell.Listen(ctx, runner.StopLimit(b.cfg.StopTimeout), b.hear)()
-	all.Go(func() { b.poll(ctx, handlersOf(subs)) })
-	all.Go(func() { b.purgeOnSchedule(ctx, handlersOf(subs)) })
+	defer b.store.notifier.Listen(ctx, runner.StopLimit(b.cfg.StopTimeout), b.schedulePoll)()
+	wg.Go(func() { b.poll(ctx, handlerIDs(subs)) })
+	wg.Go(func() { b.purgeOnSchedule(ctx, handlerIDs(subs)) })
 	<-ctx.Done() // block even if no handler runs in this process
-	all.Wait()
+	wg.Wait()
 	return nil
 }
 
@@ -126,54 +125,54 @@ func (b *Bus) Run(ctx context.Context) error {
 //
 // Returns ErrInvalid if the bus is already running or ctx has an open transaction, and ErrNoTransactions on a
 // standalone server. Any other error comes from ctx or from a failed claim.
-func (b *Bus) Drain(ctx context.Context) (int, error) { return b.drainBy(ctx, b.drain) }
+func (b *Bus) Drain(ctx context.Context) (int, error) { return b.drainWith(ctx, b.drainSubscriptions) }
 
-func (b *Bus) drainBy(ctx context.Context, drain func(context.Context, []*subscription) error) (int, error) {
-	ctx, subs, err := b.begin(ctx)
+func (b *Bus) drainWith(ctx context.Context, drain func(context.Context, []*subscription) error) (int, error) {
+	ctx, subs, err := b.beginRun(ctx)
 	if err != nil {
 		return 0, err
 	}
-	defer b.end()
-	if err := b.store.sayWhatIsMissing(ctx); err != nil {
+	defer b.endRun()
+	if err := b.store.checkSetup(ctx); err != nil {
 		return 0, wrapErr("drain", err)
 	}
-	before := b.counted.Load()
-	if err = b.store.repair(ctx); err == nil { // ignore repairInterval, so that tests do not depend on timing
+	before := b.completedCount.Load()
+	if err = b.store.repairSuspects(ctx); err == nil { // ignore repairInterval, so that tests do not depend on timing
 		err = drain(ctx, subs)
 	}
-	return int(b.counted.Load() - before), wrapErr("drain", err)
+	return int(b.completedCount.Load() - before), wrapErr("drain", err)
 }
 
-func (b *Bus) drain(ctx context.Context, subs []*subscription) error {
+func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) error {
 	for {
-		var all sync.WaitGroup
+		var wg sync.WaitGroup
 		errs := make([]error, len(subs))
 		for i, sub := range subs {
-			all.Go(func() { errs[i] = sub.runner.Drain(ctx) })
+			wg.Go(func() { errs[i] = sub.runner.Drain(ctx) })
 		}
-		all.Wait()
+		wg.Wait()
 		if err := cmp.Or(errs...); err != nil {
 			return err
 		}
-		worked := false
+		claimedAny := false
 		for _, sub := range subs {
-			worked = sub.claims.Swap(0) > 0 || worked
+			claimedAny = sub.claimedCount.Swap(0) > 0 || claimedAny
 		}
-		if !worked { // any remaining due deliveries are blocked by other workers
+		if !claimedAny { // any remaining due deliveries are blocked by other workers
 			return nil
 		}
-		if err := b.store.repair(ctx); err != nil { // a waiting delivery may have missed its promotion to pending
+		if err := b.store.repairSuspects(ctx); err != nil { // a waiting delivery may have missed its promotion to pending
 			return err
 		}
-		if due, _, err := b.store.dueHandlers(ctx, handlersOf(subs), 0); err != nil || len(due) == 0 {
+		if due, _, err := b.store.findDueHandlers(ctx, handlerIDs(subs), 0); err != nil || len(due) == 0 {
 			return err
 		}
 	}
 }
 
 // beginRun marks the bus as running until endRun, and returns the subscriptions that run in this process.
-func (b *Bus) begin(ctx context.Context) (context.Context, []*subscription, error) {
-	ctx, err := b.store.alone(ctx)
+func (b *Bus) beginRun(ctx context.Context) (context.Context, []*subscription, error) {
+	ctx, err := b.store.prepareWrite(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -192,12 +191,12 @@ func (b *Bus) begin(ctx context.Context) (context.Context, []*subscription, erro
 	return ctx, subs, nil
 }
 
-func (b *Bus) end() {
+func (b *Bus) endRun() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.running = false
 }
 
-func handlersOf(subs []*subscription) []string {
-	return mapped(subs, func(sub *subscription) string { return sub.id })
+func handlerIDs(subs []*subscription) []string {
+	return mapSlice(subs, func(sub *subscription) string { return sub.id })
 }

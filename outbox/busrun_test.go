@@ -286,7 +286,7 @@ var busRunTests = tests{
 		store, log := b.logging(t, b.client)
 		bus := newBusOn(t, store, outbox.BusConfig{})
 		stop := running(t, bus)
-		eventually(t, func() bool { return strings.Contains(log.String(), "Setup was not called") }, "a warning")
+		eventually(t, func() bool { return strings.Contains(log.String(), "call Store.Setup") }, "a warning")
 		stop()
 		require.Contains(t, log.String(), "missing=[claim]")
 		require.NoError(t, b.store.Setup(t.Context()))

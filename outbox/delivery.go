@@ -22,8 +22,7 @@ type Delivery struct {
 	// Status is "waiting" (behind an earlier delivery with the same key), "pending", "processing",
 	// "completed" or "dead".
 	Status string
-	// LastError is the text of the most recent failure, truncated to 4,096 bytes, or empty if the delivery
-	// has not failed.
+	// LastError is the most recent failure's text, truncated to 4,096 bytes, or empty if there was none.
 	LastError string
 	// Message is the event. Its Payload is a json.RawMessage.
 	Message Message
@@ -44,127 +43,126 @@ type Delivery struct {
 	// listings, and never for a transactional handler.
 	RunningSince time.Time
 
-	inherited   bool      // claimed after another worker's lease expired
-	looked      bool      // lane, nextID and nextDue are set; false if the caller built the Delivery
+	takenOver   bool      // claimed after another worker's lease expired
+	laneLoaded  bool      // lane, nextID and nextDue are set; false if the caller built the Delivery
 	lane        string    // "handler:key", or empty if the event has no key
-	next        string    // first delivery waiting behind this one, or empty if none was seen
+	nextID      string    // first delivery waiting behind this one, or empty if none was seen
 	nextDue     time.Time // when the delivery nextID becomes due
 	publishedAt time.Time
 
-	runs         int       // handler calls started by the bus
-	deaths       int       // consecutive most recent handler calls that recorded no result; stored as "deaths"
+	handlerCalls int       // handler calls started by the bus
+	crashes      int       // consecutive most recent handler calls that recorded no result; stored as "deaths"
 	failingSince time.Time // when the handler first returned an error; zero if it never has
 }
 
-func idOf(d *Delivery) string { return d.ID }
+func deliveryID(d *Delivery) string { return d.ID }
 
 // validate checks the ID and token of a delivery supplied by the caller.
-func (d *Delivery) valid() error {
+func (d *Delivery) validate() error {
 	switch {
 	case d == nil:
 		return invalid("ID", "is missing: the delivery must not be nil")
 	case d.Token == "":
 		return invalid("Token", "must not be empty: claim the delivery first")
 	}
-	return validDelivery("ID", d.ID)
+	return validateDeliveryID("ID", d.ID)
 }
 
 // Delivery statuses, as stored in the status field.
 const (
-	waiting    = "waiting"    // queued behind an earlier delivery with the same handler and key
-	pending    = "pending"    // claimable once due_at has passed
-	processing = "processing" // leased until due_at
-	completed  = "completed"
-	dead       = "dead"
+	statusWaiting    = "waiting"    // queued behind an earlier delivery with the same handler and key
+	statusPending    = "pending"    // claimable once due_at has passed
+	statusProcessing = "processing" // leased until due_at
+	statusCompleted  = "completed"
+	statusDead       = "dead"
 )
 
 // storedDelivery is a decoded delivery document. Fields that are missing or have the wrong type are zero.
-type stored struct {
-	id, handler, eventID, typ, key, status, token, lastError, lane string
+type storedDelivery struct {
+	id, handler, eventID, eventType, key, status, token, lastError, lane string
 
-	sequence                         int64
-	attempts, requeues, runs, deaths int64
-	failingSince, stuckSince         time.Time
-	availableAt, dueAt               time.Time
-	idValue                          bson.RawValue // raw _id, which may not be a string in a damaged document
-	damaged                          string        // why the document is unusable; empty if it is valid
+	sequence                                  int64
+	attempts, requeues, handlerCalls, crashes int64
+	failingSince, stuckSince                  time.Time
+	availableAt, dueAt                        time.Time
+	rawID                                     bson.RawValue // raw _id, which may not be a string in a damaged document
+	damageReason                              string        // why the document is unusable; empty if it is valid
 }
 
-func readStored(doc bson.Raw) stored {
-	d := stored{
-		id: text(doc.Lookup("_id")), handler: text(doc.Lookup("handler")), eventID: text(doc.Lookup("event_id")),
-		typ: text(doc.Lookup("type")), key: text(doc.Lookup("key")), status: text(doc.Lookup("status")),
-		token: text(doc.Lookup("token")), lastError: text(doc.Lookup("last_error")), lane: text(doc.Lookup("active_lane")),
-		availableAt: date(doc.Lookup("available_at")), dueAt: date(doc.Lookup("due_at")), idValue: doc.Lookup("_id"),
+func decodeDelivery(doc bson.Raw) storedDelivery {
+	d := storedDelivery{
+		id: asString(doc.Lookup("_id")), handler: asString(doc.Lookup("handler")), eventID: asString(doc.Lookup("event_id")),
+		eventType: asString(doc.Lookup("type")), key: asString(doc.Lookup("key")), status: asString(doc.Lookup("status")),
+		token: asString(doc.Lookup("token")), lastError: asString(doc.Lookup("last_error")), lane: asString(doc.Lookup("active_lane")),
+		availableAt: asTime(doc.Lookup("available_at")), dueAt: asTime(doc.Lookup("due_at")), rawID: doc.Lookup("_id"),
 	}
-	var numbered, counted bool
-	d.sequence, numbered = doc.Lookup("sequence").AsInt64OK()
-	d.attempts, counted = doc.Lookup("attempts").AsInt64OK()
+	var hasSequence, hasAttempts bool
+	d.sequence, hasSequence = doc.Lookup("sequence").AsInt64OK()
+	d.attempts, hasAttempts = doc.Lookup("attempts").AsInt64OK()
 	d.requeues, _ = doc.Lookup("requeues").AsInt64OK()
-	d.runs, _ = doc.Lookup("runs").AsInt64OK()
+	d.handlerCalls, _ = doc.Lookup("runs").AsInt64OK()
 	if d.attempts > 1 { // otherwise these fields are stale: earlier releases do not clear them on requeue
-		d.deaths, _ = doc.Lookup("deaths").AsInt64OK()
-		d.failingSince = date(doc.Lookup("failing_since"))
+		d.crashes, _ = doc.Lookup("deaths").AsInt64OK()
+		d.failingSince = asTime(doc.Lookup("failing_since"))
 	}
-	if d.status == pending && d.attempts > 0 || d.status == processing && d.attempts > 1 { // otherwise stuck_at may predate a requeue
-		d.stuckSince = date(doc.Lookup("stuck_at"))
+	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 { // otherwise stuck_at may predate a requeue
+		d.stuckSince = asTime(doc.Lookup("stuck_at"))
 	}
 	active := doc.Lookup("active_lane").Type != 0
 	keyed := active || doc.Lookup("key").Type != 0
 	switch {
 	case d.id == "":
-		d.damaged = "_id is no string"
+		d.damageReason = "_id is no string"
 	case d.id != d.handler+":"+d.eventID:
-		d.damaged = "_id is not made of handler and event_id"
-	case keyed && (d.key == "" || !numbered):
-		d.damaged = "key or sequence cannot be read"
-	case active && d.lane != laneOf(d.handler, d.key):
-		d.damaged = "active_lane is not made of handler and key"
-	case doc.Lookup("attempts").Type != 0 && (!counted || d.attempts < 0 || d.attempts > math.MaxInt32):
-		d.damaged = "attempts is no number of attempts"
+		d.damageReason = "_id is not made of handler and event_id"
+	case keyed && (d.key == "" || !hasSequence):
+		d.damageReason = "key or sequence cannot be read"
+	case active && d.lane != laneName(d.handler, d.key):
+		d.damageReason = "active_lane is not made of handler and key"
+	case doc.Lookup("attempts").Type != 0 && (!hasAttempts || d.attempts < 0 || d.attempts > math.MaxInt32):
+		d.damageReason = "attempts is no number of attempts"
 	}
 	return d
 }
 
-// toDelivery converts d to a Delivery without the event's payload or the lease token. Only a claim may expose
-// the token.
-func (d stored) delivery() *Delivery {
+// toDelivery converts d to a Delivery without the payload or the lease token, which only Claim exposes.
+func (d storedDelivery) toDelivery() *Delivery {
 	out := &Delivery{
 		ID: d.id, Handler: d.handler, Status: d.status, LastError: d.lastError,
-		Message:  Message{ID: d.eventID, Type: d.typ, Key: d.key, NotBefore: d.availableAt},
-		Sequence: d.sequence, Attempt: int(d.attempts), DueAt: d.dueAt, StuckSince: d.stuckSince, lane: laneOf(d.handler, d.key),
-		runs: int(d.runs), deaths: int(d.deaths), failingSince: d.failingSince,
+		Message:  Message{ID: d.eventID, Type: d.eventType, Key: d.key, NotBefore: d.availableAt},
+		Sequence: d.sequence, Attempt: int(d.attempts), DueAt: d.dueAt, StuckSince: d.stuckSince, lane: laneName(d.handler, d.key),
+		handlerCalls: int(d.handlerCalls), crashes: int(d.crashes), failingSince: d.failingSince,
 	}
-	if d.status == processing {
+	if d.status == statusProcessing {
 		out.Until = d.dueAt
 	}
 	return out
 }
 
 // listedDelivery decodes a delivery document for a listing, without loading its event.
-func (s *Store) listed(doc bson.Raw) *Delivery {
-	d := readStored(doc).delivery()
+func (s *Store) listedDelivery(doc bson.Raw) *Delivery {
+	d := decodeDelivery(doc).toDelivery()
 	d.RunningSince = runningSince(doc, s.now())
 	return d
 }
 
 // readEvents returns the event documents with the given IDs, keyed by ID.
-func (s *Store) eventsOf(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
+func (s *Store) readEvents(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
 	docs, err := s.findIn(ctx, s.events, "_id", ids)
-	return byID(docs), err
+	return indexDocsByID(docs), err
 }
 
-func byID(docs []bson.Raw) map[string]bson.Raw {
+func indexDocsByID(docs []bson.Raw) map[string]bson.Raw {
 	all := make(map[string]bson.Raw, len(docs))
 	for _, doc := range docs {
-		all[text(doc.Lookup("_id"))] = doc
+		all[asString(doc.Lookup("_id"))] = doc
 	}
 	return all
 }
 
 // attachEvent fills in d.Message from the event document. It returns the reason if the event is missing or
 // malformed, and "" otherwise.
-func (d *Delivery) event(doc bson.Raw) (damage string) {
+func (d *Delivery) attachEvent(doc bson.Raw) (damage string) {
 	if doc == nil {
 		return "its event is not stored"
 	}
@@ -173,15 +171,15 @@ func (d *Delivery) event(doc bson.Raw) (damage string) {
 		return "the payload of its event is no JSON text"
 	}
 	if stored := doc.Lookup("headers"); stored.Type != 0 {
-		headers, err := decodeJSON[map[string]any](text(stored))
+		headers, err := decodeJSON[map[string]any](asString(stored))
 		if err != nil || headers == nil {
 			return "the headers of its event are no JSON object"
 		}
 		d.Message.Headers = headers
 	}
 	d.Message.Payload = json.RawMessage(payload)
-	d.Message.Type = cmp.Or(text(doc.Lookup("type")), d.Message.Type)
-	d.Message.Handlers = textsOf(doc.Lookup("handlers"))
-	d.publishedAt = date(doc.Lookup("created_at"))
+	d.Message.Type = cmp.Or(asString(doc.Lookup("type")), d.Message.Type)
+	d.Message.Handlers = asStrings(doc.Lookup("handlers"))
+	d.publishedAt = asTime(doc.Lookup("created_at"))
 	return ""
 }

@@ -22,10 +22,10 @@ var (
 
 // MongoDB error codes that only this package checks.
 const (
-	codeIllegalOperation  = 20  // "Transaction numbers are only allowed on a replica set member or mongos"
-	codeWriteConflict     = 112 // another transaction has written the document
-	codeNoSuchTransaction = 251 // also returned after the server has aborted the transaction
-	codeNotBegun          = 263 // "Cannot start a transaction with an abort"
+	codeIllegalOperation      = 20  // "Transaction numbers are only allowed on a replica set member or mongos"
+	codeWriteConflict         = 112 // another transaction has written the document
+	codeNoSuchTransaction     = 251 // also returned after the server has aborted the transaction
+	codeTransactionNotStarted = 263 // OperationNotSupportedInTransaction: an abort was the transaction's first command
 )
 
 func invalid(field, reason string) error {
@@ -33,10 +33,10 @@ func invalid(field, reason string) error {
 }
 
 // prefixField prepends prefix to the Field of err if err is a ValidationError, and returns err.
-func at(whole string, err error) error {
+func prefixField(prefix string, err error) error {
 	var v *mongostore.ValidationError
 	if errors.As(err, &v) {
-		v.Field = whole + v.Field
+		v.Field = prefix + v.Field
 	}
 	return err
 }
@@ -44,7 +44,7 @@ func at(whole string, err error) error {
 // tooLargeError is a ValidationError that also matches ErrTooLarge.
 type tooLargeError struct{ *mongostore.ValidationError }
 
-func tooLarge(field string, size, limit int) error {
+func newTooLargeError(field string, size, limit int) error {
 	reason := fmt.Sprintf("makes the event document %d bytes long; the limit is %d", size, limit)
 	return tooLargeError{&mongostore.ValidationError{Field: field, Reason: reason}}
 }
@@ -56,7 +56,7 @@ func (e tooLargeError) Is(target error) bool {
 func (e tooLargeError) Unwrap() error { return e.ValidationError }
 
 // leaseLostError returns a LeaseLostError for the given deliveries, or nil if there are none.
-func leaseLost(ids ...string) error {
+func leaseLostError(ids ...string) error {
 	if len(ids) == 0 {
 		return nil
 	}
@@ -72,7 +72,7 @@ func wrapErr(op string, err error) error {
 		return nil
 	case errors.As(err, &mismatch):
 		return invalid(mismatch.Name, mismatch.Reason)
-	case isVerdict(err), errors.As(err, new(*opError)):
+	case isClassified(err), errors.As(err, new(*opError)):
 		return err
 	case mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge):
 		return fmt.Errorf("outbox: %s: %w: %w", op, mongostore.ErrTooLarge, err)
@@ -93,7 +93,7 @@ func (e *opError) Error() string { return "outbox: " + e.op + ": " + e.cause.Err
 func (e *opError) Unwrap() error { return e.cause }
 
 // isClassified reports whether err already matches a sentinel error of this package or of mongostore.
-func isVerdict(err error) bool {
+func isClassified(err error) bool {
 	for _, sentinel := range []error{
 		ErrNoTransactions, ErrOutsideTransaction,
 		mongostore.ErrInvalid, mongostore.ErrLeaseLost, mongostore.ErrUnknownOutcome, mongostore.ErrTooLarge,

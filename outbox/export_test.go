@@ -9,7 +9,7 @@ import (
 
 // SetPace says by which clock a Store does what it does once in a while, so that a test
 // sees the same commands on a slow machine. Call it before the Store is used.
-func (s *Store) SetPace(now func() time.Time) { s.pace = now }
+func (s *Store) SetPace(now func() time.Time) { s.wallClock = now }
 
 // WasAborted is how the error of a commit is judged.
 var WasAborted = wasAborted
@@ -18,7 +18,7 @@ var WasAborted = wasAborted
 func (s *Store) TakeForRouter() { s.server.Store(&mongox.ServerInfo{Router: true, Sessions: true}) }
 
 // StopPollingWhenIdle leaves only notifications to wake an idle Bus. Call it before Run.
-func (b *Bus) StopPollingWhenIdle() { b.minIdlePause = time.Hour }
+func (b *Bus) StopPollingWhenIdle() { b.minIdlePollInterval = time.Hour }
 
 // SwapCommitGrace sets how long a commit continues after its ctx has ended, and returns the former value.
 func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
@@ -27,10 +27,10 @@ func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
 }
 
 // ExpectNoLocks keeps a Store from probing for locks when a claim of expired leases is slow.
-func (s *Store) ExpectNoLocks() { s.takeoverTimeout = opTimeout }
+func (s *Store) ExpectNoLocks() { s.takeoverTimeout = defaultOpTimeout }
 
 // FlushNotifications waits for the notifications that are sent in the background.
-func (s *Store) FlushNotifications(ctx context.Context) error { return s.bell.Idle(ctx) }
+func (s *Store) FlushNotifications(ctx context.Context) error { return s.notifier.Idle(ctx) }
 
 // PurgeNow runs one scheduled purge for the handlers.
 func (b *Bus) PurgeNow(ctx context.Context, handlers ...string) (int64, error) {
@@ -44,7 +44,11 @@ func (b *Bus) Renew(ctx context.Context, d *Delivery) error {
 }
 
 // Enter prepares a transactional run of a delivery.
-func (b *Bus) Enter(ctx context.Context, d *Delivery) error { return b.subs[d.Handler].enter(ctx, d) }
+func (b *Bus) Enter(ctx context.Context, d *Delivery) error {
+	return b.subs[d.Handler].suspendRenewal(ctx, d)
+}
 
 // EndLockPause lets the time pass for which claims for the handler skip locked deliveries.
-func (s *Store) EndLockPause(handler string) { s.front.of([]string{handler}).locks.until = time.Time{} }
+func (s *Store) EndLockPause(handler string) {
+	s.scans.stateFor([]string{handler}).locks.skipUntil = time.Time{}
+}

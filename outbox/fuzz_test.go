@@ -34,9 +34,9 @@ func soundDelivery(handler, event, status string) bson.D {
 		{Key: "attempts", Value: int64(1)}, {Key: "requeues", Value: int64(0)}, {Key: "last_error", Value: "e"}, {Key: "token", Value: "t"},
 	}
 	switch status {
-	case waiting:
+	case statusWaiting:
 		return append(doc, bson.E{Key: "waiting_lane", Value: handler + ":k"}, bson.E{Key: "suspect_since", Value: fuzzTime})
-	case completed, dead:
+	case statusCompleted, statusDead:
 		return append(doc, bson.E{Key: "finished_at", Value: fuzzTime.Add(-time.Second)})
 	}
 	return append(doc, bson.E{Key: "due_at", Value: fuzzTime.Add(-time.Second)}, bson.E{Key: "stuck_at", Value: fuzzTime.Add(-time.Second)},
@@ -53,29 +53,29 @@ func soundEvent(id string) bson.D {
 // readDelivery gives two documents to everything that reads such. Nothing may panic, and what is
 // read without damage must be sound.
 func readDelivery(t *testing.T, delivery, event bson.Raw) {
-	d := readStored(delivery)
-	out := d.delivery()
-	damage := out.event(event)
-	if d.damaged == "" && (d.id == "" || d.id != d.handler+":"+d.eventID || d.lane != "" && d.lane != laneOf(d.handler, d.key)) {
+	d := decodeDelivery(delivery)
+	out := d.toDelivery()
+	damage := out.attachEvent(event)
+	if d.damageReason == "" && (d.id == "" || d.id != d.handler+":"+d.eventID || d.lane != "" && d.lane != laneName(d.handler, d.key)) {
 		t.Fatalf("read without damage: %+v", d)
 	}
 	if _, isRaw := out.Message.Payload.(interface{ MarshalJSON() ([]byte, error) }); damage == "" && !isRaw {
 		t.Fatalf("no damage and no payload: %+v", out)
 	}
-	other := readStored(event)
-	v := view{next: d.id, number: d.sequence, active: []stored{d, other}}
-	v.blocks(other, fuzzTime)
-	v.blocks(d, fuzzTime)
-	v.heldByOther(d, fuzzTime)
-	v.stuck()
-	v.leased()
-	numbers([]bson.Raw{delivery, event})
-	textsOf(event.Lookup("handlers"))
-	position(delivery, []string{"sequence", "_id"})
-	if delivery.Validate() != nil || d.idValue.Type == 0 || delivery.Lookup("suspect_since").Type == 0 {
+	other := decodeDelivery(event)
+	v := laneView{nextID: d.id, nextSequence: d.sequence, active: []storedDelivery{d, other}}
+	v.blockReasonFor(other, fuzzTime)
+	v.blockReasonFor(d, fuzzTime)
+	v.isLeasedByOther(d, fuzzTime)
+	v.isStalled()
+	v.hasLease()
+	sequencesByKey([]bson.Raw{delivery, event})
+	asStrings(event.Lookup("handlers"))
+	encodePosition(delivery, []string{"sequence", "_id"})
+	if delivery.Validate() != nil || d.rawID.Type == 0 || delivery.Lookup("suspect_since").Type == 0 {
 		return
 	}
-	for _, model := range clearing([]bson.Raw{delivery}, map[string]*view{}) {
+	for _, model := range clearSuspectUpdates([]bson.Raw{delivery}, map[string]*laneView{}) {
 		if _, err := bson.Marshal(model.(*mongo.UpdateManyModel).Filter); err != nil {
 			t.Fatal(err)
 		}
@@ -84,7 +84,7 @@ func readDelivery(t *testing.T, delivery, event bson.Raw) {
 
 func TestFieldsOfEveryTypeAreRead(t *testing.T) {
 	t.Parallel()
-	sound, event := soundDelivery("h", "e", processing), soundEvent("e")
+	sound, event := soundDelivery("h", "e", statusProcessing), soundEvent("e")
 	for _, doc := range append(fuzzdocs.Variants(sound), fuzzdocs.Broken(sound)...) {
 		readDelivery(t, doc, fuzzdocs.Encode(event))
 	}
@@ -95,9 +95,9 @@ func TestFieldsOfEveryTypeAreRead(t *testing.T) {
 
 // FuzzDeliveriesAreRead gives every reader whatever bytes.
 func FuzzDeliveriesAreRead(f *testing.F) {
-	sound, event := fuzzdocs.Encode(soundDelivery("h", "e", processing)), fuzzdocs.Encode(soundEvent("e"))
+	sound, event := fuzzdocs.Encode(soundDelivery("h", "e", statusProcessing)), fuzzdocs.Encode(soundEvent("e"))
 	f.Add([]byte(sound), []byte(event))
-	for i, doc := range append(fuzzdocs.Variants(soundDelivery("h", "e", waiting)), fuzzdocs.Broken(soundDelivery("h", "e", dead))...) {
+	for i, doc := range append(fuzzdocs.Variants(soundDelivery("h", "e", statusWaiting)), fuzzdocs.Broken(soundDelivery("h", "e", statusDead))...) {
 		if i%25 == 0 {
 			f.Add([]byte(doc), []byte(event))
 		}
@@ -122,12 +122,12 @@ func fuzzStore(f *testing.F) (*Store, *mongotest.Commands) {
 
 // listings are all orders of List.
 var listings = []ListOptions{
-	{}, {Handler: "h"}, {Key: "k"}, {Status: dead}, {Status: completed}, {Status: waiting}, {Status: waiting, Handler: "h"}, {Status: pending, Type: "made"},
+	{}, {Handler: "h"}, {Key: "k"}, {Status: statusDead}, {Status: statusCompleted}, {Status: statusWaiting}, {Status: statusWaiting, Handler: "h"}, {Status: statusPending, Type: "made"},
 }
 
 func FuzzCursorsOfList(f *testing.F) {
 	s, sent := fuzzStore(f)
-	for _, status := range []string{waiting, dead, completed, pending} {
+	for _, status := range []string{statusWaiting, statusDead, statusCompleted, statusPending} {
 		for _, event := range []string{"1", "2"} {
 			_, err := s.deliveries.InsertOne(f.Context(), soundDelivery("h", status+event, status))
 			require.NoError(f, err)
@@ -142,7 +142,7 @@ func FuzzCursorsOfList(f *testing.F) {
 		f.Add(uint8(i), uint8(1), plain)
 		for _, v := range fuzzdocs.Values() {
 			at := bson.D{}
-			for _, field := range opts.order() {
+			for _, field := range opts.sortFields() {
 				at = append(at, bson.E{Key: field, Value: v})
 			}
 			f.Add(uint8(i), uint8(2), []byte(fuzzdocs.Encode(at)))
@@ -155,7 +155,7 @@ func FuzzCursorsOfList(f *testing.F) {
 		case 1:
 			opts.Cursor = base64.RawURLEncoding.EncodeToString(text)
 		case 2:
-			opts.Cursor = cursor.Encode(string(text), opts.digest())
+			opts.Cursor = cursor.Encode(string(text), opts.filterDigest())
 		}
 		page, err := s.List(t.Context(), opts)
 		if err != nil && !errors.Is(err, mongostore.ErrInvalid) {
@@ -201,7 +201,7 @@ func FuzzTheOutboxLivesWithWhateverIsStored(f *testing.F) {
 	for i := range uint16(60) {
 		f.Add(uint8(i), i*11, i*5, []byte(nil))
 	}
-	statuses := []string{pending, waiting, processing, completed, dead}
+	statuses := []string{statusPending, statusWaiting, statusProcessing, statusCompleted, statusDead}
 	f.Fuzz(func(t *testing.T, which uint8, one, other uint16, raw []byte) {
 		sound := soundDelivery("h", "e", statuses[int(which)%len(statuses)])
 		delivery := fuzzdocs.Encode(fuzzdocs.Variant(fuzzdocs.Variant(sound, one), other))
@@ -218,7 +218,7 @@ func FuzzTheOutboxLivesWithWhateverIsStored(f *testing.F) {
 			return // the server does not take it either
 		}
 		_, _ = s.events.InsertOne(t.Context(), event)
-		neighbour := soundDelivery("h", "sound", pending)
+		neighbour := soundDelivery("h", "sound", statusPending)
 		neighbour[4].Value, neighbour[len(neighbour)-1].Value = "other", "h:other"
 		if _, err := s.deliveries.InsertOne(t.Context(), neighbour); err != nil {
 			return // it has the same _id
@@ -268,9 +268,9 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 	}
 	_, err := s.Stats(ctx)
 	owned(t, "Stats", err)
-	owned(t, "repair", s.repair(ctx))
-	s.repairs.swept, s.repairs.sweepAt = time.Time{}, ""
-	owned(t, "sweep", s.sweep(ctx, time.Now()))
+	owned(t, "repair", s.repairSuspects(ctx))
+	s.repairs.lastSweep, s.repairs.sweepCursor = time.Time{}, ""
+	owned(t, "sweep", s.sweepLanes(ctx, time.Now()))
 	taken := false
 	for range 3 {
 		ds, err := s.Claim(ctx, ClaimOptions{Handlers: []string{"h", "x"}})
@@ -295,6 +295,6 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 		owned(t, "Bury", s.Bury(ctx, &Delivery{ID: id, Token: "t"}, nil))
 		owned(t, "Complete", s.Complete(ctx, &Delivery{ID: id, Token: "t"}))
 	}
-	_, _, err = s.dueHandlers(ctx, []string{"h", "x"}, 0)
+	_, _, err = s.findDueHandlers(ctx, []string{"h", "x"}, 0)
 	owned(t, "dueHandlers", err)
 }

@@ -15,29 +15,28 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// This file runs handlers. A subscription is the source through which internal/runner claims, renews and
-// releases deliveries.
+// A subscription is the source through which internal/runner claims, renews and releases deliveries.
 
 const (
-	finishBatch  = 100                     // deliveries that the bus finishes per command
-	transactRoom = 2500 * time.Millisecond // how long a lease must outlast a transactional handler's timeout
+	maxFinishBatchSize = 100                     // deliveries that the bus finishes per command
+	txnLeaseMargin     = 2500 * time.Millisecond // how long a lease must outlast a transactional handler's timeout
 
-	breakOffTimeout = 4 * time.Second // for releasing a delivery whose handler was canceled
+	releaseTimeout = 4 * time.Second // for releasing a delivery whose handler was canceled
 )
 
 var (
-	errExhausted  = errors.New("attempts exhausted")
-	errNotStarted = errors.New("handler not started: the bus is stopping or the lease was lost")
+	errAttemptsExhausted = errors.New("attempts exhausted")
+	errHandlerNotStarted = errors.New("handler not started: the bus is stopping or the lease was lost")
 )
 
 // Claim leases due deliveries of this subscription for the runner.
 func (sub *subscription) Claim(ctx context.Context, demand runner.Demand) (ds []*Delivery, more bool, err error) {
 	opts := ClaimOptions{Handlers: []string{sub.id}, Limit: demand.Limit, LeaseFor: sub.bus.cfg.LeaseFor}
 	ds, more, err = sub.bus.store.claim(ctx, opts, demand.FirstAttempts)
-	sub.claims.Add(int64(len(ds)))
+	sub.claimedCount.Add(int64(len(ds)))
 	for _, d := range ds {
-		if d.inherited {
-			sub.bus.log.Info("outbox: took over expired lease from a crashed or hung process", "delivery", d.ID, "attempt", d.Attempt, "since", d.StuckSince)
+		if d.takenOver {
+			sub.bus.limitedLog.Info("outbox: took over expired lease from a crashed or hung process", "delivery", d.ID, "attempt", d.Attempt, "since", d.StuckSince)
 		}
 		sub.bus.observe("claimed", d, 0, nil)
 	}
@@ -60,7 +59,7 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	var copies []*Delivery // a worker may be using the originals concurrently
 	original := make(map[*Delivery]*Delivery)
 	for _, d := range held {
-		if !sub.inside[d] {
+		if !sub.inTxn[d] {
 			c := &Delivery{ID: d.ID, Token: d.Token, Until: d.Until}
 			copies, original[c], sub.renewing[d] = append(copies, c), d, done
 		}
@@ -69,24 +68,24 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	if len(copies) == 0 {
 		return nil, nil
 	}
-	gone, err := sub.bus.store.extend(ctx, copies, sub.bus.cfg.LeaseFor)
+	lostCopies, err := sub.bus.store.extendLeases(ctx, copies, sub.bus.cfg.LeaseFor)
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
 	for c, d := range original {
 		d.Until = c.Until
 		delete(sub.renewing, d)
 	}
-	return mapped(gone, func(c *Delivery) *Delivery { return original[c] }), wrapErr("extend leases", err)
+	return mapSlice(lostCopies, func(c *Delivery) *Delivery { return original[c] }), wrapErr("extend leases", err)
 }
 
 // Release returns claimed deliveries that were never started to pending, and calls done for each.
 func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(*Delivery)) {
-	lost, err := sub.bus.store.putBackAll(ctx, ds, released())
+	lost, err := sub.bus.store.returnAllToPending(ctx, ds, releaseFields())
 	if err != nil {
 		lost = ds
 	}
 	for _, d := range lost {
-		sub.bus.gaveUp(d, cmp.Or(err, leaseLost(d.ID)))
+		sub.bus.reportLeaseLost(d, cmp.Or(err, leaseLostError(d.ID)))
 	}
 	for _, d := range ds {
 		done(d)
@@ -97,64 +96,64 @@ func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(
 func (sub *subscription) Describe(d *Delivery) runner.Item {
 	payload, _ := d.Message.Payload.(json.RawMessage)
 	item := runner.Item{
-		ID: d.ID, Retry: d.Attempt > 1, Crashes: d.deaths, LastAttempt: sub.patience.Exhausted(d.runs+1, d.deaths+1), Bytes: len(payload),
+		ID: d.ID, Retry: d.Attempt > 1, Crashes: d.crashes, LastAttempt: sub.retryPolicy.Exhausted(d.handlerCalls+1, d.crashes+1), Bytes: len(payload),
 	}
-	if item.Retry && d.runs == 0 {
-		item.Crashes = 1 // a crash in the first run is not stored
+	if item.Retry && d.handlerCalls == 0 {
+		item.Crashes = 1 // a crash on the first attempt is not recorded, so infer it
 	}
 	return item
 }
 
 // Notify wakes other processes so that they claim due deliveries.
-func (sub *subscription) Notify() { sub.bus.store.bell.Ring(seconds(sub.bus.store.now())) }
+func (sub *subscription) Notify() { sub.bus.store.notifier.Ring(unixSeconds(sub.bus.store.now())) }
 
 // Work runs the handler, then completes the delivery, schedules a retry, or dead-letters it.
 func (sub *subscription) Work(job *runner.Job, d *Delivery) {
-	if sub.patience.Exhausted(d.runs, d.deaths) {
+	if sub.retryPolicy.Exhausted(d.handlerCalls, d.crashes) {
 		d.Attempt-- // the handler does not run, so this claim is not an attempt
-		sub.end(job, d, dead, errExhausted, 0)
+		sub.queueFinish(job, d, statusDead, errAttemptsExhausted, 0)
 		return
 	}
-	if err := sub.begin(job.Context(), d); err != nil {
-		sub.bus.gaveUp(d, err)
+	if err := sub.recordRunStart(job.Context(), d); err != nil {
+		sub.bus.reportLeaseLost(d, err)
 		job.Done()
 		return
 	}
 	start := time.Now()
-	theirs, err := sub.run(job, d)
+	fromHandler, err := sub.callHandler(job, d)
 	took := time.Since(start)
 	switch {
 	case err == nil && sub.opts.Transactional: // the handler's transaction has already completed the delivery
-		sub.bus.delivered(d, took)
+		sub.bus.reportDelivered(d, took)
 		job.Done()
 	case err == nil:
-		sub.end(job, d, completed, nil, took)
-	case !theirs && (errors.Is(err, mongostore.ErrLeaseLost) || errors.Is(err, mongostore.ErrUnknownOutcome)):
-		sub.bus.gaveUp(d, err)
+		sub.queueFinish(job, d, statusCompleted, nil, took)
+	case !fromHandler && (errors.Is(err, mongostore.ErrLeaseLost) || errors.Is(err, mongostore.ErrUnknownOutcome)):
+		sub.bus.reportLeaseLost(d, err)
 		job.Done()
-	case job.Context().Err() != nil, errors.Is(err, errNotStarted):
-		sub.breakOff(job, d)
+	case job.Context().Err() != nil, errors.Is(err, errHandlerNotStarted):
+		sub.releaseCanceled(job, d)
 	case runner.IsPermanent(err):
-		sub.end(job, d, dead, err, took)
+		sub.queueFinish(job, d, statusDead, err, took)
 	default:
-		sub.fail(job, d, err, took)
+		sub.retryOrBury(job, d, err, took)
 	}
 }
 
 // recordRunStart counts a handler call as a crash before it starts, so that a poison message is eventually
 // dead-lettered. Claims cannot be counted instead, because another delivery may have crashed the process
 // while this one was queued. To save a write, a first attempt is recorded only if it fails.
-func (sub *subscription) begin(ctx context.Context, d *Delivery) error {
-	d.runs, d.deaths = d.runs+1, d.deaths+1
+func (sub *subscription) recordRunStart(ctx context.Context, d *Delivery) error {
+	d.handlerCalls, d.crashes = d.handlerCalls+1, d.crashes+1
 	if d.Attempt <= 1 || sub.opts.MaxAttempts < 0 {
 		return nil
 	}
 	ctx, release := wait.Detach(ctx)
 	defer release()
-	matched, err := sub.bus.store.write(ctx, mongo.NewUpdateOneModel().
-		SetFilter(heldBy([]string{d.ID}, d.Token)).SetUpdate(kv("$set", kv("runs", int64(d.runs), "deaths", int64(d.deaths)))))
+	matched, err := sub.bus.store.updateDeliveries(ctx, mongo.NewUpdateOneModel().
+		SetFilter(leasedByFilter([]string{d.ID}, d.Token)).SetUpdate(kv("$set", kv("runs", int64(d.handlerCalls), "deaths", int64(d.crashes)))))
 	if err == nil && matched == 0 {
-		err = leaseLost(d.ID)
+		err = leaseLostError(d.ID)
 	}
 	return err
 }
@@ -162,13 +161,13 @@ func (sub *subscription) begin(ctx context.Context, d *Delivery) error {
 // callHandler calls the handler; a transactional handler runs in a transaction that also completes d.
 // fromHandler reports whether the handler returned err, in which case an ErrLeaseLost or ErrUnknownOutcome in
 // it does not refer to d.
-func (sub *subscription) run(job *runner.Job, d *Delivery) (theirs bool, err error) {
+func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler bool, err error) {
 	ctx := job.Context()
-	mark := func(ctx context.Context, since time.Time) error { return sub.bus.store.markLongRunning(ctx, d, since) }
+	markLongRunning := func(ctx context.Context, since time.Time) error { return sub.bus.store.markLongRunning(ctx, d, since) }
 	if sub.opts.Transactional {
-		mark = nil // recording a long-running attempt would conflict with the transaction
-		defer sub.leave(d)
-		if err := sub.enter(ctx, d); err != nil {
+		markLongRunning = nil // recording a long-running attempt would conflict with the transaction
+		defer sub.resumeRenewal(d)
+		if err := sub.suspendRenewal(ctx, d); err != nil {
 			return false, err
 		}
 	}
@@ -177,31 +176,31 @@ func (sub *subscription) run(job *runner.Job, d *Delivery) (theirs bool, err err
 		ctx, cancel = context.WithTimeout(ctx, sub.opts.Timeout)
 		defer cancel()
 	}
-	defer job.Attempt(d.ID, mark)()
+	defer job.Attempt(d.ID, markLongRunning)()
 	handler := func(ctx context.Context) error {
 		if !job.MayStart() {
-			return errNotStarted
+			return errHandlerNotStarted
 		}
-		return runner.Handle(sub.bus.log, d.ID, func() error { return sub.handle(ctx, d) })
+		return runner.Handle(sub.bus.limitedLog, d.ID, func() error { return sub.handle(ctx, d) })
 	}
 	if !sub.opts.Transactional {
 		return true, handler(ctx)
 	}
 	err = sub.bus.store.Transaction(ctx, func(ctx context.Context) error {
 		err := handler(ctx)
-		if theirs = err != nil; theirs {
+		if fromHandler = err != nil; fromHandler {
 			return err
 		}
 		return sub.bus.store.Complete(ctx, d)
 	})
-	return theirs, err
+	return fromHandler, err
 }
 
 // suspendRenewal stops renewing d's lease until resumeRenewal, and extends it once if the handler could
 // outlast it. It waits for any renewal in flight, which would conflict with the handler's transaction.
-func (sub *subscription) enter(ctx context.Context, d *Delivery) error {
+func (sub *subscription) suspendRenewal(ctx context.Context, d *Delivery) error {
 	sub.mu.Lock()
-	sub.inside[d] = true
+	sub.inTxn[d] = true
 	inFlight := sub.renewing[d]
 	sub.mu.Unlock()
 	if inFlight != nil {
@@ -211,28 +210,28 @@ func (sub *subscription) enter(ctx context.Context, d *Delivery) error {
 			return ctx.Err()
 		}
 	}
-	if need := sub.opts.Timeout + transactRoom; d.Until.Sub(sub.bus.store.now()) < need {
+	if need := sub.opts.Timeout + txnLeaseMargin; d.Until.Sub(sub.bus.store.now()) < need {
 		return sub.bus.store.Extend(ctx, d, max(need, sub.bus.cfg.LeaseFor))
 	}
 	return nil
 }
 
-func (sub *subscription) leave(d *Delivery) {
+func (sub *subscription) resumeRenewal(d *Delivery) {
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
-	delete(sub.inside, d)
+	delete(sub.inTxn, d)
 }
 
 // queueFinish queues d to be completed or dead-lettered in a background batch.
-func (sub *subscription) end(job *runner.Job, d *Delivery, status string, cause error, took time.Duration) {
-	f := finish{d: d, status: status, cause: texts.OfError(cause)}
-	sub.bus.finisher.Add(finishing{finish: f, ctx: job.Cleanup(), sub: sub, done: func(err error) {
+func (sub *subscription) queueFinish(job *runner.Job, d *Delivery, status string, cause error, took time.Duration) {
+	f := finishOp{delivery: d, status: status, cause: texts.OfError(cause)}
+	sub.bus.finishBatcher.Add(queuedFinish{finishOp: f, ctx: job.Cleanup(), sub: sub, done: func(err error) {
 		defer job.Done()
 		switch {
 		case err != nil:
-			sub.bus.gaveUp(d, err)
-		case status == completed:
-			sub.bus.delivered(d, took)
+			sub.bus.reportLeaseLost(d, err)
+		case status == statusCompleted:
+			sub.bus.reportDelivered(d, took)
 		default:
 			sub.bus.store.cfg.Logger.Warn("outbox: delivery dead-lettered", "delivery", d.ID, "attempt", d.Attempt, "error", cause)
 			sub.bus.observe("buried", d, took, cause)
@@ -241,93 +240,91 @@ func (sub *subscription) end(job *runner.Job, d *Delivery, status string, cause 
 }
 
 // retryOrBury schedules a retry of a failed delivery, or dead-letters it if the retry policy is exhausted.
-func (sub *subscription) fail(job *runner.Job, d *Delivery, cause error, took time.Duration) {
+func (sub *subscription) retryOrBury(job *runner.Job, d *Delivery, cause error, took time.Duration) {
 	now := sub.bus.store.now()
 	if d.failingSince.IsZero() {
 		d.failingSince = now
 	}
-	if sub.patience.GivesUp(d.runs, now.Sub(d.failingSince)) {
-		sub.end(job, d, dead, cause, took)
+	if sub.retryPolicy.GivesUp(d.handlerCalls, now.Sub(d.failingSince)) {
+		sub.queueFinish(job, d, statusDead, cause, took)
 		return
 	}
 	defer job.Done()
-	after := sub.patience.Pause(sub.bus.log, d.Attempt, cause)
-	ctx, cancel := context.WithTimeout(job.Cleanup(), opTimeout)
+	after := sub.retryPolicy.Pause(sub.bus.limitedLog, d.Attempt, cause)
+	ctx, cancel := context.WithTimeout(job.Cleanup(), defaultOpTimeout)
 	defer cancel()
-	failing := kv("runs", int64(d.runs), "deaths", int64(0), "failing_since", d.failingSince)
-	if err := sub.bus.store.retry(ctx, d, after, cause, failing...); err != nil {
-		sub.bus.gaveUp(d, err)
+	failing := kv("runs", int64(d.handlerCalls), "deaths", int64(0), "failing_since", d.failingSince)
+	if err := sub.bus.store.scheduleRetry(ctx, d, after, cause, failing...); err != nil {
+		sub.bus.reportLeaseLost(d, err)
 		return
 	}
-	sub.bus.hear(seconds(sub.bus.store.now().Add(after)))
-	sub.bus.log.Info("outbox: delivery failed and will be retried", "delivery", d.ID, "attempt", d.Attempt, "again_in", after, "error", cause)
+	sub.bus.schedulePoll(unixSeconds(sub.bus.store.now().Add(after)))
+	sub.bus.limitedLog.Info("outbox: delivery failed and will be retried", "delivery", d.ID, "attempt", d.Attempt, "again_in", after, "error", cause)
 	sub.bus.observe("retried", d, took, cause)
 }
 
 // releaseCanceled releases a delivery whose handler was canceled because the bus is stopping or the lease may
 // be lost. If the token still holds the lease, the attempt does not count.
-func (sub *subscription) breakOff(job *runner.Job, d *Delivery) {
+func (sub *subscription) releaseCanceled(job *runner.Job, d *Delivery) {
 	defer job.DoneButDue()
 	if job.Lost() {
-		sub.bus.gaveUp(d, mongostore.ErrLeaseLost)
+		sub.bus.reportLeaseLost(d, mongostore.ErrLeaseLost)
 	}
-	ctx, cancel := context.WithTimeout(job.Cleanup(), breakOffTimeout)
+	ctx, cancel := context.WithTimeout(job.Cleanup(), releaseTimeout)
 	defer cancel()
-	asBefore := append(released(), kv("runs", int64(d.runs-1), "deaths", int64(d.deaths-1))...)
-	_, _ = sub.bus.store.writePending(ctx, []*Delivery{d}, asBefore) // best effort: if the write fails, the lease expires
+	restore := append(releaseFields(), kv("runs", int64(d.handlerCalls-1), "deaths", int64(d.crashes-1))...)
+	_, _ = sub.bus.store.writePending(ctx, []*Delivery{d}, restore) // best effort: if the write fails, the lease expires
 }
 
 // queuedFinish is a delivery that the bus will complete or dead-letter in its next batch.
-type finishing struct {
-	finish
+type queuedFinish struct {
+	finishOp
 	ctx  context.Context // done when the bus's shutdown deadline passes
 	sub  *subscription
 	done func(err error)
 }
 
-// finishBatch finishes a batch of deliveries in one command, and wakes the handlers whose next delivery it
-// promoted.
-func (b *Bus) sendFinished(batch []finishing) {
-	ctx, cancel := context.WithTimeout(batch[len(batch)-1].ctx, opTimeout)
+// finishBatch finishes deliveries in one command and wakes the handlers whose next delivery it promoted.
+func (b *Bus) finishBatch(batch []queuedFinish) {
+	ctx, cancel := context.WithTimeout(batch[len(batch)-1].ctx, defaultOpTimeout)
 	defer cancel()
-	err := b.store.finish(ctx, mapped(batch, func(one finishing) finish { return one.finish }))
+	err := b.store.finish(ctx, mapSlice(batch, func(item queuedFinish) finishOp { return item.finishOp }))
 	var lost *mongostore.LeaseLostError
-	gone := map[string]bool{}
+	lostIDs := map[string]bool{}
 	if errors.As(err, &lost) {
-		gone, err = setOf(lost.IDs), nil
+		lostIDs, err = setOf(lost.IDs), nil
 	}
-	for _, one := range batch {
+	for _, item := range batch {
 		switch {
 		case err != nil:
-			one.done(wrapErr("finish deliveries", err))
-		case gone[one.d.ID]:
-			one.done(leaseLost(one.d.ID))
+			item.done(wrapErr("finish deliveries", err))
+		case lostIDs[item.delivery.ID]:
+			item.done(leaseLostError(item.delivery.ID))
 		default:
-			one.done(nil)
+			item.done(nil)
 		}
-		if one.d.next != "" {
-			one.sub.runner.Wake("")
+		if item.delivery.nextID != "" {
+			item.sub.runner.Wake("")
 		}
 	}
 }
 
-func (b *Bus) delivered(d *Delivery, took time.Duration) {
-	b.counted.Add(1)
+func (b *Bus) reportDelivered(d *Delivery, took time.Duration) {
+	b.completedCount.Add(1)
 	b.observe("delivered", d, took, nil)
 }
 
-// reportLeaseLost logs and observes a lease that was lost or could not be finished. Such a lease is left to
-// expire.
-func (b *Bus) gaveUp(d *Delivery, err error) {
+// reportLeaseLost logs and observes a lease that was lost or could not be finished, and is left to expire.
+func (b *Bus) reportLeaseLost(d *Delivery, err error) {
 	b.store.cfg.Logger.Warn("outbox: abandoning lease that was lost or could not be updated", "delivery", d.ID, "error", err)
 	b.observe("lease_lost", d, 0, err)
 }
 
 // observe calls BusConfig.Observe, if set, and recovers from a panic in it.
-func (b *Bus) observe(what string, d *Delivery, took time.Duration, err error) {
+func (b *Bus) observe(kind string, d *Delivery, took time.Duration, err error) {
 	if b.cfg.Observe == nil {
 		return
 	}
-	event := mongostore.RelayEvent{What: what, ID: d.ID, Handler: d.Handler, Key: d.Message.Key, Attempt: d.Attempt, Duration: took, Err: err}
-	runner.Guarded(b.log, "BusConfig.Observe", func() { b.cfg.Observe(event) })
+	event := mongostore.RelayEvent{What: kind, ID: d.ID, Handler: d.Handler, Key: d.Message.Key, Attempt: d.Attempt, Duration: took, Err: err}
+	runner.Guarded(b.limitedLog, "BusConfig.Observe", func() { b.cfg.Observe(event) })
 }

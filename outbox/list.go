@@ -25,7 +25,7 @@ type ListOptions struct {
 	// Cursor is Page.Next of the previous page, or empty for the first page.
 	Cursor string
 
-	bare bool // do not load event payloads and headers
+	omitEvents bool // do not load event payloads and headers
 }
 
 // Page is one page of results from List or Stuck.
@@ -37,8 +37,8 @@ type Page struct {
 }
 
 const (
-	defaultList = 100
-	mostListed  = 10_000
+	defaultListLimit = 100
+	maxListLimit     = 10_000
 )
 
 // List returns one page of deliveries with their events. The order depends on the filter: by sequence number
@@ -49,80 +49,80 @@ const (
 // Returns ErrInvalid for an unknown Status, a filter that is not valid UTF-8, a Limit out of range, or a
 // Cursor that did not come from List with the same filter.
 func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
-	if err := opts.valid(); err != nil {
+	if err := opts.validate(); err != nil {
 		return nil, err
 	}
-	page, err := s.page(outside(ctx), listing{"ListOptions", opts.filter(), opts.order(), opts.digest(), opts.Limit, opts.Cursor, opts.bare})
+	page, err := s.readPage(withoutSession(ctx), pageQuery{"ListOptions", opts.filter(), opts.sortFields(), opts.filterDigest(), opts.Limit, opts.Cursor, opts.omitEvents})
 	return page, wrapErr("list", err)
 }
 
 // pageQuery describes one page to read for List or Stuck.
-type listing struct {
-	options string // name of the caller's options type, for validation errors
-	filter  bson.D
-	order   []string
-	digest  []byte // hash of the filter, which ties a cursor to its query
-	limit   int
-	cursor  string
-	bare    bool // do not load event payloads and headers
+type pageQuery struct {
+	optionsName  string // name of the caller's options type, for validation errors
+	filter       bson.D
+	sortFields   []string
+	filterDigest []byte // hash of the filter, which ties a cursor to its query
+	limit        int
+	cursor       string
+	omitEvents   bool // do not load event payloads and headers
 }
 
-func (s *Store) page(ctx context.Context, l listing) (*Page, error) {
+func (s *Store) readPage(ctx context.Context, l pageQuery) (*Page, error) {
 	switch {
 	case l.limit < 0:
-		return nil, invalid(l.options+".Limit", "must not be negative")
-	case l.limit > mostListed:
-		return nil, invalid(l.options+".Limit", fmt.Sprintf("must be at most %d", mostListed))
+		return nil, invalid(l.optionsName+".Limit", "must not be negative")
+	case l.limit > maxListLimit:
+		return nil, invalid(l.optionsName+".Limit", fmt.Sprintf("must be at most %d", maxListLimit))
 	}
 	filter := l.filter
-	after, reason := cursor.Decode(l.cursor, l.digest)
+	after, reason := cursor.Decode(l.cursor, l.filterDigest)
 	if reason == "" && after != "" {
-		filter, reason = afterPosition(filter, l.order, after)
+		filter, reason = filterAfterPosition(filter, l.sortFields, after)
 	}
 	if reason != "" {
-		return nil, invalid(l.options+".Cursor", reason)
+		return nil, invalid(l.optionsName+".Cursor", reason)
 	}
-	limit := cmp.Or(l.limit, defaultList)
+	limit := cmp.Or(l.limit, defaultListLimit)
 	docs, err := s.find(ctx, s.deliveries, filter, options.Find().SetLimit(int64(limit)+1).
-		SetSort(mapped(l.order, func(field string) bson.E { return bson.E{Key: field, Value: 1} })))
+		SetSort(mapSlice(l.sortFields, func(field string) bson.E { return bson.E{Key: field, Value: 1} })))
 	if err != nil {
 		return nil, err
 	}
 	page := &Page{}
 	if len(docs) > limit {
 		docs = docs[:limit]
-		page.Next = cursor.Encode(position(docs[limit-1], l.order), l.digest)
+		page.Next = cursor.Encode(encodePosition(docs[limit-1], l.sortFields), l.filterDigest)
 	}
-	if l.bare {
-		page.Items = mapped(docs, func(doc bson.Raw) Delivery { return *s.listed(doc) })
+	if l.omitEvents {
+		page.Items = mapSlice(docs, func(doc bson.Raw) Delivery { return *s.listedDelivery(doc) })
 		return page, nil
 	}
-	page.Items, err = s.items(ctx, docs)
+	page.Items, err = s.withEvents(ctx, docs)
 	return page, err
 }
 
-func (o ListOptions) valid() error {
-	if err := cmp.Or(optionalText("Handler", o.Handler), optionalText("Type", o.Type), optionalText("Key", o.Key)); err != nil {
-		return at("ListOptions.", err)
+func (o ListOptions) validate() error {
+	if err := cmp.Or(validateOptionalName("Handler", o.Handler), validateOptionalName("Type", o.Type), validateOptionalName("Key", o.Key)); err != nil {
+		return prefixField("ListOptions.", err)
 	}
-	if o.Status != "" && !slices.Contains([]string{waiting, pending, processing, completed, dead}, o.Status) {
+	if o.Status != "" && !slices.Contains([]string{statusWaiting, statusPending, statusProcessing, statusCompleted, statusDead}, o.Status) {
 		return invalid("ListOptions.Status", "must be waiting, pending, processing, completed or dead")
 	}
 	return nil
 }
 
-func (o ListOptions) digest() []byte {
+func (o ListOptions) filterDigest() []byte {
 	return cursor.Digest("%q %q %q %q", o.Handler, o.Status, o.Type, o.Key)
 }
 
 // sortFields returns the fields to sort by, which are those of the index that best serves the filter.
-func (o ListOptions) order() []string {
+func (o ListOptions) sortFields() []string {
 	switch {
 	case o.Key != "":
 		return []string{"sequence", "_id"}
-	case o.Status == dead, o.Status == completed && o.Handler == "":
+	case o.Status == statusDead, o.Status == statusCompleted && o.Handler == "":
 		return []string{"finished_at", "_id"}
-	case o.Status == waiting:
+	case o.Status == statusWaiting:
 		return []string{"waiting_lane", "sequence"}
 	}
 	return []string{"_id"}
@@ -135,12 +135,12 @@ func (o ListOptions) filter() bson.D {
 			filter = append(filter, bson.E{Key: e.Key, Value: kv("$eq", e.Value)})
 		}
 	}
-	for i, field := range o.order() {
+	for i, field := range o.sortFields() {
 		handler := "" // a range on the handler prefix applies only to the first sort field
 		if i == 0 {
 			handler = o.Handler
 		}
-		filter = append(filter, bson.E{Key: field, Value: orderable(field, handler)})
+		filter = append(filter, bson.E{Key: field, Value: sortableCondition(field, handler)})
 	}
 	return filter
 }
@@ -148,7 +148,7 @@ func (o ListOptions) filter() bson.D {
 // sortableCondition returns a condition that restricts a sort field to its expected BSON type, and to
 // handler's prefix if given. MongoDB compares only values of the same type, so a page that ended on a damaged
 // value would make the next page skip the remaining deliveries.
-func orderable(field, handler string) bson.D {
+func sortableCondition(field, handler string) bson.D {
 	switch field {
 	case "sequence":
 		return kv("$gte", math.Inf(-1), "$not", kv("$type", "array"))
@@ -161,10 +161,9 @@ func orderable(field, handler string) bson.D {
 	return kv("$gte", handler+":", "$lt", handler+";", "$type", "string") // IDs and lane names start with "handler:", and ';' follows ':'
 }
 
-// encodePosition encodes a document's sort fields for a cursor. It uses BSON because JSON would alter invalid
-// UTF-8.
-func position(doc bson.Raw, order []string) string {
-	raw, err := bson.Marshal(bson.D(mapped(order, func(field string) bson.E { return bson.E{Key: field, Value: doc.Lookup(field)} })))
+// encodePosition encodes a document's sort fields for a cursor, as BSON because JSON alters invalid UTF-8.
+func encodePosition(doc bson.Raw, order []string) string {
+	raw, err := bson.Marshal(bson.D(mapSlice(order, func(field string) bson.E { return bson.E{Key: field, Value: doc.Lookup(field)} })))
 	if err != nil {
 		return "" // cannot happen: the values are valid BSON from the server
 	}
@@ -173,29 +172,29 @@ func position(doc bson.Raw, order []string) string {
 
 // filterAfterPosition restricts filter to documents that sort after an encoded position. It returns a
 // non-empty validation reason if the position is malformed.
-func afterPosition(filter bson.D, order []string, text string) (_ bson.D, reason string) {
-	const foreign = "must be a cursor returned with a previous page"
-	var at bson.D
-	if err := bson.Unmarshal([]byte(text), &at); err != nil || len(at) != len(order) {
-		return nil, foreign
+func filterAfterPosition(filter bson.D, order []string, encoded string) (_ bson.D, reason string) {
+	const malformed = "must be a cursor returned with a previous page"
+	var pos bson.D
+	if err := bson.Unmarshal([]byte(encoded), &pos); err != nil || len(pos) != len(order) {
+		return nil, malformed
 	}
-	for i, e := range at {
-		if e.Key != order[i] || !standsIn(e.Key, e.Value) {
-			return nil, foreign
+	for i, e := range pos {
+		if e.Key != order[i] || !isValidSortValue(e.Key, e.Value) {
+			return nil, malformed
 		}
 	}
-	first := at[0]
-	behind := bson.A{kv(first.Key, kv("$gt", first.Value))}
-	if len(at) == 2 {
-		behind = bson.A{kv(first.Key, kv("$gte", first.Value)), kv("$or", append(behind,
-			kv(first.Key, kv("$eq", first.Value), at[1].Key, kv("$gt", at[1].Value))))}
+	first := pos[0]
+	conds := bson.A{kv(first.Key, kv("$gt", first.Value))}
+	if len(pos) == 2 {
+		conds = bson.A{kv(first.Key, kv("$gte", first.Value)), kv("$or", append(conds,
+			kv(first.Key, kv("$eq", first.Value), pos[1].Key, kv("$gt", pos[1].Value))))}
 	}
-	return append(filter, kv("$and", behind)...), ""
+	return append(filter, kv("$and", conds)...), ""
 }
 
 // isValidSortValue reports whether v has the expected type for a sort field. Cursors are untrusted input and
 // must not inject operators into the query.
-func standsIn(field string, v any) bool {
+func isValidSortValue(field string, v any) bool {
 	switch v := v.(type) {
 	case string:
 		return field == "_id" || field == "waiting_lane"
@@ -211,14 +210,14 @@ func standsIn(field string, v any) bool {
 
 // withEvents decodes delivery documents and attaches their events. A missing or malformed event is reported
 // in LastError if that is empty.
-func (s *Store) items(ctx context.Context, docs []bson.Raw) ([]Delivery, error) {
-	events, err := s.eventsOf(ctx, column(docs, "event_id"))
+func (s *Store) withEvents(ctx context.Context, docs []bson.Raw) ([]Delivery, error) {
+	events, err := s.readEvents(ctx, fieldValues(docs, "event_id"))
 	if err != nil {
 		return nil, err
 	}
-	return mapped(docs, func(doc bson.Raw) Delivery {
-		item := s.listed(doc)
-		if damage := item.event(events[item.Message.ID]); damage != "" && item.LastError == "" {
+	return mapSlice(docs, func(doc bson.Raw) Delivery {
+		item := s.listedDelivery(doc)
+		if damage := item.attachEvent(events[item.Message.ID]); damage != "" && item.LastError == "" {
 			item.LastError = "damaged: " + damage
 		}
 		return *item

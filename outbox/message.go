@@ -33,8 +33,7 @@ type Message struct {
 	Payload any
 	// Headers are stored as JSON text. In a Delivery, numbers are json.Number, so no precision is lost.
 	Headers map[string]any
-	// Handlers lists the IDs of the receiving handlers. It must not be empty, and an ID must not contain a
-	// colon.
+	// Handlers lists the IDs of the receiving handlers, at least one. An ID must not contain a colon.
 	Handlers []string
 	// NotBefore is the earliest delivery time, truncated to milliseconds. Later events with the same key wait
 	// for this one. Zero means now.
@@ -42,52 +41,52 @@ type Message struct {
 }
 
 const (
-	maxDocument = 16 << 20
-	maxEvent    = maxDocument - 64<<10 // leaves space for handlers added later and for the purges counter
-	maxGrown    = maxDocument - 64     // including handlers added later; leaves space for the purges counter
-	maxName     = 2048                 // for an ID, key, type or handler, because one command lists many of them
+	maxDocumentBytes   = 16 << 20
+	maxEventBytes      = maxDocumentBytes - 64<<10 // leaves space for handlers added later and for the purges counter
+	maxGrownEventBytes = maxDocumentBytes - 64     // including handlers added later; leaves space for the purges counter
+	maxNameBytes       = 2048                      // for an ID, key, type or handler, because one command lists many of them
 )
 
 // encodedMessage is a validated Message with its encoded event document.
-type entry struct {
-	at           int // position of the message in the Append call
-	id, typ, key string
-	handlers     []string
-	due          time.Time
-	doc          bson.Raw // the event document
-	parts        []entry  // the individual messages, if several in the call share this ID
-	strict       bool     // reject a duplicate with a different payload even if it adds no handler
+type encodedMessage struct {
+	argIndex           int // position of the message in the Append call
+	id, eventType, key string
+	handlers           []string
+	dueAt              time.Time
+	doc                bson.Raw         // the event document
+	parts              []encodedMessage // the individual messages, if several in the call share this ID
+	strict             bool             // reject a duplicate with a different payload even if it adds no handler
 }
 
 // encodeMessages validates and encodes messages. Messages that share an ID are merged into the first, which
 // gets the handlers of all of them.
-func prepare(msgs []Message, now time.Time, strict bool) ([]entry, error) {
-	entries, places := make([]entry, 0, len(msgs)), make(map[string]int, len(msgs))
+func encodeMessages(msgs []Message, now time.Time, strict bool) ([]encodedMessage, error) {
+	entries, indexByID := make([]encodedMessage, 0, len(msgs)), make(map[string]int, len(msgs))
 	for i, m := range msgs {
-		e, err := m.entry(now)
-		e.at, e.strict = i, strict
-		place, again := places[m.ID]
-		if err == nil && again {
-			err = entries[place].join(e)
+		e, err := m.encode(now)
+		e.argIndex, e.strict = i, strict
+		index, duplicate := indexByID[m.ID]
+		if err == nil && duplicate {
+			err = entries[index].merge(e)
 		}
 		if err != nil {
-			return nil, at(fmt.Sprintf("Message[%d].", i), err)
+			return nil, prefixField(fmt.Sprintf("Message[%d].", i), err)
 		}
-		if !again {
-			places[m.ID] = len(entries)
+		if !duplicate {
+			indexByID[m.ID] = len(entries)
 			entries = append(entries, e)
 		}
 	}
 	return entries, nil
 }
 
-func (m Message) entry(now time.Time) (entry, error) {
-	if err := m.valid(); err != nil {
-		return entry{}, err
+func (m Message) encode(now time.Time) (encodedMessage, error) {
+	if err := m.validate(); err != nil {
+		return encodedMessage{}, err
 	}
-	payload, err := jsonText(m.Payload)
+	payload, err := encodeJSON(m.Payload)
 	if err != nil {
-		return entry{}, invalid("Payload", err.Error())
+		return encodedMessage{}, invalid("Payload", err.Error())
 	}
 	doc := kv("_id", m.ID, "type", m.Type)
 	if m.Key != "" {
@@ -96,9 +95,9 @@ func (m Message) entry(now time.Time) (entry, error) {
 	doc = append(doc, kv("payload", payload)...)
 	largest := "Payload"
 	if len(m.Headers) > 0 {
-		headers, err := jsonText(m.Headers)
+		headers, err := encodeJSON(m.Headers)
 		if err != nil {
-			return entry{}, invalid("Headers", err.Error())
+			return encodedMessage{}, invalid("Headers", err.Error())
 		}
 		doc = append(doc, kv("headers", headers)...)
 		if len(headers) > len(payload) {
@@ -108,19 +107,19 @@ func (m Message) entry(now time.Time) (entry, error) {
 	raw, err := bson.Marshal(append(doc, kv("created_at", now, "handlers", m.Handlers)...))
 	switch {
 	case err != nil:
-		return entry{}, invalid("Payload", err.Error())
-	case len(raw) > maxEvent:
-		return entry{}, tooLarge(largest, len(raw), maxEvent)
+		return encodedMessage{}, invalid("Payload", err.Error())
+	case len(raw) > maxEventBytes:
+		return encodedMessage{}, newTooLargeError(largest, len(raw), maxEventBytes)
 	}
 	due := now
 	if !m.NotBefore.IsZero() {
 		due = m.NotBefore.UTC().Truncate(time.Millisecond)
 	}
-	return entry{id: m.ID, typ: m.Type, key: m.Key, handlers: m.Handlers, due: due, doc: raw}, nil
+	return encodedMessage{id: m.ID, eventType: m.Type, key: m.Key, handlers: m.Handlers, dueAt: due, doc: raw}, nil
 }
 
 // merge adds the handlers of another message with the same event ID.
-func (e *entry) join(other entry) error {
+func (e *encodedMessage) merge(other encodedMessage) error {
 	e.parts = append(e.messages(), other)
 	e.handlers = slices.Concat(e.handlers, without(other.handlers, setOf(e.handlers)))
 	var doc bson.D
@@ -129,57 +128,57 @@ func (e *entry) join(other entry) error {
 	}
 	doc[len(doc)-1].Value = e.handlers // handlers is the last field of the event document
 	raw, err := bson.Marshal(doc)
-	if e.doc = raw; len(raw) > maxEvent {
-		return tooLarge("Handlers", len(raw), maxEvent)
+	if e.doc = raw; len(raw) > maxEventBytes {
+		return newTooLargeError("Handlers", len(raw), maxEventBytes)
 	}
 	return err
 }
 
 // messages returns the individual messages that were merged into e, or just e if there was only one.
-func (e entry) messages() []entry {
+func (e encodedMessage) messages() []encodedMessage {
 	if e.parts == nil {
-		return []entry{e}
+		return []encodedMessage{e}
 	}
 	return e.parts
 }
 
 // differingField returns the name of the first Message field in which e differs from the event document, or
 // "" if none does. Headers are transport metadata and may differ.
-func (e entry) difference(event bson.Raw) (field string) {
+func (e encodedMessage) differingField(event bson.Raw) (field string) {
 	switch {
-	case text(event.Lookup("type")) != e.typ:
+	case asString(event.Lookup("type")) != e.eventType:
 		return "Type"
-	case text(event.Lookup("key")) != e.key:
+	case asString(event.Lookup("key")) != e.key:
 		return "Key"
-	case !sameJSON(text(event.Lookup("payload")), text(e.doc.Lookup("payload"))):
+	case !equalJSON(asString(event.Lookup("payload")), asString(e.doc.Lookup("payload"))):
 		return "Payload"
 	}
 	return ""
 }
 
 // hasConflictingParts reports whether the messages merged into e differ in type, key or payload.
-func (e entry) inconsistent() bool {
-	return slices.ContainsFunc(e.parts, func(m entry) bool { return m.difference(e.doc) != "" })
+func (e encodedMessage) hasConflictingParts() bool {
+	return slices.ContainsFunc(e.parts, func(m encodedMessage) bool { return m.differingField(e.doc) != "" })
 }
 
-func (m Message) valid() error {
-	if err := cmp.Or(validText("ID", m.ID), validText("Type", m.Type), optionalText("Key", m.Key)); err != nil {
+func (m Message) validate() error {
+	if err := cmp.Or(validateName("ID", m.ID), validateName("Type", m.Type), validateOptionalName("Key", m.Key)); err != nil {
 		return err
 	}
-	if !m.NotBefore.IsZero() && !within(m.NotBefore, 1970) {
+	if !m.NotBefore.IsZero() && !inYearRange(m.NotBefore, 1970) {
 		return invalid("NotBefore", "must be between the years 1970 and 9999")
 	}
-	return validHandlers("Handlers", m.Handlers)
+	return validateHandlerIDs("Handlers", m.Handlers)
 }
 
-func validHandlers(field string, handlers []string) error {
+func validateHandlerIDs(field string, handlers []string) error {
 	if len(handlers) == 0 {
 		return invalid(field, "must not be empty")
 	}
 	seen := make(map[string]bool, len(handlers))
 	for i, h := range handlers {
 		name := fmt.Sprintf("%s[%d]", field, i)
-		if err := validHandler(name, h); err != nil {
+		if err := validateHandlerID(name, h); err != nil {
 			return err
 		}
 		if seen[h] {
@@ -191,35 +190,34 @@ func validHandlers(field string, handlers []string) error {
 }
 
 // validateHandlerID also rejects colons, because a colon ends the handler ID in delivery IDs and lane names.
-func validHandler(field, id string) error {
+func validateHandlerID(field, id string) error {
 	if strings.Contains(id, ":") {
 		return invalid(field, "must not contain a colon")
 	}
-	return validText(field, id)
+	return validateName(field, id)
 }
 
 // validateDeliveryID allows enough bytes for a handler ID, a colon and an event ID.
-func validDelivery(field, id string) error { return validLength(field, id, 1, 2*maxName+1) }
+func validateDeliveryID(field, id string) error { return validateText(field, id, 1, 2*maxNameBytes+1) }
 
-func validText(field, s string) error { return validLength(field, s, 1, maxName) }
+func validateName(field, s string) error { return validateText(field, s, 1, maxNameBytes) }
 
-func optionalText(field, s string) error { return validLength(field, s, 0, maxName) }
+func validateOptionalName(field, s string) error { return validateText(field, s, 0, maxNameBytes) }
 
-func validLength(field, s string, least, most int) error {
+func validateText(field, s string, minLen, maxLen int) error {
 	switch reason := mongox.TextProblem(s); {
-	case len(s) < least:
+	case len(s) < minLen:
 		return invalid(field, "must not be empty")
-	case len(s) > most:
-		return invalid(field, fmt.Sprintf("must be at most %d bytes, got %d", most, len(s)))
+	case len(s) > maxLen:
+		return invalid(field, fmt.Sprintf("must be at most %d bytes, got %d", maxLen, len(s)))
 	case reason != "":
 		return invalid(field, reason)
 	}
 	return nil
 }
 
-// encodeJSON returns v as compact JSON without HTML escaping. It rejects values that would not survive a
-// round trip.
-func jsonText(v any) (string, error) {
+// encodeJSON returns v as compact JSON without HTML escaping. It rejects values that do not round-trip.
+func encodeJSON(v any) (string, error) {
 	var buf bytes.Buffer
 	enc := json.NewEncoder(&buf)
 	enc.SetEscapeHTML(false)
@@ -234,7 +232,7 @@ func jsonText(v any) (string, error) {
 }
 
 // equalJSON reports whether two JSON texts are equal, ignoring the order of object members.
-func sameJSON(a, b string) bool {
+func equalJSON(a, b string) bool {
 	if a == b {
 		return true
 	}

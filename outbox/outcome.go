@@ -29,39 +29,38 @@ import (
 // readBack returns deliveries by ID after a write that returned writeErr. After an error it uses majority
 // read concern, because a partitioned primary may show writes that will be rolled back. The majority snapshot
 // can lag, so it first sends a no-op majority write, whose acknowledgment covers all earlier writes.
-func (s *Store) ends(ctx context.Context, ids []string, writeErr error) (map[string]stored, error) {
+func (s *Store) readBack(ctx context.Context, ids []string, writeErr error) (map[string]storedDelivery, error) {
 	from := s.deliveries
 	if writeErr != nil {
-		from = s.durables
-		if _, err := s.write(ctx, mongo.NewUpdateOneModel().SetFilter(kv("_id", "")).SetUpdate(kv("$set", kv("status", "")))); err != nil {
+		from = s.majorityDeliveries
+		if _, err := s.updateDeliveries(ctx, mongo.NewUpdateOneModel().SetFilter(kv("_id", "")).SetUpdate(kv("$set", kv("status", "")))); err != nil {
 			return nil, err
 		}
 	}
 	docs, err := s.findIn(ctx, from, "_id", ids)
-	ends := make(map[string]stored, len(docs))
-	for _, d := range mapped(docs, readStored) {
-		ends[d.id] = d
+	byID := make(map[string]storedDelivery, len(docs))
+	for _, d := range mapSlice(docs, decodeDelivery) {
+		byID[d.id] = d
 	}
-	return ends, err
+	return byID, err
 }
 
 // isOutcomeUnknown reports whether a write that returned err may have been applied, or may still be. It is
 // false for a write that was never sent, for example because ctx ended while waiting for a connection.
-func isOpen(err error) bool {
+func isOutcomeUnknown(err error) bool {
 	return err != nil && !mongox.NeverSent(err) && (mongox.IsOutcomeUnknown(err) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled))
 }
 
-func unknownOutcome(op string, cause, ended error) error {
+func unknownOutcomeError(op string, cause, ctxErr error) error {
 	err := fmt.Errorf("outbox: %s: %w: %w", op, mongostore.ErrUnknownOutcome, cause)
-	if ended != nil && !errors.Is(cause, ended) {
-		return fmt.Errorf("%w (%w)", err, ended)
+	if ctxErr != nil && !errors.Is(cause, ctxErr) {
+		return fmt.Errorf("%w (%w)", err, ctxErr)
 	}
 	return err
 }
 
-// detachWithTimeout returns a context that ignores ctx's cancellation and ends after d, or at the bus's
-// shutdown deadline.
-func patient(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+// detachWithTimeout returns a context that outlives ctx and ends after d or at the bus's shutdown deadline.
+func detachWithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	ctx, release := wait.Detach(ctx)
 	ctx, cancel := context.WithTimeout(ctx, d)
 	return ctx, func() { cancel(); release() }
@@ -71,9 +70,9 @@ func patient(ctx context.Context, d time.Duration) (context.Context, context.Can
 // slow server, but ends at most grace after ctx is done, so that the caller is not held up.
 func withGrace(ctx context.Context, limit, grace time.Duration) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
-		return patient(ctx, grace)
+		return detachWithTimeout(ctx, grace)
 	}
-	out, cancel := patient(ctx, max(limit, grace))
+	out, cancel := detachWithTimeout(ctx, max(limit, grace))
 	stop := context.AfterFunc(ctx, func() {
 		if wait.For(out, grace) {
 			cancel()
@@ -84,30 +83,30 @@ func withGrace(ctx context.Context, limit, grace time.Duration) (context.Context
 
 // withCleanupGrace returns a context for optional cleanup that outlasts ctx by resolveTimeout, or by
 // abortGrace if ctx is already done.
-func lingering(ctx context.Context) (context.Context, context.CancelFunc) {
+func withCleanupGrace(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
-		return patient(ctx, abortPatience)
+		return detachWithTimeout(ctx, abortGrace)
 	}
-	return withGrace(ctx, opTimeout, settleFor)
+	return withGrace(ctx, defaultOpTimeout, resolveTimeout)
 }
 
 // commit resends the commit until the server reports its outcome. A commit in flight cannot be canceled, so
 // when ctx is done it gets 1 s to finish, and then 1 s for a final retry.
-func (st *state) commit(ctx context.Context) error {
-	st.committing = true
+func (txn *txnAttempt) commit(ctx context.Context) error {
+	txn.commitSent = true
 	detached, release := wait.Detach(ctx)
 	defer release()
 	sending, cancel := context.WithCancel(detached)
 	defer cancel()
-	grace := st.store.commitGrace
-	if st.once {
+	grace := txn.store.commitGrace
+	if txn.singleAttempt {
 		grace = 0
 	}
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
 	defer stop()
 	for try := 0; ; try++ {
 		last := sending.Err() != nil
-		cutShort, err := st.sendCommit(detached, sending)
+		interrupted, err := txn.sendCommit(detached, sending)
 		switch {
 		case err == nil:
 			return nil
@@ -115,11 +114,11 @@ func (st *state) commit(ctx context.Context) error {
 			return err
 		case try == 0 && mongox.NeverSent(err):
 			return wrapErr("commit", err)
-		case !isUnknownCommit(err):
-			return st.refused(ctx, err)
-		case cutShort && !last && !st.once: // ctx interrupted the commit, so retry once to learn its outcome
+		case !isCommitOutcomeUnknown(err):
+			return txn.resolveRejectedCommit(ctx, err)
+		case interrupted && !last && !txn.singleAttempt: // ctx interrupted the commit, so retry once to learn its outcome
 		case sending.Err() != nil, !wait.For(sending, conflictBackoff(try)):
-			return st.leaveUnknown(ctx, err)
+			return txn.failWithUnknownOutcome(ctx, err)
 		}
 	}
 }
@@ -127,16 +126,16 @@ func (st *state) commit(ctx context.Context) error {
 // sendCommit makes one commit attempt. The server aborts a transaction whose commit times out, so each
 // timeout doubles the time for the next attempt. The end of sending interrupts an attempt, unless it is the
 // final one or has only minCommitTimeout.
-func (st *state) sendCommit(detached, sending context.Context) (cutShort bool, err error) {
-	patience := st.patience
-	if patience == commitTry || sending.Err() != nil {
-		patience, sending = commitTry, detached
+func (txn *txnAttempt) sendCommit(detached, sending context.Context) (interrupted bool, err error) {
+	timeout := txn.commitTimeout
+	if timeout == minCommitTimeout || sending.Err() != nil {
+		timeout, sending = minCommitTimeout, detached
 	}
-	try, cancel := context.WithTimeout(sending, patience)
+	try, cancel := context.WithTimeout(sending, timeout)
 	defer cancel()
-	err = st.session.CommitTransaction(try)
+	err = txn.session.CommitTransaction(try)
 	if mongo.IsTimeout(err) {
-		st.patience *= 2
+		txn.commitTimeout *= 2
 	}
 	return sending.Err() != nil, err
 }
@@ -144,28 +143,28 @@ func (st *state) sendCommit(detached, sending context.Context) (cutShort bool, e
 // isCommitOutcomeUnknown reports whether a commit may have been applied, or may still be. NoSuchTransaction
 // counts as unknown, because the server may have forgotten a transaction that an earlier attempt committed.
 // Only with the transient label, which wasAborted checks first, does it prove a majority-acknowledged abort.
-func isUnknownCommit(err error) bool {
+func isCommitOutcomeUnknown(err error) bool {
 	var labeled mongo.LabeledError
 	return errors.As(err, &labeled) && labeled.HasErrorLabel(labelUnknownCommit) ||
-		isOpen(err) || mongox.NeverSent(err) || mongox.HasCode(err, codeNoSuchTransaction)
+		isOutcomeUnknown(err) || mongox.NeverSent(err) || mongox.HasCode(err, codeNoSuchTransaction)
 }
 
 // wasAborted reports whether the server confirmed that the transaction was aborted. An error without a code
 // comes from the driver, which uses the same label when it cannot resend a commit whose reply was lost.
 func wasAborted(err error) bool {
-	var answer mongo.CommandError
-	return errors.As(err, &answer) && answer.Code != 0 && answer.HasErrorLabel(labelTransient)
+	var cmdErr mongo.CommandError
+	return errors.As(err, &cmdErr) && cmdErr.Code != 0 && cmdErr.HasErrorLabel(labelTransient)
 }
 
 // resolveRejectedCommit determines the outcome of a commit that returned a server error. The driver may have
 // sent an earlier commit that was applied, in which case an abort fails. On a mongos the abort proves
 // nothing, because it may reach a different mongos.
-func (st *state) refused(ctx context.Context, err error) error {
-	if st.store.onRouter() {
-		return st.leaveUnknown(ctx, err)
+func (txn *txnAttempt) resolveRejectedCommit(ctx context.Context, err error) error {
+	if txn.store.isMongos() {
+		return txn.failWithUnknownOutcome(ctx, err)
 	}
-	if said := st.revoke(ctx); said != nil && !mongox.HasCode(said, codeNoSuchTransaction) {
-		return st.leaveUnknown(ctx, err)
+	if abortErr := txn.abortAfterCommit(ctx); abortErr != nil && !mongox.HasCode(abortErr, codeNoSuchTransaction) {
+		return txn.failWithUnknownOutcome(ctx, err)
 	}
 	return wrapErr("commit", err)
 }
@@ -173,18 +172,18 @@ func (st *state) refused(ctx context.Context, err error) error {
 // abortAfterCommit aborts a transaction whose commit was already sent, which the driver refuses to do. The
 // driver attaches the transaction ID to other commands only after a second commit, so this first commits with
 // an expired context, which sends nothing.
-func (st *state) revoke(ctx context.Context) error {
-	ctx, cancel := withGrace(ctx, st.store.opTimeout, revokePatience)
+func (txn *txnAttempt) abortAfterCommit(ctx context.Context) error {
+	ctx, cancel := withGrace(ctx, txn.store.opTimeout, abortAfterCommitGrace)
 	defer cancel()
-	over, end := context.WithDeadline(ctx, time.Now())
-	defer end()
-	_ = st.session.CommitTransaction(over)
-	return st.sendAbort(ctx)
+	expired, cancelExpired := context.WithDeadline(ctx, time.Now())
+	defer cancelExpired()
+	_ = txn.session.CommitTransaction(expired)
+	return txn.sendAbort(ctx)
 }
 
-func (st *state) leaveUnknown(ctx context.Context, err error) error {
-	st.unknown = true
-	return unknownOutcome("commit", err, ctx.Err())
+func (txn *txnAttempt) failWithUnknownOutcome(ctx context.Context, err error) error {
+	txn.outcomeUnknown = true
+	return unknownOutcomeError("commit", err, ctx.Err())
 }
 
 // abortAndCheckRetry reports whether the callback's error means that this transaction failed transiently and
@@ -194,55 +193,54 @@ func (st *state) leaveUnknown(ctx context.Context, err error) error {
 // label. The reply to the abort resolves that: after a conflict the server has already aborted the
 // transaction. A network error on either client leaves the transaction open, so it counts as this
 // transaction's own, for up to maxNetworkRetries consecutive attempts. On a mongos the label alone decides.
-func (st *state) hasEnded(ctx context.Context, err error) bool {
-	transient, answered := transientIn(err)
+func (txn *txnAttempt) abortAndCheckRetry(ctx context.Context, err error) bool {
+	transient, fromServer := classifyTransient(err)
 	switch {
 	case !transient, errors.Is(err, mongostore.ErrUnknownOutcome):
 		return false
-	case !st.session.TransactionRunning(): // the callback ended the transaction; retry only if it aborted, to avoid committing twice
-		return errors.Is(st.session.AbortTransaction(ctx), session.ErrAbortTwice) //nolint:staticcheck // see the import of package session
-	case st.store.onRouter(), ctx.Err() != nil:
+	case !txn.session.TransactionRunning(): // the callback ended the transaction; retry only if it aborted, to avoid committing twice
+		return errors.Is(txn.session.AbortTransaction(ctx), session.ErrAbortTwice) //nolint:staticcheck // see the import of package session
+	case txn.store.isMongos(), ctx.Err() != nil:
 		return true
 	}
-	ctx, cancel := withGrace(ctx, st.store.opTimeout, abortPatience)
+	ctx, cancel := withGrace(ctx, txn.store.opTimeout, abortGrace)
 	defer cancel()
-	said := st.sendAbort(ctx)
-	if said != nil && !mongox.HasCode(said, codeNotBegun) {
-		if st.strange = 0; mongox.HasCode(said, codeNoSuchTransaction) {
-			st.forget(ctx)
+	abortErr := txn.sendAbort(ctx)
+	if abortErr != nil && !mongox.HasCode(abortErr, codeTransactionNotStarted) {
+		if txn.networkErrors = 0; mongox.HasCode(abortErr, codeNoSuchTransaction) {
+			txn.abortLocally(ctx)
 		}
 		return true
 	}
-	st.forget(ctx)
-	st.strange++
-	return !answered && st.strange < mostStrange
+	txn.abortLocally(ctx)
+	txn.networkErrors++
+	return !fromServer && txn.networkErrors < maxNetworkRetries
 }
 
 // sendAbort runs the abortTransaction command directly, because Session.AbortTransaction discards the reply.
-func (st *state) sendAbort(ctx context.Context) error {
-	return st.store.client.Database("admin").RunCommand(mongo.NewSessionContext(ctx, st.session), kv("abortTransaction", 1)).Err()
+func (txn *txnAttempt) sendAbort(ctx context.Context) error {
+	return txn.store.client.Database("admin").RunCommand(mongo.NewSessionContext(ctx, txn.session), kv("abortTransaction", 1)).Err()
 }
 
 // isRetryable reports whether err is a transient or network error, after which a read can be retried.
-func lostConnection(err error) bool {
-	transient, _ := transientIn(err)
+func isRetryable(err error) bool {
+	transient, _ := classifyTransient(err)
 	return transient || mongo.IsNetworkError(err)
 }
 
 // classifyTransient examines err and all errors that it wraps. transient reports whether any of them allows
 // retrying the transaction. fromServer reports whether all of those are definite server replies, not network
 // errors.
-func transientIn(err error) (transient, answered bool) {
-	answered = true
-	each(err, func(err error) {
+func classifyTransient(err error) (transient, fromServer bool) {
+	fromServer = true
+	walkErrors(err, func(err error) {
 		if isTransient(err) {
 			transient = true
-			// NoSuchTransaction is not definite: the command may have overtaken the one that starts the
-			// transaction.
-			answered = answered && !mongox.IsOutcomeUnknown(err) && !mongox.NeverSent(err) && !mongox.HasCode(err, codeNoSuchTransaction)
+			// NoSuchTransaction is not definite: the command may have overtaken the transaction's first one.
+			fromServer = fromServer && !mongox.IsOutcomeUnknown(err) && !mongox.NeverSent(err) && !mongox.HasCode(err, codeNoSuchTransaction)
 		}
 	})
-	return transient, answered
+	return transient, fromServer
 }
 
 // isTransient reports whether err itself, ignoring wrapped errors, allows retrying the transaction. A
@@ -253,25 +251,25 @@ func isTransient(err error) bool {
 	case mongo.ServerError:
 		return err.HasErrorLabel(labelTransient)
 	case driver.RetryablePoolError:
-		return reflect.TypeOf(err).PkgPath() == poolPackage && err.Retryable()
+		return reflect.TypeOf(err).PkgPath() == driverPoolPkgPath && err.Retryable()
 	}
 	return false
 }
 
-var poolPackage = reflect.TypeFor[topology.ConnectionError]().PkgPath()
+var driverPoolPkgPath = reflect.TypeFor[topology.ConnectionError]().PkgPath()
 
 // walkErrors calls f for err and for every error that it wraps.
-func each(err error, f func(error)) {
+func walkErrors(err error, f func(error)) {
 	if err == nil {
 		return
 	}
 	f(err)
 	switch err := err.(type) {
 	case interface{ Unwrap() error }:
-		each(err.Unwrap(), f)
+		walkErrors(err.Unwrap(), f)
 	case interface{ Unwrap() []error }:
 		for inner := range slices.Values(err.Unwrap()) {
-			each(inner, f)
+			walkErrors(inner, f)
 		}
 	}
 }

@@ -17,10 +17,10 @@ import (
 // fails at once with a write conflict. A probe is such a write, in a transaction that is aborted.
 
 const (
-	maxProbes         = 32              // deliveries that one takeover probes individually
-	concurrentProbes  = 2               // more would time out while they wait for a small pool's connections
-	probeBudget       = 2 * time.Second // total time for starting probes; the claim's other leases are already running
-	probeAbortTimeout = time.Minute     // the server's default transaction lifetime
+	maxLockProbes        = 32              // deliveries that one takeover probes individually
+	concurrentLockProbes = 2               // more would time out while they wait for a small pool's connections
+	probeBudget          = 2 * time.Second // total time for starting probes; the claim's other leases are already running
+	probeAbortTimeout    = time.Minute     // the server's default transaction lifetime
 )
 
 var (
@@ -28,45 +28,44 @@ var (
 	errAbortInFlight = errors.New("timed out aborting the transaction that checks for locked deliveries")
 )
 
-// probeResult lists free and locked deliveries. A delivery whose probe failed or was not sent is in neither
-// field.
-type probed struct {
-	free   map[string]bool
-	locked []string
+// probeResult lists unlocked and locked deliveries. It omits those whose probe failed or was not sent.
+type probeResult struct {
+	unlocked map[string]bool
+	locked   []string
 }
 
 // findLocked determines which deliveries are locked by an open transaction. It returns the first probe error,
 // if any, but the result is valid either way.
-func (s *Store) findLocked(ctx context.Context, ids []string) (probed, error) {
+func (s *Store) findLocked(ctx context.Context, ids []string) (probeResult, error) {
 	if len(ids) > 1 { // if the server was merely slow, a single probe clears all deliveries
-		switch locked, err := s.probe(ctx, ids); {
+		switch locked, err := s.probeLocks(ctx, ids); {
 		case err != nil:
-			return probed{}, err
+			return probeResult{}, err
 		case !locked:
-			return probed{free: setOf(ids)}, nil
+			return probeResult{unlocked: setOf(ids)}, nil
 		}
 	}
-	return s.probeEach(ctx, ids[:min(len(ids), maxProbes)])
+	return s.probeEach(ctx, ids[:min(len(ids), maxLockProbes)])
 }
 
 // probeEach probes deliveries for locks individually, in order, until probeBudget is used up.
-func (s *Store) probeEach(ctx context.Context, ids []string) (found probed, err error) {
-	found.free = make(map[string]bool, len(ids))
-	began := s.pace()
-	for some := range slices.Chunk(ids, concurrentProbes) {
-		locked, errs := make([]bool, len(some)), make([]error, len(some))
-		runner.SideBySide(len(some), func(i int) { locked[i], errs[i] = s.probe(ctx, some[i:i+1]) })
-		for i, id := range some {
+func (s *Store) probeEach(ctx context.Context, ids []string) (found probeResult, err error) {
+	found.unlocked = make(map[string]bool, len(ids))
+	began := s.wallClock()
+	for chunk := range slices.Chunk(ids, concurrentLockProbes) {
+		locked, errs := make([]bool, len(chunk)), make([]error, len(chunk))
+		runner.SideBySide(len(chunk), func(i int) { locked[i], errs[i] = s.probeLocks(ctx, chunk[i:i+1]) })
+		for i, id := range chunk {
 			switch {
 			case errs[i] != nil:
 				err = cmp.Or(err, errs[i])
 			case locked[i]:
 				found.locked = append(found.locked, id)
 			default:
-				found.free[id] = true
+				found.unlocked[id] = true
 			}
 		}
-		if ctx.Err() != nil || s.pace().Sub(began) >= probeBudget {
+		if ctx.Err() != nil || s.wallClock().Sub(began) >= probeBudget {
 			break
 		}
 	}
@@ -75,25 +74,25 @@ func (s *Store) probeEach(ctx context.Context, ids []string) (found probed, err 
 
 // probeLocks reports whether any of the deliveries is locked. The probe holds their locks until it is
 // aborted, so a slow abort continues in the background for as long as the server would keep those locks.
-func (s *Store) probe(ctx context.Context, ids []string) (locked bool, err error) {
-	var st *state
-	err = s.once(ctx, func(ctx context.Context) error {
-		st = stateOf(ctx, s)
-		st.abortTimeout = probeAbortTimeout
-		return cmp.Or(s.writeProbe(ctx, ids), errNotLocked)
+func (s *Store) probeLocks(ctx context.Context, ids []string) (locked bool, err error) {
+	var txn *txnAttempt
+	err = s.transactOnce(ctx, func(ctx context.Context) error {
+		txn = txnAttemptFrom(ctx, s)
+		txn.abortTimeout = probeAbortTimeout
+		return cmp.Or(s.writeLockProbe(ctx, ids), errNotLocked)
 	})
 	switch {
 	case mongox.HasCode(err, codeWriteConflict):
 		return true, nil
 	case !errors.Is(err, errNotLocked) && !errors.Is(err, mongo.ErrNoDocuments):
 		return false, err
-	case st.aborting != nil:
+	case txn.abortDone != nil:
 		return false, errAbortInFlight
 	}
 	return false, nil
 }
 
-func (s *Store) writeProbe(ctx context.Context, ids []string) error {
+func (s *Store) writeLockProbe(ctx context.Context, ids []string) error {
 	change := kv("$set", kv("probe", true))
 	if len(ids) == 1 {
 		return s.deliveries.FindOneAndUpdate(ctx, kv("_id", ids[0]), change).Err()

@@ -40,11 +40,11 @@ func (b *Bus) Publish(ctx context.Context, opts PublishOptions, ps ...Payload) e
 	}
 	msgs := make([]Message, 0, len(ps))
 	for i, p := range ps {
-		typ, err := typeOf(p)
+		typ, err := eventTypeOf(p)
 		if err != nil {
-			return at(fmt.Sprintf("Payload[%d].", i), err)
+			return prefixField(fmt.Sprintf("Payload[%d].", i), err)
 		}
-		handlers := b.subscribed(typ)
+		handlers := b.subscribersOf(typ)
 		if len(handlers) == 0 {
 			return invalid(fmt.Sprintf("Payload[%d]", i), "has event type "+typ+", which has no subscribers")
 		}
@@ -56,10 +56,10 @@ func (b *Bus) Publish(ctx context.Context, opts PublishOptions, ps ...Payload) e
 	return b.store.Append(ctx, msgs...)
 }
 
-func (b *Bus) subscribed(typ string) []string {
+func (b *Bus) subscribersOf(typ string) []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.types[typ]
+	return b.handlersByType[typ]
 }
 
 // Forward returns an Outbox handler for a mongostore.Relay that publishes the events of executions on this
@@ -82,7 +82,7 @@ func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Cont
 		if t == "" {
 			return nil
 		}
-		handlers := b.subscribed(t)
+		handlers := b.subscribersOf(t)
 		if len(handlers) == 0 {
 			return mongostore.Permanent(invalid("typ", "returned event type "+t+", which has no subscribers"))
 		}

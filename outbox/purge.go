@@ -23,9 +23,9 @@ type PurgeOptions struct {
 }
 
 const (
-	defaultPurge = 500
-	mostPurged   = 10_000
-	purgeNames   = 4 << 20 // total size of the IDs and keys in one purge transaction
+	defaultPurgeBatchSize = 500
+	maxPurgeBatchSize     = 10_000
+	maxPurgeBatchBytes    = 4 << 20 // total size of the IDs and keys in one purge transaction
 )
 
 // Purge deletes finished deliveries of all handlers, and events that have no deliveries left. It returns the
@@ -40,16 +40,16 @@ func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	switch {
 	case opts.CompletedBefore.IsZero() && opts.DeadBefore.IsZero():
 		return 0, invalid("PurgeOptions.CompletedBefore", "must be set if DeadBefore is zero")
-	case !within(opts.CompletedBefore, 1):
+	case !inYearRange(opts.CompletedBefore, 1):
 		return 0, invalid("PurgeOptions.CompletedBefore", "must be between the years 1 and 9999")
-	case !within(opts.DeadBefore, 1):
+	case !inYearRange(opts.DeadBefore, 1):
 		return 0, invalid("PurgeOptions.DeadBefore", "must be between the years 1 and 9999")
 	case opts.Batch < 0:
 		return 0, invalid("PurgeOptions.Batch", "must not be negative")
-	case opts.Batch > mostPurged:
-		return 0, invalid("PurgeOptions.Batch", fmt.Sprintf("must be at most %d", mostPurged))
+	case opts.Batch > maxPurgeBatchSize:
+		return 0, invalid("PurgeOptions.Batch", fmt.Sprintf("must be at most %d", maxPurgeBatchSize))
 	}
-	ctx, err := refuseTransaction(ctx)
+	ctx, err := rejectTransaction(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -58,12 +58,12 @@ func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 
 // purge deletes the deliveries that match both opts and the filter scope.
 func (s *Store) purge(ctx context.Context, opts PurgeOptions, scope bson.D) (total int64, err error) {
-	for status, before := range map[string]time.Time{completed: opts.CompletedBefore, dead: opts.DeadBefore} {
+	for status, before := range map[string]time.Time{statusCompleted: opts.CompletedBefore, statusDead: opts.DeadBefore} {
 		if before.IsZero() {
 			continue
 		}
 		finished := slices.Concat(scope, kv("status", status, "finished_at", kv("$lt", before)))
-		n, err := s.purgeMatching(ctx, finished, cmp.Or(opts.Batch, defaultPurge))
+		n, err := s.purgeMatching(ctx, finished, cmp.Or(opts.Batch, defaultPurgeBatchSize))
 		if total += n; err != nil {
 			return total, wrapErr("purge", err)
 		}
@@ -79,21 +79,21 @@ func (s *Store) purgeMatching(ctx context.Context, finished bson.D, batch int) (
 		if err != nil || len(docs) == 0 {
 			return total, err
 		}
-		some, bytes := docs, 0
-		if i := slices.IndexFunc(docs, func(doc bson.Raw) bool { bytes += len(doc); return bytes > purgeNames }); i >= 0 {
-			some = docs[:max(i, 1)]
+		chunk, bytes := docs, 0
+		if i := slices.IndexFunc(docs, func(doc bson.Raw) bool { bytes += len(doc); return bytes > maxPurgeBatchBytes }); i >= 0 {
+			chunk = docs[:max(i, 1)]
 		}
-		ids := mapped(some, func(doc bson.Raw) bson.RawValue { return doc.Lookup("_id") })
+		ids := mapSlice(chunk, func(doc bson.Raw) bson.RawValue { return doc.Lookup("_id") })
 		var n int64
 		err = s.Transaction(ctx, func(ctx context.Context) (err error) {
-			n, err = s.purgeBatch(ctx, append(kv("_id", in(ids)), finished...), setOf(column(some, "event_id")))
+			n, err = s.purgeBatch(ctx, append(kv("_id", in(ids)), finished...), setOf(fieldValues(chunk, "event_id")))
 			return err
 		})
 		if total += n; err != nil {
 			return total, err
 		}
-		s.cleanCounters(ctx, setOf(column(some, "key")))
-		if len(docs) < batch && len(some) == len(docs) {
+		s.deleteUnusedCounters(ctx, setOf(fieldValues(chunk, "key")))
+		if len(docs) < batch && len(chunk) == len(docs) {
 			return total, nil
 		}
 	}
@@ -108,32 +108,32 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 	if err != nil {
 		return 0, err
 	}
-	docs, err := s.find(ctx, s.events, kv("_id", in(keysOf(events))), options.Find().SetProjection(kv("handlers", 1)))
+	docs, err := s.find(ctx, s.events, kv("_id", in(mapKeys(events))), options.Find().SetProjection(kv("handlers", 1)))
 	if err != nil {
 		return 0, err
 	}
-	possible, keeps := []string{}, make(map[string]bool)
+	deliveryIDs, surviving := []string{}, make(map[string]bool)
 	for _, doc := range docs {
-		id, handlers := text(doc.Lookup("_id")), textsOf(doc.Lookup("handlers"))
+		id, handlers := asString(doc.Lookup("_id")), asStrings(doc.Lookup("handlers"))
 		if len(handlers) == 0 {
-			keeps[id] = true // keep a damaged event: without its handlers, its deliveries cannot be found
+			surviving[id] = true // keep a damaged event: without its handlers, its deliveries cannot be found
 		}
 		for _, h := range handlers {
-			possible = append(possible, h+":"+id)
+			deliveryIDs = append(deliveryIDs, h+":"+id)
 		}
 	}
-	left, err := s.findIn(ctx, s.deliveries, "_id", possible, options.Find().SetProjection(kv("event_id", 1)))
+	left, err := s.findIn(ctx, s.deliveries, "_id", deliveryIDs, options.Find().SetProjection(kv("event_id", 1)))
 	if err != nil {
 		return 0, err
 	}
-	maps.Copy(keeps, setOf(column(left, "event_id")))
-	if len(keeps) > 0 {
-		if _, err := s.events.UpdateMany(ctx, kv("_id", in(keysOf(keeps))), kv("$inc", kv("purges", 1))); err != nil {
+	maps.Copy(surviving, setOf(fieldValues(left, "event_id")))
+	if len(surviving) > 0 {
+		if _, err := s.events.UpdateMany(ctx, kv("_id", in(mapKeys(surviving))), kv("$inc", kv("purges", 1))); err != nil {
 			return 0, err
 		}
 	}
-	if gone := without(keysOf(events), keeps); len(gone) > 0 {
-		if _, err := s.events.DeleteMany(ctx, kv("_id", in(gone))); err != nil {
+	if orphaned := without(mapKeys(events), surviving); len(orphaned) > 0 {
+		if _, err := s.events.DeleteMany(ctx, kv("_id", in(orphaned))); err != nil {
 			return 0, err
 		}
 	}
@@ -142,33 +142,33 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 
 // deleteUnusedCounters deletes the sequence counters of keys that have no deliveries left. Its transaction is
 // not retried, because a conflict means that a publisher is appending to one of the keys.
-func (s *Store) cleanCounters(ctx context.Context, keys map[string]bool) {
+func (s *Store) deleteUnusedCounters(ctx context.Context, keys map[string]bool) {
 	delete(keys, "")
 	if len(keys) == 0 {
 		return
 	}
-	err := s.once(ctx, func(ctx context.Context) error {
-		living, err := s.highestNumbers(ctx, keysOf(keys))
-		if gone := without(keysOf(keys), living); err == nil && len(gone) > 0 {
-			_, err = s.keys.DeleteMany(ctx, kv("_id", in(gone)))
+	err := s.transactOnce(ctx, func(ctx context.Context) error {
+		inUse, err := s.readMaxSequences(ctx, mapKeys(keys))
+		if unused := without(mapKeys(keys), inUse); err == nil && len(unused) > 0 {
+			_, err = s.keys.DeleteMany(ctx, kv("_id", in(unused)))
 		}
 		return err
 	})
-	if conflict, _ := transientIn(err); err != nil && !conflict {
+	if conflict, _ := classifyTransient(err); err != nil && !conflict {
 		s.cfg.Logger.Warn("outbox: failed to delete the sequence counters of purged keys", "error", err)
 	}
 }
 
 // transactOnce runs fn in a transaction without retrying it.
-func (s *Store) once(ctx context.Context, fn func(ctx context.Context) error) error {
+func (s *Store) transactOnce(ctx context.Context, fn func(ctx context.Context) error) error {
 	sess, err := s.client.StartSession()
 	if err != nil {
 		return err
 	}
-	all := &runs{store: s, session: sess, once: true}
-	defer all.endSession(ctx)
-	ctx, cancel := lingering(ctx)
+	shared := &txnSession{store: s, session: sess, singleAttempt: true}
+	defer shared.endSession(ctx)
+	ctx, cancel := withCleanupGrace(ctx)
 	defer cancel()
-	_, err = newState(all).run(ctx, fn)
+	_, err = newTxnAttempt(shared).run(ctx, fn)
 	return err
 }

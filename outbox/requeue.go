@@ -18,23 +18,23 @@ import (
 // Returns ErrUnknownOutcome if the reply was lost; call Requeue again with the same IDs, which does not count
 // the deliveries that were already requeued.
 func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error) {
-	return s.inBatches(ctx, "requeue", deliveryIDs, s.requeue)
+	return s.applyInBatches(ctx, "requeue", deliveryIDs, s.requeue)
 }
 
 // applyInBatches validates all IDs, calls do for each batch that fits in a command, and sums the results.
-func (s *Store) inBatches(ctx context.Context, op string, deliveryIDs []string, do func(context.Context, []string) (int, error)) (int, error) {
+func (s *Store) applyInBatches(ctx context.Context, op string, deliveryIDs []string, do func(context.Context, []string) (int, error)) (int, error) {
 	for i, id := range deliveryIDs {
-		if err := validDelivery(fmt.Sprintf("deliveryIDs[%d]", i), id); err != nil {
+		if err := validateDeliveryID(fmt.Sprintf("deliveryIDs[%d]", i), id); err != nil {
 			return 0, err
 		}
 	}
-	ctx, err := s.alone(ctx)
+	ctx, err := s.prepareWrite(ctx)
 	if err != nil || len(deliveryIDs) == 0 {
 		return 0, err
 	}
 	total := 0
-	for some := range slices.Chunk(deliveryIDs, commandMost) {
-		n, err := do(ctx, some)
+	for chunk := range slices.Chunk(deliveryIDs, maxDeliveriesPerCommand) {
+		n, err := do(ctx, chunk)
 		if total += n; err != nil {
 			return total, wrapErr(op, err)
 		}
@@ -46,12 +46,12 @@ func (s *Store) inBatches(ctx context.Context, op string, deliveryIDs []string, 
 // without a key become pending directly.
 func (s *Store) requeue(ctx context.Context, ids []string) (int, error) {
 	now := s.now()
-	keyed := kv("$and", bson.A{isText("$handler"), isText("$key"), kv("$gt", bson.A{"$key", ""})}) // with a damaged handler or key, the delivery would wait in a lane that is never read
+	keyed := kv("$and", bson.A{isStringExpr("$handler"), isStringExpr("$key"), kv("$gt", bson.A{"$key", ""})}) // with a damaged handler or key, the delivery would wait in a lane that is never read
 	either := func(ifKeyed, otherwise any) bson.D { return kv("$cond", bson.A{keyed, ifKeyed, otherwise}) }
 	const remove = "$$REMOVE"
 	matched, err := s.updateDead(ctx, "requeue", ids, bson.A{
 		kv("$set", kv(
-			"status", either(waiting, pending),
+			"status", either(statusWaiting, statusPending),
 			"available_at", now,
 			"attempts", int64(0),
 			"requeues", kv("$add", bson.A{kv("$cond", bson.A{kv("$isNumber", "$requeues"), "$requeues", 0}), 1}),
@@ -66,28 +66,27 @@ func (s *Store) requeue(ctx context.Context, ids []string) (int, error) {
 	}
 	docs, err := s.find(ctx, s.deliveries, kv("_id", in(ids)))
 	lanes, handlers := map[string]bool{}, map[string]bool{}
-	for _, d := range mapped(docs, readStored) {
+	for _, d := range mapSlice(docs, decodeDelivery) {
 		handlers[d.handler] = true
-		if lane := laneOf(d.handler, d.key); lane != "" {
+		if lane := laneName(d.handler, d.key); lane != "" {
 			lanes[lane] = true
 		}
 	}
 	if err == nil {
-		err = s.promoteHeads(ctx, keysOf(lanes))
+		err = s.promoteHeads(ctx, mapKeys(lanes))
 	}
-	s.call(handlers, now)
+	s.wakeHandlers(handlers, now)
 	return matched, err
 }
 
-// updateDead applies an update pipeline to the given deliveries that are dead letters, and returns how many
-// matched.
+// updateDead applies an update pipeline to the dead letters among ids, and returns how many matched.
 func (s *Store) updateDead(ctx context.Context, op string, ids []string, pipeline bson.A) (int, error) {
-	matched, err := s.write(ctx, mongo.NewUpdateManyModel().SetFilter(kv("_id", in(ids), "status", dead)).SetUpdate(pipeline))
-	if isOpen(err) {
-		return 0, unknownOutcome(op, err, ctx.Err())
+	matched, err := s.updateDeliveries(ctx, mongo.NewUpdateManyModel().SetFilter(kv("_id", in(ids), "status", statusDead)).SetUpdate(pipeline))
+	if isOutcomeUnknown(err) {
+		return 0, unknownOutcomeError(op, err, ctx.Err())
 	}
 	return int(matched), err
 }
 
 // isStringExpr returns an aggregation expression that is true if the field holds a string.
-func isText(field string) bson.D { return kv("$eq", bson.A{kv("$type", field), "string"}) }
+func isStringExpr(field string) bson.D { return kv("$eq", bson.A{kv("$type", field), "string"}) }

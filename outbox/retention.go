@@ -24,10 +24,10 @@ func (b *Bus) purgeOnSchedule(ctx context.Context, handlers []string) {
 // purge applies the bus's retention to the given handlers only, because other services on the
 // same collections have retention periods of their own.
 func (b *Bus) purge(ctx context.Context, handlers []string) (total int64, err error) {
-	if err := b.store.requireClock(); err != nil {
+	if err := b.store.requireValidClock(); err != nil {
 		return 0, err
 	}
-	opts := b.retention()
+	opts := b.purgeOptions()
 	for _, handler := range handlers {
 		n, err := b.store.purge(ctx, opts, kv("handler", handler))
 		if total += n; err != nil {
@@ -37,7 +37,7 @@ func (b *Bus) purge(ctx context.Context, handlers []string) (total int64, err er
 	return total, nil
 }
 
-func (b *Bus) retention() (opts PurgeOptions) {
+func (b *Bus) purgeOptions() (opts PurgeOptions) {
 	now := b.store.now()
 	if b.cfg.KeepCompleted >= 0 {
 		opts.CompletedBefore = now.Add(-b.cfg.KeepCompleted)

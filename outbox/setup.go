@@ -21,15 +21,15 @@ import (
 // collection, index and difference), if a collection's collation does not compare IDs byte by byte, or if ctx
 // has an open transaction.
 func (s *Store) Setup(ctx context.Context) error {
-	ctx, err := refuseTransaction(ctx)
+	ctx, err := rejectTransaction(ctx)
 	if err == nil {
 		err = s.createCollections(ctx)
 	}
 	if err == nil {
-		err = indexes.Create(ctx, s.bounded, s.deliveries, indexes.Deliveries)
+		err = indexes.Create(ctx, s.withOpTimeout, s.deliveries, indexes.Deliveries)
 	}
 	if err == nil {
-		s.makeBell(ctx)
+		s.setUpNotifier(ctx)
 	}
 	return wrapErr("set up", err)
 }
@@ -39,7 +39,7 @@ func (s *Store) createCollections(ctx context.Context) error {
 		return err
 	}
 	for _, coll := range []*mongo.Collection{s.events, s.deliveries, s.keys} {
-		ctx, cancel := s.bounded(ctx)
+		ctx, cancel := s.withOpTimeout(ctx)
 		err := indexes.CreateCollection(ctx, coll)
 		cancel()
 		if err != nil {
@@ -51,8 +51,8 @@ func (s *Store) createCollections(ctx context.Context) error {
 
 // checkSetup returns an error if the server is unreachable or does not support transactions. It logs a
 // warning if indexes are missing, because claims or purges would scan the collection.
-func (s *Store) sayWhatIsMissing(ctx context.Context) error {
-	ctx, cancel := s.bounded(outside(ctx))
+func (s *Store) checkSetup(ctx context.Context) error {
+	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
 	if err := s.requireTransactions(ctx); err != nil {
 		return err

@@ -32,18 +32,18 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	count := func(when bson.D) bson.D { return kv("$sum", kv("$cond", bson.A{when, 1, 0})) }
 	now := s.now()
 	isDue := kv("$lte", bson.A{"$due_at", now})
-	docs, err := s.aggregate(outside(ctx),
+	docs, err := s.aggregate(withoutSession(ctx),
 		bson.A{
 			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))), // matches any handler, so that the claim index is used
-			kv("$group", kv("_id", "$status", "n", kv("$sum", 1), "oldest", kv("$min", "$due_at"), "long_running", count(isLongRunning(now)),
+			kv("$group", kv("_id", "$status", "n", kv("$sum", 1), "oldest", kv("$min", "$due_at"), "long_running", count(isLongRunningExpr(now)),
 				"due", count(isDue), "kept_back", count(kv("$and", bson.A{kv("$gt", bson.A{"$attempts", 0}), kv("$not", bson.A{isDue})})))),
 		},
-		bson.A{kv("$match", kv("waiting_lane", kv("$gte", ""))), kv("$count", "n"), kv("$set", kv("_id", waiting))},
-		finished(completed), finished(dead),
+		bson.A{kv("$match", kv("waiting_lane", kv("$gte", ""))), kv("$count", "n"), kv("$set", kv("_id", statusWaiting))},
+		finished(statusCompleted), finished(statusDead),
 	)
-	counts := map[string]*int64{waiting: &out.Waiting, pending: &out.Pending, processing: &out.Processing, completed: &out.Completed, dead: &out.Dead}
+	counts := map[string]*int64{statusWaiting: &out.Waiting, statusPending: &out.Pending, statusProcessing: &out.Processing, statusCompleted: &out.Completed, statusDead: &out.Dead}
 	for _, doc := range docs {
-		status := text(doc.Lookup("_id"))
+		status := asString(doc.Lookup("_id"))
 		if count := counts[status]; count != nil {
 			*count, _ = doc.Lookup("n").AsInt64OK()
 		}
@@ -51,12 +51,12 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 			out.Due += due
 		}
 		switch status {
-		case pending:
+		case statusPending:
 			out.BackingOff, _ = doc.Lookup("kept_back").AsInt64OK()
-		case processing:
+		case statusProcessing:
 			out.LongRunning, _ = doc.Lookup("long_running").AsInt64OK()
 		}
-		if oldest := date(doc.Lookup("oldest")); !oldest.IsZero() && (out.OldestDue.IsZero() || oldest.Before(out.OldestDue)) {
+		if oldest := asTime(doc.Lookup("oldest")); !oldest.IsZero() && (out.OldestDue.IsZero() || oldest.Before(out.OldestDue)) {
 			out.OldestDue = oldest
 		}
 	}

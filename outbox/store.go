@@ -28,8 +28,7 @@ import (
 type Config struct {
 	// Database is the name of the database. The default is "harel", as in package mongostore.
 	Database string
-	// Prefix is prepended to the collection names "events", "deliveries", "keys" and "bell". The default is
-	// "outbox_".
+	// Prefix is prepended to the name of each collection. The default is "outbox_".
 	Prefix string
 	// Clock supplies the time that is stored and compared with stored times; the server's clock is never
 	// used. While Clock is outside the years 1 to 9999, calls that write return ErrInvalid and write nothing.
@@ -44,31 +43,31 @@ type Config struct {
 }
 
 // defaultOpTimeout limits a single command, unless ctx has a deadline or the client has a shorter timeout.
-const opTimeout = 10 * time.Second
+const defaultOpTimeout = 10 * time.Second
 
 // Store stores events and their deliveries. It is safe for concurrent use. It runs no goroutines between
 // calls, with two exceptions: for a few milliseconds after a transaction, to notify other processes; and
 // while a slow server aborts a transaction whose ctx is done, for up to 10 s (a minute if a claim started the
 // transaction).
 type Store struct {
-	cfg        Config
-	limitedLog *slog.Logger // rate-limited, for messages that can occur on every call
-	client     *mongo.Client
-	events     *mongo.Collection // one document per event, with its payload
-	deliveries *mongo.Collection // one document per event and handler
-	durables   *mongo.Collection // the deliveries collection with majority read concern
-	keys       *mongo.Collection // one sequence counter per event key
+	cfg                Config
+	limitedLog         *slog.Logger // rate-limited, for messages that can occur on every call
+	client             *mongo.Client
+	events             *mongo.Collection // one document per event, with its payload
+	deliveries         *mongo.Collection // one document per event and handler
+	majorityDeliveries *mongo.Collection // the deliveries collection with majority read concern
+	keys               *mongo.Collection // one sequence counter per event key
 
-	opTimeout       time.Duration                     // limits a single command if ctx has no deadline
-	commitGrace     time.Duration                     // how long a commit in flight continues after its ctx is done
-	takeoverTimeout time.Duration                     // limits the first write that claims expired leases
-	pace            func() time.Time                  // schedules periodic work, independently of Config.Clock
-	server          atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
-	front           front
-	contended       atomic.Bool // the last claim lost candidates to another process
-	repairs         repairs
-	running         sync.Map // set of *subscription whose handlers are running in this process
-	bell            *notify.Notifier
+	opTimeout          time.Duration                     // limits a single command if ctx has no deadline
+	commitGrace        time.Duration                     // how long a commit in flight continues after its ctx is done
+	takeoverTimeout    time.Duration                     // limits the first write that claims expired leases
+	wallClock          func() time.Time                  // schedules periodic work, independently of Config.Clock
+	server             atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
+	scans              claimScans
+	lastClaimContended atomic.Bool // the last claim lost candidates to another process
+	repairs            repairState
+	runningSubs        sync.Map // set of *subscription whose handlers are running in this process
+	notifier           *notify.Notifier
 }
 
 // New returns a Store that uses client. It does not contact the server. Regardless of the client's defaults,
@@ -82,28 +81,28 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	limit := opTimeout
-	if ofClient := mongox.ClientTimeout(client); ofClient > 0 {
-		limit = min(limit, ofClient)
+	limit := defaultOpTimeout
+	if clientTimeout := mongox.ClientTimeout(client); clientTimeout > 0 {
+		limit = min(limit, clientTimeout)
 	}
 	db := client.Database(cfg.Database, options.Database().
-		SetWriteConcern(majority()).
+		SetWriteConcern(majorityWriteConcern()).
 		SetReadPreference(readpref.Primary()).
 		SetReadConcern(readconcern.Local()). // safe because any action on a read is a majority write, later in the same oplog
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(bson.NewRegistry()))
 	return &Store{
-		cfg: cfg, limitedLog: texts.Seldom(cfg.Logger), client: client, pace: time.Now,
-		opTimeout: limit, commitGrace: commitPatience - commitTry, takeoverTimeout: takeoverTimeout,
-		events:     db.Collection(cfg.Prefix + "events"),
-		deliveries: db.Collection(cfg.Prefix + "deliveries"),
-		durables:   db.Collection(cfg.Prefix+"deliveries", options.Collection().SetReadConcern(readconcern.Majority())),
-		keys:       db.Collection(cfg.Prefix + "keys"),
-		bell:       notify.New(db, cfg.Prefix, cfg.Logger),
+		cfg: cfg, limitedLog: texts.Seldom(cfg.Logger), client: client, wallClock: time.Now,
+		opTimeout: limit, commitGrace: totalCommitGrace - minCommitTimeout, takeoverTimeout: takeoverTimeout,
+		events:             db.Collection(cfg.Prefix + "events"),
+		deliveries:         db.Collection(cfg.Prefix + "deliveries"),
+		majorityDeliveries: db.Collection(cfg.Prefix+"deliveries", options.Collection().SetReadConcern(readconcern.Majority())),
+		keys:               db.Collection(cfg.Prefix + "keys"),
+		notifier:           notify.New(db, cfg.Prefix, cfg.Logger),
 	}, nil
 }
 
-func majority() *writeconcern.WriteConcern {
+func majorityWriteConcern() *writeconcern.WriteConcern {
 	journal := true
 	return &writeconcern.WriteConcern{W: writeconcern.WCMajority, Journal: &journal}
 }
@@ -132,8 +131,8 @@ func (s *Store) now() time.Time { return s.cfg.Clock.Now().UTC().Truncate(time.M
 
 // requireValidClock rejects writes while Config.Clock is out of range. No other clock would reach the stored
 // times, so the deliveries would never become due.
-func (s *Store) requireClock() error {
-	if !within(s.cfg.Clock.Now(), 1) {
+func (s *Store) requireValidClock() error {
+	if !inYearRange(s.cfg.Clock.Now(), 1) {
 		return invalid("Config.Clock", "must return a time between the years 1 and 9999")
 	}
 	return nil
@@ -141,18 +140,18 @@ func (s *Store) requireClock() error {
 
 // inYearRange reports whether t is in the years firstYear to 9999. It compares Unix seconds, because
 // Time.Year overflows for extreme times.
-func within(t time.Time, first int) bool {
+func inYearRange(t time.Time, firstYear int) bool {
 	start := func(year int) int64 { return time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC).Unix() }
-	return t.Unix() >= start(first) && t.Unix() < start(10_000)
+	return t.Unix() >= start(firstYear) && t.Unix() < start(10_000)
 }
 
 // withOpTimeout applies the timeout for a single command, unless ctx already has a deadline.
-func (s *Store) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
-	return limited(ctx, s.opTimeout)
+func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return withDefaultTimeout(ctx, s.opTimeout)
 }
 
 // withDefaultTimeout applies the timeout d unless ctx already has a deadline.
-func limited(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func withDefaultTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	if _, has := ctx.Deadline(); has {
 		return ctx, func() {}
 	}
@@ -160,7 +159,7 @@ func limited(ctx context.Context, d time.Duration) (context.Context, context.Can
 }
 
 func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D, opts ...options.Lister[options.FindOptions]) (docs []bson.Raw, err error) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	cur, err := coll.Find(ctx, filter, append(opts, options.Find().SetBatchSize(rawbson.OneBatch))...)
 	if err == nil {
@@ -169,16 +168,15 @@ func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D,
 	return docs, err
 }
 
-// aggregate runs pipelines on the deliveries collection in one command and returns their concatenated
-// results.
+// aggregate runs pipelines on the deliveries collection in one command and concatenates their results.
 func (s *Store) aggregate(ctx context.Context, pipelines ...bson.A) (docs []bson.Raw, err error) {
-	whole := slices.Clone(pipelines[0])
+	combined := slices.Clone(pipelines[0])
 	for _, p := range pipelines[1:] {
-		whole = append(whole, kv("$unionWith", kv("coll", s.deliveries.Name(), "pipeline", p)))
+		combined = append(combined, kv("$unionWith", kv("coll", s.deliveries.Name(), "pipeline", p)))
 	}
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	cur, err := s.deliveries.Aggregate(ctx, whole, options.Aggregate().SetBatchSize(rawbson.OneBatch))
+	cur, err := s.deliveries.Aggregate(ctx, combined, options.Aggregate().SetBatchSize(rawbson.OneBatch))
 	if err == nil {
 		docs, err = rawbson.ReadAll(ctx, cur)
 	}
@@ -186,11 +184,11 @@ func (s *Store) aggregate(ctx context.Context, pipelines ...bson.A) (docs []bson
 }
 
 // updateDeliveries sends updates to the deliveries collection as one ordered bulk write.
-func (s *Store) write(ctx context.Context, models ...mongo.WriteModel) (matched int64, err error) {
+func (s *Store) updateDeliveries(ctx context.Context, models ...mongo.WriteModel) (matched int64, err error) {
 	if len(models) == 0 {
 		return 0, nil
 	}
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	res, err := s.deliveries.BulkWrite(ctx, models)
 	if err != nil {
@@ -212,13 +210,13 @@ func kv(pairs ...any) bson.D {
 func in[T any](values []T) bson.D { return kv("$in", values) }
 
 // asString returns the string in v, or "" if v has another type.
-func text(v bson.RawValue) string {
+func asString(v bson.RawValue) string {
 	s, _ := v.StringValueOK()
 	return s
 }
 
 // asTime returns the date in v, or the zero time if v has another type.
-func date(v bson.RawValue) time.Time {
+func asTime(v bson.RawValue) time.Time {
 	if ms, ok := v.DateTimeOK(); ok {
 		return time.UnixMilli(ms).UTC()
 	}
@@ -226,20 +224,20 @@ func date(v bson.RawValue) time.Time {
 }
 
 // asStrings returns the elements of the BSON array v as strings.
-func textsOf(v bson.RawValue) []string {
+func asStrings(v bson.RawValue) []string {
 	list, _ := v.ArrayOK()
 	values, _ := list.Values()
-	return mapped(values, text)
+	return mapSlice(values, asString)
 }
 
 // fieldValues returns the value of a string field from each document.
-func column(docs []bson.Raw, field string) []string {
-	return mapped(docs, func(doc bson.Raw) string { return text(doc.Lookup(field)) })
+func fieldValues(docs []bson.Raw, field string) []string {
+	return mapSlice(docs, func(doc bson.Raw) string { return asString(doc.Lookup(field)) })
 }
 
 // mapSlice returns the result of f for each item. The result is never nil, because a nil slice encodes as
 // BSON null, which the server rejects in a filter.
-func mapped[T, U any](items []T, f func(T) U) []U {
+func mapSlice[T, U any](items []T, f func(T) U) []U {
 	out := make([]U, 0, len(items))
 	for _, item := range items {
 		out = append(out, f(item))
@@ -256,14 +254,14 @@ func setOf(items []string) map[string]bool {
 }
 
 // mapKeys returns the keys of set. The result is never nil, so it is safe to use in a filter.
-func keysOf[V any](set map[string]V) []string {
+func mapKeys[V any](set map[string]V) []string {
 	return slices.AppendSeq(make([]string, 0, len(set)), maps.Keys(set))
 }
 
 // without returns the items that are not keys of set.
 func without[V any](items []string, set map[string]V) []string {
 	return slices.DeleteFunc(slices.Clone(items), func(item string) bool {
-		_, there := set[item]
-		return there
+		_, found := set[item]
+		return found
 	})
 }

@@ -21,7 +21,7 @@ type StuckOptions struct {
 	// Cursor is Page.Next of the previous page, or empty for the first page.
 	Cursor string
 
-	bare bool // do not load event payloads and headers
+	omitEvents bool // do not load event payloads and headers
 }
 
 // Stuck returns one page of unfinished deliveries that are backing off after a failure, are being retried, or
@@ -33,29 +33,28 @@ type StuckOptions struct {
 // if Limit is out of range or Cursor did not come from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	order := []string{"stuck_at", "_id"}
-	filter := kv("status", in([]string{pending, processing}), "attempts", kv("$gt", 0), order[0], orderable(order[0], ""), order[1], orderable(order[1], ""))
+	filter := kv("status", in([]string{statusPending, statusProcessing}), "attempts", kv("$gt", 0), order[0], sortableCondition(order[0], ""), order[1], sortableCondition(order[1], ""))
 	// Ignore a stale stuck_at left by a long-running first attempt that was released or whose lease expired.
-	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{stuckByMarker()}), hasFailed(), isLongRunning(s.now())}))...)
-	page, err := s.page(outside(ctx), listing{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.bare})
+	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{stuckByLongRunExpr()}), hasFailedExpr(), isLongRunningExpr(s.now())}))...)
+	page, err := s.readPage(withoutSession(ctx), pageQuery{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.omitEvents})
 	return page, wrapErr("list stuck deliveries", err)
 }
 
-// hasFailedExpr returns an aggregation expression that is true if an attempted delivery has had a failed
-// attempt.
-func hasFailed() bson.D {
-	return kv("$or", bson.A{kv("$eq", bson.A{"$status", pending}), kv("$gt", bson.A{"$attempts", 1})})
+// hasFailedExpr returns an expression that is true if a delivery with attempts has failed at least once.
+func hasFailedExpr() bson.D {
+	return kv("$or", bson.A{kv("$eq", bson.A{"$status", statusPending}), kv("$gt", bson.A{"$attempts", 1})})
 }
 
 // stuckAtExpr returns an aggregation expression for stuck_at after a failure: the time of the first failure,
 // or now if this is the first.
-func stuckSince(now time.Time) bson.D {
+func stuckAtExpr(now time.Time) bson.D {
 	return kv("$min", bson.A{kv("$cond", bson.A{kv("$gt", bson.A{"$attempts", 1}), "$stuck_at", nil}), now})
 }
 
 // markStuckUpdates returns the update that sets stuck_at on deliveries with expired leases, to the expiry
 // time unless an earlier failure has set it.
-func markStuck(ids []string, now time.Time) []mongo.WriteModel {
-	failedAt := kv("$cond", bson.A{stuckByMarker(), nil, "$stuck_at"})
-	return []mongo.WriteModel{mongo.NewUpdateManyModel().SetFilter(kv("_id", in(ids), "status", processing, "due_at", kv("$lte", now))).
+func markStuckUpdates(ids []string, now time.Time) []mongo.WriteModel {
+	failedAt := kv("$cond", bson.A{stuckByLongRunExpr(), nil, "$stuck_at"})
+	return []mongo.WriteModel{mongo.NewUpdateManyModel().SetFilter(kv("_id", in(ids), "status", statusProcessing, "due_at", kv("$lte", now))).
 		SetUpdate(bson.A{kv("$set", kv("stuck_at", kv("$min", bson.A{failedAt, "$due_at"})))})}
 }

@@ -160,7 +160,7 @@ var stuckTests = tests{
 		until := b.claim(t, 30)[0].Until
 		b.clock.Advance(time.Hour)
 		require.Equal(t, 30, drain(t, bus))
-		const line = "the work of a process that died or hangs is taken over"
+		const line = "took over expired lease from a crashed or hung process"
 		require.Equal(t, 10, strings.Count(log.String(), line), "that is enough for a minute")
 		require.Contains(t, log.String(), "attempt=2 since="+until.Format("2006-01-02T15:04:05.000Z07:00"))
 	},

@@ -55,8 +55,7 @@ type SubscribeOptions struct {
 	// also the minimum number of attempts. The default is 7 days, unless MaxAttempts or Backoff is set, in
 	// which case MaxAttempts alone decides. A negative value retries errors forever.
 	GiveUpAfter time.Duration
-	// Concurrency is the maximum number of concurrent handler calls in this process, from 1 to 1,000. Zero
-	// means 4.
+	// Concurrency limits concurrent calls of the handler in this process, from 1 to 1,000. Zero means 4.
 	Concurrency int
 	// Backoff returns the delay after failed attempt 1, 2, and so on. The default is exponential backoff with
 	// full jitter, from 200 ms up to 5 minutes, or up to 1 minute if MaxAttempts alone decides.
@@ -72,23 +71,23 @@ type SubscribeOptions struct {
 }
 
 const (
-	mostConcurrent       = 1000
-	transactionalTimeout = 20 * time.Second
+	maxConcurrency              = 1000
+	defaultTransactionalTimeout = 20 * time.Second
 )
 
 // subscription is a subscribed handler with its options and runtime state. See handler.go.
 type subscription struct {
-	bus    *Bus
-	id     string
-	opts   SubscribeOptions
-	handle func(ctx context.Context, d *Delivery) error // nil if the handler runs in another process
-	runner *runner.Runner[*Delivery]
-	claims atomic.Int64 // deliveries claimed since Drain last reset the count
+	bus          *Bus
+	id           string
+	opts         SubscribeOptions
+	handle       func(ctx context.Context, d *Delivery) error // nil if the handler runs in another process
+	runner       *runner.Runner[*Delivery]
+	claimedCount atomic.Int64 // deliveries claimed since Drain last reset the count
 
-	patience runner.Patience
+	retryPolicy runner.Patience
 
 	mu       sync.Mutex
-	inside   map[*Delivery]bool          // deliveries whose handler transaction is open; their leases must not be renewed
+	inTxn    map[*Delivery]bool          // deliveries whose handler transaction is open; their leases must not be renewed
 	renewing map[*Delivery]chan struct{} // deliveries with a lease renewal in flight; the channel is closed when it ends
 }
 
@@ -112,25 +111,24 @@ func Subscribe[T Payload](b *Bus, id string, h func(context.Context, Event[T]) e
 	if b == nil {
 		return invalid("b", "must not be nil")
 	}
-	typ, err := typeOf(zero[T]())
+	typ, err := eventTypeOf(zeroPayload[T]())
 	if err != nil {
 		return err
 	}
-	sub := &subscription{bus: b, id: id, opts: opts, inside: map[*Delivery]bool{}, renewing: map[*Delivery]chan struct{}{}}
+	sub := &subscription{bus: b, id: id, opts: opts, inTxn: map[*Delivery]bool{}, renewing: map[*Delivery]chan struct{}{}}
 	if h != nil {
 		sub.handle = func(ctx context.Context, d *Delivery) error {
 			if d.Message.Type != typ { // the handler ID was subscribed to another type when the event was published
 				return mongostore.Permanent(fmt.Errorf("the event is a %q, and the handler is subscribed to %q", d.Message.Type, typ))
 			}
-			return handleTyped(ctx, d, h)
+			return decodeAndHandle(ctx, d, h)
 		}
 	}
 	return b.subscribe(sub, typ)
 }
 
-// zeroPayload returns a zero T on which EventType can be called. If T is a pointer, it points to a zero
-// value.
-func zero[T Payload]() (v T) {
+// zeroPayload returns a zero T, or a pointer to a zero value if T is a pointer, for calling EventType.
+func zeroPayload[T Payload]() (v T) {
 	if t := reflect.TypeFor[T](); t.Kind() == reflect.Pointer {
 		v, _ = reflect.New(t.Elem()).Interface().(T)
 	}
@@ -138,7 +136,7 @@ func zero[T Payload]() (v T) {
 }
 
 // eventTypeOf returns p's validated event type. It converts a panic in EventType to an error.
-func typeOf(p Payload) (typ string, err error) {
+func eventTypeOf(p Payload) (typ string, err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = invalid("EventType", fmt.Sprintf("panicked for %T: %v", p, r))
@@ -148,10 +146,10 @@ func typeOf(p Payload) (typ string, err error) {
 		return "", invalid("Payload", "must not be nil")
 	}
 	typ = p.EventType()
-	return typ, validText("EventType", typ)
+	return typ, validateName("EventType", typ)
 }
 
-func handleTyped[T Payload](ctx context.Context, d *Delivery, h func(context.Context, Event[T]) error) error {
+func decodeAndHandle[T Payload](ctx context.Context, d *Delivery, h func(context.Context, Event[T]) error) error {
 	e := Event[T]{
 		ID: d.Message.ID, Key: d.Message.Key, Sequence: d.Sequence, Attempt: d.Attempt,
 		PublishedAt: d.publishedAt, Headers: d.Message.Headers,
@@ -164,17 +162,17 @@ func handleTyped[T Payload](ctx context.Context, d *Delivery, h func(context.Con
 }
 
 func (b *Bus) subscribe(sub *subscription, typ string) error {
-	if err := validHandler("id", sub.id); err != nil {
+	if err := validateHandlerID("id", sub.id); err != nil {
 		return err
 	}
-	if err := sub.opts.fill(); err != nil {
+	if err := sub.opts.validateAndSetDefaults(); err != nil {
 		return err
 	}
-	sub.patience = runner.NewPatience(sub.opts.MaxAttempts, sub.opts.GiveUpAfter, sub.opts.Backoff)
+	sub.retryPolicy = runner.NewPatience(sub.opts.MaxAttempts, sub.opts.GiveUpAfter, sub.opts.Backoff)
 	sub.runner = runner.New[*Delivery](sub, runner.Config{
-		Workers: sub.opts.Concurrency, StuckAfter: sub.opts.StuckAfter, Now: b.store.now, Suspects: &b.suspects,
+		Workers: sub.opts.Concurrency, StuckAfter: sub.opts.StuckAfter, Now: b.store.now, Suspects: &b.crashSuspects,
 		PollEvery: time.Hour, // the bus polls on behalf of all subscriptions
-		Rest:      func(_ context.Context, usual time.Duration) time.Duration { return max(usual, b.minIdlePause) },
+		Rest:      func(_ context.Context, usual time.Duration) time.Duration { return max(usual, b.minIdlePollInterval) },
 		LeaseFor:  b.cfg.LeaseFor, StopTimeout: b.cfg.StopTimeout, Lost: mongostore.ErrLeaseLost, Logger: b.store.cfg.Logger,
 	})
 	b.mu.Lock()
@@ -186,17 +184,17 @@ func (b *Bus) subscribe(sub *subscription, typ string) error {
 		return invalid("id", fmt.Sprintf("handler %q is already subscribed", sub.id))
 	}
 	b.subs[sub.id] = sub
-	b.types[typ] = append(b.types[typ], sub.id)
+	b.handlersByType[typ] = append(b.handlersByType[typ], sub.id)
 	return nil
 }
 
 // validateAndSetDefaults rejects out-of-range options and replaces zero values with defaults.
-func (o *SubscribeOptions) fill() error {
+func (o *SubscribeOptions) validateAndSetDefaults() error {
 	switch {
 	case o.Concurrency < 0:
 		return invalid("SubscribeOptions.Concurrency", "must not be negative")
-	case o.Concurrency > mostConcurrent:
-		return invalid("SubscribeOptions.Concurrency", fmt.Sprintf("must be at most %d", mostConcurrent))
+	case o.Concurrency > maxConcurrency:
+		return invalid("SubscribeOptions.Concurrency", fmt.Sprintf("must be at most %d", maxConcurrency))
 	case o.Timeout < 0:
 		return invalid("SubscribeOptions.Timeout", "must not be negative")
 	case o.Timeout > maxLeaseFor/2:
@@ -204,7 +202,7 @@ func (o *SubscribeOptions) fill() error {
 	}
 	o.Concurrency, o.StuckAfter = cmp.Or(o.Concurrency, 4), cmp.Or(o.StuckAfter, runner.DefaultStuckAfter)
 	if o.Transactional {
-		o.Timeout = cmp.Or(o.Timeout, transactionalTimeout)
+		o.Timeout = cmp.Or(o.Timeout, defaultTransactionalTimeout)
 	}
 	return nil
 }

@@ -20,30 +20,29 @@ var errPartialTakeover = errors.New("some expired leases were skipped because th
 
 // takeOverExpired leases deliveries whose leases have expired. It returns errPartialTakeover if it left some
 // for a later page or claim. Even after an error it may have leased some.
-func (c *claim) takeOver(ctx context.Context, ids []string, now time.Time, token string) error {
+func (c *claimCall) takeOverExpired(ctx context.Context, ids []string, now time.Time, token string) error {
 	began := time.Now()
 	short, cancel := context.WithTimeout(ctx, c.takeoverTimeout)
 	defer cancel()
-	err := c.take(short, ids, now, token, markStuck(ids, now)...)
-	if ctx.Err() != nil || !isOpen(err) && !mongox.NeverSent(err) {
+	err := c.leaseIfDue(short, ids, now, token, markStuckUpdates(ids, now)...)
+	if ctx.Err() != nil || !isOutcomeUnknown(err) && !mongox.NeverSent(err) {
 		return err
 	}
 	// Also probe the expired leases beyond the limit, so that a small claim can get past many locks.
-	found, probeErr := c.findLocked(ctx, slices.Concat(ids, c.surplus))
-	unlocked := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !found.free[id] })
-	err = c.take(ctx, unlocked, now, token, markStuck(unlocked, now)...)
-	c.locks.add(found.locked, max(lockPause, 2*time.Since(began))) // scale the pause so that a slow server is not probed constantly
+	found, probeErr := c.findLocked(ctx, slices.Concat(ids, c.surplusExpiredIDs))
+	unlocked := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !found.unlocked[id] })
+	err = c.leaseIfDue(ctx, unlocked, now, token, markStuckUpdates(unlocked, now)...)
+	c.locks.add(found.locked, max(lockRetryDelay, 2*time.Since(began))) // scale the pause so that a slow server is not probed constantly
 	if err == nil && len(unlocked) < len(ids) {
 		return cmp.Or(probeErr, errPartialTakeover)
 	}
 	return err
 }
 
-// expiredLeaseIDs returns the IDs of the due deliveries that are still processing, which means that their
-// lease has expired.
-func expiredOf(due []stored) (ids []string) {
+// expiredLeaseIDs returns the IDs of the due deliveries that are still processing under an expired lease.
+func expiredLeaseIDs(due []storedDelivery) (ids []string) {
 	for _, d := range due {
-		if d.status == processing {
+		if d.status == statusProcessing {
 			ids = append(ids, d.id)
 		}
 	}

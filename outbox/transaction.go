@@ -17,14 +17,14 @@ import (
 )
 
 const (
-	transactionLimit = 120 * time.Second // covers all attempts, if ctx has no deadline
-	firstTryLimit    = 10 * time.Second  // caps the first commit's timeout, which grows with the transaction's duration
-	commitTry        = time.Second
-	commitPatience   = 2 * time.Second         // extra time for a commit in flight when ctx is done
-	abortPatience    = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
-	revokePatience   = 1500 * time.Millisecond // longer, because after a network error the driver checks the server only every 500 ms
+	defaultTxnTimeout     = 120 * time.Second // covers all attempts, if ctx has no deadline
+	maxFirstCommitTimeout = 10 * time.Second  // caps the first commit's timeout, which grows with the transaction's duration
+	minCommitTimeout      = time.Second
+	totalCommitGrace      = 2 * time.Second         // extra time for a commit in flight when ctx is done
+	abortGrace            = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
+	abortAfterCommitGrace = 1500 * time.Millisecond // longer, because after a network error the driver checks the server only every 500 ms
 
-	mostStrange = 10 // consecutive attempts that may fail with a network error of unknown origin
+	maxNetworkRetries = 10 // consecutive attempts that may fail with a network error of unknown origin
 
 	labelTransient     = "TransientTransactionError"
 	labelUnknownCommit = "UnknownTransactionCommitResult"
@@ -55,20 +55,20 @@ const (
 //   - ErrOutsideTransaction if ctx carries a session without an open transaction.
 //   - ErrInvalid if ctx carries a session of another client.
 func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) error) error {
-	joined, err := s.inTransaction(ctx)
+	inTxn, err := s.inTransaction(ctx)
 	switch {
 	case err != nil:
 		return err
 	case fn == nil:
 		return invalid("fn", "must not be nil")
-	case joined:
+	case inTxn:
 		return fn(ctx)
 	}
-	ctx, cancel := limited(ctx, transactionLimit)
+	ctx, cancel := withDefaultTimeout(ctx, defaultTxnTimeout)
 	defer cancel()
-	st, err := s.transaction(ctx, fn)
+	txn, err := s.transactWithRetry(ctx, fn)
 	if err == nil {
-		s.settle(ctx, st)
+		s.afterCommit(ctx, txn)
 	}
 	return err
 }
@@ -76,7 +76,7 @@ func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) er
 // transactWithRetry runs fn in a transaction until it commits or fails permanently. The driver's
 // WithTransaction is unsuitable: it gives up after 120 s regardless of ctx, and retries without backoff for
 // all that time if fn does not return a server error immediately.
-func (s *Store) transaction(ctx context.Context, fn func(ctx context.Context) error) (*state, error) {
+func (s *Store) transactWithRetry(ctx context.Context, fn func(ctx context.Context) error) (*txnAttempt, error) {
 	if err := s.requireTransactions(ctx); err != nil {
 		return nil, wrapErr("transaction", err)
 	}
@@ -84,16 +84,16 @@ func (s *Store) transaction(ctx context.Context, fn func(ctx context.Context) er
 	if err != nil {
 		return nil, wrapErr("start session", err)
 	}
-	all := &runs{store: s, session: sess}
-	defer all.endSession(ctx)
+	shared := &txnSession{store: s, session: sess}
+	defer shared.endSession(ctx)
 	for try := 0; ; try++ {
 		if err := ctx.Err(); err != nil {
 			return nil, wrapErr("transaction", err)
 		}
-		st := newState(all)
-		again, err := st.run(ctx, fn)
-		if !again {
-			return st, err
+		txn := newTxnAttempt(shared)
+		retry, err := txn.run(ctx, fn)
+		if !retry {
+			return txn, err
 		}
 		if !wait.For(ctx, conflictBackoff(try)) {
 			return nil, errors.Join(ctx.Err(), err)
@@ -103,109 +103,109 @@ func (s *Store) transaction(ctx context.Context, fn func(ctx context.Context) er
 
 // conflictBackoff returns a random delay whose upper bound doubles with each try, from 5 ms to 250 ms.
 func conflictBackoff(try int) time.Duration {
-	const first, most = 5 * time.Millisecond, 250 * time.Millisecond
-	return rand.N(min(first<<min(try, 10), most)) + 1
+	const initial, limit = 5 * time.Millisecond, 250 * time.Millisecond
+	return rand.N(min(initial<<min(try, 10), limit)) + 1
 }
 
 // txnSession is the state shared by all attempts of one transaction.
-type runs struct {
-	store    *Store
-	session  *mongo.Session
-	once     bool          // best-effort transaction: it is not retried, and its commit gets no grace period after ctx
-	patience time.Duration // for the next commit attempt
-	strange  int           // consecutive attempts that failed with a network error, possibly from another client
-	aborting chan struct{} // closed when a background abort finishes; nil if there is none
+type txnSession struct {
+	store         *Store
+	session       *mongo.Session
+	singleAttempt bool          // best-effort transaction: it is not retried, and its commit gets no grace period after ctx
+	commitTimeout time.Duration // for the next commit attempt
+	networkErrors int           // consecutive attempts that failed with a network error, possibly from another client
+	abortDone     chan struct{} // closed when a background abort finishes; nil if there is none
 
 	abortTimeout time.Duration // if longer than the usual command timeout, replaces it for the abort
 }
 
 // endSession ends the session, after any background abort has finished.
-func (r *runs) endSession(ctx context.Context) {
+func (r *txnSession) endSession(ctx context.Context) {
 	ctx = context.WithoutCancel(ctx)
-	if r.aborting == nil {
+	if r.abortDone == nil {
 		r.session.EndSession(ctx)
 		return
 	}
 	go func() {
-		<-r.aborting
+		<-r.abortDone
 		r.session.EndSession(ctx)
 	}()
 }
 
 // txnAttempt is one attempt of a transaction, with the work to do after it commits.
-type state struct {
-	*runs
-	turn       sync.Mutex // serializes calls that use the session
-	committing bool       // a commit may have been sent
-	unknown    bool       // the outcome of the commit could not be determined
+type txnAttempt struct {
+	*txnSession
+	sessionMu      sync.Mutex // serializes calls that use the session
+	commitSent     bool       // a commit may have been sent
+	outcomeUnknown bool       // the outcome of the commit could not be determined
 
-	lanes    map[string]bool // lanes (handler and key) appended to; true if a new delivery is waiting
-	finished map[string]bool // lanes in which this attempt completed a delivery
-	handlers map[string]bool // handlers to wake after the commit
-	first    time.Time       // earliest due time of the pending deliveries appended; zero if there are none
+	appendedLanes  map[string]bool // lanes (handler and key) appended to; true if a new delivery is waiting
+	completedLanes map[string]bool // lanes in which this attempt completed a delivery
+	handlersToWake map[string]bool // handlers to wake after the commit
+	earliestDue    time.Time       // earliest due time of the pending deliveries appended; zero if there are none
 }
 
-func newState(all *runs) *state {
-	return &state{runs: all, lanes: map[string]bool{}, finished: map[string]bool{}, handlers: map[string]bool{}}
+func newTxnAttempt(shared *txnSession) *txnAttempt {
+	return &txnAttempt{txnSession: shared, appendedLanes: map[string]bool{}, completedLanes: map[string]bool{}, handlersToWake: map[string]bool{}}
 }
 
-type stateKey struct{}
+type txnAttemptKey struct{}
 
 // txnAttemptFrom returns the transaction attempt in ctx, or nil if s did not start the transaction.
-func stateOf(ctx context.Context, s *Store) *state {
-	st, _ := ctx.Value(stateKey{}).(*state)
-	if st == nil || st.store != s || st.session != mongo.SessionFromContext(ctx) {
+func txnAttemptFrom(ctx context.Context, s *Store) *txnAttempt {
+	txn, _ := ctx.Value(txnAttemptKey{}).(*txnAttempt)
+	if txn == nil || txn.store != s || txn.session != mongo.SessionFromContext(ctx) {
 		return nil
 	}
-	return st
+	return txn
 }
 
 // run calls fn and commits. retry reports whether another attempt may succeed.
-func (st *state) run(ctx context.Context, fn func(ctx context.Context) error) (again bool, err error) {
+func (txn *txnAttempt) run(ctx context.Context, fn func(ctx context.Context) error) (retry bool, err error) {
 	began := time.Now()
-	err = st.session.StartTransaction(options.Transaction().
+	err = txn.session.StartTransaction(options.Transaction().
 		SetReadConcern(readconcern.Snapshot()).SetReadPreference(readpref.Primary()).
-		SetWriteConcern(majority()))
+		SetWriteConcern(majorityWriteConcern()))
 	if err != nil {
 		return false, wrapErr("start transaction", err)
 	}
-	defer st.abort(ctx) // no-op after a commit; also runs if fn panics
-	if err := fn(mongo.NewSessionContext(context.WithValue(ctx, stateKey{}, st), st.session)); err != nil {
-		return st.hasEnded(ctx, err), err
+	defer txn.abort(ctx) // no-op after a commit; also runs if fn panics
+	if err := fn(mongo.NewSessionContext(context.WithValue(ctx, txnAttemptKey{}, txn), txn.session)); err != nil {
+		return txn.abortAndCheckRetry(ctx, err), err
 	}
-	if !st.session.TransactionRunning() {
+	if !txn.session.TransactionRunning() {
 		return false, nil // fn has committed or aborted the transaction itself
 	}
 	if err := ctx.Err(); err != nil {
 		return false, wrapErr("transaction", err)
 	}
-	st.patience = max(st.patience, commitTry, min(time.Since(began), firstTryLimit)) // a long transaction needs longer to commit
-	err = st.commit(ctx)
+	txn.commitTimeout = max(txn.commitTimeout, minCommitTimeout, min(time.Since(began), maxFirstCommitTimeout)) // a long transaction needs longer to commit
+	err = txn.commit(ctx)
 	return wasAborted(err), err
 }
 
 // abort aborts the transaction if it is still open, even if ctx is done, because the server would otherwise
 // hold its locks for a minute. Errors are ignored, since the server aborts the transaction eventually.
-func (st *state) abort(ctx context.Context) {
+func (txn *txnAttempt) abort(ctx context.Context) {
 	switch {
-	case st.committing && st.store.onRouter(): // an abort could reach a different mongos and race with the commit
-		st.forget(ctx)
-	case st.session.TransactionRunning():
-		st.abortRunning(ctx)
-	case st.unknown:
-		_ = st.revoke(ctx)
+	case txn.commitSent && txn.store.isMongos(): // an abort could reach a different mongos and race with the commit
+		txn.abortLocally(ctx)
+	case txn.session.TransactionRunning():
+		txn.abortRunning(ctx)
+	case txn.outcomeUnknown:
+		_ = txn.abortAfterCommit(ctx)
 	}
 }
 
 // abortRunning sends an abort and waits for it until abortGrace after ctx is done; then the abort continues
 // in the background. After a timeout the abort needs a new connection, which can take longer than that.
-func (st *state) abortRunning(ctx context.Context) {
+func (txn *txnAttempt) abortRunning(ctx context.Context) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		ctx, cancel := patient(ctx, max(st.store.opTimeout, abortPatience, st.abortTimeout))
+		ctx, cancel := detachWithTimeout(ctx, max(txn.store.opTimeout, abortGrace, txn.abortTimeout))
 		defer cancel()
-		_ = st.session.AbortTransaction(ctx)
+		_ = txn.session.AbortTransaction(ctx)
 	}()
 	select {
 	case <-done:
@@ -214,52 +214,51 @@ func (st *state) abortRunning(ctx context.Context) {
 	}
 	select {
 	case <-done:
-	case <-time.After(abortPatience):
-		st.aborting = done
+	case <-time.After(abortGrace):
+		txn.abortDone = done
 	}
 }
 
-// abortLocally marks the transaction as aborted in the driver only: with an expired context, no command is
-// sent.
-func (st *state) forget(ctx context.Context) {
-	over, end := context.WithDeadline(ctx, time.Now())
-	defer end()
-	_ = st.session.AbortTransaction(over)
+// abortLocally aborts the transaction in the driver only: with an expired context, no command is sent.
+func (txn *txnAttempt) abortLocally(ctx context.Context) {
+	expired, cancel := context.WithDeadline(ctx, time.Now())
+	defer cancel()
+	_ = txn.session.AbortTransaction(expired)
 }
 
 // afterCommit promotes deliveries that the transaction left waiting in idle lanes, and wakes their handlers.
 // It only logs errors: the transaction has committed, and a repair does the same work within a second.
-func (s *Store) settle(ctx context.Context, st *state) {
-	if !st.first.IsZero() {
-		s.front.lower(st.first)
+func (s *Store) afterCommit(ctx context.Context, txn *txnAttempt) {
+	if !txn.earliestDue.IsZero() {
+		s.scans.lowerMarks(txn.earliestDue)
 	}
 	var appended []string
-	for lane, waits := range st.lanes {
-		if waits && !st.finished[lane] {
+	for lane, waits := range txn.appendedLanes {
+		if waits && !txn.completedLanes[lane] {
 			appended = append(appended, lane)
 		}
 	}
-	ctx, cancel := lingering(outside(ctx))
+	ctx, cancel := withCleanupGrace(withoutSession(ctx))
 	defer cancel()
 	if len(appended) > 0 { // skip busy lanes: the worker that finishes the active delivery promotes the next
-		busy, _ := s.busyLanes(ctx, appended) // on an error, all lanes are checked
+		busy, _ := s.findBusyLanes(ctx, appended) // on an error, all lanes are checked
 		appended = without(appended, busy)
 	}
-	if err := s.promoteHeads(ctx, append(appended, keysOf(st.finished)...)); err != nil {
+	if err := s.promoteHeads(ctx, append(appended, mapKeys(txn.completedLanes)...)); err != nil {
 		s.cfg.Logger.Warn("outbox: failed to schedule waiting deliveries after commit; the periodic repair will retry", "error", err)
 	}
-	s.call(st.handlers, st.first)
+	s.wakeHandlers(txn.handlersToWake, txn.earliestDue)
 }
 
 // lockSession serializes use of the session in ctx, because a session runs one command at a time. It does
 // nothing if the caller started the transaction.
-func (s *Store) takeTurn(ctx context.Context) (leave func()) {
-	st := stateOf(ctx, s)
-	if st == nil {
+func (s *Store) lockSession(ctx context.Context) (unlock func()) {
+	txn := txnAttemptFrom(ctx, s)
+	if txn == nil {
 		return func() {}
 	}
-	st.turn.Lock()
-	return st.turn.Unlock
+	txn.sessionMu.Lock()
+	return txn.sessionMu.Unlock
 }
 
 // inTransaction reports whether ctx carries an open transaction of the store's client. A session without an
@@ -278,19 +277,19 @@ func (s *Store) inTransaction(ctx context.Context) (bool, error) {
 }
 
 // withoutSession returns ctx without its session, for commands that must run outside any transaction.
-func outside(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
+func withoutSession(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
 // prepareWrite checks the clock and returns ctx without its session. It rejects an open transaction, because
 // the write would commit independently of it or wait for its locks.
-func (s *Store) alone(ctx context.Context) (context.Context, error) {
-	if err := s.requireClock(); err != nil {
+func (s *Store) prepareWrite(ctx context.Context) (context.Context, error) {
+	if err := s.requireValidClock(); err != nil {
 		return nil, err
 	}
-	return refuseTransaction(ctx)
+	return rejectTransaction(ctx)
 }
 
 // rejectTransaction returns ctx without its session, or ErrInvalid if ctx has an open transaction.
-func refuseTransaction(ctx context.Context) (context.Context, error) {
+func rejectTransaction(ctx context.Context) (context.Context, error) {
 	ctx, reason := mongox.RejectTransaction(ctx)
 	if reason != "" {
 		return nil, invalid("ctx", reason)
@@ -305,10 +304,10 @@ func (s *Store) requireTransactions(ctx context.Context) error {
 	if s.server.Load() != nil {
 		return nil
 	}
-	ctx, cancel := s.bounded(outside(ctx))
+	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
 	server, err := mongox.Hello(ctx, s.client)
-	for try := 0; lostConnection(err) && wait.For(ctx, conflictBackoff(try)); try++ { // the driver does not retry this command
+	for try := 0; isRetryable(err) && wait.For(ctx, conflictBackoff(try)); try++ { // the driver does not retry this command
 		server, err = mongox.Hello(ctx, s.client)
 	}
 	switch {
@@ -322,7 +321,7 @@ func (s *Store) requireTransactions(ctx context.Context) error {
 }
 
 // isMongos reports whether the store is connected to a mongos.
-func (s *Store) onRouter() bool {
+func (s *Store) isMongos() bool {
 	server := s.server.Load()
 	return server != nil && server.Router
 }
