@@ -9,17 +9,16 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// The rows allocs/commit: what the client allocates for a commit, divided by the
-// commands that it sends, against the raw driver call.
+// The allocs/commit rows compare client allocations per command of a commit with those of a raw update.
 
-func allocsPart() part {
-	r := row{unit: "allocs/command", better: lower, ours: "ours", floor: "floor", bar: 1.5, exact: true}
+func allocsBenchmark() benchmark {
+	r := rowSpec{unit: "allocs/command", better: lowerIsBetter, ours: "ours", baseline: "baseline", target: 1.5, deterministic: true}
 	full, plain := r, r
-	full.name, full.note = "allocs/commit", "a full commit; floor: one raw update of the same contents"
+	full.name, full.note = "allocs/commit", "a full commit; baseline: one raw update of the same contents"
 	plain.name, plain.note = "allocs/commit/plain", "a plain commit"
-	return part{rows: []row{full, plain}, on: []string{standalone}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+	return benchmark{rows: []rowSpec{full, plain}, topologies: []string{standalone}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		for _, r := range rows {
-			if err := allocs(ctx, b, t, r, r.name == full.name); err != nil {
+			if err := measureAllocs(ctx, b, t, r, r.name == full.name); err != nil {
 				return err
 			}
 		}
@@ -27,24 +26,24 @@ func allocsPart() part {
 	}}
 }
 
-func allocs(ctx context.Context, b *bench, t *target, r row, full bool) error {
+func measureAllocs(ctx context.Context, b *benchRun, t *testbed, r rowSpec, full bool) error {
 	db := t.database("allocs")
 	defer t.drop(db)
-	commands, err := commandsOf(ctx, t, full)
+	commands, err := commandsPerCommit(ctx, t, full)
 	if err != nil {
 		return err
 	}
-	m := measure{workers: 1, ops: b.size(500, 20), pairs: b.size(7, 1), value: mallocsPerOp}
-	f := func() *fleet { return &fleet{t: t, db: db, workers: 1} }
-	ours, err := f().commitSide(ctx, "ours", mongostore.Config{}, 0, full, m.ops)
+	m := measurement{workers: 1, ops: b.size(500, 20), rounds: b.size(7, 1), metric: mallocsPerOp}
+	f := func() *executionSet { return &executionSet{t: t, db: db, workers: 1} }
+	ours, err := f().commitVariant(ctx, "ours", mongostore.Config{}, 0, full, m.ops)
 	if err != nil {
 		return err
 	}
-	raw, err := f().floorSide(ctx, 0, full, m.ops)
+	raw, err := f().baselineVariant(ctx, 0, full, m.ops)
 	if err != nil {
 		return err
 	}
-	m.sides = []side{ours, raw}
+	m.variants = []variant{ours, raw}
 	got, err := m.run(ctx)
 	if err != nil {
 		return err
@@ -56,27 +55,27 @@ func allocs(ctx context.Context, b *bench, t *target, r row, full bool) error {
 	return nil
 }
 
-// commandsOf counts what one commit sends.
-func commandsOf(ctx context.Context, t *target, full bool) (int, error) {
+// commandsPerCommit returns the number of commands that one commit sends.
+func commandsPerCommit(ctx context.Context, t *testbed, full bool) (int, error) {
 	var sent mongotest.Commands
-	watched, err := newTarget(t.topology, t.uri, options.Client().SetMonitor(sent.Monitor()))
+	monitored, err := newTestbed(t.topology, t.uri, options.Client().SetMonitor(sent.Monitor()))
 	if err != nil {
 		return 0, err
 	}
-	defer watched.close()
+	defer monitored.close()
 	db := t.database("commands")
 	defer t.drop(db)
-	f := &fleet{t: watched, db: db, workers: 1}
-	s, err := f.commitSide(ctx, "ours", mongostore.Config{}, 0, full, 2)
+	f := &executionSet{t: monitored, db: db, workers: 1}
+	s, err := f.commitVariant(ctx, "ours", mongostore.Config{}, 0, full, 2)
 	if err != nil {
 		return 0, err
 	}
-	if s.before != nil {
-		if err := s.before(ctx); err != nil {
+	if s.setup != nil {
+		if err := s.setup(ctx); err != nil {
 			return 0, err
 		}
 	}
-	if err := s.op(ctx, 0, 0); err != nil { // which may make the counters
+	if err := s.op(ctx, 0, 0); err != nil { // the first commit may create the counters
 		return 0, err
 	}
 	sent.Reset()

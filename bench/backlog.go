@@ -11,18 +11,18 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// backlog is a set of executions with one due entry each, which can be stored again and again.
+// backlog is a set of executions with one due entry each, which can be restored before every run.
 type backlog struct {
-	target   *target
+	testbed  *testbed
 	database string
 	size     int
 	document func(k int) bson.Raw
 }
 
-// eventBacklog has one event in each execution. They became due a millisecond apart, as they
-// would by separate commits.
-func eventBacklog(ctx context.Context, t *target, db string, store *mongostore.Store, size int) (backlog, error) {
-	m, err := mouldOf(ctx, fastCollection(t, db), store, newOrder(newID(), 0), mongostore.Changes{Emits: fullChanges().Emits})
+// eventBacklog returns a backlog with one event per execution. Due times are 1 ms apart, as if the events
+// came from separate commits.
+func eventBacklog(ctx context.Context, t *testbed, db string, store *mongostore.Store, size int) (backlog, error) {
+	m, err := newDocTemplate(ctx, executionsW1(t, db), store, newOrder(newID(), 0), mongostore.Changes{Emits: fullChanges().Emits})
 	if err != nil {
 		return backlog{}, err
 	}
@@ -30,22 +30,22 @@ func eventBacklog(ctx context.Context, t *target, db string, store *mongostore.S
 	if !ok {
 		return backlog{}, errors.New("an execution with an event has no due_at")
 	}
-	m.times = positions(m.raw, double(due))
-	return backlog{t, db, size, func(k int) bson.Raw { return m.pourAt(idOf(k), due-float64(size-k)/1000) }}, nil
+	m.timeOffsets = findOffsets(m.raw, encodeDouble(due))
+	return backlog{t, db, size, func(k int) bson.Raw { return m.withIDAndTime(nthID(k), due-float64(size-k)/1000) }}, nil
 }
 
-// timerBacklog has one timer in each execution, all with the same fire time. Relays cannot divide
-// such a backlog by due time.
-func timerBacklog(ctx context.Context, t *target, db string, store *mongostore.Store, size int) (backlog, error) {
-	timer := mongostore.Changes{Timers: []mongostore.TimerOp{{Path: timerPath, FireAt: fireAt}}}
-	m, err := mouldOf(ctx, fastCollection(t, db), store, newOrder(newID(), 0), timer)
-	return backlog{t, db, size, func(k int) bson.Raw { return m.pourAt(idOf(k), float64(past.Unix())) }}, err
+// timerBacklog returns a backlog with one timer per execution. All timers have the same fire time, so relays
+// cannot divide the backlog by due time.
+func timerBacklog(ctx context.Context, t *testbed, db string, store *mongostore.Store, size int) (backlog, error) {
+	timer := mongostore.Changes{Timers: []mongostore.TimerOp{{Path: timerPath, FireAt: farFuture}}}
+	m, err := newDocTemplate(ctx, executionsW1(t, db), store, newOrder(newID(), 0), timer)
+	return backlog{t, db, size, func(k int) bson.Raw { return m.withIDAndTime(nthID(k), float64(pastTime.Unix())) }}, err
 }
 
-// reset replaces the executions in the database with the backlog. It waits for a majority, so that
-// relays see all of it and do not pay for its flush.
+// reset replaces the executions in the database with the backlog. The writes wait for a majority, so that
+// relays see the whole backlog and do not pay for the flush.
 func (b backlog) reset(ctx context.Context) error {
-	coll := b.target.raw(b.database, "executions")
+	coll := b.testbed.rawCollection(b.database, "executions")
 	if err := b.clear(ctx, coll); err != nil {
 		return err
 	}
@@ -63,13 +63,13 @@ func (b backlog) clear(ctx context.Context, coll *mongo.Collection) error {
 	if err := coll.Drop(ctx); err != nil {
 		return err
 	}
-	_, err := b.target.store(ctx, b.database, mongostore.Config{})
+	_, err := b.testbed.openStore(ctx, b.database, mongostore.Config{})
 	return err
 }
 
-// checkDrained fails unless there was one delivery for each execution and none is still due.
+// checkDrained returns an error unless each execution had one delivery and no execution is still due.
 func (b backlog) checkDrained(ctx context.Context, deliveries int) error {
-	due, err := fastCollection(b.target, b.database).CountDocuments(ctx, bson.M{"due_at": bson.M{"$exists": true}})
+	due, err := executionsW1(b.testbed, b.database).CountDocuments(ctx, bson.M{"due_at": bson.M{"$exists": true}})
 	if err == nil && (deliveries != b.size || due != 0) {
 		return fmt.Errorf("%d deliveries for %d executions, of which %d are still due", deliveries, b.size, due)
 	}

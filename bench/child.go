@@ -11,43 +11,42 @@ import (
 	"strings"
 )
 
-// Some rows need processes of their own: this program runs itself again, with the
-// role in the environment, and the two talk in lines.
+// Some benchmarks need separate processes. This program re-executes itself with a role in the environment,
+// and exchanges lines of text with the child.
 
 const (
-	envChild     = "MONGOSTORE_BENCH_CHILD"
+	envChildRole = "MONGOSTORE_BENCH_CHILD"
 	envChildTask = "MONGOSTORE_BENCH_TASK"
 )
 
-// task is what a child works on.
-type task struct {
+// childTask tells a child process which server, database and execution to use.
+type childTask struct {
 	URI, Topology, Database, ID string
 }
 
-func (t task) target() (*target, error) { return newTarget(t.Topology, t.URI) }
+func (t childTask) connect() (*testbed, error) { return newTestbed(t.Topology, t.URI) }
 
 func runChild(ctx context.Context, role string) error {
-	var work task
+	var work childTask
 	if err := json.Unmarshal([]byte(os.Getenv(envChildTask)), &work); err != nil {
 		return err
 	}
 	switch role {
 	case "hop":
-		return hopChild(ctx, work, os.Stdin, os.Stdout)
+		return runHopChild(ctx, work, os.Stdin, os.Stdout)
 	case "drain":
-		return drainChild(ctx, work, os.Stdout)
+		return runDrainChild(ctx, work, os.Stdout)
 	}
-	return fmt.Errorf("no role %q", role)
+	return fmt.Errorf("unknown child process role %q", role)
 }
 
-// child is a running process of this program.
-type child struct {
+type childProcess struct {
 	cmd *exec.Cmd
 	in  io.WriteCloser
 	out *bufio.Reader
 }
 
-func startChild(ctx context.Context, role string, work task) (*child, error) {
+func startChild(ctx context.Context, role string, work childTask) (*childProcess, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -57,7 +56,7 @@ func startChild(ctx context.Context, role string, work task) (*child, error) {
 		return nil, err
 	}
 	cmd := exec.CommandContext(ctx, self)
-	cmd.Env = append(os.Environ(), envChild+"="+role, envChildTask+"="+string(text))
+	cmd.Env = append(os.Environ(), envChildRole+"="+role, envChildTask+"="+string(text))
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	if err != nil {
@@ -67,24 +66,24 @@ func startChild(ctx context.Context, role string, work task) (*child, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &child{cmd: cmd, in: in, out: bufio.NewReader(out)}, cmd.Start()
+	return &childProcess{cmd: cmd, in: in, out: bufio.NewReader(out)}, cmd.Start()
 }
 
-// ask sends a line and reads one back.
-func (c *child) ask(line string) (string, error) {
+// request sends a line to the child and returns the reply.
+func (c *childProcess) request(line string) (string, error) {
 	if _, err := fmt.Fprintln(c.in, line); err != nil {
 		return "", err
 	}
-	return c.line()
+	return c.readLine()
 }
 
-func (c *child) line() (string, error) {
+func (c *childProcess) readLine() (string, error) {
 	answer, err := c.out.ReadString('\n')
 	return strings.TrimSpace(answer), err
 }
 
-// end closes the child's input, which ends it, and waits.
-func (c *child) end() error {
-	_ = c.in.Close() // it may have ended by itself
+// stop closes the child's standard input and waits for the child to exit.
+func (c *childProcess) stop() error {
+	_ = c.in.Close() // the child may have exited already
 	return c.cmd.Wait()
 }

@@ -9,276 +9,273 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// The rows commit/plain, commit/full, commit/first and commit/data.
-
-// perWorker is how many executions a worker goes round: a lone worker as many as
-// in the figures of the original.
-func perWorker(workers int) int {
+// executionsPerWorker returns how many executions each worker cycles through.
+func executionsPerWorker(workers int) int {
 	if workers == 1 {
 		return 100
 	}
 	return 4
 }
 
-// blockSize is the SeqBlock of the rows that have one.
-const blockSize = 1000
+// seqBlockSize is Config.SeqBlock in the variants that set it.
+const seqBlockSize = 1000
 
-// fleet is one side's executions: each worker has its own, so that nothing but the
-// server makes them wait for each other.
-type fleet struct {
-	t       *target
+// executionSet describes the executions of one variant. Each worker has its own executions, so workers
+// contend only in the server.
+type executionSet struct {
+	t       *testbed
 	db      string
 	workers int
-	events  eventIDs
+	events  eventIDPool
 }
 
-func (f *fleet) at(worker, i int) int {
-	each := perWorker(f.workers)
+func (f *executionSet) executionIndex(worker, i int) int {
+	each := executionsPerWorker(f.workers)
 	return worker*each + i%each
 }
 
-func (f *fleet) size() int { return f.workers * perWorker(f.workers) }
+func (f *executionSet) size() int { return f.workers * executionsPerWorker(f.workers) }
 
-// emptied puts the arrays of a collection back to empty, off the clock, as in the
-// figures of the original.
-func (f *fleet) emptied(coll string, ops int) func(context.Context) error {
+// resetFunc returns an untimed setup step that empties the arrays of every document in coll and generates
+// event IDs.
+func (f *executionSet) resetFunc(coll string, ops int) func(context.Context) error {
 	empty := bson.D{{Key: "outbox", Value: bson.A{}}, {Key: "spawns", Value: bson.A{}}, {Key: "trace", Value: bson.A{}}, {Key: "processed", Value: bson.A{}}}
 	return func(ctx context.Context) error {
 		f.events.refill(ops)
-		_, err := f.t.raw(f.db, coll).UpdateMany(ctx, bson.D{}, bson.D{{Key: "$set", Value: empty}})
+		_, err := f.t.rawCollection(f.db, coll).UpdateMany(ctx, bson.D{}, bson.D{{Key: "$set", Value: empty}})
 		return err
 	}
 }
 
-// commitSide is ours, with full commits or plain ones.
-func (f *fleet) commitSide(ctx context.Context, name string, cfg mongostore.Config, text int, full bool, ops int) (side, error) {
+// commitVariant returns the variant that calls Store.Commit, with a full or a snapshot-only commit.
+func (f *executionSet) commitVariant(ctx context.Context, name string, cfg mongostore.Config, extraBytes int, full bool, ops int) (variant, error) {
 	cfg.Prefix = name + "_"
-	store, err := f.t.store(ctx, f.db, cfg)
+	store, err := f.t.openStore(ctx, f.db, cfg)
 	if err != nil {
-		return side{}, err
+		return variant{}, err
 	}
 	orders := make([]*order, f.size())
-	fast, err := f.t.fast().store(ctx, f.db, cfg)
+	fast, err := f.t.withW1().openStore(ctx, f.db, cfg)
 	if err != nil {
-		return side{}, err
+		return variant{}, err
 	}
 	for i := range orders {
-		orders[i] = newOrder(newID(), text)
+		orders[i] = newOrder(newID(), extraBytes)
 		if _, err := fast.Commit(ctx, orders[i], mongostore.Changes{}); err != nil {
-			return side{}, err
+			return variant{}, err
 		}
 	}
-	s := side{name: name, op: func(ctx context.Context, worker, i int) error {
-		_, err := store.Commit(ctx, orders[f.at(worker, i)], mongostore.Changes{})
+	s := variant{name: name, op: func(ctx context.Context, worker, i int) error {
+		_, err := store.Commit(ctx, orders[f.executionIndex(worker, i)], mongostore.Changes{})
 		return err
 	}}
 	if full {
 		changes := fullChanges()
-		s.before = f.emptied(cfg.Prefix+"executions", ops)
+		s.setup = f.resetFunc(cfg.Prefix+"executions", ops)
 		s.op = func(ctx context.Context, worker, i int) error {
 			ch := changes
 			ch.Processed = f.events.take()
-			_, err := store.Commit(ctx, orders[f.at(worker, i)], ch)
+			_, err := store.Commit(ctx, orders[f.executionIndex(worker, i)], ch)
 			return err
 		}
 	}
 	return s, nil
 }
 
-func (f *fleet) floorSide(ctx context.Context, text int, full bool, ops int) (side, error) {
-	fl := newFloor(f.t.fast().raw(f.db, "floor"))
-	if err := fl.insert(ctx, f.size(), text); err != nil {
-		return side{}, err
+func (f *executionSet) baselineVariant(ctx context.Context, extraBytes int, full bool, ops int) (variant, error) {
+	base := newBaseline(f.t.withW1().rawCollection(f.db, "baseline"))
+	if err := base.insertOrders(ctx, f.size(), extraBytes); err != nil {
+		return variant{}, err
 	}
-	fl.coll = f.t.raw(f.db, "floor")
-	s := side{name: "floor", op: func(ctx context.Context, worker, i int) error {
-		return fl.plain(ctx, f.at(worker, i))
+	base.coll = f.t.rawCollection(f.db, "baseline")
+	s := variant{name: "baseline", op: func(ctx context.Context, worker, i int) error {
+		return base.commitSnapshot(ctx, f.executionIndex(worker, i))
 	}}
 	if full {
-		s.before = f.emptied("floor", ops)
+		s.setup = f.resetFunc("baseline", ops)
 		s.op = func(ctx context.Context, worker, i int) error {
-			return fl.full(ctx, fl.orders[f.at(worker, i)], f.events.take())
+			return base.commitFull(ctx, base.orders[f.executionIndex(worker, i)], f.events.take())
 		}
 	}
 	return s, nil
 }
 
-func (f *fleet) seedSide(ctx context.Context, text int, full bool, ops int) (side, error) {
-	seed, fast := newSeed(f.t, f.db), newSeed(f.t.fast(), f.db)
+func (f *executionSet) harelVariant(ctx context.Context, extraBytes int, full bool, ops int) (variant, error) {
+	harel, fast := newHarelStore(f.t, f.db), newHarelStore(f.t.withW1(), f.db)
 	orders := make([]*order, f.size())
 	for i := range orders {
-		orders[i] = newOrder(newID(), text)
-		if err := fast.commit(ctx, orders[i], seedChanges{}); err != nil {
-			return side{}, err
+		orders[i] = newOrder(newID(), extraBytes)
+		if err := fast.commit(ctx, orders[i], harelChanges{}); err != nil {
+			return variant{}, err
 		}
 	}
-	s := side{name: "seed", op: func(ctx context.Context, worker, i int) error {
-		return seed.commit(ctx, orders[f.at(worker, i)], seedChanges{})
+	s := variant{name: "harel", op: func(ctx context.Context, worker, i int) error {
+		return harel.commit(ctx, orders[f.executionIndex(worker, i)], harelChanges{})
 	}}
 	if full {
-		changes, err := seedFullChanges()
+		changes, err := harelFullChanges()
 		if err != nil {
-			return side{}, err
+			return variant{}, err
 		}
-		s.before = f.emptied("seed_executions", ops)
+		s.setup = f.resetFunc("harel_executions", ops)
 		s.op = func(ctx context.Context, worker, i int) error {
 			ch := changes
 			ch.processed = f.events.take()
-			return seed.commit(ctx, orders[f.at(worker, i)], ch)
+			return harel.commit(ctx, orders[f.executionIndex(worker, i)], ch)
 		}
 	}
 	return s, nil
 }
 
-func seedFullChanges() (seedChanges, error) {
+func harelFullChanges() (harelChanges, error) {
 	var trace, input bson.D
-	if err := bson.Unmarshal(mustBSON(aStep()), &trace); err != nil {
-		return seedChanges{}, err
+	if err := bson.Unmarshal(mustBSON(sampleTraceStep()), &trace); err != nil {
+		return harelChanges{}, err
 	}
-	if err := bson.Unmarshal(mustBSON(aChildInput()), &input); err != nil {
-		return seedChanges{}, err
+	if err := bson.Unmarshal(mustBSON(sampleChildInput()), &input); err != nil {
+		return harelChanges{}, err
 	}
-	return seedChanges{
-		emits:  []seedEmit{{target: "billing-7", event: anEvent()}},
-		spawns: []seedSpawn{{child: newID(), rootPath: "Fulfil.Ship", context: input}},
-		timers: []seedTimer{{path: timerPath, schedule: true, fireAt: float64(fireAt.Unix())}},
+	return harelChanges{
+		emits:  []harelEmit{{target: "billing-7", event: sampleEvent()}},
+		spawns: []harelSpawn{{child: newID(), rootPath: "Fulfil.Ship", context: input}},
+		timers: []harelTimer{{path: timerPath, schedule: true, fireAt: float64(farFuture.Unix())}},
 		trace:  trace,
 	}, nil
 }
 
-// commitSides are all four sides of a commit.
-func commitSides(ctx context.Context, t *target, db string, workers, text int, full bool, ops int) ([]side, error) {
-	f := func() *fleet { return &fleet{t: t, db: db, workers: workers} }
-	ours, err := f().commitSide(ctx, "ours", mongostore.Config{}, text, full, ops)
+// commitVariants returns four variants: the default Config, SeqBlock, the baseline and harel.
+func commitVariants(ctx context.Context, t *testbed, db string, workers, extraBytes int, full bool, ops int) ([]variant, error) {
+	f := func() *executionSet { return &executionSet{t: t, db: db, workers: workers} }
+	ours, err := f().commitVariant(ctx, "ours", mongostore.Config{}, extraBytes, full, ops)
 	if err != nil {
 		return nil, err
 	}
-	block, err := f().commitSide(ctx, "block", mongostore.Config{SeqBlock: blockSize}, text, full, ops)
+	block, err := f().commitVariant(ctx, "block", mongostore.Config{SeqBlock: seqBlockSize}, extraBytes, full, ops)
 	if err != nil {
 		return nil, err
 	}
-	raw, err := f().floorSide(ctx, text, full, ops)
+	raw, err := f().baselineVariant(ctx, extraBytes, full, ops)
 	if err != nil {
 		return nil, err
 	}
-	seed, err := f().seedSide(ctx, text, full, ops)
+	harel, err := f().harelVariant(ctx, extraBytes, full, ops)
 	if err != nil {
 		return nil, err
 	}
-	return []side{ours, block, raw, seed}, nil
+	return []variant{ours, block, raw, harel}, nil
 }
 
-// pace is how much a measure of commits does, and what it counts.
-func pace(b *bench, workers int) measure {
+// commitMeasurement measures latency for one worker and throughput for several.
+func commitMeasurement(b *benchRun, workers int) measurement {
 	if workers == 1 {
-		return measure{workers: 1, ops: b.size(200, 10), chunks: 10, pairs: b.size(25, 1), value: p50}
+		return measurement{workers: 1, ops: b.size(200, 10), chunks: 10, rounds: b.size(25, 1), metric: medianLatency}
 	}
-	return measure{workers: workers, ops: b.size(32*workers, workers), pairs: b.size(25, 1), value: perSecond}
+	return measurement{workers: workers, ops: b.size(32*workers, workers), rounds: b.size(25, 1), metric: opsPerSecond}
 }
 
-// commitRow is a row by time for one worker, by throughput for many.
-func commitRow(name string, workers int, ours, floor, seed string, bar float64) row {
-	r := row{name: fmt.Sprintf("%s/w=%d", name, workers), ours: ours, floor: floor, seed: seed, bar: bar, unit: "µs", better: lower}
+// commitRow returns a latency row for one worker and a throughput row for several.
+func commitRow(name string, workers int, ours, base, harel string, target float64) rowSpec {
+	r := rowSpec{name: fmt.Sprintf("%s/w=%d", name, workers), ours: ours, baseline: base, harel: harel, target: target, unit: "µs", better: lowerIsBetter}
 	if workers > 1 {
-		r.unit, r.better = "commits/s", higher
+		r.unit, r.better = "commits/s", higherIsBetter
 	}
 	return r
 }
 
-func commitPart(rows []row, workers, text int, full bool) part {
-	return part{rows: rows, on: topologies, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+func commitBenchmark(rows []rowSpec, workers, extraBytes int, full bool) benchmark {
+	return benchmark{rows: rows, topologies: topologies, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		db := t.database("commit")
 		defer t.drop(db)
-		m := pace(b, workers)
-		if text > 0 {
+		m := commitMeasurement(b, workers)
+		if extraBytes > 0 {
 			m.ops = b.size(50, 10)
 		}
 		var err error
-		if m.sides, err = commitSides(ctx, t, db, workers, text, full, m.ops); err != nil {
+		if m.variants, err = commitVariants(ctx, t, db, workers, extraBytes, full, m.ops); err != nil {
 			return err
 		}
-		return b.compare(ctx, t, m, rows)
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }
 
-func plainPart(workers int) part {
-	r := commitRow("commit/plain", workers, "ours", "floor", "seed", 1.12)
+func snapshotCommitBenchmark(workers int) benchmark {
+	r := commitRow("commit/plain", workers, "ours", "baseline", "harel", 1.12)
 	if workers > 1 {
-		r.barOn = map[string]float64{standalone: 0.88, standaloneW1: 0.92}
+		r.targetOn = map[string]float64{standalone: 0.88, standaloneW1: 0.92}
 	}
-	return commitPart([]row{r}, workers, 0, false)
+	return commitBenchmark([]rowSpec{r}, workers, 0, false)
 }
 
-func fullPart(workers int) part {
-	bars := map[bool][4]float64{true: {2.1, 1.15, 0.8, 0.5}, false: {0.85, 0.92, 2}}[workers == 1]
-	against := func(r row) row { r.note = "floor: the seed's algorithm"; return r }
-	rows := []row{
-		commitRow("commit/full", workers, "ours", "floor", "seed", bars[0]),
-		commitRow("commit/full/block", workers, "block", "floor", "", bars[1]),
-		against(commitRow("commit/full/seed", workers, "ours", "seed", "", bars[2])),
-		against(commitRow("commit/full/block/seed", workers, "block", "seed", "", bars[3])),
+func fullCommitBenchmark(workers int) benchmark {
+	targets := map[bool][4]float64{true: {2.1, 1.15, 0.8, 0.5}, false: {0.85, 0.92, 2}}[workers == 1]
+	against := func(r rowSpec) rowSpec { r.note = "baseline: harel's algorithm"; return r }
+	rows := []rowSpec{
+		commitRow("commit/full", workers, "ours", "baseline", "harel", targets[0]),
+		commitRow("commit/full/block", workers, "block", "baseline", "", targets[1]),
+		against(commitRow("commit/full/seed", workers, "ours", "harel", "", targets[2])),
+		against(commitRow("commit/full/block/seed", workers, "block", "harel", "", targets[3])),
 	}
-	return commitPart(rows, workers, 0, true)
+	return commitBenchmark(rows, workers, 0, true)
 }
 
-func largePart() part {
-	r := commitRow("commit/data=256KiB", 1, "ours", "floor", "seed", 1.10)
-	r.note = "the snapshot is one text of 256 KiB"
-	return commitPart([]row{r}, 1, 256<<10, false)
+func largeSnapshotBenchmark() benchmark {
+	r := commitRow("commit/data=256KiB", 1, "ours", "baseline", "harel", 1.10)
+	r.note = "the snapshot has a 256 KiB string"
+	return commitBenchmark([]rowSpec{r}, 1, 256<<10, false)
 }
 
-// noisePart compares the floor with itself: what the machine adds to any ratio.
-func noisePart(workers int) part {
+// noiseBenchmark compares the baseline with itself, to show the measurement error of a ratio.
+func noiseBenchmark(workers int) benchmark {
 	r := commitRow("noise/floor", workers, "a", "b", "", 0)
 	r.note = "the same code on both sides"
-	return part{rows: []row{r}, on: topologies, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+	return benchmark{rows: []rowSpec{r}, topologies: topologies, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		db := t.database("noise")
 		defer t.drop(db)
-		m := pace(b, workers)
+		m := commitMeasurement(b, workers)
 		for _, name := range []string{"a", "b"} {
-			f := &fleet{t: t, db: db, workers: workers}
-			s, err := f.floorSide(ctx, 0, false, m.ops)
+			f := &executionSet{t: t, db: db, workers: workers}
+			s, err := f.baselineVariant(ctx, 0, false, m.ops)
 			if err != nil {
 				return err
 			}
 			s.name = name
-			m.sides = append(m.sides, s)
+			m.variants = append(m.variants, s)
 		}
-		return b.compare(ctx, t, m, rows)
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }
 
-// firstPart is the first commit against a raw insert of the same fields.
-func firstPart() part {
-	r := commitRow("commit/first", 1, "ours", "floor", "seed", 1.10)
-	return part{rows: []row{r}, on: topologies, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+// firstCommitBenchmark compares the first commit of an execution with a raw insert of the same fields.
+func firstCommitBenchmark() benchmark {
+	r := commitRow("commit/first", 1, "ours", "baseline", "harel", 1.10)
+	return benchmark{rows: []rowSpec{r}, topologies: topologies, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		db := t.database("first")
 		defer t.drop(db)
-		store, err := t.store(ctx, db, mongostore.Config{})
+		store, err := t.openStore(ctx, db, mongostore.Config{})
 		if err != nil {
 			return err
 		}
-		m := pace(b, 1)
-		seed := newSeed(t, db)
-		fl := newFloor(t.raw(db, "floor"))
-		m.sides = []side{
-			firstSide("ours", m.ops, func(ctx context.Context, o *order) error {
+		m := commitMeasurement(b, 1)
+		harel := newHarelStore(t, db)
+		base := newBaseline(t.rawCollection(db, "baseline"))
+		m.variants = []variant{
+			firstCommitVariant("ours", m.ops, func(ctx context.Context, o *order) error {
 				_, err := store.Commit(ctx, o, mongostore.Changes{})
 				return err
 			}),
-			firstSide("floor", m.ops, fl.first),
-			firstSide("seed", m.ops, func(ctx context.Context, o *order) error { return seed.commit(ctx, o, seedChanges{}) }),
+			firstCommitVariant("baseline", m.ops, base.firstCommit),
+			firstCommitVariant("harel", m.ops, func(ctx context.Context, o *order) error { return harel.commit(ctx, o, harelChanges{}) }),
 		}
-		return b.compare(ctx, t, m, rows)
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }
 
-// firstSide makes its orders off the clock.
-func firstSide(name string, ops int, commit func(context.Context, *order) error) side {
+// firstCommitVariant creates its orders in the untimed setup step.
+func firstCommitVariant(name string, ops int, commit func(context.Context, *order) error) variant {
 	fresh := make([]*order, ops)
-	return side{
+	return variant{
 		name: name,
-		before: func(context.Context) error {
+		setup: func(context.Context) error {
 			for i := range fresh {
 				fresh[i] = newOrder(newID(), 0)
 			}
@@ -288,21 +285,21 @@ func firstSide(name string, ops int, commit func(context.Context, *order) error)
 	}
 }
 
-// curvePart is the throughput of full commits by the number of workers, for the plot.
-func curvePart() part {
-	var rows []row
+// throughputCurveBenchmark measures the throughput of full commits by number of workers, for the plot.
+func throughputCurveBenchmark() benchmark {
+	var rows []rowSpec
 	counts := []int{1, 2, 4, 8, 16, 32, 64}
 	for _, n := range counts {
-		r := row{unit: "commits/s", better: higher}
-		r.name, r.ours, r.floor, r.seed = curveName("full", n), "ours", "floor", "seed"
+		r := rowSpec{unit: "commits/s", better: higherIsBetter}
+		r.name, r.ours, r.baseline, r.harel = curveRowName("full", n), "ours", "baseline", "harel"
 		rows = append(rows, r)
-		r.name, r.ours, r.seed = curveName("block", n), "block", ""
+		r.name, r.ours, r.harel = curveRowName("block", n), "block", ""
 		rows = append(rows, r)
 	}
-	return part{rows: rows, on: []string{standalone}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+	return benchmark{rows: rows, topologies: []string{standalone}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		for _, n := range counts {
-			if wanted := curveRows(rows, n); len(wanted) > 0 {
-				if err := curve(ctx, b, t, n, wanted); err != nil {
+			if wanted := selectCurveRows(rows, n); len(wanted) > 0 {
+				if err := measureCurvePoint(ctx, b, t, n, wanted); err != nil {
 					return err
 				}
 			}
@@ -311,24 +308,26 @@ func curvePart() part {
 	}}
 }
 
-func curveName(what string, workers int) string { return fmt.Sprintf("curve/%s/w=%d", what, workers) }
+func curveRowName(mode string, workers int) string {
+	return fmt.Sprintf("curve/%s/w=%d", mode, workers)
+}
 
-func curveRows(rows []row, workers int) (wanted []row) {
+func selectCurveRows(rows []rowSpec, workers int) (wanted []rowSpec) {
 	for _, r := range rows {
-		if r.name == curveName("full", workers) || r.name == curveName("block", workers) {
+		if r.name == curveRowName("full", workers) || r.name == curveRowName("block", workers) {
 			wanted = append(wanted, r)
 		}
 	}
 	return wanted
 }
 
-func curve(ctx context.Context, b *bench, t *target, workers int, rows []row) error {
+func measureCurvePoint(ctx context.Context, b *benchRun, t *testbed, workers int, rows []rowSpec) error {
 	db := t.database("curve")
 	defer t.drop(db)
-	m := measure{workers: workers, ops: b.size(max(150, 24*workers), workers), pairs: b.size(9, 1), value: perSecond}
+	m := measurement{workers: workers, ops: b.size(max(150, 24*workers), workers), rounds: b.size(9, 1), metric: opsPerSecond}
 	var err error
-	if m.sides, err = commitSides(ctx, t, db, workers, 0, true, m.ops); err != nil {
+	if m.variants, err = commitVariants(ctx, t, db, workers, 0, true, m.ops); err != nil {
 		return err
 	}
-	return b.compare(ctx, t, m, rows)
+	return b.measureRows(ctx, t, m, rows)
 }

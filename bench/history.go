@@ -8,54 +8,54 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// The row commit/history: what a full commit costs an execution with a long past.
+// The commit/history row checks that commit latency does not grow with the number of earlier commits.
 
-func historyPart() part {
-	r := row{name: "commit/history", unit: "µs", better: lower, ours: "long", floor: "short", bar: 1.10,
-		note: "full commits of one execution after 100,000, floor: of another after 1,000; entries acked off the clock"}
-	return part{rows: []row{r}, on: topologies, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+func historyBenchmark() benchmark {
+	r := rowSpec{name: "commit/history", unit: "µs", better: lowerIsBetter, ours: "long", baseline: "short", target: 1.10,
+		note: "full commits of an execution after 100,000 commits, with untimed acks; baseline: after 1,000"}
+	return benchmark{rows: []rowSpec{r}, topologies: topologies, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		db := t.database("history")
 		defer t.drop(db)
-		m := measure{workers: 1, ops: b.size(100, 10), chunks: 5, pairs: b.size(25, 1), value: p50}
-		store, err := t.store(ctx, db, mongostore.Config{})
+		m := measurement{workers: 1, ops: b.size(100, 10), chunks: 5, rounds: b.size(25, 1), metric: medianLatency}
+		store, err := t.openStore(ctx, db, mongostore.Config{})
 		if err != nil {
 			return err
 		}
 		for name, commits := range map[string]int{"long": b.size(100_000, 200), "short": b.size(1_000, 20)} {
-			l := &life{t: t, db: db, o: newOrder(newID(), 0), changes: fullChanges()}
-			if err := l.live(ctx, commits); err != nil {
+			l := &agedExecution{t: t, db: db, o: newOrder(newID(), 0), changes: fullChanges()}
+			if err := l.age(ctx, commits); err != nil {
 				return err
 			}
 			l.events.refill(1)
-			if err := l.commit(ctx, store); err != nil { // with it the majority, which is read from, has all before it
+			if err := l.commit(ctx, store); err != nil { // a majority write makes the earlier w:1 writes visible to majority reads
 				return err
 			}
-			m.sides = append(m.sides, l.side(name, store, m.ops))
+			m.variants = append(m.variants, l.variant(name, store, m.ops))
 		}
-		return b.compare(ctx, t, m, rows)
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }
 
-// life is one execution and its past.
-type life struct {
-	t       *target
+// agedExecution is an execution with many earlier commits.
+type agedExecution struct {
+	t       *testbed
 	db      string
 	o       *order
 	changes mongostore.Changes
-	events  eventIDs
+	events  eventIDPool
 }
 
-// live makes the past, by w:1, which leaves the same document sooner.
-func (l *life) live(ctx context.Context, commits int) error {
+// age applies the given number of commits. It uses w:1, which is faster and produces the same document.
+func (l *agedExecution) age(ctx context.Context, commits int) error {
 	start := time.Now()
-	store, err := l.t.fast().store(ctx, l.db, mongostore.Config{SeqBlock: blockSize})
+	store, err := l.t.withW1().openStore(ctx, l.db, mongostore.Config{SeqBlock: seqBlockSize})
 	if err != nil {
 		return err
 	}
-	const between = 50 // acks
-	for done := 0; done < commits; done += between {
-		l.events.refill(between)
-		for range min(between, commits-done) {
+	const commitsPerAck = 50
+	for done := 0; done < commits; done += commitsPerAck {
+		l.events.refill(commitsPerAck)
+		for range min(commitsPerAck, commits-done) {
 			if err := l.commit(ctx, store); err != nil {
 				return err
 			}
@@ -70,28 +70,28 @@ func (l *life) live(ctx context.Context, commits int) error {
 	return nil
 }
 
-func (l *life) commit(ctx context.Context, store *mongostore.Store) error {
+func (l *agedExecution) commit(ctx context.Context, store *mongostore.Store) error {
 	ch := l.changes
 	ch.Processed = l.events.take()
 	_, err := store.Commit(ctx, l.o, ch)
 	return err
 }
 
-func (l *life) ackAll(ctx context.Context, store *mongostore.Store) error {
-	owed, err := store.Inspect(ctx, l.o.ID)
+func (l *agedExecution) ackAll(ctx context.Context, store *mongostore.Store) error {
+	pending, err := store.Inspect(ctx, l.o.ID)
 	if err != nil {
 		return err
 	}
-	if err := store.AckOutbox(ctx, owed.Outbox...); err != nil {
+	if err := store.AckOutbox(ctx, pending.Outbox...); err != nil {
 		return err
 	}
-	return store.AckSpawn(ctx, owed.Spawns...)
+	return store.AckSpawn(ctx, pending.Spawns...)
 }
 
-func (l *life) side(name string, store *mongostore.Store, ops int) side {
-	return side{
+func (l *agedExecution) variant(name string, store *mongostore.Store, ops int) variant {
+	return variant{
 		name: name,
-		before: func(ctx context.Context) error {
+		setup: func(ctx context.Context) error {
 			l.events.refill(ops)
 			return l.ackAll(ctx, store)
 		},

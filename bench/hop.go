@@ -12,63 +12,63 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// The row commit/hop: one execution that four processes load and commit in turn.
-// With SeqBlock each finds its reserved numbers overtaken and must throw them away.
+// The commit/hop row has four processes load and commit one execution in turn. With SeqBlock, each process
+// finds its reserved sequence numbers outdated and must discard them.
 
 const hopProcesses = 4
 
-// hopConfig is how both modes store: apart, because they must not share counters.
+// hopConfig gives each mode its own collection prefix, because the modes must not share counters.
 func hopConfig(mode string) mongostore.Config {
 	cfg := mongostore.Config{Prefix: mode + "_"}
 	if mode == "block" {
-		cfg.SeqBlock = blockSize
+		cfg.SeqBlock = seqBlockSize
 	}
 	return cfg
 }
 
-func hopPart() part {
-	r := row{name: "commit/hop", unit: "µs", better: lower, ours: "block", floor: "default", bar: 1.2,
-		note: "full commits, loaded off the clock; floor: the same without SeqBlock; order checked"}
-	return part{rows: []row{r}, on: topologies, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+func hopBenchmark() benchmark {
+	r := rowSpec{name: "commit/hop", unit: "µs", better: lowerIsBetter, ours: "block", baseline: "default", target: 1.2,
+		note: "full commits after an untimed load, with a check of sequence order; baseline: the same without SeqBlock"}
+	return benchmark{rows: []rowSpec{r}, topologies: topologies, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		db := t.database("hop")
 		defer t.drop(db)
-		m := measure{workers: 1, ops: b.size(100, 8), chunks: 5, pairs: b.size(15, 1), value: p50}
-		children := make([]*child, hopProcesses)
+		m := measurement{workers: 1, ops: b.size(100, 8), chunks: 5, rounds: b.size(15, 1), metric: medianLatency}
+		children := make([]*childProcess, hopProcesses)
 		id := newID()
 		for i := range children {
-			c, err := startChild(ctx, "hop", task{URI: t.uri, Topology: t.topology, Database: db, ID: id})
+			c, err := startChild(ctx, "hop", childTask{URI: t.uri, Topology: t.topology, Database: db, ID: id})
 			if err != nil {
 				return err
 			}
-			defer func() { _ = c.end() }()
+			defer func() { _ = c.stop() }()
 			children[i] = c
 		}
 		for _, mode := range []string{"block", "default"} {
-			s, err := hopSide(ctx, t, db, id, mode, children)
+			s, err := hopVariant(ctx, t, db, id, mode, children)
 			if err != nil {
 				return err
 			}
-			m.sides = append(m.sides, s)
+			m.variants = append(m.variants, s)
 		}
-		return b.compare(ctx, t, m, rows)
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }
 
-func hopSide(ctx context.Context, t *target, db, id, mode string, children []*child) (side, error) {
-	store, err := t.store(ctx, db, hopConfig(mode))
+func hopVariant(ctx context.Context, t *testbed, db, id, mode string, children []*childProcess) (variant, error) {
+	store, err := t.openStore(ctx, db, hopConfig(mode))
 	if err != nil {
-		return side{}, err
+		return variant{}, err
 	}
 	if _, err := store.Commit(ctx, newOrder(id, 0), mongostore.Changes{}); err != nil {
-		return side{}, err
+		return variant{}, err
 	}
-	f := &fleet{t: t, db: db}
+	f := &executionSet{t: t, db: db}
 	turn, highest := 0, int64(0)
-	return side{
-		name:   mode,
-		before: f.emptied(mode+"_executions", 0),
-		timed: func(ctx context.Context, _ int) (time.Duration, error) {
-			answer, err := children[turn%hopProcesses].ask(mode)
+	return variant{
+		name:  mode,
+		setup: f.resetFunc(mode+"_executions", 0),
+		timedOp: func(ctx context.Context, _ int) (time.Duration, error) {
+			answer, err := children[turn%hopProcesses].request(mode)
 			turn++
 			if err != nil {
 				return 0, err
@@ -76,10 +76,10 @@ func hopSide(ctx context.Context, t *target, db, id, mode string, children []*ch
 			var took time.Duration
 			var outbox int64
 			if _, err := fmt.Sscan(answer, &took, &outbox); err != nil {
-				return 0, fmt.Errorf("child: %s", answer)
+				return 0, fmt.Errorf("commit in child process failed: %s", answer)
 			}
 			if outbox <= highest {
-				return 0, fmt.Errorf("order broken: outbox number %d after %d", outbox, highest)
+				return 0, fmt.Errorf("sequence numbers out of order: got %d after %d", outbox, highest)
 			}
 			highest = outbox
 			return took, nil
@@ -87,10 +87,10 @@ func hopSide(ctx context.Context, t *target, db, id, mode string, children []*ch
 	}, nil
 }
 
-// hopChild answers each mode that it reads with the time of one commit, in
-// nanoseconds, and the number that its event got.
-func hopChild(ctx context.Context, work task, in io.Reader, out io.Writer) error {
-	t, err := work.target()
+// runHopChild reads a mode per line, commits once, and replies with the latency in nanoseconds and the
+// event's sequence number.
+func runHopChild(ctx context.Context, work childTask, in io.Reader, out io.Writer) error {
+	t, err := work.connect()
 	if err != nil {
 		return err
 	}
@@ -98,14 +98,14 @@ func hopChild(ctx context.Context, work task, in io.Reader, out io.Writer) error
 	stores := map[string]*mongostore.Store{}
 	for _, mode := range []string{"block", "default"} {
 		cfg := hopConfig(mode)
-		cfg.Database, cfg.WriteConcern = work.Database, t.ours
+		cfg.Database, cfg.WriteConcern = work.Database, t.storeConcern
 		if stores[mode], err = mongostore.New(t.client, cfg); err != nil {
 			return err
 		}
 	}
 	changes := fullChanges()
 	for lines := bufio.NewScanner(in); lines.Scan(); {
-		took, outbox, err := hop(ctx, stores[lines.Text()], work.ID, changes)
+		took, outbox, err := loadAndTimeCommit(ctx, stores[lines.Text()], work.ID, changes)
 		if err != nil {
 			fmt.Fprintln(out, err)
 			continue
@@ -115,7 +115,7 @@ func hopChild(ctx context.Context, work task, in io.Reader, out io.Writer) error
 	return nil
 }
 
-func hop(ctx context.Context, store *mongostore.Store, id string, ch mongostore.Changes) (time.Duration, int64, error) {
+func loadAndTimeCommit(ctx context.Context, store *mongostore.Store, id string, ch mongostore.Changes) (time.Duration, int64, error) {
 	var o order
 	if err := store.Load(ctx, id, &o); err != nil {
 		return 0, 0, err

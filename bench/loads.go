@@ -8,38 +8,38 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// The rows load and loadforevent: documents whose dedupe window and trace ring are
-// full, against a raw findOne of the same.
+// The load and loadforevent rows read documents whose deduplication window and trace are full. The baseline
+// is a raw findOne of the same fields.
 
-func loadPart() part {
-	rows := []row{
-		{name: "load/w=1", unit: "µs", better: lower, ours: "load", floor: "floor load", seed: "seed load", bar: 1.10},
-		{name: "loadforevent/w=1", unit: "µs", better: lower, ours: "loadForEvent", floor: "floor loadForEvent", seed: "seed loadForEvent", bar: 1.45,
-			note: "an event that was not handled yet"},
+func loadBenchmark() benchmark {
+	rows := []rowSpec{
+		{name: "load/w=1", unit: "µs", better: lowerIsBetter, ours: "load", baseline: "baseline load", harel: "harel load", target: 1.10},
+		{name: "loadforevent/w=1", unit: "µs", better: lowerIsBetter, ours: "loadForEvent", baseline: "baseline loadForEvent", harel: "harel loadForEvent", target: 1.45,
+			note: "with an unprocessed event ID"},
 	}
-	return part{rows: rows, on: topologies, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+	return benchmark{rows: rows, topologies: topologies, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		db := t.database("load")
 		defer t.drop(db)
-		m := measure{workers: 1, ops: b.size(300, 10), chunks: 10, pairs: b.size(25, 1), value: p50}
-		store, err := t.store(ctx, db, mongostore.Config{})
+		m := measurement{workers: 1, ops: b.size(300, 10), chunks: 10, rounds: b.size(25, 1), metric: medianLatency}
+		store, err := t.openStore(ctx, db, mongostore.Config{})
 		if err != nil {
 			return err
 		}
-		ids, err := longLived(ctx, t, db, store, b.size(50, 3))
+		ids, err := insertFullExecutions(ctx, t, db, store, b.size(50, 3))
 		if err != nil {
 			return err
 		}
-		m.sides = loadSides(t, db, store, ids)
-		return b.compare(ctx, t, m, rows)
+		m.variants = loadVariants(t, db, store, ids)
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }
 
-func loadSides(t *target, db string, store *mongostore.Store, ids []string) []side {
-	coll := t.raw(db, "executions")
-	fl := &floor{coll: coll}
-	seed := &seedStore{exes: coll}
+func loadVariants(t *testbed, db string, store *mongostore.Store, ids []string) []variant {
+	coll := t.rawCollection(db, "executions")
+	base := &baseline{coll: coll}
+	harel := &harelStore{executions: coll}
 	at := func(i int) string { return ids[i%len(ids)] }
-	return []side{
+	return []variant{
 		{name: "load", op: func(ctx context.Context, _, i int) error {
 			var o order
 			return store.Load(ctx, at(i), &o)
@@ -49,33 +49,33 @@ func loadSides(t *target, db string, store *mongostore.Store, ids []string) []si
 			_, err := store.LoadForEvent(ctx, at(i), "an event that is new", &o)
 			return err
 		}},
-		{name: "floor load", op: func(ctx context.Context, _, i int) error {
+		{name: "baseline load", op: func(ctx context.Context, _, i int) error {
 			var o order
-			return fl.load(ctx, at(i), &o)
+			return base.load(ctx, at(i), &o)
 		}},
-		{name: "floor loadForEvent", op: func(ctx context.Context, _, i int) error {
+		{name: "baseline loadForEvent", op: func(ctx context.Context, _, i int) error {
 			var o order
-			_, err := fl.loadForEvent(ctx, at(i), "an event that is new", &o)
+			_, err := base.loadForEvent(ctx, at(i), "an event that is new", &o)
 			return err
 		}},
-		{name: "seed load", op: func(ctx context.Context, _, i int) error {
+		{name: "harel load", op: func(ctx context.Context, _, i int) error {
 			var o order
-			return seed.load(ctx, at(i), &o)
+			return harel.load(ctx, at(i), &o)
 		}},
-		{name: "seed loadForEvent", op: func(ctx context.Context, _, i int) error {
+		{name: "harel loadForEvent", op: func(ctx context.Context, _, i int) error {
 			var o order
-			_, err := seed.loadForEvent(ctx, at(i), "an event that is new", &o)
+			_, err := harel.loadForEvent(ctx, at(i), "an event that is new", &o)
 			return err
 		}},
 	}
 }
 
-// longLived makes n executions of a full commit each, and fills their windows.
-func longLived(ctx context.Context, t *target, db string, store *mongostore.Store, n int) ([]string, error) {
+// insertFullExecutions creates n executions with 1,000 processed event IDs and 200 trace steps each.
+func insertFullExecutions(ctx context.Context, t *testbed, db string, store *mongostore.Store, n int) ([]string, error) {
 	ids := newIDs(n)
 	steps := make(bson.A, 200)
 	for i := range steps {
-		steps[i] = aStep()
+		steps[i] = sampleTraceStep()
 	}
 	for _, id := range ids {
 		ch := fullChanges()
@@ -84,7 +84,7 @@ func longLived(ctx context.Context, t *target, db string, store *mongostore.Stor
 			return nil, err
 		}
 		full := bson.D{{Key: "processed", Value: newIDs(1000)}, {Key: "trace", Value: steps}}
-		if _, err := t.raw(db, "executions").UpdateByID(ctx, id, bson.D{{Key: "$set", Value: full}}); err != nil {
+		if _, err := t.rawCollection(db, "executions").UpdateByID(ctx, id, bson.D{{Key: "$set", Value: full}}); err != nil {
 			return nil, err
 		}
 	}

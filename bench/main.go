@@ -1,11 +1,11 @@
-// Bench measures the store against raw driver calls that write the same, and
-// against the algorithm of the original, on a real server. See README.md.
+// Bench compares mongostore with raw driver calls and with harel's algorithm on a real server.
+// See README.md.
 //
-//	go run .                 the whole; writes results.json and the plots
-//	BENCH=prefix go run .    the rows whose names start so
-//	BENCH_SHORT=1 go run .   each row once, tiny: that nothing rots; writes nothing
-//	BASE=old.json go run .   prints both runs side by side
-//	go run . table|plot      from results.json, without measuring
+//	go run .                    run everything; write results.json and the plots
+//	BENCH=prefix go run .       run the rows whose names have this prefix
+//	BENCH_SHORT=1 go run .      smoke test; write nothing
+//	BASE=old.json go run .      also print a comparison with an earlier run
+//	go run . table|plot|pages   render results.json without measuring
 package main
 
 import (
@@ -31,19 +31,19 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	if role := os.Getenv(envChild); role != "" {
+	if role := os.Getenv(envChildRole); role != "" {
 		return runChild(ctx, role)
 	}
 	if len(os.Args) > 1 {
-		return show(os.Args[1])
+		return render(os.Args[1])
 	}
-	b := &bench{
-		short:  os.Getenv("BENCH_SHORT") != "",
-		prefix: os.Getenv("BENCH"),
-		only:   os.Getenv("BENCH_TOPOLOGY"),
-		start:  time.Now(),
+	b := &benchRun{
+		short:        os.Getenv("BENCH_SHORT") != "",
+		rowPrefix:    os.Getenv("BENCH"),
+		onlyTopology: os.Getenv("BENCH_TOPOLOGY"),
+		start:        time.Now(),
 	}
-	if err := b.all(ctx); err != nil {
+	if err := b.runAll(ctx); err != nil {
 		return err
 	}
 	return b.finish()
@@ -51,12 +51,12 @@ func run(ctx context.Context) error {
 
 const resultsFile = "results.json"
 
-func show(what string) error {
+func render(command string) error {
 	results, err := readResults(resultsFile)
 	if err != nil {
 		return err
 	}
-	switch what {
+	switch command {
 	case "table":
 		printMarkdown(os.Stdout, results)
 		return nil
@@ -65,57 +65,58 @@ func show(what string) error {
 	case "pages":
 		return writePages("..", results)
 	}
-	return fmt.Errorf("%q is none of table, plot and pages", what)
+	return fmt.Errorf("unknown command %q: want table, plot or pages", command)
 }
 
-// bench is one run.
-type bench struct {
-	short        bool
-	prefix, only string
-	start        time.Time
-	results      []Result
-	failures     []string // exact rows that missed their bar
+// benchRun holds the options and results of one invocation.
+type benchRun struct {
+	short                   bool
+	rowPrefix, onlyTopology string
+	start                   time.Time
+	results                 []Result
+	failures                []string // deterministic rows that missed their target
 }
 
-// part measures some rows together, because they share their data or a side.
-type part struct {
-	rows []row
-	on   []string // topologies
-	run  func(ctx context.Context, b *bench, t *target, rows []row) error
+// benchmark is a group of rows that are measured together because they share data or a variant.
+type benchmark struct {
+	rows       []rowSpec
+	topologies []string
+	run        func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error
 }
 
-func parts() []part {
-	return append([]part{
-		noisePart(1), noisePart(64),
-		plainPart(1), plainPart(64),
-		fullPart(1), fullPart(64),
-		updatePart(1), updatePart(64),
-		firstPart(), largePart(), hopPart(), historyPart(),
-		loadPart(), allocsPart(), curvePart(), memoryPart(), sweepPart(),
-	}, slices.Concat(relayParts(), outboxParts())...)
+func allBenchmarks() []benchmark {
+	return append([]benchmark{
+		noiseBenchmark(1), noiseBenchmark(64),
+		snapshotCommitBenchmark(1), snapshotCommitBenchmark(64),
+		fullCommitBenchmark(1), fullCommitBenchmark(64),
+		updateBenchmark(1), updateBenchmark(64),
+		firstCommitBenchmark(), largeSnapshotBenchmark(), hopBenchmark(), historyBenchmark(),
+		loadBenchmark(), allocsBenchmark(), throughputCurveBenchmark(), memoryBenchmark(), sweepBenchmark(),
+	}, slices.Concat(relayBenchmarks(), outboxBenchmarks())...)
 }
 
-// all runs the parts, topology by topology, one server at a time.
-func (b *bench) all(ctx context.Context) error {
+// runAll runs the selected benchmarks, with one server at a time.
+func (b *benchRun) runAll(ctx context.Context) error {
 	fmt.Printf("%d cores, %s, %s/%s, server cache %d GiB\n", runtime.NumCPU(), runtime.Version(), runtime.GOOS, runtime.GOARCH, cacheGB)
 	for _, served := range [][]string{{standalone, standaloneW1}, {replicaset}} {
-		if err := b.serve(ctx, served); err != nil {
+		if err := b.runOnServer(ctx, served); err != nil {
 			return err
 		}
 	}
 	if len(b.results) == 0 {
-		return fmt.Errorf("no row starts with BENCH=%q on BENCH_TOPOLOGY=%q", b.prefix, b.only)
+		return fmt.Errorf("no rows match BENCH=%q and BENCH_TOPOLOGY=%q", b.rowPrefix, b.onlyTopology)
 	}
 	return nil
 }
 
-// serve runs what is wanted on the topologies of one server, if anything is.
-func (b *bench) serve(ctx context.Context, served []string) error {
+// runOnServer runs the selected benchmarks on topologies that share a server. It starts no server if none is
+// selected.
+func (b *benchRun) runOnServer(ctx context.Context, served []string) error {
 	var wanted []func(uri string) error
 	for _, topology := range served {
-		for _, p := range parts() {
-			if rows := b.wanted(p, topology); len(rows) > 0 {
-				wanted = append(wanted, func(uri string) error { return b.runPart(ctx, p, topology, uri, rows) })
+		for _, p := range allBenchmarks() {
+			if rows := b.selectedRows(p, topology); len(rows) > 0 {
+				wanted = append(wanted, func(uri string) error { return b.runBenchmark(ctx, p, topology, uri, rows) })
 			}
 		}
 	}
@@ -136,21 +137,21 @@ func (b *bench) serve(ctx context.Context, served []string) error {
 	return nil
 }
 
-func (b *bench) printServer(ctx context.Context, topology, uri string) {
-	if t, err := newTarget(topology, uri); err == nil {
-		fmt.Printf("mongod %s\n", t.version(ctx))
+func (b *benchRun) printServer(ctx context.Context, topology, uri string) {
+	if t, err := newTestbed(topology, uri); err == nil {
+		fmt.Printf("mongod %s\n", t.serverVersion(ctx))
 		t.close()
 	}
-	printHead(os.Stdout)
+	printHeader(os.Stdout)
 }
 
-func (b *bench) wanted(p part, topology string) (rows []row) {
-	for _, on := range p.on {
-		if on != topology || b.only != "" && b.only != topology {
+func (b *benchRun) selectedRows(p benchmark, topology string) (rows []rowSpec) {
+	for _, on := range p.topologies {
+		if on != topology || b.onlyTopology != "" && b.onlyTopology != topology {
 			continue
 		}
 		for _, r := range p.rows {
-			if strings.HasPrefix(r.name, b.prefix) {
+			if strings.HasPrefix(r.name, b.rowPrefix) {
 				rows = append(rows, r)
 			}
 		}
@@ -158,8 +159,8 @@ func (b *bench) wanted(p part, topology string) (rows []row) {
 	return rows
 }
 
-func (b *bench) runPart(ctx context.Context, p part, topology, uri string, rows []row) error {
-	t, err := newTarget(topology, uri)
+func (b *benchRun) runBenchmark(ctx context.Context, p benchmark, topology, uri string, rows []rowSpec) error {
+	t, err := newTestbed(topology, uri)
 	if err != nil {
 		return err
 	}
@@ -170,29 +171,29 @@ func (b *bench) runPart(ctx context.Context, p part, topology, uri string, rows 
 	return nil
 }
 
-// size is how much of something a run does.
-func (b *bench) size(whole, short int) int {
+// size selects the workload size for a full or a smoke run.
+func (b *benchRun) size(full, short int) int {
 	if b.short {
 		return short
 	}
-	return whole
+	return full
 }
 
-// compare runs a measure with those sides that the rows need, and reports the rows.
-func (b *bench) compare(ctx context.Context, t *target, m measure, rows []row) error {
+// measureRows runs the variants of m that the rows need, and reports the rows.
+func (b *benchRun) measureRows(ctx context.Context, t *testbed, m measurement, rows []rowSpec) error {
 	needed := map[string]bool{}
 	for _, r := range rows {
-		for _, name := range r.sides() {
+		for _, name := range r.variantNames() {
 			needed[name] = true
 		}
 	}
-	var sides []side
-	for _, s := range m.sides {
+	var variants []variant
+	for _, s := range m.variants {
 		if needed[s.name] {
-			sides = append(sides, s)
+			variants = append(variants, s)
 		}
 	}
-	m.sides = sides
+	m.variants = variants
 	got, err := m.run(ctx)
 	if err != nil {
 		return err
@@ -203,38 +204,38 @@ func (b *bench) compare(ctx context.Context, t *target, m measure, rows []row) e
 	return nil
 }
 
-// report prints and keeps a row. What a short run times is not judged.
-func (b *bench) report(r row, res Result) {
-	if b.short && !r.exact {
-		res.Bar = 0
+// report prints and records a result. A smoke run checks only the targets of deterministic rows.
+func (b *benchRun) report(r rowSpec, res Result) {
+	if b.short && !r.deterministic {
+		res.Target = 0
 	}
 	res.print(os.Stdout)
 	b.results = append(b.results, res)
-	if r.exact && res.missed() {
+	if r.deterministic && res.missesTarget() {
 		b.failures = append(b.failures, res.Name)
 	}
 }
 
-// finish writes what a whole run writes, and fails on what no noise can excuse.
-func (b *bench) finish() error {
+// finish saves the results, and returns an error if a deterministic row missed its target.
+func (b *benchRun) finish() error {
 	fmt.Printf("%d rows in %s\n", len(b.results), time.Since(b.start).Round(time.Second))
 	if base := os.Getenv("BASE"); base != "" {
 		old, err := readResults(base)
 		if err != nil {
 			return err
 		}
-		compare(os.Stdout, old, b.results)
+		printComparison(os.Stdout, old, b.results)
 	}
-	if err := b.write(); err != nil {
+	if err := b.saveResults(); err != nil {
 		return err
 	}
 	if len(b.failures) > 0 {
-		return fmt.Errorf("missed without noise to blame: %s", strings.Join(b.failures, ", "))
+		return fmt.Errorf("deterministic rows missed their targets: %s", strings.Join(b.failures, ", "))
 	}
 	return nil
 }
 
-func (b *bench) write() error {
+func (b *benchRun) saveResults() error {
 	path := os.Getenv("BENCH_OUT")
 	if path == "" && !b.short {
 		path = resultsFile

@@ -12,132 +12,130 @@ import (
 	"time"
 )
 
-// side is one of the things that a measure compares: ours, the floor, the seed.
-type side struct {
-	name   string
-	before func(ctx context.Context) error // off the clock, before each segment
-	op     func(ctx context.Context, worker, i int) error
-	timed  func(ctx context.Context, i int) (time.Duration, error) // in place of op: tells its own time
-	gauge  func() float64                                          // in place of the measure's value: what the op has read
+// variant is one of the implementations or configurations that a measurement compares.
+type variant struct {
+	name    string
+	setup   func(ctx context.Context) error // untimed setup before each round
+	op      func(ctx context.Context, worker, i int) error
+	timedOp func(ctx context.Context, i int) (time.Duration, error) // replaces op if set, and returns its own latency
+	value   func() float64                                          // if set, supplies the round's value instead of measurement.metric
 }
 
-// measure runs its sides in turn, in pairs. A pair is short, and in it the sides
-// alternate in chunks of a few ops, each time in reverse order, so that a noisy
-// machine hurts all sides alike.
-type measure struct {
-	workers int
-	ops     int // of one side in a pair, shared by the workers
-	chunks  int // that they are cut into; 0: one
-	pairs   int
-	sides   []side
-	value   func(segment) float64
+// measurement runs its variants in short rounds. Within a round the variants alternate in chunks of a few
+// operations, reversing their order each time, so that noise affects all variants alike.
+type measurement struct {
+	workers  int
+	ops      int // operations per variant and round, shared by the workers
+	chunks   int // chunks per round; 0 means 1
+	rounds   int
+	variants []variant
+	metric   func(roundStats) float64
 }
 
 const (
-	// warmUps is how many pairs run before those that count.
-	warmUps = 1
-	// leastPairs and patience: a measure that takes longer than this on a busy machine
-	// ends with fewer pairs, which its note tells.
-	leastPairs = 7
-	patience   = 45 * time.Second
+	warmUpRounds = 1 // rounds whose results are discarded
+
+	// A measurement that exceeds timeBudget stops early, but not before minRounds.
+	minRounds  = 7
+	timeBudget = 45 * time.Second
 )
 
-// segment is what one side did in one pair.
-type segment struct {
+// roundStats holds the raw data of one variant in one round.
+type roundStats struct {
 	elapsed   time.Duration
 	latencies []time.Duration
 	mallocs   uint64
 }
 
-// samples is what a side showed: a value for each pair, and every latency.
+// samples holds a variant's value for each round, and the latency of every operation.
 type samples struct {
 	values    []float64
 	latencies []time.Duration
 }
 
-// add takes what a side did in a pair.
-func (s *samples) add(m measure, of side, seg segment) {
-	if of.gauge != nil {
-		s.values = append(s.values, of.gauge())
+// add records a variant's result for one round.
+func (s *samples) add(m measurement, v variant, seg roundStats) {
+	if v.value != nil {
+		s.values = append(s.values, v.value())
 		return
 	}
-	s.values = append(s.values, m.value(seg))
+	s.values = append(s.values, m.metric(seg))
 	s.latencies = append(s.latencies, seg.latencies...)
 }
 
 func (s samples) p99() float64 { return micros(quantile(s.latencies, 0.99)) }
 
-func (m measure) run(ctx context.Context) (map[string]*samples, error) {
+func (m measurement) run(ctx context.Context) (map[string]*samples, error) {
 	got := map[string]*samples{}
-	for _, s := range m.sides {
+	for _, s := range m.variants {
 		got[s.name] = &samples{}
 	}
 	start := time.Now()
-	for pair := -warmUps; pair < m.pairs; pair++ {
-		if pair >= leastPairs && time.Since(start) > patience {
+	for round := -warmUpRounds; round < m.rounds; round++ {
+		if round >= minRounds && time.Since(start) > timeBudget {
 			break
 		}
-		segments, err := m.pair(ctx)
+		segments, err := m.runRound(ctx)
 		if err != nil {
 			return nil, err
 		}
-		for i, s := range m.sides {
-			if pair >= 0 {
+		for i, s := range m.variants {
+			if round >= 0 {
 				got[s.name].add(m, s, segments[i])
 			}
 		}
-		slices.Reverse(m.sides)
+		slices.Reverse(m.variants)
 	}
 	return got, nil
 }
 
-// pair runs all sides once; the segments are in the order of m.sides.
-func (m measure) pair(ctx context.Context) ([]segment, error) {
-	segments := make([]segment, len(m.sides))
+// runRound runs every variant once and returns the results in the order of m.variants.
+func (m measurement) runRound(ctx context.Context) ([]roundStats, error) {
+	segments := make([]roundStats, len(m.variants))
 	chunks := max(m.chunks, 1)
-	for i, s := range m.sides {
+	for i, s := range m.variants {
 		segments[i].latencies = make([]time.Duration, m.ops)
-		if s.before == nil {
+		if s.setup == nil {
 			continue
 		}
-		if err := s.before(ctx); err != nil {
+		if err := s.setup(ctx); err != nil {
 			return nil, fmt.Errorf("%s: %w", s.name, err)
 		}
 	}
 	for chunk := range chunks {
-		for i := range m.sides {
+		for i := range m.variants {
 			if chunk%2 == 1 {
-				i = len(m.sides) - 1 - i
+				i = len(m.variants) - 1 - i
 			}
 			from, to := m.ops*chunk/chunks, m.ops*(chunk+1)/chunks
-			if err := m.chunk(ctx, m.sides[i], &segments[i], from, to); err != nil {
-				return nil, fmt.Errorf("%s: %w", m.sides[i].name, err)
+			if err := m.runChunk(ctx, m.variants[i], &segments[i], from, to); err != nil {
+				return nil, fmt.Errorf("%s: %w", m.variants[i].name, err)
 			}
 		}
 	}
 	return segments, nil
 }
 
-// chunk runs the ops of one side from one number to another.
-func (m measure) chunk(ctx context.Context, s side, seg *segment, from, to int) error {
+// runChunk runs and times a variant's operations with indexes in [from, to).
+func (m measurement) runChunk(ctx context.Context, s variant, seg *roundStats, from, to int) error {
 	var before, after runtime.MemStats
 	if m.chunks <= 1 {
-		runtime.GC() // what the other side left behind is not this one's to collect
+		runtime.GC() // do not charge this variant for the previous variant's garbage
 	}
 	runtime.ReadMemStats(&before)
 	start := time.Now()
-	err := m.work(ctx, s, seg.latencies, from, to)
+	err := m.runOps(ctx, s, seg.latencies, from, to)
 	seg.elapsed += time.Since(start)
 	runtime.ReadMemStats(&after)
 	seg.mallocs += after.Mallocs - before.Mallocs
 	return err
 }
 
-// work runs the ops. Each worker takes the next one until none is left.
-func (m measure) work(ctx context.Context, s side, latencies []time.Duration, from, to int) (err error) {
+// runOps distributes the operations with indexes in [from, to) over the workers.
+func (m measurement) runOps(ctx context.Context, s variant, latencies []time.Duration, from, to int) (err error) {
 	if m.workers == 1 {
 		for i := from; i < to && err == nil; i++ {
-			latencies[i], err = s.one(ctx, 0, i)
+			latencies[i], err = s.timeOp(ctx, 0, i)
 		}
 		return err
 	}
@@ -148,7 +146,7 @@ func (m measure) work(ctx context.Context, s side, latencies []time.Duration, fr
 	for w := range m.workers {
 		wg.Go(func() {
 			for i := int(next.Add(1)) - 1; i < to && errs[w] == nil; i = int(next.Add(1)) - 1 {
-				latencies[i], errs[w] = s.one(ctx, w, i)
+				latencies[i], errs[w] = s.timeOp(ctx, w, i)
 			}
 		})
 	}
@@ -156,27 +154,24 @@ func (m measure) work(ctx context.Context, s side, latencies []time.Duration, fr
 	return errors.Join(errs...)
 }
 
-func (s side) one(ctx context.Context, worker, i int) (time.Duration, error) {
-	if s.timed != nil {
-		return s.timed(ctx, i)
+func (s variant) timeOp(ctx context.Context, worker, i int) (time.Duration, error) {
+	if s.timedOp != nil {
+		return s.timedOp(ctx, i)
 	}
 	start := time.Now()
 	err := s.op(ctx, worker, i)
 	return time.Since(start), err
 }
 
-// The values that a segment can give.
+func medianLatency(s roundStats) float64 { return micros(quantile(s.latencies, 0.5)) }
 
-func p50(s segment) float64 { return micros(quantile(s.latencies, 0.5)) }
+func opsPerSecond(s roundStats) float64 { return float64(len(s.latencies)) / s.elapsed.Seconds() }
 
-func perSecond(s segment) float64 { return float64(len(s.latencies)) / s.elapsed.Seconds() }
-
-func mallocsPerOp(s segment) float64 { return float64(s.mallocs) / float64(len(s.latencies)) }
+func mallocsPerOp(s roundStats) float64 { return float64(s.mallocs) / float64(len(s.latencies)) }
 
 func micros(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1e3 }
 
-// quantile gives the value below which the share q of all lies; of an even number
-// the middle is the mean of two.
+// quantile returns the q-quantile of values, with linear interpolation.
 func quantile[T ~int64 | ~float64](values []T, q float64) T {
 	if len(values) == 0 {
 		return 0
@@ -188,7 +183,7 @@ func quantile[T ~int64 | ~float64](values []T, q float64) T {
 	return low + T(float64(high-low)*(at-math.Floor(at)))
 }
 
-// ratios divides pair by pair.
+// ratios returns a[i] / b[i] for each i.
 func ratios(a, b []float64) []float64 {
 	out := make([]float64, len(a))
 	for i := range a {

@@ -11,41 +11,41 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Every op runs once in each pair, the warm-up included, and neighbours alternate.
-func TestSidesAlternateAndRunEveryOp(t *testing.T) {
+// Every operation runs once per round, including the warm-up round, and the variants alternate.
+func TestVariantsAlternateAndRunEveryOp(t *testing.T) {
 	var trail []string
 	took := map[string]time.Duration{"a": 30 * time.Microsecond, "b": 10 * time.Microsecond}
-	make := func(name string) side {
-		return side{name: name, timed: func(_ context.Context, i int) (time.Duration, error) {
+	make := func(name string) variant {
+		return variant{name: name, timedOp: func(_ context.Context, i int) (time.Duration, error) {
 			trail = append(trail, name)
 			return took[name], nil
 		}}
 	}
-	m := measure{workers: 1, ops: 4, chunks: 2, pairs: 7, value: p50, sides: []side{make("a"), make("b")}}
+	m := measurement{workers: 1, ops: 4, chunks: 2, rounds: 7, metric: medianLatency, variants: []variant{make("a"), make("b")}}
 	got, err := m.run(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := (7 + warmUps) * 2 * 4; len(trail) != want {
-		t.Fatalf("%d ops, not %d", len(trail), want)
+	if want := (7 + warmUpRounds) * 2 * 4; len(trail) != want {
+		t.Fatalf("got %d operations, want %d", len(trail), want)
 	}
 	first := []string{"a", "a", "b", "b", "b", "b", "a", "a", "b", "b", "a", "a"}
 	if !slices.Equal(trail[:len(first)], first) {
-		t.Fatalf("order %v", trail[:len(first)])
+		t.Fatalf("variants ran in order %v, want %v", trail[:len(first)], first)
 	}
-	res := row{name: "x", ours: "a", floor: "b", better: lower, bar: 2}.result(standalone, m, got)
-	if res.Ours != 30 || res.Floor != 10 || res.Ratio != 3 || res.P99Ours != 30 || !res.missed() {
+	res := rowSpec{name: "x", ours: "a", baseline: "b", better: lowerIsBetter, target: 2}.result(standalone, m, got)
+	if res.Ours != 30 || res.Baseline != 10 || res.Ratio != 3 || res.P99Ours != 30 || !res.missesTarget() {
 		t.Fatalf("%+v", res)
 	}
 }
 
-func TestManyWorkersShareTheOps(t *testing.T) {
+func TestWorkersShareOperations(t *testing.T) {
 	done := make(chan int, 100)
-	m := measure{workers: 8, ops: 100, pairs: 1, value: perSecond}
-	s := side{name: "a", op: func(_ context.Context, _, i int) error { done <- i; return nil }}
-	var seg segment
+	m := measurement{workers: 8, ops: 100, rounds: 1, metric: opsPerSecond}
+	s := variant{name: "a", op: func(_ context.Context, _, i int) error { done <- i; return nil }}
+	var seg roundStats
 	seg.latencies = make([]time.Duration, m.ops)
-	if err := m.chunk(t.Context(), s, &seg, 0, m.ops); err != nil {
+	if err := m.runChunk(t.Context(), s, &seg, 0, m.ops); err != nil {
 		t.Fatal(err)
 	}
 	seen := map[int]bool{}
@@ -53,23 +53,23 @@ func TestManyWorkersShareTheOps(t *testing.T) {
 		seen[<-done] = true
 	}
 	if len(seen) != m.ops {
-		t.Fatalf("%d different ops", len(seen))
+		t.Fatalf("got %d distinct operations, want %d", len(seen), m.ops)
 	}
 }
 
-func TestWorseQuartileIsOnTheWrongSide(t *testing.T) {
+func TestWorseQuartileFollowsDirectionOfMetric(t *testing.T) {
 	got := map[string]*samples{"a": {values: []float64{1, 2, 3, 4, 5}}, "b": {values: []float64{1, 1, 1, 1, 1}}}
-	r := row{ours: "a", floor: "b", better: lower}
-	if res := r.result(standalone, measure{}, got); res.Ratio != 3 || res.RatioWorse != 4 {
+	r := rowSpec{ours: "a", baseline: "b", better: lowerIsBetter}
+	if res := r.result(standalone, measurement{}, got); res.Ratio != 3 || res.RatioWorse != 4 {
 		t.Fatalf("%+v", res)
 	}
-	r.better = higher
-	if res := r.result(standalone, measure{}, got); res.RatioWorse != 2 {
+	r.better = higherIsBetter
+	if res := r.result(standalone, measurement{}, got); res.RatioWorse != 2 {
 		t.Fatalf("%+v", res)
 	}
 }
 
-func TestAPartKeepsTheOtherRows(t *testing.T) {
+func TestWriteResultsKeepsOtherRows(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "results.json")
 	first := []Result{{Name: "a", Topology: replicaset, Ours: 1}, {Name: "a", Topology: standalone, Ours: 2}}
 	if err := writeResults(path, first); err != nil {
@@ -86,19 +86,19 @@ func TestAPartKeepsTheOtherRows(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := writeResults(path, first); err == nil {
-		t.Fatal("a file that cannot be read was written over")
+		t.Fatal("writeResults overwrote a file that it could not parse")
 	}
 }
 
-func TestMouldPoursAnotherIDAndTime(t *testing.T) {
-	at := float64(fireAt.Unix())
-	raw := mustBSON(bson.D{{Key: "_id", Value: idOf(0)}, {Key: "data", Value: "x" + idOf(0)}, {Key: "timer_at", Value: at}})
-	m := &mould{raw: raw, ids: positions(raw, []byte(idOf(0))), times: positions(raw, double(at))}
-	doc := m.pourAt(idOf(7), 5)
-	if doc.Lookup("_id").StringValue() != idOf(7) || doc.Lookup("data").StringValue() != "x"+idOf(7) || doc.Lookup("timer_at").Double() != 5 {
+func TestTemplateReplacesIDAndTime(t *testing.T) {
+	at := float64(farFuture.Unix())
+	raw := mustBSON(bson.D{{Key: "_id", Value: nthID(0)}, {Key: "data", Value: "x" + nthID(0)}, {Key: "timer_at", Value: at}})
+	m := &docTemplate{raw: raw, idOffsets: findOffsets(raw, []byte(nthID(0))), timeOffsets: findOffsets(raw, encodeDouble(at))}
+	doc := m.withIDAndTime(nthID(7), 5)
+	if doc.Lookup("_id").StringValue() != nthID(7) || doc.Lookup("data").StringValue() != "x"+nthID(7) || doc.Lookup("timer_at").Double() != 5 {
 		t.Fatal(doc)
 	}
-	if raw.Lookup("_id").StringValue() != idOf(0) {
-		t.Fatal("the mould has changed")
+	if raw.Lookup("_id").StringValue() != nthID(0) {
+		t.Fatal("withIDAndTime modified the template")
 	}
 }

@@ -14,79 +14,78 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// The row memory/sweep: the most memory that a process had resident while it
-// drained a backlog, against one that drained a hundredth of it.
+// The memory/sweep row compares the peak resident memory of draining a backlog with that of draining 1% of
+// it.
 
-func memoryPart() part {
-	r := row{name: "memory/sweep", unit: "MiB", better: lower, ours: "backlog", floor: "hundredth", bar: 1.5}
-	return part{rows: []row{r}, on: []string{standalone}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
-		m := measure{workers: 1, ops: 1, pairs: b.size(7, 1)}
+func memoryBenchmark() benchmark {
+	r := rowSpec{name: "memory/sweep", unit: "MiB", better: lowerIsBetter, ours: "backlog", baseline: "hundredth", target: 1.5}
+	return benchmark{rows: []rowSpec{r}, topologies: []string{standalone}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
+		m := measurement{workers: 1, ops: 1, rounds: b.size(7, 1)}
 		entries := b.size(100_000, 5_000)
 		for name, n := range map[string]int{"backlog": entries, "hundredth": entries / 100} {
 			db := t.database("memory_" + name)
 			defer t.drop(db)
-			shape, err := backlogMould(ctx, t, db)
+			template, err := backlogTemplate(ctx, t, db)
 			if err != nil {
 				return err
 			}
-			m.sides = append(m.sides, memorySide(t, db, name, shape, n))
+			m.variants = append(m.variants, memoryVariant(t, db, name, template, n))
 		}
-		rows[0].note = fmt.Sprintf("peak resident memory of a process that drains %d entries, 100 at a time; floor: of one that drains a hundredth", entries)
-		return b.compare(ctx, t, m, rows)
+		rows[0].note = fmt.Sprintf("peak resident memory of a process that drains %d entries in batches of 100; baseline: 1%% of the entries", entries)
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }
 
-// entriesEach is how many pending entries an execution of the backlog has.
-const entriesEach = 10
+const eventsPerExecution = 10
 
-// backlogMould is a document with entriesEach pending events, as the store wrote it.
-func backlogMould(ctx context.Context, t *target, db string) (*mould, error) {
-	store, err := t.store(ctx, db, mongostore.Config{})
+// backlogTemplate returns a document with eventsPerExecution pending events.
+func backlogTemplate(ctx context.Context, t *testbed, db string) (*docTemplate, error) {
+	store, err := t.openStore(ctx, db, mongostore.Config{})
 	if err != nil {
 		return nil, err
 	}
 	var ch mongostore.Changes
-	for range entriesEach {
-		ch.Emits = append(ch.Emits, mongostore.Emit{TargetID: "billing-7", Event: anEvent()})
+	for range eventsPerExecution {
+		ch.Emits = append(ch.Emits, mongostore.Emit{TargetID: "billing-7", Event: sampleEvent()})
 	}
-	return mouldOf(ctx, t.raw(db, "executions"), store, newOrder(newID(), 0), ch)
+	return newDocTemplate(ctx, t.rawCollection(db, "executions"), store, newOrder(newID(), 0), ch)
 }
 
-func memorySide(t *target, db, name string, shape *mould, entries int) side {
-	coll := fastCollection(t, db)
+func memoryVariant(t *testbed, db, name string, template *docTemplate, entries int) variant {
+	coll := executionsW1(t, db)
 	var peak float64
-	return side{
+	return variant{
 		name: name,
-		before: func(ctx context.Context) error {
+		setup: func(ctx context.Context) error {
 			if _, err := coll.DeleteMany(ctx, bson.D{}); err != nil {
 				return err
 			}
-			return insertAll(ctx, coll, entries/entriesEach, func(k int) (bson.Raw, error) {
-				return withNumbers(shape.pour(idOf(k)), int64(k*entriesEach))
+			return insertAll(ctx, coll, entries/eventsPerExecution, func(k int) (bson.Raw, error) {
+				return withSeqsFrom(template.withID(nthID(k)), int64(k*eventsPerExecution))
 			})
 		},
 		op: func(ctx context.Context, _, _ int) (err error) {
-			peak, err = drain(ctx, task{URI: t.uri, Topology: t.topology, Database: db}, entries)
+			peak, err = drainInChild(ctx, childTask{URI: t.uri, Topology: t.topology, Database: db}, entries)
 			return err
 		},
-		gauge: func() float64 { return peak },
+		value: func() float64 { return peak },
 	}
 }
 
-// drain runs the child and gives its peak memory in MiB.
-func drain(ctx context.Context, work task, entries int) (float64, error) {
+// drainInChild drains the backlog in a child process and returns the child's peak memory in MiB.
+func drainInChild(ctx context.Context, work childTask, entries int) (float64, error) {
 	c, err := startChild(ctx, "drain", work)
 	if err != nil {
 		return 0, err
 	}
-	answer, err := c.line()
-	if ended := c.end(); err != nil || ended != nil {
-		return 0, fmt.Errorf("child: %q, %w", answer, ended)
+	answer, err := c.readLine()
+	if ended := c.stop(); err != nil || ended != nil {
+		return 0, fmt.Errorf("drain child process failed with output %q: %w", answer, ended)
 	}
 	var drained int
 	var peak int64
 	if _, err := fmt.Sscan(answer, &drained, &peak); err != nil {
-		return 0, fmt.Errorf("child: %q, %w", answer, err)
+		return 0, fmt.Errorf("parse child process output %q: %w", answer, err)
 	}
 	if drained != entries {
 		return 0, fmt.Errorf("drained %d of %d entries", drained, entries)
@@ -94,14 +93,14 @@ func drain(ctx context.Context, work task, entries int) (float64, error) {
 	return float64(peak) / (1 << 20), nil
 }
 
-// drainChild drains all pending events and prints how many, and its peak memory.
-func drainChild(ctx context.Context, work task, out io.Writer) error {
-	t, err := work.target()
+// runDrainChild acknowledges all pending events, then prints their number and the peak memory.
+func runDrainChild(ctx context.Context, work childTask, out io.Writer) error {
+	t, err := work.connect()
 	if err != nil {
 		return err
 	}
 	defer t.close()
-	store, err := mongostore.New(t.client, mongostore.Config{Database: work.Database, WriteConcern: t.ours})
+	store, err := mongostore.New(t.client, mongostore.Config{Database: work.Database, WriteConcern: t.storeConcern})
 	if err != nil {
 		return err
 	}
@@ -123,8 +122,8 @@ func drainChild(ctx context.Context, work task, out io.Writer) error {
 	return err
 }
 
-// peakMemory is the most that was ever resident, in bytes. The usage that the
-// system tells of a child would include its parent's at the fork.
+// peakMemory returns this process's peak resident memory in bytes. It avoids getrusage, which includes the
+// parent's memory at the time of the fork.
 func peakMemory() int64 {
 	status, err := os.ReadFile("/proc/self/status")
 	if err == nil {
@@ -134,7 +133,7 @@ func peakMemory() int64 {
 			}
 		}
 	}
-	var stats runtime.MemStats // no Linux: what Go has from the system
+	var stats runtime.MemStats // without /proc, use the memory that the Go runtime obtained from the OS
 	runtime.ReadMemStats(&stats)
 	return int64(stats.Sys)
 }

@@ -13,41 +13,40 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// The rows outbox: what the event store costs in a transaction, and that claims cost
-// what they take, whatever waits, is blocked, or is finished. Populations are inserted
-// raw, in the shape in which the store writes.
+// The outbox rows measure the cost of publishing in a transaction, and check that claim latency is
+// independent of the number of waiting, blocked or finished deliveries. Fixtures are inserted directly, in
+// the store's format.
 
-// outboxParts are all rows of the event store.
-func outboxParts() []part {
-	return append([]part{
-		outboxClaimPart(), outboxFirstPart(), outboxFinishedPart(),
-		outboxPublishPart("idle", 1, 1.3), outboxPublishPart("backlog", 1, 1.5), outboxPublishPart("w=8", 8, 1.5),
-		outboxAppendPart(), outboxIdlePart(),
-	}, outboxDrainPart())
+func outboxBenchmarks() []benchmark {
+	return append([]benchmark{
+		outboxClaimBenchmark(), outboxFirstClaimBenchmark(), outboxFinishedBenchmark(),
+		outboxPublishBenchmark("idle", 1, 1.3), outboxPublishBenchmark("backlog", 1, 1.5), outboxPublishBenchmark("w=8", 8, 1.5),
+		outboxAppendBenchmark(), outboxIdleBenchmark(),
+	}, outboxDrainBenchmark())
 }
 
 const (
-	outboxHandler = "mailer" // whose deliveries the rows claim
-	outboxType    = "order.paid"
-	outboxClaimed = 10 // in one claim
+	outboxHandler    = "mailer" // the handler whose deliveries are claimed
+	outboxEventType  = "order.paid"
+	outboxClaimLimit = 10 // deliveries per claim
 )
 
-// outboxPast is when the deliveries of populations became due, one a millisecond.
-var outboxPast = time.Now().Add(-24 * time.Hour).UTC().Truncate(time.Millisecond)
+// outboxFirstDue is the due time of the first fixture delivery. The others follow 1 ms apart.
+var outboxFirstDue = time.Now().Add(-24 * time.Hour).UTC().Truncate(time.Millisecond)
 
-// outboxDB is a database with an outbox.
+// outboxDB is a benchmark database with an outbox store.
 type outboxDB struct {
-	t     *target
+	t     *testbed
 	name  string
 	store *outbox.Store
 
-	deliveries, events *mongo.Collection // written to by w:1
+	deliveries, events *mongo.Collection // with write concern w:1
 }
 
-// openOutbox sets a store up on a database that is new.
-func openOutbox(ctx context.Context, t *target, name string) (*outboxDB, error) {
+// openOutbox sets up an outbox store in a new database.
+func openOutbox(ctx context.Context, t *testbed, name string) (*outboxDB, error) {
 	o := &outboxDB{t: t, name: t.database("outbox_" + name)}
-	o.deliveries, o.events = t.fast().raw(o.name, "outbox_deliveries"), t.fast().raw(o.name, "outbox_events")
+	o.deliveries, o.events = t.withW1().rawCollection(o.name, "outbox_deliveries"), t.withW1().rawCollection(o.name, "outbox_events")
 	var err error
 	if o.store, err = outbox.New(t.client, outbox.Config{Database: o.name}); err != nil {
 		return nil, err
@@ -55,85 +54,85 @@ func openOutbox(ctx context.Context, t *target, name string) (*outboxDB, error) 
 	if err := o.store.Setup(ctx); err != nil {
 		return nil, err
 	}
-	return o, o.checkShapes(ctx)
+	return o, o.checkFixtureFormat(ctx)
 }
 
 func (o *outboxDB) drop() { o.t.drop(o.name) }
 
-// on is another store on the same collections.
-func (o *outboxDB) on(client *mongo.Client) (*outbox.Store, error) {
+// newStore returns another store for the same collections.
+func (o *outboxDB) newStore(client *mongo.Client) (*outbox.Store, error) {
 	return outbox.New(client, outbox.Config{Database: o.name})
 }
 
-// laid is a delivery of a population, and its event.
-type laid struct {
-	id      string // the event's
-	handler string
-	key     string
-	number  int64
-	at      time.Time // from when it may be claimed
-	status  string
-	suspect bool
+// deliveryFixture describes a delivery and its event, for direct insertion.
+type deliveryFixture struct {
+	id              string // event ID
+	handler         string
+	key             string
+	sequence        int64
+	availableAt     time.Time // earliest claim time
+	status          string
+	markedForRepair bool
 }
 
-// publishedID is the id of the k-th event, as Publish makes them: in the order of time.
-func publishedID(k int) string { return fmt.Sprintf("6930000000000000%08x", k) }
+// nthEventID returns the ID of the k-th event. IDs ascend, like those that Publish generates.
+func nthEventID(k int) string { return fmt.Sprintf("6930000000000000%08x", k) }
 
-// document is the delivery as the store writes it.
-func (l laid) document() bson.Raw {
+// document returns the delivery document in the store's format.
+func (l deliveryFixture) document() bson.Raw {
 	lane := l.handler + ":" + l.key
 	doc := bson.D{
-		{Key: "_id", Value: l.handler + ":" + l.id}, {Key: "event_id", Value: l.id}, {Key: "type", Value: outboxType}, {Key: "handler", Value: l.handler},
-		{Key: "key", Value: l.key}, {Key: "sequence", Value: l.number}, {Key: "status", Value: l.status}, {Key: "available_at", Value: l.at},
+		{Key: "_id", Value: l.handler + ":" + l.id}, {Key: "event_id", Value: l.id}, {Key: "type", Value: outboxEventType}, {Key: "handler", Value: l.handler},
+		{Key: "key", Value: l.key}, {Key: "sequence", Value: l.sequence}, {Key: "status", Value: l.status}, {Key: "available_at", Value: l.availableAt},
 		{Key: "attempts", Value: int64(0)}, {Key: "requeues", Value: int64(0)},
 	}
 	switch l.status {
 	case "waiting":
 		doc = append(doc, bson.E{Key: "waiting_lane", Value: lane})
-		if l.suspect {
-			doc = append(doc, bson.E{Key: "suspect_since", Value: l.at})
+		if l.markedForRepair {
+			doc = append(doc, bson.E{Key: "suspect_since", Value: l.availableAt})
 		}
 	case "pending":
-		doc = append(doc, bson.E{Key: "due_at", Value: l.at}, bson.E{Key: "active_lane", Value: lane})
-	case "processing": // for longer than a run
-		doc = append(doc, bson.E{Key: "due_at", Value: fireAt}, bson.E{Key: "active_lane", Value: lane}, bson.E{Key: "token", Value: newID()})
+		doc = append(doc, bson.E{Key: "due_at", Value: l.availableAt}, bson.E{Key: "active_lane", Value: lane})
+	case "processing": // the lease outlasts the benchmark
+		doc = append(doc, bson.E{Key: "due_at", Value: farFuture}, bson.E{Key: "active_lane", Value: lane}, bson.E{Key: "token", Value: newID()})
 	default:
-		doc = append(doc, bson.E{Key: "token", Value: newID()}, bson.E{Key: "finished_at", Value: l.at})
+		doc = append(doc, bson.E{Key: "token", Value: newID()}, bson.E{Key: "finished_at", Value: l.availableAt})
 	}
 	return mustBSON(doc)
 }
 
-// event is its event as the store writes it.
-func (l laid) event() bson.Raw {
-	payload, err := json.Marshal(anEvent())
+// event returns the event document in the store's format.
+func (l deliveryFixture) event() bson.Raw {
+	payload, err := json.Marshal(sampleEvent())
 	must(err)
 	return mustBSON(bson.D{
-		{Key: "_id", Value: l.id}, {Key: "type", Value: outboxType}, {Key: "key", Value: l.key}, {Key: "payload", Value: string(payload)},
-		{Key: "created_at", Value: l.at}, {Key: "handlers", Value: []string{l.handler}},
+		{Key: "_id", Value: l.id}, {Key: "type", Value: outboxEventType}, {Key: "key", Value: l.key}, {Key: "payload", Value: string(payload)},
+		{Key: "created_at", Value: l.availableAt}, {Key: "handlers", Value: []string{l.handler}},
 	})
 }
 
-// lay inserts n deliveries, and their events if they are to be claimed.
-func (o *outboxDB) lay(ctx context.Context, n int, events bool, make func(k int) laid) error {
-	err := insertAll(ctx, o.deliveries, n, func(k int) (bson.Raw, error) { return make(k).document(), nil })
+// insertDeliveries inserts n deliveries. Their events are needed only if the deliveries will be claimed.
+func (o *outboxDB) insertDeliveries(ctx context.Context, n int, events bool, fixture func(k int) deliveryFixture) error {
+	err := insertAll(ctx, o.deliveries, n, func(k int) (bson.Raw, error) { return fixture(k).document(), nil })
 	if err != nil || !events {
 		return err
 	}
-	return insertAll(ctx, o.events, n, func(k int) (bson.Raw, error) { return make(k).event(), nil })
+	return insertAll(ctx, o.events, n, func(k int) (bson.Raw, error) { return fixture(k).event(), nil })
 }
 
-// layDue makes n keys with one delivery each that is due.
-func (o *outboxDB) layDue(ctx context.Context, n int) error {
-	return o.lay(ctx, n, true, func(k int) laid {
-		return laid{id: publishedID(k), handler: outboxHandler, key: fmt.Sprintf("due-%d", k), number: 1, status: "pending",
-			at: outboxPast.Add(time.Duration(k) * time.Millisecond)}
+// insertDue inserts n keys with one due delivery each.
+func (o *outboxDB) insertDue(ctx context.Context, n int) error {
+	return o.insertDeliveries(ctx, n, true, func(k int) deliveryFixture {
+		return deliveryFixture{id: nthEventID(k), handler: outboxHandler, key: fmt.Sprintf("due-%d", k), sequence: 1, status: "pending",
+			availableAt: outboxFirstDue.Add(time.Duration(k) * time.Millisecond)}
 	})
 }
 
-// layBehind makes one key whose head is under a lease, and n that wait behind it.
-func (o *outboxDB) layBehind(ctx context.Context, n int) error {
-	return o.lay(ctx, n+1, false, func(k int) laid {
-		l := laid{id: "b" + publishedID(k), handler: outboxHandler, key: "busy", number: int64(k + 1), status: "waiting", suspect: k == 1, at: outboxPast}
+// insertWaiting inserts one key with a leased delivery and n deliveries waiting behind it.
+func (o *outboxDB) insertWaiting(ctx context.Context, n int) error {
+	return o.insertDeliveries(ctx, n+1, false, func(k int) deliveryFixture {
+		l := deliveryFixture{id: "b" + nthEventID(k), handler: outboxHandler, key: "busy", sequence: int64(k + 1), status: "waiting", markedForRepair: k == 1, availableAt: outboxFirstDue}
 		if k == 0 {
 			l.status = "processing"
 		}
@@ -141,22 +140,22 @@ func (o *outboxDB) layBehind(ctx context.Context, n int) error {
 	})
 }
 
-// layBlocked makes n keys whose head is delayed, with one behind it. Repairs have seen
-// that they live.
-func (o *outboxDB) layBlocked(ctx context.Context, n int) error {
-	return o.lay(ctx, 2*n, false, func(k int) laid {
-		l := laid{id: "d" + publishedID(k), handler: outboxHandler, key: fmt.Sprintf("blocked-%d", k/2), number: int64(k%2 + 1), status: "waiting", at: outboxPast}
+// insertBlockedKeys inserts n keys, each with a delayed delivery and one waiting delivery that is not marked
+// for repair.
+func (o *outboxDB) insertBlockedKeys(ctx context.Context, n int) error {
+	return o.insertDeliveries(ctx, 2*n, false, func(k int) deliveryFixture {
+		l := deliveryFixture{id: "d" + nthEventID(k), handler: outboxHandler, key: fmt.Sprintf("blocked-%d", k/2), sequence: int64(k%2 + 1), status: "waiting", availableAt: outboxFirstDue}
 		if k%2 == 0 {
-			l.status, l.at = "pending", fireAt
+			l.status, l.availableAt = "pending", farFuture
 		}
 		return l
 	})
 }
 
-// layFinished makes completed deliveries and dead letters, ten of a key.
-func (o *outboxDB) layFinished(ctx context.Context, completed, dead int) error {
-	return o.lay(ctx, completed+dead, false, func(k int) laid {
-		l := laid{id: "f" + publishedID(k), handler: outboxHandler, key: fmt.Sprintf("due-%d", k/10), number: int64(k%10 + 1), status: "completed", at: outboxPast}
+// insertFinished inserts completed deliveries and dead letters, ten per key.
+func (o *outboxDB) insertFinished(ctx context.Context, completed, dead int) error {
+	return o.insertDeliveries(ctx, completed+dead, false, func(k int) deliveryFixture {
+		l := deliveryFixture{id: "f" + nthEventID(k), handler: outboxHandler, key: fmt.Sprintf("due-%d", k/10), sequence: int64(k%10 + 1), status: "completed", availableAt: outboxFirstDue}
 		if k >= completed {
 			l.status = "dead"
 		}
@@ -164,17 +163,17 @@ func (o *outboxDB) layFinished(ctx context.Context, completed, dead int) error {
 	})
 }
 
-// claim claims ten.
+// claim claims exactly outboxClaimLimit deliveries, or returns an error.
 func (o *outboxDB) claim(ctx context.Context, s *outbox.Store) ([]*outbox.Delivery, error) {
-	ds, err := s.Claim(ctx, outbox.ClaimOptions{Handlers: []string{outboxHandler}, Limit: outboxClaimed})
-	if err == nil && len(ds) != outboxClaimed {
-		err = fmt.Errorf("%d deliveries, not %d", len(ds), outboxClaimed)
+	ds, err := s.Claim(ctx, outbox.ClaimOptions{Handlers: []string{outboxHandler}, Limit: outboxClaimLimit})
+	if err == nil && len(ds) != outboxClaimLimit {
+		err = fmt.Errorf("claimed %d deliveries, want %d", len(ds), outboxClaimLimit)
 	}
 	return ds, err
 }
 
-// putBack makes deliveries as they were laid, in one command.
-func (o *outboxDB) putBack(ctx context.Context, ds []*outbox.Delivery) error {
+// unclaim resets claimed deliveries to pending, in one command.
+func (o *outboxDB) unclaim(ctx context.Context, ds []*outbox.Delivery) error {
 	ids := make([]string, len(ds))
 	for i, d := range ds {
 		ids[i] = d.ID
@@ -186,49 +185,49 @@ func (o *outboxDB) putBack(ctx context.Context, ds []*outbox.Delivery) error {
 	return err
 }
 
-// claimSide claims ten and puts them back, off the clock.
-func (o *outboxDB) claimSide(name string) side {
-	return side{name: name, timed: func(ctx context.Context, _ int) (time.Duration, error) {
+// claimVariant times a claim, and then resets the deliveries without timing.
+func (o *outboxDB) claimVariant(name string) variant {
+	return variant{name: name, timedOp: func(ctx context.Context, _ int) (time.Duration, error) {
 		start := time.Now()
 		ds, err := o.claim(ctx, o.store)
 		took := time.Since(start)
 		if err != nil {
 			return 0, err
 		}
-		return took, o.putBack(ctx, ds)
+		return took, o.unclaim(ctx, ds)
 	}}
 }
 
-// checkShapes has the store write a pending, a waiting and a finished delivery, and
-// compares their fields with those that are laid raw; nothing of it stays.
-func (o *outboxDB) checkShapes(ctx context.Context) error {
-	l := laid{handler: outboxHandler, key: "shape"}
+// checkFixtureFormat verifies that fixtures have the same fields as the pending, waiting, leased and
+// completed deliveries that the store writes. It leaves the collections empty.
+func (o *outboxDB) checkFixtureFormat(ctx context.Context) error {
+	l := deliveryFixture{handler: outboxHandler, key: "shape"}
 	msg := func(id string) outbox.Message {
-		return outbox.Message{ID: id, Type: outboxType, Key: l.key, Payload: anEvent(), Handlers: []string{l.handler}}
+		return outbox.Message{ID: id, Type: outboxEventType, Key: l.key, Payload: sampleEvent(), Handlers: []string{l.handler}}
 	}
 	err := o.store.Transaction(ctx, func(ctx context.Context) error { return o.store.Append(ctx, msg("1"), msg("2")) })
 	if err != nil {
 		return err
 	}
 	for _, step := range []struct {
-		laid laid
-		then func() error
+		fixture deliveryFixture
+		then    func() error
 	}{
-		{laid{id: "1", status: "pending"}, nil},
-		{laid{id: "2", status: "waiting", suspect: true}, func() error {
+		{deliveryFixture{id: "1", status: "pending"}, nil},
+		{deliveryFixture{id: "2", status: "waiting", markedForRepair: true}, func() error {
 			ds, err := o.store.Claim(ctx, outbox.ClaimOptions{Handlers: []string{l.handler}})
 			if err != nil {
 				return err
 			}
-			if err := o.sameShape(ctx, laid{id: "1", handler: l.handler, key: l.key, status: "processing"}); err != nil {
+			if err := o.compareWithStored(ctx, deliveryFixture{id: "1", handler: l.handler, key: l.key, status: "processing"}); err != nil {
 				return err
 			}
 			return o.store.Complete(ctx, ds...)
 		}},
-		{laid{id: "1", status: "completed"}, nil},
+		{deliveryFixture{id: "1", status: "completed"}, nil},
 	} {
-		step.laid.handler, step.laid.key = l.handler, l.key
-		if err := o.sameShape(ctx, step.laid); err != nil {
+		step.fixture.handler, step.fixture.key = l.handler, l.key
+		if err := o.compareWithStored(ctx, step.fixture); err != nil {
 			return err
 		}
 		if step.then == nil {
@@ -238,7 +237,7 @@ func (o *outboxDB) checkShapes(ctx context.Context) error {
 			return err
 		}
 	}
-	for _, coll := range []*mongo.Collection{o.deliveries, o.events, o.t.fast().raw(o.name, "outbox_keys")} {
+	for _, coll := range []*mongo.Collection{o.deliveries, o.events, o.t.withW1().rawCollection(o.name, "outbox_keys")} {
 		if _, err := coll.DeleteMany(ctx, bson.D{}); err != nil {
 			return err
 		}
@@ -246,25 +245,26 @@ func (o *outboxDB) checkShapes(ctx context.Context) error {
 	return nil
 }
 
-func (o *outboxDB) sameShape(ctx context.Context, l laid) error {
+func (o *outboxDB) compareWithStored(ctx context.Context, l deliveryFixture) error {
 	for _, pair := range []struct {
-		coll *mongo.Collection
-		id   string
-		laid bson.Raw
+		coll    *mongo.Collection
+		id      string
+		fixture bson.Raw
 	}{{o.deliveries, l.handler + ":" + l.id, l.document()}, {o.events, l.id, l.event()}} {
 		stored, err := pair.coll.FindOne(ctx, bson.D{{Key: "_id", Value: pair.id}}).Raw()
 		if err != nil {
 			return err
 		}
-		if is, laid := fieldsOf(stored), fieldsOf(pair.laid); !slices.Equal(is, laid) {
-			return fmt.Errorf("the store writes %v, the bench %v", is, laid)
+		if storedFields, fixture := sortedFields(stored), sortedFields(pair.fixture); !slices.Equal(storedFields, fixture) {
+			return fmt.Errorf("fixture format is outdated: the store writes fields %v, the fixture has %v", storedFields, fixture)
 		}
 	}
 	return nil
 }
 
-// fieldsOf are names and types, in no order: updates put new fields at the end.
-func fieldsOf(doc bson.Raw) (fields []string) {
+// sortedFields returns the names and types of a document's fields. It sorts them because updates append new
+// fields.
+func sortedFields(doc bson.Raw) (fields []string) {
 	elements, err := doc.Elements()
 	must(err)
 	for _, e := range elements {

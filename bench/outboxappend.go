@@ -11,19 +11,19 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// outboxAppendPart counts the commands of one large transaction.
-func outboxAppendPart() part {
-	const most = 10
-	r := row{name: "outbox/append/20k", unit: "commands", better: lower, ours: "commands", floor: "allowed", barOn: map[string]float64{replicaset: 1}, exact: true,
-		note: "20,000 events of 1 KB in one transaction, of one key or of 20,000, whichever sends more; floor: 10"}
-	return part{rows: []row{r}, on: []string{replicaset}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+// outboxAppendBenchmark counts the commands of one large transaction.
+func outboxAppendBenchmark() benchmark {
+	const limit = 10
+	r := rowSpec{name: "outbox/append/20k", unit: "commands", better: lowerIsBetter, ours: "commands", baseline: "allowed", targetOn: map[string]float64{replicaset: 1}, deterministic: true,
+		note: "20,000 events of 1 KB in one transaction, with 1 or 20,000 keys, whichever sends more commands; baseline: a limit of 10"}
+	return benchmark{rows: []rowSpec{r}, topologies: []string{replicaset}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		var sent mongotest.Commands
-		watched, err := newTarget(t.topology, t.uri, options.Client().SetMonitor(sent.Monitor()))
+		monitored, err := newTestbed(t.topology, t.uri, options.Client().SetMonitor(sent.Monitor()))
 		if err != nil {
 			return err
 		}
-		defer watched.close()
-		o, err := openOutbox(ctx, watched, "append")
+		defer monitored.close()
+		o, err := openOutbox(ctx, monitored, "append")
 		if err != nil {
 			return err
 		}
@@ -32,7 +32,7 @@ func outboxAppendPart() part {
 		for _, keys := range []int{1, n} {
 			msgs := make([]outbox.Message, n)
 			for i := range msgs {
-				msgs[i] = outbox.Message{ID: newID(), Type: outboxType, Key: fmt.Sprintf("%d-%d", keys, i%keys), Payload: prose(1000), Handlers: []string{outboxHandler}}
+				msgs[i] = outbox.Message{ID: newID(), Type: outboxEventType, Key: fmt.Sprintf("%d-%d", keys, i%keys), Payload: sampleText(1000), Handlers: []string{outboxHandler}}
 			}
 			sent.Reset()
 			start := time.Now()
@@ -44,7 +44,7 @@ func outboxAppendPart() part {
 			worst = max(worst, commands)
 			r.note += fmt.Sprintf("; %d keys: %d commands, %.1f s", keys, commands, time.Since(start).Seconds())
 		}
-		b.reportCount(t, r, "commands", float64(worst), most)
+		b.reportCount(t, r, "commands", float64(worst), limit)
 		return nil
 	}}
 }

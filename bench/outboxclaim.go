@@ -14,61 +14,63 @@ import (
 )
 
 const (
-	outboxBacklog = 500_000 // that wait behind one busy head
-	outboxKeys    = 100_000
-	outboxFew     = 100 // due, in each population but that of many keys
-	keysAllowed   = 60  // that a claim may examine, whatever waits
+	outboxWaitingCount = 500_000 // deliveries waiting behind one leased delivery
+	outboxKeyCount     = 100_000
+	outboxDueCount     = 100 // due deliveries in every fixture except "keys"
+	maxClaimIndexKeys  = 60  // index keys that a claim may examine, regardless of the backlog
 )
 
-// outboxPopulation is one that claims are measured on.
-type outboxPopulation struct {
-	side string
-	lay  func(ctx context.Context, b *bench, o *outboxDB) error
+// outboxFixture is a data set on which claims are measured.
+type outboxFixture struct {
+	variant string
+	insert  func(ctx context.Context, b *benchRun, o *outboxDB) error
 }
 
-func outboxPopulations() []outboxPopulation {
+func outboxFixtures() []outboxFixture {
 	due := func(ctx context.Context, o *outboxDB, then func() error) error {
-		if err := o.layDue(ctx, outboxFew); err != nil {
+		if err := o.insertDue(ctx, outboxDueCount); err != nil {
 			return err
 		}
 		return then()
 	}
-	return []outboxPopulation{
-		{"few", func(ctx context.Context, _ *bench, o *outboxDB) error { return o.layDue(ctx, outboxFew) }},
-		{"backlog", func(ctx context.Context, b *bench, o *outboxDB) error {
-			return due(ctx, o, func() error { return o.layBehind(ctx, b.size(outboxBacklog, 2000)) })
+	return []outboxFixture{
+		{"few", func(ctx context.Context, _ *benchRun, o *outboxDB) error { return o.insertDue(ctx, outboxDueCount) }},
+		{"backlog", func(ctx context.Context, b *benchRun, o *outboxDB) error {
+			return due(ctx, o, func() error { return o.insertWaiting(ctx, b.size(outboxWaitingCount, 2000)) })
 		}},
-		{"keys", func(ctx context.Context, b *bench, o *outboxDB) error { return o.layDue(ctx, b.size(outboxKeys, 1000)) }},
-		{"few blocked", func(ctx context.Context, _ *bench, o *outboxDB) error {
-			return due(ctx, o, func() error { return o.layBlocked(ctx, 100) })
+		{"keys", func(ctx context.Context, b *benchRun, o *outboxDB) error {
+			return o.insertDue(ctx, b.size(outboxKeyCount, 1000))
 		}},
-		{"blocked", func(ctx context.Context, b *bench, o *outboxDB) error {
-			return due(ctx, o, func() error { return o.layBlocked(ctx, b.size(outboxKeys, 1000)) })
+		{"few blocked", func(ctx context.Context, _ *benchRun, o *outboxDB) error {
+			return due(ctx, o, func() error { return o.insertBlockedKeys(ctx, 100) })
+		}},
+		{"blocked", func(ctx context.Context, b *benchRun, o *outboxDB) error {
+			return due(ctx, o, func() error { return o.insertBlockedKeys(ctx, b.size(outboxKeyCount, 1000)) })
 		}},
 	}
 }
 
-// outboxClaimPart are claims of ten, and a repair, where much waits or is blocked.
-func outboxClaimPart() part {
-	rows := []row{
-		{name: "outbox/claim/backlog", ours: "backlog", floor: "few", bar: 1.2,
-			note: "a claim of 10 of 100 that are due, with 500,000 waiting behind one busy head; floor: without them"},
-		{name: "outbox/claim/keys", ours: "keys", floor: "few", bar: 1.2,
-			note: "a claim of 10 of 100,000 keys with one delivery each; floor: of 100 keys"},
-		{name: "outbox/claim/keys/blocked", ours: "blocked", floor: "few blocked", bar: 1.2,
-			note: "a claim of 10 of 100 that are due, with 100,000 keys blocked by a delayed head; floor: with 100"},
-		{name: "outbox/repair", ours: "blocked", floor: "by _id", bar: 3,
-			note: "one round without suspects, with 100,000 keys blocked by a delayed head, as the command monitor times it; floor: a raw find by _id"},
+// outboxClaimBenchmark measures claims and the repair query with many waiting or blocked deliveries.
+func outboxClaimBenchmark() benchmark {
+	rows := []rowSpec{
+		{name: "outbox/claim/backlog", ours: "backlog", baseline: "few", target: 1.2,
+			note: "claim 10 of 100 due deliveries, with 500,000 waiting behind one leased delivery; baseline: none waiting"},
+		{name: "outbox/claim/keys", ours: "keys", baseline: "few", target: 1.2,
+			note: "claim 10 deliveries from 100,000 keys with one delivery each; baseline: 100 keys"},
+		{name: "outbox/claim/keys/blocked", ours: "blocked", baseline: "few blocked", target: 1.2,
+			note: "claim 10 of 100 due deliveries, with 100,000 keys blocked by a delayed delivery; baseline: 100 blocked keys"},
+		{name: "outbox/repair", ours: "blocked", baseline: "by _id", target: 3,
+			note: "the repair query with nothing to repair and 100,000 blocked keys, timed by the command monitor; baseline: a raw find by _id"},
 	}
 	for i := range rows {
-		rows[i].unit, rows[i].better, rows[i].barOn = "µs", lower, map[string]float64{replicaset: rows[i].bar}
+		rows[i].unit, rows[i].better, rows[i].targetOn = "µs", lowerIsBetter, map[string]float64{replicaset: rows[i].target}
 	}
-	return part{rows: rows, on: []string{replicaset}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+	return benchmark{rows: rows, topologies: []string{replicaset}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		all := map[string]*outboxDB{}
-		var claims []row
-		m := measure{workers: 1, ops: b.size(20, 2), chunks: b.size(10, 1), pairs: b.size(15, 1), value: p50}
-		for _, p := range outboxPopulations() {
-			if !slices.ContainsFunc(rows, func(r row) bool { return slices.Contains(r.sides(), p.side) }) {
+		var claims []rowSpec
+		m := measurement{workers: 1, ops: b.size(20, 2), chunks: b.size(10, 1), rounds: b.size(15, 1), metric: medianLatency}
+		for _, p := range outboxFixtures() {
+			if !slices.ContainsFunc(rows, func(r rowSpec) bool { return slices.Contains(r.variantNames(), p.variant) }) {
 				continue
 			}
 			o, err := openOutbox(ctx, t, fmt.Sprintf("claim_%d", len(all)))
@@ -77,27 +79,27 @@ func outboxClaimPart() part {
 			}
 			defer o.drop()
 			start := time.Now()
-			if err := p.lay(ctx, b, o); err != nil {
+			if err := p.insert(ctx, b, o); err != nil {
 				return err
 			}
-			fmt.Printf("# outbox, %s: laid in %s\n", p.side, time.Since(start).Round(time.Millisecond))
-			all[p.side] = o
-			m.sides = append(m.sides, o.claimSide(p.side))
+			fmt.Printf("# outbox fixture %q inserted in %s\n", p.variant, time.Since(start).Round(time.Millisecond))
+			all[p.variant] = o
+			m.variants = append(m.variants, o.claimVariant(p.variant))
 		}
 		for _, r := range rows {
 			switch r.name {
 			case "outbox/repair":
-				if err := repairRow(ctx, b, t, all["blocked"], r); err != nil {
+				if err := measureRepairQuery(ctx, b, t, all["blocked"], r); err != nil {
 					return err
 				}
 				continue
 			case "outbox/claim/backlog":
-				keys, byID, err := all["backlog"].claimKeys(ctx)
+				keys, byID, err := all["backlog"].countClaimIndexKeys(ctx)
 				if err != nil {
 					return err
 				}
-				r.note += fmt.Sprintf("; %d keys examined to find them and look at their lanes, at most %d, and %d by _id", keys, keysAllowed, byID)
-				if keys > keysAllowed {
+				r.note += fmt.Sprintf("; %d index keys examined to find deliveries and check their order (limit %d), and %d by _id", keys, maxClaimIndexKeys, byID)
+				if keys > maxClaimIndexKeys {
 					b.failures = append(b.failures, r.name+" (keys examined)")
 				}
 			}
@@ -106,34 +108,33 @@ func outboxClaimPart() part {
 		if len(claims) == 0 {
 			return nil
 		}
-		return b.compare(ctx, t, m, claims)
+		return b.measureRows(ctx, t, m, claims)
 	}}
 }
 
-// claimKeys counts the index keys that a claim of ten examines in its steady state, by
-// explain of every command that it sends: those that it needs to find what is due and to
-// look at the lanes, and those by which it then gets at documents whose _id it knows, of
-// which the server counts one a document where ids follow each other, and two elsewhere.
-func (o *outboxDB) claimKeys(ctx context.Context) (found, byID int64, err error) {
+// countClaimIndexKeys explains every command of a steady-state claim and returns the index keys examined.
+// found counts the keys for finding due deliveries and checking their order. byID counts lookups by _id,
+// which examine one key per document for adjacent IDs and two otherwise.
+func (o *outboxDB) countClaimIndexKeys(ctx context.Context) (found, byID int64, err error) {
 	var sent mongotest.Commands
-	watched, err := newTarget(o.t.topology, o.t.uri, options.Client().SetMonitor(sent.Monitor()))
+	monitored, err := newTestbed(o.t.topology, o.t.uri, options.Client().SetMonitor(sent.Monitor()))
 	if err != nil {
 		return 0, 0, err
 	}
-	defer watched.close()
-	s, err := o.on(watched.client)
+	defer monitored.close()
+	s, err := o.newStore(monitored.client)
 	if err != nil {
 		return 0, 0, err
 	}
 	var commands []mongotest.Command
-	for range 2 { // the first one repairs too
+	for range 2 { // only the first claim also runs the repair query
 		sent.Reset()
 		ds, err := o.claim(ctx, s)
 		if err != nil {
 			return 0, 0, err
 		}
 		commands = sent.Commands()
-		if err := o.putBack(ctx, ds); err != nil {
+		if err := o.unclaim(ctx, ds); err != nil {
 			return 0, 0, err
 		}
 	}
@@ -151,107 +152,106 @@ func (o *outboxDB) claimKeys(ctx context.Context) (found, byID int64, err error)
 	return found, byID, nil
 }
 
-// outboxFinishedPart counts what a claim examines beside much that is finished.
-func outboxFinishedPart() part {
-	const under = 50
-	r := row{name: "outbox/claim/finished", unit: "keys examined", better: lower, ours: "keys", floor: "allowed", barOn: map[string]float64{replicaset: 1}, exact: true,
-		note: "by explain, to find what a claim of 10 takes and to look at the lanes, beside 200,000 completed and 2,000 dead deliveries; floor: 49"}
-	return part{rows: []row{r}, on: []string{replicaset}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+// outboxFinishedBenchmark counts the index keys that a claim examines when many deliveries are finished.
+func outboxFinishedBenchmark() benchmark {
+	const indexKeyLimit = 50
+	r := rowSpec{name: "outbox/claim/finished", unit: "keys examined", better: lowerIsBetter, ours: "keys", baseline: "allowed", targetOn: map[string]float64{replicaset: 1}, deterministic: true,
+		note: "index keys examined by a claim of 10, with 200,000 completed and 2,000 dead deliveries; baseline: a limit of 49"}
+	return benchmark{rows: []rowSpec{r}, topologies: []string{replicaset}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		o, err := openOutbox(ctx, t, "finished")
 		if err != nil {
 			return err
 		}
 		defer o.drop()
-		if err := o.layDue(ctx, outboxFew); err != nil {
+		if err := o.insertDue(ctx, outboxDueCount); err != nil {
 			return err
 		}
-		if err := o.layFinished(ctx, b.size(200_000, 2000), b.size(2000, 20)); err != nil {
+		if err := o.insertFinished(ctx, b.size(200_000, 2000), b.size(2000, 20)); err != nil {
 			return err
 		}
-		keys, byID, err := o.claimKeys(ctx)
+		keys, byID, err := o.countClaimIndexKeys(ctx)
 		if err != nil {
 			return err
 		}
 		r := rows[0]
 		r.note += fmt.Sprintf("; %d more by _id", byID)
-		b.reportCount(t, r, "keys", float64(keys), under-1)
+		b.reportCount(t, r, "keys", float64(keys), indexKeyLimit-1)
 		return nil
 	}}
 }
 
-// reportCount reports what was counted against what is allowed.
-func (b *bench) reportCount(t *target, r row, name string, counted, allowed float64) {
+// reportCount reports a single count, with its limit as the baseline.
+func (b *benchRun) reportCount(t *testbed, r rowSpec, name string, counted, allowed float64) {
 	one := func(v float64) *samples { return &samples{values: []float64{v}} }
-	b.report(r, r.result(t.topology, measure{ops: 1}, map[string]*samples{name: one(counted), r.floor: one(allowed)}))
+	b.report(r, r.result(t.topology, measurement{ops: 1}, map[string]*samples{name: one(counted), r.baseline: one(allowed)}))
 }
 
-// outboxFirstPart is the first claim after much was loaded: a claim that tidied up the
-// backlog on sight would pay for all of it there.
-func outboxFirstPart() part {
-	r := row{name: "outbox/claim/backlog/first", unit: "µs", better: lower, ours: "first", floor: "steady", barOn: map[string]float64{replicaset: 1.5},
-		note: "the first claim of 10, 5 s after 100,000 were loaded behind one busy head, without the repair before it, for 3 fresh loads; floor: claims without a backlog, which go on for these 5 s, so that no side finds the server asleep"}
-	return part{rows: []row{r}, on: []string{replicaset}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
-		var clock claimClock
-		watched, err := newTarget(t.topology, t.uri, options.Client().SetMonitor(clock.monitor()))
+// outboxFirstClaimBenchmark times the first claim after a bulk load, to detect a claim that processes the
+// whole backlog.
+func outboxFirstClaimBenchmark() benchmark {
+	r := rowSpec{name: "outbox/claim/backlog/first", unit: "µs", better: lowerIsBetter, ours: "first", baseline: "steady", targetOn: map[string]float64{replicaset: 1.5},
+		note: "the first claim of 10, excluding repair, 5 s after loading 100,000 waiting deliveries; baseline: claims without a backlog during those 5 s"}
+	return benchmark{rows: []rowSpec{r}, topologies: []string{replicaset}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
+		var clock claimTimer
+		monitored, err := newTestbed(t.topology, t.uri, options.Client().SetMonitor(clock.monitor()))
 		if err != nil {
 			return err
 		}
-		defer watched.close()
-		few, err := openOutbox(ctx, watched, "steady")
+		defer monitored.close()
+		few, err := openOutbox(ctx, monitored, "steady")
 		if err != nil {
 			return err
 		}
 		defer few.drop()
-		if err := few.layDue(ctx, outboxFew); err != nil {
+		if err := few.insertDue(ctx, outboxDueCount); err != nil {
 			return err
 		}
 		first, steady := &samples{}, &samples{}
 		for range b.size(3, 1) {
-			took, times, err := firstClaim(ctx, b, watched, &clock, few)
+			took, times, err := timeFirstClaim(ctx, b, monitored, &clock, few)
 			if err != nil {
 				return err
 			}
 			first.values, first.latencies = append(first.values, micros(took)), append(first.latencies, took)
 			steady.values = append(steady.values, micros(quantile(times, 0.5)))
 		}
-		b.report(rows[0], rows[0].result(t.topology, measure{ops: 1}, map[string]*samples{"first": first, "steady": steady}))
+		b.report(rows[0], rows[0].result(t.topology, measurement{ops: 1}, map[string]*samples{"first": first, "steady": steady}))
 		return nil
 	}}
 }
 
-// firstClaim loads a fresh database and times the first claim there. Before it, while the
-// load is flushed, it times claims of few: a first claim after 5 s of silence is slower
-// than the next ones on any data, also where nothing waits.
-func firstClaim(ctx context.Context, b *bench, watched *target, clock *claimClock, few *outboxDB) (took time.Duration, steady []time.Duration, err error) {
-	o, err := openOutbox(ctx, watched, "first")
+// timeFirstClaim fills a new database and times its first claim. While the data is flushed it times claims on
+// few, which also keeps the server warm: any claim is slower after 5 s of idleness.
+func timeFirstClaim(ctx context.Context, b *benchRun, monitored *testbed, clock *claimTimer, few *outboxDB) (took time.Duration, steady []time.Duration, err error) {
+	o, err := openOutbox(ctx, monitored, "first")
 	if err != nil {
 		return 0, nil, err
 	}
 	defer o.drop()
-	if err := o.layDue(ctx, outboxFew); err != nil {
+	if err := o.insertDue(ctx, outboxDueCount); err != nil {
 		return 0, nil, err
 	}
-	if err := o.layBehind(ctx, b.size(outboxKeys, 1000)); err != nil {
+	if err := o.insertWaiting(ctx, b.size(outboxKeyCount, 1000)); err != nil {
 		return 0, nil, err
 	}
 	for loaded := time.Now(); time.Since(loaded) < time.Duration(b.size(5000, 10))*time.Millisecond; {
-		took, err := clock.time(ctx, few)
+		took, err := clock.timeClaim(ctx, few)
 		if err != nil {
 			return 0, nil, err
 		}
 		steady = append(steady, took)
 	}
-	took, err = clock.time(ctx, o)
+	took, err = clock.timeClaim(ctx, o)
 	return took, steady, err
 }
 
-// claimClock tells when a claim began to look for what is due: a repair may stand before.
-type claimClock struct {
+// claimTimer times a claim from its query for due deliveries, which excludes a preceding repair.
+type claimTimer struct {
 	mu    sync.Mutex
 	began time.Time
 }
 
-func (c *claimClock) monitor() *driverevent.CommandMonitor {
+func (c *claimTimer) monitor() *driverevent.CommandMonitor {
 	return &driverevent.CommandMonitor{Started: func(_ context.Context, e *driverevent.CommandStartedEvent) {
 		if e.CommandName != "find" || e.Command.Lookup("filter", "due_at").Type == 0 {
 			return
@@ -262,7 +262,7 @@ func (c *claimClock) monitor() *driverevent.CommandMonitor {
 	}}
 }
 
-func (c *claimClock) time(ctx context.Context, o *outboxDB) (time.Duration, error) {
+func (c *claimTimer) timeClaim(ctx context.Context, o *outboxDB) (time.Duration, error) {
 	ds, err := o.claim(ctx, o.store)
 	ended := time.Now()
 	if err != nil {
@@ -270,5 +270,5 @@ func (c *claimClock) time(ctx context.Context, o *outboxDB) (time.Duration, erro
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return ended.Sub(c.began), o.putBack(ctx, ds)
+	return ended.Sub(c.began), o.unclaim(ctx, ds)
 }

@@ -17,38 +17,37 @@ import (
 )
 
 const (
-	drainDeliveries = 50_000
-	drainKeys       = 1_000
-	drainRaw        = 600 // that the raw loop works in a pair
-	drainPairs      = 4
+	drainDeliveries         = 50_000
+	drainKeyCount           = 1_000
+	drainBaselineDeliveries = 600 // deliveries that the baseline completes per round
+	drainRounds             = 4
 )
 
-// outboxDrainPart is Claim and Complete in a loop, against a loop that claims and
-// completes one at a time. A pair is a fifth of the population, so that the sides
-// alternate; the raw loop has one population for all rows and works a part of it.
-func outboxDrainPart() part {
-	var rows []row
+// outboxDrainBenchmark compares batched Claim and Complete with an unbatched loop. Each round drains a fifth
+// of the deliveries, so that the variants alternate. All rows share the baseline's database.
+func outboxDrainBenchmark() benchmark {
+	var rows []rowSpec
 	for _, n := range []int{10, 50} {
 		for _, w := range []int{2, 8} {
-			r := row{name: fmt.Sprintf("outbox/drain/n=%d/w=%d", n, w), unit: "deliveries/s", better: higher, ours: "ours", floor: "raw loop",
-				barOn: map[string]float64{replicaset: map[int]float64{10: 2.5, 50: 5}[n]},
-				note: fmt.Sprintf("50,000 deliveries over 1,000 keys, claims of %d, %d goroutines, nothing is done with them; a pair is a fifth of them; floor: findOneAndUpdate and updateOne for each delivery on the same documents and indexes, without the order of keys, %d of them in a pair",
-					n, w, drainRaw)}
+			r := rowSpec{name: fmt.Sprintf("outbox/drain/n=%d/w=%d", n, w), unit: "deliveries/s", better: higherIsBetter, ours: "ours", baseline: "raw loop",
+				targetOn: map[string]float64{replicaset: map[int]float64{10: 2.5, 50: 5}[n]},
+				note: fmt.Sprintf("50,000 deliveries over 1,000 keys, a fifth per round, claims of %d, %d goroutines, no handler; baseline: findOneAndUpdate and updateOne per delivery, unbatched and unordered, %d per round",
+					n, w, drainBaselineDeliveries)}
 			rows = append(rows, r)
 		}
 	}
-	return part{rows: rows, on: []string{replicaset}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+	return benchmark{rows: rows, topologies: []string{replicaset}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		raw, err := openOutbox(ctx, t, "drain_raw")
 		if err != nil {
 			return err
 		}
 		defer raw.drop()
-		total, keys, part := b.size(drainDeliveries, 500), b.size(drainKeys, 20), b.size(drainRaw, 20)
-		if err := raw.layDrain(ctx, total, total); err != nil { // all of them free
+		total, keys, baselineCount := b.size(drainDeliveries, 500), b.size(drainKeyCount, 20), b.size(drainBaselineDeliveries, 20)
+		if err := raw.insertDrainBacklog(ctx, total, total); err != nil { // one delivery per key, so all are claimable
 			return err
 		}
 		for _, r := range rows {
-			if err := drainRow(ctx, b, t, raw, r, total, keys, part); err != nil {
+			if err := measureOutboxDrain(ctx, b, t, raw, r, total, keys, baselineCount); err != nil {
 				return fmt.Errorf("%s: %w", r.name, err)
 			}
 		}
@@ -56,7 +55,7 @@ func outboxDrainPart() part {
 	}}
 }
 
-func drainRow(ctx context.Context, b *bench, t *target, raw *outboxDB, r row, total, keys, part int) error {
+func measureOutboxDrain(ctx context.Context, b *benchRun, t *testbed, raw *outboxDB, r rowSpec, total, keys, baselineCount int) error {
 	var n, w int
 	if _, err := fmt.Sscanf(strings.ReplaceAll(r.name, "/", " "), "outbox drain n=%d w=%d", &n, &w); err != nil {
 		return err
@@ -66,31 +65,32 @@ func drainRow(ctx context.Context, b *bench, t *target, raw *outboxDB, r row, to
 		return err
 	}
 	defer o.drop()
-	if err := o.layDrain(ctx, total, keys); err != nil {
+	if err := o.insertDrainBacklog(ctx, total, keys); err != nil {
 		return err
 	}
-	pairs := b.size(drainPairs, 1)
+	rounds := b.size(drainRounds, 1)
 	var worked atomic.Int64
 	want := int64(0)
-	m := measure{workers: 1, ops: 1, pairs: pairs, sides: []side{
-		rateSide("ours", func(ctx context.Context) (int, error) {
-			want += int64(total / (pairs + warmUps))
-			return together(w, func() (int, error) { return o.claimAndComplete(ctx, n, &worked, want) })
+	m := measurement{workers: 1, ops: 1, rounds: rounds, variants: []variant{
+		rateVariant("ours", func(ctx context.Context) (int, error) {
+			want += int64(total / (rounds + warmUpRounds))
+			return sumConcurrently(w, func() (int, error) { return o.claimAndComplete(ctx, n, &worked, want) })
 		}),
-		rateSide("raw loop", func(ctx context.Context) (int, error) {
+		rateVariant("raw loop", func(ctx context.Context) (int, error) {
 			var left atomic.Int64
-			left.Store(int64(part))
-			return together(w, func() (int, error) { return raw.oneByOne(ctx, &left) })
+			left.Store(int64(baselineCount))
+			return sumConcurrently(w, func() (int, error) { return raw.drainUnbatched(ctx, &left) })
 		}),
 	}}
-	return b.compare(ctx, t, m, []row{r})
+	return b.measureRows(ctx, t, m, []rowSpec{r})
 }
 
-// layDrain makes deliveries over keys in turn: the first of each key is pending.
-func (o *outboxDB) layDrain(ctx context.Context, n, keys int) error {
-	return o.lay(ctx, n, true, func(k int) laid {
-		l := laid{id: publishedID(k), handler: outboxHandler, key: fmt.Sprintf("key-%d", k%keys), number: int64(k/keys + 1), status: "waiting",
-			at: outboxPast.Add(time.Duration(k) * time.Millisecond)}
+// insertDrainBacklog inserts n deliveries round-robin over the keys. The first delivery of each key is
+// pending.
+func (o *outboxDB) insertDrainBacklog(ctx context.Context, n, keys int) error {
+	return o.insertDeliveries(ctx, n, true, func(k int) deliveryFixture {
+		l := deliveryFixture{id: nthEventID(k), handler: outboxHandler, key: fmt.Sprintf("key-%d", k%keys), sequence: int64(k/keys + 1), status: "waiting",
+			availableAt: outboxFirstDue.Add(time.Duration(k) * time.Millisecond)}
 		if k < keys {
 			l.status = "pending"
 		}
@@ -98,10 +98,10 @@ func (o *outboxDB) layDrain(ctx context.Context, n, keys int) error {
 	})
 }
 
-// rateSide is a side that tells how many it worked.
-func rateSide(name string, work func(ctx context.Context) (int, error)) side {
+// rateVariant returns a variant whose value is the count returned by work, per second.
+func rateVariant(name string, work func(ctx context.Context) (int, error)) variant {
 	var rate float64
-	return side{name: name, gauge: func() float64 { return rate }, timed: func(ctx context.Context, _ int) (time.Duration, error) {
+	return variant{name: name, value: func() float64 { return rate }, timedOp: func(ctx context.Context, _ int) (time.Duration, error) {
 		start := time.Now()
 		n, err := work(ctx)
 		took := time.Since(start)
@@ -110,8 +110,8 @@ func rateSide(name string, work func(ctx context.Context) (int, error)) side {
 	}}
 }
 
-// together runs w goroutines and adds up what they did.
-func together(w int, work func() (int, error)) (int, error) {
+// sumConcurrently runs work in w goroutines and returns the sum of their counts.
+func sumConcurrently(w int, work func() (int, error)) (int, error) {
 	counts, errs := make([]int, w), make([]error, w)
 	var wg sync.WaitGroup
 	for i := range w {
@@ -125,7 +125,7 @@ func together(w int, work func() (int, error)) (int, error) {
 	return sum, errors.Join(errs...)
 }
 
-// claimAndComplete works until all goroutines together have worked as many as wanted.
+// claimAndComplete claims and completes batches of n until the shared counter reaches want.
 func (o *outboxDB) claimAndComplete(ctx context.Context, n int, worked *atomic.Int64, want int64) (count int, err error) {
 	opts := outbox.ClaimOptions{Handlers: []string{outboxHandler}, Limit: n}
 	for worked.Load() < want {
@@ -142,9 +142,9 @@ func (o *outboxDB) claimAndComplete(ctx context.Context, n int, worked *atomic.I
 	return count, nil
 }
 
-// oneByOne is what one writes without a store: claim what is longest due, and complete it.
-func (o *outboxDB) oneByOne(ctx context.Context, left *atomic.Int64) (count int, err error) {
-	coll := o.t.raw(o.name, "outbox_deliveries")
+// drainUnbatched is the baseline: it claims and completes one delivery at a time, oldest first.
+func (o *outboxDB) drainUnbatched(ctx context.Context, left *atomic.Int64) (count int, err error) {
+	coll := o.t.rawCollection(o.name, "outbox_deliveries")
 	for left.Add(-1) >= 0 {
 		token, now := newID(), time.Now()
 		doc, err := coll.FindOneAndUpdate(ctx, bson.D{{Key: "handler", Value: outboxHandler}, {Key: "due_at", Value: bson.D{{Key: "$lte", Value: now}}}},

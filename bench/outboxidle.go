@@ -11,19 +11,19 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// outboxIdlePart counts what a bus sends that has nothing to do.
-func outboxIdlePart() part {
-	const most = 3
-	r := row{name: "outbox/idle", unit: "commands/s", better: lower, ours: "ours", floor: "allowed", barOn: map[string]float64{replicaset: 1},
-		note: "a running bus at its defaults, 4 handlers, nothing due; floor: 3"}
-	return part{rows: []row{r}, on: []string{replicaset}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+// outboxIdleBenchmark counts the commands per second of an idle bus.
+func outboxIdleBenchmark() benchmark {
+	const limit = 3
+	r := rowSpec{name: "outbox/idle", unit: "commands/s", better: lowerIsBetter, ours: "ours", baseline: "allowed", targetOn: map[string]float64{replicaset: 1},
+		note: "an idle bus with default settings and 4 handlers; baseline: a limit of 3"}
+	return benchmark{rows: []rowSpec{r}, topologies: []string{replicaset}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		var sent mongotest.Commands
-		watched, err := newTarget(t.topology, t.uri, options.Client().SetMonitor(sent.Monitor()))
+		monitored, err := newTestbed(t.topology, t.uri, options.Client().SetMonitor(sent.Monitor()))
 		if err != nil {
 			return err
 		}
-		defer watched.close()
-		o, err := openOutbox(ctx, watched, "idle")
+		defer monitored.close()
+		o, err := openOutbox(ctx, monitored, "idle")
 		if err != nil {
 			return err
 		}
@@ -50,7 +50,7 @@ func outboxIdlePart() part {
 		if err := <-ended; err != nil {
 			return err
 		}
-		b.reportCount(t, rows[0], "ours", float64(n)/span.Seconds(), most)
+		b.reportCount(t, rows[0], "ours", float64(n)/span.Seconds(), limit)
 		return nil
 	}}
 }

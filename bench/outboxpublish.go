@@ -16,32 +16,32 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// orderPaid is the event that is published.
+// orderPaid is the event type that the benchmarks publish.
 type orderPaid struct{ eventData }
 
 // EventType implements outbox.Payload.
-func (orderPaid) EventType() string { return outboxType }
+func (orderPaid) EventType() string { return outboxEventType }
 
 var outboxHandlers = []string{outboxHandler, "revenue"}
 
-// outboxPublishPart is a transaction with one insert of the caller's own and one event
-// for two handlers, against a raw transaction that writes the same documents.
-func outboxPublishPart(what string, workers int, bar float64) part {
+// outboxPublishBenchmark measures a transaction with one application insert and one event for two handlers.
+// The baseline is a raw transaction that writes the same documents.
+func outboxPublishBenchmark(scenario string, workers int, target float64) benchmark {
 	keys := map[string]string{
-		"idle":    "one event of a new key",
-		"backlog": "one event of a key with a backlog, what is looked at after the commit included",
-		"w=8":     "8 publishers, one event of a new key each",
+		"idle":    "one event with a new key",
+		"backlog": "one event whose key has a backlog, including the check after the commit",
+		"w=8":     "elapsed time per transaction of 8 concurrent publishers, one event with a new key each",
 	}
-	r := row{name: "outbox/publish/" + what, unit: "µs", better: lower, ours: "ours", floor: "floor", barOn: map[string]float64{replicaset: bar},
-		note: keys[what] + ", two handlers, one business insert, in one transaction; floor: a raw transaction that writes the same documents to collections with the same indexes, counter included"}
-	return part{rows: []row{r}, on: []string{replicaset}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
-		m := measure{workers: workers, ops: b.size(100, 4), chunks: b.size(10, 1), pairs: b.size(25, 1), value: p50}
+	r := rowSpec{name: "outbox/publish/" + scenario, unit: "µs", better: lowerIsBetter, ours: "ours", baseline: "baseline", targetOn: map[string]float64{replicaset: target},
+		note: keys[scenario] + ", two handlers and one application insert per transaction; baseline: a raw transaction with the same documents (encoded in advance), indexes and counter"}
+	return benchmark{rows: []rowSpec{r}, topologies: []string{replicaset}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
+		m := measurement{workers: workers, ops: b.size(100, 4), chunks: b.size(10, 1), rounds: b.size(25, 1), metric: medianLatency}
 		if workers > 1 {
-			m.ops, m.chunks, m.value = b.size(40*workers, workers), b.size(5, 1), microsPerOp
+			m.ops, m.chunks, m.metric = b.size(40*workers, workers), b.size(5, 1), microsPerOp
 		}
 		key := func(ours bool) func() string {
 			prefix, n := map[bool]string{true: "ours-", false: "raw-"}[ours], new(atomic.Int64)
-			if what == "backlog" {
+			if scenario == "backlog" {
 				return func() string { return prefix + "hot" }
 			}
 			return func() string { return prefix + strconv.FormatInt(n.Add(1), 10) }
@@ -51,63 +51,64 @@ func outboxPublishPart(what string, workers int, bar float64) part {
 			return err
 		}
 		defer o.drop()
-		ours, err := o.publishSide(key(true))
+		ours, err := o.publishVariant(key(true))
 		if err != nil {
 			return err
 		}
-		raw, err := rawPublishSide(ctx, o, key(false), m.ops, what == "backlog")
+		raw, err := rawPublishVariant(ctx, o, key(false), m.ops, scenario == "backlog")
 		if err != nil {
 			return err
 		}
-		if what == "backlog" {
-			if err := ours.op(ctx, 0, 0); err != nil { // the head
+		if scenario == "backlog" {
+			if err := ours.op(ctx, 0, 0); err != nil { // later events queue behind this one
 				return err
 			}
 		}
-		m.sides = []side{ours, raw}
-		return b.compare(ctx, t, m, rows)
+		m.variants = []variant{ours, raw}
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }
 
-// microsPerOp is what an op takes of the time of all workers together.
-func microsPerOp(s segment) float64 { return micros(s.elapsed) / float64(len(s.latencies)) }
+// microsPerOp returns elapsed time per operation. With several workers this is inverse throughput, not
+// latency.
+func microsPerOp(s roundStats) float64 { return micros(s.elapsed) / float64(len(s.latencies)) }
 
-func (o *outboxDB) bus(s *outbox.Store) (*outbox.Bus, error) {
+func (o *outboxDB) newBus(s *outbox.Store) (*outbox.Bus, error) {
 	bus, err := outbox.NewBus(s, outbox.BusConfig{})
 	for _, handler := range outboxHandlers {
-		if err == nil { // nil: they run elsewhere
+		if err == nil { // a nil handler runs in another process
 			err = outbox.Subscribe[orderPaid](bus, handler, nil, outbox.SubscribeOptions{})
 		}
 	}
 	return bus, err
 }
 
-func business() bson.D {
-	return bson.D{{Key: "_id", Value: newID()}, {Key: "customer", Value: "customer-4711"}, {Key: "total", Value: 12900}, {Key: "notes", Value: prose(300)}}
+func newApplicationDoc() bson.D {
+	return bson.D{{Key: "_id", Value: newID()}, {Key: "customer", Value: "customer-4711"}, {Key: "total", Value: 12900}, {Key: "notes", Value: sampleText(300)}}
 }
 
-func (o *outboxDB) publishSide(key func() string) (side, error) {
-	bus, err := o.bus(o.store)
-	orders := o.t.raw(o.name, "orders")
-	return side{name: "ours", op: func(ctx context.Context, _, _ int) error {
+func (o *outboxDB) publishVariant(key func() string) (variant, error) {
+	bus, err := o.newBus(o.store)
+	orders := o.t.rawCollection(o.name, "orders")
+	return variant{name: "ours", op: func(ctx context.Context, _, _ int) error {
 		return o.store.Transaction(ctx, func(ctx context.Context) error {
-			if _, err := orders.InsertOne(ctx, business()); err != nil {
+			if _, err := orders.InsertOne(ctx, newApplicationDoc()); err != nil {
 				return err
 			}
-			return bus.Publish(ctx, outbox.PublishOptions{ID: newID(), Key: key()}, orderPaid{anEvent().Data})
+			return bus.Publish(ctx, outbox.PublishOptions{ID: newID(), Key: key()}, orderPaid{sampleEvent().Data})
 		})
 	}}, err
 }
 
-// rawDocs are what one raw transaction writes, encoded beforehand.
+// rawDocs holds the documents of one baseline transaction, encoded in advance.
 type rawDocs struct {
-	key             string
-	business, event bson.Raw
-	deliveries      []any
+	key                string
+	application, event bson.Raw
+	deliveries         []any
 }
 
-// rawPublishSide writes what the store would, to collections of its own.
-func rawPublishSide(ctx context.Context, o *outboxDB, key func() string, ops int, waits bool) (side, error) {
+// rawPublishVariant writes the same documents as the store, to separate collections.
+func rawPublishVariant(ctx context.Context, o *outboxDB, key func() string, ops int, waits bool) (variant, error) {
 	const prefix = "raw_"
 	like, err := outbox.New(o.t.client, outbox.Config{Database: o.name, Prefix: prefix})
 	if err == nil {
@@ -116,13 +117,13 @@ func rawPublishSide(ctx context.Context, o *outboxDB, key func() string, ops int
 	docs := make([]rawDocs, ops)
 	db := o.t.client.Database(o.name)
 	orders, events, deliveries, keys := db.Collection(prefix+"orders"), db.Collection(prefix+"events"), db.Collection(prefix+"deliveries"), db.Collection(prefix+"keys")
-	s := side{name: "floor", before: func(context.Context) error {
+	s := variant{name: "baseline", setup: func(context.Context) error {
 		for i := range docs {
-			l := laid{id: newID(), key: key(), number: 1, status: "pending", at: time.Now()}
+			l := deliveryFixture{id: newID(), key: key(), sequence: 1, status: "pending", availableAt: time.Now()}
 			if waits {
-				l.status, l.suspect = "waiting", true
+				l.status, l.markedForRepair = "waiting", true
 			}
-			docs[i] = rawDocs{key: l.key, business: mustBSON(business())}
+			docs[i] = rawDocs{key: l.key, application: mustBSON(newApplicationDoc())}
 			for _, handler := range outboxHandlers {
 				l.handler = handler
 				docs[i].deliveries = append(docs[i].deliveries, l.document())
@@ -131,7 +132,7 @@ func rawPublishSide(ctx context.Context, o *outboxDB, key func() string, ops int
 		}
 		return nil
 	}}
-	transaction := options.Transaction().SetReadConcern(readconcern.Snapshot()).SetReadPreference(readpref.Primary()).SetWriteConcern(o.t.concern)
+	transaction := options.Transaction().SetReadConcern(readconcern.Snapshot()).SetReadPreference(readpref.Primary()).SetWriteConcern(o.t.rawConcern)
 	s.op = func(ctx context.Context, _, i int) error {
 		d := docs[i]
 		sess, err := o.t.client.StartSession()
@@ -140,7 +141,7 @@ func rawPublishSide(ctx context.Context, o *outboxDB, key func() string, ops int
 		}
 		defer sess.EndSession(ctx)
 		_, err = sess.WithTransaction(ctx, func(ctx context.Context) (any, error) {
-			if _, err := orders.InsertOne(ctx, d.business); err != nil {
+			if _, err := orders.InsertOne(ctx, d.application); err != nil {
 				return nil, err
 			}
 			if _, err := events.InsertOne(ctx, d.event); err != nil {

@@ -10,14 +10,13 @@ import (
 	"gonum.org/v1/plot/vg/draw"
 )
 
-// The plots, drawn from results.json by rows that start with curve/.
+// The plots show the rows of results.json whose names start with curve/.
 
 const (
-	commitPlot = "commit-throughput.svg"
-	sweepPlot  = "sweep-time.svg"
+	commitPlotFile = "commit-throughput.svg"
+	sweepPlotFile  = "sweep-time.svg"
 )
 
-// curveLine is one line of a plot.
 type curveLine struct {
 	label  string
 	color  color.Color
@@ -33,7 +32,7 @@ var (
 	grey   = color.RGBA{R: 110, G: 110, B: 110, A: 255}
 )
 
-// drawPlots draws those plots for which there are rows.
+// drawPlots writes each plot for which results has rows.
 func drawPlots(results []Result) error {
 	if err := drawCommits(results); err != nil {
 		return err
@@ -42,29 +41,29 @@ func drawPlots(results []Result) error {
 }
 
 func drawCommits(results []Result) error {
-	ours := curveLine{label: "ours", color: blue}
-	block := curveLine{label: fmt.Sprintf("ours, SeqBlock %d", blockSize), color: green}
-	floor := curveLine{label: "floor: one raw update", color: grey, dashed: true}
-	seed := curveLine{label: "the seed's algorithm", color: red}
+	ours := curveLine{label: "mongostore", color: blue}
+	block := curveLine{label: fmt.Sprintf("mongostore, SeqBlock %d", seqBlockSize), color: green}
+	base := curveLine{label: "baseline: one raw update per commit", color: grey, dashed: true}
+	harel := curveLine{label: "harel's algorithm", color: red}
 	var ticks plot.ConstantTicks
 	for n := 1; n <= 64; n *= 2 {
 		x := float64(n)
-		if r, ok := find(results, curveName("full", n)); ok {
+		if r, ok := findResult(results, curveRowName("full", n)); ok {
 			ours.points = append(ours.points, plotter.XY{X: x, Y: r.Ours})
-			floor.points = append(floor.points, plotter.XY{X: x, Y: r.Floor})
-			seed.points = append(seed.points, plotter.XY{X: x, Y: r.Seed})
+			base.points = append(base.points, plotter.XY{X: x, Y: r.Baseline})
+			harel.points = append(harel.points, plotter.XY{X: x, Y: r.Harel})
 		}
-		if r, ok := find(results, curveName("block", n)); ok {
+		if r, ok := findResult(results, curveRowName("block", n)); ok {
 			block.points = append(block.points, plotter.XY{X: x, Y: r.Ours})
 		}
 		ticks = append(ticks, plot.Tick{Value: x, Label: fmt.Sprint(n)})
 	}
 	p := plot.New()
-	p.Title.Text = "Full commits per second by workers (standalone, journaled)"
+	p.Title.Text = "Throughput of full commits (standalone, journaled)"
 	p.X.Label.Text, p.Y.Label.Text = "workers", "commits per second"
 	p.X.Scale, p.X.Tick.Marker = plot.LogScale{}, ticks
 	p.Y.Min = 0
-	return drawLines(p, commitPlot, floor, block, ours, seed)
+	return drawLines(p, commitPlotFile, base, block, ours, harel)
 }
 
 func drawSweeps(results []Result) error {
@@ -72,24 +71,25 @@ func drawSweeps(results []Result) error {
 	sizes := []float64{1e4, 1e5, 1e6}
 	for i, name := range []string{"sweep/outbox", "sweep/timers", "ack/outbox", "list/deep"} {
 		shade := []color.Color{blue, green, orange, red}[i]
-		ours := curveLine{label: name, color: shade}
-		seed := curveLine{label: "the seed's " + name, color: shade, dashed: true}
+		method := []string{"PendingOutbox", "DueTimers", "AckOutbox", "List"}[i]
+		ours := curveLine{label: method, color: shade}
+		harel := curveLine{label: "harel's " + method, color: shade, dashed: true}
 		for j, label := range sizeLabels {
-			if r, ok := find(results, sweepCurve(name, label)); ok {
+			if r, ok := findResult(results, sweepCurveRowName(name, label)); ok {
 				ours.points = append(ours.points, plotter.XY{X: sizes[j], Y: r.Ours / 1000})
-				seed.points = append(seed.points, plotter.XY{X: sizes[j], Y: r.Seed / 1000})
+				harel.points = append(harel.points, plotter.XY{X: sizes[j], Y: r.Harel / 1000})
 			}
 		}
-		lines = append(lines, ours, seed)
+		lines = append(lines, ours, harel)
 	}
 	p := plot.New()
-	p.Title.Text = "A sweep by the size of the collection (100 due)"
-	p.X.Label.Text, p.Y.Label.Text = "executions stored", "milliseconds"
+	p.Title.Text = "Latency by collection size (standalone)"
+	p.X.Label.Text, p.Y.Label.Text = "executions stored", "median latency (ms)"
 	p.X.Scale, p.Y.Scale = plot.LogScale{}, plot.LogScale{}
 	p.X.Tick.Marker = plot.ConstantTicks{{Value: 1e4, Label: "10,000"}, {Value: 1e5, Label: "100,000"}, {Value: 1e6, Label: "1,000,000"}}
 	p.Y.Tick.Marker = plot.ConstantTicks{{Value: 0.1, Label: "0.1"}, {Value: 1, Label: "1"}, {Value: 10, Label: "10"},
 		{Value: 100, Label: "100"}, {Value: 1000, Label: "1,000"}, {Value: 10000, Label: "10,000"}}
-	return drawLines(p, sweepPlot, lines...)
+	return drawLines(p, sweepPlotFile, lines...)
 }
 
 // drawLines saves the plot unless no line has points.

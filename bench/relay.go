@@ -17,90 +17,89 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// The rows relay and claim: how fast a relay drains, how soon it starts, and that a
-// claim costs what it takes, whatever stands in line.
+// The relay and claim rows measure drain throughput and delivery latency, and check that claim latency is
+// independent of the backlog.
 
 const drainWorkers = 16
 
-// relayParts are all rows of leases.
-func relayParts() []part {
-	return []part{
-		drainPart("relay/drain/n=1", 20_000, 1, 6), drainPart("relay/drain/n=20", 1_000, 20, 3),
-		latencyPart(), stalePart(), idlePart(), claimPart(), armedPart(), defaultRelayPart(),
+func relayBenchmarks() []benchmark {
+	return []benchmark{
+		drainBenchmark("relay/drain/n=1", 20_000, 1, 6), drainBenchmark("relay/drain/n=20", 1_000, 20, 3),
+		latencyBenchmark(), cancelledTimersBenchmark(), relayIdleBenchmark(), claimBenchmark(), timerClaimBenchmark(), defaultRelayBenchmark(),
 	}
 }
 
-// insertOwing makes executions that owe events, by copies of a committed one.
-func insertOwing(ctx context.Context, t *target, db string, store *mongostore.Store, n, each int) error {
+// insertWithEvents inserts n executions with eventsEach pending events each.
+func insertWithEvents(ctx context.Context, t *testbed, db string, store *mongostore.Store, n, eventsEach int) error {
 	ch := mongostore.Changes{}
-	for range each {
+	for range eventsEach {
 		ch.Emits = append(ch.Emits, fullChanges().Emits...)
 	}
-	m, err := mouldOf(ctx, fastCollection(t, db), store, newOrder(newID(), 0), ch)
+	m, err := newDocTemplate(ctx, executionsW1(t, db), store, newOrder(newID(), 0), ch)
 	if err != nil {
 		return err
 	}
-	return insertAll(ctx, fastCollection(t, db), n, func(k int) (bson.Raw, error) { return m.pour(idOf(k)), nil })
+	return insertAll(ctx, executionsW1(t, db), n, func(k int) (bson.Raw, error) { return m.withID(nthID(k)), nil })
 }
 
-// drainPart is a relay against a loop that claims and consumes one entry at a time.
-func drainPart(name string, executions, each int, bar float64) part {
-	r := row{name: name, unit: "deliveries/s", better: higher, ours: "ours", floor: "raw loop", bar: bar,
-		note: fmt.Sprintf("%d executions with %d entries each, %d workers, a handler that does nothing; floor: findOneAndUpdate and updateOne for each entry", executions, each, drainWorkers)}
-	return part{rows: []row{r}, on: []string{standalone}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+// drainBenchmark compares a relay with an unbatched loop that claims and acknowledges one entry at a time.
+func drainBenchmark(name string, executions, each int, target float64) benchmark {
+	r := rowSpec{name: name, unit: "deliveries/s", better: higherIsBetter, ours: "ours", baseline: "raw loop", target: target,
+		note: fmt.Sprintf("%d executions with %d entries each, %d workers, Batch 64, no-op handler; baseline: findOneAndUpdate and updateOne per entry, unbatched", executions, each, drainWorkers)}
+	return benchmark{rows: []rowSpec{r}, topologies: []string{standalone}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		n := b.size(executions, 20)
-		m := measure{workers: 1, ops: 1, pairs: b.size(7, 1)}
+		m := measurement{workers: 1, ops: 1, rounds: b.size(7, 1)}
 		for _, name := range []string{"ours", "raw loop"} {
 			db := t.database("drain_" + strings.Fields(name)[0])
 			defer t.drop(db)
-			s, err := drainSide(ctx, t, db, name, n, each)
+			s, err := drainVariant(ctx, t, db, name, n, each)
 			if err != nil {
 				return err
 			}
-			m.sides = append(m.sides, s)
+			m.variants = append(m.variants, s)
 		}
-		return b.compare(ctx, t, m, rows)
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }
 
-// drainSide drains a collection of its own, which is filled anew before each segment.
-func drainSide(ctx context.Context, t *target, db, name string, n, each int) (side, error) {
-	store, err := t.store(ctx, db, mongostore.Config{})
+// drainVariant drains its own collection, which is refilled before each round.
+func drainVariant(ctx context.Context, t *testbed, db, name string, n, each int) (variant, error) {
+	store, err := t.openStore(ctx, db, mongostore.Config{})
 	if err != nil {
-		return side{}, err
+		return variant{}, err
 	}
-	relay, err := store.NewRelay(noop(), mongostore.RelayConfig{Workers: drainWorkers, Batch: 64})
+	relay, err := store.NewRelay(noopHandlers(), mongostore.RelayConfig{Workers: drainWorkers, Batch: 64})
 	if err != nil {
-		return side{}, err
+		return variant{}, err
 	}
 	drain := relay.Drain
 	if name != "ours" {
-		drain = rawLoop{coll: t.raw(db, "executions")}.drain
+		drain = unbatchedLoop{coll: t.rawCollection(db, "executions")}.drain
 	}
-	if err := insertOwing(ctx, t, db, store, n, each); err != nil {
-		return side{}, err
+	if err := insertWithEvents(ctx, t, db, store, n, each); err != nil {
+		return variant{}, err
 	}
-	docs, err := keep(ctx, t, db)
+	docs, err := readExecutions(ctx, t, db)
 	if err != nil {
-		return side{}, err
+		return variant{}, err
 	}
-	s := side{name: name, before: func(ctx context.Context) error { return restore(ctx, t, db, docs) }}
+	s := variant{name: name, setup: func(ctx context.Context) error { return restoreExecutions(ctx, t, db, docs) }}
 	var rate float64
-	s.gauge = func() float64 { return rate }
-	s.timed = func(ctx context.Context, _ int) (time.Duration, error) {
+	s.value = func() float64 { return rate }
+	s.timedOp = func(ctx context.Context, _ int) (time.Duration, error) {
 		start := time.Now()
 		got, err := drain(ctx)
 		took := time.Since(start)
 		rate = float64(got) / took.Seconds()
 		if err == nil && got != n*each {
-			err = fmt.Errorf("%d deliveries, not %d", got, n*each)
+			err = fmt.Errorf("drained %d entries, want %d", got, n*each)
 		}
 		return took, err
 	}
 	return s, nil
 }
 
-func noop() mongostore.Handlers {
+func noopHandlers() mongostore.Handlers {
 	return mongostore.Handlers{
 		Outbox: func(context.Context, mongostore.OutboxEntry) error { return nil },
 		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return nil },
@@ -108,9 +107,9 @@ func noop() mongostore.Handlers {
 	}
 }
 
-// keep reads all documents, to put them back before each segment.
-func keep(ctx context.Context, t *target, db string) ([]any, error) {
-	cursor, err := t.raw(db, "executions").Find(ctx, bson.D{})
+// readExecutions returns all execution documents, for restoreExecutions.
+func readExecutions(ctx context.Context, t *testbed, db string) ([]any, error) {
+	cursor, err := t.rawCollection(db, "executions").Find(ctx, bson.D{})
 	if err != nil {
 		return nil, err
 	}
@@ -125,8 +124,8 @@ func keep(ctx context.Context, t *target, db string) ([]any, error) {
 	return all, nil
 }
 
-func restore(ctx context.Context, t *target, db string, docs []any) error {
-	coll := t.fast().raw(db, "executions")
+func restoreExecutions(ctx context.Context, t *testbed, db string, docs []any) error {
+	coll := t.withW1().rawCollection(db, "executions")
 	if _, err := coll.DeleteMany(ctx, bson.D{}); err != nil {
 		return err
 	}
@@ -134,18 +133,18 @@ func restore(ctx context.Context, t *target, db string, docs []any) error {
 	return err
 }
 
-// rawLoop is what one writes without a relay: each worker claims the oldest execution
-// that is due, takes its first event, and consumes it.
-type rawLoop struct{ coll *mongo.Collection }
+// unbatchedLoop is the baseline of a relay. Each worker leases the execution with the oldest due time and
+// removes its first event: two commands per event.
+type unbatchedLoop struct{ coll *mongo.Collection }
 
-func (r rawLoop) drain(ctx context.Context) (int, error) {
+func (r unbatchedLoop) drain(ctx context.Context) (int, error) {
 	var total atomic.Int64
 	errs := make([]error, drainWorkers)
 	var wg sync.WaitGroup
 	for w := range drainWorkers {
 		wg.Go(func() {
 			for {
-				ok, err := r.one(ctx)
+				ok, err := r.deliverOne(ctx)
 				if err != nil || !ok {
 					errs[w] = err
 					return
@@ -158,7 +157,7 @@ func (r rawLoop) drain(ctx context.Context) (int, error) {
 	return int(total.Load()), errors.Join(errs...)
 }
 
-func (r rawLoop) one(ctx context.Context) (bool, error) {
+func (r unbatchedLoop) deliverOne(ctx context.Context) (bool, error) {
 	token, now := newID(), float64(time.Now().UnixMicro())/1e6
 	doc, err := r.coll.FindOneAndUpdate(ctx, bson.D{{Key: "due_at", Value: bson.D{{Key: "$lte", Value: now}}}},
 		bson.D{{Key: "$set", Value: bson.D{{Key: "due_at", Value: now + 30}, {Key: "lease", Value: bson.D{{Key: "token", Value: token}}}}}},
@@ -178,44 +177,44 @@ func (r rawLoop) one(ctx context.Context) (bool, error) {
 	return err == nil, err
 }
 
-// latencyPart is how long after a commit its event reaches a handler: in the same
-// process and in another one, which here is another store; and how late a timer fires.
-func latencyPart() part {
-	note := "from Commit's return to the start of the handler; floor: one raw update"
-	rows := []row{
-		{name: "relay/latency/local", unit: "µs", better: lower, ours: "local", floor: "floor", bar: 1.7, note: note},
-		{name: "relay/latency/rested", unit: "µs", better: lower, ours: "local", floor: "rested", note: note + " after the same pause as ours, when client and server have gone to sleep too"},
-		{name: "relay/latency/remote", unit: "µs", better: lower, ours: "remote", floor: "floor", note: note + "; another process has committed, and the relay was idle"},
-		{name: "relay/timer/late", unit: "µs", better: lower, ours: "timer", floor: "floor", note: "from the time of a timer to the start of the handler; another process has armed it 200 ms before, and the relay was idle; floor: one raw update"},
+// latencyBenchmark measures the time from a commit to its handler, and from a timer's fire time to its
+// handler. The remote rows commit through a second Store in this process, which shares the client.
+func latencyBenchmark() benchmark {
+	note := "from Commit's return to the start of the handler; baseline: one raw update"
+	rows := []rowSpec{
+		{name: "relay/latency/local", unit: "µs", better: lowerIsBetter, ours: "local", baseline: "baseline", target: 1.7, note: note},
+		{name: "relay/latency/rested", unit: "µs", better: lowerIsBetter, ours: "local", baseline: "rested", note: note + " after the same 5 ms pause"},
+		{name: "relay/latency/remote", unit: "µs", better: lowerIsBetter, ours: "remote", baseline: "baseline", note: note + "; a second Store commits while the relay is idle"},
+		{name: "relay/timer/late", unit: "µs", better: lowerIsBetter, ours: "timer", baseline: "baseline", note: "from the fire time to the start of the handler, for a timer set 200 ms ahead by a second Store; baseline: one raw update"},
 	}
-	return part{rows: rows, on: topologies, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+	return benchmark{rows: rows, topologies: topologies, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		db := t.database("latency")
 		defer t.drop(db)
-		l, err := startLatency(ctx, t, db)
+		l, err := startLatencyProbe(ctx, t, db)
 		if err != nil {
 			return err
 		}
 		defer l.stop()
-		fl := newFloor(t.raw(db, "floor"))
-		if err := fl.insert(ctx, 100, 0); err != nil {
+		base := newBaseline(t.rawCollection(db, "baseline"))
+		if err := base.insertOrders(ctx, 100, 0); err != nil {
 			return err
 		}
-		base := side{name: "floor", op: func(ctx context.Context, _, i int) error { return fl.plain(ctx, i%100) }}
+		rawUpdate := variant{name: "baseline", op: func(ctx context.Context, _, i int) error { return base.commitSnapshot(ctx, i%100) }}
 		const pause = 5 * time.Millisecond
-		rested := side{name: "rested", timed: func(ctx context.Context, i int) (time.Duration, error) {
+		rested := variant{name: "rested", timedOp: func(ctx context.Context, i int) (time.Duration, error) {
 			time.Sleep(pause)
 			start := time.Now()
-			err := fl.plain(ctx, i%100)
+			err := base.commitSnapshot(ctx, i%100)
 			return time.Since(start), err
 		}}
-		quick := measure{workers: 1, ops: b.size(40, 3), chunks: 1, pairs: b.size(15, 1), value: p50,
-			sides: []side{{name: "local", timed: l.after(l.store, pause)}, rested, base}}
-		slow := measure{workers: 1, ops: b.size(10, 1), pairs: b.size(10, 1), value: p50, sides: []side{
-			{name: "remote", timed: l.after(l.remote, 150*time.Millisecond)}, {name: "timer", timed: l.late}, base,
+		quick := measurement{workers: 1, ops: b.size(40, 3), chunks: 1, rounds: b.size(15, 1), metric: medianLatency,
+			variants: []variant{{name: "local", timedOp: l.eventLatency(l.store, pause)}, rested, rawUpdate}}
+		slow := measurement{workers: 1, ops: b.size(10, 1), rounds: b.size(10, 1), metric: medianLatency, variants: []variant{
+			{name: "remote", timedOp: l.eventLatency(l.secondStore, 150*time.Millisecond)}, {name: "timer", timedOp: l.timerLatency}, rawUpdate,
 		}}
-		for _, m := range []measure{quick, slow} {
-			if of := rowsOf(rows, m); len(of) > 0 {
-				if err := b.compare(ctx, t, m, of); err != nil {
+		for _, m := range []measurement{quick, slow} {
+			if measured := rowsMeasuredBy(rows, m); len(measured) > 0 {
+				if err := b.measureRows(ctx, t, m, measured); err != nil {
 					return err
 				}
 			}
@@ -224,35 +223,35 @@ func latencyPart() part {
 	}}
 }
 
-// rowsOf are the rows that a measure has the side for.
-func rowsOf(rows []row, m measure) (of []row) {
+// rowsMeasuredBy returns the rows whose main variant is part of m.
+func rowsMeasuredBy(rows []rowSpec, m measurement) (measured []rowSpec) {
 	for _, r := range rows {
-		for _, s := range m.sides {
+		for _, s := range m.variants {
 			if s.name == r.ours {
-				of = append(of, r)
+				measured = append(measured, r)
 			}
 		}
 	}
-	return of
+	return measured
 }
 
-// latency is a relay whose handler tells when it started.
-type latency struct {
-	store, remote *mongostore.Store
-	started       chan time.Time
-	stop          func()
+// latencyProbe is a running relay whose handlers report their start time.
+type latencyProbe struct {
+	store, secondStore *mongostore.Store
+	started            chan time.Time
+	stop               func()
 }
 
-func startLatency(ctx context.Context, t *target, db string) (*latency, error) {
-	l := &latency{started: make(chan time.Time, 1)}
+func startLatencyProbe(ctx context.Context, t *testbed, db string) (*latencyProbe, error) {
+	l := &latencyProbe{started: make(chan time.Time, 1)}
 	var err error
-	if l.store, err = t.store(ctx, db, mongostore.Config{}); err != nil {
+	if l.store, err = t.openStore(ctx, db, mongostore.Config{}); err != nil {
 		return nil, err
 	}
-	if l.remote, err = t.store(ctx, db, mongostore.Config{}); err != nil {
+	if l.secondStore, err = t.openStore(ctx, db, mongostore.Config{}); err != nil {
 		return nil, err
 	}
-	h := noop()
+	h := noopHandlers()
 	h.Outbox = func(context.Context, mongostore.OutboxEntry) error { l.started <- time.Now(); return nil }
 	h.Timer = func(context.Context, mongostore.Timer) error { l.started <- time.Now(); return nil }
 	relay, err := l.store.NewRelay(h, mongostore.RelayConfig{})
@@ -269,8 +268,8 @@ func startLatency(ctx context.Context, t *target, db string) (*latency, error) {
 	return l, nil
 }
 
-// after times one event, after a pause.
-func (l *latency) after(s *mongostore.Store, pause time.Duration) func(context.Context, int) (time.Duration, error) {
+// eventLatency returns an operation that pauses, commits an event through s, and times its delivery.
+func (l *latencyProbe) eventLatency(s *mongostore.Store, pause time.Duration) func(context.Context, int) (time.Duration, error) {
 	emit := mongostore.Changes{Emits: fullChanges().Emits}
 	return func(ctx context.Context, _ int) (time.Duration, error) {
 		time.Sleep(pause)
@@ -282,32 +281,32 @@ func (l *latency) after(s *mongostore.Store, pause time.Duration) func(context.C
 	}
 }
 
-// late times how long after its time a timer of another process fires.
-func (l *latency) late(ctx context.Context, _ int) (time.Duration, error) {
+// timerLatency sets a timer through the second store and returns how late the handler starts.
+func (l *latencyProbe) timerLatency(ctx context.Context, _ int) (time.Duration, error) {
 	at := time.Now().Add(200 * time.Millisecond)
-	if _, err := l.remote.Commit(ctx, newOrder(newID(), 0), mongostore.Changes{Timers: []mongostore.TimerOp{{Path: timerPath, FireAt: at}}}); err != nil {
+	if _, err := l.secondStore.Commit(ctx, newOrder(newID(), 0), mongostore.Changes{Timers: []mongostore.TimerOp{{Path: timerPath, FireAt: at}}}); err != nil {
 		return 0, err
 	}
 	return (<-l.started).Sub(at), nil
 }
 
-// idlePart counts what a relay sends that has nothing to do.
-func idlePart() part {
-	r := row{name: "relay/idle", unit: "commands/s", better: lower, ours: "ours", floor: "allowed", bar: 1, note: "a relay at its defaults, with what it hears others by; floor: 0.5"}
-	return part{rows: []row{r}, on: []string{standalone}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+// relayIdleBenchmark counts the commands per second of an idle relay.
+func relayIdleBenchmark() benchmark {
+	r := rowSpec{name: "relay/idle", unit: "commands/s", better: lowerIsBetter, ours: "ours", baseline: "allowed", target: 1, note: "an idle relay with default settings, including its notification listener; baseline: a limit of 0.5"}
+	return benchmark{rows: []rowSpec{r}, topologies: []string{standalone}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		db := t.database("idle")
 		defer t.drop(db)
 		sent := mongotest.Commands{Bells: true}
-		watched, err := newTarget(t.topology, t.uri, options.Client().SetMonitor(sent.Monitor()))
+		monitored, err := newTestbed(t.topology, t.uri, options.Client().SetMonitor(sent.Monitor()))
 		if err != nil {
 			return err
 		}
-		defer watched.close()
-		store, err := watched.store(ctx, db, mongostore.Config{})
+		defer monitored.close()
+		store, err := monitored.openStore(ctx, db, mongostore.Config{})
 		if err != nil {
 			return err
 		}
-		relay, err := store.NewRelay(noop(), mongostore.RelayConfig{})
+		relay, err := store.NewRelay(noopHandlers(), mongostore.RelayConfig{})
 		if err != nil {
 			return err
 		}
@@ -325,14 +324,14 @@ func idlePart() part {
 		}
 		one := func(v float64) *samples { return &samples{values: []float64{v}} }
 		got := map[string]*samples{"ours": one(float64(n) / span.Seconds()), "allowed": one(0.5)}
-		b.report(rows[0], rows[0].result(t.topology, measure{ops: 1}, got))
+		b.report(rows[0], rows[0].result(t.topology, measurement{ops: 1}, got))
 		return nil
 	}}
 }
 
-// claimSide claims ten executions and gives them back, off the clock.
-func claimSide(name string, store *mongostore.Store, before func(context.Context) error) side {
-	return side{name: name, timed: func(ctx context.Context, _ int) (time.Duration, error) {
+// claimVariant times a claim of ten executions, and then releases them without timing.
+func claimVariant(name string, store *mongostore.Store, before func(context.Context) error) variant {
+	return variant{name: name, timedOp: func(ctx context.Context, _ int) (time.Duration, error) {
 		if before != nil {
 			if err := before(ctx); err != nil {
 				return 0, err
@@ -342,7 +341,7 @@ func claimSide(name string, store *mongostore.Store, before func(context.Context
 		leases, err := store.Claim(ctx, mongostore.ClaimOptions{Limit: 10})
 		took := time.Since(start)
 		if err == nil && len(leases) != 10 {
-			err = fmt.Errorf("%d leases, not 10", len(leases))
+			err = fmt.Errorf("claimed %d leases, want 10", len(leases))
 		}
 		for _, l := range leases {
 			if err := store.Release(ctx, l); err != nil {
@@ -353,42 +352,42 @@ func claimSide(name string, store *mongostore.Store, before func(context.Context
 	}}
 }
 
-// claimPart is a claim of ten where much is due, and where much that is leased or
-// backing off is made due again by commits all the time.
-func claimPart() part {
-	rows := []row{
-		{name: "claim/backlog", unit: "µs", better: lower, ours: "many", floor: "few", bar: 1.3, note: "a claim of 10 where 100,000 are due; floor: where 100 are"},
-		{name: "claim/backoff", unit: "µs", better: lower, ours: "busy", floor: "few", bar: 1.5,
-			note: "a claim of 10 of 100 that are due, behind 5,000 that are leased and 5,000 that back off, 10 of the leased ones committed to before each claim; floor: without them"},
+// claimBenchmark measures claims with a large backlog, and with many leased or backing-off executions while
+// commits keep making leased ones due again.
+func claimBenchmark() benchmark {
+	rows := []rowSpec{
+		{name: "claim/backlog", unit: "µs", better: lowerIsBetter, ours: "many", baseline: "few", target: 1.3, note: "claim 10 of 100,000 due executions; baseline: 100 due"},
+		{name: "claim/backoff", unit: "µs", better: lowerIsBetter, ours: "busy", baseline: "few", target: 1.5,
+			note: "claim 10 of 100 due executions, with 5,000 leased and 5,000 backing off, after commits to 10 leased ones; baseline: only the 100"},
 	}
-	return part{rows: rows, on: []string{standalone}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+	return benchmark{rows: rows, topologies: []string{standalone}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		stores := map[string]*mongostore.Store{}
 		for name, n := range map[string]int{"few": 100, "many": b.size(100_000, 300), "busy": b.size(10_000, 200)} {
 			db := t.database("claim_" + name)
 			defer t.drop(db)
-			store, err := t.store(ctx, db, mongostore.Config{})
+			store, err := t.openStore(ctx, db, mongostore.Config{})
 			if err != nil {
 				return err
 			}
-			if err := insertOwing(ctx, t, db, store, n, 1); err != nil {
+			if err := insertWithEvents(ctx, t, db, store, n, 1); err != nil {
 				return err
 			}
 			stores[name] = store
 		}
-		disturb, err := makeBusy(ctx, b, stores["busy"])
+		disturb, err := leaseAndBackOff(ctx, b, stores["busy"])
 		if err != nil {
 			return err
 		}
-		m := measure{workers: 1, ops: b.size(20, 2), chunks: b.size(10, 1), pairs: b.size(15, 1), value: p50, sides: []side{
-			claimSide("few", stores["few"], nil), claimSide("many", stores["many"], nil), claimSide("busy", stores["busy"], disturb),
+		m := measurement{workers: 1, ops: b.size(20, 2), chunks: b.size(10, 1), rounds: b.size(15, 1), metric: medianLatency, variants: []variant{
+			claimVariant("few", stores["few"], nil), claimVariant("many", stores["many"], nil), claimVariant("busy", stores["busy"], disturb),
 		}}
-		return b.compare(ctx, t, m, rows)
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }
 
-// makeBusy leases half of what is due for long and lets the other half back off, adds
-// 100 that are due, and gives what commits to ten of the leased ones.
-func makeBusy(ctx context.Context, b *bench, store *mongostore.Store) (func(context.Context) error, error) {
+// leaseAndBackOff leases half of the due executions for a day, backs off the other half, and adds 100 due
+// executions. It returns a function that commits to ten leased executions.
+func leaseAndBackOff(ctx context.Context, b *benchRun, store *mongostore.Store) (func(context.Context) error, error) {
 	var held []*order
 	half := b.size(5_000, 100)
 	leases, err := store.Claim(ctx, mongostore.ClaimOptions{Limit: 2 * half, LeaseFor: 24 * time.Hour})
@@ -429,41 +428,40 @@ func makeBusy(ctx context.Context, b *bench, store *mongostore.Store) (func(cont
 	}, nil
 }
 
-// armedPart is a claim of executions whose timers have fired, among many that are
-// armed for later.
-func armedPart() part {
-	r := row{name: "timers/armed", unit: "µs", better: lower, ours: "many", floor: "few", bar: 1.5,
-		note: "a claim of 10 of 100 whose timer has fired, where 1,000,000 are armed; floor: where 1,000 are"}
-	return part{rows: []row{r}, on: []string{standalone}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
-		m := measure{workers: 1, ops: b.size(20, 2), chunks: b.size(10, 1), pairs: b.size(15, 1), value: p50}
+// timerClaimBenchmark measures claims of due timers among many future timers.
+func timerClaimBenchmark() benchmark {
+	r := rowSpec{name: "timers/armed", unit: "µs", better: lowerIsBetter, ours: "many", baseline: "few", target: 1.5,
+		note: "claim 10 of 100 due timers among 1,000,000 timers; baseline: among 1,000"}
+	return benchmark{rows: []rowSpec{r}, topologies: []string{standalone}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
+		m := measurement{workers: 1, ops: b.size(20, 2), chunks: b.size(10, 1), rounds: b.size(15, 1), metric: medianLatency}
 		for _, size := range []struct {
 			name string
 			n    int
 		}{{"few", 1_000}, {"many", b.size(1_000_000, 3_000)}} {
 			db := t.database("armed_" + size.name)
 			defer t.drop(db)
-			store, err := t.store(ctx, db, mongostore.Config{})
+			store, err := t.openStore(ctx, db, mongostore.Config{})
 			if err != nil {
 				return err
 			}
-			coll := fastCollection(t, db)
-			timer := mongostore.Changes{Timers: []mongostore.TimerOp{{Path: timerPath, FireAt: fireAt}}}
-			mould, err := mouldOf(ctx, coll, store, newOrder(newID(), 0), timer)
+			coll := executionsW1(t, db)
+			timer := mongostore.Changes{Timers: []mongostore.TimerOp{{Path: timerPath, FireAt: farFuture}}}
+			template, err := newDocTemplate(ctx, coll, store, newOrder(newID(), 0), timer)
 			if err != nil {
 				return err
 			}
 			err = insertAll(ctx, coll, size.n, func(k int) (bson.Raw, error) {
-				at := float64(fireAt.Unix()) + float64(k)
+				at := float64(farFuture.Unix()) + float64(k)
 				if k%(size.n/100) == 0 {
-					at = float64(past.Unix() + int64(k))
+					at = float64(pastTime.Unix() + int64(k))
 				}
-				return mould.pourAt(idOf(k), at), nil
+				return template.withIDAndTime(nthID(k), at), nil
 			})
 			if err != nil {
 				return err
 			}
-			m.sides = append(m.sides, claimSide(size.name, store, nil))
+			m.variants = append(m.variants, claimVariant(size.name, store, nil))
 		}
-		return b.compare(ctx, t, m, rows)
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }

@@ -18,12 +18,12 @@ import (
 // backlogTimeout ends a run in which an entry is never delivered.
 const backlogTimeout = 2 * time.Minute
 
-// commandsMeasure compares the commands that eight relays send for a backlog with those of one.
-func commandsMeasure(b *bench, work backlog) measure {
-	relays := func(name string, n int) side {
-		return backlogSide(name, work, func(ctx context.Context) (float64, error) { return countCommands(ctx, work, n) })
+// commandsMeasurement compares the number of commands that eight relays and one relay send for a backlog.
+func commandsMeasurement(b *benchRun, work backlog) measurement {
+	relays := func(name string, n int) variant {
+		return backlogVariant(name, work, func(ctx context.Context) (float64, error) { return countCommands(ctx, work, n) })
 	}
-	return measure{workers: 1, ops: 1, pairs: b.size(3, 1), sides: []side{relays("eight", 8), relays("one", 1)}}
+	return measurement{workers: 1, ops: 1, rounds: b.size(3, 1), variants: []variant{relays("eight", 8), relays("one", 1)}}
 }
 
 // countCommands delivers a backlog with n relays, each with its own client and Store.
@@ -36,14 +36,14 @@ func countCommands(ctx context.Context, work backlog, n int) (float64, error) {
 			stop()
 		}
 	}
-	handlers := noop()
+	handlers := noopHandlers()
 	handlers.Outbox = func(context.Context, mongostore.OutboxEntry) error { deliver(); return nil }
 	handlers.Timer = func(context.Context, mongostore.Timer) error { deliver(); return nil }
 
 	sent := &commandCounter{byName: map[string]int{}}
 	relays := make([]*mongostore.Relay, n)
 	for i := range relays {
-		own, err := newTarget(work.target.topology, work.target.uri, options.Client().SetMonitor(sent.monitor()))
+		own, err := newTestbed(work.testbed.topology, work.testbed.uri, options.Client().SetMonitor(sent.monitor()))
 		if err != nil {
 			return 0, err
 		}
@@ -75,8 +75,8 @@ func runRelays(ctx context.Context, relays []*mongostore.Relay) error {
 	return errors.Join(errs...)
 }
 
-// commandCounter counts every command that the driver reports. mongotest.Commands would omit
-// some, and copy the body of the others.
+// commandCounter counts every command that the driver reports. mongotest.Commands would omit some commands
+// and copy the bodies of the rest.
 type commandCounter struct {
 	mu     sync.Mutex
 	byName map[string]int

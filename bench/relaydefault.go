@@ -8,7 +8,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// The rows relay/default measure the zero RelayConfig with no-op handlers on a replica set.
+// The relay/default rows measure the zero RelayConfig with no-op handlers on a replica set.
 
 const (
 	defaultDrainRow  = "relay/default/drain"
@@ -18,25 +18,25 @@ const (
 	defaultBacklogSize = 50_000 // enough that starting and stopping eight relays is a small part of their commands
 )
 
-func defaultRelayRows() []row {
-	commands := func(name, entry string) row {
-		return row{name: name, unit: "commands", better: lower, ours: "eight", floor: "one", barOn: map[string]float64{replicaset: 1.5},
-			note: fmt.Sprintf("all commands of eight relays with the zero RelayConfig, from Run to its return, for %d executions with %s; floor: one relay", defaultBacklogSize, entry)}
+func defaultRelayRows() []rowSpec {
+	commands := func(name, entry string) rowSpec {
+		return rowSpec{name: name, unit: "commands", better: lowerIsBetter, ours: "eight", baseline: "one", targetOn: map[string]float64{replicaset: 1.5},
+			note: fmt.Sprintf("all commands of eight relays with the zero RelayConfig, from Run to its return, for %d executions with %s; baseline: one relay", defaultBacklogSize, entry)}
 	}
-	return []row{
-		{name: defaultDrainRow, unit: "deliveries/s", better: higher, ours: "default", floor: "tuned", barOn: map[string]float64{replicaset: 0.8},
-			note: fmt.Sprintf("a new relay with the zero RelayConfig drains %d executions with one event each; floor: Workers 200, Batch 200", defaultBacklogSize)},
+	return []rowSpec{
+		{name: defaultDrainRow, unit: "deliveries/s", better: higherIsBetter, ours: "default", baseline: "tuned", targetOn: map[string]float64{replicaset: 0.8},
+			note: fmt.Sprintf("a new relay with the zero RelayConfig drains %d executions with one event each; baseline: Workers 200, Batch 200", defaultBacklogSize)},
 		commands(eventCommandsRow, "one event each"),
 		commands(timerCommandsRow, "one timer each, all with the same fire time"),
 	}
 }
 
-// defaultRelayPart uses one database for all rows, because creating indexes dominates a short run.
-func defaultRelayPart() part {
-	return part{rows: defaultRelayRows(), on: []string{replicaset}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+// defaultRelayBenchmark uses one database for all rows, because creating indexes dominates a smoke run.
+func defaultRelayBenchmark() benchmark {
+	return benchmark{rows: defaultRelayRows(), topologies: []string{replicaset}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		db, size := t.database("default"), b.size(defaultBacklogSize, 40)
 		defer t.drop(db)
-		store, err := t.store(ctx, db, mongostore.Config{})
+		store, err := t.openStore(ctx, db, mongostore.Config{})
 		if err != nil {
 			return err
 		}
@@ -48,16 +48,16 @@ func defaultRelayPart() part {
 		if err != nil {
 			return err
 		}
-		measures := map[string]measure{
-			defaultDrainRow: {workers: 1, ops: 1, pairs: b.size(5, 1), sides: []side{
-				drainRateSide("default", store, events, mongostore.RelayConfig{}),
-				drainRateSide("tuned", store, events, mongostore.RelayConfig{Workers: 200, Batch: 200}),
+		measures := map[string]measurement{
+			defaultDrainRow: {workers: 1, ops: 1, rounds: b.size(5, 1), variants: []variant{
+				drainRateVariant("default", store, events, mongostore.RelayConfig{}),
+				drainRateVariant("tuned", store, events, mongostore.RelayConfig{Workers: 200, Batch: 200}),
 			}},
-			eventCommandsRow: commandsMeasure(b, events),
-			timerCommandsRow: commandsMeasure(b, timers),
+			eventCommandsRow: commandsMeasurement(b, events),
+			timerCommandsRow: commandsMeasurement(b, timers),
 		}
 		for _, r := range rows {
-			if err := b.compare(ctx, t, measures[r.name], []row{r}); err != nil {
+			if err := b.measureRows(ctx, t, measures[r.name], []rowSpec{r}); err != nil {
 				return err
 			}
 		}
@@ -65,11 +65,11 @@ func defaultRelayPart() part {
 	}}
 }
 
-// backlogSide resets the backlog before each run. It cannot use side.before, which runs for all
-// sides at once, because the sides share a database.
-func backlogSide(name string, work backlog, run func(context.Context) (float64, error)) side {
+// backlogVariant resets the backlog before each run. The variants share a database, so the reset cannot use
+// variant.setup, which runs for all variants at the start of a round.
+func backlogVariant(name string, work backlog, run func(context.Context) (float64, error)) variant {
 	var value float64
-	return side{name: name, gauge: func() float64 { return value }, op: func(ctx context.Context, _, _ int) (err error) {
+	return variant{name: name, value: func() float64 { return value }, op: func(ctx context.Context, _, _ int) (err error) {
 		if err = work.reset(ctx); err == nil {
 			value, err = run(ctx)
 		}
@@ -77,10 +77,11 @@ func backlogSide(name string, work backlog, run func(context.Context) (float64, 
 	}}
 }
 
-// drainRateSide uses a new relay each time, so that the time it needs to adapt is included.
-func drainRateSide(name string, store *mongostore.Store, work backlog, cfg mongostore.RelayConfig) side {
-	return backlogSide(name, work, func(ctx context.Context) (float64, error) {
-		relay, err := store.NewRelay(noop(), cfg)
+// drainRateVariant creates a relay for each run, to include the time that a relay needs to adapt its batch
+// size.
+func drainRateVariant(name string, store *mongostore.Store, work backlog, cfg mongostore.RelayConfig) variant {
+	return backlogVariant(name, work, func(ctx context.Context) (float64, error) {
+		relay, err := store.NewRelay(noopHandlers(), cfg)
 		if err != nil {
 			return 0, err
 		}

@@ -19,88 +19,87 @@ type Result struct {
 	Topology   string  `json:"topology"`
 	Unit       string  `json:"unit"`
 	Ours       float64 `json:"ours"`
-	Floor      float64 `json:"floor"`
-	Seed       float64 `json:"seed,omitempty"` // the seed's algorithm, where it is a third column
-	Ratio      float64 `json:"ratio"`          // median of ours divided by floor, pair by pair
-	RatioWorse float64 `json:"ratio_worse"`    // its worse quartile
-	Better     string  `json:"better"`         // lower or higher
-	Bar        float64 `json:"bar,omitempty"`  // what the ratio has to meet on this topology
-	P99Ours    float64 `json:"p99_ours"`       // µs; 0 where nothing is timed
+	Baseline   float64 `json:"floor"`
+	Harel      float64 `json:"seed,omitempty"` // value of harel's algorithm, if measured
+	Ratio      float64 `json:"ratio"`          // median of the per-round ratios of Ours to Baseline
+	RatioWorse float64 `json:"ratio_worse"`    // quartile of those ratios in the unfavourable direction
+	Better     string  `json:"better"`         // "lower" or "higher"
+	Target     float64 `json:"bar,omitempty"`  // limit for Ratio on this topology; 0 if none
+	P99Ours    float64 `json:"p99_ours"`       // in µs; 0 if the row does not time operations
 	Note       string  `json:"note"`
 }
 
 const (
-	lower  = "lower"
-	higher = "higher"
+	lowerIsBetter  = "lower"
+	higherIsBetter = "higher"
 )
 
-// row says how a result is made from the sides of a measure.
-type row struct {
-	name, unit, better string
-	ours, floor, seed  string             // sides; seed "": no third column
-	bar                float64            // 0: none
-	barOn              map[string]float64 // topologies with a bar; nil: bar on standalone
-	exact              bool               // no noise in it: to miss the bar is a failure, in a short run too
-	note               string
+// rowSpec describes how to compute a Result from the variants of a measurement.
+type rowSpec struct {
+	name, unit, better    string
+	ours, baseline, harel string             // variant names; harel may be empty
+	target                float64            // limit for the ratio on a standalone; 0 if none
+	targetOn              map[string]float64 // targets by topology; replaces target if not nil
+	deterministic         bool               // free of noise, so a missed target fails even a smoke run
+	note                  string
 }
 
-func (r row) barFor(topology string) float64 {
-	if r.barOn != nil {
-		return r.barOn[topology]
+func (r rowSpec) targetFor(topology string) float64 {
+	if r.targetOn != nil {
+		return r.targetOn[topology]
 	}
 	if topology == standalone {
-		return r.bar
+		return r.target
 	}
 	return 0
 }
 
-// sides are the names of those that the row needs.
-func (r row) sides() []string { return []string{r.ours, r.floor, r.seed} }
+func (r rowSpec) variantNames() []string { return []string{r.ours, r.baseline, r.harel} }
 
-// result makes the row from what the sides showed.
-func (r row) result(topology string, m measure, got map[string]*samples) Result {
-	ours, floor := got[r.ours], got[r.floor]
+// result computes the row from the samples of its variants.
+func (r rowSpec) result(topology string, m measurement, got map[string]*samples) Result {
+	ours, base := got[r.ours], got[r.baseline]
 	res := Result{
-		Name: r.name, Topology: topology, Unit: r.unit, Better: r.better, Bar: r.barFor(topology),
-		Ours: round(quantile(ours.values, 0.5)), Floor: round(quantile(floor.values, 0.5)),
-		P99Ours: round(ours.p99()),
-		Note:    fmt.Sprintf("%d pairs of %d ops, %d warm-up", len(ours.values), m.ops, warmUps),
+		Name: r.name, Topology: topology, Unit: r.unit, Better: r.better, Target: r.targetFor(topology),
+		Ours: roundSignificant(quantile(ours.values, 0.5)), Baseline: roundSignificant(quantile(base.values, 0.5)),
+		P99Ours: roundSignificant(ours.p99()),
+		Note:    fmt.Sprintf("%d rounds of %d ops, %d warm-up", len(ours.values), m.ops, warmUpRounds),
 	}
 	if r.note != "" {
 		res.Note += "; " + r.note
 	}
-	if third := got[r.seed]; third != nil {
-		res.Seed = round(quantile(third.values, 0.5))
+	if third := got[r.harel]; third != nil {
+		res.Harel = roundSignificant(quantile(third.values, 0.5))
 	}
 	worse := 0.75
-	if r.better == higher {
+	if r.better == higherIsBetter {
 		worse = 0.25
 	}
-	all := ratios(ours.values, floor.values)
-	res.Ratio, res.RatioWorse = round(quantile(all, 0.5)), round(quantile(all, worse))
+	all := ratios(ours.values, base.values)
+	res.Ratio, res.RatioWorse = roundSignificant(quantile(all, 0.5)), roundSignificant(quantile(all, worse))
 	return res
 }
 
-// verdict says whether the bar is met; empty: there is none.
+// verdict describes whether the target is met, or returns "" if there is no target.
 func (r Result) verdict() string {
 	switch {
-	case r.Bar == 0:
+	case r.Target == 0:
 		return ""
-	case r.Better == lower && r.Ratio <= r.Bar:
-		return fmt.Sprintf("ok (≤ %.2f)", r.Bar)
-	case r.Better == higher && r.Ratio >= r.Bar:
-		return fmt.Sprintf("ok (≥ %.2f)", r.Bar)
-	case r.Better == lower:
-		return fmt.Sprintf("MISSED (≤ %.2f)", r.Bar)
+	case r.Better == lowerIsBetter && r.Ratio <= r.Target:
+		return fmt.Sprintf("ok (≤ %.2f)", r.Target)
+	case r.Better == higherIsBetter && r.Ratio >= r.Target:
+		return fmt.Sprintf("ok (≥ %.2f)", r.Target)
+	case r.Better == lowerIsBetter:
+		return fmt.Sprintf("MISSED (≤ %.2f)", r.Target)
 	default:
-		return fmt.Sprintf("MISSED (≥ %.2f)", r.Bar)
+		return fmt.Sprintf("MISSED (≥ %.2f)", r.Target)
 	}
 }
 
-func (r Result) missed() bool { return strings.HasPrefix(r.verdict(), "MISSED") }
+func (r Result) missesTarget() bool { return strings.HasPrefix(r.verdict(), "MISSED") }
 
-// round keeps four digits: more would be noise.
-func round(v float64) float64 {
+// roundSignificant rounds to four significant digits; further digits would be noise.
+func roundSignificant(v float64) float64 {
 	if v == 0 || math.IsNaN(v) || math.IsInf(v, 0) {
 		return 0
 	}
@@ -108,14 +107,14 @@ func round(v float64) float64 {
 	return math.Round(v*scale) / scale
 }
 
-func (r Result) seedText() string {
-	if r.Seed == 0 {
+func (r Result) formatHarel() string {
+	if r.Harel == 0 {
 		return ""
 	}
-	return number(r.Seed)
+	return formatNumber(r.Harel)
 }
 
-func number(v float64) string {
+func formatNumber(v float64) string {
 	switch {
 	case v >= 1000:
 		return fmt.Sprintf("%.0f", v)
@@ -128,16 +127,16 @@ func number(v float64) string {
 
 const lineFormat = "%-28s %-13s %-15s %9s %9s %9s  %6s %6s  %9s  %s\n"
 
-func printHead(w io.Writer) {
-	fmt.Fprintf(w, lineFormat, "name", "topology", "unit", "ours", "floor", "seed", "ratio", "worse", "p99 µs", "bar")
+func printHeader(w io.Writer) {
+	fmt.Fprintf(w, lineFormat, "name", "topology", "unit", "measured", "baseline", "harel", "ratio", "worse", "p99 µs", "target")
 }
 
 func (r Result) print(w io.Writer) {
 	p99 := ""
 	if r.P99Ours != 0 {
-		p99 = number(r.P99Ours)
+		p99 = formatNumber(r.P99Ours)
 	}
-	fmt.Fprintf(w, lineFormat, r.Name, r.Topology, r.Unit, number(r.Ours), number(r.Floor), r.seedText(),
+	fmt.Fprintf(w, lineFormat, r.Name, r.Topology, r.Unit, formatNumber(r.Ours), formatNumber(r.Baseline), r.formatHarel(),
 		fmt.Sprintf("%.3f", r.Ratio), fmt.Sprintf("%.3f", r.RatioWorse), p99, r.verdict())
 }
 
@@ -153,15 +152,14 @@ func readResults(path string) ([]Result, error) {
 	return results, nil
 }
 
-// writeResults puts results in place of those of the same name and topology that
-// the file has, so that a run of a part keeps the rest.
+// writeResults merges results into the file by name and topology, so that a partial run keeps the other rows.
 func writeResults(path string, results []Result) error {
 	all, err := readResults(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	for _, r := range results {
-		if i := slices.IndexFunc(all, r.sameRow); i >= 0 {
+		if i := slices.IndexFunc(all, r.isSameRow); i >= 0 {
 			all[i] = r
 		} else {
 			all = append(all, r)
@@ -177,33 +175,33 @@ func writeResults(path string, results []Result) error {
 	return os.WriteFile(path, append(text, '\n'), 0o644)
 }
 
-func (r Result) sameRow(other Result) bool {
+func (r Result) isSameRow(other Result) bool {
 	return r.Name == other.Name && r.Topology == other.Topology
 }
 
 func topologyRank(name string) int { return slices.Index(topologies, name) }
 
-// compare prints two runs side by side.
-func compare(w io.Writer, base, now []Result) {
+// printComparison prints the results of two runs in adjacent columns.
+func printComparison(w io.Writer, base, now []Result) {
 	const format = "%-28s %-13s %-15s %9s %9s  %6s %6s\n"
-	fmt.Fprintf(w, "\n"+format, "name", "topology", "unit", "ours was", "ours is", "was", "is")
+	fmt.Fprintf(w, "\n"+format, "name", "topology", "unit", "old value", "new value", "old", "new")
 	for _, r := range now {
-		i := slices.IndexFunc(base, r.sameRow)
+		i := slices.IndexFunc(base, r.isSameRow)
 		if i < 0 {
 			continue
 		}
 		b := base[i]
-		fmt.Fprintf(w, format, r.Name, r.Topology, r.Unit, number(b.Ours), number(r.Ours),
+		fmt.Fprintf(w, format, r.Name, r.Topology, r.Unit, formatNumber(b.Ours), formatNumber(r.Ours),
 			fmt.Sprintf("%.3f", b.Ratio), fmt.Sprintf("%.3f", r.Ratio))
 	}
 }
 
 // printMarkdown prints all results as one table.
 func printMarkdown(w io.Writer, results []Result) {
-	fmt.Fprintln(w, "| name | topology | unit | ours | floor | seed | ratio | worse quartile | p99 µs | bar |")
+	fmt.Fprintln(w, "| name | topology | unit | measured | baseline | harel | ratio | worse quartile | p99 µs | target |")
 	fmt.Fprintln(w, "|---|---|---|--:|--:|--:|--:|--:|--:|---|")
 	for _, r := range results {
 		fmt.Fprintf(w, "| %s | %s | %s | %s | %s | %s | %.2f | %.2f | %s | %s |\n", r.Name, r.Topology, r.Unit,
-			number(r.Ours), number(r.Floor), r.seedText(), r.Ratio, r.RatioWorse, number(r.P99Ours), r.verdict())
+			formatNumber(r.Ours), formatNumber(r.Baseline), r.formatHarel(), r.Ratio, r.RatioWorse, formatNumber(r.P99Ours), r.verdict())
 	}
 }

@@ -9,81 +9,81 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// The rows sweep, ack and list: the same question to a small collection and to a
-// large one that holds as many answers.
+// The sweep, ack and list rows run the same query on collections of different sizes that hold equally many
+// matches.
 
-// question is one that must not cost more where more is stored.
-type question struct {
+// sweepQuery is a call whose cost must not depend on the size of the collection.
+type sweepQuery struct {
 	name string
-	ops  int // in a segment
-	// ask gives how many it returned.
-	ask  func(ctx context.Context, s *mongostore.Store, p *population, i int) (int, error)
-	seed func(ctx context.Context, p *population, i int) error
-	acks bool // it uses up the pending events
+	ops  int // operations per round
+	// run returns the number of items that the call returned.
+	run            func(ctx context.Context, s *mongostore.Store, p *dataset, i int) (int, error)
+	runHarel       func(ctx context.Context, p *dataset, i int) error
+	consumesEvents bool // the call consumes the pending events
 }
 
-func questions() []question {
-	return []question{
+func sweepQueries() []sweepQuery {
+	return []sweepQuery{
 		{name: "sweep/outbox", ops: 20,
-			ask: func(ctx context.Context, s *mongostore.Store, _ *population, _ int) (int, error) {
-				entries, err := s.PendingOutbox(ctx, owing)
+			run: func(ctx context.Context, s *mongostore.Store, _ *dataset, _ int) (int, error) {
+				entries, err := s.PendingOutbox(ctx, pendingCount)
 				return len(entries), err
 			},
-			seed: func(ctx context.Context, p *population, _ int) error {
-				entries, err := p.seed.pending(ctx, "outbox")
-				return expect(len(entries), err)
+			runHarel: func(ctx context.Context, p *dataset, _ int) error {
+				entries, err := p.harel.pending(ctx, "outbox")
+				return checkPendingCount(len(entries), err)
 			}},
 		{name: "sweep/spawns", ops: 20,
-			ask: func(ctx context.Context, s *mongostore.Store, _ *population, _ int) (int, error) {
-				entries, err := s.PendingSpawns(ctx, owing)
+			run: func(ctx context.Context, s *mongostore.Store, _ *dataset, _ int) (int, error) {
+				entries, err := s.PendingSpawns(ctx, pendingCount)
 				return len(entries), err
 			},
-			seed: func(ctx context.Context, p *population, _ int) error {
-				entries, err := p.seed.pending(ctx, "spawns")
-				return expect(len(entries), err)
+			runHarel: func(ctx context.Context, p *dataset, _ int) error {
+				entries, err := p.harel.pending(ctx, "spawns")
+				return checkPendingCount(len(entries), err)
 			}},
 		{name: "sweep/timers", ops: 20,
-			ask: func(ctx context.Context, s *mongostore.Store, _ *population, _ int) (int, error) {
-				timers, err := s.DueTimers(ctx, sweepTime, owing)
+			run: func(ctx context.Context, s *mongostore.Store, _ *dataset, _ int) (int, error) {
+				timers, err := s.DueTimers(ctx, sweepTime, pendingCount)
 				return len(timers), err
 			},
-			seed: func(ctx context.Context, p *population, _ int) error {
-				due, err := p.seed.dueTimers(ctx, float64(sweepTime.Unix()))
-				return expect(len(due), err)
+			runHarel: func(ctx context.Context, p *dataset, _ int) error {
+				due, err := p.harel.dueTimers(ctx, float64(sweepTime.Unix()))
+				return checkPendingCount(len(due), err)
 			}},
-		{name: "ack/outbox", ops: owing, acks: true,
-			ask: func(ctx context.Context, s *mongostore.Store, p *population, i int) (int, error) {
+		{name: "ack/outbox", ops: pendingCount, consumesEvents: true,
+			run: func(ctx context.Context, s *mongostore.Store, p *dataset, i int) (int, error) {
 				return 0, s.AckOutbox(ctx, p.outbox[i])
 			},
-			seed: func(ctx context.Context, p *population, i int) error {
-				return p.seed.ackOutbox(ctx, p.outbox[i*37%owing].Seq) // spread over the collection
+			runHarel: func(ctx context.Context, p *dataset, i int) error {
+				return p.harel.ackOutbox(ctx, p.outbox[i*37%pendingCount].Seq) // spread the acks over the collection
 			}},
 		{name: "list/status", ops: 50,
-			ask: func(ctx context.Context, s *mongostore.Store, p *population, _ int) (int, error) {
-				return listed(ctx, s, mongostore.ListOptions{Statuses: []string{rareStatus}, Limit: p.rare()})
+			run: func(ctx context.Context, s *mongostore.Store, p *dataset, _ int) (int, error) {
+				return countListed(ctx, s, mongostore.ListOptions{Statuses: []string{rareStatus}, Limit: p.rarePageSize()})
 			},
-			seed: func(ctx context.Context, p *population, _ int) error {
-				return p.seed.list(ctx, rareStatus, 0, p.rare())
+			runHarel: func(ctx context.Context, p *dataset, _ int) error {
+				return p.harel.list(ctx, rareStatus, 0, p.rarePageSize())
 			}},
 		{name: "list/labels", ops: 50,
-			ask: func(ctx context.Context, s *mongostore.Store, p *population, _ int) (int, error) {
-				return listed(ctx, s, mongostore.ListOptions{Labels: parked, Limit: p.rare()})
+			run: func(ctx context.Context, s *mongostore.Store, p *dataset, _ int) (int, error) {
+				return countListed(ctx, s, mongostore.ListOptions{Labels: rareLabels, Limit: p.rarePageSize()})
 			},
-			seed: func(ctx context.Context, p *population, _ int) error { // it has no labels, and finds the same by status
-				return p.seed.list(ctx, rareStatus, 0, p.rare())
+			runHarel: func(ctx context.Context, p *dataset, _ int) error { // harel has no labels, so it filters by status
+				return p.harel.list(ctx, rareStatus, 0, p.rarePageSize())
 			}},
 		{name: "list/deep", ops: 50,
-			ask: func(ctx context.Context, s *mongostore.Store, p *population, _ int) (int, error) {
-				return listed(ctx, s, mongostore.ListOptions{Limit: pageSize, Cursor: p.deep})
+			run: func(ctx context.Context, s *mongostore.Store, p *dataset, _ int) (int, error) {
+				return countListed(ctx, s, mongostore.ListOptions{Limit: pageSize, Cursor: p.deepCursor})
 			},
-			seed: func(ctx context.Context, p *population, _ int) error {
-				return p.seed.list(ctx, "", p.offset, pageSize)
+			runHarel: func(ctx context.Context, p *dataset, _ int) error {
+				return p.harel.list(ctx, "", p.deepOffset, pageSize)
 			}},
 	}
 }
 
-// listed is how many rows a page has.
-func listed(ctx context.Context, s *mongostore.Store, opts mongostore.ListOptions) (int, error) {
+// countListed returns the number of items in one page of List.
+func countListed(ctx context.Context, s *mongostore.Store, opts mongostore.ListOptions) (int, error) {
 	page, err := s.List(ctx, opts)
 	if err != nil {
 		return 0, err
@@ -91,51 +91,50 @@ func listed(ctx context.Context, s *mongostore.Store, opts mongostore.ListOption
 	return len(page.Items), nil
 }
 
-func expect(entries int, err error) error {
-	if err == nil && entries != owing {
-		return fmt.Errorf("%d entries, not %d", entries, owing)
+func checkPendingCount(entries int, err error) error {
+	if err == nil && entries != pendingCount {
+		return fmt.Errorf("found %d entries, want %d", entries, pendingCount)
 	}
 	return err
 }
 
-// rare is how many of the smallest collection are in the rare status: a page that
-// every size can fill.
-func (p *population) rare() int { return p.first / 1000 }
+// rarePageSize returns the number of executions with the rare status in the smallest dataset, so every
+// dataset can fill such a page.
+func (p *dataset) rarePageSize() int { return p.smallestN / 1000 }
 
-func sweepCurve(question, label string) string { return "curve/" + question + "/n=" + label }
+func sweepCurveRowName(query, label string) string { return "curve/" + query + "/n=" + label }
 
-// sizeLabels name the sizes of the collections.
 var sizeLabels = []string{"10k", "100k", "1M"}
 
-func sweepRows() (rows []row) {
-	for _, q := range questions() {
-		r := row{unit: "µs", better: lower, floor: "10k"}
-		r.name, r.ours, r.seed, r.bar, r.note = q.name, "1M", "seed 1M", 1.5, "1,000,000 executions; floor: ours on 10,000"
+func sweepRows() (rows []rowSpec) {
+	for _, q := range sweepQueries() {
+		r := rowSpec{unit: "µs", better: lowerIsBetter, baseline: "10k"}
+		r.name, r.ours, r.harel, r.target, r.note = q.name, "1M", "harel 1M", 1.5, "1,000,000 executions; baseline: the same call on 10,000"
 		rows = append(rows, r)
-		rows = append(rows, row{name: q.name + "/keys", unit: "keys examined", better: lower, ours: "keys", floor: "allowed", bar: 1, exact: true,
-			note: "by explain, on 1,000,000 executions; floor: 2 × returned + 20"})
+		rows = append(rows, rowSpec{name: q.name + "/keys", unit: "keys examined", better: lowerIsBetter, ours: "keys", baseline: "allowed", target: 1, deterministic: true,
+			note: "by explain, on 1,000,000 executions; baseline: a limit of 2 × returned + 20"})
 		for _, label := range sizeLabels {
-			r.name, r.ours, r.seed, r.bar, r.note = sweepCurve(q.name, label), label, "seed "+label, 0, "floor: ours on 10,000"
+			r.name, r.ours, r.harel, r.target, r.note = sweepCurveRowName(q.name, label), label, "harel "+label, 0, "baseline: the same call on 10,000"
 			rows = append(rows, r)
 		}
 	}
 	return rows
 }
 
-func sweepPart() part {
-	return part{rows: sweepRows(), on: []string{standalone}, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+func sweepBenchmark() benchmark {
+	return benchmark{rows: sweepRows(), topologies: []string{standalone}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		sizes := []int{b.size(10_000, 1_000), b.size(100_000, 2_000), b.size(1_000_000, 5_000)}
-		var all []*population
+		var all []*dataset
 		for i, n := range sizes {
-			p, err := populate(ctx, t, n, sizeLabels[i])
+			p, err := newDataset(ctx, t, n, sizeLabels[i])
 			if err != nil {
 				return err
 			}
 			defer p.drop()
-			p.first = sizes[0]
+			p.smallestN = sizes[0]
 			all = append(all, p)
 		}
-		for _, q := range questions() {
+		for _, q := range sweepQueries() {
 			if err := q.measure(ctx, b, t, all, rows); err != nil {
 				return fmt.Errorf("%s: %w", q.name, err)
 			}
@@ -144,43 +143,43 @@ func sweepPart() part {
 	}}
 }
 
-// measure runs ours on all sizes in turn, then the seed, which takes long, fewer
-// times, and counts the keys.
-func (q question) measure(ctx context.Context, b *bench, t *target, all []*population, rows []row) error {
-	var timed []row
+// measure counts the index keys that the query examines, and times the query on every dataset. harel's
+// version is slow, so it runs fewer times.
+func (q sweepQuery) measure(ctx context.Context, b *benchRun, t *testbed, all []*dataset, rows []rowSpec) error {
+	var timed []rowSpec
 	for _, r := range rows {
 		switch r.name {
 		case q.name + "/keys":
 			if err := q.countKeys(ctx, b, t, all[len(all)-1], r); err != nil {
 				return err
 			}
-		case q.name, sweepCurve(q.name, sizeLabels[0]), sweepCurve(q.name, sizeLabels[1]), sweepCurve(q.name, sizeLabels[2]):
+		case q.name, sweepCurveRowName(q.name, sizeLabels[0]), sweepCurveRowName(q.name, sizeLabels[1]), sweepCurveRowName(q.name, sizeLabels[2]):
 			timed = append(timed, r)
 		}
 	}
 	if len(timed) == 0 {
 		return nil
 	}
-	m := measure{workers: 1, ops: b.size(q.ops, 2), chunks: q.ops / 5, pairs: b.size(15, 1), value: p50}
-	slow := measure{workers: 1, ops: 1, pairs: b.size(3, 1), value: p50}
+	m := measurement{workers: 1, ops: b.size(q.ops, 2), chunks: q.ops / 5, rounds: b.size(15, 1), metric: medianLatency}
+	slow := measurement{workers: 1, ops: 1, rounds: b.size(3, 1), metric: medianLatency}
 	for i, p := range all {
-		ours, seed := side{name: sizeLabels[i]}, side{name: "seed " + sizeLabels[i]}
-		ours.op = func(ctx context.Context, _, i int) error { _, err := q.ask(ctx, p.store, p, i); return err }
-		seed.op = func(ctx context.Context, _, i int) error { return q.seed(ctx, p, i) }
-		if q.acks {
-			ours.before, seed.before = p.refill, p.refill
+		ours, harel := variant{name: sizeLabels[i]}, variant{name: "harel " + sizeLabels[i]}
+		ours.op = func(ctx context.Context, _, i int) error { _, err := q.run(ctx, p.store, p, i); return err }
+		harel.op = func(ctx context.Context, _, i int) error { return q.runHarel(ctx, p, i) }
+		if q.consumesEvents {
+			ours.setup, harel.setup = p.restoreEvents, p.restoreEvents
 		}
-		m.sides, slow.sides = append(m.sides, ours), append(slow.sides, seed)
+		m.variants, slow.variants = append(m.variants, ours), append(slow.variants, harel)
 	}
 	got, err := m.run(ctx)
 	if err != nil {
 		return err
 	}
-	seeds, err := slow.run(ctx)
+	harelSamples, err := slow.run(ctx)
 	if err != nil {
 		return err
 	}
-	for name, s := range seeds {
+	for name, s := range harelSamples {
 		got[name] = s
 	}
 	for _, r := range timed {
@@ -189,28 +188,28 @@ func (q question) measure(ctx context.Context, b *bench, t *target, all []*popul
 	return nil
 }
 
-// countKeys explains every command that the question sends.
-func (q question) countKeys(ctx context.Context, b *bench, t *target, p *population, r row) error {
-	done, err := p.watch()
+// countKeys reports the index keys examined by all commands of the query.
+func (q sweepQuery) countKeys(ctx context.Context, b *benchRun, t *testbed, p *dataset, r rowSpec) error {
+	done, err := p.openRecordedStore()
 	if err != nil {
 		return err
 	}
 	defer done()
-	if q.acks {
-		if err := p.refill(ctx); err != nil {
+	if q.consumesEvents {
+		if err := p.restoreEvents(ctx); err != nil {
 			return err
 		}
 	}
-	if _, err := q.ask(ctx, p.watched, p, 0); err != nil { // the second time is the steady state
+	if _, err := q.run(ctx, p.recordedStore, p, 0); err != nil { // warm up, so that the next call shows the steady state
 		return err
 	}
 	p.sent.Reset()
-	returned, err := q.ask(ctx, p.watched, p, 0)
+	returned, err := q.run(ctx, p.recordedStore, p, 0)
 	if err != nil {
 		return err
 	}
-	if q.acks {
-		if err := p.refill(ctx); err != nil {
+	if q.consumesEvents {
+		if err := p.restoreEvents(ctx); err != nil {
 			return err
 		}
 	}
@@ -225,25 +224,25 @@ func (q question) countKeys(ctx context.Context, b *bench, t *target, p *populat
 	one := func(v float64) *samples { return &samples{values: []float64{v}} }
 	got := map[string]*samples{"keys": one(keys), "allowed": one(float64(2*returned + 20))}
 	r.note = fmt.Sprintf("%d returned; %s", returned, r.note)
-	b.report(r, r.result(t.topology, measure{ops: 1}, got))
+	b.report(r, r.result(t.topology, measurement{ops: 1}, got))
 	return nil
 }
 
-// keysExamined runs a command again under explain, which never writes.
-func keysExamined(ctx context.Context, t *target, db string, command bson.Raw) (int64, error) {
+// keysExamined returns the index keys that a command examines. It uses explain, which never writes.
+func keysExamined(ctx context.Context, t *testbed, db string, command bson.Raw) (int64, error) {
 	var all, kept bson.D
 	if err := bson.Unmarshal(command, &all); err != nil {
 		return 0, err
 	}
 	for _, e := range all {
 		switch e.Key {
-		case "lsid", "$db", "$clusterTime", "$readPreference", "readConcern", "writeConcern", "ordered": // explain refuses them
+		case "lsid", "$db", "$clusterTime", "$readPreference", "readConcern", "writeConcern", "ordered": // explain rejects these fields
 		default:
 			kept = append(kept, e)
 		}
 	}
 	if len(kept) > 0 && kept[0].Key == "getMore" {
-		return 0, nil // its find has counted them
+		return 0, nil // already counted with the cursor's find
 	}
 	result, err := t.client.Database(db).RunCommand(ctx, bson.D{{Key: "explain", Value: kept}, {Key: "verbosity", Value: "executionStats"}}).Raw()
 	if err != nil {
@@ -252,7 +251,7 @@ func keysExamined(ctx context.Context, t *target, db string, command bson.Raw) (
 	return totalKeys(result), nil
 }
 
-// totalKeys sums up an explain result: a pipeline has totals for each of its parts.
+// totalKeys sums totalKeysExamined over an explain result, which has one total per pipeline stage.
 func totalKeys(result bson.Raw) (sum int64) {
 	if n, ok := result.Lookup("totalKeysExamined").AsInt64OK(); ok {
 		return n

@@ -6,45 +6,45 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// The rows update: what an engine does with an event, a load and a full commit in one call,
-// against a raw findOne of the snapshot and a raw update of the same contents.
+// The update rows compare Store.Update (a load and a full commit) with a raw findOne and a raw update of the
+// same content.
 
-func updatePart(workers int) part {
-	r := commitRow("update", workers, "ours", "floor", "", 0)
-	r.note = "floor: a raw findOne and a raw update"
-	return part{rows: []row{r}, on: topologies, run: func(ctx context.Context, b *bench, t *target, rows []row) error {
+func updateBenchmark(workers int) benchmark {
+	r := commitRow("update", workers, "ours", "baseline", "", 0)
+	r.note = "baseline: a raw findOne and a raw update"
+	return benchmark{rows: []rowSpec{r}, topologies: topologies, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		db := t.database("update")
 		defer t.drop(db)
-		m := pace(b, workers)
-		ours, err := updateSide(ctx, &fleet{t: t, db: db, workers: workers}, m.ops)
+		m := commitMeasurement(b, workers)
+		ours, err := updateVariant(ctx, &executionSet{t: t, db: db, workers: workers}, m.ops)
 		if err != nil {
 			return err
 		}
-		floor, err := loadAndWriteSide(ctx, &fleet{t: t, db: db, workers: workers}, m.ops)
+		base, err := rawUpdateVariant(ctx, &executionSet{t: t, db: db, workers: workers}, m.ops)
 		if err != nil {
 			return err
 		}
-		m.sides = []side{ours, floor}
-		return b.compare(ctx, t, m, rows)
+		m.variants = []variant{ours, base}
+		return b.measureRows(ctx, t, m, rows)
 	}}
 }
 
-func updateSide(ctx context.Context, f *fleet, ops int) (side, error) {
-	store, err := f.t.store(ctx, f.db, mongostore.Config{})
+func updateVariant(ctx context.Context, f *executionSet, ops int) (variant, error) {
+	store, err := f.t.openStore(ctx, f.db, mongostore.Config{})
 	if err != nil {
-		return side{}, err
+		return variant{}, err
 	}
 	ids := newIDs(f.size())
 	for _, id := range ids {
 		if _, err := store.Commit(ctx, newOrder(id, 0), mongostore.Changes{}); err != nil {
-			return side{}, err
+			return variant{}, err
 		}
 	}
 	changes := fullChanges()
-	return side{name: "ours", before: f.emptied("executions", ops), op: func(ctx context.Context, worker, i int) error {
+	return variant{name: "ours", setup: f.resetFunc("executions", ops), op: func(ctx context.Context, worker, i int) error {
 		var o order
 		opts := mongostore.UpdateOptions{EventID: f.events.take()}
-		_, err := store.Update(ctx, ids[f.at(worker, i)], &o, opts, func(ch *mongostore.Changes) error {
+		_, err := store.Update(ctx, ids[f.executionIndex(worker, i)], &o, opts, func(ch *mongostore.Changes) error {
 			o.Total++
 			*ch = changes
 			return nil
@@ -53,18 +53,18 @@ func updateSide(ctx context.Context, f *fleet, ops int) (side, error) {
 	}}, nil
 }
 
-func loadAndWriteSide(ctx context.Context, f *fleet, ops int) (side, error) {
-	fl := newFloor(f.t.raw(f.db, "floor"))
-	if err := fl.insert(ctx, f.size(), 0); err != nil {
-		return side{}, err
+func rawUpdateVariant(ctx context.Context, f *executionSet, ops int) (variant, error) {
+	base := newBaseline(f.t.rawCollection(f.db, "baseline"))
+	if err := base.insertOrders(ctx, f.size(), 0); err != nil {
+		return variant{}, err
 	}
-	return side{name: "floor", before: f.emptied("floor", ops), op: func(ctx context.Context, worker, i int) error {
+	return variant{name: "baseline", setup: f.resetFunc("baseline", ops), op: func(ctx context.Context, worker, i int) error {
 		var o order
-		id, eventID := fl.orders[f.at(worker, i)].ID, f.events.take()
-		if _, err := fl.loadForEvent(ctx, id, eventID, &o); err != nil {
+		id, eventID := base.orders[f.executionIndex(worker, i)].ID, f.events.take()
+		if _, err := base.loadForEvent(ctx, id, eventID, &o); err != nil {
 			return err
 		}
 		o.Total++
-		return fl.full(ctx, &o, eventID)
+		return base.commitFull(ctx, &o, eventID)
 	}}, nil
 }

@@ -10,45 +10,45 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// What all sides write: an execution of about 1 KB of JSON, and for a full commit
-// an event, a spawn, a timer, a trace step and the id of the event handled.
+// Every variant writes an execution of about 1 KB of JSON. A full commit adds an event, a spawn, a timer, a
+// trace step and the ID of the processed event.
 
-// order is an engine's own type.
+// order is the application's execution type.
 type order struct {
 	mongostore.Header
-	Customer string `json:"customer"`
-	Total    int    `json:"total"`
-	Lines    []line `json:"lines"`
-	Notes    string `json:"notes"`
+	Customer string      `json:"customer"`
+	Total    int         `json:"total"`
+	Lines    []orderLine `json:"lines"`
+	Notes    string      `json:"notes"`
 }
 
-type line struct {
+type orderLine struct {
 	SKU      string `json:"sku"`
 	Name     string `json:"name"`
 	Quantity int    `json:"quantity"`
 	Cents    int    `json:"cents"`
 }
 
-// newOrder is an order of about 1 KB, and with text of as many bytes more.
-func newOrder(id string, text int) *order {
+// newOrder returns an order of about 1 KB plus extraBytes of text.
+func newOrder(id string, extraBytes int) *order {
 	o := &order{
 		Header:   mongostore.Header{ID: id, DefinitionID: "orders.v1", Status: "RUNNING", ActivePath: "Fulfil.Pay"},
 		Customer: "customer-4711", Total: 12900,
-		Notes: prose(300 + text),
+		Notes: sampleText(300 + extraBytes),
 	}
 	for i := range 6 {
-		o.Lines = append(o.Lines, line{SKU: fmt.Sprintf("SKU-%04d", i), Name: "a thing that somebody wanted", Quantity: i + 1, Cents: 1995})
+		o.Lines = append(o.Lines, orderLine{SKU: fmt.Sprintf("SKU-%04d", i), Name: "a thing that somebody wanted", Quantity: i + 1, Cents: 1995})
 	}
 	return o
 }
 
-// prose is text as a person or a model writes it.
-func prose(size int) string {
+// sampleText returns size bytes of English text, including characters that JSON escapes.
+func sampleText(size int) string {
 	const sentence = "The parcel left the warehouse in the morning; the customer was told \"tomorrow\" & agreed. "
 	return strings.Repeat(sentence, size/len(sentence)+1)[:size]
 }
 
-// newID is 32 hex digits, as harel's ids.
+// newID returns 32 random hex digits, the format of harel's IDs.
 func newID() string { return fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64()) }
 
 func newIDs(n int) []string {
@@ -59,19 +59,18 @@ func newIDs(n int) []string {
 	return ids
 }
 
-// eventIDs hands out ids that were made off the clock: an engine has the id of the
-// event that it handles.
-type eventIDs struct {
+// eventIDPool supplies event IDs that were generated in advance, so that generating them is not timed.
+type eventIDPool struct {
 	ids  []string
 	next atomic.Int64
 }
 
-func (e *eventIDs) refill(n int) {
+func (e *eventIDPool) refill(n int) {
 	e.ids = newIDs(n)
 	e.next.Store(0)
 }
 
-func (e *eventIDs) take() string { return e.ids[e.next.Add(1)-1] }
+func (e *eventIDPool) take() string { return e.ids[e.next.Add(1)-1] }
 
 type event struct {
 	ID   string    `json:"id"`
@@ -92,7 +91,7 @@ type childInput struct {
 	Address string `bson:"address"`
 }
 
-type step struct {
+type traceStep struct {
 	EventKind string   `bson:"event_kind"`
 	FromPath  string   `bson:"from_path"`
 	ToPath    string   `bson:"to_path"`
@@ -103,28 +102,28 @@ type step struct {
 
 const timerPath = "Fulfil.Pay"
 
-// fireAt is far enough off that no timer of a commit is due.
-var fireAt = time.Date(2100, 1, 2, 3, 4, 5, 0, time.UTC)
+// farFuture is a fire time that never becomes due during a run.
+var farFuture = time.Date(2100, 1, 2, 3, 4, 5, 0, time.UTC)
 
-func anEvent() event {
-	return event{ID: newID(), Kind: "PaymentRequested", Data: eventData{Order: "order-1", Amount: 12900, Text: prose(40)}}
+func sampleEvent() event {
+	return event{ID: newID(), Kind: "PaymentRequested", Data: eventData{Order: "order-1", Amount: 12900, Text: sampleText(40)}}
 }
 
-func aChildInput() childInput {
-	return childInput{Order: "order-1", Carrier: "post", Weight: 1200, Address: prose(40)}
+func sampleChildInput() childInput {
+	return childInput{Order: "order-1", Carrier: "post", Weight: 1200, Address: sampleText(40)}
 }
 
-func aStep() step {
-	return step{EventKind: "Paid", FromPath: "Fulfil.Pay", ToPath: "Fulfil.Ship", Actions: []string{"app.reserve", "app.notify"},
-		Text: prose(220), Timestamp: 1796053379.0389447}
+func sampleTraceStep() traceStep {
+	return traceStep{EventKind: "Paid", FromPath: "Fulfil.Pay", ToPath: "Fulfil.Ship", Actions: []string{"app.reserve", "app.notify"},
+		Text: sampleText(220), Timestamp: 1796053379.0389447}
 }
 
-// fullChanges is what a full commit writes beside the snapshot, less the event id.
+// fullChanges returns the changes of a full commit, except for the processed event ID.
 func fullChanges() mongostore.Changes {
 	return mongostore.Changes{
-		Emits:  []mongostore.Emit{{TargetID: "billing-7", Event: anEvent()}},
-		Spawns: []mongostore.Spawn{{ChildID: newID(), RootPath: "Fulfil.Ship", Input: aChildInput()}},
-		Timers: []mongostore.TimerOp{{Path: timerPath, FireAt: fireAt}},
-		Trace:  aStep(),
+		Emits:  []mongostore.Emit{{TargetID: "billing-7", Event: sampleEvent()}},
+		Spawns: []mongostore.Spawn{{ChildID: newID(), RootPath: "Fulfil.Ship", Input: sampleChildInput()}},
+		Timers: []mongostore.TimerOp{{Path: timerPath, FireAt: farFuture}},
+		Trace:  sampleTraceStep(),
 	}
 }

@@ -9,70 +9,70 @@ import (
 	"time"
 )
 
-// bench runs the peers in turn: in each round each row once for each peer, every second round
-// in reverse order, so that a noisy machine hurts all alike.
-type bench struct {
+// noopBench runs the scenarios with no-op handlers. Each round measures every row once per peer. The order of
+// the peers alternates, so that noise affects all peers alike.
+type noopBench struct {
 	short  bool
 	prefix string
 	peers  []peer
 }
 
-// side is a peer with its database in a round.
-type side struct {
+// openPeer is a peer with its database for one round.
+type openPeer struct {
 	peer
 	engine engine
 	uri    string
 }
 
-// row is something that is measured of each peer.
-type row struct {
+// rowSpec is a workload that is measured for each peer.
+type rowSpec struct {
 	name string
-	jobs int // in a round
-	run  func(ctx context.Context, s side, m *meter) error
+	jobs int // jobs per round
+	run  func(ctx context.Context, s openPeer, m *meter) error
 }
 
-var rows = []row{
-	{"enqueue", 10_000, func(ctx context.Context, s side, m *meter) error {
-		return m.measure(ctx, func() error { return each(ctx, m.jobs, s.engine.enqueue) })
+var noopRows = []rowSpec{
+	{"enqueue", 10_000, func(ctx context.Context, s openPeer, m *meter) error {
+		return m.measure(ctx, func() error { return runConcurrently(ctx, m.jobs, s.engine.enqueue) })
 	}},
-	{"drain", 10_000, func(ctx context.Context, s side, m *meter) error { return s.engine.drain(ctx, m) }},
-	{"chain", 600, func(ctx context.Context, s side, m *meter) error { return s.engine.chain(ctx, m) }},
-	{"steps", 600, func(ctx context.Context, s side, m *meter) error { return s.engine.steps(ctx, m) }},
+	{"drain", 10_000, func(ctx context.Context, s openPeer, m *meter) error { return s.engine.drain(ctx, m) }},
+	{"chain", 600, func(ctx context.Context, s openPeer, m *meter) error { return s.engine.runChains(ctx, m) }},
+	{"steps", 600, func(ctx context.Context, s openPeer, m *meter) error { return s.engine.runSteps(ctx, m) }},
 	{"latency/local", 30, localLatency},
 	{"latency/remote", 30, remoteLatency},
 }
 
 const (
-	rounds   = 7 // after one that does not count
-	patience = 5 * time.Minute
+	noopRounds = 7 // not counting one warm-up round
+	rowTimeout = 5 * time.Minute
 )
 
-// samples are those of all rounds, by row and peer.
+// samples holds the results of all rounds, by row and then by peer.
 type samples map[string]map[string][]sample
 
-func (b *bench) run(ctx context.Context) (samples, error) {
+func (b *noopBench) run(ctx context.Context) (samples, error) {
 	if b.short {
 		all := samples{}
-		return all, b.round(ctx, all, false)
+		return all, b.runRound(ctx, all, false)
 	}
 	all := samples{}
-	for round := range 1 + rounds {
+	for round := range 1 + noopRounds {
 		if round == 1 {
 			all = samples{}
 		}
-		fmt.Printf("round %d of %d\n", round, rounds)
-		if err := b.round(ctx, all, round%2 == 1); err != nil {
+		fmt.Printf("round %d of %d\n", round, noopRounds)
+		if err := b.runRound(ctx, all, round%2 == 1); err != nil {
 			return nil, err
 		}
 	}
 	return all, nil
 }
 
-// round gives each peer a fresh database, and measures all rows there.
-func (b *bench) round(ctx context.Context, all samples, backwards bool) error {
-	sides, err := b.open(ctx)
+// runRound creates a fresh database for each peer and measures all selected rows.
+func (b *noopBench) runRound(ctx context.Context, all samples, backwards bool) error {
+	opened, err := b.openPeers(ctx)
 	defer func() {
-		for _, s := range sides {
+		for _, s := range opened {
 			s.engine.close()
 		}
 	}()
@@ -80,13 +80,13 @@ func (b *bench) round(ctx context.Context, all samples, backwards bool) error {
 		return err
 	}
 	if backwards {
-		slices.Reverse(sides)
+		slices.Reverse(opened)
 	}
-	for _, r := range rows {
-		if !b.wants(r) {
+	for _, r := range noopRows {
+		if !b.isSelected(r) {
 			continue
 		}
-		for _, s := range sides {
+		for _, s := range opened {
 			m := &meter{jobs: r.jobs, server: s.server}
 			if b.short {
 				m.jobs = 20
@@ -94,35 +94,36 @@ func (b *bench) round(ctx context.Context, all samples, backwards bool) error {
 			if err := r.measure(ctx, s, m); err != nil {
 				return fmt.Errorf("%s of %s: %w", r.name, s.name, err)
 			}
-			all.add(r.name, s.name, m.got)
+			all.add(r.name, s.name, m.result)
 		}
 	}
 	return nil
 }
 
-func (r row) measure(ctx context.Context, s side, m *meter) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (r rowSpec) measure(ctx context.Context, s openPeer, m *meter) error {
+	ctx, cancel := context.WithTimeout(ctx, rowTimeout)
 	defer cancel()
-	runtime.GC() // what the side before left behind is not this one's to collect
+	runtime.GC() // do not charge this peer for the previous peer's garbage
 	return r.run(ctx, s, m)
 }
 
-func (b *bench) open(ctx context.Context) (sides []side, err error) {
+func (b *noopBench) openPeers(ctx context.Context) (opened []openPeer, err error) {
 	for _, p := range b.peers {
-		s := side{peer: p}
-		if s.uri, err = p.server.fresh(ctx, "peers_"+strings.ToLower(p.name)); err != nil {
-			return sides, err
+		s := openPeer{peer: p}
+		if s.uri, err = p.server.recreateDatabase(ctx, "peers_"+strings.ToLower(p.name)); err != nil {
+			return opened, err
 		}
-		if s.engine, err = openers[p.name](ctx, s.uri); err != nil {
-			return sides, fmt.Errorf("open %s: %w", p.name, err)
+		if s.engine, err = engineOpeners[p.name](ctx, s.uri); err != nil {
+			return opened, fmt.Errorf("open %s: %w", p.name, err)
 		}
-		sides = append(sides, s)
+		opened = append(opened, s)
 	}
-	return sides, nil
+	return opened, nil
 }
 
-// wants says whether a row is asked for. To drain, something must be enqueued.
-func (b *bench) wants(r row) bool {
+// isSelected reports whether BENCH selects the row. Selecting drain also selects enqueue, which creates its
+// jobs.
+func (b *noopBench) isSelected(r rowSpec) bool {
 	return strings.HasPrefix(r.name, b.prefix) || r.name == "enqueue" && b.prefix == "drain"
 }
 
@@ -130,7 +131,7 @@ func (all samples) add(row, peer string, got sample) {
 	if all[row] == nil {
 		all[row] = map[string][]sample{}
 	}
-	if got != (sample{}) { // a peer may lack what a row measures
+	if got != (sample{}) { // an empty sample means that the peer does not support this row
 		all[row][peer] = append(all[row][peer], got)
 	}
 }

@@ -9,65 +9,65 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// dbosOn is DBOS for Go with its defaults, but for a queue that is polled as often as river's.
-type dbosOn struct {
+// dbosEngine runs DBOS for Go with default settings, except that its queue is polled as often as river's.
+type dbosEngine struct {
 	uri     string
-	pool    *pgxpool.Pool // to see what is left
+	pool    *pgxpool.Pool // for counting unfinished workflows
 	client  dbos.Client
-	started func() // called by each job
+	started func() // called at the start of each job
 }
 
 const dbosQueue = "jobs"
 
-// noLog is the log of DBOS, which calls its own shutdown an error.
-var noLog = slog.New(slog.DiscardHandler)
+// discardLogger silences DBOS, which logs its own shutdown as an error.
+var discardLogger = slog.New(slog.DiscardHandler)
 
 func openDBOS(ctx context.Context, uri string) (engine, error) {
 	pool, err := pgxpool.New(ctx, uri)
 	if err != nil {
 		return nil, err
 	}
-	d := &dbosOn{uri: uri, pool: pool}
-	if err := dbos.Migrate(ctx, uri, dbos.WithMigrateLogger(noLog)); err != nil {
+	d := &dbosEngine{uri: uri, pool: pool}
+	if err := dbos.Migrate(ctx, uri, dbos.WithMigrateLogger(discardLogger)); err != nil {
 		return nil, err
 	}
-	if d.client, err = dbos.NewClient(ctx, dbos.ClientConfig{DatabaseURL: uri, AppName: appName, Logger: noLog}); err != nil {
+	if d.client, err = dbos.NewClient(ctx, dbos.ClientConfig{DatabaseURL: uri, AppName: appName, Logger: discardLogger}); err != nil {
 		return nil, err
 	}
 	_, err = dbos.RegisterQueue(d.client, dbosQueue, dbos.WithQueueBasePollingInterval(20*time.Millisecond))
 	return d, err
 }
 
-func (d *dbosOn) close() {
+func (d *dbosEngine) close() {
 	_ = dbos.Shutdown(d.client, time.Second)
 	d.pool.Close()
 }
 
 const appName = "peers"
 
-// process makes what works when it is launched, with jobs that tell when they start.
-func (d *dbosOn) process(ctx context.Context, started func()) (dbos.Context, error) {
-	running, err := dbos.NewContext(ctx, dbos.Config{DatabaseURL: d.uri, AppName: appName, ApplicationVersion: "1", Logger: noLog})
+// newRuntime returns a DBOS context that is ready for Launch. Each job calls started.
+func (d *dbosEngine) newRuntime(ctx context.Context, started func()) (dbos.Context, error) {
+	running, err := dbos.NewContext(ctx, dbos.Config{DatabaseURL: d.uri, AppName: appName, ApplicationVersion: "1", Logger: discardLogger})
 	if err != nil {
 		return nil, err
 	}
 	d.started = started
 	dbos.RegisterWorkflow(running, d.job, dbos.WithWorkflowName("job"))
-	dbos.RegisterWorkflow(running, fiveSteps)
+	dbos.RegisterWorkflow(running, fiveStepWorkflow)
 	return running, nil
 }
 
 func stopDBOS(running dbos.Context) {
-	_ = dbos.Shutdown(running, 10*time.Second) // all workflows are finished, or the run has failed
+	_ = dbos.Shutdown(running, 10*time.Second) // all workflows have finished, or the run has already failed
 }
 
-func (d *dbosOn) job(dbos.Context, payload) (int, error) {
+func (d *dbosEngine) job(dbos.Context, payload) (int, error) {
 	d.started()
 	return 0, nil
 }
 
-func fiveSteps(ctx dbos.Context, input payload) (done int, err error) {
-	for range steps {
+func fiveStepWorkflow(ctx dbos.Context, input payload) (done int, err error) {
+	for range stepsPerWorkflow {
 		if _, err := dbos.RunAsStep(ctx, func(context.Context) (payload, error) { return input, nil }); err != nil {
 			return done, err
 		}
@@ -76,14 +76,14 @@ func fiveSteps(ctx dbos.Context, input payload) (done int, err error) {
 	return done, nil
 }
 
-func (d *dbosOn) enqueue(ctx context.Context) error {
-	_, err := dbos.Enqueue[int](d.client, dbosQueue, "job", aPayload)
+func (d *dbosEngine) enqueue(ctx context.Context) error {
+	_, err := dbos.Enqueue[int](d.client, dbosQueue, "job", samplePayload)
 	return err
 }
 
-func (d *dbosOn) drain(ctx context.Context, m *meter) error {
+func (d *dbosEngine) drain(ctx context.Context, m *meter) error {
 	begun := make(chan struct{}, m.jobs)
-	running, err := d.process(ctx, func() { begun <- struct{}{} })
+	running, err := d.newRuntime(ctx, func() { begun <- struct{}{} })
 	if err != nil {
 		return err
 	}
@@ -92,15 +92,15 @@ func (d *dbosOn) drain(ctx context.Context, m *meter) error {
 		if err := dbos.Launch(running); err != nil {
 			return err
 		}
-		if err := await(ctx, m.jobs, begun); err != nil {
+		if err := receiveN(ctx, m.jobs, begun); err != nil {
 			return err
 		}
-		return d.allWritten(ctx)
+		return d.waitUntilFinished(ctx)
 	})
 }
 
-// allWritten waits until all workflows that have begun are stored as finished.
-func (d *dbosOn) allWritten(ctx context.Context) error {
+// waitUntilFinished polls until the database records every workflow as successful.
+func (d *dbosEngine) waitUntilFinished(ctx context.Context) error {
 	for left := 1; left > 0; {
 		err := d.pool.QueryRow(ctx, "SELECT count(*) FROM dbos.workflow_status WHERE status <> 'SUCCESS'").Scan(&left)
 		if err != nil {
@@ -110,11 +110,11 @@ func (d *dbosOn) allWritten(ctx context.Context) error {
 	return nil
 }
 
-// chain is steps: what a step returned is stored before the next one begins.
-func (d *dbosOn) chain(ctx context.Context, m *meter) error { return d.steps(ctx, m) }
+// runChains is the same as runSteps, because DBOS stores a step's result before it starts the next step.
+func (d *dbosEngine) runChains(ctx context.Context, m *meter) error { return d.runSteps(ctx, m) }
 
-func (d *dbosOn) steps(ctx context.Context, m *meter) error {
-	running, err := d.process(ctx, func() {})
+func (d *dbosEngine) runSteps(ctx context.Context, m *meter) error {
+	running, err := d.newRuntime(ctx, func() {})
 	if err != nil {
 		return err
 	}
@@ -123,25 +123,25 @@ func (d *dbosOn) steps(ctx context.Context, m *meter) error {
 		return err
 	}
 	one := func(context.Context) error {
-		handle, err := dbos.RunWorkflow(running, fiveSteps, aPayload)
+		handle, err := dbos.RunWorkflow(running, fiveStepWorkflow, samplePayload)
 		if err != nil {
 			return err
 		}
 		_, err = handle.GetResult()
 		return err
 	}
-	return m.measure(ctx, func() error { return each(ctx, m.jobs, one) })
+	return m.measure(ctx, func() error { return runConcurrently(ctx, m.jobs, one) })
 }
 
-// work begins a workflow of the own process by calling it, as programs do. Others use the queue.
-func (d *dbosOn) work(ctx context.Context, started func()) (*worker, error) {
-	running, err := d.process(ctx, started)
+// startWorker starts local workflows with a direct call, as DBOS programs do. Other processes use the queue.
+func (d *dbosEngine) startWorker(ctx context.Context, started func()) (*worker, error) {
+	running, err := d.newRuntime(ctx, started)
 	if err != nil {
 		return nil, err
 	}
 	begin := func(context.Context) error {
-		_, err := dbos.RunWorkflow(running, d.job, aPayload)
+		_, err := dbos.RunWorkflow(running, d.job, samplePayload)
 		return err
 	}
-	return &worker{begin: begin, stop: func() { stopDBOS(running) }}, dbos.Launch(running)
+	return &worker{submit: begin, stop: func() { stopDBOS(running) }}, dbos.Launch(running)
 }

@@ -10,8 +10,8 @@ import (
 	"slices"
 )
 
-// findPostgres returns the folder of PostgreSQL's binaries. Where there are none it installs the
-// system's package, if it may.
+// findPostgres returns the directory of PostgreSQL's binaries. If there is none and this process is root, it
+// installs PostgreSQL with apt-get.
 func findPostgres(ctx context.Context) (string, error) {
 	if folder := installedPostgres(); folder != "" {
 		return folder, nil
@@ -25,10 +25,11 @@ func findPostgres(ctx context.Context) (string, error) {
 	if folder := installedPostgres(); folder != "" {
 		return folder, nil
 	}
-	return "", errors.New("PostgreSQL is missing, though apt-get has installed it: its initdb is neither on PATH nor in /usr/lib/postgresql")
+	return "", errors.New("apt-get installed PostgreSQL, but initdb is neither on PATH nor in /usr/lib/postgresql")
 }
 
-// installedPostgres looks on PATH, and where Debian keeps its versions; the newest counts.
+// installedPostgres searches PATH, then Debian's versioned directories, and returns "" if PostgreSQL is in
+// neither.
 func installedPostgres() string {
 	if initdb, err := exec.LookPath("initdb"); err == nil {
 		if initdb, err = filepath.EvalSymlinks(initdb); err == nil {
@@ -42,17 +43,17 @@ func installedPostgres() string {
 	return filepath.Dir(slices.Max(found))
 }
 
-// policy is what Debian's packages ask before they start a service. 101 forbids it: the package
-// would start a server of its own.
-const policy = "/usr/sbin/policy-rc.d"
+// debianPolicyScript decides whether Debian packages may start services. Exit code 101 stops the package from
+// starting its own server.
+const debianPolicyScript = "/usr/sbin/policy-rc.d"
 
 func installPostgres(ctx context.Context) error {
-	fmt.Println("installing PostgreSQL from the system's packages, where it stays")
-	if _, err := os.Stat(policy); errors.Is(err, os.ErrNotExist) {
-		if err := os.WriteFile(policy, []byte("#!/bin/sh\nexit 101\n"), 0o755); err != nil {
+	fmt.Println("installing PostgreSQL with apt-get; it will remain installed")
+	if _, err := os.Stat(debianPolicyScript); errors.Is(err, os.ErrNotExist) {
+		if err := os.WriteFile(debianPolicyScript, []byte("#!/bin/sh\nexit 101\n"), 0o755); err != nil {
 			return err
 		}
-		defer func() { _ = os.Remove(policy) }()
+		defer func() { _ = os.Remove(debianPolicyScript) }()
 	}
 	for _, args := range [][]string{{"update"}, {"install", "-y", "--no-install-recommends", "postgresql"}} {
 		cmd := exec.CommandContext(ctx, "apt-get", append([]string{"-qq"}, args...)...)

@@ -15,17 +15,17 @@ import (
 	"time"
 )
 
-// The latency of a job goes from the call that writes it to the start of its handler, so the
-// write is part of it. Before each job all are idle for a moment.
+// Latency is measured from the start of the enqueue call to the start of the handler, so it includes the
+// write. The engine is idle before each job.
 
-func localLatency(ctx context.Context, s side, m *meter) error {
+func localLatency(ctx context.Context, s openPeer, m *meter) error {
 	starts := make(chan time.Time, 1)
-	w, err := s.engine.work(ctx, func() { starts <- time.Now() })
+	w, err := s.engine.startWorker(ctx, func() { starts <- time.Now() })
 	if err != nil {
 		return err
 	}
 	defer w.stop()
-	return m.latency(ctx, w.begin, func() (time.Time, error) {
+	return m.measureLatency(ctx, w.submit, func() (time.Time, error) {
 		select {
 		case at := <-starts:
 			return at, nil
@@ -35,20 +35,20 @@ func localLatency(ctx context.Context, s side, m *meter) error {
 	})
 }
 
-// remoteLatency has another process work.
-func remoteLatency(ctx context.Context, s side, m *meter) error {
+// remoteLatency runs the handlers in a child process.
+func remoteLatency(ctx context.Context, s openPeer, m *meter) error {
 	child, err := startChild(ctx, s)
 	if err != nil {
 		return err
 	}
-	return errors.Join(m.latency(ctx, s.engine.enqueue, child.started), child.end())
+	return errors.Join(m.measureLatency(ctx, s.engine.enqueue, child.readStartTime), child.stop())
 }
 
-// latency writes one job after the other, and takes the median.
-func (m *meter) latency(ctx context.Context, write func(context.Context) error, started func() (time.Time, error)) error {
+// measureLatency enqueues jobs one at a time and records their median latency.
+func (m *meter) measureLatency(ctx context.Context, write func(context.Context) error, started func() (time.Time, error)) error {
 	took := make([]time.Duration, m.jobs)
 	for i := range took {
-		time.Sleep(50*time.Millisecond + rand.N(100*time.Millisecond)) // out of step with all that polls
+		time.Sleep(50*time.Millisecond + rand.N(100*time.Millisecond)) // the jitter avoids synchronising with poll intervals
 		begin := time.Now()
 		if err := write(ctx); err != nil {
 			return err
@@ -60,61 +60,61 @@ func (m *meter) latency(ctx context.Context, write func(context.Context) error, 
 		took[i] = at.Sub(begin)
 	}
 	slices.Sort(took)
-	m.got.Time = micros(took[len(took)/2])
+	m.result.Time = micros(took[len(took)/2])
 	return nil
 }
 
-// The environment of a child: the name of its peer, and the database.
+// These environment variables pass the peer's name and database URI to a child process.
 const (
 	envChild    = "MONGOSTORE_PEERS_CHILD"
 	envChildURI = "MONGOSTORE_PEERS_URI"
 )
 
-// child is this program again, as a process that works. It says when each job starts.
-type child struct {
+// childProcess is a copy of this program that runs jobs and prints the start time of each.
+type childProcess struct {
 	cmd *exec.Cmd
 	in  io.Closer
 	out *bufio.Reader
 }
 
-func startChild(ctx context.Context, s side) (*child, error) {
+func startChild(ctx context.Context, s openPeer) (*childProcess, error) {
 	cmd, in, out, err := startSelf(ctx, envChild+"="+s.name, envChildURI+"="+s.uri)
 	if err != nil {
 		return nil, err
 	}
-	c := &child{cmd, in, out}
-	_, err = c.started() // the first line says that it works
+	c := &childProcess{cmd, in, out}
+	_, err = c.readStartTime() // the first line signals readiness
 	return c, err
 }
 
-func (c *child) started() (time.Time, error) {
+func (c *childProcess) readStartTime() (time.Time, error) {
 	line, err := c.out.ReadString('\n')
 	if err != nil {
-		return time.Time{}, fmt.Errorf("the process that works has ended: %w", err)
+		return time.Time{}, fmt.Errorf("read job start time from child process: %w", err)
 	}
 	at, err := strconv.ParseInt(strings.TrimSpace(line), 10, 64)
 	return time.Unix(0, at), err
 }
 
-// end closes the child's input, which ends it.
-func (c *child) end() error {
+// stop closes the child's standard input and waits for the child to exit.
+func (c *childProcess) stop() error {
 	_ = c.in.Close()
 	return c.cmd.Wait()
 }
 
 func runChild(ctx context.Context, name string) error {
-	engine, err := openers[name](ctx, os.Getenv(envChildURI))
+	engine, err := engineOpeners[name](ctx, os.Getenv(envChildURI))
 	if err != nil {
 		return err
 	}
 	defer engine.close()
-	say := func() { fmt.Println(time.Now().UnixNano()) }
-	w, err := engine.work(ctx, say)
+	printTime := func() { fmt.Println(time.Now().UnixNano()) }
+	w, err := engine.startWorker(ctx, printTime)
 	if err != nil {
 		return err
 	}
 	defer w.stop()
-	say()
+	printTime()
 	_, err = io.Copy(io.Discard, os.Stdin)
 	return err
 }

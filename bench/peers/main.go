@@ -1,14 +1,14 @@
-// Peers measures the store beside river and DBOS for Go, two engines that keep their work in
-// PostgreSQL: the same jobs on the same machine, in turn. See ../README.md.
+// Peers compares mongostore with river and DBOS for Go, which store their jobs in PostgreSQL.
+// See ../README.md.
 //
-//	go run .                 the rows with no-op handlers; writes results.json
-//	BENCH=prefix go run .    the rows whose names start so; writes nothing
-//	BENCH_SHORT=1 go run .   each row once, tiny: that nothing rots; writes nothing
-//	go run . slow            the rows with slow handlers; writes their part of results.json and their table
-//	go run . pages           writes the tables of ../../docs/performance.md from results.json
+//	go run .                 run the rows with no-op handlers; write results.json
+//	BENCH=prefix go run .    run the rows whose names have this prefix; write nothing
+//	BENCH_SHORT=1 go run .   smoke test; write nothing
+//	go run . slow            run the rows with slow handlers; write their results and table
+//	go run . pages           write the tables of docs/performance.md from results.json
 //
-// It needs a MongoDB server in MONGOSTORE_TEST_URI; `make bench/peers` brings one. The rows with
-// slow handlers need a replica set in MONGOSTORE_TEST_RS_URI, which `make bench/peers/slow` starts.
+// The no-op rows need a MongoDB server in MONGOSTORE_TEST_URI, and the slow rows a replica set in
+// MONGOSTORE_TEST_RS_URI. `make bench/peers` and `make bench/peers/slow` start these servers.
 package main
 
 import (
@@ -61,9 +61,9 @@ func runNoop(ctx context.Context) error {
 		return err
 	}
 	defer postgres.stop()
-	b := &bench{
+	b := &noopBench{
 		short: os.Getenv("BENCH_SHORT") != "", prefix: os.Getenv("BENCH"),
-		peers: []peer{{ours, mongo}, {"river", postgres}, {"DBOS", postgres}},
+		peers: []peer{{mongostoreName, mongo}, {"river", postgres}, {"DBOS", postgres}},
 	}
 	got, err := b.run(ctx)
 	if err != nil {

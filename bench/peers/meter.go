@@ -6,21 +6,21 @@ import (
 	"time"
 )
 
-// meter measures what one peer does for one row in one round.
+// meter measures one row for one peer in one round.
 type meter struct {
 	jobs   int
 	server server
-	got    sample
+	result sample
 }
 
-// sample is what was measured, for one job each.
+// sample holds the cost per job in one round.
 type sample struct {
-	Time   float64 // µs; of a latency the median
-	CPU    float64 // µs, of client and server
-	Logged float64 // bytes that the server wrote to its journal or write-ahead log
+	Time     float64 // elapsed µs per job, or the median for a latency row
+	CPU      float64 // µs of client and server CPU time
+	LogBytes float64 // bytes written to the journal or write-ahead log
 }
 
-// measure runs what counts.
+// measure calls run and records its time, CPU and log volume per job.
 func (m *meter) measure(ctx context.Context, run func() error) error {
 	before, err := m.usage(ctx)
 	if err != nil {
@@ -32,18 +32,18 @@ func (m *meter) measure(ctx context.Context, run func() error) error {
 	}
 	took := time.Since(start)
 	after, err := m.usage(ctx)
-	m.got = sample{
-		Time: m.each(took), CPU: m.each(after.cpu - before.cpu),
-		Logged: float64(after.logged-before.logged) / float64(m.jobs),
+	m.result = sample{
+		Time: m.microsPerJob(took), CPU: m.microsPerJob(after.cpu - before.cpu),
+		LogBytes: float64(after.logBytes-before.logBytes) / float64(m.jobs),
 	}
 	return err
 }
 
-func (m *meter) each(d time.Duration) float64 { return micros(d) / float64(m.jobs) }
+func (m *meter) microsPerJob(d time.Duration) float64 { return micros(d) / float64(m.jobs) }
 
 func micros(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1e3 }
 
-// usage is that of the server and this process.
+// usage returns the server's usage plus this process's CPU time.
 func (m *meter) usage(ctx context.Context) (usage, error) {
 	u, err := m.server.usage(ctx)
 	if err != nil {

@@ -12,17 +12,17 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// mongoServer is a MongoDB server that somebody else has started.
+// mongoServer is a connection to a MongoDB server that was started externally.
 type mongoServer struct {
 	uri    string
 	client *mongo.Client
 }
 
-// openMongo connects to the server in an environment variable, which a make target sets.
+// openMongo connects to the URI in the variable env. target is the make target to suggest if env is not set.
 func openMongo(env, target string) (*mongoServer, error) {
 	uri := os.Getenv(env)
 	if uri == "" {
-		return nil, fmt.Errorf("%s names no server: run `make %s`, which starts one", env, target)
+		return nil, fmt.Errorf("%s is not set: run `make %s`, which starts a server", env, target)
 	}
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
 	return &mongoServer{uri, client}, err
@@ -30,7 +30,7 @@ func openMongo(env, target string) (*mongoServer, error) {
 
 func (m *mongoServer) close() { _ = m.client.Disconnect(context.Background()) }
 
-func (m *mongoServer) fresh(ctx context.Context, database string) (string, error) {
+func (m *mongoServer) recreateDatabase(ctx context.Context, database string) (string, error) {
 	at, err := url.Parse(m.uri)
 	if err != nil {
 		return "", err
@@ -53,7 +53,7 @@ func (m *mongoServer) usage(ctx context.Context) (usage, error) {
 	}
 	err := m.client.Database("admin").RunCommand(ctx, bson.D{{Key: "serverStatus", Value: 1}}).Decode(&status)
 	cpu := time.Duration(status.Process.User+status.Process.System) * time.Microsecond
-	return usage{cpu: cpu, logged: status.WiredTiger.Log.Written}, err
+	return usage{cpu: cpu, logBytes: status.WiredTiger.Log.Written}, err
 }
 
 func (m *mongoServer) version(ctx context.Context) (string, error) {

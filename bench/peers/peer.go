@@ -10,76 +10,75 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// ours is the name of the store among the peers.
-const ours = "mongostore"
+const mongostoreName = "mongostore"
 
-// peer is one of the engines that are compared, with the server that it works on.
+// peer is an engine under comparison and its database server.
 type peer struct {
 	name   string
 	server server
 }
 
-var openers = map[string]func(ctx context.Context, uri string) (engine, error){ours: openOurs, "river": openRiver, "DBOS": openDBOS}
+var engineOpeners = map[string]func(ctx context.Context, uri string) (engine, error){mongostoreName: openMongostore, "river": openRiver, "DBOS": openDBOS}
 
-// server is a database server, and what it has used so far.
+// server is a database server that can report its cumulative resource usage.
 type server interface {
-	fresh(ctx context.Context, database string) (uri string, err error) // in place of the one of that name
+	recreateDatabase(ctx context.Context, database string) (uri string, err error) // drops and recreates the database
 	usage(ctx context.Context) (usage, error)
 }
 
 type usage struct {
-	cpu    time.Duration
-	logged int64 // bytes, in the journal or the write-ahead log
+	cpu      time.Duration
+	logBytes int64 // bytes written to the journal or write-ahead log
 }
 
-// engine is a peer on a database of its own. Nobody works there but while a method runs. The
-// methods with a meter prepare, have it measure what counts, and clean up.
+// engine runs one peer on its own database, and is idle between calls. Methods that take a meter do their
+// setup and cleanup outside the measurement.
 type engine interface {
-	// enqueue writes one job, which waits for a worker.
+	// enqueue stores one job.
 	enqueue(ctx context.Context) error
-	// drain works the jobs that wait, by a handler that does nothing, until all are finished.
+	// drain runs all enqueued jobs to completion with a no-op handler.
 	drain(ctx context.Context, m *meter) error
-	// chain runs workflows of five steps, each of them begun by what the one before has stored.
-	chain(ctx context.Context, m *meter) error
-	// steps runs workflows that are functions, and have each of their five steps stored.
-	steps(ctx context.Context, m *meter) error
-	// work begins to work, and tells when a job starts.
-	work(ctx context.Context, started func()) (*worker, error)
+	// runChains runs five-step workflows in which each step is triggered by the previous step's write.
+	runChains(ctx context.Context, m *meter) error
+	// runSteps runs workflows as functions that persist each of their five steps.
+	runSteps(ctx context.Context, m *meter) error
+	// startWorker starts processing jobs, and calls started at the beginning of each job.
+	startWorker(ctx context.Context, started func()) (*worker, error)
 	close()
 }
 
 type worker struct {
-	begin func(context.Context) error // writes a job, in the process that works
-	stop  func()
+	submit func(context.Context) error // submits a job from the worker's own process
+	stop   func()
 }
 
 const (
-	steps = 5
-	// writers is how many write at a time, and how many connections each peer has.
-	writers = 32
+	stepsPerWorkflow = 5
+	// concurrency is the number of concurrent callers, and the connection pool size of each peer.
+	concurrency = 32
 )
 
-// payload is what each job carries.
+// payload is the body of every job.
 type payload struct {
 	Order string `json:"order"`
 	Cents int    `json:"cents"`
 	Text  string `json:"text"`
 }
 
-var aPayload = payload{Order: "order-4711", Cents: 12900, Text: strings.Repeat("a parcel ", 12)}
+var samplePayload = payload{Order: "order-4711", Cents: 12900, Text: strings.Repeat("a parcel ", 12)}
 
-// each runs op n times, by all writers.
-func each(ctx context.Context, n int, op func(context.Context) error) error {
+// runConcurrently calls op n times, with at most concurrency calls in flight.
+func runConcurrently(ctx context.Context, n int, op func(context.Context) error) error {
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(writers)
+	group.SetLimit(concurrency)
 	for range n {
 		group.Go(func() error { return op(ctx) })
 	}
 	return group.Wait()
 }
 
-// await takes n signals.
-func await[T any](ctx context.Context, n int, signals <-chan T) error {
+// receiveN waits for n values from signals, or until ctx is done.
+func receiveN[T any](ctx context.Context, n int, signals <-chan T) error {
 	for range n {
 		select {
 		case <-signals:
@@ -90,5 +89,5 @@ func await[T any](ctx context.Context, n int, signals <-chan T) error {
 	return nil
 }
 
-// errorsOnly is what an engine logs.
-var errorsOnly = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
+// errorLogger keeps the engines from logging anything but errors.
+var errorLogger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))

@@ -8,14 +8,14 @@ import (
 	"github.com/riverqueue/river/riverdriver/riverpgxv5"
 )
 
-// river fetches only as many jobs as it has free workers, so its defaults (100 ms between fetches,
-// a poll every second) would leave them idle. These are the lowest values that it accepts.
+// river fetches only as many jobs as it has free workers, so its defaults (100 ms between fetches, one poll
+// per second) would leave workers idle. These are the lowest values that river accepts.
 const (
 	riverFetchCooldown     = river.FetchCooldownMin
 	riverFetchPollInterval = river.FetchPollIntervalMin
 )
 
-type riverQueue struct{ *riverOn }
+type riverQueue struct{ *riverEngine }
 
 func openRiverQueue(ctx context.Context, uri string) (queue, error) {
 	r, err := connectRiver(ctx, uri)
@@ -41,7 +41,7 @@ func (q riverQueue) work(ctx context.Context, handle func(sleepJob)) error {
 	client, err := river.NewClient(riverpgxv5.New(q.pool), &river.Config{
 		FetchCooldown:     riverFetchCooldown,
 		FetchPollInterval: riverFetchPollInterval,
-		Logger:            errorsOnly,
+		Logger:            errorLogger,
 		Queues:            map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: workersPerProcess}},
 		Workers:           workers,
 	})
@@ -59,7 +59,7 @@ func (q riverQueue) work(ctx context.Context, handle func(sleepJob)) error {
 	return client.Stop(stopping)
 }
 
-func (q riverQueue) unfinished(ctx context.Context) (n int, err error) {
+func (q riverQueue) countUnfinished(ctx context.Context) (n int, err error) {
 	err = q.pool.QueryRow(ctx, "SELECT count(*) FROM river_job WHERE state <> 'completed'").Scan(&n)
 	return n, err
 }

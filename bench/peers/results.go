@@ -13,7 +13,7 @@ import (
 	"strings"
 )
 
-// Results is results.json.
+// Results is the content of results.json.
 type Results struct {
 	Versions []string     `json:"versions"`
 	Cores    int          `json:"cores"`
@@ -21,7 +21,7 @@ type Results struct {
 	Slow     *SlowResults `json:"slow,omitempty"`
 }
 
-// Result is one gauge of a row: the medians of the peers, and how many times ours is theirs.
+// Result is one metric of a row: each peer's median, and the ratio of mongostore to each other peer.
 type Result struct {
 	Name    string             `json:"name"` // such as drain/cpu
 	Unit    string             `json:"unit"`
@@ -29,28 +29,28 @@ type Result struct {
 	Ratios  map[string]Ratio   `json:"ratios"`
 }
 
-// Ratio is the median over the rounds of ours divided by a peer's, with its spread.
+// Ratio is the median and range, over the rounds, of mongostore's value divided by a peer's.
 type Ratio struct {
 	Median float64 `json:"median"`
 	Min    float64 `json:"min"`
 	Max    float64 `json:"max"`
 }
 
-// gauge is one of the things that a sample tells.
-type gauge struct {
+// metric derives one published value from a sample.
+type metric struct {
 	name, unit string
-	of         func(sample) float64
+	value      func(sample) float64
 }
 
-// gauges are those of a row; a latency has no others than its time.
-func gauges(row string) []gauge {
+// metricsOf returns the metrics of a row. Latency rows have only a time.
+func metricsOf(row string) []metric {
 	if strings.HasPrefix(row, "latency") {
-		return []gauge{{"", "µs", func(s sample) float64 { return s.Time }}}
+		return []metric{{"", "µs", func(s sample) float64 { return s.Time }}}
 	}
-	return []gauge{
+	return []metric{
 		{"", "per second", func(s sample) float64 { return 1e6 / s.Time }},
 		{"/cpu", "µs of CPU", func(s sample) float64 { return s.CPU }},
-		{"/logged", "bytes logged", func(s sample) float64 { return s.Logged }},
+		{"/logged", "bytes logged", func(s sample) float64 { return s.LogBytes }},
 	}
 }
 
@@ -59,9 +59,9 @@ func resultsOf(ctx context.Context, all samples, mongo *mongoServer, postgres *p
 	if err != nil {
 		return nil, err
 	}
-	r := &Results{Versions: append(versions("river", "DBOS"), servers...), Cores: runtime.NumCPU()}
-	for _, row := range rows {
-		for _, g := range gauges(row.name) {
+	r := &Results{Versions: append(clientVersions("river", "DBOS"), servers...), Cores: runtime.NumCPU()}
+	for _, row := range noopRows {
+		for _, g := range metricsOf(row.name) {
 			if byPeer := all[row.name]; byPeer != nil {
 				r.Rows = append(r.Rows, resultOf(row.name+g.name, g, byPeer))
 			}
@@ -70,17 +70,17 @@ func resultsOf(ctx context.Context, all samples, mongo *mongoServer, postgres *p
 	return r, nil
 }
 
-func resultOf(name string, g gauge, byPeer map[string][]sample) Result {
+func resultOf(name string, g metric, byPeer map[string][]sample) Result {
 	r := Result{Name: name, Unit: g.unit, Medians: map[string]float64{}, Ratios: map[string]Ratio{}}
 	for peer, got := range byPeer {
 		values, ratios := make([]float64, len(got)), make([]float64, len(got))
 		for round, s := range got {
-			values[round] = g.of(s)
-			ratios[round] = g.of(byPeer[ours][round]) / values[round]
+			values[round] = g.value(s)
+			ratios[round] = g.value(byPeer[mongostoreName][round]) / values[round]
 		}
-		r.Medians[peer] = round(median(values))
-		if peer != ours {
-			r.Ratios[peer] = Ratio{round(median(ratios)), round(slices.Min(ratios)), round(slices.Max(ratios))}
+		r.Medians[peer] = roundSignificant(median(values))
+		if peer != mongostoreName {
+			r.Ratios[peer] = Ratio{roundSignificant(median(ratios)), roundSignificant(slices.Min(ratios)), roundSignificant(slices.Max(ratios))}
 		}
 	}
 	return r
@@ -95,8 +95,8 @@ func median(values []float64) float64 {
 	return (sorted[half-1] + sorted[half]) / 2
 }
 
-// round keeps three digits: more would be noise.
-func round(v float64) float64 {
+// roundSignificant rounds to three significant digits; further digits would be noise.
+func roundSignificant(v float64) float64 {
 	if v == 0 || math.IsNaN(v) || math.IsInf(v, 0) {
 		return 0
 	}
@@ -106,8 +106,8 @@ func round(v float64) float64 {
 
 var modulePaths = map[string]string{"river": "github.com/riverqueue/river", "DBOS": "github.com/dbos-inc/dbos-transact-golang"}
 
-// versions are those of Go and of the engines.
-func versions(engines ...string) []string {
+// clientVersions returns the versions of Go and of the named engines.
+func clientVersions(engines ...string) []string {
 	all := []string{"Go " + strings.TrimPrefix(runtime.Version(), "go")}
 	info, _ := debug.ReadBuildInfo()
 	for _, engine := range engines {
@@ -132,19 +132,19 @@ func serverVersions(ctx context.Context, mongo *mongoServer, postgres *postgresS
 func (r *Results) print(w io.Writer) {
 	fmt.Fprintf(w, "%d cores, %s\n", r.Cores, strings.Join(r.Versions, ", "))
 	const format = "%-16s %-13s %10s %10s %10s  %-20s %-20s\n"
-	fmt.Fprintf(w, format, "row", "unit", ours, "river", "DBOS", "ours ÷ river", "ours ÷ DBOS")
+	fmt.Fprintf(w, format, "row", "unit", mongostoreName, "river", "DBOS", "ratio to river", "ratio to DBOS")
 	for _, row := range r.Rows {
-		fmt.Fprintf(w, format, row.Name, row.Unit, row.cell(ours), row.cell("river"), row.cell("DBOS"), row.Ratios["river"], row.Ratios["DBOS"])
+		fmt.Fprintf(w, format, row.Name, row.Unit, row.formatMedian(mongostoreName), row.formatMedian("river"), row.formatMedian("DBOS"), row.Ratios["river"], row.Ratios["DBOS"])
 	}
 }
 
-// cell is the median of a peer.
-func (r Result) cell(peer string) string {
+// formatMedian returns a peer's median, or "" if the peer does not support the row.
+func (r Result) formatMedian(peer string) string {
 	v, ok := r.Medians[peer]
 	if !ok {
 		return ""
 	}
-	return number(v)
+	return formatNumber(v)
 }
 
 func (r Ratio) String() string {

@@ -11,49 +11,49 @@ import (
 	"github.com/riverqueue/river/rivermigrate"
 )
 
-// riverOn is river with the settings of its own benchmark.
-type riverOn struct {
+// riverEngine runs river with the settings of river's own benchmark.
+type riverEngine struct {
 	pool     *pgxpool.Pool
 	inserter *river.Client[pgx.Tx]
 }
 
 type riverJob struct {
 	payload
-	Left int `json:"left"` // steps that follow this one
+	Left int `json:"left"` // number of steps after this job
 }
 
 func (riverJob) Kind() string { return "job" }
 
 func openRiver(ctx context.Context, uri string) (engine, error) { return connectRiver(ctx, uri) }
 
-func connectRiver(ctx context.Context, uri string) (*riverOn, error) {
+func connectRiver(ctx context.Context, uri string) (*riverEngine, error) {
 	pool, err := pgxpool.New(ctx, uri)
 	if err != nil {
 		return nil, err
 	}
-	r := &riverOn{pool: pool}
-	migrator, err := rivermigrate.New(riverpgxv5.New(pool), &rivermigrate.Config{Logger: errorsOnly})
+	r := &riverEngine{pool: pool}
+	migrator, err := rivermigrate.New(riverpgxv5.New(pool), &rivermigrate.Config{Logger: errorLogger})
 	if err != nil {
 		return nil, err
 	}
 	if _, err := migrator.Migrate(ctx, rivermigrate.DirectionUp, nil); err != nil {
 		return nil, err
 	}
-	r.inserter, err = river.NewClient(riverpgxv5.New(pool), &river.Config{Logger: errorsOnly})
+	r.inserter, err = river.NewClient(riverpgxv5.New(pool), &river.Config{Logger: errorLogger})
 	return r, err
 }
 
-func (r *riverOn) close() { r.pool.Close() }
+func (r *riverEngine) close() { r.pool.Close() }
 
-func (r *riverOn) insert(ctx context.Context, left int) error {
-	_, err := r.inserter.Insert(ctx, riverJob{aPayload, left}, nil)
+func (r *riverEngine) insert(ctx context.Context, left int) error {
+	_, err := r.inserter.Insert(ctx, riverJob{samplePayload, left}, nil)
 	return err
 }
 
-func (r *riverOn) enqueue(ctx context.Context) error { return r.insert(ctx, 0) }
+func (r *riverEngine) enqueue(ctx context.Context) error { return r.insert(ctx, 0) }
 
-func (r *riverOn) drain(ctx context.Context, m *meter) error {
-	client, finished, err := r.worker(m.jobs, func() {})
+func (r *riverEngine) drain(ctx context.Context, m *meter) error {
+	client, finished, err := r.newWorkerClient(m.jobs, func() {})
 	if err != nil {
 		return err
 	}
@@ -62,13 +62,13 @@ func (r *riverOn) drain(ctx context.Context, m *meter) error {
 		if err := client.Start(ctx); err != nil {
 			return err
 		}
-		return await(ctx, m.jobs, finished)
+		return receiveN(ctx, m.jobs, finished)
 	})
 }
 
-// chain has each job insert the next one.
-func (r *riverOn) chain(ctx context.Context, m *meter) error {
-	client, finished, err := r.worker(m.jobs*steps, func() {})
+// runChains has each job insert the job for the next step.
+func (r *riverEngine) runChains(ctx context.Context, m *meter) error {
+	client, finished, err := r.newWorkerClient(m.jobs*stepsPerWorkflow, func() {})
 	if err != nil {
 		return err
 	}
@@ -77,30 +77,30 @@ func (r *riverOn) chain(ctx context.Context, m *meter) error {
 	}
 	defer r.stop(client)
 	return m.measure(ctx, func() error {
-		if err := each(ctx, m.jobs, func(ctx context.Context) error { return r.insert(ctx, steps-1) }); err != nil {
+		if err := runConcurrently(ctx, m.jobs, func(ctx context.Context) error { return r.insert(ctx, stepsPerWorkflow-1) }); err != nil {
 			return err
 		}
-		return await(ctx, m.jobs*steps, finished)
+		return receiveN(ctx, m.jobs*stepsPerWorkflow, finished)
 	})
 }
 
-// steps measures nothing: a job of river stores its steps only when it fails.
-func (r *riverOn) steps(context.Context, *meter) error { return nil }
+// runSteps measures nothing, because river persists a job's steps only when the job fails.
+func (r *riverEngine) runSteps(context.Context, *meter) error { return nil }
 
-func (r *riverOn) work(ctx context.Context, started func()) (*worker, error) {
-	client, _, err := r.worker(1000, started)
+func (r *riverEngine) startWorker(ctx context.Context, started func()) (*worker, error) {
+	client, _, err := r.newWorkerClient(1000, started)
 	if err != nil {
 		return nil, err
 	}
-	return &worker{begin: r.enqueue, stop: func() { r.stop(client) }}, client.Start(ctx)
+	return &worker{submit: r.enqueue, stop: func() { r.stop(client) }}, client.Start(ctx)
 }
 
-func (r *riverOn) stop(client *river.Client[pgx.Tx]) {
-	_ = client.Stop(context.Background()) // all jobs are finished, or the run has failed
+func (r *riverEngine) stop(client *river.Client[pgx.Tx]) {
+	_ = client.Stop(context.Background()) // all jobs have finished, or the run has already failed
 }
 
-// worker makes a client that tells which jobs are finished, up to n of them.
-func (r *riverOn) worker(n int, started func()) (*river.Client[pgx.Tx], <-chan *river.Event, error) {
+// newWorkerClient returns a client and a channel that buffers up to n job completion events.
+func (r *riverEngine) newWorkerClient(n int, started func()) (*river.Client[pgx.Tx], <-chan *river.Event, error) {
 	workers := river.NewWorkers()
 	river.AddWorker(workers, river.WorkFunc(func(ctx context.Context, job *river.Job[riverJob]) error {
 		started()
@@ -112,7 +112,7 @@ func (r *riverOn) worker(n int, started func()) (*river.Client[pgx.Tx], <-chan *
 	client, err := river.NewClient(riverpgxv5.New(r.pool), &river.Config{
 		FetchCooldown:     2 * time.Millisecond,
 		FetchPollInterval: 20 * time.Millisecond,
-		Logger:            errorsOnly,
+		Logger:            errorLogger,
 		Queues:            map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: 2_000}},
 		Workers:           workers,
 	})

@@ -14,8 +14,8 @@ const (
 // scenario is a backlog of jobs whose handlers sleep.
 type scenario struct {
 	name, label string
-	jobs        []time.Duration // in the order of enqueueing
-	joinAfter   time.Duration   // how long the first process works alone
+	jobs        []time.Duration // handler durations, in enqueue order
+	joinAfter   time.Duration   // delay before the processes after the first one start
 }
 
 var scenarios = []scenario{
@@ -29,14 +29,14 @@ var scenarios = []scenario{
 
 func equalJobs(n int, d time.Duration) []time.Duration { return slices.Repeat([]time.Duration{d}, n) }
 
-// mixedJobs has exactly 5 % long jobs, in the same order in every run.
+// mixedJobs returns n durations of which exactly 5% are long, in the same order in every run.
 func mixedJobs(n int) []time.Duration {
 	jobs := slices.Concat(equalJobs(n/20, 5*time.Second), equalJobs(n-n/20, 5*time.Millisecond))
 	rand.New(rand.NewPCG(1, 2)).Shuffle(n, func(i, j int) { jobs[i], jobs[j] = jobs[j], jobs[i] })
 	return jobs
 }
 
-// shortened is the scenario for a smoke run, whose figures mean nothing.
+// shortened returns a small, fast version of the scenario for smoke runs.
 func (s scenario) shortened() scenario {
 	const jobs, speedup = 40, 20
 	s.jobs = slices.Clone(s.jobs[:jobs])

@@ -6,26 +6,26 @@ import (
 	"time"
 )
 
-// span is one run of a handler. Its times count from the start of the first process.
-type span struct {
+// handlerSpan is one run of a handler, with times relative to the start of the first process.
+type handlerSpan struct {
 	job        int
 	start, end time.Duration
 }
 
-// schedule is what the worker processes did with one backlog.
+// schedule records how the worker processes ran one backlog.
 type schedule struct {
-	joins []time.Duration // when each process was told to start
-	spans []span
+	joins []time.Duration // time of each process's start signal
+	spans []handlerSpan
 }
 
-// score compares a schedule with the ideal one.
+// score compares a schedule with the ideal schedule.
 type score struct {
 	total, ideal time.Duration
 	utilisation  float64 // from 0 to 1
 	duplicates   int
 }
 
-// score fails unless every job has run. Only the first run of a job counts as useful work.
+// score returns an error unless every job has run. Only the first run of a job counts as useful work.
 func (s schedule) score(jobs []time.Duration, workers int) (score, error) {
 	first := firstRuns(s.spans)
 	if len(first) != len(jobs) {
@@ -42,8 +42,8 @@ func (s schedule) score(jobs []time.Duration, workers int) (score, error) {
 	return got, nil
 }
 
-func firstRuns(spans []span) map[int]span {
-	first := map[int]span{}
+func firstRuns(spans []handlerSpan) map[int]handlerSpan {
+	first := map[int]handlerSpan{}
 	for _, run := range spans {
 		if other, seen := first[run.job]; !seen || run.start < other.start {
 			first[run.job] = run
@@ -54,7 +54,7 @@ func firstRuns(spans []span) map[int]span {
 
 // utilisation is busy worker time divided by available worker time, until the last job starts.
 // After that no work is due, so an idle worker is no loss.
-func utilisation(runs map[int]span, joins []time.Duration, workers int) float64 {
+func utilisation(runs map[int]handlerSpan, joins []time.Duration, workers int) float64 {
 	var lastStart, busy, available time.Duration
 	for _, run := range runs {
 		lastStart = max(lastStart, run.start)

@@ -26,7 +26,7 @@ func TestIdealTotal(t *testing.T) {
 
 func TestScoreCountsIdleWorkersAndDuplicates(t *testing.T) {
 	// The second process only repeats job 0, while job 1 waits for the first.
-	s := schedule{joins: []time.Duration{0, 2}, spans: []span{{0, 2, 8}, {0, 0, 6}, {1, 6, 12}}}
+	s := schedule{joins: []time.Duration{0, 2}, spans: []handlerSpan{{0, 2, 8}, {0, 0, 6}, {1, 6, 12}}}
 	got, err := s.score([]time.Duration{6, 6}, 1)
 	if want := (score{total: 12, ideal: 8, utilisation: 0.6, duplicates: 1}); err != nil || got != want {
 		t.Fatalf("got %+v, %v, want %+v", got, err, want)
@@ -34,7 +34,7 @@ func TestScoreCountsIdleWorkersAndDuplicates(t *testing.T) {
 }
 
 func TestScoreFailsIfAJobDidNotRun(t *testing.T) {
-	s := schedule{joins: []time.Duration{0}, spans: []span{{0, 0, 1}, {0, 1, 2}}}
+	s := schedule{joins: []time.Duration{0}, spans: []handlerSpan{{0, 0, 1}, {0, 1, 2}}}
 	if _, err := s.score([]time.Duration{1, 1}, 1); err == nil {
 		t.Fatal("a duplicate made up for a missing job")
 	}

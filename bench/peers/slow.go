@@ -12,7 +12,7 @@ import (
 
 const slowRounds = 3
 
-// slowPlan is which scenarios a run measures, and how often.
+// slowPlan selects the scenarios and the number of rounds of a run.
 type slowPlan struct {
 	scenarios []scenario
 	rounds    int
@@ -44,7 +44,7 @@ func slowPlanFromEnv() (slowPlan, error) {
 	return plan, nil
 }
 
-// runSlow measures the scenarios with slow handlers, on a replica set and beside river.
+// runSlow compares mongostore on a replica set with river in the scenarios with slow handlers.
 func runSlow(ctx context.Context) error {
 	plan, err := slowPlanFromEnv()
 	if err != nil {
@@ -64,9 +64,9 @@ func runSlow(ctx context.Context) error {
 	if results.Versions, err = serverVersions(ctx, mongo, postgres); err != nil {
 		return err
 	}
-	results.Versions = append(versions("river"), results.Versions...)
+	results.Versions = append(clientVersions("river"), results.Versions...)
 	for _, s := range plan.scenarios {
-		scores, err := runRounds(ctx, s, []peer{{ours, mongo}, {"river", postgres}}, plan.rounds)
+		scores, err := runRounds(ctx, s, []peer{{mongostoreName, mongo}, {"river", postgres}}, plan.rounds)
 		if err != nil {
 			return err
 		}

@@ -16,7 +16,8 @@ const (
 	maxOverRiver   = 1.0
 )
 
-// SlowResults is the part "slow" of results.json. It is measured separately, so it has its own versions.
+// SlowResults is the "slow" section of results.json. It is measured separately, so it records its own
+// versions.
 type SlowResults struct {
 	Versions []string     `json:"versions"`
 	Cores    int          `json:"cores"`
@@ -24,7 +25,7 @@ type SlowResults struct {
 	Rows     []SlowResult `json:"rows"`
 }
 
-// SlowResult is one scenario.
+// SlowResult holds the results of one scenario.
 type SlowResult struct {
 	Name      string                  `json:"name"`
 	Label     string                  `json:"label"`
@@ -32,7 +33,7 @@ type SlowResult struct {
 	OverRiver Ratio                   `json:"total_over_river"`
 }
 
-// EngineResult has the medians over the rounds, and the sum of their duplicates.
+// EngineResult holds an engine's medians over the rounds, and its total number of duplicate runs.
 type EngineResult struct {
 	Seconds     float64 `json:"total_seconds"`
 	OverIdeal   float64 `json:"total_over_ideal"`
@@ -46,10 +47,10 @@ func slowResultOf(s scenario, scores map[string][]score) SlowResult {
 		r.Engines[engine] = engineResultOf(rounds)
 	}
 	var ratios []float64
-	for round, got := range scores[ours] {
+	for round, got := range scores[mongostoreName] {
 		ratios = append(ratios, got.total.Seconds()/scores["river"][round].total.Seconds())
 	}
-	r.OverRiver = Ratio{thousandths(median(ratios)), thousandths(slices.Min(ratios)), thousandths(slices.Max(ratios))}
+	r.OverRiver = Ratio{roundThousandths(median(ratios)), roundThousandths(slices.Min(ratios)), roundThousandths(slices.Max(ratios))}
 	return r
 }
 
@@ -62,13 +63,13 @@ func engineResultOf(rounds []score) EngineResult {
 		utilisations = append(utilisations, got.utilisation)
 		duplicates += got.duplicates
 	}
-	return EngineResult{thousandths(median(seconds)), thousandths(median(overIdeal)), thousandths(median(utilisations)), duplicates}
+	return EngineResult{roundThousandths(median(seconds)), roundThousandths(median(overIdeal)), roundThousandths(median(utilisations)), duplicates}
 }
 
-// thousandths keeps one digit more than round, because these ratios are all close to 1.
-func thousandths(v float64) float64 { return math.Round(v*1000) / 1000 }
+// roundThousandths rounds to three decimals, because these ratios are all close to 1.
+func roundThousandths(v float64) float64 { return math.Round(v*1000) / 1000 }
 
-// publish replaces this part of results.json and its table, and leaves the rest as it is.
+// publish replaces the "slow" section of results.json and its table in the docs.
 func (r *SlowResults) publish() error {
 	all, err := readResults()
 	if err != nil {
@@ -78,14 +79,14 @@ func (r *SlowResults) publish() error {
 	if err := all.write(); err != nil {
 		return err
 	}
-	return writeBlock(slowBlock, r.markdown())
+	return markdown.WriteBlock(performancePage, slowBlock, r.markdown())
 }
 
 func (r *SlowResults) markdown() string {
-	t := markdown.NewTable("backlog", "engine", "utilisation", "total", "total ÷ ideal", "ours ÷ river", "duplicates")
+	t := markdown.NewTable("backlog", "engine", "utilisation", "total time", "ratio to ideal", "ratio to river", "duplicates")
 	for _, row := range r.Rows {
-		our, river, ratio := row.Engines[ours], row.Engines["river"], row.OverRiver
-		t.Row(row.Label, ours,
+		our, river, ratio := row.Engines[mongostoreName], row.Engines["river"], row.OverRiver
+		t.Row(row.Label, mongostoreName,
 			fmt.Sprintf("%.1f %%", 100*our.Utilisation)+missedIf(our.Utilisation < minUtilisation),
 			fmt.Sprintf("%.2f s", our.Seconds),
 			fmt.Sprintf("%.3f", our.OverIdeal)+missedIf(our.OverIdeal > maxOverIdeal),

@@ -18,7 +18,7 @@ const trialTimeout = 2 * time.Minute
 func runTrial(ctx context.Context, p peer, s scenario) (score, error) {
 	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
 	defer cancel()
-	uri, err := p.server.fresh(ctx, "peers_slow_"+strings.ToLower(p.name))
+	uri, err := p.server.recreateDatabase(ctx, "peers_slow_"+strings.ToLower(p.name))
 	if err != nil {
 		return score{}, err
 	}
@@ -42,7 +42,7 @@ func runTrial(ctx context.Context, p peer, s scenario) (score, error) {
 }
 
 func expectUnfinished(ctx context.Context, q queue, want int) error {
-	n, err := q.unfinished(ctx)
+	n, err := q.countUnfinished(ctx)
 	if err == nil && n != want {
 		return fmt.Errorf("the database has %d unfinished jobs, want %d", n, want)
 	}
@@ -68,7 +68,7 @@ func workBacklog(ctx context.Context, engine, uri string, s scenario) (schedule,
 		if joins, err = startProcesses(all, s.joinAfter); err != nil {
 			return err
 		}
-		return await(ctx, 1, log.complete)
+		return receiveN(ctx, 1, log.complete)
 	})
 	err := group.Wait()
 	return log.schedule(joins), err
@@ -88,7 +88,7 @@ func startProcesses(all []*workerProcess, delay time.Duration) (joins []time.Tim
 	return joins, nil
 }
 
-// runLog gathers the handler runs of all processes.
+// runLog collects the handler runs of all processes.
 type runLog struct {
 	complete chan struct{} // closed when every job has run
 
@@ -126,7 +126,7 @@ func (l *runLog) schedule(joins []time.Time) (s schedule) {
 		s.joins = append(s.joins, join.Sub(joins[0]))
 	}
 	for _, run := range l.runs {
-		s.spans = append(s.spans, span{run.Job, run.Start.Sub(joins[0]), run.End.Sub(joins[0])})
+		s.spans = append(s.spans, handlerSpan{run.Job, run.Start.Sub(joins[0]), run.End.Sub(joins[0])})
 	}
 	return s
 }

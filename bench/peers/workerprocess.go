@@ -12,14 +12,14 @@ import (
 	"time"
 )
 
-// A worker process is this program again. It connects and prints readyLine, starts its workers when
-// it reads a line, prints a handlerRun for each job, and stops when its input is closed.
+// A worker process is a copy of this program. It connects and prints readyLine, starts its workers after
+// reading a line, prints a handlerRun for each job, and stops when its input is closed.
 const (
 	envWorker = "MONGOSTORE_PEERS_WORKER" // the name of the engine
 	readyLine = "ready\n"
 )
 
-// handlerRun has wall clock times, which all processes on a machine share.
+// handlerRun is one run of a handler. It uses wall clock times, which are comparable across processes.
 type handlerRun struct {
 	Job        int
 	Start, End time.Time
@@ -49,7 +49,8 @@ func runWorkerProcess(ctx context.Context, engine string) error {
 func sleepAndReport(job sleepJob) {
 	start := time.Now()
 	time.Sleep(job.Sleep)
-	// One write a line, so concurrent handlers do not interleave. It fails only if the parent is gone.
+	// Each line is a single write, so concurrent handlers do not interleave. The write fails only if the
+	// parent has exited.
 	_ = json.NewEncoder(os.Stdout).Encode(handlerRun{job.Index, start, time.Now()})
 }
 
@@ -60,7 +61,8 @@ type workerProcess struct {
 	out *bufio.Reader
 }
 
-// spawnWorkerProcess returns when the process is ready. It is killed when ctx ends.
+// spawnWorkerProcess starts a worker process and waits until it is ready. The process is killed when ctx is
+// done.
 func spawnWorkerProcess(ctx context.Context, engine, uri string) (*workerProcess, error) {
 	cmd, in, out, err := startSelf(ctx, envWorker+"="+engine, envChildURI+"="+uri)
 	if err != nil {
@@ -80,7 +82,7 @@ func (p *workerProcess) start() error {
 
 func (p *workerProcess) stop() { _ = p.in.Close() }
 
-// collect passes on the runs of the process until it exits.
+// collect calls record for each handler run of the process, until the process exits.
 func (p *workerProcess) collect(record func(handlerRun)) error {
 	for decoder := json.NewDecoder(p.out); ; {
 		var run handlerRun

@@ -9,51 +9,87 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const runs = `{"fault":"kill","topology":"standalone","store":"executions","injected":20,"acknowledged":1500,"unknown":3,"resolved":3}
+const sampleRecords = `{"fault":"kill","kind":"server-kill","duration":"10s","injected":20,"acknowledged":1500,"unknown":3,"resolved":3}
 
-{"fault":"kill","topology":"standalone","store":"executions","injected":20,"acknowledged":1000,"unknown":1,"resolved":1,"lost":1}
-{"fault":"kill","topology":"replica set of one","store":"outbox","injected":1,"acknowledged":7}
-{"history":"kill","topology":"standalone","loads":10,"commits":20,"open":1}
+{"fault":"kill with histories","kind":"server-kill","duration":"10s","injected":20,"acknowledged":1000,"unknown":1,"resolved":1,"lost":1}
+{"fault":"step-down","kind":"failover","duration":"10s","store":"executions","injected":4,"acknowledged":5}
+{"fault":"step-down","kind":"failover","duration":"10s","store":"outbox","shared":true,"injected":4,"acknowledged":2,"doubled":2}
+{"fault":"proxy","kind":"network","duration":"10s","injected":1200,"lost_replies":300,"acknowledged":10,"reordered":3}
+{"fault":"pool","kind":"small-pool","duration":"1m0s","injected":7865,"acknowledged":100,"wrong":4}
+{"history":"kill","kind":"server-kill","loads":10,"commits":20,"open":1,"stale":2}
+{"history":"another kill","kind":"server-kill","loads":5,"commits":1,"unwritten":3,"violations":4}
 {"mutant":"w:1","test":"TestA","caught":true,"seconds":2}
 {"mutant":"w:1","test":"TestA","caught":true,"seconds":12.34}
 `
 
-func TestRowsOfOneFaultAreAddedUp(t *testing.T) {
-	t.Parallel()
-	s := newSums()
-	require.NoError(t, s.read(strings.NewReader(runs)))
-	table := s.faultTable()
-	require.Contains(t, table, "| executions | kill | standalone | 40 | 2,500 | 4 | 4 | 1 | 0 | 0 | 0 |\n")
-	require.Contains(t, table, "| all |  |  | 41 | 2,507 | 4 | 4 | 1 | 0 | 0 | 0 |\n")
-	require.Contains(t, table, "| store | fault |")
-	require.Contains(t, s.historyTable(), "| kill | standalone | 10 | 0 | 0 | 20 | 1 | 0 |\n")
-	require.Contains(t, s.mutantTable(), "| w:1 | `TestA` | 12.3 |\n")
-	require.Contains(t, strings.ReplaceAll(s.summary(), "\n", " "), "Under 41 faults of 1 kinds, 2,507 operations were acknowledged: 1 lost")
+func parseReport(t *testing.T, records string) *report {
+	t.Helper()
+	r := newReport()
+	require.NoError(t, r.read(strings.NewReader(records)))
+	return r
 }
 
-func TestAMutantThatWasMissedOnceIsMissed(t *testing.T) {
+func TestRecordsAreSummedByKind(t *testing.T) {
 	t.Parallel()
-	s := newSums()
-	require.NoError(t, s.read(strings.NewReader(`{"mutant":"w:1","test":"TestA","seconds":60}`+"\n"+runs)))
-	require.Contains(t, s.mutantTable(), "| w:1 | **nothing** | 60.0 |\n")
-	require.Contains(t, strings.ReplaceAll(s.summary(), "\n", " "), "Of 1 rules that were broken on purpose the suite caught 0")
+	r := parseReport(t, sampleRecords)
+	table := r.faultTable()
+	require.Contains(t, table, "| kind | faults |")
+	require.Contains(t, table, "| server kills | 40 | 2,500 | 4 | 4 | 1 | 0 | 0 | 0 |\n")
+	require.Contains(t, table, "| network faults | 1,200 (300 lost replies) | 10 |")
+	require.Contains(t, table, "| total |  | 2,617 | 4 | 4 | 1 | 2 | 3 | 4 |\n")
+	require.Contains(t, table, "`DURATION=10s` and `DURATION=1m0s`")
+	require.NotContains(t, table, "full disks", "this kind has no records")
+	require.Contains(t, r.historyTable(), "| server kills | 15 | 2 | 3 | 21 | 1 | 4 |\n")
+	require.Contains(t, r.mutantTable(), "| w:1 | `TestA` | 12.3 |\n")
+	require.Equal(t, "The fault suite injected 40 server kills, 4 failovers, 300 lost replies and other faults. "+
+		"Of the suite's 2,617 acknowledged operations, 1 were lost, 2 applied twice and 3 out of order; 4 calls returned a wrong result. "+
+		"History checks of 36 loads and commits found 4 violations. The tests caught 1 of 1 injected bugs. ",
+		strings.ReplaceAll(r.summary(), "\n", " "))
 }
 
-func TestRewritesWhatIsBetweenMarkers(t *testing.T) {
+func TestFaultSharedByWorkloadsIsCountedOnce(t *testing.T) {
 	t.Parallel()
-	folder := t.TempDir()
-	reports, page, readme := filepath.Join(folder, "faults.jsonl"), filepath.Join(folder, "page.md"), filepath.Join(folder, "README.md")
-	require.NoError(t, os.WriteFile(reports, []byte(runs), 0o600))
+	require.Contains(t, parseReport(t, sampleRecords).faultTable(), "| failovers | 4 | 7 | 0 | 0 | 0 | 2 | 0 | 0 |\n")
+}
+
+func TestPoolWaitsAreNotFaults(t *testing.T) {
+	t.Parallel()
+	r := parseReport(t, sampleRecords)
+	require.Contains(t, r.faultTable(), "| small connection pool |  | 100 | 0 | 0 | 0 | 0 | 0 | 4 |\n")
+	require.NotContains(t, r.faultTable()+r.summary(), "7,865")
+}
+
+func TestHeadlineOmitsFaultsThatWereNotCounted(t *testing.T) {
+	t.Parallel()
+	r := parseReport(t, `{"fault":"a","kind":"failover","injected":2}`+"\n"+`{"fault":"b","kind":"network","injected":9}`)
+	require.Contains(t, r.headline(), "injected 2 failovers and other faults.")
+}
+
+func TestMutantMissedInOneRunIsReportedAsMissed(t *testing.T) {
+	t.Parallel()
+	missed := `{"mutant":"w:1","test":"TestA","seconds":60}` + "\n"
+	for _, records := range []string{missed + sampleRecords, sampleRecords + missed} {
+		r := parseReport(t, records)
+		require.Contains(t, r.mutantTable(), "| w:1 | **not caught** | 60.0 |\n")
+		require.Contains(t, strings.ReplaceAll(r.summary(), "\n", " "), "caught 0 of 1 injected bugs")
+	}
+}
+
+func TestRunReplacesOnlyGeneratedBlocks(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	records, page, readme := filepath.Join(dir, "faults.jsonl"), filepath.Join(dir, "page.md"), filepath.Join(dir, "README.md")
+	require.NoError(t, os.WriteFile(records, []byte(sampleRecords), 0o600))
 	pageText := "before\n"
 	for _, name := range []string{"summary", "faults", "histories", "mutants"} {
 		pageText += "<!-- " + name + ":begin -->\nSTALE\n<!-- " + name + ":end -->\nbetween\n"
 	}
 	require.NoError(t, os.WriteFile(page, []byte(pageText), 0o600))
 	require.NoError(t, os.WriteFile(readme, []byte("nothing"), 0o600))
-	require.ErrorContains(t, run([]string{reports}, page, readme), "no markers for reliability")
+	require.ErrorContains(t, run([]string{records}, page, readme), "no markers for reliability")
 	require.NoError(t, os.WriteFile(readme, []byte("a\n<!-- reliability:begin -->\n<!-- reliability:end -->\nb\n"), 0o600))
-	require.NoError(t, run([]string{reports}, page, readme))
-	require.NoError(t, run([]string{reports}, page, readme), "a second time changes nothing")
+	require.NoError(t, run([]string{records}, page, readme))
+	require.NoError(t, run([]string{records}, page, readme), "a second run must be a no-op")
 
 	text, err := os.ReadFile(page)
 	require.NoError(t, err)
@@ -61,11 +97,13 @@ func TestRewritesWhatIsBetweenMarkers(t *testing.T) {
 	require.NotContains(t, string(text), "STALE")
 	text, err = os.ReadFile(readme)
 	require.NoError(t, err)
-	require.Regexp(t, `^a\n<!-- reliability:begin -->\nUnder 41 .*\n<!-- reliability:end -->\nb\n$`, string(text))
+	require.Regexp(t, `^a\n<!-- reliability:begin -->\nThe fault suite injected 40 .*\n<!-- reliability:end -->\nb\n$`, string(text))
 }
 
-func TestRefusesWhatItDoesNotKnow(t *testing.T) {
+func TestReadRejectsInvalidRecords(t *testing.T) {
 	t.Parallel()
-	require.ErrorContains(t, newSums().read(strings.NewReader("\n{}\n")), "line 2")
-	require.ErrorContains(t, newSums().read(strings.NewReader("no json\n")), "line 1")
+	require.ErrorContains(t, newReport().read(strings.NewReader("\n{}\n")), "line 2")
+	require.ErrorContains(t, newReport().read(strings.NewReader("no json\n")), "line 1")
+	require.ErrorContains(t, newReport().read(strings.NewReader(`{"fault":"kill"}`)), `unknown fault kind ""`)
+	require.ErrorContains(t, newReport().read(strings.NewReader(`{"history":"kill","kind":"typo"}`)), `unknown fault kind "typo"`)
 }

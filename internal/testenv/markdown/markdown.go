@@ -1,41 +1,46 @@
-// Package markdown writes what programs put into this project's pages.
+// Package markdown formats the generated blocks of this project's documentation.
 package markdown
 
 import (
 	"fmt"
+	"os"
 	"strconv"
 	"strings"
 )
 
-// Between puts part between the markers of a name.
-func Between(text, name, part string) (string, error) {
-	begin, end := "<!-- "+name+":begin -->\n", "<!-- "+name+":end -->"
-	before, rest, ok := strings.Cut(text, begin)
-	_, after, also := strings.Cut(rest, end)
-	if !ok || !also {
-		return "", fmt.Errorf("has no markers for %s", name)
+// WriteBlock replaces the text between <!-- name:begin --> and <!-- name:end --> in a file.
+func WriteBlock(path, name, block string) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
 	}
-	return before + begin + part + end + after, nil
+	begin, end := "<!-- "+name+":begin -->\n", "<!-- "+name+":end -->"
+	before, rest, hasBegin := strings.Cut(string(text), begin)
+	_, after, hasEnd := strings.Cut(rest, end)
+	if !hasBegin || !hasEnd {
+		return fmt.Errorf("%s has no markers for %s", path, name)
+	}
+	return os.WriteFile(path, []byte(before+begin+block+end+after), 0o644)
 }
 
-// Table is one of Markdown; numbers stand on the right.
+// Table builds a Markdown table. Columns with int64 cells are right-aligned.
 type Table struct {
-	columns []string
-	rows    [][]string
-	numbers map[int]bool
+	columns   []string
+	rows      [][]string
+	isNumeric map[int]bool // by column index
 }
 
-// NewTable begins a table.
-func NewTable(columns ...string) *Table { return &Table{columns: columns, numbers: map[int]bool{}} }
+// NewTable returns an empty table with the given column headings.
+func NewTable(columns ...string) *Table { return &Table{columns: columns, isNumeric: map[int]bool{}} }
 
-// Row adds a row; whole numbers are grouped.
+// Row appends a row. Cells of type int64 get thousands separators.
 func (t *Table) Row(cells ...any) {
 	var row []string
 	for i, cell := range cells {
 		switch cell := cell.(type) {
 		case int64:
-			t.numbers[i] = true
-			row = append(row, Grouped(cell))
+			t.isNumeric[i] = true
+			row = append(row, FormatInt(cell))
 		default:
 			row = append(row, fmt.Sprint(cell))
 		}
@@ -45,23 +50,23 @@ func (t *Table) Row(cells ...any) {
 
 func (t *Table) String() string {
 	var b strings.Builder
-	line := func(cells []string) { fmt.Fprintf(&b, "| %s |\n", strings.Join(cells, " | ")) }
-	line(t.columns)
-	rule := make([]string, len(t.columns))
-	for i := range rule {
-		if rule[i] = "---"; t.numbers[i] {
-			rule[i] = "---:"
+	writeRow := func(cells []string) { fmt.Fprintf(&b, "| %s |\n", strings.Join(cells, " | ")) }
+	writeRow(t.columns)
+	delimiters := make([]string, len(t.columns))
+	for i := range delimiters {
+		if delimiters[i] = "---"; t.isNumeric[i] {
+			delimiters[i] = "---:"
 		}
 	}
-	line(rule)
+	writeRow(delimiters)
 	for _, row := range t.rows {
-		line(row)
+		writeRow(row)
 	}
 	return b.String()
 }
 
-// Grouped writes 1234567 as 1,234,567.
-func Grouped(n int64) string {
+// FormatInt formats 1234567 as 1,234,567.
+func FormatInt(n int64) string {
 	text := strconv.FormatInt(n, 10)
 	for i := len(text) - 3; i > 0; i -= 3 {
 		text = text[:i] + "," + text[i:]
@@ -69,8 +74,8 @@ func Grouped(n int64) string {
 	return text
 }
 
-// Wrapped breaks text into lines of at most so many bytes.
-func Wrapped(text string, width int) string {
+// Wrap breaks text at spaces into lines of at most width bytes.
+func Wrap(text string, width int) string {
 	var lines []string
 	line := ""
 	for _, word := range strings.Fields(text) {

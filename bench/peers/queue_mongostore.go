@@ -11,13 +11,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// ourQueue is the store with its default settings. A job is an execution with one event.
-type ourQueue struct {
+// mongostoreQueue runs mongostore with default settings. A job is an execution with one event.
+type mongostoreQueue struct {
 	db    *mongo.Database
 	store *mongostore.Store
 }
 
-func openOurQueue(ctx context.Context, uri string) (queue, error) {
+func openMongostoreQueue(ctx context.Context, uri string) (queue, error) {
 	parsed, err := connstring.ParseAndValidate(uri)
 	if err != nil {
 		return nil, err
@@ -30,13 +30,13 @@ func openOurQueue(ctx context.Context, uri string) (queue, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &ourQueue{client.Database(parsed.Database), store}, store.Setup(ctx)
+	return &mongostoreQueue{client.Database(parsed.Database), store}, store.Setup(ctx)
 }
 
-func (q *ourQueue) close() { _ = q.db.Client().Disconnect(context.Background()) }
+func (q *mongostoreQueue) close() { _ = q.db.Client().Disconnect(context.Background()) }
 
 // fill commits one job at a time, because the commit time decides the order of delivery.
-func (q *ourQueue) fill(ctx context.Context, jobs []sleepJob) error {
+func (q *mongostoreQueue) fill(ctx context.Context, jobs []sleepJob) error {
 	for _, job := range jobs {
 		if _, err := q.store.Commit(ctx, newWorkflow(), mongostore.Changes{Emits: []mongostore.Emit{{Event: job}}}); err != nil {
 			return err
@@ -45,7 +45,7 @@ func (q *ourQueue) fill(ctx context.Context, jobs []sleepJob) error {
 	return nil
 }
 
-func (q *ourQueue) work(ctx context.Context, handle func(sleepJob)) error {
+func (q *mongostoreQueue) work(ctx context.Context, handle func(sleepJob)) error {
 	relay, err := q.store.NewRelay(mongostore.Handlers{
 		Outbox: func(_ context.Context, e mongostore.OutboxEntry) error {
 			var job sleepJob
@@ -55,7 +55,7 @@ func (q *ourQueue) work(ctx context.Context, handle func(sleepJob)) error {
 			handle(job)
 			return nil
 		},
-		// The default Config requires these two, although no job uses them.
+		// The default Config requires spawn and timer handlers, although no job uses them.
 		Spawn: func(context.Context, mongostore.SpawnEntry) error { return nil },
 		Timer: func(context.Context, mongostore.Timer) error { return nil },
 	}, mongostore.RelayConfig{Workers: workersPerProcess})
@@ -65,7 +65,7 @@ func (q *ourQueue) work(ctx context.Context, handle func(sleepJob)) error {
 	return relay.Run(ctx)
 }
 
-func (q *ourQueue) unfinished(ctx context.Context) (int, error) {
+func (q *mongostoreQueue) countUnfinished(ctx context.Context) (int, error) {
 	n, err := q.db.Collection("executions").CountDocuments(ctx, bson.M{"outbox.0": bson.M{"$exists": true}})
 	return int(n), err
 }

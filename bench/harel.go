@@ -13,44 +13,44 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// seedStore is the algorithm of harel's MongoStore, the original, line by line in
-// Go: its round trips, its updates, its queries, and no index.
-type seedStore struct {
-	exes     *mongo.Collection
-	counters *mongo.Collection
-	natural  bool // the collection has indexes that the original lacks: do not use them
+// harelStore is a Go port of MongoStore from the Python library harel, with the same round trips, updates and
+// queries. harel creates no indexes.
+type harelStore struct {
+	executions *mongo.Collection
+	counters   *mongo.Collection
+	forceScan  bool // bypass mongostore's indexes, which harel does not have
 }
 
-func newSeed(t *target, db string) *seedStore {
-	return &seedStore{exes: t.raw(db, "seed_executions"), counters: t.raw(db, "seed_counters")}
+func newHarelStore(t *testbed, db string) *harelStore {
+	return &harelStore{executions: t.rawCollection(db, "harel_executions"), counters: t.rawCollection(db, "harel_counters")}
 }
 
-const seedTraceMax = 200
+const harelTraceMax = 200
 
 type (
-	seedEmit struct {
+	harelEmit struct {
 		target string
 		event  any
 	}
-	seedSpawn struct {
+	harelSpawn struct {
 		child, rootPath string
 		context         any
 	}
-	seedTimer struct {
+	harelTimer struct {
 		path     string
 		schedule bool
 		fireAt   float64
 	}
-	seedChanges struct {
-		emits     []seedEmit
-		spawns    []seedSpawn
-		timers    []seedTimer
+	harelChanges struct {
+		emits     []harelEmit
+		spawns    []harelSpawn
+		timers    []harelTimer
 		processed string
 		trace     bson.D
 	}
 )
 
-func (s *seedStore) nextSeq(ctx context.Context, name string, count int) (int64, error) {
+func (s *harelStore) nextSeq(ctx context.Context, name string, count int) (int64, error) {
 	var doc struct{ N int64 }
 	err := s.counters.FindOneAndUpdate(ctx, bson.D{{Key: "_id", Value: name}},
 		bson.D{{Key: "$inc", Value: bson.D{{Key: "n", Value: count}}}},
@@ -58,17 +58,17 @@ func (s *seedStore) nextSeq(ctx context.Context, name string, count int) (int64,
 	return doc.N - int64(count) + 1, err
 }
 
-func seedEnc(path string) string { return strings.ReplaceAll(path, ".", "．") }
-func seedDec(key string) string  { return strings.ReplaceAll(key, "．", ".") }
+func escapeTimerPath(path string) string  { return strings.ReplaceAll(path, ".", "．") }
+func unescapeTimerPath(key string) string { return strings.ReplaceAll(key, "．", ".") }
 
-// seedEntries are what the seqs were allocated for, step 1.
-type seedEntries struct {
+// harelEntries holds the entries of a commit after their sequence numbers were allocated.
+type harelEntries struct {
 	outbox, spawns bson.A
 	step           bson.D
 }
 
-func (s *seedStore) allocate(ctx context.Context, exe *order, ch seedChanges) (seedEntries, error) {
-	e := seedEntries{outbox: bson.A{}, spawns: bson.A{}}
+func (s *harelStore) allocate(ctx context.Context, exe *order, ch harelChanges) (harelEntries, error) {
+	e := harelEntries{outbox: bson.A{}, spawns: bson.A{}}
 	if len(ch.emits) > 0 {
 		base, err := s.nextSeq(ctx, "outbox", len(ch.emits))
 		if err != nil {
@@ -102,8 +102,8 @@ func (s *seedStore) allocate(ctx context.Context, exe *order, ch seedChanges) (s
 	return e, nil
 }
 
-// commit is the one update by compare-and-swap, or the insert of a new document.
-func (s *seedStore) commit(ctx context.Context, exe *order, ch seedChanges) error {
+// commit updates the document with a compare-and-swap, or inserts a new document.
+func (s *harelStore) commit(ctx context.Context, exe *order, ch harelChanges) error {
 	entries, err := s.allocate(ctx, exe, ch)
 	if err != nil {
 		return err
@@ -114,43 +114,43 @@ func (s *seedStore) commit(ctx context.Context, exe *order, ch seedChanges) erro
 	if err != nil {
 		return err
 	}
-	res, err := s.exes.UpdateOne(ctx, bson.D{{Key: "_id", Value: exe.ID}, {Key: "version", Value: old}}, seedUpdate(exe, data, entries, ch))
+	res, err := s.executions.UpdateOne(ctx, bson.D{{Key: "_id", Value: exe.ID}, {Key: "version", Value: old}}, harelUpdate(exe, data, entries, ch))
 	if err != nil {
 		return err
 	}
 	if res.MatchedCount == 1 {
-		return nil // CAS won
+		return nil // the compare-and-swap succeeded
 	}
-	existing, err := s.found(ctx, exe.ID)
+	existing, err := s.findVersion(ctx, exe.ID)
 	if err != nil {
 		return err
 	}
 	if existing == nil && old == 0 {
-		_, err := s.exes.InsertOne(ctx, seedDocument(exe, data, entries, ch))
+		_, err := s.executions.InsertOne(ctx, harelDocument(exe, data, entries, ch))
 		if !mongo.IsDuplicateKeyError(err) {
 			return err
 		}
-		if existing, err = s.found(ctx, exe.ID); err != nil {
+		if existing, err = s.findVersion(ctx, exe.ID); err != nil {
 			return err
 		}
 	}
-	exe.Version = old // undo the in-memory bump; the commit did not happen
+	exe.Version = old // the commit was not applied
 	return fmt.Errorf("stale write to %s: expected version %d, found %v", exe.ID, old, existing)
 }
 
-func (s *seedStore) found(ctx context.Context, id string) (bson.Raw, error) {
-	doc, err := s.exes.FindOne(ctx, bson.D{{Key: "_id", Value: id}}, options.FindOne().SetProjection(bson.D{{Key: "version", Value: 1}})).Raw()
+func (s *harelStore) findVersion(ctx context.Context, id string) (bson.Raw, error) {
+	doc, err := s.executions.FindOne(ctx, bson.D{{Key: "_id", Value: id}}, options.FindOne().SetProjection(bson.D{{Key: "version", Value: 1}})).Raw()
 	if err == mongo.ErrNoDocuments {
 		return nil, nil
 	}
 	return doc, err
 }
 
-func seedUpdate(exe *order, data []byte, e seedEntries, ch seedChanges) bson.D {
+func harelUpdate(exe *order, data []byte, e harelEntries, ch harelChanges) bson.D {
 	set := bson.D{{Key: "data", Value: string(data)}, {Key: "version", Value: exe.Version}}
 	var unset, push bson.D
 	for _, op := range ch.timers {
-		key := "timers." + seedEnc(op.path)
+		key := "timers." + escapeTimerPath(op.path)
 		if op.schedule {
 			set = append(set, bson.E{Key: key, Value: op.fireAt})
 		} else {
@@ -165,7 +165,7 @@ func seedUpdate(exe *order, data []byte, e seedEntries, ch seedChanges) bson.D {
 		push = append(push, bson.E{Key: "spawns", Value: bson.D{{Key: "$each", Value: e.spawns}}})
 	}
 	if e.step != nil {
-		push = append(push, bson.E{Key: "trace", Value: bson.D{{Key: "$each", Value: bson.A{e.step}}, {Key: "$slice", Value: -seedTraceMax}}})
+		push = append(push, bson.E{Key: "trace", Value: bson.D{{Key: "$each", Value: bson.A{e.step}}, {Key: "$slice", Value: -harelTraceMax}}})
 	}
 	if push != nil {
 		update = append(update, bson.E{Key: "$push", Value: push})
@@ -179,7 +179,7 @@ func seedUpdate(exe *order, data []byte, e seedEntries, ch seedChanges) bson.D {
 	return update
 }
 
-func seedDocument(exe *order, data []byte, e seedEntries, ch seedChanges) bson.D {
+func harelDocument(exe *order, data []byte, e harelEntries, ch harelChanges) bson.D {
 	trace, processed, timers := bson.A{}, bson.A{}, bson.D{}
 	if e.step != nil {
 		trace = bson.A{e.step}
@@ -189,7 +189,7 @@ func seedDocument(exe *order, data []byte, e seedEntries, ch seedChanges) bson.D
 	}
 	for _, op := range ch.timers {
 		if op.schedule {
-			timers = append(timers, bson.E{Key: seedEnc(op.path), Value: op.fireAt})
+			timers = append(timers, bson.E{Key: escapeTimerPath(op.path), Value: op.fireAt})
 		}
 	}
 	return bson.D{
@@ -199,17 +199,17 @@ func seedDocument(exe *order, data []byte, e seedEntries, ch seedChanges) bson.D
 	}
 }
 
-func (s *seedStore) load(ctx context.Context, id string, exe *order) error {
+func (s *harelStore) load(ctx context.Context, id string, exe *order) error {
 	var doc struct{ Data string }
-	err := s.exes.FindOne(ctx, bson.D{{Key: "_id", Value: id}}, options.FindOne().SetProjection(bson.D{{Key: "data", Value: 1}})).Decode(&doc)
+	err := s.executions.FindOne(ctx, bson.D{{Key: "_id", Value: id}}, options.FindOne().SetProjection(bson.D{{Key: "data", Value: 1}})).Decode(&doc)
 	if err != nil {
 		return err
 	}
 	return json.Unmarshal([]byte(doc.Data), exe)
 }
 
-func (s *seedStore) loadForEvent(ctx context.Context, id, eventID string, exe *order) (bool, error) {
-	cursor, err := s.exes.Aggregate(ctx, bson.A{
+func (s *harelStore) loadForEvent(ctx context.Context, id, eventID string, exe *order) (bool, error) {
+	cursor, err := s.executions.Aggregate(ctx, bson.A{
 		bson.D{{Key: "$match", Value: bson.D{{Key: "_id", Value: id}}}},
 		bson.D{{Key: "$project", Value: bson.D{{Key: "data", Value: 1}, {Key: "hit", Value: bson.D{{Key: "$in", Value: bson.A{
 			eventID, bson.D{{Key: "$ifNull", Value: bson.A{"$processed", bson.A{}}}},
@@ -228,7 +228,7 @@ func (s *seedStore) loadForEvent(ctx context.Context, id, eventID string, exe *o
 	return docs[0].Hit, json.Unmarshal([]byte(docs[0].Data), exe)
 }
 
-type seedEntry struct {
+type harelEntry struct {
 	Seq      int64
 	TargetID string `bson:"target_id"`
 	Event    string
@@ -238,51 +238,51 @@ type seedEntry struct {
 	Context  bson.Raw
 }
 
-// pending is pending_outbox and pending_spawns, by the name of the array.
-func (s *seedStore) pending(ctx context.Context, array string) ([]seedEntry, error) {
-	cursor, err := s.exes.Find(ctx, bson.D{{Key: array, Value: bson.D{{Key: "$exists", Value: true}, {Key: "$ne", Value: bson.A{}}}}},
+// pending ports harel's pending_outbox and pending_spawns; array names the field to read.
+func (s *harelStore) pending(ctx context.Context, array string) ([]harelEntry, error) {
+	cursor, err := s.executions.Find(ctx, bson.D{{Key: array, Value: bson.D{{Key: "$exists", Value: true}, {Key: "$ne", Value: bson.A{}}}}},
 		options.Find().SetProjection(bson.D{{Key: array, Value: 1}}))
 	if err != nil {
 		return nil, err
 	}
-	var entries []seedEntry
+	var entries []harelEntry
 	for cursor.Next(ctx) {
 		var doc map[string]bson.RawValue
 		if err := cursor.Decode(&doc); err != nil {
 			return nil, err
 		}
-		var some []seedEntry
+		var some []harelEntry
 		if err := doc[array].Unmarshal(&some); err != nil {
 			return nil, err
 		}
 		entries = append(entries, some...)
 	}
-	slices.SortFunc(entries, func(a, b seedEntry) int { return cmp.Compare(a.Seq, b.Seq) })
+	slices.SortFunc(entries, func(a, b harelEntry) int { return cmp.Compare(a.Seq, b.Seq) })
 	return entries, cursor.Err()
 }
 
-func (s *seedStore) ackOutbox(ctx context.Context, seq int64) error {
+func (s *harelStore) ackOutbox(ctx context.Context, seq int64) error {
 	opts := options.UpdateOne()
-	if s.natural {
+	if s.forceScan {
 		opts.SetHint(bson.D{{Key: "$natural", Value: 1}})
 	}
-	_, err := s.exes.UpdateOne(ctx, bson.D{{Key: "outbox.seq", Value: seq}},
+	_, err := s.executions.UpdateOne(ctx, bson.D{{Key: "outbox.seq", Value: seq}},
 		bson.D{{Key: "$pull", Value: bson.D{{Key: "outbox", Value: bson.D{{Key: "seq", Value: seq}}}}}}, opts)
 	return err
 }
 
-type seedDue struct {
+type harelDueTimer struct {
 	id, path string
 	fireAt   float64
 }
 
-func (s *seedStore) dueTimers(ctx context.Context, now float64) ([]seedDue, error) {
-	cursor, err := s.exes.Find(ctx, bson.D{{Key: "timers", Value: bson.D{{Key: "$exists", Value: true}, {Key: "$ne", Value: bson.D{}}}}},
+func (s *harelStore) dueTimers(ctx context.Context, now float64) ([]harelDueTimer, error) {
+	cursor, err := s.executions.Find(ctx, bson.D{{Key: "timers", Value: bson.D{{Key: "$exists", Value: true}, {Key: "$ne", Value: bson.D{}}}}},
 		options.Find().SetProjection(bson.D{{Key: "timers", Value: 1}}))
 	if err != nil {
 		return nil, err
 	}
-	var due []seedDue
+	var due []harelDueTimer
 	for cursor.Next(ctx) {
 		var doc struct {
 			ID     string `bson:"_id"`
@@ -293,17 +293,17 @@ func (s *seedStore) dueTimers(ctx context.Context, now float64) ([]seedDue, erro
 		}
 		for key, fireAt := range doc.Timers {
 			if fireAt <= now {
-				due = append(due, seedDue{doc.ID, seedDec(key), fireAt})
+				due = append(due, harelDueTimer{doc.ID, unescapeTimerPath(key), fireAt})
 			}
 		}
 	}
-	slices.SortFunc(due, func(a, b seedDue) int { return cmp.Compare(a.fireAt, b.fireAt) })
+	slices.SortFunc(due, func(a, b harelDueTimer) int { return cmp.Compare(a.fireAt, b.fireAt) })
 	return due, cursor.Err()
 }
 
-// list is list_executions by status, from an offset.
-func (s *seedStore) list(ctx context.Context, status string, offset int64, limit int) error {
-	cursor, err := s.exes.Find(ctx, bson.D{}, options.Find().SetProjection(bson.D{{Key: "version", Value: 1}, {Key: "data", Value: 1}}).
+// list ports harel's list_executions, with a status filter and an offset.
+func (s *harelStore) list(ctx context.Context, status string, offset int64, limit int) error {
+	cursor, err := s.executions.Find(ctx, bson.D{}, options.Find().SetProjection(bson.D{{Key: "version", Value: 1}, {Key: "data", Value: 1}}).
 		SetSort(bson.D{{Key: "_id", Value: 1}}).SetSkip(offset))
 	if err != nil {
 		return err

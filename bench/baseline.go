@@ -11,20 +11,17 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// The floor: what a good engineer writes by hand with the driver for the same contents, by the
-// same write concern. It encodes and decodes by encoding/json, as the store does, and its
-// collection has no secondary index.
-
-// floor holds documents of its own, and what it writes beside their snapshots.
-type floor struct {
+// baseline reads and writes the same content as the store with plain driver calls and the same write concern.
+// It uses encoding/json, as the store does, but has no secondary indexes and allocates no sequence numbers.
+type baseline struct {
 	coll   *mongo.Collection
 	orders []*order
 	event  event
-	spawn  floorSpawn
-	step   step
+	spawn  baselineSpawn
+	step   traceStep
 }
 
-type floorSpawn struct {
+type baselineSpawn struct {
 	Seq      int32      `bson:"seq"`
 	ParentID string     `bson:"parent_id"`
 	ChildID  string     `bson:"child_id"`
@@ -32,18 +29,18 @@ type floorSpawn struct {
 	Context  childInput `bson:"context"`
 }
 
-func newFloor(coll *mongo.Collection) *floor {
-	return &floor{
-		coll: coll, event: anEvent(), step: aStep(),
-		spawn: floorSpawn{Seq: 1, ParentID: newID(), ChildID: newID(), RootPath: "Fulfil.Ship", Context: aChildInput()},
+func newBaseline(coll *mongo.Collection) *baseline {
+	return &baseline{
+		coll: coll, event: sampleEvent(), step: sampleTraceStep(),
+		spawn: baselineSpawn{Seq: 1, ParentID: newID(), ChildID: newID(), RootPath: "Fulfil.Ship", Context: sampleChildInput()},
 	}
 }
 
-// insert makes n documents to write into, with text of as many bytes more.
-func (f *floor) insert(ctx context.Context, n, text int) error {
+// insertOrders creates n documents, each with extraBytes of additional text.
+func (f *baseline) insertOrders(ctx context.Context, n, extraBytes int) error {
 	for range n {
-		o := newOrder(newID(), text)
-		if err := f.first(ctx, o); err != nil {
+		o := newOrder(newID(), extraBytes)
+		if err := f.firstCommit(ctx, o); err != nil {
 			return err
 		}
 		f.orders = append(f.orders, o)
@@ -51,10 +48,10 @@ func (f *floor) insert(ctx context.Context, n, text int) error {
 	return nil
 }
 
-// first is the floor of a first commit.
-func (f *floor) first(ctx context.Context, o *order) error {
+// firstCommit is the baseline of an execution's first commit.
+func (f *baseline) firstCommit(ctx context.Context, o *order) error {
 	o.Version = 1
-	data, err := encoded(o)
+	data, err := encodeJSON(o)
 	if err != nil {
 		return err
 	}
@@ -66,19 +63,19 @@ func (f *floor) first(ctx context.Context, o *order) error {
 	return err
 }
 
-// plain is the floor of a commit of the snapshot alone.
-func (f *floor) plain(ctx context.Context, i int) error {
+// commitSnapshot is the baseline of a snapshot-only commit.
+func (f *baseline) commitSnapshot(ctx context.Context, i int) error {
 	return f.update(ctx, f.orders[i], nil, nil)
 }
 
-// full is the floor of a commit with everything.
-func (f *floor) full(ctx context.Context, o *order, eventID string) error {
-	event, err := encoded(f.event)
+// commitFull is the baseline of a commit with an event, a spawn, a timer, a trace step and an event ID.
+func (f *baseline) commitFull(ctx context.Context, o *order, eventID string) error {
+	event, err := encodeJSON(f.event)
 	if err != nil {
 		return err
 	}
 	entry := bson.D{{Key: "seq", Value: int32(1)}, {Key: "target_id", Value: "billing-7"}, {Key: "event", Value: event}}
-	return f.update(ctx, o, bson.D{{Key: "timers.Fulfil．Pay", Value: float64(fireAt.Unix())}}, bson.D{
+	return f.update(ctx, o, bson.D{{Key: "timers.Fulfil．Pay", Value: float64(farFuture.Unix())}}, bson.D{
 		{Key: "outbox", Value: bson.D{{Key: "$each", Value: bson.A{entry}}}},
 		{Key: "spawns", Value: bson.D{{Key: "$each", Value: bson.A{f.spawn}}}},
 		{Key: "trace", Value: bson.D{{Key: "$each", Value: bson.A{f.step}}, {Key: "$slice", Value: -200}}},
@@ -86,11 +83,11 @@ func (f *floor) full(ctx context.Context, o *order, eventID string) error {
 	})
 }
 
-// update writes the snapshot, which is new by its version, and sets and pushes what is given.
-func (f *floor) update(ctx context.Context, o *order, set, push bson.D) error {
-	was := o.Version
+// update writes the snapshot with a compare-and-swap on the version, and applies set and push.
+func (f *baseline) update(ctx context.Context, o *order, set, push bson.D) error {
+	oldVersion := o.Version
 	o.Version++
-	data, err := encoded(o)
+	data, err := encodeJSON(o)
 	if err != nil {
 		return err
 	}
@@ -98,28 +95,28 @@ func (f *floor) update(ctx context.Context, o *order, set, push bson.D) error {
 	if push != nil {
 		update = append(update, bson.E{Key: "$push", Value: push})
 	}
-	res, err := f.coll.UpdateOne(ctx, bson.D{{Key: "_id", Value: o.ID}, {Key: "version", Value: was}}, update)
+	res, err := f.coll.UpdateOne(ctx, bson.D{{Key: "_id", Value: o.ID}, {Key: "version", Value: oldVersion}}, update)
 	if err == nil && res.MatchedCount != 1 {
-		err = fmt.Errorf("version %d of %s was not there", was, o.ID)
+		err = fmt.Errorf("update %s: document is not at version %d", o.ID, oldVersion)
 	}
 	return err
 }
 
-// load is the floor of a read.
-func (f *floor) load(ctx context.Context, id string, o *order) error {
+// load is the baseline of Store.Load.
+func (f *baseline) load(ctx context.Context, id string, o *order) error {
 	_, err := f.read(ctx, id, bson.D{{Key: "data", Value: 1}, {Key: "version", Value: 1}}, o)
 	return err
 }
 
-// loadForEvent is load, and tells whether the event was handled.
-func (f *floor) loadForEvent(ctx context.Context, id, eventID string, o *order) (seen bool, err error) {
+// loadForEvent is like load, and also reports whether the event was processed.
+func (f *baseline) loadForEvent(ctx context.Context, id, eventID string, o *order) (seen bool, err error) {
 	return f.read(ctx, id, bson.D{
 		{Key: "data", Value: 1}, {Key: "version", Value: 1},
 		{Key: "processed", Value: bson.D{{Key: "$elemMatch", Value: bson.D{{Key: "$eq", Value: eventID}}}}},
 	}, o)
 }
 
-func (f *floor) read(ctx context.Context, id string, fields bson.D, o *order) (seen bool, err error) {
+func (f *baseline) read(ctx context.Context, id string, fields bson.D, o *order) (seen bool, err error) {
 	var doc struct {
 		Version   int64
 		Data      string
@@ -133,8 +130,8 @@ func (f *floor) read(ctx context.Context, id string, fields bson.D, o *order) (s
 	return len(doc.Processed) > 0, err
 }
 
-// encoded is JSON as the store writes it: with <, > and & as they are.
-func encoded(v any) (string, error) {
+// encodeJSON encodes v as the store does, without escaping <, > and &.
+func encodeJSON(v any) (string, error) {
 	var text strings.Builder
 	enc := json.NewEncoder(&text)
 	enc.SetEscapeHTML(false)
@@ -150,6 +147,6 @@ func mustBSON(v any) bson.Raw {
 
 func must(err error) {
 	if err != nil {
-		panic(err) // constants encode
+		panic(err) // only programming errors reach this line
 	}
 }

@@ -1,0 +1,230 @@
+package main
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/execstore/mongostore/internal/testenv/markdown"
+)
+
+// faultKind is one row of the fault and history tables.
+type faultKind struct {
+	id    string // the value of record.Kind
+	label string
+}
+
+const (
+	kindServerKill = "server-kill"
+	kindFailover   = "failover"
+	kindNetwork    = "network"
+	kindSmallPool  = "small-pool" // its records count waits for a connection, which are not faults
+)
+
+// faultKinds is in table order. Counts of different kinds are not comparable, so they have no total.
+var faultKinds = []faultKind{
+	{kindServerKill, "server kills"},
+	{kindFailover, "failovers"},
+	{"disk-full", "full disks"},
+	{kindNetwork, "network faults"},
+	{"server-error", "server errors"},
+	{"cancel", "cancelled calls"},
+	{kindSmallPool, "small connection pool"},
+}
+
+// record is one line of a report file. Exactly one of Fault, History and Mutant is set.
+type record struct {
+	Fault   string `json:"fault"`
+	History string `json:"history"`
+	Mutant  string `json:"mutant"`
+
+	Kind        string `json:"kind"`
+	Duration    string `json:"duration"` // the DURATION setting of the run
+	Injected    int64  `json:"injected"`
+	LostReplies int64  `json:"lost_replies"` // included in Injected
+	Shared      bool   `json:"shared"`       // another workload's record already counts these faults
+
+	Acknowledged int64 `json:"acknowledged"`
+	Unknown      int64 `json:"unknown"`
+	Resolved     int64 `json:"resolved"`
+	Lost         int64 `json:"lost"`
+	Doubled      int64 `json:"doubled"`
+	Reordered    int64 `json:"reordered"`
+	Wrong        int64 `json:"wrong"`
+
+	Loads      int64 `json:"loads"`
+	Commits    int64 `json:"commits"`
+	Open       int64 `json:"open"`
+	Stale      int64 `json:"stale"`
+	Unwritten  int64 `json:"unwritten"`
+	Violations int64 `json:"violations"`
+
+	Test    string  `json:"test"`
+	Caught  bool    `json:"caught"`
+	Seconds float64 `json:"seconds"`
+}
+
+// plus returns r with the counters of other added.
+func (r record) plus(other record) record {
+	r.Injected += other.Injected
+	r.LostReplies += other.LostReplies
+	r.Acknowledged += other.Acknowledged
+	r.Unknown += other.Unknown
+	r.Resolved += other.Resolved
+	r.Lost += other.Lost
+	r.Doubled += other.Doubled
+	r.Reordered += other.Reordered
+	r.Wrong += other.Wrong
+	r.Loads += other.Loads
+	r.Commits += other.Commits
+	r.Open += other.Open
+	r.Stale += other.Stale
+	r.Unwritten += other.Unwritten
+	r.Violations += other.Violations
+	return r
+}
+
+func sumRecords(records map[string]record) (sum record) {
+	for _, rec := range records {
+		sum = sum.plus(rec)
+	}
+	return sum
+}
+
+// report aggregates the records of all runs.
+type report struct {
+	faults, histories map[string]record // sums by fault kind
+	mutants           map[string]record // the worst result of each mutant
+	durations         map[string]bool   // the DURATION settings of the runs
+}
+
+func newReport() *report {
+	return &report{faults: map[string]record{}, histories: map[string]record{}, mutants: map[string]record{}, durations: map[string]bool{}}
+}
+
+func (r *report) read(in io.Reader) error {
+	lines := bufio.NewScanner(in)
+	for n := 1; lines.Scan(); n++ {
+		if strings.TrimSpace(lines.Text()) == "" {
+			continue
+		}
+		if err := r.addLine(lines.Bytes()); err != nil {
+			return fmt.Errorf("line %d: %w", n, err)
+		}
+	}
+	return lines.Err()
+}
+
+func (r *report) addLine(line []byte) error {
+	var rec record
+	if err := json.Unmarshal(line, &rec); err != nil {
+		return err
+	}
+	switch {
+	case rec.Mutant != "":
+		worst, seen := r.mutants[rec.Mutant]
+		if !seen || worst.Caught && (!rec.Caught || rec.Seconds > worst.Seconds) {
+			r.mutants[rec.Mutant] = rec
+		}
+	case rec.Fault == "" && rec.History == "":
+		return fmt.Errorf("record %s is not a fault, history or mutant", line)
+	case !slices.ContainsFunc(faultKinds, func(k faultKind) bool { return k.id == rec.Kind }):
+		return fmt.Errorf("scenario %q has unknown fault kind %q", rec.Fault+rec.History, rec.Kind)
+	case rec.History != "":
+		r.histories[rec.Kind] = r.histories[rec.Kind].plus(rec)
+	default:
+		if rec.Shared {
+			rec.Injected, rec.LostReplies = 0, 0
+		}
+		r.faults[rec.Kind] = r.faults[rec.Kind].plus(rec)
+		r.durations[rec.Duration] = true
+	}
+	return nil
+}
+
+func (r *report) faultTable() string {
+	t := markdown.NewTable("kind", "faults", "acknowledged operations", "unknown outcomes", "resolved", "lost", "applied twice", "out of order", "wrong results")
+	addRow := func(label string, faults any, sum record) {
+		t.Row(label, faults, sum.Acknowledged, sum.Unknown, sum.Resolved, sum.Lost, sum.Doubled, sum.Reordered, sum.Wrong)
+	}
+	for _, kind := range faultKinds {
+		switch sum, ran := r.faults[kind.id]; {
+		case !ran:
+		case kind.id == kindSmallPool:
+			addRow(kind.label, "", sum)
+		case sum.LostReplies > 0:
+			addRow(kind.label, fmt.Sprintf("%s (%s lost replies)", markdown.FormatInt(sum.Injected), markdown.FormatInt(sum.LostReplies)), sum)
+		default:
+			addRow(kind.label, sum.Injected, sum)
+		}
+	}
+	addRow("total", "", sumRecords(r.faults))
+	return t.String() + fmt.Sprintf("\nMeasured with `DURATION=%s`.\n", strings.Join(slices.Sorted(maps.Keys(r.durations)), "` and `DURATION="))
+}
+
+func (r *report) historyTable() string {
+	t := markdown.NewTable("kind", "loads", "stale loads", "unjournaled loads", "commits", "unresolved commits", "violations")
+	for _, kind := range faultKinds {
+		if sum, ran := r.histories[kind.id]; ran {
+			t.Row(kind.label, sum.Loads, sum.Stale, sum.Unwritten, sum.Commits, sum.Open, sum.Violations)
+		}
+	}
+	return t.String()
+}
+
+func (r *report) mutantTable() string {
+	t := markdown.NewTable("injected bug", "caught by", "seconds")
+	for _, name := range slices.Sorted(maps.Keys(r.mutants)) {
+		mutant := r.mutants[name]
+		test := "`" + mutant.Test + "`"
+		if !mutant.Caught {
+			test = "**not caught**"
+		}
+		t.Row(name, test, strconv.FormatFloat(mutant.Seconds, 'f', 1, 64))
+	}
+	return t.String()
+}
+
+// headline returns the text for the README. It omits fault counts that are zero.
+func (r *report) headline() string {
+	var faults []string
+	mention := func(n int64, noun string) {
+		if n > 0 {
+			faults = append(faults, markdown.FormatInt(n)+" "+noun)
+		}
+	}
+	mention(r.faults[kindServerKill].Injected, "server kills")
+	mention(r.faults[kindFailover].Injected, "failovers")
+	mention(r.faults[kindNetwork].LostReplies, "lost replies")
+	text := ""
+	if len(faults) > 0 {
+		text = "The fault suite injected " + strings.Join(faults, ", ") + " and other faults. "
+	}
+	total := sumRecords(r.faults)
+	return text + fmt.Sprintf("Of the suite's %s acknowledged operations, %s were lost, %s applied twice and %s out of order; %s calls returned a wrong result.",
+		markdown.FormatInt(total.Acknowledged), markdown.FormatInt(total.Lost), markdown.FormatInt(total.Doubled), markdown.FormatInt(total.Reordered), markdown.FormatInt(total.Wrong))
+}
+
+// summary returns the opening paragraph of the page, which starts with the headline.
+func (r *report) summary() string {
+	text := r.headline()
+	if len(r.histories) > 0 {
+		total := sumRecords(r.histories)
+		text += fmt.Sprintf(" History checks of %s loads and commits found %s violations.", markdown.FormatInt(total.Loads+total.Commits), markdown.FormatInt(total.Violations))
+	}
+	if len(r.mutants) > 0 {
+		caught := 0
+		for _, mutant := range r.mutants {
+			if mutant.Caught {
+				caught++
+			}
+		}
+		text += fmt.Sprintf(" The tests caught %d of %d injected bugs.", caught, len(r.mutants))
+	}
+	return markdown.Wrap(text, 120) + "\n"
+}
