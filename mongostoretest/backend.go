@@ -18,5 +18,5 @@ func backendOf(relay Relay) backend {
 	case *outbox.Bus:
 		return admin.ForBus(relay)
 	}
-	panic(fmt.Sprintf("mongostoretest: a %T is neither a *mongostore.Relay nor an *outbox.Bus", relay))
+	panic(fmt.Sprintf("mongostoretest: relay must be a *mongostore.Relay or an *outbox.Bus, got %T", relay))
 }

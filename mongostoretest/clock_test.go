@@ -15,13 +15,13 @@ func TestClockZeroValue(t *testing.T) {
 	var clock mongostoretest.Clock
 	start := time.Date(2024, time.January, 1, 0, 0, 0, 0, time.UTC)
 	require.Equal(t, start, clock.Now())
-	require.Equal(t, start, clock.Now(), "it stands still")
+	require.Equal(t, start, clock.Now(), "the clock does not move by itself")
 	require.Equal(t, start.Add(time.Hour), clock.Advance(time.Hour))
 	require.Equal(t, start.Add(time.Hour), clock.Now())
 	require.Equal(t, start.Add(30*time.Minute), clock.Advance(-30*time.Minute))
 }
 
-func TestNewClockStartsWhereItIsTold(t *testing.T) {
+func TestNewClockStartsAtGivenTime(t *testing.T) {
 	t.Parallel()
 	t0 := time.Unix(1_800_000_000, 123_000).UTC()
 	clock := mongostoretest.NewClock(t0)

@@ -11,27 +11,22 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
-// Database returns a client and the name of a database that is the test's own.
-// The database is dropped and the client disconnected when the test ends.
+// Database returns a client and the name of a new database for the test. When the test ends, the database is
+// dropped and the client is disconnected.
 //
-// The server is the one that MONGOSTORE_TEST_RS_URI or MONGOSTORE_TEST_URI
-// names, whatever its kind. If neither is set, one is started once a process, as
-// a replica set of one, so that transactions work. It is the first of these that
-// is to be had:
+// Database uses the server at MONGOSTORE_TEST_RS_URI or MONGOSTORE_TEST_URI, whatever its topology. If
+// neither is set, it starts a single-member replica set, so that transactions work, once per process and from
+// the first available source:
 //
 //   - a mongod on PATH, or in mongostore's cache
-//   - a container, by the docker command; the image is MONGOSTORE_TEST_IMAGE, or
-//     else mongo:8.0
-//   - a mongod that micromamba, mamba or conda installs from conda-forge into that
-//     cache, about 100 MB
-//   - only with MONGOSTORE_TEST_SERVER=download: MongoDB's official archive, downloaded
-//     into that cache
+//   - a container started by the docker command, from the image MONGOSTORE_TEST_IMAGE (default mongo:8.0)
+//   - a mongod that micromamba, mamba or conda installs from conda-forge into the cache (about 100 MB)
+//   - MongoDB's official archive, downloaded into the cache, only if MONGOSTORE_TEST_SERVER=download
 //
-// It and its data are gone when the process is, however that ends. Where there is
-// none, the test fails with one sentence that says what to install: it is never
-// skipped.
+// That server and its data are removed when the process exits, even if it is killed. If no source is
+// available, the test fails with a message that says what to install; it is never skipped.
 //
-// Safe for tests that run in parallel.
+// Database is safe to call from parallel tests.
 func Database(tb testing.TB) (*mongo.Client, string) {
 	tb.Helper()
 	uri, err := serverURI()
@@ -43,14 +38,14 @@ func Database(tb testing.TB) (*mongo.Client, string) {
 		tb.Fatalf("mongostoretest: %v", err)
 	}
 	name := mongod.DatabaseName(tb.Name())
-	rememberIn(tb, name)
+	retainSharedState(tb, name)
 	tb.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		defer cancel()
 		if err := client.Database(name).Drop(ctx); err != nil {
-			tb.Errorf("mongostoretest: drop the test's database: %v", err)
+			tb.Errorf("mongostoretest: cannot drop the test database: %v", err)
 		}
-		_ = client.Disconnect(ctx) // all there is to lose is gone already
+		_ = client.Disconnect(ctx) // the database is already dropped, so an error is harmless
 	})
 	return client, name
 }

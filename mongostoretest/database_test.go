@@ -16,13 +16,13 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if os.Getenv(envAgain) != "" {
-		goleak.VerifyTestMain(m) // as a user would: a server that Database starts leaves no goroutine
+	if os.Getenv(envSubprocess) != "" {
+		goleak.VerifyTestMain(m) // checks, as a user's test might, that a server started by Database leaks no goroutine
 	}
 	mongotest.MainWithReplicaSet(m)
 }
 
-func TestDatabaseIsTheTestsOwnAndDropped(t *testing.T) {
+func TestDatabaseIsUniqueAndDroppedAfterTest(t *testing.T) {
 	t.Parallel()
 	var first string
 	t.Run("Inner", func(t *testing.T) {
@@ -38,13 +38,13 @@ func TestDatabaseIsTheTestsOwnAndDropped(t *testing.T) {
 	require.NotContains(t, left, first)
 }
 
-func TestDatabaseHasTransactionsWithoutAnySetting(t *testing.T) {
+func TestDatabaseStartsReplicaSetByDefault(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(envAgain) == "" {
+	if os.Getenv(envSubprocess) == "" {
 		if _, err := exec.LookPath("docker"); err != nil {
-			mongotest.HaveMongod(t) // Database itself downloads none
+			mongotest.HaveMongod(t) // installs a mongod, because Database does not download one by default
 		}
-		out, err := runAgain(t)
+		out, err := runInSubprocess(t)
 		require.NoError(t, err, out)
 		return
 	}
@@ -54,29 +54,29 @@ func TestDatabaseHasTransactionsWithoutAnySetting(t *testing.T) {
 	require.NotEmpty(t, hello.SetName)
 }
 
-func TestDatabaseSaysWhatToInstallWhereThereIsNoServer(t *testing.T) {
+func TestDatabaseWithoutServerSaysWhatToInstall(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(envAgain) != "" {
+	if os.Getenv(envSubprocess) != "" {
 		mongostoretest.Database(t)
 		return
 	}
 	docker := filepath.Join(t.TempDir(), "docker")
-	require.NoError(t, os.WriteFile(docker, []byte("#!/bin/sh\necho 'the engine sleeps' >&2\nexit 1\n"), 0o755))
-	for path, reason := range map[string]string{"": "no docker on PATH", filepath.Dir(docker): "docker version: the engine sleeps"} {
-		out, err := runAgain(t, "PATH="+path, "HOME="+t.TempDir(), "XDG_CACHE_HOME=", mongod.EnvServer+"=")
+	require.NoError(t, os.WriteFile(docker, []byte("#!/bin/sh\necho 'daemon is not running' >&2\nexit 1\n"), 0o755))
+	for path, reason := range map[string]string{"": "no docker on PATH", filepath.Dir(docker): "docker version: daemon is not running"} {
+		out, err := runInSubprocess(t, "PATH="+path, "HOME="+t.TempDir(), "XDG_CACHE_HOME=", mongod.EnvServer+"=")
 		require.Error(t, err)
 		require.Contains(t, out, "--- FAIL")
 		require.Regexp(t, "mongostoretest: no MongoDB server: install .*mongod.* or set "+mongostoretest.EnvURI+" .*"+reason, out)
 	}
 }
 
-const envAgain = "MONGOSTORETEST_AGAIN"
+const envSubprocess = "MONGOSTORETEST_AGAIN"
 
-// runAgain runs this test in a process of its own, without a server given.
-func runAgain(t *testing.T, env ...string) (string, error) {
+// runInSubprocess reruns the current test in a child process with no server URI set.
+func runInSubprocess(t *testing.T, env ...string) (string, error) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run", "^"+t.Name()+"$", "-test.v")
-	cmd.Env = append(os.Environ(), envAgain+"=1", mongostoretest.EnvURI+"=", mongostoretest.EnvRSURI+"=")
+	cmd.Env = append(os.Environ(), envSubprocess+"=1", mongostoretest.EnvURI+"=", mongostoretest.EnvRSURI+"=")
 	cmd.Env = append(cmd.Env, env...)
 	out, err := cmd.CombinedOutput()
 	return string(out), err

@@ -1,16 +1,16 @@
-// Package mongostoretest tests code that uses mongostore against what goes wrong in
-// production:
+// Package mongostoretest tests code that uses mongostore against the faults that occur in production. It
+// provides:
 //
-//   - A test has a database of its own on a real MongoDB: [Database].
-//   - Handlers get each delivery twice: [Twice], [EventTwice].
-//   - Days pass in milliseconds: [Clock.RunFor], [Clock.RunUntilIdle].
-//   - Workers are killed and race, and replies get lost: [TestEngine], [BadWeather].
-//   - What is there instead is shown: [RequireStatus], [RequireEmitted], [RequireTimers],
-//     [RequireNothingPending].
+//   - a database per test on a real MongoDB: [Database]
+//   - duplicate deliveries, to check that handlers are idempotent: [Twice], [EventTwice]
+//   - a fake clock that skips to the next timer or retry: [Clock.RunFor], [Clock.RunUntilIdle]
+//   - killed workers, races and lost replies: [TestEngine], [BadWeather]
+//   - assertions that print the stored state on failure: [RequireStatus], [RequireEmitted], [RequireTimers],
+//     [RequireNothingPending]
 //
-// A test that lets two days pass:
+// This test simulates two days in milliseconds:
 //
-//	func TestAnOrderThatNobodyPays(t *testing.T) {
+//	func TestUnpaidOrderIsCancelled(t *testing.T) {
 //		client, db := mongostoretest.Database(t)
 //		var clock mongostoretest.Clock
 //		store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: &clock})
@@ -21,6 +21,5 @@
 //		mongostoretest.RequireStatus(t, store, "order-1", "CANCELLED")
 //	}
 //
-// docs/testing.md leads from an empty test to a killed worker. The package needs nothing but
-// the MongoDB driver and the standard library.
+// docs/testing.md is a tutorial. The package depends only on the MongoDB driver and the standard library.
 package mongostoretest

@@ -14,39 +14,36 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// Engine is one workflow of a user's engine, as [TestEngine] uses it. An error
-// of Start or Signal means what it means to whoever delivers events: later,
-// once more.
+// Engine adapts one workflow of the engine under test for [TestEngine]. If Start or Signal returns an error,
+// the event is redelivered.
 type Engine struct {
 	// Start starts the workflow.
 	Start func(ctx context.Context) error
-	// Signals names what the workflow is sent after that, in order.
+	// Signals names the events that the workflow receives after Start, in order.
 	Signals []string
-	// Signal delivers the signal of that name. Each call with a name is a
-	// delivery of the same event.
+	// Signal delivers the named signal. All calls with the same name are deliveries of the same event.
 	Signal func(ctx context.Context, name string) error
-	// Read returns the workflow's state, and what it owes others: all that must
-	// come out the same however often something breaks. Leave times out. [State]
-	// does this for a workflow that is one execution.
+	// Read returns the workflow's state and its pending entries: everything that must be the same with and
+	// without faults. Leave out timestamps. [State] implements Read for a workflow that is a single
+	// execution.
 	Read func(ctx context.Context) (any, error)
-	// Timer is the handler of timers, and Store has them. It gets each timer that an
-	// event cancels, as if a worker had claimed it just before, and must leave the
-	// workflow as it is. Both may be left out.
+	// Timer is the timer handler, and Store is the store that holds the timers. Timer is called with each
+	// timer that an event cancels, as if a worker had claimed it just before, and must not change the
+	// workflow. Both are optional, but Timer requires Store.
 	Timer func(ctx context.Context, t mongostore.Timer) error
 	Store *mongostore.Store
 }
 
-// TestEngine starts and signals a workflow as a good day would have it, and
-// then again as bad ones do: each event delivered twice, workers that die after
-// each of their writes, workers that get the same events at the same moment,
-// lost replies, timers that are cancelled while a worker delivers them. After each
-// event the workflow must read as it did on the good day. It calls no other handlers
-// of a relay: [Twice] is for those.
+// TestEngine checks that a workflow tolerates faults. It starts and signals the workflow once without faults,
+// and then again in a subtest per fault: duplicate events, workers killed after each write, lost replies,
+// concurrent deliveries, and timers cancelled during their delivery. After each event, Engine.Read must
+// return the same value as in the fault-free run. TestEngine does not call a relay's other handlers; test
+// those with [Twice].
 //
-// The function makes an engine on a client. It is called for each worker, with
-// a database of its own for each day.
+// The engine function is called once per worker, with that worker's client. Each run of the workflow has a
+// new database.
 //
-//	func TestOrdersBearBadDays(t *testing.T) {
+//	func TestOrdersTolerateFaults(t *testing.T) {
 //		mongostoretest.TestEngine(t, func(t testing.TB, client *mongo.Client, db string) mongostoretest.Engine {
 //			orders := newOrders(t, client, db)
 //			return mongostoretest.Engine{
@@ -59,95 +56,95 @@ type Engine struct {
 //	}
 func TestEngine(t *testing.T, engine func(t testing.TB, client *mongo.Client, database string) Engine) {
 	t.Helper()
-	good := goodDay(t, engine)
-	run := func(name string, bad func(*day)) {
-		t.Run(name, func(t *testing.T) { bad(&day{t: t, engine: engine, good: good}) })
+	baseline := recordBaseline(t, engine)
+	run := func(name string, injectFaults func(*scenario)) {
+		t.Run(name, func(t *testing.T) { injectFaults(&scenario{t: t, newEngine: engine, baseline: baseline}) })
 	}
-	run("DeliveredTwice", (*day).deliverTwice)
-	run("KilledWorkers", (*day).killWorkers)
-	run("LostReplies", (*day).loseReplies)
-	run("SameAtOnce", (*day).raceCopies)
-	run("OthersAtOnce", (*day).raceNeighbours)
-	run("CancelledTimers", (*day).cancelTimers)
+	run("DeliveredTwice", (*scenario).deliverTwice)
+	run("KilledWorkers", (*scenario).killWorkers)
+	run("LostReplies", (*scenario).loseReplies)
+	run("SameAtOnce", (*scenario).raceDuplicates)
+	run("OthersAtOnce", (*scenario).raceAdjacentSignals)
+	run("CancelledTimers", (*scenario).cancelTimers)
 }
 
-// refusedFor is how long an event is delivered again while that fails. A lease of
-// a worker that died must end before.
-const refusedFor = 15 * time.Second
+// redeliveryTimeout is how long a failing event is redelivered. The lease of a killed worker must expire
+// within this time.
+const redeliveryTimeout = 15 * time.Second
 
-// day is one way in which the events of a workflow can come. Event 0 is the
-// start, the others are the signals.
-type day struct {
-	t      *testing.T
-	engine func(t testing.TB, client *mongo.Client, database string) Engine
-	good   []any // what the workflow reads after each event of a good day
-	db     string
-	dead   sync.WaitGroup // workers whose calls have not returned yet
+// scenario runs a workflow with one kind of fault. Event 0 is the start, and the other events are the
+// signals.
+type scenario struct {
+	t         *testing.T
+	newEngine func(t testing.TB, client *mongo.Client, database string) Engine
+	baseline  []any // the result of Engine.Read after each event of the fault-free run
+	db        string
+	killed    sync.WaitGroup // killed workers whose calls have not returned yet
 }
 
-func goodDay(t *testing.T, engine func(testing.TB, *mongo.Client, string) Engine) []any {
+// recordBaseline runs the workflow without faults and returns its state after each event.
+func recordBaseline(t *testing.T, engine func(testing.TB, *mongo.Client, string) Engine) []any {
 	t.Helper()
-	d := &day{t: t, engine: engine}
-	d.begin()
-	w := d.worker()
+	s := &scenario{t: t, newEngine: engine}
+	s.useNewDatabase()
+	w := s.newWorker()
 	changed := len(w.Signals) == 0
 	for event := range len(w.Signals) + 1 {
-		d.deliver(w, event)
-		d.good = append(d.good, d.read(w))
-		changed = changed || event > 0 && !reflect.DeepEqual(d.good[event], d.good[event-1])
+		s.deliver(w, event)
+		s.baseline = append(s.baseline, s.readState(w))
+		changed = changed || event > 0 && !reflect.DeepEqual(s.baseline[event], s.baseline[event-1])
 	}
 	if !changed {
-		t.Fatalf("mongostoretest: TestEngine: Read returns the same after each signal, %s: so it cannot show whether one is lost or counts twice", jsonOf(d.good[0]))
+		t.Fatalf("mongostoretest: TestEngine: cannot detect lost or duplicated signals: Engine.Read returns the same value after every event: %s", marshalJSON(s.baseline[0]))
 	}
-	return d.good
+	return s.baseline
 }
 
-// begin gives the day a new database.
-func (d *day) begin() {
-	d.t.Helper()
-	_, d.db = Database(d.t)
+func (s *scenario) useNewDatabase() {
+	s.t.Helper()
+	_, s.db = Database(s.t)
 }
 
-// worker is an engine on a connection of its own.
+// worker is an engine with its own fault-injecting connection.
 type worker struct {
 	Engine
 	weather *Weather
 }
 
-func (d *day) worker() worker {
-	d.t.Helper()
-	weather := BadWeather(d.t)
-	return worker{d.engine(d.t, weather.Client(), d.db), weather}
+func (s *scenario) newWorker() worker {
+	s.t.Helper()
+	weather := BadWeather(s.t)
+	return worker{s.newEngine(s.t, weather.Client(), s.db), weather}
 }
 
-func (w worker) name(event int) string {
+func (w worker) eventName(event int) string {
 	if event == 0 {
-		return "the start"
+		return "the start event"
 	}
 	return w.Signals[event-1]
 }
 
-func (w worker) try(ctx context.Context, event int) error {
+func (w worker) deliverOnce(ctx context.Context, event int) error {
 	if event == 0 {
 		return w.Start(ctx)
 	}
 	return w.Signal(ctx, w.Signals[event-1])
 }
 
-// deliver delivers an event until the engine has taken it.
-func (d *day) deliver(w worker, event int) {
-	d.t.Helper()
-	if err := w.deliver(d.t.Context(), event); err != nil {
-		d.t.Fatalf("%s was delivered again and again for %v, and always fails: %v", w.name(event), refusedFor, err)
+// deliver retries an event until the engine accepts it, and fails the test after redeliveryTimeout.
+func (s *scenario) deliver(w worker, event int) {
+	s.t.Helper()
+	if err := w.deliverWithRetry(s.t.Context(), event); err != nil {
+		s.t.Fatalf("cannot deliver %s: still failing after %v of retries: %v", w.eventName(event), redeliveryTimeout, err)
 	}
 }
 
-func (w worker) deliver(ctx context.Context, event int) error {
-	ctx, cancel := context.WithTimeout(ctx, refusedFor)
+func (w worker) deliverWithRetry(ctx context.Context, event int) error {
+	ctx, cancel := context.WithTimeout(ctx, redeliveryTimeout)
 	defer cancel()
 	var last error
 	for pause := time.Millisecond; ; pause = min(2*pause, 500*time.Millisecond) {
-		err := w.try(ctx, event)
+		err := w.deliverOnce(ctx, event)
 		if err == nil {
 			return nil
 		}
@@ -162,19 +159,20 @@ func (w worker) deliver(ctx context.Context, event int) error {
 	}
 }
 
-func (d *day) read(w worker) any {
-	d.t.Helper()
-	state, err := w.Read(d.t.Context())
+func (s *scenario) readState(w worker) any {
+	s.t.Helper()
+	state, err := w.Read(s.t.Context())
 	if err != nil {
-		d.t.Fatalf("Engine.Read fails: %v", err)
+		s.t.Fatalf("Engine.Read failed: %v", err)
 	}
 	return state
 }
 
-// compare fails the test if the workflow is not as after event on a good day.
-func (d *day) compare(w worker, event int, format string, what ...any) {
-	d.t.Helper()
-	if got := d.read(w); !reflect.DeepEqual(got, d.good[event]) {
-		d.t.Fatalf("%s. The workflow must be as on a good day, but has\n%s", fmt.Sprintf(format, what...), notAs(got, d.good[event]))
+// requireBaseline fails the test unless the workflow's state equals the fault-free state after event. The
+// format and args describe the fault.
+func (s *scenario) requireBaseline(w worker, event int, format string, args ...any) {
+	s.t.Helper()
+	if got := s.readState(w); !reflect.DeepEqual(got, s.baseline[event]) {
+		s.t.Fatalf("%s; the state differs from the fault-free run:\n%s", fmt.Sprintf(format, args...), formatDiff(got, s.baseline[event]))
 	}
 }

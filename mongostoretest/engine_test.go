@@ -17,8 +17,8 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// till is an engine with one workflow, a till that money is taken from. A fault
-// can be planted into it.
+// till is an engine whose only workflow is a balance that each sale reduces. The fault field selects a
+// deliberate bug.
 type till struct {
 	fault string
 	tills *mongo.Collection
@@ -29,67 +29,67 @@ type tillState struct {
 	Seen    []string `json:"seen"`
 }
 
-var theTill = bson.D{{Key: "_id", Value: "till"}}
+var tillFilter = bson.D{{Key: "_id", Value: "till"}}
 
 func (e till) open(ctx context.Context) error {
 	fresh := bson.D{{Key: "$setOnInsert", Value: tillState{Balance: 100, Seen: []string{}}}}
-	_, err := e.tills.UpdateOne(ctx, theTill, fresh, options.UpdateOne().SetUpsert(true))
+	_, err := e.tills.UpdateOne(ctx, tillFilter, fresh, options.UpdateOne().SetUpsert(true))
 	return err
 }
 
 func (e till) read(ctx context.Context) (state tillState, err error) {
-	return state, e.tills.FindOne(ctx, theTill).Decode(&state)
+	return state, e.tills.FindOne(ctx, tillFilter).Decode(&state)
 }
 
 var prices = map[string]int{"bread": -10, "wine": -25}
 
-func (e till) sell(ctx context.Context, what string) error {
-	unseen := append(slices.Clone(theTill), bson.E{Key: "seen", Value: bson.D{{Key: "$ne", Value: what}}})
-	mark := bson.E{Key: "$push", Value: bson.D{{Key: "seen", Value: what}}}
-	take := bson.E{Key: "$inc", Value: bson.D{{Key: "balance", Value: prices[what]}}}
+func (e till) sell(ctx context.Context, item string) error {
+	unseen := append(slices.Clone(tillFilter), bson.E{Key: "seen", Value: bson.D{{Key: "$ne", Value: item}}})
+	markSeen := bson.E{Key: "$push", Value: bson.D{{Key: "seen", Value: item}}}
+	debit := bson.E{Key: "$inc", Value: bson.D{{Key: "balance", Value: prices[item]}}}
 	update := func(filter bson.D, change ...bson.E) (bool, error) {
 		res, err := e.tills.UpdateOne(ctx, filter, bson.D(change))
 		return err == nil && res.ModifiedCount == 1, err
 	}
 	switch e.fault {
-	case "forgets what it has seen":
-		_, err := update(theTill, mark, take)
+	case "no deduplication":
+		_, err := update(tillFilter, markSeen, debit)
 		return err
-	case "marks first and takes then":
-		first, err := update(unseen, mark)
+	case "non-atomic deduplication":
+		first, err := update(unseen, markSeen)
 		if first {
-			_, err = update(theTill, take)
+			_, err = update(tillFilter, debit)
 		}
 		return err
-	case "sends again blindly":
-		_, err := update(unseen, mark, take)
+	case "unconditional retry":
+		_, err := update(unseen, markSeen, debit)
 		if mongo.IsNetworkError(err) {
-			_, err = update(theTill, mark, take)
+			_, err = update(tillFilter, markSeen, debit)
 		}
 		return err
-	case "looks before it writes":
+	case "check then act":
 		state, err := e.read(ctx)
-		if err != nil || slices.Contains(state.Seen, what) {
+		if err != nil || slices.Contains(state.Seen, item) {
 			return err
 		}
-		_, err = update(theTill, mark, take)
+		_, err = update(tillFilter, markSeen, debit)
 		return err
-	case "writes what it has read":
+	case "lost update":
 		state, err := e.read(ctx)
-		if err != nil || slices.Contains(state.Seen, what) {
+		if err != nil || slices.Contains(state.Seen, item) {
 			return err
 		}
-		_, err = update(theTill, bson.E{Key: "$set", Value: tillState{state.Balance + prices[what], append(state.Seen, what)}})
+		_, err = update(tillFilter, bson.E{Key: "$set", Value: tillState{state.Balance + prices[item], append(state.Seen, item)}})
 		return err
 	default:
-		_, err := update(unseen, mark, take)
+		_, err := update(unseen, markSeen, debit)
 		return err
 	}
 }
 
 const envFault = "MONGOSTORETEST_FAULT"
 
-func TestTillBearsBadDays(t *testing.T) {
+func TestTillToleratesFaults(t *testing.T) {
 	mongostoretest.TestEngine(t, func(_ testing.TB, client *mongo.Client, db string) mongostoretest.Engine {
 		engine := till{os.Getenv(envFault), client.Database(db).Collection("tills")}
 		return mongostoretest.Engine{
@@ -101,8 +101,8 @@ func TestTillBearsBadDays(t *testing.T) {
 	})
 }
 
-// An order that is paid before it is late.
-func TestOrderBearsBadDays(t *testing.T) {
+// The workflow is an order whose payment cancels its timer.
+func TestOrderToleratesFaults(t *testing.T) {
 	mongostoretest.TestEngine(t, func(t testing.TB, client *mongo.Client, db string) mongostoretest.Engine {
 		store, err := mongostore.New(client, mongostore.Config{Database: db})
 		require.NoError(t, err)
@@ -124,10 +124,10 @@ func TestOrderBearsBadDays(t *testing.T) {
 				return commit(ctx, name, "PAID", mongostore.TimerOp{Path: "Pay.Late", Cancel: true})
 			},
 			Read:  func(ctx context.Context) (any, error) { return mongostoretest.State(ctx, store, "order-1") },
-			Timer: handlers(store).Timer,
+			Timer: newIdempotentHandlers(store).Timer,
 			Store: store,
 		}
-		if os.Getenv(envFault) == "is late in any case" {
+		if os.Getenv(envFault) == "timer ignores status" {
 			engine.Timer = func(ctx context.Context, t mongostore.Timer) error {
 				return commit(ctx, "late", "LATE", mongostore.TimerOp{Path: t.Path, Cancel: true})
 			}
@@ -136,25 +136,25 @@ func TestOrderBearsBadDays(t *testing.T) {
 	})
 }
 
-func TestEngineFindsPlantedFaults(t *testing.T) {
+func TestEngineDetectsInjectedBugs(t *testing.T) {
 	t.Parallel()
-	for fault, found := range map[string]struct{ by, says, shows string }{
-		"forgets what it has seen":   {"DeliveredTwice", "bread was delivered twice", "balance: 80, not 90"},
-		"marks first and takes then": {"KilledWorkers", "A worker died after its write 1 for bread", "balance: 100, not 90"},
-		"sends again blindly":        {"LostReplies", "The reply to write 1 for bread got lost", "balance: 80, not 90"},
-		"looks before it writes":     {"SameAtOnce", "Two workers got bread at the same moment", "balance: 80, not 90"},
-		"writes what it has read":    {"OthersAtOnce", "Two workers got bread and wine at the same moment", ", not 65"},
-		"is late in any case":        {"CancelledTimers", "paid cancelled the timer Pay.Late while a worker was delivering it", "status: LATE, not PAID"},
+	for fault, want := range map[string]struct{ subtest, message, diff string }{
+		"no deduplication":         {"DeliveredTwice", "bread was delivered twice", "balance: got 80, want 90"},
+		"non-atomic deduplication": {"KilledWorkers", "a worker was killed after write 1 of bread", "balance: got 100, want 90"},
+		"unconditional retry":      {"LostReplies", "the reply to write 1 of bread was lost", "balance: got 80, want 90"},
+		"check then act":           {"SameAtOnce", "two workers received bread concurrently", "balance: got 80, want 90"},
+		"lost update":              {"OthersAtOnce", "two workers received bread and wine concurrently", ", want 65"},
+		"timer ignores status":     {"CancelledTimers", "paid cancelled the timer Pay.Late while a worker was delivering it", "status: got LATE, want PAID"},
 	} {
-		t.Run(found.by, func(t *testing.T) {
+		t.Run(want.subtest, func(t *testing.T) {
 			t.Parallel()
-			cmd := exec.Command(os.Args[0], "-test.run", "BearsBadDays$/^"+found.by+"$")
+			cmd := exec.Command(os.Args[0], "-test.run", "ToleratesFaults$/^"+want.subtest+"$")
 			cmd.Env = append(os.Environ(), envFault+"="+fault)
 			out, err := cmd.CombinedOutput()
 			var failed *exec.ExitError
 			require.ErrorAs(t, err, &failed, "%s", out)
-			require.Contains(t, string(out), found.says)
-			require.Contains(t, string(out), found.shows)
+			require.Contains(t, string(out), want.message)
+			require.Contains(t, string(out), want.diff)
 		})
 	}
 }

@@ -2,8 +2,8 @@ package mongostoretest
 
 import "time"
 
-// Hurry sets how long a run of the clock may take.
-func (c *Clock) Hurry(d time.Duration) { c.hurry = d }
+// SetRunTimeout sets the real-time limit of RunFor and RunUntilIdle.
+func (c *Clock) SetRunTimeout(d time.Duration) { c.runTimeout = d }
 
 // DelayedReplies returns the number of replies that SlowDown has delayed.
 func (w *Weather) DelayedReplies() int { return w.proxy.Replies().Delayed }

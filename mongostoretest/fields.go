@@ -8,16 +8,16 @@ import (
 	"strings"
 )
 
-// fields are values as text, by their paths, such as items[2].cents.
-type fields map[string]string
+// fieldValues maps field paths, such as items[2].cents, to formatted values.
+type fieldValues map[string]string
 
-// add takes in a value with all that it holds.
-func (f fields) add(path string, v any) {
+// add flattens v and stores its leaf values under path.
+func (f fieldValues) add(path string, v any) {
 	switch v := v.(type) {
 	case map[string]any:
 		for key, value := range v {
-			if strings.HasPrefix(key, "$") { // a type that JSON does not have
-				f[path] = jsonText(v)
+			if strings.HasPrefix(key, "$") { // an Extended JSON value, such as $date, is a leaf
+				f[path] = formatValue(v)
 				return
 			}
 			f.add(strings.TrimPrefix(path+"."+key, "."), value)
@@ -27,12 +27,12 @@ func (f fields) add(path string, v any) {
 			f.add(fmt.Sprintf("%s[%d]", path, i), value)
 		}
 	default:
-		f[path] = jsonText(v)
+		f[path] = formatValue(v)
 	}
 }
 
-// unlike gives the paths where others have something else, in order.
-func (f fields) unlike(others fields) (paths []string) {
+// differingPaths returns the sorted paths whose values differ between f and others.
+func (f fieldValues) differingPaths(others fieldValues) (paths []string) {
 	all := maps.Collect(maps.All(f))
 	maps.Copy(all, others)
 	for _, path := range slices.Sorted(maps.Keys(all)) {
@@ -43,7 +43,7 @@ func (f fields) unlike(others fields) (paths []string) {
 	return paths
 }
 
-func (f fields) String() string {
+func (f fieldValues) String() string {
 	var all []string
 	for _, path := range slices.Sorted(maps.Keys(f)) {
 		all = append(all, path+": "+f[path])
@@ -51,19 +51,19 @@ func (f fields) String() string {
 	return strings.Join(all, ", ")
 }
 
-func (f fields) text(path string) string { return cmp.Or(f[path], "nothing") }
+func (f fieldValues) format(path string) string { return cmp.Or(f[path], "(absent)") }
 
-// notAs tells what one value has and another should have, a line each, such as "balance: 500, not 750".
-func notAs(got, want any) string {
-	is, should := fields{}, fields{}
-	is.add("", ofJSON([]byte(jsonOf(got))))
-	should.add("", ofJSON([]byte(jsonOf(want))))
+// formatDiff returns one line per differing field, such as "balance: got 500, want 750".
+func formatDiff(got, want any) string {
+	gotFields, wantFields := fieldValues{}, fieldValues{}
+	gotFields.add("", parseJSON([]byte(marshalJSON(got))))
+	wantFields.add("", parseJSON([]byte(marshalJSON(want))))
 	var lines []string
-	for _, path := range is.unlike(should) {
-		lines = append(lines, "  "+strings.TrimPrefix(path+": ", ": ")+is.text(path)+", not "+should.text(path))
+	for _, path := range gotFields.differingPaths(wantFields) {
+		lines = append(lines, "  "+strings.TrimPrefix(path+": ", ": ")+"got "+gotFields.format(path)+", want "+wantFields.format(path))
 	}
-	if lines == nil { // their JSON leaves out what differs
-		return fmt.Sprintf("  %+v, not\n  %+v", got, want)
+	if lines == nil { // the values differ in fields that JSON omits
+		return fmt.Sprintf("  got  %+v\n  want %+v", got, want)
 	}
 	return strings.Join(lines, "\n")
 }

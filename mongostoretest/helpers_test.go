@@ -14,17 +14,17 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// recorder is a test that may fail.
+// recorder is a testing.TB that records failures instead of failing the test.
 type recorder struct {
 	testing.TB
-	mu   sync.Mutex
-	said string
+	mu     sync.Mutex
+	output string
 }
 
 func (r *recorder) Errorf(format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.said += fmt.Sprintf(format, args...) + "\n"
+	r.output += fmt.Sprintf(format, args...) + "\n"
 }
 
 func (r *recorder) Fatalf(format string, args ...any) {
@@ -32,17 +32,17 @@ func (r *recorder) Fatalf(format string, args ...any) {
 	runtime.Goexit()
 }
 
-// failure gives what a test says that fails; empty: it passes.
-func failure(t *testing.T, test func(tb testing.TB)) string {
+// failureOutput runs test and returns its failure messages, or "" if it passes.
+func failureOutput(t *testing.T, test func(tb testing.TB)) string {
 	t.Helper()
 	r := &recorder{TB: t}
 	var ended sync.WaitGroup
 	ended.Go(func() { test(r) })
 	ended.Wait()
-	return r.said
+	return r.output
 }
 
-// The small workflow of these tests: an order emits a charge for an account, and is late after two days.
+// Order is the workflow of these tests. It emits a charge to an account, and becomes late after two days.
 type Order struct {
 	mongostore.Header
 	Cents int `json:"cents"`
@@ -72,7 +72,7 @@ func newRelay(t *testing.T, store *mongostore.Store, h mongostore.Handlers) *mon
 	return relay
 }
 
-func place(t *testing.T, store *mongostore.Store, clock *mongostoretest.Clock) {
+func placeOrder(t *testing.T, store *mongostore.Store, clock *mongostoretest.Clock) {
 	t.Helper()
 	order := &Order{Header: mongostore.Header{ID: "order-1", Status: "PAYING"}, Cents: 4200}
 	_, err := store.Commit(t.Context(), order, mongostore.Changes{
@@ -82,11 +82,11 @@ func place(t *testing.T, store *mongostore.Store, clock *mongostoretest.Clock) {
 	require.NoError(t, err)
 }
 
-// handlers are sound.
-func handlers(store *mongostore.Store) mongostore.Handlers {
+// newIdempotentHandlers returns the correct handlers, which tests override to inject bugs.
+func newIdempotentHandlers(store *mongostore.Store) mongostore.Handlers {
 	return mongostore.Handlers{
 		Outbox: func(ctx context.Context, e mongostore.OutboxEntry) error {
-			return charge(ctx, store, e, mongostore.UpdateOptions{Create: true, EventID: e.EntryID()})
+			return applyCharge(ctx, store, e, mongostore.UpdateOptions{Create: true, EventID: e.EntryID()})
 		},
 		Spawn: func(context.Context, mongostore.SpawnEntry) error { return nil },
 		Timer: func(ctx context.Context, t mongostore.Timer) error {
@@ -103,7 +103,7 @@ func handlers(store *mongostore.Store) mongostore.Handlers {
 	}
 }
 
-func charge(ctx context.Context, store *mongostore.Store, e mongostore.OutboxEntry, opts mongostore.UpdateOptions) error {
+func applyCharge(ctx context.Context, store *mongostore.Store, e mongostore.OutboxEntry, opts mongostore.UpdateOptions) error {
 	var c Charge
 	if err := e.Decode(&c); err != nil {
 		return mongostore.Permanent(err)

@@ -14,55 +14,55 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// RequireStatus ends the test unless an execution has a status.
+// RequireStatus stops the test unless the execution has the given status.
 func RequireStatus(tb testing.TB, store *mongostore.Store, id, status string) {
 	tb.Helper()
-	if in := inspect(tb, store, id); in.Summary.Status != status {
-		tb.Fatalf("mongostoretest: the status of %s is %s, not %s:\n%s", id, statusText(in.Summary.Status), statusText(status), executionText(in))
+	if in := mustInspect(tb, store, id); in.Summary.Status != status {
+		tb.Fatalf("mongostoretest: status of %s is %s, want %s:\n%s", id, formatStatus(in.Summary.Status), formatStatus(status), formatExecution(in))
 	}
 }
 
-// RequireTimers ends the test unless an execution has timers armed under these paths, in any order, and no
-// others.
+// RequireTimers stops the test unless the execution's armed timers have exactly these paths, in any order.
 func RequireTimers(tb testing.TB, store *mongostore.Store, id string, paths ...string) {
 	tb.Helper()
-	in := inspect(tb, store, id)
+	in := mustInspect(tb, store, id)
 	armed := []string{}
 	for _, t := range in.Timers {
 		armed = append(armed, t.Path)
 	}
 	slices.Sort(armed)
 	if want := slices.Sorted(slices.Values(paths)); !slices.Equal(armed, want) {
-		tb.Fatalf("mongostoretest: the timers of %s are %q, not %q:\n%s", id, armed, want, executionText(in))
+		tb.Fatalf("mongostoretest: timers of %s are %q, want %q:\n%s", id, armed, want, formatExecution(in))
 	}
 }
 
-// RequireEmitted ends the test unless an execution has emitted these events, in this order, and no others. An
-// event is compared by its JSON; a mongostore.Emit also says for whom it is. Events that were delivered already
-// count if the handlers of the relay were wrapped by [Twice]: the store itself forgets them.
+// RequireEmitted stops the test unless the execution has emitted exactly these events, in this order. Events
+// are compared as JSON; pass a mongostore.Emit to check the target too. The store deletes delivered events,
+// so they count only if the relay's handlers were wrapped by [Twice].
 func RequireEmitted(tb testing.TB, store *mongostore.Store, id string, events ...any) {
 	tb.Helper()
-	in := inspect(tb, store, id)
-	got := emittedBy(worldOf(admin.ForStore(store).Database().Name()), in)
+	in := mustInspect(tb, store, id)
+	got := emittedEvents(sharedStateOf(admin.ForStore(store).Database().Name()), in)
 	for i := range max(len(got), len(events)) {
-		if i < len(got) && i < len(events) && isEvent(got[i], events[i]) {
+		if i < len(got) && i < len(events) && matchesEvent(got[i], events[i]) {
 			continue
 		}
-		tb.Fatalf("mongostoretest: %s has not emitted what it should.\nIt emitted:%s\nand should have:%s", id,
-			listed(got, eventText),
-			listed(events, wantedText))
+		tb.Fatalf("mongostoretest: %s did not emit the expected events\ngot:%s\nwant:%s", id,
+			formatList(got, formatEvent),
+			formatList(events, formatWantedEvent))
 	}
 }
 
-// emittedBy gives the events that an execution owes, has given up, or that a wrapped handler has had.
-func emittedBy(w *world, in *mongostore.Inspection) []mongostore.OutboxEntry {
+// emittedEvents returns an execution's pending and dead-lettered events, and those delivered through [Twice],
+// by sequence number.
+func emittedEvents(shared *sharedState, in *mongostore.Inspection) []mongostore.OutboxEntry {
 	all := slices.Clone(in.Outbox)
 	for _, dead := range in.Dead {
-		if e, is := dead.Entry.(mongostore.OutboxEntry); is {
+		if e, ok := dead.Entry.(mongostore.OutboxEntry); ok {
 			all = append(all, e)
 		}
 	}
-	for _, e := range w.delivered.Range {
+	for _, e := range shared.delivered.Range {
 		if e := e.(mongostore.OutboxEntry); e.ExecutionID == in.Summary.ID {
 			all = append(all, e)
 		}
@@ -71,29 +71,29 @@ func emittedBy(w *world, in *mongostore.Inspection) []mongostore.OutboxEntry {
 	return slices.CompactFunc(all, func(a, b mongostore.OutboxEntry) bool { return a.Seq == b.Seq })
 }
 
-// isEvent is whether an entry holds an event. One that another codec than JSON wrote is decoded into the type
-// of the event.
-func isEvent(e mongostore.OutboxEntry, want any) bool {
-	if emit, is := want.(mongostore.Emit); is {
-		return e.TargetID == emit.TargetID && isEvent(e, emit.Event)
+// matchesEvent reports whether the entry holds the event want. An event that is not stored as JSON is decoded
+// into the type of want.
+func matchesEvent(e mongostore.OutboxEntry, want any) bool {
+	if emit, ok := want.(mongostore.Emit); ok {
+		return e.TargetID == emit.TargetID && matchesEvent(e, emit.Event)
 	}
 	if !json.Valid(e.Event) && want != nil {
 		got := reflect.New(reflect.TypeOf(want))
 		return e.Decode(got.Interface()) == nil && reflect.DeepEqual(got.Elem().Interface(), want)
 	}
-	return reflect.DeepEqual(ofJSON(e.Event), ofJSON([]byte(jsonOf(want))))
+	return reflect.DeepEqual(parseJSON(e.Event), parseJSON([]byte(marshalJSON(want))))
 }
 
-func wantedText(want any) string {
-	if emit, is := want.(mongostore.Emit); is {
-		return wantedText(emit.Event) + target(emit.TargetID)
+func formatWantedEvent(want any) string {
+	if emit, ok := want.(mongostore.Emit); ok {
+		return formatWantedEvent(emit.Event) + formatTarget(emit.TargetID)
 	}
-	return jsonText(ofJSON([]byte(jsonOf(want))))
+	return formatValue(parseJSON([]byte(marshalJSON(want))))
 }
 
-func listed[T any](items []T, text func(T) string) string {
+func formatList[T any](items []T, text func(T) string) string {
 	if len(items) == 0 {
-		return " nothing"
+		return " none"
 	}
 	var b strings.Builder
 	for _, item := range items {
@@ -102,21 +102,22 @@ func listed[T any](items []T, text func(T) string) string {
 	return b.String()
 }
 
-// RequireNothingPending ends the test if something waits for one of the relays, or was given up. A timer waits
-// however far ahead it is: where one is meant to stay armed, use [RequireTimers].
+// RequireNothingPending stops the test if the store of any of the relays has a pending entry or a dead
+// letter. A timer is pending however far in the future it fires; if one should stay armed, use
+// [RequireTimers].
 func RequireNothingPending(tb testing.TB, relays ...Relay) {
 	tb.Helper()
-	lines := waiting(tb, relays)
+	lines := describePending(tb, relays)
 	for _, relay := range relays {
-		lines = append(lines, deadOf(tb, backendOf(relay))...)
+		lines = append(lines, describeDeadLetters(tb, backendOf(relay))...)
 	}
 	if len(lines) > 0 {
-		tb.Fatalf("mongostoretest: something is pending:\n  %s", strings.Join(lines, "\n  "))
+		tb.Fatalf("mongostoretest: found pending entries or dead letters:\n  %s", strings.Join(lines, "\n  "))
 	}
 }
 
-// deadOf tells what was given up.
-func deadOf(tb testing.TB, r backend) (lines []string) {
+// describeDeadLetters returns one line per dead letter.
+func describeDeadLetters(tb testing.TB, r backend) (lines []string) {
 	tb.Helper()
 	var err error
 	switch store := r.(type) {
@@ -124,14 +125,14 @@ func deadOf(tb testing.TB, r backend) (lines []string) {
 		var page *mongostore.DeadLetterPage
 		if page, err = store.DeadLetters(tb.Context(), mongostore.DeadLetterOptions{}); err == nil {
 			for _, dead := range page.Items {
-				lines = append(lines, ownerOf(dead.Entry)+" has given up "+deadText(dead))
+				lines = append(lines, "dead letter of "+executionIDOf(dead.Entry)+": "+formatDeadLetter(dead))
 			}
 		}
 	case *admin.Deliveries:
 		var page *outbox.Page
 		if page, err = store.List(tb.Context(), outbox.ListOptions{Status: "dead"}); err == nil {
 			for _, d := range page.Items {
-				lines = append(lines, "given up: "+deliveryText(d))
+				lines = append(lines, "dead letter: "+formatDelivery(d))
 			}
 		}
 	}
@@ -141,7 +142,7 @@ func deadOf(tb testing.TB, r backend) (lines []string) {
 	return lines
 }
 
-func inspect(tb testing.TB, store *mongostore.Store, id string) *mongostore.Inspection {
+func mustInspect(tb testing.TB, store *mongostore.Store, id string) *mongostore.Inspection {
 	tb.Helper()
 	in, err := store.Inspect(tb.Context(), id)
 	if err != nil {

@@ -9,12 +9,12 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-func TestRequirementsShowWhatWasThereInstead(t *testing.T) {
+func TestRequireFailuresShowActualState(t *testing.T) {
 	t.Parallel()
 	var clock mongostoretest.Clock
 	store := newStore(t, &clock)
-	relay := newRelay(t, store, handlers(store))
-	place(t, store, &clock)
+	relay := newRelay(t, store, newIdempotentHandlers(store))
+	placeOrder(t, store, &clock)
 
 	const id = "order-1"
 	emit := mongostore.Emit{TargetID: "account-1", Event: Charge{4200}}
@@ -26,60 +26,60 @@ func TestRequirementsShowWhatWasThereInstead(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		test func(tb testing.TB)
-		says []string
+		want []string
 	}{
-		{"Status", func(tb testing.TB) { mongostoretest.RequireStatus(tb, store, id, "PAID") }, []string{"the status of order-1 is PAYING, not PAID", "order-1 has status PAYING, version 1", `"cents": 4200`}},
-		{"Timers", func(tb testing.TB) { mongostoretest.RequireTimers(tb, store, id) }, []string{`["Pay.Late"], not []`, "timer Pay.Late at 2024-01-03 00:00:00"}},
-		{"OtherEvent", func(tb testing.TB) { mongostoretest.RequireEmitted(tb, store, id, Charge{42}) }, []string{"It emitted:\n  {\"cents\":4200} for account-1\n", "should have:\n  {\"cents\":42}"}},
+		{"Status", func(tb testing.TB) { mongostoretest.RequireStatus(tb, store, id, "PAID") }, []string{"status of order-1 is PAYING, want PAID", "order-1 has status PAYING, version 1", `"cents": 4200`}},
+		{"Timers", func(tb testing.TB) { mongostoretest.RequireTimers(tb, store, id) }, []string{`["Pay.Late"], want []`, "timer Pay.Late at 2024-01-03 00:00:00"}},
+		{"OtherEvent", func(tb testing.TB) { mongostoretest.RequireEmitted(tb, store, id, Charge{42}) }, []string{"got:\n  {\"cents\":4200} for account-1\n", "want:\n  {\"cents\":42}"}},
 		{"OtherTarget", func(tb testing.TB) {
 			mongostoretest.RequireEmitted(tb, store, id, mongostore.Emit{Event: Charge{4200}})
 		}, []string{"for account-1"}},
-		{"NoEvent", func(tb testing.TB) { mongostoretest.RequireEmitted(tb, store, id) }, []string{"should have: nothing"}},
-		{"Pending", func(tb testing.TB) { mongostoretest.RequireNothingPending(tb, relay) }, []string{"something is pending", "event 1: {\"cents\":4200} for account-1", "timer Pay.Late"}},
+		{"NoEvent", func(tb testing.TB) { mongostoretest.RequireEmitted(tb, store, id) }, []string{"want: none"}},
+		{"Pending", func(tb testing.TB) { mongostoretest.RequireNothingPending(tb, relay) }, []string{"found pending entries", "event 1: {\"cents\":4200} for account-1", "timer Pay.Late"}},
 		{"Unknown", func(tb testing.TB) { mongostoretest.RequireStatus(tb, store, "order-2", "PAID") }, []string{"order-2", "not found"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			said := failure(t, tt.test)
-			for _, want := range tt.says {
-				require.Contains(t, said, want)
+			output := failureOutput(t, tt.test)
+			for _, want := range tt.want {
+				require.Contains(t, output, want)
 			}
 		})
 	}
 }
 
-func TestWhatWasGivenUpIsPending(t *testing.T) {
+func TestRequireNothingPendingReportsDeadLetters(t *testing.T) {
 	t.Parallel()
 	var clock mongostoretest.Clock
 	store := newStore(t, &clock)
-	place(t, store, &clock)
+	placeOrder(t, store, &clock)
 	entries, err := store.PendingOutbox(t.Context(), 1)
 	require.NoError(t, err)
 	require.NoError(t, store.Bury(t.Context(), entries[0], mongostore.ErrNotFound))
-	relay := newRelay(t, store, handlers(store))
+	relay := newRelay(t, store, newIdempotentHandlers(store))
 	clock.RunUntilIdle(t, relay)
-	said := failure(t, func(tb testing.TB) { mongostoretest.RequireNothingPending(tb, relay) })
-	require.Contains(t, said, "order-1 has given up event 1: {\"cents\":4200} for account-1")
+	output := failureOutput(t, func(tb testing.TB) { mongostoretest.RequireNothingPending(tb, relay) })
+	require.Contains(t, output, "dead letter of order-1: event 1: {\"cents\":4200} for account-1")
 }
 
-func TestDeliveredEventsCountWhereTheHandlersAreWrapped(t *testing.T) {
+func TestRequireEmittedSeesEventsDeliveredThroughTwice(t *testing.T) {
 	t.Parallel()
 	var clock mongostoretest.Clock
 	store := newStore(t, &clock)
-	relay := newRelay(t, store, mongostoretest.Twice(t, store, handlers(store)))
-	place(t, store, &clock)
+	relay := newRelay(t, store, mongostoretest.Twice(t, store, newIdempotentHandlers(store)))
+	placeOrder(t, store, &clock)
 	clock.RunUntilIdle(t, relay)
 	mongostoretest.RequireEmitted(t, store, "order-1", Charge{4200})
 	mongostoretest.RequireTimers(t, store, "order-1")
 	mongostoretest.RequireNothingPending(t, relay)
 }
 
-func TestDeliveredEventsCountAfterTheSubtestThatDeliveredThem(t *testing.T) {
+func TestRequireEmittedSeesEventsDeliveredInSubtest(t *testing.T) {
 	t.Parallel()
 	var clock mongostoretest.Clock
 	store := newStore(t, &clock)
-	place(t, store, &clock)
+	placeOrder(t, store, &clock)
 	t.Run("Deliver", func(t *testing.T) {
-		clock.RunUntilIdle(t, newRelay(t, store, mongostoretest.Twice(t, store, handlers(store))))
+		clock.RunUntilIdle(t, newRelay(t, store, mongostoretest.Twice(t, store, newIdempotentHandlers(store))))
 	})
 	mongostoretest.RequireEmitted(t, store, "order-1", Charge{4200})
 }

@@ -20,98 +20,100 @@ type Relay interface {
 }
 
 const (
-	mostMoves = 200              // of the clock, for each that owes something at a time
-	patience  = 30 * time.Second // of a real clock, for one run
+	maxAdvancesPerItem = 200              // RunUntilIdle gives up after this many clock advances per pending execution or delivery
+	defaultRunTimeout  = 30 * time.Second // limits one RunFor or RunUntilIdle call, in real time
 )
 
-// RunFor lets so much time pass: the relays deliver what is due, and the clock moves on to the next timer, retry
-// or end of a lease, until it has moved by d. Two days take milliseconds. The clock must be the one in the
-// Config of the stores. Relays that pass events to each other are given together.
+// RunFor simulates the passing of d. It lets the relays deliver all due entries, advances the clock to the
+// next timer, retry or lease expiry, and repeats until the clock has advanced by d. Two days take
+// milliseconds. The clock must be the Config.Clock of the relays' stores. Pass relays that feed each other in
+// the same call.
 //
-// The test ends, and shows what still waits, when deliveries do not end or are due and not made.
+// RunFor stops the test, and prints the pending entries, if deliveries never end or a due entry is not
+// delivered.
 func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 	tb.Helper()
 	c.run(tb, c.Now().Add(d), relays)
 }
 
-// RunUntilIdle is [Clock.RunFor] until nothing is owed, however late that is. The test ends when the clock has
-// moved 200 times for each execution that owes something, and there still is some, such as one that arms a
-// timer each time that it fires.
+// RunUntilIdle is like [Clock.RunFor], but runs until nothing is pending. It stops the test if entries are
+// still pending after 200 clock advances per pending execution, as happens when a timer re-arms itself each
+// time it fires.
 func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 	tb.Helper()
 	c.run(tb, time.Time{}, relays)
 }
 
-// run goes on until a time; zero: until nothing is owed.
+// run delivers entries and advances the clock up to end, or until nothing is pending if end is zero.
 func (c *Clock) run(tb testing.TB, end time.Time, relays []Relay) {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(tb.Context(), c.patience())
+	ctx, cancel := context.WithTimeout(tb.Context(), c.effectiveRunTimeout())
 	defer cancel()
 	for _, relay := range relays {
 		if backendOf(relay).Clock() != mongostore.Clock(c) {
-			tb.Fatalf("mongostoretest: the store of this %T goes by another clock: put this one into its Config.Clock", relay)
+			tb.Fatalf("mongostoretest: the store of the %T uses a different clock: set its Config.Clock to this clock", relay)
 		}
 	}
-	most := 0
-	for moves := 0; ; moves++ {
+	maxAdvances := 0
+	for advances := 0; ; advances++ {
 		delivered, err := drain(ctx, relays)
 		if err != nil {
-			fail(tb, relays, c.whyNot(ctx, err))
+			failWithPending(tb, relays, c.describeRunError(ctx, err))
 		}
-		next, owing, err := nextOf(ctx, relays)
-		most = max(most, owing*mostMoves)
+		next, pending, err := nextDue(ctx, relays)
+		maxAdvances = max(maxAdvances, pending*maxAdvancesPerItem)
 		switch {
 		case err != nil:
-			fail(tb, relays, c.whyNot(ctx, err))
+			failWithPending(tb, relays, c.describeRunError(ctx, err))
 		case next.IsZero(), !end.IsZero() && next.After(end):
-			c.moveTo(end)
+			c.advanceTo(end)
 			return
-		case delivered == 0 && handlerExited(tb, relays):
-			fail(tb, relays, "a handler has ended the test, by t.Fatal or the like")
+		case delivered == 0 && hasExitedHandler(tb, relays):
+			failWithPending(tb, relays, "a handler called t.Fatal or runtime.Goexit")
 		case !next.After(c.Now()) && delivered == 0:
-			fail(tb, relays, "something is due, and no relay delivers it")
-		case end.IsZero() && moves == most:
-			fail(tb, relays, fmt.Sprintf("there is no end: the clock has moved %d times, to %s", moves, timeText(c.Now())))
+			failWithPending(tb, relays, "entries are due, but no relay delivers them")
+		case end.IsZero() && advances == maxAdvances:
+			failWithPending(tb, relays, fmt.Sprintf("relays are not idle after %d clock advances (clock at %s)", advances, formatTime(c.Now())))
 		}
-		c.moveTo(next)
+		c.advanceTo(next)
 	}
 }
 
-// handlerExited is whether something waits because its handler ended its goroutine, as t.Fatal does. The relay would
-// call it again for days.
-func handlerExited(tb testing.TB, relays []Relay) bool {
+// hasExitedHandler reports whether an entry is pending because its handler called runtime.Goexit, as t.Fatal
+// does. The relay would retry that entry for days.
+func hasExitedHandler(tb testing.TB, relays []Relay) bool {
 	tb.Helper()
-	return slices.ContainsFunc(waiting(tb, relays), func(line string) bool { return strings.Contains(line, runner.Exited) })
+	return slices.ContainsFunc(describePending(tb, relays), func(line string) bool { return strings.Contains(line, runner.Exited) })
 }
 
-// patience is how long a run may take.
-func (c *Clock) patience() time.Duration {
-	if c.hurry > 0 {
-		return c.hurry
+func (c *Clock) effectiveRunTimeout() time.Duration {
+	if c.runTimeout > 0 {
+		return c.runTimeout
 	}
-	return patience
+	return defaultRunTimeout
 }
 
-func (c *Clock) whyNot(ctx context.Context, err error) string {
+func (c *Clock) describeRunError(ctx context.Context, err error) string {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Sprintf("there is no end: after %v, with the clock at %s, there still is something to deliver", c.patience(), timeText(c.Now()))
+		return fmt.Sprintf("relays are not idle after %v of real time (clock at %s)", c.effectiveRunTimeout(), formatTime(c.Now()))
 	}
-	return "the relays failed: " + err.Error()
+	return "cannot run the relays: " + err.Error()
 }
 
-// moveTo moves the clock on, never back, to a whole microsecond: stores keep no finer time.
-func (c *Clock) moveTo(t time.Time) {
+// advanceTo moves the clock forward to t, rounded up to a microsecond, which is the stores' resolution. It
+// never moves the clock back.
+func (c *Clock) advanceTo(t time.Time) {
 	if d := t.Add(time.Microsecond - 1).Truncate(time.Microsecond).Sub(c.Now()); !t.IsZero() && d > 0 {
 		c.Advance(d)
 	}
 }
 
-// drain lets all relays deliver until none has anything to do.
+// drain runs the relays in turn until none of them delivers anything.
 func drain(ctx context.Context, relays []Relay) (delivered int, err error) {
 	for {
 		round := 0
 		for _, relay := range relays {
-			if bus, is := backendOf(relay).(*admin.Deliveries); is {
+			if bus, ok := backendOf(relay).(*admin.Deliveries); ok {
 				relay = bus
 			}
 			n, err := relay.Drain(ctx)
@@ -126,22 +128,23 @@ func drain(ctx context.Context, relays []Relay) (delivered int, err error) {
 	}
 }
 
-// nextOf is when a relay has something to do next, and for how many; zero: never.
-func nextOf(ctx context.Context, relays []Relay) (next time.Time, all int, err error) {
+// nextDue returns the earliest due time of all relays, and the number of pending executions and deliveries.
+// The time is zero if nothing is pending.
+func nextDue(ctx context.Context, relays []Relay) (next time.Time, count int, err error) {
 	for _, relay := range relays {
-		owing, err := backendOf(relay).Owing(ctx)
+		pending, err := backendOf(relay).Owing(ctx)
 		if err != nil {
-			return next, all, err
+			return next, count, err
 		}
-		all += len(owing)
-		if len(owing) > 0 && (next.IsZero() || owing[0].Next.Before(next)) {
-			next = owing[0].Next
+		count += len(pending)
+		if len(pending) > 0 && (next.IsZero() || pending[0].Next.Before(next)) {
+			next = pending[0].Next
 		}
 	}
-	return next, all, nil
+	return next, count, nil
 }
 
-func fail(tb testing.TB, relays []Relay, why string) {
+func failWithPending(tb testing.TB, relays []Relay, reason string) {
 	tb.Helper()
-	tb.Fatalf("mongostoretest: %s\nStill waiting:\n  %s", why, strings.Join(waiting(tb, relays), "\n  "))
+	tb.Fatalf("mongostoretest: %s\nstill pending:\n  %s", reason, strings.Join(describePending(tb, relays), "\n  "))
 }

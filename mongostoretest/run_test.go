@@ -13,12 +13,12 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-func TestTwoDaysPass(t *testing.T) {
+func TestRunForFiresTimerAtItsTime(t *testing.T) {
 	t.Parallel()
 	var clock mongostoretest.Clock
 	store := newStore(t, &clock)
-	relay := newRelay(t, store, handlers(store))
-	place(t, store, &clock)
+	relay := newRelay(t, store, newIdempotentHandlers(store))
+	placeOrder(t, store, &clock)
 	start := clock.Now()
 	clock.RunFor(t, 47*time.Hour, relay)
 	require.Equal(t, start.Add(47*time.Hour), clock.Now())
@@ -27,20 +27,20 @@ func TestTwoDaysPass(t *testing.T) {
 	mongostoretest.RequireStatus(t, store, "order-1", "LATE")
 }
 
-func TestRetriesAndTheLeaseOfAKilledWorkerPass(t *testing.T) {
+func TestRunUntilIdleSkipsBackoffAndLeaseExpiry(t *testing.T) {
 	t.Parallel()
 	var clock mongostoretest.Clock
 	store := newStore(t, &clock)
-	h := handlers(store)
-	sound, tries := h.Outbox, 0
+	h := newIdempotentHandlers(store)
+	deliver, tries := h.Outbox, 0
 	h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
 		if tries++; tries < 5 {
 			return errors.New("no route")
 		}
-		return sound(ctx, e)
+		return deliver(ctx, e)
 	}
-	place(t, store, &clock)
-	held, err := store.Claim(t.Context(), mongostore.ClaimOptions{}) // by a worker that is killed
+	placeOrder(t, store, &clock)
+	held, err := store.Claim(t.Context(), mongostore.ClaimOptions{}) // simulates a worker that is killed while it holds the lease
 	require.NoError(t, err)
 	require.Len(t, held, 1)
 	relay := newRelay(t, store, h)
@@ -49,8 +49,8 @@ func TestRetriesAndTheLeaseOfAKilledWorkerPass(t *testing.T) {
 	mongostoretest.RequireNothingPending(t, relay)
 }
 
-// again updates the order that owes an entry.
-func again(ctx context.Context, store *mongostore.Store, id string, change func(ch *mongostore.Changes)) error {
+// updateOrder commits the changes that change makes to the order id.
+func updateOrder(ctx context.Context, store *mongostore.Store, id string, change func(ch *mongostore.Changes)) error {
 	var order Order
 	_, err := store.Update(ctx, id, &order, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
 		change(ch)
@@ -59,23 +59,23 @@ func again(ctx context.Context, store *mongostore.Store, id string, change func(
 	return err
 }
 
-func TestRunShowsWhatGoesRoundForEver(t *testing.T) {
+func TestRunUntilIdleReportsEndlessLoops(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
-		name, says, waits string
-		plant             func(*mongostore.Store, *mongostoretest.Clock, *mongostore.Handlers)
+		name, reason, pending string
+		injectBug             func(*mongostore.Store, *mongostoretest.Clock, *mongostore.Handlers)
 	}{
-		{"Timers", "there is no end: the clock has moved 200 times", "owes timer Pay.Late at 2024-", func(store *mongostore.Store, clock *mongostoretest.Clock, h *mongostore.Handlers) {
+		{"Timers", "not idle after 200 clock advances", "pending timer Pay.Late at 2024-", func(store *mongostore.Store, clock *mongostoretest.Clock, h *mongostore.Handlers) {
 			h.Timer = func(ctx context.Context, t mongostore.Timer) error {
-				return again(ctx, store, t.ExecutionID, func(ch *mongostore.Changes) {
+				return updateOrder(ctx, store, t.ExecutionID, func(ch *mongostore.Changes) {
 					ch.Timers = []mongostore.TimerOp{{Path: t.Path, FireAt: clock.Now().Add(time.Hour)}}
 				})
 			}
 		}},
-		{"Events", "there is no end: after 500ms", "owes event ", func(store *mongostore.Store, clock *mongostoretest.Clock, h *mongostore.Handlers) {
-			clock.Hurry(500 * time.Millisecond)
+		{"Events", "not idle after 500ms", "pending event ", func(store *mongostore.Store, clock *mongostoretest.Clock, h *mongostore.Handlers) {
+			clock.SetRunTimeout(500 * time.Millisecond)
 			h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
-				return again(ctx, store, e.ExecutionID, func(ch *mongostore.Changes) { ch.Emits = []mongostore.Emit{{Event: "again"}} })
+				return updateOrder(ctx, store, e.ExecutionID, func(ch *mongostore.Changes) { ch.Emits = []mongostore.Emit{{Event: "again"}} })
 			}
 		}},
 	} {
@@ -83,52 +83,52 @@ func TestRunShowsWhatGoesRoundForEver(t *testing.T) {
 			t.Parallel()
 			var clock mongostoretest.Clock
 			store := newStore(t, &clock)
-			h := handlers(store)
-			tt.plant(store, &clock, &h)
-			place(t, store, &clock)
-			said := failure(t, func(tb testing.TB) { clock.RunUntilIdle(tb, newRelay(t, store, h)) })
-			require.Contains(t, said, tt.says)
-			require.Contains(t, said, "order-1 has status PAYING")
-			require.Contains(t, said, tt.waits)
+			h := newIdempotentHandlers(store)
+			tt.injectBug(store, &clock, &h)
+			placeOrder(t, store, &clock)
+			output := failureOutput(t, func(tb testing.TB) { clock.RunUntilIdle(tb, newRelay(t, store, h)) })
+			require.Contains(t, output, tt.reason)
+			require.Contains(t, output, "order-1 has status PAYING")
+			require.Contains(t, output, tt.pending)
 		})
 	}
 }
 
-func TestRunShowsWhyADeliveryFails(t *testing.T) {
+func TestRunUntilIdleReportsLastError(t *testing.T) {
 	t.Parallel()
 	var clock mongostoretest.Clock
 	store := newStore(t, &clock)
-	h := handlers(store)
+	h := newIdempotentHandlers(store)
 	h.Outbox = func(context.Context, mongostore.OutboxEntry) error {
 		return mongostore.RetryAfter(time.Second, errors.New("no route"))
 	}
-	place(t, store, &clock)
-	said := failure(t, func(tb testing.TB) { clock.RunUntilIdle(tb, newRelay(t, store, h)) })
-	require.Contains(t, said, "event 1 was tried 201 times, next at 2024-01-01 00:03:21: no route")
-	require.Contains(t, said, `owes event 1: {"cents":4200} for account-1`)
+	placeOrder(t, store, &clock)
+	output := failureOutput(t, func(tb testing.TB) { clock.RunUntilIdle(tb, newRelay(t, store, h)) })
+	require.Contains(t, output, "event 1 was tried 201 times, next at 2024-01-01 00:03:21: no route")
+	require.Contains(t, output, `pending event 1: {"cents":4200} for account-1`)
 }
 
-func TestRunEndsWhereAHandlerEndsTheTest(t *testing.T) {
+func TestRunForStopsWhenHandlerCallsFatal(t *testing.T) {
 	t.Parallel()
 	var clock mongostoretest.Clock
 	store := newStore(t, &clock)
-	h := handlers(store)
+	h := newIdempotentHandlers(store)
 	tries := 0
 	h.Outbox = func(context.Context, mongostore.OutboxEntry) error {
 		tries++
 		runtime.Goexit() // as t.Fatal does
 		return nil
 	}
-	place(t, store, &clock)
-	said := failure(t, func(tb testing.TB) { clock.RunFor(tb, time.Hour, newRelay(t, store, h)) })
-	require.Contains(t, said, "a handler has ended the test")
+	placeOrder(t, store, &clock)
+	output := failureOutput(t, func(tb testing.TB) { clock.RunFor(tb, time.Hour, newRelay(t, store, h)) })
+	require.Contains(t, output, "a handler called t.Fatal")
 	require.Equal(t, 1, tries)
 }
 
-func TestRunWantsTheClockOfTheStore(t *testing.T) {
+func TestRunRejectsStoreWithDifferentClock(t *testing.T) {
 	t.Parallel()
 	var clock, other mongostoretest.Clock
 	store := newStore(t, &clock)
-	said := failure(t, func(tb testing.TB) { other.RunUntilIdle(tb, newRelay(t, store, handlers(store))) })
-	require.Contains(t, said, "put this one into its Config.Clock")
+	output := failureOutput(t, func(tb testing.TB) { other.RunUntilIdle(tb, newRelay(t, store, newIdempotentHandlers(store))) })
+	require.Contains(t, output, "set its Config.Clock to this clock")
 }

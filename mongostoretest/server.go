@@ -9,23 +9,23 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
-// The environment variables with the connection string of the server that
-// [Database] uses; the first that is set counts.
+// These environment variables hold the connection string of the server that [Database] uses. EnvRSURI takes
+// precedence.
 const (
-	EnvRSURI = mongod.EnvRSURI // a replica set, where both kinds run
+	EnvRSURI = mongod.EnvRSURI // for a replica set, if a standalone server is also running
 	EnvURI   = mongod.EnvURI
 )
 
-// serverURI gives the server of this process, started at its first use.
+// serverURI returns the URI of the test server, and starts a server on first use if none is configured.
 func serverURI() (string, error) {
 	if uri := cmp.Or(os.Getenv(EnvRSURI), os.Getenv(EnvURI)); uri != "" {
 		return uri, nil
 	}
-	return startedURI()
+	return startServerOnce()
 }
 
-var startedURI = sync.OnceValues(func() (string, error) {
-	server, err := mongod.ForUsers().Open(context.Background(), mongod.ReplicaSetOfOne, mongod.OpenOptions{}) // it outlives the test that asks first
+var startServerOnce = sync.OnceValues(func() (string, error) {
+	server, err := mongod.ForUsers().Open(context.Background(), mongod.ReplicaSetOfOne, mongod.OpenOptions{}) // the server outlives the test that starts it
 	if err != nil {
 		return "", err
 	}

@@ -6,28 +6,28 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// state is what [State] returns.
-type state struct {
+// executionState is the result of [State].
+type executionState struct {
 	Data     any      `json:"data"`
 	Events   []string `json:"events"`
 	Children []string `json:"children"`
 	Timers   []string `json:"timers"`
 }
 
-// State is for the Read of an [Engine] that keeps its workflow in one execution: the snapshot, and the
-// events, children and timers that the execution owes. The version and the times of timers are left out,
-// because they differ from day to day. Times in the snapshot are not.
+// State implements Engine.Read for a workflow that is a single execution. It returns the snapshot and the
+// pending events, spawns and timers. It omits the version and the timers' fire times, which differ between
+// runs, but keeps any timestamps in the snapshot.
 func State(ctx context.Context, store *mongostore.Store, id string) (any, error) {
 	in, err := store.Inspect(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	s := state{Data: ofJSON(in.Data)}
-	if data, is := s.Data.(map[string]any); is {
+	s := executionState{Data: parseJSON(in.Data)}
+	if data, ok := s.Data.(map[string]any); ok {
 		delete(data, "version")
 	}
 	for _, e := range in.Outbox {
-		s.Events = append(s.Events, eventText(e))
+		s.Events = append(s.Events, formatEvent(e))
 	}
 	for _, e := range in.Spawns {
 		s.Children = append(s.Children, e.ChildID)

@@ -10,11 +10,11 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-func TestStateIsWhatAnExecutionHoldsAndOwes(t *testing.T) {
+func TestStateReturnsSnapshotAndPendingEntries(t *testing.T) {
 	t.Parallel()
 	clock := mongostoretest.NewClock(time.Now())
 	store := newStore(t, clock)
-	place(t, store, clock)
+	placeOrder(t, store, clock)
 	state, err := mongostoretest.State(t.Context(), store, "order-1")
 	require.NoError(t, err)
 	text, err := json.Marshal(state)

@@ -15,87 +15,89 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Twice wraps the handlers of a relay, so that each entry is delivered twice, as it is when a worker dies
-// between the work and its receipt. The test fails with the entry, and with what differs, where the second
-// delivery changes what is stored, returns an error, or panics. A handler that consumes its entry by Changes.Acks is
-// called once, because nobody can get that entry again.
+// Twice wraps a relay's handlers to check that they are idempotent. Each entry is delivered twice, as happens
+// when a worker crashes after handling an entry and before acknowledging it. If the second delivery changes
+// the database, returns an error or panics, the test fails and prints the entry and the differences. A
+// handler that acknowledges its entry through Changes.Acks is called only once, because that entry cannot be
+// redelivered.
 //
-// It compares all collections in the database of the store. A field that is meant to change, such as one
-// that counts attempts, is named in except as the failure names it: "ledger.attempts". What a handler does
-// elsewhere, such as sending a mail, is done twice, for the test to see.
+// Twice compares all collections in the store's database. To ignore a field that is expected to change, such
+// as an attempt counter, list it in except as the failure message names it: "ledger.attempts". Side effects
+// outside the database, such as sending an email, happen twice; the test must check those itself.
 //
-// One handler runs at a time. Meanwhile nobody else may write to the database, so use it with [Clock.RunFor],
-// which also lets the handlers of a bus work one after the other, and not beside other writers.
+// Wrapped handlers run one at a time, and nothing else may write to the database meanwhile. Drive them with
+// [Clock.RunFor], which also runs the handlers of a bus sequentially.
 func Twice(tb testing.TB, store *mongostore.Store, h mongostore.Handlers, except ...string) mongostore.Handlers {
 	tb.Helper()
 	backend := admin.ForStore(store)
-	r := &repeater{tb: tb, backend: backend, world: rememberIn(tb, backend.Database().Name()), except: except}
-	deliver := eachTwice(r, store, h.Outbox, forEntries)
+	r := &repeater{tb: tb, backend: backend, shared: retainSharedState(tb, backend.Database().Name()), except: except}
+	deliver := wrapTwice(r, store, h.Outbox, entryHint)
 	if deliver != nil {
 		h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
-			r.world.delivered.Store(e.EntryID(), e)
+			r.shared.delivered.Store(e.EntryID(), e)
 			return deliver(ctx, e)
 		}
 	}
-	h.Spawn, h.Timer = eachTwice(r, store, h.Spawn, forChildren), eachTwice(r, store, h.Timer, forEntries)
+	h.Spawn, h.Timer = wrapTwice(r, store, h.Spawn, spawnHint), wrapTwice(r, store, h.Timer, entryHint)
 	return h
 }
 
-// EventTwice is [Twice] for a handler that subscribes to events of an outbox.Bus. A transactional one is called
-// once, because its work and its receipt are one transaction.
+// EventTwice is [Twice] for a handler that subscribes to an outbox.Bus. A transactional handler is called
+// only once, because its writes and its acknowledgement are one transaction.
 func EventTwice[T outbox.Payload](tb testing.TB, store *outbox.Store, handle func(context.Context, outbox.Event[T]) error, except ...string) func(context.Context, outbox.Event[T]) error {
 	tb.Helper()
 	backend := admin.ForOutbox(store)
-	r := &repeater{tb: tb, backend: backend, world: rememberIn(tb, backend.Database().Name()), except: except}
+	r := &repeater{tb: tb, backend: backend, shared: retainSharedState(tb, backend.Database().Name()), except: except}
 	return func(ctx context.Context, e outbox.Event[T]) error {
 		if mongo.SessionFromContext(ctx) != nil {
 			return handle(ctx, e)
 		}
-		comesAgain := func() (bool, error) { return true, nil }
-		return r.run(ctx, delivery{"event " + e.ID, forEvents, func(ctx context.Context) error { return handle(ctx, e) }, comesAgain})
+		canRepeat := func() (bool, error) { return true, nil }
+		return r.deliverTwice(ctx, delivery{"event " + e.ID, eventHint, func(ctx context.Context) error { return handle(ctx, e) }, canRepeat})
 	}
 }
 
-func eachTwice[E mongostore.Entry](r *repeater, store *mongostore.Store, handle func(context.Context, E) error, advice string) func(context.Context, E) error {
+func wrapTwice[E mongostore.Entry](r *repeater, store *mongostore.Store, handle func(context.Context, E) error, hint string) func(context.Context, E) error {
 	if handle == nil {
 		return nil
 	}
 	return func(ctx context.Context, e E) error {
-		comesAgain := func() (bool, error) { return owes(ctx, store, e) }
-		return r.run(ctx, delivery{e.EntryID(), advice, func(ctx context.Context) error { return handle(ctx, e) }, comesAgain})
+		canRepeat := func() (bool, error) { return isPending(ctx, store, e) }
+		return r.deliverTwice(ctx, delivery{e.EntryID(), hint, func(ctx context.Context) error { return handle(ctx, e) }, canRepeat})
 	}
 }
 
-// owes is whether the execution that owes an entry still does.
-func owes(ctx context.Context, store *mongostore.Store, e mongostore.Entry) (bool, error) {
-	in, err := store.Inspect(ctx, ownerOf(e))
-	if errors.Is(err, mongostore.ErrNotFound) { // its handler has deleted it
+// isPending reports whether the entry is still pending in its execution.
+func isPending(ctx context.Context, store *mongostore.Store, e mongostore.Entry) (bool, error) {
+	in, err := store.Inspect(ctx, executionIDOf(e))
+	if errors.Is(err, mongostore.ErrNotFound) { // the handler deleted the execution
 		return false, nil
 	}
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(owedBy(in), func(owed mongostore.Entry) bool { return owed.EntryID() == e.EntryID() }), nil
+	return slices.ContainsFunc(pendingEntries(in), func(pending mongostore.Entry) bool { return pending.EntryID() == e.EntryID() }), nil
 }
 
-// repeater runs handlers twice.
+// repeater calls handlers twice and reports the second call's effects.
 type repeater struct {
-	tb      testing.TB
-	backend backend
-	world   *world
-	except  []string
-	told    int
+	tb       testing.TB
+	backend  backend
+	shared   *sharedState
+	except   []string
+	reported int
 }
 
-// delivery is what is done twice.
+// delivery is one handler call for a repeater to repeat.
 type delivery struct {
-	id, advice string
-	handle     func(ctx context.Context) error
-	comesAgain func() (bool, error) // if nothing consumed it the first time
+	id, hint  string
+	handle    func(ctx context.Context) error
+	canRepeat func() (bool, error) // false if the first call acknowledged the entry
 }
 
-// again is the second time. A panic is an error then, as a relay has it: it would try once more, and nobody would hear.
-func (d delivery) again(ctx context.Context) (err error) {
+// redeliver calls the handler again and returns a panic as an error. Otherwise the relay would recover the
+// panic and retry, and the test would not notice.
+func (d delivery) redeliver(ctx context.Context) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v", p)
@@ -104,50 +106,50 @@ func (d delivery) again(ctx context.Context) (err error) {
 	return d.handle(ctx)
 }
 
-// tell fails the test. What goes wrong each time is told a few times.
-func (r *repeater) tell(d delivery, what string) {
-	if r.told++; r.told <= mostShown {
-		r.tb.Errorf("mongostoretest: %s was delivered twice, and the second time %s\n%s", d.id, what, d.advice)
+// report fails the test. It prints only the first maxReported failures.
+func (r *repeater) report(d delivery, problem string) {
+	if r.reported++; r.reported <= maxReported {
+		r.tb.Errorf("mongostoretest: %s was delivered twice, and the second delivery %s\n%s", d.id, problem, d.hint)
 	}
 }
 
-// isTwice is in the context of a handler that is called twice.
-type isTwice struct{}
+// repeatingKey marks the context of a handler that a repeater is running.
+type repeatingKey struct{}
 
-func (r *repeater) run(ctx context.Context, d delivery) error {
-	if ctx.Value(isTwice{}) != nil {
-		return d.handle(ctx) // for another handler, which is called twice itself and holds the lock
+func (r *repeater) deliverTwice(ctx context.Context, d delivery) error {
+	if ctx.Value(repeatingKey{}) != nil {
+		return d.handle(ctx) // a nested call: the outer handler is already repeated and holds the lock
 	}
-	ctx = context.WithValue(ctx, isTwice{}, true)
-	r.world.alone.Lock()
-	defer r.world.alone.Unlock()
+	ctx = context.WithValue(ctx, repeatingKey{}, true)
+	r.shared.handlerMu.Lock()
+	defer r.shared.handlerMu.Unlock()
 	if err := d.handle(ctx); err != nil {
-		return err // it is tried again anyway
+		return err // the relay retries a failed delivery anyway
 	}
-	if again, err := d.comesAgain(); err != nil || !again {
+	if again, err := d.canRepeat(); err != nil || !again {
 		return err
 	}
-	before, err := look(ctx, r.backend)
+	before, err := dumpDatabase(ctx, r.backend)
 	if err != nil {
 		return err
 	}
-	if err := d.again(ctx); err != nil {
-		r.tell(d, "its handler failed: "+err.Error())
+	if err := d.redeliver(ctx); err != nil {
+		r.report(d, "failed: "+err.Error())
 		return nil
 	}
-	after, err := look(ctx, r.backend)
+	after, err := dumpDatabase(ctx, r.backend)
 	if err != nil {
 		return err
 	}
-	if differ := before.differences(after, r.except); len(differ) > 0 {
-		r.tell(d, "changed this:\n  "+strings.Join(differ, "\n  "))
+	if diffs := before.differences(after, r.except); len(diffs) > 0 {
+		r.report(d, "changed the database:\n  "+strings.Join(diffs, "\n  "))
 	}
 	return nil
 }
 
-// What a failure advises.
+// These hints end the failure messages of [Twice] and [EventTwice].
 const (
-	forChildren = "A delivery may come again. Make the child by Store.CreateChild, which does it once."
-	forEntries  = "A delivery may come again. Record its id in the write that handles it (UpdateOptions.EventID), or consume the entry by Changes.Acks."
-	forEvents   = "A delivery may come again. Record the event's ID in the write that handles it, or subscribe with SubscribeOptions.Transactional."
+	spawnHint = "Handlers must be idempotent. Create the child with Store.CreateChild, which ignores duplicates."
+	entryHint = "Handlers must be idempotent. Pass the entry ID as UpdateOptions.EventID, or acknowledge the entry with Changes.Acks."
+	eventHint = "Handlers must be idempotent. Record the event ID in the same write as its effect, or subscribe with SubscribeOptions.Transactional."
 )

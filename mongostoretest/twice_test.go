@@ -17,45 +17,46 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// runTwice places an order and lets two days pass with handlers that are called twice.
-func runTwice(t *testing.T, mend func(*mongostore.Store, *mongostore.Handlers), except ...string) string {
+// runTwice places an order, runs it to the end with handlers wrapped by Twice, and returns the failure
+// messages.
+func runTwice(t *testing.T, override func(*mongostore.Store, *mongostore.Handlers), except ...string) string {
 	t.Helper()
 	var clock mongostoretest.Clock
 	store := newStore(t, &clock)
-	h := handlers(store)
-	mend(store, &h)
-	place(t, store, &clock)
-	return failure(t, func(tb testing.TB) {
+	h := newIdempotentHandlers(store)
+	override(store, &h)
+	placeOrder(t, store, &clock)
+	return failureOutput(t, func(tb testing.TB) {
 		clock.RunUntilIdle(tb, newRelay(t, store, mongostoretest.Twice(tb, store, h, except...)))
 	})
 }
 
-func TestTwicePassesWhatRecordsOrConsumes(t *testing.T) {
+func TestTwiceAcceptsIdempotentHandlers(t *testing.T) {
 	t.Parallel()
 	require.Empty(t, runTwice(t, func(*mongostore.Store, *mongostore.Handlers) {}))
 }
 
-func TestTwiceFindsAChargeThatIsTakenAgain(t *testing.T) {
+func TestTwiceDetectsDoubleCharge(t *testing.T) {
 	t.Parallel()
-	forgetful := func(store *mongostore.Store, h *mongostore.Handlers) {
+	withoutEventID := func(store *mongostore.Store, h *mongostore.Handlers) {
 		h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
-			return charge(ctx, store, e, mongostore.UpdateOptions{Create: true})
+			return applyCharge(ctx, store, e, mongostore.UpdateOptions{Create: true})
 		}
 	}
-	said := runTwice(t, forgetful)
-	require.Contains(t, said, "outbox:order-1:1 was delivered twice")
-	require.Contains(t, said, "executions.balance of account-1: -4200, then -8400\n")
-	require.NotContains(t, said, "timeout:", "the timer is consumed by its commit")
-	require.Empty(t, runTwice(t, forgetful, "executions.balance"))
+	output := runTwice(t, withoutEventID)
+	require.Contains(t, output, "outbox:order-1:1 was delivered twice")
+	require.Contains(t, output, "executions.balance of account-1: -4200 -> -8400\n")
+	require.NotContains(t, output, "timeout:", "the timer is acknowledged by its commit")
+	require.Empty(t, runTwice(t, withoutEventID, "executions.balance"))
 }
 
-func TestTwiceFindsWhatIsEmittedAndArmedAgain(t *testing.T) {
+func TestTwiceDetectsRepeatedEmitsAndTimers(t *testing.T) {
 	t.Parallel()
-	said := runTwice(t, func(store *mongostore.Store, h *mongostore.Handlers) {
+	output := runTwice(t, func(store *mongostore.Store, h *mongostore.Handlers) {
 		calls := 0
 		h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
 			calls++
-			return again(ctx, store, e.ExecutionID, func(ch *mongostore.Changes) {
+			return updateOrder(ctx, store, e.ExecutionID, func(ch *mongostore.Changes) {
 				if calls <= 2 {
 					ch.Emits = []mongostore.Emit{{Event: Charge{calls}}}
 					ch.Timers = []mongostore.TimerOp{{Path: "Remind", FireAt: time.Date(2024, 1, calls, 0, 0, 0, 0, time.UTC)}}
@@ -63,28 +64,28 @@ func TestTwiceFindsWhatIsEmittedAndArmedAgain(t *testing.T) {
 			})
 		}
 	})
-	require.Contains(t, said, "executions.new event 3 of order-1: nothing, then {")
-	require.Contains(t, said, "executions.new timer Remind of order-1: 2024-01-01 00:00:00, then 2024-01-02 00:00:00")
+	require.Contains(t, output, "executions.new event 3 of order-1: (absent) -> {")
+	require.Contains(t, output, "executions.new timer Remind of order-1: 2024-01-01 00:00:00 -> 2024-01-02 00:00:00")
 }
 
-func TestTwiceFindsAHandlerThatRefusesWhatItHasDone(t *testing.T) {
+func TestTwiceDetectsErrorOnRedelivery(t *testing.T) {
 	t.Parallel()
-	said := runTwice(t, func(_ *mongostore.Store, h *mongostore.Handlers) {
+	output := runTwice(t, func(_ *mongostore.Store, h *mongostore.Handlers) {
 		done := false
 		h.Outbox = func(context.Context, mongostore.OutboxEntry) error {
 			if done {
-				return errors.New("is charged already")
+				return errors.New("already charged")
 			}
 			done = true
 			return nil
 		}
 	})
-	require.Contains(t, said, "the second time its handler failed: is charged already")
+	require.Contains(t, output, "the second delivery failed: already charged")
 }
 
-func TestTwiceFindsAHandlerThatPanicsOverWhatItHasDone(t *testing.T) {
+func TestTwiceDetectsPanicOnRedelivery(t *testing.T) {
 	t.Parallel()
-	said := runTwice(t, func(_ *mongostore.Store, h *mongostore.Handlers) {
+	output := runTwice(t, func(_ *mongostore.Store, h *mongostore.Handlers) {
 		calls := 0
 		h.Outbox = func(context.Context, mongostore.OutboxEntry) error {
 			if calls++; calls == 2 {
@@ -93,50 +94,50 @@ func TestTwiceFindsAHandlerThatPanicsOverWhatItHasDone(t *testing.T) {
 			return nil
 		}
 	})
-	require.Contains(t, said, "the second time its handler failed: panic: nothing is left")
+	require.Contains(t, output, "the second delivery failed: panic: nothing is left")
 }
 
-func TestTwicePassesAHandlerThatCallsAnother(t *testing.T) {
+func TestTwiceAllowsNestedHandlers(t *testing.T) {
 	t.Parallel()
 	var clock mongostoretest.Clock
 	store := newStore(t, &clock)
-	h := handlers(store)
+	h := newIdempotentHandlers(store)
 	calls := 0
 	h.Spawn = func(context.Context, mongostore.SpawnEntry) error { calls++; return nil }
 	h.Outbox = func(ctx context.Context, _ mongostore.OutboxEntry) error {
 		return h.Spawn(ctx, mongostore.SpawnEntry{})
 	}
 	h = mongostoretest.Twice(t, store, h)
-	place(t, store, &clock)
+	placeOrder(t, store, &clock)
 	clock.RunUntilIdle(t, newRelay(t, store, h))
 	require.Equal(t, 2, calls)
 }
 
-func TestTwiceFindsAChildThatIsMadeAgain(t *testing.T) {
+func TestTwiceDetectsChildCreatedTwice(t *testing.T) {
 	t.Parallel()
 	run := func(spawn func(context.Context, *mongostore.Store, mongostore.SpawnEntry) error) string {
 		var clock mongostoretest.Clock
 		store := newStore(t, &clock)
-		h := handlers(store)
+		h := newIdempotentHandlers(store)
 		h.Spawn = func(ctx context.Context, s mongostore.SpawnEntry) error { return spawn(ctx, store, s) }
 		parent := &Order{Header: mongostore.Header{ID: "order-1"}}
 		_, err := store.Commit(t.Context(), parent, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "parcel-1", RootPath: "Pack"}}})
 		require.NoError(t, err)
-		return failure(t, func(tb testing.TB) { clock.RunUntilIdle(tb, newRelay(t, store, mongostoretest.Twice(tb, store, h))) })
+		return failureOutput(t, func(tb testing.TB) { clock.RunUntilIdle(tb, newRelay(t, store, mongostoretest.Twice(tb, store, h))) })
 	}
-	said := run(func(ctx context.Context, store *mongostore.Store, s mongostore.SpawnEntry) error {
+	output := run(func(ctx context.Context, store *mongostore.Store, s mongostore.SpawnEntry) error {
 		_, err := store.Commit(ctx, &Order{Header: mongostore.Header{ID: s.ChildID, ParentID: s.ParentID}}, mongostore.Changes{})
 		return err
 	})
-	require.Contains(t, said, "exists already")
-	require.Contains(t, said, "Make the child by Store.CreateChild")
+	require.Contains(t, output, "exists already")
+	require.Contains(t, output, "Create the child with Store.CreateChild")
 	require.Empty(t, run(func(ctx context.Context, store *mongostore.Store, s mongostore.SpawnEntry) error {
 		_, err := store.CreateChild(ctx, s, &Order{Header: mongostore.Header{ID: s.ChildID, ParentID: s.ParentID}}, mongostore.Changes{})
 		return err
 	}))
 }
 
-func TestTwicePassesAHandlerThatDeletesTheExecution(t *testing.T) {
+func TestTwiceAllowsHandlerToDeleteExecution(t *testing.T) {
 	t.Parallel()
 	require.Empty(t, runTwice(t, func(store *mongostore.Store, h *mongostore.Handlers) {
 		h.Timer = func(ctx context.Context, t mongostore.Timer) error { return store.Delete(ctx, t.ExecutionID, 1) }
@@ -151,13 +152,13 @@ type Paid struct {
 
 func (Paid) EventType() string { return "paid.v1" }
 
-// newOutbox gives a store on a server with transactions.
+// newOutbox returns an outbox store, or skips the test if the server does not support transactions.
 func newOutbox(t *testing.T, client *mongo.Client, database string, clock *mongostoretest.Clock) *outbox.Store {
 	t.Helper()
 	store, err := outbox.New(client, outbox.Config{Database: database, Clock: clock})
 	require.NoError(t, err)
 	if err = store.Setup(t.Context()); errors.Is(err, outbox.ErrNoTransactions) {
-		t.Skip("the server that was given has no transactions")
+		t.Skip("the configured server does not support transactions")
 	}
 	require.NoError(t, err)
 	return store
@@ -178,18 +179,18 @@ func TestRelayAndBusRunTogether(t *testing.T) {
 		return nil
 	}
 	require.NoError(t, outbox.Subscribe(bus, "ledger", mongostoretest.EventTwice(t, events, handle), outbox.SubscribeOptions{}))
-	h := handlers(store)
+	h := newIdempotentHandlers(store)
 	h.Outbox = bus.Forward(func(mongostore.OutboxEntry) string { return Paid{}.EventType() })
 	relay := newRelay(t, store, mongostoretest.Twice(t, store, h))
 
-	place(t, store, &clock)
+	placeOrder(t, store, &clock)
 	clock.RunUntilIdle(t, relay, bus)
-	require.Equal(t, []Paid{{4200}, {4200}}, paid, "what a handler does elsewhere is done twice")
+	require.Equal(t, []Paid{{4200}, {4200}}, paid, "side effects outside the database happen twice")
 	mongostoretest.RequireStatus(t, store, "order-1", "LATE")
 	mongostoretest.RequireNothingPending(t, relay, bus)
 }
 
-func TestEventTwiceFindsAMailThatIsSentAgain(t *testing.T) {
+func TestEventTwiceDetectsDuplicateInsert(t *testing.T) {
 	t.Parallel()
 	client, database := mongostoretest.Database(t)
 	mails := client.Database(database).Collection("mails")
@@ -202,7 +203,7 @@ func TestEventTwiceFindsAMailThatIsSentAgain(t *testing.T) {
 		}
 	}
 	run := func(handle func(context.Context, outbox.Event[Paid]) error) string {
-		return failure(t, func(tb testing.TB) {
+		return failureOutput(t, func(tb testing.TB) {
 			bus, err := outbox.NewBus(store, outbox.BusConfig{})
 			require.NoError(t, err)
 			require.NoError(t, outbox.Subscribe(bus, "mailer", mongostoretest.EventTwice(tb, store, handle), outbox.SubscribeOptions{}))
@@ -213,11 +214,11 @@ func TestEventTwiceFindsAMailThatIsSentAgain(t *testing.T) {
 			mongostoretest.RequireNothingPending(tb, bus)
 		})
 	}
-	require.Contains(t, run(send(func(outbox.Event[Paid]) any { return bson.NewObjectID() })), "mails has one more document: {_id: ")
+	require.Contains(t, run(send(func(outbox.Event[Paid]) any { return bson.NewObjectID() })), "mails: document inserted: {_id: ")
 	require.Empty(t, run(send(func(e outbox.Event[Paid]) any { return e.ID })))
 }
 
-func TestEventTwiceKnowsTheCollectionsOfStores(t *testing.T) {
+func TestEventTwiceRecognisesStoreCollections(t *testing.T) {
 	t.Parallel()
 	client, database := mongostoretest.Database(t)
 	var clock mongostoretest.Clock
@@ -227,7 +228,7 @@ func TestEventTwiceKnowsTheCollectionsOfStores(t *testing.T) {
 	run := func(handle func(context.Context, outbox.Event[Paid]) error) string {
 		bus, err := outbox.NewBus(events, outbox.BusConfig{})
 		require.NoError(t, err)
-		return failure(t, func(tb testing.TB) {
+		return failureOutput(t, func(tb testing.TB) {
 			require.NoError(t, outbox.Subscribe(bus, "ledger", mongostoretest.EventTwice(tb, events, handle), outbox.SubscribeOptions{}))
 			require.NoError(t, events.Transaction(t.Context(), func(ctx context.Context) error {
 				return bus.Publish(ctx, outbox.PublishOptions{}, Paid{4200})
@@ -242,15 +243,15 @@ func TestEventTwiceKnowsTheCollectionsOfStores(t *testing.T) {
 			return nil
 		})
 		return err
-	}), "a commit that changes only the version does no harm")
+	}), "a commit that changes only the version is harmless")
 	require.Contains(t, run(func(ctx context.Context, _ outbox.Event[Paid]) error {
 		count := bson.D{{Key: "$inc", Value: bson.D{{Key: "paid", Value: 1}}}}
 		_, err := client.Database(database).Collection("counters").UpdateByID(ctx, "today", count, options.UpdateOne().SetUpsert(true))
 		return err
-	}), "counters.paid of today: 1, then 2", "this collection is the program's own")
+	}), "counters.paid of today: 1 -> 2", "this collection belongs to the application")
 }
 
-func TestWhatOtherHandlersOfABusChangeIsNoDifference(t *testing.T) {
+func TestEventTwiceIgnoresWritesOfOtherHandlers(t *testing.T) {
 	t.Parallel()
 	client, database := mongostoretest.Database(t)
 	db := client.Database(database)

@@ -14,29 +14,29 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
 
-// Weather is a connection to the server of [Database] that can be bad. It is
-// fine until one of its methods says otherwise. Safe for concurrent use.
+// Weather is a fault-injecting proxy in front of the server of [Database]. It forwards traffic unchanged
+// until one of its methods injects a fault. It is safe for concurrent use.
 type Weather struct {
 	tb    testing.TB
 	proxy *proxy.Proxy
 	uri   string
 
-	mu     sync.Mutex
-	loses  func(n int) bool // whether the n-th reply to a write gets lost; nil: none
-	writes int              // replies to writes since loses was set
-	lost   int              // replies, of all time
-	asked  bool             // for a loss: the test fails without one
-	slow   time.Duration
-	opens  *time.Timer // nil: it was never closed
+	mu           sync.Mutex
+	shouldDrop   func(n int) bool // reports whether to drop the reply to the n-th write; may be nil
+	writes       int              // write replies seen since shouldDrop was set
+	dropped      int              // total number of dropped replies
+	dropExpected bool             // if true, the test fails unless a reply is dropped
+	delay        time.Duration
+	reopenTimer  *time.Timer // ends the outage of CloseFor; nil before the first CloseFor
 }
 
-// BadWeather returns a connection of the test's own, which ends with it.
+// BadWeather starts a fault-injecting proxy, which is closed when the test ends.
 //
 //	client, db := mongostoretest.Database(t)
 //	weather := mongostoretest.BadWeather(t)
 //	store, err := mongostore.New(weather.Client(), mongostore.Config{Database: db})
 //	...
-//	weather.LoseReply() // the next commit lands, and its caller does not hear of it
+//	weather.LoseReply() // the next commit is applied, but its reply is lost
 func BadWeather(tb testing.TB) *Weather {
 	tb.Helper()
 	server, err := serverURI()
@@ -48,30 +48,29 @@ func BadWeather(tb testing.TB) *Weather {
 		tb.Fatalf("mongostoretest: BadWeather: %v", err)
 	}
 	w := &Weather{tb: tb, proxy: proxy.New(tb, addr)}
-	w.uri = uriThrough(server, w.proxy.Addr())
-	w.proxy.OnReply(w.reply)
-	tb.Cleanup(w.end)
+	w.uri = proxiedURI(server, w.proxy.Addr())
+	w.proxy.OnReply(w.onReply)
+	tb.Cleanup(w.cleanup)
 	return w
 }
 
-func (w *Weather) end() {
+func (w *Weather) cleanup() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.opens != nil {
-		w.opens.Stop()
+	if w.reopenTimer != nil {
+		w.reopenTimer.Stop()
 	}
-	if w.asked && w.lost == 0 && !w.tb.Failed() {
-		w.tb.Errorf("mongostoretest: no reply got lost: %d writes came through the Client and URI of BadWeather after it was asked for", w.writes)
+	if w.dropExpected && w.dropped == 0 && !w.tb.Failed() {
+		w.tb.Errorf("mongostoretest: no reply was dropped: %d writes went through the BadWeather proxy after LoseReply or LoseEvery", w.writes)
 	}
 }
 
-// URI returns the connection string, for any client. It turns off retryWrites:
-// on a replica set the driver would send a write whose reply got lost again by
-// itself, and the code under test would never meet the loss.
+// URI returns a connection string through the proxy, for any client. It disables retryWrites: on a replica
+// set the driver would otherwise resend a write whose reply was lost, and hide the fault from the code under
+// test.
 func (w *Weather) URI() string { return w.uri }
 
-// Client returns a client on this connection. It is disconnected when the test
-// ends.
+// Client returns a new client that connects through the proxy. The client is disconnected when the test ends.
 func (w *Weather) Client() *mongo.Client {
 	w.tb.Helper()
 	client, err := mongo.Connect(options.Client().ApplyURI(w.uri))
@@ -81,104 +80,103 @@ func (w *Weather) Client() *mongo.Client {
 	w.tb.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 		defer cancel()
-		_ = client.Disconnect(ctx) // the goodbye is not heard where the weather is bad still
+		_ = client.Disconnect(ctx) // fails if a fault is still active
 	})
 	return client
 }
 
-// LoseReply loses the reply to the next write: the server has done it, and the
-// client sees its connection break. Of a transaction it is the reply to the
-// commit. The test fails if it ends without such a write.
+// LoseReply drops the reply to the next write: the server applies the write, and the client sees its
+// connection break. In a transaction, the reply to the commit is dropped. The test fails if it ends without
+// such a write.
 func (w *Weather) LoseReply() {
-	w.lose(func(n int) bool { return n == 1 })
-	w.mustLose()
+	w.dropReplies(func(n int) bool { return n == 1 })
+	w.expectDrop()
 }
 
-// LoseEvery loses the reply to every n-th write from here on, as
-// [Weather.LoseReply] does.
+// LoseEvery drops the reply to every n-th write from now on, as [Weather.LoseReply] does.
 func (w *Weather) LoseEvery(n int) {
 	w.tb.Helper()
 	if n < 1 {
-		w.tb.Fatalf("mongostoretest: LoseEvery(%d): the least is 1, which loses each reply", n)
+		w.tb.Fatalf("mongostoretest: LoseEvery(%d): n must be at least 1", n)
 	}
-	w.lose(func(i int) bool { return i%n == 0 })
-	w.mustLose()
+	w.dropReplies(func(i int) bool { return i%n == 0 })
+	w.expectDrop()
 }
 
-// SlowDown lets each reply come later by d.
+// SlowDown delays every reply by d.
 func (w *Weather) SlowDown(d time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.slow = d
+	w.delay = d
 }
 
-// Cut breaks all open connections, with what is under way on them. New ones
-// work.
+// Cut closes all open connections, including those with requests in flight. New connections are still
+// accepted.
 func (w *Weather) Cut() { w.proxy.CutAll() }
 
-// CloseFor breaks all connections and refuses new ones for d, or until
-// [Weather.Clear]. It returns at once.
+// CloseFor closes all connections and refuses new ones for d, or until [Weather.Clear]. It returns
+// immediately.
 func (w *Weather) CloseFor(d time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.opens != nil {
-		w.opens.Stop()
+	if w.reopenTimer != nil {
+		w.reopenTimer.Stop()
 	}
-	w.close()
-	w.opens = time.AfterFunc(d, func() { w.proxy.Refuse(false) })
+	w.disconnectAll()
+	w.reopenTimer = time.AfterFunc(d, func() { w.proxy.Refuse(false) })
 }
 
-func (w *Weather) close() {
+func (w *Weather) disconnectAll() {
 	w.proxy.Refuse(true)
 	w.proxy.CutAll()
 }
 
-// Clear makes the connection fine again.
+// Clear removes all injected faults.
 func (w *Weather) Clear() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.loses, w.slow = nil, 0
+	w.shouldDrop, w.delay = nil, 0
 	w.proxy.Refuse(false)
 }
 
-// lose sets which replies to writes get lost, counted from 1 from here on.
-func (w *Weather) lose(which func(n int) bool) {
+// dropReplies sets which write replies to drop. The next write is number 1.
+func (w *Weather) dropReplies(shouldDrop func(n int) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.loses, w.writes = which, 0
+	w.shouldDrop, w.writes = shouldDrop, 0
 }
 
-func (w *Weather) mustLose() {
+func (w *Weather) expectDrop() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.asked = true
+	w.dropExpected = true
 }
 
-// reply decides what becomes of a reply.
-func (w *Weather) reply(m *proxy.Message) proxy.Action {
+// onReply decides whether the proxy drops, delays or forwards a reply.
+func (w *Weather) onReply(m *proxy.Message) proxy.Action {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if landed(m) {
+	if isCommittingWrite(m) {
 		w.writes++
-		if w.loses != nil && w.loses(w.writes) {
-			w.lost++
+		if w.shouldDrop != nil && w.shouldDrop(w.writes) {
+			w.dropped++
 			return proxy.Cut
 		}
 	}
-	if w.slow > 0 {
-		return proxy.Delay(w.slow)
+	if w.delay > 0 {
+		return proxy.Delay(w.delay)
 	}
 	return proxy.Pass
 }
 
-// landed is whether the command that m answers made a write stay. Those within
-// a transaction wait for its commit.
-func landed(m *proxy.Message) bool {
+// isCommittingWrite reports whether m is the reply to a transaction commit, or to a write outside a
+// transaction.
+func isCommittingWrite(m *proxy.Message) bool {
 	if m.Command == "commitTransaction" {
 		return true
 	}
-	_, outside := m.Request.LookupErr("autocommit")
-	return outside != nil && isWrite(m.Command)
+	_, lookupErr := m.Request.LookupErr("autocommit")
+	return lookupErr != nil && isWrite(m.Command)
 }
 
 func isWrite(command string) bool {
@@ -189,19 +187,18 @@ func isWrite(command string) bool {
 	return false
 }
 
-// uriThrough returns uri with addr in place of its hosts, as a direct
-// connection: a client that followed a replica set's list of members would go
-// past addr.
-func uriThrough(uri, addr string) string {
+// proxiedURI returns uri with its hosts replaced by addr. The connection is direct, because a client that
+// discovered the replica set's members would bypass the proxy.
+func proxiedURI(uri, addr string) string {
 	_, rest, _ := strings.Cut(uri, "://")
 	rest, query, _ := strings.Cut(rest, "?")
 	hosts, database, _ := strings.Cut(rest, "/")
 	user := hosts[:strings.LastIndex(hosts, "@")+1]
-	given, _ := url.ParseQuery(query) // the driver has accepted it
+	given, _ := url.ParseQuery(query) // the driver has already parsed this URI
 	settings := url.Values{
 		"directConnection":     {"true"},
 		"retryWrites":          {"false"},
-		"heartbeatFrequencyMS": {"500"}, // how soon the driver looks again where it was refused
+		"heartbeatFrequencyMS": {"500"}, // lets the driver reconnect soon after an outage
 	}
 	for name, values := range given {
 		switch strings.ToLower(name) {

@@ -14,9 +14,8 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// badPurse returns a collection with a purse of 10 in it, reached through bad
-// weather.
-func badPurse(t *testing.T) (*mongostoretest.Weather, *mongo.Collection) {
+// newProxiedPurse returns a proxy, and a collection behind it that holds one purse with a balance of 10.
+func newProxiedPurse(t *testing.T) (*mongostoretest.Weather, *mongo.Collection) {
 	t.Helper()
 	_, db := mongostoretest.Database(t)
 	weather := mongostoretest.BadWeather(t)
@@ -26,11 +25,11 @@ func badPurse(t *testing.T) (*mongostoretest.Weather, *mongo.Collection) {
 	return weather, purses
 }
 
-// pay takes 1 for an order, and tries again where the connection breaks. Careful, it
-// looks for the order in the same update.
-func pay(ctx context.Context, purses *mongo.Collection, order string, careful bool) error {
+// pay subtracts 1 for an order and retries on network errors. If idempotent is true, the update skips an
+// order that is already paid.
+func pay(ctx context.Context, purses *mongo.Collection, order string, idempotent bool) error {
 	purse := bson.D{{Key: "_id", Value: "p"}}
-	if careful {
+	if idempotent {
 		purse = append(purse, bson.E{Key: "paid", Value: bson.D{{Key: "$ne", Value: order}}})
 	}
 	for {
@@ -44,27 +43,27 @@ func pay(ctx context.Context, purses *mongo.Collection, order string, careful bo
 	}
 }
 
-func balance(t *testing.T, purses *mongo.Collection) int {
+func readBalance(t *testing.T, purses *mongo.Collection) int {
 	t.Helper()
 	var purse struct{ Balance int }
 	require.NoError(t, purses.FindOne(t.Context(), bson.D{}).Decode(&purse))
 	return purse.Balance
 }
 
-func TestALostReplyFindsWhoPaysTwice(t *testing.T) {
+func TestLoseReplyExposesNonIdempotentRetry(t *testing.T) {
 	t.Parallel()
-	weather, purses := badPurse(t)
+	weather, purses := newProxiedPurse(t)
 	weather.LoseReply()
 	require.NoError(t, pay(t.Context(), purses, "careless", false))
-	require.Equal(t, 8, balance(t, purses))
+	require.Equal(t, 8, readBalance(t, purses))
 	weather.LoseReply()
 	require.NoError(t, pay(t.Context(), purses, "careful", true))
-	require.Equal(t, 7, balance(t, purses))
+	require.Equal(t, 7, readBalance(t, purses))
 }
 
-func TestEveryNthReplyGetsLost(t *testing.T) {
+func TestLoseEveryDropsEveryNthReply(t *testing.T) {
 	t.Parallel()
-	weather, purses := badPurse(t)
+	weather, purses := newProxiedPurse(t)
 	weather.LoseEvery(3)
 	var failed []int
 	for i := 1; i <= 7; i++ {
@@ -80,16 +79,16 @@ func TestEveryNthReplyGetsLost(t *testing.T) {
 	require.NoError(t, err)
 	n, err := purses.CountDocuments(t.Context(), bson.D{})
 	require.NoError(t, err)
-	require.EqualValues(t, 1+7+2, n, "a lost reply is no lost write")
+	require.EqualValues(t, 1+7+2, n, "writes are applied although their replies are lost")
 }
 
-func TestOfATransactionTheCommitGetsLost(t *testing.T) {
+func TestLoseReplyDropsTransactionCommitReply(t *testing.T) {
 	t.Parallel()
-	weather, purses := badPurse(t)
+	weather, purses := newProxiedPurse(t)
 	var hello struct{ SetName string }
 	require.NoError(t, purses.Database().RunCommand(t.Context(), bson.D{{Key: "hello", Value: 1}}).Decode(&hello))
 	if hello.SetName == "" {
-		t.Skip("the server that was given has no transactions")
+		t.Skip("the configured server does not support transactions")
 	}
 	session, err := purses.Database().Client().StartSession()
 	require.NoError(t, err)
@@ -100,23 +99,23 @@ func TestOfATransactionTheCommitGetsLost(t *testing.T) {
 		runs++
 		return nil, pay(ctx, purses, "order", false)
 	})
-	require.NoError(t, err, "the driver asks again for the outcome")
+	require.NoError(t, err, "the driver retries the commit")
 	require.Equal(t, 1, runs)
-	require.Equal(t, 9, balance(t, purses))
+	require.Equal(t, 9, readBalance(t, purses))
 }
 
-func TestWeatherIsSlow(t *testing.T) {
+func TestSlowDownDelaysReplies(t *testing.T) {
 	t.Parallel()
-	weather, purses := badPurse(t)
+	weather, purses := newProxiedPurse(t)
 	weather.SlowDown(80 * time.Millisecond)
 	began := time.Now()
-	balance(t, purses)
+	readBalance(t, purses)
 	require.GreaterOrEqual(t, time.Since(began), 80*time.Millisecond)
 }
 
-func TestConnectionsAreCutAndClosedForAWhile(t *testing.T) {
+func TestCutAndCloseForBreakConnections(t *testing.T) {
 	t.Parallel()
-	weather, purses := badPurse(t)
+	weather, purses := newProxiedPurse(t)
 	weather.SlowDown(time.Hour)
 	answer := make(chan error)
 	go func() {
@@ -128,19 +127,19 @@ func TestConnectionsAreCutAndClosedForAWhile(t *testing.T) {
 	err := <-answer
 	require.True(t, mongo.IsNetworkError(err), "%v", err)
 	weather.Clear()
-	require.Equal(t, 10, balance(t, purses))
+	require.Equal(t, 10, readBalance(t, purses))
 
 	weather.CloseFor(time.Hour)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	require.Error(t, purses.FindOne(ctx, bson.D{}).Err())
 	weather.CloseFor(100 * time.Millisecond)
-	require.Equal(t, 10, balance(t, purses), "the driver waits until it is open again")
+	require.Equal(t, 10, readBalance(t, purses), "the driver waits until the outage ends")
 }
 
-func TestAnyClientGetsTheWeatherByItsURI(t *testing.T) {
+func TestWeatherURIConnectsThroughProxy(t *testing.T) {
 	t.Parallel()
-	weather, purses := badPurse(t)
+	weather, purses := newProxiedPurse(t)
 	client, err := mongo.Connect(options.Client().ApplyURI(weather.URI()))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, client.Disconnect(t.Context())) }()
@@ -149,12 +148,12 @@ func TestAnyClientGetsTheWeatherByItsURI(t *testing.T) {
 	require.True(t, mongo.IsNetworkError(err), "%v", err)
 }
 
-func TestALossThatNeverCameFailsTheTest(t *testing.T) {
+func TestLoseReplyWithoutWriteFailsTest(t *testing.T) {
 	t.Parallel()
-	var heard *recorder
+	var rec *recorder
 	t.Run("Inner", func(t *testing.T) {
-		heard = &recorder{TB: t}
-		mongostoretest.BadWeather(heard).LoseReply()
+		rec = &recorder{TB: t}
+		mongostoretest.BadWeather(rec).LoseReply()
 	})
-	require.Contains(t, heard.said, "no reply got lost: 0 writes came")
+	require.Contains(t, rec.output, "no reply was dropped: 0 writes went")
 }

@@ -14,10 +14,11 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-var fileNamed = regexp.MustCompile(`^// (\w+\.go)\n`)
+var fileNameComment = regexp.MustCompile(`^// (\w+\.go)\n`)
 
-// TestTestingPage goes the way of who reads docs/testing.md: each Go block is the file that it names, where the
-// page shows a failure `go test` fails with just that, a diff mends shop.go, and at the end all passes.
+// TestTestingPage follows the tutorial in docs/testing.md. It saves each Go block under the file name in its
+// first line, applies each diff to shop.go, and checks that `go test` fails with each text block. At the end,
+// the tests must pass.
 func TestTestingPage(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "compiles the programs of the docs")
@@ -34,23 +35,23 @@ func TestTestingPage(t *testing.T) {
 	for _, m := range block.FindAllStringSubmatch(read(t, "docs/testing.md"), -1) {
 		switch language, text := m[1], m[2]; language {
 		case "go":
-			name := fileNamed.FindStringSubmatch(text)
-			require.NotNil(t, name, "a block without the name of its file: %s", text)
+			name := fileNameComment.FindStringSubmatch(text)
+			require.NotNil(t, name, "Go block does not start with a file name comment: %s", text)
 			write(name[1], text)
 			if name[1] == "shop.go" {
 				shop = text
 			}
 		case "diff":
-			before, after := linesOf(text, '-'), linesOf(text, '+')
+			before, after := diffLines(text, '-'), diffLines(text, '+')
 			require.Equal(t, 1, strings.Count(shop, before), before)
 			shop = strings.Replace(shop, before, after, 1)
 			write("shop.go", shop)
 		case "text":
 			failures++
 			goCommand(t, module, server, strings.Fields(tidy)...)
-			said := failedTest(t, module, server)
+			output := runFailingTests(t, module, server)
 			for line := range strings.Lines(text) {
-				require.Contains(t, said, strings.TrimSpace(line))
+				require.Contains(t, output, strings.TrimSpace(line))
 			}
 		}
 	}
@@ -59,8 +60,8 @@ func TestTestingPage(t *testing.T) {
 	requireOnlyTheDriver(t, module)
 }
 
-// linesOf gives the lines of a diff that begin with a sign.
-func linesOf(diff string, sign byte) string {
+// diffLines returns the lines of a diff that start with sign, without the sign.
+func diffLines(diff string, sign byte) string {
 	var lines strings.Builder
 	for line := range strings.Lines(diff) {
 		if line[0] == sign {
@@ -70,8 +71,8 @@ func linesOf(diff string, sign byte) string {
 	return lines.String()
 }
 
-// failedTest gives what go test says, which must fail.
-func failedTest(t *testing.T, module string, server *mongotest.Server) string {
+// runFailingTests runs go test, requires it to fail, and returns its output.
+func runFailingTests(t *testing.T, module string, server *mongotest.Server) string {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", "test", ".")
 	cmd.Dir = module

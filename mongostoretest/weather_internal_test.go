@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestURIThroughKeepsWhoAsksAndWhatFor(t *testing.T) {
+func TestProxiedURIKeepsCredentialsAndOptions(t *testing.T) {
 	t.Parallel()
 	const added = "directConnection=true&heartbeatFrequencyMS=500&retryWrites=false"
 	for uri, want := range map[string]string{
@@ -14,6 +14,6 @@ func TestURIThroughKeepsWhoAsksAndWhatFor(t *testing.T) {
 		"mongodb://a:1,b:2/?replicaSet=rs0&compressors=zstd":       "mongodb://here:1/?" + added,
 		"mongodb://me:p%40ss@a:1/db?authSource=x&RetryWrites=true": "mongodb://me:p%40ss@here:1/db?authSource=x&" + added,
 	} {
-		require.Equal(t, want, uriThrough(uri, "here:1"), uri)
+		require.Equal(t, want, proxiedURI(uri, "here:1"), uri)
 	}
 }

@@ -1,0 +1,160 @@
+package mongostoretest
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/notify"
+)
+
+// databaseDump holds the fields of every document in a database.
+type databaseDump map[documentKey]fieldValues
+
+type documentKey struct{ collection, id string }
+
+// dumpDatabase reads all collections, except those that relays and buses write in the background.
+func dumpDatabase(ctx context.Context, r backend) (databaseDump, error) {
+	db := r.Database()
+	names, err := db.ListCollectionNames(ctx, bson.D{{Key: "type", Value: "collection"}})
+	if err != nil {
+		return nil, err
+	}
+	dump := databaseDump{}
+	for _, name := range names {
+		flatten := flattenerFor(name, names)
+		if flatten == nil {
+			continue
+		}
+		cursor, err := db.Collection(name).Find(ctx, bson.D{})
+		if err != nil {
+			return nil, err
+		}
+		var docs []bson.Raw
+		if err := cursor.All(ctx, &docs); err != nil {
+			return nil, err
+		}
+		for _, doc := range docs {
+			values, _ := parseBSON(doc).(map[string]any)
+			dump[documentKey{name, formatValue(values["_id"])}] = flatten(values)
+		}
+	}
+	return dump, nil
+}
+
+// flattenerFor returns the function that flattens the documents of a collection, or nil if relays and buses
+// write the collection in the background. A store's collections are recognised by their siblings with the
+// same prefix, because an application may have its own collection with a name such as counters.
+func flattenerFor(collection string, all []string) func(map[string]any) fieldValues {
+	hasSiblings := func(name string, siblings ...string) bool {
+		prefix, ok := strings.CutSuffix(collection, name)
+		return ok && !slices.ContainsFunc(siblings, func(other string) bool { return !slices.Contains(all, prefix+other) })
+	}
+	switch {
+	case strings.HasPrefix(collection, "system."),
+		hasSiblings(notify.Collection, "executions"), hasSiblings(notify.Collection, "deliveries"),
+		hasSiblings("counters", "executions"), hasSiblings("keys", "deliveries", "events"), hasSiblings("deliveries", "keys", "events"):
+		return nil
+	case hasSiblings("executions"):
+		return flattenExecution
+	}
+	return flattenDocument
+}
+
+func flattenDocument(doc map[string]any) fieldValues {
+	f := fieldValues{}
+	f.add("", doc)
+	return f
+}
+
+// flattenExecution omits the fields that a relay changes. It also omits the version, because a commit that
+// changes nothing else is harmless.
+func flattenExecution(doc map[string]any) fieldValues {
+	if doc["data"] == nil && doc["trace"] == nil { // an application collection that is also named executions
+		return flattenDocument(doc)
+	}
+	f := fieldValues{}
+	snapshot := doc["data"]
+	if text, ok := snapshot.(string); ok {
+		snapshot = parseJSON([]byte(text))
+	}
+	f.add("", snapshot)
+	delete(f, "version")
+	for field, name := range map[string]string{"outbox": "event", "spawns": "child"} {
+		entries, _ := doc[field].([]any)
+		for _, entry := range entries {
+			values, _ := entry.(map[string]any)
+			if event, ok := values["event"].(string); ok {
+				values["event"] = parseJSON([]byte(event))
+			}
+			f[entryPrefix+name+" "+formatValue(values["seq"])] = formatValue(entry)
+		}
+	}
+	timers, _ := doc["timers"].(map[string]any)
+	for path, at := range timers {
+		f[entryPrefix+"timer "+path] = formatValue(at)
+		if number, ok := at.(json.Number); ok {
+			seconds, _ := number.Float64()
+			f[entryPrefix+"timer "+path] = formatTime(document.Time(seconds))
+		}
+	}
+	return f
+}
+
+// entryPrefix starts the field names of pending entries. A removed entry does not count as a difference,
+// because the relay removes entries.
+const entryPrefix = "new "
+
+const maxDifferences = 12
+
+// differences returns one line per change from d to after, ignoring the fields in except.
+func (d databaseDump) differences(after databaseDump, except []string) (lines []string) {
+	all := maps.Clone(d)
+	maps.Copy(all, after)
+	for _, key := range slices.SortedFunc(maps.Keys(all), func(a, b documentKey) int {
+		return cmp.Or(cmp.Compare(a.collection, b.collection), cmp.Compare(a.id, b.id))
+	}) {
+		old, current := d[key], after[key]
+		if line := formatInsertOrDelete(key, old, current); line != "" && !isExcluded(key.collection, except) {
+			lines = append(lines, line)
+			continue
+		}
+		for _, field := range old.differingPaths(current) {
+			name, gone := key.collection+"."+field, current[field] == ""
+			if !(gone && strings.HasPrefix(field, entryPrefix)) && !isExcluded(name, except) {
+				lines = append(lines, fmt.Sprintf("%s of %s: %s -> %s", name, key.id, old.format(field), current.format(field)))
+			}
+		}
+	}
+	if more := len(lines) - maxDifferences; more > 0 {
+		lines = append(lines[:maxDifferences], fmt.Sprintf("and %d more", more))
+	}
+	return lines
+}
+
+// formatInsertOrDelete describes a document that exists only before or only after, and returns "" for any
+// other document.
+func formatInsertOrDelete(key documentKey, before, after fieldValues) string {
+	switch {
+	case before == nil:
+		return fmt.Sprintf("%s: document inserted: {%s}", key.collection, after)
+	case after == nil:
+		return fmt.Sprintf("%s: document deleted: %s", key.collection, key.id)
+	}
+	return ""
+}
+
+// isExcluded reports whether except lists the field or one of its parents.
+func isExcluded(name string, except []string) bool {
+	return slices.ContainsFunc(except, func(named string) bool {
+		rest, ok := strings.CutPrefix(name, named)
+		return ok && (rest == "" || rest[0] == '.' || rest[0] == '[')
+	})
+}

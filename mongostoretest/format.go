@@ -1,0 +1,178 @@
+package mongostoretest
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+)
+
+// This file formats stored data for failure messages.
+
+// formatValue formats v as JSON, but omits the quotes of strings, ObjectIDs and dates unless the result would
+// be ambiguous.
+func formatValue(v any) string {
+	if typed, ok := v.(map[string]any); ok && len(typed) == 1 {
+		v = cmp.Or(typed["$oid"], typed["$date"], v)
+	}
+	if text, ok := v.(string); ok && text != "" && !json.Valid([]byte(text)) {
+		return text
+	}
+	var b strings.Builder
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	if err := e.Encode(v); err != nil {
+		return fmt.Sprint(v)
+	}
+	return strings.TrimSuffix(b.String(), "\n")
+}
+
+func marshalJSON(v any) string {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return err.Error()
+	}
+	return string(text)
+}
+
+// parseJSON decodes JSON and keeps numbers as written. It returns invalid JSON as a quoted string.
+func parseJSON(text []byte) (v any) {
+	d := json.NewDecoder(bytes.NewReader(text))
+	d.UseNumber()
+	if err := d.Decode(&v); err != nil {
+		return fmt.Sprintf("%q", text)
+	}
+	return v
+}
+
+func parseBSON(doc bson.Raw) any {
+	text, err := bson.MarshalExtJSON(doc, false, false)
+	if err != nil {
+		return doc.String()
+	}
+	return parseJSON(text)
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05.999999") }
+
+// formatEntry returns the name and content of an entry on one line.
+func formatEntry(e mongostore.Entry) string {
+	switch e := e.(type) {
+	case mongostore.OutboxEntry:
+		return entryName(e) + ": " + formatEvent(e)
+	case mongostore.SpawnEntry:
+		return entryName(e) + ": " + formatValue(parseBSON(e.Input))
+	case mongostore.Timer:
+		return entryName(e) + " at " + formatTime(e.FireAt)
+	}
+	return entryName(e)
+}
+
+// entryName identifies an entry within its execution.
+func entryName(e mongostore.Entry) string {
+	switch e := e.(type) {
+	case mongostore.OutboxEntry:
+		return fmt.Sprintf("event %d", e.Seq)
+	case mongostore.SpawnEntry:
+		return "child " + e.ChildID
+	case mongostore.Timer:
+		return "timer " + e.Path
+	}
+	return e.EntryID()
+}
+
+func formatEvent(e mongostore.OutboxEntry) string {
+	return formatValue(parseJSON(e.Event)) + formatTarget(e.TargetID)
+}
+
+func formatStatus(status string) string { return cmp.Or(status, `""`) }
+
+func joinLines(text string) string { return strings.ReplaceAll(text, "\n", "; ") }
+
+func formatTarget(id string) string {
+	if id == "" {
+		return ""
+	}
+	return " for " + id
+}
+
+// formatExecution returns an execution's status, snapshot, pending entries, lease and dead letters.
+func formatExecution(in *mongostore.Inspection) string {
+	var b strings.Builder
+	s := in.Summary
+	fmt.Fprintf(&b, "%s has status %s, version %d", s.ID, formatStatus(s.Status), s.Version)
+	if s.ActivePath != "" {
+		fmt.Fprintf(&b, ", at %s", s.ActivePath)
+	}
+	var snapshot bytes.Buffer
+	if json.Indent(&snapshot, in.Data, "  ", "  ") == nil {
+		fmt.Fprintf(&b, "\n  %s", &snapshot)
+	}
+	for _, e := range pendingEntries(in) {
+		fmt.Fprintf(&b, "\n  pending %s", formatEntry(e))
+	}
+	if s := in.Stuck; s != nil {
+		fmt.Fprintf(&b, "\n  %s", formatStuck(s))
+	}
+	if !in.LeasedUntil.IsZero() {
+		fmt.Fprintf(&b, "\n  leased to a worker until %s", formatTime(in.LeasedUntil))
+	}
+	for _, dead := range in.Dead {
+		fmt.Fprintf(&b, "\n  dead-lettered %s", formatDeadLetter(dead))
+	}
+	return b.String()
+}
+
+func formatStuck(s *mongostore.Stuck) string {
+	if !s.RunningSince.IsZero() {
+		return "a handler has been running since " + formatTime(s.RunningSince)
+	}
+	text := fmt.Sprintf("%s was tried %s", entryName(s.Entry), formatAttemptCount(s.Attempts))
+	if !s.RetryAt.IsZero() {
+		text += ", next at " + formatTime(s.RetryAt)
+	}
+	return text + ": " + cmp.Or(joinLines(s.LastError), "no worker reported a result")
+}
+
+func formatDeadLetter(dead mongostore.DeadLetter) string {
+	return fmt.Sprintf("%s, after %d attempts: %s", formatEntry(dead.Entry), dead.Attempts, joinLines(dead.Cause))
+}
+
+// pendingEntries returns an execution's pending entries in delivery order.
+func pendingEntries(in *mongostore.Inspection) (all []mongostore.Entry) {
+	for _, e := range in.Spawns {
+		all = append(all, e)
+	}
+	for _, e := range in.Outbox {
+		all = append(all, e)
+	}
+	for _, e := range in.Timers {
+		all = append(all, e)
+	}
+	return all
+}
+
+func executionIDOf(e mongostore.Entry) string {
+	switch e := e.(type) {
+	case mongostore.OutboxEntry:
+		return e.ExecutionID
+	case mongostore.SpawnEntry:
+		return e.ParentID
+	case mongostore.Timer:
+		return e.ExecutionID
+	}
+	return ""
+}
+
+func formatAttemptCount(n int) string {
+	if n == 1 {
+		return "once"
+	}
+	return fmt.Sprintf("%d times", n)
+}

@@ -1,0 +1,67 @@
+package mongostoretest
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/outbox"
+)
+
+const maxReported = 10
+
+// describePending describes each pending execution or delivery of the relays, with its last error.
+func describePending(tb testing.TB, relays []Relay) (lines []string) {
+	tb.Helper()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(tb.Context()), 10*time.Second)
+	defer cancel()
+	for _, relay := range relays {
+		backend := backendOf(relay)
+		pending, err := backend.Owing(ctx)
+		if err != nil {
+			return append(lines, "cannot read pending entries: "+err.Error())
+		}
+		for i, o := range pending {
+			if i == maxReported {
+				lines = append(lines, fmt.Sprintf("and %d more", len(pending)-i))
+				break
+			}
+			lines = append(lines, strings.ReplaceAll(formatPending(ctx, backend, o), "\n", "\n  "))
+		}
+	}
+	return lines
+}
+
+func formatPending(ctx context.Context, r backend, o admin.Pending) string {
+	due := "due at " + formatTime(o.Next)
+	switch store := r.(type) {
+	case *admin.Executions:
+		if in, err := store.Inspect(ctx, o.ID); err == nil {
+			return formatExecution(in)
+		}
+	case *admin.Deliveries:
+		for _, status := range []string{"pending", "processing"} {
+			page, err := store.List(ctx, outbox.ListOptions{Status: status, Limit: 1000})
+			if err != nil {
+				break
+			}
+			for _, d := range page.Items {
+				if d.ID == o.ID {
+					return formatDelivery(d) + ", " + due
+				}
+			}
+		}
+	}
+	return o.ID + ", " + due
+}
+
+func formatDelivery(d outbox.Delivery) string {
+	text := fmt.Sprintf("%s %s: %s", d.ID, d.Message.Type, formatValue(d.Message.Payload))
+	if d.LastError != "" {
+		text += fmt.Sprintf(", tried %s: %s", formatAttemptCount(d.Attempt), joinLines(d.LastError))
+	}
+	return text
+}
