@@ -19,13 +19,12 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-var name = regexp.MustCompile(`[a-z_]{4,}`)
+var identifierPattern = regexp.MustCompile(`[a-z_]{4,}`)
 
-// TestTheDashboardAsksForWhatThereIs looks up the metrics and labels in the queries of the dashboard,
-// under the names that Prometheus has for them.
-func TestTheDashboardAsksForWhatThereIs(t *testing.T) {
+// Every metric and label in the dashboard's queries must be exported under that name to Prometheus.
+func TestDashboardQueriesOnlyExportedMetrics(t *testing.T) {
 	t.Parallel()
-	there := namesInPrometheus(t)
+	exported := prometheusNames(t)
 	text, err := os.ReadFile("dashboard.json")
 	require.NoError(t, err)
 	var dashboard struct {
@@ -39,11 +38,11 @@ func TestTheDashboardAsksForWhatThereIs(t *testing.T) {
 	for _, panel := range dashboard.Panels {
 		for _, target := range panel.Targets {
 			queries++
-			for _, word := range name.FindAllString(target.Expr+regexp.MustCompile(`{{.*}}`).FindString(target.LegendFormat), -1) {
+			for _, word := range identifierPattern.FindAllString(target.Expr+regexp.MustCompile(`{{.*}}`).FindString(target.LegendFormat), -1) {
 				switch word {
 				case "rate", "histogram_quantile", "__rate_interval", "mongostore":
 				default:
-					require.Contains(t, there, word, "%s: %s", panel.Title, target.Expr)
+					require.Contains(t, exported, word, "%s: %s", panel.Title, target.Expr)
 				}
 			}
 		}
@@ -51,39 +50,39 @@ func TestTheDashboardAsksForWhatThereIs(t *testing.T) {
 	require.Greater(t, queries, 5)
 }
 
-// namesInPrometheus are those of all metrics and their labels, after some work and a failure.
-func namesInPrometheus(t *testing.T) map[string]bool {
-	b := newBundle(t)
+// prometheusNames returns the exported metric and label names after one successful and one failed delivery.
+func prometheusNames(t *testing.T) map[string]bool {
+	f := newFixture(t)
 	registry := prometheus.NewRegistry()
 	exporter, err := otelprometheus.New(otelprometheus.WithRegisterer(registry))
 	require.NoError(t, err)
-	b.MeterProvider = sdkmetric.NewMeterProvider(sdkmetric.WithReader(exporter))
-	_, err = b.Watch(b.store)
+	f.MeterProvider = sdkmetric.NewMeterProvider(sdkmetric.WithReader(exporter))
+	_, err = f.Watch(f.store)
 	require.NoError(t, err)
-	bus, err := outbox.NewBus(b.events, outbox.BusConfig{})
+	bus, err := outbox.NewBus(f.events, outbox.BusConfig{})
 	require.NoError(t, err)
-	fail := func(context.Context, outbox.Event[*placed]) error { return mongostore.Permanent(errors.New("no")) }
-	require.NoError(t, otelmongostore.Subscribe(b.Telemetry, bus, "h", fail, outbox.SubscribeOptions{}))
-	b.request(t, "o", emit(placed{"o"}))
-	b.drain(t, t.Context(), mongostore.Handlers{Outbox: bus.Forward(func(mongostore.OutboxEntry) string { return "order.placed.v1" })})
+	fail := func(context.Context, outbox.Event[*placedEvent]) error { return mongostore.Permanent(errors.New("no")) }
+	require.NoError(t, otelmongostore.Subscribe(f.Telemetry, bus, "h", fail, outbox.SubscribeOptions{}))
+	f.commitInSpan(t, "o", emit(placedEvent{"o"}))
+	f.drain(t, t.Context(), mongostore.Handlers{Outbox: bus.Forward(func(mongostore.OutboxEntry) string { return "order.placed.v1" })})
 	_, err = bus.Drain(t.Context())
 	require.NoError(t, err)
 
 	families, err := registry.Gather()
 	require.NoError(t, err)
-	there := map[string]bool{}
+	exported := map[string]bool{}
 	for _, family := range families {
-		there[family.GetName()] = true
+		exported[family.GetName()] = true
 		if strings.HasSuffix(family.GetName(), "_seconds") && family.GetMetric()[0].GetHistogram() != nil {
 			for _, suffix := range []string{"_bucket", "_sum", "_count"} {
-				there[family.GetName()+suffix] = true
+				exported[family.GetName()+suffix] = true
 			}
 		}
 		for _, metric := range family.GetMetric() {
 			for _, label := range metric.GetLabel() {
-				there[label.GetName()] = true
+				exported[label.GetName()] = true
 			}
 		}
 	}
-	return there
+	return exported
 }

@@ -1,6 +1,6 @@
-// Package otelmongostore gives what mongostore does to OpenTelemetry: traces that go on from a
-// request over its commit to the handler, in another process and days later; how long handlers
-// take, and what fails; and how much waits.
+// Package otelmongostore instruments mongostore with OpenTelemetry. It propagates a request's trace through
+// its commit to the handlers, even in another process days later. It also records handler latency and errors,
+// and reports the backlog.
 //
 //	var telemetry otelmongostore.Telemetry // the global providers of package otel
 //
@@ -8,15 +8,15 @@
 //	relay, err := store.NewRelay(telemetry.Handlers(handlers), mongostore.RelayConfig{})
 //	_, err = telemetry.Watch(store)
 //
-// With package outbox the headers of an event carry the trace:
+// With package outbox, the event's headers carry the trace context:
 //
 //	err = otelmongostore.Subscribe(telemetry, bus, "mailer", mail, outbox.SubscribeOptions{})
 //	err = bus.Publish(ctx, outbox.PublishOptions{Headers: telemetry.Headers(ctx)}, OrderPlaced{order.ID})
 //	_, err = telemetry.WatchOutbox(events)
 //
-// Names and units are those of the semantic conventions for messaging, where they have any. They
-// are in development still, and may change with a release of this module. No metric has an id
-// or an attempt among its attributes, so their number does not grow.
+// Names and units follow the semantic conventions for messaging, where those define any. The conventions are
+// not yet stable, so names may change with a release of this module. Metrics have no ID or attempt
+// attributes, which keeps their cardinality bounded.
 //
 // In all text of spans and metrics, invalid UTF-8 is replaced by U+FFFD. Text longer than
 // 4,096 bytes is cut there and ends with "...".

@@ -8,28 +8,28 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// OrderPlaced is an event of a shop.
+// OrderPlaced is an example event.
 type OrderPlaced struct {
 	OrderID string `json:"order_id"`
 }
 
-// EventType names it.
+// EventType implements outbox.Payload.
 func (OrderPlaced) EventType() string { return "order.placed.v1" }
 
 func subscribe(bus *outbox.Bus) error {
 	return otelmongostore.Subscribe(telemetry, bus, "mailer", mail, outbox.SubscribeOptions{})
 }
 
-func publish(ctx context.Context, bus *outbox.Bus, placed OrderPlaced) error { // in a transaction
+func publish(ctx context.Context, bus *outbox.Bus, placed OrderPlaced) error { // call in a transaction
 	return bus.Publish(ctx, outbox.PublishOptions{Headers: telemetry.Headers(ctx)}, placed)
 }
 
 func mail(_ context.Context, e outbox.Event[OrderPlaced]) error {
-	fmt.Println("a mail about", e.Payload.OrderID)
+	fmt.Println("sending email for order", e.Payload.OrderID)
 	return nil
 }
 
-// With package outbox the headers of an event carry the trace.
+// With package outbox, the event's headers carry the trace context.
 func ExampleSubscribe() {
 	_, _ = subscribe, publish
 }

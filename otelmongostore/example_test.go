@@ -9,30 +9,30 @@ import (
 	"github.com/execstore/mongostore/otelmongostore"
 )
 
-// telemetry goes where your program sends its traces and metrics.
+// The zero Telemetry uses the global tracer and meter providers.
 var telemetry otelmongostore.Telemetry
 
 func newRelay(client *mongo.Client, handlers mongostore.Handlers) (*mongostore.Relay, error) {
-	// A trace goes along with the events, children and timers of a commit.
+	// Store the trace context with each commit's events, spawns and timers.
 	store, err := mongostore.New(client, mongostore.Config{Carry: telemetry.Carry})
 	if err != nil {
 		return nil, err
 	}
-	// What waits is reported.
+	// Report the backlog as gauges.
 	if _, err := telemetry.Watch(store); err != nil {
 		return nil, err
 	}
-	// The handlers go on with the trace, and are measured.
+	// Trace and measure the handlers.
 	return store.NewRelay(telemetry.Handlers(handlers), mongostore.RelayConfig{})
 }
 
-// A program with a relay needs three lines more to be seen.
+// Three calls instrument a store and its relay.
 func Example() {
 	client, err := mongo.Connect()
 	if err != nil {
 		panic(err)
 	}
-	relay, err := newRelay(client, mongostore.Handlers{ /* yours */ })
+	relay, err := newRelay(client, mongostore.Handlers{ /* your handlers */ })
 	if err != nil {
 		panic(err)
 	}

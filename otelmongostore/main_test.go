@@ -24,15 +24,15 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Where a child process that delivers finds its work.
+// These environment variables make the test binary run as a worker process on the given server and database.
 const (
-	uriOfWorker      = "OTELMONGOSTORE_TEST_WORKER_URI"
-	databaseOfWorker = "OTELMONGOSTORE_TEST_WORKER_DATABASE"
+	envWorkerURI      = "OTELMONGOSTORE_TEST_WORKER_URI"
+	envWorkerDatabase = "OTELMONGOSTORE_TEST_WORKER_DATABASE"
 )
 
 func TestMain(m *testing.M) {
-	if uri := os.Getenv(uriOfWorker); uri != "" {
-		if err := deliverAll(context.Background(), uri, os.Getenv(databaseOfWorker)); err != nil {
+	if uri := os.Getenv(envWorkerURI); uri != "" {
+		if err := runWorker(context.Background(), uri, os.Getenv(envWorkerDatabase)); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
@@ -46,8 +46,8 @@ type order struct {
 	Total int `json:"total"`
 }
 
-// bundle is a telemetry that is kept in memory, and a database.
-type bundle struct {
+// fixture is a Telemetry with in-memory exporters, and both stores on a test database.
+type fixture struct {
 	otelmongostore.Telemetry
 	spans    *tracetest.InMemoryExporter
 	metrics  *sdkmetric.ManualReader
@@ -57,46 +57,46 @@ type bundle struct {
 	events   *outbox.Store
 }
 
-func newBundle(t *testing.T) *bundle {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	b := &bundle{spans: tracetest.NewInMemoryExporter(), metrics: sdkmetric.NewManualReader()}
-	b.TracerProvider = sdktrace.NewTracerProvider(sdktrace.WithSyncer(b.spans))
-	b.MeterProvider = sdkmetric.NewMeterProvider(sdkmetric.WithReader(b.metrics))
-	b.client, b.database = mongostoretest.Database(t)
+	f := &fixture{spans: tracetest.NewInMemoryExporter(), metrics: sdkmetric.NewManualReader()}
+	f.TracerProvider = sdktrace.NewTracerProvider(sdktrace.WithSyncer(f.spans))
+	f.MeterProvider = sdkmetric.NewMeterProvider(sdkmetric.WithReader(f.metrics))
+	f.client, f.database = mongostoretest.Database(t)
 	var err error
-	b.store, err = mongostore.New(b.client, mongostore.Config{Database: b.database, Carry: b.Carry})
+	f.store, err = mongostore.New(f.client, mongostore.Config{Database: f.database, Carry: f.Carry})
 	require.NoError(t, err)
-	require.NoError(t, b.store.Setup(t.Context()))
-	b.events, err = outbox.New(b.client, outbox.Config{Database: b.database})
+	require.NoError(t, f.store.Setup(t.Context()))
+	f.events, err = outbox.New(f.client, outbox.Config{Database: f.database})
 	require.NoError(t, err)
-	require.NoError(t, b.events.Setup(t.Context()))
-	return b
+	require.NoError(t, f.events.Setup(t.Context()))
+	return f
 }
 
-// uri is the address of the server.
-func (b *bundle) uri(t *testing.T) string {
+// uri returns the connection string of the test server.
+func (f *fixture) uri(t *testing.T) string {
 	t.Helper()
 	if uri := cmp.Or(os.Getenv(mongostoretest.EnvRSURI), os.Getenv(mongostoretest.EnvURI)); uri != "" {
 		return uri // a server in a container does not know its published address
 	}
 	var hello struct{ Me string }
-	require.NoError(t, b.client.Database("admin").RunCommand(t.Context(), bson.D{{Key: "hello", Value: 1}}).Decode(&hello))
+	require.NoError(t, f.client.Database("admin").RunCommand(t.Context(), bson.D{{Key: "hello", Value: 1}}).Decode(&hello))
 	require.NotEmpty(t, hello.Me, "the tests need a replica set")
 	return "mongodb://" + hello.Me + "/?directConnection=true"
 }
 
-// request commits in a span, and gives the span.
-func (b *bundle) request(t *testing.T, id string, ch mongostore.Changes) tracetest.SpanStub {
+// commitInSpan commits inside a span named "request", and returns that span.
+func (f *fixture) commitInSpan(t *testing.T, id string, ch mongostore.Changes) tracetest.SpanStub {
 	t.Helper()
-	ctx, span := b.TracerProvider.Tracer("test").Start(t.Context(), "request")
-	_, err := b.store.Commit(ctx, &order{Header: mongostore.Header{ID: id, Status: "NEW"}}, ch)
+	ctx, span := f.TracerProvider.Tracer("test").Start(t.Context(), "request")
+	_, err := f.store.Commit(ctx, &order{Header: mongostore.Header{ID: id, Status: "NEW"}}, ch)
 	require.NoError(t, err)
 	span.End()
-	return b.spansNamed("request")[0]
+	return f.spansNamed("request")[0]
 }
 
-func (b *bundle) spansNamed(name string) (found tracetest.SpanStubs) {
-	for _, span := range b.spans.GetSpans() {
+func (f *fixture) spansNamed(name string) (found tracetest.SpanStubs) {
+	for _, span := range f.spans.GetSpans() {
 		if span.Name == name {
 			found = append(found, span)
 		}
@@ -104,25 +104,26 @@ func (b *bundle) spansNamed(name string) (found tracetest.SpanStubs) {
 	return found
 }
 
-// drain lets a relay work with some handlers in place of those that do nothing.
-func (b *bundle) drain(t *testing.T, ctx context.Context, h mongostore.Handlers) {
+// drain delivers all due entries with instrumented handlers. It uses h.Outbox if set, and no-op handlers
+// otherwise.
+func (f *fixture) drain(t *testing.T, ctx context.Context, h mongostore.Handlers) {
 	t.Helper()
 	if h.Outbox == nil {
 		h.Outbox = func(context.Context, mongostore.OutboxEntry) error { return nil }
 	}
 	h.Spawn = func(context.Context, mongostore.SpawnEntry) error { return nil }
 	h.Timer = func(context.Context, mongostore.Timer) error { return nil }
-	relay, err := b.store.NewRelay(b.Handlers(h), mongostore.RelayConfig{})
+	relay, err := f.store.NewRelay(f.Handlers(h), mongostore.RelayConfig{})
 	require.NoError(t, err)
 	_, err = relay.Drain(ctx)
 	require.NoError(t, err)
 }
 
-// collect gives the sum, or the count, of each series by the name of its metric and its attributes.
-func (b *bundle) collect(t *testing.T) map[string]map[attribute.Set]float64 {
+// collect returns each series' value (for a histogram, its count) by metric name and attributes.
+func (f *fixture) collect(t *testing.T) map[string]map[attribute.Set]float64 {
 	t.Helper()
 	var all metricdata.ResourceMetrics
-	require.NoError(t, b.metrics.Collect(t.Context(), &all))
+	require.NoError(t, f.metrics.Collect(t.Context(), &all))
 	found := map[string]map[attribute.Set]float64{}
 	for _, in := range all.ScopeMetrics {
 		for _, m := range in.Metrics {
@@ -147,7 +148,7 @@ func (b *bundle) collect(t *testing.T) map[string]map[attribute.Set]float64 {
 	return found
 }
 
-// connect is for a process of its own.
+// connect returns a new client, independent of the fixture's.
 func connect(ctx context.Context, uri string) (*mongo.Client, error) {
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
 	if err != nil {

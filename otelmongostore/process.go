@@ -20,21 +20,21 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// What the conventions call the system, and what it does with a message.
+// These are the values of the attributes messaging.system and messaging.operation.name.
 const (
-	system    = "mongostore"
-	operation = "process"
+	messagingSystem    = "mongostore"
+	messagingOperation = "process"
 )
 
-// delivery is what is told of one call of a handler.
+// delivery describes one handler call for spans and metrics.
 type delivery struct {
-	destination, group string // of which there are few: metrics have them too
+	destination, group string // low cardinality, so also used as metric attributes
 	id, conversation   string
 	attempt            int
 	carried            map[string]string
 }
 
-// processor watches handlers.
+// processor records the spans and metrics of handler calls.
 type processor struct {
 	Telemetry
 	tracer   trace.Tracer
@@ -45,69 +45,70 @@ type processor struct {
 func (t Telemetry) newProcessor() *processor {
 	p := &processor{Telemetry: t, tracer: t.tracer()}
 	var err, consumedErr error
-	bounds := metric.WithExplicitBucketBoundaries(0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10) // as the conventions have them
+	bounds := metric.WithExplicitBucketBoundaries(0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10) // the buckets that the semantic conventions recommend
 	p.duration, err = messagingconv.NewProcessDuration(t.meter(), bounds)
 	p.consumed, consumedErr = messagingconv.NewClientConsumedMessages(t.meter())
 	if err = errors.Join(err, consumedErr); err != nil {
-		otel.Handle(err) // they measure nothing then
+		otel.Handle(err) // the instruments are no-ops after an error
 	}
 	return p
 }
 
-// errEnded is the error of a handler that has returned none, because it panicked or ended its goroutine.
-var errEnded = errors.New("the handler did not return")
+// errNoReturn is recorded for a handler that panics or calls runtime.Goexit.
+var errNoReturn = errors.New("handler panicked or called runtime.Goexit")
 
 func (p *processor) process(ctx context.Context, d delivery, handle func(context.Context) error) (err error) {
-	few := p.attributes(d)
-	ctx, span := p.start(ctx, d, few)
+	attrs := p.metricAttributes(d)
+	ctx, span := p.startSpan(ctx, d, attrs)
 	began := time.Now()
-	err = errEnded
+	err = errNoReturn
 	defer func() {
 		if err != nil {
-			few = append(few, sanitize(semconv.ErrorType(unwrapped(err)))...)
-			span.SetAttributes(few[len(few)-1])
+			attrs = append(attrs, sanitize(semconv.ErrorType(stripWrappers(err)))...)
+			span.SetAttributes(attrs[len(attrs)-1])
 			span.SetStatus(codes.Error, texts.OfError(err))
 		}
-		p.duration.Record(ctx, time.Since(began).Seconds(), operation, system, few...)
-		p.consumed.Add(ctx, 1, operation, system, few...)
+		p.duration.Record(ctx, time.Since(began).Seconds(), messagingOperation, messagingSystem, attrs...)
+		p.consumed.Add(ctx, 1, messagingOperation, messagingSystem, attrs...)
 		span.End()
 	}()
 	err = handle(ctx)
 	return err
 }
 
-// attributes are those that metrics have too.
-func (p *processor) attributes(d delivery) []attribute.KeyValue {
-	few := append([]attribute.KeyValue{semconv.MessagingDestinationName(d.destination)}, p.Attributes...)
+// metricAttributes returns the low-cardinality attributes that metrics and spans share.
+func (p *processor) metricAttributes(d delivery) []attribute.KeyValue {
+	attrs := append([]attribute.KeyValue{semconv.MessagingDestinationName(d.destination)}, p.Attributes...)
 	if d.group != "" {
-		few = append(few, semconv.MessagingConsumerGroupName(d.group))
+		attrs = append(attrs, semconv.MessagingConsumerGroupName(d.group))
 	}
-	return sanitize(few...)
+	return sanitize(attrs...)
 }
 
-// start begins the span of a delivery. It links to the commit or publisher, of whose trace it is a part
-// unless NewTraces is set, and to the span in which the relay itself runs, if there is one.
-func (p *processor) start(ctx context.Context, d delivery, few []attribute.KeyValue) (context.Context, trace.Span) {
-	around := trace.SpanContextFromContext(ctx)
+// startSpan starts the span of a delivery. The span continues the trace of the commit or publisher, unless
+// NewTraces is set. It links to the span of that commit or publisher, and to the span in which the relay
+// runs, if any.
+func (p *processor) startSpan(ctx context.Context, d delivery, attrs []attribute.KeyValue) (context.Context, trace.Span) {
+	relaySpan := trace.SpanContextFromContext(ctx)
 	ctx = p.propagator().Extract(ctx, propagation.MapCarrier(d.carried))
 	options := []trace.SpanStartOption{
 		trace.WithSpanKind(trace.SpanKindConsumer),
-		trace.WithAttributes(few...),
+		trace.WithAttributes(attrs...),
 		trace.WithAttributes(
-			semconv.MessagingSystemKey.String(system), semconv.MessagingOperationName(operation), semconv.MessagingOperationTypeProcess,
+			semconv.MessagingSystemKey.String(messagingSystem), semconv.MessagingOperationName(messagingOperation), semconv.MessagingOperationTypeProcess,
 			semconv.MessagingMessageID(texts.Clip(d.id)), attribute.Int("messaging.mongostore.attempt", d.attempt),
 		),
 	}
 	if d.conversation != "" {
 		options = append(options, trace.WithAttributes(semconv.MessagingMessageConversationID(texts.Clip(d.conversation))))
 	}
-	if creation := trace.SpanContextFromContext(ctx); !creation.Equal(around) {
-		options = append(options, trace.WithLinks(linksTo(creation, around)...))
+	if producerSpan := trace.SpanContextFromContext(ctx); !producerSpan.Equal(relaySpan) {
+		options = append(options, trace.WithLinks(linksTo(producerSpan, relaySpan)...))
 	}
 	if p.NewTraces {
 		options = append(options, trace.WithNewRoot())
 	}
-	return p.tracer.Start(ctx, texts.Clip(operation+" "+d.destination), options...)
+	return p.tracer.Start(ctx, texts.Clip(messagingOperation+" "+d.destination), options...)
 }
 
 func linksTo(spans ...trace.SpanContext) (links []trace.Link) {
@@ -119,15 +120,16 @@ func linksTo(spans ...trace.SpanContext) (links []trace.Link) {
 	return links
 }
 
-// wrappers are types whose errors say what went wrong only by the one inside.
-var wrappers = map[reflect.Type]bool{
-	reflect.TypeOf(fmt.Errorf("%w", errEnded)):         true,
-	reflect.TypeOf(mongostore.Permanent(errEnded)):     true,
-	reflect.TypeOf(mongostore.RetryAfter(0, errEnded)): true,
+// wrapperTypes lists the error types that only wrap another error, and so make a useless error.type
+// attribute.
+var wrapperTypes = map[reflect.Type]bool{
+	reflect.TypeOf(fmt.Errorf("%w", errNoReturn)):         true,
+	reflect.TypeOf(mongostore.Permanent(errNoReturn)):     true,
+	reflect.TypeOf(mongostore.RetryAfter(0, errNoReturn)): true,
 }
 
-func unwrapped(err error) error {
-	for wrappers[reflect.TypeOf(err)] && errors.Unwrap(err) != nil {
+func stripWrappers(err error) error {
+	for wrapperTypes[reflect.TypeOf(err)] && errors.Unwrap(err) != nil {
 		err = errors.Unwrap(err)
 	}
 	return err

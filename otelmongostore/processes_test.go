@@ -16,15 +16,14 @@ import (
 	"github.com/execstore/mongostore/otelmongostore"
 )
 
-// seen is a span that another process has made.
-type seen struct{ Trace, Span, Parent, Name string }
+// workerSpan is a span that the worker process reports.
+type workerSpan struct{ Trace, Span, Parent, Name string }
 
-// TestATraceGoesThroughTwoProcesses commits in one process and delivers in another. Its handler emits the
-// next event, which is part of the trace too.
-func TestATraceGoesThroughTwoProcesses(t *testing.T) {
+// One process commits and another delivers. The handler emits a second event, which must join the same trace.
+func TestTracePropagatesAcrossProcesses(t *testing.T) {
 	t.Parallel()
-	b := newBundle(t)
-	request := b.request(t, "order", mongostore.Changes{
+	f := newFixture(t)
+	request := f.commitInSpan(t, "order", mongostore.Changes{
 		Emits:  []mongostore.Emit{{Event: "first"}},
 		Spawns: []mongostore.Spawn{{ChildID: "child"}},
 		Timers: []mongostore.TimerOp{{Path: "Pay.Wait", FireAt: time.Now()}},
@@ -33,11 +32,11 @@ func TestATraceGoesThroughTwoProcesses(t *testing.T) {
 	program, err := os.Executable()
 	require.NoError(t, err)
 	worker := exec.CommandContext(t.Context(), program)
-	worker.Env = append(os.Environ(), uriOfWorker+"="+b.uri(t), databaseOfWorker+"="+b.database)
+	worker.Env = append(os.Environ(), envWorkerURI+"="+f.uri(t), envWorkerDatabase+"="+f.database)
 	worker.Stderr = os.Stderr
 	out, err := worker.Output()
 	require.NoError(t, err)
-	var spans []seen
+	var spans []workerSpan
 	require.NoError(t, json.Unmarshal(out, &spans), string(out))
 
 	trace, parent := request.SpanContext.TraceID().String(), request.SpanContext.SpanID().String()
@@ -54,11 +53,11 @@ func TestATraceGoesThroughTwoProcesses(t *testing.T) {
 	}
 	require.Equal(t, map[string]int{"process outbox": 1, "process spawn": 1, "process timer": 1}, names)
 	require.Len(t, spans, 4)
-	require.Contains(t, spans, seen{trace, spans[len(spans)-1].Span, first, "process outbox"}, "the second event was emitted by the handler of the first")
+	require.Contains(t, spans, workerSpan{trace, spans[len(spans)-1].Span, first, "process outbox"}, "the second event was emitted by the handler of the first")
 }
 
-// deliverAll is the other process. It prints its spans.
-func deliverAll(ctx context.Context, uri, database string) error {
+// runWorker is the worker process: it delivers all entries and prints its spans as JSON.
+func runWorker(ctx context.Context, uri, database string) error {
 	client, err := connect(ctx, uri)
 	if err != nil {
 		return err
@@ -88,9 +87,9 @@ func deliverAll(ctx context.Context, uri, database string) error {
 	if _, err := relay.Drain(ctx); err != nil {
 		return err
 	}
-	var spans []seen
+	var spans []workerSpan
 	for _, s := range exporter.GetSpans() {
-		spans = append(spans, seen{s.SpanContext.TraceID().String(), s.SpanContext.SpanID().String(), s.Parent.SpanID().String(), s.Name})
+		spans = append(spans, workerSpan{s.SpanContext.TraceID().String(), s.SpanContext.SpanID().String(), s.Parent.SpanID().String(), s.Name})
 	}
 	return json.NewEncoder(os.Stdout).Encode(spans)
 }

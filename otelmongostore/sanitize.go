@@ -21,14 +21,14 @@ func sanitizeValue(v attribute.Value) attribute.Value {
 	case attribute.STRING:
 		return attribute.StringValue(texts.Clip(v.AsString()))
 	case attribute.STRINGSLICE:
-		return attribute.StringSliceValue(mapped(v.AsStringSlice(), texts.Clip))
+		return attribute.StringSliceValue(mapSlice(v.AsStringSlice(), texts.Clip))
 	case attribute.SLICE:
-		return attribute.SliceValue(mapped(v.AsSlice(), sanitizeValue)...)
+		return attribute.SliceValue(mapSlice(v.AsSlice(), sanitizeValue)...)
 	}
 	return v
 }
 
-func mapped[T any](items []T, f func(T) T) []T {
+func mapSlice[T any](items []T, f func(T) T) []T {
 	results := make([]T, len(items))
 	for i, item := range items {
 		results[i] = f(item)

@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// unexportable is invalid UTF-8, and a character straddles the limit of its length.
+// unexportable is invalid UTF-8, and has a multi-byte character across the length limit.
 var unexportable = "\xff!" + strings.Repeat("€", 5000)
 
 type unexportableError struct{}
@@ -24,15 +24,15 @@ func (unexportableError) ErrorType() string { return unexportable }
 
 func TestUserTextIsValidAndBounded(t *testing.T) {
 	t.Parallel()
-	b := newBundle(t)
-	b.Attributes = []attribute.KeyValue{
+	f := newFixture(t)
+	f.Attributes = []attribute.KeyValue{
 		attribute.String(unexportable, unexportable), attribute.StringSlice("list", []string{unexportable}),
 		attribute.Slice("nested", attribute.SliceValue(attribute.StringValue(unexportable))), attribute.Int("shard", 7),
 	}
-	_, err := b.Watch(b.store)
+	_, err := f.Watch(f.store)
 	require.NoError(t, err)
 	failure := mongostore.Permanent(unexportableError{})
-	handlers := b.Handlers(mongostore.Handlers{
+	handlers := f.Handlers(mongostore.Handlers{
 		Outbox: func(context.Context, mongostore.OutboxEntry) error { return failure },
 		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return failure },
 		Timer:  func(context.Context, mongostore.Timer) error { panic(unexportable) },
@@ -41,17 +41,17 @@ func TestUserTextIsValidAndBounded(t *testing.T) {
 	require.Equal(t, failure, handlers.Spawn(t.Context(), mongostore.SpawnEntry{ParentID: unexportable}))
 	require.PanicsWithValue(t, unexportable, func() { _ = handlers.Timer(t.Context(), mongostore.Timer{Path: unexportable}) })
 
-	bus, err := outbox.NewBus(b.events, outbox.BusConfig{})
+	bus, err := outbox.NewBus(f.events, outbox.BusConfig{})
 	require.NoError(t, err)
-	mail := func(context.Context, outbox.Event[*placed]) error { return failure }
-	require.NoError(t, otelmongostore.Subscribe(b.Telemetry, bus, "mailer", mail, outbox.SubscribeOptions{}))
-	require.NoError(t, b.events.Transaction(t.Context(), func(ctx context.Context) error {
-		return bus.Publish(ctx, outbox.PublishOptions{}, &placed{"o-1"})
+	mail := func(context.Context, outbox.Event[*placedEvent]) error { return failure }
+	require.NoError(t, otelmongostore.Subscribe(f.Telemetry, bus, "mailer", mail, outbox.SubscribeOptions{}))
+	require.NoError(t, f.events.Transaction(t.Context(), func(ctx context.Context) error {
+		return bus.Publish(ctx, outbox.PublishOptions{}, &placedEvent{"o-1"})
 	}))
 	_, err = bus.Drain(t.Context())
 	require.NoError(t, err)
 
-	spans := b.spans.GetSpans()
+	spans := f.spans.GetSpans()
 	require.Len(t, spans, 4)
 	require.True(t, strings.HasPrefix(spans[0].Status.Description, "\uFFFD!€"))
 	for _, span := range spans {
@@ -59,14 +59,14 @@ func TestUserTextIsValidAndBounded(t *testing.T) {
 		requireExportableAttributes(t, span.Attributes)
 		require.Contains(t, span.Attributes, attribute.Int("shard", 7))
 	}
-	metrics := b.collect(t)
+	metrics := f.collect(t)
 	require.Contains(t, metrics, "mongostore.due")
 	for _, series := range metrics {
 		for attributes := range series {
 			requireExportableAttributes(t, attributes.ToSlice())
 		}
 	}
-	require.Equal(t, unexportable, b.Attributes[0].Value.AsString(), "the caller's slice is not modified")
+	require.Equal(t, unexportable, f.Attributes[0].Value.AsString(), "the caller's slice is not modified")
 }
 
 func requireExportableAttributes(t *testing.T, attributes []attribute.KeyValue) {

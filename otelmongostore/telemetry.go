@@ -11,35 +11,36 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// Telemetry says where traces and metrics go. The zero value is ready. It is safe for concurrent
-// use as long as nobody changes its fields.
+// Telemetry configures where traces and metrics are sent. The zero value is ready to use. A Telemetry is safe
+// for concurrent use as long as its fields are not modified.
 type Telemetry struct {
-	// TracerProvider makes the spans. Nil is the global one of package otel.
+	// TracerProvider creates the spans. If nil, the global provider of package otel is used.
 	TracerProvider trace.TracerProvider
-	// MeterProvider makes the metrics. Nil is the global one of package otel.
+	// MeterProvider creates the metrics. If nil, the global provider of package otel is used.
 	MeterProvider metric.MeterProvider
-	// Propagator writes and reads what goes along with events, children and timers. Nil is the W3C
-	// trace context, whatever the global one is. To let baggage go along, and so be stored, give
-	// one that has it, such as otel.GetTextMapPropagator().
+	// Propagator injects and extracts the context that is stored with events, spawns and timers. If nil, W3C
+	// Trace Context is used, not the global propagator. To store and propagate baggage too, set a propagator
+	// that includes it, such as otel.GetTextMapPropagator().
 	Propagator propagation.TextMapPropagator
-	// Attributes are added to every span and metric, such as one that tells the stores of a
-	// program from each other. Their values must be few.
+	// Attributes are added to every span and metric, for example to distinguish the stores of one program.
+	// Their values must have low cardinality.
 	Attributes []attribute.KeyValue
-	// NewTraces begins a trace with each delivery, which links to that of the commit. Else the
-	// delivery is part of that trace, however long that has been; some backends hold no trace that
-	// goes on for days.
+	// NewTraces starts a new trace for each delivery, with a link to the commit's trace. By default a
+	// delivery joins the commit's trace, however old that is; some backends cannot store a trace that lasts
+	// for days.
 	NewTraces bool
 }
 
-// Carry gives what continues the trace in ctx. It is for mongostore.Config.Carry.
+// Carry returns the trace context of ctx as metadata to propagate with a commit's entries. Use it as
+// mongostore.Config.Carry.
 func (t Telemetry) Carry(ctx context.Context) map[string]string {
 	carrier := propagation.MapCarrier{}
 	t.propagator().Inject(ctx, carrier)
 	return carrier
 }
 
-// Headers is Carry for events of package outbox: it is for PublishOptions.Headers and
-// Message.Headers. The map is the caller's, who may add to it.
+// Headers returns the trace context of ctx for PublishOptions.Headers or Message.Headers of package outbox.
+// The caller owns the map and may add to it.
 func (t Telemetry) Headers(ctx context.Context) map[string]any {
 	headers := map[string]any{}
 	for name, text := range t.Carry(ctx) {
@@ -48,14 +49,14 @@ func (t Telemetry) Headers(ctx context.Context) map[string]any {
 	return headers
 }
 
-const scope = "github.com/execstore/mongostore/otelmongostore"
+const instrumentationScope = "github.com/execstore/mongostore/otelmongostore"
 
 func (t Telemetry) tracer() trace.Tracer {
 	provider := t.TracerProvider
 	if provider == nil {
 		provider = otel.GetTracerProvider()
 	}
-	return provider.Tracer(scope, trace.WithSchemaURL(semconv.SchemaURL))
+	return provider.Tracer(instrumentationScope, trace.WithSchemaURL(semconv.SchemaURL))
 }
 
 func (t Telemetry) meter() metric.Meter {
@@ -63,7 +64,7 @@ func (t Telemetry) meter() metric.Meter {
 	if provider == nil {
 		provider = otel.GetMeterProvider()
 	}
-	return provider.Meter(scope, metric.WithSchemaURL(semconv.SchemaURL))
+	return provider.Meter(instrumentationScope, metric.WithSchemaURL(semconv.SchemaURL))
 }
 
 func (t Telemetry) propagator() propagation.TextMapPropagator {

@@ -13,92 +13,91 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// amounts are what the Stats of either store tell of now.
-type amounts struct {
+// backlog holds the Stats fields that both stores have in common.
+type backlog struct {
 	due, leased, longRunning, backingOff, dead int64
-	oldestDue                                  time.Time // zero: nothing is due
+	oldestDue                                  time.Time // zero if nothing is due
 }
 
 var gauges = []struct {
 	name, unit, description string
-	of                      func(amounts) float64
+	value                   func(backlog) float64
 }{
-	{"mongostore.due", "{item}", "Executions, or deliveries, that could be worked on now.", func(a amounts) float64 { return float64(a.due) }},
-	{"mongostore.leased", "{item}", "Executions, or deliveries, that somebody works on.", func(a amounts) float64 { return float64(a.leased) }},
-	{"mongostore.long_running", "{item}", "Executions, or deliveries, whose handler has run for StuckAfter or longer.", func(a amounts) float64 { return float64(a.longRunning) }},
-	{"mongostore.backing_off", "{item}", "Executions, or deliveries, that wait because a handler failed.", func(a amounts) float64 { return float64(a.backingOff) }},
-	{"mongostore.dead", "{item}", "Entries, or deliveries, that were given up.", func(a amounts) float64 { return float64(a.dead) }},
-	{"mongostore.oldest_due.age", "s", "For how long the oldest of what is due has been waiting.", amounts.waited},
+	{"mongostore.due", "{item}", "Number of executions or outbox deliveries that can be claimed now.", func(b backlog) float64 { return float64(b.due) }},
+	{"mongostore.leased", "{item}", "Number of executions or outbox deliveries leased to a worker.", func(b backlog) float64 { return float64(b.leased) }},
+	{"mongostore.long_running", "{item}", "Number of executions or outbox deliveries whose handler has run for StuckAfter or longer.", func(b backlog) float64 { return float64(b.longRunning) }},
+	{"mongostore.backing_off", "{item}", "Number of executions or outbox deliveries waiting for a retry after a handler error.", func(b backlog) float64 { return float64(b.backingOff) }},
+	{"mongostore.dead", "{item}", "Number of dead-lettered entries or outbox deliveries.", func(b backlog) float64 { return float64(b.dead) }},
+	{"mongostore.oldest_due.age", "s", "Time that the oldest due execution or outbox delivery has waited.", backlog.oldestDueAge},
 }
 
-// waited is the age of the oldest, in seconds.
-func (a amounts) waited() float64 {
-	if a.oldestDue.IsZero() {
+// oldestDueAge returns how long the oldest due item has waited, in seconds.
+func (b backlog) oldestDueAge() float64 {
+	if b.oldestDue.IsZero() {
 		return 0
 	}
-	return max(time.Since(a.oldestDue).Seconds(), 0) // what is due next may lie ahead
+	return max(time.Since(b.oldestDue).Seconds(), 0) // oldestDue can be in the future
 }
 
-// Watch reports how much the executions of a store owe, by Store.Stats, each time that metrics are
-// collected. The attribute mongostore.store is executions.
+// Watch registers gauges that report a store's backlog from Store.Stats whenever metrics are collected. Their
+// attribute mongostore.store is "executions".
 //
-//	mongostore.due             executions that a relay could take now
-//	mongostore.leased          executions that a relay has now
-//	mongostore.long_running    those of them whose handler has run for StuckAfter or longer
-//	mongostore.backing_off     executions that wait because a handler failed
-//	mongostore.dead            entries that were given up
-//	mongostore.oldest_due.age  for how long the longest due execution has been waiting, in seconds
+//	mongostore.due             executions that a relay can claim now
+//	mongostore.leased          executions that a relay has leased
+//	mongostore.long_running    leased executions whose handler has run for StuckAfter or longer
+//	mongostore.backing_off     executions that wait for a retry after a handler error
+//	mongostore.dead            dead-lettered entries
+//	mongostore.oldest_due.age  how long the oldest due execution has waited, in seconds
 //
-// All processes report the same, because Stats are of the whole database: let one watch, or take
-// the highest. Stats cost what is pending, so the server is asked for a twentieth of the time at
-// most, and between that the last answer is reported. While the server is away, or takes more than
-// 5 s, nothing is reported, and the error goes to otel.Handle. Unregister what is returned before
-// the client is disconnected.
-// Returns the error of the MeterProvider, if it has one.
+// Stats cover the whole database, so all processes report the same values: call Watch in one process, or
+// aggregate with max. The cost of Stats grows with the backlog, so Watch spends at most 5% of the time
+// querying, and reports the cached result in between. If the query fails or takes more than 5 s, nothing is
+// reported and the error goes to otel.Handle. Unregister the returned registration before disconnecting the
+// client. Returns an error if the MeterProvider cannot register the gauges.
 func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
-	return t.watch("executions", func(ctx context.Context) (amounts, error) {
+	return t.watch("executions", func(ctx context.Context) (backlog, error) {
 		st, err := store.Stats(ctx)
-		return amounts{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
+		return backlog{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
 	})
 }
 
-// WatchOutbox is Watch for package outbox: it counts deliveries, and mongostore.store is outbox.
-// Returns the error of the MeterProvider, if it has one.
+// WatchOutbox is [Telemetry.Watch] for package outbox. It counts deliveries, and mongostore.store is
+// "outbox". Returns an error if the MeterProvider cannot register the gauges.
 func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error) {
-	return t.watch("outbox", func(ctx context.Context) (amounts, error) {
+	return t.watch("outbox", func(ctx context.Context) (backlog, error) {
 		st, err := store.Stats(ctx)
-		return amounts{st.Due, st.Processing, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
+		return backlog{st.Due, st.Processing, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
 	})
 }
 
 const (
-	patience = 5 * time.Second // for how long all metrics of the process wait for the server
-	rest     = 20              // times as long as the server took, until it is asked again
+	statsTimeout     = 5 * time.Second // a slow Stats query delays all metrics of the process
+	statsCacheFactor = 20              // a result is cached for this multiple of its query's duration
 )
 
-// question is asked now and then.
-type question struct {
-	ask func(context.Context) (amounts, error)
+// statsCache rate-limits Stats queries by caching the last result.
+type statsCache struct {
+	query func(context.Context) (backlog, error)
 
-	mu     sync.Mutex
-	answer amounts
-	err    error
-	next   time.Time // when it may be asked again
+	mu      sync.Mutex
+	result  backlog
+	err     error
+	expires time.Time // when the cached result expires
 }
 
-func (q *question) latest(ctx context.Context) (amounts, error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if asked := time.Now(); !asked.Before(q.next) {
-		ctx, cancel := context.WithTimeout(ctx, patience)
+func (c *statsCache) get(ctx context.Context) (backlog, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if start := time.Now(); !start.Before(c.expires) {
+		ctx, cancel := context.WithTimeout(ctx, statsTimeout)
 		defer cancel()
-		q.answer, q.err = q.ask(ctx)
-		q.next = time.Now().Add(rest * time.Since(asked))
+		c.result, c.err = c.query(ctx)
+		c.expires = time.Now().Add(statsCacheFactor * time.Since(start))
 	}
-	return q.answer, q.err
+	return c.result, c.err
 }
 
-func (t Telemetry) watch(store string, read func(context.Context) (amounts, error)) (metric.Registration, error) {
+func (t Telemetry) watch(store string, read func(context.Context) (backlog, error)) (metric.Registration, error) {
 	meter := t.meter()
 	observed := make([]metric.Float64Observable, len(gauges))
 	instruments := make([]metric.Observable, len(gauges))
@@ -110,15 +109,15 @@ func (t Telemetry) watch(store string, read func(context.Context) (amounts, erro
 		observed[i], instruments[i] = gauge, gauge
 	}
 	attributes := metric.WithAttributes(append([]attribute.KeyValue{attribute.String("mongostore.store", store)}, sanitize(t.Attributes...)...)...)
-	stats := &question{ask: read}
+	stats := &statsCache{query: read}
 	return meter.RegisterCallback(func(ctx context.Context, o metric.Observer) error {
-		now, err := stats.latest(ctx)
+		current, err := stats.get(ctx)
 		if err != nil {
-			otel.Handle(err) // if it were returned, the other metrics of the process would not be exported either
+			otel.Handle(err) // returning the error would block the export of all other metrics
 			return nil
 		}
 		for i, g := range gauges {
-			o.ObserveFloat64(observed[i], g.of(now), attributes)
+			o.ObserveFloat64(observed[i], g.value(current), attributes)
 		}
 		return nil
 	}, instruments...)

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestThePageShowsTheExamples: what docs/observability.md tells to write is compiled here.
-func TestThePageShowsTheExamples(t *testing.T) {
+// The Go blocks of docs/observability.md must appear in the example files, so that they are compiled.
+func TestDocsMatchExamples(t *testing.T) {
 	t.Parallel()
 	read := func(file string) string {
 		text, err := os.ReadFile(file)

@@ -1,0 +1,33 @@
+package otelmongostore
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestStatsCacheRateLimitsSlowQueries(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, testStatsCacheRateLimitsSlowQueries)
+}
+
+func testStatsCacheRateLimitsSlowQueries(t *testing.T) {
+	queries := 0
+	slow := &statsCache{query: func(context.Context) (backlog, error) {
+		queries++
+		time.Sleep(50 * time.Millisecond) // simulates a slow query
+		return backlog{due: int64(queries)}, nil
+	}}
+	for range 5 {
+		result, err := slow.get(t.Context())
+		require.NoError(t, err)
+		require.EqualValues(t, 1, result.due, "the cached result is returned")
+	}
+	time.Sleep(statsCacheFactor * 50 * time.Millisecond)
+	result, err := slow.get(t.Context())
+	require.NoError(t, err)
+	require.EqualValues(t, 2, result.due)
+}
