@@ -2,24 +2,23 @@ package main
 
 import "github.com/execstore/mongostore"
 
-// The ways to pay. A forgetful payer answers the reminder, a gone one nothing.
+// These are the simulated customers' behaviours.
 const (
-	prompt    = "prompt"
-	forgetful = "forgetful"
-	gone      = "gone"
+	payerPrompt    = "prompt"    // pays immediately
+	payerForgetful = "forgetful" // pays after the reminder
+	payerGone      = "gone"      // never pays
 )
 
-// Account is where payments are applied: many orders charge it, from all workers at
-// once, and the money is in the same document as the mark of the event that moved it.
+// Account is the execution that payments are debited from. All workers charge it concurrently. Its balance is
+// stored in the same document as the IDs of the handled events, so each charge is applied once.
 type Account struct {
 	mongostore.Header
 	Balance int64             `json:"balance"` // cents
-	Charges map[string]Charge `json:"charges"` // by order
+	Charges map[string]Charge `json:"charges"` // by order ID
 }
 
-// Charge is what an account knows of one order. Applied and Refunded are counts that
-// trust each event to come once: a repeat that slips through shows in them, and in
-// the balance.
+// Charge is an account's record of one order. Applied and Refunded are deliberately not idempotent: an event
+// that is applied twice shows in these counters and in the balance.
 type Charge struct {
 	Amount   int64  `json:"amount"`
 	Payer    string `json:"payer"`
@@ -30,51 +29,51 @@ type Charge struct {
 const nodeOpen = "Account.Open"
 
 var accountTransitions = transitions[*Account]{
-	"": {"open": (*Account).open},
+	"": {"open": (*Account).onOpen},
 	nodeOpen: {
-		"charge": (*Account).charge,
-		"remind": (*Account).remind,
-		"void":   (*Account).void,
+		"charge": (*Account).onCharge,
+		"remind": (*Account).onRemind,
+		"void":   (*Account).onVoid,
 	},
 }
 
 // Handle implements Machine.
 func (a *Account) Handle(s *Step) bool { return accountTransitions.apply(a, s) }
 
-func (a *Account) open(s *Step) {
+func (a *Account) onOpen(s *Step) {
 	a.Balance = s.Event.Amount
 	a.Charges = map[string]Charge{}
-	s.Go(nodeOpen)
+	s.GoTo(nodeOpen)
 }
 
-func (a *Account) charge(s *Step) {
+func (a *Account) onCharge(s *Step) {
 	c := a.Charges[s.Event.Order]
 	c.Amount, c.Payer = s.Event.Amount, s.Event.Payer
 	a.Charges[s.Event.Order] = c
-	if c.Payer == prompt {
+	if c.Payer == payerPrompt {
 		a.pay(s)
 	} else {
-		s.note("nobody answers")
+		s.note("customer does not pay")
 	}
 }
 
-func (a *Account) remind(s *Step) {
-	if c := a.Charges[s.Event.Order]; c.Payer == forgetful && c.Applied == 0 {
+func (a *Account) onRemind(s *Step) {
+	if c := a.Charges[s.Event.Order]; c.Payer == payerForgetful && c.Applied == 0 {
 		a.pay(s)
 	}
 }
 
-// pay takes the money, tells the ledger and answers the order: one commit.
+// pay debits the account, posts to the ledger and notifies the order, all in one commit.
 func (a *Account) pay(s *Step) {
 	c := a.Charges[s.Event.Order]
 	c.Applied++
 	a.Balance -= c.Amount
 	a.Charges[s.Event.Order] = c
-	s.Post(Event{Name: payment, Order: s.Event.Order, Amount: c.Amount})
+	s.Post(Event{Name: postingPayment, Order: s.Event.Order, Amount: c.Amount})
 	s.Send(s.Event.Order, Event{Name: "paid", Order: s.Event.Order})
 }
 
-func (a *Account) void(s *Step) {
+func (a *Account) onVoid(s *Step) {
 	c := a.Charges[s.Event.Order]
 	if c.Applied == c.Refunded {
 		return
@@ -82,5 +81,5 @@ func (a *Account) void(s *Step) {
 	c.Refunded++
 	a.Balance += c.Amount
 	a.Charges[s.Event.Order] = c
-	s.Post(Event{Name: refund, Order: s.Event.Order, Amount: c.Amount})
+	s.Post(Event{Name: postingRefund, Order: s.Event.Order, Amount: c.Amount})
 }

@@ -6,137 +6,136 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/examples/internal/stage"
+	"github.com/execstore/mongostore/examples/internal/harness"
 )
 
-// check holds what a run left behind against what was ordered.
-func check(w *World, cfg config) []stage.Finding {
-	return []stage.Finding{
-		checkOrders(w, cfg),
-		checkPayments(w),
-		checkLedger(w),
-		checkChildren(w),
-		checkPending(w),
-		checkSteps(w),
+// runChecks compares the final state of the database with the orders that were placed.
+func runChecks(state *FinalState, cfg config) []harness.Check {
+	return []harness.Check{
+		checkOrders(state, cfg),
+		checkPayments(state),
+		checkLedger(state),
+		checkChildren(state),
+		checkPending(state),
+		checkSteps(state),
 	}
 }
 
-// checkOrders: all are there, as ordered, and finished; those that nobody answers
-// for are cancelled. On a slow machine an answer can be too late for others too.
-func checkOrders(w *World, cfg config) stage.Finding {
-	var f stage.Finding
-	shipped, unanswered, late, reminded := 0, 0, 0, 0
-	for n := range cfg.orders {
+// checkOrders verifies that every order exists, matches its plan and has finished, and that unpaid orders are
+// cancelled. On a slow machine, an order may also be cancelled because its payment arrived late.
+func checkOrders(state *FinalState, cfg config) harness.Check {
+	var result harness.Check
+	shipped, unpaid, late, reminded := 0, 0, 0, 0
+	for n := range cfg.Orders {
 		id := orderID(n)
-		seen, ok := w.Orders[id]
+		stored, ok := state.Orders[id]
 		if !ok {
-			f.Wrongf("%s is not there", id)
+			result.Failf("%s is missing", id)
 			continue
 		}
-		o := seen.Machine
-		if plan := planOrder(cfg.seed, n, cfg.orders, cfg.payWait); !reflect.DeepEqual(o.Plan, plan) {
-			f.Wrongf("%s is not what was ordered: %+v, not %+v", id, o.Plan, plan)
+		o := stored.Machine
+		if plan := planOrder(cfg.Seed, n, cfg.Orders, cfg.payWait); !reflect.DeepEqual(o.Plan, plan) {
+			result.Failf("%s differs from its plan: got %+v, want %+v", id, o.Plan, plan)
 		}
 		reminded += o.Reminders
 		switch {
-		case o.Status == done && o.Plan.Payer != gone:
+		case o.Status == statusDone && o.Plan.Payer != payerGone:
 			shipped++
-		case o.Status == cancelled && o.Plan.Payer == gone:
-			unanswered++
-		case o.Status == cancelled:
+		case o.Status == statusCancelled && o.Plan.Payer == payerGone:
+			unpaid++
+		case o.Status == statusCancelled:
 			late++
 		default:
-			f.Wrongf("%s, payer %s, is %s at %q", id, o.Plan.Payer, o.Status, o.ActivePath)
+			result.Failf("%s, payer %s, is %s at %q", id, o.Plan.Payer, o.Status, o.ActivePath)
 		}
 	}
-	if extra := len(w.Orders) - cfg.orders; extra > 0 {
-		f.Wrongf("%d orders that nobody placed", extra)
+	if extra := len(state.Orders) - cfg.Orders; extra > 0 {
+		result.Failf("found %d orders that were never placed", extra)
 	}
-	f.Text = fmt.Sprintf("%d orders finished: %d shipped, %d cancelled because nobody paid, %d because the answer came late; %d reminders on the way",
-		len(w.Orders), shipped, unanswered, late, reminded)
-	return f
+	result.Summary = fmt.Sprintf("%d orders finished: %d shipped, %d cancelled as unpaid, %d cancelled after a late payment; %d reminders sent",
+		len(state.Orders), shipped, unpaid, late, reminded)
+	return result
 }
 
-// checkPayments: where the payment is part of an execution's own state. The counts
-// and the balance trust each event to come once.
-func checkPayments(w *World) stage.Finding {
-	var f stage.Finding
-	paid, returned, right := 0, 0, 0
-	for id, seen := range w.Orders {
-		o := seen.Machine
-		account, ok := w.Accounts[o.Plan.Account]
+// checkPayments verifies that each payment was applied to its account exactly once.
+func checkPayments(state *FinalState) harness.Check {
+	var result harness.Check
+	paid, refunded, correct := 0, 0, 0
+	for id, stored := range state.Orders {
+		o := stored.Machine
+		account, ok := state.Accounts[o.Plan.Account]
 		if !ok {
-			f.Wrongf("%s is not there", o.Plan.Account)
+			result.Failf("%s is missing", o.Plan.Account)
 			continue
 		}
 		c, charged := account.Machine.Charges[id]
 		switch {
 		case !charged || c.Amount != o.Plan.Amount:
-			f.Wrongf("%s: %s knows of %s, not of %s", id, o.Plan.Account, money(c.Amount), money(o.Plan.Amount))
-		case o.Status == done && c.Applied == 1 && c.Refunded == 0:
+			result.Failf("%s: %s was charged %s, want %s", id, o.Plan.Account, formatCents(c.Amount), formatCents(o.Plan.Amount))
+		case o.Status == statusDone && c.Applied == 1 && c.Refunded == 0:
 			paid++
-		case o.Status != done && c.Applied == c.Refunded && c.Applied <= 1:
-			returned += c.Applied
+		case o.Status != statusDone && c.Applied == c.Refunded && c.Applied <= 1:
+			refunded += c.Applied
 		default:
-			f.Wrongf("%s is %s, its payment was applied %d times and given back %d times", id, o.Status, c.Applied, c.Refunded)
+			result.Failf("%s is %s, but its payment was applied %d times and refunded %d times", id, o.Status, c.Applied, c.Refunded)
 		}
 	}
-	for id, seen := range w.Accounts {
-		a := seen.Machine
+	for id, stored := range state.Accounts {
+		a := stored.Machine
 		expected := int64(openingBalance)
 		for order := range a.Charges {
-			if o, ok := w.Orders[order]; ok && o.Machine.Status == done {
+			if o, ok := state.Orders[order]; ok && o.Machine.Status == statusDone {
 				expected -= o.Machine.Plan.Amount
 			}
 		}
 		if a.Balance == expected {
-			right++
+			correct++
 		} else {
-			f.Wrongf("%s has %s, not %s", id, money(a.Balance), money(expected))
+			result.Failf("%s has balance %s, want %s", id, formatCents(a.Balance), formatCents(expected))
 		}
 	}
-	f.Text = fmt.Sprintf("each payment applied exactly once: %d taken, %d taken and given back, %d balances right to the cent", paid, returned, right)
-	return f
+	result.Summary = fmt.Sprintf("each payment applied exactly once: %d charged, %d charged and refunded, %d balances correct", paid, refunded, correct)
+	return result
 }
 
-// checkLedger: what came of the same payments outside. Delivery there is at least
-// once; that each is booked once is the work of the entry's id.
-func checkLedger(w *World) stage.Finding {
+// checkLedger verifies that the external ledger has each payment exactly once. Delivery to the ledger is at
+// least once; the entry ID deduplicates it.
+func checkLedger(state *FinalState) harness.Check {
 	type key struct{ kind, account, order string }
-	var f stage.Finding
-	open := map[key]int{} // postings that the accounts' own state asks for
-	for id, seen := range w.Accounts {
-		for order, c := range seen.Machine.Charges {
-			open[key{payment, id, order}] += c.Applied
-			open[key{refund, id, order}] += c.Refunded
+	var result harness.Check
+	missing := map[key]int{} // postings that the accounts imply, minus those found in the ledger
+	for id, stored := range state.Accounts {
+		for order, c := range stored.Machine.Charges {
+			missing[key{postingPayment, id, order}] += c.Applied
+			missing[key{postingRefund, id, order}] += c.Refunded
 		}
 	}
-	again := 0
-	for _, p := range w.Ledger {
+	duplicates := 0
+	for _, p := range state.Ledger {
 		k := key{p.Kind, p.Account, p.Order}
-		open[k]--
-		if o, ok := w.Orders[p.Order]; !ok || o.Machine.Plan.Amount != p.Amount {
-			f.Wrongf("posting %s: %s of %s for %s is not the order's amount", p.ID, p.Kind, money(p.Amount), p.Order)
+		missing[k]--
+		if o, ok := state.Orders[p.Order]; !ok || o.Machine.Plan.Amount != p.Amount {
+			result.Failf("posting %s: %s of %s for %s does not match the order's amount", p.ID, p.Kind, formatCents(p.Amount), p.Order)
 		}
-		again += p.Attempts - 1
+		duplicates += p.Attempts - 1
 	}
-	for k, n := range open {
+	for k, n := range missing {
 		if n != 0 {
-			f.Wrongf("%s for %s by %s: %+d postings missing or too many", k.kind, k.order, k.account, -n)
+			result.Failf("%s for %s by %s: posting count is off by %+d", k.kind, k.order, k.account, -n)
 		}
 	}
-	f.Text = fmt.Sprintf("each posting in the ledger outside exactly once: %d, by entry id, out of %d attempts", len(w.Ledger), len(w.Ledger)+again)
-	return f
+	result.Summary = fmt.Sprintf("each posting recorded exactly once in the external ledger: %d postings from %d deliveries", len(state.Ledger), len(state.Ledger)+duplicates)
+	return result
 }
 
-// checkChildren: an order that was paid has its two children, each started and
-// finished once, and joined each once; no other child exists.
-func checkChildren(w *World) stage.Finding {
-	var f stage.Finding
+// checkChildren verifies that each paid order has its two children, that each child was started, finished and
+// joined once, and that no other child exists.
+func checkChildren(state *FinalState) harness.Check {
+	var result harness.Check
 	expected := map[string]bool{}
-	for id, seen := range w.Orders {
-		o := seen.Machine
-		if o.Status != done {
+	for id, stored := range state.Orders {
+		o := stored.Machine
+		if o.Status != statusDone {
 			continue
 		}
 		var regions []string
@@ -146,92 +145,92 @@ func checkChildren(w *World) stage.Finding {
 		}
 		joined := slices.Sorted(slices.Values(o.Packed))
 		if !slices.Equal(joined, regions) {
-			f.Wrongf("%s joined %q, not %q", id, joined, regions)
+			result.Failf("%s joined %q, want %q", id, joined, regions)
 		}
 	}
 	for id := range expected {
-		seen, ok := w.Parcels[id]
+		stored, ok := state.Parcels[id]
 		if !ok {
-			f.Wrongf("%s is not there", id)
+			result.Failf("%s is missing", id)
 			continue
 		}
-		p := seen.Machine
+		p := stored.Machine
 		if parcelID(p.ParentID, p.Region) != id {
-			f.Wrongf("%s has parent %q", id, p.ParentID)
+			result.Failf("%s has parent %q", id, p.ParentID)
 		}
-		if p.Status != done || p.Starts != 1 || p.Version != 2 {
-			f.Wrongf("%s is %s, was started %d times and committed %d times", id, p.Status, p.Starts, p.Version)
+		if p.Status != statusDone || p.Starts != 1 || p.Version != 2 {
+			result.Failf("%s is %s, was started %d times and committed %d times", id, p.Status, p.Starts, p.Version)
 		}
 	}
-	for id := range w.Parcels {
+	for id := range state.Parcels {
 		if !expected[id] {
-			f.Wrongf("%s belongs to no paid order", id)
+			result.Failf("%s belongs to no paid order", id)
 		}
 	}
-	f.Text = fmt.Sprintf("each child created exactly once: %d, started once, finished once, joined once", len(w.Parcels))
-	return f
+	result.Summary = fmt.Sprintf("each child created, started, finished and joined exactly once: %d children", len(state.Parcels))
+	return result
 }
 
-func checkPending(w *World) stage.Finding {
-	var f stage.Finding
+func checkPending(state *FinalState) harness.Check {
+	var result harness.Check
 	documents := 0
-	w.each(func(h *mongostore.Header, _ []TraceStep, p Pending) {
+	state.forEachExecution(func(h *mongostore.Header, _ []TraceStep, p Pending) {
 		documents++
 		if p != (Pending{}) {
-			f.Wrongf("%s owes %+v", h.ID, p)
+			result.Failf("%s has pending entries: %+v", h.ID, p)
 		}
 	})
-	if w.Swept != (Pending{}) {
-		f.Wrongf("the sweeps find %+v", w.Swept)
+	if state.Queried != (Pending{}) {
+		result.Failf("queries return pending entries: %+v", state.Queried)
 	}
-	f.Text = fmt.Sprintf("nothing pending: no event, spawn or timer in %d documents, and none by the sweeps", documents)
-	return f
+	result.Summary = fmt.Sprintf("nothing pending: no event, spawn or timer in %d documents or in the store's queries", documents)
+	return result
 }
 
-// traceKept is the store's default for Config.TraceMax.
-const traceKept = 200
+// defaultTraceMax is the store's default for Config.TraceMax.
+const defaultTraceMax = 200
 
-// checkSteps: every commit left one step, numbered without a gap, no event was
-// applied twice to one execution, and there are as many commits as the work needs.
-func checkSteps(w *World) stage.Finding {
-	var f stage.Finding
-	commits, unneeded := int64(0), 0
-	w.each(func(h *mongostore.Header, trace []TraceStep, _ Pending) {
+// checkSteps verifies that each commit added one trace step with no gap in the numbering, that no execution
+// applied an event twice, and that the total number of commits is as expected.
+func checkSteps(state *FinalState) harness.Check {
+	var result harness.Check
+	commits, ignored := int64(0), 0
+	state.forEachExecution(func(h *mongostore.Header, trace []TraceStep, _ Pending) {
 		commits += h.Version
-		if int64(len(trace)) != min(h.Version, traceKept) {
-			f.Wrongf("%s: %d commits, %d steps", h.ID, h.Version, len(trace))
+		if int64(len(trace)) != min(h.Version, defaultTraceMax) {
+			result.Failf("%s: %d commits, %d steps", h.ID, h.Version, len(trace))
 		}
 		events := map[string]bool{}
 		for i, step := range trace {
 			if want := h.Version - int64(len(trace)-i); step.Index != want {
-				f.Wrongf("%s: step %d has number %d", h.ID, want, step.Index)
+				result.Failf("%s: step %d has number %d", h.ID, want, step.Index)
 			}
 			if events[step.EventID] {
-				f.Wrongf("%s applied %s twice", h.ID, step.EventID)
+				result.Failf("%s applied %s twice", h.ID, step.EventID)
 			}
 			events[step.EventID] = true
-			if slices.Contains(step.Did, noTransition) {
-				unneeded++
+			if slices.Contains(step.Did, noTransitionNote) {
+				ignored++
 			}
 		}
 	})
-	if needed := neededCommits(w) + int64(unneeded); commits != needed {
-		f.Wrongf("%d commits, where the orders need %d", commits, needed)
+	if needed := expectedCommits(state) + int64(ignored); commits != needed {
+		result.Failf("found %d commits, want %d", commits, needed)
 	}
-	f.Text = fmt.Sprintf("%d commits, as many as the orders need, one step in a timeline each, no event applied twice; %d events came too late to matter", commits, unneeded)
-	return f
+	result.Summary = fmt.Sprintf("%d commits as expected, each with one trace step, and no event applied twice; %d late events ignored", commits, ignored)
+	return result
 }
 
-// neededCommits counts what the orders as they ended must have taken.
-func neededCommits(w *World) int64 {
-	n := len(w.Accounts) // opened
-	for _, seen := range w.Orders {
-		o := seen.Machine
-		n += 2 + 2*o.Reminders // start and charge, each reminder here and there
-		if o.Status == done {
-			n += 2 + 3*len(o.Plan.Regions) // paid, arrived; child started, done, joined
+// expectedCommits returns the number of commits that the orders' outcomes imply.
+func expectedCommits(state *FinalState) int64 {
+	n := len(state.Accounts) // one commit opens each account
+	for _, stored := range state.Orders {
+		o := stored.Machine
+		n += 2 + 2*o.Reminders // start and charge; each reminder commits to the order and to the account
+		if o.Status == statusDone {
+			n += 2 + 3*len(o.Plan.Regions) // paid and arrived; each child is started, finished and joined
 		} else {
-			n += 2 // given up, voided
+			n += 2 // cancel and void
 		}
 	}
 	return int64(n)

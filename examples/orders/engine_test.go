@@ -11,20 +11,20 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// An order whose payer answers at once, when reminded, or never. Each delivery comes twice, as after the kill of
-// a worker that could not ack it.
-func TestOrdersGoAllTheWay(t *testing.T) {
+// The customer pays immediately, after a reminder, or never. Every entry is delivered twice, as when a worker
+// is killed before its ack.
+func TestOrdersRunToCompletion(t *testing.T) {
 	t.Parallel()
 	const order, account = "order:1", "account:01"
 	remind, void := Event{Name: "remind", Order: order, From: order}, Event{Name: "void", Order: order, From: order}
-	paid := []any{Event{Name: payment, Order: order, From: account, Amount: 250}, Event{Name: "paid", Order: order, From: account}}
+	paid := []any{Event{Name: postingPayment, Order: order, From: account, Amount: 250}, Event{Name: "paid", Order: order, From: account}}
 	for payer, want := range map[string]struct {
 		status        string
 		asks, answers []any
 	}{
-		prompt:    {done, nil, paid},
-		forgetful: {done, []any{remind}, paid},
-		gone:      {cancelled, []any{remind, void}, nil},
+		payerPrompt:    {statusDone, nil, paid},
+		payerForgetful: {statusDone, []any{remind}, paid},
+		payerGone:      {statusCancelled, []any{remind, void}, nil},
 	} {
 		t.Run(payer, func(t *testing.T) {
 			t.Parallel()
@@ -41,7 +41,7 @@ func TestOrdersGoAllTheWay(t *testing.T) {
 			charge := Event{Name: "charge", Order: order, From: order, Amount: 250, Payer: payer}
 			_, err = engine.Start(t.Context(), account, "open", Event{Name: "open", Amount: openingBalance})
 			require.NoError(t, err)
-			_, err = engine.Start(t.Context(), order, "start", Event{Name: "start", Plan: somePlan(payer)})
+			_, err = engine.Start(t.Context(), order, "start", Event{Name: "start", Plan: newTestPlan(payer)})
 			require.NoError(t, err)
 			clock.RunUntilIdle(t, relay)
 			mongostoretest.RequireStatus(t, store, order, want.status)
@@ -52,9 +52,9 @@ func TestOrdersGoAllTheWay(t *testing.T) {
 	}
 }
 
-// An account that is charged, asked again and has its money given back: whatever
-// breaks, each happens once, and so does what it tells the order and the ledger.
-func TestEngineBearsBadDays(t *testing.T) {
+// An account is charged, reminded and refunded. Under every fault, each step and its emitted events must
+// happen exactly once.
+func TestEngineToleratesFaults(t *testing.T) {
 	t.Parallel()
 	mongostoretest.TestEngine(t, func(t testing.TB, client *mongo.Client, database string) mongostoretest.Engine {
 		store, err := mongostore.New(client, mongostore.Config{Database: database})
@@ -67,7 +67,7 @@ func TestEngineBearsBadDays(t *testing.T) {
 			},
 			Signals: []string{"charge", "remind", "void"},
 			Signal: func(ctx context.Context, name string) error {
-				_, err := engine.Deliver(ctx, "account:01", name, Event{Name: name, Order: "order:1", Amount: 250, Payer: forgetful})
+				_, err := engine.Deliver(ctx, "account:01", name, Event{Name: name, Order: "order:1", Amount: 250, Payer: payerForgetful})
 				return err
 			},
 			Read: func(ctx context.Context) (any, error) { return mongostoretest.State(ctx, store, "account:01") },

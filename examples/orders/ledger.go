@@ -9,26 +9,25 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 )
 
-// The kinds of postings.
+// These are the kinds of ledger postings.
 const (
-	payment = "payment"
-	refund  = "refund"
+	postingPayment = "payment"
+	postingRefund  = "refund"
 )
 
-// Ledger stands for the world outside: a system that the store's commits do not
-// reach. Events come to it at least once, and it books each once, because the id of
-// a posting is the id of the entry that asked for it. An outside system must offer
-// as much (an idempotency key), or its effects can happen twice.
+// Ledger simulates an external system, which a commit cannot write atomically. Events reach it at least once,
+// and it records each only once, because a posting's ID is the outbox entry's ID. A real external system
+// needs such an idempotency key too, or its effects can happen twice.
 type Ledger struct{ postings *mongo.Collection }
 
 // Posting is one line of the ledger.
 type Posting struct {
-	ID       string `bson:"_id"` // the outbox entry's
+	ID       string `bson:"_id"` // the outbox entry's ID
 	Kind     string `bson:"kind"`
 	Account  string `bson:"account"`
 	Order    string `bson:"order"`
 	Amount   int64  `bson:"amount"`   // cents
-	Attempts int    `bson:"attempts"` // how often it came: above 1 after a kill between delivery and ack
+	Attempts int    `bson:"attempts"` // number of deliveries; above 1 if a worker was killed before the ack
 }
 
 func newLedger(db *mongo.Database) *Ledger {
@@ -37,9 +36,9 @@ func newLedger(db *mongo.Database) *Ledger {
 	return &Ledger{db.Collection("ledger", options.Collection().SetWriteConcern(safe))}
 }
 
-// Book adds the posting of ev under id, counts the attempt, and reports whether it
-// was the first.
-func (l *Ledger) Book(ctx context.Context, id string, ev Event) (first bool, err error) {
+// Record inserts the posting for ev under id, unless it exists, and counts the attempt. It reports whether
+// the posting was inserted.
+func (l *Ledger) Record(ctx context.Context, id string, ev Event) (first bool, err error) {
 	res, err := l.postings.UpdateOne(ctx,
 		bson.D{{Key: "_id", Value: id}},
 		bson.D{

@@ -8,24 +8,23 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// The statuses. DONE and CANCELLED are among the store's finished ones.
+// These are the execution statuses. The store treats DONE and CANCELLED as finished.
 const (
-	active    = "ACTIVE"
-	done      = "DONE"
-	cancelled = "CANCELLED"
+	statusActive    = "ACTIVE"
+	statusDone      = "DONE"
+	statusCancelled = "CANCELLED"
 )
 
-// Machine is an execution that knows its own transitions.
+// Machine is an execution that is a state machine.
 type Machine interface {
 	mongostore.Execution
-	// Handle applies s.Event and reports whether the machine had a transition for
-	// it where it stands. It changes nothing but the machine and the Step, so it may
-	// run again on a conflict, and it does not guard against an event that comes
-	// twice: the engine does that.
+	// Handle applies s.Event, and reports whether the current node has a transition for it. Handle must
+	// change only the machine and the Step, because it runs again after a version conflict. The engine
+	// deduplicates events, so Handle does not have to.
 	Handle(s *Step) bool
 }
 
-// The three machines; the word before an id's first colon tells which one it is.
+// machines maps a kind, which is the part of an execution ID before the first colon, to its constructor.
 var machines = map[string]func() Machine{
 	"order":   func() Machine { return new(Order) },
 	"account": func() Machine { return new(Account) },
@@ -38,15 +37,14 @@ func kindOf(id string) string {
 }
 
 func newMachine(id string) (Machine, error) {
-	make, ok := machines[kindOf(id)]
+	construct, ok := machines[kindOf(id)]
 	if !ok {
 		return nil, fmt.Errorf("no machine for execution %q", id)
 	}
-	return make(), nil
+	return construct(), nil
 }
 
-// transitions is what a machine of type M does, by the node where it stands and the
-// name of the event.
+// transitions maps the current node and the event name to the action of a machine of type M.
 type transitions[M mongostore.Execution] map[string]map[string]func(M, *Step)
 
 func (t transitions[M]) apply(m M, s *Step) bool {
@@ -57,10 +55,10 @@ func (t transitions[M]) apply(m M, s *Step) bool {
 	return ok
 }
 
-// Event is what executions send each other. Start events and timers are events too.
+// Event is a message between executions. Starting an execution and firing a timer are events too.
 type Event struct {
 	Name   string        `json:"name"`
-	Order  string        `json:"order,omitempty"` // the order that it is about
+	Order  string        `json:"order,omitempty"` // ID of the order that the event concerns
 	From   string        `json:"from,omitempty"`
 	Amount int64         `json:"amount,omitempty"` // cents
 	Payer  string        `json:"payer,omitempty"`
@@ -69,23 +67,23 @@ type Event struct {
 	Plan   *Plan         `json:"plan,omitempty"`
 }
 
-// timeout is the name of the event that the timer of path becomes.
-func timeout(path string) string { return "timeout " + path }
+// timeoutEvent returns the name of the event that is delivered when the timer at path fires.
+func timeoutEvent(path string) string { return "timeout " + path }
 
-// Step is one event being applied: what the machine sees, and what it may do. All
-// of it ends up in one commit.
+// Step gives a machine the current event and collects the machine's effects, which are then written in one
+// commit.
 type Step struct {
 	Event Event
 	Now   time.Time
 
 	header  *mongostore.Header
 	changes *mongostore.Changes
-	did     []string // for the timeline
+	notes   []string // descriptions of the actions, for the trace
 }
 
-// Go moves the machine to node.
-func (s *Step) Go(node string) {
-	s.header.Status, s.header.ActivePath = active, node
+// GoTo moves the machine to node.
+func (s *Step) GoTo(node string) {
+	s.header.Status, s.header.ActivePath = statusActive, node
 }
 
 // Finish ends the machine.
@@ -101,32 +99,32 @@ func (s *Step) Send(to string, ev Event) {
 	s.note("sends %s to %s", ev.Name, to)
 }
 
-// Post emits ev for the world outside: no target. The relay books it in the ledger.
+// Post emits ev without a target execution. The relay records such events in the ledger.
 func (s *Step) Post(ev Event) {
 	ev.From = s.header.ID
 	s.changes.Emits = append(s.changes.Emits, mongostore.Emit{Event: ev})
-	s.note("posts %s of %s", ev.Name, money(ev.Amount))
+	s.note("posts %s of %s", ev.Name, formatCents(ev.Amount))
 }
 
-// Spawn asks for a child that begins with first, at root.
+// Spawn requests a child execution that starts at the node root with the event first.
 func (s *Step) Spawn(child, root string, first Event) {
 	s.changes.Spawns = append(s.changes.Spawns, mongostore.Spawn{ChildID: child, RootPath: root, Input: first})
 	s.note("spawns %s", child)
 }
 
-// Wake arms the timer of path.
-func (s *Step) Wake(path string, after time.Duration) {
+// SetTimer arms the timer at path.
+func (s *Step) SetTimer(path string, after time.Duration) {
 	s.changes.Timers = append(s.changes.Timers, mongostore.TimerOp{Path: path, FireAt: s.Now.Add(after)})
-	s.note("wakes %s in %v", path, after)
+	s.note("sets timer %s for %v", path, after)
 }
 
-// Forget cancels the timer of path.
-func (s *Step) Forget(path string) {
+// CancelTimer cancels the timer at path.
+func (s *Step) CancelTimer(path string) {
 	s.changes.Timers = append(s.changes.Timers, mongostore.TimerOp{Path: path, Cancel: true})
 }
 
 func (s *Step) note(format string, args ...any) {
-	s.did = append(s.did, fmt.Sprintf(format, args...))
+	s.notes = append(s.notes, fmt.Sprintf(format, args...))
 }
 
-func money(cents int64) string { return fmt.Sprintf("%d.%02d", cents/100, cents%100) }
+func formatCents(cents int64) string { return fmt.Sprintf("%d.%02d", cents/100, cents%100) }

@@ -6,22 +6,22 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// Parcel is what one region packs of an order: a child execution.
+// Parcel is a child execution that packs one region's part of an order.
 type Parcel struct {
 	mongostore.Header
 	Region string        `json:"region"`
 	Takes  time.Duration `json:"takes"`
-	Starts int           `json:"starts"` // 1, unless the child was created again over itself
+	Starts int           `json:"starts"` // above 1 only if the child was wrongly created twice
 }
 
 const (
-	nodePacking = "Parcel.Packing"
-	packTime    = "Parcel.Packing.Time"
+	nodePacking  = "Parcel.Packing"
+	packingTimer = "Parcel.Packing.Time"
 )
 
 var parcelTransitions = transitions[*Parcel]{
-	"":          {"start": (*Parcel).start},
-	nodePacking: {timeout(packTime): (*Parcel).packed},
+	"":          {"start": (*Parcel).onStart},
+	nodePacking: {timeoutEvent(packingTimer): (*Parcel).onPacked},
 }
 
 func parcelID(order, region string) string { return "parcel:" + order + ":" + region }
@@ -29,14 +29,14 @@ func parcelID(order, region string) string { return "parcel:" + order + ":" + re
 // Handle implements Machine.
 func (p *Parcel) Handle(s *Step) bool { return parcelTransitions.apply(p, s) }
 
-func (p *Parcel) start(s *Step) {
+func (p *Parcel) onStart(s *Step) {
 	p.Region, p.Takes = s.Event.Region, s.Event.Takes
 	p.Starts++
-	s.Go(nodePacking)
-	s.Wake(packTime, p.Takes)
+	s.GoTo(nodePacking)
+	s.SetTimer(packingTimer, p.Takes)
 }
 
-func (p *Parcel) packed(s *Step) {
+func (p *Parcel) onPacked(s *Step) {
 	s.Send(p.ParentID, Event{Name: "packed", Order: p.ParentID, Region: p.Region})
-	s.Finish(done, "packed")
+	s.Finish(statusDone, "packed")
 }

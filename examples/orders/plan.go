@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Plan is what one order will meet: made from the seed, so that a run can be had
-// again with the same input.
+// Plan is the simulated input of one order. It is derived from the random seed, so that a run can be
+// repeated.
 type Plan struct {
 	Account string        `json:"account"`
 	Amount  int64         `json:"amount"` // cents
@@ -17,7 +17,7 @@ type Plan struct {
 	Transit time.Duration `json:"transit"`
 }
 
-// Region packs its part of an order.
+// Region is a warehouse region, and the time that it takes to pack its part of an order.
 type Region struct {
 	Name  string        `json:"name"`
 	Takes time.Duration `json:"takes"`
@@ -31,11 +31,11 @@ const (
 func orderID(n int) string   { return fmt.Sprintf("order:%04d", n) }
 func accountID(n int) string { return fmt.Sprintf("account:%02d", n) }
 
-// accounts is how many accounts pay for so many orders.
-func accounts(orders int) int { return max(1, orders/ordersPerAccount) }
+// accountCount returns the number of accounts for a run with the given number of orders.
+func accountCount(orders int) int { return max(1, orders/ordersPerAccount) }
 
-// planOrder plans order n of so many: of 100, 5 are paid after a reminder and 3
-// never; of 20 children one takes long.
+// planOrder returns the plan of order n. Of every 100 orders, 5 are paid after a reminder and 3 are never
+// paid. One parcel in 20 is slow.
 func planOrder(seed uint64, n, orders int, payWait time.Duration) Plan {
 	rng := rand.New(rand.NewPCG(seed, uint64(n)))
 	millis := func(from, to int) time.Duration { return time.Duration(from+rng.IntN(to-from)) * time.Millisecond }
@@ -45,15 +45,15 @@ func planOrder(seed uint64, n, orders int, payWait time.Duration) Plan {
 		}
 		return millis(50, 400)
 	}
-	payer := prompt
-	switch n % 100 { // by number, so that small runs have them too
+	payer := payerPrompt
+	switch n % 100 { // not random, so that small runs include these cases too
 	case 3, 23, 43, 63, 83:
-		payer = forgetful
+		payer = payerForgetful
 	case 7, 47, 87:
-		payer = gone
+		payer = payerGone
 	}
 	return Plan{
-		Account: accountID(rng.IntN(accounts(orders))),
+		Account: accountID(rng.IntN(accountCount(orders))),
 		Amount:  int64(100 + rng.IntN(50_000)),
 		Payer:   payer,
 		PayWait: payWait,

@@ -10,74 +10,73 @@ import (
 	"time"
 )
 
-// line is a step with the execution that took it.
-type line struct {
+// timelineRow is a trace step and the ID of its execution.
+type timelineRow struct {
 	TraceStep
 	execution string
 }
 
-// storyOf gathers what an order, its children and its account did about it, in the
-// order in which it happened.
-func storyOf(w *World, id string) []line {
-	var all []line
-	o := w.Orders[id]
+// orderTimeline merges the trace steps of an order, its parcels and its account in time order.
+func orderTimeline(state *FinalState, id string) []timelineRow {
+	var all []timelineRow
+	o := state.Orders[id]
 	for _, step := range o.Trace {
-		all = append(all, line{step, id})
+		all = append(all, timelineRow{step, id})
 	}
 	for _, r := range o.Machine.Plan.Regions {
 		child := parcelID(id, r.Name)
-		for _, step := range w.Parcels[child].Trace {
-			all = append(all, line{step, child})
+		for _, step := range state.Parcels[child].Trace {
+			all = append(all, timelineRow{step, child})
 		}
 	}
 	account := o.Machine.Plan.Account
-	for _, step := range w.Accounts[account].Trace {
+	for _, step := range state.Accounts[account].Trace {
 		if step.Order == id {
-			all = append(all, line{step, account})
+			all = append(all, timelineRow{step, account})
 		}
 	}
-	slices.SortStableFunc(all, func(a, b line) int { return cmp.Compare(a.At, b.At) })
+	slices.SortStableFunc(all, func(a, b timelineRow) int { return cmp.Compare(a.At, b.At) })
 	return all
 }
 
-// mostTold picks the order to show: one that was reminded and shipped, by as many
-// workers as possible.
-func mostTold(w *World) string {
-	best, most := "", -1
-	for id, seen := range w.Orders {
-		score := len(workersOf(storyOf(w, id)))
-		if o := seen.Machine; o.Status == done && o.Reminders > 0 {
+// pickOrderToShow prefers an order that was shipped after a reminder, and then the order that the most
+// workers handled.
+func pickOrderToShow(state *FinalState) string {
+	best, bestScore := "", -1
+	for id, stored := range state.Orders {
+		score := len(workerNames(orderTimeline(state, id)))
+		if o := stored.Machine; o.Status == statusDone && o.Reminders > 0 {
 			score += 1000
 		}
-		if score > most || score == most && id < best {
-			best, most = id, score
+		if score > bestScore || score == bestScore && id < best {
+			best, bestScore = id, score
 		}
 	}
 	return best
 }
 
-func workersOf(story []line) []string {
+func workerNames(timeline []timelineRow) []string {
 	var names []string
-	for _, l := range story {
+	for _, l := range timeline {
 		names = append(names, l.Worker)
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
 }
 
-// printTimeline writes the story of an order as a table.
-func printTimeline(out io.Writer, w *World, id string) {
-	story := storyOf(w, id)
-	if len(story) == 0 {
+// printTimeline prints the timeline of an order as a table.
+func printTimeline(out io.Writer, state *FinalState, id string) {
+	timeline := orderTimeline(state, id)
+	if len(timeline) == 0 {
 		return
 	}
-	o := w.Orders[id].Machine
-	took := time.Duration(story[len(story)-1].At-story[0].At) * time.Microsecond
-	fmt.Fprintf(out, "\nThe trace of %s, %s from %s, payer %s, %s: %d commits by %d processes in %.1f s\n\n",
-		id, money(o.Plan.Amount), o.Plan.Account, o.Plan.Payer, o.Outcome, len(story), len(workersOf(story)), took.Seconds())
+	o := state.Orders[id].Machine
+	took := time.Duration(timeline[len(timeline)-1].At-timeline[0].At) * time.Microsecond
+	fmt.Fprintf(out, "\nTimeline of %s, %s from %s, payer %s, %s: %d commits by %d processes in %.1f s\n\n",
+		id, formatCents(o.Plan.Amount), o.Plan.Account, o.Plan.Payer, o.Outcome, len(timeline), len(workerNames(timeline)), took.Seconds())
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	for _, l := range story {
-		at := time.Duration(l.At-story[0].At) * time.Microsecond
+	for _, l := range timeline {
+		at := time.Duration(l.At-timeline[0].At) * time.Microsecond
 		short := strings.NewReplacer("parcel:"+id+":", "parcel ", id, "order")
 		fmt.Fprintf(table, "  %7.3f s\t%s\t%s\t%s\t%s\n", at.Seconds(),
 			short.Replace(l.execution), l.Event, l.Worker, short.Replace(strings.Join(l.Did, "; ")))

@@ -12,62 +12,62 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/examples/internal/stage"
+	"github.com/execstore/mongostore/examples/internal/harness"
 )
 
-// Stats count what one worker did. A killed worker's last moments are not in them.
+// Stats holds the counters of one worker.
 type Stats struct {
-	Deliveries atomic.Int64 // entries done
-	Repeats    atomic.Int64 // of these, done before: recognised and not applied again
-	Reruns     atomic.Int64 // transitions run again after losing a race
-	Failures   atomic.Int64 // deliveries that ended in an error and were left for later
-	LostLeases atomic.Int64 // executions that another worker took over meanwhile
+	Deliveries atomic.Int64 // entries delivered
+	Repeats    atomic.Int64 // deliveries that were deduplicated
+	Reruns     atomic.Int64 // transitions rerun after a version conflict
+	Failures   atomic.Int64 // deliveries that failed and will be retried
+	LostLeases atomic.Int64 // executions that another worker took over
 }
 
-func (s *Stats) delivered(first bool) {
+func (s *Stats) countDelivery(first bool) {
 	s.Deliveries.Add(1)
 	if !first {
 		s.Repeats.Add(1)
 	}
 }
 
-// Counts are Stats at one moment, as a worker reports them.
+// Counts is a copy of Stats that a worker reports to its parent.
 type Counts struct{ Deliveries, Repeats, Reruns, Failures int64 }
 
 func (s *Stats) counts() Counts {
 	return Counts{s.Deliveries.Load(), s.Repeats.Load(), s.Reruns.Load(), s.Failures.Load()}
 }
 
-// Plus adds another worker's.
+// Plus returns the sum of c and d.
 func (c Counts) Plus(d Counts) Counts {
 	return Counts{c.Deliveries + d.Deliveries, c.Repeats + d.Repeats, c.Reruns + d.Reruns, c.Failures + d.Failures}
 }
 
-func newFleet(cfg config) *stage.Fleet[Counts] {
-	return stage.NewFleet[Counts](cfg.workers, cfg.uri, "-workers", strconv.Itoa(cfg.workers), "-database", cfg.database)
+func newFleet(cfg config) *harness.Fleet[Counts] {
+	return harness.NewFleet[Counts](cfg.Workers, cfg.URI, "-workers", strconv.Itoa(cfg.Workers), "-database", cfg.Database)
 }
 
-// workerProcess is the life of a worker: it works until the pipe on stdin closes,
-// which it also does when the parent dies, and reports its Counts on stdout.
-func workerProcess(cfg config) error {
-	ctx, cancel := stage.ByParent()
+// runWorker is the main function of a worker process. It runs a relay until the parent stops it or dies, and
+// reports its Counts on stdout.
+func runWorker(cfg config) error {
+	ctx, cancel := harness.WorkerContext()
 	defer cancel()
-	client, err := mongo.Connect(options.Client().ApplyURI(cfg.uri))
+	client, err := mongo.Connect(options.Client().ApplyURI(cfg.URI))
 	if err != nil {
-		return fmt.Errorf("-uri: %w", err)
+		return fmt.Errorf("invalid -uri: %w", err)
 	}
-	store, err := mongostore.New(client, mongostore.Config{Database: cfg.database})
+	store, err := mongostore.New(client, mongostore.Config{Database: cfg.Database})
 	if err != nil {
 		return err
 	}
-	engine := newEngine(store, fmt.Sprintf("worker %d (pid %d)", cfg.worker, os.Getpid()))
-	log := slog.New(slog.NewTextHandler(os.Stderr, nil)).With("worker", cfg.worker)
-	relay, err := newRelay(engine, newLedger(client.Database(cfg.database)), log)
+	engine := newEngine(store, fmt.Sprintf("worker %d (pid %d)", cfg.Worker, os.Getpid()))
+	log := slog.New(slog.NewTextHandler(os.Stderr, nil)).With("worker", cfg.Worker)
+	relay, err := newRelay(engine, newLedger(client.Database(cfg.Database)), log)
 	if err != nil {
 		return err
 	}
 	var reporter sync.WaitGroup
-	reporter.Go(func() { stage.Report(ctx, engine.Stats.counts) })
+	reporter.Go(func() { harness.Report(ctx, engine.Stats.counts) })
 	err = relay.Run(ctx)
 	reporter.Wait()
 	return err

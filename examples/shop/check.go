@@ -8,22 +8,22 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/examples/internal/stage"
+	"github.com/execstore/mongostore/examples/internal/harness"
 	"github.com/execstore/mongostore/outbox"
 )
 
-// World is what a run left behind.
-type World struct {
+// FinalState is the content of the database after a run.
+type FinalState struct {
 	Orders map[string]Order
 	Totals map[string]Total
 	Boxes  map[string]Mailbox
-	Events []string // ids
+	Events []string // event IDs
 	Stats  outbox.Stats
 }
 
-// readWorld reads everything. Nothing should be running any more.
-func readWorld(ctx context.Context, db *mongo.Database, store *outbox.Store) (*World, error) {
-	w := &World{Orders: map[string]Order{}, Totals: map[string]Total{}, Boxes: map[string]Mailbox{}}
+// readFinalState reads the whole database. The workers must have stopped.
+func readFinalState(ctx context.Context, db *mongo.Database, store *outbox.Store) (*FinalState, error) {
+	state := &FinalState{Orders: map[string]Order{}, Totals: map[string]Total{}, Boxes: map[string]Mailbox{}}
 	var orders []Order
 	var totals []Total
 	var boxes []Mailbox
@@ -40,94 +40,93 @@ func readWorld(ctx context.Context, db *mongo.Database, store *outbox.Store) (*W
 		}
 	}
 	for _, o := range orders {
-		w.Orders[o.ID] = o
+		state.Orders[o.ID] = o
 	}
 	for _, t := range totals {
-		w.Totals[t.Customer] = t
+		state.Totals[t.Customer] = t
 	}
 	for _, b := range boxes {
-		w.Boxes[b.Customer] = b
+		state.Boxes[b.Customer] = b
 	}
 	for _, e := range events {
-		w.Events = append(w.Events, e.ID)
+		state.Events = append(state.Events, e.ID)
 	}
 	var err error
-	w.Stats, err = store.Stats(ctx)
-	return w, err
+	state.Stats, err = store.Stats(ctx)
+	return state, err
 }
 
-// check holds what a run left behind against what was ordered.
-func check(w *World, cfg config, letter outbox.Delivery) []stage.Finding {
-	return []stage.Finding{
-		checkOrders(w, cfg), checkMails(w), checkRevenue(w), checkOrder(w, letter), checkLetter(w, cfg, letter), checkLeft(w),
+// runChecks compares the final state of the database with the orders that were placed.
+func runChecks(state *FinalState, cfg config, deadLetter outbox.Delivery) []harness.Check {
+	return []harness.Check{
+		checkOrders(state, cfg), checkMails(state), checkRevenue(state), checkDeliveryOrder(state, deadLetter), checkDeadLetter(state, cfg, deadLetter), checkAllCompleted(state),
 	}
 }
 
-// checkOrders: those that were accepted are there, each with its event; of those that were
-// declined there is nothing.
-func checkOrders(w *World, cfg config) stage.Finding {
-	var f stage.Finding
+// checkOrders verifies that each accepted order exists with its event, and that declined orders left neither.
+func checkOrders(state *FinalState, cfg config) harness.Check {
+	var result harness.Check
 	expected, declines := map[string]bool{}, 0
-	for n := range cfg.orders {
+	for n := range cfg.Orders {
 		plan, declined := planOrder(cfg, n)
-		o, there := w.Orders[plan.ID]
+		o, exists := state.Orders[plan.ID]
 		plan.Nth = o.Nth
 		switch {
-		case declined && there:
-			f.Wrongf("%s was declined, and is there", plan.ID)
+		case declined && exists:
+			result.Failf("%s was declined, but exists", plan.ID)
 		case declined:
 			declines++
-		case !there:
-			f.Wrongf("%s is not there", plan.ID)
+		case !exists:
+			result.Failf("%s is missing", plan.ID)
 		case o != plan:
-			f.Wrongf("%s is not what was ordered: %+v, not %+v", plan.ID, o, plan)
+			result.Failf("%s differs from its plan: got %+v, want %+v", plan.ID, o, plan)
 		default:
 			expected[eventID(n)] = true
 		}
 	}
-	for _, id := range w.Events {
+	for _, id := range state.Events {
 		if !expected[id] {
-			f.Wrongf("event %s belongs to no order", id)
+			result.Failf("event %s belongs to no order", id)
 		}
 		delete(expected, id)
 	}
 	for id := range expected {
-		f.Wrongf("event %s is not there", id)
+		result.Failf("event %s is missing", id)
 	}
-	f.Text = fmt.Sprintf("%d orders placed, each with its event; %d declined after they were written, and nothing is there of them, no event either", len(w.Orders), declines)
-	return f
+	result.Summary = fmt.Sprintf("%d orders placed, each with its event; %d declined and rolled back, leaving no order and no event", len(state.Orders), declines)
+	return result
 }
 
-// checkMails: each order has one mail, by the id of its event.
-func checkMails(w *World) stage.Finding {
-	var f stage.Finding
+// checkMails verifies that each order has exactly one email, which carries the order's event ID.
+func checkMails(state *FinalState) harness.Check {
+	var result harness.Check
 	mails := map[string]int{}
 	sent, repeats := 0, int64(0)
-	for customer, box := range w.Boxes {
+	for customer, box := range state.Boxes {
 		repeats += box.Repeats
 		for _, m := range box.Mails {
 			sent++
 			mails[m.Order]++
-			if o := w.Orders[m.Order]; o.Customer != customer || m.ID != "placed-"+m.Order || o.Nth != m.Nth {
-				f.Wrongf("mail %s of %s went to %s", m.ID, m.Order, customer)
+			if o := state.Orders[m.Order]; o.Customer != customer || m.ID != "placed-"+m.Order || o.Nth != m.Nth {
+				result.Failf("email %s of %s went to %s", m.ID, m.Order, customer)
 			}
 		}
 	}
-	for id := range w.Orders {
+	for id := range state.Orders {
 		if mails[id] != 1 {
-			f.Wrongf("%s has %d mails", id, mails[id])
+			result.Failf("%s has %d emails", id, mails[id])
 		}
 	}
-	f.Text = fmt.Sprintf("each order has its mail exactly once: %d, by event id, and %d repeats that were recognised", sent, repeats)
-	return f
+	result.Summary = fmt.Sprintf("each order has exactly one email: %d sent, %d duplicates ignored", sent, repeats)
+	return result
 }
 
-// checkRevenue: the projection says what the orders say.
-func checkRevenue(w *World) stage.Finding {
-	var f stage.Finding
+// checkRevenue verifies that the revenue projection matches the orders.
+func checkRevenue(state *FinalState) harness.Check {
+	var result harness.Check
 	expected := map[string]Total{}
 	sum := int64(0)
-	for _, o := range w.Orders {
+	for _, o := range state.Orders {
 		t := expected[o.Customer]
 		t.Orders++
 		t.Cents += o.Cents
@@ -135,60 +134,61 @@ func checkRevenue(w *World) stage.Finding {
 		sum += o.Cents
 	}
 	for customer, t := range expected {
-		if is := w.Totals[customer]; is.Orders != t.Orders || is.Cents != t.Cents {
-			f.Wrongf("%s has %d orders of %d cents in the projection, not %d of %d", customer, is.Orders, is.Cents, t.Orders, t.Cents)
+		if got := state.Totals[customer]; got.Orders != t.Orders || got.Cents != t.Cents {
+			result.Failf("%s has %d orders of %d cents in the projection, want %d of %d", customer, got.Orders, got.Cents, t.Orders, t.Cents)
 		}
 	}
-	for customer := range w.Totals {
-		if _, there := expected[customer]; !there {
-			f.Wrongf("%s has ordered nothing, and is in the projection", customer)
+	for customer := range state.Totals {
+		if _, exists := expected[customer]; !exists {
+			result.Failf("%s has no orders, but is in the projection", customer)
 		}
 	}
-	f.Text = fmt.Sprintf("the projection is right to the cent: %d.%02d from %d customers", sum/100, sum%100, len(w.Totals))
-	return f
+	result.Summary = fmt.Sprintf("the revenue projection matches the orders: %d.%02d from %d customers", sum/100, sum%100, len(state.Totals))
+	return result
 }
 
-// checkOrder: both handlers saw the orders of each customer in the order in which they
-// were committed. The mail that failed let the later ones pass, when it was buried.
-func checkOrder(w *World, letter outbox.Delivery) stage.Finding {
-	var f stage.Finding
-	for customer, t := range w.Totals {
+// checkDeliveryOrder verifies that both handlers saw each customer's orders in commit order. The
+// dead-lettered email is exempt, because later ones overtook it.
+func checkDeliveryOrder(state *FinalState, deadLetter outbox.Delivery) harness.Check {
+	var result harness.Check
+	for customer, t := range state.Totals {
 		if len(t.OutOfOrder) > 0 || t.Last != t.Orders {
-			f.Wrongf("revenue saw the orders of %s out of order: %v, %d the last of %d", customer, t.OutOfOrder, t.Last, t.Orders)
+			result.Failf("revenue saw the orders of %s out of order: %v; the last was %d of %d", customer, t.OutOfOrder, t.Last, t.Orders)
 		}
 	}
-	for customer, box := range w.Boxes {
-		mails := slices.DeleteFunc(slices.Clone(box.Mails), func(m Mail) bool { return m.ID == letter.Message.ID })
+	for customer, box := range state.Boxes {
+		mails := slices.DeleteFunc(slices.Clone(box.Mails), func(m Mail) bool { return m.ID == deadLetter.Message.ID })
 		if !slices.IsSortedFunc(mails, func(a, b Mail) int { return int(a.Nth - b.Nth) }) {
-			f.Wrongf("the mails of %s came out of order: %v", customer, box.Mails)
+			result.Failf("the emails of %s arrived out of order: %v", customer, box.Mails)
 		}
 	}
-	f.Text = fmt.Sprintf("the order of commits was kept for each of %d customers, by both handlers", len(w.Totals))
-	return f
+	result.Summary = fmt.Sprintf("both handlers received events in commit order for each of %d customers", len(state.Totals))
+	return result
 }
 
-// checkLetter: the mail that failed was buried after its attempts, and came after all.
-func checkLetter(w *World, cfg config, letter outbox.Delivery) stage.Finding {
-	var f stage.Finding
-	n := brokenOrder(cfg)
-	if want := mailerID + ":" + eventID(n); letter.ID != want || letter.Attempt < mailTries || letter.LastError == "" {
-		f.Wrongf("the dead letter was %q after %d attempts with %q, not %s", letter.ID, letter.Attempt, letter.LastError, want)
+// checkDeadLetter verifies that the failing email was dead-lettered after all its attempts, and delivered
+// after the requeue.
+func checkDeadLetter(state *FinalState, cfg config, deadLetter outbox.Delivery) harness.Check {
+	var result harness.Check
+	n := failingOrder(cfg)
+	if want := mailerHandlerID + ":" + eventID(n); deadLetter.ID != want || deadLetter.Attempt < maxMailAttempts || deadLetter.LastError == "" {
+		result.Failf("the dead letter was %q after %d attempts with error %q, want %s", deadLetter.ID, deadLetter.Attempt, deadLetter.LastError, want)
 	}
 	plan, _ := planOrder(cfg, n)
-	if !slices.ContainsFunc(w.Boxes[plan.Customer].Mails, func(m Mail) bool { return m.ID == eventID(n) }) {
-		f.Wrongf("its mail did not come")
+	if !slices.ContainsFunc(state.Boxes[plan.Customer].Mails, func(m Mail) bool { return m.ID == eventID(n) }) {
+		result.Failf("the requeued email was not delivered")
 	}
-	f.Text = fmt.Sprintf("the dead letter %s was put back, and delivered", letter.ID)
-	return f
+	result.Summary = fmt.Sprintf("the dead letter %s was requeued and delivered", deadLetter.ID)
+	return result
 }
 
-// checkLeft: nothing is due, waits, runs or is dead.
-func checkLeft(w *World) stage.Finding {
-	var f stage.Finding
-	want := outbox.Stats{Completed: int64(2 * len(w.Orders))}
-	if w.Stats != want {
-		f.Wrongf("%+v, not %+v", w.Stats, want)
+// checkAllCompleted verifies that no delivery is pending, waiting, processing or dead.
+func checkAllCompleted(state *FinalState) harness.Check {
+	var result harness.Check
+	want := outbox.Stats{Completed: int64(2 * len(state.Orders))}
+	if state.Stats != want {
+		result.Failf("outbox stats are %+v, want %+v", state.Stats, want)
 	}
-	f.Text = fmt.Sprintf("nothing left: %d deliveries, two of each event, all completed", w.Stats.Completed)
-	return f
+	result.Summary = fmt.Sprintf("nothing pending: all %d deliveries completed, two per event", state.Stats.Completed)
+	return result
 }

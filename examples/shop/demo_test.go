@@ -14,14 +14,13 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/examples/internal/stage"
+	"github.com/execstore/mongostore/examples/internal/harness"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestMain is also a process of the shop: the fleet starts this binary again, as it
-// starts the demo's own.
+// TestMain runs main if the fleet has started the test binary as a worker.
 func TestMain(m *testing.M) {
 	if slices.Contains(os.Args, "-worker") {
 		main()
@@ -30,10 +29,10 @@ func TestMain(m *testing.M) {
 	mongotest.Main(m)
 }
 
-func smallRun(server *mongotest.Server, database string) config {
+func smallConfig(server *mongotest.Server, database string) config {
 	return config{
-		uri: server.URI(), database: database, orders: 60, workers: 3, kills: 3,
-		seed: 5, pace: 10 * time.Millisecond, worker: -1,
+		Config: harness.Config{URI: server.URI(), Database: database, Orders: 60, Workers: 3, Kills: 3, Seed: 5, Worker: -1},
+		pace:   10 * time.Millisecond,
 	}
 }
 
@@ -42,9 +41,9 @@ func TestDemo(t *testing.T) {
 	mongotest.SkipIfShort(t, "kills processes")
 	server := mongotest.ReplicaSet(t)
 	client, database := server.Database(t)
-	cfg := smallRun(server, database)
+	cfg := smallConfig(server, database)
 	var out bytes.Buffer
-	require.NoError(t, demo(t.Context(), cfg, stage.Plain(&out)), "%s", &out)
+	require.NoError(t, runDemo(t.Context(), cfg, harness.NewPlainScreen(&out)), "%s", &out)
 
 	text := out.String()
 	require.Equal(t, 6, strings.Count(text, "\n  ok   "), text)
@@ -53,86 +52,86 @@ func TestDemo(t *testing.T) {
 	require.Contains(t, text, "3 kills, ")
 	require.Contains(t, text, "seed 5,")
 	require.Contains(t, text, "  dead letter mailer:placed-order-00030 after ")
-	require.Contains(t, text, "  the store: 110 completed, 0 pending, 0 waiting, 0 processing, 0 dead")
+	require.Contains(t, text, "  outbox: 110 completed, 0 pending, 0 waiting, 0 processing, 0 dead")
 	left, err := client.ListDatabaseNames(t.Context(), bson.D{{Key: "name", Value: database}})
 	require.NoError(t, err)
 	require.Empty(t, left, "the demo drops its database")
 }
 
-// Each check is shown a world that is wrong in one way.
-func TestChecksCanFail(t *testing.T) {
+// Each case corrupts the final state in one way, and a check must detect it.
+func TestChecksDetectCorruption(t *testing.T) {
 	t.Parallel()
 	server := mongotest.ReplicaSet(t)
 	client, database := server.Database(t)
-	cfg := smallRun(server, database)
-	cfg.kills = 0
-	s, err := openShop(t.Context(), cfg, client, stage.Plain(new(bytes.Buffer)))
+	cfg := smallConfig(server, database)
+	cfg.Kills = 0
+	s, err := openShop(t.Context(), cfg, client, harness.NewPlainScreen(new(bytes.Buffer)))
 	require.NoError(t, err)
 	require.NoError(t, s.run(t.Context()))
 
 	const placed, declined = "order-00000", "order-00005"
 	plan, _ := planOrder(cfg, 0)
 	customer := plan.Customer
-	box := func(w *World, change func(*Mailbox)) {
+	box := func(w *FinalState, change func(*Mailbox)) {
 		b := w.Boxes[customer]
 		change(&b)
 		w.Boxes[customer] = b
 	}
-	total := func(w *World, change func(*Total)) {
+	total := func(w *FinalState, change func(*Total)) {
 		all := w.Totals[customer]
 		change(&all)
 		w.Totals[customer] = all
 	}
 	for _, tt := range []struct {
-		name  string
-		spoil func(*World)
-		wrong string
+		name        string
+		corrupt     func(*FinalState)
+		wantFailure string
 	}{
-		{"NothingIsWrong", func(*World) {}, ""},
-		{"OrderLost", func(w *World) { delete(w.Orders, placed) }, "order-00000 is not there"},
-		{"OrderChanged", func(w *World) { o := w.Orders[placed]; o.Cents++; w.Orders[placed] = o }, "is not what was ordered"},
-		{"DeclinedIsThere", func(w *World) { w.Orders[declined] = Order{ID: declined} }, "order-00005 was declined, and is there"},
-		{"EventOfDeclined", func(w *World) { w.Events = append(w.Events, "placed-"+declined) }, "event placed-order-00005 belongs to no order"},
-		{"EventLost", func(w *World) { w.Events = w.Events[1:] }, " is not there"},
-		{"MailLost", func(w *World) { box(w, func(b *Mailbox) { b.Mails = b.Mails[1:] }) }, "has 0 mails"},
-		{"MailTwice", func(w *World) { box(w, func(b *Mailbox) { b.Mails = append(b.Mails, b.Mails[0]) }) }, "has 2 mails"},
-		{"MailToAnother", func(w *World) { w.Boxes["customer-999"] = w.Boxes[customer] }, "went to customer-999"},
-		{"MailsOutOfOrder", func(w *World) { box(w, func(b *Mailbox) { slices.Reverse(b.Mails) }) }, "came out of order"},
-		{"SumWrong", func(w *World) { total(w, func(t *Total) { t.Cents++ }) }, "cents in the projection, not"},
-		{"RevenueOutOfOrder", func(w *World) { total(w, func(t *Total) { t.OutOfOrder = []int64{2} }) }, "out of order: [2]"},
-		{"RevenueOfNobody", func(w *World) { w.Totals["customer-999"] = Total{} }, "customer-999 has ordered nothing"},
-		{"LetterWithoutMail", func(w *World) { maps.DeleteFunc(w.Boxes, func(string, Mailbox) bool { return true }) }, "its mail did not come"},
-		{"SomethingDead", func(w *World) { w.Stats.Dead++ }, "Dead:1"},
+		{"Unmodified", func(*FinalState) {}, ""},
+		{"OrderLost", func(w *FinalState) { delete(w.Orders, placed) }, "order-00000 is missing"},
+		{"OrderChanged", func(w *FinalState) { o := w.Orders[placed]; o.Cents++; w.Orders[placed] = o }, "differs from its plan"},
+		{"DeclinedOrderStored", func(w *FinalState) { w.Orders[declined] = Order{ID: declined} }, "order-00005 was declined, but exists"},
+		{"EventOfDeclined", func(w *FinalState) { w.Events = append(w.Events, "placed-"+declined) }, "event placed-order-00005 belongs to no order"},
+		{"EventLost", func(w *FinalState) { w.Events = w.Events[1:] }, " is missing"},
+		{"MailLost", func(w *FinalState) { box(w, func(b *Mailbox) { b.Mails = b.Mails[1:] }) }, "has 0 emails"},
+		{"MailTwice", func(w *FinalState) { box(w, func(b *Mailbox) { b.Mails = append(b.Mails, b.Mails[0]) }) }, "has 2 emails"},
+		{"MailToWrongCustomer", func(w *FinalState) { w.Boxes["customer-999"] = w.Boxes[customer] }, "went to customer-999"},
+		{"MailsOutOfOrder", func(w *FinalState) { box(w, func(b *Mailbox) { slices.Reverse(b.Mails) }) }, "arrived out of order"},
+		{"SumWrong", func(w *FinalState) { total(w, func(t *Total) { t.Cents++ }) }, "cents in the projection, want"},
+		{"RevenueOutOfOrder", func(w *FinalState) { total(w, func(t *Total) { t.OutOfOrder = []int64{2} }) }, "out of order: [2]"},
+		{"RevenueWithoutOrders", func(w *FinalState) { w.Totals["customer-999"] = Total{} }, "customer-999 has no orders"},
+		{"RequeuedMailLost", func(w *FinalState) { maps.DeleteFunc(w.Boxes, func(string, Mailbox) bool { return true }) }, "the requeued email was not delivered"},
+		{"DeadLetterRemains", func(w *FinalState) { w.Stats.Dead++ }, "Dead:1"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			w, err := readWorld(t.Context(), s.db, s.store)
+			w, err := readFinalState(t.Context(), s.db, s.store)
 			require.NoError(t, err)
-			tt.spoil(w)
-			requireWrong(t, check(w, cfg, s.requeued), tt.wrong)
+			tt.corrupt(w)
+			requireCheckResult(t, runChecks(w, cfg, s.requeued), tt.wantFailure)
 		})
 	}
-	t.Run("AnotherLetter", func(t *testing.T) {
-		w, err := readWorld(t.Context(), s.db, s.store)
+	t.Run("WrongDeadLetter", func(t *testing.T) {
+		w, err := readFinalState(t.Context(), s.db, s.store)
 		require.NoError(t, err)
-		requireWrong(t, check(w, cfg, outbox.Delivery{ID: "mailer:placed-order-00001"}), "not mailer:placed-order-00030")
+		requireCheckResult(t, runChecks(w, cfg, outbox.Delivery{ID: "mailer:placed-order-00001"}), "want mailer:placed-order-00030")
 	})
 }
 
-func requireWrong(t *testing.T, findings []stage.Finding, wrong string) {
+func requireCheckResult(t *testing.T, checks []harness.Check, wantFailure string) {
 	t.Helper()
 	var out bytes.Buffer
-	good := stage.Print(&out, findings)
-	if wrong == "" {
-		require.True(t, good, "%s", &out)
+	passed := harness.PrintChecks(&out, checks)
+	if wantFailure == "" {
+		require.True(t, passed, "%s", &out)
 		return
 	}
-	require.False(t, good, "%s", &out)
-	require.Contains(t, out.String(), wrong)
+	require.False(t, passed, "%s", &out)
+	require.Contains(t, out.String(), wantFailure)
 	require.Contains(t, out.String(), "FAIL")
 }
 
-// What the mailer meets where a process was killed after the mail, before the completion.
-func TestRepeatsAreRecognised(t *testing.T) {
+// An event is redelivered if a worker is killed after sending the email and before the ack.
+func TestMailerIgnoresDuplicateEvents(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.ReplicaSet(t).Database(t)
 	db := client.Database(database)
@@ -143,14 +142,14 @@ func TestRepeatsAreRecognised(t *testing.T) {
 	require.NoError(t, twice(t.Context(), outbox.Event[OrderPlaced]{ID: "e", Payload: OrderPlaced{Order: "o", Customer: "c", Nth: 1}}))
 }
 
-// What a process leaves that is killed in the middle of a transaction holds up nobody.
-func TestTransactionsOfTheDeadAreEnded(t *testing.T) {
+// After reaping, a killed worker's open transaction must not block other writers.
+func TestReaperAbortsTransactionsOfKilledWorkers(t *testing.T) {
 	t.Parallel()
 	server := mongotest.ReplicaSet(t)
 	client, database := server.Database(t)
 	customers := client.Database(database).Collection("customers")
 	require.NoError(t, client.Database(database).CreateCollection(t.Context(), "customers"))
-	cfg := smallRun(server, database)
+	cfg := smallConfig(server, database)
 	dying, err := connectAs(t.Context(), cfg, 1)
 	require.NoError(t, err)
 	defer func() { _ = dying.Disconnect(t.Context()) }()
@@ -162,40 +161,40 @@ func TestTransactionsOfTheDeadAreEnded(t *testing.T) {
 
 	r := &reaper{admin: client.Database("admin")}
 	require.NoError(t, r.reap(t.Context()))
-	require.Zero(t, r.ended, "nobody is dead yet")
-	r.dead = []string{appName(cfg, 1)}
+	require.Zero(t, r.aborted, "no worker has been killed yet")
+	r.killedApps = []string{appName(cfg, 1)}
 	require.NoError(t, r.reap(t.Context()))
-	require.Equal(t, 1, r.ended)
+	require.Equal(t, 1, r.aborted)
 	_, err = customers.InsertOne(t.Context(), bson.D{{Key: "_id", Value: "c"}})
 	require.NoError(t, err)
 }
 
-func TestProcessThatEndsByItselfFailsTheRun(t *testing.T) {
+func TestUnexpectedWorkerExitIsReported(t *testing.T) {
 	t.Parallel()
 	server := mongotest.ReplicaSet(t)
 	_, database := server.Database(t)
-	f := newFleet(smallRun(server, database))
+	f := newFleet(smallConfig(server, database))
 	require.NoError(t, f.Start())
 	defer f.Stop()
 	require.NoError(t, syscall.Kill(f.Pid(1), syscall.SIGKILL))
-	require.ErrorContains(t, <-f.Broken(), "process 1 (pid ")
+	require.ErrorContains(t, <-f.Errors(), "worker 1 (pid ")
 }
 
-func TestParse(t *testing.T) {
+func TestParseFlags(t *testing.T) {
 	t.Setenv("MONGOSTORE_TEST_RS_URI", "")
-	_, err := parse(nil)
-	require.ErrorContains(t, err, "which replica set?")
-	_, err = parse([]string{"-uri", "mongodb://localhost", "-orders", "0"})
+	_, err := parseFlags(nil)
+	require.ErrorContains(t, err, "no replica set specified")
+	_, err = parseFlags([]string{"-uri", "mongodb://localhost", "-orders", "0"})
 	require.ErrorContains(t, err, "-orders")
-	cfg, err := parse([]string{"-uri", "mongodb://localhost"})
+	cfg, err := parseFlags([]string{"-uri", "mongodb://localhost"})
 	require.NoError(t, err)
-	require.NotZero(t, cfg.seed)
-	require.NotEmpty(t, cfg.database)
-	require.False(t, cfg.keep)
+	require.NotZero(t, cfg.Seed)
+	require.NotEmpty(t, cfg.Database)
+	require.False(t, cfg.Keep)
 	t.Setenv("MONGOSTORE_EXAMPLE_URI", "mongodb://other")
-	child, err := parse(append(cfg.args(), "-worker", "2"))
+	child, err := parseFlags(append(cfg.workerArgs(), "-worker", "2"))
 	require.NoError(t, err)
 	want := cfg
-	want.worker, want.uri, want.keep, want.kills = 2, "mongodb://other", true, child.kills
-	require.Equal(t, want, child, "a process knows what the demo knows")
+	want.Worker, want.URI, want.Keep, want.Kills = 2, "mongodb://other", true, child.Kills
+	require.Equal(t, want, child, "a worker gets the parent's settings")
 }

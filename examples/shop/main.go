@@ -1,15 +1,14 @@
-// Shop is a whole program on package outbox, and the proof that it loses nothing and
-// sends nothing twice: several processes take orders, each written together with its
-// event in one transaction, and run two handlers, while they are killed with SIGKILL. Of
-// one order the mail always fails, until its cause is mended and the dead letter put back.
+// Shop is a complete program built on package outbox. Several worker processes place orders, each written
+// with its event in one transaction, and run two handlers. One order's email fails until it is dead-lettered
+// and requeued. The demo kills workers with SIGKILL, and then checks that no event was lost or took effect
+// twice.
 //
-// Read order.go (orders and events in one transaction) and handlers.go (a projection that
-// is transactional, and a mailer that is not) for what to take along; the rest runs and
-// checks the demo.
+// Start with order.go (an order and its event in one transaction) and handlers.go (a transactional
+// projection, and a mailer that deduplicates). The other files run and check the demo.
 //
 //	go run ./examples/shop -uri 'mongodb://localhost:27017/?replicaSet=rs0'
 //
-// or `make demo/shop`, which finds or fetches a server.
+// Or run `make demo/shop`, which also starts a server.
 package main
 
 import (
@@ -17,7 +16,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"strconv"
 	"time"
@@ -25,81 +23,47 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/examples/internal/stage"
+	"github.com/execstore/mongostore/examples/internal/harness"
 )
 
+var program = harness.Program{Name: "shop", EnvURI: "MONGOSTORE_TEST_RS_URI", MakeTarget: "demo/shop", DefaultKills: 8, NeedsReplicaSet: true}
+
 type config struct {
-	uri, database          string
-	orders, workers, kills int
-	seed                   uint64
-	pace                   time.Duration
-	keep                   bool
-	worker                 int // -1: not a worker
+	harness.Config
+	pace time.Duration
 }
 
-func main() {
-	cfg, err := parse(os.Args[1:])
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "shop:", err)
-		os.Exit(2)
+func main() { harness.Main(program, parseFlags, runWorker, runDemo) }
+
+func parseFlags(args []string) (cfg config, err error) {
+	cfg.Config, err = program.ParseFlags(args, func(flags *flag.FlagSet) {
+		flags.DurationVar(&cfg.pace, "pace", 25*time.Millisecond, "time that a worker waits between two orders")
+	})
+	if err == nil && cfg.pace < 0 {
+		err = errors.New("-pace must not be negative")
 	}
-	if cfg.worker >= 0 {
-		stage.Exit("shop", workerProcess(cfg))
-	}
-	stage.Exit("shop", stage.Run(func(ctx context.Context, out *stage.Screen) error { return demo(ctx, cfg, out) }))
+	return cfg, err
 }
 
-func parse(args []string) (config, error) {
-	cfg := config{worker: -1}
-	flags := flag.NewFlagSet("shop", flag.ExitOnError)
-	flags.StringVar(&cfg.uri, "uri", os.Getenv("MONGOSTORE_TEST_RS_URI"), "the MongoDB `replica set`; default: MONGOSTORE_TEST_RS_URI")
-	flags.StringVar(&cfg.database, "database", "", "the database `name`; default: a new one, dropped at the end")
-	flags.IntVar(&cfg.orders, "orders", 1000, "how many orders")
-	flags.IntVar(&cfg.workers, "workers", 4, "how many processes")
-	flags.IntVar(&cfg.kills, "kills", 8, "how many times one of them is killed")
-	flags.Uint64Var(&cfg.seed, "seed", 0, "of the orders and the choice of whom to kill; default: random")
-	flags.DurationVar(&cfg.pace, "pace", 25*time.Millisecond, "how long a process waits between two orders")
-	flags.BoolVar(&cfg.keep, "keep", false, "keep the database")
-	flags.IntVar(&cfg.worker, "worker", -1, "be this process (the demo starts its processes so)")
-	_ = flags.Parse(args)
-	if cfg.worker >= 0 {
-		cfg.uri = stage.URI()
-	}
-	if cfg.seed == 0 {
-		cfg.seed = uint64(rand.Uint32()) + 1
-	}
-	if cfg.database == "" {
-		cfg.database = fmt.Sprintf("shop_demo_%06x", rand.Uint32()>>8)
-	} else {
-		cfg.keep = true
-	}
-	switch {
-	case cfg.uri == "":
-		return cfg, errors.New("which replica set? Give -uri, set MONGOSTORE_TEST_RS_URI, or run make demo/shop, which finds or fetches one")
-	case cfg.orders < 1 || cfg.workers < 1 || cfg.kills < 0 || cfg.pace < 0:
-		return cfg, errors.New("-orders and -workers want at least 1, -kills and -pace at least 0")
-	}
-	return cfg, nil
-}
-
-// args are what a process of the run needs to know.
-func (c config) args() []string {
+// workerArgs returns the command-line arguments for a worker process.
+func (c config) workerArgs() []string {
 	return []string{
-		"-database", c.database, "-orders", strconv.Itoa(c.orders), "-workers", strconv.Itoa(c.workers),
-		"-seed", strconv.FormatUint(c.seed, 10), "-pace", c.pace.String(),
+		"-database", c.Database, "-orders", strconv.Itoa(c.Orders), "-workers", strconv.Itoa(c.Workers),
+		"-seed", strconv.FormatUint(c.Seed, 10), "-pace", c.pace.String(),
 	}
 }
 
-// demo runs the shop, checks what it left behind and prints it.
-func demo(ctx context.Context, cfg config, out *stage.Screen) (err error) {
+// runDemo runs the shop, checks the final state and prints the results. It keeps the database after a
+// failure, for inspection.
+func runDemo(ctx context.Context, cfg config, out *harness.Screen) (err error) {
 	client, err := connectAs(ctx, cfg, os.Getpid())
 	if err != nil {
 		return err
 	}
-	db := client.Database(cfg.database)
-	defer func() { stage.Leave(ctx, db, cfg.keep || err != nil && ctx.Err() == nil, "shop", out) }()
-	out.Line("shop: %d orders, %d customers, %d processes, %d kills, seed %d, database %s",
-		cfg.orders, customers(cfg.orders), cfg.workers, cfg.kills, cfg.seed, cfg.database)
+	db := client.Database(cfg.Database)
+	defer func() { harness.Cleanup(ctx, db, cfg.Keep || err != nil && ctx.Err() == nil, "shop", out) }()
+	out.Line("shop: %d orders, %d customers, %d workers, %d kills, seed %d, database %s",
+		cfg.Orders, customerCount(cfg.Orders), cfg.Workers, cfg.Kills, cfg.Seed, cfg.Database)
 	s, err := openShop(ctx, cfg, client, out)
 	if err != nil {
 		return err
@@ -107,20 +71,20 @@ func demo(ctx context.Context, cfg config, out *stage.Screen) (err error) {
 	if err := s.run(ctx); err != nil {
 		return err
 	}
-	world, err := readWorld(ctx, db, s.store)
+	state, err := readFinalState(ctx, db, s.store)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "\nChecked, on what is stored:\n")
-	good := stage.Print(out, check(world, cfg, s.requeued))
-	s.tell(out, world)
-	if !good {
-		return errors.New("the checks marked FAIL do not hold")
+	fmt.Fprintf(out, "\nChecks of the stored data:\n")
+	passed := harness.PrintChecks(out, runChecks(state, cfg, s.requeued))
+	s.printStats(out, state)
+	if !passed {
+		return errors.New("some checks failed; see the lines marked FAIL")
 	}
 	return nil
 }
 
-// connectAs waits a little for the server to answer, and tells it which process this is.
+// connectAs connects with an application name that identifies the process pid to the server.
 func connectAs(ctx context.Context, cfg config, pid int) (*mongo.Client, error) {
-	return stage.Connect(ctx, cfg.uri, options.Client().SetAppName(appName(cfg, pid)))
+	return harness.Connect(ctx, cfg.URI, options.Client().SetAppName(appName(cfg, pid)))
 }

@@ -11,17 +11,17 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/examples/internal/stage"
+	"github.com/execstore/mongostore/examples/internal/harness"
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Order is a document of the shop's own.
+// Order is an application document; it is not managed by package outbox.
 type Order struct {
 	ID       string `bson:"_id"`
 	Customer string `bson:"customer"`
 	Cents    int64  `bson:"cents"`
-	Desk     int    `bson:"desk"`
-	Nth      int64  `bson:"nth"` // of the customer: in the order of commits
+	Desk     int    `bson:"desk"` // slot of the worker that placed the order
+	Nth      int64  `bson:"nth"`  // position among the customer's orders, in commit order
 }
 
 // OrderPlaced is the event that is written together with an Order.
@@ -35,7 +35,7 @@ type OrderPlaced struct {
 // EventType implements outbox.Payload.
 func (OrderPlaced) EventType() string { return "order.placed.v1" }
 
-// errDeclined is why a desk takes an order back: after it has written it all.
+// errDeclined aborts an order's transaction after all its writes, to demonstrate rollback.
 var errDeclined = errors.New("declined")
 
 const ordersPerCustomer = 40
@@ -43,20 +43,20 @@ const ordersPerCustomer = 40
 func orderID(n int) string    { return fmt.Sprintf("order-%05d", n) }
 func eventID(n int) string    { return "placed-" + orderID(n) }
 func customerID(n int) string { return fmt.Sprintf("customer-%03d", n) }
-func customers(orders int) int {
+func customerCount(orders int) int {
 	return max(1, orders/ordersPerCustomer)
 }
 
-// planOrder makes order n from the seed: each twelfth will be declined.
+// planOrder derives order n from the random seed. Every twelfth order is declined.
 func planOrder(cfg config, n int) (o Order, declined bool) {
-	rng := rand.New(rand.NewPCG(cfg.seed, uint64(n)))
+	rng := rand.New(rand.NewPCG(cfg.Seed, uint64(n)))
 	return Order{
-		ID: orderID(n), Customer: customerID(rng.IntN(customers(cfg.orders))), Cents: int64(100 + rng.IntN(50_000)), Desk: n % cfg.workers,
+		ID: orderID(n), Customer: customerID(rng.IntN(customerCount(cfg.Orders))), Cents: int64(100 + rng.IntN(50_000)), Desk: n % cfg.Workers,
 	}, n%12 == 5
 }
 
-// desk takes orders: one of each process.
-type desk struct {
+// orderDesk places one worker's share of the orders.
+type orderDesk struct {
 	cfg       config
 	number    int
 	store     *outbox.Store
@@ -65,13 +65,13 @@ type desk struct {
 	customers *mongo.Collection
 }
 
-func newDesk(cfg config, number int, db *mongo.Database, store *outbox.Store, bus *outbox.Bus) *desk {
-	return &desk{cfg: cfg, number: number, store: store, bus: bus, orders: db.Collection("orders"), customers: db.Collection("customers")}
+func newOrderDesk(cfg config, number int, db *mongo.Database, store *outbox.Store, bus *outbox.Bus) *orderDesk {
+	return &orderDesk{cfg: cfg, number: number, store: store, bus: bus, orders: db.Collection("orders"), customers: db.Collection("customers")}
 }
 
-// open places this desk's orders. One that was killed left either nothing of an order or
-// all of it, so the next one goes on behind the last that is there.
-func (d *desk) open(ctx context.Context) error {
+// placeOrders places the desk's orders. Each order is atomic, so the replacement of a killed worker resumes
+// after the desk's last stored order.
+func (d *orderDesk) placeOrders(ctx context.Context) error {
 	next := d.number
 	var last Order
 	err := d.orders.FindOne(ctx, bson.D{{Key: "desk", Value: d.number}}, options.FindOne().SetSort(bson.D{{Key: "_id", Value: -1}})).Decode(&last)
@@ -80,23 +80,23 @@ func (d *desk) open(ctx context.Context) error {
 		if _, err := fmt.Sscanf(last.ID, "order-%d", &next); err != nil {
 			return err
 		}
-		next += d.cfg.workers
+		next += d.cfg.Workers
 	case !errors.Is(err, mongo.ErrNoDocuments):
 		return err
 	}
-	for n := next; n < d.cfg.orders; n += d.cfg.workers {
+	for n := next; n < d.cfg.Orders; n += d.cfg.Workers {
 		err := d.place(ctx, n)
-		if err != nil && !errors.Is(err, errDeclined) && !mongo.IsDuplicateKeyError(err) { // the killed one's commit was still on its way
+		if err != nil && !errors.Is(err, errDeclined) && !mongo.IsDuplicateKeyError(err) { // a duplicate key means that the killed worker's last commit was still in flight
 			return err
 		}
-		stage.Pause(ctx, d.cfg.pace)
+		harness.Sleep(ctx, d.cfg.pace)
 	}
 	return nil
 }
 
-// place writes an order, its number within the customer, and its event: one transaction.
-// Whoever counts the customer up first commits first, so nth is the order of commits.
-func (d *desk) place(ctx context.Context, n int) error {
+// place increments the customer's order count, inserts the order and publishes its event in one transaction.
+// The increment serializes a customer's transactions, so Nth follows commit order.
+func (d *orderDesk) place(ctx context.Context, n int) error {
 	o, declined := planOrder(d.cfg, n)
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -116,7 +116,7 @@ func (d *desk) place(ctx context.Context, n int) error {
 			return err
 		}
 		if declined {
-			return errDeclined // nothing of it stays: no order, no number, no event
+			return errDeclined // rolls back the count, the order and the event
 		}
 		return nil
 	})

@@ -8,27 +8,26 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// A process that dies in the middle of a transaction leaves it open on the server, and
-// what it has written stays locked, until transactionLifetimeLimitSeconds have passed, 60
-// by default: the orders of that customer stand still. Whoever knows that a process is
-// dead, as the shop does here, can end its transactions at once.
+// reaper aborts the transactions of killed workers. Such a transaction stays open on the server and keeps its
+// write locks for transactionLifetimeLimitSeconds (60 by default), which blocks that customer's orders. A
+// supervisor that knows a process is dead can abort its transactions immediately.
 type reaper struct {
-	admin *mongo.Database
-	dead  []string // application names
-	ended int
+	admin      *mongo.Database
+	killedApps []string // application names of the killed workers
+	aborted    int
 }
 
-// appName tells the server which process a connection belongs to.
-func appName(cfg config, pid int) string { return fmt.Sprintf("%s process %d", cfg.database, pid) }
+// appName returns the application name that identifies a process's connections on the server.
+func appName(cfg config, pid int) string { return fmt.Sprintf("%s process %d", cfg.Database, pid) }
 
-// reap ends the transactions that dead processes have left open.
+// reap kills the sessions in which killed workers have an open transaction.
 func (r *reaper) reap(ctx context.Context) error {
-	if len(r.dead) == 0 {
+	if len(r.killedApps) == 0 {
 		return nil
 	}
 	cur, err := r.admin.Aggregate(ctx, bson.A{
 		bson.D{{Key: "$currentOp", Value: bson.D{{Key: "idleSessions", Value: true}}}},
-		bson.D{{Key: "$match", Value: bson.D{{Key: "appName", Value: bson.D{{Key: "$in", Value: r.dead}}}, {Key: "transaction", Value: bson.D{{Key: "$exists", Value: true}}}}}},
+		bson.D{{Key: "$match", Value: bson.D{{Key: "appName", Value: bson.D{{Key: "$in", Value: r.killedApps}}}, {Key: "transaction", Value: bson.D{{Key: "$exists", Value: true}}}}}},
 	})
 	if err != nil {
 		return err
@@ -45,6 +44,6 @@ func (r *reaper) reap(ctx context.Context) error {
 	for _, op := range open {
 		sessions = append(sessions, bson.D{{Key: "id", Value: op.LSID.ID}})
 	}
-	r.ended += len(open)
+	r.aborted += len(open)
 	return r.admin.RunCommand(ctx, bson.D{{Key: "killSessions", Value: sessions}}).Err()
 }

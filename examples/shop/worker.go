@@ -11,54 +11,52 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/examples/internal/stage"
+	"github.com/execstore/mongostore/examples/internal/harness"
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Counts are what a process did, as it reports it. A killed one's last moments are not
-// in them.
+// Counts holds the counters that a worker reports to its parent.
 type Counts struct{ Delivered, Retried, Buried, LostLeases int64 }
 
-// Plus adds another process's.
+// Plus returns the sum of c and d.
 func (c Counts) Plus(d Counts) Counts {
 	return Counts{c.Delivered + d.Delivered, c.Retried + d.Retried, c.Buried + d.Buried, c.LostLeases + d.LostLeases}
 }
 
-func newFleet(cfg config) *stage.Fleet[Counts] {
-	return stage.NewFleet[Counts](cfg.workers, cfg.uri, cfg.args()...)
+func newFleet(cfg config) *harness.Fleet[Counts] {
+	return harness.NewFleet[Counts](cfg.Workers, cfg.URI, cfg.workerArgs()...)
 }
 
-// tally counts what the bus tells.
-type tally struct{ delivered, retried, buried, lost atomic.Int64 }
+// eventCounter counts the events that the bus reports to BusConfig.Observe.
+type eventCounter struct{ delivered, retried, buried, lost atomic.Int64 }
 
-func (t *tally) observe(ev mongostore.RelayEvent) {
+func (c *eventCounter) observe(ev mongostore.RelayEvent) {
 	switch ev.What {
 	case "delivered":
-		t.delivered.Add(1)
+		c.delivered.Add(1)
 	case "retried":
-		t.retried.Add(1)
+		c.retried.Add(1)
 	case "buried":
-		t.buried.Add(1)
+		c.buried.Add(1)
 	case "lease_lost":
-		t.lost.Add(1)
+		c.lost.Add(1)
 	}
 }
 
-func (t *tally) counts() Counts {
-	return Counts{t.delivered.Load(), t.retried.Load(), t.buried.Load(), t.lost.Load()}
+func (c *eventCounter) counts() Counts {
+	return Counts{c.delivered.Load(), c.retried.Load(), c.buried.Load(), c.lost.Load()}
 }
 
-// openStore is the store of each process of a run.
+// openStore returns an outbox store that logs only errors.
 func openStore(cfg config, client *mongo.Client) (*outbox.Store, error) {
 	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
-	return outbox.New(client, outbox.Config{Database: cfg.database, Logger: logger})
+	return outbox.New(client, outbox.Config{Database: cfg.Database, Logger: logger})
 }
 
-// workerProcess is the life of a process: it takes its share of the orders and runs the
-// handlers, until the pipe on stdin closes, which it also does when the parent dies. It
-// reports its Counts on stdout.
-func workerProcess(cfg config) error {
-	ctx, cancel := stage.ByParent()
+// runWorker is the main function of a worker process. It places its share of the orders and runs the handlers
+// until the parent stops it or dies, and reports its Counts on stdout.
+func runWorker(cfg config) error {
+	ctx, cancel := harness.WorkerContext()
 	defer cancel()
 	client, err := connectAs(ctx, cfg, os.Getpid())
 	if err != nil {
@@ -68,24 +66,24 @@ func workerProcess(cfg config) error {
 	if err != nil {
 		return err
 	}
-	var done tally
-	db := client.Database(cfg.database)
-	bus, err := newBus(store, db, done.observe)
+	var counter eventCounter
+	db := client.Database(cfg.Database)
+	bus, err := newBus(store, db, counter.observe)
 	if err != nil {
 		return err
 	}
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	var deskErr error
-	all.Go(func() { stage.Report(ctx, done.counts) })
-	all.Go(func() {
-		if deskErr = newDesk(cfg, cfg.worker, db, store, bus).open(ctx); deskErr != nil {
+	wg.Go(func() { harness.Report(ctx, counter.counts) })
+	wg.Go(func() {
+		if deskErr = newOrderDesk(cfg, cfg.Worker, db, store, bus).placeOrders(ctx); deskErr != nil {
 			cancel()
 		}
 	})
 	err = bus.Run(ctx)
-	all.Wait()
+	wg.Wait()
 	if errors.Is(deskErr, context.Canceled) {
-		deskErr = nil // told to stop
+		deskErr = nil // a normal shutdown
 	}
 	return errors.Join(err, deskErr)
 }
