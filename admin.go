@@ -20,8 +20,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// adminQueries is a Store with the questions that only packages of this module ask. None reads more than it tells,
-// however much is stored.
+// adminQueries adds to a Store the queries that only packages of this module use. The cost of each query
+// depends on the size of its result, not of the collection.
 type adminQueries struct{ *Store }
 
 func init() {
@@ -32,28 +32,28 @@ func init() {
 	})
 }
 
-// Clock is that of the Config.
-func (g adminQueries) Clock() Clock { return g.cfg.Clock }
+// Clock returns Config.Clock.
+func (q adminQueries) Clock() Clock { return q.cfg.Clock }
 
-// Database shows what is stored, as soon as the primary has it.
-func (g adminQueries) Database() *mongo.Database {
-	return g.client.Database(g.cfg.Database, options.Database().SetReadPreference(readpref.Primary()).SetReadConcern(readconcern.Local()))
+// Database returns a handle that reads from the primary with local read concern, to see writes at once.
+func (q adminQueries) Database() *mongo.Database {
+	return q.client.Database(q.cfg.Database, options.Database().SetReadPreference(readpref.Primary()).SetReadConcern(readconcern.Local()))
 }
 
-// Owing gives all executions that owe something, the next first. A claim leaves due_at as it is, so the lease
-// tells the rest.
-func (g adminQueries) Owing(ctx context.Context) ([]hook.Pending, error) {
-	docs, err := g.find(outside(ctx), document.Query{
+// Pending returns all executions with pending entries, ordered by when they can next be claimed. A claim may
+// leave due_at unchanged, so that time is the later of due_at and the end of the lease.
+func (q adminQueries) Owing(ctx context.Context) ([]hook.Pending, error) {
+	docs, err := q.find(outside(ctx), document.Query{
 		Filter: rawbson.Op("due_at", rawbson.Op("$exists", true)), Fields: bson.D{{Key: "due_at", Value: 1}, {Key: "lease", Value: 1}},
 	})
 	if err != nil {
-		return nil, wrapErr("read what is owed", "", err)
+		return nil, wrapErr("list pending executions", "", err)
 	}
 	var all []hook.Pending
 	for _, doc := range docs {
 		next, _ := document.ReadSeconds(doc.Lookup("due_at"))
-		if held := document.LeaseOf(doc); held.Ends {
-			next = max(next, held.Until)
+		if lease := document.LeaseOf(doc); lease.Ends {
+			next = max(next, lease.Until)
 		}
 		id, _ := doc.Lookup("_id").StringValueOK()
 		all = append(all, hook.Pending{ID: id, Next: document.Time(next)})
@@ -62,32 +62,32 @@ func (g adminQueries) Owing(ctx context.Context) ([]hook.Pending, error) {
 	return all, nil
 }
 
-// Now is the time by which something is due.
-func (g adminQueries) Now() time.Time { return g.cfg.Clock.Now() }
+// Now returns the current time of Config.Clock.
+func (q adminQueries) Now() time.Time { return q.cfg.Clock.Now() }
 
-// MissingIndexes names the indexes that Setup would make; none if that cannot be told.
-func (g adminQueries) MissingIndexes(ctx context.Context) []string {
-	ctx, cancel := g.bounded(outside(ctx))
+// MissingIndexes returns the names of the indexes that Setup would create, or nil if the check fails.
+func (q adminQueries) MissingIndexes(ctx context.Context) []string {
+	ctx, cancel := q.bounded(outside(ctx))
 	defer cancel()
-	return indexes.MissingNames(ctx, g.executions.Collection, indexes.Executions)
+	return indexes.MissingNames(ctx, q.executions.Collection, indexes.Executions)
 }
 
-// FirstStats is Stats of those executions that are due first, no more than so many. whole is whether no
-// others owe anything. Dead is how many executions have dead letters, up to one more.
-func (g adminQueries) FirstStats(ctx context.Context, most int) (st Stats, whole bool, err error) {
+// FirstStats is like Stats, but counts only the limit executions that are due first. complete reports whether
+// no other execution has pending entries. st.Dead counts executions with dead letters, up to limit+1.
+func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error) {
 	ctx = outside(ctx)
-	st, err = g.countOwing(ctx, limitToFirstDue(most, g.rules.CountOwing(g.now())))
+	st, err = q.countPending(ctx, limitToFirstDue(limit, q.rules.CountOwing(q.now())))
 	if err != nil {
 		return st, false, err
 	}
-	anyTime := rawbson.Op("$gte", math.Inf(-1)) // counts in the index alone, which $exists does not
-	owing, err := g.countUpTo(ctx, rawbson.Op("due_at", anyTime), most+1)
+	anyTime := rawbson.Op("$gte", math.Inf(-1)) // unlike $exists, a range is counted from the index alone
+	pending, err := q.countUpTo(ctx, rawbson.Op("due_at", anyTime), limit+1)
 	if err != nil {
-		return st, false, wrapErr("count what is due", "", err)
+		return st, false, wrapErr("count pending executions", "", err)
 	}
-	dead, err := g.countUpTo(ctx, bson.D{{Key: "_id", Value: rawbson.Op("$gt", "")}, {Key: "dead_at", Value: anyTime}}, most+1)
+	dead, err := q.countUpTo(ctx, bson.D{{Key: "_id", Value: rawbson.Op("$gt", "")}, {Key: "dead_at", Value: anyTime}}, limit+1)
 	st.Dead = int64(dead)
-	return st, owing <= most, wrapErr("count dead letters", "", err)
+	return st, pending <= limit, wrapErr("count dead letters", "", err)
 }
 
 // limitToFirstDue makes a pipeline read only the first n matches of its first stage, in due_at order.
@@ -96,28 +96,28 @@ func limitToFirstDue(n int, stages []bson.D) []bson.D {
 	return append(limited, stages[1:]...)
 }
 
-// Statuses gives the first statuses in use, in the order of their names, and counts each up to a limit. 0
-// counts none.
-func (g adminQueries) Statuses(ctx context.Context, names, most int) ([]hook.NameCount, error) {
-	return g.tallies(ctx, "status", names, most)
+// Statuses returns the first maxNames statuses in use, sorted by name, and counts the executions of each up
+// to maxCount. A maxCount of 0 skips the counting.
+func (q adminQueries) Statuses(ctx context.Context, maxNames, maxCount int) ([]hook.NameCount, error) {
+	return q.countByValue(ctx, "status", maxNames, maxCount)
 }
 
-// Definitions gives the first definitions in use, in the order of their names.
-func (g adminQueries) Definitions(ctx context.Context, names int) ([]hook.NameCount, error) {
-	return g.tallies(ctx, "definition_id", names, 0)
+// Definitions returns the first maxNames definition IDs in use, sorted by name.
+func (q adminQueries) Definitions(ctx context.Context, maxNames int) ([]hook.NameCount, error) {
+	return q.countByValue(ctx, "definition_id", maxNames, 0)
 }
 
-// tallies goes from one value of a field to the next, in the index alone.
-func (g adminQueries) tallies(ctx context.Context, field string, names, most int) (all []hook.NameCount, err error) {
+// countByValue lists and counts the distinct values of an indexed field without reading any document.
+func (q adminQueries) countByValue(ctx context.Context, field string, maxNames, maxCount int) (all []hook.NameCount, err error) {
 	ctx = outside(ctx)
-	for last := ""; len(all) < names; {
-		next, err := g.valueAfter(ctx, field, last)
+	for last := ""; len(all) < maxNames; {
+		next, err := q.nextIndexedValue(ctx, field, last)
 		if err != nil || next == "" {
 			return all, wrapErr("count by "+field, "", err)
 		}
 		n := 0
-		if most > 0 {
-			if n, err = g.countUpTo(ctx, rawbson.Op(field, next), most); err != nil {
+		if maxCount > 0 {
+			if n, err = q.countUpTo(ctx, rawbson.Op(field, next), maxCount); err != nil {
 				return nil, wrapErr("count by "+field, "", err)
 			}
 		}
@@ -126,12 +126,13 @@ func (g adminQueries) tallies(ctx context.Context, field string, names, most int
 	return all, nil
 }
 
-// valueAfter gives the next value of a field that an index begins with; empty: there is none.
-func (g adminQueries) valueAfter(ctx context.Context, field, last string) (string, error) {
-	ctx, cancel := g.bounded(ctx)
+// nextIndexedValue returns the smallest value of field above last, or "" if there is none. The field must be
+// the first key of an index.
+func (q adminQueries) nextIndexedValue(ctx context.Context, field, last string) (string, error) {
+	ctx, cancel := q.bounded(ctx)
 	defer cancel()
 	opts := options.FindOne().SetSort(indexes.Ascending(field, "_id")).SetProjection(bson.D{{Key: "_id", Value: 0}, {Key: field, Value: 1}})
-	doc, err := g.executions.FindOne(ctx, rawbson.Op(field, rawbson.Op("$gt", last)), opts).Raw()
+	doc, err := q.executions.FindOne(ctx, rawbson.Op(field, rawbson.Op("$gt", last)), opts).Raw()
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return "", nil
 	}
@@ -139,9 +140,9 @@ func (g adminQueries) valueAfter(ctx context.Context, field, last string) (strin
 	return value, err
 }
 
-func (g adminQueries) countUpTo(ctx context.Context, filter bson.D, most int) (int, error) {
-	ctx, cancel := g.bounded(ctx)
+func (q adminQueries) countUpTo(ctx context.Context, filter bson.D, limit int) (int, error) {
+	ctx, cancel := q.bounded(ctx)
 	defer cancel()
-	n, err := g.executions.CountDocuments(ctx, filter, options.Count().SetLimit(int64(most)))
+	n, err := q.executions.CountDocuments(ctx, filter, options.Count().SetLimit(int64(limit)))
 	return int(n), err
 }

@@ -17,90 +17,90 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// ClaimOptions say how much to claim and for how long.
+// ClaimOptions configures [Store.Claim].
 type ClaimOptions struct {
-	// Limit is the most executions to claim. 0 is 10; negative is refused.
+	// Limit is the maximum number of executions to claim. The default is 10. It must not be negative.
 	Limit int
-	// LeaseFor is how long the leases last without Extend. 0 is 30 s; negative is refused.
+	// LeaseFor is how long the leases last unless extended. The default is 30 s. It must not be negative.
 	LeaseFor time.Duration
-	// DefinitionID limits the claim to the executions of one definition. Empty is all. It needs
+	// DefinitionID, if not empty, limits the claim to the executions of one definition. It requires
 	// Config.ClaimByDefinition.
 	DefinitionID string
 }
 
 const (
-	defaultClaim    = 10
-	defaultLeaseFor = 30 * time.Second
-	claimWindow     = 1000 // executions that one look finds at most
-	claimRuns       = 4    // tries to take something while others take the same
+	defaultClaimLimit = 10
+	defaultLeaseFor   = 30 * time.Second
+	maxClaimWindow    = 1000 // maximum executions per query, and maximum re-reads after repairs
+	maxClaimAttempts  = 4    // attempts to get a lease while other claimers compete for the same executions
 )
 
-// Claim takes leases on executions that are due, the longest due first as far as no
-// other claimer is faster, at most opts.Limit; none is no error. Two claims never
-// hold one execution at the same time, as long as their clocks differ by no more than
-// a quarter of LeaseFor. An entry that cannot be read is buried at once, with the
-// reason, and told to Config.OnDamaged. Two round trips in the steady state.
+// Claim leases up to opts.Limit due executions, longest due first unless another claimer takes them first. If
+// nothing is due, it returns no leases and no error. Two claims never hold the same execution at once,
+// provided their clocks differ by at most a quarter of LeaseFor. A malformed entry is dead-lettered at once,
+// with the reason, and reported to Config.OnDamaged. Claim takes two round trips in the steady state.
 //
-// After another claimer was faster, a Store's claims begin further down the queue for up to 5 s.
-// An execution whose claim timed out on a lock comes last for 30 s.
+// After losing a race to another claimer, a Store starts its claims further down the queue for up to 5 s. An
+// execution whose claim timed out on a lock is claimed last for the next 30 s.
 //
-// Returns ErrInvalid if opts make no sense or ctx has an open transaction.
-// Returns the driver's timeout error if executions are due and none could be claimed in time, as when
-// open transactions have locked them all.
+// Returns ErrInvalid if opts is invalid or ctx has an open transaction. Returns the driver's timeout error if
+// executions are due but none could be claimed in time, for example because open transactions have locked
+// them all.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) {
 	if opts.Limit < 0 {
-		return nil, invalid("ClaimOptions.Limit", "is negative")
+		return nil, invalid("ClaimOptions.Limit", "must not be negative")
 	}
 	until, err := s.leaseEnd("ClaimOptions.LeaseFor", cmp.Or(opts.LeaseFor, defaultLeaseFor))
 	if err != nil {
 		return nil, err
 	}
-	if err := s.validDefinition("ClaimOptions.DefinitionID", opts.DefinitionID); err != nil {
+	if err := s.validateDefinition("ClaimOptions.DefinitionID", opts.DefinitionID); err != nil {
 		return nil, err
 	}
 	ctx, err = refuseTransaction(ctx)
 	if err != nil {
 		return nil, err
 	}
-	c := &claim{terms: document.Terms{Until: until}, limit: min(cmp.Or(opts.Limit, defaultClaim), maxLimit/claimSpread), place: &s.claims}
+	c := &claimRequest{terms: document.Terms{Until: until}, limit: min(cmp.Or(opts.Limit, defaultClaimLimit), maxLimit/maxSpreadPages), position: &s.claims}
 	if opts.DefinitionID != "" {
-		c.terms.Definitions, c.place = []string{opts.DefinitionID}, new(queuePlace) // its queue is another one
+		c.terms.Definitions, c.position = []string{opts.DefinitionID}, new(queuePlace) // each definition has its own queue
 	}
-	leases, err := s.claim(ctx, c)
+	leases, err := s.claimWithRetry(ctx, c)
 	return leases, wrapErr("claim", "", err)
 }
 
-// claim is one request for leases.
-type claim struct {
+// claimRequest holds the parameters of one claim, from Store.Claim or from a relay.
+type claimRequest struct {
 	terms          document.Terms
 	limit          int
-	idle           int  // of a relay: how many of the leases can start at once
-	limitAfterLock int  // of a relay: the limit once it has met a lock, because each page then takes seconds
-	firstAttempts  bool // it leaves out retries
-	place          *queuePlace
+	idleWorkers    int // relay only: how many of the leases can start immediately
+	limitAfterLock int // relay only: a higher limit for use after hitting a lock, when each page takes seconds
+	skipRetries    bool
+	position       *queuePlace
 
-	more bool // set by the claim: another one would probably find due work too
+	moreDue bool // output: another claim would probably find due executions too
 }
 
-// claim is claimDue, repeated with a longer timeout where the server may be slow.
-func (s *Store) claim(ctx context.Context, c *claim) (leases []*Lease, err error) {
-	for range claimRuns {
-		locked := s.locked.current()
-		if leases, err = s.claimDue(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 && !c.firstAttempts {
+// claimWithRetry calls claimDue, and repeats it with a longer timeout if the server may be slow. Executions
+// that were locked recently are tried only if no others are due.
+func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*Lease, err error) {
+	for range maxClaimAttempts {
+		locked := s.locked.currentIDs()
+		if leases, err = s.claimDue(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 && !c.skipRetries {
 			leases, err = s.claimDue(ctx, c, nil)
 		}
 		if err != nil && !isUnclaimed(err) {
 			return leases, err
 		}
-		late, failed := s.releaseLate(ctx)
+		late, releaseErr := s.releaseLateLeases(ctx)
 		switch {
 		case len(leases) > 0:
 			return leases, nil
-		case failed != nil:
-			return nil, failed
+		case releaseErr != nil:
+			return nil, releaseErr
 		case late:
 			err = unclaimedError{context.DeadlineExceeded}
-		case !mongo.IsTimeout(err) || !s.mayTryLonger():
+		case !mongo.IsTimeout(err) || !s.allowLongerTimeout():
 			return nil, err
 		}
 		s.assumeSlow(late)
@@ -108,177 +108,178 @@ func (s *Store) claim(ctx context.Context, c *claim) (leases []*Lease, err error
 	return nil, err
 }
 
-// claimDue leases due executions, except some, from the claimer's place in the queue. It recomputes a stale
-// due_at and then reads more, from both ends of the queue in turn, so that many stale executions cannot hide
-// a due one.
-func (s *Store) claimDue(ctx context.Context, c *claim, except []string) ([]*Lease, error) {
+// claimDue leases due executions other than those in except, starting at the request's queue position. If a
+// page has only stale due_at values, claimDue recomputes them and reads larger pages, alternating between the
+// ends of the queue, so that many stale executions cannot hide a due one.
+func (s *Store) claimDue(ctx context.Context, c *claimRequest, except []string) ([]*Lease, error) {
 	var unclaimed error
-	line := c.place.line(s.now(), c.limit)
-	for runs, mended, reread := 0, 0, 0; runs < claimRuns; {
-		line.FirstAttempts, line.Except = c.firstAttempts, except
-		page, err := s.claimPage(ctx, c, line)
+	query := c.position.nextPage(s.now(), c.limit)
+	for attempts, stalePages, rereads := 0, 0, 0; attempts < maxClaimAttempts; {
+		query.FirstAttempts, query.Except = c.skipRetries, except
+		page, err := s.claimPage(ctx, c, query)
 		if isUnclaimed(err) {
 			unclaimed, err = err, nil
 		}
 		if s.locked.update(page.locked, page.leases); len(page.locked) > 0 {
 			except, c.limit = mongox.SplitBatches(slices.Concat(page.locked, except), idSize)[0], max(c.limit, c.limitAfterLock)
 		}
-		next := line
-		if !page.changed {
-			next = c.place.move(s.now(), line, page, c.limit)
+		next := query
+		if !page.repaired {
+			next = c.position.advance(s.now(), query, page, c.limit)
 		}
 		switch {
 		case err != nil || len(page.leases) > 0:
-			c.more = page.more
+			c.moreDue = page.moreDue
 			return page.leases, err
-		case page.changed && !page.timedOut && reread < claimWindow:
-			reread++
-			line.Limit = c.limit
-		case !page.more && (page.wanted == 0 || page.timedOut):
+		case page.repaired && !page.timedOut && rereads < maxClaimWindow:
+			rereads++
+			query.Limit = c.limit
+		case !page.moreDue && (page.attempted == 0 || page.timedOut):
 			return nil, unclaimed
-		case page.wanted > 0 || page.timedOut: // others were faster, or have a lock
-			runs, line = runs+1, next
+		case page.attempted > 0 || page.timedOut: // other claimers won the race, or the executions are locked
+			attempts, query = attempts+1, next
 		case page.found == 0:
-			line = next
+			query = next
 		default:
-			mended++
-			line = document.Line{Backwards: mended%2 == 0, Limit: min(4*line.Limit, max(c.limit, claimWindow))}
+			stalePages++
+			query = document.Line{Backwards: stalePages%2 == 0, Limit: min(4*query.Limit, max(c.limit, maxClaimWindow))}
 		}
 	}
 	return nil, unclaimed
 }
 
-// shallowPage is the smallest page after which the next one is read with the cheaper projection.
-const shallowPage = 100
+// minShallowPageSize is the smallest page after which the next page is read with the cheaper projection.
+const minShallowPageSize = 100
 
 // duePage is the result of one query for due executions, and of the write that claims them.
 type duePage struct {
-	leases   []*Lease
-	found    int     // executions that look due
-	wanted   int     // those that the write named
-	changed  bool    // one was repaired in a way that may have made other entries of it due
-	from, to float64 // the due_at of the first and of the last that were found
-	more     bool    // others may be due, before or after them
-	last     bool    // none is due after them
+	leases                []*Lease
+	found                 int     // number of executions that the query returned
+	attempted             int     // number of executions that the write tried to lease
+	repaired              bool    // an execution was repaired, which may have made more of its entries due
+	firstDueAt, lastDueAt float64 // due_at of the first and the last execution found
+	moreDue               bool    // more executions may be due, before or after this page
+	isLast                bool    // no execution is due after this page
 
-	shallow bool // it was large, and each execution had one entry
+	shallow bool // the page was large and each execution had one entry, so the next query can fetch less
 
-	timedOut bool     // a write did
-	locked   []string // the executions that such a write named and did not get
+	timedOut bool     // a write timed out
+	locked   []string // IDs of the executions that a timed-out write failed to update
 }
 
 // claimPage reads one page of the queue, and claims the executions on it that have pending entries.
-func (s *Store) claimPage(ctx context.Context, c *claim, line document.Line) (p duePage, err error) {
-	docs, err := s.find(ctx, document.Due(s.now(), c.terms.Definitions, line))
-	if line.Backwards {
+func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.Line) (p duePage, err error) {
+	docs, err := s.find(ctx, document.Due(s.now(), c.terms.Definitions, query))
+	if query.Backwards {
 		slices.Reverse(docs)
 	}
 	if p.found = len(docs); p.found > 0 {
-		p.from, _ = document.ReadSeconds(docs[0].Lookup("due_at"))
-		p.to, _ = document.ReadSeconds(docs[p.found-1].Lookup("due_at"))
+		p.firstDueAt, _ = document.ReadSeconds(docs[0].Lookup("due_at"))
+		p.lastDueAt, _ = document.ReadSeconds(docs[p.found-1].Lookup("due_at"))
 	}
 	var pending []candidate
 	if err == nil {
-		pending, p.locked, err = s.clearTheWay(ctx, docs)
+		pending, p.locked, err = s.selectClaimable(ctx, docs)
 	}
-	p.shallow = len(pending) >= shallowPage && !slices.ContainsFunc(pending, candidate.hasSeveral)
-	p.last = p.found < line.Limit && len(pending) <= c.limit
-	p.more = !p.last || line.From > 0 || line.Skip > 0
+	p.shallow = len(pending) >= minShallowPageSize && !slices.ContainsFunc(pending, candidate.fillsShallowLimit)
+	p.isLast = p.found < query.Limit && len(pending) <= c.limit
+	p.moreDue = !p.isLast || query.From > 0 || query.Skip > 0
 	pending = pending[:min(len(pending), c.limit)]
-	p.wanted = len(pending)
-	p.changed = slices.ContainsFunc(pending, candidate.isDamaged) || p.wanted == 0 && slices.ContainsFunc(docs, document.IsSplit)
+	p.attempted = len(pending)
+	p.repaired = slices.ContainsFunc(pending, candidate.isDamaged) || p.attempted == 0 && slices.ContainsFunc(docs, document.IsSplit)
 
-	named := make([]*Lease, len(pending))
-	for i, one := range pending {
-		named[i] = one.Lease
-		if line.Shallow && one.hasSeveral() {
-			pending[i].read = false // it may have more than the query shipped
+	targets := make([]*Lease, len(pending))
+	for i, cand := range pending {
+		targets[i] = cand.Lease
+		if query.Shallow && cand.fillsShallowLimit() {
+			pending[i].fullyRead = false // the shallow projection may have left out entries
 		}
 	}
 	if err == nil {
 		terms := c.terms
-		terms.Queued = terms.Relay && (len(pending) > c.idle || slices.ContainsFunc(pending, candidate.followsCrash))
-		p.leases, err = s.takeSome(ctx, pending, terms)
+		terms.Queued = terms.Relay && (len(pending) > c.idleWorkers || slices.ContainsFunc(pending, candidate.followsCrash))
+		p.leases, err = s.leaseCandidates(ctx, pending, terms)
 	}
 	if p.timedOut = isUnclaimed(err) && mongo.IsTimeout(err); p.timedOut {
-		p.locked = append(p.locked, executionIDs(notTaken(named, p.leases))...)
+		p.locked = append(p.locked, executionIDs(notTaken(targets, p.leases))...)
 	}
 	return p, err
 }
 
-// candidate is an execution that a look has found, and what it owes by then.
+// candidate is an execution that the query for due work returned, with the entries that are due.
 type candidate struct {
 	*Lease
-	read    bool // that is all it owes, and can be taken as it was read
-	damaged bool // it has an entry that cannot be read
+	fullyRead bool // all pending entries were read, so the cheaper claim update applies
+	damaged   bool // the execution has a malformed entry
 }
 
 func (c candidate) isDamaged() bool { return c.damaged }
 
-// hasSeveral reports whether it has as many events or spawns as the cheaper projection ships.
-func (c candidate) hasSeveral() bool {
+// fillsShallowLimit reports whether c has as many events or spawns as the shallow projection returns.
+func (c candidate) fillsShallowLimit() bool {
 	return max(len(c.Outbox), len(c.Spawns)) >= document.ShallowEntries
 }
 
-// followsCrash is true of a possible suspect, which may keep the leases claimed with it from starting.
-func (c candidate) followsCrash() bool { return c.Token != "" || c.crashed }
+// followsCrash reports whether the previous holder may have crashed. The runner may isolate such an
+// execution, which delays the start of the leases claimed with it.
+func (c candidate) followsCrash() bool { return c.Token != "" || c.afterCrash }
 
-// clearTheWay gives those that owe something now. The others leave the front of the line: what owes
-// nothing yet, what is held for long, and for good what is no execution, because no call could name it.
-// locked are those that could not leave it in time.
-func (s *Store) clearTheWay(ctx context.Context, docs []bson.Raw) (owing []candidate, locked []string, err error) {
+// selectClaimable returns the executions in docs that have due entries, and moves the others off the head of
+// the queue. It recomputes due_at for executions with nothing due or with a long lease, and permanently
+// removes documents with an invalid _id from the queue. locked lists the executions whose update timed out.
+func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable []candidate, locked []string, err error) {
 	now := s.now()
-	var others []string
+	var notDue []string
 	for _, doc := range docs {
 		id, ok := doc.Lookup("_id").StringValueOK()
 		if !ok || id == "" {
-			if err := s.buryStranger(ctx, doc.Lookup("_id")); err != nil {
+			if err := s.buryInvalidID(ctx, doc.Lookup("_id")); err != nil {
 				return nil, nil, err
 			}
 			continue
 		}
-		held := document.LeaseOf(doc)
-		l, misfits := s.lease(id, doc, now)
+		stored := document.LeaseOf(doc)
+		l, malformed := s.lease(id, doc, now)
 		n := len(l.Outbox) + len(l.Spawns)
 		switch {
-		case held.Ends && held.Until > now, n+len(l.Timers)+len(misfits) == 0:
-			others = append(others, id)
+		case stored.Ends && stored.Until > now, n+len(l.Timers)+len(malformed) == 0:
+			notDue = append(notDue, id)
 		default:
-			simple, lease := len(misfits)+len(l.Timers) == 0 && !l.more && n <= document.QuickEntries, doc.Lookup("lease")
-			free := rawbson.Missing(lease) && lease.Type != bson.TypeUndefined // which MongoDB 8 does not take for null
-			owing = append(owing, candidate{l, simple && free, len(misfits) > 0})
+			simple, lease := len(malformed)+len(l.Timers) == 0 && !l.hasMore && n <= document.QuickEntries, doc.Lookup("lease")
+			free := rawbson.Missing(lease) && lease.Type != bson.TypeUndefined // MongoDB 8 does not match undefined as null
+			claimable = append(claimable, candidate{l, simple && free, len(malformed) > 0})
 		}
 	}
-	if len(others) == 0 {
-		return owing, nil, nil
+	if len(notDue) == 0 {
+		return claimable, nil, nil
 	}
-	if err = s.mend(ctx, others, now); len(owing) == 0 && mayHaveLanded(err) {
-		if err := s.awaitWrites(ctx); err != nil { // a slow server gets more time then
+	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && mayHaveLanded(err) {
+		if err := s.awaitWrites(ctx); err != nil { // measures the latency, so a slow server gets a longer timeout
 			return nil, nil, err
 		}
-		err = s.mend(ctx, others, now)
+		err = s.recomputeDueAt(ctx, notDue, now)
 	}
 	if mongo.IsTimeout(err) {
-		locked, err = others, unclaimedError{err}
+		locked, err = notDue, unclaimedError{err}
 	}
-	if len(owing) > 0 {
-		err = nil // the others are read again
+	if len(claimable) > 0 {
+		err = nil // the next query returns the executions that were not updated
 	}
-	return owing, locked, err
+	return claimable, locked, err
 }
 
-// mend lets executions look due at the time at which they owe something next.
-func (s *Store) mend(ctx context.Context, ids []string, now float64) error {
-	for _, some := range mongox.SplitBatches(ids, idSize) {
-		if _, err := s.updateUnlessLocked(ctx, document.AnyID(some), s.rules.Mend(now)); err != nil {
+// recomputeDueAt sets the due_at of each execution to the time when its next entry is due.
+func (s *Store) recomputeDueAt(ctx context.Context, ids []string, now float64) error {
+	for _, batch := range mongox.SplitBatches(ids, idSize) {
+		if _, err := s.updateUnlessLocked(ctx, document.AnyID(batch), s.rules.Mend(now)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// buryStranger takes a document out of the line that is no execution.
-func (s *Store) buryStranger(ctx context.Context, id bson.RawValue) error {
+// buryInvalidID reports a document whose _id is not a non-empty string, and removes it from the queue.
+func (s *Store) buryInvalidID(ctx context.Context, id bson.RawValue) error {
 	damage := &DamagedError{ExecutionID: id.String(), Field: "_id", Reason: "is " + rawbson.TypeName(id) + ", not a string"}
 	s.reportDamage(damage)
 	filter, update := document.BuryDocument(id, texts.OfError(damage), s.now())
@@ -287,60 +288,60 @@ func (s *Store) buryStranger(ctx context.Context, id bson.RawValue) error {
 }
 
 const (
-	claimSpread = 64  // pages from the head of the queue over which competing claimers spread
-	offHeadFor  = 5.0 // seconds after which a claimer returns to the head, so that the oldest work is not left
+	maxSpreadPages    = 64  // competing claimers spread over this many pages from the head of the queue
+	maxSecondsOffHead = 5.0 // a claimer then returns to the head, so that the oldest work does not starve
 )
 
-// queuePlace is where in the queue of due executions a claimer reads next. That is the head, until another
-// claimer takes part of its page. It then skips a random number of pages and continues from there, so
-// competing claimers seldom want the same executions. The zero value is the head.
+// queuePosition is where a claimer reads next in the queue of due executions. The claimer stays at the head
+// until another claimer takes part of its page. It then skips a random number of pages and continues from
+// there, so competing claimers rarely want the same executions. The zero value is the head.
 type queuePlace struct {
-	mu    sync.Mutex
-	at    document.Line
-	left  float64 // when it left the head, by the store's clock
-	pages int     // a guess at the length of the queue, up to claimSpread; 0: none
+	mu             sync.Mutex
+	page           document.Line
+	leftHeadAt     float64 // when the claimer last read the head, in seconds of the store's clock
+	estimatedPages int     // estimated length of the queue, up to maxSpreadPages; 0 if unknown
 }
 
-// line is the next page.
-func (q *queuePlace) line(now float64, limit int) document.Line {
+// nextPage returns the range to query next, going back to the head after maxSecondsOffHead.
+func (q *queuePlace) nextPage(now float64, limit int) document.Line {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if now-q.left > offHeadFor {
-		q.at = document.Line{Shallow: q.at.Shallow}
+	if now-q.leftHeadAt > maxSecondsOffHead {
+		q.page = document.Line{Shallow: q.page.Shallow}
 	}
-	q.at.Limit = limit
-	return q.at
+	q.page.Limit = limit
+	return q.page
 }
 
-// move records what became of a page, and returns the next one.
-func (q *queuePlace) move(now float64, read document.Line, page duePage, limit int) document.Line {
+// advance records the result of claiming a page, and returns the range to query next.
+func (q *queuePlace) advance(now float64, read document.Line, page duePage, limit int) document.Line {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.at = q.next(read, page, limit)
-	q.at.Shallow = page.shallow
+	q.page = q.choosePageAfter(read, page, limit)
+	q.page.Shallow = page.shallow
 	if read.From == 0 && read.Skip == 0 {
-		q.left = now
+		q.leftHeadAt = now
 	}
-	q.at.Limit = limit
-	return q.at
+	q.page.Limit = limit
+	return q.page
 }
 
-func (q *queuePlace) next(read document.Line, page duePage, limit int) document.Line {
+func (q *queuePlace) choosePageAfter(read document.Line, page duePage, limit int) document.Line {
 	switch {
-	case page.found == 0 && read.From == 0: // it has skipped past the end
+	case page.found == 0 && read.From == 0: // the query skipped past the end of the queue
 		pages := read.Skip / limit / 2
 		if read.Skip > 0 {
-			q.pages = max(pages, 1)
+			q.estimatedPages = max(pages, 1)
 		}
 		return document.Line{Skip: pages * limit}
-	case page.last || read.Backwards || len(page.locked) > 0: // the next query leaves out locked executions
+	case page.isLast || read.Backwards || len(page.locked) > 0: // the next query leaves out locked executions
 		return document.Line{}
-	case len(page.leases) < page.wanted:
-		pages := cmp.Or(q.pages, claimSpread)
-		q.pages = min(pages+1+pages/4, claimSpread)
+	case len(page.leases) < page.attempted:
+		pages := cmp.Or(q.estimatedPages, maxSpreadPages)
+		q.estimatedPages = min(pages+1+pages/4, maxSpreadPages)
 		return document.Line{Skip: limit * (1 + rand.IntN(pages))}
-	case read.From == 0 && read.Skip == 0, page.from == page.to: // equal times do not tell where to continue
+	case read.From == 0 && read.Skip == 0, page.firstDueAt == page.lastDueAt: // if all due_at values are equal, they cannot mark a position
 		return document.Line{From: read.From, Skip: read.Skip}
 	}
-	return document.Line{From: page.to}
+	return document.Line{From: page.lastDueAt}
 }

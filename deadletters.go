@@ -19,35 +19,30 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// Dead letters are entries that were given up. They stay in the document of their execution, with
-// the reason, until they are requeued or discarded, or the execution is deleted.
-
-// DeadLetter is an entry that was given up, with the reason.
+// DeadLetter is an entry that is no longer retried, with the reason. It stays in its execution's document
+// until it is requeued or discarded, or the execution is deleted.
 type DeadLetter struct {
-	// Entry is what Requeue and Discard take. Of one that cannot be read it names the execution,
-	// and what else could be read; Requeue leaves it where it is.
+	// Entry is the value to pass to Requeue or Discard. For a malformed entry it has the execution ID and any
+	// other readable fields; Requeue skips such entries.
 	Entry Entry
-	// Cause is the last error as text, or what is wrong with the entry.
+	// Cause is the text of the last error, or the reason why the entry is malformed.
 	Cause string
-	// Attempts is how often it was tried.
+	// Attempts is the number of delivery attempts.
 	Attempts int
-	// BuriedAt is when, by the clock of the store that buried it.
+	// BuriedAt is when the entry was dead-lettered, by the clock of the store that did so.
 	BuriedAt time.Time
 }
 
-// Bury gives an entry up, with the reason: it goes to the dead letters of its
-// execution and holds back nothing: what comes after it is due at once. A lease on the
-// execution stays. One that is gone is no error. With a Token the lease must be held.
-// cause may be nil.
+// Bury moves an entry to its execution's dead letters and stores cause, which may be nil, as the reason. The
+// entries behind it become due at once. A lease on the execution is kept. It is not an error if the entry no
+// longer exists. If the entry has a Token, that lease must still be held.
 //
-// Bury does not stop a relay that has claimed the entry already. A commit that acks the entry
-// removes its dead letter, so that Requeue cannot repeat the effect. So does the handler's
-// success, unless the entry was buried with its Token or with the handler's ctx.
+// Bury does not stop a relay that has already claimed the entry. A commit that acks the entry removes its
+// dead letter, so that Requeue cannot repeat the effect. A successful handler call removes it too, unless the
+// entry was buried with its Token or with the handler's ctx.
 //
-// Returns ErrLeaseLost, and nothing is changed, if the entry has a Token that does not
-// hold the lease.
-// Returns ErrInvalid if e is no entry or names no execution, or ctx has an open
-// transaction.
+// Returns ErrLeaseLost, and changes nothing, if the entry's Token no longer holds the lease. Returns
+// ErrInvalid if e is not an entry or has no execution ID, or if ctx has an open transaction.
 func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 	key, err := keyOf(e)
 	if err != nil {
@@ -57,12 +52,12 @@ func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 	if err != nil {
 		return err
 	}
-	turn := s.turnOn(ctx, key.execution)
-	turn.forget()
-	if err = s.bury(ctx, key, cause, key.Leased || turn != nil); err == nil {
-		turn.resolve(key.Key)
+	scope := s.turnOn(ctx, key.execution)
+	scope.forget()
+	if err = s.bury(ctx, key, cause, key.Leased || scope != nil); err == nil {
+		scope.markRemoved(key.Key)
 	}
-	if key.token == "" { // else whoever holds the lease goes on
+	if key.token == "" { // with a token, the lease holder delivers the next entries itself
 		s.wakeRelays(key.execution, nil, s.now())
 	}
 	return err
@@ -73,46 +68,49 @@ func (s *Store) bury(ctx context.Context, key entryKey, cause error, byHolder bo
 	if err != nil {
 		return err
 	}
-	burial := func(cause string) (int64, error) {
-		return s.updateTwice(ctx, key.holder(), s.rules.Bury(key.Key, document.Burial{Cause: cause, Attempts: key.attempt, ByHolder: byHolder}, now))
+	buryWithCause := func(cause string) (int64, error) {
+		return s.updateTwice(ctx, key.executionFilter(), s.rules.Bury(key.Key, document.Burial{Cause: cause, Attempts: key.attempt, ByHolder: byHolder}, now))
 	}
-	matched, err := burial(texts.OfError(cause))
+	matched, err := buryWithCause(texts.OfError(cause))
 	if isFull(err) {
-		matched, err = burial("") // a full document has no room for the reason
+		matched, err = buryWithCause("") // the document has no space for the reason
 	}
 	if err == nil && matched == 0 && key.token != "" {
 		err = &LeaseLostError{IDs: []string{key.execution}}
 	}
-	return wrapErr("bury an entry of", key.execution, err)
+	return wrapErr("dead-letter an entry of", key.execution, err)
 }
 
-// buryMisfits gives up what no entry can be read from, as it stands there, one at a time: together
-// they may be larger than a command can be.
-func (s *Store) buryMisfits(ctx context.Context, l *Lease, misfits []document.Misfit) error {
-	for _, m := range misfits {
+// buryMalformed moves malformed entries, unchanged, to the dead letters. It sends one update per entry,
+// because together they may exceed the size limit of a command.
+func (s *Store) buryMalformed(ctx context.Context, l *Lease, malformed []document.Misfit) error {
+	for _, m := range malformed {
 		damage := damaged(l.ExecutionID, &m.Damage, nil)
 		matched, err := s.updateTwice(ctx, document.HeldBy(l.ExecutionID, l.Token), document.BuryMisfit(m, texts.OfError(damage), s.now()))
 		if err != nil {
 			return err
 		}
 		if matched == 0 {
-			return nil // somebody else holds it by now, and will see the same
+			return nil // the lease was lost; the new holder will find the same entries
 		}
 		s.reportDamage(damage)
-		s.cfg.Logger.Warn("mongostore: an entry that cannot be read is buried", "execution", l.ExecutionID, "field", m.Field, "reason", m.Reason)
+		s.cfg.Logger.Warn("mongostore: malformed entry dead-lettered", "execution", l.ExecutionID, "field", m.Field, "reason", m.Reason)
 	}
 	return nil
 }
 
-// Requeue gives dead entries another chance, each at its place in the order of its
-// execution: an event with a lower number is delivered before those after it. A timer
-// whose path is armed again stays armed as it is. Attempts count from 1 again. What is
-// not dead is no error, and what cannot be read stays. It returns how many entries it
-// moved; one whose reply was lost counts if it is back. One round trip for each entry.
-// Returns ErrInvalid if something is no entry or names no execution, before anything
-// is written, or ctx has an open transaction.
+// Requeue makes dead-lettered entries pending again, each at its original position in its execution: an event
+// is delivered before events with higher sequence numbers. If a timer's path has been armed again, the newer
+// timer is kept. Attempts restart at 1. Entries that are not dead letters are ignored, and malformed entries
+// stay dead letters.
+//
+// Requeue returns the number of entries moved. If a reply is lost, the entry counts if it is pending again.
+// Requeue takes one round trip per entry.
+//
+// Returns ErrInvalid, before writing anything, if an argument is not an entry or has no execution ID, or if
+// ctx has an open transaction.
 func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
-	return countEach(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
+	return changeEach(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
 		moved, err := s.requeue(ctx, key)
 		if moved {
 			s.wakeRelays(key.execution, nil, s.now())
@@ -121,9 +119,9 @@ func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
 	})
 }
 
-// countEach validates all entries, then calls change for each until one fails, and counts those
-// that it changed.
-func countEach(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
+// changeEach validates all entries, then calls change for each until a call fails. It returns the number of
+// entries changed.
+func changeEach(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
 	keys, err := validKeys(entries)
 	if err != nil {
 		return 0, err
@@ -149,43 +147,42 @@ func (s *Store) requeue(ctx context.Context, k entryKey) (moved bool, err error)
 		return false, err
 	}
 	dead, update := s.rules.Requeue(k.Key, now)
-	for lost := false; ; lost = true {
-		bounded, cancel := s.bounded(ctx)
-		res, err := s.executions.UpdateOne(bounded, append(document.ByID(k.execution), dead...), update)
+	for resent := false; ; resent = true {
+		opCtx, cancel := s.bounded(ctx)
+		res, err := s.executions.UpdateOne(opCtx, append(document.ByID(k.execution), dead...), update)
 		cancel()
 		switch {
-		case err == nil && lost && res.MatchedCount == 0:
+		case err == nil && resent && res.MatchedCount == 0:
 			return s.isThere(ctx, append(document.ByID(k.execution), k.IsBack()))
 		case err == nil:
 			return res.MatchedCount == 1, nil
-		case !mayHaveLanded(err) || lost || ctx.Err() != nil:
+		case !mayHaveLanded(err) || resent || ctx.Err() != nil:
 			return false, err
 		}
 	}
 }
 
-// DeadLetterOptions say which dead letters to list.
+// DeadLetterOptions configures [Store.DeadLetters].
 type DeadLetterOptions struct {
-	// ExecutionID lists those of one execution; empty: of all.
+	// ExecutionID, if not empty, limits the listing to one execution.
 	ExecutionID string
-	// Limit is the most items on a page. 0 is 100; negative is refused.
+	// Limit is the maximum number of items on a page. The default is 100. It must not be negative.
 	Limit int
-	// Cursor is the Next of the page before; empty: the first page.
+	// Cursor is the Next of the previous page, or empty for the first page.
 	Cursor string
 }
 
-// DeadLetterPage is one page of dead letters, in the order of execution ids and
-// within one execution of burial.
+// DeadLetterPage is one page of dead letters, sorted by execution ID and then by BuriedAt.
 type DeadLetterPage struct {
 	Items []DeadLetter
-	// Next is the cursor of the next page; empty: this is the last.
+	// Next is the cursor of the next page, or empty on the last page.
 	Next string
 }
 
-// DeadLetters gives one page of what was given up. Every letter that is there
-// throughout appears exactly once over the pages. Costs what it returns, and the dead
-// letters of the executions on the page.
-// Returns ErrInvalid if opts make no sense or the cursor is not from here.
+// DeadLetters returns one page of dead letters. A dead letter that exists for the whole listing appears on
+// exactly one page. A page reads only the executions on it, each with all its dead letters.
+//
+// Returns ErrInvalid if opts is invalid or the cursor did not come from DeadLetters.
 func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadLetterPage, error) {
 	limit, err := validLimit("DeadLetterOptions.Limit", opts.Limit)
 	if err != nil {
@@ -194,7 +191,7 @@ func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadL
 	if err := optionalText("DeadLetterOptions.ExecutionID", opts.ExecutionID); err != nil {
 		return nil, err
 	}
-	after, err := decodeDeadCursor(opts)
+	after, err := decodeDeadLetterCursor(opts)
 	if err != nil {
 		return nil, err
 	}
@@ -203,11 +200,11 @@ func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadL
 	for batch := min(limit+1, 100); ; {
 		docs, err := s.find(outside(ctx), document.Dead(last.ID, last.Done, opts.ExecutionID, batch))
 		if err != nil {
-			return nil, wrapErr("read dead letters", "", err)
+			return nil, wrapErr("list dead letters", "", err)
 		}
 		for _, doc := range docs {
 			for _, l := range s.lettersOf(doc) {
-				if l.cursor.ID == after.ID && !l.cursor.beyond(after) {
+				if l.cursor.ID == after.ID && !l.cursor.isAfter(after) {
 					continue
 				}
 				if len(page.Items) == limit {
@@ -225,17 +222,17 @@ func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadL
 	}
 }
 
-// deadCursor is the last letter of a page: its execution, and its place in there.
+// deadLetterCursor identifies the last dead letter of a page by its execution, time and sort key.
 type deadCursor struct {
 	ID   string  `json:"i"`
-	Raw  []byte  `json:"r,omitempty"` // in place of ID, where it is not UTF-8: JSON would change it
+	Raw  []byte  `json:"r,omitempty"` // replaces an ID that is not valid UTF-8, which JSON would corrupt
 	At   float64 `json:"t"`
 	Key  string  `json:"k"`
-	Only string  `json:"o"` // the filter
-	Done bool    `json:"d"` // nothing more in this execution
+	Only string  `json:"o"` // the listing's DeadLetterOptions.ExecutionID
+	Done bool    `json:"d"` // the execution has no more dead letters
 }
 
-func (c deadCursor) beyond(other deadCursor) bool {
+func (c deadCursor) isAfter(other deadCursor) bool {
 	return cmp.Or(cmp.Compare(c.At, other.At), cmp.Compare(c.Key, other.Key)) > 0 && !other.Done
 }
 
@@ -248,7 +245,7 @@ func (c deadCursor) encode(opts DeadLetterOptions) string {
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
-func decodeDeadCursor(opts DeadLetterOptions) (c deadCursor, err error) {
+func decodeDeadLetterCursor(opts DeadLetterOptions) (c deadCursor, err error) {
 	if opts.Cursor == "" {
 		return c, nil
 	}
@@ -261,45 +258,45 @@ func decodeDeadCursor(opts DeadLetterOptions) (c deadCursor, err error) {
 	}
 	switch {
 	case err != nil || c.ID == "":
-		return c, invalid("DeadLetterOptions.Cursor", "is not a cursor that DeadLetters gave")
+		return c, invalid("DeadLetterOptions.Cursor", "must be a cursor returned by DeadLetters")
 	case c.Only != opts.ExecutionID:
-		return c, invalid("DeadLetterOptions.Cursor", "belongs to another execution")
+		return c, invalid("DeadLetterOptions.Cursor", "belongs to a listing with a different ExecutionID")
 	}
-	return c, nil // whatever text the ID is, it is only compared
+	return c, nil // the ID needs no validation, because it is only compared
 }
 
-type placedLetter struct {
+type letterWithCursor struct {
 	letter DeadLetter
 	cursor deadCursor
 }
 
-// lettersOf reads the dead letters of a document in the order of burial.
-func (s *Store) lettersOf(doc bson.Raw) []placedLetter {
+// readDeadLetters returns the dead letters of a document, oldest first.
+func (s *Store) lettersOf(doc bson.Raw) []letterWithCursor {
 	r := document.ReadFound(doc)
-	var out []placedLetter
-	same := map[string]int{}
+	var out []letterWithCursor
+	duplicates := map[string]int{}
 	for _, raw := range r.Documents("dead") {
-		l := s.letter(r.ID, raw)
+		l := s.readDeadLetter(r.ID, raw)
 		at, _ := document.ReadSeconds(raw.Lookup("at"))
-		key := strings.ToValidUTF8(l.Entry.EntryID(), "\uFFFD") + contentKey(raw) // JSON must not change it
-		out = append(out, placedLetter{l, deadCursor{ID: r.ID, At: at, Key: fmt.Sprintf("%s%06d", key, same[key])}})
-		same[key]++
+		key := strings.ToValidUTF8(l.Entry.EntryID(), "\uFFFD") + contentHash(raw) // the key must survive JSON encoding
+		out = append(out, letterWithCursor{l, deadCursor{ID: r.ID, At: at, Key: fmt.Sprintf("%s%06d", key, duplicates[key])}})
+		duplicates[key]++
 	}
 	s.reportDamage(damageOf(r))
-	slices.SortStableFunc(out, func(a, b placedLetter) int {
+	slices.SortStableFunc(out, func(a, b letterWithCursor) int {
 		return cmp.Or(cmp.Compare(a.cursor.At, b.cursor.At), cmp.Compare(a.cursor.Key, b.cursor.Key))
 	})
 	return out
 }
 
-// contentKey tells letters apart that have the same entry and time.
-func contentKey(raw bson.Raw) string {
+// contentHash returns a short hash that distinguishes dead letters with the same entry ID and time.
+func contentHash(raw bson.Raw) string {
 	sum := sha256.Sum256(raw)
 	return "#" + base64.RawURLEncoding.EncodeToString(sum[:6])
 }
 
-// letter reads one dead letter as far as it can be read.
-func (s *Store) letter(id string, raw bson.Raw) DeadLetter {
+// readDeadLetter decodes one dead letter, leaving malformed fields at their zero values.
+func (s *Store) readDeadLetter(id string, raw bson.Raw) DeadLetter {
 	var l DeadLetter
 	l.Cause, _ = rawbson.Text(raw.Lookup("cause"))
 	attempts, _ := rawbson.WholeNumber(raw.Lookup("attempts"))
@@ -317,12 +314,12 @@ func (s *Store) letter(id string, raw bson.Raw) DeadLetter {
 	switch kind, _ := rawbson.Text(raw.Lookup("kind")); kind {
 	case document.Spawns.Name():
 		e := readSpawnEntry(r, entry)
-		e.ParentID = id // whatever stands in one that cannot be read
+		e.ParentID = id // a malformed entry may name the wrong parent
 		l.Entry = e
 	case document.Timers.Name():
 		t := Timer{ExecutionID: id, carried: document.Carried(raw)}
 		path, _ := rawbson.Text(raw.Lookup("path"))
-		t.Path = strings.ToValidUTF8(path, "\uFFFD") // else Requeue refuses it, and all that it is given with it
+		t.Path = strings.ToValidUTF8(path, "\uFFFD") // an invalid path would make Requeue reject all its arguments
 		if at, ok := document.ReadSeconds(raw.Lookup("fire_at")); ok {
 			t.FireAt = document.Time(at)
 		}
@@ -333,15 +330,17 @@ func (s *Store) letter(id string, raw bson.Raw) DeadLetter {
 	return l
 }
 
-// Discard removes dead letters for good, given their DeadLetter.Entry, so that Purge can
-// delete their execution. An entry that is not dead is no error, and stays pending. Malformed
-// entries can be discarded too; those of one execution and kind that have the same EntryID go
-// together. Discard returns how many of the entries were dead; one whose reply was lost counts.
-// One round trip for each entry.
-// Returns ErrInvalid if something is no entry or names no execution, before anything
-// is written, or ctx has an open transaction.
+// Discard permanently removes dead letters, given their DeadLetter.Entry, so that Purge can delete their
+// execution. An entry that is not a dead letter is ignored and stays pending. Malformed entries can be
+// discarded too; those with the same execution, kind and EntryID are removed together.
+//
+// Discard returns how many of the entries were dead letters. If a reply is lost, the entry counts. Discard
+// takes one round trip per entry.
+//
+// Returns ErrInvalid, before writing anything, if an argument is not an entry or has no execution ID, or if
+// ctx has an open transaction.
 func (s *Store) Discard(ctx context.Context, entries ...Entry) (int, error) {
-	return countEach(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
+	return changeEach(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
 		removed, err := s.discard(ctx, key)
 		return removed, wrapErr("discard a dead letter of", key.execution, err)
 	})
@@ -349,14 +348,14 @@ func (s *Store) Discard(ctx context.Context, entries ...Entry) (int, error) {
 
 func (s *Store) discard(ctx context.Context, key entryKey) (removed bool, err error) {
 	dead, update := document.Discard(key.Key)
-	for repeated := false; ; repeated = true {
-		bounded, cancel := s.bounded(ctx)
-		res, err := s.executions.UpdateOne(bounded, append(document.ByID(key.execution), dead), update)
+	for resent := false; ; resent = true {
+		opCtx, cancel := s.bounded(ctx)
+		res, err := s.executions.UpdateOne(opCtx, append(document.ByID(key.execution), dead), update)
 		cancel()
 		if err == nil {
-			return repeated || res.MatchedCount == 1, nil
+			return resent || res.MatchedCount == 1, nil
 		}
-		if repeated || !mayHaveLanded(err) || ctx.Err() != nil {
+		if resent || !mayHaveLanded(err) || ctx.Err() != nil {
 			return false, err
 		}
 	}

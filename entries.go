@@ -17,67 +17,71 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Entry is what waits in the document of an execution until it is delivered: an event
-// (OutboxEntry), a child to create (SpawnEntry) or a Timer. An execution owes the entries
-// that its document holds. Entries are plain data and may travel.
+// Entry is an item stored in an execution's document until it is delivered: an event (OutboxEntry), a child
+// to create (SpawnEntry) or a Timer. Such an entry is called pending. Entries are plain data and may be
+// passed between processes.
 type Entry interface {
-	// EntryID is unique and stable: deduplicate deliveries by it.
+	// EntryID returns a unique, stable ID. Use it to deduplicate deliveries.
 	EntryID() string
 	entry()
 }
 
-// OutboxEntry is an emitted event that waits for delivery.
+// OutboxEntry is an emitted event awaiting delivery.
 type OutboxEntry struct {
-	// ExecutionID emitted it.
+	// ExecutionID is the execution that emitted the event.
 	ExecutionID string
-	// TargetID is the execution to deliver to; empty: no target.
+	// TargetID is the execution to deliver to, or empty if the event has no target.
 	TargetID string
-	// Seq is its number, rising within an execution.
+	// Seq is the event's sequence number, which increases within an execution.
 	Seq int64
 	// Event is the encoded event.
 	Event []byte
-	// Token is the lease it was claimed under; empty: from a sweep.
+	// Token is the token of the lease that the entry was claimed under. It is empty if the entry was read
+	// without a lease, as by PendingOutbox.
 	Token string
-	// Attempt counts deliveries, 1 the first; 0: from a sweep.
+	// Attempt is the number of this delivery attempt, starting at 1, or 0 if read without a lease.
 	Attempt int
 
-	codec   Codec  // nil: JSON text
-	carried string // by Config.Carry, as JSON
+	codec   Codec  // nil if Event is JSON text
+	carried string // metadata propagated by Config.Carry, as JSON
 }
 
-// SpawnEntry is a child execution that waits for its creation.
+// SpawnEntry is a request to create a child execution.
 type SpawnEntry struct {
-	// ParentID asked for it; ChildID is to be created; RootPath is where it starts.
+	// ParentID is the requesting execution, ChildID the execution to create, and RootPath the path at which
+	// the child starts.
 	ParentID, ChildID, RootPath string
-	// Seq is its number, rising within an execution.
+	// Seq is the spawn's sequence number, which increases within an execution.
 	Seq int64
-	// Input is the BSON document that the parent gave.
+	// Input is the BSON document that the parent passed to the child.
 	Input bson.Raw
-	// Token is the lease it was claimed under; empty: from a sweep.
+	// Token is the token of the lease that the entry was claimed under. It is empty if the entry was read
+	// without a lease, as by PendingSpawns.
 	Token string
-	// Attempt counts deliveries, 1 the first; 0: from a sweep.
+	// Attempt is the number of this delivery attempt, starting at 1, or 0 if read without a lease.
 	Attempt int
 
-	carried string // by Config.Carry, as JSON
+	carried string // metadata propagated by Config.Carry, as JSON
 }
 
 // Timer is an armed timer.
 type Timer struct {
-	// ExecutionID armed it under Path.
+	// ExecutionID is the execution that armed the timer, and Path is the timer's name within it.
 	ExecutionID, Path string
-	// FireAt is when it is due, in UTC: what was armed to the microsecond comes back
-	// equal until March 2242 (see TimerOp.FireAt), and what harel armed finer is exact.
+	// FireAt is when the timer is due, in UTC. Times with microsecond precision round-trip exactly until
+	// March 2242 (see TimerOp.FireAt). Finer times that harel stored are preserved too.
 	FireAt time.Time
-	// Token is the lease it was claimed under; empty: from a sweep.
+	// Token is the token of the lease that the timer was claimed under. It is empty if the timer was read
+	// without a lease, as by DueTimers.
 	Token string
-	// Attempt counts deliveries, 1 the first; 0: from a sweep.
+	// Attempt is the number of this delivery attempt, starting at 1, or 0 if read without a lease.
 	Attempt int
 
-	carried string // by Config.Carry, as JSON
+	carried string // metadata propagated by Config.Carry, as JSON
 }
 
-// Decode reads the event into v, by JSON or by Config.Codec, whichever wrote it.
-// Returns ErrDamaged if the event cannot be decoded.
+// Decode decodes the event into v, with JSON or Config.Codec, whichever encoded it. Returns ErrDamaged if the
+// event cannot be decoded.
 func (e OutboxEntry) Decode(v any) error {
 	unmarshal := json.Unmarshal
 	if e.codec != nil {
@@ -89,8 +93,8 @@ func (e OutboxEntry) Decode(v any) error {
 	return nil
 }
 
-// Decode reads Input into v, by bson tags, else json tags; documents inside a
-// map[string]any become maps. Returns ErrDamaged if it cannot be decoded.
+// Decode decodes Input into v, using bson tags and falling back to json tags. Documents nested in a
+// map[string]any become maps. Returns ErrDamaged if Input cannot be decoded.
 func (e SpawnEntry) Decode(v any) error {
 	if err := codec.DecodeDocument(e.Input, v); err != nil {
 		return undecodable(e.ParentID, "spawns.context", v, e.Input.Validate() == nil, err).ofSeq(e.Seq)
@@ -98,23 +102,23 @@ func (e SpawnEntry) Decode(v any) error {
 	return nil
 }
 
-// EntryID is outbox:<execution>:<seq>.
+// EntryID returns "outbox:<execution>:<seq>".
 func (e OutboxEntry) EntryID() string {
 	return "outbox:" + e.ExecutionID + ":" + strconv.FormatInt(e.Seq, 10)
 }
 
-// EntryID is spawn:<execution>:<seq>.
+// EntryID returns "spawn:<execution>:<seq>".
 func (e SpawnEntry) EntryID() string {
 	return "spawn:" + e.ParentID + ":" + strconv.FormatInt(e.Seq, 10)
 }
 
-// EntryID is timeout:<execution>:<path>:<fire_at>, as harel makes it: the same
-// path armed again for the same time has the same id. Where the path holds colons,
-// their number follows, because part of it could be of the execution's id.
+// EntryID returns "timeout:<execution>:<path>:<fire_at>", as harel does. A path that is armed again for the
+// same time has the same ID. If the path contains colons, their count is appended, because the boundary
+// between execution ID and path would otherwise be ambiguous.
 func (t Timer) EntryID() string {
 	id := "timeout:" + t.ExecutionID + ":" + t.Path + ":" + pythonFloat(document.Seconds(t.FireAt))
 	if colons := strings.Count(t.Path, ":"); colons > 0 {
-		id += ":" + strconv.Itoa(colons) // fire_at never is a whole number without a point
+		id += ":" + strconv.Itoa(colons) // unlike fire_at, the count is always a plain integer
 	}
 	return id
 }
@@ -123,7 +127,7 @@ func (OutboxEntry) entry() {}
 func (SpawnEntry) entry()  {}
 func (Timer) entry()       {}
 
-// pythonFloat writes f as Python's repr does, which harel puts into its ids.
+// pythonFloat formats f like Python's repr, which harel uses in timer IDs.
 func pythonFloat(f float64) string {
 	if abs := math.Abs(f); abs != 0 && (abs < 1e-4 || abs >= 1e16) {
 		return strconv.FormatFloat(f, 'e', -1, 64)
@@ -135,35 +139,35 @@ func pythonFloat(f float64) string {
 	return s
 }
 
-// entryKey says where an entry stands, and under what lease it was claimed.
+// entryKey identifies a stored entry and the lease that it was claimed under.
 type entryKey struct {
 	document.Key
 	execution, token string
 	attempt          int
 }
 
-// keyOf gives the key of e, if it is one that can be stored; its errors name a part of the entry.
+// keyOf validates e and returns its key. The Field of a validation error is relative to the entry.
 func keyOf(e Entry) (key entryKey, err error) {
-	owner := ".ExecutionID"
+	idField := ".ExecutionID"
 	switch e := e.(type) {
 	case OutboxEntry:
 		key = entryKey{document.Key{Kind: document.Outbox, Seq: e.Seq}, e.ExecutionID, e.Token, e.Attempt}
 	case SpawnEntry:
 		key = entryKey{document.Key{Kind: document.Spawns, Seq: e.Seq}, e.ParentID, e.Token, e.Attempt}
-		owner = ".ParentID"
+		idField = ".ParentID"
 	case Timer:
 		at := document.Seconds(e.FireAt)
 		timer := document.Key{Kind: document.Timers, Path: e.Path, Names: pathNames(e.Path), At: at, Carried: e.carried != ""}
 		key = entryKey{timer, e.ExecutionID, e.Token, e.Attempt}
 		err = optionalText(".Path", e.Path)
 	default:
-		return key, invalid("", fmt.Sprintf("is a %T, not an OutboxEntry, SpawnEntry or Timer", e))
+		return key, invalid("", fmt.Sprintf("must be an OutboxEntry, SpawnEntry or Timer, not %T", e))
 	}
 	key.Leased = key.token != ""
-	return key, cmp.Or(err, validText(owner, key.execution))
+	return key, cmp.Or(err, validText(idField, key.execution))
 }
 
-// validKeys gives the keys of the argument entries.
+// validKeys validates the entries argument of an exported method, and returns the key of each entry.
 func validKeys[E Entry](entries []E) ([]entryKey, error) {
 	keys := make([]entryKey, len(entries))
 	for i, e := range entries {
@@ -175,8 +179,8 @@ func validKeys[E Entry](entries []E) ([]entryKey, error) {
 	return keys, nil
 }
 
-// holder finds the execution of the entry. With a Token it must hold the lease.
-func (k entryKey) holder() bson.D {
+// executionFilter matches the entry's execution and, if the entry has a token, requires that lease.
+func (k entryKey) executionFilter() bson.D {
 	if k.token == "" {
 		return document.ByID(k.execution)
 	}
@@ -207,7 +211,7 @@ func readSpawnEntry(r *document.Reader, entry bson.Raw) SpawnEntry {
 		if !ok {
 			r.Damaged("spawns.context", "is "+rawbson.TypeName(v)+", not a document")
 		}
-		e.Input = slices.Clip(doc) // what is appended to it must not go into the next entry
+		e.Input = slices.Clip(doc) // so that appending to Input cannot overwrite the next entry
 	}
 	if e.ChildID == "" {
 		r.Damaged("spawns.child_id", "is missing or empty")
@@ -215,7 +219,7 @@ func readSpawnEntry(r *document.Reader, entry bson.Raw) SpawnEntry {
 	return e
 }
 
-// timersOf makes timers of what stands in a document, the earliest first.
+// timersOf converts the stored timers of an execution to Timers, earliest first.
 func timersOf(id string, armed []document.Armed) []Timer {
 	var timers []Timer
 	for _, t := range armed {

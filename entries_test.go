@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestEntryIDsOfPathsWithoutAColonAreHarels(t *testing.T) {
+func TestEntryIDMatchesHarelForPathsWithoutColon(t *testing.T) {
 	t.Parallel()
 	at := time.Unix(5, 0).UTC()
 	for id, e := range map[string]Entry{
@@ -23,8 +23,8 @@ func TestEntryIDsOfPathsWithoutAColonAreHarels(t *testing.T) {
 	}
 }
 
-// TestTwoEntriesNeverHaveOneID makes entries of few parts that look alike.
-func TestTwoEntriesNeverHaveOneID(t *testing.T) {
+// The entries are built from a few similar fragments, to make ID collisions likely.
+func TestEntryIDsAreUnique(t *testing.T) {
 	t.Parallel()
 	seed := rand.Uint64()
 	r := rand.New(rand.NewPCG(seed, 0))
@@ -49,7 +49,7 @@ func TestTwoEntriesNeverHaveOneID(t *testing.T) {
 		}
 		other, again := seen[e.EntryID()]
 		if again && !sameEntry(e, other) {
-			t.Fatalf("seed %d: %q is %+v and %+v", seed, e.EntryID(), e, other)
+			t.Fatalf("seed %d: EntryID %q is shared by %+v and %+v", seed, e.EntryID(), e, other)
 		}
 		seen[e.EntryID()] = e
 	}

@@ -15,11 +15,11 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-func storedForExplain() int { return mongotest.Scale(20_000, 4_000) }
+func explainFixtureSize() int { return mongotest.Scale(20_000, 4_000) }
 
-// eachClient runs a test with a client as it is by default, and with one that is held to the Stable API:
-// for that one the planner leaves sparse indexes aside.
-func eachClient(t *testing.T, test func(t *testing.T, opts *options.ClientOptions)) {
+// forEachClient runs test with a default client and with a strict Stable API client, for which the query
+// planner ignores sparse indexes.
+func forEachClient(t *testing.T, test func(t *testing.T, opts *options.ClientOptions)) {
 	t.Run("Default", func(t *testing.T) {
 		t.Parallel()
 		test(t, options.Client())
@@ -30,28 +30,27 @@ func eachClient(t *testing.T, test func(t *testing.T, opts *options.ClientOption
 	})
 }
 
-// TestEveryQueryCostsWhatItReturns captures each query as the store sends it, with
-// thousands of executions stored, and explains it.
-func TestEveryQueryCostsWhatItReturns(t *testing.T) {
+// The test captures each query that the store sends, with thousands of executions stored, and explains it.
+func TestQueryCostIsProportionalToResult(t *testing.T) {
 	t.Parallel()
-	eachClient(t, everyQueryCostsWhatItReturns)
+	forEachClient(t, checkQueryCosts)
 }
 
-func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
+func checkQueryCosts(t *testing.T, opts *options.ClientOptions) {
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
 	db := server.Client(t, opts).Database(database)
 	var sent mongotest.Commands
 	monitored := server.Client(t, opts, options.Client().SetMonitor(sent.Monitor()))
 	store := newStore(t, monitored, database, mongostore.Config{})
-	storeMany(t, db.Collection("executions"))
+	insertMixedExecutions(t, db.Collection("executions"))
 
 	ctx := t.Context()
 	var o order
 	type query struct {
 		name string
 		do   func() error
-		at   int // which of the sent commands; -1: the last
+		at   int // index of the sent command to explain; -1 for the last
 	}
 	queries := []query{
 		{"Load", func() error { return store.Load(ctx, "x-00017", &o) }, 0},
@@ -104,7 +103,7 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 	deadLetters := func() error { _, err := store.DeadLetters(ctx, mongostore.DeadLetterOptions{Limit: 10}); return err }
 	before := int64(0)
 	purge := func() error {
-		before += 5_000 // another 20 each time
+		before += 5_000 // each call purges 20 more executions
 		_, err := store.Purge(ctx, mongostore.PurgeOptions{FinishedBefore: time.Unix(before, 0), Batch: 10})
 		return err
 	}
@@ -114,7 +113,7 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 		return err
 	}
 	numbered := 20
-	firstNumber := func() error { // by a process that meets no counter
+	firstNumber := func() error { // a new Store that finds no counter document
 		numbered++
 		if err := db.Collection("counters").Drop(ctx); err != nil {
 			return err
@@ -128,12 +127,12 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 		}
 		return err
 	}
-	queries = append(queries, query{"the look for lost numbers", firstNumber, 2}, query{"Commit of a first number", firstNumber, 5})
-	for i, name := range []string{"Claim's look", "Claim's update", "Claim's reading back", "Complete"} {
+	queries = append(queries, query{"query for the highest sequence number", firstNumber, 2}, query{"Commit of the first sequence number", firstNumber, 5})
+	for i, name := range []string{"Claim's query", "Claim's update", "Claim's read-back", "Complete"} {
 		queries = append(queries, query{name, claim, i})
 	}
 	queries = append(queries, query{"Purge's query for running parents", purgeKeepingChildren, 1})
-	queries = append(queries, query{"Purge's look", purge, 0}, query{"Purge's look at parents", purge, 1}, query{"Purge's counters", purge, 3}, query{"Purge's next look", purge, 4})
+	queries = append(queries, query{"Purge's query", purge, 0}, query{"Purge's query for parents", purge, 1}, query{"Purge's counters", purge, 3}, query{"Purge's next query", purge, 4})
 	queries = append(queries, query{"DeadLetters", deadLetters, 0})
 	for _, filter := range listFilters() {
 		queries = append(queries, query{fmt.Sprintf("List %+v", filter), func() error { _, err := store.List(ctx, filter); return err }, 0})
@@ -143,40 +142,39 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 		require.NoError(t, q.do(), q.name)
 		commands := sent.Commands()
 		totals := mongotest.Explain(t, db, commands[(q.at+len(commands))%len(commands)].Body)
-		most := 2*max(totals.Returned, 1) + 20
-		require.LessOrEqual(t, totals.KeysExamined, most, "%s: keys examined, %d returned, stages %v", q.name, totals.Returned, totals.Stages)
-		require.LessOrEqual(t, totals.DocsExamined, most, "%s: documents examined, %d returned, stages %v", q.name, totals.Returned, totals.Stages)
+		maxExamined := 2*max(totals.Returned, 1) + 20
+		require.LessOrEqual(t, totals.KeysExamined, maxExamined, "%s: keys examined, %d returned, stages %v", q.name, totals.Returned, totals.Stages)
+		require.LessOrEqual(t, totals.DocsExamined, maxExamined, "%s: documents examined, %d returned, stages %v", q.name, totals.Returned, totals.Stages)
 		require.False(t, totals.CollectionScan(), "%s scans the collection", q.name)
 		require.False(t, totals.Stages["SORT"], "%s sorts in memory: %v", q.name, totals.Stages)
 	}
 }
 
-// Stats counts what is owed, and reads that alone.
-func TestStatsReadsWhatIsOwedAlone(t *testing.T) {
+func TestStatsReadsOnlyPendingAndDead(t *testing.T) {
 	t.Parallel()
-	eachClient(t, statsReadsWhatIsOwedAlone)
+	forEachClient(t, checkStatsCost)
 }
 
-func statsReadsWhatIsOwedAlone(t *testing.T, opts *options.ClientOptions) {
+func checkStatsCost(t *testing.T, opts *options.ClientOptions) {
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
 	db := server.Client(t, opts).Database(database)
 	var sent mongotest.Commands
 	store := newStore(t, server.Client(t, opts, options.Client().SetMonitor(sent.Monitor())), database, mongostore.Config{})
-	storeMany(t, db.Collection("executions"))
+	insertMixedExecutions(t, db.Collection("executions"))
 	sent.Reset()
 	st, err := store.Stats(t.Context())
 	require.NoError(t, err)
-	require.EqualValues(t, storedForExplain()/2, st.Pending)
-	require.EqualValues(t, storedForExplain()/100, st.Due)
-	for i, most := range []int64{st.Pending, st.Dead} {
+	require.EqualValues(t, explainFixtureSize()/2, st.Pending)
+	require.EqualValues(t, explainFixtureSize()/100, st.Due)
+	for i, maxExamined := range []int64{st.Pending, st.Dead} {
 		totals := mongotest.Explain(t, db, sent.Commands()[i].Body)
 		require.False(t, totals.CollectionScan())
-		require.LessOrEqual(t, totals.DocsExamined, most)
+		require.LessOrEqual(t, totals.DocsExamined, maxExamined)
 	}
 }
 
-// listFilters is one page of each kind, and one far into the collection.
+// listFilters returns the filter combinations whose List queries are explained.
 func listFilters() []mongostore.ListOptions {
 	return []mongostore.ListOptions{
 		{},
@@ -206,15 +204,14 @@ func listFilters() []mongostore.ListOptions {
 	}
 }
 
-// storeMany stores executions as the store writes them, made from one that it wrote:
-// every 100th owes an event, a spawn and a due timer, every 2nd has a timer far off,
-// every 500th is of a rare status and definition, every 4th a child; half of each kind
-// have two labels that are common, and a few one more.
-func storeMany(t *testing.T, executions *mongo.Collection) {
+// insertMixedExecutions inserts executions in the store's format. Every 100th has an event, a spawn and a due
+// timer; every 2nd has a distant timer; about every 500th has a rare status or definition; every 4th is a
+// child. Half of each kind have two common labels, and a few have a third.
+func insertMixedExecutions(t *testing.T, executions *mongo.Collection) {
 	t.Helper()
-	docs := make([]any, 0, storedForExplain())
-	for i := range storedForExplain() {
-		docs = append(docs, storedDocument(i))
+	docs := make([]any, 0, explainFixtureSize())
+	for i := range explainFixtureSize() {
+		docs = append(docs, mixedExecutionDocument(i))
 		if len(docs) == cap(docs) || len(docs) == 5000 {
 			_, err := executions.InsertMany(t.Context(), docs)
 			require.NoError(t, err)
@@ -223,7 +220,7 @@ func storeMany(t *testing.T, executions *mongo.Collection) {
 	}
 }
 
-func storedDocument(i int) bson.D {
+func mixedExecutionDocument(i int) bson.D {
 	status, definition, parent := "NEW", "order", any(nil)
 	if i%500 == 0 {
 		status = "RARE"
@@ -274,8 +271,8 @@ func storedDocument(i int) bson.D {
 	return doc
 }
 
-// What a timer that was cancelled leaves behind is examined once, however much of it there is.
-func TestDueTimersExaminesWhatWasCancelledOnce(t *testing.T) {
+// Cancelled timers leave stale timer_at values, which DueTimers must not rescan for each batch.
+func TestDueTimersExaminesCancelledTimersOnce(t *testing.T) {
 	t.Parallel()
 	const cancelled = 3_000
 	server := mongotest.Standalone(t)
@@ -284,14 +281,14 @@ func TestDueTimersExaminesWhatWasCancelledOnce(t *testing.T) {
 	store := newStore(t, client, database, mongostore.Config{})
 	docs := make([]any, 0, cancelled+1)
 	for i := range cancelled {
-		id := fmt.Sprintf("x-%05d", i*7919%cancelled) // not in the order of their times: that lets the planner prefer the index on timer_at
+		id := fmt.Sprintf("x-%05d", i*7919%cancelled) // shuffled IDs tempt the planner to use the index on timer_at
 		docs = append(docs, bson.D{{Key: "_id", Value: id}, {Key: "timers", Value: bson.D{}}, {Key: "timer_at", Value: float64(i / 500)}})
 	}
 	docs = append(docs, bson.D{{Key: "_id", Value: "due"}, {Key: "timers", Value: bson.D{{Key: "Wait", Value: 10.0}}}, {Key: "timer_at", Value: 10.0}})
 	_, err := db.Collection("executions").InsertMany(t.Context(), docs)
 	require.NoError(t, err)
 
-	commands := profiled(t, db, func() {
+	commands := profileCommands(t, db, func() {
 		timers, err := store.DueTimers(t.Context(), someTime, 200)
 		require.NoError(t, err)
 		require.Len(t, timers, 1)
@@ -302,12 +299,11 @@ func TestDueTimersExaminesWhatWasCancelledOnce(t *testing.T) {
 	}
 	t.Logf("%d keys and %d documents in %d commands", keys, documents, len(commands))
 	require.Positive(t, documents)
-	require.Less(t, keys, 4*cancelled, "by the look and by its mending")
+	require.Less(t, keys, 4*cancelled, "keys examined by the queries and the repairs together")
 	require.Less(t, documents, 3*cancelled)
 }
 
-// A relay that sleeps has read one key of the index to know for how long.
-func TestARelayReadsOneKeyToKnowWhenToWake(t *testing.T) {
+func TestIdleRelayReadsOneIndexKeyForNextDueTime(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
 	client, database := server.Database(t)
@@ -329,30 +325,30 @@ func TestARelayReadsOneKeyToKnowWhenToWake(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- relay.Run(ctx) }()
-	var look bson.Raw
+	var query bson.Raw
 	require.Eventually(t, func() bool {
 		for _, c := range sent.Commands() {
 			if _, err := c.Body.LookupErr("filter", "due_at", "$gt"); err == nil {
-				look = c.Body
+				query = c.Body
 			}
 		}
-		return look != nil
+		return query != nil
 	}, time.Minute, 10*time.Millisecond)
 	stop()
 	require.NoError(t, <-ended)
-	cost := mongotest.Explain(t, db, look)
+	cost := mongotest.Explain(t, db, query)
 	require.EqualValues(t, 1, cost.KeysExamined)
 	require.Zero(t, cost.DocsExamined)
 }
 
-// A page of what is stuck costs the same behind thousands that are stuck since the same moment, as a
-// process leaves them that dies.
-func TestStuckCostsWhatItReturns(t *testing.T) {
+// A page must cost the same at any offset, even among thousands of executions that a crashed process has left
+// with the same stuck_at.
+func TestStuckCostIsProportionalToPage(t *testing.T) {
 	t.Parallel()
-	eachClient(t, stuckCostsWhatItReturns)
+	forEachClient(t, checkStuckCost)
 }
 
-func stuckCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
+func checkStuckCost(t *testing.T, opts *options.ClientOptions) {
 	const stuck, sameTime, limit = 6_000, 3_000, 20
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
@@ -380,9 +376,9 @@ func stuckCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 		require.Len(t, page.Items, limit)
 		require.Len(t, sent.Commands(), 1)
 		totals := mongotest.Explain(t, db, sent.Commands()[0].Body)
-		require.LessOrEqual(t, totals.KeysExamined, int64(limit+10), "behind %d: %v", read, totals.Stages)
-		require.LessOrEqual(t, totals.DocsExamined, int64(limit+10), "behind %d: %v", read, totals.Stages)
-		require.False(t, totals.Stages["SORT"], "behind %d: %v", read, totals.Stages)
+		require.LessOrEqual(t, totals.KeysExamined, int64(limit+10), "at offset %d: %v", read, totals.Stages)
+		require.LessOrEqual(t, totals.DocsExamined, int64(limit+10), "at offset %d: %v", read, totals.Stages)
+		require.False(t, totals.Stages["SORT"], "at offset %d: %v", read, totals.Stages)
 		page, err = store.Stuck(t.Context(), mongostore.StuckOptions{Limit: 1000 - limit, Cursor: page.Next})
 		require.NoError(t, err)
 		next = page.Next

@@ -15,35 +15,35 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Inspection is one whole document, for operators and tests.
+// Inspection is the full content of an execution's document, for operators and tests.
 type Inspection struct {
-	// Summary is its row; Summary.Err tells of damage anywhere in the document, and
-	// what could be read is there all the same.
+	// Summary is the execution as List returns it. Summary.Err reports damage anywhere in the document; the
+	// readable parts are still filled in.
 	Summary Summary
-	// Data is the snapshot as the codec made it: JSON, unless Config.Codec is another.
+	// Data is the encoded snapshot: JSON, unless Config.Codec sets another codec.
 	Data []byte
-	// Outbox, Spawns and Timers are what it owes, in order.
+	// Outbox, Spawns and Timers are the pending entries, in order.
 	Outbox []OutboxEntry
 	Spawns []SpawnEntry
 	Timers []Timer
-	// Dead are the entries that were given up, in the order of burial.
+	// Dead holds the dead letters, oldest first.
 	Dead []DeadLetter
-	// Trace are the kept steps, oldest first; ReadTrace decodes them by json tags too.
+	// Trace holds the retained trace steps, oldest first. Use ReadTrace to decode them by json tags too.
 	Trace []bson.Raw
-	// Processed counts the event ids kept; Bytes is the size of the document.
+	// Processed is the number of event IDs kept for deduplication. Bytes is the size of the document.
 	Processed, Bytes int
-	// LeasedUntil is the end of the lease that somebody holds, also when it has passed;
-	// zero: free, or backing off.
+	// LeasedUntil is the end of the current lease, even if it has expired. It is zero if the execution is
+	// free or backing off.
 	LeasedUntil time.Time
-	// Stuck describes its failing or long-running entry, as Store.Stuck does; nil if it has none.
+	// Stuck describes the failing or long-running entry, as Store.Stuck does, or is nil if there is none.
 	Stuck *Stuck
 }
 
-// Inspect reads one whole document, in one round trip. It reads what a damaged one
-// still tells, with Summary.Err set, and also what AppendTrace made before any
-// commit, with Version 0.
-// Returns ErrNotFound if there is nothing under id.
-// Returns ErrInvalid if id is not valid.
+// Inspect reads an execution's whole document in one round trip. For a damaged document it returns the
+// readable parts and sets Summary.Err. A document that AppendTrace created before any commit is returned with
+// Version 0.
+//
+// Returns ErrNotFound if there is no document with this ID. Returns ErrInvalid if id is not valid.
 func (s *Store) Inspect(ctx context.Context, id string) (*Inspection, error) {
 	doc, err := s.read(outside(ctx), "inspect", id, bson.D{})
 	if err != nil {
@@ -76,39 +76,38 @@ func (s *Store) inspection(id string, doc bson.Raw) *Inspection {
 	if lease := document.LeaseOf(doc); lease.Ends && lease.Token != "" {
 		in.LeasedUntil = document.Time(lease.Until)
 	}
-	in.Stuck = s.stuckOn(id, doc)
+	in.Stuck = s.describeStuck(id, doc)
 	if in.Summary.Err == nil {
 		in.Summary.Err = damageOf(r)
 	}
 	return in
 }
 
-// Stats counts what executions owe.
+// Stats holds counts of a store's pending work.
 type Stats struct {
-	// Pending counts executions that owe something, now or later, leased and backing
-	// off included.
+	// Pending is the number of executions with pending entries, whether due now or later. It includes
+	// executions that are leased or backing off.
 	Pending int64
-	// Due counts those that a claim could take now.
+	// Due is the number of executions that could be claimed now.
 	Due int64
-	// Leased counts those that somebody holds now.
+	// Leased is the number of executions under an unexpired lease.
 	Leased int64
-	// BackingOff counts those that nobody holds, and that are kept back for a while after a
-	// failure.
+	// BackingOff is the number of unleased executions that are waiting for a retry after a failure.
 	BackingOff int64
-	// Dead counts dead letters, not executions.
+	// Dead is the number of dead letters, not of executions.
 	Dead int64
-	// OldestDue is since when the longest of Due could be claimed; zero: none is due.
+	// OldestDue is the earliest due time of any claimable execution, or zero if none is due.
 	OldestDue time.Time
-	// LongRunning counts those of Leased whose current handler call has run for
-	// RelayConfig.StuckAfter or longer, and may hang. Stuck lists them.
+	// LongRunning is the number of leased executions whose current handler call has run for at least
+	// RelayConfig.StuckAfter and may be hanging. Store.Stuck lists them.
 	LongRunning int64
 }
 
-// Stats counts, by the clock of the store. It costs what is pending and what is dead,
-// not what is stored. Two round trips, so the counts are of almost one moment.
+// Stats counts pending work and dead letters, using Config.Clock. It reads only the executions that have
+// either, not the whole collection. It takes two round trips, so the counts are not an atomic snapshot.
 func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	ctx = outside(ctx)
-	st, err := s.countOwing(ctx, s.rules.CountOwing(s.now()))
+	st, err := s.countPending(ctx, s.rules.CountOwing(s.now()))
 	if err != nil {
 		return st, err
 	}
@@ -120,24 +119,24 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	return st, nil
 }
 
-// countOwing reads what the stages of CountOwing count.
-func (s *Store) countOwing(ctx context.Context, stages mongo.Pipeline) (st Stats, err error) {
-	owing, err := s.aggregateOne(ctx, stages)
+// countPending runs a counting pipeline and decodes its result into every field of Stats except Dead.
+func (s *Store) countPending(ctx context.Context, stages mongo.Pipeline) (st Stats, err error) {
+	counts, err := s.aggregateOne(ctx, stages)
 	if err != nil {
-		return st, wrapErr("count what is due", "", err)
+		return st, wrapErr("count pending executions", "", err)
 	}
-	st.Pending, _ = rawbson.WholeNumber(owing.Lookup("pending"))
-	st.Due, _ = rawbson.WholeNumber(owing.Lookup("due"))
-	st.Leased, _ = rawbson.WholeNumber(owing.Lookup("leased"))
-	st.BackingOff, _ = rawbson.WholeNumber(owing.Lookup("backing"))
-	st.LongRunning, _ = rawbson.WholeNumber(owing.Lookup("running"))
-	if oldest, ok := document.ReadSeconds(owing.Lookup("oldest")); ok {
+	st.Pending, _ = rawbson.WholeNumber(counts.Lookup("pending"))
+	st.Due, _ = rawbson.WholeNumber(counts.Lookup("due"))
+	st.Leased, _ = rawbson.WholeNumber(counts.Lookup("leased"))
+	st.BackingOff, _ = rawbson.WholeNumber(counts.Lookup("backing"))
+	st.LongRunning, _ = rawbson.WholeNumber(counts.Lookup("running"))
+	if oldest, ok := document.ReadSeconds(counts.Lookup("oldest")); ok {
 		st.OldestDue = document.Time(oldest)
 	}
 	return st, nil
 }
 
-// aggregateOne gives the one document of an aggregation, an empty one if there is none.
+// aggregateOne returns the first result of an aggregation, or an empty document if there is none.
 func (s *Store) aggregateOne(ctx context.Context, stages mongo.Pipeline) (bson.Raw, error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
@@ -152,75 +151,76 @@ func (s *Store) aggregateOne(ctx context.Context, stages mongo.Pipeline) (bson.R
 	return docs[0], nil
 }
 
-// Stuck describes an execution whose first entry was tried and is not delivered: an attempt has
-// failed, or the current one is long-running.
+// Stuck describes an execution whose first entry has been attempted but not delivered: an attempt has failed,
+// or the current attempt is long-running.
 type Stuck struct {
-	// Entry is the first that the execution owes; it holds back all after it. It has no Token, so
-	// Bury gives it up whoever holds the lease. With RelayConfig.TimersPassBackoff it is still the
+	// Entry is the execution's first pending entry, which blocks the entries behind it. It has no Token, so
+	// Bury accepts it regardless of who holds the lease. With RelayConfig.TimersPassBackoff it is still the
 	// event or spawn that timers pass, except while the handler of such a timer is long-running.
 	Entry Entry
-	// Attempts is how often it was tried, counting the attempt that is under way.
+	// Attempts is the number of delivery attempts, including any attempt in progress.
 	Attempts int
-	// LastError is the last error that its handler returned. It is empty if there was none: the
-	// processes that tried it crashed or lost their leases, or the first attempt is still running.
+	// LastError is the last error that the entry's handler returned. It is empty if there was none: the
+	// processes that tried the entry crashed or lost their leases, or the first attempt is still running.
 	LastError string
-	// Since is when the first of these attempts failed, or when its lease ran out; zero: not known,
-	// or none has failed.
+	// Since is when the first attempt failed or its lease expired. It is zero if that time is unknown or no
+	// attempt has failed.
 	Since time.Time
-	// RetryAt is when it can be tried next; zero: it is being tried now, or can be at once.
+	// RetryAt is when the backoff ends. It is zero if an attempt is running or can start immediately.
 	RetryAt time.Time
-	// LeasedUntil is the end of the lease of who tries it now; zero: nobody.
+	// LeasedUntil is the end of the current lease, or zero if the execution is not leased.
 	LeasedUntil time.Time
-	// RunningSince is when the current handler call began, by Config.Clock, once it has run for
-	// RelayConfig.StuckAfter; otherwise it is zero. The handler may hang. If its own entry is gone
-	// already, by Changes.Acks or Bury, Entry is the next one, which waits for it.
+	// RunningSince is when the current handler call began, by Config.Clock. It is zero until the call has run
+	// for RelayConfig.StuckAfter. The handler may be hanging. If Changes.Acks or Bury has already removed the
+	// handler's own entry, Entry is the next entry, which is waiting for the handler to return.
 	RunningSince time.Time
-	// EntryGone is true if the entry of a long-running handler is gone and no other is due. Entry is
-	// then an OutboxEntry with only ExecutionID set, which names no stored entry.
+	// EntryGone is true if the entry of a long-running handler has been removed and no other entry is due.
+	// Entry is then a placeholder: an OutboxEntry with only ExecutionID set.
 	EntryGone bool
 }
 
-// StuckOptions say which page to read.
+// StuckOptions configures [Store.Stuck].
 type StuckOptions struct {
-	// Limit is the most items on a page. 0 is 100; negative is refused.
+	// Limit is the maximum number of items on a page. The default is 100. It must not be negative.
 	Limit int
-	// Cursor is the Next of the page before; empty: the first page.
+	// Cursor is the Next of the previous page, or empty for the first page.
 	Cursor string
 }
 
-// StuckPage is one page of what is stuck, the longest first.
+// StuckPage is one page of stuck executions, longest stuck first.
 type StuckPage struct {
 	Items []Stuck
-	// Next is the cursor of the next page; empty: this is the last.
+	// Next is the cursor of the next page, or empty on the last page.
 	Next string
 }
 
-// Stuck gives one page of the executions whose first entry was tried and is not delivered, the
-// longest stuck first: those with a failed attempt, and those with a long-running one (see
-// Stuck.RunningSince). What is stuck throughout appears exactly once over the pages, except that a
-// long-running first attempt moves to the end when it fails. A page
-// costs what it returns, whatever else is owed or stored. What a process left that died
-// appears when another one has taken it over; and what relays of commit 374b649 have tried,
-// when a later one has.
-// Returns ErrInvalid if Limit is negative or the cursor is not from here.
+// Stuck returns one page of the executions whose first entry has a failed attempt or a long-running one (see
+// Stuck.RunningSince), longest stuck first. An execution that is stuck for the whole listing appears on
+// exactly one page, except that a long-running first attempt moves to the end when it fails. The cost of a
+// page depends on its size, not on the number of pending or stored executions.
+//
+// An execution whose process crashed appears once another process has claimed it. An entry that only relays
+// of earlier releases have attempted appears once a current relay has attempted it.
+//
+// Returns ErrInvalid if Limit is negative or the cursor did not come from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error) {
 	limit, err := validLimit("StuckOptions.Limit", opts.Limit)
 	if err != nil {
 		return nil, err
 	}
-	last, reason := decodePlace(opts.Cursor)
+	last, reason := decodeStuckCursor(opts.Cursor)
 	if reason != "" {
 		return nil, invalid("StuckOptions.Cursor", reason)
 	}
 	page := &StuckPage{}
-	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultLimit) { // many that only look stuck: no more small steps
+	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultLimit) { // after false matches in the index, read larger batches
 		docs, err := s.find(outside(ctx), document.LongestStuck(last.since, last.id, want))
 		if err != nil {
-			return nil, wrapErr("read what is stuck", "", err)
+			return nil, wrapErr("list stuck executions", "", err)
 		}
 		for _, doc := range docs {
 			r := document.ReadFound(doc)
-			if found := s.stuckOn(r.ID, doc); found != nil {
+			if found := s.describeStuck(r.ID, doc); found != nil {
 				if len(page.Items) == limit {
 					page.Next = last.encode()
 					return page, nil
@@ -236,74 +236,74 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 	}
 }
 
-// stuckOn describes the failing or long-running entry of an execution; nil if it has none.
-func (s *Store) stuckOn(id string, doc bson.Raw) *Stuck {
-	held, now := document.LeaseOf(doc), s.now()
+// describeStuck describes the failing or long-running entry of an execution, or returns nil if it has none.
+func (s *Store) describeStuck(id string, doc bson.Raw) *Stuck {
+	lease, now := document.LeaseOf(doc), s.now()
 	began, running := document.RunningSince(doc, now)
-	if held.Attempts == 0 && !running {
+	if lease.Attempts == 0 && !running {
 		return nil
 	}
 	rules := &s.rules
 	if passed, ok := document.PassedLease(doc); ok && running {
 		rules = rules.OnlyTimers()
 	} else if ok {
-		held = passed
+		lease = passed
 	}
 	first := s.firstEntry(id, doc, rules.Pending(doc, now))
-	key, err := keyOf(first) // fails if there is none
+	key, err := keyOf(first) // fails if first is nil
 	var found *Stuck
 	switch {
-	case err == nil && held.IsStuckOn(key.Key, now):
-		found = &Stuck{Entry: first, Attempts: held.Attempts, LastError: held.Cause}
-		if held.Stuck != 0 {
-			found.Since = document.Time(held.Stuck)
+	case err == nil && lease.IsStuckOn(key.Key, now):
+		found = &Stuck{Entry: first, Attempts: lease.Attempts, LastError: lease.Cause}
+		if lease.Stuck != 0 {
+			found.Since = document.Time(lease.Stuck)
 		}
 	case !running:
 		return nil
 	case first == nil:
 		found = &Stuck{Entry: OutboxEntry{ExecutionID: id}, Attempts: 1, EntryGone: true}
-	default: // any failures in the lease are those of an earlier entry
+	default: // any failures recorded in the lease belong to an earlier entry
 		found = &Stuck{Entry: first, Attempts: 1}
 	}
 	if running {
 		found.RunningSince = document.Time(began)
 	}
 	switch {
-	case held.Holds(now):
-		found.LeasedUntil = document.Time(held.Until)
-	case held.Token == "" && held.Ends && held.Until > now:
-		found.RetryAt = document.Time(held.Until)
-	case held.RetryAt > now:
-		found.RetryAt = document.Time(held.RetryAt)
+	case lease.Holds(now):
+		found.LeasedUntil = document.Time(lease.Until)
+	case lease.Token == "" && lease.Ends && lease.Until > now:
+		found.RetryAt = document.Time(lease.Until)
+	case lease.RetryAt > now:
+		found.RetryAt = document.Time(lease.RetryAt)
 	}
 	return found
 }
 
-// firstEntry returns the first due entry of a document, without a token; nil if there is none.
+// firstEntry returns the first due entry of a document, without a token, or nil if there is none.
 func (s *Store) firstEntry(id string, doc bson.Raw, work document.Work) Entry {
-	l, _ := s.leaseWith(id, doc, document.Lease{}, work)
+	l, _ := s.newLease(id, doc, document.Lease{}, work)
 	l.Attempt = 0
-	l.sign()
+	l.stampEntries()
 	if entries := l.entries(); len(entries) > 0 {
 		return entries[0]
 	}
 	return nil
 }
 
-// stuckPlace is where a page of Stuck ends. Without an id it is before the first.
-type stuckPlace struct {
+// stuckCursor is the position of the last execution on a page of Stuck. An empty id means the start.
+type stuckCursor struct {
 	since float64
 	id    string
 }
 
-// stuckDigest tells the cursors of Stuck from those of listings.
+// stuckCursorDigest distinguishes the cursors of Stuck from the cursors of List.
 var stuckDigest = cursor.Digest("stuck")
 
-func (p stuckPlace) encode() string {
+func (p stuckCursor) encode() string {
 	return cursor.Encode(strconv.FormatFloat(p.since, 'g', -1, 64)+" "+p.id, stuckDigest)
 }
 
-func decodePlace(text string) (p stuckPlace, reason string) {
+func decodeStuckCursor(text string) (p stuckCursor, reason string) {
 	after, reason := cursor.Decode(text, stuckDigest)
 	if reason != "" || after == "" {
 		return p, reason
@@ -311,7 +311,7 @@ func decodePlace(text string) (p stuckPlace, reason string) {
 	since, id, _ := strings.Cut(after, " ")
 	at, err := strconv.ParseFloat(since, 64)
 	if err != nil || !document.FitsSeconds(at) || id == "" {
-		return p, "is not a cursor that Stuck gave"
+		return p, "must be a cursor returned by Stuck"
 	}
-	return stuckPlace{at, id}, ""
+	return stuckCursor{at, id}, ""
 }

@@ -15,81 +15,81 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// The document of an execution holds the right to deliver what it owes. The token of a lease is in
-// the filter of every write under it, so that who was slow and lost it can change nothing any more.
+// A lease is stored in its execution's document. Every write under a lease filters on the lease token, so a
+// slow holder that has lost the lease cannot change anything.
 
-// Lease is the right to deliver what one execution owes, until a time. It is plain
-// data and may travel. One goroutine at a time may use it.
+// Lease is the exclusive, time-limited right to deliver the pending entries of one execution. It is plain
+// data and may be passed between processes. It is not safe for concurrent use.
 type Lease struct {
-	// ExecutionID is the execution; Token fences every write under this lease.
+	// ExecutionID is the leased execution. Token fences every write under this lease.
 	ExecutionID, Token string
-	// DefinitionID is that of the execution when it was claimed.
+	// DefinitionID is the execution's definition ID at the time of the claim.
 	DefinitionID string
-	// Until is when the lease ends, by Config.Clock. At that very instant it has ended.
-	// Until somebody else claims, its holder's writes are honoured all the same.
+	// Until is when the lease expires, by Config.Clock; at that instant it has already expired. The holder's
+	// writes still succeed after that, until another claim takes the execution.
 	Until time.Time
-	// Attempt counts the claims of the first entry, 1 the first: a holder that died
-	// counts too.
+	// Attempt is how many times the first entry has been claimed, starting at 1. It includes claims whose
+	// holder crashed.
 	Attempt int
-	// Spawns, Outbox and Timers are what to deliver, in this order and each in its own,
-	// at most 100 of a kind: an execution with more is due again after Complete.
+	// Spawns, Outbox and Timers are the entries to deliver, in that order and each in slice order. A lease
+	// carries at most 100 of each kind; an execution with more is due again after Complete.
 	Outbox []OutboxEntry
 	Spawns []SpawnEntry
 	Timers []Timer
 
-	more    bool  // there is more than it carries
-	untimed bool  // no timer that a relay delivers was armed when it was claimed
-	compact bool  // its document had no space for an ordinary one
-	single  bool  // its token stands in one document only
-	version int64 // of the execution, when it was read
+	hasMore     bool  // the execution has more due entries than the lease carries
+	noTimers    bool  // at claim time the execution had no timer that a relay would deliver
+	compact     bool  // the document had no space for a full-size lease
+	uniqueToken bool  // the execution was claimed on its own, so no other document has this token
+	version     int64 // version of the execution when it was read
 
-	failingSince time.Time // since when the handler of the first entry returns errors; zero: it does not
-	stuckSince   time.Time // since when it is tried in vain; zero: not known
-	deaths       int       // holders in a row that died, or lost the lease, before this one
-	crashed      bool      // a lease before this one expired, whether or not that counted
-	queued       bool      // a crash does not count against it yet
-	excused      int       // earlier attempts that ended while they were queued
+	failingSince time.Time // when the first entry's handler began returning errors; zero if it has not
+	stuckSince   time.Time // when the first entry's first attempt failed or expired; zero if unknown
+	crashes      int       // consecutive earlier holders that crashed or lost the lease
+	afterCrash   bool      // an earlier lease expired, whether or not that counted as a crash
+	queued       bool      // the lease is not marked as started, so a crash does not count against it
+	uncounted    int       // earlier attempts that ended before they started, and so do not count
 
-	split  bool   // the document also keeps the attempts of an entry that the lease does not carry
-	passed *Lease // the spawns and events that its timer passes; nil: it passes none
+	split  bool   // split lease: the document also tracks the attempts of an entry that this lease does not carry
+	passed *Lease // the spawns and events that this lease's timer passes; nil if there are none
 }
 
-// lease reads one document that is held, and apart what in it cannot be read.
-func (s *Store) lease(id string, doc bson.Raw, now float64) (l *Lease, misfits []document.Misfit) {
+// readLease builds a Lease from a document, and returns its malformed entries separately.
+func (s *Store) lease(id string, doc bson.Raw, now float64) (l *Lease, malformed []document.Misfit) {
 	work := s.rules.Work(doc, now)
-	l, misfits = s.leaseWith(id, doc, document.LeaseOf(doc), work)
+	l, malformed = s.newLease(id, doc, document.LeaseOf(doc), work)
 	if work.Passed != nil {
 		state, _ := document.PassedLease(doc)
 		state.Token = l.Token
-		l.passed, _ = s.leaseWith(id, doc, state, *work.Passed) // malformed events wait for their own turn
+		l.passed, _ = s.newLease(id, doc, state, *work.Passed) // malformed events are dead-lettered when they are claimed
 	}
-	return l, misfits
+	return l, malformed
 }
 
-// leaseWith makes a lease that carries work.
-func (s *Store) leaseWith(id string, doc bson.Raw, held document.Lease, work document.Work) (l *Lease, misfits []document.Misfit) {
+// newLease builds a Lease from its stored state and the entries in work.
+func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work document.Work) (l *Lease, malformed []document.Misfit) {
 	l = &Lease{
-		ExecutionID: id, Token: held.Token, Until: document.Time(held.Until), Attempt: max(held.Attempts, 1),
-		more: work.More, split: work.Split, untimed: work.NoTimers || !s.rules.Relayed.Has(document.Timers),
-		deaths: held.Deaths, crashed: held.Crashed, queued: held.Queued, excused: held.Excused,
+		ExecutionID: id, Token: stored.Token, Until: document.Time(stored.Until), Attempt: max(stored.Attempts, 1),
+		hasMore: work.More, split: work.Split, noTimers: work.NoTimers || !s.rules.Relayed.Has(document.Timers),
+		crashes: stored.Deaths, afterCrash: stored.Crashed, queued: stored.Queued, uncounted: stored.Excused,
 	}
 	l.DefinitionID, _ = rawbson.Text(doc.Lookup("definition_id"))
 	l.version, _ = rawbson.WholeNumber(doc.Lookup("version"))
-	if held.Fails {
-		l.failingSince = document.Time(held.Since)
+	if stored.Fails {
+		l.failingSince = document.Time(stored.Since)
 	}
-	if held.Stuck != 0 {
-		l.stuckSince = document.Time(held.Stuck)
+	if stored.Stuck != 0 {
+		l.stuckSince = document.Time(stored.Stuck)
 	}
-	misfits = work.Misfits
-	l.Spawns = readEach(id, document.Spawns, work.Spawns, &misfits, func(r *document.Reader, entry bson.Raw) SpawnEntry {
+	malformed = work.Misfits
+	l.Spawns = decodeEntries(id, document.Spawns, work.Spawns, &malformed, func(r *document.Reader, entry bson.Raw) SpawnEntry {
 		e := readSpawnEntry(r, entry)
 		if e.ParentID != id {
 			r.Damaged("spawns.parent_id", "is not the execution that holds it")
 		}
 		return e
 	})
-	l.Outbox = readEach(id, document.Outbox, work.Outbox, &misfits, func(r *document.Reader, entry bson.Raw) OutboxEntry {
+	l.Outbox = decodeEntries(id, document.Outbox, work.Outbox, &malformed, func(r *document.Reader, entry bson.Raw) OutboxEntry {
 		e := s.readOutboxEntry(r, entry)
 		if e.codec == nil && !json.Valid(e.Event) {
 			r.Damaged("outbox.event", "is not JSON")
@@ -100,17 +100,17 @@ func (s *Store) leaseWith(id string, doc bson.Raw, held document.Lease, work doc
 		path := decodePath(t.Field)
 		if !slices.Contains(pathNames(path), t.Field) {
 			damage := document.Damage{Field: "timers." + t.Field, Reason: "is a key that no path encodes to"}
-			misfits = append(misfits, document.Misfit{Damage: damage, Kind: document.Timers, Name: t.Field})
+			malformed = append(malformed, document.Misfit{Damage: damage, Kind: document.Timers, Name: t.Field})
 			continue
 		}
 		l.Timers = append(l.Timers, Timer{ExecutionID: id, Path: path, FireAt: document.Time(t.At), carried: t.Carried})
 	}
-	l.sign()
-	return l, misfits
+	l.stampEntries()
+	return l, malformed
 }
 
-// readEach reads entries of a kind, and adds those that cannot be read to the misfits.
-func readEach[E any](id string, kind document.Kind, values []bson.RawValue, misfits *[]document.Misfit, read func(*document.Reader, bson.Raw) E) (entries []E) {
+// decodeEntries decodes stored entries of one kind, and appends those that fail to malformed.
+func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue, malformed *[]document.Misfit, read func(*document.Reader, bson.Raw) E) (entries []E) {
 	for _, v := range values {
 		r := document.Read(id, nil)
 		entry, ok := v.DocumentOK()
@@ -120,14 +120,14 @@ func readEach[E any](id string, kind document.Kind, values []bson.RawValue, misf
 		if e := read(r, entry); r.Damage == nil {
 			entries = append(entries, e)
 		} else {
-			*misfits = append(*misfits, document.Misfit{Damage: *r.Damage, Kind: kind, Value: v})
+			*malformed = append(*malformed, document.Misfit{Damage: *r.Damage, Kind: kind, Value: v})
 		}
 	}
 	return entries
 }
 
-// sign gives the entries their token and their attempt. Only the first one was tried before.
-func (l *Lease) sign() {
+// stampEntries sets Token and Attempt on every entry. Only the first entry can have earlier attempts.
+func (l *Lease) stampEntries() {
 	attempt := l.Attempt
 	for i := range l.Spawns {
 		l.Spawns[i].Token, l.Spawns[i].Attempt, attempt = l.Token, attempt, 1
@@ -140,10 +140,10 @@ func (l *Lease) sign() {
 	}
 }
 
-// entries gives all entries in the order of delivery: children, events, timers. So a child exists
-// before the event for it.
+// entries returns all entries in delivery order: spawns, events, timers. Spawns come first so that a child
+// exists before an event is delivered to it.
 func (l *Lease) entries() []Entry {
-	all := make([]Entry, 0, l.size())
+	all := make([]Entry, 0, l.numEntries())
 	for _, e := range l.Spawns {
 		all = append(all, e)
 	}
@@ -156,20 +156,19 @@ func (l *Lease) entries() []Entry {
 	return all
 }
 
-// charged is how many attempts before this one may count against the first entry.
-func (l *Lease) charged() int { return max(l.Attempt-1-l.excused, 0) }
+// countedAttempts returns how many earlier attempts may count against the first entry.
+func (l *Lease) countedAttempts() int { return max(l.Attempt-1-l.uncounted, 0) }
 
-// size is the number of entries.
-func (l *Lease) size() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
+func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
 
-// onlyEvents reports whether a few events are all that the execution owed when it was claimed.
-func (l *Lease) onlyEvents() bool {
-	return !l.more && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.QuickEntries
+// hasOnlyFewEvents reports whether a few events were the execution's only due entries when it was claimed.
+func (l *Lease) hasOnlyFewEvents() bool {
+	return !l.hasMore && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.QuickEntries
 }
 
-func (l *Lease) valid() error {
+func (l *Lease) validate() error {
 	if l == nil {
-		return invalid("Lease", "is nil")
+		return invalid("Lease", "must not be nil")
 	}
 	if err := validText("Lease.ExecutionID", l.ExecutionID); err != nil {
 		return err
@@ -177,63 +176,69 @@ func (l *Lease) valid() error {
 	return validText("Lease.Token", l.Token)
 }
 
-// Complete acks every entry that l carries and frees it, in one update; what was
-// acked before is no error, and a timer that was armed again after that ack stays. An
-// entry that was buried and requeued meanwhile is acked too: take what you bury out of
-// l. If somebody without the Token has buried an entry meanwhile, its dead letter is
-// removed, because it was delivered. A lease that has ended but that nobody took is honoured.
-// Returns ErrLeaseLost, and nothing is changed, if the token does not hold it.
-// Returns ErrInvalid if l has no id or no token, or ctx has an open transaction.
+// Complete acks every entry in l and frees the lease, in one update. Entries that were already acked are
+// ignored, and a timer that was armed again after its ack is kept. An expired lease can still be completed if
+// no other claim has taken it.
+//
+// An entry that was buried and requeued in the meantime is acked too, so remove any entry that you bury from
+// l. If a caller without the Token has buried an entry in the meantime, its dead letter is removed, because
+// the entry was delivered.
+//
+// Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
+// has no ExecutionID or Token, or if ctx has an open transaction.
 func (s *Store) Complete(ctx context.Context, l *Lease) error {
-	return s.under(ctx, "complete", l, func(float64) handover { return handover{acked: keysOf(l.entries()), lease: document.NoLease} })
+	return s.finishLease(ctx, "complete", l, func(float64) leaseOutcome { return leaseOutcome{acked: keysOf(l.entries()), lease: document.NoLease} })
 }
 
 // Release frees l as if it had never been claimed: the attempt does not count.
-// Returns ErrLeaseLost, and nothing is changed, if the token does not hold it.
-// Returns ErrInvalid if l has no id or no token, or ctx has an open transaction.
+//
+// Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
+// has no ExecutionID or Token, or if ctx has an open transaction.
 func (s *Store) Release(ctx context.Context, l *Lease) error {
-	return s.under(ctx, "release", l, func(now float64) handover { return released(s.rulesFor(l), now, nil) })
+	return s.finishLease(ctx, "release", l, func(now float64) leaseOutcome { return releaseOutcome(s.rulesFor(l), now, nil) })
 }
 
-// Retry gives l up and keeps the execution back for the given time, rounded to the
-// microsecond; 0 and less make it due at once. The attempt counts. cause, which may
-// be nil, stays beside the count for operators.
-// Returns ErrLeaseLost, and nothing is changed, if the token does not hold it.
-// Returns ErrInvalid if l has no id or no token, after is beyond the year 9999, or ctx
-// has an open transaction.
+// Retry frees l and delays the execution's next claim by after, rounded to the microsecond. If after is zero
+// or negative, the execution is due at once. The attempt counts. cause, which may be nil, is stored with the
+// attempt count for operators.
+//
+// Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
+// has no ExecutionID or Token, the delay ends after the year 9999, or ctx has an open transaction.
 func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause error) error {
 	if now, err := s.soundNow(); err == nil && !document.FitsSeconds(now+after.Seconds()) {
-		return invalid("after", "reaches beyond the year 9999")
+		return invalid("after", "must not extend beyond the year 9999")
 	}
-	return s.under(ctx, "retry", l, func(now float64) handover { return retried(s.rulesFor(l), now, after, cause, nil, keysOf(l.entries())) })
+	return s.finishLease(ctx, "retry", l, func(now float64) leaseOutcome {
+		return retryOutcome(s.rulesFor(l), now, after, cause, nil, keysOf(l.entries()))
+	})
 }
 
-// released is the handover that acks some entries and leaves the rest as if it had not been claimed.
-func released(rules *document.Rules, now float64, acked []document.Key) handover {
-	return handover{acked: acked, lease: rules.Released(now), released: true}
+// releaseOutcome acks the given entries and leaves the others as if they had never been claimed.
+func releaseOutcome(rules *document.Rules, now float64, acked []document.Key) leaseOutcome {
+	return leaseOutcome{acked: acked, lease: rules.Released(now), released: true}
 }
 
-// retried is the handover that acks some entries and backs off for those that may have failed.
-func retried(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) handover {
+// retryOutcome acks the given entries and starts a backoff for the entries that may have failed.
+func retryOutcome(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseOutcome {
 	until := now + math.Max(after.Seconds(), 0)
-	return handover{
+	return leaseOutcome{
 		acked: acked, lease: rules.Retried(now, until, texts.OfError(cause), failed),
-		compact: document.RetriedCompact(now, until, len(acked) > 0),
+		compactLease: document.RetriedCompact(now, until, len(acked) > 0),
 	}
 }
 
-// retriedPassable is retried for an event or a spawn whose backoff does not hold back timers.
-func retriedPassable(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) handover {
+// passableRetryOutcome is retryOutcome for an event or spawn whose backoff does not block timers.
+func passableRetryOutcome(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseOutcome {
 	until := now + math.Max(after.Seconds(), 0)
-	return handover{
-		acked: acked, lease: rules.RetriedPassable(now, until, texts.OfError(cause), failed), splits: true,
-		compact: document.RetriedCompact(now, until, len(acked) > 0),
+	return leaseOutcome{
+		acked: acked, lease: rules.RetriedPassable(now, until, texts.OfError(cause), failed), splitsLease: true,
+		compactLease: document.RetriedCompact(now, until, len(acked) > 0),
 	}
 }
 
-// under does one update that the token of l must hold.
-func (s *Store) under(ctx context.Context, what string, l *Lease, made func(now float64) handover) error {
-	if err := l.valid(); err != nil {
+// finishLease implements Complete, Release and Retry. op names the operation in errors.
+func (s *Store) finishLease(ctx context.Context, op string, l *Lease, makeOutcome func(now float64) leaseOutcome) error {
+	if err := l.validate(); err != nil {
 		return err
 	}
 	ctx, err := refuseTransaction(ctx)
@@ -244,21 +249,21 @@ func (s *Store) under(ctx context.Context, what string, l *Lease, made func(now 
 	if err != nil {
 		return err
 	}
-	lost, err := s.handOver(ctx, []*Lease{l}, []handover{made(now)}, now)
+	lost, err := s.finishLeases(ctx, []*Lease{l}, []leaseOutcome{makeOutcome(now)}, now)
 	if err == nil && len(lost) > 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
 	}
 	s.wakeRelays(l.ExecutionID, nil, now)
-	return wrapErr(what+" the lease of", l.ExecutionID, err)
+	return wrapErr(op+" the lease of", l.ExecutionID, err)
 }
 
-// Extend makes l last for d from now, and never shortens it: l.Until moves to the
-// later end. A lease that has ended but that nobody took is extended too.
-// Returns ErrLeaseLost, and nothing is changed, if the token does not hold it.
-// Returns ErrInvalid if l has no id or no token, d is not positive or reaches beyond
-// the year 9999, or ctx has an open transaction.
+// Extend makes l last for d from now, and updates l.Until. It never shortens a lease. An expired lease can
+// still be extended if no other claim has taken it.
+//
+// Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
+// has no ExecutionID or Token, d is not positive or ends after the year 9999, or ctx has an open transaction.
 func (s *Store) Extend(ctx context.Context, l *Lease, d time.Duration) error {
-	if err := l.valid(); err != nil {
+	if err := l.validate(); err != nil {
 		return err
 	}
 	until, err := s.leaseEnd("LeaseFor", d)
@@ -269,7 +274,7 @@ func (s *Store) Extend(ctx context.Context, l *Lease, d time.Duration) error {
 	if err != nil {
 		return err
 	}
-	lost, err := s.extend(ctx, []*Lease{l}, until)
+	lost, err := s.extendLeases(ctx, []*Lease{l}, until)
 	if err == nil && len(lost) > 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
 	}
@@ -279,28 +284,28 @@ func (s *Store) Extend(ctx context.Context, l *Lease, d time.Duration) error {
 	return wrapErr("extend the lease of", l.ExecutionID, err)
 }
 
-// leaseEnd is d, which field gives, from now.
+// leaseEnd validates d and returns the time d from now, in seconds. field names d in validation errors.
 func (s *Store) leaseEnd(field string, d time.Duration) (float64, error) {
 	now, err := s.soundNow()
 	switch {
 	case err != nil:
 		return 0, err
 	case d <= 0:
-		return 0, invalid(field, "is not positive")
+		return 0, invalid(field, "must be positive")
 	case !document.FitsSeconds(now + d.Seconds()):
-		return 0, invalid(field, "reaches beyond the year 9999")
+		return 0, invalid(field, "must not extend beyond the year 9999")
 	}
 	return now + d.Seconds(), nil
 }
 
-// extend moves the ends of many leases, in one update as a rule, and names those that are lost.
-func (s *Store) extend(ctx context.Context, leases []*Lease, until float64) (lost []*Lease, err error) {
-	for _, some := range mongox.SplitBatches(leases, func(l *Lease) int { return idSize(l.ExecutionID) }) {
-		gone, err := s.extendBatch(ctx, some, until)
+// extendLeases extends many leases, usually in one update, and returns the leases that were lost.
+func (s *Store) extendLeases(ctx context.Context, leases []*Lease, until float64) (lost []*Lease, err error) {
+	for _, batch := range mongox.SplitBatches(leases, func(l *Lease) int { return idSize(l.ExecutionID) }) {
+		batchLost, err := s.extendBatch(ctx, batch, until)
 		if err != nil {
 			return nil, err
 		}
-		lost = append(lost, gone...)
+		lost = append(lost, batchLost...)
 	}
 	return lost, nil
 }
@@ -312,8 +317,8 @@ func (s *Store) extendBatch(ctx context.Context, leases []*Lease, until float64)
 	}
 	slices.Sort(tokens)
 	held := document.HeldByAny(ids, slices.Compact(tokens))
-	bounded, cancel := s.bounded(ctx)
-	res, err := s.executions.UpdateMany(bounded, held, document.Extend(until))
+	opCtx, cancel := s.bounded(ctx)
+	res, err := s.executions.UpdateMany(opCtx, held, document.Extend(until))
 	cancel()
 	if err != nil || res.MatchedCount == int64(len(leases)) {
 		return nil, err
@@ -322,13 +327,13 @@ func (s *Store) extendBatch(ctx context.Context, leases []*Lease, until float64)
 	if err != nil {
 		return nil, err
 	}
-	by := make(map[string]string, len(docs))
+	tokenByID := make(map[string]string, len(docs))
 	for _, doc := range docs {
 		id, _ := doc.Lookup("_id").StringValueOK()
-		by[id] = document.LeaseOf(doc).Token
+		tokenByID[id] = document.LeaseOf(doc).Token
 	}
 	for _, l := range leases {
-		if by[l.ExecutionID] != l.Token {
+		if tokenByID[l.ExecutionID] != l.Token {
 			lost = append(lost, l)
 		}
 	}

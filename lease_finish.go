@@ -14,16 +14,15 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// handover is what ends the work under a lease: some entries go, and the lease becomes what the
-// expression says.
-type handover struct {
-	acked   []document.Key
-	lease   any
-	compact any  // replaces lease where the document has no space for that; nil: lease needs none
-	whole   bool // acked is all that the execution owed when it was claimed
+// leaseOutcome describes the update that finishes a lease: the entries to ack and the new lease field.
+type leaseOutcome struct {
+	acked        []document.Key
+	lease        any  // aggregation expression for the new lease field
+	compactLease any  // smaller alternative to lease for a full document; nil if none is needed
+	acksAll      bool // acked covers every entry that was pending at claim time
 
-	released bool // the attempt is taken back, and the execution keeps its place in the queue
-	splits   bool // lease starts a backoff that timers may pass
+	released    bool // the attempt does not count, and the execution keeps its position in the queue
+	splitsLease bool // the new lease field starts a backoff that timers may pass
 }
 
 func keysOf(entries []Entry) (keys []document.Key) {
@@ -34,88 +33,88 @@ func keysOf(entries []Entry) (keys []document.Key) {
 	return keys
 }
 
-// handOver ends the work under many leases, in one command as a rule, and gives those that were lost.
-func (s *Store) handOver(ctx context.Context, leases []*Lease, hs []handover, now float64) (lost []*Lease, err error) {
-	matched, err := s.sendHandovers(ctx, leases, hs, now)
-	alone := len(leases) == 1
+// finishLeases applies each lease's outcome, usually in one command, and returns the leases that were lost.
+func (s *Store) finishLeases(ctx context.Context, leases []*Lease, outcomes []leaseOutcome, now float64) (lost []*Lease, err error) {
+	matched, err := s.sendOutcomes(ctx, leases, outcomes, now)
+	single := len(leases) == 1
 	switch {
 	case err == nil && matched == len(leases):
 		return nil, nil
-	case err == nil && alone && !hs[0].whole:
+	case err == nil && single && !outcomes[0].acksAll:
 		return leases, nil
-	case err != nil && alone && !mayHaveLanded(err) && !isFull(err):
+	case err != nil && single && !mayHaveLanded(err) && !isFull(err):
 		return nil, err
 	}
 	replyLost := err != nil
-	docs, err := s.owedBy(ctx, executionIDs(leases)...)
+	docs, err := s.readPendingState(ctx, executionIDs(leases)...)
 	if err != nil {
 		return nil, err
 	}
-	var failed error
-	together := !alone && s.handOverHeld(ctx, leases, hs, docs, now)
+	var lastErr error
+	finishedInBatch := !single && s.finishStillHeld(ctx, leases, outcomes, docs, now)
 	for i, l := range leases {
-		done := hs[i].stands(docs[l.ExecutionID], replyLost)
+		done := outcomes[i].wasApplied(docs[l.ExecutionID], replyLost)
 		if document.LeaseOf(docs[l.ExecutionID]).Token == l.Token {
-			if done = together; !done {
-				done, err = s.handOverAlone(ctx, l, hs[i], now)
+			if done = finishedInBatch; !done {
+				done, err = s.finishOne(ctx, l, outcomes[i], now)
 			}
 		}
 		if isOpen(err) || mongox.NeverSent(err) {
-			return nil, err // the server cannot be asked about the rest either
+			return nil, err // the server is unreachable, so the remaining leases would fail too
 		}
-		if failed = cmp.Or(err, failed); !done { // one that is refused must not cost the others of the batch their leases
+		if lastErr = cmp.Or(err, lastErr); !done { // one rejected update must not fail the rest of the batch
 			lost = append(lost, l)
 		}
 	}
-	if alone {
-		return lost, failed
+	if single {
+		return lost, lastErr
 	}
-	if failed != nil {
-		s.cfg.Logger.Warn("mongostore: leases could not be handed over", "error", failed)
+	if lastErr != nil {
+		s.cfg.Logger.Warn("mongostore: failed to finish some leases of a batch", "error", lastErr)
 	}
 	return lost, nil
 }
 
-// handOverHeld is for those of a batch that are still held, because they owe more than when they were
-// claimed: a handler may have armed a timer in each. It reports whether one command was enough.
-func (s *Store) handOverHeld(ctx context.Context, leases []*Lease, hs []handover, docs map[string]bson.Raw, now float64) bool {
+// finishStillHeld finishes the leases that a batch missed because their executions gained entries after the
+// claim, as when each handler arms a timer. It reports whether one command finished them all.
+func (s *Store) finishStillHeld(ctx context.Context, leases []*Lease, outcomes []leaseOutcome, docs map[string]bson.Raw, now float64) bool {
 	var held []*Lease
-	var theirs []handover
+	var heldOutcomes []leaseOutcome
 	for i, l := range leases {
 		if document.LeaseOf(docs[l.ExecutionID]).Token == l.Token {
-			h := hs[i]
-			h.whole = false
-			held, theirs = append(held, l), append(theirs, h)
+			outcome := outcomes[i]
+			outcome.acksAll = false
+			held, heldOutcomes = append(held, l), append(heldOutcomes, outcome)
 		}
 	}
 	if len(held) < 2 {
 		return false
 	}
-	matched, err := s.sendHandovers(ctx, held, theirs, now)
+	matched, err := s.sendOutcomes(ctx, held, heldOutcomes, now)
 	return err == nil && matched == len(held)
 }
 
-// handOverAlone is for what a batch could not do, and for a command that may still be on its way:
-// whether that was first is told by the document.
-func (s *Store) handOverAlone(ctx context.Context, l *Lease, h handover, now float64) (done bool, err error) {
-	h.whole = false
-	matched, err := s.sendHandovers(ctx, []*Lease{l}, []handover{h}, now)
-	if isFull(err) && h.compact != nil {
-		h.lease = h.compact
-		matched, err = s.sendHandovers(ctx, []*Lease{l}, []handover{h}, now)
+// finishOne finishes a single lease after a batch failed to, and reports whether the outcome is applied. The
+// batch may still be in flight, so if nothing matches, finishOne checks whether the batch arrived first.
+func (s *Store) finishOne(ctx context.Context, l *Lease, outcome leaseOutcome, now float64) (done bool, err error) {
+	outcome.acksAll = false
+	matched, err := s.sendOutcomes(ctx, []*Lease{l}, []leaseOutcome{outcome}, now)
+	if isFull(err) && outcome.compactLease != nil {
+		outcome.lease = outcome.compactLease
+		matched, err = s.sendOutcomes(ctx, []*Lease{l}, []leaseOutcome{outcome}, now)
 	}
 	if err != nil || matched == 1 {
 		return matched == 1, err
 	}
-	docs, err := s.owedBy(ctx, l.ExecutionID)
-	return err == nil && h.stands(docs[l.ExecutionID], false), err
+	docs, err := s.readPendingState(ctx, l.ExecutionID)
+	return err == nil && outcome.wasApplied(docs[l.ExecutionID], false), err
 }
 
-// owedBy reads who holds some executions, and which entries wait in them.
-func (s *Store) owedBy(ctx context.Context, ids ...string) (map[string]bson.Raw, error) {
+// readPendingState reads the lease token and the keys of the pending entries of each execution.
+func (s *Store) readPendingState(ctx context.Context, ids ...string) (map[string]bson.Raw, error) {
 	byID := make(map[string]bson.Raw, len(ids))
-	for _, some := range mongox.SplitBatches(ids, idSize) {
-		docs, err := s.find(ctx, document.Query{Filter: document.AnyID(some), Fields: document.OwedFields})
+	for _, batch := range mongox.SplitBatches(ids, idSize) {
+		docs, err := s.find(ctx, document.Query{Filter: document.AnyID(batch), Fields: document.OwedFields})
 		if err != nil {
 			return nil, err
 		}
@@ -127,12 +126,12 @@ func (s *Store) owedBy(ctx context.Context, ids ...string) (map[string]bson.Raw,
 	return byID, nil
 }
 
-// stands reports whether a handover whose lease is gone has landed before: no entry that it acked is
-// there, or, where it acked none, nobody has the lease. After a lost reply its timers prove nothing: they
-// may have been armed again.
-func (h handover) stands(doc bson.Raw, replyLost bool) bool {
+// wasApplied reports whether doc, which no longer has the lease, shows that this outcome was applied: the
+// acked entries are gone or, if there were none, the execution is unleased. After a lost reply, acked timers
+// are ignored, because they may have been armed again.
+func (o leaseOutcome) wasApplied(doc bson.Raw, replyLost bool) bool {
 	free := document.LeaseOf(doc).Token == ""
-	acked := h.acked
+	acked := o.acked
 	if free && replyLost {
 		acked = slices.DeleteFunc(slices.Clone(acked), func(k document.Key) bool { return k.Kind == document.Timers })
 	}
@@ -142,27 +141,27 @@ func (h handover) stands(doc bson.Raw, replyLost bool) bool {
 	return !document.StillOwes(doc, acked)
 }
 
-// sendHandovers sends one command, with one update for each group of alike handovers.
-func (s *Store) sendHandovers(ctx context.Context, leases []*Lease, hs []handover, now float64) (matched int, err error) {
+// sendOutcomes sends one bulk write, with one update for each group of compatible outcomes.
+func (s *Store) sendOutcomes(ctx context.Context, leases []*Lease, outcomes []leaseOutcome, now float64) (matched int, err error) {
 	var writes []mongo.WriteModel
-	for _, group := range groupAlike(leases, hs) {
+	for _, group := range groupOutcomes(leases, outcomes) {
 		var acked document.EntrySet
 		var tokens []string
 		for _, i := range group {
-			acked.Add(leases[i].ExecutionID, hs[i].acked)
+			acked.Add(leases[i].ExecutionID, outcomes[i].acked)
 			tokens = append(tokens, leases[i].Token)
 		}
 		tokens = slices.Compact(tokens)
 		write := mongo.NewUpdateManyModel().SetHint(document.OnlyID)
-		h, rules := hs[group[0]], s.rulesFor(leases[group[0]])
-		if h.splits {
+		outcome, rules := outcomes[group[0]], s.rulesFor(leases[group[0]])
+		if outcome.splitsLease {
 			rules = rules.Passing()
 		}
-		if h.whole {
+		if outcome.acksAll {
 			filter, update := rules.AckAll(&acked, tokens)
 			writes = append(writes, write.SetFilter(filter).SetUpdate(update))
 		} else {
-			writes = append(writes, write.SetFilter(document.HeldByAny(acked.IDs(), tokens)).SetUpdate(rules.HandOver(&acked, h.lease, now, h.released)))
+			writes = append(writes, write.SetFilter(document.HeldByAny(acked.IDs(), tokens)).SetUpdate(rules.HandOver(&acked, outcome.lease, now, outcome.released)))
 		}
 	}
 	ctx, cancel := s.bounded(ctx)
@@ -174,111 +173,112 @@ func (s *Store) sendHandovers(ctx context.Context, leases []*Lease, hs []handove
 	return int(res.MatchedCount), nil
 }
 
-// groupAlike gives the indexes of handovers that one update can serve. Those of one claim are alike if they
-// leave nothing pending, only ack events and spawns, or only release. So are those that were claimed alone.
-func groupAlike(leases []*Lease, hs []handover) (groups [][]int) {
-	type kind struct {
-		whole, released bool
-		split           bool
-		alone           int    // above 0: like no other
-		token           string // of a claim that took many: it must not meet an execution whose lease was lost, and that it took anew
+// groupOutcomes groups the indexes of outcomes that can share one update. Outcomes are compatible if all
+// leave nothing pending, all ack only events and spawns, or all only release. Their leases must also come
+// from the same batch claim, or all have been claimed individually.
+func groupOutcomes(leases []*Lease, outcomes []leaseOutcome) (groups [][]int) {
+	type groupKey struct {
+		acksAll, released bool
+		split             bool
+		unique            int    // nonzero for an outcome that needs its own update
+		token             string // separates batch claims: a token must not match an execution that was lost and then claimed again under it
 	}
-	var kinds []kind
-	alike := map[kind][]int{}
-	for i, h := range hs {
-		k := kind{alone: i + 1}
+	var keys []groupKey
+	byKey := map[groupKey][]int{}
+	for i, outcome := range outcomes {
+		k := groupKey{unique: i + 1}
 		switch {
-		case h.whole:
-			k = kind{whole: true}
-		case h.released && len(h.acked) == 0:
-			k = kind{released: true}
-		case h.lease == document.NoLease && !slices.ContainsFunc(h.acked, func(k document.Key) bool { return k.Kind == document.Timers }):
-			k = kind{}
+		case outcome.acksAll:
+			k = groupKey{acksAll: true}
+		case outcome.released && len(outcome.acked) == 0:
+			k = groupKey{released: true}
+		case outcome.lease == document.NoLease && !slices.ContainsFunc(outcome.acked, func(k document.Key) bool { return k.Kind == document.Timers }):
+			k = groupKey{}
 		}
-		k.split = !h.whole && leases[i].maySplit()
-		if !leases[i].single {
+		k.split = !outcome.acksAll && leases[i].mayBeSplit()
+		if !leases[i].uniqueToken {
 			k.token = leases[i].Token
 		}
-		if alike[k] == nil {
-			kinds = append(kinds, k)
+		if byKey[k] == nil {
+			keys = append(keys, k)
 		}
-		alike[k] = append(alike[k], i)
+		byKey[k] = append(byKey[k], i)
 	}
 	size := func(i int) int {
-		const mentions = 5 // of an ID in the update
-		return mentions*idSize(leases[i].ExecutionID) + len(hs[i].acked)*document.SeqSize
+		const idOccurrences = 5 // how often an execution ID appears in the update
+		return idOccurrences*idSize(leases[i].ExecutionID) + len(outcomes[i].acked)*document.SeqSize
 	}
-	for _, k := range kinds {
-		groups = append(groups, mongox.SplitBatches(alike[k], size)...)
+	for _, k := range keys {
+		groups = append(groups, mongox.SplitBatches(byKey[k], size)...)
 	}
 	return groups
 }
 
-// canBeWhole reports whether a classic update can complete l, if nothing has been added to the document
-// since the claim.
-func canBeWhole(l *Lease) bool {
-	return l.untimed && !l.more && len(l.Outbox)+len(l.Spawns) <= document.QuickEntries
+// canAckAll reports whether a cheap update without a pipeline can complete l, provided that no entry has been
+// added to the document since the claim.
+func canAckAll(l *Lease) bool {
+	return l.noTimers && !l.hasMore && len(l.Outbox)+len(l.Spawns) <= document.QuickEntries
 }
 
-// finisher hands over many leases in one command.
-type finisher struct {
-	runner.Combiner[finishing]
+// leaseFinisher batches a relay's requests to finish leases into shared commands.
+type leaseFinisher struct {
+	runner.Combiner[finishRequest]
 	store *Store
 }
 
-type finishing struct {
-	ctx      context.Context // ends when the relay has to return
-	lease    *Lease
-	handover handover
-	done     func(err error)
+type finishRequest struct {
+	ctx     context.Context // done when a stopping relay must return
+	lease   *Lease
+	outcome leaseOutcome
+	done    func(err error)
 }
 
-// finishBatch is how many leases one command hands over.
-const finishBatch = 200
+// maxFinishBatch is the maximum number of leases that one command finishes.
+const maxFinishBatch = 200
 
-func (f *finisher) init(s *Store) { f.store, f.Send, f.Most = s, f.send, finishBatch }
+func (f *leaseFinisher) init(s *Store) { f.store, f.Send, f.Most = s, f.send, maxFinishBatch }
 
-// finish hands l over, and calls done with the error, a *LeaseLostError too.
-func (f *finisher) finish(ctx context.Context, l *Lease, h handover, done func(err error)) {
-	f.Add(finishing{ctx, l, h, done})
+// finish queues the outcome of l, and later calls done with the result: a *LeaseLostError if l was lost.
+func (f *leaseFinisher) finish(ctx context.Context, l *Lease, outcome leaseOutcome, done func(err error)) {
+	f.Add(finishRequest{ctx, l, outcome, done})
 }
 
-func (f *finisher) send(all []finishing) {
-	leases, hs := make([]*Lease, 0, len(all)), make([]handover, 0, len(all))
-	for _, one := range all {
-		leases, hs = append(leases, one.lease), append(hs, one.handover)
+func (f *leaseFinisher) send(batch []finishRequest) {
+	leases, outcomes := make([]*Lease, 0, len(batch)), make([]leaseOutcome, 0, len(batch))
+	for _, req := range batch {
+		leases, outcomes = append(leases, req.lease), append(outcomes, req.outcome)
 	}
-	ctx, cancel := context.WithTimeout(outside(all[len(all)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.lockTimeout()))
-	lost, err := f.store.handOver(ctx, leases, hs, f.store.now())
+	ctx, cancel := context.WithTimeout(outside(batch[len(batch)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.lockTimeout()))
+	lost, err := f.store.finishLeases(ctx, leases, outcomes, f.store.now())
 	cancel()
 	if mongo.IsTimeout(err) {
-		go f.sendEach(all)
+		go f.sendEach(batch)
 		return
 	}
-	gone := make(map[*Lease]bool, len(lost))
+	isLost := make(map[*Lease]bool, len(lost))
 	for _, l := range lost {
-		gone[l] = true
+		isLost[l] = true
 	}
-	for _, one := range all {
-		if gone[one.lease] {
-			one.done(&LeaseLostError{IDs: []string{one.lease.ExecutionID}})
+	for _, req := range batch {
+		if isLost[req.lease] {
+			req.done(&LeaseLostError{IDs: []string{req.lease.ExecutionID}})
 		} else {
-			one.done(err)
+			req.done(err)
 		}
 	}
 }
 
-// sendEach is for a batch that took long, and lets the next one go: a transaction of the user's may hold
-// up one execution.
-func (f *finisher) sendEach(all []finishing) {
-	ctx, cancel := f.store.bounded(outside(all[len(all)-1].ctx))
+// sendEach finishes the leases of a timed-out batch individually, because a user's transaction may have
+// locked one of the executions. It runs in its own goroutine, so that the next batch is not delayed.
+func (f *leaseFinisher) sendEach(batch []finishRequest) {
+	ctx, cancel := f.store.bounded(outside(batch[len(batch)-1].ctx))
 	defer cancel()
-	runner.SideBySide(len(all), func(i int) {
-		one := all[i]
-		done, err := f.store.handOverAlone(ctx, one.lease, one.handover, f.store.now())
+	runner.SideBySide(len(batch), func(i int) {
+		req := batch[i]
+		done, err := f.store.finishOne(ctx, req.lease, req.outcome, f.store.now())
 		if err == nil && !done {
-			err = &LeaseLostError{IDs: []string{one.lease.ExecutionID}}
+			err = &LeaseLostError{IDs: []string{req.lease.ExecutionID}}
 		}
-		one.done(err)
+		req.done(err)
 	})
 }

@@ -14,176 +14,179 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// A workflow with events between its steps has a handler that commits to the very execution which it
-// is called for. The commit knows what stands in the document by then and what the execution owes, so
-// that neither the next step nor the relay has to read it.
-
-// turn is the work of a relay on what one lease carries. It travels in the ctx of the handlers.
-type turn struct {
-	store  *Store
-	job    *runner.Job
-	lease  *Lease
-	rounds int     // how often the relay has gone on under the lease
-	began  float64 // when it got its worker
+// leaseScope is a relay's state while it delivers the entries of one lease. It is passed in the handlers'
+// ctx.
+//
+// In a workflow with an event between steps, each handler commits to the execution that it was called for.
+// The scope records the snapshot and the pending events after that commit, so that neither the next step nor
+// the relay has to read the document.
+type leaseScope struct {
+	store         *Store
+	job           *runner.Job
+	lease         *Lease
+	continuations int     // how many times the relay has continued with new entries under this lease
+	startedAt     float64 // when a worker started on the lease, in seconds of the store's clock
 
 	mu         sync.Mutex
-	left       *cachedExecution // as the last commit has left it; nil: not known
-	next       []OutboxEntry    // all that it owes since then, if no timer is armed; nil: not known
-	version    int64            // of the last commit; 0: there was none
-	definition string           // since the last commit
-	woke       int              // how many commits have woken the relay
-	armed      bool             // a commit has armed a timer
-	resolved   []document.Key   // entries that the handlers have buried, and timers that they have acked
+	cached     *cachedExecution // the execution after the last commit; nil if unknown
+	nextEvents []OutboxEntry    // all pending entries after the last commit; nil if unknown or a timer is armed
+	version    int64            // version of the last commit; 0 if there was none
+	definition string           // definition ID after the last commit
+	wakeups    int              // number of commits in this scope that woke the relay
+	armedTimer bool             // a commit in this scope has armed a timer
+	removed    []document.Key   // entries that handlers have dead-lettered, and timers that they have acked
 }
 
 const (
-	cacheFor   = 5 * time.Millisecond  // after a commit's return, in which Update may use its result in place of a read
-	slowCommit = 50 * time.Millisecond // the result of one that takes longer is too old when it returns
+	commitCacheTTL         = 5 * time.Millisecond  // how long after a commit Update may use its result instead of a read
+	maxCachedCommitLatency = 50 * time.Millisecond // the result of a slower commit is too stale to cache
 )
 
-// cachedExecution is the result of a commit, and when that returned.
+// cachedExecution is the result of a commit and the time at which the commit returned.
 type cachedExecution struct {
-	header    Header
-	at, clock time.Time // by the machine, and by Config.Clock, which a test may move or stop
+	header                Header
+	systemTime, clockTime time.Time // by the system clock, and by Config.Clock, which a test may move or stop
 }
 
-func (c *cachedExecution) fresh(clock Clock) bool {
-	return c != nil && time.Since(c.at) <= cacheFor && clock.Now().Sub(c.clock).Abs() <= cacheFor
+func (c *cachedExecution) isFresh(clock Clock) bool {
+	return c != nil && time.Since(c.systemTime) <= commitCacheTTL && clock.Now().Sub(c.clockTime).Abs() <= commitCacheTTL
 }
 
-type turnKey struct{}
+type leaseScopeKey struct{}
 
-// turnOn gives the turn in which ctx works on an execution; nil: none.
-func (s *Store) turnOn(ctx context.Context, id string) *turn {
-	t, _ := ctx.Value(turnKey{}).(*turn)
-	if t == nil || t.store != s || t.lease.ExecutionID != id {
+// leaseScopeFor returns the lease scope in ctx if it belongs to this store and execution id, or else nil.
+func (s *Store) turnOn(ctx context.Context, id string) *leaseScope {
+	sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope)
+	if sc == nil || sc.store != s || sc.lease.ExecutionID != id {
 		return nil
 	}
-	if mongo.SessionFromContext(ctx) != nil { // nobody can tell yet what a transaction will leave
-		t.forget()
+	if mongo.SessionFromContext(ctx) != nil { // the transaction may still abort, so its writes cannot be cached
+		sc.forget()
 		return nil
 	}
-	return t
+	return sc
 }
 
-// forget makes the relay and the next step read the document.
-func (t *turn) forget() {
-	if t == nil {
+// invalidateCache forces the relay and the next step to read the document. The receiver may be nil.
+func (sc *leaseScope) forget() {
+	if sc == nil {
 		return
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.left, t.next = nil, nil
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.cached, sc.nextEvents = nil, nil
 }
 
-// resolve records that a handler has taken an entry out of its execution. The relay must not ack it: it
-// may be back by then, requeued or armed again.
-func (t *turn) resolve(k document.Key) {
-	if t == nil {
+// markRemoved records that a handler has removed an entry from its execution. The relay must not ack that
+// entry, because it may have been requeued or armed again in the meantime.
+func (sc *leaseScope) markRemoved(k document.Key) {
+	if sc == nil {
 		return
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.resolved = append(t.resolved, k)
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.removed = append(sc.removed, k)
 }
 
-// unresolved gives those of some entries that are left for the relay to ack.
-func (t *turn) unresolved(keys []document.Key) []document.Key {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return slices.DeleteFunc(keys, func(k document.Key) bool { return slices.ContainsFunc(t.resolved, k.Is) })
+// withoutRemoved filters out the keys of entries that handlers have removed. It modifies keys in place.
+func (sc *leaseScope) withoutRemoved(keys []document.Key) []document.Key {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return slices.DeleteFunc(keys, func(k document.Key) bool { return slices.ContainsFunc(sc.removed, k.Is) })
 }
 
-// durable is the lease with the newest version that is known to be durable.
-func (t *turn) durable() *Lease {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return &Lease{ExecutionID: t.lease.ExecutionID, version: max(t.lease.version, t.version)}
+// durableVersion returns a stub lease with the newest version of the execution that is known to be durable.
+func (sc *leaseScope) durableVersion() *Lease {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return &Lease{ExecutionID: sc.lease.ExecutionID, version: max(sc.lease.version, sc.version)}
 }
 
-// latestDefinition is that of the execution after the commits of this turn.
-func (t *turn) latestDefinition() string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.version == 0 {
-		return t.lease.DefinitionID
+// latestDefinition returns the execution's definition ID after the commits made in this scope.
+func (sc *leaseScope) latestDefinition() string {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	if sc.version == 0 {
+		return sc.lease.DefinitionID
 	}
-	return t.definition
+	return sc.definition
 }
 
-// consumes reports whether a commit acks all that the lease carries, which is a few events.
-func (t *turn) consumes(acks document.Acks) bool {
-	if t == nil || acks.Token != t.lease.Token || !t.lease.onlyEvents() {
+// acksAllEvents reports whether the lease carries only a few events, and acks covers all of them.
+func (sc *leaseScope) consumes(acks document.Acks) bool {
+	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.hasOnlyFewEvents() {
 		return false
 	}
-	return !slices.ContainsFunc(t.lease.Outbox, func(e OutboxEntry) bool { return !slices.Contains(acks.Seqs[document.Outbox], e.Seq) })
+	return !slices.ContainsFunc(sc.lease.Outbox, func(e OutboxEntry) bool { return !slices.Contains(acks.Seqs[document.Outbox], e.Seq) })
 }
 
-// landed keeps what a commit has left.
-func (t *turn) landed(h *Header, a *attempt, woke bool, took time.Duration) {
-	if t == nil {
+// recordCommit caches the result of an applied commit for the next step and for the relay.
+func (sc *leaseScope) landed(h *Header, a *attempt, wokeRelay bool, took time.Duration) {
+	if sc == nil {
 		return
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.left, t.next = nil, nil
-	t.version, t.definition = h.Version, h.DefinitionID
-	if h.known.kept != nil && took <= slowCommit {
-		t.left = &cachedExecution{header: *h, at: time.Now(), clock: t.store.cfg.Clock.Now()}
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.cached, sc.nextEvents = nil, nil
+	sc.version, sc.definition = h.Version, h.DefinitionID
+	if h.known.kept != nil && took <= maxCachedCommitLatency {
+		sc.cached = &cachedExecution{header: *h, systemTime: time.Now(), clockTime: sc.store.cfg.Clock.Now()}
 	}
 	for _, k := range a.Acks.Keys {
 		if k.Kind == document.Timers {
-			t.resolved = append(t.resolved, k)
+			sc.removed = append(sc.removed, k)
 		}
 	}
-	if woke {
-		t.woke++
+	if wokeRelay {
+		sc.wakeups++
 	}
-	t.armed = t.armed || len(a.Timers) > 0
-	timed := t.armed || !t.lease.untimed // one may be due by now
-	if !a.ReplacesEvents() || timed || len(a.Spawns) > 0 || len(a.Emits) > document.LeaseEntries {
+	sc.armedTimer = sc.armedTimer || len(a.Timers) > 0
+	hasTimers := sc.armedTimer || !sc.lease.noTimers // a timer may have become due
+	if !a.ReplacesEvents() || hasTimers || len(a.Spawns) > 0 || len(a.Emits) > document.LeaseEntries {
 		return
 	}
 	for i, e := range a.Emits {
 		entry := OutboxEntry{ExecutionID: a.ID, TargetID: e.Target, Seq: a.Firsts[document.Outbox] + int64(i), Event: e.Event, carried: a.Carried}
 		if !e.Text {
-			entry.codec = t.store.cfg.Codec
+			entry.codec = sc.store.cfg.Codec
 		}
-		t.next = append(t.next, entry)
+		sc.nextEvents = append(sc.nextEvents, entry)
 	}
 }
 
-// recall makes exe what the last commit has left, once, and only within cacheFor. Another writer may have
-// committed since: then the next commit conflicts.
-func (t *turn) recall(exe Execution) bool {
+// loadCached fills exe from the previous commit under this lease, which saves a read, and clears the cache.
+// It reports false if there is no result newer than commitCacheTTL. If another writer has committed since,
+// the next commit conflicts.
+func (sc *leaseScope) recall(exe Execution) bool {
 	h, err := headerOf(exe)
-	if t == nil || err != nil {
+	if sc == nil || err != nil {
 		return false
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	left := t.left
-	if t.left = nil; !left.fresh(t.store.cfg.Clock) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	cached := sc.cached
+	if sc.cached = nil; !cached.isFresh(sc.store.cfg.Clock) {
 		return false
 	}
 	codec.Clear(reflect.ValueOf(exe).Elem())
-	if err := decodeText(left.header.known.kept.text, exe); err != nil {
+	if err := decodeText(cached.header.known.kept.text, exe); err != nil {
 		return false
 	}
-	*h = left.header
+	*h = cached.header
 	return true
 }
 
-// follow gives the lease with what the execution owes next, if the relay was woken by nobody but the
-// commits of this turn, and the execution as they have left it; nil: that is not known.
-func (t *turn) follow(woken int) (next *Lease, left *cachedExecution) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.next == nil || woken != t.woke {
-		return nil, t.left
+// nextLease returns a copy of the lease with the events that the last commit emitted, and the cached
+// execution. next is nil if the pending entries are unknown, or if the relay's wakeups for this execution did
+// not all come from commits in this scope.
+func (sc *leaseScope) nextLease(wakeups int) (next *Lease, cached *cachedExecution) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	if sc.nextEvents == nil || wakeups != sc.wakeups {
+		return nil, sc.cached
 	}
-	l := *t.lease
-	l.Outbox, l.Attempt, l.version, l.DefinitionID = t.next, 1, t.version, t.definition
-	l.sign()
-	return &l, t.left
+	l := *sc.lease
+	l.Outbox, l.Attempt, l.version, l.DefinitionID = sc.nextEvents, 1, sc.version, sc.definition
+	l.stampEntries()
+	return &l, sc.cached
 }

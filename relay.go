@@ -21,141 +21,149 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// Handlers deliver what executions owe. A handler that returns nil has delivered; an
-// error by Permanent buries the entry; one by RetryAfter, and any other, keeps back the
-// entry and all that its execution owes after it (but see RelayConfig.TimersPassBackoff).
-// Handlers are called concurrently: never
-// two at a time for the execution that owes the entry, but several may write to one
-// target, so a handler shares no value with others. An entry is delivered at least once:
-// deduplicate by EntryID, or consume it with Changes.Acks in the commit that handles it.
-// ctx ends, with ErrLeaseLost as its cause, when the lease cannot be trusted any more,
-// and with another cause when the relay stops; then the attempt does not count.
+// Handlers are the functions that a Relay calls to deliver entries. If a handler returns nil, the entry is
+// delivered. An error wrapped with Permanent dead-letters the entry. Any other error, including one from
+// RetryAfter, delays the entry and all later entries of its execution (but see
+// RelayConfig.TimersPassBackoff).
+//
+// Handlers are called concurrently. At most one runs at a time for the execution that the entry belongs to,
+// but several may write to the same target, so handler calls must not share values.
+//
+// Delivery is at least once: deduplicate by EntryID, or ack the entry with Changes.Acks in the commit that
+// handles it.
+//
+// A handler's ctx is cancelled with the cause ErrLeaseLost when the lease may have been lost, and with
+// another cause when the relay stops. The attempt then does not count.
 type Handlers struct {
 	// Outbox delivers an event.
 	Outbox func(ctx context.Context, e OutboxEntry) error
-	// Spawn creates a child, by CreateChild.
+	// Spawn creates a child execution, using CreateChild.
 	Spawn func(ctx context.Context, e SpawnEntry) error
-	// Timer tells that a timer has fired. The execution may cancel it, or arm it anew, while
-	// it is on its way here: look whether the execution still waits for it.
+	// Timer handles a timer that has fired. The execution may cancel or re-arm the timer while it is being
+	// delivered, so check that the execution is still waiting for it.
 	Timer func(ctx context.Context, t Timer) error
 }
 
-// RelayConfig says how a Relay works; zero is the default of each field, and negative
-// is refused unless a field says otherwise.
+// RelayConfig configures a Relay. The zero value of a field selects its default. Negative values are invalid
+// unless the field says otherwise.
 type RelayConfig struct {
-	// Workers is how many executions are delivered at a time. 0 is 4, most 10,000.
+	// Workers is the number of executions served concurrently. The default is 4, the maximum 10,000.
 	Workers int
-	// Batch is the most executions that are claimed at a time. The relay claims only what its
-	// workers will start within about 200 ms, at the rate it measures, and at most twice Batch
-	// wait for a worker. 0 adapts, up to 200; most 10,000.
+	// Batch is the maximum number of executions per claim. The relay claims only as many as its workers will
+	// start within about 200 ms at the measured rate, and at most twice Batch wait for a worker. The default
+	// adapts, up to 200. The maximum is 10,000.
 	Batch int
-	// Definitions limits the relay to executions with one of these DefinitionIDs, at most 100.
-	// Empty is all. It needs Config.ClaimByDefinition.
+	// Definitions, if not empty, limits the relay to executions with one of these DefinitionIDs. It may have
+	// at most 100 IDs, and requires Config.ClaimByDefinition.
 	Definitions []string
-	// MaxAttempts is after how many failed deliveries an entry is buried. One that a
-	// process died of counts; one that had not started, or that an orderly stop cut off, does
-	// not. An entry that was prefetched or stands behind others may kill its process two times
-	// more. 0 is 10; negative buries only what is Permanent or cannot be read, so that the order
-	// is strict.
+	// MaxAttempts is the number of failed attempts after which an entry is dead-lettered; see also
+	// GiveUpAfter. An attempt during which the process crashed counts. An attempt that had not started, or
+	// that a graceful stop interrupted, does not. An entry that was prefetched or is behind other entries may
+	// crash its process two more times.
+	//
+	// The default is 10. If MaxAttempts is negative, only Permanent errors and malformed entries cause dead
+	// letters, so the order is strict.
 	MaxAttempts int
-	// GiveUpAfter is how long an entry is kept whose handler returns errors, counted from the
-	// first of them: a receiver may be away for long. MaxAttempts then counts the processes
-	// that died of the entry, one after the other, and is how often it is tried at least.
-	// 0 is 7 days, or, if MaxAttempts or Backoff is set, leaves it to MaxAttempts alone;
-	// negative is for ever.
+	// GiveUpAfter is how long an entry is retried while its handler returns errors, counted from the first
+	// error, so that a receiver can be unavailable for a long time. MaxAttempts is then both the limit on
+	// consecutive crashes and the minimum number of attempts.
+	//
+	// The default is 7 days, unless MaxAttempts or Backoff is set, in which case MaxAttempts alone decides. A
+	// negative value retries forever.
 	GiveUpAfter time.Duration
-	// LeaseFor is how long a lease lasts that is not renewed, and it is renewed four
-	// times in that. A quarter of it is the allowed difference between the clocks of two
-	// processes. 0 is 30 s; less than 100 ms and more than a year are refused.
+	// LeaseFor is how long a lease lasts unless renewed. The relay renews it four times per period. The
+	// clocks of two processes may differ by a quarter of LeaseFor. The default is 30 s. It must be between
+	// 100 ms and one year.
 	LeaseFor time.Duration
-	// PollEvery is the longest pause between two looks at what is due. 0 is 5 s while other
-	// processes can wake the relay by the collection bell, and 1 s else.
+	// PollEvery is the maximum interval between queries for due work. The default is 5 s while other
+	// processes can notify the relay through the "bell" collection, and 1 s otherwise.
 	PollEvery time.Duration
-	// StopTimeout is how long handlers may go on after Run's ctx has ended. 0 is 10 s.
+	// StopTimeout is how long handlers may keep running after Run's ctx is done. The default is 10 s.
 	StopTimeout time.Duration
-	// HandlerTimeout is when a handler's ctx ends, counted from the call. An error that the
-	// handler then returns is a failed attempt. A handler that ignores its ctx keeps its worker
-	// and its lease. 0 is never.
+	// HandlerTimeout is the timeout of each handler call's ctx. An error that the handler returns after the
+	// timeout is a failed attempt. A handler that ignores its ctx keeps its worker and its lease. The default
+	// is no timeout.
 	HandlerTimeout time.Duration
-	// StuckAfter is how long a handler may run, by Config.Clock, before Stuck, Stats and the log
-	// report it, at most a quarter of LeaseFor later. The handler is not interrupted. 0 is
-	// 5 minutes; negative is never.
+	// StuckAfter is how long a handler may run, by Config.Clock, before Stuck, Stats and the log report it.
+	// The report may lag by a quarter of LeaseFor. The handler is not interrupted. The default is 5 minutes.
+	// A negative value disables the reports.
 	StuckAfter time.Duration
-	// Backoff is how long a failed entry is kept back after attempt number 1, 2, ... Nil
-	// is a random time up to 200 ms, doubling up to 5 minutes (full jitter), or to 1 minute
-	// if MaxAttempts alone decides.
+	// Backoff returns the delay before the next attempt, given the number of the failed attempt, starting at
+	// 1. The default is a random delay (full jitter) whose limit starts at 200 ms and doubles up to 5
+	// minutes, or up to 1 minute if MaxAttempts alone decides when to dead-letter.
 	Backoff func(attempt int) time.Duration
-	// TimersPassBackoff lets due timers pass an event or spawn that is backing off, so that
-	// timeouts fire while a receiver is down. Events and spawns keep their order, and an execution
-	// still runs one handler at a time: a timer waits for a running attempt, which HandlerTimeout
-	// can bound. The timer's handler can withdraw what it has passed; see PassedEntries. Set it on
-	// every relay that serves the execution: one without it may retry the event early and hold
-	// the timer back. False makes timers wait until the event is delivered or buried.
+	// TimersPassBackoff lets due timers pass an event or spawn that is backing off, so that timeouts fire
+	// while a receiver is down. By default, timers wait until that entry is delivered or dead-lettered.
+	//
+	// Events and spawns keep their order, and an execution still runs one handler at a time: a timer waits
+	// for a running attempt, which HandlerTimeout can bound. The timer's handler can withdraw the entries
+	// that the timer passed; see PassedEntries. Set this field on every relay that serves the execution: a
+	// relay without it may retry the event early and delay the timer.
 	TimersPassBackoff bool
-	// Observe is told what happens, concurrently, and must not block. Nil: nobody.
+	// Observe, if not nil, is called for each RelayEvent. It is called concurrently and must not block.
 	Observe func(RelayEvent)
 }
 
-// RelayEvent is something that happened to an entry, or to a lease.
+// RelayEvent reports a change in the state of an entry or a lease to RelayConfig.Observe.
 type RelayEvent struct {
-	// What is claimed, delivered, retried, buried or lease_lost. An entry that is released
-	// before it starts is claimed again.
+	// What is "claimed", "delivered", "retried", "buried" or "lease_lost". An entry that is released before
+	// its handler starts is reported as claimed again later.
 	What string
-	// ID is the EntryID; for lease_lost empty. Handler is outbox, spawn or timer. Key is
-	// the execution.
+	// ID is the EntryID, or empty for "lease_lost". Handler is "outbox", "spawn" or "timer". Key is the
+	// execution ID.
 	ID, Handler, Key string
-	// Attempt counts, 1 the first.
+	// Attempt is the number of the delivery attempt, starting at 1.
 	Attempt int
-	// Duration is that of the handler; for claimed and lease_lost zero.
+	// Duration is how long the handler ran. It is zero for "claimed" and "lease_lost".
 	Duration time.Duration
-	// Err is why, for retried, buried and lease_lost.
+	// Err is the cause of a "retried", "buried" or "lease_lost" event.
 	Err error
 }
 
-// Relay delivers what the executions of a store owe: any number of relays in any
-// number of processes share the work, in order per execution. Make it by NewRelay.
+// Relay delivers the pending entries of a store's executions, in order within each execution. Any number of
+// relays in any number of processes can share the work. Create one with Store.NewRelay.
 type Relay struct {
-	store    *Store
-	handlers Handlers
-	cfg      RelayConfig
-	patience runner.Patience
-	log      *slog.Logger // of what may happen at each attempt
-	runner   *runner.Runner[*Lease]
-	finisher finisher
-	places   struct{ all, firstAttempts queuePlace }
-	counted  atomic.Int64  // delivered entries
-	longest  time.Duration // between two looks where the bell can be heard
+	store        *Store
+	handlers     Handlers
+	cfg          RelayConfig
+	retryPolicy  runner.Patience
+	log          *slog.Logger // rate-limited, for messages that can occur on every attempt
+	runner       *runner.Runner[*Lease]
+	finisher     leaseFinisher
+	positions    struct{ all, firstAttempts queuePlace }
+	delivered    atomic.Int64  // number of entries delivered so far
+	notifiedPoll time.Duration // poll interval while notifications from other processes are received
 }
 
-// NewRelay makes a Relay; Run or Drain starts it.
-// Returns ErrInvalid if there is no handler for a kind in Config.RelayKinds, or a field
-// of cfg makes no sense.
+// NewRelay creates a Relay. Call Run or Drain to start it.
+//
+// Returns ErrInvalid if a kind in Config.RelayKinds has no handler, or if a field of cfg is invalid.
 func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 	for _, k := range []struct {
 		kind Kind
 		name string
-		is   bool
+		set  bool
 	}{{KindOutbox, "Outbox", h.Outbox != nil}, {KindSpawn, "Spawn", h.Spawn != nil}, {KindTimer, "Timer", h.Timer != nil}} {
-		if s.cfg.RelayKinds&k.kind != 0 && !k.is {
-			return nil, invalid("Handlers."+k.name, "is nil, and Config.RelayKinds makes executions due for it: leave its kind out there, or handle it")
+		if s.cfg.RelayKinds&k.kind != 0 && !k.set {
+			return nil, invalid("Handlers."+k.name, "must not be nil while Config.RelayKinds includes its kind: set the handler, or remove the kind")
 		}
 	}
-	longest := cmp.Or(cfg.PollEvery, restFor)
+	notifiedPoll := cmp.Or(cfg.PollEvery, defaultNotifiedPoll)
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Definitions, err = s.validDefinitions("RelayConfig.Definitions", cfg.Definitions); err != nil {
+	if cfg.Definitions, err = s.validateDefinitions("RelayConfig.Definitions", cfg.Definitions); err != nil {
 		return nil, err
 	}
 	r := &Relay{
-		store: s, handlers: h, cfg: cfg, longest: longest,
-		patience: runner.NewPatience(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), log: texts.Seldom(s.cfg.Logger),
+		store: s, handlers: h, cfg: cfg, notifiedPoll: notifiedPoll,
+		retryPolicy: runner.NewPatience(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), log: texts.Seldom(s.cfg.Logger),
 	}
 	r.finisher.init(s)
 	r.runner = runner.New[*Lease](relaySource{r}, runner.Config{
 		Workers: cfg.Workers, Batch: cfg.Batch, PollEvery: cfg.PollEvery, LeaseFor: cfg.LeaseFor, StopTimeout: cfg.StopTimeout,
-		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.suspects, Lost: ErrLeaseLost, Logger: s.cfg.Logger, Rest: r.rest,
+		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.suspects, Lost: ErrLeaseLost, Logger: s.cfg.Logger, Rest: r.idleSleep,
 	})
 	return r, nil
 }
@@ -169,7 +177,7 @@ func (c RelayConfig) withDefaults() (RelayConfig, error) {
 		{"PollEvery", c.PollEvery < 0}, {"StopTimeout", c.StopTimeout < 0}, {"HandlerTimeout", c.HandlerTimeout < 0},
 	} {
 		if f.negative {
-			return c, invalid("RelayConfig."+f.name, "is negative")
+			return c, invalid("RelayConfig."+f.name, "must not be negative")
 		}
 	}
 	c.Workers, c.StuckAfter = cmp.Or(c.Workers, 4), cmp.Or(c.StuckAfter, runner.DefaultStuckAfter)
@@ -177,71 +185,74 @@ func (c RelayConfig) withDefaults() (RelayConfig, error) {
 	c.StopTimeout = cmp.Or(c.StopTimeout, 10*time.Second)
 	switch {
 	case c.LeaseFor > maxLeaseFor:
-		return c, invalid("RelayConfig.LeaseFor", "is above a year")
+		return c, invalid("RelayConfig.LeaseFor", "must be at most one year")
 	case c.LeaseFor < minLeaseFor:
-		return c, invalid("RelayConfig.LeaseFor", "is below 100 ms, no time to renew it")
-	case c.Workers > mostLeases || c.Batch > mostLeases:
-		return c, invalid("RelayConfig.Workers and Batch", fmt.Sprintf("are above %d", mostLeases))
+		return c, invalid("RelayConfig.LeaseFor", "must be at least 100 ms, to leave time for renewal")
+	case c.Workers > maxRelayLeases || c.Batch > maxRelayLeases:
+		return c, invalid("RelayConfig.Workers and Batch", fmt.Sprintf("must be at most %d", maxRelayLeases))
 	}
 	return c, nil
 }
 
 const (
-	minLeaseFor = 100 * time.Millisecond
-	maxLeaseFor = 365 * 24 * time.Hour
-	mostLeases  = 10_000 // held by one process
+	minLeaseFor    = 100 * time.Millisecond
+	maxLeaseFor    = 365 * 24 * time.Hour
+	maxRelayLeases = 10_000
 )
 
-// Run delivers until ctx ends, and returns nil then. From then on no handler starts, and the
-// entries that have not started are released. Running handlers get StopTimeout; those that go
-// on longer have their ctx cancelled and are waited for. Unless one ignores its ctx, Run returns
-// within StopTimeout plus 2 s, even if the server is unavailable.
+// Run delivers entries until ctx is done, and then returns nil. Once ctx is done, no more handlers start, and
+// entries that have not started are released. Running handlers get StopTimeout to finish; then their ctx is
+// cancelled and Run waits for them. Unless a handler ignores its ctx, Run returns within StopTimeout plus 2
+// s, even if the server is unavailable.
 //
-// Run goes on through errors of the server. It warns in
-// the log if Setup was forgotten, or was called by a process with another Config where all
-// must agree. At most one Run or Drain at a time.
-// Returns ErrInvalid if the relay runs already, ctx has an open transaction, or Config.Clock
-// is outside the years 1 to 9999.
+// Server errors do not stop Run. It logs a warning if Setup was never called, or was called by a process
+// whose Config differs in a setting that all processes must share. Only one call of Run or Drain may be
+// active at a time.
+//
+// Returns ErrInvalid if the relay is already running, ctx has an open transaction, or Config.Clock is outside
+// the years 1 to 9999.
 func (r *Relay) Run(ctx context.Context) error {
 	ctx, err := refuseTransaction(ctx)
 	if err != nil {
 		return err
 	}
-	if _, err := r.store.soundNow(); err != nil { // else every claim would fail for it
+	if _, err := r.store.soundNow(); err != nil { // an out-of-range clock would fail every claim
 		return err
 	}
-	r.warnWithoutSetup(ctx)
+	r.warnMissingIndexes(ctx)
 	r.store.lookAtSettings(outside(ctx))
-	leave := r.store.relays.add(r)
-	defer leave()
-	defer context.AfterFunc(ctx, leave)() // one that stops is not woken any more
-	defer r.store.bell.Listen(ctx, runner.StopLimit(r.cfg.StopTimeout), r.hear)()
-	return running(r.runner.Run(ctx))
+	unregister := r.store.relays.add(r)
+	defer unregister()
+	defer context.AfterFunc(ctx, unregister)() // commits must not wake a relay that is stopping
+	defer r.store.bell.Listen(ctx, runner.StopLimit(r.cfg.StopTimeout), r.onNotification)()
+	return translateRunningError(r.runner.Run(ctx))
 }
 
-// Drain delivers until nothing is due by Config.Clock, and returns how many entries it
-// delivered: for tests, and for jobs that run from time to time. What backs off or is
-// leased by others is not due. At most one Run or Drain at a time.
-// Returns ErrInvalid if the relay runs already, or ctx has an open transaction; else
-// ctx's error, or that of a claim. That is a timeout if due executions could not be claimed for
-// Config.OpTimeout, as when open transactions have locked them.
+// Drain delivers entries until none is due by Config.Clock, and returns the number delivered. It is meant for
+// tests and periodic jobs. Executions that are backing off or leased by others are not due. Only one call of
+// Run or Drain may be active at a time.
+//
+// Returns ErrInvalid if the relay is already running or ctx has an open transaction. Any other error is that
+// of ctx or of a claim. A claim's error is a timeout if due executions could not be claimed for
+// Config.OpTimeout, for example because open transactions have locked them.
 func (r *Relay) Drain(ctx context.Context) (int, error) {
 	ctx, err := refuseTransaction(ctx)
 	if err != nil {
 		return 0, err
 	}
-	before := r.counted.Load()
-	err = running(r.drain(ctx))
-	return int(r.counted.Load() - before), wrapErr("drain", "", err)
+	before := r.delivered.Load()
+	err = translateRunningError(r.drainPastLocks(ctx))
+	return int(r.delivered.Load() - before), wrapErr("drain", "", err)
 }
 
-// drain waits for executions that a transaction has locked.
-func (r *Relay) drain(ctx context.Context) error {
+// drainPastLocks repeats the drain while claims time out on locks, until Config.OpTimeout passes without a
+// delivery.
+func (r *Relay) drainPastLocks(ctx context.Context) error {
 	progressed := time.Now()
 	for {
-		before := r.counted.Load()
+		before := r.delivered.Load()
 		err := r.runner.Drain(ctx)
-		if r.counted.Load() > before {
+		if r.delivered.Load() > before {
 			progressed = time.Now()
 		}
 		if !isUnclaimed(err) || !mongo.IsTimeout(err) || time.Since(progressed) >= r.store.cfg.OpTimeout {
@@ -250,24 +261,24 @@ func (r *Relay) drain(ctx context.Context) error {
 	}
 }
 
-func running(err error) error {
+func translateRunningError(err error) error {
 	if errors.Is(err, runner.ErrRunning) {
-		return invalid("Relay", "runs already")
+		return invalid("Relay", "is already running")
 	}
 	return err
 }
 
-// warnWithoutSetup tells of missing indexes: without them everything works, slower.
-func (r *Relay) warnWithoutSetup(ctx context.Context) {
-	bounded, cancel := r.store.bounded(outside(ctx))
+// warnMissingIndexes logs a warning if Setup's indexes are missing. The relay works without them, but slowly.
+func (r *Relay) warnMissingIndexes(ctx context.Context) {
+	opCtx, cancel := r.store.bounded(outside(ctx))
 	defer cancel()
-	if missing := indexes.MissingNames(bounded, r.store.executions.Collection, r.store.indexes()); len(missing) > 0 {
-		r.store.cfg.Logger.Warn("mongostore: indexes are missing, and what needs them scans the collection: call Store.Setup",
+	if missing := indexes.MissingNames(opCtx, r.store.executions.Collection, r.store.indexes()); len(missing) > 0 {
+		r.store.cfg.Logger.Warn("mongostore: indexes are missing, so queries scan the collection: call Store.Setup",
 			"collection", r.store.executions.Name(), "missing", missing)
 	}
 }
 
-// relaySet are the relays that run in this process on one store.
+// relaySet is the set of relays running on one Store. It is copied on write, so reads take no lock.
 type relaySet struct {
 	mu     sync.Mutex
 	relays atomic.Pointer[[]*Relay]
@@ -280,8 +291,8 @@ func (rs *relaySet) all() []*Relay {
 	return nil
 }
 
-// add lets r be woken until leave is called.
-func (rs *relaySet) add(r *Relay) (leave func()) {
+// add registers r for wakeups until the returned function is called.
+func (rs *relaySet) add(r *Relay) (unregister func()) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	all := append(slices.Clone(rs.all()), r)
@@ -293,85 +304,85 @@ func (rs *relaySet) remove(r *Relay) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	rest := slices.Clone(rs.all())
-	if i := slices.Index(rest, r); i >= 0 { // once: a second Run of it is refused, and leaves too
+	if i := slices.Index(rest, r); i >= 0 { // remove one occurrence: a rejected second Run also adds and removes r
 		rest = slices.Delete(rest, i, i+1)
 	}
 	rs.relays.Store(&rest)
 }
 
-// When a relay looks for work: at once where a commit of its own process made something due or the
-// bell rings, at the time at which something is due next, and else by polling, on which alone
-// everything depends.
+// A relay queries for work when a commit in its own process makes an entry due, when another process notifies
+// it, and when the next known entry becomes due. It also polls, and correctness depends only on the polling.
 
 const (
-	restFor    = 5 * time.Second // between two looks where the bell can be heard
-	leastRest  = time.Millisecond
-	ringsAhead = 60.0 // seconds: a timer that fires later is found by polling
-	landsSoon  = 0.1  // seconds: by then a transaction of the caller has mostly been committed
+	defaultNotifiedPoll     = 5 * time.Second // default poll interval while notifications are received
+	minIdleSleep            = time.Millisecond
+	notifyHorizonSeconds    = 60.0 // timers due later than this cause no notification; polling finds them
+	transactionDelaySeconds = 0.1  // a caller's transaction has usually committed after this delay
 )
 
-// wakeFor lets a relay look when what a commit has added is due, and reports whether one of this
-// process does so at once. In a transaction of the caller nothing is there yet, and nobody tells when
-// it will be.
-func (s *Store) wakeFor(a *attempt, inTransaction bool) (atOnce bool) {
-	due, owes := s.rules.DueAt(&a.Commit)
+// wakeForCommit schedules a relay wakeup for when the commit's entries are due, and reports whether a relay
+// in this process was woken immediately. In a caller's transaction the wakeup is delayed, because the entries
+// are not visible yet and the store cannot know when they will be.
+func (s *Store) wakeFor(a *attempt, inTransaction bool) (immediate bool) {
+	due, hasEntries := s.rules.DueAt(&a.Commit)
 	if inTransaction {
-		due = max(due, s.now()+landsSoon)
+		due = max(due, s.now()+transactionDelaySeconds)
 	}
-	return owes && s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due)
+	return hasEntries && s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due)
 }
 
-// wakeRelays lets a relay look at an execution when it is due: one of this process, and those of
-// others where none runs here or all its workers are busy. A nil definition is not known: then the
-// relays that serve only some are all woken.
-func (s *Store) wakeRelays(id string, definition *string, due float64) (atOnce bool) {
-	var able []*Relay
+// wakeRelays wakes a relay in this process when execution id is due, and reports whether that is immediately.
+// It notifies other processes if no suitable relay runs here or the chosen relay has no idle worker. If
+// definition is nil (unknown), all relays with a definition filter are woken too.
+func (s *Store) wakeRelays(id string, definition *string, due float64) (immediate bool) {
+	var eligible []*Relay
 	for _, r := range s.relays.all() {
 		switch {
-		case len(r.cfg.Definitions) == 0, definition != nil && r.serves(*definition):
-			able = append(able, r)
+		case len(r.cfg.Definitions) == 0, definition != nil && r.servesDefinition(*definition):
+			eligible = append(eligible, r)
 		case definition == nil:
 			r.wakeAt(id, due)
 		}
 	}
-	soon := due < s.now()+ringsAhead
-	if len(able) > 0 {
-		r := oneFor(id, able)
+	soon := due < s.now()+notifyHorizonSeconds
+	if len(eligible) > 0 {
+		r := pickRelay(id, eligible)
 		held, free := r.runner.Holds(id), !r.runner.Busy()
-		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) { // for held work that is due, the end of its lease does this
-			r.runner.NotifyIfDelayed(time.Now().Add(duration(ahead)))
+		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) { // for a leased execution that is already due, finishing the lease does this
+			r.runner.NotifyIfDelayed(time.Now().Add(ceilDuration(ahead)))
 		}
-		if atOnce = r.wakeAt(id, due); held || free {
-			return atOnce
+		if immediate = r.wakeAt(id, due); held || free {
+			return immediate
 		}
 	}
 	if soon {
 		s.bell.Ring(due)
 	}
-	return atOnce
+	return immediate
 }
 
-// oneFor is the relay that holds an execution, else any.
-func oneFor(id string, relays []*Relay) *Relay {
+// pickRelay returns the relay that holds the lease of execution id, or else a random relay.
+func pickRelay(id string, relays []*Relay) *Relay {
 	if i := slices.IndexFunc(relays, func(r *Relay) bool { return r.runner.Holds(id) }); i >= 0 {
 		return relays[i]
 	}
 	return relays[rand.IntN(len(relays))]
 }
 
-// wakeAt lets the relay look when something is due: an execution, or "" for what is not known.
-func (r *Relay) wakeAt(id string, due float64) (atOnce bool) {
+// wakeAt wakes the relay at due, and reports whether that is immediately. id is the execution, or "" if
+// unknown.
+func (r *Relay) wakeAt(id string, due float64) (immediate bool) {
 	if ahead := due - r.store.now(); ahead > 0 {
-		r.runner.WakeAt(time.Now().Add(duration(ahead)))
+		r.runner.WakeAt(time.Now().Add(ceilDuration(ahead)))
 		return false
 	}
 	r.runner.Wake(id)
 	return true
 }
 
-// hear is told when something is due that others have left; 0: the bell has changed, and the pause with
-// it.
-func (r *Relay) hear(due float64) {
+// onNotification receives the due time of work that another process has announced. A due of 0 means that the
+// listener's state has changed, so the relay must recompute its poll interval.
+func (r *Relay) onNotification(due float64) {
 	if due == 0 {
 		r.runner.WakeAt(time.Now())
 		return
@@ -379,25 +390,26 @@ func (r *Relay) hear(due float64) {
 	r.wakeAt("", due)
 }
 
-// rest is how long an idle relay sleeps: until something is due, and at most as long as usual, or
-// longer where others can wake it. What is due and held may be that of a process that died, for
-// which nobody rings.
-func (r *Relay) rest(ctx context.Context, usual time.Duration) time.Duration {
+// idleSleep returns how long an idle relay sleeps: until the next execution is due, but at most the poll
+// interval. The longer interval applies only if notifications are received and no execution is past its
+// due_at. Such an execution may be leased by a crashed process, and no notification reports that.
+func (r *Relay) idleSleep(ctx context.Context, interval time.Duration) time.Duration {
 	now := r.store.now()
 	first, err := r.nextDue(ctx, math.Inf(-1))
 	if err == nil && first > now && r.store.bell.Hears() {
-		usual = r.longest
+		interval = r.notifiedPoll
 	}
 	if err == nil && first <= now {
 		first, err = r.nextDue(ctx, now)
 	}
 	if err != nil {
-		return usual
+		return interval
 	}
-	return min(usual, max(duration(first-now), leastRest))
+	return min(interval, max(ceilDuration(first-now), minIdleSleep))
 }
 
-// nextDue is when an execution of the relay is due first after a time; infinite: none is.
+// nextDue returns the earliest due_at later than after among the relay's executions, or +Inf if there is
+// none.
 func (r *Relay) nextDue(ctx context.Context, after float64) (float64, error) {
 	docs, err := r.store.find(ctx, document.NextDue(after, r.cfg.Definitions))
 	if err != nil || len(docs) == 0 {
@@ -407,8 +419,8 @@ func (r *Relay) nextDue(ctx context.Context, after float64) (float64, error) {
 	return due, nil
 }
 
-// duration is a number of seconds, rounded up to a millisecond, and at most a year.
-func duration(seconds float64) time.Duration {
+// ceilDuration converts seconds to a Duration, rounded up to a millisecond and capped at one year.
+func ceilDuration(seconds float64) time.Duration {
 	const year = 365 * 24 * 60 * 60
 	return time.Duration(math.Ceil(min(seconds, year)*1000)) * time.Millisecond
 }

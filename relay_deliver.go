@@ -13,134 +13,134 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// A relay delivers what a lease carries one entry after the other: children first, then events, then
-// timers, each kind in the order in which it was committed or is due. One that fails holds back all
-// that its execution owes after it, except timers with RelayConfig.TimersPassBackoff.
+// A relay delivers the entries of a lease sequentially: spawns and then events in commit order, then timers
+// by due time. A failed entry blocks all later entries of its execution, except timers if
+// RelayConfig.TimersPassBackoff is set.
 
-// Permanent marks an error of a handler as one that no retry can mend: the entry is
-// buried at once. ErrExists from a Spawn handler, as CreateChild gives it, is permanent
-// by itself. Permanent(nil) is nil.
+// Permanent marks a handler's error as not retryable, so the entry is dead-lettered at once. An ErrExists
+// from a Spawn handler, as returned by CreateChild, is permanent without this. Permanent(nil) returns nil.
 func Permanent(err error) error { return runner.Permanent(err) }
 
-// RetryAfter says when a handler wants the entry again, in place of the backoff; the
-// attempt counts. d of 0 or less is at once. RetryAfter(d, nil) is an error too.
+// RetryAfter wraps a handler's error so that the entry is retried after d instead of the usual backoff. The
+// attempt counts. If d is zero or negative, the entry is due at once. The result is an error even if err is
+// nil.
 func RetryAfter(d time.Duration, err error) error { return runner.RetryAfter(d, err) }
 
-var errExhausted = errors.New("attempts exhausted")
+var errAttemptsExhausted = errors.New("attempts exhausted")
 
-// delivery is an entry on the way to its handler.
+// delivery is an entry being delivered, together with its key.
 type delivery struct {
 	entryKey
 	entry Entry
 }
 
-// progress is how far the relay has come with the entries of one lease.
-type progress struct {
-	handled   []document.Key // delivered, and not acked yet
+// leaseProgress tracks the results of delivering the entries of one lease.
+type leaseProgress struct {
+	handled   []document.Key // entries that were delivered but not yet acked
 	delivered int
-	unburied  *failure // the first entry whose dead letter did not fit the document
+	unburied  *failedAttempt // the first entry whose dead letter did not fit in the document
 }
 
-// failure is an attempt that failed.
-type failure struct {
+type failedAttempt struct {
 	delivery
 	err  error
 	took time.Duration
 }
 
-// How often a relay goes on under one lease, and for how long. The end of a turn saves its progress, and
-// lets other executions go first.
+// These limit how often and how long a relay continues under one lease. Finishing the lease saves the
+// progress and lets other executions run.
 const (
-	mostRounds  = 20
-	longestTurn = 1.0 // seconds of the store's clock: if that was moved, the lease may have ended
+	maxContinuations     = 20
+	maxLeaseScopeSeconds = 1.0 // by the store's clock, because the lease may have expired if that clock jumped
 )
 
-// work delivers what a lease carries and hands it over: done, to be retried, or released.
-func (r *Relay) work(t *turn) {
-	l, ctx := t.lease, context.WithValue(t.job.Context(), turnKey{}, t)
-	var p progress
+// deliverLease delivers the entries of the scope's lease, and then completes, retries or releases the lease.
+func (r *Relay) deliverLease(sc *leaseScope) {
+	l, ctx := sc.lease, context.WithValue(sc.job.Context(), leaseScopeKey{}, sc)
+	var p leaseProgress
 	for i, e := range l.entries() {
-		if i > 0 && r.isOver(t) && p.unburied == nil {
-			r.yield(t, p.handled, i)
+		if i > 0 && r.isOutOfTime(sc) && p.unburied == nil {
+			r.yield(sc, p.handled, i)
 			return
 		}
-		if !r.deliver(ctx, t, i, e, &p) {
+		if !r.deliverEntry(ctx, sc, i, e, &p) {
 			return
 		}
 	}
-	if p.unburied != nil { // the acks make space for the next attempt's letter
+	if p.unburied != nil { // retry, because the acks free space for the next attempt's dead letter
 		if p.delivered == 0 {
-			r.store.reportDamage(&DamagedError{ExecutionID: l.ExecutionID, Field: "dead", Reason: "has no space for a dead letter in a document of 16 MiB; acknowledge the entry or commit a smaller snapshot"})
+			r.store.reportDamage(&DamagedError{ExecutionID: l.ExecutionID, Field: "dead", Reason: "has no space for a dead letter within the 16 MiB document limit; acknowledge the entry or commit a smaller snapshot"})
 		}
-		r.retry(t, *p.unburied, p.handled)
+		r.retry(sc, *p.unburied, p.handled)
 		return
 	}
-	if next := r.goOn(t, p.handled); next != nil {
-		r.work(next)
+	if next := r.continueLease(sc, p.handled); next != nil {
+		r.deliverLease(next)
 		return
 	}
-	r.complete(t, p.handled)
+	r.complete(sc, p.handled)
 }
 
-// isOver reports whether a turn has had its time. One that may have been reported as long-running has.
-func (r *Relay) isOver(t *turn) bool {
-	took := r.store.now() - t.began
-	return took >= longestTurn || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
+// isOutOfTime reports whether the relay must finish the lease instead of starting another entry. That
+// includes a lease that may have been marked as long-running, because the marker lasts as long as the lease.
+func (r *Relay) isOutOfTime(sc *leaseScope) bool {
+	took := r.store.now() - sc.startedAt
+	return took >= maxLeaseScopeSeconds || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
 }
 
-// deliver tries the entry at a place in the lease. If the next one must not follow, it ends the
-// lease and returns false.
-func (r *Relay) deliver(ctx context.Context, t *turn, place int, e Entry, p *progress) (more bool) {
-	key, _ := keyOf(e) // it was read from a document
-	l, d := t.lease, delivery{key, e}
-	if len(t.unresolved([]document.Key{key.Key})) == 0 {
-		return true // an earlier handler has buried or acked it
+// deliverEntry attempts the entry at the given index of the lease. If delivery must not continue with the
+// next entry, it finishes the lease and returns false.
+func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e Entry, p *leaseProgress) (more bool) {
+	key, _ := keyOf(e) // an entry read from a document is always valid
+	l, d := sc.lease, delivery{key, e}
+	if len(sc.withoutRemoved([]document.Key{key.Key})) == 0 {
+		return true // an earlier handler has dead-lettered or acked this entry
 	}
-	if place == 0 && r.patience.Exhausted(l.charged(), l.deaths) {
-		d.attempt-- // it is not tried this time
-		return r.bury(t, failure{d, errExhausted, 0}, p)
+	if index == 0 && r.retryPolicy.Exhausted(l.countedAttempts(), l.crashes) {
+		d.attempt-- // this claim does not call the handler, so it is not an attempt
+		return r.bury(sc, failedAttempt{d, errAttemptsExhausted, 0}, p)
 	}
-	if !r.start(t, p) {
+	if !r.prepareAttempt(sc, p) {
 		return false
 	}
 	start := time.Now()
-	err := r.attempt(ctx, t, e, p.handled)
+	err := r.runAttempt(ctx, sc, e, p.handled)
 	took := time.Since(start)
 	if err == nil {
 		p.handled = append(p.handled, d.Key)
 	}
-	p.handled = t.unresolved(p.handled)
+	p.handled = sc.withoutRemoved(p.handled)
 	attempts := 1
-	if place == 0 {
-		attempts += l.charged()
+	if index == 0 {
+		attempts += l.countedAttempts()
 	}
 	switch {
 	case err == nil:
 		p.delivered++
-		r.counted.Add(1)
-		r.observe("delivered", d, took, nil)
-		return place == l.size()-1 || r.ackEarly(t, d, p)
+		r.delivered.Add(1)
+		r.observeDelivery("delivered", d, took, nil)
+		return index == l.numEntries()-1 || r.ackEarly(sc, d, p)
 	case ctx.Err() != nil:
-		r.breakOff(t, p.handled)
-	case isPermanent(e, err) || r.patience.GivesUp(attempts, r.failing(l, place)):
-		return r.bury(t, failure{d, err, took}, p)
+		r.releaseInterrupted(sc, p.handled)
+	case isPermanent(e, err) || r.retryPolicy.GivesUp(attempts, r.failingFor(l, index)):
+		return r.bury(sc, failedAttempt{d, err, took}, p)
 	default:
-		r.retry(t, failure{d, err, took}, p.handled)
+		r.retry(sc, failedAttempt{d, err, took}, p.handled)
 	}
 	return false
 }
 
-// start reports whether a handler may be called, and ends the lease if not. After a crash it first stores
-// that the lease has started, so that the next crash counts.
-func (r *Relay) start(t *turn, p *progress) bool {
-	if l := t.lease; l.crashed && l.queued && t.job.MayStart() {
+// prepareAttempt reports whether a handler may be called, and ends the work on the lease if not. After a
+// crash it first marks the lease as started, so that another crash counts against the entry.
+func (r *Relay) prepareAttempt(sc *leaseScope, p *leaseProgress) bool {
+	if l := sc.lease; l.afterCrash && l.queued && sc.job.MayStart() {
 		l.queued = false
-		if !r.write(t, func(ctx context.Context) error { return r.store.markStarted(ctx, l) }) {
+		if !r.writeOrAbandon(sc, func(ctx context.Context) error { return r.store.markStarted(ctx, l) }) {
 			return false
 		}
 	}
-	if !t.job.MayStart() {
-		r.breakOff(t, p.handled)
+	if !sc.job.MayStart() {
+		r.releaseInterrupted(sc, p.handled)
 		return false
 	}
 	return true
@@ -151,72 +151,74 @@ func (s *Store) markStarted(ctx context.Context, l *Lease) error {
 	if err == nil && matched == 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
 	}
-	return wrapErr("start the lease of", l.ExecutionID, err)
+	return wrapErr("record the start of an attempt of", l.ExecutionID, err)
 }
 
-// attempt calls the handler of an entry. handled are those before it that are not acked yet.
-func (r *Relay) attempt(ctx context.Context, t *turn, e Entry, handled []document.Key) error {
+// runAttempt calls the handler of e with HandlerTimeout, and watches for a long-running call. handled lists
+// the earlier entries of the lease that are not acked yet.
+func (r *Relay) runAttempt(ctx context.Context, sc *leaseScope, e Entry, handled []document.Key) error {
 	if r.cfg.HandlerTimeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, r.cfg.HandlerTimeout)
 		defer cancel()
 	}
 	id, handled := e.EntryID(), slices.Clone(handled)
-	defer t.job.Attempt(id, func(ctx context.Context, since time.Time) error {
-		return r.store.markLongRunning(ctx, t.lease, t.unresolved(handled), since)
+	defer sc.job.Attempt(id, func(ctx context.Context, since time.Time) error {
+		return r.store.markLongRunning(ctx, sc.lease, sc.withoutRemoved(handled), since)
 	})()
-	return runner.Handle(r.log, id, func() error { return r.handle(ctx, e) })
+	return runner.Handle(r.log, id, func() error { return r.callHandler(ctx, e) })
 }
 
-// goOn gives a turn for what an execution owes since its handlers have committed to it, if they consumed
-// all that the lease carried: a workflow with an event between its steps need not be claimed for each.
-// Nil: hand the lease over.
-func (r *Relay) goOn(t *turn, handled []document.Key) *turn {
-	l := t.lease
-	if t.rounds == mostRounds || r.isOver(t) || l.Attempt > 1 || l.crashed || l.split || !t.job.MayStart() {
+// continueLease returns a scope for the entries that handlers have committed to the leased execution,
+// provided that they acked everything the lease carried. A workflow with an event between its steps thus
+// needs no claim per step. It returns nil if the caller must finish the lease instead.
+func (r *Relay) continueLease(sc *leaseScope, handled []document.Key) *leaseScope {
+	l := sc.lease
+	if sc.continuations == maxContinuations || r.isOutOfTime(sc) || l.Attempt > 1 || l.afterCrash || l.split || !sc.job.MayStart() {
 		return nil
 	}
-	woken := r.runner.Rewoken(l.ExecutionID)
-	if woken == 0 {
+	wakeups := r.runner.Rewoken(l.ExecutionID)
+	if wakeups == 0 {
 		return nil
 	}
-	next, left := t.follow(woken)
+	next, cached := sc.nextLease(wakeups)
 	if next == nil {
-		next = r.readOn(t.job.Context(), t, handled)
+		next = r.readNextLease(sc.job.Context(), sc, handled)
 	}
-	if next == nil || !r.serves(next.DefinitionID) {
-		r.runner.Wake(l.ExecutionID) // it is looked at again when it is let go
+	if next == nil || !r.servesDefinition(next.DefinitionID) {
+		r.runner.Wake(l.ExecutionID) // claim the execution again once this lease is finished
 		return nil
 	}
-	next.single = l.single
-	r.claimed(next)
-	return &turn{store: r.store, job: t.job, lease: next, rounds: t.rounds + 1, began: t.began, left: left}
+	next.uniqueToken = l.uniqueToken
+	r.reportClaimed(next)
+	return &leaseScope{store: r.store, job: sc.job, lease: next, continuations: sc.continuations + 1, startedAt: sc.startedAt, cached: cached}
 }
 
-// readOn reads what an execution owes by now, if nothing of it was handled.
-func (r *Relay) readOn(ctx context.Context, t *turn, handled []document.Key) *Lease {
+// readNextLease reads the execution's due entries under the current lease. It returns nil if the lease cannot
+// continue, for example because a handled entry is still pending.
+func (r *Relay) readNextLease(ctx context.Context, sc *leaseScope, handled []document.Key) *Lease {
 	now := r.store.now()
-	docs, err := r.store.readDurable(ctx, document.Undisturbed(t.lease.ExecutionID, t.lease.Token), t.durable())
+	docs, err := r.store.readDurable(ctx, document.Undisturbed(sc.lease.ExecutionID, sc.lease.Token), sc.durableVersion())
 	if err != nil || len(docs) != 1 || document.StillOwes(docs[0], handled) {
 		return nil
 	}
-	next, misfits := r.store.lease(t.lease.ExecutionID, docs[0], now)
-	if len(misfits) > 0 || next.size() == 0 || document.AckedTimerPaths(docs[0], keysOf(next.entries())) {
-		return nil // a timer that was armed after an ack can only be acked under the next lease
+	next, malformed := r.store.lease(sc.lease.ExecutionID, docs[0], now)
+	if len(malformed) > 0 || next.numEntries() == 0 || document.AckedTimerPaths(docs[0], keysOf(next.entries())) {
+		return nil // a timer that was re-armed after its ack can be acked only under a new lease
 	}
 	return next
 }
 
-// failing is for how long the handler of the entry at a place in l has returned errors. Only of the
-// first one is it known whether it was tried before.
-func (r *Relay) failing(l *Lease, place int) time.Duration {
-	if place > 0 || l.failingSince.IsZero() {
+// failingFor returns how long the handler of the entry at index has been returning errors. It returns 0 for
+// all but the first entry, because a lease stores only the first entry's history.
+func (r *Relay) failingFor(l *Lease, index int) time.Duration {
+	if index > 0 || l.failingSince.IsZero() {
 		return 0
 	}
 	return document.Time(r.store.now()).Sub(l.failingSince)
 }
 
-func (r *Relay) handle(ctx context.Context, e Entry) error {
+func (r *Relay) callHandler(ctx context.Context, e Entry) error {
 	switch e := e.(type) {
 	case SpawnEntry:
 		return r.handlers.Spawn(ctx, e)
@@ -229,18 +231,19 @@ func (r *Relay) handle(ctx context.Context, e Entry) error {
 }
 
 func isPermanent(e Entry, err error) bool {
-	_, spawns := e.(SpawnEntry)
-	return runner.IsPermanent(err) || spawns && errors.Is(err, ErrExists) && !runner.WantsPause(err)
+	_, isSpawn := e.(SpawnEntry)
+	return runner.IsPermanent(err) || isSpawn && errors.Is(err, ErrExists) && !runner.WantsPause(err)
 }
 
-// ackEarly acks one entry and keeps the lease, after a crash or if attempts count against the first entry:
-// if a later entry kills the process, this one must not pay for it.
-func (r *Relay) ackEarly(t *turn, d delivery, p *progress) (ok bool) {
-	l := t.lease
-	if !l.crashed && r.patience.Counted(l.charged(), l.deaths) == 0 || len(p.handled) == 0 || !t.job.MayStart() {
+// ackEarly acks one entry and keeps the lease, if there was a crash or attempts count against the first
+// entry. Otherwise a crash caused by a later entry would count against this one. It reports whether to
+// continue.
+func (r *Relay) ackEarly(sc *leaseScope, d delivery, p *leaseProgress) (ok bool) {
+	l := sc.lease
+	if !l.afterCrash && r.retryPolicy.Counted(l.countedAttempts(), l.crashes) == 0 || len(p.handled) == 0 || !sc.job.MayStart() {
 		return true
 	}
-	ok = r.write(t, func(ctx context.Context) error {
+	ok = r.writeOrAbandon(sc, func(ctx context.Context) error {
 		if d.Kind == document.Timers {
 			return r.store.deleteTimer(ctx, d.entryKey)
 		}
@@ -250,136 +253,131 @@ func (r *Relay) ackEarly(t *turn, d delivery, p *progress) (ok bool) {
 	return ok
 }
 
-// bury gives up one entry and keeps the lease.
-func (r *Relay) bury(t *turn, f failure, p *progress) (ok bool) {
-	return r.write(t, func(ctx context.Context) error {
+// bury dead-letters one entry and keeps the lease. It reports whether to continue with the next entry.
+func (r *Relay) bury(sc *leaseScope, f failedAttempt, p *leaseProgress) (ok bool) {
+	return r.writeOrAbandon(sc, func(ctx context.Context) error {
 		err := r.store.bury(ctx, f.entryKey, f.err, true)
 		if isFull(err) {
 			p.unburied = cmp.Or(p.unburied, &f)
 			return nil
 		}
 		if err == nil {
-			r.store.cfg.Logger.Warn("mongostore: an entry is buried", "entry", f.entry.EntryID(), "attempt", f.attempt, "error", f.err)
-			r.observe("buried", f.delivery, f.took, f.err)
+			r.store.cfg.Logger.Warn("mongostore: entry dead-lettered", "entry", f.entry.EntryID(), "attempt", f.attempt, "error", f.err)
+			r.observeDelivery("buried", f.delivery, f.took, f.err)
 		}
 		return err
 	})
 }
 
-// write does a write in the middle of a turn, and gives the lease up if that fails.
-func (r *Relay) write(t *turn, write func(context.Context) error) (ok bool) {
-	ctx, release := wait.Detach(t.job.Context())
+// writeOrAbandon runs a write between two deliveries. If the write fails, it abandons the lease and returns
+// false.
+func (r *Relay) writeOrAbandon(sc *leaseScope, write func(context.Context) error) (ok bool) {
+	ctx, release := wait.Detach(sc.job.Context())
 	defer release()
 	err := write(ctx)
 	if err != nil {
-		r.gaveUp(t.lease, err)
-		t.job.Done()
+		r.reportLeaseLost(sc.lease, err)
+		sc.job.Done()
 	}
 	return err == nil
 }
 
-// The ways in which a relay's turn on an execution ends its lease.
-
-// complete hands the lease over when all that it carries is delivered or buried.
-func (r *Relay) complete(t *turn, handled []document.Key) {
-	l := t.lease
-	whole := len(handled) == l.size()
-	r.finish(t, handover{acked: handled, lease: document.NoLease, whole: whole && canBeWhole(l)}, func() {
-		if l.more {
+// complete finishes a lease whose entries have all been delivered or dead-lettered.
+func (r *Relay) complete(sc *leaseScope, handled []document.Key) {
+	l := sc.lease
+	allHandled := len(handled) == l.numEntries()
+	r.finishAsync(sc, leaseOutcome{acked: handled, lease: document.NoLease, acksAll: allHandled && canAckAll(l)}, func() {
+		if l.hasMore {
 			r.runner.Wake(l.ExecutionID)
 		}
 	})
 }
 
-// yield ends a turn that has run out of time after some entries.
-func (r *Relay) yield(t *turn, handled []document.Key, entries int) {
-	rest := keysOf(t.lease.entries()[entries:])
-	h := handover{acked: handled, lease: document.Yielded(r.store.now(), entries, rest), compact: document.NoLease}
-	r.finish(t, h, func() { r.runner.Wake(t.lease.ExecutionID) })
+// yield finishes a lease that ran out of time, and moves its execution to the end of the queue. next is the
+// index of the first entry that was not attempted.
+func (r *Relay) yield(sc *leaseScope, handled []document.Key, next int) {
+	rest := keysOf(sc.lease.entries()[next:])
+	outcome := leaseOutcome{acked: handled, lease: document.Yielded(r.store.now(), next, rest), compactLease: document.NoLease}
+	r.finishAsync(sc, outcome, func() { r.runner.Wake(sc.lease.ExecutionID) })
 }
 
-// retry keeps back the entry and all that its execution owes after it.
-func (r *Relay) retry(t *turn, f failure, handled []document.Key) {
-	after := r.patience.Pause(r.log, f.attempt, f.err)
-	backOff := retried
-	if r.timersPass() && f.Kind != document.Timers && !t.lease.compact { // a compact lease cannot be split, so the event would be retried at once
-		backOff = retriedPassable
+// retry finishes the lease with a backoff, which delays the failed entry and the entries behind it.
+func (r *Relay) retry(sc *leaseScope, f failedAttempt, handled []document.Key) {
+	after := r.retryPolicy.Pause(r.log, f.attempt, f.err)
+	makeOutcome := retryOutcome
+	if r.timersPassBackoff() && f.Kind != document.Timers && !sc.lease.compact { // a compact lease cannot be split, so the event would be retried at once
+		makeOutcome = passableRetryOutcome
 	}
-	r.finish(t, backOff(r.store.rulesFor(t.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
-		r.log.Info("mongostore: a delivery failed", "entry", f.entry.EntryID(), "attempt", f.attempt, "again_in", after, "error", f.err)
-		r.observe("retried", f.delivery, f.took, f.err)
+	r.finishAsync(sc, makeOutcome(r.store.rulesFor(sc.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
+		r.log.Info("mongostore: delivery failed and will be retried", "entry", f.entry.EntryID(), "attempt", f.attempt, "again_in", after, "error", f.err)
+		r.observeDelivery("retried", f.delivery, f.took, f.err)
 		r.wakeAt("", r.store.now()+after.Seconds())
 	})
 }
 
-// breakOff ends the work on a lease that cannot be trusted any more, or that has to stop. What was
-// handled is acked and the rest is as if never claimed, if the token still holds: a lease that was
-// only distrusted need not run out.
-func (r *Relay) breakOff(t *turn, handled []document.Key) {
-	if t.job.Lost() {
-		r.gaveUp(t.lease, ErrLeaseLost)
+// releaseInterrupted releases a lease because the relay is stopping or the lease may have been lost. If the
+// token is still valid, handled entries are acked and the others become due without waiting for the expiry.
+func (r *Relay) releaseInterrupted(sc *leaseScope, handled []document.Key) {
+	if sc.job.Lost() {
+		r.reportLeaseLost(sc.lease, ErrLeaseLost)
 	}
-	r.finisher.finish(t.job.Cleanup(), t.lease, released(r.store.rulesFor(t.lease), r.store.now(), handled), func(error) { t.job.DoneButDue() })
+	r.finisher.finish(sc.job.Cleanup(), sc.lease, releaseOutcome(r.store.rulesFor(sc.lease), r.store.now(), handled), func(error) { sc.job.DoneButDue() })
 }
 
-// finish hands the lease over in the background, and then calls handedOver if it went well.
-func (r *Relay) finish(t *turn, h handover, handedOver func()) {
-	r.finisher.finish(t.job.Cleanup(), t.lease, h, func(err error) {
-		defer t.job.Done()
+// finishAsync finishes the lease in the background, and calls onSuccess if that succeeds.
+func (r *Relay) finishAsync(sc *leaseScope, outcome leaseOutcome, onSuccess func()) {
+	r.finisher.finish(sc.job.Cleanup(), sc.lease, outcome, func(err error) {
+		defer sc.job.Done()
 		if err != nil {
-			r.gaveUp(t.lease, err)
+			r.reportLeaseLost(sc.lease, err)
 			return
 		}
-		handedOver()
-		if definition := t.latestDefinition(); !r.serves(definition) {
-			r.store.wakeRelays(t.lease.ExecutionID, &definition, r.store.now())
+		onSuccess()
+		if definition := sc.latestDefinition(); !r.servesDefinition(definition) {
+			r.store.wakeRelays(sc.lease.ExecutionID, &definition, r.store.now())
 		}
-		if t.lease.split || h.splits && !t.lease.untimed { // only the document knows which entry is due next, and when
+		if sc.lease.split || outcome.splitsLease && !sc.lease.noTimers { // only a query can show which entry is due next, and when
 			r.runner.WakeAt(time.Now())
 		}
 	})
 }
 
-// What a relay reports to the log and to RelayConfig.Observe.
-
-// gaveUp is the end of a lease that could not be handed over: it runs out by itself.
-func (r *Relay) gaveUp(l *Lease, err error) {
-	r.store.cfg.Logger.Warn("mongostore: a lease is given up", "execution", l.ExecutionID, "error", err)
-	r.emit(RelayEvent{What: "lease_lost", Key: l.ExecutionID, Attempt: l.Attempt, Err: err})
+// reportLeaseLost logs and observes a lease that was lost or could not be finished, and is left to expire.
+func (r *Relay) reportLeaseLost(l *Lease, err error) {
+	r.store.cfg.Logger.Warn("mongostore: abandoning lease that was lost or could not be updated", "execution", l.ExecutionID, "error", err)
+	r.callObserver(RelayEvent{What: "lease_lost", Key: l.ExecutionID, Attempt: l.Attempt, Err: err})
 }
 
-func (r *Relay) claimed(l *Lease) {
-	if l.crashed {
-		r.log.Info("mongostore: the work of a process that died or hangs is taken over", "execution", l.ExecutionID, "attempt", l.Attempt, "since", l.stuckSince)
+func (r *Relay) reportClaimed(l *Lease) {
+	if l.afterCrash {
+		r.log.Info("mongostore: took over expired lease from a crashed or hung process", "execution", l.ExecutionID, "attempt", l.Attempt, "since", l.stuckSince)
 	}
 	if r.cfg.Observe == nil {
 		return
 	}
 	for _, e := range l.entries() {
 		key, _ := keyOf(e)
-		r.observe("claimed", delivery{key, e}, 0, nil)
+		r.observeDelivery("claimed", delivery{key, e}, 0, nil)
 	}
 }
 
-func (r *Relay) observe(what string, d delivery, took time.Duration, err error) {
-	r.emit(RelayEvent{What: what, ID: d.entry.EntryID(), Handler: d.Kind.Name(), Key: d.execution, Attempt: d.attempt, Duration: took, Err: err})
+func (r *Relay) observeDelivery(what string, d delivery, took time.Duration, err error) {
+	r.callObserver(RelayEvent{What: what, ID: d.entry.EntryID(), Handler: d.Kind.Name(), Key: d.execution, Attempt: d.attempt, Duration: took, Err: err})
 }
 
-// emit tells Observe, which is the user's code.
-func (r *Relay) emit(event RelayEvent) {
+// callObserver passes event to RelayConfig.Observe, and logs a panic in that user code instead of crashing.
+func (r *Relay) callObserver(event RelayEvent) {
 	if r.cfg.Observe != nil {
 		runner.Guarded(r.log, "RelayConfig.Observe", func() { r.cfg.Observe(event) })
 	}
 }
 
-// markLongRunning records that the attempt running under l began at since, for Stuck, Inspect and Stats.
-// It acks handled, the entries delivered earlier under l, so that the running entry becomes the first.
-// It is idempotent, and reads only l.ExecutionID and l.Token, so it may run concurrently with the handler.
+// markLongRunning records that the attempt running under l began at since, for Stuck, Inspect and Stats. It
+// acks handled, the entries delivered earlier under l, so that the running entry becomes the first. It is
+// idempotent, and reads only l.ExecutionID and l.Token, so it may run concurrently with the handler.
 //
-// The marker lasts as long as the lease. When the attempt returns, the caller must therefore end the
-// lease rather than start another entry under it.
-//
-// Returns ErrLeaseLost, and nothing is changed, if the token does not hold the lease.
+// The marker lasts as long as the lease, so after the attempt the caller must finish the lease rather than
+// start another entry. Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease.
 func (s *Store) markLongRunning(ctx context.Context, l *Lease, handled []document.Key, since time.Time) error {
 	ctx, cancel := s.bounded(outside(ctx))
 	defer cancel()

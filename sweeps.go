@@ -17,77 +17,80 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// The sweeps are for a relay of one's own: what is pending, the oldest first, and its
-// acknowledgement. They cost what they return. Used beside a Relay they void its promise of one
-// worker at a time.
+// The sweeps (PendingOutbox, PendingSpawns, DueTimers) and their acks are for callers that write their own
+// relay. A sweep reads pending entries oldest first, at a cost proportional to its result. Sweeps take no
+// leases, so using them alongside a Relay breaks its guarantee of one handler at a time per execution.
 
-// PendingOutbox returns the emitted events that wait for delivery, those with the
-// lowest numbers first, at most limit; 0 is 100. Documents that cannot be read are
-// left out and told to Config.OnDamaged. One round trip in the steady state; on a standalone
-// with a majority write concern, the default, a second one waits until the entries are in the
-// journal. That wait needs the privilege to update, and is skipped without it.
+// PendingOutbox returns up to limit events awaiting delivery, lowest sequence numbers first. A limit of 0
+// means 100. Damaged documents are skipped and reported to Config.OnDamaged.
+//
+// PendingOutbox takes one round trip in the steady state. On a standalone server with a majority write
+// concern (the default), a second round trip waits until the entries are journaled. That wait needs the
+// update privilege, and is skipped without it.
+//
 // Returns ErrInvalid if limit is negative.
 func (s *Store) PendingOutbox(ctx context.Context, limit int) ([]OutboxEntry, error) {
-	return pending(ctx, s, document.Outbox, limit, s.readOutboxEntry, func(e OutboxEntry) int64 { return e.Seq })
+	return sweepPending(ctx, s, document.Outbox, limit, s.readOutboxEntry, func(e OutboxEntry) int64 { return e.Seq })
 }
 
-// PendingSpawns returns the child executions that wait for their creation, those
-// with the lowest numbers first, at most limit; 0 is 100. Documents that cannot be
-// read are left out and told to Config.OnDamaged. Round trips are as in PendingOutbox.
+// PendingSpawns returns up to limit child executions awaiting creation, lowest sequence numbers first. A
+// limit of 0 means 100. Damaged documents are skipped and reported to Config.OnDamaged. Round trips are as in
+// PendingOutbox.
+//
 // Returns ErrInvalid if limit is negative.
 func (s *Store) PendingSpawns(ctx context.Context, limit int) ([]SpawnEntry, error) {
-	return pending(ctx, s, document.Spawns, limit, readSpawnEntry, func(e SpawnEntry) int64 { return e.Seq })
+	return sweepPending(ctx, s, document.Spawns, limit, readSpawnEntry, func(e SpawnEntry) int64 { return e.Seq })
 }
 
-// sweep remembers how many entries a document held the last time, so that the next one reads about
-// as many documents as it needs.
-type sweep struct{ perDocument atomic.Uint64 }
+// sweepEstimate remembers the average number of entries per document in the last sweep, so that the next
+// sweep reads about as many documents as it needs.
+type sweep struct{ entriesPerDocument atomic.Uint64 }
 
-func (sw *sweep) documentsFor(entries int) int {
-	average := max(math.Float64frombits(sw.perDocument.Load()), 1)
+func (sw *sweep) documentsNeeded(entries int) int {
+	average := max(math.Float64frombits(sw.entriesPerDocument.Load()), 1)
 	return min(int(math.Ceil(float64(entries)/average)), entries) + 1
 }
 
-func (sw *sweep) saw(entries, documents int) {
+func (sw *sweep) record(entries, documents int) {
 	if documents > 0 {
-		sw.perDocument.Store(math.Float64bits(float64(entries) / float64(documents)))
+		sw.entriesPerDocument.Store(math.Float64bits(float64(entries) / float64(documents)))
 	}
 }
 
-// pending reads documents in the order of their lowest number until no unread one can hold an entry
-// that belongs among the first. What is damaged hides neither the rest of its document nor the
-// documents after it.
-func pending[E any](ctx context.Context, s *Store, kind document.Kind, limit int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) ([]E, error) {
+// sweepPending reads documents in order of their lowest sequence number, until no unread document can hold
+// one of the first limit entries. A malformed entry hides neither the rest of its document nor later
+// documents.
+func sweepPending[E any](ctx context.Context, s *Store, kind document.Kind, limit int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) ([]E, error) {
 	limit, err := validLimit("limit", limit)
 	if err != nil {
 		return nil, err
 	}
-	depth := limit // how many entries of one document are shipped at most
-	for documents := s.pending[kind].documentsFor(limit); ; {
+	depth := limit // maximum number of entries fetched per document
+	for documents := s.pending[kind].documentsNeeded(limit); ; {
 		docs, err := s.find(outside(ctx), document.Pending(kind, depth, documents))
 		if err != nil {
 			return nil, wrapErr("read pending "+kind.Field(), "", err)
 		}
 		found := readEntries(kind, docs, depth, read, seq)
 		slices.SortFunc(found.entries, func(a, b E) int { return cmp.Compare(seq(a), seq(b)) })
-		complete := len(docs) < documents || found.sound > limit
+		complete := len(docs) < documents || found.undamaged > limit
 		switch {
-		case found.cut && depth < maxLimit:
+		case found.truncated && depth < maxLimit:
 			depth *= 2
 		case complete || len(found.entries) >= limit && seq(found.entries[limit-1]) <= found.bound:
-			s.pending[kind].saw(len(found.entries), len(docs)-found.unreadable)
+			s.pending[kind].record(len(found.entries), len(docs)-found.unreadable)
 			for _, damage := range found.damage {
 				s.reportDamage(damage)
 			}
 			return durableEntries(ctx, s, found.entries[:min(limit, len(found.entries))])
 		default:
-			documents = min(2*documents, limit+1+len(docs)-found.sound)
+			documents = min(2*documents, limit+1+len(docs)-found.undamaged)
 		}
 	}
 }
 
-// durableEntries returns what a sweep has read, once a crash of the server cannot undo it. A user who may
-// only read cannot wait for that, and cannot ack a delivery either.
+// durableEntries returns entries once a server crash can no longer undo them. It skips the wait for a
+// read-only user, who lacks the privilege for it and cannot ack a delivery anyway.
 func durableEntries[E any](ctx context.Context, s *Store, entries []E) ([]E, error) {
 	if len(entries) == 0 {
 		return entries, nil
@@ -104,21 +107,21 @@ func durableEntries[E any](ctx context.Context, s *Store, entries []E) ([]E, err
 	return entries, nil
 }
 
-// foundEntries is what some documents, in the order of their lowest number, hold.
+// foundEntries is the result of decoding a batch of documents sorted by their lowest sequence number.
 type foundEntries[E any] struct {
 	entries    []E
-	bound      int64   // no entry of a document further on has a lower number
-	unreadable int     // documents without any entry that can be read
-	sound      int     // documents without any damage
-	cut        bool    // more elements have to be shipped to see past damaged ones
-	damage     []error // what was gone past
+	bound      int64   // no later document has an entry with a lower sequence number
+	unreadable int     // number of documents without a readable entry
+	undamaged  int     // number of documents without damage
+	truncated  bool    // more entries per document must be fetched to get past malformed ones
+	damage     []error // errors for the damage that was skipped
 }
 
 func readEntries[E any](kind document.Kind, docs []bson.Raw, depth int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) (f foundEntries[E]) {
 	for _, doc := range docs {
-		whole := document.ReadFound(doc)
+		docReader := document.ReadFound(doc)
 		before, lowest, damaged := len(f.entries), int64(math.MaxInt64), false
-		for _, raw := range whole.Documents(kind.Field()) {
+		for _, raw := range docReader.Documents(kind.Field()) {
 			r := document.ReadFound(doc)
 			e := read(r, raw)
 			if err := damageOf(r); err != nil {
@@ -129,34 +132,36 @@ func readEntries[E any](kind document.Kind, docs []bson.Raw, depth int, read fun
 			f.entries = append(f.entries, e)
 			lowest = min(lowest, seq(e))
 		}
-		f.damage = append(f.damage, damageOf(whole))
-		damaged = damaged || whole.Damage != nil
-		f.cut = f.cut || damaged && len(whole.Values(kind.Field())) >= depth
+		f.damage = append(f.damage, damageOf(docReader))
+		damaged = damaged || docReader.Damage != nil
+		f.truncated = f.truncated || damaged && len(docReader.Values(kind.Field())) >= depth
 		switch {
 		case len(f.entries) == before:
 			f.unreadable++
-		case !damaged: // else its place in the order may be that of a damaged one
+		case !damaged: // a damaged document may be sorted by a malformed entry, so it sets no bound
 			f.bound = max(f.bound, lowest)
-			f.sound++
+			f.undamaged++
 		}
 	}
 	return f
 }
 
-// AckOutbox removes delivered events from their executions, by execution and
-// number; what is gone already is no error. Entries with a Token are removed only
-// while that lease is held; the others land all the same. A dead letter stays, unless
-// somebody else buried the entry under the lease of its Token; Discard removes any. Joins
-// an open transaction in ctx.
-// Returns ErrLeaseLost naming the executions whose lease is lost.
-// Returns ErrInvalid if an entry has no execution id.
+// AckOutbox removes delivered events from their executions, identified by execution ID and sequence number.
+// Events that are already gone are ignored. An entry with a Token is removed only while that lease is held;
+// the other entries are removed even if a lease is lost. A dead letter is kept, unless another caller buried
+// the entry while its Token held the lease; use Discard to remove any dead letter. AckOutbox joins an open
+// transaction in ctx.
+//
+// Returns ErrLeaseLost, naming the executions whose lease was lost. Returns ErrInvalid if an entry has no
+// ExecutionID.
 func (s *Store) AckOutbox(ctx context.Context, entries ...OutboxEntry) error {
 	return ackAll(ctx, s, document.Outbox, entries)
 }
 
-// AckSpawn is AckOutbox for spawn entries whose child exists.
-// Returns ErrLeaseLost naming the executions whose lease is lost.
-// Returns ErrInvalid if an entry has no parent id.
+// AckSpawn is like AckOutbox, for spawn entries whose child has been created.
+//
+// Returns ErrLeaseLost, naming the executions whose lease was lost. Returns ErrInvalid if an entry has no
+// ParentID.
 func (s *Store) AckSpawn(ctx context.Context, entries ...SpawnEntry) error {
 	return ackAll(ctx, s, document.Spawns, entries)
 }
@@ -169,7 +174,7 @@ func ackAll[E Entry](ctx context.Context, s *Store, kind document.Kind, entries 
 	return s.ack(ctx, kind, keys...)
 }
 
-// ack removes numbered entries; to do so again after a lost reply changes nothing.
+// ack removes events or spawns. The update is idempotent, so it is resent once after a lost reply.
 func (s *Store) ack(ctx context.Context, kind document.Kind, keys ...entryKey) error {
 	if len(keys) == 0 {
 		return nil
@@ -181,7 +186,7 @@ func (s *Store) ack(ctx context.Context, kind document.Kind, keys ...entryKey) e
 	for _, key := range keys {
 		s.turnOn(ctx, key.execution).forget()
 	}
-	acks := acksOf(keys)
+	acks := groupAcks(keys)
 	lost, err := s.ackOnce(ctx, acks, inTransaction)
 	if mayHaveLanded(err) && !inTransaction && ctx.Err() == nil {
 		lost, err = s.ackOnce(ctx, acks, inTransaction)
@@ -192,56 +197,56 @@ func (s *Store) ack(ctx context.Context, kind document.Kind, keys ...entryKey) e
 	return wrapErr("ack "+kind.Field(), keys[0].execution, err)
 }
 
-// acks are entries of one execution that one token covers.
-type acks struct {
-	of   entryKey // one of them
-	keys []document.Key
+// ackGroup holds entries to ack that share an execution and a lease token.
+type ackGroup struct {
+	first entryKey // supplies the execution ID and the token
+	keys  []document.Key
 }
 
-func acksOf(keys []entryKey) (all []*acks) {
+func groupAcks(keys []entryKey) (all []*ackGroup) {
 	type target struct{ execution, token string }
-	of := map[target]*acks{}
+	groups := map[target]*ackGroup{}
 	for _, key := range keys {
 		t := target{key.execution, key.token}
-		if of[t] == nil {
-			of[t] = &acks{of: key}
-			all = append(all, of[t])
+		if groups[t] == nil {
+			groups[t] = &ackGroup{first: key}
+			all = append(all, groups[t])
 		}
-		of[t].keys = append(of[t].keys, key.Key)
+		groups[t].keys = append(groups[t].keys, key.Key)
 	}
 	return all
 }
 
-// ackOnce goes past what is no array, where there is no entry to remove; in a transaction it must
-// not, because the server has ended the transaction with it.
-func (s *Store) ackOnce(ctx context.Context, all []*acks, inTransaction bool) (lost []string, err error) {
+// ackOnce sends the acks, and returns the executions whose lease was lost. It ignores the error for a field
+// that is not an array, since such a field holds no entry, except in a transaction, which that error aborts.
+func (s *Store) ackOnce(ctx context.Context, groups []*ackGroup, inTransaction bool) (lost []string, err error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	isPassed := func(err error) bool {
+	isIgnorable := func(err error) bool {
 		return mongox.HasCode(err, mongox.CodeBadValue) && !isOpen(err) && !inTransaction
 	}
-	var plain []mongo.WriteModel // without a token nobody asks which ones matched
-	for _, a := range all {
-		filter, update := a.of.holder(), any(document.Pull(a.keys))
-		if a.of.token != "" {
+	var plain []mongo.WriteModel // acks without a token need no match count, so they share one bulk write
+	for _, a := range groups {
+		filter, update := a.first.executionFilter(), any(document.Pull(a.keys))
+		if a.first.token != "" {
 			update = document.Ack(a.keys, false)
-		} else if len(all) > 1 {
+		} else if len(groups) > 1 {
 			plain = append(plain, mongo.NewUpdateOneModel().SetFilter(filter).SetUpdate(update))
 			continue
 		}
 		res, err := s.executions.UpdateOne(ctx, filter, update)
 		switch {
-		case isPassed(err):
+		case isIgnorable(err):
 		case err != nil:
 			return nil, err
-		case a.of.token != "" && res.MatchedCount == 0:
-			lost = append(lost, a.of.execution)
+		case a.first.token != "" && res.MatchedCount == 0:
+			lost = append(lost, a.first.execution)
 		}
 	}
 	if len(plain) > 0 {
 		_, err = s.executions.BulkWrite(ctx, plain, options.BulkWrite().SetOrdered(false))
 	}
-	if isPassed(err) {
+	if isIgnorable(err) {
 		err = nil
 	}
 	return lost, err
@@ -255,7 +260,7 @@ func addAcks(c *document.Contents, acks []Entry) error {
 		case key.execution != c.ID:
 			err = invalid("", fmt.Sprintf("belongs to execution %q, not to %q", key.execution, c.ID))
 		case key.token != "" && c.Acks.Token != "" && key.token != c.Acks.Token:
-			err = invalid(".Token", "differs from that of another entry")
+			err = invalid(".Token", "must be the same in all entries that have one")
 		}
 		if err != nil {
 			return atIndex("Changes.Acks", i, err)
@@ -263,7 +268,7 @@ func addAcks(c *document.Contents, acks []Entry) error {
 		c.Acks.Token = cmp.Or(key.token, c.Acks.Token)
 		c.Acks.Keys = append(c.Acks.Keys, key.Key)
 		if key.Kind == document.Timers {
-			ackTimer(c, key)
+			addTimerAck(c, key)
 		} else {
 			c.Acks.Seqs[key.Kind] = append(c.Acks.Seqs[key.Kind], key.Seq)
 		}
@@ -271,8 +276,8 @@ func addAcks(c *document.Contents, acks []Entry) error {
 	return nil
 }
 
-// ackTimer acks a fired timer unless this commit arms or cancels its path itself.
-func ackTimer(c *document.Contents, key entryKey) {
+// addTimerAck adds the ack of a fired timer to a commit, unless the commit arms or cancels the same path.
+func addTimerAck(c *document.Contents, key entryKey) {
 	acked := document.AckedTimer{Field: key.Names[0], At: key.At, Carried: key.Carried, Leased: key.Leased}
 	if len(key.Names) > 1 {
 		acked.Other = key.Names[1]
@@ -292,11 +297,13 @@ func ackTimer(c *document.Contents, key entryKey) {
 	c.Acks.Timers = append(c.Acks.Timers, acked)
 }
 
-// DueTimers returns the timers that fire at now or before, the earliest first, at
-// most limit; 0 is 100. It removes nothing: deliver, then DeleteTimer, or ack the timer in a
-// commit. Do not do both: DeleteTimer would remove a timer that the commit has armed for the
-// same time. Documents that cannot be read are left out and told to Config.OnDamaged. Timers that harel
-// armed are found after Adopt. Round trips are as in PendingOutbox.
+// DueTimers returns up to limit timers that fire at or before now, earliest first. A limit of 0 means 100.
+// Damaged documents are skipped and reported to Config.OnDamaged. Timers that harel armed are found only
+// after Adopt. Round trips are as in PendingOutbox.
+//
+// DueTimers removes nothing. After delivering a timer, either call DeleteTimer or ack the timer in a commit.
+// Do not do both: DeleteTimer would remove a timer that the commit has armed for the same time.
+//
 // Returns ErrInvalid if limit is negative.
 func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Timer, error) {
 	limit, err := validLimit("limit", limit)
@@ -304,37 +311,37 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 		return nil, err
 	}
 	ctx = outside(ctx)
-	at, mends := document.Seconds(now), true
+	at, canRepair := document.Seconds(now), true
 	var due []Timer
-	for from, documents := math.Inf(-1), s.pending[document.Timers].documentsFor(limit); ; {
+	for from, documents := math.Inf(-1), s.pending[document.Timers].documentsNeeded(limit); ; {
 		docs, err := s.find(ctx, document.DueTimers(from, at, limit, documents))
 		if err != nil {
 			return nil, wrapErr("read due timers", "", err)
 		}
 		found := s.readDue(docs, from)
-		sound := len(docs) - found.unreadable - len(found.stale)
+		valid := len(docs) - found.unreadable - len(found.stale)
 		if len(found.stale) > 0 {
-			mends = mends && s.mendTimerAt(ctx, found.stale, at) == nil
+			canRepair = canRepair && s.recomputeTimerAt(ctx, found.stale, at) == nil
 		}
-		due = earliest(append(due, found.due...), limit)
-		complete := len(docs) < documents || sound > limit
+		due = earliestTimers(append(due, found.due...), limit)
+		complete := len(docs) < documents || valid > limit
 		if complete || len(due) == limit && document.Seconds(due[limit-1].FireAt) <= found.bound {
-			s.pending[document.Timers].saw(len(found.due), sound)
+			s.pending[document.Timers].record(len(found.due), valid)
 			return durableEntries(ctx, s, due)
 		}
-		if !mends { // who may only read, reads past them each time
+		if !canRepair { // a read-only user cannot repair stale documents, and must read past them each time
 			found.unreadable += len(found.stale)
 		}
-		from, documents = found.bound, limit+1+2*found.unreadable // those that stand at the bound come again
+		from, documents = found.bound, limit+1+2*found.unreadable // documents exactly at the bound are read again
 	}
 }
 
-// foundTimers is what some documents, in the order of their earliest timer, hold.
+// foundTimers is the result of decoding a batch of documents sorted by their earliest timer.
 type foundTimers struct {
 	due        []Timer
-	bound      float64         // no timer of a document further on fires before it
-	stale      []bson.RawValue // documents whose place in the order is that of a timer that is gone
-	unreadable int             // documents that no timer can name
+	bound      float64         // no later document has a timer that fires earlier
+	stale      []bson.RawValue // IDs of documents whose timer_at refers to a removed timer
+	unreadable int             // number of documents with an invalid _id
 }
 
 func (s *Store) readDue(docs []bson.Raw, from float64) foundTimers {
@@ -361,9 +368,9 @@ func (s *Store) readDue(docs []bson.Raw, from float64) foundTimers {
 	return found
 }
 
-// earliest gives the first of some timers, each once: a document that was read and mended may come
-// again at its true place.
-func earliest(timers []Timer, limit int) []Timer {
+// earliestTimers returns the first limit timers by fire time, without duplicates. A document can be read
+// twice if its timer_at was recomputed between two queries.
+func earliestTimers(timers []Timer, limit int) []Timer {
 	slices.SortFunc(timers, func(a, b Timer) int {
 		return cmp.Or(a.FireAt.Compare(b.FireAt), cmp.Compare(a.ExecutionID, b.ExecutionID), cmp.Compare(a.Path, b.Path))
 	})
@@ -371,13 +378,13 @@ func earliest(timers []Timer, limit int) []Timer {
 	return timers[:min(limit, len(timers))]
 }
 
-// mendTimerAt makes a lower bound true that a cancelled or deleted timer has left behind. Without the
-// hint the server may pick the index on timer_at, and examine all that looks due for each batch.
-func (s *Store) mendTimerAt(ctx context.Context, ids []bson.RawValue, now float64) error {
+// recomputeTimerAt corrects timer_at values that a cancelled or deleted timer has left too low. Without the
+// hint the server may choose the index on timer_at, and scan every due document for each batch.
+func (s *Store) recomputeTimerAt(ctx context.Context, ids []bson.RawValue, now float64) error {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	for _, some := range mongox.SplitBatches(ids, func(id bson.RawValue) int { return idSize("") + len(id.Value) }) {
-		filter, update := document.MendTimerAt(some, now)
+	for _, batch := range mongox.SplitBatches(ids, func(id bson.RawValue) int { return idSize("") + len(id.Value) }) {
+		filter, update := document.MendTimerAt(batch, now)
 		if _, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID)); err != nil {
 			return err
 		}
@@ -385,21 +392,22 @@ func (s *Store) mendTimerAt(ctx context.Context, ids []bson.RawValue, now float6
 	return nil
 }
 
-// DeleteTimer removes a timer that still fires at t.FireAt; one that was armed anew
-// for another time, or is gone, is left alone without an error. With a Token it
-// needs that lease, and is an ack as in Changes.Acks. Joins an open transaction in ctx.
-// Returns ErrLeaseLost if t has a Token and its lease is lost.
-// Returns ErrInvalid if t has no execution id, or a time out of range.
+// DeleteTimer removes a timer if it is still set to fire at t.FireAt. It is not an error if the timer is gone
+// or has been re-armed for another time. If t has a Token, that lease must be held, and the call is an ack as
+// in Changes.Acks. DeleteTimer joins an open transaction in ctx.
+//
+// Returns ErrLeaseLost if t has a Token and its lease was lost. Returns ErrInvalid if t has no ExecutionID or
+// its time is out of range.
 func (s *Store) DeleteTimer(ctx context.Context, t Timer) error {
 	key, err := keyOf(t)
 	if err != nil {
 		return inField("Timer", err)
 	}
 	if !document.FitsTime(t.FireAt) {
-		return invalid("Timer.FireAt", "is outside the years 1 to 9999")
+		return invalid("Timer.FireAt", "must be between the years 1 and 9999")
 	}
 	if err = s.deleteTimer(ctx, key); err == nil {
-		s.turnOn(ctx, key.execution).resolve(key.Key)
+		s.turnOn(ctx, key.execution).markRemoved(key.Key)
 	}
 	return err
 }
@@ -411,7 +419,7 @@ func (s *Store) deleteTimer(ctx context.Context, key entryKey) error {
 	}
 	err = s.deleteTimerOnce(ctx, key)
 	if mayHaveLanded(err) && !inTransaction && ctx.Err() == nil {
-		err = s.deleteTimerOnce(ctx, key) // to do so again changes nothing
+		err = s.deleteTimerOnce(ctx, key) // the update is idempotent, so it is safe to resend
 	}
 	return wrapErr("delete a timer of", key.execution, err)
 }
@@ -424,7 +432,7 @@ func (s *Store) deleteTimerOnce(ctx context.Context, key entryKey) error {
 	}
 	for _, name := range key.Names {
 		stillThere, update := key.Delete(name)
-		res, err := s.executions.UpdateOne(ctx, append(key.holder(), stillThere), update)
+		res, err := s.executions.UpdateOne(ctx, append(key.executionFilter(), stillThere), update)
 		if err != nil || res.MatchedCount > 0 {
 			return err
 		}
@@ -434,9 +442,9 @@ func (s *Store) deleteTimerOnce(ctx context.Context, key entryKey) error {
 
 func (s *Store) ackLeasedTimer(ctx context.Context, key entryKey) error {
 	keys := []document.Key{key.Key}
-	res, err := s.executions.UpdateOne(ctx, key.holder(), document.Ack(keys, true))
+	res, err := s.executions.UpdateOne(ctx, key.executionFilter(), document.Ack(keys, true))
 	if isFull(err) {
-		res, err = s.executions.UpdateOne(ctx, key.holder(), document.Ack(keys, false))
+		res, err = s.executions.UpdateOne(ctx, key.executionFilter(), document.Ack(keys, false))
 	}
 	if err == nil && res.MatchedCount == 0 {
 		return &LeaseLostError{IDs: []string{key.execution}}

@@ -12,9 +12,9 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// Half of the executions owe more than when they were claimed: that costs the batch two commands more, and
-// not some for each.
-func TestABatchIsHandedOverTogetherWhateverWasAdded(t *testing.T) {
+// Half of the executions gain an entry after the claim. That must cost two extra commands for the whole
+// batch, not for each execution.
+func TestFinishLeasesBatchesExecutionsWithNewEntries(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
@@ -35,16 +35,16 @@ func TestABatchIsHandedOverTogetherWhateverWasAdded(t *testing.T) {
 		_, err := s.Commit(t.Context(), all[i], Changes{Timers: []TimerOp{{Path: "Wait", FireAt: time.Now().Add(time.Hour)}}})
 		require.NoError(t, err)
 	}
-	var hs []handover
+	var outcomes []leaseOutcome
 	for _, l := range leases {
-		hs = append(hs, handover{acked: keysOf(l.entries()), lease: document.NoLease, whole: canBeWhole(l)})
+		outcomes = append(outcomes, leaseOutcome{acked: keysOf(l.entries()), lease: document.NoLease, acksAll: canAckAll(l)})
 	}
 	sent.Reset()
-	lost, err := s.handOver(t.Context(), leases, hs, s.now())
+	lost, err := s.finishLeases(t.Context(), leases, outcomes, s.now())
 	require.NoError(t, err)
 	require.Empty(t, lost)
 	require.Equal(t, []string{"update", "find", "update"}, sent.Names())
 	st, err := s.Stats(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, Stats{Pending: executions / 2}, st, "the timers")
+	require.Equal(t, Stats{Pending: executions / 2}, st, "only the executions with timers should be pending")
 }

@@ -14,17 +14,17 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// A claim examines what it takes, however much more is due. The profiler tells what it did cost: an
-// explain afterwards would meet what the claim has taken.
-func TestAClaimExaminesNoMoreThanItTakes(t *testing.T) {
+// A claim's cost depends on its limit, not on the backlog. The test uses the profiler, because an explain run
+// afterwards would see the executions that the claim has already leased.
+func TestClaimCostIsIndependentOfBacklog(t *testing.T) {
 	t.Parallel()
 	const due, limit = 3_000, 200
 	client, database := mongotest.Standalone(t).Database(t)
 	db := client.Database(database)
 	store := newStore(t, client, database, mongostore.Config{})
-	storeDue(t, db.Collection("executions"), due, oneEvent)
-	for range 3 { // the planner remembers what won its trial
-		commands := profiled(t, db, func() {
+	insertDue(t, db.Collection("executions"), due, outboxWithOneEvent)
+	for range 3 { // repeat, because later claims use the cached query plan
+		commands := profileCommands(t, db, func() {
 			leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{Limit: limit})
 			require.NoError(t, err)
 			require.Len(t, leases, limit)
@@ -33,25 +33,25 @@ func TestAClaimExaminesNoMoreThanItTakes(t *testing.T) {
 			}
 			require.NoError(t, store.Complete(t.Context(), leases[0]))
 		})
-		require.Len(t, commands, 3, "look, take, complete")
-		look, take := commands[0], commands[1]
-		t.Logf("look %+v, take %+v", look, take)
-		require.LessOrEqual(t, take.KeysExamined, 2*limit+1)
-		require.LessOrEqual(t, take.DocsExamined, limit)
-		require.LessOrEqual(t, look.KeysExamined, 3*limit+1, "what was claimed stands in front")
-		require.LessOrEqual(t, look.DocsExamined, 3*limit+1)
+		require.Len(t, commands, 3, "expected a find, a claim update and a completion")
+		find, update := commands[0], commands[1]
+		t.Logf("find %+v, update %+v", find, update)
+		require.LessOrEqual(t, update.KeysExamined, 2*limit+1)
+		require.LessOrEqual(t, update.DocsExamined, limit)
+		require.LessOrEqual(t, find.KeysExamined, 3*limit+1, "the find may scan the leases of earlier rounds, but no more")
+		require.LessOrEqual(t, find.DocsExamined, 3*limit+1)
 	}
 }
 
-// A claim for long reads back what it took, which is more than the server gives at once by itself.
-func TestAClaimOfManyLeavesNoCursor(t *testing.T) {
+// A claim with a long lease reads its executions back, here more than the server's default first batch.
+func TestLargeClaimNeedsNoGetMore(t *testing.T) {
 	t.Parallel()
 	const many = 150
 	server := mongotest.Standalone(t)
 	client, database := server.Database(t)
 	var sent mongotest.Commands
 	store := newStore(t, server.Client(t, options.Client().SetMonitor(sent.Monitor())), database, mongostore.Config{})
-	storeDue(t, client.Database(database).Collection("executions"), many, oneEvent)
+	insertDue(t, client.Database(database).Collection("executions"), many, outboxWithOneEvent)
 	sent.Reset()
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{Limit: many, LeaseFor: 24 * time.Hour})
 	require.NoError(t, err)
@@ -59,15 +59,15 @@ func TestAClaimOfManyLeavesNoCursor(t *testing.T) {
 	require.Equal(t, []string{"find", "update", "find"}, sent.Names())
 }
 
-func oneEvent(i int) bson.A {
+func outboxWithOneEvent(i int) bson.A {
 	return bson.A{bson.D{{Key: "seq", Value: i + 1}, {Key: "target_id", Value: nil}, {Key: "event", Value: "{}"}}}
 }
 
-// examined is what one command cost.
-type examined struct{ KeysExamined, DocsExamined int }
+// commandCost is the profiler's record of the index keys and documents that one command examined.
+type commandCost struct{ KeysExamined, DocsExamined int }
 
-// profiled gives what the commands on executions cost that do sends, in their order.
-func profiled(t *testing.T, db *mongo.Database, do func()) (commands []examined) {
+// profileCommands runs do, and returns the cost of each command on the executions collection, in order.
+func profileCommands(t *testing.T, db *mongo.Database, do func()) (commands []commandCost) {
 	t.Helper()
 	level := func(n int) { require.NoError(t, db.RunCommand(t.Context(), bson.D{{Key: "profile", Value: n}}).Err()) }
 	require.NoError(t, db.Collection("system.profile").Drop(t.Context()))
@@ -80,8 +80,8 @@ func profiled(t *testing.T, db *mongo.Database, do func()) (commands []examined)
 	return commands
 }
 
-// storeDue stores executions that are due since long ago, in another order than that of their ids.
-func storeDue(t *testing.T, executions *mongo.Collection, n int, outbox func(i int) bson.A) {
+// insertDue inserts n long-overdue executions, whose due order differs from their ID order.
+func insertDue(t *testing.T, executions *mongo.Collection, n int, outbox func(i int) bson.A) {
 	t.Helper()
 	const batch = 10_000
 	for from := 0; from < n; from += batch {
@@ -97,16 +97,16 @@ func storeDue(t *testing.T, executions *mongo.Collection, n int, outbox func(i i
 	}
 }
 
-// An execution whose timer was cancelled may look due until a claim meets it.
-func TestWhatOnlyLooksDueHoldsBackNothing(t *testing.T) {
+// An execution whose timer was cancelled keeps a stale due_at until a claim recomputes it.
+func TestStaleDueAtDoesNotHideDueExecutions(t *testing.T) {
 	t.Parallel()
-	const looksDue = 20_000
+	const stale = 20_000
 	server := mongotest.Standalone(t)
 	client, database := server.Database(t)
 	var sent mongotest.Commands
 	store := newStore(t, server.Client(t, options.Client().SetMonitor(sent.Monitor())), database, mongostore.Config{})
 	executions := client.Database(database).Collection("executions")
-	storeDue(t, executions, looksDue, func(int) bson.A { return bson.A{} })
+	insertDue(t, executions, stale, func(int) bson.A { return bson.A{} })
 	_, err := store.Commit(t.Context(), newOrder("fresh"), mongostore.Changes{Emits: []mongostore.Emit{{Event: 1}}})
 	require.NoError(t, err)
 
@@ -124,23 +124,23 @@ func TestWhatOnlyLooksDueHoldsBackNothing(t *testing.T) {
 	require.LessOrEqual(t, len(sent.Names()), 8)
 
 	require.Empty(t, claim())
-	t.Logf("%d commands mend the rest", len(sent.Names()))
+	t.Logf("%d commands recomputed the remaining due_at values", len(sent.Names()))
 	require.Empty(t, claim())
-	require.Equal(t, []string{"find"}, sent.Names(), "nothing looks due")
+	require.Equal(t, []string{"find"}, sent.Names(), "no stale due_at should remain")
 	left, err := executions.CountDocuments(t.Context(), bson.D{{Key: "due_at", Value: bson.D{{Key: "$exists", Value: true}}}})
 	require.NoError(t, err)
-	require.EqualValues(t, 1, left, "what is held")
+	require.EqualValues(t, 1, left, "only the leased execution should have a due_at")
 }
 
-// After a large page of single events a claim reads less of each execution.
-func TestAClaimAfterManySingleEventsCarriesAllEntries(t *testing.T) {
+// After a large page of single events a claim uses the shallow projection, which must not truncate a lease.
+func TestClaimAfterShallowPageCarriesAllEntries(t *testing.T) {
 	t.Parallel()
 	const page, events = 100, 5
 	client, database := mongotest.Standalone(t).Database(t)
 	store := newStore(t, client, database, mongostore.Config{})
-	storeDue(t, client.Database(database).Collection("executions"), 2*page, func(i int) (outbox bson.A) {
+	insertDue(t, client.Database(database).Collection("executions"), 2*page, func(i int) (outbox bson.A) {
 		for k := range 1 + i/page*(events-1) {
-			outbox = append(outbox, oneEvent(i*events+k)...)
+			outbox = append(outbox, outboxWithOneEvent(i*events+k)...)
 		}
 		return outbox
 	})

@@ -14,9 +14,9 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// The client and the server each judge what a document owes. Where they disagree an execution is never
-// claimed, or a claim never ends.
-func TestClaimsLeaveNothingThatLooksDue(t *testing.T) {
+// The Go code and the server-side update each decide whether a document has due entries. If they disagree, an
+// execution is never claimed, or a claim never returns.
+func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
 	s, err := New(client, Config{Database: database, Clock: stillClock{}})
@@ -43,7 +43,7 @@ func TestClaimsLeaveNothingThatLooksDue(t *testing.T) {
 	_, err = s.executions.InsertMany(t.Context(), docs)
 	require.NoError(t, err)
 	taken := 0
-	for range docs { // each round claims at least one
+	for range docs { // an upper bound, since each round claims at least one document
 		leases, err := s.Claim(t.Context(), ClaimOptions{Limit: 100})
 		require.NoError(t, err)
 		if len(leases) == 0 {
@@ -51,7 +51,7 @@ func TestClaimsLeaveNothingThatLooksDue(t *testing.T) {
 		}
 		taken += len(leases)
 	}
-	t.Logf("%d of %d were claimed", taken, len(docs))
+	t.Logf("claimed %d of %d documents", taken, len(docs))
 	cursor, err := s.executions.Find(t.Context(), document.Terms{}.Free(s.now()))
 	require.NoError(t, err)
 	var left []bson.Raw

@@ -18,18 +18,18 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// journalTest is a standalone with the execution "o", which has one event.
+// journalTest is a fixture: a standalone server with the execution "o", which has one event.
 type journalTest struct {
-	admin    *mongo.Database
-	hasty    *mongostore.Store // does not wait for the journal
-	cfg      mongostore.Config
-	flushing atomic.Bool // the journal is written again
-	resumed  sync.WaitGroup
+	admin       *mongo.Database
+	unjournaled *mongostore.Store // commits without waiting for the journal
+	cfg         mongostore.Config
+	flushing    atomic.Bool // set once journal flushing has resumed
+	resumed     sync.WaitGroup
 }
 
 func newJournalTest(t *testing.T, node *mongotest.Node, database string) *journalTest {
 	j := &journalTest{admin: node.Client().Database("admin"), cfg: mongostore.Config{Database: database, Clock: &mongostoretest.Clock{}}}
-	j.hasty = newStore(t, node.Client(), database, mongostore.Config{Clock: j.cfg.Clock, WriteConcern: writeconcern.W1()})
+	j.unjournaled = newStore(t, node.Client(), database, mongostore.Config{Clock: j.cfg.Clock, WriteConcern: writeconcern.W1()})
 	_, err := newStore(t, node.Client(), database, j.cfg).Commit(t.Context(), newOrder("o"), mongostore.Changes{
 		Emits: []mongostore.Emit{{Event: "first"}}, Timers: []mongostore.TimerOp{{Path: "later", FireAt: time.Unix(4e9, 0)}},
 	})
@@ -38,31 +38,31 @@ func newJournalTest(t *testing.T, node *mongotest.Node, database string) *journa
 	return j
 }
 
-// emitUnjournaled commits an event that stays out of the journal for a while.
+// emitUnjournaled pauses journal flushing for 500 ms, and commits an event during the pause.
 func (j *journalTest) emitUnjournaled(t *testing.T) {
 	pause := func(mode string) {
 		command := bson.D{{Key: "configureFailPoint", Value: "pauseJournalFlusherBeforeFlush"}, {Key: "mode", Value: mode}}
 		assert.NoError(t, j.admin.RunCommand(context.Background(), command).Err())
 	}
 	pause("alwaysOn")
-	_, err := j.hasty.Update(t.Context(), "o", &order{}, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
+	_, err := j.unjournaled.Update(t.Context(), "o", &order{}, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
 		ch.Emits = []mongostore.Emit{{Event: "unjournaled"}}
 		return nil
 	})
 	j.resumed.Go(func() {
-		time.Sleep(500 * time.Millisecond) // time for a wrong delivery; a slow machine can only hide one
+		time.Sleep(500 * time.Millisecond) // leaves time for a premature delivery; a slow machine cannot cause a false failure
 		j.flushing.Store(true)
 		pause("off")
 	})
 	assert.NoError(t, err)
 }
 
-// A standalone shows a commit before its journal has it, and loses it if it is killed then.
+// A standalone server shows a commit before journaling it, and loses the commit if killed in between.
 func TestOnlyDurableEventsAreDelivered(t *testing.T) {
 	t.Parallel()
 	node := mongotest.Start(t, mongotest.Options{}).Node(0)
 
-	t.Run("ByARelayThatContinuesUnderItsLease", func(t *testing.T) {
+	t.Run("ByRelayContinuingUnderLease", func(t *testing.T) {
 		j := newJournalTest(t, node, "continues")
 		store, err := mongostore.New(node.Client(), j.cfg)
 		require.NoError(t, err)
@@ -101,7 +101,7 @@ func TestOnlyDurableEventsAreDelivered(t *testing.T) {
 		})
 	}
 
-	t.Run("ByAClaimThatReadsItsLeaseBack", func(t *testing.T) {
+	t.Run("ByClaimReadBack", func(t *testing.T) {
 		j := newJournalTest(t, node, "claims")
 		proxy := mongotest.NewProxy(t, node.Addr())
 		var once sync.Once

@@ -21,9 +21,9 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// storeBacklogs stores due executions: first those of "other", then some of "billing" and "mail" in turn. The
-// first retries of those have failed before.
-func storeBacklogs(t *testing.T, executions *mongo.Collection, others, own, retries int) {
+// insertBacklogs inserts due executions: first others of the definition "other", then own that alternate
+// between "billing" and "mail". The first retries of the latter have a failed attempt.
+func insertBacklogs(t *testing.T, executions *mongo.Collection, others, own, retries int) {
 	t.Helper()
 	var docs []any
 	for i := range others + own {
@@ -32,7 +32,7 @@ func storeBacklogs(t *testing.T, executions *mongo.Collection, others, own, retr
 			definition = []string{"billing", "mail"}[i%2]
 		}
 		doc := bson.D{
-			{Key: "_id", Value: fmt.Sprintf("x-%05d", i)}, {Key: "definition_id", Value: definition}, {Key: "outbox", Value: oneEvent(i)},
+			{Key: "_id", Value: fmt.Sprintf("x-%05d", i)}, {Key: "definition_id", Value: definition}, {Key: "outbox", Value: outboxWithOneEvent(i)},
 			{Key: "spawns", Value: bson.A{}}, {Key: "timers", Value: bson.D{}}, {Key: "due_at", Value: float64(1 + i)},
 		}
 		if i >= others && i < others+retries {
@@ -44,9 +44,9 @@ func storeBacklogs(t *testing.T, executions *mongo.Collection, others, own, retr
 	require.NoError(t, err)
 }
 
-// TestSchedulerQueriesUseTheirIndex captures the queries of a relay that meets a rival and retries, and
-// explains them behind the backlog of another definition.
-func TestSchedulerQueriesUseTheirIndex(t *testing.T) {
+// The test captures the queries of a relay that has a competing claimer and retries, and explains them with
+// another definition's backlog at the head of the queue.
+func TestRelayQueriesUseIndexes(t *testing.T) {
 	t.Parallel()
 	const retries = 10
 	for name, definitions := range map[string][]string{"All": nil, "OneDefinition": {"mail"}, "SeveralDefinitions": {"billing", "mail", "none"}} {
@@ -56,34 +56,34 @@ func TestSchedulerQueriesUseTheirIndex(t *testing.T) {
 			db := client.Database(database)
 			executions := db.Collection("executions")
 			rival := newStore(t, client, database, mongostore.Config{ClaimByDefinition: true})
-			storeBacklogs(t, executions, 0, 2*retries, 2*retries)
-			queries := schedulerQueries(t, database, rival, definitions)
+			insertBacklogs(t, executions, 0, 2*retries, 2*retries)
+			queries := captureRelayQueries(t, database, rival, definitions)
 
 			_, err := executions.DeleteMany(t.Context(), bson.D{})
 			require.NoError(t, err)
-			storeBacklogs(t, executions, min(len(definitions), 1)*500, 300, retries)
+			insertBacklogs(t, executions, min(len(definitions), 1)*500, 300, retries)
 			for kind, query := range queries {
 				skip, _ := query.Lookup("skip").AsInt64OK()
-				most := skip + query.Lookup("limit").AsInt64() + int64(len(definitions)) + 1
+				maxExamined := skip + query.Lookup("limit").AsInt64() + int64(len(definitions)) + 1
 				if kind == "first attempts" {
-					most += retries
+					maxExamined += retries
 				}
 				totals := mongotest.Explain(t, db, query)
 				require.False(t, totals.CollectionScan() || totals.Stages["SORT"], "%s: %v", kind, totals.Stages)
 				require.Positive(t, totals.Returned, kind)
-				require.LessOrEqual(t, totals.KeysExamined, most, "%s: %s", kind, query)
-				require.LessOrEqual(t, totals.DocsExamined, most, "%s: %s", kind, query)
+				require.LessOrEqual(t, totals.KeysExamined, maxExamined, "%s: %s", kind, query)
+				require.LessOrEqual(t, totals.DocsExamined, maxExamined, "%s: %s", kind, query)
 				if kind == "next due" {
-					require.Zero(t, totals.DocsExamined, "the index covers it")
+					require.Zero(t, totals.DocsExamined, "the index should cover the query")
 				}
 			}
 		})
 	}
 }
 
-// schedulerQueries runs a relay until it has sent each kind of query, and returns the first of each. The
-// rival takes the relay's first page.
-func schedulerQueries(t *testing.T, database string, rival *mongostore.Store, definitions []string) map[string]bson.Raw {
+// captureRelayQueries runs a relay until it has sent each kind of query, and returns the first of each kind.
+// The rival store claims the relay's first page.
+func captureRelayQueries(t *testing.T, database string, rival *mongostore.Store, definitions []string) map[string]bson.Raw {
 	t.Helper()
 	var mu sync.Mutex
 	queries := map[string]bson.Raw{}
@@ -102,7 +102,7 @@ func schedulerQueries(t *testing.T, database string, rival *mongostore.Store, de
 		Started: func(_ context.Context, e *event.CommandStartedEvent) {
 			mu.Lock()
 			defer mu.Unlock()
-			if kind := schedulerQueryKind(e.Command); kind != "" && queries[kind] == nil {
+			if kind := relayQueryKind(e.Command); kind != "" && queries[kind] == nil {
 				queries[kind] = slices.Clone(e.Command)
 			}
 		},
@@ -133,7 +133,7 @@ func schedulerQueries(t *testing.T, database string, rival *mongostore.Store, de
 	return queries
 }
 
-func schedulerQueryKind(command bson.Raw) string {
+func relayQueryKind(command bson.Raw) string {
 	has := func(path ...string) bool { return !command.Lookup(path...).IsZero() }
 	switch {
 	case has("filter", "due_at", "$gt"):
@@ -148,23 +148,23 @@ func schedulerQueryKind(command bson.Raw) string {
 	return "head"
 }
 
-// The profiler covers the writes too, and the plans that the server has cached.
-func TestAClaimByDefinitionCostsTheSameBehindAnotherBacklog(t *testing.T) {
+// The test uses the profiler, which also covers writes and cached query plans.
+func TestClaimByDefinitionCostIgnoresOtherBacklogs(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
 	db := client.Database(database)
 	store := newStore(t, client, database, mongostore.Config{ClaimByDefinition: true})
-	cost := func(others int) (total examined) {
+	cost := func(others int) (total commandCost) {
 		_, err := db.Collection("executions").DeleteMany(t.Context(), bson.D{})
 		require.NoError(t, err)
-		storeBacklogs(t, db.Collection("executions"), others, 20, 4)
-		for _, c := range profiled(t, db, func() {
+		insertBacklogs(t, db.Collection("executions"), others, 20, 4)
+		for _, c := range profileCommands(t, db, func() {
 			for _, id := range []string{"mail", "billing", "none"} {
 				_, err := store.Claim(t.Context(), mongostore.ClaimOptions{Limit: 5, DefinitionID: id})
 				require.NoError(t, err)
 			}
 		}) {
-			total = examined{total.KeysExamined + c.KeysExamined, total.DocsExamined + c.DocsExamined}
+			total = commandCost{total.KeysExamined + c.KeysExamined, total.DocsExamined + c.DocsExamined}
 		}
 		return total
 	}
@@ -173,15 +173,15 @@ func TestAClaimByDefinitionCostsTheSameBehindAnotherBacklog(t *testing.T) {
 	require.Equal(t, small, cost(1000))
 }
 
-// The condition on _id must not lead the planner to that index, and to a sort.
-func TestAClaimPastLockedExecutionsUsesTheIndex(t *testing.T) {
+// The $nin on _id must not make the planner choose the _id index and sort in memory.
+func TestClaimSkippingLockedExecutionsUsesIndex(t *testing.T) {
 	t.Parallel()
 	const limit = 5
 	client, database := mongotest.Standalone(t).Database(t)
 	db := client.Database(database)
 	newStore(t, client, database, mongostore.Config{})
-	storeDue(t, db.Collection("executions"), 500, oneEvent)
-	locked := []string{"x-0000000", "x-0000419"} // the first two in the queue
+	insertDue(t, db.Collection("executions"), 500, outboxWithOneEvent)
+	locked := []string{"x-0000000", "x-0000419"} // the first two executions in the queue
 	for _, shallow := range []bool{false, true} {
 		q := document.Due(1000, nil, document.Line{Except: locked, Shallow: shallow, Limit: limit})
 		find, err := bson.Marshal(bson.D{

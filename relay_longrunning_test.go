@@ -15,8 +15,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// heldExecution is the execution "x" under a lease of an hour, and the clock of its store.
-type heldExecution struct {
+// leasedExecution is a fixture: the execution "x" under a one-hour lease. It is also its store's Clock.
+type leasedExecution struct {
 	store   *Store
 	exe     *fuzzed
 	lease   *Lease
@@ -24,11 +24,11 @@ type heldExecution struct {
 	elapsed atomic.Int64
 }
 
-func (h *heldExecution) Now() time.Time { return h.began.Add(time.Duration(h.elapsed.Load())) }
+func (h *leasedExecution) Now() time.Time { return h.began.Add(time.Duration(h.elapsed.Load())) }
 
-func newHeldExecution(t *testing.T, events int) *heldExecution {
+func newLeasedExecution(t *testing.T, events int) *leasedExecution {
 	t.Helper()
-	h := &heldExecution{exe: &fuzzed{Header: Header{ID: "x"}}, began: time.Unix(1_800_000_000, 0).UTC()}
+	h := &leasedExecution{exe: &fuzzed{Header: Header{ID: "x"}}, began: time.Unix(1_800_000_000, 0).UTC()}
 	client, database := mongotest.Standalone(t).Database(t)
 	var err error
 	h.store, err = New(client, Config{Database: database, Clock: h})
@@ -39,7 +39,7 @@ func newHeldExecution(t *testing.T, events int) *heldExecution {
 	return h
 }
 
-func (h *heldExecution) claim(t *testing.T) {
+func (h *leasedExecution) claim(t *testing.T) {
 	t.Helper()
 	leases, err := h.store.Claim(t.Context(), ClaimOptions{LeaseFor: time.Hour})
 	require.NoError(t, err)
@@ -47,19 +47,19 @@ func (h *heldExecution) claim(t *testing.T) {
 	h.lease = leases[0]
 }
 
-// mark marks the attempt that follows the given number of handled entries.
-func (h *heldExecution) mark(t *testing.T, handled int) error {
+// mark marks as long-running the attempt that follows the given number of handled entries.
+func (h *leasedExecution) mark(t *testing.T, handled int) error {
 	return h.store.markLongRunning(t.Context(), h.lease, keysOf(h.lease.entries()[:handled]), h.began)
 }
 
-func (h *heldExecution) doc(t *testing.T) bson.Raw {
+func (h *leasedExecution) doc(t *testing.T) bson.Raw {
 	t.Helper()
 	doc, err := h.store.executions.FindOne(t.Context(), document.ByID("x")).Raw()
 	require.NoError(t, err)
 	return doc
 }
 
-func (h *heldExecution) requireMarked(t *testing.T) {
+func (h *leasedExecution) requireMarked(t *testing.T) {
 	t.Helper()
 	doc := h.doc(t)
 	require.Equal(t, document.Seconds(h.began), doc.Lookup("lease", "running_since").Double())
@@ -67,7 +67,7 @@ func (h *heldExecution) requireMarked(t *testing.T) {
 }
 
 // reported returns the execution as Stuck lists it, or nil, and checks that Inspect and Stats agree.
-func (h *heldExecution) reported(t *testing.T) (found *Stuck) {
+func (h *leasedExecution) reported(t *testing.T) (found *Stuck) {
 	t.Helper()
 	page, err := h.store.Stuck(t.Context(), StuckOptions{})
 	require.NoError(t, err)
@@ -83,15 +83,15 @@ func (h *heldExecution) reported(t *testing.T) (found *Stuck) {
 	return found
 }
 
-// entry is the event at an index of the lease, as Stuck shows it.
-func (h *heldExecution) entry(i int) OutboxEntry {
+// entry returns the lease's i-th event as Stuck reports it, without token and attempt.
+func (h *leasedExecution) entry(i int) OutboxEntry {
 	e := h.lease.Outbox[i]
 	e.Token, e.Attempt = "", 0
 	return e
 }
 
-// failOnce fails the current attempt, and claims the next a minute later.
-func (h *heldExecution) failOnce(t *testing.T) {
+// failOnce fails the current attempt, and claims the execution again a minute later.
+func (h *leasedExecution) failOnce(t *testing.T) {
 	t.Helper()
 	require.NoError(t, h.store.Retry(t.Context(), h.lease, 0, errors.New("down")))
 	h.began = h.began.Add(time.Minute)
@@ -100,53 +100,53 @@ func (h *heldExecution) failOnce(t *testing.T) {
 
 func TestLongRunningAttemptIsReportedWhileItsLeaseLasts(t *testing.T) {
 	t.Parallel()
-	h := newHeldExecution(t, 2)
+	h := newLeasedExecution(t, 2)
 	require.Nil(t, h.reported(t))
 	require.NoError(t, h.mark(t, 0))
 	require.Equal(t, &Stuck{Entry: h.entry(0), Attempts: 1, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reported(t))
 	h.elapsed.Add(int64(time.Hour))
-	require.Equal(t, &Stuck{Entry: h.entry(0), Attempts: 1}, h.reported(t), "its holder has crashed")
+	require.Equal(t, &Stuck{Entry: h.entry(0), Attempts: 1}, h.reported(t), "an expired lease is not long-running")
 }
 
 func TestLongRunningRetryKeepsTheFailuresOfItsOwnEntryOnly(t *testing.T) {
 	t.Parallel()
-	h := newHeldExecution(t, 2)
+	h := newLeasedExecution(t, 2)
 	failed := h.began
 	h.failOnce(t)
 	require.NoError(t, h.mark(t, 0))
 	require.Equal(t, &Stuck{Entry: h.entry(0), Attempts: 2, LastError: "down", Since: failed, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reported(t))
-	require.Equal(t, document.Seconds(failed), h.doc(t).Lookup("stuck_at").Double(), "it keeps its place in the listing")
+	require.Equal(t, document.Seconds(failed), h.doc(t).Lookup("stuck_at").Double(), "the execution should keep its position in the listing")
 	require.NoError(t, h.mark(t, 1))
 	require.Equal(t, &Stuck{Entry: h.entry(1), Attempts: 1, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reported(t))
 }
 
 func TestLongRunningHandlerIsReportedWithoutItsEntry(t *testing.T) {
 	t.Parallel()
-	consume := func(t *testing.T, h *heldExecution) {
+	consume := func(t *testing.T, h *leasedExecution) {
 		_, err := h.store.Commit(t.Context(), h.exe, Changes{Acks: h.lease.entries()})
 		require.NoError(t, err)
 	}
-	bury := func(t *testing.T, h *heldExecution) {
+	bury := func(t *testing.T, h *leasedExecution) {
 		require.NoError(t, h.store.Bury(t.Context(), h.entry(0), errors.New("it hangs")))
 	}
-	mark := func(t *testing.T, h *heldExecution) { require.NoError(t, h.mark(t, 0)) }
-	renew := func(t *testing.T, h *heldExecution) {
+	mark := func(t *testing.T, h *leasedExecution) { require.NoError(t, h.mark(t, 0)) }
+	renew := func(t *testing.T, h *leasedExecution) {
 		require.NoError(t, h.store.Extend(t.Context(), h.lease, time.Hour))
 	}
-	for name, steps := range map[string][]func(*testing.T, *heldExecution){
+	for name, steps := range map[string][]func(*testing.T, *leasedExecution){
 		"ConsumedBefore": {consume, mark}, "ConsumedAfter": {mark, consume, renew},
 		"BuriedBefore": {bury, mark}, "BuriedAfter": {mark, bury, renew},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			h := newHeldExecution(t, 1)
+			h := newLeasedExecution(t, 1)
 			for _, step := range steps {
 				step(t, h)
 			}
 			want := &Stuck{Entry: OutboxEntry{ExecutionID: "x"}, EntryGone: true, Attempts: 1, LeasedUntil: h.lease.Until, RunningSince: h.began}
 			require.Equal(t, want, h.reported(t))
-			require.NoError(t, h.store.Bury(t.Context(), want.Entry, nil), "there is nothing to bury")
-			renew(t, h) // Bury has removed due_at, by which Stats finds the lease
+			require.NoError(t, h.store.Bury(t.Context(), want.Entry, nil), "burying the placeholder entry should succeed")
+			renew(t, h) // restores due_at, which Bury removed and Stats needs to find the lease
 			require.Equal(t, want, h.reported(t))
 			require.NoError(t, h.store.Complete(t.Context(), h.lease))
 			require.Nil(t, h.reported(t))
@@ -157,7 +157,7 @@ func TestLongRunningHandlerIsReportedWithoutItsEntry(t *testing.T) {
 
 func TestMarkLongRunningAcksHandledEntries(t *testing.T) {
 	t.Parallel()
-	h := newHeldExecution(t, 3)
+	h := newLeasedExecution(t, 3)
 	for range 2 {
 		require.NoError(t, h.mark(t, 1))
 		h.requireMarked(t)
@@ -170,20 +170,20 @@ func TestMarkLongRunningAcksHandledEntries(t *testing.T) {
 
 func TestLongRunningMarkerEndsWithTheLease(t *testing.T) {
 	t.Parallel()
-	for name, end := range map[string]func(*testing.T, *heldExecution){
-		"Complete": func(t *testing.T, h *heldExecution) { require.NoError(t, h.store.Complete(t.Context(), h.lease)) },
-		"Release":  func(t *testing.T, h *heldExecution) { require.NoError(t, h.store.Release(t.Context(), h.lease)) },
-		"Retry": func(t *testing.T, h *heldExecution) {
+	for name, end := range map[string]func(*testing.T, *leasedExecution){
+		"Complete": func(t *testing.T, h *leasedExecution) { require.NoError(t, h.store.Complete(t.Context(), h.lease)) },
+		"Release":  func(t *testing.T, h *leasedExecution) { require.NoError(t, h.store.Release(t.Context(), h.lease)) },
+		"Retry": func(t *testing.T, h *leasedExecution) {
 			require.NoError(t, h.store.Retry(t.Context(), h.lease, time.Minute, errors.New("down")))
 		},
-		"Takeover": func(t *testing.T, h *heldExecution) {
+		"Takeover": func(t *testing.T, h *leasedExecution) {
 			h.elapsed.Add(int64(time.Hour))
 			h.claim(t)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			h := newHeldExecution(t, 1)
+			h := newLeasedExecution(t, 1)
 			require.NoError(t, h.mark(t, 0))
 			h.elapsed.Add(int64(time.Minute))
 			ended := h.lease
@@ -202,7 +202,7 @@ func TestLongRunningMarkerEndsWithTheLease(t *testing.T) {
 func TestMarkLongRunningMakesSpaceInAFullDocument(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "writes 16 MiB")
-	h := newHeldExecution(t, 1)
+	h := newLeasedExecution(t, 1)
 	pad := strings.Repeat("x", 16<<20-len(h.doc(t))-len("\x02pad\x00size\x00"))
 	_, err := h.store.executions.UpdateOne(t.Context(), document.ByID("x"), rawbson.Op("$set", rawbson.Op("pad", pad)))
 	require.NoError(t, err)

@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-func TestATimerThatPassesABackoffIsAFirstAttempt(t *testing.T) {
+func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
 	s, err := New(client, Config{Database: database, Clock: stillClock{}, RelayKinds: KindOutbox | KindTimer})

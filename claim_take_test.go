@@ -10,8 +10,9 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// An empty search for first attempts does not show that nothing else is due: retries may be.
-func TestASearchForFirstAttemptsLeavesOutLockedExecutions(t *testing.T) {
+// Locked executions are claimed only if nothing else is due. An empty result for first attempts does not
+// prove that, because retries may be due.
+func TestClaimOfFirstAttemptsSkipsLockedExecutions(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
 	s, err := New(client, Config{Database: database, RelayKinds: KindOutbox})

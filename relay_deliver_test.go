@@ -14,10 +14,10 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// runSteps runs workflows of so many steps each, the longest due first, by one worker: a step takes a time,
-// and consumes its event in the commit that emits the next one. It gives what was delivered, and how many
-// updates of executions that took.
-func runSteps(t *testing.T, takes time.Duration, workflows ...int) (delivered []mongostore.OutboxEntry, updates int) {
+// runSteps runs workflows with the given numbers of steps on one worker, in argument order. Each step takes
+// stepTime, and acks its event in the commit that emits the next. runSteps returns the delivered events and
+// the number of update commands on executions.
+func runSteps(t *testing.T, stepTime time.Duration, workflows ...int) (delivered []mongostore.OutboxEntry, updates int) {
 	t.Helper()
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
@@ -36,7 +36,7 @@ func runSteps(t *testing.T, takes time.Duration, workflows ...int) (delivered []
 	}
 	step := func(ctx context.Context, e mongostore.OutboxEntry) error {
 		delivered = append(delivered, e)
-		clock.Advance(takes)
+		clock.Advance(stepTime)
 		var o order
 		if err := store.Load(ctx, e.ExecutionID, &o); err != nil {
 			return err
@@ -69,7 +69,7 @@ func runSteps(t *testing.T, takes time.Duration, workflows ...int) (delivered []
 	return delivered, updates
 }
 
-func TestAWorkflowGoesOnUnderOneLease(t *testing.T) {
+func TestWorkflowContinuesUnderOneLease(t *testing.T) {
 	t.Parallel()
 	delivered, updates := runSteps(t, time.Millisecond, 5)
 	for i, e := range delivered {
@@ -77,23 +77,23 @@ func TestAWorkflowGoesOnUnderOneLease(t *testing.T) {
 		require.Equal(t, delivered[0].Token, e.Token)
 		require.Equal(t, 1, e.Attempt)
 	}
-	require.Equal(t, 1+5+1, updates, "a claim, five commits, and one that hands over")
+	require.Equal(t, 1+5+1, updates, "expected one claim, five commits and one completion")
 }
 
-func TestAWorkflowThatGoesOnLetsOthersHaveTheirTurn(t *testing.T) {
+func TestWorkflowYieldsAfterMaxContinuations(t *testing.T) {
 	t.Parallel()
 	delivered, _ := runSteps(t, time.Millisecond, 30, 1)
-	const turn = 21 // 20 after the first
+	const stepsPerLease = 21 // the first step and 20 continuations
 	for i, e := range delivered {
-		require.Equal(t, i == turn, e.ExecutionID == "b", "delivery %d", i)
+		require.Equal(t, i == stepsPerLease, e.ExecutionID == "b", "delivery %d", i)
 	}
-	require.Equal(t, delivered[0].Token, delivered[turn-1].Token)
-	require.NotEqual(t, delivered[0].Token, delivered[turn+1].Token)
+	require.Equal(t, delivered[0].Token, delivered[stepsPerLease-1].Token)
+	require.NotEqual(t, delivered[0].Token, delivered[stepsPerLease+1].Token)
 }
 
-func TestSlowStepsLetOthersHaveTheirTurnSooner(t *testing.T) {
+func TestSlowWorkflowYieldsAfterOneSecond(t *testing.T) {
 	t.Parallel()
 	delivered, _ := runSteps(t, 300*time.Millisecond, 10, 1)
-	place := slices.IndexFunc(delivered, func(e mongostore.OutboxEntry) bool { return e.ExecutionID == "b" })
-	require.Equal(t, 4, place, "after a second")
+	index := slices.IndexFunc(delivered, func(e mongostore.OutboxEntry) bool { return e.ExecutionID == "b" })
+	require.Equal(t, 4, index, "the other workflow should run after one second")
 }

@@ -1,0 +1,20 @@
+package mongostore
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestCachedExecutionExpiresAfterFiveMilliseconds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cached := &cachedExecution{systemTime: time.Now(), clockTime: stillClock{}.Now()}
+		time.Sleep(5 * time.Millisecond)
+		require.True(t, cached.isFresh(stillClock{}))
+		time.Sleep(time.Nanosecond)
+		require.False(t, cached.isFresh(stillClock{}))
+	})
+}
