@@ -44,8 +44,7 @@ const (
 // execution whose claim timed out on a lock is claimed last for the next 30 s.
 //
 // Returns ErrInvalid if opts is invalid or ctx has an open transaction. Returns the driver's timeout error if
-// executions are due but none could be claimed in time, for example because open transactions have locked
-// them all.
+// executions are due but none could be claimed in time, as when open transactions have locked them all.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) {
 	if opts.Limit < 0 {
 		return nil, invalid("ClaimOptions.Limit", "must not be negative")
@@ -268,7 +267,6 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 	return claimable, locked, err
 }
 
-// recomputeDueAt sets the due_at of each execution to the time when its next entry is due.
 func (s *Store) recomputeDueAt(ctx context.Context, ids []string, now float64) error {
 	for _, batch := range mongox.SplitBatches(ids, idSize) {
 		if _, err := s.updateUnlessLocked(ctx, document.AnyID(batch), s.rules.Mend(now)); err != nil {

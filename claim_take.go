@@ -163,7 +163,6 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	return append(leases, more...), err
 }
 
-// notTaken returns the candidates whose executions are not in taken.
 func notTaken(candidates, taken []*Lease) []*Lease {
 	ids := make(map[string]bool, len(taken))
 	for _, l := range taken {
@@ -366,11 +365,10 @@ func (s *Store) lockTimeout() time.Duration {
 	return min(s.cfg.OpTimeout, lockWait+2*time.Duration(s.writeLatency.Load()))
 }
 
-// assumeSlow raises the next write's timeout to about half of Config.OpTimeout, or to all of it if the server
-// is known to be slow.
-func (s *Store) assumeSlow(known bool) {
+// assumeSlow raises the next write's timeout to about half of Config.OpTimeout, or all of it if knownSlow.
+func (s *Store) assumeSlow(knownSlow bool) {
 	latency := s.cfg.OpTimeout / 5
-	if known {
+	if knownSlow {
 		latency = s.cfg.OpTimeout
 	}
 	s.writeLatency.Store(int64(latency))
@@ -418,7 +416,6 @@ type lateLeases struct {
 
 type lateLease struct{ execution, token string }
 
-// unexpired returns the leases that the server may still grant.
 func (l *lateLeases) unexpired() map[lateLease]time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -119,8 +119,7 @@ func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
 	})
 }
 
-// changeEach validates all entries, then calls change for each until a call fails. It returns the number of
-// entries changed.
+// changeEach validates all entries, calls change for each until one fails, and counts those changed.
 func changeEach(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
 	keys, err := validKeys(entries)
 	if err != nil {

@@ -48,8 +48,7 @@ type OutboxEntry struct {
 
 // SpawnEntry is a request to create a child execution.
 type SpawnEntry struct {
-	// ParentID is the requesting execution, ChildID the execution to create, and RootPath the path at which
-	// the child starts.
+	// ParentID is the parent, ChildID the execution to create, and RootPath where the child starts.
 	ParentID, ChildID, RootPath string
 	// Seq is the spawn's sequence number, which increases within an execution.
 	Seq int64
@@ -167,7 +166,6 @@ func keyOf(e Entry) (key entryKey, err error) {
 	return key, cmp.Or(err, validText(idField, key.execution))
 }
 
-// validKeys validates the entries argument of an exported method, and returns the key of each entry.
 func validKeys[E Entry](entries []E) ([]entryKey, error) {
 	keys := make([]entryKey, len(entries))
 	for i, e := range entries {

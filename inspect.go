@@ -32,16 +32,14 @@ type Inspection struct {
 	Trace []bson.Raw
 	// Processed is the number of event IDs kept for deduplication. Bytes is the size of the document.
 	Processed, Bytes int
-	// LeasedUntil is the end of the current lease, even if it has expired. It is zero if the execution is
-	// free or backing off.
+	// LeasedUntil is the end of the lease, even an expired one, or zero if free or backing off.
 	LeasedUntil time.Time
 	// Stuck describes the failing or long-running entry, as Store.Stuck does, or is nil if there is none.
 	Stuck *Stuck
 }
 
 // Inspect reads an execution's whole document in one round trip. For a damaged document it returns the
-// readable parts and sets Summary.Err. A document that AppendTrace created before any commit is returned with
-// Version 0.
+// readable parts and sets Summary.Err. A document that only AppendTrace has written has Version 0.
 //
 // Returns ErrNotFound if there is no document with this ID. Returns ErrInvalid if id is not valid.
 func (s *Store) Inspect(ctx context.Context, id string) (*Inspection, error) {
@@ -163,8 +161,7 @@ type Stuck struct {
 	// LastError is the last error that the entry's handler returned. It is empty if there was none: the
 	// processes that tried the entry crashed or lost their leases, or the first attempt is still running.
 	LastError string
-	// Since is when the first attempt failed or its lease expired. It is zero if that time is unknown or no
-	// attempt has failed.
+	// Since is when the first attempt failed or its lease expired, or zero if unknown or none has failed.
 	Since time.Time
 	// RetryAt is when the backoff ends. It is zero if an attempt is running or can start immediately.
 	RetryAt time.Time

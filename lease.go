@@ -28,8 +28,7 @@ type Lease struct {
 	// Until is when the lease expires, by Config.Clock; at that instant it has already expired. The holder's
 	// writes still succeed after that, until another claim takes the execution.
 	Until time.Time
-	// Attempt is how many times the first entry has been claimed, starting at 1. It includes claims whose
-	// holder crashed.
+	// Attempt counts the claims of the first entry, starting at 1, including those whose holder crashed.
 	Attempt int
 	// Spawns, Outbox and Timers are the entries to deliver, in that order and each in slice order. A lease
 	// carries at most 100 of each kind; an execution with more is due again after Complete.
@@ -66,7 +65,6 @@ func (s *Store) lease(id string, doc bson.Raw, now float64) (l *Lease, malformed
 	return l, malformed
 }
 
-// newLease builds a Lease from its stored state and the entries in work.
 func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work document.Work) (l *Lease, malformed []document.Misfit) {
 	l = &Lease{
 		ExecutionID: id, Token: stored.Token, Until: document.Time(stored.Until), Attempt: max(stored.Attempts, 1),

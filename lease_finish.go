@@ -233,7 +233,6 @@ type finishRequest struct {
 	done    func(err error)
 }
 
-// maxFinishBatch is the maximum number of leases that one command finishes.
 const maxFinishBatch = 200
 
 func (f *leaseFinisher) init(s *Store) { f.store, f.Send, f.Most = s, f.send, maxFinishBatch }

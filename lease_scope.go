@@ -14,8 +14,7 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// leaseScope is a relay's state while it delivers the entries of one lease. It is passed in the handlers'
-// ctx.
+// leaseScope is a relay's state while it delivers the entries of one lease. The handlers' ctx carries it.
 //
 // In a workflow with an event between steps, each handler commits to the execution that it was called for.
 // The scope records the snapshot and the pending events after that commit, so that neither the next step nor
@@ -42,7 +41,6 @@ const (
 	maxCachedCommitLatency = 50 * time.Millisecond // the result of a slower commit is too stale to cache
 )
 
-// cachedExecution is the result of a commit and the time at which the commit returned.
 type cachedExecution struct {
 	header                Header
 	systemTime, clockTime time.Time // by the system clock, and by Config.Clock, which a test may move or stop

@@ -29,8 +29,7 @@ import (
 // Handlers are called concurrently. At most one runs at a time for the execution that the entry belongs to,
 // but several may write to the same target, so handler calls must not share values.
 //
-// Delivery is at least once: deduplicate by EntryID, or ack the entry with Changes.Acks in the commit that
-// handles it.
+// Delivery is at least once: deduplicate by EntryID, or ack in the handler's commit with Changes.Acks.
 //
 // A handler's ctx is cancelled with the cause ErrLeaseLost when the lease may have been lost, and with
 // another cause when the relay stops. The attempt then does not count.
@@ -71,18 +70,16 @@ type RelayConfig struct {
 	// The default is 7 days, unless MaxAttempts or Backoff is set, in which case MaxAttempts alone decides. A
 	// negative value retries forever.
 	GiveUpAfter time.Duration
-	// LeaseFor is how long a lease lasts unless renewed. The relay renews it four times per period. The
-	// clocks of two processes may differ by a quarter of LeaseFor. The default is 30 s. It must be between
-	// 100 ms and one year.
+	// LeaseFor is how long a lease lasts unless renewed, which happens four times per period. Clocks of two
+	// processes may differ by a quarter of it. The default is 30 s; the valid range is 100 ms to one year.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between queries for due work. The default is 5 s while other
 	// processes can notify the relay through the "bell" collection, and 1 s otherwise.
 	PollEvery time.Duration
 	// StopTimeout is how long handlers may keep running after Run's ctx is done. The default is 10 s.
 	StopTimeout time.Duration
-	// HandlerTimeout is the timeout of each handler call's ctx. An error that the handler returns after the
-	// timeout is a failed attempt. A handler that ignores its ctx keeps its worker and its lease. The default
-	// is no timeout.
+	// HandlerTimeout, if not zero, is the timeout of each handler call's ctx. An error returned after the
+	// timeout is a failed attempt. A handler that ignores its ctx keeps its worker and its lease.
 	HandlerTimeout time.Duration
 	// StuckAfter is how long a handler may run, by Config.Clock, before Stuck, Stats and the log report it.
 	// The report may lag by a quarter of LeaseFor. The handler is not interrupted. The default is 5 minutes.
@@ -109,7 +106,7 @@ type RelayEvent struct {
 	// What is "claimed", "delivered", "retried", "buried" or "lease_lost". An entry that is released before
 	// its handler starts is reported as claimed again later.
 	What string
-	// ID is the EntryID, or empty for "lease_lost". Handler is "outbox", "spawn" or "timer". Key is the
+	// ID is the EntryID, empty for "lease_lost". Handler is "outbox", "spawn" or "timer". Key is the
 	// execution ID.
 	ID, Handler, Key string
 	// Attempt is the number of the delivery attempt, starting at 1.
@@ -163,7 +160,7 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 	r.finisher.init(s)
 	r.runner = runner.New[*Lease](relaySource{r}, runner.Config{
 		Workers: cfg.Workers, Batch: cfg.Batch, PollEvery: cfg.PollEvery, LeaseFor: cfg.LeaseFor, StopTimeout: cfg.StopTimeout,
-		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.suspects, Lost: ErrLeaseLost, Logger: s.cfg.Logger, Rest: r.idleSleep,
+		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.suspects, Lost: ErrLeaseLost, Logger: s.cfg.Logger, Rest: r.idleSleepDuration,
 	})
 	return r, nil
 }
@@ -205,9 +202,8 @@ const (
 // cancelled and Run waits for them. Unless a handler ignores its ctx, Run returns within StopTimeout plus 2
 // s, even if the server is unavailable.
 //
-// Server errors do not stop Run. It logs a warning if Setup was never called, or was called by a process
-// whose Config differs in a setting that all processes must share. Only one call of Run or Drain may be
-// active at a time.
+// Server errors do not stop Run. It logs a warning if Setup was never called, or was called with a Config
+// that differs in a setting that all processes must share. Only one Run or Drain may be active at a time.
 //
 // Returns ErrInvalid if the relay is already running, ctx has an open transaction, or Config.Clock is outside
 // the years 1 to 9999.
@@ -245,8 +241,7 @@ func (r *Relay) Drain(ctx context.Context) (int, error) {
 	return int(r.delivered.Load() - before), wrapErr("drain", "", err)
 }
 
-// drainPastLocks repeats the drain while claims time out on locks, until Config.OpTimeout passes without a
-// delivery.
+// drainPastLocks drains again after lock timeouts, until Config.OpTimeout passes without a delivery.
 func (r *Relay) drainPastLocks(ctx context.Context) error {
 	progressed := time.Now()
 	for {
@@ -369,8 +364,7 @@ func pickRelay(id string, relays []*Relay) *Relay {
 	return relays[rand.IntN(len(relays))]
 }
 
-// wakeAt wakes the relay at due, and reports whether that is immediately. id is the execution, or "" if
-// unknown.
+// wakeAt wakes the relay at due for execution id ("" if unknown), and reports whether that is immediately.
 func (r *Relay) wakeAt(id string, due float64) (immediate bool) {
 	if ahead := due - r.store.now(); ahead > 0 {
 		r.runner.WakeAt(time.Now().Add(ceilDuration(ahead)))
@@ -390,17 +384,17 @@ func (r *Relay) onNotification(due float64) {
 	r.wakeAt("", due)
 }
 
-// idleSleep returns how long an idle relay sleeps: until the next execution is due, but at most the poll
+// idleSleepDuration returns how long an idle relay sleeps: until the next execution is due, but at most the poll
 // interval. The longer interval applies only if notifications are received and no execution is past its
 // due_at. Such an execution may be leased by a crashed process, and no notification reports that.
-func (r *Relay) idleSleep(ctx context.Context, interval time.Duration) time.Duration {
+func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) time.Duration {
 	now := r.store.now()
-	first, err := r.nextDue(ctx, math.Inf(-1))
+	first, err := r.nextDueAt(ctx, math.Inf(-1))
 	if err == nil && first > now && r.store.bell.Hears() {
 		interval = r.notifiedPoll
 	}
 	if err == nil && first <= now {
-		first, err = r.nextDue(ctx, now)
+		first, err = r.nextDueAt(ctx, now)
 	}
 	if err != nil {
 		return interval
@@ -408,9 +402,8 @@ func (r *Relay) idleSleep(ctx context.Context, interval time.Duration) time.Dura
 	return min(interval, max(ceilDuration(first-now), minIdleSleep))
 }
 
-// nextDue returns the earliest due_at later than after among the relay's executions, or +Inf if there is
-// none.
-func (r *Relay) nextDue(ctx context.Context, after float64) (float64, error) {
+// nextDueAt returns the earliest due_at of the relay's executions that is later than after, or +Inf.
+func (r *Relay) nextDueAt(ctx context.Context, after float64) (float64, error) {
 	docs, err := r.store.find(ctx, document.NextDue(after, r.cfg.Definitions))
 	if err != nil || len(docs) == 0 {
 		return math.Inf(1), err

@@ -21,14 +21,12 @@ import (
 // from a Spawn handler, as returned by CreateChild, is permanent without this. Permanent(nil) returns nil.
 func Permanent(err error) error { return runner.Permanent(err) }
 
-// RetryAfter wraps a handler's error so that the entry is retried after d instead of the usual backoff. The
-// attempt counts. If d is zero or negative, the entry is due at once. The result is an error even if err is
-// nil.
+// RetryAfter wraps a handler's error so that the entry is retried after d instead of the usual backoff, or at
+// once if d is not positive. The attempt counts. The result is an error even if err is nil.
 func RetryAfter(d time.Duration, err error) error { return runner.RetryAfter(d, err) }
 
 var errAttemptsExhausted = errors.New("attempts exhausted")
 
-// delivery is an entry being delivered, together with its key.
 type delivery struct {
 	entryKey
 	entry Entry
@@ -236,8 +234,7 @@ func isPermanent(e Entry, err error) bool {
 }
 
 // ackEarly acks one entry and keeps the lease, if there was a crash or attempts count against the first
-// entry. Otherwise a crash caused by a later entry would count against this one. It reports whether to
-// continue.
+// entry, so that a later entry's crash cannot count against this one. It reports whether to continue.
 func (r *Relay) ackEarly(sc *leaseScope, d delivery, p *leaseProgress) (ok bool) {
 	l := sc.lease
 	if !l.afterCrash && r.retryPolicy.Counted(l.countedAttempts(), l.crashes) == 0 || len(p.handled) == 0 || !sc.job.MayStart() {
@@ -269,8 +266,7 @@ func (r *Relay) bury(sc *leaseScope, f failedAttempt, p *leaseProgress) (ok bool
 	})
 }
 
-// writeOrAbandon runs a write between two deliveries. If the write fails, it abandons the lease and returns
-// false.
+// writeOrAbandon runs a write between two deliveries. On failure it abandons the lease and returns false.
 func (r *Relay) writeOrAbandon(sc *leaseScope, write func(context.Context) error) (ok bool) {
 	ctx, release := wait.Detach(sc.job.Context())
 	defer release()

@@ -163,7 +163,6 @@ func (s *Store) validateDefinitions(field string, definitions []string) ([]strin
 	return slices.Clone(definitions), nil
 }
 
-// requiredIndexes returns the indexes that the executions collection needs under the store's Config.
 func (s *Store) indexes() []indexes.Spec {
 	if !s.cfg.ClaimByDefinition {
 		return indexes.Executions

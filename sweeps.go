@@ -33,9 +33,8 @@ func (s *Store) PendingOutbox(ctx context.Context, limit int) ([]OutboxEntry, er
 	return sweepPending(ctx, s, document.Outbox, limit, s.readOutboxEntry, func(e OutboxEntry) int64 { return e.Seq })
 }
 
-// PendingSpawns returns up to limit child executions awaiting creation, lowest sequence numbers first. A
-// limit of 0 means 100. Damaged documents are skipped and reported to Config.OnDamaged. Round trips are as in
-// PendingOutbox.
+// PendingSpawns returns up to limit spawns awaiting creation, lowest sequence numbers first. A limit of 0
+// means 100. Damaged documents and round trips are as in PendingOutbox.
 //
 // Returns ErrInvalid if limit is negative.
 func (s *Store) PendingSpawns(ctx context.Context, limit int) ([]SpawnEntry, error) {
@@ -57,9 +56,8 @@ func (sw *sweep) record(entries, documents int) {
 	}
 }
 
-// sweepPending reads documents in order of their lowest sequence number, until no unread document can hold
-// one of the first limit entries. A malformed entry hides neither the rest of its document nor later
-// documents.
+// sweepPending reads documents by lowest sequence number until no unread document can hold one of the first
+// limit entries. A malformed entry hides neither the rest of its document nor later documents.
 func sweepPending[E any](ctx context.Context, s *Store, kind document.Kind, limit int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) ([]E, error) {
 	limit, err := validLimit("limit", limit)
 	if err != nil {
@@ -152,16 +150,14 @@ func readEntries[E any](kind document.Kind, docs []bson.Raw, depth int, read fun
 // the entry while its Token held the lease; use Discard to remove any dead letter. AckOutbox joins an open
 // transaction in ctx.
 //
-// Returns ErrLeaseLost, naming the executions whose lease was lost. Returns ErrInvalid if an entry has no
-// ExecutionID.
+// Returns ErrLeaseLost with the affected executions, or ErrInvalid if an entry has no ExecutionID.
 func (s *Store) AckOutbox(ctx context.Context, entries ...OutboxEntry) error {
 	return ackAll(ctx, s, document.Outbox, entries)
 }
 
 // AckSpawn is like AckOutbox, for spawn entries whose child has been created.
 //
-// Returns ErrLeaseLost, naming the executions whose lease was lost. Returns ErrInvalid if an entry has no
-// ParentID.
+// Returns ErrLeaseLost with the affected executions, or ErrInvalid if an entry has no ParentID.
 func (s *Store) AckSpawn(ctx context.Context, entries ...SpawnEntry) error {
 	return ackAll(ctx, s, document.Spawns, entries)
 }
