@@ -15,7 +15,7 @@ import (
 // TestThePropertyTestNotices runs the property test in processes of their own with one
 // rule of the store broken: within a minute it must find a violation.
 func TestThePropertyTestNotices(t *testing.T) {
-	for _, rule := range []string{"outbox: no second look", "outbox: no suspect mark", "outbox: finish before promote"} {
+	for _, rule := range []string{"outbox: claim does not recheck the key", "outbox: waiting delivery is not marked for repair", "outbox: completion does not promote the next delivery"} {
 		t.Run(rule, func(t *testing.T) {
 			tests := mutation.Build(t, "outbox", rule)
 			began := time.Now()

@@ -119,7 +119,7 @@ func TestADamagedDocument(t *testing.T) {
 	require.Equal(t, exitDone, r.code, "it stops nobody else")
 	require.Contains(t, r.out, "good")
 	require.Contains(t, r.out, "(damaged)")
-	const cure = "see Damaged documents in docs/operations.md"
+	const cure = "see damaged documents in docs/troubleshooting.md"
 	require.Contains(t, r.err, cure)
 	for _, command := range []string{"show", "trace"} {
 		r = s.run(t, command, "hurt")

@@ -108,7 +108,7 @@ func TestTheSummaryTellsWhatTheTablesHave(t *testing.T) {
 	page := read(t, "docs/reliability.md")
 	summary := strings.Join(strings.Fields(between(t, page, "summary")), " ")
 	rules := strings.Count(between(t, page, "mutants"), "\n| ") - 1 // less the rule under the head
-	require.Contains(t, summary, fmt.Sprintf("Of %d rules that were broken on purpose the suite caught %d,", rules, rules))
+	require.Contains(t, summary, fmt.Sprintf("The tests caught %d of %d injected bugs.", rules, rules))
 	headline := strings.TrimSpace(between(t, read(t, "README.md"), "reliability"))
 	require.NotEmpty(t, headline)
 	require.True(t, strings.HasPrefix(summary, headline), "the README says: %s", headline)

@@ -41,7 +41,7 @@ func TestNewcomer(t *testing.T) {
 			require.Len(t, prints, 1, "what the program prints")
 
 			module := t.TempDir()
-			for i, code := range programs {
+			for i, code := range slices.Concat(programs, blocks(read(t, "docs/relay.md"), "go")) { // relay.md has no program of its own
 				require.NoError(t, os.WriteFile(filepath.Join(module, fileName(i, code)), []byte(wholeFile(code)), 0o600))
 			}
 			for _, line := range goModCommands(t) {

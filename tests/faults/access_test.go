@@ -173,10 +173,10 @@ func TestTheDocumentedRightsAreEnoughAndEachIsNeeded(t *testing.T) {
 	for _, need := range rights {
 		table += fmt.Sprintf("| %s | %s |\n", need, strings.Join(methods[need], ", "))
 	}
-	docs, err := os.ReadFile(filepath.Join("..", "..", "docs", "operations.md"))
+	docs, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference.md"))
 	require.NoError(t, err)
 	if !strings.Contains(string(docs), table) {
-		t.Errorf("docs/operations.md should have this table:\n%s", table)
+		t.Errorf("docs/reference.md should have this table:\n%s", table)
 	}
 }
 

@@ -30,7 +30,7 @@ func TestExecutionsAreMadeAnew(t *testing.T) {
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{})
-	r := &row{Fault: "deleted and made anew under its id, SIGKILL of the server", Topology: "standalone", Store: "executions"}
+	r := &row{Kind: "server-kill", Fault: "deleted and made anew under its id, SIGKILL of the server", Topology: "standalone", Store: "executions"}
 	store, err := mongostore.New(cluster.Client(), mongostore.Config{Database: "anew"})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))

@@ -44,7 +44,7 @@ func TestCancelledAtEachCommand(t *testing.T) {
 	for _, topology := range topologies {
 		cluster := mongotest.Start(t, topology.opts)
 		swept := func(store string, lanes int, ops []operation) {
-			r := &row{Fault: "ctx cancelled at each command", Topology: topology.name, Store: store}
+			r := &row{Kind: "cancel", Fault: "ctx cancelled at each command", Topology: topology.name, Store: store}
 			sweeps.Go(func() { sweep(t, cluster, r, lanes, ops) })
 		}
 		swept("executions", 8, executionOperations())

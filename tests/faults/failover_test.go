@@ -46,7 +46,7 @@ func TestThePrimaryIsTakenAway(t *testing.T) {
 			rnd := rand.New(rand.NewPCG(from, 1000))
 			cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
 			w := crowd{
-				fault: fault.fault, topology: setOfThree, seed: from, committers: 32, others: 4, transactions: true, requireSlowPaths: true,
+				fault: fault.fault, kind: "failover", topology: setOfThree, seed: from, committers: 32, others: 4, transactions: true, requireSlowPaths: true,
 				sound: cluster.Client(patientSelection), client: among(cluster.Client(impatientSelection), cluster.Client(impatientSelection)),
 			}.start(t)
 			for range times(t, 2) {
@@ -76,7 +76,7 @@ func TestAStalePrimaryStillAnswers(t *testing.T) {
 	p := &pinned{}
 	p.point(m.Primary())
 	w := crowd{
-		fault: "the primary cut off, and answering still", topology: setOfThree, seed: from, committers: 32, others: 4, transactions: true,
+		fault: "the primary cut off, and answering still", kind: "failover", topology: setOfThree, seed: from, committers: 32, others: 4, transactions: true,
 		sound: m.client(t, patientSelection), client: among(m.client(t, impatientSelection), p.client(t, impatientSelection)),
 	}.start(t)
 	for n := range times(t, 2) {

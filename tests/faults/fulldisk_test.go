@@ -42,7 +42,7 @@ func TestTheDiskIsFull(t *testing.T) {
 			cluster := mongotest.Start(t, opts)
 			disk := smallDisk(t, cluster.Node(0))
 			w := crowd{
-				fault: "a full disk", topology: topology.name, seed: from, committers: 16, others: 2, transactions: opts.ReplicaSet,
+				fault: "a full disk", kind: "disk-full", topology: topology.name, seed: from, committers: 16, others: 2, transactions: opts.ReplicaSet,
 				sound: cluster.Client(patientSelection), client: among(cluster.Client(impatientSelection)),
 			}.start(t)
 			for range min(times(t, 1), 3) { // what is worked stays on the small disk

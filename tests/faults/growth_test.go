@@ -260,7 +260,7 @@ func TestAnEventOlderThanTheWindowIsHandledAgain(t *testing.T) {
 	require.True(t, handle("ev-0"), "the one before them")
 	limits, err := os.ReadFile(filepath.Join("..", "..", "docs", "limits.md"))
 	require.NoError(t, err)
-	require.Contains(t, string(limits), "An older event that comes again is not recognised.")
+	require.Contains(t, string(limits), "A duplicate of an older event is handled again.")
 }
 
 // size is how many a test of growth stores: a tenth, unless the suite runs for long.

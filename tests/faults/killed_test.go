@@ -22,7 +22,7 @@ func TestAStandaloneIsKilled(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{})
-	r := &row{Fault: "SIGKILL of the server", Topology: "standalone"}
+	r := &row{Kind: "server-kill", Fault: "SIGKILL of the server", Topology: "standalone"}
 	work := newCommits(64, r)
 	client := cluster.Client(options.Client().SetServerSelectionTimeout(2 * time.Second))
 	store, err := mongostore.New(client, mongostore.Config{Database: "faults"})

@@ -21,7 +21,7 @@ func TestAWriteArrivesAfterItsClientHasGone(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{})
-	r := &row{Fault: "a write arrives after its connection is lost", Topology: "standalone", Store: "executions"}
+	r := &row{Kind: "network", Fault: "a write arrives after its connection is lost", Topology: "standalone", Store: "executions"}
 	proxy := mongotest.NewProxy(t, cluster.Node(0).Addr())
 	store, err := mongostore.New(cluster.Client(mongotest.Through(proxy), options.Client().SetRetryWrites(false)), mongostore.Config{})
 	require.NoError(t, err)

@@ -28,7 +28,7 @@ func TestHistoriesOfLeases(t *testing.T) {
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{})
-	r := &row{Fault: "slow holders, replies and requests lost, cut, late, twice", Topology: "standalone", Store: "relay"}
+	r := &row{Kind: "network", Fault: "slow holders, replies and requests lost, cut, late, twice", Topology: "standalone", Store: "relay"}
 	l := &leaseHistory{events: map[string][]int64{}, row: r}
 	cfg := mongostore.Config{Database: "leases"}
 	sound, err := mongostore.New(cluster.Client(), cfg)
@@ -51,7 +51,7 @@ func TestHistoriesOfLeases(t *testing.T) {
 	workers.Wait()
 	for _, p := range proxies {
 		p.stop()
-		r.Injected += struck(p.proxy)
+		r.addNetworkFaults(p.proxy)
 	}
 	left, err := l.drain(t.Context(), sound, cluster)
 	require.NoError(t, err)

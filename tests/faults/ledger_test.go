@@ -14,10 +14,14 @@ import (
 
 // row is one line of the table: a fault, and what became of the operations under it.
 type row struct {
-	Fault    string `json:"fault"`
-	Topology string `json:"topology"` // standalone, replica set of one, replica set of three
-	Store    string `json:"store"`    // executions, relay, outbox
-	Injected int64  `json:"injected"` // how often the fault struck
+	Fault       string `json:"fault"`
+	Topology    string `json:"topology"` // standalone, replica set of one, replica set of three
+	Store       string `json:"store"`    // executions, relay, outbox
+	Kind        string `json:"kind"`
+	Duration    string `json:"duration"`
+	Injected    int64  `json:"injected"`
+	LostReplies int64  `json:"lost_replies"`
+	Shared      bool   `json:"shared"` // another workload's row already counts these faults
 
 	Acknowledged int64 `json:"acknowledged"` // operations that were told to have succeeded
 	Unknown      int64 `json:"unknown"`      // that were told to have an unknown outcome first
@@ -37,6 +41,7 @@ func (r *row) String() string {
 // enter closes a row: it is written down, and anything wrong in it fails the test.
 func enter(t *testing.T, r *row) {
 	t.Helper()
+	r.Duration = duration(t).String()
 	t.Log(r)
 	if err := report(os.Getenv(envReport), r); err != nil {
 		t.Errorf("the report: %v", err)

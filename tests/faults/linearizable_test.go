@@ -67,7 +67,7 @@ func TestHistoriesWithLostReplies(t *testing.T) {
 		t.Run(topology.name, func(t *testing.T) {
 			t.Parallel()
 			cluster := mongotest.Start(t, topology.opts)
-			r := &row{Fault: "replies and requests lost, cut, late, twice; histories", Topology: topology.name}
+			r := &row{Kind: "network", Fault: "replies and requests lost, cut, late, twice; histories", Topology: topology.name}
 			clients, proxies := lossyClients(t, cluster, from, 3, options.Client().SetRetryWrites(false))
 			for _, l := range proxies {
 				l.start(worseWeather)
@@ -77,7 +77,7 @@ func TestHistoriesWithLostReplies(t *testing.T) {
 			rec.stop()
 			for _, l := range proxies {
 				l.stop()
-				r.Injected += struck(l.proxy)
+				r.addNetworkFaults(l.proxy)
 			}
 			rec.check(t, rec.sound, rec.db)
 			enter(t, r)
@@ -91,7 +91,7 @@ func TestHistoriesOfAStandaloneThatIsKilled(t *testing.T) {
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{})
-	r := &row{Fault: "SIGKILL of the server; histories", Topology: "standalone"}
+	r := &row{Kind: "server-kill", Fault: "SIGKILL of the server; histories", Topology: "standalone"}
 	rec := record(t, cluster.Client(), from, r, untilStopped, impatientClients(cluster, 3)...)
 	rnd := rand.New(rand.NewPCG(from, 1000))
 	for range times(t, 8) {

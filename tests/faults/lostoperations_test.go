@@ -35,7 +35,7 @@ func TestEveryOperationWhileRepliesAreLost(t *testing.T) {
 	for k, topology := range topologies {
 		cluster := clusters[k]
 		storms := func(store string, ops []operation) {
-			r := &row{Fault: "every operation: replies and requests lost, cut, late, twice", Topology: topology.name, Store: store}
+			r := &row{Kind: "network", Fault: "every operation: replies and requests lost, cut, late, twice", Topology: topology.name, Store: store}
 			var mine []*scene
 			for i := range 8 {
 				s := newScene(t, cluster, fmt.Sprintf("%s_%d", store, i), options.Client().SetRetryWrites(i%2 == 0).SetRetryReads(i%4 < 2))
@@ -58,7 +58,7 @@ func TestEveryOperationWhileRepliesAreLost(t *testing.T) {
 	lanes.Wait()
 	for i, r := range rows {
 		for _, s := range scenes[i] {
-			r.Injected += struck(s.proxy)
+			r.addNetworkFaults(s.proxy)
 		}
 		enter(t, r)
 	}

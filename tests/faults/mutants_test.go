@@ -19,19 +19,19 @@ import (
 // The rules that are broken, as mutation.Edits names them, each with the test that has to
 // notice and the package that this test is in.
 var mutants = []struct{ rule, pkg, test string }{
-	{"cas filter without version", "tests/faults", "TestHistoriesWithLostReplies/standalone"},
-	{"old version is final after a lost reply", "tests/faults", "TestAWriteArrivesAfterItsClientHasGone"},
-	{"no commits in the filter", "tests/faults", "TestExecutionsAreMadeAnew"},
-	{"ack without token", "tests/faults", "TestHistoriesOfLeases"},
-	{"claim without read-back", "tests/faults", "TestHistoriesOfLeases"},
-	{"claim of what was read before", "tests/store", "TestContract/Standalone/Claims/WhatChangedSinceItWasReadIsReadAgain"},
-	{"counter that repeats", "tests/faults", "TestHistoriesWithLostReplies/standalone"},
-	{"reserve without a look", ".", "TestAReserveServesWhileNobodyElseNumbers"},
-	{"one answer for a shared command", "tests/faults", "TestAStandaloneIsKilled"},
-	{"w:1", "tests/faults", "TestTheLastWritesAreRolledBack"},
-	{"outbox: no suspect mark", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedAfterTheClaim"},
-	{"outbox: no second look", "outbox", propertyTest},
-	{"outbox: finish before promote", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedBeforeTheClaim"},
+	{"commit does not compare the version", "tests/faults", "TestHistoriesWithLostReplies/standalone"},
+	{"in-flight commit is reported as failed", "tests/faults", "TestAWriteArrivesAfterItsClientHasGone"},
+	{"commit does not compare the commit ID", "tests/faults", "TestExecutionsAreMadeAnew"},
+	{"ack does not check the lease token", "tests/faults", "TestHistoriesOfLeases"},
+	{"claim does not check which leases it won", "tests/faults", "TestHistoriesOfLeases"},
+	{"claim returns entries from a stale read", "tests/store", "TestContract/Standalone/Claims/WhatChangedSinceItWasReadIsReadAgain"},
+	{"concurrent commits share sequence numbers", "tests/faults", "TestHistoriesWithLostReplies/standalone"},
+	{"SeqBlock ignores other writers", ".", "TestAReserveServesWhileNobodyElseNumbers"},
+	{"group commit hides conflicts", "tests/faults", "TestAStandaloneIsKilled"},
+	{"writes use w:1 without the journal", "tests/faults", "TestTheLastWritesAreRolledBack"},
+	{"outbox: waiting delivery is not marked for repair", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedAfterTheClaim"},
+	{"outbox: claim does not recheck the key", "outbox", propertyTest},
+	{"outbox: completion does not promote the next delivery", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedBeforeTheClaim"},
 }
 
 const propertyTest = "TestPropertyOrderAndNothingLost"

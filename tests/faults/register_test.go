@@ -205,6 +205,7 @@ func (h *history) settled(stored map[string][]string) (ops []porcupine.Operation
 // checked is a line of the report: a history, and what the checker made of it.
 type checked struct {
 	History    string `json:"history"` // the fault
+	Kind       string `json:"kind"`
 	Topology   string `json:"topology"`
 	Loads      int64  `json:"loads"`
 	Commits    int64  `json:"commits"`

@@ -195,7 +195,7 @@ func (r *registers) check(t *testing.T, store *mongostore.Store, db *mongo.Datab
 			r.row.Wrong++
 		}
 	}
-	r.history.check(t, stored, &checked{History: r.row.Fault, Topology: r.row.Topology})
+	r.history.check(t, stored, &checked{History: r.row.Fault, Kind: r.row.Kind, Topology: r.row.Topology})
 	t.Logf("%d calls failed before anything was written", r.mayFail.Load())
 }
 

@@ -93,7 +93,11 @@ func (l *lossy) stop() {
 	l.proxy.OnReply(nil)
 }
 
-func (l *lossy) struck() int64 { return struck(l.proxy) }
+func (r *row) addNetworkFaults(p *mongotest.Proxy) {
+	replies := p.Replies()
+	r.Injected += struck(p)
+	r.LostReplies += int64(replies.Cut + replies.Dropped + replies.Stranded)
+}
 
 // struck is how often a proxy did something.
 func struck(p *mongotest.Proxy) int64 {
@@ -160,7 +164,7 @@ func TestRepliesAndRequestsAreLost(t *testing.T) {
 	for _, topology := range topologies {
 		cluster := mongotest.Start(t, topology.opts)
 		for _, retries := range []bool{false, true} {
-			r := row{Fault: fmt.Sprintf("replies lost, cut, late; requests lost, cut, late, twice; driver's retries %t", retries), Topology: topology.name}
+			r := row{Kind: "network", Fault: fmt.Sprintf("replies lost, cut, late; requests lost, cut, late, twice; driver's retries %t", retries), Topology: topology.name}
 			finish = append(finish, lossyCommits(ctx, t, cluster, from, retries, r))
 			if topology.opts.ReplicaSet {
 				finish = append(finish, lossyEvents(ctx, t, cluster, from, retries, r))
@@ -235,6 +239,6 @@ func lossyEvents(ctx context.Context, t *testing.T, cluster *mongotest.Cluster, 
 func calm(r *row, proxies []*lossy) {
 	for _, l := range proxies {
 		l.stop()
-		r.Injected += l.struck()
+		r.addNetworkFaults(l.proxy)
 	}
 }

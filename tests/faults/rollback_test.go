@@ -23,7 +23,7 @@ func TestTheLastWritesAreRolledBack(t *testing.T) {
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	from := seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
-	r := &row{Fault: "writes that no other member has, then SIGKILL of the primary", Topology: setOfThree}
+	r := &row{Kind: "failover", Fault: "writes that no other member has, then SIGKILL of the primary", Topology: setOfThree}
 	work := newCommits(16, r)
 	client := cluster.Client(options.Client().SetServerSelectionTimeout(2 * time.Second))
 	store, err := mongostore.New(client, mongostore.Config{Database: "rollback"})

@@ -63,7 +63,7 @@ func TestWritesFailOnTheServer(t *testing.T) {
 				clients = append(clients, cluster.Client(impatientSelection, polling, options.Client().SetRetryWrites(i%2 == 0 && topology.opts.ReplicaSet)))
 			}
 			w := crowd{
-				fault: "write concern errors, retryable and final errors of the server", topology: topology.name, seed: from,
+				fault: "write concern errors, retryable and final errors of the server", kind: "server-error", topology: topology.name, seed: from,
 				committers: 32, others: 8, transactions: topology.opts.ReplicaSet, sound: cluster.Client(), client: among(clients...),
 			}.start(t)
 			rnd := rand.New(rand.NewPCG(from, 1000))
@@ -104,7 +104,7 @@ func TestAPoolOfTwo(t *testing.T) {
 		pools[store] = cluster.Client(poolOfTwo(waited[store]))
 	}
 	w := crowd{
-		fault: "64 goroutines, two connections", topology: "replica set of one", seed: seed(t), committers: 64, others: 32, transactions: true,
+		fault: "64 goroutines, two connections", kind: "small-pool", topology: "replica set of one", seed: seed(t), committers: 64, others: 32, transactions: true,
 		sound: cluster.Client(), client: func(store string, _ int) *mongo.Client { return pools[store] },
 	}.start(t)
 	time.Sleep(duration(t))

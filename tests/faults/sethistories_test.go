@@ -54,7 +54,7 @@ func TestHistoriesOfASet(t *testing.T) {
 // historyOfSet strikes under the clients. Strike gives what puts things right again.
 func historyOfSet(t *testing.T, cluster *mongotest.Cluster, fault string, sound *mongo.Client, clients []*mongo.Client, strike func(primary *mongotest.Node) (restore func())) {
 	from := seed(t)
-	r := &row{Fault: fault, Topology: setOfThree}
+	r := &row{Kind: "failover", Fault: fault, Topology: setOfThree}
 	rec := record(t, sound, from, r, untilStopped, clients...)
 	rnd := rand.New(rand.NewPCG(from, 1000))
 	for range times(t, 2) {

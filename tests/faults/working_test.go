@@ -19,14 +19,14 @@ import (
 
 // crowd says which workloads run on one server, and who works.
 type crowd struct {
-	fault, topology  string
-	seed             uint64
-	committers       int // that commit executions
-	others           int // of each other kind: who emit, relay, publish and consume
-	transactions     bool
-	requireSlowPaths bool                                         // else they are only logged
-	sound            *mongo.Client                                // for the checks
-	client           func(store string, worker int) *mongo.Client // of a worker
+	fault, kind, topology string
+	seed                  uint64
+	committers            int // that commit executions
+	others                int // of each other kind: who emit, relay, publish and consume
+	transactions          bool
+	requireSlowPaths      bool                                         // else they are only logged
+	sound                 *mongo.Client                                // for the checks
+	client                func(store string, worker int) *mongo.Client // of a worker
 }
 
 // among shares workers out among clients.
@@ -66,7 +66,7 @@ func (c crowd) start(t *testing.T) *working {
 }
 
 func (c crowd) row(w *working) *row {
-	r := &row{Fault: c.fault, Topology: c.topology}
+	r := &row{Fault: c.fault, Kind: c.kind, Topology: c.topology, Shared: len(w.rows) > 0}
 	w.rows = append(w.rows, r)
 	return r
 }

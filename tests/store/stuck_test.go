@@ -279,7 +279,7 @@ var stuckTests = tests{
 		b.clock.Advance(time.Hour)
 		var got deliveries
 		require.Equal(t, 30, drain(t, b.relay(t, &got, mongostore.RelayConfig{})))
-		const line = "the work of a process that died or hangs is taken over"
+		const line = "took over expired lease from a crashed or hung process"
 		require.Equal(t, 10, strings.Count(log.String(), line), "that is enough for a minute")
 		require.Contains(t, log.String(), fmt.Sprintf("execution=o-000 attempt=2 since=%s", until.Format("2006-01-02T15:04:05.000Z07:00")))
 		b.create(t, "new", emit("x"))
