@@ -9,13 +9,12 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// A timer has no identity but its path and time, so a lease records the paths whose timers its holder
-// has acked. A timer that is then armed under such a path is a new one, which no further ack under
-// that lease removes. The record ends with the lease.
-const ackedTimers = "lease.acked_timers"
+// ackedTimersField records the paths of the timers that the lease holder has acked. A timer is identified
+// only by path and time, so without this record a repeated ack could remove a new timer set under the same
+// path. The record is removed with the lease.
+const ackedTimersField = "lease.acked_timers"
 
-// AckedTimerPaths reports whether the holder of a document's lease has acked a timer under the name of
-// one of keys.
+// HasAckedTimerPath reports whether the document's lease records an ack for the path of any timer in keys.
 func AckedTimerPaths(doc bson.Raw, keys []Key) bool {
 	return slices.ContainsFunc(keys, func(k Key) bool { return k.Kind == Timers && isAckedTimer(doc, k.Names[0]) })
 }
@@ -25,27 +24,28 @@ func isAckedTimer(doc bson.Raw, name string) bool {
 	return acked
 }
 
-// notAckedBefore is whether the timer that k names is still the one that its lease carried.
-func (k Key) notAckedBefore() any {
+// notYetAcked returns an expression that is false if timer k was already acked under the current lease, in
+// which case a timer stored under its path is a new one.
+func (k Key) notYetAcked() any {
 	if !k.Leased {
 		return true
 	}
-	return compare("$"+ackedTimers+"."+k.Names[0], "$ne", true)
+	return compare("$"+ackedTimersField+"."+k.Names[0], "$ne", true)
 }
 
-// Ack is the update by which the holder of a lease removes entries and keeps the lease. With record
-// it notes their timers' paths in the lease, which needs some bytes.
+// AckUpdate returns the update that removes delivered entries and keeps the lease. If record is true, it also
+// records the acked timer paths in the lease, which takes space in the document.
 func Ack(keys []Key, record bool) bson.A {
 	last := slices.Clone(dropEmptyDead)
 	for _, name := range leasedTimerNames(keys) {
 		if record {
-			last = append(last, e(ackedTimers+"."+name, true))
+			last = append(last, e(ackedTimersField+"."+name, true))
 		}
 	}
 	return bson.A{op("$set", withoutAcked(entriesOf(keys...))), op("$set", last)}
 }
 
-// leasedTimerNames gives the stored names of the timers that were claimed, each once.
+// leasedTimerNames returns the distinct stored names of the leased timers in keys.
 func leasedTimerNames(keys []Key) (names []string) {
 	for _, k := range keys {
 		if k.Kind == Timers && k.Leased && !slices.Contains(names, k.Names[0]) {
@@ -55,8 +55,8 @@ func leasedTimerNames(keys []Key) (names []string) {
 	return names
 }
 
-// withoutAcked removes entries that the holder of a lease has delivered, also where somebody else has
-// buried them meanwhile. It is empty for an empty set, else dropEmptyDead has to follow.
+// withoutAcked returns $set fields that remove the acked entries, including any that another caller has
+// dead-lettered since the claim. Unless the result is empty, a dropEmptyDead stage must follow.
 func withoutAcked(acked *EntrySet) (set bson.D) {
 	for _, kind := range Numbered {
 		if seqs := acked.seqs(kind); seqs != nil {
@@ -72,7 +72,7 @@ func withoutAcked(acked *EntrySet) (set bson.D) {
 	if len(set) == 0 {
 		return nil
 	}
-	return append(set, withoutLetters(and(compare("$$this.in_flight", "$eq", "$lease.token"), acked.hasLetter())))
+	return append(set, withoutDeadLetters(and(compare("$$this.in_flight", "$eq", "$lease.token"), acked.matchesDeadLetter())))
 }
 
 func withoutSeqs(kind Kind, seqs any) bson.E {
@@ -81,21 +81,21 @@ func withoutSeqs(kind Kind, seqs any) bson.E {
 	return e(kind.Field(), cond(op("$isArray", path), rest, path))
 }
 
-// withoutTimers leaves timers out of a field, in which they have their time at a path. Those go that
-// still stand at their times: one that was armed anew meanwhile is another.
-func withoutTimers(field, at string, timers []Key) bson.E {
+// withoutTimers returns a $set field that removes timers from field. timePath locates a timer's time within
+// an element. A timer that has been reset to a different time is kept.
+func withoutTimers(field, timePath string, timers []Key) bson.E {
 	latest := math.Inf(-1)
-	var those bson.A
+	var matches bson.A
 	for _, t := range timers {
 		latest = max(latest, t.At)
-		those = append(those, and(
-			t.isNamed(), isTime(at), compare(at, "$gte", t.At-Nanosecond), compare(at, "$lte", t.At+Nanosecond), t.notAckedBefore(),
+		matches = append(matches, and(
+			t.matchesTimerName(), isTime(timePath), compare(timePath, "$gte", t.At-Nanosecond), compare(timePath, "$lte", t.At+Nanosecond), t.notYetAcked(),
 		))
 	}
-	acked := and(compare(at, "$lte", latest+Nanosecond), op("$or", those)) // thousands may be armed for later
+	acked := and(compare(timePath, "$lte", latest+Nanosecond), op("$or", matches)) // cheap test first: thousands of later timers may be stored
 	rest := op("$arrayToObject", filtered(op("$objectToArray", "$"+field), not(acked)))
 	return e(field, cond(isDocument("$"+field), rest, "$"+field))
 }
 
-// isNamed is whether "$$this", a timer as {k, v}, is of the same path.
-func (k Key) isNamed() bson.D { return op("$in", bson.A{"$$this.k", literal(k.Names)}) }
+// matchesTimerName returns an expression that tests whether "$$this", a {k, v} pair, has the path of timer k.
+func (k Key) matchesTimerName() bson.D { return op("$in", bson.A{"$$this.k", literal(k.Names)}) }

@@ -2,66 +2,66 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// adoptFields ships what tells whether a document is readable and true. The snapshot comes only
-// where the store did not write last, or where somebody has damaged the fields since.
+// adoptFields projects the fields needed to validate a document. It includes the snapshot only if another
+// writer made the last commit, or if a header field is damaged.
 var adoptFields = bson.D{
 	e("version", 1), e("commits", 1), e("outbox", 1), e("spawns", 1), e("timers", 1),
 	e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
 	e("updated_at", 1), e("finished_at", 1), e("due_at", 1), e("timer_at", 1),
-	e("data", cond(and(ownCommit, promotedAreSound), remove, orElse("$data", nil))),
+	e("data", cond(and(lastCommitIsOurs, hasValidHeader), remove, orElse("$data", nil))),
 }
 
-// promotedAreSound is whether the snapshot and the fields beside it have their types.
-var promotedAreSound = and(
-	isA("$definition_id", "string"), isA("$status", "string"), isA("$outcome", "string"), isA("$active_path", "string"),
-	isA("$parent_id", "string", "null"), isA("$data", "string", "binData"), isTime("$updated_at"),
-	or(isA("$finished_at", "missing"), isTime("$finished_at")),
+// hasValidHeader is an expression that checks the BSON types of the snapshot and the header fields.
+var hasValidHeader = and(
+	hasType("$definition_id", "string"), hasType("$status", "string"), hasType("$outcome", "string"), hasType("$active_path", "string"),
+	hasType("$parent_id", "string", "null"), hasType("$data", "string", "binData"), isTime("$updated_at"),
+	or(hasType("$finished_at", "missing"), isTime("$finished_at")),
 )
 
-// soundLabels are the labels that can be read. The snapshot does not tell them.
-var soundLabels = cond(op("$isArray", "$labels"), filtered("$labels", isA("$$this", "string")), remove)
+// validLabels is an expression that drops malformed labels, which cannot be rebuilt from the snapshot.
+var validLabels = cond(op("$isArray", "$labels"), filtered("$labels", hasType("$$this", "string")), remove)
 
-// ownCommit is whether the commit to the document's version was one of the store: an id among
-// its slots begins with that version.
-var ownCommit = func() bson.D {
+// lastCommitIsOurs is an expression that tests whether this library, rather than harel, wrote the current
+// version: one of the stored commit IDs then begins with that version.
+var lastCommitIsOurs = func() bson.D {
 	slots := cond(isDocument("$commits"), op("$objectToArray", "$commits"), bson.A{})
-	made := op("$divide", bson.A{op("$toLong", op("$toDate", "$$this.v")), 1000}) // the first four bytes of an ObjectID, read as seconds
-	own := and(compare(op("$type", "$$this.v"), "$eq", "objectId"), compare(made, "$eq", "$version"))
-	return op("$anyElementTrue", mapped(slots, own))
+	version := op("$divide", bson.A{op("$toLong", op("$toDate", "$$this.v")), 1000}) // a commit ID's version occupies the ObjectID's timestamp bytes
+	matches := and(compare(op("$type", "$$this.v"), "$eq", "objectId"), compare(version, "$eq", "$version"))
+	return op("$anyElementTrue", mapped(slots, matches))
 }()
 
-// Adoptees finds documents in the order of ids, and ships what tells whether they are sound.
+// AdoptQuery returns a query for the next page of documents to adopt, in ID order.
 func Adoptees(after string, limit int) Query {
-	return Query{Filter: op("_id", Listing{}.ids(after)), Fields: adoptFields, Sort: ascending("_id"), Limit: limit}
+	return Query{Filter: op("_id", Listing{}.idRange(after)), Fields: adoptFields, Sort: ascending("_id"), Limit: limit}
 }
 
-// Adopt is the filter and the update that make the fields of the store true in a document that
-// Adoptees has found. The times come from what stands there when the update runs. The header fields
-// come from the snapshot that harel wrote, and are written only while it is the same version.
+// Adopt returns the filter and update that recompute this library's fields in a document found by AdoptQuery.
+// The server derives the times from the current document. Header fields are copied from harel's snapshot, and
+// only if the version is unchanged.
 func (r *Rules) Adopt(doc bson.Raw, now float64) (filter bson.D, update any) {
 	filter = bson.D{e("_id", doc.Lookup("_id"))}
-	if Read("", doc).IsStub() && doc.Lookup("outbox").Type == 0 { // steps that no commit has followed
+	if Read("", doc).IsStub() && doc.Lookup("outbox").Type == 0 { // only AppendTrace has written this document
 		return append(filter, e("version", nil), e("data", nil), e("finished_at", nil)), op("$set", op("finished_at", now))
 	}
-	set := r.dueFields(now, op("$min", bson.A{timeOrNull("$due_at"), "$$owed"})) // what has been waiting keeps its place
-	set = append(set, e("labels", soundLabels))
+	set := r.dueFields(now, op("$min", bson.A{timeOrNull("$due_at"), "$$owed"})) // overdue work keeps its queue position
+	set = append(set, e("labels", validLabels))
 	if text, ok := doc.Lookup("data").StringValueOK(); ok && IsCount(doc.Lookup("version")) {
 		if row, err := RowOf([]byte(text)); err == nil {
 			filter = append(filter, e("version", doc.Lookup("version")))
-			set = append(set, r.promote(row, now)...)
+			set = append(set, r.headerFromSnapshot(row, now)...)
 		}
 	}
-	return filter, bson.A{op("$set", set), findStuck}
+	return filter, bson.A{op("$set", set), recomputeStuckAt}
 }
 
-// promote makes the header fields of the document those of a snapshot that harel wrote. The times
-// are its own where it has some, else those that stand there, else now.
-func (r *Rules) promote(row Row, now float64) bson.D {
+// headerFromSnapshot returns $set fields that copy the header from a snapshot written by harel. A time
+// missing from the snapshot falls back to the stored value, and then to now.
+func (r *Rules) headerFromSnapshot(row Row, now float64) bson.D {
 	parent := any(nil)
 	if row.ParentID != "" {
 		parent = row.ParentID
 	}
-	own := func(path string, at *float64) any {
+	timeOrStored := func(path string, at *float64) any {
 		if at != nil {
 			return *at
 		}
@@ -69,11 +69,11 @@ func (r *Rules) promote(row Row, now float64) bson.D {
 	}
 	finished := any(remove)
 	if r.Finished[row.Status] {
-		finished = own("$finished_at", row.Finished)
+		finished = timeOrStored("$finished_at", row.Finished)
 	}
 	return bson.D{
 		e("definition_id", literal(row.DefinitionID)), e("parent_id", literal(parent)), e("status", literal(row.Status)),
 		e("outcome", literal(row.Outcome)), e("active_path", literal(row.ActivePath)),
-		e("updated_at", own("$updated_at", row.Updated)), e("finished_at", finished),
+		e("updated_at", timeOrStored("$updated_at", row.Updated)), e("finished_at", finished),
 	}
 }

@@ -7,11 +7,12 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// What a commit carries to its entries is a text in each of them. A timer is a number, so its text stands
-// in timers_carried, under the same name and with the time of the timer: harel and older versions arm and
-// remove timers without it, and what they leave there counts for none.
+// Propagated metadata is stored as the string "carried" in each event and spawn. A timer is a plain number,
+// so its metadata is stored in timers_carried, under the same name and with a copy of the timer's time. harel
+// and earlier releases change timers without updating timers_carried, so metadata whose time does not match
+// is ignored.
 
-// appendCarried writes the text into an entry, or beside the time of a timer.
+// appendCarried appends the commit's propagated metadata, if any.
 func (c *Commit) appendCarried(dst []byte) []byte {
 	if c.Carried == "" {
 		return dst
@@ -19,48 +20,48 @@ func (c *Commit) appendCarried(dst []byte) []byte {
 	return bsoncore.AppendStringElement(dst, "carried", c.Carried)
 }
 
-// appendCarriedTo writes what goes along with a timer, under a key.
-func (c *Commit) appendCarriedTo(dst []byte, key string, t Timer) []byte {
+// appendTimerCarried appends the timers_carried element for timer t.
+func (c *Commit) appendTimerCarried(dst []byte, key string, t Timer) []byte {
 	return rawbson.AppendDocument(dst, key, func(dst []byte) []byte {
 		return c.appendCarried(bsoncore.AppendDoubleElement(dst, "at", t.At))
 	})
 }
 
-// Carried reads what goes along with an entry, or with a timer that was given up; empty: nothing.
+// ReadCarried returns the propagated metadata of an entry or a dead-lettered timer, or "" if there is none.
 func Carried(entry bson.Raw) string {
 	text, _ := rawbson.Text(entry.Lookup("carried"))
 	return text
 }
 
-// carriedTo reads what goes along with a timer from the field timers_carried; empty: nothing.
-func carriedTo(all bson.RawValue, name string, at float64) string {
-	with, found := rawbson.Inside(all, name).DocumentOK()
-	if armed, ok := ReadSeconds(with.Lookup("at")); !found || !ok || armed != at {
+// readTimerCarried returns a timer's metadata from the timers_carried value, or "" if it is missing or stale.
+func readTimerCarried(timersCarried bson.RawValue, name string, at float64) string {
+	metadata, found := rawbson.Inside(timersCarried, name).DocumentOK()
+	if storedAt, ok := ReadSeconds(metadata.Lookup("at")); !found || !ok || storedAt != at {
 		return ""
 	}
-	return Carried(with)
+	return Carried(metadata)
 }
 
-// carriedArray is timers_carried as {k, v}, with the time of the timer in v.at.
-var carriedArray = cond(isDocument("$timers_carried"), op("$objectToArray", "$timers_carried"), bson.A{})
+// timersCarriedArray is an expression for timers_carried as {k, v} pairs; v.at is the timer's time.
+var timersCarriedArray = cond(isDocument("$timers_carried"), op("$objectToArray", "$timers_carried"), bson.A{})
 
-// carriedToDue ships what goes along with the timers that are due, as the document has it.
-func carriedToDue(now float64) bson.D {
-	due := filtered(carriedArray, compare("$$this.v.at", "$lte", now))
+// dueTimersCarried returns a projection of timers_carried that is limited to due timers.
+func dueTimersCarried(now float64) bson.D {
+	due := filtered(timersCarriedArray, compare("$$this.v.at", "$lte", now))
 	return cond(isDocument("$timers_carried"), op("$arrayToObject", due), remove)
 }
 
-// carried is what goes along with a timer as it stands in the document.
-func (k Key) carried() bson.D {
-	with := "$timers_carried." + k.Names[0]
-	return cond(compare(with+".at", "$eq", "$timers."+k.Names[0]), with+".carried", remove)
+// carriedExpr returns an expression for the propagated metadata of timer k.
+func (k Key) carriedExpr() bson.D {
+	path := "$timers_carried." + k.Names[0]
+	return cond(compare(path+".at", "$eq", "$timers."+k.Names[0]), path+".carried", remove)
 }
 
-// carryBack is timers_carried with what the letters of a timer have kept of it, unless its path is armed
-// again.
-func (k Key) carryBack(letters, again bson.D) bson.E {
-	kept := filtered(letters, isA("$$this.carried", "string"))
-	back := mapped(kept, bson.D{e("k", literal(k.Names[0])), e("v", bson.D{e("at", k.At), e("carried", "$$this.carried")})})
-	none := or(again, compare(kept, "$eq", bson.A{}))
-	return e("timers_carried", cond(none, "$timers_carried", op("$arrayToObject", concat(carriedArray, back))))
+// restoreCarried returns a $set field that copies the metadata of timer k from its dead letters back to
+// timers_carried, unless a new timer has been set under the same path.
+func (k Key) restoreCarried(letters, pathInUse bson.D) bson.E {
+	kept := filtered(letters, hasType("$$this.carried", "string"))
+	restored := mapped(kept, bson.D{e("k", literal(k.Names[0])), e("v", bson.D{e("at", k.At), e("carried", "$$this.carried")})})
+	unchanged := or(pathInUse, compare(kept, "$eq", bson.A{}))
+	return e("timers_carried", cond(unchanged, "$timers_carried", op("$arrayToObject", concat(timersCarriedArray, restored))))
 }

@@ -4,17 +4,17 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// heldLong is after how many seconds of a lease or a backoff due_at has to move along.
-const heldLong = 60
+// longLeaseSeconds is the duration above which a lease or backoff must also advance due_at.
+const longLeaseSeconds = 60
 
-// HeldLong reports whether a lease that begins now and ends at until has to move due_at, because it
-// would stand in the way of claims for too long.
-func HeldLong(now, until float64) bool { return until > now+heldLong }
+// IsLongLease reports whether a lease from now to until must advance due_at. Otherwise every claim would have
+// to skip the document for too long.
+func HeldLong(now, until float64) bool { return until > now+longLeaseSeconds }
 
-// notHeld leaves out what is held, or kept back, until a time between the two. The end of a lease that
-// is no time keeps nobody out. It is the classic form of heldUntil, at half its cost: in it arrays
-// match by their elements.
-func notHeld(after, before float64) bson.E {
+// notHeldBetween returns a condition that excludes documents whose lease or backoff ends between after and
+// before. An invalid lease.until excludes nothing. The condition costs half as much as heldUntil, but must
+// rule out arrays, which query operators match by element.
+func notHeldBetween(after, before float64) bson.E {
 	return e("$nor", bson.A{bson.D{
 		e("lease", op("$not", op("$type", "array"))),
 		e("lease.until", bson.D{
@@ -23,183 +23,187 @@ func notHeld(after, before float64) bson.E {
 	}})
 }
 
-// Terms are those of one claim.
+// ClaimParams holds the parameters of one claim.
 type Terms struct {
-	Until       float64  // when its leases end
-	Definitions []string // of the executions that it may take; empty: all
-	Relay       bool     // its holder follows the rules of lease.queued and lease.carry
-	Queued      bool     // the holder may not start its leases at once
-	TimersPass  bool     // due timers pass an event that is backing off
+	Until       float64  // expiry time of the new leases
+	Definitions []string // definition IDs to claim; empty means all
+	Relay       bool     // the claimer is a relay, which maintains lease.queued and lease.carry
+	Queued      bool     // the leases may have to wait for a worker
+	TimersPass  bool     // due timers may overtake an event that is backing off
 }
 
-// Free finds what a claim may take: executions that are due and that nobody holds.
+// ClaimableFilter matches executions that are due, and neither leased nor backing off.
 func (t Terms) Free(now float64) bson.D {
-	return ofDefinitions(t.Definitions, e("due_at", op("$lte", now)), notHeld(now, lastSecond))
+	return withDefinitions(t.Definitions, e("due_at", op("$lte", now)), notHeldBetween(now, maxUnixSeconds))
 }
 
-func ofDefinitions(definitions []string, conditions ...bson.E) bson.D {
+func withDefinitions(definitions []string, conditions ...bson.E) bson.D {
 	if len(definitions) > 0 {
 		return append(conditions, e("definition_id", op("$in", definitions)))
 	}
 	return conditions
 }
 
-// Line is the part of what is due that a claim looks at.
+// DueRange selects the part of the queue of due executions that a claim reads.
 type Line struct {
-	From          float64  // the due_at that it begins at; 0: the first
-	Skip          int      // executions that it passes over from there
-	Backwards     bool     // it begins at the last
-	FirstAttempts bool     // it leaves out retries
-	Except        []string // executions that it leaves out
-	Shallow       bool     // it ships ShallowEntries of a kind at most
+	From          float64  // lowest due_at to read; 0 starts at the head of the queue
+	Skip          int      // number of executions to skip
+	Backwards     bool     // read from the tail of the queue
+	FirstAttempts bool     // exclude retries
+	Except        []string // execution IDs to exclude
+	Shallow       bool     // return at most ShallowEntries entries of each kind
 	Limit         int
 }
 
-// ByDefinition are the keys of the index that serves claims for some definitions.
+// DefinitionDueIndex is the key pattern of the index for claims that are limited to certain definitions.
 var ByDefinition = ascending("definition_id", "due_at")
 
-// dueIndex is the index that a query for due work must use. Without the hint the planner may prefer the one on
-// due_at, which holds the backlogs of other definitions too.
-func dueIndex(definitions []string) any {
+// dueIndexHint returns the index hint for a query for due work. Without a hint the planner may prefer the
+// due_at index, which also holds the backlogs of other definitions.
+func dueIndexHint(definitions []string) any {
 	if len(definitions) > 0 {
 		return ByDefinition
 	}
 	return nil
 }
 
-// Due finds the executions that look due, the longest due first, with what they owe, over the index on
-// due_at. What is held is left out, because a claim leaves due_at as it is; but what is held for long
-// comes too, to be put back.
-func Due(now float64, definitions []string, line Line) Query {
-	since, order := bson.D{e("$lte", now)}, 1
-	if line.From > 0 {
-		since = append(since, e("$gte", line.From))
+// DueQuery returns a query for claim candidates and their pending entries, in due_at order. It excludes
+// leased executions, because a fast claim leaves due_at unchanged. Executions with a long lease or backoff
+// are included, so that the caller can advance their due_at.
+func Due(now float64, definitions []string, dueRange Line) Query {
+	bounds, order := bson.D{e("$lte", now)}, 1
+	if dueRange.From > 0 {
+		bounds = append(bounds, e("$gte", dueRange.From))
 	}
-	if line.Backwards {
+	if dueRange.Backwards {
 		order = -1
 	}
-	filter := ofDefinitions(definitions, e("due_at", since), notHeld(now, now+heldLong))
-	if len(line.Except) > 0 {
-		filter = append(filter, e("_id", op("$nin", line.Except)))
+	filter := withDefinitions(definitions, e("due_at", bounds), notHeldBetween(now, now+longLeaseSeconds))
+	if len(dueRange.Except) > 0 {
+		filter = append(filter, e("_id", op("$nin", dueRange.Except)))
 	}
-	if line.FirstAttempts {
+	if dueRange.FirstAttempts {
 		filter = append(filter, e("$or", bson.A{op("lease.attempts", op("$not", op("$gt", 0))), timerMayPass(now)}))
 	}
 	fields := candidateFields
-	if line.Shallow {
+	if dueRange.Shallow {
 		fields = shallowFields
 	}
-	return Query{Filter: filter, Fields: fields, Sort: op("due_at", order), Hint: dueIndex(definitions), Skip: line.Skip, Limit: line.Limit}
+	return Query{Filter: filter, Fields: fields, Sort: op("due_at", order), Hint: dueIndexHint(definitions), Skip: dueRange.Skip, Limit: dueRange.Limit}
 }
 
-// TakeRead is a claim of executions whose pending entries were all read. It takes those that still have
-// exactly these. As a classic update that changes no index it costs half of Take.
+// FastClaim returns the filter and update that lease executions whose pending entries have all been read. The
+// filter matches only if those entries are unchanged. The update needs no pipeline and changes no index, so
+// it costs half as much as ClaimUpdate.
 func (r *Rules) TakeRead(read *EntrySet, now float64, t Terms, token string) (filter, update bson.D) {
-	filter = append(AnyID(read.IDs()), ofDefinitions(t.Definitions, e("lease", nil), e("due_at", op("$lte", now)))...)
+	filter = append(AnyID(read.IDs()), withDefinitions(t.Definitions, e("lease", nil), e("due_at", op("$lte", now)))...)
 	lease := bson.D{e("token", token), e("until", t.Until), e("attempts", 1)}
 	if t.Queued {
 		lease = append(lease, e("queued", true))
 	}
-	return append(filter, r.pendingIs("$eq", read)...), op("$set", op("lease", lease))
+	return append(filter, r.comparePending("$eq", read)...), op("$set", op("lease", lease))
 }
 
-// Take is the update of any claim: a lease where something is owed by now, else a due_at that is
-// true. It checks the type of what it reads, because one damaged document would fail the batch.
+// ClaimUpdate returns the general claim pipeline. It stores a lease if an entry is due, and otherwise
+// corrects due_at. It checks the type of every field it reads, because one damaged document would fail the
+// whole batch.
 func (r *Rules) Take(now float64, t Terms, token string, size LeaseSize) bson.A {
 	if t.TimersPass {
-		return r.Passing().takePassing(now, t, token, size)
+		return r.Passing().splitClaimUpdate(now, t, token, size)
 	}
-	return append(bson.A{op("$set", op("due_at", let("owed", r.owed(now), inPlace(now))))}, r.grant(now, t, r.takenLease(now, t, token), size)...)
+	return append(bson.A{op("$set", op("due_at", let("owed", r.nextDelivery(now), dueAtKeepingPosition(now))))}, r.grantLease(now, t, r.newLease(now, t, token), size)...)
 }
 
-// takenLease is the lease that a claim stores. It reads $$head and $$tried.
-func (r *Rules) takenLease(now float64, t Terms, token string) bson.D {
-	round, head := and(isDocument("$lease.round"), not(expired)), any("$$head")
-	if t.Relay { // a round may leave out the first entry, which a crash must not count against then
+// newLease returns an expression for the lease that a claim stores. The caller must bind $$head and $$tried.
+func (r *Rules) newLease(now float64, t Terms, token string) bson.D {
+	round, head := and(isDocument("$lease.round"), not(leaseExpired)), any("$$head")
+	if t.Relay { // a round may exclude the first entry, so a crash must not count against that entry
 		head = cond(round, ackedHead, head)
 	}
 	lease := bson.D{
 		e("token", literal(token)), e("until", t.Until),
 		e("attempts", cond("$$tried", op("$add", bson.A{"$lease.attempts", 1}), 1)), e("head", head),
-		e("since", cond("$$tried", "$lease.since", remove)), e("deaths", deaths), e("excused", cond("$$tried", excused, remove)),
+		e("since", cond("$$tried", "$lease.since", remove)), e("deaths", crashCount), e("excused", cond("$$tried", excusedCount, remove)),
 		e("stuck", cond("$$tried", stuckSince(now), remove)), e("cause", cond("$$tried", "$lease.cause", remove)),
 	}
 	if !t.Relay {
 		return lease
 	}
-	carried := carry(now)
-	if r.passing { // a timer's handler sees the events that it passes
-		carried = cond(isDocument(passedState), remove, carried)
+	limit := carryLimit(now)
+	if r.splitLeases { // a timer's handler is shown the events that the timer overtakes
+		limit = cond(isDocument(passedStatePath), remove, limit)
 	}
 	return append(lease,
-		e("queued", cond(or(t.Queued, followsCrash), true, remove)), e("carry", carried), e("round", cond(round, "$lease.round", remove)),
-		e("due", cond(and(t.Queued, not(followsCrash)), "$due_at", remove)), // for a release; suspects must not block the head
+		e("queued", cond(or(t.Queued, followsCrash), true, remove)), e("carry", limit), e("round", cond(round, "$lease.round", remove)),
+		e("due", cond(and(t.Queued, not(followsCrash)), "$due_at", remove)), // restored on release, except after a crash: suspects must not block the queue
 	)
 }
 
-// grant stores a lease where due_at, which an earlier stage has recomputed, has come.
-func (r *Rules) grant(now float64, t Terms, lease bson.D, size LeaseSize) bson.A {
-	tried := and(isTried("$$head"), isNumber("$lease.attempts"))
-	owes, due := compare(orElse("$due_at", nil), "$ne", nil), compare("$due_at", "$lte", now)
-	last := findStuck
+// grantLease returns the stages that store lease if the document is due. An earlier stage must have
+// recomputed due_at.
+func (r *Rules) grantLease(now float64, t Terms, lease bson.D, size LeaseSize) bson.A {
+	tried := and(attemptsBelongTo("$$head"), isCounter("$lease.attempts"))
+	pending, due := compare(orElse("$due_at", nil), "$ne", nil), compare("$due_at", "$lte", now)
+	last := recomputeStuckAt
 	if size != FullLease {
-		last = shrink(size)
+		last = shrinkLease(size)
 	}
 	return bson.A{
-		op("$set", bson.D{ // in a second step, because $set merges a document into the one that stands there
-			e("lease", cond(and(owes, due), let("head", r.head(), let("tried", tried, lease)), orElse("$lease", remove))),
-			e("due_at", cond(owes, cond(due, t.Until, "$due_at"), remove)),
+		op("$set", bson.D{ // cond makes $set replace the stored lease; a plain document would be merged into it
+			e("lease", cond(and(pending, due), let("head", r.headName(), let("tried", tried, lease)), orElse("$lease", remove))),
+			e("due_at", cond(pending, cond(due, t.Until, "$due_at"), remove)),
 		}),
 		last,
 	}
 }
 
-// head names the first entry in the order of delivery, whose attempts a lease counts: an event or a
-// child by its number, a timer by its time and its key.
-func (r *Rules) head() any {
-	head := timerHead
-	for _, kind := range Numbered { // children come before events, so they are asked last
+// headName returns an expression that names the first entry in delivery order, whose attempts the lease
+// counts. Events and spawns are named by sequence number, timers by time and stored name.
+func (r *Rules) headName() any {
+	head := firstTimerName
+	for _, kind := range Numbered { // spawns are delivered before events, so their cond must be outermost
 		if path := "$" + kind.Field(); r.Relayed.Has(kind) {
-			some := bson.A{op("$isArray", path), compare(path, "$ne", bson.A{})}
-			if r.passing {
-				some = append(some, not(isDocument(passedState)))
+			conditions := bson.A{op("$isArray", path), compare(path, "$ne", bson.A{})}
+			if r.splitLeases {
+				conditions = append(conditions, not(isDocument(passedStatePath)))
 			}
-			head = cond(and(some...), named(kind, op("$arrayElemAt", bson.A{path + ".seq", 0})), head)
+			head = cond(and(conditions...), entryName(kind, op("$arrayElemAt", bson.A{path + ".seq", 0})), head)
 		}
 	}
 	return head
 }
 
-// timerHead names the first timer.
-var timerHead = let("timer", firstTimer, timerNamed("$$timer.v", orElse("$$timer.k", "")))
+// firstTimerName is an expression for the lease.head value of the earliest timer.
+var firstTimerName = let("timer", firstTimer, timerName("$$timer.v", orElse("$$timer.k", "")))
 
-func named(kind Kind, number any) bson.D {
-	return op("$concat", bson.A{kind.Name() + ":", cond(op("$isNumber", number), op("$toString", number), "")}) // a date may have no text, and fail the batch
+func entryName(kind Kind, number any) bson.D {
+	return op("$concat", bson.A{kind.Name() + ":", cond(op("$isNumber", number), op("$toString", number), "")}) // $toString can fail on a date, which would fail the batch
 }
 
-// names are those that the entry may have as a head.
-func (k Key) names() (all bson.A) {
+// headNames returns expressions for the lease.head values that can refer to entry k.
+func (k Key) headNames() (all bson.A) {
 	if k.Kind != Timers {
-		return bson.A{named(k.Kind, k.Seq)}
+		return bson.A{entryName(k.Kind, k.Seq)}
 	}
 	for _, name := range k.Names {
-		all = append(all, timerNamed(k.At, literal(name)))
+		all = append(all, timerName(k.At, literal(name)))
 	}
 	return all
 }
 
-func timerNamed(at, key any) bson.D { return op("$concat", bson.A{named(Timers, at), ":", key}) }
+func timerName(at, key any) bson.D { return op("$concat", bson.A{entryName(Timers, at), ":", key}) }
 
-// ackedHead names no entry: the attempts in the lease are those of one that is gone.
+// ackedHead is a lease.head value that matches no entry. It means that the counted attempts belong to an
+// entry that has been removed.
 const ackedHead = "acked"
 
-// isTried is whether the attempts in the lease are those of the entry that is first. TakeRead names
-// none: it counts for whatever is first.
-func isTried(head any) bson.D {
-	return or(isNothing("$lease.head"), compare("$lease.head", "$eq", head))
+// attemptsBelongTo returns an expression that tests whether the lease's attempts were counted for the entry
+// named head. FastClaim stores no lease.head, which matches any entry.
+func attemptsBelongTo(head any) bson.D {
+	return or(isUnset("$lease.head"), compare("$lease.head", "$eq", head))
 }
 
-// Mend is the update that makes due_at true, and with it stuck_at.
+// RecomputeDueAt returns the update that corrects due_at, timer_at and stuck_at.
 func (r *Rules) Mend(now float64) bson.A {
-	return bson.A{r.Passing().dropStale(now, isNothing("$lease.token")), r.Passing().whenDue(now), findStuck}
+	return bson.A{r.Passing().dropStaleState(now, isUnset("$lease.token")), r.Passing().recomputeDueTimes(now), recomputeStuckAt}
 }

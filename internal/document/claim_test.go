@@ -10,16 +10,15 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// carried is what a lease carries, in numbers.
-type carried struct {
+// workSummary is a comparable summary of a Work.
+type workSummary struct {
 	spawns, outbox, timers int
-	first                  string // the timer that is delivered first
+	firstTimer             string // name of the timer that is delivered first
 	more, noTimers         bool
-	misfits                []string // their fields
+	malformed              []string // field names of the malformed entries
 }
 
-// TestWorkOfALease has documents of all kinds, as they stand at the time 100.
-func TestWorkOfALease(t *testing.T) {
+func TestReadWork(t *testing.T) {
 	t.Parallel()
 	entries := func(n int, others ...any) (list bson.A) {
 		for i := range n {
@@ -36,32 +35,32 @@ func TestWorkOfALease(t *testing.T) {
 	for name, c := range map[string]struct {
 		kinds Kinds
 		doc   bson.D
-		want  carried
+		want  workSummary
 	}{
-		"nothing is there":      {all, bson.D{}, carried{}},
-		"something of each":     {all, bson.D{e("outbox", entries(3)), e("spawns", entries(2)), e("timers", timers)}, carried{spawns: 2, outbox: 3, timers: 3, first: "early"}},
-		"no timer is armed":     {all, bson.D{e("outbox", bson.A{}), e("spawns", bson.A{}), e("timers", bson.D{})}, carried{noTimers: true}},
-		"many events":           {all, bson.D{e("outbox", entries(101)), e("spawns", entries(2)), e("timers", timers)}, carried{spawns: 2, outbox: 100, more: true}},
-		"many children":         {all, bson.D{e("outbox", entries(2)), e("spawns", entries(101)), e("timers", timers)}, carried{spawns: 100, more: true}},
-		"many timers":           {all, bson.D{e("timers", many)}, carried{timers: 50, first: "t149"}},
-		"children are not ours": {noSpawns, bson.D{e("outbox", entries(2)), e("spawns", entries(101)), e("timers", timers)}, carried{outbox: 2, timers: 3, first: "early"}},
-		"timers are not ours":   {1 << Outbox, bson.D{e("outbox", entries(2)), e("timers", timers)}, carried{outbox: 2}},
-		"null":                  {all, bson.D{e("outbox", nil), e("spawns", nil), e("timers", nil)}, carried{}},
-		"nothing has its type": {all, bson.D{e("outbox", "text"), e("spawns", bson.D{}), e("timers", bson.A{})}, carried{
-			misfits: []string{"spawns", "outbox", "timers"},
+		"missing fields":     {all, bson.D{}, workSummary{}},
+		"every kind":         {all, bson.D{e("outbox", entries(3)), e("spawns", entries(2)), e("timers", timers)}, workSummary{spawns: 2, outbox: 3, timers: 3, firstTimer: "early"}},
+		"empty fields":       {all, bson.D{e("outbox", bson.A{}), e("spawns", bson.A{}), e("timers", bson.D{})}, workSummary{noTimers: true}},
+		"many events":        {all, bson.D{e("outbox", entries(101)), e("spawns", entries(2)), e("timers", timers)}, workSummary{spawns: 2, outbox: 100, more: true}},
+		"many spawns":        {all, bson.D{e("outbox", entries(2)), e("spawns", entries(101)), e("timers", timers)}, workSummary{spawns: 100, more: true}},
+		"many timers":        {all, bson.D{e("timers", many)}, workSummary{timers: 50, firstTimer: "t149"}},
+		"spawns not relayed": {noSpawns, bson.D{e("outbox", entries(2)), e("spawns", entries(101)), e("timers", timers)}, workSummary{outbox: 2, timers: 3, firstTimer: "early"}},
+		"timers not relayed": {1 << Outbox, bson.D{e("outbox", entries(2)), e("timers", timers)}, workSummary{outbox: 2}},
+		"null":               {all, bson.D{e("outbox", nil), e("spawns", nil), e("timers", nil)}, workSummary{}},
+		"wrong field types": {all, bson.D{e("outbox", "text"), e("spawns", bson.D{}), e("timers", bson.A{})}, workSummary{
+			malformed: []string{"spawns", "outbox", "timers"},
 		}},
-		"a timer is no time": {all, bson.D{e("timers", bson.D{e("a", "soon"), e("b", 1.0)})}, carried{timers: 1, first: "b", misfits: []string{"timers.a"}}},
+		"malformed timer": {all, bson.D{e("timers", bson.D{e("a", "soon"), e("b", 1.0)})}, workSummary{timers: 1, firstTimer: "b", malformed: []string{"timers.a"}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			rules := Rules{Relayed: c.kinds}
 			w := rules.Work(rawbson.Must(c.doc), 100)
-			got := carried{spawns: len(w.Spawns), outbox: len(w.Outbox), timers: len(w.Timers), more: w.More, noTimers: w.NoTimers}
+			got := workSummary{spawns: len(w.Spawns), outbox: len(w.Outbox), timers: len(w.Timers), more: w.More, noTimers: w.NoTimers}
 			if len(w.Timers) > 0 {
-				got.first = w.Timers[0].Field
+				got.firstTimer = w.Timers[0].Field
 			}
 			for _, m := range w.Misfits {
-				got.misfits = append(got.misfits, m.Field)
+				got.malformed = append(got.malformed, m.Field)
 			}
 			require.Equal(t, c.want, got)
 		})

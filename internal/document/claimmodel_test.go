@@ -7,136 +7,136 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The model is one execution that three relays share, with every order in which their steps and the
-// commits between them can come. An entry is a bit: the first event is bit 0.
+// This file model-checks the claim protocol. It explores every interleaving of three relays and a few commits
+// on one execution. Each event is one bit of a set; the first event is bit 0.
 
-// claimModel has the rules that TakeRead and AckAll hold by their filters.
+// claimModel selects which filter conditions of FastClaim and AckAll the model enforces.
 type claimModel struct {
-	takesOnlyWhatWasRead, acksAllOnlyWhatWasDelivered bool
+	claimChecksEntries, ackAllChecksEntries bool
 }
 
-type entries uint8
+type eventSet uint8
 
 type modelRelay struct {
-	doing   string  // "", read, took, holds, delivered, dead
-	carries entries // what it read, or holds
-	late    bool    // its lease ran out
+	phase        string   // "" (idle), read, took, holds, delivered or dead
+	events       eventSet // events that the relay has read or leased
+	leaseExpired bool     // the relay's lease has expired
 }
 
-// modelled is all that the model knows at a time. It is comparable, so that each state is met once.
-type modelled struct {
-	outbox    entries
-	due       bool // due_at is there
-	holder    int  // whose token the lease has, counted from 1; 0: there is no lease
-	ranOut    bool // the lease has
-	committed int
-	relays    [3]modelRelay
+// modelState is one state of the model. It is comparable, so that each state is visited only once.
+type modelState struct {
+	outbox       eventSet
+	due          bool // due_at is set
+	holder       int  // 1-based index of the relay that holds the lease; 0 if there is no lease
+	leaseExpired bool
+	committed    int
+	relays       [3]modelRelay
 
-	delivered, acked entries
-	again            entries // may be delivered again, because a lease on them ran out
+	delivered, acked eventSet
+	redeliverable    eventSet // events that may be redelivered, because their lease expired
 }
 
 const (
-	modelCommits = 3
-	modelDeaths  = 1
+	maxModelCommits = 3
+	maxModelCrashes = 1
 )
 
-// free mirrors Free: due, and not held.
-func (s *modelled) free() bool { return s.due && (s.holder == 0 || s.ranOut) }
+// isClaimable mirrors ClaimParams.ClaimableFilter.
+func (s *modelState) isClaimable() bool { return s.due && (s.holder == 0 || s.leaseExpired) }
 
-// steps gives every state that can come next, or what rule the step to it broke.
-func (m claimModel) steps(s modelled) (next []modelled, broken string) {
-	if s.committed < modelCommits {
+// successors returns all states reachable from s in one step, or the invariant that a step violates.
+func (m claimModel) successors(s modelState) (next []modelState, violation string) {
+	if s.committed < maxModelCommits {
 		n := s
 		n.outbox |= 1 << s.committed
 		n.committed, n.due = s.committed+1, true
 		next = append(next, n)
-		if s.holder > 0 && s.relays[s.holder-1].doing == "delivered" { // its handler consumes what it was given
-			carries := s.relays[s.holder-1].carries
-			n.outbox, n.acked = n.outbox&^carries, n.acked|carries
+		if s.holder > 0 && s.relays[s.holder-1].phase == "delivered" { // the handler's commit acks the delivered events
+			events := s.relays[s.holder-1].events
+			n.outbox, n.acked = n.outbox&^events, n.acked|events
 			next = append(next, n)
 		}
 	}
-	if s.holder > 0 && !s.ranOut {
+	if s.holder > 0 && !s.leaseExpired {
 		n := s
-		n.ranOut, n.again, n.relays[s.holder-1].late = true, s.again|s.outbox, true
+		n.leaseExpired, n.redeliverable, n.relays[s.holder-1].leaseExpired = true, s.redeliverable|s.outbox, true
 		next = append(next, n)
 	}
 	for i := range s.relays {
-		n, ok, broken := m.step(s, i)
-		if broken != "" {
-			return nil, broken
+		n, ok, violation := m.step(s, i)
+		if violation != "" {
+			return nil, violation
 		}
 		if ok {
 			next = append(next, n)
 		}
-		if r := s.relays[i]; r.doing == "delivered" && s.holder == i+1 && s.outbox != 0 && s.outbox&r.carries == 0 { // it goes on under its lease
+		if r := s.relays[i]; r.phase == "delivered" && s.holder == i+1 && s.outbox != 0 && s.outbox&r.events == 0 { // the relay continues with new events under the same lease
 			n = s
-			n.relays[i].doing, n.relays[i].carries = "holds", s.outbox
+			n.relays[i].phase, n.relays[i].events = "holds", s.outbox
 			next = append(next, n)
 		}
-		if s.relays[i].doing != "dead" && s.deaths() < modelDeaths {
+		if s.relays[i].phase != "dead" && s.countCrashes() < maxModelCrashes {
 			n = s
-			n.relays[i] = modelRelay{doing: "dead"} // and its lease has yet to run out
+			n.relays[i] = modelRelay{phase: "dead"} // the crashed relay's lease has not expired yet
 			next = append(next, n)
 		}
 	}
 	return next, ""
 }
 
-func (s *modelled) deaths() (n int) {
+func (s *modelState) countCrashes() (n int) {
 	for _, r := range s.relays {
-		if r.doing == "dead" {
+		if r.phase == "dead" {
 			n++
 		}
 	}
 	return n
 }
 
-// step is what one relay does next, if it can do anything.
-func (m claimModel) step(s modelled, i int) (_ modelled, ok bool, broken string) {
+// step returns the state after the next action of relay i. ok is false if the relay cannot act.
+func (m claimModel) step(s modelState, i int) (_ modelState, ok bool, violation string) {
 	r, token := &s.relays[i], i+1
-	switch r.doing {
+	switch r.phase {
 	case "":
-		if !s.free() || s.outbox == 0 {
+		if !s.isClaimable() || s.outbox == 0 {
 			return s, false, ""
 		}
 		if s.holder == 0 {
-			*r = modelRelay{doing: "read", carries: s.outbox}
-		} else { // Take, of a lease that ran out: what it carries is read afterwards
-			s.holder, s.ranOut, r.doing = token, false, "took"
+			*r = modelRelay{phase: "read", events: s.outbox}
+		} else { // ClaimUpdate takes over an expired lease; the events are read afterwards
+			s.holder, s.leaseExpired, r.phase = token, false, "took"
 		}
-	case "read": // TakeRead
-		if s.holder == 0 && s.due && (s.outbox == r.carries || !m.takesOnlyWhatWasRead) {
-			s.holder, s.ranOut, r.doing = token, false, "holds"
+	case "read": // FastClaim
+		if s.holder == 0 && s.due && (s.outbox == r.events || !m.claimChecksEntries) {
+			s.holder, s.leaseExpired, r.phase = token, false, "holds"
 		} else {
 			*r = modelRelay{}
 		}
 	case "took":
 		if s.holder == token {
-			r.doing, r.carries = "holds", s.outbox
+			r.phase, r.events = "holds", s.outbox
 		} else {
 			*r = modelRelay{}
 		}
 	case "holds":
-		if r.late {
-			s.again |= r.carries
+		if r.leaseExpired {
+			s.redeliverable |= r.events
 		}
-		if twice := r.carries & s.delivered &^ s.again; twice != 0 {
+		if twice := r.events & s.delivered &^ s.redeliverable; twice != 0 {
 			return s, true, fmt.Sprintf("%b was delivered twice", twice)
 		}
-		if first := r.carries &^ s.delivered; first != 0 && s.delivered&(s.delivered+1) != 0 {
+		if first := r.events &^ s.delivered; first != 0 && s.delivered&(s.delivered+1) != 0 {
 			return s, true, fmt.Sprintf("%b was delivered out of order", first)
 		}
-		s.delivered, r.doing = s.delivered|r.carries, "delivered"
+		s.delivered, r.phase = s.delivered|r.events, "delivered"
 	case "delivered":
 		if s.holder == token {
-			if s.outbox&^r.carries == 0 || !m.acksAllOnlyWhatWasDelivered { // AckAll
+			if s.outbox&^r.events == 0 || !m.ackAllChecksEntries { // AckAll
 				s.acked, s.outbox = s.acked|s.outbox, 0
-			} else { // HandOver
-				s.acked, s.outbox = s.acked|r.carries, s.outbox&^r.carries
+			} else { // FinishLease
+				s.acked, s.outbox = s.acked|r.events, s.outbox&^r.events
 			}
-			s.holder, s.ranOut, s.due = 0, false, s.outbox != 0
+			s.holder, s.leaseExpired, s.due = 0, false, s.outbox != 0
 		}
 		*r = modelRelay{}
 	default:
@@ -145,42 +145,42 @@ func (m claimModel) step(s modelled, i int) (_ modelled, ok bool, broken string)
 	return s, true, ""
 }
 
-// wrong is what must be so at any time.
-func (s *modelled) wrong() string {
+// checkInvariants describes the first invariant that s violates, or returns "".
+func (s *modelState) checkInvariants() string {
 	holders := 0
 	for i, r := range s.relays {
-		if (r.doing == "holds" || r.doing == "delivered") && s.holder == i+1 && !s.ranOut {
+		if (r.phase == "holds" || r.phase == "delivered") && s.holder == i+1 && !s.leaseExpired {
 			holders++
 		}
 	}
-	switch all := entries(1<<s.committed - 1); {
+	switch all := eventSet(1<<s.committed - 1); {
 	case holders > 1:
-		return "two relays hold it"
+		return "two relays hold the lease"
 	case s.acked&^s.delivered != 0:
-		return "an event was acked that nobody has delivered"
+		return "an event was acked without being delivered"
 	case s.outbox|s.acked != all:
 		return "an event is lost"
 	case s.outbox != 0 && !s.due:
-		return "nobody would look for what it owes"
+		return "events are pending but due_at is not set"
 	}
 	return ""
 }
 
-// explore gives the first thing that is wrong in any state, and how many states there are.
-func (m claimModel) explore() (broken string, states int) {
-	seen := map[modelled]bool{{}: true}
-	for todo := []modelled{{}}; len(todo) > 0; {
+// explore visits all reachable states. It returns the first violation and the number of states visited.
+func (m claimModel) explore() (violation string, states int) {
+	seen := map[modelState]bool{{}: true}
+	for todo := []modelState{{}}; len(todo) > 0; {
 		s := todo[len(todo)-1]
 		todo = todo[:len(todo)-1]
-		if broken := s.wrong(); broken != "" {
-			return broken, len(seen)
+		if violation := s.checkInvariants(); violation != "" {
+			return violation, len(seen)
 		}
-		next, broken := m.steps(s)
-		if broken != "" {
-			return broken, len(seen)
+		next, violation := m.successors(s)
+		if violation != "" {
+			return violation, len(seen)
 		}
 		if len(next) == 0 && s.outbox != 0 {
-			return "nobody can deliver what is left", len(seen)
+			return "no relay can deliver the pending events", len(seen)
 		}
 		for _, n := range next {
 			if !seen[n] {
@@ -192,26 +192,26 @@ func (m claimModel) explore() (broken string, states int) {
 	return "", len(seen)
 }
 
-// TestNoOrderOfStepsBreaksAClaim also leaves out each condition, to show that the model would see it.
-func TestNoOrderOfStepsBreaksAClaim(t *testing.T) {
+// The test also disables each filter condition in turn, to show that the model detects the resulting bug.
+func TestClaimProtocolUnderAllInterleavings(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		rules claimModel
 		want  string
 	}{
-		"as it is":                       {claimModel{true, true}, ""},
-		"claims whatever has been added": {claimModel{false, true}, "delivered twice"},
-		"acks whatever has been added":   {claimModel{true, false}, "acked that nobody has delivered"},
+		"both conditions":          {claimModel{true, true}, ""},
+		"claim ignores new events": {claimModel{false, true}, "delivered twice"},
+		"ack removes new events":   {claimModel{true, false}, "acked without being delivered"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			broken, states := c.rules.explore()
+			violation, states := c.rules.explore()
 			t.Logf("%d states", states)
 			if c.want == "" {
-				require.Empty(t, broken)
+				require.Empty(t, violation)
 				return
 			}
-			require.Contains(t, broken, c.want)
+			require.Contains(t, violation, c.want)
 		})
 	}
 }

@@ -2,77 +2,76 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// Contents is what one commit writes, checked and encoded. It does not change, however often
-// the commit is tried.
+// Contents holds the validated and encoded data of one commit. It is shared by all attempts of the commit.
 type Contents struct {
 	ID        string
-	Old       int64 // the version that the commit expects
+	Old       int64 // version that the document must be at
 	Now       float64
 	Promoted  Promoted
-	Labels    Labels // UnknownLabels: they stay as they are
-	Data      []byte // the snapshot
-	Text      bool   // it is JSON, and is stored as text
+	Labels    Labels // UnknownLabels leaves the stored labels unchanged
+	Data      []byte // encoded snapshot
+	Text      bool   // Data is JSON and is stored as a string
 	Emits     []Emit
 	Spawns    []Spawn
-	Timers    []Timer // one for each path
+	Timers    []Timer // at most one per path
 	Processed string
-	Trace     bson.Raw // nil: no step
+	Trace     bson.Raw // trace step to append, or nil
 	Acks      Acks
-	Carries   bool   // the store lets something go along with entries
-	Carried   string // with those of this commit; empty: nothing
+	Carries   bool   // the store is configured to propagate metadata
+	Carried   string // metadata to store with the new entries; may be empty
 }
 
-// Emit is an event to append.
+// Emit is an event to append to the execution's outbox.
 type Emit struct {
 	Target string
 	Event  []byte
-	Text   bool // it is JSON, and is stored as text
+	Text   bool // Event is JSON and is stored as a string
 }
 
-// Spawn is a child to append.
+// Spawn is a request to create a child execution.
 type Spawn struct {
 	Child, Path string
 	Input       bson.Raw
 }
 
-// Timer is armed, or cancelled.
+// Timer is a timer that a commit sets or cancels.
 type Timer struct {
-	Field, Other string // its name in timers, and the one that harel gives it; empty: the same
+	Field, Other string // stored name of the timer, and harel's name for it if that differs
 	At           float64
 	Cancel       bool
 }
 
-// Acks are entries that the commit removes.
+// Acks lists the delivered entries that a commit removes.
 type Acks struct {
-	Keys      []Key      // all of them
-	Seqs      [2][]int64 // of each numbered kind
+	Keys      []Key      // acked entries of all kinds
+	Seqs      [2][]int64 // acked sequence numbers, indexed by Kind
 	Timers    []AckedTimer
-	Ambiguous bool   // a path is acked at two times: only the document tells which one stands
-	Token     string // of the lease that must be held; empty: none
-	All       bool   // there was nothing else to deliver when they were claimed, and they are events
+	Ambiguous bool   // one timer path is acked with two times; only a read shows which is stored
+	Token     string // lease token that must still be stored; empty if no lease is required
+	All       bool   // the acked entries are events, and nothing else was pending at the claim
 
-	Unrecorded bool // the lease gets no note of them, because the document has no space for one
+	Unrecorded bool // do not record the acks in the lease, because the document is full
 }
 
-// AckedTimer is removed if it still stands at its time.
+// AckedTimer is a timer that a commit removes if its stored time is unchanged.
 type AckedTimer struct {
-	Field, Other string // as those of Timer
+	Field, Other string // as in Timer
 	At           float64
-	Carried      bool // something went along with it
-	Leased       bool // it was claimed under the lease
+	Carried      bool // the timer has propagated metadata
+	Leased       bool // the timer was claimed under the current lease
 }
 
-// Earliest gives the earliest time that the commit arms.
-func (c *Contents) Earliest() (at float64, armed bool) {
+// EarliestTimer returns the earliest time of the timers that the commit sets. ok is false if it sets none.
+func (c *Contents) Earliest() (at float64, ok bool) {
 	for _, t := range c.Timers {
-		if !t.Cancel && (!armed || t.At < at) {
-			at, armed = t.At, true
+		if !t.Cancel && (!ok || t.At < at) {
+			at, ok = t.At, true
 		}
 	}
-	return at, armed
+	return at, ok
 }
 
-// Entries is how many events, children and timers the commit adds.
+// NumEntries returns the number of events, spawns and timers that the commit adds.
 func (c *Contents) Entries() int {
 	n := len(c.Emits) + len(c.Spawns)
 	for _, t := range c.Timers {
@@ -83,7 +82,7 @@ func (c *Contents) Entries() int {
 	return n
 }
 
-// Size is a lower bound of the bytes that the commit adds to the document.
+// Size returns a lower bound on the bytes that the commit adds to the document.
 func (c *Contents) Size() int {
 	n := len(c.Data) + len(c.Trace) + len(c.Processed)
 	if c.Carried != "" {
@@ -98,38 +97,38 @@ func (c *Contents) Size() int {
 	return n
 }
 
-// Mode is how a commit meets its document.
+// Mode is the kind of write that a commit needs.
 type Mode int
 
-// The modes.
+// The commit modes.
 const (
-	ToUpdate Mode = iota // a document at the expected version, as a rule
-	ToInsert             // there is no document yet
-	ToFill               // a document without a version: AppendTrace was first
+	ToUpdate Mode = iota // update a document at the expected version
+	ToInsert             // insert a new document
+	ToFill               // complete a stub: a document without a version, created by AppendTrace
 )
 
-// Commit is one try to write Contents: under an id, with its numbers, relying on what is known
-// of the document. Sent again it is the same update under the same id, and lands at most once.
+// Commit is one attempt to write Contents, with a commit ID, sequence numbers and the last known state of the
+// document. Resending it produces the same update, which is applied at most once.
 type Commit struct {
 	*Contents
 	Mark   CommitID
 	Base   Known
 	Mode   Mode
-	Firsts [2]int64 // the first number of each numbered kind
+	Firsts [2]int64 // first allocated sequence number, indexed by Kind
 
-	TraceIndex       int64 // of the step; negative: not known yet
-	ServerNumbers    bool  // the server gives the step its index
-	AlreadyProcessed bool  // the event id stands in the document
-	Replaces         bool  // the new events take the place of those that are acked, if there are no others
-	RemovesLetters   bool  // the document has dead letters, and some may be of acked entries
+	TraceIndex       int64 // index of the trace step; negative if not yet known
+	ServerNumbers    bool  // the server assigns the trace step's index
+	AlreadyProcessed bool  // the document already lists the processed event ID
+	Replaces         bool  // new events may overwrite the outbox if it holds only acked events
+	RemovesLetters   bool  // the document has dead letters, which may include acked entries
 	AckedTimers      []AckedTimer
 
-	traceStored bool // the document has a trace_next
+	hasTraceNext bool // the document has a trace_next field
 }
 
-// NewCommit makes the first try of c, with what is known of its document.
+// NewCommit returns the first attempt to write c to a document last seen in state base.
 func NewCommit(c *Contents, base Known) Commit {
-	commit := Commit{Contents: c, Mark: NewCommitID(c.Old + 1), Base: base, TraceIndex: base.TraceNext, traceStored: base.TraceNext >= 0}
+	commit := Commit{Contents: c, Mark: NewCommitID(c.Old + 1), Base: base, TraceIndex: base.TraceNext, hasTraceNext: base.TraceNext >= 0}
 	if c.Old == 0 {
 		commit.Mode = ToInsert
 	}
@@ -139,7 +138,7 @@ func NewCommit(c *Contents, base Known) Commit {
 	return commit
 }
 
-// Count is how many numbers of a kind the commit needs.
+// Count returns how many sequence numbers of a kind the commit needs.
 func (c *Commit) Count(kind Kind) int64 {
 	if kind == Outbox {
 		return int64(len(c.Emits))
@@ -147,7 +146,7 @@ func (c *Commit) Count(kind Kind) int64 {
 	return int64(len(c.Spawns))
 }
 
-// Last is the highest number of a kind that the commit gives; 0: none.
+// LastSeq returns the highest sequence number of a kind that the commit assigns, or 0 if it assigns none.
 func (c *Commit) Last(kind Kind) int64 {
 	if c.Count(kind) == 0 {
 		return 0
@@ -155,7 +154,7 @@ func (c *Commit) Last(kind Kind) int64 {
 	return c.Firsts[kind] + c.Count(kind) - 1
 }
 
-// Numbers are the numbers of a kind that the commit gives.
+// Seqs returns the sequence numbers of a kind that the commit assigns.
 func (c *Commit) Numbers(kind Kind) []int64 {
 	if c.Count(kind) == 0 {
 		return nil
@@ -167,7 +166,7 @@ func (c *Commit) Numbers(kind Kind) []int64 {
 	return numbers
 }
 
-// Landed is what is known of the document once the commit stands in it.
+// StateAfter returns the state of the document once the commit has been applied.
 func (c *Commit) Landed() Known {
 	k := Known{Version: c.Old + 1, Slot: c.Mark, Stored: c.Promoted, Current: true, Labels: c.labelsAfter(), TraceNext: c.Base.TraceNext}
 	switch {

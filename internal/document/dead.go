@@ -6,21 +6,20 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Dead letters stand in the array dead of the document. dead_at is since when there are some; it
-// is absent where there are none, for the index.
+// Dead letters are stored in the document's dead array. dead_at is the time at which the array became
+// non-empty. It is absent if there are no dead letters, which keeps the partial index small.
 
-// Burial says who buries an entry, and why.
+// BuryParams describes why, and by whom, an entry is dead-lettered.
 type Burial struct {
 	Cause    string
 	Attempts int
-	ByHolder bool // of the lease, or its handler
+	ByHolder bool // the caller is the lease holder or its handler
 }
 
-// Bury is the update that moves an entry, as it stands there, to the dead letters. If k is leased, due_at
-// is left unchanged.
+// Bury returns the update that moves entry k to the dead letters. If k is leased, due_at is left unchanged.
 //
-// The holder of a lease may still deliver an entry that somebody else buries. Such a letter has the
-// lease's token in in_flight, and the holder's ack removes it.
+// The lease holder may still deliver an entry that another caller dead-letters. Such a dead letter stores the
+// lease token in in_flight, and the holder's ack removes it.
 func (r *Rules) Bury(k Key, b Burial, now float64) bson.A {
 	letter := bson.D{e("kind", k.Kind.Name()), e("cause", literal(b.Cause)), e("attempts", max(b.Attempts, 0)), e("at", now)}
 	if !b.ByHolder {
@@ -29,94 +28,97 @@ func (r *Rules) Bury(k Key, b Burial, now float64) bson.A {
 	var set bson.D
 	if k.Kind == Timers {
 		rest := withoutTimers("timers", "$$this.v", []Key{k})
-		letter = append(letter, e("path", literal(k.Path)), e("fire_at", k.At), e("carried", k.carried()))
+		letter = append(letter, e("path", literal(k.Path)), e("fire_at", k.At), e("carried", k.carriedExpr()))
 		set = bson.D{
-			deadWith(cond(compare(rest.Value, "$ne", "$timers"), bson.A{letter}, bson.A{})), rest,
+			withDeadLetters(cond(compare(rest.Value, "$ne", "$timers"), bson.A{letter}, bson.A{})), rest,
 			withoutTimers("timers_carried", "$$this.v.at", []Key{k}),
 		}
 	} else {
-		those := filtered(orEmptyArray("$"+k.Kind.Field()), compare("$$this.seq", "$eq", k.Seq))
+		matches := filtered(orEmptyArray("$"+k.Kind.Field()), compare("$$this.seq", "$eq", k.Seq))
 		letter = append(letter, e("seq", k.Seq), e("entry", "$$this"))
-		set = bson.D{deadWith(mapped(those, letter)), withoutSeqs(k.Kind, bson.A{k.Seq})}
+		set = bson.D{withDeadLetters(mapped(matches, letter)), withoutSeqs(k.Kind, bson.A{k.Seq})}
 	}
-	stages := bson.A{op("$set", set), findDead(now)}
-	if b.ByHolder { // a letter that somebody else has made of it stays now
-		final := op("$unsetField", bson.D{e("field", "in_flight"), e("input", "$$this")})
-		stages = append(stages, op("$set", op("dead", orElse(mapped("$dead", cond(and(isDocument("$$this"), entriesOf(k).hasLetter()), final, "$$this")), remove))))
+	stages := bson.A{op("$set", set), recomputeDeadAt(now)}
+	if b.ByHolder { // if another caller has already dead-lettered the entry, make that permanent
+		permanent := op("$unsetField", bson.D{e("field", "in_flight"), e("input", "$$this")})
+		stages = append(stages, op("$set", op("dead", orElse(mapped("$dead", cond(and(isDocument("$$this"), entriesOf(k).matchesDeadLetter()), permanent, "$$this")), remove))))
 	}
 	if !k.Leased {
-		stages = slices.Concat(bson.A{r.nameHead()}, stages, r.reschedule(now))
+		stages = slices.Concat(bson.A{r.pinHead()}, stages, r.reschedule(now))
 	}
 	return stages
 }
 
-// reschedule follows a change of the pending entries by somebody who does not hold the lease.
+// reschedule returns the stages that update the backoff and due_at after a caller other than the lease holder
+// has changed the pending entries.
 func (r *Rules) reschedule(now float64) bson.A {
-	return bson.A{r.dropStale(now, isNothing("$lease.token")), r.endPause(), r.Passing().whenDue(now), findStuck}
+	return bson.A{r.dropStaleState(now, isUnset("$lease.token")), r.endStaleBackoff(), r.Passing().recomputeDueTimes(now), recomputeStuckAt}
 }
 
-// nameHead says whose attempts those in the lease are, before another entry is the first: TakeRead leaves
-// that open, and a holder that died has not said it.
-func (r *Rules) nameHead() bson.D {
-	named := op("$mergeObjects", bson.A{"$lease", op("head", r.head())})
-	return op("$set", op("lease", cond(and(isDocument("$lease"), isNothing("$lease.head")), named, orElse("$lease", remove))))
+// pinHead returns a stage that stores lease.head if it is missing, as it is after FastClaim. It must run
+// before the first entry changes, so that the counted attempts do not pass to another entry.
+func (r *Rules) pinHead() bson.D {
+	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.headName())})
+	return op("$set", op("lease", cond(and(isDocument("$lease"), isUnset("$lease.head")), pinned, orElse("$lease", remove))))
 }
 
-// endPause ends a pause that keeps back the execution for an entry which is not the first any more. What
-// is first by now was not tried. A lease that somebody holds stays.
-func (r *Rules) endPause() bson.D {
-	pauses := and(isNothing("$lease.token"), not(isTried(r.head())))
-	return op("$set", op("lease", cond(pauses, remove, orElse("$lease", remove))))
+// endStaleBackoff returns a stage that ends a backoff whose entry is no longer first, because the new first
+// entry has not been attempted. A lease that has a holder is kept.
+func (r *Rules) endStaleBackoff() bson.D {
+	stale := and(isUnset("$lease.token"), not(attemptsBelongTo(r.headName())))
+	return op("$set", op("lease", cond(stale, remove, orElse("$lease", remove))))
 }
 
-// BuryMisfit is the update that moves a value which no entry can be read from to the dead
-// letters. It is found by what it is, so that to do so again changes nothing.
+// BuryMalformed returns the update that moves a malformed entry to the dead letters. The entry is matched by
+// value, so the update is idempotent.
 func BuryMisfit(m Misfit, cause string, now float64) bson.A {
 	field, path := m.Kind.Field(), "$"+m.Kind.Field()
 	letter := bson.D{e("kind", m.Kind.Name()), e("field", m.Field), e("damaged", true), e("cause", literal(cause)), e("attempts", 0), e("at", now)}
 	var letters, rest any
 	switch {
 	case m.Whole:
-		sound, empty := isA(path, "array"), any(bson.A{})
+		valid, empty := hasType(path, "array"), any(bson.A{})
 		if m.Kind == Timers {
-			sound, empty = isA(path, "object"), literal(bson.D{})
+			valid, empty = hasType(path, "object"), literal(bson.D{})
 		}
-		letters = cond(not(sound), bson.A{append(letter, e("value", path))}, bson.A{})
-		rest = cond(not(sound), empty, path)
+		letters = cond(not(valid), bson.A{append(letter, e("value", path))}, bson.A{})
+		rest = cond(not(valid), empty, path)
 	case m.Kind == Timers:
-		is := compare("$$this.k", "$eq", literal(m.Name))
-		letters = mapped(filtered(timersArray, is), append(letter, e("path", literal(m.Name)), e("value", "$$this.v")))
-		rest = op("$arrayToObject", filtered(timersArray, not(is)))
+		matches := compare("$$this.k", "$eq", literal(m.Name))
+		letters = mapped(filtered(timersArray, matches), append(letter, e("path", literal(m.Name)), e("value", "$$this.v")))
+		rest = op("$arrayToObject", filtered(timersArray, not(matches)))
 	default:
-		is := compare("$$this", "$eq", literal(m.Value))
-		letters = mapped(filtered(orEmptyArray(path), is), append(letter, e("value", "$$this")))
-		rest = filtered(orEmptyArray(path), not(is))
+		matches := compare("$$this", "$eq", literal(m.Value))
+		letters = mapped(filtered(orEmptyArray(path), matches), append(letter, e("value", "$$this")))
+		rest = filtered(orEmptyArray(path), not(matches))
 	}
-	return bson.A{op("$set", bson.D{deadWith(letters), e(field, rest)}), findDead(now)}
+	return bson.A{op("$set", bson.D{withDeadLetters(letters), e(field, rest)}), recomputeDeadAt(now)}
 }
 
-// BuryDocument is the filter and the update that take a document out of the index on due_at which is
-// no execution, because its _id is no text.
+// BuryInvalidID returns the filter and update for a document whose _id is not a valid execution ID. The
+// update adds a dead letter and removes the document from the due_at index.
 func BuryDocument(id bson.RawValue, cause string, now float64) (filter bson.D, update bson.A) {
 	letter := bson.D{e("kind", "damaged"), e("field", "_id"), e("cause", literal(cause)), e("attempts", 0), e("at", now)}
-	return bson.D{e("_id", id), e("due_at", op("$exists", true))}, bson.A{op("$set", bson.D{deadWith(bson.A{letter}), e("due_at", remove)}), findDead(now)}
+	return bson.D{e("_id", id), e("due_at", op("$exists", true))}, bson.A{op("$set", bson.D{withDeadLetters(bson.A{letter}), e("due_at", remove)}), recomputeDeadAt(now)}
 }
 
-// deadWith adds letters to the dead ones. Where dead itself is no array, what stands there becomes
-// a letter. findDead has to follow.
-func deadWith(letters any) bson.E {
+// withDeadLetters returns a $set field that appends letters to dead. If dead is not an array, its value
+// becomes a dead letter too. A recomputeDeadAt stage must follow.
+func withDeadLetters(letters any) bson.E {
 	damaged := bson.D{e("kind", "damaged"), e("field", "dead"), e("cause", "is not an array"), e("value", "$dead")}
 	return e("dead", concat(cond(op("$isArray", "$dead"), "$dead", cond(isNull("$dead"), bson.A{}, bson.A{damaged})), letters))
 }
 
-// findDead makes dead_at true.
-func findDead(now float64) bson.D {
-	some := compare("$dead", "$ne", bson.A{})
-	return op("$set", bson.D{e("dead", cond(some, "$dead", remove)), e("dead_at", cond(some, orElse("$dead_at", now), remove))})
+// recomputeDeadAt returns a stage that sets dead_at if there are dead letters, and otherwise removes dead and
+// dead_at.
+func recomputeDeadAt(now float64) bson.D {
+	nonEmpty := compare("$dead", "$ne", bson.A{})
+	return op("$set", bson.D{e("dead", cond(nonEmpty, "$dead", remove)), e("dead_at", cond(nonEmpty, orElse("$dead_at", now), remove))})
 }
 
-// hasLetter is whether "$$this" is the dead letter of an entry in the set.
-func (s *EntrySet) hasLetter() bson.D {
+// matchesDeadLetter returns an expression that tests whether "$$this" is the dead letter of an entry in the
+// set.
+func (s *EntrySet) matchesDeadLetter() bson.D {
 	var all bson.A
 	for _, kind := range Numbered {
 		if seqs := s.seqs(kind); seqs != nil {
@@ -124,64 +126,67 @@ func (s *EntrySet) hasLetter() bson.D {
 		}
 	}
 	for _, k := range s.timers() {
-		all = append(all, and(compare("$$this.path", "$eq", literal(k.Path)), compare("$$this.fire_at", "$eq", k.At), k.notAckedBefore()))
+		all = append(all, and(compare("$$this.path", "$eq", literal(k.Path)), compare("$$this.fire_at", "$eq", k.At), k.notYetAcked()))
 	}
 	return op("$or", all)
 }
 
-// withoutLetters removes the dead letters for which a condition holds. dropEmptyDead has to follow.
-func withoutLetters(is any) bson.E {
-	return e("dead", cond(op("$isArray", "$dead"), filtered("$dead", not(is)), "$dead"))
+// withoutDeadLetters returns a $set field that removes the matching dead letters. A dropEmptyDead stage must
+// follow.
+func withoutDeadLetters(matches any) bson.E {
+	return e("dead", cond(op("$isArray", "$dead"), filtered("$dead", not(matches)), "$dead"))
 }
 
-// dropEmptyDead removes dead and dead_at where no letter is left.
+// dropEmptyDead holds the $set fields that remove dead and dead_at if no dead letter is left.
 var dropEmptyDead = bson.D{
 	e("dead", cond(compare("$dead", "$eq", bson.A{}), remove, "$dead")),
 	e("dead_at", cond(compare("$dead", "$eq", bson.A{}), remove, "$dead_at")),
 }
 
-// Requeue finds the document that has the entry among its dead letters, and a field that it can
-// go back to, and moves it there: an event or a child to its place in the order of numbers, a
-// timer unless its path is armed again. Its attempts count from 1 again.
+// Requeue returns the conditions and update that make the dead letter of entry k pending again. The
+// conditions require that the letter exists and that the target field is not damaged. An event or spawn is
+// inserted in sequence order. A timer is restored unless a new timer has its path. The attempt count restarts
+// at 1.
 func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	match := bson.D{e("kind", k.Kind.Name()), e("damaged", nil), e("seq", k.Seq), e("entry", op("$type", "object"))}
-	is := and(compare("$$this.kind", "$eq", k.Kind.Name()), compare("$$this.seq", "$eq", k.Seq), compare("$$this.damaged", "$ne", true))
-	kind := "array"
+	matches := and(compare("$$this.kind", "$eq", k.Kind.Name()), compare("$$this.seq", "$eq", k.Seq), compare("$$this.damaged", "$ne", true))
+	fieldType := "array"
 	if k.Kind == Timers {
 		match = bson.D{e("kind", k.Kind.Name()), e("damaged", nil), e("path", k.Path), e("fire_at", k.At)}
-		is = and(compare("$$this.kind", "$eq", k.Kind.Name()), compare("$$this.path", "$eq", literal(k.Path)), compare("$$this.fire_at", "$eq", k.At))
-		kind = "object"
+		matches = and(compare("$$this.kind", "$eq", k.Kind.Name()), compare("$$this.path", "$eq", literal(k.Path)), compare("$$this.fire_at", "$eq", k.At))
+		fieldType = "object"
 	}
-	rest := filtered("$dead", not(is))
+	rest := filtered("$dead", not(matches))
 	none := compare(rest, "$eq", bson.A{})
-	set := append(k.putBack(filtered("$dead", is)), e("dead", cond(none, remove, rest)), e("dead_at", cond(none, remove, "$dead_at")), forget(k.names()[0]))
-	conditions = bson.D{e("dead", op("$elemMatch", match)), e("$expr", isNothingOr("$"+k.Kind.Field(), kind))}
-	return conditions, append(bson.A{r.nameHead(), op("$set", set), forgetNested(k)}, r.reschedule(now)...)
+	set := append(k.restoreEntry(filtered("$dead", matches)), e("dead", cond(none, remove, rest)), e("dead_at", cond(none, remove, "$dead_at")), resetAttempts(k.headNames()[0]))
+	conditions = bson.D{e("dead", op("$elemMatch", match)), e("$expr", isUnsetOrType("$"+k.Kind.Field(), fieldType))}
+	return conditions, append(bson.A{r.pinHead(), op("$set", set), resetNestedAttempts(k)}, r.reschedule(now)...)
 }
 
-// forget makes the attempts in the lease those of no entry, if they are those of the named one.
-func forget(name any) bson.E {
+// resetAttempts returns a $set field that discards the lease's attempt count if it belongs to the named
+// entry.
+func resetAttempts(name any) bson.E {
 	return e("lease", cond(compare("$lease.head", "$eq", name), op("$mergeObjects", bson.A{"$lease", op("head", ackedHead)}), orElse("$lease", remove)))
 }
 
-// putBack sets the field to what it holds with the entry of some letters.
-func (k Key) putBack(letters bson.D) bson.D {
+// restoreEntry returns the $set fields that move entry k from its dead letters back to the pending entries.
+func (k Key) restoreEntry(letters bson.D) bson.D {
 	if k.Kind == Timers {
-		again := op("$anyElementTrue", bson.A{mapped(timersArray, k.isNamed())})
-		back := bson.A{bson.D{e("k", literal(k.Names[0])), e("v", k.At)}}
-		return bson.D{e("timers", op("$arrayToObject", concat(timersArray, cond(again, bson.A{}, back)))), k.carryBack(letters, again)}
+		pathInUse := op("$anyElementTrue", bson.A{mapped(timersArray, k.matchesTimerName())})
+		restored := bson.A{bson.D{e("k", literal(k.Names[0])), e("v", k.At)}}
+		return bson.D{e("timers", op("$arrayToObject", concat(timersArray, cond(pathInUse, bson.A{}, restored)))), k.restoreCarried(letters, pathInUse)}
 	}
 	return op(k.Kind.Field(), sorted(concat(orEmptyArray("$"+k.Kind.Field()), mapped(letters, "$$this.entry")), "seq"))
 }
 
-// IsBack finds a document to which the entry has gone back.
+// RequeuedCondition matches a document in which entry k is pending again.
 func (k Key) IsBack() bson.E {
 	if k.Kind != Timers {
 		return e(k.Kind.Field()+".seq", k.Seq)
 	}
-	there := bson.A{}
+	exists := bson.A{}
 	for _, name := range k.Names {
-		there = append(there, op("timers."+name, op("$exists", true)))
+		exists = append(exists, op("timers."+name, op("$exists", true)))
 	}
-	return e("$or", there)
+	return e("$or", exists)
 }

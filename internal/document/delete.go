@@ -6,8 +6,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// AtVersion finds an execution while it stands at a version. At version 0 that is also a document
-// which only AppendTrace has written.
+// AtVersion matches an execution at the given version. Version 0 also matches a stub, a document that only
+// AppendTrace has written.
 func AtVersion(id string, version int64) bson.D {
 	if version == 0 {
 		return append(ByID(id), e("$or", bson.A{bson.D{e("version", 0)}, bson.D{e("version", nil), e("data", nil)}}))
@@ -15,11 +15,11 @@ func AtVersion(id string, version int64) bson.D {
 	return append(ByID(id), e("version", version))
 }
 
-// VersionFields ships what Version, IsStub and Incarnation read, without the snapshot.
+// VersionFields projects the fields that Version, IsStub and SameIncarnation read, without the snapshot.
 var VersionFields = bson.D{e("version", 1), e("commits", 1), e("data", cond(isNull("$data"), remove, true))}
 
-// Incarnation is the condition that a document at a version is this one, and not another that was
-// made under its id.
+// SameIncarnation returns a condition that matches doc at version, but not an execution that was deleted and
+// recreated with the same ID.
 func Incarnation(doc bson.Raw, version int64) bson.E {
 	same := e("commits."+SlotKey(version), nil)
 	if slot := SlotOf(doc, version); slot != (CommitID{}) {
@@ -28,10 +28,10 @@ func Incarnation(doc bson.Raw, version int64) bson.E {
 	return same
 }
 
-// Finished finds what was finished before a time, in the order of the times and ids, over the index
-// on both. It begins behind the document after; nil: at the first.
+// FinishedQuery returns a query for executions that finished before the given time, in the order of the
+// (finished_at, _id) index. It resumes after the document after, or starts at the beginning if after is nil.
 func Finished(before, now float64, after bson.Raw, limit int) Query {
-	isExecution := e("_id", bson.D{isText})
+	isExecution := e("_id", bson.D{stringTypeOnly})
 	filter := bson.D{e("finished_at", op("$lt", before)), isExecution}
 	if after != nil {
 		at, id := after.Lookup("finished_at"), after.Lookup("_id")
@@ -40,52 +40,52 @@ func Finished(before, now float64, after bson.Raw, limit int) Query {
 			bson.D{e("finished_at", bson.D{e("$gt", at), e("$lt", before)})},
 		})}
 	}
-	fields := bson.D{e("finished_at", 1), e("version", 1), e("parent_id", 1), e("owes", owesAnything(now))}
+	fields := bson.D{e("finished_at", 1), e("version", 1), e("parent_id", 1), e("owes", mustKeep(now))}
 	return Query{Filter: filter, Fields: fields, Sort: ascending("finished_at", "_id"), Limit: limit}
 }
 
-// Purgeable finds a document that Finished has found while its version is the same, and it still was
-// finished before the time and owes nothing.
+// PurgeFilter matches a document found by FinishedQuery if its version is unchanged, it still finished before
+// the given time, and it has no pending work.
 func Purgeable(doc bson.Raw, before, now float64) bson.D {
 	version := e("version", op("$exists", false))
 	if v := doc.Lookup("version"); v.Type != 0 {
 		version.Value = v
 	}
-	return bson.D{e("_id", doc.Lookup("_id")), version, e("finished_at", op("$lt", before)), e("$expr", not(owesAnything(now)))}
+	return bson.D{e("_id", doc.Lookup("_id")), version, e("finished_at", op("$lt", before)), e("$expr", not(mustKeep(now)))}
 }
 
-// owesAnything is whether a document must stay though it has a finished_at.
-func owesAnything(now float64) bson.D {
-	// Where harel made the first commit, that time is of the steps that were there before.
-	harels := and(not(neverCommitted), isNull("$status"))
+// mustKeep returns an expression that tests whether a document must not be purged, despite its finished_at.
+func mustKeep(now float64) bson.D {
+	// If harel made the first commit, finished_at is left over from the stub and does not mean finished.
+	createdByHarel := and(not(neverCommitted), isNull("$status"))
 	return or(
-		harels,
-		holdsEntries("outbox"), holdsEntries("spawns"), holdsEntries("dead"), timersAreDamaged, compare(timersArray, "$ne", bson.A{}),
+		createdByHarel,
+		hasEntries("outbox"), hasEntries("spawns"), hasEntries("dead"), timersAreDamaged, compare(timersArray, "$ne", bson.A{}),
 		compare(heldUntil(now), "$ne", nil),
 	)
 }
 
-// HasPendingWork reports whether a document that Finished has found must be kept.
+// HasPendingWork reports whether a document found by FinishedQuery must be kept.
 func HasPendingWork(doc bson.Raw) bool {
 	pending, _ := doc.Lookup("owes").BooleanOK()
 	return pending
 }
 
-// Parents finds those parents of docs that may still need a child: they are unfinished or have pending work.
-// A document that only AppendTrace has written is no parent. Children reads their spawn entries. some is
-// false if none of docs has a parent.
-func Parents(docs []bson.Raw, now float64) (q Query, some bool) {
+// ActiveParentsQuery returns a query for the parents of docs that may still need a child, because they are
+// unfinished or have pending work. Stubs do not count as parents. ChildIDs reads the results. ok is false if
+// none of docs has a parent.
+func Parents(docs []bson.Raw, now float64) (q Query, ok bool) {
 	var parents []bson.RawValue
 	for _, doc := range docs {
 		if parent := doc.Lookup("parent_id"); parent.Type == bson.TypeString {
 			parents = append(parents, parent)
 		}
 	}
-	running := or(and(not(neverCommitted), not(isTime("$finished_at"))), owesAnything(now))
+	running := or(and(not(neverCommitted), not(isTime("$finished_at"))), mustKeep(now))
 	return Query{Filter: append(AnyID(parents), e("$expr", running)), Fields: bson.D{e("spawns.child_id", 1), e("dead.entry.child_id", 1)}}, len(parents) > 0
 }
 
-// Children gives the ids of the children that a parent has entries for.
+// ChildIDs returns the child IDs in a parent's pending and dead-lettered spawns.
 func Children(parent bson.Raw) (ids []string) {
 	r := Read("", parent)
 	for _, entry := range r.Documents("spawns") {

@@ -1,42 +1,43 @@
-// Package document knows how one execution is stored: every filter, update and projection
-// of its document, and how the fields are read back. It sends nothing and decides nothing;
-// package mongostore does. Times are seconds since 1970, as the documents hold them.
+// Package document defines how an execution is stored in MongoDB. It builds every filter, update and
+// projection of the execution's document, and decodes the stored fields. It performs no I/O: package
+// mongostore sends the commands and interprets the results. Times are Unix seconds, as stored.
 //
-// docs/design.md lists the fields.
+// Most unexported helpers build aggregation expressions, which the server evaluates. docs/storage-format.md
+// lists the stored fields.
 package document
 
-// Kind is one of the three kinds of entries that an execution owes.
+// Kind is the type of a pending entry: event, spawn or timer.
 type Kind int
 
-// The kinds. Events and children are numbered and stand in an array each; timers stand in a
-// document, under the names of their paths.
+// The entry kinds. Events and spawns have sequence numbers and are stored in one array each. Timers are
+// stored in a subdocument, keyed by encoded path.
 const (
 	Outbox Kind = iota
 	Spawns
 	Timers
 )
 
-// Numbered are the kinds whose entries have numbers.
+// SequencedKinds lists the entry kinds that have sequence numbers.
 var Numbered = [...]Kind{Outbox, Spawns}
 
-// Field is the field of the document that holds the entries.
+// Field returns the name of the document field that holds entries of kind k.
 func (k Kind) Field() string { return [...]string{"outbox", "spawns", "timers"}[k] }
 
-// Name is one entry of the kind, in dead letters; of a numbered kind also its counter.
+// Name returns the stored name of the kind, which dead letters and sequence counters use.
 func (k Kind) Name() string { return [...]string{"outbox", "spawn", "timer"}[k] }
 
-// Kinds is a set of kinds, one bit each.
+// Kinds is a bit set of entry kinds.
 type Kinds uint8
 
 // Has reports whether k is in the set.
 func (ks Kinds) Has(k Kind) bool { return ks&(1<<k) != 0 }
 
-// Rules are what the settings of a store decide about its documents.
+// Rules holds the store settings that affect filters and updates.
 type Rules struct {
-	Relayed      Kinds           // what makes an execution due for a relay
-	Finished     map[string]bool // the statuses that end an execution
-	ProcessedMax int             // how many event ids are kept; negative: all
-	TraceMax     int             // how many steps of the timeline are kept; negative: all
+	Relayed      Kinds           // entry kinds that relays deliver, and that therefore set due_at
+	Finished     map[string]bool // statuses that mark an execution as finished
+	ProcessedMax int             // number of processed event IDs to keep; negative keeps all
+	TraceMax     int             // number of trace steps to keep; negative keeps all
 
-	passing bool // leases may be split; see passing.go
+	splitLeases bool // build expressions that handle split leases; see split_lease.go
 }

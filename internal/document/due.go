@@ -2,61 +2,64 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// due_at is when an execution needs a relay. It may be too early, never too late, and whoever
-// meets one that is too early mends it. It is absent where nothing is owed, so the partial index
-// on it holds only executions that owe something.
+// due_at is the time at which an execution next needs a relay. It may be too early but is never too late; a
+// claim that finds it too early recomputes it. It is absent if nothing is pending, so its partial index holds
+// only executions with pending entries.
 
-// owed is when the document needs a relay, whoever holds it: now where there is an entry or
-// something that should be one, else the earliest time of a timer; null: never. Passing rules
-// also wait for the backoffs in a split lease.
-func (r *Rules) owed(now any) bson.D {
+// nextDelivery returns an expression for the time at which the document next needs a relay, ignoring any
+// lease: now if it has an event, a spawn or a malformed entry, otherwise the earliest timer, or null if
+// nothing is pending. With split leases, the backoffs stored in the lease also apply.
+func (r *Rules) nextDelivery(now any) bson.D {
 	var times bson.A
 	events := now
-	if r.passing {
-		events = eventsOwed(now)
+	if r.splitLeases {
+		events = nextEventDelivery(now)
 	}
 	for _, kind := range Numbered {
 		if r.Relayed.Has(kind) {
-			times = append(times, cond(holdsEntries(kind.Field()), events, nil))
+			times = append(times, cond(hasEntries(kind.Field()), events, nil))
 		}
 	}
 	switch {
 	case !r.Relayed.Has(Timers):
-	case r.passing:
-		times = append(times, timersOwed(now))
+	case r.splitLeases:
+		times = append(times, nextTimerDelivery(now))
 	default:
-		times = append(times, cond(timersAreDamaged, now, nil), earliestOrNull)
+		times = append(times, cond(timersAreDamaged, now, nil), earliestTimerOrNull)
 	}
 	return op("$min", times)
 }
 
-// holdsEntries is whether there is an entry, or something that is no array, which a relay puts
-// aside.
-func holdsEntries(field string) bson.D {
+// hasEntries returns an expression that tests whether field is a non-empty array, or a malformed value that a
+// relay must dead-letter.
+func hasEntries(field string) bson.D {
 	return compare(orElse("$"+field, bson.A{}), "$ne", bson.A{})
 }
 
-// heldUntil is the end of a lease or a backoff that lasts beyond now, else null.
+// heldUntil returns an expression for the end of the current lease or backoff, or null if it has ended by
+// now.
 func heldUntil(now float64) bson.D {
 	return cond(and(isTime("$lease.until"), compare("$lease.until", "$gt", now)), "$lease.until", nil)
 }
 
-// whenDue makes timer_at and due_at true, from what stands in the document when it runs.
-func (r *Rules) whenDue(now float64) bson.D {
+// recomputeDueTimes returns a stage that derives timer_at and due_at from the current document.
+func (r *Rules) recomputeDueTimes(now float64) bson.D {
 	return op("$set", r.dueFields(now, op("$max", bson.A{"$$owed", heldUntil(now)})))
 }
 
-// inPlace is a due_at from $$owed that keeps a due execution where it is in the queue.
-func inPlace(now float64) bson.D {
+// dueAtKeepingPosition returns a due_at expression that keeps a due execution's queue position. The caller
+// must bind $$owed to nextDelivery.
+func dueAtKeepingPosition(now float64) bson.D {
 	due := and(compare("$$owed", "$ne", nil), compare("$$owed", "$lte", now))
 	return cond(due, op("$min", bson.A{"$$owed", timeOrNull("$due_at")}), "$$owed")
 }
 
-// dueFields gives timer_at, and due_at: the value of at, if something is owed.
+// dueFields returns the $set fields for timer_at and due_at. due_at becomes at, which may refer to
+// nextDelivery as $$owed, or is removed if nothing is pending.
 func (r *Rules) dueFields(now float64, at bson.D) bson.D {
 	return bson.D{
-		e("timer_at", earliestTimer),
-		e("due_at", let("owed", r.owed(now), cond(compare("$$owed", "$eq", nil), remove, at))),
+		e("timer_at", correctTimerAt),
+		e("due_at", let("owed", r.nextDelivery(now), cond(compare("$$owed", "$eq", nil), remove, at))),
 	}
 }
 

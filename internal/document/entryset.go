@@ -7,19 +7,19 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// SeqSize is about how many bytes a sequence number of an EntrySet takes in an update.
+// SeqSize is the approximate number of bytes that each sequence number of an EntrySet adds to an update.
 const SeqSize = 32
 
-// EntrySet is entries of one or more executions, for an update that serves them all. Two executions
-// may have the same sequence number after the counters were restored, so its expressions compare
-// each document with its own entries only. Only a set of one execution may hold timers.
+// EntrySet holds entries of one or more executions for a single multi-document update. Two executions can
+// share a sequence number after the counters are restored from a backup, so each document is compared only
+// with its own entries. A set with timers must hold only one execution.
 type EntrySet struct {
 	ids   []string
 	keys  [][]Key
 	index map[string]int
 }
 
-// Add adds entries of an execution.
+// Add adds entries of the execution with the given ID.
 func (s *EntrySet) Add(id string, keys []Key) {
 	if i, ok := s.index[id]; ok {
 		s.keys[i] = append(s.keys[i][:len(s.keys[i]):len(s.keys[i])], keys...)
@@ -32,14 +32,14 @@ func (s *EntrySet) Add(id string, keys []Key) {
 	s.ids, s.keys = append(s.ids, id), append(s.keys, keys)
 }
 
-// IDs gives the executions.
+// IDs returns the IDs of the executions in the set.
 func (s *EntrySet) IDs() []string { return s.ids }
 
-// entriesOf is a set for an update whose filter names the execution.
+// entriesOf returns a set for an update whose filter already selects a single execution.
 func entriesOf(keys ...Key) *EntrySet { return &EntrySet{ids: []string{""}, keys: [][]Key{keys}} }
 
-// seqs is an expression for the current document's sequence numbers of a kind. It is nil if no
-// execution has any.
+// seqs returns an expression for the sequence numbers of a kind that the set holds for the current document.
+// It returns nil if the set has no entry of that kind.
 func (s *EntrySet) seqs(kind Kind) bson.D {
 	found := false
 	appendSeqs := func(dst []byte, keys []Key) []byte {
@@ -53,9 +53,9 @@ func (s *EntrySet) seqs(kind Kind) bson.D {
 	}
 	var seqs bson.D
 	if len(s.ids) == 1 {
-		seqs = literal(array(func(dst []byte) []byte { return appendSeqs(dst, s.keys[0]) }))
+		seqs = literal(buildArray(func(dst []byte) []byte { return appendSeqs(dst, s.keys[0]) }))
 	} else {
-		lists := array(func(dst []byte) []byte {
+		lists := buildArray(func(dst []byte) []byte {
 			for i, keys := range s.keys {
 				dst = rawbson.AppendArray(dst, rawbson.Index(i), func(dst []byte) []byte { return appendSeqs(dst, keys) })
 			}
@@ -80,9 +80,9 @@ func (s *EntrySet) timers() (timers []Key) {
 	return timers
 }
 
-// pendingIs is the condition that a document's pending events and spawns, as far as relays deliver
-// them, compare to those in the set by an operator: $eq or $setIsSubset.
-func (r *Rules) pendingIs(operator string, s *EntrySet) (conditions bson.D) {
+// comparePending returns conditions that compare a document's pending events and spawns with those in s,
+// using the operator $eq or $setIsSubset. Kinds that relays do not deliver are ignored.
+func (r *Rules) comparePending(operator string, s *EntrySet) (conditions bson.D) {
 	var all bson.A
 	for _, kind := range Numbered {
 		if !r.Relayed.Has(kind) {
@@ -91,7 +91,7 @@ func (r *Rules) pendingIs(operator string, s *EntrySet) (conditions bson.D) {
 		if seqs := s.seqs(kind); seqs != nil {
 			all = append(all, compare(mapped(orEmptyArray("$"+kind.Field()), "$$this.seq"), operator, seqs))
 		} else {
-			conditions = append(conditions, isEmpty(kind))
+			conditions = append(conditions, noEntries(kind))
 		}
 	}
 	if len(all) > 0 {
@@ -100,5 +100,5 @@ func (r *Rules) pendingIs(operator string, s *EntrySet) (conditions bson.D) {
 	return conditions
 }
 
-// isEmpty is the condition that no entry of a numbered kind is pending.
-func isEmpty(kind Kind) bson.E { return e(kind.Field()+".0", op("$exists", false)) }
+// noEntries returns a condition that matches if no event or spawn of the given kind is pending.
+func noEntries(kind Kind) bson.E { return e(kind.Field()+".0", op("$exists", false)) }

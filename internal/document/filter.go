@@ -7,8 +7,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Filter is what must still be true when the commit is applied: the version, and whatever
-// else its update relies on.
+// CommitFilter returns the compare-and-swap filter of a commit: the expected version, and every other
+// assumption that the update relies on.
 func (r *Rules) Filter(c *Commit) bson.Raw {
 	start, dst := bsoncore.AppendDocumentStart(make([]byte, 0, 192+len(c.ID)))
 	dst = bsoncore.AppendStringElement(dst, "_id", c.ID)
@@ -18,7 +18,7 @@ func (r *Rules) Filter(c *Commit) bson.Raw {
 		dst = rawbson.AppendWhole(dst, "version", c.Old)
 	}
 	if c.Base.Version != 0 {
-		dst = appendSlot(dst, "commits."+SlotKey(c.Old), c.Base.Slot)
+		dst = appendCommitID(dst, "commits."+SlotKey(c.Old), c.Base.Slot)
 	}
 	if c.Processed != "" && !c.AlreadyProcessed {
 		dst = rawbson.AppendDocument(dst, "processed", func(dst []byte) []byte {
@@ -33,16 +33,16 @@ func (r *Rules) Filter(c *Commit) bson.Raw {
 		dst = bsoncore.AppendStringElement(dst, "lease.token", c.Acks.Token)
 	}
 	if c.ReplacesEvents() {
-		dst = r.appendOnlyAcked(dst, c)
+		dst = r.appendOnlyAckedGuard(dst, c)
 	}
 	if c.needsPipeline() {
-		dst = bsoncore.AppendDocumentElement(dst, "$expr", bsoncore.Document(c.soundness()))
+		dst = bsoncore.AppendDocumentElement(dst, "$expr", bsoncore.Document(c.typeGuard()))
 	}
 	return rawbson.End(c.appendAckGuards(dst), start)
 }
 
-// appendAckGuards demands that the acked timers are still those that fired, and that no acked entry was
-// buried, unless the update removes dead letters.
+// appendAckGuards appends conditions that the acked timers have not been reset, and that no acked entry has
+// been dead-lettered. The second is omitted if the update removes dead letters.
 func (c *Commit) appendAckGuards(dst []byte) []byte {
 	for _, t := range c.AckedTimers {
 		dst = rawbson.AppendDocument(dst, "timers."+t.Field, func(dst []byte) []byte {
@@ -50,7 +50,7 @@ func (c *Commit) appendAckGuards(dst []byte) []byte {
 			return bsoncore.AppendDoubleElement(dst, "$lte", t.At+Nanosecond)
 		})
 		if t.Leased {
-			dst = rawbson.AppendDocument(dst, ackedTimers+"."+t.Field, func(dst []byte) []byte {
+			dst = rawbson.AppendDocument(dst, ackedTimersField+"."+t.Field, func(dst []byte) []byte {
 				return bsoncore.AppendBooleanElement(dst, "$ne", true)
 			})
 		}
@@ -58,7 +58,7 @@ func (c *Commit) appendAckGuards(dst []byte) []byte {
 	if c.RemovesLetters {
 		return dst
 	}
-	var seqs, times []bsoncore.Value // a false match only costs the commit its slower form
+	var seqs, times []bsoncore.Value // matching an unrelated dead letter only forces the slower pipeline update
 	for _, k := range c.Acks.Keys {
 		if k.Kind == Timers {
 			times = append(times, bsoncore.Value{Type: bsoncore.TypeDouble, Data: bsoncore.AppendDouble(nil, k.At)})
@@ -69,7 +69,7 @@ func (c *Commit) appendAckGuards(dst []byte) []byte {
 	return appendNoneOf(appendNoneOf(dst, "dead.seq", seqs), "dead.fire_at", times)
 }
 
-// appendNoneOf demands that a path holds none of some values.
+// appendNoneOf appends a $nin condition on path, unless values is empty.
 func appendNoneOf(dst []byte, path string, values []bsoncore.Value) []byte {
 	if len(values) == 0 {
 		return dst
@@ -77,36 +77,37 @@ func appendNoneOf(dst []byte, path string, values []bsoncore.Value) []byte {
 	return rawbson.AppendDocument(dst, path, func(dst []byte) []byte { return bsoncore.BuildArrayElement(dst, "$nin", values...) })
 }
 
-// IsThere finds the document while the commit stands in it, or others have built on it since.
-func (c *Commit) IsThere() bson.D { return append(ByID(c.ID), holdsCommit(c.Old+1, c.Mark)) }
+// AppliedFilter matches the document if it contains this commit, or if later commits have reused its slot.
+func (c *Commit) IsThere() bson.D { return append(ByID(c.ID), containsCommit(c.Old+1, c.Mark)) }
 
-// holdsCommit is the condition that a version was made by a commit, or that its slot was used again since.
-func holdsCommit(version int64, id CommitID) bson.E {
+// containsCommit returns a condition that commit id created version, or that later commits have reused its
+// slot.
+func containsCommit(version int64, id CommitID) bson.E {
 	return e("$or", bson.A{op("commits."+SlotKey(version), bson.ObjectID(id)), op("version", op("$gte", version+Slots))})
 }
 
-// appendTraceGuard demands that the index which the step carries is still the next one.
+// appendTraceGuard appends a condition that the trace step's index is still the next free index.
 func (c *Commit) appendTraceGuard(dst []byte) []byte {
-	if c.traceStored {
+	if c.hasTraceNext {
 		return rawbson.AppendWhole(dst, "trace_next", c.TraceIndex)
 	}
 	return bsoncore.AppendNullElement(dst, "trace_next")
 }
 
-// appendOrderGuard demands that the document shows no number as high as the new ones. Where
-// seq_hi is known it is left out: version and slot say that it still stands.
+// appendOrderGuard appends conditions that all stored sequence numbers are lower than the new ones. A kind
+// whose seq_hi is known needs none: the version and commit ID conditions prove it unchanged.
 func (c *Commit) appendOrderGuard(dst []byte) []byte {
 	for _, kind := range Numbered {
 		if c.Count(kind) == 0 || c.Base.Version != 0 && c.Base.SeqHigh[kind] != 0 {
 			continue
 		}
 		higher := func(dst []byte) []byte { return rawbson.AppendWhole(dst, "$gte", c.Firsts[kind]) }
-		none := func(path string, what func([]byte) []byte) {
-			dst = rawbson.AppendDocument(dst, path, func(dst []byte) []byte { return rawbson.AppendDocument(dst, "$not", what) })
+		appendNot := func(path string, condition func([]byte) []byte) {
+			dst = rawbson.AppendDocument(dst, path, func(dst []byte) []byte { return rawbson.AppendDocument(dst, "$not", condition) })
 		}
-		none("seq_hi."+kind.Name(), higher)
-		none(kind.Field()+".seq", higher)
-		none("dead", func(dst []byte) []byte {
+		appendNot("seq_hi."+kind.Name(), higher)
+		appendNot(kind.Field()+".seq", higher)
+		appendNot("dead", func(dst []byte) []byte {
 			return rawbson.AppendDocument(dst, "$elemMatch", func(dst []byte) []byte {
 				return rawbson.AppendDocument(bsoncore.AppendStringElement(dst, "kind", kind.Name()), "seq", higher)
 			})
@@ -115,12 +116,12 @@ func (c *Commit) appendOrderGuard(dst []byte) []byte {
 	return dst
 }
 
-// appendOnlyAcked demands that nothing else is to be delivered than the events that are acked.
-func (r *Rules) appendOnlyAcked(dst []byte, c *Commit) []byte {
+// appendOnlyAckedGuard appends conditions that no events or spawns are pending other than the acked events.
+func (r *Rules) appendOnlyAckedGuard(dst []byte, c *Commit) []byte {
 	acked := c.Acks.Seqs[Outbox]
 	conditions := op("outbox", bson.D{e("$not", op("$elemMatch", op("seq", op("$nin", append([]int64{}, acked...))))), e("$size", len(acked))})
 	if r.Relayed.Has(Spawns) {
-		conditions = append(conditions, isEmpty(Spawns))
+		conditions = append(conditions, noEntries(Spawns))
 	}
 	for _, condition := range conditions {
 		dst = bsoncore.AppendDocumentElement(dst, condition.Key, bsoncore.Document(rawbson.Must(condition.Value.(bson.D))))
@@ -128,8 +129,9 @@ func (r *Rules) appendOnlyAcked(dst []byte, c *Commit) []byte {
 	return dst
 }
 
-// appendSlot writes a commit id; the zero one is null, which also matches a slot that is absent.
-func appendSlot(dst []byte, key string, id CommitID) []byte {
+// appendCommitID appends a commit ID. The zero ID is written as null, which in a filter also matches an
+// absent slot.
+func appendCommitID(dst []byte, key string, id CommitID) []byte {
 	if id == (CommitID{}) {
 		return bsoncore.AppendNullElement(dst, key)
 	}

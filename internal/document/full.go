@@ -2,21 +2,22 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// A document near the server's size limit has no space for an ordinary lease. The updates here
-// store less in it, until the first acks have made space.
+// A document near the server's size limit has no space for a full lease. The updates in this file store a
+// smaller lease until acks have freed some space.
 
-// LeaseSize is how much a claim stores.
+// LeaseSize selects how many lease fields a claim stores.
 type LeaseSize int
 
-// The sizes, in the order in which a claim tries them.
+// The lease sizes, in the order in which a claim tries them.
 const (
 	FullLease    LeaseSize = iota
-	CompactLease           // the counters without the diagnostics; redundant fields are removed
-	MinimalLease           // the token and the end alone; updated_at is removed too
+	CompactLease           // counters but no diagnostics; also removes redundant document fields
+	MinimalLease           // token and expiry only; also removes updated_at
 )
 
-// shrink is the stage that follows a claim's, and makes its lease and its document smaller.
-func shrink(size LeaseSize) bson.D {
+// shrinkLease returns the final stage of a claim, which reduces the lease to size and removes redundant
+// fields.
+func shrinkLease(size LeaseSize) bson.D {
 	lease := bson.D{e("token", "$lease.token"), e("until", "$lease.until")}
 	set := append(bson.D{e("stuck_at", remove)}, withoutRedundant...)
 	if size == CompactLease {
@@ -27,7 +28,8 @@ func shrink(size LeaseSize) bson.D {
 	return op("$set", append(set, e("lease", cond(isDocument("$lease"), lease, remove))))
 }
 
-// withoutRedundant removes the fields that every release, and harel, reads the same when they are absent.
+// withoutRedundant holds $set fields that remove default values. All releases, and harel, read an absent
+// field as its default.
 var withoutRedundant = func() (set bson.D) {
 	for _, field := range []bson.E{
 		e("outcome", ""), e("active_path", ""), e("parent_id", nil), e("timers", literal(bson.D{})),
@@ -39,17 +41,18 @@ var withoutRedundant = func() (set bson.D) {
 	return set
 }()
 
-// uncountedBackoff is the least backoff, in seconds, where no count of attempts lets it grow.
-const uncountedBackoff = 5
+// uncountedBackoffSeconds is the minimum backoff for a lease without an attempt count, whose backoff cannot
+// grow.
+const uncountedBackoffSeconds = 5
 
-// RetriedCompact is Retried without the diagnostics. It is never larger than the lease that it replaces.
-// If entries were acked, the count may be theirs, and starts again.
+// CompactRetryLease is like RetryLease but omits the diagnostics, so it is never larger than the lease it
+// replaces. If acked is true, the attempt count restarts, because it may belong to an acked entry.
 func RetriedCompact(now, until float64, acked bool) bson.D {
 	attempts, since := any("$lease.attempts"), any(op("$min", bson.A{timeOrNull("$lease.since"), now}))
 	if acked {
 		attempts, since = 1, now
 	}
-	return cond(or(acked, isNumber("$lease.attempts")),
+	return cond(or(acked, isCounter("$lease.attempts")),
 		bson.D{e("until", until), e("attempts", attempts), e("since", since)},
-		op("until", max(until, now+uncountedBackoff)))
+		op("until", max(until, now+uncountedBackoffSeconds)))
 }

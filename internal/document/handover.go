@@ -9,37 +9,37 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Key is where an entry stands in the document of its execution.
+// Key identifies an entry within the document of its execution.
 type Key struct {
 	Kind  Kind
-	Seq   int64    // of an event or a child
-	Path  string   // of a timer
-	Names []string // that a timer of the path may have in timers, the store's own first
-	At    float64  // when the timer fires
+	Seq   int64    // sequence number of an event or spawn
+	Path  string   // path of a timer
+	Names []string // possible stored names of the timer: this library's first, then harel's
+	At    float64  // time at which the timer fires
 
-	Carried bool // something went along with the timer
+	Carried bool // the timer has propagated metadata
 	Leased  bool // the entry was claimed under a lease
 }
 
-// Is reports whether both keys name the same entry.
+// Is reports whether both keys identify the same entry.
 func (k Key) Is(other Key) bool {
 	return k.Kind == other.Kind && k.Seq == other.Seq && k.Path == other.Path && k.At == other.At
 }
 
-// NoLease is a lease that nobody holds and that nothing is known of.
+// NoLease is the lease expression that removes the lease, including its attempt count.
 const NoLease = remove
 
-// HandOver is the update that ends the work under a lease: the acked entries go, and the lease
-// becomes what the expression says. The execution is not due before the end of that lease, or with
-// keepPlace stays where it is in the queue. Every field is behind a check of its type.
-func (r *Rules) HandOver(acked *EntrySet, lease any, now float64, keepPlace bool) bson.A {
+// FinishLease returns the update that removes the acked entries and replaces the lease with the given
+// expression. The execution is not due until the new lease ends; with keepPosition it keeps its queue
+// position instead. The update checks the type of every field it reads.
+func (r *Rules) HandOver(acked *EntrySet, lease any, now float64, keepPosition bool) bson.A {
 	var stages bson.A
 	var last bson.D
 	if set := withoutAcked(acked); len(set) > 0 {
 		stages, last = bson.A{op("$set", set)}, slices.Clone(dropEmptyDead)
 	}
-	if r.passing { // after the acks: the lease looks at what is first then
-		stages = append(stages, r.endSplit(lease, now)...)
+	if r.splitLeases { // must follow the acks, because the new lease depends on the first remaining entry
+		stages = append(stages, r.finishSplitLease(lease, now)...)
 	} else {
 		last = append(last, e("lease", lease))
 	}
@@ -47,17 +47,17 @@ func (r *Rules) HandOver(acked *EntrySet, lease any, now float64, keepPlace bool
 		stages = append(stages, op("$set", last))
 	}
 	due := op("$max", bson.A{"$$owed", timeOrNull("$lease.until")})
-	if keepPlace {
-		due = inPlace(now)
+	if keepPosition {
+		due = dueAtKeepingPosition(now)
 		stages = slices.Insert(stages, 0, any(op("$set", op("due_at", op("$min", bson.A{"$due_at", timeOrNull("$lease.due")})))))
 	}
-	return append(stages, op("$set", r.dueFields(now, due)), findStuck)
+	return append(stages, op("$set", r.dueFields(now, due)), recomputeStuckAt)
 }
 
-// Released is a lease without a holder, from which the attempt is taken back that the claim has
-// counted.
+// ReleasedLease returns an expression for a lease that has no holder, and that no longer counts the attempt
+// added by the claim.
 func (r *Rules) Released(now float64) bson.D {
-	return cond(and(r.headIsTried(), compare("$lease.attempts", "$gt", 1)),
+	return cond(and(r.headWasAttempted(), compare("$lease.attempts", "$gt", 1)),
 		bson.D{
 			e("until", now), e("attempts", op("$subtract", bson.A{"$lease.attempts", 1})), e("head", "$lease.head"),
 			e("since", "$lease.since"), e("deaths", "$lease.deaths"), e("stuck", "$lease.stuck"), e("cause", "$lease.cause"),
@@ -66,38 +66,41 @@ func (r *Rules) Released(now float64) bson.D {
 		NoLease)
 }
 
-// Retried is a lease without a holder that keeps the execution back until a time. To a claim it
-// looks like one that somebody holds, so that a commit cannot undo the backoff. It tells since when
-// the first entry fails. The attempt does not count if that is none of the entries that may have failed:
-// a handler may have consumed its own, and returned an error after that. No entries: it counts.
+// RetryLease returns an expression for a lease that has no holder and delays the execution until the given
+// time. Claims treat it as held, so a commit cannot cancel the backoff. It records when the first entry began
+// to fail.
+//
+// If failed is non-empty and does not include the first entry, the attempt is not counted: a handler may have
+// acked its own entry and then returned an error.
 func (r *Rules) Retried(now, until float64, cause string, failed []Key) bson.D {
 	var names bson.A
 	for _, k := range failed {
-		names = append(names, k.names()...)
+		names = append(names, k.headNames()...)
 	}
-	counts := or(len(names) == 0, op("$in", bson.A{r.head(), names}))
-	tried := let("tried", r.headIsTried(), bson.D{
+	counts := or(len(names) == 0, op("$in", bson.A{r.headName(), names}))
+	tried := let("tried", r.headWasAttempted(), bson.D{
 		e("attempts", cond("$$tried", "$lease.attempts", 1)), e("excused", cond("$$tried", "$lease.excused", remove)),
 		e("since", op("$min", bson.A{cond("$$tried", timeOrNull("$lease.since"), nil), now})),
 		e("stuck", op("$min", bson.A{cond("$$tried", timeOrNull("$lease.stuck"), nil), now})),
 	})
 	return op("$mergeObjects", bson.A{
-		bson.D{e("until", until), e("attempts", 0), e("head", r.head()), e("cause", literal(cause))},
+		bson.D{e("until", until), e("attempts", 0), e("head", r.headName()), e("cause", literal(cause))},
 		cond(counts, tried, nil),
 	})
 }
 
-// headIsTried is whether the attempts in the lease are those of the entry that is first now.
-func (r *Rules) headIsTried() bson.D {
-	return and(isTried(r.head()), isNumber("$lease.attempts"))
+// headWasAttempted returns an expression that tests whether the lease counts attempts for the current first
+// entry.
+func (r *Rules) headWasAttempted() bson.D {
+	return and(attemptsBelongTo(r.headName()), isCounter("$lease.attempts"))
 }
 
-// AckAll finds, of some executions, those that owe nothing but these entries, some of which their
-// handlers may have consumed, and no timer. It leaves nothing that is owed, and no lease. As a classic
-// update it costs a quarter of HandOver.
+// AckAll returns the filter and update that remove all pending entries and the lease. The filter matches only
+// executions that have no timer and no pending entry outside entries; handlers may already have acked some.
+// The update needs no pipeline, so it costs a quarter of FinishLease.
 func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.D) {
 	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)))
-	filter = append(filter, r.pendingIs("$setIsSubset", entries)...)
+	filter = append(filter, r.comparePending("$setIsSubset", entries)...)
 	var set bson.D
 	for _, kind := range Numbered {
 		if r.Relayed.Has(kind) {
@@ -114,20 +117,20 @@ func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.
 	return filter, bson.D{e("$set", set), e("$unset", unset)}
 }
 
-// OwedFields ships what StillOwes reads, and who holds the lease.
+// PendingFields projects the lease token and the fields that HasAnyPending reads.
 var OwedFields = bson.D{e("lease.token", 1), e("outbox.seq", 1), e("spawns.seq", 1), e("timers", 1)}
 
-// StillOwes reports whether a document has one of the entries.
+// HasAnyPending reports whether any of entries is still pending in doc.
 func StillOwes(doc bson.Raw, entries []Key) bool {
 	for _, k := range entries {
-		if k.isIn(doc) {
+		if k.isPendingIn(doc) {
 			return true
 		}
 	}
 	return false
 }
 
-func (k Key) isIn(doc bson.Raw) bool {
+func (k Key) isPendingIn(doc bson.Raw) bool {
 	if k.Kind == Timers {
 		return slices.ContainsFunc(k.Names, func(name string) bool {
 			at, ok := ReadSeconds(rawbson.Within(doc, "timers", name))

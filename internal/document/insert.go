@@ -7,8 +7,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Insert is the whole document of a first commit: harel's fields first and in harel's order,
-// then those that only the store has.
+// NewDocument returns the document that a first commit inserts: harel's fields in harel's order, followed by
+// the fields that only this library uses.
 func (r *Rules) Insert(c *Commit) bson.Raw {
 	start, dst := bsoncore.AppendDocumentStart(make([]byte, 0, 640+c.Size()+64*len(c.Timers)))
 	dst = bsoncore.AppendStringElement(dst, "_id", c.ID)
@@ -37,17 +37,17 @@ func (r *Rules) Insert(c *Commit) bson.Raw {
 		}
 		return dst
 	})
-	return rawbson.End(r.appendOwn(dst, c), start)
+	return rawbson.End(r.appendNonHarelFields(dst, c), start)
 }
 
-func (r *Rules) appendOwn(dst []byte, c *Commit) []byte {
+func (r *Rules) appendNonHarelFields(dst []byte, c *Commit) []byte {
 	dst = bsoncore.AppendStringElement(dst, "status", c.Promoted.Status)
 	dst = rawbson.AppendTextOrNull(dst, "parent_id", c.Promoted.ParentID)
 	dst = bsoncore.AppendStringElement(dst, "outcome", c.Promoted.Outcome)
 	dst = bsoncore.AppendStringElement(dst, "active_path", c.Promoted.ActivePath)
 	dst = bsoncore.AppendDoubleElement(dst, "updated_at", c.Now)
 	dst = rawbson.AppendDocument(dst, "commits", func(dst []byte) []byte {
-		return appendSlot(dst, SlotKey(c.Old+1), c.Mark)
+		return appendCommitID(dst, SlotKey(c.Old+1), c.Mark)
 	})
 	next := c.TraceIndex
 	if c.Trace != nil {
@@ -66,7 +66,7 @@ func (r *Rules) appendOwn(dst []byte, c *Commit) []byte {
 		dst = rawbson.AppendDocument(dst, "timers_carried", func(dst []byte) []byte {
 			for _, t := range c.Timers {
 				if !t.Cancel {
-					dst = c.appendCarriedTo(dst, t.Field, t)
+					dst = c.appendTimerCarried(dst, t.Field, t)
 				}
 			}
 			return dst

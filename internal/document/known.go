@@ -6,24 +6,25 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Promoted are the fields of a Header that stand in the document itself, beside the snapshot.
+// Promoted holds the header fields that are copied from the snapshot to the top level of the document.
 type Promoted struct{ DefinitionID, ParentID, Status, Outcome, ActivePath string }
 
-// Known is what a Load tells of a document, and what lets the next commit do with one trip.
+// KnownState is the state of a document as last loaded or committed. It lets the next commit take a single
+// round trip.
 type Known struct {
-	Version   int64    // what the rest is about; 0: nothing is known
-	Slot      CommitID // of Version; zero: absent
-	Stored    Promoted // as they stand in the document
-	Current   bool     // Stored was written by the commit to Version
-	Labels    Labels   // as they stand there, or UnknownLabels
-	TraceNext int64    // the index of the next step, or one of the two below
-	SeqHigh   [2]int64 // the highest number of each numbered kind
+	Version   int64    // version that the other fields describe; 0 if nothing is known
+	Slot      CommitID // ID of the commit that created Version; zero if absent
+	Stored    Promoted // header fields as stored
+	Current   bool     // Stored was written by the commit that created Version
+	Labels    Labels   // stored labels, or UnknownLabels
+	TraceNext int64    // index of the next trace step, AbsentTrace or UnknownTrace
+	SeqHigh   [2]int64 // highest sequence number used, indexed by Kind
 }
 
-// What Known.TraceNext is where it is no index.
+// Special values of KnownState.TraceNext.
 const (
-	AbsentTrace  = -1 // there is no trace_next in the document
-	UnknownTrace = -2 // nobody has asked yet
+	AbsentTrace  = -1 // the document has no trace_next field
+	UnknownTrace = -2 // trace_next has not been read
 )
 
 var loadFields = bson.D{
@@ -32,26 +33,27 @@ var loadFields = bson.D{
 	e("labels", 1), e("trace_next", 1), e("seq_hi", 1),
 }
 
-// LoadFields is what a Load ships: the snapshot, and the fields of Known. Never the arrays that grow.
+// LoadFields is the projection for Load: the snapshot and the fields of KnownState, but none of the growing
+// arrays.
 var LoadFields = rawbson.Must(loadFields)
 
-// LoadFieldsFor is LoadFields, and what HasHandled reads. Other ids of events stay on the server.
+// LoadFieldsFor returns LoadFields plus the field that HasHandled reads. No other event IDs are transferred.
 func LoadFieldsFor(eventID string) bson.D {
-	return append(loadFields[:len(loadFields):len(loadFields)], e("processed", op("$elemMatch", op("$eq", eventID)))) // half of what $in as an expression costs
+	return append(loadFields[:len(loadFields):len(loadFields)], e("processed", op("$elemMatch", op("$eq", eventID)))) // $elemMatch costs half as much as an $in expression
 }
 
-// HasHandled reports whether the event of LoadFieldsFor has been handled.
+// HasHandled reports whether doc lists the event ID that was passed to LoadFieldsFor as processed.
 func HasHandled(doc bson.Raw) bool {
-	found, _ := doc.Lookup("processed").ArrayOK() // what does not match is left out, and so is what is no array
+	found, _ := doc.Lookup("processed").ArrayOK() // the projection omits the field unless it is an array with a match
 	return len(found) > len(rawbson.Empty)
 }
 
-// Handled finds a document that remembers an event.
+// HandledFilter matches an execution that lists eventID as processed.
 func Handled(id, eventID string) bson.D { return append(ByID(id), e("processed", eventID)) }
 
-// Known reads what the document at a version tells.
+// KnownState reads the state of a document that is at the given version.
 func (r *Reader) Known(version int64) Known {
-	k := Known{Version: version, Slot: slotIn(r.Field("commits"), version), Labels: r.knownLabels(), TraceNext: AbsentTrace}
+	k := Known{Version: version, Slot: readCommitSlot(r.Field("commits"), version), Labels: r.labelsOrUnknown(), TraceNext: AbsentTrace}
 	if k.Slot.Makes(version) {
 		k.Stored, k.Current = r.Promoted(), true
 	}
@@ -80,13 +82,13 @@ func (r *Reader) Promoted() Promoted {
 	}
 }
 
-// IsStub reports a document that AppendTrace has made, and that no commit has followed.
+// IsStub reports whether the document was created by AppendTrace and has never been committed.
 func (r *Reader) IsStub() bool {
 	return rawbson.Missing(r.Field("version")) && rawbson.Missing(r.Field("data"))
 }
 
-// HasNumbers reports whether an execution has had numbers of a kind, or may have had some before the
-// store wrote seq_hi.
+// MayHaveSeqs reports whether an execution has used sequence numbers of a kind. It also returns true if the
+// execution has no seq_hi, because another writer may have assigned some.
 func HasNumbers(doc bson.Raw, kind Kind) bool {
 	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
 	return version > 0 && (rawbson.Missing(doc.Lookup("seq_hi")) || !rawbson.Missing(rawbson.Within(doc, "seq_hi", kind.Name())))

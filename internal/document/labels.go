@@ -11,27 +11,27 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Labels are the labels of an execution. The document has them as an array of texts such as
-// "assignee=bob", so that one multikey index finds any label; in memory they are that array in JSON, so that
-// what remembers them is comparable and can be printed. Empty: there are none, and no array.
+// Labels holds the labels of an execution. They are stored as an array of strings such as "assignee=bob", so
+// that one multikey index serves every label. In memory they are the JSON encoding of that array, which keeps
+// containing structs comparable and printable. The empty string means no labels and no stored array.
 type Labels string
 
-// UnknownLabels are those of a document that nobody has looked at. A commit that has them leaves the
-// document's as they are.
+// UnknownLabels stands for labels that have not been read. A commit with this value leaves the stored labels
+// unchanged.
 const UnknownLabels Labels = "unknown"
 
-// LabelsOf gives labels by key.
-func LabelsOf(labels map[string]string) Labels { return labelsFrom(labelTexts(labels)) }
+// LabelsOf converts a map to Labels.
+func LabelsOf(labels map[string]string) Labels { return labelsFrom(encodeLabels(labels)) }
 
-// labelTexts are labels as the array holds them, in order: equal labels are equal arrays. In a key the equals
-// sign is escaped, so that the first one in a text ends the key.
-func labelTexts(labels map[string]string) []string {
-	texts := make([]string, 0, len(labels))
+// encodeLabels returns sorted "key=value" strings, so that equal labels produce equal arrays. An equals sign
+// in a key is escaped, so the first one in a string always ends the key.
+func encodeLabels(labels map[string]string) []string {
+	pairs := make([]string, 0, len(labels))
 	for key, value := range labels {
-		texts = append(texts, labelEscaper.Replace(key)+"="+value)
+		pairs = append(pairs, labelEscaper.Replace(key)+"="+value)
 	}
-	slices.Sort(texts)
-	return texts
+	slices.Sort(pairs)
+	return pairs
 }
 
 var (
@@ -39,28 +39,28 @@ var (
 	labelUnescaper = strings.NewReplacer("%25", "%", "%3D", "=")
 )
 
-func labelsFrom(texts []string) Labels {
-	if len(texts) == 0 {
+func labelsFrom(pairs []string) Labels {
+	if len(pairs) == 0 {
 		return ""
 	}
-	array, _ := json.Marshal(texts) // texts always encode
+	array, _ := json.Marshal(pairs) // marshaling strings cannot fail
 	return Labels(array)
 }
 
-func (l Labels) texts() (texts []string) {
+func (l Labels) pairs() (pairs []string) {
 	if l != "" {
-		_ = json.Unmarshal([]byte(l), &texts) // labelsFrom made it
+		_ = json.Unmarshal([]byte(l), &pairs) // labelsFrom produced valid JSON
 	}
-	return texts
+	return pairs
 }
 
-// ByKey gives the labels by key; nil: there are none.
+// ByKey returns the labels as a map, or nil if there are none.
 func (l Labels) ByKey() map[string]string {
 	if l == "" {
 		return nil
 	}
 	labels := map[string]string{}
-	for _, text := range l.texts() {
+	for _, text := range l.pairs() {
 		key, value, _ := strings.Cut(text, "=")
 		labels[labelUnescaper.Replace(key)] = value
 	}
@@ -69,52 +69,53 @@ func (l Labels) ByKey() map[string]string {
 
 // Labels reads the labels.
 func (r *Reader) Labels() Labels {
-	var texts []string
+	var pairs []string
 	for i, v := range r.Values("labels") {
 		text, ok := v.StringValueOK()
 		if !ok {
 			r.Damaged(fmt.Sprintf("labels.%d", i), "is "+v.Type.String()+", not a string")
 		}
-		texts = append(texts, text)
+		pairs = append(pairs, text)
 	}
-	return labelsFrom(texts)
+	return labelsFrom(pairs)
 }
 
-// knownLabels are the labels for a Load, which damage to them does not stop: the next commit writes them anew.
-func (r *Reader) knownLabels() Labels {
-	aside := Reader{doc: r.doc, fields: r.fields}
-	labels := aside.Labels()
-	if aside.Damage != nil {
+// labelsOrUnknown returns UnknownLabels if the labels are damaged. Load does not fail on such damage, because
+// the next commit rewrites the labels.
+func (r *Reader) labelsOrUnknown() Labels {
+	scratch := Reader{doc: r.doc, fields: r.fields}
+	labels := scratch.Labels()
+	if scratch.Damage != nil {
 		return UnknownLabels
 	}
 	return labels
 }
 
-// changesLabels reports whether the labels have to be written: the document may have others.
+// changesLabels reports whether the commit's labels may differ from the stored labels.
 func (c *Commit) changesLabels() bool { return c.Labels != UnknownLabels && c.Labels != c.Base.Labels }
 
-// appendLabels writes labels that have changed.
+// appendLabels appends the labels array if it has changed and is not empty.
 func (c *Commit) appendLabels(dst []byte) []byte {
 	if !c.changesLabels() || c.Labels == "" {
 		return dst
 	}
 	return rawbson.AppendArray(dst, "labels", func(dst []byte) []byte {
-		for i, text := range c.Labels.texts() {
+		for i, text := range c.Labels.pairs() {
 			dst = bsoncore.AppendStringElement(dst, rawbson.Index(i), text)
 		}
 		return dst
 	})
 }
 
-// appendGoneLabels removes the array where no label is left.
-func (c *Commit) appendGoneLabels(dst []byte) []byte {
+// appendUnsetLabels appends an $unset field for the labels array if the commit removes the last label.
+func (c *Commit) appendUnsetLabels(dst []byte) []byte {
 	if !c.changesLabels() || c.Labels != "" {
 		return dst
 	}
 	return bsoncore.AppendStringElement(dst, "labels", "")
 }
 
-// labelsAfter are those that the document has once the commit stands in it.
+// labelsAfter returns the labels of the document once the commit has been applied.
 func (c *Commit) labelsAfter() Labels {
 	if c.Labels == UnknownLabels {
 		return c.Base.Labels

@@ -6,25 +6,26 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Lease is what a document tells of the right to deliver what it owes.
+// Lease is the decoded lease of a document: the exclusive right to deliver its entries, and the attempt
+// history of its first entry.
 type Lease struct {
-	Token    string  // empty: nobody has it, though it may keep the execution back
-	Until    float64 // when it ends
-	Ends     bool    // Until is known
-	Attempts int     // at the entry that was first when it was claimed
-	Deaths   int     // the last of them before this one whose holders told nothing
-	Crashed  bool    // a lease before this one expired, and no error was stored since
-	Queued   bool    // a crash of its holder does not count
-	Excused  int     // those of the attempts that ended so
-	Since    float64 // when the handler of that entry returned its first error
-	Fails    bool    // Since is known
-	Head     string  // names that entry; empty: it is whatever is first
-	Cause    string  // the last error that a handler returned for it
-	Stuck    float64 // since when it is tried in vain; 0: not known
-	RetryAt  float64 // the end of its backoff, if timers may pass it; 0: none
+	Token    string  // empty if the lease has no holder; Until may then be the end of a backoff
+	Until    float64 // expiry time
+	Ends     bool    // Until is set
+	Attempts int     // attempts of the entry that was first at the claim
+	Deaths   int     // consecutive earlier attempts that ended in a crash
+	Crashed  bool    // an earlier lease expired, and no handler error has been stored since
+	Queued   bool    // the lease may be waiting for a worker, so a crash does not count
+	Excused  int     // attempts whose lease expired while queued
+	Since    float64 // time of the first handler error for the first entry
+	Fails    bool    // FailingSince is set
+	Head     string  // name of the entry that Attempts refers to; empty means whichever is first
+	Cause    string  // last handler error for the first entry
+	Stuck    float64 // time of the first failure or crash; 0 if unknown
+	RetryAt  float64 // end of a backoff that timers may overtake; 0 if none
 }
 
-// LeaseOf reads the lease of a document; zero: it is free.
+// LeaseOf returns the lease of a document, or the zero Lease if it has none.
 func LeaseOf(doc bson.Raw) Lease { return readLease(doc.Lookup("lease")) }
 
 func readLease(lease bson.RawValue) (l Lease) {
@@ -43,39 +44,40 @@ func readLease(lease bson.RawValue) (l Lease) {
 	return l
 }
 
-// HeldBy finds the document of an execution while a token holds it.
+// HeldBy matches an execution whose lease has the given token.
 func HeldBy(id, token string) bson.D { return append(ByID(id), e("lease.token", token)) }
 
-// HeldByAny finds, of some executions, those that any of some tokens holds. The token of one claim stands
-// in many documents, so an execution may be found by another token than that of its own lease.
+// HeldByAny matches the executions in ids whose lease has any of the tokens. One claim stores its token in
+// many documents, so an execution may match through a token that the caller listed for another.
 func HeldByAny(ids, tokens []string) bson.D {
 	return append(AnyID(ids), e("lease.token", op("$in", tokens)))
 }
 
-// TokenOnly ships what LeaseOf reads of the holder.
+// TokenOnly projects only the lease token.
 var TokenOnly = op("lease.token", 1)
 
-// Extend is the update that makes a lease last longer, and never shorter. due_at moves along: a
-// commit may have lowered it, and nothing is due while somebody holds it.
+// ExtendUpdate returns the update that extends a lease; it never shortens one. It also advances due_at, which
+// a commit may have lowered, because a leased execution is not due.
 func Extend(until float64) bson.D {
 	return op("$max", bson.D{e("lease.until", until), e("due_at", until)})
 }
 
-// Leased finds those of some executions that a token holds, and ships what Work and StillCommitted read.
+// LeasedQuery returns a query for the executions in ids that are leased with token. ReadWork and
+// StillCommittedFilter read the results.
 func Leased(ids []string, token string) Query {
 	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: LeasedFields}
 }
 
-// Undisturbed is Leased for one execution, unless somebody has buried an entry that the lease carries.
-// Such a dead letter waits for the holder's ack.
+// IntactLeaseQuery is LeasedQuery for one execution, but finds nothing if another caller has dead-lettered a
+// leased entry. That dead letter stays until the holder acks the entry.
 func Undisturbed(id, token string) Query {
 	q := Leased([]string{id}, token)
 	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)))
 	return q
 }
 
-// StillCommitted finds a document that Leased has read, as long as it holds the commit that was its
-// last one then. A standalone that was killed since may have lost that.
+// StillCommittedFilter matches a document found by LeasedQuery if it still contains the commit that was then
+// its latest. A standalone server that has crashed since the read may have lost that commit.
 func StillCommitted(doc bson.Raw) bson.D {
 	filter := bson.D{e("_id", doc.Lookup("_id"))}
 	version, ok := rawbson.WholeNumber(doc.Lookup("version"))
@@ -84,11 +86,11 @@ func StillCommitted(doc bson.Raw) bson.D {
 	}
 	filter = append(filter, e("version", op("$gte", version)))
 	if slot := SlotOf(doc, version); slot.Makes(version) {
-		filter = append(filter, holdsCommit(version, slot))
+		filter = append(filter, containsCommit(version, slot))
 	}
 	return filter
 }
 
-// DueAgain is the update that makes an execution due at a time, whatever it owes. It does not make
-// the document larger.
+// SetDueAt returns the update that overwrites due_at, regardless of the pending entries. It does not grow the
+// document.
 func DueAgain(at float64) bson.D { return op("$set", op("due_at", at)) }

@@ -7,7 +7,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Listing is the filter of a listing; what is left zero does not filter.
+// Listing holds the criteria for listing executions. Zero fields do not filter.
 type Listing struct {
 	DefinitionID, ParentID, IDPrefix string
 	Labels                           map[string]string
@@ -16,44 +16,43 @@ type Listing struct {
 	UpdatedBefore, FinishedBefore    time.Time
 }
 
-// Rows finds the documents after an id, in the order of ids. Beside those that match it finds the
-// ones without header fields of their own, which harel wrote: to the server a missing field is null.
-// Matches tells whether they belong. The shape of the filter lets one index give the order of ids,
-// or two be merged in it.
+// Query returns a query for the matching documents after an ID, in ID order. It also finds documents written
+// by harel, which have no header fields; the caller must check those with Matches. The filter is shaped so
+// that one index, or a merge of two, provides the ID order without a sort.
 func (l Listing) Rows(after string, limit int) Query {
 	return Query{Filter: l.filter(after), Fields: RowFields, Sort: ascending("_id"), Limit: limit}
 }
 
 func (l Listing) filter(after string) bson.D {
-	filter := bson.D{e("_id", l.ids(after))}
+	filter := bson.D{e("_id", l.idRange(after))}
 	if l.DefinitionID != "" {
 		filter = append(filter, e("definition_id", l.DefinitionID))
 	}
 	if len(l.Labels) > 0 {
-		filter = append(filter, e("labels", op("$all", labelTexts(l.Labels))))
+		filter = append(filter, e("labels", op("$all", encodeLabels(l.Labels))))
 	}
-	filter = append(filter, committed)
+	filter = append(filter, notStub)
 	if l.RootsOnly {
 		filter = append(filter, e("parent_id", nil))
 	}
-	if l.ParentID != "" { // null here would be all roots
-		own := bson.D{e("parent_id", l.ParentID)}
-		return op("$or", bson.A{slices.Concat(filter, own, l.statuses(), l.times()), slices.Concat(filter, foreign)})
+	if l.ParentID != "" { // needs a separate $or branch: allowing a null parent_id would match every root
+		byParent := bson.D{e("parent_id", l.ParentID)}
+		return op("$or", bson.A{slices.Concat(filter, byParent, l.statusFilter(), l.timeFilter()), slices.Concat(filter, writtenByHarel)})
 	}
-	filter = append(filter, l.statuses(nil)...)
-	if times := l.times(); len(times) > 0 {
-		filter = append(filter, e("$or", bson.A{foreign, times}))
+	filter = append(filter, l.statusFilter(nil)...)
+	if times := l.timeFilter(); len(times) > 0 {
+		filter = append(filter, e("$or", bson.A{writtenByHarel, times}))
 	}
 	return filter
 }
 
-// committed leaves out what AppendTrace has made and no commit has followed.
-var committed = e("$nor", bson.A{bson.D{e("version", nil), e("data", nil)}})
+// notStub excludes documents that only AppendTrace has written.
+var notStub = e("$nor", bson.A{bson.D{e("version", nil), e("data", nil)}})
 
-// foreign finds the documents without header fields of their own.
-var foreign = bson.D{e("status", nil)}
+// writtenByHarel matches documents that have no top-level header fields.
+var writtenByHarel = bson.D{e("status", nil)}
 
-func (l Listing) statuses(others ...any) bson.D {
+func (l Listing) statusFilter(others ...any) bson.D {
 	if len(l.Statuses) == 0 {
 		return nil
 	}
@@ -63,7 +62,7 @@ func (l Listing) statuses(others ...any) bson.D {
 	return op("status", op("$in", others))
 }
 
-func (l Listing) times() (times bson.D) {
+func (l Listing) timeFilter() (times bson.D) {
 	if !l.UpdatedBefore.IsZero() {
 		times = append(times, e("updated_at", op("$lt", Seconds(l.UpdatedBefore))))
 	}
@@ -73,11 +72,11 @@ func (l Listing) times() (times bson.D) {
 	return times
 }
 
-// ids are those after an id, and with a prefix only those that have it.
-func (l Listing) ids(after string) bson.D {
+// idRange returns the _id condition for IDs that follow after and begin with l.IDPrefix.
+func (l Listing) idRange(after string) bson.D {
 	bounds := op("$gte", l.IDPrefix)
 	if l.IDPrefix == "" {
-		bounds = op("$gt", "") // an empty id is no id
+		bounds = op("$gt", "") // the empty string is not a valid ID
 	}
 	if after != "" && after >= l.IDPrefix {
 		bounds = op("$gt", after)
@@ -85,19 +84,19 @@ func (l Listing) ids(after string) bson.D {
 	if last := prefixEnd(l.IDPrefix); last != "" {
 		bounds = append(bounds, e("$lt", last))
 	}
-	return append(bounds, isText)
+	return append(bounds, stringTypeOnly)
 }
 
-// isText leaves out ids that are no text, and so are no executions. Symbols compare as text.
-var isText = e("$type", "string")
+// stringTypeOnly excludes documents whose _id is not a string. A range alone would also match BSON symbols.
+var stringTypeOnly = e("$type", "string")
 
-// prefixEnd is the first text after all with the prefix, in the order of bytes, which is that of
-// code points; empty: there is none.
+// prefixEnd returns the smallest string above all strings with the prefix, or "" if there is none. The server
+// compares UTF-8 bytes, which is the same as comparing code points.
 func prefixEnd(prefix string) string {
 	runes := []rune(prefix)
 	for i := len(runes) - 1; i >= 0; i-- {
 		switch next := runes[i] + 1; {
-		case next == 0xD800: // the first surrogate
+		case next == 0xD800: // skip the surrogate range, which is invalid in UTF-8
 			return string(append(runes[:i], 0xE000))
 		case next <= 0x10FFFF:
 			return string(append(runes[:i], next))
@@ -106,7 +105,8 @@ func prefixEnd(prefix string) string {
 	return ""
 }
 
-// Matches applies the filter to a row that harel wrote.
+// Matches reports whether a row decoded from harel's snapshot meets the criteria that the server could not
+// check.
 func (l Listing) Matches(row Row) bool {
 	before := func(at *float64, limit time.Time) bool {
 		return limit.IsZero() || at != nil && Time(*at).Before(limit)

@@ -8,28 +8,28 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// runningSince is the start of an attempt that has run for long. It is stored inside the lease, which
-// every release replaces as a whole when it ends it or takes it over, so it cannot outlive its holder.
-const runningSince = "lease.running_since"
+// runningSinceField holds the start time of a long-running attempt. It is inside the lease, which all
+// releases of this library replace entirely when they finish it or take it over, so it cannot outlive its
+// holder.
+const runningSinceField = "lease.running_since"
 
-// MarkLongRunning is the update by which the holder of a lease acks the entries it has handled and
-// records the start of the running attempt. With compact it also removes redundant fields, to make
-// space in a document near the size limit.
+// MarkLongRunning returns the update that acks the handled entries and records the start time of the running
+// attempt. If compact is true, it also removes redundant fields to free space in a nearly full document.
 func MarkLongRunning(handled []Key, since float64, compact bool) bson.A {
 	var stages bson.A
 	if len(handled) > 0 {
 		stages = Ack(handled, true)
 	}
-	// A handler that consumed the last entry has removed due_at, by which Stats finds the lease.
-	set := bson.D{e(runningSince, since), e("due_at", orElse("$due_at", "$lease.until"))}
+	// Stats finds leases through due_at, which is removed when a handler acks the last entry.
+	set := bson.D{e(runningSinceField, since), e("due_at", orElse("$due_at", "$lease.until"))}
 	if compact {
 		set = slices.Concat(set, withoutRedundant)
 	}
-	return append(stages, op("$set", set), findStuck)
+	return append(stages, op("$set", set), recomputeStuckAt)
 }
 
-// RunningSince reads the start of a long-running attempt. ok is false if there is none, or if the
-// lease has ended by now: its holder has probably crashed.
+// RunningSince returns the start time of a long-running attempt. ok is false if there is none, or if the
+// lease has expired, in which case its holder has probably crashed.
 func RunningSince(doc bson.Raw, now float64) (since float64, ok bool) {
 	if !LeaseOf(doc).Holds(now) {
 		return 0, false

@@ -6,8 +6,9 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Look is what a commit that was not applied reads of its document. One read tells all that it
-// can want to know: whether it has landed, who was faster, what can be mended, what is damaged.
+// DiagnosticFields returns the projection to read after a commit has failed or has an unknown outcome. A
+// single read shows whether the commit was applied, whether another writer won, and which fields are stale or
+// damaged.
 func (c *Commit) Look() bson.D {
 	fields := bson.D{
 		e("version", 1), e("data", op("$type", "$data")), e("commits", 1), e("lease.token", 1),
@@ -18,10 +19,10 @@ func (c *Commit) Look() bson.D {
 		fields = append(fields, e("outbox.seq", 1), e("spawns.seq", 1), e("dead.seq", 1), e("dead.kind", 1))
 	}
 	if len(c.Acks.Keys) > 0 {
-		fields = append(fields, e(ackedTimers, 1), e("has_dead", not(isNothing("$dead"))))
+		fields = append(fields, e(ackedTimersField, 1), e("has_dead", not(isUnset("$dead"))))
 	}
 	for _, t := range c.Acks.Timers {
-		if t.Other != "" || c.Acks.Ambiguous { // a projection refuses a name that begins with a dollar, or comes twice
+		if t.Other != "" || c.Acks.Ambiguous { // a projection rejects duplicate names and names that begin with "$"
 			return append(fields, e("timers", 1))
 		}
 	}
@@ -31,10 +32,10 @@ func (c *Commit) Look() bson.D {
 	return fields
 }
 
-// Adapt makes the commit fit the document as it stands. It reports whether the lease that the
-// commit needs is lost, and whether its numbers came too late for the order and must be taken
-// anew.
-func (c *Commit) Adapt(doc bson.Raw) (leaseLost, behind bool) {
+// Refresh updates the commit's assumptions from doc, which was read with DiagnosticFields. It reports whether
+// the required lease is lost, and whether the commit needs new sequence numbers because the document already
+// has equal or higher ones.
+func (c *Commit) Adapt(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 	if token, _ := rawbson.Text(rawbson.Within(doc, "lease", "token")); c.Acks.Token != "" && token != c.Acks.Token {
 		return true, false
 	}
@@ -47,28 +48,28 @@ func (c *Commit) Adapt(doc bson.Raw) (leaseLost, behind bool) {
 	c.TakeTimers(doc)
 	c.RemovesLetters, _ = doc.Lookup("has_dead").BooleanOK()
 	for _, kind := range Numbered {
-		high := highestNumber(doc, kind)
+		high := highestSeq(doc, kind)
 		c.Base.SeqHigh[kind] = max(c.Base.SeqHigh[kind], high)
-		behind = behind || c.Count(kind) > 0 && c.Firsts[kind] != 0 && high >= c.Firsts[kind]
+		needsNewSeqs = needsNewSeqs || c.Count(kind) > 0 && c.Firsts[kind] != 0 && high >= c.Firsts[kind]
 	}
-	return false, behind
+	return false, needsNewSeqs
 }
 
-// TakeTraceIndex gives the step the index that is next in the document.
+// RefreshTraceIndex sets the trace step's index to the next free index in doc.
 func (c *Commit) TakeTraceIndex(doc bson.Raw) {
 	if next, ok := rawbson.WholeNumber(doc.Lookup("trace_next")); ok && next >= 0 {
-		c.TraceIndex, c.traceStored = next, true
+		c.TraceIndex, c.hasTraceNext = next, true
 		return
 	}
 	last, ok := rawbson.WholeNumber(doc.Lookup("last_index"))
 	if !ok {
 		last = -1
 	}
-	c.TraceIndex, c.traceStored = last+1, false
+	c.TraceIndex, c.hasTraceNext = last+1, false
 }
 
-// TakeTimers acks the timers that still stand at their time. One that was armed anew since it
-// fired is left alone.
+// RefreshAckedTimers limits the commit's acks to timers whose stored time is unchanged. A timer that has been
+// reset since it fired is kept.
 func (c *Commit) TakeTimers(doc bson.Raw) {
 	c.AckedTimers = nil
 	for _, t := range c.Acks.Timers {
@@ -78,21 +79,21 @@ func (c *Commit) TakeTimers(doc bson.Raw) {
 		for _, name := range []string{t.Field, t.Other} {
 			at, ok := ReadSeconds(rawbson.Within(doc, "timers", name))
 			if name != "" && ok && at >= t.At-Nanosecond && at <= t.At+Nanosecond {
-				own := name == t.Field
-				c.AckedTimers = append(c.AckedTimers, AckedTimer{Field: name, At: t.At, Carried: t.Carried && own, Leased: t.Leased && own})
+				isOurName := name == t.Field
+				c.AckedTimers = append(c.AckedTimers, AckedTimer{Field: name, At: t.At, Carried: t.Carried && isOurName, Leased: t.Leased && isOurName})
 			}
 		}
 	}
 }
 
-// highestNumber is the highest number of a kind that a document shows to have been given.
-// Entries of older writers are not in its seq_hi.
-func highestNumber(doc bson.Raw, kind Kind) int64 {
+// highestSeq returns the highest sequence number of a kind in doc. It also scans the entries and dead
+// letters, because older writers do not maintain seq_hi.
+func highestSeq(doc bson.Raw, kind Kind) int64 {
 	highest, _ := rawbson.WholeNumber(rawbson.Within(doc, "seq_hi", kind.Name()))
 	for _, field := range []string{kind.Field(), "dead"} {
 		entries, _ := doc.Lookup(field).ArrayOK()
 		for e := range rawbson.Elements(bson.Raw(entries)) {
-			if of, _ := rawbson.Text(rawbson.Inside(e.Value(), "kind")); field == "dead" && of != kind.Name() {
+			if letterKind, _ := rawbson.Text(rawbson.Inside(e.Value(), "kind")); field == "dead" && letterKind != kind.Name() {
 				continue
 			}
 			seq, _ := rawbson.WholeNumber(rawbson.Inside(e.Value(), "seq"))

@@ -6,130 +6,135 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Timers may pass an event or spawn that is backing off; "event" stands for both here. The lease is then
-// split: it keeps the attempts and the backoff of the first event apart from those of the first timer.
+// Timers may overtake ("pass") an event or spawn that is backing off; "event" means both in this file. The
+// lease is then split: it stores the attempts and backoff of the first event and of the first timer
+// separately.
 //
 //	backing off:     {until: <past>, retry_at, attempts, head, ..., timer: {until, attempts, head, ...}}
 //	event's attempt: {token, until, attempts, head, ..., timer: {...}}
 //	timer's attempt: {token, until, attempts, head, ..., passed: {retry_at, attempts, head, ...}}
 //
-// The top level always describes the entry being tried, so attempts and crashes are counted as in any lease.
-// Otherwise it describes the event, which is what a claimer that knows none of this expects.
+// The top level describes the entry being attempted, so attempts and crashes are counted as in any lease.
+// Between attempts it describes the event, as claimers without split-lease support expect.
 const (
-	retryAt      = "$lease.retry_at"       // the end of the event's backoff; until would hold back the timers too
-	passedState  = "$lease.passed"         // the event's state while the lease is held for a timer
-	timerState   = "$lease.timer"          // the lease as a timer that failed or crashed has left it
-	timerWasLast = "$lease.timer_was_last" // if both are due, the event goes next
+	retryAtPath      = "$lease.retry_at"       // end of the event's backoff; lease.until would also delay timers
+	passedStatePath  = "$lease.passed"         // the event's state during a timer's attempt
+	timerStatePath   = "$lease.timer"          // the timer's state after it failed or crashed
+	timerWasLastPath = "$lease.timer_was_last" // if both are due, the event is attempted next
 )
 
-// Passing returns the rules for documents whose lease may be split. Their updates are more expensive.
+// WithSplitLeases returns a copy of r whose updates handle split leases. Those updates are more expensive.
 func (r *Rules) Passing() *Rules {
-	passing := *r
-	passing.passing = true
-	return &passing
+	split := *r
+	split.splitLeases = true
+	return &split
 }
 
-// RetriedPassable is Retried for an event whose backoff does not hold back timers.
+// PassableRetryLease is like RetryLease, but the event's backoff does not delay timers.
 func (r *Rules) RetriedPassable(now, until float64, cause string, failed []Key) bson.D {
-	return merged(r.Retried(now, now, cause, failed), op("retry_at", until))
+	return mergeObjects(r.Retried(now, now, cause, failed), op("retry_at", until))
 }
 
-// timerMayPass finds an execution with a due timer that may pass a backoff, and that has not failed itself.
+// timerMayPass matches an execution with a due timer that may overtake a backoff and has not itself failed.
 func timerMayPass(now float64) bson.D {
 	return bson.D{e("lease.retry_at", op("$exists", true)), e("lease.timer", nil), e("timer_at", op("$lte", now))}
 }
 
-// timersOwed is when a timer of a split lease needs a relay; null: never.
-func timersOwed(now any) bson.D {
-	at := op("$min", bson.A{cond(timersAreDamaged, now, nil), earliestOrNull})
-	return let("at", at, cond(compare("$$at", "$eq", nil), nil, op("$max", bson.A{"$$at", timeOrNull(timerState + ".until")})))
+// nextTimerDelivery returns an expression for the time at which the first timer is due, including its backoff
+// in a split lease, or null if there is no timer.
+func nextTimerDelivery(now any) bson.D {
+	at := op("$min", bson.A{cond(timersAreDamaged, now, nil), earliestTimerOrNull})
+	return let("at", at, cond(compare("$$at", "$eq", nil), nil, op("$max", bson.A{"$$at", timeOrNull(timerStatePath + ".until")})))
 }
 
-// eventsOwed is when an event of a split lease needs a relay, if there is one.
-func eventsOwed(now any) bson.D { return op("$max", bson.A{now, timeOrNull(retryAt)}) }
+// nextEventDelivery returns an expression for the later of now and the end of the event's backoff.
+func nextEventDelivery(now any) bson.D { return op("$max", bson.A{now, timeOrNull(retryAtPath)}) }
 
-// takePassing is Take for a relay that lets timers pass. A smaller lease has no space for two states, and
-// is taken for the event.
-func (r *Rules) takePassing(now float64, t Terms, token string, size LeaseSize) bson.A {
-	// The token of a timer's expired lease shows the crash, but must not hold again when that state returns
-	// to the top level.
-	crashed := merged("$lease", op("token", cond(expired, "expired", remove)))
-	stages := bson.A{restoreEvent(now, crashed), r.dropStale(now, true), op("$set", r.dueFields(now, op("$max", bson.A{inPlace(now), heldUntil(now)})))}
+// splitClaimUpdate is ClaimUpdate for a relay that lets timers overtake events. A compact or minimal lease
+// has no space for two states, so it is always taken for the event.
+func (r *Rules) splitClaimUpdate(now float64, t Terms, token string, size LeaseSize) bson.A {
+	// An expired timer lease keeps a token as evidence of the crash. Replace the token, so that the old
+	// holder does not regain the lease when that state returns to the top level.
+	crashed := mergeObjects("$lease", op("token", cond(leaseExpired, "expired", remove)))
+	stages := bson.A{restoreEventState(now, crashed), r.dropStaleState(now, true), op("$set", r.dueFields(now, op("$max", bson.A{dueAtKeepingPosition(now), heldUntil(now)})))}
 	if size == FullLease {
 		stages = append(stages, chooseTimer(now))
 	}
-	lease := append(r.takenLease(now, t, token), e("passed", documentOrNone(passedState)), e("timer", documentOrNone(timerState)))
-	return append(stages, r.grant(now, t, lease, size)...)
+	lease := append(r.newLease(now, t, token), e("passed", documentOrRemove(passedStatePath)), e("timer", documentOrRemove(timerStatePath)))
+	return append(stages, r.grantLease(now, t, lease, size)...)
 }
 
-// chooseTimer moves the timer's state to the top level if it is the timer's turn. They alternate while
-// both are due, so neither can starve the other.
+// chooseTimer returns a stage that moves the timer's state to the top level if the timer is to be attempted
+// next. The timer and the event alternate while both are due, so neither starves.
 func chooseTimer(now float64) bson.D {
-	due := compare(orElse(timersOwed(now), float64(lastSecond)), "$lte", now)
-	turn := and(isTime(retryAt), due, or(compare(retryAt, "$gt", now), compare(timerWasLast, "$ne", true)))
-	return setLease(cond(turn, merged(documentOrNone(timerState), op("passed", without("timer", "$lease"))), "$lease"))
+	due := compare(orElse(nextTimerDelivery(now), float64(maxUnixSeconds)), "$lte", now)
+	timerIsNext := and(isTime(retryAtPath), due, or(compare(retryAtPath, "$gt", now), compare(timerWasLastPath, "$ne", true)))
+	return setLease(cond(timerIsNext, mergeObjects(documentOrRemove(timerStatePath), op("passed", withoutField("timer", "$lease"))), "$lease"))
 }
 
-// endSplit replaces a lease that may be split by next, and keeps the state of the entry that was not tried.
-func (r *Rules) endSplit(next any, now float64) bson.A {
-	kept := cond(isDocument(passedState), merged("$$next", op("passed", passedState)),
-		cond(isDocument(timerState), merged(op("until", now), "$$next", op("timer", timerState)), "$$next"))
-	return bson.A{setLease(let("next", next, kept)), restoreEvent(now, "$lease"), r.dropStale(now, true)}
+// finishSplitLease returns the stages that replace a possibly split lease with next, keeping the state of the
+// entry that was not attempted.
+func (r *Rules) finishSplitLease(next any, now float64) bson.A {
+	kept := cond(isDocument(passedStatePath), mergeObjects("$$next", op("passed", passedStatePath)),
+		cond(isDocument(timerStatePath), mergeObjects(op("until", now), "$$next", op("timer", timerStatePath)), "$$next"))
+	return bson.A{setLease(let("next", next, kept)), restoreEventState(now, "$lease"), r.dropStaleState(now, true)}
 }
 
-// restoreEvent moves the event's state back to the top level after a timer's attempt.
-func restoreEvent(now float64, timer any) bson.D {
-	restored := merged(passedState, bson.D{e("until", now), e("timer_was_last", true), e("timer", without("passed", timer))})
-	return setLease(cond(isDocument(passedState), restored, "$lease"))
+// restoreEventState returns a stage that moves the event's state back to the top level after a timer's
+// attempt.
+func restoreEventState(now float64, timer any) bson.D {
+	restored := mergeObjects(passedStatePath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
+	return setLease(cond(isDocument(passedStatePath), restored, "$lease"))
 }
 
-// dropStale removes from a split lease, if a condition holds, the state of an entry that is no longer the
-// first of its kind. That ends its backoff. When no event is left, the timer's state becomes the lease.
-func (r *Rules) dropStale(now float64, when any) bson.D {
+// dropStaleState returns a stage that, if when is true, removes from a split lease the state and backoff of
+// an entry that is no longer the first of its kind. If no event is left, the timer's state becomes the lease.
+func (r *Rules) dropStaleState(now float64, when any) bson.D {
 	var pending bson.A
 	for _, kind := range Numbered {
 		if r.Relayed.Has(kind) {
-			pending = append(pending, holdsEntries(kind.Field()))
+			pending = append(pending, hasEntries(kind.Field()))
 		}
 	}
-	current := and(isTime(timerState+".until"), or(isNothing(timerState+".head"), compare(timerState+".head", "$eq", timerHead)))
-	event := cond(isTried(r.head()), without("timer", "$lease"), cond(isDocument("$$timer"), op("until", now), remove))
-	both := let("event", event, cond(isDocument("$$event"), merged("$$event", op("timer", "$$timer")), remove))
-	split := and(when, isDocument("$lease"), not(and(isNothing(retryAt), isNothing(timerState))))
-	return setLease(cond(split, let("timer", cond(current, timerState, remove), cond(op("$or", pending), both, "$$timer")), "$lease"))
+	current := and(isTime(timerStatePath+".until"), or(isUnset(timerStatePath+".head"), compare(timerStatePath+".head", "$eq", firstTimerName)))
+	event := cond(attemptsBelongTo(r.headName()), withoutField("timer", "$lease"), cond(isDocument("$$timer"), op("until", now), remove))
+	both := let("event", event, cond(isDocument("$$event"), mergeObjects("$$event", op("timer", "$$timer")), remove))
+	split := and(when, isDocument("$lease"), not(and(isUnset(retryAtPath), isUnset(timerStatePath))))
+	return setLease(cond(split, let("timer", cond(current, timerStatePath, remove), cond(op("$or", pending), both, "$$timer")), "$lease"))
 }
 
-// forgetNested is forget for the nested state of a split lease.
-func forgetNested(k Key) bson.D {
+// resetNestedAttempts is resetAttempts for the nested state of a split lease.
+func resetNestedAttempts(k Key) bson.D {
 	field := "passed"
 	if k.Kind == Timers {
 		field = "timer"
 	}
 	state := "$lease." + field
-	forgotten := merged("$lease", op(field, merged(state, op("head", ackedHead))))
-	return setLease(cond(compare(state+".head", "$eq", k.names()[0]), forgotten, "$lease"))
+	reset := mergeObjects("$lease", op(field, mergeObjects(state, op("head", ackedHead))))
+	return setLease(cond(compare(state+".head", "$eq", k.headNames()[0]), reset, "$lease"))
 }
 
-func setLease(to bson.D) bson.D         { return op("$set", op("lease", to)) }
-func documentOrNone(path string) bson.D { return cond(isDocument(path), path, remove) }
-func merged(documents ...any) bson.D    { return op("$mergeObjects", bson.A(documents)) }
-func without(field string, doc any) bson.D {
+func setLease(to bson.D) bson.D            { return op("$set", op("lease", to)) }
+func documentOrRemove(path string) bson.D  { return cond(isDocument(path), path, remove) }
+func mergeObjects(documents ...any) bson.D { return op("$mergeObjects", bson.A(documents)) }
+func withoutField(field string, doc any) bson.D {
 	return op("$unsetField", bson.D{e("field", field), e("input", doc)})
 }
 
-// IsSplit reports whether a document's lease keeps the backoff of an event apart from its timers.
+// IsSplit reports whether a document's lease tracks the backoffs of events and timers separately.
 func IsSplit(doc bson.Raw) bool {
 	return !rawbson.Missing(rawbson.Within(doc, "lease", "retry_at")) || !rawbson.Missing(rawbson.Within(doc, "lease", "timer"))
 }
 
-// PassedLease reads the state of the event that a timer is passing. ok is false if the lease is not a timer's.
+// PassedLease returns the state of the event that a timer is overtaking. ok is false if the lease was not
+// taken for such a timer.
 func PassedLease(doc bson.Raw) (l Lease, ok bool) {
 	passed := rawbson.Within(doc, "lease", "passed")
 	return readLease(passed), passed.Type == bson.TypeEmbeddedDocument
 }
 
-// Work reads what can be delivered by now. Of a document that was just claimed, that is what its lease was
-// taken for; of any other, it is what is not backing off.
+// ReadWork returns the entries that can be delivered at now. For a document read with LeasedFields, these are
+// the entries that its lease was taken for; otherwise, those that are not backing off.
 func (r *Rules) Work(doc bson.Raw, now float64) Work {
 	lease := doc.Lookup("lease")
 	if lease.Type != bson.TypeEmbeddedDocument {
@@ -139,34 +144,36 @@ func (r *Rules) Work(doc bson.Raw, now float64) Work {
 	claimed, _ := doc.Lookup("claimed").BooleanOK()
 	switch {
 	case !claimed:
-		return r.only(!isAfter(rawbson.Inside(lease, "retry_at"), now), !isAfter(rawbson.Inside(timer, "until"), now)).Pending(doc, now)
+		return r.onlyKinds(!isAfter(rawbson.Inside(lease, "retry_at"), now), !isAfter(rawbson.Inside(timer, "until"), now)).Pending(doc, now)
 	case passed.Type == bson.TypeEmbeddedDocument:
-		// One timer at a time: its handler may withdraw events, and those behind them then go first.
+		// Deliver one timer at a time: its handler may withdraw the failing event, and the remaining events
+		// then go before the next timer.
 		w := r.OnlyTimers().Pending(doc, now)
-		passed := r.only(true, false).Pending(doc, now)
+		passed := r.onlyKinds(true, false).Pending(doc, now)
 		w.Timers, w.More, w.Split, w.Passed = w.Timers[:min(len(w.Timers), 1)], true, true, &passed
 		return w
 	case timer.Type == bson.TypeEmbeddedDocument:
-		w := r.only(true, false).Pending(doc, now)
+		w := r.onlyKinds(true, false).Pending(doc, now)
 		w.More, w.Split = true, true
 		return w
 	}
-	return r.inRound(doc, now, rawbson.Inside(lease, "round"))
+	return r.readRound(doc, now, rawbson.Inside(lease, "round"))
 }
 
-// OnlyTimers returns rules by which Pending leaves out events and spawns.
-func (r *Rules) OnlyTimers() *Rules { return r.only(false, true) }
+// OnlyTimers returns a copy of r for which ReadPending ignores events and spawns.
+func (r *Rules) OnlyTimers() *Rules { return r.onlyKinds(false, true) }
 
-// only returns rules that leave out events and spawns, or timers.
-func (r *Rules) only(events, timers bool) *Rules {
-	some := *r
+// onlyKinds returns a copy of r that ignores events and spawns if events is false, and timers if timers is
+// false.
+func (r *Rules) onlyKinds(events, timers bool) *Rules {
+	limited := *r
 	if !events {
-		some.Relayed &= 1 << Timers
+		limited.Relayed &= 1 << Timers
 	}
 	if !timers {
-		some.Relayed &^= 1 << Timers
+		limited.Relayed &^= 1 << Timers
 	}
-	return &some
+	return &limited
 }
 
 func isAfter(v bson.RawValue, now float64) bool {

@@ -8,112 +8,114 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// needsPipeline reports whether the update has to be a pipeline, at about twice the cost:
-//   - if it both acks from and emits into one array, because the server refuses $pull and
-//     $push on one path (error 40);
-//   - if it cuts an array which another writer may have let grow, because a classic $slice is
-//     quadratic in what it cuts (60,000 ids took longer than any timeout);
-//   - if the server has to number the step, because AppendTrace keeps being faster;
-//   - if it removes the dead letters of acked entries, because dead_at depends on what is left.
+// needsPipeline reports whether the commit needs a pipeline update, which costs about twice as much as update
+// operators. It does if the commit:
+//   - acks from and appends to the same array, because the server rejects $pull and $push on one path (error
+//     40);
+//   - trims an array that another writer may have let grow, because $push with $slice is quadratic in the
+//     number of removed elements (60,000 IDs exceed any timeout);
+//   - lets the server assign the trace index, because it keeps losing the race with AppendTrace;
+//   - removes the dead letters of acked entries, because dead_at depends on which remain.
 func (c *Commit) needsPipeline() bool {
-	cuts := c.Mode == ToUpdate && !c.Base.Current && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)
+	trims := c.Mode == ToUpdate && !c.Base.Current && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)
 	pulls := false
-	for _, kind := range Numbered { // the server refuses $pull and $push of one array
+	for _, kind := range Numbered {
 		pulls = pulls || c.Mode != ToFill && len(c.Acks.Seqs[kind]) > 0 && c.Count(kind) > 0 && !(kind == Outbox && c.Replaces)
 	}
-	return cuts || c.ServerNumbers || pulls || c.RemovesLetters
+	return trims || c.ServerNumbers || pulls || c.RemovesLetters
 }
 
-// ReplacesEvents reports whether new events take the place of acked ones, in a classic update: it costs
-// half of the pipeline, and shares its command.
+// ReplacesEvents reports whether the commit overwrites the acked events with its new events. That avoids a
+// pipeline, so it costs half as much and can share a command with other commits.
 func (c *Commit) ReplacesEvents() bool {
 	return c.Replaces && c.Mode == ToUpdate && len(c.Emits) > 0 && !c.needsPipeline()
 }
 
-// soundness is what a pipeline must find: unlike a classic update, which the server refuses,
-// it would write over whatever stands in a field.
-func (c *Commit) soundness() bson.Raw {
+// typeGuard returns the $expr condition that checks field types for a pipeline update. Update operators fail
+// on a field of the wrong type, but a pipeline would overwrite it.
+func (c *Commit) typeGuard() bson.Raw {
 	if !c.ServerNumbers {
-		return containersAreSound
+		return hasValidContainers
 	}
-	return rawbson.Must(and(containersAreSound, traceNextIsSound))
+	return rawbson.Must(and(hasValidContainers, hasValidTraceNext))
 }
 
-func (r *Rules) pipeline(c *Commit) bson.A {
-	stages := bson.A{op("$set", emptyNulls)}
+func (r *Rules) commitPipeline(c *Commit) bson.A {
+	stages := bson.A{op("$set", nullContainersToEmpty)}
 	if c.ServerNumbers {
 		stages = append(stages, op("$set", op("trace_next", nextTraceIndex)))
 	}
 	if c.RemovesLetters {
-		stages = append(stages, op("$set", bson.D{withoutLetters(entriesOf(c.Acks.Keys...).hasLetter())}), op("$set", dropEmptyDead))
+		stages = append(stages, op("$set", bson.D{withoutDeadLetters(entriesOf(c.Acks.Keys...).matchesDeadLetter())}), op("$set", dropEmptyDead))
 	}
 	stages = append(stages, op("$set", r.pipelineSet(c)))
-	gone, dollars := r.pipelineUnset(c)
-	if len(gone) > 0 {
-		stages = append(stages, op("$unset", gone))
+	unset, dollarTimers := r.pipelineUnset(c)
+	if len(unset) > 0 {
+		stages = append(stages, op("$unset", unset))
 	}
-	if len(dollars) > 0 {
-		stages = append(stages, unsetDollarTimers(dollars))
+	if len(dollarTimers) > 0 {
+		stages = append(stages, unsetDollarTimers(dollarTimers))
 	}
 	return stages
 }
 
-// pipelineSet puts every value behind $literal: text that starts with a dollar is text.
+// pipelineSet returns the commit's $set fields. Values are wrapped in $literal, so that a string beginning
+// with "$" is not read as a field path.
 func (r *Rules) pipelineSet(c *Commit) bson.D {
 	var set bson.D
-	for field := range rawbson.Elements(whole(func(dst []byte) []byte { return r.appendSet(dst, c) })) {
+	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendSet(dst, c) })) {
 		switch key := field.Key(); {
-		case key == "outbox", key == "spawns", key == "trace_next" && c.ServerNumbers: // made below
+		case key == "outbox", key == "spawns", key == "trace_next" && c.ServerNumbers: // set below
 		default:
 			set = append(set, e(key, literal(field.Value())))
 		}
 	}
-	set = append(set, pipelineArray("outbox", c.Acks.Seqs[Outbox], literal(array(c.appendOutbox)), 0))
-	set = append(set, pipelineArray("spawns", c.Acks.Seqs[Spawns], literal(array(c.appendSpawns)), 0))
+	set = append(set, pipelineArray("outbox", c.Acks.Seqs[Outbox], literal(buildArray(c.appendOutbox)), 0))
+	set = append(set, pipelineArray("spawns", c.Acks.Seqs[Spawns], literal(buildArray(c.appendSpawns)), 0))
 	switch {
 	case c.ServerNumbers:
-		set = append(set, pipelineArray("trace", nil, bson.A{numberedStep(c.Trace)}, r.TraceMax), e("trace_next", narrow(afterNumbered)))
+		set = append(set, pipelineArray("trace", nil, bson.A{stepWithIndex(c.Trace)}, r.TraceMax), e("trace_next", narrowInt(incrementedTraceNext)))
 	case c.Trace != nil:
-		set = append(set, pipelineArray("trace", nil, literal(array(c.appendTrace)), r.TraceMax))
+		set = append(set, pipelineArray("trace", nil, literal(buildArray(c.appendTrace)), r.TraceMax))
 	}
 	if c.Processed != "" && !c.AlreadyProcessed {
-		set = append(set, pipelineArray("processed", nil, literal(array(c.appendProcessed)), r.ProcessedMax))
+		set = append(set, pipelineArray("processed", nil, literal(buildArray(c.appendProcessed)), r.ProcessedMax))
 	}
-	for field := range rawbson.Elements(whole(func(dst []byte) []byte { return r.appendMin(dst, c) })) {
+	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendMin(dst, c) })) {
 		set = append(set, e(field.Key(), op("$min", bson.A{"$" + field.Key(), field.Value()})))
 	}
 	return set
 }
 
-// pipelineArray is the array without the acked numbers, with the new items at its end, and
-// only the newest keep of them; 0 or less keeps all.
+// pipelineArray returns a $set field that removes the acked sequence numbers from an array, appends items,
+// and trims it to the last keep elements. If keep <= 0, it does not trim.
 func pipelineArray(field string, acked []int64, items any, keep int) bson.E {
 	kept := any(orEmptyArray("$" + field))
 	if len(acked) > 0 {
 		kept = filtered(kept, not(op("$in", bson.A{"$$this.seq", acked})))
 	}
-	return e(field, newest(concat(kept, items), keep))
+	return e(field, lastN(concat(kept, items), keep))
 }
 
-// newest cuts an array to its last elements; keep 0 or less keeps all.
-func newest(array any, keep int) any {
+// lastN returns an expression for the last keep elements of array, or all of them if keep <= 0.
+func lastN(array any, keep int) any {
 	if keep <= 0 {
 		return array
 	}
 	return op("$slice", bson.A{array, -keep})
 }
 
-// pipelineUnset names the fields to remove, and apart from them the timers whose name starts
-// with a dollar, as harel writes such a path: $unset refuses these.
-func (r *Rules) pipelineUnset(c *Commit) (gone, dollars []string) {
-	for field := range rawbson.Elements(whole(func(dst []byte) []byte { return r.appendUnset(dst, c) })) {
+// pipelineUnset returns the fields to remove. Timer names that begin with "$", which harel can write, are
+// returned separately, because $unset rejects them.
+func (r *Rules) pipelineUnset(c *Commit) (unset, dollarTimers []string) {
+	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendUnset(dst, c) })) {
 		if key, found := strings.CutPrefix(field.Key(), "timers.$"); found {
-			dollars = append(dollars, "$"+key)
+			dollarTimers = append(dollarTimers, "$"+key)
 			continue
 		}
-		gone = append(gone, field.Key())
+		unset = append(unset, field.Key())
 	}
-	return gone, dollars
+	return unset, dollarTimers
 }
 
 func unsetDollarTimers(names []string) bson.D {
@@ -124,10 +126,12 @@ func unsetDollarTimers(names []string) bson.D {
 	return op("$set", op("timers", cond(compare(op("$type", "$timers"), "$eq", "object"), rest, "$timers")))
 }
 
-// whole makes a document of what a function appends.
-func whole(fields func([]byte) []byte) bson.Raw { return rawbson.End(fields([]byte{0, 0, 0, 0}), 0) }
+// buildDocument returns a BSON document of the elements that fields appends.
+func buildDocument(fields func([]byte) []byte) bson.Raw {
+	return rawbson.End(fields([]byte{0, 0, 0, 0}), 0)
+}
 
-// array makes an array of what a function appends.
-func array(items func([]byte) []byte) bson.RawValue {
-	return bson.RawValue{Type: bson.TypeArray, Value: whole(items)}
+// buildArray returns a BSON array of the elements that items appends.
+func buildArray(items func([]byte) []byte) bson.RawValue {
+	return bson.RawValue{Type: bson.TypeArray, Value: buildDocument(items)}
 }

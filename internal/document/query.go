@@ -2,26 +2,25 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// Query is a search for documents.
+// Query holds the arguments of a find command.
 type Query struct {
 	Filter bson.D
-	Fields any // what is shipped; nil: all
-	Sort   any // nil: in no order
-	Hint   any // the keys of the index to use, if it exists; nil: the planner chooses
-	Skip   int // documents that are left out at the beginning
-	Limit  int // the most documents; 0: all
+	Fields any // projection; nil returns all fields
+	Sort   any // nil means unordered
+	Hint   any // key pattern of the index to use, if it exists; nil lets the planner choose
+	Skip   int
+	Limit  int // 0 means no limit
 }
 
-// OnlyID ships nothing but the _id: it is asked for when it only counts whether a document is there.
+// OnlyID projects only _id, for existence checks.
 var OnlyID = bson.D{e("_id", 1)}
 
-// ByID finds the document of an execution.
+// ByID matches the execution with the given ID.
 func ByID(id string) bson.D { return bson.D{e("_id", id)} }
 
-// AnyID finds the documents of some executions.
+// AnyID matches the executions with the given IDs.
 func AnyID[T string | bson.RawValue](ids []T) bson.D { return bson.D{e("_id", op("$in", ids))} }
 
-// Ascending is an order by some fields.
 func ascending(fields ...string) (sort bson.D) {
 	for _, field := range fields {
 		sort = append(sort, e(field, 1))
@@ -29,45 +28,45 @@ func ascending(fields ...string) (sort bson.D) {
 	return sort
 }
 
-// Pending finds the documents that have entries of a numbered kind, in the order of their lowest
-// number, over the index on that. It ships at most depth entries of each.
+// PendingQuery returns an indexed query for documents with pending events or spawns, ordered by lowest
+// sequence number. It projects at most depth entries per document.
 func Pending(kind Kind, depth, limit int) Query {
 	path := "$" + kind.Field()
 	return Query{
-		Filter: op(kind.Field()+".seq", op("$exists", true)), // leaves the bounds open: else a multikey index cannot sort
+		Filter: op(kind.Field()+".seq", op("$exists", true)), // no range bounds, or the multikey index could not provide the sort
 		Fields: op(kind.Field(), cond(op("$isArray", path), op("$slice", bson.A{path, depth}), path)),
 		Sort:   ascending(kind.Field() + ".seq"),
 		Limit:  limit,
 	}
 }
 
-// DueTimers finds the documents that have a timer due between two times, the earliest first, over the
-// index on timer_at. Reader.DueTimers reads what it ships: the earliest due timers, at most each of a document.
-func DueTimers(from, now float64, each, limit int) Query {
+// DueTimersQuery returns a query for documents whose timer_at is between from and now, earliest first. It
+// projects at most perDocument due timers of each, which Reader.DueTimers decodes.
+func DueTimers(from, now float64, perDocument, limit int) Query {
 	return Query{
 		Filter: op("timer_at", bson.D{e("$gte", from), e("$lte", now)}),
-		Fields: bson.D{e("timer_at", 1), e("timers", dueTimers(now, each)), e("timers_carried", carriedToDue(now))},
+		Fields: bson.D{e("timer_at", 1), e("timers", projectDueTimers(now, perDocument)), e("timers_carried", dueTimersCarried(now))},
 		Sort:   ascending("timer_at"), Limit: limit,
 	}
 }
 
-// Dead finds the documents that have dead letters, in the order of ids, over the index on _id and
-// dead_at. They begin at the id after, or behind it if that is done. With only it finds just that one.
-func Dead(after string, done bool, only string, limit int) Query {
-	where := bson.D{e("$gte", after), isText}
-	if done {
+// DeadLettersQuery returns a query for documents with dead letters, in the order of the (_id, dead_at) index.
+// It starts at ID from, or after it if exclusive is true. A non-empty onlyID limits it to that execution.
+func Dead(from string, exclusive bool, onlyID string, limit int) Query {
+	where := bson.D{e("$gte", from), stringTypeOnly}
+	if exclusive {
 		where[0].Key = "$gt"
 	}
-	if only != "" {
-		where = append(where, e("$eq", only))
+	if onlyID != "" {
+		where = append(where, e("$eq", onlyID))
 	}
 	return Query{
 		Filter: bson.D{e("dead_at", op("$exists", true)), e("_id", where)}, Fields: op("dead", 1), Sort: ascending("_id"), Limit: limit,
 	}
 }
 
-// Oldest finds the documents with the lowest ids, which are the oldest where ids rise. HasNumbers
-// reads what it ships.
+// LowestIDsQuery returns a query for the documents with the lowest IDs, which are the oldest if IDs increase
+// over time. MayHaveSeqs reads the results.
 func Oldest(limit int) Query {
 	return Query{Filter: bson.D{}, Fields: bson.D{e("version", 1), e("seq_hi", 1)}, Sort: ascending("_id"), Limit: limit}
 }

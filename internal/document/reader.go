@@ -9,24 +9,24 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Damage is a field that cannot be read, and what was found there.
+// Damage names a field that cannot be decoded, and the reason.
 type Damage struct{ Field, Reason string }
 
-// Reader reads the fields of one document and keeps the first damage that it meets.
-// Documents may be written by other languages, or by hand: whole numbers of any width are
-// read alike, null reads as missing, and what is not of its type is damage.
+// Reader decodes the fields of one document and records the first damaged field. Documents may be written by
+// other languages or by hand, so it accepts integers of any width and treats null as missing. Any other
+// unexpected type is damage.
 type Reader struct {
 	ID     string
-	Damage *Damage // nil: none
+	Damage *Damage // first damaged field, or nil
 
 	doc    bson.Raw
-	fields []bson.RawElement // of doc, once one was asked for
+	fields []bson.RawElement // elements of doc, parsed on first use
 }
 
-// Read reads the document of an execution that was found by its id.
+// Read returns a Reader for a document whose execution ID is known.
 func Read(id string, doc bson.Raw) *Reader { return &Reader{ID: id, doc: doc} }
 
-// ReadFound reads a document that was found by something else than its id.
+// ReadFound returns a Reader that takes the execution ID from the document's _id. An invalid _id is damage.
 func ReadFound(doc bson.Raw) *Reader {
 	r := &Reader{doc: doc}
 	id := r.Field("_id")
@@ -41,14 +41,14 @@ func ReadFound(doc bson.Raw) *Reader {
 	return r
 }
 
-// Damaged keeps a damage, unless there was one before.
+// SetDamage records a damaged field, unless one is already recorded.
 func (r *Reader) Damaged(field, reason string) {
 	if r.Damage == nil {
 		r.Damage = &Damage{field, reason}
 	}
 }
 
-// Field finds what Lookup does, and walks the document only once.
+// Field is like bson.Raw.Lookup, but parses the document only once for all calls.
 func (r *Reader) Field(name string) bson.RawValue {
 	if r.fields == nil {
 		r.fields = make([]bson.RawElement, 0, 16)
@@ -64,7 +64,7 @@ func (r *Reader) Field(name string) bson.RawValue {
 	return bson.RawValue{}
 }
 
-// Text reads a string; missing is empty.
+// Text returns a string field, or "" if it is missing.
 func (r *Reader) Text(field string) string {
 	s, ok := rawbson.Text(r.Field(field))
 	if !ok {
@@ -73,7 +73,7 @@ func (r *Reader) Text(field string) string {
 	return s
 }
 
-// TextIn reads a string of an entry that stands in an array.
+// TextIn returns a string field of entry. array names the containing field, for reporting damage.
 func (r *Reader) TextIn(entry bson.Raw, array, field string) string {
 	s, ok := rawbson.Text(entry.Lookup(field))
 	if !ok {
@@ -82,7 +82,7 @@ func (r *Reader) TextIn(entry bson.Raw, array, field string) string {
 	return s
 }
 
-// Seq reads the number of an entry of a kind.
+// Seq returns the sequence number of an event or spawn.
 func (r *Reader) Seq(kind Kind, entry bson.Raw) int64 {
 	n, ok := rawbson.WholeNumber(entry.Lookup("seq"))
 	if !ok {
@@ -91,7 +91,7 @@ func (r *Reader) Seq(kind Kind, entry bson.Raw) int64 {
 	return n
 }
 
-// Seconds reads a time; ok is false where there is none.
+// Seconds returns a time field. ok is false if it is missing or damaged.
 func (r *Reader) Seconds(field string) (s float64, ok bool) {
 	v := r.Field(field)
 	if rawbson.Missing(v) {
@@ -103,32 +103,33 @@ func (r *Reader) Seconds(field string) (s float64, ok bool) {
 	return s, ok
 }
 
-// Version reads the version, which every execution has.
+// Version returns the document's version. A missing version is damage.
 func (r *Reader) Version() int64 {
 	v := r.Field("version")
 	n, ok := rawbson.WholeNumber(v)
 	if !ok || n < 0 {
-		r.Damaged("version", "is "+rawbson.TypeName(v)+", not a whole number from 0")
+		r.Damaged("version", "is "+rawbson.TypeName(v)+", not a non-negative integer")
 	}
 	return n
 }
 
-// Snapshot reads data: text where JSON wrote it, binary from another codec.
-func (r *Reader) Snapshot() (data []byte, text bool) { return r.Encoded("data", r.Field("data")) }
+// Snapshot returns the encoded snapshot. isJSON is false if it is stored as binary, as other codecs'
+// snapshots are.
+func (r *Reader) Snapshot() (data []byte, isJSON bool) { return r.Encoded("data", r.Field("data")) }
 
-// Encoded reads what a codec wrote.
-func (r *Reader) Encoded(field string, v bson.RawValue) (data []byte, text bool) {
+// Encoded returns the bytes of a codec-encoded value, and whether they are stored as a JSON string.
+func (r *Reader) Encoded(field string, v bson.RawValue) (data []byte, isJSON bool) {
 	if s, ok := v.StringValueOK(); ok {
 		return []byte(s), true
 	}
 	if _, b, ok := v.BinaryOK(); ok {
-		return slices.Clip(b), false // what is appended to it must not go into the next field
+		return slices.Clip(b), false // clip, so that an append cannot overwrite the next field
 	}
 	r.Damaged(field, "is "+rawbson.TypeName(v)+", neither a string nor binary")
 	return nil, false
 }
 
-// Values gives the elements of an array; missing is none.
+// Values returns the elements of an array field, or nil if it is missing.
 func (r *Reader) Values(field string) []bson.RawValue {
 	v := r.Field(field)
 	if rawbson.Missing(v) {
@@ -146,7 +147,7 @@ func (r *Reader) Values(field string) []bson.RawValue {
 	return values
 }
 
-// Documents gives the elements of an array that are documents; any other is damage.
+// Documents returns the subdocuments in an array field. An element of any other type is damage.
 func (r *Reader) Documents(field string) []bson.Raw {
 	values := r.Values(field)
 	docs := make([]bson.Raw, 0, len(values))
@@ -161,14 +162,14 @@ func (r *Reader) Documents(field string) []bson.Raw {
 	return docs
 }
 
-// Armed is a timer as it stands in a document, or as the server computed it.
+// StoredTimer is a timer decoded from a document.
 type Armed struct {
-	Field   string // its name in timers
+	Field   string // key in the timers subdocument
 	At      float64
-	Carried string // what goes along with it; empty: nothing
+	Carried string // propagated metadata; may be empty
 }
 
-// Armed reads all timers, in the order of the document.
+// Timers returns all timers, in stored order.
 func (r *Reader) Armed() []Armed {
 	v := r.Field("timers")
 	if rawbson.Missing(v) {
@@ -186,15 +187,14 @@ func (r *Reader) Armed() []Armed {
 	var all []Armed
 	carried := r.Field("timers_carried")
 	for _, e := range elements {
-		if at, ok := r.timer(e.Key(), e.Value()); ok {
-			all = append(all, Armed{e.Key(), at, carriedTo(carried, e.Key(), at)})
+		if at, ok := r.readTimerTime(e.Key(), e.Value()); ok {
+			all = append(all, Armed{e.Key(), at, readTimerCarried(carried, e.Key(), at)})
 		}
 	}
 	return all
 }
 
-// timer reads the time of a timer.
-func (r *Reader) timer(field string, v bson.RawValue) (at float64, ok bool) {
+func (r *Reader) readTimerTime(field string, v bson.RawValue) (at float64, ok bool) {
 	if at, ok = ReadSeconds(v); !ok {
 		r.Damaged("timers."+field, "is not a time in seconds: "+v.String())
 	}

@@ -9,31 +9,32 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Row is what a listing shows of a document beside its version.
+// Row holds the header fields and times that a listing shows for an execution.
 type Row struct {
 	Promoted
-	Updated, Finished *float64 // nil: not known
+	Updated, Finished *float64 // nil if unknown
 }
 
-// RowFields ships what Row reads: the snapshot only of documents that harel wrote.
+// RowFields projects the fields that Reader.Row reads. It includes the snapshot only for documents written by
+// harel.
 var RowFields = bson.D{
 	e("version", 1), e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
 	e("labels", 1), e("updated_at", 1), e("finished_at", 1), e("data", cond(isNull("$status"), "$data", remove)),
 }
 
-// Row reads the fields of the document itself, or where harel wrote it, its snapshot in JSON.
+// Row decodes the top-level header fields or, if harel wrote the document, its JSON snapshot.
 func (r *Reader) Row() Row {
 	if !rawbson.Missing(r.Field("status")) {
 		return Row{Promoted: r.Promoted(), Updated: r.secondsOrNil("updated_at"), Finished: r.secondsOrNil("finished_at")}
 	}
 	definition := r.Text("definition_id")
-	data, text := r.Snapshot()
-	if r.Damage != nil || !text { // another codec's snapshot tells nothing here
+	data, isJSON := r.Snapshot()
+	if r.Damage != nil || !isJSON { // a binary snapshot cannot be decoded without its codec
 		return Row{Promoted: Promoted{DefinitionID: definition}}
 	}
 	row, err := RowOf(data)
 	if err != nil {
-		r.Damaged("data", "is not JSON of an execution: "+err.Error())
+		r.Damaged("data", "is not a valid JSON snapshot: "+err.Error())
 	}
 	row.DefinitionID = cmp.Or(row.DefinitionID, definition)
 	return row
@@ -46,7 +47,7 @@ func (r *Reader) secondsOrNil(field string) *float64 {
 	return nil
 }
 
-// RowOf reads what harel keeps in its snapshots of the fields that the store has in the document.
+// RowOf extracts the header fields and times from a JSON snapshot written by harel.
 func RowOf(snapshot []byte) (Row, error) {
 	var s struct {
 		DefinitionID string   `json:"definition_id"`

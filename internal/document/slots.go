@@ -10,15 +10,15 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Slots is how many commits a document remembers, each in commits.<version mod Slots>.
+// CommitSlots is the number of commit IDs that a document retains, each in commits.<version mod CommitSlots>.
 const Slots = 8
 
-// CommitID marks one commit in its document: the version that it makes, modulo 2^32, and 8
-// random bytes. The version tells a slot that is current from one that a writer of another
-// kind has passed over.
+// CommitID identifies a commit within its document. It consists of the version that the commit creates,
+// modulo 2^32, and 8 random bytes. The version reveals a stale slot, left by a writer that stores no commit
+// IDs.
 type CommitID [12]byte
 
-// NewCommitID makes the id of a commit to a version.
+// NewCommitID returns a random ID for a commit that creates version.
 func NewCommitID(version int64) CommitID {
 	var id CommitID
 	binary.BigEndian.PutUint32(id[:4], uint32(version))
@@ -26,18 +26,20 @@ func NewCommitID(version int64) CommitID {
 	return id
 }
 
-// Makes reports whether id is that of a commit to the version.
+// IsForVersion reports whether id belongs to a commit that creates version.
 func (id CommitID) Makes(version int64) bool {
 	return id != CommitID{} && binary.BigEndian.Uint32(id[:4]) == uint32(version)
 }
 
-// SlotKey is the name of a version's slot.
+// SlotKey returns the key in commits that holds the commit ID for version.
 func SlotKey(version int64) string { return strconv.FormatInt(version%Slots, 10) }
 
-// SlotOf reads the slot of a version; zero if it is absent or holds something else.
-func SlotOf(doc bson.Raw, version int64) CommitID { return slotIn(doc.Lookup("commits"), version) }
+// SlotOf returns the commit ID in the slot for version, or zero if the slot is absent or malformed.
+func SlotOf(doc bson.Raw, version int64) CommitID {
+	return readCommitSlot(doc.Lookup("commits"), version)
+}
 
-func slotIn(commits bson.RawValue, version int64) CommitID {
+func readCommitSlot(commits bson.RawValue, version int64) CommitID {
 	oid, ok := rawbson.Inside(commits, SlotKey(version)).ObjectIDOK()
 	if !ok {
 		return CommitID{}

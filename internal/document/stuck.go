@@ -11,36 +11,37 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// An execution is stuck while the first entry that it owes was tried in vain. Its lease tells since when.
-// stuck_at is a copy of that for an index, because one on a field of the lease would make every claim
-// dearer. Commits, sweeps and relays of earlier releases leave it as it was: it may stand where nothing
-// is stuck, until a relay or Adopt meets it.
+// An execution is stuck while its first pending entry has a failed or crashed attempt. lease.stuck holds the
+// start time. stuck_at is an indexed copy, because an index on a lease field would slow down every claim.
+// Commits, sweeps and relays of earlier releases do not update stuck_at, so it can be stale until a relay or
+// Adopt recomputes it.
 
-// stuckSince is for a claim that takes over what was tried before: since the first error, or since the
-// first lease ran out whose holder told nothing.
+// stuckSince returns the lease.stuck expression for a claim of a previously attempted entry: the time of the
+// first handler error or of the first lease expiry.
 func stuckSince(now float64) bson.D {
 	return op("$min", bson.A{"$lease.stuck", "$lease.since", "$lease.until", now})
 }
 
-// findStuck recomputes stuck_at from lease and due_at. A long-running attempt keeps it even if nothing is
-// pending, because its handler still occupies a worker after its entry was consumed or buried.
-var findStuck = op("$set", op("stuck_at", cond(op("$isNumber", "$"+runningSince),
-	op("$min", bson.A{firstStuck, "$" + runningSince}),
-	cond(isNothing("$due_at"), remove, firstStuck))))
+// recomputeStuckAt is a stage that derives stuck_at from lease and due_at. A long-running attempt keeps
+// stuck_at even if nothing is pending, because its handler still occupies a worker after its entry was acked
+// or dead-lettered.
+var recomputeStuckAt = op("$set", op("stuck_at", cond(op("$isNumber", "$"+runningSinceField),
+	op("$min", bson.A{headStuckSince, "$" + runningSinceField}),
+	cond(isUnset("$due_at"), remove, headStuckSince))))
 
-// firstStuck is since when the first entry is stuck, also while a timer passes it.
-var firstStuck = orElse(passedState+".stuck", "$lease.stuck")
+// headStuckSince is an expression for the time the first entry became stuck, even while a timer overtakes it.
+var headStuckSince = orElse(passedStatePath+".stuck", "$lease.stuck")
 
-// LongestStuck finds the executions that may be stuck, the longest first, over the index on stuck_at. They begin
-// behind the one that has been so since a time and has the id after; without one, at the first. It ships
-// no more than their first entries.
+// StuckQuery returns a query for executions that may be stuck, ordered by (stuck_at, _id). It resumes after
+// the position (since, after), or starts at the beginning if after is empty. It projects only the first event
+// and spawn.
 func LongestStuck(since float64, after string, limit int) Query {
 	later := func(than float64) bson.D {
-		return bson.D{e("stuck_at", bson.D{e("$gt", than), e("$lt", float64(lastSecond))}), e("_id", bson.D{isText})}
+		return bson.D{e("stuck_at", bson.D{e("$gt", than), e("$lt", float64(maxUnixSeconds))}), e("_id", bson.D{stringTypeOnly})}
 	}
-	filter := later(firstSecond)
+	filter := later(minUnixSeconds)
 	if after != "" {
-		filter = op("$or", bson.A{bson.D{e("stuck_at", since), e("_id", bson.D{e("$gt", after), isText})}, later(since)})
+		filter = op("$or", bson.A{bson.D{e("stuck_at", since), e("_id", bson.D{e("$gt", after), stringTypeOnly})}, later(since)})
 	}
 	return Query{Filter: filter, Fields: stuckFields, Sort: ascending("stuck_at", "_id"), Limit: limit}
 }
@@ -49,20 +50,21 @@ var stuckFields = rawbson.Must(bson.D{
 	e("stuck_at", 1), e("lease", 1), e("timers", 1), e("outbox", op("$slice", 1)), e("spawns", op("$slice", 1)),
 })
 
-// Holds reports whether somebody has the lease at a time.
+// IsHeld reports whether the lease has a holder and has not expired at now.
 func (l Lease) Holds(now float64) bool { return l.Token != "" && l.Ends && l.Until > now }
 
-// IsStuckOn reports whether an entry, the first that is owed, was tried in vain: beside the attempt that is under way.
+// IsStuckOn reports whether the first pending entry has had an unsuccessful attempt, not counting one in
+// progress.
 func (l Lease) IsStuckOn(first Key, now float64) bool {
 	ended := l.Attempts
 	if l.Holds(now) {
 		ended--
 	}
-	return ended > 0 && l.counts(first)
+	return ended > 0 && l.countsAttemptsOf(first)
 }
 
-// counts is whether the attempts are those of an entry, as isTried tells on the server.
-func (l Lease) counts(k Key) bool {
+// countsAttemptsOf reports whether the lease's attempts belong to entry k. It mirrors attemptsBelongTo.
+func (l Lease) countsAttemptsOf(k Key) bool {
 	if l.Head == "" {
 		return true
 	}
@@ -70,8 +72,8 @@ func (l Lease) counts(k Key) bool {
 	if k.Kind != Timers {
 		return kind == k.Kind.Name() && name == strconv.FormatInt(k.Seq, 10)
 	}
-	at, key, keyed := strings.Cut(name, ":") // earlier releases name no key
-	named, err := strconv.ParseFloat(at, 64)
-	const digits = 1e-5 // the server writes six of a time
-	return err == nil && kind == k.Kind.Name() && math.Abs(named-k.At) <= digits*math.Abs(k.At) && (!keyed || slices.Contains(k.Names, key))
+	at, key, keyed := strings.Cut(name, ":") // earlier releases omit the timer's name
+	headAt, err := strconv.ParseFloat(at, 64)
+	const relativeError = 1e-5 // $toString keeps six significant digits
+	return err == nil && kind == k.Kind.Name() && math.Abs(headAt-k.At) <= relativeError*math.Abs(k.At) && (!keyed || slices.Contains(k.Names, key))
 }

@@ -6,55 +6,54 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// isDocument is whether a field is a document.
 func isDocument(path string) bson.D { return compare(op("$type", path), "$eq", "object") }
 
-// timersArray is the timers as {k, v}, none where they are no document.
+// timersArray is an expression for the timers as {k, v} pairs. It is empty if timers is not a subdocument.
 var timersArray = cond(isDocument("$timers"), op("$objectToArray", "$timers"), bson.A{})
 
-// timersAreDamaged is whether timers is no document, or holds a value that is no time.
+// timersAreDamaged is an expression that tests whether timers has the wrong type or holds an invalid time.
 var timersAreDamaged = rawbson.Must(or(
-	not(isNothingOr("$timers", "object")),
+	not(isUnsetOrType("$timers", "object")),
 	op("$anyElementTrue", bson.A{mapped(timersArray, not(isTime("$$this.v")))}),
 ))
 
-// earliestOrNull is the earliest armed time; null: no timer is armed.
-var earliestOrNull = rawbson.Must(op("$min", mapped(filtered(timersArray, isTime("$$this.v")), op("$toDouble", "$$this.v"))))
+// earliestTimerOrNull is an expression for the time of the earliest timer, or null if there is none.
+var earliestTimerOrNull = rawbson.Must(op("$min", mapped(filtered(timersArray, isTime("$$this.v")), op("$toDouble", "$$this.v"))))
 
-// firstTimer is the one that is delivered first, as {v, k}: the earliest, and of one time the first by
-// its key. Null: no timer is armed.
+// firstTimer is an expression for the next timer to deliver, as {v, k}, or null if there is none. Timers are
+// ordered by time, then by name.
 var firstTimer = rawbson.Must(op("$min", mapped(filtered(timersArray, isTime("$$this.v")), bson.D{e("v", op("$toDouble", "$$this.v")), e("k", "$$this.k")})))
 
-// earliestTimer is what timer_at should be: the earliest armed time, or no field at all.
-var earliestTimer = rawbson.Must(orElse(earliestOrNull, remove))
+// correctTimerAt is an expression for timer_at: the time of the earliest timer, or absent if there is none.
+var correctTimerAt = rawbson.Must(orElse(earliestTimerOrNull, remove))
 
-// MendTimerAt is the filter and the update that make timer_at true in documents where a timer that
-// was cancelled or deleted has left it too low. It is never too high.
+// RecomputeTimerAt returns the filter and update that correct timer_at where a cancelled or deleted timer has
+// left it too early. It is never too late.
 func MendTimerAt(ids []bson.RawValue, now float64) (filter bson.D, update bson.A) {
-	return append(AnyID(ids), e("timer_at", op("$lte", now))), bson.A{op("$set", op("timer_at", earliestTimer))}
+	return append(AnyID(ids), e("timer_at", op("$lte", now))), bson.A{op("$set", op("timer_at", correctTimerAt))}
 }
 
-// Delete is the filter and the update that remove a timer, if it stands under that name and still
-// fires at its time.
-func (k Key) Delete(name string) (stillThere bson.E, update bson.D) {
-	gone := op("timers."+name, "")
+// DeleteTimer returns the condition and update that remove timer k, stored under name, if its time is
+// unchanged.
+func (k Key) Delete(name string) (condition bson.E, update bson.D) {
+	unset := op("timers."+name, "")
 	if k.Carried {
-		gone = append(gone, e("timers_carried."+name, ""))
+		unset = append(unset, e("timers_carried."+name, ""))
 	}
-	return e("timers."+name, stillAt(k.At)), op("$unset", gone)
+	return e("timers."+name, equalsTime(k.At)), op("$unset", unset)
 }
 
-// dueTimers ships the earliest due timers as an array of {k, v}, however many are armed beside
-// them, and after them one that is no time, to be told of. Where timers is no document it ships
-// the name of its type.
-func dueTimers(now float64, limit int) bson.D {
+// projectDueTimers returns a projection of up to limit earliest due timers as {k, v} pairs, followed by at
+// most one malformed timer for the caller to report. If timers is not a subdocument, it yields the BSON type
+// name.
+func projectDueTimers(now float64, limit int) bson.D {
 	first := func(n int, array bson.D) bson.D { return op("$slice", bson.A{array, n}) }
 	due := filtered(timersArray, and(isTime("$$this.v"), compare("$$this.v", "$lte", now)))
-	wrong := filtered(timersArray, not(isTime("$$this.v")))
-	return cond(isNothingOr("$timers", "object"), concat(first(limit, sorted(due, "v")), first(1, wrong)), op("$type", "$timers"))
+	malformed := filtered(timersArray, not(isTime("$$this.v")))
+	return cond(isUnsetOrType("$timers", "object"), concat(first(limit, sorted(due, "v")), first(1, malformed)), op("$type", "$timers"))
 }
 
-// DueTimers reads what the query of that name has shipped.
+// DueTimers decodes the timers in a result of DueTimersQuery.
 func (r *Reader) DueTimers() (due []Armed) {
 	if kind, ok := r.Field("timers").StringValueOK(); ok {
 		r.Damaged("timers", "is "+kind+", not a document")
@@ -63,8 +62,8 @@ func (r *Reader) DueTimers() (due []Armed) {
 	carried := r.Field("timers_carried")
 	for _, t := range r.Documents("timers") {
 		name, _ := t.Lookup("k").StringValueOK()
-		if at, ok := r.timer(name, t.Lookup("v")); ok {
-			due = append(due, Armed{name, at, carriedTo(carried, name, at)})
+		if at, ok := r.readTimerTime(name, t.Lookup("v")); ok {
+			due = append(due, Armed{name, at, readTimerCarried(carried, name, at)})
 		}
 	}
 	return due

@@ -9,23 +9,23 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Nanosecond is how far a time and its stored double may differ, in seconds. Today's
-// doubles are 238 ns apart, so this is room for those near 1970 only.
+// TimeTolerance is the allowed difference, in seconds, between a time and its stored double. It matters only
+// near 1970: doubles for present-day times are 238 ns apart.
 const Nanosecond = 1e-9
 
-// Seconds gives the double that a document holds for t: the nearest one, so that it prints
-// as people and harel write it.
+// Seconds converts t to Unix seconds. It returns the nearest double, so that the value prints as harel would
+// write it.
 func Seconds(t time.Time) float64 {
-	const exact = 9_000_000_000 // below it, in seconds, a double holds every microsecond count
-	if s := t.Unix(); -exact < s && s < exact && t.Nanosecond()%1000 == 0 {
+	const maxExactSeconds = 9_000_000_000 // below this many seconds, a double holds every microsecond count exactly
+	if s := t.Unix(); -maxExactSeconds < s && s < maxExactSeconds && t.Nanosecond()%1000 == 0 {
 		return float64(t.UnixMicro()) / 1e6
 	}
 	return float64(t.Unix()) + float64(t.Nanosecond())/1e9
 }
 
-// Time gives the time of a stored double that FitsSeconds: the microsecond where one has
-// it, so that what was written comes back equal, else the nanosecond, because harel compares
-// such doubles for equality.
+// Time converts stored Unix seconds, which must satisfy FitsSeconds, to a time. It rounds to the microsecond
+// if that converts back to s, so that written times round-trip. Otherwise it rounds to the nanosecond,
+// because harel compares these doubles for equality.
 func Time(s float64) time.Time {
 	whole, fraction := math.Modf(s)
 	micro := time.Unix(int64(whole), int64(math.Round(fraction*1e6))*1000).UTC()
@@ -35,23 +35,23 @@ func Time(s float64) time.Time {
 	return time.Unix(int64(whole), int64(math.Round(fraction*1e9))).UTC()
 }
 
-// Times can be written and read from the year 1 to the year 9999, without both ends: the zero
-// time means none, and the last instants of 9999 would round up to the year 10000.
+// Storable times lie strictly between the start of year 1 and the end of year 9999. The zero time means
+// "none", and the last instants of 9999 would round up to the year 10000.
 const (
-	firstSecond = -62135596800
-	lastSecond  = 253402300800
+	minUnixSeconds = -62135596800
+	maxUnixSeconds = 253402300800
 )
 
-// FitsTime reports whether a document can hold t.
+// FitsTime reports whether t can be stored.
 func FitsTime(t time.Time) bool {
-	whole := t.Unix() // a time beyond the years of a microsecond count must not wrap around
-	return whole >= firstSecond && whole < lastSecond && FitsSeconds(Seconds(t))
+	whole := t.Unix() // check whole seconds first, because extreme times overflow a microsecond count
+	return whole >= minUnixSeconds && whole < maxUnixSeconds && FitsSeconds(Seconds(t))
 }
 
-// FitsSeconds reports whether a document can hold s as a time.
-func FitsSeconds(s float64) bool { return s > firstSecond && s < lastSecond }
+// FitsSeconds reports whether s is a storable Unix time.
+func FitsSeconds(s float64) bool { return s > minUnixSeconds && s < maxUnixSeconds }
 
-// ReadSeconds reads a time from a number of any width.
+// ReadSeconds decodes Unix seconds from a double or an integer, and reports whether the time is valid.
 func ReadSeconds(v bson.RawValue) (float64, bool) {
 	if v.Type == bson.TypeDouble {
 		s, ok := v.DoubleOK()
@@ -61,5 +61,5 @@ func ReadSeconds(v bson.RawValue) (float64, bool) {
 	return float64(n), ok && FitsSeconds(float64(n))
 }
 
-// stillAt is the condition that a timer fires at a time.
-func stillAt(at float64) bson.D { return bson.D{e("$gte", at-Nanosecond), e("$lte", at+Nanosecond)} }
+// equalsTime returns a condition that a stored time is within TimeTolerance of at.
+func equalsTime(at float64) bson.D { return bson.D{e("$gte", at-Nanosecond), e("$lte", at+Nanosecond)} }

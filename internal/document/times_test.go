@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTimesToTheMicrosecondComeBackEqual(t *testing.T) {
+func TestMicrosecondTimesRoundTrip(t *testing.T) {
 	t.Parallel()
 	for range 100_000 {
 		at := time.UnixMicro(rand.Int64N(4_000_000_000_000_000)).UTC()
@@ -19,8 +19,8 @@ func TestTimesToTheMicrosecondComeBackEqual(t *testing.T) {
 	}
 }
 
-// The doubles of far-off times are further apart than a microsecond.
-func TestTimesFarOffAreKeptAsWellAsADoubleCan(t *testing.T) {
+// For distant times, adjacent doubles are more than a microsecond apart.
+func TestPrecisionOfDistantTimes(t *testing.T) {
 	t.Parallel()
 	for until, worst := range map[time.Time]time.Duration{
 		time.Date(2242, 3, 16, 0, 0, 0, 0, time.UTC):  0,
@@ -37,8 +37,8 @@ func TestTimesFarOffAreKeptAsWellAsADoubleCan(t *testing.T) {
 	}
 }
 
-// harel compares the double in a timer with the one in its snapshot.
-func TestDoublesOfOtherWritersComeBackExact(t *testing.T) {
+// harel compares a timer's stored time with the copy in its snapshot for equality.
+func TestArbitraryDoublesRoundTrip(t *testing.T) {
 	t.Parallel()
 	for range 100_000 {
 		s := 1.6e9 + 0.6e9*rand.Float64()
@@ -47,7 +47,7 @@ func TestDoublesOfOtherWritersComeBackExact(t *testing.T) {
 	require.Equal(t, 1746053379.0389442, Seconds(Time(1746053379.0389442)))
 }
 
-func TestTimesOfNowComeBackAsTheDoubleTheyBecame(t *testing.T) {
+func TestCurrentTimeRoundTripsToSameDouble(t *testing.T) {
 	t.Parallel()
 	for range 1000 {
 		now := time.Now()
@@ -57,7 +57,7 @@ func TestTimesOfNowComeBackAsTheDoubleTheyBecame(t *testing.T) {
 	}
 }
 
-func TestTimesThatDoNotFit(t *testing.T) {
+func TestFitsTimeRejectsOutOfRangeTimes(t *testing.T) {
 	t.Parallel()
 	for _, at := range []time.Time{{}, time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC), time.Date(9999, 12, 31, 23, 59, 59, 999_999_999, time.UTC),
 		time.Date(0, 1, 1, 0, 0, 0, 0, time.UTC), time.Unix(1<<62, 0)} {

@@ -7,19 +7,18 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// The bytes of an update are appended, not marshalled: nothing here is reflected over, and
-// the snapshot is copied once.
+// Commit updates are built by appending bytes, which avoids reflection and copies the snapshot only once.
 
-// Update is the update of a commit: a bson.Raw with the classic operators, or a bson.A of
-// pipeline stages where the server needs them.
+// CommitUpdate returns the update for a commit: a bson.Raw of update operators or, if necessary, a bson.A of
+// pipeline stages.
 func (r *Rules) Update(c *Commit) any {
 	if c.needsPipeline() {
-		return r.pipeline(c)
+		return r.commitPipeline(c)
 	}
 	start, dst := bsoncore.AppendDocumentStart(make([]byte, 0, 512+c.Size()+64*len(c.Timers)))
 	dst = rawbson.AppendDocument(dst, "$set", func(dst []byte) []byte { return r.appendSet(dst, c) })
 	dst = rawbson.AppendSection(dst, "$push", func(dst []byte) []byte { return r.appendPush(dst, c) })
-	if c.Mode != ToFill { // there is nothing yet to ack
+	if c.Mode != ToFill { // a stub has no entries to ack
 		dst = rawbson.AppendSection(dst, "$pull", func(dst []byte) []byte { return c.appendPull(dst) })
 	}
 	dst = rawbson.AppendSection(dst, "$unset", func(dst []byte) []byte { return r.appendUnset(dst, c) })
@@ -33,12 +32,12 @@ func (r *Rules) appendSet(dst []byte, c *Commit) []byte {
 	dst = c.appendPromoted(dst)
 	dst = c.appendLabels(dst)
 	dst = bsoncore.AppendDoubleElement(dst, "updated_at", c.Now)
-	dst = appendSlot(dst, "commits."+SlotKey(c.Old+1), c.Mark)
+	dst = appendCommitID(dst, "commits."+SlotKey(c.Old+1), c.Mark)
 	for _, t := range c.Timers {
 		if !t.Cancel {
 			dst = bsoncore.AppendDoubleElement(dst, "timers."+t.Field, t.At)
 			if c.Carried != "" {
-				dst = c.appendCarriedTo(dst, "timers_carried."+t.Field, t)
+				dst = c.appendTimerCarried(dst, "timers_carried."+t.Field, t)
 			}
 		}
 	}
@@ -50,19 +49,19 @@ func (r *Rules) appendSet(dst []byte, c *Commit) []byte {
 			dst = rawbson.AppendWhole(dst, "seq_hi."+kind.Name(), c.Last(kind))
 		}
 	}
-	if c.Acks.Token != "" && !c.Acks.Unrecorded { // what comes first by then was not tried yet, whoever claims it next
+	if c.Acks.Token != "" && !c.Acks.Unrecorded { // the next entry must not inherit the acked entry's attempt count
 		dst = bsoncore.AppendStringElement(dst, "lease.head", ackedHead)
 		for _, name := range leasedTimerNames(c.Acks.Keys) {
-			dst = bsoncore.AppendBooleanElement(dst, ackedTimers+"."+name, true)
+			dst = bsoncore.AppendBooleanElement(dst, ackedTimersField+"."+name, true)
 		}
 	}
 	if c.ReplacesEvents() {
 		dst = rawbson.AppendArray(dst, "outbox", c.appendOutbox)
 	}
 	if c.Mode == ToFill {
-		dst = c.appendMissing(dst)
+		dst = c.appendStubDefaults(dst)
 		if r.Finished[c.Promoted.Status] {
-			dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now) // in place of that of the stub
+			dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now) // overwrite the stub's finished_at
 		}
 	}
 	return dst
@@ -75,30 +74,31 @@ func (c *Commit) appendData(dst []byte) []byte {
 	return bsoncore.AppendBinaryElement(dst, "data", 0, c.Data)
 }
 
-// appendPromoted writes the header fields that have changed, or all if that is not known.
+// appendPromoted appends the header fields that have changed, or all of them if the stored values are
+// unknown.
 func (c *Commit) appendPromoted(dst []byte) []byte {
 	all := !c.Base.Current
-	was, is := c.Base.Stored, c.Promoted
-	if all || was.DefinitionID != is.DefinitionID {
-		dst = bsoncore.AppendStringElement(dst, "definition_id", is.DefinitionID)
+	old, cur := c.Base.Stored, c.Promoted
+	if all || old.DefinitionID != cur.DefinitionID {
+		dst = bsoncore.AppendStringElement(dst, "definition_id", cur.DefinitionID)
 	}
-	if all || was.Status != is.Status {
-		dst = bsoncore.AppendStringElement(dst, "status", is.Status)
+	if all || old.Status != cur.Status {
+		dst = bsoncore.AppendStringElement(dst, "status", cur.Status)
 	}
-	if all || was.ParentID != is.ParentID {
-		dst = rawbson.AppendTextOrNull(dst, "parent_id", is.ParentID)
+	if all || old.ParentID != cur.ParentID {
+		dst = rawbson.AppendTextOrNull(dst, "parent_id", cur.ParentID)
 	}
-	if all || was.Outcome != is.Outcome {
-		dst = bsoncore.AppendStringElement(dst, "outcome", is.Outcome)
+	if all || old.Outcome != cur.Outcome {
+		dst = bsoncore.AppendStringElement(dst, "outcome", cur.Outcome)
 	}
-	if all || was.ActivePath != is.ActivePath {
-		dst = bsoncore.AppendStringElement(dst, "active_path", is.ActivePath)
+	if all || old.ActivePath != cur.ActivePath {
+		dst = bsoncore.AppendStringElement(dst, "active_path", cur.ActivePath)
 	}
 	return dst
 }
 
-// appendMissing makes the fields of a new document that AppendTrace has left out.
-func (c *Commit) appendMissing(dst []byte) []byte {
+// appendStubDefaults appends the empty fields that a new document has and a stub lacks.
+func (c *Commit) appendStubDefaults(dst []byte) []byte {
 	if len(c.Emits) == 0 {
 		dst = rawbson.AppendEmptyArray(dst, "outbox")
 	}
@@ -163,7 +163,7 @@ func (c *Commit) appendSpawns(dst []byte) []byte {
 	return dst
 }
 
-// appendTrace writes the step with the store's index in place of the caller's.
+// appendTrace appends the trace step, replacing any index set by the caller with c.TraceIndex.
 func (c *Commit) appendTrace(dst []byte) []byte {
 	return rawbson.AppendDocument(dst, "0", func(dst []byte) []byte {
 		dst = rawbson.AppendFieldsBut(dst, c.Trace, "index")
@@ -184,7 +184,7 @@ func (c *Commit) appendPull(dst []byte) []byte {
 	return dst
 }
 
-// appendPullSeqs removes entries from an array by their numbers.
+// appendPullSeqs appends a $pull field that removes entries by sequence number.
 func appendPullSeqs(dst []byte, kind Kind, seqs []int64) []byte {
 	if len(seqs) == 0 {
 		return dst
@@ -201,7 +201,7 @@ func appendPullSeqs(dst []byte, kind Kind, seqs []int64) []byte {
 	})
 }
 
-// Pull removes entries of one numbered kind, and nothing else.
+// PullUpdate returns an update that only removes the given entries. They must be all events or all spawns.
 func Pull(keys []Key) bson.Raw {
 	seqs := make([]int64, len(keys))
 	for i, k := range keys {
@@ -212,21 +212,21 @@ func Pull(keys []Key) bson.Raw {
 }
 
 func (r *Rules) appendUnset(dst []byte, c *Commit) []byte {
-	if c.Mode != ToFill { // there is no timer yet
-		dst = c.appendGoneTimers(dst)
+	if c.Mode != ToFill { // a stub has no timers
+		dst = c.appendUnsetTimers(dst)
 	}
-	if r.leavesFinished(c) {
+	if r.mustUnsetFinishedAt(c) {
 		dst = bsoncore.AppendStringElement(dst, "finished_at", "")
 	}
-	return c.appendGoneLabels(dst)
+	return c.appendUnsetLabels(dst)
 }
 
-func (c *Commit) appendGoneTimers(dst []byte) []byte {
+func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 	for _, t := range c.Timers {
 		if t.Cancel {
 			dst = bsoncore.AppendStringElement(dst, "timers."+t.Field, "")
 		}
-		if c.Carries && (t.Cancel || c.Carried == "") { // else it is replaced
+		if c.Carries && (t.Cancel || c.Carried == "") { // otherwise $set overwrites the timer's metadata
 			dst = bsoncore.AppendStringElement(dst, "timers_carried."+t.Field, "")
 		}
 		if t.Other != "" {
@@ -242,8 +242,7 @@ func (c *Commit) appendGoneTimers(dst []byte) []byte {
 	return dst
 }
 
-// appendMin lowers what must never be too high: when the document is due, and when the
-// execution was first finished.
+// appendMin appends the $min fields, which a commit may only lower: due_at, timer_at and finished_at.
 func (r *Rules) appendMin(dst []byte, c *Commit) []byte {
 	if due, ok := r.DueAt(c); ok {
 		dst = bsoncore.AppendDoubleElement(dst, "due_at", due)
@@ -251,28 +250,28 @@ func (r *Rules) appendMin(dst []byte, c *Commit) []byte {
 	if at, armed := c.Earliest(); armed {
 		dst = bsoncore.AppendDoubleElement(dst, "timer_at", at)
 	}
-	if r.entersFinished(c) {
+	if r.mustSetFinishedAt(c) {
 		dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now)
 	}
 	return dst
 }
 
-// DueAt is when what the commit adds needs a relay; ok is false if nothing does.
+// DueAt returns the time at which the commit's new entries need a relay. ok is false if none of them does.
 func (r *Rules) DueAt(c *Commit) (at float64, ok bool) {
 	if r.Relayed.Has(Timers) {
 		at, ok = c.Earliest()
 	}
-	now := len(c.Emits) > 0 && r.Relayed.Has(Outbox) || len(c.Spawns) > 0 && r.Relayed.Has(Spawns)
-	if now && (!ok || c.Now < at) {
+	dueNow := len(c.Emits) > 0 && r.Relayed.Has(Outbox) || len(c.Spawns) > 0 && r.Relayed.Has(Spawns)
+	if dueNow && (!ok || c.Now < at) {
 		return c.Now, true
 	}
 	return at, ok
 }
 
-func (r *Rules) entersFinished(c *Commit) bool {
+func (r *Rules) mustSetFinishedAt(c *Commit) bool {
 	return c.Mode != ToFill && r.Finished[c.Promoted.Status] && !(c.Base.Current && r.Finished[c.Base.Stored.Status])
 }
 
-func (r *Rules) leavesFinished(c *Commit) bool {
+func (r *Rules) mustUnsetFinishedAt(c *Commit) bool {
 	return !r.Finished[c.Promoted.Status] && !(c.Base.Current && !r.Finished[c.Base.Stored.Status])
 }

@@ -11,13 +11,14 @@ import (
 )
 
 const (
-	// LeaseEntries is how many entries of each kind one lease carries at most.
+	// MaxLeaseEntries is the maximum number of entries of each kind in one lease.
 	LeaseEntries = 100
-	// QuickEntries is up to how many entries an update is worth a filter that names them all.
+	// MaxFastPathEntries is the maximum number of entries for which FastClaim and AckAll pay off, since their
+	// filters list every entry.
 	QuickEntries = 20
 )
 
-// workFields ships what Work reads, with the first n events and spawns.
+// workFields returns a projection of the fields that ReadWork reads, with the first n events and spawns.
 func workFields(n any) bson.D {
 	fields := bson.D{e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1)}
 	for _, kind := range Numbered {
@@ -27,105 +28,108 @@ func workFields(n any) bson.D {
 	return fields
 }
 
-// candidateFields ships enough to claim an execution by TakeRead, or else to tell whether anything is pending.
+// candidateFields projects enough entries for FastClaim. For a document with a lease, which FastClaim cannot
+// take, it projects only enough to show whether anything is pending.
 var candidateFields = rawbson.Must(workFields(cond("$lease", 1, QuickEntries+1)))
 
-// ShallowEntries is how many events and spawns shallowFields ships.
+// ShallowEntries is the number of events, and of spawns, that a query with DueRange.Shallow returns.
 const ShallowEntries = 2
 
-// shallowFields is candidateFields for executions with one entry, and cheaper because it computes nothing.
+// shallowFields is a cheaper candidateFields for executions with a single entry: it evaluates no expressions.
 var shallowFields = rawbson.Must(bson.D{
 	e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
 	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
 })
 
-// LeasedFields ships what a lease carries, whether that leaves out events or spawns, and the commit IDs.
+// LeasedFields projects the leased entries, flags for truncated events and spawns, and the commit IDs.
 var LeasedFields = func() bson.Raw {
-	n := cond(and(isA("$lease.carry", "int"), compare("$lease.carry", "$gt", 0)), op("$min", bson.A{"$lease.carry", LeaseEntries}), LeaseEntries)
+	n := cond(and(hasType("$lease.carry", "int"), compare("$lease.carry", "$gt", 0)), op("$min", bson.A{"$lease.carry", LeaseEntries}), LeaseEntries)
 	fields := append(workFields(n), e("commits", 1), e("claimed", literal(true)))
 	for _, kind := range Numbered {
-		fields = append(fields, e(truncated[kind], compare(op("$size", orEmptyArray("$"+kind.Field())), "$gt", n)))
+		fields = append(fields, e(truncatedFlags[kind], compare(op("$size", orEmptyArray("$"+kind.Field())), "$gt", n)))
 	}
 	return rawbson.Must(fields)
 }()
 
-var truncated = [...]string{Outbox: "more_outbox", Spawns: "more_spawns"}
+var truncatedFlags = [...]string{Outbox: "more_outbox", Spawns: "more_spawns"}
 
-// Work is what one lease carries of a document.
+// Work holds the entries that one lease covers.
 type Work struct {
 	Spawns, Outbox []bson.RawValue
-	Timers         []Armed // the due ones, the earliest first
-	More           bool    // there is more than this
-	NoTimers       bool    // none is armed
+	Timers         []Armed // due timers, earliest first
+	More           bool    // further entries may be pending
+	NoTimers       bool    // the document has no timers, due or not
 	Misfits        []Misfit
-	Split          bool  // the lease keeps the state of an entry that it does not carry
-	Passed         *Work // the events and spawns that its timer passes; nil: it passes none
+	Split          bool  // the lease also stores the state of an entry that it does not cover
+	Passed         *Work // events and spawns that the leased timer overtakes, or nil
 }
 
-// Misfit is a value that no entry can be read from.
+// MalformedEntry is a stored value that cannot be decoded as an entry.
 type Misfit struct {
 	Damage
 	Kind  Kind
-	Whole bool          // it is the whole field: no array, or no document
-	Name  string        // of a timer
-	Value bson.RawValue // of an event or a child
+	Whole bool          // the containing array or subdocument itself has the wrong type
+	Name  string        // stored name of a malformed timer
+	Value bson.RawValue // value of a malformed event or spawn
 }
 
-// Pending reads what is pending by now, ignoring backoffs, in the order of delivery: no event before all
-// children, so that a child exists before the event for it, and no timer before all events.
+// ReadPending returns the entries that are due at now, ignoring backoffs. Delivery order is spawns, events,
+// timers, so that a child exists before any event for it. If one kind is truncated, the later kinds are
+// omitted.
 func (r *Rules) Pending(doc bson.Raw, now float64) (w Work) {
-	for _, of := range []struct {
+	for _, target := range []struct {
 		kind Kind
 		to   *[]bson.RawValue
 	}{{Spawns, &w.Spawns}, {Outbox, &w.Outbox}} {
-		if !r.Relayed.Has(of.kind) || w.More {
+		if !r.Relayed.Has(target.kind) || w.More {
 			continue
 		}
 		read := Read("", doc)
-		values := read.Values(of.kind.Field())
+		values := read.Values(target.kind.Field())
 		if read.Damage != nil {
-			w.Misfits = append(w.Misfits, Misfit{Damage: *read.Damage, Kind: of.kind, Whole: true})
+			w.Misfits = append(w.Misfits, Misfit{Damage: *read.Damage, Kind: target.kind, Whole: true})
 		}
-		w.More, _ = doc.Lookup(truncated[of.kind]).BooleanOK()
+		w.More, _ = doc.Lookup(truncatedFlags[target.kind]).BooleanOK()
 		w.More = w.More || len(values) > LeaseEntries
-		*of.to = values[:min(len(values), LeaseEntries)]
+		*target.to = values[:min(len(values), LeaseEntries)]
 	}
 	timers := doc.Lookup("timers")
 	armed, ok := timers.DocumentOK()
 	w.NoTimers = ok && len(armed) == len(rawbson.Empty)
 	if r.Relayed.Has(Timers) && !w.More && !rawbson.Missing(timers) {
-		w.dueTimers(timers, now)
+		w.readDueTimers(timers, now)
 		for i, t := range w.Timers {
-			w.Timers[i].Carried = carriedTo(doc.Lookup("timers_carried"), t.Field, t.At)
+			w.Timers[i].Carried = readTimerCarried(doc.Lookup("timers_carried"), t.Field, t.At)
 		}
 	}
 	return w
 }
 
-// dueTimers reads the timers. Of those that are no time it takes one, as the next claim will.
-func (w *Work) dueTimers(timers bson.RawValue, now float64) {
+// readDueTimers adds the due timers to w. It reports only the first malformed timer; later claims find the
+// others.
+func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	armed, ok := timers.DocumentOK()
 	if !ok {
 		damage := Damage{"timers", "is " + rawbson.TypeName(timers) + ", not a document"}
 		w.Misfits = append(w.Misfits, Misfit{Damage: damage, Kind: Timers, Whole: true})
 		return
 	}
-	read, wrong := Read("", nil), ""
+	read, malformed := Read("", nil), ""
 	for e := range rawbson.Elements(armed) {
-		switch at, ok := read.timer(e.Key(), e.Value()); {
+		switch at, ok := read.readTimerTime(e.Key(), e.Value()); {
 		case ok && at <= now:
 			w.Timers = append(w.Timers, Armed{Field: e.Key(), At: at})
-		case !ok && wrong == "":
-			wrong = e.Key()
+		case !ok && malformed == "":
+			malformed = e.Key()
 		}
 	}
 	if read.Damage != nil {
-		w.Misfits = append(w.Misfits, Misfit{Damage: *read.Damage, Kind: Timers, Name: wrong})
+		w.Misfits = append(w.Misfits, Misfit{Damage: *read.Damage, Kind: Timers, Name: malformed})
 	}
 	slices.SortFunc(w.Timers, func(a, b Armed) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
 	w.Timers = w.Timers[:min(len(w.Timers), LeaseEntries)]
-	const mentions = 8 // of a path in the update that ends the lease, which must fit one command
-	if runs := mongox.SplitBatches(w.Timers, func(t Armed) int { return mentions * len(t.Field) }); len(runs) > 1 {
-		w.Timers, w.More = runs[0], true
+	const copiesPerName = 8 // copies of a timer's name in the FinishLease update, which must fit in one command
+	if batches := mongox.SplitBatches(w.Timers, func(t Armed) int { return copiesPerName * len(t.Field) }); len(batches) > 1 {
+		w.Timers, w.More = batches[0], true
 	}
 }

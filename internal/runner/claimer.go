@@ -6,22 +6,22 @@ import (
 )
 
 const (
-	firstPoll    = 50 * time.Millisecond  // after the runner had work
-	recheckEvery = minHorizon / 2         // while it has no demand, which also grows with time
-	notifyAfter  = 100 * time.Millisecond // for which due work has waited for its workers
+	minPollInterval       = 50 * time.Millisecond  // poll interval right after the runner had work
+	demandRecheckInterval = minHorizon / 2         // demand can also grow with time alone, so recheck it this often
+	notifyAfter           = 100 * time.Millisecond // how long due work waits for a worker before other processes are notified
 )
 
-// claimUntil feeds the workers until ctx ends.
-func (st *stage[T]) claimUntil(ctx context.Context) {
-	pause, next := firstPoll, time.Now()
+// claimLoop claims work for the workers until ctx ends.
+func (st *runState[T]) claimLoop(ctx context.Context) {
+	interval, next := minPollInterval, time.Now()
 	poll := time.NewTimer(0)
 	defer poll.Stop()
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 			return
-		case <-st.sooner:
-			next = st.plan(next)
+		case <-st.pollMoved:
+			next = st.schedulePoll(next)
 			poll.Reset(time.Until(next))
 			continue
 		case <-st.wake:
@@ -31,27 +31,27 @@ func (st *stage[T]) claimUntil(ctx context.Context) {
 		if !ok {
 			return
 		}
-		polled := st.beginPoll(next) // a process that commits all the time must not keep others waiting
+		polled := st.beginPoll(next) // poll even when woken, so that frequent local commits do not starve other work
 		got, err := st.claimRound(ctx, d, polled)
 		if err != nil {
-			st.cfg.Logger.Warn("mongostore: a claim failed", "error", err)
+			st.cfg.Logger.Warn("mongostore: failed to claim due work", "error", err)
 		}
-		switch soon := time.Now().Add(firstPoll); {
+		switch soon := time.Now().Add(minPollInterval); {
 		case polled && (got == 0 || err != nil):
-			pause = min(2*pause, st.cfg.PollEvery)
-			next = time.Now().Add(st.rest(ctx, pause, err))
+			interval = min(2*interval, st.cfg.PollEvery)
+			next = time.Now().Add(st.idleDelay(ctx, interval, err))
 		case polled || got > 0 && soon.Before(next):
-			pause, next = min(firstPoll, st.cfg.PollEvery), soon
+			interval, next = min(minPollInterval, st.cfg.PollEvery), soon
 		}
-		next = st.plan(next)
+		next = st.schedulePoll(next)
 		poll.Reset(time.Until(next))
 	}
 }
 
-// claimRound claims as long as more is due. If it is not time to poll and the runner was woken for
-// one thing, it claims that alone, which saves a command.
-func (st *stage[T]) claimRound(ctx context.Context, d Demand, polled bool) (got int, err error) {
-	if ids := st.takeWakes(); len(ids) == 1 && ids[0] != "" && !polled {
+// claimRound claims until no more work is due. If no poll is due and the runner was woken for a single ID, it
+// claims only that ID, which saves a command.
+func (st *runState[T]) claimRound(ctx context.Context, d Demand, polled bool) (got int, err error) {
+	if ids := st.takeWokenIDs(); len(ids) == 1 && ids[0] != "" && !polled {
 		sent := time.Now()
 		d.FirstAttempts = false
 		st.takeUnannounced(sent)
@@ -67,19 +67,19 @@ func (st *stage[T]) claimRound(ctx context.Context, d Demand, polled bool) (got 
 		if d, more = st.awaitDemand(ctx); !more {
 			return got, nil
 		}
-		st.takeWakes()
+		st.takeWokenIDs()
 	}
 }
 
-// claimAll feeds the workers until nothing is due and no lease is held.
-func (st *stage[T]) claimAll(ctx context.Context) error {
+// claimUntilIdle claims work for the workers until nothing is due and no lease is held.
+func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 	for {
 		d, ok := st.awaitDemand(ctx)
 		if !ok {
 			return ctx.Err()
 		}
-		st.takeWakes()
-		busy := st.holding() > 0
+		st.takeWokenIDs()
+		busy := st.numHeld() > 0
 		switch n, more, err := st.claim(d); {
 		case err != nil:
 			return err
@@ -88,15 +88,16 @@ func (st *stage[T]) claimAll(ctx context.Context) error {
 		case !busy:
 			return nil
 		}
-		select { // a held lease may leave something due behind
-		case <-st.changed:
+		select { // finishing a held lease may make more work due
+		case <-st.demandChanged:
 		case <-ctx.Done():
 		}
 	}
 }
 
-// claim is not cancelled with the run: the leases that it took on the server could not be released then.
-func (st *stage[T]) claim(d Demand) (got int, more bool, err error) {
+// claim sends one claim and queues its leases. A stop does not cancel it at once, because leases already
+// taken on the server could then not be released.
+func (st *runState[T]) claim(d Demand) (got int, more bool, err error) {
 	sent := time.Now()
 	unannounced := st.takeUnannounced(sent)
 	leases, more, err := st.source.Claim(st.resolving, d)
@@ -107,10 +108,10 @@ func (st *stage[T]) claim(d Demand) (got int, more bool, err error) {
 	return len(leases), more, err
 }
 
-// awaitDemand waits until the policy wants a claim, or ctx ends. If unannounced work has to wait
-// meanwhile, it notifies other processes.
-func (st *stage[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
-	recheck := time.NewTicker(recheckEvery)
+// awaitDemand blocks until the policy asks for a claim or ctx ends. If due work waits for longer than
+// notifyAfter meanwhile, it notifies other processes.
+func (st *runState[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
+	recheck := time.NewTicker(demandRecheckInterval)
 	defer recheck.Stop()
 	for ctx.Err() == nil {
 		st.mu.Lock()
@@ -120,7 +121,7 @@ func (st *stage[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
 			return d, true
 		}
 		select {
-		case <-st.changed:
+		case <-st.demandChanged:
 		case <-ctx.Done():
 		case now := <-recheck.C:
 			if !st.takeUnannounced(now.Add(-notifyAfter)).IsZero() {
@@ -131,9 +132,9 @@ func (st *stage[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
 	return d, false
 }
 
-// rest is how long to sleep after a poll that found nothing, or failed.
-func (st *stage[T]) rest(ctx context.Context, usual time.Duration, failed error) time.Duration {
-	if st.cfg.Rest == nil || failed != nil {
+// idleDelay returns how long to sleep after a poll that failed or found no work.
+func (st *runState[T]) idleDelay(ctx context.Context, usual time.Duration, claimErr error) time.Duration {
+	if st.cfg.Rest == nil || claimErr != nil {
 		return usual
 	}
 	return st.cfg.Rest(ctx, usual)

@@ -2,43 +2,43 @@ package runner
 
 import "sync"
 
-// Combiner sends many things in one command: what comes while a command is on its way
-// goes into the next one, and nobody waits for it.
+// Batcher groups items into batches without blocking the caller. Items added while a batch is in flight go
+// into the next batch.
 type Combiner[T any] struct {
-	// Send takes a batch of at least one. It is never called twice at a time.
+	// Send is called with each non-empty batch, never concurrently.
 	Send func(batch []T)
-	// Most is the largest batch.
+	// MaxBatch is the maximum number of items in a batch.
 	Most int
 
 	mu      sync.Mutex
-	waiting []T
-	flying  bool
+	queue   []T
+	sending bool
 }
 
-// Add lets one be sent, soon.
-func (c *Combiner[T]) Add(one T) {
+// Add queues an item for the next batch. It does not block.
+func (c *Combiner[T]) Add(item T) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.waiting = append(c.waiting, one)
-	if !c.flying {
-		c.flying = true
-		go c.fly()
+	c.queue = append(c.queue, item)
+	if !c.sending {
+		c.sending = true
+		go c.sendLoop()
 	}
 }
 
-// fly sends until nothing waits.
-func (c *Combiner[T]) fly() {
-	for batch := c.take(); len(batch) > 0; batch = c.take() {
+// sendLoop sends batches until the queue is empty.
+func (c *Combiner[T]) sendLoop() {
+	for batch := c.takeBatch(); len(batch) > 0; batch = c.takeBatch() {
 		c.Send(batch)
 	}
 }
 
-func (c *Combiner[T]) take() []T {
+func (c *Combiner[T]) takeBatch() []T {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	n := min(len(c.waiting), c.Most)
-	batch := c.waiting[:n:n]
-	c.waiting = c.waiting[n:]
-	c.flying = n > 0
+	n := min(len(c.queue), c.Most)
+	batch := c.queue[:n:n]
+	c.queue = c.queue[n:]
+	c.sending = n > 0
 	return batch
 }

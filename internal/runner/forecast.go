@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// The bounds of how far ahead the policy claims. Between them it is twice the duration of a claim.
+// The horizon is how far ahead the policy prefetches: twice the claim latency, within these bounds.
 const (
 	minHorizon = 50 * time.Millisecond
 	maxHorizon = 200 * time.Millisecond
@@ -13,28 +13,28 @@ const (
 
 // forecast estimates how many leases a worker will start before another claim could return.
 type forecast struct {
-	typical time.Duration // of a lease's work, as a moving geometric mean, which outliers hardly move; 0: unknown
-	claim   time.Duration // of a claim, as a moving mean
+	workTime     time.Duration // moving geometric mean of the time per lease, which resists outliers; 0 if unknown
+	claimLatency time.Duration // moving average
 }
 
 func (f *forecast) observeWork(took time.Duration) {
 	took = max(took, time.Microsecond)
-	if f.typical == 0 {
-		f.typical = took
+	if f.workTime == 0 {
+		f.workTime = took
 	}
 	const weight = 1.0 / 8
-	f.typical = time.Duration(math.Round(float64(f.typical) * math.Pow(float64(took)/float64(f.typical), weight)))
+	f.workTime = time.Duration(math.Round(float64(f.workTime) * math.Pow(float64(took)/float64(f.workTime), weight)))
 }
 
-func (f *forecast) observeClaim(took time.Duration) { f.claim += (took - f.claim) / 4 }
+func (f *forecast) observeClaim(took time.Duration) { f.claimLatency += (took - f.claimLatency) / 4 }
 
-func (f *forecast) horizon() time.Duration { return min(max(2*f.claim, minHorizon), maxHorizon) }
+func (f *forecast) horizon() time.Duration { return min(max(2*f.claimLatency, minHorizon), maxHorizon) }
 
-// starts is how many more leases a worker will start within the horizon, if it has been busy with one for
-// some time. Nothing is expected of a worker that is overdue.
-func (f *forecast) starts(busy time.Duration) int {
-	if f.typical == 0 || busy > f.typical+f.horizon() {
+// expectedStarts returns how many more leases a worker will start within the horizon, given how long it has
+// been busy with its current lease. It returns 0 for an overdue worker.
+func (f *forecast) expectedStarts(busy time.Duration) int {
+	if f.workTime == 0 || busy > f.workTime+f.horizon() {
 		return 0
 	}
-	return int((min(busy, f.typical) + f.horizon()) / f.typical)
+	return int((min(busy, f.workTime) + f.horizon()) / f.workTime)
 }

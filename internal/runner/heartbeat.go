@@ -7,29 +7,29 @@ import (
 	"time"
 )
 
-// heartbeat renews what is held, four times in the life of a lease.
-func (st *stage[T]) heartbeat(ctx context.Context) {
-	tick := time.NewTicker(st.renewEvery())
+// heartbeat renews all held leases every LeaseFor/4 until ctx ends.
+func (st *runState[T]) heartbeat(ctx context.Context) {
+	tick := time.NewTicker(st.renewInterval())
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			st.renew(ctx)
-		case <-st.late:
-			st.renew(ctx)
+			st.renewAll(ctx)
+		case <-st.renewNow:
+			st.renewAll(ctx)
 		}
 	}
 }
 
-func (st *stage[T]) renewEvery() time.Duration { return max(st.cfg.LeaseFor/4, time.Millisecond) }
+func (st *runState[T]) renewInterval() time.Duration { return max(st.cfg.LeaseFor/4, time.Millisecond) }
 
-func (st *stage[T]) renew(ctx context.Context) {
+func (st *runState[T]) renewAll(ctx context.Context) {
 	st.mu.Lock()
 	leases := make([]T, 0, len(st.held))
 	for l, h := range st.held {
-		if !errors.Is(context.Cause(h.ctx), st.cfg.Lost) { // a handler that a stop has cut off is waited for
+		if !errors.Is(context.Cause(h.ctx), st.cfg.Lost) { // keep renewing after a stop: Run waits for cancelled handlers
 			leases = append(leases, l)
 		}
 	}
@@ -40,16 +40,16 @@ func (st *stage[T]) renew(ctx context.Context) {
 	if st.extend(ctx, leases) == nil {
 		return
 	}
-	errs := make([]error, len(leases)) // one reply may be lost, or a transaction of the user's hold up one of them
+	errs := make([]error, len(leases)) // retry individually: a reply may be lost, or a user's transaction may lock one document
 	SideBySide(len(leases), func(i int) { errs[i] = st.extend(ctx, leases[i:i+1]) })
 	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
-		st.cfg.Logger.Warn("mongostore: leases could not be extended", "leases", len(errs), "error", errs[0])
+		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(errs), "error", errs[0])
 	}
 }
 
-// extend renews some leases, and trusts them for longer or not at all. It leaves time for a second try
-// before they are given up.
-func (st *stage[T]) extend(ctx context.Context, leases []T) error {
+// extend renews leases, postpones their local expiry, and cancels the jobs whose leases are lost. Its timeout
+// leaves time for a second attempt before the local expiry.
+func (st *runState[T]) extend(ctx context.Context, leases []T) error {
 	ctx, cancel := context.WithTimeout(ctx, st.cfg.LeaseFor/8)
 	defer cancel()
 	sent := time.Now()
@@ -65,8 +65,8 @@ func (st *stage[T]) extend(ctx context.Context, leases []T) error {
 		case !holding:
 		case slices.Contains(lost, l):
 			h.cancel(st.cfg.Lost)
-		case h.distrust.Stop(): // else it has just been given up
-			h.distrust.Reset(st.cfg.LeaseFor/2 - time.Since(sent))
+		case h.expiryTimer.Stop(): // false if the lease has just expired locally
+			h.expiryTimer.Reset(st.cfg.LeaseFor/2 - time.Since(sent))
 		}
 	}
 	return nil

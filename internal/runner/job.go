@@ -13,24 +13,24 @@ import (
 type Job struct {
 	ctx     context.Context
 	cancel  context.CancelCauseFunc
-	stop    *stop
+	stop    *stopContexts
 	now     func() time.Time
 	done    func(due bool)
-	attempt atomic.Pointer[attempt] // nil: no handler is running
+	attempt atomic.Pointer[attempt] // nil while no handler is running
 }
 
-// Context is for handlers. It ends with cause Config.Lost when the lease cannot be trusted any more,
-// and with ErrStopped when the run's context ended StopTimeout ago.
+// Context returns the context for handlers. It is cancelled with cause Config.ErrLost if the lease may have
+// been lost, and with ErrStopped once StopTimeout has passed since the run's context ended.
 func (j *Job) Context() context.Context { return j.ctx }
 
-// MayStart reports whether a handler may be called: the lease is trusted, and the run is not stopping.
+// MayStart reports whether a handler may be called: the lease is still valid and the run is not stopping.
 func (j *Job) MayStart() bool { return j.ctx.Err() == nil && j.stop.starting.Err() == nil }
 
-// Lost reports whether the lease cannot be trusted any more.
+// Lost reports whether the lease may have been lost to another process.
 func (j *Job) Lost() bool { return j.ctx.Err() != nil && !errors.Is(context.Cause(j.ctx), ErrStopped) }
 
-// Cleanup is the context of the writes that end the lease. A handler that has outlasted the stop
-// gets cleanupTimeout for them too.
+// CleanupContext returns the context for the writes that finish the lease. If the handler returns late in a
+// shutdown, those writes still get a full cleanupTimeout.
 func (j *Job) Cleanup() context.Context {
 	if j.stop.resolving.Err() == nil {
 		return j.stop.cleaning
@@ -40,8 +40,8 @@ func (j *Job) Cleanup() context.Context {
 	return wait.WithLimit(ctx, ctx)
 }
 
-// DoneButDue is Done for a lease whose work is due again, here or in another process.
+// DoneButDue is like Done, but also reports that more work is due, for this or another process to claim.
 func (j *Job) DoneButDue() { j.done(true) }
 
-// Done must be called once, when the lease has ended.
+// Done reports that the lease is finished. Either Done or DoneButDue must be called exactly once.
 func (j *Job) Done() { j.done(false) }

@@ -10,19 +10,19 @@ import (
 // DefaultStuckAfter is the default of Config.StuckAfter.
 const DefaultStuckAfter = 5 * time.Minute
 
-// Mark stores since when an attempt has been running, so that other processes can report it.
+// MarkFunc stores the start time of a long-running attempt, so that other processes can report it.
 type Mark func(ctx context.Context, since time.Time) error
 
-// attempt is one call of a handler. Only watchAttempts changes it.
+// attempt is one call of a handler. Only the watchAttempts goroutine modifies it.
 type attempt struct {
-	id     string
-	since  time.Time
-	mark   Mark          // nil: it is stored, or cannot be
-	logged time.Duration // how long it had run when it was last logged
+	id              string
+	since           time.Time
+	mark            Mark          // nil once the start time is stored, or if it cannot be stored
+	lastLoggedAfter time.Duration // running time at the last warning
 }
 
-// Attempt notes that a handler runs until end is called. Once that has taken Config.StuckAfter, the
-// runner logs a warning and calls mark, if not nil, until it succeeds.
+// BeginAttempt records that a handler is running until end is called. After Config.StuckAfter, the runner
+// logs a warning and calls mark, if not nil, repeatedly until it succeeds.
 func (j *Job) Attempt(id string, mark Mark) (end func()) {
 	j.attempt.Store(&attempt{id: id, since: j.now(), mark: mark})
 	return func() { j.attempt.Store(nil) }
@@ -30,15 +30,14 @@ func (j *Job) Attempt(id string, mark Mark) (end func()) {
 
 // watchAttempts reports long-running attempts. It has its own goroutine, so that its writes cannot
 // delay a renewal.
-func (st *stage[T]) watchAttempts(ctx context.Context) {
-	for st.cfg.StuckAfter >= 0 && wait.For(ctx, st.renewEvery()) {
-		jobs := st.jobs()
-		SideBySide(len(jobs), func(i int) { st.report(ctx, jobs[i]) })
+func (st *runState[T]) watchAttempts(ctx context.Context) {
+	for st.cfg.StuckAfter >= 0 && wait.For(ctx, st.renewInterval()) {
+		jobs := st.runningJobs()
+		SideBySide(len(jobs), func(i int) { st.reportIfLongRunning(ctx, jobs[i]) })
 	}
 }
 
-// jobs returns those whose handlers are running.
-func (st *stage[T]) jobs() (running []*Job) {
+func (st *runState[T]) runningJobs() (running []*Job) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, h := range st.held {
@@ -49,8 +48,9 @@ func (st *stage[T]) jobs() (running []*Job) {
 	return running
 }
 
-// report logs a long-running attempt again each time its duration has doubled.
-func (st *stage[T]) report(ctx context.Context, job *Job) {
+// reportIfLongRunning logs and marks an attempt that exceeds StuckAfter. It logs again each time the running
+// time doubles.
+func (st *runState[T]) reportIfLongRunning(ctx context.Context, job *Job) {
 	a := job.attempt.Load()
 	if a == nil {
 		return
@@ -59,8 +59,8 @@ func (st *stage[T]) report(ctx context.Context, job *Job) {
 	if running < st.cfg.StuckAfter {
 		return
 	}
-	if running/2 >= a.logged {
-		a.logged = running
+	if running/2 >= a.lastLoggedAfter {
+		a.lastLoggedAfter = running
 		st.cfg.Logger.Warn("mongostore: a handler has been running for a long time", "entry", a.id, "since", a.since, "running_for", running)
 	}
 	if a.mark != nil && job.ctx.Err() == nil && a.mark(ctx, a.since) == nil {

@@ -8,76 +8,75 @@ import (
 	"time"
 )
 
-// Patience says how long a delivery that fails is tried again, and after which pauses.
+// RetryPolicy determines the delay before a failed delivery is retried, and when it is dead-lettered.
 type Patience struct {
-	MaxAttempts int           // negative: any number
-	GiveUpAfter time.Duration // 0: attempts alone count; negative: never
+	MaxAttempts int           // negative means unlimited
+	GiveUpAfter time.Duration // 0 limits attempts only; negative retries handler errors forever
 	Backoff     func(attempt int) time.Duration
 }
 
 const (
-	manyAttempts = 10
-	longOutage   = 7 * 24 * time.Hour
+	defaultMaxAttempts = 10
+	defaultGiveUpAfter = 7 * 24 * time.Hour
 )
 
-// NewPatience reads what a program has set; zero is the default of each. A program that sets
-// attempts or a backoff has computed how long the two last together, so no time is added to that.
+// NewRetryPolicy applies defaults to the zero arguments. giveUpAfter gets its default only if maxAttempts and
+// backoff are both unset, because a caller that sets either has already chosen how long retries last.
 func NewPatience(maxAttempts int, giveUpAfter time.Duration, backoff func(attempt int) time.Duration) Patience {
 	if maxAttempts == 0 && backoff == nil {
-		giveUpAfter = cmp.Or(giveUpAfter, longOutage)
+		giveUpAfter = cmp.Or(giveUpAfter, defaultGiveUpAfter)
 	}
-	longest := time.Minute
-	if giveUpAfter != 0 { // thousands of executions may wait for a receiver for days
-		longest = 5 * time.Minute
+	maxBackoff := time.Minute
+	if giveUpAfter != 0 { // reduce load: thousands of executions may retry for days during an outage
+		maxBackoff = 5 * time.Minute
 	}
 	if backoff == nil {
-		backoff = func(attempt int) time.Duration { return fullJitter(attempt, longest) }
+		backoff = func(attempt int) time.Duration { return fullJitter(attempt, maxBackoff) }
 	}
-	return Patience{cmp.Or(maxAttempts, manyAttempts), giveUpAfter, backoff}
+	return Patience{cmp.Or(maxAttempts, defaultMaxAttempts), giveUpAfter, backoff}
 }
 
-// Counted is how many of the attempts before this one count against a delivery: where errors are
-// judged by time, only the last of them that ended without a word, because the process died.
-func (p Patience) Counted(attempts, deaths int) int {
+// CountedAttempts returns how many earlier attempts count toward MaxAttempts. If GiveUpAfter is set, only
+// consecutive crashes count, because handler errors are limited by time.
+func (p Patience) Counted(attempts, crashes int) int {
 	if p.GiveUpAfter != 0 {
-		return deaths
+		return crashes
 	}
 	return attempts
 }
 
-// Exhausted is whether a delivery must not be tried again.
-func (p Patience) Exhausted(attempts, deaths int) bool {
-	return p.MaxAttempts > 0 && p.Counted(attempts, deaths) >= p.MaxAttempts
+// Exhausted reports whether a delivery has used up its attempts and must not be started again.
+func (p Patience) Exhausted(attempts, crashes int) bool {
+	return p.MaxAttempts > 0 && p.Counted(attempts, crashes) >= p.MaxAttempts
 }
 
-// GivesUp is whether a delivery is buried whose handler has returned an error at its last attempt,
-// and for how long by then. It takes MaxAttempts too, because the relays may have been away
-// themselves since the first error.
+// ShouldDeadLetter reports whether to dead-letter a delivery whose handler has just returned an error, given
+// how long it has been failing. MaxAttempts must be reached as well as GiveUpAfter, because the relays
+// themselves may have been down since the first error.
 func (p Patience) GivesUp(attempts int, failing time.Duration) bool {
 	enough := p.MaxAttempts > 0 && attempts >= p.MaxAttempts
 	return enough && p.GiveUpAfter >= 0 && max(failing, 0) >= p.GiveUpAfter
 }
 
-// longestPause keeps a time that is added to the clock within what databases hold.
-const longestPause = 365 * 24 * time.Hour
+// maxRetryDelay keeps retry times within the range that the database can store.
+const maxRetryDelay = 365 * 24 * time.Hour
 
-// Pause is how long a delivery that failed with err is kept back: what RetryAfter said, else what
-// Backoff says, which is the user's code; from 0 to a year.
+// Delay returns how long to wait before retrying a delivery that failed with err: the RetryAfter duration if
+// err has one, otherwise the result of Backoff, which may be user code. The delay is between 0 and one year.
 func (p Patience) Pause(logger *slog.Logger, attempt int, err error) time.Duration {
-	var later *retryAfterError
-	if errors.As(err, &later) {
-		return min(max(later.after, 0), longestPause)
+	var retryAfter *retryAfterError
+	if errors.As(err, &retryAfter) {
+		return min(max(retryAfter.after, 0), maxRetryDelay)
 	}
-	after := fullJitter(attempt, time.Minute)
-	Guarded(logger, "Backoff", func() { after = p.Backoff(max(attempt, 1)) })
-	return min(max(after, 0), longestPause)
+	delay := fullJitter(attempt, time.Minute)
+	Guarded(logger, "Backoff", func() { delay = p.Backoff(max(attempt, 1)) })
+	return min(max(delay, 0), maxRetryDelay)
 }
 
-// fullJitter spreads retries over the whole of a pause that doubles from 200 ms to the longest, as
-// is best known from retries against overloaded services: those who failed together do not come
-// together.
-func fullJitter(attempt int, longest time.Duration) time.Duration {
-	const first, doublings = 200 * time.Millisecond, 20
-	pause := min(first<<min(max(attempt-1, 0), doublings), longest)
-	return time.Duration(rand.Int64N(int64(pause) + 1))
+// fullJitter returns a random delay up to a ceiling that doubles with each attempt, from 200 ms to limit. The
+// jitter keeps deliveries that failed together from retrying together.
+func fullJitter(attempt int, limit time.Duration) time.Duration {
+	const initialBackoff, maxDoublings = 200 * time.Millisecond, 20
+	ceiling := min(initialBackoff<<min(max(attempt-1, 0), maxDoublings), limit)
+	return time.Duration(rand.Int64N(int64(ceiling) + 1))
 }

@@ -6,112 +6,113 @@ import (
 	"time"
 )
 
-// Item is what the scheduler knows about the work under one lease.
+// Item describes the work under one lease to the scheduler.
 type Item struct {
-	ID          string // as Wake names it
-	Retry       bool   // it was attempted before
+	ID          string // the ID that is passed to Wake
+	Retry       bool   // the work has been attempted before
 	Crashes     int    // consecutive attempts during which the process died
-	LastAttempt bool   // one more crash dead-letters it
-	Bytes       int    // about how much memory it takes
+	LastAttempt bool   // one more crash dead-letters the work
+	Bytes       int    // approximate size in memory
 }
 
-// Demand is what the scheduler asks a claim for.
+// Demand specifies how much work a claim should take.
 type Demand struct {
-	Limit         int  // the most leases
-	Idle          int  // how many of them can start at once; the others are prefetched
-	FirstAttempts bool // leave out retries
+	Limit         int  // maximum number of leases
+	Idle          int  // number of leases that can start immediately; the others are prefetched
+	FirstAttempts bool // exclude retries
 }
 
 const (
-	adaptiveBatch = 200 // the largest claim where Config.Batch is 0
-	smallBatch    = 10  // to which slow claims shrink
-	slowClaim     = 500 * time.Millisecond
-	claimBytes    = 16 << 20 // about the most that one claim reads
-	queueHorizons = 4        // how long a lease may wait for a worker, in horizons of the forecast
+	defaultMaxClaimSize = 200 // used if Config.Batch is 0
+	minSlowClaimSize    = 10  // slow claims do not shrink below this size
+	slowClaimThreshold  = 500 * time.Millisecond
+	maxClaimBytes       = 16 << 20 // approximate limit on the data that one claim reads
+	maxQueuedHorizons   = 4        // how long a lease may wait for a worker, in forecast horizons
 
 	maxRetryLead        = 30 * time.Second // bounds how long first attempts are preferred after a flood of retries
-	maxFirstAttemptsGap = 2 * time.Second  // between two searches for first attempts that find few
+	maxFirstAttemptsGap = 2 * time.Second  // longest pause after a query for first attempts that returned few
 )
 
-// task is a lease as the policy sees it.
+// task is a lease with its scheduling state.
 type task[T any] struct {
 	Item
 	lease            T
 	expires, started time.Time
 }
 
-// policy decides how much to claim, what to start and what to release. It has no clock, no goroutine
-// and no lock, so a simulation can drive it. It keeps these invariants:
+// policy decides how much to claim, and which leases to start or release. It has no clock, goroutine or lock,
+// so a simulation can drive it. It maintains these invariants:
 //
-//   - It claims only what its workers are expected to start before the next claim returns, and releases
-//     a lease that waits much longer. So no work waits here while a worker elsewhere is idle.
+//   - It claims only as many leases as its workers are expected to start before the next claim returns, and
+//     releases a lease that waits much longer. Work therefore does not wait here while another process is
+//     idle.
 //   - While first attempts are due, retries get about half of the workers' time at most.
 //   - Suspects start only as Suspects allows, and do not keep other work from being claimed.
 type policy[T any] struct {
-	workers, batch int
-	leaseFor       time.Duration
-	suspects       *Suspects
+	workers, maxClaimSize int
+	leaseFor              time.Duration
+	suspects              *Suspects
 
-	queue   []*task[T] // claimed and not started, the oldest first
-	last    *task[T]   // a last attempt that waits for other work to end; it does not expire
-	running []*task[T]
-	held    int // queued, running, or being finished or released
+	queue       []*task[T] // claimed but not started, oldest first
+	lastAttempt *task[T]   // waits for all other work to finish; never expires
+	running     []*task[T]
+	held        int // number of leases that are queued, running, or being finished or released
 
-	forecast  forecast
-	window    int // bounds the prefetch: 0 after a wrong forecast, and one more with each completion
-	claimSize int // the largest claim, which shrinks while claims are slow or large
+	forecast      forecast
+	prefetchLimit int // reset to 0 after a wrong forecast; grows by one per completed task
+	claimSize     int // current limit per claim; shrinks while claims are slow or large
 
-	retries      int           // among those held
-	retryLead    time.Duration // by which retries have exceeded their share
-	leadAt       time.Time     // when retryLead was computed
-	noFirstUntil time.Time     // no first attempts are searched for until then
+	retries                int           // number of held leases that are retries
+	retryLead              time.Duration // worker time that retries have used beyond their share
+	retryLeadAt            time.Time     // when retryLead was last updated
+	nextFirstAttemptsClaim time.Time     // no claim is limited to first attempts before this time
 }
 
 func newPolicy[T any](cfg Config) *policy[T] {
-	batch := cmp.Or(cfg.Batch, adaptiveBatch)
-	return &policy[T]{workers: cfg.Workers, batch: batch, leaseFor: cfg.LeaseFor, suspects: cfg.Suspects, window: 2 * batch, claimSize: batch}
+	batch := cmp.Or(cfg.Batch, defaultMaxClaimSize)
+	return &policy[T]{workers: cfg.Workers, maxClaimSize: batch, leaseFor: cfg.LeaseFor, suspects: cfg.Suspects, prefetchLimit: 2 * batch, claimSize: batch}
 }
 
-// demand is what to claim now. Its Limit is 0 while a claim would be too small to be worth a command.
+// demand returns how much to claim now. Its Limit is 0 if the claim would be too small to be worth a command.
 func (p *policy[T]) demand(now time.Time) Demand {
-	if p.suspects.paused(now) {
+	if p.suspects.isPaused(now) {
 		return Demand{}
 	}
 	batch := p.claimSize
-	idle, prefetch, queued := p.workers-len(p.running), p.prefetch(now, min(p.window, 2*batch)), len(p.queue)
+	idle, prefetch, queued := p.workers-len(p.running), p.prefetchTarget(now, min(p.prefetchLimit, 2*batch)), len(p.queue)
 	if idle > 0 {
-		queued = 0 // only suspects wait beside an idle worker
+		queued = 0 // with an idle worker, only suspects can be queued
 	}
-	limit := min(idle+prefetch-queued, batch, p.workers+2*p.batch-p.held)
+	limit := min(idle+prefetch-queued, batch, p.workers+2*p.maxClaimSize-p.held)
 	if limit < max(min(prefetch/2, batch), 1) {
 		return Demand{}
 	}
 	p.countRetries(now, 0)
-	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.retryLead > 0 && !now.Before(p.noFirstUntil)}
+	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.retryLead > 0 && !now.Before(p.nextFirstAttemptsClaim)}
 }
 
-// prefetch is how many leases should be queued, up to a limit.
-func (p *policy[T]) prefetch(now time.Time, limit int) int {
-	n := (p.workers - len(p.running)) * p.forecast.starts(0)
+// prefetchTarget returns how many leases should be queued, at most limit.
+func (p *policy[T]) prefetchTarget(now time.Time, limit int) int {
+	n := (p.workers - len(p.running)) * p.forecast.expectedStarts(0)
 	for i := 0; i < len(p.running) && n < limit; i++ {
-		n += p.forecast.starts(now.Sub(p.running[i].started))
+		n += p.forecast.expectedStarts(now.Sub(p.running[i].started))
 	}
 	return min(n, limit)
 }
 
-// countRetries changes the number of held retries. Their lead grows while they hold more than half of
-// the workers, and shrinks while they hold less.
+// countRetries adds change to the number of held retries and updates retryLead, which grows while retries
+// occupy more than half of the workers and shrinks while they occupy fewer.
 func (p *policy[T]) countRetries(now time.Time, change int) {
 	excess := 2*float64(min(p.retries, p.workers))/float64(p.workers) - 1
-	lead := float64(p.retryLead) + excess*float64(now.Sub(p.leadAt))
-	p.retryLead, p.leadAt, p.retries = time.Duration(min(max(lead, 0), float64(maxRetryLead))), now, p.retries+change
+	lead := float64(p.retryLead) + excess*float64(now.Sub(p.retryLeadAt))
+	p.retryLead, p.retryLeadAt, p.retries = time.Duration(min(max(lead, 0), float64(maxRetryLead))), now, p.retries+change
 }
 
-// add queues the result of a claim that was sent at a time. The caller then starts all it can.
+// add queues the tasks returned by a claim. The caller must then call start until it returns nil.
 func (p *policy[T]) add(now, sent time.Time, d Demand, tasks []*task[T]) {
 	took := now.Sub(sent)
-	if d.FirstAttempts && len(tasks) < d.Limit { // that query has passed over every due retry
-		p.noFirstUntil = now.Add(min(max(10*took, maxHorizon), maxFirstAttemptsGap))
+	if d.FirstAttempts && len(tasks) < d.Limit { // the query scanned past every due retry, so do not repeat it soon
+		p.nextFirstAttemptsClaim = now.Add(min(max(10*took, maxHorizon), maxFirstAttemptsGap))
 	}
 	if len(tasks) == 0 {
 		return
@@ -119,53 +120,53 @@ func (p *policy[T]) add(now, sent time.Time, d Demand, tasks []*task[T]) {
 	p.forecast.observeClaim(took)
 	bytes := 0
 	for _, t := range tasks {
-		t.expires, bytes = now.Add(queueHorizons*p.forecast.horizon()), bytes+t.Bytes
-		if t.isSuspect() { // it may be held back for long, and is claimed again each time
-			t.expires = now.Add(queueHorizons * maxHorizon)
+		t.expires, bytes = now.Add(maxQueuedHorizons*p.forecast.horizon()), bytes+t.Bytes
+		if t.isSuspect() { // a suspect may wait long, and each expiry costs another claim
+			t.expires = now.Add(maxQueuedHorizons * maxHorizon)
 		}
 		if t.Retry {
 			p.countRetries(now, 1)
 		}
 	}
 	p.queue, p.held = append(p.queue, tasks...), p.held+len(tasks)
-	p.resize(took, bytes/len(tasks))
+	p.adjustClaimSize(took, bytes/len(tasks))
 }
 
-// resize keeps claims short enough not to time out on an overloaded server, and small enough for memory.
-func (p *policy[T]) resize(took time.Duration, leaseBytes int) {
+// adjustClaimSize keeps claims small enough to fit in memory and not to time out on an overloaded server.
+func (p *policy[T]) adjustClaimSize(took time.Duration, leaseBytes int) {
 	size := 2 * p.claimSize
-	if took > slowClaim {
-		size = max(p.claimSize/2, smallBatch)
-	} else if took > slowClaim/2 {
-		size = max(p.claimSize, smallBatch)
+	if took > slowClaimThreshold {
+		size = max(p.claimSize/2, minSlowClaimSize)
+	} else if took > slowClaimThreshold/2 {
+		size = max(p.claimSize, minSlowClaimSize)
 	}
-	p.claimSize = min(size, p.batch, max(claimBytes/max(leaseBytes, 1), 1))
+	p.claimSize = min(size, p.maxClaimSize, max(maxClaimBytes/max(leaseBytes, 1), 1))
 }
 
-// start takes the next task for an idle worker; nil: none may start.
+// start assigns the next task to an idle worker. It returns nil if no task may start.
 func (p *policy[T]) start(now time.Time) *task[T] {
 	if len(p.running) == p.workers {
 		return nil
 	}
 	var t *task[T]
-	if p.last == nil {
+	if p.lastAttempt == nil {
 		if t = p.dequeue(now); t != nil && t.isSuspect() && t.LastAttempt {
-			p.last, t = t, nil
+			p.lastAttempt, t = t, nil
 		}
 	}
-	if p.last != nil && p.suspects.quiet(now) {
-		p.last, t = nil, p.last
+	if p.lastAttempt != nil && p.suspects.mayStartLastAttempt(now) {
+		p.lastAttempt, t = nil, p.lastAttempt
 	}
 	if t != nil {
 		t.started, p.running = now, append(p.running, t)
-		p.suspects.count(1)
+		p.suspects.addBusyWorkers(1)
 	}
 	return t
 }
 
-// dequeue takes the first task that suspects do not hold back.
+// dequeue removes and returns the first queued task that Suspects allows to start, or nil.
 func (p *policy[T]) dequeue(now time.Time) *task[T] {
-	if len(p.queue) == 0 || p.suspects.paused(now) {
+	if len(p.queue) == 0 || p.suspects.isPaused(now) {
 		return nil
 	}
 	for i, t := range p.queue {
@@ -178,63 +179,64 @@ func (p *policy[T]) dequeue(now time.Time) *task[T] {
 	return nil
 }
 
-// complete frees the worker of a task.
+// complete frees the worker that ran t.
 func (p *policy[T]) complete(now time.Time, t *task[T]) {
 	i := slices.Index(p.running, t)
 	p.running = slices.Delete(p.running, i, i+1)
-	p.window = min(p.window+1, 2*p.batch)
+	p.prefetchLimit = min(p.prefetchLimit+1, 2*p.maxClaimSize)
 	p.forecast.observeWork(now.Sub(t.started))
-	if p.suspects.count(-1); t.isSuspect() {
+	if p.suspects.addBusyWorkers(-1); t.isSuspect() {
 		p.suspects.dismiss(now, &t.Item)
 	}
 }
 
-// forget is called when the lease of a task has ended.
+// forget stops counting t as held, once its lease is finished or released.
 func (p *policy[T]) forget(now time.Time, t *task[T]) {
 	if p.held--; t.Retry {
 		p.countRetries(now, -1)
 	}
 }
 
-// expire takes the tasks that have waited too long out of the queue. That is all of them once every worker
-// is overdue.
+// expire removes and returns the queued tasks that have waited too long, or all of them if every worker is
+// overdue.
 func (p *policy[T]) expire(now time.Time) []*task[T] {
 	n := 0
 	for n < len(p.queue) && !now.Before(p.queue[n].expires) {
 		n++
 	}
-	if len(p.running) == p.workers && !now.Before(p.overdue()) {
+	if len(p.running) == p.workers && !now.Before(p.overdueAt()) {
 		n = len(p.queue)
 	}
 	if n == 0 {
 		return nil
 	}
 	expired := slices.Clone(p.queue[:n])
-	p.queue, p.window = slices.Delete(p.queue, 0, n), 0
+	p.queue, p.prefetchLimit = slices.Delete(p.queue, 0, n), 0
 	return expired
 }
 
-// overdue is when the latest of the running tasks has taken longer than the forecast allows.
-func (p *policy[T]) overdue() time.Time {
-	return p.running[len(p.running)-1].started.Add(p.forecast.typical + p.forecast.horizon())
+// overdueAt returns the time at which the most recently started task exceeds its forecast duration.
+func (p *policy[T]) overdueAt() time.Time {
+	return p.running[len(p.running)-1].started.Add(p.forecast.workTime + p.forecast.horizon())
 }
 
-// clear takes all tasks that have not started.
-func (p *policy[T]) clear(now time.Time) (unstarted []*task[T]) {
-	if unstarted, p.queue = p.queue, nil; p.last != nil {
-		p.suspects.dismiss(now, &p.last.Item)
-		unstarted, p.last = append(unstarted, p.last), nil
+// takeUnstarted removes and returns all tasks that have not started.
+func (p *policy[T]) takeUnstarted(now time.Time) (unstarted []*task[T]) {
+	if unstarted, p.queue = p.queue, nil; p.lastAttempt != nil {
+		p.suspects.dismiss(now, &p.lastAttempt.Item)
+		unstarted, p.lastAttempt = append(unstarted, p.lastAttempt), nil
 	}
 	return unstarted
 }
 
-// deadline is when expire and start have to be called again without another event; zero: never.
+// deadline returns when to call expire and start again if nothing else happens, or the zero time if no task
+// is waiting.
 func (p *policy[T]) deadline(now time.Time) time.Time {
 	switch {
-	case len(p.queue) == 0 && p.last == nil:
+	case len(p.queue) == 0 && p.lastAttempt == nil:
 		return time.Time{}
-	case p.last != nil || len(p.running) < p.workers: // what it waits for may end in another runner
+	case p.lastAttempt != nil || len(p.running) < p.workers: // poll, because the blocking work may belong to another runner
 		return now.Add(minHorizon)
 	}
-	return earliest(p.queue[0].expires, p.overdue())
+	return earliest(p.queue[0].expires, p.overdueAt())
 }

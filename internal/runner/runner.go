@@ -1,6 +1,6 @@
-// Package runner is the scheduler of the relay and of the bus. It claims leases from a source, runs
-// them on workers, renews them, and releases those that it does not start. policy.go makes the
-// decisions; the other files carry them out.
+// Package runner is the scheduler of the relay and the bus. It claims leases from a Source, runs them on
+// workers, renews them, and releases those it does not start. policy.go makes the scheduling decisions, and
+// the other files carry them out. docs/relay.md describes the resulting behaviour.
 package runner
 
 import (
@@ -13,123 +13,125 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Source is what a Runner drains. T is a pointer to a lease. All methods are called concurrently,
-// with contexts that outlast the runner's by a little more than StopTimeout.
+// Source supplies the work of a Runner. T is a pointer to a lease. All methods are called concurrently, with
+// contexts that outlive the run's context by slightly more than StopTimeout.
 type Source[T comparable] interface {
-	// Claim leases due work. more reports that another claim would probably find some too.
+	// Claim leases due work. more reports whether another claim would probably find more.
 	Claim(ctx context.Context, d Demand) (leases []T, more bool, err error)
-	// ClaimOne leases the work that Wake has named, if it is due.
+	// ClaimOne leases the work whose ID was passed to Wake, if it is due.
 	ClaimOne(ctx context.Context, id string, d Demand) ([]T, error)
 	// Extend renews leases and returns those that are lost.
 	Extend(ctx context.Context, held []T) (lost []T, err error)
-	// Work delivers a lease and ends it. It may return before job.Done is called, so that the
-	// worker takes the next lease.
+	// Work delivers the entries of a lease and finishes it. It may return before job.Done is called, which
+	// frees the worker for the next lease.
 	Work(job *Job, lease T)
-	// Release ends leases that were not started, and calls done for each, possibly after it has returned.
+	// Release releases leases that were not started. It calls done for each, possibly after returning.
 	Release(ctx context.Context, leases []T, done func(T))
-	// Describe returns what the scheduler has to know about a lease.
+	// Describe returns the scheduling attributes of a lease.
 	Describe(lease T) Item
-	// Notify wakes other processes, because due work is left for them. It must not block.
+	// Notify wakes other processes to claim due work. It must not block.
 	Notify()
 }
 
-// Config says how a Runner works. Only Batch and Rest are optional.
+// Config configures a Runner. Only Batch and IdleDelay are optional.
 type Config struct {
 	Workers                          int
-	Batch                            int // the largest claim; 0 is adaptiveBatch
+	Batch                            int // maximum leases per claim; 0 means defaultMaxClaimSize
 	PollEvery, LeaseFor, StopTimeout time.Duration
-	StuckAfter                       time.Duration    // when an attempt is reported as long-running; negative: never
-	Now                              func() time.Time // the clock of StuckAfter
-	Lost                             error            // the cause that a job's context ends with when its lease is lost
+	StuckAfter                       time.Duration    // running time after which an attempt is reported; negative disables reports
+	Now                              func() time.Time // clock for StuckAfter
+	Lost                             error            // cancellation cause of a job's context when its lease is lost
 	Suspects                         *Suspects
 	Logger                           *slog.Logger
 
-	// Rest is how long the runner sleeps after it has found nothing to do, given how long that
-	// usually is. Nil: that long.
+	// IdleDelay returns how long to sleep after a poll that found no work, given the usual delay. If it is
+	// nil, the usual delay applies.
 	Rest func(ctx context.Context, usual time.Duration) time.Duration
 }
 
-// ErrStopped is the cause that a job's context ends with StopTimeout after Run's.
+// ErrStopped is the cancellation cause of a job's context once StopTimeout has passed since Run's context
+// ended.
 var ErrStopped = errors.New("the relay stops")
 
-// ErrRunning is returned where a Runner runs already.
+// ErrRunning is returned by Run and Drain if the Runner is already running.
 var ErrRunning = errors.New("is running already")
 
-// What follows StopTimeout. Together they stay below the two seconds that Run promises.
+// These shutdown phases follow StopTimeout. Their sum is below the two seconds that Relay.Run documents.
 const (
-	resolveTimeout = 400 * time.Millisecond  // for claims, and writes of handlers, that are in flight
-	cleanupTimeout = 1400 * time.Millisecond // then for ending the leases
+	resolveTimeout = 400 * time.Millisecond  // for in-flight claims and handler writes
+	cleanupTimeout = 1400 * time.Millisecond // for finishing the leases afterwards
 )
 
-// StopLimit is how long after the end of its context a run still sends commands.
+// StopLimit returns how long a run may keep sending commands after its context has ended.
 func StopLimit(stopTimeout time.Duration) time.Duration {
 	return max(stopTimeout, stopTimeout+resolveTimeout+cleanupTimeout) // the sum may overflow
 }
 
-// Runner drains a source with some workers. One claimer feeds them all, because several would
-// mostly compete for the same work.
+// Runner processes the work of a Source on a pool of workers. A single goroutine claims for all workers,
+// because several would mostly compete for the same work.
 type Runner[T comparable] struct {
 	source Source[T]
 	cfg    Config
 
-	mu          sync.Mutex
-	running     bool
-	held        map[T]*hold[T]
-	byID        map[string]*hold[T]
-	woken       []string      // what is said to be due, at most wakesKept
-	unannounced time.Time     // see NotifyIfDelayed; zero: nothing is
-	next        time.Time     // when the claimer polls next; zero: it is polling
-	wake        chan struct{} // holds one when Wake was called
-	sooner      chan struct{} // holds one when next was moved
-	changed     chan struct{} // holds one when the policy's demand may have grown
+	mu             sync.Mutex
+	running        bool
+	held           map[T]*heldLease[T]
+	byID           map[string]*heldLease[T]
+	wokenIDs       []string      // IDs passed to Wake, at most maxWokenIDs
+	unannouncedDue time.Time     // earliest time passed to NotifyIfDelayed; zero if none
+	nextPoll       time.Time     // zero while a poll is in progress
+	wake           chan struct{} // signaled by Wake
+	pollMoved      chan struct{} // signaled when nextPoll moves earlier
+	demandChanged  chan struct{} // signaled when the policy's demand may have grown
 }
 
-// New makes a Runner.
+// New returns a Runner for source.
 func New[T comparable](source Source[T], cfg Config) *Runner[T] {
 	return &Runner[T]{
-		source: source, cfg: cfg, held: map[T]*hold[T]{}, byID: map[string]*hold[T]{},
-		wake: make(chan struct{}, 1), sooner: make(chan struct{}, 1), changed: make(chan struct{}, 1),
+		source: source, cfg: cfg, held: map[T]*heldLease[T]{}, byID: map[string]*heldLease[T]{},
+		wake: make(chan struct{}, 1), pollMoved: make(chan struct{}, 1), demandChanged: make(chan struct{}, 1),
 	}
 }
 
-// Run works until ctx ends. Then it releases the leases that have not started, gives the others
-// StopTimeout, and waits for their handlers.
+// Run processes work until ctx ends. It then releases the leases that have not started, cancels running
+// handlers after StopTimeout, and waits for them to return.
 func (r *Runner[T]) Run(ctx context.Context) error {
-	return r.run(ctx, func(st *stage[T]) error {
-		st.claimUntil(ctx)
+	return r.run(ctx, func(st *runState[T]) error {
+		st.claimLoop(ctx)
 		return nil
 	})
 }
 
-// Drain works until nothing is due, and returns the first error of a claim.
+// Drain processes work until nothing is due. It stops at the first claim error and returns it.
 func (r *Runner[T]) Drain(ctx context.Context) error {
-	return r.run(ctx, func(st *stage[T]) error { return st.claimAll(ctx) })
+	return r.run(ctx, func(st *runState[T]) error { return st.claimUntilIdle(ctx) })
 }
 
-// stage is one run.
-type stage[T comparable] struct {
+// runState holds the state of one call of Run or Drain.
+type runState[T comparable] struct {
 	*Runner[T]
-	*stop
-	policy   *policy[*hold[T]]
-	active   sync.WaitGroup // leases and workers
+	*stopContexts
+	policy   *policy[*heldLease[T]]
+	active   sync.WaitGroup // counts held leases and worker goroutines
 	timer    *time.Timer    // calls dispatch at deadline
 	deadline time.Time
-	late     chan struct{} // holds one when a slow claim's leases cannot wait for the next heartbeat
+	renewNow chan struct{} // signaled when a slow claim's leases cannot wait for the next heartbeat
 }
 
-// stop holds the contexts of a run, in the order in which they end.
-type stop struct {
-	starting  context.Context // the run's own: nothing starts after it
-	handling  context.Context // StopTimeout later
-	resolving context.Context // resolveTimeout later
-	cleaning  context.Context // cleanupTimeout later
+// stopContexts holds the contexts of a run, in the order in which a shutdown cancels them.
+type stopContexts struct {
+	starting  context.Context // the caller's context; no handler starts after it ends
+	handling  context.Context // for handlers; ends StopTimeout later
+	resolving context.Context // for in-flight writes; ends resolveTimeout after handling
+	cleaning  context.Context // for finishing leases; ends cleanupTimeout after resolving
 }
 
-// newStop leaves the contexts open after the run, for writes that continue in the background.
-func newStop(ctx context.Context, timeout time.Duration) (s *stop, unwatch func() bool) {
+// newStopContexts derives the shutdown contexts from ctx. Returning from the run does not cancel them,
+// because writes may continue in the background.
+func newStopContexts(ctx context.Context, timeout time.Duration) (s *stopContexts, unwatch func() bool) {
 	cleaning, endCleaning := context.WithCancelCause(context.WithoutCancel(ctx))
 	resolving, endResolving := context.WithCancelCause(cleaning)
-	s = &stop{starting: ctx, resolving: wait.WithLimit(resolving, resolving), cleaning: wait.WithLimit(cleaning, cleaning)}
+	s = &stopContexts{starting: ctx, resolving: wait.WithLimit(resolving, resolving), cleaning: wait.WithLimit(cleaning, cleaning)}
 	var endHandling context.CancelCauseFunc
 	s.handling, endHandling = context.WithCancelCause(s.resolving)
 	return s, context.AfterFunc(ctx, func() {
@@ -141,47 +143,47 @@ func newStop(ctx context.Context, timeout time.Duration) (s *stop, unwatch func(
 	})
 }
 
-func (r *Runner[T]) run(ctx context.Context, claims func(*stage[T]) error) error {
-	if !r.begin() {
+func (r *Runner[T]) run(ctx context.Context, claimWork func(*runState[T]) error) error {
+	if !r.trySetRunning() {
 		return ErrRunning
 	}
-	defer r.end()
-	stop, unwatch := newStop(ctx, r.cfg.StopTimeout)
+	defer r.clearRunning()
+	stop, unwatch := newStopContexts(ctx, r.cfg.StopTimeout)
 	defer unwatch()
-	st := &stage[T]{Runner: r, stop: stop, policy: newPolicy[*hold[T]](r.cfg), late: make(chan struct{}, 1)}
+	st := &runState[T]{Runner: r, stopContexts: stop, policy: newPolicy[*heldLease[T]](r.cfg), renewNow: make(chan struct{}, 1)}
 	st.timer = time.AfterFunc(time.Hour, st.dispatch)
 	defer st.timer.Stop()
 	defer context.AfterFunc(ctx, st.dispatch)() // the claimer may be waiting for the server
 
 	var background sync.WaitGroup
-	beating, still := context.WithCancel(context.WithoutCancel(ctx)) // a handler that goes on too long still holds its lease
-	background.Go(func() { st.heartbeat(beating) })
-	background.Go(func() { st.watchAttempts(beating) })
+	renewCtx, stopRenewing := context.WithCancel(context.WithoutCancel(ctx)) // a handler that outlives ctx still needs its lease renewed
+	background.Go(func() { st.heartbeat(renewCtx) })
+	background.Go(func() { st.watchAttempts(renewCtx) })
 
-	err := claims(st)
+	err := claimWork(st)
 	st.active.Wait()
-	still()
+	stopRenewing()
 	background.Wait()
 	return err
 }
 
-func (r *Runner[T]) begin() bool {
+func (r *Runner[T]) trySetRunning() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.running {
 		return false
 	}
-	r.running, r.woken, r.unannounced = true, nil, time.Time{}
+	r.running, r.wokenIDs, r.unannouncedDue = true, nil, time.Time{}
 	return true
 }
 
-func (r *Runner[T]) end() {
+func (r *Runner[T]) clearRunning() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.running = false
 }
 
-func signal(c chan struct{}) {
+func trySignal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:

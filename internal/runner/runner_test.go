@@ -18,17 +18,17 @@ import (
 
 const ms = time.Millisecond
 
-// simulate runs a test in simulated time, with a server whose commands take latency.
-func simulate(t *testing.T, latency time.Duration, test func(t *testing.T, w *world)) {
+// simulate runs test in simulated time, against a fake source with the given command latency.
+func simulate(t *testing.T, latency time.Duration, test func(t *testing.T, src *fakeSource)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) { test(t, newWorld(latency)) })
+	synctest.Test(t, func(t *testing.T) { test(t, newFakeSource(latency)) })
 }
 
-func TestFourRunnersComeCloseToTheIdealSchedule(t *testing.T) {
+func TestFourRunnersApproachIdealSchedule(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		jobs          int
-		takes         func(r *rand.Rand) time.Duration
+		duration      func(r *rand.Rand) time.Duration
 		join, latency time.Duration
 	}{
 		"Uniform":     {560, func(*rand.Rand) time.Duration { return 200 * ms }, 0, 8 * ms},
@@ -39,194 +39,194 @@ func TestFourRunnersComeCloseToTheIdealSchedule(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			simulate(t, c.latency, func(t *testing.T, w *world) {
+			simulate(t, c.latency, func(t *testing.T, src *fakeSource) {
 				random := rand.New(rand.NewPCG(1, 2))
 				for range c.jobs {
-					w.add(1, job{takes: c.takes(random)})
+					src.add(1, fakeJob{duration: c.duration(random)})
 				}
-				w.run(t, runner.Config{})
+				src.run(t, runner.Config{})
 				time.Sleep(c.join)
 				for range 3 {
-					w.run(t, runner.Config{})
+					src.run(t, runner.Config{})
 				}
-				took := w.await(w.jobs)
-				best := ideal(w.jobs, append(make([]time.Duration, 4), slices.Repeat([]time.Duration{c.join}, 12)...))
+				took := src.await(src.jobs)
+				best := idealDuration(src.jobs, append(make([]time.Duration, 4), slices.Repeat([]time.Duration{c.join}, 12)...))
 				t.Logf("%.3f of the ideal schedule", took.Seconds()/best.Seconds())
 				require.LessOrEqual(t, took.Seconds(), 1.05*best.Seconds())
-				for _, j := range w.jobs {
+				for _, j := range src.jobs {
 					require.Equal(t, 1, j.runs)
-					require.Less(t, j.started-j.claimed, time.Second, "no handler starts on old data")
+					require.Less(t, j.started-j.claimed, time.Second, "a handler must start within a second of its claim")
 				}
 			})
 		})
 	}
 }
 
-func TestAWrongForecastDoesNotKeepWorkFromIdleRunners(t *testing.T) {
+func TestExcessPrefetchIsReleasedToIdleRunners(t *testing.T) {
 	t.Parallel()
-	simulate(t, 5*ms, func(t *testing.T, w *world) {
-		w.run(t, runner.Config{})
-		w.await(w.add(1000, job{takes: time.Microsecond}))
+	simulate(t, 5*ms, func(t *testing.T, src *fakeSource) {
+		src.run(t, runner.Config{})
+		src.await(src.add(1000, fakeJob{duration: time.Microsecond}))
 		for range 4 {
-			w.run(t, runner.Config{})
+			src.run(t, runner.Config{})
 		}
 		time.Sleep(time.Minute)
-		long := w.add(20, job{takes: time.Hour})
-		w.runners[0].Wake("")
+		long := src.add(20, fakeJob{duration: time.Hour})
+		src.runners[0].Wake("")
 		time.Sleep(500 * ms)
 		for _, j := range long {
-			require.Equal(t, 1, w.read(j).runs)
+			require.Equal(t, 1, src.copyOf(j).runs)
 		}
-		require.Equal(t, 1, w.read(long[19]).releases)
+		require.Equal(t, 1, src.copyOf(long[19]).releases)
 	})
 }
 
-func TestABusyRunnerWakesTheOthers(t *testing.T) {
+func TestBusyRunnerNotifiesOthers(t *testing.T) {
 	t.Parallel()
-	simulate(t, 5*ms, func(t *testing.T, w *world) {
+	simulate(t, 5*ms, func(t *testing.T, src *fakeSource) {
 		for range 2 {
-			w.run(t, runner.Config{})
+			src.run(t, runner.Config{})
 		}
 		time.Sleep(time.Minute)
-		long := w.add(8, job{takes: time.Hour})
-		w.runners[0].NotifyIfDelayed(time.Now())
-		w.runners[0].Wake("")
+		long := src.add(8, fakeJob{duration: time.Hour})
+		src.runners[0].NotifyIfDelayed(time.Now())
+		src.runners[0].Wake("")
 		time.Sleep(200 * ms)
-		require.Equal(t, 1, w.read(long[7]).runs)
+		require.Equal(t, 1, src.copyOf(long[7]).runs)
 	})
 }
 
-func TestTheSizeOfClaims(t *testing.T) {
+func TestClaimSize(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		batch   int
-		like    job
-		largest int
+		batch    int
+		template fakeJob
+		largest  int
 	}{
-		"GrowsForFastHandlers": {0, job{takes: time.Microsecond}, 200},
-		"IsBoundedByBatch":     {7, job{takes: time.Microsecond}, 7},
-		"IsBoundedByBytes":     {0, job{takes: time.Microsecond, Item: runner.Item{Bytes: 2 << 20}}, 8},
-		"StaysForSlowHandlers": {200, job{takes: time.Second}, 4},
+		"GrowsForFastHandlers": {0, fakeJob{duration: time.Microsecond}, 200},
+		"IsBoundedByBatch":     {7, fakeJob{duration: time.Microsecond}, 7},
+		"IsBoundedByBytes":     {0, fakeJob{duration: time.Microsecond, Item: runner.Item{Bytes: 2 << 20}}, 8},
+		"StaysForSlowHandlers": {200, fakeJob{duration: time.Second}, 4},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			simulate(t, 5*ms, func(t *testing.T, w *world) {
-				w.add(500, c.like)
-				require.NoError(t, w.runner(runner.Config{Batch: c.batch}).Drain(t.Context()))
-				require.Equal(t, c.largest, slices.MaxFunc(w.claims, func(a, b runner.Demand) int { return a.Limit - b.Limit }).Limit)
+			simulate(t, 5*ms, func(t *testing.T, src *fakeSource) {
+				src.add(500, c.template)
+				require.NoError(t, src.newRunner(runner.Config{Batch: c.batch}).Drain(t.Context()))
+				require.Equal(t, c.largest, slices.MaxFunc(src.claims, func(a, b runner.Demand) int { return a.Limit - b.Limit }).Limit)
 			})
 		})
 	}
 }
 
-func TestRetriesLeaveHalfOfTheTimeToFirstAttempts(t *testing.T) {
+func TestRetriesShareWorkersWithFirstAttempts(t *testing.T) {
 	t.Parallel()
 	for _, workers := range []int{1, 4} {
-		simulate(t, 5*ms, func(t *testing.T, w *world) {
-			retries := w.add(1000, job{takes: 5 * time.Second, Item: runner.Item{Retry: true}})
-			w.run(t, runner.Config{Workers: workers})
+		simulate(t, 5*ms, func(t *testing.T, src *fakeSource) {
+			retries := src.add(1000, fakeJob{duration: 5 * time.Second, Item: runner.Item{Retry: true}})
+			src.run(t, runner.Config{Workers: workers})
 			time.Sleep(time.Minute)
-			require.Equal(t, 1, w.read(retries[11*workers]).runs, "retries alone use all workers")
-			first := w.add(100*workers, job{takes: time.Second})
-			end := w.await(first)
-			require.Less(t, w.read(first[0]).started-first[0].due, 6*time.Second)
-			require.InDelta(t, 185, (end - first[0].due).Seconds(), 25, "retries keep their share too")
+			require.Equal(t, 1, src.copyOf(retries[11*workers]).runs, "retries must use all workers if nothing else is due")
+			first := src.add(100*workers, fakeJob{duration: time.Second})
+			end := src.await(first)
+			require.Less(t, src.copyOf(first[0]).started-first[0].due, 6*time.Second)
+			require.InDelta(t, 185, (end - first[0].due).Seconds(), 25, "retries must keep about half of the worker time")
 		})
 	}
 }
 
-func TestSuspectsDoNotRunOneAfterTheOther(t *testing.T) {
+func TestSuspectsRunConcurrently(t *testing.T) {
 	t.Parallel()
-	simulate(t, 5*ms, func(t *testing.T, w *world) {
-		suspects := w.add(20, job{takes: 1500 * ms, Item: runner.Item{Retry: true, Crashes: 2}})
-		other := w.add(1, job{takes: ms})
-		w.run(t, runner.Config{Workers: 32})
-		require.Less(t, w.await(other), 100*ms)
-		require.Less(t, w.await(suspects), 3500*ms)
+	simulate(t, 5*ms, func(t *testing.T, src *fakeSource) {
+		suspects := src.add(20, fakeJob{duration: 1500 * ms, Item: runner.Item{Retry: true, Crashes: 2}})
+		other := src.add(1, fakeJob{duration: ms})
+		src.run(t, runner.Config{Workers: 32})
+		require.Less(t, src.await(other), 100*ms)
+		require.Less(t, src.await(suspects), 3500*ms)
 	})
 }
 
-func TestLastAttemptsRunApartAndDelayOtherWorkByOneLease(t *testing.T) {
+func TestLastAttemptsRunSeriallyWithBoundedPause(t *testing.T) {
 	t.Parallel()
-	simulate(t, 5*ms, func(t *testing.T, w *world) {
+	simulate(t, 5*ms, func(t *testing.T, src *fakeSource) {
 		together := 0
-		w.onStart = func(_ *job, running []*job) {
-			together = max(together, len(slices.DeleteFunc(slices.Clone(running), func(j *job) bool { return !j.LastAttempt })))
+		src.onStart = func(_ *fakeJob, running []*fakeJob) {
+			together = max(together, len(slices.DeleteFunc(slices.Clone(running), func(j *fakeJob) bool { return !j.LastAttempt })))
 		}
-		suspects := w.add(20, job{takes: 10 * time.Second, Item: runner.Item{Retry: true, Crashes: 9, LastAttempt: true}})
+		suspects := src.add(20, fakeJob{duration: 10 * time.Second, Item: runner.Item{Retry: true, Crashes: 9, LastAttempt: true}})
 		shared := new(runner.Suspects)
 		for range 2 {
-			w.run(t, runner.Config{Suspects: shared})
+			src.run(t, runner.Config{Suspects: shared})
 		}
 		time.Sleep(time.Second)
-		others := w.add(600, job{takes: time.Second})
-		require.Greater(t, w.await(others[:1]), 10*time.Second, "nothing starts beside the first")
-		require.Less(t, w.await(others), (600/7+35)*time.Second)
-		w.await(suspects)
+		others := src.add(600, fakeJob{duration: time.Second})
+		require.Greater(t, src.await(others[:1]), 10*time.Second, "no work may start during the first suspect's last attempt")
+		require.Less(t, src.await(others), (600/7+35)*time.Second)
+		src.await(suspects)
 		require.Equal(t, 1, together)
 	})
 }
 
-func TestALastAttemptWaitsForTheWorkOfAllRunners(t *testing.T) {
+func TestLastAttemptWaitsForAllRunners(t *testing.T) {
 	t.Parallel()
-	simulate(t, 5*ms, func(t *testing.T, w *world) {
+	simulate(t, 5*ms, func(t *testing.T, src *fakeSource) {
 		shared := new(runner.Suspects)
-		other := w.add(1, job{takes: 3 * time.Second})
-		w.run(t, runner.Config{Workers: 1, Suspects: shared})
+		other := src.add(1, fakeJob{duration: 3 * time.Second})
+		src.run(t, runner.Config{Workers: 1, Suspects: shared})
 		time.Sleep(time.Second)
-		last := w.add(1, job{takes: ms, Item: runner.Item{Retry: true, Crashes: 9, LastAttempt: true}})
-		w.run(t, runner.Config{Suspects: shared})
-		require.InDelta(t, w.await(other)+30*ms, w.await(last), float64(30*ms))
+		last := src.add(1, fakeJob{duration: ms, Item: runner.Item{Retry: true, Crashes: 9, LastAttempt: true}})
+		src.run(t, runner.Config{Suspects: shared})
+		require.InDelta(t, src.await(other)+30*ms, src.await(last), float64(30*ms))
 	})
 }
 
-func TestAHungSuspectHoldsBackOthersForOneLease(t *testing.T) {
+func TestHungSuspectBlocksOthersForOneLeasePeriod(t *testing.T) {
 	t.Parallel()
-	simulate(t, 5*ms, func(t *testing.T, w *world) {
+	simulate(t, 5*ms, func(t *testing.T, src *fakeSource) {
 		suspect := runner.Item{Retry: true, Crashes: 3}
-		w.add(1, job{takes: time.Hour, Item: suspect})
-		others := w.add(3, job{takes: ms, Item: suspect})
-		w.run(t, runner.Config{})
-		require.InDelta(t, 30, w.await(others).Seconds(), 1)
+		src.add(1, fakeJob{duration: time.Hour, Item: suspect})
+		others := src.add(3, fakeJob{duration: ms, Item: suspect})
+		src.run(t, runner.Config{})
+		require.InDelta(t, 30, src.await(others).Seconds(), 1)
 	})
 }
 
-func TestAStop(t *testing.T) {
+func TestShutdownCancelsHandlersAndReleasesLeases(t *testing.T) {
 	t.Parallel()
 	for _, down := range []bool{false, true} {
-		simulate(t, 5*ms, func(t *testing.T, w *world) {
-			w.add(1, job{takes: time.Hour})
-			w.add(1000, job{takes: 10 * ms})
-			stop := w.run(t, runner.Config{})
+		simulate(t, 5*ms, func(t *testing.T, src *fakeSource) {
+			src.add(1, fakeJob{duration: time.Hour})
+			src.add(1000, fakeJob{duration: 10 * ms})
+			stop := src.run(t, runner.Config{})
 			time.Sleep(time.Second)
-			w.mu.Lock()
-			w.down = down
-			w.mu.Unlock()
+			src.mu.Lock()
+			src.down = down
+			src.mu.Unlock()
 			time.Sleep(11 * ms)
-			stopped := w.now()
+			stopped := src.now()
 			require.Less(t, stop(), 12*time.Second)
-			require.ErrorIs(t, w.jobs[0].cause, runner.ErrStopped)
-			for _, j := range w.jobs {
+			require.ErrorIs(t, src.jobs[0].cause, runner.ErrStopped)
+			for _, j := range src.jobs {
 				require.LessOrEqual(t, j.started, stopped)
-				require.True(t, down || j.runs == 1 || !j.leased, "it is released")
+				require.True(t, down || j.runs == 1 || !j.leased, "an unstarted job must be released")
 			}
 		})
 	}
 }
 
-func TestALongRunningAttemptIsLoggedWhenItsDurationDoubles(t *testing.T) {
+func TestLongRunningAttemptIsLoggedWhenDurationDoubles(t *testing.T) {
 	t.Parallel()
-	simulate(t, 5*ms, func(t *testing.T, w *world) {
+	simulate(t, 5*ms, func(t *testing.T, src *fakeSource) {
 		var log bytes.Buffer
-		w.add(1, job{takes: 4 * time.Minute})
-		w.add(1, job{takes: time.Hour})
-		require.NoError(t, w.runner(runner.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}).Drain(t.Context()))
+		src.add(1, fakeJob{duration: 4 * time.Minute})
+		src.add(1, fakeJob{duration: time.Hour})
+		require.NoError(t, src.newRunner(runner.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}).Drain(t.Context()))
 		require.NotContains(t, log.String(), "entry=0")
-		require.Equal(t, 4, strings.Count(log.String(), "entry=1"), "after 5, 10, 20 and 40 minutes")
+		require.Equal(t, 4, strings.Count(log.String(), "entry=1"), "want warnings after 5, 10, 20 and 40 minutes")
 	})
 }
 
-func TestWorkContinuesWhileItsLeaseIsExtended(t *testing.T) {
+func TestWorkContinuesWhileLeaseIsExtended(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		extendErr, cause error
@@ -235,32 +235,32 @@ func TestWorkContinuesWhileItsLeaseIsExtended(t *testing.T) {
 		{nil, nil, 10 * time.Minute},
 		{errors.New("unavailable"), errLost, 15 * time.Second},
 	} {
-		simulate(t, 0, func(t *testing.T, w *world) {
-			w.extendErr = c.extendErr
-			j := w.add(1, job{takes: 10 * time.Minute})[0]
-			require.NoError(t, w.runner(runner.Config{}).Drain(t.Context()))
+		simulate(t, 0, func(t *testing.T, src *fakeSource) {
+			src.extendErr = c.extendErr
+			j := src.add(1, fakeJob{duration: 10 * time.Minute})[0]
+			require.NoError(t, src.newRunner(runner.Config{}).Drain(t.Context()))
 			require.ErrorIs(t, j.cause, c.cause)
 			require.Equal(t, c.ended, j.ended)
 		})
 	}
 }
 
-func TestTheLeaseOfASlowClaimIsRenewedAtOnce(t *testing.T) {
+func TestSlowClaimIsRenewedImmediately(t *testing.T) {
 	t.Parallel()
-	simulate(t, 3*time.Second, func(t *testing.T, w *world) {
-		w.claimDelay = 7 * time.Second
-		j := w.add(1, job{takes: 10 * time.Minute})[0]
-		require.NoError(t, w.runner(runner.Config{}).Drain(t.Context()))
+	simulate(t, 3*time.Second, func(t *testing.T, src *fakeSource) {
+		src.claimDelay = 7 * time.Second
+		j := src.add(1, fakeJob{duration: 10 * time.Minute})[0]
+		require.NoError(t, src.newRunner(runner.Config{}).Drain(t.Context()))
 		require.NoError(t, j.cause)
 	})
 }
 
-// Another process may hold the lease by then.
-func TestALeaseThatComesTooLateIsNotStarted(t *testing.T) {
+// By the time such a slow claim returns, another process may hold the lease.
+func TestLocallyExpiredLeaseIsNotStarted(t *testing.T) {
 	t.Parallel()
-	simulate(t, 20*time.Second, func(t *testing.T, w *world) {
-		j := w.add(1, job{takes: ms})[0]
-		require.NoError(t, w.runner(runner.Config{}).Drain(t.Context()))
+	simulate(t, 20*time.Second, func(t *testing.T, src *fakeSource) {
+		j := src.add(1, fakeJob{duration: ms})[0]
+		require.NoError(t, src.newRunner(runner.Config{}).Drain(t.Context()))
 		require.True(t, j.leased)
 		require.Zero(t, j.runs)
 	})

@@ -2,19 +2,19 @@ package runner
 
 import "sync"
 
-// most is how many commands SideBySide has on their way at a time.
-const most = 32
+const maxConcurrentCalls = 32
 
-// SideBySide does n things, some of them at a time, and waits for all.
+// RunConcurrently calls do(0) to do(n-1), at most maxConcurrentCalls at a time, and waits for all calls to
+// return.
 func SideBySide(n int, do func(i int)) {
-	free := make(chan struct{}, most)
-	var all sync.WaitGroup
+	sem := make(chan struct{}, maxConcurrentCalls)
+	var wg sync.WaitGroup
 	for i := range n {
-		free <- struct{}{}
-		all.Go(func() {
-			defer func() { <-free }()
+		sem <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-sem }()
 			do(i)
 		})
 	}
-	all.Wait()
+	wg.Wait()
 }

@@ -5,40 +5,40 @@ import (
 	"time"
 )
 
-// Suspects separates work during which processes keep dying, so that a poison message is
-// dead-lettered and its neighbours are not. The runners of one store share it, because a crash ends
-// them all. The zero value is ready.
+// Suspects isolates suspects: work that was running during repeated crashes. That way only the poison message
+// is dead-lettered, not the work that ran alongside it. All runners of a store share one Suspects, because a
+// crash kills them all. The zero value is ready to use.
 //
-// From the second consecutive crash on, each one halves how many suspects run together. A last attempt
-// pauses all other work: it waits until nothing runs, and nothing starts until it has returned. Those
-// pauses last one lease in total.
+// From the second consecutive crash on, each crash halves the number of suspects that may run concurrently. A
+// last attempt pauses all other work: it waits until nothing is running, and nothing starts until it returns.
+// These pauses total at most one lease duration.
 type Suspects struct {
 	mu       sync.Mutex
 	admitted map[*Item]admission
-	busy     int // workers of all runners
+	busy     int // number of busy workers across all runners
 	pause    struct {
-		start, end time.Time     // of the latest one
-		spent      time.Duration // on those before it
+		start, end time.Time     // bounds of the latest pause
+		spent      time.Duration // total duration of earlier pauses
 	}
 }
 
-// admission is how a suspect limits others.
+// admission is the limit that a running suspect imposes on other suspects.
 type admission struct {
-	limit int       // the most suspects, itself included
-	until time.Time // it may hang, so its limit ends
+	limit int       // maximum concurrent suspects, including this one
+	until time.Time // the limit expires, in case the suspect hangs
 }
 
-// lastAttemptLeases is for how many leases a last attempt keeps other suspects from starting, and after
-// how many without a pause there may be pauses again.
-const lastAttemptLeases = 10
+// lastAttemptLeasePeriods is how long, in multiples of LeaseFor, a last attempt blocks other suspects. The
+// pause budget is also reset after that long without a pause.
+const lastAttemptLeasePeriods = 10
 
 func (i *Item) isSuspect() bool { return i.Crashes > 1 || i.Crashes == 1 && i.LastAttempt }
 
-// admit reports whether a suspect may start beside the others. If so, dismiss must follow.
+// admit reports whether a suspect may start now. If so, the caller must call dismiss later.
 func (s *Suspects) admit(now time.Time, item *Item, workers int, leaseFor time.Duration) bool {
 	own := admission{max(workers>>(item.Crashes-1), 1), now.Add(leaseFor)}
 	if item.LastAttempt {
-		own = admission{1, now.Add(lastAttemptLeases * leaseFor)}
+		own = admission{1, now.Add(lastAttemptLeasePeriods * leaseFor)}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,13 +62,13 @@ func (s *Suspects) admit(now time.Time, item *Item, workers int, leaseFor time.D
 
 func (s *Suspects) startPause(now time.Time, leaseFor time.Duration) {
 	p := &s.pause
-	if p.spent += p.end.Sub(p.start); now.Sub(p.end) > lastAttemptLeases*leaseFor {
+	if p.spent += p.end.Sub(p.start); now.Sub(p.end) > lastAttemptLeasePeriods*leaseFor {
 		p.spent = 0
 	}
 	p.start, p.end = now, now.Add(max(leaseFor-p.spent, 0))
 }
 
-// dismiss is called when an admitted suspect has returned, or will not start.
+// dismiss removes an admitted suspect that has returned or will not start.
 func (s *Suspects) dismiss(now time.Time, item *Item) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,22 +78,21 @@ func (s *Suspects) dismiss(now time.Time, item *Item) {
 	delete(s.admitted, item)
 }
 
-// count changes the number of busy workers.
-func (s *Suspects) count(change int) {
+func (s *Suspects) addBusyWorkers(change int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.busy += change
 }
 
-// paused reports whether a last attempt keeps other work from starting.
-func (s *Suspects) paused(now time.Time) bool {
+// isPaused reports whether a last attempt is blocking other work from starting.
+func (s *Suspects) isPaused(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return now.Before(s.pause.end)
 }
 
-// quiet reports whether an admitted last attempt may start: nothing runs, or half of its pause is over.
-func (s *Suspects) quiet(now time.Time) bool {
+// mayStartLastAttempt reports whether no worker is busy, or half of the last attempt's pause has elapsed.
+func (s *Suspects) mayStartLastAttempt(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.busy == 0 || now.Sub(s.pause.start) >= s.pause.end.Sub(now)

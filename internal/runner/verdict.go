@@ -11,9 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// What handlers say about a delivery, and how they are called.
-
-// Permanent marks an error that no retry can mend; nil stays nil.
+// Permanent marks err as not retryable. It returns nil if err is nil.
 func Permanent(err error) error {
 	if err == nil {
 		return nil
@@ -26,7 +24,7 @@ type permanentError struct{ cause error }
 func (e *permanentError) Error() string { return e.cause.Error() }
 func (e *permanentError) Unwrap() error { return e.cause }
 
-// RetryAfter marks an error after which the handler wants a pause of its own choice.
+// RetryAfter wraps err to request a retry after d instead of the usual backoff.
 func RetryAfter(d time.Duration, err error) error { return &retryAfterError{after: d, cause: err} }
 
 type retryAfterError struct {
@@ -43,21 +41,21 @@ func (e *retryAfterError) Error() string {
 
 func (e *retryAfterError) Unwrap() error { return e.cause }
 
-// IsPermanent is whether err was marked by Permanent; RetryAfter around or inside it
-// takes that back.
+// IsPermanent reports whether err was marked by Permanent. A RetryAfter anywhere in the chain overrides the
+// mark.
 func IsPermanent(err error) bool {
 	return errors.As(err, new(*permanentError)) && !errors.As(err, new(*retryAfterError))
 }
 
-// WantsPause is whether err was marked by RetryAfter.
+// HasRetryAfter reports whether err was wrapped by RetryAfter.
 func WantsPause(err error) bool { return errors.As(err, new(*retryAfterError)) }
 
-// Guarded runs user's code that must not fail, and logs its panic. It runs in a goroutine
-// of its own, because it may end that.
+// CallGuarded calls a user callback and logs any panic. The callback runs in its own goroutine, because it
+// may call runtime.Goexit.
 func Guarded(logger *slog.Logger, name string, f func()) {
-	ended := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(done)
 		defer func() {
 			if p := recover(); p != nil {
 				logger.Error("mongostore: "+name+" panicked", "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
@@ -65,18 +63,18 @@ func Guarded(logger *slog.Logger, name string, f func()) {
 		}()
 		f()
 	}()
-	<-ended
+	<-done
 }
 
-// Exited is the text of the error of a handler that called runtime.Goexit.
+// GoexitMessage is the error text for a handler that called runtime.Goexit.
 const Exited = "the handler called runtime.Goexit"
 
-// Handle runs a handler in a goroutine of its own: a panic is an error, and so is
-// runtime.Goexit, which tests call to end themselves.
+// CallHandler runs handler in its own goroutine and waits for it. It converts a panic to an error, and
+// likewise runtime.Goexit, which t.FailNow calls.
 func Handle(logger *slog.Logger, id string, handler func() error) (err error) {
-	ended := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(done)
 		returned := false
 		defer func() {
 			p := recover()
@@ -89,11 +87,11 @@ func Handle(logger *slog.Logger, id string, handler func() error) (err error) {
 			}
 		}()
 		if err = handler(); err != nil {
-			_ = err.Error() // one that cannot tell what it is, or what it wraps, panics here
+			_ = err.Error() // if Error, Is or Unwrap panics, let it happen here, where it is recovered
 			_, _ = errors.Is(err, context.Canceled), IsPermanent(err)
 		}
 		returned = true
 	}()
-	<-ended
+	<-done
 	return err
 }

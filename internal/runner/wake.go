@@ -2,13 +2,13 @@ package runner
 
 import "time"
 
-// The claimer sleeps until work may be due. The methods here wake it earlier. None of them blocks.
+// The claim loop sleeps between polls. The methods in this file wake it early, and never block.
 
-// wakesKept bounds the IDs that are kept while the claimer is busy. An ordinary claim finds the rest.
-const wakesKept = 64
+// maxWokenIDs limits the IDs remembered while the claim loop is busy. An ordinary claim finds the rest.
+const maxWokenIDs = 64
 
-// Wake says that the work with an ID is due, or with "" that some is. If its lease is held, it is
-// claimed again when the lease ends.
+// Wake reports that the work with the given ID is due; "" means any work. If this runner holds its lease, the
+// work is claimed again when the lease is finished.
 func (r *Runner[T]) Wake(id string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -16,20 +16,20 @@ func (r *Runner[T]) Wake(id string) {
 		return
 	}
 	if h := r.byID[id]; h != nil && id != "" {
-		h.woken++
+		h.wakeCount++
 		return
 	}
 	r.wakeLocked(id)
 }
 
 func (r *Runner[T]) wakeLocked(id string) {
-	if len(r.woken) < wakesKept {
-		r.woken = append(r.woken, id)
+	if len(r.wokenIDs) < maxWokenIDs {
+		r.wokenIDs = append(r.wokenIDs, id)
 	}
-	signal(r.wake)
+	trySignal(r.wake)
 }
 
-// WakeAt says that some work is due at a time.
+// WakeAt schedules a poll no later than t.
 func (r *Runner[T]) WakeAt(t time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -37,25 +37,25 @@ func (r *Runner[T]) WakeAt(t time.Time) {
 }
 
 func (r *Runner[T]) pollAtLocked(t time.Time) {
-	if r.next.IsZero() || t.Before(r.next) {
-		r.next = t
-		signal(r.sooner)
+	if r.nextPoll.IsZero() || t.Before(r.nextPoll) {
+		r.nextPoll = t
+		trySignal(r.pollMoved)
 	}
 }
 
-// Rewoken is how often Wake was called for a held lease since it was claimed, or since the last call.
-// The caller then looks for that work itself.
-func (r *Runner[T]) Rewoken(id string) (times int) {
+// TakeWakeCount returns and resets the number of Wake calls for a held lease. The caller becomes responsible
+// for reading the new work.
+func (r *Runner[T]) Rewoken(id string) (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	h := r.byID[id]
 	if h != nil {
-		times, h.woken = h.woken, 0
+		n, h.wakeCount = h.wakeCount, 0
 	}
-	return times
+	return n
 }
 
-// Holds reports whether the lease with an ID is held.
+// Holds reports whether this runner holds the lease with the given ID.
 func (r *Runner[T]) Holds(id string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -63,59 +63,61 @@ func (r *Runner[T]) Holds(id string) bool {
 }
 
 // Busy reports whether new work would have to wait for a worker.
-func (r *Runner[T]) Busy() bool { return r.holding() >= r.cfg.Workers }
+func (r *Runner[T]) Busy() bool { return r.numHeld() >= r.cfg.Workers }
 
-func (r *Runner[T]) holding() int {
+func (r *Runner[T]) numHeld() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.held)
 }
 
-// NotifyIfDelayed makes the runner notify other processes if work that is due from a time on has to wait
-// for its workers. It is for callers that have not notified them, because a worker was idle.
+// NotifyIfDelayed makes the runner notify other processes if work that is due at the given time has to wait
+// for a worker. Callers use it when they skip the notification because a local worker is idle.
 func (r *Runner[T]) NotifyIfDelayed(due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.unannounced = earliest(r.unannounced, due)
+	r.unannouncedDue = earliest(r.unannouncedDue, due)
 }
 
-// takeUnannounced forgets, and returns, the time given to NotifyIfDelayed if that is not after by; else it is zero.
+// takeUnannounced returns and clears the time passed to NotifyIfDelayed. It returns the zero time if that
+// time is after by.
 func (r *Runner[T]) takeUnannounced(by time.Time) (due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.unannounced.After(by) {
-		due, r.unannounced = r.unannounced, time.Time{}
+	if !r.unannouncedDue.After(by) {
+		due, r.unannouncedDue = r.unannouncedDue, time.Time{}
 	}
 	return due
 }
 
-func (r *Runner[T]) takeWakes() (ids []string) {
+func (r *Runner[T]) takeWokenIDs() (ids []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	ids, r.woken = r.woken, nil
+	ids, r.wokenIDs = r.wokenIDs, nil
 	return ids
 }
 
-// beginPoll reports whether it is time to poll. If so, it collects the calls of WakeAt from here on.
+// beginPoll reports whether a poll is due. If so, it clears nextPoll, so that WakeAt calls during the poll
+// are kept.
 func (r *Runner[T]) beginPoll(planned time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	due := !earliest(r.next, planned).After(time.Now())
+	due := !earliest(r.nextPoll, planned).After(time.Now())
 	if due {
-		r.next = time.Time{}
+		r.nextPoll = time.Time{}
 	}
 	return due
 }
 
-// plan returns when to poll next: at the time given, or at an earlier one that WakeAt has named.
-func (r *Runner[T]) plan(next time.Time) time.Time {
+// schedulePoll sets and returns the time of the next poll: next, or an earlier time requested by WakeAt.
+func (r *Runner[T]) schedulePoll(next time.Time) time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.next = earliest(r.next, next)
-	return r.next
+	r.nextPoll = earliest(r.nextPoll, next)
+	return r.nextPoll
 }
 
-// earliest is the earlier of two times; a zero a stands for none.
+// earliest returns the earlier of a and b, or b if a is zero.
 func earliest(a, b time.Time) time.Time {
 	if a.IsZero() || b.Before(a) {
 		return b

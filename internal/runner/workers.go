@@ -5,125 +5,127 @@ import (
 	"time"
 )
 
-// hold is a lease that is queued, running or being ended.
-type hold[T any] struct {
+// heldLease is a lease that is queued, running or being finished.
+type heldLease[T any] struct {
 	Job
-	task[*hold[T]]
-	of       T
-	distrust *time.Timer
-	woken    int // calls of Wake while it was held
+	task[*heldLease[T]]
+	sourceLease T
+	// expiryTimer cancels the job unless the lease is renewed in time.
+	expiryTimer *time.Timer
+	wakeCount   int // number of Wake calls while the lease was held
 }
 
-// newHold holds a lease that was claimed at a time. It is trusted for half of LeaseFor, counted from then:
-// clocks may differ by a quarter, and a cancelled handler needs the rest to notice.
-func (st *stage[T]) newHold(l T, sent time.Time) *hold[T] {
-	h := &hold[T]{of: l}
+// newHeldLease starts tracking a lease. The lease expires locally LeaseFor/2 after its claim was sent: clocks
+// may differ by a quarter of LeaseFor, and a cancelled handler needs the last quarter to return.
+func (st *runState[T]) newHeldLease(l T, sent time.Time) *heldLease[T] {
+	h := &heldLease[T]{sourceLease: l}
 	h.Item, h.lease = st.source.Describe(l), h
 	h.ctx, h.cancel = context.WithCancelCause(st.handling)
-	h.stop, h.now, h.done = st.stop, st.cfg.Now, func(due bool) { st.letGo(h, due) }
-	trust := st.cfg.LeaseFor/2 - time.Since(sent)
-	if trust <= 0 {
-		h.cancel(st.cfg.Lost) // before a worker sees it
+	h.stop, h.now, h.done = st.stopContexts, st.cfg.Now, func(due bool) { st.removeLease(h, due) }
+	validFor := st.cfg.LeaseFor/2 - time.Since(sent)
+	if validFor <= 0 {
+		h.cancel(st.cfg.Lost) // cancel synchronously, so that no worker starts the lease
 	}
-	h.distrust = time.AfterFunc(trust, func() { h.cancel(st.cfg.Lost) })
+	h.expiryTimer = time.AfterFunc(validFor, func() { h.cancel(st.cfg.Lost) })
 	return h
 }
 
-// enqueue queues the leases of a claim that was sent at a time.
-func (st *stage[T]) enqueue(leases []T, d Demand, sent time.Time) {
-	tasks := make([]*task[*hold[T]], len(leases))
+// enqueue queues the leases returned by a claim and starts as many as possible.
+func (st *runState[T]) enqueue(leases []T, d Demand, sent time.Time) {
+	tasks := make([]*task[*heldLease[T]], len(leases))
 	for i, l := range leases {
-		tasks[i] = &st.newHold(l, sent).task
+		tasks[i] = &st.newHeldLease(l, sent).task
 	}
 	st.active.Add(len(tasks))
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, t := range tasks {
-		st.held[t.lease.of], st.byID[t.ID] = t.lease, t.lease
+		st.held[t.lease.sourceLease], st.byID[t.ID] = t.lease, t.lease
 	}
 	st.policy.add(time.Now(), sent, d, tasks)
 	st.dispatchLocked(false)
 	if len(leases) > 0 && time.Since(sent) > st.cfg.LeaseFor/8 {
-		signal(st.late)
+		trySignal(st.renewNow)
 	}
 }
 
-// dispatch releases and starts queued leases, as the policy says.
-func (st *stage[T]) dispatch() {
+// dispatch releases and starts queued leases as the policy directs.
+func (st *runState[T]) dispatch() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.dispatchLocked(false)
 }
 
-// dispatchLocked is dispatch. If the caller is a worker, it returns the first lease for it to run.
-func (st *stage[T]) dispatchLocked(worker bool) (own *hold[T]) {
+// dispatchLocked is dispatch with st.mu held. If the caller is a worker, the first lease to start is returned
+// for it to run.
+func (st *runState[T]) dispatchLocked(isWorker bool) (next *heldLease[T]) {
 	now := time.Now()
 	unstarted := st.policy.expire(now)
 	if st.starting.Err() != nil {
-		unstarted = append(unstarted, st.policy.clear(now)...)
+		unstarted = append(unstarted, st.policy.takeUnstarted(now)...)
 	}
 	if len(unstarted) > 0 {
 		go st.release(unstarted)
 	}
 	for t := st.policy.start(now); t != nil; t = st.policy.start(now) {
-		if worker && own == nil {
-			own = t.lease
+		if isWorker && next == nil {
+			next = t.lease
 		} else {
-			st.active.Go(func() { st.work(t.lease) })
+			st.active.Go(func() { st.runWorker(t.lease) })
 		}
 	}
 	if at := st.policy.deadline(now); !at.IsZero() && (!st.deadline.After(now) || at.Before(st.deadline)) {
 		st.deadline = at
 		st.timer.Reset(at.Sub(now))
 	}
-	return own
+	return next
 }
 
-// work runs one lease after the other, as long as there is one to start.
-func (st *stage[T]) work(h *hold[T]) {
+// runWorker runs h, and then further leases until none is ready to start.
+func (st *runState[T]) runWorker(h *heldLease[T]) {
 	for h != nil {
-		st.source.Work(&h.Job, h.of)
+		st.source.Work(&h.Job, h.sourceLease)
 		st.mu.Lock()
 		st.policy.complete(time.Now(), &h.task)
 		h = st.dispatchLocked(true)
 		st.mu.Unlock()
-		signal(st.changed)
+		trySignal(st.demandChanged)
 	}
 }
 
-// release ends leases that were not started. They are due again, here and elsewhere.
-func (st *stage[T]) release(tasks []*task[*hold[T]]) {
-	leases, holds := make([]T, len(tasks)), make(map[T]*hold[T], len(tasks))
+// release releases leases that were not started, and wakes this and other processes to claim them.
+func (st *runState[T]) release(tasks []*task[*heldLease[T]]) {
+	leases, holds := make([]T, len(tasks)), make(map[T]*heldLease[T], len(tasks))
 	for i, t := range tasks {
-		leases[i], holds[t.lease.of] = t.lease.of, t.lease
+		leases[i], holds[t.lease.sourceLease] = t.lease.sourceLease, t.lease
 	}
 	st.source.Release(st.cleaning, leases, func(l T) {
 		st.source.Notify()
 		st.Wake("")
-		st.letGo(holds[l], false)
+		st.removeLease(holds[l], false)
 	})
 }
 
-// letGo forgets a lease that has ended. due says that it has left work behind.
-func (st *stage[T]) letGo(h *hold[T], due bool) {
+// removeLease stops tracking a finished lease. If due is true, its work is claimed again.
+func (st *runState[T]) removeLease(h *heldLease[T], due bool) {
 	st.mu.Lock()
 	now := time.Now()
 	st.policy.forget(now, &h.task)
-	delete(st.held, h.of)
+	delete(st.held, h.sourceLease)
 	if st.byID[h.ID] == h {
 		delete(st.byID, h.ID)
 	}
-	if due = due || h.woken > 0; due {
+	if due = due || h.wakeCount > 0; due {
 		st.wakeLocked(h.ID)
-		st.unannounced = earliest(st.unannounced, now)
+		st.unannouncedDue = earliest(st.unannouncedDue, now)
 	}
-	st.pollAtLocked(now.Add(firstPoll)) // it may have left something behind that is due soon
+	st.pollAtLocked(now.Add(minPollInterval)) // the lease may have scheduled a retry or timer that is due soon
 	st.mu.Unlock()
-	if due && st.starting.Err() != nil { // this runner will not claim it
-		st.source.Notify() // without the lock: a listener holds the notifier's while it calls Wake
+	if due && st.starting.Err() != nil { // this runner is stopping and will not claim the work
+		st.source.Notify() // st.mu must not be held: listeners call Wake with the notifier's lock held
 	}
-	h.distrust.Stop()
+	h.expiryTimer.Stop()
 	h.cancel(nil)
-	signal(st.changed)
+	trySignal(st.demandChanged)
 	st.active.Done()
 }

@@ -18,68 +18,70 @@ import (
 
 var errLost = errors.New("lost")
 
-// job is one unit of work in a simulated store.
-type job struct {
+// fakeJob is one unit of work in a simulated store.
+type fakeJob struct {
 	runner.Item
-	takes    time.Duration
-	due      time.Duration // since the world began, as are the times below
+	duration time.Duration
+	due      time.Duration // offset from the start of the simulation, like the times below
 	leased   bool
 	claimed  time.Duration
 	started  time.Duration
 	ended    time.Duration
 	runs     int
 	releases int
-	cause    error // that its context ended with
+	cause    error // cancellation cause of the job's context
 }
 
-// world is a store that runners share. It must be made inside a synctest bubble, whose time is simulated.
-type world struct {
-	began      time.Time
-	latency    time.Duration // of every command
-	claimDelay time.Duration // that a claim takes beyond that
+// fakeSource is an in-memory Source that several runners share. It must be created inside a synctest bubble.
+type fakeSource struct {
+	start      time.Time
+	latency    time.Duration // added to every command
+	claimDelay time.Duration // extra latency of a claim
 	extendErr  error
-	down       bool // commands wait until their context ends
+	down       bool // simulates an outage: commands block until their context ends
 
 	mu      sync.Mutex
-	jobs    []*job
-	runners []*runner.Runner[*job]
+	jobs    []*fakeJob
+	runners []*runner.Runner[*fakeJob]
 	claims  []runner.Demand
-	running []*job
-	onStart func(j *job, running []*job)
+	running []*fakeJob
+	onStart func(j *fakeJob, running []*fakeJob)
 }
 
-func newWorld(latency time.Duration) *world { return &world{began: time.Now(), latency: latency} }
+func newFakeSource(latency time.Duration) *fakeSource {
+	return &fakeSource{start: time.Now(), latency: latency}
+}
 
-func (w *world) now() time.Duration { return time.Since(w.began) }
+func (src *fakeSource) now() time.Duration { return time.Since(src.start) }
 
-// add makes n jobs like one that are due from now on.
-func (w *world) add(n int, like job) (added []*job) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+// add creates n copies of template that are due immediately.
+func (src *fakeSource) add(n int, template fakeJob) (added []*fakeJob) {
+	src.mu.Lock()
+	defer src.mu.Unlock()
 	for range n {
-		j := like
-		j.ID, j.due = strconv.Itoa(len(w.jobs)), w.now()
-		w.jobs, added = append(w.jobs, &j), append(added, &j)
+		j := template
+		j.ID, j.due = strconv.Itoa(len(src.jobs)), src.now()
+		src.jobs, added = append(src.jobs, &j), append(added, &j)
 	}
 	return added
 }
 
-func (w *world) runner(cfg runner.Config) *runner.Runner[*job] {
+func (src *fakeSource) newRunner(cfg runner.Config) *runner.Runner[*fakeJob] {
 	cfg.Workers, cfg.LeaseFor = cmp.Or(cfg.Workers, 4), cmp.Or(cfg.LeaseFor, 30*time.Second)
 	cfg.PollEvery, cfg.StopTimeout, cfg.StuckAfter = 5*time.Second, 10*time.Second, runner.DefaultStuckAfter
 	cfg.Now, cfg.Lost = time.Now, errLost
 	cfg.Suspects, cfg.Logger = cmp.Or(cfg.Suspects, new(runner.Suspects)), cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	r := runner.New[*job](w, cfg)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.runners = append(w.runners, r)
+	r := runner.New[*fakeJob](src, cfg)
+	src.mu.Lock()
+	defer src.mu.Unlock()
+	src.runners = append(src.runners, r)
 	return r
 }
 
-// run starts a runner. stop ends it, and returns how long that took.
-func (w *world) run(t *testing.T, cfg runner.Config) (stop func() time.Duration) {
+// run starts a runner. stop shuts it down and returns how long the shutdown took.
+func (src *fakeSource) run(t *testing.T, cfg runner.Config) (stop func() time.Duration) {
 	ctx, cancel := context.WithCancel(t.Context())
-	r, ended := w.runner(cfg), make(chan error)
+	r, ended := src.newRunner(cfg), make(chan error)
 	go func() { ended <- r.Run(ctx) }()
 	stop = sync.OnceValue(func() time.Duration {
 		start := time.Now()
@@ -91,58 +93,60 @@ func (w *world) run(t *testing.T, cfg runner.Config) (stop func() time.Duration)
 	return stop
 }
 
-// await waits until some jobs have ended, and returns when the last one did.
-func (w *world) await(jobs []*job) (end time.Duration) {
+// await waits for jobs to finish and returns the latest finish time.
+func (src *fakeSource) await(jobs []*fakeJob) (end time.Duration) {
 	for _, j := range jobs {
-		for w.read(j).ended == 0 {
+		for src.copyOf(j).ended == 0 {
 			time.Sleep(100 * time.Millisecond)
 		}
-		end = max(end, w.read(j).ended)
+		end = max(end, src.copyOf(j).ended)
 	}
 	return end
 }
 
-func (w *world) read(j *job) job {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (src *fakeSource) copyOf(j *fakeJob) fakeJob {
+	src.mu.Lock()
+	defer src.mu.Unlock()
 	return *j
 }
 
-// command takes the latency of the server, and then applies a change.
-func (w *world) command(ctx context.Context, change func()) error {
-	time.Sleep(w.latency)
-	w.mu.Lock()
-	if w.down {
-		w.mu.Unlock()
+// command simulates a round trip: it sleeps for the latency and then applies change.
+func (src *fakeSource) command(ctx context.Context, change func()) error {
+	time.Sleep(src.latency)
+	src.mu.Lock()
+	if src.down {
+		src.mu.Unlock()
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	defer w.mu.Unlock()
+	defer src.mu.Unlock()
 	change()
 	return nil
 }
 
-func (w *world) Claim(ctx context.Context, d runner.Demand) (taken []*job, more bool, err error) {
-	time.Sleep(w.claimDelay)
-	err = w.command(ctx, func() {
-		w.claims = append(w.claims, d)
-		for _, j := range w.jobs {
+func (src *fakeSource) Claim(ctx context.Context, d runner.Demand) (taken []*fakeJob, more bool, err error) {
+	time.Sleep(src.claimDelay)
+	err = src.command(ctx, func() {
+		src.claims = append(src.claims, d)
+		for _, j := range src.jobs {
 			if len(taken) < d.Limit && !j.leased && j.ended == 0 && (!d.FirstAttempts || !j.Retry) {
-				j.leased, j.claimed, taken = true, w.now(), append(taken, j)
+				j.leased, j.claimed, taken = true, src.now(), append(taken, j)
 			}
 		}
 	})
 	return taken, len(taken) == d.Limit, err
 }
 
-func (w *world) ClaimOne(context.Context, string, runner.Demand) ([]*job, error) { return nil, nil }
-
-func (w *world) Extend(ctx context.Context, _ []*job) ([]*job, error) {
-	return nil, cmp.Or(w.command(ctx, func() {}), w.extendErr)
+func (src *fakeSource) ClaimOne(context.Context, string, runner.Demand) ([]*fakeJob, error) {
+	return nil, nil
 }
 
-func (w *world) Release(ctx context.Context, jobs []*job, done func(*job)) {
-	_ = w.command(ctx, func() {
+func (src *fakeSource) Extend(ctx context.Context, _ []*fakeJob) ([]*fakeJob, error) {
+	return nil, cmp.Or(src.command(ctx, func() {}), src.extendErr)
+}
+
+func (src *fakeSource) Release(ctx context.Context, jobs []*fakeJob, done func(*fakeJob)) {
+	_ = src.command(ctx, func() {
 		for _, j := range jobs {
 			j.leased, j.releases = false, j.releases+1
 		}
@@ -152,9 +156,9 @@ func (w *world) Release(ctx context.Context, jobs []*job, done func(*job)) {
 	}
 }
 
-func (w *world) Work(run *runner.Job, j *job) {
+func (src *fakeSource) Work(run *runner.Job, j *fakeJob) {
 	if run.MayStart() {
-		w.handle(run, j)
+		src.handle(run, j)
 	}
 	ctx, done := run.Cleanup(), run.Done
 	if run.Context().Err() != nil {
@@ -162,45 +166,45 @@ func (w *world) Work(run *runner.Job, j *job) {
 	}
 	go func() {
 		defer done()
-		_ = w.command(ctx, func() {})
+		_ = src.command(ctx, func() {})
 	}()
 }
 
-func (w *world) handle(run *runner.Job, j *job) {
-	w.mu.Lock()
-	j.started, j.runs, w.running = w.now(), j.runs+1, append(w.running, j)
-	if w.onStart != nil {
-		w.onStart(j, w.running)
+func (src *fakeSource) handle(run *runner.Job, j *fakeJob) {
+	src.mu.Lock()
+	j.started, j.runs, src.running = src.now(), j.runs+1, append(src.running, j)
+	if src.onStart != nil {
+		src.onStart(j, src.running)
 	}
-	w.mu.Unlock()
+	src.mu.Unlock()
 	end := run.Attempt(j.ID, nil)
 	select {
-	case <-time.After(j.takes):
+	case <-time.After(j.duration):
 	case <-run.Context().Done():
 	}
 	end()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	j.ended, j.cause = w.now(), context.Cause(run.Context())
-	w.running = slices.DeleteFunc(w.running, func(other *job) bool { return other == j })
+	src.mu.Lock()
+	defer src.mu.Unlock()
+	j.ended, j.cause = src.now(), context.Cause(run.Context())
+	src.running = slices.DeleteFunc(src.running, func(other *fakeJob) bool { return other == j })
 }
 
-func (w *world) Describe(j *job) runner.Item { return j.Item }
+func (src *fakeSource) Describe(j *fakeJob) runner.Item { return j.Item }
 
-// Notify calls Wake directly, as a listener may that holds the notifier's lock.
-func (w *world) Notify() {
-	w.mu.Lock()
-	runners := slices.Clone(w.runners)
-	w.mu.Unlock()
+// Notify calls Wake synchronously, like a listener that holds the notifier's lock.
+func (src *fakeSource) Notify() {
+	src.mu.Lock()
+	runners := slices.Clone(src.runners)
+	src.mu.Unlock()
 	for _, r := range runners {
 		r.Wake("")
 	}
 }
 
-// ideal is when the last job ends if each goes to the first free worker at no cost.
-func ideal(jobs []*job, free []time.Duration) time.Duration {
+// idealDuration returns the total time if each job went to the first free worker with no overhead.
+func idealDuration(jobs []*fakeJob, free []time.Duration) time.Duration {
 	for _, j := range jobs {
-		free[slices.Index(free, slices.Min(free))] += j.takes
+		free[slices.Index(free, slices.Min(free))] += j.duration
 	}
 	return slices.Max(free)
 }
