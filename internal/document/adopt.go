@@ -43,7 +43,7 @@ func (r *Rules) Adopt(doc bson.Raw, now float64) (filter bson.D, update any) {
 	if Read("", doc).IsStub() && doc.Lookup("outbox").Type == 0 { // only AppendTrace has written this document
 		return append(filter, e("version", nil), e("data", nil), e("finished_at", nil)), op("$set", op("finished_at", now))
 	}
-	set := r.dueFields(now, op("$min", bson.A{timeOrNull("$due_at"), "$$owed"})) // overdue work keeps its queue position
+	set := r.dueFields(now, op("$min", bson.A{timeOrNull("$due_at"), "$$next"})) // overdue work keeps its queue position
 	set = append(set, e("labels", validLabels))
 	if text, ok := doc.Lookup("data").StringValueOK(); ok && IsCount(doc.Lookup("version")) {
 		if row, err := RowOf([]byte(text)); err == nil {

@@ -105,13 +105,12 @@ func (r *Rules) TakeRead(read *EntrySet, now float64, t Terms, token string) (fi
 }
 
 // ClaimUpdate returns the general claim pipeline. It stores a lease if an entry is due, and otherwise
-// corrects due_at. It checks the type of every field it reads, because one damaged document would fail the
-// whole batch.
+// corrects due_at. It checks field types, because one damaged document would fail the whole batch.
 func (r *Rules) Take(now float64, t Terms, token string, size LeaseSize) bson.A {
 	if t.TimersPass {
 		return r.Passing().splitClaimUpdate(now, t, token, size)
 	}
-	return append(bson.A{op("$set", op("due_at", let("owed", r.nextDelivery(now), dueAtKeepingPosition(now))))}, r.grantLease(now, t, r.newLease(now, t, token), size)...)
+	return append(bson.A{op("$set", op("due_at", let("next", r.nextDelivery(now), dueAtKeepingPosition(now))))}, r.grantLease(now, t, r.newLease(now, t, token), size)...)
 }
 
 // newLease returns an expression for the lease that a claim stores. The caller must bind $$head and $$tried.
@@ -139,8 +138,7 @@ func (r *Rules) newLease(now float64, t Terms, token string) bson.D {
 	)
 }
 
-// grantLease returns the stages that store lease if the document is due. An earlier stage must have
-// recomputed due_at.
+// grantLease returns the stages that store lease if the document is due. due_at must already be recomputed.
 func (r *Rules) grantLease(now float64, t Terms, lease bson.D, size LeaseSize) bson.A {
 	tried := and(attemptsBelongTo("$$head"), isCounter("$lease.attempts"))
 	pending, due := compare(orElse("$due_at", nil), "$ne", nil), compare("$due_at", "$lte", now)

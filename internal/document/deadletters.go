@@ -111,15 +111,13 @@ func withDeadLetters(letters any) bson.E {
 	return e("dead", concat(cond(op("$isArray", "$dead"), "$dead", cond(isNull("$dead"), bson.A{}, bson.A{damaged})), letters))
 }
 
-// recomputeDeadAt returns a stage that sets dead_at if there are dead letters, and otherwise removes dead and
-// dead_at.
+// recomputeDeadAt returns a stage that sets dead_at, or removes dead and dead_at if no dead letter is left.
 func recomputeDeadAt(now float64) bson.D {
 	nonEmpty := compare("$dead", "$ne", bson.A{})
 	return op("$set", bson.D{e("dead", cond(nonEmpty, "$dead", remove)), e("dead_at", cond(nonEmpty, orElse("$dead_at", now), remove))})
 }
 
-// matchesDeadLetter returns an expression that tests whether "$$this" is the dead letter of an entry in the
-// set.
+// matchesDeadLetter returns an expression that tests whether "$$this" is the dead letter of an entry in s.
 func (s *EntrySet) matchesDeadLetter() bson.D {
 	var all bson.A
 	for _, kind := range Numbered {
@@ -133,8 +131,7 @@ func (s *EntrySet) matchesDeadLetter() bson.D {
 	return op("$or", all)
 }
 
-// withoutDeadLetters returns a $set field that removes the matching dead letters. A dropEmptyDead stage must
-// follow.
+// withoutDeadLetters returns a $set field that removes matching dead letters. dropEmptyDead must follow.
 func withoutDeadLetters(matches any) bson.E {
 	return e("dead", cond(op("$isArray", "$dead"), filtered("$dead", not(matches)), "$dead"))
 }
@@ -165,8 +162,7 @@ func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	return conditions, append(bson.A{r.pinHead(), op("$set", set), resetNestedAttempts(k)}, r.reschedule(now)...)
 }
 
-// resetAttempts returns a $set field that discards the lease's attempt count if it belongs to the named
-// entry.
+// resetAttempts returns a $set field that discards the attempt count if it belongs to the named entry.
 func resetAttempts(name any) bson.E {
 	return e("lease", cond(compare("$lease.head", "$eq", name), op("$mergeObjects", bson.A{"$lease", op("head", ackedHead)}), orElse("$lease", remove)))
 }

@@ -40,7 +40,7 @@ func Finished(before, now float64, after bson.Raw, limit int) Query {
 			bson.D{e("finished_at", bson.D{e("$gt", at), e("$lt", before)})},
 		})}
 	}
-	fields := bson.D{e("finished_at", 1), e("version", 1), e("parent_id", 1), e("owes", mustKeep(now))}
+	fields := bson.D{e("finished_at", 1), e("version", 1), e("parent_id", 1), e("keep", mustKeep(now))}
 	return Query{Filter: filter, Fields: fields, Sort: ascending("finished_at", "_id"), Limit: limit}
 }
 
@@ -67,7 +67,7 @@ func mustKeep(now float64) bson.D {
 
 // HasPendingWork reports whether a document found by FinishedQuery must be kept.
 func HasPendingWork(doc bson.Raw) bool {
-	pending, _ := doc.Lookup("owes").BooleanOK()
+	pending, _ := doc.Lookup("keep").BooleanOK()
 	return pending
 }
 

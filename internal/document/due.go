@@ -39,30 +39,29 @@ func hasEntries(field string) bson.D {
 	return compare(orElse("$"+field, bson.A{}), "$ne", bson.A{})
 }
 
-// heldUntil returns an expression for the end of the current lease or backoff, or null if it has ended by
-// now.
+// heldUntil returns an expression for the end of the current lease or backoff, or null if it has ended.
 func heldUntil(now float64) bson.D {
 	return cond(and(isTime("$lease.until"), compare("$lease.until", "$gt", now)), "$lease.until", nil)
 }
 
 // recomputeDueTimes returns a stage that derives timer_at and due_at from the current document.
 func (r *Rules) recomputeDueTimes(now float64) bson.D {
-	return op("$set", r.dueFields(now, op("$max", bson.A{"$$owed", heldUntil(now)})))
+	return op("$set", r.dueFields(now, op("$max", bson.A{"$$next", heldUntil(now)})))
 }
 
 // dueAtKeepingPosition returns a due_at expression that keeps a due execution's queue position. The caller
-// must bind $$owed to nextDelivery.
+// must bind $$next to nextDelivery.
 func dueAtKeepingPosition(now float64) bson.D {
-	due := and(compare("$$owed", "$ne", nil), compare("$$owed", "$lte", now))
-	return cond(due, op("$min", bson.A{"$$owed", timeOrNull("$due_at")}), "$$owed")
+	due := and(compare("$$next", "$ne", nil), compare("$$next", "$lte", now))
+	return cond(due, op("$min", bson.A{"$$next", timeOrNull("$due_at")}), "$$next")
 }
 
 // dueFields returns the $set fields for timer_at and due_at. due_at becomes at, which may refer to
-// nextDelivery as $$owed, or is removed if nothing is pending.
+// nextDelivery as $$next, or is removed if nothing is pending.
 func (r *Rules) dueFields(now float64, at bson.D) bson.D {
 	return bson.D{
 		e("timer_at", correctTimerAt),
-		e("due_at", let("owed", r.nextDelivery(now), cond(compare("$$owed", "$eq", nil), remove, at))),
+		e("due_at", let("next", r.nextDelivery(now), cond(compare("$$next", "$eq", nil), remove, at))),
 	}
 }
 

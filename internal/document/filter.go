@@ -80,8 +80,7 @@ func appendNoneOf(dst []byte, path string, values []bsoncore.Value) []byte {
 // AppliedFilter matches the document if it contains this commit, or if later commits have reused its slot.
 func (c *Commit) IsThere() bson.D { return append(ByID(c.ID), containsCommit(c.Old+1, c.Mark)) }
 
-// containsCommit returns a condition that commit id created version, or that later commits have reused its
-// slot.
+// containsCommit returns a condition that commit id created version, or that its slot has been reused.
 func containsCommit(version int64, id CommitID) bson.E {
 	return e("$or", bson.A{op("commits."+SlotKey(version), bson.ObjectID(id)), op("version", op("$gte", version+Slots))})
 }
@@ -129,8 +128,7 @@ func (r *Rules) appendOnlyAckedGuard(dst []byte, c *Commit) []byte {
 	return dst
 }
 
-// appendCommitID appends a commit ID. The zero ID is written as null, which in a filter also matches an
-// absent slot.
+// appendCommitID appends id, or null if id is zero. In a filter, null also matches an absent slot.
 func appendCommitID(dst []byte, key string, id CommitID) []byte {
 	if id == (CommitID{}) {
 		return bsoncore.AppendNullElement(dst, key)

@@ -15,8 +15,7 @@ const (
 	MinimalLease           // token and expiry only; also removes updated_at
 )
 
-// shrinkLease returns the final stage of a claim, which reduces the lease to size and removes redundant
-// fields.
+// shrinkLease returns a claim's final stage, which reduces the lease to size and removes redundant fields.
 func shrinkLease(size LeaseSize) bson.D {
 	lease := bson.D{e("token", "$lease.token"), e("until", "$lease.until")}
 	set := append(bson.D{e("stuck_at", remove)}, withoutRedundant...)
@@ -41,8 +40,7 @@ var withoutRedundant = func() (set bson.D) {
 	return set
 }()
 
-// uncountedBackoffSeconds is the minimum backoff for a lease without an attempt count, whose backoff cannot
-// grow.
+// uncountedBackoffSeconds is the minimum backoff if the lease has no attempt count to make the backoff grow.
 const uncountedBackoffSeconds = 5
 
 // CompactRetryLease is like RetryLease but omits the diagnostics, so it is never larger than the lease it

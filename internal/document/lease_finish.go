@@ -46,7 +46,7 @@ func (r *Rules) HandOver(acked *EntrySet, lease any, now float64, keepPosition b
 	if len(last) > 0 {
 		stages = append(stages, op("$set", last))
 	}
-	due := op("$max", bson.A{"$$owed", timeOrNull("$lease.until")})
+	due := op("$max", bson.A{"$$next", timeOrNull("$lease.until")})
 	if keepPosition {
 		due = dueAtKeepingPosition(now)
 		stages = slices.Insert(stages, 0, any(op("$set", op("due_at", op("$min", bson.A{"$due_at", timeOrNull("$lease.due")})))))
@@ -54,8 +54,7 @@ func (r *Rules) HandOver(acked *EntrySet, lease any, now float64, keepPosition b
 	return append(stages, op("$set", r.dueFields(now, due)), recomputeStuckAt)
 }
 
-// ReleasedLease returns an expression for a lease that has no holder, and that no longer counts the attempt
-// added by the claim.
+// ReleasedLease returns an expression for a lease with no holder, and without the attempt its claim added.
 func (r *Rules) Released(now float64) bson.D {
 	return cond(and(r.headWasAttempted(), compare("$lease.attempts", "$gt", 1)),
 		bson.D{
@@ -89,8 +88,7 @@ func (r *Rules) Retried(now, until float64, cause string, failed []Key) bson.D {
 	})
 }
 
-// headWasAttempted returns an expression that tests whether the lease counts attempts for the current first
-// entry.
+// headWasAttempted returns an expression that tests whether lease.attempts refers to the first entry.
 func (r *Rules) headWasAttempted() bson.D {
 	return and(attemptsBelongTo(r.headName()), isCounter("$lease.attempts"))
 }

@@ -80,8 +80,7 @@ func (r *Rules) finishSplitLease(next any, now float64) bson.A {
 	return bson.A{setLease(let("next", next, kept)), restoreEventState(now, "$lease"), r.dropStaleState(now, true)}
 }
 
-// restoreEventState returns a stage that moves the event's state back to the top level after a timer's
-// attempt.
+// restoreEventState returns a stage that moves the event's state to the top level after a timer's attempt.
 func restoreEventState(now float64, timer any) bson.D {
 	restored := mergeObjects(passedStatePath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
 	return setLease(cond(isDocument(passedStatePath), restored, "$lease"))
@@ -163,8 +162,7 @@ func (r *Rules) Work(doc bson.Raw, now float64) Work {
 // OnlyTimers returns a copy of r for which ReadPending ignores events and spawns.
 func (r *Rules) OnlyTimers() *Rules { return r.onlyKinds(false, true) }
 
-// onlyKinds returns a copy of r that ignores events and spawns if events is false, and timers if timers is
-// false.
+// onlyKinds returns a copy of r limited to the selected kinds; events includes spawns.
 func (r *Rules) onlyKinds(events, timers bool) *Rules {
 	limited := *r
 	if !events {

@@ -109,8 +109,7 @@ func prefixEnd(prefix string) string {
 	return ""
 }
 
-// Matches reports whether a row decoded from harel's snapshot meets the criteria that the server could not
-// check.
+// Matches reports whether a row from harel's snapshot meets the criteria that the server could not check.
 func (l Listing) Matches(row Row) bool {
 	before := func(at *float64, limit time.Time) bool {
 		return limit.IsZero() || at != nil && Time(*at).Before(limit)
@@ -127,8 +126,7 @@ type Row struct {
 	Updated, Finished *float64 // nil if unknown
 }
 
-// RowFields projects the fields that Reader.Row reads. It includes the snapshot only for documents written by
-// harel.
+// RowFields projects the fields that Reader.Row reads, with the snapshot only if harel wrote the document.
 var RowFields = bson.D{
 	e("version", 1), e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
 	e("labels", 1), e("updated_at", 1), e("finished_at", 1), e("data", cond(isNull("$status"), "$data", remove)),

@@ -33,8 +33,7 @@ var loadFields = bson.D{
 	e("labels", 1), e("trace_next", 1), e("seq_hi", 1),
 }
 
-// LoadFields is the projection for Load: the snapshot and the fields of KnownState, but none of the growing
-// arrays.
+// LoadFields is the projection for Load: the snapshot and the KnownState fields, but no growing array.
 var LoadFields = rawbson.Must(loadFields)
 
 // LoadFieldsFor returns LoadFields plus the field that HasHandled reads. No other event IDs are transferred.

@@ -113,8 +113,7 @@ func (r *Reader) Version() int64 {
 	return n
 }
 
-// Snapshot returns the encoded snapshot. isJSON is false if it is stored as binary, as other codecs'
-// snapshots are.
+// Snapshot returns the encoded snapshot. isJSON is false if it is stored as binary.
 func (r *Reader) Snapshot() (data []byte, isJSON bool) { return r.Encoded("data", r.Field("data")) }
 
 // Encoded returns the bytes of a codec-encoded value, and whether they are stored as a JSON string.

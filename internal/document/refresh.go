@@ -175,8 +175,7 @@ func IsCount(v bson.RawValue) bool {
 	return ok && n >= 0
 }
 
-// hasValidContainers is an expression that tests whether every container field is absent or of the right
-// type.
+// hasValidContainers is an expression that checks the type of every container field that is present.
 var hasValidContainers = func() bson.Raw {
 	var all bson.A
 	for _, c := range containers {

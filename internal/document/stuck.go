@@ -53,8 +53,7 @@ var stuckFields = rawbson.Must(bson.D{
 // IsHeld reports whether the lease has a holder and has not expired at now.
 func (l Lease) Holds(now float64) bool { return l.Token != "" && l.Ends && l.Until > now }
 
-// IsStuckOn reports whether the first pending entry has had an unsuccessful attempt, not counting one in
-// progress.
+// IsStuckOn reports whether an attempt of the first pending entry has failed or crashed.
 func (l Lease) IsStuckOn(first Key, now float64) bool {
 	ended := l.Attempts
 	if l.Holds(now) {

@@ -33,8 +33,7 @@ func MendTimerAt(ids []bson.RawValue, now float64) (filter bson.D, update bson.A
 	return append(AnyID(ids), e("timer_at", op("$lte", now))), bson.A{op("$set", op("timer_at", correctTimerAt))}
 }
 
-// DeleteTimer returns the condition and update that remove timer k, stored under name, if its time is
-// unchanged.
+// DeleteTimer returns the condition and update that remove the named timer if it still fires at k.At.
 func (k Key) Delete(name string) (condition bson.E, update bson.D) {
 	unset := op("timers."+name, "")
 	if k.Carried {

@@ -13,8 +13,7 @@ import (
 // near 1970: doubles for present-day times are 238 ns apart.
 const Nanosecond = 1e-9
 
-// Seconds converts t to Unix seconds. It returns the nearest double, so that the value prints as harel would
-// write it.
+// Seconds converts t to Unix seconds. It picks the nearest double, which prints as harel would write it.
 func Seconds(t time.Time) float64 {
 	const maxExactSeconds = 9_000_000_000 // below this many seconds, a double holds every microsecond count exactly
 	if s := t.Unix(); -maxExactSeconds < s && s < maxExactSeconds && t.Nanosecond()%1000 == 0 {

@@ -9,8 +9,7 @@ import (
 
 // Commit updates are built by appending bytes, which avoids reflection and copies the snapshot only once.
 
-// CommitUpdate returns the update for a commit: a bson.Raw of update operators or, if necessary, a bson.A of
-// pipeline stages.
+// CommitUpdate returns a commit's update: a bson.Raw of operators or, if necessary, a bson.A pipeline.
 func (r *Rules) Update(c *Commit) any {
 	if c.needsPipeline() {
 		return r.commitPipeline(c)
@@ -74,8 +73,7 @@ func (c *Commit) appendData(dst []byte) []byte {
 	return bsoncore.AppendBinaryElement(dst, "data", 0, c.Data)
 }
 
-// appendPromoted appends the header fields that have changed, or all of them if the stored values are
-// unknown.
+// appendPromoted appends the changed header fields, or all of them if the stored values are unknown.
 func (c *Commit) appendPromoted(dst []byte) []byte {
 	all := !c.Base.Current
 	old, cur := c.Base.Stored, c.Promoted

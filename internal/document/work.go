@@ -105,8 +105,7 @@ func (r *Rules) Pending(doc bson.Raw, now float64) (w Work) {
 	return w
 }
 
-// readDueTimers adds the due timers to w. It reports only the first malformed timer; later claims find the
-// others.
+// readDueTimers adds the due timers and the first malformed timer to w. Later claims find any others.
 func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	armed, ok := timers.DocumentOK()
 	if !ok {

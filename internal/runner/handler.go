@@ -41,8 +41,7 @@ func (e *retryAfterError) Error() string {
 
 func (e *retryAfterError) Unwrap() error { return e.cause }
 
-// IsPermanent reports whether err was marked by Permanent. A RetryAfter anywhere in the chain overrides the
-// mark.
+// IsPermanent reports whether err's chain contains a Permanent error and no RetryAfter error.
 func IsPermanent(err error) bool {
 	return errors.As(err, new(*permanentError)) && !errors.As(err, new(*retryAfterError))
 }

@@ -197,8 +197,7 @@ func (p *policy[T]) forget(now time.Time, t *task[T]) {
 	}
 }
 
-// expire removes and returns the queued tasks that have waited too long, or all of them if every worker is
-// overdue.
+// expire removes and returns the tasks that have been queued too long, or all if every worker is overdue.
 func (p *policy[T]) expire(now time.Time) []*task[T] {
 	n := 0
 	for n < len(p.queue) && !now.Before(p.queue[n].expires) {
@@ -229,8 +228,7 @@ func (p *policy[T]) takeUnstarted(now time.Time) (unstarted []*task[T]) {
 	return unstarted
 }
 
-// deadline returns when to call expire and start again if nothing else happens, or the zero time if no task
-// is waiting.
+// deadline returns the latest time to call expire and start again, or the zero time if no task is waiting.
 func (p *policy[T]) deadline(now time.Time) time.Time {
 	switch {
 	case len(p.queue) == 0 && p.lastAttempt == nil:

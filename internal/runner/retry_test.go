@@ -37,8 +37,7 @@ func TestShouldDeadLetter(t *testing.T) {
 	}
 }
 
-// Only consecutive crashes count toward MaxAttempts, unless GiveUpAfter is 0, in which case all attempts
-// count.
+// Only consecutive crashes count toward MaxAttempts, or all attempts if GiveUpAfter is 0.
 func TestExhausted(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

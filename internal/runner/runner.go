@@ -49,8 +49,7 @@ type Config struct {
 	Rest func(ctx context.Context, usual time.Duration) time.Duration
 }
 
-// ErrStopped is the cancellation cause of a job's context once StopTimeout has passed since Run's context
-// ended.
+// ErrStopped is the cause with which a job's context is cancelled, StopTimeout after Run's context ends.
 var ErrStopped = errors.New("the relay stops")
 
 // ErrRunning is returned by Run and Drain if the Runner is already running.

@@ -79,8 +79,7 @@ func (r *Runner[T]) NotifyIfDelayed(due time.Time) {
 	r.unannouncedDue = earliest(r.unannouncedDue, due)
 }
 
-// takeUnannounced returns and clears the time passed to NotifyIfDelayed. It returns the zero time if that
-// time is after by.
+// takeUnannounced returns and clears the time passed to NotifyIfDelayed, or returns zero if it is after by.
 func (r *Runner[T]) takeUnannounced(by time.Time) (due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -97,8 +96,7 @@ func (r *Runner[T]) takeWokenIDs() (ids []string) {
 	return ids
 }
 
-// beginPoll reports whether a poll is due. If so, it clears nextPoll, so that WakeAt calls during the poll
-// are kept.
+// beginPoll reports whether a poll is due. If so, it clears nextPoll to collect new WakeAt calls.
 func (r *Runner[T]) beginPoll(planned time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
