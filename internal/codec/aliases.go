@@ -10,15 +10,15 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// The driver takes every part of a tag for an option, the name too: json:"inline" would inline the
-// field. No tag avoids that, so the driver sees such a field under an alias, and the key is
-// translated as it is written and read.
-
+// optionNames are the options of a bson tag. The driver treats every part of a tag as an option, including
+// the name, so json:"inline" would inline the field. No tag avoids that, so such a field is shown to the
+// driver under an alias, and its key is translated when writing and reading.
 var optionNames = []string{"inline", "omitempty", "minsize", "truncate"}
 
 const aliasPrefix = "json:"
 
-// aliasOptionNames sets aliased, aliases and inlined from the fields as the driver is to see them.
+// aliasOptionNames gives an alias to each field whose JSON name is a bson option, and records the result in
+// s.
 func (s *shape) aliasOptionNames(fields []reflect.StructField) {
 	for i, f := range fields {
 		tag := strings.Split(tagOf(f), ",")
@@ -53,7 +53,8 @@ func pointed(t reflect.Type) reflect.Type {
 	return t
 }
 
-// canInline reports whether the driver can inline a t. It overflows the stack on a type that inlines itself.
+// canInline reports whether the driver can inline type t. The driver overflows the stack on a type that
+// inlines itself.
 func canInline(t reflect.Type, levels int) bool {
 	st := pointed(t)
 	if st.Kind() != reflect.Struct || levels == 0 {
@@ -67,7 +68,8 @@ func canInline(t reflect.Type, levels int) bool {
 	return true
 }
 
-// decodeAliased also reads documents in which a plain driver has inlined the field named "inline".
+// decodeAliased decodes a struct with aliased fields. It also accepts documents in which the plain driver
+// inlined the field named "inline".
 func (c structCodec) decodeAliased(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value, s shape) error {
 	if s.inlined && (vr.Type() == 0 || vr.Type() == bson.TypeEmbeddedDocument) {
 		raw, err := readValue(dc, vr)
@@ -82,7 +84,8 @@ func (c structCodec) decodeAliased(dc bson.DecodeContext, vr bson.ValueReader, v
 	return c.ValueDecoder.DecodeValue(dc, aliasReader{vr, s.aliases}, view(v, s.aliased))
 }
 
-// decodesInlined leaves v unchanged if it fails: the field may simply have been omitted.
+// tryDecodeInlined decodes doc as the plain driver wrote it. On failure it leaves v unchanged, because the
+// "inline" field may simply have been omitted.
 func (c structCodec) decodesInlined(dc bson.DecodeContext, doc []byte, v reflect.Value, s shape) bool {
 	trial := reflect.New(v.Type()).Elem()
 	trial.Set(v)
@@ -93,7 +96,7 @@ func (c structCodec) decodesInlined(dc bson.DecodeContext, doc []byte, v reflect
 	return true
 }
 
-// aliasWriter writes one document, with the names in place of their aliases.
+// aliasWriter writes one document, translating aliased keys back to their JSON names.
 type aliasWriter struct {
 	bson.ValueWriter
 	names []string
@@ -116,7 +119,7 @@ func (w aliasDocumentWriter) WriteDocumentElement(key string) (bson.ValueWriter,
 	return w.DocumentWriter.WriteDocumentElement(key)
 }
 
-// aliasReader reads one document, with the aliases in place of the names.
+// aliasReader reads one document, translating JSON names to their aliases.
 type aliasReader struct {
 	bson.ValueReader
 	names []string

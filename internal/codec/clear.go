@@ -6,13 +6,10 @@ import (
 	"sync"
 )
 
-// Package gotypes treats values of users' types as their types ask for.
-
-// Clear zeroes the struct v, its unexported fields too, and leaves locks in it as they are:
-// one that is held would end the process when it is unlocked. Locks are sync.Mutex, RWMutex,
-// Cond and WaitGroup, and types that have Lock and Unlock methods and no exported field,
-// wherever they stand by value. A sync.Once is as new, so that what it has computed is
-// computed again, and may itself be running. v must be addressable.
+// ZeroExceptLocks zeroes the addressable struct v, including unexported fields, but leaves its locks
+// unchanged: unlocking a lock that was zeroed while held crashes the process. Locks are by-value fields, at
+// any depth, of type sync.Mutex, RWMutex, Cond or WaitGroup, or of a type with Lock and Unlock methods and no
+// exported fields. A sync.Once is reset, even while it is running, so that its result is recomputed.
 func Clear(v reflect.Value) {
 	if !holdsLock(v.Type()) {
 		v.SetZero()
@@ -31,7 +28,7 @@ func clearAround(v reflect.Value) {
 	switch t := v.Type(); {
 	case isLock(t):
 	case !holdsLock(t):
-		reflect.NewAt(t, v.Addr().UnsafePointer()).Elem().SetZero() // v itself may be unexported
+		reflect.NewAt(t, v.Addr().UnsafePointer()).Elem().SetZero() // SetZero on v itself would panic for an unexported field
 	case t.Kind() == reflect.Array:
 		for i := range v.Len() {
 			clearAround(v.Index(i))
@@ -43,8 +40,7 @@ func clearAround(v reflect.Value) {
 
 var lockHolders sync.Map // reflect.Type -> bool
 
-// holdsLock reports whether values of t are a lock, or have one inside. It is found out
-// once for each type.
+// containsLock reports whether t is a lock or contains one by value. The result is cached per type.
 func holdsLock(t reflect.Type) bool {
 	if t.Kind() != reflect.Struct && t.Kind() != reflect.Array {
 		return isLock(t)
@@ -69,7 +65,7 @@ func isLock(t reflect.Type) bool {
 	case t == reflect.TypeFor[sync.Cond]() || t == reflect.TypeFor[sync.WaitGroup]():
 		return true
 	case t.Size() == 0 || !reflect.PointerTo(t).Implements(reflect.TypeFor[sync.Locker]()):
-		return false // a type without size marks what must not be copied
+		return false // a zero-size Locker is only a noCopy marker
 	}
 	return Declares(t, "Lock") && Declares(t, "Unlock") && !hasExported(t)
 }
@@ -86,8 +82,8 @@ func hasExported(t reflect.Type) bool {
 	return false
 }
 
-// Declares reports whether t or *t has the method in its own source: the compiler's
-// wrappers for promoted methods have no file.
+// DeclaresMethod reports whether t or *t declares the method itself, as opposed to promoting it from an
+// embedded field. The compiler's wrappers for promoted methods have no source file.
 func Declares(t reflect.Type, method string) bool {
 	for _, t := range []reflect.Type{t, reflect.PointerTo(t)} {
 		m, ok := t.MethodByName(method)

@@ -13,7 +13,7 @@ type (
 	noCopy struct{}
 	spin   struct{ held atomic.Int32 }
 	gate   chan struct{}
-	// cache has exported fields: it is data with a lock, not a lock.
+	// cache has an exported field, so it counts as data that contains a lock, not as a lock.
 	cache struct {
 		mu    sync.Mutex
 		Items []int
@@ -51,7 +51,7 @@ func TestTypesThatHoldLocks(t *testing.T) {
 		},
 	} {
 		for _, typ := range types {
-			for range 2 { // the second answer comes from the cache
+			for range 2 { // the second result comes from the cache
 				require.Equal(t, want, holdsLock(typ), "%s", typ)
 			}
 		}
@@ -103,7 +103,7 @@ func TestClearDoesNotWakeOrForgetThoseWhoWait(t *testing.T) {
 		v.workers.Done()
 	}()
 	<-waits
-	v.mu.Lock() // it waits for the signal
+	v.mu.Lock() // succeeds once the goroutine is in Wait
 	Clear(reflect.ValueOf(&v).Elem())
 	v.byValue.Signal()
 	v.mu.Unlock()

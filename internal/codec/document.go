@@ -11,27 +11,24 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Package bsonvalues stores the values of users as BSON documents that hold all that their JSON
-// would, and refuses, by its place, what would be lost.
-
-// maxDepth keeps user documents below the server's nesting limit of 200, with room
-// for the update around them.
+// maxDepth keeps user documents below the server's nesting limit of 200, with a margin for the enclosing
+// update.
 const maxDepth = 150
 
-// Refusal says why a value cannot be stored as a document.
+// EncodeError explains why a value cannot be stored as a document.
 type Refusal struct {
-	Path   string // to the part that is refused, such as .items[2].price; empty: the whole
+	Path   string // of the rejected field, such as .items[2].price; empty for the whole value
 	Reason string
-	Cause  error // nil: none
+	Cause  error // may be nil
 }
 
 func (r *Refusal) Error() string { return strings.TrimSpace(r.Path + " " + r.Reason) }
 
-// Unwrap gives the cause.
+// Unwrap returns Cause.
 func (r *Refusal) Unwrap() error { return r.Cause }
 
-// EncodeDocument encodes a user's value, by bson tags, else json tags, as a document that the
-// server and every language can read. Returns a *Refusal if it cannot.
+// EncodeDocument encodes a user's value as a document that the server and any driver can read. It uses bson
+// tags, falling back to json tags. It returns an *EncodeError if encoding fails or would lose data.
 func EncodeDocument(v any) (bson.Raw, error) {
 	doc, err := encode(v)
 	if err != nil {
@@ -46,7 +43,7 @@ func EncodeDocument(v any) (bson.Raw, error) {
 	return doc, nil
 }
 
-// refusal names what could not be encoded.
+// newEncodeError converts an encoder error to an *EncodeError, with the field's path if data would be lost.
 func refusal(err error) error {
 	refused := &Refusal{Reason: "cannot be encoded as a BSON document: " + err.Error(), Cause: err}
 	var placed *placedError
@@ -59,8 +56,8 @@ func refusal(err error) error {
 	return refused
 }
 
-// documentProblem says why the server or another language could not read a valid doc;
-// empty: it can. The encoder lets text through that is not UTF-8.
+// documentProblem returns why the server or another driver could not read a well-formed doc, or "". The
+// encoder does not check strings for valid UTF-8.
 func documentProblem(doc bson.Raw, levels int) string {
 	if levels == 0 {
 		return errTooDeep.Error()
@@ -69,7 +66,7 @@ func documentProblem(doc bson.Raw, levels int) string {
 		problem := ""
 		switch v := e.Value(); v.Type {
 		case bson.TypeString, bson.TypeSymbol, bson.TypeJavaScript:
-			if !utf8.Valid(v.Value[4 : len(v.Value)-1]) { // StringValue would copy it
+			if !utf8.Valid(v.Value[4 : len(v.Value)-1]) { // StringValue would copy the bytes
 				problem = "holds text that is not UTF-8"
 			}
 		case bson.TypeEmbeddedDocument, bson.TypeArray:

@@ -22,7 +22,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// byTheDriver is what a plain driver makes of v, with the same tags.
+// encodeWithPlainDriver encodes v with the driver's default registry and the same tag settings.
 func byTheDriver(t *testing.T, v any) bson.Raw {
 	t.Helper()
 	var buf bytes.Buffer
@@ -112,7 +112,8 @@ func decimal128(t *testing.T, text string) bson.Decimal128 {
 	return d
 }
 
-// What the driver stored of such types, and what others write there, is read too.
+// The decoder also accepts the representations that the plain driver and other programs write for these
+// types.
 func TestOtherFormsOfValuesAreRead(t *testing.T) {
 	t.Parallel()
 	type fields struct {
@@ -172,7 +173,6 @@ func TestValuesThatWouldBeLostAreRefusedByTheirPlace(t *testing.T) {
 	require.ErrorContains(t, err, "cannot be encoded as a BSON document: b.f: a func()")
 }
 
-// What holds itself, or is nested too deep, is followed only so far.
 func TestValuesThatHoldThemselvesAreRefused(t *testing.T) {
 	t.Parallel()
 	type node struct{ Parent, Any any }
@@ -182,7 +182,7 @@ func TestValuesThatHoldThemselvesAreRefused(t *testing.T) {
 		_, err := EncodeDocument(v)
 		require.EqualError(t, err, "is nested deeper than 150 levels")
 	}
-	_, err := EncodeDocument(bson.D{{Key: "a", Value: 1}}) // by whatever writer
+	_, err := EncodeDocument(bson.D{{Key: "a", Value: 1}}) // the failures must not leave a broken writer in the pool
 	require.NoError(t, err)
 }
 
@@ -196,7 +196,7 @@ type (
 func (half) MarshalJSON() ([]byte, error)   { return []byte(`"\ud800"`), nil }
 func (*fails) MarshalText() ([]byte, error) { return nil, errNoForm }
 
-// An error is stored as what it says: nobody can read it back into the interface.
+// An error is stored as its message, because it cannot be decoded back into the interface.
 func TestErrorsAreStoredAsTheirText(t *testing.T) {
 	t.Parallel()
 	doc, err := EncodeDocument(struct{ Err error }{fmt.Errorf("pay: %w", errNoForm)})
@@ -204,8 +204,7 @@ func TestErrorsAreStoredAsTheirText(t *testing.T) {
 	require.Equal(t, "pay: has no form today", doc.Lookup("err").StringValue())
 }
 
-// FuzzValuesComeBack puts the same value into a document and into JSON: it comes back from
-// the document, or is refused.
+// FuzzRoundTrip checks that a value is either rejected or has the same JSON after a round trip through BSON.
 func FuzzValuesComeBack(f *testing.F) {
 	type inner struct {
 		Amount amount `json:"amount"`
@@ -235,7 +234,7 @@ func FuzzValuesComeBack(f *testing.F) {
 		}
 		want, err := json.Marshal(v)
 		if err != nil {
-			return // no JSON either
+			return // JSON cannot encode the value either
 		}
 		doc, err := EncodeDocument(v)
 		if err != nil {
@@ -253,7 +252,7 @@ func FuzzValuesComeBack(f *testing.F) {
 	})
 }
 
-// sameJSON compares texts with their numbers by value.
+// sameJSON reports whether two JSON texts are equal, comparing numbers by value.
 func sameJSON(t *testing.T, a, b []byte) bool {
 	var x, y any
 	for text, into := range map[*[]byte]*any{&a: &x, &b: &y} {

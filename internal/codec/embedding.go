@@ -10,11 +10,9 @@ import (
 	"strings"
 )
 
-// What a type must be to be an Execution: Go and JSON
-// both let an outer field hide an embedded one without a word, and then listings
-// miss the row, or the snapshot loses the rest of the struct.
-
-// EmbeddingProblem says what is wrong with t; empty: nothing.
+// EmbeddingProblem returns why t cannot be used as an Execution, or "" if it can. Both Go and JSON let an
+// outer field silently hide an embedded field; listings would then miss the execution, or the snapshot would
+// lose the rest of the struct.
 func EmbeddingProblem(t, headerType reflect.Type) string {
 	if t.Kind() != reflect.Pointer || t.Elem().Kind() != reflect.Struct {
 		return t.String() + " is not a pointer to a struct"
@@ -39,7 +37,7 @@ func EmbeddingProblem(t, headerType reflect.Type) string {
 	return ""
 }
 
-// headerPaths finds the Headers embedded by value in st, by index path.
+// headerPaths returns the field index path of every Header that st embeds by value.
 func headerPaths(st, headerType reflect.Type, at []int, seen map[reflect.Type]bool) [][]int {
 	if seen[st] {
 		return nil
@@ -62,7 +60,7 @@ func headerPaths(st, headerType reflect.Type, at []int, seen map[reflect.Type]bo
 	return found
 }
 
-// hiddenField names the field of st that hides one of the Header's, in Go or in JSON.
+// hiddenFieldProblem describes a field of st that hides a Header field in Go or in JSON, or returns "".
 func hiddenField(st, headerType reflect.Type, header []int) string {
 	keys := jsonKeys(st)
 	for i := range headerType.NumField() {
@@ -90,7 +88,7 @@ type keyed struct {
 	index     []int
 }
 
-// jsonKeys gives every field that encoding/json would consider, with its depth.
+// jsonFields returns every field that encoding/json would consider, with its embedding depth.
 func jsonKeys(st reflect.Type) []keyed {
 	var out []keyed
 	for _, f := range reflect.VisibleFields(st) {
@@ -104,14 +102,14 @@ func jsonKeys(st reflect.Type) []keyed {
 	return out
 }
 
-// JSONKey is the key of a field in JSON.
+// JSONKey returns the key that encoding/json uses for a field.
 func JSONKey(f reflect.StructField) string {
 	name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 	return cmp.Or(name, f.Name)
 }
 
-// foreignMarshaler names the method that would encode or decode st on behalf of
-// one embedded type alone.
+// promotedMarshaler returns the name of a marshaling method that st inherits from an embedded type, or "".
+// Such a method would encode or decode only the embedded value.
 func foreignMarshaler(st reflect.Type) string {
 	for _, m := range []struct {
 		name string

@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// encode encodes a user's value as a document, by bson tags, else json tags.
+// encode encodes a user's value as a document, using bson tags and falling back to json tags.
 func encode(v any) (bson.Raw, error) {
 	if IsNil(v) {
 		return rawbson.Empty, nil
@@ -25,13 +25,13 @@ func encode(v any) (bson.Raw, error) {
 	w := bsonWriters.Get().(*bsonWriter)
 	w.trail.start(w.doc)
 	if err := w.enc.Encode(v); err != nil {
-		return nil, &placedError{w.trail.path(), err} // and the writer stays away: it may be in the middle of a document
+		return nil, &placedError{w.trail.path(), err} // do not return w to the pool: it may be in the middle of a document
 	}
 	defer w.free()
 	return bytes.Clone(w.buf.Bytes()), nil
 }
 
-// isDocument is whether v can be a document at all: text, numbers and lists cannot.
+// isDocument reports whether v's type can encode as a document. Strings, numbers and slices cannot.
 func isDocument(v any) bool {
 	switch v.(type) {
 	case bson.D, bson.Marshaler, bson.ValueMarshaler:
@@ -44,7 +44,7 @@ func isDocument(v any) bool {
 	return t.Kind() == reflect.Struct || t.Kind() == reflect.Map || t == reflect.TypeFor[bson.D]() || t == reflect.TypeFor[bson.Raw]()
 }
 
-// bsonWriter is an encoder with its buffer, kept for the next document.
+// bsonWriter is a pooled encoder and its buffer.
 type bsonWriter struct {
 	buf   bytes.Buffer
 	doc   bson.ValueWriter
@@ -69,7 +69,7 @@ func (w *bsonWriter) free() {
 	bsonWriters.Put(w)
 }
 
-// DecodeDocument reads a document that encodeBSON wrote.
+// DecodeDocument decodes a document written by EncodeDocument into v.
 func DecodeDocument(doc bson.Raw, v any) error {
 	if doc == nil {
 		doc = rawbson.Empty
@@ -81,7 +81,7 @@ func DecodeDocument(doc bson.Raw, v any) error {
 	return dec.Decode(v)
 }
 
-// IsNil reports whether v is nil, or a map, pointer or slice that is.
+// IsNil reports whether v is nil, or a nil map, pointer or slice.
 func IsNil(v any) bool {
 	if v == nil {
 		return true
@@ -93,5 +93,5 @@ func IsNil(v any) bool {
 	return false
 }
 
-// keptWriter is the largest buffer that waits for the next document, in bytes.
+// maxPooledBufferBytes is the capacity above which a buffer is not returned to the pool.
 const keptWriter = 1 << 20

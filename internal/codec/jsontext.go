@@ -9,30 +9,27 @@ import (
 	"unicode/utf8"
 )
 
-// Package jsontext finds what encoding/json lets into a text although it cannot come out
-// again as it was. Reasons are worded to follow the name of the field that is refused.
-
 const (
 	notUTF8      = "holds text that is not UTF-8"
-	maxJSONDepth = 10_000 // levels that encoding/json reads
+	maxJSONDepth = 10_000 // nesting limit of the encoding/json decoder
 	leastDeep    = 2 * maxJSONDepth
 )
 
-// escapesBroken is whether encoding/json writes an escaped U+FFFD for a byte that is not
-// UTF-8, where a real one stands as it is. With GOEXPERIMENT=jsonv2 it writes both alike.
+// escapesInvalidUTF8 is true if encoding/json writes an invalid byte as the escape \ufffd but a real U+FFFD
+// literally. With GOEXPERIMENT=jsonv2 it writes both literally.
 var escapesBroken = func() bool {
 	text, err := json.Marshal("\xff")
 	return err == nil && text[1] == '\\'
 }()
 
-// HalfSurrogate is the only reason for which text still holds v unaltered and Go can read it.
-// Decoders in some other languages cannot.
+// LoneSurrogateReason is the only JSONTextProblem result for which the JSON is lossless and readable in Go.
+// Decoders in some other languages reject such JSON.
 const HalfSurrogate = "holds half of a surrogate pair"
 
-// JSONTextProblem says why text, the JSON that encoding/json has made of v, does not hold v, or
-// cannot be read; empty: it is fine. What is fine costs a scan of the bytes: v is only
-// looked at where they hold a U+FFFD, which a json.RawMessage may have brought along.
-// It returns HalfSurrogate only if there is no other reason.
+// JSONTextProblem returns why text, the encoding/json output for v, lost data or cannot be decoded, or "" if
+// it is valid. The reason is worded to follow a field name; LoneSurrogateReason has the lowest priority.
+// Valid text costs one scan: v is inspected only if text contains U+FFFD, which may also come from a
+// json.RawMessage.
 func JSONTextProblem(text []byte, v any) (reason string) {
 	if !utf8.Valid(text) {
 		return notUTF8
@@ -50,13 +47,13 @@ func JSONTextProblem(text []byte, v any) (reason string) {
 	return ""
 }
 
-// openings is the most levels that text can have.
+// countOpeningBrackets returns an upper bound on the nesting depth of text.
 func openings(text []byte) int {
 	return bytes.Count(text, []byte{'{'}) + bytes.Count(text, []byte{'['})
 }
 
-// escapes looks for \ud800 and the like without its other half, which no UTF-8 can hold, and
-// for U+FFFD as encoding/json writes it for a broken byte. It goes from one backslash to the next.
+// scanEscapes reports whether text contains a lone surrogate such as \ud800, which UTF-8 cannot represent,
+// and whether it contains U+FFFD in the form that encoding/json writes for an invalid byte.
 func escapes(text []byte) (lone, replaced bool) {
 	replaced = !escapesBroken && bytes.Contains(text, []byte("\uFFFD"))
 	for {
@@ -86,7 +83,7 @@ func escapes(text []byte) (lone, replaced bool) {
 	}
 }
 
-// escapedUnit reads an escape such as \u00e9 at the beginning of text.
+// parseUnicodeEscape parses an escape such as \u00e9 at the start of text.
 func escapedUnit(text []byte) (unit uint64, ok bool) {
 	if len(text) < 6 || text[0] != '\\' || text[1] != 'u' {
 		return 0, false
@@ -95,13 +92,14 @@ func escapedUnit(text []byte) (unit uint64, ok bool) {
 	return unit, err == nil
 }
 
-// brokenText looks for a string in v that is not UTF-8.
+// containsInvalidUTF8 reports whether any string that JSON encodes from v is not valid UTF-8.
 func brokenText(v any) bool {
 	w := walk{}
 	return w.broken(reflect.ValueOf(v))
 }
 
-// walk knows where it has been: what JSON leaves out may be circular.
+// utf8Checker searches a value for invalid UTF-8. It records visited references, because fields that JSON
+// omits may form cycles.
 type walk map[place]bool
 
 type place struct {
@@ -136,7 +134,7 @@ func (w walk) broken(v reflect.Value) bool {
 	return false
 }
 
-// enters is whether v holds something that was not looked at before.
+// markVisited records the reference v. It returns false if v is nil or was already visited.
 func (w walk) enters(v reflect.Value, length int) bool {
 	p := place{at: v.Pointer(), len: length, typ: v.Type()}
 	if v.IsNil() || w[p] {
@@ -148,7 +146,7 @@ func (w walk) enters(v reflect.Value, length int) bool {
 
 func (w walk) brokenItem(list reflect.Value) bool {
 	if list.Type().Elem().Kind() == reflect.Uint8 {
-		return false // base64, or JSON that was looked at as text
+		return false // bytes are written as base64, or are raw JSON that was already checked
 	}
 	for i := range list.Len() {
 		if w.broken(list.Index(i)) {
@@ -167,7 +165,7 @@ func (w walk) brokenEntry(m reflect.Value) bool {
 	return false
 }
 
-// brokenField looks at the fields that JSON holds; a type that writes its own may take all.
+// hasInvalidField checks the fields that JSON encodes, or all fields if the type has its own MarshalJSON.
 func (w walk) brokenField(v reflect.Value) bool {
 	writesOwn := reflect.PointerTo(v.Type()).Implements(marshaler)
 	for i := range v.NumField() {
@@ -180,8 +178,8 @@ func (w walk) brokenField(v reflect.Value) bool {
 	return false
 }
 
-// writesIntact reports whether v has its own JSON and nothing in it was replaced. Its strings may
-// then be binary, such as a key that it writes as hex.
+// marshalsLosslessly reports whether v has a MarshalJSON method whose output has no replaced bytes. The
+// strings in v may then be binary, such as a key that is written as hex.
 func writesIntact(v reflect.Value) bool {
 	if v.CanAddr() {
 		v = v.Addr()
@@ -194,7 +192,7 @@ func writesIntact(v reflect.Value) bool {
 	return err == nil && !replaced
 }
 
-// ownText is what JSON holds of a v that writes itself as text.
+// marshaledText returns the MarshalText output of v, if encoding/json would use that method.
 func ownText(v reflect.Value) (text []byte, ok bool) {
 	if v.CanAddr() {
 		v = v.Addr()

@@ -40,7 +40,7 @@ func problem(t *testing.T, v any) string {
 }
 
 func TestWhatComesOutAsItWasIsNoProblem(t *testing.T) {
-	replaced := json.RawMessage(`"\ufffd"`) // so that the value is looked at
+	replaced := json.RawMessage(`"\ufffd"`) // U+FFFD forces JSONTextProblem to inspect the value
 	tree := &node{Raw: replaced, Hash: broken, secret: broken}
 	for range 40 {
 		tree.Next = append(tree.Next, &node{Parent: tree, Next: []*node{{Parent: tree}}})

@@ -8,13 +8,12 @@ import (
 	"sync"
 )
 
-// WritesOneWay reports whether encoding/json may have written something of v that it cannot
-// read into a new value of v's type, such as what stands in a field of an interface type. It
-// is a quick look, and may be wrong where one field hides another: decode to be sure. Values
-// of most types are not looked at, because their type alone tells.
+// MayFailToDecode reports whether the JSON of v may fail to decode into a new value of v's type, for example
+// because a field of a non-empty interface type is set. It can report a false positive if one field hides
+// another, so decode to confirm. For most types the answer is known without inspecting the value.
 func WritesOneWay(v reflect.Value) bool { return oneWay(v, 0) }
 
-// maxOneWayDepth is how far a value is followed: what JSON leaves out may be circular.
+// maxWalkDepth limits recursion, because fields that JSON omits may form cycles.
 const maxOneWayDepth = 1000
 
 func oneWay(v reflect.Value, depth int) bool {
@@ -60,8 +59,8 @@ func oneWay(v reflect.Value, depth int) bool {
 
 var oneWayTypes sync.Map // reflect.Type -> bool
 
-// mayBeOneWay reports whether some value of t is written one way. It is found out once for
-// each type.
+// typeMayFailToDecode reports whether the JSON of any value of type t could fail to decode. The result is
+// cached per type.
 func mayBeOneWay(t reflect.Type) bool {
 	if may, known := oneWayTypes.Load(t); known {
 		return may.(bool)
@@ -96,13 +95,13 @@ func leadsOneWay(t reflect.Type, seen map[reflect.Type]bool) bool {
 	return false
 }
 
-// form is who makes the JSON of a type.
+// marshalKind classifies a type by its custom JSON or text marshaling methods.
 type form int
 
 const (
-	plain   form = iota // encoding/json, both ways
-	own                 // the type itself, both ways
-	written             // the type itself, but one way only
+	plain   form = iota // no custom marshaling
+	own                 // the type can unmarshal its own output
+	written             // marshaling and unmarshaling may not match
 )
 
 var (
@@ -120,7 +119,7 @@ func formOf(t reflect.Type) form {
 		return own
 	case p.Implements(marshaler):
 		return written
-	case t.Implements(textMarshaler) && readsText: // a method of *t is not found in a map
+	case t.Implements(textMarshaler) && readsText: // methods of *t are not called on map values
 		return own
 	case writesText || readsText:
 		return written
@@ -128,11 +127,12 @@ func formOf(t reflect.Type) form {
 	return plain
 }
 
-// readsBack tries a value of a type that is written its own way.
+// canUnmarshalOwnJSON marshals a value with asymmetric marshaling and reports whether the output can be
+// decoded.
 func readsBack(v reflect.Value) bool {
 	t := v.Type()
 	if v.CanAddr() {
-		v = v.Addr() // for its methods, as encoding/json does
+		v = v.Addr() // include pointer methods, as encoding/json does
 	}
 	if !v.CanInterface() {
 		return false
@@ -147,7 +147,7 @@ func readsBack(v reflect.Value) bool {
 	return json.Unmarshal(text, reflect.New(t).Interface()) == nil
 }
 
-// readsKey reports whether the keys of a map can be read, which is decided by their type.
+// isDecodableMapKey reports whether encoding/json can decode map keys of type t.
 func readsKey(t reflect.Type) bool {
 	switch {
 	case t.Kind() == reflect.String || reflect.PointerTo(t).Implements(textUnmarshaler):
@@ -158,14 +158,14 @@ func readsKey(t reflect.Type) bool {
 	return t.Kind() >= reflect.Int && t.Kind() <= reflect.Uintptr
 }
 
-// isWritten reports whether encoding/json looks at a field.
+// isJSONField reports whether encoding/json considers the field.
 func isWritten(f reflect.StructField) bool {
 	return f.Tag.Get("json") != "-" && (f.IsExported() || f.Anonymous && pointed(f.Type).Kind() == reflect.Struct)
 }
 
-// isOneWayField reports whether it is the field, and not its type, that cannot be read: a
-// pointer to an embedded struct that is unexported cannot be set, and the option "string" is
-// not for types that are written their own way.
+// isUndecodableField reports whether a field's declaration, not its type, prevents decoding. An embedded
+// pointer to an unexported struct cannot be set, and the "string" option does not work with custom
+// marshaling.
 func isOneWayField(f reflect.StructField) bool {
 	if f.Anonymous && !f.IsExported() && f.Type.Kind() == reflect.Pointer {
 		return true

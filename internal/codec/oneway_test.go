@@ -17,12 +17,12 @@ type (
 	polygon interface{ Area() int }
 	square  struct{ Side int }
 
-	writesJSON struct{ Cents int } // as text, which no struct reads
-	secret     string              // writes stars, which a string reads
-	textOnly   int                 // written as a number, and reads text
+	writesJSON struct{ Cents int } // marshals to a string, which cannot be decoded into a struct
+	secret     string              // marshals to "***", which decodes as a string
+	textOnly   int                 // marshals as a number, but unmarshals only text
 	writesText int
 	bothText   struct{ A, B int }
-	byPointer  struct{ A int } // its methods need an address
+	byPointer  struct{ A int } // its marshaling methods have pointer receivers
 	ownJSON    struct{ Shape polygon }
 	key        struct{ A int }
 	inner      struct{ N int }
@@ -65,7 +65,7 @@ func circle() circular {
 	return c
 }
 
-// What is written one way is told by trying: encoding/json itself is the judge.
+// Each case is first checked against encoding/json itself.
 func TestWhatJSONWritesAndCannotRead(t *testing.T) {
 	t.Parallel()
 	cases := []any{
@@ -126,7 +126,7 @@ func TestWhatJSONReads(t *testing.T) {
 	}
 }
 
-// Where one field hides another only decoding tells.
+// If one field hides another, only decoding gives the exact answer.
 func TestAHiddenFieldIsOnlySuspected(t *testing.T) {
 	t.Parallel()
 	v := addressableCopy(hiding{hidden: hidden{square{1}}})

@@ -12,17 +12,17 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// textValue is a type whose text holds all of it.
+// textValue is a type that round-trips through its text form.
 type textValue interface {
 	encoding.TextMarshaler
 	encoding.TextUnmarshaler
 }
 
-// ownForm is what v makes of itself, as a value that BSON has: its text, if that can be
-// read back, else its JSON. Of an error it is what it says.
+// marshalCustom converts v to a BSON-encodable value with v's own marshaler. It prefers text that can be
+// unmarshaled again over JSON, and converts an error to its message. ok is false if v has no marshaler.
 func ownForm(v reflect.Value) (form any, ok bool, err error) {
 	switch m := v.Addr().Interface().(type) {
-	case bson.ValueMarshaler, bson.Marshaler: // of a pointer, which the driver did not have
+	case bson.ValueMarshaler, bson.Marshaler: // a pointer method, which the driver missed because it had only the value
 		return m, true, nil
 	case textValue:
 		text, err := m.MarshalText()
@@ -39,14 +39,14 @@ func ownForm(v reflect.Value) (form any, ok bool, err error) {
 	return nil, false, nil
 }
 
-// hasNoForm reports whether the marshaler of v fails or panics, as it may for a value that was never set.
+// marshalerFails reports whether the marshaler of v returns an error or panics, as it may for a zero value.
 func hasNoForm(v reflect.Value) (fails bool) {
 	defer func() { fails = recover() != nil || fails }()
 	_, _, err := ownForm(v)
 	return err != nil && !errors.As(err, new(textProblem))
 }
 
-// textProblem is the error for a form that exists but cannot be stored.
+// invalidTextError reports that a marshaler succeeded, but its output cannot be stored.
 type textProblem string
 
 func (p textProblem) Error() string { return string(p) }
@@ -75,7 +75,7 @@ func jsonForm(m json.Marshaler) (any, error) {
 	return readJSON(dec)
 }
 
-// readJSON reads a value with its fields in their order and its numbers as they are.
+// readJSON decodes one JSON value, preserving field order and the exact text of numbers.
 func readJSON(dec *json.Decoder) (any, error) {
 	token, err := dec.Token()
 	switch token {
@@ -109,7 +109,7 @@ func readJSON(dec *json.Decoder) (any, error) {
 	return token, err
 }
 
-// readsItself is whether v can be read from a form of its own.
+// hasUnmarshaler reports whether v has an UnmarshalJSON or UnmarshalText method.
 func readsItself(v reflect.Value) bool {
 	switch v.Addr().Interface().(type) {
 	case json.Unmarshaler, encoding.TextUnmarshaler:
@@ -118,8 +118,8 @@ func readsItself(v reflect.Value) bool {
 	return false
 }
 
-// decodeForm reads v from its own form, whoever wrote it. Null and an empty document, which
-// the driver makes of such a value, are at worst the zero value.
+// decodeCustom decodes into v with its own unmarshaler. Unmarshaler errors are ignored for null and for an
+// empty document, which the plain driver writes for such types.
 func decodeForm(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
 	raw, err := readValue(dc, vr)
 	if err != nil {
@@ -133,7 +133,7 @@ func decodeForm(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) err
 	return err
 }
 
-// readValue reads what vr is at, which may be a whole document.
+// readValue returns the raw value at the reader's position, which may be a top-level document.
 func readValue(dc bson.DecodeContext, vr bson.ValueReader) (raw bson.RawValue, err error) {
 	var into any = &raw
 	if vr.Type() == 0 {
@@ -148,7 +148,7 @@ func readValue(dc bson.DecodeContext, vr bson.ValueReader) (raw bson.RawValue, e
 	return raw, dec.DecodeValue(dc, vr, target)
 }
 
-// formRegistry reads each number as one that JSON can hold.
+// jsonNumberRegistry decodes Decimal128 as json.Number, so that every number can be re-encoded as JSON.
 var formRegistry = func() *bson.Registry {
 	r := newRegistry()
 	r.RegisterTypeMapEntry(bson.TypeDecimal128, reflect.TypeFor[json.Number]())

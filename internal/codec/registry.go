@@ -11,13 +11,12 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Registry stores values as the driver does, byte for byte, but for those that the
-// driver changes without a word: it leaves out the unexported fields of a struct, which are
-// all that a decimal, a big.Int or a netip.Addr has, and rounds a json.Number. They are
-// stored so that they come back, or refused by a lossError.
+// Registry encodes exactly as the driver does, except where the driver silently loses data: it drops
+// unexported struct fields, which are all that a decimal, big.Int or netip.Addr has, and it rounds
+// json.Number. Such values are stored losslessly or rejected with a lossError.
 var Registry = newRegistry()
 
-// lossError refuses a value that BSON would not give back.
+// lossError rejects a value that would not round-trip through BSON.
 type lossError struct {
 	reason string
 	cause  error
@@ -35,7 +34,7 @@ func newRegistry() *bson.Registry {
 	r.RegisterTypeEncoder(numbers, number)
 	r.RegisterTypeDecoder(numbers, number)
 	for _, kind := range []reflect.Kind{reflect.Func, reflect.Chan, reflect.Complex64, reflect.Complex128, reflect.Uintptr, reflect.UnsafePointer} {
-		r.RegisterKindEncoder(kind, bson.ValueEncoderFunc(refuseValue)) // the driver refuses before it is at the field
+		r.RegisterKindEncoder(kind, bson.ValueEncoderFunc(refuseValue)) // the driver's own error comes before the field's path is known
 	}
 	return r
 }
@@ -44,27 +43,27 @@ func refuseValue(_ bson.EncodeContext, _ bson.ValueWriter, v reflect.Value) erro
 	return fmt.Errorf("a %s is no value that can be stored", v.Type())
 }
 
-// valueCodec is the driver's for a type or a kind.
+// valueCodec is the driver's default encoder and decoder for a type or kind.
 type valueCodec struct {
 	bson.ValueEncoder
 	bson.ValueDecoder
 }
 
 func codecOf(r *bson.Registry, t reflect.Type) (c valueCodec) {
-	c.ValueEncoder, _ = r.LookupEncoder(t) // the driver has them
+	c.ValueEncoder, _ = r.LookupEncoder(t) // cannot fail for the driver's built-in types
 	c.ValueDecoder, _ = r.LookupDecoder(t)
 	return c
 }
 
-// structCodec is for structs that are no type of the driver's and have no BSON form.
+// structCodec handles structs that are not driver types and have no BSON marshaler.
 type structCodec struct{ valueCodec }
 
-// EncodeValue writes a struct by its fields, or by its own form if it shows none.
+// EncodeValue encodes a struct's visible fields, or uses its own marshaler if the driver would lose data.
 func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
 	s := shapeOf(v.Type())
 	switch {
 	case s.whole():
-	case !s.shows && v.IsZero() && hasNoForm(addressable(v)): // the driver's empty document decodes as zero
+	case !s.shows && v.IsZero() && hasNoForm(addressable(v)): // the driver writes an empty document, which decodes as the zero value
 	case !s.shows:
 		form, ok, err := ownForm(addressable(v))
 		if err != nil {
@@ -78,7 +77,7 @@ func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 		}
 	case s.losesPart(v):
 		if form, ok, err := ownForm(addressable(v)); ok && err == nil {
-			if text, ok := form.(string); ok { // which no reader takes for its fields
+			if text, ok := form.(string); ok { // a decoder cannot mistake a string for the struct's fields
 				return vw.WriteString(text)
 			}
 		}
@@ -95,7 +94,7 @@ func hides(t reflect.Type) error {
 	return &lossError{reason: fmt.Sprintf("is a %s, of which BSON would leave out unexported fields: give it a MarshalBSONValue, or pass it as text", t)}
 }
 
-// DecodeValue reads what EncodeValue wrote, and what the driver did.
+// DecodeValue decodes the output of both EncodeValue and the plain driver.
 func (c structCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
 	s := shapeOf(v.Type())
 	switch {
@@ -110,11 +109,11 @@ func (c structCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v r
 	return c.ValueDecoder.DecodeValue(dc, vr, v)
 }
 
-// numberCodec is for json.Number, of which the driver makes a double where it is no int64.
-// Where that would be another number, it is a Decimal128.
+// numberCodec handles json.Number. The driver encodes any number that is not an int64 as a double;
+// numberCodec uses Decimal128 if that would change the value.
 type numberCodec struct{ valueCodec }
 
-// EncodeValue writes a number that comes back as the same.
+// EncodeValue encodes the number without changing its value, or returns a lossError.
 func (c numberCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
 	n := json.Number(v.String())
 	if _, err := n.Int64(); err == nil {
@@ -128,12 +127,12 @@ func (c numberCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 		return vw.WriteDecimal128(d)
 	}
 	if notFloat == nil && (math.IsNaN(f) || math.IsInf(f, 0) || sameNumber(n.String(), strconv.FormatFloat(f, 'x', -1, 64))) {
-		return vw.WriteDouble(f) // exactly a double, though not in its shortest spelling
+		return vw.WriteDouble(f) // exactly representable as a double, although its shortest decimal form differs
 	}
 	return &lossError{reason: "is no number that BSON can hold as it is"}
 }
 
-// DecodeValue reads what EncodeValue wrote.
+// DecodeValue decodes the output of EncodeValue.
 func (c numberCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
 	if vr.Type() != bson.TypeDecimal128 {
 		return c.ValueDecoder.DecodeValue(dc, vr, v)
@@ -145,7 +144,8 @@ func (c numberCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v r
 	return err
 }
 
-// sameNumber compares what is written. It is false for exponents far beyond BSON's.
+// equalNumbers reports whether two numeric literals have exactly the same value. It is false for exponents
+// far beyond BSON's range.
 func sameNumber(a, b string) bool {
 	x, okX := new(big.Rat).SetString(a)
 	y, okY := new(big.Rat).SetString(b)

@@ -10,20 +10,20 @@ import (
 	"sync"
 )
 
-// shape is what the driver sees of a struct type, and what not.
+// structShape records which fields of a struct type the driver encodes and which it skips.
 type shape struct {
-	shows   bool         // the driver sees at least one field
-	hidden  []int        // fields with contents that it does not see
-	pointer []int        // those of them that are embedded pointers to structs
-	flat    reflect.Type // the type as the driver sees all that JSON sees; nil: as it is
+	shows   bool         // the driver encodes at least one field
+	hidden  []int        // indexes of data fields that the driver skips
+	pointer []int        // indexes of the hidden fields that are embedded struct pointers
+	flat    reflect.Type // the type with its unexported embedded structs exposed to the driver; nil if it has none
 	locks   bool
 
-	aliased reflect.Type // flat with aliases for JSON names that are bson options; nil: it has none
-	aliases []string     // those names
-	inlined bool         // one of them is "inline", on a field that the driver can inline
+	aliased reflect.Type // like flat, with aliases for JSON names that are bson options; nil if there are none
+	aliases []string     // the JSON names that have an alias
+	inlined bool         // a field with the JSON name "inline" has a type that the driver can inline
 }
 
-var shapes sync.Map // reflect.Type: shape
+var shapes sync.Map // reflect.Type -> structShape
 
 func shapeOf(t reflect.Type) shape {
 	s, ok := shapes.Load(t)
@@ -33,7 +33,7 @@ func shapeOf(t reflect.Type) shape {
 	return s.(shape)
 }
 
-// whole is whether the driver sees all there is.
+// isFullyVisible reports whether the driver encodes the whole struct correctly without help.
 func (s shape) whole() bool { return len(s.hidden) == 0 && s.flat == nil && s.aliased == nil }
 
 func describe(t reflect.Type) (s shape) {
@@ -72,7 +72,8 @@ func describe(t reflect.Type) (s shape) {
 
 func holdsNoData(t reflect.Type) bool { return t.Kind() == reflect.Func || t.Kind() == reflect.Chan }
 
-// dataOnly returns an embedded struct without its funcs and channels, which the driver would refuse.
+// withDataFieldsOnly returns an embedded struct type with its funcs and channels omitted, because the driver
+// rejects them.
 func dataOnly(t reflect.Type) reflect.Type {
 	fields := make([]reflect.StructField, t.NumField())
 	for i := range fields {
@@ -85,7 +86,7 @@ func dataOnly(t reflect.Type) reflect.Type {
 	return reflect.StructOf(fields)
 }
 
-// seen is t as the driver is to see it.
+// driverType returns the type to present to the driver in place of t.
 func (s shape) seen(t reflect.Type) reflect.Type {
 	if s.flat != nil {
 		return s.flat
@@ -93,12 +94,13 @@ func (s shape) seen(t reflect.Type) reflect.Type {
 	return t
 }
 
-// view returns the memory of v as type t, which has the same fields under other names and tags.
+// reinterpretAs returns the memory of v as type t, which must have the same fields, apart from names and
+// tags.
 func view(v reflect.Value, t reflect.Type) reflect.Value {
 	return reflect.NewAt(t, v.Addr().UnsafePointer()).Elem()
 }
 
-// tagOf is the tag that the driver goes by.
+// effectiveTag returns the tag that the driver uses: bson if present, otherwise json.
 func tagOf(f reflect.StructField) string {
 	if tag, ok := f.Tag.Lookup("bson"); ok {
 		return tag
@@ -108,7 +110,7 @@ func tagOf(f reflect.StructField) string {
 
 func leftOut(f reflect.StructField) bool { return tagOf(f) == "-" }
 
-// isSyncType is whether t is a lock or the like, which nobody expects to be stored.
+// isSyncType reports whether t is a synchronization primitive, which is not expected to be stored.
 func isSyncType(t reflect.Type) bool {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
@@ -125,9 +127,9 @@ func anySet(v reflect.Value, fields []int) bool {
 	return false
 }
 
-// losesPart is whether a struct that shows fields has more to store: behind an embedded
-// pointer, or in the form that it makes of itself. Where the hidden fields are a cache or
-// the like, that form is the same without them. What has a lock is no value, and may be locked.
+// losesData reports whether encoding only the visible fields of v would lose data: either an embedded pointer
+// is set, or v's own marshaler depends on hidden fields. A hidden cache does not change the marshaler's
+// output. A struct with a lock is not copied or marshaled for this test, because the lock may be held.
 func (s shape) losesPart(v reflect.Value) bool {
 	for _, i := range s.pointer {
 		if p := v.Field(i); !p.IsNil() && shapeOf(p.Type().Elem()).shows {
@@ -149,7 +151,7 @@ func (s shape) losesPart(v reflect.Value) bool {
 	return ok && same && !bytes.Equal(all, rest)
 }
 
-// addressable gives v, or a copy of it: methods may belong to its pointer.
+// addressable returns v, or an addressable copy, so that methods with pointer receivers can be called.
 func addressable(v reflect.Value) reflect.Value {
 	if v.CanAddr() {
 		return v
@@ -159,9 +161,9 @@ func addressable(v reflect.Value) reflect.Value {
 	return c
 }
 
-// formText is the JSON of a v that makes its own.
+// tryMarshalJSON returns the JSON of v if v has a JSON or text marshaler that succeeds.
 func formText(v reflect.Value) (text []byte, ok bool) {
-	defer func() { _ = recover() }() // without its hidden fields v may be in no state for it
+	defer func() { _ = recover() }() // the marshaler may panic when v's hidden fields are zeroed
 	switch m := v.Addr().Interface().(type) {
 	case json.Marshaler, encoding.TextMarshaler:
 		text, err := json.Marshal(m)

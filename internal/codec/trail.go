@@ -8,14 +8,14 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// trail is a writer of BSON that knows where it is: the driver does not say which value it
-// refuses. It also ends what holds itself, which the driver follows for ever.
+// pathWriter is a BSON writer that tracks the current field path, which the driver's errors omit. It also
+// limits the depth, because the driver would follow a cyclic value forever.
 type trail struct {
-	bson.ValueWriter // of the value that is next
+	bson.ValueWriter // writes the next value
 	open             []container
 }
 
-// container is a document or an array that is being written, and where in it.
+// container is a document or array that is being written, with its current key or item count.
 type container struct {
 	doc   bson.DocumentWriter
 	array bson.ArrayWriter
@@ -25,7 +25,7 @@ type container struct {
 
 var errTooDeep = fmt.Errorf("is nested deeper than %d levels", maxDepth)
 
-// start begins a document of its own.
+// start resets the writer for a new top-level document.
 func (t *trail) start(w bson.ValueWriter) { t.ValueWriter, t.open = w, t.open[:0] }
 
 func (t *trail) enter(c container, err error) error {
@@ -76,7 +76,7 @@ func (t *trail) WriteArrayElement() (_ bson.ValueWriter, err error) {
 func (t *trail) WriteDocumentEnd() error { return t.leave().doc.WriteDocumentEnd() }
 func (t *trail) WriteArrayEnd() error    { return t.leave().array.WriteArrayEnd() }
 
-// path is where the trail ends, such as .items[2].price.
+// path returns the current field path, such as .items[2].price.
 func (t *trail) path() string {
 	var b strings.Builder
 	for _, c := range t.open {
@@ -90,7 +90,7 @@ func (t *trail) path() string {
 	return b.String()
 }
 
-// placedError is the refusal of the value at a path.
+// pathError is an encoding error together with the path of the field that caused it.
 type placedError struct {
 	path  string
 	cause error

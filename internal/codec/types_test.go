@@ -11,31 +11,31 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Types as users have them, each with another way to be seen by the driver, or not.
+// Typical user types, which differ in how much of their data the driver can see.
 type (
-	// amount is a decimal as libraries make them.
+	// amount is a decimal with only unexported fields, as in decimal libraries.
 	amount struct {
 		unscaled *big.Int
 		scale    int
 	}
-	// ordered has only a JSON form, an object whose order counts.
+	// ordered marshals only to JSON, as an object whose key order matters.
 	ordered struct{ keys []string }
-	// quantity shows a field and hides the rest; it has a text form.
+	// quantity has an exported field, an unexported field and a text marshaler.
 	quantity struct {
 		Unit string
 		n    int64
 	}
-	// price is that with a JSON object.
+	// price has an exported and an unexported field, and marshals to a JSON object.
 	price struct {
 		Currency string
 		cents    int64
 	}
-	// cached hides only what can be made again.
+	// cached has an unexported field that can be recomputed.
 	cached struct {
 		Name  string
 		upper string
 	}
-	// guarded locks itself to be encoded.
+	// guarded takes its own lock in MarshalJSON.
 	guarded struct {
 		Name  string
 		mu    *sync.Mutex

@@ -1,5 +1,5 @@
-// Package cursor makes the cursors of listings: text that says after which id the
-// next page begins, and that is refused by a listing with another filter.
+// Package cursor encodes pagination cursors. A cursor holds the last ID of a page, and is valid only with the
+// filter that produced it.
 package cursor
 
 import (
@@ -11,27 +11,26 @@ import (
 	"unicode/utf8"
 )
 
-// position is where a page ended and what it filtered.
+// position is the decoded form of a cursor: the last ID of a page and the digest of its filter.
 type position struct {
 	After  string `json:"a"`
-	Bytes  []byte `json:"b,omitempty"` // in place of After, where it is not UTF-8
+	Bytes  []byte `json:"b,omitempty"` // replaces After if the ID is not valid UTF-8
 	Filter []byte `json:"f"`
 }
 
-// Encode makes the cursor of the page after the id after, which must not be empty, in a
-// listing with that filter. The text is safe in a URL.
+// Encode returns a URL-safe cursor for the page that follows the ID after, which must not be empty.
 func Encode(after string, filter []byte) string {
 	p := position{After: after, Filter: filter}
-	if !utf8.ValidString(after) { // somebody else stored it, and JSON would change it
+	if !utf8.ValidString(after) { // another program stored this ID, and JSON would alter it
 		p.After, p.Bytes = "", []byte(after)
 	}
 	text, _ := json.Marshal(p) // a string and bytes always encode
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
-// Decode gives the id that the page begins after; empty text is the first page and
-// gives "". Reason says why text is refused, empty: it is not. The id is as whoever
-// sent the text wants it: check it like any other input.
+// Decode returns the ID after which the page starts, or a validation reason if the cursor is invalid. An
+// empty cursor means the first page and returns "". The ID is untrusted input, so the caller must validate
+// it.
 func Decode(text string, filter []byte) (after, reason string) {
 	if text == "" {
 		return "", ""
@@ -53,8 +52,8 @@ func Decode(text string, filter []byte) (after, reason string) {
 	return p.After, ""
 }
 
-// Digest is a filter in the 8 bytes that Encode and Decode take. Format with %q what
-// is text: filters that print alike have the same digest.
+// Digest hashes a formatted filter into the 8 bytes that Encode and Decode take. Format strings with %q,
+// because filters that print identically have the same digest.
 func Digest(format string, args ...any) []byte {
 	sum := sha256.Sum256(fmt.Appendf(nil, format, args...))
 	return sum[:8]

@@ -28,7 +28,7 @@ func TestACursorComesBackWithItsFilterOnly(t *testing.T) {
 	require.Empty(t, after)
 }
 
-// Users keep cursors while programs are updated.
+// Users keep cursors across upgrades.
 func TestACursorReadsAsItAlwaysDid(t *testing.T) {
 	t.Parallel()
 	filter := cursor.Digest("%q", "orders")

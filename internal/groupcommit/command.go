@@ -13,14 +13,14 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Answer is what became of one update of a shared command.
+// Result is the outcome of one update in a batch.
 type Answer struct {
 	Matched bool
-	Refused bool  // for a reason that only an update alone is told
-	Err     error // of a command that may have been carried out
+	Refused bool  // resend the update by itself to get the server's error
+	Err     error // set if the outcome of the batch is unknown
 }
 
-// fly sends one command for all of a batch.
+// sendBatch sends a batch as one bulk write, delivers the results and releases the slot.
 func (g *Group) fly(batch []*member, p place) {
 	models := make([]mongo.WriteModel, len(batch))
 	for i, m := range batch {
@@ -38,9 +38,9 @@ func (g *Group) fly(batch []*member, p place) {
 	g.shared(len(batch))
 }
 
-// model is an upsert that cannot insert: its _id would be another than that of the filter. The
-// server only tells how many of a command's updates matched; which ones did not, it tells by the
-// error of their insert.
+// writeModel returns the update as an upsert whose insert always fails, because it sets an _id that differs
+// from the filter's. The server reports only how many updates matched; the insert errors identify the updates
+// that did not.
 func (m *member) model() mongo.WriteModel {
 	start, update := bsoncore.AppendDocumentStart(make([]byte, 0, len(m.update)+32))
 	update = append(update, m.update[4:len(m.update)-1]...)
@@ -50,8 +50,8 @@ func (m *member) model() mongo.WriteModel {
 	return mongo.NewUpdateOneModel().SetFilter(m.filter).SetUpdate(rawbson.End(update, start)).SetUpsert(true)
 }
 
-// answers tells the n updates of a command apart. An update whose insert was refused, or was made
-// by a server that is no MongoDB, has met no document.
+// splitResults derives the result of each of n updates from a bulk write's reply. An update matched no
+// document if its insert failed, or if a server that only emulates MongoDB performed the insert.
 func answers(n int, res *mongo.BulkWriteResult, err error) []Answer {
 	got := slices.Repeat([]Answer{{Matched: true}}, n)
 	var failed mongo.BulkWriteException

@@ -1,6 +1,6 @@
-// Package groupcommit lets the updates of many callers share commands. An update that finds no
-// place among the commands on their way waits, and goes with all others that have waited in one
-// command: under load the server then parses, locks and journals once for many.
+// Package groupcommit batches concurrent updates. When the limit of commands in flight is reached, further
+// updates queue and are then sent as one bulk write. Under load, the server thus parses, locks and journals
+// once for many updates.
 package groupcommit
 
 import (
@@ -17,53 +17,53 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// most is how many updates one command has at most.
+// maxBatchSize is the maximum number of updates in one bulk write.
 const most = 100
 
-// Config is what a Group works with. Places and the durations have defaults.
+// Config configures a Group. Coll, WithTimeout and IsStandalone are required.
 type Config struct {
 	Coll       *mongox.DurableCollection
-	Bounded    func(context.Context) (context.Context, context.CancelFunc) // limits one command
-	Standalone func(context.Context) bool                                  // whether the server is one
+	Bounded    func(context.Context) (context.Context, context.CancelFunc) // applies the timeout of one command
+	Standalone func(context.Context) bool
 
-	// Places is how many commands may be on their way while others wait to share the next one.
-	// More would only wait for a processor. Defaults to two for each processor.
+	// MaxInFlight is the number of slots, that is, of commands in flight before updates start to queue. More
+	// commands would only wait for a CPU. Defaults to two per CPU, and at least 4.
 	Places int
-	// Busy is how long a command keeps its place. One that takes longer waits for a lock or the
-	// disk, not for a processor, so another may start. Defaults to 100 ms.
+	// SlotTimeout is how long a command keeps its slot. A slower command is waiting for a lock or the disk,
+	// not for a CPU, so another command may start. Defaults to 100 ms.
 	Busy time.Duration
-	// Slow is the least time after which an update stops waiting for others. Defaults to 250 ms.
+	// MinBatchTimeout is the minimum time before an update stops waiting for its batch. Defaults to 250 ms.
 	Slow time.Duration
-	// NewTimer starts the timer for Slow. Nil is time.NewTimer.
+	// NewTimer starts the batch timeout. Defaults to time.NewTimer.
 	NewTimer func(time.Duration) *time.Timer
 }
 
-// Group lets updates of one collection share commands. It is safe for concurrent use.
+// Group batches concurrent updates to one collection. It is safe for concurrent use.
 type Group struct {
 	Config
 
 	mu      sync.Mutex
-	usual   time.Duration // that a command takes: half of them take longer
-	places  []time.Time   // when the command in each place began; zero: the place is free
+	usual   time.Duration // running estimate over recent commands
+	places  []time.Time   // start time of the command in each slot; zero if the slot is free
 	waiting []*member
-	sharing int           // updates that wait, or are on their way in a shared command
-	landing chan struct{} // closed when there are none any more
+	sharing int           // updates that are queued, or in flight in a batch
+	landing chan struct{} // closed when outstanding drops to zero
 }
 
-// place is what a command on its way has, until it comes back or has lost it.
+// slot is a command's permit to be in flight. It is held until the reply arrives or SlotTimeout passes.
 type place struct {
 	index int
 	began time.Time
 }
 
-// member is an update that shares its command.
+// request is an update that is queued for a batch.
 type member struct {
 	filter, update bson.Raw
-	ctx            context.Context // for its values
-	answer         chan Answer     // has room for it
+	ctx            context.Context // a batch uses the context's values, but not its deadline
+	answer         chan Answer     // buffered, so that sendBatch never blocks
 }
 
-// New makes a Group.
+// New returns a Group, with defaults applied to cfg.
 func New(cfg Config) *Group {
 	cfg.Places = cmp.Or(cfg.Places, max(4, 2*runtime.GOMAXPROCS(0)))
 	cfg.Busy = cmp.Or(cfg.Busy, 100*time.Millisecond)
@@ -74,35 +74,35 @@ func New(cfg Config) *Group {
 	return &Group{Config: cfg, places: make([]time.Time, cfg.Places)}
 }
 
-// HeldUp is the error of an update that was sent and has no answer yet, because another document
-// of the same command may be locked.
+// PendingError reports that an update was sent in a batch whose reply has not arrived, possibly because
+// another document in the batch is locked.
 type HeldUp struct {
 	answer chan Answer
 	cause  error
 }
 
-// Error gives the reason why nobody waits for the answer any more.
+// Error includes the reason why Update stopped waiting.
 func (e *HeldUp) Error() string { return "no answer yet: " + e.cause.Error() }
 
-// Unwrap gives the same.
+// Unwrap returns the reason why Update stopped waiting.
 func (e *HeldUp) Unwrap() error { return e.cause }
 
-// Matched reports, without waiting, that the answer has come and the update was applied. It is false
-// for a nil e.
+// Matched reports, without blocking, whether the reply has arrived and the update was applied. It is false if
+// e is nil.
 func (e *HeldUp) Matched() bool {
 	if e == nil {
 		return false
 	}
 	select {
 	case got := <-e.answer:
-		e.answer <- got // for Wait
+		e.answer <- got // put the result back for Wait
 		return got.Matched
 	default:
 		return false
 	}
 }
 
-// Wait gives the answer, or one with e as its error if ctx ends first.
+// Wait returns the update's result. If ctx is done first, the result's Err is e.
 func (e *HeldUp) Wait(ctx context.Context) Answer {
 	select {
 	case got := <-e.answer:
@@ -119,8 +119,8 @@ func (e *HeldUp) Wait(ctx context.Context) Answer {
 
 var errSlow = errors.New("others in the same command take long")
 
-// Update sends an update and reports whether a document matched. Returns a *HeldUp if the update
-// was sent, and ctx has ended or others have taken too long before its answer came.
+// Update sends an update and reports whether it matched a document. It returns a *PendingError if the update
+// was sent in a batch, and ctx or the batch timeout expired before the reply arrived.
 func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bool, err error) {
 	m := &member{filter: filter, update: update, ctx: ctx, answer: make(chan Answer, 1)}
 	if p, ok := g.join(m); ok {
@@ -145,8 +145,8 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 			if g.leave(m) {
 				return g.alone(ctx, filter, update)
 			}
-			// On a standalone no transaction can have locked a document: to send again
-			// would only give a slow server more to do.
+			// A standalone has no transactions that could lock a document, so keep waiting: resending would
+			// only add load to a slow server.
 			if !g.Standalone(ctx) {
 				return false, &HeldUp{answer: m.answer, cause: errSlow}
 			}
@@ -154,20 +154,20 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 	}
 }
 
-// alone sends an update in a command of its own.
+// sendUnbatched sends one update as its own command.
 func (g *Group) alone(ctx context.Context, filter, update bson.Raw) (matched bool, err error) {
 	res, err := g.Coll.UpdateOne(ctx, filter, update)
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// patience is how long an update waits for others.
+// batchTimeout returns how long an update waits for its batch.
 func (g *Group) patience() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return max(g.Slow, 4*g.usual)
 }
 
-// join gives m a place, or makes it wait for others.
+// acquireOrEnqueue returns a free or expired slot. If there is none, it queues the request and returns false.
 func (g *Group) join(m *member) (p place, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -185,7 +185,7 @@ func (g *Group) join(m *member) (p place, ok bool) {
 	return place{}, false
 }
 
-// leave takes m back, and reports whether it was not sent yet.
+// dequeue removes a request from the queue. It returns false if the request has already been sent.
 func (g *Group) leave(m *member) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -197,14 +197,14 @@ func (g *Group) leave(m *member) bool {
 	return i >= 0
 }
 
-// shared counts out updates that share no command any more.
+// markDone subtracts n updates from the outstanding count. The caller must hold g.mu.
 func (g *Group) shared(n int) {
 	if g.sharing -= n; g.sharing == 0 {
 		close(g.landing)
 	}
 }
 
-// landed gives the place of a command that came back to those who have waited for one.
+// releaseSlot records a finished command's latency, and passes its slot to the next batch or frees it.
 func (g *Group) landed(p place) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -214,7 +214,7 @@ func (g *Group) landed(p place) {
 		g.usual -= g.usual / 8
 	}
 	if g.places[p.index] != p.began {
-		return // it took long, and another has the place
+		return // the slot expired, and another command has taken it
 	}
 	n := min(len(g.waiting), most)
 	if n == 0 {
@@ -228,14 +228,15 @@ func (g *Group) landed(p place) {
 	go g.fly(batch, p)
 }
 
-// Waiting is how many updates wait for a place.
+// QueueLen returns the number of updates that are waiting for a slot.
 func (g *Group) Waiting() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return len(g.waiting)
 }
 
-// Idle waits until no update shares a command, also one that nobody waits for any more.
+// WaitIdle waits until no update is queued or in flight in a batch, including updates whose callers have
+// returned.
 func (g *Group) Idle(ctx context.Context) error {
 	g.mu.Lock()
 	sharing, landing := g.sharing, g.landing

@@ -16,7 +16,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// slowServer is a server on which no index gets ready until release is called.
+// slowServer is a server whose index builds can be suspended with setHangMode.
 type slowServer struct {
 	*mongotest.Cluster
 	coll *mongo.Collection
@@ -26,7 +26,7 @@ func startSlow(t *testing.T) slowServer {
 	t.Helper()
 	cluster := mongotest.Start(t, mongotest.Options{})
 	coll := cluster.Client().Database("d").Collection("c")
-	_, err := coll.InsertOne(t.Context(), bson.D{{Key: "at", Value: 1}}) // of an empty collection they are ready at once
+	_, err := coll.InsertOne(t.Context(), bson.D{{Key: "at", Value: 1}}) // index builds on an empty collection finish immediately
 	require.NoError(t, err)
 	return slowServer{cluster, coll}
 }
@@ -37,7 +37,7 @@ func (s slowServer) hang(t *testing.T, mode string) {
 		bson.D{{Key: "configureFailPoint", Value: "hangAfterStartingIndexBuild"}, {Key: "mode", Value: mode}}).Err())
 }
 
-// create calls Create by a client of its own, and waits until that makes an index, or ends.
+// startCreate runs Create on a new client, and returns once it has sent createIndexes or has finished.
 func (s slowServer) create(t *testing.T, specs ...indexes.Spec) (ended <-chan error) {
 	t.Helper()
 	started, done := make(chan struct{}, 10), make(chan error, 1)
@@ -63,10 +63,10 @@ func (s slowServer) awaitListed(t *testing.T, name string) {
 
 var heir = indexes.Spec{Name: "at_partial", Keys: indexes.Ascending("at"), Only: "at", Replaces: "at"}
 
-// former returns new options for each call, because the driver's CreateMany writes to them.
+// legacyOptions returns a new builder on each call, because the driver's CreateMany modifies it.
 func former() *options.IndexOptionsBuilder { return options.Index().SetName("at").SetSparse(true) }
 
-// Of several processes only one makes the new index. The others find it in the list before it is ready.
+// Only one process builds the new index. The other processes see it listed before it is ready.
 func TestAnIndexStaysUntilItsHeirIsReady(t *testing.T) {
 	t.Parallel()
 	s := startSlow(t)
@@ -82,7 +82,7 @@ func TestAnIndexStaysUntilItsHeirIsReady(t *testing.T) {
 	require.ElementsMatch(t, []string{"_id_", "at_partial"}, names(t, s.coll))
 }
 
-// A process of an earlier release may be making its indexes when another wants to drop them.
+// A process of an earlier release may still be building its indexes when a newer process tries to drop them.
 func TestIndexesThatAnotherProcessIsMakingAreLeftToIt(t *testing.T) {
 	t.Parallel()
 	s := startSlow(t)

@@ -11,10 +11,9 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Definitions are compared by meaning, because servers and tools spell the same index in several ways.
-
-// difference describes how an index differs from the wanted one; empty: it does not. They clash if the
-// server refuses to have both, because they differ only in an option that is not part of an index's identity.
+// difference describes how an existing index differs from the spec, or returns "" if they are equivalent. It
+// compares by meaning, because servers and tools spell the same index in several ways. conflicts is true if
+// the server cannot have both, because the differing option is not part of an index's identity.
 func (want Spec) difference(index bson.Raw, sparse bool) (what string, clashes bool) {
 	if keys, _ := index.Lookup("key").DocumentOK(); !equalKeys(keys, rawbson.Must(want.Keys)) {
 		return fmt.Sprintf("has the keys %s, needed are %v", keys, rawbson.Must(want.Keys)), false
@@ -35,14 +34,14 @@ func (want Spec) difference(index bson.Raw, sparse bool) (what string, clashes b
 		return unwanted("collation"), false
 	case isTrue(index.Lookup("hidden")):
 		return unwanted("hidden"), true
-	case !rawbson.Missing(index.Lookup("expireAfterSeconds")): // 0 expires documents too
+	case !rawbson.Missing(index.Lookup("expireAfterSeconds")): // a value of 0 also expires documents
 		return unwanted("expireAfterSeconds"), true
 	}
 	return "", false
 }
 
-// HasCollation reports whether an index definition, or the options of a collection, compare strings other
-// than byte by byte. Some MongoDB 9 releases list that default as the locale "simple" (SERVER-89953).
+// HasCollation reports whether an index definition or collection options specify a non-binary string
+// comparison. Some MongoDB 9 releases list the binary default as the locale "simple" (SERVER-89953).
 func HasCollation(options bson.Raw) bool {
 	locale, _ := rawbson.Within(options, "collation", "locale").StringValueOK()
 	return locale != "" && locale != "simple"
@@ -57,8 +56,8 @@ func equalKeys(have, want bson.Raw) bool {
 	})
 }
 
-// selectsOnly reports whether a partial filter selects exactly the documents that have the field, or all
-// documents if field is empty.
+// isExistsFilter reports whether a partial filter is equivalent to {field: {$exists: true}}, or is empty if
+// field is "".
 func selectsOnly(filter bson.Raw, field string) bool {
 	if field == "" {
 		conditions, _ := filter.Elements()
@@ -72,7 +71,7 @@ func selectsOnly(filter bson.Raw, field string) bool {
 	return isTrue(sole(condition, "$exists"))
 }
 
-// sole returns the value of a key if doc has no other, else the zero value.
+// soleValue returns the value of key if that is the only key in doc, and otherwise the zero value.
 func sole(doc bson.Raw, key string) bson.RawValue {
 	if elements, _ := doc.Elements(); len(elements) != 1 {
 		return bson.RawValue{}
@@ -80,13 +79,13 @@ func sole(doc bson.Raw, key string) bson.RawValue {
 	return doc.Lookup(key)
 }
 
-// isTrue reads a flag as the server does: any number but zero is true.
+// isTrue reads a flag as the server does: any non-zero number is true.
 func isTrue(v bson.RawValue) bool {
 	flag, _ := v.BooleanOK()
 	return flag || math.Abs(number(v)) > 0
 }
 
-// number returns a number of any type, and otherwise NaN, which equals nothing.
+// floatOrNaN converts any BSON number to float64. Other types yield NaN, which equals nothing.
 func number(v bson.RawValue) float64 {
 	switch v.Type {
 	case bson.TypeInt32, bson.TypeInt64, bson.TypeDouble:

@@ -13,7 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// addJSON creates an index from its definition in extended JSON.
+// addIndexJSON creates an index from its definition in extended JSON.
 func addJSON(t *testing.T, coll *mongo.Collection, definition string) {
 	t.Helper()
 	var index bson.D
@@ -21,7 +21,7 @@ func addJSON(t *testing.T, coll *mongo.Collection, definition string) {
 	require.NoError(t, coll.Database().RunCommand(t.Context(), bson.D{{Key: "createIndexes", Value: coll.Name()}, {Key: "indexes", Value: bson.A{index}}}).Err())
 }
 
-// through returns the same collection on a client for uri.
+// reopenVia returns the same collection on a new client for uri.
 func through(t *testing.T, coll *mongo.Collection, uri string) *mongo.Collection {
 	t.Helper()
 	return mongotest.Connect(t, uri).Database(coll.Database().Name()).Collection(coll.Name())
@@ -68,7 +68,7 @@ func TestDifferentDefinitionsDoNotMatch(t *testing.T) {
 func TestTheSimpleCollationIsNoCollation(t *testing.T) {
 	t.Parallel()
 	coll := through(t, collection(t), imitate.MongoDB9(t, mongotest.Standalone(t).Addr(t)))
-	// With another option, create fails and the collection's options are read.
+	// The validator makes the create command fail, so CreateCollection reads the collection's options.
 	require.NoError(t, coll.Database().CreateCollection(t.Context(), coll.Name(), options.CreateCollection().SetValidator(exists("_id"))))
 	addJSON(t, coll, `{"name": "newest", "key": {"at": -1}, "sparse": true}`)
 	for range 2 {

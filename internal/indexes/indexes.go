@@ -1,9 +1,6 @@
-// Package indexes makes collections and their indexes: idempotent, safe from many
-// processes at once, and without touching what others made. Nothing needs an index
-// to be right, only to be cheap.
-//
-// Which indexes there are, and what each is for, stands in ../../indexes.go for executions and in
-// ../../outbox/setup.go for the outbox.
+// Package indexes defines and creates the stores' collections and indexes. Creation is idempotent, is safe
+// from concurrent processes, and leaves other indexes unchanged. Indexes affect only performance, never
+// correctness.
 package indexes
 
 import (
@@ -20,38 +17,37 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Spec is an index that is needed.
+// Spec describes a required index.
 type Spec struct {
-	// Name is its name, which must not be empty. An index with the same keys and
-	// options under another name serves as well.
+	// Name must not be empty. An index with the same keys and options under another name also satisfies the
+	// spec.
 	Name string
-	// Keys are its fields, each with a number as its direction.
+	// Keys lists the indexed fields, each with a numeric direction.
 	Keys bson.D
-	// Only is the field that a document must have to be in a partial index; empty: the
-	// index is none.
+	// PartialField, if set, restricts the index to documents that have this field.
 	Only string
-	// Replaces is the name of the sparse index with the same keys that earlier releases made;
-	// empty: they made none.
+	// Replaces, if set, names the sparse index with the same keys that earlier releases created.
 	Replaces string
 }
 
-// Mismatch says that what is there is not what is needed, and is left as it is.
+// MismatchError reports that an existing collection or index conflicts with the required definition. The
+// existing definition is left unchanged.
 type Mismatch struct {
 	// Name is the collection, or the index as collection.index.
 	Name string
-	// Reason says what is different, worded to follow Name.
+	// Reason describes the difference, worded to follow Name.
 	Reason string
 
 	cause error
 }
 
-// Error tells name and reason.
+// Error returns Name followed by Reason.
 func (m *Mismatch) Error() string { return m.Name + " " + m.Reason }
 
-// Unwrap gives the server's error, nil if there was none.
+// Unwrap returns the server's error, if any.
 func (m *Mismatch) Unwrap() error { return m.cause }
 
-// Ascending are keys that all rise; without fields it is nil.
+// Ascending returns a key pattern with all fields in ascending order, or nil for no fields.
 func Ascending(fields ...string) (keys bson.D) {
 	for _, f := range fields {
 		keys = append(keys, bson.E{Key: f, Value: int32(1)})
@@ -59,8 +55,8 @@ func Ascending(fields ...string) (keys bson.D) {
 	return keys
 }
 
-// CreateCollection makes coll if it is not there. One that is there must compare ids
-// byte by byte: returns a *Mismatch if it has a collation, else the driver's error.
+// CreateCollection creates coll if it does not exist. IDs must compare byte by byte, so it returns a
+// *MismatchError if an existing collection has a collation. Driver errors are returned unchanged.
 func CreateCollection(ctx context.Context, coll *mongo.Collection) error {
 	db := coll.Database()
 	err := db.CreateCollection(ctx, coll.Name())
@@ -77,12 +73,12 @@ func CreateCollection(ctx context.Context, coll *mongo.Collection) error {
 	return nil
 }
 
-// Create makes those of specs that coll does not have, in one command, and then drops what they
-// replace: at no moment is there neither. It looks for them in the time that bounded gives, and
-// builds them for as long as ctx lets it: a large collection takes hours, and the server throws
-// away what is not finished in time.
-// Returns a *Mismatch if an index has the name of one that is needed, or its keys and filter,
-// and is another; else the driver's error.
+// Create builds the missing indexes in one command and only then drops the indexes they replace, so that
+// queries always have one of the two. withTimeout limits listing and dropping. Only ctx limits the build,
+// which can take hours and which the server discards on timeout.
+//
+// It returns a *MismatchError if a different index has the name, or the keys and filter, of a required index.
+// Driver errors are returned unchanged.
 func Create(ctx context.Context, bounded func(context.Context) (context.Context, context.CancelFunc), coll *mongo.Collection, specs []Spec) error {
 	short, cancel := bounded(ctx)
 	defer cancel()
@@ -95,7 +91,7 @@ func Create(ctx context.Context, bounded func(context.Context) (context.Context,
 		return err
 	}
 	_, err = coll.Indexes().CreateMany(ctx, models)
-	if mongox.HasCode(err, mongox.CodeIndexOptionsConflict, mongox.CodeIndexKeySpecsConflict) { // another process was faster
+	if mongox.HasCode(err, mongox.CodeIndexOptionsConflict, mongox.CodeIndexKeySpecsConflict) { // another process created a conflicting index first
 		return &Mismatch{Name: coll.Name(), Reason: "an index was made differently meanwhile: " + err.Error(), cause: err}
 	}
 	if err != nil {
@@ -104,7 +100,7 @@ func Create(ctx context.Context, bounded func(context.Context) (context.Context,
 	return drop(ctx, bounded, coll, replaced)
 }
 
-// plan tells what has to be made, and then dropped, where some indexes are there.
+// planChanges returns the indexes to create, and the names of the legacy indexes to drop afterwards.
 func plan(coll string, specs []Spec, have []bson.Raw) (models []mongo.IndexModel, replaced []string, err error) {
 	for _, want := range specs {
 		there, err := want.find(coll, have)
@@ -115,7 +111,7 @@ func plan(coll string, specs []Spec, have []bson.Raw) (models []mongo.IndexModel
 		if old {
 			replaced = append(replaced, want.Replaces)
 		}
-		if there == "" || old { // what another process is still making is listed too: to make it again waits for that
+		if there == "" || old { // a listed index may still be building; creating it again waits for that build
 			want.Name = cmp.Or(there, want.Name)
 			models = append(models, want.model())
 		}
@@ -123,9 +119,9 @@ func plan(coll string, specs []Spec, have []bson.Raw) (models []mongo.IndexModel
 	return models, replaced, nil
 }
 
-// drop drops indexes, if they are there and ready. It does so one by one: a command that names all
-// that another process is making ends that process's Create with an error. What stays costs a little
-// and breaks nothing, so neither an index that is being made nor a missing right is an error.
+// dropIndexes drops indexes one at a time, because a command that names all indexes of another process's
+// build would abort that build. A leftover index is harmless, so an index that is missing or still building,
+// or a lack of privileges, is not an error.
 func drop(ctx context.Context, bounded func(context.Context) (context.Context, context.CancelFunc), coll *mongo.Collection, names []string) error {
 	for _, name := range names {
 		limited, cancel := bounded(ctx)
@@ -138,9 +134,9 @@ func drop(ctx context.Context, bounded func(context.Context) (context.Context, c
 	return nil
 }
 
-// MissingNames returns the names of the specs that coll has neither in their present form nor in that of
-// earlier releases. The result is nil only after an error, so that a later call may know more.
-// It is empty if the user may not list indexes, or if an index is wrong.
+// MissingNames returns the names of the specs that coll has in neither the current nor the legacy form. It
+// returns nil only after an error, so the caller can retry later. It returns an empty slice if the user may
+// not list indexes, or if any index conflicts with a spec.
 func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []string {
 	state, err := Look(ctx, coll, specs)
 	switch {
@@ -152,23 +148,23 @@ func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []s
 	return state.Missing
 }
 
-// State is what a collection has of the indexes that it needs.
+// State is the result of comparing a collection's indexes with their specs.
 type State struct {
-	// Exists is whether there is the collection at all.
+	// Exists is true if the collection exists.
 	Exists bool
-	// Missing are the names of those that it has neither as they are nor as earlier releases made them.
+	// Missing names the required indexes that exist in neither the current nor the legacy form.
 	Missing []string
-	// Wrong are those that stand in the way of one that is needed.
+	// Mismatches lists the existing indexes that prevent a required index from being created.
 	Wrong []*Mismatch
 }
 
-// Look compares the indexes that coll has with specs. Returns the driver's error.
+// Inspect compares the indexes of coll with specs. Driver errors are returned unchanged.
 func Look(ctx context.Context, coll *mongo.Collection, specs []Spec) (State, error) {
 	have, err := list(ctx, coll)
 	if err != nil {
 		return State{}, err
 	}
-	state := State{Exists: len(have) > 0} // each collection has one on _id
+	state := State{Exists: len(have) > 0} // every collection has an index on _id
 	for _, want := range specs {
 		there, problem := want.find(coll.Name(), have)
 		var wrong *Mismatch
@@ -198,7 +194,7 @@ func (want Spec) model() mongo.IndexModel {
 	return mongo.IndexModel{Keys: want.Keys, Options: opts}
 }
 
-// partial is the filter of a partial index; nil: it is none.
+// partialFilter returns the index's partialFilterExpression, or nil if the index is not partial.
 func (want Spec) partial() bson.Raw {
 	if want.Only == "" {
 		return nil
@@ -206,8 +202,8 @@ func (want Spec) partial() bson.Raw {
 	return rawbson.Must(bson.D{{Key: want.Only, Value: bson.D{{Key: "$exists", Value: true}}}})
 }
 
-// find gives the name of an index that serves; empty: there is none. One that the server would not
-// let stand beside the wanted one is an error only then.
+// findEquivalent returns the name of an existing index that satisfies the spec. If there is none it returns
+// "", and a *MismatchError if an existing index would prevent its creation.
 func (want Spec) find(coll string, have []bson.Raw) (string, error) {
 	var problem error
 	for _, index := range have {
@@ -222,8 +218,8 @@ func (want Spec) find(coll string, have []bson.Raw) (string, error) {
 	return "", problem
 }
 
-// isFormer is whether an index is what earlier releases made in place of the wanted one, by
-// whatever name.
+// isLegacyForm reports whether index, under any name, is the sparse index that earlier releases created for
+// this spec.
 func (want Spec) isFormer(index bson.Raw) bool {
 	if want.Replaces == "" {
 		return false

@@ -35,7 +35,7 @@ func add(ctx context.Context, coll *mongo.Collection, keys bson.D, opts *options
 	return err
 }
 
-// requireMismatch: the error names what is in the way.
+// requireMismatch asserts that err is a *MismatchError with the given name and reason.
 func requireMismatch(t *testing.T, err error, name, reason string) {
 	t.Helper()
 	var m *indexes.Mismatch
@@ -45,7 +45,6 @@ func requireMismatch(t *testing.T, err error, name, reason string) {
 	require.Equal(t, m.Name+" "+m.Reason, m.Error())
 }
 
-// names lists the indexes of coll.
 func names(t *testing.T, coll *mongo.Collection) (names []string) {
 	t.Helper()
 	specs, err := coll.Indexes().ListSpecifications(t.Context())
@@ -85,7 +84,7 @@ func TestCreateReplacesWhatEarlierReleasesMade(t *testing.T) {
 	t.Parallel()
 	newest := bson.D{{Key: "at", Value: -1}}
 	for name, c := range map[string]struct {
-		others map[string]*options.IndexOptionsBuilder // by name
+		others map[string]*options.IndexOptionsBuilder // keyed by index name
 		want   []string
 	}{
 		"ours":              {map[string]*options.IndexOptionsBuilder{"newest": options.Index().SetSparse(true)}, []string{"newest_partial"}},
@@ -155,7 +154,7 @@ func TestACollationIsRefused(t *testing.T) {
 	requireMismatch(t, indexes.CreateCollection(t.Context(), coll), "c", "byte by byte")
 }
 
-// Another process makes an index between the look and the command.
+// Another process creates an index between listIndexes and createIndexes.
 func TestAnIndexMadeDifferentlyMeanwhile(t *testing.T) {
 	t.Parallel()
 	for name, theirs := range map[string]struct {

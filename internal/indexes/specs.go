@@ -2,11 +2,10 @@ package indexes
 
 import "slices"
 
-// Executions are those of the executions collection. The partial ones hold only documents that
-// owe something, are finished or have labels, so any other execution costs them nothing. They are
-// not sparse, because the planner leaves sparse indexes aside for clients that are held to the Stable
-// API. What replaces a sparse one has another name: Setup of commit 374b649 refuses the old name for
-// anything else.
+// Executions lists the indexes of the executions collection. The partial indexes cover only documents that
+// have pending entries, are finished or have labels, so other executions add no cost. They are not sparse,
+// because the planner ignores sparse indexes for strict Stable API clients. Each replacement for a sparse
+// index has a new name, because Setup in earlier releases rejects any other definition under the old name.
 var Executions = []Spec{
 	// For List, by status, definition, parent or labels.
 	{Name: "status_id", Keys: Ascending("status", "_id")},
@@ -18,7 +17,7 @@ var Executions = []Spec{
 	{Name: "outbox_seq_partial", Keys: Ascending("outbox.seq"), Only: "outbox.seq", Replaces: "outbox_seq"},
 	{Name: "spawns_seq_partial", Keys: Ascending("spawns.seq"), Only: "spawns.seq", Replaces: "spawns_seq"},
 	{Name: "timer_at_partial", Keys: Ascending("timer_at"), Only: "timer_at", Replaces: "timer_at"},
-	// For Claim, and so for every relay, and for Stats.
+	// For Claim (and therefore every relay) and Stats.
 	{Name: "due_at_partial", Keys: Ascending("due_at"), Only: "due_at", Replaces: "due_at"},
 	// For Purge.
 	{Name: "finished_at_id", Keys: Ascending("finished_at", "_id"), Only: "finished_at"},
@@ -28,20 +27,19 @@ var Executions = []Spec{
 	{Name: "stuck_at_id", Keys: Ascending("stuck_at", "_id"), Only: "stuck_at"},
 }
 
-// RequiredDeliveries are the indexes of the deliveries. Each leaves out the deliveries that lack
-// the field Only. So the first does not grow with what waits or is finished, and a claim costs
-// the same however much that is.
+// RequiredDeliveries lists the essential indexes of the deliveries collection. All are partial, so the claim
+// index excludes waiting and finished deliveries, and their number does not affect the cost of a claim.
 var RequiredDeliveries = []Spec{
-	{Name: "claim", Keys: Ascending("handler", "due_at", "_id"), Only: "due_at"},             // what is due, for Claim and the bus
-	{Name: "active", Keys: Ascending("active_lane"), Only: "active_lane"},                    // what can be claimed, or is leased, in a lane
-	{Name: "waiting", Keys: Ascending("waiting_lane", "sequence"), Only: "waiting_lane"},     // what comes next in a lane
-	{Name: "stuck", Keys: Ascending("stuck_at", "_id"), Only: "stuck_at"},                    // what was tried in vain, for Stuck
+	{Name: "claim", Keys: Ascending("handler", "due_at", "_id"), Only: "due_at"},             // due deliveries, for Claim and the bus
+	{Name: "active", Keys: Ascending("active_lane"), Only: "active_lane"},                    // claimable or leased deliveries of a handler and key
+	{Name: "waiting", Keys: Ascending("waiting_lane", "sequence"), Only: "waiting_lane"},     // the next delivery of a handler and key
+	{Name: "stuck", Keys: Ascending("stuck_at", "_id"), Only: "stuck_at"},                    // failing deliveries, for Stuck
 	{Name: "suspect", Keys: Ascending("suspect_since", "_id"), Only: "suspect_since"},        // for repairs
 	{Name: "finished", Keys: Ascending("status", "finished_at", "_id"), Only: "finished_at"}, // for Purge, List and Stats
 	{Name: "by_key", Keys: Ascending("key", "sequence", "_id"), Only: "key"},                 // for Append, Purge and List
 }
 
-// Deliveries adds the index for the scheduled purge. The monitor refuses to work without one of
-// RequiredDeliveries, and must not do so on a database that an earlier release has set up.
+// Deliveries adds the index for the scheduled purge. That index is not in RequiredDeliveries, because the
+// monitor refuses to run without those and must work on a database set up by an earlier release.
 var Deliveries = append(slices.Clip(RequiredDeliveries),
 	Spec{Name: "retention", Keys: Ascending("handler", "status", "finished_at", "_id"), Only: "finished_at"})

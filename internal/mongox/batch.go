@@ -1,13 +1,11 @@
 package mongox
 
-// Package batch splits work so that no command exceeds the server's size limit.
-
-// maxBatchBytes is a quarter of the 16 MiB that a command may have, which leaves room for
-// members that appear in it more than once.
+// maxBatchBytes is a quarter of the server's 16 MiB command limit, which leaves space for items that appear
+// in a command more than once.
 const maxBatchBytes = 4 << 20
 
-// SplitBatches cuts items into consecutive batches whose sizes, in bytes, sum to at most 4 MiB.
-// A larger item is a batch of its own. No batch is empty.
+// SplitBatches splits items into consecutive, non-empty batches of at most 4 MiB, so that no command exceeds
+// the server's size limit. size returns bytes. A larger item gets its own batch.
 func SplitBatches[T any](items []T, size func(T) int) (batches [][]T) {
 	start, sum := 0, 0
 	for i, item := range items {

@@ -8,28 +8,27 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 )
 
-// Package durable has collections whose writes are acknowledged when they are in the journal, of whatever kind
-// the server is.
+// DurableCollection is a collection whose majority writes are journaled before they are acknowledged, on any
+// topology. It is safe for concurrent use.
 //
-// A standalone of MongoDB 8 acknowledges a write by majority before that, though it is asked to wait, and loses it if
-// it is killed in that moment. It waits for one by w: 1. On a replica set a write by w: 1 may be rolled back.
-
-// DurableCollection is a collection whose write concern suits the server. It is safe for concurrent use.
+// A MongoDB 8 standalone acknowledges w: "majority" before journaling, even with j: true, and loses the write
+// if it is killed at that moment. It does wait with w: 1, so standalones get w: 1. Replica sets keep
+// majority, because they can roll back a w: 1 write.
 type DurableCollection struct {
-	*mongo.Collection // for all but its writes
+	*mongo.Collection // for reads, and for writes to servers other than a standalone
 
-	alone  *mongo.Collection // for writes to a standalone
-	server *topologyCache    // nil: its kind does not matter
+	alone  *mongo.Collection // has the write concern for a standalone server
+	server *topologyCache    // nil if the write concern is the same on every topology
 }
 
-// DurableDatabase makes such collections.
+// DurableDatabase creates DurableCollections that share one topology cache.
 type DurableDatabase struct {
 	db     *mongo.Database
 	alone  *writeconcern.WriteConcern
 	server *topologyCache
 }
 
-// NewDurableDatabase gives a database that is written to by its own write concern, which is given.
+// NewDurableDatabase wraps db. concern must be the write concern that db is configured with.
 func NewDurableDatabase(db *mongo.Database, concern *writeconcern.WriteConcern) DurableDatabase {
 	d := DurableDatabase{db: db, alone: onStandalone(concern)}
 	if d.alone != concern {
@@ -38,7 +37,7 @@ func NewDurableDatabase(db *mongo.Database, concern *writeconcern.WriteConcern) 
 	return d
 }
 
-// Collection gives one of the database.
+// Collection returns the named collection.
 func (d DurableDatabase) Collection(name string) *DurableCollection {
 	return &DurableCollection{
 		Collection: d.db.Collection(name), server: d.server,
@@ -46,7 +45,8 @@ func (d DurableDatabase) Collection(name string) *DurableCollection {
 	}
 }
 
-// onStandalone is the concern that does on a standalone what the given one asks for.
+// standaloneWriteConcern returns w: 1 in place of majority, journaled unless the journal is explicitly
+// disabled. Other write concerns are returned unchanged.
 func onStandalone(given *writeconcern.WriteConcern) *writeconcern.WriteConcern {
 	if given.W != writeconcern.WCMajority {
 		return given
@@ -55,8 +55,8 @@ func onStandalone(given *writeconcern.WriteConcern) *writeconcern.WriteConcern {
 	return &writeconcern.WriteConcern{W: 1, Journal: &journal}
 }
 
-// ReadsAhead reports whether a read may show writes that are not yet as durable as the write concern asks, though
-// that is a majority. A standalone shows a write before its journal has it.
+// MayReadUnjournaled reports whether a read can see writes that do not yet satisfy the collection's majority
+// write concern. A standalone exposes a write before journaling it.
 func (c *DurableCollection) ReadsAhead(ctx context.Context) (bool, error) {
 	if c.server == nil {
 		return false, nil
@@ -64,9 +64,10 @@ func (c *DurableCollection) ReadsAhead(ctx context.Context) (bool, error) {
 	return c.server.standalone(ctx)
 }
 
-// writer gives the collection for the next write. Returns [mongoerr.ErrNotSent] if nobody knows what it will meet.
+// collectionForWrite returns the collection whose write concern suits the current topology. It returns
+// [ErrNotSent] if the topology cannot be determined.
 func (c *DurableCollection) writer(ctx context.Context) (*mongo.Collection, error) {
-	if c.server == nil || mongo.SessionFromContext(ctx) != nil { // a transaction's commit has a concern of its own
+	if c.server == nil || mongo.SessionFromContext(ctx) != nil { // a transaction uses the write concern of its commit
 		return c.Collection, nil
 	}
 	standalone, err := c.server.standalone(ctx)

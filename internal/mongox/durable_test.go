@@ -28,7 +28,7 @@ func TestOnStandalone(t *testing.T) {
 	}
 }
 
-// TestAWriteSuitsTheServer: what was known of it before is old, and wrong.
+// The cached topology is expired and wrong, so the write must refresh it.
 func TestAWriteSuitsTheServer(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -46,7 +46,8 @@ func TestAWriteSuitsTheServer(t *testing.T) {
 	}
 }
 
-// TestAWriteWithoutAnAnswer waits for one if the server was a standalone: by then it may be a member of a set.
+// If the server was a standalone, a write waits for a reply to hello: the server may have joined a replica
+// set.
 func TestAWriteWithoutAnAnswer(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -63,7 +64,7 @@ func TestAWriteWithoutAnAnswer(t *testing.T) {
 			var asked atomic.Int32
 			ctx, expire := mongotest.ManualDeadline(t)
 			require.Equal(t, c.w, concernOf(t, ctx, mongotest.Standalone(t), c.before, func(m *mongotest.Message) mongotest.Action {
-				if m.Command != "hello" || m.Request.Lookup("lsid").Type == 0 || int(asked.Add(1)) > c.lost { // the driver's own have no session
+				if m.Command != "hello" || m.Request.Lookup("lsid").Type == 0 || int(asked.Add(1)) > c.lost { // the driver's own hello commands have no session
 					return mongotest.Pass
 				}
 				if asked.Load() > 6 {
@@ -75,7 +76,8 @@ func TestAWriteWithoutAnAnswer(t *testing.T) {
 	}
 }
 
-// concernOf gives the w of a write to a server that was something before. It is nil if nothing was sent.
+// sentWriteConcern sends a write with an expired topology cache and returns its w value, or nil if it was not
+// sent.
 func concernOf(t *testing.T, ctx context.Context, server *mongotest.Server, before bool, onRequest mongotest.Hook) (w any) {
 	_, name := server.Database(t)
 	proxy := mongotest.NewProxy(t, server.Addr(t))

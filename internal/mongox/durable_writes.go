@@ -8,7 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// InsertOne is [mongo.Collection.InsertOne].
+// InsertOne calls [mongo.Collection.InsertOne] with the durable write concern.
 func (c *DurableCollection) InsertOne(ctx context.Context, doc any, opts ...options.Lister[options.InsertOneOptions]) (*mongo.InsertOneResult, error) {
 	coll, err := c.writer(ctx)
 	if err != nil {
@@ -17,7 +17,7 @@ func (c *DurableCollection) InsertOne(ctx context.Context, doc any, opts ...opti
 	return coll.InsertOne(ctx, doc, opts...)
 }
 
-// UpdateOne is [mongo.Collection.UpdateOne].
+// UpdateOne calls [mongo.Collection.UpdateOne] with the durable write concern.
 func (c *DurableCollection) UpdateOne(ctx context.Context, filter, update any, opts ...options.Lister[options.UpdateOneOptions]) (*mongo.UpdateResult, error) {
 	coll, err := c.writer(ctx)
 	if err != nil {
@@ -26,7 +26,7 @@ func (c *DurableCollection) UpdateOne(ctx context.Context, filter, update any, o
 	return coll.UpdateOne(ctx, filter, update, opts...)
 }
 
-// UpdateMany is [mongo.Collection.UpdateMany].
+// UpdateMany calls [mongo.Collection.UpdateMany] with the durable write concern.
 func (c *DurableCollection) UpdateMany(ctx context.Context, filter, update any, opts ...options.Lister[options.UpdateManyOptions]) (*mongo.UpdateResult, error) {
 	coll, err := c.writer(ctx)
 	if err != nil {
@@ -35,7 +35,7 @@ func (c *DurableCollection) UpdateMany(ctx context.Context, filter, update any, 
 	return coll.UpdateMany(ctx, filter, update, opts...)
 }
 
-// FindOneAndUpdate is [mongo.Collection.FindOneAndUpdate].
+// FindOneAndUpdate calls [mongo.Collection.FindOneAndUpdate] with the durable write concern.
 func (c *DurableCollection) FindOneAndUpdate(ctx context.Context, filter, update any, opts ...options.Lister[options.FindOneAndUpdateOptions]) *mongo.SingleResult {
 	coll, err := c.writer(ctx)
 	if err != nil {
@@ -44,7 +44,7 @@ func (c *DurableCollection) FindOneAndUpdate(ctx context.Context, filter, update
 	return coll.FindOneAndUpdate(ctx, filter, update, opts...)
 }
 
-// DeleteOne is [mongo.Collection.DeleteOne].
+// DeleteOne calls [mongo.Collection.DeleteOne] with the durable write concern.
 func (c *DurableCollection) DeleteOne(ctx context.Context, filter any, opts ...options.Lister[options.DeleteOneOptions]) (*mongo.DeleteResult, error) {
 	coll, err := c.writer(ctx)
 	if err != nil {
@@ -53,7 +53,7 @@ func (c *DurableCollection) DeleteOne(ctx context.Context, filter any, opts ...o
 	return coll.DeleteOne(ctx, filter, opts...)
 }
 
-// DeleteMany is [mongo.Collection.DeleteMany].
+// DeleteMany calls [mongo.Collection.DeleteMany] with the durable write concern.
 func (c *DurableCollection) DeleteMany(ctx context.Context, filter any, opts ...options.Lister[options.DeleteManyOptions]) (*mongo.DeleteResult, error) {
 	coll, err := c.writer(ctx)
 	if err != nil {
@@ -62,7 +62,7 @@ func (c *DurableCollection) DeleteMany(ctx context.Context, filter any, opts ...
 	return coll.DeleteMany(ctx, filter, opts...)
 }
 
-// BulkWrite is [mongo.Collection.BulkWrite].
+// BulkWrite calls [mongo.Collection.BulkWrite] with the durable write concern.
 func (c *DurableCollection) BulkWrite(ctx context.Context, models []mongo.WriteModel, opts ...options.Lister[options.BulkWriteOptions]) (*mongo.BulkWriteResult, error) {
 	coll, err := c.writer(ctx)
 	if err != nil {

@@ -24,7 +24,7 @@ func bulk(code int, concern *mongo.WriteConcernError) error {
 
 func TestWhatAnErrorMeansForAWrite(t *testing.T) {
 	t.Parallel()
-	concern := &mongo.WriteConcernError{Code: 100} // not among the open codes
+	concern := &mongo.WriteConcernError{Code: 100} // not one of the unknown-outcome codes
 	for name, c := range map[string]struct {
 		err             error
 		open, neverSent bool

@@ -7,20 +7,18 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// Package hello asks a server what it is.
-
-// ServerInfo is what a server says of itself.
+// ServerInfo is a server's reply to the hello command.
 type ServerInfo struct {
-	// Standalone is neither a member of a replica set nor a router: there are no
-	// transactions, and what it says is how it is.
+	// Standalone is true if the server is neither a replica set member nor a mongos. A standalone has no
+	// transactions, and its reads are never stale.
 	Standalone bool
-	// Router is a mongos.
+	// Router is true for a mongos.
 	Router bool
-	// Sessions is whether it has sessions, without which there are no transactions either.
+	// SupportsSessions is true if the server has sessions, which transactions require.
 	Sessions bool
 }
 
-// Hello asks the server that client talks to.
+// Hello runs the hello command on client's server.
 func Hello(ctx context.Context, client *mongo.Client) (ServerInfo, error) {
 	reply, err := client.Database("admin").RunCommand(ctx, bson.D{{Key: "hello", Value: 1}}).Raw()
 	if err != nil {
@@ -32,7 +30,7 @@ func Hello(ctx context.Context, client *mongo.Client) (ServerInfo, error) {
 func parseHello(reply bson.Raw) ServerInfo {
 	msg, _ := reply.Lookup("msg").StringValueOK()
 	router := msg == "isdbgrid"
-	member, _ := reply.Lookup("isreplicaset").BooleanOK() // of a set that is not initiated, or not read from disk yet
+	member, _ := reply.Lookup("isreplicaset").BooleanOK() // the replica set is not initiated, or its config is not loaded yet
 	_, sessions := reply.Lookup("logicalSessionTimeoutMinutes").AsInt64OK()
 	return ServerInfo{
 		Standalone: reply.Lookup("setName").Type != bson.TypeString && !router && !member,
@@ -40,8 +38,7 @@ func parseHello(reply bson.Raw) ServerInfo {
 	}
 }
 
-// IsStandalone reports whether client talks to a server that is neither a member of a
-// replica set nor a router.
+// IsStandalone reports whether client's server is neither a replica set member nor a mongos.
 func IsStandalone(ctx context.Context, client *mongo.Client) (bool, error) {
 	server, err := Hello(ctx, client)
 	return server.Standalone, err

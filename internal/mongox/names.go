@@ -6,17 +6,14 @@ import (
 	"unicode/utf8"
 )
 
-// Package names holds MongoDB's rules for names, counted in bytes. Reasons are
-// worded to follow the name of the field that is refused.
-
-// DatabaseNameProblem says why MongoDB refuses the name of a database; empty: it does not. An
-// empty name passes: it is for the caller to put a default in its place.
+// DatabaseNameProblem returns why MongoDB rejects a database name, worded to follow a field name, or "" if
+// the name is valid. An empty name is accepted: the caller substitutes a default.
 func DatabaseNameProblem(name string) (reason string) {
 	const most = 63
 	switch {
 	case len(name) > most:
 		return fmt.Sprintf("has %d bytes, MongoDB allows %d", len(name), most)
-	case strings.ContainsAny(name, "/\\. \"$\x00"): // a server on Windows refuses *<>:|? too, and says so itself
+	case strings.ContainsAny(name, "/\\. \"$\x00"): // a Windows server also rejects *<>:|?, and reports that itself
 		return "holds a character that MongoDB refuses (one of /\\. \"$ or NUL)"
 	case !utf8.ValidString(name):
 		return "is not UTF-8"
@@ -24,9 +21,8 @@ func DatabaseNameProblem(name string) (reason string) {
 	return ""
 }
 
-// PrefixProblem says why MongoDB refuses collections in database whose names begin with
-// prefix; empty: it does not. Longest is the longest of the names behind the prefix.
-// An empty prefix is fine.
+// PrefixProblem returns why MongoDB rejects collection names that start with prefix, or "" if the prefix is
+// valid or empty. longest is the longest collection name that will follow the prefix.
 func PrefixProblem(database, prefix, longest string) (reason string) {
 	const most = 255
 	namespace := database + "." + prefix + longest
@@ -45,7 +41,7 @@ func PrefixProblem(database, prefix, longest string) (reason string) {
 	return ""
 }
 
-// TextProblem is why a text cannot be stored or asked for; empty: it can.
+// TextProblem returns why s cannot be stored or used in a query, or "" if s is valid.
 func TextProblem(s string) (reason string) {
 	switch {
 	case !utf8.ValidString(s):

@@ -6,9 +6,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// Package sessions tells what a context carries of the caller's transactions.
-
-// WithoutSession gives ctx without its session, for what must not be part of a transaction.
+// WithoutSession returns ctx without its session, for operations that must not join the caller's transaction.
 func WithoutSession(ctx context.Context) context.Context {
 	if mongo.SessionFromContext(ctx) == nil {
 		return ctx
@@ -16,8 +14,8 @@ func WithoutSession(ctx context.Context) context.Context {
 	return mongo.NewSessionContext(ctx, nil)
 }
 
-// RejectTransaction gives ctx without its session, and a reason if that has an open transaction: for
-// writes that would commit outside of it, or wait for its locks. Empty: it has none.
+// RejectTransaction returns ctx without its session, or a validation reason if the session has an open
+// transaction. It guards writes that would commit outside that transaction or block on its locks.
 func RejectTransaction(ctx context.Context) (_ context.Context, reason string) {
 	if sess := mongo.SessionFromContext(ctx); sess != nil && sess.TransactionRunning() {
 		return nil, "carries an open transaction that this call cannot join; mongo.NewSessionContext(ctx, nil) detaches on purpose"

@@ -7,12 +7,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// Package limits tells what time limit a client of the driver has.
-
-// ClientTimeout is the Timeout of client's options; 0: it has none. The driver applies it only
-// where a ctx has no deadline, so who makes a deadline has to know it, and the driver has
-// no method that tells it. Its own field is read, and a driver without such a field is taken
-// for one without a limit.
+// ClientTimeout returns the client's Timeout option, or 0 if it is unset. The driver ignores that option when
+// a context has a deadline, so code that sets deadlines must apply it. The driver has no getter, so its
+// private field is read by reflection; the result is 0 if that field is missing.
 func ClientTimeout(client *mongo.Client) time.Duration {
 	field := reflect.ValueOf(client).Elem().FieldByName("timeout")
 	if field.Kind() != reflect.Pointer || field.IsNil() || field.Elem().Kind() != reflect.Int64 {

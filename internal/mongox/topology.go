@@ -11,29 +11,29 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// topologyTTL is for how long an answer counts. A standalone needs longer to be started anew as a member of a set, and
-// to become its primary.
+// topologyTTL is how long a hello reply is cached. A standalone takes longer than this to restart as a
+// replica set member and become primary.
 const topologyTTL = time.Second
 
-// topologyCache knows what kind of server a client writes to.
+// topologyCache caches whether a client's server is a standalone.
 type topologyCache struct {
 	client *mongo.Client
-	last   atomic.Pointer[topologyReply] // nil: there was none
+	last   atomic.Pointer[topologyReply] // nil until the first reply
 	asking atomic.Bool
 }
 
 type topologyReply struct {
 	standalone bool
-	at         time.Time // of the question
+	at         time.Time // when the hello command was sent
 }
 
-// standalone reports whether the next write will meet one.
+// isStandalone reports whether the next write will go to a standalone server.
 func (s *topologyCache) standalone(ctx context.Context) (bool, error) {
 	last := s.last.Load()
 	if last != nil && time.Since(last.at) < topologyTTL {
 		return last.standalone, nil
 	}
-	if last != nil && !last.standalone { // as after an error below, the old answer serves while another write asks
+	if last != nil && !last.standalone { // majority is the safe default, so use the expired reply while another write refreshes it
 		if !s.asking.CompareAndSwap(false, true) {
 			return false, nil
 		}
@@ -47,9 +47,9 @@ func (s *topologyCache) standalone(ctx context.Context) (bool, error) {
 		case err == nil:
 			s.last.Store(&now)
 			return now.standalone, nil
-		case last != nil && !last.standalone: // the driver repeats a write that fails, but no question
+		case last != nil && !last.standalone: // let the write proceed: the driver retries writes, but not hello
 			return false, nil
-		case IsRejection(err): // it does not know the question, or refuses the write too
+		case IsRejection(err): // the server does not support hello, or will reject the write too
 			return false, nil
 		case !IsOutcomeUnknown(err) || !wait.For(ctx, 50*time.Millisecond):
 			return false, fmt.Errorf("%w: the server does not say what it is: %w", ErrNotSent, err)

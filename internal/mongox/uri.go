@@ -5,10 +5,8 @@ import (
 	"strings"
 )
 
-// Package uris says of connection strings what may be said: never what in one could be a password.
-
-// InvalidURIReason says why the driver refuses a connection string, worded to follow its name. It leaves out the
-// driver's reason where the string may hold a password, because that quotes parts of it.
+// InvalidURIReason returns the validation reason for a connection string that the driver rejected. It omits
+// the driver's error, which quotes parts of uri, if uri may contain a password.
 func InvalidURIReason(uri string, reason error) string {
 	const refused = "is not a connection string that the driver accepts"
 	if mayHoldSecret(uri) {
@@ -17,25 +15,26 @@ func InvalidURIReason(uri string, reason error) string {
 	return refused + ": " + reason.Error()
 }
 
-// mayHoldSecret is whether something in uri could be a password, also where the rest of
-// it was forgotten or is escaped.
+// mayContainPassword reports whether any part of uri could be a password, even if uri is incomplete or
+// escaped.
 func mayHoldSecret(uri string) bool {
 	_, rest, _ := strings.Cut(uri, "://")
 	hosts, query, _ := strings.Cut(rest, "?")
 	hosts, _, _ = strings.Cut(hosts, "/")
 	for host := range strings.SplitSeq(hosts, ",") {
 		if i := strings.LastIndex(host, ":"); i >= 0 && strings.Trim(host[i+1:], "0123456789") != "" {
-			return true // no port: a password without a host, or with an escaped one
+			return true // not a port number: a password whose "@host" is missing or escaped
 		}
 	}
 	query = strings.ToLower(query)
 	return strings.Contains(uri, "@") || strings.Contains(uri, "%40") || strings.Contains(query, "password") || strings.Contains(query, "authmechanism")
 }
 
-// URIDatabase is the one that a connection string names; empty: none, or admin, which is where users are.
+// URIDatabase returns the database named in a connection string. It returns "" if there is none, or if it is
+// admin, which is named only for authentication.
 func URIDatabase(uri string) string {
 	_, rest, _ := strings.Cut(uri, "://")
-	_, path, _ := strings.Cut(rest, "/") // the driver refuses one in a password
+	_, path, _ := strings.Cut(rest, "/") // the driver rejects an unescaped slash in a password
 	path, _, _ = strings.Cut(path, "?")
 	named, err := url.PathUnescape(path)
 	if err != nil || named == "admin" {

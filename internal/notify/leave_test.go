@@ -14,8 +14,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// TestWhoLeavesABusyClientLeavesNoCursor leaves while all connections of the client are taken, for
-// longer than one try to get one should have to take.
+// The listener leaves while all of the client's connections are in use for two seconds.
 func TestWhoLeavesABusyClientLeavesNoCursor(t *testing.T) {
 	t.Parallel()
 	s := newScene(t, mongotest.Standalone(t))
@@ -42,7 +41,7 @@ func TestWhoLeavesABusyClientLeavesNoCursor(t *testing.T) {
 	require.Empty(t, s.cursors(t))
 }
 
-// cursors gives the cursors that the server has on the collection, also those that wait.
+// openCursors returns the server's cursors on the notification collection, including idle cursors.
 func (s *scene) cursors(t *testing.T) (cursors []bson.M) {
 	t.Helper()
 	found, err := s.server.Client(t).Database("admin").Aggregate(t.Context(), mongo.Pipeline{

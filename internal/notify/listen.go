@@ -15,22 +15,23 @@ import (
 )
 
 const (
-	awaitFor   = 20 * time.Second       // for a ring, in one command
-	patience   = 10 * time.Second       // for an answer beyond that
-	hearsApart = 10 * time.Millisecond  // two looks at what has rung: many rings are heard as one
-	firstPause = 100 * time.Millisecond // before a new cursor, doubling while they do not last
+	awaitFor   = 20 * time.Second       // how long one getMore waits for a notification
+	patience   = 10 * time.Second       // added to maxAwaitTime for a getMore
+	hearsApart = 10 * time.Millisecond  // pause between batches, so that a burst of notifications is read at once
+	firstPause = 100 * time.Millisecond // before reopening the cursor; doubles while cursors keep failing
 	mostPause  = time.Minute
-	leaveFor   = 10 * time.Second // to end a wait and its cursor, for who leaves
+	leaveFor   = 10 * time.Second // how long the last listener waits for the cursor to close
 	triesApart = 20 * time.Millisecond
 )
 
-// ear is somebody who listens.
+// subscriber is the callback of one Listen call. Its address is its identity.
 type ear struct{ hear func(due float64) }
 
-// Listen calls hear with the time from when on something is due, whenever another process rings,
-// until ctx ends or leave is called. It also calls it, with 0, when rings can be heard from then on, and
-// when they cannot any more: something may have come meanwhile. hear must not block. All listeners
-// share one cursor. The last one's leave waits until that is closed, for at most grace from when it left.
+// Listen calls onNotify with the due time of each notification, until ctx is done or leave is called. It also
+// calls onNotify(0) whenever listening starts or is interrupted, because notifications may have been missed.
+// onNotify must not block.
+//
+// All listeners share one cursor. The last listener's leave waits up to grace for that cursor to close.
 func (b *Notifier) Listen(ctx context.Context, grace time.Duration, hear func(due float64)) (leave func()) {
 	e := &ear{hear}
 	b.mu.Lock()
@@ -67,10 +68,9 @@ func (b *Notifier) leave(e *ear, grace time.Duration) {
 	deafen(grace)
 }
 
-// Hears reports whether rings can be heard, so that who listens may look by himself less often.
+// IsListening reports whether notifications are being received, in which case callers may poll less often.
 func (b *Notifier) Hears() bool { return b.open.Load() }
 
-// tell tells all who listen.
 func (b *Notifier) tell(due float64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -79,7 +79,7 @@ func (b *Notifier) tell(due float64) {
 	}
 }
 
-// listen opens one cursor after the other, and longer and longer after each that did not last.
+// listenLoop tails the collection until ctx is done, and reopens failed cursors with exponential backoff.
 func (b *Notifier) listen(ctx, patient context.Context) {
 	for pause := firstPause; ; pause = min(2*pause, mostPause) {
 		opened := time.Now()
@@ -102,7 +102,7 @@ func (b *Notifier) listen(ctx, patient context.Context) {
 	}
 }
 
-// say tells once why nothing can be heard.
+// logFallback logs, once per Notifier, why notifications cannot be received.
 func (b *Notifier) say(err error) {
 	b.said.Do(func() {
 		b.logger.Info("mongostore: other processes cannot wake this one, it polls for what they leave", "collection", b.coll.Name(), "error", err)
@@ -111,8 +111,8 @@ func (b *Notifier) say(err error) {
 
 var errEmpty = errors.New("the collection is empty, or not there")
 
-// follow tells what rings until its cursor ends, or ctx. What it has sent by then goes on until patient
-// ends: the server would keep a cursor of which nobody has read the reply.
+// tail broadcasts notifications until the cursor closes or ctx is done. Commands in flight continue until
+// graceCtx is done, because abandoning a reply would leak the cursor on the server.
 func (b *Notifier) follow(ctx, patient context.Context) error {
 	cursor, err := b.lookAtRings(patient)
 	if err != nil {
@@ -149,8 +149,8 @@ func (b *Notifier) follow(ctx, patient context.Context) error {
 	return nil
 }
 
-// awaitNext waits for a notification, in one command. Its deadline overrides the client's Timeout, which may be
-// shorter than the wait.
+// awaitNext waits for a notification with one getMore. Its deadline overrides the client's Timeout, which may
+// be shorter than the wait.
 func awaitNext(ctx context.Context, cursor *mongo.Cursor) bool {
 	ctx, cancel := context.WithTimeout(ctx, awaitFor+patience)
 	defer cancel()
@@ -163,24 +163,24 @@ func (b *Notifier) lookAtRings(ctx context.Context) (*mongo.Cursor, error) {
 	return b.coll.Find(ctx, bson.D{}, options.Find().SetCursorType(options.TailableAwait).SetMaxAwaitTime(awaitFor))
 }
 
-// deafened tells all who listen that they have to look by themselves.
+// markInterrupted wakes all subscribers, so that they fall back to polling.
 func (b *Notifier) deafened(ctx context.Context) {
-	if ctx.Err() != nil { // all have left, and others may listen again
+	if ctx.Err() != nil { // all subscribers have left, and a new listenLoop may already be running
 		return
 	}
 	b.open.Store(false)
 	b.tell(0)
 }
 
-// endWait ends the wait for a ring by a ring. Else the server would go on waiting, also for a client that
-// has left, and for a cursor that was killed.
+// unblockCursor ends the cursor's pending getMore by sending a dummy notification. The server would otherwise
+// keep waiting, even after the client disconnects or the cursor is killed.
 func (b *Notifier) endWait(ctx context.Context) {
 	for b.strike(ctx, never) != nil && wait.For(ctx, triesApart) {
 	}
 }
 
-// close ends a cursor on the server, however long its client is busy. Where ctx ends before that, the
-// server ends it by itself after some minutes.
+// closeCursor closes a cursor on the server, retrying while the client's pool is busy. If ctx is done first,
+// the server times the cursor out after some minutes.
 func (b *Notifier) close(ctx context.Context, cursor *mongo.Cursor) {
 	id := cursor.ID()
 	for err := try(ctx, cursor.Close); err != nil && wait.For(ctx, triesApart); {
@@ -192,14 +192,15 @@ func (b *Notifier) kill(ctx context.Context, id int64) error {
 	return b.coll.Database().RunCommand(ctx, bson.D{{Key: "killCursors", Value: b.coll.Name()}, {Key: "cursors", Value: bson.A{id}}}).Err()
 }
 
-// try bounds one command: a connection may be dead without a word.
+// runWithTimeout limits one command to commandTimeout, because a connection can die silently.
 func try(ctx context.Context, command func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	return command(ctx)
 }
 
-// fill makes the collection, or puts a document into one whose maker did not come to that.
+// initCollection creates the collection if necessary and inserts a document, in case its creator crashed
+// before doing so.
 func (b *Notifier) fill(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

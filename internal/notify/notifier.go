@@ -1,7 +1,8 @@
-// Package notify lets one process wake another. A document that is put into a small capped
-// collection ends the wait of a tailable cursor, on any server and within a millisecond. It is a
-// hint only: whoever listens must also look by himself from time to time. A ring never fails for
-// its caller and never holds him up, and where the collection cannot be had nothing rings.
+// Package notify lets one process wake another. Inserting a document into a small capped collection wakes the
+// tailable cursors on it within a millisecond, on any topology.
+//
+// Notifications are only hints, so listeners must also poll. Sending never blocks and never returns an error.
+// If the collection is unavailable, notifications are dropped.
 package notify
 
 import (
@@ -23,50 +24,50 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Collection is the name of the collection, behind the prefix of a store.
+// Collection is the name of the notification collection, without the store's prefix.
 const Collection = "bell"
 
 const (
-	ringsApart   = 20 * time.Millisecond // two rings of one process, at least
-	ringPatience = 5 * time.Second       // for one ring: a new connection and a write, on a slow server
-	muteFor      = time.Minute           // after the server has refused a ring, or has too many
-	size         = 64 << 10              // bytes of the collection: more than a thousand rings
-	mostRings    = 10_000                // are never in there
-	looksApart   = 100                   // rings between two looks at how many are
+	ringsApart   = 20 * time.Millisecond // between two notifications from one process
+	ringPatience = 5 * time.Second       // enough for a new connection and a write on a slow server
+	muteFor      = time.Minute           // sending pauses this long after an authorization error or an overflow
+	size         = 64 << 10              // fits more than a thousand notifications
+	mostRings    = 10_000                // a higher count means that the collection is not capped
+	looksApart   = 100                   // notifications sent between two document counts
 )
 
-// never is due in a ring that is for nobody.
+// never is a due time that listeners ignore.
 var never = math.Inf(1)
 
-// Notifier rings, and hears others ring. It is safe for concurrent use. Each ring says from when on
-// something is due, in the seconds of the store's clock.
+// Notifier sends and receives notifications. Each notification carries the time at which work becomes due, in
+// seconds on the store's clock. A Notifier is safe for concurrent use.
 type Notifier struct {
 	coll   *mongo.Collection
 	logger *slog.Logger
 
 	mu    sync.Mutex
-	due   float64            // of the next ring; never: nobody wants one
-	hurry context.CancelFunc // ends the pauses between them
-	quiet chan struct{}      // closed when there are none; nil: there are none
-	muted time.Time          // until when nothing rings
-	last  time.Time          // when it rang last
-	rings int                // how often it has rung
+	due   float64            // earliest due time not yet sent, or never
+	hurry context.CancelFunc // makes sendLoop stop pausing between notifications
+	quiet chan struct{}      // closed when sendLoop exits; nil if it is not running
+	muted time.Time
+	last  time.Time
+	rings int
 
 	ears   map[*ear]bool
-	deafen func(grace time.Duration) // ends listening, and waits for that
+	deafen func(grace time.Duration) // blocks until listenLoop has exited
 	open   atomic.Bool
 	said   sync.Once
 }
 
-// New makes a Bell without network work, on the collection with that prefix.
+// New returns a Notifier on the collection prefix+Collection. It performs no I/O.
 func New(db *mongo.Database, prefix string, logger *slog.Logger) *Notifier {
 	coll := db.Collection(prefix+Collection, options.Collection().
 		SetWriteConcern(writeconcern.W1()).SetReadConcern(readconcern.Local()).SetReadPreference(readpref.Primary()))
 	return &Notifier{coll: coll, logger: logger, due: never, ears: map[*ear]bool{}}
 }
 
-// Make makes the collection if it is not there, with a document in it: a cursor on an empty one
-// ends at once. Another collection of that name is left alone.
+// CreateCollection creates the capped collection and inserts one document, because a tailable cursor on an
+// empty collection closes immediately. An existing collection with that name is left unchanged.
 func (b *Notifier) Make(ctx context.Context) error {
 	err := b.create(ctx)
 	if err == nil {
@@ -78,8 +79,8 @@ func (b *Notifier) Make(ctx context.Context) error {
 	return err
 }
 
-// first puts the first document in. A majority must have it: the server remembers a repeatable write
-// with its session, and a transaction that reads an older state, in that same session, conflicts with it.
+// insertFirstDocument writes with majority concern: the server records a retryable write in its session, and
+// a later transaction in that session would conflict with the record if it read an older snapshot.
 func (b *Notifier) first(ctx context.Context) error {
 	_, err := b.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, ring(0))
 	return err
@@ -91,8 +92,8 @@ func (b *Notifier) create(ctx context.Context) error {
 
 func ring(due float64) bson.D { return bson.D{{Key: "due", Value: due}} }
 
-// Ring tells others that something is due at a time. It does not wait for that: what comes within
-// some milliseconds is one ring, for the earliest.
+// Notify asynchronously notifies other processes that work is due at the given time. Calls within
+// minSendInterval are coalesced into one notification with the earliest due time.
 func (b *Notifier) Ring(due float64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -107,7 +108,8 @@ func (b *Notifier) Ring(due float64) {
 	go b.keepRinging(unhurried)
 }
 
-// keepRinging rings until nobody wants that any more.
+// sendLoop sends notifications until none is pending. It stops pausing between them once throttle is
+// cancelled.
 func (b *Notifier) keepRinging(unhurried context.Context) {
 	for wanted := true; wanted; wanted = b.isWanted() {
 		wait.For(unhurried, time.Until(b.last.Add(ringsApart)))
@@ -121,7 +123,7 @@ func (b *Notifier) keepRinging(unhurried context.Context) {
 	}
 }
 
-// take gives the time of the next ring.
+// takePendingDue returns and clears the due time of the pending notification.
 func (b *Notifier) take() (due float64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -129,7 +131,7 @@ func (b *Notifier) take() (due float64) {
 	return due
 }
 
-// isWanted reports whether there is something to ring for. Else the rings have ended.
+// continueSending reports whether a notification is pending. If none is, it marks sendLoop as finished.
 func (b *Notifier) isWanted() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -142,8 +144,9 @@ func (b *Notifier) isWanted() bool {
 	return false
 }
 
-// overflows reports, now and then, that there are more rings than the collection can hold if it is capped.
-// Who copies a database document by document leaves one that is not, and that would grow for ever.
+// isOverflowing reports whether the collection has more documents than its cap allows. It counts only once
+// per countEvery calls. Copying a database document by document leaves the collection uncapped, so it would
+// grow forever.
 func (b *Notifier) overflows(ctx context.Context) bool {
 	if b.rings++; b.rings%looksApart != 1 {
 		return false
@@ -152,7 +155,7 @@ func (b *Notifier) overflows(ctx context.Context) bool {
 	if err != nil || n <= mostRings {
 		return false
 	}
-	b.rings = 0 // the next one looks again
+	b.rings = 0 // count again on the next call
 	return true
 }
 
@@ -162,8 +165,8 @@ func (b *Notifier) mute() {
 	b.muted, b.due = time.Now().Add(muteFor), never
 }
 
-// strike puts a document into the collection if one of ours is there already. An insert would make
-// a collection that is missing, for ever growing, in a database that was just dropped.
+// send inserts a notification only if the collection already contains one. A plain insert would recreate a
+// dropped collection without its cap, and the collection would grow forever.
 func (b *Notifier) strike(ctx context.Context, due float64) error {
 	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }
 	cursor, err := b.coll.Aggregate(ctx, mongo.Pipeline{
@@ -178,7 +181,7 @@ func (b *Notifier) strike(ctx context.Context, due float64) error {
 	return cursor.Close(ctx)
 }
 
-// Idle waits until all has rung, or ctx ends.
+// Flush waits until all pending notifications have been sent, or ctx is done.
 func (b *Notifier) Idle(ctx context.Context) error {
 	b.mu.Lock()
 	hurry, quiet := b.hurry, b.quiet

@@ -21,14 +21,14 @@ import (
 
 var discard = slog.New(slog.DiscardHandler)
 
-// scene is a database with two processes: one rings, the other listens.
+// fixture is a test database and a Notifier that sends notifications to it.
 type scene struct {
 	server *mongotest.Server
 	db     *mongo.Database
 	sender *notify.Notifier
 }
 
-// listener is a process that listens.
+// listener is a Notifier that records the due times it receives.
 type listener struct {
 	*notify.Notifier
 	heard chan float64
@@ -43,7 +43,7 @@ func newScene(t *testing.T, server *mongotest.Server) *scene {
 	return s
 }
 
-// listen lets another process listen, until the end of the test, and waits until it can hear.
+// listen starts a listener on a separate client for the rest of the test, and waits until its cursor is open.
 func (s *scene) listen(t *testing.T, opts ...*options.ClientOptions) *listener {
 	t.Helper()
 	l := &listener{notify.New(s.server.Client(t, opts...).Database(s.db.Name()), "", discard), make(chan float64, 10_000)}
@@ -52,13 +52,12 @@ func (s *scene) listen(t *testing.T, opts ...*options.ClientOptions) *listener {
 	return l
 }
 
-// until waits until rings can be heard, or cannot.
 func (l *listener) until(t *testing.T, hears bool) {
 	t.Helper()
 	require.Eventually(t, func() bool { return l.Hears() == hears }, time.Minute, time.Millisecond)
 }
 
-// await waits for a ring.
+// awaitDue waits for a notification with the given due time.
 func (l *listener) await(t *testing.T, due float64) {
 	t.Helper()
 	for timeout := time.After(time.Minute); ; {
@@ -107,7 +106,7 @@ func TestWhoListensMakesTheCollection(t *testing.T) {
 	for i, drop := range []func() error{
 		func() error { return s.db.Collection(notify.Collection).Drop(t.Context()) },
 		func() error { return s.db.Drop(t.Context()) },
-		func() error { // a maker that died before it had put a document into it
+		func() error { // the collection's creator crashed before inserting the first document
 			if err := s.db.Drop(t.Context()); err != nil {
 				return err
 			}
@@ -130,7 +129,7 @@ func TestARingMakesNothing(t *testing.T) {
 	require.NoError(t, s.sender.Idle(t.Context()))
 	require.Empty(t, s.names(t))
 
-	_, err := s.db.Collection(notify.Collection).InsertOne(t.Context(), bson.D{{Key: "tone", Value: "c"}}) // somebody else's
+	_, err := s.db.Collection(notify.Collection).InsertOne(t.Context(), bson.D{{Key: "tone", Value: "c"}}) // an unrelated collection with the same name
 	require.NoError(t, err)
 	require.NoError(t, s.sender.Make(t.Context()))
 	s.sender.Ring(1)
@@ -172,7 +171,7 @@ func TestTheServerGoesAwayAndComesBack(t *testing.T) {
 	l.await(t, 2)
 }
 
-// log takes the lines of several goroutines.
+// logBuffer collects log output. It is safe for concurrent use.
 type log struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -190,7 +189,6 @@ func (l *log) lines() int {
 	return strings.Count(l.text.String(), "\n")
 }
 
-// await waits for the first line.
 func (l *log) await(t *testing.T) {
 	t.Helper()
 	require.Eventually(t, func() bool { return l.lines() > 0 }, time.Minute, 10*time.Millisecond)
@@ -206,7 +204,7 @@ func TestAnotherCollectionOfThatNameIsLeftAlone(t *testing.T) {
 	leave := b.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
 	said.await(t)
 	require.False(t, b.Hears())
-	<-time.After(500 * time.Millisecond) // it tries again, and says nothing
+	<-time.After(500 * time.Millisecond) // the listener retries meanwhile, and must not log again
 	leave()
 	require.Equal(t, 1, said.lines())
 	n, err := s.db.Collection(notify.Collection).CountDocuments(t.Context(), bson.D{})
@@ -214,7 +212,7 @@ func TestAnotherCollectionOfThatNameIsLeftAlone(t *testing.T) {
 	require.EqualValues(t, 1, n)
 }
 
-// TestAClientWithOneConnection must be left that for its own commands.
+// A client's only connection must stay free for its other commands.
 func TestAClientWithOneConnection(t *testing.T) {
 	t.Parallel()
 	s := newScene(t, mongotest.Standalone(t))
@@ -230,7 +228,7 @@ func TestAClientWithOneConnection(t *testing.T) {
 	require.NotContains(t, sent.Names(), "getMore", "any wait would block the only connection")
 }
 
-// TestManyStoresOfOneClient must leave it connections for their own commands.
+// At most four stores listen on one client, so that connections stay free for other commands.
 func TestManyStoresOfOneClient(t *testing.T) {
 	t.Parallel()
 	s := newScene(t, mongotest.Standalone(t))
@@ -248,7 +246,7 @@ func TestManyStoresOfOneClient(t *testing.T) {
 	require.Equal(t, 4, hear)
 }
 
-// TestACopyThatIsNotCappedDoesNotGrow, as who copies a database document by document leaves one.
+// Copying a database document by document leaves the collection uncapped.
 func TestACopyThatIsNotCappedDoesNotGrow(t *testing.T) {
 	t.Parallel()
 	s := newScene(t, mongotest.Standalone(t))
@@ -268,7 +266,7 @@ func TestACopyThatIsNotCappedDoesNotGrow(t *testing.T) {
 	require.LessOrEqual(t, int(n), copied+1)
 }
 
-// TestABusyClientListens: a pool whose connections are in use is not too small.
+// A pool whose connections are in use must not be mistaken for a pool that is too small.
 func TestABusyClientListens(t *testing.T) {
 	t.Parallel()
 	s := newScene(t, mongotest.Standalone(t))

@@ -49,9 +49,8 @@ func reserveConnection(client *mongo.Client, cursor *mongo.Cursor) (release func
 	}, nil
 }
 
-// poolSize returns the MaxPoolSize of a cursor's client. The driver has no method for it, and it cannot be
-// measured without blocking a small pool. So it is read from the configuration of the cursor's server, which
-// never changes and needs no lock.
+// poolSize returns the MaxPoolSize of a cursor's client. The driver has no getter, and measuring would block
+// a small pool, so the size is read by reflection from the server's configuration, which is immutable.
 func poolSize(cursor *mongo.Cursor) (size uint64, known bool) {
 	v := reflect.ValueOf(cursor)
 	for _, field := range []string{"bc", "server", "Server", "cfg", "maxConns"} {

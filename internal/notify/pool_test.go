@@ -18,7 +18,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// startListening returns once a new store on db listens, or has logged that it polls.
+// startListening returns a new Notifier once it is listening or has logged its fallback to polling.
 func startListening(t *testing.T, db *mongo.Database, prefix string) (b *notify.Notifier, leave func()) {
 	t.Helper()
 	var said log

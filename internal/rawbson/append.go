@@ -1,5 +1,4 @@
-// Package rawbson reads and writes BSON as bytes, without reflection: its functions add what the
-// driver's bsoncore lacks.
+// Package rawbson reads and writes raw BSON without reflection. It complements the driver's bsoncore.
 package rawbson
 
 import (
@@ -12,30 +11,30 @@ import (
 	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
 )
 
-// End closes the document that began at start.
+// EndDocument closes the document that starts at offset start.
 func End(dst []byte, start int32) bson.Raw {
-	dst, _ = bsoncore.AppendDocumentEnd(dst, start) // fails only on a start that is not one
+	dst, _ = bsoncore.AppendDocumentEnd(dst, start) // fails only if start is invalid
 	return dst
 }
 
-// AppendDocument appends a document under a key; body appends its fields.
+// AppendDocument appends a subdocument under key. body appends its fields.
 func AppendDocument(dst []byte, key string, body func([]byte) []byte) []byte {
 	start, dst := bsoncore.AppendDocumentElementStart(dst, key)
 	return End(body(dst), start)
 }
 
-// AppendArray is AppendDocument for an array.
+// AppendArray appends an array under key. body appends its elements.
 func AppendArray(dst []byte, key string, body func([]byte) []byte) []byte {
 	start, dst := bsoncore.AppendArrayElementStart(dst, key)
 	return End(body(dst), start)
 }
 
-// AppendEmptyArray appends an array without elements.
+// AppendEmptyArray appends an empty array under key.
 func AppendEmptyArray(dst []byte, key string) []byte {
 	return AppendArray(dst, key, func(dst []byte) []byte { return dst })
 }
 
-// AppendSection is AppendDocument that leaves out an empty one.
+// AppendNonEmptyDocument is like AppendDocument, but appends nothing if body adds no fields.
 func AppendSection(dst []byte, key string, body func([]byte) []byte) []byte {
 	before := len(dst)
 	start, dst := bsoncore.AppendDocumentElementStart(dst, key)
@@ -47,7 +46,7 @@ func AppendSection(dst []byte, key string, body func([]byte) []byte) []byte {
 	return End(dst, start)
 }
 
-// AppendEach is {key: {$each: [...], $slice: -keep}}; keep 0 or negative keeps all.
+// AppendEach appends key: {$each: [...], $slice: -keep}. It omits $slice if keep is not positive.
 func AppendEach(dst []byte, key string, keep int, items func([]byte) []byte) []byte {
 	return AppendDocument(dst, key, func(dst []byte) []byte {
 		dst = AppendArray(dst, "$each", items)
@@ -58,7 +57,7 @@ func AppendEach(dst []byte, key string, keep int, items func([]byte) []byte) []b
 	})
 }
 
-// AppendWhole writes an int32 where it fits, else an int64, as other drivers do.
+// AppendInt appends n as an int32 if it fits and otherwise as an int64, as other drivers do.
 func AppendWhole(dst []byte, key string, n int64) []byte {
 	if n >= math.MinInt32 && n <= math.MaxInt32 {
 		return bsoncore.AppendInt32Element(dst, key, int32(n))
@@ -66,14 +65,14 @@ func AppendWhole(dst []byte, key string, n int64) []byte {
 	return bsoncore.AppendInt64Element(dst, key, n)
 }
 
-// AppendText is AppendStringElement without a copy of the text on the way.
+// AppendStringBytes appends text as a BSON string, without an intermediate copy.
 func AppendText(dst []byte, key string, text []byte) []byte {
 	dst = bsoncore.AppendHeader(dst, bsoncore.TypeString, key)
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(text)+1))
 	return append(append(dst, text...), 0)
 }
 
-// AppendTextOrNull is AppendStringElement, with null for an empty text.
+// AppendStringOrNull appends s as a BSON string, or null if s is empty.
 func AppendTextOrNull(dst []byte, key, s string) []byte {
 	if s == "" {
 		return bsoncore.AppendNullElement(dst, key)
@@ -81,7 +80,7 @@ func AppendTextOrNull(dst []byte, key, s string) []byte {
 	return bsoncore.AppendStringElement(dst, key, s)
 }
 
-// AppendFieldsBut copies the fields of doc except one.
+// AppendFieldsExcept appends all fields of doc except the one named skip.
 func AppendFieldsBut(dst []byte, doc bson.Raw, but string) []byte {
 	for e := range Elements(doc) {
 		if e.Key() != but {
@@ -91,8 +90,8 @@ func AppendFieldsBut(dst []byte, doc bson.Raw, but string) []byte {
 	return dst
 }
 
-// Elements walks a document without making a list of its elements. It ends where the
-// document is broken.
+// Elements iterates over a document's elements without allocating a slice. It stops at the first malformed
+// element.
 func Elements(doc bson.Raw) iter.Seq[bson.RawElement] {
 	return func(yield func(bson.RawElement) bool) {
 		if len(doc) < len(Empty) {
@@ -109,5 +108,5 @@ func Elements(doc bson.Raw) iter.Seq[bson.RawElement] {
 	}
 }
 
-// Index is the key of an element of an array.
+// ArrayKey returns the BSON key of the array element at index i.
 func Index(i int) string { return strconv.Itoa(i) }

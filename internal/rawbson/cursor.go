@@ -10,14 +10,12 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// Package rawdocs reads cursors without decoding what they hold.
-
-// OneBatch is the batch size by which the first reply has all that was found, up to 16 MiB. Else the
-// server opens a cursor after 101 documents, and keeps it if the call is cancelled before that reply.
+// MaxBatchSize makes the first reply contain all results, up to 16 MiB. By default the server opens a cursor
+// after 101 documents, and that cursor leaks if the call is cancelled before the reply arrives.
 const OneBatch = math.MaxInt32
 
-// ReadAll gives the documents of a cursor and closes it. The driver's own All makes a decoder
-// with a buffer of 4 KiB for each document.
+// ReadAll returns a cursor's documents without decoding them, and closes the cursor. The driver's Cursor.All
+// allocates a decoder with a 4 KiB buffer for each document.
 func ReadAll(ctx context.Context, cur *mongo.Cursor) ([]bson.Raw, error) {
 	defer closeCursor(ctx, cur)
 	docs := make([]bson.Raw, 0, cur.RemainingBatchLength())
@@ -27,8 +25,8 @@ func ReadAll(ctx context.Context, cur *mongo.Cursor) ([]bson.Raw, error) {
 	return docs, cur.Err()
 }
 
-// FirstBatch returns the documents of a cursor's first batch that has any, and closes the cursor.
-// truncated reports that the server may have had more.
+// FirstBatch returns the first non-empty batch of a cursor, and closes the cursor. truncated is true if the
+// server may have had more documents.
 func FirstBatch(ctx context.Context, cur *mongo.Cursor) (docs []bson.Raw, truncated bool, err error) {
 	defer closeCursor(ctx, cur)
 	for cur.Next(ctx) {
@@ -39,9 +37,10 @@ func FirstBatch(ctx context.Context, cur *mongo.Cursor) (docs []bson.Raw, trunca
 	return nil, false, cur.Err()
 }
 
-// closeCursor closes a cursor also after ctx has ended, and waits a second for that: the server may be silent.
+// closeCursor closes a cursor even if ctx is done. It waits at most a second, in case the server is
+// unresponsive.
 func closeCursor(ctx context.Context, cur *mongo.Cursor) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
-	_ = cur.Close(ctx) // it has ended, or its error is told
+	_ = cur.Close(ctx) // the cursor is exhausted, or the caller reports its error
 }

@@ -8,13 +8,13 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Op is one aggregation operator.
+// Op returns the aggregation expression {name: arg}.
 func Op(name string, arg any) bson.D { return bson.D{{Key: name, Value: arg}} }
 
-// Cond is the $cond operator.
+// Cond returns a $cond expression.
 func Cond(when, then, otherwise any) bson.D { return Op("$cond", bson.A{when, then, otherwise}) }
 
-// Must encodes a document that can always be encoded.
+// MustMarshal encodes d, and panics if that fails.
 func Must(d bson.D) bson.Raw {
 	raw, err := bson.Marshal(d)
 	if err != nil {
@@ -23,7 +23,7 @@ func Must(d bson.D) bson.Raw {
 	return raw
 }
 
-// WholeNumber reads an int32, int64 or whole double.
+// WholeNumber returns the value of an int32, an int64 or a double without a fraction.
 func WholeNumber(v bson.RawValue) (int64, bool) {
 	switch v.Type {
 	case bson.TypeInt32:
@@ -41,22 +41,22 @@ func WholeNumber(v bson.RawValue) (int64, bool) {
 	return 0, false
 }
 
-// Missing reports whether a field is absent or null.
+// IsMissing reports whether a field is absent, null or undefined.
 func Missing(v bson.RawValue) bool {
 	return v.Type == 0 || v.Type == bson.TypeNull || v.Type == bson.TypeUndefined
 }
 
-// Within reads a field of a document in a field. Lookup of both names would panic where
-// that is cut short.
+// LookupNested returns doc[field][name]. Unlike Raw.Lookup with two keys, it does not panic on a truncated
+// subdocument.
 func Within(doc bson.Raw, field, name string) bson.RawValue { return Inside(doc.Lookup(field), name) }
 
-// Inside reads a field of v, if that is a document.
+// Field returns the named field of v, or the zero value if v is not a document.
 func Inside(v bson.RawValue, name string) bson.RawValue {
 	inner, _ := v.DocumentOK()
 	return inner.Lookup(name)
 }
 
-// Text reads a string; missing is "".
+// OptionalString returns a string value, or "" for a missing value. It returns false for any other type.
 func Text(v bson.RawValue) (string, bool) {
 	if Missing(v) {
 		return "", true
@@ -64,7 +64,7 @@ func Text(v bson.RawValue) (string, bool) {
 	return v.StringValueOK()
 }
 
-// TypeName is the name of a value's type, for errors.
+// TypeName returns the name of a value's BSON type, for error messages.
 func TypeName(v bson.RawValue) string {
 	if v.Type == 0 {
 		return "missing"
@@ -72,11 +72,11 @@ func TypeName(v bson.RawValue) string {
 	return v.Type.String()
 }
 
-// Empty is the document without fields.
+// Empty is the empty BSON document.
 var Empty = bson.Raw{5, 0, 0, 0, 0}
 
-// Canonical gives bytes that are equal for documents with the same fields in any
-// order, at every level.
+// Canonical returns a comparison key that is equal for documents that differ only in field order, at any
+// depth.
 func Canonical(doc bson.Raw) []byte {
 	elements, err := doc.Elements()
 	if err != nil {

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Logger gives a logger that writes to l, with every text and error in its lines bounded as
-// in documents. An error stays one, for handlers that look at what it wraps, and says its
-// text alone, whatever else it can write of itself. Nil is silent.
+// TruncatingLogger wraps l so that string and error attributes are truncated as by Truncate. Errors can still
+// be unwrapped, but print only their Error text, even if they have custom formatting. If l is nil, the result
+// discards all records.
 func Logger(l *slog.Logger) *slog.Logger {
 	if l == nil {
 		return slog.New(slog.DiscardHandler)
@@ -17,11 +17,11 @@ func Logger(l *slog.Logger) *slog.Logger {
 	return slog.New(bounded{l.Handler()})
 }
 
-// StackKey is the attribute that is written whole: the runtime bounds a stack.
+// StackKey is the key of the stack trace attribute, which is not truncated: the runtime limits its size.
 const StackKey = "stack"
 
-// bounded passes log lines on. Only what a line carries itself is bounded: the store's own
-// loggers have no attributes but those of the user.
+// truncatingHandler truncates a record's own attributes. Attributes added by Logger.With come only from the
+// user, and are left unchanged.
 type bounded struct{ slog.Handler }
 
 func (b bounded) Handle(ctx context.Context, line slog.Record) error {
@@ -43,14 +43,14 @@ func clipped(a slog.Attr) slog.Attr {
 	return a
 }
 
-// shortError is an error that says no more than a document keeps of it.
+// truncatedError wraps an error and truncates its text.
 type shortError struct{ error }
 
 func (e shortError) Error() string { return Clip(e.error.Error()) }
 func (e shortError) Unwrap() error { return e.error }
 
-// Seldom gives a logger for lines that come by the thousand while something is away. Of one message
-// it writes ten a minute, and with the next one how many it has left out.
+// RateLimited wraps l for messages that repeat heavily during an outage. It logs each message at most ten
+// times a minute, and adds the number of dropped records to the next record that it logs.
 func Seldom(l *slog.Logger) *slog.Logger {
 	return slog.New(&seldom{Handler: l.Handler(), minutes: map[string]*minute{}})
 }
@@ -60,10 +60,10 @@ const linesPerMinute = 10
 type seldom struct {
 	slog.Handler
 	mu      sync.Mutex
-	minutes map[string]*minute // by message
+	minutes map[string]*minute // keyed by log message
 }
 
-// minute is what was written of one message since it began.
+// rateWindow counts the records of one log message during one minute.
 type minute struct {
 	began            time.Time
 	written, leftOut int
@@ -81,7 +81,7 @@ func (s *seldom) Handle(ctx context.Context, line slog.Record) error {
 	return s.Handler.Handle(ctx, line)
 }
 
-// room is whether a line is written, and how many were not since the last one that was.
+// allow reports whether a record may be logged, and how many were dropped since the last logged record.
 func (s *seldom) room(line slog.Record) (leftOut int, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,13 +1,12 @@
-// Package texts bounds what users' errors and values say, in documents and in log lines.
+// Package texts limits the size and rate of user-supplied text in stored documents and logs.
 package texts
 
 import "strings"
 
-// Most is how many bytes of a text are kept.
+// MaxBytes is the length at which Truncate cuts a string.
 const Most = 4096
 
-// OfError is what a document keeps of an error: its text as UTF-8, of a long one the
-// beginning. It is empty for nil.
+// ErrorText returns the truncated text of err for storing in a document, or "" if err is nil.
 func OfError(err error) string {
 	if err == nil {
 		return ""
@@ -15,8 +14,8 @@ func OfError(err error) string {
 	return Clip(err.Error())
 }
 
-// Clip gives s as UTF-8, of a long one the first Most bytes, whole characters alone, and
-// three dots.
+// Truncate returns s as valid UTF-8. If s is longer than MaxBytes, it is cut at a character boundary and
+// "..." is appended.
 func Clip(s string) string {
 	s = strings.ToValidUTF8(s, "\uFFFD")
 	if len(s) <= Most {

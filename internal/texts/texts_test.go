@@ -33,8 +33,7 @@ func TestALongTextIsCutBetweenCharacters(t *testing.T) {
 	}
 }
 
-// talkative is an error that writes more of itself than its text, in each way that a
-// handler asks for.
+// verboseError implements every interface through which a log handler could print more than the Error text.
 type talkative struct{ text string }
 
 func (e talkative) Error() string              { return e.text }
@@ -70,7 +69,7 @@ func TestLogLinesAreBounded(t *testing.T) {
 	texts.Logger(nil).Error("to nobody")
 }
 
-// looking is a handler that looks at what an error wraps, as reporters of errors do.
+// unwrappingHandler records whether a logged error wraps io.EOF. Error reporters inspect errors in this way.
 type looking struct {
 	slog.Handler
 	found *bool

@@ -4,14 +4,14 @@ import "context"
 
 type limitKey struct{}
 
-// WithLimit returns a context whose detached contexts last no longer than limit.
+// WithLimit stores limit in ctx, to bound the contexts that Detach derives from the result.
 func WithLimit(ctx, limit context.Context) context.Context {
 	return context.WithValue(ctx, limitKey{}, limit)
 }
 
-// Detach returns a context for work that has to outlast ctx, such as resolving the outcome of a
-// write. It ends only once both ctx and the limit in ctx have ended. A relay that stops sets such a
-// limit, so that an unavailable server cannot delay it.
+// Detach returns a context for work that must outlast ctx, such as resolving the outcome of a write. The
+// result is cancelled only when both ctx and the limit set by WithLimit are done. A stopping relay sets a
+// limit so that an unavailable server cannot delay its shutdown.
 func Detach(ctx context.Context) (context.Context, context.CancelFunc) {
 	limit, limited := ctx.Value(limitKey{}).(context.Context)
 	if !limited {

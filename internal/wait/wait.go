@@ -1,4 +1,4 @@
-// Package wait pauses, and limits how long work may outlast its context.
+// Package wait provides a cancellable sleep, and limits how long work may outlast its context.
 package wait
 
 import (
@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// For waits for d and reports whether ctx still goes on.
+// For sleeps for d. It returns false if ctx is done first.
 func For(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
