@@ -19,11 +19,11 @@ const aliasPrefix = "json:"
 
 // aliasOptionNames gives an alias to each field whose JSON name is a bson option, and records the result in
 // s.
-func (s *shape) aliasOptionNames(fields []reflect.StructField) {
+func (s *structShape) aliasOptionNames(fields []reflect.StructField) {
 	for i, f := range fields {
-		tag := strings.Split(tagOf(f), ",")
+		tag := strings.Split(effectiveTag(f), ",")
 		_, isBSON := f.Tag.Lookup("bson")
-		inner := pointed(f.Type)
+		inner := derefType(f.Type)
 		if !isBSON && slices.Contains(optionNames, tag[0]) {
 			s.aliases = append(s.aliases, tag[0])
 			s.inlined = s.inlined || tag[0] == "inline" && canInline(f.Type, maxDepth)
@@ -46,7 +46,7 @@ func (s *shape) aliasOptionNames(fields []reflect.StructField) {
 	}
 }
 
-func pointed(t reflect.Type) reflect.Type {
+func derefType(t reflect.Type) reflect.Type {
 	if t.Kind() == reflect.Pointer {
 		return t.Elem()
 	}
@@ -56,12 +56,12 @@ func pointed(t reflect.Type) reflect.Type {
 // canInline reports whether the driver can inline type t. The driver overflows the stack on a type that
 // inlines itself.
 func canInline(t reflect.Type, levels int) bool {
-	st := pointed(t)
+	st := derefType(t)
 	if st.Kind() != reflect.Struct || levels == 0 {
 		return t.Kind() == reflect.Map
 	}
 	for i := range st.NumField() {
-		if f := st.Field(i); slices.Contains(strings.Split(tagOf(f), ","), "inline") && !canInline(f.Type, levels-1) {
+		if f := st.Field(i); slices.Contains(strings.Split(effectiveTag(f), ","), "inline") && !canInline(f.Type, levels-1) {
 			return false
 		}
 	}
@@ -70,26 +70,26 @@ func canInline(t reflect.Type, levels int) bool {
 
 // decodeAliased decodes a struct with aliased fields. It also accepts documents in which the plain driver
 // inlined the field named "inline".
-func (c structCodec) decodeAliased(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value, s shape) error {
+func (c structCodec) decodeAliased(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value, s structShape) error {
 	if s.inlined && (vr.Type() == 0 || vr.Type() == bson.TypeEmbeddedDocument) {
 		raw, err := readValue(dc, vr)
 		if err != nil {
 			return err
 		}
 		vr = bson.NewDocumentReader(bytes.NewReader(raw.Value))
-		if _, err := bson.Raw(raw.Value).LookupErr("inline"); err != nil && c.decodesInlined(dc, raw.Value, v, s) {
+		if _, err := bson.Raw(raw.Value).LookupErr("inline"); err != nil && c.tryDecodeInlined(dc, raw.Value, v, s) {
 			return nil
 		}
 	}
-	return c.ValueDecoder.DecodeValue(dc, aliasReader{vr, s.aliases}, view(v, s.aliased))
+	return c.ValueDecoder.DecodeValue(dc, aliasReader{vr, s.aliases}, reinterpretAs(v, s.aliased))
 }
 
 // tryDecodeInlined decodes doc as the plain driver wrote it. On failure it leaves v unchanged, because the
 // "inline" field may simply have been omitted.
-func (c structCodec) decodesInlined(dc bson.DecodeContext, doc []byte, v reflect.Value, s shape) bool {
+func (c structCodec) tryDecodeInlined(dc bson.DecodeContext, doc []byte, v reflect.Value, s structShape) bool {
 	trial := reflect.New(v.Type()).Elem()
 	trial.Set(v)
-	if c.ValueDecoder.DecodeValue(dc, bson.NewDocumentReader(bytes.NewReader(doc)), view(trial, s.seen(v.Type()))) != nil {
+	if c.ValueDecoder.DecodeValue(dc, bson.NewDocumentReader(bytes.NewReader(doc)), reinterpretAs(trial, s.driverType(v.Type()))) != nil {
 		return false
 	}
 	v.Set(trial)

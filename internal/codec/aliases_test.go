@@ -27,7 +27,7 @@ type (
 	}
 )
 
-func TestJSONNamesAreNoOptions(t *testing.T) {
+func TestJSONNamesAreNotTreatedAsBSONOptions(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		v    any
@@ -61,15 +61,15 @@ func TestJSONNamesAreNoOptions(t *testing.T) {
 	}
 }
 
-func TestAFieldNamedTruncateLosesNoFraction(t *testing.T) {
+func TestFieldNamedTruncateDoesNotTruncate(t *testing.T) {
 	t.Parallel()
 	var v struct {
 		N int `json:"truncate"`
 	}
-	require.Error(t, DecodeDocument(byTheDriver(t, bson.M{"truncate": 1.5}), &v))
+	require.Error(t, DecodeDocument(encodeWithPlainDriver(t, bson.M{"truncate": 1.5}), &v))
 }
 
-func TestAFieldThatThePlainDriverInlinedIsRead(t *testing.T) {
+func TestDecodeFieldInlinedByPlainDriver(t *testing.T) {
 	t.Parallel()
 	type both struct {
 		Mail    mail
@@ -77,9 +77,9 @@ func TestAFieldThatThePlainDriverInlinedIsRead(t *testing.T) {
 	}
 	want := both{mail{image{1}}, []headers{{map[string]string{"a": "b"}, 1}}}
 	var got both
-	require.NoError(t, DecodeDocument(byTheDriver(t, want), &got))
+	require.NoError(t, DecodeDocument(encodeWithPlainDriver(t, want), &got))
 	require.Equal(t, want, got)
 	var top mail
-	require.NoError(t, DecodeDocument(byTheDriver(t, want.Mail), &top))
+	require.NoError(t, DecodeDocument(encodeWithPlainDriver(t, want.Mail), &top))
 	require.Equal(t, want.Mail, top)
 }

@@ -32,10 +32,10 @@ func (r *Refusal) Unwrap() error { return r.Cause }
 func EncodeDocument(v any) (bson.Raw, error) {
 	doc, err := encode(v)
 	if err != nil {
-		return nil, refusal(err)
+		return nil, newEncodeError(err)
 	}
 	if err := doc.Validate(); err != nil {
-		return nil, &Refusal{Reason: "is broken BSON: " + err.Error()}
+		return nil, &Refusal{Reason: "is malformed BSON: " + err.Error()}
 	}
 	if problem := documentProblem(doc, maxDepth); problem != "" {
 		return nil, &Refusal{Reason: problem}
@@ -44,16 +44,16 @@ func EncodeDocument(v any) (bson.Raw, error) {
 }
 
 // newEncodeError converts an encoder error to an *EncodeError, with the field's path if data would be lost.
-func refusal(err error) error {
-	refused := &Refusal{Reason: "cannot be encoded as a BSON document: " + err.Error(), Cause: err}
-	var placed *placedError
+func newEncodeError(err error) error {
+	encodeErr := &Refusal{Reason: "cannot be encoded as a BSON document: " + err.Error(), Cause: err}
+	var pathErr *pathError
 	switch {
 	case errors.Is(err, errTooDeep):
-		refused.Reason = errTooDeep.Error()
-	case errors.As(err, new(*lossError)) && errors.As(err, &placed):
-		refused.Path, refused.Reason = placed.path, placed.cause.Error()
+		encodeErr.Reason = errTooDeep.Error()
+	case errors.As(err, new(*lossError)) && errors.As(err, &pathErr):
+		encodeErr.Path, encodeErr.Reason = pathErr.path, pathErr.cause.Error()
 	}
-	return refused
+	return encodeErr
 }
 
 // documentProblem returns why the server or another driver could not read a well-formed doc, or "". The
@@ -67,13 +67,13 @@ func documentProblem(doc bson.Raw, levels int) string {
 		switch v := e.Value(); v.Type {
 		case bson.TypeString, bson.TypeSymbol, bson.TypeJavaScript:
 			if !utf8.Valid(v.Value[4 : len(v.Value)-1]) { // StringValue would copy the bytes
-				problem = "holds text that is not UTF-8"
+				problem = "contains text that is not UTF-8"
 			}
 		case bson.TypeEmbeddedDocument, bson.TypeArray:
 			problem = documentProblem(bson.Raw(v.Value), levels-1)
 		}
 		if key, _, _ := bytes.Cut(e[1:], []byte{0}); !utf8.Valid(key) {
-			problem = "holds a key that is not UTF-8"
+			problem = "contains a key that is not UTF-8"
 		}
 		if problem != "" {
 			return problem

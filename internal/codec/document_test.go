@@ -23,7 +23,7 @@ import (
 )
 
 // encodeWithPlainDriver encodes v with the driver's default registry and the same tag settings.
-func byTheDriver(t *testing.T, v any) bson.Raw {
+func encodeWithPlainDriver(t *testing.T, v any) bson.Raw {
 	t.Helper()
 	var buf bytes.Buffer
 	enc := bson.NewEncoder(bson.NewDocumentWriter(&buf))
@@ -32,7 +32,7 @@ func byTheDriver(t *testing.T, v any) bson.Raw {
 	return buf.Bytes()
 }
 
-func TestValuesThatTheDriverSeesHaveItsBytes(t *testing.T) {
+func TestEncodingMatchesPlainDriver(t *testing.T) {
 	t.Parallel()
 	link, err := url.Parse("https://u:p@host/p?q#f")
 	require.NoError(t, err)
@@ -49,9 +49,9 @@ func TestValuesThatTheDriverSeesHaveItsBytes(t *testing.T) {
 			N int
 		}{N: 5},
 		struct {
-			*viaPointer
+			*pointerMarshaler
 			N int
-		}{&viaPointer{5}, 5},
+		}{&pointerMarshaler{5}, 5},
 		struct{ time.Time }{at}, struct {
 			*time.Time
 			note string
@@ -60,17 +60,17 @@ func TestValuesThatTheDriverSeesHaveItsBytes(t *testing.T) {
 			B int `json:"-"`
 			c int
 		}{1, 2, 3},
-		price{Currency: "EUR"}, quantity{Unit: "kg"}, cached{"a", "A"}, &guarded{"a", locked, true}, &viaPointer{5},
+		price{Currency: "EUR"}, quantity{Unit: "kg"}, cached{"a", "A"}, &guarded{"a", locked, true}, &pointerMarshaler{5},
 		map[netip.Addr]int{netip.MustParseAddr("::1"): 1}, map[int]string{1: "a"}, &fs.PathError{Op: "open"}, (*amount)(nil), []any{nil, 1, "a", map[string]any{"b": int64(1)}},
 	} {
 		doc := bson.D{{Key: "v", Value: v}}
 		got, err := EncodeDocument(doc)
 		require.NoError(t, err, "%T", v)
-		require.Equal(t, byTheDriver(t, doc), got, "%T", v)
+		require.Equal(t, encodeWithPlainDriver(t, doc), got, "%T", v)
 	}
 }
 
-func TestValuesThatTheDriverDoesNotSeeComeBack(t *testing.T) {
+func TestValuesWithHiddenFieldsRoundTrip(t *testing.T) {
 	t.Parallel()
 	decimal := amount{big.NewInt(1250), 2}
 	for _, c := range []struct {
@@ -83,10 +83,10 @@ func TestValuesThatTheDriverDoesNotSeeComeBack(t *testing.T) {
 			{Key: "z", Value: bson.A{int64(0), 1.5, decimal128(t, "12345678901234567890"), nil, bson.D{}}},
 			{Key: "a", Value: bson.A{int64(1), 1.5, decimal128(t, "12345678901234567890"), nil, bson.D{}}},
 		}}, {ordered{[]string{}}, bson.D{}},
-		{quantity{"kg", 5}, "5 kg"}, {viaPointer{5}, int32(5)},
+		{quantity{"kg", 5}, "5 kg"}, {pointerMarshaler{5}, int32(5)},
 		{json.Number("12345678901234567890"), decimal128(t, "12345678901234567890")}, {json.Number("0.1234567890123456789"), decimal128(t, "0.1234567890123456789")},
 		{step{meta: meta{"ann", deeper{3}}, Kind: "paid"}, bson.D{{Key: "actor", Value: "ann"}, {Key: "depth", Value: int32(3)}, {Key: "kind", Value: "paid"}}},
-		{about{meta{Actor: "ann"}, "paid"}, bson.D{{Key: "about", Value: bson.D{{Key: "actor", Value: "ann"}, {Key: "depth", Value: int32(0)}}}, {Key: "kind", Value: "paid"}}},
+		{taggedEmbedding{meta{Actor: "ann"}, "paid"}, bson.D{{Key: "about", Value: bson.D{{Key: "actor", Value: "ann"}, {Key: "depth", Value: int32(0)}}}, {Key: "kind", Value: "paid"}}},
 	} {
 		doc, err := EncodeDocument(map[string]any{"v": c.v})
 		require.NoError(t, err)
@@ -114,7 +114,7 @@ func decimal128(t *testing.T, text string) bson.Decimal128 {
 
 // The decoder also accepts the representations that the plain driver and other programs write for these
 // types.
-func TestOtherFormsOfValuesAreRead(t *testing.T) {
+func TestDecodeAlternativeRepresentations(t *testing.T) {
 	t.Parallel()
 	type fields struct {
 		A amount
@@ -138,19 +138,19 @@ func TestOtherFormsOfValuesAreRead(t *testing.T) {
 		require.NoError(t, DecodeDocument(raw, &f), "%v", c.doc)
 		require.Equal(t, c.want, fmt.Sprint(f), "%v", c.doc)
 	}
-	require.Error(t, DecodeDocument(byTheDriver(t, bson.M{"c": "no address"}), &fields{}))
+	require.Error(t, DecodeDocument(encodeWithPlainDriver(t, bson.M{"c": "no address"}), &fields{}))
 }
 
-func TestValuesThatWouldBeLostAreRefusedByTheirPlace(t *testing.T) {
+func TestLossyValuesAreRejectedWithPath(t *testing.T) {
 	t.Parallel()
 	var counter struct{ N atomic.Int64 }
 	counter.N.Store(5)
 	noForm := struct{ n int }{5}
-	for place, v := range map[string]any{
+	for path, v := range map[string]any{
 		"": noForm, ".items[1].x": bson.M{"items": []any{1, bson.D{{Key: "a", Value: 1}, {Key: "x", Value: noForm}}}}, ".n": &counter,
-		".price": map[string]price{"price": {"EUR", 5}}, ".p": bson.D{{Key: "p", Value: behind{&meta{Actor: "ann"}, "k"}}}, ".m": bson.M{"m": struct{ m sync.Map }{}, "k": 1},
+		".price": map[string]price{"price": {"EUR", 5}}, ".p": bson.D{{Key: "p", Value: embedsPointer{&meta{Actor: "ann"}, "k"}}}, ".m": bson.M{"m": struct{ m sync.Map }{}, "k": 1},
 		".zone": struct{ A, Zone any }{1, time.FixedZone("x", 5)}, ".num": bson.M{"num": json.Number(strings.Repeat("7", 40))}, ".tiny": bson.M{"tiny": json.Number("1e-9999")},
-		".raw": struct{ Raw any }{struct{ half }{}}, ".fails": struct{ Fails any }{&fails{1}},
+		".raw": struct{ Raw any }{struct{ loneSurrogate }{}}, ".fails": struct{ Fails any }{&failingMarshaler{1}},
 	} {
 		if m, ok := v.(bson.M); ok && m["m"] != nil {
 			var full struct{ m sync.Map }
@@ -159,21 +159,21 @@ func TestValuesThatWouldBeLostAreRefusedByTheirPlace(t *testing.T) {
 		}
 		_, err := EncodeDocument(v)
 		var refused *Refusal
-		require.ErrorAs(t, err, &refused, place)
-		require.Equal(t, place, refused.Path, refused.Reason)
+		require.ErrorAs(t, err, &refused, path)
+		require.Equal(t, path, refused.Path, refused.Reason)
 	}
-	_, err := EncodeDocument(bson.M{"x": &fails{1}})
-	require.ErrorIs(t, err, errNoForm)
+	_, err := EncodeDocument(bson.M{"x": &failingMarshaler{1}})
+	require.ErrorIs(t, err, errMarshalFailed)
 	_, err = EncodeDocument(bson.D{{Key: "a", Value: 1}, {Key: "b", Value: []any{uint64(math.MaxUint64)}}})
 	require.ErrorContains(t, err, "cannot be encoded as a BSON document: b[0]: 18446744073709551615")
 	_, err = EncodeDocument(bson.D{{Key: "a", Value: 1}, {Key: "b", Value: struct {
 		N int
 		F func()
 	}{}}})
-	require.ErrorContains(t, err, "cannot be encoded as a BSON document: b.f: a func()")
+	require.ErrorContains(t, err, "cannot be encoded as a BSON document: b.f: unsupported type func()")
 }
 
-func TestValuesThatHoldThemselvesAreRefused(t *testing.T) {
+func TestCyclicValuesAreRejected(t *testing.T) {
 	t.Parallel()
 	type node struct{ Parent, Any any }
 	circle, m, list := &node{}, map[string]any{}, make([]any, 1)
@@ -186,26 +186,26 @@ func TestValuesThatHoldThemselvesAreRefused(t *testing.T) {
 	require.NoError(t, err)
 }
 
-var errNoForm = errors.New("has no form today")
+var errMarshalFailed = errors.New("marshaler failed")
 
 type (
-	half  struct{}
-	fails struct{ n int }
+	loneSurrogate    struct{}
+	failingMarshaler struct{ n int }
 )
 
-func (half) MarshalJSON() ([]byte, error)   { return []byte(`"\ud800"`), nil }
-func (*fails) MarshalText() ([]byte, error) { return nil, errNoForm }
+func (loneSurrogate) MarshalJSON() ([]byte, error)     { return []byte(`"\ud800"`), nil }
+func (*failingMarshaler) MarshalText() ([]byte, error) { return nil, errMarshalFailed }
 
 // An error is stored as its message, because it cannot be decoded back into the interface.
 func TestErrorsAreStoredAsTheirText(t *testing.T) {
 	t.Parallel()
-	doc, err := EncodeDocument(struct{ Err error }{fmt.Errorf("pay: %w", errNoForm)})
+	doc, err := EncodeDocument(struct{ Err error }{fmt.Errorf("pay: %w", errMarshalFailed)})
 	require.NoError(t, err)
-	require.Equal(t, "pay: has no form today", doc.Lookup("err").StringValue())
+	require.Equal(t, "pay: marshaler failed", doc.Lookup("err").StringValue())
 }
 
 // FuzzRoundTrip checks that a value is either rejected or has the same JSON after a round trip through BSON.
-func FuzzValuesComeBack(f *testing.F) {
+func FuzzRoundTrip(f *testing.F) {
 	type inner struct {
 		Amount amount `json:"amount"`
 		Number any    `json:"number"`
@@ -267,7 +267,7 @@ func equalJSON(x, y any) bool {
 	switch x := x.(type) {
 	case json.Number:
 		y, ok := y.(json.Number)
-		return ok && (x == y || sameNumber(x.String(), y.String()))
+		return ok && (x == y || equalNumbers(x.String(), y.String()))
 	case map[string]any:
 		y, ok := y.(map[string]any)
 		if !ok || len(x) != len(y) {

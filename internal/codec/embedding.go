@@ -28,11 +28,11 @@ func EmbeddingProblem(t, headerType reflect.Type) string {
 	case len(paths) > 1:
 		return st.String() + " embeds more than one mongostore.Header"
 	}
-	if problem := hiddenField(st, headerType, paths[0]); problem != "" {
+	if problem := hiddenFieldProblem(st, headerType, paths[0]); problem != "" {
 		return problem
 	}
-	if name := foreignMarshaler(st); name != "" {
-		return fmt.Sprintf("%s gets its %s from an embedded type, which would swallow the Header and all other fields", st, name)
+	if name := promotedMarshaler(st); name != "" {
+		return fmt.Sprintf("%s inherits %s from an embedded type, which would drop the Header and all other fields", st, name)
 	}
 	return ""
 }
@@ -61,8 +61,8 @@ func headerPaths(st, headerType reflect.Type, at []int, seen map[reflect.Type]bo
 }
 
 // hiddenFieldProblem describes a field of st that hides a Header field in Go or in JSON, or returns "".
-func hiddenField(st, headerType reflect.Type, header []int) string {
-	keys := jsonKeys(st)
+func hiddenFieldProblem(st, headerType reflect.Type, header []int) string {
+	keys := jsonFields(st)
 	for i := range headerType.NumField() {
 		hf := headerType.Field(i)
 		if !hf.IsExported() {
@@ -82,22 +82,22 @@ func hiddenField(st, headerType reflect.Type, header []int) string {
 	return ""
 }
 
-type keyed struct {
+type jsonField struct {
 	key, name string
 	depth     int
 	index     []int
 }
 
 // jsonFields returns every field that encoding/json would consider, with its embedding depth.
-func jsonKeys(st reflect.Type) []keyed {
-	var out []keyed
+func jsonFields(st reflect.Type) []jsonField {
+	var out []jsonField
 	for _, f := range reflect.VisibleFields(st) {
 		key := JSONKey(f)
 		untaggedStruct := f.Anonymous && f.Tag.Get("json") == ""
 		if f.Tag.Get("json") == "-" || untaggedStruct || !f.IsExported() {
 			continue
 		}
-		out = append(out, keyed{key: key, name: f.Name, depth: len(f.Index) - 1, index: f.Index})
+		out = append(out, jsonField{key: key, name: f.Name, depth: len(f.Index) - 1, index: f.Index})
 	}
 	return out
 }
@@ -110,7 +110,7 @@ func JSONKey(f reflect.StructField) string {
 
 // promotedMarshaler returns the name of a marshaling method that st inherits from an embedded type, or "".
 // Such a method would encode or decode only the embedded value.
-func foreignMarshaler(st reflect.Type) string {
+func promotedMarshaler(st reflect.Type) string {
 	for _, m := range []struct {
 		name string
 		impl reflect.Type
@@ -120,7 +120,7 @@ func foreignMarshaler(st reflect.Type) string {
 		{"MarshalText", reflect.TypeFor[encoding.TextMarshaler]()},
 		{"UnmarshalText", reflect.TypeFor[encoding.TextUnmarshaler]()},
 	} {
-		if reflect.PointerTo(st).Implements(m.impl) && !Declares(st, m.name) {
+		if reflect.PointerTo(st).Implements(m.impl) && !DeclaresMethod(st, m.name) {
 			return m.name
 		}
 	}

@@ -20,14 +20,14 @@ func encode(v any) (bson.Raw, error) {
 		return bytes.Clone(raw), raw.Validate()
 	}
 	if !isDocument(v) {
-		return nil, fmt.Errorf("%T is no document; give a struct, a map or a bson.D", v)
+		return nil, fmt.Errorf("%T is not a document; use a struct, a map or a bson.D", v)
 	}
-	w := bsonWriters.Get().(*bsonWriter)
-	w.trail.start(w.doc)
+	w := bsonWriterPool.Get().(*bsonWriter)
+	w.paths.start(w.doc)
 	if err := w.enc.Encode(v); err != nil {
-		return nil, &placedError{w.trail.path(), err} // do not return w to the pool: it may be in the middle of a document
+		return nil, &pathError{w.paths.path(), err} // do not return w to the pool: it may be in the middle of a document
 	}
-	defer w.free()
+	defer w.release()
 	return bytes.Clone(w.buf.Bytes()), nil
 }
 
@@ -48,25 +48,25 @@ func isDocument(v any) bool {
 type bsonWriter struct {
 	buf   bytes.Buffer
 	doc   bson.ValueWriter
-	trail trail
+	paths pathWriter
 	enc   *bson.Encoder
 }
 
-var bsonWriters = sync.Pool{New: func() any {
+var bsonWriterPool = sync.Pool{New: func() any {
 	w := new(bsonWriter)
 	w.doc = bson.NewDocumentWriter(&w.buf)
-	w.enc = bson.NewEncoder(&w.trail)
+	w.enc = bson.NewEncoder(&w.paths)
 	w.enc.SetRegistry(Registry)
 	w.enc.UseJSONStructTags()
 	return w
 }}
 
-func (w *bsonWriter) free() {
-	if w.buf.Cap() > keptWriter {
+func (w *bsonWriter) release() {
+	if w.buf.Cap() > maxPooledBufferBytes {
 		return
 	}
 	w.buf.Reset()
-	bsonWriters.Put(w)
+	bsonWriterPool.Put(w)
 }
 
 // DecodeDocument decodes a document written by EncodeDocument into v.
@@ -94,4 +94,4 @@ func IsNil(v any) bool {
 }
 
 // maxPooledBufferBytes is the capacity above which a buffer is not returned to the pool.
-const keptWriter = 1 << 20
+const maxPooledBufferBytes = 1 << 20

@@ -10,21 +10,21 @@ import (
 )
 
 const (
-	notUTF8      = "holds text that is not UTF-8"
-	maxJSONDepth = 10_000 // nesting limit of the encoding/json decoder
-	leastDeep    = 2 * maxJSONDepth
+	invalidUTF8Reason  = "contains text that is not UTF-8"
+	maxJSONDepth       = 10_000 // nesting limit of the encoding/json decoder
+	minBytesAtMaxDepth = 2 * maxJSONDepth
 )
 
 // escapesInvalidUTF8 is true if encoding/json writes an invalid byte as the escape \ufffd but a real U+FFFD
 // literally. With GOEXPERIMENT=jsonv2 it writes both literally.
-var escapesBroken = func() bool {
+var escapesInvalidUTF8 = func() bool {
 	text, err := json.Marshal("\xff")
 	return err == nil && text[1] == '\\'
 }()
 
 // LoneSurrogateReason is the only JSONTextProblem result for which the JSON is lossless and readable in Go.
 // Decoders in some other languages reject such JSON.
-const HalfSurrogate = "holds half of a surrogate pair"
+const HalfSurrogate = "contains half of a surrogate pair"
 
 // JSONTextProblem returns why text, the encoding/json output for v, lost data or cannot be decoded, or "" if
 // it is valid. The reason is worded to follow a field name; LoneSurrogateReason has the lowest priority.
@@ -32,14 +32,14 @@ const HalfSurrogate = "holds half of a surrogate pair"
 // json.RawMessage.
 func JSONTextProblem(text []byte, v any) (reason string) {
 	if !utf8.Valid(text) {
-		return notUTF8
+		return invalidUTF8Reason
 	}
-	if len(text) > leastDeep && openings(text) > maxJSONDepth && !json.Valid(text) {
-		return "is nested too deep to be read again"
+	if len(text) > minBytesAtMaxDepth && countOpeningBrackets(text) > maxJSONDepth && !json.Valid(text) {
+		return "is nested too deeply to be decoded"
 	}
-	lone, replaced := escapes(text)
-	if replaced && brokenText(v) {
-		return notUTF8
+	lone, replaced := scanEscapes(text)
+	if replaced && containsInvalidUTF8(v) {
+		return invalidUTF8Reason
 	}
 	if lone {
 		return HalfSurrogate
@@ -48,14 +48,14 @@ func JSONTextProblem(text []byte, v any) (reason string) {
 }
 
 // countOpeningBrackets returns an upper bound on the nesting depth of text.
-func openings(text []byte) int {
+func countOpeningBrackets(text []byte) int {
 	return bytes.Count(text, []byte{'{'}) + bytes.Count(text, []byte{'['})
 }
 
 // scanEscapes reports whether text contains a lone surrogate such as \ud800, which UTF-8 cannot represent,
 // and whether it contains U+FFFD in the form that encoding/json writes for an invalid byte.
-func escapes(text []byte) (lone, replaced bool) {
-	replaced = !escapesBroken && bytes.Contains(text, []byte("\uFFFD"))
+func scanEscapes(text []byte) (lone, replaced bool) {
+	replaced = !escapesInvalidUTF8 && bytes.Contains(text, []byte("\uFFFD"))
 	for {
 		next := bytes.IndexByte(text, '\\')
 		if next < 0 {
@@ -66,15 +66,15 @@ func escapes(text []byte) (lone, replaced bool) {
 			text = text[2:]
 			continue
 		}
-		unit, _ := escapedUnit(text)
+		unit, _ := parseUnicodeEscape(text)
 		text = text[6:]
 		switch {
 		case unit == utf8.RuneError:
-			replaced = replaced || escapesBroken
+			replaced = replaced || escapesInvalidUTF8
 		case unit >= 0xDC00 && unit <= 0xDFFF:
 			lone = true
 		case unit >= 0xD800 && unit <= 0xDBFF:
-			if low, ok := escapedUnit(text); ok && low >= 0xDC00 && low <= 0xDFFF {
+			if low, ok := parseUnicodeEscape(text); ok && low >= 0xDC00 && low <= 0xDFFF {
 				text = text[6:]
 			} else {
 				lone = true
@@ -84,7 +84,7 @@ func escapes(text []byte) (lone, replaced bool) {
 }
 
 // parseUnicodeEscape parses an escape such as \u00e9 at the start of text.
-func escapedUnit(text []byte) (unit uint64, ok bool) {
+func parseUnicodeEscape(text []byte) (unit uint64, ok bool) {
 	if len(text) < 6 || text[0] != '\\' || text[1] != 'u' {
 		return 0, false
 	}
@@ -93,50 +93,50 @@ func escapedUnit(text []byte) (unit uint64, ok bool) {
 }
 
 // containsInvalidUTF8 reports whether any string that JSON encodes from v is not valid UTF-8.
-func brokenText(v any) bool {
-	w := walk{}
-	return w.broken(reflect.ValueOf(v))
+func containsInvalidUTF8(v any) bool {
+	w := utf8Checker{}
+	return w.isInvalid(reflect.ValueOf(v))
 }
 
 // utf8Checker searches a value for invalid UTF-8. It records visited references, because fields that JSON
 // omits may form cycles.
-type walk map[place]bool
+type utf8Checker map[visitedRef]bool
 
-type place struct {
-	at  uintptr
-	len int
-	typ reflect.Type
+type visitedRef struct {
+	addr uintptr
+	len  int
+	typ  reflect.Type
 }
 
-func (w walk) broken(v reflect.Value) bool {
-	if text, ok := ownText(v); ok {
+func (w utf8Checker) isInvalid(v reflect.Value) bool {
+	if text, ok := marshaledText(v); ok {
 		return !utf8.Valid(text)
 	}
-	if writesIntact(v) {
+	if marshalsLosslessly(v) {
 		return false
 	}
 	switch v.Kind() {
 	case reflect.String:
 		return !utf8.ValidString(v.String())
 	case reflect.Interface:
-		return w.broken(v.Elem())
+		return w.isInvalid(v.Elem())
 	case reflect.Pointer:
-		return w.enters(v, 1) && w.broken(v.Elem())
+		return w.markVisited(v, 1) && w.isInvalid(v.Elem())
 	case reflect.Struct:
-		return w.brokenField(v)
+		return w.hasInvalidField(v)
 	case reflect.Array:
-		return w.brokenItem(v)
+		return w.hasInvalidItem(v)
 	case reflect.Slice:
-		return w.enters(v, v.Len()) && w.brokenItem(v)
+		return w.markVisited(v, v.Len()) && w.hasInvalidItem(v)
 	case reflect.Map:
-		return w.enters(v, v.Len()) && w.brokenEntry(v)
+		return w.markVisited(v, v.Len()) && w.hasInvalidEntry(v)
 	}
 	return false
 }
 
 // markVisited records the reference v. It returns false if v is nil or was already visited.
-func (w walk) enters(v reflect.Value, length int) bool {
-	p := place{at: v.Pointer(), len: length, typ: v.Type()}
+func (w utf8Checker) markVisited(v reflect.Value, length int) bool {
+	p := visitedRef{addr: v.Pointer(), len: length, typ: v.Type()}
 	if v.IsNil() || w[p] {
 		return false
 	}
@@ -144,21 +144,21 @@ func (w walk) enters(v reflect.Value, length int) bool {
 	return true
 }
 
-func (w walk) brokenItem(list reflect.Value) bool {
+func (w utf8Checker) hasInvalidItem(list reflect.Value) bool {
 	if list.Type().Elem().Kind() == reflect.Uint8 {
 		return false // bytes are written as base64, or are raw JSON that was already checked
 	}
 	for i := range list.Len() {
-		if w.broken(list.Index(i)) {
+		if w.isInvalid(list.Index(i)) {
 			return true
 		}
 	}
 	return false
 }
 
-func (w walk) brokenEntry(m reflect.Value) bool {
+func (w utf8Checker) hasInvalidEntry(m reflect.Value) bool {
 	for entries := m.MapRange(); entries.Next(); {
-		if w.broken(entries.Key()) || w.broken(entries.Value()) {
+		if w.isInvalid(entries.Key()) || w.isInvalid(entries.Value()) {
 			return true
 		}
 	}
@@ -166,12 +166,12 @@ func (w walk) brokenEntry(m reflect.Value) bool {
 }
 
 // hasInvalidField checks the fields that JSON encodes, or all fields if the type has its own MarshalJSON.
-func (w walk) brokenField(v reflect.Value) bool {
-	writesOwn := reflect.PointerTo(v.Type()).Implements(marshaler)
+func (w utf8Checker) hasInvalidField(v reflect.Value) bool {
+	writesOwn := reflect.PointerTo(v.Type()).Implements(jsonMarshalerType)
 	for i := range v.NumField() {
 		f := v.Type().Field(i)
 		hidden := !f.IsExported() && !f.Anonymous || f.Tag.Get("json") == "-"
-		if (writesOwn || !hidden) && w.broken(v.Field(i)) {
+		if (writesOwn || !hidden) && w.isInvalid(v.Field(i)) {
 			return true
 		}
 	}
@@ -180,24 +180,24 @@ func (w walk) brokenField(v reflect.Value) bool {
 
 // marshalsLosslessly reports whether v has a MarshalJSON method whose output has no replaced bytes. The
 // strings in v may then be binary, such as a key that is written as hex.
-func writesIntact(v reflect.Value) bool {
+func marshalsLosslessly(v reflect.Value) bool {
 	if v.CanAddr() {
 		v = v.Addr()
 	}
-	if !v.IsValid() || !v.CanInterface() || !v.Type().Implements(marshaler) {
+	if !v.IsValid() || !v.CanInterface() || !v.Type().Implements(jsonMarshalerType) {
 		return false
 	}
 	text, err := json.Marshal(v.Interface())
-	_, replaced := escapes(text)
+	_, replaced := scanEscapes(text)
 	return err == nil && !replaced
 }
 
 // marshaledText returns the MarshalText output of v, if encoding/json would use that method.
-func ownText(v reflect.Value) (text []byte, ok bool) {
+func marshaledText(v reflect.Value) (text []byte, ok bool) {
 	if v.CanAddr() {
 		v = v.Addr()
 	}
-	if !v.IsValid() || !v.CanInterface() || v.Kind() == reflect.Interface || v.Kind() == reflect.Pointer && v.IsNil() || v.Type().Implements(marshaler) {
+	if !v.IsValid() || !v.CanInterface() || v.Kind() == reflect.Interface || v.Kind() == reflect.Pointer && v.IsNil() || v.Type().Implements(jsonMarshalerType) {
 		return nil, false
 	}
 	m, ok := v.Interface().(encoding.TextMarshaler)

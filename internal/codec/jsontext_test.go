@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/codec"
 )
 
-const broken = "a\xffb"
+const invalidUTF8 = "a\xffb"
 
 type (
 	node struct {
@@ -32,45 +32,45 @@ func (d digest) MarshalJSON() ([]byte, error) { return json.Marshal([]byte(d)) }
 func (o ownJSON) MarshalJSON() ([]byte, error)  { return json.Marshal(o.text) }
 func (o *ownText) MarshalText() ([]byte, error) { return []byte("id-" + o.id), nil }
 
-func problem(t *testing.T, v any) string {
+func jsonProblem(t *testing.T, v any) string {
 	t.Helper()
 	text, err := json.Marshal(v)
 	require.NoError(t, err)
 	return codec.JSONTextProblem(text, v)
 }
 
-func TestWhatComesOutAsItWasIsNoProblem(t *testing.T) {
+func TestJSONTextProblemAcceptsLosslessJSON(t *testing.T) {
 	replaced := json.RawMessage(`"\ufffd"`) // U+FFFD forces JSONTextProblem to inspect the value
-	tree := &node{Raw: replaced, Hash: broken, secret: broken}
+	tree := &node{Raw: replaced, Hash: invalidUTF8, secret: invalidUTF8}
 	for range 40 {
 		tree.Next = append(tree.Next, &node{Parent: tree, Next: []*node{{Parent: tree}}})
 	}
 	for _, v := range []any{
-		nil, "", "\uFFFD", "\U0001F600\u2028\x00<", `\ufffd \ud800`, []byte(broken), map[string]any{"\uFFFD": 1},
-		json.RawMessage(`"\ud83d\ude00\\\ud83d\ude00\""`), replaced, []any{replaced, nil, (*ownText)(nil), &ownText{"x"}, []byte(broken), digest(broken)}, tree,
+		nil, "", "\uFFFD", "\U0001F600\u2028\x00<", `\ufffd \ud800`, []byte(invalidUTF8), map[string]any{"\uFFFD": 1},
+		json.RawMessage(`"\ud83d\ude00\\\ud83d\ude00\""`), replaced, []any{replaced, nil, (*ownText)(nil), &ownText{"x"}, []byte(invalidUTF8), digest(invalidUTF8)}, tree,
 	} {
-		require.Empty(t, problem(t, v), "%v", v)
+		require.Empty(t, jsonProblem(t, v), "%v", v)
 	}
 }
 
-func TestTextThatIsNotUTF8IsFoundWhereverItStands(t *testing.T) {
+func TestJSONTextProblemFindsInvalidUTF8(t *testing.T) {
 	for _, v := range []any{
-		broken, []string{"", broken}, [1]string{broken}, map[string]int{broken: 1}, map[string]any{"a": map[string]string{"b": broken}},
-		&node{Name: broken}, node{Next: []*node{{Name: broken}}}, struct{ base }{base{broken}}, ownJSON{broken}, &ownText{broken}, []any{&ownText{broken}},
-		[]any{json.RawMessage(`"\ud800"`), broken},
+		invalidUTF8, []string{"", invalidUTF8}, [1]string{invalidUTF8}, map[string]int{invalidUTF8: 1}, map[string]any{"a": map[string]string{"b": invalidUTF8}},
+		&node{Name: invalidUTF8}, node{Next: []*node{{Name: invalidUTF8}}}, struct{ base }{base{invalidUTF8}}, ownJSON{invalidUTF8}, &ownText{invalidUTF8}, []any{&ownText{invalidUTF8}},
+		[]any{json.RawMessage(`"\ud800"`), invalidUTF8},
 	} {
-		require.Equal(t, "holds text that is not UTF-8", problem(t, v), "%#v", v)
+		require.Equal(t, "contains text that is not UTF-8", jsonProblem(t, v), "%#v", v)
 	}
-	require.Equal(t, "holds text that is not UTF-8", codec.JSONTextProblem([]byte(`"`+broken+`"`), nil))
+	require.Equal(t, "contains text that is not UTF-8", codec.JSONTextProblem([]byte(`"`+invalidUTF8+`"`), nil))
 }
 
-func TestHalfOfASurrogatePairIsFound(t *testing.T) {
+func TestJSONTextProblemFindsLoneSurrogates(t *testing.T) {
 	for _, text := range []string{`"\ud800"`, `"\uDC00x"`, `"\ud800\u0041"`, `"\ud800\n"`, `{"\ud800\\udc00":1}`, `"\ud83d\ude00\ude00"`, `"\\\ud800"`} {
-		require.Equal(t, "holds half of a surrogate pair", problem(t, json.RawMessage(text)), text)
+		require.Equal(t, "contains half of a surrogate pair", jsonProblem(t, json.RawMessage(text)), text)
 	}
 }
 
-func TestWhatIsNestedTooDeepToBeReadIsFound(t *testing.T) {
+func TestJSONTextProblemFindsExcessiveNesting(t *testing.T) {
 	type list struct{ Next *list }
 	deep := func(levels int) (l *list) {
 		for range levels {
@@ -78,7 +78,7 @@ func TestWhatIsNestedTooDeepToBeReadIsFound(t *testing.T) {
 		}
 		return l
 	}
-	require.Empty(t, problem(t, deep(10_000)))
-	require.Equal(t, "is nested too deep to be read again", problem(t, deep(10_001)))
-	require.Empty(t, problem(t, json.RawMessage(`"`+strings.Repeat("{", 30_000)+`"`)))
+	require.Empty(t, jsonProblem(t, deep(10_000)))
+	require.Equal(t, "is nested too deeply to be decoded", jsonProblem(t, deep(10_001)))
+	require.Empty(t, jsonProblem(t, json.RawMessage(`"`+strings.Repeat("{", 30_000)+`"`)))
 }

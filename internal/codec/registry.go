@@ -28,19 +28,19 @@ func (e *lossError) Unwrap() error { return e.cause }
 func newRegistry() *bson.Registry {
 	r := bson.NewRegistry()
 	structs, numbers := reflect.TypeFor[struct{}](), reflect.TypeFor[json.Number]()
-	r.RegisterKindEncoder(reflect.Struct, structCodec{codecOf(r, structs)})
-	r.RegisterKindDecoder(reflect.Struct, structCodec{codecOf(r, structs)})
-	number := numberCodec{codecOf(r, numbers)}
+	r.RegisterKindEncoder(reflect.Struct, structCodec{defaultCodec(r, structs)})
+	r.RegisterKindDecoder(reflect.Struct, structCodec{defaultCodec(r, structs)})
+	number := numberCodec{defaultCodec(r, numbers)}
 	r.RegisterTypeEncoder(numbers, number)
 	r.RegisterTypeDecoder(numbers, number)
 	for _, kind := range []reflect.Kind{reflect.Func, reflect.Chan, reflect.Complex64, reflect.Complex128, reflect.Uintptr, reflect.UnsafePointer} {
-		r.RegisterKindEncoder(kind, bson.ValueEncoderFunc(refuseValue)) // the driver's own error comes before the field's path is known
+		r.RegisterKindEncoder(kind, bson.ValueEncoderFunc(rejectUnsupportedType)) // the driver's own error comes before the field's path is known
 	}
 	return r
 }
 
-func refuseValue(_ bson.EncodeContext, _ bson.ValueWriter, v reflect.Value) error {
-	return fmt.Errorf("a %s is no value that can be stored", v.Type())
+func rejectUnsupportedType(_ bson.EncodeContext, _ bson.ValueWriter, v reflect.Value) error {
+	return fmt.Errorf("unsupported type %s", v.Type())
 }
 
 // valueCodec is the driver's default encoder and decoder for a type or kind.
@@ -49,7 +49,7 @@ type valueCodec struct {
 	bson.ValueDecoder
 }
 
-func codecOf(r *bson.Registry, t reflect.Type) (c valueCodec) {
+func defaultCodec(r *bson.Registry, t reflect.Type) (c valueCodec) {
 	c.ValueEncoder, _ = r.LookupEncoder(t) // cannot fail for the driver's built-in types
 	c.ValueDecoder, _ = r.LookupDecoder(t)
 	return c
@@ -62,49 +62,49 @@ type structCodec struct{ valueCodec }
 func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
 	s := shapeOf(v.Type())
 	switch {
-	case s.whole():
-	case !s.shows && v.IsZero() && hasNoForm(addressable(v)): // the driver writes an empty document, which decodes as the zero value
-	case !s.shows:
-		form, ok, err := ownForm(addressable(v))
+	case s.isFullyVisible():
+	case !s.hasVisibleFields && v.IsZero() && marshalerFails(addressable(v)): // the driver writes an empty document, which decodes as the zero value
+	case !s.hasVisibleFields:
+		form, ok, err := marshalCustom(addressable(v))
 		if err != nil {
 			return &lossError{reason: "cannot be encoded: " + err.Error(), cause: err}
 		}
 		if ok {
-			return encodeForm(ec, vw, form)
+			return encodeMarshaled(ec, vw, form)
 		}
-		if anySet(v, s.hidden) {
-			return hides(v.Type())
+		if anyFieldNonZero(v, s.hiddenFields) {
+			return hiddenFieldsError(v.Type())
 		}
-	case s.losesPart(v):
-		if form, ok, err := ownForm(addressable(v)); ok && err == nil {
+	case s.losesData(v):
+		if form, ok, err := marshalCustom(addressable(v)); ok && err == nil {
 			if text, ok := form.(string); ok { // a decoder cannot mistake a string for the struct's fields
 				return vw.WriteString(text)
 			}
 		}
-		return hides(v.Type())
+		return hiddenFieldsError(v.Type())
 	case s.aliased != nil:
-		v, vw = view(addressable(v), s.aliased), aliasWriter{vw, s.aliases}
+		v, vw = reinterpretAs(addressable(v), s.aliased), aliasWriter{vw, s.aliases}
 	case s.flat != nil:
-		v = view(addressable(v), s.flat)
+		v = reinterpretAs(addressable(v), s.flat)
 	}
 	return c.ValueEncoder.EncodeValue(ec, vw, v)
 }
 
-func hides(t reflect.Type) error {
-	return &lossError{reason: fmt.Sprintf("is a %s, of which BSON would leave out unexported fields: give it a MarshalBSONValue, or pass it as text", t)}
+func hiddenFieldsError(t reflect.Type) error {
+	return &lossError{reason: fmt.Sprintf("has type %s, whose unexported fields would be lost in BSON: implement MarshalBSONValue or pass a string", t)}
 }
 
 // DecodeValue decodes the output of both EncodeValue and the plain driver.
 func (c structCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
 	s := shapeOf(v.Type())
 	switch {
-	case s.whole() || !v.CanSet():
-	case (!s.shows || vr.Type() == bson.TypeString) && readsItself(v):
-		return decodeForm(dc, vr, v)
+	case s.isFullyVisible() || !v.CanSet():
+	case (!s.hasVisibleFields || vr.Type() == bson.TypeString) && hasUnmarshaler(v):
+		return decodeCustom(dc, vr, v)
 	case s.aliased != nil:
 		return c.decodeAliased(dc, vr, v, s)
 	case s.flat != nil:
-		v = view(v, s.flat)
+		v = reinterpretAs(v, s.flat)
 	}
 	return c.ValueDecoder.DecodeValue(dc, vr, v)
 }
@@ -119,17 +119,17 @@ func (c numberCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 	if _, err := n.Int64(); err == nil {
 		return c.ValueEncoder.EncodeValue(ec, vw, v)
 	}
-	f, notFloat := n.Float64()
-	if notFloat == nil && sameNumber(n.String(), strconv.FormatFloat(f, 'g', -1, 64)) {
+	f, floatErr := n.Float64()
+	if floatErr == nil && equalNumbers(n.String(), strconv.FormatFloat(f, 'g', -1, 64)) {
 		return c.ValueEncoder.EncodeValue(ec, vw, v)
 	}
-	if d, err := bson.ParseDecimal128(n.String()); err == nil && sameNumber(n.String(), d.String()) {
+	if d, err := bson.ParseDecimal128(n.String()); err == nil && equalNumbers(n.String(), d.String()) {
 		return vw.WriteDecimal128(d)
 	}
-	if notFloat == nil && (math.IsNaN(f) || math.IsInf(f, 0) || sameNumber(n.String(), strconv.FormatFloat(f, 'x', -1, 64))) {
+	if floatErr == nil && (math.IsNaN(f) || math.IsInf(f, 0) || equalNumbers(n.String(), strconv.FormatFloat(f, 'x', -1, 64))) {
 		return vw.WriteDouble(f) // exactly representable as a double, although its shortest decimal form differs
 	}
-	return &lossError{reason: "is no number that BSON can hold as it is"}
+	return &lossError{reason: "is not a number that BSON can represent exactly"}
 }
 
 // DecodeValue decodes the output of EncodeValue.
@@ -146,7 +146,7 @@ func (c numberCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v r
 
 // equalNumbers reports whether two numeric literals have exactly the same value. It is false for exponents
 // far beyond BSON's range.
-func sameNumber(a, b string) bool {
+func equalNumbers(a, b string) bool {
 	x, okX := new(big.Rat).SetString(a)
 	y, okY := new(big.Rat).SetString(b)
 	return okX && okY && x.Cmp(y) == 0

@@ -11,55 +11,57 @@ import (
 )
 
 // structShape records which fields of a struct type the driver encodes and which it skips.
-type shape struct {
-	shows   bool         // the driver encodes at least one field
-	hidden  []int        // indexes of data fields that the driver skips
-	pointer []int        // indexes of the hidden fields that are embedded struct pointers
-	flat    reflect.Type // the type with its unexported embedded structs exposed to the driver; nil if it has none
-	locks   bool
+type structShape struct {
+	hasVisibleFields bool         // the driver encodes at least one field
+	hiddenFields     []int        // indexes of data fields that the driver skips
+	embeddedPointers []int        // indexes of the hidden fields that are embedded struct pointers
+	flat             reflect.Type // the type with its unexported embedded structs exposed to the driver; nil if it has none
+	hasLocks         bool
 
 	aliased reflect.Type // like flat, with aliases for JSON names that are bson options; nil if there are none
 	aliases []string     // the JSON names that have an alias
 	inlined bool         // a field with the JSON name "inline" has a type that the driver can inline
 }
 
-var shapes sync.Map // reflect.Type -> structShape
+var shapeCache sync.Map // reflect.Type -> structShape
 
-func shapeOf(t reflect.Type) shape {
-	s, ok := shapes.Load(t)
+func shapeOf(t reflect.Type) structShape {
+	s, ok := shapeCache.Load(t)
 	if !ok {
-		s, _ = shapes.LoadOrStore(t, describe(t))
+		s, _ = shapeCache.LoadOrStore(t, computeShape(t))
 	}
-	return s.(shape)
+	return s.(structShape)
 }
 
 // isFullyVisible reports whether the driver encodes the whole struct correctly without help.
-func (s shape) whole() bool { return len(s.hidden) == 0 && s.flat == nil && s.aliased == nil }
+func (s structShape) isFullyVisible() bool {
+	return len(s.hiddenFields) == 0 && s.flat == nil && s.aliased == nil
+}
 
-func describe(t reflect.Type) (s shape) {
+func computeShape(t reflect.Type) (s structShape) {
 	flat, differs := make([]reflect.StructField, t.NumField()), false
 	for i := range flat {
 		f := t.Field(i)
 		flat[i] = reflect.StructField{Name: f.Name, Type: f.Type, Tag: f.Tag}
 		if f.IsExported() {
-			s.shows = s.shows || !leftOut(f)
+			s.hasVisibleFields = s.hasVisibleFields || !isOmittedByTag(f)
 			continue
 		}
 		flat[i].Name, flat[i].Tag = "Unexported_"+strconv.Itoa(i), `bson:"-"`
 		switch {
 		case isSyncType(t) || isSyncType(f.Type):
-			s.locks = true
-		case f.Name == "_" || holdsNoData(f.Type):
-		case f.Anonymous && f.Type.Kind() == reflect.Struct && shapeOf(f.Type).shows && !leftOut(f):
+			s.hasLocks = true
+		case f.Name == "_" || isFuncOrChan(f.Type):
+		case f.Anonymous && f.Type.Kind() == reflect.Struct && shapeOf(f.Type).hasVisibleFields && !isOmittedByTag(f):
 			flat[i].Tag = f.Tag
-			if name, _, _ := strings.Cut(tagOf(f), ","); name == "" {
-				flat[i].Type, flat[i].Tag = dataOnly(shapeOf(f.Type).seen(f.Type)), `bson:",inline"`
+			if name, _, _ := strings.Cut(effectiveTag(f), ","); name == "" {
+				flat[i].Type, flat[i].Tag = withDataFieldsOnly(shapeOf(f.Type).driverType(f.Type)), `bson:",inline"`
 			}
-			s.shows, differs = true, true
+			s.hasVisibleFields, differs = true, true
 		default:
-			s.hidden = append(s.hidden, i)
-			if f.Anonymous && f.Type.Kind() == reflect.Pointer && f.Type.Elem().Kind() == reflect.Struct && !leftOut(f) {
-				s.pointer = append(s.pointer, i)
+			s.hiddenFields = append(s.hiddenFields, i)
+			if f.Anonymous && f.Type.Kind() == reflect.Pointer && f.Type.Elem().Kind() == reflect.Struct && !isOmittedByTag(f) {
+				s.embeddedPointers = append(s.embeddedPointers, i)
 			}
 		}
 	}
@@ -70,16 +72,16 @@ func describe(t reflect.Type) (s shape) {
 	return s
 }
 
-func holdsNoData(t reflect.Type) bool { return t.Kind() == reflect.Func || t.Kind() == reflect.Chan }
+func isFuncOrChan(t reflect.Type) bool { return t.Kind() == reflect.Func || t.Kind() == reflect.Chan }
 
 // withDataFieldsOnly returns an embedded struct type with its funcs and channels omitted, because the driver
 // rejects them.
-func dataOnly(t reflect.Type) reflect.Type {
+func withDataFieldsOnly(t reflect.Type) reflect.Type {
 	fields := make([]reflect.StructField, t.NumField())
 	for i := range fields {
 		f := t.Field(i)
 		fields[i] = reflect.StructField{Name: f.Name, Type: f.Type, Tag: f.Tag}
-		if !f.IsExported() || holdsNoData(f.Type) && reflect.PointerTo(f.Type).NumMethod() == 0 {
+		if !f.IsExported() || isFuncOrChan(f.Type) && reflect.PointerTo(f.Type).NumMethod() == 0 {
 			fields[i].Name, fields[i].Tag = "Omitted_"+strconv.Itoa(i), `bson:"-"`
 		}
 	}
@@ -87,7 +89,7 @@ func dataOnly(t reflect.Type) reflect.Type {
 }
 
 // driverType returns the type to present to the driver in place of t.
-func (s shape) seen(t reflect.Type) reflect.Type {
+func (s structShape) driverType(t reflect.Type) reflect.Type {
 	if s.flat != nil {
 		return s.flat
 	}
@@ -96,19 +98,19 @@ func (s shape) seen(t reflect.Type) reflect.Type {
 
 // reinterpretAs returns the memory of v as type t, which must have the same fields, apart from names and
 // tags.
-func view(v reflect.Value, t reflect.Type) reflect.Value {
+func reinterpretAs(v reflect.Value, t reflect.Type) reflect.Value {
 	return reflect.NewAt(t, v.Addr().UnsafePointer()).Elem()
 }
 
 // effectiveTag returns the tag that the driver uses: bson if present, otherwise json.
-func tagOf(f reflect.StructField) string {
+func effectiveTag(f reflect.StructField) string {
 	if tag, ok := f.Tag.Lookup("bson"); ok {
 		return tag
 	}
 	return f.Tag.Get("json")
 }
 
-func leftOut(f reflect.StructField) bool { return tagOf(f) == "-" }
+func isOmittedByTag(f reflect.StructField) bool { return effectiveTag(f) == "-" }
 
 // isSyncType reports whether t is a synchronization primitive, which is not expected to be stored.
 func isSyncType(t reflect.Type) bool {
@@ -118,7 +120,7 @@ func isSyncType(t reflect.Type) bool {
 	return t.PkgPath() == "sync" && t != reflect.TypeFor[sync.Map]()
 }
 
-func anySet(v reflect.Value, fields []int) bool {
+func anyFieldNonZero(v reflect.Value, fields []int) bool {
 	for _, i := range fields {
 		if !v.Field(i).IsZero() {
 			return true
@@ -130,24 +132,24 @@ func anySet(v reflect.Value, fields []int) bool {
 // losesData reports whether encoding only the visible fields of v would lose data: either an embedded pointer
 // is set, or v's own marshaler depends on hidden fields. A hidden cache does not change the marshaler's
 // output. A struct with a lock is not copied or marshaled for this test, because the lock may be held.
-func (s shape) losesPart(v reflect.Value) bool {
-	for _, i := range s.pointer {
-		if p := v.Field(i); !p.IsNil() && shapeOf(p.Type().Elem()).shows {
+func (s structShape) losesData(v reflect.Value) bool {
+	for _, i := range s.embeddedPointers {
+		if p := v.Field(i); !p.IsNil() && shapeOf(p.Type().Elem()).hasVisibleFields {
 			return true
 		}
 	}
-	if s.locks || !anySet(v, s.hidden) {
+	if s.hasLocks || !anyFieldNonZero(v, s.hiddenFields) {
 		return false
 	}
 	v = addressable(v)
 	shown := reflect.New(v.Type()).Elem()
 	shown.Set(v)
-	for _, i := range s.hidden {
+	for _, i := range s.hiddenFields {
 		f := shown.Field(i)
 		reflect.NewAt(f.Type(), f.Addr().UnsafePointer()).Elem().SetZero()
 	}
-	all, ok := formText(v)
-	rest, same := formText(shown)
+	all, ok := tryMarshalJSON(v)
+	rest, same := tryMarshalJSON(shown)
 	return ok && same && !bytes.Equal(all, rest)
 }
 
@@ -162,7 +164,7 @@ func addressable(v reflect.Value) reflect.Value {
 }
 
 // tryMarshalJSON returns the JSON of v if v has a JSON or text marshaler that succeeds.
-func formText(v reflect.Value) (text []byte, ok bool) {
+func tryMarshalJSON(v reflect.Value) (text []byte, ok bool) {
 	defer func() { _ = recover() }() // the marshaler may panic when v's hidden fields are zeroed
 	switch m := v.Addr().Interface().(type) {
 	case json.Marshaler, encoding.TextMarshaler:

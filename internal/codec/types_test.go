@@ -41,8 +41,8 @@ type (
 		mu    *sync.Mutex
 		dirty bool
 	}
-	viaPointer struct{ n int32 }
-	meta       struct {
+	pointerMarshaler struct{ n int32 }
+	meta             struct {
 		Actor string `json:"actor"`
 		deeper
 	}
@@ -50,13 +50,13 @@ type (
 	step   struct {
 		meta
 		Kind string
-		note string //nolint:unused // the encoders have to leave it out
+		note string //nolint:unused // the encoders must omit this field
 	}
-	about struct {
+	taggedEmbedding struct {
 		meta `json:"about"`
 		Kind string
 	}
-	behind struct {
+	embedsPointer struct {
 		*meta
 		Kind string
 	}
@@ -126,10 +126,10 @@ func (g *guarded) MarshalJSON() ([]byte, error) {
 	return json.Marshal(g.Name)
 }
 func (keyword) MarshalText() ([]byte, error) { return []byte("word"), nil }
-func (v *viaPointer) MarshalBSONValue() (byte, []byte, error) {
+func (v *pointerMarshaler) MarshalBSONValue() (byte, []byte, error) {
 	t, data, err := bson.MarshalValue(v.n)
 	return byte(t), data, err
 }
-func (v *viaPointer) UnmarshalBSONValue(t byte, data []byte) error {
+func (v *pointerMarshaler) UnmarshalBSONValue(t byte, data []byte) error {
 	return bson.RawValue{Type: bson.Type(t), Value: data}.Unmarshal(&v.n)
 }

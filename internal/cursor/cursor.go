@@ -45,9 +45,9 @@ func Decode(text string, filter []byte) (after, reason string) {
 	}
 	switch {
 	case err != nil || p.After == "":
-		return "", "is not a cursor that a listing gave"
+		return "", "is not a valid cursor"
 	case !bytes.Equal(p.Filter, filter):
-		return "", "belongs to another filter"
+		return "", "was issued for a different filter"
 	}
 	return p.After, ""
 }

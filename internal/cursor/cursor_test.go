@@ -9,7 +9,7 @@ import (
 	"github.com/execstore/mongostore/internal/cursor"
 )
 
-func TestACursorComesBackWithItsFilterOnly(t *testing.T) {
+func TestCursorRoundTripRequiresSameFilter(t *testing.T) {
 	t.Parallel()
 	filter, other := cursor.Digest("%q %t", "orders", true), cursor.Digest("%q %t", "orders", false)
 	require.Len(t, filter, 8)
@@ -20,7 +20,7 @@ func TestACursorComesBackWithItsFilterOnly(t *testing.T) {
 		require.Empty(t, reason)
 		require.Equal(t, id, after)
 		after, reason = cursor.Decode(text, other)
-		require.Equal(t, "belongs to another filter", reason)
+		require.Equal(t, "was issued for a different filter", reason)
 		require.Empty(t, after)
 	}
 	after, reason := cursor.Decode("", filter)
@@ -29,20 +29,20 @@ func TestACursorComesBackWithItsFilterOnly(t *testing.T) {
 }
 
 // Users keep cursors across upgrades.
-func TestACursorReadsAsItAlwaysDid(t *testing.T) {
+func TestCursorEncodingIsStable(t *testing.T) {
 	t.Parallel()
 	filter := cursor.Digest("%q", "orders")
 	require.Equal(t, "eyJhIjoieC0wMDEiLCJmIjoiYTVQYzhPcUNOd0k9In0", cursor.Encode("x-001", filter))
 }
 
-func TestWhatIsNoCursorIsRefused(t *testing.T) {
+func TestDecodeRejectsInvalidCursors(t *testing.T) {
 	t.Parallel()
 	filter := cursor.Digest("")
 	good := cursor.Encode("x-001", filter)
 	for _, bad := range []string{"MA==", "x", "!!!", good + "A", good[1:], good[:len(good)-2], " " + good, "e30", "bnVsbA", "W10",
 		cursor.Encode("", filter), base64.RawURLEncoding.EncodeToString([]byte(`{"a":5}`))} {
 		after, reason := cursor.Decode(bad, filter)
-		require.Equal(t, "is not a cursor that a listing gave", reason, bad)
+		require.Equal(t, "is not a valid cursor", reason, bad)
 		require.Empty(t, after)
 	}
 }

@@ -14,61 +14,61 @@ import (
 )
 
 // Result is the outcome of one update in a batch.
-type Answer struct {
+type Result struct {
 	Matched bool
 	Refused bool  // resend the update by itself to get the server's error
 	Err     error // set if the outcome of the batch is unknown
 }
 
 // sendBatch sends a batch as one bulk write, delivers the results and releases the slot.
-func (g *Group) fly(batch []*member, p place) {
+func (g *Group) sendBatch(batch []*request, s slot) {
 	models := make([]mongo.WriteModel, len(batch))
-	for i, m := range batch {
-		models[i] = m.model()
+	for i, req := range batch {
+		models[i] = req.writeModel()
 	}
 	ctx, cancel := g.Bounded(context.WithoutCancel(batch[0].ctx))
 	defer cancel()
 	res, err := g.Coll.BulkWrite(ctx, models, options.BulkWrite().SetOrdered(false))
-	for i, got := range answers(len(batch), res, err) {
-		batch[i].answer <- got
+	for i, got := range splitResults(len(batch), res, err) {
+		batch[i].result <- got
 	}
-	g.landed(p)
+	g.releaseSlot(s)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.shared(len(batch))
+	g.markDone(len(batch))
 }
 
 // writeModel returns the update as an upsert whose insert always fails, because it sets an _id that differs
 // from the filter's. The server reports only how many updates matched; the insert errors identify the updates
 // that did not.
-func (m *member) model() mongo.WriteModel {
-	start, update := bsoncore.AppendDocumentStart(make([]byte, 0, len(m.update)+32))
-	update = append(update, m.update[4:len(m.update)-1]...)
+func (req *request) writeModel() mongo.WriteModel {
+	start, update := bsoncore.AppendDocumentStart(make([]byte, 0, len(req.update)+32))
+	update = append(update, req.update[4:len(req.update)-1]...)
 	update = rawbson.AppendDocument(update, "$setOnInsert", func(dst []byte) []byte {
 		return bsoncore.AppendStringElement(dst, "_id", "")
 	})
-	return mongo.NewUpdateOneModel().SetFilter(m.filter).SetUpdate(rawbson.End(update, start)).SetUpsert(true)
+	return mongo.NewUpdateOneModel().SetFilter(req.filter).SetUpdate(rawbson.End(update, start)).SetUpsert(true)
 }
 
 // splitResults derives the result of each of n updates from a bulk write's reply. An update matched no
 // document if its insert failed, or if a server that only emulates MongoDB performed the insert.
-func answers(n int, res *mongo.BulkWriteResult, err error) []Answer {
-	got := slices.Repeat([]Answer{{Matched: true}}, n)
+func splitResults(n int, res *mongo.BulkWriteResult, err error) []Result {
+	results := slices.Repeat([]Result{{Matched: true}}, n)
 	var failed mongo.BulkWriteException
 	switch {
 	case err == nil:
 	case mongox.IsOutcomeUnknown(err):
-		return slices.Repeat([]Answer{{Err: err}}, n)
+		return slices.Repeat([]Result{{Err: err}}, n)
 	case !errors.As(err, &failed):
-		return slices.Repeat([]Answer{{Refused: true}}, n)
+		return slices.Repeat([]Result{{Refused: true}}, n)
 	}
 	if res != nil {
 		for i := range res.UpsertedIDs {
-			got[i] = Answer{Refused: true}
+			results[i] = Result{Refused: true}
 		}
 	}
 	for _, e := range failed.WriteErrors {
-		got[e.Index] = Answer{Refused: e.Code != mongox.CodeImmutableField}
+		results[e.Index] = Result{Refused: e.Code != mongox.CodeImmutableField}
 	}
-	return got
+	return results
 }

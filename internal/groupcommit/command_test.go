@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-func TestAnswersOfASharedCommand(t *testing.T) {
+func TestSplitResults(t *testing.T) {
 	t.Parallel()
 	writeErrors := func(codes ...int) (errs []mongo.BulkWriteError) {
 		for i, code := range codes {
@@ -18,26 +18,26 @@ func TestAnswersOfASharedCommand(t *testing.T) {
 		}
 		return errs
 	}
-	lost, away := mongo.CommandError{Labels: []string{"NetworkError"}}, topology.ServerSelectionError{}
-	unsure := mongo.BulkWriteException{WriteConcernError: &mongo.WriteConcernError{Code: 64}, WriteErrors: writeErrors(mongox.CodeImmutableField)}
-	applied, refused := Answer{Matched: true}, Answer{Refused: true}
+	lost, noServer := mongo.CommandError{Labels: []string{"NetworkError"}}, topology.ServerSelectionError{}
+	concernErr := mongo.BulkWriteException{WriteConcernError: &mongo.WriteConcernError{Code: 64}, WriteErrors: writeErrors(mongox.CodeImmutableField)}
+	applied, rejected := Result{Matched: true}, Result{Refused: true}
 	for name, c := range map[string]struct {
 		res  *mongo.BulkWriteResult
 		err  error
-		want []Answer
+		want []Result
 	}{
-		"all applied":             {nil, nil, []Answer{applied, applied, applied}},
-		"one was inserted":        {&mongo.BulkWriteResult{UpsertedIDs: map[int64]any{1: ""}}, nil, []Answer{applied, refused, applied}},
-		"one matches nothing":     {nil, mongo.BulkWriteException{WriteErrors: writeErrors(mongox.CodeImmutableField)}, []Answer{{}, applied, applied}},
-		"one of two is refused":   {nil, mongo.BulkWriteException{WriteErrors: writeErrors(mongox.CodeImmutableField, mongox.CodeTypeMismatch)}, []Answer{{}, applied, refused}},
-		"the reply is lost":       {nil, lost, []Answer{{Err: lost}, {Err: lost}, {Err: lost}}},
-		"no server is found":      {nil, away, []Answer{refused, refused, refused}},
-		"not as durable as asked": {nil, unsure, []Answer{{Err: unsure}, {Err: unsure}, {Err: unsure}}},
-		"no right to upsert":      {nil, mongo.CommandError{Code: mongox.CodeUnauthorized}, []Answer{refused, refused, refused}},
+		"all applied":            {nil, nil, []Result{applied, applied, applied}},
+		"one was inserted":       {&mongo.BulkWriteResult{UpsertedIDs: map[int64]any{1: ""}}, nil, []Result{applied, rejected, applied}},
+		"one matches nothing":    {nil, mongo.BulkWriteException{WriteErrors: writeErrors(mongox.CodeImmutableField)}, []Result{{}, applied, applied}},
+		"one of two is rejected": {nil, mongo.BulkWriteException{WriteErrors: writeErrors(mongox.CodeImmutableField, mongox.CodeTypeMismatch)}, []Result{{}, applied, rejected}},
+		"the reply is lost":      {nil, lost, []Result{{Err: lost}, {Err: lost}, {Err: lost}}},
+		"no server is found":     {nil, noServer, []Result{rejected, rejected, rejected}},
+		"write concern error":    {nil, concernErr, []Result{{Err: concernErr}, {Err: concernErr}, {Err: concernErr}}},
+		"no privilege to upsert": {nil, mongo.CommandError{Code: mongox.CodeUnauthorized}, []Result{rejected, rejected, rejected}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			require.Equal(t, c.want, answers(3, c.res, c.err))
+			require.Equal(t, c.want, splitResults(3, c.res, c.err))
 		})
 	}
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // maxBatchSize is the maximum number of updates in one bulk write.
-const most = 100
+const maxBatchSize = 100
 
 // Config configures a Group. Coll, WithTimeout and IsStandalone are required.
 type Config struct {
@@ -42,25 +42,25 @@ type Config struct {
 type Group struct {
 	Config
 
-	mu      sync.Mutex
-	usual   time.Duration // running estimate over recent commands
-	places  []time.Time   // start time of the command in each slot; zero if the slot is free
-	waiting []*member
-	sharing int           // updates that are queued, or in flight in a batch
-	landing chan struct{} // closed when outstanding drops to zero
+	mu            sync.Mutex
+	medianLatency time.Duration // running estimate over recent commands
+	slots         []time.Time   // start time of the command in each slot; zero if the slot is free
+	queue         []*request
+	outstanding   int           // updates that are queued, or in flight in a batch
+	idle          chan struct{} // closed when outstanding drops to zero
 }
 
 // slot is a command's permit to be in flight. It is held until the reply arrives or SlotTimeout passes.
-type place struct {
+type slot struct {
 	index int
-	began time.Time
+	start time.Time
 }
 
 // request is an update that is queued for a batch.
-type member struct {
+type request struct {
 	filter, update bson.Raw
 	ctx            context.Context // a batch uses the context's values, but not its deadline
-	answer         chan Answer     // buffered, so that sendBatch never blocks
+	result         chan Result     // buffered, so that sendBatch never blocks
 }
 
 // New returns a Group, with defaults applied to cfg.
@@ -71,18 +71,18 @@ func New(cfg Config) *Group {
 	if cfg.NewTimer == nil {
 		cfg.NewTimer = time.NewTimer
 	}
-	return &Group{Config: cfg, places: make([]time.Time, cfg.Places)}
+	return &Group{Config: cfg, slots: make([]time.Time, cfg.Places)}
 }
 
 // PendingError reports that an update was sent in a batch whose reply has not arrived, possibly because
 // another document in the batch is locked.
 type HeldUp struct {
-	answer chan Answer
+	result chan Result
 	cause  error
 }
 
 // Error includes the reason why Update stopped waiting.
-func (e *HeldUp) Error() string { return "no answer yet: " + e.cause.Error() }
+func (e *HeldUp) Error() string { return "no reply to batched update yet: " + e.cause.Error() }
 
 // Unwrap returns the reason why Update stopped waiting.
 func (e *HeldUp) Unwrap() error { return e.cause }
@@ -94,8 +94,8 @@ func (e *HeldUp) Matched() bool {
 		return false
 	}
 	select {
-	case got := <-e.answer:
-		e.answer <- got // put the result back for Wait
+	case got := <-e.result:
+		e.result <- got // put the result back for Wait
 		return got.Matched
 	default:
 		return false
@@ -103,149 +103,149 @@ func (e *HeldUp) Matched() bool {
 }
 
 // Wait returns the update's result. If ctx is done first, the result's Err is e.
-func (e *HeldUp) Wait(ctx context.Context) Answer {
+func (e *HeldUp) Wait(ctx context.Context) Result {
 	select {
-	case got := <-e.answer:
+	case got := <-e.result:
 		return got
 	case <-ctx.Done():
 	}
 	select {
-	case got := <-e.answer:
+	case got := <-e.result:
 		return got
 	default:
-		return Answer{Err: e}
+		return Result{Err: e}
 	}
 }
 
-var errSlow = errors.New("others in the same command take long")
+var errBatchTimeout = errors.New("timed out waiting for the batch")
 
 // Update sends an update and reports whether it matched a document. It returns a *PendingError if the update
 // was sent in a batch, and ctx or the batch timeout expired before the reply arrived.
 func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bool, err error) {
-	m := &member{filter: filter, update: update, ctx: ctx, answer: make(chan Answer, 1)}
-	if p, ok := g.join(m); ok {
-		defer g.landed(p)
-		return g.alone(ctx, filter, update)
+	req := &request{filter: filter, update: update, ctx: ctx, result: make(chan Result, 1)}
+	if s, ok := g.acquireOrEnqueue(req); ok {
+		defer g.releaseSlot(s)
+		return g.sendUnbatched(ctx, filter, update)
 	}
-	slow := g.NewTimer(g.patience())
-	defer slow.Stop()
+	timeout := g.NewTimer(g.batchTimeout())
+	defer timeout.Stop()
 	for {
 		select {
-		case got := <-m.answer:
+		case got := <-req.result:
 			if got.Refused {
-				return g.alone(ctx, filter, update)
+				return g.sendUnbatched(ctx, filter, update)
 			}
 			return got.Matched, got.Err
 		case <-ctx.Done():
-			if g.leave(m) {
+			if g.dequeue(req) {
 				return false, errors.Join(mongox.ErrNotSent, ctx.Err())
 			}
-			return false, &HeldUp{answer: m.answer, cause: ctx.Err()}
-		case <-slow.C:
-			if g.leave(m) {
-				return g.alone(ctx, filter, update)
+			return false, &HeldUp{result: req.result, cause: ctx.Err()}
+		case <-timeout.C:
+			if g.dequeue(req) {
+				return g.sendUnbatched(ctx, filter, update)
 			}
 			// A standalone has no transactions that could lock a document, so keep waiting: resending would
 			// only add load to a slow server.
 			if !g.Standalone(ctx) {
-				return false, &HeldUp{answer: m.answer, cause: errSlow}
+				return false, &HeldUp{result: req.result, cause: errBatchTimeout}
 			}
 		}
 	}
 }
 
 // sendUnbatched sends one update as its own command.
-func (g *Group) alone(ctx context.Context, filter, update bson.Raw) (matched bool, err error) {
+func (g *Group) sendUnbatched(ctx context.Context, filter, update bson.Raw) (matched bool, err error) {
 	res, err := g.Coll.UpdateOne(ctx, filter, update)
 	return err == nil && res.MatchedCount == 1, err
 }
 
 // batchTimeout returns how long an update waits for its batch.
-func (g *Group) patience() time.Duration {
+func (g *Group) batchTimeout() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return max(g.Slow, 4*g.usual)
+	return max(g.Slow, 4*g.medianLatency)
 }
 
 // acquireOrEnqueue returns a free or expired slot. If there is none, it queues the request and returns false.
-func (g *Group) join(m *member) (p place, ok bool) {
+func (g *Group) acquireOrEnqueue(req *request) (s slot, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Now()
-	for i, began := range g.places {
-		if now.Sub(began) > g.Busy {
-			g.places[i] = now
-			return place{i, now}, true
+	for i, start := range g.slots {
+		if now.Sub(start) > g.Busy {
+			g.slots[i] = now
+			return slot{i, now}, true
 		}
 	}
-	g.waiting = append(g.waiting, m)
-	if g.sharing++; g.sharing == 1 {
-		g.landing = make(chan struct{})
+	g.queue = append(g.queue, req)
+	if g.outstanding++; g.outstanding == 1 {
+		g.idle = make(chan struct{})
 	}
-	return place{}, false
+	return slot{}, false
 }
 
 // dequeue removes a request from the queue. It returns false if the request has already been sent.
-func (g *Group) leave(m *member) bool {
+func (g *Group) dequeue(req *request) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	i := slices.Index(g.waiting, m)
+	i := slices.Index(g.queue, req)
 	if i >= 0 {
-		g.waiting = slices.Delete(g.waiting, i, i+1)
-		g.shared(1)
+		g.queue = slices.Delete(g.queue, i, i+1)
+		g.markDone(1)
 	}
 	return i >= 0
 }
 
 // markDone subtracts n updates from the outstanding count. The caller must hold g.mu.
-func (g *Group) shared(n int) {
-	if g.sharing -= n; g.sharing == 0 {
-		close(g.landing)
+func (g *Group) markDone(n int) {
+	if g.outstanding -= n; g.outstanding == 0 {
+		close(g.idle)
 	}
 }
 
 // releaseSlot records a finished command's latency, and passes its slot to the next batch or frees it.
-func (g *Group) landed(p place) {
+func (g *Group) releaseSlot(s slot) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if now := time.Now(); now.Sub(p.began) > g.usual {
-		g.usual += g.usual/8 + time.Millisecond
+	if now := time.Now(); now.Sub(s.start) > g.medianLatency {
+		g.medianLatency += g.medianLatency/8 + time.Millisecond
 	} else {
-		g.usual -= g.usual / 8
+		g.medianLatency -= g.medianLatency / 8
 	}
-	if g.places[p.index] != p.began {
+	if g.slots[s.index] != s.start {
 		return // the slot expired, and another command has taken it
 	}
-	n := min(len(g.waiting), most)
+	n := min(len(g.queue), maxBatchSize)
 	if n == 0 {
-		g.places[p.index] = time.Time{}
+		g.slots[s.index] = time.Time{}
 		return
 	}
-	batch := slices.Clone(g.waiting[:n])
-	g.waiting = slices.Delete(g.waiting, 0, n)
-	p.began = time.Now()
-	g.places[p.index] = p.began
-	go g.fly(batch, p)
+	batch := slices.Clone(g.queue[:n])
+	g.queue = slices.Delete(g.queue, 0, n)
+	s.start = time.Now()
+	g.slots[s.index] = s.start
+	go g.sendBatch(batch, s)
 }
 
 // QueueLen returns the number of updates that are waiting for a slot.
 func (g *Group) Waiting() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return len(g.waiting)
+	return len(g.queue)
 }
 
 // WaitIdle waits until no update is queued or in flight in a batch, including updates whose callers have
 // returned.
 func (g *Group) Idle(ctx context.Context) error {
 	g.mu.Lock()
-	sharing, landing := g.sharing, g.landing
+	outstanding, idle := g.outstanding, g.idle
 	g.mu.Unlock()
-	if sharing == 0 {
+	if outstanding == 0 {
 		return nil
 	}
 	select {
-	case <-landing:
+	case <-idle:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()

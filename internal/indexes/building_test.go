@@ -22,7 +22,7 @@ type slowServer struct {
 	coll *mongo.Collection
 }
 
-func startSlow(t *testing.T) slowServer {
+func startSlowServer(t *testing.T) slowServer {
 	t.Helper()
 	cluster := mongotest.Start(t, mongotest.Options{})
 	coll := cluster.Client().Database("d").Collection("c")
@@ -31,14 +31,14 @@ func startSlow(t *testing.T) slowServer {
 	return slowServer{cluster, coll}
 }
 
-func (s slowServer) hang(t *testing.T, mode string) {
+func (s slowServer) setHangMode(t *testing.T, mode string) {
 	t.Helper()
 	require.NoError(t, s.coll.Database().Client().Database("admin").RunCommand(t.Context(),
 		bson.D{{Key: "configureFailPoint", Value: "hangAfterStartingIndexBuild"}, {Key: "mode", Value: mode}}).Err())
 }
 
 // startCreate runs Create on a new client, and returns once it has sent createIndexes or has finished.
-func (s slowServer) create(t *testing.T, specs ...indexes.Spec) (ended <-chan error) {
+func (s slowServer) startCreate(t *testing.T, specs ...indexes.Spec) (ended <-chan error) {
 	t.Helper()
 	started, done := make(chan struct{}, 10), make(chan error, 1)
 	monitor := &event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
@@ -51,54 +51,56 @@ func (s slowServer) create(t *testing.T, specs ...indexes.Spec) (ended <-chan er
 	select {
 	case <-started:
 	case err := <-done:
-		t.Errorf("Create has made nothing: %v", err)
+		t.Errorf("Create returned without sending createIndexes: %v", err)
 	}
 	return done
 }
 
 func (s slowServer) awaitListed(t *testing.T, name string) {
 	t.Helper()
-	require.EventuallyWithT(t, func(c *assert.CollectT) { assert.Contains(c, names(t, s.coll), name) }, mongotest.Timeout, 10*time.Millisecond)
+	require.EventuallyWithT(t, func(c *assert.CollectT) { assert.Contains(c, indexNames(t, s.coll), name) }, mongotest.Timeout, 10*time.Millisecond)
 }
 
-var heir = indexes.Spec{Name: "at_partial", Keys: indexes.Ascending("at"), Only: "at", Replaces: "at"}
+var replacementSpec = indexes.Spec{Name: "at_partial", Keys: indexes.Ascending("at"), Only: "at", Replaces: "at"}
 
 // legacyOptions returns a new builder on each call, because the driver's CreateMany modifies it.
-func former() *options.IndexOptionsBuilder { return options.Index().SetName("at").SetSparse(true) }
+func legacyOptions() *options.IndexOptionsBuilder {
+	return options.Index().SetName("at").SetSparse(true)
+}
 
 // Only one process builds the new index. The other processes see it listed before it is ready.
-func TestAnIndexStaysUntilItsHeirIsReady(t *testing.T) {
+func TestLegacyIndexStaysUntilReplacementIsReady(t *testing.T) {
 	t.Parallel()
-	s := startSlow(t)
-	require.NoError(t, add(t.Context(), s.coll, heir.Keys, former()))
-	s.hang(t, "alwaysOn")
-	first := s.create(t, heir)
+	s := startSlowServer(t)
+	require.NoError(t, addIndex(t.Context(), s.coll, replacementSpec.Keys, legacyOptions()))
+	s.setHangMode(t, "alwaysOn")
+	first := s.startCreate(t, replacementSpec)
 	s.awaitListed(t, "at_partial")
-	second := s.create(t, heir)
-	require.Contains(t, names(t, s.coll), "at")
-	s.hang(t, "off")
+	second := s.startCreate(t, replacementSpec)
+	require.Contains(t, indexNames(t, s.coll), "at")
+	s.setHangMode(t, "off")
 	require.NoError(t, <-first)
 	require.NoError(t, <-second)
-	require.ElementsMatch(t, []string{"_id_", "at_partial"}, names(t, s.coll))
+	require.ElementsMatch(t, []string{"_id_", "at_partial"}, indexNames(t, s.coll))
 }
 
 // A process of an earlier release may still be building its indexes when a newer process tries to drop them.
-func TestIndexesThatAnotherProcessIsMakingAreLeftToIt(t *testing.T) {
+func TestCreateDoesNotAbortConcurrentBuild(t *testing.T) {
 	t.Parallel()
-	s := startSlow(t)
-	require.NoError(t, <-s.create(t, heir))
-	s.hang(t, "alwaysOn")
+	s := startSlowServer(t)
+	require.NoError(t, <-s.startCreate(t, replacementSpec))
+	s.setHangMode(t, "alwaysOn")
 	theirs := make(chan error, 1)
 	go func() {
 		_, err := s.coll.Indexes().CreateMany(context.WithoutCancel(t.Context()), []mongo.IndexModel{
-			{Keys: heir.Keys, Options: former()}, {Keys: indexes.Ascending("due"), Options: options.Index().SetName("due").SetSparse(true)},
+			{Keys: replacementSpec.Keys, Options: legacyOptions()}, {Keys: indexes.Ascending("due"), Options: options.Index().SetName("due").SetSparse(true)},
 		})
 		theirs <- err
 	}()
 	s.awaitListed(t, "at")
-	require.NoError(t, <-s.create(t, heir))
-	s.hang(t, "off")
+	require.NoError(t, <-s.startCreate(t, replacementSpec))
+	s.setHangMode(t, "off")
 	require.NoError(t, <-theirs)
-	require.NoError(t, <-s.create(t, heir))
-	require.ElementsMatch(t, []string{"_id_", "at_partial", "due"}, names(t, s.coll))
+	require.NoError(t, <-s.startCreate(t, replacementSpec))
+	require.ElementsMatch(t, []string{"_id_", "at_partial", "due"}, indexNames(t, s.coll))
 }

@@ -14,18 +14,18 @@ import (
 // difference describes how an existing index differs from the spec, or returns "" if they are equivalent. It
 // compares by meaning, because servers and tools spell the same index in several ways. conflicts is true if
 // the server cannot have both, because the differing option is not part of an index's identity.
-func (want Spec) difference(index bson.Raw, sparse bool) (what string, clashes bool) {
+func (want Spec) difference(index bson.Raw, sparse bool) (reason string, conflicts bool) {
 	if keys, _ := index.Lookup("key").DocumentOK(); !equalKeys(keys, rawbson.Must(want.Keys)) {
-		return fmt.Sprintf("has the keys %s, needed are %v", keys, rawbson.Must(want.Keys)), false
+		return fmt.Sprintf("has the keys %s, expected %v", keys, rawbson.Must(want.Keys)), false
 	}
 	if have := isTrue(index.Lookup("sparse")); have != sparse {
-		return fmt.Sprintf("has sparse %t, needed is %t", have, sparse), false
+		return fmt.Sprintf("has sparse %t, expected %t", have, sparse), false
 	}
-	if have, _ := index.Lookup("partialFilterExpression").DocumentOK(); !selectsOnly(have, want.Only) {
-		return fmt.Sprintf("has the partial filter %v, needed is %v", have, want.partial()), false
+	if have, _ := index.Lookup("partialFilterExpression").DocumentOK(); !isExistsFilter(have, want.Only) {
+		return fmt.Sprintf("has the partial filter %v, expected %v", have, want.partialFilter()), false
 	}
 	unwanted := func(option string) string {
-		return fmt.Sprintf("has %s %s, needed is none", option, index.Lookup(option))
+		return fmt.Sprintf("has %s %s, expected none", option, index.Lookup(option))
 	}
 	switch {
 	case isTrue(index.Lookup("unique")):
@@ -52,27 +52,27 @@ func equalKeys(have, want bson.Raw) bool {
 	a, _ := have.Elements()
 	b, _ := want.Elements()
 	return slices.EqualFunc(a, b, func(a, b bson.RawElement) bool {
-		return a.Key() == b.Key() && number(a.Value()) == number(b.Value())
+		return a.Key() == b.Key() && floatOrNaN(a.Value()) == floatOrNaN(b.Value())
 	})
 }
 
 // isExistsFilter reports whether a partial filter is equivalent to {field: {$exists: true}}, or is empty if
 // field is "".
-func selectsOnly(filter bson.Raw, field string) bool {
+func isExistsFilter(filter bson.Raw, field string) bool {
 	if field == "" {
 		conditions, _ := filter.Elements()
 		return len(conditions) == 0
 	}
-	if clauses, ok := sole(filter, "$and").ArrayOK(); ok {
-		clause, _ := sole(bson.Raw(clauses), "0").DocumentOK()
-		return selectsOnly(clause, field)
+	if clauses, ok := soleValue(filter, "$and").ArrayOK(); ok {
+		clause, _ := soleValue(bson.Raw(clauses), "0").DocumentOK()
+		return isExistsFilter(clause, field)
 	}
-	condition, _ := sole(filter, field).DocumentOK()
-	return isTrue(sole(condition, "$exists"))
+	condition, _ := soleValue(filter, field).DocumentOK()
+	return isTrue(soleValue(condition, "$exists"))
 }
 
 // soleValue returns the value of key if that is the only key in doc, and otherwise the zero value.
-func sole(doc bson.Raw, key string) bson.RawValue {
+func soleValue(doc bson.Raw, key string) bson.RawValue {
 	if elements, _ := doc.Elements(); len(elements) != 1 {
 		return bson.RawValue{}
 	}
@@ -82,11 +82,11 @@ func sole(doc bson.Raw, key string) bson.RawValue {
 // isTrue reads a flag as the server does: any non-zero number is true.
 func isTrue(v bson.RawValue) bool {
 	flag, _ := v.BooleanOK()
-	return flag || math.Abs(number(v)) > 0
+	return flag || math.Abs(floatOrNaN(v)) > 0
 }
 
 // floatOrNaN converts any BSON number to float64. Other types yield NaN, which equals nothing.
-func number(v bson.RawValue) float64 {
+func floatOrNaN(v bson.RawValue) float64 {
 	switch v.Type {
 	case bson.TypeInt32, bson.TypeInt64, bson.TypeDouble:
 		return v.AsFloat64()

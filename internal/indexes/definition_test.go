@@ -14,7 +14,7 @@ import (
 )
 
 // addIndexJSON creates an index from its definition in extended JSON.
-func addJSON(t *testing.T, coll *mongo.Collection, definition string) {
+func addIndexJSON(t *testing.T, coll *mongo.Collection, definition string) {
 	t.Helper()
 	var index bson.D
 	require.NoError(t, bson.UnmarshalExtJSON([]byte(definition), false, &index))
@@ -22,7 +22,7 @@ func addJSON(t *testing.T, coll *mongo.Collection, definition string) {
 }
 
 // reopenVia returns the same collection on a new client for uri.
-func through(t *testing.T, coll *mongo.Collection, uri string) *mongo.Collection {
+func reopenVia(t *testing.T, coll *mongo.Collection, uri string) *mongo.Collection {
 	t.Helper()
 	return mongotest.Connect(t, uri).Database(coll.Database().Name()).Collection(coll.Name())
 }
@@ -39,10 +39,10 @@ func TestEquivalentDefinitionsMatch(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			coll := collection(t)
-			addJSON(t, coll, definition)
-			require.NoError(t, create(t, coll))
-			require.ElementsMatch(t, []string{"_id_", "a_b", "newest_partial", "done"}, names(t, coll))
+			coll := newCollection(t)
+			addIndexJSON(t, coll, definition)
+			require.NoError(t, createTestIndexes(t, coll))
+			require.ElementsMatch(t, []string{"_id_", "a_b", "newest_partial", "done"}, indexNames(t, coll))
 		})
 	}
 }
@@ -59,31 +59,31 @@ func TestDifferentDefinitionsDoNotMatch(t *testing.T) {
 		`{"name": "done", "key": {"done": 1, "_id": 1}, "partialFilterExpression": {"done": {"$exists": true}, "a": 1}}`:               {"done", "has the partial filter"},
 		`{"name": "newest_partial", "key": {"at": -1}, "partialFilterExpression": {"at": {"$exists": true}}, "expireAfterSeconds": 0}`: {"newest_partial", "has expireAfterSeconds"},
 	} {
-		coll := collection(t)
-		addJSON(t, coll, definition)
-		requireMismatch(t, create(t, coll), "c."+want.name, want.reason)
+		coll := newCollection(t)
+		addIndexJSON(t, coll, definition)
+		requireMismatch(t, createTestIndexes(t, coll), "c."+want.name, want.reason)
 	}
 }
 
-func TestTheSimpleCollationIsNoCollation(t *testing.T) {
+func TestSimpleCollationIsAccepted(t *testing.T) {
 	t.Parallel()
-	coll := through(t, collection(t), imitate.MongoDB9(t, mongotest.Standalone(t).Addr(t)))
+	coll := reopenVia(t, newCollection(t), imitate.MongoDB9(t, mongotest.Standalone(t).Addr(t)))
 	// The validator makes the create command fail, so CreateCollection reads the collection's options.
-	require.NoError(t, coll.Database().CreateCollection(t.Context(), coll.Name(), options.CreateCollection().SetValidator(exists("_id"))))
-	addJSON(t, coll, `{"name": "newest", "key": {"at": -1}, "sparse": true}`)
+	require.NoError(t, coll.Database().CreateCollection(t.Context(), coll.Name(), options.CreateCollection().SetValidator(existsFilter("_id"))))
+	addIndexJSON(t, coll, `{"name": "newest", "key": {"at": -1}, "sparse": true}`)
 	for range 2 {
 		require.NoError(t, indexes.CreateCollection(t.Context(), coll))
-		require.NoError(t, create(t, coll))
-		require.ElementsMatch(t, []string{"_id_", "a_b", "newest_partial", "done"}, names(t, coll))
+		require.NoError(t, createTestIndexes(t, coll))
+		require.ElementsMatch(t, []string{"_id_", "a_b", "newest_partial", "done"}, indexNames(t, coll))
 	}
 	require.NoError(t, coll.Indexes().DropOne(t.Context(), "done"))
-	require.Equal(t, []string{"done"}, indexes.MissingNames(t.Context(), coll, specs))
+	require.Equal(t, []string{"done"}, indexes.MissingNames(t.Context(), coll, testSpecs))
 }
 
-func TestAnOldIndexStaysIfAtlasForbidsDroppingIt(t *testing.T) {
+func TestLegacyIndexStaysIfAtlasForbidsDrop(t *testing.T) {
 	t.Parallel()
-	coll := through(t, collection(t), imitate.Atlas(t, mongotest.Standalone(t).Addr(t), imitate.NotAllowed, "dropIndexes"))
-	addJSON(t, coll, `{"name": "newest", "key": {"at": -1}, "sparse": true}`)
-	require.NoError(t, create(t, coll))
-	require.Contains(t, names(t, coll), "newest")
+	coll := reopenVia(t, newCollection(t), imitate.Atlas(t, mongotest.Standalone(t).Addr(t), imitate.NotAllowed, "dropIndexes"))
+	addIndexJSON(t, coll, `{"name": "newest", "key": {"at": -1}, "sparse": true}`)
+	require.NoError(t, createTestIndexes(t, coll))
+	require.Contains(t, indexNames(t, coll), "newest")
 }

@@ -68,7 +68,7 @@ func CreateCollection(ctx context.Context, coll *mongo.Collection) error {
 		return err
 	}
 	if opts := found[0].Options; HasCollation(opts) {
-		return &Mismatch{Name: coll.Name(), Reason: "has the collation " + opts.Lookup("collation").String() + ", ids must compare byte by byte"}
+		return &Mismatch{Name: coll.Name(), Reason: "has the collation " + opts.Lookup("collation").String() + ", but IDs must compare byte by byte"}
 	}
 	return nil
 }
@@ -79,41 +79,41 @@ func CreateCollection(ctx context.Context, coll *mongo.Collection) error {
 //
 // It returns a *MismatchError if a different index has the name, or the keys and filter, of a required index.
 // Driver errors are returned unchanged.
-func Create(ctx context.Context, bounded func(context.Context) (context.Context, context.CancelFunc), coll *mongo.Collection, specs []Spec) error {
-	short, cancel := bounded(ctx)
+func Create(ctx context.Context, withTimeout func(context.Context) (context.Context, context.CancelFunc), coll *mongo.Collection, specs []Spec) error {
+	listCtx, cancel := withTimeout(ctx)
 	defer cancel()
-	have, err := list(short, coll)
+	have, err := listIndexes(listCtx, coll)
 	if err != nil {
 		return err
 	}
-	models, replaced, err := plan(coll.Name(), specs, have)
+	models, replaced, err := planChanges(coll.Name(), specs, have)
 	if err != nil || len(models) == 0 {
 		return err
 	}
 	_, err = coll.Indexes().CreateMany(ctx, models)
 	if mongox.HasCode(err, mongox.CodeIndexOptionsConflict, mongox.CodeIndexKeySpecsConflict) { // another process created a conflicting index first
-		return &Mismatch{Name: coll.Name(), Reason: "an index was made differently meanwhile: " + err.Error(), cause: err}
+		return &Mismatch{Name: coll.Name(), Reason: "has a conflicting index that was created concurrently: " + err.Error(), cause: err}
 	}
 	if err != nil {
 		return err
 	}
-	return drop(ctx, bounded, coll, replaced)
+	return dropIndexes(ctx, withTimeout, coll, replaced)
 }
 
 // planChanges returns the indexes to create, and the names of the legacy indexes to drop afterwards.
-func plan(coll string, specs []Spec, have []bson.Raw) (models []mongo.IndexModel, replaced []string, err error) {
+func planChanges(coll string, specs []Spec, have []bson.Raw) (models []mongo.IndexModel, replaced []string, err error) {
 	for _, want := range specs {
-		there, err := want.find(coll, have)
+		existing, err := want.findEquivalent(coll, have)
 		if err != nil {
 			return nil, nil, err
 		}
-		old := slices.ContainsFunc(have, func(index bson.Raw) bool { return nameOf(index) == want.Replaces && want.isFormer(index) })
-		if old {
+		hasLegacy := slices.ContainsFunc(have, func(index bson.Raw) bool { return indexName(index) == want.Replaces && want.isLegacyForm(index) })
+		if hasLegacy {
 			replaced = append(replaced, want.Replaces)
 		}
-		if there == "" || old { // a listed index may still be building; creating it again waits for that build
-			want.Name = cmp.Or(there, want.Name)
-			models = append(models, want.model())
+		if existing == "" || hasLegacy { // a listed index may still be building; creating it again waits for that build
+			want.Name = cmp.Or(existing, want.Name)
+			models = append(models, want.indexModel())
 		}
 	}
 	return models, replaced, nil
@@ -122,10 +122,10 @@ func plan(coll string, specs []Spec, have []bson.Raw) (models []mongo.IndexModel
 // dropIndexes drops indexes one at a time, because a command that names all indexes of another process's
 // build would abort that build. A leftover index is harmless, so an index that is missing or still building,
 // or a lack of privileges, is not an error.
-func drop(ctx context.Context, bounded func(context.Context) (context.Context, context.CancelFunc), coll *mongo.Collection, names []string) error {
+func dropIndexes(ctx context.Context, withTimeout func(context.Context) (context.Context, context.CancelFunc), coll *mongo.Collection, names []string) error {
 	for _, name := range names {
-		limited, cancel := bounded(ctx)
-		err := coll.Indexes().DropOne(limited, name)
+		dropCtx, cancel := withTimeout(ctx)
+		err := coll.Indexes().DropOne(dropCtx, name)
 		cancel()
 		if err != nil && !mongox.HasCode(err, mongox.CodeIndexNotFound, mongox.CodeIndexBuildInProgress, mongox.CodeUnauthorized) {
 			return err
@@ -160,25 +160,25 @@ type State struct {
 
 // Inspect compares the indexes of coll with specs. Driver errors are returned unchanged.
 func Look(ctx context.Context, coll *mongo.Collection, specs []Spec) (State, error) {
-	have, err := list(ctx, coll)
+	have, err := listIndexes(ctx, coll)
 	if err != nil {
 		return State{}, err
 	}
 	state := State{Exists: len(have) > 0} // every collection has an index on _id
 	for _, want := range specs {
-		there, problem := want.find(coll.Name(), have)
-		var wrong *Mismatch
+		existing, problem := want.findEquivalent(coll.Name(), have)
+		var mismatch *Mismatch
 		switch {
-		case errors.As(problem, &wrong):
-			state.Wrong = append(state.Wrong, wrong)
-		case there == "" && !slices.ContainsFunc(have, want.isFormer):
+		case errors.As(problem, &mismatch):
+			state.Wrong = append(state.Wrong, mismatch)
+		case existing == "" && !slices.ContainsFunc(have, want.isLegacyForm):
 			state.Missing = append(state.Missing, want.Name)
 		}
 	}
 	return state, nil
 }
 
-func list(ctx context.Context, coll *mongo.Collection) (have []bson.Raw, err error) {
+func listIndexes(ctx context.Context, coll *mongo.Collection) (have []bson.Raw, err error) {
 	cursor, err := coll.Indexes().List(ctx)
 	if err != nil {
 		return nil, err
@@ -186,16 +186,16 @@ func list(ctx context.Context, coll *mongo.Collection) (have []bson.Raw, err err
 	return have, cursor.All(ctx, &have)
 }
 
-func (want Spec) model() mongo.IndexModel {
+func (want Spec) indexModel() mongo.IndexModel {
 	opts := options.Index().SetName(want.Name)
 	if want.Only != "" {
-		opts.SetPartialFilterExpression(want.partial())
+		opts.SetPartialFilterExpression(want.partialFilter())
 	}
 	return mongo.IndexModel{Keys: want.Keys, Options: opts}
 }
 
 // partialFilter returns the index's partialFilterExpression, or nil if the index is not partial.
-func (want Spec) partial() bson.Raw {
+func (want Spec) partialFilter() bson.Raw {
 	if want.Only == "" {
 		return nil
 	}
@@ -204,15 +204,15 @@ func (want Spec) partial() bson.Raw {
 
 // findEquivalent returns the name of an existing index that satisfies the spec. If there is none it returns
 // "", and a *MismatchError if an existing index would prevent its creation.
-func (want Spec) find(coll string, have []bson.Raw) (string, error) {
+func (want Spec) findEquivalent(coll string, have []bson.Raw) (string, error) {
 	var problem error
 	for _, index := range have {
-		difference, clashes := want.difference(index, false)
+		difference, conflicts := want.difference(index, false)
 		if difference == "" {
-			return nameOf(index), nil
+			return indexName(index), nil
 		}
-		if clashes || nameOf(index) == want.Name {
-			problem = &Mismatch{Name: coll + "." + nameOf(index), Reason: difference}
+		if conflicts || indexName(index) == want.Name {
+			problem = &Mismatch{Name: coll + "." + indexName(index), Reason: difference}
 		}
 	}
 	return "", problem
@@ -220,7 +220,7 @@ func (want Spec) find(coll string, have []bson.Raw) (string, error) {
 
 // isLegacyForm reports whether index, under any name, is the sparse index that earlier releases created for
 // this spec.
-func (want Spec) isFormer(index bson.Raw) bool {
+func (want Spec) isLegacyForm(index bson.Raw) bool {
 	if want.Replaces == "" {
 		return false
 	}
@@ -229,7 +229,7 @@ func (want Spec) isFormer(index bson.Raw) bool {
 	return difference == ""
 }
 
-func nameOf(index bson.Raw) string {
+func indexName(index bson.Raw) string {
 	name, _ := index.Lookup("name").StringValueOK()
 	return name
 }

@@ -18,19 +18,19 @@ import (
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
 
-var specs = []indexes.Spec{
+var testSpecs = []indexes.Spec{
 	{Name: "a_b", Keys: indexes.Ascending("a", "b")},
 	{Name: "newest_partial", Keys: bson.D{{Key: "at", Value: -1}}, Only: "at", Replaces: "newest"},
 	{Name: "done", Keys: indexes.Ascending("done", "_id"), Only: "done"},
 }
 
-func collection(t *testing.T) *mongo.Collection {
+func newCollection(t *testing.T) *mongo.Collection {
 	t.Helper()
 	client, database := mongotest.Standalone(t).Database(t)
 	return client.Database(database).Collection("c")
 }
 
-func add(ctx context.Context, coll *mongo.Collection, keys bson.D, opts *options.IndexOptionsBuilder) error {
+func addIndex(ctx context.Context, coll *mongo.Collection, keys bson.D, opts *options.IndexOptionsBuilder) error {
 	_, err := coll.Indexes().CreateOne(ctx, mongo.IndexModel{Keys: keys, Options: opts})
 	return err
 }
@@ -45,7 +45,7 @@ func requireMismatch(t *testing.T, err error, name, reason string) {
 	require.Equal(t, m.Name+" "+m.Reason, m.Error())
 }
 
-func names(t *testing.T, coll *mongo.Collection) (names []string) {
+func indexNames(t *testing.T, coll *mongo.Collection) (names []string) {
 	t.Helper()
 	specs, err := coll.Indexes().ListSpecifications(t.Context())
 	require.NoError(t, err)
@@ -55,107 +55,107 @@ func names(t *testing.T, coll *mongo.Collection) (names []string) {
 	return names
 }
 
-func create(t *testing.T, coll *mongo.Collection) error {
+func createTestIndexes(t *testing.T, coll *mongo.Collection) error {
 	t.Helper()
-	return indexes.Create(t.Context(), context.WithCancel, coll, specs)
+	return indexes.Create(t.Context(), context.WithCancel, coll, testSpecs)
 }
 
-func exists(field string) bson.D {
+func existsFilter(field string) bson.D {
 	return bson.D{{Key: field, Value: bson.D{{Key: "$exists", Value: true}}}}
 }
 
-func TestCreateMakesWhatIsMissing(t *testing.T) {
+func TestCreateBuildsMissingIndexes(t *testing.T) {
 	t.Parallel()
-	coll := collection(t)
-	require.Equal(t, []string{"a_b", "newest_partial", "done"}, indexes.MissingNames(t.Context(), coll, specs), "a collection that is not there has none")
+	coll := newCollection(t)
+	require.Equal(t, []string{"a_b", "newest_partial", "done"}, indexes.MissingNames(t.Context(), coll, testSpecs), "a missing collection lacks all indexes")
 
-	require.NoError(t, add(t.Context(), coll, bson.D{{Key: "at", Value: -1.0}}, options.Index().SetName("theirs").SetPartialFilterExpression(exists("at"))))
-	require.Equal(t, []string{"a_b", "done"}, indexes.MissingNames(t.Context(), coll, specs), "another name serves, and a number of another width")
+	require.NoError(t, addIndex(t.Context(), coll, bson.D{{Key: "at", Value: -1.0}}, options.Index().SetName("theirs").SetPartialFilterExpression(existsFilter("at"))))
+	require.Equal(t, []string{"a_b", "done"}, indexes.MissingNames(t.Context(), coll, testSpecs), "an index with another name and numeric type is equivalent")
 
 	for range 2 {
 		require.NoError(t, indexes.CreateCollection(t.Context(), coll))
-		require.NoError(t, create(t, coll))
-		require.Empty(t, indexes.MissingNames(t.Context(), coll, specs))
-		require.ElementsMatch(t, []string{"_id_", "theirs", "a_b", "done"}, names(t, coll))
+		require.NoError(t, createTestIndexes(t, coll))
+		require.Empty(t, indexes.MissingNames(t.Context(), coll, testSpecs))
+		require.ElementsMatch(t, []string{"_id_", "theirs", "a_b", "done"}, indexNames(t, coll))
 	}
 }
 
-func TestCreateReplacesWhatEarlierReleasesMade(t *testing.T) {
+func TestCreateReplacesLegacyIndexes(t *testing.T) {
 	t.Parallel()
 	newest := bson.D{{Key: "at", Value: -1}}
 	for name, c := range map[string]struct {
 		others map[string]*options.IndexOptionsBuilder // keyed by index name
 		want   []string
 	}{
-		"ours":              {map[string]*options.IndexOptionsBuilder{"newest": options.Index().SetSparse(true)}, []string{"newest_partial"}},
-		"beside its heir":   {map[string]*options.IndexOptionsBuilder{"newest": options.Index().SetSparse(true), "heir": options.Index().SetPartialFilterExpression(exists("at"))}, []string{"heir"}},
-		"under their name":  {map[string]*options.IndexOptionsBuilder{"theirs": options.Index().SetSparse(true)}, []string{"newest_partial", "theirs"}},
+		"legacy name":       {map[string]*options.IndexOptionsBuilder{"newest": options.Index().SetSparse(true)}, []string{"newest_partial"}},
+		"already replaced":  {map[string]*options.IndexOptionsBuilder{"newest": options.Index().SetSparse(true), "replacement": options.Index().SetPartialFilterExpression(existsFilter("at"))}, []string{"replacement"}},
+		"custom name":       {map[string]*options.IndexOptionsBuilder{"theirs": options.Index().SetSparse(true)}, []string{"newest_partial", "theirs"}},
 		"with more options": {map[string]*options.IndexOptionsBuilder{"newest": options.Index().SetSparse(true).SetUnique(true)}, []string{"newest_partial", "newest"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			coll := collection(t)
+			coll := newCollection(t)
 			for name, opts := range c.others {
-				require.NoError(t, add(t.Context(), coll, newest, opts.SetName(name)))
+				require.NoError(t, addIndex(t.Context(), coll, newest, opts.SetName(name)))
 			}
 			for range 2 {
-				require.NoError(t, create(t, coll))
-				require.ElementsMatch(t, append([]string{"_id_", "a_b", "done"}, c.want...), names(t, coll))
+				require.NoError(t, createTestIndexes(t, coll))
+				require.ElementsMatch(t, append([]string{"_id_", "a_b", "done"}, c.want...), indexNames(t, coll))
 			}
 		})
 	}
 }
 
-func TestASparseIndexServesUntilItIsReplaced(t *testing.T) {
+func TestLegacyIndexIsNotReportedMissing(t *testing.T) {
 	t.Parallel()
-	coll := collection(t)
-	require.NoError(t, add(t.Context(), coll, bson.D{{Key: "at", Value: -1}}, options.Index().SetName("newest").SetSparse(true)))
-	require.Equal(t, []string{"a_b", "done"}, indexes.MissingNames(t.Context(), coll, specs))
+	coll := newCollection(t)
+	require.NoError(t, addIndex(t.Context(), coll, bson.D{{Key: "at", Value: -1}}, options.Index().SetName("newest").SetSparse(true)))
+	require.Equal(t, []string{"a_b", "done"}, indexes.MissingNames(t.Context(), coll, testSpecs))
 }
 
-func TestAnotherIndexInTheWayIsNamed(t *testing.T) {
+func TestCreateReportsConflictingIndex(t *testing.T) {
 	t.Parallel()
-	coll := collection(t)
+	coll := newCollection(t)
 	for name, c := range map[string]struct {
 		keys   bson.D
 		opts   *options.IndexOptionsBuilder
 		reason string
 	}{
-		"newest_partial": {bson.D{{Key: "at", Value: 1}}, options.Index().SetPartialFilterExpression(exists("at")), "has the keys"},
+		"newest_partial": {bson.D{{Key: "at", Value: 1}}, options.Index().SetPartialFilterExpression(existsFilter("at")), "has the keys"},
 		"done":           {indexes.Ascending("done", "_id"), options.Index(), "has the partial filter"},
 		"a_b":            {indexes.Ascending("a", "b"), options.Index().SetUnique(true), "has unique true"},
 		"hidden":         {indexes.Ascending("a", "b"), options.Index().SetHidden(true), "has hidden true"},
 	} {
-		require.NoError(t, add(t.Context(), coll, c.keys, c.opts.SetName(name)))
-		requireMismatch(t, create(t, coll), "c."+name, c.reason)
-		require.Empty(t, indexes.MissingNames(t.Context(), coll, specs), "it cannot be told")
+		require.NoError(t, addIndex(t.Context(), coll, c.keys, c.opts.SetName(name)))
+		requireMismatch(t, createTestIndexes(t, coll), "c."+name, c.reason)
+		require.Empty(t, indexes.MissingNames(t.Context(), coll, testSpecs), "no index is reported missing while one conflicts")
 		require.NoError(t, coll.Drop(t.Context()))
 	}
 }
 
-func TestIndexesOfOthersWithTheSameKeysAreLeftAlone(t *testing.T) {
+func TestCreateKeepsUnrelatedIndexesWithSameKeys(t *testing.T) {
 	t.Parallel()
-	coll := collection(t)
+	coll := newCollection(t)
 	for name, opts := range map[string]*options.IndexOptionsBuilder{
-		"dense": options.Index(), "unique": options.Index().SetUnique(true).SetSparse(true), "some": options.Index().SetPartialFilterExpression(exists("team")),
+		"dense": options.Index(), "unique": options.Index().SetUnique(true).SetSparse(true), "some": options.Index().SetPartialFilterExpression(existsFilter("team")),
 		"german": options.Index().SetCollation(&options.Collation{Locale: "de"}),
 	} {
-		require.NoError(t, add(t.Context(), coll, bson.D{{Key: "at", Value: -1}}, opts.SetName(name)))
+		require.NoError(t, addIndex(t.Context(), coll, bson.D{{Key: "at", Value: -1}}, opts.SetName(name)))
 	}
-	require.NoError(t, create(t, coll))
-	require.ElementsMatch(t, []string{"_id_", "dense", "unique", "some", "german", "a_b", "newest_partial", "done"}, names(t, coll))
+	require.NoError(t, createTestIndexes(t, coll))
+	require.ElementsMatch(t, []string{"_id_", "dense", "unique", "some", "german", "a_b", "newest_partial", "done"}, indexNames(t, coll))
 }
 
-func TestACollationIsRefused(t *testing.T) {
+func TestCreateCollectionRejectsCollation(t *testing.T) {
 	t.Parallel()
-	coll := collection(t)
+	coll := newCollection(t)
 	opts := options.CreateCollection().SetCollation(&options.Collation{Locale: "en", Strength: 2})
 	require.NoError(t, coll.Database().CreateCollection(t.Context(), coll.Name(), opts))
 	requireMismatch(t, indexes.CreateCollection(t.Context(), coll), "c", "byte by byte")
 }
 
 // Another process creates an index between listIndexes and createIndexes.
-func TestAnIndexMadeDifferentlyMeanwhile(t *testing.T) {
+func TestCreateReportsConcurrentlyCreatedIndex(t *testing.T) {
 	t.Parallel()
 	for name, theirs := range map[string]struct {
 		keys bson.D
@@ -167,32 +167,32 @@ func TestAnIndexMadeDifferentlyMeanwhile(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			coll := collection(t)
+			coll := newCollection(t)
 			var first sync.Once
 			monitor := &event.CommandMonitor{Started: func(ctx context.Context, e *event.CommandStartedEvent) {
 				if e.CommandName == "createIndexes" {
 					first.Do(func() {
-						if err := add(ctx, coll, theirs.keys, theirs.opts); err != nil {
+						if err := addIndex(ctx, coll, theirs.keys, theirs.opts); err != nil {
 							t.Error(err)
 						}
 					})
 				}
 			}}
 			mine := mongotest.Standalone(t).Client(t, options.Client().SetMonitor(monitor)).Database(coll.Database().Name()).Collection("c")
-			err := indexes.Create(t.Context(), context.WithCancel, mine, specs)
-			requireMismatch(t, err, "c", "made differently meanwhile")
-			require.True(t, mongox.HasCode(err, theirs.code), "the server's error stays inside")
+			err := indexes.Create(t.Context(), context.WithCancel, mine, testSpecs)
+			requireMismatch(t, err, "c", "created concurrently")
+			require.True(t, mongox.HasCode(err, theirs.code), "the server's error must be wrapped")
 		})
 	}
 }
 
-func TestErrorsOfTheServerStayAsTheyAre(t *testing.T) {
+func TestServerErrorsAreReturnedUnchanged(t *testing.T) {
 	t.Parallel()
 	const invalidNamespace, notOnAView = 73, 166
-	db := collection(t).Database()
+	db := newCollection(t).Database()
 	require.True(t, mongox.HasCode(indexes.CreateCollection(t.Context(), db.Collection("$c")), invalidNamespace))
 
 	require.NoError(t, db.CreateView(t.Context(), "view", "c", mongo.Pipeline{}))
-	err := indexes.Create(t.Context(), context.WithCancel, db.Collection("view"), specs)
+	err := indexes.Create(t.Context(), context.WithCancel, db.Collection("view"), testSpecs)
 	require.True(t, mongox.HasCode(err, notOnAView), "%v", err)
 }

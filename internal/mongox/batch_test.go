@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestSplit(t *testing.T) {
+func TestSplitBatches(t *testing.T) {
 	t.Parallel()
 	const half = maxBatchBytes / 2
 	for name, c := range map[string]struct {

@@ -17,22 +17,22 @@ import (
 type DurableCollection struct {
 	*mongo.Collection // for reads, and for writes to servers other than a standalone
 
-	alone  *mongo.Collection // has the write concern for a standalone server
-	server *topologyCache    // nil if the write concern is the same on every topology
+	standaloneColl *mongo.Collection // has the write concern for a standalone server
+	topology       *topologyCache    // nil if the write concern is the same on every topology
 }
 
 // DurableDatabase creates DurableCollections that share one topology cache.
 type DurableDatabase struct {
-	db     *mongo.Database
-	alone  *writeconcern.WriteConcern
-	server *topologyCache
+	db                *mongo.Database
+	standaloneConcern *writeconcern.WriteConcern
+	topology          *topologyCache
 }
 
 // NewDurableDatabase wraps db. concern must be the write concern that db is configured with.
 func NewDurableDatabase(db *mongo.Database, concern *writeconcern.WriteConcern) DurableDatabase {
-	d := DurableDatabase{db: db, alone: onStandalone(concern)}
-	if d.alone != concern {
-		d.server = &topologyCache{client: db.Client()}
+	d := DurableDatabase{db: db, standaloneConcern: standaloneWriteConcern(concern)}
+	if d.standaloneConcern != concern {
+		d.topology = &topologyCache{client: db.Client()}
 	}
 	return d
 }
@@ -40,39 +40,39 @@ func NewDurableDatabase(db *mongo.Database, concern *writeconcern.WriteConcern) 
 // Collection returns the named collection.
 func (d DurableDatabase) Collection(name string) *DurableCollection {
 	return &DurableCollection{
-		Collection: d.db.Collection(name), server: d.server,
-		alone: d.db.Collection(name, options.Collection().SetWriteConcern(d.alone)),
+		Collection: d.db.Collection(name), topology: d.topology,
+		standaloneColl: d.db.Collection(name, options.Collection().SetWriteConcern(d.standaloneConcern)),
 	}
 }
 
 // standaloneWriteConcern returns w: 1 in place of majority, journaled unless the journal is explicitly
 // disabled. Other write concerns are returned unchanged.
-func onStandalone(given *writeconcern.WriteConcern) *writeconcern.WriteConcern {
-	if given.W != writeconcern.WCMajority {
-		return given
+func standaloneWriteConcern(concern *writeconcern.WriteConcern) *writeconcern.WriteConcern {
+	if concern.W != writeconcern.WCMajority {
+		return concern
 	}
-	journal := given.Journal == nil || *given.Journal
+	journal := concern.Journal == nil || *concern.Journal
 	return &writeconcern.WriteConcern{W: 1, Journal: &journal}
 }
 
 // MayReadUnjournaled reports whether a read can see writes that do not yet satisfy the collection's majority
 // write concern. A standalone exposes a write before journaling it.
 func (c *DurableCollection) ReadsAhead(ctx context.Context) (bool, error) {
-	if c.server == nil {
+	if c.topology == nil {
 		return false, nil
 	}
-	return c.server.standalone(ctx)
+	return c.topology.isStandalone(ctx)
 }
 
 // collectionForWrite returns the collection whose write concern suits the current topology. It returns
 // [ErrNotSent] if the topology cannot be determined.
-func (c *DurableCollection) writer(ctx context.Context) (*mongo.Collection, error) {
-	if c.server == nil || mongo.SessionFromContext(ctx) != nil { // a transaction uses the write concern of its commit
+func (c *DurableCollection) collectionForWrite(ctx context.Context) (*mongo.Collection, error) {
+	if c.topology == nil || mongo.SessionFromContext(ctx) != nil { // a transaction uses the write concern of its commit
 		return c.Collection, nil
 	}
-	standalone, err := c.server.standalone(ctx)
+	standalone, err := c.topology.isStandalone(ctx)
 	if standalone {
-		return c.alone, nil
+		return c.standaloneColl, nil
 	}
 	return c.Collection, err
 }

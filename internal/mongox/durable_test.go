@@ -15,59 +15,59 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-func TestOnStandalone(t *testing.T) {
+func TestStandaloneWriteConcern(t *testing.T) {
 	t.Parallel()
 	yes, no := true, false
 	for name, c := range map[string]struct{ given, want *writeconcern.WriteConcern }{
-		"the default":         {&writeconcern.WriteConcern{W: "majority", Journal: &yes}, &writeconcern.WriteConcern{W: 1, Journal: &yes}},
-		"a majority":          {writeconcern.Majority(), &writeconcern.WriteConcern{W: 1, Journal: &yes}},
-		"one without journal": {&writeconcern.WriteConcern{W: "majority", Journal: &no}, &writeconcern.WriteConcern{W: 1, Journal: &no}},
-		"one server":          {writeconcern.W1(), writeconcern.W1()},
+		"the default":              {&writeconcern.WriteConcern{W: "majority", Journal: &yes}, &writeconcern.WriteConcern{W: 1, Journal: &yes}},
+		"a majority":               {writeconcern.Majority(), &writeconcern.WriteConcern{W: 1, Journal: &yes}},
+		"majority without journal": {&writeconcern.WriteConcern{W: "majority", Journal: &no}, &writeconcern.WriteConcern{W: 1, Journal: &no}},
+		"w: 1":                     {writeconcern.W1(), writeconcern.W1()},
 	} {
 		require.Equal(t, c.want, mongox.StandaloneConcern(c.given), name)
 	}
 }
 
 // The cached topology is expired and wrong, so the write must refresh it.
-func TestAWriteSuitsTheServer(t *testing.T) {
+func TestWriteConcernMatchesTopology(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		server *mongotest.Server
-		before bool
-		w      any
+		server        *mongotest.Server
+		wasStandalone bool
+		w             any
 	}{
 		"standalone":  {mongotest.Standalone(t), false, int32(1)},
 		"replica set": {mongotest.ReplicaSet(t), true, "majority"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			require.Equal(t, c.w, concernOf(t, t.Context(), c.server, c.before, nil))
+			require.Equal(t, c.w, sentWriteConcern(t, t.Context(), c.server, c.wasStandalone, nil))
 		})
 	}
 }
 
 // If the server was a standalone, a write waits for a reply to hello: the server may have joined a replica
 // set.
-func TestAWriteWithoutAnAnswer(t *testing.T) {
+func TestWriteWhenHelloIsLost(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		before bool
-		lost   int
-		w      any
+		wasStandalone bool
+		lost          int
+		w             any
 	}{
-		"some are lost":             {true, 5, int32(1)},
-		"all are lost":              {true, 1000, nil},
-		"it was no standalone once": {false, 1000, "majority"},
+		"some hellos are lost":    {true, 5, int32(1)},
+		"all hellos are lost":     {true, 1000, nil},
+		"cached as a replica set": {false, 1000, "majority"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			var asked atomic.Int32
+			var hellos atomic.Int32
 			ctx, expire := mongotest.ManualDeadline(t)
-			require.Equal(t, c.w, concernOf(t, ctx, mongotest.Standalone(t), c.before, func(m *mongotest.Message) mongotest.Action {
-				if m.Command != "hello" || m.Request.Lookup("lsid").Type == 0 || int(asked.Add(1)) > c.lost { // the driver's own hello commands have no session
+			require.Equal(t, c.w, sentWriteConcern(t, ctx, mongotest.Standalone(t), c.wasStandalone, func(m *mongotest.Message) mongotest.Action {
+				if m.Command != "hello" || m.Request.Lookup("lsid").Type == 0 || int(hellos.Add(1)) > c.lost { // the driver's own hello commands have no session
 					return mongotest.Pass
 				}
-				if asked.Load() > 6 {
+				if hellos.Load() > 6 {
 					expire()
 				}
 				return mongotest.Cut
@@ -78,7 +78,7 @@ func TestAWriteWithoutAnAnswer(t *testing.T) {
 
 // sentWriteConcern sends a write with an expired topology cache and returns its w value, or nil if it was not
 // sent.
-func concernOf(t *testing.T, ctx context.Context, server *mongotest.Server, before bool, onRequest mongotest.Hook) (w any) {
+func sentWriteConcern(t *testing.T, ctx context.Context, server *mongotest.Server, wasStandalone bool, onRequest mongotest.Hook) (w any) {
 	_, name := server.Database(t)
 	proxy := mongotest.NewProxy(t, server.Addr(t))
 	proxy.ShowHousekeeping(true)
@@ -87,7 +87,7 @@ func concernOf(t *testing.T, ctx context.Context, server *mongotest.Server, befo
 	client := server.Client(t, mongotest.Through(proxy), options.Client().SetMonitor(sent.Monitor()))
 	concern := writeconcern.Majority()
 	coll := mongox.NewDurableDatabase(client.Database(name, options.Database().SetWriteConcern(concern)), concern).Collection("c")
-	coll.SetExpiredTopology(before)
+	coll.SetExpiredTopology(wasStandalone)
 	err := coll.FindOneAndUpdate(ctx, bson.D{{Key: "_id", Value: 1}}, bson.D{{Key: "$set", Value: bson.D{{Key: "n", Value: 1}}}}).Err()
 	if len(sent.Commands()) == 0 {
 		require.ErrorIs(t, err, mongox.ErrNotSent)

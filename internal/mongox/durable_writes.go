@@ -10,7 +10,7 @@ import (
 
 // InsertOne calls [mongo.Collection.InsertOne] with the durable write concern.
 func (c *DurableCollection) InsertOne(ctx context.Context, doc any, opts ...options.Lister[options.InsertOneOptions]) (*mongo.InsertOneResult, error) {
-	coll, err := c.writer(ctx)
+	coll, err := c.collectionForWrite(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -19,7 +19,7 @@ func (c *DurableCollection) InsertOne(ctx context.Context, doc any, opts ...opti
 
 // UpdateOne calls [mongo.Collection.UpdateOne] with the durable write concern.
 func (c *DurableCollection) UpdateOne(ctx context.Context, filter, update any, opts ...options.Lister[options.UpdateOneOptions]) (*mongo.UpdateResult, error) {
-	coll, err := c.writer(ctx)
+	coll, err := c.collectionForWrite(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -28,7 +28,7 @@ func (c *DurableCollection) UpdateOne(ctx context.Context, filter, update any, o
 
 // UpdateMany calls [mongo.Collection.UpdateMany] with the durable write concern.
 func (c *DurableCollection) UpdateMany(ctx context.Context, filter, update any, opts ...options.Lister[options.UpdateManyOptions]) (*mongo.UpdateResult, error) {
-	coll, err := c.writer(ctx)
+	coll, err := c.collectionForWrite(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -37,7 +37,7 @@ func (c *DurableCollection) UpdateMany(ctx context.Context, filter, update any, 
 
 // FindOneAndUpdate calls [mongo.Collection.FindOneAndUpdate] with the durable write concern.
 func (c *DurableCollection) FindOneAndUpdate(ctx context.Context, filter, update any, opts ...options.Lister[options.FindOneAndUpdateOptions]) *mongo.SingleResult {
-	coll, err := c.writer(ctx)
+	coll, err := c.collectionForWrite(ctx)
 	if err != nil {
 		return mongo.NewSingleResultFromDocument(bson.D{}, err, nil)
 	}
@@ -46,7 +46,7 @@ func (c *DurableCollection) FindOneAndUpdate(ctx context.Context, filter, update
 
 // DeleteOne calls [mongo.Collection.DeleteOne] with the durable write concern.
 func (c *DurableCollection) DeleteOne(ctx context.Context, filter any, opts ...options.Lister[options.DeleteOneOptions]) (*mongo.DeleteResult, error) {
-	coll, err := c.writer(ctx)
+	coll, err := c.collectionForWrite(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +55,7 @@ func (c *DurableCollection) DeleteOne(ctx context.Context, filter any, opts ...o
 
 // DeleteMany calls [mongo.Collection.DeleteMany] with the durable write concern.
 func (c *DurableCollection) DeleteMany(ctx context.Context, filter any, opts ...options.Lister[options.DeleteManyOptions]) (*mongo.DeleteResult, error) {
-	coll, err := c.writer(ctx)
+	coll, err := c.collectionForWrite(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func (c *DurableCollection) DeleteMany(ctx context.Context, filter any, opts ...
 
 // BulkWrite calls [mongo.Collection.BulkWrite] with the durable write concern.
 func (c *DurableCollection) BulkWrite(ctx context.Context, models []mongo.WriteModel, opts ...options.Lister[options.BulkWriteOptions]) (*mongo.BulkWriteResult, error) {
-	coll, err := c.writer(ctx)
+	coll, err := c.collectionForWrite(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -102,7 +102,7 @@ func NeverMet(err error) bool {
 }
 
 // ErrNotSent marks a write that was never passed to the driver.
-var ErrNotSent = errors.New("nothing was sent")
+var ErrNotSent = errors.New("write was not sent")
 
 // IsNotSent reports whether a command never reached a server, for example because no server or connection was
 // available. A failed retry does not match: the driver then returns the first attempt's error.

@@ -14,52 +14,52 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-func refused(code int) error {
+func writeError(code int) error {
 	return mongo.WriteException{WriteErrors: mongo.WriteErrors{{Code: code}}}
 }
 
-func bulk(code int, concern *mongo.WriteConcernError) error {
+func bulkWriteError(code int, concern *mongo.WriteConcernError) error {
 	return mongo.BulkWriteException{WriteErrors: []mongo.BulkWriteError{{WriteError: mongo.WriteError{Code: code}}}, WriteConcernError: concern}
 }
 
-func TestWhatAnErrorMeansForAWrite(t *testing.T) {
+func TestWriteErrorClassification(t *testing.T) {
 	t.Parallel()
 	concern := &mongo.WriteConcernError{Code: 100} // not one of the unknown-outcome codes
 	for name, c := range map[string]struct {
-		err             error
-		open, neverSent bool
+		err              error
+		unknown, notSent bool
 	}{
-		"none":                         {nil, false, false},
-		"context":                      {context.DeadlineExceeded, true, false},
-		"connection":                   {io.EOF, true, false},
-		"no server":                    {topology.ServerSelectionError{Wrapped: context.DeadlineExceeded}, false, true},
-		"disconnected":                 {mongo.ErrClientDisconnected, false, true},
-		"no free connection":           {topology.WaitQueueTimeoutError{Wrapped: context.DeadlineExceeded}, false, true},
-		"refused":                      {refused(11000), false, false},
-		"interrupted":                  {refused(11600), true, false},
-		"write concern":                {mongo.WriteException{WriteConcernError: concern}, true, false},
-		"refused in a batch":           {bulk(11000, nil), false, false},
-		"interrupted in a batch":       {bulk(11600, nil), true, false},
-		"write concern of a batch":     {bulk(11000, concern), true, false},
-		"command refused":              {mongo.CommandError{Code: 2}, false, false},
-		"command of a primary no more": {mongo.CommandError{Code: 10107}, true, false},
-		"command to be retried":        {mongo.CommandError{Code: 2, Labels: []string{"RetryableWriteError"}}, true, false},
-		"command on a broken line":     {mongo.CommandError{Code: 2, Labels: []string{"NetworkError"}}, true, false},
-		"command without a code":       {mongo.CommandError{}, true, false},
-		"not encodable":                {mongo.MarshalError{Err: io.EOF}, false, false},
-		"no argument":                  {mongo.InvalidArgumentError{}, false, false},
+		"none":                     {nil, false, false},
+		"context":                  {context.DeadlineExceeded, true, false},
+		"connection":               {io.EOF, true, false},
+		"no server":                {topology.ServerSelectionError{Wrapped: context.DeadlineExceeded}, false, true},
+		"disconnected":             {mongo.ErrClientDisconnected, false, true},
+		"no free connection":       {topology.WaitQueueTimeoutError{Wrapped: context.DeadlineExceeded}, false, true},
+		"rejected":                 {writeError(11000), false, false},
+		"interrupted":              {writeError(11600), true, false},
+		"write concern":            {mongo.WriteException{WriteConcernError: concern}, true, false},
+		"rejected in a batch":      {bulkWriteError(11000, nil), false, false},
+		"interrupted in a batch":   {bulkWriteError(11600, nil), true, false},
+		"write concern of a batch": {bulkWriteError(11000, concern), true, false},
+		"command rejected":         {mongo.CommandError{Code: 2}, false, false},
+		"not primary":              {mongo.CommandError{Code: 10107}, true, false},
+		"retryable command":        {mongo.CommandError{Code: 2, Labels: []string{"RetryableWriteError"}}, true, false},
+		"network error":            {mongo.CommandError{Code: 2, Labels: []string{"NetworkError"}}, true, false},
+		"command without a code":   {mongo.CommandError{}, true, false},
+		"not encodable":            {mongo.MarshalError{Err: io.EOF}, false, false},
+		"invalid argument":         {mongo.InvalidArgumentError{}, false, false},
 	} {
-		require.Equal(t, c.open, mongox.IsOutcomeUnknown(c.err), name)
-		require.Equal(t, c.neverSent, mongox.NeverSent(c.err), name)
+		require.Equal(t, c.unknown, mongox.IsOutcomeUnknown(c.err), name)
+		require.Equal(t, c.notSent, mongox.NeverSent(c.err), name)
 		if c.err != nil {
-			require.Equal(t, c.open, mongox.IsOutcomeUnknown(fmt.Errorf("wrapped: %w", c.err)), name)
+			require.Equal(t, c.unknown, mongox.IsOutcomeUnknown(fmt.Errorf("wrapped: %w", c.err)), name)
 		}
 	}
 }
 
-func TestCodes(t *testing.T) {
+func TestErrorCodePredicates(t *testing.T) {
 	t.Parallel()
-	err := fmt.Errorf("wrapped: %w", refused(mongox.CodeUpdateTooLarge))
+	err := fmt.Errorf("wrapped: %w", writeError(mongox.CodeUpdateTooLarge))
 	require.True(t, mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge))
 	require.False(t, mongox.HasCode(err, mongox.CodeBadValue))
 	require.False(t, mongox.HasCode(err))
@@ -68,10 +68,10 @@ func TestCodes(t *testing.T) {
 	require.False(t, mongox.IsCommandError(nil))
 	require.False(t, mongox.IsCommandError(io.EOF))
 	require.True(t, mongox.IsCommandError(fmt.Errorf("wrapped: %w", mongo.CommandError{Code: 13})))
-	require.False(t, mongox.IsCommandError(refused(13)))
+	require.False(t, mongox.IsCommandError(writeError(13)))
 	unmet := mongo.WriteException{WriteConcernError: &mongo.WriteConcernError{Code: 100}}
 	require.True(t, mongox.NeverMet(unmet))
-	require.False(t, mongox.NeverMet(refused(11000)))
+	require.False(t, mongox.NeverMet(writeError(11000)))
 	require.False(t, mongox.NeverMet(nil))
 }
 
@@ -90,6 +90,6 @@ func TestAtlasErrorsAreClassifiedByMessage(t *testing.T) {
 		require.Equal(t, c.unauthorized, mongox.HasCode(err, mongox.CodeUnauthorized), message)
 		require.True(t, mongox.IsRejection(err), message)
 		quoting := mongo.CommandError{Code: mongox.CodeBadValue, Message: message}
-		require.False(t, mongox.HasCode(quoting, mongox.CodeAuthenticationFailed, mongox.CodeUnauthorized), "messages count only with the code of Atlas")
+		require.False(t, mongox.HasCode(quoting, mongox.CodeAuthenticationFailed, mongox.CodeUnauthorized), "a message must match only together with CodeAtlasError")
 	}
 }

@@ -2,9 +2,9 @@ package mongox
 
 import "time"
 
-var StandaloneConcern = onStandalone
+var StandaloneConcern = standaloneWriteConcern
 
 // SetExpiredTopology caches a reply to hello that has just expired.
 func (c *DurableCollection) SetExpiredTopology(standalone bool) {
-	c.server.last.Store(&topologyReply{standalone: standalone, at: time.Now().Add(-topologyTTL)})
+	c.topology.lastReply.Store(&topologyReply{standalone: standalone, sentAt: time.Now().Add(-topologyTTL)})
 }

@@ -30,10 +30,10 @@ func Hello(ctx context.Context, client *mongo.Client) (ServerInfo, error) {
 func parseHello(reply bson.Raw) ServerInfo {
 	msg, _ := reply.Lookup("msg").StringValueOK()
 	router := msg == "isdbgrid"
-	member, _ := reply.Lookup("isreplicaset").BooleanOK() // the replica set is not initiated, or its config is not loaded yet
+	ghostMember, _ := reply.Lookup("isreplicaset").BooleanOK() // the replica set is not initiated, or its config is not loaded yet
 	_, sessions := reply.Lookup("logicalSessionTimeoutMinutes").AsInt64OK()
 	return ServerInfo{
-		Standalone: reply.Lookup("setName").Type != bson.TypeString && !router && !member,
+		Standalone: reply.Lookup("setName").Type != bson.TypeString && !router && !ghostMember,
 		Router:     router, Sessions: sessions,
 	}
 }

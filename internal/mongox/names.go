@@ -9,12 +9,12 @@ import (
 // DatabaseNameProblem returns why MongoDB rejects a database name, worded to follow a field name, or "" if
 // the name is valid. An empty name is accepted: the caller substitutes a default.
 func DatabaseNameProblem(name string) (reason string) {
-	const most = 63
+	const maxBytes = 63
 	switch {
-	case len(name) > most:
-		return fmt.Sprintf("has %d bytes, MongoDB allows %d", len(name), most)
+	case len(name) > maxBytes:
+		return fmt.Sprintf("must be at most %d bytes, got %d", maxBytes, len(name))
 	case strings.ContainsAny(name, "/\\. \"$\x00"): // a Windows server also rejects *<>:|?, and reports that itself
-		return "holds a character that MongoDB refuses (one of /\\. \"$ or NUL)"
+		return "must not contain a space, a NUL byte or any of /\\.\"$"
 	case !utf8.ValidString(name):
 		return "is not UTF-8"
 	}
@@ -24,17 +24,17 @@ func DatabaseNameProblem(name string) (reason string) {
 // PrefixProblem returns why MongoDB rejects collection names that start with prefix, or "" if the prefix is
 // valid or empty. longest is the longest collection name that will follow the prefix.
 func PrefixProblem(database, prefix, longest string) (reason string) {
-	const most = 255
+	const maxBytes = 255
 	namespace := database + "." + prefix + longest
 	switch {
-	case len(namespace) > most:
-		return fmt.Sprintf("makes a namespace of %d bytes, MongoDB allows %d", len(namespace), most)
+	case len(namespace) > maxBytes:
+		return fmt.Sprintf("is too long: the namespace would be %d bytes, and MongoDB allows %d", len(namespace), maxBytes)
 	case strings.ContainsAny(prefix, "$\x00"):
-		return "holds $ or NUL, which MongoDB refuses"
+		return "must not contain $ or a NUL byte"
 	case strings.HasPrefix(prefix, ".") || strings.Contains(prefix, ".."):
-		return "makes an empty part between dots, which MongoDB refuses"
+		return "must not start with a dot or contain consecutive dots"
 	case strings.HasPrefix(prefix, "system."):
-		return `starts with "system.", which is MongoDB's own`
+		return `must not start with "system.", which MongoDB reserves`
 	case !utf8.ValidString(prefix):
 		return "is not UTF-8"
 	}
@@ -47,7 +47,7 @@ func TextProblem(s string) (reason string) {
 	case !utf8.ValidString(s):
 		return "is not UTF-8"
 	case strings.IndexByte(s, 0) >= 0:
-		return "holds a NUL byte"
+		return "contains a NUL byte"
 	}
 	return ""
 }

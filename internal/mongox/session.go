@@ -18,7 +18,7 @@ func WithoutSession(ctx context.Context) context.Context {
 // transaction. It guards writes that would commit outside that transaction or block on its locks.
 func RejectTransaction(ctx context.Context) (_ context.Context, reason string) {
 	if sess := mongo.SessionFromContext(ctx); sess != nil && sess.TransactionRunning() {
-		return nil, "carries an open transaction that this call cannot join; mongo.NewSessionContext(ctx, nil) detaches on purpose"
+		return nil, "has an open transaction that this call cannot join; pass mongo.NewSessionContext(ctx, nil) to run outside it"
 	}
 	return WithoutSession(ctx), ""
 }

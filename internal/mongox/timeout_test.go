@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-func TestTheTimeoutOfAClientIsKnown(t *testing.T) {
+func TestClientTimeout(t *testing.T) {
 	t.Parallel()
 	for want, opts := range map[time.Duration]*options.ClientOptions{
 		0:           options.Client(),

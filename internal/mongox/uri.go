@@ -8,16 +8,16 @@ import (
 // InvalidURIReason returns the validation reason for a connection string that the driver rejected. It omits
 // the driver's error, which quotes parts of uri, if uri may contain a password.
 func InvalidURIReason(uri string, reason error) string {
-	const refused = "is not a connection string that the driver accepts"
-	if mayHoldSecret(uri) {
-		return refused
+	const invalid = "is not a connection string that the driver accepts"
+	if mayContainPassword(uri) {
+		return invalid
 	}
-	return refused + ": " + reason.Error()
+	return invalid + ": " + reason.Error()
 }
 
 // mayContainPassword reports whether any part of uri could be a password, even if uri is incomplete or
 // escaped.
-func mayHoldSecret(uri string) bool {
+func mayContainPassword(uri string) bool {
 	_, rest, _ := strings.Cut(uri, "://")
 	hosts, query, _ := strings.Cut(rest, "?")
 	hosts, _, _ = strings.Cut(hosts, "/")

@@ -9,7 +9,7 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-func TestNothingIsSaidOfWhatMayBeAPassword(t *testing.T) {
+func TestInvalidURIReasonHidesPasswords(t *testing.T) {
 	t.Parallel()
 	reason := errors.New("the reason")
 	for _, open := range []string{"", "mongo://host", "mongodb://host:99999", "mongodb://a,b:27017/x?tls=maybe"} {
@@ -22,7 +22,7 @@ func TestNothingIsSaidOfWhatMayBeAPassword(t *testing.T) {
 	}
 }
 
-func TestTheDatabaseOfAConnectionString(t *testing.T) {
+func TestURIDatabase(t *testing.T) {
 	t.Parallel()
 	for uri, want := range map[string]string{
 		"": "", "mongodb://h": "", "mongodb://h/": "", "mongodb://h/admin": "", "mongodb://h/shop": "shop", "mongodb://a:b@h,i/sh%6Fp?tls=true": "shop", "mongodb+srv://h/shop": "shop", "mongodb://h/%zz": "",

@@ -15,16 +15,16 @@ import (
 )
 
 // The listener leaves while all of the client's connections are in use for two seconds.
-func TestWhoLeavesABusyClientLeavesNoCursor(t *testing.T) {
+func TestLeaveClosesCursorWhilePoolIsBusy(t *testing.T) {
 	t.Parallel()
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	proxy := mongotest.NewProxy(t, s.server.Addr(t))
 	client := s.server.Client(t, mongotest.Through(proxy), options.Client().SetMaxPoolSize(2))
-	l := &listener{notify.New(client.Database(s.db.Name()), "", discard), make(chan float64, 10)}
-	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.heard <- due })
-	l.until(t, true)
+	l := &listener{notify.New(client.Database(s.db.Name()), "", discardLogger), make(chan float64, 10)}
+	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due })
+	l.awaitListening(t, true)
 	s.sender.Ring(1)
-	l.await(t, 1)
+	l.awaitDue(t, 1)
 
 	proxy.OnRequest(mongotest.Always(mongotest.Delay(2*time.Second), "dbStats"))
 	answered := make(chan error)
@@ -38,11 +38,11 @@ func TestWhoLeavesABusyClientLeavesNoCursor(t *testing.T) {
 	for range 2 {
 		require.NoError(t, <-answered)
 	}
-	require.Empty(t, s.cursors(t))
+	require.Empty(t, s.openCursors(t))
 }
 
 // openCursors returns the server's cursors on the notification collection, including idle cursors.
-func (s *scene) cursors(t *testing.T) (cursors []bson.M) {
+func (s *fixture) openCursors(t *testing.T) (cursors []bson.M) {
 	t.Helper()
 	found, err := s.server.Client(t).Database("admin").Aggregate(t.Context(), mongo.Pipeline{
 		{{Key: "$currentOp", Value: bson.D{{Key: "allUsers", Value: true}, {Key: "idleCursors", Value: true}}}},

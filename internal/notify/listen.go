@@ -15,41 +15,41 @@ import (
 )
 
 const (
-	awaitFor   = 20 * time.Second       // how long one getMore waits for a notification
-	patience   = 10 * time.Second       // added to maxAwaitTime for a getMore
-	hearsApart = 10 * time.Millisecond  // pause between batches, so that a burst of notifications is read at once
-	firstPause = 100 * time.Millisecond // before reopening the cursor; doubles while cursors keep failing
-	mostPause  = time.Minute
-	leaveFor   = 10 * time.Second // how long the last listener waits for the cursor to close
-	triesApart = 20 * time.Millisecond
+	maxAwaitTime    = 20 * time.Second       // how long one getMore waits for a notification
+	commandTimeout  = 10 * time.Second       // added to maxAwaitTime for a getMore
+	minReadInterval = 10 * time.Millisecond  // pause between batches, so that a burst of notifications is read at once
+	initialBackoff  = 100 * time.Millisecond // before reopening the cursor; doubles while cursors keep failing
+	maxBackoff      = time.Minute
+	maxCloseTime    = 10 * time.Second // how long the last listener waits for the cursor to close
+	retryInterval   = 20 * time.Millisecond
 )
 
 // subscriber is the callback of one Listen call. Its address is its identity.
-type ear struct{ hear func(due float64) }
+type subscriber struct{ onNotify func(due float64) }
 
 // Listen calls onNotify with the due time of each notification, until ctx is done or leave is called. It also
 // calls onNotify(0) whenever listening starts or is interrupted, because notifications may have been missed.
 // onNotify must not block.
 //
 // All listeners share one cursor. The last listener's leave waits up to grace for that cursor to close.
-func (b *Notifier) Listen(ctx context.Context, grace time.Duration, hear func(due float64)) (leave func()) {
-	e := &ear{hear}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.ears[e] = true; len(b.ears) == 1 {
-		b.open.Store(false)
-		b.deafen = b.startListening()
+func (n *Notifier) Listen(ctx context.Context, grace time.Duration, onNotify func(due float64)) (leave func()) {
+	e := &subscriber{onNotify}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.subscribers[e] = true; len(n.subscribers) == 1 {
+		n.listening.Store(false)
+		n.stopListening = n.startListening()
 	}
-	once := sync.OnceFunc(func() { b.leave(e, min(grace, leaveFor)) })
+	once := sync.OnceFunc(func() { n.unsubscribe(e, min(grace, maxCloseTime)) })
 	stop := context.AfterFunc(ctx, once)
 	return func() { stop(); once() }
 }
 
-func (b *Notifier) startListening() (stop func(grace time.Duration)) {
-	patient, abandon := context.WithCancel(context.Background())
-	ctx, cancel := context.WithCancel(patient)
+func (n *Notifier) startListening() (stop func(grace time.Duration)) {
+	graceCtx, abandon := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(graceCtx)
 	ended := make(chan struct{})
-	go func() { defer close(ended); b.listen(ctx, patient) }()
+	go func() { defer close(ended); n.listenLoop(ctx, graceCtx) }()
 	return func(grace time.Duration) {
 		defer abandon()
 		defer time.AfterFunc(grace, abandon).Stop()
@@ -58,92 +58,92 @@ func (b *Notifier) startListening() (stop func(grace time.Duration)) {
 	}
 }
 
-func (b *Notifier) leave(e *ear, grace time.Duration) {
-	b.mu.Lock()
-	deafen := func(time.Duration) {}
-	if delete(b.ears, e); len(b.ears) == 0 {
-		deafen = b.deafen
+func (n *Notifier) unsubscribe(e *subscriber, grace time.Duration) {
+	n.mu.Lock()
+	stop := func(time.Duration) {}
+	if delete(n.subscribers, e); len(n.subscribers) == 0 {
+		stop = n.stopListening
 	}
-	b.mu.Unlock()
-	deafen(grace)
+	n.mu.Unlock()
+	stop(grace)
 }
 
 // IsListening reports whether notifications are being received, in which case callers may poll less often.
-func (b *Notifier) Hears() bool { return b.open.Load() }
+func (n *Notifier) Hears() bool { return n.listening.Load() }
 
-func (b *Notifier) tell(due float64) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for e := range b.ears {
-		e.hear(due)
+func (n *Notifier) broadcast(due float64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for e := range n.subscribers {
+		e.onNotify(due)
 	}
 }
 
 // listenLoop tails the collection until ctx is done, and reopens failed cursors with exponential backoff.
-func (b *Notifier) listen(ctx, patient context.Context) {
-	for pause := firstPause; ; pause = min(2*pause, mostPause) {
+func (n *Notifier) listenLoop(ctx, graceCtx context.Context) {
+	for backoff := initialBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		opened := time.Now()
-		err := b.follow(ctx, patient)
+		err := n.tail(ctx, graceCtx)
 		if ctx.Err() != nil {
 			return
 		}
-		if errors.Is(err, errEmpty) {
-			err = b.fill(ctx)
+		if errors.Is(err, errCollectionEmpty) {
+			err = n.initCollection(ctx)
 		}
 		if err != nil {
-			b.say(err)
+			n.logFallback(err)
 		}
-		if time.Since(opened) > patience {
-			pause = firstPause
+		if time.Since(opened) > commandTimeout {
+			backoff = initialBackoff
 		}
-		if !wait.For(ctx, pause) {
+		if !wait.For(ctx, backoff) {
 			return
 		}
 	}
 }
 
 // logFallback logs, once per Notifier, why notifications cannot be received.
-func (b *Notifier) say(err error) {
-	b.said.Do(func() {
-		b.logger.Info("mongostore: other processes cannot wake this one, it polls for what they leave", "collection", b.coll.Name(), "error", err)
+func (n *Notifier) logFallback(err error) {
+	n.logFallbackOnce.Do(func() {
+		n.logger.Info("mongostore: cannot receive notifications from other processes, falling back to polling", "collection", n.coll.Name(), "error", err)
 	})
 }
 
-var errEmpty = errors.New("the collection is empty, or not there")
+var errCollectionEmpty = errors.New("notification collection is empty or missing")
 
 // tail broadcasts notifications until the cursor closes or ctx is done. Commands in flight continue until
 // graceCtx is done, because abandoning a reply would leak the cursor on the server.
-func (b *Notifier) follow(ctx, patient context.Context) error {
-	cursor, err := b.lookAtRings(patient)
+func (n *Notifier) tail(ctx, graceCtx context.Context) error {
+	cursor, err := n.openCursor(graceCtx)
 	if err != nil {
 		return err
 	}
-	defer b.close(patient, cursor)
+	defer n.closeCursor(graceCtx, cursor)
 	if cursor.ID() == 0 {
-		return errEmpty
+		return errCollectionEmpty
 	}
-	release, err := reserveConnection(b.coll.Database().Client(), cursor)
+	release, err := reserveConnection(n.coll.Database().Client(), cursor)
 	if err != nil {
 		return err
 	}
 	defer release()
-	defer context.AfterFunc(ctx, func() { b.endWait(patient) })()
-	defer b.deafened(ctx)
-	b.open.Store(true)
-	b.tell(0)
+	defer context.AfterFunc(ctx, func() { n.unblockCursor(graceCtx) })()
+	defer n.markInterrupted(ctx)
+	n.listening.Store(true)
+	n.broadcast(0)
 	for ctx.Err() == nil {
 		switch {
-		case awaitNext(patient, cursor):
+		case awaitNext(graceCtx, cursor):
 			if due, _ := cursor.Current.Lookup("due").AsFloat64OK(); due != never {
-				b.tell(due)
+				n.broadcast(due)
 			}
 			if cursor.RemainingBatchLength() == 0 {
-				wait.For(ctx, hearsApart)
+				wait.For(ctx, minReadInterval)
 			}
 		case cursor.Err() != nil:
 			return cursor.Err()
 		case cursor.ID() == 0:
-			return errEmpty
+			return errCollectionEmpty
 		}
 	}
 	return nil
@@ -152,61 +152,61 @@ func (b *Notifier) follow(ctx, patient context.Context) error {
 // awaitNext waits for a notification with one getMore. Its deadline overrides the client's Timeout, which may
 // be shorter than the wait.
 func awaitNext(ctx context.Context, cursor *mongo.Cursor) bool {
-	ctx, cancel := context.WithTimeout(ctx, awaitFor+patience)
+	ctx, cancel := context.WithTimeout(ctx, maxAwaitTime+commandTimeout)
 	defer cancel()
 	return cursor.TryNext(ctx)
 }
 
-func (b *Notifier) lookAtRings(ctx context.Context) (*mongo.Cursor, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (n *Notifier) openCursor(ctx context.Context) (*mongo.Cursor, error) {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	return b.coll.Find(ctx, bson.D{}, options.Find().SetCursorType(options.TailableAwait).SetMaxAwaitTime(awaitFor))
+	return n.coll.Find(ctx, bson.D{}, options.Find().SetCursorType(options.TailableAwait).SetMaxAwaitTime(maxAwaitTime))
 }
 
 // markInterrupted wakes all subscribers, so that they fall back to polling.
-func (b *Notifier) deafened(ctx context.Context) {
+func (n *Notifier) markInterrupted(ctx context.Context) {
 	if ctx.Err() != nil { // all subscribers have left, and a new listenLoop may already be running
 		return
 	}
-	b.open.Store(false)
-	b.tell(0)
+	n.listening.Store(false)
+	n.broadcast(0)
 }
 
 // unblockCursor ends the cursor's pending getMore by sending a dummy notification. The server would otherwise
 // keep waiting, even after the client disconnects or the cursor is killed.
-func (b *Notifier) endWait(ctx context.Context) {
-	for b.strike(ctx, never) != nil && wait.For(ctx, triesApart) {
+func (n *Notifier) unblockCursor(ctx context.Context) {
+	for n.send(ctx, never) != nil && wait.For(ctx, retryInterval) {
 	}
 }
 
 // closeCursor closes a cursor on the server, retrying while the client's pool is busy. If ctx is done first,
 // the server times the cursor out after some minutes.
-func (b *Notifier) close(ctx context.Context, cursor *mongo.Cursor) {
+func (n *Notifier) closeCursor(ctx context.Context, cursor *mongo.Cursor) {
 	id := cursor.ID()
-	for err := try(ctx, cursor.Close); err != nil && wait.For(ctx, triesApart); {
-		err = try(ctx, func(ctx context.Context) error { return b.kill(ctx, id) })
+	for err := runWithTimeout(ctx, cursor.Close); err != nil && wait.For(ctx, retryInterval); {
+		err = runWithTimeout(ctx, func(ctx context.Context) error { return n.killCursor(ctx, id) })
 	}
 }
 
-func (b *Notifier) kill(ctx context.Context, id int64) error {
-	return b.coll.Database().RunCommand(ctx, bson.D{{Key: "killCursors", Value: b.coll.Name()}, {Key: "cursors", Value: bson.A{id}}}).Err()
+func (n *Notifier) killCursor(ctx context.Context, id int64) error {
+	return n.coll.Database().RunCommand(ctx, bson.D{{Key: "killCursors", Value: n.coll.Name()}, {Key: "cursors", Value: bson.A{id}}}).Err()
 }
 
 // runWithTimeout limits one command to commandTimeout, because a connection can die silently.
-func try(ctx context.Context, command func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func runWithTimeout(ctx context.Context, command func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	return command(ctx)
 }
 
 // initCollection creates the collection if necessary and inserts a document, in case its creator crashed
 // before doing so.
-func (b *Notifier) fill(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (n *Notifier) initCollection(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	err := b.create(ctx)
+	err := n.createCapped(ctx)
 	if err == nil || mongox.HasCode(err, mongox.CodeNamespaceExists) {
-		err = b.first(ctx)
+		err = n.insertFirstDocument(ctx)
 	}
 	return err
 }

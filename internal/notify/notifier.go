@@ -28,12 +28,12 @@ import (
 const Collection = "bell"
 
 const (
-	ringsApart   = 20 * time.Millisecond // between two notifications from one process
-	ringPatience = 5 * time.Second       // enough for a new connection and a write on a slow server
-	muteFor      = time.Minute           // sending pauses this long after an authorization error or an overflow
-	size         = 64 << 10              // fits more than a thousand notifications
-	mostRings    = 10_000                // a higher count means that the collection is not capped
-	looksApart   = 100                   // notifications sent between two document counts
+	minSendInterval = 20 * time.Millisecond // between two notifications from one process
+	sendTimeout     = 5 * time.Second       // enough for a new connection and a write on a slow server
+	muteDuration    = time.Minute           // sending pauses this long after an authorization error or an overflow
+	collectionBytes = 64 << 10              // fits more than a thousand notifications
+	maxDocuments    = 10_000                // a higher count means that the collection is not capped
+	countEvery      = 100                   // notifications sent between two document counts
 )
 
 // never is a due time that listeners ignore.
@@ -45,33 +45,33 @@ type Notifier struct {
 	coll   *mongo.Collection
 	logger *slog.Logger
 
-	mu    sync.Mutex
-	due   float64            // earliest due time not yet sent, or never
-	hurry context.CancelFunc // makes sendLoop stop pausing between notifications
-	quiet chan struct{}      // closed when sendLoop exits; nil if it is not running
-	muted time.Time
-	last  time.Time
-	rings int
+	mu           sync.Mutex
+	pendingDue   float64            // earliest due time not yet sent, or never
+	stopThrottle context.CancelFunc // makes sendLoop stop pausing between notifications
+	sendDone     chan struct{}      // closed when sendLoop exits; nil if it is not running
+	mutedUntil   time.Time
+	lastSent     time.Time
+	sentCount    int
 
-	ears   map[*ear]bool
-	deafen func(grace time.Duration) // blocks until listenLoop has exited
-	open   atomic.Bool
-	said   sync.Once
+	subscribers     map[*subscriber]bool
+	stopListening   func(grace time.Duration) // blocks until listenLoop has exited
+	listening       atomic.Bool
+	logFallbackOnce sync.Once
 }
 
 // New returns a Notifier on the collection prefix+Collection. It performs no I/O.
 func New(db *mongo.Database, prefix string, logger *slog.Logger) *Notifier {
 	coll := db.Collection(prefix+Collection, options.Collection().
 		SetWriteConcern(writeconcern.W1()).SetReadConcern(readconcern.Local()).SetReadPreference(readpref.Primary()))
-	return &Notifier{coll: coll, logger: logger, due: never, ears: map[*ear]bool{}}
+	return &Notifier{coll: coll, logger: logger, pendingDue: never, subscribers: map[*subscriber]bool{}}
 }
 
 // CreateCollection creates the capped collection and inserts one document, because a tailable cursor on an
 // empty collection closes immediately. An existing collection with that name is left unchanged.
-func (b *Notifier) Make(ctx context.Context) error {
-	err := b.create(ctx)
+func (n *Notifier) Make(ctx context.Context) error {
+	err := n.createCapped(ctx)
 	if err == nil {
-		err = b.first(ctx)
+		err = n.insertFirstDocument(ctx)
 	}
 	if mongox.HasCode(err, mongox.CodeNamespaceExists) {
 		return nil
@@ -81,99 +81,99 @@ func (b *Notifier) Make(ctx context.Context) error {
 
 // insertFirstDocument writes with majority concern: the server records a retryable write in its session, and
 // a later transaction in that session would conflict with the record if it read an older snapshot.
-func (b *Notifier) first(ctx context.Context) error {
-	_, err := b.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, ring(0))
+func (n *Notifier) insertFirstDocument(ctx context.Context) error {
+	_, err := n.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, notificationDoc(0))
 	return err
 }
 
-func (b *Notifier) create(ctx context.Context) error {
-	return b.coll.Database().CreateCollection(ctx, b.coll.Name(), options.CreateCollection().SetCapped(true).SetSizeInBytes(size))
+func (n *Notifier) createCapped(ctx context.Context) error {
+	return n.coll.Database().CreateCollection(ctx, n.coll.Name(), options.CreateCollection().SetCapped(true).SetSizeInBytes(collectionBytes))
 }
 
-func ring(due float64) bson.D { return bson.D{{Key: "due", Value: due}} }
+func notificationDoc(due float64) bson.D { return bson.D{{Key: "due", Value: due}} }
 
 // Notify asynchronously notifies other processes that work is due at the given time. Calls within
 // minSendInterval are coalesced into one notification with the earliest due time.
-func (b *Notifier) Ring(due float64) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if time.Now().Before(b.muted) {
+func (n *Notifier) Ring(due float64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if time.Now().Before(n.mutedUntil) {
 		return
 	}
-	if b.due = min(b.due, due); b.quiet != nil {
+	if n.pendingDue = min(n.pendingDue, due); n.sendDone != nil {
 		return
 	}
-	unhurried, hurry := context.WithCancel(context.Background())
-	b.hurry, b.quiet = hurry, make(chan struct{})
-	go b.keepRinging(unhurried)
+	throttle, stopThrottle := context.WithCancel(context.Background())
+	n.stopThrottle, n.sendDone = stopThrottle, make(chan struct{})
+	go n.sendLoop(throttle)
 }
 
 // sendLoop sends notifications until none is pending. It stops pausing between them once throttle is
 // cancelled.
-func (b *Notifier) keepRinging(unhurried context.Context) {
-	for wanted := true; wanted; wanted = b.isWanted() {
-		wait.For(unhurried, time.Until(b.last.Add(ringsApart)))
-		ctx, cancel := context.WithTimeout(context.Background(), ringPatience)
-		err := b.strike(ctx, b.take())
-		b.last = time.Now()
-		if mongox.HasCode(err, mongox.CodeUnauthorized) || b.overflows(ctx) {
-			b.mute()
+func (n *Notifier) sendLoop(throttle context.Context) {
+	for pending := true; pending; pending = n.continueSending() {
+		wait.For(throttle, time.Until(n.lastSent.Add(minSendInterval)))
+		ctx, cancel := context.WithTimeout(context.Background(), sendTimeout)
+		err := n.send(ctx, n.takePendingDue())
+		n.lastSent = time.Now()
+		if mongox.HasCode(err, mongox.CodeUnauthorized) || n.isOverflowing(ctx) {
+			n.pauseSending()
 		}
 		cancel()
 	}
 }
 
 // takePendingDue returns and clears the due time of the pending notification.
-func (b *Notifier) take() (due float64) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	due, b.due = b.due, never
+func (n *Notifier) takePendingDue() (due float64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	due, n.pendingDue = n.pendingDue, never
 	return due
 }
 
 // continueSending reports whether a notification is pending. If none is, it marks sendLoop as finished.
-func (b *Notifier) isWanted() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.due != never {
+func (n *Notifier) continueSending() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.pendingDue != never {
 		return true
 	}
-	b.hurry()
-	close(b.quiet)
-	b.quiet = nil
+	n.stopThrottle()
+	close(n.sendDone)
+	n.sendDone = nil
 	return false
 }
 
 // isOverflowing reports whether the collection has more documents than its cap allows. It counts only once
 // per countEvery calls. Copying a database document by document leaves the collection uncapped, so it would
 // grow forever.
-func (b *Notifier) overflows(ctx context.Context) bool {
-	if b.rings++; b.rings%looksApart != 1 {
+func (n *Notifier) isOverflowing(ctx context.Context) bool {
+	if n.sentCount++; n.sentCount%countEvery != 1 {
 		return false
 	}
-	n, err := b.coll.EstimatedDocumentCount(ctx)
-	if err != nil || n <= mostRings {
+	count, err := n.coll.EstimatedDocumentCount(ctx)
+	if err != nil || count <= maxDocuments {
 		return false
 	}
-	b.rings = 0 // count again on the next call
+	n.sentCount = 0 // count again on the next call
 	return true
 }
 
-func (b *Notifier) mute() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.muted, b.due = time.Now().Add(muteFor), never
+func (n *Notifier) pauseSending() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.mutedUntil, n.pendingDue = time.Now().Add(muteDuration), never
 }
 
 // send inserts a notification only if the collection already contains one. A plain insert would recreate a
 // dropped collection without its cap, and the collection would grow forever.
-func (b *Notifier) strike(ctx context.Context, due float64) error {
+func (n *Notifier) send(ctx context.Context, due float64) error {
 	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }
-	cursor, err := b.coll.Aggregate(ctx, mongo.Pipeline{
+	cursor, err := n.coll.Aggregate(ctx, mongo.Pipeline{
 		stage("$limit", 1),
 		stage("$match", stage("due", stage("$type", "number"))),
-		stage("$replaceWith", stage("$literal", append(ring(due), bson.E{Key: "_id", Value: bson.NewObjectID()}))),
-		stage("$merge", bson.D{{Key: "into", Value: b.coll.Name()}, {Key: "whenMatched", Value: "fail"}}),
+		stage("$replaceWith", stage("$literal", append(notificationDoc(due), bson.E{Key: "_id", Value: bson.NewObjectID()}))),
+		stage("$merge", bson.D{{Key: "into", Value: n.coll.Name()}, {Key: "whenMatched", Value: "fail"}}),
 	})
 	if err != nil {
 		return err
@@ -182,16 +182,16 @@ func (b *Notifier) strike(ctx context.Context, due float64) error {
 }
 
 // Flush waits until all pending notifications have been sent, or ctx is done.
-func (b *Notifier) Idle(ctx context.Context) error {
-	b.mu.Lock()
-	hurry, quiet := b.hurry, b.quiet
-	b.mu.Unlock()
-	if quiet == nil {
+func (n *Notifier) Idle(ctx context.Context) error {
+	n.mu.Lock()
+	stopThrottle, sendDone := n.stopThrottle, n.sendDone
+	n.mu.Unlock()
+	if sendDone == nil {
 		return nil
 	}
-	hurry()
+	stopThrottle()
 	select {
-	case <-quiet:
+	case <-sendDone:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()

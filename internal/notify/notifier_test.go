@@ -19,10 +19,10 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-var discard = slog.New(slog.DiscardHandler)
+var discardLogger = slog.New(slog.DiscardHandler)
 
 // fixture is a test database and a Notifier that sends notifications to it.
-type scene struct {
+type fixture struct {
 	server *mongotest.Server
 	db     *mongo.Database
 	sender *notify.Notifier
@@ -31,78 +31,78 @@ type scene struct {
 // listener is a Notifier that records the due times it receives.
 type listener struct {
 	*notify.Notifier
-	heard chan float64
+	received chan float64
 }
 
-func newScene(t *testing.T, server *mongotest.Server) *scene {
+func newFixture(t *testing.T, server *mongotest.Server) *fixture {
 	t.Helper()
 	client, name := server.Database(t)
-	s := &scene{server: server, db: client.Database(name)}
-	s.sender = notify.New(s.db, "", discard)
+	s := &fixture{server: server, db: client.Database(name)}
+	s.sender = notify.New(s.db, "", discardLogger)
 	t.Cleanup(func() { require.NoError(t, s.sender.Idle(t.Context())) })
 	return s
 }
 
 // listen starts a listener on a separate client for the rest of the test, and waits until its cursor is open.
-func (s *scene) listen(t *testing.T, opts ...*options.ClientOptions) *listener {
+func (s *fixture) listen(t *testing.T, opts ...*options.ClientOptions) *listener {
 	t.Helper()
-	l := &listener{notify.New(s.server.Client(t, opts...).Database(s.db.Name()), "", discard), make(chan float64, 10_000)}
-	t.Cleanup(l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.heard <- due }))
-	l.until(t, true)
+	l := &listener{notify.New(s.server.Client(t, opts...).Database(s.db.Name()), "", discardLogger), make(chan float64, 10_000)}
+	t.Cleanup(l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due }))
+	l.awaitListening(t, true)
 	return l
 }
 
-func (l *listener) until(t *testing.T, hears bool) {
+func (l *listener) awaitListening(t *testing.T, want bool) {
 	t.Helper()
-	require.Eventually(t, func() bool { return l.Hears() == hears }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return l.Hears() == want }, time.Minute, time.Millisecond)
 }
 
 // awaitDue waits for a notification with the given due time.
-func (l *listener) await(t *testing.T, due float64) {
+func (l *listener) awaitDue(t *testing.T, due float64) {
 	t.Helper()
 	for timeout := time.After(time.Minute); ; {
 		select {
-		case got := <-l.heard:
+		case got := <-l.received:
 			if got == due {
 				return
 			}
 		case <-timeout:
-			require.Fail(t, "nothing was heard")
+			require.Fail(t, "timed out waiting for a notification")
 		}
 	}
 }
 
-func (s *scene) names(t *testing.T) []string {
+func (s *fixture) collectionNames(t *testing.T) []string {
 	t.Helper()
 	names, err := s.db.ListCollectionNames(t.Context(), bson.D{})
 	require.NoError(t, err)
 	return names
 }
 
-func TestARingIsHeardInAnotherProcess(t *testing.T) {
+func TestNotificationReachesOtherClients(t *testing.T) {
 	t.Parallel()
 	for name, server := range map[string]func(testing.TB) *mongotest.Server{"Standalone": mongotest.Standalone, "ReplicaSet": mongotest.ReplicaSet} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newScene(t, server(t))
+			s := newFixture(t, server(t))
 			require.NoError(t, s.sender.Make(t.Context()))
-			require.NoError(t, s.sender.Make(t.Context()), "it is there")
+			require.NoError(t, s.sender.Make(t.Context()), "the collection already exists")
 			one, impatient := s.listen(t), s.listen(t, options.Client().SetTimeout(2*time.Second))
 			for i := range 20 {
 				due := float64(i) + 0.5
 				s.sender.Ring(due)
-				one.await(t, due)
-				impatient.await(t, due)
+				one.awaitDue(t, due)
+				impatient.awaitDue(t, due)
 			}
 		})
 	}
 }
 
-func TestWhoListensMakesTheCollection(t *testing.T) {
+func TestListenerRecreatesCollection(t *testing.T) {
 	t.Parallel()
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	l := s.listen(t)
-	require.Equal(t, []string{notify.Collection}, s.names(t))
+	require.Equal(t, []string{notify.Collection}, s.collectionNames(t))
 	for i, drop := range []func() error{
 		func() error { return s.db.Collection(notify.Collection).Drop(t.Context()) },
 		func() error { return s.db.Drop(t.Context()) },
@@ -114,20 +114,20 @@ func TestWhoListensMakesTheCollection(t *testing.T) {
 		},
 	} {
 		require.NoError(t, drop())
-		l.until(t, false)
-		l.until(t, true)
+		l.awaitListening(t, false)
+		l.awaitListening(t, true)
 		due := float64(i) + 1
 		s.sender.Ring(due)
-		l.await(t, due)
+		l.awaitDue(t, due)
 	}
 }
 
-func TestARingMakesNothing(t *testing.T) {
+func TestNotifyWritesOnlyToItsOwnCollection(t *testing.T) {
 	t.Parallel()
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	s.sender.Ring(1)
 	require.NoError(t, s.sender.Idle(t.Context()))
-	require.Empty(t, s.names(t))
+	require.Empty(t, s.collectionNames(t))
 
 	_, err := s.db.Collection(notify.Collection).InsertOne(t.Context(), bson.D{{Key: "tone", Value: "c"}}) // an unrelated collection with the same name
 	require.NoError(t, err)
@@ -139,117 +139,117 @@ func TestARingMakesNothing(t *testing.T) {
 	require.EqualValues(t, 1, n)
 }
 
-func TestManyRingsAreFew(t *testing.T) {
+func TestNotificationsAreCoalesced(t *testing.T) {
 	t.Parallel()
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	sent := mongotest.Commands{Bells: true}
-	b := notify.New(s.server.Client(t, options.Client().SetMonitor(sent.Monitor())).Database(s.db.Name()), "", discard)
-	require.NoError(t, b.Make(t.Context()))
+	notifier := notify.New(s.server.Client(t, options.Client().SetMonitor(sent.Monitor())).Database(s.db.Name()), "", discardLogger)
+	require.NoError(t, notifier.Make(t.Context()))
 	sent.Reset()
 	began := time.Now()
 	for time.Since(began) < 200*time.Millisecond {
-		b.Ring(1)
+		notifier.Ring(1)
 	}
-	require.NoError(t, b.Idle(t.Context()))
+	require.NoError(t, notifier.Idle(t.Context()))
 	lasted := time.Since(began)
 	require.LessOrEqual(t, len(sent.Names()), int(lasted/(20*time.Millisecond))+3)
 	require.NotEmpty(t, sent.Names())
 }
 
-func TestTheServerGoesAwayAndComesBack(t *testing.T) {
+func TestListenerReconnectsAfterOutage(t *testing.T) {
 	t.Parallel()
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	require.NoError(t, s.sender.Make(t.Context()))
 	proxy := mongotest.NewProxy(t, s.server.Addr(t))
 	l := s.listen(t, mongotest.Through(proxy))
 	proxy.Refuse(true)
 	proxy.CutAll()
-	l.until(t, false)
+	l.awaitListening(t, false)
 	proxy.Refuse(false)
-	l.until(t, true)
+	l.awaitListening(t, true)
 	s.sender.Ring(2)
-	l.await(t, 2)
+	l.awaitDue(t, 2)
 }
 
 // logBuffer collects log output. It is safe for concurrent use.
-type log struct {
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (l *log) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.Write(p)
 }
 
-func (l *log) lines() int {
+func (l *logBuffer) lineCount() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return strings.Count(l.text.String(), "\n")
 }
 
-func (l *log) await(t *testing.T) {
+func (l *logBuffer) awaitFirstLine(t *testing.T) {
 	t.Helper()
-	require.Eventually(t, func() bool { return l.lines() > 0 }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return l.lineCount() > 0 }, time.Minute, 10*time.Millisecond)
 }
 
-func TestAnotherCollectionOfThatNameIsLeftAlone(t *testing.T) {
+func TestListenerLeavesUnrelatedCollectionUnchanged(t *testing.T) {
 	t.Parallel()
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	_, err := s.db.Collection(notify.Collection).InsertOne(t.Context(), bson.D{{Key: "tone", Value: "c"}})
 	require.NoError(t, err)
-	var said log
-	b := notify.New(s.db, "", slog.New(slog.NewTextHandler(&said, nil)))
-	leave := b.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
-	said.await(t)
-	require.False(t, b.Hears())
+	var logs logBuffer
+	notifier := notify.New(s.db, "", slog.New(slog.NewTextHandler(&logs, nil)))
+	leave := notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
+	logs.awaitFirstLine(t)
+	require.False(t, notifier.Hears())
 	<-time.After(500 * time.Millisecond) // the listener retries meanwhile, and must not log again
 	leave()
-	require.Equal(t, 1, said.lines())
+	require.Equal(t, 1, logs.lineCount())
 	n, err := s.db.Collection(notify.Collection).CountDocuments(t.Context(), bson.D{})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, n)
 }
 
 // A client's only connection must stay free for its other commands.
-func TestAClientWithOneConnection(t *testing.T) {
+func TestSingleConnectionClientFallsBackToPolling(t *testing.T) {
 	t.Parallel()
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	require.NoError(t, s.sender.Make(t.Context()))
-	var said log
+	var logs logBuffer
 	sent := mongotest.Commands{Bells: true}
 	client := s.server.Client(t, options.Client().SetMaxPoolSize(1).SetMonitor(sent.Monitor()))
-	b := notify.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&said, nil)))
-	defer b.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
-	said.await(t)
-	require.False(t, b.Hears())
+	notifier := notify.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&logs, nil)))
+	defer notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
+	logs.awaitFirstLine(t)
+	require.False(t, notifier.Hears())
 	require.NoError(t, client.Ping(t.Context(), nil))
 	require.NotContains(t, sent.Names(), "getMore", "any wait would block the only connection")
 }
 
 // At most four stores listen on one client, so that connections stay free for other commands.
-func TestManyStoresOfOneClient(t *testing.T) {
+func TestListenersPerClientAreLimited(t *testing.T) {
 	t.Parallel()
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	client := s.server.Client(t, options.Client().SetMaxPoolSize(6))
-	hear := 0
+	listening := 0
 	for i := range 8 {
-		var said log
-		b := notify.New(client.Database(s.db.Name()), fmt.Sprint("store", i), slog.New(slog.NewTextHandler(&said, nil)))
-		defer b.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
-		require.Eventually(t, func() bool { return b.Hears() || said.lines() > 0 }, time.Minute, time.Millisecond)
-		if b.Hears() {
-			hear++
+		var logs logBuffer
+		notifier := notify.New(client.Database(s.db.Name()), fmt.Sprint("store", i), slog.New(slog.NewTextHandler(&logs, nil)))
+		defer notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
+		require.Eventually(t, func() bool { return notifier.Hears() || logs.lineCount() > 0 }, time.Minute, time.Millisecond)
+		if notifier.Hears() {
+			listening++
 		}
 	}
-	require.Equal(t, 4, hear)
+	require.Equal(t, 4, listening)
 }
 
 // Copying a database document by document leaves the collection uncapped.
-func TestACopyThatIsNotCappedDoesNotGrow(t *testing.T) {
+func TestUncappedCollectionStopsGrowing(t *testing.T) {
 	t.Parallel()
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	const copied = 20_000
 	docs := make([]any, copied)
 	for i := range docs {
@@ -267,9 +267,9 @@ func TestACopyThatIsNotCappedDoesNotGrow(t *testing.T) {
 }
 
 // A pool whose connections are in use must not be mistaken for a pool that is too small.
-func TestABusyClientListens(t *testing.T) {
+func TestListenWhilePoolIsBusy(t *testing.T) {
 	t.Parallel()
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	require.NoError(t, s.sender.Make(t.Context()))
 	proxy := mongotest.NewProxy(t, s.server.Addr(t))
 	release := make(chan struct{})
@@ -281,13 +281,13 @@ func TestABusyClientListens(t *testing.T) {
 	}()
 	require.Eventually(t, func() bool { return proxy.Requests().Held > 0 }, time.Minute, time.Millisecond)
 
-	var said log
-	l := &listener{notify.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&said, nil))), make(chan float64, 10_000)}
-	defer l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.heard <- due })()
-	l.until(t, true)
+	var logs logBuffer
+	l := &listener{notify.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&logs, nil))), make(chan float64, 10_000)}
+	defer l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due })()
+	l.awaitListening(t, true)
 	close(release)
 	s.sender.Ring(2)
-	l.await(t, 2)
-	require.Zero(t, said.lines())
+	l.awaitDue(t, 2)
+	require.Zero(t, logs.lineCount())
 	require.NoError(t, <-busy)
 }

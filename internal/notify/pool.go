@@ -14,13 +14,13 @@ import (
 const maxListeners = 4 // per client, however large its pool is
 
 var (
-	errPoolTooSmall = errors.New("the client has no connection to spare: raise its MaxPoolSize")
-	errPoolUnknown  = errors.New("the size of the connection pool cannot be read from this version of the driver")
-	errTooMany      = errors.New("other stores of the same client wait already, each on a connection")
+	errPoolTooSmall     = errors.New("connection pool is too small to listen for notifications: raise MaxPoolSize")
+	errPoolSizeUnknown  = errors.New("cannot read the connection pool size from this driver version")
+	errTooManyListeners = errors.New("too many stores on this client are already listening for notifications")
 )
 
-// listeners counts the waiting cursors of each client.
-var listeners = struct {
+// listenersByClient counts the waiting cursors of each client.
+var listenersByClient = struct {
 	sync.Mutex
 	count map[*mongo.Client]int
 }{count: map[*mongo.Client]int{}}
@@ -29,22 +29,22 @@ var listeners = struct {
 // for other commands.
 func reserveConnection(client *mongo.Client, cursor *mongo.Cursor) (release func(), err error) {
 	size, known := poolSize(cursor)
-	listeners.Lock()
-	defer listeners.Unlock()
-	switch n := listeners.count[client]; {
+	listenersByClient.Lock()
+	defer listenersByClient.Unlock()
+	switch n := listenersByClient.count[client]; {
 	case !known:
-		return nil, errPoolUnknown
+		return nil, errPoolSizeUnknown
 	case n == maxListeners:
-		return nil, errTooMany
+		return nil, errTooManyListeners
 	case uint64(n)+1 >= size:
 		return nil, errPoolTooSmall
 	}
-	listeners.count[client]++
+	listenersByClient.count[client]++
 	return func() {
-		listeners.Lock()
-		defer listeners.Unlock()
-		if listeners.count[client]--; listeners.count[client] == 0 {
-			delete(listeners.count, client)
+		listenersByClient.Lock()
+		defer listenersByClient.Unlock()
+		if listenersByClient.count[client]--; listenersByClient.count[client] == 0 {
+			delete(listenersByClient.count, client)
 		}
 	}, nil
 }

@@ -19,25 +19,25 @@ import (
 )
 
 // startListening returns a new Notifier once it is listening or has logged its fallback to polling.
-func startListening(t *testing.T, db *mongo.Database, prefix string) (b *notify.Notifier, leave func()) {
+func startListening(t *testing.T, db *mongo.Database, prefix string) (notifier *notify.Notifier, leave func()) {
 	t.Helper()
-	var said log
-	b = notify.New(db, prefix, slog.New(slog.NewTextHandler(&said, nil)))
-	leave = b.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
-	require.Eventually(t, func() bool { return b.Hears() || said.lines() > 0 }, mongotest.Timeout, time.Millisecond)
-	return b, leave
+	var logs logBuffer
+	notifier = notify.New(db, prefix, slog.New(slog.NewTextHandler(&logs, nil)))
+	leave = notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
+	require.Eventually(t, func() bool { return notifier.Hears() || logs.lineCount() > 0 }, mongotest.Timeout, time.Millisecond)
+	return notifier, leave
 }
 
-func TestTheOnlyConnectionIsNeverHeld(t *testing.T) {
+func TestListenerNeverHoldsOnlyConnection(t *testing.T) {
 	t.Parallel()
 	for _, interval := range []time.Duration{20 * time.Millisecond, 400 * time.Millisecond} {
 		t.Run(interval.String(), func(t *testing.T) {
 			t.Parallel()
-			s := newScene(t, mongotest.Standalone(t))
+			s := newFixture(t, mongotest.Standalone(t))
 			require.NoError(t, s.sender.Make(t.Context()))
 			sent := mongotest.Commands{Bells: true}
 			db := s.server.Client(t, options.Client().SetMaxPoolSize(1).SetMonitor(sent.Monitor())).Database(s.db.Name())
-			b, leave := startListening(t, db, "")
+			notifier, leave := startListening(t, db, "")
 			defer leave()
 			attempts := func() int {
 				return len(slices.DeleteFunc(sent.Names(), func(name string) bool { return name != "find" }))
@@ -48,7 +48,7 @@ func TestTheOnlyConnectionIsNeverHeld(t *testing.T) {
 			}, mongotest.Timeout, interval)
 			require.NoError(t, s.sender.Idle(t.Context()))
 			require.NotContains(t, sent.Names(), "getMore")
-			require.False(t, b.Hears())
+			require.False(t, notifier.Hears())
 		})
 	}
 }
@@ -58,13 +58,13 @@ func TestListenersLeaveAConnectionFree(t *testing.T) {
 	for size, want := range map[uint64]int{1: 0, 2: 1, 3: 2, 4: 3, 5: 4, 100: 4, 0: 4} {
 		t.Run(fmt.Sprint("MaxPoolSize ", size), func(t *testing.T) {
 			t.Parallel()
-			s := newScene(t, mongotest.Standalone(t))
+			s := newFixture(t, mongotest.Standalone(t))
 			db := s.server.Client(t, options.Client().SetMaxPoolSize(size)).Database(s.db.Name())
 			listening := 0
 			for i := range want + 1 {
-				b, leave := startListening(t, db, fmt.Sprint("store", i))
+				notifier, leave := startListening(t, db, fmt.Sprint("store", i))
 				defer leave()
-				if b.Hears() {
+				if notifier.Hears() {
 					listening++
 				}
 			}
@@ -73,9 +73,9 @@ func TestListenersLeaveAConnectionFree(t *testing.T) {
 	}
 }
 
-func TestAStoreTakesOverTheConnectionOfOneThatLeft(t *testing.T) {
+func TestListenerTakesOverReleasedConnection(t *testing.T) {
 	t.Parallel()
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	db := s.server.Client(t, options.Client().SetMaxPoolSize(2)).Database(s.db.Name())
 	_, leaveFirst := startListening(t, db, "first")
 	second, leaveSecond := startListening(t, db, "second")
@@ -86,28 +86,28 @@ func TestAStoreTakesOverTheConnectionOfOneThatLeft(t *testing.T) {
 	require.Eventually(t, second.Hears, mongotest.Timeout, time.Millisecond)
 }
 
-func TestADistantServer(t *testing.T) {
+func TestHighLatencyServer(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "waits for a slow server")
-	s := newScene(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	require.NoError(t, s.sender.Make(t.Context()))
 	distant := func(t *testing.T, logger *slog.Logger) *notify.Notifier {
 		client := mongotest.Connect(t, imitate.Distant(t, s.server.Addr(t)))
 		require.NoError(t, client.Ping(t.Context(), nil))
 		return notify.New(client.Database(s.db.Name()), "", logger)
 	}
-	var said log
-	l := &listener{distant(t, slog.New(slog.NewTextHandler(&said, nil))), make(chan float64, 100)}
-	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.heard <- due })
-	l.until(t, true)
+	var logs logBuffer
+	l := &listener{distant(t, slog.New(slog.NewTextHandler(&logs, nil))), make(chan float64, 100)}
+	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due })
+	l.awaitListening(t, true)
 	t.Run("Sends", func(t *testing.T) {
-		sender := distant(t, discard)
+		sender := distant(t, discardLogger)
 		sender.Ring(7)
 		require.NoError(t, sender.Idle(t.Context()))
 		require.NoError(t, s.db.Collection(notify.Collection).FindOne(t.Context(), bson.D{{Key: "due", Value: 7}}).Err())
-		l.await(t, 7)
+		l.awaitDue(t, 7)
 	})
 	leave()
-	require.Zero(t, said.lines(), "a slow connection is not a full pool")
-	require.Empty(t, s.cursors(t))
+	require.Zero(t, logs.lineCount(), "a slow connection is not a full pool")
+	require.Empty(t, s.openCursors(t))
 }

@@ -81,9 +81,9 @@ func AppendTextOrNull(dst []byte, key, s string) []byte {
 }
 
 // AppendFieldsExcept appends all fields of doc except the one named skip.
-func AppendFieldsBut(dst []byte, doc bson.Raw, but string) []byte {
+func AppendFieldsBut(dst []byte, doc bson.Raw, skip string) []byte {
 	for e := range Elements(doc) {
-		if e.Key() != but {
+		if e.Key() != skip {
 			dst = append(dst, e...)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
 
-func TestAll(t *testing.T) {
+func TestReadAll(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
 	coll := client.Database(database).Collection("docs")
@@ -25,7 +25,7 @@ func TestAll(t *testing.T) {
 	_, err := coll.InsertMany(t.Context(), want)
 	require.NoError(t, err)
 	sorted := options.Find().SetSort(bson.D{{Key: "_id", Value: 1}})
-	for name, batch := range map[string]int32{"in one batch": 300, "in several": 100} {
+	for name, batch := range map[string]int32{"in one batch": 300, "in several batches": 100} {
 		cur, err := coll.Find(t.Context(), bson.D{}, sorted.SetBatchSize(batch))
 		require.NoError(t, err)
 		docs, err := rawbson.ReadAll(t.Context(), cur)
@@ -34,7 +34,7 @@ func TestAll(t *testing.T) {
 		for i, doc := range docs {
 			require.EqualValues(t, i, doc.Lookup("_id").Int32(), name)
 		}
-		require.Zero(t, cur.ID(), "it is closed")
+		require.Zero(t, cur.ID(), "the cursor must be closed")
 	}
 	cur, err := coll.Find(t.Context(), bson.D{{Key: "_id", Value: "none"}})
 	require.NoError(t, err)
@@ -50,7 +50,7 @@ func TestAll(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-func TestAllEndsThoughTheServerIsSilent(t *testing.T) {
+func TestReadAllReturnsIfServerIsUnresponsive(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)

@@ -14,7 +14,7 @@ func Logger(l *slog.Logger) *slog.Logger {
 	if l == nil {
 		return slog.New(slog.DiscardHandler)
 	}
-	return slog.New(bounded{l.Handler()})
+	return slog.New(truncatingHandler{l.Handler()})
 }
 
 // StackKey is the key of the stack trace attribute, which is not truncated: the runtime limits its size.
@@ -22,20 +22,20 @@ const StackKey = "stack"
 
 // truncatingHandler truncates a record's own attributes. Attributes added by Logger.With come only from the
 // user, and are left unchanged.
-type bounded struct{ slog.Handler }
+type truncatingHandler struct{ slog.Handler }
 
-func (b bounded) Handle(ctx context.Context, line slog.Record) error {
-	short := slog.NewRecord(line.Time, line.Level, line.Message, line.PC)
-	line.Attrs(func(a slog.Attr) bool {
-		short.AddAttrs(clipped(a))
+func (b truncatingHandler) Handle(ctx context.Context, record slog.Record) error {
+	truncated := slog.NewRecord(record.Time, record.Level, record.Message, record.PC)
+	record.Attrs(func(a slog.Attr) bool {
+		truncated.AddAttrs(truncateAttr(a))
 		return true
 	})
-	return b.Handler.Handle(ctx, short)
+	return b.Handler.Handle(ctx, truncated)
 }
 
-func clipped(a slog.Attr) slog.Attr {
+func truncateAttr(a slog.Attr) slog.Attr {
 	if err, ok := a.Value.Any().(error); ok {
-		return slog.Any(a.Key, shortError{err})
+		return slog.Any(a.Key, truncatedError{err})
 	}
 	if a.Value.Kind() == slog.KindString && a.Key != StackKey {
 		return slog.String(a.Key, Clip(a.Value.String()))
@@ -44,59 +44,59 @@ func clipped(a slog.Attr) slog.Attr {
 }
 
 // truncatedError wraps an error and truncates its text.
-type shortError struct{ error }
+type truncatedError struct{ error }
 
-func (e shortError) Error() string { return Clip(e.error.Error()) }
-func (e shortError) Unwrap() error { return e.error }
+func (e truncatedError) Error() string { return Clip(e.error.Error()) }
+func (e truncatedError) Unwrap() error { return e.error }
 
 // RateLimited wraps l for messages that repeat heavily during an outage. It logs each message at most ten
 // times a minute, and adds the number of dropped records to the next record that it logs.
 func Seldom(l *slog.Logger) *slog.Logger {
-	return slog.New(&seldom{Handler: l.Handler(), minutes: map[string]*minute{}})
+	return slog.New(&rateLimitHandler{Handler: l.Handler(), windows: map[string]*rateWindow{}})
 }
 
-const linesPerMinute = 10
+const maxRecordsPerMinute = 10
 
-type seldom struct {
+type rateLimitHandler struct {
 	slog.Handler
 	mu      sync.Mutex
-	minutes map[string]*minute // keyed by log message
+	windows map[string]*rateWindow // keyed by log message
 }
 
 // rateWindow counts the records of one log message during one minute.
-type minute struct {
-	began            time.Time
-	written, leftOut int
+type rateWindow struct {
+	start            time.Time
+	written, dropped int
 }
 
-func (s *seldom) Handle(ctx context.Context, line slog.Record) error {
-	leftOut, room := s.room(line)
-	if !room {
+func (s *rateLimitHandler) Handle(ctx context.Context, record slog.Record) error {
+	dropped, allowed := s.allow(record)
+	if !allowed {
 		return nil
 	}
-	if leftOut > 0 {
-		line = line.Clone()
-		line.AddAttrs(slog.Int("left_out", leftOut))
+	if dropped > 0 {
+		record = record.Clone()
+		record.AddAttrs(slog.Int("left_out", dropped))
 	}
-	return s.Handler.Handle(ctx, line)
+	return s.Handler.Handle(ctx, record)
 }
 
 // allow reports whether a record may be logged, and how many were dropped since the last logged record.
-func (s *seldom) room(line slog.Record) (leftOut int, ok bool) {
+func (s *rateLimitHandler) allow(record slog.Record) (dropped int, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := s.minutes[line.Message]
-	if m == nil || line.Time.Sub(m.began) >= time.Minute {
+	m := s.windows[record.Message]
+	if m == nil || record.Time.Sub(m.start) >= time.Minute {
 		if m != nil {
-			leftOut = m.leftOut
+			dropped = m.dropped
 		}
-		m = &minute{began: line.Time}
-		s.minutes[line.Message] = m
+		m = &rateWindow{start: record.Time}
+		s.windows[record.Message] = m
 	}
-	if m.written == linesPerMinute {
-		m.leftOut++
+	if m.written == maxRecordsPerMinute {
+		m.dropped++
 		return 0, false
 	}
 	m.written++
-	return leftOut, true
+	return dropped, true
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-func TestALongTextIsCutBetweenCharacters(t *testing.T) {
+func TestErrorTextTruncatesAtCharacterBoundary(t *testing.T) {
 	t.Parallel()
 	require.Empty(t, texts.OfError(nil))
 	for text, want := range map[string]string{
@@ -34,17 +34,17 @@ func TestALongTextIsCutBetweenCharacters(t *testing.T) {
 }
 
 // verboseError implements every interface through which a log handler could print more than the Error text.
-type talkative struct{ text string }
+type verboseError struct{ text string }
 
-func (e talkative) Error() string              { return e.text }
-func (e talkative) Unwrap() error              { return io.EOF }
-func (e talkative) Format(s fmt.State, _ rune) { _, _ = io.WriteString(s, "a stack") }
-func (e talkative) MarshalJSON() ([]byte, error) {
+func (e verboseError) Error() string              { return e.text }
+func (e verboseError) Unwrap() error              { return io.EOF }
+func (e verboseError) Format(s fmt.State, _ rune) { _, _ = io.WriteString(s, "a stack") }
+func (e verboseError) MarshalJSON() ([]byte, error) {
 	return json.Marshal(map[string]string{"not": "text"})
 }
-func (e talkative) LogValue() slog.Value { return slog.GroupValue(slog.String("not", "text")) }
+func (e verboseError) LogValue() slog.Value { return slog.GroupValue(slog.String("not", "text")) }
 
-func TestLogLinesAreBounded(t *testing.T) {
+func TestLogAttributesAreTruncated(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", 100_000)
 	for name, handler := range map[string]func(io.Writer, *slog.HandlerOptions) slog.Handler{
@@ -53,7 +53,7 @@ func TestLogLinesAreBounded(t *testing.T) {
 	} {
 		var out bytes.Buffer
 		logger := texts.Logger(slog.New(handler(&out, &slog.HandlerOptions{AddSource: true})).With("service", "billing"))
-		logger.Info("said", "error", talkative{long}, "execution", long, "n", 5)
+		logger.Info("said", "error", verboseError{long}, "execution", long, "n", 5)
 		line := out.String()
 		require.Less(t, len(line), 3*texts.Most, name)
 		require.Equal(t, 2, strings.Count(line, strings.Repeat("x", texts.Most)+"..."), name)
@@ -66,16 +66,16 @@ func TestLogLinesAreBounded(t *testing.T) {
 		require.Contains(t, out.String(), long, name)
 		require.NotContains(t, out.String(), "not asked for", name)
 	}
-	texts.Logger(nil).Error("to nobody")
+	texts.Logger(nil).Error("discarded")
 }
 
 // unwrappingHandler records whether a logged error wraps io.EOF. Error reporters inspect errors in this way.
-type looking struct {
+type unwrappingHandler struct {
 	slog.Handler
 	found *bool
 }
 
-func (l looking) Handle(_ context.Context, line slog.Record) error {
+func (l unwrappingHandler) Handle(_ context.Context, line slog.Record) error {
 	line.Attrs(func(a slog.Attr) bool {
 		err, isError := a.Value.Any().(error)
 		*l.found = isError && errors.Is(err, io.EOF)
@@ -84,28 +84,28 @@ func (l looking) Handle(_ context.Context, line slog.Record) error {
 	return nil
 }
 
-func TestAnErrorInALogLineStaysAnError(t *testing.T) {
+func TestLoggedErrorCanBeUnwrapped(t *testing.T) {
 	t.Parallel()
 	found := false
-	texts.Logger(slog.New(looking{slog.NewTextHandler(io.Discard, nil), &found})).Warn("said", "error", fmt.Errorf("wrapped: %w", talkative{"end"}))
+	texts.Logger(slog.New(unwrappingHandler{slog.NewTextHandler(io.Discard, nil), &found})).Warn("said", "error", fmt.Errorf("wrapped: %w", verboseError{"end"}))
 	require.True(t, found)
 }
 
-func TestALineThatComesByTheThousandIsWrittenSeldom(t *testing.T) {
+func TestRateLimitedDropsRepeatedMessages(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
 	handler := texts.Seldom(slog.New(slog.NewTextHandler(&out, nil))).Handler()
-	say := func(at time.Time, message string) string {
+	logAt := func(at time.Time, message string) string {
 		out.Reset()
 		require.NoError(t, handler.Handle(t.Context(), slog.NewRecord(at, slog.LevelInfo, message, 0)))
 		return out.String()
 	}
 	start := time.Now()
 	for i := range 1000 {
-		require.Equal(t, i < 10, say(start, "failed") != "")
+		require.Equal(t, i < 10, logAt(start, "failed") != "")
 	}
-	require.Contains(t, say(start, "another"), "another")
-	require.Empty(t, say(start.Add(time.Minute-1), "failed"))
-	require.Contains(t, say(start.Add(time.Minute), "failed"), "left_out=991")
-	require.NotContains(t, say(start.Add(time.Minute), "failed"), "left_out")
+	require.Contains(t, logAt(start, "another"), "another")
+	require.Empty(t, logAt(start.Add(time.Minute-1), "failed"))
+	require.Contains(t, logAt(start.Add(time.Minute), "failed"), "left_out=991")
+	require.NotContains(t, logAt(start.Add(time.Minute), "failed"), "left_out")
 }

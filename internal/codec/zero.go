@@ -11,52 +11,52 @@ import (
 // any depth, of type sync.Mutex, RWMutex, Cond or WaitGroup, or of a type with Lock and Unlock methods and no
 // exported fields. A sync.Once is reset, even while it is running, so that its result is recomputed.
 func Clear(v reflect.Value) {
-	if !holdsLock(v.Type()) {
+	if !containsLock(v.Type()) {
 		v.SetZero()
 		return
 	}
-	clearFields(v)
+	zeroFields(v)
 }
 
-func clearFields(v reflect.Value) {
+func zeroFields(v reflect.Value) {
 	for i := range v.NumField() {
-		clearAround(v.Field(i))
+		zeroValueExceptLocks(v.Field(i))
 	}
 }
 
-func clearAround(v reflect.Value) {
+func zeroValueExceptLocks(v reflect.Value) {
 	switch t := v.Type(); {
 	case isLock(t):
-	case !holdsLock(t):
+	case !containsLock(t):
 		reflect.NewAt(t, v.Addr().UnsafePointer()).Elem().SetZero() // SetZero on v itself would panic for an unexported field
 	case t.Kind() == reflect.Array:
 		for i := range v.Len() {
-			clearAround(v.Index(i))
+			zeroValueExceptLocks(v.Index(i))
 		}
 	default:
-		clearFields(v)
+		zeroFields(v)
 	}
 }
 
-var lockHolders sync.Map // reflect.Type -> bool
+var containsLockCache sync.Map // reflect.Type -> bool
 
 // containsLock reports whether t is a lock or contains one by value. The result is cached per type.
-func holdsLock(t reflect.Type) bool {
+func containsLock(t reflect.Type) bool {
 	if t.Kind() != reflect.Struct && t.Kind() != reflect.Array {
 		return isLock(t)
 	}
-	if holds, known := lockHolders.Load(t); known {
+	if holds, known := containsLockCache.Load(t); known {
 		return holds.(bool)
 	}
 	holds := isLock(t)
 	if t.Kind() == reflect.Array {
-		holds = holds || t.Len() > 0 && holdsLock(t.Elem())
+		holds = holds || t.Len() > 0 && containsLock(t.Elem())
 	} else {
 		for i := 0; i < t.NumField() && !holds; i++ {
-			holds = holdsLock(t.Field(i).Type)
+			holds = containsLock(t.Field(i).Type)
 		}
 	}
-	lockHolders.Store(t, holds)
+	containsLockCache.Store(t, holds)
 	return holds
 }
 
@@ -67,10 +67,10 @@ func isLock(t reflect.Type) bool {
 	case t.Size() == 0 || !reflect.PointerTo(t).Implements(reflect.TypeFor[sync.Locker]()):
 		return false // a zero-size Locker is only a noCopy marker
 	}
-	return Declares(t, "Lock") && Declares(t, "Unlock") && !hasExported(t)
+	return DeclaresMethod(t, "Lock") && DeclaresMethod(t, "Unlock") && !hasExportedField(t)
 }
 
-func hasExported(t reflect.Type) bool {
+func hasExportedField(t reflect.Type) bool {
 	if t.Kind() != reflect.Struct {
 		return false
 	}
@@ -84,7 +84,7 @@ func hasExported(t reflect.Type) bool {
 
 // DeclaresMethod reports whether t or *t declares the method itself, as opposed to promoting it from an
 // embedded field. The compiler's wrappers for promoted methods have no source file.
-func Declares(t reflect.Type, method string) bool {
+func DeclaresMethod(t reflect.Type, method string) bool {
 	for _, t := range []reflect.Type{t, reflect.PointerTo(t)} {
 		m, ok := t.MethodByName(method)
 		if !ok {

@@ -59,14 +59,14 @@ func (key) MarshalText() ([]byte, error)            { return []byte("k"), nil }
 func (level) MarshalText() ([]byte, error)          { return []byte("high"), nil }
 func (l *level) UnmarshalText(b []byte) (err error) { *l = level(len(b)); return nil }
 
-func circle() circular {
+func newCircular() circular {
 	var c circular
 	c.Parent = &c
 	return c
 }
 
 // Each case is first checked against encoding/json itself.
-func TestWhatJSONWritesAndCannotRead(t *testing.T) {
+func TestMayFailToDecodeDetectsUndecodableValues(t *testing.T) {
 	t.Parallel()
 	cases := []any{
 		struct{ S polygon }{square{2}}, struct{ Err error }{errors.New("x")}, struct {
@@ -82,12 +82,12 @@ func TestWhatJSONWritesAndCannotRead(t *testing.T) {
 	}
 	for _, c := range cases {
 		v := addressableCopy(c)
-		require.False(t, roundTrips(t, v), "%T is no case", c)
+		require.False(t, roundTrips(t, v), "bad test case: %T round-trips", c)
 		require.True(t, WritesOneWay(v), "%T", c)
 	}
 }
 
-func TestWhatJSONReads(t *testing.T) {
+func TestMayFailToDecodeAcceptsDecodableValues(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	for _, c := range []any{
@@ -118,35 +118,35 @@ func TestWhatJSONReads(t *testing.T) {
 			M  map[netip.Addr]time.Time
 			B  []byte
 		}{T: now, P: &now, R: []byte("1"), N: "5", M: map[netip.Addr]time.Time{netip.IPv6Loopback(): now}},
-		circle(),
+		newCircular(),
 	} {
 		v := addressableCopy(c)
-		require.True(t, roundTrips(t, v), "%T is no case", c)
+		require.True(t, roundTrips(t, v), "bad test case: %T does not round-trip", c)
 		require.False(t, WritesOneWay(v), "%T", c)
 	}
 }
 
 // If one field hides another, only decoding gives the exact answer.
-func TestAHiddenFieldIsOnlySuspected(t *testing.T) {
+func TestShadowedFieldIsFalsePositive(t *testing.T) {
 	t.Parallel()
 	v := addressableCopy(hiding{hidden: hidden{square{1}}})
 	require.True(t, roundTrips(t, v))
 	require.True(t, WritesOneWay(v))
 }
 
-func TestMostTypesAreNotLookedAt(t *testing.T) {
+func TestMayFailToDecodeSkipsSafeTypes(t *testing.T) {
 	v := addressableCopy(struct {
 		T     time.Time
 		Items []struct{ N int }
 		M     map[string]any
 	}{Items: make([]struct{ N int }, 1000)})
 	require.Zero(t, testing.AllocsPerRun(100, func() { WritesOneWay(v) }))
-	require.False(t, mayBeOneWay(v.Type()))
+	require.False(t, typeMayFailToDecode(v.Type()))
 }
 
-func addressableCopy(of any) reflect.Value {
-	v := reflect.New(reflect.TypeOf(of)).Elem()
-	v.Set(reflect.ValueOf(of))
+func addressableCopy(value any) reflect.Value {
+	v := reflect.New(reflect.TypeOf(value)).Elem()
+	v.Set(reflect.ValueOf(value))
 	return v
 }
 

@@ -10,9 +10,9 @@ import (
 )
 
 type (
-	noCopy struct{}
-	spin   struct{ held atomic.Int32 }
-	gate   chan struct{}
+	noCopy   struct{}
+	spinLock struct{ held atomic.Int32 }
+	chanLock chan struct{}
 	// cache has an exported field, so it counts as data that contains a lock, not as a lock.
 	cache struct {
 		mu    sync.Mutex
@@ -24,21 +24,21 @@ type (
 	}
 )
 
-func (*noCopy) Lock()    {}
-func (*noCopy) Unlock()  {}
-func (s *spin) Lock()    { s.held.Store(1) }
-func (s *spin) Unlock()  { s.held.Store(0) }
-func (g gate) Lock()     { g <- struct{}{} }
-func (g gate) Unlock()   { <-g }
-func (c *cache) Lock()   { c.mu.Lock() }
-func (c *cache) Unlock() { c.mu.Unlock() }
+func (*noCopy) Lock()       {}
+func (*noCopy) Unlock()     {}
+func (s *spinLock) Lock()   { s.held.Store(1) }
+func (s *spinLock) Unlock() { s.held.Store(0) }
+func (g chanLock) Lock()    { g <- struct{}{} }
+func (g chanLock) Unlock()  { <-g }
+func (c *cache) Lock()      { c.mu.Lock() }
+func (c *cache) Unlock()    { c.mu.Unlock() }
 
-func TestTypesThatHoldLocks(t *testing.T) {
+func TestContainsLock(t *testing.T) {
 	t.Parallel()
 	for want, types := range map[bool][]reflect.Type{
 		true: {
 			reflect.TypeFor[sync.Mutex](), reflect.TypeFor[sync.RWMutex](), reflect.TypeFor[sync.Cond](), reflect.TypeFor[sync.WaitGroup](),
-			reflect.TypeFor[sync.Once](), reflect.TypeFor[spin](), reflect.TypeFor[gate](), reflect.TypeFor[cache](), reflect.TypeFor[wrapper](),
+			reflect.TypeFor[sync.Once](), reflect.TypeFor[spinLock](), reflect.TypeFor[chanLock](), reflect.TypeFor[cache](), reflect.TypeFor[wrapper](),
 			reflect.TypeFor[[3]sync.Mutex](), reflect.TypeFor[struct{ A, B struct{ C [2]wrapper } }](),
 		},
 		false: {
@@ -52,24 +52,24 @@ func TestTypesThatHoldLocks(t *testing.T) {
 	} {
 		for _, typ := range types {
 			for range 2 { // the second result comes from the cache
-				require.Equal(t, want, holdsLock(typ), "%s", typ)
+				require.Equal(t, want, containsLock(typ), "%s", typ)
 			}
 		}
 	}
 }
 
-func TestClearLeavesLocksAlone(t *testing.T) {
+func TestZeroExceptLocksKeepsLocks(t *testing.T) {
 	t.Parallel()
 	var v struct {
-		spin    spin
-		gate    gate
+		spin    spinLock
+		gate    chanLock
 		cache   cache
 		wrapper wrapper
 		Number  int
 		rest    map[string]int
 		pointer *sync.Mutex
 	}
-	v.gate, v.pointer, v.rest, v.Number = make(gate, 1), new(sync.Mutex), map[string]int{}, 1
+	v.gate, v.pointer, v.rest, v.Number = make(chanLock, 1), new(sync.Mutex), map[string]int{}, 1
 	v.cache.Items, v.wrapper.n = []int{1}, 1
 	all := []sync.Locker{&v.spin, v.gate, &v.cache, &v.wrapper}
 	for _, l := range all {
@@ -85,7 +85,7 @@ func TestClearLeavesLocksAlone(t *testing.T) {
 	}
 }
 
-func TestClearDoesNotWakeOrForgetThoseWhoWait(t *testing.T) {
+func TestZeroExceptLocksKeepsWaiters(t *testing.T) {
 	t.Parallel()
 	var v struct {
 		mu      sync.Mutex
@@ -111,7 +111,7 @@ func TestClearDoesNotWakeOrForgetThoseWhoWait(t *testing.T) {
 	<-done
 }
 
-func TestClearOfAPlainTypeAllocatesNothing(t *testing.T) {
+func TestZeroExceptLocksDoesNotAllocate(t *testing.T) {
 	v := reflect.ValueOf(&struct {
 		N     int
 		Items []string

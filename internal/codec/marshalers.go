@@ -20,7 +20,7 @@ type textValue interface {
 
 // marshalCustom converts v to a BSON-encodable value with v's own marshaler. It prefers text that can be
 // unmarshaled again over JSON, and converts an error to its message. ok is false if v has no marshaler.
-func ownForm(v reflect.Value) (form any, ok bool, err error) {
+func marshalCustom(v reflect.Value) (form any, ok bool, err error) {
 	switch m := v.Addr().Interface().(type) {
 	case bson.ValueMarshaler, bson.Marshaler: // a pointer method, which the driver missed because it had only the value
 		return m, true, nil
@@ -28,7 +28,7 @@ func ownForm(v reflect.Value) (form any, ok bool, err error) {
 		text, err := m.MarshalText()
 		return string(text), true, err
 	case json.Marshaler:
-		form, err = jsonForm(m)
+		form, err = marshalViaJSON(m)
 		return form, true, err
 	case encoding.TextMarshaler:
 		text, err := m.MarshalText()
@@ -40,18 +40,18 @@ func ownForm(v reflect.Value) (form any, ok bool, err error) {
 }
 
 // marshalerFails reports whether the marshaler of v returns an error or panics, as it may for a zero value.
-func hasNoForm(v reflect.Value) (fails bool) {
+func marshalerFails(v reflect.Value) (fails bool) {
 	defer func() { fails = recover() != nil || fails }()
-	_, _, err := ownForm(v)
-	return err != nil && !errors.As(err, new(textProblem))
+	_, _, err := marshalCustom(v)
+	return err != nil && !errors.As(err, new(invalidTextError))
 }
 
 // invalidTextError reports that a marshaler succeeded, but its output cannot be stored.
-type textProblem string
+type invalidTextError string
 
-func (p textProblem) Error() string { return string(p) }
+func (p invalidTextError) Error() string { return string(p) }
 
-func encodeForm(ec bson.EncodeContext, vw bson.ValueWriter, form any) error {
+func encodeMarshaled(ec bson.EncodeContext, vw bson.ValueWriter, form any) error {
 	if form == nil {
 		return vw.WriteNull()
 	}
@@ -62,13 +62,13 @@ func encodeForm(ec bson.EncodeContext, vw bson.ValueWriter, form any) error {
 	return enc.EncodeValue(ec, vw, reflect.ValueOf(form))
 }
 
-func jsonForm(m json.Marshaler) (any, error) {
+func marshalViaJSON(m json.Marshaler) (any, error) {
 	text, err := json.Marshal(m)
 	if err != nil {
 		return nil, err
 	}
 	if reason := JSONTextProblem(text, m); reason != "" {
-		return nil, textProblem(reason)
+		return nil, invalidTextError(reason)
 	}
 	dec := json.NewDecoder(bytes.NewReader(text))
 	dec.UseNumber()
@@ -110,7 +110,7 @@ func readJSON(dec *json.Decoder) (any, error) {
 }
 
 // hasUnmarshaler reports whether v has an UnmarshalJSON or UnmarshalText method.
-func readsItself(v reflect.Value) bool {
+func hasUnmarshaler(v reflect.Value) bool {
 	switch v.Addr().Interface().(type) {
 	case json.Unmarshaler, encoding.TextUnmarshaler:
 		return true
@@ -120,13 +120,13 @@ func readsItself(v reflect.Value) bool {
 
 // decodeCustom decodes into v with its own unmarshaler. Unmarshaler errors are ignored for null and for an
 // empty document, which the plain driver writes for such types.
-func decodeForm(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
+func decodeCustom(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
 	raw, err := readValue(dc, vr)
 	if err != nil {
 		return err
 	}
 	v.SetZero()
-	err = unmarshalForm(raw, v.Addr().Interface())
+	err = unmarshalCustom(raw, v.Addr().Interface())
 	if raw.Type == bson.TypeNull || raw.Type == bson.TypeEmbeddedDocument && len(raw.Value) == len(rawbson.Empty) {
 		return nil
 	}
@@ -149,18 +149,18 @@ func readValue(dc bson.DecodeContext, vr bson.ValueReader) (raw bson.RawValue, e
 }
 
 // jsonNumberRegistry decodes Decimal128 as json.Number, so that every number can be re-encoded as JSON.
-var formRegistry = func() *bson.Registry {
+var jsonNumberRegistry = func() *bson.Registry {
 	r := newRegistry()
 	r.RegisterTypeMapEntry(bson.TypeDecimal128, reflect.TypeFor[json.Number]())
 	return r
 }()
 
-func unmarshalForm(raw bson.RawValue, target any) error {
+func unmarshalCustom(raw bson.RawValue, target any) error {
 	if t, ok := target.(textValue); ok && raw.Type == bson.TypeString {
 		return t.UnmarshalText([]byte(raw.StringValue()))
 	}
 	var form any
-	if err := raw.UnmarshalWithRegistry(formRegistry, &form); err != nil {
+	if err := raw.UnmarshalWithRegistry(jsonNumberRegistry, &form); err != nil {
 		return err
 	}
 	text, err := json.Marshal(form)

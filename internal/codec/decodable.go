@@ -1,0 +1,177 @@
+package codec
+
+import (
+	"encoding"
+	"encoding/json"
+	"reflect"
+	"strings"
+	"sync"
+)
+
+// MayFailToDecode reports whether the JSON of v may fail to decode into a new value of v's type, for example
+// because a field of a non-empty interface type is set. It can report a false positive if one field hides
+// another, so decode to confirm. For most types the answer is known without inspecting the value.
+func WritesOneWay(v reflect.Value) bool { return valueMayFailToDecode(v, 0) }
+
+// maxWalkDepth limits recursion, because fields that JSON omits may form cycles.
+const maxWalkDepth = 1000
+
+func valueMayFailToDecode(v reflect.Value, depth int) bool {
+	t := v.Type()
+	if !typeMayFailToDecode(t) {
+		return false
+	}
+	if depth > maxWalkDepth {
+		return true
+	}
+	if marshalKindOf(t) == asymmetricMarshaling {
+		return !canUnmarshalOwnJSON(v)
+	}
+	switch t.Kind() {
+	case reflect.Interface:
+		return !v.IsNil()
+	case reflect.Pointer:
+		return !v.IsNil() && valueMayFailToDecode(v.Elem(), depth+1)
+	case reflect.Slice, reflect.Array:
+		for i := range v.Len() {
+			if valueMayFailToDecode(v.Index(i), depth+1) {
+				return true
+			}
+		}
+	case reflect.Map:
+		if !v.IsNil() && !isDecodableMapKey(t.Key()) {
+			return true
+		}
+		for entries := v.MapRange(); entries.Next(); {
+			if valueMayFailToDecode(entries.Value(), depth+1) {
+				return true
+			}
+		}
+	case reflect.Struct:
+		for i := range v.NumField() {
+			if f := t.Field(i); isJSONField(f) && (isUndecodableField(f) && !v.Field(i).IsZero() || valueMayFailToDecode(v.Field(i), depth+1)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+var mayFailToDecodeCache sync.Map // reflect.Type -> bool
+
+// typeMayFailToDecode reports whether the JSON of any value of type t could fail to decode. The result is
+// cached per type.
+func typeMayFailToDecode(t reflect.Type) bool {
+	if may, known := mayFailToDecodeCache.Load(t); known {
+		return may.(bool)
+	}
+	may := reachesUndecodableType(t, map[reflect.Type]bool{})
+	mayFailToDecodeCache.Store(t, may)
+	return may
+}
+
+func reachesUndecodableType(t reflect.Type, seen map[reflect.Type]bool) bool {
+	if seen[t] {
+		return false
+	}
+	seen[t] = true
+	if kind := marshalKindOf(t); kind != defaultMarshaling {
+		return kind == asymmetricMarshaling
+	}
+	switch t.Kind() {
+	case reflect.Interface:
+		return t.NumMethod() > 0
+	case reflect.Pointer, reflect.Slice, reflect.Array:
+		return reachesUndecodableType(t.Elem(), seen)
+	case reflect.Map:
+		return !isDecodableMapKey(t.Key()) || reachesUndecodableType(t.Elem(), seen)
+	case reflect.Struct:
+		for i := range t.NumField() {
+			if f := t.Field(i); isJSONField(f) && (isUndecodableField(f) || reachesUndecodableType(f.Type, seen)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// marshalKind classifies a type by its custom JSON or text marshaling methods.
+type marshalKind int
+
+const (
+	defaultMarshaling    marshalKind = iota // no custom marshaling
+	symmetricMarshaling                     // the type can unmarshal its own output
+	asymmetricMarshaling                    // marshaling and unmarshaling may not match
+)
+
+var (
+	jsonMarshalerType   = reflect.TypeFor[json.Marshaler]()
+	jsonUnmarshalerType = reflect.TypeFor[json.Unmarshaler]()
+	textMarshalerType   = reflect.TypeFor[encoding.TextMarshaler]()
+	textUnmarshalerType = reflect.TypeFor[encoding.TextUnmarshaler]()
+)
+
+func marshalKindOf(t reflect.Type) marshalKind {
+	p := reflect.PointerTo(t)
+	writesText, readsText := p.Implements(textMarshalerType), p.Implements(textUnmarshalerType)
+	switch {
+	case p.Implements(jsonUnmarshalerType):
+		return symmetricMarshaling
+	case p.Implements(jsonMarshalerType):
+		return asymmetricMarshaling
+	case t.Implements(textMarshalerType) && readsText: // methods of *t are not called on map values
+		return symmetricMarshaling
+	case writesText || readsText:
+		return asymmetricMarshaling
+	}
+	return defaultMarshaling
+}
+
+// canUnmarshalOwnJSON marshals a value with asymmetric marshaling and reports whether the output can be
+// decoded.
+func canUnmarshalOwnJSON(v reflect.Value) bool {
+	t := v.Type()
+	if v.CanAddr() {
+		v = v.Addr() // include pointer methods, as encoding/json does
+	}
+	if !v.CanInterface() {
+		return false
+	}
+	text, err := json.Marshal(v.Interface())
+	if err != nil {
+		return false
+	}
+	if reflect.PointerTo(t).Implements(textUnmarshalerType) {
+		return text[0] == '"' || text[0] == 'n'
+	}
+	return json.Unmarshal(text, reflect.New(t).Interface()) == nil
+}
+
+// isDecodableMapKey reports whether encoding/json can decode map keys of type t.
+func isDecodableMapKey(t reflect.Type) bool {
+	switch {
+	case t.Kind() == reflect.String || reflect.PointerTo(t).Implements(textUnmarshalerType):
+		return true
+	case t.Implements(textMarshalerType):
+		return false
+	}
+	return t.Kind() >= reflect.Int && t.Kind() <= reflect.Uintptr
+}
+
+// isJSONField reports whether encoding/json considers the field.
+func isJSONField(f reflect.StructField) bool {
+	return f.Tag.Get("json") != "-" && (f.IsExported() || f.Anonymous && derefType(f.Type).Kind() == reflect.Struct)
+}
+
+// isUndecodableField reports whether a field's declaration, not its type, prevents decoding. An embedded
+// pointer to an unexported struct cannot be set, and the "string" option does not work with custom
+// marshaling.
+func isUndecodableField(f reflect.StructField) bool {
+	if f.Anonymous && !f.IsExported() && f.Type.Kind() == reflect.Pointer {
+		return true
+	}
+	_, options, _ := strings.Cut(f.Tag.Get("json"), ",")
+	t := derefType(f.Type)
+	isPlain := t.Kind() >= reflect.Bool && t.Kind() <= reflect.Float64 || t.Kind() == reflect.String
+	return strings.Contains(options, "string") && isPlain && marshalKindOf(t) != defaultMarshaling
+}
