@@ -12,87 +12,87 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// app is one call of the program: what it was asked for, and its connection.
+// app holds the global flags and the connection of one invocation.
 type app struct {
-	world
+	environment
 	uri, db, prefix, outboxPrefix string
 
-	unnamed bool // nobody has said which database, so db is the default
-	outbox  bool // it is about package outbox, not about executions
-	json    bool
-	yes     bool
+	usesDefaultDB bool // neither -db, MONGOSTORE_DB nor the URI names a database
+	outbox        bool // operate on the outbox store instead of the execution store
+	json          bool
+	yes           bool
 
-	client  *mongo.Client
-	store   *mongostore.Store // of executions; nil: it is not open
-	deleted deletions
+	client        *mongo.Client
+	store         *mongostore.Store // the execution store; nil until opened
+	deleteCounter deleteCounter
 }
 
-// command is what can stand behind the program's name.
+// command describes a subcommand.
 type command struct {
-	name  string
-	args  string // as the help shows them
-	least int    // how many there must be
-	most  int    // and may be; negative: any number
-	does  string
-	flags func(*flag.FlagSet) action
+	name        string
+	args        string // argument synopsis for the help
+	minArgs     int
+	maxArgs     int // negative means unlimited
+	summary     string
+	defineFlags func(*flag.FlagSet) action
 }
 
-// action does what a command is for, when its flags have their values.
+// action runs a subcommand after its flags have been parsed.
 type action func(ctx context.Context, a *app, args []string) error
 
 var commands = []command{
-	{"doctor", "", 0, 0, "find what is wrong here, and say what to do about it", doctor},
-	{"stats", "", 0, 0, "count what waits, fails and was given up", showStats},
-	{"stuck", "", 0, 0, "list what was tried and is not delivered, with the error", listStuck},
-	{"show", "ID", 1, 1, "show one execution: why it waits, what it owes, its state", show},
-	{"trace", "ID", 1, 1, "show the timeline of one execution", trace},
-	{"list", "", 0, 0, "list executions by status, definition, parent or labels", list},
-	{"dead", "", 0, 0, "list what was given up", listDead},
-	{"requeue", "[ENTRY...]", 0, -1, "have dead letters delivered again: some, or all of a cause", requeue},
-	{"bury", "ENTRY...", 1, -1, "give up what holds back others, until it is requeued", bury},
-	{"purge", "", 0, 0, "delete what was finished long ago", purge},
-	{"watch", "", 0, 0, "count again and again, to see work drain", watch},
+	{"doctor", "", 0, 0, "check for common problems and suggest fixes", doctorCommand},
+	{"stats", "", 0, 0, "count pending, failing and dead-lettered entries", statsCommand},
+	{"stuck", "", 0, 0, "list failing and long-running entries with their last error", stuckCommand},
+	{"show", "ID", 1, 1, "show an execution: why it is waiting, its pending entries and its state", showCommand},
+	{"trace", "ID", 1, 1, "show the timeline of an execution", traceCommand},
+	{"list", "", 0, 0, "list executions by status, definition, parent or labels", listCommand},
+	{"dead", "", 0, 0, "list dead letters", deadCommand},
+	{"requeue", "[ENTRY...]", 0, -1, "requeue dead letters for delivery, selected by ID or by cause", requeueCommand},
+	{"bury", "ENTRY...", 1, -1, "dead-letter pending entries, which unblocks the entries behind them", buryCommand},
+	{"purge", "", 0, 0, "delete old finished executions or outbox deliveries", purgeCommand},
+	{"watch", "", 0, 0, "print counts periodically to follow a backlog", watchCommand},
 }
 
-// run finds the command and does it.
+// run parses the command line and runs the subcommand.
 func (a *app) run(ctx context.Context, args []string) error {
 	a.uri, a.db = a.getenv("MONGOSTORE_URI"), a.getenv("MONGOSTORE_DB")
 	a.prefix, a.outboxPrefix = a.getenv("MONGOSTORE_PREFIX"), a.getenv("MONGOSTORE_OUTBOX_PREFIX")
-	before := a.flagSet("mongostore")
-	if err := before.Parse(args); err != nil {
-		return a.refuse(err, nil)
+	globalFlags := a.globalFlagSet("mongostore")
+	if err := globalFlags.Parse(args); err != nil {
+		return a.handleUsageError(err, nil)
 	}
-	args = before.Args()
+	args = globalFlags.Args()
 	if len(args) == 0 || args[0] == "help" {
-		return a.help(args)
+		return a.printHelp(args)
 	}
-	cmd := named(args[0])
+	cmd := findCommand(args[0])
 	if cmd == nil {
-		return usage("there is no such command; `mongostore help` lists them") // what was given may be a connection string
+		return usageErrorf("unknown command; see `mongostore help`") // do not echo the argument: it may be a connection string
 	}
-	flags := a.flagSet(cmd.name)
-	act := cmd.flags(flags)
-	args, err := parse(flags, args[1:])
+	flags := a.globalFlagSet(cmd.name)
+	act := cmd.defineFlags(flags)
+	args, err := parseInterleaved(flags, args[1:])
 	if err == nil {
-		err = a.check(cmd, flags, args)
+		err = a.validateArgs(cmd, flags, args)
 	}
 	if err != nil {
-		return a.refuse(err, cmd)
+		return a.handleUsageError(err, cmd)
 	}
 	return act(ctx, a, args)
 }
 
-func named(name string) *command {
+func findCommand(name string) *command {
 	if i := slices.IndexFunc(commands, func(c command) bool { return c.name == name }); i >= 0 {
 		return &commands[i]
 	}
 	return nil
 }
 
-// flagSet has the flags that stand with every command.
-func (a *app) flagSet(name string) *flag.FlagSet {
+// globalFlagSet returns a flag set with the flags that all subcommands accept.
+func (a *app) globalFlagSet(name string) *flag.FlagSet {
 	flags := flag.NewFlagSet(name, flag.ContinueOnError)
-	flags.SetOutput(io.Discard) // its own words would show the default of -uri
+	flags.SetOutput(io.Discard) // the flag package's usage text would print the URI, which may contain a password
 	flags.StringVar(&a.uri, "uri", a.uri, "")
 	flags.StringVar(&a.db, "db", a.db, "")
 	flags.StringVar(&a.prefix, "prefix", a.prefix, "")
@@ -103,9 +103,8 @@ func (a *app) flagSet(name string) *flag.FlagSet {
 	return flags
 }
 
-// parse takes flags before, between and behind the other arguments, which it gives. Behind -- there are
-// no flags.
-func parse(flags *flag.FlagSet, args []string) (others []string, err error) {
+// parseInterleaved parses flags that may appear anywhere before "--", and returns the positional arguments.
+func parseInterleaved(flags *flag.FlagSet, args []string) (positional []string, err error) {
 	for {
 		if err := flags.Parse(args); err != nil {
 			return nil, err
@@ -113,54 +112,54 @@ func parse(flags *flag.FlagSet, args []string) (others []string, err error) {
 		rest := flags.Args()
 		parsed := len(args) - len(rest)
 		if len(rest) == 0 || parsed > 0 && args[parsed-1] == "--" {
-			return append(others, rest...), nil
+			return append(positional, rest...), nil
 		}
-		others, args = append(others, rest[0]), rest[1:]
+		positional, args = append(positional, rest[0]), rest[1:]
 	}
 }
 
-// onlyOf are the flags that mean something to one of the stores alone; true: to the outbox.
-var onlyOf = map[string]bool{
+// storeSpecificFlags maps each flag that applies to only one store to true (outbox) or false (executions).
+var storeSpecificFlags = map[string]bool{
 	"execution": false, "definition": false, "parent": false, "begins": false, "label": false, "keep-while-parent-runs": false,
 	"handler": true, "key": true, "type": true, "dead": true,
 }
 
-// instead tells what people look for who put something behind a command that takes only flags.
-var instead = map[string]string{
-	"list":  "to find executions by a label, say `mongostore list -label customer=bob`",
-	"stuck": "`mongostore show ID` shows one",
-	"dead":  "`mongostore show ID` shows one",
+// extraArgsHints maps a subcommand without positional arguments to the hint shown when the user passes some.
+var extraArgsHints = map[string]string{
+	"list":  "to filter by label, use `mongostore list -label customer=bob`",
+	"stuck": "to inspect one execution, use `mongostore show ID`",
+	"dead":  "to inspect one execution, use `mongostore show ID`",
 }
 
-// check refuses what no command can be done with.
-func (a *app) check(cmd *command, flags *flag.FlagSet, args []string) (err error) {
+// validateArgs rejects flags that do not apply to the selected store, and a wrong number of arguments.
+func (a *app) validateArgs(cmd *command, flags *flag.FlagSet, args []string) (err error) {
 	flags.Visit(func(f *flag.Flag) {
-		switch ofOutbox, only := onlyOf[f.Name]; {
-		case only && ofOutbox && !a.outbox:
-			err = usage("-%s goes with -outbox", f.Name)
-		case only && !ofOutbox && a.outbox:
-			err = usage("-%s does not go with -outbox", f.Name)
+		switch forOutbox, storeSpecific := storeSpecificFlags[f.Name]; {
+		case storeSpecific && forOutbox && !a.outbox:
+			err = usageErrorf("-%s requires -outbox", f.Name)
+		case storeSpecific && !forOutbox && a.outbox:
+			err = usageErrorf("-%s cannot be used with -outbox", f.Name)
 		}
 	})
 	switch {
 	case err != nil:
 		return err
-	case len(args) < cmd.least:
-		return usage("%s wants %s", cmd.name, cmd.args)
-	case cmd.most >= 0 && len(args) > cmd.most:
-		return &failure{exitUsage, "there is more behind " + cmd.name + " than it takes", instead[cmd.name]}
+	case len(args) < cmd.minArgs:
+		return usageErrorf("%s requires %s", cmd.name, cmd.args)
+	case cmd.maxArgs >= 0 && len(args) > cmd.maxArgs:
+		return &failure{exitUsage, "too many arguments for " + cmd.name, extraArgsHints[cmd.name]}
 	}
 	return nil
 }
 
-// refuse gives the help that was asked for with -h, or says where there is some.
-func (a *app) refuse(err error, cmd *command) error {
+// handleUsageError prints the help for -h. Otherwise it returns err with a pointer to the help.
+func (a *app) handleUsageError(err error, cmd *command) error {
 	args := []string{"help"}
 	if cmd != nil {
 		args = append(args, cmd.name)
 	}
 	if errors.Is(err, flag.ErrHelp) {
-		return a.help(args)
+		return a.printHelp(args)
 	}
-	return usage("%s; see `mongostore %s`", err, join(args))
+	return usageErrorf("%s; see `mongostore %s`", err, joinWords(args))
 }

@@ -7,16 +7,16 @@ import (
 	"sync/atomic"
 )
 
-func bury(flags *flag.FlagSet) action {
-	cause := flags.String("cause", "buried by hand", "the `TEXT` that tells why")
+func buryCommand(flags *flag.FlagSet) action {
+	cause := flags.String("cause", "buried by hand", "record `TEXT` as the cause")
 	return func(ctx context.Context, a *app, ids []string) error {
-		k, err := a.open(ctx)
+		store, err := a.openBackend(ctx)
 		if err != nil {
 			return err
 		}
 		var found []entry
-		for _, id := range distinct(ids) {
-			e, err := k.owedEntry(ctx, id)
+		for _, id := range uniqueIDs(ids) {
+			e, err := store.findPending(ctx, id)
 			if err != nil {
 				return err
 			}
@@ -24,10 +24,10 @@ func bury(flags *flag.FlagSet) action {
 		}
 		var done atomic.Int64
 		return a.apply(ctx, change{
-			verb: "bury", found: int64(len(found)), one: "entry", many: "entries", become: "not be delivered unless requeued", done: &done,
-			do: func(ctx context.Context) (int64, error) {
+			verb: "bury", affected: int64(len(found)), singular: "entry", plural: "entries", effect: "be dead-lettered", progress: &done,
+			perform: func(ctx context.Context) (int64, error) {
 				for _, e := range found {
-					if err := k.bury(ctx, e, errors.New(*cause)); err != nil {
+					if err := store.bury(ctx, e, errors.New(*cause)); err != nil {
 						return done.Load(), err
 					}
 					done.Add(1)

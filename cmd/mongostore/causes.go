@@ -10,49 +10,49 @@ import (
 	"time"
 )
 
-func causesFlag(flags *flag.FlagSet) *bool {
-	return flags.Bool("causes", false, "count them by cause, the most frequent first")
+func addCausesFlag(flags *flag.FlagSet) *bool {
+	return flags.Bool("causes", false, "group by cause, most frequent first")
 }
 
-// cause is an error for which entries fail, or were given up.
-type cause struct {
+// causeCount is the number of failing or dead-lettered entries that share an error text.
+type causeCount struct {
 	Cause string    `json:"cause"`
 	Count int       `json:"count"`
-	Last  time.Time `json:"last,omitzero"` // when the newest of them began to fail, or was given up; of the outbox that is not known
+	Last  time.Time `json:"last,omitzero"` // latest time at which an entry started failing or was dead-lettered; zero for outbox dead letters
 }
 
-// listCauses counts entries by their error. At is when that happened to one.
-func (a *app) listCauses(limit int, none string, entries iter.Seq2[entry, error], at func(entry) time.Time) error {
-	found := map[string]*cause{}
+// listCauses prints the number of entries per error text. failedAt supplies the LAST column.
+func (a *app) listCauses(limit int, emptyMessage string, entries iter.Seq2[entry, error], failedAt func(entry) time.Time) error {
+	byCause := map[string]*causeCount{}
 	var read atomic.Int64
-	end := a.progress("entries read", &read)
+	end := a.showProgress("entries read", &read)
 	defer end()
 	for e, err := range entries {
 		if err != nil {
 			return err
 		}
-		if found[e.Error] == nil {
-			found[e.Error] = &cause{Cause: e.Error}
+		if byCause[e.Error] == nil {
+			byCause[e.Error] = &causeCount{Cause: e.Error}
 		}
-		c := found[e.Error]
+		c := byCause[e.Error]
 		c.Count++
-		if at(e).After(c.Last) {
-			c.Last = at(e)
+		if failedAt(e).After(c.Last) {
+			c.Last = failedAt(e)
 		}
 		read.Add(1)
 	}
 	end()
-	most := slices.SortedFunc(maps.Values(found), func(a, b *cause) int {
+	sorted := slices.SortedFunc(maps.Values(byCause), func(a, b *causeCount) int {
 		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Cause, b.Cause))
 	})
-	if len(most) > 0 && !a.json {
+	if len(sorted) > 0 && !a.json {
 		a.printf("%7s  %4s  %s\n", "COUNT", "LAST", "CAUSE")
 	}
-	return each(a, limit, none, func(yield func(*cause, error) bool) {
-		for _, c := range most {
+	return printItems(a, limit, emptyMessage, func(yield func(*causeCount, error) bool) {
+		for _, c := range sorted {
 			if !yield(c, nil) {
 				return
 			}
 		}
-	}, func(c *cause) { a.printf("%7d  %4s  %s\n", c.Count, a.ago(c.Last), a.fit(c.Cause, 15)) })
+	}, func(c *causeCount) { a.printf("%7d  %4s  %s\n", c.Count, a.formatAge(c.Last), a.fitLine(c.Cause, 15)) })
 }

@@ -5,53 +5,53 @@ import (
 	"sync/atomic"
 )
 
-// change is what writes. It is told before it is done, and done with -yes alone.
+// change is a write operation. It is always announced, but only performed with -yes.
 type change struct {
-	verb      string // such as requeue
-	found     int64  // how many it is about
-	one, many string // what they are
-	become    string // what they will: be deleted, for instance
-	after     string // what to say when it is done
-	done      *atomic.Int64
-	do        func(ctx context.Context) (int64, error)
+	verb             string // name of the subcommand, such as "requeue"
+	affected         int64  // number of items that the change affects
+	singular, plural string // noun for the affected items, such as "entry" and "entries"
+	effect           string // completes the sentence "3 entries will ...", such as "be deleted"
+	successHint      string // printed after at least one item was changed
+	progress         *atomic.Int64
+	perform          func(ctx context.Context) (int64, error)
 }
 
-// outcome is what scripts are told of a change. The names of its fields stay as they are.
-type outcome struct {
+// changeResult is the -json output of a change. Scripts depend on its JSON field names.
+type changeResult struct {
 	Action string `json:"action"`
 	Found  int64  `json:"found"`
 	Done   int64  `json:"done"`
 }
 
-// apply says what a change will do, and does it if that was asked for.
+// apply announces the change, performs it if -yes is set, and prints the result.
 func (a *app) apply(ctx context.Context, c change) (err error) {
-	if c.found == 0 {
-		a.note("there is nothing to %s", c.verb)
+	if c.affected == 0 {
+		a.logf("nothing to %s", c.verb)
 	} else {
 		will := "would"
 		if a.yes {
 			will = "will"
 		}
-		a.note("%s in database %s %s %s", number(c.found, c.one, c.many), a.db, will, c.become)
+		a.logf("%s in database %s %s %s", pluralize(c.affected, c.singular, c.plural), a.db, will, c.effect)
 	}
-	out := outcome{Action: c.verb, Found: c.found}
-	if a.yes && c.found > 0 {
-		end := a.progress(c.many+" done", c.done)
-		out.Done, err = c.do(ctx)
+	out := changeResult{Action: c.verb, Found: c.affected}
+	if a.yes && c.affected > 0 {
+		end := a.showProgress(c.plural+" done", c.progress)
+		out.Done, err = c.perform(ctx)
 		end()
 	}
 	if a.json {
-		if failed := a.printJSON(out); failed != nil {
-			return failed
+		if printErr := a.printJSON(out); printErr != nil {
+			return printErr
 		}
 	} else if a.yes {
-		a.printf("%s: %d of %s\n", c.verb, out.Done, number(out.Found, c.one, c.many))
+		a.printf("%s: %d of %s\n", c.verb, out.Done, pluralize(out.Found, c.singular, c.plural))
 		if out.Done > 0 {
-			a.printf("%s", c.after)
+			a.printf("%s", c.successHint)
 		}
 	}
-	if err == nil && !a.yes && c.found > 0 {
-		return &failure{exitAsk, "nothing was changed", "say it again with -yes to do it"}
+	if err == nil && !a.yes && c.affected > 0 {
+		return &failure{exitDryRun, "nothing was changed", "run again with -yes to apply"}
 	}
 	return err
 }

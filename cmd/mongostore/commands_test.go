@@ -16,39 +16,39 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// example is a call, what its text has, and how -json begins: in each line, in the order of the fields.
-type example struct {
+// outputCase is a command line, with substrings expected in its text output and in its -json output.
+type outputCase struct {
 	args string
 	text []string
 	json string
 }
 
-func (s *site) requireExamples(t *testing.T, all []example) {
+func (s *fixture) requireOutputs(t *testing.T, all []outputCase) {
 	t.Helper()
 	for _, e := range all {
 		args := strings.Fields(e.args)
 		r := s.run(t, args...)
-		require.Equal(t, exitDone, r.code, "%s: %s", e.args, r.err)
+		require.Equal(t, exitOK, r.code, "%s: %s", e.args, r.err)
 		for _, text := range e.text {
 			require.Contains(t, r.out, text, e.args)
 		}
 		asJSON := s.run(t, append(args, "-json")...)
-		require.Equal(t, exitDone, asJSON.code, "%s: %s", e.args, asJSON.err)
-		asJSON.lines(t)
+		require.Equal(t, exitOK, asJSON.code, "%s: %s", e.args, asJSON.err)
+		asJSON.jsonLines(t)
 		require.Contains(t, asJSON.out, e.json, e.args)
 	}
 }
 
-func TestCommandsAboutExecutions(t *testing.T) {
+func TestReadCommandsOnExecutions(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	s.stopClock()
-	store := s.executions(t, mongostore.Config{})
-	ch := emits("mailer", "packer")
+	store := s.setUpStore(t, mongostore.Config{})
+	ch := emitTo("mailer", "packer")
 	ch.Timers = []mongostore.TimerOp{{Path: "pay/wait", FireAt: time.Now().Add(time.Hour)}}
 	ch.Trace = bson.D{{Key: "at", Value: time.Unix(1_700_000_000, 0)}, {Key: "event", Value: "paid"}, {Key: "did", Value: bson.A{1, "b"}}}
 	commit(t, store, order{mongostore.Header{ID: "o-1", Status: "PAID", DefinitionID: "checkout", ActivePath: "pay"}, "hello"}, ch)
-	commit(t, store, order{Header: mongostore.Header{ID: "o-2", Status: "NEW", ParentID: "o-1"}}, emits("mailer"))
+	commit(t, store, order{Header: mongostore.Header{ID: "o-2", Status: "NEW", ParentID: "o-1"}}, emitTo("mailer"))
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)
 	require.Len(t, leases, 2)
@@ -60,49 +60,49 @@ func TestCommandsAboutExecutions(t *testing.T) {
 			require.NoError(t, store.Retry(t.Context(), l, time.Hour, errors.New("connection refused")))
 		}
 	}
-	s.requireExamples(t, []example{
-		{"stats", []string{"1  executions owe something", "1  were tried, and wait", "see mongostore stuck", "1  entries were given up"}, `{"backing_off":1,"dead":1,"due":0,"leased":0,"long_running":0,"pending":1}`},
+	s.requireOutputs(t, []outputCase{
+		{"stats", []string{"1  executions with pending entries", "1  backing off", "see mongostore stuck", "1  dead-lettered entries"}, `{"backing_off":1,"dead":1,"due":0,"leased":0,"long_running":0,"pending":1}`},
 		{"list", []string{"UPDATED  STATUS  DEFINITION  ID\n", "PAID    checkout    o-1\n"}, `{"id":"o-1","definition":"checkout","status":"PAID","active_path":"pay","labels":{"step":"PAID"},"version":1,"updated_at":"`},
 		{"list -label step=PAID", []string{"ID\n0s       PAID    checkout    o-1\n"}, `{"id":"o-1",`},
 		{"list -status NEW,OLD -parent o-1 -begins o", []string{"o-2"}, `{"id":"o-2","parent":"o-1","status":"NEW","labels":{"step":"NEW"},"version":1`},
-		{"stuck", []string{"outbox:o-1:1  for mailer, 1 try in 0s, next in 1h\n    connection refused\n"},
+		{"stuck", []string{"outbox:o-1:1  for mailer, 1 attempt in 0s, retry in 1h\n    connection refused\n"},
 			`{"id":"outbox:o-1:1","kind":"event","execution":"o-1","target":"mailer","attempts":1,"error":"connection refused","due_at":"`},
 		{"stuck -causes", []string{"  COUNT  LAST  CAUSE\n      1    0s  connection refused\n"}, `{"cause":"connection refused","count":1,"last":"`},
 		{"show outbox:o-1:2", []string{"o-1\n  why"}, `{"id":"o-1",`},
-		{"show o-1", []string{"why         its first entry fails, and holds back all others", "outbox:o-1:1  for mailer, 1 try in 0s, next in 1h\n    connection refused\n    {\"for\":\"mailer\"}\n", "outbox:o-1:2  for packer\n", "\nstate\n{\n", `"note": "hello"`},
+		{"show o-1", []string{"why         the first pending entry is failing and blocks the rest", "outbox:o-1:1  for mailer, 1 attempt in 0s, retry in 1h\n    connection refused\n    {\"for\":\"mailer\"}\n", "outbox:o-1:2  for packer\n", "\nstate\n{\n", `"note": "hello"`},
 			`{"id":"o-1","definition":"checkout","status":"PAID","active_path":"pay","labels":{"step":"PAID"},"version":1,"updated_at":"`},
 		{"trace o-1", []string{"    0  2023-11-14 22:13:20Z  event=paid  did=[1,\"b\"]\n"}, `{"at":{"$date":"2023-11-14T22:13:20Z"},"event":"paid","did":[1,"b"],"index":0}`},
-		{"dead", []string{"outbox:o-2:3  for mailer, 1 try, given up 0s ago\n    no such customer\n"}, `{"id":"outbox:o-2:3","kind":"event","execution":"o-2","target":"mailer","attempts":1,"error":"no such customer","buried_at":"`},
+		{"dead", []string{"outbox:o-2:3  for mailer, 1 attempt, dead-lettered 0s ago\n    no such customer\n"}, `{"id":"outbox:o-2:3","kind":"event","execution":"o-2","target":"mailer","attempts":1,"error":"no such customer","buried_at":"`},
 		{"dead -causes", []string{"  COUNT  LAST  CAUSE\n      1    0s  no such customer\n"}, `{"cause":"no such customer","count":1,"last":"`},
 		{"dead -cause such -execution o-2", []string{"outbox:o-2:3"}, `"id":"outbox:o-2:3"`},
 	})
-	for args, says := range map[string]string{"show nobody": "there is no execution nobody", "trace nobody": "there is no timeline of nobody"} {
+	for args, want := range map[string]string{"show nobody": "execution nobody not found", "trace nobody": "no timeline found for nobody"} {
 		r := s.run(t, strings.Fields(args)...)
-		require.Equal(t, exitMissing, r.code)
-		require.Contains(t, r.err, says)
+		require.Equal(t, exitNotFound, r.code)
+		require.Contains(t, r.err, want)
 	}
 }
 
-func TestWhereThereIsNothingToList(t *testing.T) {
+func TestEmptyListings(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.ReplicaSet(t))
-	s.executions(t, mongostore.Config{})
-	s.events(t)
-	for args, says := range map[string]string{
+	s := newFixture(t, mongotest.ReplicaSet(t))
+	s.setUpStore(t, mongostore.Config{})
+	s.setUpOutbox(t)
+	for args, want := range map[string]string{
 		"list": "no execution matches", "list -outbox": "no delivery matches", "stuck": "nothing is stuck", "stuck -outbox -causes": "nothing is stuck",
-		"dead": "nothing was given up", "dead -causes": "nothing was given up", "dead -cause else": "no dead letter matches",
+		"dead": "no dead letters", "dead -causes": "no dead letters", "dead -cause else": "no dead letter matches",
 	} {
 		for _, format := range []string{"", " -json"} {
-			require.Equal(t, ran{exitDone, "", "mongostore: " + says + "\n"}, s.run(t, strings.Fields(args+format)...), args+format)
+			require.Equal(t, runResult{exitOK, "", "mongostore: " + want + "\n"}, s.run(t, strings.Fields(args+format)...), args+format)
 		}
 	}
 }
 
-func TestCommandsAboutTheOutbox(t *testing.T) {
+func TestReadCommandsOnOutbox(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.ReplicaSet(t))
+	s := newFixture(t, mongotest.ReplicaSet(t))
 	s.stopClock()
-	store := s.events(t)
+	store := s.setUpOutbox(t)
 	publish(t, store, "bob", "e-1", "e-2")
 	publish(t, store, "", "e-3")
 	for range 2 {
@@ -116,62 +116,62 @@ func TestCommandsAboutTheOutbox(t *testing.T) {
 			}
 		}
 	}
-	s.requireExamples(t, []example{
-		{"stats -outbox", []string{"1  deliveries are next", "1  wait behind another", "1  were given up"}, `"backing_off":1,"completed":0,"dead":1,"due":0,`},
-		{"list -outbox -key bob", []string{"STATUS   TRIES  TYPE        ID\n", "waiting  0      order.paid  mailer:e-2\n"}, `{"id":"mailer:e-2","kind":"delivery","handler":"mailer","type":"order.paid","key":"bob","status":"waiting","attempts":0}`},
+	s.requireOutputs(t, []outputCase{
+		{"stats -outbox", []string{"1  pending deliveries", "1  waiting behind an earlier", "1  dead-lettered"}, `"backing_off":1,"completed":0,"dead":1,"due":0,`},
+		{"list -outbox -key bob", []string{"STATUS   ATTEMPTS  TYPE        ID\n", "waiting  0         order.paid  mailer:e-2\n"}, `{"id":"mailer:e-2","kind":"delivery","handler":"mailer","type":"order.paid","key":"bob","status":"waiting","attempts":0}`},
 		{"list -outbox -status dead -handler mailer -type order.paid", []string{"mailer:e-3"}, `"id":"mailer:e-3"`},
-		{"stuck -outbox", []string{"mailer:e-1  1 try in 0s, next in 1h\n    connection refused\n"}, `{"id":"mailer:e-1","kind":"delivery","handler":"mailer","type":"order.paid","key":"bob","status":"pending","attempts":1,"error":"connection refused","due_at":"`},
+		{"stuck -outbox", []string{"mailer:e-1  1 attempt in 0s, retry in 1h\n    connection refused\n"}, `{"id":"mailer:e-1","kind":"delivery","handler":"mailer","type":"order.paid","key":"bob","status":"pending","attempts":1,"error":"connection refused","due_at":"`},
 		{"stuck -outbox -causes", []string{"      1    0s  connection refused\n"}, `{"cause":"connection refused","count":1,"last":"`},
-		{"show -outbox e-1", []string{"e-1\n  type  order.paid\n  key   bob\n", "mailer:e-1  1 try", "payload\n{\n  \"n\": 1\n}\n"}, `{"id":"e-1","type":"order.paid","key":"bob","payload":{"n":1},"deliveries":[{"id":"mailer:e-1",`},
+		{"show -outbox e-1", []string{"e-1\n  type  order.paid\n  key   bob\n", "mailer:e-1  1 attempt", "payload\n{\n  \"n\": 1\n}\n"}, `{"id":"e-1","type":"order.paid","key":"bob","payload":{"n":1},"deliveries":[{"id":"mailer:e-1",`},
 		{"show -outbox mailer:e-1", []string{"e-1\n"}, `{"id":"e-1",`},
-		{"dead -outbox", []string{"mailer:e-3  1 try, given up\n    no such customer\n"}, `"error":"no such customer"`},
+		{"dead -outbox", []string{"mailer:e-3  1 attempt, dead-lettered\n    no such customer\n"}, `"error":"no such customer"`},
 		{"dead -outbox -causes -handler mailer", []string{"      1     -  no such customer\n"}, `{"cause":"no such customer","count":1}`},
 	})
-	require.Equal(t, exitMissing, s.run(t, "show", "-outbox", "nobody").code)
+	require.Equal(t, exitNotFound, s.run(t, "show", "-outbox", "nobody").code)
 }
 
-// requireChange: without -yes a change is only told, and with it done.
-func (s *site) requireChange(t *testing.T, found int, args ...string) {
+// requireChange checks that the command is a dry run without -yes, and changes found items with -yes.
+func (s *fixture) requireChange(t *testing.T, found int, args ...string) {
 	t.Helper()
-	asked := s.run(t, append(args, "-json")...)
-	require.Equal(t, exitAsk, asked.code, asked.err)
-	require.Contains(t, asked.err, "nothing was changed: say it again with -yes")
-	require.Equal(t, []map[string]any{{"action": args[0], "found": float64(found), "done": 0.0}}, asked.lines(t))
+	dryRun := s.run(t, append(args, "-json")...)
+	require.Equal(t, exitDryRun, dryRun.code, dryRun.err)
+	require.Contains(t, dryRun.err, "nothing was changed: run again with -yes")
+	require.Equal(t, []map[string]any{{"action": args[0], "found": float64(found), "done": 0.0}}, dryRun.jsonLines(t))
 	done := s.run(t, append(args, "-json", "-yes")...)
-	require.Equal(t, exitDone, done.code, done.err)
-	require.Equal(t, []map[string]any{{"action": args[0], "found": float64(found), "done": float64(found)}}, done.lines(t))
+	require.Equal(t, exitOK, done.code, done.err)
+	require.Equal(t, []map[string]any{{"action": args[0], "found": float64(found), "done": float64(found)}}, done.jsonLines(t))
 }
 
-func TestWhatWritesSaysFirstWhatItWillDo(t *testing.T) {
+func TestWriteCommandsRequireYes(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.Standalone(t))
-	store := s.executions(t, mongostore.Config{})
+	s := newFixture(t, mongotest.Standalone(t))
+	store := s.setUpStore(t, mongostore.Config{})
 	for i, id := range []string{"o-1", "o-2", "o-3"} {
-		commit(t, store, order{Header: mongostore.Header{ID: id, Status: "DONE"}}, emits("mailer"))
+		commit(t, store, order{Header: mongostore.Header{ID: id, Status: "DONE"}}, emitTo("mailer"))
 		leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 		require.NoError(t, err)
 		require.NoError(t, store.Bury(t.Context(), leases[0].Outbox[0], errors.New([]string{"refused: a", "refused: b", "else"}[i])))
 		require.NoError(t, store.Release(t.Context(), leases[0]))
 	}
-	owes := func() int64 {
+	dueCount := func() int64 {
 		stats, err := store.Stats(t.Context())
 		require.NoError(t, err)
 		return stats.Due
 	}
 	s.requireChange(t, 2, "requeue", "-cause", "refused")
-	require.EqualValues(t, 2, owes())
-	const would = "1 dead letter in database %s %s be delivered again, with tries counted from 1\n"
+	require.EqualValues(t, 2, dueCount())
+	const would = "1 dead letter in database %s %s be requeued, with the attempt count reset\n"
 	require.Contains(t, s.run(t, "requeue", "outbox:o-3:3").err, fmt.Sprintf(would, s.db.Name(), "would"))
 	r := s.run(t, "requeue", "outbox:o-3:3", "-yes")
 	require.Contains(t, r.err, fmt.Sprintf(would, s.db.Name(), "will"))
-	require.Equal(t, "requeue: 1 of 1 dead letter\nSee by `mongostore watch` that they come: PENDING falls, and DEAD does not rise.\n", r.out)
-	require.EqualValues(t, 3, owes())
+	require.Equal(t, "requeue: 1 of 1 dead letter\nRun `mongostore watch` to confirm that PENDING falls and DEAD does not rise.\n", r.out)
+	require.EqualValues(t, 3, dueCount())
 	for _, args := range [][]string{{"requeue", "outbox:o-3:3"}, {"requeue", "-all"}, {"requeue", "x"}, {"bury", "outbox:o-9:3"}, {"bury", "outbox:o-1:9"}, {"bury", "x"}} {
-		require.Equal(t, exitMissing, s.run(t, append(args, "-yes")...).code, args)
+		require.Equal(t, exitNotFound, s.run(t, append(args, "-yes")...).code, args)
 	}
 
 	s.requireChange(t, 2, "bury", "-cause", "in the way", "outbox:o-1:1", "outbox:o-2:2", "outbox:o-1:1")
-	require.EqualValues(t, 1, owes())
+	require.EqualValues(t, 1, dueCount())
 	letters, err := store.DeadLetters(t.Context(), mongostore.DeadLetterOptions{})
 	require.NoError(t, err)
 	require.Equal(t, "in the way", letters.Items[0].Cause)
@@ -179,21 +179,21 @@ func TestWhatWritesSaysFirstWhatItWillDo(t *testing.T) {
 	commit(t, store, order{Header: mongostore.Header{ID: "old", Status: "DONE"}}, mongostore.Changes{})
 	s.requireChange(t, 1, "purge", "-older", "0s")
 	require.ErrorIs(t, store.Load(t.Context(), "old", &order{}), mongostore.ErrNotFound)
-	require.Equal(t, ran{exitDone, "", "mongostore: there is nothing to purge\n"}, s.run(t, "purge", "-older", "0s"))
+	require.Equal(t, runResult{exitOK, "", "mongostore: nothing to purge\n"}, s.run(t, "purge", "-older", "0s"))
 }
 
-func TestWhatWritesToTheOutbox(t *testing.T) {
+func TestWriteCommandsOnOutbox(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.ReplicaSet(t))
-	store := s.events(t)
+	s := newFixture(t, mongotest.ReplicaSet(t))
+	store := s.setUpOutbox(t)
 	publish(t, store, "bob", "e-1", "e-2")
-	require.Equal(t, exitMissing, s.run(t, "bury", "-outbox", "mailer:e-2", "-yes").code, "its turn has not come")
+	require.Equal(t, exitNotFound, s.run(t, "bury", "-outbox", "mailer:e-2", "-yes").code, "the delivery is waiting behind e-1")
 	s.requireChange(t, 1, "bury", "-outbox", "mailer:e-1")
 	ds, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"mailer"}})
 	require.NoError(t, err)
-	require.Len(t, ds, 1, "the next of the key")
+	require.Len(t, ds, 1, "the key's next delivery must be claimable")
 	require.Equal(t, "mailer:e-2", ds[0].ID)
-	require.Equal(t, exitMissing, s.run(t, "bury", "-outbox", "mailer:e-2", "-yes").code, "a handler has it")
+	require.Equal(t, exitNotFound, s.run(t, "bury", "-outbox", "mailer:e-2", "-yes").code, "the delivery is leased")
 	require.NoError(t, store.Complete(t.Context(), ds[0]))
 
 	s.requireChange(t, 1, "requeue", "-outbox", "-cause", "by hand")
@@ -202,28 +202,28 @@ func TestWhatWritesToTheOutbox(t *testing.T) {
 	s.requireChange(t, 1, "bury", "-outbox", "mailer:e-1")
 	s.requireChange(t, 1, "purge", "-outbox", "-older", "0s")
 	s.requireChange(t, 1, "purge", "-outbox", "-older", "0s", "-dead")
-	require.Equal(t, exitMissing, s.run(t, "requeue", "-outbox", "mailer:e-1").code)
+	require.Equal(t, exitNotFound, s.run(t, "requeue", "-outbox", "mailer:e-1").code)
 }
 
-func TestWatchGoesOnUntilItIsStopped(t *testing.T) {
+func TestWatchRunsUntilInterrupted(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.ReplicaSet(t))
-	s.executions(t, mongostore.Config{})
-	s.events(t)
+	s := newFixture(t, mongotest.ReplicaSet(t))
+	s.setUpStore(t, mongostore.Config{})
+	s.setUpOutbox(t)
 	for _, args := range [][]string{{"watch", "-every", "100ms"}, {"watch", "-outbox", "-every", "100ms"}, {"watch", "-every", "100ms", "-json"}} {
 		ctx, stop := context.WithCancel(t.Context())
-		r := s.runUntil(t, ctx, func(out string) {
+		r := s.runWithContext(t, ctx, func(out string) {
 			if strings.Count(out, "\n") > 2 {
 				stop()
 			}
 		}, args...)
 		stop()
-		require.Equal(t, exitDone, r.code)
+		require.Equal(t, exitOK, r.code)
 		for l := range strings.Lines(r.out) {
 			require.True(t, len(l) <= 81 || args[len(args)-1] == "-json", l)
 		}
-		r = s.runUntil(t, ctx, nil, args...)
-		require.Equal(t, exitDone, r.code, "stopped before it has seen a server")
+		r = s.runWithContext(t, ctx, nil, args...)
+		require.Equal(t, exitOK, r.code, "interrupted before connecting")
 		require.Empty(t, r.out+r.err)
 	}
 }

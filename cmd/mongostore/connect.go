@@ -17,36 +17,37 @@ import (
 )
 
 const (
-	findServerFor = 10 * time.Second     // and connect to it, unless the connection string says how long
-	readFor       = time.Minute          // one question to the server
-	appName       = "mongostore command" // in the log of the server
+	serverSelectionTimeout = 10 * time.Second     // default; the connection string can override it
+	readTimeout            = time.Minute          // limits each read from the server
+	appName                = "mongostore command" // identifies this client in the server log
 )
 
-// connect makes the client, without network work.
+// connect creates the client and applies the default names. It does not wait for a server.
 func (a *app) connect() error {
 	if a.uri == "" {
-		return usage("which server? Set MONGOSTORE_URI to its connection string, as `mongostore help` shows")
+		return usageErrorf("no connection string: set MONGOSTORE_URI or -uri; see `mongostore help`")
 	}
 	client, err := mongo.Connect(a.clientOptions())
 	if err != nil {
-		return usage("-uri %s", mongox.InvalidURIReason(a.uri, err))
+		return usageErrorf("-uri %s", mongox.InvalidURIReason(a.uri, err))
 	}
 	a.client = client
 	a.db = cmp.Or(a.db, mongox.URIDatabase(a.uri))
-	a.unnamed = a.db == ""
+	a.usesDefaultDB = a.db == ""
 	a.db = cmp.Or(a.db, "harel")
 	a.outboxPrefix = cmp.Or(a.outboxPrefix, "outbox_")
 	return nil
 }
 
-// clientOptions returns the command's defaults, overridden by the connection string. The driver can miss
-// the discovery of a server until its next heartbeat, so several heartbeats must fit into findServerFor.
+// clientOptions returns the command's defaults, overridden by the connection string. The driver can miss the
+// discovery of a server until its next heartbeat, so several heartbeats must fit into serverSelectionTimeout.
 func (a *app) clientOptions() *options.ClientOptions {
-	return options.Client().SetServerSelectionTimeout(findServerFor).SetHeartbeatInterval(time.Second).
-		ApplyURI(a.uri).SetAppName(appName).SetMonitor(a.deleted.monitor())
+	return options.Client().SetServerSelectionTimeout(serverSelectionTimeout).SetHeartbeatInterval(time.Second).
+		ApplyURI(a.uri).SetAppName(appName).SetMonitor(a.deleteCounter.commandMonitor())
 }
 
-// disconnect lets relays be woken for what was requeued. It does not wait long for a server that is away.
+// disconnect flushes pending notifications, which wake relays after a requeue, and closes the client. It
+// waits only briefly for an unavailable server.
 func (a *app) disconnect() {
 	if a.client == nil {
 		return
@@ -59,82 +60,80 @@ func (a *app) disconnect() {
 	_ = a.client.Disconnect(ctx)
 }
 
-// open connects, and gives the store that the command is about.
-func (a *app) open(ctx context.Context) (keeper, error) {
+// openBackend connects and returns the store that -outbox selects.
+func (a *app) openBackend(ctx context.Context) (backend, error) {
 	if a.outbox {
 		return a.openOutbox(ctx)
 	}
 	return a.openExecutions(ctx)
 }
 
-func (a *app) openExecutions(ctx context.Context) (*executions, error) {
+func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
 	if err := a.connect(); err != nil {
 		return nil, err
 	}
 	if _, err := mongostore.New(a.client, mongostore.Config{Database: a.db, Prefix: a.prefix}); err != nil {
-		return nil, err // a name that no server takes
+		return nil, err // invalid database name or prefix
 	}
-	if err := a.reach(ctx, a.prefix+"executions", indexes.Executions); err != nil {
+	if err := a.checkCollection(ctx, a.prefix+"executions", indexes.Executions); err != nil {
 		return nil, err
 	}
-	return a.executions(ctx)
+	return a.newExecutionBackend(ctx)
 }
 
-func (a *app) openOutbox(ctx context.Context) (*deliveries, error) {
+func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 	if err := a.connect(); err != nil {
 		return nil, err
 	}
-	store, err := a.deliveries()
+	store, err := a.newOutboxBackend()
 	if err == nil {
-		err = a.reach(ctx, a.outboxPrefix+"deliveries", indexes.Deliveries)
+		err = a.checkCollection(ctx, a.outboxPrefix+"deliveries", indexes.Deliveries)
 	}
 	return store, err
 }
 
-// executions is their store, with the settings that its processes have.
-func (a *app) executions(ctx context.Context) (*executions, error) {
+// newExecutionBackend opens the execution store with the settings that the application stored in Setup.
+func (a *app) newExecutionBackend(ctx context.Context) (*executionBackend, error) {
 	db := a.client.Database(a.db)
-	cfg := mongostore.Config{Database: a.db, Prefix: a.prefix, OpTimeout: readFor, OnDamaged: a.passedBy}
+	cfg := mongostore.Config{Database: a.db, Prefix: a.prefix, OpTimeout: readTimeout, OnDamaged: a.reportDamaged}
 	stored, err := readSettings(ctx, db.Collection(a.prefix+"counters"))
 	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return nil, err // with the defaults it could write differently from the programs
+		return nil, err // default settings could write differently from the application
 	}
 	stored.apply(&cfg)
 	store, err := mongostore.New(a.client, cfg)
 	a.store = store
-	return &executions{Store: store, app: a}, err
+	return &executionBackend{Store: store, app: a}, err
 }
 
-// deliveries is the store of the outbox.
-func (a *app) deliveries() (*deliveries, error) {
+func (a *app) newOutboxBackend() (*outboxBackend, error) {
 	store, err := outbox.New(a.client, outbox.Config{Database: a.db, Prefix: a.outboxPrefix})
 	if err != nil {
 		return nil, err
 	}
-	return &deliveries{Deliveries: admin.ForOutbox(store), app: a,
+	return &outboxBackend{Deliveries: admin.ForOutbox(store), app: a,
 		coll: a.client.Database(a.db).Collection(a.outboxPrefix + "deliveries")}, nil
 }
 
-// passedBy tells of a document that a listing went past.
-func (a *app) passedBy(damage *mongostore.DamagedError) { a.note("%s", explain(damage)) }
+// reportDamaged warns about a damaged document that a listing encountered.
+func (a *app) reportDamaged(damage *mongostore.DamagedError) { a.logf("%s", toFailure(damage)) }
 
-// reach finds the server, and looks whether there is the collection that a command needs. Without its
-// indexes the command works, and says why it is slow.
-func (a *app) reach(ctx context.Context, name string, needed []indexes.Spec) error {
-	ctx, cancel := context.WithTimeout(ctx, readFor)
+// checkCollection pings the primary, verifies that the collection exists, and warns of missing indexes.
+func (a *app) checkCollection(ctx context.Context, name string, needed []indexes.Spec) error {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	if err := a.client.Ping(ctx, readpref.Primary()); err != nil {
 		return err
 	}
 	state, err := indexes.Look(ctx, a.client.Database(a.db).Collection(name), needed)
 	switch {
-	case mongox.IsRejection(err): // the user may not list indexes
+	case mongox.IsRejection(err): // the user lacks the listIndexes privilege
 	case err != nil:
 		return err
 	case !state.Exists:
-		return a.nothingHere(ctx, name)
+		return a.missingCollectionError(ctx, name)
 	case len(state.Missing) > 0:
-		a.note("%s.%s lacks %s, so this reads much: call Store.Setup in the program", a.db, name, number(len(state.Missing), "index", "indexes"))
+		a.logf("%s.%s is missing %s, so queries will be slow: call Store.Setup in the application", a.db, name, pluralize(len(state.Missing), "index", "indexes"))
 	}
 	return nil
 }

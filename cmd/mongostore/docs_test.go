@@ -9,15 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestThePageHasAllThatScriptsRelyOn: the commands, and the fields of -json.
-func TestThePageHasAllThatScriptsRelyOn(t *testing.T) {
+func TestDocsListEveryCommandAndJSONField(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../docs/command.md")
 	require.NoError(t, err)
 	for _, c := range commands {
 		require.Regexp(t, "`"+c.name+"[` ]", string(text))
 	}
-	for _, v := range []any{finding{}, execution{}, entry{}, details{}, published{}, outcome{}, cause{}} {
+	for _, v := range []any{finding{}, executionRow{}, entry{}, executionDetails{}, eventDetails{}, changeResult{}, causeCount{}} {
 		for _, f := range reflect.VisibleFields(reflect.TypeOf(v)) {
 			if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); name != "" {
 				require.Contains(t, string(text), "`"+name+"`")

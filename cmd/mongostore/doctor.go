@@ -11,104 +11,104 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// checks are what doctor looks at, one after the other. Each writes down what it finds; where it finds
-// nothing, and returns no error, all is well.
+// checks lists doctor's checks in the order they run. A check passes if it reports no finding and returns no
+// error. Scripts depend on the names.
 var checks = []struct {
 	name string
-	look func(ctx context.Context, x *examination) error
+	run  func(ctx context.Context, x *doctorRun) error
 }{
-	{"server", lookAtServer},
-	{"version", lookAtVersion},
-	{"clocks", lookAtClock},
-	{"database", lookAtDatabase},
-	{"rights", lookAtRights},
-	{"majority", lookAtMajority},
-	{"setup", lookAtExecutions},
-	{"settings", lookAtSettings},
-	{"process-clocks", lookAtProcessClocks},
-	{"work", lookAtWork},
-	{"forgotten", lookAtForgotten},
-	{"outbox-setup", lookAtOutbox},
-	{"outbox-work", lookAtOutboxWork},
+	{"server", checkServer},
+	{"version", checkVersion},
+	{"clocks", checkLocalClock},
+	{"database", checkDatabase},
+	{"rights", checkPrivileges},
+	{"majority", checkMajority},
+	{"setup", checkExecutionSetup},
+	{"settings", checkSettings},
+	{"process-clocks", checkProcessClocks},
+	{"work", checkExecutionWork},
+	{"forgotten", checkUnscheduled},
+	{"outbox-setup", checkOutboxSetup},
+	{"outbox-work", checkOutboxWork},
 }
 
-// examination is one run of doctor.
-type examination struct {
+// doctorRun holds the state of one run of the doctor subcommand.
+type doctorRun struct {
 	*app
-	database    *mongo.Database
-	collections map[string]*mongo.CollectionSpecification // nil: the user may not know
-	settings    *settings
-	check       string // that is under way
-	findings    []finding
-	over        bool // what comes after this cannot be looked at
+	database     *mongo.Database
+	collections  map[string]*mongo.CollectionSpecification // by name; nil if the user may not list collections
+	settings     *storedSettings
+	currentCheck string
+	findings     []finding
+	aborted      bool // set when a failure makes the remaining checks meaningless
 }
 
-// finding is what a check has found. The names of fields and checks are for scripts, and stay as they are.
+// finding is a result of a doctor check. Scripts depend on its JSON field names.
 type finding struct {
-	Check string `json:"check"`
-	Level level  `json:"level"`
-	What  string `json:"what,omitempty"`
-	Do    string `json:"do,omitempty"`
+	Check   string   `json:"check"`
+	Level   severity `json:"level"`
+	Problem string   `json:"what,omitempty"`
+	Fix     string   `json:"do,omitempty"`
 }
 
-type level string
+type severity string
 
 const (
-	isFine  level = "ok"
-	isMinor level = "note" // to be known; it may be meant so
-	isWrong level = "bad"
+	levelOK   severity = "ok"
+	levelNote severity = "note" // worth knowing, but possibly intended
+	levelBad  severity = "bad"
 )
 
-func (x *examination) found(l level, what, do string) {
-	x.findings = append(x.findings, finding{x.check, l, what, do})
+func (x *doctorRun) report(l severity, problem, fix string) {
+	x.findings = append(x.findings, finding{x.currentCheck, l, problem, fix})
 }
 
-func doctor(*flag.FlagSet) action {
+func doctorCommand(*flag.FlagSet) action {
 	return func(ctx context.Context, a *app, _ []string) error {
 		if err := a.connect(); err != nil {
 			return err
 		}
-		x := &examination{app: a, database: a.client.Database(a.db)}
+		x := &doctorRun{app: a, database: a.client.Database(a.db)}
 		for _, c := range checks {
-			if x.over {
+			if x.aborted {
 				break
 			}
-			if err := x.examine(ctx, c.name, c.look); err != nil {
+			if err := x.runCheck(ctx, c.name, c.run); err != nil {
 				return err
 			}
 		}
-		return x.tell()
+		return x.printReport()
 	}
 }
 
-// examine makes one check. An error of the server is a finding, too.
-func (x *examination) examine(ctx context.Context, name string, look func(context.Context, *examination) error) error {
-	const patience = 15 * time.Second
-	limited, cancel := context.WithTimeout(ctx, patience)
+// runCheck runs one check and records its error, if any, as a finding. It fails only if ctx is done.
+func (x *doctorRun) runCheck(ctx context.Context, name string, check func(context.Context, *doctorRun) error) error {
+	const checkTimeout = 15 * time.Second
+	checkCtx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	before := len(x.findings)
-	x.check = name
-	err := look(limited, x)
+	x.currentCheck = name
+	err := check(checkCtx, x)
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case mongox.HasCode(err, mongox.CodeUnauthorized):
-		x.found(isMinor, "this cannot be looked at, because "+explain(err).what, "use a user with the role read on the database")
+		x.report(levelNote, "check skipped: "+toFailure(err).problem, "connect as a user with the read role on the database")
 	case err != nil:
-		f := explain(err)
-		x.found(isWrong, f.what, f.do)
+		f := toFailure(err)
+		x.report(levelBad, f.problem, f.fix)
 	case len(x.findings) == before:
-		x.found(isFine, "", "")
+		x.report(levelOK, "", "")
 	}
 	return nil
 }
 
-// tell writes the findings, what is wrong first.
-func (x *examination) tell() error {
-	wrong := 0
+// printReport prints the findings, problems first, and returns a failure if any finding has levelBad.
+func (x *doctorRun) printReport() error {
+	problems := 0
 	for _, f := range x.findings {
-		if f.Level == isWrong {
-			wrong++
+		if f.Level == levelBad {
+			problems++
 		}
 		if x.json {
 			if err := x.printJSON(f); err != nil {
@@ -117,37 +117,37 @@ func (x *examination) tell() error {
 		}
 	}
 	if !x.json {
-		x.printFindings(isWrong, "BAD ")
-		x.printFindings(isMinor, "note")
-		x.printFine()
+		x.printFindings(levelBad, "BAD ")
+		x.printFindings(levelNote, "note")
+		x.printPassed()
 	}
-	if wrong > 0 {
-		return &failure{code: exitWrong}
+	if problems > 0 {
+		return &failure{code: exitProblem}
 	}
 	return nil
 }
 
-func (x *examination) printFindings(l level, mark string) {
+func (x *doctorRun) printFindings(l severity, label string) {
 	const indent = "      "
 	for _, f := range x.findings {
 		if f.Level != l {
 			continue
 		}
-		x.printf("%s  %s\n", mark, wrapped(f.Check+": "+line(f.What)+".", indent))
-		if f.Do != "" {
-			x.printf("%s-> %s\n", indent, wrapped(line(f.Do)+".", indent+"   "))
+		x.printf("%s  %s\n", label, wrapText(f.Check+": "+escapeLine(f.Problem)+".", indent))
+		if f.Fix != "" {
+			x.printf("%s-> %s\n", indent, wrapText(escapeLine(f.Fix)+".", indent+"   "))
 		}
 	}
 }
 
-func (x *examination) printFine() {
+func (x *doctorRun) printPassed() {
 	var names []string
 	for _, f := range x.findings {
-		if f.Level == isFine {
+		if f.Level == levelOK {
 			names = append(names, f.Check)
 		}
 	}
 	if len(names) > 0 {
-		x.printf("ok    %s\n", wrapped(strings.Join(names, ", "), "      "))
+		x.printf("ok    %s\n", wrapText(strings.Join(names, ", "), "      "))
 	}
 }

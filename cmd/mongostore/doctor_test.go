@@ -20,119 +20,119 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// requireFinding: doctor says this of a check, in text and in JSON, and what to do about it.
-func (s *site) requireFinding(t *testing.T, check string, l level, what, do string) {
+// requireFinding checks that doctor reports the given problem and fix, in both text and JSON output.
+func (s *fixture) requireFinding(t *testing.T, check string, l severity, problem, fix string) {
 	t.Helper()
-	code := map[level]int{isWrong: exitWrong, isMinor: exitDone}[l]
+	code := map[severity]int{levelBad: exitProblem, levelNote: exitOK}[l]
 	asJSON := s.run(t, "doctor", "-json")
 	require.Equal(t, code, asJSON.code, asJSON.out)
 	found := false
-	for _, f := range asJSON.lines(t) {
-		if f["check"] == check && f["level"] == string(l) && strings.Contains(f["what"].(string), what) {
+	for _, f := range asJSON.jsonLines(t) {
+		if f["check"] == check && f["level"] == string(l) && strings.Contains(f["what"].(string), problem) {
 			found = true
-			require.Contains(t, f["do"], do)
-		} else if l == isMinor {
-			require.NotEqual(t, string(isWrong), f["level"], "%v", f)
+			require.Contains(t, f["do"], fix)
+		} else if l == levelNote {
+			require.NotEqual(t, string(levelBad), f["level"], "%v", f)
 		}
 	}
-	require.True(t, found, "no %s of %s with %q: %s", l, check, what, asJSON.out)
+	require.True(t, found, "no %s of %s with %q: %s", l, check, problem, asJSON.out)
 
 	if check == "majority" {
-		return // it waits for some seconds
+		return // skip the second run, because this check takes seconds to time out
 	}
 	asText := s.run(t, "doctor")
 	require.Equal(t, code, asText.code)
-	require.Contains(t, strings.Join(strings.Fields(asText.out), " "), what)
+	require.Contains(t, strings.Join(strings.Fields(asText.out), " "), problem)
 	for l := range strings.Lines(asText.out) {
-		if !strings.Contains(l, s.db.Name()) { // whose name is a test's, and long
+		if !strings.Contains(l, s.db.Name()) { // test database names are too long to wrap
 			require.LessOrEqual(t, len([]rune(l)), 81, l)
 		}
 	}
 }
 
-func (s *site) coll(name string) *mongo.Collection { return s.db.Collection(name) }
+func (s *fixture) coll(name string) *mongo.Collection { return s.db.Collection(name) }
 
-// failed commits an execution that owes an event, and claims it for a verdict.
-func failed(t *testing.T, store *mongostore.Store, verdict func(*mongostore.Lease) error) {
+// commitAndClaim commits an execution with one pending event, claims it and passes the lease to handle.
+func commitAndClaim(t *testing.T, store *mongostore.Store, handle func(*mongostore.Lease) error) {
 	t.Helper()
-	commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, emits("mailer"))
+	commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, emitTo("mailer"))
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)
 	require.Len(t, leases, 1)
-	require.NoError(t, verdict(leases[0]))
+	require.NoError(t, handle(leases[0]))
 }
 
-func TestDoctorFindsWhatIsBroken(t *testing.T) {
+func TestDoctorReportsProblems(t *testing.T) {
 	t.Parallel()
 	drop := func(t *testing.T, coll *mongo.Collection, index string) {
 		require.NoError(t, coll.Indexes().DropOne(t.Context(), index))
 	}
 	for name, c := range map[string]struct {
-		spoil           func(t *testing.T, s *site, store *mongostore.Store)
+		sabotage        func(t *testing.T, s *fixture, store *mongostore.Store)
 		check           string
-		level           level
-		what, do        string
+		level           severity
+		problem, fix    string
 		onlyReplicaSets bool
 	}{
-		"Setup was never called": {func(t *testing.T, s *site, _ *mongostore.Store) {
+		"Setup was never called": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("executions").Indexes().DropAll(t.Context()))
-		}, "setup", isWrong, "Setup was never called", "call Store.Setup", false},
-		"an index is missing": {func(t *testing.T, s *site, _ *mongostore.Store) {
+		}, "setup", levelBad, "Setup was never called", "call Store.Setup", false},
+		"an index is missing": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			drop(t, s.coll("executions"), "due_at_partial")
-		}, "setup", isWrong, "lacks the index due_at_partial", "call Store.Setup", false},
-		"an index is another": {func(t *testing.T, s *site, _ *mongostore.Store) {
+		}, "setup", levelBad, "is missing index due_at_partial", "call Store.Setup", false},
+		"an index has different keys": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			drop(t, s.coll("executions"), "status_id")
 			_, err := s.coll("executions").Indexes().CreateOne(t.Context(), mongo.IndexModel{Keys: bson.D{{Key: "status", Value: 1}}, Options: options.Index().SetName("status_id")})
 			require.NoError(t, err)
-		}, "setup", isWrong, "the index executions.status_id has the keys", `db.getCollection("executions").dropIndex("status_id")`, false},
-		"ids are compared by a collation": {func(t *testing.T, s *site, _ *mongostore.Store) {
+		}, "setup", levelBad, "the index executions.status_id has the keys", `db.getCollection("executions").dropIndex("status_id")`, false},
+		"ids are compared by a collation": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("counters").Drop(t.Context()))
 			require.NoError(t, s.db.CreateCollection(t.Context(), "counters", options.CreateCollection().SetCollation(&options.Collation{Locale: "en", Strength: 1})))
-		}, "setup", isWrong, "counters has a collation", "without one", false},
-		"the bell is missing": {func(t *testing.T, s *site, _ *mongostore.Store) {
+		}, "setup", levelBad, "counters has a collation", "without a collation", false},
+		"the notification collection is missing": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("bell").Drop(t.Context()))
-		}, "setup", isMinor, "cannot wake each other", "call Store.Setup", false},
-		"the bell is another collection": {func(t *testing.T, s *site, _ *mongostore.Store) {
+		}, "setup", levelNote, "cannot notify each other", "call Store.Setup", false},
+		"the notification collection is not capped": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("bell").Drop(t.Context()))
 			require.NoError(t, s.db.CreateCollection(t.Context(), "bell"))
-		}, "setup", isMinor, "bell is not capped", "drop it", false},
-		"the clock of this machine is wrong": {func(_ *testing.T, s *site, _ *mongostore.Store) {
+		}, "setup", levelNote, "bell is not capped", "drop it", false},
+		"the clock of this machine is wrong": {func(_ *testing.T, s *fixture, _ *mongostore.Store) {
 			s.now = func() time.Time { return time.Now().Add(20 * time.Second) }
-		}, "clocks", isWrong, "20s ahead of the server's", "NTP", false},
-		"the clocks of processes are apart": {func(t *testing.T, s *site, _ *mongostore.Store) {
+		}, "clocks", levelBad, "20s ahead of the server's", "NTP", false},
+		"the clocks of processes are apart": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			for _, ahead := range []time.Duration{0, 30 * time.Second, 0} {
 				_, err := s.coll("bell").InsertOne(t.Context(), bson.D{{Key: "_id", Value: bson.NewObjectIDFromTimestamp(time.Now().Add(ahead))}})
 				require.NoError(t, err)
 			}
-		}, "process-clocks", isWrong, "the clocks of two processes were 30s apart", "NTP", false},
-		"the settings have changed": {func(t *testing.T, s *site, _ *mongostore.Store) {
-			s.executions(t, mongostore.Config{TraceMax: 5})
-			s.executions(t, mongostore.Config{TraceMax: 5})
-		}, "settings", isMinor, "trace_max is 5 and was 200", "all of them have the new one", false},
-		"processes have different settings": {func(t *testing.T, s *site, store *mongostore.Store) {
-			s.executions(t, mongostore.Config{TraceMax: 5})
+		}, "process-clocks", levelBad, "the clocks of two processes were 30s apart", "NTP", false},
+		"the settings have changed": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
+			s.setUpStore(t, mongostore.Config{TraceMax: 5})
+			s.setUpStore(t, mongostore.Config{TraceMax: 5})
+		}, "settings", levelNote, "trace_max changed from 200 to 5", "all processes use the new Config", false},
+		"processes have different settings": {func(t *testing.T, s *fixture, store *mongostore.Store) {
+			s.setUpStore(t, mongostore.Config{TraceMax: 5})
 			require.NoError(t, store.Setup(t.Context()))
-		}, "settings", isWrong, "by turns: trace_max is 200 and was 5", "the same Config", false},
-		"commits can be lost": {func(t *testing.T, s *site, _ *mongostore.Store) {
-			s.executions(t, mongostore.Config{WriteConcern: writeconcern.W1()})
-		}, "settings", isMinor, "weaker than majority", "leave Config.WriteConcern nil", true},
-		"no relay sees a timer": {func(t *testing.T, s *site, store *mongostore.Store) {
-			other := s.executions(t, mongostore.Config{RelayKinds: mongostore.KindOutbox})
+		}, "settings", levelBad, "conflicting settings: trace_max changed from 5 to 200", "the same Config", false},
+		"commits can be lost": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
+			s.setUpStore(t, mongostore.Config{WriteConcern: writeconcern.W1()})
+		}, "settings", levelNote, "weaker than majority", "set Config.WriteConcern to nil", true},
+		"no relay sees a timer": {func(t *testing.T, s *fixture, store *mongostore.Store) {
+			other := s.setUpStore(t, mongostore.Config{RelayKinds: mongostore.KindOutbox})
 			commit(t, other, order{Header: mongostore.Header{ID: "o-1"}}, mongostore.Changes{Timers: []mongostore.TimerOp{{Path: "wait", FireAt: time.Now().Add(-time.Hour)}}})
 			require.NoError(t, store.Setup(t.Context()))
-		}, "forgotten", isWrong, "no relay will see the timers of o-1", "Store.Adopt", false},
-		"nobody does the work": {func(t *testing.T, s *site, store *mongostore.Store) {
-			commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, emits("mailer"))
+		}, "forgotten", levelBad, "no relay will deliver the timers of o-1", "Store.Adopt", false},
+		"no relay is running": {func(t *testing.T, s *fixture, store *mongostore.Store) {
+			commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, emitTo("mailer"))
 			_, err := s.coll("executions").UpdateOne(t.Context(), bson.D{{Key: "_id", Value: "o-1"}}, bson.D{{Key: "$inc", Value: bson.D{{Key: "due_at", Value: -600}}}})
 			require.NoError(t, err)
-		}, "work", isWrong, "work has been due for 10m, and nobody does it", "Relay.Run", false},
-		"something was given up": {func(t *testing.T, _ *site, store *mongostore.Store) {
-			failed(t, store, func(l *mongostore.Lease) error { return store.Bury(t.Context(), l.Outbox[0], errors.New("no")) })
-		}, "work", isWrong, "1 dead letter waits", "`mongostore requeue -cause TEXT -yes`", false},
-		"a collection is under another name": {func(t *testing.T, s *site, _ *mongostore.Store) {
+		}, "work", levelBad, "work has been due for 10m and is not being processed", "Relay.Run", false},
+		"an entry was dead-lettered": {func(t *testing.T, _ *fixture, store *mongostore.Store) {
+			commitAndClaim(t, store, func(l *mongostore.Lease) error { return store.Bury(t.Context(), l.Outbox[0], errors.New("no")) })
+		}, "work", levelBad, "1 dead letter needs attention", "`mongostore requeue -cause TEXT -yes`", false},
+		"a collection is under another name": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("executions").Drop(t.Context()))
 			require.NoError(t, s.db.CreateCollection(t.Context(), "harel_executions"))
-		}, "database", isWrong, "there is no collection", "-prefix harel_", false},
+		}, "database", levelBad, "executions does not exist", "-prefix harel_", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -140,45 +140,45 @@ func TestDoctorFindsWhatIsBroken(t *testing.T) {
 			if c.onlyReplicaSets {
 				server = mongotest.ReplicaSet
 			}
-			s := newSite(t, server(t))
-			store := s.executions(t, mongostore.Config{})
-			require.Equal(t, exitDone, s.run(t, "doctor").code, "all is well at first")
-			c.spoil(t, s, store)
-			s.requireFinding(t, c.check, c.level, c.what, c.do)
+			s := newFixture(t, server(t))
+			store := s.setUpStore(t, mongostore.Config{})
+			require.Equal(t, exitOK, s.run(t, "doctor").code, "doctor must pass before the sabotage")
+			c.sabotage(t, s, store)
+			s.requireFinding(t, c.check, c.level, c.problem, c.fix)
 		})
 	}
 }
 
-func TestDoctorLooksAtTheOutbox(t *testing.T) {
+func TestDoctorChecksOutbox(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.ReplicaSet(t))
-	store := s.events(t)
-	require.Equal(t, exitDone, s.run(t, "doctor").code)
+	s := newFixture(t, mongotest.ReplicaSet(t))
+	store := s.setUpOutbox(t)
+	require.Equal(t, exitOK, s.run(t, "doctor").code)
 	publish(t, store, "", "e-1")
 	ds, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"mailer"}})
 	require.NoError(t, err)
 	require.NoError(t, store.Bury(t.Context(), ds[0], nil))
-	s.requireFinding(t, "outbox-work", isWrong, "1 dead letter waits", "mongostore dead -causes -outbox")
+	s.requireFinding(t, "outbox-work", levelBad, "1 dead letter needs attention", "mongostore dead -causes -outbox")
 	require.NoError(t, s.coll("outbox_deliveries").Indexes().DropOne(t.Context(), "claim"))
-	s.requireFinding(t, "outbox-setup", isWrong, "lacks the index claim", "call Store.Setup")
+	s.requireFinding(t, "outbox-setup", levelBad, "is missing index claim", "call Store.Setup")
 
-	alone := newSite(t, mongotest.Standalone(t))
-	require.NoError(t, alone.db.CreateCollection(t.Context(), "outbox_deliveries"))
-	alone.requireFinding(t, "outbox-setup", isWrong, "needs a replica set", "one member is enough")
+	standalone := newFixture(t, mongotest.Standalone(t))
+	require.NoError(t, standalone.db.CreateCollection(t.Context(), "outbox_deliveries"))
+	standalone.requireFinding(t, "outbox-setup", levelBad, "requires a replica set", "one member is enough")
 }
 
-// TestDoctorOnAReplicaSetWithoutMajority: first its members do not acknowledge writes, then there is no primary.
+// Doctor reports unacknowledged writes first, and the missing primary after the secondary is killed.
 func TestDoctorOnAReplicaSetWithoutMajority(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "waits for elections")
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 2})
 	client := cluster.Client()
-	s := &site{uri: cluster.URI(), client: client, db: client.Database("shop")}
-	s.executions(t, mongostore.Config{})
+	s := &fixture{uri: cluster.URI(), client: client, db: client.Database("shop")}
+	s.setUpStore(t, mongostore.Config{})
 	primary := cluster.Primary()
-	goOn := mongotest.FailCommand(t, primary.Client(), mongotest.FailPoint{Commands: []string{"update"}, Block: 6 * time.Second, AppName: appName})
-	s.requireFinding(t, "majority", isWrong, "no majority of the replica set acknowledges a write", "start the members")
-	goOn()
+	unblock := mongotest.FailCommand(t, primary.Client(), mongotest.FailPoint{Commands: []string{"update"}, Block: 6 * time.Second, AppName: appName})
+	s.requireFinding(t, "majority", levelBad, "a majority of the replica set did not acknowledge a write", "start the unreachable members")
+	unblock()
 	for _, n := range cluster.Nodes() {
 		if n != primary {
 			n.Kill()
@@ -191,11 +191,11 @@ func TestDoctorOnAReplicaSetWithoutMajority(t *testing.T) {
 		return answered && !writable
 	}, mongotest.Timeout, 100*time.Millisecond)
 	s.uri += "&serverSelectionTimeoutMS=1000"
-	s.requireFinding(t, "server", isWrong, "has no primary", "more than half of them must run")
+	s.requireFinding(t, "server", levelBad, "has no primary", "a majority must be running")
 }
 
-// relay is a server that answers as another one does, but for one text.
-func relay(t *testing.T, addr, old, changed string) (uri string) {
+// startRewritingProxy starts a proxy for addr that replaces old with replacement in the server's replies.
+func startRewritingProxy(t *testing.T, addr, old, replacement string) (uri string) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -215,36 +215,36 @@ func relay(t *testing.T, addr, old, changed string) (uri string) {
 			end := func() { _, _ = client.Close(), server.Close() }
 			context.AfterFunc(ctx, end)
 			go func() { defer end(); _, _ = io.Copy(server, client) }()
-			go func() { defer end(); replace(client, server, old, changed) }()
+			go func() { defer end(); copyReplacing(client, server, old, replacement) }()
 		}
 	}()
 	return "mongodb://" + listener.Addr().String() + "/?directConnection=true"
 }
 
-func replace(to io.Writer, from io.Reader, old, changed string) {
+func copyReplacing(to io.Writer, from io.Reader, old, replacement string) {
 	buf := make([]byte, 1<<16)
 	for {
 		n, err := from.Read(buf)
-		if _, failed := io.WriteString(to, strings.ReplaceAll(string(buf[:n]), old, changed)); failed != nil || err != nil {
+		if _, writeErr := io.WriteString(to, strings.ReplaceAll(string(buf[:n]), old, replacement)); writeErr != nil || err != nil {
 			return
 		}
 	}
 }
 
-func TestDoctorOnAServerThatIsTooOld(t *testing.T) {
+func TestDoctorReportsUnsupportedVersion(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
-	s := newSite(t, server)
-	s.executions(t, mongostore.Config{})
+	s := newFixture(t, server)
+	s.setUpStore(t, mongostore.Config{})
 	info, err := s.client.Database("admin").RunCommand(t.Context(), bson.D{{Key: "buildInfo", Value: 1}}).Raw()
 	require.NoError(t, err)
 	version := info.Lookup("version").StringValue()
-	s.uri = relay(t, server.Addr(t), version, "5"+version[1:])
-	s.requireFinding(t, "version", isWrong, "the server is MongoDB 5", "upgrade it")
+	s.uri = startRewritingProxy(t, server.Addr(t), version, "5"+version[1:])
+	s.requireFinding(t, "version", levelBad, "the server runs MongoDB 5", "upgrade to 6.0")
 }
 
-// refusing is a server that closes each connection.
-func refusing(t *testing.T) (addr string) {
+// startClosingServer starts a TCP server that closes every connection immediately.
+func startClosingServer(t *testing.T) (addr string) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -261,9 +261,9 @@ func refusing(t *testing.T) (addr string) {
 	return listener.Addr().String()
 }
 
-func TestDoctorWhereNoServerAnswers(t *testing.T) {
+func TestDoctorReportsUnavailableServer(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.Standalone(t))
-	s.uri = "mongodb://ann:s3cr3t@" + refusing(t) + "/?serverSelectionTimeoutMS=300"
-	s.requireFinding(t, "server", isWrong, "no server can be used", "start it")
+	s := newFixture(t, mongotest.Standalone(t))
+	s.uri = "mongodb://ann:s3cr3t@" + startClosingServer(t) + "/?serverSelectionTimeoutMS=300"
+	s.requireFinding(t, "server", levelBad, "no server is available", "start the server")
 }

@@ -17,117 +17,117 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// The exit codes, which scripts rely on. docs/command.md and the help tell them.
+// Exit codes. Scripts depend on them, and docs/command.md and the help list them.
 const (
-	exitDone    = 0
-	exitWrong   = 1 // something is wrong with what is stored, or how
-	exitUsage   = 2 // the command line makes no sense, and nothing was done
-	exitMissing = 3 // there is nothing of that name
-	exitServer  = 4 // the server is away, refuses, or takes too long
-	exitAsk     = 5 // nothing was changed, because -yes is missing
-	exitStopped = 130
+	exitOK          = 0
+	exitProblem     = 1 // a problem with the stored data or the setup
+	exitUsage       = 2 // invalid command line; nothing was done
+	exitNotFound    = 3 // the collection, execution or entry does not exist
+	exitServer      = 4 // the server is unavailable, returned an error or timed out
+	exitDryRun      = 5 // nothing was changed because -yes is missing
+	exitInterrupted = 130
 )
 
-// failure is an error in the words of whoever runs the command: what is wrong, and what to do.
+// failure is an error for the operator, with an exit code, the problem and an optional suggested fix.
 type failure struct {
-	code     int
-	what, do string
+	code         int
+	problem, fix string
 }
 
 func (f *failure) Error() string {
-	if f.do == "" {
-		return f.what
+	if f.fix == "" {
+		return f.problem
 	}
-	return f.what + ": " + f.do
+	return f.problem + ": " + f.fix
 }
 
-func usage(format string, args ...any) error {
-	return &failure{code: exitUsage, what: fmt.Sprintf(format, args...)}
+func usageErrorf(format string, args ...any) error {
+	return &failure{code: exitUsage, problem: fmt.Sprintf(format, args...)}
 }
 
-// exit tells an error in one line, and gives the exit code.
-func (a *app) exit(err error) int {
+// reportError prints err on one line and returns the exit code for it.
+func (a *app) reportError(err error) int {
 	if err == nil || errors.Is(err, flag.ErrHelp) {
-		return exitDone
+		return exitOK
 	}
-	f := explain(err)
-	if f.what != "" {
-		a.note("%s", f.Error())
+	f := toFailure(err)
+	if f.problem != "" {
+		a.logf("%s", f.Error())
 	}
 	return f.code
 }
 
-// anyURI finds connection strings, which may hold a password.
-var anyURI = regexp.MustCompile(`(?i)mongodb(\+srv)?:/*[^\s"]*`)
+// uriPattern matches connection strings, which are redacted because they may contain a password.
+var uriPattern = regexp.MustCompile(`(?i)mongodb(\+srv)?:/*[^\s"]*`)
 
-// note writes a line beside the output.
-func (a *app) note(format string, args ...any) {
-	text := anyURI.ReplaceAllString(fmt.Sprintf(format, args...), "mongodb://...")
-	const most = 2000 // an error may quote what is stored
-	fmt.Fprintln(a.err, "mongostore: "+cut(line(strings.TrimPrefix(text, "mongostore: ")), most))
+// logf prints one line to stderr, with connection strings redacted and control characters escaped.
+func (a *app) logf(format string, args ...any) {
+	text := uriPattern.ReplaceAllString(fmt.Sprintf(format, args...), "mongodb://...")
+	const maxMessageRunes = 2000 // an error may quote stored data of any size
+	fmt.Fprintln(a.err, "mongostore: "+truncate(escapeLine(strings.TrimPrefix(text, "mongostore: ")), maxMessageRunes))
 }
 
-// explain says of any error what it means for whoever runs the command.
-func explain(err error) *failure {
+// toFailure translates any error into a message and exit code for the operator.
+func toFailure(err error) *failure {
 	var known *failure
-	var nowhere topology.ServerSelectionError
-	const seeRights = "see Rights in docs/operations.md"
+	var selectionErr topology.ServerSelectionError
+	const privilegesHint = "see the required privileges in docs/reference.md"
 	switch {
 	case errors.As(err, &known):
 		return known
 	case errors.Is(err, context.Canceled):
-		return &failure{exitStopped, "stopped", ""}
-	case errors.As(err, &nowhere):
-		return noServer(nowhere.Desc)
+		return &failure{exitInterrupted, "interrupted", ""}
+	case errors.As(err, &selectionErr):
+		return serverSelectionFailure(selectionErr.Desc)
 	case mongox.IsLoginFailure(err):
-		return &failure{exitServer, "the server refuses the login (" + serverMessage(err) + ")", "check user, password and authSource in the connection string"}
+		return &failure{exitServer, "login failed (" + serverMessage(err) + ")", "check the user, password and authSource in the connection string"}
 	case mongox.HasCode(err, mongox.CodeUnauthorized):
-		return &failure{exitServer, refusal(err), seeRights}
+		return &failure{exitServer, unauthorizedMessage(err), privilegesHint}
 	case mongox.HasCode(err, mongox.CodeAtlasError):
-		return &failure{exitServer, "Atlas refuses the command (" + serverMessage(err) + ")", "see Atlas in docs/servers.md"}
+		return &failure{exitServer, "Atlas rejected the command (" + serverMessage(err) + ")", "see Atlas in docs/servers.md"}
 	case errors.Is(err, outbox.ErrNoTransactions):
-		return &failure{exitServer, "the server is a standalone, and the outbox needs a replica set", "one member is enough"}
+		return &failure{exitServer, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough"}
 	case errors.Is(err, mongostore.ErrDamaged):
-		return &failure{exitWrong, err.Error(), "see Damaged documents in docs/operations.md"}
+		return &failure{exitProblem, err.Error(), "see damaged documents in docs/troubleshooting.md"}
 	case errors.Is(err, mongostore.ErrInvalid):
 		return &failure{exitUsage, err.Error(), ""}
 	case errors.Is(err, mongostore.ErrUnknownOutcome):
-		return &failure{exitServer, "the server's answer was lost, so this may be done or not", "say the same again"}
+		return &failure{exitServer, "the server's reply was lost, so the change may or may not have been applied", "run the command again"}
 	case errors.Is(err, context.DeadlineExceeded):
-		return &failure{exitServer, "the server takes too long", "see what else it does, and whether `mongostore doctor` misses an index"}
+		return &failure{exitServer, "timed out waiting for the server", "check its load, and run `mongostore doctor` to find missing indexes"}
 	}
 	return &failure{exitServer, err.Error(), ""}
 }
 
-// noServer tells why none of the servers can be used.
-func noServer(servers description.Topology) *failure {
+// serverSelectionFailure explains why the driver could not select any server of the topology.
+func serverSelectionFailure(servers description.Topology) *failure {
 	var states []string
 	for _, s := range servers.Servers {
-		state := "does not answer"
+		state := "is not responding"
 		switch {
 		case s.LastError != nil:
-			state = innermost(s.LastError)
+			state = rootCauseText(s.LastError)
 		case s.Kind == description.ServerKindRSGhost:
-			state = "is a member of no replica set yet"
+			state = "is not yet a member of a replica set"
 		case s.Kind != 0:
 			state = "is a " + s.Kind.String()
 		}
 		states = append(states, s.Addr.String()+" "+state)
 	}
-	told := strings.Join(states, ", ")
+	detail := strings.Join(states, ", ")
 	switch {
 	case servers.CompatibilityErr != nil:
-		return &failure{exitServer, innermost(servers.CompatibilityErr), "MongoDB 6.0 or newer is needed"}
+		return &failure{exitServer, rootCauseText(servers.CompatibilityErr), "MongoDB 6.0 or newer is required"}
 	case len(states) == 0:
-		return &failure{exitServer, "no server is a member of the replica set that the connection string names", "check replicaSet in it"}
+		return &failure{exitServer, "no server belongs to the requested replica set", "check replicaSet in the connection string"}
 	case servers.Kind == description.TopologyKindReplicaSetNoPrimary:
-		return &failure{exitServer, "the replica set " + servers.SetName + " has no primary (" + told + ")", "start its members, more than half of them must run"}
+		return &failure{exitServer, "replica set " + servers.SetName + " has no primary (" + detail + ")", "start its members; a majority must be running"}
 	}
-	return &failure{exitServer, "no server can be used (" + told + ")", "start it, or check the address in the connection string and the network"}
+	return &failure{exitServer, "no server is available (" + detail + ")", "start the server, or check the network and the address in the connection string"}
 }
 
-// innermost is the text of the first cause.
-func innermost(err error) string {
+// rootCauseText returns the message of the innermost wrapped error.
+func rootCauseText(err error) string {
 	for {
 		cause := errors.Unwrap(err)
 		if cause == nil {
@@ -137,22 +137,22 @@ func innermost(err error) string {
 	}
 }
 
-var refusedCommand = regexp.MustCompile(`not authorized on (\S+) to execute command \{ (\w+)`)
+var unauthorizedPattern = regexp.MustCompile(`not authorized on (\S+) to execute command \{ (\w+)`)
 
-// refusal is the server's message for a missing privilege, without the command's contents.
-func refusal(err error) string {
+// unauthorizedMessage returns the server's message for a missing privilege, without the command's contents.
+func unauthorizedMessage(err error) string {
 	message := serverMessage(err)
-	if m := refusedCommand.FindStringSubmatch(message); m != nil {
-		return "the user may not " + m[2] + " in the database " + m[1] + " (" + m[0] + " ... })"
+	if m := unauthorizedPattern.FindStringSubmatch(message); m != nil {
+		return "the user lacks the privilege to run " + m[2] + " in database " + m[1] + " (" + m[0] + " ... })"
 	}
 	return message
 }
 
-// serverMessage is the server's own text in an error, without what the driver and the stores have added.
+// serverMessage returns the server's own message in err, without the wrapping of the driver and the stores.
 func serverMessage(err error) string {
-	var refused mongo.CommandError
-	if errors.As(err, &refused) {
-		return refused.Message
+	var commandErr mongo.CommandError
+	if errors.As(err, &commandErr) {
+		return commandErr.Message
 	}
 	return err.Error()
 }

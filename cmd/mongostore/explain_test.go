@@ -13,18 +13,18 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// TestWhatTheCommandItselfAsksIsCheap: the stores' own queries have tests of their own.
-func TestWhatTheCommandItselfAsksIsCheap(t *testing.T) {
+// This test covers only the command's own queries. The stores test their query plans themselves.
+func TestCommandQueriesUseIndexes(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.ReplicaSet(t))
-	s.executions(t, mongostore.Config{})
-	s.events(t)
+	s := newFixture(t, mongotest.ReplicaSet(t))
+	s.setUpStore(t, mongostore.Config{})
+	s.setUpOutbox(t)
 	now := float64(time.Now().Unix())
 	var docs, deliveries []any
 	for i := range 6000 {
 		doc := bson.D{{Key: "_id", Value: fmt.Sprintf("x-%04d", i)}, {Key: "version", Value: 1}, {Key: "status", Value: "NEW"}}
 		switch {
-		case i < 3000: // owes an event, and a timer that is overdue
+		case i < 3000: // has a pending event and an overdue timer
 			doc = append(doc, bson.E{Key: "outbox", Value: bson.A{bson.D{{Key: "seq", Value: i + 1}}}}, bson.E{Key: "due_at", Value: now},
 				bson.E{Key: "timers", Value: bson.D{{Key: "a", Value: now - 900}}}, bson.E{Key: "timer_at", Value: now - 900})
 		case i < 3010:
@@ -41,20 +41,20 @@ func TestWhatTheCommandItselfAsksIsCheap(t *testing.T) {
 
 	var sent mongotest.Commands
 	client := mongotest.Connect(t, s.uri, options.Client().SetMonitor(sent.Monitor()))
-	a := &app{world: world{now: time.Now}, db: s.db.Name(), outboxPrefix: "outbox_", client: client}
-	x, err := a.executions(t.Context())
+	a := &app{environment: environment{now: time.Now}, db: s.db.Name(), outboxPrefix: "outbox_", client: client}
+	x, err := a.newExecutionBackend(t.Context())
 	require.NoError(t, err)
-	d, err := a.deliveries()
+	d, err := a.newOutboxBackend()
 	require.NoError(t, err)
-	ctx, before := t.Context(), purging{before: time.Now()}
+	ctx, before := t.Context(), purgeFilter{before: time.Now()}
 	for _, q := range []struct {
-		name     string
-		do       func() error
-		examines int64 // documents, at most
+		name    string
+		do      func() error
+		maxDocs int64
 	}{
-		{"what no relay sees", func() error { return lookAtForgotten(ctx, &examination{app: a, database: client.Database(a.db)}) }, 1000},
-		{"what can be purged", func() error { _, err := x.finished(ctx, before); return err }, 10},
-		{"deliveries that can be purged", func() error { _, err := d.finished(ctx, before); return err }, 21},
+		{"unscheduled entries", func() error { return checkUnscheduled(ctx, &doctorRun{app: a, database: client.Database(a.db)}) }, 1000},
+		{"purgeable executions", func() error { _, err := x.countPurgeable(ctx, before); return err }, 10},
+		{"deliveries that can be purged", func() error { _, err := d.countPurgeable(ctx, before); return err }, 21},
 		{"an event and its deliveries", func() error { _, err := d.Named(ctx, "e-5"); return err }, 3},
 	} {
 		sent.Reset()
@@ -64,7 +64,7 @@ func TestWhatTheCommandItselfAsksIsCheap(t *testing.T) {
 			totals := mongotest.Explain(t, s.db, c.Body)
 			require.False(t, totals.CollectionScan(), q.name)
 			require.False(t, totals.Stages["SORT"], q.name)
-			require.LessOrEqual(t, totals.DocsExamined, q.examines, "%s: %s", q.name, c.Body)
+			require.LessOrEqual(t, totals.DocsExamined, q.maxDocs, "%s: %s", q.name, c.Body)
 		}
 	}
 }

@@ -7,80 +7,82 @@ import (
 	"strings"
 )
 
-// overview is one screen of 24 lines, with the usual way first.
-const overview = `mongostore shows and mends what the Go package of that name keeps in MongoDB.
+// overviewHelp must fit on an 80x24 terminal. It lists the commands in the order of a typical diagnosis.
+const overviewHelp = `mongostore inspects and repairs the MongoDB data of the mongostore Go library.
 
   export MONGOSTORE_URI=mongodb://localhost:27017 MONGOSTORE_DB=shop
-  mongostore doctor               what is wrong here, and what to do about it
-  mongostore stuck                what fails or hangs, with the last error
-  mongostore show ID              one execution: why it waits, what it owes
-  mongostore dead -causes         what was given up, by cause
-  mongostore requeue -cause TEXT  tries that again, once the cause is mended
-  mongostore watch                counts every 2 s, to see it drain
+  mongostore doctor               check for problems and suggest fixes
+  mongostore stuck                list failing or hung entries with their errors
+  mongostore show ID              show an execution and why it is waiting
+  mongostore dead -causes         count dead letters by cause
+  mongostore requeue -cause TEXT  retry dead letters after fixing the cause
+  mongostore watch                print counts every 2 s to follow a backlog
 
-  Also: stats, list, trace ID, bury ENTRY, purge, and help COMMAND.
+  Other commands: stats, list, trace ID, bury ENTRY, purge, help COMMAND.
 
-Flags of all commands:
-  -outbox  about the events of package outbox, and not about executions
-  -json    for scripts: one JSON value a line
-  -yes     do it; without it, what writes says only what it would do
+Global flags:
+  -outbox  operate on the events of package outbox instead of executions
+  -json    print one JSON value per line
+  -yes     apply changes; without it, requeue, bury and purge are dry runs
   -uri, -db, -prefix, -outbox-prefix
-           where it is; or MONGOSTORE_URI, _DB, _PREFIX, _OUTBOX_PREFIX
+           where the data is; or set MONGOSTORE_URI, _DB, _PREFIX and
+           _OUTBOX_PREFIX
 
-Exit codes: 0 done, 1 something is wrong, 2 wrong command line, 3 not found,
-  4 server away or refuses, 5 nothing changed without -yes, 130 stopped.
+Exit codes: 0 success, 1 problem found, 2 usage error, 3 not found,
+  4 server error or unavailable, 5 dry run (no -yes), 130 interrupted.
 `
 
-// more is what the help of a command says beside what it does, and its flags.
-var more = map[string]string{
-	"show":    behindDashes,
-	"trace":   behindDashes,
-	"list":    "  For example: mongostore list -label customer=bob\n",
-	"requeue": withoutYes,
-	"bury":    withoutYes,
-	"purge":   withoutYes,
+// extraHelp maps a subcommand to the help text between its summary and its flags.
+var extraHelp = map[string]string{
+	"show":    leadingDashHelp,
+	"trace":   leadingDashHelp,
+	"list":    "  Example: mongostore list -label customer=bob\n",
+	"requeue": dryRunHelp,
+	"bury":    dryRunHelp,
+	"purge":   dryRunHelp,
 	"watch": `
-  PENDING      owe something, now or later: a timer may be set for next week
-  DUE          can be delivered now; OLDEST: how long the first has waited
-  LEASED       are being delivered; with -outbox it is PROCESSING
-  BACKING_OFF  failed, and wait for the next try
-  WAITING      with -outbox: wait behind another event of their key
-  DEAD         were given up
+  PENDING      have pending entries, including timers that fire later
+  DUE          can be delivered now; OLDEST is the longest time overdue
+  LEASED       are being delivered; PROCESSING with -outbox
+  BACKING_OFF  failed and are waiting for the next attempt
+  WAITING      with -outbox: queued behind an earlier event of the same key
+  DEAD         dead letters
 
-  All is delivered when PENDING and DEAD are 0, and with -outbox PROCESSING too.
+  Everything is delivered when PENDING and DEAD (with -outbox also PROCESSING)
+  are 0.
 `,
 }
 
-const behindDashes = "  An ID that begins with - goes behind --, which ends the flags.\n"
+const leadingDashHelp = "  Put -- before an ID that starts with a dash.\n"
 
-const withoutYes = "  Without -yes it only says what it would do.\n"
+const dryRunHelp = "  Without -yes, this is a dry run that changes nothing.\n"
 
-// help shows the overview, or that of one command.
-func (a *app) help(args []string) error {
+// printHelp prints the help of the subcommand args[1], or the overview if there is no such argument.
+func (a *app) printHelp(args []string) error {
 	if len(args) < 2 {
-		_, err := io.WriteString(a.out, overview)
+		_, err := io.WriteString(a.out, overviewHelp)
 		return err
 	}
-	cmd := named(args[1])
+	cmd := findCommand(args[1])
 	if cmd == nil {
-		return usage("there is no such command; `mongostore help` lists them")
+		return usageErrorf("unknown command; see `mongostore help`")
 	}
-	fmt.Fprintf(a.out, "mongostore %s\n\n  %s.\n", join([]string{cmd.name, cmd.args}), strings.ToUpper(cmd.does[:1])+cmd.does[1:])
-	fmt.Fprint(a.out, more[cmd.name])
+	fmt.Fprintf(a.out, "mongostore %s\n\n  %s.\n", joinWords([]string{cmd.name, cmd.args}), strings.ToUpper(cmd.summary[:1])+cmd.summary[1:])
+	fmt.Fprint(a.out, extraHelp[cmd.name])
 	flags := flag.NewFlagSet(cmd.name, flag.ContinueOnError)
-	cmd.flags(flags)
-	some := false
+	cmd.defineFlags(flags)
+	printedHeading := false
 	flags.VisitAll(func(f *flag.Flag) {
-		if !some {
-			fmt.Fprintln(a.out, "\nFlags, beside those of all commands:")
-			some = true
+		if !printedHeading {
+			fmt.Fprintln(a.out, "\nFlags:")
+			printedHeading = true
 		}
-		value, does := flag.UnquoteUsage(f)
-		fmt.Fprintf(a.out, "  %-18s %s\n", join([]string{"-" + f.Name, value}), wrapped(does, strings.Repeat(" ", 21)))
+		value, description := flag.UnquoteUsage(f)
+		fmt.Fprintf(a.out, "  %-18s %s\n", joinWords([]string{"-" + f.Name, value}), wrapText(description, strings.Repeat(" ", 21)))
 	})
-	fmt.Fprintln(a.out, "\n`mongostore help` has the flags of all commands and the exit codes.")
+	fmt.Fprintln(a.out, "\nSee `mongostore help` for global flags and exit codes.")
 	return nil
 }
 
-// join puts spaces between what is not empty.
-func join(words []string) string { return strings.TrimSpace(strings.Join(words, " ")) }
+// joinWords joins words with spaces and trims the result, so an empty first or last word adds no space.
+func joinWords(words []string) string { return strings.TrimSpace(strings.Join(words, " ")) }

@@ -1,10 +1,10 @@
-// Mongostore is for whoever runs a program that uses package mongostore or package outbox: it shows what
-// is wrong, what waits and what fails, and tries again what was given up.
+// Mongostore is a command-line tool for operators of applications that use package mongostore or package
+// outbox. It diagnoses problems, lists pending and failing work, and requeues dead letters.
 //
 //	go install ./cmd/mongostore
 //	mongostore help
 //
-// docs/command.md has an example of each command, the exit codes and the fields of -json.
+// See docs/command.md for examples, exit codes and the fields of -json.
 package main
 
 import (
@@ -19,21 +19,21 @@ import (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second Ctrl-C ends the program at once
-	w := world{out: os.Stdout, err: os.Stderr, terminal: isTerminal(os.Stderr), getenv: os.Getenv, now: time.Now}
+	context.AfterFunc(ctx, stop) // a second Ctrl-C terminates the process immediately
+	w := environment{out: os.Stdout, err: os.Stderr, errIsTerminal: isTerminal(os.Stderr), getenv: os.Getenv, now: time.Now}
 	if isTerminal(os.Stdout) {
-		w.width = columns(os.Getenv("COLUMNS"))
+		w.width = terminalWidth(os.Getenv("COLUMNS"))
 	}
 	os.Exit(run(ctx, w, os.Args[1:]))
 }
 
-// world is what the program meets outside. A test gives it another.
-type world struct {
-	out, err io.Writer
-	width    int  // of the terminal that out is; 0: it is none, and its lines may be long
-	terminal bool // err is one, and can show how far something is
-	getenv   func(string) string
-	now      func() time.Time
+// environment holds the process's output streams, variables and clock, so tests can replace them.
+type environment struct {
+	out, err      io.Writer
+	width         int  // columns of stdout; 0 if stdout is not a terminal, which disables truncation
+	errIsTerminal bool // progress is shown only if stderr is a terminal
+	getenv        func(string) string
+	now           func() time.Time
 }
 
 func isTerminal(f *os.File) bool {
@@ -41,17 +41,17 @@ func isTerminal(f *os.File) bool {
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
-// columns is the width of a terminal, 80 unless the shell tells another.
-func columns(told string) int {
-	if n, err := strconv.Atoi(told); err == nil && n >= 40 {
+// terminalWidth parses the value of $COLUMNS. It returns 80 if the value is invalid or below 40.
+func terminalWidth(value string) int {
+	if n, err := strconv.Atoi(value); err == nil && n >= 40 {
 		return n
 	}
 	return 80
 }
 
-// run is the whole program, and gives its exit code.
-func run(ctx context.Context, w world, args []string) int {
-	a := &app{world: w}
+// run runs the program and returns its exit code.
+func run(ctx context.Context, w environment, args []string) int {
+	a := &app{environment: w}
 	defer a.disconnect()
-	return a.exit(a.run(ctx, args))
+	return a.reportError(a.run(ctx, args))
 }

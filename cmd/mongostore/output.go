@@ -14,7 +14,7 @@ import (
 
 func (a *app) printf(format string, args ...any) { fmt.Fprintf(a.out, format, args...) }
 
-// printJSON writes a value on a line. What could move a terminal's cursor is escaped in it.
+// printJSON writes v as one line of JSON, with terminal control characters escaped.
 func (a *app) printJSON(v any) error {
 	var text bytes.Buffer
 	encoder := json.NewEncoder(&text)
@@ -22,13 +22,13 @@ func (a *app) printJSON(v any) error {
 	if err := encoder.Encode(v); err != nil {
 		return err
 	}
-	_, err := a.out.Write(harmless(bytes.ToValidUTF8(text.Bytes(), []byte("\uFFFD"))))
+	_, err := a.out.Write(escapeUnprintableJSON(bytes.ToValidUTF8(text.Bytes(), []byte("\uFFFD"))))
 	return err
 }
 
-// harmless escapes in JSON text what cannot be printed, and encoding/json leaves as it is: it stands
-// in strings alone.
-func harmless(text []byte) []byte {
+// escapeUnprintableJSON escapes the unprintable characters that encoding/json leaves as they are. In valid
+// JSON they can only occur inside strings.
+func escapeUnprintableJSON(text []byte) []byte {
 	printable := func(r rune) bool { return r < 0x7f || strconv.IsPrint(r) }
 	if bytes.IndexFunc(text, func(r rune) bool { return !printable(r) }) < 0 {
 		return text
@@ -50,14 +50,13 @@ func harmless(text []byte) []byte {
 	return out
 }
 
-// usualRows is how many rows people get who do not say how many they want.
-const usualRows = 50
+const defaultRowLimit = 50
 
-// each gives the items of a listing to text, or writes them as JSON, and says none if there are none. A
-// negative limit is the usual one, and no limit for scripts, which would not notice that something is missing.
-func each[T any](a *app, limit int, none string, items iter.Seq2[T, error], text func(T)) error {
+// printItems prints up to limit items with printText or as JSON, or logs emptyMessage. A negative limit means
+// defaultRowLimit, or no limit with -json, because a script would not notice missing rows.
+func printItems[T any](a *app, limit int, emptyMessage string, items iter.Seq2[T, error], printText func(T)) error {
 	if limit < 0 {
-		limit = usualRows
+		limit = defaultRowLimit
 		if a.json {
 			limit = 0
 		}
@@ -68,38 +67,38 @@ func each[T any](a *app, limit int, none string, items iter.Seq2[T, error], text
 			return err
 		}
 		if n++; limit > 0 && n > limit {
-			a.note("there is more; -limit 0 shows all")
+			a.logf("output truncated; use -limit 0 to show all rows")
 			return nil
 		}
 		if !a.json {
-			text(item)
+			printText(item)
 		} else if err := a.printJSON(item); err != nil {
 			return err
 		}
 	}
 	if n == 0 {
-		a.note("%s", none)
+		a.logf("%s", emptyMessage)
 	}
 	return nil
 }
 
-// table aligns rows, a hundred at a time. Its head comes with the first of them.
+// table aligns rows in batches of 100. It prints the header only if there is a row.
 type table struct {
 	*tabwriter.Writer
-	head  []string
-	lines int
+	header   []string
+	rowCount int
 }
 
-func (a *app) table(head []string) *table {
-	return &table{Writer: tabwriter.NewWriter(a.out, 0, 0, 2, ' ', 0), head: head}
+func (a *app) newTable(head []string) *table {
+	return &table{Writer: tabwriter.NewWriter(a.out, 0, 0, 2, ' ', 0), header: head}
 }
 
-func (t *table) add(cells []string) {
-	if t.lines == 0 {
-		fmt.Fprintln(t, strings.Join(t.head, "\t"))
+func (t *table) addRow(cells []string) {
+	if t.rowCount == 0 {
+		fmt.Fprintln(t, strings.Join(t.header, "\t"))
 	}
 	fmt.Fprintln(t, strings.Join(cells, "\t"))
-	if t.lines++; t.lines%100 == 0 {
-		_ = t.Flush() // as with any line on a terminal
+	if t.rowCount++; t.rowCount%100 == 0 {
+		_ = t.Flush() // write errors are ignored, as for all text output
 	}
 }

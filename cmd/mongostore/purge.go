@@ -8,48 +8,48 @@ import (
 	"time"
 )
 
-// purging says what to delete.
-type purging struct {
+// purgeFilter selects the documents that the purge subcommand deletes.
+type purgeFilter struct {
 	before time.Time
-	dead   bool // dead letters of the outbox, in place of what is completed
+	dead   bool // delete dead outbox deliveries instead of completed ones
 
-	keepChildren bool // of parents that are still running
+	keepChildren bool // keep finished children whose parent is still running
 }
 
-func purge(flags *flag.FlagSet) action {
-	older := flags.String("older", "", "what was finished more than this `AGE` ago, such as 30d or 12h")
-	dead := flags.Bool("dead", false, "with -outbox: dead letters, in place of what is completed")
+func purgeCommand(flags *flag.FlagSet) action {
+	older := flags.String("older", "", "delete items finished more than `AGE` ago, such as 30d or 12h")
+	dead := flags.Bool("dead", false, "with -outbox: delete dead deliveries instead of completed ones")
 	keepChildren := flags.Bool("keep-while-parent-runs", false, "keep a child until its parent has finished")
 	return func(ctx context.Context, a *app, _ []string) error {
-		age, err := readAge(*older)
+		age, err := parseAge(*older)
 		if err != nil {
 			return err
 		}
-		k, err := a.open(ctx)
+		store, err := a.openBackend(ctx)
 		if err != nil {
 			return err
 		}
-		p := purging{before: a.now().Add(-age), dead: *dead, keepChildren: *keepChildren}
-		n, err := k.finished(ctx, p)
+		p := purgeFilter{before: a.now().Add(-age), dead: *dead, keepChildren: *keepChildren}
+		n, err := store.countPurgeable(ctx, p)
 		if err != nil {
 			return err
 		}
-		one, many, from := "finished execution", "finished executions", a.prefix+"executions"
+		singular, plural, collection := "finished execution", "finished executions", a.prefix+"executions"
 		if a.outbox {
-			one, many, from = p.status()+" delivery", p.status()+" deliveries", a.outboxPrefix+"deliveries"
+			singular, plural, collection = p.status()+" delivery", p.status()+" deliveries", a.outboxPrefix+"deliveries"
 		}
-		a.deleted.from = from
+		a.deleteCounter.collection = collection
 		return a.apply(ctx, change{
-			verb: "purge", found: n, one: one, many: many, become: "be deleted for ever", done: &a.deleted.n,
-			do: func(ctx context.Context) (int64, error) { return k.purge(ctx, p) },
+			verb: "purge", affected: n, singular: singular, plural: plural, effect: "be deleted permanently", progress: &a.deleteCounter.deleted,
+			perform: func(ctx context.Context) (int64, error) { return store.purge(ctx, p) },
 		})
 	}
 }
 
-// readAge reads a duration, also in days.
-func readAge(text string) (time.Duration, error) {
+// parseAge parses a non-negative Go duration or a number of days, such as "30d".
+func parseAge(text string) (time.Duration, error) {
 	if text == "" {
-		return 0, usage("purge wants -older AGE, such as -older 30d")
+		return 0, usageErrorf("purge requires -older AGE, such as -older 30d")
 	}
 	days, isDays := strings.CutSuffix(text, "d")
 	if n, err := strconv.Atoi(days); isDays && err == nil && n >= 0 && n <= 36_500 {
@@ -57,7 +57,7 @@ func readAge(text string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d < 0 {
-		return 0, usage("-older is an age such as 30d or 12h")
+		return 0, usageErrorf("-older must be an age such as 30d or 12h")
 	}
 	return d, nil
 }

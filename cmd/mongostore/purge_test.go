@@ -9,10 +9,10 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-func TestPurgeCountsWhatItDeletes(t *testing.T) {
+func TestPurgeDryRunCountMatchesDeletions(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.Standalone(t))
-	store := s.executions(t, mongostore.Config{})
+	s := newFixture(t, mongotest.Standalone(t))
+	store := s.setUpStore(t, mongostore.Config{})
 	commit(t, store, order{Header: mongostore.Header{ID: "running"}}, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "unacknowledged"}}})
 	for id, parent := range map[string]string{"unacknowledged": "running", "child": "running", "grandchild": "child", "orphan": "gone"} {
 		commit(t, store, order{Header: mongostore.Header{ID: id, ParentID: parent, Status: "FAILED"}}, mongostore.Changes{})
@@ -24,5 +24,5 @@ func TestPurgeCountsWhatItDeletes(t *testing.T) {
 
 	r := s.run(t, "purge", "-older", "0s", "-outbox", "-keep-while-parent-runs")
 	require.Equal(t, exitUsage, r.code)
-	require.Contains(t, r.err, "does not go with -outbox")
+	require.Contains(t, r.err, "cannot be used with -outbox")
 }

@@ -7,24 +7,24 @@ import (
 	"sync/atomic"
 )
 
-func requeue(flags *flag.FlagSet) action {
-	var s selection
-	s.add(flags)
-	all := flags.Bool("all", false, "all that there are")
+func requeueCommand(flags *flag.FlagSet) action {
+	var s deadLetterFilter
+	s.addFlags(flags)
+	all := flags.Bool("all", false, "requeue all dead letters")
 	return func(ctx context.Context, a *app, ids []string) error {
-		if (len(ids) > 0) == (s != selection{} || *all) {
-			return usage("requeue wants either entries, or -cause TEXT, or -all; `mongostore dead` lists them")
+		if (len(ids) > 0) == (s != deadLetterFilter{} || *all) {
+			return usageErrorf("requeue requires either entry IDs, or -cause TEXT or -all; run `mongostore dead` to list dead letters")
 		}
-		k, err := a.open(ctx)
+		store, err := a.openBackend(ctx)
 		if err != nil {
 			return err
 		}
-		found, err := chosen(ctx, k, ids, s)
+		found, err := findDeadLetters(ctx, store, ids, s)
 		if err != nil {
 			return err
 		}
 		if len(found) == 0 {
-			return &failure{exitMissing, "there is no such dead letter", "`mongostore dead` lists them"}
+			return &failure{exitNotFound, "no dead letter matches", "run `mongostore dead` to list them"}
 		}
 		watch := "mongostore watch"
 		if a.outbox {
@@ -32,13 +32,13 @@ func requeue(flags *flag.FlagSet) action {
 		}
 		var done atomic.Int64
 		return a.apply(ctx, change{
-			verb: "requeue", found: int64(len(found)), one: "dead letter", many: "dead letters", become: "be delivered again, with tries counted from 1", done: &done,
-			after: "See by `" + watch + "` that they come: PENDING falls, and DEAD does not rise.\n",
-			do: func(ctx context.Context) (int64, error) {
-				err := putBack(ctx, k, found, &done)
-				if stay := int64(len(found)) - done.Load(); err == nil && stay > 0 {
-					err = &failure{exitWrong, number(stay, "dead letter was not requeued: it", "dead letters were not requeued: they") +
-						" cannot be read, or somebody else was faster", "`mongostore dead` lists what is left"}
+			verb: "requeue", affected: int64(len(found)), singular: "dead letter", plural: "dead letters", effect: "be requeued, with the attempt count reset", progress: &done,
+			successHint: "Run `" + watch + "` to confirm that PENDING falls and DEAD does not rise.\n",
+			perform: func(ctx context.Context) (int64, error) {
+				err := requeueInBatches(ctx, store, found, &done)
+				if remaining := int64(len(found)) - done.Load(); err == nil && remaining > 0 {
+					err = &failure{exitProblem, pluralize(remaining, "dead letter was", "dead letters were") +
+						" not requeued (malformed, or changed by another process)", "run `mongostore dead` to list the rest"}
 				}
 				return done.Load(), err
 			},
@@ -46,29 +46,29 @@ func requeue(flags *flag.FlagSet) action {
 	}
 }
 
-// chosen gives the dead letters with these ids, or without any those of the selection.
-func chosen(ctx context.Context, k keeper, ids []string, s selection) (found []entry, err error) {
-	for _, id := range distinct(ids) {
-		e, err := k.deadEntry(ctx, id)
+// findDeadLetters returns the dead letters with the given IDs or, if ids is empty, those matching s.
+func findDeadLetters(ctx context.Context, store backend, ids []string, s deadLetterFilter) (found []entry, err error) {
+	for _, id := range uniqueIDs(ids) {
+		e, err := store.findDead(ctx, id)
 		if err != nil {
 			return nil, err
 		}
-		found = append(found, e.light())
+		found = append(found, e.withoutPayload())
 	}
 	if len(ids) > 0 {
 		return found, nil
 	}
-	for e, err := range k.deadEntries(ctx, s) {
+	for e, err := range store.deadEntries(ctx, s) {
 		if err != nil {
 			return nil, err
 		}
-		found = append(found, e.light())
+		found = append(found, e.withoutPayload())
 	}
 	return found, nil
 }
 
-// distinct leaves out ids that were given before, and keeps the order: in that of a key deliveries can be buried.
-func distinct(ids []string) (all []string) {
+// uniqueIDs removes duplicates but keeps the order, because a key's deliveries must be buried in order.
+func uniqueIDs(ids []string) (all []string) {
 	for _, id := range ids {
 		if !slices.Contains(all, id) {
 			all = append(all, id)
@@ -77,10 +77,10 @@ func distinct(ids []string) (all []string) {
 	return all
 }
 
-// putBack requeues some at a time, so that it can be seen how far it is.
-func putBack(ctx context.Context, k keeper, all []entry, done *atomic.Int64) error {
-	for some := range slices.Chunk(all, 100) {
-		n, err := k.requeue(ctx, some)
+// requeueInBatches requeues 100 entries at a time and adds each result to done, so progress can be shown.
+func requeueInBatches(ctx context.Context, store backend, all []entry, done *atomic.Int64) error {
+	for batch := range slices.Chunk(all, 100) {
+		n, err := store.requeue(ctx, batch)
 		done.Add(int64(n))
 		if err != nil {
 			return err

@@ -14,11 +14,11 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// levels runs doctor and returns the last level of each check.
-func (s *site) levels(t *testing.T) map[any]any {
+// doctorLevels runs doctor and returns the level of each check's last finding.
+func (s *fixture) doctorLevels(t *testing.T) map[any]any {
 	t.Helper()
 	levels := map[any]any{}
-	for _, f := range s.run(t, "doctor", "-json").lines(t) {
+	for _, f := range s.run(t, "doctor", "-json").jsonLines(t) {
 		levels[f["check"]] = f["level"]
 	}
 	return levels
@@ -27,27 +27,27 @@ func (s *site) levels(t *testing.T) map[any]any {
 func TestDoctorOnMongoDB9(t *testing.T) {
 	t.Parallel()
 	server := mongotest.ReplicaSet(t)
-	s := newSite(t, server)
-	s.executions(t, mongostore.Config{})
-	s.events(t)
+	s := newFixture(t, server)
+	s.setUpStore(t, mongostore.Config{})
+	s.setUpOutbox(t)
 	s.uri = imitate.MongoDB9(t, server.Addr(t))
 	r := s.run(t, "doctor")
-	require.Equal(t, exitDone, r.code, r.out)
+	require.Equal(t, exitOK, r.code, r.out)
 }
 
-func TestErrorsOfAtlas(t *testing.T) {
+func TestAtlasErrorsAreExplained(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
-	s := newSite(t, server)
-	s.executions(t, mongostore.Config{})
+	s := newFixture(t, server)
+	s.setUpStore(t, mongostore.Config{})
 	for _, c := range []struct {
 		message, command, check string
-		level                   level
-		do                      string
+		level                   severity
+		fix                     string
 	}{
-		{imitate.BadAuth, "saslStart", "server", isWrong, "authSource"},
-		{imitate.OverQuota, "aggregate", "work", isWrong, "docs/servers.md"},
-		{imitate.NotAllowed, "aggregate", "work", isMinor, "role read"},
+		{imitate.BadAuth, "saslStart", "server", levelBad, "authSource"},
+		{imitate.OverQuota, "aggregate", "work", levelBad, "docs/servers.md"},
+		{imitate.NotAllowed, "aggregate", "work", levelNote, "read role"},
 	} {
 		s.uri = imitate.Atlas(t, server.Addr(t), c.message, c.command)
 		isLogin, message := c.message == imitate.BadAuth, strings.TrimSuffix(c.message, ".")
@@ -58,18 +58,18 @@ func TestErrorsOfAtlas(t *testing.T) {
 		require.Equal(t, exitServer, r.code)
 		require.Contains(t, r.err, message)
 		require.Equal(t, isLogin, strings.Contains(r.err, "login"), r.err)
-		s.requireFinding(t, c.check, c.level, message, c.do)
+		s.requireFinding(t, c.check, c.level, message, c.fix)
 	}
 }
 
-// TestATimeoutIsNoResult lets the server time out on one command, and answer all others.
-func TestATimeoutIsNoResult(t *testing.T) {
+// Each subtest makes one server command time out. The timeout must not be mistaken for an empty result.
+func TestTimeoutIsNotTreatedAsEmptyResult(t *testing.T) {
 	t.Parallel()
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	client := cluster.Client()
-	s := &site{uri: cluster.URI(), client: client, db: client.Database("shop")}
-	commit(t, s.executions(t, mongostore.Config{}), order{Header: mongostore.Header{ID: "o-1"}}, emits("mailer"))
-	s.events(t)
+	s := &fixture{uri: cluster.URI(), client: client, db: client.Database("shop")}
+	commit(t, s.setUpStore(t, mongostore.Config{}), order{Header: mongostore.Header{ID: "o-1"}}, emitTo("mailer"))
+	s.setUpOutbox(t)
 	timingOut := func(name, command string, test func(t *testing.T)) {
 		t.Run(name, func(t *testing.T) {
 			const maxTimeMSExpired = 50
@@ -84,34 +84,34 @@ func TestATimeoutIsNoResult(t *testing.T) {
 		require.Equal(t, exitServer, s.run(t, "stats").code, "other commands would write with default settings")
 	})
 	timingOut("of doctor's settings", "find", func(t *testing.T) {
-		require.Equal(t, "bad", s.levels(t)["settings"])
+		require.Equal(t, "bad", s.doctorLevels(t)["settings"])
 	})
 	timingOut("of doctor's collections", "listCollections", func(t *testing.T) {
-		levels := s.levels(t)
+		levels := s.doctorLevels(t)
 		require.Equal(t, "bad", levels["database"])
 		for _, check := range []string{"setup", "outbox-setup", "outbox-work"} {
 			require.NotEqual(t, "ok", levels[check], check)
 		}
 	})
 	t.Run("of doctor's topology", func(t *testing.T) {
-		x := &examination{app: &app{client: client}, database: s.db}
+		x := &doctorRun{app: &app{client: client}, database: s.db}
 		x.outboxPrefix = "outbox_"
-		require.NoError(t, lookAtDatabase(t.Context(), x))
+		require.NoError(t, checkDatabase(t.Context(), x))
 		ctx, expire := mongotest.ManualDeadline(t)
 		expire()
-		require.ErrorIs(t, lookAtOutbox(ctx, x), context.DeadlineExceeded)
-		require.Empty(t, x.findings, "the server is no standalone")
+		require.ErrorIs(t, checkOutboxSetup(ctx, x), context.DeadlineExceeded)
+		require.Empty(t, x.findings, "a timeout must not be reported as a standalone server")
 	})
 }
 
-func TestADistantServer(t *testing.T) {
+func TestHighLatencyServer(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "waits for a slow server")
 	server := mongotest.ReplicaSet(t)
-	s := newSite(t, server)
-	store := s.executions(t, mongostore.Config{})
-	s.events(t)
-	failed(t, store, func(l *mongostore.Lease) error { return store.Bury(t.Context(), l.Outbox[0], errors.New("no")) })
+	s := newFixture(t, server)
+	store := s.setUpStore(t, mongostore.Config{})
+	s.setUpOutbox(t)
+	commitAndClaim(t, store, func(l *mongostore.Lease) error { return store.Bury(t.Context(), l.Outbox[0], errors.New("no")) })
 	require.NoError(t, store.Close(t.Context()))
 	notifications := func() int64 {
 		n, err := s.coll("bell").CountDocuments(t.Context(), bson.D{})
@@ -121,8 +121,8 @@ func TestADistantServer(t *testing.T) {
 	before := notifications()
 	s.uri = imitate.Distant(t, server.Addr(t))
 	r := s.run(t, "requeue", "-all", "-yes")
-	require.Equal(t, exitDone, r.code, r.err)
+	require.Equal(t, exitOK, r.code, r.err)
 	require.Greater(t, notifications(), before, "relays are notified before the command exits")
 	r = s.run(t, "doctor")
-	require.Equal(t, exitDone, r.code, r.out)
+	require.Equal(t, exitOK, r.code, r.out)
 }

@@ -16,38 +16,39 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// settings are what the last process that called Setup has left of its Config, beside the counters.
-type settings struct {
+// storedSettings is the part of Config that the latest Setup call recorded in the counters collection.
+type storedSettings struct {
 	RelayKinds   []string `bson:"relay_kinds"`
 	WriteConcern struct {
 		W any   `bson:"w"`
 		J *bool `bson:"j"`
 	} `bson:"write_concern"`
-	SetUp []bson.Raw `bson:"set_up"` // what the last processes had, each with its time
+	SetupHistory []bson.Raw `bson:"set_up"` // settings and time of the most recent Setup calls, oldest first
 }
 
 // readSettings returns the stored settings, or nil if there are none that can be decoded.
-func readSettings(ctx context.Context, counters *mongo.Collection) (*settings, error) {
-	ctx, cancel := context.WithTimeout(ctx, readFor)
+func readSettings(ctx context.Context, counters *mongo.Collection) (*storedSettings, error) {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	found := counters.FindOne(ctx, bson.D{{Key: "_id", Value: "settings"}})
 	if err := found.Err(); err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, err
 	}
-	var s settings
+	var s storedSettings
 	if found.Decode(&s) != nil {
 		return nil, nil
 	}
 	return &s, nil
 }
 
-// apply makes the command write as the processes do: what it requeues becomes due for their relays alone.
-func (s *settings) apply(cfg *mongostore.Config) {
+// apply copies the settings into cfg, so the command writes as the application does: a requeued entry becomes
+// due only if the application's relays deliver its kind.
+func (s *storedSettings) apply(cfg *mongostore.Config) {
 	if s == nil {
 		return
 	}
 	for name, kind := range map[string]mongostore.Kind{"outbox": mongostore.KindOutbox, "spawns": mongostore.KindSpawn, "timers": mongostore.KindTimer} {
-		if s.relays(name) {
+		if s.isRelayed(name) {
 			cfg.RelayKinds |= kind
 		}
 	}
@@ -60,31 +61,31 @@ func (s *settings) apply(cfg *mongostore.Config) {
 	}
 }
 
-// relays reports whether relays deliver what stands in a field of executions.
-func (s *settings) relays(field string) bool {
+// isRelayed reports whether relays deliver the entries in field, which is "outbox", "spawns" or "timers".
+func (s *storedSettings) isRelayed(field string) bool {
 	return s == nil || len(s.RelayKinds) == 0 || slices.Contains(s.RelayKinds, field)
 }
 
-// changes tells how often the settings were others than before, of processes that were set up after a time,
-// and what was different the last time.
-func (s *settings) changes(since time.Time) (n int, last string) {
-	for i, now := range s.SetUp {
-		at, _ := document.ReadSeconds(now.Lookup("at"))
+// changesSince counts the Setup calls after since whose settings differed from the previous call, and
+// describes the last difference.
+func (s *storedSettings) changesSince(since time.Time) (n int, last string) {
+	for i, current := range s.SetupHistory {
+		at, _ := document.ReadSeconds(current.Lookup("at"))
 		if i == 0 || document.Time(at).Before(since) {
 			continue
 		}
-		if what := differences(now, s.SetUp[i-1]); what != "" {
-			n, last = n+1, what
+		if difference := describeDifferences(current, s.SetupHistory[i-1]); difference != "" {
+			n, last = n+1, difference
 		}
 	}
 	return n, last
 }
 
-func differences(now, before bson.Raw) string {
+func describeDifferences(current, previous bson.Raw) string {
 	var all []string
-	for e := range rawbson.Elements(now) {
-		if was := before.Lookup(e.Key()); e.Key() != "at" && was.Type != 0 && !was.Equal(e.Value()) {
-			all = append(all, e.Key()+" is "+shown(e.Value())+" and was "+shown(was))
+	for e := range rawbson.Elements(current) {
+		if old := previous.Lookup(e.Key()); e.Key() != "at" && old.Type != 0 && !old.Equal(e.Value()) {
+			all = append(all, e.Key()+" changed from "+formatValue(old)+" to "+formatValue(e.Value()))
 		}
 	}
 	return strings.Join(all, ", ")

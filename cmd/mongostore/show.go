@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-func show(*flag.FlagSet) action {
+func showCommand(*flag.FlagSet) action {
 	return func(ctx context.Context, a *app, args []string) error {
 		if a.outbox {
 			return a.showEvent(ctx, args[0])
@@ -24,14 +24,14 @@ func show(*flag.FlagSet) action {
 		if err != nil {
 			return err
 		}
-		in, err := x.inspect(ctx, args[0])
+		in, err := x.inspectByAnyID(ctx, args[0])
 		if errors.Is(err, mongostore.ErrNotFound) {
-			return missing("execution", args[0], "list")
+			return notFoundError("execution", args[0], "list")
 		}
 		if err != nil {
 			return err
 		}
-		d := detailsOf(in, a.now())
+		d := newExecutionDetails(in, a.now())
 		if a.json {
 			err = a.printJSON(d)
 		} else {
@@ -44,85 +44,83 @@ func show(*flag.FlagSet) action {
 	}
 }
 
-// inspect finds an execution by its id, or by that of one of its entries, as stuck and dead list them.
-func (x *executions) inspect(ctx context.Context, id string) (*mongostore.Inspection, error) {
+// inspectByAnyID inspects an execution by its own ID, or by an entry ID as printed by stuck and dead.
+func (x *executionBackend) inspectByAnyID(ctx context.Context, id string) (*mongostore.Inspection, error) {
 	in, err := x.Inspect(ctx, id)
-	if owner := ownerOf(id); owner != "" && errors.Is(err, mongostore.ErrNotFound) {
+	if owner := executionIDOf(id); owner != "" && errors.Is(err, mongostore.ErrNotFound) {
 		return x.Inspect(ctx, owner)
 	}
 	return in, err
 }
 
-// details are all that is known of an execution. The names of its fields are for scripts, and stay as
-// they are.
-type details struct {
-	execution
-	Why          string          `json:"why"` // it waits
-	Bytes        int             `json:"bytes"`
-	Handled      int             `json:"handled_events"` // that it remembers
-	LeasedUntil  time.Time       `json:"leased_until,omitzero"`
-	RunningSince time.Time       `json:"running_since,omitzero"`
-	Owes         []entry         `json:"owes"`
-	Dead         []entry         `json:"dead"`
-	State        json.RawMessage `json:"state"`
+// executionDetails is the output of show. Scripts depend on its JSON field names.
+type executionDetails struct {
+	executionRow
+	Why             string          `json:"why"` // the reason why the execution is waiting
+	Bytes           int             `json:"bytes"`
+	ProcessedEvents int             `json:"handled_events"` // number of event IDs kept for deduplication
+	LeasedUntil     time.Time       `json:"leased_until,omitzero"`
+	RunningSince    time.Time       `json:"running_since,omitzero"`
+	Pending         []entry         `json:"owes"`
+	Dead            []entry         `json:"dead"`
+	State           json.RawMessage `json:"state"`
 }
 
-func detailsOf(in *mongostore.Inspection, now time.Time) details {
-	d := details{
-		execution: executionOf(in.Summary), Bytes: in.Bytes, Handled: in.Processed, LeasedUntil: in.LeasedUntil,
-		Owes: []entry{}, Dead: []entry{}, State: jsonOr(in.Data),
+func newExecutionDetails(in *mongostore.Inspection, now time.Time) executionDetails {
+	d := executionDetails{
+		executionRow: newExecutionRow(in.Summary), Bytes: in.Bytes, ProcessedEvents: in.Processed, LeasedUntil: in.LeasedUntil,
+		Pending: []entry{}, Dead: []entry{}, State: jsonOrBase64(in.Data),
 	}
-	for _, e := range owedBy(in) {
-		d.Owes = append(d.Owes, e.withContent())
+	for _, e := range pendingEntries(in) {
+		d.Pending = append(d.Pending, e.withContent())
 	}
 	for _, l := range in.Dead {
-		d.Dead = append(d.Dead, entryOfLetter(l).withContent())
+		d.Dead = append(d.Dead, entryFromDeadLetter(l).withContent())
 	}
 	if in.Stuck != nil {
 		d.RunningSince = in.Stuck.RunningSince
 	}
-	d.Why = d.why(now)
+	d.Why = d.waitReason(now)
 	return d
 }
 
-// why says what an execution waits for. The first entry that it owes holds back all others.
-func (d details) why(now time.Time) string {
+// waitReason explains why the execution is waiting. Its first pending entry blocks all later ones.
+func (d executionDetails) waitReason(now time.Time) string {
 	if !d.RunningSince.IsZero() {
-		return "a handler is still running after " + age(now.Sub(d.RunningSince)) + ", and may hang"
+		return "a handler is still running after " + formatDuration(now.Sub(d.RunningSince)) + " and may be hung"
 	}
-	if len(d.Owes) == 0 {
+	if len(d.Pending) == 0 {
 		switch {
 		case len(d.Dead) > 0:
-			return "it owes nothing any more, because entries were given up: see below, and requeue them"
+			return "no pending entries, but dead letters that need to be requeued"
 		case !d.FinishedAt.IsZero():
-			return "it is finished, and owes nothing"
+			return "finished, with no pending entries"
 		}
-		return "it owes nothing, and waits for an event from outside"
+		return "no pending entries; waiting for an external event"
 	}
-	first := d.Owes[0]
+	first := d.Pending[0]
 	switch {
 	case d.LeasedUntil.After(now):
-		return "a relay works on it, and holds it until " + stamp(d.LeasedUntil)
+		return "being processed by a relay, leased until " + formatTime(d.LeasedUntil)
 	case first.Attempts > 0:
-		return "its first entry fails, and holds back all others"
+		return "the first pending entry is failing and blocks the rest"
 	case first.Kind == "timer" && first.DueAt.After(now):
-		return "it waits for a timer, in " + age(first.DueAt.Sub(now))
+		return "waiting for a timer that fires in " + formatDuration(first.DueAt.Sub(now))
 	}
-	return "what it owes is due, and no relay has taken it: does one run?"
+	return "entries are due but unclaimed; check that a relay is running"
 }
 
-// stamp is a time for people.
-func stamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05Z") }
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05Z") }
 
-func (d details) print(a *app) {
-	a.printf("%s\n", word(d.ID))
+func (d executionDetails) print(a *app) {
+	a.printf("%s\n", quoteID(d.ID))
 	field := func(name, value string) {
 		if value != "" {
-			a.printf("  %-11s %s\n", name, a.fit(value, 14))
+			a.printf("  %-11s %s\n", name, a.fitLine(value, 14))
 		}
 	}
 	field("why", d.Why)
-	field("status", join([]string{d.Status, d.Outcome}))
+	field("status", joinWords([]string{d.Status, d.Outcome}))
 	field("at", d.ActivePath)
 	field("definition", d.Definition)
 	field("parent", d.Parent)
@@ -130,34 +128,34 @@ func (d details) print(a *app) {
 		field("label", key+"="+d.Labels[key])
 	}
 	if !d.UpdatedAt.IsZero() {
-		field("updated", fmt.Sprintf("%s, %s ago, version %d", stamp(d.UpdatedAt), a.ago(d.UpdatedAt), d.Version))
+		field("updated", fmt.Sprintf("%s, %s ago, version %d", formatTime(d.UpdatedAt), a.formatAge(d.UpdatedAt), d.Version))
 	}
-	field("size", fmt.Sprintf("%d bytes of 16 MiB, with the ids of %s", d.Bytes, number(d.Handled, "handled event", "handled events")))
-	a.printEntries("owes, in the order of delivery", d.Owes)
-	a.printEntries("gave up", d.Dead)
-	a.printState("state", d.State)
+	field("size", fmt.Sprintf("%d bytes of 16 MiB, including %s", d.Bytes, pluralize(d.ProcessedEvents, "processed event ID", "processed event IDs")))
+	a.printEntries("pending entries, in delivery order", d.Pending)
+	a.printEntries("dead letters", d.Dead)
+	a.printJSONSection("state", d.State)
 }
 
-// printEntries writes the first entries, each with its content.
+// printEntries prints a titled section with the first 10 entries and their content.
 func (a *app) printEntries(title string, all []entry) {
 	if len(all) == 0 {
 		return
 	}
 	a.printf("\n%s\n", title)
-	const most = 10
-	for _, e := range all[:min(len(all), most)] {
+	const maxEntries = 10
+	for _, e := range all[:min(len(all), maxEntries)] {
 		e.print(a)
 		if len(e.Content) > 0 {
-			a.printf("    %s\n", a.fit(string(e.Content), 4))
+			a.printf("    %s\n", a.fitLine(string(e.Content), 4))
 		}
 	}
-	if len(all) > most {
-		a.printf("and %d more, which -json shows\n", len(all)-most)
+	if len(all) > maxEntries {
+		a.printf("... %d more; use -json to show all\n", len(all)-maxEntries)
 	}
 }
 
-// printState writes the first lines of JSON text.
-func (a *app) printState(title string, state json.RawMessage) {
+// printJSONSection prints a titled section with the first 40 lines of the indented JSON.
+func (a *app) printJSONSection(title string, state json.RawMessage) {
 	if len(state) == 0 {
 		return
 	}
@@ -166,14 +164,14 @@ func (a *app) printState(title string, state json.RawMessage) {
 		return
 	}
 	a.printf("\n%s\n", title)
-	const most = 40
+	const maxLines = 40
 	lines := 0
 	for l := range strings.SplitSeq(text.String(), "\n") {
-		if lines++; lines <= most {
-			a.printf("%s\n", a.fit(l, 0))
+		if lines++; lines <= maxLines {
+			a.printf("%s\n", a.fitLine(l, 0))
 		}
 	}
-	if lines > most {
-		a.printf("and %d lines more, which -json shows\n", lines-most)
+	if lines > maxLines {
+		a.printf("... %d more lines; use -json to show all\n", lines-maxLines)
 	}
 }

@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-func showStats(*flag.FlagSet) action {
+func statsCommand(*flag.FlagSet) action {
 	return func(ctx context.Context, a *app, _ []string) error {
-		k, err := a.open(ctx)
+		store, err := a.openBackend(ctx)
 		if err != nil {
 			return err
 		}
-		s, err := k.stats(ctx)
+		s, err := store.stats(ctx)
 		if err != nil {
 			return err
 		}
@@ -26,14 +26,14 @@ func showStats(*flag.FlagSet) action {
 
 func (s stats) print(a *app) {
 	for _, c := range s.counts {
-		a.printf("%9d  %s\n", c.n, c.means)
-		if c.see != "" && c.n > 0 {
-			a.printf("%9s    see mongostore %s\n", "", c.see)
+		a.printf("%9d  %s\n", c.n, c.description)
+		if c.listArgs != "" && c.n > 0 {
+			a.printf("%9s    see mongostore %s\n", "", c.listArgs)
 		}
 	}
 	if now := a.now(); s.oldestDue.After(now) {
-		a.printf("%9s  until the next is due\n", age(s.oldestDue.Sub(now)))
+		a.printf("%9s  until the next entry is due\n", formatDuration(s.oldestDue.Sub(now)))
 	} else if !s.oldestDue.IsZero() && now.Sub(s.oldestDue) > time.Second {
-		a.printf("%9s  is how long the oldest has been due\n", age(now.Sub(s.oldestDue)))
+		a.printf("%9s  since the oldest entry became due\n", formatDuration(now.Sub(s.oldestDue)))
 	}
 }

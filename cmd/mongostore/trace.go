@@ -12,10 +12,10 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-func trace(*flag.FlagSet) action {
+func traceCommand(*flag.FlagSet) action {
 	return func(ctx context.Context, a *app, args []string) error {
 		if a.outbox {
-			return usage("trace is about executions; of an event there is `mongostore show -outbox`")
+			return usageErrorf("trace cannot be used with -outbox; to inspect an event, use `mongostore show -outbox`")
 		}
 		x, err := a.openExecutions(ctx)
 		if err != nil {
@@ -26,12 +26,12 @@ func trace(*flag.FlagSet) action {
 			return err
 		}
 		if len(steps) == 0 {
-			return &failure{exitMissing, "there is no timeline of " + word(args[0]), "the program traces nothing, or there is no such execution"}
+			return &failure{exitNotFound, "no timeline found for " + quoteID(args[0]), "the execution does not exist, or the application records no trace steps"}
 		}
 		for _, step := range steps {
 			if !a.json {
 				a.printStep(step)
-			} else if err := a.printJSON(extended(step)); err != nil {
+			} else if err := a.printJSON(toExtendedJSON(step)); err != nil {
 				return err
 			}
 		}
@@ -39,23 +39,23 @@ func trace(*flag.FlagSet) action {
 	}
 }
 
-// printStep writes a step: its number, its time if it tells one, and what else it holds.
+// printStep prints a trace step: its index, its time if it has one, and its other fields.
 func (a *app) printStep(step bson.Raw) {
-	elements, _ := step.Elements() // as far as they can be read
-	when := slices.IndexFunc(elements, func(e bson.RawElement) bool { return !timeIn(e).IsZero() })
+	elements, _ := step.Elements() // a malformed step yields the elements that could be parsed
+	timeIndex := slices.IndexFunc(elements, func(e bson.RawElement) bool { return !parseStepTime(e).IsZero() })
 	at := strings.Repeat(" ", len(time.DateTime)+1)
-	if when >= 0 {
-		at = stamp(timeIn(elements[when]))
+	if timeIndex >= 0 {
+		at = formatTime(parseStepTime(elements[timeIndex]))
 	}
 	index, _ := rawbson.WholeNumber(step.Lookup("index"))
 	a.printf("%5d  %s", index, at)
 	column := 7 + len(at)
 	const indent = 29
 	for i, e := range elements {
-		if i == when || e.Key() == "index" {
+		if i == timeIndex || e.Key() == "index" {
 			continue
 		}
-		field := a.fit(e.Key()+"="+shown(e.Value()), indent)
+		field := a.fitLine(e.Key()+"="+formatValue(e.Value()), indent)
 		if width := len([]rune(field)) + 2; a.width > 0 && column+width > a.width {
 			a.printf("\n%*s%s", indent, "", field)
 			column = indent + width - 2
@@ -67,8 +67,8 @@ func (a *app) printStep(step bson.Raw) {
 	a.printf("\n")
 }
 
-// shown is a value as people write it: text without quotes, all else as JSON.
-func shown(v bson.RawValue) string {
+// formatValue formats a string without quotes, and any other BSON value as Extended JSON.
+func formatValue(v bson.RawValue) string {
 	if text, ok := v.StringValueOK(); ok {
 		return text
 	}
@@ -79,9 +79,9 @@ func shown(v bson.RawValue) string {
 	return string(text[len(`{"":`) : len(text)-1])
 }
 
-// timeIn is the time that a field of a step tells: a date, or by its name a number of seconds,
-// milliseconds or microseconds since 1970.
-func timeIn(e bson.RawElement) time.Time {
+// parseStepTime returns the time in a trace step's field, or zero. It accepts any BSON date and, in a field
+// with a name such as "timestamp", a Unix time in seconds, milliseconds, microseconds or nanoseconds.
+func parseStepTime(e bson.RawElement) time.Time {
 	if ms, ok := e.Value().DateTimeOK(); ok {
 		return time.UnixMilli(ms)
 	}
@@ -89,9 +89,9 @@ func timeIn(e bson.RawElement) time.Time {
 	if !ok || !slices.Contains([]string{"at", "ts", "time", "timestamp", "when"}, e.Key()) {
 		return time.Time{}
 	}
-	const from, to = 1e9, 1e10 // seconds, from 2001 to 2286
+	const minSeconds, maxSeconds = 1e9, 1e10 // Unix seconds from 2001 to 2286
 	for _, unit := range []float64{1, 1e3, 1e6, 1e9} {
-		if s := n / unit; s >= from && s < to {
+		if s := n / unit; s >= minSeconds && s < maxSeconds {
 			return time.UnixMicro(int64(s * 1e6))
 		}
 	}

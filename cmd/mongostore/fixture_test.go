@@ -20,84 +20,84 @@ import (
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
 
-// site is a database as a program leaves it, and the command that looks at it.
-type site struct {
+// fixture is a test database and the environment in which the command runs against it.
+type fixture struct {
 	uri    string
 	client *mongo.Client
 	db     *mongo.Database
-	width  int              // of the terminal; 0: a pipe
-	now    func() time.Time // by the clock of who runs the command; nil: it is right
+	width  int              // terminal columns; 0 simulates a pipe
+	now    func() time.Time // the command's clock; nil means time.Now
 }
 
-func newSite(t *testing.T, server *mongotest.Server) *site {
+func newFixture(t *testing.T, server *mongotest.Server) *fixture {
 	t.Helper()
 	client, name := server.Database(t)
-	return &site{uri: server.URI(), client: client, db: client.Database(name)}
+	return &fixture{uri: server.URI(), client: client, db: client.Database(name)}
 }
 
-// ran is what a call of the command has come to.
-type ran struct {
+// runResult is the exit code and output of one invocation.
+type runResult struct {
 	code     int
 	out, err string
 }
 
-// buffer may be written to by the goroutine that shows progress, too.
-type buffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-	seen func(all string) // called after each write
+// syncBuffer is safe for concurrent use, because the progress goroutine also writes to it.
+type syncBuffer struct {
+	mu      sync.Mutex
+	text    bytes.Buffer
+	onWrite func(all string) // if set, receives the whole output after each write
 }
 
-func (b *buffer) Write(p []byte) (int, error) {
+func (b *syncBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.text.Write(p)
-	if b.seen != nil {
-		b.seen(b.text.String())
+	if b.onWrite != nil {
+		b.onWrite(b.text.String())
 	}
 	return len(p), nil
 }
 
-func (b *buffer) String() string {
+func (b *syncBuffer) String() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.text.String()
 }
 
-// stopClock lets ages be 0, and what is due in an hour be so, however slow the test is.
-func (s *site) stopClock() {
+// stopClock freezes the command's clock, so that printed durations do not depend on the speed of the test.
+func (s *fixture) stopClock() {
 	start := time.Now()
 	s.now = func() time.Time { return start }
 }
 
-// run calls the program's main function with the site in the environment.
-func (s *site) run(t *testing.T, args ...string) ran {
+// run runs the command in-process against the fixture's database.
+func (s *fixture) run(t *testing.T, args ...string) runResult {
 	t.Helper()
-	return s.runUntil(t, t.Context(), nil, args...)
+	return s.runWithContext(t, t.Context(), nil, args...)
 }
 
-func (s *site) runUntil(t *testing.T, ctx context.Context, seen func(out string), args ...string) ran {
+func (s *fixture) runWithContext(t *testing.T, ctx context.Context, onOutput func(out string), args ...string) runResult {
 	t.Helper()
 	env := map[string]string{"MONGOSTORE_URI": s.uri}
 	if s.db != nil {
 		env["MONGOSTORE_DB"] = s.db.Name()
 	}
-	out, errs := &buffer{seen: seen}, &buffer{}
-	w := world{out: out, err: errs, width: s.width, terminal: s.width > 0, getenv: func(name string) string { return env[name] }, now: s.now}
+	out, errs := &syncBuffer{onWrite: onOutput}, &syncBuffer{}
+	w := environment{out: out, err: errs, width: s.width, errIsTerminal: s.width > 0, getenv: func(name string) string { return env[name] }, now: s.now}
 	if w.now == nil {
 		w.now = time.Now
 	}
 	code := run(ctx, w, args)
-	r := ran{code, out.String(), errs.String()}
-	require.NotContains(t, r.out+r.err, "\x1b]", "users' text reaches the terminal")
+	r := runResult{code, out.String(), errs.String()}
+	require.NotContains(t, r.out+r.err, "\x1b]", "stored text reached the terminal unescaped")
 	if code == exitUsage {
-		require.Equal(t, 1, strings.Count(r.err, "\n"), "one line says what is wrong: %s", r.err)
+		require.Equal(t, 1, strings.Count(r.err, "\n"), "a usage error must be one line: %s", r.err)
 	}
 	return r
 }
 
-// lines decodes what -json has written.
-func (r ran) lines(t *testing.T) (all []map[string]any) {
+// jsonLines decodes the output of a command that ran with -json.
+func (r runResult) jsonLines(t *testing.T) (all []map[string]any) {
 	t.Helper()
 	for l := range strings.Lines(r.out) {
 		var v map[string]any
@@ -107,7 +107,7 @@ func (r ran) lines(t *testing.T) (all []map[string]any) {
 	return all
 }
 
-// order is an execution of a user.
+// order is a sample execution type.
 type order struct {
 	mongostore.Header
 	Note string `json:"note"`
@@ -115,7 +115,7 @@ type order struct {
 
 func (o *order) ExecutionLabels() map[string]string { return map[string]string{"step": o.Status} }
 
-func (s *site) executions(t *testing.T, cfg mongostore.Config) *mongostore.Store {
+func (s *fixture) setUpStore(t *testing.T, cfg mongostore.Config) *mongostore.Store {
 	t.Helper()
 	cfg.Database = s.db.Name()
 	store, err := mongostore.New(s.client, cfg)
@@ -125,7 +125,7 @@ func (s *site) executions(t *testing.T, cfg mongostore.Config) *mongostore.Store
 	return store
 }
 
-func (s *site) events(t *testing.T) *outbox.Store {
+func (s *fixture) setUpOutbox(t *testing.T) *outbox.Store {
 	t.Helper()
 	store, err := outbox.New(s.client, outbox.Config{Database: s.db.Name()})
 	require.NoError(t, err)
@@ -139,14 +139,14 @@ func commit(t *testing.T, store *mongostore.Store, o order, ch mongostore.Change
 	require.NoError(t, err)
 }
 
-func emits(targets ...string) (ch mongostore.Changes) {
+func emitTo(targets ...string) (ch mongostore.Changes) {
 	for _, target := range targets {
 		ch.Emits = append(ch.Emits, mongostore.Emit{TargetID: target, Event: map[string]string{"for": target}})
 	}
 	return ch
 }
 
-// publish stores events for the handler mailer.
+// publish appends one outbox event per ID, for the handler "mailer".
 func publish(t *testing.T, store *outbox.Store, key string, ids ...string) {
 	t.Helper()
 	require.NoError(t, store.Transaction(t.Context(), func(ctx context.Context) error {

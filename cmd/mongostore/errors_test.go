@@ -13,12 +13,10 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// What is wrong with the server, the user or a document is one line, which says what to do.
-
-func TestAServerThatIsAway(t *testing.T) {
+func TestUnavailableServerIsReportedWithoutCredentials(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.Standalone(t))
-	addr := refusing(t)
+	s := newFixture(t, mongotest.Standalone(t))
+	addr := startClosingServer(t)
 	s.uri = "mongodb://ann:s3cr3t@" + addr + "/?serverSelectionTimeoutMS=300"
 	for _, args := range []string{"stats", "list -json", "stuck -outbox", "purge -older 1d -yes"} {
 		r := s.run(t, strings.Fields(args)...)
@@ -26,16 +24,16 @@ func TestAServerThatIsAway(t *testing.T) {
 		require.Empty(t, r.out)
 		require.Contains(t, r.err, addr)
 		require.Equal(t, 1, strings.Count(r.err, "\n"))
-		require.Contains(t, r.err, "start it, or check the address")
+		require.Contains(t, r.err, "start the server, or check the network and the address")
 		require.NotContains(t, r.err, "s3cr3t")
 		require.NotContains(t, r.err, "ann")
 	}
 }
 
-func TestUsersWithFewRights(t *testing.T) {
+func TestMissingPrivilegesAreReported(t *testing.T) {
 	t.Parallel()
 	node := mongotest.Start(t, mongotest.Options{Args: []string{"--auth"}}).Node(0)
-	first := node.Client() // nobody, on this machine: may make the first user
+	first := node.Client() // unauthenticated: the localhost exception allows creating the first user
 	command := func(db string, keys ...any) {
 		var c bson.D
 		for i := 0; i < len(keys); i += 2 {
@@ -44,100 +42,100 @@ func TestUsersWithFewRights(t *testing.T) {
 		require.NoError(t, first.Database(db).RunCommand(t.Context(), c).Err())
 	}
 	command("admin", "createUser", "root", "pwd", "s3cr3t", "roles", bson.A{"root"})
-	as := func(user, password string) *site {
+	connectAs := func(user, password string) *fixture {
 		uri := strings.Replace(node.URI(), "mongodb://", "mongodb://"+user+":"+password+"@", 1) + "&authSource=admin"
 		client := mongotest.Connect(t, uri)
-		return &site{uri: uri, client: client, db: client.Database("shop")}
+		return &fixture{uri: uri, client: client, db: client.Database("shop")}
 	}
-	root := as("root", "s3cr3t")
+	root := connectAs("root", "s3cr3t")
 	first = root.client
-	store := root.executions(t, mongostore.Config{})
+	store := root.setUpStore(t, mongostore.Config{})
 	commit(t, store, order{Header: mongostore.Header{ID: "o-1", Status: "DONE"}}, mongostore.Changes{})
-	require.Equal(t, exitDone, root.run(t, "doctor").code)
-	on := func(collection string, actions ...string) bson.D {
+	require.Equal(t, exitOK, root.run(t, "doctor").code)
+	privilegeOn := func(collection string, actions ...string) bson.D {
 		return bson.D{{Key: "resource", Value: bson.D{{Key: "db", Value: "shop"}, {Key: "collection", Value: collection}}}, {Key: "actions", Value: actions}}
 	}
-	command("admin", "createRole", "half", "privileges", bson.A{on("executions", "find", "insert", "update"), on("counters", "find")}, "roles", bson.A{})
+	command("admin", "createRole", "half", "privileges", bson.A{privilegeOn("executions", "find", "insert", "update"), privilegeOn("counters", "find")}, "roles", bson.A{})
 	for user, role := range map[string]any{"reader": bson.D{{Key: "role", Value: "read"}, {Key: "db", Value: "shop"}}, "half": "half", "nobody": bson.D{{Key: "role", Value: "read"}, {Key: "db", Value: "other"}}} {
 		command("admin", "createUser", user, "pwd", "s3cr3t", "roles", bson.A{role})
 	}
 
-	as("reader", "s3cr3t").requireFinding(t, "rights", isMinor, "this user may only read", "see Rights")
-	as("half", "s3cr3t").requireFinding(t, "rights", isWrong, "this user lacks remove on executions, insert on counters", "see Rights")
-	as("nobody", "s3cr3t").requireFinding(t, "rights", isWrong, "this user lacks find on executions", "see Rights")
-	as("root", "wr0ng").requireFinding(t, "server", isWrong, "the server refuses the login", "authSource")
-	for _, c := range []struct{ user, args, says string }{
-		{"nobody", "list", "the user may not find in the database shop"},
-		{"reader", "purge -older 0s -yes", "the user may not delete in the database shop"},
+	connectAs("reader", "s3cr3t").requireFinding(t, "rights", levelNote, "this user is read-only", "privileges in docs/reference.md")
+	connectAs("half", "s3cr3t").requireFinding(t, "rights", levelBad, "this user lacks remove on executions, insert on counters", "privileges in docs/reference.md")
+	connectAs("nobody", "s3cr3t").requireFinding(t, "rights", levelBad, "this user lacks find on executions", "privileges in docs/reference.md")
+	connectAs("root", "wr0ng").requireFinding(t, "server", levelBad, "login failed", "authSource")
+	for _, c := range []struct{ user, args, want string }{
+		{"nobody", "list", "the user lacks the privilege to run find in database shop"},
+		{"reader", "purge -older 0s -yes", "the user lacks the privilege to run delete in database shop"},
 	} {
-		r := as(c.user, "s3cr3t").run(t, strings.Fields(c.args)...)
+		r := connectAs(c.user, "s3cr3t").run(t, strings.Fields(c.args)...)
 		require.Equal(t, exitServer, r.code)
-		require.Contains(t, r.err, c.says)
+		require.Contains(t, r.err, c.want)
 		require.NotContains(t, r.err, "s3cr3t")
 	}
 }
 
-func TestACollectionThatIsElsewhere(t *testing.T) {
+func TestMissingCollectionSuggestsPrefix(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.Standalone(t))
+	s := newFixture(t, mongotest.Standalone(t))
 	require.NoError(t, s.db.CreateCollection(t.Context(), "harel_executions"))
 	for _, args := range []string{"stats", "requeue -all -yes", "show x"} {
 		r := s.run(t, strings.Fields(args)...)
-		require.Equal(t, exitMissing, r.code)
-		require.Contains(t, r.err, "there is no collection "+s.db.Name()+".executions: try -db "+s.db.Name()+" -prefix harel_")
+		require.Equal(t, exitNotFound, r.code)
+		require.Contains(t, r.err, "collection "+s.db.Name()+".executions does not exist: try -db "+s.db.Name()+" -prefix harel_")
 	}
 	r := s.run(t, "stats", "-prefix", "harel_")
-	require.Equal(t, exitDone, r.code)
-	require.Contains(t, r.err, "indexes, so this reads much: call Store.Setup")
+	require.Equal(t, exitOK, r.code)
+	require.Contains(t, r.err, "indexes, so queries will be slow: call Store.Setup")
 }
 
-// TestNoDatabaseIsNamed: then the command looks into the default one, which few have.
-func TestNoDatabaseIsNamed(t *testing.T) {
+// Without a database name, the command uses the default database and suggests the one that holds a store.
+func TestUnsetDatabaseSuggestsDatabase(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Start(t, mongotest.Options{})
 	client := server.Client()
-	s := &site{uri: server.URI(), client: client, db: client.Database("shop")}
-	s.executions(t, mongostore.Config{})
+	s := &fixture{uri: server.URI(), client: client, db: client.Database("shop")}
+	s.setUpStore(t, mongostore.Config{})
 	s.db = nil
 	for _, command := range []string{"doctor", "stats"} {
 		r := s.run(t, command)
-		said := strings.Join(strings.Fields(r.out+r.err), " ")
-		require.Contains(t, said, "MONGOSTORE_DB is not set, and the default database harel has no collection executions")
-		require.Contains(t, said, "try -db shop")
+		output := strings.Join(strings.Fields(r.out+r.err), " ")
+		require.Contains(t, output, "MONGOSTORE_DB is not set, and the default database harel has no collection executions")
+		require.Contains(t, output, "try -db shop")
 	}
 }
 
-func TestADamagedDocument(t *testing.T) {
+func TestDamagedDocumentIsReported(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.Standalone(t))
-	store := s.executions(t, mongostore.Config{})
-	commit(t, store, order{Header: mongostore.Header{ID: "good"}}, emits("mailer"))
-	commit(t, store, order{Header: mongostore.Header{ID: "hurt"}}, emits("mailer"))
+	s := newFixture(t, mongotest.Standalone(t))
+	store := s.setUpStore(t, mongostore.Config{})
+	commit(t, store, order{Header: mongostore.Header{ID: "good"}}, emitTo("mailer"))
+	commit(t, store, order{Header: mongostore.Header{ID: "hurt"}}, emitTo("mailer"))
 	_, err := s.coll("executions").UpdateByID(t.Context(), "hurt", bson.D{{Key: "$set", Value: bson.D{{Key: "version", Value: "five"}, {Key: "trace", Value: 1}}}})
 	require.NoError(t, err)
 	r := s.run(t, "list")
-	require.Equal(t, exitDone, r.code, "it stops nobody else")
+	require.Equal(t, exitOK, r.code, "a damaged document must not fail the listing")
 	require.Contains(t, r.out, "good")
 	require.Contains(t, r.out, "(damaged)")
-	const cure = "see damaged documents in docs/troubleshooting.md"
-	require.Contains(t, r.err, cure)
+	const hint = "see damaged documents in docs/troubleshooting.md"
+	require.Contains(t, r.err, hint)
 	for _, command := range []string{"show", "trace"} {
 		r = s.run(t, command, "hurt")
-		require.Equal(t, exitWrong, r.code)
+		require.Equal(t, exitProblem, r.code)
 		require.Equal(t, 1, strings.Count(r.err, "\n"))
-		require.Contains(t, r.err, cure)
+		require.Contains(t, r.err, hint)
 	}
 	r = s.run(t, "show", "-json", "hurt")
-	require.Equal(t, exitWrong, r.code)
-	require.Contains(t, r.lines(t)[0]["damage"], "version")
+	require.Equal(t, exitProblem, r.code)
+	require.Contains(t, r.jsonLines(t)[0]["damage"], "version")
 }
 
-// TestADeadLetterThatCannotBeRead: it stays, and scripts learn that not all came back.
-func TestADeadLetterThatCannotBeRead(t *testing.T) {
+// A malformed dead letter stays in place, and the exit code reports the partial requeue.
+func TestRequeueReportsMalformedDeadLetter(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.Standalone(t))
-	store := s.executions(t, mongostore.Config{})
-	commit(t, store, order{Header: mongostore.Header{ID: "o"}}, emits("mailer"))
+	s := newFixture(t, mongotest.Standalone(t))
+	store := s.setUpStore(t, mongostore.Config{})
+	commit(t, store, order{Header: mongostore.Header{ID: "o"}}, emitTo("mailer"))
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)
 	require.NoError(t, store.Bury(t.Context(), leases[0].Outbox[0], errors.New("refused")))
@@ -145,28 +143,27 @@ func TestADeadLetterThatCannotBeRead(t *testing.T) {
 	_, err = s.coll("executions").UpdateByID(t.Context(), "o", bson.D{{Key: "$push", Value: bson.D{{Key: "dead", Value: broken}}}})
 	require.NoError(t, err)
 	r := s.run(t, "requeue", "-all", "-yes")
-	require.Equal(t, exitWrong, r.code)
+	require.Equal(t, exitProblem, r.code)
 	require.Contains(t, r.out, "requeue: 1 of 2 dead letters")
-	require.Contains(t, r.err, "1 dead letter was not requeued: it cannot be read")
+	require.Contains(t, r.err, "1 dead letter was not requeued (malformed")
 	require.Contains(t, s.run(t, "stats", "-json").out, `"dead":1`)
 }
 
-// TestUsersTextStaysText: names that would mean something to a terminal, a table or a shell, and a document
-// that is full.
-func TestUsersTextStaysText(t *testing.T) {
+// Stored text with terminal, table and shell metacharacters is escaped, and a huge document is truncated.
+func TestStoredTextIsEscaped(t *testing.T) {
 	t.Parallel()
 	const odd = "a\tb\n<script>alert('1')</script> \"q\" \x1b]0;title\a\x1b[2J\u009b31m\u202e"
-	s := newSite(t, mongotest.ReplicaSet(t))
+	s := newFixture(t, mongotest.ReplicaSet(t))
 	s.width = 80
-	store := s.executions(t, mongostore.Config{})
-	ch := emits(odd)
+	store := s.setUpStore(t, mongostore.Config{})
+	ch := emitTo(odd)
 	ch.Trace = bson.D{{Key: odd, Value: odd}, {Key: "deep", Value: bson.D{{Key: odd, Value: odd}}}}
 	full := order{mongostore.Header{ID: odd, Status: odd, DefinitionID: odd, ActivePath: odd, ParentID: odd, Outcome: odd}, odd + strings.Repeat("x", mongotest.Scale(15<<20, 1<<20))}
 	commit(t, store, full, ch)
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)
 	require.NoError(t, store.Bury(t.Context(), leases[0].Outbox[0], errors.New(odd)))
-	events := s.events(t)
+	events := s.setUpOutbox(t)
 	publish(t, events, odd, odd)
 	for _, args := range [][]string{
 		{"doctor"}, {"list"}, {"show", odd}, {"trace", odd}, {"dead"}, {"dead", "-causes"}, {"requeue", "-cause", odd}, {"requeue", "-cause", `a\tb\n<script>...`}, {"stuck"},
@@ -174,17 +171,17 @@ func TestUsersTextStaysText(t *testing.T) {
 	} {
 		for _, asked := range [][]string{args, append([]string{"-json"}, args...)} {
 			r := s.run(t, asked...)
-			require.Contains(t, []int{exitDone, exitWrong, exitAsk, exitMissing}, r.code, "%q: %s", asked, r.err)
+			require.Contains(t, []int{exitOK, exitProblem, exitDryRun, exitNotFound}, r.code, "%q: %s", asked, r.err)
 			require.Less(t, len(r.err), 5000)
 			if len(asked) == len(args) {
 				require.Less(t, len(r.out), 10_000, "%q", asked)
 			} else {
-				r.lines(t)
+				r.jsonLines(t)
 			}
 			harmful := strings.IndexFunc(strings.ReplaceAll(r.out+r.err, "\r\x1b[K", ""), func(c rune) bool { return c != '\n' && !unicode.IsPrint(c) })
 			require.Negative(t, harmful, "%q", asked)
 		}
 	}
-	shown := s.run(t, "show", "-json", odd).lines(t)[0]
-	require.Equal(t, full.Note, shown["state"].(map[string]any)["note"], "scripts get all of it")
+	shown := s.run(t, "show", "-json", odd).jsonLines(t)[0]
+	require.Equal(t, full.Note, shown["state"].(map[string]any)["note"], "-json must not truncate")
 }

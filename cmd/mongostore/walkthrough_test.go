@@ -15,17 +15,16 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// TestAnOperatorsNight goes the way of docs/command.md: something is wrong, somebody finds out what, mends it,
-// and sees the work drain.
-func TestAnOperatorsNight(t *testing.T) {
+// This test follows the walkthrough in docs/command.md from the diagnosis to the drained backlog.
+func TestDiagnoseRequeueAndWatch(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, mongotest.Standalone(t))
-	store := s.executions(t, mongostore.Config{})
-	var mended atomic.Bool
+	s := newFixture(t, mongotest.Standalone(t))
+	store := s.setUpStore(t, mongostore.Config{})
+	var fixed atomic.Bool
 	relay, err := store.NewRelay(mongostore.Handlers{
 		Outbox: func(_ context.Context, e mongostore.OutboxEntry) error {
 			switch {
-			case mended.Load():
+			case fixed.Load():
 				return nil
 			case e.TargetID == "mailer":
 				return mongostore.Permanent(errors.New("550 mailbox unavailable"))
@@ -40,23 +39,23 @@ func TestAnOperatorsNight(t *testing.T) {
 	running := make(chan error)
 	go func() { running <- relay.Run(ctx) }()
 	for i := range 20 {
-		commit(t, store, order{Header: mongostore.Header{ID: fmt.Sprintf("o-%d", i)}}, emits("mailer"))
+		commit(t, store, order{Header: mongostore.Header{ID: fmt.Sprintf("o-%d", i)}}, emitTo("mailer"))
 	}
-	commit(t, store, order{Header: mongostore.Header{ID: "slow"}}, emits("packer"))
-	require.Eventually(t, func() bool { return strings.Contains(s.run(t, "doctor").out, "20 dead letters wait") }, mongotest.Timeout, 50*time.Millisecond)
+	commit(t, store, order{Header: mongostore.Header{ID: "slow"}}, emitTo("packer"))
+	require.Eventually(t, func() bool { return strings.Contains(s.run(t, "doctor").out, "20 dead letters need attention") }, mongotest.Timeout, 50*time.Millisecond)
 
 	require.Regexp(t, ` 20 +\d+s  550 mailbox unavailable\n`, s.run(t, "dead", "-causes").out)
 	require.Contains(t, s.run(t, "show", "slow").out, "connection refused")
-	mended.Store(true)
+	fixed.Store(true)
 	require.Contains(t, s.run(t, "requeue", "-cause", "mailbox", "-yes").out, "requeue: 20 of 20 dead letters")
-	watching, enough := context.WithTimeout(t.Context(), mongotest.Timeout)
-	defer enough()
+	watching, stopWatching := context.WithTimeout(t.Context(), mongotest.Timeout)
+	defer stopWatching()
 	drained := func(out string) bool {
 		return strings.Contains(out, `"dead":0,"due":0,"leased":0,"long_running":0,"pending":0`)
 	}
-	seen := s.runUntil(t, watching, func(out string) {
+	seen := s.runWithContext(t, watching, func(out string) {
 		if drained(out) {
-			enough()
+			stopWatching()
 		}
 	}, "watch", "-json", "-every", "100ms")
 	require.True(t, drained(seen.out), "%s", seen.out)

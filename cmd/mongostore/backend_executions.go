@@ -1,0 +1,275 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"iter"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
+)
+
+// executionBackend implements backend for the execution store.
+type executionBackend struct {
+	*mongostore.Store
+	app *app
+}
+
+func (x *executionBackend) stats(ctx context.Context) (stats, error) {
+	s, err := x.Stats(ctx)
+	return stats{oldestDue: s.OldestDue, counts: []statCount{
+		{"pending", s.Pending, "executions with pending entries (due now or later)", ""},
+		{"due", s.Due, "due (a relay can claim them now)", ""},
+		{"leased", s.Leased, "leased by a relay", ""},
+		{"long_running", s.LongRunning, "long-running (the handler may be hung)", "stuck"},
+		{"backing_off", s.BackingOff, "backing off until the next attempt", "stuck"},
+		{"dead", s.Dead, "dead-lettered entries", "dead -causes"},
+	}}, err
+}
+
+// executionRow is an execution in the output of list. Scripts depend on its JSON field names.
+type executionRow struct {
+	ID         string            `json:"id"`
+	Definition string            `json:"definition,omitempty"`
+	Parent     string            `json:"parent,omitempty"`
+	Status     string            `json:"status,omitempty"`
+	Outcome    string            `json:"outcome,omitempty"`
+	ActivePath string            `json:"active_path,omitempty"`
+	Labels     map[string]string `json:"labels,omitempty"`
+	Version    int64             `json:"version"`
+	UpdatedAt  time.Time         `json:"updated_at,omitzero"`
+	FinishedAt time.Time         `json:"finished_at,omitzero"`
+	Damage     string            `json:"damage,omitempty"`
+}
+
+func newExecutionRow(s mongostore.Summary) executionRow {
+	row := executionRow{
+		ID: s.ID, Definition: s.DefinitionID, Parent: s.ParentID, Status: s.Status, Outcome: s.Outcome, ActivePath: s.ActivePath,
+		Labels: s.Labels(), Version: s.Version, UpdatedAt: s.UpdatedAt, FinishedAt: s.FinishedAt,
+	}
+	if s.Err != nil {
+		row.Damage = s.Err.Error()
+	}
+	return row
+}
+
+func (x *executionBackend) columns() []string {
+	return []string{"UPDATED", "STATUS", "DEFINITION", "ID"}
+}
+
+// cells returns the table cells. The ID comes last because it may be long and users copy it.
+func (e executionRow) cells(a *app) []string {
+	status := e.Status
+	if e.Damage != "" {
+		status = "(damaged)"
+	}
+	const maxCellWidth = 24
+	return []string{a.formatAge(e.UpdatedAt), truncate(escapeLine(status), maxCellWidth), truncate(escapeLine(e.Definition), maxCellWidth), quoteID(e.ID)}
+}
+
+func (x *executionBackend) rows(ctx context.Context, f listFilter) iter.Seq2[row, error] {
+	return func(yield func(row, error) bool) {
+		for s, err := range x.All(ctx, f.executionOptions()) {
+			if !yield(newExecutionRow(s), err) {
+				return
+			}
+		}
+	}
+}
+
+func newEntry(source mongostore.Entry, attempts int) entry {
+	e := entry{ID: source.EntryID(), Attempts: attempts, source: source}
+	switch source := source.(type) {
+	case mongostore.OutboxEntry:
+		e.Kind, e.Execution, e.Target = "event", source.ExecutionID, source.TargetID
+	case mongostore.SpawnEntry:
+		e.Kind, e.Execution, e.Target = "child", source.ParentID, source.ChildID
+	case mongostore.Timer:
+		e.Kind, e.Execution, e.Target, e.DueAt = "timer", source.ExecutionID, source.Path, source.FireAt
+	}
+	return e
+}
+
+// withContent returns e with Content set to the event, or to the child's input.
+func (e entry) withContent() entry {
+	switch source := e.source.(type) {
+	case mongostore.OutboxEntry:
+		e.Content = jsonOrBase64(source.Event)
+	case mongostore.SpawnEntry:
+		e.Content = toExtendedJSON(source.Input)
+	}
+	return e
+}
+
+// jsonOrBase64 returns data unchanged if it is JSON. The output of other codecs becomes a base64 string.
+func jsonOrBase64(data []byte) json.RawMessage {
+	if len(data) > 0 && !json.Valid(data) {
+		data, _ = json.Marshal(data) // marshaling a byte slice cannot fail
+	}
+	return data
+}
+
+// toExtendedJSON converts doc to relaxed Extended JSON, or returns nil if doc is malformed.
+func toExtendedJSON(doc bson.Raw) json.RawMessage {
+	text, err := bson.MarshalExtJSON(doc, false, false)
+	if err != nil {
+		return nil
+	}
+	return text
+}
+
+func entryFromStuck(s mongostore.Stuck) entry {
+	e := newEntry(s.Entry, s.Attempts)
+	if s.EntryGone {
+		e.ID, e.Kind = e.Execution, "execution"
+	}
+	e.Error, e.FailingSince, e.DueAt = s.LastError, s.Since, s.RetryAt
+	e.LeasedUntil, e.RunningSince = s.LeasedUntil, s.RunningSince
+	return e
+}
+
+func entryFromDeadLetter(l mongostore.DeadLetter) entry {
+	e := newEntry(l.Entry, l.Attempts)
+	e.Error, e.BuriedAt, e.DueAt = l.Cause, l.BuriedAt, time.Time{}
+	return e
+}
+
+func (x *executionBackend) stuckEntries(ctx context.Context) iter.Seq2[entry, error] {
+	return paginate(entryFromStuck, func(cursor string) ([]mongostore.Stuck, string, error) {
+		page, err := x.Stuck(ctx, mongostore.StuckOptions{Cursor: cursor})
+		if err != nil {
+			return nil, "", err
+		}
+		return page.Items, page.Next, nil
+	})
+}
+
+func (x *executionBackend) deadEntries(ctx context.Context, s deadLetterFilter) iter.Seq2[entry, error] {
+	return s.filterByCause(paginate(entryFromDeadLetter, func(cursor string) ([]mongostore.DeadLetter, string, error) {
+		page, err := x.DeadLetters(ctx, mongostore.DeadLetterOptions{ExecutionID: s.execution, Cursor: cursor})
+		if err != nil {
+			return nil, "", err
+		}
+		return page.Items, page.Next, nil
+	}))
+}
+
+// paginate iterates over all pages that fetchPage returns, and converts each item to an entry.
+func paginate[T any](toEntry func(T) entry, fetchPage func(cursor string) ([]T, string, error)) iter.Seq2[entry, error] {
+	return func(yield func(entry, error) bool) {
+		for cursor, more := "", true; more; more = cursor != "" {
+			items, after, err := fetchPage(cursor)
+			if err != nil {
+				yield(entry{}, err)
+				return
+			}
+			for _, item := range items {
+				if !yield(toEntry(item), nil) {
+					return
+				}
+			}
+			cursor = after
+		}
+	}
+}
+
+func (x *executionBackend) findDead(ctx context.Context, id string) (entry, error) {
+	if owner := executionIDOf(id); owner != "" {
+		for e, err := range x.deadEntries(ctx, deadLetterFilter{execution: owner}) {
+			if err != nil || e.ID == id {
+				return e, err
+			}
+		}
+	}
+	return entry{}, notFoundError("dead letter", id, "dead")
+}
+
+func (x *executionBackend) findPending(ctx context.Context, id string) (entry, error) {
+	in, err := x.Inspect(ctx, executionIDOf(id))
+	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrInvalid) {
+		return entry{}, notFoundError("entry", id, "stuck")
+	}
+	if err != nil {
+		return entry{}, err
+	}
+	for _, e := range pendingEntries(in) {
+		if e.ID == id {
+			return e, nil
+		}
+	}
+	return entry{}, notFoundError("entry", id, "stuck")
+}
+
+// pendingEntries returns an execution's entries in delivery order, with the details of a stuck entry.
+func pendingEntries(in *mongostore.Inspection) (all []entry) {
+	for _, e := range in.Spawns {
+		all = append(all, newEntry(e, 0))
+	}
+	for _, e := range in.Outbox {
+		all = append(all, newEntry(e, 0))
+	}
+	for _, e := range in.Timers {
+		all = append(all, newEntry(e, 0))
+	}
+	if in.Stuck != nil && !in.Stuck.EntryGone {
+		first := entryFromStuck(*in.Stuck)
+		if i := slices.IndexFunc(all, func(e entry) bool { return e.ID == first.ID }); i >= 0 {
+			all[i] = first
+		}
+	}
+	return all
+}
+
+func notFoundError(noun, id, listArgs string) error {
+	return &failure{exitNotFound, noun + " " + quoteID(id) + " not found", "run `mongostore " + listArgs + "` to list the IDs"}
+}
+
+// executionIDOf extracts the execution ID from an entry ID, or returns "" if id is not an entry ID.
+func executionIDOf(id string) string {
+	kind, rest, _ := strings.Cut(id, ":")
+	parts := strings.Split(rest, ":")
+	suffixParts := 1 // the sequence number
+	if kind == "timeout" {
+		suffixParts = 2 // the path and the fire time, which never parses as an integer
+		if colons, err := strconv.Atoi(parts[len(parts)-1]); err == nil && colons > 0 {
+			suffixParts = 3 + colons // a path with colons is followed by the fire time and the number of colons
+		}
+	}
+	if suffixParts >= len(parts) {
+		return ""
+	}
+	return strings.Join(parts[:len(parts)-suffixParts], ":")
+}
+
+func (x *executionBackend) requeue(ctx context.Context, batch []entry) (int, error) {
+	entries := make([]mongostore.Entry, len(batch))
+	for i, e := range batch {
+		entries[i] = e.source
+	}
+	return x.Requeue(ctx, entries...)
+}
+
+func (x *executionBackend) bury(ctx context.Context, e entry, cause error) error {
+	return x.Bury(ctx, e.source, cause)
+}
+
+func (x *executionBackend) countPurgeable(ctx context.Context, p purgeFilter) (int64, error) {
+	opts := p.executionOptions()
+	opts.Batch = 50_000 // saves round trips
+	return admin.ForStore(x.Store).CountPurgeable(ctx, opts)
+}
+
+func (x *executionBackend) purge(ctx context.Context, p purgeFilter) (int64, error) {
+	return x.Purge(ctx, p.executionOptions())
+}
+
+func (p purgeFilter) executionOptions() mongostore.PurgeOptions {
+	return mongostore.PurgeOptions{FinishedBefore: p.before, KeepWhileParentRuns: p.keepChildren}
+}

@@ -1,0 +1,149 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+)
+
+func checkServer(ctx context.Context, x *doctorRun) error {
+	err := x.client.Ping(ctx, readpref.Primary())
+	x.aborted = err != nil
+	return err
+}
+
+func (x *doctorRun) runAdminCommand(ctx context.Context, command string, fields ...bson.E) (bson.Raw, error) {
+	return x.client.Database("admin").RunCommand(ctx, append(bson.D{{Key: command, Value: 1}}, fields...)).Raw()
+}
+
+func checkVersion(ctx context.Context, x *doctorRun) error {
+	info, err := x.runAdminCommand(ctx, "buildInfo")
+	version, _ := info.Lookup("version").StringValueOK()
+	major, _, _ := strings.Cut(version, ".")
+	const minMajorVersion = 6
+	if n, parseErr := strconv.Atoi(major); err == nil && parseErr == nil && n < minMajorVersion {
+		x.report(levelBad, "the server runs MongoDB "+version+", on which claims fail", "upgrade to 6.0 or newer")
+	}
+	return err
+}
+
+// maxClockSkew is the tolerated difference between two clocks: a quarter of the default lease.
+const maxClockSkew = 7500 * time.Millisecond
+
+const clockSkewFix = "synchronize all machines with NTP: leases depend on the clocks, so two relays may process one execution at once"
+
+func checkLocalClock(ctx context.Context, x *doctorRun) error {
+	sentAt := x.now()
+	reply, err := x.runAdminCommand(ctx, "hello")
+	if err != nil {
+		return err
+	}
+	receivedAt := x.now()
+	at, known := reply.Lookup("localTime").DateTimeOK()
+	ahead := sentAt.Add(receivedAt.Sub(sentAt) / 2).Sub(time.UnixMilli(at)).Round(time.Second / 10)
+	if known && ahead.Abs() > maxClockSkew {
+		x.report(levelBad, fmt.Sprintf("this machine's clock is %s ahead of the server's", ahead), clockSkewFix)
+	}
+	return nil
+}
+
+// checkPrivileges compares the user's privileges with those that an application needs.
+func checkPrivileges(ctx context.Context, x *doctorRun) error {
+	reply, err := x.runAdminCommand(ctx, "connectionStatus", bson.E{Key: "showPrivileges", Value: true})
+	if err != nil {
+		return err
+	}
+	var status struct {
+		Login struct {
+			Users      []bson.Raw  `bson:"authenticatedUsers"`
+			Privileges []privilege `bson:"authenticatedUserPrivileges"`
+		} `bson:"authInfo"`
+	}
+	if err := bson.Unmarshal(reply, &status); err != nil || len(status.Login.Users) == 0 {
+		return err // without a login, either authentication is off or other checks report the error
+	}
+	var lacking []string
+	canRead, canWrite := true, false
+	for _, coll := range x.requiredCollections() {
+		for _, action := range []string{"find", "insert", "update", "remove"} {
+			has := slices.ContainsFunc(status.Login.Privileges, func(p privilege) bool { return p.allows(x.db, coll, action) })
+			if !has {
+				lacking = append(lacking, action+" on "+coll)
+			}
+			canRead, canWrite = canRead && (has || action != "find"), canWrite || has && action != "find"
+		}
+	}
+	switch {
+	case len(lacking) == 0:
+	case canRead && !canWrite:
+		x.report(levelNote, "this user is read-only, which is enough for inspection", "requeue, bury, purge and applications need the write privileges in docs/reference.md")
+	default:
+		x.report(levelBad, "this user lacks "+strings.Join(lacking, ", "), "grant the privileges in docs/reference.md")
+	}
+	return nil
+}
+
+// privilege is an element of authenticatedUserPrivileges in the connectionStatus reply.
+type privilege struct {
+	Resource struct {
+		DB          *string `bson:"db"`
+		Collection  *string `bson:"collection"`
+		AnyResource bool    `bson:"anyResource"`
+	} `bson:"resource"`
+	Actions []string `bson:"actions"`
+}
+
+func (p privilege) allows(db, coll, action string) bool {
+	matches := func(have *string, want string) bool { return have != nil && (*have == "" || *have == want) }
+	return slices.Contains(p.Actions, action) && (p.Resource.AnyResource || matches(p.Resource.DB, db) && matches(p.Resource.Collection, coll))
+}
+
+// checkMajority sends an update that matches no document, to test whether a majority acknowledges writes.
+func checkMajority(ctx context.Context, x *doctorRun) error {
+	unreachable := x.unreachableMembers(ctx)
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	coll := x.database.Collection(x.requiredCollections()[0], options.Collection().SetWriteConcern(writeconcern.Majority()))
+	matchNothing := bson.D{{Key: "_id", Value: ""}}
+	_, err := coll.UpdateOne(ctx, matchNothing, bson.D{{Key: "$set", Value: bson.D{{Key: "version", Value: 0}}}})
+	detail := ""
+	if len(unreachable) > 0 {
+		detail = " (unreachable: " + strings.Join(unreachable, ", ") + ")"
+	}
+	switch {
+	case mongo.IsTimeout(err):
+		x.report(levelBad, "a majority of the replica set did not acknowledge a write within 5 s"+detail+", so every commit hangs",
+			"start the unreachable members, and check the replication lag of the others")
+		return nil
+	case err == nil && detail != "":
+		x.report(levelNote, "some replica set members are down"+detail, "start them: writes fail without a majority")
+	}
+	return err
+}
+
+// unreachableMembers returns the replica set members that replSetGetStatus reports as unhealthy.
+func (x *doctorRun) unreachableMembers(ctx context.Context) (names []string) {
+	status, err := x.runAdminCommand(ctx, "replSetGetStatus")
+	if err != nil {
+		return nil // missing privilege, or not a replica set
+	}
+	members, _ := status.Lookup("members").ArrayOK()
+	values, _ := members.Values()
+	for _, m := range values {
+		member, _ := m.DocumentOK()
+		if health, ok := member.Lookup("health").AsFloat64OK(); ok && health == 0 {
+			name, _ := member.Lookup("name").StringValueOK()
+			names = append(names, name)
+		}
+	}
+	return names
+}
