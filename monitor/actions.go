@@ -10,52 +10,52 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// mostOfForm is how large a form can be, in bytes: a page of entries with long names.
-const mostOfForm = 4 << 20
+// maxFormBytes limits the body of a POST request. It leaves room for a page of entries with long IDs.
+const maxFormBytes = 4 << 20
 
-// actions change something, and say what they did. Each gets what was chosen in the form.
-var actions = map[string]func(m *monitor, r *request, chosen []string) (done string, err error){
+// actions maps the form's "do" value to its handler. A handler receives the selected rows and returns the
+// value of the "done" query parameter. Both values are part of the compatibility promise.
+var actions = map[string]func(m *monitor, r *request, selected []string) (done string, err error){
 	"requeue":            (*monitor).requeue,
-	"give up":            (*monitor).giveUp,
+	"give up":            (*monitor).bury,
 	"requeue deliveries": (*monitor).requeueDeliveries,
-	"give up a delivery": (*monitor).giveUpDeliveries,
+	"give up a delivery": (*monitor).buryDeliveries,
 }
 
-// act does what a form asks for, and leads back to the page with the form. The address of that is the one
-// that the form was sent to.
-func (m *monitor) act(w http.ResponseWriter, r *http.Request, asked *request) {
+// handleAction performs the action in a POSTed form, and redirects to the page that submitted the form.
+func (m *monitor) handleAction(w http.ResponseWriter, r *http.Request, req *request) {
 	if !m.opts.Actions {
-		m.fail(w, asked, &problem{Code: http.StatusForbidden, Title: "Read-only", Text: "Nothing was changed. These pages only show, because the program has not set Options.Actions."})
+		m.renderError(w, req, &pageError{Code: http.StatusForbidden, Title: "Read-only", Text: "Nothing was changed. The monitor is read-only because Options.Actions is not set."})
 		return
 	}
-	r.Body = http.MaxBytesReader(w, r.Body, mostOfForm)
+	r.Body = http.MaxBytesReader(w, r.Body, maxFormBytes)
 	if err := r.ParseForm(); err != nil {
-		m.fail(w, asked, &problem{Code: http.StatusBadRequest, Title: "This form cannot be read", Text: "Nothing was changed.", Says: err.Error()})
+		m.renderError(w, req, &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed.", Detail: err.Error()})
 		return
 	}
-	do, chosen := actions[r.PostForm.Get("do")], r.PostForm["entry"]
+	action, selected := actions[r.PostForm.Get("do")], r.PostForm["entry"]
 	if r.PostForm.Has("all") {
-		chosen = r.PostForm["shown"]
+		selected = r.PostForm["shown"]
 	}
-	if do == nil || len(chosen) == 0 {
-		m.fail(w, asked, &problem{Code: http.StatusBadRequest, Title: "Nothing was chosen", Text: "Go back, and choose at least one row."})
+	if action == nil || len(selected) == 0 {
+		m.renderError(w, req, &pageError{Code: http.StatusBadRequest, Title: "Nothing selected", Text: "Go back and select at least one row."})
 		return
 	}
-	done, err := do(m, asked, chosen)
+	done, err := action(m, req, selected)
 	if err != nil {
-		m.fail(w, asked, problemOf(err))
+		m.renderError(w, req, toPageError(err))
 		return
 	}
-	asked.query.Set("done", done)
-	w.Header().Set("Location", "?"+asked.query.Encode()) // http.Redirect would add the path, which a prefix may be missing from
+	req.query.Set("done", done)
+	w.Header().Set("Location", "?"+req.query.Encode()) // http.Redirect would add the path, which lacks its prefix behind http.StripPrefix
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-func (m *monitor) requeue(r *request, chosen []string) (string, error) {
+func (m *monitor) requeue(r *request, selected []string) (string, error) {
 	if err := m.checkExecutions(r.ctx); err != nil {
 		return "", err
 	}
-	entries, err := entriesBy(chosen)
+	entries, err := decodeFormKeys(selected)
 	if err != nil {
 		return "", err
 	}
@@ -63,77 +63,78 @@ func (m *monitor) requeue(r *request, chosen []string) (string, error) {
 	return fmt.Sprintf("requeued %d", n), err
 }
 
-func (m *monitor) giveUp(r *request, chosen []string) (string, error) {
+func (m *monitor) bury(r *request, selected []string) (string, error) {
 	if err := m.checkExecutions(r.ctx); err != nil {
 		return "", err
 	}
-	entries, err := entriesBy(chosen)
+	entries, err := decodeFormKeys(selected)
 	for _, e := range entries {
 		if err == nil {
-			err = m.executions.Bury(r.ctx, e, errByHand)
+			err = m.executions.Bury(r.ctx, e, errBuriedByOperator)
 		}
 	}
 	return fmt.Sprintf("gave up %d", len(entries)), err
 }
 
-var errByHand = errors.New("given up by an operator")
+var errBuriedByOperator = errors.New("given up by an operator")
 
-func (m *monitor) requeueDeliveries(r *request, chosen []string) (string, error) {
+func (m *monitor) requeueDeliveries(r *request, selected []string) (string, error) {
 	if err := m.checkDeliveries(r.ctx); err != nil {
 		return "", err
 	}
-	ids := make([]string, 0, len(chosen))
-	for _, id := range chosen {
-		ids = append(ids, unpack(id))
+	ids := make([]string, 0, len(selected))
+	for _, id := range selected {
+		ids = append(ids, unescapeFilter(id))
 	}
 	n, err := m.deliveries.Requeue(r.ctx, ids...)
 	return fmt.Sprintf("requeued %d", n), err
 }
 
-func (m *monitor) giveUpDeliveries(r *request, chosen []string) (string, error) {
+func (m *monitor) buryDeliveries(r *request, selected []string) (string, error) {
 	if err := m.checkDeliveries(r.ctx); err != nil {
 		return "", err
 	}
-	for _, id := range chosen {
-		if err := m.deliveries.Bury(r.ctx, &outbox.Delivery{ID: unpack(id)}, errByHand); err != nil {
+	for _, id := range selected {
+		if err := m.deliveries.Bury(r.ctx, &outbox.Delivery{ID: unescapeFilter(id)}, errBuriedByOperator); err != nil {
 			return "", err
 		}
 	}
-	return fmt.Sprintf("gave up %d", len(chosen)), nil
+	return fmt.Sprintf("gave up %d", len(selected)), nil
 }
 
-func entriesBy(keys []string) (entries []mongostore.Entry, err error) {
+func decodeFormKeys(keys []string) (entries []mongostore.Entry, err error) {
 	for _, key := range keys {
-		e := entryBy(key)
+		e := decodeFormKey(key)
 		if e == nil {
-			return nil, &problem{Code: http.StatusBadRequest, Title: "This form makes no sense", Text: "Nothing was changed. It names an entry that cannot be read."}
+			return nil, &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed. The form contains an invalid entry key."}
 		}
 		entries = append(entries, e)
 	}
 	return entries, nil
 }
 
-// done is what an action did, in words. It comes by the address, so only what an action says is said.
-func done(query string) string {
+// actionNotice turns the "done" query parameter into a confirmation message. It returns "" for values that no
+// action produces, so that a crafted link cannot put arbitrary text on the page.
+func actionNotice(query string) string {
 	var n int
 	verb := query[:strings.LastIndex(query, " ")+1]
 	if _, err := fmt.Sscanf(query[len(verb):], "%d", &n); err != nil || n < 0 {
 		return ""
 	}
-	things := "1 entry was"
+	subject := "1 entry was"
 	if n != 1 {
-		things = fmt.Sprintf("%d entries were", n)
+		subject = fmt.Sprintf("%d entries were", n)
 	}
 	switch verb {
 	case "requeued ":
-		return things + " requeued, to be delivered again."
+		return subject + " requeued for delivery."
 	case "gave up ":
-		return things + " given up, and can be requeued."
+		return subject + " dead-lettered and can be requeued."
 	}
 	return ""
 }
 
-// denyForeign answers what http.CrossOriginProtection refuses.
-func (m *monitor) denyForeign(w http.ResponseWriter, r *http.Request) {
-	m.fail(w, &request{ctx: r.Context(), now: m.now()}, &problem{Code: http.StatusForbidden, Title: "Refused", Text: "Nothing was changed. The form was sent by another site. If it was not, the proxy before this program has to pass the header Host on as it came."})
+// denyCrossOrigin responds to the requests that http.CrossOriginProtection rejects.
+func (m *monitor) denyCrossOrigin(w http.ResponseWriter, r *http.Request) {
+	m.renderError(w, &request{ctx: r.Context(), now: m.now()}, &pageError{Code: http.StatusForbidden, Title: "Request rejected", Text: "Nothing was changed. The form was submitted from another site. If it was not, make sure that the reverse proxy forwards the Host header unchanged."})
 }

@@ -1,26 +1,26 @@
-// Package monitor shows what the stores hold as web pages, in your own program:
+// Package monitor provides a web interface to the stores, as an [http.Handler] for your own server:
 //
 //	mux.Handle("/ops/", operatorsOnly(monitor.New(store, monitor.Options{})))
 //
-// There is a page for what is stuck and why, for executions by status, definition and labels, for each
-// execution with its timeline, for dead letters, and for package outbox its handlers, keys and deliveries.
-// The pages need no JavaScript and nothing from another host.
+// The pages show stuck executions and their errors, executions by status, definition and labels, each
+// execution's timeline, dead letters, and the handlers, keys and deliveries of package outbox. They use no
+// JavaScript and load nothing from other hosts.
 //
-// # Who may see it
+// # Access control
 //
-// Whoever reaches the handler sees everything, so put middleware of yours before it, as operatorsOnly
-// above. See the example of New.
+// The handler performs no authentication, so wrap it in your own middleware, like operatorsOnly above. See
+// the example of [New].
 //
-// The pages are read-only unless Options.Actions is set. Then they have buttons to requeue what was given
-// up, and to give up what is stuck. These work by POST, and [http.CrossOriginProtection] refuses those that
-// another site has sent.
+// The pages are read-only unless Options.Actions is set, which adds buttons to requeue dead letters and to
+// dead-letter stuck entries. The buttons send POST requests, and [http.CrossOriginProtection] rejects
+// requests from other sites.
 //
-// # Where it is
+// # Mounting
 //
-// Mount it at any path, with http.StripPrefix or without, also behind a proxy that changes paths. The
-// handler never looks at the path: which page is meant stands in the query, and so all links work anywhere.
+// The handler works at any path, with or without [http.StripPrefix], and behind a proxy that rewrites paths.
+// It ignores the path and selects the page by query parameters.
 //
-// # What it costs
+// # Database load
 //
-// No page counts past 1,000, and none reads much more than it shows, however much is stored.
+// Counts stop at 1,000, and a page reads little more than it shows, regardless of how much is stored.
 package monitor

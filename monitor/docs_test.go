@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The code on the page is that of the example, which compiles.
-func TestTheCodeOfTheDocsCompiles(t *testing.T) {
+// The Go code in docs/monitor.md must be a copy of example_test.go, which is compiled.
+func TestDocsCodeMatchesExample(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../docs/monitor.md")
 	require.NoError(t, err)

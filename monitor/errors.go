@@ -11,45 +11,44 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// problem is why there is not the page that was asked for, in words for whoever runs the program.
-type problem struct {
+// pageError is the content and HTTP status of an error page, worded for operators.
+type pageError struct {
 	Code        int
 	Title, Text string
-	Says        string // what the store or the server says; may be empty
+	Detail      string // the underlying error text; may be empty
 }
 
-// Error is what the page says.
-func (p *problem) Error() string { return p.Title + ": " + p.Text }
+// Error returns the title and text of the error page.
+func (p *pageError) Error() string { return p.Title + ": " + p.Text }
 
-// problemOf says what an error of the stores means. Their own words follow, because they name the id, the
-// field or the server.
-func problemOf(err error) *problem {
-	var p *problem
+// toPageError converts err to an error page. It keeps err's text, which names the ID, field or server.
+func toPageError(err error) *pageError {
+	var p *pageError
 	if !errors.As(err, &p) {
-		p = meaning(err)
-		p.Says = err.Error()
+		p = classifyError(err)
+		p.Detail = err.Error()
 	}
 	return p
 }
 
-func meaning(err error) *problem {
+func classifyError(err error) *pageError {
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
-		return &problem{Code: http.StatusNotFound, Title: "No such execution", Text: "None was ever committed under this id, or it was deleted."}
+		return &pageError{Code: http.StatusNotFound, Title: "Execution not found", Text: "No execution has this ID. It may have been deleted."}
 	case errors.Is(err, mongostore.ErrInvalid):
-		return &problem{Code: http.StatusBadRequest, Title: "This cannot be asked", Text: "Something in the address is wrong, or comes from another listing."}
+		return &pageError{Code: http.StatusBadRequest, Title: "Invalid request", Text: "A parameter is invalid, or the cursor belongs to a different listing."}
 	case errors.Is(err, mongostore.ErrLeaseLost):
-		return &problem{Code: http.StatusConflict, Title: "Not now", Text: "A handler has it, or it is done."}
+		return &pageError{Code: http.StatusConflict, Title: "Delivery is not pending", Text: "The delivery is being processed, is waiting behind another, or has already finished."}
 	case mongox.HasCode(err, mongox.CodeUnauthorized):
-		return &problem{Code: http.StatusInternalServerError, Title: "The database refuses this", Text: "The program is connected as a user who lacks a right."}
+		return &pageError{Code: http.StatusInternalServerError, Title: "Permission denied", Text: "The application's database user lacks a required privilege."}
 	case mongox.IsLoginFailure(err):
-		return &problem{Code: http.StatusInternalServerError, Title: "The database refuses the login", Text: "Look at the connection string of the program."}
+		return &pageError{Code: http.StatusInternalServerError, Title: "Database login failed", Text: "Check the application's connection string."}
 	case mongox.HasCode(err, mongox.CodeAtlasError):
-		return &problem{Code: http.StatusInternalServerError, Title: "The database refuses this", Text: "Atlas has rejected a command, for example because the cluster has reached a limit."}
+		return &pageError{Code: http.StatusInternalServerError, Title: "Command rejected", Text: "Atlas rejected a command, for example because the cluster has reached a limit."}
 	case !mongox.NeverSent(err) && (errors.Is(err, context.DeadlineExceeded) || mongo.IsTimeout(err)):
-		return &problem{Code: http.StatusGatewayTimeout, Title: "The database is slow", Text: "It has not answered a command in time."}
+		return &pageError{Code: http.StatusGatewayTimeout, Title: "Database timeout", Text: "The database did not respond in time."}
 	case mongox.NeverSent(err), mongox.IsOutcomeUnknown(err):
-		return &problem{Code: http.StatusServiceUnavailable, Title: "The database is away", Text: "No server has answered, or it was interrupted. The page works again once one does."}
+		return &pageError{Code: http.StatusServiceUnavailable, Title: "Database unavailable", Text: "No server responded, or the command was interrupted. Reload the page when the database is back."}
 	}
-	return &problem{Code: http.StatusInternalServerError, Title: "Something is wrong"}
+	return &pageError{Code: http.StatusInternalServerError, Title: "Internal error"}
 }

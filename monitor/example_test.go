@@ -9,8 +9,8 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// operatorsOnly asks for a name and a password. Use what your program has: a session, a proxy's header, a
-// network that only operators reach.
+// operatorsOnly requires a password through HTTP basic authentication. Replace it with your application's own
+// access control, such as a session, a proxy header or a private network.
 func operatorsOnly(password string, pages http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, given, _ := r.BasicAuth()
@@ -28,8 +28,8 @@ func mount(mux *http.ServeMux, password string, store *mongostore.Store, events 
 	mux.Handle("/ops/", operatorsOnly(password, pages))
 }
 
-// Who may see the pages is for middleware of your own to say.
+// The monitor has no authentication of its own, so wrap it in middleware.
 func ExampleNew() {
-	var store *mongostore.Store // as your program has made it
+	var store *mongostore.Store // your application's store
 	mount(http.DefaultServeMux, "a long secret", store, nil)
 }

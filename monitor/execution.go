@@ -5,51 +5,50 @@ import "github.com/execstore/mongostore"
 type executionPage struct {
 	*mongostore.Inspection
 	ID           string
-	Updated      moment
-	Finished     moment
-	Labels       []label
-	Why          why
-	Owes         []owed
-	MoreOwed     int       // entries that are not shown
-	Letters      deadTable // the first dead letters
+	Updated      timeView
+	Finished     timeView
+	Labels       []labelLink
+	WaitReason   waitReason
+	Pending      []pendingRow
+	MorePending  int       // number of pending entries that are not shown
+	DeadLetters  deadTable // only the first dead letters
 	Children     []executionRow
 	MoreChildren bool
-	Steps        []step // the newest first
+	Steps        []timelineStep // newest first
 	MoreSteps    int
-	State        shown
+	State        payloadView
 }
 
-// owed is an entry that waits in the document, with what it carries.
-type owed struct {
-	entry
-	Payload shown
+type pendingRow struct {
+	entryView
+	Payload payloadView
 }
 
-// execution shows one execution: what it owes and why that waits, its family, its timeline and its state.
-func (m *monitor) execution(r *request) (view, error) {
+// loadExecution loads the detail page of one execution.
+func (m *monitor) loadExecution(r *request) (view, error) {
 	id := r.query.Get("id")
 	in, err := m.executions.Inspect(r.ctx, id)
 	if err != nil {
 		return view{}, err
 	}
 	data := &executionPage{
-		Inspection: in, ID: id, Updated: r.at(in.Summary.UpdatedAt), Finished: r.at(in.Summary.FinishedAt), Labels: labelsOf(in.Summary.Labels(), filter{}.WithLabel),
-		Why: r.why(in), Letters: m.deadTable(r, fittingOneForm(in.Dead[:min(len(in.Dead), many)])),
+		Inspection: in, ID: id, Updated: r.viewTime(in.Summary.UpdatedAt), Finished: r.viewTime(in.Summary.FinishedAt), Labels: labelLinks(in.Summary.Labels(), executionFilter{}.WithLabel),
+		WaitReason: r.newWaitReason(in), DeadLetters: m.newDeadTable(r, limitToFormSize(in.Dead[:min(len(in.Dead), pageRows)])),
 	}
-	data.Owes, data.MoreOwed = m.owes(r, in)
+	data.Pending, data.MorePending = m.pendingRows(r, in)
 	data.Steps, data.MoreSteps = m.timeline(r, in)
 	if len(in.Data) > 0 {
-		data.State = m.show(Payload{State, id, in.Summary.DefinitionID, in.Data}, mostOfState)
+		data.State = m.viewPayload(Payload{State, id, in.Summary.DefinitionID, in.Data}, maxStateBytes)
 	}
-	children, err := m.executions.List(r.ctx, mongostore.ListOptions{ParentID: id, Limit: few})
+	children, err := m.executions.List(r.ctx, mongostore.ListOptions{ParentID: id, Limit: previewRows})
 	if err != nil {
 		return view{}, err
 	}
-	data.Children, data.MoreChildren = r.executionRows(children.Items, filter{}), children.Next != ""
-	return view{title: printable(id), data: data}, nil
+	data.Children, data.MoreChildren = r.newExecutionRows(children.Items, executionFilter{}), children.Next != ""
+	return view{title: escapeLine(id), data: data}, nil
 }
 
-func (m *monitor) wholeState(r *request) (Payload, error) {
+func (m *monitor) loadStatePayload(r *request) (Payload, error) {
 	if err := m.checkExecutions(r.ctx); err != nil {
 		return Payload{}, err
 	}
@@ -61,38 +60,38 @@ func (m *monitor) wholeState(r *request) (Payload, error) {
 	return Payload{State, id, in.Summary.DefinitionID, in.Data}, nil
 }
 
-// owes gives the first entries in the order in which they are delivered: children, events, timers.
-func (m *monitor) owes(r *request, in *mongostore.Inspection) (rows []owed, more int) {
-	of := func(kind Kind, data []byte) shown {
-		return m.show(Payload{kind, in.Summary.ID, in.Summary.DefinitionID, data}, mostOfEntry)
+// pendingRows returns the first entries in delivery order (children, events, timers) and the number omitted.
+func (m *monitor) pendingRows(r *request, in *mongostore.Inspection) (rows []pendingRow, more int) {
+	payloadOf := func(kind Kind, data []byte) payloadView {
+		return m.viewPayload(Payload{kind, in.Summary.ID, in.Summary.DefinitionID, data}, maxEntryBytes)
 	}
-	for _, e := range in.Spawns[:min(len(in.Spawns), many)] {
-		rows = append(rows, owed{r.entry(e), of(Input, jsonOf(e.Input))})
+	for _, e := range in.Spawns[:min(len(in.Spawns), pageRows)] {
+		rows = append(rows, pendingRow{r.newEntryView(e), payloadOf(Input, toExtendedJSON(e.Input))})
 	}
-	for _, e := range in.Outbox[:min(len(in.Outbox), many)] {
-		rows = append(rows, owed{r.entry(e), of(Emitted, e.Event)})
+	for _, e := range in.Outbox[:min(len(in.Outbox), pageRows)] {
+		rows = append(rows, pendingRow{r.newEntryView(e), payloadOf(Emitted, e.Event)})
 	}
-	for _, t := range in.Timers[:min(len(in.Timers), many)] {
-		rows = append(rows, owed{entry: r.entry(t)})
+	for _, t := range in.Timers[:min(len(in.Timers), pageRows)] {
+		rows = append(rows, pendingRow{entryView: r.newEntryView(t)})
 	}
 	return rows, len(in.Spawns) + len(in.Outbox) + len(in.Timers) - len(rows)
 }
 
-// why is what the execution waits for. In a template the first that is set counts.
-type why struct {
-	Stuck *stuckRow
-	Held  moment // the end of a lease
-	Kind  string // of the entry that is next; empty: it owes nothing
-	Timer moment // the next entry is this timer
+// waitReason describes why an execution is waiting. The template shows the most specific field set.
+type waitReason struct {
+	Stuck       *stuckRow
+	LeasedUntil timeView // unset if no relay holds a lease
+	Kind        string   // kind of the next pending entry; empty if there is none
+	Timer       timeView // fire time, if the next pending entry is a timer
 }
 
-func (r *request) why(in *mongostore.Inspection) (w why) {
+func (r *request) newWaitReason(in *mongostore.Inspection) (w waitReason) {
 	if in.Stuck != nil {
-		row := r.stuckRow(in.Stuck)
+		row := r.newStuckRow(in.Stuck)
 		w.Stuck = &row
 	}
 	if in.LeasedUntil.After(r.now) {
-		w.Held = r.at(in.LeasedUntil)
+		w.LeasedUntil = r.viewTime(in.LeasedUntil)
 	}
 	switch {
 	case len(in.Spawns) > 0:
@@ -100,7 +99,7 @@ func (r *request) why(in *mongostore.Inspection) (w why) {
 	case len(in.Outbox) > 0:
 		w.Kind = "event"
 	case len(in.Timers) > 0:
-		w.Kind, w.Timer = "timer", r.at(in.Timers[0].FireAt)
+		w.Kind, w.Timer = "timer", r.viewTime(in.Timers[0].FireAt)
 	}
 	return w
 }

@@ -11,52 +11,52 @@ import (
 )
 
 type executionsPage struct {
-	Filter      filter
-	Statuses    []admin.NameCount // to choose from
-	Definitions []admin.NameCount // to choose from
+	Filter      executionFilter
+	Statuses    []admin.NameCount // choices for the status filter
+	Definitions []admin.NameCount // suggestions for the definition filter
 	Rows        []executionRow
 	Pager       pager
 }
 
-// executionRow is an execution in a list. Of a damaged one only the ID and Err are known.
+// executionRow is an execution in a listing. For a damaged document, only ID and Err are set.
 type executionRow struct {
 	mongostore.Summary
-	Updated moment
-	Labels  []label
-	Of      filter // the listing that it stands in
+	Updated timeView
+	Labels  []labelLink
+	Filter  executionFilter // the current listing's filter, which the row's links refine
 }
 
-// label is one of an execution's, with the address of a listing.
-type label struct{ Name, Value, To string }
+// labelLink is an execution label and the URL of the listing that it links to.
+type labelLink struct{ Name, Value, URL string }
 
-func (r *request) executionRows(items []mongostore.Summary, of filter) (rows []executionRow) {
+func (r *request) newExecutionRows(items []mongostore.Summary, filter executionFilter) (rows []executionRow) {
 	for _, s := range items {
-		rows = append(rows, executionRow{s, r.at(s.UpdatedAt), labelsOf(s.Labels(), of.WithLabel), of})
+		rows = append(rows, executionRow{s, r.viewTime(s.UpdatedAt), labelLinks(s.Labels(), filter.WithLabel), filter})
 	}
 	return rows
 }
 
-// labelsOf gives labels in the order of their names.
-func labelsOf(labels map[string]string, to func(name, value string) string) (all []label) {
+// labelLinks returns a link for each label, sorted by name.
+func labelLinks(labels map[string]string, urlFor func(name, value string) string) (all []labelLink) {
 	for _, name := range slices.Sorted(maps.Keys(labels)) {
-		all = append(all, label{name, labels[name], to(name, labels[name])})
+		all = append(all, labelLink{name, labels[name], urlFor(name, labels[name])})
 	}
 	return all
 }
 
-// filter is what the executions on a page have in common.
-type filter struct {
+// executionFilter holds the filter parameters of the executions page.
+type executionFilter struct {
 	Status, Definition, Parent, Prefix string
 	Labels                             map[string]string
 }
 
-// listExecutions shows the executions that match the query, in the order of their ids.
-func (m *monitor) listExecutions(r *request) (view, error) {
-	f := filterOf(r.query)
+// loadExecutions loads the page that lists the executions matching the query, ordered by ID.
+func (m *monitor) loadExecutions(r *request) (view, error) {
+	f := parseExecutionFilter(r.query)
 	data := &executionsPage{Filter: f}
 	opts := mongostore.ListOptions{
 		DefinitionID: f.Definition, ParentID: f.Parent, IDPrefix: f.Prefix, Labels: f.Labels,
-		Limit: many, Cursor: r.query.Get("after"),
+		Limit: pageRows, Cursor: r.query.Get("after"),
 	}
 	if f.Status != "" {
 		opts.Statuses = []string{f.Status}
@@ -65,40 +65,40 @@ func (m *monitor) listExecutions(r *request) (view, error) {
 	if err != nil {
 		return view{}, err
 	}
-	data.Rows = r.executionRows(page.Items, f)
-	data.Pager = pagerOf(r, page.Next, func(after string) string { return f.link("after", after) })
-	if data.Statuses, err = m.executions.Statuses(r.ctx, 2*few, 0); err != nil {
+	data.Rows = r.newExecutionRows(page.Items, f)
+	data.Pager = newPager(r, page.Next, func(after string) string { return f.link("after", after) })
+	if data.Statuses, err = m.executions.Statuses(r.ctx, 2*previewRows, 0); err != nil {
 		return view{}, err
 	}
-	data.Definitions, err = m.executions.Definitions(r.ctx, 2*few)
+	data.Definitions, err = m.executions.Definitions(r.ctx, 2*previewRows)
 	return view{title: "Executions", data: data}, err
 }
 
-func filterOf(query url.Values) filter {
-	f := filter{
-		Status: unpack(query.Get("status")), Definition: unpack(query.Get("definition")),
-		Parent: unpack(query.Get("parent")), Prefix: unpack(query.Get("prefix")),
+func parseExecutionFilter(query url.Values) executionFilter {
+	f := executionFilter{
+		Status: unescapeFilter(query.Get("status")), Definition: unescapeFilter(query.Get("definition")),
+		Parent: unescapeFilter(query.Get("parent")), Prefix: unescapeFilter(query.Get("prefix")),
 	}
 	for _, label := range query["label"] {
 		if name, value, _ := strings.Cut(label, "="); name != "" {
-			f = f.and(unpack(name), unpack(value))
+			f = f.addLabel(unescapeFilter(name), unescapeFilter(value))
 		}
 	}
 	return f
 }
 
-// link is the address of the listing with this filter, and with more for its query.
-func (f filter) link(more ...string) string {
-	query := []string{"status", pack(f.Status), "definition", pack(f.Definition), "parent", pack(f.Parent), "prefix", pack(f.Prefix)}
+// link returns the URL of the listing with this filter and the extra name-value pairs.
+func (f executionFilter) link(extra ...string) string {
+	query := []string{"status", escapeFilter(f.Status), "definition", escapeFilter(f.Definition), "parent", escapeFilter(f.Parent), "prefix", escapeFilter(f.Prefix)}
 	for _, name := range slices.Sorted(maps.Keys(f.Labels)) {
-		query = append(query, "label", pack(name)+"="+pack(f.Labels[name]))
+		query = append(query, "label", escapeFilter(name)+"="+escapeFilter(f.Labels[name]))
 	}
-	return link("executions", append(query, more...)...)
+	return link("executions", append(query, extra...)...)
 }
 
-// With is the address of the listing with one thing changed.
-func (f filter) With(what, value string) string {
-	switch what {
+// With returns the URL of the listing with one filter parameter replaced.
+func (f executionFilter) With(param, value string) string {
+	switch param {
 	case "status":
 		f.Status = value
 	case "definition":
@@ -111,7 +111,7 @@ func (f filter) With(what, value string) string {
 	return f.link()
 }
 
-func (f filter) and(label, value string) filter {
+func (f executionFilter) addLabel(label, value string) executionFilter {
 	labels := map[string]string{label: value}
 	for name, value := range f.Labels {
 		if name != label {
@@ -122,12 +122,12 @@ func (f filter) and(label, value string) filter {
 	return f
 }
 
-// WithLabel is the address of the listing of those that have this label too.
-func (f filter) WithLabel(name, value string) string { return f.and(name, value).link() }
+// WithLabel returns the URL of the listing with one more label filter.
+func (f executionFilter) WithLabel(name, value string) string { return f.addLabel(name, value).link() }
 
-// Chosen are the labels of the filter, each with the address of the listing without it.
-func (f filter) Chosen() []label {
-	return labelsOf(f.Labels, func(name, _ string) string {
+// ActiveLabels returns the filter's labels, each with a link that removes the label from the filter.
+func (f executionFilter) ActiveLabels() []labelLink {
+	return labelLinks(f.Labels, func(name, _ string) string {
 		without := f
 		without.Labels = maps.Clone(f.Labels)
 		delete(without.Labels, name)
@@ -135,12 +135,12 @@ func (f filter) Chosen() []label {
 	})
 }
 
-// A form changes the line breaks in what it carries, and a label has an = between name and value. So what
-// filters a listing is written with % for these, and for % itself.
-var packer = strings.NewReplacer("%", "%25", "=", "%3D", "\r", "%0D", "\n", "%0A")
+// filterEscaper percent-encodes the characters that cannot appear literally in a filter value: line breaks,
+// which browsers normalize in forms, "=", which separates a label's name and value, and "%" itself.
+var filterEscaper = strings.NewReplacer("%", "%25", "=", "%3D", "\r", "%0D", "\n", "%0A")
 
-func pack(s string) string { return packer.Replace(s) }
+func escapeFilter(s string) string { return filterEscaper.Replace(s) }
 
-var unpacker = strings.NewReplacer("%25", "%", "%3D", "=", "%0D", "\r", "%0A", "\n")
+var filterUnescaper = strings.NewReplacer("%25", "%", "%3D", "=", "%0D", "\r", "%0A", "\n")
 
-func unpack(s string) string { return unpacker.Replace(s) }
+func unescapeFilter(s string) string { return filterUnescaper.Replace(s) }

@@ -16,9 +16,9 @@ import (
 	"github.com/execstore/mongostore/monitor"
 )
 
-// TestNoPageReadsMoreThanItCounts explains every command of every page, with many times as much stored as a
-// page counts. MONGOSTORE_TEST_STORED is how much (20,000).
-func TestNoPageReadsMoreThanItCounts(t *testing.T) {
+// This test explains every command of every page, with far more documents stored than a page counts.
+// MONGOSTORE_TEST_STORED sets the number (default 20,000).
+func TestPageQueriesAreBounded(t *testing.T) {
 	t.Parallel()
 	const counted = 1001
 	var sent mongotest.Commands
@@ -26,10 +26,10 @@ func TestNoPageReadsMoreThanItCounts(t *testing.T) {
 	_, database := server.Database(t)
 	s := monitortest.SetUpShop(t, server.Client(t, options.Client().SetMonitor(sent.Monitor())), database)
 	s.Fill(t)
-	fillALot(t, s)
+	fillLargeBacklog(t, s)
 	db := s.Client.Database(s.Database)
 	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
-	require.Equal(t, 200, monitortest.Get(t, pages, "/").Code) // looks at the indexes, once
+	require.Equal(t, 200, monitortest.Get(t, pages, "/").Code) // the first request also checks the indexes
 	addresses := append([]string{
 		"/?page=executions&status=many", "/?page=executions&definition=many", "/?page=executions&label=owner%3Dbob", "/?page=executions&parent=many", "/?page=executions&prefix=x",
 		"/?page=executions&status=many&definition=many&label=owner%3Dbob", "/?page=execution&id=x-0000001", "/?page=dead&id=order-1014",
@@ -47,7 +47,7 @@ func TestNoPageReadsMoreThanItCounts(t *testing.T) {
 				continue
 			}
 			if from, _ := c.Body.Lookup(c.Name).StringValueOK(); from == "outbox_events" {
-				require.Contains(t, address, "id=", "a list shows no payloads")
+				require.Contains(t, address, "id=", "listings must not read payloads")
 			}
 			cost := mongotest.Explain(t, db, c.Body)
 			what := fmt.Sprintf("%s: %.500s: %+v", address, c.Body, cost)
@@ -61,8 +61,9 @@ func TestNoPageReadsMoreThanItCounts(t *testing.T) {
 	}
 }
 
-// fillALot stores executions that all are due, stuck, dead and labelled alike, and deliveries of one key.
-func fillALot(t testing.TB, s *monitortest.Shop) {
+// fillLargeBacklog stores many executions that are all due, stuck and identically labelled, and have a dead
+// letter. It also stores as many deliveries for one key.
+func fillLargeBacklog(t testing.TB, s *monitortest.Shop) {
 	t.Helper()
 	stored, err := strconv.Atoi(os.Getenv("MONGOSTORE_TEST_STORED"))
 	if err != nil {

@@ -10,44 +10,44 @@ import (
 	"unicode/utf8"
 )
 
-// link is the address of a page, with more for its query: names and values by turns, of which empty ones
-// are left out. It begins with the question mark, so it leads to wherever the handler is mounted.
-func link(page string, more ...string) string {
+// link returns the URL of a page with the given name-value pairs, omitting empty values. The URL consists
+// only of a query, so it works wherever the handler is mounted.
+func link(page string, pairs ...string) string {
 	query := url.Values{}
 	if page != "" {
 		query.Set("page", page)
 	}
-	for i := 0; i+1 < len(more); i += 2 {
-		if more[i+1] != "" {
-			query.Add(more[i], more[i+1])
+	for i := 0; i+1 < len(pairs); i += 2 {
+		if pairs[i+1] != "" {
+			query.Add(pairs[i], pairs[i+1])
 		}
 	}
 	return "?" + query.Encode()
 }
 
-// pager leads through a list that has several pages.
-type pager struct{ First, Next string } // addresses; empty: this is the first, or the last
+// pager holds the pagination URLs of a listing. First is empty on the first page, and Next on the last.
+type pager struct{ First, Next string }
 
-// pagerOf makes addresses of the same listing, of which to gives the one after a cursor.
-func pagerOf(r *request, next string, to func(after string) string) (p pager) {
+// newPager builds the pagination links. urlAfter returns the URL of the page that follows a cursor.
+func newPager(r *request, next string, urlAfter func(after string) string) (p pager) {
 	if r.query.Get("after") != "" {
-		p.First = to("")
+		p.First = urlAfter("")
 	}
 	if next != "" {
-		p.Next = to(next)
+		p.Next = urlAfter(next)
 	}
 	return p
 }
 
-// longest is how many characters of a name are shown.
-const longest = 200
+// maxNameRunes is the length at which escapeLine truncates text.
+const maxNameRunes = 200
 
-// printable is text of users as one line. What cannot be seen, or would turn the line around, is written
-// as Go writes it; of a long text the beginning is shown.
-func printable(s string) string {
+// escapeLine returns stored text as one line of at most maxNameRunes characters. Unprintable characters,
+// including bidirectional overrides, are escaped as in a Go string.
+func escapeLine(s string) string {
 	var b strings.Builder
 	for i, n := 0, 0; i < len(s); n++ {
-		if n == longest {
+		if n == maxNameRunes {
 			return b.String() + "…"
 		}
 		r, width := utf8.DecodeRuneInString(s[i:])
@@ -64,47 +64,47 @@ func printable(s string) string {
 	return b.String()
 }
 
-// upTo is a number as far as pages count.
-func upTo(n any) string {
+// formatCount formats an integer of any type, and shows values above maxCount as "1,000+".
+func formatCount(n any) string {
 	count, _ := strconv.ParseInt(fmt.Sprint(n), 10, 64)
 	switch {
-	case count > most:
+	case count > maxCount:
 		return "1,000+"
-	case count == most:
+	case count == maxCount:
 		return "1,000"
 	}
 	return strconv.FormatInt(count, 10)
 }
 
-// moment is a time as it looks from now.
-type moment struct{ now, at time.Time }
+// timeView is a time together with the time of the request, so that templates can show it as relative.
+type timeView struct{ now, at time.Time }
 
-// Known is whether there is a time.
-func (m moment) Known() bool { return !m.at.IsZero() }
+// IsSet reports whether the time is not zero.
+func (m timeView) IsSet() bool { return !m.at.IsZero() }
 
-// Ahead is whether it is yet to come.
-func (m moment) Ahead() bool { return m.at.After(m.now) }
+// InFuture reports whether the time is after the time of the request.
+func (m timeView) InFuture() bool { return m.at.After(m.now) }
 
-// Exact is for machines and for those who look closely.
-func (m moment) Exact() string { return m.at.UTC().Format("2006-01-02 15:04:05.000 UTC") }
+// Exact formats the time in UTC with milliseconds.
+func (m timeView) Exact() string { return m.at.UTC().Format("2006-01-02 15:04:05.000 UTC") }
 
-// Machine is the form that HTML asks for.
-func (m moment) Machine() string { return m.at.UTC().Format("2006-01-02T15:04:05.000Z") }
+// ISO formats the time for the datetime attribute of an HTML time element.
+func (m timeView) ISO() string { return m.at.UTC().Format("2006-01-02T15:04:05.000Z") }
 
-// Relative is how long ago, or in how long.
-func (m moment) Relative() string {
+// Relative formats the time as, for example, "3 min ago" or "in 2 h".
+func (m timeView) Relative() string {
 	switch d := m.now.Sub(m.at); {
 	case d.Abs() < time.Second:
 		return "just now"
 	case d < 0:
-		return "in " + span(-d)
+		return "in " + formatDuration(-d)
 	default:
-		return span(d) + " ago"
+		return formatDuration(d) + " ago"
 	}
 }
 
-// span is a duration in its largest unit of which there are two.
-func span(d time.Duration) string {
+// formatDuration formats d in the largest unit that fits at least twice.
+func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	for _, unit := range []struct {
 		length time.Duration
@@ -117,8 +117,7 @@ func span(d time.Duration) string {
 	return fmt.Sprintf("%d s", d/time.Second)
 }
 
-// size is a number of bytes for people.
-func size(bytes int) string {
+func formatBytes(bytes int) string {
 	switch {
 	case bytes >= 1<<20:
 		return fmt.Sprintf("%.1f MiB", float64(bytes)/(1<<20))
@@ -128,8 +127,8 @@ func size(bytes int) string {
 	return fmt.Sprintf("%d bytes", bytes)
 }
 
-// tone is how a status looks. Only the words that mongostore itself knows have a colour.
-func tone(status string) string {
+// statusClass returns the CSS class for a status. Only statuses that mongostore itself knows have a colour.
+func statusClass(status string) string {
 	switch status {
 	case "FAILED", "dead":
 		return "bad"

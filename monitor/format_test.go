@@ -16,37 +16,37 @@ func TestTimesAreRelative(t *testing.T) {
 		119 * time.Minute: "119 min ago", 47 * time.Hour: "47 h ago", 48 * time.Hour: "2 days ago", 70 * 24 * time.Hour: "2 months ago", 1000 * 24 * time.Hour: "2 years ago",
 		-time.Minute: "in 60 s", -3 * time.Hour: "in 3 h",
 	} {
-		require.Equal(t, want, moment{now, now.Add(-d)}.Relative())
+		require.Equal(t, want, timeView{now, now.Add(-d)}.Relative())
 	}
-	require.Equal(t, "2026-03-12 09:30:00.000 UTC", moment{now, now.In(time.FixedZone("", 3600))}.Exact())
-	require.False(t, moment{now: now}.Known())
+	require.Equal(t, "2026-03-12 09:30:00.000 UTC", timeView{now, now.In(time.FixedZone("", 3600))}.Exact())
+	require.False(t, timeView{now: now}.IsSet())
 }
 
-func TestNumbersEndAtAThousand(t *testing.T) {
+func TestFormatCountCapsAtOneThousand(t *testing.T) {
 	t.Parallel()
 	for n, want := range map[int]string{0: "0", 999: "999", 1000: "1,000", 1001: "1,000+", 1 << 30: "1,000+"} {
-		require.Equal(t, want, upTo(n))
-		require.Equal(t, want, upTo(int64(n)))
+		require.Equal(t, want, formatCount(n))
+		require.Equal(t, want, formatCount(int64(n)))
 	}
 }
 
-func TestNamesAreOneLineThatCanBeSeen(t *testing.T) {
+func TestEscapeLine(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]string{
 		"": "", "a b": "a b", "a\nb\tc": `a\nb\tc`, "\x00\x1b[1m": `\x00\x1b[1m`, "\xff\xfe": `\xff\xfe`, "\ufffd": "\ufffd", "\u202etxt": `\u202etxt`, "量": "量",
 		strings.Repeat("é", 201): strings.Repeat("é", 200) + "…", strings.Repeat("é", 200): strings.Repeat("é", 200),
 	} {
-		require.Equal(t, want, printable(name))
+		require.Equal(t, want, escapeLine(name))
 	}
 }
 
-func FuzzFiltersComeBack(f *testing.F) {
+func FuzzFilterEscapingRoundTrips(f *testing.F) {
 	for _, text := range []string{"", "%", "%25", "%2525", "a=b", "\r\n", "%0A", "a b"} {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		require.Equal(t, text, unpack(pack(text)))
-		require.NotContains(t, pack(text), "\n")
-		require.NotContains(t, pack(text), "=")
+		require.Equal(t, text, unescapeFilter(escapeFilter(text)))
+		require.NotContains(t, escapeFilter(text), "\n")
+		require.NotContains(t, escapeFilter(text), "=")
 	})
 }

@@ -14,18 +14,18 @@ import (
 	"github.com/execstore/mongostore/monitor"
 )
 
-// The pages are the same wherever they are mounted, and every link leads to one.
+// The test also checks that pages are identical wherever the handler is mounted.
 func TestEveryLinkLeadsToAPage(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
-	s.FillOddly(t)
+	s.FillOddNames(t)
 	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
 	mux := http.NewServeMux()
 	mux.Handle("/ops/", pages)
 	mux.Handle("/deep/down/", http.StripPrefix("/deep/down/", pages))
 	mux.Handle("/exact", http.StripPrefix("/exact", pages))
 
-	found := monitortest.Visit(t, mux, "http://shop.example/ops/")
+	found := monitortest.Crawl(t, mux, "http://shop.example/ops/")
 	shown := map[string]bool{}
 	for address, a := range found {
 		require.Equal(t, http.StatusOK, a.Code, "%s: %.2000s", address, a.Body)
@@ -34,7 +34,7 @@ func TestEveryLinkLeadsToAPage(t *testing.T) {
 		}
 		require.NotContains(t, a.Body, "<script")
 		require.NotContains(t, a.Body, "<img")
-		require.NotContains(t, a.Body, "ZgotmplZ", "%s has an address that the template has refused", address)
+		require.NotContains(t, a.Body, "ZgotmplZ", "%s contains a URL that html/template rejected", address)
 		u, err := url.Parse(address)
 		require.NoError(t, err)
 		shown[u.Query().Get("page")+" "+u.Query().Get("id")] = true
@@ -49,11 +49,11 @@ func TestEveryLinkLeadsToAPage(t *testing.T) {
 	}
 }
 
-// Every filter that a link sets finds what it names, and so does the form that carries it on.
-func TestFiltersTakeOddNames(t *testing.T) {
+// A filter link must find its execution, and resubmitting the filter form must preserve the filter.
+func TestFiltersAcceptOddNames(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
-	s.FillOddly(t)
+	s.FillOddNames(t)
 	pages := monitor.New(s.Store, monitor.Options{})
 	for _, name := range monitortest.OddNames {
 		list := monitortest.Get(t, pages, "/?page=execution&id="+url.QueryEscape(name))
@@ -65,21 +65,21 @@ func TestFiltersTakeOddNames(t *testing.T) {
 			require.Equal(t, http.StatusOK, page.Code)
 			row := `"?id=` + url.QueryEscape(name) + `&page=execution"`
 			require.Contains(t, html.UnescapeString(page.Body), row, "%q is not found by %s", name, link[1])
-			require.Contains(t, html.UnescapeString(submit(t, pages, page.Body)), row, "the form loses the filter for %q: %s", name, link[1])
+			require.Contains(t, html.UnescapeString(submitFilterForm(t, pages, page.Body)), row, "the form loses the filter for %q: %s", name, link[1])
 		}
 	}
 }
 
 var (
-	filterForm = regexp.MustCompile(`(?s)<form class="filter">.*?</form>`)
-	input      = regexp.MustCompile(`<input[^>]* name="([^"]*)"(?: value="([^"]*)")?`)
+	filterFormPattern = regexp.MustCompile(`(?s)<form class="filter">.*?</form>`)
+	inputPattern      = regexp.MustCompile(`<input[^>]* name="([^"]*)"(?: value="([^"]*)")?`)
 )
 
-// submit sends the form of a listing as a browser does, which changes line breaks.
-func submit(t testing.TB, h http.Handler, body string) string {
+// submitFilterForm submits a listing's filter form, normalizing line breaks as a browser does.
+func submitFilterForm(t testing.TB, h http.Handler, body string) string {
 	t.Helper()
 	query := url.Values{}
-	for _, m := range input.FindAllStringSubmatch(filterForm.FindString(body), -1) {
+	for _, m := range inputPattern.FindAllStringSubmatch(filterFormPattern.FindString(body), -1) {
 		value := strings.NewReplacer("\r\n", "\r\n", "\n", "\r\n", "\r", "\r\n").Replace(html.UnescapeString(m[2]))
 		query.Add(m[1], value)
 	}

@@ -22,7 +22,7 @@ func requirePages(t *testing.T, s *monitortest.Shop, want map[string][]string) {
 	for query, texts := range want {
 		page := monitortest.Get(t, pages, "http://shop.example/?"+query)
 		require.Equal(t, http.StatusOK, page.Code, query)
-		require.NotContains(t, page.Body, "died", query)
+		require.NotContains(t, page.Body, "crashed", query)
 		for _, text := range texts {
 			require.Contains(t, page.Body, text, query)
 		}
@@ -40,11 +40,11 @@ func TestALongRunningRelayHandlerIsShown(t *testing.T) {
 	require.NoError(t, err)
 	requirePages(t, s, map[string][]string{
 		"":                    {"1 execution is stuck", "1 long-running"},
-		"page=stuck":          {"its handler has not returned", "still running, started"},
-		"page=execution&id=o": {"A handler is still running", "may hang"},
+		"page=stuck":          {"the handler has not returned", "still running, started"},
+		"page=execution&id=o": {"A handler is still running", "may be hung"},
 	})
 	require.NoError(t, s.Store.AckOutbox(t.Context(), leases[0].Outbox[0]))
-	requirePages(t, s, map[string][]string{"page=stuck": {"consumed or given up", "still running, started"}})
+	requirePages(t, s, map[string][]string{"page=stuck": {"consumed or dead-lettered", "still running, started"}})
 }
 
 func TestALongRunningBusHandlerIsShown(t *testing.T) {
@@ -61,6 +61,6 @@ func TestALongRunningBusHandlerIsShown(t *testing.T) {
 		"":                     {"1 long-running"},
 		"page=outbox":          {"1 long-running", "still running, started"},
 		"page=failing":         {"still running, started"},
-		"page=delivery&id=h:e": {"A handler is still running", "may hang"},
+		"page=delivery&id=h:e": {"A handler is still running", "may be hung"},
 	})
 }

@@ -13,113 +13,112 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Options say what the pages show and what they allow. With the zero value they show everything of the
-// store of executions, and change nothing.
+// Options configures the monitor. The zero value shows the whole execution store, read-only.
 type Options struct {
-	// Outbox is a store of package outbox to show as well. Nil: none.
+	// Outbox, if not nil, adds the pages for this outbox store.
 	Outbox *outbox.Store
-	// Actions lets everybody who sees the pages requeue dead letters, and give up what is stuck.
+	// Actions lets anyone who can reach the pages requeue dead letters and dead-letter stuck entries.
 	Actions bool
-	// Payload gives the text to show for what your program has stored, to hide it or to format it. It is
-	// called concurrently. Nil shows JSON with line breaks, and other data as it is. Ids, labels, statuses
-	// and errors are no payloads, and are always shown.
+	// Payload returns the text to show for stored application data, so that you can redact or format it. It
+	// is called concurrently. If Payload is nil, JSON is indented and other data is shown as is. IDs, labels,
+	// statuses and errors are not payloads and are always shown.
 	Payload func(Payload) string
 }
 
-// New gives the handler of the pages. It is safe for concurrent use, and asks the servers for nothing until
-// it is asked for a page. store may be nil where there is only Options.Outbox to show.
+// New returns the monitor's HTTP handler. The handler is safe for concurrent use, and does not contact the
+// database until it serves a request. store may be nil to show only Options.Outbox.
 func New(store *mongostore.Store, opts Options) http.Handler {
 	m := &monitor{opts: opts, executions: admin.ForStore(store), deliveries: admin.ForOutbox(opts.Outbox)}
 	guard := http.NewCrossOriginProtection()
-	guard.SetDenyHandler(http.HandlerFunc(m.denyForeign))
+	guard.SetDenyHandler(http.HandlerFunc(m.denyCrossOrigin))
 	return guard.Handler(m)
 }
 
 type monitor struct {
 	opts       Options
-	executions *admin.Executions // nil: not to be shown
-	deliveries *admin.Deliveries // nil: not to be shown
+	executions *admin.Executions // nil if New received no execution store
+	deliveries *admin.Deliveries // nil if Options.Outbox is nil
 
-	executionsReady, deliveriesReady atomic.Bool // Setup was called
+	executionsReady, deliveriesReady atomic.Bool // true once the store's indexes are known to exist
 }
 
-// request is one request for a page.
+// request holds the parts of an HTTP request that pages need, and the store's time when it arrived.
 type request struct {
 	ctx   context.Context
 	query url.Values
 	now   time.Time
 }
 
-// at is a time as it looks at the moment of the request.
-func (r *request) at(t time.Time) moment { return moment{r.now, t} }
+// viewTime pairs t with the time of the request.
+func (r *request) viewTime(t time.Time) timeView { return timeView{r.now, t} }
 
-// view is what a page shows.
+// view is a loaded page, ready to render.
 type view struct {
 	title string
-	code  int // 0: all is well
-	data  any // for the template, which has the name of the page
+	code  int // HTTP status; 0 means 200
+	data  any // passed to the template that is named after the page
 }
 
-// page reads one page, from stores that are set up.
-type page struct {
-	tab   string // the main page that it belongs to
+// route describes a page. check verifies that its store is configured and set up before load reads its data.
+type route struct {
+	tab   string // the navigation tab to highlight
 	check func(*monitor, context.Context) error
-	read  func(*monitor, *request) (view, error)
+	load  func(*monitor, *request) (view, error)
 }
 
-// pages are by their name in the query.
-var pages = map[string]page{
-	"overview":   {"overview", (*monitor).checkAny, (*monitor).overview},
-	"executions": {"executions", (*monitor).checkExecutions, (*monitor).listExecutions},
-	"execution":  {"executions", (*monitor).checkExecutions, (*monitor).execution},
-	"stuck":      {"stuck", (*monitor).checkExecutions, (*monitor).stuck},
-	"dead":       {"dead", (*monitor).checkExecutions, (*monitor).deadLetters},
-	"outbox":     {"outbox", (*monitor).checkDeliveries, (*monitor).outbox},
-	"failing":    {"outbox", (*monitor).checkDeliveries, (*monitor).failing},
-	"deliveries": {"outbox", (*monitor).checkDeliveries, (*monitor).listDeliveries},
-	"delivery":   {"outbox", (*monitor).checkDeliveries, (*monitor).delivery},
+// routes maps the "page" query parameter to its route.
+var routes = map[string]route{
+	"overview":   {"overview", (*monitor).checkAnyStore, (*monitor).loadOverview},
+	"executions": {"executions", (*monitor).checkExecutions, (*monitor).loadExecutions},
+	"execution":  {"executions", (*monitor).checkExecutions, (*monitor).loadExecution},
+	"stuck":      {"stuck", (*monitor).checkExecutions, (*monitor).loadStuck},
+	"dead":       {"dead", (*monitor).checkExecutions, (*monitor).loadDeadLetters},
+	"outbox":     {"outbox", (*monitor).checkDeliveries, (*monitor).loadOutbox},
+	"failing":    {"outbox", (*monitor).checkDeliveries, (*monitor).loadFailing},
+	"deliveries": {"outbox", (*monitor).checkDeliveries, (*monitor).loadDeliveries},
+	"delivery":   {"outbox", (*monitor).checkDeliveries, (*monitor).loadDelivery},
 }
 
-// ServeHTTP never looks at the path, so that it does not matter where it is mounted.
+// ServeHTTP routes by query parameters and ignores the path, so that the handler can be mounted anywhere.
 func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// A page may need a hundred round trips, so it has no deadline. The stores limit each command.
-	asked := &request{ctx: r.Context(), query: r.URL.Query(), now: m.now()}
+	req := &request{ctx: r.Context(), query: r.URL.Query(), now: m.now()}
 	switch {
 	case r.Method == http.MethodPost:
-		m.act(w, r, asked)
+		m.handleAction(w, r, req)
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
 		w.Header().Set("Allow", "GET, HEAD, POST")
-		m.fail(w, asked, &problem{Code: http.StatusMethodNotAllowed, Title: "Not like this", Text: "Pages are read by GET, and actions are done by POST."})
-	case asked.query.Has("file"):
-		serveFile(w, asked)
-	case asked.query.Has("text"):
-		m.text(w, asked)
+		m.renderError(w, req, &pageError{Code: http.StatusMethodNotAllowed, Title: "Method not allowed", Text: "Use GET for pages and POST for actions."})
+	case req.query.Has("file"):
+		serveAsset(w, req)
+	case req.query.Has("text"):
+		m.servePlainText(w, req)
 	default:
-		m.page(w, asked)
+		m.servePage(w, req)
 	}
 }
 
-// page answers with a whole page: what was asked for, or what is wrong.
-func (m *monitor) page(w http.ResponseWriter, r *request) {
+// servePage responds with the requested page, or with an error page.
+func (m *monitor) servePage(w http.ResponseWriter, r *request) {
 	name := cmp.Or(r.query.Get("page"), "overview")
-	page, known := pages[name]
+	rt, known := routes[name]
 	if !known {
-		m.fail(w, r, &problem{Code: http.StatusNotFound, Title: "No such page", Text: "The address names a page that does not exist."})
+		m.renderError(w, r, &pageError{Code: http.StatusNotFound, Title: "Page not found", Text: "The URL names a page that does not exist."})
 		return
 	}
 	var v view
-	err := page.check(m, r.ctx)
+	err := rt.check(m, r.ctx)
 	if err == nil {
-		v, err = page.read(m, r)
+		v, err = rt.load(m, r)
 	}
 	if err != nil {
-		m.fail(w, r, problemOf(err))
+		m.renderError(w, r, toPageError(err))
 		return
 	}
 	m.render(w, r, name, v)
 }
 
-// now is the time of the store, by which things are due.
+// now returns the time of the store's clock, which determines whether entries are due.
 func (m *monitor) now() time.Time {
 	switch {
 	case m.executions != nil:

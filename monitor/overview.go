@@ -7,62 +7,61 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// few is how many rows the overview shows of a table, and many how many a page does.
 const (
-	few  = 8
-	many = 50
+	previewRows = 8  // rows of a table that is only a section of a page
+	pageRows    = 50 // rows of a full listing
 )
 
-type overview struct {
-	Stats    mongostore.Stats
-	Whole    bool // Stats are of all that is owed, not of the first
-	Oldest   moment
-	Late     bool // relays should have taken the oldest by now
-	Stuck    []stuckRow
-	More     bool // more are stuck
-	Statuses []admin.NameCount
+type overviewPage struct {
+	Stats         mongostore.Stats
+	StatsComplete bool // false if Stats covers only the first maxCount pending executions
+	Oldest        timeView
+	Overdue       bool // the oldest entry has been due for over a minute
+	Stuck         []stuckRow
+	MoreStuck     bool // more executions are stuck than are shown
+	Statuses      []admin.NameCount
 
-	Handlers *handlers // of the outbox; nil: there is none, or it cannot be read
-	Problem  *problem  // with the outbox
+	Handlers    *handlerTable // nil if the outbox is not configured or cannot be read
+	OutboxError *pageError    // set if the outbox cannot be read
 }
 
-// overview shows both stores. Where the outbox alone cannot be read, the executions are there all the same.
-func (m *monitor) overview(r *request) (view, error) {
-	v, data := view{title: "Overview"}, &overview{}
+// loadOverview loads the summary of both stores. If only the outbox fails, the executions are still shown.
+func (m *monitor) loadOverview(r *request) (view, error) {
+	v, data := view{title: "Overview"}, &overviewPage{}
 	if m.executions != nil {
-		if err := m.readExecutions(r, data); err != nil {
+		if err := m.readExecutionSummary(r, data); err != nil {
 			return v, err
 		}
 	}
 	if m.deliveries != nil {
 		err := m.checkDeliveries(r.ctx)
 		if err == nil {
-			data.Handlers, err = m.readHandlers(r, "", few)
+			data.Handlers, err = m.readHandlers(r, "", previewRows)
 		}
 		if err != nil {
-			data.Problem = problemOf(err)
-			v.code = data.Problem.Code
+			data.OutboxError = toPageError(err)
+			v.code = data.OutboxError.Code
 		}
 	}
 	v.data = data
 	return v, nil
 }
 
-func (m *monitor) readExecutions(r *request, data *overview) error {
+func (m *monitor) readExecutionSummary(r *request, data *overviewPage) error {
 	err := m.checkExecutions(r.ctx)
 	if err != nil {
 		return err
 	}
-	if data.Stats, data.Whole, err = m.executions.FirstStats(r.ctx, most); err != nil {
+	if data.Stats, data.StatsComplete, err = m.executions.FirstStats(r.ctx, maxCount); err != nil {
 		return err
 	}
-	data.Oldest = r.at(data.Stats.OldestDue)
-	data.Late = data.Oldest.Known() && r.now.Sub(data.Stats.OldestDue) > time.Minute
-	stuck, err := m.executions.Stuck(r.ctx, mongostore.StuckOptions{Limit: few})
+	data.Oldest = r.viewTime(data.Stats.OldestDue)
+	data.Overdue = data.Oldest.IsSet() && r.now.Sub(data.Stats.OldestDue) > time.Minute
+	stuck, err := m.executions.Stuck(r.ctx, mongostore.StuckOptions{Limit: previewRows})
 	if err != nil {
 		return err
 	}
-	data.Stuck, data.More = r.stuckRows(stuck.Items), stuck.Next != ""
-	data.Statuses, err = m.executions.Statuses(r.ctx, 2*few, most+1)
+	data.Stuck, data.MoreStuck = r.newStuckRows(stuck.Items), stuck.Next != ""
+	data.Statuses, err = m.executions.Statuses(r.ctx, 2*previewRows, maxCount+1)
 	return err
 }

@@ -11,111 +11,111 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Payload is a part of what your program has stored, about to be shown.
+// Payload is stored application data that a page is about to show.
 type Payload struct {
-	// Kind says what it is.
+	// Kind is the kind of data.
 	Kind Kind
-	// ID is the execution that has it, or the event of the outbox.
+	// ID is the ID of the execution or outbox event that the data belongs to.
 	ID string
-	// Type is the definition of that execution, or the type of that event; may be empty.
+	// Type is the execution's definition ID or the outbox event's type. It may be empty.
 	Type string
-	// Data is JSON text, or what mongostore.Config.Codec has made. It must not be changed.
+	// Data is JSON text or the output of mongostore.Config.Codec. It must not be modified.
 	Data []byte
 }
 
-// Kind is what a payload is.
+// Kind identifies the kind of data in a Payload.
 type Kind string
 
 // The kinds of payloads.
 const (
 	State   Kind = "state"   // the snapshot of an execution
-	Emitted Kind = "emitted" // an event that an execution has emitted
-	Input   Kind = "input"   // of a child that an execution has spawned
-	Step    Kind = "step"    // one of the timeline
-	Event   Kind = "event"   // the payload of an event of the outbox
-	Headers Kind = "headers" // of an event of the outbox
+	Emitted Kind = "emitted" // an event that an execution emitted
+	Input   Kind = "input"   // the input of a spawned child
+	Step    Kind = "step"    // a step of an execution's timeline
+	Event   Kind = "event"   // the payload of an outbox event
+	Headers Kind = "headers" // the headers of an outbox event
 )
 
-// The most bytes of a payload that a page shows. The whole state, or event of the outbox, has a page of its own.
+// Limits on the payload text in a page. States and outbox events also have a full plain text view.
 const (
-	mostOfState = 64 << 10
-	mostOfEntry = 4 << 10
+	maxStateBytes = 64 << 10
+	maxEntryBytes = 4 << 10
 )
 
-// shown is a payload as text, and how many bytes of that are left out.
-type shown struct {
-	Text string
-	Left int
+// payloadView is the text of a payload, and the number of bytes that truncation omitted.
+type payloadView struct {
+	Text    string
+	Omitted int
 }
 
-// show makes text of a payload. Markup in it stays text, as everywhere.
-func (m *monitor) show(p Payload, most int) shown {
-	text := m.textOf(p)
-	if len(text) <= most {
-		return shown{Text: text}
+// viewPayload formats p and truncates the text to maxBytes. The template escapes any markup.
+func (m *monitor) viewPayload(p Payload, maxBytes int) payloadView {
+	text := m.formatPayload(p)
+	if len(text) <= maxBytes {
+		return payloadView{Text: text}
 	}
-	end := most
+	end := maxBytes
 	for end > 0 && !utf8.RuneStart(text[end]) {
 		end--
 	}
-	return shown{text[:end], len(text) - end}
+	return payloadView{text[:end], len(text) - end}
 }
 
-// textOf asks the user's function, if there is one. One that panics must not take the page with it, nor
-// let anything be seen.
-func (m *monitor) textOf(p Payload) (text string) {
+// formatPayload returns the text for p, using Options.Payload if it is set. A panic in that function neither
+// fails the page nor reveals the payload.
+func (m *monitor) formatPayload(p Payload) (text string) {
 	if m.opts.Payload == nil {
-		return readable(p.Data)
+		return defaultPayloadText(p.Data)
 	}
 	defer func() {
-		if recover() != nil { // with what may hold the payload
-			text = "Options.Payload has panicked."
+		if recover() != nil { // the panic value is not shown, because it may contain the payload
+			text = "Options.Payload panicked."
 		}
 	}()
 	return m.opts.Payload(p)
 }
 
-// readable is JSON with line breaks, other text as it is, and else a dump of the beginning.
-func readable(data []byte) string {
-	const mostDumped = 1 << 10
+// defaultPayloadText indents JSON, returns other text unchanged, and hex-dumps the start of binary data.
+func defaultPayloadText(data []byte) string {
+	const maxDumpBytes = 1 << 10
 	var lines bytes.Buffer
 	switch {
 	case json.Indent(&lines, data, "", "  ") == nil:
 		return lines.String()
 	case utf8.Valid(data):
 		return string(data)
-	case len(data) > mostDumped:
-		return fmt.Sprintf("%sand %d bytes more", hex.Dump(data[:mostDumped]), len(data)-mostDumped)
+	case len(data) > maxDumpBytes:
+		return fmt.Sprintf("%s... %d more bytes", hex.Dump(data[:maxDumpBytes]), len(data)-maxDumpBytes)
 	}
 	return hex.Dump(data)
 }
 
-// jsonOf is a BSON document as JSON.
-func jsonOf(doc bson.Raw) []byte {
+// toExtendedJSON converts doc to relaxed Extended JSON, or returns an error text if doc is malformed.
+func toExtendedJSON(doc bson.Raw) []byte {
 	text, err := bson.MarshalExtJSON(doc, false, false)
 	if err != nil {
-		return []byte("This cannot be read: " + err.Error())
+		return []byte("Cannot decode the document: " + err.Error())
 	}
 	return text
 }
 
-// texts are payloads that have a page of their own, without anything around them.
-var texts = map[string]func(*monitor, *request) (Payload, error){
-	string(State): (*monitor).wholeState,
-	string(Event): (*monitor).wholeEvent,
+// plainTextLoaders maps the "text" query parameter to the function that loads the payload to serve in full.
+var plainTextLoaders = map[string]func(*monitor, *request) (Payload, error){
+	string(State): (*monitor).loadStatePayload,
+	string(Event): (*monitor).loadEventPayload,
 }
 
-func (m *monitor) text(w http.ResponseWriter, r *request) {
-	read := texts[r.query.Get("text")]
+func (m *monitor) servePlainText(w http.ResponseWriter, r *request) {
+	read := plainTextLoaders[r.query.Get("text")]
 	if read == nil {
-		m.fail(w, r, &problem{Code: http.StatusNotFound, Title: "No such text", Text: "The address names a text that does not exist."})
+		m.renderError(w, r, &pageError{Code: http.StatusNotFound, Title: "Payload not found", Text: "The URL names an unknown kind of payload."})
 		return
 	}
 	p, err := read(m, r)
 	if err != nil {
-		m.fail(w, r, problemOf(err))
+		m.renderError(w, r, toPageError(err))
 		return
 	}
 	setHeaders(w, "text/plain; charset=utf-8")
-	_, _ = w.Write([]byte(m.textOf(p))) // who is gone needs no answer
+	_, _ = w.Write([]byte(m.formatPayload(p))) // fails only if the client has disconnected
 }

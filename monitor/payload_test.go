@@ -16,7 +16,7 @@ import (
 
 const secret = "4111-1111"
 
-// fillSecrets stores a secret in everything that is a payload.
+// fillSecrets stores the secret in every kind of payload.
 func fillSecrets(t testing.TB, s *monitortest.Shop) {
 	t.Helper()
 	o := &monitortest.Order{Header: mongostore.Header{ID: "order-1", DefinitionID: "order", Status: "NEW"}, Items: []string{secret}}
@@ -24,17 +24,17 @@ func fillSecrets(t testing.TB, s *monitortest.Shop) {
 		Spawns: []mongostore.Spawn{{ChildID: "child", Input: map[string]any{"card": secret}}},
 		Trace:  map[string]any{"card": secret, "more": []string{secret}},
 	})
-	s.Deliver(t, func(string) error { return &monitortest.Final{Err: http.ErrNotSupported} })
+	s.Deliver(t, func(string) error { return &monitortest.PermanentError{Err: http.ErrNotSupported} })
 	s.Commit(t, o, mongostore.Changes{Emits: []mongostore.Emit{{Event: secret}}, Spawns: []mongostore.Spawn{{ChildID: "other", Input: map[string]any{"card": secret}}}})
 	s.Publish(t, outbox.Message{ID: "e", Type: "paid", Payload: secret, Headers: map[string]any{"card": secret}, Handlers: []string{"h"}})
 }
 
-// Options.Payload sees each payload, with what it is, before anybody else does.
+// Every payload must pass through Options.Payload, with its kind, ID and type, before it is shown.
 func TestPayloadsCanBeHidden(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
 	fillSecrets(t, s)
-	open := monitortest.Visit(t, monitor.New(s.Store, monitor.Options{Outbox: s.Outbox}), "http://shop.example/")
+	open := monitortest.Crawl(t, monitor.New(s.Store, monitor.Options{Outbox: s.Outbox}), "http://shop.example/")
 	seen := 0
 	for _, a := range open {
 		seen += strings.Count(a.Body, secret)
@@ -50,7 +50,7 @@ func TestPayloadsCanBeHidden(t *testing.T) {
 		kinds[p.Kind] = p.ID + " " + p.Type
 		return "<hidden>"
 	}
-	for address, a := range monitortest.Visit(t, monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Payload: hide, Actions: true}), "http://shop.example/") {
+	for address, a := range monitortest.Crawl(t, monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Payload: hide, Actions: true}), "http://shop.example/") {
 		require.NotContains(t, a.Body, secret, address)
 	}
 	require.Equal(t, map[monitor.Kind]string{
@@ -61,25 +61,25 @@ func TestPayloadsCanBeHidden(t *testing.T) {
 	panics := monitor.New(s.Store, monitor.Options{Payload: func(p monitor.Payload) string { panic(string(p.Data)) }})
 	page := monitortest.Get(t, panics, "/?page=execution&id=order-1")
 	require.Equal(t, http.StatusOK, page.Code)
-	require.Contains(t, page.Body, "Options.Payload has panicked.")
+	require.Contains(t, page.Body, "Options.Payload panicked.")
 	require.NotContains(t, page.Body, secret)
 }
 
-// A codec of the user's own may make what is no text.
-func TestPayloadsOfOtherCodecs(t *testing.T) {
+// A custom codec may produce binary data.
+func TestBinaryPayloadIsHexDumped(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
-	store, err := mongostore.New(s.Client, mongostore.Config{Database: s.Database, Codec: binary{}})
+	store, err := mongostore.New(s.Client, mongostore.Config{Database: s.Database, Codec: binaryCodec{}})
 	require.NoError(t, err)
 	_, err = store.Commit(t.Context(), &monitortest.Order{Header: mongostore.Header{ID: "order-1"}}, mongostore.Changes{})
 	require.NoError(t, err)
 	page := monitortest.Get(t, monitor.New(store, monitor.Options{}), "/?page=execution&id=order-1")
 	require.Equal(t, http.StatusOK, page.Code)
-	require.Contains(t, page.Body, "00000000  ff fe", "a dump")
+	require.Contains(t, page.Body, "00000000  ff fe", "binary data must be hex-dumped")
 }
 
-// binary is a codec that only writes.
-type binary struct{}
+// binaryCodec marshals every value to the same invalid UTF-8, and does not unmarshal.
+type binaryCodec struct{}
 
-func (binary) Marshal(any) ([]byte, error) { return []byte("\xff\xfe\x00\x01"), nil }
-func (binary) Unmarshal([]byte, any) error { return nil }
+func (binaryCodec) Marshal(any) ([]byte, error) { return []byte("\xff\xfe\x00\x01"), nil }
+func (binaryCodec) Unmarshal([]byte, any) error { return nil }

@@ -11,101 +11,101 @@ import (
 )
 
 //go:embed pages
-var files embed.FS
+var embeddedFiles embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
-	"link": link, "text": printable, "upTo": upTo, "pack": pack, "size": size, "tone": tone, "file": fileLink,
-}).ParseFS(files, "pages/*.html"))
+	"link": link, "text": escapeLine, "formatCount": formatCount, "escapeFilter": escapeFilter, "formatBytes": formatBytes, "statusClass": statusClass, "assetURL": assetURL,
+}).ParseFS(embeddedFiles, "pages/*.html"))
 
-// frame is what every template gets: the page around the data.
-type frame struct {
+// layout is the root value of every template: the data common to all pages, and the page's own Data.
+type layout struct {
 	Title      string
-	Tabs       []tab
-	Now        moment
-	Find       string // what stands in the search field
-	Executions bool   // which stores there are
+	Tabs       []navTab
+	Now        timeView
+	Search     string // value of the search field
+	Executions bool   // Executions and Outbox report which stores are configured
 	Outbox     bool
 	Actions    bool
-	Done       string // what an action did
+	Notice     string // confirmation of the preceding action
 	Data       any
 }
 
-// tab leads to one of the main pages.
-type tab struct {
+// navTab is a link in the navigation bar.
+type navTab struct {
 	Page, Name string
-	Here       bool
+	Current    bool
 }
 
-func (m *monitor) tabs(here string) []tab {
-	tabs := []tab{{Page: "overview", Name: "Overview"}}
+func (m *monitor) navTabs(current string) []navTab {
+	tabs := []navTab{{Page: "overview", Name: "Overview"}}
 	if m.executions != nil {
-		tabs = append(tabs, tab{Page: "executions", Name: "Executions"}, tab{Page: "stuck", Name: "Stuck"}, tab{Page: "dead", Name: "Dead letters"})
+		tabs = append(tabs, navTab{Page: "executions", Name: "Executions"}, navTab{Page: "stuck", Name: "Stuck"}, navTab{Page: "dead", Name: "Dead letters"})
 	}
 	if m.deliveries != nil {
-		tabs = append(tabs, tab{Page: "outbox", Name: "Outbox"})
+		tabs = append(tabs, navTab{Page: "outbox", Name: "Outbox"})
 	}
 	for i := range tabs {
-		tabs[i].Here = tabs[i].Page == here
+		tabs[i].Current = tabs[i].Page == current
 	}
 	return tabs
 }
 
-// policy lets a page load its stylesheet and icon, send its forms to itself, and do nothing else.
-const policy = "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+// contentSecurityPolicy allows only the monitor's own stylesheet, icon and form targets.
+const contentSecurityPolicy = "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 
-// setHeaders are those of every answer. Under no-referrer a browser would hide where a form comes from.
-func setHeaders(w http.ResponseWriter, kind string) {
+// setHeaders sets the content type and the security headers. The referrer policy is not no-referrer, because
+// browsers would then hide the origin of form submissions.
+func setHeaders(w http.ResponseWriter, contentType string) {
 	h := w.Header()
-	h.Set("Content-Type", kind)
-	h.Set("Content-Security-Policy", policy)
+	h.Set("Content-Type", contentType)
+	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("Referrer-Policy", "same-origin")
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Cache-Control", "no-store")
 }
 
-// render sends a page once it is whole.
+// render buffers the page before sending it, so that a template error cannot produce a partial page.
 func (m *monitor) render(w http.ResponseWriter, r *request, name string, v view) {
 	var body bytes.Buffer
-	err := templates.ExecuteTemplate(&body, name+".html", frame{
-		Title: v.title, Tabs: m.tabs(pages[name].tab), Now: r.at(r.now), Find: r.query.Get("prefix"), Done: done(r.query.Get("done")),
+	err := templates.ExecuteTemplate(&body, name+".html", layout{
+		Title: v.title, Tabs: m.navTabs(routes[name].tab), Now: r.viewTime(r.now), Search: r.query.Get("prefix"), Notice: actionNotice(r.query.Get("done")),
 		Executions: m.executions != nil, Outbox: m.deliveries != nil, Actions: m.opts.Actions, Data: v.data,
 	})
 	if err != nil {
-		http.Error(w, "The page cannot be made: "+err.Error(), http.StatusInternalServerError)
+		http.Error(w, "Cannot render the page: "+err.Error(), http.StatusInternalServerError)
 		return
 	}
 	setHeaders(w, "text/html; charset=utf-8")
 	w.WriteHeader(cmp.Or(v.code, http.StatusOK))
-	_, _ = body.WriteTo(w) // who is gone needs no answer
+	_, _ = body.WriteTo(w) // fails only if the client has disconnected
 }
 
-// fail sends a page that says what is wrong.
-func (m *monitor) fail(w http.ResponseWriter, r *request, p *problem) {
+func (m *monitor) renderError(w http.ResponseWriter, r *request, p *pageError) {
 	m.render(w, r, "problem", view{title: p.Title, code: p.Code, data: p})
 }
 
-// kinds are the files that pages load, with their types.
-var kinds = map[string]string{"style.css": "text/css; charset=utf-8", "icon.svg": "image/svg+xml"}
+// assetContentTypes lists the embedded files that may be served, with their content types.
+var assetContentTypes = map[string]string{"style.css": "text/css; charset=utf-8", "icon.svg": "image/svg+xml"}
 
-// fileLink names the contents too, so that a browser may keep the file for ever.
-func fileLink(name string) string { return link("", "file", name, "is", digest(name)) }
+// assetURL returns an embedded file's URL, with a content hash so that browsers can cache it forever.
+func assetURL(name string) string { return link("", "file", name, "is", assetHash(name)) }
 
-func digest(file string) string {
-	text, _ := files.ReadFile("pages/" + file) // embedded
+func assetHash(file string) string {
+	text, _ := embeddedFiles.ReadFile("pages/" + file) // reading an embedded file cannot fail
 	sum := sha256.Sum256(text)
 	return base64.RawURLEncoding.EncodeToString(sum[:6])
 }
 
-func serveFile(w http.ResponseWriter, r *request) {
+func serveAsset(w http.ResponseWriter, r *request) {
 	name := r.query.Get("file")
-	if kinds[name] == "" {
-		http.Error(w, "There is no such file.", http.StatusNotFound)
+	if assetContentTypes[name] == "" {
+		http.Error(w, "File not found.", http.StatusNotFound)
 		return
 	}
-	setHeaders(w, kinds[name])
-	if r.query.Get("is") == digest(name) { // else a process of another release has made the page
+	setHeaders(w, assetContentTypes[name])
+	if r.query.Get("is") == assetHash(name) { // the hash differs if another release rendered the page
 		w.Header().Set("Cache-Control", "max-age=31536000, immutable")
 	}
-	text, _ := files.ReadFile("pages/" + name) // embedded
-	_, _ = w.Write(text)                       // who is gone needs no answer
+	text, _ := embeddedFiles.ReadFile("pages/" + name) // reading an embedded file cannot fail
+	_, _ = w.Write(text)                               // fails only if the client has disconnected
 }

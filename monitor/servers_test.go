@@ -17,10 +17,10 @@ import (
 	"github.com/execstore/mongostore/monitor"
 )
 
-// pagesAt returns a monitor of both stores in the database, on a client for uri.
-func pagesAt(t *testing.T, uri, database string) http.Handler {
+// newMonitorAt returns a monitor of both stores in the database, on a client for uri.
+func newMonitorAt(t *testing.T, uri, database string) http.Handler {
 	t.Helper()
-	store, events := storesOn(t, mongotest.Connect(t, uri), database)
+	store, events := newStores(t, mongotest.Connect(t, uri), database)
 	t.Cleanup(func() { _ = store.Close(t.Context()) })
 	return monitor.New(store, monitor.Options{Outbox: events, Actions: true})
 }
@@ -31,33 +31,33 @@ func TestAMissingIndexOnMongoDB9(t *testing.T) {
 	client, database := server.Database(t)
 	monitortest.SetUpShop(t, client, database)
 	require.NoError(t, client.Database(database).Collection("executions").Indexes().DropOne(t.Context(), "stuck_at_id"))
-	pages := pagesAt(t, imitate.MongoDB9(t, server.Addr(t)), database)
-	requireProblem(t, monitortest.Get(t, pages, "/?page=stuck"), http.StatusServiceUnavailable, "no index stuck_at_id.")
+	pages := newMonitorAt(t, imitate.MongoDB9(t, server.Addr(t)), database)
+	requireErrorPage(t, monitortest.Get(t, pages, "/?page=stuck"), http.StatusServiceUnavailable, "no index stuck_at_id.")
 	require.Equal(t, http.StatusOK, monitortest.Get(t, pages, "/?page=outbox").Code)
 }
 
-func TestErrorsOfAtlas(t *testing.T) {
+func TestAtlasErrorsAreExplained(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
-	for message, words := range map[string]string{imitate.BadAuth: "refuses the login", imitate.OverQuota: "a limit", imitate.NotAllowed: "lacks a right"} {
-		page := monitortest.Get(t, pagesAt(t, imitate.Atlas(t, mongotest.ReplicaSet(t).Addr(t), message, "find"), s.Database), "/?page=stuck")
-		requireProblem(t, page, http.StatusInternalServerError, words)
+	for message, words := range map[string]string{imitate.BadAuth: "login failed", imitate.OverQuota: "a limit", imitate.NotAllowed: "lacks a required privilege"} {
+		page := monitortest.Get(t, newMonitorAt(t, imitate.Atlas(t, mongotest.ReplicaSet(t).Addr(t), message, "find"), s.Database), "/?page=stuck")
+		requireErrorPage(t, page, http.StatusInternalServerError, words)
 		require.Contains(t, page.Body, message)
 		require.Equal(t, message == imitate.BadAuth, strings.Contains(page.Body, "login"), message)
 	}
 }
 
-func TestAnIndexCheckWithoutAnAnswerIsRepeated(t *testing.T) {
+func TestIndexCheckIsRepeatedAfterTimeout(t *testing.T) {
 	t.Parallel()
 	const maxTimeMSExpired = 50
 	server := mongotest.Start(t, mongotest.Options{})
-	pages := pagesAt(t, server.URI(), "shop")
+	pages := newMonitorAt(t, server.URI(), "shop")
 	mongotest.FailCommand(t, server.Client(), mongotest.FailPoint{Commands: []string{"listIndexes"}, Times: 1, ErrorCode: maxTimeMSExpired})
 	monitortest.Get(t, pages, "/?page=stuck")
-	requireProblem(t, monitortest.Get(t, pages, "/?page=stuck"), http.StatusServiceUnavailable, "Not set up")
+	requireErrorPage(t, monitortest.Get(t, pages, "/?page=stuck"), http.StatusServiceUnavailable, "Not set up")
 }
 
-func TestADistantServer(t *testing.T) {
+func TestHighLatencyServer(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "waits for a slow server")
 	s := monitortest.NewShop(t)
@@ -69,9 +69,9 @@ func TestADistantServer(t *testing.T) {
 	require.NoError(t, err)
 	form := url.Values{"do": {"give up"}}
 	for _, e := range pending {
-		form.Add("entry", keyOf(e.ExecutionID, e.Seq))
+		form.Add("entry", eventFormKey(e.ExecutionID, e.Seq))
 	}
-	pages := pagesAt(t, imitate.Distant(t, mongotest.ReplicaSet(t).Addr(t)), s.Database)
+	pages := newMonitorAt(t, imitate.Distant(t, mongotest.ReplicaSet(t).Addr(t)), s.Database)
 	t.Run("Page", func(t *testing.T) { require.Equal(t, http.StatusOK, monitortest.Get(t, pages, "/").Code) })
 	t.Run("Action", func(t *testing.T) { require.Equal(t, http.StatusSeeOther, post(t, pages, "/", form).Code) })
 }

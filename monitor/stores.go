@@ -10,41 +10,41 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// most is how far a page counts. The stores are asked for one more, which tells that there are more.
-const most = 1000
+// maxCount is the largest count that a page shows. Queries ask for one more, to detect that it is exceeded.
+const maxCount = 1000
 
 func (m *monitor) checkExecutions(ctx context.Context) error {
 	if m.executions == nil {
-		return &problem{Code: http.StatusNotFound, Title: "No executions here", Text: "The program shows the outbox alone: it has given no store of executions to monitor.New."}
+		return &pageError{Code: http.StatusNotFound, Title: "No execution store", Text: "The application passed no execution store to monitor.New."}
 	}
-	return check(ctx, m.executions, &m.executionsReady, "Store.Setup of package mongostore")
+	return checkIndexes(ctx, m.executions, &m.executionsReady, "Store.Setup of package mongostore")
 }
 
 func (m *monitor) checkDeliveries(ctx context.Context) error {
 	if m.deliveries == nil {
-		return &problem{Code: http.StatusNotFound, Title: "No outbox here", Text: "The program shows executions alone: it has set no Options.Outbox."}
+		return &pageError{Code: http.StatusNotFound, Title: "No outbox store", Text: "The application did not set Options.Outbox."}
 	}
-	return check(ctx, m.deliveries, &m.deliveriesReady, "Store.Setup of package outbox")
+	return checkIndexes(ctx, m.deliveries, &m.deliveriesReady, "Store.Setup of package outbox")
 }
 
-// checkAny is for the page that shows of both stores what there is.
-func (m *monitor) checkAny(ctx context.Context) error {
+// checkAnyStore returns an error page if neither store is configured.
+func (m *monitor) checkAnyStore(ctx context.Context) error {
 	if m.executions == nil && m.deliveries == nil {
-		return &problem{Code: http.StatusNotFound, Title: "Nothing to show", Text: "The program has given no store to monitor.New."}
+		return &pageError{Code: http.StatusNotFound, Title: "No store configured", Text: "The application passed no store to monitor.New."}
 	}
 	return nil
 }
 
-// check returns a problem as long as indexes are missing, because a page would scan the collection. If the
-// server does not answer, the page's own queries report that, and the next page checks again.
-func check(ctx context.Context, store admin.Queries, ready *atomic.Bool, setup string) error {
+// checkIndexes returns an error page while indexes are missing, because a page would scan the collection. If
+// the server does not respond, the page's own queries report the error, and the next request checks again.
+func checkIndexes(ctx context.Context, store admin.Queries, ready *atomic.Bool, setup string) error {
 	if ready.Load() {
 		return nil
 	}
 	missing := store.MissingIndexes(ctx)
 	if len(missing) > 0 {
-		text := fmt.Sprintf("The database has no index %s. Pages would have to read all that is stored, so there are none until the program has called %s.", strings.Join(missing, ", "), setup)
-		return &problem{Code: http.StatusServiceUnavailable, Title: "Not set up", Text: text}
+		text := fmt.Sprintf("The database has no index %s. To avoid collection scans, the pages are disabled until the application calls %s.", strings.Join(missing, ", "), setup)
+		return &pageError{Code: http.StatusServiceUnavailable, Title: "Not set up", Text: text}
 	}
 	ready.Store(missing != nil)
 	return nil

@@ -7,39 +7,39 @@ type stuckPage struct {
 	Pager pager
 }
 
-// stuckRow is what an execution cannot get rid of.
+// stuckRow is an entry whose handler is failing or long-running.
 type stuckRow struct {
-	entry
-	Error       string // empty: the process that tried it crashed, or is still running
+	entryView
+	Error       string // empty if the process crashed or the handler is still running
 	Attempts    int
-	Since, Next moment
-	Trying      bool   // somebody does right now
-	Running     moment // the start of a long-running attempt
-	EntryGone   bool   // only Execution is known of the entry
+	Since, Next timeView
+	InProgress  bool     // a relay currently holds the lease
+	Running     timeView // start of a long-running attempt
+	EntryGone   bool     // the entry was consumed or dead-lettered, so only Execution is meaningful
 }
 
-// stuck shows the executions that cannot get rid of something, the longest stuck first.
-func (m *monitor) stuck(r *request) (view, error) {
-	page, err := m.executions.Stuck(r.ctx, mongostore.StuckOptions{Limit: many, Cursor: r.query.Get("after")})
+// loadStuck loads the page of stuck executions, the longest stuck first.
+func (m *monitor) loadStuck(r *request) (view, error) {
+	page, err := m.executions.Stuck(r.ctx, mongostore.StuckOptions{Limit: pageRows, Cursor: r.query.Get("after")})
 	if err != nil {
 		return view{}, err
 	}
-	data := &stuckPage{Rows: r.stuckRows(page.Items)}
-	data.Pager = pagerOf(r, page.Next, func(after string) string { return link("stuck", "after", after) })
+	data := &stuckPage{Rows: r.newStuckRows(page.Items)}
+	data.Pager = newPager(r, page.Next, func(after string) string { return link("stuck", "after", after) })
 	return view{title: "Stuck", data: data}, nil
 }
 
-func (r *request) stuckRows(items []mongostore.Stuck) (rows []stuckRow) {
+func (r *request) newStuckRows(items []mongostore.Stuck) (rows []stuckRow) {
 	for _, s := range items {
-		rows = append(rows, r.stuckRow(&s))
+		rows = append(rows, r.newStuckRow(&s))
 	}
 	return rows
 }
 
-func (r *request) stuckRow(s *mongostore.Stuck) stuckRow {
+func (r *request) newStuckRow(s *mongostore.Stuck) stuckRow {
 	return stuckRow{
-		entry: r.entry(s.Entry), Error: s.LastError, Attempts: s.Attempts,
-		Since: r.at(s.Since), Next: r.at(s.RetryAt), Trying: s.LeasedUntil.After(r.now),
-		Running: r.at(s.RunningSince), EntryGone: s.EntryGone,
+		entryView: r.newEntryView(s.Entry), Error: s.LastError, Attempts: s.Attempts,
+		Since: r.viewTime(s.Since), Next: r.viewTime(s.RetryAt), InProgress: s.LeasedUntil.After(r.now),
+		Running: r.viewTime(s.RunningSince), EntryGone: s.EntryGone,
 	}
 }

@@ -12,85 +12,85 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// step is one step of the timeline. Programs put into it what they like, so its plain fields stand in a line,
-// in their order, and what has parts stands below them.
-type step struct {
-	At     moment // not known, if the step tells none that can be told from other numbers
+// timelineStep is the template data for a trace step. Steps have an application-defined shape, so scalar
+// fields are shown inline in their stored order, and documents and arrays below them.
+type timelineStep struct {
+	At     timeView // unset if the step has no recognizable timestamp
 	Index  string
-	Fields []field
-	Rest   shown // fields that have parts, or the whole step as Options.Payload shows it
+	Fields []stepField
+	Nested payloadView // documents and arrays, or the whole step as formatted by Options.Payload
 }
 
-type field struct{ Name, Value string }
+type stepField struct{ Name, Value string }
 
-// timeline gives the newest steps, the newest first.
-func (m *monitor) timeline(r *request, in *mongostore.Inspection) (steps []step, more int) {
+// timeline returns the latest steps, newest first, and the number omitted.
+func (m *monitor) timeline(r *request, in *mongostore.Inspection) (steps []timelineStep, more int) {
 	trace := slices.Clone(in.Trace)
 	slices.Reverse(trace)
-	shown := trace[:min(len(trace), many)]
+	shown := trace[:min(len(trace), pageRows)]
 	for _, raw := range shown {
-		steps = append(steps, m.stepOf(r, in, raw))
+		steps = append(steps, m.newTimelineStep(r, in, raw))
 	}
 	return steps, len(trace) - len(shown)
 }
 
-func (m *monitor) stepOf(r *request, in *mongostore.Inspection, raw bson.Raw) step {
-	var s step
-	var rest bson.D
-	elements, _ := raw.Elements() // what cannot be read is in no field
+func (m *monitor) newTimelineStep(r *request, in *mongostore.Inspection, raw bson.Raw) timelineStep {
+	var s timelineStep
+	var nested bson.D
+	elements, _ := raw.Elements() // malformed elements are not shown
 	for _, e := range elements {
 		name, value := e.Key(), e.Value()
-		switch at := timeIn(name, value); {
+		switch at := parseStepTime(name, value); {
 		case name == "index":
-			s.Index = plain(value)
-		case !at.IsZero() && !s.At.Known():
-			s.At = r.at(at)
+			s.Index = formatScalar(value)
+		case !at.IsZero() && !s.At.IsSet():
+			s.At = r.viewTime(at)
 		case isEmpty(value):
-		case hasParts(value):
-			rest = append(rest, bson.E{Key: name, Value: value})
+		case isDocumentOrArray(value):
+			nested = append(nested, bson.E{Key: name, Value: value})
 		default:
-			s.Fields = append(s.Fields, field{printable(name), printable(plain(value))})
+			s.Fields = append(s.Fields, stepField{escapeLine(name), escapeLine(formatScalar(value))})
 		}
 	}
 	if m.opts.Payload != nil {
-		s.Fields, s.Rest = nil, m.show(Payload{Step, in.Summary.ID, in.Summary.DefinitionID, jsonOf(raw)}, mostOfEntry)
-	} else if len(rest) > 0 {
-		doc, _ := bson.Marshal(rest) // it was read just now
-		s.Rest = m.show(Payload{Step, in.Summary.ID, in.Summary.DefinitionID, jsonOf(doc)}, mostOfEntry)
+		s.Fields, s.Nested = nil, m.viewPayload(Payload{Step, in.Summary.ID, in.Summary.DefinitionID, toExtendedJSON(raw)}, maxEntryBytes)
+	} else if len(nested) > 0 {
+		doc, _ := bson.Marshal(nested) // cannot fail: the values were just parsed
+		s.Nested = m.viewPayload(Payload{Step, in.Summary.ID, in.Summary.DefinitionID, toExtendedJSON(doc)}, maxEntryBytes)
 	}
 	return s
 }
 
-// timeIn is the time in a field that has a name for it: a date, or seconds since 1970, as harel stores them.
-func timeIn(name string, v bson.RawValue) time.Time {
+// parseStepTime returns the time in a field with a name such as "timestamp", or zero. It accepts a BSON date,
+// or Unix seconds as harel stores them.
+func parseStepTime(name string, v bson.RawValue) time.Time {
 	if !slices.Contains([]string{"timestamp", "time", "at", "ts"}, strings.ToLower(name)) {
 		return time.Time{}
 	}
 	if t, ok := v.TimeOK(); ok {
 		return t
 	}
-	const first, last = 1e9, 1e11 // from 2001 on, and not in milliseconds
+	const minSeconds, maxSeconds = 1e9, 1e11 // accepts seconds from 2001 on, and rejects milliseconds
 	seconds, ok := v.AsFloat64OK()
-	if !ok || seconds < first || seconds > last {
+	if !ok || seconds < minSeconds || seconds > maxSeconds {
 		return time.Time{}
 	}
 	whole, part := math.Modf(seconds)
 	return time.Unix(int64(whole), int64(part*1e9)).UTC()
 }
 
-func hasParts(v bson.RawValue) bool {
+func isDocumentOrArray(v bson.RawValue) bool {
 	return v.Type == bson.TypeEmbeddedDocument || v.Type == bson.TypeArray
 }
 
-// isEmpty is whether a value says nothing.
+// isEmpty reports whether v is null, or an empty string, document or array.
 func isEmpty(v bson.RawValue) bool {
-	const emptyDocument = 5 // bytes
+	const emptyDocumentBytes = 5
 	text, isText := v.StringValueOK()
-	return v.Type == bson.TypeNull || isText && text == "" || hasParts(v) && len(v.Value) == emptyDocument
+	return v.Type == bson.TypeNull || isText && text == "" || isDocumentOrArray(v) && len(v.Value) == emptyDocumentBytes
 }
 
-// plain is a value without parts as text.
-func plain(v bson.RawValue) string {
+func formatScalar(v bson.RawValue) string {
 	if text, ok := v.StringValueOK(); ok {
 		return text
 	}

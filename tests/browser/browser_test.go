@@ -99,8 +99,8 @@ func (b *browser) Eval(expression string) string {
 	return run(b, chromedp.Evaluate[string]("String("+expression+")"))
 }
 
-// Screen sets the size of the viewport, in pixels, and the colour scheme.
-func (b *browser) Screen(width, height int, dark bool) {
+// SetViewport sets the viewport size in pixels, and the colour scheme.
+func (b *browser) SetViewport(width, height int, dark bool) {
 	var device []chromedp.EmulateViewportOption
 	if width < 600 {
 		device = append(device, chromedp.EmulateMobile)
@@ -111,5 +111,5 @@ func (b *browser) Screen(width, height int, dark bool) {
 	require.NoError(b.t, err)
 }
 
-// Picture returns a screenshot as PNG.
-func (b *browser) Picture() []byte { return run(b, chromedp.CaptureScreenshot()) }
+// Screenshot returns the viewport as a PNG image.
+func (b *browser) Screenshot() []byte { return run(b, chromedp.CaptureScreenshot()) }

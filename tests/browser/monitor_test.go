@@ -21,42 +21,42 @@ import (
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
 
-// A real browser visits every page, with odd names stored. It runs no script of theirs, complains about
-// nothing, and asks nobody else.
+// Chromium visits every page with OddNames stored. It must run no injected script, log no console message,
+// and request nothing from another host.
 func TestEveryPageInABrowser(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
-	s.FillOddly(t)
+	s.FillOddNames(t)
 	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
 	server := httptest.NewServer(pages)
 	defer server.Close()
 	b := startBrowser(t)
-	for address := range monitortest.Visit(t, pages, "http://shop.example/") {
+	for address := range monitortest.Crawl(t, pages, "http://shop.example/") {
 		u, err := url.Parse(address)
 		require.NoError(t, err)
 		page, id := u.Query().Get("page"), u.Query().Get("id")
-		again := strings.HasSuffix(id, "-child") || strings.HasSuffix(id, "-2") // a name that has its page already
+		duplicate := strings.HasSuffix(id, "-child") || strings.HasSuffix(id, "-2") // another page already shows this name
 		filtered := len(u.Query()) > 1 && id == "" && !strings.Contains(u.RawQuery, "script")
-		if again || filtered || page == "" && len(u.Query()) > 0 { // the last is no page
+		if duplicate || filtered || page == "" && len(u.Query()) > 0 { // the last case is an asset or plain text
 			continue
 		}
 		b.Open(server.URL + strings.TrimPrefix(address, "http://shop.example"))
 		require.Contains(t, b.Eval("document.title"), "· mongostore", address)
 		for _, width := range []int{390, 760, 1200} {
-			b.Screen(width, 800, false)
+			b.SetViewport(width, 800, false)
 			require.Equal(t, "false", b.Eval("document.documentElement.scrollWidth > innerWidth"), "%s is wider than %d", address, width)
 		}
 	}
-	requests, complaints := b.Activity()
-	require.Empty(t, complaints)
+	requests, consoleMessages := b.Activity()
+	require.Empty(t, consoleMessages)
 	require.Greater(t, len(requests), 50)
 	for _, request := range requests {
-		require.True(t, strings.HasPrefix(request, server.URL+"/"), "the browser has asked for %s", request)
+		require.True(t, strings.HasPrefix(request, server.URL+"/"), "the browser requested an external URL: %s", request)
 	}
 }
 
-// An operator requeues by a click what was given up. The same form is refused where the pages are read-only,
-// and when another site sends it.
+// A click requeues a dead letter. The same form is rejected by a read-only monitor, and when another site
+// submits it.
 func TestActionsInABrowser(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
@@ -64,10 +64,10 @@ func TestActionsInABrowser(t *testing.T) {
 	mux := http.NewServeMux()
 	mux.Handle("/ops/", monitor.New(s.Store, monitor.Options{Actions: true}))
 	mux.Handle("/look/", monitor.New(s.Store, monitor.Options{}))
-	mux.HandleFunc("/trap", trap)
+	mux.HandleFunc("/forged", serveForgedForm)
 	server := httptest.NewServer(mux)
 	defer server.Close()
-	other := httptest.NewServer(http.HandlerFunc(trap))
+	other := httptest.NewServer(http.HandlerFunc(serveForgedForm))
 	defer other.Close()
 	b := startBrowser(t)
 
@@ -75,37 +75,37 @@ func TestActionsInABrowser(t *testing.T) {
 	key := b.Eval("document.querySelector('[name=entry]').value")
 	attempt := "?" + url.Values{"entry": {key}}.Encode()
 	foreign := strings.Replace(other.URL, "127.0.0.1", "localhost", 1)
-	for from, refusal := range map[string]string{
-		server.URL + "/trap" + attempt + "&to=" + url.QueryEscape(server.URL+"/look/?page=dead"): "Read-only",
-		foreign + "/trap" + attempt + "&to=" + url.QueryEscape(server.URL+"/ops/?page=dead"):     "Refused",
+	for from, wantTitle := range map[string]string{
+		server.URL + "/forged" + attempt + "&to=" + url.QueryEscape(server.URL+"/look/?page=dead"): "Read-only",
+		foreign + "/forged" + attempt + "&to=" + url.QueryEscape(server.URL+"/ops/?page=dead"):     "Request rejected",
 	} {
 		b.Open(from)
 		b.Click("button")
-		require.Equal(t, refusal, b.Eval("document.querySelector('h1').textContent"))
-		require.Equal(t, 4, s.Dead(t))
+		require.Equal(t, wantTitle, b.Eval("document.querySelector('h1').textContent"))
+		require.Equal(t, 4, s.CountDeadLetters(t))
 	}
 
 	b.Open(server.URL + "/ops/")
 	b.Click("dd a[href*=dead]")
 	b.Eval("document.querySelector('[type=checkbox]').click()")
 	b.Click("main button")
-	require.Equal(t, "1 entry was requeued, to be delivered again.", b.Eval("document.querySelector('[role=status]').textContent"))
+	require.Equal(t, "1 entry was requeued for delivery.", b.Eval("document.querySelector('[role=status]').textContent"))
 	require.Equal(t, server.URL+"/ops/?done=requeued+1&page=dead", b.Eval("location.href"))
-	require.Equal(t, 3, s.Dead(t))
+	require.Equal(t, 3, s.CountDeadLetters(t))
 	b.Click("button[name=all]")
-	require.Zero(t, s.Dead(t))
+	require.Zero(t, s.CountDeadLetters(t))
 }
 
-// trap is a page with the form of the monitor, and the address of somebody's monitor.
-func trap(w http.ResponseWriter, r *http.Request) {
+// serveForgedForm serves a page whose form posts a requeue action to the URL in the "to" parameter.
+func serveForgedForm(w http.ResponseWriter, r *http.Request) {
 	form := template.Must(template.New("").Parse(`<!doctype html><link rel="icon" href="data:,"><form method="post" action="{{.Get "to"}}">` +
 		`<input type="hidden" name="do" value="requeue"><input type="hidden" name="entry" value="{{.Get "entry"}}"><button>Win</button></form>`))
-	_ = form.Execute(w, r.URL.Query()) // who is gone needs no answer
+	_ = form.Execute(w, r.URL.Query()) // fails only if the client has disconnected
 }
 
-// TestPicturesOfTheDocs takes the pictures of docs/monitor.md. They are only kept where
-// MONGOSTORE_TEST_PICTURES names a folder for them.
-func TestPicturesOfTheDocs(t *testing.T) {
+// TestScreenshots takes the screenshots for docs/monitor.md. It saves them only if MONGOSTORE_TEST_PICTURES
+// names a directory.
+func TestScreenshots(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
 	s.Fill(t)
@@ -121,15 +121,15 @@ func TestPicturesOfTheDocs(t *testing.T) {
 		{"monitor-execution.png", "?page=execution&id=order-1002", 1080, 840, true},
 		{"monitor-phone.png", "?page=dead", 390, 720, false},
 	} {
-		b.Screen(p.width, p.height, p.dark)
+		b.SetViewport(p.width, p.height, p.dark)
 		b.Open(server.URL + "/" + p.query)
-		picture := smaller(t, b.Picture())
+		picture := reducePalette(t, b.Screenshot())
 		require.Less(t, len(picture), 60<<10, "%s is too large for the docs", p.name)
 		t.Logf("%s has %d bytes", p.name, len(picture))
 		if folder := os.Getenv("MONGOSTORE_TEST_PICTURES"); folder != "" {
 			require.NoError(t, os.WriteFile(filepath.Join(folder, p.name), picture, 0o644))
 		}
 	}
-	_, complaints := b.Activity()
-	require.Empty(t, complaints)
+	_, consoleMessages := b.Activity()
+	require.Empty(t, consoleMessages)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// smaller is a picture with the 256 colours that it has most of: text on plain paper needs no more.
-func smaller(t testing.TB, picture []byte) []byte {
+// reducePalette shrinks a PNG image by keeping its 256 most frequent colours, which is enough for text.
+func reducePalette(t testing.TB, picture []byte) []byte {
 	t.Helper()
 	full, err := png.Decode(bytes.NewReader(picture))
 	require.NoError(t, err)
@@ -28,9 +28,9 @@ func smaller(t testing.TB, picture []byte) []byte {
 		palette = append(palette, c)
 	}
 	slices.SortFunc(palette, func(a, b color.Color) int { return count[b] - count[a] })
-	few := image.NewPaletted(full.Bounds(), palette[:min(len(palette), 256)])
-	draw.Draw(few, full.Bounds(), full, image.Point{}, draw.Src)
+	paletted := image.NewPaletted(full.Bounds(), palette[:min(len(palette), 256)])
+	draw.Draw(paletted, full.Bounds(), full, image.Point{}, draw.Src)
 	var out bytes.Buffer
-	require.NoError(t, (&png.Encoder{CompressionLevel: png.BestCompression}).Encode(&out, few))
+	require.NoError(t, (&png.Encoder{CompressionLevel: png.BestCompression}).Encode(&out, paletted))
 	return out.Bytes()
 }

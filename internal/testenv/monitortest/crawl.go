@@ -13,45 +13,45 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Answer is what a browser would get.
-type Answer struct {
+// Response is a recorded HTTP response.
+type Response struct {
 	Code   int
 	Header http.Header
 	Body   string
 }
 
-// Get asks a handler for an address.
-func Get(t testing.TB, h http.Handler, address string) Answer {
+// Get sends a GET request for address to h.
+func Get(t testing.TB, h http.Handler, address string) Response {
 	t.Helper()
-	return Ask(t, h, httptest.NewRequestWithContext(t.Context(), http.MethodGet, address, nil))
+	return Do(t, h, httptest.NewRequestWithContext(t.Context(), http.MethodGet, address, nil))
 }
 
-// Ask sends a request to a handler.
-func Ask(t testing.TB, h http.Handler, r *http.Request) Answer {
+// Do sends r to h and records the response.
+func Do(t testing.TB, h http.Handler, r *http.Request) Response {
 	t.Helper()
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
 	body, err := io.ReadAll(w.Result().Body)
 	require.NoError(t, err)
-	return Answer{w.Code, w.Result().Header, string(body)}
+	return Response{w.Code, w.Result().Header, string(body)}
 }
 
-// RequireWhole fails unless the answer is a whole page, with the headers that every page has.
-func RequireWhole(t testing.TB, a Answer, address string) {
+// RequireCompletePage checks that the response is a complete HTML page with the security headers.
+func RequireCompletePage(t testing.TB, a Response, address string) {
 	t.Helper()
 	require.True(t, strings.HasPrefix(a.Body, "<!doctype html>"), "%s: %.200s", address, a.Body)
-	require.True(t, strings.HasSuffix(strings.TrimSpace(a.Body), "</html>"), "%s is not whole", address)
+	require.True(t, strings.HasSuffix(strings.TrimSpace(a.Body), "</html>"), "%s is incomplete", address)
 	require.Equal(t, "text/html; charset=utf-8", a.Header.Get("Content-Type"))
 	require.Contains(t, a.Header.Get("Content-Security-Policy"), "default-src 'none'")
 	require.Equal(t, "no-store", a.Header.Get("Cache-Control"))
 }
 
-var reference = regexp.MustCompile(`(?:href|src|action)="([^"]*)"`)
+var linkPattern = regexp.MustCompile(`(?:href|src|action)="([^"]*)"`)
 
-// Visit follows the links from an address on, and gives the pages by their address.
-func Visit(t testing.TB, h http.Handler, start string) map[string]Answer {
+// Crawl follows all links from start, and returns the responses by URL.
+func Crawl(t testing.TB, h http.Handler, start string) map[string]Response {
 	t.Helper()
-	found, next := map[string]Answer{}, []string{start}
+	found, next := map[string]Response{}, []string{start}
 	for len(next) > 0 {
 		address := next[0]
 		next = next[1:]
@@ -63,14 +63,14 @@ func Visit(t testing.TB, h http.Handler, start string) map[string]Answer {
 		if !strings.HasPrefix(a.Header.Get("Content-Type"), "text/html") {
 			continue
 		}
-		RequireWhole(t, a, address)
+		RequireCompletePage(t, a, address)
 		from, err := url.Parse(address)
 		require.NoError(t, err)
-		for _, m := range reference.FindAllStringSubmatch(a.Body, -1) {
+		for _, m := range linkPattern.FindAllStringSubmatch(a.Body, -1) {
 			to, err := from.Parse(html.UnescapeString(m[1]))
 			require.NoError(t, err, "%s has a link to %q", address, m[1])
-			require.Equal(t, from.Host+from.Path, to.Host+to.Path, "%s leads away", address)
-			if len(to.Query()) <= 2 { // the page and one filter: of several there are too many
+			require.Equal(t, from.Host+from.Path, to.Host+to.Path, "%s links outside the monitor", address)
+			if len(to.Query()) <= 2 { // follow at most one filter: there are too many combinations
 				next = append(next, to.String())
 			}
 		}

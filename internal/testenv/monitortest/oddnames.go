@@ -11,18 +11,18 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// OddNames break pages, addresses, headers and terminals that take them for more than text.
+// OddNames are strings that break HTML, URLs, HTTP headers or terminals unless they are escaped.
 var OddNames = []string{
 	`<script>document.title="broken in"</script>`, `"><img src=x onerror=alert(1)>`, `a/b/../c?d=e&f#g`, `'single' "double"`,
 	"two\nlines", "two\r\nSet-Cookie: a=b", `{{.Title}}`, "100%", "%41%0A%25", "a=b", "a+b c", " a space at both ends ", "javascript:alert(1)",
 	"\x1b[31mred", "\u202egnp.exe", "größe 量 🧵", strings.Repeat("long", 600), "\\n", "<!-- ", "--></style>",
 }
 
-// FillOddly stores every odd name in every place that has one.
-func (s *Shop) FillOddly(t testing.TB) {
+// FillOddNames stores each of OddNames in every field that holds application text.
+func (s *Shop) FillOddNames(t testing.TB) {
 	t.Helper()
 	for _, name := range OddNames {
-		short := name[:min(len(name), 1000)] // of a label
+		short := name[:min(len(name), 1000)] // fits the length limit of a label
 		parent := &Order{Header: mongostore.Header{ID: name, DefinitionID: name, Status: name, Outcome: name, ActivePath: name}, Customer: short, Owner: short}
 		s.Commit(t, parent, mongostore.Changes{
 			Emits:  []mongostore.Emit{{TargetID: name, Event: name}, {TargetID: name, Event: name}},
@@ -35,18 +35,18 @@ func (s *Shop) FillOddly(t testing.TB) {
 		s.Publish(t,
 			outbox.Message{ID: short, Type: short, Key: short, Payload: name, Headers: map[string]any{name: name}, Handlers: []string{handler}},
 			outbox.Message{ID: short + "-2", Type: short, Key: short, Payload: name, Handlers: []string{handler}})
-		s.failOnce(t, handler, errors.New(name))
+		s.buryNextDelivery(t, handler, errors.New(name))
 	}
 	s.Deliver(t, func(id string) error {
 		if strings.HasSuffix(id, "-child") {
-			return &Final{Err: errors.New(id)}
+			return &PermanentError{Err: errors.New(id)}
 		}
 		return errors.New(id)
 	})
 }
 
-// failOnce lets a handler of the outbox fail for good.
-func (s *Shop) failOnce(t testing.TB, handler string, cause error) {
+// buryNextDelivery claims the next delivery of an outbox handler and dead-letters it.
+func (s *Shop) buryNextDelivery(t testing.TB, handler string, cause error) {
 	t.Helper()
 	deliveries, err := s.Outbox.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{handler}})
 	require.NoError(t, err)

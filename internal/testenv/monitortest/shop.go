@@ -17,7 +17,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Shop is both stores on a database of its own, set up, with a clock that stands still.
+// Shop is a test fixture: both stores, set up in one database, with a manual clock.
 type Shop struct {
 	Client   *mongo.Client
 	Database string
@@ -26,7 +26,7 @@ type Shop struct {
 	Outbox   *outbox.Store
 }
 
-// NewShop returns an empty shop, on a database that tests use in turn.
+// NewShop returns an empty shop in an indexed database that later tests reuse.
 func NewShop(t testing.TB) *Shop {
 	t.Helper()
 	client, database := mongotest.ReplicaSet(t).IndexedDatabase(t, "shop", func(client *mongo.Client, database string) {
@@ -55,7 +55,7 @@ func openShop(t testing.TB, client *mongo.Client, database string) *Shop {
 	return s
 }
 
-// Order is what the shop keeps of an order, and of a payment.
+// Order is the shop's execution type, for both orders and payments.
 type Order struct {
 	mongostore.Header
 	Customer string         `json:"customer,omitempty"`
@@ -65,7 +65,7 @@ type Order struct {
 	Owner    string         `json:"owner,omitempty"`
 }
 
-// ExecutionLabels lets orders be listed by who has to act.
+// ExecutionLabels labels an order with its owner and customer, if it has an owner.
 func (o *Order) ExecutionLabels() map[string]string {
 	if o.Owner == "" {
 		return nil
@@ -73,19 +73,19 @@ func (o *Order) ExecutionLabels() map[string]string {
 	return map[string]string{"owner": o.Owner, "customer": o.Customer}
 }
 
-// step is a step of a timeline, as harel writes them.
-type step struct {
+// traceStep is a timeline step in harel's format.
+type traceStep struct {
 	Event string         `bson:"event_kind"`
 	From  string         `bson:"from_path,omitempty"`
 	To    string         `bson:"to_path,omitempty"`
-	By    map[string]any `bson:"event_data,omitempty"`
+	Data  map[string]any `bson:"event_data,omitempty"`
 	At    float64        `bson:"timestamp"`
 }
 
 // Commit commits an order, and stamps its trace step with the time.
 func (s *Shop) Commit(t testing.TB, o *Order, ch mongostore.Changes) {
 	t.Helper()
-	if st, ok := ch.Trace.(step); ok {
+	if st, ok := ch.Trace.(traceStep); ok {
 		st.At = float64(s.Clock.Now().UnixMilli()) / 1000
 		ch.Trace = st
 	}
@@ -93,16 +93,17 @@ func (s *Shop) Commit(t testing.TB, o *Order, ch mongostore.Changes) {
 	require.NoError(t, err)
 }
 
-// Deliver does what a relay does: what fails is tried again in a minute, and what fails for good is buried.
-func (s *Shop) Deliver(t testing.TB, fails func(id string) error) {
+// Deliver simulates one pass of a relay, with handle as the handler. A *PermanentError dead-letters the first
+// entry, and any other error schedules a retry in 4 minutes.
+func (s *Shop) Deliver(t testing.TB, handle func(id string) error) {
 	t.Helper()
 	leases, err := s.Store.Claim(t.Context(), mongostore.ClaimOptions{Limit: 1000, LeaseFor: time.Minute})
 	require.NoError(t, err)
 	for _, l := range leases {
-		var forGood *Final
-		switch err := fails(l.ExecutionID); {
-		case errors.As(err, &forGood):
-			require.NoError(t, s.Store.Bury(t.Context(), firstOf(l), err))
+		var permanent *PermanentError
+		switch err := handle(l.ExecutionID); {
+		case errors.As(err, &permanent):
+			require.NoError(t, s.Store.Bury(t.Context(), firstEntry(l), err))
 			require.NoError(t, s.Store.Complete(t.Context(), l))
 		case err != nil:
 			require.NoError(t, s.Store.Retry(t.Context(), l, 4*time.Minute, err))
@@ -112,12 +113,12 @@ func (s *Shop) Deliver(t testing.TB, fails func(id string) error) {
 	}
 }
 
-// Final is an error that no retry fixes.
-type Final struct{ Err error }
+// PermanentError makes Deliver dead-letter an entry instead of retrying it.
+type PermanentError struct{ Err error }
 
-func (f *Final) Error() string { return f.Err.Error() }
+func (f *PermanentError) Error() string { return f.Err.Error() }
 
-func firstOf(l *mongostore.Lease) mongostore.Entry {
+func firstEntry(l *mongostore.Lease) mongostore.Entry {
 	switch {
 	case len(l.Spawns) > 0:
 		return l.Spawns[0]
@@ -127,33 +128,33 @@ func firstOf(l *mongostore.Lease) mongostore.Entry {
 	return l.Timers[0]
 }
 
-// Publish stores events for handlers, in one transaction.
+// Publish appends messages to the outbox in one transaction.
 func (s *Shop) Publish(t testing.TB, messages ...outbox.Message) {
 	t.Helper()
 	require.NoError(t, s.Outbox.Transaction(t.Context(), func(ctx context.Context) error { return s.Outbox.Append(ctx, messages...) }))
 }
 
-// Fill lets an ordinary morning pass: some orders are stuck, and some letters dead.
+// Fill stores realistic sample data, including three stuck orders, four dead letters and outbox deliveries.
 func (s *Shop) Fill(t testing.TB) {
 	t.Helper()
 	customers, owners := []string{"ada", "grace", "edsger", "barbara"}, []string{"bob", "carol", ""}
 	for i := range 64 {
 		id := fmt.Sprintf("order-%d", 1001+i)
 		o := &Order{Header: mongostore.Header{ID: id, DefinitionID: "order", Status: "NEW", ActivePath: "Checkout"}, Customer: customers[i%4], Cents: 1990 + i*250, Items: []string{"lamp", "cable"}, Owner: owners[i%3]}
-		s.Commit(t, o, mongostore.Changes{Trace: step{Event: "Placed", To: "Checkout", By: map[string]any{"customer": o.Customer, "channel": "web"}}})
+		s.Commit(t, o, mongostore.Changes{Trace: traceStep{Event: "Placed", To: "Checkout", Data: map[string]any{"customer": o.Customer, "channel": "web"}}})
 		s.Clock.Advance(40 * time.Second)
 		if i%8 == 7 {
 			continue
 		}
 		o.Status, o.ActivePath = "RUNNING", "Payment"
 		s.Commit(t, o, mongostore.Changes{
-			Trace: step{Event: "Confirmed", From: "Checkout", To: "Payment"}, Emits: []mongostore.Emit{{TargetID: "", Event: map[string]any{"type": "order.confirmed", "order": id, "cents": o.Cents}}},
+			Trace: traceStep{Event: "Confirmed", From: "Checkout", To: "Payment"}, Emits: []mongostore.Emit{{TargetID: "", Event: map[string]any{"type": "order.confirmed", "order": id, "cents": o.Cents}}},
 			Timers: []mongostore.TimerOp{{Path: "Payment", FireAt: s.Clock.Now().Add(6 * time.Hour)}},
 		})
 		s.Clock.Advance(25 * time.Second)
 		if i%3 == 0 {
 			o.Status, o.ActivePath, o.Outcome = "DONE", "Shipped", "delivered"
-			s.Commit(t, o, mongostore.Changes{Trace: step{Event: "Shipped", From: "Payment", To: "Shipped"}, Timers: []mongostore.TimerOp{{Path: "Payment", Cancel: true}}})
+			s.Commit(t, o, mongostore.Changes{Trace: traceStep{Event: "Shipped", From: "Payment", To: "Shipped"}, Timers: []mongostore.TimerOp{{Path: "Payment", Cancel: true}}})
 		}
 	}
 	payment := &Order{Header: mongostore.Header{ID: "payment-1002", DefinitionID: "payment", ParentID: "order-1002", Status: "RUNNING", ActivePath: "Authorise"}, Cents: 2240}
@@ -163,7 +164,7 @@ func (s *Shop) Fill(t testing.TB) {
 		case "order-1002", "order-1005", "order-1011":
 			return errors.New("POST https://mail.example/v1/send: 503 Service Unavailable")
 		case "order-1014", "order-1017", "order-1020", "order-1021":
-			return &Final{Err: errors.New("unknown currency \"XAU\"")}
+			return &PermanentError{Err: errors.New("unknown currency \"XAU\"")}
 		}
 		return nil
 	})
@@ -199,8 +200,8 @@ func (s *Shop) fillOutbox(t testing.TB) {
 	s.Clock.Advance(20 * time.Second)
 }
 
-// Dead returns the number of dead letters of executions.
-func (s *Shop) Dead(t testing.TB) int {
+// CountDeadLetters returns the number of dead letters in the execution store.
+func (s *Shop) CountDeadLetters(t testing.TB) int {
 	t.Helper()
 	page, err := s.Store.DeadLetters(t.Context(), mongostore.DeadLetterOptions{Limit: 1000})
 	require.NoError(t, err)
