@@ -16,25 +16,25 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// startWithUser is a standalone that asks who one is, and knows root with a password.
+// startWithUser starts a standalone that requires authentication, and creates the user root.
 func startWithUser(t *testing.T, password string) *mongotest.Node {
 	t.Helper()
 	cluster := mongotest.Start(t, mongotest.Options{Args: []string{"--auth"}})
-	admin := cluster.Client().Database("admin") // nobody, on this machine: may make the first user
+	admin := cluster.Client().Database("admin") // the localhost exception allows creating the first user
 	require.NoError(t, admin.RunCommand(t.Context(), d("createUser", "root", "pwd", password, "roles", bson.A{"root"})).Err())
 	return cluster.Node(0)
 }
 
-// exerciseAccess: users with a password and with rights. The servers are the tests' own.
+// exerciseAccess checks authentication and privileges. Each test starts its own server.
 func exerciseAccess(t *testing.T, h *harness) {
-	if !h.hasTransactions { // once is enough
+	if !h.hasTransactions { // run only in the standalone suite
 		h.run(t, accessTests)
 	}
 }
 
 var accessTests = serverTests{
-	// Has the rights to executions and counters alone.
-	"WithoutRightsToTheBellARelayPolls": func(t *testing.T, _ *harness) {
+	// The user has privileges only on the executions and counters collections.
+	"RelayPollsWithoutNotifierPrivileges": func(t *testing.T, _ *harness) {
 		node := startWithUser(t, "pw")
 		as := func(user string, log *lockedBuffer) *mongostore.Store {
 			client := node.Client(options.Client().SetAuth(options.Credential{Username: user, Password: "pw"}))
@@ -70,8 +70,7 @@ var accessTests = serverTests{
 		require.Empty(t, committing.String())
 	},
 
-	// Connects with a wrong password, and then with the right one.
-	"ARefusedLoginIsNotRepeatedForLong": func(t *testing.T, _ *harness) {
+	"WrongPasswordFailsAfterThreeAttempts": func(t *testing.T, _ *harness) {
 		node := startWithUser(t, "right")
 		var log bytes.Buffer
 		cfg := mongostore.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}
@@ -85,9 +84,8 @@ var accessTests = serverTests{
 		require.NoError(t, store.Close(t.Context()))
 	},
 
-	// Calls every read as a user who may write nothing. Some reads mend what they meet, and must
-	// answer the same where they cannot.
-	"AUserWhoMayOnlyReadGetsTheSameAnswers": func(t *testing.T, _ *harness) {
+	// Some reads repair stale fields. They must return the same result when the user cannot write.
+	"ReadOnlyUserGetsSameResults": func(t *testing.T, _ *harness) {
 		node := startWithUser(t, "pw")
 		as := func(user string) *mongostore.Store {
 			client := node.Client(options.Client().SetAuth(options.Credential{Username: user, Password: "pw"}))
@@ -136,7 +134,7 @@ var accessTests = serverTests{
 			require.NoError(t, err, name)
 			got[name] = answer
 		}
-		for name, read := range reads { // after the reader: it mends
+		for name, read := range reads { // the writer reads last, because its reads repair documents
 			want, err := read(t.Context(), writer)
 			require.NoError(t, err, name)
 			require.Equal(t, want, got[name], name)

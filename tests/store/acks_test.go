@@ -9,12 +9,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseAcks: a commit takes away its execution's own entries in the same update.
+// exerciseAcks checks that Changes.Acks removes the execution's entries in the commit's update.
 func exerciseAcks(t *testing.T, h *harness) {
 	run(t, h.withIndexes, ackTests)
 }
 
-// owing makes an execution that owes three events, two spawns and two timers.
+// createWithEntries creates an execution with three events, two spawns and two timers, and returns the
+// entries in that order.
 func (b *bundle) owing(t *testing.T, id string) (*order, []mongostore.Entry) {
 	t.Helper()
 	o := b.create(t, id, b.everything("ev-1"))
@@ -39,21 +40,21 @@ func (b *bundle) owing(t *testing.T, id string) (*order, []mongostore.Entry) {
 }
 
 var ackTests = tests{
-	"TakeAwayEntriesOfEveryKind": func(t *testing.T, b *bundle) {
+	"RemoveEntriesOfEveryKind": func(t *testing.T, b *bundle) {
 		o, entries := b.owing(t, "o-1")
 		b.commit(t, o, mongostore.Changes{Acks: []mongostore.Entry{entries[0], entries[2], entries[4], entries[6]}})
 		doc := b.doc(t, "o-1")
 		require.Equal(t, []int64{2}, seqs(t, doc, "outbox"))
 		require.Equal(t, []int64{1}, seqs(t, doc, "spawns"))
 		require.Equal(t, map[string]float64{"Idle": seconds(b.clock.Now()) + 5}, timersOf(t, doc))
-		b.commit(t, o, mongostore.Changes{Acks: entries}) // what is gone is no error
+		b.commit(t, o, mongostore.Changes{Acks: entries}) // acking a removed entry is not an error
 		doc = b.doc(t, "o-1")
 		require.Empty(t, seqs(t, doc, "outbox"))
 		require.Empty(t, seqs(t, doc, "spawns"))
 		require.Empty(t, timersOf(t, doc))
 	},
 
-	"GoTogetherWithNewEntriesOfTheSameKind": func(t *testing.T, b *bundle) {
+	"CombineWithNewEntriesOfSameKind": func(t *testing.T, b *bundle) {
 		o, entries := b.owing(t, "o-1")
 		res := b.commit(t, o, mongostore.Changes{
 			Acks:      []mongostore.Entry{entries[0], entries[1], entries[3], entries[5]},
@@ -82,7 +83,7 @@ var ackTests = tests{
 		b.commit(t, loaded, b.everything("ev-3"))
 	},
 
-	"KeepTheRingsBoundedBesideNewEntries": func(t *testing.T, b *bundle) {
+	"RespectTraceMaxAndProcessedMax": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) { c.TraceMax, c.ProcessedMax = 2, 2 })
 		o := newOrder("o-1")
 		for _, ev := range []string{"ev-1", "ev-2", "ev-3", "ev-3"} {
@@ -102,20 +103,20 @@ var ackTests = tests{
 		require.Equal(t, []string{"ev-2", "ev-3"}, texts(t, doc, "processed"))
 	},
 
-	"LeaveATimerThatStandsAtAnotherTime": func(t *testing.T, b *bundle) {
+	"KeepRescheduledTimer": func(t *testing.T, b *bundle) {
 		o, entries := b.owing(t, "o-1")
 		idle := entries[5].(mongostore.Timer)
 		require.Equal(t, "Idle", idle.Path)
 		later := b.clock.Now().Add(60e9)
 		b.commit(t, o, mongostore.Changes{Timers: []mongostore.TimerOp{{Path: "Idle", FireAt: later}}})
 		res := b.commit(t, o, mongostore.Changes{Acks: []mongostore.Entry{idle, entries[0]}})
-		require.EqualValues(t, 3, res.Version, "the rest of the commit lands")
+		require.EqualValues(t, 3, res.Version, "the rest of the commit is applied")
 		doc := b.doc(t, "o-1")
 		require.Equal(t, seconds(later), timersOf(t, doc)["Idle"])
 		require.Equal(t, []int64{2, 3}, seqs(t, doc, "outbox"))
 	},
 
-	"GiveWayToATimerOpOfTheSamePath": func(t *testing.T, b *bundle) {
+	"TimerOpOnSamePathTakesPrecedence": func(t *testing.T, b *bundle) {
 		o, entries := b.owing(t, "o-1")
 		again := b.clock.Now().Add(90e9)
 		b.commit(t, o, mongostore.Changes{
@@ -125,18 +126,18 @@ var ackTests = tests{
 		require.Equal(t, map[string]float64{"Idle": seconds(again)}, timersOf(t, b.doc(t, "o-1")))
 	},
 
-	"AreFencedByTheirToken": func(t *testing.T, b *bundle) {
-		for _, beside := range []mongostore.Changes{{}, {Emits: []mongostore.Emit{{Event: 1}}}} { // classic and pipeline
-			id := map[bool]string{true: "o-1", false: "o-2"}[beside.Emits == nil]
+	"AreFencedByLeaseToken": func(t *testing.T, b *bundle) {
+		for _, ch := range []mongostore.Changes{{}, {Emits: []mongostore.Emit{{Event: 1}}}} { // an operator update and a pipeline update
+			id := map[bool]string{true: "o-1", false: "o-2"}[ch.Emits == nil]
 			o := b.create(t, id, b.everything("ev-1"))
 			entry := mongostore.OutboxEntry{ExecutionID: id, Seq: seqs(t, b.doc(t, id), "outbox")[0], Token: "mine"}
-			beside.Acks = []mongostore.Entry{entry}
+			ch.Acks = []mongostore.Entry{entry}
 			for _, holder := range []string{"", "another"} {
 				if holder != "" {
 					b.lease(t, id, holder)
 				}
 				before := b.doc(t, id)
-				_, err := b.store.Commit(t.Context(), o, beside)
+				_, err := b.store.Commit(t.Context(), o, ch)
 				require.ErrorIs(t, err, mongostore.ErrLeaseLost)
 				var lost *mongostore.LeaseLostError
 				require.ErrorAs(t, err, &lost)
@@ -146,7 +147,7 @@ var ackTests = tests{
 				require.Equal(t, before, b.doc(t, id))
 			}
 			b.lease(t, id, "mine")
-			b.commit(t, o, beside)
+			b.commit(t, o, ch)
 			require.NotContains(t, seqs(t, b.doc(t, id), "outbox"), entry.Seq)
 			lease := b.doc(t, id).Lookup("lease")
 			b.lease(t, id, "mine")
@@ -155,7 +156,7 @@ var ackTests = tests{
 		}
 	},
 
-	"SayConflictBeforeLeaseLost": func(t *testing.T, b *bundle) {
+	"ConflictTakesPrecedenceOverLeaseLost": func(t *testing.T, b *bundle) {
 		stale := b.create(t, "o-1", b.everything("ev-1"))
 		b.commit(t, b.load(t, "o-1"), mongostore.Changes{})
 		ack := mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1, Token: "lost"}
@@ -163,19 +164,19 @@ var ackTests = tests{
 		requireConflict(t, err, mongostore.ConflictError{ExecutionID: "o-1", Expected: 1, Actual: 2})
 	},
 
-	// An old delivery of a timer and one of its new arming are acked in one commit.
-	"OfOneTimerAtTwoTimesTakeItAtEither": func(t *testing.T, b *bundle) {
-		stands := b.clock.Now()
-		before, after := stands.Add(-time.Hour), stands.Add(time.Hour)
+	// One commit acks two deliveries of the same timer path with different fire times.
+	"RemoveTimerIfEitherFireTimeMatches": func(t *testing.T, b *bundle) {
+		stored := b.clock.Now()
+		before, after := stored.Add(-time.Hour), stored.Add(time.Hour)
 		for id, c := range map[string]struct {
 			at   []time.Time
 			left int
 		}{
-			"the later one stands":   {[]time.Time{before, stands}, 0},
-			"the earlier one stands": {[]time.Time{stands, after}, 0},
-			"neither stands":         {[]time.Time{before, after}, 1},
+			"later matches":   {[]time.Time{before, stored}, 0},
+			"earlier matches": {[]time.Time{stored, after}, 0},
+			"neither matches": {[]time.Time{before, after}, 1},
 		} {
-			o := b.create(t, id, arms(mongostore.TimerOp{Path: "p", FireAt: stands}))
+			o := b.create(t, id, arms(mongostore.TimerOp{Path: "p", FireAt: stored}))
 			stale := *o
 			var acks mongostore.Changes
 			for _, at := range c.at {

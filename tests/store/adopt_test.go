@@ -14,21 +14,22 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseAdopt: documents of harel get the fields that listings and sweeps go by.
+// exerciseAdopt checks that Adopt adds the fields that listings and sweeps query to documents written by
+// harel.
 func exerciseAdopt(t *testing.T, h *harness) {
 	run(t, h.withIndexes, adoptTests)
 }
 
 var adoptTests = tests{
-	"GivesDocumentsOfHarelTheirFieldsOnce": func(t *testing.T, b *bundle) {
+	"BackfillsHarelDocumentsOnce": func(t *testing.T, b *bundle) {
 		b.insert(t, harel("o-1", `{"id":"o-1","definition_id":"M","status":"RUNNING","outcome":null,"active_path":"Wait","parent_id":null,"updated_at":1704067200.5}`, d("Wait", 500.5, "Idle", 400)))
 		b.insert(t, harel("o-2", `{"id":"o-2","definition_id":"M","status":"DONE","outcome":"ok","active_path":null,"parent_id":"o-1","finished_at":1704067201.5}`, d()))
-		owing := harel("o-3", `{"id":"o-3","definition_id":"M","status":"RUNNING"}`, d())
-		owing[4].Value = bson.A{d("seq", 1, "target_id", nil, "event", "{}")}
-		b.insert(t, owing)
+		withEvent := harel("o-3", `{"id":"o-3","definition_id":"M","status":"RUNNING"}`, d())
+		withEvent[4].Value = bson.A{d("seq", 1, "target_id", nil, "event", "{}")}
+		b.insert(t, withEvent)
 		require.Empty(t, b.due(t, 1000, 0))
 		require.EqualValues(t, 3, b.adopt(t))
-		require.EqualValues(t, 0, b.adopt(t), "all are true now")
+		require.EqualValues(t, 0, b.adopt(t), "all fields are up to date")
 
 		doc := b.doc(t, "o-1")
 		require.Equal(t, "RUNNING Wait", doc.Lookup("status").StringValue()+" "+doc.Lookup("active_path").StringValue())
@@ -46,13 +47,13 @@ var adoptTests = tests{
 		b.commit(t, b.load(t, "o-1"), b.everything("ev-1"))
 	},
 
-	"MakesFieldsTrueWhereHarelWroteLast": func(t *testing.T, b *bundle) {
+	"RefreshesFieldsAfterHarelCommit": func(t *testing.T, b *bundle) {
 		o := newOrder("o-1")
 		b.commit(t, o, arms(arm("Wait", 500)))
-		// harel sets the snapshot, the version and the timers, nothing of ours.
+		// harel updates the snapshot, version and timers, but not the derived fields.
 		b.set(t, "o-1", d("version", 2, "data", `{"id":"o-1","definition_id":"orders","status":"FAILED","active_path":"End","outcome":"broken","finished_at":1704067300}`, "timers", d("Other", 300)))
 		loaded := b.load(t, "o-1")
-		require.Equal(t, "FAILED", loaded.Status, "Load knows at once")
+		require.Equal(t, "FAILED", loaded.Status, "Load sees the new status before Adopt")
 		require.EqualValues(t, 1, b.adopt(t))
 		require.Equal(t, []string{"o-1"}, b.list(t, mongostore.ListOptions{Statuses: []string{"FAILED"}}))
 		in := b.inspect(t, "o-1")
@@ -67,7 +68,7 @@ var adoptTests = tests{
 		require.EqualValues(t, 0, b.adopt(t))
 	},
 
-	"LeavesOwnDocumentsByteByByte": func(t *testing.T, b *bundle) {
+	"LeavesOwnDocumentsUnchanged": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", b.everything("ev-1"))
 		b.commit(t, o, b.everything("ev-2"))
 		b.create(t, "o-2")
@@ -86,7 +87,7 @@ var adoptTests = tests{
 		}
 	},
 
-	"WalksAnyNumberOfDocuments": func(t *testing.T, b *bundle) {
+	"ProcessesMultipleBatches": func(t *testing.T, b *bundle) {
 		var docs []any
 		for i := range 450 {
 			id := fmt.Sprintf("o-%03d", i)
@@ -100,7 +101,7 @@ var adoptTests = tests{
 		require.EqualValues(t, 0, b.adopt(t))
 	},
 
-	"DoesNotWriteOverACommitThatWasFaster": func(t *testing.T, b *bundle) {
+	"DoesNotOverwriteConcurrentCommit": func(t *testing.T, b *bundle) {
 		b.insert(t, harel("o-1", `{"id":"o-1","status":"RUNNING"}`, d("Wait", 500)))
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
 		store := b.on(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
@@ -111,7 +112,7 @@ var adoptTests = tests{
 			_, err := store.Adopt(t.Context())
 			adopted <- err
 		}()
-		<-reached // it has read the document
+		<-reached // Adopt has read the document
 		o := b.load(t, "o-1")
 		o.Status = "DONE"
 		b.commit(t, o, arms(arm("Wait", 300)))
@@ -122,7 +123,7 @@ var adoptTests = tests{
 		b.checkInvariants(t)
 	},
 
-	"IsSafeWhileWritersRun": func(t *testing.T, b *bundle) {
+	"IsSafeWithConcurrentWriters": func(t *testing.T, b *bundle) {
 		ids := numbered("o-", 8)
 		for _, id := range ids {
 			b.insert(t, harel(id, `{"id":"`+id+`","status":"RUNNING"}`, d()))
@@ -153,13 +154,12 @@ var adoptTests = tests{
 		b.checkInvariants(t)
 	},
 
-	// A commit that lands between Adopt's read and its write keeps its fields, while the
-	// other documents of the batch get theirs.
-	"LeavesANewerCommitAlone": func(t *testing.T, b *bundle) {
+	// A commit between Adopt's read and write keeps its fields. The rest of the batch is still adopted.
+	"SkipsOnlyConcurrentlyCommittedDocuments": func(t *testing.T, b *bundle) {
 		running := func(id string) string {
 			return `{"id":"` + id + `","definition_id":"order","status":"RUNNING","active_path":"Wait","outcome":null,"parent_id":null,"updated_at":1704067200.5}`
 		}
-		b.create(t, "overtaken") // by harel, which leaves the store's own fields behind
+		b.create(t, "overtaken") // the next line simulates a harel commit, which leaves derived fields stale
 		b.set(t, "overtaken", d("version", 2, "data", running("overtaken")))
 		for _, id := range []string{"calm", "foreign"} {
 			b.insert(t, harel(id, running(id), d()))
@@ -179,7 +179,7 @@ var adoptTests = tests{
 			changed, err := store.Adopt(t.Context())
 			adopted <- result{changed, err}
 		}()
-		<-reached // it has read the documents
+		<-reached // Adopt has read the documents
 		for _, id := range []string{"foreign", "overtaken"} {
 			o := b.load(t, id)
 			o.DefinitionID, o.ParentID, o.Status, o.Outcome, o.ActivePath = "order-2", "parent", "DONE", "paid", "End"
@@ -187,7 +187,7 @@ var adoptTests = tests{
 			newer[id] = b.doc(t, id)
 		}
 		close(release)
-		require.Equal(t, result{changed: 1}, <-adopted, "the calm one")
+		require.Equal(t, result{changed: 1}, <-adopted, "only the document without a concurrent commit changes")
 		require.Equal(t, "RUNNING", b.doc(t, "calm").Lookup("status").StringValue())
 		for id, want := range newer {
 			require.Equal(t, "DONE", want.Lookup("status").StringValue())

@@ -16,8 +16,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseAwake: what has to be done is done at once or on time, whoever has left it. The relays
-// poll once an hour, so nothing here can be found by that.
+// exerciseWakeup checks that a relay delivers work as soon as it is due, whichever process created the work.
+// The relays poll once an hour, so polling cannot make these tests pass.
 func exerciseAwake(t *testing.T, h *harness) {
 	run(t, h.withIndexes, awakeTests)
 	if h.hasTransactions {
@@ -25,7 +25,7 @@ func exerciseAwake(t *testing.T, h *harness) {
 	}
 }
 
-// awake is a relay of one process, and the store of another.
+// wakeupFixture is a running relay and a second store that simulates another process.
 type awake struct {
 	*bundle
 	other     *mongostore.Store
@@ -37,7 +37,7 @@ func startAwake(t *testing.T, b *bundle) *awake {
 	t.Helper()
 	now := func(c *mongostore.Config) { c.Clock = nil }
 	a := &awake{bundle: b, other: b.on(t, b.server.Client(t), now), delivered: make(chan string, 1000), fail: func(int) error { return nil }}
-	b.store = b.on(t, b.server.Client(t, b.opts...), now) // many relays on one client would not all hear others
+	b.store = b.on(t, b.server.Client(t, b.opts...), now) // a separate client, because not all relays on a shared client would get notifications
 	got := deliveries{fail: func(e mongostore.Entry, attempt int) error {
 		if err := a.fail(attempt); err != nil {
 			return err
@@ -49,7 +49,7 @@ func startAwake(t *testing.T, b *bundle) *awake {
 	return a
 }
 
-// commits makes a first commit in the other process.
+// createRemotely creates an execution through the other process's store.
 func (a *awake) commits(t *testing.T, id string, ch mongostore.Changes) {
 	t.Helper()
 	_, err := a.other.Commit(t.Context(), newOrder(id), ch)
@@ -68,16 +68,16 @@ func (a *awake) await(t *testing.T) string {
 }
 
 var awakeTests = tests{
-	"ACommitOfAnotherProcessWakesTheRelay": func(t *testing.T, b *bundle) {
+	"RemoteCommitWakesRelay": func(t *testing.T, b *bundle) {
 		a := startAwake(t, b)
 		for _, id := range numbered("o-", 10) {
 			a.commits(t, id, emit("x"))
 			require.Contains(t, a.await(t), id)
-			<-time.After(time.Duration(len(id)*20) * time.Millisecond) // until the relay has looked again, and sleeps
+			<-time.After(time.Duration(len(id)*20) * time.Millisecond) // let the relay poll again and go idle
 		}
 	},
 
-	"ATimerThatAnotherProcessArmsFiresOnTime": func(t *testing.T, b *bundle) {
+	"RemoteTimerFiresOnTime": func(t *testing.T, b *bundle) {
 		a := startAwake(t, b)
 		for _, id := range numbered("o-", 5) {
 			at := time.Now().Add(200 * time.Millisecond)
@@ -87,7 +87,7 @@ var awakeTests = tests{
 		}
 	},
 
-	"ATimerOfItsOwnProcessFiresOnTime": func(t *testing.T, b *bundle) {
+	"LocalTimerFiresOnTime": func(t *testing.T, b *bundle) {
 		a := startAwake(t, b)
 		for _, id := range numbered("o-", 5) {
 			b.create(t, id, arms(mongostore.TimerOp{Path: "soon", FireAt: time.Now().Add(200 * time.Millisecond)}))
@@ -95,7 +95,7 @@ var awakeTests = tests{
 		}
 	},
 
-	"ARetryComesOnTime": func(t *testing.T, b *bundle) {
+	"RetryRunsOnTime": func(t *testing.T, b *bundle) {
 		a := startAwake(t, b)
 		a.fail = func(attempt int) error {
 			if attempt < 4 {
@@ -107,7 +107,7 @@ var awakeTests = tests{
 		a.await(t)
 	},
 
-	"WhatAnEntryHeldBackComesWhenThatIsBuried": func(t *testing.T, b *bundle) {
+	"BuryingBlockingEntryWakesRelay": func(t *testing.T, b *bundle) {
 		a := startAwake(t, b)
 		var failed atomic.Bool
 		a.fail = func(int) error {
@@ -126,12 +126,12 @@ var awakeTests = tests{
 		require.Contains(t, a.await(t), "o-1")
 	},
 
-	"WhatARelayLeavesWhenItStopsGoesToAnotherAtOnce": func(t *testing.T, b *bundle) {
+	"StoppingRelayWakesAnotherRelay": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) { c.Clock = nil })
 		_, err := store.Commit(t.Context(), newOrder("o-1"), emit("first", "second"))
 		require.NoError(t, err)
-		begun, goOn := make(chan bool, 10), make(chan bool)
-		slow := deliveries{fail: func(mongostore.Entry, int) error { begun <- true; <-goOn; return nil }}
+		begun, resume := make(chan bool, 10), make(chan bool)
+		slow := deliveries{fail: func(mongostore.Entry, int) error { begun <- true; <-resume; return nil }}
 		first, err := store.NewRelay(slow.handlers(), mongostore.RelayConfig{LeaseFor: time.Hour})
 		require.NoError(t, err)
 		ctx, stop := context.WithCancel(t.Context())
@@ -140,12 +140,12 @@ var awakeTests = tests{
 		<-begun
 		a := startAwake(t, b)
 		stop()
-		close(goOn)
+		close(resume)
 		require.Equal(t, "outbox:o-1:2", a.await(t))
 		require.NoError(t, <-ended)
 	},
 
-	"ABellThatIsDroppedIsMadeAgain": func(t *testing.T, b *bundle) {
+	"DroppedNotifierCollectionIsRecreated": func(t *testing.T, b *bundle) {
 		a := startAwake(t, b)
 		for _, id := range numbered("o-", 3) {
 			a.commits(t, id, emit("x"))
@@ -154,7 +154,7 @@ var awakeTests = tests{
 		}
 	},
 
-	"AnIdleRelaySendsNextToNothing": func(t *testing.T, b *bundle) {
+	"IdleRelaySendsFewCommands": func(t *testing.T, b *bundle) {
 		sent := mongotest.Commands{Bells: true}
 		store := b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(c *mongostore.Config) { c.Clock = nil })
 		relay, err := store.NewRelay((&deliveries{}).handlers(), mongostore.RelayConfig{})
@@ -170,15 +170,15 @@ var awakeTests = tests{
 }
 
 var awakeInTransactionsTests = tests{
-	"ACommitInATransactionOfTheCallerWakesTheRelay": func(t *testing.T, b *bundle) {
-		b.byHand = true // the last ones may not be delivered yet, and are due by another clock
+	"CommitInCallerTransactionWakesRelay": func(t *testing.T, b *bundle) {
+		b.byHand = true // the last entries may still be pending, and their due times use the real clock
 		a := startAwake(t, b)
 		client := b.server.Client(t)
 		a.other = b.on(t, client, func(c *mongostore.Config) { c.Clock = nil })
 		session, err := client.StartSession()
 		require.NoError(t, err)
 		defer session.EndSession(context.Background())
-		for n := 0; len(a.delivered) == 0; n++ { // a transaction that takes long is missed, and found with the next
+		for n := 0; len(a.delivered) == 0; n++ { // the relay misses a slow transaction until the next commit wakes it
 			require.Less(t, n, 100, "never delivered")
 			_, err := session.WithTransaction(t.Context(), func(ctx context.Context) (any, error) {
 				return a.other.Commit(ctx, newOrder(fmt.Sprint("o-", n)), emit("x"))

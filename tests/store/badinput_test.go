@@ -15,8 +15,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseBadInput: what can never be written is refused before anything is sent,
-// by a typed error that names the field.
+// exerciseBadInput checks that invalid input is rejected before any command is sent, with a ValidationError
+// that names the field.
 func exerciseBadInput(t *testing.T, h *harness) {
 	run(t, h.bundle, badInputTests)
 }
@@ -102,33 +102,33 @@ func badTable() map[string]badChanges {
 		return mongostore.OutboxEntry{ExecutionID: id, Seq: 1, Token: token}
 	}
 	table := map[string]badChanges{
-		"a target that holds NUL":            {"Changes.Emits[1].TargetID", emitOf(mongostore.Emit{TargetID: "a\x00"})},
-		"a target that is not UTF-8":         {"Changes.Emits[1].TargetID", emitOf(mongostore.Emit{TargetID: "\xff"})},
-		"an event that JSON refuses":         {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: make(chan int)})},
-		"an event whose encoder fails":       {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: cannot{}})},
-		"an event of NaN":                    {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: math.NaN()})},
-		"raw JSON that is none":              {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: json.RawMessage("not json")})},
-		"raw JSON that is empty":             {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: json.RawMessage(nil)})},
-		"raw JSON that is not UTF-8":         {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: json.RawMessage("\"\xff\"")})},
-		"a child without an id":              {"Changes.Spawns[1].ChildID", spawnOf(mongostore.Spawn{RootPath: "x"})},
-		"a child id that holds NUL":          {"Changes.Spawns[1].ChildID", spawnOf(mongostore.Spawn{ChildID: "a\x00"})},
-		"a root path that is not UTF-8":      {"Changes.Spawns[1].RootPath", spawnOf(mongostore.Spawn{ChildID: "c", RootPath: "\xff"})},
-		"a timer without time and cancel":    {"Changes.Timers[1].FireAt", armAt(time.Time{})},
-		"a timer before year 1":              {"Changes.Timers[1].FireAt", armAt(time.Date(0, 12, 31, 0, 0, 0, 0, time.UTC))},
-		"a timer after 9999":                 {"Changes.Timers[1].FireAt", armAt(time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC))},
-		"a timer as late as can be":          {"Changes.Timers[1].FireAt", armAt(time.Unix(math.MaxInt64, 0))},
-		"a timer as early as can be":         {"Changes.Timers[1].FireAt", armAt(time.Unix(math.MinInt64, 0))},
-		"a timer that wraps around in µs":    {"Changes.Timers[1].FireAt", armAt(time.Date(584542, 1, 1, 0, 0, 0, 0, time.UTC))},
-		"an event id that holds NUL":         {"Changes.Processed", mongostore.Changes{Processed: "a\x00"}},
-		"an event id that is not UTF-8":      {"Changes.Processed", mongostore.Changes{Processed: "\xff"}},
-		"a nil ack":                          {"Changes.Acks[0]", ackOf(nil)},
-		"an ack of a type of one's own":      {"Changes.Acks[0]", ackOf(ownTimer{})},
-		"an ack of another execution":        {"Changes.Acks[1]", ackOf(own("o-1", ""), own("o-2", ""))},
-		"a spawn ack of another execution":   {"Changes.Acks[0]", ackOf(mongostore.SpawnEntry{ParentID: "o-2", Seq: 1})},
-		"a timer ack of another execution":   {"Changes.Acks[0]", ackOf(mongostore.Timer{ExecutionID: "o-2", Path: "x", FireAt: at(1)})},
-		"a timer ack whose path holds NUL":   {"Changes.Acks[0].Path", ackOf(mongostore.Timer{ExecutionID: "o-1", Path: "a\x00", FireAt: at(1)})},
-		"acks under two leases":              {"Changes.Acks[1].Token", ackOf(own("o-1", "one"), own("o-1", "two"))},
-		"everything good but the last trace": {"Changes.Trace", mongostore.Changes{Emits: emit(1).Emits, Trace: 5}},
+		"a target that holds NUL":           {"Changes.Emits[1].TargetID", emitOf(mongostore.Emit{TargetID: "a\x00"})},
+		"a target that is not UTF-8":        {"Changes.Emits[1].TargetID", emitOf(mongostore.Emit{TargetID: "\xff"})},
+		"an event that JSON cannot encode":  {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: make(chan int)})},
+		"an event whose encoder fails":      {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: cannot{}})},
+		"an event of NaN":                   {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: math.NaN()})},
+		"raw JSON that is malformed":        {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: json.RawMessage("not json")})},
+		"raw JSON that is empty":            {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: json.RawMessage(nil)})},
+		"raw JSON that is not UTF-8":        {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: json.RawMessage("\"\xff\"")})},
+		"a child without an id":             {"Changes.Spawns[1].ChildID", spawnOf(mongostore.Spawn{RootPath: "x"})},
+		"a child id that holds NUL":         {"Changes.Spawns[1].ChildID", spawnOf(mongostore.Spawn{ChildID: "a\x00"})},
+		"a root path that is not UTF-8":     {"Changes.Spawns[1].RootPath", spawnOf(mongostore.Spawn{ChildID: "c", RootPath: "\xff"})},
+		"a timer without time and cancel":   {"Changes.Timers[1].FireAt", armAt(time.Time{})},
+		"a timer before year 1":             {"Changes.Timers[1].FireAt", armAt(time.Date(0, 12, 31, 0, 0, 0, 0, time.UTC))},
+		"a timer after 9999":                {"Changes.Timers[1].FireAt", armAt(time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC))},
+		"a timer at the maximum time":       {"Changes.Timers[1].FireAt", armAt(time.Unix(math.MaxInt64, 0))},
+		"a timer at the minimum time":       {"Changes.Timers[1].FireAt", armAt(time.Unix(math.MinInt64, 0))},
+		"a timer that wraps around in µs":   {"Changes.Timers[1].FireAt", armAt(time.Date(584542, 1, 1, 0, 0, 0, 0, time.UTC))},
+		"an event id that holds NUL":        {"Changes.Processed", mongostore.Changes{Processed: "a\x00"}},
+		"an event id that is not UTF-8":     {"Changes.Processed", mongostore.Changes{Processed: "\xff"}},
+		"a nil ack":                         {"Changes.Acks[0]", ackOf(nil)},
+		"an ack of a user-defined type":     {"Changes.Acks[0]", ackOf(ownTimer{})},
+		"an ack of another execution":       {"Changes.Acks[1]", ackOf(own("o-1", ""), own("o-2", ""))},
+		"a spawn ack of another execution":  {"Changes.Acks[0]", ackOf(mongostore.SpawnEntry{ParentID: "o-2", Seq: 1})},
+		"a timer ack of another execution":  {"Changes.Acks[0]", ackOf(mongostore.Timer{ExecutionID: "o-2", Path: "x", FireAt: at(1)})},
+		"a timer ack whose path holds NUL":  {"Changes.Acks[0].Path", ackOf(mongostore.Timer{ExecutionID: "o-1", Path: "a\x00", FireAt: at(1)})},
+		"acks under two leases":             {"Changes.Acks[1].Token", ackOf(own("o-1", "one"), own("o-1", "two"))},
+		"valid emits with an invalid trace": {"Changes.Trace", mongostore.Changes{Emits: emit(1).Emits, Trace: 5}},
 	}
 	for name, v := range badDocuments() {
 		table["spawn input: "+name] = badChanges{"Changes.Spawns[1].Input", spawnOf(mongostore.Spawn{ChildID: "c", Input: v})}
@@ -138,7 +138,7 @@ func badTable() map[string]badChanges {
 }
 
 var badInputTests = tests{
-	"InChangesIsNamedAndBurnsNothing": func(t *testing.T, b *bundle) {
+	"InvalidChangesNameFieldAndUseNoSequenceNumbers": func(t *testing.T, b *bundle) {
 		stored := b.create(t, "o-1")
 		before := b.doc(t, "o-1")
 		for name, bad := range badTable() {
@@ -157,7 +157,7 @@ var badInputTests = tests{
 		b.commit(t, stored, mongostore.Changes{})
 	},
 
-	"InTheHeaderIsNamed": func(t *testing.T, b *bundle) {
+	"InvalidHeaderNamesField": func(t *testing.T, b *bundle) {
 		for field, change := range map[string]func(*mongostore.Header){
 			"Header.ID":           func(h *mongostore.Header) { h.ID = "" },
 			"Header.DefinitionID": func(h *mongostore.Header) { h.DefinitionID = "a\x00" },
@@ -181,7 +181,7 @@ var badInputTests = tests{
 		require.Zero(t, b.counter(t, "outbox"))
 	},
 
-	"ThatTheCodecRefusesIsNamedWithTheCodecsError": func(t *testing.T, b *bundle) {
+	"EncodingFailureWrapsCodecError": func(t *testing.T, b *bundle) {
 		bad := &notEncodable{Header: mongostore.Header{ID: "o-1"}}
 		_, err := b.store.Commit(t.Context(), bad, emit(1))
 		requireInvalid(t, err, "Execution")
@@ -198,7 +198,7 @@ var badInputTests = tests{
 		require.Zero(t, b.counter(t, "outbox"))
 	},
 
-	"OfReadsIsNamed": func(t *testing.T, b *bundle) {
+	"InvalidReadArgumentsAreNamed": func(t *testing.T, b *bundle) {
 		for _, id := range []string{"", "a\x00", "\xff"} {
 			requireInvalid(t, b.store.Load(t.Context(), id, &order{}), "id")
 			_, err := b.store.LoadForEvent(t.Context(), id, "ev-1", &order{})
@@ -212,7 +212,7 @@ var badInputTests = tests{
 		}
 	},
 
-	"DoesNotHideACtxThatHasEnded": func(t *testing.T, b *bundle) {
+	"CancelledContextIsReported": func(t *testing.T, b *bundle) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		o := b.create(t, "o-1", b.everything("ev-1"))
@@ -231,7 +231,7 @@ var badInputTests = tests{
 		require.Equal(t, before, b.doc(t, "o-1"))
 	},
 
-	"MayLookOddAndStillBeGood": func(t *testing.T, b *bundle) {
+	"UnusualValidInputIsAccepted": func(t *testing.T, b *bundle) {
 		o := newOrder(" ")
 		ch := emit(nil, "", json.RawMessage("null"), json.RawMessage(` [1, 2] `))
 		ch.Spawns = []mongostore.Spawn{{ChildID: " ", Input: nested(100)}}

@@ -16,13 +16,13 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseBatches: executions that share a command do not affect each other.
+// exerciseBatches checks that executions that share a command do not affect each other.
 func exerciseBatches(t *testing.T, h *harness) {
 	run(t, h.withIndexes, batchTests)
 }
 
-// restoreCounters sets the counters back, as an older backup does, and replaces b.store by a
-// process that started after that.
+// restoreCounters resets the counters to n, as restoring an old backup does, and replaces b.store to simulate
+// a restart.
 func (b *bundle) restoreCounters(t *testing.T, n int64) {
 	t.Helper()
 	b.byHand = true
@@ -31,18 +31,18 @@ func (b *bundle) restoreCounters(t *testing.T, n int64) {
 	b.store = b.with(t, func(*mongostore.Config) {})
 }
 
-// proxied gives another store on the same database, behind a proxy.
+// newProxiedStore returns another store on the same database, and the proxy that it connects through.
 func (b *bundle) proxied(t *testing.T, change func(*mongostore.Config)) (*mongostore.Store, *mongotest.Proxy) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	return b.on(t, b.server.Client(t, append(slices.Clip(b.opts), mongotest.Through(proxy))...), change), proxy
 }
 
-// requireAckMatchesOneExecution lets b get the sequence number of a's entry while one claim holds
-// both, and lets one command ack both.
-func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, beside mongostore.Changes) {
+// requireAckMatchesOneExecution gives a new entry of execution "b" the sequence number of an entry of "a"
+// while one claim holds both. The command that acks both executions must not remove the new entry.
+func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, extra mongostore.Changes) {
 	withTimers := entry
-	withTimers.Timers = beside.Timers
+	withTimers.Timers = extra.Timers
 	for _, id := range []string{"first", "b", "a"} {
 		b.create(t, id, withTimers)
 		b.clock.Advance(time.Second)
@@ -55,7 +55,7 @@ func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, beside mongos
 		}
 		return mongotest.Pass
 	})
-	// When these three run, each worker has queued its ack.
+	// Once these three executions are being handled, each worker has queued its ack.
 	b.enqueue(t, emit("x"), numbered("last-", 3)...)
 	var last atomic.Int64
 	var got deliveries
@@ -82,19 +82,19 @@ func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, beside mongos
 }
 
 var batchTests = tests{
-	"AnAckMatchesNoEventOfAnotherExecution": func(t *testing.T, b *bundle) {
+	"AckIgnoresEventOfOtherExecution": func(t *testing.T, b *bundle) {
 		requireAckMatchesOneExecution(t, b, emit("x"), mongostore.Changes{})
 	},
 
-	"AnAckMatchesNoEventOfAnotherExecutionBesideATimer": func(t *testing.T, b *bundle) {
+	"AckIgnoresEventOfOtherExecutionWithTimer": func(t *testing.T, b *bundle) {
 		requireAckMatchesOneExecution(t, b, emit("x"), arms(arm("later", 4e9)))
 	},
 
-	"AnAckMatchesNoSpawnOfAnotherExecution": func(t *testing.T, b *bundle) {
+	"AckIgnoresSpawnOfOtherExecution": func(t *testing.T, b *bundle) {
 		requireAckMatchesOneExecution(t, b, entryKinds["Spawn"](b), mongostore.Changes{})
 	},
 
-	"AClaimMatchesNoEntryOfAnotherExecution": func(t *testing.T, b *bundle) {
+	"ClaimIgnoresEntryOfOtherExecution": func(t *testing.T, b *bundle) {
 		b.create(t, "b", emit("old"))
 		b.clock.Advance(time.Second)
 		b.create(t, "a", emit("x"))

@@ -14,28 +14,27 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// behind is a bundle with one more store, whose client sits behind a proxy that loses
-// what a test wants to be lost.
+// proxiedBundle is a bundle with a second store that connects through a fault-injecting proxy.
 type behind struct {
 	*bundle
 	proxy  *mongotest.Proxy
-	store  *mongostore.Store // through the proxy
-	direct *mongostore.Store // the bundle's own
+	store  *mongostore.Store // connects through the proxy
+	direct *mongostore.Store // bypasses the proxy
 }
 
-// behind is a store behind a proxy, whose driver repeats nothing: on a replica set that
-// would hide what becomes of a lost reply.
+// withProxy adds a proxied store with driver retries disabled. On a replica set, retries would hide how the
+// store handles a lost reply.
 func (b *bundle) behind(t *testing.T, changes ...func(*mongostore.Config)) *behind {
 	t.Helper()
 	return b.through(t, options.Client().SetRetryWrites(false).SetRetryReads(false), changes...)
 }
 
-// through is a store behind a proxy, whose client has opts.
+// withProxyOptions adds a proxied store whose client uses opts.
 func (b *bundle) through(t *testing.T, opts *options.ClientOptions, changes ...func(*mongostore.Config)) *behind {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	store := b.on(t, b.server.Client(t, mongotest.Through(proxy), opts), func(c *mongostore.Config) {
-		c.OutcomeTimeout = 20 * time.Second // a busy machine takes its time to answer
+		c.OutcomeTimeout = 20 * time.Second // a loaded machine is slow to reply
 		for _, change := range changes {
 			change(c)
 		}
@@ -43,12 +42,11 @@ func (b *bundle) through(t *testing.T, opts *options.ClientOptions, changes ...f
 	return &behind{bundle: b, proxy: proxy, store: store, direct: b.store}
 }
 
-// quick gives up soon.
 func quick(c *mongostore.Config) {
 	c.OutcomeTimeout, c.OpTimeout = 300*time.Millisecond, 2*time.Second
 }
 
-// away is longer than quick gives to one command, and shorter than longDeadline.
+// outageDuration is longer than the OutcomeTimeout of shortTimeouts and shorter than longDeadline.
 const away = 500 * time.Millisecond
 
 func longDeadline(t *testing.T) context.Context {
@@ -58,8 +56,7 @@ func longDeadline(t *testing.T) context.Context {
 	return ctx
 }
 
-// commitOn makes n commits of another writer on top of what stands. It may be called by a
-// proxy's hook.
+// commitAsOtherWriter makes n commits that bypass the proxy. It is safe to call from a proxy hook.
 func (b *behind) commitOn(t *testing.T, id string, n int) {
 	for range n {
 		_, err := b.direct.Update(context.Background(), id, &order{}, mongostore.UpdateOptions{}, func(*mongostore.Changes) error { return nil })
@@ -67,14 +64,14 @@ func (b *behind) commitOn(t *testing.T, id string, n int) {
 	}
 }
 
-// foreignCommit moves the version as harel does, and leaves the store's own fields alone.
+// commitAsHarel increments the version without updating the fields that harel does not know.
 func (b *behind) foreignCommit(t *testing.T, id string) {
 	b.byHand = true
 	_, err := b.executions.UpdateOne(context.Background(), d("_id", id), d("$inc", d("version", 1)))
 	assertNoError(t, err)
 }
 
-// awaitVersion waits for a write that is still on its way.
+// awaitVersion waits until an in-flight write brings the execution to the given version.
 func (b *behind) awaitVersion(t *testing.T, id string, version int64) {
 	require.Eventually(t, func() bool {
 		var o order
@@ -83,8 +80,8 @@ func (b *behind) awaitVersion(t *testing.T, id string, version int64) {
 	}, mongotest.Timeout, 2*time.Millisecond)
 }
 
-// unknown makes a commit whose outcome stays open: its write and the reply to it are
-// treated as onRequest and onReply say, and nothing answers afterwards.
+// commitWithUnknownOutcome makes a commit that fails with ErrUnknownOutcome. The proxy applies onRequest to
+// the write and onReply to its reply, then cuts all later reads and writes until the commit returns.
 func (b *behind) unknown(t *testing.T, exe mongostore.Execution, ch mongostore.Changes, onRequest, onReply mongotest.Action) {
 	t.Helper()
 	before := exe.ExecutionHeader().Version
@@ -111,14 +108,14 @@ func (b *behind) unknown(t *testing.T, exe mongostore.Execution, ch mongostore.C
 	_, err := b.store.Commit(t.Context(), exe, ch)
 	require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 	require.NotErrorIs(t, err, mongostore.ErrConflict)
-	require.Equal(t, before, exe.ExecutionHeader().Version, "the version in memory is unmoved")
+	require.Equal(t, before, exe.ExecutionHeader().Version, "the in-memory version is unchanged")
 	b.proxy.OnRequest(nil)
 	b.proxy.OnReply(nil)
 }
 
-// leaves makes the server go away with the first reply to a command, and come back
-// after a while; zero: it stays away.
-func (b *behind) leaves(command string, away time.Duration) {
+// disconnectAfter cuts the first reply to command, then refuses connections for the given duration, or
+// forever if it is zero.
+func (b *behind) leaves(command string, outage time.Duration) {
 	var once sync.Once
 	b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 		action := mongotest.Pass
@@ -127,8 +124,8 @@ func (b *behind) leaves(command string, away time.Duration) {
 				action = mongotest.Cut
 				b.proxy.Refuse(true)
 				b.proxy.CutAll()
-				if away > 0 {
-					time.AfterFunc(away, func() { b.proxy.Refuse(false) })
+				if outage > 0 {
+					time.AfterFunc(outage, func() { b.proxy.Refuse(false) })
 				}
 			})
 		}
@@ -136,15 +133,16 @@ func (b *behind) leaves(command string, away time.Duration) {
 	})
 }
 
-// lose puts an execution that is at version 2 back to an earlier document, as a standalone
-// does that is killed before its journal is written. It tells whether it was at version 2.
+// rollBack replaces an execution at version 2 with an earlier document, as when a standalone is killed before
+// it flushes its journal. It reports whether the execution was at version 2.
 func (b *behind) lose(t *testing.T, before bson.Raw) bool {
 	id := before.Lookup("_id").StringValue()
 	res, err := b.executions.ReplaceOne(context.Background(), d("_id", id, "version", 2), before)
 	return assertNoError(t, err) && res.ModifiedCount == 1
 }
 
-// endsWithTheWrite gives a ctx that ends when the server has written, and applies an action to all replies.
+// cancelOnInsertReply returns a context that is cancelled once the server has executed an insert. The proxy
+// applies the reply action to all insert, update and find replies.
 func (b *behind) endsWithTheWrite(t *testing.T, reply mongotest.Action) context.Context {
 	ctx, cancel := context.WithCancel(t.Context())
 	late := mongotest.Always(reply, "insert", "update", "find")

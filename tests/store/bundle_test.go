@@ -16,13 +16,13 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// harness is what all tests on one server share.
+// harness holds the state shared by all tests on one server.
 type harness struct {
 	server          *mongotest.Server
 	client          *mongo.Client
 	opts            []*options.ClientOptions
 	hasTransactions bool
-	failing         sync.Mutex // for fail
+	failing         sync.Mutex // held by the test that has set a fail point
 }
 
 func newHarness(t *testing.T, server *mongotest.Server, opts ...*options.ClientOptions) *harness {
@@ -36,21 +36,22 @@ func newHarness(t *testing.T, server *mongotest.Server, opts ...*options.ClientO
 	return &harness{server: server, client: client, opts: opts, hasTransactions: hello.SetName != ""}
 }
 
-// fail sets a fail point on the server and returns what clears it; the end of the test
-// clears it too.
+// setFailPoint sets a fail point on the server and returns a function that clears it. The test's cleanup also
+// clears it.
 func (h *harness) fail(t *testing.T, point mongotest.FailPoint) (clear func()) {
 	t.Helper()
 	h.failsAlone(t)
 	return mongotest.FailCommand(t, h.server.Client(t), point)
 }
 
-// failsAlone waits until no other test has a fail point: a server has one at a time.
+// lockFailPoint reserves the server's only fail point until the test ends.
 func (h *harness) failsAlone(t *testing.T) {
 	h.failing.Lock()
 	t.Cleanup(h.failing.Unlock)
 }
 
-// bundle is what one test works with.
+// bundle is the fixture of one test: a database, a store, a fake clock, and helpers that fail the test on
+// error.
 type bundle struct {
 	*harness
 	store      *mongostore.Store
@@ -58,10 +59,10 @@ type bundle struct {
 	clock      *mongostoretest.Clock
 	damage     *damageLog
 	database   string
-	db         *mongo.Database // by a plain client
+	db         *mongo.Database // uses a client with default options
 	executions *mongo.Collection
 	counters   *mongo.Collection
-	byHand     bool // documents were written around the store
+	byHand     bool // skips the final invariant check, for tests that write documents directly
 }
 
 func (h *harness) bundle(t *testing.T) *bundle {
@@ -84,7 +85,7 @@ func (h *harness) bundleIn(t *testing.T, plain *mongo.Client, name string) *bund
 	return b
 }
 
-// withIndexes is a bundle after Setup, on a database that tests use in turn.
+// withIndexes returns a bundle on a reused database on which Setup has run.
 func (h *harness) withIndexes(t *testing.T) *bundle {
 	t.Helper()
 	plain, name := h.server.IndexedDatabase(t, "executions", func(_ *mongo.Client, name string) {
@@ -95,7 +96,7 @@ func (h *harness) withIndexes(t *testing.T) *bundle {
 	return h.bundleIn(t, plain, name)
 }
 
-// withOwnIndexes is withIndexes on a new database, for a test whose writes may outlast it.
+// withOwnIndexes is like withIndexes but uses a new database, for a test whose writes may outlast it.
 func (h *harness) withOwnIndexes(t *testing.T) *bundle {
 	t.Helper()
 	b := h.bundle(t)
@@ -103,27 +104,26 @@ func (h *harness) withOwnIndexes(t *testing.T) *bundle {
 	return b
 }
 
-// with gives another store on the same database.
+// newStore returns another store on the same database, with change applied to its Config.
 func (b *bundle) with(t *testing.T, change func(*mongostore.Config)) *mongostore.Store {
 	t.Helper()
 	return b.on(t, b.client, change)
 }
 
-// on gives another store on the same database, by another client.
+// newStoreOn is like newStore but uses the given client.
 func (b *bundle) on(t *testing.T, client *mongo.Client, change func(*mongostore.Config)) *mongostore.Store {
 	t.Helper()
 	cfg := b.cfg
 	change(&cfg)
 	store, err := mongostore.New(client, cfg)
 	require.NoError(t, err)
-	if client == b.client { // it outlives the test, and the next test may use the same database
+	if client == b.client { // the shared client outlives the test, and the next test may reuse the database
 		t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })
 	}
 	return store
 }
 
-// rounds is the whole number on a standalone, a tenth of it where the suite runs once more
-// and under -short.
+// rounds scales an iteration count: n on a standalone, a tenth of n on a replica set or with -short.
 func (b *bundle) rounds(n int) int {
 	if b.hasTransactions || testing.Short() {
 		return max(n/10, 1)
@@ -160,7 +160,7 @@ func (b *bundle) inspect(t *testing.T, id string) *mongostore.Inspection {
 	return in
 }
 
-// list gives the ids of one page.
+// list returns the execution IDs on one page of List.
 func (b *bundle) list(t *testing.T, opts mongostore.ListOptions) []string {
 	t.Helper()
 	page, err := b.store.List(t.Context(), opts)
@@ -203,7 +203,7 @@ func (b *bundle) claim(t *testing.T, limit int) []*mongostore.Lease {
 	return leases
 }
 
-// claimOnly claims what must be the only execution that is due.
+// claimOnly claims due executions, requires exactly one, and returns its lease.
 func (b *bundle) claimOnly(t *testing.T) *mongostore.Lease {
 	t.Helper()
 	leases := b.claim(t, 10)
@@ -215,7 +215,7 @@ func (b *bundle) letters(t *testing.T, opts mongostore.DeadLetterOptions) []mong
 	t.Helper()
 	var all []mongostore.DeadLetter
 	for pages := 0; ; pages++ {
-		require.Less(t, pages, 1000, "a listing that never ends")
+		require.Less(t, pages, 1000, "pagination does not terminate")
 		page, err := b.store.DeadLetters(t.Context(), opts)
 		require.NoError(t, err)
 		if opts.Limit > 0 {
@@ -246,7 +246,7 @@ func (b *bundle) appendTrace(t *testing.T, id string, step any) {
 	require.NoError(t, b.store.AppendTrace(t.Context(), id, step))
 }
 
-// insert writes a document around the store.
+// insert inserts a document directly, bypassing the store.
 func (b *bundle) insert(t *testing.T, doc any) {
 	t.Helper()
 	b.byHand = true
@@ -254,13 +254,13 @@ func (b *bundle) insert(t *testing.T, doc any) {
 	require.NoError(t, err)
 }
 
-// set changes fields of a document around the store.
+// set sets fields of a document directly, bypassing the store.
 func (b *bundle) set(t *testing.T, id any, fields bson.D) {
 	t.Helper()
 	b.change(t, id, bson.D{{Key: "$set", Value: fields}})
 }
 
-// unset removes fields of a document around the store.
+// unset removes fields of a document directly, bypassing the store.
 func (b *bundle) unset(t *testing.T, id any, fields ...string) {
 	t.Helper()
 	var gone bson.D
@@ -278,7 +278,7 @@ func (b *bundle) change(t *testing.T, id any, update bson.D) {
 	require.EqualValues(t, 1, res.MatchedCount, "no document %v", id)
 }
 
-// lease puts a lease on a document, as a claim does.
+// lease writes a one-minute lease into a document, as a claim does.
 func (b *bundle) lease(t *testing.T, id, token string) {
 	t.Helper()
 	b.set(t, id, bson.D{{Key: "lease", Value: bson.D{
@@ -286,7 +286,7 @@ func (b *bundle) lease(t *testing.T, id, token string) {
 	}}})
 }
 
-// doc is the stored document, byte by byte.
+// doc returns the raw stored document.
 func (b *bundle) doc(t *testing.T, id any) bson.Raw {
 	t.Helper()
 	raw, err := b.executions.FindOne(t.Context(), bson.D{{Key: "_id", Value: id}}).Raw()
@@ -294,7 +294,7 @@ func (b *bundle) doc(t *testing.T, id any) bson.Raw {
 	return raw
 }
 
-// count is how many documents the executions collection holds.
+// count returns the number of documents in the executions collection.
 func (b *bundle) count(t *testing.T) int {
 	t.Helper()
 	n, err := b.executions.CountDocuments(t.Context(), bson.D{})
@@ -302,7 +302,7 @@ func (b *bundle) count(t *testing.T) int {
 	return int(n)
 }
 
-// counter is the stored n of a counter, 0 if there is none.
+// counter returns the value of a sequence counter, or 0 if the counter does not exist.
 func (b *bundle) counter(t *testing.T, name string) int64 {
 	t.Helper()
 	raw, err := b.counters.FindOne(t.Context(), bson.D{{Key: "_id", Value: name}}).Raw()

@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseBuryInFlight: an entry that is buried while its handler runs takes effect once.
+// exerciseBuryInFlight checks that an entry dead-lettered while its handler runs takes effect only once.
 func exerciseBuryInFlight(t *testing.T, h *harness) {
 	for kind, create := range entryKinds {
 		t.Run(kind, func(t *testing.T) {
@@ -25,7 +25,7 @@ func exerciseBuryInFlight(t *testing.T, h *harness) {
 	}
 }
 
-// entryKinds are changes that make one entry due.
+// entryKinds maps each kind of entry to changes that create one due entry of that kind.
 var entryKinds = map[string]func(b *bundle) mongostore.Changes{
 	"Event": func(*bundle) mongostore.Changes { return emit("pay") },
 	"Spawn": func(*bundle) mongostore.Changes {
@@ -36,7 +36,7 @@ var entryKinds = map[string]func(b *bundle) mongostore.Changes{
 	},
 }
 
-// handleAll gives handlers that treat all kinds of entries alike.
+// handleAll returns Handlers that pass every kind of entry to handle.
 func handleAll(handle func(context.Context, mongostore.Entry) error) mongostore.Handlers {
 	return mongostore.Handlers{
 		Outbox: func(ctx context.Context, e mongostore.OutboxEntry) error { return handle(ctx, e) },
@@ -58,7 +58,7 @@ func entriesOf(l *mongostore.Lease) (all []mongostore.Entry) {
 	return all
 }
 
-// ack is AckOutbox, AckSpawn or DeleteTimer.
+// ack calls AckOutbox, AckSpawn or DeleteTimer, depending on the kind of entry.
 func (b *bundle) ack(ctx context.Context, e mongostore.Entry) error {
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
@@ -69,7 +69,7 @@ func (b *bundle) ack(ctx context.Context, e mongostore.Entry) error {
 	return b.store.DeleteTimer(ctx, e.(mongostore.Timer))
 }
 
-// deadAfter drains with a handler, and counts the dead letters that are left.
+// drainAndCountDead drains one entry with handle and returns the number of dead letters left.
 func (b *bundle) deadAfter(t *testing.T, handle func(context.Context, mongostore.Entry) error) int {
 	t.Helper()
 	r, err := b.store.NewRelay(handleAll(handle), mongostore.RelayConfig{})
@@ -78,13 +78,13 @@ func (b *bundle) deadAfter(t *testing.T, handle func(context.Context, mongostore
 	return len(b.inspect(t, "o").Dead)
 }
 
-// buryAsOperator buries an entry as the command does: without the lease.
+// buryAsOperator dead-letters an entry without a lease token, as the command-line tool does.
 func (b *bundle) buryAsOperator(t *testing.T, e mongostore.Entry) error {
 	return b.store.Bury(t.Context(), withoutToken(e), errors.New("by an operator"))
 }
 
 var buryInFlightTests = tests{
-	"TheHandlersCommitRemovesTheLetter": func(t *testing.T, b *bundle) {
+	"HandlerCommitRemovesDeadLetter": func(t *testing.T, b *bundle) {
 		var entry mongostore.Entry
 		require.Zero(t, b.deadAfter(t, func(ctx context.Context, e mongostore.Entry) error {
 			entry = e
@@ -95,7 +95,7 @@ var buryInFlightTests = tests{
 		require.Zero(t, n)
 	},
 
-	"ACommitRemovesOnlyTheLettersThatItAcks": func(t *testing.T, b *bundle) {
+	"CommitRemovesOnlyAckedDeadLetters": func(t *testing.T, b *bundle) {
 		e := b.pending(t)
 		require.NoError(t, b.buryAsOperator(t, e))
 		for _, create := range entryKinds {
@@ -115,11 +115,11 @@ var buryInFlightTests = tests{
 		}
 	},
 
-	"TheHandlersSuccessRemovesTheLetter": func(t *testing.T, b *bundle) {
+	"HandlerSuccessRemovesDeadLetter": func(t *testing.T, b *bundle) {
 		require.Zero(t, b.deadAfter(t, func(_ context.Context, e mongostore.Entry) error { return b.buryAsOperator(t, e) }))
 	},
 
-	"TheHandlersSuccessRemovesTheLetterIfItHasEmitted": func(t *testing.T, b *bundle) {
+	"HandlerSuccessAfterEmitRemovesDeadLetter": func(t *testing.T, b *bundle) {
 		first := b.pending(t).EntryID()
 		b.runUntilIdle(t, handleAll(func(ctx context.Context, e mongostore.Entry) error {
 			if e.EntryID() != first {
@@ -130,22 +130,22 @@ var buryInFlightTests = tests{
 		require.Empty(t, b.inspect(t, "o").Dead)
 	},
 
-	"TheHoldersAckRemovesTheLetter": func(t *testing.T, b *bundle) {
+	"LeaseHolderAckRemovesDeadLetter": func(t *testing.T, b *bundle) {
 		e := entriesOf(b.claimOnly(t))[0]
 		require.NoError(t, b.buryAsOperator(t, e))
 		require.NoError(t, b.ack(t.Context(), withoutToken(e)))
-		require.Len(t, b.inspect(t, "o").Dead, 1, "an ack without a lease leaves it")
+		require.Len(t, b.inspect(t, "o").Dead, 1, "an ack without a lease token keeps the dead letter")
 		require.NoError(t, b.ack(t.Context(), e))
 		require.Empty(t, b.inspect(t, "o").Dead)
 	},
 
-	"TheHandlersOwnBurialStays": func(t *testing.T, b *bundle) {
+	"DeadLetterCreatedByHandlerIsKept": func(t *testing.T, b *bundle) {
 		require.Equal(t, 1, b.deadAfter(t, func(ctx context.Context, e mongostore.Entry) error {
 			return b.store.Bury(ctx, withoutToken(e), nil)
 		}))
 	},
 
-	"ARequeueOfTheHandlersOwnBurialIsDelivered": func(t *testing.T, b *bundle) {
+	"EntryBuriedAndRequeuedByHandlerIsRedelivered": func(t *testing.T, b *bundle) {
 		calls := 0
 		r, err := b.store.NewRelay(handleAll(func(ctx context.Context, e mongostore.Entry) error {
 			if calls++; calls > 1 {
@@ -160,7 +160,7 @@ var buryInFlightTests = tests{
 		require.Equal(t, 2, calls)
 	},
 
-	"TheLetterStaysIfTheHolderBuriesItToo": func(t *testing.T, b *bundle) {
+	"DeadLetterIsKeptIfLeaseHolderAlsoBuries": func(t *testing.T, b *bundle) {
 		l := b.claimOnly(t)
 		require.NoError(t, b.buryAsOperator(t, entriesOf(l)[0]))
 		require.NoError(t, b.store.Bury(t.Context(), entriesOf(l)[0], nil))
@@ -168,7 +168,7 @@ var buryInFlightTests = tests{
 		require.Len(t, b.inspect(t, "o").Dead, 1)
 	},
 
-	"TheLetterStaysIfTheHandlerFails": func(t *testing.T, b *bundle) {
+	"DeadLetterIsKeptIfHandlerFails": func(t *testing.T, b *bundle) {
 		l := b.claimOnly(t)
 		require.NoError(t, b.buryAsOperator(t, entriesOf(l)[0]))
 		require.NoError(t, b.store.Retry(t.Context(), l, 0, nil))

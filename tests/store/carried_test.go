@@ -16,7 +16,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseCarried: what Config.Carry gives at a commit comes back with its entries.
+// exerciseCarried checks that metadata returned by Config.Carry at commit time is propagated to the commit's
+// entries.
 func exerciseCarried(t *testing.T, h *harness) {
 	run(t, func(t *testing.T) *bundle {
 		b := h.withIndexes(t)
@@ -27,7 +28,7 @@ func exerciseCarried(t *testing.T, h *harness) {
 
 type requestKey struct{}
 
-// carry lets the name of a request go along, and something odd.
+// carryRequestName propagates the request name in ctx, plus keys and values that need escaping.
 func carry(ctx context.Context) map[string]string {
 	if name, ok := ctx.Value(requestKey{}).(string); ok {
 		return map[string]string{"request": name, "$odd.": "ü\n", "": "<&>"}
@@ -35,14 +36,14 @@ func carry(ctx context.Context) map[string]string {
 	return map[string]string{}
 }
 
-// during commits in a request that has a name.
+// commitInRequest commits with a request name in the context.
 func (b *bundle) during(t *testing.T, request string, exe mongostore.Execution, ch mongostore.Changes) {
 	t.Helper()
 	_, err := b.store.Commit(context.WithValue(t.Context(), requestKey{}, request), exe, ch)
 	require.NoError(t, err)
 }
 
-// requests are the names of those in which entries were committed, in order.
+// requestNames returns the request name propagated with each entry, or "" for an entry without metadata.
 func requests[E interface{ Carried() map[string]string }](t *testing.T, entries []E) []string {
 	t.Helper()
 	names := []string{}
@@ -56,7 +57,7 @@ func requests[E interface{ Carried() map[string]string }](t *testing.T, entries 
 	return names
 }
 
-// timersCarried are the names of the timers beside which something stands.
+// timersCarried returns the keys of the timers that have stored metadata.
 func (b *bundle) timersCarried(t *testing.T, id string) []string {
 	t.Helper()
 	doc, _ := b.doc(t, id).Lookup("timers_carried").DocumentOK()
@@ -67,7 +68,7 @@ func (b *bundle) timersCarried(t *testing.T, id string) []string {
 }
 
 var carriedTests = tests{
-	"ComesBackWithEachEntryOfTheCommit": func(t *testing.T, b *bundle) {
+	"IsReturnedWithEveryEntry": func(t *testing.T, b *bundle) {
 		entries := func(path string, second float64) mongostore.Changes {
 			ch := emit("event of " + path)
 			ch.Spawns, ch.Timers = []mongostore.Spawn{{ChildID: "child of " + path}}, []mongostore.TimerOp{arm(path, second)}
@@ -86,7 +87,7 @@ var carriedTests = tests{
 		require.Equal(t, want, requests(t, b.spawns(t, 0)))
 		require.Equal(t, want, requests(t, b.due(t, 4, 0)))
 		require.Equal(t, want[:2], requests(t, b.due(t, 2, 0)))
-		require.Equal(t, map[string]float64{"\uFF3Csa\uFF0Eb": 1, "c": 2, "d": 3}, timersOf(t, b.doc(t, "o")), "a timer is a number")
+		require.Equal(t, map[string]float64{"\uFF3Csa\uFF0Eb": 1, "c": 2, "d": 3}, timersOf(t, b.doc(t, "o")), "timers are still stored as plain numbers")
 
 		l := b.claimOnly(t)
 		require.Equal(t, want, requests(t, l.Outbox))
@@ -96,7 +97,7 @@ var carriedTests = tests{
 		require.Empty(t, b.timersCarried(t, "o"))
 	},
 
-	"StoresNothingWhereThereIsNothing": func(t *testing.T, b *bundle) {
+	"StoresNothingWithoutMetadataOrEntries": func(t *testing.T, b *bundle) {
 		without := b.with(t, func(*mongostore.Config) {})
 		for id, store := range map[string]*mongostore.Store{"no hook": without, "an empty map": b.store} {
 			o := newOrder(id)
@@ -110,7 +111,7 @@ var carriedTests = tests{
 		require.NotContains(t, b.doc(t, "o").String(), "carried")
 	},
 
-	"ATimerThatIsArmedAgainHasWhatItsLastCommitCarried": func(t *testing.T, b *bundle) {
+	"RescheduledTimerHasLatestMetadata": func(t *testing.T, b *bundle) {
 		o := newOrder("o")
 		armed := func(second float64) mongostore.Changes { return arms(arm("x", second)) }
 		b.during(t, "first", o, armed(10))
@@ -120,12 +121,12 @@ var carriedTests = tests{
 		require.Equal(t, []string{""}, requests(t, b.due(t, 30, 0)))
 		require.Empty(t, b.timersCarried(t, "o"))
 		b.during(t, "third", o, armed(40))
-		b.set(t, "o", d("timers.x", 50.0)) // as harel does it
-		require.Equal(t, []string{""}, requests(t, b.due(t, 60, 0)), "it was carried to another timer")
+		b.set(t, "o", d("timers.x", 50.0)) // reschedule as harel does
+		require.Equal(t, []string{""}, requests(t, b.due(t, 60, 0)), "the metadata belongs to the previous fire time")
 		require.Equal(t, []string{""}, requests(t, b.inspect(t, "o").Timers))
 	},
 
-	"GoesWithTheTimer": func(t *testing.T, b *bundle) {
+	"IsRemovedWithTimer": func(t *testing.T, b *bundle) {
 		o := newOrder("o")
 		var ops []mongostore.TimerOp
 		for i, path := range []string{"cancelled", "acked", "deleted", "completed", "late"} {
@@ -136,19 +137,19 @@ var carriedTests = tests{
 		due := b.due(t, 4, 0)
 		b.during(t, "more", o, mongostore.Changes{
 			Emits: emit(3).Emits, Timers: []mongostore.TimerOp{{Path: "cancelled", Cancel: true}, arm("late", 5)},
-			Acks: []mongostore.Entry{due[1], b.outbox(t, 1)[0]}, // an update by a pipeline
+			Acks: []mongostore.Entry{due[1], b.outbox(t, 1)[0]}, // forces a pipeline update
 		})
 		require.Equal(t, []string{"r", "more"}, requests(t, b.outbox(t, 0)))
 		require.NoError(t, b.store.DeleteTimer(t.Context(), due[2]))
 		require.Equal(t, []string{"completed", "late"}, b.timersCarried(t, "o"))
 		l := b.claimOnly(t)
-		b.during(t, "again", o, arms(arm("late", 6))) // while the handler of the earlier one works
+		b.during(t, "again", o, arms(arm("late", 6))) // reschedule while the previous firing is being handled
 		require.NoError(t, b.store.Complete(t.Context(), l))
 		require.Equal(t, []string{"late"}, b.timersCarried(t, "o"))
 		require.Equal(t, []string{"again"}, requests(t, b.due(t, 6, 0)))
 	},
 
-	"DeadLettersKeepItAndRequeueGivesItBack": func(t *testing.T, b *bundle) {
+	"SurvivesBuryAndRequeue": func(t *testing.T, b *bundle) {
 		ch := emit("1", "2")
 		ch.Spawns, ch.Timers = []mongostore.Spawn{{ChildID: "c"}}, []mongostore.TimerOp{arm("x.y", 1), arm("z", 1)}
 		o := newOrder("o")
@@ -163,7 +164,7 @@ var carriedTests = tests{
 		for _, letter := range b.letters(t, mongostore.DeadLetterOptions{}) {
 			require.Equal(t, "r", letter.Entry.(interface{ Carried() map[string]string }).Carried()["request"])
 			bare := letter.Entry
-			if timer, ok := bare.(mongostore.Timer); ok { // as somebody names it who has only its id
+			if timer, ok := bare.(mongostore.Timer); ok { // a caller that knows only the timer's ID has no metadata
 				bare = mongostore.Timer{ExecutionID: timer.ExecutionID, Path: timer.Path, FireAt: timer.FireAt}
 			}
 			n, err := b.store.Requeue(t.Context(), bare)
@@ -176,7 +177,7 @@ var carriedTests = tests{
 		require.Equal(t, []string{"r", "again"}, requests(t, l.Timers))
 	},
 
-	"DeadLettersOfOthersHaveNothing": func(t *testing.T, b *bundle) {
+	"BuryAndRequeueAddNoMetadata": func(t *testing.T, b *bundle) {
 		b.create(t, "o", arms(arm("x", 1)))
 		due := b.due(t, 1, 0)
 		require.NoError(t, b.store.Bury(t.Context(), due[0], nil))
@@ -186,7 +187,7 @@ var carriedTests = tests{
 		require.NotContains(t, b.doc(t, "o").String(), "carried")
 	},
 
-	"ARelayDeliversItFromStepToStep": func(t *testing.T, b *bundle) {
+	"RelayDeliversMetadataOfEachStep": func(t *testing.T, b *bundle) {
 		o := newOrder("o")
 		b.during(t, "request", o, emit(1))
 		var seen []string
@@ -216,13 +217,13 @@ var carriedTests = tests{
 		require.Equal(t, []string{"request", "step 1", "step 2", "step 3"}, seen)
 	},
 
-	"OfTooMuchTheLongestIsLeftOut": func(t *testing.T, b *bundle) {
+	"DropsOversizedAndInvalidValues": func(t *testing.T, b *bundle) {
 		for name, c := range map[string]struct{ given, want map[string]string }{
-			"too long":    {map[string]string{"id": "1", "long": filler(4096), "rest": filler(4000)}, map[string]string{"id": "1", "rest": filler(4000)}},
-			"as it fits":  {map[string]string{"id": filler(4094)}, map[string]string{"id": filler(4094)}},
-			"not UTF-8":   {map[string]string{"id": "1", "a": "\xff", "\xff": "b"}, map[string]string{"id": "1"}},
-			"all of it":   {map[string]string{"id": filler(4095)}, nil},
-			"sound empty": {map[string]string{"": ""}, map[string]string{"": ""}},
+			"too long":            {map[string]string{"id": "1", "long": filler(4096), "rest": filler(4000)}, map[string]string{"id": "1", "rest": filler(4000)}},
+			"at the limit":        {map[string]string{"id": filler(4094)}, map[string]string{"id": filler(4094)}},
+			"not UTF-8":           {map[string]string{"id": "1", "a": "\xff", "\xff": "b"}, map[string]string{"id": "1"}},
+			"only value too long": {map[string]string{"id": filler(4095)}, nil},
+			"empty key and value": {map[string]string{"": ""}, map[string]string{"": ""}},
 		} {
 			var log lockedBuffer
 			store := b.with(t, func(cfg *mongostore.Config) {
@@ -244,7 +245,7 @@ var carriedTests = tests{
 		require.Len(t, b.inspect(t, "many").Outbox[0].Carried(), 32)
 	},
 
-	"NeverMakesACommitFail": func(t *testing.T, b *bundle) {
+	"NeverFailsCommit": func(t *testing.T, b *bundle) {
 		b.store = b.with(t, func(cfg *mongostore.Config) {
 			cfg.Carry = func(context.Context) map[string]string { return map[string]string{"long": filler(4000)} }
 		})
@@ -253,7 +254,7 @@ var carriedTests = tests{
 		b.commit(t, full, emit(1))
 		require.Nil(t, b.inspect(t, "full").Outbox[0].Carried())
 
-		b.commit(t, newOrder("many"), emit(make([]any, 5000)...)) // 20 MB in all
+		b.commit(t, newOrder("many"), emit(make([]any, 5000)...)) // 20 MB of metadata in total
 		require.Len(t, b.inspect(t, "many").Outbox, 5000)
 
 		damaged := b.create(t, "damaged")
@@ -267,24 +268,24 @@ var carriedTests = tests{
 		}
 	},
 
-	"ACommitThatIsRepeatedIsTheSameWhateverItCarries": func(t *testing.T, b *bundle) {
+	"RetriedCommitIsRecognizedDespiteNewMetadata": func(t *testing.T, b *bundle) {
 		tries := 0
-		behind := b.behind(t, quick, func(cfg *mongostore.Config) {
+		proxied := b.behind(t, quick, func(cfg *mongostore.Config) {
 			cfg.Carry = func(context.Context) map[string]string {
 				tries++
 				return map[string]string{"request": fmt.Sprint(tries)}
 			}
 		})
 		o := newOrder("o")
-		behind.unknown(t, o, emit(1), mongotest.Pass, mongotest.Cut)
-		_, err := behind.store.Commit(t.Context(), o, emit(1))
+		proxied.unknown(t, o, emit(1), mongotest.Pass, mongotest.Cut)
+		_, err := proxied.store.Commit(t.Context(), o, emit(1))
 		require.NoError(t, err)
 		entries := b.outbox(t, 0)
 		require.Len(t, entries, 1)
 		require.Equal(t, "1", entries[0].Carried()["request"])
 	},
 
-	"WhatCannotBeReadIsNothing": func(t *testing.T, b *bundle) {
+	"MalformedMetadataIsIgnored": func(t *testing.T, b *bundle) {
 		for id, text := range map[string]any{"no text": 5, "no JSON": "{", "no map": "[]", "empty": "{}", "no names": bson.D{}} {
 			b.create(t, id, emit(1))
 			b.set(t, id, d("outbox.0.carried", text))

@@ -10,13 +10,14 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseChildren: a child is created once, whoever tries how often.
+// exerciseChildren checks that CreateChild creates a child exactly once, despite retries and concurrent
+// callers.
 func exerciseChildren(t *testing.T, h *harness) {
 	run(t, h.bundle, childTests)
 }
 
 var childTests = tests{
-	"IsCreatedWithItsIDAndItsParent": func(t *testing.T, b *bundle) {
+	"SetsIDAndParentID": func(t *testing.T, b *bundle) {
 		e := b.spawned(t, "p-1", "p-1/c1")
 		c := child()
 		res, err := b.store.CreateChild(t.Context(), e, c, b.everything("ev-1"))
@@ -32,7 +33,7 @@ var childTests = tests{
 		b.commit(t, c, mongostore.Changes{})
 	},
 
-	"IsNotCreatedAgainHoweverFarItHasCome": func(t *testing.T, b *bundle) {
+	"DoesNotRecreateAdvancedChild": func(t *testing.T, b *bundle) {
 		e := b.spawned(t, "p-1", "p-1/c1")
 		c := child()
 		_, err := b.store.CreateChild(t.Context(), e, c, mongostore.Changes{})
@@ -42,13 +43,13 @@ var childTests = tests{
 		}
 		before := b.doc(t, "p-1/c1")
 		again := child()
-		res, err := b.store.CreateChild(t.Context(), e, again, b.everything("ev-2")) // the relay died before AckSpawn
+		res, err := b.store.CreateChild(t.Context(), e, again, b.everything("ev-2")) // as after a relay crash before AckSpawn
 		require.NoError(t, err)
 		require.Equal(t, mongostore.CommitResult{Version: 4, Deduplicated: true}, res)
 		require.Equal(t, before, b.doc(t, "p-1/c1"))
 	},
 
-	"GivesErrExistsForAnExecutionOfAnotherParent": func(t *testing.T, b *bundle) {
+	"ReturnsErrExistsForOtherParent": func(t *testing.T, b *bundle) {
 		root := b.create(t, "root")
 		others := b.spawned(t, "p-2", "of p-2")
 		_, err := b.store.CreateChild(t.Context(), others, child(), mongostore.Changes{})
@@ -64,7 +65,7 @@ var childTests = tests{
 		}
 	},
 
-	"FillsWhatAppendTraceMade": func(t *testing.T, b *bundle) {
+	"FillsTraceStub": func(t *testing.T, b *bundle) {
 		e := b.spawned(t, "p-1", "p-1/c1")
 		b.appendTrace(t, "p-1/c1", d("n", 0))
 		res, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{Trace: d("n", 1)})
@@ -73,7 +74,7 @@ var childTests = tests{
 		require.Equal(t, []int64{0, 1}, indexes(t, b.doc(t, "p-1/c1")))
 	},
 
-	"ThatHarelCreatedIsKnownByItsSnapshot": func(t *testing.T, b *bundle) {
+	"RecognizesChildCreatedByHarel": func(t *testing.T, b *bundle) {
 		e := b.spawned(t, "p-1", "p-1/c1")
 		b.insert(t, d("_id", "p-1/c1", "definition_id", "M", "version", 3, "data", `{"id":"p-1/c1","status":"RUNNING","parent_id":"p-1","version":3}`))
 		res, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
@@ -84,7 +85,7 @@ var childTests = tests{
 		require.ErrorIs(t, err, mongostore.ErrExists)
 	},
 
-	"IsNotTakenForCreatedWhenItsEncoderReportsAConflict": func(t *testing.T, b *bundle) {
+	"EncoderErrConflictIsNotTreatedAsDuplicate": func(t *testing.T, b *bundle) {
 		e := b.spawned(t, "p-1", "p-1/c1")
 		_, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
 		require.NoError(t, err)
@@ -92,7 +93,7 @@ var childTests = tests{
 		requireInvalid(t, err, "Changes.Emits[0].Event")
 	},
 
-	"RefusesWhatCannotBe": func(t *testing.T, b *bundle) {
+	"RejectsInvalidArguments": func(t *testing.T, b *bundle) {
 		good := mongostore.SpawnEntry{ParentID: "p-1", ChildID: "c-1", Seq: 1}
 		committed := b.create(t, "o-1")
 		bad := good
@@ -111,7 +112,7 @@ var childTests = tests{
 		require.Equal(t, 1, b.count(t))
 	},
 
-	"IsCreatedOnceByManyRelays": func(t *testing.T, b *bundle) {
+	"ConcurrentCallsCreateChildOnce": func(t *testing.T, b *bundle) {
 		for n := range 10 {
 			e := b.spawned(t, fmt.Sprint("p-", n), fmt.Sprint("c-", n))
 			var made, found atomic.Int64

@@ -15,13 +15,13 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseClaims: what is due is found, by one claimer each.
+// exerciseClaims checks that Claim finds every due execution and leases it to only one caller.
 func exerciseClaims(t *testing.T, h *harness) {
 	run(t, h.withIndexes, claimTests)
 }
 
 var claimTests = tests{
-	"TakeTheLongestDueFirst": func(t *testing.T, b *bundle) {
+	"ClaimsOldestDueFirst": func(t *testing.T, b *bundle) {
 		ids := numbered("o-", 25)
 		for _, id := range ids {
 			b.emitted(t, id)
@@ -33,7 +33,7 @@ var claimTests = tests{
 		require.Empty(t, b.claim(t, 100))
 	},
 
-	"TakeTheLongestDueFirstPastWhatOnlyLooksDue": func(t *testing.T, b *bundle) {
+	"ClaimsOldestDueFirstDespiteStaleDueAt": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("acked-", 10) {
 			b.create(t, id)
 			b.set(t, id, d("due_at", 1.0))
@@ -50,7 +50,7 @@ var claimTests = tests{
 		require.Equal(t, ids[10:], leasedIDs(b.claim(t, 10)))
 	},
 
-	"MendWhatOnlyLooksDueThoughAReplyIsLost": func(t *testing.T, b *bundle) {
+	"RecomputesStaleDueAtDespiteLostReply": func(t *testing.T, b *bundle) {
 		b.create(t, "acked")
 		b.set(t, "acked", d("due_at", 1.0))
 		h := b.behind(t)
@@ -61,10 +61,10 @@ var claimTests = tests{
 		require.Equal(t, 1, h.proxy.Replies().Cut)
 	},
 
-	"WhatChangedSinceItWasReadIsReadAgain": func(t *testing.T, b *bundle) {
+	"NeverReturnsEntriesFromStaleRead": func(t *testing.T, b *bundle) {
 		o := b.emitted(t, "o")
 		h := b.behind(t)
-		other := sync.OnceFunc(func() { // another relay is faster, and then there is something new
+		other := sync.OnceFunc(func() { // another relay delivers the entry first, then a new entry is committed
 			l := b.claimOnly(t)
 			require.NoError(t, b.store.Complete(t.Context(), l))
 			b.commit(t, o, emit("new"))
@@ -87,7 +87,7 @@ var claimTests = tests{
 		}
 	},
 
-	"FindWhatHasNotAllFields": func(t *testing.T, b *bundle) {
+	"ClaimsDocumentsWithMissingOrNullFields": func(t *testing.T, b *bundle) {
 		one := mongostore.Changes{Emits: []mongostore.Emit{{Event: 1}}, Spawns: []mongostore.Spawn{{ChildID: "c"}}}
 		for id, absent := range map[string]string{"no-spawns": "spawns", "no-timers": "timers", "no-outbox": "outbox"} {
 			b.create(t, id, one)
@@ -104,9 +104,9 @@ var claimTests = tests{
 		require.Empty(t, b.claim(t, 0))
 	},
 
-	// Loses the reply to each update of a claim in turn: those of one event and of two are one, the one that
-	// takes the timer is another.
-	"ALostReplyCostsNoLease": func(t *testing.T, b *bundle) {
+	// The claim sends two updates: one for the executions with events and one for the execution with a timer.
+	// The test drops the reply to each in turn.
+	"LostReplyLosesNoLease": func(t *testing.T, b *bundle) {
 		for lost := 1; lost <= 2; lost++ {
 			h := b.behind(t)
 			ids := numbered(fmt.Sprintf("lost-%d-", lost), 3)
@@ -135,7 +135,7 @@ var claimTests = tests{
 		}
 	},
 
-	"OnlyALongLeaseLeavesTheFrontOfTheLine": func(t *testing.T, b *bundle) {
+	"OnlyLongLeaseMovesDueAt": func(t *testing.T, b *bundle) {
 		for _, c := range []struct {
 			lasts time.Duration
 			moves bool
@@ -158,7 +158,7 @@ var claimTests = tests{
 		}
 	},
 
-	"NeverHoldOneExecutionTwice": func(t *testing.T, b *bundle) {
+	"NeverLeasesExecutionTwice": func(t *testing.T, b *bundle) {
 		const executions, claimers = 120, 8
 		for _, id := range numbered("o-", executions) {
 			b.emitted(t, id)
@@ -186,14 +186,14 @@ var claimTests = tests{
 		require.EqualValues(t, executions, total.Load())
 	},
 
-	"BH-20_WhatIsBusyInFrontHidesNothingBehindIt": func(t *testing.T, b *bundle) {
+	"LeasedExecutionsDoNotBlockQueue": func(t *testing.T, b *bundle) {
 		busy := map[string]*order{}
 		for _, id := range numbered("busy-", 200) {
 			busy[id] = b.emitted(t, id)
 		}
 		require.Len(t, b.claim(t, 200), 200)
 		for _, o := range busy {
-			b.commit(t, o, emit("more")) // makes it due again
+			b.commit(t, o, emit("more")) // makes the execution due again
 		}
 		b.clock.Advance(time.Second)
 		for _, id := range numbered("fresh-", 50) {
@@ -210,7 +210,7 @@ var claimTests = tests{
 		require.Empty(t, b.claim(t, 10))
 	},
 
-	"BH-20_WhatFailsDoesNotFillTheClaimsOfOthers": func(t *testing.T, b *bundle) {
+	"BackedOffExecutionsDoNotFillClaim": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("bad-", 100) {
 			b.emitted(t, id)
 		}
@@ -221,7 +221,7 @@ var claimTests = tests{
 		require.Equal(t, []string{"fresh"}, leasedIDs(b.claim(t, 10)))
 	},
 
-	"WhatOwesNothingLeavesTheIndex": func(t *testing.T, b *bundle) {
+	"ClearsDueAtWithoutPendingEntries": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("o-", 100) {
 			b.emitted(t, id)
 		}
@@ -229,12 +229,12 @@ var claimTests = tests{
 		require.NoError(t, b.store.AckOutbox(t.Context(), b.outbox(t, 1000)...))
 		b.clock.Advance(time.Second)
 		b.emitted(t, "fresh")
-		require.Equal(t, []string{"fresh"}, leasedIDs(b.claim(t, 5)), "past a hundred that look due")
+		require.Equal(t, []string{"fresh"}, leasedIDs(b.claim(t, 5)), "the claim skips 100 executions with a stale due_at")
 		require.Zero(t, b.doc(t, "o-007").Lookup("due_at").Type)
 		require.Zero(t, b.doc(t, "o-007").Lookup("lease").Type)
 	},
 
-	"ATimerMakesItsExecutionDueWhenItFires": func(t *testing.T, b *bundle) {
+	"TimerMakesExecutionDueAtFireTime": func(t *testing.T, b *bundle) {
 		at := b.clock.Now().Add(time.Minute)
 		b.create(t, "o-1", arms(mongostore.TimerOp{Path: "Wait", FireAt: at}, mongostore.TimerOp{Path: "Later", FireAt: at.Add(time.Hour)}))
 		require.Empty(t, b.claim(t, 0))
@@ -246,7 +246,7 @@ var claimTests = tests{
 		require.Equal(t, seconds(at.Add(time.Hour)), b.doc(t, "o-1").Lookup("due_at").Double())
 	},
 
-	"BH-22_ATimerThatWasArmedAnewStays": func(t *testing.T, b *bundle) {
+	"CompleteKeepsRescheduledTimer": func(t *testing.T, b *bundle) {
 		at := b.clock.Now().Add(100 * time.Second)
 		for name, c := range map[string]struct {
 			op   mongostore.TimerOp
@@ -278,14 +278,14 @@ var claimTests = tests{
 			require.NoError(t, b.store.Complete(t.Context(), l))
 			require.Len(t, b.inspect(t, l.ExecutionID).Timers, left, l.ExecutionID)
 		}
-		require.Empty(t, b.claim(t, 0), "500 is not due at 120")
+		require.Empty(t, b.claim(t, 0), "a timer at 500s is not due at 120s")
 		b.clock.Advance(time.Hour)
 		require.Equal(t, []string{"ord-later"}, leasedIDs(b.claim(t, 0)))
 	},
 
-	// Two leases run out in an outage, and are taken anew together. Then the late end of the one is sent
-	// with that of the other, which is held.
-	"ALateHolderEndsNoLeaseThatItsOwnProcessHasTakenSince": func(t *testing.T, b *bundle) {
+	// Two leases expire and the same relay claims both executions again in one batch. The relay then finishes
+	// one expired lease and the other execution's current lease in a single command.
+	"ExpiredHolderDoesNotFinishNewerLeaseOfSameRelay": func(t *testing.T, b *bundle) {
 		type call struct {
 			id  string
 			end chan bool
@@ -323,8 +323,8 @@ var claimTests = tests{
 		b.create(t, "busy", emit("1"))
 		busy := next("busy")
 
-		sent, goOn := make(chan bool, 1), make(chan struct{})
-		hold := mongotest.Once(mongotest.Hold(goOn), "update")
+		sent, resume := make(chan bool, 1), make(chan struct{})
+		hold := mongotest.Once(mongotest.Hold(resume), "update")
 		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 			if m.Command == "update" {
 				select {
@@ -338,8 +338,8 @@ var claimTests = tests{
 		<-sent
 		close(lateFirst.end)
 		close(quickSecond.end)
-		<-time.After(200 * time.Millisecond) // both wait for the command that is on its way
-		close(goOn)
+		<-time.After(200 * time.Millisecond) // both leases queue behind the in-flight command
+		close(resume)
 		require.Eventually(t, func() bool { return len(b.inspect(t, "quick").Outbox) == 0 }, time.Minute, 5*time.Millisecond)
 
 		b.commit(t, late, emit("2"))

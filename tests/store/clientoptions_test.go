@@ -16,17 +16,17 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseClientOptions: whatever is set on the injected client, results and
-// documents are the same as with a plain one.
+// exerciseClientOptions checks that options on the caller's client change neither results nor stored
+// documents.
 func exerciseClientOptions(t *testing.T, h *harness) {
-	h.run(t, serverTests{"TheTimeoutCountsOnAServerThatIsFrozen": timeoutOfAFrozenServer})
+	h.run(t, serverTests{"ClientTimeoutAppliesToFrozenServer": timeoutOfAFrozenServer})
 	var plain travelled
 	t.Run("PlainClient", func(t *testing.T) {
 		b := h.withOwnIndexes(t)
 		plain = tour(t, b, b.on(t, h.server.Client(t), func(*mongostore.Config) {}))
 	})
 	for name, opts := range clientOptions() {
-		t.Run("BH-12_"+name, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := h.withOwnIndexes(t)
 			require.Equal(t, plain, tour(t, b, b.on(t, h.server.Client(t, opts), func(*mongostore.Config) {})))
@@ -34,8 +34,8 @@ func exerciseClientOptions(t *testing.T, h *harness) {
 	}
 }
 
-// timeoutOfAFrozenServer stops a server of its own, whose connections stay open, and calls the
-// store without a deadline of the caller.
+// testFrozenServerTimeout pauses a server, whose connections stay open, and calls the store without a context
+// deadline.
 func timeoutOfAFrozenServer(t *testing.T, h *harness) {
 	node := mongotest.Start(t, mongotest.Options{ReplicaSet: h.hasTransactions}).Node(0)
 	client := node.Client(options.Client().SetTimeout(500 * time.Millisecond))
@@ -90,7 +90,7 @@ func clientOptions() map[string]*options.ClientOptions {
 	return all
 }
 
-// travelled is what the tour saw; equal for equal behaviour.
+// observedResults holds the results of callStoreMethods, for comparison between clients.
 type travelled struct {
 	Results   []mongostore.CommitResult
 	Loaded    []order
@@ -104,8 +104,8 @@ type travelled struct {
 	Documents []string
 }
 
-// tour goes through every method once and more.
-func tour(t *testing.T, b *bundle, store *mongostore.Store) (saw travelled) {
+// callStoreMethods calls the store's read, write and ack methods and records the results.
+func tour(t *testing.T, b *bundle, store *mongostore.Store) (got travelled) {
 	t.Helper()
 	ctx := t.Context()
 	ok := func(err error) {
@@ -115,7 +115,7 @@ func tour(t *testing.T, b *bundle, store *mongostore.Store) (saw travelled) {
 	result := func(res mongostore.CommitResult, err error) {
 		t.Helper()
 		ok(err)
-		saw.Results = append(saw.Results, res)
+		got.Results = append(got.Results, res)
 	}
 	ok(store.Setup(ctx))
 	o := newOrder("o-1")
@@ -131,46 +131,46 @@ func tour(t *testing.T, b *bundle, store *mongostore.Store) (saw travelled) {
 	ok(store.AppendTrace(ctx, "stub", map[string]any{"n": 1}))
 	b.insert(t, harel("o-3", `{"id":"o-3","status":"RUNNING"}`, d("Wait", 5)))
 	var err error
-	saw.Adopted, err = store.Adopt(ctx)
+	got.Adopted, err = store.Adopt(ctx)
 	ok(err)
 
 	loaded := &order{}
 	seen, err := store.LoadForEvent(ctx, "o-1", "ev-2", loaded)
 	ok(err)
 	require.True(t, seen)
-	saw.Loaded = append(saw.Loaded, *plain(loaded))
+	got.Loaded = append(got.Loaded, *plain(loaded))
 	member, err := store.IsProcessed(ctx, "o-1", "ev-2")
 	ok(err)
 	require.True(t, member)
-	saw.Outbox, err = store.PendingOutbox(ctx, 0)
+	got.Outbox, err = store.PendingOutbox(ctx, 0)
 	ok(err)
-	saw.Spawns, err = store.PendingSpawns(ctx, 0)
+	got.Spawns, err = store.PendingSpawns(ctx, 0)
 	ok(err)
-	ok(saw.Spawns[0].Decode(&saw.Input))
+	ok(got.Spawns[0].Decode(&got.Input))
 	timers, err := store.DueTimers(ctx, at(1e10), 0)
 	ok(err)
-	saw.Timers = names(timers)
-	result(store.CreateChild(ctx, saw.Spawns[0], child(), mongostore.Changes{}))
-	result(store.CreateChild(ctx, saw.Spawns[0], child(), mongostore.Changes{}))
-	ok(store.AckOutbox(ctx, saw.Outbox[0], mongostore.OutboxEntry{ExecutionID: "o-2", Seq: 1}))
-	ok(store.AckSpawn(ctx, saw.Spawns[0]))
+	got.Timers = names(timers)
+	result(store.CreateChild(ctx, got.Spawns[0], child(), mongostore.Changes{}))
+	result(store.CreateChild(ctx, got.Spawns[0], child(), mongostore.Changes{}))
+	ok(store.AckOutbox(ctx, got.Outbox[0], mongostore.OutboxEntry{ExecutionID: "o-2", Seq: 1}))
+	ok(store.AckSpawn(ctx, got.Spawns[0]))
 	ok(store.DeleteTimer(ctx, timers[0]))
-	ok(store.ReadTrace(ctx, "o-1", &saw.Trace))
+	ok(store.ReadTrace(ctx, "o-1", &got.Trace))
 	in, err := store.Inspect(ctx, "o-1")
 	ok(err)
 	ok(in.Summary.Err)
 	for row, err := range store.All(ctx, mongostore.ListOptions{Limit: 1, Statuses: []string{"RUNNING", "PENDING", ""}}) {
 		ok(err)
-		saw.Rows = append(saw.Rows, row)
+		got.Rows = append(got.Rows, row)
 	}
 	_, err = store.Commit(ctx, newOrder("o-1"), mongostore.Changes{})
 	requireConflict(t, err, mongostore.ConflictError{ExecutionID: "o-1", Actual: 3})
-	saw.Documents = b.documents(t)
+	got.Documents = b.documents(t)
 	ok(store.Delete(ctx, "o-1", 3))
-	return saw
+	return got
 }
 
-// documents are all that is stored, but for the random ids of commits and reserves.
+// documents returns all executions and counters, without the random commit and reservation IDs.
 func (b *bundle) documents(t *testing.T) (all []string) {
 	t.Helper()
 	for _, coll := range []string{"executions", "counters"} {

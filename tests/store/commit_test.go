@@ -12,16 +12,16 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseCommit: one update, only on the loaded version, all of it or nothing.
+// exerciseCommit checks that a commit is one atomic update, conditional on the loaded version.
 func exerciseCommit(t *testing.T, h *harness) {
 	run(t, h.bundle, commitTests)
 }
 
 var commitTests = tests{
-	"MovesTheVersionByOneAndStoresTheSnapshot": func(t *testing.T, b *bundle) {
+	"IncrementsVersionAndStoresSnapshot": func(t *testing.T, b *bundle) {
 		o := newOrder("o-1")
 		o.Total, o.Notes = 5, []string{"a<b>&c", "ü\u2028"}
-		for version := int64(1); version <= 10; version++ { // once around the commit slots
+		for version := int64(1); version <= 10; version++ { // enough to wrap around the commit ID slots
 			o.Total++
 			res := b.commit(t, o, mongostore.Changes{})
 			require.Equal(t, mongostore.CommitResult{Version: version}, res)
@@ -31,10 +31,10 @@ var commitTests = tests{
 			require.Equal(t, version, loaded.Version)
 		}
 		require.Equal(t, `{"id":"o-1","definition_id":"orders","status":"RUNNING","version":10,"total":15,"notes":["a<b>&c","ü\u2028"]}`,
-			b.doc(t, "o-1").Lookup("data").StringValue(), "compact, in the order of the fields")
+			b.doc(t, "o-1").Lookup("data").StringValue(), "the snapshot is compact JSON in field order")
 	},
 
-	"WritesAllChangesAtOnce": func(t *testing.T, b *bundle) {
+	"WritesAllChangesAtomically": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		ch := b.everything("ev-1")
 		res := b.commit(t, o, ch)
@@ -42,7 +42,7 @@ var commitTests = tests{
 		b.requireEverything(t, "o-1", "ev-1", 0)
 	},
 
-	"LeavesWhatItDoesNotChange": func(t *testing.T, b *bundle) {
+	"LeavesOtherFieldsUnchanged": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", b.everything("ev-1"))
 		before := b.doc(t, "o-1")
 		o.Total = 9
@@ -59,14 +59,14 @@ var commitTests = tests{
 		}
 	},
 
-	"KeepsFieldsThatItDoesNotKnow": func(t *testing.T, b *bundle) {
+	"KeepsUnknownFields": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		b.set(t, "o-1", d("team", "blue"))
 		b.commit(t, o, mongostore.Changes{Emits: []mongostore.Emit{{Event: 1}}})
 		require.Equal(t, "blue", b.doc(t, "o-1").Lookup("team").StringValue())
 	},
 
-	"LandsFromAValueThatWasDecodedElsewhere": func(t *testing.T, b *bundle) {
+	"AcceptsValueDecodedByCaller": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", b.everything("ev-1"))
 		text, err := json.Marshal(o)
 		require.NoError(t, err)
@@ -78,7 +78,7 @@ var commitTests = tests{
 		require.Equal(t, []int64{0, 1}, indexes(t, b.doc(t, "o-1")))
 	},
 
-	"SendsNothingOnceCtxHasEnded": func(t *testing.T, b *bundle) {
+	"SendsNothingAfterCancellation": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -89,25 +89,25 @@ var commitTests = tests{
 			require.EqualValues(t, 1, o.Version)
 			require.EqualValues(t, 1, b.doc(t, "o-1").Lookup("version").AsInt64())
 		}
-		require.Zero(t, b.counter(t, "outbox"), "no number was taken")
+		require.Zero(t, b.counter(t, "outbox"), "no sequence number was allocated")
 		b.commit(t, o, mongostore.Changes{})
 	},
 
-	"LeavesChangesAsTheyWere": func(t *testing.T, b *bundle) {
+	"DoesNotModifyChanges": func(t *testing.T, b *bundle) {
 		ch, same := b.everything("ev-1"), b.everything("ev-1")
 		b.create(t, "o-1", ch)
 		require.Equal(t, same, ch)
 	},
 
-	"IsRefusedAfterTheLastVersion": func(t *testing.T, b *bundle) {
+	"RejectsVersionOverflow": func(t *testing.T, b *bundle) {
 		b.insert(t, d("_id", "o-1", "version", int64(math.MaxInt64), "data", "{}"))
 		_, err := b.store.Commit(t.Context(), b.load(t, "o-1"), mongostore.Changes{})
 		require.ErrorIs(t, err, mongostore.ErrInvalid)
-		require.EqualValues(t, int64(math.MaxInt64), b.load(t, "o-1").Version, "it stands as it was")
+		require.EqualValues(t, int64(math.MaxInt64), b.load(t, "o-1").Version, "the version is unchanged")
 	},
 }
 
-// requireEverything checks what commit of everything stored.
+// requireAllChangesStored checks the document written by a commit of allChanges.
 func (b *bundle) requireEverything(t *testing.T, id, eventID string, traceIndex int64) {
 	t.Helper()
 	doc := b.doc(t, id)

@@ -16,13 +16,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseConfig: New refuses nonsense by name, and what it takes works.
+// exerciseConfig checks that New rejects an invalid Config by field name, and that unusual valid values work.
 func exerciseConfig(t *testing.T, h *harness) {
 	run(t, h.bundle, configTests)
 }
 
 var configTests = tests{
-	"ThatMakesNoSenseIsRefusedByName": func(t *testing.T, b *bundle) {
+	"RejectsInvalidFieldsByName": func(t *testing.T, b *bundle) {
 		long := strings.Repeat("x", 64)
 		bad := map[string][]mongostore.Config{
 			"Config.SeqBlock": {{SeqBlock: -1}, {SeqBlock: 1_000_001}}, "Config.OpTimeout": {{OpTimeout: -1}}, "Config.OutcomeTimeout": {{OutcomeTimeout: -1}},
@@ -48,7 +48,7 @@ var configTests = tests{
 		requireInvalid(t, err, "client")
 	},
 
-	"OfAWriteConcernThatCanNeverWorkIsRefused": func(t *testing.T, b *bundle) {
+	"RejectsUnusableWriteConcern": func(t *testing.T, b *bundle) {
 		yes, no := true, false
 		for reason, concerns := range map[string][]*writeconcern.WriteConcern{
 			"is empty":          {{}},
@@ -65,7 +65,7 @@ var configTests = tests{
 		}
 	},
 
-	"OfAClockFarOutsideIsRefusedBeforeAnythingIsWritten": func(t *testing.T, b *bundle) {
+	"RejectsOutOfRangeClockBeforeWriting": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", b.everything("ev-1"))
 		l := b.claimOnly(t)
 		b.create(t, "o-2", arms(arm("Wait", 100)))
@@ -96,16 +96,16 @@ var configTests = tests{
 				requireInvalid(t, err, "Config.Clock")
 			}
 			_, err := b.store.Stats(ctx)
-			require.NoError(t, err, "a read answers")
+			require.NoError(t, err, "reads still succeed")
 			due, err := b.store.DueTimers(ctx, now, 0)
 			require.NoError(t, err)
-			require.Equal(t, now.Year() > 9999, len(due) > 0, "what is due by then")
+			require.Equal(t, now.Year() > 9999, len(due) > 0, "timers are due only in the far future")
 		}
 		require.Equal(t, before, []bson.Raw{b.doc(t, "o-1"), b.doc(t, "o-2")})
 	},
 
-	"OfADatabaseThatOnlyWindowsRefusesWorks": func(t *testing.T, b *bundle) {
-		name := b.database[max(len(b.database)-50, 0):] + "*<>:|?" // its end is random
+	"AcceptsDatabaseNameInvalidOnlyOnWindows": func(t *testing.T, b *bundle) {
+		name := b.database[max(len(b.database)-50, 0):] + "*<>:|?" // keep the random suffix
 		store := b.with(t, func(c *mongostore.Config) { c.Database = name })
 		defer func() { require.NoError(t, b.client.Database(name).Drop(context.Background())) }()
 		require.NoError(t, store.Setup(t.Context()))
@@ -113,7 +113,7 @@ var configTests = tests{
 		require.NoError(t, err)
 	},
 
-	"OfOddPrefixesWorks": func(t *testing.T, b *bundle) {
+	"AcceptsUnusualPrefixes": func(t *testing.T, b *bundle) {
 		for _, prefix := range []string{"a.", "é_", "systemic.", "0", "-", "a b ", strings.Repeat("x", 255-len(b.database)-len(".executions"))} {
 			store := b.with(t, func(c *mongostore.Config) { c.Prefix = prefix })
 			require.NoError(t, store.Setup(t.Context()), prefix)
@@ -123,7 +123,7 @@ var configTests = tests{
 		}
 	},
 
-	"OfLimitsAtTheirExtremesWorksOrIsRefusedByName": func(t *testing.T, b *bundle) {
+	"ExtremeLimitsWorkOrAreRejected": func(t *testing.T, b *bundle) {
 		for i, limit := range []int{1, math.MaxInt32, math.MaxInt32 + 1, math.MaxInt, -1, math.MinInt} {
 			cfg := b.cfg
 			cfg.TraceMax, cfg.ProcessedMax = limit, limit
@@ -147,7 +147,7 @@ var configTests = tests{
 		}
 	},
 
-	"OfALooserWriteConcernWorks": func(t *testing.T, b *bundle) {
+	"AcceptsWeakerWriteConcern": func(t *testing.T, b *bundle) {
 		no := false
 		for i, concern := range []*writeconcern.WriteConcern{writeconcern.W1(), writeconcern.Journaled(), {Journal: &no}, {W: "majority", Journal: &no}, writeconcern.Majority()} {
 			store := b.with(t, func(c *mongostore.Config) { c.WriteConcern = concern })
@@ -157,13 +157,13 @@ var configTests = tests{
 				require.NoError(t, err)
 				loaded := &order{}
 				require.NoError(t, store.Load(t.Context(), o.ID, loaded))
-				require.Equal(t, o.Version, loaded.Version, "its own write is seen")
+				require.Equal(t, o.Version, loaded.Version, "the store reads its own write")
 			}
 		}
 	},
 
-	"OfRelayKindsDecidesWhatIsDue": func(t *testing.T, b *bundle) {
-		b.byHand = true // due_at is not for all that is owed
+	"RelayKindsDeterminesDueAt": func(t *testing.T, b *bundle) {
+		b.byHand = true // due_at does not cover every pending entry here
 		for name, c := range map[string]struct {
 			kinds mongostore.Kind
 			due   []string
@@ -183,13 +183,13 @@ var configTests = tests{
 				if found {
 					require.Equal(t, map[bool]float64{true: seconds(b.clock.Now()) + 5, false: seconds(b.clock.Now())}[what == "timers"], due)
 				}
-				require.Equal(t, what == "timers", doc.Lookup("timer_at").Type != 0, "timer_at is for DueTimers, whatever a relay covers")
+				require.Equal(t, what == "timers", doc.Lookup("timer_at").Type != 0, "timer_at is set regardless of RelayKinds")
 			}
 		}
 	},
 
-	"OfAClockBefore1970Works": func(t *testing.T, b *bundle) {
-		b.clock.Advance(-200 * 365 * 24 * time.Hour) // before 1970: a double may be negative
+	"AcceptsClockBefore1970": func(t *testing.T, b *bundle) {
+		b.clock.Advance(-200 * 365 * 24 * time.Hour) // stored times become negative
 		o := b.create(t, "o-1", arms(mongostore.TimerOp{Path: "Wait", FireAt: b.clock.Now()}))
 		b.commit(t, o, b.everything("ev-1"))
 		in := b.inspect(t, "o-1")
@@ -198,7 +198,7 @@ var configTests = tests{
 		require.Len(t, in.Timers, 3)
 	},
 
-	"OfAClockThatWasNeverSetIsRefusedByACommit": func(t *testing.T, b *bundle) {
+	"CommitRejectsZeroClock": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) { c.Clock = fixedClock{} })
 		_, err := store.Commit(t.Context(), newOrder("o-1"), b.everything("ev-1"))
 		requireInvalid(t, err, "Config.Clock")

@@ -16,14 +16,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseConflict: of all that commit on one version, one lands, and the others are told.
+// exerciseConflict checks that of all commits on one version, one is applied and the others get ErrConflict.
 func exerciseConflict(t *testing.T, h *harness) {
 	run(t, h.bundle, conflictTests)
 }
 
-// conflictTests has every test about writers that meet: a new one goes here.
 var conflictTests = tests{
-	"GivesErrConflictWithExpectedAndFound": func(t *testing.T, b *bundle) {
+	"ReportsExpectedAndActualVersion": func(t *testing.T, b *bundle) {
 		stale := b.create(t, "o-1")
 		for winner := b.load(t, "o-1"); winner.Version < 4; {
 			b.commit(t, winner, mongostore.Changes{})
@@ -36,7 +35,7 @@ var conflictTests = tests{
 		require.ErrorContains(t, err, "expected version 1, found version 4")
 	},
 
-	"GivesErrNotFoundAndErrConflictForAnExecutionThatIsGone": func(t *testing.T, b *bundle) {
+	"DeletedExecutionReturnsErrNotFoundAndErrConflict": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		require.NoError(t, b.store.Delete(t.Context(), "o-1", 1))
 		_, err := b.store.Commit(t.Context(), o, mongostore.Changes{})
@@ -50,7 +49,7 @@ var conflictTests = tests{
 		require.Zero(t, b.count(t))
 	},
 
-	"DoesNotMatchAnotherIncarnationAtTheSameVersion": func(t *testing.T, b *bundle) {
+	"RecreatedExecutionConflictsAtSameVersion": func(t *testing.T, b *bundle) {
 		old := b.create(t, "o-1")
 		require.NoError(t, b.store.Delete(t.Context(), "o-1", 1))
 		b.create(t, "o-1")
@@ -62,7 +61,7 @@ var conflictTests = tests{
 		require.Equal(t, before, b.doc(t, "o-1"))
 	},
 
-	"LandsOnceFromTwoCopiesOfAValue": func(t *testing.T, b *bundle) {
+	"OnlyOneCopyOfValueCommits": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		before := *o
 		b.commit(t, o, mongostore.Changes{Trace: bson.D{}})
@@ -70,7 +69,7 @@ var conflictTests = tests{
 		requireConflict(t, err, mongostore.ConflictError{ExecutionID: "o-1", Expected: 1, Actual: 2})
 	},
 
-	"GivesErrExistsForAnExecutionThatIsThere": func(t *testing.T, b *bundle) {
+	"FirstCommitOfExistingIDReturnsErrExists": func(t *testing.T, b *bundle) {
 		b.commit(t, b.create(t, "o-1", b.everything("ev-1")), mongostore.Changes{})
 		before := b.doc(t, "o-1")
 		o := newOrder("o-1")
@@ -82,7 +81,7 @@ var conflictTests = tests{
 		require.Equal(t, before, b.doc(t, "o-1"))
 	},
 
-	"BH-03_OneOfManyWritersWinsAndTheOthersAreTold": func(t *testing.T, b *bundle) {
+	"OneConcurrentWriterWinsAndOthersConflict": func(t *testing.T, b *bundle) {
 		writers, rounds := 32, b.rounds(10)
 		o := b.create(t, "ord-1003")
 		for o.Version < 5 {
@@ -131,10 +130,10 @@ var conflictTests = tests{
 			events[string(e.Event)] = true
 		}
 		require.Len(t, entries, 1+writers*rounds)
-		require.Len(t, events, 1+writers*rounds, "each event once")
+		require.Len(t, events, 1+writers*rounds, "each event is stored once")
 	},
 
-	"OneOfManyFirstCommitsMakesTheExecution": func(t *testing.T, b *bundle) {
+	"OneConcurrentFirstCommitWins": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("o-", 10) {
 			var made atomic.Int64
 			together(16, func(i int) {
@@ -154,7 +153,7 @@ var conflictTests = tests{
 		}
 	},
 
-	"AValueFromElsewhereStillConflicts": func(t *testing.T, b *bundle) {
+	"StaleValueBuiltByCallerConflicts": func(t *testing.T, b *bundle) {
 		b.commit(t, b.create(t, "o-1"), mongostore.Changes{})
 		decoded := &order{Header: mongostore.Header{ID: "o-1", Version: 1}}
 		_, err := b.store.Commit(t.Context(), decoded, mongostore.Changes{})
@@ -162,9 +161,8 @@ var conflictTests = tests{
 		require.EqualValues(t, 1, decoded.Version)
 	},
 
-	// An execution that was deleted and made again is another one, even at the same
-	// version: a value of the old one must not overwrite it.
-	"AnOldIncarnationConflicts": func(t *testing.T, b *bundle) {
+	// A value loaded before Delete must not overwrite a recreated execution, even at the same version.
+	"ValueLoadedBeforeDeleteConflicts": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		old := b.load(t, "o-1")
 		require.NoError(t, b.store.Delete(t.Context(), "o-1", 1))
@@ -178,25 +176,25 @@ var conflictTests = tests{
 		require.Equal(t, 7, b.load(t, "o-1").Total)
 	},
 
-	// The server's error E11000 tells of any unique index. Only that of the id tells of a conflict.
-	"AUniqueIndexOfSomebodyElseIsNoConflict": func(t *testing.T, b *bundle) {
+	// The server returns E11000 for any unique index. Only a duplicate _id is a conflict.
+	"UserUniqueIndexViolationIsNotConflict": func(t *testing.T, b *bundle) {
 		b.index(t, d("active_path", 1), options.Index().SetUnique(true))
 		b.create(t, "o-1")
 		_, err := b.store.Commit(t.Context(), newOrder("o-2"), mongostore.Changes{})
 		require.NotErrorIs(t, err, mongostore.ErrConflict)
 		require.NotErrorIs(t, err, mongostore.ErrNotFound)
-		require.True(t, mongo.IsDuplicateKeyError(err), "the server's own error: %v", err)
+		require.True(t, mongo.IsDuplicateKeyError(err), "want the server's duplicate key error, got %v", err)
 	},
 
-	// Commits 1,000 times to one execution by 16 writers, while what they emit and spawn is
-	// swept. MONGOSTORE_TEST_WRITERS and MONGOSTORE_TEST_COMMITS are how many.
-	"OfManyWritersLosesNothing": func(t *testing.T, b *bundle) {
+	// 16 writers make 1,000 commits to one execution while a sweep acks its events and spawns.
+	// MONGOSTORE_TEST_WRITERS and MONGOSTORE_TEST_COMMITS override the counts.
+	"ConcurrentWritersLoseNothing": func(t *testing.T, b *bundle) {
 		writers, commits := setting(t, "MONGOSTORE_TEST_WRITERS", 16), b.rounds(setting(t, "MONGOSTORE_TEST_COMMITS", 1000))
-		for name, block := range map[string]int{"numbers one commit at a time": 0, "numbers in blocks": 50} {
+		for name, block := range map[string]int{"WithoutSeqBlock": 0, "WithSeqBlock": 50} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				b := b.harness.bundle(t)
-				// Two stores, as in two processes: each has blocks of its own.
+				// Two stores simulate two processes, each with its own blocks of sequence numbers.
 				var stores [2]*mongostore.Store
 				for i := range stores {
 					stores[i] = b.with(t, func(c *mongostore.Config) { c.ProcessedMax, c.SeqBlock = -1, block })
@@ -217,7 +215,7 @@ var conflictTests = tests{
 	},
 }
 
-// count adds one to the execution, with everything that a commit can hold.
+// incrementTotal increments the total of execution "one" in a commit with one change of each kind.
 func count(t *testing.T, s *mongostore.Store, eventID string) mongostore.CommitResult {
 	var o order
 	res, err := s.Update(t.Context(), "one", &o, mongostore.UpdateOptions{EventID: eventID, Create: true}, func(ch *mongostore.Changes) error {
@@ -229,7 +227,7 @@ func count(t *testing.T, s *mongostore.Store, eventID string) mongostore.CommitR
 	return res
 }
 
-// sweptNumbers says how often each number was swept.
+// sweepCounts counts how often sweeps returned each sequence number.
 type sweptNumbers struct{ outbox, spawns map[int64]int }
 
 // sweepUntil sweeps and acks until done is closed and nothing is pending any more.
@@ -259,18 +257,18 @@ func (b *bundle) sweepUntil(t *testing.T, done <-chan struct{}) *sweptNumbers {
 	}
 }
 
-// requireAddsUp checks version, numbers, dedupe, trace and snapshot against what the
-// commits said and what was swept.
+// requireConsistentCommits checks the version, sequence numbers, processed IDs, trace and snapshot against
+// the commit results and the swept entries.
 func (b *bundle) requireAddsUp(t *testing.T, results []mongostore.CommitResult, swept *sweptNumbers) {
 	t.Helper()
 	slices.SortFunc(results, func(a, b mongostore.CommitResult) int { return cmp.Compare(a.Version, b.Version) })
 	for i, res := range results {
-		require.EqualValues(t, i+1, res.Version, "each version was made once")
+		require.EqualValues(t, i+1, res.Version, "each version was committed once")
 		require.False(t, res.Deduplicated)
-		require.Equal(t, 1, swept.outbox[res.OutboxSeqs[0]], "each event was pending until it was acked, once")
+		require.Equal(t, 1, swept.outbox[res.OutboxSeqs[0]], "each event was swept exactly once")
 		require.Equal(t, 1, swept.spawns[res.SpawnSeqs[0]])
 		if i > 0 {
-			require.Greater(t, res.OutboxSeqs[0], results[i-1].OutboxSeqs[0], "numbers rise in commit order")
+			require.Greater(t, res.OutboxSeqs[0], results[i-1].OutboxSeqs[0], "sequence numbers increase in commit order")
 			require.Greater(t, res.SpawnSeqs[0], results[i-1].SpawnSeqs[0])
 		}
 	}

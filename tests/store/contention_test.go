@@ -13,7 +13,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseContention: claimers that compete for the head of the queue spread out.
+// exerciseContention checks that claimers that compete for the head of the queue spread out.
 func exerciseContention(t *testing.T, h *harness) {
 	run(t, h.withIndexes, contentionTests)
 }
@@ -21,8 +21,8 @@ func exerciseContention(t *testing.T, h *harness) {
 // contender is a store that loses executions to a rival between the read and the write of a claim.
 type contender struct {
 	*mongostore.Store
-	lose    atomic.Int64 // how many the rival takes after the next read
-	skipped atomic.Int64 // reads with a skip
+	lose    atomic.Int64 // number of executions that the rival claims after the next read
+	skipped atomic.Int64 // number of reads with a skip
 }
 
 func (b *bundle) contender(t *testing.T) *contender {
@@ -60,14 +60,14 @@ func (c *contender) claimAndRelease(t *testing.T) []string {
 }
 
 var contentionTests = tests{
-	"AClaimerThatLostItsPageReadsElsewhereAndReturnsToTheHead": func(t *testing.T, b *bundle) {
+	"ClaimerSkipsAheadAfterLostPageThenReturnsToHead": func(t *testing.T, b *bundle) {
 		ids := numbered("o-", 72)
-		for _, id := range ids { // all due at one time, so that the claimer cannot reach the end of the queue
+		for _, id := range ids { // all due at the same time, so that the claimer cannot reach the end of the queue
 			b.create(t, id, emitN(1))
 		}
 		c := b.contender(t)
 		require.Equal(t, ids[:2], c.claimAndRelease(t))
-		require.Zero(t, c.skipped.Load(), "without a rival it stays at the head")
+		require.Zero(t, c.skipped.Load(), "without a rival the claimer reads the head of the queue")
 
 		c.lose.Store(2)
 		got := c.claimAndRelease(t)
@@ -77,7 +77,7 @@ var contentionTests = tests{
 		require.Equal(t, ids[2:4], c.claimAndRelease(t))
 	},
 
-	"AClaimerThatLostPartOfItsPageReadsElsewhereNext": func(t *testing.T, b *bundle) {
+	"ClaimerSkipsAheadAfterPartlyLostPage": func(t *testing.T, b *bundle) {
 		b.enqueue(t, emitN(1), numbered("o-", 4)...)
 		c := b.contender(t)
 		c.lose.Store(1)
@@ -86,7 +86,7 @@ var contentionTests = tests{
 		require.Positive(t, c.skipped.Load())
 	},
 
-	"AClaimerThatSkipsPastAShortQueueFindsItsWork": func(t *testing.T, b *bundle) {
+	"ClaimerFindsWorkAfterSkippingPastShortQueue": func(t *testing.T, b *bundle) {
 		b.enqueue(t, emitN(1), "lost-1", "lost-2", "left")
 		c := b.contender(t)
 		c.lose.Store(2)
@@ -94,7 +94,7 @@ var contentionTests = tests{
 		require.Positive(t, c.skipped.Load())
 	},
 
-	"ARelayThatLostItsPageSkipsAndLeavesNothing": func(t *testing.T, b *bundle) {
+	"RelaySkipsAheadAfterLostPageAndDrainsQueue": func(t *testing.T, b *bundle) {
 		ids := numbered("o-", 20)
 		b.enqueue(t, emitN(1), ids...)
 		c := b.contender(t)

@@ -1,25 +1,24 @@
-// Package store_test is the contract of the execution store. TestContract runs it on each kind
-// of server. To run one topic: go test -run TestContract/Standalone/Commit ./tests/store
+// Package store_test is the contract suite of the execution store. TestContract runs it on each
+// kind of server. To run one topic: go test -run TestContract/Standalone/Commit ./tests/store
 //
-// Each topic is one file with a function and a table of tests, whose names are sentences
-// about the topic. Tests of faults that were met in public trackers start with their number,
-// such as BH-08. A new test belongs to the first of these topics that it is about:
+// Each topic is a file with an exercise function and a table of tests. Add a new test to the
+// first topic that matches:
 //
-//   - a lost reply, a server that goes away: outcome_test.go for a commit that the store settles,
-//     outcomeunknown_test.go for one that it cannot settle, outcomeothers_test.go for other calls;
-//     outcomerepeats_test.go and outcomelossy_test.go for many of them
-//   - a damaged document: damagedfields_test.go for calls on it, damaged_test.go for work on many
-//     documents that meets it
-//   - a transaction or session of the caller: transactions_test.go
-//   - the limit of 16 MiB: size_test.go; fulldocuments_test.go for delivery, largebatches_test.go for commands
-//   - numbers of other widths, as other languages write them: foreign_test.go
-//   - a commit that loses to another: conflict_test.go
-//   - an argument that makes no sense: badinput_test.go, and for Go types gotypes_test.go
-//   - what wakes a relay: awake_test.go
-//   - else the topic that bears the name of the call or of the field, as timers_test.go
+//   - lost replies and unavailable servers: outcome_test.go for commits that the store resolves,
+//     outcomeunknown_test.go for commits that it cannot resolve, and the other outcome files for
+//     other calls, driver retries and lossy networks
+//   - damaged documents: damagedfields_test.go for calls on one document, damaged_test.go for
+//     calls that scan many
+//   - the caller's transactions and sessions: transactions_test.go
+//   - the 16 MiB limit: size_test.go; fulldocuments_test.go for delivery, largebatches_test.go for commands
+//   - numeric types written by other languages: foreign_test.go
+//   - version conflicts: conflict_test.go
+//   - invalid arguments: badinput_test.go, or gotypes_test.go for Go types
+//   - waking a relay: wakeup_test.go
+//   - otherwise the topic named after the method or field, such as timers_test.go
 //
-// Each test gets a [bundle]: a database of its own, a store on it, and the calls that must
-// succeed. What else tests share stands in helpers_test.go.
+// Each test gets a [bundle] with its own database and store. Other shared helpers are in
+// helpers_test.go.
 package store_test
 
 import (
@@ -32,7 +31,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// topics are in the order in which they are best read.
+// topics lists the contract's topics in suggested reading order.
 var topics = map[string]func(*testing.T, *harness){
 	"Commit":      exerciseCommit,
 	"FirstCommit": exerciseFirstCommit,
@@ -67,7 +66,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"Contention":     exerciseContention,
 	"HandlerTimeout": exerciseHandlerTimeout,
 	"Definitions":    exerciseDefinitions,
-	"Awake":          exerciseAwake,
+	"Wakeup":         exerciseAwake,
 	"Handlers":       exerciseHandlers,
 	"Steps":          exerciseSteps,
 	"Outage":         exerciseOutage,
@@ -100,32 +99,31 @@ var topics = map[string]func(*testing.T, *harness){
 	"Damaged":       exerciseDamaged,
 	"DamagedFields": exerciseDamagedFields,
 
-	"Outcome":          exerciseOutcome,
-	"OutcomeUnknown":   exerciseOutcomeUnknown,
-	"OutcomeOfOthers":  exerciseOutcomeOfOthers,
-	"OutcomeOfRepeats": exerciseOutcomeOfRepeats,
-	"OutcomeOfMany":    exerciseOutcomeOfMany,
+	"Outcome":              exerciseOutcome,
+	"OutcomeUnknown":       exerciseOutcomeUnknown,
+	"OutcomeOtherCalls":    exerciseOutcomeOfOthers,
+	"OutcomeDriverRetries": exerciseOutcomeOfRepeats,
+	"OutcomeLossyNetwork":  exerciseOutcomeOfMany,
 
 	"History": exerciseHistory,
 }
 
-// onceOnly are the topics that have clients of their own, or are only large: they are the
-// same in a suite that runs once more with other client options.
+// clientIndependent lists the topics that create their own clients or only test large inputs. They are not
+// run again with other client options.
 var onceOnly = []string{
 	"ClientOptions", "Access", "Size", "Batches", "RelayProcesses",
-	"Outcome", "OutcomeUnknown", "OutcomeOfOthers", "OutcomeOfRepeats", "OutcomeOfMany",
+	"Outcome", "OutcomeUnknown", "OutcomeOtherCalls", "OutcomeDriverRetries", "OutcomeLossyNetwork",
 }
 
-// standaloneOnly are the topics that run once, because they depend on neither the topology nor the
-// client's options.
+// standaloneOnly lists the topics that run once, because they depend on neither the topology nor the client's
+// options.
 var standaloneOnly = []string{"FullDocuments", "LargeBatches", "Scheduling", "Crashes", "Contention", "HandlerTimeout", "Definitions"}
 
-// onSetsOnly are the topics that need transactions.
-var onSetsOnly = []string{"Transactions", "OutcomeOfRepeats"}
+// replicaSetOnly lists the topics that need transactions or retryable writes.
+var onSetsOnly = []string{"Transactions", "OutcomeDriverRetries"}
 
-// TestContract runs the topics on a standalone, on a replica set, and on a replica set through
-// a client with every encoding option set (BH-12) and retryable writes off (BH-15). With -short
-// each topic runs once.
+// TestContract runs the topics on a standalone, on a replica set, and on a replica set through a client with
+// every encoding option set and retryable writes off. With -short each topic runs once.
 func TestContract(t *testing.T) {
 	t.Parallel()
 	t.Run("Standalone", func(t *testing.T) {
@@ -158,10 +156,10 @@ func runTopics(t *testing.T, server func(testing.TB) *mongotest.Server, names []
 	}
 }
 
-// tests are the tests of one topic, by the sentence that each proves.
+// tests maps the names of a topic's subtests to their functions.
 type tests map[string]func(t *testing.T, b *bundle)
 
-// run gives each test a bundle of its own.
+// run runs the tests in parallel, each with its own bundle from setup.
 func run(t *testing.T, setup func(t *testing.T) *bundle, all tests) {
 	for name, test := range all {
 		t.Run(name, func(t *testing.T) {
@@ -171,8 +169,7 @@ func run(t *testing.T, setup func(t *testing.T) *bundle, all tests) {
 	}
 }
 
-// serverTests are tests that make what they work with themselves, as their parts have
-// bundles of their own.
+// serverTests is like tests, for tests that create their own bundles or servers.
 type serverTests map[string]func(t *testing.T, h *harness)
 
 func (h *harness) run(t *testing.T, all serverTests) {

@@ -14,12 +14,12 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseCounters: numbers are unique, and rise within an execution.
+// exerciseCounters checks that sequence numbers are unique and increase within an execution.
 func exerciseCounters(t *testing.T, h *harness) {
 	run(t, h.bundle, counterTests)
 }
 
-// numbersOf emits and spawns on a store and gives the numbers.
+// commitEntries commits the given numbers of events and spawns and returns their sequence numbers.
 func numbersOf(t *testing.T, store *mongostore.Store, o *order, emits, spawns int) (outbox, spawned []int64) {
 	t.Helper()
 	ch := emit(slices.Repeat([]any{"e"}, emits)...)
@@ -29,7 +29,7 @@ func numbersOf(t *testing.T, store *mongostore.Store, o *order, emits, spawns in
 	return res.OutboxSeqs, res.SpawnSeqs
 }
 
-// setCounters is what a backup from before does.
+// setCounters sets all counters to n, as restoring an old backup does.
 func (b *bundle) setCounters(t *testing.T, n int64) {
 	t.Helper()
 	_, err := b.counters.UpdateMany(t.Context(), d(), d("$set", d("n", n)))
@@ -37,7 +37,7 @@ func (b *bundle) setCounters(t *testing.T, n int64) {
 }
 
 var counterTests = tests{
-	"GiveRunsThatRiseInTheOrderOfTheCommits": func(t *testing.T, b *bundle) {
+	"AllocateConsecutiveNumbersInCommitOrder": func(t *testing.T, b *bundle) {
 		next := [2]int64{1, 1}
 		for i, o := range []*order{newOrder("o-1"), newOrder("o-2"), newOrder("o-3")} {
 			for n := range 4 {
@@ -66,7 +66,7 @@ var counterTests = tests{
 		require.Zero(t, n)
 	},
 
-	"LeaveGapsAndNothingElseWhenACommitLoses": func(t *testing.T, b *bundle) {
+	"ConflictOnlyLeavesGap": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		stale := *o
 		numbersOf(t, b.store, o, 2, 0)
@@ -77,7 +77,7 @@ var counterTests = tests{
 		require.Equal(t, []int64{1, 2, 6}, seqs(t, b.doc(t, "o-1"), "outbox"))
 	},
 
-	"OfABlockRiseWithinAnExecutionWhoeverCommits": func(t *testing.T, b *bundle) {
+	"BlocksIncreaseWithinExecutionAcrossStores": func(t *testing.T, b *bundle) {
 		stores := make([]*mongostore.Store, 3)
 		for i := range stores {
 			stores[i] = b.with(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
@@ -103,21 +103,21 @@ var counterTests = tests{
 		}
 	},
 
-	"OfABlockRiseForAValueThatKnowsNothing": func(t *testing.T, b *bundle) {
+	"BlocksIncreaseForValueThatWasNotLoaded": func(t *testing.T, b *bundle) {
 		one := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
 		two := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
 		o := newOrder("o-1")
-		numbersOf(t, one, o, 1, 1) // 1 of 1 to 10
-		numbersOf(t, two, o, 1, 1) // 11 of 11 to 20
-		blind := newOrder("o-1")
-		blind.Version = o.Version
-		outbox, spawned := numbersOf(t, one, blind, 2, 2) // not 2, 3
+		numbersOf(t, one, o, 1, 1) // takes 1 from the block 1 to 10
+		numbersOf(t, two, o, 1, 1) // takes 11 from the block 11 to 20
+		notLoaded := newOrder("o-1")
+		notLoaded.Version = o.Version
+		outbox, spawned := numbersOf(t, one, notLoaded, 2, 2) // must not take 2 and 3, which are below 11
 		require.Equal(t, []int64{21, 22}, outbox)
 		require.Equal(t, []int64{21, 22}, spawned)
 		require.Equal(t, []int64{1, 11, 21, 22}, seqs(t, b.doc(t, "o-1"), "outbox"))
 	},
 
-	"OfABlockStayAboveWhatWasGivenWhenTheCounterIsLost": func(t *testing.T, b *bundle) {
+	"BlocksIncreaseAfterCounterIsDeleted": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 5 })
 		o := newOrder("o-1")
 		for range 4 {
@@ -132,7 +132,7 @@ var counterTests = tests{
 		require.True(t, slices.IsSorted(seqs(t, b.doc(t, "o-1"), "outbox")))
 	},
 
-	"MayBeMoreThanABlock": func(t *testing.T, b *bundle) {
+	"CommitMayNeedMoreThanOneBlock": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 4 })
 		o := newOrder("o-1")
 		last := int64(0)
@@ -141,11 +141,11 @@ var counterTests = tests{
 			require.Len(t, outbox, n)
 			require.Greater(t, outbox[0], last)
 			last = outbox[n-1]
-			require.Equal(t, outbox[0]+int64(n)-1, last, "one run")
+			require.Equal(t, outbox[0]+int64(n)-1, last, "the sequence numbers are consecutive")
 		}
 	},
 
-	"AreNeverGivenTwiceWhateverBecameOfTheCounters": func(t *testing.T, b *bundle) {
+	"NeverReuseNumbersAfterDropOrRestore": func(t *testing.T, b *bundle) {
 		for name, lose := range map[string]func(t *testing.T, b *bundle){
 			"dropped":  func(t *testing.T, b *bundle) { require.NoError(t, b.counters.Drop(t.Context())) },
 			"restored": func(t *testing.T, b *bundle) { b.setCounters(t, 1) },
@@ -155,10 +155,10 @@ var counterTests = tests{
 			}{
 				{}, {delivered: true}, {otherProcess: true}, {delivered: true, otherProcess: true},
 				{older: true}, {older: true, delivered: true}, {older: true, otherProcess: true},
-				{older: true, delivered: true, otherProcess: true}, // what was delivered is stored nowhere
+				{older: true, delivered: true, otherProcess: true}, // no document records the delivered sequence numbers
 			} {
 				if c == (struct{ delivered, older, otherProcess bool }{true, true, true}) && name == "restored" {
-					continue // nothing tells that the counters are old
+					continue // the store cannot detect that the counters are stale
 				}
 				t.Run(fmt.Sprintf("%s %+v", name, c), func(t *testing.T) {
 					t.Parallel()
@@ -169,7 +169,7 @@ var counterTests = tests{
 						require.NoError(t, b.store.AckSpawn(t.Context(), b.spawns(t, 0)...))
 					}
 					if c.older {
-						b.unset(t, "o-1", "seq_hi") // as the store wrote it at first
+						b.unset(t, "o-1", "seq_hi") // earlier releases did not write seq_hi
 					}
 					lose(t, b)
 					store := b.store
@@ -184,7 +184,7 @@ var counterTests = tests{
 		}
 	},
 
-	"StayAboveADeadLetterThatMayComeBack": func(t *testing.T, b *bundle) {
+	"StayAboveDeadLetters": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", mongostore.Changes{Emits: make([]mongostore.Emit, 5), Spawns: []mongostore.Spawn{{ChildID: "c"}}})
 		dead := b.outbox(t, 0)
 		for _, e := range dead {
@@ -195,10 +195,10 @@ var counterTests = tests{
 		other := b.with(t, func(*mongostore.Config) {})
 		outbox, spawned := numbersOf(t, other, b.load(t, "o-1"), 1, 1)
 		require.Greater(t, outbox[0], dead[4].Seq)
-		require.Less(t, spawned[0], dead[4].Seq, "an event's number does not count for children")
+		require.Less(t, spawned[0], dead[4].Seq, "event sequence numbers do not raise the spawn counter")
 	},
 
-	"AreUniqueWhenManyProcessesMeetTheLossAtOnce": func(t *testing.T, b *bundle) {
+	"StayUniqueWhenProcessesRecoverConcurrently": func(t *testing.T, b *bundle) {
 		const processes = 8
 		orders := make([]*order, processes)
 		for i := range orders {
@@ -215,10 +215,10 @@ var counterTests = tests{
 				}
 			})
 		}
-		wg.Wait() // the invariants look at the numbers
+		wg.Wait() // the final invariant check verifies uniqueness
 	},
 
-	"BeginAtOneHoweverManyExecutionsHaveNone": func(t *testing.T, b *bundle) {
+	"StartAtOneDespiteExecutionsWithoutEntries": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("o-", 5) {
 			b.commit(t, b.create(t, id), mongostore.Changes{Trace: d()})
 		}
@@ -229,7 +229,7 @@ var counterTests = tests{
 		require.Equal(t, []int64{1, 2}, outbox)
 	},
 
-	"AreWaitedForUntilCtxEnds": func(t *testing.T, b *bundle) {
+	"AllocationHonorsContextDeadline": func(t *testing.T, b *bundle) {
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
 		store := b.on(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
 		release := make(chan struct{})
@@ -244,16 +244,16 @@ var counterTests = tests{
 		require.Zero(t, b.count(t))
 		close(release)
 		_, err = store.Commit(t.Context(), o, emit(1))
-		require.NoError(t, err, "the numbers that nobody took are a gap")
+		require.NoError(t, err, "the abandoned allocation only leaves a gap")
 		require.NoError(t, store.Close(t.Context()))
 	},
 
-	"BH-04_FirstUseOfTheCountersByManyNeverFails": func(t *testing.T, b *bundle) {
+	"ConcurrentFirstUseSucceeds": func(t *testing.T, b *bundle) {
 		writers, rounds := 64, b.rounds(20)
 		for round := range rounds {
 			store := b.with(t, func(c *mongostore.Config) { c.Prefix = fmt.Sprintf("r%d_", round) })
-			others := b.with(t, func(c *mongostore.Config) { c.Prefix = fmt.Sprintf("r%d_", round) }) // as another process
-			if round%5 != 0 {                                                                         // the server is slow where many make one collection at once
+			others := b.with(t, func(c *mongostore.Config) { c.Prefix = fmt.Sprintf("r%d_", round) }) // simulates another process
+			if round%5 != 0 {                                                                         // concurrent implicit creation of a collection is slow
 				require.NoError(t, b.db.CreateCollection(t.Context(), fmt.Sprintf("r%d_executions", round)))
 			}
 			var mu sync.Mutex
@@ -273,7 +273,7 @@ var counterTests = tests{
 				}
 				spawns[res.SpawnSeqs[0]] = true
 				if !slices.IsSorted(res.OutboxSeqs) {
-					t.Errorf("numbers %v do not rise", res.OutboxSeqs)
+					t.Errorf("sequence numbers %v do not increase", res.OutboxSeqs)
 				}
 			})
 			require.Len(t, outbox, 3*writers)

@@ -14,7 +14,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseCrashes: a crash counts only against started work, and repeats little of it.
+// exerciseCrashes checks that a crash counts only against started work, and that little completed work is
+// repeated.
 func exerciseCrashes(t *testing.T, h *harness) {
 	run(t, h.withIndexes, crashTests)
 	for name, position := range poisonPositions {
@@ -31,7 +32,7 @@ var crashTests = tests{
 	"PrefetchedWorkKeepsItsOnlyAttempt": func(t *testing.T, b *bundle) { requireUnstartedNotCharged(t, b, 1) },
 	"PrefetchedWorkKeepsAllItsAttempts": func(t *testing.T, b *bundle) { requireUnstartedNotCharged(t, b, 2) },
 
-	"JobsOfTwoCrashesRunConcurrentlyAndHoldUpNoNewJob": func(t *testing.T, b *bundle) {
+	"JobsRunConcurrentlyAfterTwoCrashesAndDoNotBlockNewJob": func(t *testing.T, b *bundle) {
 		const jobs = 20
 		cfg := mongostore.RelayConfig{Workers: 32, StopTimeout: time.Millisecond}
 		b.enqueue(t, emitN(1), numbered("o-", jobs)...)

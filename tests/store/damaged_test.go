@@ -13,14 +13,14 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseDamaged: one damaged document stops neither a sweep nor a page, and no
-// writer for ever.
+// exerciseDamaged checks that a damaged document does not stop a sweep or a listing, or block a writer
+// forever.
 func exerciseDamaged(t *testing.T, h *harness) {
 	run(t, h.withIndexes, damagedTests)
 }
 
 var damagedTests = tests{
-	"DocumentsWhoseIDIsNoTextAreGonePast": func(t *testing.T, b *bundle) {
+	"SkipsDocumentsWithInvalidID": func(t *testing.T, b *bundle) {
 		for i, id := range []any{5, bson.NewObjectID(), d("a", 1), true, 1.5, "", bson.Symbol("z")} {
 			b.insert(t, d("_id", id, "version", 1, "data", "{}", "status", "S", "timer_at", 5.0, "due_at", 5.0, "timers", d("Wait", 5.0),
 				"outbox", bson.A{d("seq", i+1, "target_id", nil, "event", "{}")}, "spawns", bson.A{d("seq", i+1, "child_id", "c")}))
@@ -33,13 +33,13 @@ var damagedTests = tests{
 			require.Equal(t, "good", b.spawns(t, limit)[0].ParentID)
 			require.Equal(t, "good", b.due(t, 1e10, limit)[0].ExecutionID)
 		}
-		require.Len(t, b.damage.take(), 7, "each is told")
+		require.Len(t, b.damage.take(), 7, "each document is reported")
 		require.Equal(t, []string{"good"}, b.list(t, mongostore.ListOptions{}))
 		require.Equal(t, []string{"good"}, flat(b.walk(t, mongostore.ListOptions{Limit: 1}, nil)))
 		b.adopt(t)
 	},
 
-	"IDsThatAreNoUTF8EndNoListing": func(t *testing.T, b *bundle) {
+	"ListingsContinuePastInvalidUTF8IDs": func(t *testing.T, b *bundle) {
 		ids := []string{"a\xff", "b", "c\x00", "\xff", "\xff\xff"}
 		for _, id := range ids {
 			b.insert(t, d("_id", id, "version", 1, "data", "{}", "status", "S", "dead_at", 5.0, "dead", bson.A{
@@ -49,7 +49,7 @@ var damagedTests = tests{
 		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{Limit: 1}), 3*len(ids))
 	},
 
-	"RowsTellTheDamageAndTheListingGoesOn": func(t *testing.T, b *bundle) {
+	"ListReportsDamagePerRowAndContinues": func(t *testing.T, b *bundle) {
 		for _, id := range []string{"a", "b", "c", "d", "e", "f"} {
 			b.create(t, id)
 		}
@@ -63,7 +63,7 @@ var damagedTests = tests{
 				require.NotContains(t, seen, row.ID)
 				seen[row.ID] = row.Err
 				if row.Err != nil {
-					require.Equal(t, mongostore.Summary{ID: row.ID, Err: row.Err}, row, "only the ID is sure")
+					require.Equal(t, mongostore.Summary{ID: row.ID, Err: row.Err}, row, "a damaged row has only ID and Err")
 				}
 			}
 			require.Len(t, seen, 7)
@@ -73,10 +73,10 @@ var damagedTests = tests{
 			require.Equal(t, []string{"b version", "d outcome", "e2 data"}, b.damage.take())
 		}
 		require.Equal(t, []string{"a", "b", "c", "d", "e", "e2", "f"}, b.list(t, mongostore.ListOptions{Statuses: []string{"RUNNING"}}),
-			"where a filter cannot tell, the row is there")
+			"rows that the filter cannot evaluate are included")
 	},
 
-	"TimersHideNoOthersWhateverTheLimit": func(t *testing.T, b *bundle) {
+	"MalformedTimersHideNoValidTimersAtAnyLimit": func(t *testing.T, b *bundle) {
 		wrong := []any{nan, nil, "soon", d(), 1e300, bson.DateTime(1)}
 		timers := d()
 		for i, v := range wrong {
@@ -88,11 +88,11 @@ var damagedTests = tests{
 		for limit := 1; limit <= 4; limit++ {
 			require.Equal(t, []string{"some:Wait@100", "good:Wait@200"}[:min(limit, 2)], names(b.due(t, 500, limit)), "limit %d", limit)
 		}
-		told := b.damage.take()
-		require.Len(t, told, 2, "%v", told)
+		reported := b.damage.take()
+		require.Len(t, reported, 2, "%v", reported)
 	},
 
-	"DamageTooLargeForOneCommandIsBuriedPieceByPiece": func(t *testing.T, b *bundle) {
+	"LargeMalformedEntriesAreDeadLetteredInBatches": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
 		b.create(t, "o-2", emit("x"))
 		var broken bson.A
@@ -107,7 +107,7 @@ var damagedTests = tests{
 		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 50)
 	},
 
-	"ATimerUnderAKeyThatNoPathEncodesToIsBuried": func(t *testing.T, b *bundle) {
+	"TimerWithInvalidKeyIsDeadLettered": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", emit("x"))
 		_ = o
 		doc := b.doc(t, "o-1")
@@ -126,7 +126,7 @@ var damagedTests = tests{
 		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 3)
 	},
 
-	"ALeaseWhoseEndIsNoTimeKeepsNobodyOut": func(t *testing.T, b *bundle) {
+	"MalformedLeaseExpiryDoesNotBlockClaim": func(t *testing.T, b *bundle) {
 		decimal, err := bson.ParseDecimal128("9000000000")
 		require.NoError(t, err)
 		for i, lease := range []any{d("until", decimal), d("until", bson.A{9e9}), bson.A{d("until", 9e9)}, d("until", "9e9"), d("until", 1e300)} {
@@ -137,7 +137,7 @@ var damagedTests = tests{
 		require.Len(t, b.claim(t, 10), 5)
 	},
 
-	"PurgeGoesPastDamage": func(t *testing.T, b *bundle) {
+	"PurgeContinuesPastDamage": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("o-", 5) {
 			b.finished(t, id, mongostore.Changes{})
 		}
@@ -146,18 +146,18 @@ var damagedTests = tests{
 		require.EqualValues(t, 5, b.purge(t, b.clock.Now().Add(time.Second), 1))
 	},
 
-	"ADueTimeThatIsNoTimeIsPutBackToo": func(t *testing.T, b *bundle) {
+	"ClaimRepairsMalformedDueAt": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("o-", 8) {
 			b.create(t, id, emit("x"))
 			b.set(t, id, d("due_at", bson.A{1.0}, "lease", d("token", "t", "until", seconds(b.clock.Now().Add(time.Hour)), "attempts", 1)))
 		}
 		require.Empty(t, b.claim(t, 1))
 		for _, id := range numbered("o-", 8) {
-			require.Equal(t, bson.TypeDouble, b.doc(t, id).Lookup("due_at").Type, "not looked at for ever")
+			require.Equal(t, bson.TypeDouble, b.doc(t, id).Lookup("due_at").Type, "due_at is repaired, so later claims skip the document")
 		}
 	},
 
-	"BH-21_WhatCannotBeReadStopsNoRelay": func(t *testing.T, b *bundle) {
+	"MalformedEntriesDoNotStopRelay": func(t *testing.T, b *bundle) {
 		var got deliveries
 		for _, id := range numbered("o-", 100) {
 			b.create(t, id, emit("x"))
@@ -168,13 +168,13 @@ var damagedTests = tests{
 		r := b.relay(t, &got, mongostore.RelayConfig{})
 		require.Equal(t, 97, drain(t, r), "in the first pass")
 		for range 9 {
-			require.Zero(t, drain(t, r), "and no tight loop after it")
+			require.Zero(t, drain(t, r), "malformed entries are not retried")
 		}
 		require.Len(t, b.damage.take(), 3)
 		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 3)
 	},
 
-	"BH-21_WhatCannotBeReadIsBuriedAtOnce": func(t *testing.T, b *bundle) {
+	"MalformedEntriesAreDeadLetteredImmediately": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("o-", 20) {
 			b.create(t, id, emit("x"))
 		}
@@ -195,17 +195,17 @@ var damagedTests = tests{
 			delivered += len(l.Outbox)
 			require.NoError(t, b.store.Complete(t.Context(), l))
 		}
-		require.Equal(t, 16, delivered, "the good entries, in the first pass")
-		require.Empty(t, b.claim(t, 100), "the bad ones do not come again")
-		told := b.damage.take()
+		require.Equal(t, 16, delivered, "the first pass delivers all valid entries")
+		require.Empty(t, b.claim(t, 100), "malformed entries are not claimed again")
+		reported := b.damage.take()
 		for _, line := range []string{"o-001 outbox.event", "o-002 outbox.seq", "o-003 outbox", "o-004 outbox", "o-005 spawns.context", "o-006 timers.A", "o-007 timers"} {
-			require.Contains(t, told, line)
+			require.Contains(t, reported, line)
 		}
 		for _, id := range []string{"o-001", "o-002", "o-003", "o-004", "o-005", "o-006", "o-007"} {
 			dead := b.doc(t, id).Lookup("dead").Array()
 			letter := dead.Index(0).Document()
 			require.NotEmpty(t, letter.Lookup("cause").StringValue(), id)
-			require.NotZero(t, letter.Lookup("value").Type, "%s: what was there is kept", id)
+			require.NotZero(t, letter.Lookup("value").Type, "%s: the original value is kept", id)
 		}
 		page, err := b.store.DeadLetters(t.Context(), mongostore.DeadLetterOptions{})
 		require.NoError(t, err)
@@ -214,11 +214,11 @@ var damagedTests = tests{
 			require.NotNil(t, l.Entry)
 			n, err := b.store.Requeue(t.Context(), l.Entry)
 			require.NoError(t, err)
-			require.Zero(t, n, "what cannot be read stays dead")
+			require.Zero(t, n, "a malformed entry cannot be requeued")
 		}
 	},
 
-	"BH-21_SweepsGoPastEntriesThatCannotBeDecoded": func(t *testing.T, b *bundle) {
+	"SweepsContinuePastUndecodableEntries": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("o-", 100) {
 			b.create(t, id, emit(event{"E", 1}))
 		}
@@ -232,27 +232,27 @@ var damagedTests = tests{
 				var ev event
 				if err := e.Decode(&ev); err != nil {
 					requireDamaged(t, err, "o-010", "outbox.event")
-					undecodable++ // a relay buries it
+					undecodable++ // a relay would dead-letter this entry
 				} else {
 					require.Equal(t, event{"E", 1}, ev)
 					delivered++
 				}
 				require.NoError(t, b.store.AckOutbox(t.Context(), e))
 			}
-			require.Equal(t, 96, delivered, "all in the first pass, none again")
+			require.Equal(t, 96, delivered, "all entries are delivered in the first pass and none again")
 			require.Equal(t, 1, undecodable)
-			require.Equal(t, []string{"o-040 outbox.event"}, b.damage.take(), "found by its number, and told")
+			require.Equal(t, []string{"o-040 outbox.event"}, b.damage.take(), "the sweep reports the entry that has a sequence number")
 		}
 		_, err := b.store.Adopt(t.Context())
 		require.NoError(t, err)
-		require.Equal(t, []string{"o-020 outbox.seq", "o-030 outbox", "o-040 outbox.event"}, b.damage.take(), "what has no number is told by Adopt")
+		require.Equal(t, []string{"o-020 outbox.seq", "o-030 outbox", "o-040 outbox.event"}, b.damage.take(), "Adopt also reports entries without a sequence number")
 	},
 
-	"BH-21_SweepsGoPastDamageWhateverTheLimit": func(t *testing.T, b *bundle) {
+	"SweepsSkipDamageAtAnyLimit": func(t *testing.T, b *bundle) {
 		for i, id := range numbered("o-", 30) {
 			ch := b.everything("ev-1")
 			b.create(t, id, ch)
-			if i%3 != 0 { // two documents of three give nothing
+			if i%3 != 0 { // two of three documents have only malformed entries
 				b.set(t, id, d("outbox.$[].event", 5, "spawns.$[].context", 5))
 			}
 		}
@@ -265,7 +265,7 @@ var damagedTests = tests{
 		}
 	},
 
-	"BH-21_SweepsGoPastDamagedEntriesInTheSameDocument": func(t *testing.T, b *bundle) {
+	"SweepsSkipMalformedEntriesWithinDocument": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit(1, 2, 3, 4))
 		b.set(t, "o-1", d("outbox.0.event", 5, "outbox.1.seq", "x", "outbox.2", "no document"))
 		require.Equal(t, []int64{4}, outboxSeqs(b.outbox(t, 0)))
@@ -274,10 +274,10 @@ var damagedTests = tests{
 		}
 		require.NoError(t, b.store.AckOutbox(t.Context(), b.outbox(t, 0)...))
 		require.Empty(t, b.outbox(t, 0))
-		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), 3, "the damaged ones are kept")
+		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), 3, "the malformed entries are kept")
 	},
 
-	"AdoptRepairsFieldsOfOursThatAreDamaged": func(t *testing.T, b *bundle) {
+	"AdoptRepairsDerivedFields": func(t *testing.T, b *bundle) {
 		for name, damage := range map[string]any{"null": nil, "NaN": math.NaN(), "text": "soon", "infinite": math.Inf(1), "document": d()} {
 			for _, field := range []string{"timer_at", "due_at", "updated_at", "finished_at"} {
 				id := field + " is " + name
@@ -303,7 +303,7 @@ var damagedTests = tests{
 		require.EqualValues(t, 0, b.adopt(t))
 	},
 
-	"AdoptTellsWhatItCannotReadAndGoesOn": func(t *testing.T, b *bundle) {
+	"AdoptReportsDamageAndContinues": func(t *testing.T, b *bundle) {
 		b.insert(t, harel("a", `not json`, d("Wait", 500)))
 		b.insert(t, harel("b", `{"status":5}`, d("Wait", math.NaN(), "Other", 400)))
 		b.insert(t, d("_id", "c", "version", "two", "data", "{}"))
@@ -317,9 +317,9 @@ var damagedTests = tests{
 		require.Equal(t, "not json", b.doc(t, "a").Lookup("data").StringValue())
 	},
 
-	// Documents are read in the order of their lowest number, and null sorts before all
-	// numbers: damaged entries must not push the oldest one out of the answer.
-	"TheOldestEntryComesFirstThoughOthersAreDamaged": func(t *testing.T, b *bundle) {
+	// Documents are read in order of their lowest sequence number, and null sorts before all numbers.
+	// Malformed entries must not push the oldest entry out of the result.
+	"OldestEntryComesFirstDespiteMalformedEntries": func(t *testing.T, b *bundle) {
 		for id, seqs := range map[string][]any{"d1": {nil, 500}, "d2": {nil, 600}, "d3": {5}} {
 			var outbox, spawns bson.A
 			for _, seq := range seqs {

@@ -11,8 +11,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseDamagedFields: every field with every wrong type. Each method either does
-// without the field, or names it and leaves the document as it is.
+// exerciseDamagedFields stores values of wrong types in every field. Each method must either work without the
+// field, or report the field and leave the document unchanged.
 func exerciseDamagedFields(t *testing.T, h *harness) {
 	all := tests{}
 	for name, cases := range damagedFields {
@@ -26,8 +26,8 @@ func exerciseDamagedFields(t *testing.T, h *harness) {
 	run(t, h.bundle, damagedFieldTests)
 }
 
-// damage is what was done to a document, and the field that each method names; ""
-// means that the method does not need it.
+// damageCase is a corruption of a document and the field that each method must report. An empty field name
+// means that the method must succeed.
 type damage struct {
 	set   bson.D
 	unset string
@@ -35,11 +35,11 @@ type damage struct {
 	load, commit, row, inspect, appendTrace, readTrace, adopt string
 }
 
-// each is one damage for each wrong value of a field.
-func each(field string, named damage, values ...any) (all []damage) {
+// casesFor returns a copy of want for each wrong value of a field.
+func each(field string, want damage, values ...any) (all []damage) {
 	for _, v := range values {
-		named.set = d(field, v)
-		all = append(all, named)
+		want.set = d(field, v)
+		all = append(all, want)
 	}
 	return all
 }
@@ -52,8 +52,8 @@ func also(lists ...[]damage) (all []damage) {
 }
 
 func listOf(name string, elements ...string) []damage {
-	named := damage{commit: name, inspect: name, adopt: name}
-	all := each(name, named, "a text", 5, d("0", 1), true)
+	want := damage{commit: name, inspect: name, adopt: name}
+	all := each(name, want, "a text", 5, d("0", 1), true)
 	for _, element := range elements {
 		all = append(all, elementsOf(name, element)...)
 	}
@@ -66,61 +66,61 @@ func elementsOf(name, element string) []damage {
 }
 
 var damagedFields = map[string][]damage{
-	"VersionIsNamedByAllThatNeedIt": also(
+	"VersionIsReportedByAllMethodsThatNeedIt": also(
 		each("version", damage{load: "version", commit: "version", row: "version", inspect: "version", adopt: "version"},
 			nil, "7", 7.5, nan, math.Inf(1), -1, bson.A{}, d(), true),
 		[]damage{{unset: "version", load: "version", commit: "version", row: "version", inspect: "version", adopt: "version"}},
 	),
-	"DataIsNamedByLoadInspectAndAdopt": also(
+	"DataIsReportedByLoadInspectAndAdopt": also(
 		each("data", damage{load: "data", inspect: "data", adopt: "data"}, nil, 5, d(), bson.A{}, true),
 		each("data", damage{load: "data"}, "not json", "", `{"total":"five"}`, "[]", "5", "null", " null", bson.Binary{Data: []byte("{")}),
 		[]damage{{unset: "data", load: "data", inspect: "data", adopt: "data"}},
 	),
-	"PromotedFieldsAreNamedByLoadAndRowsAndRepairedByACommit": also(
+	"HeaderFieldsAreReportedByLoadAndListAndRepairedByCommit": also(
 		each("definition_id", damage{load: "definition_id", row: "definition_id", inspect: "definition_id"}, 5, d(), bson.A{"a"}),
 		each("status", damage{load: "status", row: "status", inspect: "status"}, 5, d(), bson.A{"a"}),
 		each("outcome", damage{load: "outcome", row: "outcome", inspect: "outcome"}, 5, d(), bson.A{"a"}),
 		each("active_path", damage{load: "active_path", row: "active_path", inspect: "active_path"}, 5, d(), bson.A{"a"}),
 		each("parent_id", damage{load: "parent_id", row: "parent_id", inspect: "parent_id"}, 5, d(), bson.A{"a"}),
 	),
-	"TimesOfRowsAreNamedByRows": also(
+	"TimestampsAreReportedByList": also(
 		each("updated_at", damage{row: "updated_at", inspect: "updated_at"}, "soon", nan, math.Inf(1), 1e300, bson.DateTime(5), d()),
 		each("finished_at", damage{row: "finished_at", inspect: "finished_at"}, "soon", nan, math.Inf(-1), bson.DateTime(5), d()),
 	),
-	"LabelsAreNamedByRows": also(
+	"LabelsAreReportedByList": also(
 		each("labels", damage{row: "labels", inspect: "labels"}, "a=1", 5, d(), true),
 		each("labels", damage{row: "labels.1", inspect: "labels.1"}, bson.A{"a=1", 5}, bson.A{"a=1", nil}),
 		each("labels", damage{}, nil, bson.A{}, bson.A{"no value"}),
 	),
-	"OutboxIsNamedByACommitThatEmits": also(
+	"OutboxIsReportedByCommitWithEmits": also(
 		listOf("outbox", "seq", "event", "target_id"),
 		each("outbox.0.seq", damage{inspect: "outbox.seq", adopt: "outbox.seq"}, nil, "1", 1.5, nan),
 		each("outbox.0.event", damage{inspect: "outbox.event", adopt: "outbox.event"}, nil, 5),
 		each("outbox.0", damage{inspect: "outbox.0", adopt: "outbox.0"}, nil, 5, "text", bson.A{}),
 	),
-	"SpawnsAreNamedByACommitThatSpawns": also(
+	"SpawnsAreReportedByCommitWithSpawns": also(
 		listOf("spawns", "seq", "parent_id", "child_id", "root_path"),
 		each("spawns.0.seq", damage{inspect: "spawns.seq", adopt: "spawns.seq"}, nil, "1", 1.5, nan),
 		each("spawns.0.child_id", damage{inspect: "spawns.child_id", adopt: "spawns.child_id"}, nil, ""),
 		each("spawns.0.context", damage{inspect: "spawns.context", adopt: "spawns.context"}, 5, "text", bson.A{}),
 		each("spawns.0", damage{inspect: "spawns.0", adopt: "spawns.0"}, nil, 5, "text", bson.A{}),
 	),
-	"ProcessedIsNamedByACommitThatAddsToIt": each("processed", damage{commit: "processed", inspect: "processed"}, "a text", 5, d("0", 1), true),
-	"TimersAreNamedByACommitThatArms": also(
+	"ProcessedIsReportedByCommitWithEventID": each("processed", damage{commit: "processed", inspect: "processed"}, "a text", 5, d("0", 1), true),
+	"TimersAreReportedByCommitWithTimers": also(
 		each("timers", damage{commit: "timers", inspect: "timers", adopt: "timers"}, "a text", 5, bson.A{1}, true),
 		each("timers.Wait", damage{inspect: "timers.Wait", adopt: "timers.Wait"}, nil, "soon", nan, math.Inf(1), 1e300, d(), bson.A{}, bson.DateTime(5)),
 	),
-	"TraceIsNamedByAllThatTouchIt": also(
+	"TraceIsReportedByAllMethodsThatUseIt": also(
 		each("trace", damage{commit: "trace", inspect: "trace", appendTrace: "trace", readTrace: "trace"}, "a text", 5, d("0", 1), true),
 		each("trace.0", damage{inspect: "trace.0", readTrace: "trace.0"}, nil, 5, "text", bson.A{}),
 		each("trace.0.index", damage{}, nil, "text", nan, math.Inf(1), d(), bson.A{}),
 	),
-	"TraceNextIsNamedByLoadAndByACommitThatTraces": each("trace_next", damage{load: "trace_next", commit: "trace_next"}, "text", nan, math.Inf(1), 1.5, -1, d()),
-	"CommitsAreNamedByACommit":                     each("commits", damage{commit: "commits"}, "a text", 5, true),
-	"LeaseIsNobodys":                               each("lease", damage{}, "a text", 5, bson.A{}, d("token", 5), d("until", "soon", "token", "t")),
+	"TraceNextIsReportedByLoadAndCommitWithTrace": each("trace_next", damage{load: "trace_next", commit: "trace_next"}, "text", nan, math.Inf(1), 1.5, -1, d()),
+	"CommitIDsAreReportedByCommit":                each("commits", damage{commit: "commits"}, "a text", 5, true),
+	"MalformedLeaseIsIgnored":                     each("lease", damage{}, "a text", 5, bson.A{}, d("token", 5), d("until", "soon", "token", "t")),
 }
 
-// requireNamed checks every method on one damaged document.
+// requireDamageReported checks every method on one damaged document.
 func (b *bundle) requireNamed(t *testing.T, id string, c damage) {
 	t.Helper()
 	o := b.create(t, id, b.everything("ev-1"))
@@ -154,11 +154,11 @@ func (b *bundle) requireNamed(t *testing.T, id string, c damage) {
 	var steps []bson.Raw
 	outcome("ReadTrace", c.readTrace, b.store.ReadTrace(t.Context(), id, &steps))
 	b.requireGonePast(t, id, what)
-	before = b.doc(t, id) // timer_at may have been mended
+	before = b.doc(t, id) // DueTimers may have recomputed timer_at
 
-	blind := newOrder(id)
-	blind.Version = o.Version
-	_, err = b.store.Commit(t.Context(), blind, b.everything("ev-2"))
+	notLoaded := newOrder(id)
+	notLoaded.Version = o.Version
+	_, err = b.store.Commit(t.Context(), notLoaded, b.everything("ev-2"))
 	outcome("Commit", c.commit, err)
 	outcome("AppendTrace", c.appendTrace, b.store.AppendTrace(t.Context(), id, d("n", 1)))
 	b.damage.take()
@@ -171,7 +171,7 @@ func (b *bundle) requireNamed(t *testing.T, id string, c damage) {
 	require.NoError(t, err)
 }
 
-// requireGonePast: what works through many documents does not stop here.
+// requireDamageSkipped checks that IsProcessed, acks and sweeps succeed despite the damaged document.
 func (b *bundle) requireGonePast(t *testing.T, id, what string) {
 	t.Helper()
 	before := b.doc(t, id)
@@ -192,7 +192,7 @@ func (b *bundle) requireGonePast(t *testing.T, id, what string) {
 }
 
 var damagedFieldTests = tests{
-	"InspectShowsWhatCanStillBeRead": func(t *testing.T, b *bundle) {
+	"InspectReturnsReadableParts": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", b.everything("ev-1"))
 		b.set(t, "o-1", d("data", 5, "outbox.1.seq", "x", "timers.Idle", "soon"))
 		in := b.inspect(t, "o-1")
@@ -204,7 +204,7 @@ var damagedFieldTests = tests{
 		require.Equal(t, 1, in.Processed)
 	},
 
-	"AnExecutionIsUsableAgainOnceItIsRepairedByHand": func(t *testing.T, b *bundle) {
+	"ExecutionIsUsableAfterManualRepair": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", b.everything("ev-1"))
 		for _, field := range []string{"outbox", "spawns", "processed", "timers", "trace", "commits"} {
 			good := b.doc(t, "o-1").Lookup(field)
@@ -213,7 +213,7 @@ var damagedFieldTests = tests{
 			o := b.load(t, "o-1")
 			_, err := b.store.Commit(t.Context(), o, ch)
 			requireDamaged(t, err, "o-1", field)
-			if field != "commits" { // beside acks and emits of one kind the update is another
+			if field != "commits" { // acks plus new entries of the same kind use a pipeline update
 				ch.Acks = []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1}}
 				before := b.doc(t, "o-1")
 				_, err = b.store.Commit(t.Context(), o, ch)
@@ -226,17 +226,17 @@ var damagedFieldTests = tests{
 		b.commit(t, b.load(t, "o-1"), b.everything("ev-2"))
 	},
 
-	"ALoadedValueIsNamedTooWhenItsSlotIsForeign": func(t *testing.T, b *bundle) {
+	"MalformedCommitIDIsNotReportedAsConflict": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		b.set(t, "o-1", d("commits.1", "a text"))
 		o := b.load(t, "o-1")
 		_, err := b.store.Commit(t.Context(), o, mongostore.Changes{})
-		if err != nil { // either it lands or it says why; never a conflict for ever
+		if err != nil { // the commit may succeed or report the damage, but must not conflict forever
 			requireDamaged(t, err, "o-1", "commits.1")
 		}
 	},
 
-	"NumbersReservedAheadSurviveADamagedMark": func(t *testing.T, b *bundle) {
+	"SequenceBlocksSurviveDamagedHighWaterMark": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 5 })
 		for i, v := range []any{"a text", 5, d("outbox", "a text"), d("outbox", nan)} {
 			id := fmt.Sprint("o-", i)
@@ -255,7 +255,7 @@ var damagedFieldTests = tests{
 		}
 	},
 
-	"CommitsThatDoNotNeedTheFieldLand": func(t *testing.T, b *bundle) {
+	"CommitSucceedsIfItDoesNotUseDamagedField": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", b.everything("ev-1"))
 		b.set(t, "o-1", d("outbox", "x", "spawns", 5, "processed", d(), "timers", "x", "trace", 1))
 		o.Total = 7
@@ -264,7 +264,7 @@ var damagedFieldTests = tests{
 		require.Equal(t, "x", b.doc(t, "o-1").Lookup("outbox").StringValue())
 	},
 
-	"AFailedLoadLeavesNoHalfExecutionThatCommits": func(t *testing.T, b *bundle) {
+	"ValueFromFailedLoadCannotBeCommitted": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		b.set(t, "o-1", d("data", `{"id":"o-1","version":1,"total":"five"}`))
 		o := &order{Total: 9}
@@ -274,7 +274,7 @@ var damagedFieldTests = tests{
 		require.Contains(t, b.doc(t, "o-1").Lookup("data").StringValue(), "five")
 	},
 
-	"AChildThatIsDamagedIsNamedByCreateChild": func(t *testing.T, b *bundle) {
+	"CreateChildReportsDamagedChild": func(t *testing.T, b *bundle) {
 		e := b.spawned(t, "p-1", "p-1/c1")
 		b.insert(t, d("_id", "p-1/c1", "version", 3, "data", `{}`, "status", "S", "parent_id", 5))
 		_, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
@@ -284,13 +284,13 @@ var damagedFieldTests = tests{
 		requireDamaged(t, err, "p-1/c1", "version")
 	},
 
-	"AVersionThatCannotBeReadIsNamedByDelete": func(t *testing.T, b *bundle) {
+	"DeleteReportsMalformedVersion": func(t *testing.T, b *bundle) {
 		b.insert(t, d("_id", "o-1", "version", "seven", "data", "{}"))
 		requireDamaged(t, b.store.Delete(t.Context(), "o-1", 7), "o-1", "version")
 		require.Equal(t, 1, b.count(t))
 	},
 
-	"ACounterThatIsDamagedIsNamedAndNothingIsWritten": func(t *testing.T, b *bundle) {
+	"DamagedCounterIsReportedAndNothingIsWritten": func(t *testing.T, b *bundle) {
 		for id, n := range map[string]any{"text": "41", "null": nil, "NaN": nan, "fraction": 41.5, "array": []int{1}} {
 			_, err := b.counters.DeleteMany(t.Context(), d())
 			require.NoError(t, err)
@@ -301,12 +301,12 @@ var damagedFieldTests = tests{
 			requireDamaged(t, err, "spawn", "counters.n")
 			require.Zero(t, o.Version)
 			require.Zero(t, b.count(t))
-			b.commit(t, newOrder("other"), emit(1)) // the other counter is well
+			b.commit(t, newOrder("other"), emit(1)) // the outbox counter is intact
 			require.NoError(t, b.store.Delete(t.Context(), "other", 1))
 		}
 	},
 
-	"ASnapshotThatCannotBeReadIsReplacedByACommit": func(t *testing.T, b *bundle) {
+	"CommitReplacesUnreadableSnapshot": func(t *testing.T, b *bundle) {
 		for _, data := range []any{"{broken", 5, bson.Binary{Data: []byte{1}}} {
 			id := fmt.Sprintf("o-%T", data)
 			b.insert(t, d("_id", id, "version", 1, "data", data))

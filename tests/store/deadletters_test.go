@@ -14,19 +14,19 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseDeadLetters: what was given up is kept, listed, and goes back to its place.
+// exerciseDeadLetters checks that dead letters are kept, listed, and requeued in their original order.
 func exerciseDeadLetters(t *testing.T, h *harness) {
 	run(t, h.withIndexes, deadLetterTests)
 }
 
 var deadLetterTests = tests{
-	"KeepTheEntryTheReasonAndTheCount": func(t *testing.T, b *bundle) {
+	"KeepEntryCauseAndAttempts": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", b.everything("ev-1"))
 		b.clock.Advance(time.Hour)
 		l := b.claimOnly(t)
 		for _, e := range []mongostore.Entry{l.Outbox[1], l.Spawns[0], l.Timers[0]} {
 			require.NoError(t, b.store.Bury(t.Context(), e, errors.New("broken "+e.EntryID())))
-			require.NoError(t, b.store.Bury(t.Context(), e, errors.New("again")), "what is gone is no error")
+			require.NoError(t, b.store.Bury(t.Context(), e, errors.New("again")), "burying an entry twice is not an error")
 		}
 		dead := b.inspect(t, "o-1").Dead
 		require.Len(t, dead, 3)
@@ -39,13 +39,13 @@ var deadLetterTests = tests{
 			"spawn:o-1:1":         {Entry: withoutToken(l.Spawns[0]), Cause: "broken spawn:o-1:1", Attempts: 1, BuriedAt: b.clock.Now()},
 			l.Timers[0].EntryID(): {Entry: withoutToken(l.Timers[0]), Cause: "broken " + l.Timers[0].EntryID(), Attempts: 1, BuriedAt: b.clock.Now()},
 		})
-		require.Equal(t, l.Until, b.inspect(t, "o-1").LeasedUntil, "the lease stays")
+		require.Equal(t, l.Until, b.inspect(t, "o-1").LeasedUntil, "the lease is kept")
 		require.NoError(t, b.store.Complete(t.Context(), l))
-		require.Empty(t, b.claim(t, 0), "a buried entry holds back nobody")
+		require.Empty(t, b.claim(t, 0), "a dead letter is not claimed")
 		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 3)
 	},
 
-	"AnEntryFromASweepCanBeBuriedToo": func(t *testing.T, b *bundle) {
+	"BuryAcceptsEntryFromSweep": func(t *testing.T, b *bundle) {
 		b.emitted(t, "o-1")
 		for _, e := range b.outbox(t, 0) {
 			require.NoError(t, b.store.Bury(t.Context(), e, nil))
@@ -55,7 +55,7 @@ var deadLetterTests = tests{
 		require.NoError(t, b.store.Bury(t.Context(), mongostore.OutboxEntry{ExecutionID: "nobody", Seq: 1}, nil))
 	},
 
-	"EndThePauseAfterTheirLastTry": func(t *testing.T, b *bundle) {
+	"BuryingFailedEntryEndsBackoff": func(t *testing.T, b *bundle) {
 		for id, ch := range map[string]mongostore.Changes{"alone": emit("1"), "event": emit("1", "2"), "timers": arms(
 			mongostore.TimerOp{Path: "a", FireAt: b.clock.Now()}, mongostore.TimerOp{Path: "b", FireAt: b.clock.Now().Add(time.Second)},
 		)} {
@@ -66,7 +66,7 @@ var deadLetterTests = tests{
 			if id == "event" {
 				second := b.outbox(t, 0)[1]
 				require.NoError(t, b.store.Bury(t.Context(), second, nil))
-				require.Empty(t, b.claim(t, 0), "the first still backs off")
+				require.Empty(t, b.claim(t, 0), "the first entry is still backing off")
 				_, err := b.store.Requeue(t.Context(), second)
 				require.NoError(t, err)
 				require.Empty(t, b.claim(t, 0))
@@ -83,12 +83,12 @@ var deadLetterTests = tests{
 			_, err := b.store.Requeue(t.Context(), first)
 			require.NoError(t, err)
 			l := b.claimOnly(t)
-			require.Len(t, l.Outbox, len(ch.Emits), "what was requeued comes first, and at once")
+			require.Len(t, l.Outbox, len(ch.Emits), "the requeued entry is due immediately")
 			require.NoError(t, b.store.Complete(t.Context(), l))
 		}
 	},
 
-	"GoBackToTheirPlace": func(t *testing.T, b *bundle) {
+	"RequeueRestoresOrder": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("1", "2", "3", "4"))
 		l := b.claimOnly(t)
 		require.NoError(t, b.store.Bury(t.Context(), l.Outbox[1], nil))
@@ -99,14 +99,14 @@ var deadLetterTests = tests{
 		require.Equal(t, 2, n)
 		n, err = b.store.Requeue(t.Context(), l.Outbox[0])
 		require.NoError(t, err)
-		require.Zero(t, n, "it is not dead any more")
+		require.Zero(t, n, "the entry was already requeued")
 		require.Equal(t, []int64{1, 2, 3, 4}, outboxSeqs(b.claimOnly(t).Outbox))
 		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
 		require.Zero(t, b.doc(t, "o-1").Lookup("dead").Type)
 		require.Zero(t, b.doc(t, "o-1").Lookup("dead_at").Type)
 	},
 
-	"ATimerGoesBackUnlessItsPathIsArmedAgain": func(t *testing.T, b *bundle) {
+	"RequeueRestoresTimerUnlessRescheduled": func(t *testing.T, b *bundle) {
 		first := b.clock.Now().Add(time.Second)
 		o := b.create(t, "o-1", arms(mongostore.TimerOp{Path: "A.$b", FireAt: first}, mongostore.TimerOp{Path: "C", FireAt: first}))
 		b.clock.Advance(time.Second)
@@ -127,14 +127,14 @@ var deadLetterTests = tests{
 		require.Len(t, b.claimOnly(t).Timers, 1)
 	},
 
-	"ATimerThatHarelArmedAgainStaysAsItIs": func(t *testing.T, b *bundle) {
+	"RequeueKeepsTimerRescheduledByHarel": func(t *testing.T, b *bundle) {
 		first := b.clock.Now()
 		b.create(t, "o-1", arms(mongostore.TimerOp{Path: "$x", FireAt: first}))
 		l := b.claimOnly(t)
 		require.NoError(t, b.store.Bury(t.Context(), l.Timers[0], nil))
 		require.NoError(t, b.store.Complete(t.Context(), l))
 		b.byHand = true
-		_, err := b.executions.UpdateByID(t.Context(), "o-1", bson.A{d("$set", d("timers", d("$literal", d("$x", 5e9))))}) // as harel names it
+		_, err := b.executions.UpdateByID(t.Context(), "o-1", bson.A{d("$set", d("timers", d("$literal", d("$x", 5e9))))}) // harel does not escape the key
 		require.NoError(t, err)
 		n, err := b.store.Requeue(t.Context(), l.Timers[0])
 		require.NoError(t, err)
@@ -142,15 +142,15 @@ var deadLetterTests = tests{
 		require.Equal(t, []string{"o-1:$x@5e+09"}, names(b.inspect(t, "o-1").Timers))
 	},
 
-	"BH-19_ADeadEntryGoesBackWhileLaterOnesRun": func(t *testing.T, b *bundle) {
+	"RequeueDuringLeaseKeepsExclusivityAndOrder": func(t *testing.T, b *bundle) {
 		b.create(t, "acct-3", emit("1", "2", "3", "4", "5"))
 		l := b.claimOnly(t)
 		require.NoError(t, b.store.Bury(t.Context(), l.Outbox[0], nil))
-		require.NoError(t, b.store.AckOutbox(t.Context(), l.Outbox[1])) // 3 runs under the lease
+		require.NoError(t, b.store.AckOutbox(t.Context(), l.Outbox[1])) // entry 3 is now running under the lease
 		n, err := b.store.Requeue(t.Context(), l.Outbox[0])
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
-		require.Empty(t, b.claim(t, 0), "nothing of the execution is claimed while 3 runs")
+		require.Empty(t, b.claim(t, 0), "the execution is not claimed while entry 3 runs")
 		require.NoError(t, b.store.AckOutbox(t.Context(), l.Outbox[2]))
 		require.NoError(t, b.store.Release(t.Context(), l))
 
@@ -167,7 +167,7 @@ var deadLetterTests = tests{
 					}
 					for _, l := range leases {
 						if running.Add(1) != 1 {
-							t.Error("two hold one execution")
+							t.Error("two claimers hold the same execution")
 						}
 						mu.Lock()
 						order = append(order, l.Outbox[0].Seq)
@@ -189,7 +189,7 @@ var deadLetterTests = tests{
 		require.Equal(t, []int64{1, 4, 5}, order)
 	},
 
-	"PagesShowEachOneOnceWhateverHappensMeanwhile": func(t *testing.T, b *bundle) {
+	"PaginationReturnsEachOnceDespiteRequeue": func(t *testing.T, b *bundle) {
 		const executions, each = 23, 3
 		for _, id := range numbered("o-", executions) {
 			b.create(t, id, emit("1", "2", "3"))
@@ -210,7 +210,7 @@ var deadLetterTests = tests{
 
 		page, err := b.store.DeadLetters(t.Context(), mongostore.DeadLetterOptions{Limit: 4})
 		require.NoError(t, err)
-		_, err = b.store.Requeue(t.Context(), page.Items[0].Entry, page.Items[3].Entry) // one of them where the page ended
+		_, err = b.store.Requeue(t.Context(), page.Items[0].Entry, page.Items[3].Entry) // includes the last item of the page
 		require.NoError(t, err)
 		seen := map[string]bool{}
 		for _, l := range append(page.Items, b.letters(t, mongostore.DeadLetterOptions{Limit: 4, Cursor: page.Next})...) {
@@ -220,7 +220,7 @@ var deadLetterTests = tests{
 		require.Len(t, seen, executions*each)
 	},
 
-	"RefuseWhatCannotBe": func(t *testing.T, b *bundle) {
+	"RejectInvalidArguments": func(t *testing.T, b *bundle) {
 		ctx := t.Context()
 		_, err := b.store.DeadLetters(ctx, mongostore.DeadLetterOptions{Limit: -1})
 		requireInvalid(t, err, "DeadLetterOptions.Limit")
@@ -243,7 +243,7 @@ var deadLetterTests = tests{
 		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 2, "nothing was moved")
 	},
 
-	"OneThatCannotBeReadKeepsBackNoOther": func(t *testing.T, b *bundle) {
+	"MalformedDeadLetterDoesNotBlockRequeue": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("good"))
 		b.set(t, "o-1", d("timers", d("\xff", "never"), "spawns", bson.A{d("seq", 5, "parent_id", "\xff", "child_id", 5)}))
 		l := b.claimOnly(t)
@@ -260,7 +260,7 @@ var deadLetterTests = tests{
 		require.Equal(t, 1, n)
 	},
 
-	"AreTriedFromOneAgainWhoeverBuriedThem": func(t *testing.T, b *bundle) {
+	"RequeueResetsAttempts": func(t *testing.T, b *bundle) {
 		for id, ch := range map[string]mongostore.Changes{
 			"event": emit("x"), "child": {Spawns: []mongostore.Spawn{{ChildID: "c"}}}, "timer": arms(mongostore.TimerOp{Path: "a.b", FireAt: b.clock.Now()}),
 		} {
@@ -280,7 +280,7 @@ var deadLetterTests = tests{
 	},
 }
 
-// withoutToken is a claimed entry as the dead letters know it.
+// withoutToken returns a claimed entry without its lease token and attempt, as a dead letter stores it.
 func withoutToken(e mongostore.Entry) mongostore.Entry {
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
@@ -296,7 +296,7 @@ func withoutToken(e mongostore.Entry) mongostore.Entry {
 	return e
 }
 
-// pending is the only entry that waits.
+// onlyPendingEntry requires exactly one pending event, spawn or due timer, and returns it.
 func (b *bundle) pending(t *testing.T) mongostore.Entry {
 	t.Helper()
 	var all []mongostore.Entry

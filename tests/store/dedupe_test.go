@@ -11,24 +11,24 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseDedupe: an event is handled once, as far as the execution remembers.
+// exerciseDedupe checks that an event is handled once, as long as the execution retains the event's ID.
 func exerciseDedupe(t *testing.T, h *harness) {
 	run(t, h.bundle, dedupeTests)
 }
 
 var dedupeTests = tests{
-	"RemembersWhatWasProcessed": func(t *testing.T, b *bundle) {
+	"RecordsProcessedEventIDs": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", mongostore.Changes{Processed: "ev-1"})
 		b.commit(t, o, mongostore.Changes{Processed: "ev-2"})
 		b.create(t, "o-2")
 		for _, ev := range []string{"ev-1", "ev-2"} {
 			require.True(t, b.seen(t, "o-1", ev))
-			require.False(t, b.seen(t, "o-2", ev), "each execution for itself")
+			require.False(t, b.seen(t, "o-2", ev), "event IDs are recorded per execution")
 		}
 		require.False(t, b.seen(t, "o-1", "ev-3"))
 	},
 
-	"IsExactAboutIds": func(t *testing.T, b *bundle) {
+	"MatchesIDsExactly": func(t *testing.T, b *bundle) {
 		odd := []string{"$data", "$$ROOT", "a.b", "{\"$ne\":null}", "/.*/", " ", "é", "e\u0301", "0", strings.Repeat("x", 5000)}
 		o := newOrder("o-1")
 		for i, ev := range odd {
@@ -39,7 +39,7 @@ var dedupeTests = tests{
 		require.Equal(t, odd, texts(t, b.doc(t, "o-1"), "processed"))
 	},
 
-	"SeesOnlyElementsOfAnArray": func(t *testing.T, b *bundle) {
+	"MatchesOnlyTopLevelArrayElements": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", mongostore.Changes{Processed: "ev-1"})
 		for _, odd := range []any{"ev-1", nil, 5, d("0", "ev-1"), bson.A{}, bson.A{bson.A{"ev-1"}}, bson.A{d("id", "ev-1"), nil, 1}, bson.A{"ev-10", "EV-1", "ev-"}} {
 			b.set(t, "o-1", d("processed", odd))
@@ -52,13 +52,13 @@ var dedupeTests = tests{
 		require.False(t, b.seen(t, "o-1", "ev-2"))
 	},
 
-	"StaysASet": func(t *testing.T, b *bundle) {
+	"StoresEachIDOnce": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", mongostore.Changes{Processed: "ev-1"})
 		b.commit(t, o, mongostore.Changes{Processed: "ev-2"})
 		ch := b.everything("ev-1")
 		res := b.commit(t, o, ch)
 		require.True(t, res.Deduplicated)
-		require.Equal(t, []int64{1, 2, 3}, res.OutboxSeqs, "the rest has landed")
+		require.Equal(t, []int64{1, 2, 3}, res.OutboxSeqs, "the rest of the commit is applied")
 		doc := b.doc(t, "o-1")
 		require.Equal(t, []string{"ev-1", "ev-2"}, texts(t, doc, "processed"))
 		require.Len(t, values(t, doc, "outbox"), 3)
@@ -66,7 +66,7 @@ var dedupeTests = tests{
 		require.False(t, b.commit(t, o, mongostore.Changes{}).Deduplicated)
 	},
 
-	"KeepsTheNewestProcessedMax": func(t *testing.T, b *bundle) {
+	"KeepsNewestIDsUpToProcessedMax": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = 3 })
 		o := newOrder("o-1")
 		for n := range 5 {
@@ -77,7 +77,7 @@ var dedupeTests = tests{
 		require.False(t, b.seen(t, "o-1", "ev-1"))
 		res, err := store.Commit(t.Context(), o, mongostore.Changes{Processed: "ev-1"})
 		require.NoError(t, err)
-		require.False(t, res.Deduplicated, "forgotten, so it is new")
+		require.False(t, res.Deduplicated, "an evicted ID counts as new")
 		require.Equal(t, []string{"ev-3", "ev-4", "ev-1"}, texts(t, b.doc(t, "o-1"), "processed"))
 	},
 
@@ -105,9 +105,9 @@ var dedupeTests = tests{
 		require.Equal(t, "old-1 new", kept[0]+" "+kept[999])
 	},
 
-	// harel keeps every event id. A store that takes over such a document cuts them to
-	// ProcessedMax, in its first commit, within the default OpTimeout.
-	"CutsTheSixtyThousandIDsThatHarelKept": func(t *testing.T, b *bundle) {
+	// harel keeps every event ID. The first commit to such a document must trim the IDs to ProcessedMax
+	// within the default OpTimeout.
+	"TrimsSixtyThousandIDsFromHarel": func(t *testing.T, b *bundle) {
 		const many = 60_000
 		b.store = b.with(t, func(c *mongostore.Config) { c.ProcessedMax = 500 })
 		eventID := func(n int) string { return fmt.Sprintf("event-%018d", n) }

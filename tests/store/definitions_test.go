@@ -16,7 +16,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseDefinitions: services that share a store take only the work of their own definitions.
+// exerciseDefinitions checks that services that share a store claim only the work of their own definitions.
 func exerciseDefinitions(t *testing.T, h *harness) {
 	run(t, h.withDefinitionIndex, definitionTests)
 	run(t, h.withIndexes, definitionSettingTests)
@@ -65,7 +65,7 @@ func (b *bundle) redefine(ctx context.Context, id, definition string, changes mo
 func (b *bundle) startServices(t *testing.T, handle entryHandler) <-chan string {
 	t.Helper()
 	b.store = b.on(t, b.server.Client(t), func(c *mongostore.Config) { c.Clock = nil })
-	t.Cleanup(func() { b.clock.Advance(time.Since(b.clock.Now()) + time.Second) }) // the check of invariants reads it
+	t.Cleanup(func() { b.clock.Advance(time.Since(b.clock.Now()) + time.Second) }) // the final invariant check reads the fake clock
 	calls := make(chan string, 100)
 	for _, service := range []string{"billing", "mail"} {
 		cfg := mongostore.RelayConfig{Definitions: []string{service}, PollEvery: time.Hour}
@@ -107,9 +107,9 @@ func requireSeparateDrains(t *testing.T, b *bundle) {
 }
 
 var definitionTests = tests{
-	"ARelayDrainsOnlyItsOwn": requireSeparateDrains,
+	"RelayDrainsOnlyItsDefinitions": requireSeparateDrains,
 
-	"AClaimTakesOnlyItsOwnTheLongestDueFirst": func(t *testing.T, b *bundle) {
+	"ClaimFiltersByDefinitionOldestDueFirst": func(t *testing.T, b *bundle) {
 		for _, id := range []string{"other-1", "mail-1", "billing-1", "other-2", "mail-2"} {
 			definition, _, _ := strings.Cut(id, "-")
 			b.createOf(t, definition, id, emitN(1))
@@ -129,7 +129,7 @@ var definitionTests = tests{
 		require.Equal(t, []string{"other other-1", "other other-2"}, claim(""))
 	},
 
-	"AClaimLeavesAnExecutionThatChangedItsDefinitionAfterTheRead": func(t *testing.T, b *bundle) {
+	"ClaimSkipsExecutionRedefinedAfterRead": func(t *testing.T, b *bundle) {
 		b.createOf(t, "billing", "event", emitN(1))
 		b.createOf(t, "billing", "timer", arms(arm("due", 1)))
 		var once sync.Once
@@ -146,7 +146,7 @@ var definitionTests = tests{
 		require.Empty(t, leasedIDs(leases))
 	},
 
-	"ACommitOrATimerWakesTheRightRelay": func(t *testing.T, b *bundle) {
+	"CommitOrTimerWakesMatchingRelay": func(t *testing.T, b *bundle) {
 		calls := b.startServices(t, new(callLog).accept)
 		for _, n := range numbered("-", 3) {
 			b.createOf(t, "other", "other"+n, emitN(1))
@@ -159,7 +159,7 @@ var definitionTests = tests{
 		}
 	},
 
-	"RequeueWakesTheRightRelay": func(t *testing.T, b *bundle) {
+	"RequeueWakesMatchingRelay": func(t *testing.T, b *bundle) {
 		for _, definition := range []string{"other", "billing", "mail"} {
 			b.createOf(t, definition, definition, emitN(1))
 		}
@@ -178,7 +178,7 @@ var definitionTests = tests{
 		}
 	},
 
-	"AHandlerThatChangesTheDefinitionPassesTheExecutionOn": func(t *testing.T, b *bundle) {
+	"HandlerThatChangesDefinitionTransfersExecution": func(t *testing.T, b *bundle) {
 		calls := b.startServices(t, func(ctx context.Context, e mongostore.Entry) error {
 			if mongostore.DefinitionID(ctx) != "billing" {
 				return nil
@@ -191,7 +191,7 @@ var definitionTests = tests{
 		}
 	},
 
-	"ACommitThatChangesTheDefinitionWakesTheNewRelay": func(t *testing.T, b *bundle) {
+	"CommitThatChangesDefinitionWakesNewRelay": func(t *testing.T, b *bundle) {
 		calls := b.startServices(t, new(callLog).accept)
 		for _, id := range numbered("o-", 3) {
 			b.createOf(t, "other", id, emitN(1))

@@ -8,22 +8,22 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseDelete: an execution goes with all that it holds, at its version only.
+// exerciseDelete checks that Delete removes an execution with its entries, and only at the given version.
 func exerciseDelete(t *testing.T, h *harness) {
 	run(t, h.bundle, deleteTests)
 }
 
 var deleteTests = tests{
-	"TakesTheExecutionAndAllThatItOwes": func(t *testing.T, b *bundle) {
+	"RemovesExecutionAndPendingEntries": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", b.everything("ev-1"))
 		other := emit("for o-1")
 		other.Emits[0].TargetID = "o-1"
 		b.create(t, "o-2", other)
-		_, err := b.counters.InsertOne(t.Context(), d("_id", "trace:o-1", "n", 4)) // as harel makes it
+		_, err := b.counters.InsertOne(t.Context(), d("_id", "trace:o-1", "n", 4)) // harel's trace counter
 		require.NoError(t, err)
 		require.NoError(t, b.store.Delete(t.Context(), "o-1", 1))
 		require.Equal(t, []string{"o-2"}, b.list(t, mongostore.ListOptions{}))
-		require.Len(t, b.outbox(t, 0), 1, "what another owes to it stays")
+		require.Len(t, b.outbox(t, 0), 1, "another execution's event for the deleted one is kept")
 		require.Empty(t, b.spawns(t, 0))
 		require.Empty(t, b.due(t, 1e10, 0))
 		require.Zero(t, b.counter(t, "trace:o-1"))
@@ -31,7 +31,7 @@ var deleteTests = tests{
 		require.ErrorIs(t, b.store.Load(t.Context(), "o-1", &order{}), mongostore.ErrNotFound)
 	},
 
-	"GivesErrConflictWhenTheVersionHasMoved": func(t *testing.T, b *bundle) {
+	"ReturnsErrConflictForWrongVersion": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		b.commit(t, o, mongostore.Changes{})
 		for _, version := range []int64{1, 3} {
@@ -42,7 +42,7 @@ var deleteTests = tests{
 		require.EqualValues(t, 2, b.load(t, "o-1").Version)
 	},
 
-	"GivesErrNotFoundTooWhenThereIsNone": func(t *testing.T, b *bundle) {
+	"MissingExecutionReturnsErrNotFoundAndErrConflict": func(t *testing.T, b *bundle) {
 		for _, version := range []int64{0, 1} {
 			err := b.store.Delete(t.Context(), "unknown", version)
 			requireConflict(t, err, mongostore.ConflictError{ExecutionID: "unknown", Expected: version})
@@ -51,16 +51,16 @@ var deleteTests = tests{
 		requireConflict(t, b.store.Delete(t.Context(), "stub", 1), mongostore.ConflictError{ExecutionID: "stub", Expected: 1})
 	},
 
-	"AtVersionZeroTakesWhatAppendTraceMade": func(t *testing.T, b *bundle) {
+	"VersionZeroRemovesTraceStub": func(t *testing.T, b *bundle) {
 		b.appendTrace(t, "stub", d("n", 1))
 		require.NoError(t, b.store.Delete(t.Context(), "stub", 0))
 		require.Zero(t, b.count(t))
 		b.insert(t, d("_id", "damaged", "data", `{"id":"damaged"}`, "outbox", []any{}))
-		require.Error(t, b.store.Delete(t.Context(), "damaged", 0), "a snapshot that lost its version is no stub")
+		require.Error(t, b.store.Delete(t.Context(), "damaged", 0), "a snapshot without a version is not a trace stub")
 		require.Equal(t, 1, b.count(t))
 	},
 
-	"RefusesWhatCannotBe": func(t *testing.T, b *bundle) {
+	"RejectsInvalidArguments": func(t *testing.T, b *bundle) {
 		for _, id := range []string{"", "a\x00", "a\xff"} {
 			requireInvalid(t, b.store.Delete(t.Context(), id, 1), "id")
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseDiscard: a dead letter can be removed for good.
+// exerciseDiscard checks that Discard permanently removes dead letters.
 func exerciseDiscard(t *testing.T, h *harness) {
 	run(t, h.withIndexes, discardTests)
 }
@@ -50,7 +50,7 @@ var discardTests = tests{
 		require.EqualValues(t, 1, purge())
 	},
 
-	"LeavesWhatIsNotDead": func(t *testing.T, b *bundle) {
+	"IgnoresPendingAndUnknownEntries": func(t *testing.T, b *bundle) {
 		_, entries := b.owing(t, "o")
 		before := b.doc(t, "o")
 		require.Zero(t, b.discard(t, append(entries, mongostore.OutboxEntry{ExecutionID: "nobody", Seq: 1})...))
@@ -63,7 +63,7 @@ var discardTests = tests{
 			"outbox", bson.A{5, d("seq", "one"), d("seq", 1.5), d("seq", nan), d("seq", 7, "event", 7)},
 			"spawns", "no array", "timers", d("\xff", "never", "a", "soon"), "dead", "no array",
 		))
-		for range 2 { // a claim buries one malformed timer
+		for range 2 { // each claim dead-letters one malformed timer
 			require.Empty(t, b.claim(t, 0))
 		}
 		letters := b.letters(t, mongostore.DeadLetterOptions{})
@@ -75,7 +75,7 @@ var discardTests = tests{
 		require.Zero(t, b.doc(t, "o").Lookup("dead_at").Type)
 	},
 
-	"CountsALetterWhoseReplyWasLost": func(t *testing.T, b *bundle) {
+	"CountsDeadLetterDespiteLostReply": func(t *testing.T, b *bundle) {
 		b.create(t, "o", emit("x"))
 		e := b.pending(t)
 		require.NoError(t, b.store.Bury(t.Context(), e, nil))

@@ -18,15 +18,14 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// exerciseDueWork: whatever is done to a few executions, what they owe is found.
+// exerciseDueWork checks that pending entries remain claimable after any sequence of operations.
 func exerciseDueWork(t *testing.T, h *harness) {
 	run(t, h.withIndexes, dueWorkTests)
 }
 
 var dueWorkTests = tests{
-	// Does random things to a few executions, damage by hand among them, and checks after each
-	// what stands in the collection. MONGOSTORE_TEST_SEED replays a run, MONGOSTORE_TEST_STEPS
-	// is how long it is.
+	// Applies random operations, including corruption, to a few executions and checks the collection after
+	// each. MONGOSTORE_TEST_SEED replays a run, and MONGOSTORE_TEST_STEPS sets its length.
 	"IsNeverInvisible": func(t *testing.T, b *bundle) {
 		b.byHand = true
 		w := &dueWorld{rnd: rand.New(rand.NewPCG(seed(t), 1)), clock: b.clock, store: b.store, executions: b.executions, live: map[string]*mongostore.Lease{}}
@@ -37,16 +36,16 @@ var dueWorkTests = tests{
 		w.drain(t)
 	},
 
-	"IsDeliveredOnceWhateverOperatorsDo": testRelayModel,
+	"IsDeliveredOnceDespiteOperatorActions": testRelayModel,
 }
 
-// dueWorld is a store, and the leases that the test holds.
+// dueWorkModel applies random operations to a store and tracks the leases that the test holds.
 type dueWorld struct {
 	rnd        *rand.Rand
 	clock      *mongostoretest.Clock
 	store      *mongostore.Store
 	executions *mongo.Collection
-	live       map[string]*mongostore.Lease // by execution
+	live       map[string]*mongostore.Lease // by execution ID
 }
 
 func (w *dueWorld) id() string { return fmt.Sprintf("x-%d", w.rnd.IntN(8)) }
@@ -55,11 +54,11 @@ func (w *dueWorld) someLease() *mongostore.Lease {
 	if len(w.live) == 0 {
 		return nil
 	}
-	ids := slices.Sorted(maps.Keys(w.live)) // a map's own order would not replay
+	ids := slices.Sorted(maps.Keys(w.live)) // sorted, so that a seed replays the same run
 	return w.live[ids[w.rnd.IntN(len(ids))]]
 }
 
-// step does one random thing.
+// step performs one random operation and returns its name.
 func (w *dueWorld) step(t *testing.T) string {
 	steps := []struct {
 		name string
@@ -111,7 +110,8 @@ func (w *dueWorld) claim(t *testing.T) error {
 	return err
 }
 
-// under does one thing under some lease, which it ends or not.
+// withRandomLease calls do with a random held lease, if any, and forgets the lease if do finishes it or
+// fails.
 func (w *dueWorld) under(ends bool, do func(l *mongostore.Lease) error) error {
 	l := w.someLease()
 	if l == nil {
@@ -233,8 +233,8 @@ func (w *dueWorld) adopt(t *testing.T) error {
 	return err
 }
 
-// damage breaks something that a commit can live with, and makes the document due, as
-// whoever repairs it by hand would.
+// damage corrupts a field without making commits fail, and sets due_at, as an operator who edits the document
+// would.
 func (w *dueWorld) damage(t *testing.T) error {
 	nan := bson.D{{Key: "until", Value: "soon"}, {Key: "attempts", Value: "many"}, {Key: "head", Value: bson.D{}}}
 	all := []bson.D{
@@ -253,7 +253,7 @@ func (w *dueWorld) damage(t *testing.T) error {
 	return err
 }
 
-// check reads every document.
+// check verifies that every document with pending entries is due in time and that live leases are intact.
 func (w *dueWorld) check(t *testing.T, after string) {
 	cursor, err := w.executions.Find(t.Context(), bson.D{})
 	require.NoError(t, err)
@@ -267,9 +267,9 @@ func (w *dueWorld) check(t *testing.T, after string) {
 		due, isDue := doc.Lookup("due_at").DoubleOK()
 		require.True(t, !isDue || due == due, "%s: due_at is NaN in %s", after, doc)
 		held, _ := doc.Lookup("lease", "until").DoubleOK()
-		earliest, owes := owedAt(doc, now)
-		if owes {
-			require.True(t, isDue, "%s: what is owed is invisible in %s", after, doc)
+		earliest, hasPending := owedAt(doc, now)
+		if hasPending {
+			require.True(t, isDue, "%s: pending entries without due_at in %s", after, doc)
 			require.LessOrEqual(t, due, max(earliest, held), "%s: due too late in %s", after, doc)
 		}
 		id := doc.Lookup("_id").StringValue()
@@ -279,8 +279,9 @@ func (w *dueWorld) check(t *testing.T, after string) {
 	}
 }
 
-// owedAt is when a document needs a relay, by its entries and timers.
-func owedAt(doc bson.Raw, now float64) (at float64, owes bool) {
+// earliestDue returns the time at which a document's first entry is due, and whether it has any pending
+// entry.
+func owedAt(doc bson.Raw, now float64) (at float64, hasPending bool) {
 	for _, field := range []string{"outbox", "spawns"} {
 		if arr, ok := doc.Lookup(field).ArrayOK(); ok {
 			if values, _ := arr.Values(); len(values) > 0 {
@@ -294,14 +295,14 @@ func owedAt(doc bson.Raw, now float64) (at float64, owes bool) {
 	}
 	elements, _ := timers.Elements()
 	for _, e := range elements {
-		if f, ok := e.Value().DoubleOK(); ok && (!owes || f < at) {
-			at, owes = f, true
+		if f, ok := e.Value().DoubleOK(); ok && (!hasPending || f < at) {
+			at, hasPending = f, true
 		}
 	}
-	return at, owes
+	return at, hasPending
 }
 
-// drain ends it: everything that is owed is found, by claims alone.
+// drain checks that claims alone find every pending entry.
 func (w *dueWorld) drain(t *testing.T) {
 	for range 200 {
 		w.clock.Advance(time.Hour)
@@ -319,7 +320,7 @@ func (w *dueWorld) drain(t *testing.T) {
 	var docs []bson.Raw
 	require.NoError(t, cursor.All(t.Context(), &docs))
 	for _, doc := range docs {
-		_, owes := owedAt(doc, 0)
-		require.False(t, owes, "never claimed: %s", doc)
+		_, hasPending := owedAt(doc, 0)
+		require.False(t, hasPending, "never claimed: %s", doc)
 	}
 }

@@ -13,7 +13,7 @@ import (
 
 // These tests belong to the topic Lossless: Changes.ReplaceSnapshot, and the steps in docs/snapshots.md.
 
-// cardless no longer stores its card.
+// cardless is an execution type whose Card field is no longer stored.
 type cardless struct {
 	mongostore.Header
 	Card  string `json:"-"`
@@ -34,7 +34,7 @@ var erasureTests = tests{
 		require.NoError(t, err)
 		require.Equal(t, `{"id":"o-1","definition_id":"orders","status":"RUNNING","version":3,"total":5}`, b.snapshot(t, "o-1"))
 		b.commit(t, &o, mongostore.Changes{})
-		require.NotContains(t, b.doc(t, "o-1").String(), "4111", "the next commit does not bring it back")
+		require.NotContains(t, b.doc(t, "o-1").String(), "4111", "the next commit does not restore the card")
 
 		_, err = b.store.CreateChild(t.Context(), b.spawned(t, "p-1", "c-1"), child(), replace)
 		require.NoError(t, err)
@@ -49,7 +49,7 @@ var erasureTests = tests{
 		require.NotContains(t, b.snapshot(t, "o-1"), "4111")
 	},
 
-	"ReplaceSnapshotIsPartOfACommitWhoseOutcomeIsUnknown": func(t *testing.T, b *bundle) {
+	"ReplaceSnapshotIsComparedWhenResolvingUnknownOutcome": func(t *testing.T, b *bundle) {
 		lossy := b.behind(t, quick)
 		for id, first := range map[string]mongostore.Changes{"same": replace, "other": {}} {
 			b.storeSnapshot(t, id, `"card":"4111"`)
@@ -66,7 +66,7 @@ var erasureTests = tests{
 		}
 	},
 
-	"PendingEntriesTakeTheirDataWithThem": func(t *testing.T, b *bundle) {
+	"AckErasesEntryData": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) {
 			c.Carry = func(context.Context) map[string]string { return labels{"user": "card-4111"} }
 		})
@@ -106,7 +106,7 @@ var erasureTests = tests{
 		require.NotContains(t, b.doc(t, "o-1").String(), "card-4111", "without another delivery")
 	},
 
-	"TraceStepsAreDisplacedByAStoreThatKeepsOne": func(t *testing.T, b *bundle) {
+	"TraceMaxOfOneErasesEarlierSteps": func(t *testing.T, b *bundle) {
 		for range 3 {
 			b.appendTrace(t, "o-1", d("card", "card-4111"))
 		}

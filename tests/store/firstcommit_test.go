@@ -14,12 +14,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseFirstCommit: the first commit makes the document, whatever is there already.
+// exerciseFirstCommit checks that the first commit creates a complete document, even over a trace stub.
 func exerciseFirstCommit(t *testing.T, h *harness) {
 	run(t, h.bundle, firstCommitTests)
 }
 
-// shape is a document without its ids, its numbers and its timeline.
+// documentShape formats a document for comparison, ignoring IDs, sequence numbers, the snapshot and the
+// trace.
 func shape(t *testing.T, doc bson.Raw) string {
 	t.Helper()
 	keys := fields(t, doc)
@@ -41,16 +42,16 @@ func shape(t *testing.T, doc bson.Raw) string {
 }
 
 var firstCommitTests = tests{
-	"MakesTheWholeDocument": func(t *testing.T, b *bundle) {
+	"CreatesCompleteDocument": func(t *testing.T, b *bundle) {
 		o := newOrder("o-1")
 		res := b.commit(t, o, b.everything("ev-1"))
 		require.Equal(t, mongostore.CommitResult{Version: 1, OutboxSeqs: []int64{1, 2, 3}, SpawnSeqs: []int64{1, 2}}, res)
 		b.requireEverything(t, "o-1", "ev-1", 0)
 		require.Equal(t, []string{"_id", "definition_id", "version", "data", "outbox", "spawns", "trace", "processed", "timers"},
-			fields(t, b.doc(t, "o-1"))[:9], "the fields of the seed, in its order")
+			fields(t, b.doc(t, "o-1"))[:9], "harel's fields come first, in harel's order")
 	},
 
-	"BH-10_HoldsEmptyArraysAndDocumentsNeverNull": func(t *testing.T, b *bundle) {
+	"StoresEmptyContainersInsteadOfNull": func(t *testing.T, b *bundle) {
 		nothing := map[string]mongostore.Changes{
 			"nil":   {},
 			"empty": {Emits: []mongostore.Emit{}, Spawns: []mongostore.Spawn{}, Timers: []mongostore.TimerOp{}, Acks: []mongostore.Entry{}},
@@ -63,13 +64,13 @@ var firstCommitTests = tests{
 				require.Equal(t, "[]", doc.Lookup(field).String(), field)
 			}
 			require.Equal(t, "{}", doc.Lookup("timers").String())
-			require.Zero(t, doc.Lookup("due_at").Type, "nothing is owed")
+			require.Zero(t, doc.Lookup("due_at").Type, "nothing is pending")
 			require.Zero(t, doc.Lookup("timer_at").Type)
 			require.Equal(t, mongostore.CommitResult{Version: 2}, b.commit(t, o, ch))
 		}
 	},
 
-	"BH-10_IsFollowedByAnyCommitWhateverIsNullOrMissing": func(t *testing.T, b *bundle) {
+	"NextCommitToleratesNullOrMissingFields": func(t *testing.T, b *bundle) {
 		containers := []string{"outbox", "spawns", "timers", "processed", "trace", "commits"}
 		for _, id := range []string{"whole", "null", "missing", "null, acking", "missing, acking"} {
 			b.create(t, id)
@@ -100,7 +101,7 @@ var firstCommitTests = tests{
 		}
 	},
 
-	"FillsWhatAppendTraceMadeAndKeepsItsSteps": func(t *testing.T, b *bundle) {
+	"FillsTraceStubAndKeepsSteps": func(t *testing.T, b *bundle) {
 		for id, ch := range map[string]mongostore.Changes{
 			"plain": {}, "traced": {Trace: d("n", 2)}, "everything": b.everything("ev-1"),
 		} {
@@ -120,7 +121,7 @@ var firstCommitTests = tests{
 		}
 	},
 
-	"FillsWhatAppendTraceMadeAsIfItWereNotThere": func(t *testing.T, b *bundle) {
+	"ProducesSameDocumentWithOrWithoutTraceStub": func(t *testing.T, b *bundle) {
 		parts := []func(o *order, ch *mongostore.Changes){
 			func(o *order, _ *mongostore.Changes) { o.Status = "DONE" },
 			func(_ *order, ch *mongostore.Changes) { ch.Emits = []mongostore.Emit{{Event: 1}} },
@@ -142,7 +143,7 @@ var firstCommitTests = tests{
 			},
 		}
 		for set := range 1 << len(parts) {
-			if bits.OnesCount(uint(set)) > 3 { // operators clash in pairs, and two acks and emits make a pipeline
+			if bits.OnesCount(uint(set)) > 3 { // three suffice: operators conflict in pairs, and acks plus emits force a pipeline
 				continue
 			}
 			var shapes []string
@@ -166,7 +167,7 @@ var firstCommitTests = tests{
 		}
 	},
 
-	"FillsAStubThatHarelMade": func(t *testing.T, b *bundle) {
+	"FillsTraceStubFromHarel": func(t *testing.T, b *bundle) {
 		b.insert(t, d("_id", "o-1", "trace", bson.A{d("index", 4)}))
 		o := newOrder("o-1")
 		b.commit(t, o, mongostore.Changes{Trace: bson.D{}})
@@ -188,7 +189,7 @@ var firstCommitTests = tests{
 		require.ErrorIs(t, err, mongostore.ErrExists)
 	},
 
-	"MakesADeletedExecutionAnew": func(t *testing.T, b *bundle) {
+	"RecreatesDeletedExecution": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", b.everything("ev-1"))
 		require.NoError(t, b.store.Delete(t.Context(), "o-1", 1))
 		b.create(t, "o-1")

@@ -10,18 +10,19 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseForeign: documents as another language writes them, numbers of any width.
+// exerciseForeign checks documents written by other languages, which may store a number as int32, int64 or
+// double.
 func exerciseForeign(t *testing.T, h *harness) {
 	run(t, h.withIndexes, foreignTests)
 }
 
 var foreignTests = tests{
-	"BH-11_WholeNumbersOfAnyWidthAreReadAlike": func(t *testing.T, b *bundle) {
+	"ReadsIntegersOfAnyNumericType": func(t *testing.T, b *bundle) {
 		numbers := map[string]func(n int) any{
 			"int32": func(n int) any { return int32(n) }, "int64": func(n int) any { return int64(n) }, "double": func(n int) any { return float64(n) },
 		}
 		for id, number := range numbers {
-			b.store = b.with(t, func(*mongostore.Config) {}) // one that knows of no higher numbers
+			b.store = b.with(t, func(*mongostore.Config) {}) // a new store has seen no higher sequence numbers
 			_, err := b.counters.DeleteMany(t.Context(), d())
 			require.NoError(t, err)
 			_, err = b.counters.InsertOne(t.Context(), d("_id", "outbox", "n", number(41)))
@@ -52,7 +53,7 @@ var foreignTests = tests{
 		}
 	},
 
-	"BH-11_AcksAndTimersInACommitMatchAnyWidth": func(t *testing.T, b *bundle) {
+	"CommitAcksMatchAnyNumericType": func(t *testing.T, b *bundle) {
 		for id, n := range map[string]any{"int32": int32(12), "int64": int64(12), "double": 12.0} {
 			for _, pipeline := range []bool{false, true} {
 				b.insert(t, d("_id", id, "version", 1, "data", "{}", "timers", d("Wait", n),
@@ -74,7 +75,7 @@ var foreignTests = tests{
 		}
 	},
 
-	"BH-11_WholeNumbersAreWrittenAsOtherLanguagesDo": func(t *testing.T, b *bundle) {
+	"WritesIntegersAsInt32WhenTheyFit": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", b.everything("ev-1"))
 		_, err := b.counters.UpdateMany(t.Context(), d(), d("$set", d("n", int64(1)<<31)))
 		require.NoError(t, err)
@@ -110,7 +111,7 @@ var foreignTests = tests{
 		b.checkInvariants(t)
 	},
 
-	"ASpawnWithoutParentOrContextIsItsExecutions": func(t *testing.T, b *bundle) {
+	"SpawnDefaultsMissingParentAndInput": func(t *testing.T, b *bundle) {
 		b.insert(t, d("_id", "o-1", "version", 1, "data", "{}", "spawns", bson.A{d("seq", 1, "child_id", "c")}))
 		e := b.spawns(t, 0)[0]
 		require.Equal(t, "o-1 c", e.ParentID+" "+e.ChildID)
@@ -119,20 +120,20 @@ var foreignTests = tests{
 		require.Empty(t, b.spawns(t, 0))
 	},
 
-	"BH-11_TimersOfAnyWidthAreFoundAndDeleted": func(t *testing.T, b *bundle) {
+	"FindsAndDeletesTimersOfAnyNumericType": func(t *testing.T, b *bundle) {
 		b.insert(t, d("_id", "o-1", "version", 1, "data", `{"version":1}`, "timer_at", int32(1), "timers", d(
 			"int32", int32(1800000000), "int64", int64(1800000001), "double", 1800000002.5, "finer", 1800000003.1234567)))
 		timers := b.due(t, 1800000100, 0)
 		require.Equal(t, []string{"o-1:int32@1.8e+09", "o-1:int64@1.800000001e+09", "o-1:double@1.8000000025e+09", "o-1:finer@1.800000003123456e+09"}, names(timers))
 		require.Equal(t, "timeout:o-1:int32:1800000000.0", timers[0].EntryID())
-		require.Equal(t, "timeout:o-1:finer:1800000003.1234567", timers[3].EntryID(), "as harel names it")
+		require.Equal(t, "timeout:o-1:finer:1800000003.1234567", timers[3].EntryID(), "the ID matches harel's")
 		for _, tm := range timers {
 			require.NoError(t, b.store.DeleteTimer(t.Context(), tm))
 		}
 		require.Equal(t, bson.Raw{5, 0, 0, 0, 0}, b.doc(t, "o-1").Lookup("timers").Document())
 	},
 
-	"BH-11_CountersOfAnyWidthGoOn": func(t *testing.T, b *bundle) {
+	"IncrementsCountersOfAnyNumericType": func(t *testing.T, b *bundle) {
 		for i, n := range []any{int32(41), int64(41), 41.0, int64(1) << 40, float64(1 << 52)} {
 			_, err := b.counters.DeleteMany(t.Context(), d())
 			require.NoError(t, err)
@@ -145,7 +146,7 @@ var foreignTests = tests{
 			if i == 4 {
 				before = 1 << 52
 			}
-			fresh := b.with(t, func(*mongostore.Config) {}) // it knows of no higher ones
+			fresh := b.with(t, func(*mongostore.Config) {}) // a new store has seen no higher sequence numbers
 			outbox, spawned := numbersOf(t, fresh, o, 2, 1)
 			require.Equal(t, []int64{before + 1, before + 2}, outbox)
 			require.Equal(t, []int64{before + 1}, spawned)
@@ -155,7 +156,7 @@ var foreignTests = tests{
 		b.byHand = true // the counters were reset
 	},
 
-	"BH-11_VersionsOfAnyWidthAreDeleted": func(t *testing.T, b *bundle) {
+	"DeleteMatchesVersionOfAnyNumericType": func(t *testing.T, b *bundle) {
 		for id, version := range map[string]any{"int32": int32(7), "int64": int64(7), "double": 7.0} {
 			b.insert(t, d("_id", id, "version", version, "data", "{}"))
 			require.NoError(t, b.store.Delete(t.Context(), id, 7), id)
@@ -164,7 +165,7 @@ var foreignTests = tests{
 	},
 }
 
-// plain is the value as its exported fields tell it.
+// exportedOnly returns a copy of o without the Header's unexported state.
 func plain(o *order) *order {
 	return &order{
 		Header: mongostore.Header{ID: o.ID, DefinitionID: o.DefinitionID, ParentID: o.ParentID, Status: o.Status, Outcome: o.Outcome,

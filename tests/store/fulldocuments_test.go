@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseFullDocuments: a document without space for a lease drains without an operator.
+// exerciseFullDocuments checks that a document without space for a lease drains without an operator.
 func exerciseFullDocuments(t *testing.T, h *harness) {
 	run(t, h.bundle, fullDocumentTests)
 }
@@ -29,7 +29,7 @@ func (b *bundle) requireDrained(t *testing.T, id string) {
 }
 
 var fullDocumentTests = tests{
-	"DrainAfterAnOutageOfTheReceiver": func(t *testing.T, b *bundle) {
+	"DrainAfterReceiverOutage": func(t *testing.T, b *bundle) {
 		b.create(t, "full", emit(make([]any, backlog)...))
 		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), time.Minute, errors.New("down")))
 		b.fillUp(t, "full", 0)
@@ -38,7 +38,7 @@ var fullDocumentTests = tests{
 		b.requireDrained(t, "full")
 	},
 
-	"DrainAfterAnOutageOfTheRelays": func(t *testing.T, b *bundle) {
+	"DrainAfterRelayOutage": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
 		o := newOrder("full")
 		o.ParentID, o.ActivePath = "parent", "Pay.Wait"
@@ -51,7 +51,7 @@ var fullDocumentTests = tests{
 		require.Equal(t, []int64{0, 1}, indexes(t, b.doc(t, "full")))
 	},
 
-	"DrainTimersThatACommitAcks": func(t *testing.T, b *bundle) {
+	"DrainTimersAckedByCommit": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
 		o := newOrder("full")
 		o.ParentID = "parent"
@@ -66,7 +66,7 @@ var fullDocumentTests = tests{
 		require.Equal(t, 2, drain(t, r))
 	},
 
-	"ReportAnEntryThatCanNeverBeBuried": func(t *testing.T, b *bundle) {
+	"ReportEntryThatCannotBeDeadLettered": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
 		b.create(t, "full", emit("x"))
 		b.fillUp(t, "full", 0)
@@ -75,7 +75,7 @@ var fullDocumentTests = tests{
 		require.Equal(t, []string{"full dead"}, b.damage.take())
 	},
 
-	"BackOffWhileTheOutageLasts": func(t *testing.T, b *bundle) {
+	"BackOffDuringOutage": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
 		b.create(t, "full", emit(make([]any, backlog)...))
 		b.fillUp(t, "full", 20)
@@ -92,7 +92,7 @@ var fullDocumentTests = tests{
 		b.requireDrained(t, "full")
 	},
 
-	"ARetryCarriesTheEntriesThatCanMakeSpace": func(t *testing.T, b *bundle) {
+	"RetryClaimsAllEntriesToFreeSpace": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
 		b.create(t, "full", emitN(3))
 		b.fillUp(t, "full", 1000)

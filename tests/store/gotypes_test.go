@@ -17,13 +17,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseGoTypes: what users' types hold beside plain data.
+// exerciseGoTypes checks execution types that hold more than plain data, such as locks and interfaces.
 func exerciseGoTypes(t *testing.T, h *harness) {
 	run(t, h.bundle, goTypeTests)
 	run(t, h.bundle, lenientTests)
 }
 
-// guarded is an order that several goroutines look at, with what it has computed.
+// lockingOrder is an order with synchronization primitives and cached values.
 type guarded struct {
 	sync.Mutex
 	order
@@ -67,10 +67,10 @@ func (g *guarded) requireNothingComputed(t *testing.T) {
 	require.Nil(t, g.logger)
 	again := false
 	g.once.Do(func() { again = true })
-	require.True(t, again, "what is computed once is computed once for each load")
+	require.True(t, again, "each load resets the sync.Once")
 }
 
-// figure is what a drawing holds: JSON writes any, and cannot know which to read.
+// figure is an interface type, which encoding/json can encode but not decode.
 type figure interface{ area() int }
 
 type square struct{ Side int }
@@ -87,12 +87,12 @@ type drawing struct {
 	Price *cents               `json:"price"`
 }
 
-// cents is written as text, and nothing reads that.
+// cents encodes as a JSON string and has no matching decoder.
 type cents struct{ N int }
 
 func (c cents) MarshalJSON() ([]byte, error) { return fmt.Appendf(nil, `"%d ct"`, c.N), nil }
 
-// readsItself knows what its shapes are.
+// selfDecoding decodes its interface field in its own UnmarshalJSON.
 type readsItself struct {
 	mongostore.Header
 	Shape figure
@@ -107,7 +107,7 @@ func (r *readsItself) UnmarshalJSON(text []byte) error {
 	return err
 }
 
-// oneNumber is an execution that is no JSON object.
+// oneNumber is an execution that encodes as a JSON number instead of an object.
 type oneNumber struct {
 	mongostore.Header
 	N int
@@ -116,24 +116,24 @@ type oneNumber struct {
 func (o *oneNumber) MarshalJSON() ([]byte, error)    { return json.Marshal(o.N) }
 func (o *oneNumber) UnmarshalJSON(text []byte) error { return json.Unmarshal(text, &o.N) }
 
-// onlyNull is written and never read.
+// onlyNull encodes as JSON null, which cannot be loaded.
 type onlyNull struct{ mongostore.Header }
 
 func (onlyNull) MarshalJSON() ([]byte, error) { return []byte("null"), nil }
 
-// withoutHeader embeds a Header and does not give it.
+// withoutHeader embeds a Header but returns nil from ExecutionHeader.
 type withoutHeader struct{ mongostore.Header }
 
 func (*withoutHeader) ExecutionHeader() *mongostore.Header { return nil }
 
-// shapeCodec is JSON that is not the store's own.
+// shapeCodec is a custom codec that also uses JSON.
 type shapeCodec struct{}
 
 func (shapeCodec) Marshal(v any) ([]byte, error)      { return json.Marshal(v) }
 func (shapeCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
 
 var goTypeTests = tests{
-	"WhatJSONWritesAndNeverReadsIsRefused": func(t *testing.T, b *bundle) {
+	"StrictJSONRejectsUndecodableValues": func(t *testing.T, b *bundle) {
 		b.store = b.with(t, strictJSON)
 		header := func(id string) mongostore.Header { return mongostore.Header{ID: id, Status: "NEW"} }
 		stored := &drawing{Header: header("o-1")}
@@ -161,7 +161,7 @@ var goTypeTests = tests{
 		require.Zero(t, b.counter(t, "outbox"), "nothing was sent")
 	},
 
-	"WhatMayBeReadIsNotRefused": func(t *testing.T, b *bundle) {
+	"StrictJSONAcceptsDecodableValues": func(t *testing.T, b *bundle) {
 		b.store = b.with(t, strictJSON)
 		header := mongostore.Header{ID: "o-1", Status: "NEW"}
 		o := &drawing{Header: header, Any: square{2}, Cache: square{3}, Pages: []map[string]*figure{{"front": nil}}}
@@ -182,15 +182,15 @@ var goTypeTests = tests{
 		var number oneNumber
 		require.NoError(t, b.store.Load(t.Context(), "o-3", &number))
 		require.Equal(t, "7 o-3 NEW", fmt.Sprint(number.N, " ", number.ID, " ", number.Status))
-		require.NoError(t, b.store.Delete(t.Context(), "o-3", 1)) // invariants are checked on objects
+		require.NoError(t, b.store.Delete(t.Context(), "o-3", 1)) // the invariant check expects JSON objects
 
 		header.ID = "o-4"
 		other := b.with(t, func(c *mongostore.Config) { c.Codec, c.StrictJSON = shapeCodec{}, true })
 		_, err := other.Commit(t.Context(), &drawing{Header: header, Shape: square{2}}, mongostore.Changes{})
-		require.NoError(t, err, "what another codec reads is its own affair")
+		require.NoError(t, err, "StrictJSON does not check a custom codec")
 	},
 
-	"ASnapshotThatDoesNotFitTheTypeIsNotCalledDamaged": func(t *testing.T, b *bundle) {
+	"TypeMismatchIsNotDescribedAsDamage": func(t *testing.T, b *bundle) {
 		type line struct {
 			Price int `json:"price"`
 		}
@@ -202,7 +202,7 @@ var goTypeTests = tests{
 		b.create(t, "o-1", mongostore.Changes{
 			Emits: []mongostore.Emit{{Event: event{Kind: "x"}}}, Spawns: []mongostore.Spawn{{ChildID: "c", Input: d("kind", "x")}}, Trace: d("kind", "x"),
 		})
-		for data, says := range map[string]string{
+		for data, wantText := range map[string]string{
 			`{"lines":[{"price":1},{"price":"5.50"}]}`: `mongostore: execution "o-1": data: does not fit *store_test.invoice: lines.price is string in JSON, and int in Go`,
 			`{"lines":{}}`:       `mongostore: execution "o-1": data: does not fit *store_test.invoice: lines is object in JSON, and []store_test.line in Go`,
 			`{"due":"tomorrow"}`: `mongostore: execution "o-1": data: does not fit *store_test.invoice: parsing time`,
@@ -210,7 +210,7 @@ var goTypeTests = tests{
 			b.set(t, "o-1", d("data", data))
 			err := b.store.Load(t.Context(), "o-1", &invoice{})
 			requireDamaged(t, err, "o-1", "data")
-			require.ErrorContains(t, err, says)
+			require.ErrorContains(t, err, wantText)
 			if unfit := (*json.UnmarshalTypeError)(nil); !strings.Contains(data, "due") {
 				require.ErrorAs(t, err, &unfit)
 				require.Contains(t, unfit.Field, "lines")
@@ -233,7 +233,7 @@ var goTypeTests = tests{
 		}
 	},
 
-	"LocksStayAsTheyAreWhateverElseGoes": func(t *testing.T, b *bundle) {
+	"LoadKeepsLocksAndResetsOtherFields": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		b.create(t, "broken")
 		b.set(t, "broken", d("data", `{"total":"five"}`))
@@ -250,22 +250,22 @@ var goTypeTests = tests{
 		for name, load := range map[string]func() error{
 			"Load":                 func() error { return b.store.Load(t.Context(), "o-1", &g) },
 			"Update":               func() error { return update("o-1") },
-			"Update, which makes":  func() error { return update("new") },
+			"Update with Create":   func() error { return update("new") },
 			"Load, half decoded":   func() error { require.Error(t, b.store.Load(t.Context(), "broken", &g)); return nil },
-			"Load, of bad columns": func() error { require.Error(t, b.store.Load(t.Context(), "damaged", &g)); return nil },
+			"Load, damaged header": func() error { require.Error(t, b.store.Load(t.Context(), "damaged", &g)); return nil },
 		} {
 			g.Total = 99
 			g.compute()
 			unlock := g.lockAll()
 			require.NoError(t, load(), name)
-			require.False(t, g.TryLock() || g.rw.TryLock() || g.parts[1].mu.TryLock() || g.sums.TryLock(), "all are held still")
+			require.False(t, g.TryLock() || g.rw.TryLock() || g.parts[1].mu.TryLock() || g.sums.TryLock(), "all locks are still held")
 			unlock()
 			require.Zero(t, g.Total, name)
 			g.requireNothingComputed(t)
 		}
 	},
 
-	"AValueMayLoadItselfOnce": func(t *testing.T, b *bundle) {
+	"ValueCanLoadItselfInsideSyncOnce": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		var g guarded
 		load := func(ctx context.Context) (err error) {
@@ -278,7 +278,7 @@ var goTypeTests = tests{
 		require.Equal(t, 5, g.Total, "not loaded again")
 	},
 
-	"ThatCannotBeAnExecutionAreRefused": func(t *testing.T, b *bundle) {
+	"RejectsInvalidExecutionTypes": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		var none *order
 		header := mongostore.Header{ID: "o-1", Version: 1}
@@ -298,7 +298,7 @@ var goTypeTests = tests{
 		require.Zero(t, b.counter(t, "outbox"))
 	},
 
-	"ThatGiveNoHeaderAreRefused": func(t *testing.T, b *bundle) {
+	"RejectsNilHeader": func(t *testing.T, b *bundle) {
 		_, err := b.store.Commit(t.Context(), &withoutHeader{}, mongostore.Changes{})
 		require.ErrorIs(t, err, mongostore.ErrInvalid)
 		require.ErrorIs(t, b.store.Load(t.Context(), "o-1", &withoutHeader{}), mongostore.ErrInvalid)

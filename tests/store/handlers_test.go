@@ -16,23 +16,22 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseHandlers: what a handler returns, or does in its place, decides what becomes of
-// its entry.
+// exerciseHandlers checks how a handler's result, panic or crash affects its entry.
 func exerciseHandlers(t *testing.T, h *harness) {
 	run(t, h.withIndexes, handlerTests)
 }
 
 var handlerTests = tests{
-	"AConflictOfAnotherExecutionInsideAnUpdateIsTheHandlersOwn": func(t *testing.T, b *bundle) {
+	"NestedConflictOnOtherExecutionIsHandlerError": func(t *testing.T, b *bundle) {
 		b.create(t, "account")
 		b.create(t, "taken")
-		ctx, giveUp := context.WithCancel(t.Context())
-		defer giveUp()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
 		open := func(ctx context.Context, e mongostore.OutboxEntry) error {
 			runs := 0
 			_, err := b.store.Update(ctx, "account", &order{}, mongostore.UpdateOptions{EventID: e.EntryID()}, func(*mongostore.Changes) error {
 				if runs++; runs == 3 {
-					giveUp() // it would go on for ever
+					cancel() // stop an endless retry loop
 				}
 				_, err := b.store.Commit(ctx, newOrder("taken"), mongostore.Changes{})
 				return mongostore.Permanent(err)
@@ -53,12 +52,12 @@ var handlerTests = tests{
 		letters := b.letters(t, mongostore.DeadLetterOptions{})
 		require.Len(t, letters, 4)
 		for _, l := range letters {
-			require.Equal(t, 1, l.Attempts, "buried at once")
+			require.Equal(t, 1, l.Attempts, "dead-lettered on the first attempt")
 			require.Contains(t, l.Cause, "exists already")
 		}
 	},
 
-	"AHandlerThatEndsItsGoroutineHasFailed": func(t *testing.T, b *bundle) {
+	"GoexitAndTypedNilCountAsFailures": func(t *testing.T, b *bundle) {
 		d := deliveries{fail: func(e mongostore.Entry, attempt int) error {
 			switch {
 			case attempt == 1:
@@ -89,7 +88,7 @@ var handlerTests = tests{
 		require.NotZero(t, b.doc(t, "o-1").Lookup("lease", "cause").Type)
 	},
 
-	"ALongErrorIsLoggedAsItIsStored": func(t *testing.T, b *bundle) {
+	"LongErrorIsTruncatedInLogAndStore": func(t *testing.T, b *bundle) {
 		var log lockedBuffer
 		b.store = b.with(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 		long := strings.Repeat("long ", 100_000)
@@ -109,10 +108,10 @@ var handlerTests = tests{
 		require.Less(t, len(lines), 50_000)
 		cause := b.letters(t, mongostore.DeadLetterOptions{})[0].Cause
 		require.Equal(t, long[:4096]+"...", cause)
-		require.Equal(t, 4, strings.Count(lines, cause), "two that failed, one that panicked, and the one that was buried")
+		require.Equal(t, 4, strings.Count(lines, cause), "logged for two failures, one panic and the dead letter")
 	},
 
-	"ErrExistsIsPermanentForSpawnsAlone": func(t *testing.T, b *bundle) {
+	"ErrExistsIsPermanentOnlyForSpawns": func(t *testing.T, b *bundle) {
 		d := deliveries{fail: func(e mongostore.Entry, attempt int) error {
 			if attempt == 1 {
 				return fmt.Errorf("raced: %w", mongostore.ErrExists)
@@ -127,7 +126,7 @@ var handlerTests = tests{
 		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
 	},
 
-	"ALostLeaseOfAnotherExecutionIsAFailure": func(t *testing.T, b *bundle) {
+	"LeaseLostOnOtherExecutionIsFailure": func(t *testing.T, b *bundle) {
 		d := deliveries{fail: func(_ mongostore.Entry, attempt int) error {
 			if attempt == 1 {
 				return &mongostore.LeaseLostError{IDs: []string{"another"}}
@@ -142,16 +141,16 @@ var handlerTests = tests{
 		require.Equal(t, 1, drain(t, r))
 	},
 
-	"ALeaseThatIsHeldStillIsNotLostByWhatAHandlerReturns": func(t *testing.T, b *bundle) {
+	"ErrLeaseLostIsFailureWhileLeaseIsHeld": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
 		stale := b.outbox(t, 0)[0]
 		stale.Token = "of an earlier claim"
-		ctx, giveUp := context.WithCancel(t.Context())
-		defer giveUp()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
 		var runs atomic.Int32
 		d := deliveries{fail: func(mongostore.Entry, int) error {
 			if runs.Add(1) == 20 {
-				giveUp() // it would go on for ever
+				cancel() // stop an endless retry loop
 			}
 			return b.store.AckOutbox(t.Context(), stale)
 		}}
@@ -165,7 +164,7 @@ var handlerTests = tests{
 		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 1)
 	},
 
-	"AFailingEntryHoldsBackItsExecutionAndNobodyElse": func(t *testing.T, b *bundle) {
+	"FailingEntryBlocksOnlyItsExecution": func(t *testing.T, b *bundle) {
 		got := deliveries{fail: func(e mongostore.Entry, attempt int) error {
 			if o, ok := e.(mongostore.OutboxEntry); ok && o.ExecutionID == "bad" && o.Seq == 2 && attempt < 3 {
 				return errors.New("not yet")
@@ -177,7 +176,7 @@ var handlerTests = tests{
 		r := b.relay(t, &got, mongostore.RelayConfig{Workers: 1})
 		require.Equal(t, 3, drain(t, r))
 		require.ElementsMatch(t, []string{"outbox:bad:1", "outbox:bad:2", "outbox:good:4", "outbox:good:5"}, got.list())
-		require.Equal(t, 0, drain(t, r), "it backs off")
+		require.Equal(t, 0, drain(t, r), "the entry is backing off")
 		b.clock.Advance(time.Second)
 		require.Equal(t, 0, drain(t, r))
 		b.clock.Advance(time.Second)
@@ -186,7 +185,7 @@ var handlerTests = tests{
 		require.Equal(t, 2, got.what("retried"))
 	},
 
-	"ABuriedEntryHoldsBackNobody": func(t *testing.T, b *bundle) {
+	"DeadLetterDoesNotBlockLaterEntries": func(t *testing.T, b *bundle) {
 		got := deliveries{fail: func(e mongostore.Entry, attempt int) error {
 			switch e.EntryID() {
 			case "outbox:o-1:1":
@@ -228,7 +227,7 @@ var handlerTests = tests{
 		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
 	},
 
-	"RetryAfterSaysWhen": func(t *testing.T, b *bundle) {
+	"RetryAfterSetsBackoff": func(t *testing.T, b *bundle) {
 		got := deliveries{fail: func(_ mongostore.Entry, attempt int) error {
 			if attempt == 1 {
 				return mongostore.RetryAfter(time.Hour, errors.New("closed"))
@@ -244,10 +243,10 @@ var handlerTests = tests{
 		require.Equal(t, 1, drain(t, r))
 	},
 
-	"AClaimAboveMaxAttemptsBuriesTheHeadWithoutRunningIt": func(t *testing.T, b *bundle) {
+	"ExhaustedEntryIsDeadLetteredWithoutRunning": func(t *testing.T, b *bundle) {
 		var got deliveries
 		b.create(t, "o-1", emit("kills", "2"))
-		for range 3 { // three holders that died
+		for range 3 { // three lease holders crash
 			b.claimOnly(t)
 			b.clock.Advance(time.Minute)
 		}
@@ -256,15 +255,15 @@ var handlerTests = tests{
 		require.Equal(t, "attempts exhausted", b.letters(t, mongostore.DeadLetterOptions{})[0].Cause)
 	},
 
-	"WhatKillsTheProcessDoesNotTakeTheEntriesBeforeItAlong": func(t *testing.T, b *bundle) {
+	"PoisonMessageDoesNotDeadLetterEarlierEntries": func(t *testing.T, b *bundle) {
 		var got deliveries
 		b.create(t, "o-1", emit("1", "kills", "3"))
-		b.claimOnly(t) // a holder that delivered 1, and died of 2
+		b.claimOnly(t) // this holder delivers entry 1 and crashes on entry 2
 		for range 4 {
 			b.clock.Advance(time.Minute)
 			dying := deliveries{fail: func(e mongostore.Entry, _ int) error {
 				if e.EntryID() == "outbox:o-1:2" {
-					b.set(t, "o-1", d("lease.token", "lost")) // leaves the lease as a dead process does
+					b.set(t, "o-1", d("lease.token", "lost")) // leaves the lease unfinished, as a crash does
 					return fmt.Errorf("died: %w", &mongostore.LeaseLostError{IDs: []string{"o-1"}})
 				}
 				return nil
@@ -277,7 +276,7 @@ var handlerTests = tests{
 		require.Equal(t, "outbox:o-1:2", b.letters(t, mongostore.DeadLetterOptions{})[0].Entry.EntryID())
 	},
 
-	"ALostLeaseEndsTheHandlersContext": func(t *testing.T, b *bundle) {
+	"LostLeaseCancelsHandlerContext": func(t *testing.T, b *bundle) {
 		var got deliveries
 		begun, ended := make(chan bool, 1), make(chan error, 1)
 		b.create(t, "o-1", emit("1", "2"))
@@ -299,10 +298,10 @@ var handlerTests = tests{
 		stop()
 		require.NoError(t, <-done)
 		require.Equal(t, 1, got.what("lease_lost"))
-		require.Equal(t, "somebody else's", b.doc(t, "o-1").Lookup("lease", "token").StringValue(), "nothing was changed under it")
+		require.Equal(t, "somebody else's", b.doc(t, "o-1").Lookup("lease", "token").StringValue(), "the new holder's lease is unchanged")
 	},
 
-	"BH-05_SpawnsCreateEachChildOnce": func(t *testing.T, b *bundle) {
+	"SpawnsCreateEachChildOnce": func(t *testing.T, b *bundle) {
 		b.create(t, "par-1", mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "par-1/c1"}, {ChildID: "taken"}, {ChildID: "par-1/c2"}}})
 		b.create(t, "taken")
 		before := b.doc(t, "taken")
@@ -311,7 +310,7 @@ var handlerTests = tests{
 			_, err := b.store.CreateChild(ctx, e, newOrder(""), mongostore.Changes{})
 			return err
 		}
-		l := b.claimOnly(t) // a relay that created the child and died
+		l := b.claimOnly(t) // a relay creates the child and crashes
 		require.NoError(t, h.Spawn(t.Context(), l.Spawns[0]))
 		child := b.load(t, "par-1/c1")
 		for range 3 {
@@ -321,8 +320,8 @@ var handlerTests = tests{
 		r, err := b.store.NewRelay(h, mongostore.RelayConfig{})
 		require.NoError(t, err)
 		require.Equal(t, 2, drain(t, r))
-		require.EqualValues(t, 4, b.load(t, "par-1/c1").Version, "never reset")
-		require.EqualValues(t, 1, b.load(t, "par-1/c2").Version, "the others flow")
+		require.EqualValues(t, 4, b.load(t, "par-1/c1").Version, "the existing child is not reset")
+		require.EqualValues(t, 1, b.load(t, "par-1/c2").Version, "later spawns are delivered")
 		require.Equal(t, before, b.doc(t, "taken"))
 		dead := b.letters(t, mongostore.DeadLetterOptions{})
 		require.Len(t, dead, 1)
@@ -330,7 +329,7 @@ var handlerTests = tests{
 		require.Contains(t, dead[0].Cause, "exists")
 	},
 
-	"BH-20_WhatFailsAllTheTimeStarvesNobody": func(t *testing.T, b *bundle) {
+	"FailingEntriesDoNotStarveOthers": func(t *testing.T, b *bundle) {
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
 			if o := e.(mongostore.OutboxEntry); o.ExecutionID != "fresh" {
 				return errors.New("always")
@@ -346,12 +345,12 @@ var handlerTests = tests{
 		require.Equal(t, 1, drain(t, r))
 	},
 
-	"WhatADeadProcessHasEmittedIsTriedBeforeItIsBuried": func(t *testing.T, b *bundle) {
+	"EntryEmittedBeforeCrashGetsItsOwnAttempt": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("1"))
 		l := b.claimOnly(t)
 		ch := emit("2")
 		ch.Acks = []mongostore.Entry{l.Outbox[0]}
-		b.commit(t, b.load(t, "o-1"), ch) // the handler of 1, whose process dies then
+		b.commit(t, b.load(t, "o-1"), ch) // the handler of entry 1 commits, then its process crashes
 		b.clock.Advance(time.Minute)
 		var got deliveries
 		require.Equal(t, 1, drain(t, b.relay(t, &got, mongostore.RelayConfig{MaxAttempts: 1})))
@@ -359,7 +358,7 @@ var handlerTests = tests{
 	},
 }
 
-// typedNil is an error whose method cannot be called.
+// typedNil is an error whose Error method panics on a nil pointer.
 type typedNil struct{ text string }
 
 func (e *typedNil) Error() string { return e.text }

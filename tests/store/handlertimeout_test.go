@@ -11,7 +11,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseHandlerTimeout: RelayConfig.HandlerTimeout ends a call as a failed attempt.
+// exerciseHandlerTimeout checks that RelayConfig.HandlerTimeout cancels a handler call and counts as a failed
+// attempt.
 func exerciseHandlerTimeout(t *testing.T, h *harness) {
 	run(t, h.withIndexes, handlerTimeoutTests)
 }
@@ -34,7 +35,7 @@ var handlerTimeoutTests = tests{
 		requireInvalid(t, err, "RelayConfig.HandlerTimeout")
 	},
 
-	"CountsAsAFailedAttemptOfEachKind": func(t *testing.T, b *bundle) {
+	"CountsAsFailedAttemptForEveryKind": func(t *testing.T, b *bundle) {
 		ch := emitN(1)
 		ch.Spawns, ch.Timers = []mongostore.Spawn{{ChildID: "c"}}, []mongostore.TimerOp{arm("due", 1)}
 		b.create(t, "o", ch)
@@ -56,7 +57,7 @@ var handlerTimeoutTests = tests{
 		}
 	},
 
-	"StartsAgainForEachCallAndKeepsALateSuccess": func(t *testing.T, b *bundle) {
+	"RestartsForEachCallAndAcceptsLateSuccess": func(t *testing.T, b *bundle) {
 		const timeout = 5 * time.Millisecond
 		b.create(t, "o", emitN(2))
 		var previous time.Time

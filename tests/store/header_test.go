@@ -14,13 +14,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseHeader: what stands beside the snapshot, and what the codec may do.
+// exerciseHeader checks that Header fields are stored outside the snapshot, independently of the codec.
 func exerciseHeader(t *testing.T, h *harness) {
 	run(t, h.bundle, headerTests)
 }
 
 var headerTests = tests{
-	"StandsInTheDocumentItself": func(t *testing.T, b *bundle) {
+	"IsStoredInTopLevelFields": func(t *testing.T, b *bundle) {
 		o := newOrder("o-1")
 		b.commit(t, o, mongostore.Changes{})
 		doc := b.doc(t, "o-1")
@@ -40,16 +40,16 @@ var headerTests = tests{
 		require.Empty(t, b.load(t, "o-1").Outcome)
 	},
 
-	"IsWrittenWholeByAValueThatDoesNotKnowWhatIsStored": func(t *testing.T, b *bundle) {
+	"IsFullyWrittenByValueThatWasNotLoaded": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
-		blind := newOrder("o-1")
-		blind.Version, blind.Status, blind.ActivePath = 1, "WAITING", "Here"
-		b.commit(t, blind, mongostore.Changes{})
+		notLoaded := newOrder("o-1")
+		notLoaded.Version, notLoaded.Status, notLoaded.ActivePath = 1, "WAITING", "Here"
+		b.commit(t, notLoaded, mongostore.Changes{})
 		loaded := b.load(t, "o-1")
 		require.Equal(t, "WAITING Here", loaded.Status+" "+loaded.ActivePath)
 	},
 
-	"HasItsTimesByTheClock": func(t *testing.T, b *bundle) {
+	"TimestampsFollowClock": func(t *testing.T, b *bundle) {
 		finished := func() time.Time {
 			in, err := b.store.Inspect(t.Context(), "o-1")
 			require.NoError(t, err)
@@ -67,7 +67,7 @@ var headerTests = tests{
 		require.Equal(t, done, finished())
 		b.clock.Advance(time.Minute)
 		step("FAILED")
-		require.Equal(t, done, finished(), "finished already")
+		require.Equal(t, done, finished(), "FinishedAt keeps the first finish time")
 		step("RUNNING")
 		require.Zero(t, finished(), "not finished any more")
 		again := b.clock.Advance(time.Minute)
@@ -76,10 +76,10 @@ var headerTests = tests{
 		b.clock.Advance(time.Minute)
 		o = b.load(t, "o-1")
 		step("RUNNING")
-		require.Zero(t, finished(), "from a loaded value too")
+		require.Zero(t, finished(), "a loaded value also clears FinishedAt")
 	},
 
-	"FinishesByConfigFinishedStatuses": func(t *testing.T, b *bundle) {
+	"FinishedAtFollowsFinishedStatuses": func(t *testing.T, b *bundle) {
 		finishes := func(store *mongostore.Store, id, status string) bool {
 			o := newOrder(id)
 			o.Status = status
@@ -95,7 +95,7 @@ var headerTests = tests{
 		require.True(t, finishes(b.store, "o-4", "FAILED"))
 	},
 
-	"SurvivesACodecThatLeavesItOut": func(t *testing.T, b *bundle) {
+	"SurvivesCodecThatOmitsIt": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) { c.Codec = totalOnly{} })
 		o := &order{Header: mongostore.Header{ID: "o-1", DefinitionID: "d", ParentID: "p", Status: "S", Outcome: "out", ActivePath: "a.b"}, Total: 7}
 		_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: []mongostore.Emit{{Event: &order{Total: 8}}, {Event: json.RawMessage(`{"n":9}`)}}})
@@ -117,7 +117,7 @@ var headerTests = tests{
 		require.NoError(t, err)
 		var own order
 		require.NoError(t, entries[0].Decode(&own))
-		require.Equal(t, 8, own.Total, "an event is decoded by the codec that made it")
+		require.Equal(t, 8, own.Total, "an event is decoded by the codec that encoded it")
 		var raw event
 		require.NoError(t, entries[1].Decode(&raw))
 		require.Equal(t, 9, raw.N, "a json.RawMessage is JSON with every codec")
@@ -138,7 +138,7 @@ var headerTests = tests{
 		require.NoError(t, err)
 	},
 
-	"HasItsVersionBackWhenTheCodecPanics": func(t *testing.T, b *bundle) {
+	"VersionIsRestoredAfterCodecPanic": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		store := b.with(t, func(c *mongostore.Config) { c.Codec = panics{} })
 		require.PanicsWithValue(t, "codec", func() { _, _ = store.Commit(t.Context(), o, mongostore.Changes{}) })
@@ -151,7 +151,7 @@ var headerTests = tests{
 		b.commit(t, committed, mongostore.Changes{})
 		loaded := &wider{}
 		require.NoError(t, b.store.Load(t.Context(), "o-1", loaded))
-		require.Equal(t, committed, loaded, "what was committed is what is loaded, to the last private field")
+		require.Equal(t, committed, loaded, "the loaded value equals the committed value, including unexported fields")
 		copied := loaded.Header
 		require.True(t, copied == loaded.Header, "programs compare headers") //nolint:testifylint // that == compiles is the point
 		for _, format := range []string{"%v", "%+v", "%#v"} {
@@ -161,7 +161,7 @@ var headerTests = tests{
 	},
 }
 
-// totalOnly is a codec that keeps nothing but the total.
+// totalOnly is a codec that stores only an order's total.
 type totalOnly struct{}
 
 func (totalOnly) Marshal(v any) ([]byte, error) {
@@ -169,7 +169,7 @@ func (totalOnly) Marshal(v any) ([]byte, error) {
 	if !ok {
 		return nil, errors.New("not an order")
 	}
-	return []byte{0xff, byte(o.Total)}, nil // no UTF-8
+	return []byte{0xff, byte(o.Total)}, nil // invalid UTF-8
 }
 
 func (totalOnly) Unmarshal(data []byte, v any) error {

@@ -20,7 +20,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// order is the engine's type in most tests.
+// order is the execution type in most tests.
 type order struct {
 	mongostore.Header
 	Total int      `json:"total"`
@@ -31,7 +31,7 @@ func newOrder(id string) *order {
 	return &order{Header: mongostore.Header{ID: id, DefinitionID: "orders", Status: "RUNNING"}}
 }
 
-// event is what the tests emit.
+// event is the payload of emitted events.
 type event struct {
 	Kind string `json:"kind"`
 	N    int    `json:"n"`
@@ -51,7 +51,7 @@ func arm(path string, fireAt float64) mongostore.TimerOp {
 
 func arms(ops ...mongostore.TimerOp) mongostore.Changes { return mongostore.Changes{Timers: ops} }
 
-// everything is a Changes with something of each kind.
+// allChanges returns three events, two spawns, two timers, a processed event ID and a trace step.
 func (b *bundle) everything(eventID string) mongostore.Changes {
 	return mongostore.Changes{
 		Emits: []mongostore.Emit{
@@ -64,7 +64,7 @@ func (b *bundle) everything(eventID string) mongostore.Changes {
 	}
 }
 
-// oneOfEach is a Changes with one thing of each kind.
+// oneOfEach returns one change of each kind.
 func oneOfEach(eventID string) mongostore.Changes {
 	return mongostore.Changes{
 		Emits:     []mongostore.Emit{{TargetID: "bill-7", Event: event{"Billed", 1}}},
@@ -75,7 +75,7 @@ func oneOfEach(eventID string) mongostore.Changes {
 	}
 }
 
-// add1 counts up and emits.
+// incrementAndEmit returns an Update callback that increments o.Total and emits an event.
 func add1(o *order) func(*mongostore.Changes) error {
 	return func(ch *mongostore.Changes) error {
 		o.Total++
@@ -84,12 +84,12 @@ func add1(o *order) func(*mongostore.Changes) error {
 	}
 }
 
-// child is a value to create one from.
+// newChild returns a value to pass to CreateChild.
 func child() *order {
 	return &order{Header: mongostore.Header{DefinitionID: "children", Status: "PENDING"}, Total: 5}
 }
 
-// spawned is a parent that asks for a child, and the entry that says so.
+// createParent creates an execution with one spawn and returns the spawn entry.
 func (b *bundle) spawned(t *testing.T, parent, child string) mongostore.SpawnEntry {
 	t.Helper()
 	b.create(t, parent, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: child, RootPath: "Fork.A", Input: d("amount", 5)}}})
@@ -97,18 +97,18 @@ func (b *bundle) spawned(t *testing.T, parent, child string) mongostore.SpawnEnt
 	return spawns[len(spawns)-1]
 }
 
-// harel is a document as harel writes it.
+// harelDocument returns an execution document in the format that harel writes.
 func harel(id, data string, timers bson.D) bson.D {
 	return d("_id", id, "definition_id", "M", "version", 2, "data", data, "outbox", bson.A{}, "spawns", bson.A{}, "trace", bson.A{},
 		"processed", bson.A{}, "timers", timers)
 }
 
-// seconds is a time as documents hold it.
+// seconds converts a time to its stored form, Unix seconds with microsecond precision.
 func seconds(at time.Time) float64 { return float64(at.UnixMicro()) / 1e6 }
 
 func at(seconds float64) time.Time { return time.UnixMicro(int64(seconds * 1e6)).UTC() }
 
-// d is a document of keys and values in turn.
+// d builds a bson.D from alternating keys and values.
 func d(pairs ...any) bson.D {
 	doc := bson.D{}
 	for i := 0; i < len(pairs); i += 2 {
@@ -117,7 +117,7 @@ func d(pairs ...any) bson.D {
 	return doc
 }
 
-// numbered gives n ids with a prefix, in order.
+// numberedIDs returns n IDs with the given prefix, in ascending order.
 func numbered(prefix string, n int) []string {
 	ids := make([]string, n)
 	for i := range ids {
@@ -128,7 +128,7 @@ func numbered(prefix string, n int) []string {
 
 var nan = math.NaN()
 
-// names writes timers as execution:path@time.
+// timerNames formats timers as execution:path@time.
 func names(timers []mongostore.Timer) []string {
 	list := []string{}
 	for _, tm := range timers {
@@ -161,7 +161,7 @@ func leasedIDs(leases []*mongostore.Lease) []string {
 	return ids
 }
 
-// values gives the elements of an array; none where there is none.
+// arrayValues returns the elements of an array field, or nil if the field is not an array.
 func values(t *testing.T, doc bson.Raw, field string) []bson.RawValue {
 	t.Helper()
 	arr, ok := doc.Lookup(field).ArrayOK()
@@ -173,7 +173,7 @@ func values(t *testing.T, doc bson.Raw, field string) []bson.RawValue {
 	return all
 }
 
-// seqs gives the numbers in an array of a document.
+// seqs returns the sequence numbers of the entries in an array field.
 func seqs(t *testing.T, doc bson.Raw, field string) []int64 {
 	t.Helper()
 	numbers := []int64{}
@@ -183,7 +183,7 @@ func seqs(t *testing.T, doc bson.Raw, field string) []int64 {
 	return numbers
 }
 
-// texts gives the strings in an array of a document.
+// arrayStrings returns the strings in an array field.
 func texts(t *testing.T, doc bson.Raw, field string) []string {
 	t.Helper()
 	list := []string{}
@@ -193,7 +193,7 @@ func texts(t *testing.T, doc bson.Raw, field string) []string {
 	return list
 }
 
-// timersOf gives the stored timers of a document by their stored keys.
+// timersOf returns the fire times of a document's timers by stored key.
 func timersOf(t *testing.T, doc bson.Raw) map[string]float64 {
 	t.Helper()
 	elements, err := doc.Lookup("timers").Document().Elements()
@@ -205,7 +205,7 @@ func timersOf(t *testing.T, doc bson.Raw) map[string]float64 {
 	return timers
 }
 
-// indexes gives the trace indexes of a document.
+// traceIndexes returns the index of each trace step in a document.
 func indexes(t *testing.T, doc bson.Raw) []int64 {
 	t.Helper()
 	list := []int64{}
@@ -215,7 +215,7 @@ func indexes(t *testing.T, doc bson.Raw) []int64 {
 	return list
 }
 
-// fields are the keys of a document in order.
+// fieldNames returns the keys of a document in order.
 func fields(t *testing.T, doc bson.Raw) []string {
 	t.Helper()
 	elements, err := doc.Elements()
@@ -227,7 +227,7 @@ func fields(t *testing.T, doc bson.Raw) []string {
 	return slices.Clip(keys)
 }
 
-// damageLog is what OnDamaged was told.
+// damageLog records the errors passed to Config.OnDamaged.
 type damageLog struct {
 	mu   sync.Mutex
 	list []mongostore.DamagedError
@@ -239,8 +239,7 @@ func (d *damageLog) add(err *mongostore.DamagedError) {
 	d.list = append(d.list, *err)
 }
 
-// take gives what was told since the last take, as sorted "id field" lines
-// without repetition.
+// take clears the log and returns its errors as sorted, distinct "id field" lines.
 func (d *damageLog) take() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -253,7 +252,7 @@ func (d *damageLog) take() []string {
 	return slices.Compact(lines)
 }
 
-// lockedBuffer takes the log lines of many goroutines.
+// lockedBuffer is a log buffer that is safe for concurrent use.
 type lockedBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -265,7 +264,7 @@ func (l *lockedBuffer) Write(p []byte) (int, error) {
 	return l.buf.Write(p)
 }
 
-// Reset forgets the lines.
+// Reset empties the buffer.
 func (l *lockedBuffer) Reset() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -282,7 +281,7 @@ type fixedClock struct{ at time.Time }
 
 func (c fixedClock) Now() time.Time { return c.at }
 
-// together runs n goroutines that begin at the same moment, and waits for them.
+// runConcurrently starts n goroutines at the same moment and waits for them.
 func together(n int, work func(i int)) {
 	var wg sync.WaitGroup
 	start := make(chan struct{})
@@ -296,8 +295,8 @@ func together(n int, work func(i int)) {
 	wg.Wait()
 }
 
-// assertNoError is for goroutines, which must not end the test; it reports whether
-// all is well.
+// assertNoError reports whether err is nil, and otherwise fails the test without stopping it. Unlike require,
+// it is safe in goroutines.
 func assertNoError(t *testing.T, err error) bool {
 	t.Helper()
 	if err != nil {
@@ -324,7 +323,7 @@ func requireDamaged(t *testing.T, err error, id, field string) {
 	require.ErrorIs(t, err, mongostore.ErrDamaged)
 }
 
-// requireConflict checks the facts and the sentinels that they stand for.
+// requireConflict checks the fields of a ConflictError and the sentinel errors that it must match.
 func requireConflict(t *testing.T, err error, want mongostore.ConflictError) {
 	t.Helper()
 	var conflict *mongostore.ConflictError
@@ -351,19 +350,19 @@ func requireLost(t *testing.T, err error, ids ...string) {
 	require.ErrorIs(t, err, mongostore.ErrLeaseLost)
 }
 
-// setting is a number from the environment.
-func setting(t *testing.T, name string, otherwise int) int {
+// envInt returns the integer in an environment variable, or fallback if the variable is empty.
+func setting(t *testing.T, name string, fallback int) int {
 	t.Helper()
 	text := strings.TrimSpace(os.Getenv(name))
 	if text == "" {
-		return otherwise
+		return fallback
 	}
 	n, err := strconv.Atoi(text)
 	require.NoError(t, err, name)
 	return n
 }
 
-// seed is what random choices are made from. MONGOSTORE_TEST_SEED makes them again.
+// randomSeed logs and returns a random seed. Set MONGOSTORE_TEST_SEED to replay a run.
 func seed(t *testing.T) uint64 {
 	t.Helper()
 	const name = "MONGOSTORE_TEST_SEED"

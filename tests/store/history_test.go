@@ -12,18 +12,17 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseHistory: a random mix of everything by many at once, then the books are
-// checked:
+// exerciseHistory runs a random mix of operations concurrently and then checks that:
 //
-//   - an execution's version and total count the commits that were acknowledged
-//   - every number was given once, to the commit that was told it
-//   - what was emitted is pending or was acked, never both, never neither
-//   - every processed event, every trace step, and the last arming of a timer is there
-//   - and what invariants.go says of every document
+//   - an execution's version and total equal its number of acknowledged commits
+//   - every pending sequence number was returned by a commit
+//   - every emitted event is either pending or acked
+//   - every processed event ID, trace step and scheduled timer is stored
+//   - every document satisfies the invariants in invariants_test.go
 func exerciseHistory(t *testing.T, h *harness) {
 	run(t, h.withIndexes, tests{
-		"AddsUp":                func(t *testing.T, b *bundle) { newHistory(t, b, 0).play(t) },
-		"AddsUpWithBlocksAhead": func(t *testing.T, b *bundle) { newHistory(t, b, 7).play(t) },
+		"IsConsistent":                   func(t *testing.T, b *bundle) { newHistory(t, b, 0).play(t) },
+		"IsConsistentWithSequenceBlocks": func(t *testing.T, b *bundle) { newHistory(t, b, 7).play(t) },
 	})
 }
 
@@ -36,7 +35,7 @@ const (
 type history struct {
 	b      *bundle
 	seed   uint64
-	stores []*mongostore.Store // as of two processes
+	stores []*mongostore.Store // simulate two processes
 
 	mu      sync.Mutex
 	commits map[string]int
@@ -58,9 +57,9 @@ func newHistory(t *testing.T, b *bundle, block int) *history {
 }
 
 func (h *history) play(t *testing.T) {
-	together(historyPlayers, func(player int) {
-		rnd := rand.New(rand.NewPCG(h.seed, uint64(player)))
-		store := h.stores[player%len(h.stores)]
+	together(historyPlayers, func(worker int) {
+		rnd := rand.New(rand.NewPCG(h.seed, uint64(worker)))
+		store := h.stores[worker%len(h.stores)]
 		for range historyMoves {
 			id := fmt.Sprint("o-", rnd.IntN(historyIDs))
 			switch n := rnd.IntN(10); {
@@ -86,7 +85,7 @@ func (h *history) record(change func()) {
 	change()
 }
 
-// changes are a random mix.
+// randomChanges increments o.Total and returns random events, timers and trace steps.
 func (h *history) changes(rnd *rand.Rand, o *order) (ch mongostore.Changes) {
 	o.Total++
 	ch = emit(make([]any, rnd.IntN(4))...)
@@ -109,7 +108,7 @@ func (h *history) landed(id string, res mongostore.CommitResult, ch mongostore.C
 	})
 }
 
-// update handles an event that comes several times.
+// update handles an event whose ID is drawn from a small set, so that duplicates occur.
 func (h *history) update(t *testing.T, store *mongostore.Store, rnd *rand.Rand, id string) {
 	o := &order{}
 	opts := mongostore.UpdateOptions{Create: true, EventID: fmt.Sprint("ev-", rnd.IntN(40))}
@@ -133,7 +132,7 @@ func (h *history) update(t *testing.T, store *mongostore.Store, rnd *rand.Rand, 
 	}
 }
 
-// staleCommit commits without trying again, with acks of its own entries.
+// staleCommit makes a commit that acks half of the execution's events, and does not retry on conflict.
 func (h *history) staleCommit(t *testing.T, store *mongostore.Store, rnd *rand.Rand, id string) {
 	o := &order{}
 	if err := store.Load(t.Context(), id, o); err != nil {
@@ -181,8 +180,8 @@ func (h *history) check(t *testing.T) {
 	pending := map[string]bool{}
 	for _, e := range h.b.outbox(t, 100_000) {
 		pending[e.EntryID()] = true
-		require.True(t, h.emitted[e.EntryID()], "%s was never told to its committer", e.EntryID())
-		require.False(t, h.acked[e.EntryID()], "%s came back", e.EntryID())
+		require.True(t, h.emitted[e.EntryID()], "no commit returned %s", e.EntryID())
+		require.False(t, h.acked[e.EntryID()], "%s is pending after its ack", e.EntryID())
 	}
 	for id := range h.emitted {
 		require.True(t, pending[id] || h.acked[id], "%s is lost", id)
