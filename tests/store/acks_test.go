@@ -16,7 +16,7 @@ func exerciseAcks(t *testing.T, h *harness) {
 
 // createWithEntries creates an execution with three events, two spawns and two timers, and returns the
 // entries in that order.
-func (b *bundle) owing(t *testing.T, id string) (*order, []mongostore.Entry) {
+func (b *bundle) createWithEntries(t *testing.T, id string) (*order, []mongostore.Entry) {
 	t.Helper()
 	o := b.create(t, id, b.everything("ev-1"))
 	var entries []mongostore.Entry
@@ -41,7 +41,7 @@ func (b *bundle) owing(t *testing.T, id string) (*order, []mongostore.Entry) {
 
 var ackTests = tests{
 	"RemoveEntriesOfEveryKind": func(t *testing.T, b *bundle) {
-		o, entries := b.owing(t, "o-1")
+		o, entries := b.createWithEntries(t, "o-1")
 		b.commit(t, o, mongostore.Changes{Acks: []mongostore.Entry{entries[0], entries[2], entries[4], entries[6]}})
 		doc := b.doc(t, "o-1")
 		require.Equal(t, []int64{2}, seqs(t, doc, "outbox"))
@@ -55,7 +55,7 @@ var ackTests = tests{
 	},
 
 	"CombineWithNewEntriesOfSameKind": func(t *testing.T, b *bundle) {
-		o, entries := b.owing(t, "o-1")
+		o, entries := b.createWithEntries(t, "o-1")
 		res := b.commit(t, o, mongostore.Changes{
 			Acks:      []mongostore.Entry{entries[0], entries[1], entries[3], entries[5]},
 			Emits:     []mongostore.Emit{{TargetID: "$target", Event: "$event"}},
@@ -104,7 +104,7 @@ var ackTests = tests{
 	},
 
 	"KeepRescheduledTimer": func(t *testing.T, b *bundle) {
-		o, entries := b.owing(t, "o-1")
+		o, entries := b.createWithEntries(t, "o-1")
 		idle := entries[5].(mongostore.Timer)
 		require.Equal(t, "Idle", idle.Path)
 		later := b.clock.Now().Add(60e9)
@@ -117,7 +117,7 @@ var ackTests = tests{
 	},
 
 	"TimerOpOnSamePathTakesPrecedence": func(t *testing.T, b *bundle) {
-		o, entries := b.owing(t, "o-1")
+		o, entries := b.createWithEntries(t, "o-1")
 		again := b.clock.Now().Add(90e9)
 		b.commit(t, o, mongostore.Changes{
 			Acks:   []mongostore.Entry{entries[5], entries[6]},

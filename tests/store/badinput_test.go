@@ -24,14 +24,14 @@ func exerciseBadInput(t *testing.T, h *harness) {
 // Types that cannot be an Execution, or cannot be encoded.
 type (
 	twoHeaders struct {
-		first
-		deeper
+		firstHeader
+		nestedHeader
 	}
-	deeper      struct{ second }
-	first       struct{ mongostore.Header }
-	second      struct{ mongostore.Header }
-	byPointer   struct{ *mongostore.Header }
-	hidesStatus struct {
+	nestedHeader    struct{ secondHeader }
+	firstHeader     struct{ mongostore.Header }
+	secondHeader    struct{ mongostore.Header }
+	headerByPointer struct{ *mongostore.Header }
+	hidesStatus     struct {
 		mongostore.Header
 		Status string
 	}
@@ -39,7 +39,7 @@ type (
 		mongostore.Header
 		State string `json:"status"`
 	}
-	swallowed struct {
+	embedsMarshaler struct {
 		mongostore.Header
 		time.Time
 	}
@@ -47,18 +47,18 @@ type (
 		mongostore.Header
 		C chan int
 	}
-	noPointer int
-	cannot    struct{}
-	ownTimer  struct{ mongostore.Timer }
+	nonPointerExecution int
+	failingMarshaler    struct{}
+	userDefinedEntry    struct{ mongostore.Timer }
 )
 
-func (t *twoHeaders) ExecutionHeader() *mongostore.Header { return t.first.ExecutionHeader() }
-func (noPointer) ExecutionHeader() *mongostore.Header     { return &mongostore.Header{ID: "o-1"} }
+func (t *twoHeaders) ExecutionHeader() *mongostore.Header       { return t.firstHeader.ExecutionHeader() }
+func (nonPointerExecution) ExecutionHeader() *mongostore.Header { return &mongostore.Header{ID: "o-1"} }
 
-var errCannot = errors.New("cannot be encoded")
+var errMarshalFailed = errors.New("cannot be encoded")
 
-func (cannot) MarshalJSON() ([]byte, error) { return nil, errCannot }
-func (cannot) MarshalBSON() ([]byte, error) { return nil, errCannot }
+func (failingMarshaler) MarshalJSON() ([]byte, error) { return nil, errMarshalFailed }
+func (failingMarshaler) MarshalBSON() ([]byte, error) { return nil, errMarshalFailed }
 
 func emitOf(e mongostore.Emit) mongostore.Changes {
 	return mongostore.Changes{Emits: []mongostore.Emit{{Event: 1}, e}}
@@ -74,7 +74,7 @@ func armAt(at time.Time) mongostore.Changes {
 
 func ackOf(entries ...mongostore.Entry) mongostore.Changes { return mongostore.Changes{Acks: entries} }
 
-func nested(levels int) bson.D {
+func nestedDocument(levels int) bson.D {
 	doc := d("n", 1)
 	for range levels {
 		doc = d("n", doc)
@@ -91,13 +91,13 @@ type badChanges struct {
 func badDocuments() map[string]any {
 	return map[string]any{
 		"int": 5, "text": "text", "slice": []int{1}, "chan": make(chan int), "func inside": map[string]any{"f": func() {}}, "chan inside": d("c", make(chan int)),
-		"NUL in a key": map[string]any{"a\x00b": 1}, "fails": cannot{}, "broken raw": bson.Raw{5, 0, 0}, "deep": nested(300),
+		"NUL in a key": map[string]any{"a\x00b": 1}, "fails": failingMarshaler{}, "broken raw": bson.Raw{5, 0, 0}, "deep": nestedDocument(300),
 		"text that is not UTF-8": d("a", "b\xff"), "key that is not UTF-8": map[string]any{"a\xff": 1}, "deep text that is not UTF-8": d("a", bson.A{d("b", "\xed\xa0\x80")}),
 		"raw text that is not UTF-8": bson.Raw("\x0e\x00\x00\x00\x02a\x00\x02\x00\x00\x00\xff\x00\x00"),
 	}
 }
 
-func badTable() map[string]badChanges {
+func badChangesByName() map[string]badChanges {
 	own := func(id, token string) mongostore.Entry {
 		return mongostore.OutboxEntry{ExecutionID: id, Seq: 1, Token: token}
 	}
@@ -105,7 +105,7 @@ func badTable() map[string]badChanges {
 		"a target that holds NUL":           {"Changes.Emits[1].TargetID", emitOf(mongostore.Emit{TargetID: "a\x00"})},
 		"a target that is not UTF-8":        {"Changes.Emits[1].TargetID", emitOf(mongostore.Emit{TargetID: "\xff"})},
 		"an event that JSON cannot encode":  {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: make(chan int)})},
-		"an event whose encoder fails":      {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: cannot{}})},
+		"an event whose encoder fails":      {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: failingMarshaler{}})},
 		"an event of NaN":                   {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: math.NaN()})},
 		"raw JSON that is malformed":        {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: json.RawMessage("not json")})},
 		"raw JSON that is empty":            {"Changes.Emits[1].Event", emitOf(mongostore.Emit{Event: json.RawMessage(nil)})},
@@ -122,7 +122,7 @@ func badTable() map[string]badChanges {
 		"an event id that holds NUL":        {"Changes.Processed", mongostore.Changes{Processed: "a\x00"}},
 		"an event id that is not UTF-8":     {"Changes.Processed", mongostore.Changes{Processed: "\xff"}},
 		"a nil ack":                         {"Changes.Acks[0]", ackOf(nil)},
-		"an ack of a user-defined type":     {"Changes.Acks[0]", ackOf(ownTimer{})},
+		"an ack of a user-defined type":     {"Changes.Acks[0]", ackOf(userDefinedEntry{})},
 		"an ack of another execution":       {"Changes.Acks[1]", ackOf(own("o-1", ""), own("o-2", ""))},
 		"a spawn ack of another execution":  {"Changes.Acks[0]", ackOf(mongostore.SpawnEntry{ParentID: "o-2", Seq: 1})},
 		"a timer ack of another execution":  {"Changes.Acks[0]", ackOf(mongostore.Timer{ExecutionID: "o-2", Path: "x", FireAt: at(1)})},
@@ -141,7 +141,7 @@ var badInputTests = tests{
 	"InvalidChangesNameFieldAndUseNoSequenceNumbers": func(t *testing.T, b *bundle) {
 		stored := b.create(t, "o-1")
 		before := b.doc(t, "o-1")
-		for name, bad := range badTable() {
+		for name, bad := range badChangesByName() {
 			for _, o := range []*order{newOrder("o-1"), stored} {
 				version := o.Version
 				_, err := b.store.Commit(t.Context(), o, bad.ch)
@@ -192,8 +192,8 @@ var badInputTests = tests{
 		_, err = store.Commit(t.Context(), newOrder("o-1"), emit("not an order"))
 		requireInvalid(t, err, "Changes.Emits[0].Event")
 		require.ErrorContains(t, err, "not an order")
-		_, err = b.store.Commit(t.Context(), newOrder("o-1"), emit(cannot{}))
-		require.ErrorIs(t, err, errCannot)
+		_, err = b.store.Commit(t.Context(), newOrder("o-1"), emit(failingMarshaler{}))
+		require.ErrorIs(t, err, errMarshalFailed)
 		require.Zero(t, b.count(t))
 		require.Zero(t, b.counter(t, "outbox"))
 	},
@@ -234,7 +234,7 @@ var badInputTests = tests{
 	"UnusualValidInputIsAccepted": func(t *testing.T, b *bundle) {
 		o := newOrder(" ")
 		ch := emit(nil, "", json.RawMessage("null"), json.RawMessage(` [1, 2] `))
-		ch.Spawns = []mongostore.Spawn{{ChildID: " ", Input: nested(100)}}
+		ch.Spawns = []mongostore.Spawn{{ChildID: " ", Input: nestedDocument(100)}}
 		ch.Trace = maps.Clone(map[string]any{"index": "of the caller", "": 1})
 		b.commit(t, o, ch)
 		b.commit(t, b.load(t, " "), ch)

@@ -38,7 +38,7 @@ func (b *bundle) proxied(t *testing.T, change func(*mongostore.Config)) (*mongos
 	return b.on(t, b.server.Client(t, append(slices.Clip(b.opts), mongotest.Through(proxy))...), change), proxy
 }
 
-// requireAckMatchesOneExecution gives a new entry of execution "b" the sequence number of an entry of "a"
+// requireAckMatchesOneExecution makes a new entry of "b" reuse the sequence number of an entry of "a"
 // while one claim holds both. The command that acks both executions must not remove the new entry.
 func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, extra mongostore.Changes) {
 	withTimers := entry

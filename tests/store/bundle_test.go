@@ -22,7 +22,7 @@ type harness struct {
 	client          *mongo.Client
 	opts            []*options.ClientOptions
 	hasTransactions bool
-	failing         sync.Mutex // held by the test that has set a fail point
+	failPointMu     sync.Mutex // held by the test that has set a fail point
 }
 
 func newHarness(t *testing.T, server *mongotest.Server, opts ...*options.ClientOptions) *harness {
@@ -46,8 +46,8 @@ func (h *harness) fail(t *testing.T, point mongotest.FailPoint) (clear func()) {
 
 // lockFailPoint reserves the server's only fail point until the test ends.
 func (h *harness) failsAlone(t *testing.T) {
-	h.failing.Lock()
-	t.Cleanup(h.failing.Unlock)
+	h.failPointMu.Lock()
+	t.Cleanup(h.failPointMu.Unlock)
 }
 
 // bundle is the fixture of one test: a database, a store, a fake clock, and helpers that fail the test on

@@ -70,7 +70,7 @@ func (b *bundle) ack(ctx context.Context, e mongostore.Entry) error {
 }
 
 // drainAndCountDead drains one entry with handle and returns the number of dead letters left.
-func (b *bundle) deadAfter(t *testing.T, handle func(context.Context, mongostore.Entry) error) int {
+func (b *bundle) drainAndCountDead(t *testing.T, handle func(context.Context, mongostore.Entry) error) int {
 	t.Helper()
 	r, err := b.store.NewRelay(handleAll(handle), mongostore.RelayConfig{})
 	require.NoError(t, err)
@@ -86,7 +86,7 @@ func (b *bundle) buryAsOperator(t *testing.T, e mongostore.Entry) error {
 var buryInFlightTests = tests{
 	"HandlerCommitRemovesDeadLetter": func(t *testing.T, b *bundle) {
 		var entry mongostore.Entry
-		require.Zero(t, b.deadAfter(t, func(ctx context.Context, e mongostore.Entry) error {
+		require.Zero(t, b.drainAndCountDead(t, func(ctx context.Context, e mongostore.Entry) error {
 			entry = e
 			return errors.Join(b.buryAsOperator(t, e), b.apply(ctx, "o", acks(e)))
 		}))
@@ -96,7 +96,7 @@ var buryInFlightTests = tests{
 	},
 
 	"CommitRemovesOnlyAckedDeadLetters": func(t *testing.T, b *bundle) {
-		e := b.pending(t)
+		e := b.onlyPendingEntry(t)
 		require.NoError(t, b.buryAsOperator(t, e))
 		for _, create := range entryKinds {
 			ch := create(b)
@@ -104,7 +104,7 @@ var buryInFlightTests = tests{
 				ch.Timers[i].FireAt = ch.Timers[i].FireAt.Add(-time.Second)
 			}
 			require.NoError(t, b.apply(t.Context(), "o", ch))
-			require.NoError(t, b.buryAsOperator(t, b.pending(t)))
+			require.NoError(t, b.buryAsOperator(t, b.onlyPendingEntry(t)))
 		}
 		require.NoError(t, b.apply(t.Context(), "o", mongostore.Changes{Acks: []mongostore.Entry{e}, Emits: emit("next").Emits}))
 		in := b.inspect(t, "o")
@@ -116,11 +116,11 @@ var buryInFlightTests = tests{
 	},
 
 	"HandlerSuccessRemovesDeadLetter": func(t *testing.T, b *bundle) {
-		require.Zero(t, b.deadAfter(t, func(_ context.Context, e mongostore.Entry) error { return b.buryAsOperator(t, e) }))
+		require.Zero(t, b.drainAndCountDead(t, func(_ context.Context, e mongostore.Entry) error { return b.buryAsOperator(t, e) }))
 	},
 
 	"HandlerSuccessAfterEmitRemovesDeadLetter": func(t *testing.T, b *bundle) {
-		first := b.pending(t).EntryID()
+		first := b.onlyPendingEntry(t).EntryID()
 		b.runUntilIdle(t, handleAll(func(ctx context.Context, e mongostore.Entry) error {
 			if e.EntryID() != first {
 				return nil
@@ -140,7 +140,7 @@ var buryInFlightTests = tests{
 	},
 
 	"DeadLetterCreatedByHandlerIsKept": func(t *testing.T, b *bundle) {
-		require.Equal(t, 1, b.deadAfter(t, func(ctx context.Context, e mongostore.Entry) error {
+		require.Equal(t, 1, b.drainAndCountDead(t, func(ctx context.Context, e mongostore.Entry) error {
 			return b.store.Bury(ctx, withoutToken(e), nil)
 		}))
 	},

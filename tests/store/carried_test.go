@@ -21,7 +21,7 @@ import (
 func exerciseCarried(t *testing.T, h *harness) {
 	run(t, func(t *testing.T) *bundle {
 		b := h.withIndexes(t)
-		b.store = b.with(t, func(c *mongostore.Config) { c.Carry = carry })
+		b.store = b.with(t, func(c *mongostore.Config) { c.Carry = carryRequestName })
 		return b
 	}, carriedTests)
 }
@@ -29,7 +29,7 @@ func exerciseCarried(t *testing.T, h *harness) {
 type requestKey struct{}
 
 // carryRequestName propagates the request name in ctx, plus keys and values that need escaping.
-func carry(ctx context.Context) map[string]string {
+func carryRequestName(ctx context.Context) map[string]string {
 	if name, ok := ctx.Value(requestKey{}).(string); ok {
 		return map[string]string{"request": name, "$odd.": "ü\n", "": "<&>"}
 	}
@@ -37,14 +37,14 @@ func carry(ctx context.Context) map[string]string {
 }
 
 // commitInRequest commits with a request name in the context.
-func (b *bundle) during(t *testing.T, request string, exe mongostore.Execution, ch mongostore.Changes) {
+func (b *bundle) commitInRequest(t *testing.T, request string, exe mongostore.Execution, ch mongostore.Changes) {
 	t.Helper()
 	_, err := b.store.Commit(context.WithValue(t.Context(), requestKey{}, request), exe, ch)
 	require.NoError(t, err)
 }
 
 // requestNames returns the request name propagated with each entry, or "" for an entry without metadata.
-func requests[E interface{ Carried() map[string]string }](t *testing.T, entries []E) []string {
+func requestNames[E interface{ Carried() map[string]string }](t *testing.T, entries []E) []string {
 	t.Helper()
 	names := []string{}
 	for _, e := range entries {
@@ -75,24 +75,24 @@ var carriedTests = tests{
 			return ch
 		}
 		o := newOrder("o")
-		b.during(t, "first", o, entries("$a.b", 1))
-		b.during(t, "second", o, entries("c", 2))
+		b.commitInRequest(t, "first", o, entries("$a.b", 1))
+		b.commitInRequest(t, "second", o, entries("c", 2))
 		b.commit(t, o, entries("d", 3))
 		want := []string{"first", "second", ""}
 		in := b.inspect(t, "o")
-		require.Equal(t, want, requests(t, in.Outbox))
-		require.Equal(t, want, requests(t, in.Spawns))
-		require.Equal(t, want, requests(t, in.Timers))
-		require.Equal(t, want, requests(t, b.outbox(t, 0)))
-		require.Equal(t, want, requests(t, b.spawns(t, 0)))
-		require.Equal(t, want, requests(t, b.due(t, 4, 0)))
-		require.Equal(t, want[:2], requests(t, b.due(t, 2, 0)))
+		require.Equal(t, want, requestNames(t, in.Outbox))
+		require.Equal(t, want, requestNames(t, in.Spawns))
+		require.Equal(t, want, requestNames(t, in.Timers))
+		require.Equal(t, want, requestNames(t, b.outbox(t, 0)))
+		require.Equal(t, want, requestNames(t, b.spawns(t, 0)))
+		require.Equal(t, want, requestNames(t, b.due(t, 4, 0)))
+		require.Equal(t, want[:2], requestNames(t, b.due(t, 2, 0)))
 		require.Equal(t, map[string]float64{"\uFF3Csa\uFF0Eb": 1, "c": 2, "d": 3}, timersOf(t, b.doc(t, "o")), "timers are still stored as plain numbers")
 
 		l := b.claimOnly(t)
-		require.Equal(t, want, requests(t, l.Outbox))
-		require.Equal(t, want, requests(t, l.Spawns))
-		require.Equal(t, want, requests(t, l.Timers))
+		require.Equal(t, want, requestNames(t, l.Outbox))
+		require.Equal(t, want, requestNames(t, l.Spawns))
+		require.Equal(t, want, requestNames(t, l.Timers))
 		require.NoError(t, b.store.Complete(t.Context(), l))
 		require.Empty(t, b.timersCarried(t, "o"))
 	},
@@ -107,23 +107,23 @@ var carriedTests = tests{
 				require.NotContains(t, b.doc(t, id).String(), "carried")
 			}
 		}
-		b.during(t, "nothing to go along with", newOrder("o"), mongostore.Changes{Processed: "e", Trace: d("n", 1)})
+		b.commitInRequest(t, "nothing to go along with", newOrder("o"), mongostore.Changes{Processed: "e", Trace: d("n", 1)})
 		require.NotContains(t, b.doc(t, "o").String(), "carried")
 	},
 
 	"RescheduledTimerHasLatestMetadata": func(t *testing.T, b *bundle) {
 		o := newOrder("o")
 		armed := func(second float64) mongostore.Changes { return arms(arm("x", second)) }
-		b.during(t, "first", o, armed(10))
-		b.during(t, "second", o, armed(20))
-		require.Equal(t, []string{"second"}, requests(t, b.due(t, 30, 0)))
+		b.commitInRequest(t, "first", o, armed(10))
+		b.commitInRequest(t, "second", o, armed(20))
+		require.Equal(t, []string{"second"}, requestNames(t, b.due(t, 30, 0)))
 		b.commit(t, o, armed(30))
-		require.Equal(t, []string{""}, requests(t, b.due(t, 30, 0)))
+		require.Equal(t, []string{""}, requestNames(t, b.due(t, 30, 0)))
 		require.Empty(t, b.timersCarried(t, "o"))
-		b.during(t, "third", o, armed(40))
+		b.commitInRequest(t, "third", o, armed(40))
 		b.set(t, "o", d("timers.x", 50.0)) // reschedule as harel does
-		require.Equal(t, []string{""}, requests(t, b.due(t, 60, 0)), "the metadata belongs to the previous fire time")
-		require.Equal(t, []string{""}, requests(t, b.inspect(t, "o").Timers))
+		require.Equal(t, []string{""}, requestNames(t, b.due(t, 60, 0)), "the metadata belongs to the previous fire time")
+		require.Equal(t, []string{""}, requestNames(t, b.inspect(t, "o").Timers))
 	},
 
 	"IsRemovedWithTimer": func(t *testing.T, b *bundle) {
@@ -132,35 +132,35 @@ var carriedTests = tests{
 		for i, path := range []string{"cancelled", "acked", "deleted", "completed", "late"} {
 			ops = append(ops, arm(path, float64(i+1)))
 		}
-		b.during(t, "r", o, mongostore.Changes{Emits: emit(1, 2).Emits, Timers: ops})
+		b.commitInRequest(t, "r", o, mongostore.Changes{Emits: emit(1, 2).Emits, Timers: ops})
 		require.Len(t, b.timersCarried(t, "o"), 5)
 		due := b.due(t, 4, 0)
-		b.during(t, "more", o, mongostore.Changes{
+		b.commitInRequest(t, "more", o, mongostore.Changes{
 			Emits: emit(3).Emits, Timers: []mongostore.TimerOp{{Path: "cancelled", Cancel: true}, arm("late", 5)},
 			Acks: []mongostore.Entry{due[1], b.outbox(t, 1)[0]}, // forces a pipeline update
 		})
-		require.Equal(t, []string{"r", "more"}, requests(t, b.outbox(t, 0)))
+		require.Equal(t, []string{"r", "more"}, requestNames(t, b.outbox(t, 0)))
 		require.NoError(t, b.store.DeleteTimer(t.Context(), due[2]))
 		require.Equal(t, []string{"completed", "late"}, b.timersCarried(t, "o"))
 		l := b.claimOnly(t)
-		b.during(t, "again", o, arms(arm("late", 6))) // reschedule while the previous firing is being handled
+		b.commitInRequest(t, "again", o, arms(arm("late", 6))) // reschedule while the previous firing is being handled
 		require.NoError(t, b.store.Complete(t.Context(), l))
 		require.Equal(t, []string{"late"}, b.timersCarried(t, "o"))
-		require.Equal(t, []string{"again"}, requests(t, b.due(t, 6, 0)))
+		require.Equal(t, []string{"again"}, requestNames(t, b.due(t, 6, 0)))
 	},
 
 	"SurvivesBuryAndRequeue": func(t *testing.T, b *bundle) {
 		ch := emit("1", "2")
 		ch.Spawns, ch.Timers = []mongostore.Spawn{{ChildID: "c"}}, []mongostore.TimerOp{arm("x.y", 1), arm("z", 1)}
 		o := newOrder("o")
-		b.during(t, "r", o, ch)
+		b.commitInRequest(t, "r", o, ch)
 		l := b.claimOnly(t)
 		for _, e := range []mongostore.Entry{l.Outbox[0], l.Spawns[0], l.Timers[0], l.Timers[1]} {
 			require.NoError(t, b.store.Bury(t.Context(), e, errors.New("broken")))
 		}
 		require.NoError(t, b.store.Release(t.Context(), l))
 		require.Empty(t, b.timersCarried(t, "o"))
-		b.during(t, "again", o, arms(arm("z", 2)))
+		b.commitInRequest(t, "again", o, arms(arm("z", 2)))
 		for _, letter := range b.letters(t, mongostore.DeadLetterOptions{}) {
 			require.Equal(t, "r", letter.Entry.(interface{ Carried() map[string]string }).Carried()["request"])
 			bare := letter.Entry
@@ -172,9 +172,9 @@ var carriedTests = tests{
 			require.Equal(t, 1, n)
 		}
 		l = b.claimOnly(t)
-		require.Equal(t, []string{"r", "r"}, requests(t, l.Outbox))
-		require.Equal(t, []string{"r"}, requests(t, l.Spawns))
-		require.Equal(t, []string{"r", "again"}, requests(t, l.Timers))
+		require.Equal(t, []string{"r", "r"}, requestNames(t, l.Outbox))
+		require.Equal(t, []string{"r"}, requestNames(t, l.Spawns))
+		require.Equal(t, []string{"r", "again"}, requestNames(t, l.Timers))
 	},
 
 	"BuryAndRequeueAddNoMetadata": func(t *testing.T, b *bundle) {
@@ -189,11 +189,11 @@ var carriedTests = tests{
 
 	"RelayDeliversMetadataOfEachStep": func(t *testing.T, b *bundle) {
 		o := newOrder("o")
-		b.during(t, "request", o, emit(1))
+		b.commitInRequest(t, "request", o, emit(1))
 		var seen []string
 		relay, err := b.store.NewRelay(mongostore.Handlers{
 			Outbox: func(ctx context.Context, e mongostore.OutboxEntry) error {
-				seen = append(seen, requests(t, []mongostore.OutboxEntry{e})...)
+				seen = append(seen, requestNames(t, []mongostore.OutboxEntry{e})...)
 				ctx = context.WithValue(ctx, requestKey{}, fmt.Sprintf("step %d", len(seen)))
 				_, err := b.store.Update(ctx, "o", &order{}, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
 					ch.Acks = []mongostore.Entry{e}

@@ -19,24 +19,24 @@ import (
 // exerciseClientOptions checks that options on the caller's client change neither results nor stored
 // documents.
 func exerciseClientOptions(t *testing.T, h *harness) {
-	h.run(t, serverTests{"ClientTimeoutAppliesToFrozenServer": timeoutOfAFrozenServer})
-	var plain travelled
+	h.run(t, serverTests{"ClientTimeoutAppliesToFrozenServer": testFrozenServerTimeout})
+	var plain observedResults
 	t.Run("PlainClient", func(t *testing.T) {
 		b := h.withOwnIndexes(t)
-		plain = tour(t, b, b.on(t, h.server.Client(t), func(*mongostore.Config) {}))
+		plain = callStoreMethods(t, b, b.on(t, h.server.Client(t), func(*mongostore.Config) {}))
 	})
 	for name, opts := range clientOptions() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := h.withOwnIndexes(t)
-			require.Equal(t, plain, tour(t, b, b.on(t, h.server.Client(t, opts), func(*mongostore.Config) {})))
+			require.Equal(t, plain, callStoreMethods(t, b, b.on(t, h.server.Client(t, opts), func(*mongostore.Config) {})))
 		})
 	}
 }
 
 // testFrozenServerTimeout pauses a server, whose connections stay open, and calls the store without a context
 // deadline.
-func timeoutOfAFrozenServer(t *testing.T, h *harness) {
+func testFrozenServerTimeout(t *testing.T, h *harness) {
 	node := mongotest.Start(t, mongotest.Options{ReplicaSet: h.hasTransactions}).Node(0)
 	client := node.Client(options.Client().SetTimeout(500 * time.Millisecond))
 	store, err := mongostore.New(client, mongostore.Config{OpTimeout: time.Hour, OutcomeTimeout: 500 * time.Millisecond})
@@ -91,7 +91,7 @@ func clientOptions() map[string]*options.ClientOptions {
 }
 
 // observedResults holds the results of callStoreMethods, for comparison between clients.
-type travelled struct {
+type observedResults struct {
 	Results   []mongostore.CommitResult
 	Loaded    []order
 	Outbox    []mongostore.OutboxEntry
@@ -105,7 +105,7 @@ type travelled struct {
 }
 
 // callStoreMethods calls the store's read, write and ack methods and records the results.
-func tour(t *testing.T, b *bundle, store *mongostore.Store) (got travelled) {
+func callStoreMethods(t *testing.T, b *bundle, store *mongostore.Store) (got observedResults) {
 	t.Helper()
 	ctx := t.Context()
 	ok := func(err error) {
@@ -138,7 +138,7 @@ func tour(t *testing.T, b *bundle, store *mongostore.Store) (got travelled) {
 	seen, err := store.LoadForEvent(ctx, "o-1", "ev-2", loaded)
 	ok(err)
 	require.True(t, seen)
-	got.Loaded = append(got.Loaded, *plain(loaded))
+	got.Loaded = append(got.Loaded, *exportedOnly(loaded))
 	member, err := store.IsProcessed(ctx, "o-1", "ev-2")
 	ok(err)
 	require.True(t, member)

@@ -39,7 +39,7 @@ var commitTests = tests{
 		ch := b.everything("ev-1")
 		res := b.commit(t, o, ch)
 		require.Equal(t, mongostore.CommitResult{Version: 2, OutboxSeqs: []int64{1, 2, 3}, SpawnSeqs: []int64{1, 2}}, res)
-		b.requireEverything(t, "o-1", "ev-1", 0)
+		b.requireAllChangesStored(t, "o-1", "ev-1", 0)
 	},
 
 	"LeavesOtherFieldsUnchanged": func(t *testing.T, b *bundle) {
@@ -108,7 +108,7 @@ var commitTests = tests{
 }
 
 // requireAllChangesStored checks the document written by a commit of allChanges.
-func (b *bundle) requireEverything(t *testing.T, id, eventID string, traceIndex int64) {
+func (b *bundle) requireAllChangesStored(t *testing.T, id, eventID string, traceIndex int64) {
 	t.Helper()
 	doc := b.doc(t, id)
 	require.Equal(t, `[{"seq": {"$numberInt":"1"},"target_id": "bill-7","event": "{\"kind\":\"Billed\",\"n\":1}"},`+

@@ -200,23 +200,23 @@ var conflictTests = tests{
 					stores[i] = b.with(t, func(c *mongostore.Config) { c.ProcessedMax, c.SeqBlock = -1, block })
 				}
 				done := make(chan struct{})
-				relayed := make(chan *sweptNumbers, 1)
+				relayed := make(chan *sweepCounts, 1)
 				go func() { relayed <- b.sweepUntil(t, done) }()
 				results := make([]mongostore.CommitResult, commits)
 				together(writers, func(w int) {
 					for i := w; i < commits; i += writers {
-						results[i] = count(t, stores[w%2], fmt.Sprintf("e-%d", i))
+						results[i] = incrementTotal(t, stores[w%2], fmt.Sprintf("e-%d", i))
 					}
 				})
 				close(done)
-				b.requireAddsUp(t, results, <-relayed)
+				b.requireConsistentCommits(t, results, <-relayed)
 			})
 		}
 	},
 }
 
 // incrementTotal increments the total of execution "one" in a commit with one change of each kind.
-func count(t *testing.T, s *mongostore.Store, eventID string) mongostore.CommitResult {
+func incrementTotal(t *testing.T, s *mongostore.Store, eventID string) mongostore.CommitResult {
 	var o order
 	res, err := s.Update(t.Context(), "one", &o, mongostore.UpdateOptions{EventID: eventID, Create: true}, func(ch *mongostore.Changes) error {
 		o.Total++
@@ -228,11 +228,11 @@ func count(t *testing.T, s *mongostore.Store, eventID string) mongostore.CommitR
 }
 
 // sweepCounts counts how often sweeps returned each sequence number.
-type sweptNumbers struct{ outbox, spawns map[int64]int }
+type sweepCounts struct{ outbox, spawns map[int64]int }
 
 // sweepUntil sweeps and acks until done is closed and nothing is pending any more.
-func (b *bundle) sweepUntil(t *testing.T, done <-chan struct{}) *sweptNumbers {
-	swept := &sweptNumbers{outbox: map[int64]int{}, spawns: map[int64]int{}}
+func (b *bundle) sweepUntil(t *testing.T, done <-chan struct{}) *sweepCounts {
+	swept := &sweepCounts{outbox: map[int64]int{}, spawns: map[int64]int{}}
 	for last := false; ; {
 		outbox, err := b.store.PendingOutbox(t.Context(), 0)
 		assertNoError(t, err)
@@ -259,7 +259,7 @@ func (b *bundle) sweepUntil(t *testing.T, done <-chan struct{}) *sweptNumbers {
 
 // requireConsistentCommits checks the version, sequence numbers, processed IDs, trace and snapshot against
 // the commit results and the swept entries.
-func (b *bundle) requireAddsUp(t *testing.T, results []mongostore.CommitResult, swept *sweptNumbers) {
+func (b *bundle) requireConsistentCommits(t *testing.T, results []mongostore.CommitResult, swept *sweepCounts) {
 	t.Helper()
 	slices.SortFunc(results, func(a, b mongostore.CommitResult) int { return cmp.Compare(a.Version, b.Version) })
 	for i, res := range results {

@@ -66,7 +66,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"Contention":     exerciseContention,
 	"HandlerTimeout": exerciseHandlerTimeout,
 	"Definitions":    exerciseDefinitions,
-	"Wakeup":         exerciseAwake,
+	"Wakeup":         exerciseWakeup,
 	"Handlers":       exerciseHandlers,
 	"Steps":          exerciseSteps,
 	"Outage":         exerciseOutage,
@@ -110,7 +110,7 @@ var topics = map[string]func(*testing.T, *harness){
 
 // clientIndependent lists the topics that create their own clients or only test large inputs. They are not
 // run again with other client options.
-var onceOnly = []string{
+var clientIndependent = []string{
 	"ClientOptions", "Access", "Size", "Batches", "RelayProcesses",
 	"Outcome", "OutcomeUnknown", "OutcomeOtherCalls", "OutcomeDriverRetries", "OutcomeLossyNetwork",
 }
@@ -120,22 +120,22 @@ var onceOnly = []string{
 var standaloneOnly = []string{"FullDocuments", "LargeBatches", "Scheduling", "Crashes", "Contention", "HandlerTimeout", "Definitions"}
 
 // replicaSetOnly lists the topics that need transactions or retryable writes.
-var onSetsOnly = []string{"Transactions", "OutcomeDriverRetries"}
+var replicaSetOnly = []string{"Transactions", "OutcomeDriverRetries"}
 
 // TestContract runs the topics on a standalone, on a replica set, and on a replica set through a client with
 // every encoding option set and retryable writes off. With -short each topic runs once.
 func TestContract(t *testing.T) {
 	t.Parallel()
 	t.Run("Standalone", func(t *testing.T) {
-		runTopics(t, mongotest.Standalone, topicsExcept(onSetsOnly))
+		runTopics(t, mongotest.Standalone, topicsExcept(replicaSetOnly))
 	})
 	if testing.Short() {
-		t.Run("ReplicaSet", func(t *testing.T) { runTopics(t, mongotest.ReplicaSet, onSetsOnly) })
+		t.Run("ReplicaSet", func(t *testing.T) { runTopics(t, mongotest.ReplicaSet, replicaSetOnly) })
 		return
 	}
 	t.Run("ReplicaSet", func(t *testing.T) { runTopics(t, mongotest.ReplicaSet, topicsExcept(standaloneOnly)) })
 	t.Run("ReplicaSetForeignClient", func(t *testing.T) {
-		runTopics(t, mongotest.ReplicaSet, topicsExcept(slices.Concat(onceOnly, standaloneOnly)), mongotest.EveryClientOption(), options.Client().SetRetryWrites(false))
+		runTopics(t, mongotest.ReplicaSet, topicsExcept(slices.Concat(clientIndependent, standaloneOnly)), mongotest.EveryClientOption(), options.Client().SetRetryWrites(false))
 	})
 }
 

@@ -20,7 +20,7 @@ func exerciseCounters(t *testing.T, h *harness) {
 }
 
 // commitEntries commits the given numbers of events and spawns and returns their sequence numbers.
-func numbersOf(t *testing.T, store *mongostore.Store, o *order, emits, spawns int) (outbox, spawned []int64) {
+func commitEntries(t *testing.T, store *mongostore.Store, o *order, emits, spawns int) (outbox, spawned []int64) {
 	t.Helper()
 	ch := emit(slices.Repeat([]any{"e"}, emits)...)
 	ch.Spawns = slices.Repeat([]mongostore.Spawn{{ChildID: "c"}}, spawns)
@@ -41,7 +41,7 @@ var counterTests = tests{
 		next := [2]int64{1, 1}
 		for i, o := range []*order{newOrder("o-1"), newOrder("o-2"), newOrder("o-3")} {
 			for n := range 4 {
-				outbox, spawned := numbersOf(t, b.store, o, n, i)
+				outbox, spawned := commitEntries(t, b.store, o, n, i)
 				for _, seq := range outbox {
 					require.Equal(t, next[0], seq)
 					next[0]++
@@ -69,10 +69,10 @@ var counterTests = tests{
 	"ConflictOnlyLeavesGap": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		stale := *o
-		numbersOf(t, b.store, o, 2, 0)
+		commitEntries(t, b.store, o, 2, 0)
 		_, err := b.store.Commit(t.Context(), &stale, emit(1, 2, 3))
 		require.ErrorIs(t, err, mongostore.ErrConflict)
-		outbox, _ := numbersOf(t, b.store, o, 1, 0)
+		outbox, _ := commitEntries(t, b.store, o, 1, 0)
 		require.Equal(t, []int64{6}, outbox)
 		require.Equal(t, []int64{1, 2, 6}, seqs(t, b.doc(t, "o-1"), "outbox"))
 	},
@@ -90,7 +90,7 @@ var counterTests = tests{
 			if err := store.Load(t.Context(), id, o); err != nil {
 				require.ErrorIs(t, err, mongostore.ErrNotFound)
 			}
-			outbox, spawned := numbersOf(t, store, o, n%5, n%2)
+			outbox, spawned := commitEntries(t, store, o, n%5, n%2)
 			require.Len(t, outbox, n%5)
 			require.Len(t, spawned, n%2)
 			for _, seq := range outbox {
@@ -107,11 +107,11 @@ var counterTests = tests{
 		one := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
 		two := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
 		o := newOrder("o-1")
-		numbersOf(t, one, o, 1, 1) // takes 1 from the block 1 to 10
-		numbersOf(t, two, o, 1, 1) // takes 11 from the block 11 to 20
+		commitEntries(t, one, o, 1, 1) // takes 1 from the block 1 to 10
+		commitEntries(t, two, o, 1, 1) // takes 11 from the block 11 to 20
 		notLoaded := newOrder("o-1")
 		notLoaded.Version = o.Version
-		outbox, spawned := numbersOf(t, one, notLoaded, 2, 2) // must not take 2 and 3, which are below 11
+		outbox, spawned := commitEntries(t, one, notLoaded, 2, 2) // must not take 2 and 3, which are below 11
 		require.Equal(t, []int64{21, 22}, outbox)
 		require.Equal(t, []int64{21, 22}, spawned)
 		require.Equal(t, []int64{1, 11, 21, 22}, seqs(t, b.doc(t, "o-1"), "outbox"))
@@ -121,14 +121,14 @@ var counterTests = tests{
 		store := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 5 })
 		o := newOrder("o-1")
 		for range 4 {
-			numbersOf(t, store, o, 3, 0)
+			commitEntries(t, store, o, 3, 0)
 		}
 		_, err := b.counters.DeleteMany(t.Context(), d())
 		require.NoError(t, err)
 		fresh := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 5 })
 		loaded := &order{}
 		require.NoError(t, fresh.Load(t.Context(), "o-1", loaded))
-		numbersOf(t, fresh, loaded, 3, 0)
+		commitEntries(t, fresh, loaded, 3, 0)
 		require.True(t, slices.IsSorted(seqs(t, b.doc(t, "o-1"), "outbox")))
 	},
 
@@ -137,7 +137,7 @@ var counterTests = tests{
 		o := newOrder("o-1")
 		last := int64(0)
 		for _, n := range []int{3, 1, 9, 2, 4, 5} {
-			outbox, _ := numbersOf(t, store, o, n, 0)
+			outbox, _ := commitEntries(t, store, o, n, 0)
 			require.Len(t, outbox, n)
 			require.Greater(t, outbox[0], last)
 			last = outbox[n-1]
@@ -163,7 +163,7 @@ var counterTests = tests{
 				t.Run(fmt.Sprintf("%s %+v", name, c), func(t *testing.T) {
 					t.Parallel()
 					b := b.harness.bundle(t)
-					before, spawnedBefore := numbersOf(t, b.store, newOrder("o-1"), 5, 5)
+					before, spawnedBefore := commitEntries(t, b.store, newOrder("o-1"), 5, 5)
 					if c.delivered {
 						require.NoError(t, b.store.AckOutbox(t.Context(), b.outbox(t, 0)...))
 						require.NoError(t, b.store.AckSpawn(t.Context(), b.spawns(t, 0)...))
@@ -176,7 +176,7 @@ var counterTests = tests{
 					if c.otherProcess {
 						store = b.with(t, func(*mongostore.Config) {})
 					}
-					after, spawnedAfter := numbersOf(t, store, b.load(t, "o-1"), 5, 5)
+					after, spawnedAfter := commitEntries(t, store, b.load(t, "o-1"), 5, 5)
 					require.Greater(t, after[0], before[4])
 					require.Greater(t, spawnedAfter[0], spawnedBefore[4])
 				})
@@ -193,7 +193,7 @@ var counterTests = tests{
 		b.unset(t, "o-1", "seq_hi")
 		b.setCounters(t, 1)
 		other := b.with(t, func(*mongostore.Config) {})
-		outbox, spawned := numbersOf(t, other, b.load(t, "o-1"), 1, 1)
+		outbox, spawned := commitEntries(t, other, b.load(t, "o-1"), 1, 1)
 		require.Greater(t, outbox[0], dead[4].Seq)
 		require.Less(t, spawned[0], dead[4].Seq, "event sequence numbers do not raise the spawn counter")
 	},
@@ -223,9 +223,9 @@ var counterTests = tests{
 			b.commit(t, b.create(t, id), mongostore.Changes{Trace: d()})
 		}
 		b.appendTrace(t, "stub", d())
-		_, spawned := numbersOf(t, b.store, newOrder("p-1"), 0, 2)
+		_, spawned := commitEntries(t, b.store, newOrder("p-1"), 0, 2)
 		require.Equal(t, []int64{1, 2}, spawned)
-		outbox, _ := numbersOf(t, b.with(t, func(*mongostore.Config) {}), newOrder("p-2"), 2, 0)
+		outbox, _ := commitEntries(t, b.with(t, func(*mongostore.Config) {}), newOrder("p-2"), 2, 0)
 		require.Equal(t, []int64{1, 2}, outbox)
 	},
 

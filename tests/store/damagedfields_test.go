@@ -18,7 +18,7 @@ func exerciseDamagedFields(t *testing.T, h *harness) {
 	for name, cases := range damagedFields {
 		all[name] = func(t *testing.T, b *bundle) {
 			for i, c := range cases {
-				b.requireNamed(t, fmt.Sprint("o-", i), c)
+				b.requireDamageReported(t, fmt.Sprint("o-", i), c)
 			}
 		}
 	}
@@ -28,7 +28,7 @@ func exerciseDamagedFields(t *testing.T, h *harness) {
 
 // damageCase is a corruption of a document and the field that each method must report. An empty field name
 // means that the method must succeed.
-type damage struct {
+type damageCase struct {
 	set   bson.D
 	unset string
 
@@ -36,7 +36,7 @@ type damage struct {
 }
 
 // casesFor returns a copy of want for each wrong value of a field.
-func each(field string, want damage, values ...any) (all []damage) {
+func casesFor(field string, want damageCase, values ...any) (all []damageCase) {
 	for _, v := range values {
 		want.set = d(field, v)
 		all = append(all, want)
@@ -44,84 +44,84 @@ func each(field string, want damage, values ...any) (all []damage) {
 	return all
 }
 
-func also(lists ...[]damage) (all []damage) {
+func concatCases(lists ...[]damageCase) (all []damageCase) {
 	for _, list := range lists {
 		all = append(all, list...)
 	}
 	return all
 }
 
-func listOf(name string, elements ...string) []damage {
-	want := damage{commit: name, inspect: name, adopt: name}
-	all := each(name, want, "a text", 5, d("0", 1), true)
+func arrayCases(name string, elements ...string) []damageCase {
+	want := damageCase{commit: name, inspect: name, adopt: name}
+	all := casesFor(name, want, "a text", 5, d("0", 1), true)
 	for _, element := range elements {
-		all = append(all, elementsOf(name, element)...)
+		all = append(all, elementCases(name, element)...)
 	}
 	return all
 }
 
-func elementsOf(name, element string) []damage {
+func elementCases(name, element string) []damageCase {
 	field := name + "." + element
-	return each(name+".0."+element, damage{inspect: field, adopt: field}, bson.A{}, d("n", 1), true)
+	return casesFor(name+".0."+element, damageCase{inspect: field, adopt: field}, bson.A{}, d("n", 1), true)
 }
 
-var damagedFields = map[string][]damage{
-	"VersionIsReportedByAllMethodsThatNeedIt": also(
-		each("version", damage{load: "version", commit: "version", row: "version", inspect: "version", adopt: "version"},
+var damagedFields = map[string][]damageCase{
+	"VersionIsReportedByAllMethodsThatNeedIt": concatCases(
+		casesFor("version", damageCase{load: "version", commit: "version", row: "version", inspect: "version", adopt: "version"},
 			nil, "7", 7.5, nan, math.Inf(1), -1, bson.A{}, d(), true),
-		[]damage{{unset: "version", load: "version", commit: "version", row: "version", inspect: "version", adopt: "version"}},
+		[]damageCase{{unset: "version", load: "version", commit: "version", row: "version", inspect: "version", adopt: "version"}},
 	),
-	"DataIsReportedByLoadInspectAndAdopt": also(
-		each("data", damage{load: "data", inspect: "data", adopt: "data"}, nil, 5, d(), bson.A{}, true),
-		each("data", damage{load: "data"}, "not json", "", `{"total":"five"}`, "[]", "5", "null", " null", bson.Binary{Data: []byte("{")}),
-		[]damage{{unset: "data", load: "data", inspect: "data", adopt: "data"}},
+	"DataIsReportedByLoadInspectAndAdopt": concatCases(
+		casesFor("data", damageCase{load: "data", inspect: "data", adopt: "data"}, nil, 5, d(), bson.A{}, true),
+		casesFor("data", damageCase{load: "data"}, "not json", "", `{"total":"five"}`, "[]", "5", "null", " null", bson.Binary{Data: []byte("{")}),
+		[]damageCase{{unset: "data", load: "data", inspect: "data", adopt: "data"}},
 	),
-	"HeaderFieldsAreReportedByLoadAndListAndRepairedByCommit": also(
-		each("definition_id", damage{load: "definition_id", row: "definition_id", inspect: "definition_id"}, 5, d(), bson.A{"a"}),
-		each("status", damage{load: "status", row: "status", inspect: "status"}, 5, d(), bson.A{"a"}),
-		each("outcome", damage{load: "outcome", row: "outcome", inspect: "outcome"}, 5, d(), bson.A{"a"}),
-		each("active_path", damage{load: "active_path", row: "active_path", inspect: "active_path"}, 5, d(), bson.A{"a"}),
-		each("parent_id", damage{load: "parent_id", row: "parent_id", inspect: "parent_id"}, 5, d(), bson.A{"a"}),
+	"HeaderFieldsAreReportedByLoadAndListAndRepairedByCommit": concatCases(
+		casesFor("definition_id", damageCase{load: "definition_id", row: "definition_id", inspect: "definition_id"}, 5, d(), bson.A{"a"}),
+		casesFor("status", damageCase{load: "status", row: "status", inspect: "status"}, 5, d(), bson.A{"a"}),
+		casesFor("outcome", damageCase{load: "outcome", row: "outcome", inspect: "outcome"}, 5, d(), bson.A{"a"}),
+		casesFor("active_path", damageCase{load: "active_path", row: "active_path", inspect: "active_path"}, 5, d(), bson.A{"a"}),
+		casesFor("parent_id", damageCase{load: "parent_id", row: "parent_id", inspect: "parent_id"}, 5, d(), bson.A{"a"}),
 	),
-	"TimestampsAreReportedByList": also(
-		each("updated_at", damage{row: "updated_at", inspect: "updated_at"}, "soon", nan, math.Inf(1), 1e300, bson.DateTime(5), d()),
-		each("finished_at", damage{row: "finished_at", inspect: "finished_at"}, "soon", nan, math.Inf(-1), bson.DateTime(5), d()),
+	"TimestampsAreReportedByList": concatCases(
+		casesFor("updated_at", damageCase{row: "updated_at", inspect: "updated_at"}, "soon", nan, math.Inf(1), 1e300, bson.DateTime(5), d()),
+		casesFor("finished_at", damageCase{row: "finished_at", inspect: "finished_at"}, "soon", nan, math.Inf(-1), bson.DateTime(5), d()),
 	),
-	"LabelsAreReportedByList": also(
-		each("labels", damage{row: "labels", inspect: "labels"}, "a=1", 5, d(), true),
-		each("labels", damage{row: "labels.1", inspect: "labels.1"}, bson.A{"a=1", 5}, bson.A{"a=1", nil}),
-		each("labels", damage{}, nil, bson.A{}, bson.A{"no value"}),
+	"LabelsAreReportedByList": concatCases(
+		casesFor("labels", damageCase{row: "labels", inspect: "labels"}, "a=1", 5, d(), true),
+		casesFor("labels", damageCase{row: "labels.1", inspect: "labels.1"}, bson.A{"a=1", 5}, bson.A{"a=1", nil}),
+		casesFor("labels", damageCase{}, nil, bson.A{}, bson.A{"no value"}),
 	),
-	"OutboxIsReportedByCommitWithEmits": also(
-		listOf("outbox", "seq", "event", "target_id"),
-		each("outbox.0.seq", damage{inspect: "outbox.seq", adopt: "outbox.seq"}, nil, "1", 1.5, nan),
-		each("outbox.0.event", damage{inspect: "outbox.event", adopt: "outbox.event"}, nil, 5),
-		each("outbox.0", damage{inspect: "outbox.0", adopt: "outbox.0"}, nil, 5, "text", bson.A{}),
+	"OutboxIsReportedByCommitWithEmits": concatCases(
+		arrayCases("outbox", "seq", "event", "target_id"),
+		casesFor("outbox.0.seq", damageCase{inspect: "outbox.seq", adopt: "outbox.seq"}, nil, "1", 1.5, nan),
+		casesFor("outbox.0.event", damageCase{inspect: "outbox.event", adopt: "outbox.event"}, nil, 5),
+		casesFor("outbox.0", damageCase{inspect: "outbox.0", adopt: "outbox.0"}, nil, 5, "text", bson.A{}),
 	),
-	"SpawnsAreReportedByCommitWithSpawns": also(
-		listOf("spawns", "seq", "parent_id", "child_id", "root_path"),
-		each("spawns.0.seq", damage{inspect: "spawns.seq", adopt: "spawns.seq"}, nil, "1", 1.5, nan),
-		each("spawns.0.child_id", damage{inspect: "spawns.child_id", adopt: "spawns.child_id"}, nil, ""),
-		each("spawns.0.context", damage{inspect: "spawns.context", adopt: "spawns.context"}, 5, "text", bson.A{}),
-		each("spawns.0", damage{inspect: "spawns.0", adopt: "spawns.0"}, nil, 5, "text", bson.A{}),
+	"SpawnsAreReportedByCommitWithSpawns": concatCases(
+		arrayCases("spawns", "seq", "parent_id", "child_id", "root_path"),
+		casesFor("spawns.0.seq", damageCase{inspect: "spawns.seq", adopt: "spawns.seq"}, nil, "1", 1.5, nan),
+		casesFor("spawns.0.child_id", damageCase{inspect: "spawns.child_id", adopt: "spawns.child_id"}, nil, ""),
+		casesFor("spawns.0.context", damageCase{inspect: "spawns.context", adopt: "spawns.context"}, 5, "text", bson.A{}),
+		casesFor("spawns.0", damageCase{inspect: "spawns.0", adopt: "spawns.0"}, nil, 5, "text", bson.A{}),
 	),
-	"ProcessedIsReportedByCommitWithEventID": each("processed", damage{commit: "processed", inspect: "processed"}, "a text", 5, d("0", 1), true),
-	"TimersAreReportedByCommitWithTimers": also(
-		each("timers", damage{commit: "timers", inspect: "timers", adopt: "timers"}, "a text", 5, bson.A{1}, true),
-		each("timers.Wait", damage{inspect: "timers.Wait", adopt: "timers.Wait"}, nil, "soon", nan, math.Inf(1), 1e300, d(), bson.A{}, bson.DateTime(5)),
+	"ProcessedIsReportedByCommitWithEventID": casesFor("processed", damageCase{commit: "processed", inspect: "processed"}, "a text", 5, d("0", 1), true),
+	"TimersAreReportedByCommitWithTimers": concatCases(
+		casesFor("timers", damageCase{commit: "timers", inspect: "timers", adopt: "timers"}, "a text", 5, bson.A{1}, true),
+		casesFor("timers.Wait", damageCase{inspect: "timers.Wait", adopt: "timers.Wait"}, nil, "soon", nan, math.Inf(1), 1e300, d(), bson.A{}, bson.DateTime(5)),
 	),
-	"TraceIsReportedByAllMethodsThatUseIt": also(
-		each("trace", damage{commit: "trace", inspect: "trace", appendTrace: "trace", readTrace: "trace"}, "a text", 5, d("0", 1), true),
-		each("trace.0", damage{inspect: "trace.0", readTrace: "trace.0"}, nil, 5, "text", bson.A{}),
-		each("trace.0.index", damage{}, nil, "text", nan, math.Inf(1), d(), bson.A{}),
+	"TraceIsReportedByAllMethodsThatUseIt": concatCases(
+		casesFor("trace", damageCase{commit: "trace", inspect: "trace", appendTrace: "trace", readTrace: "trace"}, "a text", 5, d("0", 1), true),
+		casesFor("trace.0", damageCase{inspect: "trace.0", readTrace: "trace.0"}, nil, 5, "text", bson.A{}),
+		casesFor("trace.0.index", damageCase{}, nil, "text", nan, math.Inf(1), d(), bson.A{}),
 	),
-	"TraceNextIsReportedByLoadAndCommitWithTrace": each("trace_next", damage{load: "trace_next", commit: "trace_next"}, "text", nan, math.Inf(1), 1.5, -1, d()),
-	"CommitIDsAreReportedByCommit":                each("commits", damage{commit: "commits"}, "a text", 5, true),
-	"MalformedLeaseIsIgnored":                     each("lease", damage{}, "a text", 5, bson.A{}, d("token", 5), d("until", "soon", "token", "t")),
+	"TraceNextIsReportedByLoadAndCommitWithTrace": casesFor("trace_next", damageCase{load: "trace_next", commit: "trace_next"}, "text", nan, math.Inf(1), 1.5, -1, d()),
+	"CommitIDsAreReportedByCommit":                casesFor("commits", damageCase{commit: "commits"}, "a text", 5, true),
+	"MalformedLeaseIsIgnored":                     casesFor("lease", damageCase{}, "a text", 5, bson.A{}, d("token", 5), d("until", "soon", "token", "t")),
 }
 
 // requireDamageReported checks every method on one damaged document.
-func (b *bundle) requireNamed(t *testing.T, id string, c damage) {
+func (b *bundle) requireDamageReported(t *testing.T, id string, c damageCase) {
 	t.Helper()
 	o := b.create(t, id, b.everything("ev-1"))
 	if c.unset != "" {
@@ -153,7 +153,7 @@ func (b *bundle) requireNamed(t *testing.T, id string, c damage) {
 	outcome("Inspect", c.inspect, in.Summary.Err)
 	var steps []bson.Raw
 	outcome("ReadTrace", c.readTrace, b.store.ReadTrace(t.Context(), id, &steps))
-	b.requireGonePast(t, id, what)
+	b.requireDamageSkipped(t, id, what)
 	before = b.doc(t, id) // DueTimers may have recomputed timer_at
 
 	notLoaded := newOrder(id)
@@ -172,7 +172,7 @@ func (b *bundle) requireNamed(t *testing.T, id string, c damage) {
 }
 
 // requireDamageSkipped checks that IsProcessed, acks and sweeps succeed despite the damaged document.
-func (b *bundle) requireGonePast(t *testing.T, id, what string) {
+func (b *bundle) requireDamageSkipped(t *testing.T, id, what string) {
 	t.Helper()
 	before := b.doc(t, id)
 	_, err := b.store.IsProcessed(t.Context(), id, "ev-9")
@@ -241,7 +241,7 @@ var damagedFieldTests = tests{
 		for i, v := range []any{"a text", 5, d("outbox", "a text"), d("outbox", nan)} {
 			id := fmt.Sprint("o-", i)
 			o := newOrder(id)
-			numbersOf(t, store, o, 1, 0)
+			commitEntries(t, store, o, 1, 0)
 			b.set(t, id, d("seq_hi", v))
 			loaded := &order{}
 			require.NoError(t, store.Load(t.Context(), id, loaded))

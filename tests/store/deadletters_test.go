@@ -268,7 +268,7 @@ var deadLetterTests = tests{
 			for range 2 {
 				require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), 0, errors.New("not now")))
 			}
-			e := b.pending(t)
+			e := b.onlyPendingEntry(t)
 			require.NoError(t, b.store.Bury(t.Context(), e, errors.New("by an operator")))
 			n, err := b.store.Requeue(t.Context(), e)
 			require.NoError(t, err)
@@ -297,7 +297,7 @@ func withoutToken(e mongostore.Entry) mongostore.Entry {
 }
 
 // onlyPendingEntry requires exactly one pending event, spawn or due timer, and returns it.
-func (b *bundle) pending(t *testing.T) mongostore.Entry {
+func (b *bundle) onlyPendingEntry(t *testing.T) mongostore.Entry {
 	t.Helper()
 	var all []mongostore.Entry
 	for _, e := range b.outbox(t, 0) {

@@ -42,7 +42,7 @@ func (h *harness) withDefinitionIndex(t *testing.T) *bundle {
 	return b
 }
 
-func (b *bundle) createOf(t *testing.T, definition, id string, ch mongostore.Changes) *order {
+func (b *bundle) createWithDefinition(t *testing.T, definition, id string, ch mongostore.Changes) *order {
 	t.Helper()
 	o := newOrder(id)
 	o.DefinitionID = definition
@@ -82,8 +82,8 @@ func requireSeparateDrains(t *testing.T, b *bundle) {
 	ch := emitN(1)
 	ch.Spawns, ch.Timers = []mongostore.Spawn{{ChildID: "c"}}, []mongostore.TimerOp{arm("due", 1)}
 	for _, definition := range []string{"billing", "mail", "audit", "other"} {
-		b.createOf(t, definition, definition+"-event", emitN(1))
-		b.createOf(t, definition, definition+"-all", ch)
+		b.createWithDefinition(t, definition, definition+"-event", emitN(1))
+		b.createWithDefinition(t, definition, definition+"-all", ch)
 	}
 	for _, definitions := range [][]string{{"unknown"}, {"mail"}, {"billing", "audit"}, nil} {
 		var want []string
@@ -112,10 +112,10 @@ var definitionTests = tests{
 	"ClaimFiltersByDefinitionOldestDueFirst": func(t *testing.T, b *bundle) {
 		for _, id := range []string{"other-1", "mail-1", "billing-1", "other-2", "mail-2"} {
 			definition, _, _ := strings.Cut(id, "-")
-			b.createOf(t, definition, id, emitN(1))
+			b.createWithDefinition(t, definition, id, emitN(1))
 			b.clock.Advance(time.Second)
 		}
-		b.createOf(t, "billing", "billing-timer", arms(arm("due", 1)))
+		b.createWithDefinition(t, "billing", "billing-timer", arms(arm("due", 1)))
 		claim := func(definition string) (got []string) {
 			leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{DefinitionID: definition})
 			require.NoError(t, err)
@@ -130,8 +130,8 @@ var definitionTests = tests{
 	},
 
 	"ClaimSkipsExecutionRedefinedAfterRead": func(t *testing.T, b *bundle) {
-		b.createOf(t, "billing", "event", emitN(1))
-		b.createOf(t, "billing", "timer", arms(arm("due", 1)))
+		b.createWithDefinition(t, "billing", "event", emitN(1))
+		b.createWithDefinition(t, "billing", "timer", arms(arm("due", 1)))
 		var once sync.Once
 		store := b.monitored(t, &driverevent.CommandMonitor{Succeeded: func(_ context.Context, e *driverevent.CommandSucceededEvent) {
 			if e.CommandName == "find" {
@@ -149,9 +149,9 @@ var definitionTests = tests{
 	"CommitOrTimerWakesMatchingRelay": func(t *testing.T, b *bundle) {
 		calls := b.startServices(t, new(callLog).accept)
 		for _, n := range numbered("-", 3) {
-			b.createOf(t, "other", "other"+n, emitN(1))
+			b.createWithDefinition(t, "other", "other"+n, emitN(1))
 			for _, service := range []string{"billing", "mail"} {
-				o := b.createOf(t, service, service+n, emitN(1))
+				o := b.createWithDefinition(t, service, service+n, emitN(1))
 				require.Equal(t, service+" "+o.ID, receive(t, calls, "the event"))
 				b.commit(t, o, arms(mongostore.TimerOp{Path: "soon", FireAt: time.Now().Add(70 * time.Millisecond)}))
 				require.Equal(t, service+" "+o.ID, receive(t, calls, "the timer"))
@@ -161,7 +161,7 @@ var definitionTests = tests{
 
 	"RequeueWakesMatchingRelay": func(t *testing.T, b *bundle) {
 		for _, definition := range []string{"other", "billing", "mail"} {
-			b.createOf(t, definition, definition, emitN(1))
+			b.createWithDefinition(t, definition, definition, emitN(1))
 		}
 		entries := b.outbox(t, 0)
 		for _, e := range entries {
@@ -186,7 +186,7 @@ var definitionTests = tests{
 			return b.redefine(ctx, ownerOf(e), "mail", mongostore.Changes{Acks: []mongostore.Entry{e}, Emits: emitN(1).Emits})
 		})
 		for _, id := range numbered("o-", 3) {
-			b.createOf(t, "billing", id, emitN(1))
+			b.createWithDefinition(t, "billing", id, emitN(1))
 			require.ElementsMatch(t, []string{"billing " + id, "mail " + id}, []string{receive(t, calls, "the first event"), receive(t, calls, "the second event")})
 		}
 	},
@@ -194,7 +194,7 @@ var definitionTests = tests{
 	"CommitThatChangesDefinitionWakesNewRelay": func(t *testing.T, b *bundle) {
 		calls := b.startServices(t, new(callLog).accept)
 		for _, id := range numbered("o-", 3) {
-			b.createOf(t, "other", id, emitN(1))
+			b.createWithDefinition(t, "other", id, emitN(1))
 			require.NoError(t, b.redefine(t.Context(), id, "mail", emitN(1)))
 			for range 2 {
 				require.Equal(t, "mail "+id, receive(t, calls, "the events"))
@@ -203,15 +203,15 @@ var definitionTests = tests{
 	},
 
 	"AreValidated": func(t *testing.T, b *bundle) {
-		requireDefinitionsRefused(t, b.store, numbered("d", 101), "Definitions")
-		requireDefinitionsRefused(t, b.store, []string{"mail", "\xff"}, "Definitions[1]")
+		requireDefinitionsRejected(t, b.store, numbered("d", 101), "Definitions")
+		requireDefinitionsRejected(t, b.store, []string{"mail", "\xff"}, "Definitions[1]")
 		require.Zero(t, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{Definitions: numbered("d", 100)})))
 		_, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{DefinitionID: "\xff"})
 		requireInvalid(t, err, "ClaimOptions.DefinitionID")
 	},
 
 	"AreCopiedByNewRelay": func(t *testing.T, b *bundle) {
-		b.createOf(t, "mail", "o", emitN(1))
+		b.createWithDefinition(t, "mail", "o", emitN(1))
 		definitions := []string{"billing"}
 		r := b.relay(t, &deliveries{}, mongostore.RelayConfig{Definitions: definitions})
 		definitions[0] = "mail"
@@ -221,7 +221,7 @@ var definitionTests = tests{
 
 var definitionSettingTests = tests{
 	"NeedClaimByDefinition": func(t *testing.T, b *bundle) {
-		requireDefinitionsRefused(t, b.store, []string{"mail"}, "Definitions")
+		requireDefinitionsRejected(t, b.store, []string{"mail"}, "Definitions")
 		_, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{DefinitionID: "mail"})
 		requireInvalid(t, err, "ClaimOptions.DefinitionID")
 	},
@@ -237,7 +237,7 @@ var definitionSettingTests = tests{
 	},
 }
 
-func requireDefinitionsRefused(t *testing.T, store *mongostore.Store, definitions []string, field string) {
+func requireDefinitionsRejected(t *testing.T, store *mongostore.Store, definitions []string, field string) {
 	t.Helper()
 	_, err := store.NewRelay((&deliveries{}).handlers(), mongostore.RelayConfig{Definitions: definitions})
 	requireInvalid(t, err, "RelayConfig."+field)

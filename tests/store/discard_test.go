@@ -51,7 +51,7 @@ var discardTests = tests{
 	},
 
 	"IgnoresPendingAndUnknownEntries": func(t *testing.T, b *bundle) {
-		_, entries := b.owing(t, "o")
+		_, entries := b.createWithEntries(t, "o")
 		before := b.doc(t, "o")
 		require.Zero(t, b.discard(t, append(entries, mongostore.OutboxEntry{ExecutionID: "nobody", Seq: 1})...))
 		require.Equal(t, before, b.doc(t, "o"))
@@ -77,7 +77,7 @@ var discardTests = tests{
 
 	"CountsDeadLetterDespiteLostReply": func(t *testing.T, b *bundle) {
 		b.create(t, "o", emit("x"))
-		e := b.pending(t)
+		e := b.onlyPendingEntry(t)
 		require.NoError(t, b.store.Bury(t.Context(), e, nil))
 		var proxy *mongotest.Proxy
 		b.store, proxy = b.proxied(t, func(*mongostore.Config) {})
@@ -88,7 +88,7 @@ var discardTests = tests{
 
 	"RejectsBadInputBeforeWriting": func(t *testing.T, b *bundle) {
 		b.create(t, "o", emit("x"))
-		e := b.pending(t)
+		e := b.onlyPendingEntry(t)
 		require.NoError(t, b.store.Bury(t.Context(), e, nil))
 		_, err := b.store.Discard(t.Context(), e, mongostore.SpawnEntry{})
 		requireInvalid(t, err, "entries[1].ParentID")

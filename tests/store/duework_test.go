@@ -28,7 +28,7 @@ var dueWorkTests = tests{
 	// each. MONGOSTORE_TEST_SEED replays a run, and MONGOSTORE_TEST_STEPS sets its length.
 	"IsNeverInvisible": func(t *testing.T, b *bundle) {
 		b.byHand = true
-		w := &dueWorld{rnd: rand.New(rand.NewPCG(seed(t), 1)), clock: b.clock, store: b.store, executions: b.executions, live: map[string]*mongostore.Lease{}}
+		w := &dueWorkModel{rnd: rand.New(rand.NewPCG(seed(t), 1)), clock: b.clock, store: b.store, executions: b.executions, live: map[string]*mongostore.Lease{}}
 		for step := range setting(t, "MONGOSTORE_TEST_STEPS", mongotest.Scale(400, 150)) {
 			did := w.step(t)
 			w.check(t, fmt.Sprintf("step %d: %s", step, did))
@@ -40,7 +40,7 @@ var dueWorkTests = tests{
 }
 
 // dueWorkModel applies random operations to a store and tracks the leases that the test holds.
-type dueWorld struct {
+type dueWorkModel struct {
 	rnd        *rand.Rand
 	clock      *mongostoretest.Clock
 	store      *mongostore.Store
@@ -48,9 +48,9 @@ type dueWorld struct {
 	live       map[string]*mongostore.Lease // by execution ID
 }
 
-func (w *dueWorld) id() string { return fmt.Sprintf("x-%d", w.rnd.IntN(8)) }
+func (w *dueWorkModel) randomID() string { return fmt.Sprintf("x-%d", w.rnd.IntN(8)) }
 
-func (w *dueWorld) someLease() *mongostore.Lease {
+func (w *dueWorkModel) randomLease() *mongostore.Lease {
 	if len(w.live) == 0 {
 		return nil
 	}
@@ -59,7 +59,7 @@ func (w *dueWorld) someLease() *mongostore.Lease {
 }
 
 // step performs one random operation and returns its name.
-func (w *dueWorld) step(t *testing.T) string {
+func (w *dueWorkModel) step(t *testing.T) string {
 	steps := []struct {
 		name string
 		do   func(t *testing.T) error
@@ -77,7 +77,7 @@ func (w *dueWorld) step(t *testing.T) string {
 	return s.name
 }
 
-func (w *dueWorld) commit(t *testing.T) error {
+func (w *dueWorkModel) commit(t *testing.T) error {
 	ch := mongostore.Changes{}
 	for range w.rnd.IntN(3) {
 		ch.Emits = append(ch.Emits, mongostore.Emit{Event: "e"})
@@ -88,7 +88,7 @@ func (w *dueWorld) commit(t *testing.T) error {
 	if w.rnd.IntN(2) == 0 {
 		ch.Timers = []mongostore.TimerOp{{Path: fmt.Sprintf("p.%d", w.rnd.IntN(3)), FireAt: w.clock.Now().Add(time.Duration(w.rnd.IntN(120)-20) * time.Second), Cancel: w.rnd.IntN(4) == 0}}
 	}
-	id := w.id()
+	id := w.randomID()
 	if l := w.live[id]; l != nil && w.rnd.IntN(2) == 0 {
 		for _, e := range l.Outbox {
 			ch.Acks = append(ch.Acks, e)
@@ -99,7 +99,7 @@ func (w *dueWorld) commit(t *testing.T) error {
 	return err
 }
 
-func (w *dueWorld) claim(t *testing.T) error {
+func (w *dueWorkModel) claim(t *testing.T) error {
 	leases, err := w.store.Claim(t.Context(), mongostore.ClaimOptions{Limit: 1 + w.rnd.IntN(3), LeaseFor: 30 * time.Second})
 	for _, l := range leases {
 		if held := w.live[l.ExecutionID]; held != nil {
@@ -112,8 +112,8 @@ func (w *dueWorld) claim(t *testing.T) error {
 
 // withRandomLease calls do with a random held lease, if any, and forgets the lease if do finishes it or
 // fails.
-func (w *dueWorld) under(ends bool, do func(l *mongostore.Lease) error) error {
-	l := w.someLease()
+func (w *dueWorkModel) withRandomLease(ends bool, do func(l *mongostore.Lease) error) error {
+	l := w.randomLease()
 	if l == nil {
 		return nil
 	}
@@ -128,28 +128,28 @@ func (w *dueWorld) under(ends bool, do func(l *mongostore.Lease) error) error {
 	return err
 }
 
-func (w *dueWorld) complete(t *testing.T) error {
-	return w.under(true, func(l *mongostore.Lease) error { return w.store.Complete(t.Context(), l) })
+func (w *dueWorkModel) complete(t *testing.T) error {
+	return w.withRandomLease(true, func(l *mongostore.Lease) error { return w.store.Complete(t.Context(), l) })
 }
 
-func (w *dueWorld) release(t *testing.T) error {
-	return w.under(true, func(l *mongostore.Lease) error { return w.store.Release(t.Context(), l) })
+func (w *dueWorkModel) release(t *testing.T) error {
+	return w.withRandomLease(true, func(l *mongostore.Lease) error { return w.store.Release(t.Context(), l) })
 }
 
-func (w *dueWorld) retry(t *testing.T) error {
-	return w.under(true, func(l *mongostore.Lease) error {
+func (w *dueWorkModel) retry(t *testing.T) error {
+	return w.withRandomLease(true, func(l *mongostore.Lease) error {
 		return w.store.Retry(t.Context(), l, time.Duration(w.rnd.IntN(60))*time.Second, errors.New("x"))
 	})
 }
 
-func (w *dueWorld) extend(t *testing.T) error {
-	return w.under(false, func(l *mongostore.Lease) error {
+func (w *dueWorkModel) extend(t *testing.T) error {
+	return w.withRandomLease(false, func(l *mongostore.Lease) error {
 		return w.store.Extend(t.Context(), l, time.Duration(1+w.rnd.IntN(60))*time.Second)
 	})
 }
 
-func (w *dueWorld) bury(t *testing.T) error {
-	return w.under(false, func(l *mongostore.Lease) error {
+func (w *dueWorkModel) bury(t *testing.T) error {
+	return w.withRandomLease(false, func(l *mongostore.Lease) error {
 		for _, e := range l.Outbox {
 			return w.store.Bury(t.Context(), e, nil)
 		}
@@ -160,7 +160,7 @@ func (w *dueWorld) bury(t *testing.T) error {
 	})
 }
 
-func (w *dueWorld) requeue(t *testing.T) error {
+func (w *dueWorkModel) requeue(t *testing.T) error {
 	page, err := w.store.DeadLetters(t.Context(), mongostore.DeadLetterOptions{Limit: 3})
 	if err != nil {
 		return err
@@ -173,7 +173,7 @@ func (w *dueWorld) requeue(t *testing.T) error {
 	return nil
 }
 
-func (w *dueWorld) discard(t *testing.T) error {
+func (w *dueWorkModel) discard(t *testing.T) error {
 	page, err := w.store.DeadLetters(t.Context(), mongostore.DeadLetterOptions{Limit: 1})
 	if err == nil && len(page.Items) > 0 {
 		_, err = w.store.Discard(t.Context(), page.Items[0].Entry)
@@ -181,7 +181,7 @@ func (w *dueWorld) discard(t *testing.T) error {
 	return err
 }
 
-func (w *dueWorld) buryPending(t *testing.T) error {
+func (w *dueWorkModel) buryPending(t *testing.T) error {
 	entries, err := w.store.PendingOutbox(t.Context(), 1)
 	if err != nil || len(entries) == 0 {
 		return err
@@ -189,8 +189,8 @@ func (w *dueWorld) buryPending(t *testing.T) error {
 	return w.store.Bury(t.Context(), entries[0], nil)
 }
 
-func (w *dueWorld) armAgain(t *testing.T) error {
-	return w.under(false, func(l *mongostore.Lease) error {
+func (w *dueWorkModel) armAgain(t *testing.T) error {
+	return w.withRandomLease(false, func(l *mongostore.Lease) error {
 		if len(l.Timers) == 0 {
 			return nil
 		}
@@ -202,7 +202,7 @@ func (w *dueWorld) armAgain(t *testing.T) error {
 	})
 }
 
-func (w *dueWorld) ack(t *testing.T) error {
+func (w *dueWorkModel) ack(t *testing.T) error {
 	entries, err := w.store.PendingOutbox(t.Context(), 2)
 	if err != nil {
 		return err
@@ -210,7 +210,7 @@ func (w *dueWorld) ack(t *testing.T) error {
 	return w.store.AckOutbox(t.Context(), entries...)
 }
 
-func (w *dueWorld) deleteTimer(t *testing.T) error {
+func (w *dueWorkModel) deleteTimer(t *testing.T) error {
 	timers, err := w.store.DueTimers(t.Context(), w.clock.Now().Add(time.Hour), 1)
 	if err != nil || len(timers) == 0 {
 		return err
@@ -218,24 +218,24 @@ func (w *dueWorld) deleteTimer(t *testing.T) error {
 	return w.store.DeleteTimer(t.Context(), timers[0])
 }
 
-func (w *dueWorld) dueTimers(t *testing.T) error {
+func (w *dueWorkModel) dueTimers(t *testing.T) error {
 	_, err := w.store.DueTimers(t.Context(), w.clock.Now(), 5)
 	return err
 }
 
-func (w *dueWorld) passTime(*testing.T) error {
+func (w *dueWorkModel) passTime(*testing.T) error {
 	w.clock.Advance(time.Duration(w.rnd.IntN(40)) * time.Second)
 	return nil
 }
 
-func (w *dueWorld) adopt(t *testing.T) error {
+func (w *dueWorkModel) adopt(t *testing.T) error {
 	_, err := w.store.Adopt(t.Context())
 	return err
 }
 
 // damage corrupts a field without making commits fail, and sets due_at, as an operator who edits the document
 // would.
-func (w *dueWorld) damage(t *testing.T) error {
+func (w *dueWorkModel) damage(t *testing.T) error {
 	nan := bson.D{{Key: "until", Value: "soon"}, {Key: "attempts", Value: "many"}, {Key: "head", Value: bson.D{}}}
 	all := []bson.D{
 		{{Key: "outbox", Value: bson.A{5, bson.D{{Key: "seq", Value: "one"}}, bson.D{}}}},
@@ -244,7 +244,7 @@ func (w *dueWorld) damage(t *testing.T) error {
 		{{Key: "dead", Value: bson.A{5}}},
 	}
 	set := all[w.rnd.IntN(len(all))]
-	id := w.id()
+	id := w.randomID()
 	if w.live[id] == nil && w.rnd.IntN(2) == 0 {
 		set = append(set, bson.E{Key: "lease", Value: nan})
 	}
@@ -254,7 +254,7 @@ func (w *dueWorld) damage(t *testing.T) error {
 }
 
 // check verifies that every document with pending entries is due in time and that live leases are intact.
-func (w *dueWorld) check(t *testing.T, after string) {
+func (w *dueWorkModel) check(t *testing.T, after string) {
 	cursor, err := w.executions.Find(t.Context(), bson.D{})
 	require.NoError(t, err)
 	var docs []bson.Raw
@@ -267,7 +267,7 @@ func (w *dueWorld) check(t *testing.T, after string) {
 		due, isDue := doc.Lookup("due_at").DoubleOK()
 		require.True(t, !isDue || due == due, "%s: due_at is NaN in %s", after, doc)
 		held, _ := doc.Lookup("lease", "until").DoubleOK()
-		earliest, hasPending := owedAt(doc, now)
+		earliest, hasPending := earliestDue(doc, now)
 		if hasPending {
 			require.True(t, isDue, "%s: pending entries without due_at in %s", after, doc)
 			require.LessOrEqual(t, due, max(earliest, held), "%s: due too late in %s", after, doc)
@@ -281,7 +281,7 @@ func (w *dueWorld) check(t *testing.T, after string) {
 
 // earliestDue returns the time at which a document's first entry is due, and whether it has any pending
 // entry.
-func owedAt(doc bson.Raw, now float64) (at float64, hasPending bool) {
+func earliestDue(doc bson.Raw, now float64) (at float64, hasPending bool) {
 	for _, field := range []string{"outbox", "spawns"} {
 		if arr, ok := doc.Lookup(field).ArrayOK(); ok {
 			if values, _ := arr.Values(); len(values) > 0 {
@@ -303,7 +303,7 @@ func owedAt(doc bson.Raw, now float64) (at float64, hasPending bool) {
 }
 
 // drain checks that claims alone find every pending entry.
-func (w *dueWorld) drain(t *testing.T) {
+func (w *dueWorkModel) drain(t *testing.T) {
 	for range 200 {
 		w.clock.Advance(time.Hour)
 		leases, err := w.store.Claim(t.Context(), mongostore.ClaimOptions{Limit: 100})
@@ -320,7 +320,7 @@ func (w *dueWorld) drain(t *testing.T) {
 	var docs []bson.Raw
 	require.NoError(t, cursor.All(t.Context(), &docs))
 	for _, doc := range docs {
-		_, hasPending := owedAt(doc, 0)
+		_, hasPending := earliestDue(doc, 0)
 		require.False(t, hasPending, "never claimed: %s", doc)
 	}
 }

@@ -20,7 +20,7 @@ type cardless struct {
 	Total int    `json:"total"`
 }
 
-var replace = mongostore.Changes{ReplaceSnapshot: true}
+var replaceSnapshot = mongostore.Changes{ReplaceSnapshot: true}
 
 var erasureTests = tests{
 	"ReplaceSnapshotStoresExactlyTheValue": func(t *testing.T, b *bundle) {
@@ -36,14 +36,14 @@ var erasureTests = tests{
 		b.commit(t, &o, mongostore.Changes{})
 		require.NotContains(t, b.doc(t, "o-1").String(), "4111", "the next commit does not restore the card")
 
-		_, err = b.store.CreateChild(t.Context(), b.spawned(t, "p-1", "c-1"), child(), replace)
+		_, err = b.store.CreateChild(t.Context(), b.spawned(t, "p-1", "c-1"), child(), replaceSnapshot)
 		require.NoError(t, err)
 	},
 
 	"ReplaceSnapshotNeedsNoRead": func(t *testing.T, b *bundle) {
 		b.storeSnapshot(t, "o-1", `"card":"4111"`)
 		store, sent := b.heard(t)
-		_, err := store.Commit(t.Context(), &cardless{Header: mongostore.Header{ID: "o-1", Version: 1}}, replace)
+		_, err := store.Commit(t.Context(), &cardless{Header: mongostore.Header{ID: "o-1", Version: 1}}, replaceSnapshot)
 		require.NoError(t, err)
 		require.Len(t, sent.take(), 1)
 		require.NotContains(t, b.snapshot(t, "o-1"), "4111")
@@ -51,12 +51,12 @@ var erasureTests = tests{
 
 	"ReplaceSnapshotIsComparedWhenResolvingUnknownOutcome": func(t *testing.T, b *bundle) {
 		lossy := b.behind(t, quick)
-		for id, first := range map[string]mongostore.Changes{"same": replace, "other": {}} {
+		for id, first := range map[string]mongostore.Changes{"same": replaceSnapshot, "other": {}} {
 			b.storeSnapshot(t, id, `"card":"4111"`)
 			var o cardless
 			require.NoError(t, b.store.Load(t.Context(), id, &o))
 			lossy.unknown(t, &o, first, mongotest.Pass, mongotest.Cut)
-			_, err := lossy.store.Commit(longDeadline(t), &o, replace)
+			_, err := lossy.store.Commit(longDeadline(t), &o, replaceSnapshot)
 			if first.ReplaceSnapshot {
 				require.NoError(t, err)
 			} else {

@@ -21,7 +21,7 @@ func exerciseFirstCommit(t *testing.T, h *harness) {
 
 // documentShape formats a document for comparison, ignoring IDs, sequence numbers, the snapshot and the
 // trace.
-func shape(t *testing.T, doc bson.Raw) string {
+func documentShape(t *testing.T, doc bson.Raw) string {
 	t.Helper()
 	keys := fields(t, doc)
 	slices.Sort(keys)
@@ -46,7 +46,7 @@ var firstCommitTests = tests{
 		o := newOrder("o-1")
 		res := b.commit(t, o, b.everything("ev-1"))
 		require.Equal(t, mongostore.CommitResult{Version: 1, OutboxSeqs: []int64{1, 2, 3}, SpawnSeqs: []int64{1, 2}}, res)
-		b.requireEverything(t, "o-1", "ev-1", 0)
+		b.requireAllChangesStored(t, "o-1", "ev-1", 0)
 		require.Equal(t, []string{"_id", "definition_id", "version", "data", "outbox", "spawns", "trace", "processed", "timers"},
 			fields(t, b.doc(t, "o-1"))[:9], "harel's fields come first, in harel's order")
 	},
@@ -161,7 +161,7 @@ var firstCommitTests = tests{
 				}
 				_, err := b.store.Commit(t.Context(), o, ch)
 				require.NoError(t, err, "%+v", ch)
-				shapes = append(shapes, shape(t, b.doc(t, o.ID)))
+				shapes = append(shapes, documentShape(t, b.doc(t, o.ID)))
 			}
 			require.Equal(t, shapes[0], shapes[1], "with %b", set)
 		}
@@ -179,7 +179,7 @@ var firstCommitTests = tests{
 		b.insert(t, d("_id", "o-1", "version", 0, "data", `{"id":"o-1","status":"PENDING","version":0}`))
 		fresh := newOrder("o-1")
 		require.EqualValues(t, 1, b.commit(t, fresh, b.everything("ev-1")).Version)
-		b.requireEverything(t, "o-1", "ev-1", 0)
+		b.requireAllChangesStored(t, "o-1", "ev-1", 0)
 
 		b.insert(t, d("_id", "o-2", "version", 0, "data", `{"id":"o-2","status":"PENDING","version":0}`))
 		loaded := b.load(t, "o-2")

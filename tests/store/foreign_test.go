@@ -96,7 +96,7 @@ var foreignTests = tests{
 		b.insert(t, d("_id", "o-1", "definition_id", nil, "version", 1, "data", `{"id":"o-1","outcome":null,"parent_id":null}`, "outbox", nil, "spawns", nil,
 			"processed", nil, "timers", nil, "trace", nil, "status", nil, "parent_id", nil, "outcome", nil, "active_path", nil,
 			"updated_at", nil, "finished_at", nil, "commits", nil, "trace_next", nil, "seq_hi", nil, "due_at", nil, "timer_at", nil, "lease", nil, "dead", nil))
-		require.Equal(t, &order{Header: mongostore.Header{ID: "o-1", Version: 1}}, plain(b.load(t, "o-1")))
+		require.Equal(t, &order{Header: mongostore.Header{ID: "o-1", Version: 1}}, exportedOnly(b.load(t, "o-1")))
 		require.False(t, b.seen(t, "o-1", "ev-1"))
 		in := b.inspect(t, "o-1")
 		require.Equal(t, mongostore.Summary{ID: "o-1", Version: 1}, in.Summary)
@@ -147,7 +147,7 @@ var foreignTests = tests{
 				before = 1 << 52
 			}
 			fresh := b.with(t, func(*mongostore.Config) {}) // a new store has seen no higher sequence numbers
-			outbox, spawned := numbersOf(t, fresh, o, 2, 1)
+			outbox, spawned := commitEntries(t, fresh, o, 2, 1)
 			require.Equal(t, []int64{before + 1, before + 2}, outbox)
 			require.Equal(t, []int64{before + 1}, spawned)
 			require.Equal(t, outbox, seqs(t, b.doc(t, o.ID), "outbox"))
@@ -166,7 +166,7 @@ var foreignTests = tests{
 }
 
 // exportedOnly returns a copy of o without the Header's unexported state.
-func plain(o *order) *order {
+func exportedOnly(o *order) *order {
 	return &order{
 		Header: mongostore.Header{ID: o.ID, DefinitionID: o.DefinitionID, ParentID: o.ParentID, Status: o.Status, Outcome: o.Outcome,
 			ActivePath: o.ActivePath, Version: o.Version},

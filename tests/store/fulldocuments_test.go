@@ -17,7 +17,7 @@ func exerciseFullDocuments(t *testing.T, h *harness) {
 	run(t, h.bundle, fullDocumentTests)
 }
 
-const backlog = 41
+const backlogSize = 41
 
 // requireDrained checks that the backlog is gone, and that the execution still loads and commits.
 func (b *bundle) requireDrained(t *testing.T, id string) {
@@ -30,11 +30,11 @@ func (b *bundle) requireDrained(t *testing.T, id string) {
 
 var fullDocumentTests = tests{
 	"DrainAfterReceiverOutage": func(t *testing.T, b *bundle) {
-		b.create(t, "full", emit(make([]any, backlog)...))
+		b.create(t, "full", emit(make([]any, backlogSize)...))
 		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), time.Minute, errors.New("down")))
 		b.fillUp(t, "full", 0)
 		b.clock.Advance(time.Minute)
-		require.Equal(t, backlog, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{})))
+		require.Equal(t, backlogSize, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{})))
 		b.requireDrained(t, "full")
 	},
 
@@ -43,10 +43,10 @@ var fullDocumentTests = tests{
 		o := newOrder("full")
 		o.ParentID, o.ActivePath = "parent", "Pay.Wait"
 		ch := oneOfEach("e")
-		ch.Emits, ch.Spawns, ch.Timers = emit(make([]any, backlog)...).Emits, nil, []mongostore.TimerOp{arm("later", 4e9)}
+		ch.Emits, ch.Spawns, ch.Timers = emit(make([]any, backlogSize)...).Emits, nil, []mongostore.TimerOp{arm("later", 4e9)}
 		b.commit(t, o, ch)
 		b.fillUp(t, "full", 0)
-		require.Equal(t, backlog, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{})))
+		require.Equal(t, backlogSize, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{})))
 		b.requireDrained(t, "full")
 		require.Equal(t, []int64{0, 1}, indexes(t, b.doc(t, "full")))
 	},
@@ -77,7 +77,7 @@ var fullDocumentTests = tests{
 
 	"BackOffDuringOutage": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
-		b.create(t, "full", emit(make([]any, backlog)...))
+		b.create(t, "full", emit(make([]any, backlogSize)...))
 		b.fillUp(t, "full", 20)
 		got := deliveries{fail: func(_ mongostore.Entry, _ int) error { return errors.New(filler(1000)) }}
 		r := b.relay(t, &got, mongostore.RelayConfig{})
@@ -88,7 +88,7 @@ var fullDocumentTests = tests{
 		}
 		require.Zero(t, got.what("lease_lost"))
 		got.fail = nil
-		require.Equal(t, backlog, drain(t, r))
+		require.Equal(t, backlogSize, drain(t, r))
 		b.requireDrained(t, "full")
 	},
 
@@ -104,7 +104,7 @@ var fullDocumentTests = tests{
 
 	"DrainPastAnEntryWithoutSpaceForItsDeadLetter": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
-		b.create(t, "full", emit(make([]any, backlog)...))
+		b.create(t, "full", emit(make([]any, backlogSize)...))
 		b.fillUp(t, "full", 0)
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
 			if e.EntryID() == "outbox:full:1" {
@@ -113,7 +113,7 @@ var fullDocumentTests = tests{
 			return nil
 		}}
 		r := b.relay(t, &got, mongostore.RelayConfig{})
-		require.Equal(t, backlog-1, drain(t, r))
+		require.Equal(t, backlogSize-1, drain(t, r))
 		b.clock.Advance(time.Minute)
 		require.Zero(t, drain(t, r))
 		require.Len(t, b.inspect(t, "full").Dead, 1)

@@ -24,7 +24,7 @@ func exerciseGoTypes(t *testing.T, h *harness) {
 }
 
 // lockingOrder is an order with synchronization primitives and cached values.
-type guarded struct {
+type lockingOrder struct {
 	sync.Mutex
 	order
 	rw      sync.RWMutex
@@ -39,7 +39,7 @@ type guarded struct {
 	}
 }
 
-func (g *guarded) lockAll() (unlock func()) {
+func (g *lockingOrder) lockAll() (unlock func()) {
 	g.Lock()
 	g.rw.RLock()
 	g.parts[1].mu.Lock()
@@ -54,13 +54,13 @@ func (g *guarded) lockAll() (unlock func()) {
 	}
 }
 
-func (g *guarded) compute() {
+func (g *lockingOrder) compute() {
 	g.hits.Add(1)
 	g.once.Do(func() { g.sums.byItem = map[string]int{"of": g.Total} })
 	g.logger = slog.Default()
 }
 
-func (g *guarded) requireNothingComputed(t *testing.T) {
+func (g *lockingOrder) requireNothingComputed(t *testing.T) {
 	t.Helper()
 	require.Zero(t, g.hits.Load())
 	require.Nil(t, g.sums.byItem)
@@ -93,12 +93,12 @@ type cents struct{ N int }
 func (c cents) MarshalJSON() ([]byte, error) { return fmt.Appendf(nil, `"%d ct"`, c.N), nil }
 
 // selfDecoding decodes its interface field in its own UnmarshalJSON.
-type readsItself struct {
+type selfDecoding struct {
 	mongostore.Header
 	Shape figure
 }
 
-func (r *readsItself) UnmarshalJSON(text []byte) error {
+func (r *selfDecoding) UnmarshalJSON(text []byte) error {
 	var as struct{ Shape *square }
 	err := json.Unmarshal(text, &as)
 	if as.Shape != nil {
@@ -172,8 +172,8 @@ var goTypeTests = tests{
 		require.Equal(t, map[string]any{"Side": 2.0}, back.Any)
 
 		header.ID = "o-2"
-		b.commit(t, &readsItself{header, square{2}}, mongostore.Changes{})
-		var itself readsItself
+		b.commit(t, &selfDecoding{header, square{2}}, mongostore.Changes{})
+		var itself selfDecoding
 		require.NoError(t, b.store.Load(t.Context(), "o-2", &itself))
 		require.Equal(t, square{2}, itself.Shape)
 
@@ -239,7 +239,7 @@ var goTypeTests = tests{
 		b.set(t, "broken", d("data", `{"total":"five"}`))
 		b.create(t, "damaged")
 		b.set(t, "damaged", d("status", 5))
-		var g guarded
+		var g lockingOrder
 		update := func(id string) error {
 			_, err := b.store.Update(t.Context(), id, &g, mongostore.UpdateOptions{Create: true}, func(*mongostore.Changes) error {
 				require.Nil(t, g.logger)
@@ -267,7 +267,7 @@ var goTypeTests = tests{
 
 	"ValueCanLoadItselfInsideSyncOnce": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
-		var g guarded
+		var g lockingOrder
 		load := func(ctx context.Context) (err error) {
 			g.once.Do(func() { err = b.store.Load(ctx, "o-1", &g) })
 			return err
@@ -283,9 +283,9 @@ var goTypeTests = tests{
 		var none *order
 		header := mongostore.Header{ID: "o-1", Version: 1}
 		for name, exe := range map[string]mongostore.Execution{
-			"nil": nil, "a nil pointer": none, "no pointer": noPointer(1), "a bare Header": &header, "two Headers": &twoHeaders{},
-			"a Header by pointer": &byPointer{&header}, "a nil Header by pointer": &byPointer{}, "a hidden field": &hidesStatus{Header: header},
-			"a hidden JSON key": &hidesInJSON{Header: header}, "a marshaler that swallows": &swallowed{Header: header},
+			"nil": nil, "a nil pointer": none, "no pointer": nonPointerExecution(1), "a bare Header": &header, "two Headers": &twoHeaders{},
+			"a Header by pointer": &headerByPointer{&header}, "a nil Header by pointer": &headerByPointer{}, "a hidden field": &hidesStatus{Header: header},
+			"a hidden JSON key": &hidesInJSON{Header: header}, "a marshaler that swallows": &embedsMarshaler{Header: header},
 		} {
 			_, err := b.store.Commit(t.Context(), exe, emit(1))
 			require.Error(t, err, name)

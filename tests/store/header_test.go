@@ -140,7 +140,7 @@ var headerTests = tests{
 
 	"VersionIsRestoredAfterCodecPanic": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
-		store := b.with(t, func(c *mongostore.Config) { c.Codec = panics{} })
+		store := b.with(t, func(c *mongostore.Config) { c.Codec = panickingCodec{} })
 		require.PanicsWithValue(t, "codec", func() { _, _ = store.Commit(t.Context(), o, mongostore.Changes{}) })
 		require.EqualValues(t, 1, o.Version)
 		b.commit(t, o, mongostore.Changes{})
@@ -180,7 +180,7 @@ func (totalOnly) Unmarshal(data []byte, v any) error {
 	return nil
 }
 
-type panics struct{}
+type panickingCodec struct{}
 
-func (panics) Marshal(any) ([]byte, error) { panic("codec") }
-func (panics) Unmarshal([]byte, any) error { panic("codec") }
+func (panickingCodec) Marshal(any) ([]byte, error) { panic("codec") }
+func (panickingCodec) Unmarshal([]byte, any) error { panic("codec") }

@@ -21,15 +21,15 @@ import (
 //   - every document satisfies the invariants in invariants_test.go
 func exerciseHistory(t *testing.T, h *harness) {
 	run(t, h.withIndexes, tests{
-		"IsConsistent":                   func(t *testing.T, b *bundle) { newHistory(t, b, 0).play(t) },
-		"IsConsistentWithSequenceBlocks": func(t *testing.T, b *bundle) { newHistory(t, b, 7).play(t) },
+		"IsConsistent":                   func(t *testing.T, b *bundle) { newHistory(t, b, 0).run(t) },
+		"IsConsistentWithSequenceBlocks": func(t *testing.T, b *bundle) { newHistory(t, b, 7).run(t) },
 	})
 }
 
 const (
-	historyPlayers = 6
-	historyMoves   = 60
-	historyIDs     = 3
+	historyWorkers      = 6
+	historyOpsPerWorker = 60
+	historyIDs          = 3
 )
 
 type history struct {
@@ -56,11 +56,11 @@ func newHistory(t *testing.T, b *bundle, block int) *history {
 	return h
 }
 
-func (h *history) play(t *testing.T) {
-	together(historyPlayers, func(worker int) {
+func (h *history) run(t *testing.T) {
+	together(historyWorkers, func(worker int) {
 		rnd := rand.New(rand.NewPCG(h.seed, uint64(worker)))
 		store := h.stores[worker%len(h.stores)]
-		for range historyMoves {
+		for range historyOpsPerWorker {
 			id := fmt.Sprint("o-", rnd.IntN(historyIDs))
 			switch n := rnd.IntN(10); {
 			case n < 5:
@@ -86,7 +86,7 @@ func (h *history) record(change func()) {
 }
 
 // randomChanges increments o.Total and returns random events, timers and trace steps.
-func (h *history) changes(rnd *rand.Rand, o *order) (ch mongostore.Changes) {
+func (h *history) randomChanges(rnd *rand.Rand, o *order) (ch mongostore.Changes) {
 	o.Total++
 	ch = emit(make([]any, rnd.IntN(4))...)
 	ch.Timers = []mongostore.TimerOp{{Path: "a.b", FireAt: at(float64(1 + rnd.IntN(100)))}, {Path: "c", Cancel: rnd.IntN(2) == 0, FireAt: at(50)}}
@@ -96,7 +96,7 @@ func (h *history) changes(rnd *rand.Rand, o *order) (ch mongostore.Changes) {
 	return ch
 }
 
-func (h *history) landed(id string, res mongostore.CommitResult, ch mongostore.Changes) {
+func (h *history) recordCommit(id string, res mongostore.CommitResult, ch mongostore.Changes) {
 	h.record(func() {
 		h.commits[id]++
 		for _, seq := range res.OutboxSeqs {
@@ -114,7 +114,7 @@ func (h *history) update(t *testing.T, store *mongostore.Store, rnd *rand.Rand, 
 	opts := mongostore.UpdateOptions{Create: true, EventID: fmt.Sprint("ev-", rnd.IntN(40))}
 	var ch mongostore.Changes
 	res, err := store.Update(t.Context(), id, o, opts, func(c *mongostore.Changes) error {
-		*c = h.changes(rnd, o)
+		*c = h.randomChanges(rnd, o)
 		ch = *c
 		return nil
 	})
@@ -122,7 +122,7 @@ func (h *history) update(t *testing.T, store *mongostore.Store, rnd *rand.Rand, 
 		return
 	}
 	if !res.Deduplicated {
-		h.landed(id, res, ch)
+		h.recordCommit(id, res, ch)
 		h.record(func() {
 			if h.handled[id][opts.EventID] {
 				t.Errorf("%s was handled twice", opts.EventID)
@@ -141,7 +141,7 @@ func (h *history) staleCommit(t *testing.T, store *mongostore.Store, rnd *rand.R
 		}
 		return
 	}
-	ch := h.changes(rnd, o)
+	ch := h.randomChanges(rnd, o)
 	in, err := store.Inspect(t.Context(), id)
 	if !assertNoError(t, err) {
 		return
@@ -156,7 +156,7 @@ func (h *history) staleCommit(t *testing.T, store *mongostore.Store, rnd *rand.R
 		}
 		return
 	}
-	h.landed(id, res, ch)
+	h.recordCommit(id, res, ch)
 	h.record(func() {
 		for _, e := range ch.Acks {
 			h.acked[e.EntryID()] = true

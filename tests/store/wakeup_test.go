@@ -18,25 +18,25 @@ import (
 
 // exerciseWakeup checks that a relay delivers work as soon as it is due, whichever process created the work.
 // The relays poll once an hour, so polling cannot make these tests pass.
-func exerciseAwake(t *testing.T, h *harness) {
-	run(t, h.withIndexes, awakeTests)
+func exerciseWakeup(t *testing.T, h *harness) {
+	run(t, h.withIndexes, wakeupTests)
 	if h.hasTransactions {
-		run(t, h.withIndexes, awakeInTransactionsTests)
+		run(t, h.withIndexes, wakeupInTransactionTests)
 	}
 }
 
 // wakeupFixture is a running relay and a second store that simulates another process.
-type awake struct {
+type wakeupFixture struct {
 	*bundle
 	other     *mongostore.Store
 	delivered chan string
 	fail      func(attempt int) error
 }
 
-func startAwake(t *testing.T, b *bundle) *awake {
+func startWakeupFixture(t *testing.T, b *bundle) *wakeupFixture {
 	t.Helper()
 	now := func(c *mongostore.Config) { c.Clock = nil }
-	a := &awake{bundle: b, other: b.on(t, b.server.Client(t), now), delivered: make(chan string, 1000), fail: func(int) error { return nil }}
+	a := &wakeupFixture{bundle: b, other: b.on(t, b.server.Client(t), now), delivered: make(chan string, 1000), fail: func(int) error { return nil }}
 	b.store = b.on(t, b.server.Client(t, b.opts...), now) // a separate client, because not all relays on a shared client would get notifications
 	got := deliveries{fail: func(e mongostore.Entry, attempt int) error {
 		if err := a.fail(attempt); err != nil {
@@ -50,13 +50,13 @@ func startAwake(t *testing.T, b *bundle) *awake {
 }
 
 // createRemotely creates an execution through the other process's store.
-func (a *awake) commits(t *testing.T, id string, ch mongostore.Changes) {
+func (a *wakeupFixture) createRemotely(t *testing.T, id string, ch mongostore.Changes) {
 	t.Helper()
 	_, err := a.other.Commit(t.Context(), newOrder(id), ch)
 	require.NoError(t, err)
 }
 
-func (a *awake) await(t *testing.T) string {
+func (a *wakeupFixture) awaitDelivery(t *testing.T) string {
 	t.Helper()
 	select {
 	case id := <-a.delivered:
@@ -67,48 +67,48 @@ func (a *awake) await(t *testing.T) string {
 	}
 }
 
-var awakeTests = tests{
+var wakeupTests = tests{
 	"RemoteCommitWakesRelay": func(t *testing.T, b *bundle) {
-		a := startAwake(t, b)
+		a := startWakeupFixture(t, b)
 		for _, id := range numbered("o-", 10) {
-			a.commits(t, id, emit("x"))
-			require.Contains(t, a.await(t), id)
+			a.createRemotely(t, id, emit("x"))
+			require.Contains(t, a.awaitDelivery(t), id)
 			<-time.After(time.Duration(len(id)*20) * time.Millisecond) // let the relay poll again and go idle
 		}
 	},
 
 	"RemoteTimerFiresOnTime": func(t *testing.T, b *bundle) {
-		a := startAwake(t, b)
+		a := startWakeupFixture(t, b)
 		for _, id := range numbered("o-", 5) {
 			at := time.Now().Add(200 * time.Millisecond)
-			a.commits(t, id, arms(mongostore.TimerOp{Path: "late", FireAt: at.Add(time.Hour)}, mongostore.TimerOp{Path: "soon", FireAt: at}))
-			require.Contains(t, a.await(t), id)
+			a.createRemotely(t, id, arms(mongostore.TimerOp{Path: "late", FireAt: at.Add(time.Hour)}, mongostore.TimerOp{Path: "soon", FireAt: at}))
+			require.Contains(t, a.awaitDelivery(t), id)
 			require.False(t, time.Now().Before(at))
 		}
 	},
 
 	"LocalTimerFiresOnTime": func(t *testing.T, b *bundle) {
-		a := startAwake(t, b)
+		a := startWakeupFixture(t, b)
 		for _, id := range numbered("o-", 5) {
 			b.create(t, id, arms(mongostore.TimerOp{Path: "soon", FireAt: time.Now().Add(200 * time.Millisecond)}))
-			require.Contains(t, a.await(t), id)
+			require.Contains(t, a.awaitDelivery(t), id)
 		}
 	},
 
 	"RetryRunsOnTime": func(t *testing.T, b *bundle) {
-		a := startAwake(t, b)
+		a := startWakeupFixture(t, b)
 		a.fail = func(attempt int) error {
 			if attempt < 4 {
 				return mongostore.RetryAfter(200*time.Millisecond, errors.New("not yet"))
 			}
 			return nil
 		}
-		a.commits(t, "o-1", emit("x"))
-		a.await(t)
+		a.createRemotely(t, "o-1", emit("x"))
+		a.awaitDelivery(t)
 	},
 
 	"BuryingBlockingEntryWakesRelay": func(t *testing.T, b *bundle) {
-		a := startAwake(t, b)
+		a := startWakeupFixture(t, b)
 		var failed atomic.Bool
 		a.fail = func(int) error {
 			if failed.CompareAndSwap(false, true) {
@@ -116,14 +116,14 @@ var awakeTests = tests{
 			}
 			return nil
 		}
-		a.commits(t, "o-1", emit("1", "2"))
+		a.createRemotely(t, "o-1", emit("1", "2"))
 		var stuck *mongostore.Stuck
 		require.Eventually(t, func() bool {
 			stuck = b.inspect(t, "o-1").Stuck
 			return stuck != nil && !stuck.RetryAt.IsZero()
 		}, time.Minute, time.Millisecond)
 		require.NoError(t, a.other.Bury(t.Context(), stuck.Entry, errors.New("by an operator")))
-		require.Contains(t, a.await(t), "o-1")
+		require.Contains(t, a.awaitDelivery(t), "o-1")
 	},
 
 	"StoppingRelayWakesAnotherRelay": func(t *testing.T, b *bundle) {
@@ -138,18 +138,18 @@ var awakeTests = tests{
 		ended := make(chan error, 1)
 		go func() { ended <- first.Run(ctx) }()
 		<-begun
-		a := startAwake(t, b)
+		a := startWakeupFixture(t, b)
 		stop()
 		close(resume)
-		require.Equal(t, "outbox:o-1:2", a.await(t))
+		require.Equal(t, "outbox:o-1:2", a.awaitDelivery(t))
 		require.NoError(t, <-ended)
 	},
 
 	"DroppedNotifierCollectionIsRecreated": func(t *testing.T, b *bundle) {
-		a := startAwake(t, b)
+		a := startWakeupFixture(t, b)
 		for _, id := range numbered("o-", 3) {
-			a.commits(t, id, emit("x"))
-			require.Contains(t, a.await(t), id)
+			a.createRemotely(t, id, emit("x"))
+			require.Contains(t, a.awaitDelivery(t), id)
 			require.NoError(t, b.db.Collection("bell").Drop(t.Context()))
 		}
 	},
@@ -169,10 +169,10 @@ var awakeTests = tests{
 	},
 }
 
-var awakeInTransactionsTests = tests{
+var wakeupInTransactionTests = tests{
 	"CommitInCallerTransactionWakesRelay": func(t *testing.T, b *bundle) {
 		b.byHand = true // the last entries may still be pending, and their due times use the real clock
-		a := startAwake(t, b)
+		a := startWakeupFixture(t, b)
 		client := b.server.Client(t)
 		a.other = b.on(t, client, func(c *mongostore.Config) { c.Clock = nil })
 		session, err := client.StartSession()
