@@ -130,7 +130,7 @@ func (s *Store) prepare(ctx context.Context, h *Header, contents *document.Conte
 	a := &attempt{Commit: document.NewCommit(contents, h.base())}
 	switch {
 	case inTransaction && a.Old == 0: // an insert that finds a document would end the caller's transaction
-		if _, err := s.judge(ctx, h, a, nil); err != nil {
+		if _, err := s.reconcile(ctx, h, a, nil); err != nil {
 			return nil, err
 		}
 	case a.Trace != nil && a.TraceIndex < 0 || a.Acks.Ambiguous:
@@ -173,12 +173,12 @@ func (s *Store) land(ctx context.Context, h *Header, a *attempt) error {
 		if a.Mode == document.ToInsert && mongo.IsDuplicateKeyError(refusal) {
 			answered = nil // it found another document than none
 		}
-		landed, err := s.judge(ctx, h, a, answered)
-		unasked := mongox.NeverSent(err) && !mongox.NeverSent(refusal)    // the write may have come twice, and been in its own way
-		if s.mustSettle(h, err) || unasked || landed && answered != nil { // a write that is refused has not waited for the journal
+		status, err := s.reconcile(ctx, h, a, answered)
+		unasked := mongox.NeverSent(err) && !mongox.NeverSent(refusal)                    // the write may have come twice, and been in its own way
+		if s.mustSettle(h, err) || unasked || status == writeApplied && answered != nil { // a write that is refused has not waited for the journal
 			return s.settle(ctx, h, a, cmp.Or(err, refusal))
 		}
-		if landed || err != nil {
+		if status != writeResend {
 			return err
 		}
 	}
@@ -205,7 +205,7 @@ func (s *Store) landInTransaction(ctx context.Context, h *Header, a *attempt) er
 		if matched {
 			return nil
 		}
-		if _, err = s.judge(ctx, h, a, nil); err != nil {
+		if _, err = s.reconcile(ctx, h, a, nil); err != nil {
 			return err
 		}
 	}

@@ -75,7 +75,7 @@ func (s *Store) conclude(ctx context.Context, h *Header, a *attempt, first *grou
 	}
 	without := *h // the try that is known not to have been applied
 	without.forget(a)
-	if _, err := s.judge(ctx, &without, a, nil); isFinal(err) {
+	if _, err := s.reconcile(ctx, &without, a, nil); isFinal(err) {
 		*h = without
 		return err
 	}
@@ -85,8 +85,10 @@ func (s *Store) conclude(ctx context.Context, h *Header, a *attempt, first *grou
 // askAgain looks at the document, and sends again what has not landed yet. It gives the verdict
 // that ends the asking, or the error that does not.
 func (s *Store) askAgain(ctx context.Context, h *Header, a *attempt, seen *bool) (landed bool, verdict, err error) {
+	var status writeStatus
 	if !*seen {
-		*seen, err = s.judge(ctx, h, a, nil)
+		status, err = s.reconcile(ctx, h, a, nil)
+		*seen = status == writeApplied
 	}
 	switch {
 	case *seen:
@@ -107,7 +109,8 @@ func (s *Store) askAgain(ctx context.Context, h *Header, a *attempt, seen *bool)
 	case isOpen(err) || mongox.NeverSent(err):
 		return false, nil, err
 	}
-	*seen, err = s.judge(ctx, h, a, err)
+	status, err = s.reconcile(ctx, h, a, err)
+	*seen = status == writeApplied
 	if isOpen(err) || mongox.NeverSent(err) {
 		return false, nil, err
 	}
@@ -164,86 +167,126 @@ func (s *Store) look(ctx context.Context, a *attempt) (bson.Raw, error) {
 	return doc, err
 }
 
-// judge tells what became of a write that found no document at its version, or that the
-// server refused: it has landed all the same, the error is final, or the attempt was mended
-// and can be sent again. refusal is nil if the write found nothing.
-func (s *Store) judge(ctx context.Context, h *Header, a *attempt, refusal error) (landed bool, err error) {
+// writeStatus is the state of a write that matched no document or that the server rejected.
+type writeStatus int
+
+const (
+	writeFailed  writeStatus = iota // an error prevents a resend, or the document could not be read
+	writeApplied                    // the document holds the attempt's commit ID
+	writeResend                     // not applied, and the document is still at the expected version
+)
+
+// classification is the result of classify.
+type classification struct {
+	status writeStatus
+	err    error         // for writeFailed: the cause
+	mode   document.Mode // for writeResend: how to write the document
+	doc    bson.Raw      // for writeResend: the document as read, or nil if there is none
+}
+
+func classifyAsFailed(err error) classification { return classification{status: writeFailed, err: err} }
+
+// reconcile classifies a write and, if it is to be resent, refreshes the attempt. The error is
+// non-nil exactly if the status is writeFailed.
+func (s *Store) reconcile(ctx context.Context, h *Header, a *attempt, writeErr error) (writeStatus, error) {
+	c := s.classify(ctx, h, a, writeErr)
+	if c.status != writeResend {
+		return c.status, c.err
+	}
+	if err := s.refresh(ctx, a, c, writeErr); err != nil {
+		return writeFailed, err
+	}
+	return writeResend, nil
+}
+
+// classify reads the document to determine the status of a write. writeErr is the write's error,
+// or nil if it matched no document. classify never changes the attempt, but it keeps h's list of
+// unresolved commits up to date.
+func (s *Store) classify(ctx context.Context, h *Header, a *attempt, writeErr error) classification {
 	switch {
-	case refusal == nil:
-	case mongox.IsCommandError(refusal):
-		if !s.standalone(ctx) { // the driver may have sent it twice, and tells only what became of the last try
+	case writeErr == nil:
+	case mongox.IsCommandError(writeErr):
+		if !s.standalone(ctx) { // the driver may have retried the write, and reports only the last error
 			h.remember(a)
 		}
-	case !mongox.HasCode(refusal, damageCodes...):
-		return false, refusal
+	case !mongox.HasCode(writeErr, damageCodes...):
+		return classifyAsFailed(writeErr)
 	}
 	doc, err := s.look(ctx, a)
 	switch {
-	case err != nil && refusal != nil && !isOpen(err) && !mongox.NeverSent(err):
-		return false, refusal // and so is the question
+	case err != nil && writeErr != nil && !isOpen(err) && !mongox.NeverSent(err):
+		return classifyAsFailed(writeErr) // the server rejected the read as well
 	case err != nil:
-		return false, err
+		return classifyAsFailed(err)
 	case doc == nil:
-		return false, cmp.Or(a.judgeGone(h), refusal)
+		return a.classifyMissing(h)
 	}
 	if slot := document.SlotOf(doc, a.Old+1); slot == a.Mark {
-		return true, nil
+		return classification{status: writeApplied}
 	} else if h.openTries().has(slot) {
 		version, _ := rawbson.WholeNumber(doc.Lookup("version"))
-		return false, &ConflictError{ExecutionID: a.ID, Expected: a.Old, Actual: version, Own: true}
+		return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.Old, Actual: version, Own: true})
 	}
-	if err := a.judgeVersion(h, doc); err != nil {
-		if errors.Is(err, ErrConflict) && a.Base.Slot != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
-			h.known.open = nil // none of them has landed, nor can it: their filters name a commit that is passed
-		}
-		return false, err
+	c := a.classifyVersion(h, doc)
+	if errors.Is(c.err, ErrConflict) && a.Base.Slot != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
+		h.known.open = nil // no unresolved commit was applied, and none can be: their filters name a superseded commit
 	}
-	if refusal != nil {
-		return false, s.mendNulls(ctx, a, doc, refusal)
-	}
-	switch leaseLost, behind := a.Adapt(doc); {
-	case leaseLost:
-		return false, &LeaseLostError{IDs: []string{a.ID}}
-	case behind:
-		return false, s.number(ctx, a)
-	}
-	return false, nil
+	return c
 }
 
-// judgeGone is the verdict where there is no document. A first commit goes out (again); a loaded
-// execution was deleted, with or without a commit of ours in it.
-func (a *attempt) judgeGone(h *Header) error {
-	if a.Old == 0 {
-		a.Mode = document.ToInsert
-		return nil
+// classifyMissing classifies a write whose document does not exist. A first commit is sent as an
+// insert. A loaded execution was deleted, possibly after an unresolved commit was applied.
+func (a *attempt) classifyMissing(h *Header) classification {
+	switch {
+	case a.Old == 0:
+		return classification{status: writeResend, mode: document.ToInsert}
+	case h.openTries() != nil:
+		return classifyAsFailed(&unknownError{id: a.ID, final: true, cause: errors.New("the execution is gone")})
 	}
-	if h.openTries() != nil {
-		return &unknownError{id: a.ID, final: true, cause: errors.New("the execution is gone")}
-	}
-	return &ConflictError{ExecutionID: a.ID, Expected: a.Old}
+	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.Old})
 }
 
-// judgeVersion gives nil if the document still stands where this commit expects it.
-func (a *attempt) judgeVersion(h *Header, doc bson.Raw) error {
+// classifyVersion classifies a write by the stored version, when doc does not hold its commit ID.
+func (a *attempt) classifyVersion(h *Header, doc bson.Raw) classification {
 	field := doc.Lookup("version")
 	version, ok := rawbson.WholeNumber(field)
 	ok = ok && version >= 0
 	stub := rawbson.Missing(field) && doc.Lookup("data").StringValue() == "missing"
 	switch {
 	case !ok && !stub:
-		return &DamagedError{ExecutionID: a.ID, Field: "version", Reason: "is " + rawbson.TypeName(field) + ", not a whole number"}
+		return classifyAsFailed(&DamagedError{ExecutionID: a.ID, Field: "version", Reason: "is " + rawbson.TypeName(field) + ", not a whole number"})
 	case stub && a.Old == 0:
-		a.Mode = document.ToFill
-		return nil
+		return classification{status: writeResend, mode: document.ToFill, doc: doc}
 	case version == a.Old && a.sameIncarnation(doc):
-		a.Mode = document.ToUpdate
-		return nil
+		return classification{status: writeResend, mode: document.ToUpdate, doc: doc}
 	}
-	// After Slots commits the document does not tell either whether it is the one that was loaded.
+	// A document keeps only its last document.Slots commit IDs. After that many commits it no longer
+	// shows even whether it is the document that was loaded.
 	if h.openTries() != nil && (version <= a.Old || version >= a.Old+document.Slots || !a.sameIncarnation(doc)) {
-		return &unknownError{id: a.ID, final: true, cause: fmt.Errorf("version %d does not tell what became of version %d", version, a.Old+1)}
+		cause := fmt.Errorf("version %d does not tell what became of version %d", version, a.Old+1)
+		return classifyAsFailed(&unknownError{id: a.ID, final: true, cause: cause})
 	}
-	return &ConflictError{ExecutionID: a.ID, Expected: a.Old, Actual: version}
+	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.Old, Actual: version})
+}
+
+// refresh prepares an attempt that was classified as writeResend for its next send. After a
+// rejected write it repairs null fields, or returns an error if that cannot help. Otherwise it adapts
+// the attempt to the document, with new sequence numbers if needed, and fails if the lease was lost.
+func (s *Store) refresh(ctx context.Context, a *attempt, c classification, writeErr error) error {
+	a.Mode = c.mode
+	switch {
+	case c.doc == nil:
+		return writeErr
+	case writeErr != nil:
+		return s.mendNulls(ctx, a, c.doc, writeErr)
+	}
+	switch leaseLost, behind := a.Adapt(c.doc); {
+	case leaseLost:
+		return &LeaseLostError{IDs: []string{a.ID}}
+	case behind:
+		return s.number(ctx, a)
+	}
+	return nil
 }
 
 // sameIncarnation reports whether the document is the one that was loaded, not
