@@ -30,12 +30,11 @@ import (
 // concurrent use, and owns nothing but what Connect opened. No goroutine of it runs between
 // calls, but for some milliseconds after a commit that wakes other processes.
 type Store struct {
-	cfg         Config
-	client      *mongo.Client
-	owned       bool // Connect opened the client
-	executions  *mongox.DurableCollection
-	counters    *mongox.DurableCollection
-	readConcern bson.Raw // as commands carry it
+	cfg        Config
+	client     *mongo.Client
+	owned      bool // Connect opened the client
+	executions *mongox.DurableCollection
+	counters   *mongox.DurableCollection
 
 	rules     document.Rules
 	textCodec bool                // snapshots and events are JSON text
@@ -73,7 +72,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	journaled := mongox.NewDurableDatabase(db, cfg.WriteConcern)
 	s := &Store{
 		cfg: cfg, client: client, executions: journaled.Collection(cfg.Prefix + "executions"), counters: journaled.Collection(cfg.Prefix + "counters"),
-		rules: cfg.rules(), readConcern: rawbson.Must(rawbson.Op("level", readConcern(cfg).Level)), seldom: texts.Seldom(cfg.Logger),
+		rules: cfg.rules(), seldom: texts.Seldom(cfg.Logger),
 	}
 	_, s.textCodec = cfg.Codec.(jsonCodec)
 	s.updates = groupcommit.New(groupcommit.Config{Coll: s.executions, Bounded: s.bounded, Standalone: s.standalone})
@@ -167,28 +166,10 @@ func (s *Store) find(ctx context.Context, q document.Query) ([]bson.Raw, error) 
 	return rawbson.ReadAll(ctx, cursor)
 }
 
-// findOne reads some fields of one document. Returns mongo.ErrNoDocuments if there is none. As a command
-// without a cursor it costs a Load 4 % less than the driver's find, which is for what needs more: a
-// transaction, or a second try.
+// findOne reads the given fields of one document. It returns mongo.ErrNoDocuments if none matches.
 func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	if mongo.SessionFromContext(ctx) == nil {
-		reply, err := s.executions.Database().RunCommand(ctx, bson.D{
-			{Key: "find", Value: s.executions.Name()}, {Key: "filter", Value: filter}, {Key: "projection", Value: fields},
-			{Key: "limit", Value: 1}, {Key: "singleBatch", Value: true}, {Key: "readConcern", Value: s.readConcern},
-		}).Raw()
-		if found, ok := rawbson.Within(reply, "cursor", "firstBatch").ArrayOK(); err == nil && ok {
-			doc, ok := bson.Raw(found).Lookup("0").DocumentOK()
-			if !ok {
-				return nil, mongo.ErrNoDocuments
-			}
-			return doc, nil
-		}
-		if mongox.NeverSent(err) {
-			return nil, err // the driver has waited for a server
-		}
-	}
 	return s.executions.FindOne(ctx, filter, options.FindOne().SetProjection(fields)).Raw()
 }
 
