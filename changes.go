@@ -24,29 +24,27 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Changes is everything beside the snapshot that one Commit writes. The zero
-// value changes nothing else. Commit does not keep or change it.
+// Changes holds everything that one Commit writes besides the snapshot. The zero value writes only the
+// snapshot. Commit neither modifies nor retains it.
 type Changes struct {
 	// Emits are events to deliver, in this order.
 	Emits []Emit
 	// Spawns are child executions to create, in this order.
 	Spawns []Spawn
-	// Timers are armed and cancelled in order; of one path the last one wins.
+	// Timers are armed and cancelled in order; the last operation on a path wins.
 	Timers []TimerOp
-	// Processed is the id of the event that this commit handles; empty: none. It is
-	// remembered for deduplication together with the newest Config.ProcessedMax.
+	// Processed is the ID of the event that this commit handles, or empty. The execution keeps the latest
+	// Config.ProcessedMax IDs for deduplication.
 	Processed string
-	// Trace is one step of the timeline; nil: none. It is any value that encodes as a
-	// BSON document: a map, a bson.D, or a struct (by bson tags, else json tags). What it
-	// holds is stored as Spawn.Input is. Its field index is set by the store.
+	// Trace is a step to append to the execution's timeline, or nil. It is any value that encodes as a BSON
+	// document: a map, a bson.D, or a struct (by bson tags, else json tags). Its values are stored as in
+	// Spawn.Input. The store sets its index field.
 	Trace any
-	// Acks are entries of this same execution, an OutboxEntry, SpawnEntry or Timer
-	// each, that are gone with the same update. Those with a Token make the commit
-	// fail with ErrLeaseLost once the lease is not held any more. A timer goes only
-	// if it still stands at its FireAt. If this commit arms it again, or a later one under the
-	// lease of its Token, that is a new timer, even for the same time. The dead letter of an
-	// acked entry is removed too. A timer's handler withdraws a pending event by acking it: see
-	// PassedEntries.
+	// Acks are entries of this execution (OutboxEntry, SpawnEntry or Timer) to remove in the same update,
+	// along with their dead letters. If an entry has a Token whose lease is no longer held, the commit fails
+	// with ErrLeaseLost. A timer is removed only if it is still set for its FireAt. A timer re-armed by this
+	// commit, or by a later one under the same lease, is a new timer even if its time is the same. A timer's
+	// handler can withdraw a pending event by acking it; see PassedEntries.
 	Acks []Entry
 	// ReplaceSnapshot stores exactly the encoding of the value, and exactly its labels if it is
 	// Labeled. By default a commit keeps the stored members that the value's type does not have.
@@ -56,56 +54,55 @@ type Changes struct {
 	ReplaceSnapshot bool
 }
 
-// Emit is an event for another execution, or for the outside.
+// Emit is an event for another execution or an external system.
 type Emit struct {
-	// TargetID is the execution to deliver to; empty: no target.
+	// TargetID is the ID of the receiving execution, or empty if there is none.
 	TargetID string
-	// Event is encoded by Config.Codec, nil too; a json.RawMessage is stored as it is. JSON
-	// that holds text which is not UTF-8 is refused; see also Config.StrictJSON.
+	// Event is encoded by Config.Codec, even if nil; a json.RawMessage is stored unchanged. JSON that
+	// contains invalid UTF-8 is rejected; see also Config.StrictJSON.
 	Event any
 }
 
 // Spawn is a child execution to be created by the relay.
 type Spawn struct {
-	// ChildID is the child's id, not empty.
+	// ChildID is the child's ID. It must not be empty.
 	ChildID string
 	// RootPath is the node that the child starts from; may be empty.
 	RootPath string
-	// Input is any value that encodes as a BSON document, nil an empty one. It is
-	// stored as context. Inside, a type without exported fields, such as a decimal, a
-	// big.Int or a netip.Addr, is its own text, else its own JSON as BSON; a json.Number is
-	// a Decimal128 where a double would change it. What would be lost is refused, and
-	// ValidationError.Field has its path, such as Changes.Spawns[0].Input.items[2].amount.
+	// Input is any value that encodes as a BSON document; nil means an empty document. It is stored in the
+	// context field. A nested type without exported fields, such as a decimal, big.Int or netip.Addr, is
+	// stored as its text form, or else as its JSON converted to BSON. A json.Number becomes a Decimal128 if a
+	// double would change it. A value that would lose data is rejected, with its path in
+	// ValidationError.Field, such as Changes.Spawns[0].Input.items[2].amount.
 	Input any
 }
 
 // TimerOp arms or cancels the timer of one node path.
 type TimerOp struct {
-	// Path names the timer within the execution; any text without NUL.
+	// Path identifies the timer within the execution. It is any text without NUL.
 	Path string
-	// FireAt is when it is due, between the years 1 and 9999. It is stored as a double of
-	// seconds, so it is kept to the microsecond from 1698 until March 2242 (and today to a
-	// quarter of one), and further away to 1 µs until 2514, 2 µs until 3058, 15 µs in 9999.
-	// The zero time is refused unless Cancel is set.
+	// FireAt is the timer's due time, in the years 1 to 9999. It must not be zero unless Cancel is set. It is
+	// stored as a double of seconds, so it is exact to the microsecond from 1698 until March 2242 (today to
+	// 0.25 µs), and within 1 µs until 2514, 2 µs until 3058 and 15 µs in 9999.
 	FireAt time.Time
-	// Cancel removes the timer; one that is not armed is no error.
+	// Cancel removes the timer. Cancelling a timer that is not armed is not an error.
 	Cancel bool
 }
 
-// CommitResult is what a landed commit did.
+// CommitResult describes an applied commit.
 type CommitResult struct {
-	// Version is the execution's version now.
+	// Version is the execution's version after the commit.
 	Version int64
-	// OutboxSeqs and SpawnSeqs are the numbers given to Emits and Spawns, in order.
+	// OutboxSeqs and SpawnSeqs are the sequence numbers assigned to Emits and Spawns, in order.
 	OutboxSeqs, SpawnSeqs []int64
-	// Deduplicated says, from Commit, that Processed had been recorded before (the
-	// rest has landed); from Update, that fn did not run; from CreateChild, that the
-	// child was there.
+	// Deduplicated reports a duplicate. From Commit it means that Processed was already recorded (the other
+	// changes were still applied); from Update, that fn did not run; from CreateChild, that the child already
+	// existed.
 	Deduplicated bool
 }
 
-// contents checks and encodes what Commit was given, before anything is numbered or written. In h
-// it changes Version while the codec runs, and sets it back.
+// encodeContents validates and encodes the arguments of Commit, before anything is allocated or written. It
+// increments h.Version while the codec runs, and restores it.
 func (s *Store) contents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
 	now, err := s.soundNow()
 	if err != nil {
@@ -160,7 +157,7 @@ func validHeader(h *Header) error {
 		}
 	}
 	if h.Version < 0 || h.Version == math.MaxInt64 {
-		return invalid("Header.Version", "is negative, or the last there is")
+		return invalid("Header.Version", "must be from 0 to 2^63-2")
 	}
 	return nil
 }
@@ -186,7 +183,7 @@ func (s *Store) addEmits(c *document.Contents, emits []Emit) error {
 func (s *Store) encodeEvent(id string, event any) (document.Emit, error) {
 	if raw, ok := event.(json.RawMessage); ok {
 		if !json.Valid(raw) {
-			return document.Emit{}, invalid(".Event", "is a json.RawMessage that is not JSON")
+			return document.Emit{}, invalid(".Event", "is a json.RawMessage with invalid JSON")
 		}
 		return document.Emit{Event: bytes.Clone(raw), Text: true}, s.checkJSON(id, ".Event", raw, raw)
 	}
@@ -216,7 +213,7 @@ func addTrace(c *document.Contents, step any) (err error) {
 	return err
 }
 
-// encodeDocument encodes a value of the user that is stored as BSON.
+// encodeDocument encodes a caller's value as a BSON document. Errors name field.
 func encodeDocument(field string, v any) (bson.Raw, error) {
 	doc, err := codec.EncodeDocument(v)
 	var refused *codec.Refusal
@@ -226,7 +223,7 @@ func encodeDocument(field string, v any) (bson.Raw, error) {
 	return doc, nil
 }
 
-// addTimers keeps the last op of each path, in the order of the paths' first ops.
+// addTimers adds the last operation on each path to c, ordered by the path's first occurrence.
 func addTimers(c *document.Contents, ops []TimerOp) error {
 	for i, op := range ops {
 		if err := validTimerOp(op); err != nil {
@@ -246,16 +243,15 @@ func validTimerOp(op TimerOp) error {
 	switch {
 	case op.Cancel:
 	case op.FireAt.IsZero():
-		return invalid(".FireAt", "is zero and Cancel is not set")
+		return invalid(".FireAt", "must not be zero unless Cancel is set")
 	case !document.FitsTime(op.FireAt):
-		return invalid(".FireAt", "is outside the years 1 to 9999")
+		return invalid(".FireAt", "must be in the years 1 to 9999")
 	}
 	return optionalText(".Path", op.Path)
 }
 
-// digest tells whether two commits have the same contents. It is only made for one that ended
-// open. Documents count as sets of fields, because a Go map encodes in another order each time;
-// timers and acks are sets too, because engines fill them from maps.
+// contentsDigest hashes a commit's contents, to recognise a repeat of a commit with an unknown outcome. It
+// ignores the order of document fields, timers and acks, because callers often build them from Go maps.
 func digest(c *document.Contents) [32]byte {
 	h := sha256.New()
 	part := func(b []byte) { fmt.Fprintf(h, "%d:", len(b)); h.Write(b) }
@@ -288,29 +284,29 @@ func digest(c *document.Contents) [32]byte {
 	return [32]byte(h.Sum(nil))
 }
 
-// What Config.Carry returns at a commit is stored with each entry of it, as JSON text, and comes back with
-// the entry. It says how the commit came about, and not what is in it: so a commit never fails for it, and
-// is the same one when it is repeated with another.
+// The metadata from Config.Carry is stored as JSON text with each entry of a commit. It is not part of the
+// commit's contents: it never makes a commit fail, and a repeated commit may carry other metadata.
 
-// The most that goes along with an entry.
+// Limits on the propagated metadata of one entry.
 const (
 	carriedNames = 32
-	carriedBytes = 4 << 10 // of names and texts together
+	carriedBytes = 4 << 10 // keys and values together
 )
 
-// Carried is what Config.Carry returned for the commit that emitted the event; nil: nothing. It stays
-// behind where the entry is encoded, as by encoding/json.
+// Carried returns the metadata that Config.Carry returned for the commit that emitted the event, or nil.
+// Encoding the entry, for example with encoding/json, omits the metadata.
 func (e OutboxEntry) Carried() map[string]string { return carriedBy(e.carried) }
 
-// Carried is what Config.Carry returned for the commit that asked for the child; nil: nothing. It stays
-// behind where the entry is encoded, as by encoding/json.
+// Carried returns the metadata that Config.Carry returned for the commit that requested the child, or nil.
+// Encoding the entry, for example with encoding/json, omits the metadata.
 func (e SpawnEntry) Carried() map[string]string { return carriedBy(e.carried) }
 
-// Carried is what Config.Carry returned for the commit that armed the timer; nil: nothing. It stays
-// behind where the timer is encoded, as by encoding/json.
+// Carried returns the metadata that Config.Carry returned for the commit that armed the timer, or nil.
+// Encoding the timer, for example with encoding/json, omits the metadata.
 func (t Timer) Carried() map[string]string { return carriedBy(t.carried) }
 
-// carriedBy reads what goes along with an entry. What cannot be read is nothing: it is no part of the entry.
+// decodeMetadata parses an entry's propagated metadata. Malformed metadata yields nil and does not make the
+// entry malformed.
 func carriedBy(text string) (carried map[string]string) {
 	if text == "" || json.Unmarshal([]byte(text), &carried) != nil || len(carried) == 0 {
 		return nil
@@ -318,7 +314,8 @@ func carriedBy(text string) (carried map[string]string) {
 	return carried
 }
 
-// carry asks Config.Carry what goes along with the entries of a commit, if it has any.
+// encodeMetadata returns the result of Config.Carry as JSON, or "" if there is no metadata or the commit has
+// no entries.
 func (s *Store) carry(ctx context.Context, c *document.Contents) string {
 	if !c.Carries || c.Entries() == 0 {
 		return ""
@@ -326,17 +323,17 @@ func (s *Store) carry(ctx context.Context, c *document.Contents) string {
 	given := s.cfg.Carry(ctx)
 	kept, leftOut := fitting(given)
 	if len(leftOut) > 0 {
-		s.seldom.Warn("mongostore: Config.Carry gave more than can go along, or what is not UTF-8", "execution", c.ID, "left_out", strings.Join(leftOut, ", "))
+		s.seldom.Warn("mongostore: dropped metadata from Config.Carry that exceeds the limits or is not valid UTF-8", "execution", c.ID, "left_out", strings.Join(leftOut, ", "))
 	}
 	if len(kept) == 0 {
 		return ""
 	}
-	text, _ := json.Marshal(kept) // always encodes
+	text, _ := json.Marshal(kept) // encoding a string map cannot fail
 	return string(text)
 }
 
-// fitting gives what can go along, the shortest first, and the names of the rest: the id of a trace is short,
-// and what users add to it may be long.
+// limitMetadata returns the valid pairs that fit the limits, and the keys of the rest. It prefers short
+// pairs, because a trace ID is short and user baggage may be long.
 func fitting(given map[string]string) (kept map[string]string, leftOut []string) {
 	size := func(name string) int { return len(name) + len(given[name]) }
 	kept = make(map[string]string, len(given))
@@ -352,13 +349,13 @@ func fitting(given map[string]string) (kept map[string]string, leftOut []string)
 	return kept, leftOut
 }
 
-// leaveBehind lets the commit go without what goes along, if that is why it was refused, and reports whether
-// it did: the document has no room for it, or somebody has written something else into its field.
+// dropRejectedMetadata removes the propagated metadata from a commit if it may have caused writeErr, because
+// the document is full or the metadata field has the wrong type. It reports whether it did.
 func (s *Store) leaveBehind(a *attempt, refusal error) bool {
 	if a == nil || a.Carried == "" || !errors.Is(refusal, ErrTooLarge) && !mongox.HasCode(refusal, damageCodes...) {
 		return false
 	}
-	s.seldom.Warn("mongostore: what Config.Carry gave is left out, the document does not take it", "execution", a.ID, "error", refusal)
+	s.seldom.Warn("mongostore: write was rejected; retrying the commit without the metadata from Config.Carry", "execution", a.ID, "error", refusal)
 	a.Contents.Carried = ""
 	return true
 }

@@ -13,32 +13,32 @@ import (
 	"github.com/execstore/mongostore/internal/sequence"
 )
 
-// Commit writes the snapshot of exe and all of ch in one update that applies only
-// if the stored version is still the one in exe's Header, and moves that version.
-// A first commit (Version 0) inserts the document. Each emitted event gets a number that is
-// higher than those of the execution's earlier events, and so does each spawned child among
-// the children: entries are delivered in this order. CommitResult has the numbers.
+// Commit writes the snapshot of exe and all of ch in one atomic update. It uses optimistic concurrency: the
+// update is a compare-and-swap that applies only if the stored version equals the Version in exe's Header,
+// and increments it. A first commit (Version 0) inserts the document.
 //
-// A lost reply is settled by asking the server, for Config.OutcomeTimeout even when
-// ctx has ended. After any error the Version in memory is what it was, and calling
-// Commit again with the same value and changes lands at most once. If the value's encoding is
-// randomised, that call reports an applied commit by a *ConflictError with Own set.
+// Each emitted event gets a sequence number above those of the execution's earlier events; spawns are
+// numbered likewise. Entries are delivered in that order. CommitResult holds the numbers.
 //
-// With the default Codec the snapshot keeps what exe's type cannot represent, such as unknown
-// members and extra digits, unless ch.ReplaceSnapshot is set; docs/snapshots.md has the rules. A
-// value that was not loaded or committed before needs one more round trip for that.
+// If the reply is lost, Commit queries the server for the outcome, for at least Config.OutcomeTimeout even if
+// ctx has ended. After any error the Version in memory is unchanged, and repeating the call with the same
+// value and changes applies the commit at most once. If the value's encoding is not deterministic, the
+// repeated call reports an applied commit as a *ConflictError with Own set.
 //
-// With an open transaction in ctx the update is part of it, the Version in memory
-// moves at once, and nothing is retried: load inside the callback, drop the value
-// after an abort.
+// With the default Codec, the stored snapshot keeps data that exe's type cannot represent, such as unknown
+// members and extra digits, unless ch.ReplaceSnapshot is set; see docs/snapshots.md. This costs one more
+// round trip for a value that was not loaded or committed before.
+//
+// If ctx carries an open transaction, the update joins it, the Version in memory is incremented at once, and
+// nothing is retried. Load inside the callback, and discard the value after an abort.
 //
 // Returns ErrInvalid, before anything is sent, if exe or ch can never be written.
-// Returns ErrConflict if another writer was first, ErrExists if a first commit
-// found an execution, ErrNotFound (with ErrConflict) if a loaded one is gone.
-// Returns ErrTooLarge if the document would pass 16 MiB.
-// Returns ErrLeaseLost if an acked entry's Token does not hold the lease.
-// Returns ErrDamaged if the document or a counter has a field of a wrong type.
-// Returns ErrUnknownOutcome if the server did not tell in time what became of it.
+// Returns ErrConflict if another writer committed first, ErrExists if a first commit finds an existing
+// execution, and ErrNotFound (with ErrConflict) if a loaded execution was deleted.
+// Returns ErrTooLarge if the document would exceed 16 MiB.
+// Returns ErrLeaseLost if the Token of an acked entry no longer holds the lease.
+// Returns ErrDamaged if the document or a counter has a field of the wrong type.
+// Returns ErrUnknownOutcome if the outcome could not be determined in time.
 func (s *Store) Commit(ctx context.Context, exe Execution, ch Changes) (CommitResult, error) {
 	c, err := s.encodeCommit(ctx, exe, &ch)
 	if err != nil {
@@ -47,8 +47,8 @@ func (s *Store) Commit(ctx context.Context, exe Execution, ch Changes) (CommitRe
 	return s.commit(ctx, c)
 }
 
-// encodedCommit is a validated commit. Unlike its value, whose encoding may be randomised, it is the
-// same each time it is sent.
+// encodedCommit is a validated, encoded commit. Its bytes are the same on every send, even if the value's
+// encoding is not deterministic.
 type encodedCommit struct {
 	header        *Header
 	contents      *document.Contents
@@ -87,7 +87,7 @@ func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, erro
 	}
 	h.landed(a)
 	woke := s.wakeFor(a, inTransaction)
-	if !inTransaction { // else it is not there yet
+	if !inTransaction { // a commit in a transaction is not visible yet
 		turn.landed(h, a, woke, time.Since(began))
 	}
 	return CommitResult{
@@ -98,7 +98,7 @@ func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, erro
 	}, nil
 }
 
-// write makes an attempt of the contents, and lets it land.
+// writeContents prepares an attempt for contents and applies it.
 func (s *Store) write(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*attempt, error) {
 	a, err := s.prepare(ctx, h, contents, inTransaction)
 	switch {
@@ -111,15 +111,15 @@ func (s *Store) write(ctx context.Context, h *Header, contents *document.Content
 	return a, wrapErr("commit", h.ID, err)
 }
 
-// attempt is a commit on its way.
+// attempt is a commit in flight, with its commit ID and sequence numbers.
 type attempt struct {
 	document.Commit
-	alone bool // it was sent before, and does not wait for others any more
-	lost  bool // it was sent alone, and no answer told whether it was applied
+	alone bool // the attempt was sent before, so it bypasses group commit
+	lost  bool // a resend outside group commit ended with an unknown outcome
 }
 
-// prepare gives the attempt to send: the same one again if these contents were tried before and
-// never answered, else a new one with its numbers.
+// prepareAttempt returns the unresolved attempt with the same contents if there is one, and otherwise a new
+// attempt with fresh sequence numbers.
 func (s *Store) prepare(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*attempt, error) {
 	if tried := h.openTries(); tried != nil && !inTransaction {
 		if same := tried.find(digest(contents)); same != nil {
@@ -129,7 +129,7 @@ func (s *Store) prepare(ctx context.Context, h *Header, contents *document.Conte
 	}
 	a := &attempt{Commit: document.NewCommit(contents, h.base())}
 	switch {
-	case inTransaction && a.Old == 0: // an insert that finds a document would end the caller's transaction
+	case inTransaction && a.Old == 0: // a duplicate-key error would abort the caller's transaction
 		if _, err := s.reconcile(ctx, h, a, nil); err != nil {
 			return nil, err
 		}
@@ -138,13 +138,13 @@ func (s *Store) prepare(ctx context.Context, h *Header, contents *document.Conte
 		if err != nil {
 			return nil, err
 		}
-		a.TakeTraceIndex(doc) // where there is no document, the update will find out
+		a.TakeTraceIndex(doc) // a missing document is detected by the update
 		a.TakeTimers(doc)
 	}
 	return a, s.number(ctx, a)
 }
 
-// number takes numbers for the emits and the spawns in one wait.
+// allocateSeqs allocates the sequence numbers of the attempt's events and spawns in one call.
 func (s *Store) number(ctx context.Context, a *attempt) (err error) {
 	count := sequence.Counts{a.Count(document.Outbox), a.Count(document.Spawns)}
 	if count == (sequence.Counts{}) {
@@ -154,13 +154,13 @@ func (s *Store) number(ctx context.Context, a *attempt) (err error) {
 	return err
 }
 
-// land sends the attempt until it has landed or has not.
+// apply sends the attempt, refreshing it after each miss, until it is applied or fails.
 func (s *Store) land(ctx context.Context, h *Header, a *attempt) error {
-	const tries = 4 // a miss is mended and sent again three times
+	const tries = 4
 	var refusal error
 	for try := range tries {
-		a.ServerNumbers = a.Trace != nil && try == tries-1 && a.Mode != document.ToInsert // AppendTrace was faster each time
-		a.Replaces = a.Acks.All && try == 0                                               // after a miss there may be more events than it acks
+		a.ServerNumbers = a.Trace != nil && try == tries-1 && a.Mode != document.ToInsert // concurrent AppendTrace calls took the index each time
+		a.Replaces = a.Acks.All && try == 0                                               // after a miss the document may hold unacked events
 		var matched bool
 		matched, refusal = s.send(ctx, a)
 		if matched {
@@ -171,11 +171,11 @@ func (s *Store) land(ctx context.Context, h *Header, a *attempt) error {
 		}
 		answered := refusal
 		if a.Mode == document.ToInsert && mongo.IsDuplicateKeyError(refusal) {
-			answered = nil // it found another document than none
+			answered = nil // treat an existing document like a version mismatch
 		}
 		status, err := s.reconcile(ctx, h, a, answered)
-		unasked := mongox.NeverSent(err) && !mongox.NeverSent(refusal)                    // the write may have come twice, and been in its own way
-		if s.mustSettle(h, err) || unasked || status == writeApplied && answered != nil { // a write that is refused has not waited for the journal
+		unasked := mongox.NeverSent(err) && !mongox.NeverSent(refusal)                    // a retried write may have collided with itself
+		if s.mustSettle(h, err) || unasked || status == writeApplied && answered != nil { // a rejected write has not waited for the journal
 			return s.settle(ctx, h, a, cmp.Or(err, refusal))
 		}
 		if status != writeResend {
@@ -183,19 +183,19 @@ func (s *Store) land(ctx context.Context, h *Header, a *attempt) error {
 		}
 	}
 	if refusal != nil {
-		return refusal // by a unique index of somebody else's
+		return refusal // for example a duplicate key in a user-defined unique index
 	}
 	return s.whyStuck(ctx, a)
 }
 
-// mustSettle reports that the write may have landed, or that an earlier try of it may have and the
-// server cannot be asked right now.
+// mustResolve reports whether the write may have been applied, or an earlier attempt may have been and the
+// server is unreachable now.
 func (s *Store) mustSettle(h *Header, err error) bool {
 	return isOpen(err) || h.openTries() != nil && mongox.NeverSent(err)
 }
 
-// landInTransaction sends once, and once more what could be mended: what goes wrong is for
-// the caller's transaction to retry, labels and all.
+// applyInTransaction sends the attempt, and resends it once if a refresh can fix a miss. Other errors keep
+// their labels, so that the caller's transaction can retry.
 func (s *Store) landInTransaction(ctx context.Context, h *Header, a *attempt) error {
 	for range 2 {
 		matched, err := s.send(ctx, a)
@@ -212,10 +212,11 @@ func (s *Store) landInTransaction(ctx context.Context, h *Header, a *attempt) er
 	return s.whyStuck(ctx, a)
 }
 
-// sharedBytes is the largest update that shares its command: those in one wait for each other.
+// maxGroupedUpdateBytes is the size limit for an update in a group commit, where a large update would delay
+// the others.
 const sharedBytes = 64 << 10
 
-// send does the one write and reports whether it found the expected version.
+// send performs one write and reports whether it matched the expected version.
 func (s *Store) send(ctx context.Context, a *attempt) (matched bool, err error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
@@ -224,8 +225,8 @@ func (s *Store) send(ctx context.Context, a *attempt) (matched bool, err error) 
 		return err == nil, err
 	}
 	filter, update := s.rules.Filter(&a.Commit), s.rules.Update(&a.Commit)
-	// An update that shares its command may be on its way twice. Without a slot in its filter it could
-	// then be applied to another execution that was made under the same id meanwhile.
+	// A grouped update can be in flight twice. Without a commit ID in its filter, it could also be applied to
+	// an execution that was recreated under the same ID.
 	if raw, classic := update.(bson.Raw); classic && len(raw) <= sharedBytes && !a.alone && a.Base.Slot != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
 		return s.updates.Update(ctx, filter, raw)
 	}
@@ -235,7 +236,7 @@ func (s *Store) send(ctx context.Context, a *attempt) (matched bool, err error) 
 
 func (s *Store) insert(ctx context.Context, a *attempt) error {
 	doc := s.rules.Insert(&a.Commit)
-	if len(doc) > maxDocument { // the server's answer has no code of its own for this
+	if len(doc) > maxDocument { // the server has no distinct error code for an oversized insert
 		return tooLarge("commit", a.ID, len(doc))
 	}
 	_, err := s.executions.InsertOne(ctx, doc)

@@ -17,21 +17,21 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// A commit whose reply was lost has landed, or has not, or is still on its way. The store finds
-// out by sending the same bytes again under the same id: that lands at most once.
+// A commit whose reply was lost may be applied, not applied, or still in flight. The store resolves the
+// outcome by resending the same update with the same commit ID, which is applied at most once.
 
-// settle asks until the server gives a definite answer, or Config.OutcomeTimeout is over. An
-// unchanged version does not prove that the write failed, because the write may still arrive. If the
-// server cannot be reached, settle keeps asking.
+// resolveOutcome reads and resends until the outcome of the attempt is known or outcomeContext expires, even
+// while the server is unreachable. An unchanged version does not prove that the write failed, because the
+// write may still arrive.
 func (s *Store) settle(ctx context.Context, h *Header, a *attempt, cause error) error {
-	var first *groupcommit.HeldUp // its answer may still come
+	var first *groupcommit.HeldUp // the group commit that carried the attempt, whose reply may still arrive
 	errors.As(cause, &first)
-	a.alone, a.Replaces = true, false // it must land whatever has been added
+	a.alone, a.Replaces = true, false // a resend must apply even if events were added meanwhile
 	h.remember(a)
 	detached, cancel := s.untilOutcome(ctx)
 	defer cancel()
-	seen := false                                            // in the document, though a server that is killed may still lose it
-	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // a held reply must not take all the time
+	seen := false                                            // a read showed the commit, which a server crash could still lose
+	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // one delayed reply must not use up all the time
 	for pause := 5 * time.Millisecond; !first.Matched(); pause = min(2*pause, 100*time.Millisecond) {
 		round, cancel := context.WithTimeout(detached, timeout)
 		landed, verdict, err := s.askAgain(round, h, a, &seen)
@@ -43,7 +43,7 @@ func (s *Store) settle(ctx context.Context, h *Header, a *attempt, cause error) 
 			return s.conclude(detached, h, a, first, verdict)
 		}
 		if mongox.NeverMet(err) {
-			return err // however often it is asked
+			return err // retrying cannot satisfy the write concern
 		}
 		if err != nil {
 			cause = err
@@ -55,10 +55,10 @@ func (s *Store) settle(ctx context.Context, h *Header, a *attempt, cause error) 
 	return nil
 }
 
-// conclude gives the verdict on an attempt. If the first send is still waiting for its reply, that
-// reply can decide, even when later commits have overwritten this commit's mark in the document.
+// concludeOutcome returns the final result of an attempt. If a group commit is still awaiting its reply, that
+// reply can decide the outcome even after later commits have overwritten the commit ID.
 func (s *Store) conclude(ctx context.Context, h *Header, a *attempt, first *groupcommit.HeldUp, verdict error) error {
-	if first == nil || verdict == nil || errors.Is(verdict, ErrConflict) { // the document has moved on without it
+	if first == nil || verdict == nil || errors.Is(verdict, ErrConflict) { // a conflict proves that the attempt was not applied
 		return verdict
 	}
 	got := first.Wait(ctx)
@@ -70,10 +70,10 @@ func (s *Store) conclude(ctx context.Context, h *Header, a *attempt, first *grou
 		return &unknownError{id: a.ID, cause: verdict}
 	case got.Err != nil || !unknown || a.lost:
 		return verdict
-	case got.Refused: // that proves nothing: the driver may have sent the write twice, and only the second was refused
+	case got.Refused: // inconclusive: the driver may have retried, and only the retry was rejected
 		return verdict
 	}
-	without := *h // the try that is known not to have been applied
+	without := *h // the late reply proves that the attempt was not applied
 	without.forget(a)
 	if _, err := s.reconcile(ctx, &without, a, nil); isFinal(err) {
 		*h = without
@@ -82,8 +82,8 @@ func (s *Store) conclude(ctx context.Context, h *Header, a *attempt, first *grou
 	return verdict
 }
 
-// askAgain looks at the document, and sends again what has not landed yet. It gives the verdict
-// that ends the asking, or the error that does not.
+// resolveOnce reads the document and resends the attempt if it is not applied yet. finalErr ends the
+// resolution; err is transient. If all results are zero, the caller tries again.
 func (s *Store) askAgain(ctx context.Context, h *Header, a *attempt, seen *bool) (landed bool, verdict, err error) {
 	var status writeStatus
 	if !*seen {
@@ -100,9 +100,9 @@ func (s *Store) askAgain(ctx context.Context, h *Header, a *attempt, seen *bool)
 	case err != nil:
 		return false, nil, err
 	}
-	h.remember(a) // as it was mended, for its numbers
+	h.remember(a) // record the refreshed attempt, with its sequence numbers
 	matched, err := s.send(ctx, a)
-	a.lost = a.lost || err != nil && !mongox.NeverSent(err) // an error may be that of what the driver sent again
+	a.lost = a.lost || err != nil && !mongox.NeverSent(err) // even a rejection may be that of the driver's retry
 	switch {
 	case err == nil || a.Mode == document.ToInsert && mongo.IsDuplicateKeyError(err):
 		return matched, nil, nil
@@ -114,18 +114,17 @@ func (s *Store) askAgain(ctx context.Context, h *Header, a *attempt, seen *bool)
 	if isOpen(err) || mongox.NeverSent(err) {
 		return false, nil, err
 	}
-	return false, err, nil // nil: mended, to be sent again, or seen
+	return false, err, nil // err is nil if the commit was seen or is ready to be resent
 }
 
-// awaitJournal makes what was only read as durable as what is acknowledged. On a standalone a read
-// may see what is not in the journal yet; an update of nothing waits for the writes before it. It
-// reports false if the write is not there any more: a server that was killed meanwhile has lost it.
+// awaitJournal waits until a commit that a read showed is as durable as an acknowledged one. A standalone can
+// show a write before journaling it. found is false if a server crash lost the write.
 func (s *Store) awaitJournal(ctx context.Context, a *attempt) (still bool, err error) {
 	return s.touch(ctx, a.IsThere(), a.ID)
 }
 
-// touch changes nothing in the document of an execution if the filter finds it, and reports whether
-// it did: what was written before is then as durable as Config.WriteConcern asks.
+// awaitDurable runs a no-op update on the document that matches filter and reports whether there is one. If
+// so, all earlier writes to it are as durable as Config.WriteConcern requires.
 func (s *Store) touch(ctx context.Context, filter bson.D, id string) (found bool, err error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
@@ -133,9 +132,8 @@ func (s *Store) touch(ctx context.Context, filter bson.D, id string) (found bool
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// untilOutcome gives a context that outlives the caller's: it ends with the
-// caller's, or Config.OutcomeTimeout from now, whichever is later. Without any
-// deadline it ends after Config.OpTimeout. The stop of a relay ends it earlier.
+// outcomeContext returns a context that ends with ctx or Config.OutcomeTimeout from now, whichever is later.
+// If ctx has no deadline, Config.OpTimeout stands in for one. A stopping relay ends it earlier.
 func (s *Store) untilOutcome(ctx context.Context) (context.Context, context.CancelFunc) {
 	least := time.Now().Add(s.cfg.OutcomeTimeout)
 	last, limited := ctx.Deadline()
@@ -155,10 +153,8 @@ func (s *Store) untilOutcome(ctx context.Context) (context.Context, context.Canc
 	return detached, func() { stop(); cancel(); release() }
 }
 
-// A commit that was not applied reads its document once and learns from it why: it has landed
-// before, another writer was faster, something can be mended and sent again, or is damaged.
-
-// look reads the document; nil: there is none.
+// readCommitState reads the fields that classify and refresh need. It returns nil if the document does not
+// exist.
 func (s *Store) look(ctx context.Context, a *attempt) (bson.Raw, error) {
 	doc, err := s.findOne(ctx, document.ByID(a.ID), a.Look())
 	if errors.Is(err, mongo.ErrNoDocuments) {
@@ -241,7 +237,7 @@ func (a *attempt) classifyMissing(h *Header) classification {
 	case a.Old == 0:
 		return classification{status: writeResend, mode: document.ToInsert}
 	case h.openTries() != nil:
-		return classifyAsFailed(&unknownError{id: a.ID, final: true, cause: errors.New("the execution is gone")})
+		return classifyAsFailed(&unknownError{id: a.ID, final: true, cause: errors.New("cannot confirm commit: execution was deleted")})
 	}
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.Old})
 }
@@ -254,7 +250,7 @@ func (a *attempt) classifyVersion(h *Header, doc bson.Raw) classification {
 	stub := rawbson.Missing(field) && doc.Lookup("data").StringValue() == "missing"
 	switch {
 	case !ok && !stub:
-		return classifyAsFailed(&DamagedError{ExecutionID: a.ID, Field: "version", Reason: "is " + rawbson.TypeName(field) + ", not a whole number"})
+		return classifyAsFailed(&DamagedError{ExecutionID: a.ID, Field: "version", Reason: "is " + rawbson.TypeName(field) + ", not an integer"})
 	case stub && a.Old == 0:
 		return classification{status: writeResend, mode: document.ToFill, doc: doc}
 	case version == a.Old && a.sameIncarnation(doc):
@@ -263,7 +259,7 @@ func (a *attempt) classifyVersion(h *Header, doc bson.Raw) classification {
 	// A document keeps only its last document.Slots commit IDs. After that many commits it no longer
 	// shows even whether it is the document that was loaded.
 	if h.openTries() != nil && (version <= a.Old || version >= a.Old+document.Slots || !a.sameIncarnation(doc)) {
-		cause := fmt.Errorf("version %d does not tell what became of version %d", version, a.Old+1)
+		cause := fmt.Errorf("cannot confirm commit of version %d: document is at version %d", a.Old+1, version)
 		return classifyAsFailed(&unknownError{id: a.ID, final: true, cause: cause})
 	}
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.Old, Actual: version})
@@ -289,17 +285,17 @@ func (s *Store) refresh(ctx context.Context, a *attempt, c classification, write
 	return nil
 }
 
-// sameIncarnation reports whether the document is the one that was loaded, not
-// another one that was made under its id and came to the same version.
+// isSameIncarnation reports whether doc is the document that was loaded, and not one that was recreated under
+// the same ID and has reached the same version.
 func (a *attempt) sameIncarnation(doc bson.Raw) bool {
 	return a.Base.Version == 0 || document.SlotOf(doc, a.Old) == a.Base.Slot
 }
 
-// damageCodes are what the server answers to an update that reaches into a field of a wrong type.
+// damageCodes are the server's error codes for an update of a field that has the wrong type.
 var damageCodes = []int{mongox.CodeBadValue, mongox.CodeTypeMismatch, mongox.CodePathNotViable}
 
-// mendNulls makes empty what another writer left null, so that the update applies. Where
-// nothing is null, the refusal is final.
+// repairNulls replaces the nulls that another writer left in container fields with empty values, so that the
+// update can apply. It returns writeErr if no field is null.
 func (s *Store) mendNulls(ctx context.Context, a *attempt, doc bson.Raw, refusal error) error {
 	if !mongox.HasCode(refusal, damageCodes...) {
 		return refusal
@@ -322,9 +318,9 @@ func (s *Store) mendNulls(ctx context.Context, a *attempt, doc bson.Raw, refusal
 	return nil
 }
 
-// nameDamage gives the damaged field that made the server refuse an update in a transaction,
-// else the refusal. Null is damage too: the refusal has ended the transaction, so nothing can
-// be mended in it.
+// diagnoseDamage returns a *DamagedError if a damaged field made the server reject an update in a
+// transaction, and writeErr otherwise. Null counts as damage here: the error has aborted the transaction, so
+// the field cannot be repaired in it.
 func (s *Store) nameDamage(ctx context.Context, a *attempt, refusal error) error {
 	if !mongox.HasCode(refusal, damageCodes...) {
 		return refusal
@@ -343,8 +339,8 @@ func (s *Store) nameDamage(ctx context.Context, a *attempt, refusal error) error
 	return damaged(a.ID, damage, refusal)
 }
 
-// whyStuck explains a commit that keeps missing a document at the expected version: a damaged
-// field that the filter relies on, else writers that were faster.
+// diagnoseMisses returns the error for a commit that repeatedly failed to match a document at the expected
+// version: either a field in the filter is damaged, or other writers keep changing it.
 func (s *Store) whyStuck(ctx context.Context, a *attempt) error {
 	doc, err := s.look(ctx, a)
 	if err == nil && doc != nil {
@@ -353,7 +349,7 @@ func (s *Store) whyStuck(ctx context.Context, a *attempt) error {
 			return damaged(a.ID, damage, nil)
 		}
 		if a.Old == 0 {
-			return errors.New("the document keeps changing under a first commit")
+			return errors.New("cannot create execution: other writers keep changing its document")
 		}
 	}
 	return &ConflictError{ExecutionID: a.ID, Expected: a.Old, Actual: a.Old}

@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// The defaults of Config, for what is left zero.
+// Defaults for zero fields of Config.
 const (
 	defaultDatabase       = "harel"
 	defaultProcessedMax   = 1000
@@ -25,93 +25,87 @@ const (
 	defaultOutcomeTimeout = 2 * time.Second
 )
 
-// Config says how a Store works. The zero value works: every field has a default,
-// and New refuses what makes no sense with a *ValidationError that names the
-// field. Processes that share a database must agree on Prefix, Codec, FinishedStatuses,
-// ProcessedMax, TraceMax, SeqBlock (above 1 or not), WriteConcern and RelayKinds: a timer
-// that is armed by one without KindTimer never fires, until Adopt finds it. Setup and
-// Relay.Run warn in the log of processes that do not, but for the Prefix.
+// Config configures a Store. The zero value is valid: every field has a default. New rejects an invalid field
+// with a *ValidationError that names it.
+//
+// Processes that share a database must agree on Prefix, Codec, FinishedStatuses, ProcessedMax, TraceMax,
+// SeqBlock (whether it is above 1), WriteConcern and RelayKinds. For example, a timer armed by a process
+// without KindTimer does not fire until Adopt finds it. Setup and Relay.Run log a warning if any of these
+// settings except Prefix differ.
 type Config struct {
 	// Database is the name of the database. Defaults to "harel".
 	Database string
-	// Prefix goes before the collection names executions and counters. Defaults to
-	// none; "harel_" is what harel 0.9.0 uses.
+	// Prefix is prepended to the collection names, such as executions and counters. Defaults to none; harel
+	// 0.9.0 uses "harel_".
 	Prefix string
-	// Codec makes and reads the snapshot and the events. Nil is JSON, stored as
-	// text; the bytes of any other codec are stored as BSON binary. It should give the
-	// same bytes for the same value, so that a repeated Commit is known again; see Commit.
+	// Codec encodes and decodes snapshots and events. Nil means JSON, stored as text; the output of any other
+	// codec is stored as BSON binary. Encoding should be deterministic, so that the store recognises a
+	// repeated commit; see Commit.
 	Codec Codec
-	// StrictJSON makes Commit return ErrInvalid for JSON that can be stored unaltered but that
-	// some reader cannot load: a snapshot that encoding/json cannot decode into the committed
-	// type, and half of a surrogate pair in a snapshot or an event. By default Commit stores
-	// both and logs a rate-limited warning. With another Codec it applies only to events of
-	// type json.RawMessage.
+	// StrictJSON makes Commit return ErrInvalid for JSON that can be stored unaltered but that some readers
+	// cannot load: a snapshot that encoding/json cannot decode into the committed type, or an unpaired
+	// surrogate in a snapshot or event. By default Commit stores both and logs a rate-limited warning. With
+	// another Codec it applies only to json.RawMessage events.
 	StrictJSON bool
-	// Clock is where the store reads time. Nil is time.Now. While it is outside the years 1
-	// to 9999, whatever writes its time returns ErrInvalid, and a relay does not run.
+	// Clock is the store's time source. Nil means time.Now. While its time is outside the years 1 to 9999,
+	// calls that would store the time return ErrInvalid, and relays do not run.
 	Clock Clock
-	// Logger gets what no returned error tells. Nil is silent.
+	// Logger receives problems that are not returned as errors. Nil disables logging.
 	Logger *slog.Logger
-	// Carry says what goes along with the events, children and timers of a commit, such as the
-	// headers of a trace. It gets the ctx of the commit, concurrently, and what it returns comes
-	// back with each entry, by its method Carried, however much later. With nil, and with an empty
-	// map, nothing is stored. There is room for 32 names and 4,096 bytes, names and texts together.
-	// Of more the longest are left out, and the log tells: no commit fails for it.
+	// Carry returns metadata, such as trace headers, to propagate with the events, spawns and timers of a
+	// commit. It is called concurrently, with the commit's ctx. Each entry returns the metadata from its
+	// Carried method. A nil Carry or an empty map stores nothing. The limit is 32 keys and 4,096 bytes of
+	// keys and values; beyond it the longest pairs are dropped and logged. Metadata never makes a commit
+	// fail.
 	Carry func(ctx context.Context) map[string]string
-	// OnDamaged is called for each document that a sweep, a page or Adopt went past
-	// because it cannot be read. It must not block. Nil ignores them.
+	// OnDamaged is called for each unreadable document that a sweep, a listing or Adopt skips. It must not
+	// block. Nil ignores such documents.
 	OnDamaged func(*DamagedError)
-	// FinishedStatuses are the statuses that set finished_at. Nil is DONE,
-	// CANCELLED, FAILED; empty and not nil is none.
+	// FinishedStatuses are the statuses that mark an execution as finished and set finished_at. Nil means
+	// DONE, CANCELLED and FAILED; an empty non-nil slice means none.
 	FinishedStatuses []string
-	// ProcessedMax is how many event ids an execution remembers, the newest. 0 is
-	// 1000; negative keeps all, which grows the document for ever.
+	// ProcessedMax is how many recent event IDs an execution keeps for deduplication. 0 means 1000; a
+	// negative value keeps all, so the document grows without bound.
 	ProcessedMax int
-	// TraceMax is how many trace steps an execution keeps, the newest. 0 is 200;
-	// negative keeps all.
+	// TraceMax is how many recent trace steps an execution keeps. 0 means 200; a negative value keeps all.
 	TraceMax int
-	// SeqBlock is how many outbox and spawn numbers are reserved ahead at a time, to be
-	// given without asking the server. With 0 and 1 it is asked, for one more round trip,
-	// and numbers rise across executions in the order of allocation. Negative is refused.
+	// SeqBlock is how many sequence numbers for events and spawns are reserved at a time and then assigned
+	// without a round trip. With 0 or 1, a commit that needs numbers takes one more round trip, and numbers
+	// increase across executions in allocation order. It must not be negative.
 	SeqBlock int
-	// WarnBytes is the size of the encoded contents of one commit, in bytes, above
-	// which a warning is logged. 0 is 4 MiB; negative never warns. The size of a whole
-	// document is told by Inspect.
+	// WarnBytes is the encoded size of one commit above which a warning is logged. 0 means 4 MiB; a negative
+	// value disables the warning. Inspect reports the size of a whole document.
 	WarnBytes int
-	// WriteConcern of every write. Nil is majority, journaled; a majority is w: 1 on a
-	// standalone, where MongoDB 8 does not wait for the journal else. An unacknowledged one
-	// is refused, and so is what no server or the driver takes: an empty one, and a W that
-	// is neither a string nor an int from 1 to 50. Anything less than majority can lose
-	// acknowledged commits on a failover, and reads are then local.
+	// WriteConcern applies to every write. Nil means majority with journaling. On a standalone, majority is
+	// sent as w: 1, because MongoDB 8 otherwise does not wait for the journal. New rejects a concern that is
+	// unacknowledged or empty, or whose W is neither a string nor an int from 1 to 50. With less than
+	// majority, a failover can lose acknowledged commits, and reads use read concern local.
 	WriteConcern *writeconcern.WriteConcern
-	// RelayKinds says which of outbox, spawns and timers make an execution due for a
-	// claim and a relay. 0 is all three.
+	// RelayKinds selects the kinds of entries that make an execution due for Claim and relays. 0 means all
+	// three.
 	RelayKinds Kind
-	// ClaimByDefinition allows RelayConfig.Definitions and ClaimOptions.DefinitionID. Setup then
-	// adds an index by which their cost does not depend on the backlogs of other definitions.
-	// Processes need not agree on it.
+	// ClaimByDefinition enables RelayConfig.Definitions and ClaimOptions.DefinitionID. Setup then adds an
+	// index that makes their cost independent of other definitions' backlogs. Processes need not agree on it.
 	ClaimByDefinition bool
-	// OpTimeout bounds each server command where ctx has no deadline, but not the one by
-	// which Setup builds indexes. A shorter Timeout of the client counts in its place. 0 is
-	// 10 s; negative is refused.
+	// OpTimeout limits each server command if ctx has no deadline, except the index builds of Setup. A
+	// shorter client Timeout takes precedence. 0 means 10 s. It must not be negative.
 	OpTimeout time.Duration
-	// OutcomeTimeout is how long Commit asks what became of a write whose reply was
-	// lost, even when ctx has ended. In a handler, the end of RelayConfig.StopTimeout cuts it
-	// short. 0 is 2 s; negative is refused.
+	// OutcomeTimeout is how long Commit tries to resolve a write whose reply was lost, even after ctx has
+	// ended. In a handler, RelayConfig.StopTimeout cuts it short. 0 means 2 s. It must not be negative.
 	OutcomeTimeout time.Duration
 }
 
-// Clock tells the time. It is used concurrently.
+// Clock is a source of the current time. It must be safe for concurrent use.
 type Clock interface{ Now() time.Time }
 
 type systemClock struct{}
 
 func (systemClock) Now() time.Time { return time.Now() }
 
-// Kind is a set of kinds of work: what a relay delivers.
-type Kind uint8 // with the bits of document.Kinds
+// Kind is a bit set of the kinds of entries that a relay delivers.
+type Kind uint8 // same bits as document.Kinds
 
-// The kinds of work that an execution can owe.
+// The kinds of entries: events, spawns and timers.
 const (
 	KindOutbox Kind = 1 << iota
 	KindSpawn
@@ -149,7 +143,8 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// rules are what of a Config that has its defaults decides about documents.
+// documentRules returns the settings that determine how documents are written. c must have its defaults
+// applied.
 func (c Config) rules() document.Rules {
 	finished := make(map[string]bool, len(c.FinishedStatuses))
 	for _, status := range c.FinishedStatuses {
@@ -158,7 +153,7 @@ func (c Config) rules() document.Rules {
 	return document.Rules{Relayed: document.Kinds(c.RelayKinds), Finished: finished, ProcessedMax: c.ProcessedMax, TraceMax: c.TraceMax}
 }
 
-// validate checks a Config that has its defaults.
+// validate checks a Config after its defaults have been applied.
 func (c Config) validate() error {
 	if reason := mongox.DatabaseNameProblem(c.Database); reason != "" {
 		return invalid("Config.Database", reason)
@@ -181,7 +176,7 @@ func (c Config) validate() error {
 		{"Config.OutcomeTimeout", c.OutcomeTimeout < 0},
 	} {
 		if f.bad {
-			return invalid(f.name, "is negative")
+			return invalid(f.name, "must not be negative")
 		}
 	}
 	for _, f := range []struct {
@@ -189,12 +184,12 @@ func (c Config) validate() error {
 		limit int
 	}{{"Config.ProcessedMax", c.ProcessedMax}, {"Config.TraceMax", c.TraceMax}} {
 		if f.limit > math.MaxInt32 {
-			return invalid(f.name, "is above what the server counts in 32 bits")
+			return invalid(f.name, "must fit in a 32-bit integer")
 		}
 	}
 	const million = 1_000_000
 	if c.SeqBlock > million {
-		return invalid("Config.SeqBlock", "is above 1,000,000")
+		return invalid("Config.SeqBlock", "must not exceed 1,000,000")
 	}
 	for i, s := range c.FinishedStatuses {
 		if err := validText(fmt.Sprintf("Config.FinishedStatuses[%d]", i), s); err != nil {
@@ -204,27 +199,27 @@ func (c Config) validate() error {
 	return nil
 }
 
-// hopelessConcern says why no write can succeed, or be known to have; empty: one can.
+// writeConcernProblem returns why no write with wc could succeed or be confirmed, or "" if wc is usable.
 func hopelessConcern(wc *writeconcern.WriteConcern) (reason string) {
-	const members = 50 // of a replica set at most
+	const members = 50 // MongoDB's limit for a replica set
 	switch w := wc.W.(type) {
 	case nil:
 		if wc.Journal == nil {
-			return "is empty: leave it nil for majority, journaled"
+			return "must not be empty; use nil for majority with journaling"
 		}
 	case string:
 		if w == "" {
-			return "has an empty W"
+			return "must not have an empty W"
 		}
 	case int:
 		switch {
 		case w == 0:
-			return "is unacknowledged, a commit could not be told from a loss"
+			return "must be acknowledged, or lost commits would go unnoticed"
 		case w < 0 || w > members:
-			return fmt.Sprintf("has the W %d, MongoDB takes 1 to %d", w, members)
+			return fmt.Sprintf("must have a W from 1 to %d, got %d", members, w)
 		}
 	default:
-		return fmt.Sprintf("has a W of type %T, the driver takes a string or an int", w)
+		return fmt.Sprintf("must have a W of type string or int, got %T", w)
 	}
 	return ""
 }

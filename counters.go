@@ -16,13 +16,11 @@ import (
 	"github.com/execstore/mongostore/internal/sequence"
 )
 
-// The numbers of events and of children come from two documents of the collection counters, one
-// for each kind. internal/sequence decides when one is asked.
-
-// counters are the two documents, as the source of an allocator.
+// counters implements sequence.Source with two documents in the counters collection: one for the sequence
+// numbers of events and one for those of spawns.
 type counters struct {
 	store *Store
-	reads [4]bson.Raw // the commands that read them, by the set of kinds that are wanted
+	reads [4]bson.Raw // prebuilt find commands, indexed by the bit set of kinds to read
 }
 
 func newCounters(s *Store) *counters {
@@ -39,10 +37,9 @@ func newCounters(s *Store) *counters {
 	return c
 }
 
-// Increment implements sequence.Source. A counter may be lost, or come back from a backup that is
-// older than the executions. Its numbers must not be given again: an entry is known by its number
-// for ever, also to those who have received it. What was given and delivered is stored nowhere, so
-// a counter that was lost goes on from a number that none can have reached.
+// Increment implements sequence.Source. A counter may be lost, or restored from a backup older than the
+// executions. Sequence numbers must never be reused, because receivers identify entries by them. Delivered
+// numbers are not stored anywhere, so such a counter restarts above any number it can have reached.
 func (c *counters) Increment(ctx context.Context, kind int, n, above int64, mark bson.ObjectID) (int64, error) {
 	of := document.Kind(kind)
 	change := rawbson.Op("$inc", rawbson.Op("n", n))
@@ -79,7 +76,7 @@ func (c *counters) Read(ctx context.Context, wanted sequence.Counts) (*[2]sequen
 	if err != nil {
 		return nil, err
 	}
-	if !rawbson.Missing(reply.Lookup("operationTime")) { // only members of a replica set have one
+	if !rawbson.Missing(reply.Lookup("operationTime")) { // only replica set members report an operationTime
 		return nil, nil
 	}
 	var found [2]sequence.Counter
@@ -102,7 +99,8 @@ func (*counters) Open(err error) bool { return isOpen(err) }
 // Standalone implements sequence.Source.
 func (c *counters) Standalone(ctx context.Context) bool { return c.store.standalone(ctx) }
 
-// change returns mongo.ErrNoDocuments if there is no counter.
+// update applies change to a counter and returns its new value, or mongo.ErrNoDocuments if the counter does
+// not exist.
 func (c *counters) change(ctx context.Context, kind document.Kind, change bson.D) (int64, error) {
 	ctx, cancel := c.store.bounded(ctx)
 	defer cancel()
@@ -115,12 +113,12 @@ func (c *counters) change(ctx context.Context, kind document.Kind, change bson.D
 	}
 	n, ok := rawbson.WholeNumber(doc.Lookup("n"))
 	if !ok {
-		return 0, &DamagedError{ExecutionID: kind.Name(), Field: "counters.n", Reason: "is not a whole number: " + doc.Lookup("n").String()}
+		return 0, &DamagedError{ExecutionID: kind.Name(), Field: "counters.n", Reason: "is not an integer: " + doc.Lookup("n").String()}
 	}
 	return n, nil
 }
 
-// create makes a counter that is not there, unless another process is faster.
+// create creates a missing counter, unless another process has just created it.
 func (c *counters) create(ctx context.Context, kind document.Kind, above int64) error {
 	given, err := c.mayBeGiven(ctx, kind)
 	if err != nil {
@@ -139,22 +137,22 @@ func (c *counters) set(ctx context.Context, kind document.Kind, operator string,
 	update := rawbson.Op(operator, rawbson.Op("n", n))
 	err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), update, options.FindOneAndUpdate().SetUpsert(true)).Err()
 	if errors.Is(err, mongo.ErrNoDocuments) || mongo.IsDuplicateKeyError(err) {
-		return nil // there was none before, or another process has made it
+		return nil // this upsert or another process created the counter
 	}
 	return err
 }
 
-// beyond is above the given number, and above all that a counter can have come to: the
-// microseconds since 1970, which pass faster than numbers are given. It is the time of the
-// machine, because a clock of Config may stand still.
+// safeRestartValue returns a value that is at least above and exceeds any value a counter can have reached:
+// Unix microseconds advance faster than numbers are allocated. It uses the system clock, because Config.Clock
+// may be frozen.
 func beyond(above int64) int64 { return max(above, time.Now().UnixMicro()) }
 
-// mayBeGiven reports whether numbers of a kind may have been given before. It looks at the first
-// thousand executions only: they are the oldest where ids rise, and a sample where they do not.
+// mayHaveAllocated reports whether sequence numbers of a kind may have been allocated before. It checks only
+// the first 1,000 executions: the oldest if IDs increase, and a sample otherwise.
 func (c *counters) mayBeGiven(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.find(ctx, document.Oldest(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return true, nil // a user who may only write needs no other right for this
+		return true, nil // assume so, to spare a write-only user the find privilege
 	}
 	return slices.ContainsFunc(docs, func(doc bson.Raw) bool { return document.HasNumbers(doc, kind) }), err
 }
@@ -163,5 +161,5 @@ func counterError(kind document.Kind, err error) error {
 	if mongox.HasCode(err, mongox.CodeTypeMismatch) {
 		return &DamagedError{ExecutionID: kind.Name(), Field: "counters.n", Reason: "is not a number", cause: err}
 	}
-	return wrapErr("allocate "+kind.Name()+" numbers", "", err)
+	return wrapErr("allocate "+kind.Name()+" sequence numbers", "", err)
 }

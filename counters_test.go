@@ -18,7 +18,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// Who increments for itself does so for those who wait behind it, too.
+// Later callers queue behind an increment in flight, so OpTimeout must bound it even if its own ctx has a
+// long deadline.
 func TestALostReplyHoldsNobodyUpForLongerThanOneCommandMay(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
@@ -76,7 +77,7 @@ func TestCountersOfOtherWriters(t *testing.T) {
 	}
 }
 
-// A counter that was lost by hand starts above what the execution already has.
+// A deleted counter restarts above the execution's highest sequence number.
 func TestALostCounterStartsAboveWhatTheExecutionHas(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
@@ -127,12 +128,12 @@ func TestNoNumberIsGivenTwice(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	require.Zero(t, twice.Load(), "no number is given twice")
+	require.Zero(t, twice.Load(), "no sequence number is allocated twice")
 	require.Less(t, len(sent.Names()), callers*each/4, "callers share increments")
 	require.NoError(t, s.Close(t.Context()))
 }
 
-// numbering is a store, the commands that it sends, and an execution to number.
+// seqFixture holds a store, the commands that it sends, and an execution to commit.
 type numbering struct {
 	store *Store
 	sent  mongotest.Commands
@@ -145,7 +146,7 @@ func newNumbering(t *testing.T, server *mongotest.Server, database string) *numb
 	var err error
 	n.store, err = New(server.Client(t, options.Client().SetMonitor(n.sent.Monitor())), Config{Database: database})
 	require.NoError(t, err)
-	for _, kind := range document.Numbered { // the first number of a database costs more
+	for _, kind := range document.Numbered { // create the counters up front, which takes extra commands
 		require.NoError(t, newCounters(n.store).create(t.Context(), kind, 0))
 	}
 	_, err = n.store.Commit(t.Context(), n.run, Changes{})
@@ -153,8 +154,8 @@ func newNumbering(t *testing.T, server *mongotest.Server, database string) *numb
 	return n
 }
 
-// commit emits two events and spawns a child. It gives the first number of each, and
-// checks what was sent before the update.
+// commit emits two events and spawns a child, and returns the first sequence number of each kind. want lists
+// the commands expected before the update.
 func (n *numbering) commit(t *testing.T, want ...string) (outbox, spawn int64) {
 	t.Helper()
 	n.sent.Reset()
@@ -165,8 +166,8 @@ func (n *numbering) commit(t *testing.T, want ...string) (outbox, spawn int64) {
 	return res.OutboxSeqs[0], res.SpawnSeqs[0]
 }
 
-// startNumbering gives one with two commits behind it. The second has taken a reserve, if
-// there are any.
+// newWarmSeqFixture returns a fixture after two commits. On a standalone, the second has reserved sequence
+// numbers.
 func startNumbering(t *testing.T, open func(testing.TB) *mongotest.Server) *numbering {
 	t.Helper()
 	server := open(t)
@@ -180,7 +181,7 @@ func startNumbering(t *testing.T, open func(testing.TB) *mongotest.Server) *numb
 const (
 	look         = "find"
 	fam          = "findAndModify"
-	reserveAhead = 100 // how many numbers are taken beyond those that are wanted
+	reserveAhead = 100 // sequence numbers reserved beyond those requested
 )
 
 func TestAReserveServesWhileNobodyElseNumbers(t *testing.T) {
@@ -198,19 +199,19 @@ func TestAReserveServesWhileNobodyElseNumbers(t *testing.T) {
 	for i := range int64(reserveAhead / 2) {
 		next(5+2*i, 3+i, look)
 	}
-	next(105, 103, fam, fam) // what is left of the other kind is a gap
+	next(105, 103, fam, fam) // the unused spawn numbers become a gap
 
 	theirs, _ := other.commit(t, fam, fam)
 	require.Greater(t, theirs, int64(105))
 	outbox, _ := mine.commit(t, look, fam, fam)
-	require.Greater(t, outbox, theirs+1, "numbers rise for whoever comes later")
-	for range 2 { // to see that the counters are left alone, then for another reserve
+	require.Greater(t, outbox, theirs+1, "a later commit gets higher sequence numbers")
+	for range 2 { // the first commit sees no contention, and the second reserves again
 		mine.commit(t, fam, fam)
 	}
 	mine.commit(t, look)
 }
 
-// Visits of others are forgotten by whoever has the counters to itself again.
+// Past contention is forgotten once a store is the only one using the counters again.
 func TestAReserveIsTakenAgainSoonAfterManyLosses(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
@@ -232,8 +233,7 @@ func TestAReserveIsTakenAgainSoonAfterManyLosses(t *testing.T) {
 	require.Contains(t, mine.sent.Names(), look)
 }
 
-// A counter that a killed server has lost, or a backup brought back, may come to the same
-// number again by others.
+// After a crash or a restore from backup, other writers may bring a counter back to the same value.
 func TestAReserveIsNotBelievedByItsNumberAlone(t *testing.T) {
 	t.Parallel()
 	n := startNumbering(t, mongotest.Standalone)
@@ -244,13 +244,13 @@ func TestAReserveIsNotBelievedByItsNumberAlone(t *testing.T) {
 	require.Greater(t, after, before+reserveAhead/2)
 }
 
-// A primary that has been replaced would still say that nothing has changed.
+// A deposed primary would still report the counter as unchanged, so a replica set cannot use a reserve.
 func TestAReplicaSetNumbersByIncrementsAlone(t *testing.T) {
 	t.Parallel()
 	n := startNumbering(t, mongotest.ReplicaSet)
 	for i := range int64(5) {
 		outbox, spawn := n.commit(t, fam, fam)
-		require.Equal(t, []int64{5 + 2*i, 3 + i}, []int64{outbox, spawn}, "and leaves no gap")
+		require.Equal(t, []int64{5 + 2*i, 3 + i}, []int64{outbox, spawn}, "sequence numbers have no gaps")
 	}
 }
 
@@ -267,7 +267,7 @@ func TestADamagedCounterLeavesTheOtherOne(t *testing.T) {
 	}
 }
 
-// Only who meets no counter looks for executions that had numbers.
+// Only a store that finds no counter scans the executions for earlier sequence numbers.
 func TestACounterIsMadeOnce(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)

@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// The ways to make a cursor of a fuzzed text: as it is, as its JSON, as its position.
+// Ways to turn fuzzed text into a cursor: verbatim, as the cursor's JSON, or as its position.
 const (
 	asText = iota
 	asJSON
@@ -33,12 +33,13 @@ func cursorOf(form uint8, text string, filter []byte) string {
 	return text
 }
 
-// hostileTexts would mean something else to a server, a shell or a decoder.
+// hostileTexts are strings with special meaning to a server, a shell or a decoder.
 var hostileTexts = []string{
 	"", "x-1", `{"$ne":null}`, "$where", "a.b", "$set", "a\x00b", "＄ne", "．", "＼", "\xff", "\xed\xa0\x80", strings.Repeat("x", 5000), `"`, `{"a":{"$gt":""}}`, "\U0010ffff",
 }
 
-// listedStore has some executions with dead letters, and records what it sends.
+// newListingStore returns a store with three executions that have dead letters, and a recorder of its
+// commands.
 func listedStore(f *testing.F) (*Store, *mongotest.Commands) {
 	server := mongotest.Standalone(f)
 	_, database := server.Database(f)
@@ -52,8 +53,8 @@ func listedStore(f *testing.F) (*Store, *mongotest.Commands) {
 	return s, sent
 }
 
-// requireOnlyTexts: what a cursor says has become texts beside the operators of the
-// store's own.
+// requireNoInjection checks that a cursor reached the _id filter only as strings under the store's own
+// operators.
 func requireOnlyTexts(t *testing.T, sent *mongotest.Commands) {
 	for _, c := range sent.Commands() {
 		for _, path := range [][]string{{"filter", "_id"}, {"filter", "_id", "$gt"}, {"filter", "_id", "$gte"}} {
@@ -97,7 +98,7 @@ func FuzzCursorsOfList(f *testing.F) {
 		case err == nil:
 			for _, row := range page.Items {
 				if !strings.HasPrefix(row.ID, "x") {
-					t.Fatalf("the cursor shows %q", row.ID)
+					t.Fatalf("List returned %q, which does not match IDPrefix", row.ID)
 				}
 			}
 		}
@@ -130,7 +131,7 @@ func FuzzCursorsOfDeadLetters(f *testing.F) {
 		case err != nil && !errors.Is(err, ErrInvalid):
 			t.Fatal(err)
 		case err == nil && len(page.Items) > 1:
-			t.Fatalf("a page of %d", len(page.Items))
+			t.Fatalf("page has %d items, want at most 1", len(page.Items))
 		}
 		requireOnlyTexts(t, sent)
 	})
@@ -156,7 +157,7 @@ func FuzzCursorsOfStuck(f *testing.F) {
 		case err != nil && !errors.Is(err, ErrInvalid):
 			t.Fatal(err)
 		case err == nil && len(page.Items) > 1:
-			t.Fatalf("a page of %d", len(page.Items))
+			t.Fatalf("page has %d items, want at most 1", len(page.Items))
 		}
 		requireOnlyTexts(t, sent)
 	})

@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/fuzzdocs"
 )
 
-// soundDocument is an execution with something in every field.
+// validDocument returns an execution document with every field set.
 func soundDocument(id any) bson.D {
 	return bson.D{
 		{Key: "_id", Value: id}, {Key: "definition_id", Value: "d"}, {Key: "version", Value: 3}, {Key: "data", Value: `{"id":"x","version":3,"status":"NEW","total":5}`},
@@ -40,7 +40,7 @@ func soundDocument(id any) bson.D {
 	}
 }
 
-// offline is a store that sends nothing.
+// newOfflineStore returns a store without a client, for testing decoders.
 func offline() *Store {
 	cfg := Config{Clock: stillClock{}}.withDefaults()
 	return &Store{cfg: cfg, rules: cfg.rules(), textCodec: true}
@@ -55,8 +55,7 @@ type fuzzed struct {
 	Total int `json:"total"`
 }
 
-// TestFieldsOfEveryTypeDecode gives every reader a document with one field of each
-// type, and with its bytes broken.
+// Every decoder gets documents with one field replaced by each BSON type, and documents with corrupt bytes.
 func TestFieldsOfEveryTypeDecode(t *testing.T) {
 	t.Parallel()
 	s := offline()
@@ -65,8 +64,8 @@ func TestFieldsOfEveryTypeDecode(t *testing.T) {
 	}
 }
 
-// FuzzStoredDocumentsDecode gives every reader whatever bytes, or a document with two
-// fields changed: it says what is wrong, and never panics.
+// FuzzStoredDocumentsDecode feeds every decoder arbitrary bytes, or a document with two fields changed.
+// Decoders must report damage and never panic.
 func FuzzStoredDocumentsDecode(f *testing.F) {
 	f.Add(uint16(0), uint16(0), []byte(nil))
 	f.Add(uint16(7), uint16(1000), []byte(nil))
@@ -85,13 +84,13 @@ func FuzzStoredDocumentsDecode(f *testing.F) {
 }
 
 func readAll(t *testing.T, s *Store, doc bson.Raw) {
-	sound := doc.Validate() == nil && doc.Lookup("_id").Type != 0 // as all that a server sends
+	sound := doc.Validate() == nil && doc.Lookup("_id").Type != 0 // true of every document that a server sends
 	readExecution(t, s, doc)
 	readSweeps(s, doc)
 	l, misfits := s.lease("x", doc, 7)
 	for _, e := range l.entries() {
 		if e.EntryID() == "" {
-			t.Fatalf("%T without an id", e)
+			t.Fatalf("%T has an empty EntryID", e)
 		}
 	}
 	for _, m := range misfits {
@@ -110,7 +109,7 @@ func readExecution(t *testing.T, s *Store, doc bson.Raw) {
 	exe := &fuzzed{}
 	switch err := s.fill(exe, &exe.Header, "x", doc); {
 	case err == nil && (exe.ID != "x" || exe.Version < 0):
-		t.Fatalf("read without damage as %+v", exe.Header)
+		t.Fatalf("decoding succeeded with an invalid header: %+v", exe.Header)
 	case err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrNotFound):
 		t.Fatal(err)
 	}
@@ -129,7 +128,7 @@ func readExecution(t *testing.T, s *Store, doc bson.Raw) {
 	a := document.NewCommit(&document.Contents{ID: "x", Old: 3, Trace: rawbson.Empty}, document.Known{})
 	a.Adapt(doc)
 	if a.TraceIndex < 0 {
-		t.Fatalf("trace index %d", a.TraceIndex)
+		t.Fatalf("trace index is negative: %d", a.TraceIndex)
 	}
 	document.Unsound(doc)
 	document.Stuck(doc, 3)
@@ -144,7 +143,7 @@ func readSweeps(s *Store, doc bson.Raw) {
 	}
 }
 
-// requireEncodes fails unless what a reader passes on to the server can be sent.
+// requireEncodes fails if values derived from a well-formed document cannot be encoded as BSON.
 func requireEncodes(t *testing.T, sound bool, values ...any) {
 	t.Helper()
 	if _, err := bson.Marshal(bson.D{{Key: "values", Value: values}}); err != nil && sound {

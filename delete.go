@@ -17,22 +17,23 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Delete removes an execution that still stands at version, with all that its
-// document holds, and the trace counter that harel may have made for it. Version 0
-// removes what AppendTrace made before any commit. What other executions owe to it
-// stays. Two commands, one for the counter. Joins an open transaction in ctx.
-// Returns ErrConflict if the version has moved, with ErrNotFound if there is none.
-// Returns ErrDamaged if there is one whose version cannot be read.
-// Returns ErrInvalid if id is not valid or version is negative.
-// Returns ErrUnknownOutcome if the reply was lost and the server did not tell in
-// time. An execution that is made anew under the id before the store has looked
-// cannot be told from the one to delete.
+// Delete removes an execution if it is still at the given version, including its entries and any trace
+// counter that harel created for it. Version 0 removes the steps that AppendTrace stored before a first
+// commit. Entries in other executions that target it are kept. Delete sends two commands, one of them for the
+// counter, and joins an open transaction in ctx.
+//
+// Returns ErrConflict if the version differs, with ErrNotFound if the execution does not exist.
+// Returns ErrDamaged if the stored version cannot be read.
+// Returns ErrInvalid if id is invalid or version is negative.
+// Returns ErrUnknownOutcome if the reply was lost and the outcome could not be determined in time. After a
+// lost reply, an execution recreated under the same ID before the store's next read cannot be distinguished
+// from the one to delete.
 func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 	if err := validText("id", id); err != nil {
 		return err
 	}
 	if version < 0 {
-		return invalid("version", "is negative")
+		return invalid("version", "must not be negative")
 	}
 	if err := ctx.Err(); err != nil {
 		return wrapErr("delete", id, err)
@@ -41,7 +42,7 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 	if err != nil {
 		return err
 	}
-	s.turnOn(ctx, id).forget() // what its handler has emitted goes too
+	s.turnOn(ctx, id).forget() // drop the lease scope's cache, including the events that the handler emitted
 	deleted, err := s.deleteVersion(ctx, id, version)
 	switch {
 	case err == nil:
@@ -65,8 +66,8 @@ func (s *Store) deleteVersion(ctx context.Context, id string, version int64, mor
 	return err == nil && res.DeletedCount == 1, err
 }
 
-// settleDelete finds out about a delete whose reply was lost: gone is what was asked
-// for. What stands at the first look is deleted, and nothing that is made after it.
+// resolveDelete resolves a delete whose reply was lost; a missing document counts as success. It deletes only
+// the document that its first read finds, never one that is recreated later.
 func (s *Store) settleDelete(ctx context.Context, id string, version int64, cause error) error {
 	detached, cancel := s.untilOutcome(ctx)
 	defer cancel()
@@ -81,7 +82,7 @@ func (s *Store) settleDelete(ctx context.Context, id string, version int64, caus
 		case err == nil && first == nil:
 			first = &slot
 		case err == nil && slot != *first:
-			return nil // made anew: the one to delete is gone
+			return nil // the execution was deleted and recreated
 		}
 		if err == nil {
 			deleted, failed := s.deleteVersion(detached, id, version, *first)
@@ -97,15 +98,15 @@ func (s *Store) settleDelete(ctx context.Context, id string, version int64, caus
 	}
 }
 
-// refusedAfterDelete reports that the execution is gone though the server refused to delete
-// it: after a lost reply the driver sends a delete again, and tells what became of the last.
+// isDeleted reports whether the execution no longer exists. A delete can succeed despite an error, because
+// the driver retries after a lost reply and reports only the last result.
 func (s *Store) refusedAfterDelete(ctx context.Context, id string, version int64) bool {
 	_, err := s.deletable(ctx, id, version)
 	return errors.Is(err, ErrNotFound)
 }
 
-// deletable gives the condition that the execution is the one that stands at version now.
-// Returns a *ConflictError if none does.
+// readIncarnation returns a filter condition that matches the document now at version, but not one recreated
+// under its ID. It returns a *ConflictError if no document is at that version.
 func (s *Store) deletable(ctx context.Context, id string, version int64) (same bson.E, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
@@ -120,7 +121,7 @@ func (s *Store) deletable(ctx context.Context, id string, version int64) (same b
 	return document.Incarnation(doc, version), nil
 }
 
-// deleteConflict says why nothing was deleted.
+// deleteConflict reads the document and returns the error for a delete that matched nothing.
 func (s *Store) deleteConflict(ctx context.Context, id string, version int64) error {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
@@ -134,8 +135,8 @@ func (s *Store) deleteConflict(ctx context.Context, id string, version int64) er
 	return cmp.Or(damageOf(r), error(&ConflictError{ExecutionID: id, Expected: version, Actual: actual}))
 }
 
-// deleteTraceCounter tidies up what only harel makes. The execution is gone by then,
-// so a failure is no failure of the delete.
+// deleteTraceCounter removes harel's trace counter for a deleted execution. Outside a transaction a failure
+// is only logged, because the execution is already deleted.
 func (s *Store) deleteTraceCounter(ctx context.Context, id string) error {
 	inTransaction := mongo.SessionFromContext(ctx) != nil
 	ctx, cancel := s.bounded(ctx)
@@ -144,45 +145,46 @@ func (s *Store) deleteTraceCounter(ctx context.Context, id string) error {
 	if err == nil || inTransaction {
 		return wrapErr("delete the trace counter of", id, err)
 	}
-	s.cfg.Logger.Warn("mongostore: a trace counter is left behind", "execution", id, "error", err)
+	s.cfg.Logger.Warn("mongostore: failed to delete the trace counter of a deleted execution", "execution", id, "error", err)
 	return nil
 }
 
-// traceCounter is the name of the counter that harel makes for the timeline of an execution.
+// traceCounterID returns the ID of the counter that harel keeps for an execution's timeline.
 func traceCounter(id string) string { return "trace:" + id }
 
-// PurgeOptions say what to purge.
+// PurgeOptions selects the executions that Purge deletes.
 type PurgeOptions struct {
-	// FinishedBefore leaves what finished at that time or later. Zero is refused: it
-	// would mean everything.
+	// FinishedBefore selects executions that finished before this time. It must not be zero.
 	FinishedBefore time.Time
-	// Batch is the most executions that one round trip reads or deletes; it is fewer where
-	// a command would be too large. 0 is 500; negative is refused.
+	// Batch is the maximum number of executions read or deleted per round trip; batches are smaller if a
+	// command would be too large. 0 means 500. It must not be negative.
 	Batch int
-	// KeepWhileParentRuns keeps a child, however long ago it finished, while its parent
-	// may still read its result: until the parent has finished and has no entries, timers,
-	// dead letters or lease left. Only the direct parent counts, and a deleted parent keeps
-	// nothing. A parent that harel finished counts as running until Adopt has seen it.
-	// It costs no additional round trip. The default is false.
+	// KeepWhileParentRuns keeps a child, however long ago it finished, while its parent may still read its
+	// result: until the parent has finished and has no entries, timers, dead letters or lease. Only the
+	// direct parent counts, and a deleted parent keeps no child. A parent that harel finished counts as
+	// running until Adopt has processed it. The option costs no additional round trip.
 	KeepWhileParentRuns bool
 }
 
 const (
 	defaultPurge = 500
-	// deleteOverhead is an upper bound for the bytes of a delete statement beside its ID.
+	// deleteOverheadBytes is an upper bound on the size of a delete statement, excluding its ID.
 	deleteOverhead = 2 << 10
 )
 
-// Purge deletes executions that finished before a time, with the trace counters that
-// harel may have made for them, and returns how many. What still owes something stays:
-// entries, timers, dead letters, or a lease that somebody holds. So does a child that its
-// parent still has an entry for, also a dead one: a relay would create it again. Other children
-// are deleted even if their parent is running, unless opts.KeepWhileParentRuns is set. Steps that
-// AppendTrace stored and no commit has followed go, and count, if the newest is from before
-// that time. It goes on past what stays in batches of four round trips, is safe while
-// workers run, and may be called again after an error.
-// Returns ErrInvalid if opts make no sense, Config.Clock gives a time outside the years 1
-// to 9999, or ctx has an open transaction.
+// Purge deletes executions that finished before opts.FinishedBefore, with any trace counters that harel
+// created for them, and returns the number deleted.
+//
+// It keeps executions that have pending entries, timers, dead letters or a held lease. It also keeps a child
+// whose parent still has a spawn entry or dead letter for it, because a relay would recreate it. Other
+// children are deleted even if their parent is running, unless opts.KeepWhileParentRuns is set. Steps that
+// AppendTrace stored without a later commit are deleted and counted too, if the newest is older than the
+// cutoff.
+//
+// Purge works in batches of four round trips, is safe while workers run, and may be called again after an
+// error.
+// Returns ErrInvalid if opts is invalid, Config.Clock returns a time outside the years 1 to 9999, or ctx has
+// an open transaction.
 func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	return s.walkPurgeable(ctx, opts, func(ctx context.Context, docs []bson.Raw) (int64, error) {
 		return s.deletePurgeable(ctx, docs, document.Seconds(opts.FinishedBefore))
@@ -197,11 +199,11 @@ func (g adminQueries) CountPurgeable(ctx context.Context, opts PurgeOptions) (in
 func (o PurgeOptions) validate() error {
 	switch {
 	case o.FinishedBefore.IsZero():
-		return invalid("PurgeOptions.FinishedBefore", "is zero, which would be everything that is finished")
+		return invalid("PurgeOptions.FinishedBefore", "must not be zero")
 	case !document.FitsTime(o.FinishedBefore):
-		return invalid("PurgeOptions.FinishedBefore", "is outside the years 1 to 9999")
+		return invalid("PurgeOptions.FinishedBefore", "must be in the years 1 to 9999")
 	case o.Batch < 0:
-		return invalid("PurgeOptions.Batch", "is negative")
+		return invalid("PurgeOptions.Batch", "must not be negative")
 	}
 	return nil
 }
@@ -212,7 +214,7 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 	if err := opts.validate(); err != nil {
 		return 0, err
 	}
-	if _, err := s.soundNow(); err != nil { // it tells which leases are held
+	if _, err := s.soundNow(); err != nil { // the clock determines which leases are held
 		return 0, err
 	}
 	if ctx, err = refuseTransaction(ctx); err != nil {
@@ -283,7 +285,7 @@ func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, before flo
 		deleted = res.DeletedCount
 	}
 	if err != nil || deleted < int64(len(writes)) {
-		return deleted, err // whose counter goes is not known: harel's own, and small
+		return deleted, err // it is unknown which executions were deleted, so their small counters stay
 	}
 	second, cancelSecond := s.bounded(ctx)
 	defer cancelSecond()

@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// TestNothingIsAcknowledgedBeforeItIsInTheJournal commits while the server cannot write its journal.
+// No commit may be acknowledged while the server's journal flusher is paused.
 func TestNothingIsAcknowledgedBeforeItIsInTheJournal(t *testing.T) {
 	t.Parallel()
 	for name, opts := range map[string]mongotest.Options{"standalone": {}, "replica set": {ReplicaSet: true}} {
@@ -37,7 +37,7 @@ func TestNothingIsAcknowledgedBeforeItIsInTheJournal(t *testing.T) {
 			defer pause("off")
 			connected := node.Client()
 			require.NoError(t, connected.Ping(unhurried, nil))
-			first, err := mongostore.New(connected, cfg) // its first write finds out what the server is
+			first, err := mongostore.New(connected, cfg) // this store detects the topology on its first write
 			require.NoError(t, err)
 			_, err = first.Commit(t.Context(), newOrder("first"), mongostore.Changes{})
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)

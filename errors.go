@@ -10,72 +10,66 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// The errors that callers act on. Test for them with errors.Is; the facts are in
-// the typed errors below, by errors.As. The driver's own error, with its labels,
-// stays reachable inside each of them.
+// Sentinel errors. Test for them with errors.Is, and use errors.As with the error types below for details.
+// Any underlying driver error, with its labels, is also available through errors.As.
 var (
-	// ErrNotFound is returned when there is no execution with the id: none was ever
-	// committed, or it was deleted.
+	// ErrNotFound is returned when no execution has the ID: it was never committed, or was deleted.
 	ErrNotFound = errors.New("mongostore: not found")
-	// ErrConflict is returned when another writer committed first. Load again and
-	// decide again; Update does both. The error is a *ConflictError.
+	// ErrConflict is returned when another writer committed first. Reload and retry, as Update does. The
+	// error is a *ConflictError.
 	ErrConflict = errors.New("mongostore: conflict")
-	// ErrExists is returned when a first commit meets an execution that is already
-	// there. The error is a *ConflictError and matches ErrConflict too.
+	// ErrExists is returned when a first commit finds that the execution already exists. The error is a
+	// *ConflictError and also matches ErrConflict.
 	ErrExists = errors.New("mongostore: exists")
-	// ErrUnknownOutcome is returned when the server could not be asked in time
-	// whether a write landed. Call Commit again with the same value and changes: it
-	// goes on from there and lands at most once.
+	// ErrUnknownOutcome is returned when the store could not determine in time whether a write was applied.
+	// Call Commit again with the same value and changes: the commit is applied at most once.
 	ErrUnknownOutcome = errors.New("mongostore: unknown outcome")
-	// ErrTooLarge is returned when a document would pass the server's limit of
-	// 16 MiB. Nothing was written.
+	// ErrTooLarge is returned when a document would exceed the server's limit of 16 MiB. Nothing was written.
 	ErrTooLarge = errors.New("mongostore: too large")
-	// ErrLeaseLost is returned when the lease named by a token is not held any more.
-	// The error is a *LeaseLostError.
+	// ErrLeaseLost is returned when a token's lease is no longer held. The error is a *LeaseLostError.
 	ErrLeaseLost = errors.New("mongostore: lease lost")
 	// ErrInvalid is returned for input that can never succeed, before anything is
 	// written. The error is a *ValidationError.
 	ErrInvalid = errors.New("mongostore: invalid")
-	// ErrDamaged is returned for a stored document that cannot be read as an
-	// execution, or not into the Go type that was given. The error is a *DamagedError.
+	// ErrDamaged is returned when a stored document cannot be read as an execution, or cannot be decoded into
+	// the given Go type. The error is a *DamagedError.
 	ErrDamaged = errors.New("mongostore: damaged")
 )
 
-// ConflictError says that the stored version was not the expected one. It
-// matches ErrConflict; ErrExists too when Expected is 0 and something is stored;
-// ErrNotFound too when Actual is 0, because the execution is gone.
+// ConflictError reports that the stored version was not the expected one. It matches ErrConflict. It also
+// matches ErrExists if a first commit found another writer's execution, and ErrNotFound if Actual is 0.
 type ConflictError struct {
-	// ExecutionID is the execution that was not written.
+	// ExecutionID identifies the execution that was not written.
 	ExecutionID string
 	// Expected is the version that the caller had loaded, 0 for a first commit.
 	Expected int64
-	// Actual is the version found, 0 if the execution is gone.
+	// Actual is the stored version, or 0 if the execution does not exist.
 	Actual int64
-	// Own says that an earlier Commit of this same value, with other contents, did
-	// land after its outcome had been unknown. Load again to see what it stored.
+	// Own reports that an earlier Commit of this value, with different contents and an unknown outcome, was
+	// applied after all. Reload to see the stored state.
 	Own bool
 }
 
-// Error tells the id and both versions.
+// Error returns a message with the execution ID and both versions.
 func (e *ConflictError) Error() string {
 	if e.Is(ErrExists) {
-		return fmt.Sprintf("mongostore: execution %s exists already, at version %d", quoted(e.ExecutionID), e.Actual)
+		return fmt.Sprintf("mongostore: execution %s already exists at version %d", quoted(e.ExecutionID), e.Actual)
 	}
-	found := "none"
+	found := "no execution"
 	if e.Actual != 0 {
 		found = "version " + strconv.FormatInt(e.Actual, 10)
 	}
 	if e.Actual == e.Expected {
-		found = "it in a document that was deleted and made again, or that others keep changing"
+		found = "that version, but the document was recreated or other writers keep changing it"
 	}
 	own := ""
 	if e.Own {
-		own = " (an earlier commit of this value, with other contents, has landed)"
+		own = " (an earlier commit of this value with different contents was applied)"
 	}
 	return fmt.Sprintf("mongostore: conflict on execution %s: expected version %d, found %s%s", quoted(e.ExecutionID), e.Expected, found, own)
 }
 
-// Is matches the sentinels that the facts stand for.
+// Is matches ErrConflict and, depending on the versions, ErrExists or ErrNotFound.
 func (e *ConflictError) Is(target error) bool {
 	switch target {
 	case ErrConflict:
@@ -88,14 +82,14 @@ func (e *ConflictError) Is(target error) bool {
 	return false
 }
 
-// LeaseLostError names what was claimed by somebody else, or freed, before this
-// call. It matches ErrLeaseLost. Nothing of what it names was changed.
+// LeaseLostError lists executions whose lease was released or taken by another claim before the call. Those
+// executions were not changed. It matches ErrLeaseLost.
 type LeaseLostError struct {
-	// IDs are the executions.
+	// IDs identifies the executions whose lease was lost.
 	IDs []string
 }
 
-// Error lists the ids.
+// Error returns a message with the execution IDs.
 func (e *LeaseLostError) Error() string {
 	return "mongostore: lease lost: " + strings.Join(e.IDs, ", ")
 }
@@ -103,18 +97,17 @@ func (e *LeaseLostError) Error() string {
 // Is matches ErrLeaseLost.
 func (e *LeaseLostError) Is(target error) bool { return target == ErrLeaseLost }
 
-// ValidationError names the input that was refused, before anything was written.
-// It matches ErrInvalid.
+// ValidationError reports input that was rejected before anything was written. It matches ErrInvalid.
 type ValidationError struct {
 	// Field is the name of the argument or field, such as "Changes.Timers[1].FireAt".
 	Field string
-	// Reason says what is wrong with it.
+	// Reason says why the value is invalid.
 	Reason string
 
 	cause error
 }
 
-// Error tells field and reason.
+// Error returns a message with the field and the reason.
 func (e *ValidationError) Error() string {
 	return "mongostore: invalid " + e.Field + ": " + e.Reason
 }
@@ -122,26 +115,25 @@ func (e *ValidationError) Error() string {
 // Is matches ErrInvalid.
 func (e *ValidationError) Is(target error) bool { return target == ErrInvalid }
 
-// Unwrap gives the error of the codec or the BSON encoder, if one was the reason.
+// Unwrap returns the underlying error of the codec or BSON encoder, if any.
 func (e *ValidationError) Unwrap() error { return e.cause }
 
-// DamagedError names a stored document that cannot be read, and the field that
-// is in the way. It matches ErrDamaged. The document is left as it is. Where that is
-// sound and only does not fit the Go type, the text says so; for JSON the place is in the
-// *json.UnmarshalTypeError inside.
+// DamagedError identifies a stored document that cannot be read, and the offending field. It matches
+// ErrDamaged. The document is left unchanged. If the data is valid and only mismatches the Go type, the
+// message says so; for JSON, the wrapped *json.UnmarshalTypeError has the location.
 type DamagedError struct {
 	// ExecutionID is the document's _id.
 	ExecutionID string
 	// Field is the path inside the document, such as "outbox.seq".
 	Field string
-	// Reason says what was found there.
+	// Reason says what is wrong with the field.
 	Reason string
 
 	cause error
-	sound bool // it is the Go type that does not fit
+	sound bool // the data is valid but does not match the Go type
 }
 
-// Error tells id, field and reason.
+// Error returns a message with the execution ID, the field and the reason.
 func (e *DamagedError) Error() string {
 	what := "damaged execution"
 	if e.sound {
@@ -153,15 +145,15 @@ func (e *DamagedError) Error() string {
 // Is matches ErrDamaged.
 func (e *DamagedError) Is(target error) bool { return target == ErrDamaged }
 
-// Unwrap gives the error of the decoder, if one was the reason.
+// Unwrap returns the underlying error, such as the decoder's, if any.
 func (e *DamagedError) Unwrap() error { return e.cause }
 
-// damaged is the error for a field that could not be read; cause may be nil.
+// newDamagedError returns the error for an unreadable field. cause may be nil.
 func damaged(id string, d *document.Damage, cause error) *DamagedError {
 	return &DamagedError{ExecutionID: id, Field: d.Field, Reason: d.Reason, cause: cause}
 }
 
-// damageOf gives the damage that a reader has met as an error; nil: none.
+// damageOf returns the damage that r encountered as a *DamagedError, or nil.
 func damageOf(r *document.Reader) error {
 	if r.Damage == nil {
 		return nil
@@ -169,11 +161,10 @@ func damageOf(r *document.Reader) error {
 	return damaged(r.ID, r.Damage, nil)
 }
 
-// unknownError is an ErrUnknownOutcome with its reasons. Final means that asking
-// again cannot tell any more: the slot that would is overwritten, or gone.
+// unknownOutcomeError is an ErrUnknownOutcome with its causes.
 type unknownError struct {
 	id    string
-	final bool
+	final bool // retrying cannot resolve it, for example because the commit ID was overwritten
 	cause error
 	ended error
 }
@@ -198,7 +189,7 @@ func (e *unknownError) Unwrap() []error {
 	return out
 }
 
-// quoted is an id for a message; of a very long one the beginning.
+// quoteID quotes an ID for an error message, truncating a very long one.
 func quoted(id string) string {
 	const most = 256
 	if len(id) > most {
@@ -209,15 +200,15 @@ func quoted(id string) string {
 
 func invalid(field, reason string) error { return &ValidationError{Field: field, Reason: reason} }
 
-// validText checks an id or another text that must not be empty.
+// validateText checks an ID or other text that must not be empty.
 func validText(field, s string) error {
 	if s == "" {
-		return invalid(field, "is empty")
+		return invalid(field, "must not be empty")
 	}
 	return optionalText(field, s)
 }
 
-// optionalText checks a text that may be empty.
+// validateOptionalText checks text that may be empty.
 func optionalText(field, s string) error {
 	if reason := mongox.TextProblem(s); reason != "" {
 		return invalid(field, reason)
@@ -225,10 +216,10 @@ func optionalText(field, s string) error {
 	return nil
 }
 
-// atIndex puts the name of a list before the field of an error about one of its items.
+// prefixFieldIndex prepends list[i] to the Field of a *ValidationError.
 func atIndex(list string, i int, err error) error { return inField(list+"["+strconv.Itoa(i)+"]", err) }
 
-// inField puts the name of the whole before the field of an error about a part of it.
+// prefixField prepends prefix to the Field of a *ValidationError. Other errors are returned unchanged.
 func inField(whole string, err error) error {
 	if v, ok := err.(*ValidationError); ok {
 		v.Field = whole + v.Field
@@ -236,8 +227,7 @@ func inField(whole string, err error) error {
 	return err
 }
 
-// opError is the driver's error with the operation and the id, and with the
-// sentinel that it stands for, if any.
+// opError wraps a driver error with the operation, the execution ID and an optional sentinel.
 type opError struct {
 	op, id   string
 	sentinel error
@@ -261,8 +251,8 @@ func (e *opError) Error() string {
 func (e *opError) Is(target error) bool { return e.sentinel != nil && target == e.sentinel }
 func (e *opError) Unwrap() error        { return e.cause }
 
-// wrapErr is the one place where a driver's error becomes the store's: codes,
-// never texts; the driver's error stays inside, labels and all.
+// wrapErr converts a driver error into a store error, classifying it by code and never by text. The driver
+// error and its labels stay reachable. Errors of this package are returned unchanged.
 func wrapErr(op, id string, err error) error {
 	if err == nil {
 		return nil
@@ -277,25 +267,24 @@ func wrapErr(op, id string, err error) error {
 	return wrapped
 }
 
-// maxDocument is the server's limit for one document, in bytes.
+// maxDocumentBytes is the server's size limit for one document.
 const maxDocument = 16 << 20
 
 func tooLarge(op, id string, bytes int) error {
-	cause := fmt.Errorf("%d bytes, one document holds %d; Inspect shows what is in it", bytes, maxDocument)
+	cause := fmt.Errorf("%d bytes exceed the document limit of %d; use Inspect to see the stored contents", bytes, maxDocument)
 	return &opError{op: op, id: id, sentinel: ErrTooLarge, cause: cause}
 }
 
-// isOpen reports whether a write that ended with err may have landed, or may yet.
+// isOutcomeUnknown reports whether a write that failed with err may have been applied, or may still be.
 func isOpen(err error) bool { return !isFinal(err) && mongox.IsOutcomeUnknown(err) }
 
-// mayHaveLanded reports whether a write may have been applied though it ended with err: its
-// outcome is open, or the whole command was refused. After a lost reply the driver sends a
-// command again, and tells only what became of the last try.
+// mayHaveApplied reports whether a write may have been applied despite err: its outcome is unknown, or the
+// whole command was rejected. The driver retries after a lost reply and reports only the last result.
 func mayHaveLanded(err error) bool {
 	return isOpen(err) || !isFinal(err) && mongox.IsCommandError(err)
 }
 
-// isFinal reports whether err is a verdict of the store itself.
+// isFinal reports whether err is one of the store's own errors, which resending cannot change.
 func isFinal(err error) bool {
 	for _, sentinel := range []error{ErrConflict, ErrUnknownOutcome, ErrTooLarge, ErrLeaseLost, ErrInvalid, ErrDamaged} {
 		if errors.Is(err, sentinel) {

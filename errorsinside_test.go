@@ -16,6 +16,6 @@ func TestErrorsOfTheFunnel(t *testing.T) {
 	err := wrapErr("commit", "o", driver)
 	require.ErrorIs(t, err, ErrTooLarge)
 	var labelled mongo.LabeledError
-	require.True(t, errors.As(err, &labelled) && labelled.HasErrorLabel("mine"), "the driver's error stays inside")
-	require.Same(t, err, wrapErr("again", "o", err), "nothing is wrapped twice")
+	require.True(t, errors.As(err, &labelled) && labelled.HasErrorLabel("mine"), "the driver error and its labels stay reachable")
+	require.Same(t, err, wrapErr("again", "o", err), "an error is not wrapped twice")
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// A commit applies only to the version that was loaded. Of two writers one wins;
-// the other is told who was where, and its value is as it was.
+// A commit applies only to the version that was loaded. Of two concurrent writers, the second gets a
+// ConflictError with both versions, and its value is unchanged.
 func ExampleStore_Commit() {
 	ctx := context.Background()
 	store, done := exampleStore(mongostore.Config{})
@@ -43,7 +43,7 @@ func ExampleStore_Commit() {
 	// expected 1 found 2 in memory 1
 }
 
-// Starting what is there already is no error for a caller that starts on request.
+// ErrExists lets a caller start an execution idempotently.
 func ExampleStore_Commit_exists() {
 	ctx := context.Background()
 	store, done := exampleStore(mongostore.Config{})
@@ -65,8 +65,8 @@ func ExampleStore_Commit_exists() {
 	// already started
 }
 
-// When the server cannot be asked in time what became of a write, Commit says so,
-// and the same call again settles it. Here a proxy loses every reply for a while.
+// If Commit cannot determine in time whether a write was applied, it returns ErrUnknownOutcome, and repeating
+// the call resolves it. Here a proxy drops every reply for a while.
 func Example_unknownOutcome() {
 	ctx := context.Background()
 	store, proxy, done := exampleProxy(mongostore.Config{OutcomeTimeout: 200 * time.Millisecond})
@@ -94,7 +94,7 @@ func Example_unknownOutcome() {
 	cancel()
 	fmt.Println("unknown:", errors.Is(err, mongostore.ErrUnknownOutcome), "in memory", order.Version)
 
-	proxy.OnReply(nil) // the server is back
+	proxy.OnReply(nil) // replies arrive again
 	res, err := store.Commit(ctx, &order, changes)
 	fmt.Println("again:", err, "version", res.Version, "in memory", order.Version)
 
@@ -107,10 +107,9 @@ func Example_unknownOutcome() {
 	// stored: version 2 events 2
 }
 
-// On a replica set a commit can be part of the caller's own transaction. Load
-// inside the callback, which may run again, and drop the value after an abort.
-// That both contexts are named ctx is on purpose: the inner one hides the outer,
-// which would write beside the transaction.
+// On a replica set, a commit can join the caller's transaction. Load inside the callback, which may run
+// again, and discard the value after an abort. The inner ctx deliberately shadows the outer one, which would
+// write outside the transaction.
 func Example_transactions() {
 	ctx := context.Background()
 	store, client, done := exampleReplicaSet()
@@ -139,7 +138,7 @@ func Example_transactions() {
 				return nil, err
 			}
 			if res.ModifiedCount == 0 {
-				return nil, errSoldOut // aborts both
+				return nil, errSoldOut // aborts both writes
 			}
 			return nil, nil
 		})
@@ -158,8 +157,7 @@ func Example_transactions() {
 	// stored: order-1 BOUGHT
 }
 
-// The limits, met on purpose: an execution remembers the newest ProcessedMax event
-// ids, and MongoDB stores no document above 16 MiB.
+// An execution keeps only the latest ProcessedMax event IDs, and MongoDB limits a document to 16 MiB.
 func Example_limits() {
 	ctx := context.Background()
 	store, done := exampleStore(mongostore.Config{ProcessedMax: 2})
@@ -176,17 +174,17 @@ func Example_limits() {
 		fmt.Println(event, "known:", seen)
 	}
 
-	big := order // a copy may be tried and thrown away
+	big := order // commit a copy, so that order stays usable
 	big.Items = []string{strings.Repeat("x", 16<<20)}
 	_, err := store.Commit(ctx, &big, mongostore.Changes{})
 	fmt.Println("too large:", errors.Is(err, mongostore.ErrTooLarge))
 
 	_, err = store.Commit(ctx, &order, mongostore.Changes{})
-	fmt.Println("smaller ones go on:", err, order.Version)
+	fmt.Println("smaller commit:", err, order.Version)
 	// Output:
 	// evt-1 known: false
 	// evt-2 known: true
 	// evt-3 known: true
 	// too large: true
-	// smaller ones go on: <nil> 4
+	// smaller commit: <nil> 4
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// Listings filter on the server and page by key.
+// List filters on the server and pages with a cursor.
 func ExampleStore_List() {
 	ctx := context.Background()
 	store, done := exampleStore(mongostore.Config{})
@@ -41,7 +41,7 @@ func ExampleStore_List() {
 	// order-4 | more: false
 }
 
-// Ticket can be listed by who has to answer it.
+// Ticket is an execution that can be listed by assignee.
 type Ticket struct {
 	mongostore.Header
 	Assignee string `json:"assignee"`
@@ -55,7 +55,7 @@ func (k *Ticket) ExecutionLabels() map[string]string {
 	return map[string]string{"assignee": k.Assignee}
 }
 
-// What waits for somebody is one call, and no row has to be loaded.
+// One call finds the tickets assigned to a user, without loading any execution.
 func ExampleLabeled() {
 	ctx := context.Background()
 	store, done := exampleStore(mongostore.Config{})
@@ -75,7 +75,7 @@ func ExampleLabeled() {
 	// ticket-3 map[assignee:bob]
 }
 
-// All is the same over all pages.
+// All iterates over all pages of a listing.
 func ExampleStore_All() {
 	ctx := context.Background()
 	store, done := exampleStore(mongostore.Config{})
@@ -94,7 +94,8 @@ func ExampleStore_All() {
 	// c NEW 1
 }
 
-// Retention: delete what finished more than a week ago, except children whose parent may still read their result.
+// Delete executions that finished more than a week ago, except children whose parent may still read their
+// result.
 func ExampleStore_Purge() {
 	ctx := context.Background()
 	clock := &mongostoretest.Clock{}
@@ -124,8 +125,8 @@ func ExampleStore_Purge() {
 	// kept: order-2/payment
 }
 
-// Retention by your own rules: delete what has been finished for a month and has no pending entries. Purge also
-// takes care of dead letters and children.
+// A custom retention rule: delete executions that finished over a month ago and have no pending entries.
+// Unlike this loop, Purge also considers dead letters and children.
 func ExampleStore_Delete() {
 	ctx := context.Background()
 	clock := &mongostoretest.Clock{}
@@ -133,7 +134,7 @@ func ExampleStore_Delete() {
 	defer done()
 	for id, status := range map[string]string{"order-1": "DONE", "order-2": "DONE", "order-3": "OPEN"} {
 		var ch mongostore.Changes
-		if id == "order-2" { // its event was not delivered yet
+		if id == "order-2" { // this order has an undelivered event
 			ch.Emits = []mongostore.Emit{{TargetID: "bill-7", Event: PaymentDue{OrderID: id}}}
 		}
 		_, err := store.Commit(ctx, &Order{Header: mongostore.Header{ID: id, Status: status}}, ch)
@@ -154,7 +155,7 @@ func ExampleStore_Delete() {
 		}
 		err = store.Delete(ctx, row.ID, row.Version)
 		if errors.Is(err, mongostore.ErrConflict) {
-			continue // somebody works on it again
+			continue // another writer has changed the execution
 		}
 		check(err)
 		fmt.Println("deleted:", row.ID)

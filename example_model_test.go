@@ -8,7 +8,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// Order is an execution: the engine's own type, with the Header embedded by value.
+// Order is an execution: your own type, with the Header embedded by value.
 type Order struct {
 	mongostore.Header
 	Total int      `json:"total"`
@@ -21,7 +21,7 @@ type PaymentDue struct {
 	Cents   int    `json:"cents"`
 }
 
-// One execution is one document, and everything about it is committed together.
+// An execution is one document, so its state, events, timers and trace are committed atomically.
 func Example() {
 	ctx := context.Background()
 	store, done := exampleStore(mongostore.Config{}) // see Connect
@@ -39,14 +39,14 @@ func Example() {
 	check(store.Load(ctx, "order-1", &loaded))
 	fmt.Println(loaded.Status, loaded.Total, "version", loaded.Version)
 
-	whole, err := store.Inspect(ctx, "order-1") // the document, for operators and tests
+	whole, err := store.Inspect(ctx, "order-1") // the whole document, for operators and tests
 	check(err)
 	fmt.Printf("%s\n", whole.Data)
-	fmt.Printf("owes to %s: %s\n", whole.Outbox[0].TargetID, whole.Outbox[0].Event)
+	fmt.Printf("pending event for %s: %s\n", whole.Outbox[0].TargetID, whole.Outbox[0].Event)
 	fmt.Println("timer", whole.Timers[0].Path, whole.Timers[0].FireAt.Format(time.DateOnly))
 	// Output:
 	// NEW 4200 version 1
 	// {"id":"order-1","definition_id":"","status":"NEW","version":1,"total":4200,"items":null}
-	// owes to bill-7: {"order_id":"order-1","cents":4200}
+	// pending event for bill-7: {"order_id":"order-1","cents":4200}
 	// timer Pay.Wait 2030-01-01
 }

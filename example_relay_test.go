@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// A relay delivers what executions owe, in order. An execution that handles its own
-// entry consumes it in the same commit, by Changes.Acks: its effect is there once.
+// A relay delivers pending entries in order. An execution that handles its own entry acknowledges it in the
+// same commit with Changes.Acks, so the entry takes effect once.
 func Example_relay() {
 	ctx := context.Background()
 	clock := &mongostoretest.Clock{}
@@ -33,7 +33,7 @@ func Example_relay() {
 				return mongostore.Permanent(err)
 			}
 			res, err := store.CreateChild(ctx, e, &child, mongostore.Changes{})
-			fmt.Println("created", e.ChildID, "- was there:", res.Deduplicated)
+			fmt.Println("created", e.ChildID, "- already existed:", res.Deduplicated)
 			return err
 		},
 		Outbox: func(_ context.Context, e mongostore.OutboxEntry) error {
@@ -46,7 +46,7 @@ func Example_relay() {
 		Timer: func(ctx context.Context, t mongostore.Timer) error {
 			var o Order
 			_, err := store.Update(ctx, t.ExecutionID, &o, mongostore.UpdateOptions{EventID: t.EntryID()}, func(ch *mongostore.Changes) error {
-				if o.Status == "PACKING" { // it may have gone on while the timer was on its way
+				if o.Status == "PACKING" { // the status may have changed while the timer was in flight
 					o.Status = "LATE"
 				}
 				ch.Acks = []mongostore.Entry{t}
@@ -65,7 +65,7 @@ func Example_relay() {
 		clock.Advance(30 * time.Minute)
 	}
 	// Output:
-	// created order-1/parcel - was there: false
+	// created order-1/parcel - already existed: false
 	// delivered outbox:order-1:1 to bill-7 at attempt 1
 	// delivered: 1
 	// delivered outbox:order-1:1 to bill-7 at attempt 2
@@ -124,9 +124,8 @@ type Parcel struct {
 	Items []string `json:"items"`
 }
 
-// What executions owe is found by three sweeps: children to create, events to
-// deliver, timers that are due. Each is done first and acknowledged after, so a
-// relay that dies in between does it again: deduplicate by EntryID.
+// Three sweeps find pending entries: spawns, events and due timers. Deliver each entry before acknowledging
+// it. A crash in between causes a redelivery, so deduplicate by EntryID.
 func Example_sweeps() {
 	ctx := context.Background()
 	clock := &mongostoretest.Clock{}
@@ -147,7 +146,7 @@ func Example_sweeps() {
 		var child Parcel
 		check(e.Decode(&child))
 		child.Status = "NEW"
-		_, err := store.CreateChild(ctx, e, &child, mongostore.Changes{}) // twice makes one
+		_, err := store.CreateChild(ctx, e, &child, mongostore.Changes{}) // idempotent
 		check(err)
 		check(store.AckSpawn(ctx, e))
 		fmt.Println("created", child.ID, "of", child.ParentID, child.Items)
@@ -158,7 +157,7 @@ func Example_sweeps() {
 	for _, e := range events {
 		var due PaymentDue
 		check(e.Decode(&due))
-		fmt.Println("deliver to", e.TargetID, "as", e.EntryID(), due.Cents) // then ack
+		fmt.Println("deliver to", e.TargetID, "as", e.EntryID(), due.Cents) // deliver first, then acknowledge
 		check(store.AckOutbox(ctx, e))
 	}
 
@@ -191,7 +190,7 @@ func ExampleChanges_acks() {
 	check(err)
 	for _, t := range due {
 		_, err := store.Update(ctx, t.ExecutionID, &order, mongostore.UpdateOptions{EventID: t.EntryID()}, func(ch *mongostore.Changes) error {
-			if order.Status == "WAITING" { // it may have gone on since the sweep
+			if order.Status == "WAITING" { // the status may have changed since the sweep
 				order.Status = "EXPIRED"
 			}
 			ch.Acks = append(ch.Acks, t)

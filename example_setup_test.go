@@ -11,15 +11,15 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exampleStore gives an example a Store on a database of its own. A program has
-// mongostore.Connect, or mongostore.New on a client that it already has.
+// exampleStore returns a Store on a fresh database. A real program calls mongostore.Connect, or
+// mongostore.New with an existing client.
 func exampleStore(cfg mongostore.Config) (store *mongostore.Store, done func()) {
 	tb := &exampleTB{}
 	store, _ = newExampleStore(tb, mongotest.Standalone(tb), cfg)
 	return store, tb.cleanUp
 }
 
-// exampleReplicaSet is exampleStore where transactions work, and the client too.
+// exampleReplicaSet is like exampleStore, but supports transactions and also returns the client.
 func exampleReplicaSet() (store *mongostore.Store, client *mongo.Client, done func()) {
 	tb := &exampleTB{}
 	store, client = newExampleStore(tb, mongotest.ReplicaSet(tb), mongostore.Config{})
@@ -35,7 +35,7 @@ func newExampleStore(tb *exampleTB, server *mongotest.Server, cfg mongostore.Con
 	return store, client
 }
 
-// exampleProxy is exampleStore behind a proxy that can lose replies.
+// exampleProxy is like exampleStore, but connects through a proxy that can drop replies.
 func exampleProxy(cfg mongostore.Config) (store *mongostore.Store, proxy *mongotest.Proxy, done func()) {
 	tb := &exampleTB{}
 	server := mongotest.Standalone(tb)
@@ -52,8 +52,7 @@ func check(err error) {
 	}
 }
 
-// exampleTB is what an example has in place of a testing.TB: package mongotest
-// wants one, examples get none.
+// exampleTB is a minimal testing.TB, because package mongotest needs one and examples have none.
 type exampleTB struct {
 	testing.TB
 	cleanups []func()

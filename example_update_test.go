@@ -10,18 +10,18 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// Update is load, apply, commit, and all that again when another writer was first.
-// With an EventID an event that was handled before is skipped.
+// Update loads, applies a function and commits, and retries on a conflict. With an EventID, it skips an event
+// that was already processed.
 func ExampleStore_Update() {
 	ctx := context.Background()
 	store, done := exampleStore(mongostore.Config{})
 	defer done()
 
 	add := func(eventID string, cents int) (skipped bool) {
-		var order Order // each goroutine has a value of its own
+		var order Order // each goroutine needs its own value
 		opts := mongostore.UpdateOptions{EventID: eventID, Create: true}
 		res, err := store.Update(ctx, "order-1", &order, opts, func(ch *mongostore.Changes) error {
-			order.Status = "OPEN" // may run again: set everything from what order holds now
+			order.Status = "OPEN" // this function may run again, so derive everything from order
 			order.Total += cents
 			return nil
 		})
@@ -44,7 +44,7 @@ func ExampleStore_Update() {
 	// total 1000 version 10
 }
 
-// Shipment has a service beside its state: no database can keep that.
+// Shipment is an execution with a dependency that cannot be stored.
 type Shipment struct {
 	mongostore.Header
 	Items    []string `json:"items"`
@@ -58,8 +58,7 @@ func (s *Shipment) pack(item string) {
 	s.Position = s.locate(item)
 }
 
-// Update loads into the value, and what is not stored is zero then: services are set
-// first thing in the function.
+// Update zeroes the fields that are not stored, so set dependencies at the start of the function.
 func ExampleStore_Update_services() {
 	ctx := context.Background()
 	store, done := exampleStore(mongostore.Config{})
@@ -83,12 +82,12 @@ func ExampleStore_Update_services() {
 type Agent struct {
 	mongostore.Header
 	Owner string    `json:"owner"`
-	Until time.Time `json:"until"` // after that anybody may take over
+	Until time.Time `json:"until"` // after this time another worker may take over
 	Calls int       `json:"calls"`
 }
 
-// Exclusive work on one execution needs no lock: commit who owns it, and until
-// when, before the work begins. The version decides between two who try.
+// Exclusive work on an execution needs no lock: commit an owner and a deadline before starting. The
+// compare-and-swap on the version lets only one worker win.
 func Example_exclusiveWork() {
 	ctx := context.Background()
 	clock := &mongostoretest.Clock{}
@@ -109,7 +108,7 @@ func Example_exclusiveWork() {
 
 	fmt.Println("anna:", take("anna"))
 	fmt.Println("bert:", take("bert"))
-	clock.Advance(time.Minute) // anna has died meanwhile
+	clock.Advance(time.Minute) // anna has crashed, and her deadline passes
 	fmt.Println("bert:", take("bert"))
 	// Output:
 	// anna: true

@@ -13,55 +13,53 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// Header is what the store knows of an execution. Embed it by value in a struct of
-// yours, and a pointer to that struct is an Execution:
+// Header holds the fields of an execution that the store manages. Embed it by value in your own struct, and a
+// pointer to that struct is an Execution:
 //
 //	type Order struct {
 //		mongostore.Header
 //		Total int `json:"total"`
 //	}
 //
-// Its JSON stays flat. A copy of a loaded value commits like the original, and so does a
-// value that was decoded from elsewhere. The latter lacks what Load remembered, so its
-// commit may need one more round trip. A value belongs to one goroutine at a time.
+// The Header's fields are flattened into the struct's JSON. A copy of a loaded value commits like the
+// original. So does a value decoded from another source, but it lacks the state that Load caches, so its
+// commit may take one more round trip. A value is not safe for concurrent use.
 type Header struct {
-	// ID names the execution: not empty, UTF-8, without NUL.
+	// ID identifies the execution. It must be non-empty UTF-8 without NUL.
 	ID string `json:"id" bson:"id"`
 	// DefinitionID names the workflow or machine that the execution runs; may be empty.
 	DefinitionID string `json:"definition_id" bson:"definition_id"`
-	// ParentID is the execution that spawned this one; empty for a root.
+	// ParentID is the ID of the execution that spawned this one; empty for a root.
 	ParentID string `json:"parent_id,omitempty" bson:"parent_id,omitempty"`
 	// Status is any text your program chooses. One that is listed in
 	// Config.FinishedStatuses means that the execution is finished.
 	Status string `json:"status" bson:"status"`
 	// Outcome is any text your program chooses for how the execution ended; may be empty.
 	Outcome string `json:"outcome,omitempty" bson:"outcome,omitempty"`
-	// ActivePath is the node where the execution stands; may be empty.
+	// ActivePath is the path of the execution's current node; may be empty.
 	ActivePath string `json:"active_path,omitempty" bson:"active_path,omitempty"`
-	// Version counts commits. 0 has never been stored; only Commit and Load move it.
+	// Version counts commits; 0 means never stored. Only Commit and Load should change it.
 	Version int64 `json:"version" bson:"version"`
 
 	known known
 }
 
-// ExecutionHeader gives the Header itself, so that engines and fakes can work on
-// any Execution.
+// ExecutionHeader returns h, so that engines and fakes can work with any Execution.
 func (h *Header) ExecutionHeader() *Header { return h }
 
-// Execution is a pointer to a struct that embeds Header by value, directly or
-// through other structs. One goroutine at a time may use it.
+// Execution is a pointer to a struct that embeds Header by value, directly or through other structs. It is
+// not safe for concurrent use.
 type Execution interface{ ExecutionHeader() *Header }
 
 var (
 	headerType   = reflect.TypeFor[Header]()
-	checkedTypes sync.Map // reflect.Type -> error or nil
+	checkedTypes sync.Map // reflect.Type -> why the type is no valid Execution, or ""
 )
 
-// headerOf gives the header of exe, if exe can be committed and loaded.
-// Returns ErrInvalid if not.
+// headerOf returns the Header of exe, or ErrInvalid if exe is not a valid Execution.
 func headerOf(exe Execution) (*Header, error) {
 	if exe == nil {
-		return nil, invalid("Execution", "is nil")
+		return nil, invalid("Execution", "must not be nil")
 	}
 	v := reflect.ValueOf(exe)
 	t := v.Type()
@@ -73,27 +71,26 @@ func headerOf(exe Execution) (*Header, error) {
 		return nil, invalid("Execution", problem)
 	}
 	if v.IsNil() {
-		return nil, invalid("Execution", "is a nil "+t.String())
+		return nil, invalid("Execution", "must not be a nil "+t.String())
 	}
 	h := exe.ExecutionHeader()
 	if h == nil {
-		return nil, invalid("Execution", t.String()+" has an ExecutionHeader of its own that returns nil")
+		return nil, invalid("Execution", t.String()+" overrides ExecutionHeader and returns nil")
 	}
 	return h, nil
 }
 
-// known is what a Header remembers of its document between Load and Commit. It is plain data, so
-// that a copy of the value remembers the same and shares nothing that changes. It counts only while
-// the id and the version are the Header's.
+// documentCache is the state of the stored document that a Header keeps between Load and Commit. Copies of a
+// Header share only immutable data. The cache is valid only while its ID and version match the Header's.
 type known struct {
 	document.Known
 	id   string
-	open *openTry  // commits that are not known to have landed, the newest first
-	kept *keptText // the snapshot as it stands there; nil: not known
+	open *openTry  // commits with an unknown outcome, newest first
+	kept *keptText // the stored snapshot, or nil if unknown
 }
 
-// base gives what h remembers of its document. Of a value that was decoded from elsewhere that is
-// nothing, not even its version.
+// baseState returns the cached document state on which the next commit builds. A value decoded from another
+// source has none, not even a version.
 func (h *Header) base() document.Known {
 	switch {
 	case h.Version == 0:
@@ -104,7 +101,7 @@ func (h *Header) base() document.Known {
 	return h.known.Known
 }
 
-// landed moves the version in memory and remembers what stands in the document with the commit.
+// recordApplied increments the version in memory and caches the document state after the commit.
 func (h *Header) landed(a *attempt) {
 	h.Version = a.Old + 1
 	h.known = known{Known: a.Landed(), id: h.ID}
@@ -113,15 +110,15 @@ func (h *Header) landed(a *attempt) {
 	}
 }
 
-// openTry is a commit that ended without an answer. The list is never changed, only a new head is
-// put on it, so that copies of a Header may share it.
+// unresolvedCommit is a node in a list of commits with an unknown outcome. The list is immutable, so that
+// copies of a Header can share it.
 type openTry struct {
 	attempt attempt
 	digest  [32]byte
 	older   *openTry
 }
 
-// openTries gives the commits that are open for the current version.
+// unresolvedCommits returns the commits with an unknown outcome that start from h's current version.
 func (h *Header) openTries() *openTry {
 	if h.known.open == nil || h.known.open.attempt.Old != h.Version || h.known.open.attempt.ID != h.ID {
 		return nil
@@ -129,16 +126,16 @@ func (h *Header) openTries() *openTry {
 	return h.known.open
 }
 
-// remember puts an attempt that is open at the head of the tries, as it is at this moment.
+// addUnresolved puts a copy of the attempt at the head of h's unresolved commits, replacing any earlier copy.
 func (h *Header) remember(a *attempt) {
 	older := h.openTries().without(a.Mark)
 	h.known.open = &openTry{attempt: *a, digest: digest(a.Contents), older: older}
 }
 
-// forget takes an attempt out of the tries: it is known that it was not applied.
+// removeUnresolved removes an attempt that is known not to have been applied.
 func (h *Header) forget(a *attempt) { h.known.open = h.openTries().without(a.Mark) }
 
-// without is the list less one try.
+// without returns the list without the commit that has the given ID.
 func (o *openTry) without(id document.CommitID) *openTry {
 	switch {
 	case o == nil:
@@ -149,7 +146,7 @@ func (o *openTry) without(id document.CommitID) *openTry {
 	return &openTry{attempt: o.attempt, digest: o.digest, older: o.older.without(id)}
 }
 
-// has reports whether id is one of the tried ones.
+// has reports whether the list contains the commit ID.
 func (o *openTry) has(id document.CommitID) bool {
 	for ; o != nil; o = o.older {
 		if o.attempt.Mark == id {
@@ -159,7 +156,7 @@ func (o *openTry) has(id document.CommitID) bool {
 	return false
 }
 
-// find gives the try with the same contents.
+// find returns the unresolved commit whose contents have the given digest, or nil.
 func (o *openTry) find(digest [32]byte) *openTry {
 	for ; o != nil; o = o.older {
 		if o.digest == digest {
@@ -169,46 +166,47 @@ func (o *openTry) find(digest [32]byte) *openTry {
 	return nil
 }
 
-// Labeled is an Execution that can be listed by fields of its own, such as who has to act next:
+// Labeled is an Execution that can be listed by its own fields, such as its assignee:
 //
 //	func (c *Claim) ExecutionLabels() map[string]string {
 //		return map[string]string{"assignee": c.Assignee}
 //	}
 //
-// ListOptions.Labels finds executions by their labels, and Summary.Labels gives those of a row. To have the
-// method is all it takes, also by embedding a type that has it. With another signature it means nothing.
+// ListOptions.Labels filters executions by label, and Summary.Labels returns the labels of a row. A type only
+// needs to have the method, possibly through embedding. A method with another signature is ignored.
 //
-// Each Commit calls the method once, on the caller's goroutine, and writes the labels with the snapshot if they
-// have changed. An empty or nil map removes them all; the store keeps no map. The same value must always give the
-// same labels: what depends on the time of day is true at the commit, and no longer.
+// Each Commit calls the method once, on the caller's goroutine, and writes the labels with the snapshot if
+// they have changed. An empty or nil map removes all labels. The store does not retain the map. Labels must
+// depend only on the value: a label derived from the current time goes stale after the commit.
 //
-// A stored label that a non-empty map lacks is removed, unless it describes a snapshot member that the type does
-// not have, as after a newer release of the program: its key is the member's name, ignoring case and punctuation,
-// or its value is the member's value. To rule out that such a label is the type's own, Commit also calls the method
-// on a value decoded from the stored snapshot. Changes.ReplaceSnapshot removes these labels too.
+// A stored label missing from a non-empty map is removed, unless it describes a snapshot member that the type
+// lacks, such as one written by a newer release of the program. A label describes a member if its key is the
+// member's name, ignoring case and punctuation, or its value is the member's value. To rule out that the type
+// itself set such a label, Commit also calls the method on a value decoded from the stored snapshot.
+// Changes.ReplaceSnapshot removes these labels too.
 //
-// An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL;
-// Commit returns ErrInvalid for any other.
+// An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL.
+// Otherwise Commit returns ErrInvalid.
 //
-// An execution that was stored before its type had the method gets its labels with its next commit. A commit by a
-// type without the method, by an earlier release or by harel leaves the labels as they are, out of date or not.
+// An execution stored before its type had the method gets its labels on its next commit. A commit by a type
+// without the method, by an earlier release or by harel leaves the labels unchanged, even if stale.
 type Labeled interface {
 	Execution
-	// ExecutionLabels gives the labels by key.
+	// ExecutionLabels returns the execution's labels by key.
 	ExecutionLabels() map[string]string
 }
 
-// Labels gives the labels of the execution by key, in a map of the caller's own; nil: it has none.
+// Labels returns a copy of the execution's labels, or nil if it has none.
 func (s Summary) Labels() map[string]string { return s.labels.ByKey() }
 
-// The most that an execution has of labels, and a label of bytes.
+// Limits on the number of labels per execution, and on key and value sizes in bytes.
 const (
 	maxLabels     = 64
 	maxLabelKey   = 256
 	maxLabelValue = 1024
 )
 
-// addLabels asks exe for its labels. One that is not Labeled leaves those that are stored.
+// addLabels validates exe's labels and adds them to c. If exe is not Labeled, the stored labels are kept.
 func addLabels(c *document.Contents, exe Execution) error {
 	labeled, is := exe.(Labeled)
 	if !is {
@@ -259,8 +257,8 @@ func deleteKeys(from, keys map[string]string) {
 	}
 }
 
-// labelsOfText returns the labels that exe's type gives a snapshot. The method may panic there, because
-// a decoded value lacks whatever the program sets after a load.
+// labelsOfSnapshot decodes text into exe's type and returns its labels. It recovers from a panic in
+// ExecutionLabels, because a decoded value lacks the fields that the program sets after a load.
 func labelsOfText(exe Execution, text []byte) (labels map[string]string, ok bool) {
 	defer func() { ok = recover() == nil && ok }()
 	v, ok := mergeType(exe).Load(text)
@@ -272,7 +270,7 @@ func labelsOfText(exe Execution, text []byte) (labels map[string]string, ok bool
 
 func validLabels(field string, labels map[string]string) error {
 	if len(labels) > maxLabels {
-		return invalid(field, fmt.Sprintf("has %d labels, %d are allowed", len(labels), maxLabels))
+		return invalid(field, fmt.Sprintf("must have at most %d labels, got %d", maxLabels, len(labels)))
 	}
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		if err := validLabel(key, labels[key]); err != nil {
@@ -282,17 +280,18 @@ func validLabels(field string, labels map[string]string) error {
 	return nil
 }
 
-// validLabel says in its reason whether the key or the value is wrong: the field has the name of both.
+// validateLabel checks one label. The reason says whether the key or the value is invalid, because both have
+// the same field name.
 func validLabel(key, value string) error {
 	for _, part := range []struct {
-		name, text  string
-		least, most int
+		name, text         string
+		minBytes, maxBytes int
 	}{{"key", key, 1, maxLabelKey}, {"value", value, 0, maxLabelValue}} {
-		if len(part.text) < part.least || len(part.text) > part.most {
-			return invalid("", fmt.Sprintf("has a %s of %d bytes, %d to %d are allowed", part.name, len(part.text), part.least, part.most))
+		if len(part.text) < part.minBytes || len(part.text) > part.maxBytes {
+			return invalid("", fmt.Sprintf("%s must have %d to %d bytes, got %d", part.name, part.minBytes, part.maxBytes, len(part.text)))
 		}
 		if reason := mongox.TextProblem(part.text); reason != "" {
-			return invalid("", "has a "+part.name+" that "+reason)
+			return invalid("", part.name+" "+reason)
 		}
 	}
 	return nil

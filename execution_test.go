@@ -97,8 +97,8 @@ func TestTypesThatCannot(t *testing.T) {
 		exe  Execution
 		says string
 	}{
-		"nil":                             {nil, "is nil"},
-		"a nil pointer":                   {(*plainRun)(nil), "is a nil"},
+		"nil":                             {nil, "must not be nil"},
+		"a nil pointer":                   {(*plainRun)(nil), "must not be a nil"},
 		"a bare header":                   {&Header{}, "bare *Header"},
 		"a field that hides":              {&hidesField{}, "hidesField.Status hides Header.Status"},
 		"a JSON key that hides":           {&hidesJSON{}, `hidesJSON.State hides Header.Status in JSON`},
@@ -111,7 +111,7 @@ func TestTypesThatCannot(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			for range 2 { // the second answer comes from the cache
+			for range 2 { // the second result comes from the type cache
 				_, err := headerOf(c.exe)
 				require.ErrorIs(t, err, ErrInvalid)
 				require.ErrorContains(t, err, c.says)

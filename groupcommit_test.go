@@ -19,16 +19,16 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// crowd is a store whose commits wait for one that the test holds back, and then share a
+// groupFixture is a store whose commits queue behind one that the proxy holds back, and then share one
 // command.
 type crowd struct {
 	t      *testing.T
 	store  *Store
-	direct *Store // with a client of its own, for what others do
+	direct *Store // bypasses the proxy, to act as another writer
 	proxy  *mongotest.Proxy
-	held   chan struct{} // let the first go by closing it
+	held   chan struct{} // close it to release the first commit
 	first  <-chan done
-	timers chan *time.Timer // of the commits that wait for a shared command
+	timers chan *time.Timer // timeouts of the commits that wait for a shared command
 }
 
 type done struct {
@@ -36,10 +36,10 @@ type done struct {
 	err error
 }
 
-// patient commits wait for the first one however long it takes.
+// noTimeouts makes commits wait for the first one indefinitely.
 var patient = groupcommit.Config{Busy: time.Hour, Slow: time.Hour}
 
-// gather holds a commit back that has the only place. The others share as cfg says.
+// newGroupFixture holds back a commit in the only in-flight slot. Later commits are grouped according to cfg.
 func gather(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *crowd {
 	t.Helper()
 	client, database := server.Database(t)
@@ -90,7 +90,7 @@ func (c *crowd) timeOut(n int, id string) {
 	require.Eventually(c.t, read.Load, mongotest.Timeout, time.Millisecond)
 }
 
-// loaded is an execution that is there.
+// create commits a new execution and returns it.
 func (c *crowd) loaded(id string) *plainRun {
 	c.t.Helper()
 	run := &plainRun{Header{ID: id}}
@@ -99,7 +99,7 @@ func (c *crowd) loaded(id string) *plainRun {
 	return run
 }
 
-// stored loads an execution, whatever somebody did to its document.
+// load reads an execution from the store.
 func (c *crowd) stored(id string) *plainRun {
 	c.t.Helper()
 	var run plainRun
@@ -107,7 +107,7 @@ func (c *crowd) stored(id string) *plainRun {
 	return &run
 }
 
-// commit commits beside the test, and returns once so many wait in all.
+// commit starts a commit in a goroutine, and returns once at least waiting commits are queued.
 func (c *crowd) commit(ctx context.Context, run *plainRun, ch Changes, waiting int) <-chan done {
 	c.t.Helper()
 	got := make(chan done, 1)
@@ -126,7 +126,7 @@ func onBoth(t *testing.T, test func(t *testing.T, server *mongotest.Server)) {
 	}
 }
 
-// Each commit of a shared command is told its own outcome.
+// Each commit in a shared command gets its own result.
 func TestCommitsThatWaitShareACommand(t *testing.T) {
 	onBoth(t, func(t *testing.T, server *mongotest.Server) {
 		c := gather(t, server, patient)
@@ -164,8 +164,9 @@ func TestCommitsThatWaitShareACommand(t *testing.T) {
 		require.ErrorIs(t, (<-waiting["damaged"]).err, ErrDamaged)
 		n, err := c.direct.executions.CountDocuments(t.Context(), bson.D{{Key: "_id", Value: "gone"}})
 		require.NoError(t, err)
-		require.Zero(t, n, "what is gone is not made again")
-		// One for all; then the seen one again, both refused alone, null emptied and again.
+		require.Zero(t, n, "a deleted execution is not recreated")
+		// One shared update; a resend of "seen"; both rejected updates alone; the repair and resend of
+		// "null".
 		require.Equal(t, 1+1+2+2, c.proxy.Seen("update")-before)
 	})
 }
@@ -199,7 +200,7 @@ func TestTheReplyToASharedCommandIsLost(t *testing.T) {
 	})
 }
 
-// locked is an execution that a transaction holds until unlock.
+// createLocked creates an execution that a transaction locks until unlock is called.
 func (c *crowd) locked(id string) (run *plainRun, unlock func()) {
 	c.t.Helper()
 	run = c.loaded(id)
@@ -214,7 +215,7 @@ func (c *crowd) locked(id string) (run *plainRun, unlock func()) {
 	}
 }
 
-// landed waits until an execution is at version 2.
+// awaitApplied waits until an execution is at version 2.
 func (c *crowd) landed(id string) *plainRun {
 	c.t.Helper()
 	var run plainRun
@@ -222,8 +223,8 @@ func (c *crowd) landed(id string) *plainRun {
 	return &run
 }
 
-// onTop makes nine commits of others once an execution is at version 2: the document then
-// does not show any more whose that was.
+// overwriteCommitID waits for version 2, then commits until the document no longer holds that version's
+// commit ID.
 func (c *crowd) onTop(id string) {
 	c.t.Helper()
 	run := c.landed(id)
@@ -233,7 +234,7 @@ func (c *crowd) onTop(id string) {
 	}
 }
 
-// A document that a transaction has locked holds up the whole command.
+// A document locked by a transaction blocks the whole shared command.
 func TestWhatIsHeldUpByOthersGoesAlone(t *testing.T) {
 	t.Parallel()
 	c := gather(t, mongotest.ReplicaSet(t), patient)
@@ -258,7 +259,7 @@ func TestWhatIsHeldUpByOthersGoesAlone(t *testing.T) {
 	}
 	require.Empty(t, waits)
 	unlock()
-	err := (<-damaged).err // which its late answer could have overruled
+	err := (<-damaged).err // the late reply must not override this error
 	require.ErrorIs(t, err, ErrDamaged)
 	require.NotErrorIs(t, err, ErrUnknownOutcome)
 	require.NoError(t, (<-waits).err)
@@ -267,21 +268,20 @@ func TestWhatIsHeldUpByOthersGoesAlone(t *testing.T) {
 		in, err := c.direct.Inspect(t.Context(), id)
 		require.NoError(t, err)
 		require.EqualValues(t, 2, in.Summary.Version, id)
-		require.Len(t, in.Outbox, 1, "%s landed once", id)
+		require.Len(t, in.Outbox, 1, "the commit of %s is applied once", id)
 	}
 }
 
-// What has landed in a command that is held up is known by its answer, when the document
-// does not show it any more.
+// The late reply of a blocked command confirms a commit that the document no longer shows.
 func TestALateAnswerKnowsWhatTheDocumentDoesNotShow(t *testing.T) {
 	t.Parallel()
 	for name, meanwhile := range map[string]func(t *testing.T, c *crowd, id string){
-		"others have committed on top": func(_ *testing.T, c *crowd, id string) { c.onTop(id) },
+		"other writers committed later": func(_ *testing.T, c *crowd, id string) { c.onTop(id) },
 		"it was deleted": func(t *testing.T, c *crowd, id string) {
 			c.onTop(id)
 			require.NoError(t, c.direct.Delete(t.Context(), id, 3+document.Slots))
 		},
-		"another was made under its id": func(t *testing.T, c *crowd, id string) {
+		"it was recreated": func(t *testing.T, c *crowd, id string) {
 			c.landed(id)
 			require.NoError(t, c.direct.Delete(t.Context(), id, 2))
 			_, err := c.direct.Commit(t.Context(), c.loaded(id), Changes{})
@@ -306,7 +306,7 @@ func TestALateAnswerKnowsWhatTheDocumentDoesNotShow(t *testing.T) {
 	}
 }
 
-// Its late answer also knows what has not landed.
+// The late reply of a blocked command also proves that a commit was not applied.
 func TestALateAnswerTellsAConflictFromAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -337,36 +337,36 @@ func TestALateAnswerTellsAConflictFromAnUnknownOutcome(t *testing.T) {
 			require.Equal(t, want, (<-ours).err)
 			require.NoError(t, (<-waits).err)
 			_, err := crowd.store.Commit(t.Context(), run, Changes{})
-			require.Equal(t, want, err, "and it stays one")
+			require.Equal(t, want, err, "a repeated commit conflicts too")
 		})
 	}
 }
 
-// An update that names no commit in its filter could be applied twice: to the execution,
-// and to another one that was made under its id meanwhile.
+// An update without a commit ID in its filter could be applied twice: to the execution, and to one that was
+// recreated under its ID.
 func TestAnUpdateThatNamesNoCommitSharesNoCommand(t *testing.T) {
 	onBoth(t, func(t *testing.T, server *mongotest.Server) {
 		c := gather(t, server, patient)
 		c.loaded("o")
 		_, err := c.direct.executions.UpdateByID(t.Context(), "o", rawbson.Op("$unset", rawbson.Op("commits", "")))
-		require.NoError(t, err, "as harel writes it")
+		require.NoError(t, err, "remove the commit IDs, as in a harel document")
 		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer cancel()
 		_, err = c.store.Commit(ctx, c.stored("o"), Changes{})
-		require.NoError(t, err, "while there is no place")
+		require.NoError(t, err, "the commit does not wait for a free slot")
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
 	})
 }
 
-// Commits that hang must not hold up the others of the process.
+// A hanging commit must not block the process's later commits.
 func TestACommandThatTakesLongLosesItsPlace(t *testing.T) {
 	onBoth(t, func(t *testing.T, server *mongotest.Server) {
 		c := gather(t, server, groupcommit.Config{Busy: time.Nanosecond, Slow: time.Minute})
 		run := c.loaded("o")
 		for range 3 {
 			_, err := c.store.Commit(t.Context(), run, Changes{})
-			require.NoError(t, err, "while the first is on its way")
+			require.NoError(t, err, "while the first commit is in flight")
 		}
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
@@ -374,11 +374,11 @@ func TestACommandThatTakesLongLosesItsPlace(t *testing.T) {
 	})
 }
 
-// Those that wait already must not wait for commits that hang either.
+// A hanging commit must not block commits that are already queued.
 func TestWhoWaitsLongForAPlaceGoesWithoutOne(t *testing.T) {
 	onBoth(t, func(t *testing.T, server *mongotest.Server) {
 		c := gather(t, server, groupcommit.Config{Busy: time.Minute, Slow: 100 * time.Millisecond})
-		require.NoError(t, (<-c.commit(t.Context(), c.loaded("o"), Changes{}, 0)).err, "while the first is on its way")
+		require.NoError(t, (<-c.commit(t.Context(), c.loaded("o"), Changes{}, 0)).err, "while the first commit is in flight")
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
 	})

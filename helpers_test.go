@@ -21,7 +21,7 @@ func newOrder(id string) *order {
 	return &order{Header: mongostore.Header{ID: id, DefinitionID: "order", Status: "NEW"}}
 }
 
-// loadedOrder commits id if it is not there, and loads it.
+// loadedOrder loads order id, creating it first if it does not exist.
 func loadedOrder(t testing.TB, s *mongostore.Store, id string) *order {
 	t.Helper()
 	var o order
@@ -35,7 +35,7 @@ func loadedOrder(t testing.TB, s *mongostore.Store, id string) *order {
 	return &o
 }
 
-// newStore makes a store over client on a database, with indexes.
+// newStore returns a store on the given database, after running Setup.
 func newStore(t testing.TB, client *mongo.Client, database string, cfg mongostore.Config) *mongostore.Store {
 	t.Helper()
 	cfg.Database = database

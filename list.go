@@ -15,30 +15,30 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// ListOptions filter a listing; what is left zero does not filter.
+// ListOptions filters a listing. Zero fields do not filter.
 type ListOptions struct {
-	// DefinitionID, ParentID and IDPrefix match exactly, IDPrefix the id's beginning.
+	// DefinitionID and ParentID match exactly; IDPrefix matches the start of the ID.
 	DefinitionID, ParentID, IDPrefix string
-	// Statuses lists those in any of them; nil: all; empty and not nil: none.
+	// Statuses selects executions with any of these statuses. Nil selects all; an empty non-nil slice selects
+	// none.
 	Statuses []string
-	// Labels lists executions that have each of these labels: see Labeled.
+	// Labels selects executions that have all of these labels; see Labeled.
 	Labels map[string]string
-	// RootsOnly leaves out executions with a parent.
+	// RootsOnly excludes executions that have a parent.
 	RootsOnly bool
-	// UpdatedBefore and FinishedBefore leave out those that were updated or finished
-	// at that time or later, or for which that is not known. They cost what the other
-	// filters match.
+	// UpdatedBefore and FinishedBefore select executions known to have been updated or finished before that
+	// time. Their cost is proportional to the number of executions that the other filters match.
 	UpdatedBefore, FinishedBefore time.Time
-	// Limit is the most items on a page. 0 is 100; negative is refused.
+	// Limit is the maximum number of items per page. 0 means 100. It must not be negative.
 	Limit int
-	// Cursor is the Next of the page before; empty: the first page.
+	// Cursor is the Next of the previous page, or empty for the first page.
 	Cursor string
 }
 
-// Page is one page of a listing, in the order of ids.
+// Page is one page of a listing, ordered by ID.
 type Page struct {
 	Items []Summary
-	// Next is the cursor of the next page; empty: this is the last.
+	// Next is the cursor of the next page, or empty on the last page.
 	Next string
 }
 
@@ -47,10 +47,9 @@ type Page struct {
 type Summary struct {
 	ID, DefinitionID, ParentID, Status, Outcome, ActivePath string
 	Version                                                 int64
-	// UpdatedAt and FinishedAt are by the clock of the store that wrote them; zero if
-	// not known.
+	// UpdatedAt and FinishedAt come from the clock of the store that wrote them. They are zero if unknown.
 	UpdatedAt, FinishedAt time.Time
-	// Err is a *DamagedError if only the ID is sure, else nil.
+	// Err is a *DamagedError if the document is unreadable, and only ID is set then. Otherwise it is nil.
 	Err error
 
 	labels document.Labels
@@ -58,16 +57,17 @@ type Summary struct {
 
 const (
 	defaultLimit = 100
-	maxLimit     = 1 << 30 // the server counts in 32 bits
+	maxLimit     = 1 << 30 // the server takes 32-bit limits
 )
 
-// List gives one page. Every execution that exists throughout appears exactly once
-// over the pages, whatever is added or deleted meanwhile; a page costs what it
-// returns, however far on it is. A damaged document has its row too, with Err.
-// Documents that harel wrote are filled from their snapshot; where it wrote last,
-// run Adopt before filtering by anything but DefinitionID and IDPrefix.
-// Returns ErrInvalid if opts make no sense, or the cursor is broken or belongs to
-// another filter.
+// List returns one page of executions. An execution that exists during the whole listing appears exactly
+// once, regardless of concurrent inserts and deletes. The cost of a page depends on its size, not on its
+// position. A damaged document is returned as a row with Err set.
+//
+// Rows for documents that harel wrote are filled from the snapshot. If harel wrote last, run Adopt before
+// filtering by anything but DefinitionID and IDPrefix.
+//
+// Returns ErrInvalid if opts is invalid, or the cursor is malformed or belongs to another filter.
 func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 	limit, err := validLimit("ListOptions.Limit", opts.Limit)
 	if err != nil {
@@ -92,8 +92,8 @@ func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 	return page, nil
 }
 
-// All is List over all pages; opts.Limit is the size of the pages it reads and
-// opts.Cursor where it begins. An error ends it; a damaged document does not.
+// All iterates over all pages of List, starting at opts.Cursor, with opts.Limit as the page size. An error
+// ends the iteration; a damaged document does not.
 func (s *Store) All(ctx context.Context, opts ListOptions) iter.Seq2[Summary, error] {
 	return func(yield func(Summary, error) bool) {
 		for {
@@ -116,7 +116,7 @@ func (s *Store) All(ctx context.Context, opts ListOptions) iter.Seq2[Summary, er
 
 func validLimit(field string, limit int) (int, error) {
 	if limit < 0 {
-		return 0, invalid(field, "is negative")
+		return 0, invalid(field, "must not be negative")
 	}
 	return min(cmp.Or(limit, defaultLimit), maxLimit), nil
 }
@@ -138,14 +138,14 @@ func (o ListOptions) validate() error {
 		return err
 	}
 	if o.RootsOnly && o.ParentID != "" {
-		return invalid("ListOptions.RootsOnly", "excludes ParentID")
+		return invalid("ListOptions.RootsOnly", "must not be combined with ParentID")
 	}
 	return nil
 }
 
-// digest tells the cursors of different filters apart.
+// digest hashes the filter, so that a cursor from another filter can be rejected.
 func (o ListOptions) digest() []byte {
-	labels := "" // so that without them a cursor of an older release goes on
+	labels := "" // omitted when empty, so that cursors from earlier releases stay valid
 	if len(o.Labels) > 0 {
 		labels = fmt.Sprintf(" %q", o.Labels)
 	}
@@ -153,8 +153,8 @@ func (o ListOptions) digest() []byte {
 		o.UpdatedBefore.UnixMicro(), o.FinishedBefore.UnixMicro(), labels)
 }
 
-// rows reads until there are enough or no more: rows that harel wrote are filtered here, so one query
-// may not fill the page.
+// readRows reads until it has want rows or the listing ends. One query may not suffice, because rows that
+// harel wrote are filtered on the client.
 func (s *Store) rows(ctx context.Context, opts ListOptions, after string, want int) ([]Summary, error) {
 	if opts.Statuses != nil && len(opts.Statuses) == 0 {
 		return nil, nil
@@ -164,7 +164,7 @@ func (s *Store) rows(ctx context.Context, opts ListOptions, after string, want i
 		Labels: opts.Labels, RootsOnly: opts.RootsOnly, UpdatedBefore: opts.UpdatedBefore, FinishedBefore: opts.FinishedBefore,
 	}
 	var items []Summary
-	for missing := want; ; missing = max(want-len(items), defaultLimit) { // many that do not match: no more small steps
+	for missing := want; ; missing = max(want-len(items), defaultLimit) { // after rows were filtered out, avoid many small queries
 		docs, err := s.find(ctx, listing.Rows(after, missing))
 		if err != nil {
 			return nil, err
@@ -184,7 +184,7 @@ func (s *Store) rows(ctx context.Context, opts ListOptions, after string, want i
 	}
 }
 
-// summarize makes a row of a document, from its snapshot where harel wrote it.
+// summarize returns the listing row of a document, using the snapshot if harel wrote the document.
 func summarize(r *document.Reader) Summary {
 	version, row, labels := r.Version(), r.Row(), r.Labels()
 	if err := damageOf(r); err != nil {
@@ -204,8 +204,7 @@ func timeOrZero(seconds *float64) time.Time {
 	return document.Time(*seconds)
 }
 
-// reportDamage tells Config.OnDamaged of a document that was passed over; another error, or none, is
-// no damage.
+// reportDamage passes err to Config.OnDamaged if it is a *DamagedError.
 func (s *Store) reportDamage(err error) {
 	if damage, ok := err.(*DamagedError); ok {
 		s.cfg.OnDamaged(damage)

@@ -2,10 +2,9 @@ package mongostore
 
 import "strings"
 
-// Node paths become field names of the timers sub-document. A dot would be a path
-// operator there, so it becomes U+FF0E, as harel writes it. What else would trip
-// over MongoDB or over that rule is escaped by U+FF3C and a letter, so that
-// decodePath(encodePath(p)) == p for every path:
+// Timer paths become field names in the timers subdocument. MongoDB treats a dot as a path separator, so a
+// dot is stored as U+FF0E, as in harel. Other problematic characters are escaped with U+FF3C and a letter, so
+// that decodePath(encodePath(p)) == p for every path:
 //
 //	.            U+FF0E
 //	U+FF0E       U+FF3C d
@@ -13,14 +12,13 @@ import "strings"
 //	leading $    U+FF3C s
 //	empty path   U+FF3C z
 //
-// Keys that harel wrote decode as harel means them: U+FF3C before anything else is
-// itself.
+// Keys written by harel decode to the same path as in harel: U+FF3C before any other character is literal.
 const (
 	dotKey    = "\uFF0E"
 	escapeKey = "\uFF3C"
 )
 
-// encodePath gives the field name of a timer.
+// encodePath returns the field name under which a timer is stored.
 func encodePath(path string) string {
 	if path == "" {
 		return escapeKey + "z"
@@ -34,12 +32,12 @@ func encodePath(path string) string {
 	return pathEncoder.Replace(path)
 }
 
-// isPlain reports whether path has nothing to escape, so that harel uses the same field name.
+// isPlainPath reports whether path has nothing to escape, so that harel uses the same field name.
 func isPlain(path string) bool {
 	return path != "" && path[0] != '$' && !strings.Contains(path, dotKey) && !strings.Contains(path, escapeKey)
 }
 
-// decodePath gives the path of a timer that stands under a field name.
+// decodePath returns the path of the timer stored under the field name key.
 func decodePath(key string) string {
 	if !strings.Contains(key, dotKey) && !strings.Contains(key, escapeKey) {
 		return key
@@ -58,8 +56,8 @@ var (
 	pathDecoder = strings.NewReplacer(escapeKey+"e", escapeKey, escapeKey+"d", dotKey, dotKey, ".")
 )
 
-// pathNames are the field names that a timer of path may stand under: the store's own first, then
-// harel's where that is another.
+// timerFieldNames returns the field names under which a timer may be stored: the store's own, then harel's if
+// it differs.
 func pathNames(path string) []string {
 	names := []string{encodePath(path)}
 	if other := harelName(path); other != "" {
@@ -68,14 +66,14 @@ func pathNames(path string) []string {
 	return names
 }
 
-// harelName gives the field name that harel uses for path, where it is another than the store's and
-// means the same, so that such a timer is found, armed anew and cancelled too; empty: there is none.
+// harelFieldName returns harel's field name for path if it differs from the store's and decodes to the same
+// path, and "" otherwise. It lets the store find, re-arm and cancel timers that harel wrote.
 func harelName(path string) string {
 	if isPlain(path) {
 		return ""
 	}
 	name := strings.ReplaceAll(path, ".", dotKey)
-	positional := name == "$" || strings.HasPrefix(name, "$[") // these the server refuses in an update
+	positional := name == "$" || strings.HasPrefix(name, "$[") // the server rejects positional operators as field names
 	if positional || name == encodePath(path) || decodePath(name) != path {
 		return ""
 	}

@@ -31,10 +31,10 @@ func TestKeysThatHarelWroteDecodeAsItMeansThem(t *testing.T) {
 	t.Parallel()
 	for key, path := range map[string]string{"$x": "$x", "a＼b": "a＼b", "＼": "＼", "$x．y": "$x.y"} {
 		require.Equal(t, path, decodePath(key))
-		require.Equal(t, key, harelName(path), "the store has another name for the same path")
+		require.Equal(t, key, harelName(path), "harel's field name differs from the store's")
 	}
 	for _, path := range []string{"A", "Fork.A", "a．b", "$", "$[]", ""} {
-		require.Empty(t, harelName(path), "harel has no other name that means %q", path)
+		require.Empty(t, harelName(path), "harel has no separate field name for %q", path)
 	}
 }
 
@@ -55,18 +55,18 @@ func FuzzPathsComeBack(f *testing.F) {
 	f.Fuzz(func(t *testing.T, path string) {
 		key := encodePath(path)
 		if got := decodePath(key); got != path {
-			t.Fatalf("%q became %q and came back as %q", path, key, got)
+			t.Fatalf("%q encodes to %q, which decodes to %q", path, key, got)
 		}
 		if key == "" || strings.Contains(key, ".") || strings.HasPrefix(key, "$") {
-			t.Fatalf("%q became %q, which MongoDB would not take", path, key)
+			t.Fatalf("%q encodes to %q, which is not a valid field name", path, key)
 		}
 		if other := harelName(path); other != "" && (decodePath(other) != path || other == key) {
-			t.Fatalf("harel's name %q does not mean %q", other, path)
+			t.Fatalf("%q is not a separate harel field name for %q", other, path)
 		}
 	})
 }
 
-// FuzzTheServerTakesPaths arms, reads and deletes a timer under every path.
+// FuzzServerAcceptsPaths arms, reads and deletes a timer under every path.
 func FuzzTheServerTakesPaths(f *testing.F) {
 	client, database := mongotest.Standalone(f).Database(f)
 	s, err := New(client, Config{Database: database})
@@ -77,21 +77,21 @@ func FuzzTheServerTakesPaths(f *testing.F) {
 	at := document.Time(1_800_000_000.123456)
 	f.Fuzz(func(t *testing.T, path string) {
 		if !utf8.ValidString(path) || strings.Contains(path, "\x00") {
-			return // refused, see the contract suite
+			return // Commit rejects such paths, as tests/store checks
 		}
 		ctx := t.Context()
 		o := &struct{ Header }{Header{ID: "x-" + bson.NewObjectID().Hex()}}
 		if _, err := s.Commit(ctx, o, Changes{}); err != nil {
 			t.Fatal(err)
 		}
-		for range 2 { // arming again must not make another one
+		for range 2 { // re-arming must not create a second timer
 			if _, err := s.Commit(ctx, o, Changes{Timers: []TimerOp{{Path: path, FireAt: at}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		in, err := s.Inspect(ctx, o.ID)
 		if err != nil || len(in.Timers) != 1 || in.Timers[0].Path != path || !in.Timers[0].FireAt.Equal(at) {
-			t.Fatalf("%q came back as %v, %v", path, in, err)
+			t.Fatalf("timer %q was read back as %v, %v", path, in, err)
 		}
 		if err := s.DeleteTimer(ctx, in.Timers[0]); err != nil {
 			t.Fatal(err)

@@ -14,18 +14,18 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 )
 
-// Load reads the execution into exe, which is zeroed first, once a document was
-// found: unexported fields too, so that nothing of what exe held before is left, but
-// locks stay as they are. The Header is filled from the document's own fields. One round trip;
-// joins a session in ctx. While a replica set changes its primary it may show an
-// earlier version, which a Commit then conflicts with; with the default WriteConcern
-// never one that is rolled back. A standalone may show a commit some milliseconds before
-// its journal has it, and lose it if it is killed then.
-// exe keeps the JSON text of its snapshot in memory, so that the next Commit can leave in it
-// what exe's type does not have.
-// Returns ErrNotFound if there is no execution with the id; exe is then untouched.
+// Load reads execution id into exe in one round trip, joining any session in ctx. If the document exists, exe
+// is zeroed first, including unexported fields but not locks. The Header is filled from the document's own
+// fields. exe keeps the snapshot's JSON text in memory, so that the next Commit can preserve members that
+// exe's type lacks.
+//
+// During a failover Load may return an earlier version, with which a Commit then conflicts. With the default
+// WriteConcern it never returns a version that is rolled back. A standalone may show a commit a few
+// milliseconds before journaling it, and lose it if it crashes then.
+//
+// Returns ErrNotFound, leaving exe unchanged, if the execution does not exist.
 // Returns ErrDamaged if the document cannot be read.
-// Returns ErrInvalid if exe cannot be an Execution or id is not valid.
+// Returns ErrInvalid if exe is not a valid Execution or id is invalid.
 func (s *Store) Load(ctx context.Context, id string, exe Execution) error {
 	h, err := headerOf(exe)
 	if err != nil {
@@ -38,15 +38,17 @@ func (s *Store) Load(ctx context.Context, id string, exe Execution) error {
 	return s.fill(exe, h, id, doc)
 }
 
-// LoadForEvent is Load, and tells in the same trip whether the event has been
-// handled: seen is true while its id is among the newest Config.ProcessedMax. The
-// ids themselves stay on the server. Who is told true may forget the event: it is then as
-// durable as an acknowledged commit, for which a second trip waits. That one is an update of
-// nothing: who may only read gets the server's refusal, and can ask IsProcessed. Joins a
-// session in ctx; there is no second trip then.
-// Returns ErrNotFound if there is no execution with the id; exe is then untouched.
+// LoadForEvent is like Load, and reports in the same round trip whether eventID is among the execution's
+// latest Config.ProcessedMax processed events. The IDs themselves are not transferred.
+//
+// If seen is true, the caller may discard the event: a second round trip has waited until the record is as
+// durable as an acknowledged commit. That round trip is a no-op update, so the server rejects it for a
+// read-only user, who can call IsProcessed instead. LoadForEvent joins any session in ctx, and then skips the
+// second round trip.
+//
+// Returns ErrNotFound, leaving exe unchanged, if the execution does not exist.
 // Returns ErrDamaged if the document cannot be read.
-// Returns ErrInvalid if exe cannot be an Execution or an id is not valid.
+// Returns ErrInvalid if exe is not a valid Execution or an ID is invalid.
 func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execution) (seen bool, err error) {
 	if err := validText("eventID", eventID); err != nil {
 		return false, err
@@ -64,10 +66,10 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 		if seen = document.HasHandled(doc); seen && !inSession {
 			still, err := s.touch(outside(ctx), document.Handled(id, eventID), id)
 			if err != nil {
-				return false, wrapErr("wait for processed events of", id, err)
+				return false, wrapErr("confirm processed event of", id, err)
 			}
 			if !still {
-				continue // a server that was killed meanwhile has lost it
+				continue // a server crash lost the commit since the read
 			}
 		}
 		if err := s.fill(exe, h, id, doc); err != nil {
@@ -77,10 +79,9 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 	}
 }
 
-// IsProcessed reports whether the execution has handled the event, as far as it
-// remembers (Config.ProcessedMax). An unknown id is false. One round trip; joins a
-// session in ctx.
-// Returns ErrInvalid if an id is not valid.
+// IsProcessed reports whether eventID is among the execution's latest Config.ProcessedMax processed events.
+// It returns false if the execution does not exist. It takes one round trip and joins any session in ctx.
+// Returns ErrInvalid if an ID is invalid.
 func (s *Store) IsProcessed(ctx context.Context, id, eventID string) (bool, error) {
 	if err := cmp.Or(validText("id", id), validText("eventID", eventID)); err != nil {
 		return false, err
@@ -89,7 +90,7 @@ func (s *Store) IsProcessed(ctx context.Context, id, eventID string) (bool, erro
 	return found, wrapErr("read processed events of", id, err)
 }
 
-// read gives some fields of the document of an execution, for an operation that errors name.
+// readFields reads the given fields of an execution's document. op names the operation in errors.
 func (s *Store) read(ctx context.Context, op, id string, fields any) (bson.Raw, error) {
 	if err := validText("id", id); err != nil {
 		return nil, err
@@ -101,7 +102,7 @@ func (s *Store) read(ctx context.Context, op, id string, fields any) (bson.Raw, 
 	return doc, wrapErr(op, id, err)
 }
 
-// fill decodes the snapshot into exe and its Header from the document.
+// decodeExecution decodes the snapshot in doc into exe, and fills h from the document's fields.
 func (s *Store) fill(exe Execution, h *Header, id string, doc bson.Raw) error {
 	r := document.Read(id, doc)
 	if r.IsStub() {
@@ -115,7 +116,7 @@ func (s *Store) fill(exe Execution, h *Header, id string, doc bson.Raw) error {
 	target := reflect.ValueOf(exe).Elem()
 	codec.Clear(target)
 	if err := s.decode(data, text, exe); err != nil {
-		codec.Clear(target) // half an execution must not be committed
+		codec.Clear(target) // a partly decoded execution must not be committed
 		return undecodable(id, "data", exe, text && json.Valid(data), err)
 	}
 	k := known{Known: r.Known(version), id: id}

@@ -16,24 +16,25 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Setup makes the collections and their indexes, and the collection bell, by which processes
-// wake each other. It is idempotent, safe from many processes at once, and leaves indexes of
-// others alone; those of earlier releases it replaces where it has to, the new one first. An
-// index with the same keys and options under another name serves as well. Without Setup
-// everything works, slower, as long as the collection has no collation: with one, a call may
-// find, or delete, the execution whose id only looks the same.
+// Setup creates the collections and their indexes, including the bell collection through which processes
+// notify each other. It is idempotent and safe to call from many processes at once. It leaves other indexes
+// alone, accepts an index with the same keys and options under another name, and replaces outdated indexes of
+// earlier releases, building the new one first.
 //
-// On a collection that has many documents already the indexes take their time, minutes
-// for millions. Config.OpTimeout does not end them; a deadline of ctx or a Timeout of
-// the client does, and then the server throws away what it has built.
-// A replica set builds them on every member that votes and holds data: while one of those
-// is down, only the end of ctx ends the wait.
+// Without Setup the store works, more slowly, provided that the collection has no collation. With a
+// collation, a call may find or delete an execution whose ID merely collates as equal.
 //
-// It leaves what processes must agree on in the collection of the counters, and warns in the
-// log if the last one that did so had something else: see Config.
-// Returns ErrInvalid, naming collection, index and difference, if an index has the
-// name of one that is needed, or its keys and filter, and is another; or if a collection
-// has a collation that does not compare ids byte by byte.
+// Building indexes on an existing collection takes minutes for millions of documents. Config.OpTimeout does
+// not apply to the build. A deadline of ctx or the client's Timeout does, and the server then discards the
+// partial indexes. A replica set builds them on every data-bearing voting member; while one is down, Setup
+// waits until ctx ends.
+//
+// Setup records the settings that processes must agree on in the counters collection, and logs a warning if
+// they differ from those recorded last; see Config.
+//
+// Returns ErrInvalid, naming the collection, index and difference, if an existing index has the name, or the
+// keys and filter, of a required index but differs from it; or if a collection has a collation that does not
+// compare IDs bytewise.
 func (s *Store) Setup(ctx context.Context) error {
 	ctx, err := refuseTransaction(ctx)
 	if err != nil {
@@ -52,7 +53,7 @@ func (s *Store) Setup(ctx context.Context) error {
 	return nil
 }
 
-// setupErr makes a mismatch of the store's kind of error.
+// wrapSetupErr converts an index mismatch to a *ValidationError, and wraps any other error.
 func setupErr(coll *mongo.Collection, err error) error {
 	var m *indexes.Mismatch
 	if errors.As(err, &m) {
@@ -67,23 +68,24 @@ func (s *Store) createCollection(ctx context.Context, coll *mongo.Collection) er
 	return indexes.CreateCollection(ctx, coll)
 }
 
-// makeBell goes without where it may not make the collection: then relays poll.
+// createNotifierCollection creates the bell collection. A failure is only logged, because relays can poll
+// instead.
 func (s *Store) makeBell(ctx context.Context) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
 	if err := s.bell.Make(ctx); err != nil {
-		s.cfg.Logger.Info("mongostore: the collection by which processes wake each other cannot be made, relays will poll", "error", err)
+		s.cfg.Logger.Info("mongostore: failed to create the notification collection; relays will poll", "error", err)
 	}
 }
 
-// Processes that share a database must agree on some of Config, and cannot see each other.
-// So Setup leaves what it was given beside the counters, and whoever finds something else
-// there says so. Nothing depends on it: who may not read or write it works all the same.
+// Processes that share a database must agree on parts of Config. Setup stores these settings in the counters
+// collection, and a process that finds different ones logs a warning. The check is advisory: a process
+// without the privileges for it still works.
 
-// settingsID is the document in the collection of the counters.
+// settingsID is the _id of the settings document in the counters collection.
 const settingsID = "settings"
 
-// settings are what processes must agree on, as stored.
+// sharedSettings returns the settings that processes must agree on, in their stored form.
 func (s *Store) settings() bson.D {
 	kinds := bson.A{}
 	for _, kind := range []document.Kind{document.Outbox, document.Spawns, document.Timers} {
@@ -115,8 +117,8 @@ func (s *Store) settings() bson.D {
 	}
 }
 
-// leaveSettings stores the settings, and compares them with those that stood there. The last few that were
-// stored stay beside them, for cmd/mongostore: it sees whether processes take turns with different ones.
+// recordSettings stores the shared settings and compares them with the previous ones. It also keeps the last
+// ten, so that cmd/mongostore can detect processes that alternate between different settings.
 func (s *Store) leaveSettings(ctx context.Context) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
@@ -124,12 +126,12 @@ func (s *Store) leaveSettings(ctx context.Context) {
 	last := bson.D{{Key: "$each", Value: bson.A{append(own[:len(own):len(own)], bson.E{Key: "at", Value: s.now()})}}, {Key: "$slice", Value: -10}}
 	update := bson.D{{Key: "$set", Value: own}, {Key: "$push", Value: rawbson.Op("set_up", last)}}
 	before, err := s.counters.FindOneAndUpdate(ctx, document.ByID(settingsID), update, options.FindOneAndUpdate().SetUpsert(true)).Raw()
-	if err == nil { // else there were none, or they are not to be had
+	if err == nil { // otherwise there were no previous settings, or they are inaccessible
 		s.compareSettings(before)
 	}
 }
 
-// lookAtSettings compares the settings with those that Setup left.
+// checkSettings compares the store's settings with those that Setup recorded.
 func (s *Store) lookAtSettings(ctx context.Context) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
@@ -138,39 +140,41 @@ func (s *Store) lookAtSettings(ctx context.Context) {
 	}
 }
 
-// compareSettings warns of what differs. What another release does not store does not.
+// compareSettings logs a warning if a stored setting differs. It ignores settings that another release did
+// not store.
 func (s *Store) compareSettings(stored bson.Raw) {
 	own := rawbson.Must(s.settings())
 	var differs []string
 	for e := range rawbson.Elements(own) {
 		there := stored.Lookup(e.Key())
 		if !rawbson.Missing(there) && !there.Equal(e.Value()) {
-			differs = append(differs, fmt.Sprintf("%s is %s here and was %s", e.Key(), e.Value(), there))
+			differs = append(differs, fmt.Sprintf("%s is %s here but stored as %s", e.Key(), e.Value(), there))
 		}
 	}
 	if len(differs) > 0 {
-		s.cfg.Logger.Warn("mongostore: another process was set up with a Config that differs where all must agree: "+
-			"timers and events may wait for ever, until Adopt is called by one that is right", "collection", s.executions.Name(), "differs", strings.Join(differs, "; "))
+		s.cfg.Logger.Warn("mongostore: another process was set up with an incompatible Config; "+
+			"timers and events may stay undelivered until a correctly configured process calls Adopt", "collection", s.executions.Name(), "differs", strings.Join(differs, "; "))
 	}
 }
 
-// adoptBatch is the most documents that Adopt reads and writes at a time.
+// adoptBatchSize is the maximum number of documents that Adopt reads and writes at a time.
 const adoptBatch = 200
 
-// Adopt gives the documents that harel wrote, or wrote last, the fields of the
-// store: those that List filters by, from the snapshot, and the times by which
-// timers, a relay and Purge find them. It repairs these fields where they are damaged, and
-// tells Config.OnDamaged of every document that cannot be read. Labels, which no snapshot
-// tells, stay as they are. It returns how many documents it changed. It walks the whole collection in batches, is safe while
-// writers run, and may be called again at any time: once after the last harel writer
-// has stopped, from time to time while there is one.
+// Adopt adds the store's own fields to documents that harel created or wrote last, and returns the number of
+// documents changed. These are the fields that List filters by, taken from the snapshot, and the times by
+// which timer sweeps, relays and Purge find a document. Adopt also repairs these fields if they are damaged,
+// and reports each unreadable document to Config.OnDamaged. Labels are not changed, because they cannot be
+// derived from a snapshot.
+//
+// Adopt scans the whole collection in batches, is safe while writers run, and may be repeated at any time.
+// Call it periodically while harel writes to the database, and once after it has stopped.
 // Returns ErrInvalid if ctx has an open transaction.
 func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	ctx, err := refuseTransaction(ctx)
 	if err != nil {
 		return 0, err
 	}
-	if _, err := s.soundNow(); err != nil { // it becomes times of documents
+	if _, err := s.soundNow(); err != nil { // the current time is stored in documents
 		return 0, err
 	}
 	var changed int64
@@ -191,7 +195,7 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	}
 }
 
-// adopt writes what is missing or untrue, one update for each document.
+// adoptBatch sets the missing or stale fields of docs, with one update per document.
 func (s *Store) adopt(ctx context.Context, docs []bson.Raw) (changed int64, err error) {
 	writes := make([]mongo.WriteModel, 0, len(docs))
 	for _, doc := range docs {
@@ -208,7 +212,7 @@ func (s *Store) adopt(ctx context.Context, docs []bson.Raw) (changed int64, err 
 	return changed, err
 }
 
-// reportUnreadable tells of a document that a sweep or a listing goes past.
+// reportUnreadable calls Config.OnDamaged if a sweep or listing would skip doc.
 func (s *Store) reportUnreadable(doc bson.Raw) {
 	r := document.ReadFound(doc)
 	if r.IsStub() && doc.Lookup("outbox").Type == 0 {
@@ -225,7 +229,7 @@ func (s *Store) reportUnreadable(doc bson.Raw) {
 	if doc.Lookup("data").Type != 0 {
 		if data, text := r.Snapshot(); text {
 			if _, err := document.RowOf(data); err != nil {
-				r.Damaged("data", "is not JSON of an execution")
+				r.Damaged("data", "is not a valid JSON snapshot")
 			}
 		}
 	}

@@ -25,7 +25,7 @@ func TestSlowServer(t *testing.T) {
 	mongotest.FailCommand(t, node.Client(), mongotest.FailPoint{
 		Commands: []string{"insert", "update", "findAndModify"}, AppName: "slow", Block: 2 * time.Second,
 	})
-	var scenarios sync.WaitGroup // they only wait, so they need no slots of -parallel
+	var scenarios sync.WaitGroup // the scenarios mostly sleep, so they should not use up -parallel slots
 	for name, scenario := range map[string]func(t *testing.T, fast, slow *mongostore.Store, proxy *mongotest.Proxy){
 		"Drain": drainsSlowly, "Run": runsSlowly, "CancelledTimer": repairsSlowly, "LostReply": resolvesSlowly,
 	} {
@@ -44,7 +44,7 @@ func TestSlowServer(t *testing.T) {
 	scenarios.Wait()
 }
 
-// commitEvents makes n executions with one event each.
+// commitEvents creates n executions with one event each.
 func commitEvents(t *testing.T, store *mongostore.Store, n int) {
 	t.Helper()
 	for i := range n {
@@ -53,7 +53,7 @@ func commitEvents(t *testing.T, store *mongostore.Store, n int) {
 	}
 }
 
-// eventRelay makes a relay with default settings that delivers events to handle.
+// newEventRelay returns a relay with default settings that delivers events to handle.
 func eventRelay(t *testing.T, store *mongostore.Store, handle func(context.Context, mongostore.OutboxEntry) error) *mongostore.Relay {
 	t.Helper()
 	relay, err := store.NewRelay(mongostore.Handlers{
@@ -109,7 +109,7 @@ func resolvesSlowly(t *testing.T, _, slow *mongostore.Store, proxy *mongotest.Pr
 	require.NoError(t, err)
 }
 
-// The server reads and answers every command, except the writes that take a lease.
+// The proxy drops the writes that take a lease, and passes all other commands.
 func TestAClaimThatTimesOutIsAnError(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
@@ -168,7 +168,7 @@ func changesDocuments(m *mongotest.Message) bool {
 	return m.Command == "findAndModify" || m.Command == "update" && !slices.Equal(lookupKeys(m.Request, "updates", "0", "q"), []string{"_id"})
 }
 
-// lookupKeys gives the keys of a document within a command.
+// lookupKeys returns the keys of the subdocument at path in a command.
 func lookupKeys(command bson.Raw, path ...string) (keys []string) {
 	doc, _ := command.Lookup(path...).DocumentOK()
 	elements, _ := doc.Elements()

@@ -17,15 +17,15 @@ import (
 	"github.com/execstore/mongostore/internal/jsonmerge"
 )
 
-// Codec turns a snapshot or an event into bytes and back. It gets what Commit and
-// Emit were given; the Header is kept outside the snapshot too, so a codec may
-// leave it out. It is used concurrently.
+// Codec encodes and decodes snapshots and events. Marshal receives the value passed to Commit or set in
+// Emit.Event. The Header is also stored outside the snapshot, so a codec may omit it. A Codec must be safe
+// for concurrent use.
 type Codec interface {
 	Marshal(v any) ([]byte, error)
 	Unmarshal(data []byte, v any) error
 }
 
-// jsonCodec writes JSON as harel does: compact, with <, > and & as they are.
+// jsonCodec writes JSON as harel does: compact, and without escaping <, > and &.
 type jsonCodec struct{}
 
 func (jsonCodec) Marshal(v any) ([]byte, error) {
@@ -39,7 +39,7 @@ func (jsonCodec) Marshal(v any) ([]byte, error) {
 
 func (jsonCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
 
-// jsonWriter is an encoder with its buffer, kept for the next snapshot.
+// jsonWriter is a pooled JSON encoder with its buffer.
 type jsonWriter struct {
 	buf bytes.Buffer
 	enc *json.Encoder
@@ -52,7 +52,7 @@ var jsonWriters = sync.Pool{New: func() any {
 	return w
 }}
 
-// keptBuffer is the largest buffer that waits for the next snapshot, in bytes.
+// maxPooledBufferBytes is the capacity above which a buffer is not returned to the pool.
 const keptBuffer = 1 << 20
 
 func (w *jsonWriter) free() {
@@ -70,12 +70,12 @@ func (s *Store) encode(id, field string, v any) ([]byte, error) {
 		return nil, &ValidationError{Field: field, Reason: "cannot be encoded: " + err.Error(), cause: err}
 	}
 	if !s.textCodec {
-		return bytes.Clone(data), nil // the codec may have given what its caller uses again, and a commit is remembered
+		return bytes.Clone(data), nil // the codec may reuse its buffer, and an unresolved commit retains the bytes
 	}
 	return data, s.checkJSON(id, field, data, v)
 }
 
-// checkJSON refuses text, the JSON of v, if encoding has altered v or nothing could decode it.
+// checkJSON rejects text, the JSON of v, if encoding has altered v or no decoder could read it.
 func (s *Store) checkJSON(id, field string, text []byte, v any) error {
 	switch reason := codec.JSONTextProblem(text, v); reason {
 	case "":
@@ -87,21 +87,21 @@ func (s *Store) checkJSON(id, field string, text []byte, v any) error {
 	}
 }
 
-// refuseIfStrict returns problem if Config.StrictJSON is set, and otherwise logs it.
+// rejectIfStrict returns problem if Config.StrictJSON is set, and otherwise logs it.
 func (s *Store) refuseIfStrict(id string, problem *ValidationError) error {
 	if s.cfg.StrictJSON {
 		return problem
 	}
-	s.seldom.Warn("mongostore: committing JSON that some readers cannot load; Config.StrictJSON refuses it",
+	s.seldom.Warn("mongostore: committing JSON that some readers cannot load; set Config.StrictJSON to reject it",
 		"execution", id, "field", strings.TrimPrefix(problem.Field, "."), "reason", problem.Reason)
 	return nil
 }
 
-// snapshot encodes exe as of its next version.
+// encodeSnapshot encodes exe with the version that it will have after the commit.
 func (s *Store) snapshot(h *Header, exe Execution) ([]byte, error) {
 	data, err := func() ([]byte, error) {
 		h.Version++
-		defer func() { h.Version-- }() // also when the codec panics
+		defer func() { h.Version-- }() // deferred in case the codec panics
 		return s.encode(h.ID, "Execution", exe)
 	}()
 	if err != nil || !s.textCodec {
@@ -113,7 +113,8 @@ func (s *Store) snapshot(h *Header, exe Execution) ([]byte, error) {
 	return data, nil
 }
 
-// keepUnknown adds to c the parts of the stored snapshot that exe's type cannot represent, and their labels.
+// keepUnknownMembers adds to c the parts of the stored snapshot that exe's type cannot represent, and their
+// labels.
 func (s *Store) keepUnknown(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
 	if h.keptText() == nil && h.Version > 0 {
 		if err := s.recollect(ctx, h); err != nil {
@@ -138,7 +139,8 @@ func mergeType(exe Execution) jsonmerge.Type {
 	return jsonmerge.Type{Of: reflect.TypeOf(exe).Elem(), Codec: jsonCodec{}, Whole: encodes || decodes, Plain: headerKeys}
 }
 
-// decode reads a snapshot into exe, which is zero: text by JSON, whatever the codec is today.
+// decodeSnapshot decodes data into the zeroed exe. Text is always decoded as JSON, regardless of the
+// configured codec.
 func (s *Store) decode(data []byte, text bool, exe Execution) error {
 	if text {
 		return decodeText(data, exe)
@@ -146,12 +148,12 @@ func (s *Store) decode(data []byte, text bool, exe Execution) error {
 	return s.cfg.Codec.Unmarshal(data, exe)
 }
 
-// keptText is a snapshot in JSON as it stands in its document. A Header remembers it by a pointer,
-// so that Headers stay comparable and do not print it. It never changes: copies of a value share it.
+// snapshotText is the JSON of a stored snapshot. A Header holds it by pointer, so that Headers stay
+// comparable and do not print it. It is immutable, because copies of a value share it.
 type keptText struct{ text []byte }
 
-// keptText gives what h remembers of its current version; nil: nothing. That may be version 0,
-// at which another writer may have stored an execution.
+// cachedSnapshot returns the stored snapshot of h's current version, or nil if it is not cached. That version
+// may be 0, at which another writer may have stored an execution.
 func (h *Header) keptText() *keptText {
 	if h.known.Version != h.Version || h.known.id != h.ID {
 		return nil
@@ -159,9 +161,9 @@ func (h *Header) keptText() *keptText {
 	return h.known.kept
 }
 
-// recollect reads what a value that was decoded from elsewhere does not know of its document. It is
-// remembered before anything is written: a commit that is repeated must not be merged with its own
-// result. Where there is nothing to keep, or another version, the update finds out.
+// loadCache reads the document state for a value that was not loaded from the store. The state is cached
+// before the write, so that a repeated commit is not merged with its own result. A missing or damaged
+// document, or another version, is left for the update to detect.
 func (s *Store) recollect(ctx context.Context, h *Header) error {
 	doc, err := s.read(ctx, "commit", h.ID, document.LoadFields)
 	if errors.Is(err, ErrNotFound) {
@@ -181,7 +183,7 @@ func (s *Store) recollect(ctx context.Context, h *Header) error {
 	return nil
 }
 
-// headerKeys are the members of a snapshot that are the Header's.
+// headerKeys are the JSON keys of the Header's fields in a snapshot.
 var headerKeys = func() (keys []string) {
 	for i := range headerType.NumField() {
 		if f := headerType.Field(i); f.IsExported() {
@@ -191,7 +193,7 @@ var headerKeys = func() (keys []string) {
 	return keys
 }()
 
-// unreadable says why text, the JSON of exe, cannot be loaded into its type; nil: it can.
+// checkLoadable returns an error if text, the JSON of exe, cannot be decoded back into exe's type.
 func unreadable(exe Execution, text []byte) *ValidationError {
 	v := reflect.ValueOf(exe).Elem()
 	if holdsExecution(exe, text) && !codec.WritesOneWay(v) {
@@ -208,11 +210,11 @@ func unreadable(exe Execution, text []byte) *ValidationError {
 		field += "." + unfit.Field
 	}
 	return &ValidationError{Field: field, Reason: fmt.Sprintf(
-		"can be encoded, and never be loaded into %T again: %s (an UnmarshalJSON of the type, or of one around it, mends that)", exe, unfitness(err),
+		"encodes to JSON that cannot be decoded back into %T: %s (add an UnmarshalJSON method to the field's type or an enclosing type)", exe, unfitness(err),
 	), cause: err}
 }
 
-// decodeText reads the JSON of a snapshot into exe, which is zero.
+// decodeText decodes the JSON of a snapshot into the zeroed exe.
 func decodeText(text []byte, exe Execution) error {
 	if !holdsExecution(exe, text) {
 		return errNoObject
@@ -220,38 +222,38 @@ func decodeText(text []byte, exe Execution) error {
 	return jsonCodec{}.Unmarshal(text, exe)
 }
 
-var errNoObject = errors.New("is no JSON object")
+var errNoObject = errors.New("is not a JSON object")
 
-// holdsExecution reports whether text can be an execution at all: an object, but for types
-// that read it themselves. JSON's null would be a zero value without a word.
+// canHoldExecution reports whether text is a JSON object, or exe has its own UnmarshalJSON. Without this
+// check, JSON null would silently decode to a zero value.
 func holdsExecution(exe Execution, text []byte) bool {
 	_, readsItself := exe.(json.Unmarshaler)
 	return readsItself || bytes.HasPrefix(bytes.TrimLeft(text, " \t\r\n"), []byte{'{'})
 }
 
-// undecodable is the error for what stands in a field and cannot be decoded into v. Bytes
-// that are sound are no damage: it is the Go type that they do not fit.
+// newDecodeError returns the error for a stored field that cannot be decoded into v. If the data is
+// well-formed, the message blames the Go type and not the document.
 func undecodable(id, field string, v any, sound bool, err error) *DamagedError {
 	e := &DamagedError{ExecutionID: id, Field: field, Reason: "cannot be decoded: " + err.Error(), cause: err}
 	if errors.Is(err, errNoObject) {
 		e.Reason = err.Error()
 	} else if sound || errors.As(err, new(*json.UnmarshalTypeError)) {
-		e.Reason, e.sound = fmt.Sprintf("does not fit %T: %s", v, unfitness(err)), true
+		e.Reason, e.sound = fmt.Sprintf("cannot be decoded into %T: %s", v, unfitness(err)), true
 	}
 	return e
 }
 
-// ofSeq says which entry it is.
+// withSeq prefixes the reason with the sequence number of the affected entry.
 func (e *DamagedError) ofSeq(seq int64) *DamagedError {
 	e.Reason = "seq " + strconv.FormatInt(seq, 10) + ": " + e.Reason
 	return e
 }
 
-// unfitness says where JSON and a Go type differ.
+// describeTypeMismatch describes where the JSON and the Go type differ.
 func unfitness(err error) string {
 	var unfit *json.UnmarshalTypeError
 	if !errors.As(err, &unfit) {
 		return err.Error()
 	}
-	return fmt.Sprintf("%s is %s in JSON, and %s in Go", cmp.Or(unfit.Field, "it"), unfit.Value, unfit.Type)
+	return fmt.Sprintf("%s is %s in JSON, but %s in Go", cmp.Or(unfit.Field, "the value"), unfit.Value, unfit.Type)
 }

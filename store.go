@@ -26,40 +26,40 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Store keeps executions in one collection, one document each. It is safe for
-// concurrent use, and owns nothing but what Connect opened. No goroutine of it runs between
-// calls, but for some milliseconds after a commit that wakes other processes.
+// Store keeps executions in one collection, one document per execution. It is safe for concurrent use, and
+// owns only the client that Connect opened. It runs no goroutines between calls, except for a few
+// milliseconds after a commit that notifies other processes.
 type Store struct {
 	cfg        Config
 	client     *mongo.Client
-	owned      bool // Connect opened the client
+	owned      bool // true if Connect opened the client
 	executions *mongox.DurableCollection
 	counters   *mongox.DurableCollection
 
 	rules     document.Rules
-	textCodec bool                // snapshots and events are JSON text
-	updates   *groupcommit.Group  // of commits that come at the same time
-	numbers   *sequence.Allocator // of events and children
-	relays    relaySet            // that run on this store
-	bell      *notify.Notifier    // wakes those of other processes
-	pending   [3]sweep            // by document.Kind
-	claims    queuePlace          // of Claim for all definitions
-	suspects  runner.Suspects     // of the relays
-	seldom    *slog.Logger        // of what may happen at each commit
+	textCodec bool                // true if snapshots and events are stored as JSON text
+	updates   *groupcommit.Group  // batches concurrent commits into one command
+	numbers   *sequence.Allocator // allocates sequence numbers for events and spawns
+	relays    relaySet            // the relays running on this store
+	bell      *notify.Notifier    // wakes relays in other processes
+	pending   [3]sweep            // sweep state, indexed by document.Kind
+	claims    queuePlace          // queue position of Claim calls without a definition filter
+	suspects  runner.Suspects     // suspected poison messages, shared by the relays
+	seldom    *slog.Logger        // for warnings that could occur on every commit
 
-	writeLatency atomic.Int64              // of a claim's latest write, in nanoseconds
-	longerTry    atomic.Pointer[time.Time] // when a claim last waited longer on a guess
+	writeLatency atomic.Int64              // duration of the latest claim write, in nanoseconds
+	longerTry    atomic.Pointer[time.Time] // when a claim last tried a longer timeout
 	late         lateLeases
 	locked       lockedExecutions
 }
 
-// New makes a Store on client without network work; zero cfg works. The client's
-// own encoding options, registry, concerns and read preference do not matter. It
-// stays the caller's: Close leaves it connected.
-// Returns ErrInvalid if client is nil or a field of cfg makes no sense.
+// New returns a Store that uses client. It does no network I/O, and the zero Config is valid. The store
+// ignores the client's encoding options, registry, concerns and read preference. The caller still owns the
+// client: Close leaves it connected.
+// Returns ErrInvalid if client is nil or a field of cfg is invalid.
 func New(client *mongo.Client, cfg Config) (*Store, error) {
 	if client == nil {
-		return nil, invalid("client", "is nil")
+		return nil, invalid("client", "must not be nil")
 	}
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -81,8 +81,8 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	return s, nil
 }
 
-// readConcern makes reads as strong as writes: after a weaker write a majority read would be stale for
-// about 100 ms.
+// readConcern returns the read concern that matches the write concern. After a weaker write, a majority read
+// would be stale for about 100 ms.
 func readConcern(cfg Config) *readconcern.ReadConcern {
 	if cfg.WriteConcern.W == "majority" {
 		return readconcern.Majority()
@@ -90,7 +90,7 @@ func readConcern(cfg Config) *readconcern.ReadConcern {
 	return readconcern.Local()
 }
 
-// ownOptions are set on the store's own handle, whatever the client's defaults are.
+// databaseOptions returns the options of the store's database handle, which override the client's.
 func ownOptions(cfg Config) *options.DatabaseOptionsBuilder {
 	return options.Database().
 		SetWriteConcern(cfg.WriteConcern).
@@ -100,9 +100,9 @@ func ownOptions(cfg Config) *options.DatabaseOptionsBuilder {
 		SetRegistry(codec.Registry)
 }
 
-// Close waits until the store's calls to the server have ended, or ctx has, and
-// disconnects the client if Connect opened it. An injected client stays connected.
-// Returns ctx's error if it ends first.
+// Close waits for the store's commands in flight, then disconnects the client if Connect opened it. A client
+// passed to New stays connected.
+// Returns ctx's error if ctx ends first.
 func (s *Store) Close(ctx context.Context) error {
 	for _, idle := range []func(context.Context) error{s.numbers.Idle, s.updates.Idle, s.bell.Idle} {
 		if err := idle(ctx); err != nil {
@@ -115,7 +115,7 @@ func (s *Store) Close(ctx context.Context) error {
 	return wrapErr("close", "", s.client.Disconnect(ctx))
 }
 
-// bounded limits one server command where ctx has no deadline of its own.
+// withOpTimeout applies Config.OpTimeout to ctx unless ctx already has a deadline.
 func (s *Store) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, limited := ctx.Deadline(); limited {
 		return ctx, func() {}
@@ -123,21 +123,21 @@ func (s *Store) bounded(ctx context.Context) (context.Context, context.CancelFun
 	return context.WithTimeout(ctx, s.cfg.OpTimeout)
 }
 
-// now is the store's clock in the seconds that documents hold.
+// now returns the time of Config.Clock in Unix seconds, as documents store it.
 func (s *Store) now() float64 { return document.Seconds(s.cfg.Clock.Now()) }
 
-// soundNow is now, if documents can hold it.
+// validNow is like now, but returns ErrInvalid if a document cannot store the time.
 func (s *Store) soundNow() (float64, error) {
 	now := s.now()
 	if !document.FitsSeconds(now) {
-		return 0, invalid("Config.Clock", "gives a time outside the years 1 to 9999")
+		return 0, invalid("Config.Clock", "must return a time in the years 1 to 9999")
 	}
 	return now, nil
 }
 
-// standalone reports whether the server is known to be one. A standalone never answers with what
-// is old, and the driver repeats no write on it. It asks each time, because a server may be started
-// anew as a member of a replica set.
+// isStandalone reports whether the server is known to be a standalone, where reads are never stale and the
+// driver does not retry writes. The result is not cached, because a server may be restarted as a replica set
+// member.
 func (s *Store) standalone(ctx context.Context) bool {
 	ctx, cancel := s.bounded(outside(ctx))
 	defer cancel()
@@ -145,7 +145,7 @@ func (s *Store) standalone(ctx context.Context) bool {
 	return err == nil && is
 }
 
-// find reads all that a query finds, in one round trip as a rule.
+// find returns all results of q, usually in one round trip.
 func (s *Store) find(ctx context.Context, q document.Query) ([]bson.Raw, error) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
@@ -157,7 +157,7 @@ func (s *Store) find(ctx context.Context, q document.Query) ([]bson.Raw, error) 
 		opts.SetSkip(int64(q.Skip))
 	}
 	cursor, err := s.executions.Find(ctx, q.Filter, opts, options.Find().SetHint(q.Hint))
-	if q.Hint != nil && mongox.HasCode(err, mongox.CodeBadValue) { // everything works without Setup
+	if q.Hint != nil && mongox.HasCode(err, mongox.CodeBadValue) { // the hinted index is missing, as before Setup
 		cursor, err = s.executions.Find(ctx, q.Filter, opts)
 	}
 	if err != nil {
@@ -173,7 +173,7 @@ func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, erro
 	return s.executions.FindOne(ctx, filter, options.FindOne().SetProjection(fields)).Raw()
 }
 
-// isThere reports whether the filter finds a document.
+// exists reports whether any document matches filter.
 func (s *Store) isThere(ctx context.Context, filter bson.D) (bool, error) {
 	_, err := s.findOne(ctx, filter, document.OnlyID)
 	if errors.Is(err, mongo.ErrNoDocuments) {
@@ -182,8 +182,8 @@ func (s *Store) isThere(ctx context.Context, filter bson.D) (bool, error) {
 	return err == nil, err
 }
 
-// updateTwice is one update that may be repeated without doing anything twice: it is, once, after
-// a lost reply, or after a refusal of what the driver has repeated.
+// updateWithRetry runs an idempotent update, and retries it once if the first try failed but may have been
+// applied.
 func (s *Store) updateTwice(ctx context.Context, filter bson.D, update any) (matched int64, err error) {
 	for range 2 {
 		bounded, cancel := s.bounded(ctx)
@@ -199,25 +199,24 @@ func (s *Store) updateTwice(ctx context.Context, filter bson.D, update any) (mat
 	return 0, err
 }
 
-// joins reports whether ctx carries an open transaction that a write will be part
-// of. A session without one is refused: its writes would not be a unit, though
-// they look like one.
+// joinsTransaction reports whether ctx carries an open transaction. It rejects a session without one, because
+// its writes would look atomic without being so.
 func joins(ctx context.Context) (bool, error) {
 	sess := mongo.SessionFromContext(ctx)
 	if sess == nil {
 		return false, nil
 	}
 	if !sess.TransactionRunning() {
-		return false, invalid("ctx", "carries a session without an open transaction")
+		return false, invalid("ctx", "must not carry a session without an open transaction")
 	}
 	return true, nil
 }
 
-// outside gives ctx without its session, for what must not be part of a transaction.
+// withoutSession strips the session from ctx, for commands that must not join a transaction.
 func outside(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
-// refuseTransaction is for writes that would commit outside of the caller's
-// transaction, or wait for its locks.
+// rejectTransaction returns ErrInvalid if ctx carries a transaction. It guards writes that would commit
+// outside the caller's transaction or wait for its locks.
 func refuseTransaction(ctx context.Context) (context.Context, error) {
 	ctx, reason := mongox.RejectTransaction(ctx)
 	if reason != "" {
@@ -226,13 +225,15 @@ func refuseTransaction(ctx context.Context) (context.Context, error) {
 	return ctx, nil
 }
 
-// Connect makes a client from uri and a Store on it, and pings the server until it
-// answers or ctx ends, so that a process may start beside its server. Without a
-// deadline it tries for 30 s. While it waits it says why to Config.Logger, at first and
-// once a minute. A login that the server refuses is tried three times, 1 s and 2 s apart, and so
-// is a ping that Atlas refuses for another reason; the error has the server's message. The
-// database is that of cfg, whatever uri names. Close disconnects the client.
-// Returns ErrInvalid if uri or cfg makes no sense, else the last error of the ping.
+// Connect creates a client for uri and returns a Store that owns it: Close disconnects the client. The
+// database is Config.Database, even if uri names another.
+//
+// Connect pings the server until it answers or ctx ends (30 s without a deadline), so a process may start at
+// the same time as its server. While waiting it logs the cause to Config.Logger, at once and then every
+// minute. A rejected login, or a ping that Atlas rejects for another reason, is tried three times, 1 s and
+// 2 s apart; the error includes the server's message.
+//
+// Returns ErrInvalid if uri or cfg is invalid, and otherwise the last ping error.
 func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
 	if err != nil {
@@ -251,27 +252,27 @@ func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
 	return s, nil
 }
 
-// warnOfDatabase says that the database in uri is not used, where that may surprise: one
-// that Config names is meant, and admin is where users are.
+// warnIfURIDatabaseIgnored logs a warning if uri names a database that the store does not use. It stays
+// silent if Config.Database is set, or if uri names admin, which only holds users.
 func (s *Store) warnOfDatabase(uri string, cfg Config) {
 	named := mongox.URIDatabase(uri)
 	if named == "" || cfg.Database != "" || named == s.cfg.Database {
 		return
 	}
-	s.cfg.Logger.Warn("mongostore: the database in the connection string is not used, Config.Database says where executions are",
+	s.cfg.Logger.Warn("mongostore: ignoring the database in the connection string; set Config.Database to use it",
 		"not_used", named, "used", s.cfg.Database)
 }
 
 const (
-	logins     = 3 // of a user that the server refuses: more could lock the account
+	logins     = 3 // more failed logins could lock the account
 	sayAgainIn = time.Minute
 
-	firstPingTimeout = 2 * time.Second  // short, so that the log soon says why the server is unavailable
+	firstPingTimeout = 2 * time.Second  // short, so that the log soon shows why the server is unavailable
 	pingTimeout      = 10 * time.Second // enough for TLS and a login on a distant server
 )
 
-// awaitServer pings until the server answers. A refused login is tried a few times, because
-// users may be made while a server starts.
+// awaitServer pings until the server answers. It retries a rejected login a few times, because users may
+// still be being created while a server starts.
 func (s *Store) awaitServer(ctx context.Context) error {
 	if _, limited := ctx.Deadline(); !limited {
 		var cancel context.CancelFunc
@@ -279,24 +280,24 @@ func (s *Store) awaitServer(ctx context.Context) error {
 		defer cancel()
 	}
 	var said time.Time
-	var refusal error // the server's last, which a ping that times out must not hide
+	var refusal error // the last server error, which a later timeout must not hide
 	for refused, timeout := 0, firstPingTimeout; ; timeout = pingTimeout {
 		err := s.ping(ctx, timeout)
 		if err == nil {
 			return nil
 		}
 		pause := 100 * time.Millisecond
-		if mongox.IsLoginFailure(err) || mongox.HasCode(err, mongox.CodeAtlasError) { // which may be a login in other words
+		if mongox.IsLoginFailure(err) || mongox.HasCode(err, mongox.CodeAtlasError) { // Atlas may report a failed login under its own code
 			refused++
 			pause = time.Duration(refused) * time.Second
 		}
 		if mongox.IsLoginFailure(err) {
-			err = fmt.Errorf("the server refuses the login: %w", err)
+			err = fmt.Errorf("server rejected the login: %w", err)
 		}
 		if mongox.IsCommandError(err) {
 			refusal = err
 		} else if refusal != nil {
-			err = fmt.Errorf("%w; earlier: %w", err, refusal)
+			err = fmt.Errorf("%w; earlier error: %w", err, refusal)
 		}
 		if time.Since(said) > sayAgainIn {
 			s.cfg.Logger.Warn("mongostore: waiting for the server", "error", err)

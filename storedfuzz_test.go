@@ -17,8 +17,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// FuzzTheStoreLivesWithWhateverIsStored puts a document beside a sound one, and calls
-// everything: each call answers by the store's own errors, and the sound one is served.
+// The fuzzer stores an arbitrary document next to a valid one and calls every method. Each call must return
+// only documented errors, and the valid document must still be served.
 func FuzzTheStoreLivesWithWhateverIsStored(f *testing.F) {
 	client, database := mongotest.Standalone(f).Database(f)
 	s, err := New(client, Config{Database: database, Clock: stillClock{}})
@@ -42,7 +42,7 @@ func FuzzTheStoreLivesWithWhateverIsStored(f *testing.F) {
 			t.Fatal(err)
 		}
 		if _, err := s.executions.InsertOne(t.Context(), doc); err != nil {
-			return // the server does not take it either
+			return // the server rejects the document
 		}
 		if _, err := s.executions.InsertOne(t.Context(), soundDocument("sound")); err != nil {
 			t.Fatal(err)
@@ -53,8 +53,7 @@ func FuzzTheStoreLivesWithWhateverIsStored(f *testing.F) {
 	})
 }
 
-// stored makes of a fuzzed document one that can be stored: with an _id, and of a size
-// that many can be tried.
+// makeStorable returns doc with an _id, or nil if it is malformed or too large for fast fuzzing.
 func stored(doc bson.Raw) (whole bson.Raw, id string) {
 	if doc.Validate() != nil || len(doc) > 1<<16 {
 		return nil, ""
@@ -73,7 +72,7 @@ func stored(doc bson.Raw) (whole bson.Raw, id string) {
 	return rawbson.End(append(whole[:len(whole)-1:len(whole)-1], doc[4:len(doc)-1]...), 0), "x"
 }
 
-// owned fails unless err is one that the documentation names.
+// requireDocumentedError fails unless err is nil or matches a documented sentinel.
 func owned(t *testing.T, what string, err error) {
 	t.Helper()
 	for _, sentinel := range []error{nil, ErrNotFound, ErrConflict, ErrTooLarge, ErrLeaseLost, ErrInvalid, ErrDamaged} {
@@ -82,16 +81,16 @@ func owned(t *testing.T, what string, err error) {
 		}
 	}
 	var refused mongo.ServerError
-	t.Fatalf("%s: %v (by the server: %t)", what, err, errors.As(err, &refused))
+	t.Fatalf("%s returned an undocumented error: %v (server error: %t)", what, err, errors.As(err, &refused))
 }
 
-// callAll calls every method; what reads many must show the sound document.
+// callAllMethods calls every Store method. Listings and sweeps must return the valid document.
 func (s *Store) callAll(ctx context.Context, t *testing.T, id string) {
 	shows := func(what string, err error, ids ...string) {
 		t.Helper()
 		owned(t, what, err)
 		if !slices.Contains(ids, "sound") {
-			t.Fatalf("%s does not show the sound document, but %q, %v", what, ids, err)
+			t.Fatalf("%s did not return the valid document: got %q, %v", what, ids, err)
 		}
 	}
 	s.callSweeps(ctx, t, shows)
@@ -118,7 +117,7 @@ func (s *Store) callAll(ctx context.Context, t *testing.T, id string) {
 		t.Fatal(err)
 	}
 	if left.Lookup("due_at").Type != 0 {
-		t.Fatalf("the sound document was not claimed: %s", left)
+		t.Fatalf("the valid document was not claimed: %s", left)
 	}
 	_, err = s.Adopt(ctx)
 	owned(t, "Adopt", err)

@@ -18,17 +18,18 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// AppendTrace adds one step to the timeline of an execution, outside of a commit,
-// and keeps the newest Config.TraceMax. The step is any value that encodes as a
-// BSON document; an index field that it has is kept, else it gets the next one. An
-// execution that was not committed yet keeps its steps for the first commit, and is
-// not found by Load until then; Purge deletes them if none has come since the newest.
-// One round trip. A lost reply is not repeated: the step may be there or not.
-// Returns ErrInvalid if id or step is not valid, Config.Clock gives a time outside the
-// years 1 to 9999, or ctx has an open transaction.
-// Returns ErrUnknownOutcome if the reply was lost.
-// Returns ErrTooLarge if the document would pass 16 MiB.
-// Returns ErrDamaged if the stored trace is not an array; it stays as it is.
+// AppendTrace appends a step to an execution's timeline outside a commit, keeping the latest Config.TraceMax
+// steps. The step is any value that encodes as a BSON document. If it has no index field, it gets the next
+// index. AppendTrace takes one round trip and does not retry after a lost reply.
+//
+// Steps of an execution that has not been committed yet are kept for its first commit. Until then Load does
+// not find the execution, and Purge deletes the steps once the newest is old enough.
+//
+// Returns ErrInvalid if id or step is invalid, Config.Clock returns a time outside the years 1 to 9999, or
+// ctx has an open transaction.
+// Returns ErrUnknownOutcome if the reply was lost: the step may or may not be stored.
+// Returns ErrTooLarge if the document would exceed 16 MiB.
+// Returns ErrDamaged, leaving the trace unchanged, if the stored trace is not an array.
 func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	ctx, err := refuseTransaction(ctx)
 	if err != nil {
@@ -38,14 +39,14 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 		return err
 	}
 	if codec.IsNil(step) {
-		return invalid("step", "is nil")
+		return invalid("step", "must not be nil")
 	}
 	doc, err := encodeDocument("step", step)
 	if err != nil {
 		return err
 	}
 	if given, err := doc.LookupErr("index"); err == nil && !isGivenIndex(given) {
-		return invalid("step.index", "is not a whole number from 0 to 2^53-1")
+		return invalid("step.index", "must be an integer from 0 to 2^53-1")
 	}
 	now, err := s.soundNow()
 	if err != nil {
@@ -60,11 +61,11 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
 	res, err := s.appendTrace(ctx, id, doc, now)
-	if mongo.IsDuplicateKeyError(err) { // somebody made the document at the same moment
+	if mongo.IsDuplicateKeyError(err) { // a concurrent upsert created the document
 		res, err = s.appendTrace(ctx, id, doc, now)
 	}
 	switch {
-	case mongox.NeverMet(err): // the step stands there, and more than the server's own words cannot be said
+	case mongox.NeverMet(err): // the step is stored but the write concern is unsatisfiable: return the server's error
 	case isOpen(err) || err != nil && s.mayHaveAppended(ctx, id, doc):
 		return &unknownError{id: id, final: true, cause: err}
 	case err == nil && res.ModifiedCount+res.UpsertedCount == 0:
@@ -73,9 +74,8 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	return wrapErr("append trace to", id, err)
 }
 
-// mayHaveAppended reports whether a step like this one stands in the timeline, though the
-// server refused to append it: after a lost reply the driver sends it again, and tells what
-// became of the last try.
+// mayHaveAppended reports whether the timeline contains an equal step. An append can succeed despite an
+// error, because the driver retries after a lost reply and reports only the last result.
 func (s *Store) mayHaveAppended(ctx context.Context, id string, step bson.Raw) bool {
 	var steps []bson.Raw
 	if err := s.ReadTrace(ctx, id, &steps); err != nil {
@@ -90,8 +90,8 @@ func (s *Store) appendTrace(ctx context.Context, id string, step bson.Raw, now f
 	return s.executions.UpdateOne(ctx, document.ByID(id), s.rules.AppendStep(step, now), options.UpdateOne().SetUpsert(true))
 }
 
-// isGivenIndex reports whether a step may have v as its index. A number must leave room for those
-// that follow it; what is no number is kept and counts for nothing.
+// isValidStepIndex reports whether v is allowed as a step's index. A number must leave room for later
+// indexes; a non-numeric value is stored but ignored for numbering.
 func isGivenIndex(v bson.RawValue) bool {
 	switch v.Type {
 	case bson.TypeInt32, bson.TypeInt64, bson.TypeDouble:
@@ -101,15 +101,15 @@ func isGivenIndex(v bson.RawValue) bool {
 	return true
 }
 
-// ReadTrace reads the kept steps, oldest first, into steps, a pointer to a slice
-// of any type that a BSON document decodes into (by bson tags, else json tags), as
-// the driver's Cursor.All does. An unknown execution has none. One round trip.
-// Returns ErrInvalid if steps is not a pointer to a slice or id is not valid.
-// Returns ErrDamaged if the trace is no array or a step cannot be decoded.
+// ReadTrace reads an execution's stored steps, oldest first, in one round trip. As with the driver's
+// Cursor.All, steps is a pointer to a slice of any type that a BSON document decodes into (by bson tags, else
+// json tags). An execution that does not exist has no steps.
+// Returns ErrInvalid if steps is not a pointer to a slice or id is invalid.
+// Returns ErrDamaged if the trace is not an array or a step cannot be decoded.
 func (s *Store) ReadTrace(ctx context.Context, id string, steps any) error {
 	target := reflect.ValueOf(steps)
 	if target.Kind() != reflect.Pointer || target.IsNil() || target.Elem().Kind() != reflect.Slice {
-		return invalid("steps", fmt.Sprintf("is a %T, not a pointer to a slice", steps))
+		return invalid("steps", fmt.Sprintf("must be a pointer to a slice, got %T", steps))
 	}
 	doc, err := s.read(outside(ctx), "read trace of", id, document.TraceOnly)
 	if errors.Is(err, ErrNotFound) {

@@ -14,40 +14,37 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// UpdateOptions say how Update finds its execution.
+// UpdateOptions configures Update.
 type UpdateOptions struct {
-	// EventID is the event that fn handles: if the execution has handled it, fn does
-	// not run; else it is recorded as Changes.Processed. Empty: no deduplication.
+	// EventID identifies the event that fn handles. If the execution has already processed it, fn does not
+	// run; otherwise it is recorded as Changes.Processed. Empty disables deduplication.
 	EventID string
-	// Create makes an execution that is not there: fn gets a zero exe with its ID set.
+	// Create creates the execution if it does not exist: fn gets a zero exe with its ID set.
 	Create bool
 }
 
-// Update loads id into exe, runs fn, and commits exe with the changes that fn
-// filled in; on a conflict of that commit it starts over, after a random 1 to 100 ms,
-// until ctx ends. fn may run more than once: it must set exe and ch from what it finds
-// in exe, and have no lasting effect outside them. An error of fn ends Update and is returned
-// as it is, also one of this store. A commit whose outcome is unknown is committed again
-// with the same contents, and fn does not run for it again unless opts.EventID protects it.
+// Update loads execution id into exe, runs fn, and commits exe with the changes that fn filled in. On a
+// conflict it waits a random 1 to 100 ms and starts over, until ctx ends. Because fn may run more than once,
+// it must derive exe and ch from the loaded state and have no other side effects. Any error from fn, even an
+// error of this package, ends Update and is returned unchanged. A commit with an unknown outcome is repeated
+// with the same contents; fn runs again for it only if opts.EventID guards against a duplicate.
 //
-// Whenever fn runs, exe holds what is stored and nothing else: a logger or a client in an
-// unexported field is nil. Let fn take such services from the variables around it, or set
-// those fields first thing in fn.
+// Whenever fn runs, exe holds only the stored state: a logger or client in an unexported field is nil.
+// Capture such dependencies in the closure, or set those fields at the start of fn.
 //
-// In a relay's handler, without opts.EventID, Update saves the read if a commit of this
-// execution by that relay's handlers returned at most 5 ms before, and took at most 50 ms: fn
-// then starts from that commit's result. If another writer came in between, fn runs again on
-// what is stored.
+// In a relay's handler, without opts.EventID, Update skips the read if that relay's handlers committed this
+// execution at most 5 ms ago and that commit took at most 50 ms. fn then starts from that commit's result,
+// and runs again on the stored state if another writer intervened.
 //
-// With an open transaction in ctx it tries once and returns the conflict.
+// If ctx carries an open transaction, Update tries once and returns any conflict.
 //
-// Returns ErrNotFound if there is no such execution and opts.Create is not set.
-// Returns ErrInvalid if fn is nil or changes the ID or the Version.
-// Returns ErrUnknownOutcome if ctx ended before the server told, or it cannot tell
-// any more. Everything else is as in Load and Commit.
+// Returns ErrNotFound if the execution does not exist and opts.Create is not set.
+// Returns ErrInvalid if fn is nil or changes the ID or Version.
+// Returns ErrUnknownOutcome if ctx ended before the outcome was known, or it can no longer be determined.
+// Other errors are as for Load and Commit.
 func (s *Store) Update(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (CommitResult, error) {
 	if fn == nil {
-		return CommitResult{}, invalid("fn", "is nil")
+		return CommitResult{}, invalid("fn", "must not be nil")
 	}
 	if err := optionalText("UpdateOptions.EventID", opts.EventID); err != nil {
 		return CommitResult{}, err
@@ -64,8 +61,8 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 	}
 }
 
-// updateOnce is one round of Update. It reports whether err calls for another one, which
-// only an error of the commit can.
+// updateOnce loads, runs fn and commits. again reports whether Update should retry, which only a commit error
+// can cause.
 func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (res CommitResult, again bool, err error) {
 	recalled := opts.EventID == "" && s.turnOn(ctx, id).recall(exe)
 	if !recalled {
@@ -81,14 +78,14 @@ func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts U
 	h := exe.ExecutionHeader()
 	version := h.Version
 	err = fn(&ch)
-	if err != nil && recalled { // what made it fail may not stand there any more
+	if err != nil && recalled { // fn may have failed because the cached state is stale
 		return s.updateOnce(ctx, id, exe, opts, fn)
 	}
 	if err != nil {
 		return CommitResult{}, false, err
 	}
 	if h.ID != id || h.Version != version {
-		return CommitResult{}, false, invalid("fn", "changed the ID or the Version in the Header, which are not its own to change")
+		return CommitResult{}, false, invalid("fn", "must not change Header.ID or Header.Version")
 	}
 	if opts.EventID != "" {
 		ch.Processed = opts.EventID
@@ -114,12 +111,12 @@ func (s *Store) commitUntilKnown(ctx context.Context, exe Execution, ch *Changes
 	return res, err
 }
 
-// startsOver reports whether fn is to run again after a commit that ended with err. It looks
-// at err itself and not at what err wraps: an encoder's own error may hold a conflict too.
+// shouldRerun reports whether Update should run fn again after a commit failed with err. It does not unwrap
+// err, because a codec's error may wrap an unrelated conflict.
 func (s *Store) startsOver(err error, opts UpdateOptions) bool {
 	switch e := err.(type) {
 	case *ConflictError:
-		return e.Actual != 0 || opts.Create // else it was deleted meanwhile
+		return e.Actual != 0 || opts.Create // Actual is 0 if the execution was deleted
 	case *unknownError:
 		return opts.EventID != "" && s.stillKnows(e)
 	}
@@ -132,13 +129,13 @@ func (s *Store) loadOrCreate(ctx context.Context, id string, exe Execution, opts
 	} else {
 		seen, err = s.LoadForEvent(ctx, id, opts.EventID, exe)
 	}
-	if opts.Create && errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) { // a decoder's own error may say so too
+	if opts.Create && errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) { // a codec's error may wrap ErrNotFound too
 		return false, zero(exe, id)
 	}
 	return seen, err
 }
 
-// zero makes exe the value of an execution that was never committed.
+// resetExecution makes exe a new, uncommitted execution with the given ID.
 func zero(exe Execution, id string) error {
 	h, err := headerOf(exe)
 	if err != nil {
@@ -149,32 +146,32 @@ func zero(exe Execution, id string) error {
 	return nil
 }
 
-// canSettle reports whether committing the same contents again can still tell.
+// isResolvable reports whether err is an unknown outcome that repeating the commit can still resolve.
 func canSettle(err error) bool {
 	unknown, is := err.(*unknownError)
 	return is && !unknown.final
 }
 
-// stillKnows reports whether fn may run again: the dedupe window would show the event
-// if its commit had landed. After a final unknown more commits than slots are on top,
-// so a window of few events may have forgotten it.
+// canDeduplicate reports whether the processed event IDs would still show the event if its commit was
+// applied. After a final unknown outcome, many commits may have followed and evicted the ID from a small
+// window.
 func (s *Store) stillKnows(unknown *unknownError) bool {
 	return !unknown.final || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
 
 func jitter() time.Duration { return time.Duration(1+rand.IntN(100)) * time.Millisecond }
 
-// CreateChild is the first commit of the child that e asks for: it sets ID and
-// ParentID in child's Header and commits; what ch holds must not depend on their
-// being set before. A child of the same parent that is already there is success with
-// Deduplicated, untouched, however far it has come; so a relay that died before
-// AckSpawn may simply do it again. Load the child where its state is needed then.
-// That holds as long as e is in its parent's document, also among the dead letters: Purge
-// leaves the child alone until then. Do not use an entry that was acknowledged: once its
-// child is purged or deleted, it makes another.
-// Returns ErrExists if an execution of another parent has the id.
-// Returns ErrInvalid if e has no ids or child has been committed before. Everything
-// else is as in Commit.
+// CreateChild makes the first commit of the child that e requests. It sets ID and ParentID in child's Header,
+// so ch must not rely on them being set earlier.
+//
+// CreateChild is idempotent, so a relay that crashed before AckSpawn can repeat it. If a child of the same
+// parent already exists, at any version, it is left unchanged and the result has Deduplicated set; load the
+// child if you need its state. This holds while e is in the parent's document, even as a dead letter, because
+// Purge keeps the child until then. Do not reuse an acknowledged entry: once its child is purged or deleted,
+// it would create another.
+//
+// Returns ErrExists if the ID belongs to an execution with another parent.
+// Returns ErrInvalid if e lacks an ID or child has been committed before. Other errors are as for Commit.
 func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, ch Changes) (CommitResult, error) {
 	h, err := headerOf(child)
 	if err != nil {
@@ -187,11 +184,11 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 		return CommitResult{}, err
 	}
 	if h.Version != 0 {
-		return CommitResult{}, invalid("child", "has been committed before, a child starts at Version 0")
+		return CommitResult{}, invalid("child", "must be a new execution with Version 0")
 	}
 	h.ID, h.ParentID = e.ChildID, e.ParentID
 	res, err := s.Commit(ctx, child, ch)
-	if _, conflict := err.(*ConflictError); !conflict { // one is also an earlier try of our own, with other contents
+	if _, conflict := err.(*ConflictError); !conflict { // not only ErrExists: a conflict with Own set also means the child exists
 		return res, err
 	}
 	parent, version, readErr := s.parentOf(ctx, e.ChildID)
@@ -204,7 +201,8 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 	return CommitResult{Version: version, Deduplicated: true}, nil
 }
 
-// parentOf reads who the parent is, from the snapshot where harel wrote it.
+// readParent returns the parent ID and version of an execution. For a document that harel wrote, the parent
+// ID comes from the snapshot.
 func (s *Store) parentOf(ctx context.Context, id string) (parent string, version int64, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.RowFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
