@@ -103,35 +103,35 @@ type CommitResult struct {
 
 // encodeContents validates and encodes the arguments of Commit, before anything is allocated or written. It
 // increments h.Version while the codec runs, and restores it.
-func (s *Store) contents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
+func (s *Store) encodeContents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
 	now, err := s.soundNow()
 	if err != nil {
 		return nil, err
 	}
-	c := &document.Contents{ID: h.ID, Old: h.Version, Now: now, Promoted: promotedOf(h), Text: s.textCodec, Processed: ch.Processed, Carries: s.cfg.Carry != nil}
-	if err := cmp.Or(validHeader(h), optionalText("Changes.Processed", ch.Processed)); err != nil {
+	c := &document.Contents{ID: h.ID, Old: h.Version, Now: now, Promoted: promotedFields(h), Text: s.usesJSON, Processed: ch.Processed, Carries: s.cfg.Carry != nil}
+	if err := cmp.Or(validateHeader(h), optionalText("Changes.Processed", ch.Processed)); err != nil {
 		return nil, err
 	}
 	err = cmp.Or(addLabels(c, exe), addTimers(c, ch.Timers), addAcks(c, ch.Acks), addSpawns(c, ch.Spawns), addTrace(c, ch.Trace), s.addEmits(c, ch.Emits))
 	if err != nil {
 		return nil, err
 	}
-	if c.Data, err = s.snapshot(h, exe); err != nil {
+	if c.Data, err = s.encodeSnapshot(h, exe); err != nil {
 		return nil, err
 	}
-	if s.textCodec && !ch.ReplaceSnapshot {
-		if err := s.keepUnknown(ctx, c, h, exe); err != nil {
+	if s.usesJSON && !ch.ReplaceSnapshot {
+		if err := s.keepUnknownMembers(ctx, c, h, exe); err != nil {
 			return nil, err
 		}
 	}
-	c.Carried = s.carry(ctx, c)
+	c.Carried = s.encodeMetadata(ctx, c)
 	size := c.Size()
-	if size > maxDocument && c.Carried != "" {
+	if size > maxDocumentBytes && c.Carried != "" {
 		c.Carried = ""
 		size = c.Size()
 	}
-	if size > maxDocument {
-		return nil, tooLarge("commit", h.ID, size)
+	if size > maxDocumentBytes {
+		return nil, newTooLargeError("commit", h.ID, size)
 	}
 	if s.cfg.WarnBytes > 0 && size > s.cfg.WarnBytes {
 		s.cfg.Logger.LogAttrs(context.Background(), slog.LevelWarn, "mongostore: large commit",
@@ -140,11 +140,11 @@ func (s *Store) contents(ctx context.Context, h *Header, exe Execution, ch *Chan
 	return c, nil
 }
 
-func promotedOf(h *Header) document.Promoted {
+func promotedFields(h *Header) document.Promoted {
 	return document.Promoted{DefinitionID: h.DefinitionID, ParentID: h.ParentID, Status: h.Status, Outcome: h.Outcome, ActivePath: h.ActivePath}
 }
 
-func validHeader(h *Header) error {
+func validateHeader(h *Header) error {
 	if err := validText("Header.ID", h.ID); err != nil {
 		return err
 	}
@@ -188,7 +188,7 @@ func (s *Store) encodeEvent(id string, event any) (document.Emit, error) {
 		return document.Emit{Event: bytes.Clone(raw), Text: true}, s.checkJSON(id, ".Event", raw, raw)
 	}
 	data, err := s.encode(id, ".Event", event)
-	return document.Emit{Event: data, Text: s.textCodec}, err
+	return document.Emit{Event: data, Text: s.usesJSON}, err
 }
 
 func addSpawns(c *document.Contents, spawns []Spawn) error {
@@ -216,9 +216,9 @@ func addTrace(c *document.Contents, step any) (err error) {
 // encodeDocument encodes a caller's value as a BSON document. Errors name field.
 func encodeDocument(field string, v any) (bson.Raw, error) {
 	doc, err := codec.EncodeDocument(v)
-	var refused *codec.Refusal
-	if errors.As(err, &refused) {
-		return nil, &ValidationError{Field: field + refused.Path, Reason: refused.Reason, cause: refused.Cause}
+	var encodeErr *codec.Refusal
+	if errors.As(err, &encodeErr) {
+		return nil, &ValidationError{Field: field + encodeErr.Path, Reason: encodeErr.Reason, cause: encodeErr.Cause}
 	}
 	return doc, nil
 }
@@ -226,10 +226,10 @@ func encodeDocument(field string, v any) (bson.Raw, error) {
 // addTimers adds the last operation on each path to c, ordered by the path's first occurrence.
 func addTimers(c *document.Contents, ops []TimerOp) error {
 	for i, op := range ops {
-		if err := validTimerOp(op); err != nil {
+		if err := validateTimerOp(op); err != nil {
 			return atIndex("Changes.Timers", i, err)
 		}
-		t := document.Timer{Field: encodePath(op.Path), Other: harelName(op.Path), At: document.Seconds(op.FireAt), Cancel: op.Cancel}
+		t := document.Timer{Field: encodePath(op.Path), Other: harelFieldName(op.Path), At: document.Seconds(op.FireAt), Cancel: op.Cancel}
 		if at := slices.IndexFunc(c.Timers, func(have document.Timer) bool { return have.Field == t.Field }); at >= 0 {
 			c.Timers[at] = t
 		} else {
@@ -239,7 +239,7 @@ func addTimers(c *document.Contents, ops []TimerOp) error {
 	return nil
 }
 
-func validTimerOp(op TimerOp) error {
+func validateTimerOp(op TimerOp) error {
 	switch {
 	case op.Cancel:
 	case op.FireAt.IsZero():
@@ -252,7 +252,7 @@ func validTimerOp(op TimerOp) error {
 
 // contentsDigest hashes a commit's contents, to recognise a repeat of a commit with an unknown outcome. It
 // ignores the order of document fields, timers and acks, because callers often build them from Go maps.
-func digest(c *document.Contents) [32]byte {
+func contentsDigest(c *document.Contents) [32]byte {
 	h := sha256.New()
 	part := func(b []byte) { fmt.Fprintf(h, "%d:", len(b)); h.Write(b) }
 	text := func(format string, args ...any) { part(fmt.Appendf(nil, format, args...)) }
@@ -289,25 +289,25 @@ func digest(c *document.Contents) [32]byte {
 
 // Limits on the propagated metadata of one entry.
 const (
-	carriedNames = 32
-	carriedBytes = 4 << 10 // keys and values together
+	maxMetadataKeys  = 32
+	maxMetadataBytes = 4 << 10 // keys and values together
 )
 
 // Carried returns the metadata that Config.Carry returned for the commit that emitted the event, or nil.
 // Encoding the entry, for example with encoding/json, omits the metadata.
-func (e OutboxEntry) Carried() map[string]string { return carriedBy(e.carried) }
+func (e OutboxEntry) Carried() map[string]string { return decodeMetadata(e.carried) }
 
 // Carried returns the metadata that Config.Carry returned for the commit that requested the child, or nil.
 // Encoding the entry, for example with encoding/json, omits the metadata.
-func (e SpawnEntry) Carried() map[string]string { return carriedBy(e.carried) }
+func (e SpawnEntry) Carried() map[string]string { return decodeMetadata(e.carried) }
 
 // Carried returns the metadata that Config.Carry returned for the commit that armed the timer, or nil.
 // Encoding the timer, for example with encoding/json, omits the metadata.
-func (t Timer) Carried() map[string]string { return carriedBy(t.carried) }
+func (t Timer) Carried() map[string]string { return decodeMetadata(t.carried) }
 
 // decodeMetadata parses an entry's propagated metadata. Malformed metadata yields nil and does not make the
 // entry malformed.
-func carriedBy(text string) (carried map[string]string) {
+func decodeMetadata(text string) (carried map[string]string) {
 	if text == "" || json.Unmarshal([]byte(text), &carried) != nil || len(carried) == 0 {
 		return nil
 	}
@@ -316,14 +316,14 @@ func carriedBy(text string) (carried map[string]string) {
 
 // encodeMetadata returns the result of Config.Carry as JSON, or "" if there is no metadata or the commit has
 // no entries.
-func (s *Store) carry(ctx context.Context, c *document.Contents) string {
+func (s *Store) encodeMetadata(ctx context.Context, c *document.Contents) string {
 	if !c.Carries || c.Entries() == 0 {
 		return ""
 	}
-	given := s.cfg.Carry(ctx)
-	kept, leftOut := fitting(given)
-	if len(leftOut) > 0 {
-		s.seldom.Warn("mongostore: dropped metadata from Config.Carry that exceeds the limits or is not valid UTF-8", "execution", c.ID, "left_out", strings.Join(leftOut, ", "))
+	metadata := s.cfg.Carry(ctx)
+	kept, dropped := limitMetadata(metadata)
+	if len(dropped) > 0 {
+		s.seldom.Warn("mongostore: dropped metadata from Config.Carry that exceeds the limits or is not valid UTF-8", "execution", c.ID, "left_out", strings.Join(dropped, ", "))
 	}
 	if len(kept) == 0 {
 		return ""
@@ -334,28 +334,28 @@ func (s *Store) carry(ctx context.Context, c *document.Contents) string {
 
 // limitMetadata returns the valid pairs that fit the limits, and the keys of the rest. It prefers short
 // pairs, because a trace ID is short and user baggage may be long.
-func fitting(given map[string]string) (kept map[string]string, leftOut []string) {
-	size := func(name string) int { return len(name) + len(given[name]) }
-	kept = make(map[string]string, len(given))
+func limitMetadata(metadata map[string]string) (kept map[string]string, dropped []string) {
+	size := func(name string) int { return len(name) + len(metadata[name]) }
+	kept = make(map[string]string, len(metadata))
 	bytes := 0
-	for _, name := range slices.SortedFunc(maps.Keys(given), func(a, b string) int { return cmp.Or(size(a)-size(b), cmp.Compare(a, b)) }) {
-		if len(kept) == carriedNames || bytes+size(name) > carriedBytes || !utf8.ValidString(name) || !utf8.ValidString(given[name]) {
-			leftOut = append(leftOut, name)
+	for _, name := range slices.SortedFunc(maps.Keys(metadata), func(a, b string) int { return cmp.Or(size(a)-size(b), cmp.Compare(a, b)) }) {
+		if len(kept) == maxMetadataKeys || bytes+size(name) > maxMetadataBytes || !utf8.ValidString(name) || !utf8.ValidString(metadata[name]) {
+			dropped = append(dropped, name)
 			continue
 		}
-		kept[name] = given[name]
+		kept[name] = metadata[name]
 		bytes += size(name)
 	}
-	return kept, leftOut
+	return kept, dropped
 }
 
 // dropRejectedMetadata removes the propagated metadata from a commit if it may have caused writeErr, because
 // the document is full or the metadata field has the wrong type. It reports whether it did.
-func (s *Store) leaveBehind(a *attempt, refusal error) bool {
-	if a == nil || a.Carried == "" || !errors.Is(refusal, ErrTooLarge) && !mongox.HasCode(refusal, damageCodes...) {
+func (s *Store) dropRejectedMetadata(a *attempt, writeErr error) bool {
+	if a == nil || a.Carried == "" || !errors.Is(writeErr, ErrTooLarge) && !mongox.HasCode(writeErr, damageCodes...) {
 		return false
 	}
-	s.seldom.Warn("mongostore: write was rejected; retrying the commit without the metadata from Config.Carry", "execution", a.ID, "error", refusal)
+	s.seldom.Warn("mongostore: write was rejected; retrying the commit without the metadata from Config.Carry", "execution", a.ID, "error", writeErr)
 	a.Contents.Carried = ""
 	return true
 }

@@ -65,30 +65,30 @@ func (s *Store) encodeCommit(ctx context.Context, exe Execution, ch *Changes) (c
 	if c.inTransaction, err = joins(ctx); err != nil {
 		return c, err
 	}
-	c.contents, err = s.contents(ctx, c.header, exe, ch)
+	c.contents, err = s.encodeContents(ctx, c.header, exe, ch)
 	return c, err
 }
 
 func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, error) {
 	h, contents, inTransaction := c.header, c.contents, c.inTransaction
-	turn := s.turnOn(ctx, h.ID)
-	contents.Acks.All = turn.consumes(contents.Acks)
-	began := time.Now()
-	a, err := s.write(ctx, h, contents, inTransaction)
-	if err != nil && !inTransaction && s.leaveBehind(a, err) {
-		a, err = s.write(ctx, h, contents, inTransaction)
+	scope := s.turnOn(ctx, h.ID)
+	contents.Acks.All = scope.consumes(contents.Acks)
+	start := time.Now()
+	a, err := s.writeContents(ctx, h, contents, inTransaction)
+	if err != nil && !inTransaction && s.dropRejectedMetadata(a, err) {
+		a, err = s.writeContents(ctx, h, contents, inTransaction)
 	}
 	if isFull(err) && !inTransaction && contents.Acks.Token != "" && len(contents.Timers) == 0 {
 		contents.Acks.Unrecorded = true
-		a, err = s.write(ctx, h, contents, inTransaction)
+		a, err = s.writeContents(ctx, h, contents, inTransaction)
 	}
 	if err != nil {
 		return CommitResult{}, err
 	}
-	h.landed(a)
+	h.recordApplied(a)
 	woke := s.wakeFor(a, inTransaction)
 	if !inTransaction { // a commit in a transaction is not visible yet
-		turn.landed(h, a, woke, time.Since(began))
+		scope.landed(h, a, woke, time.Since(start))
 	}
 	return CommitResult{
 		Version:      h.Version,
@@ -99,14 +99,14 @@ func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, erro
 }
 
 // writeContents prepares an attempt for contents and applies it.
-func (s *Store) write(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*attempt, error) {
-	a, err := s.prepare(ctx, h, contents, inTransaction)
+func (s *Store) writeContents(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*attempt, error) {
+	a, err := s.prepareAttempt(ctx, h, contents, inTransaction)
 	switch {
 	case err != nil:
 	case inTransaction:
-		err = s.landInTransaction(ctx, h, a)
+		err = s.applyInTransaction(ctx, h, a)
 	default:
-		err = s.land(ctx, h, a)
+		err = s.apply(ctx, h, a)
 	}
 	return a, wrapErr("commit", h.ID, err)
 }
@@ -114,93 +114,93 @@ func (s *Store) write(ctx context.Context, h *Header, contents *document.Content
 // attempt is a commit in flight, with its commit ID and sequence numbers.
 type attempt struct {
 	document.Commit
-	alone bool // the attempt was sent before, so it bypasses group commit
-	lost  bool // a resend outside group commit ended with an unknown outcome
+	ungrouped     bool // the attempt was sent before, so it bypasses group commit
+	resendUnknown bool // a resend outside group commit ended with an unknown outcome
 }
 
 // prepareAttempt returns the unresolved attempt with the same contents if there is one, and otherwise a new
 // attempt with fresh sequence numbers.
-func (s *Store) prepare(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*attempt, error) {
-	if tried := h.openTries(); tried != nil && !inTransaction {
-		if same := tried.find(digest(contents)); same != nil {
+func (s *Store) prepareAttempt(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*attempt, error) {
+	if unresolved := h.unresolvedCommits(); unresolved != nil && !inTransaction {
+		if same := unresolved.find(contentsDigest(contents)); same != nil {
 			again := same.attempt
 			return &again, nil
 		}
 	}
-	a := &attempt{Commit: document.NewCommit(contents, h.base())}
+	a := &attempt{Commit: document.NewCommit(contents, h.baseState())}
 	switch {
 	case inTransaction && a.Old == 0: // a duplicate-key error would abort the caller's transaction
 		if _, err := s.reconcile(ctx, h, a, nil); err != nil {
 			return nil, err
 		}
 	case a.Trace != nil && a.TraceIndex < 0 || a.Acks.Ambiguous:
-		doc, err := s.look(ctx, a)
+		doc, err := s.readCommitState(ctx, a)
 		if err != nil {
 			return nil, err
 		}
 		a.TakeTraceIndex(doc) // a missing document is detected by the update
 		a.TakeTimers(doc)
 	}
-	return a, s.number(ctx, a)
+	return a, s.allocateSeqs(ctx, a)
 }
 
 // allocateSeqs allocates the sequence numbers of the attempt's events and spawns in one call.
-func (s *Store) number(ctx context.Context, a *attempt) (err error) {
+func (s *Store) allocateSeqs(ctx context.Context, a *attempt) (err error) {
 	count := sequence.Counts{a.Count(document.Outbox), a.Count(document.Spawns)}
 	if count == (sequence.Counts{}) {
 		return nil
 	}
-	a.Firsts, err = s.numbers.Allocate(outside(ctx), count, a.Base.SeqHigh)
+	a.Firsts, err = s.seqAllocator.Allocate(outside(ctx), count, a.Base.SeqHigh)
 	return err
 }
 
 // apply sends the attempt, refreshing it after each miss, until it is applied or fails.
-func (s *Store) land(ctx context.Context, h *Header, a *attempt) error {
-	const tries = 4
-	var refusal error
-	for try := range tries {
-		a.ServerNumbers = a.Trace != nil && try == tries-1 && a.Mode != document.ToInsert // concurrent AppendTrace calls took the index each time
-		a.Replaces = a.Acks.All && try == 0                                               // after a miss the document may hold unacked events
+func (s *Store) apply(ctx context.Context, h *Header, a *attempt) error {
+	const maxSends = 4
+	var sendErr error
+	for try := range maxSends {
+		a.ServerNumbers = a.Trace != nil && try == maxSends-1 && a.Mode != document.ToInsert // concurrent AppendTrace calls took the index each time
+		a.Replaces = a.Acks.All && try == 0                                                  // after a miss the document may hold unacked events
 		var matched bool
-		matched, refusal = s.send(ctx, a)
+		matched, sendErr = s.send(ctx, a)
 		if matched {
 			return nil
 		}
-		if s.mustSettle(h, refusal) {
-			return s.settle(ctx, h, a, refusal)
+		if s.mustResolve(h, sendErr) {
+			return s.resolveOutcome(ctx, h, a, sendErr)
 		}
-		answered := refusal
-		if a.Mode == document.ToInsert && mongo.IsDuplicateKeyError(refusal) {
-			answered = nil // treat an existing document like a version mismatch
+		writeErr := sendErr
+		if a.Mode == document.ToInsert && mongo.IsDuplicateKeyError(sendErr) {
+			writeErr = nil // treat an existing document like a version mismatch
 		}
-		status, err := s.reconcile(ctx, h, a, answered)
-		unasked := mongox.NeverSent(err) && !mongox.NeverSent(refusal)                    // a retried write may have collided with itself
-		if s.mustSettle(h, err) || unasked || status == writeApplied && answered != nil { // a rejected write has not waited for the journal
-			return s.settle(ctx, h, a, cmp.Or(err, refusal))
+		status, err := s.reconcile(ctx, h, a, writeErr)
+		readNotSent := mongox.NeverSent(err) && !mongox.NeverSent(sendErr)                     // a retried write may have collided with itself
+		if s.mustResolve(h, err) || readNotSent || status == writeApplied && writeErr != nil { // a rejected write has not waited for the journal
+			return s.resolveOutcome(ctx, h, a, cmp.Or(err, sendErr))
 		}
 		if status != writeResend {
 			return err
 		}
 	}
-	if refusal != nil {
-		return refusal // for example a duplicate key in a user-defined unique index
+	if sendErr != nil {
+		return sendErr // for example a duplicate key in a user-defined unique index
 	}
-	return s.whyStuck(ctx, a)
+	return s.diagnoseMisses(ctx, a)
 }
 
 // mustResolve reports whether the write may have been applied, or an earlier attempt may have been and the
 // server is unreachable now.
-func (s *Store) mustSettle(h *Header, err error) bool {
-	return isOpen(err) || h.openTries() != nil && mongox.NeverSent(err)
+func (s *Store) mustResolve(h *Header, err error) bool {
+	return isOpen(err) || h.unresolvedCommits() != nil && mongox.NeverSent(err)
 }
 
 // applyInTransaction sends the attempt, and resends it once if a refresh can fix a miss. Other errors keep
 // their labels, so that the caller's transaction can retry.
-func (s *Store) landInTransaction(ctx context.Context, h *Header, a *attempt) error {
+func (s *Store) applyInTransaction(ctx context.Context, h *Header, a *attempt) error {
 	for range 2 {
 		matched, err := s.send(ctx, a)
 		if err != nil {
-			return s.nameDamage(ctx, a, err)
+			return s.diagnoseDamage(ctx, a, err)
 		}
 		if matched {
 			return nil
@@ -209,12 +209,12 @@ func (s *Store) landInTransaction(ctx context.Context, h *Header, a *attempt) er
 			return err
 		}
 	}
-	return s.whyStuck(ctx, a)
+	return s.diagnoseMisses(ctx, a)
 }
 
 // maxGroupedUpdateBytes is the size limit for an update in a group commit, where a large update would delay
 // the others.
-const sharedBytes = 64 << 10
+const maxGroupedUpdateBytes = 64 << 10
 
 // send performs one write and reports whether it matched the expected version.
 func (s *Store) send(ctx context.Context, a *attempt) (matched bool, err error) {
@@ -227,7 +227,7 @@ func (s *Store) send(ctx context.Context, a *attempt) (matched bool, err error) 
 	filter, update := s.rules.Filter(&a.Commit), s.rules.Update(&a.Commit)
 	// A grouped update can be in flight twice. Without a commit ID in its filter, it could also be applied to
 	// an execution that was recreated under the same ID.
-	if raw, classic := update.(bson.Raw); classic && len(raw) <= sharedBytes && !a.alone && a.Base.Slot != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
+	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxGroupedUpdateBytes && !a.ungrouped && a.Base.Slot != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
 		return s.updates.Update(ctx, filter, raw)
 	}
 	res, err := s.executions.UpdateOne(ctx, filter, update)
@@ -236,8 +236,8 @@ func (s *Store) send(ctx context.Context, a *attempt) (matched bool, err error) 
 
 func (s *Store) insert(ctx context.Context, a *attempt) error {
 	doc := s.rules.Insert(&a.Commit)
-	if len(doc) > maxDocument { // the server has no distinct error code for an oversized insert
-		return tooLarge("commit", a.ID, len(doc))
+	if len(doc) > maxDocumentBytes { // the server has no distinct error code for an oversized insert
+		return newTooLargeError("commit", a.ID, len(doc))
 	}
 	_, err := s.executions.InsertOne(ctx, doc)
 	return err

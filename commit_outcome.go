@@ -23,24 +23,24 @@ import (
 // resolveOutcome reads and resends until the outcome of the attempt is known or outcomeContext expires, even
 // while the server is unreachable. An unchanged version does not prove that the write failed, because the
 // write may still arrive.
-func (s *Store) settle(ctx context.Context, h *Header, a *attempt, cause error) error {
-	var first *groupcommit.HeldUp // the group commit that carried the attempt, whose reply may still arrive
-	errors.As(cause, &first)
-	a.alone, a.Replaces = true, false // a resend must apply even if events were added meanwhile
-	h.remember(a)
-	detached, cancel := s.untilOutcome(ctx)
+func (s *Store) resolveOutcome(ctx context.Context, h *Header, a *attempt, cause error) error {
+	var grouped *groupcommit.HeldUp // the group commit that carried the attempt, whose reply may still arrive
+	errors.As(cause, &grouped)
+	a.ungrouped, a.Replaces = true, false // a resend must apply even if events were added meanwhile
+	h.addUnresolved(a)
+	resolveCtx, cancel := s.outcomeContext(ctx)
 	defer cancel()
 	seen := false                                            // a read showed the commit, which a server crash could still lose
 	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // one delayed reply must not use up all the time
-	for pause := 5 * time.Millisecond; !first.Matched(); pause = min(2*pause, 100*time.Millisecond) {
-		round, cancel := context.WithTimeout(detached, timeout)
-		landed, verdict, err := s.askAgain(round, h, a, &seen)
+	for pause := 5 * time.Millisecond; !grouped.Matched(); pause = min(2*pause, 100*time.Millisecond) {
+		round, cancel := context.WithTimeout(resolveCtx, timeout)
+		applied, finalErr, err := s.resolveOnce(round, h, a, &seen)
 		cancel()
 		if mongo.IsTimeout(err) && !mongox.NeverSent(err) { // the server may be slow
 			timeout = min(2*timeout, max(timeout, s.cfg.OpTimeout))
 		}
-		if landed || verdict != nil {
-			return s.conclude(detached, h, a, first, verdict)
+		if applied || finalErr != nil {
+			return s.concludeOutcome(resolveCtx, h, a, grouped, finalErr)
 		}
 		if mongox.NeverMet(err) {
 			return err // retrying cannot satisfy the write concern
@@ -48,8 +48,8 @@ func (s *Store) settle(ctx context.Context, h *Header, a *attempt, cause error) 
 		if err != nil {
 			cause = err
 		}
-		if !wait.For(detached, pause) {
-			return s.conclude(detached, h, a, first, &unknownError{id: a.ID, cause: cause, ended: ctx.Err()})
+		if !wait.For(resolveCtx, pause) {
+			return s.concludeOutcome(resolveCtx, h, a, grouped, &unknownOutcomeError{id: a.ID, cause: cause, ctxErr: ctx.Err()})
 		}
 	}
 	return nil
@@ -57,34 +57,34 @@ func (s *Store) settle(ctx context.Context, h *Header, a *attempt, cause error) 
 
 // concludeOutcome returns the final result of an attempt. If a group commit is still awaiting its reply, that
 // reply can decide the outcome even after later commits have overwritten the commit ID.
-func (s *Store) conclude(ctx context.Context, h *Header, a *attempt, first *groupcommit.HeldUp, verdict error) error {
-	if first == nil || verdict == nil || errors.Is(verdict, ErrConflict) { // a conflict proves that the attempt was not applied
-		return verdict
+func (s *Store) concludeOutcome(ctx context.Context, h *Header, a *attempt, grouped *groupcommit.HeldUp, finalErr error) error {
+	if grouped == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // a conflict proves that the attempt was not applied
+		return finalErr
 	}
-	got := first.Wait(ctx)
-	unknown := errors.Is(verdict, ErrUnknownOutcome)
+	reply := grouped.Wait(ctx)
+	unknown := errors.Is(finalErr, ErrUnknownOutcome)
 	switch {
-	case got.Matched:
+	case reply.Matched:
 		return nil
-	case got.Err != nil && !unknown:
-		return &unknownError{id: a.ID, cause: verdict}
-	case got.Err != nil || !unknown || a.lost:
-		return verdict
-	case got.Refused: // inconclusive: the driver may have retried, and only the retry was rejected
-		return verdict
+	case reply.Err != nil && !unknown:
+		return &unknownOutcomeError{id: a.ID, cause: finalErr}
+	case reply.Err != nil || !unknown || a.resendUnknown:
+		return finalErr
+	case reply.Refused: // inconclusive: the driver may have retried, and only the retry was rejected
+		return finalErr
 	}
-	without := *h // the late reply proves that the attempt was not applied
-	without.forget(a)
-	if _, err := s.reconcile(ctx, &without, a, nil); isFinal(err) {
-		*h = without
+	pruned := *h // the late reply proves that the attempt was not applied
+	pruned.removeUnresolved(a)
+	if _, err := s.reconcile(ctx, &pruned, a, nil); isFinal(err) {
+		*h = pruned
 		return err
 	}
-	return verdict
+	return finalErr
 }
 
 // resolveOnce reads the document and resends the attempt if it is not applied yet. finalErr ends the
 // resolution; err is transient. If all results are zero, the caller tries again.
-func (s *Store) askAgain(ctx context.Context, h *Header, a *attempt, seen *bool) (landed bool, verdict, err error) {
+func (s *Store) resolveOnce(ctx context.Context, h *Header, a *attempt, seen *bool) (applied bool, finalErr, err error) {
 	var status writeStatus
 	if !*seen {
 		status, err = s.reconcile(ctx, h, a, nil)
@@ -92,17 +92,17 @@ func (s *Store) askAgain(ctx context.Context, h *Header, a *attempt, seen *bool)
 	}
 	switch {
 	case *seen:
-		landed, err = s.awaitJournal(ctx, a)
-		*seen = landed || err != nil
-		return landed, nil, err
+		applied, err = s.awaitJournal(ctx, a)
+		*seen = applied || err != nil
+		return applied, nil, err
 	case isFinal(err):
 		return false, err, nil
 	case err != nil:
 		return false, nil, err
 	}
-	h.remember(a) // record the refreshed attempt, with its sequence numbers
+	h.addUnresolved(a) // record the refreshed attempt, with its sequence numbers
 	matched, err := s.send(ctx, a)
-	a.lost = a.lost || err != nil && !mongox.NeverSent(err) // even a rejection may be that of the driver's retry
+	a.resendUnknown = a.resendUnknown || err != nil && !mongox.NeverSent(err) // even a rejection may be that of the driver's retry
 	switch {
 	case err == nil || a.Mode == document.ToInsert && mongo.IsDuplicateKeyError(err):
 		return matched, nil, nil
@@ -119,7 +119,7 @@ func (s *Store) askAgain(ctx context.Context, h *Header, a *attempt, seen *bool)
 
 // awaitJournal waits until a commit that a read showed is as durable as an acknowledged one. A standalone can
 // show a write before journaling it. found is false if a server crash lost the write.
-func (s *Store) awaitJournal(ctx context.Context, a *attempt) (still bool, err error) {
+func (s *Store) awaitJournal(ctx context.Context, a *attempt) (found bool, err error) {
 	return s.touch(ctx, a.IsThere(), a.ID)
 }
 
@@ -133,20 +133,20 @@ func (s *Store) touch(ctx context.Context, filter bson.D, id string) (found bool
 }
 
 // outcomeContext returns a context that ends with ctx or Config.OutcomeTimeout from now, whichever is later.
-// If ctx has no deadline, Config.OpTimeout stands in for one. A stopping relay ends it earlier.
-func (s *Store) untilOutcome(ctx context.Context) (context.Context, context.CancelFunc) {
-	least := time.Now().Add(s.cfg.OutcomeTimeout)
-	last, limited := ctx.Deadline()
-	if !limited {
-		last = time.Now().Add(s.cfg.OpTimeout)
+// If ctx has no deadline, Config.OpTimeout is used instead. A stopping relay ends it earlier.
+func (s *Store) outcomeContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	minDeadline := time.Now().Add(s.cfg.OutcomeTimeout)
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline {
+		deadline = time.Now().Add(s.cfg.OpTimeout)
 	}
-	if last.Before(least) {
-		last = least
+	if deadline.Before(minDeadline) {
+		deadline = minDeadline
 	}
 	detached, release := wait.Detach(ctx)
-	detached, cancel := context.WithDeadline(outside(detached), last)
+	detached, cancel := context.WithDeadline(outside(detached), deadline)
 	stop := context.AfterFunc(ctx, func() {
-		if wait.For(detached, time.Until(least)) {
+		if wait.For(detached, time.Until(minDeadline)) {
 			cancel()
 		}
 	})
@@ -155,7 +155,7 @@ func (s *Store) untilOutcome(ctx context.Context) (context.Context, context.Canc
 
 // readCommitState reads the fields that classify and refresh need. It returns nil if the document does not
 // exist.
-func (s *Store) look(ctx context.Context, a *attempt) (bson.Raw, error) {
+func (s *Store) readCommitState(ctx context.Context, a *attempt) (bson.Raw, error) {
 	doc, err := s.findOne(ctx, document.ByID(a.ID), a.Look())
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, nil
@@ -202,13 +202,13 @@ func (s *Store) classify(ctx context.Context, h *Header, a *attempt, writeErr er
 	switch {
 	case writeErr == nil:
 	case mongox.IsCommandError(writeErr):
-		if !s.standalone(ctx) { // the driver may have retried the write, and reports only the last error
-			h.remember(a)
+		if !s.isStandalone(ctx) { // the driver may have retried the write, and reports only the last error
+			h.addUnresolved(a)
 		}
 	case !mongox.HasCode(writeErr, damageCodes...):
 		return classifyAsFailed(writeErr)
 	}
-	doc, err := s.look(ctx, a)
+	doc, err := s.readCommitState(ctx, a)
 	switch {
 	case err != nil && writeErr != nil && !isOpen(err) && !mongox.NeverSent(err):
 		return classifyAsFailed(writeErr) // the server rejected the read as well
@@ -219,13 +219,13 @@ func (s *Store) classify(ctx context.Context, h *Header, a *attempt, writeErr er
 	}
 	if slot := document.SlotOf(doc, a.Old+1); slot == a.Mark {
 		return classification{status: writeApplied}
-	} else if h.openTries().has(slot) {
+	} else if h.unresolvedCommits().has(slot) {
 		version, _ := rawbson.WholeNumber(doc.Lookup("version"))
 		return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.Old, Actual: version, Own: true})
 	}
 	c := a.classifyVersion(h, doc)
 	if errors.Is(c.err, ErrConflict) && a.Base.Slot != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
-		h.known.open = nil // no unresolved commit was applied, and none can be: their filters name a superseded commit
+		h.known.unresolved = nil // no unresolved commit was applied, and none can be: their filters name a superseded commit
 	}
 	return c
 }
@@ -236,8 +236,8 @@ func (a *attempt) classifyMissing(h *Header) classification {
 	switch {
 	case a.Old == 0:
 		return classification{status: writeResend, mode: document.ToInsert}
-	case h.openTries() != nil:
-		return classifyAsFailed(&unknownError{id: a.ID, final: true, cause: errors.New("cannot confirm commit: execution was deleted")})
+	case h.unresolvedCommits() != nil:
+		return classifyAsFailed(&unknownOutcomeError{id: a.ID, final: true, cause: errors.New("cannot confirm commit: execution was deleted")})
 	}
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.Old})
 }
@@ -253,14 +253,14 @@ func (a *attempt) classifyVersion(h *Header, doc bson.Raw) classification {
 		return classifyAsFailed(&DamagedError{ExecutionID: a.ID, Field: "version", Reason: "is " + rawbson.TypeName(field) + ", not an integer"})
 	case stub && a.Old == 0:
 		return classification{status: writeResend, mode: document.ToFill, doc: doc}
-	case version == a.Old && a.sameIncarnation(doc):
+	case version == a.Old && a.isSameIncarnation(doc):
 		return classification{status: writeResend, mode: document.ToUpdate, doc: doc}
 	}
 	// A document keeps only its last document.Slots commit IDs. After that many commits it no longer
 	// shows even whether it is the document that was loaded.
-	if h.openTries() != nil && (version <= a.Old || version >= a.Old+document.Slots || !a.sameIncarnation(doc)) {
+	if h.unresolvedCommits() != nil && (version <= a.Old || version >= a.Old+document.Slots || !a.isSameIncarnation(doc)) {
 		cause := fmt.Errorf("cannot confirm commit of version %d: document is at version %d", a.Old+1, version)
-		return classifyAsFailed(&unknownError{id: a.ID, final: true, cause: cause})
+		return classifyAsFailed(&unknownOutcomeError{id: a.ID, final: true, cause: cause})
 	}
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.Old, Actual: version})
 }
@@ -274,20 +274,20 @@ func (s *Store) refresh(ctx context.Context, a *attempt, c classification, write
 	case c.doc == nil:
 		return writeErr
 	case writeErr != nil:
-		return s.mendNulls(ctx, a, c.doc, writeErr)
+		return s.repairNulls(ctx, a, c.doc, writeErr)
 	}
 	switch leaseLost, behind := a.Adapt(c.doc); {
 	case leaseLost:
 		return &LeaseLostError{IDs: []string{a.ID}}
 	case behind:
-		return s.number(ctx, a)
+		return s.allocateSeqs(ctx, a)
 	}
 	return nil
 }
 
 // isSameIncarnation reports whether doc is the document that was loaded, and not one that was recreated under
 // the same ID and has reached the same version.
-func (a *attempt) sameIncarnation(doc bson.Raw) bool {
+func (a *attempt) isSameIncarnation(doc bson.Raw) bool {
 	return a.Base.Version == 0 || document.SlotOf(doc, a.Old) == a.Base.Slot
 }
 
@@ -296,16 +296,16 @@ var damageCodes = []int{mongox.CodeBadValue, mongox.CodeTypeMismatch, mongox.Cod
 
 // repairNulls replaces the nulls that another writer left in container fields with empty values, so that the
 // update can apply. It returns writeErr if no field is null.
-func (s *Store) mendNulls(ctx context.Context, a *attempt, doc bson.Raw, refusal error) error {
-	if !mongox.HasCode(refusal, damageCodes...) {
-		return refusal
+func (s *Store) repairNulls(ctx context.Context, a *attempt, doc bson.Raw, writeErr error) error {
+	if !mongox.HasCode(writeErr, damageCodes...) {
+		return writeErr
 	}
 	nulls, damage := document.Unsound(doc)
 	if damage != nil {
-		return damaged(a.ID, damage, refusal)
+		return damaged(a.ID, damage, writeErr)
 	}
 	if len(nulls) == 0 {
-		return refusal
+		return writeErr
 	}
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
@@ -321,28 +321,28 @@ func (s *Store) mendNulls(ctx context.Context, a *attempt, doc bson.Raw, refusal
 // diagnoseDamage returns a *DamagedError if a damaged field made the server reject an update in a
 // transaction, and writeErr otherwise. Null counts as damage here: the error has aborted the transaction, so
 // the field cannot be repaired in it.
-func (s *Store) nameDamage(ctx context.Context, a *attempt, refusal error) error {
-	if !mongox.HasCode(refusal, damageCodes...) {
-		return refusal
+func (s *Store) diagnoseDamage(ctx context.Context, a *attempt, writeErr error) error {
+	if !mongox.HasCode(writeErr, damageCodes...) {
+		return writeErr
 	}
-	doc, err := s.look(outside(ctx), a)
+	doc, err := s.readCommitState(outside(ctx), a)
 	if err != nil || doc == nil {
-		return refusal
+		return writeErr
 	}
 	nulls, damage := document.Unsound(doc)
 	if damage == nil && len(nulls) > 0 {
 		damage = &nulls[0]
 	}
 	if damage == nil {
-		return refusal
+		return writeErr
 	}
-	return damaged(a.ID, damage, refusal)
+	return damaged(a.ID, damage, writeErr)
 }
 
 // diagnoseMisses returns the error for a commit that repeatedly failed to match a document at the expected
 // version: either a field in the filter is damaged, or other writers keep changing it.
-func (s *Store) whyStuck(ctx context.Context, a *attempt) error {
-	doc, err := s.look(ctx, a)
+func (s *Store) diagnoseMisses(ctx context.Context, a *attempt) error {
+	doc, err := s.readCommitState(ctx, a)
 	if err == nil && doc != nil {
 		_, damage := document.Unsound(doc)
 		if damage = cmp.Or(damage, document.Stuck(doc, a.Old)); damage != nil {

@@ -145,7 +145,7 @@ func (c Config) withDefaults() Config {
 
 // documentRules returns the settings that determine how documents are written. c must have its defaults
 // applied.
-func (c Config) rules() document.Rules {
+func (c Config) documentRules() document.Rules {
 	finished := make(map[string]bool, len(c.FinishedStatuses))
 	for _, status := range c.FinishedStatuses {
 		finished[status] = true
@@ -161,7 +161,7 @@ func (c Config) validate() error {
 	if reason := mongox.PrefixProblem(c.Database, c.Prefix, "executions"); reason != "" {
 		return invalid("Config.Prefix", reason)
 	}
-	if reason := hopelessConcern(c.WriteConcern); reason != "" {
+	if reason := writeConcernProblem(c.WriteConcern); reason != "" {
 		return invalid("Config.WriteConcern", reason)
 	}
 	if c.RelayKinds&^kindAll != 0 {
@@ -187,8 +187,8 @@ func (c Config) validate() error {
 			return invalid(f.name, "must fit in a 32-bit integer")
 		}
 	}
-	const million = 1_000_000
-	if c.SeqBlock > million {
+	const maxSeqBlock = 1_000_000
+	if c.SeqBlock > maxSeqBlock {
 		return invalid("Config.SeqBlock", "must not exceed 1,000,000")
 	}
 	for i, s := range c.FinishedStatuses {
@@ -200,8 +200,8 @@ func (c Config) validate() error {
 }
 
 // writeConcernProblem returns why no write with wc could succeed or be confirmed, or "" if wc is usable.
-func hopelessConcern(wc *writeconcern.WriteConcern) (reason string) {
-	const members = 50 // MongoDB's limit for a replica set
+func writeConcernProblem(wc *writeconcern.WriteConcern) (reason string) {
+	const maxMembers = 50 // MongoDB's limit for a replica set
 	switch w := wc.W.(type) {
 	case nil:
 		if wc.Journal == nil {
@@ -215,8 +215,8 @@ func hopelessConcern(wc *writeconcern.WriteConcern) (reason string) {
 		switch {
 		case w == 0:
 			return "must be acknowledged, or lost commits would go unnoticed"
-		case w < 0 || w > members:
-			return fmt.Sprintf("must have a W from 1 to %d, got %d", members, w)
+		case w < 0 || w > maxMembers:
+			return fmt.Sprintf("must have a W from 1 to %d, got %d", maxMembers, w)
 		}
 	default:
 		return fmt.Sprintf("must have a W of type string or int, got %T", w)

@@ -19,20 +19,20 @@ import (
 // counters implements sequence.Source with two documents in the counters collection: one for the sequence
 // numbers of events and one for those of spawns.
 type counters struct {
-	store *Store
-	reads [4]bson.Raw // prebuilt find commands, indexed by the bit set of kinds to read
+	store        *Store
+	findCommands [4]bson.Raw // prebuilt find commands, indexed by the bit set of kinds to read
 }
 
 func newCounters(s *Store) *counters {
 	c := &counters{store: s}
-	for set := range c.reads {
+	for set := range c.findCommands {
 		wanted := []string{}
 		for _, kind := range document.Numbered {
 			if document.Kinds(set).Has(kind) {
 				wanted = append(wanted, kind.Name())
 			}
 		}
-		c.reads[set] = rawbson.Must(bson.D{{Key: "find", Value: s.counters.Name()}, {Key: "filter", Value: document.AnyID(wanted)}, {Key: "singleBatch", Value: true}})
+		c.findCommands[set] = rawbson.Must(bson.D{{Key: "find", Value: s.counters.Name()}, {Key: "filter", Value: document.AnyID(wanted)}, {Key: "singleBatch", Value: true}})
 	}
 	return c
 }
@@ -40,24 +40,24 @@ func newCounters(s *Store) *counters {
 // Increment implements sequence.Source. A counter may be lost, or restored from a backup older than the
 // executions. Sequence numbers must never be reused, because receivers identify entries by them. Delivered
 // numbers are not stored anywhere, so such a counter restarts above any number it can have reached.
-func (c *counters) Increment(ctx context.Context, kind int, n, above int64, mark bson.ObjectID) (int64, error) {
-	of := document.Kind(kind)
+func (c *counters) Increment(ctx context.Context, kind int, n, above int64, reservationID bson.ObjectID) (int64, error) {
+	counterKind := document.Kind(kind)
 	change := rawbson.Op("$inc", rawbson.Op("n", n))
-	if !mark.IsZero() {
-		change = append(change, bson.E{Key: "$set", Value: rawbson.Op("by", mark)})
+	if !reservationID.IsZero() {
+		change = append(change, bson.E{Key: "$set", Value: rawbson.Op("by", reservationID)})
 	}
 	for {
-		last, err := c.change(ctx, of, change)
+		last, err := c.update(ctx, counterKind, change)
 		switch {
 		case errors.Is(err, mongo.ErrNoDocuments):
-			err = c.create(ctx, of, above)
+			err = c.create(ctx, counterKind, above)
 		case err != nil || last-n >= above:
 			return last, err
 		default:
-			err = c.set(ctx, of, "$max", beyond(above))
+			err = c.upsert(ctx, counterKind, "$max", safeRestartValue(above))
 		}
 		if err != nil {
-			return 0, counterError(of, err)
+			return 0, counterError(counterKind, err)
 		}
 	}
 }
@@ -72,7 +72,7 @@ func (c *counters) Read(ctx context.Context, wanted sequence.Counts) (*[2]sequen
 			set |= 1 << kind
 		}
 	}
-	reply, err := c.store.counters.Database().RunCommand(ctx, c.reads[set]).Raw()
+	reply, err := c.store.counters.Database().RunCommand(ctx, c.findCommands[set]).Raw()
 	if err != nil {
 		return nil, err
 	}
@@ -97,11 +97,11 @@ func (c *counters) Read(ctx context.Context, wanted sequence.Counts) (*[2]sequen
 func (*counters) Open(err error) bool { return isOpen(err) }
 
 // Standalone implements sequence.Source.
-func (c *counters) Standalone(ctx context.Context) bool { return c.store.standalone(ctx) }
+func (c *counters) Standalone(ctx context.Context) bool { return c.store.isStandalone(ctx) }
 
 // update applies change to a counter and returns its new value, or mongo.ErrNoDocuments if the counter does
 // not exist.
-func (c *counters) change(ctx context.Context, kind document.Kind, change bson.D) (int64, error) {
+func (c *counters) update(ctx context.Context, kind document.Kind, change bson.D) (int64, error) {
 	ctx, cancel := c.store.bounded(ctx)
 	defer cancel()
 	doc, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), change, options.FindOneAndUpdate().SetReturnDocument(options.After)).Raw()
@@ -120,18 +120,18 @@ func (c *counters) change(ctx context.Context, kind document.Kind, change bson.D
 
 // create creates a missing counter, unless another process has just created it.
 func (c *counters) create(ctx context.Context, kind document.Kind, above int64) error {
-	given, err := c.mayBeGiven(ctx, kind)
+	allocated, err := c.mayHaveAllocated(ctx, kind)
 	if err != nil {
 		return err
 	}
 	start := int64(0)
-	if given || above > 0 {
-		start = beyond(above)
+	if allocated || above > 0 {
+		start = safeRestartValue(above)
 	}
-	return c.set(ctx, kind, "$setOnInsert", start)
+	return c.upsert(ctx, kind, "$setOnInsert", start)
 }
 
-func (c *counters) set(ctx context.Context, kind document.Kind, operator string, n int64) error {
+func (c *counters) upsert(ctx context.Context, kind document.Kind, operator string, n int64) error {
 	ctx, cancel := c.store.bounded(ctx)
 	defer cancel()
 	update := rawbson.Op(operator, rawbson.Op("n", n))
@@ -145,11 +145,11 @@ func (c *counters) set(ctx context.Context, kind document.Kind, operator string,
 // safeRestartValue returns a value that is at least above and exceeds any value a counter can have reached:
 // Unix microseconds advance faster than numbers are allocated. It uses the system clock, because Config.Clock
 // may be frozen.
-func beyond(above int64) int64 { return max(above, time.Now().UnixMicro()) }
+func safeRestartValue(above int64) int64 { return max(above, time.Now().UnixMicro()) }
 
 // mayHaveAllocated reports whether sequence numbers of a kind may have been allocated before. It checks only
 // the first 1,000 executions: the oldest if IDs increase, and a sample otherwise.
-func (c *counters) mayBeGiven(ctx context.Context, kind document.Kind) (bool, error) {
+func (c *counters) mayHaveAllocated(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.find(ctx, document.Oldest(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return true, nil // assume so, to spare a write-only user the find privilege

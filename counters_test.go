@@ -20,7 +20,7 @@ import (
 
 // Later callers queue behind an increment in flight, so OpTimeout must bound it even if its own ctx has a
 // long deadline.
-func TestALostReplyHoldsNobodyUpForLongerThanOneCommandMay(t *testing.T) {
+func TestLostCounterReplyBlocksOthersAtMostOpTimeout(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
@@ -39,16 +39,16 @@ func TestALostReplyHoldsNobodyUpForLongerThanOneCommandMay(t *testing.T) {
 	defer cancel()
 	first := make(chan error, 1)
 	go func() {
-		_, err := s.numbers.Allocate(patient, sequence.Counts{1}, sequence.Counts{})
+		_, err := s.seqAllocator.Allocate(patient, sequence.Counts{1}, sequence.Counts{})
 		first <- err
 	}()
 	<-lost
-	_, err = s.numbers.Allocate(t.Context(), sequence.Counts{1}, sequence.Counts{})
+	_, err = s.seqAllocator.Allocate(t.Context(), sequence.Counts{1}, sequence.Counts{})
 	require.NoError(t, err)
 	require.NoError(t, <-first)
 }
 
-func TestCountersOfOtherWriters(t *testing.T) {
+func TestCounterValueTypes(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		n     any
@@ -65,7 +65,7 @@ func TestCountersOfOtherWriters(t *testing.T) {
 			require.NoError(t, err)
 			_, err = s.counters.InsertOne(t.Context(), bson.D{{Key: "_id", Value: "outbox"}, {Key: "n", Value: c.n}})
 			require.NoError(t, err)
-			res, err := s.Commit(t.Context(), &plainRun{Header{ID: "o"}}, Changes{Emits: []Emit{{}}})
+			res, err := s.Commit(t.Context(), &plainExecution{Header{ID: "o"}}, Changes{Emits: []Emit{{}}})
 			if c.fails {
 				require.ErrorIs(t, err, ErrDamaged)
 				require.ErrorContains(t, err, "counters.n")
@@ -78,12 +78,12 @@ func TestCountersOfOtherWriters(t *testing.T) {
 }
 
 // A deleted counter restarts above the execution's highest sequence number.
-func TestALostCounterStartsAboveWhatTheExecutionHas(t *testing.T) {
+func TestDeletedCounterRestartsAboveStoredSeqs(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
 	s, err := New(client, Config{Database: database, SeqBlock: 5})
 	require.NoError(t, err)
-	o := &plainRun{Header{ID: "o"}}
+	o := &plainExecution{Header{ID: "o"}}
 	for range 3 {
 		_, err = s.Commit(t.Context(), o, Changes{Emits: []Emit{{}, {}, {}}})
 		require.NoError(t, err)
@@ -92,14 +92,14 @@ func TestALostCounterStartsAboveWhatTheExecutionHas(t *testing.T) {
 	require.NoError(t, err)
 	fresh, err := New(client, Config{Database: database, SeqBlock: 5})
 	require.NoError(t, err)
-	var again plainRun
+	var again plainExecution
 	require.NoError(t, fresh.Load(t.Context(), "o", &again))
 	res, err := fresh.Commit(t.Context(), &again, Changes{Emits: []Emit{{}}})
 	require.NoError(t, err)
 	require.Greater(t, res.OutboxSeqs[0], o.known.SeqHigh[document.Outbox])
 }
 
-func TestNoNumberIsGivenTwice(t *testing.T) {
+func TestConcurrentSeqsAreUnique(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
@@ -114,7 +114,7 @@ func TestNoNumberIsGivenTwice(t *testing.T) {
 		wg.Go(func() {
 			for range each {
 				ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-				n, err := s.numbers.Allocate(ctx, sequence.Counts{2}, sequence.Counts{})
+				n, err := s.seqAllocator.Allocate(ctx, sequence.Counts{2}, sequence.Counts{})
 				cancel()
 				if err != nil {
 					t.Error(err)
@@ -134,32 +134,32 @@ func TestNoNumberIsGivenTwice(t *testing.T) {
 }
 
 // seqFixture holds a store, the commands that it sends, and an execution to commit.
-type numbering struct {
+type seqFixture struct {
 	store *Store
 	sent  mongotest.Commands
-	run   *plainRun
+	exe   *plainExecution
 }
 
-func newNumbering(t *testing.T, server *mongotest.Server, database string) *numbering {
+func newSeqFixture(t *testing.T, server *mongotest.Server, database string) *seqFixture {
 	t.Helper()
-	n := &numbering{run: &plainRun{Header{ID: bson.NewObjectID().Hex()}}}
+	n := &seqFixture{exe: &plainExecution{Header{ID: bson.NewObjectID().Hex()}}}
 	var err error
 	n.store, err = New(server.Client(t, options.Client().SetMonitor(n.sent.Monitor())), Config{Database: database})
 	require.NoError(t, err)
 	for _, kind := range document.Numbered { // create the counters up front, which takes extra commands
 		require.NoError(t, newCounters(n.store).create(t.Context(), kind, 0))
 	}
-	_, err = n.store.Commit(t.Context(), n.run, Changes{})
+	_, err = n.store.Commit(t.Context(), n.exe, Changes{})
 	require.NoError(t, err)
 	return n
 }
 
 // commit emits two events and spawns a child, and returns the first sequence number of each kind. want lists
 // the commands expected before the update.
-func (n *numbering) commit(t *testing.T, want ...string) (outbox, spawn int64) {
+func (n *seqFixture) commit(t *testing.T, want ...string) (outbox, spawn int64) {
 	t.Helper()
 	n.sent.Reset()
-	res, err := n.store.Commit(t.Context(), n.run, Changes{Emits: []Emit{{}, {}}, Spawns: []Spawn{{ChildID: "c"}}})
+	res, err := n.store.Commit(t.Context(), n.exe, Changes{Emits: []Emit{{}, {}}, Spawns: []Spawn{{ChildID: "c"}}})
 	require.NoError(t, err)
 	assert.Equal(t, append(want, "update"), n.sent.Names())
 	require.Equal(t, res.OutboxSeqs[0]+1, res.OutboxSeqs[1])
@@ -168,58 +168,58 @@ func (n *numbering) commit(t *testing.T, want ...string) (outbox, spawn int64) {
 
 // newWarmSeqFixture returns a fixture after two commits. On a standalone, the second has reserved sequence
 // numbers.
-func startNumbering(t *testing.T, open func(testing.TB) *mongotest.Server) *numbering {
+func newWarmSeqFixture(t *testing.T, open func(testing.TB) *mongotest.Server) *seqFixture {
 	t.Helper()
 	server := open(t)
 	_, database := server.Database(t)
-	n := newNumbering(t, server, database)
-	n.commit(t, fam, fam)
-	n.commit(t, fam, fam)
+	n := newSeqFixture(t, server, database)
+	n.commit(t, cmdFindAndModify, cmdFindAndModify)
+	n.commit(t, cmdFindAndModify, cmdFindAndModify)
 	return n
 }
 
 const (
-	look         = "find"
-	fam          = "findAndModify"
-	reserveAhead = 100 // sequence numbers reserved beyond those requested
+	cmdFind          = "find"
+	cmdFindAndModify = "findAndModify"
+	reserveSize      = 100 // sequence numbers reserved beyond those requested
 )
 
-func TestAReserveServesWhileNobodyElseNumbers(t *testing.T) {
+func TestSeqReserveIsUsedWithoutContention(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
-	mine, other := newNumbering(t, server, database), newNumbering(t, server, database)
+	mine, other := newSeqFixture(t, server, database), newSeqFixture(t, server, database)
 	next := func(outbox, spawn int64, want ...string) {
 		t.Helper()
 		gotOutbox, gotSpawn := mine.commit(t, want...)
 		require.Equal(t, []int64{outbox, spawn}, []int64{gotOutbox, gotSpawn})
 	}
-	next(1, 1, fam, fam)
-	next(3, 2, fam, fam)
-	for i := range int64(reserveAhead / 2) {
-		next(5+2*i, 3+i, look)
+	next(1, 1, cmdFindAndModify, cmdFindAndModify)
+	next(3, 2, cmdFindAndModify, cmdFindAndModify)
+	for i := range int64(reserveSize / 2) {
+		next(5+2*i, 3+i, cmdFind)
 	}
-	next(105, 103, fam, fam) // the unused spawn numbers become a gap
+	next(105, 103, cmdFindAndModify, cmdFindAndModify) // the unused spawn numbers become a gap
 
-	theirs, _ := other.commit(t, fam, fam)
+	theirs, _ := other.commit(t, cmdFindAndModify, cmdFindAndModify)
 	require.Greater(t, theirs, int64(105))
-	outbox, _ := mine.commit(t, look, fam, fam)
+	outbox, _ := mine.commit(t, cmdFind, cmdFindAndModify, cmdFindAndModify)
 	require.Greater(t, outbox, theirs+1, "a later commit gets higher sequence numbers")
 	for range 2 { // the first commit sees no contention, and the second reserves again
-		mine.commit(t, fam, fam)
+		mine.commit(t, cmdFindAndModify, cmdFindAndModify)
 	}
-	mine.commit(t, look)
+	mine.commit(t, cmdFind)
 }
 
 // Past contention is forgotten once a store is the only one using the counters again.
-func TestAReserveIsTakenAgainSoonAfterManyLosses(t *testing.T) {
+func TestSeqReserveResumesAfterContention(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
-	mine, other := newNumbering(t, server, database), newNumbering(t, server, database)
-	commit := func(n *numbering, times int) {
+	mine, other := newSeqFixture(t, server, database), newSeqFixture(t, server, database)
+	commit := func(n *seqFixture, times int) {
 		for range times {
-			_, err := n.store.Commit(t.Context(), n.run, Changes{Emits: []Emit{{}}})
+			_, err := n.store.Commit(t.Context(), n.exe, Changes{Emits: []Emit{{}}})
 			require.NoError(t, err)
 		}
 	}
@@ -230,62 +230,62 @@ func TestAReserveIsTakenAgainSoonAfterManyLosses(t *testing.T) {
 	commit(mine, 5)
 	mine.sent.Reset()
 	commit(mine, 1)
-	require.Contains(t, mine.sent.Names(), look)
+	require.Contains(t, mine.sent.Names(), cmdFind)
 }
 
 // After a crash or a restore from backup, other writers may bring a counter back to the same value.
-func TestAReserveIsNotBelievedByItsNumberAlone(t *testing.T) {
+func TestSeqReserveChecksReservationID(t *testing.T) {
 	t.Parallel()
-	n := startNumbering(t, mongotest.Standalone)
-	before, _ := n.commit(t, look)
+	n := newWarmSeqFixture(t, mongotest.Standalone)
+	before, _ := n.commit(t, cmdFind)
 	_, err := n.store.counters.UpdateByID(t.Context(), "outbox", rawbson.Op("$set", rawbson.Op("by", bson.NewObjectID())))
 	require.NoError(t, err)
-	after, _ := n.commit(t, look, fam, fam)
-	require.Greater(t, after, before+reserveAhead/2)
+	after, _ := n.commit(t, cmdFind, cmdFindAndModify, cmdFindAndModify)
+	require.Greater(t, after, before+reserveSize/2)
 }
 
 // A deposed primary would still report the counter as unchanged, so a replica set cannot use a reserve.
-func TestAReplicaSetNumbersByIncrementsAlone(t *testing.T) {
+func TestReplicaSetUsesNoSeqReserve(t *testing.T) {
 	t.Parallel()
-	n := startNumbering(t, mongotest.ReplicaSet)
+	n := newWarmSeqFixture(t, mongotest.ReplicaSet)
 	for i := range int64(5) {
-		outbox, spawn := n.commit(t, fam, fam)
+		outbox, spawn := n.commit(t, cmdFindAndModify, cmdFindAndModify)
 		require.Equal(t, []int64{5 + 2*i, 3 + i}, []int64{outbox, spawn}, "sequence numbers have no gaps")
 	}
 }
 
-func TestADamagedCounterLeavesTheOtherOne(t *testing.T) {
+func TestDamagedCounterDoesNotAffectOtherKind(t *testing.T) {
 	t.Parallel()
-	n := startNumbering(t, mongotest.Standalone)
+	n := newWarmSeqFixture(t, mongotest.Standalone)
 	_, err := n.store.counters.UpdateByID(t.Context(), "spawn", rawbson.Op("$set", rawbson.Op("n", "x")))
 	require.NoError(t, err)
 	for range 3 {
-		_, err = n.store.Commit(t.Context(), n.run, Changes{Emits: []Emit{{}}, Spawns: []Spawn{{ChildID: "c"}}})
+		_, err = n.store.Commit(t.Context(), n.exe, Changes{Emits: []Emit{{}}, Spawns: []Spawn{{ChildID: "c"}}})
 		require.ErrorIs(t, err, ErrDamaged)
-		_, err = n.store.Commit(t.Context(), n.run, Changes{Emits: []Emit{{}}})
+		_, err = n.store.Commit(t.Context(), n.exe, Changes{Emits: []Emit{{}}})
 		require.NoError(t, err)
 	}
 }
 
 // Only a store that finds no counter scans the executions for earlier sequence numbers.
-func TestACounterIsMadeOnce(t *testing.T) {
+func TestCounterIsCreatedOnce(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
 	client, database := server.Database(t)
-	n := newNumbering(t, server, database)
-	n.commit(t, fam, fam)
+	n := newSeqFixture(t, server, database)
+	n.commit(t, cmdFindAndModify, cmdFindAndModify)
 	require.NoError(t, client.Database(database).Collection("counters").Drop(t.Context()))
-	other := &numbering{}
+	other := &seqFixture{}
 	var err error
 	other.store, err = New(server.Client(t, options.Client().SetMonitor(other.sent.Monitor())), Config{Database: database})
 	require.NoError(t, err)
 	emit := func(want ...string) {
 		t.Helper()
 		other.sent.Reset()
-		_, err = other.store.Commit(t.Context(), &plainRun{Header{ID: bson.NewObjectID().Hex()}}, Changes{Emits: []Emit{{}}})
+		_, err = other.store.Commit(t.Context(), &plainExecution{Header{ID: bson.NewObjectID().Hex()}}, Changes{Emits: []Emit{{}}})
 		require.NoError(t, err)
 		require.Equal(t, append(want, "insert"), other.sent.Names())
 	}
-	emit(fam, "find", fam, fam)
-	emit(fam)
+	emit(cmdFindAndModify, "find", cmdFindAndModify, cmdFindAndModify)
+	emit(cmdFindAndModify)
 }

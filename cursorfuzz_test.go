@@ -23,7 +23,7 @@ const (
 	cursorForms
 )
 
-func cursorOf(form uint8, text string, filter []byte) string {
+func makeCursor(form uint8, text string, filter []byte) string {
 	switch form % cursorForms {
 	case asJSON:
 		return base64.RawURLEncoding.EncodeToString([]byte(text))
@@ -40,7 +40,7 @@ var hostileTexts = []string{
 
 // newListingStore returns a store with three executions that have dead letters, and a recorder of its
 // commands.
-func listedStore(f *testing.F) (*Store, *mongotest.Commands) {
+func newListingStore(f *testing.F) (*Store, *mongotest.Commands) {
 	server := mongotest.Standalone(f)
 	_, database := server.Database(f)
 	sent := &mongotest.Commands{}
@@ -55,7 +55,7 @@ func listedStore(f *testing.F) (*Store, *mongotest.Commands) {
 
 // requireNoInjection checks that a cursor reached the _id filter only as strings under the store's own
 // operators.
-func requireOnlyTexts(t *testing.T, sent *mongotest.Commands) {
+func requireNoInjection(t *testing.T, sent *mongotest.Commands) {
 	for _, c := range sent.Commands() {
 		for _, path := range [][]string{{"filter", "_id"}, {"filter", "_id", "$gt"}, {"filter", "_id", "$gte"}} {
 			v, err := c.Body.LookupErr(path...)
@@ -76,7 +76,7 @@ func requireOnlyTexts(t *testing.T, sent *mongotest.Commands) {
 }
 
 func FuzzCursorsOfList(f *testing.F) {
-	s, sent := listedStore(f)
+	s, sent := newListingStore(f)
 	opts := ListOptions{Limit: 1, IDPrefix: "x"}
 	page, err := s.List(f.Context(), opts)
 	require.NoError(f, err)
@@ -90,7 +90,7 @@ func FuzzCursorsOfList(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, form uint8, text string) {
 		opts := opts
-		opts.Cursor = cursorOf(form, text, opts.digest())
+		opts.Cursor = makeCursor(form, text, opts.digest())
 		page, err := s.List(t.Context(), opts)
 		switch {
 		case err != nil && !errors.Is(err, ErrInvalid):
@@ -102,12 +102,12 @@ func FuzzCursorsOfList(f *testing.F) {
 				}
 			}
 		}
-		requireOnlyTexts(t, sent)
+		requireNoInjection(t, sent)
 	})
 }
 
 func FuzzCursorsOfDeadLetters(f *testing.F) {
-	s, sent := listedStore(f)
+	s, sent := newListingStore(f)
 	opts := DeadLetterOptions{Limit: 1}
 	page, err := s.DeadLetters(f.Context(), opts)
 	require.NoError(f, err)
@@ -122,7 +122,7 @@ func FuzzCursorsOfDeadLetters(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, form uint8, text, only string) {
 		opts := DeadLetterOptions{Limit: 1, ExecutionID: only}
-		opts.Cursor = cursorOf(form, text, nil)
+		opts.Cursor = makeCursor(form, text, nil)
 		if form%cursorForms == asPosition {
 			opts.Cursor = deadCursor{ID: text, Key: text}.encode(opts)
 		}
@@ -133,12 +133,12 @@ func FuzzCursorsOfDeadLetters(f *testing.F) {
 		case err == nil && len(page.Items) > 1:
 			t.Fatalf("page has %d items, want at most 1", len(page.Items))
 		}
-		requireOnlyTexts(t, sent)
+		requireNoInjection(t, sent)
 	})
 }
 
 func FuzzCursorsOfStuck(f *testing.F) {
-	s, sent := listedStore(f)
+	s, sent := newListingStore(f)
 	opts := StuckOptions{Limit: 1}
 	page, err := s.Stuck(f.Context(), opts)
 	require.NoError(f, err)
@@ -152,13 +152,13 @@ func FuzzCursorsOfStuck(f *testing.F) {
 		f.Add(uint8(asJSON), `{"a":"1.5 `+text+`","f":null}`)
 	}
 	f.Fuzz(func(t *testing.T, form uint8, text string) {
-		page, err := s.Stuck(t.Context(), StuckOptions{Limit: 1, Cursor: cursorOf(form, text, stuckDigest)})
+		page, err := s.Stuck(t.Context(), StuckOptions{Limit: 1, Cursor: makeCursor(form, text, stuckDigest)})
 		switch {
 		case err != nil && !errors.Is(err, ErrInvalid):
 			t.Fatal(err)
 		case err == nil && len(page.Items) > 1:
 			t.Fatalf("page has %d items, want at most 1", len(page.Items))
 		}
-		requireOnlyTexts(t, sent)
+		requireNoInjection(t, sent)
 	})
 }

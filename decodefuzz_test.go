@@ -41,9 +41,9 @@ func soundDocument(id any) bson.D {
 }
 
 // newOfflineStore returns a store without a client, for testing decoders.
-func offline() *Store {
+func newOfflineStore() *Store {
 	cfg := Config{Clock: stillClock{}}.withDefaults()
-	return &Store{cfg: cfg, rules: cfg.rules(), textCodec: true}
+	return &Store{cfg: cfg, rules: cfg.documentRules(), usesJSON: true}
 }
 
 type stillClock struct{}
@@ -58,9 +58,9 @@ type fuzzed struct {
 // Every decoder gets documents with one field replaced by each BSON type, and documents with corrupt bytes.
 func TestFieldsOfEveryTypeDecode(t *testing.T) {
 	t.Parallel()
-	s := offline()
+	s := newOfflineStore()
 	for _, doc := range append(fuzzdocs.Variants(soundDocument("x")), fuzzdocs.Broken(soundDocument("x"))...) {
-		readAll(t, s, doc)
+		runAllDecoders(t, s, doc)
 	}
 }
 
@@ -74,40 +74,40 @@ func FuzzStoredDocumentsDecode(f *testing.F) {
 			f.Add(uint16(i), uint16(i/2), []byte(doc))
 		}
 	}
-	s := offline()
+	s := newOfflineStore()
 	f.Fuzz(func(t *testing.T, one, other uint16, raw []byte) {
 		if len(raw) == 0 {
 			raw = fuzzdocs.Encode(fuzzdocs.Variant(fuzzdocs.Variant(soundDocument("x"), one), other))
 		}
-		readAll(t, s, raw)
+		runAllDecoders(t, s, raw)
 	})
 }
 
-func readAll(t *testing.T, s *Store, doc bson.Raw) {
-	sound := doc.Validate() == nil && doc.Lookup("_id").Type != 0 // true of every document that a server sends
+func runAllDecoders(t *testing.T, s *Store, doc bson.Raw) {
+	wellFormed := doc.Validate() == nil && doc.Lookup("_id").Type != 0 // true of every document that a server sends
 	readExecution(t, s, doc)
 	readSweeps(s, doc)
-	l, misfits := s.lease("x", doc, 7)
+	l, malformed := s.lease("x", doc, 7)
 	for _, e := range l.entries() {
 		if e.EntryID() == "" {
 			t.Fatalf("%T has an empty EntryID", e)
 		}
 	}
-	for _, m := range misfits {
-		requireEncodes(t, sound, document.BuryMisfit(m, "c", 7))
+	for _, m := range malformed {
+		requireEncodes(t, wellFormed, document.BuryMisfit(m, "c", 7))
 	}
 	acked := new(document.EntrySet)
 	acked.Add("x", keysOf(l.entries()))
 	filter, update := s.rules.AckAll(acked, []string{"t"})
-	requireEncodes(t, sound, filter, update, s.rules.HandOver(acked, document.NoLease, 7, false))
+	requireEncodes(t, wellFormed, filter, update, s.rules.HandOver(acked, document.NoLease, 7, false))
 	s.reportUnreadable(doc)
 	filter, adopt := s.rules.Adopt(doc, 7)
-	requireEncodes(t, sound, filter, adopt)
+	requireEncodes(t, wellFormed, filter, adopt)
 }
 
 func readExecution(t *testing.T, s *Store, doc bson.Raw) {
 	exe := &fuzzed{}
-	switch err := s.fill(exe, &exe.Header, "x", doc); {
+	switch err := s.decodeExecution(exe, &exe.Header, "x", doc); {
 	case err == nil && (exe.ID != "x" || exe.Version < 0):
 		t.Fatalf("decoding succeeded with an invalid header: %+v", exe.Header)
 	case err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrNotFound):
@@ -144,9 +144,9 @@ func readSweeps(s *Store, doc bson.Raw) {
 }
 
 // requireEncodes fails if values derived from a well-formed document cannot be encoded as BSON.
-func requireEncodes(t *testing.T, sound bool, values ...any) {
+func requireEncodes(t *testing.T, wellFormed bool, values ...any) {
 	t.Helper()
-	if _, err := bson.Marshal(bson.D{{Key: "values", Value: values}}); err != nil && sound {
+	if _, err := bson.Marshal(bson.D{{Key: "values", Value: values}}); err != nil && wellFormed {
 		t.Fatalf("%v: %v", err, values)
 	}
 }

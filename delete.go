@@ -47,8 +47,8 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 	switch {
 	case err == nil:
 	case isOpen(err) && !inTransaction:
-		return s.settleDelete(ctx, id, version, err)
-	case inTransaction || !s.refusedAfterDelete(ctx, id, version):
+		return s.resolveDelete(ctx, id, version, err)
+	case inTransaction || !s.isDeleted(ctx, id, version):
 		return wrapErr("delete", id, err)
 	default:
 		return s.deleteTraceCounter(ctx, id)
@@ -68,12 +68,12 @@ func (s *Store) deleteVersion(ctx context.Context, id string, version int64, mor
 
 // resolveDelete resolves a delete whose reply was lost; a missing document counts as success. It deletes only
 // the document that its first read finds, never one that is recreated later.
-func (s *Store) settleDelete(ctx context.Context, id string, version int64, cause error) error {
-	detached, cancel := s.untilOutcome(ctx)
+func (s *Store) resolveDelete(ctx context.Context, id string, version int64, cause error) error {
+	detached, cancel := s.outcomeContext(ctx)
 	defer cancel()
 	var first *bson.E
 	for {
-		slot, err := s.deletable(detached, id, version)
+		slot, err := s.readIncarnation(detached, id, version)
 		switch {
 		case errors.Is(err, ErrNotFound):
 			return s.deleteTraceCounter(detached, id)
@@ -85,38 +85,38 @@ func (s *Store) settleDelete(ctx context.Context, id string, version int64, caus
 			return nil // the execution was deleted and recreated
 		}
 		if err == nil {
-			deleted, failed := s.deleteVersion(detached, id, version, *first)
+			deleted, deleteErr := s.deleteVersion(detached, id, version, *first)
 			if deleted {
 				return s.deleteTraceCounter(detached, id)
 			}
-			err = failed
+			err = deleteErr
 		}
 		cause = cmp.Or(err, cause)
 		if !wait.For(detached, 20*time.Millisecond) {
-			return &unknownError{id: id, cause: cause, ended: ctx.Err()}
+			return &unknownOutcomeError{id: id, cause: cause, ctxErr: ctx.Err()}
 		}
 	}
 }
 
 // isDeleted reports whether the execution no longer exists. A delete can succeed despite an error, because
 // the driver retries after a lost reply and reports only the last result.
-func (s *Store) refusedAfterDelete(ctx context.Context, id string, version int64) bool {
-	_, err := s.deletable(ctx, id, version)
+func (s *Store) isDeleted(ctx context.Context, id string, version int64) bool {
+	_, err := s.readIncarnation(ctx, id, version)
 	return errors.Is(err, ErrNotFound)
 }
 
 // readIncarnation returns a filter condition that matches the document now at version, but not one recreated
 // under its ID. It returns a *ConflictError if no document is at that version.
-func (s *Store) deletable(ctx context.Context, id string, version int64) (same bson.E, err error) {
+func (s *Store) readIncarnation(ctx context.Context, id string, version int64) (condition bson.E, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
-		return same, &ConflictError{ExecutionID: id, Expected: version}
+		return condition, &ConflictError{ExecutionID: id, Expected: version}
 	}
 	if err != nil {
-		return same, err
+		return condition, err
 	}
 	if actual, _ := rawbson.WholeNumber(doc.Lookup("version")); actual != version {
-		return same, &ConflictError{ExecutionID: id, Expected: version, Actual: actual}
+		return condition, &ConflictError{ExecutionID: id, Expected: version, Actual: actual}
 	}
 	return document.Incarnation(doc, version), nil
 }
@@ -141,7 +141,7 @@ func (s *Store) deleteTraceCounter(ctx context.Context, id string) error {
 	inTransaction := mongo.SessionFromContext(ctx) != nil
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	_, err := s.counters.DeleteOne(ctx, document.ByID(traceCounter(id)))
+	_, err := s.counters.DeleteOne(ctx, document.ByID(traceCounterID(id)))
 	if err == nil || inTransaction {
 		return wrapErr("delete the trace counter of", id, err)
 	}
@@ -150,7 +150,7 @@ func (s *Store) deleteTraceCounter(ctx context.Context, id string) error {
 }
 
 // traceCounterID returns the ID of the counter that harel keeps for an execution's timeline.
-func traceCounter(id string) string { return "trace:" + id }
+func traceCounterID(id string) string { return "trace:" + id }
 
 // PurgeOptions selects the executions that Purge deletes.
 type PurgeOptions struct {
@@ -167,9 +167,9 @@ type PurgeOptions struct {
 }
 
 const (
-	defaultPurge = 500
+	defaultPurgeBatch = 500
 	// deleteOverheadBytes is an upper bound on the size of a delete statement, excluding its ID.
-	deleteOverhead = 2 << 10
+	deleteOverheadBytes = 2 << 10
 )
 
 // Purge deletes executions that finished before opts.FinishedBefore, with any trace counters that harel
@@ -220,13 +220,13 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 	if ctx, err = refuseTransaction(ctx); err != nil {
 		return 0, err
 	}
-	before, limit := document.Seconds(opts.FinishedBefore), min(cmp.Or(opts.Batch, defaultPurge), maxLimit)
+	before, limit := document.Seconds(opts.FinishedBefore), min(cmp.Or(opts.Batch, defaultPurgeBatch), maxLimit)
 	for after := (bson.Raw)(nil); ; {
 		page, more, err := s.findPage(ctx, document.Finished(before, s.now(), after, limit))
 		if err != nil {
 			return total, wrapErr("purge", "", err)
 		}
-		for _, docs := range mongox.SplitBatches(page, func(doc bson.Raw) int { return len(doc) + deleteOverhead }) {
+		for _, docs := range mongox.SplitBatches(page, func(doc bson.Raw) int { return len(doc) + deleteOverheadBytes }) {
 			docs, err := s.selectPurgeable(ctx, docs, opts.KeepWhileParentRuns)
 			if len(docs) > 0 {
 				var n int64
@@ -248,8 +248,8 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 // purgeable parent needs no child, so the order of deletion does not change the result.
 func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
 	docs := slices.DeleteFunc(slices.Clone(finished), document.HasPendingWork)
-	query, some := document.Parents(docs, s.now())
-	if !some {
+	query, hasParents := document.Parents(docs, s.now())
+	if !hasParents {
 		return docs, nil
 	}
 	parents, err := s.find(ctx, query)
@@ -276,7 +276,7 @@ func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, before flo
 	var traces []string
 	for _, doc := range docs {
 		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(document.Purgeable(doc, before, s.now())))
-		traces = append(traces, traceCounter(textField(doc, "_id")))
+		traces = append(traces, traceCounterID(textField(doc, "_id")))
 	}
 	first, cancelFirst := s.bounded(ctx)
 	defer cancelFirst()

@@ -13,7 +13,7 @@ import (
 )
 
 // No commit may be acknowledged while the server's journal flusher is paused.
-func TestNothingIsAcknowledgedBeforeItIsInTheJournal(t *testing.T) {
+func TestNothingIsAcknowledgedBeforeJournaling(t *testing.T) {
 	t.Parallel()
 	for name, opts := range map[string]mongotest.Options{"standalone": {}, "replica set": {ReplicaSet: true}} {
 		t.Run(name, func(t *testing.T) {

@@ -53,7 +53,7 @@ type ConflictError struct {
 // Error returns a message with the execution ID and both versions.
 func (e *ConflictError) Error() string {
 	if e.Is(ErrExists) {
-		return fmt.Sprintf("mongostore: execution %s already exists at version %d", quoted(e.ExecutionID), e.Actual)
+		return fmt.Sprintf("mongostore: execution %s already exists at version %d", quoteID(e.ExecutionID), e.Actual)
 	}
 	found := "no execution"
 	if e.Actual != 0 {
@@ -66,7 +66,7 @@ func (e *ConflictError) Error() string {
 	if e.Own {
 		own = " (an earlier commit of this value with different contents was applied)"
 	}
-	return fmt.Sprintf("mongostore: conflict on execution %s: expected version %d, found %s%s", quoted(e.ExecutionID), e.Expected, found, own)
+	return fmt.Sprintf("mongostore: conflict on execution %s: expected version %d, found %s%s", quoteID(e.ExecutionID), e.Expected, found, own)
 }
 
 // Is matches ErrConflict and, depending on the versions, ErrExists or ErrNotFound.
@@ -129,17 +129,17 @@ type DamagedError struct {
 	// Reason says what is wrong with the field.
 	Reason string
 
-	cause error
-	sound bool // the data is valid but does not match the Go type
+	cause        error
+	typeMismatch bool // the data is valid but does not match the Go type
 }
 
 // Error returns a message with the execution ID, the field and the reason.
 func (e *DamagedError) Error() string {
-	what := "damaged execution"
-	if e.sound {
-		what = "execution"
+	subject := "damaged execution"
+	if e.typeMismatch {
+		subject = "execution"
 	}
-	return fmt.Sprintf("mongostore: %s %s: %s: %s", what, quoted(e.ExecutionID), e.Field, e.Reason)
+	return fmt.Sprintf("mongostore: %s %s: %s: %s", subject, quoteID(e.ExecutionID), e.Field, e.Reason)
 }
 
 // Is matches ErrDamaged.
@@ -162,26 +162,26 @@ func damageOf(r *document.Reader) error {
 }
 
 // unknownOutcomeError is an ErrUnknownOutcome with its causes.
-type unknownError struct {
-	id    string
-	final bool // retrying cannot resolve it, for example because the commit ID was overwritten
-	cause error
-	ended error
+type unknownOutcomeError struct {
+	id     string
+	final  bool // retrying cannot resolve it, for example because the commit ID was overwritten
+	cause  error
+	ctxErr error
 }
 
-func (e *unknownError) Error() string {
-	msg := fmt.Sprintf("mongostore: unknown outcome of a write to execution %s", quoted(e.id))
+func (e *unknownOutcomeError) Error() string {
+	msg := fmt.Sprintf("mongostore: unknown outcome of a write to execution %s", quoteID(e.id))
 	if e.cause != nil {
 		msg += ": " + e.cause.Error()
 	}
 	return msg
 }
 
-func (e *unknownError) Is(target error) bool { return target == ErrUnknownOutcome }
+func (e *unknownOutcomeError) Is(target error) bool { return target == ErrUnknownOutcome }
 
-func (e *unknownError) Unwrap() []error {
+func (e *unknownOutcomeError) Unwrap() []error {
 	var out []error
-	for _, err := range []error{e.cause, e.ended} {
+	for _, err := range []error{e.cause, e.ctxErr} {
 		if err != nil {
 			out = append(out, err)
 		}
@@ -190,10 +190,10 @@ func (e *unknownError) Unwrap() []error {
 }
 
 // quoteID quotes an ID for an error message, truncating a very long one.
-func quoted(id string) string {
-	const most = 256
-	if len(id) > most {
-		return strconv.Quote(id[:most]) + fmt.Sprintf("... (%d bytes)", len(id))
+func quoteID(id string) string {
+	const maxBytes = 256
+	if len(id) > maxBytes {
+		return strconv.Quote(id[:maxBytes]) + fmt.Sprintf("... (%d bytes)", len(id))
 	}
 	return strconv.Quote(id)
 }
@@ -220,9 +220,9 @@ func optionalText(field, s string) error {
 func atIndex(list string, i int, err error) error { return inField(list+"["+strconv.Itoa(i)+"]", err) }
 
 // prefixField prepends prefix to the Field of a *ValidationError. Other errors are returned unchanged.
-func inField(whole string, err error) error {
+func inField(prefix string, err error) error {
 	if v, ok := err.(*ValidationError); ok {
-		v.Field = whole + v.Field
+		v.Field = prefix + v.Field
 	}
 	return err
 }
@@ -237,7 +237,7 @@ type opError struct {
 func (e *opError) Error() string {
 	msg := "mongostore: " + e.op
 	if e.id != "" {
-		msg += " " + quoted(e.id)
+		msg += " " + quoteID(e.id)
 	}
 	if e.sentinel != nil {
 		msg += ": " + strings.TrimPrefix(e.sentinel.Error(), "mongostore: ")
@@ -268,10 +268,10 @@ func wrapErr(op, id string, err error) error {
 }
 
 // maxDocumentBytes is the server's size limit for one document.
-const maxDocument = 16 << 20
+const maxDocumentBytes = 16 << 20
 
-func tooLarge(op, id string, bytes int) error {
-	cause := fmt.Errorf("%d bytes exceed the document limit of %d; use Inspect to see the stored contents", bytes, maxDocument)
+func newTooLargeError(op, id string, bytes int) error {
+	cause := fmt.Errorf("%d bytes exceed the document limit of %d; use Inspect to see the stored contents", bytes, maxDocumentBytes)
 	return &opError{op: op, id: id, sentinel: ErrTooLarge, cause: cause}
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-func TestErrorsOfTheFunnel(t *testing.T) {
+func TestWrapErr(t *testing.T) {
 	t.Parallel()
 	driver := mongo.WriteException{WriteErrors: mongo.WriteErrors{{Code: mongox.CodeUpdateTooLarge}}, Labels: []string{"mine"}}
 	err := wrapErr("commit", "o", driver)

@@ -41,7 +41,7 @@ type Header struct {
 	// Version counts commits; 0 means never stored. Only Commit and Load should change it.
 	Version int64 `json:"version" bson:"version"`
 
-	known known
+	known documentCache
 }
 
 // ExecutionHeader returns h, so that engines and fakes can work with any Execution.
@@ -63,8 +63,8 @@ func headerOf(exe Execution) (*Header, error) {
 	}
 	v := reflect.ValueOf(exe)
 	t := v.Type()
-	result, known := checkedTypes.Load(t)
-	if !known {
+	result, cached := checkedTypes.Load(t)
+	if !cached {
 		result, _ = checkedTypes.LoadOrStore(t, codec.EmbeddingProblem(t, headerType))
 	}
 	if problem := result.(string); problem != "" {
@@ -82,16 +82,16 @@ func headerOf(exe Execution) (*Header, error) {
 
 // documentCache is the state of the stored document that a Header keeps between Load and Commit. Copies of a
 // Header share only immutable data. The cache is valid only while its ID and version match the Header's.
-type known struct {
+type documentCache struct {
 	document.Known
-	id   string
-	open *openTry  // commits with an unknown outcome, newest first
-	kept *keptText // the stored snapshot, or nil if unknown
+	id         string
+	unresolved *unresolvedCommit // commits with an unknown outcome, newest first
+	kept       *snapshotText     // the stored snapshot, or nil if unknown
 }
 
 // baseState returns the cached document state on which the next commit builds. A value decoded from another
 // source has none, not even a version.
-func (h *Header) base() document.Known {
+func (h *Header) baseState() document.Known {
 	switch {
 	case h.Version == 0:
 		return document.Known{}
@@ -102,52 +102,54 @@ func (h *Header) base() document.Known {
 }
 
 // recordApplied increments the version in memory and caches the document state after the commit.
-func (h *Header) landed(a *attempt) {
+func (h *Header) recordApplied(a *attempt) {
 	h.Version = a.Old + 1
-	h.known = known{Known: a.Landed(), id: h.ID}
+	h.known = documentCache{Known: a.Landed(), id: h.ID}
 	if a.Text {
-		h.known.kept = &keptText{a.Data}
+		h.known.kept = &snapshotText{a.Data}
 	}
 }
 
 // unresolvedCommit is a node in a list of commits with an unknown outcome. The list is immutable, so that
 // copies of a Header can share it.
-type openTry struct {
+type unresolvedCommit struct {
 	attempt attempt
 	digest  [32]byte
-	older   *openTry
+	older   *unresolvedCommit
 }
 
 // unresolvedCommits returns the commits with an unknown outcome that start from h's current version.
-func (h *Header) openTries() *openTry {
-	if h.known.open == nil || h.known.open.attempt.Old != h.Version || h.known.open.attempt.ID != h.ID {
+func (h *Header) unresolvedCommits() *unresolvedCommit {
+	if h.known.unresolved == nil || h.known.unresolved.attempt.Old != h.Version || h.known.unresolved.attempt.ID != h.ID {
 		return nil
 	}
-	return h.known.open
+	return h.known.unresolved
 }
 
 // addUnresolved puts a copy of the attempt at the head of h's unresolved commits, replacing any earlier copy.
-func (h *Header) remember(a *attempt) {
-	older := h.openTries().without(a.Mark)
-	h.known.open = &openTry{attempt: *a, digest: digest(a.Contents), older: older}
+func (h *Header) addUnresolved(a *attempt) {
+	older := h.unresolvedCommits().without(a.Mark)
+	h.known.unresolved = &unresolvedCommit{attempt: *a, digest: contentsDigest(a.Contents), older: older}
 }
 
 // removeUnresolved removes an attempt that is known not to have been applied.
-func (h *Header) forget(a *attempt) { h.known.open = h.openTries().without(a.Mark) }
+func (h *Header) removeUnresolved(a *attempt) {
+	h.known.unresolved = h.unresolvedCommits().without(a.Mark)
+}
 
 // without returns the list without the commit that has the given ID.
-func (o *openTry) without(id document.CommitID) *openTry {
+func (o *unresolvedCommit) without(id document.CommitID) *unresolvedCommit {
 	switch {
 	case o == nil:
 		return nil
 	case o.attempt.Mark == id:
 		return o.older
 	}
-	return &openTry{attempt: o.attempt, digest: o.digest, older: o.older.without(id)}
+	return &unresolvedCommit{attempt: o.attempt, digest: o.digest, older: o.older.without(id)}
 }
 
 // has reports whether the list contains the commit ID.
-func (o *openTry) has(id document.CommitID) bool {
+func (o *unresolvedCommit) has(id document.CommitID) bool {
 	for ; o != nil; o = o.older {
 		if o.attempt.Mark == id {
 			return true
@@ -157,7 +159,7 @@ func (o *openTry) has(id document.CommitID) bool {
 }
 
 // find returns the unresolved commit whose contents have the given digest, or nil.
-func (o *openTry) find(digest [32]byte) *openTry {
+func (o *unresolvedCommit) find(digest [32]byte) *unresolvedCommit {
 	for ; o != nil; o = o.older {
 		if o.digest == digest {
 			return o
@@ -201,20 +203,20 @@ func (s Summary) Labels() map[string]string { return s.labels.ByKey() }
 
 // Limits on the number of labels per execution, and on key and value sizes in bytes.
 const (
-	maxLabels     = 64
-	maxLabelKey   = 256
-	maxLabelValue = 1024
+	maxLabels          = 64
+	maxLabelKeyBytes   = 256
+	maxLabelValueBytes = 1024
 )
 
 // addLabels validates exe's labels and adds them to c. If exe is not Labeled, the stored labels are kept.
 func addLabels(c *document.Contents, exe Execution) error {
-	labeled, is := exe.(Labeled)
-	if !is {
+	labeled, ok := exe.(Labeled)
+	if !ok {
 		c.Labels = document.UnknownLabels
 		return nil
 	}
 	labels := labeled.ExecutionLabels()
-	if err := validLabels("ExecutionLabels", labels); err != nil {
+	if err := validateLabels("ExecutionLabels", labels); err != nil {
 		return err
 	}
 	c.Labels = document.LabelsOf(labels)
@@ -238,7 +240,7 @@ func keepUnknownLabels(c *document.Contents, h *Header, exe Execution, own []byt
 	if len(missing) == 0 {
 		return
 	}
-	before, ok := labelsOfText(exe, h.keptText().text)
+	before, ok := labelsOfSnapshot(exe, h.cachedSnapshot().text)
 	if !ok {
 		return
 	}
@@ -259,7 +261,7 @@ func deleteKeys(from, keys map[string]string) {
 
 // labelsOfSnapshot decodes text into exe's type and returns its labels. It recovers from a panic in
 // ExecutionLabels, because a decoded value lacks the fields that the program sets after a load.
-func labelsOfText(exe Execution, text []byte) (labels map[string]string, ok bool) {
+func labelsOfSnapshot(exe Execution, text []byte) (labels map[string]string, ok bool) {
 	defer func() { ok = recover() == nil && ok }()
 	v, ok := mergeType(exe).Load(text)
 	if !ok {
@@ -268,13 +270,13 @@ func labelsOfText(exe Execution, text []byte) (labels map[string]string, ok bool
 	return v.(Labeled).ExecutionLabels(), true
 }
 
-func validLabels(field string, labels map[string]string) error {
+func validateLabels(field string, labels map[string]string) error {
 	if len(labels) > maxLabels {
 		return invalid(field, fmt.Sprintf("must have at most %d labels, got %d", maxLabels, len(labels)))
 	}
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
-		if err := validLabel(key, labels[key]); err != nil {
-			return inField(field+"["+quoted(key)+"]", err)
+		if err := validateLabel(key, labels[key]); err != nil {
+			return inField(field+"["+quoteID(key)+"]", err)
 		}
 	}
 	return nil
@@ -282,11 +284,11 @@ func validLabels(field string, labels map[string]string) error {
 
 // validateLabel checks one label. The reason says whether the key or the value is invalid, because both have
 // the same field name.
-func validLabel(key, value string) error {
+func validateLabel(key, value string) error {
 	for _, part := range []struct {
 		name, text         string
 		minBytes, maxBytes int
-	}{{"key", key, 1, maxLabelKey}, {"value", value, 0, maxLabelValue}} {
+	}{{"key", key, 1, maxLabelKeyBytes}, {"value", value, 0, maxLabelValueBytes}} {
 		if len(part.text) < part.minBytes || len(part.text) > part.maxBytes {
 			return invalid("", fmt.Sprintf("%s must have %d to %d bytes, got %d", part.name, part.minBytes, part.maxBytes, len(part.text)))
 		}

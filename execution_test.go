@@ -12,17 +12,17 @@ import (
 )
 
 type (
-	plainRun   struct{ Header }
-	base       struct{ Header }
-	throughRun struct {
-		base
+	plainExecution    struct{ Header }
+	embeddedBase      struct{ Header }
+	indirectExecution struct {
+		embeddedBase
 		N int
 	}
-	genericRun[M any] struct {
+	genericExecution[M any] struct {
 		Header
 		Memory M `json:"memory"`
 	}
-	ownJSON struct {
+	pointerMarshaler struct {
 		Header
 		N int
 	}
@@ -39,21 +39,21 @@ type (
 		Status2 string `json:"-"`
 		State   string `json:"Status"`
 	}
-	sameDepth struct {
+	ambiguousStatus struct {
 		Header
 		Other
 	}
-	Other   struct{ Status string }
-	pointer struct{ *Header }
-	swallow struct {
+	Other               struct{ Status string }
+	embedsHeaderPointer struct{ *Header }
+	embedsTime          struct {
 		Header
 		time.Time
 	}
-	swallowRaw struct {
+	embedsRawMessage struct {
 		Header
 		json.RawMessage
 	}
-	named struct {
+	hasTimeField struct {
 		Header
 		At time.Time
 	}
@@ -63,27 +63,27 @@ type (
 	}
 )
 
-func (o *ownJSON) MarshalJSON() ([]byte, error) { return json.Marshal(o.N) }
+func (o *pointerMarshaler) MarshalJSON() ([]byte, error) { return json.Marshal(o.N) }
 
-type valueJSON struct {
+type valueMarshaler struct {
 	Header
 	N int
 }
 
-func (o valueJSON) MarshalJSON() ([]byte, error) { return json.Marshal(o.N) }
+func (o valueMarshaler) MarshalJSON() ([]byte, error) { return json.Marshal(o.N) }
 
-type fake struct{ h Header }
+type headerInNamedField struct{ h Header }
 
-func (f *fake) ExecutionHeader() *Header { return &f.h }
+func (f *headerInNamedField) ExecutionHeader() *Header { return &f.h }
 
-type byValue struct{ fake *Header }
+type nonPointerExecution struct{ fake *Header }
 
-func (b byValue) ExecutionHeader() *Header { return b.fake }
+func (b nonPointerExecution) ExecutionHeader() *Header { return b.fake }
 
-func TestTypesThatCanBeExecutions(t *testing.T) {
+func TestValidExecutionTypes(t *testing.T) {
 	t.Parallel()
 	for _, exe := range []Execution{
-		&plainRun{}, &throughRun{}, &genericRun[map[string]int]{}, &genericRun[*time.Time]{}, &ownJSON{}, &valueJSON{}, &hidesNothing{}, &named{}, &hiddenMethod{},
+		&plainExecution{}, &indirectExecution{}, &genericExecution[map[string]int]{}, &genericExecution[*time.Time]{}, &pointerMarshaler{}, &valueMarshaler{}, &hidesNothing{}, &hasTimeField{}, &hiddenMethod{},
 	} {
 		h, err := headerOf(exe)
 		require.NoError(t, err, "%T", exe)
@@ -91,23 +91,23 @@ func TestTypesThatCanBeExecutions(t *testing.T) {
 	}
 }
 
-func TestTypesThatCannot(t *testing.T) {
+func TestInvalidExecutionTypes(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		exe  Execution
 		says string
 	}{
 		"nil":                             {nil, "must not be nil"},
-		"a nil pointer":                   {(*plainRun)(nil), "must not be a nil"},
+		"a nil pointer":                   {(*plainExecution)(nil), "must not be a nil"},
 		"a bare header":                   {&Header{}, "bare *Header"},
 		"a field that hides":              {&hidesField{}, "hidesField.Status hides Header.Status"},
 		"a JSON key that hides":           {&hidesJSON{}, `hidesJSON.State hides Header.Status in JSON`},
-		"an ambiguous field":              {&sameDepth{}, "hides Header.Status"},
-		"an embedded pointer to a header": {pointer{&Header{}}, "is not a pointer to a struct"},
-		"an embedded time":                {&swallow{}, "gets its MarshalJSON from an embedded type"},
-		"an embedded raw message":         {&swallowRaw{}, "gets its MarshalJSON from an embedded type"},
-		"a header in a named field":       {&fake{}, "does not embed mongostore.Header by value"},
-		"a value":                         {byValue{&Header{}}, "is not a pointer to a struct"},
+		"an ambiguous field":              {&ambiguousStatus{}, "hides Header.Status"},
+		"an embedded pointer to a header": {embedsHeaderPointer{&Header{}}, "is not a pointer to a struct"},
+		"an embedded time":                {&embedsTime{}, "gets its MarshalJSON from an embedded type"},
+		"an embedded raw message":         {&embedsRawMessage{}, "gets its MarshalJSON from an embedded type"},
+		"a header in a named field":       {&headerInNamedField{}, "does not embed mongostore.Header by value"},
+		"a value":                         {nonPointerExecution{&Header{}}, "is not a pointer to a struct"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -118,5 +118,5 @@ func TestTypesThatCannot(t *testing.T) {
 			}
 		})
 	}
-	require.Contains(t, codec.EmbeddingProblem(reflect.TypeFor[*pointer](), headerType), "by value")
+	require.Contains(t, codec.EmbeddingProblem(reflect.TypeFor[*embedsHeaderPointer](), headerType), "by value")
 }

@@ -21,36 +21,36 @@ import (
 
 // groupFixture is a store whose commits queue behind one that the proxy holds back, and then share one
 // command.
-type crowd struct {
+type groupFixture struct {
 	t      *testing.T
 	store  *Store
 	direct *Store // bypasses the proxy, to act as another writer
 	proxy  *mongotest.Proxy
 	held   chan struct{} // close it to release the first commit
-	first  <-chan done
+	first  <-chan commitReturn
 	timers chan *time.Timer // timeouts of the commits that wait for a shared command
 }
 
-type done struct {
+type commitReturn struct {
 	res CommitResult
 	err error
 }
 
 // noTimeouts makes commits wait for the first one indefinitely.
-var patient = groupcommit.Config{Busy: time.Hour, Slow: time.Hour}
+var noTimeouts = groupcommit.Config{Busy: time.Hour, Slow: time.Hour}
 
 // newGroupFixture holds back a commit in the only in-flight slot. Later commits are grouped according to cfg.
-func gather(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *crowd {
+func newGroupFixture(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *groupFixture {
 	t.Helper()
 	client, database := server.Database(t)
-	c := &crowd{t: t, proxy: mongotest.NewProxy(t, server.Addr(t)), held: make(chan struct{})}
+	c := &groupFixture{t: t, proxy: mongotest.NewProxy(t, server.Addr(t)), held: make(chan struct{})}
 	var err error
 	c.direct, err = New(client, Config{Database: database})
 	require.NoError(t, err)
 	c.store, err = New(server.Client(t, mongotest.Through(c.proxy), options.Client().SetRetryWrites(false)),
 		Config{Database: database, OpTimeout: time.Hour, OutcomeTimeout: mongotest.Timeout})
 	require.NoError(t, err)
-	cfg.Coll, cfg.Bounded, cfg.Standalone, cfg.Places = c.store.executions, c.store.bounded, c.store.standalone, 1
+	cfg.Coll, cfg.Bounded, cfg.Standalone, cfg.Places = c.store.executions, c.store.bounded, c.store.isStandalone, 1
 	c.timers = make(chan *time.Timer, 1000)
 	cfg.NewTimer = func(d time.Duration) *time.Timer {
 		timer := time.NewTimer(d)
@@ -58,7 +58,7 @@ func gather(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *cro
 		return timer
 	}
 	c.store.updates = groupcommit.New(cfg)
-	first, seen := c.loaded("first"), make(chan struct{})
+	first, seen := c.create("first"), make(chan struct{})
 	hold := mongotest.Once(mongotest.Hold(c.held), "update")
 	c.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		action := hold(m)
@@ -74,7 +74,7 @@ func gather(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *cro
 
 // timeOut waits until the shared command is in flight, makes its n commits stop waiting for the
 // reply, and returns when the commit of id has read its document.
-func (c *crowd) timeOut(n int, id string) {
+func (c *groupFixture) timeOut(n int, id string) {
 	c.t.Helper()
 	require.NoError(c.t, (<-c.first).err)
 	var read atomic.Bool
@@ -91,35 +91,35 @@ func (c *crowd) timeOut(n int, id string) {
 }
 
 // create commits a new execution and returns it.
-func (c *crowd) loaded(id string) *plainRun {
+func (c *groupFixture) create(id string) *plainExecution {
 	c.t.Helper()
-	run := &plainRun{Header{ID: id}}
+	run := &plainExecution{Header{ID: id}}
 	_, err := c.direct.Commit(c.t.Context(), run, Changes{Processed: "before"})
 	require.NoError(c.t, err)
 	return run
 }
 
 // load reads an execution from the store.
-func (c *crowd) stored(id string) *plainRun {
+func (c *groupFixture) load(id string) *plainExecution {
 	c.t.Helper()
-	var run plainRun
+	var run plainExecution
 	require.NoError(c.t, c.store.Load(c.t.Context(), id, &run))
 	return &run
 }
 
 // commit starts a commit in a goroutine, and returns once at least waiting commits are queued.
-func (c *crowd) commit(ctx context.Context, run *plainRun, ch Changes, waiting int) <-chan done {
+func (c *groupFixture) commit(ctx context.Context, run *plainExecution, ch Changes, waiting int) <-chan commitReturn {
 	c.t.Helper()
-	got := make(chan done, 1)
+	got := make(chan commitReturn, 1)
 	go func() {
 		res, err := c.store.Commit(ctx, run, ch)
-		got <- done{res, err}
+		got <- commitReturn{res, err}
 	}()
 	require.Eventually(c.t, func() bool { return c.store.updates.Waiting() >= waiting }, mongotest.Timeout, time.Millisecond)
 	return got
 }
 
-func onBoth(t *testing.T, test func(t *testing.T, server *mongotest.Server)) {
+func onBothTopologies(t *testing.T, test func(t *testing.T, server *mongotest.Server)) {
 	t.Parallel()
 	for name, server := range map[string]func(testing.TB) *mongotest.Server{"standalone": mongotest.Standalone, "replica set": mongotest.ReplicaSet} {
 		t.Run(name, func(t *testing.T) { t.Parallel(); test(t, server(t)) })
@@ -127,11 +127,11 @@ func onBoth(t *testing.T, test func(t *testing.T, server *mongotest.Server)) {
 }
 
 // Each commit in a shared command gets its own result.
-func TestCommitsThatWaitShareACommand(t *testing.T) {
-	onBoth(t, func(t *testing.T, server *mongotest.Server) {
-		c := gather(t, server, patient)
+func TestQueuedCommitsShareOneCommand(t *testing.T) {
+	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
+		c := newGroupFixture(t, server, noTimeouts)
 		spawn := Changes{Spawns: []Spawn{{ChildID: "c"}}}
-		stale, gone, null, damaged := c.loaded("stale"), c.loaded("gone"), c.loaded("null"), c.loaded("damaged")
+		stale, gone, null, damaged := c.create("stale"), c.create("gone"), c.create("null"), c.create("damaged")
 		ahead := *stale
 		_, err := c.direct.Commit(t.Context(), &ahead, Changes{})
 		require.NoError(t, err)
@@ -140,11 +140,11 @@ func TestCommitsThatWaitShareACommand(t *testing.T) {
 			_, err = c.direct.executions.UpdateByID(t.Context(), id, rawbson.Op("$set", rawbson.Op("spawns", container)))
 			require.NoError(t, err)
 		}
-		waiting := map[string]<-chan done{}
+		waiting := map[string]<-chan commitReturn{}
 		for i, one := range []struct {
-			run *plainRun
+			run *plainExecution
 			ch  Changes
-		}{{c.loaded("a"), Changes{}}, {stale, Changes{}}, {gone, Changes{}}, {c.loaded("seen"), Changes{Processed: "before"}}, {null, spawn}, {damaged, spawn}, {c.loaded("z"), spawn}} {
+		}{{c.create("a"), Changes{}}, {stale, Changes{}}, {gone, Changes{}}, {c.create("seen"), Changes{Processed: "before"}}, {null, spawn}, {damaged, spawn}, {c.create("z"), spawn}} {
 			waiting[one.run.ID] = c.commit(t.Context(), one.run, one.ch, i+1)
 		}
 		before := c.proxy.Seen("update")
@@ -171,12 +171,12 @@ func TestCommitsThatWaitShareACommand(t *testing.T) {
 	})
 }
 
-func TestTheReplyToASharedCommandIsLost(t *testing.T) {
-	onBoth(t, func(t *testing.T, server *mongotest.Server) {
-		c := gather(t, server, patient)
-		var all []<-chan done
+func TestGroupCommitResolvesLostReply(t *testing.T) {
+	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
+		c := newGroupFixture(t, server, noTimeouts)
+		var all []<-chan commitReturn
 		for i := range 5 {
-			all = append(all, c.commit(t.Context(), c.loaded(fmt.Sprint("o-", i)), Changes{Emits: []Emit{{}}}, i+1))
+			all = append(all, c.commit(t.Context(), c.create(fmt.Sprint("o-", i)), Changes{Emits: []Emit{{}}}, i+1))
 		}
 		c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 			if updates, _ := m.Request.Lookup("updates").ArrayOK(); m.Command == "update" && len(updates) > 0 {
@@ -201,9 +201,9 @@ func TestTheReplyToASharedCommandIsLost(t *testing.T) {
 }
 
 // createLocked creates an execution that a transaction locks until unlock is called.
-func (c *crowd) locked(id string) (run *plainRun, unlock func()) {
+func (c *groupFixture) createLocked(id string) (run *plainExecution, unlock func()) {
 	c.t.Helper()
-	run = c.loaded(id)
+	run = c.create(id)
 	session, err := c.direct.client.StartSession()
 	require.NoError(c.t, err)
 	require.NoError(c.t, session.StartTransaction())
@@ -216,18 +216,18 @@ func (c *crowd) locked(id string) (run *plainRun, unlock func()) {
 }
 
 // awaitApplied waits until an execution is at version 2.
-func (c *crowd) landed(id string) *plainRun {
+func (c *groupFixture) awaitApplied(id string) *plainExecution {
 	c.t.Helper()
-	var run plainRun
+	var run plainExecution
 	require.Eventually(c.t, func() bool { return c.direct.Load(c.t.Context(), id, &run) == nil && run.Version == 2 }, mongotest.Timeout, time.Millisecond)
 	return &run
 }
 
 // overwriteCommitID waits for version 2, then commits until the document no longer holds that version's
 // commit ID.
-func (c *crowd) onTop(id string) {
+func (c *groupFixture) overwriteCommitID(id string) {
 	c.t.Helper()
-	run := c.landed(id)
+	run := c.awaitApplied(id)
 	for range document.Slots + 1 {
 		_, err := c.direct.Commit(c.t.Context(), run, Changes{})
 		require.NoError(c.t, err)
@@ -235,19 +235,19 @@ func (c *crowd) onTop(id string) {
 }
 
 // A document locked by a transaction blocks the whole shared command.
-func TestWhatIsHeldUpByOthersGoesAlone(t *testing.T) {
+func TestBlockedGroupCommitIsResentIndividually(t *testing.T) {
 	t.Parallel()
-	c := gather(t, mongotest.ReplicaSet(t), patient)
-	locked, unlock := c.locked("locked")
+	c := newGroupFixture(t, mongotest.ReplicaSet(t), noTimeouts)
+	locked, unlock := c.createLocked("locked")
 	emit := Changes{Emits: []Emit{{}}}
 	for id, container := range map[string]any{"o-0": nil, "damaged": 5} {
-		c.loaded(id)
+		c.create(id)
 		_, err := c.direct.executions.UpdateByID(t.Context(), id, rawbson.Op("$set", rawbson.Op("outbox", container)))
 		require.NoError(t, err)
 	}
-	sharing := []*plainRun{c.stored("o-0"), c.loaded("o-1"), c.loaded("o-2"), c.stored("damaged")}
+	sharing := []*plainExecution{c.load("o-0"), c.create("o-1"), c.create("o-2"), c.load("damaged")}
 	waits := c.commit(t.Context(), locked, emit, 1)
-	var others []<-chan done
+	var others []<-chan commitReturn
 	for i, run := range sharing {
 		others = append(others, c.commit(t.Context(), run, emit, 2+i))
 	}
@@ -273,26 +273,26 @@ func TestWhatIsHeldUpByOthersGoesAlone(t *testing.T) {
 }
 
 // The late reply of a blocked command confirms a commit that the document no longer shows.
-func TestALateAnswerKnowsWhatTheDocumentDoesNotShow(t *testing.T) {
+func TestLateReplyConfirmsCommit(t *testing.T) {
 	t.Parallel()
-	for name, meanwhile := range map[string]func(t *testing.T, c *crowd, id string){
-		"other writers committed later": func(_ *testing.T, c *crowd, id string) { c.onTop(id) },
-		"it was deleted": func(t *testing.T, c *crowd, id string) {
-			c.onTop(id)
+	for name, meanwhile := range map[string]func(t *testing.T, c *groupFixture, id string){
+		"other writers committed later": func(_ *testing.T, c *groupFixture, id string) { c.overwriteCommitID(id) },
+		"it was deleted": func(t *testing.T, c *groupFixture, id string) {
+			c.overwriteCommitID(id)
 			require.NoError(t, c.direct.Delete(t.Context(), id, 3+document.Slots))
 		},
-		"it was recreated": func(t *testing.T, c *crowd, id string) {
-			c.landed(id)
+		"it was recreated": func(t *testing.T, c *groupFixture, id string) {
+			c.awaitApplied(id)
 			require.NoError(t, c.direct.Delete(t.Context(), id, 2))
-			_, err := c.direct.Commit(t.Context(), c.loaded(id), Changes{})
+			_, err := c.direct.Commit(t.Context(), c.create(id), Changes{})
 			require.NoError(t, err)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := gather(t, mongotest.ReplicaSet(t), patient)
-			locked, unlock := c.locked("locked")
-			ours := c.commit(t.Context(), c.loaded("ours"), Changes{}, 1)
+			c := newGroupFixture(t, mongotest.ReplicaSet(t), noTimeouts)
+			locked, unlock := c.createLocked("locked")
+			ours := c.commit(t.Context(), c.create("ours"), Changes{}, 1)
 			waits := c.commit(t.Context(), locked, Changes{}, 2)
 			close(c.held)
 			meanwhile(t, c, "ours")
@@ -307,36 +307,38 @@ func TestALateAnswerKnowsWhatTheDocumentDoesNotShow(t *testing.T) {
 }
 
 // The late reply of a blocked command also proves that a commit was not applied.
-func TestALateAnswerTellsAConflictFromAnUnknownOutcome(t *testing.T) {
+func TestLateReplyProvesConflict(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		meanwhile func(t *testing.T, c *crowd, id string)
+		meanwhile func(t *testing.T, c *groupFixture, id string)
 		actual    int64
 	}{
-		"others have committed": {func(t *testing.T, c *crowd, id string) {
-			run := c.stored(id)
+		"others have committed": {func(t *testing.T, c *groupFixture, id string) {
+			run := c.load(id)
 			for range document.Slots + 1 {
 				_, err := c.direct.Commit(t.Context(), run, Changes{})
 				require.NoError(t, err)
 			}
 		}, 2 + document.Slots},
-		"it was deleted": {func(t *testing.T, c *crowd, id string) { require.NoError(t, c.direct.Delete(t.Context(), id, 1)) }, 0},
+		"it was deleted": {func(t *testing.T, c *groupFixture, id string) {
+			require.NoError(t, c.direct.Delete(t.Context(), id, 1))
+		}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			crowd := gather(t, mongotest.ReplicaSet(t), patient)
-			locked, unlock := crowd.locked("locked")
-			run := crowd.loaded("ours")
-			waits := crowd.commit(t.Context(), locked, Changes{}, 1)
-			ours := crowd.commit(t.Context(), run, Changes{}, 2)
-			c.meanwhile(t, crowd, "ours")
-			close(crowd.held)
-			crowd.timeOut(2, "ours")
+			group := newGroupFixture(t, mongotest.ReplicaSet(t), noTimeouts)
+			locked, unlock := group.createLocked("locked")
+			run := group.create("ours")
+			waits := group.commit(t.Context(), locked, Changes{}, 1)
+			ours := group.commit(t.Context(), run, Changes{}, 2)
+			c.meanwhile(t, group, "ours")
+			close(group.held)
+			group.timeOut(2, "ours")
 			unlock()
 			want := &ConflictError{ExecutionID: "ours", Expected: 1, Actual: c.actual}
 			require.Equal(t, want, (<-ours).err)
 			require.NoError(t, (<-waits).err)
-			_, err := crowd.store.Commit(t.Context(), run, Changes{})
+			_, err := group.store.Commit(t.Context(), run, Changes{})
 			require.Equal(t, want, err, "a repeated commit conflicts too")
 		})
 	}
@@ -344,15 +346,15 @@ func TestALateAnswerTellsAConflictFromAnUnknownOutcome(t *testing.T) {
 
 // An update without a commit ID in its filter could be applied twice: to the execution, and to one that was
 // recreated under its ID.
-func TestAnUpdateThatNamesNoCommitSharesNoCommand(t *testing.T) {
-	onBoth(t, func(t *testing.T, server *mongotest.Server) {
-		c := gather(t, server, patient)
-		c.loaded("o")
+func TestUpdateWithoutCommitIDIsNotGrouped(t *testing.T) {
+	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
+		c := newGroupFixture(t, server, noTimeouts)
+		c.create("o")
 		_, err := c.direct.executions.UpdateByID(t.Context(), "o", rawbson.Op("$unset", rawbson.Op("commits", "")))
 		require.NoError(t, err, "remove the commit IDs, as in a harel document")
 		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer cancel()
-		_, err = c.store.Commit(ctx, c.stored("o"), Changes{})
+		_, err = c.store.Commit(ctx, c.load("o"), Changes{})
 		require.NoError(t, err, "the commit does not wait for a free slot")
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
@@ -360,10 +362,10 @@ func TestAnUpdateThatNamesNoCommitSharesNoCommand(t *testing.T) {
 }
 
 // A hanging commit must not block the process's later commits.
-func TestACommandThatTakesLongLosesItsPlace(t *testing.T) {
-	onBoth(t, func(t *testing.T, server *mongotest.Server) {
-		c := gather(t, server, groupcommit.Config{Busy: time.Nanosecond, Slow: time.Minute})
-		run := c.loaded("o")
+func TestSlowCommandFreesItsSlot(t *testing.T) {
+	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
+		c := newGroupFixture(t, server, groupcommit.Config{Busy: time.Nanosecond, Slow: time.Minute})
+		run := c.create("o")
 		for range 3 {
 			_, err := c.store.Commit(t.Context(), run, Changes{})
 			require.NoError(t, err, "while the first commit is in flight")
@@ -375,19 +377,19 @@ func TestACommandThatTakesLongLosesItsPlace(t *testing.T) {
 }
 
 // A hanging commit must not block commits that are already queued.
-func TestWhoWaitsLongForAPlaceGoesWithoutOne(t *testing.T) {
-	onBoth(t, func(t *testing.T, server *mongotest.Server) {
-		c := gather(t, server, groupcommit.Config{Busy: time.Minute, Slow: 100 * time.Millisecond})
-		require.NoError(t, (<-c.commit(t.Context(), c.loaded("o"), Changes{}, 0)).err, "while the first commit is in flight")
+func TestQueuedCommitProceedsAfterTimeout(t *testing.T) {
+	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
+		c := newGroupFixture(t, server, groupcommit.Config{Busy: time.Minute, Slow: 100 * time.Millisecond})
+		require.NoError(t, (<-c.commit(t.Context(), c.create("o"), Changes{}, 0)).err, "while the first commit is in flight")
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
 	})
 }
 
-func TestCloseWaitsForWhoWaitsForAPlace(t *testing.T) {
-	onBoth(t, func(t *testing.T, server *mongotest.Server) {
-		c := gather(t, server, patient)
-		waits := c.commit(t.Context(), c.loaded("o"), Changes{}, 1)
+func TestCloseWaitsForQueuedCommits(t *testing.T) {
+	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
+		c := newGroupFixture(t, server, noTimeouts)
+		waits := c.commit(t.Context(), c.create("o"), Changes{}, 1)
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		require.ErrorIs(t, c.store.Close(ctx), context.DeadlineExceeded)
@@ -398,11 +400,11 @@ func TestCloseWaitsForWhoWaitsForAPlace(t *testing.T) {
 	})
 }
 
-func TestACommitThatIsCancelledBeforeItIsSent(t *testing.T) {
-	onBoth(t, func(t *testing.T, server *mongotest.Server) {
-		c := gather(t, server, patient)
+func TestCancelledQueuedCommitIsNotSent(t *testing.T) {
+	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
+		c := newGroupFixture(t, server, noTimeouts)
 		ctx, cancel := context.WithCancel(t.Context())
-		run := c.loaded("cancelled")
+		run := c.create("cancelled")
 		got := c.commit(ctx, run, Changes{}, 1)
 		cancel()
 		err := (<-got).err
@@ -411,7 +413,7 @@ func TestACommitThatIsCancelledBeforeItIsSent(t *testing.T) {
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
 		require.NoError(t, c.store.Close(t.Context()))
-		var still plainRun
+		var still plainExecution
 		require.NoError(t, c.direct.Load(t.Context(), "cancelled", &still))
 		require.EqualValues(t, 1, still.Version)
 		require.EqualValues(t, 1, run.Version)

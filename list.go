@@ -80,7 +80,7 @@ func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 	if reason != "" {
 		return nil, invalid("ListOptions.Cursor", reason)
 	}
-	items, err := s.rows(outside(ctx), opts, after, limit+1)
+	items, err := s.readRows(outside(ctx), opts, after, limit+1)
 	if err != nil {
 		return nil, wrapErr("list", "", err)
 	}
@@ -134,7 +134,7 @@ func (o ListOptions) validate() error {
 			return err
 		}
 	}
-	if err := validLabels("ListOptions.Labels", o.Labels); err != nil {
+	if err := validateLabels("ListOptions.Labels", o.Labels); err != nil {
 		return err
 	}
 	if o.RootsOnly && o.ParentID != "" {
@@ -155,7 +155,7 @@ func (o ListOptions) digest() []byte {
 
 // readRows reads until it has want rows or the listing ends. One query may not suffice, because rows that
 // harel wrote are filtered on the client.
-func (s *Store) rows(ctx context.Context, opts ListOptions, after string, want int) ([]Summary, error) {
+func (s *Store) readRows(ctx context.Context, opts ListOptions, after string, want int) ([]Summary, error) {
 	if opts.Statuses != nil && len(opts.Statuses) == 0 {
 		return nil, nil
 	}

@@ -14,53 +14,53 @@ import "strings"
 //
 // Keys written by harel decode to the same path as in harel: U+FF3C before any other character is literal.
 const (
-	dotKey    = "\uFF0E"
-	escapeKey = "\uFF3C"
+	fullwidthDot = "\uFF0E"
+	escapeChar   = "\uFF3C"
 )
 
 // encodePath returns the field name under which a timer is stored.
 func encodePath(path string) string {
 	if path == "" {
-		return escapeKey + "z"
+		return escapeChar + "z"
 	}
-	if isPlain(path) {
-		return strings.ReplaceAll(path, ".", dotKey)
+	if isPlainPath(path) {
+		return strings.ReplaceAll(path, ".", fullwidthDot)
 	}
 	if path[0] == '$' {
-		return escapeKey + "s" + pathEncoder.Replace(path[1:])
+		return escapeChar + "s" + pathEncoder.Replace(path[1:])
 	}
 	return pathEncoder.Replace(path)
 }
 
 // isPlainPath reports whether path has nothing to escape, so that harel uses the same field name.
-func isPlain(path string) bool {
-	return path != "" && path[0] != '$' && !strings.Contains(path, dotKey) && !strings.Contains(path, escapeKey)
+func isPlainPath(path string) bool {
+	return path != "" && path[0] != '$' && !strings.Contains(path, fullwidthDot) && !strings.Contains(path, escapeChar)
 }
 
 // decodePath returns the path of the timer stored under the field name key.
 func decodePath(key string) string {
-	if !strings.Contains(key, dotKey) && !strings.Contains(key, escapeKey) {
+	if !strings.Contains(key, fullwidthDot) && !strings.Contains(key, escapeChar) {
 		return key
 	}
-	if key == escapeKey+"z" {
+	if key == escapeChar+"z" {
 		return ""
 	}
-	if rest, ok := strings.CutPrefix(key, escapeKey+"s"); ok {
+	if rest, ok := strings.CutPrefix(key, escapeChar+"s"); ok {
 		return "$" + pathDecoder.Replace(rest)
 	}
 	return pathDecoder.Replace(key)
 }
 
 var (
-	pathEncoder = strings.NewReplacer(escapeKey, escapeKey+"e", dotKey, escapeKey+"d", ".", dotKey)
-	pathDecoder = strings.NewReplacer(escapeKey+"e", escapeKey, escapeKey+"d", dotKey, dotKey, ".")
+	pathEncoder = strings.NewReplacer(escapeChar, escapeChar+"e", fullwidthDot, escapeChar+"d", ".", fullwidthDot)
+	pathDecoder = strings.NewReplacer(escapeChar+"e", escapeChar, escapeChar+"d", fullwidthDot, fullwidthDot, ".")
 )
 
 // timerFieldNames returns the field names under which a timer may be stored: the store's own, then harel's if
 // it differs.
 func pathNames(path string) []string {
 	names := []string{encodePath(path)}
-	if other := harelName(path); other != "" {
+	if other := harelFieldName(path); other != "" {
 		names = append(names, other)
 	}
 	return names
@@ -68,11 +68,11 @@ func pathNames(path string) []string {
 
 // harelFieldName returns harel's field name for path if it differs from the store's and decodes to the same
 // path, and "" otherwise. It lets the store find, re-arm and cancel timers that harel wrote.
-func harelName(path string) string {
-	if isPlain(path) {
+func harelFieldName(path string) string {
+	if isPlainPath(path) {
 		return ""
 	}
-	name := strings.ReplaceAll(path, ".", dotKey)
+	name := strings.ReplaceAll(path, ".", fullwidthDot)
 	positional := name == "$" || strings.HasPrefix(name, "$[") // the server rejects positional operators as field names
 	if positional || name == encodePath(path) || decodePath(name) != path {
 		return ""

@@ -12,12 +12,12 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-var oddPaths = []string{
+var edgeCasePaths = []string{
 	"", "A", "Fork.A", "Fork．A", ".", "..", "a..b", ".a", "a.", "$", "$x", "$[]", "$[a].b", "a.$.b", "a$b", "＼", "＼z", "＼s", "＼e", "＼d",
 	"a＼", "＼＼", "％2E", "%2E", "%", `\`, "~", "@ttl", "a b", "日本", "0", "0.1", "__proto__", "\u2028", strings.Repeat("x.", 200),
 }
 
-func TestPathsEncodeAsHarelDoesWhereTheyAreOrdinary(t *testing.T) {
+func TestPlainPathsEncodeLikeHarel(t *testing.T) {
 	t.Parallel()
 	for path, key := range map[string]string{
 		"A": "A", "Fork.A": "Fork．A", "a..b": "a．．b", ".a": "．a", "a b": "a b", "@ttl": "@ttl", "%2E": "%2E", `\`: `\`, "a$b": "a$b",
@@ -27,29 +27,29 @@ func TestPathsEncodeAsHarelDoesWhereTheyAreOrdinary(t *testing.T) {
 	}
 }
 
-func TestKeysThatHarelWroteDecodeAsItMeansThem(t *testing.T) {
+func TestHarelFieldNamesDecode(t *testing.T) {
 	t.Parallel()
 	for key, path := range map[string]string{"$x": "$x", "a＼b": "a＼b", "＼": "＼", "$x．y": "$x.y"} {
 		require.Equal(t, path, decodePath(key))
-		require.Equal(t, key, harelName(path), "harel's field name differs from the store's")
+		require.Equal(t, key, harelFieldName(path), "harel's field name differs from the store's")
 	}
 	for _, path := range []string{"A", "Fork.A", "a．b", "$", "$[]", ""} {
-		require.Empty(t, harelName(path), "harel has no separate field name for %q", path)
+		require.Empty(t, harelFieldName(path), "harel has no separate field name for %q", path)
 	}
 }
 
 func TestEncodedPathsAreDistinct(t *testing.T) {
 	t.Parallel()
 	seen := map[string]string{}
-	for _, path := range oddPaths {
+	for _, path := range edgeCasePaths {
 		key := encodePath(path)
 		require.NotContains(t, seen, key, "%q and %q", path, seen[key])
 		seen[key] = path
 	}
 }
 
-func FuzzPathsComeBack(f *testing.F) {
-	for _, path := range oddPaths {
+func FuzzPathRoundTrip(f *testing.F) {
+	for _, path := range edgeCasePaths {
 		f.Add(path)
 	}
 	f.Fuzz(func(t *testing.T, path string) {
@@ -60,18 +60,18 @@ func FuzzPathsComeBack(f *testing.F) {
 		if key == "" || strings.Contains(key, ".") || strings.HasPrefix(key, "$") {
 			t.Fatalf("%q encodes to %q, which is not a valid field name", path, key)
 		}
-		if other := harelName(path); other != "" && (decodePath(other) != path || other == key) {
+		if other := harelFieldName(path); other != "" && (decodePath(other) != path || other == key) {
 			t.Fatalf("%q is not a separate harel field name for %q", other, path)
 		}
 	})
 }
 
 // FuzzServerAcceptsPaths arms, reads and deletes a timer under every path.
-func FuzzTheServerTakesPaths(f *testing.F) {
+func FuzzServerAcceptsPaths(f *testing.F) {
 	client, database := mongotest.Standalone(f).Database(f)
 	s, err := New(client, Config{Database: database})
 	require.NoError(f, err)
-	for _, path := range oddPaths {
+	for _, path := range edgeCasePaths {
 		f.Add(path)
 	}
 	at := document.Time(1_800_000_000.123456)

@@ -35,7 +35,7 @@ func (s *Store) Load(ctx context.Context, id string, exe Execution) error {
 	if err != nil {
 		return err
 	}
-	return s.fill(exe, h, id, doc)
+	return s.decodeExecution(exe, h, id, doc)
 }
 
 // LoadForEvent is like Load, and reports in the same round trip whether eventID is among the execution's
@@ -64,15 +64,15 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 			return false, err
 		}
 		if seen = document.HasHandled(doc); seen && !inSession {
-			still, err := s.touch(outside(ctx), document.Handled(id, eventID), id)
+			found, err := s.touch(outside(ctx), document.Handled(id, eventID), id)
 			if err != nil {
 				return false, wrapErr("confirm processed event of", id, err)
 			}
-			if !still {
+			if !found {
 				continue // a server crash lost the commit since the read
 			}
 		}
-		if err := s.fill(exe, h, id, doc); err != nil {
+		if err := s.decodeExecution(exe, h, id, doc); err != nil {
 			return false, err
 		}
 		return seen, nil
@@ -103,7 +103,7 @@ func (s *Store) read(ctx context.Context, op, id string, fields any) (bson.Raw, 
 }
 
 // decodeExecution decodes the snapshot in doc into exe, and fills h from the document's fields.
-func (s *Store) fill(exe Execution, h *Header, id string, doc bson.Raw) error {
+func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Raw) error {
 	r := document.Read(id, doc)
 	if r.IsStub() {
 		return &opError{op: "load", id: id, sentinel: ErrNotFound}
@@ -115,16 +115,16 @@ func (s *Store) fill(exe Execution, h *Header, id string, doc bson.Raw) error {
 	}
 	target := reflect.ValueOf(exe).Elem()
 	codec.Clear(target)
-	if err := s.decode(data, text, exe); err != nil {
+	if err := s.decodeSnapshot(data, text, exe); err != nil {
 		codec.Clear(target) // a partly decoded execution must not be committed
 		return undecodable(id, "data", exe, text && json.Valid(data), err)
 	}
-	k := known{Known: r.Known(version), id: id}
+	k := documentCache{Known: r.Known(version), id: id}
 	if p := k.Stored; k.Current {
 		h.DefinitionID, h.ParentID, h.Status, h.Outcome, h.ActivePath = p.DefinitionID, p.ParentID, p.Status, p.Outcome, p.ActivePath
 	}
-	if s.textCodec {
-		k.kept = &keptText{data}
+	if s.usesJSON {
+		k.kept = &snapshotText{data}
 	}
 	h.ID, h.Version, h.known = id, version, k
 	if h.DefinitionID == "" {

@@ -42,19 +42,19 @@ func (s *Store) Setup(ctx context.Context) error {
 	}
 	for _, coll := range []*mongo.Collection{s.executions.Collection, s.counters.Collection} {
 		if err := s.createCollection(ctx, coll); err != nil {
-			return setupErr(coll, err)
+			return wrapSetupErr(coll, err)
 		}
 	}
 	if err := indexes.Create(ctx, s.bounded, s.executions.Collection, s.indexes()); err != nil {
-		return setupErr(s.executions.Collection, err)
+		return wrapSetupErr(s.executions.Collection, err)
 	}
-	s.leaveSettings(ctx)
-	s.makeBell(ctx)
+	s.recordSettings(ctx)
+	s.createNotifierCollection(ctx)
 	return nil
 }
 
 // wrapSetupErr converts an index mismatch to a *ValidationError, and wraps any other error.
-func setupErr(coll *mongo.Collection, err error) error {
+func wrapSetupErr(coll *mongo.Collection, err error) error {
 	var m *indexes.Mismatch
 	if errors.As(err, &m) {
 		return &ValidationError{Field: m.Name, Reason: m.Reason, cause: m.Unwrap()}
@@ -70,7 +70,7 @@ func (s *Store) createCollection(ctx context.Context, coll *mongo.Collection) er
 
 // createNotifierCollection creates the bell collection. A failure is only logged, because relays can poll
 // instead.
-func (s *Store) makeBell(ctx context.Context) {
+func (s *Store) createNotifierCollection(ctx context.Context) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
 	if err := s.bell.Make(ctx); err != nil {
@@ -86,7 +86,7 @@ func (s *Store) makeBell(ctx context.Context) {
 const settingsID = "settings"
 
 // sharedSettings returns the settings that processes must agree on, in their stored form.
-func (s *Store) settings() bson.D {
+func (s *Store) sharedSettings() bson.D {
 	kinds := bson.A{}
 	for _, kind := range []document.Kind{document.Outbox, document.Spawns, document.Timers} {
 		if s.rules.Relayed.Has(kind) {
@@ -94,7 +94,7 @@ func (s *Store) settings() bson.D {
 		}
 	}
 	codec := "binary"
-	if s.textCodec {
+	if s.usesJSON {
 		codec = "json"
 	}
 	statuses := slices.Clone(s.cfg.FinishedStatuses)
@@ -119,10 +119,10 @@ func (s *Store) settings() bson.D {
 
 // recordSettings stores the shared settings and compares them with the previous ones. It also keeps the last
 // ten, so that cmd/mongostore can detect processes that alternate between different settings.
-func (s *Store) leaveSettings(ctx context.Context) {
+func (s *Store) recordSettings(ctx context.Context) {
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
-	own := s.settings()
+	own := s.sharedSettings()
 	last := bson.D{{Key: "$each", Value: bson.A{append(own[:len(own):len(own)], bson.E{Key: "at", Value: s.now()})}}, {Key: "$slice", Value: -10}}
 	update := bson.D{{Key: "$set", Value: own}, {Key: "$push", Value: rawbson.Op("set_up", last)}}
 	before, err := s.counters.FindOneAndUpdate(ctx, document.ByID(settingsID), update, options.FindOneAndUpdate().SetUpsert(true)).Raw()
@@ -143,12 +143,12 @@ func (s *Store) lookAtSettings(ctx context.Context) {
 // compareSettings logs a warning if a stored setting differs. It ignores settings that another release did
 // not store.
 func (s *Store) compareSettings(stored bson.Raw) {
-	own := rawbson.Must(s.settings())
+	own := rawbson.Must(s.sharedSettings())
 	var differs []string
 	for e := range rawbson.Elements(own) {
-		there := stored.Lookup(e.Key())
-		if !rawbson.Missing(there) && !there.Equal(e.Value()) {
-			differs = append(differs, fmt.Sprintf("%s is %s here but stored as %s", e.Key(), e.Value(), there))
+		storedValue := stored.Lookup(e.Key())
+		if !rawbson.Missing(storedValue) && !storedValue.Equal(e.Value()) {
+			differs = append(differs, fmt.Sprintf("%s is %s here but stored as %s", e.Key(), e.Value(), storedValue))
 		}
 	}
 	if len(differs) > 0 {
@@ -158,7 +158,7 @@ func (s *Store) compareSettings(stored bson.Raw) {
 }
 
 // adoptBatchSize is the maximum number of documents that Adopt reads and writes at a time.
-const adoptBatch = 200
+const adoptBatchSize = 200
 
 // Adopt adds the store's own fields to documents that harel created or wrote last, and returns the number of
 // documents changed. These are the fields that List filters by, taken from the snapshot, and the times by
@@ -179,14 +179,14 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	}
 	var changed int64
 	for after := ""; ; {
-		docs, _, err := s.findPage(ctx, document.Adoptees(after, adoptBatch))
+		docs, _, err := s.findPage(ctx, document.Adoptees(after, adoptBatchSize))
 		if err != nil {
 			return changed, wrapErr("adopt", "", err)
 		}
 		if len(docs) == 0 {
 			return changed, nil
 		}
-		n, err := s.adopt(ctx, docs)
+		n, err := s.adoptBatch(ctx, docs)
 		changed += n
 		if err != nil {
 			return changed, wrapErr("adopt", "", err)
@@ -195,8 +195,8 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	}
 }
 
-// adoptBatch sets the missing or stale fields of docs, with one update per document.
-func (s *Store) adopt(ctx context.Context, docs []bson.Raw) (changed int64, err error) {
+// adoptBatchSize sets the missing or stale fields of docs, with one update per document.
+func (s *Store) adoptBatch(ctx context.Context, docs []bson.Raw) (changed int64, err error) {
 	writes := make([]mongo.WriteModel, 0, len(docs))
 	for _, doc := range docs {
 		s.reportUnreadable(doc)

@@ -27,7 +27,7 @@ func TestSlowServer(t *testing.T) {
 	})
 	var scenarios sync.WaitGroup // the scenarios mostly sleep, so they should not use up -parallel slots
 	for name, scenario := range map[string]func(t *testing.T, fast, slow *mongostore.Store, proxy *mongotest.Proxy){
-		"Drain": drainsSlowly, "Run": runsSlowly, "CancelledTimer": repairsSlowly, "LostReply": resolvesSlowly,
+		"Drain": testSlowDrain, "Run": testSlowRun, "CancelledTimer": testSlowCancelledTimer, "LostReply": testSlowLostReply,
 	} {
 		scenarios.Go(func() {
 			t.Run(name, func(t *testing.T) {
@@ -72,25 +72,25 @@ func runRelay(t *testing.T, relay *mongostore.Relay) {
 	t.Cleanup(func() { assert.NoError(t, <-ended) })
 }
 
-func accept(context.Context, mongostore.OutboxEntry) error { return nil }
+func acceptEvent(context.Context, mongostore.OutboxEntry) error { return nil }
 
-func drainsSlowly(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
+func testSlowDrain(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
 	commitEvents(t, fast, 3)
-	n, err := eventRelay(t, slow, accept).Drain(t.Context())
+	n, err := eventRelay(t, slow, acceptEvent).Drain(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, 3, n)
 }
 
-func runsSlowly(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
+func testSlowRun(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
 	commitEvents(t, fast, 3)
-	runRelay(t, eventRelay(t, slow, accept))
+	runRelay(t, eventRelay(t, slow, acceptEvent))
 	require.Eventually(t, func() bool {
 		stats, err := fast.Stats(t.Context())
 		return err == nil && stats.Pending == 0
 	}, time.Minute, 100*time.Millisecond)
 }
 
-func repairsSlowly(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
+func testSlowCancelledTimer(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
 	o := newOrder("o")
 	for _, op := range []mongostore.TimerOp{{Path: "p", FireAt: time.Unix(1, 0)}, {Path: "p", Cancel: true}} {
 		_, err := fast.Commit(t.Context(), o, mongostore.Changes{Timers: []mongostore.TimerOp{op}})
@@ -101,7 +101,7 @@ func repairsSlowly(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Prox
 	require.Empty(t, leases)
 }
 
-func resolvesSlowly(t *testing.T, _, slow *mongostore.Store, proxy *mongotest.Proxy) {
+func testSlowLostReply(t *testing.T, _, slow *mongostore.Store, proxy *mongotest.Proxy) {
 	proxy.OnReply(mongotest.Once(mongotest.Cut, "insert"))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -110,7 +110,7 @@ func resolvesSlowly(t *testing.T, _, slow *mongostore.Store, proxy *mongotest.Pr
 }
 
 // The proxy drops the writes that take a lease, and passes all other commands.
-func TestAClaimThatTimesOutIsAnError(t *testing.T) {
+func TestClaimTimeoutReturnsError(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
 	client, database := server.Database(t)
@@ -126,12 +126,12 @@ func TestAClaimThatTimesOutIsAnError(t *testing.T) {
 	require.NoError(t, err)
 	_, err = store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.True(t, mongo.IsTimeout(err), "Claim: %v", err)
-	_, err = eventRelay(t, store, accept).Drain(t.Context())
+	_, err = eventRelay(t, store, acceptEvent).Drain(t.Context())
 	require.True(t, mongo.IsTimeout(err), "Drain: %v", err)
 }
 
 // Only writes that change a document are slow here, so no cheap command shows how slow the server is.
-func TestClaimsAdaptToSlowChanges(t *testing.T) {
+func TestClaimAdaptsToSlowWrites(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "waits for slow writes")
 	const slow = 3 * time.Second

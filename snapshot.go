@@ -30,7 +30,7 @@ type jsonCodec struct{}
 
 func (jsonCodec) Marshal(v any) ([]byte, error) {
 	w := jsonWriters.Get().(*jsonWriter)
-	defer w.free()
+	defer w.release()
 	if err := w.enc.Encode(v); err != nil {
 		return nil, err
 	}
@@ -53,10 +53,10 @@ var jsonWriters = sync.Pool{New: func() any {
 }}
 
 // maxPooledBufferBytes is the capacity above which a buffer is not returned to the pool.
-const keptBuffer = 1 << 20
+const maxPooledBufferBytes = 1 << 20
 
-func (w *jsonWriter) free() {
-	if w.buf.Cap() > keptBuffer {
+func (w *jsonWriter) release() {
+	if w.buf.Cap() > maxPooledBufferBytes {
 		return
 	}
 	w.buf.Reset()
@@ -69,7 +69,7 @@ func (s *Store) encode(id, field string, v any) ([]byte, error) {
 	if err != nil {
 		return nil, &ValidationError{Field: field, Reason: "cannot be encoded: " + err.Error(), cause: err}
 	}
-	if !s.textCodec {
+	if !s.usesJSON {
 		return bytes.Clone(data), nil // the codec may reuse its buffer, and an unresolved commit retains the bytes
 	}
 	return data, s.checkJSON(id, field, data, v)
@@ -81,14 +81,14 @@ func (s *Store) checkJSON(id, field string, text []byte, v any) error {
 	case "":
 		return nil
 	case codec.HalfSurrogate:
-		return s.refuseIfStrict(id, &ValidationError{Field: field, Reason: reason})
+		return s.rejectIfStrict(id, &ValidationError{Field: field, Reason: reason})
 	default:
 		return invalid(field, reason)
 	}
 }
 
 // rejectIfStrict returns problem if Config.StrictJSON is set, and otherwise logs it.
-func (s *Store) refuseIfStrict(id string, problem *ValidationError) error {
+func (s *Store) rejectIfStrict(id string, problem *ValidationError) error {
 	if s.cfg.StrictJSON {
 		return problem
 	}
@@ -98,30 +98,30 @@ func (s *Store) refuseIfStrict(id string, problem *ValidationError) error {
 }
 
 // encodeSnapshot encodes exe with the version that it will have after the commit.
-func (s *Store) snapshot(h *Header, exe Execution) ([]byte, error) {
+func (s *Store) encodeSnapshot(h *Header, exe Execution) ([]byte, error) {
 	data, err := func() ([]byte, error) {
 		h.Version++
 		defer func() { h.Version-- }() // deferred in case the codec panics
 		return s.encode(h.ID, "Execution", exe)
 	}()
-	if err != nil || !s.textCodec {
+	if err != nil || !s.usesJSON {
 		return data, err
 	}
-	if problem := unreadable(exe, data); problem != nil {
-		return data, s.refuseIfStrict(h.ID, problem)
+	if problem := checkLoadable(exe, data); problem != nil {
+		return data, s.rejectIfStrict(h.ID, problem)
 	}
 	return data, nil
 }
 
 // keepUnknownMembers adds to c the parts of the stored snapshot that exe's type cannot represent, and their
 // labels.
-func (s *Store) keepUnknown(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
-	if h.keptText() == nil && h.Version > 0 {
-		if err := s.recollect(ctx, h); err != nil {
+func (s *Store) keepUnknownMembers(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
+	if h.cachedSnapshot() == nil && h.Version > 0 {
+		if err := s.loadCache(ctx, h); err != nil {
 			return wrapErr("commit", h.ID, err)
 		}
 	}
-	stored := h.keptText()
+	stored := h.cachedSnapshot()
 	if stored == nil {
 		return nil
 	}
@@ -141,7 +141,7 @@ func mergeType(exe Execution) jsonmerge.Type {
 
 // decodeSnapshot decodes data into the zeroed exe. Text is always decoded as JSON, regardless of the
 // configured codec.
-func (s *Store) decode(data []byte, text bool, exe Execution) error {
+func (s *Store) decodeSnapshot(data []byte, text bool, exe Execution) error {
 	if text {
 		return decodeText(data, exe)
 	}
@@ -150,11 +150,11 @@ func (s *Store) decode(data []byte, text bool, exe Execution) error {
 
 // snapshotText is the JSON of a stored snapshot. A Header holds it by pointer, so that Headers stay
 // comparable and do not print it. It is immutable, because copies of a value share it.
-type keptText struct{ text []byte }
+type snapshotText struct{ text []byte }
 
 // cachedSnapshot returns the stored snapshot of h's current version, or nil if it is not cached. That version
 // may be 0, at which another writer may have stored an execution.
-func (h *Header) keptText() *keptText {
+func (h *Header) cachedSnapshot() *snapshotText {
 	if h.known.Version != h.Version || h.known.id != h.ID {
 		return nil
 	}
@@ -164,7 +164,7 @@ func (h *Header) keptText() *keptText {
 // loadCache reads the document state for a value that was not loaded from the store. The state is cached
 // before the write, so that a repeated commit is not merged with its own result. A missing or damaged
 // document, or another version, is left for the update to detect.
-func (s *Store) recollect(ctx context.Context, h *Header) error {
+func (s *Store) loadCache(ctx context.Context, h *Header) error {
 	doc, err := s.read(ctx, "commit", h.ID, document.LoadFields)
 	if errors.Is(err, ErrNotFound) {
 		return nil
@@ -179,7 +179,7 @@ func (s *Store) recollect(ctx context.Context, h *Header) error {
 	if r.Damage != nil || version != h.Version || !json.Valid(data) {
 		return nil
 	}
-	h.known = known{Known: k, id: h.ID, open: h.known.open, kept: &keptText{data}}
+	h.known = documentCache{Known: k, id: h.ID, unresolved: h.known.unresolved, kept: &snapshotText{data}}
 	return nil
 }
 
@@ -194,51 +194,51 @@ var headerKeys = func() (keys []string) {
 }()
 
 // checkLoadable returns an error if text, the JSON of exe, cannot be decoded back into exe's type.
-func unreadable(exe Execution, text []byte) *ValidationError {
+func checkLoadable(exe Execution, text []byte) *ValidationError {
 	v := reflect.ValueOf(exe).Elem()
-	if holdsExecution(exe, text) && !codec.WritesOneWay(v) {
+	if canHoldExecution(exe, text) && !codec.WritesOneWay(v) {
 		return nil
 	}
-	again := reflect.New(v.Type()).Interface().(Execution)
-	err := decodeText(text, again)
+	decoded := reflect.New(v.Type()).Interface().(Execution)
+	err := decodeText(text, decoded)
 	if err == nil {
 		return nil
 	}
 	field := "Execution"
-	var unfit *json.UnmarshalTypeError
-	if errors.As(err, &unfit) && unfit.Field != "" {
-		field += "." + unfit.Field
+	var typeErr *json.UnmarshalTypeError
+	if errors.As(err, &typeErr) && typeErr.Field != "" {
+		field += "." + typeErr.Field
 	}
 	return &ValidationError{Field: field, Reason: fmt.Sprintf(
-		"encodes to JSON that cannot be decoded back into %T: %s (add an UnmarshalJSON method to the field's type or an enclosing type)", exe, unfitness(err),
+		"encodes to JSON that cannot be decoded back into %T: %s (add an UnmarshalJSON method to the field's type or an enclosing type)", exe, describeTypeMismatch(err),
 	), cause: err}
 }
 
 // decodeText decodes the JSON of a snapshot into the zeroed exe.
 func decodeText(text []byte, exe Execution) error {
-	if !holdsExecution(exe, text) {
-		return errNoObject
+	if !canHoldExecution(exe, text) {
+		return errNotJSONObject
 	}
 	return jsonCodec{}.Unmarshal(text, exe)
 }
 
-var errNoObject = errors.New("is not a JSON object")
+var errNotJSONObject = errors.New("is not a JSON object")
 
 // canHoldExecution reports whether text is a JSON object, or exe has its own UnmarshalJSON. Without this
 // check, JSON null would silently decode to a zero value.
-func holdsExecution(exe Execution, text []byte) bool {
-	_, readsItself := exe.(json.Unmarshaler)
-	return readsItself || bytes.HasPrefix(bytes.TrimLeft(text, " \t\r\n"), []byte{'{'})
+func canHoldExecution(exe Execution, text []byte) bool {
+	_, hasUnmarshaler := exe.(json.Unmarshaler)
+	return hasUnmarshaler || bytes.HasPrefix(bytes.TrimLeft(text, " \t\r\n"), []byte{'{'})
 }
 
 // newDecodeError returns the error for a stored field that cannot be decoded into v. If the data is
 // well-formed, the message blames the Go type and not the document.
-func undecodable(id, field string, v any, sound bool, err error) *DamagedError {
+func undecodable(id, field string, v any, wellFormed bool, err error) *DamagedError {
 	e := &DamagedError{ExecutionID: id, Field: field, Reason: "cannot be decoded: " + err.Error(), cause: err}
-	if errors.Is(err, errNoObject) {
+	if errors.Is(err, errNotJSONObject) {
 		e.Reason = err.Error()
-	} else if sound || errors.As(err, new(*json.UnmarshalTypeError)) {
-		e.Reason, e.sound = fmt.Sprintf("cannot be decoded into %T: %s", v, unfitness(err)), true
+	} else if wellFormed || errors.As(err, new(*json.UnmarshalTypeError)) {
+		e.Reason, e.typeMismatch = fmt.Sprintf("cannot be decoded into %T: %s", v, describeTypeMismatch(err)), true
 	}
 	return e
 }
@@ -250,10 +250,10 @@ func (e *DamagedError) ofSeq(seq int64) *DamagedError {
 }
 
 // describeTypeMismatch describes where the JSON and the Go type differ.
-func unfitness(err error) string {
-	var unfit *json.UnmarshalTypeError
-	if !errors.As(err, &unfit) {
+func describeTypeMismatch(err error) string {
+	var typeErr *json.UnmarshalTypeError
+	if !errors.As(err, &typeErr) {
 		return err.Error()
 	}
-	return fmt.Sprintf("%s is %s in JSON, but %s in Go", cmp.Or(unfit.Field, "the value"), unfit.Value, unfit.Type)
+	return fmt.Sprintf("%s is %s in JSON, but %s in Go", cmp.Or(typeErr.Field, "the value"), typeErr.Value, typeErr.Type)
 }

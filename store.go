@@ -32,20 +32,20 @@ import (
 type Store struct {
 	cfg        Config
 	client     *mongo.Client
-	owned      bool // true if Connect opened the client
+	ownsClient bool // true if Connect opened the client
 	executions *mongox.DurableCollection
 	counters   *mongox.DurableCollection
 
-	rules     document.Rules
-	textCodec bool                // true if snapshots and events are stored as JSON text
-	updates   *groupcommit.Group  // batches concurrent commits into one command
-	numbers   *sequence.Allocator // allocates sequence numbers for events and spawns
-	relays    relaySet            // the relays running on this store
-	bell      *notify.Notifier    // wakes relays in other processes
-	pending   [3]sweep            // sweep state, indexed by document.Kind
-	claims    queuePlace          // queue position of Claim calls without a definition filter
-	suspects  runner.Suspects     // suspected poison messages, shared by the relays
-	seldom    *slog.Logger        // for warnings that could occur on every commit
+	rules        document.Rules
+	usesJSON     bool                // true if snapshots and events are stored as JSON text
+	updates      *groupcommit.Group  // batches concurrent commits into one command
+	seqAllocator *sequence.Allocator // allocates sequence numbers for events and spawns
+	relays       relaySet            // the relays running on this store
+	bell         *notify.Notifier    // wakes relays in other processes
+	pending      [3]sweep            // sweep state, indexed by document.Kind
+	claims       queuePlace          // queue position of Claim calls without a definition filter
+	suspects     runner.Suspects     // suspected poison messages, shared by the relays
+	seldom       *slog.Logger        // for warnings that could occur on every commit
 
 	writeLatency atomic.Int64              // duration of the latest claim write, in nanoseconds
 	longerTry    atomic.Pointer[time.Time] // when a claim last tried a longer timeout
@@ -68,15 +68,15 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	if limit := mongox.ClientTimeout(client); limit > 0 {
 		cfg.OpTimeout = min(cfg.OpTimeout, limit)
 	}
-	db := client.Database(cfg.Database, ownOptions(cfg))
+	db := client.Database(cfg.Database, databaseOptions(cfg))
 	journaled := mongox.NewDurableDatabase(db, cfg.WriteConcern)
 	s := &Store{
 		cfg: cfg, client: client, executions: journaled.Collection(cfg.Prefix + "executions"), counters: journaled.Collection(cfg.Prefix + "counters"),
-		rules: cfg.rules(), seldom: texts.Seldom(cfg.Logger),
+		rules: cfg.documentRules(), seldom: texts.Seldom(cfg.Logger),
 	}
-	_, s.textCodec = cfg.Codec.(jsonCodec)
-	s.updates = groupcommit.New(groupcommit.Config{Coll: s.executions, Bounded: s.bounded, Standalone: s.standalone})
-	s.numbers = sequence.New(newCounters(s), cfg.SeqBlock)
+	_, s.usesJSON = cfg.Codec.(jsonCodec)
+	s.updates = groupcommit.New(groupcommit.Config{Coll: s.executions, Bounded: s.bounded, Standalone: s.isStandalone})
+	s.seqAllocator = sequence.New(newCounters(s), cfg.SeqBlock)
 	s.bell = notify.New(db, cfg.Prefix, cfg.Logger)
 	return s, nil
 }
@@ -91,7 +91,7 @@ func readConcern(cfg Config) *readconcern.ReadConcern {
 }
 
 // databaseOptions returns the options of the store's database handle, which override the client's.
-func ownOptions(cfg Config) *options.DatabaseOptionsBuilder {
+func databaseOptions(cfg Config) *options.DatabaseOptionsBuilder {
 	return options.Database().
 		SetWriteConcern(cfg.WriteConcern).
 		SetReadPreference(readpref.Primary()).
@@ -104,12 +104,12 @@ func ownOptions(cfg Config) *options.DatabaseOptionsBuilder {
 // passed to New stays connected.
 // Returns ctx's error if ctx ends first.
 func (s *Store) Close(ctx context.Context) error {
-	for _, idle := range []func(context.Context) error{s.numbers.Idle, s.updates.Idle, s.bell.Idle} {
+	for _, idle := range []func(context.Context) error{s.seqAllocator.Idle, s.updates.Idle, s.bell.Idle} {
 		if err := idle(ctx); err != nil {
 			return wrapErr("close", "", err)
 		}
 	}
-	if !s.owned {
+	if !s.ownsClient {
 		return nil
 	}
 	return wrapErr("close", "", s.client.Disconnect(ctx))
@@ -117,7 +117,7 @@ func (s *Store) Close(ctx context.Context) error {
 
 // withOpTimeout applies Config.OpTimeout to ctx unless ctx already has a deadline.
 func (s *Store) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
-	if _, limited := ctx.Deadline(); limited {
+	if _, hasDeadline := ctx.Deadline(); hasDeadline {
 		return ctx, func() {}
 	}
 	return context.WithTimeout(ctx, s.cfg.OpTimeout)
@@ -138,11 +138,11 @@ func (s *Store) soundNow() (float64, error) {
 // isStandalone reports whether the server is known to be a standalone, where reads are never stale and the
 // driver does not retry writes. The result is not cached, because a server may be restarted as a replica set
 // member.
-func (s *Store) standalone(ctx context.Context) bool {
+func (s *Store) isStandalone(ctx context.Context) bool {
 	ctx, cancel := s.bounded(outside(ctx))
 	defer cancel()
-	is, err := mongox.IsStandalone(ctx, s.client)
-	return err == nil && is
+	standalone, err := mongox.IsStandalone(ctx, s.client)
+	return err == nil && standalone
 }
 
 // find returns all results of q, usually in one round trip.
@@ -186,13 +186,13 @@ func (s *Store) isThere(ctx context.Context, filter bson.D) (bool, error) {
 // applied.
 func (s *Store) updateTwice(ctx context.Context, filter bson.D, update any) (matched int64, err error) {
 	for range 2 {
-		bounded, cancel := s.bounded(ctx)
-		res, failed := s.executions.UpdateOne(bounded, filter, update)
+		opCtx, cancel := s.bounded(ctx)
+		res, updateErr := s.executions.UpdateOne(opCtx, filter, update)
 		cancel()
-		if failed == nil {
+		if updateErr == nil {
 			return res.MatchedCount, nil
 		}
-		if err = failed; !mayHaveLanded(err) || ctx.Err() != nil {
+		if err = updateErr; !mayHaveLanded(err) || ctx.Err() != nil {
 			break
 		}
 	}
@@ -241,31 +241,31 @@ func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
 	}
 	s, err := New(client, cfg)
 	if err == nil {
-		s.warnOfDatabase(uri, cfg)
+		s.warnIfURIDatabaseIgnored(uri, cfg)
 		err = s.awaitServer(ctx)
 	}
 	if err != nil {
 		_ = client.Disconnect(context.WithoutCancel(ctx))
 		return nil, err
 	}
-	s.owned = true
+	s.ownsClient = true
 	return s, nil
 }
 
 // warnIfURIDatabaseIgnored logs a warning if uri names a database that the store does not use. It stays
 // silent if Config.Database is set, or if uri names admin, which only holds users.
-func (s *Store) warnOfDatabase(uri string, cfg Config) {
-	named := mongox.URIDatabase(uri)
-	if named == "" || cfg.Database != "" || named == s.cfg.Database {
+func (s *Store) warnIfURIDatabaseIgnored(uri string, cfg Config) {
+	uriDatabase := mongox.URIDatabase(uri)
+	if uriDatabase == "" || cfg.Database != "" || uriDatabase == s.cfg.Database {
 		return
 	}
 	s.cfg.Logger.Warn("mongostore: ignoring the database in the connection string; set Config.Database to use it",
-		"not_used", named, "used", s.cfg.Database)
+		"not_used", uriDatabase, "used", s.cfg.Database)
 }
 
 const (
-	logins     = 3 // more failed logins could lock the account
-	sayAgainIn = time.Minute
+	maxLoginAttempts = 3 // more failed logins could lock the account
+	waitLogInterval  = time.Minute
 
 	firstPingTimeout = 2 * time.Second  // short, so that the log soon shows why the server is unavailable
 	pingTimeout      = 10 * time.Second // enough for TLS and a login on a distant server
@@ -274,36 +274,36 @@ const (
 // awaitServer pings until the server answers. It retries a rejected login a few times, because users may
 // still be being created while a server starts.
 func (s *Store) awaitServer(ctx context.Context) error {
-	if _, limited := ctx.Deadline(); !limited {
+	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, 30*time.Second)
 		defer cancel()
 	}
-	var said time.Time
-	var refusal error // the last server error, which a later timeout must not hide
-	for refused, timeout := 0, firstPingTimeout; ; timeout = pingTimeout {
+	var loggedAt time.Time
+	var serverErr error // the last server error, which a later timeout must not hide
+	for rejections, timeout := 0, firstPingTimeout; ; timeout = pingTimeout {
 		err := s.ping(ctx, timeout)
 		if err == nil {
 			return nil
 		}
 		pause := 100 * time.Millisecond
 		if mongox.IsLoginFailure(err) || mongox.HasCode(err, mongox.CodeAtlasError) { // Atlas may report a failed login under its own code
-			refused++
-			pause = time.Duration(refused) * time.Second
+			rejections++
+			pause = time.Duration(rejections) * time.Second
 		}
 		if mongox.IsLoginFailure(err) {
 			err = fmt.Errorf("server rejected the login: %w", err)
 		}
 		if mongox.IsCommandError(err) {
-			refusal = err
-		} else if refusal != nil {
-			err = fmt.Errorf("%w; earlier error: %w", err, refusal)
+			serverErr = err
+		} else if serverErr != nil {
+			err = fmt.Errorf("%w; earlier error: %w", err, serverErr)
 		}
-		if time.Since(said) > sayAgainIn {
+		if time.Since(loggedAt) > waitLogInterval {
 			s.cfg.Logger.Warn("mongostore: waiting for the server", "error", err)
-			said = time.Now()
+			loggedAt = time.Now()
 		}
-		if refused == logins || !wait.For(ctx, pause) {
+		if rejections == maxLoginAttempts || !wait.For(ctx, pause) {
 			return wrapErr("connect", "", err)
 		}
 	}

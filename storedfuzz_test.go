@@ -34,7 +34,7 @@ func FuzzTheStoreLivesWithWhateverIsStored(f *testing.F) {
 		if len(raw) == 0 {
 			raw = fuzzdocs.Encode(fuzzdocs.Variant(fuzzdocs.Variant(soundDocument("x"), one), other))
 		}
-		doc, id := stored(bson.Raw(raw))
+		doc, id := makeStorable(bson.Raw(raw))
 		if doc == nil {
 			return
 		}
@@ -49,12 +49,12 @@ func FuzzTheStoreLivesWithWhateverIsStored(f *testing.F) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer cancel()
-		s.callAll(ctx, t, id)
+		s.callAllMethods(ctx, t, id)
 	})
 }
 
 // makeStorable returns doc with an _id, or nil if it is malformed or too large for fast fuzzing.
-func stored(doc bson.Raw) (whole bson.Raw, id string) {
+func makeStorable(doc bson.Raw) (whole bson.Raw, id string) {
 	if doc.Validate() != nil || len(doc) > 1<<16 {
 		return nil, ""
 	}
@@ -73,40 +73,40 @@ func stored(doc bson.Raw) (whole bson.Raw, id string) {
 }
 
 // requireDocumentedError fails unless err is nil or matches a documented sentinel.
-func owned(t *testing.T, what string, err error) {
+func requireDocumentedError(t *testing.T, method string, err error) {
 	t.Helper()
 	for _, sentinel := range []error{nil, ErrNotFound, ErrConflict, ErrTooLarge, ErrLeaseLost, ErrInvalid, ErrDamaged} {
 		if errors.Is(err, sentinel) {
 			return
 		}
 	}
-	var refused mongo.ServerError
-	t.Fatalf("%s returned an undocumented error: %v (server error: %t)", what, err, errors.As(err, &refused))
+	var serverErr mongo.ServerError
+	t.Fatalf("%s returned an undocumented error: %v (server error: %t)", method, err, errors.As(err, &serverErr))
 }
 
 // callAllMethods calls every Store method. Listings and sweeps must return the valid document.
-func (s *Store) callAll(ctx context.Context, t *testing.T, id string) {
+func (s *Store) callAllMethods(ctx context.Context, t *testing.T, id string) {
 	shows := func(what string, err error, ids ...string) {
 		t.Helper()
-		owned(t, what, err)
+		requireDocumentedError(t, what, err)
 		if !slices.Contains(ids, "sound") {
 			t.Fatalf("%s did not return the valid document: got %q, %v", what, ids, err)
 		}
 	}
 	s.callSweeps(ctx, t, shows)
 	if id != "" {
-		s.callOne(ctx, t, id)
+		s.callSingleExecutionMethods(ctx, t, id)
 	}
 	_, err := s.Stats(ctx)
-	owned(t, "Stats", err)
+	requireDocumentedError(t, "Stats", err)
 	for range 3 {
 		leases, err := s.Claim(ctx, ClaimOptions{})
-		owned(t, "Claim", err)
+		requireDocumentedError(t, "Claim", err)
 		var ids []string
 		for _, l := range leases {
 			ids = append(ids, l.ExecutionID)
-			owned(t, "Extend", s.Extend(ctx, l, time.Minute))
-			owned(t, "Complete", s.Complete(ctx, l))
+			requireDocumentedError(t, "Extend", s.Extend(ctx, l, time.Minute))
+			requireDocumentedError(t, "Complete", s.Complete(ctx, l))
 		}
 		if slices.Contains(ids, "sound") {
 			break
@@ -120,9 +120,9 @@ func (s *Store) callAll(ctx context.Context, t *testing.T, id string) {
 		t.Fatalf("the valid document was not claimed: %s", left)
 	}
 	_, err = s.Adopt(ctx)
-	owned(t, "Adopt", err)
+	requireDocumentedError(t, "Adopt", err)
 	_, err = s.Purge(ctx, PurgeOptions{FinishedBefore: stillClock{}.Now()})
-	owned(t, "Purge", err)
+	requireDocumentedError(t, "Purge", err)
 }
 
 func (s *Store) callSweeps(ctx context.Context, t *testing.T, shows func(what string, err error, ids ...string)) {
@@ -155,7 +155,7 @@ func (s *Store) callSweeps(ctx context.Context, t *testing.T, shows func(what st
 	ids = nil
 	for opts := (DeadLetterOptions{Limit: 1}); ; {
 		page, err := s.DeadLetters(ctx, opts)
-		owned(t, "DeadLetters", err)
+		requireDocumentedError(t, "DeadLetters", err)
 		for _, l := range page.Items {
 			key, _ := keyOf(l.Entry)
 			ids = append(ids, key.execution)
@@ -168,7 +168,7 @@ func (s *Store) callSweeps(ctx context.Context, t *testing.T, shows func(what st
 	ids = nil
 	for opts := (StuckOptions{Limit: 1}); ; {
 		page, err := s.Stuck(ctx, opts)
-		owned(t, "Stuck", err)
+		requireDocumentedError(t, "Stuck", err)
 		for _, found := range page.Items {
 			key, _ := keyOf(found.Entry)
 			ids = append(ids, key.execution)
@@ -180,30 +180,30 @@ func (s *Store) callSweeps(ctx context.Context, t *testing.T, shows func(what st
 	shows("Stuck", nil, ids...)
 }
 
-func (s *Store) callOne(ctx context.Context, t *testing.T, id string) {
+func (s *Store) callSingleExecutionMethods(ctx context.Context, t *testing.T, id string) {
 	exe := &fuzzed{}
-	owned(t, "Load", s.Load(ctx, id, exe))
+	requireDocumentedError(t, "Load", s.Load(ctx, id, exe))
 	_, err := s.LoadForEvent(ctx, id, "ev-1", exe)
-	owned(t, "LoadForEvent", err)
+	requireDocumentedError(t, "LoadForEvent", err)
 	loaded := err == nil
 	_, err = s.IsProcessed(ctx, id, "ev-1")
-	owned(t, "IsProcessed", err)
-	owned(t, "ReadTrace", s.ReadTrace(ctx, id, &[]bson.Raw{}))
+	requireDocumentedError(t, "IsProcessed", err)
+	requireDocumentedError(t, "ReadTrace", s.ReadTrace(ctx, id, &[]bson.Raw{}))
 	in, err := s.Inspect(ctx, id)
-	owned(t, "Inspect", err)
+	requireDocumentedError(t, "Inspect", err)
 	if in != nil {
 		for _, l := range in.Dead {
 			_, err := s.Requeue(ctx, l.Entry)
-			owned(t, "Requeue", err)
+			requireDocumentedError(t, "Requeue", err)
 		}
 		for _, timer := range in.Timers {
-			owned(t, "DeleteTimer", s.DeleteTimer(ctx, timer))
+			requireDocumentedError(t, "DeleteTimer", s.DeleteTimer(ctx, timer))
 		}
 	}
-	owned(t, "AppendTrace", s.AppendTrace(ctx, id, bson.D{{Key: "n", Value: 1}}))
-	owned(t, "Bury", s.Bury(ctx, OutboxEntry{ExecutionID: id, Seq: 1}, nil))
-	owned(t, "AckOutbox", s.AckOutbox(ctx, OutboxEntry{ExecutionID: id, Seq: 2}))
-	owned(t, "AckSpawn", s.AckSpawn(ctx, SpawnEntry{ParentID: id, Seq: 1}))
+	requireDocumentedError(t, "AppendTrace", s.AppendTrace(ctx, id, bson.D{{Key: "n", Value: 1}}))
+	requireDocumentedError(t, "Bury", s.Bury(ctx, OutboxEntry{ExecutionID: id, Seq: 1}, nil))
+	requireDocumentedError(t, "AckOutbox", s.AckOutbox(ctx, OutboxEntry{ExecutionID: id, Seq: 2}))
+	requireDocumentedError(t, "AckSpawn", s.AckSpawn(ctx, SpawnEntry{ParentID: id, Seq: 1}))
 	if !loaded {
 		exe = &fuzzed{Header: Header{ID: id}}
 	}
@@ -211,5 +211,5 @@ func (s *Store) callOne(ctx context.Context, t *testing.T, id string) {
 		Emits: []Emit{{Event: 1}}, Spawns: []Spawn{{ChildID: "c"}}, Processed: "ev-2", Trace: bson.D{{Key: "n", Value: 1}},
 		Timers: []TimerOp{{Path: "A.B", FireAt: stillClock{}.Now()}}, Acks: []Entry{Timer{ExecutionID: id, Path: "$x", FireAt: time.Unix(6, 0)}},
 	})
-	owned(t, "Commit", err)
+	requireDocumentedError(t, "Commit", err)
 }

@@ -45,7 +45,7 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	if err != nil {
 		return err
 	}
-	if given, err := doc.LookupErr("index"); err == nil && !isGivenIndex(given) {
+	if given, err := doc.LookupErr("index"); err == nil && !isValidStepIndex(given) {
 		return invalid("step.index", "must be an integer from 0 to 2^53-1")
 	}
 	now, err := s.soundNow()
@@ -55,8 +55,8 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	if err := ctx.Err(); err != nil {
 		return wrapErr("append trace to", id, err)
 	}
-	if len(doc) > maxDocument {
-		return tooLarge("append trace to", id, len(doc))
+	if len(doc) > maxDocumentBytes {
+		return newTooLargeError("append trace to", id, len(doc))
 	}
 	ctx, cancel := s.bounded(ctx)
 	defer cancel()
@@ -67,7 +67,7 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	switch {
 	case mongox.NeverMet(err): // the step is stored but the write concern is unsatisfiable: return the server's error
 	case isOpen(err) || err != nil && s.mayHaveAppended(ctx, id, doc):
-		return &unknownError{id: id, final: true, cause: err}
+		return &unknownOutcomeError{id: id, final: true, cause: err}
 	case err == nil && res.ModifiedCount+res.UpsertedCount == 0:
 		return &DamagedError{ExecutionID: id, Field: "trace", Reason: "is not an array"}
 	}
@@ -92,7 +92,7 @@ func (s *Store) appendTrace(ctx context.Context, id string, step bson.Raw, now f
 
 // isValidStepIndex reports whether v is allowed as a step's index. A number must leave room for later
 // indexes; a non-numeric value is stored but ignored for numbering.
-func isGivenIndex(v bson.RawValue) bool {
+func isValidStepIndex(v bson.RawValue) bool {
 	switch v.Type {
 	case bson.TypeInt32, bson.TypeInt64, bson.TypeDouble:
 		n, ok := rawbson.WholeNumber(v)

@@ -55,7 +55,7 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 		if !again || once || ctx.Err() != nil {
 			return res, err
 		}
-		if !wait.For(ctx, jitter()) {
+		if !wait.For(ctx, randomRetryDelay()) {
 			return CommitResult{}, err
 		}
 	}
@@ -64,8 +64,8 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 // updateOnce loads, runs fn and commits. again reports whether Update should retry, which only a commit error
 // can cause.
 func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (res CommitResult, again bool, err error) {
-	recalled := opts.EventID == "" && s.turnOn(ctx, id).recall(exe)
-	if !recalled {
+	cached := opts.EventID == "" && s.turnOn(ctx, id).recall(exe)
+	if !cached {
 		seen, err := s.loadOrCreate(ctx, id, exe, opts)
 		if err != nil {
 			return CommitResult{}, false, err
@@ -78,7 +78,7 @@ func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts U
 	h := exe.ExecutionHeader()
 	version := h.Version
 	err = fn(&ch)
-	if err != nil && recalled { // fn may have failed because the cached state is stale
+	if err != nil && cached { // fn may have failed because the cached state is stale
 		return s.updateOnce(ctx, id, exe, opts, fn)
 	}
 	if err != nil {
@@ -91,8 +91,8 @@ func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts U
 		ch.Processed = opts.EventID
 	}
 	res, err = s.commitUntilKnown(ctx, exe, &ch)
-	again = s.startsOver(err, opts)
-	if again && recalled {
+	again = s.shouldRerun(err, opts)
+	if again && cached {
 		return s.updateOnce(ctx, id, exe, opts, fn)
 	}
 	return res, again, err
@@ -105,7 +105,7 @@ func (s *Store) commitUntilKnown(ctx context.Context, exe Execution, ch *Changes
 		return CommitResult{}, err
 	}
 	res, err := s.commit(ctx, c)
-	for canSettle(err) && ctx.Err() == nil && wait.For(ctx, jitter()) {
+	for isResolvable(err) && ctx.Err() == nil && wait.For(ctx, randomRetryDelay()) {
 		res, err = s.commit(ctx, c)
 	}
 	return res, err
@@ -113,12 +113,12 @@ func (s *Store) commitUntilKnown(ctx context.Context, exe Execution, ch *Changes
 
 // shouldRerun reports whether Update should run fn again after a commit failed with err. It does not unwrap
 // err, because a codec's error may wrap an unrelated conflict.
-func (s *Store) startsOver(err error, opts UpdateOptions) bool {
+func (s *Store) shouldRerun(err error, opts UpdateOptions) bool {
 	switch e := err.(type) {
 	case *ConflictError:
 		return e.Actual != 0 || opts.Create // Actual is 0 if the execution was deleted
-	case *unknownError:
-		return opts.EventID != "" && s.stillKnows(e)
+	case *unknownOutcomeError:
+		return opts.EventID != "" && s.canDeduplicate(e)
 	}
 	return false
 }
@@ -130,13 +130,13 @@ func (s *Store) loadOrCreate(ctx context.Context, id string, exe Execution, opts
 		seen, err = s.LoadForEvent(ctx, id, opts.EventID, exe)
 	}
 	if opts.Create && errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) { // a codec's error may wrap ErrNotFound too
-		return false, zero(exe, id)
+		return false, resetExecution(exe, id)
 	}
 	return seen, err
 }
 
 // resetExecution makes exe a new, uncommitted execution with the given ID.
-func zero(exe Execution, id string) error {
+func resetExecution(exe Execution, id string) error {
 	h, err := headerOf(exe)
 	if err != nil {
 		return err
@@ -147,19 +147,19 @@ func zero(exe Execution, id string) error {
 }
 
 // isResolvable reports whether err is an unknown outcome that repeating the commit can still resolve.
-func canSettle(err error) bool {
-	unknown, is := err.(*unknownError)
-	return is && !unknown.final
+func isResolvable(err error) bool {
+	unknown, ok := err.(*unknownOutcomeError)
+	return ok && !unknown.final
 }
 
 // canDeduplicate reports whether the processed event IDs would still show the event if its commit was
 // applied. After a final unknown outcome, many commits may have followed and evicted the ID from a small
 // window.
-func (s *Store) stillKnows(unknown *unknownError) bool {
+func (s *Store) canDeduplicate(unknown *unknownOutcomeError) bool {
 	return !unknown.final || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
 
-func jitter() time.Duration { return time.Duration(1+rand.IntN(100)) * time.Millisecond }
+func randomRetryDelay() time.Duration { return time.Duration(1+rand.IntN(100)) * time.Millisecond }
 
 // CreateChild makes the first commit of the child that e requests. It sets ID and ParentID in child's Header,
 // so ch must not rely on them being set earlier.
@@ -191,7 +191,7 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 	if _, conflict := err.(*ConflictError); !conflict { // not only ErrExists: a conflict with Own set also means the child exists
 		return res, err
 	}
-	parent, version, readErr := s.parentOf(ctx, e.ChildID)
+	parent, version, readErr := s.readParent(ctx, e.ChildID)
 	if readErr != nil {
 		return CommitResult{}, readErr
 	}
@@ -203,7 +203,7 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 
 // readParent returns the parent ID and version of an execution. For a document that harel wrote, the parent
 // ID comes from the snapshot.
-func (s *Store) parentOf(ctx context.Context, id string) (parent string, version int64, err error) {
+func (s *Store) readParent(ctx context.Context, id string) (parent string, version int64, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.RowFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return "", 0, &ConflictError{ExecutionID: id}
