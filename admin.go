@@ -42,8 +42,8 @@ func (q adminQueries) Database() *mongo.Database {
 
 // Pending returns all executions with pending entries, ordered by when they can next be claimed. A claim may
 // leave due_at unchanged, so that time is the later of due_at and the end of the lease.
-func (q adminQueries) Owing(ctx context.Context) ([]hook.Pending, error) {
-	docs, err := q.find(outside(ctx), document.Query{
+func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
+	docs, err := q.find(withoutSession(ctx), document.Query{
 		Filter: rawbson.Op("due_at", rawbson.Op("$exists", true)), Fields: bson.D{{Key: "due_at", Value: 1}, {Key: "lease", Value: 1}},
 	})
 	if err != nil {
@@ -52,7 +52,7 @@ func (q adminQueries) Owing(ctx context.Context) ([]hook.Pending, error) {
 	var all []hook.Pending
 	for _, doc := range docs {
 		next, _ := document.ReadSeconds(doc.Lookup("due_at"))
-		if lease := document.LeaseOf(doc); lease.Ends {
+		if lease := document.LeaseOf(doc); lease.HasUntil {
 			next = max(next, lease.Until)
 		}
 		id, _ := doc.Lookup("_id").StringValueOK()
@@ -67,7 +67,7 @@ func (q adminQueries) Now() time.Time { return q.cfg.Clock.Now() }
 
 // MissingIndexes returns the names of the indexes that Setup would create, or nil if the check fails.
 func (q adminQueries) MissingIndexes(ctx context.Context) []string {
-	ctx, cancel := q.bounded(outside(ctx))
+	ctx, cancel := q.withOpTimeout(withoutSession(ctx))
 	defer cancel()
 	return indexes.MissingNames(ctx, q.executions.Collection, indexes.Executions)
 }
@@ -75,8 +75,8 @@ func (q adminQueries) MissingIndexes(ctx context.Context) []string {
 // FirstStats is like Stats, but counts only the limit executions that are due first. complete reports whether
 // no other execution has pending entries. st.Dead counts executions with dead letters, up to limit+1.
 func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error) {
-	ctx = outside(ctx)
-	st, err = q.countPending(ctx, limitToFirstDue(limit, q.rules.CountOwing(q.now())))
+	ctx = withoutSession(ctx)
+	st, err = q.countPending(ctx, limitToFirstDue(limit, q.rules.CountPending(q.now())))
 	if err != nil {
 		return st, false, err
 	}
@@ -109,7 +109,7 @@ func (q adminQueries) Definitions(ctx context.Context, maxNames int) ([]hook.Nam
 
 // countByValue lists and counts the distinct values of an indexed field without reading any document.
 func (q adminQueries) countByValue(ctx context.Context, field string, maxNames, maxCount int) (all []hook.NameCount, err error) {
-	ctx = outside(ctx)
+	ctx = withoutSession(ctx)
 	for last := ""; len(all) < maxNames; {
 		next, err := q.nextIndexedValue(ctx, field, last)
 		if err != nil || next == "" {
@@ -129,7 +129,7 @@ func (q adminQueries) countByValue(ctx context.Context, field string, maxNames, 
 // nextIndexedValue returns the smallest value of field above last, or "" if there is none. The field must be
 // the first key of an index.
 func (q adminQueries) nextIndexedValue(ctx context.Context, field, last string) (string, error) {
-	ctx, cancel := q.bounded(ctx)
+	ctx, cancel := q.withOpTimeout(ctx)
 	defer cancel()
 	opts := options.FindOne().SetSort(indexes.Ascending(field, "_id")).SetProjection(bson.D{{Key: "_id", Value: 0}, {Key: field, Value: 1}})
 	doc, err := q.executions.FindOne(ctx, rawbson.Op(field, rawbson.Op("$gt", last)), opts).Raw()
@@ -141,7 +141,7 @@ func (q adminQueries) nextIndexedValue(ctx context.Context, field, last string) 
 }
 
 func (q adminQueries) countUpTo(ctx context.Context, filter bson.D, limit int) (int, error) {
-	ctx, cancel := q.bounded(ctx)
+	ctx, cancel := q.withOpTimeout(ctx)
 	defer cancel()
 	n, err := q.executions.CountDocuments(ctx, filter, options.Count().SetLimit(int64(limit)))
 	return int(n), err

@@ -104,12 +104,12 @@ type CommitResult struct {
 // encodeContents validates and encodes the arguments of Commit, before anything is allocated or written. It
 // increments h.Version while the codec runs, and restores it.
 func (s *Store) encodeContents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
-	now, err := s.soundNow()
+	now, err := s.validNow()
 	if err != nil {
 		return nil, err
 	}
-	c := &document.Contents{ID: h.ID, Old: h.Version, Now: now, Promoted: promotedFields(h), Text: s.usesJSON, Processed: ch.Processed, Carries: s.cfg.Carry != nil}
-	if err := cmp.Or(validateHeader(h), optionalText("Changes.Processed", ch.Processed)); err != nil {
+	c := &document.Contents{ID: h.ID, OldVersion: h.Version, Now: now, Promoted: promotedFields(h), IsJSON: s.usesJSON, Processed: ch.Processed, CarryEnabled: s.cfg.Carry != nil}
+	if err := cmp.Or(validateHeader(h), validateOptionalText("Changes.Processed", ch.Processed)); err != nil {
 		return nil, err
 	}
 	err = cmp.Or(addLabels(c, exe), addTimers(c, ch.Timers), addAcks(c, ch.Acks), addSpawns(c, ch.Spawns), addTrace(c, ch.Trace), s.addEmits(c, ch.Emits))
@@ -145,14 +145,14 @@ func promotedFields(h *Header) document.Promoted {
 }
 
 func validateHeader(h *Header) error {
-	if err := validText("Header.ID", h.ID); err != nil {
+	if err := validateText("Header.ID", h.ID); err != nil {
 		return err
 	}
 	for _, f := range [...]struct{ name, value string }{
 		{"Header.DefinitionID", h.DefinitionID}, {"Header.ParentID", h.ParentID}, {"Header.Status", h.Status},
 		{"Header.Outcome", h.Outcome}, {"Header.ActivePath", h.ActivePath},
 	} {
-		if err := optionalText(f.name, f.value); err != nil {
+		if err := validateOptionalText(f.name, f.value); err != nil {
 			return err
 		}
 	}
@@ -169,10 +169,10 @@ func (s *Store) addEmits(c *document.Contents, emits []Emit) error {
 	for i, emit := range emits {
 		e, err := s.encodeEvent(c.ID, emit.Event)
 		if err == nil {
-			err = optionalText(".TargetID", emit.TargetID)
+			err = validateOptionalText(".TargetID", emit.TargetID)
 		}
 		if err != nil {
-			return atIndex("Changes.Emits", i, err)
+			return prefixFieldIndex("Changes.Emits", i, err)
 		}
 		e.Target = emit.TargetID
 		c.Emits = append(c.Emits, e)
@@ -185,10 +185,10 @@ func (s *Store) encodeEvent(id string, event any) (document.Emit, error) {
 		if !json.Valid(raw) {
 			return document.Emit{}, invalid(".Event", "is a json.RawMessage with invalid JSON")
 		}
-		return document.Emit{Event: bytes.Clone(raw), Text: true}, s.checkJSON(id, ".Event", raw, raw)
+		return document.Emit{Event: bytes.Clone(raw), IsJSON: true}, s.checkJSON(id, ".Event", raw, raw)
 	}
 	data, err := s.encode(id, ".Event", event)
-	return document.Emit{Event: data, Text: s.usesJSON}, err
+	return document.Emit{Event: data, IsJSON: s.usesJSON}, err
 }
 
 func addSpawns(c *document.Contents, spawns []Spawn) error {
@@ -197,8 +197,8 @@ func addSpawns(c *document.Contents, spawns []Spawn) error {
 	}
 	for i, spawn := range spawns {
 		input, err := encodeDocument(".Input", spawn.Input)
-		if err := cmp.Or(validText(".ChildID", spawn.ChildID), optionalText(".RootPath", spawn.RootPath), err); err != nil {
-			return atIndex("Changes.Spawns", i, err)
+		if err := cmp.Or(validateText(".ChildID", spawn.ChildID), validateOptionalText(".RootPath", spawn.RootPath), err); err != nil {
+			return prefixFieldIndex("Changes.Spawns", i, err)
 		}
 		c.Spawns = append(c.Spawns, document.Spawn{Child: spawn.ChildID, Path: spawn.RootPath, Input: input})
 	}
@@ -216,7 +216,7 @@ func addTrace(c *document.Contents, step any) (err error) {
 // encodeDocument encodes a caller's value as a BSON document. Errors name field.
 func encodeDocument(field string, v any) (bson.Raw, error) {
 	doc, err := codec.EncodeDocument(v)
-	var encodeErr *codec.Refusal
+	var encodeErr *codec.EncodeError
 	if errors.As(err, &encodeErr) {
 		return nil, &ValidationError{Field: field + encodeErr.Path, Reason: encodeErr.Reason, cause: encodeErr.Cause}
 	}
@@ -227,9 +227,9 @@ func encodeDocument(field string, v any) (bson.Raw, error) {
 func addTimers(c *document.Contents, ops []TimerOp) error {
 	for i, op := range ops {
 		if err := validateTimerOp(op); err != nil {
-			return atIndex("Changes.Timers", i, err)
+			return prefixFieldIndex("Changes.Timers", i, err)
 		}
-		t := document.Timer{Field: encodePath(op.Path), Other: harelFieldName(op.Path), At: document.Seconds(op.FireAt), Cancel: op.Cancel}
+		t := document.Timer{Field: encodePath(op.Path), HarelField: harelFieldName(op.Path), At: document.Seconds(op.FireAt), Cancel: op.Cancel}
 		if at := slices.IndexFunc(c.Timers, func(have document.Timer) bool { return have.Field == t.Field }); at >= 0 {
 			c.Timers[at] = t
 		} else {
@@ -247,7 +247,7 @@ func validateTimerOp(op TimerOp) error {
 	case !document.FitsTime(op.FireAt):
 		return invalid(".FireAt", "must be in the years 1 to 9999")
 	}
-	return optionalText(".Path", op.Path)
+	return validateOptionalText(".Path", op.Path)
 }
 
 // contentsDigest hashes a commit's contents, to recognise a repeat of a commit with an unknown outcome. It
@@ -256,10 +256,10 @@ func contentsDigest(c *document.Contents) [32]byte {
 	h := sha256.New()
 	part := func(b []byte) { fmt.Fprintf(h, "%d:", len(b)); h.Write(b) }
 	text := func(format string, args ...any) { part(fmt.Appendf(nil, format, args...)) }
-	text("%q %d %q %q %t %q %q", c.ID, c.Old, c.Promoted, c.Labels, c.Text, c.Processed, c.Acks.Token)
+	text("%q %d %q %q %t %q %q", c.ID, c.OldVersion, c.Promoted, c.Labels, c.IsJSON, c.Processed, c.Acks.Token)
 	part(c.Data)
 	for _, e := range c.Emits {
-		text("%q %t", e.Target, e.Text)
+		text("%q %t", e.Target, e.IsJSON)
 		part(e.Event)
 	}
 	for _, sp := range c.Spawns {
@@ -277,7 +277,7 @@ func contentsDigest(c *document.Contents) [32]byte {
 	for _, t := range acks {
 		text("%q %v", t.Field, t.At)
 	}
-	for _, kind := range document.Numbered {
+	for _, kind := range document.SequencedKinds {
 		text("%d", slices.Sorted(slices.Values(c.Acks.Seqs[kind])))
 	}
 	part(rawbson.Canonical(c.Trace))
@@ -317,13 +317,13 @@ func decodeMetadata(text string) (carried map[string]string) {
 // encodeMetadata returns the result of Config.Carry as JSON, or "" if there is no metadata or the commit has
 // no entries.
 func (s *Store) encodeMetadata(ctx context.Context, c *document.Contents) string {
-	if !c.Carries || c.Entries() == 0 {
+	if !c.CarryEnabled || c.NumEntries() == 0 {
 		return ""
 	}
 	metadata := s.cfg.Carry(ctx)
 	kept, dropped := limitMetadata(metadata)
 	if len(dropped) > 0 {
-		s.seldom.Warn("mongostore: dropped metadata from Config.Carry that exceeds the limits or is not valid UTF-8", "execution", c.ID, "left_out", strings.Join(dropped, ", "))
+		s.rateLimitedLog.Warn("mongostore: dropped metadata from Config.Carry that exceeds the limits or is not valid UTF-8", "execution", c.ID, "left_out", strings.Join(dropped, ", "))
 	}
 	if len(kept) == 0 {
 		return ""
@@ -355,7 +355,7 @@ func (s *Store) dropRejectedMetadata(a *attempt, writeErr error) bool {
 	if a == nil || a.Carried == "" || !errors.Is(writeErr, ErrTooLarge) && !mongox.HasCode(writeErr, damageCodes...) {
 		return false
 	}
-	s.seldom.Warn("mongostore: write was rejected; retrying the commit without the metadata from Config.Carry", "execution", a.ID, "error", writeErr)
+	s.rateLimitedLog.Warn("mongostore: write was rejected; retrying the commit without the metadata from Config.Carry", "execution", a.ID, "error", writeErr)
 	a.Contents.Carried = ""
 	return true
 }

@@ -56,13 +56,13 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	if err := s.validateDefinition("ClaimOptions.DefinitionID", opts.DefinitionID); err != nil {
 		return nil, err
 	}
-	ctx, err = refuseTransaction(ctx)
+	ctx, err = rejectTransaction(ctx)
 	if err != nil {
 		return nil, err
 	}
-	c := &claimRequest{terms: document.Terms{Until: until}, limit: min(cmp.Or(opts.Limit, defaultClaimLimit), maxLimit/maxSpreadPages), position: &s.claims}
+	c := &claimRequest{terms: document.ClaimParams{Until: until}, limit: min(cmp.Or(opts.Limit, defaultClaimLimit), maxLimit/maxSpreadPages), position: &s.claimPosition}
 	if opts.DefinitionID != "" {
-		c.terms.Definitions, c.position = []string{opts.DefinitionID}, new(queuePlace) // each definition has its own queue
+		c.terms.Definitions, c.position = []string{opts.DefinitionID}, new(queuePosition) // each definition has its own queue
 	}
 	leases, err := s.claimWithRetry(ctx, c)
 	return leases, wrapErr("claim", "", err)
@@ -70,12 +70,12 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 
 // claimRequest holds the parameters of one claim, from Store.Claim or from a relay.
 type claimRequest struct {
-	terms          document.Terms
+	terms          document.ClaimParams
 	limit          int
 	idleWorkers    int // relay only: how many of the leases can start immediately
 	limitAfterLock int // relay only: a higher limit for use after hitting a lock, when each page takes seconds
 	skipRetries    bool
-	position       *queuePlace
+	position       *queuePosition
 
 	moreDue bool // output: another claim would probably find due executions too
 }
@@ -141,7 +141,7 @@ func (s *Store) claimDue(ctx context.Context, c *claimRequest, except []string) 
 			query = next
 		default:
 			stalePages++
-			query = document.Line{Backwards: stalePages%2 == 0, Limit: min(4*query.Limit, max(c.limit, maxClaimWindow))}
+			query = document.DueRange{Backwards: stalePages%2 == 0, Limit: min(4*query.Limit, max(c.limit, maxClaimWindow))}
 		}
 	}
 	return nil, unclaimed
@@ -167,8 +167,8 @@ type duePage struct {
 }
 
 // claimPage reads one page of the queue, and claims the executions on it that have pending entries.
-func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.Line) (p duePage, err error) {
-	docs, err := s.find(ctx, document.Due(s.now(), c.terms.Definitions, query))
+func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.DueRange) (p duePage, err error) {
+	docs, err := s.find(ctx, document.DueQuery(s.now(), c.terms.Definitions, query))
 	if query.Backwards {
 		slices.Reverse(docs)
 	}
@@ -238,21 +238,21 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 			continue
 		}
 		stored := document.LeaseOf(doc)
-		l, malformed := s.lease(id, doc, now)
+		l, malformed := s.readLease(id, doc, now)
 		n := len(l.Outbox) + len(l.Spawns)
 		switch {
-		case stored.Ends && stored.Until > now, n+len(l.Timers)+len(malformed) == 0:
+		case stored.HasUntil && stored.Until > now, n+len(l.Timers)+len(malformed) == 0:
 			notDue = append(notDue, id)
 		default:
-			simple, lease := len(malformed)+len(l.Timers) == 0 && !l.hasMore && n <= document.QuickEntries, doc.Lookup("lease")
-			free := rawbson.Missing(lease) && lease.Type != bson.TypeUndefined // MongoDB 8 does not match undefined as null
+			simple, lease := len(malformed)+len(l.Timers) == 0 && !l.hasMore && n <= document.MaxFastPathEntries, doc.Lookup("lease")
+			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // MongoDB 8 does not match undefined as null
 			claimable = append(claimable, candidate{l, simple && free, len(malformed) > 0})
 		}
 	}
 	if len(notDue) == 0 {
 		return claimable, nil, nil
 	}
-	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && mayHaveLanded(err) {
+	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && mayHaveApplied(err) {
 		if err := s.awaitWrites(ctx); err != nil { // measures the latency, so a slow server gets a longer timeout
 			return nil, nil, err
 		}
@@ -269,7 +269,7 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 
 func (s *Store) recomputeDueAt(ctx context.Context, ids []string, now float64) error {
 	for _, batch := range mongox.SplitBatches(ids, idSize) {
-		if _, err := s.updateUnlessLocked(ctx, document.AnyID(batch), s.rules.Mend(now)); err != nil {
+		if _, err := s.updateUnlessLocked(ctx, document.AnyID(batch), s.rules.RecomputeDueAt(now)); err != nil {
 			return err
 		}
 	}
@@ -280,8 +280,8 @@ func (s *Store) recomputeDueAt(ctx context.Context, ids []string, now float64) e
 func (s *Store) buryInvalidID(ctx context.Context, id bson.RawValue) error {
 	damage := &DamagedError{ExecutionID: id.String(), Field: "_id", Reason: "is " + rawbson.TypeName(id) + ", not a string"}
 	s.reportDamage(damage)
-	filter, update := document.BuryDocument(id, texts.OfError(damage), s.now())
-	_, err := s.updateTwice(ctx, filter, update)
+	filter, update := document.BuryInvalidID(id, texts.ErrorText(damage), s.now())
+	_, err := s.updateWithRetry(ctx, filter, update)
 	return err
 }
 
@@ -293,26 +293,26 @@ const (
 // queuePosition is where a claimer reads next in the queue of due executions. The claimer stays at the head
 // until another claimer takes part of its page. It then skips a random number of pages and continues from
 // there, so competing claimers rarely want the same executions. The zero value is the head.
-type queuePlace struct {
+type queuePosition struct {
 	mu             sync.Mutex
-	page           document.Line
+	page           document.DueRange
 	leftHeadAt     float64 // when the claimer last read the head, in seconds of the store's clock
 	estimatedPages int     // estimated length of the queue, up to maxSpreadPages; 0 if unknown
 }
 
 // nextPage returns the range to query next, going back to the head after maxSecondsOffHead.
-func (q *queuePlace) nextPage(now float64, limit int) document.Line {
+func (q *queuePosition) nextPage(now float64, limit int) document.DueRange {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if now-q.leftHeadAt > maxSecondsOffHead {
-		q.page = document.Line{Shallow: q.page.Shallow}
+		q.page = document.DueRange{Shallow: q.page.Shallow}
 	}
 	q.page.Limit = limit
 	return q.page
 }
 
 // advance records the result of claiming a page, and returns the range to query next.
-func (q *queuePlace) advance(now float64, read document.Line, page duePage, limit int) document.Line {
+func (q *queuePosition) advance(now float64, read document.DueRange, page duePage, limit int) document.DueRange {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.page = q.choosePageAfter(read, page, limit)
@@ -324,22 +324,22 @@ func (q *queuePlace) advance(now float64, read document.Line, page duePage, limi
 	return q.page
 }
 
-func (q *queuePlace) choosePageAfter(read document.Line, page duePage, limit int) document.Line {
+func (q *queuePosition) choosePageAfter(read document.DueRange, page duePage, limit int) document.DueRange {
 	switch {
 	case page.found == 0 && read.From == 0: // the query skipped past the end of the queue
 		pages := read.Skip / limit / 2
 		if read.Skip > 0 {
 			q.estimatedPages = max(pages, 1)
 		}
-		return document.Line{Skip: pages * limit}
+		return document.DueRange{Skip: pages * limit}
 	case page.isLast || read.Backwards || len(page.locked) > 0: // the next query leaves out locked executions
-		return document.Line{}
+		return document.DueRange{}
 	case len(page.leases) < page.attempted:
 		pages := cmp.Or(q.estimatedPages, maxSpreadPages)
 		q.estimatedPages = min(pages+1+pages/4, maxSpreadPages)
-		return document.Line{Skip: limit * (1 + rand.IntN(pages))}
+		return document.DueRange{Skip: limit * (1 + rand.IntN(pages))}
 	case read.From == 0 && read.Skip == 0, page.firstDueAt == page.lastDueAt: // if all due_at values are equal, they cannot mark a position
-		return document.Line{From: read.From, Skip: read.Skip}
+		return document.DueRange{From: read.From, Skip: read.Skip}
 	}
-	return document.Line{From: page.lastDueAt}
+	return document.DueRange{From: page.lastDueAt}
 }

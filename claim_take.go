@@ -38,16 +38,16 @@ func firstFatalError(errs ...error) error {
 }
 
 // leaseCandidates leases as many candidates as fit in one command, and returns the leases in candidate order.
-func (s *Store) leaseCandidates(ctx context.Context, candidates []candidate, terms document.Terms) (leases []*Lease, err error) {
+func (s *Store) leaseCandidates(ctx context.Context, candidates []candidate, terms document.ClaimParams) (leases []*Lease, err error) {
 	if len(candidates) == 0 {
 		return nil, nil
 	}
 	var fullyRead, rest []*Lease
 	order := make(map[string]int, len(candidates))
-	size := func(c candidate) int { return idSize(c.ExecutionID) + document.QuickEntries*document.SeqSize }
+	size := func(c candidate) int { return idSize(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize }
 	for i, c := range mongox.SplitBatches(candidates, size)[0] {
 		order[c.ExecutionID] = i
-		if c.fullyRead && !document.HeldLong(s.now(), terms.Until) {
+		if c.fullyRead && !document.IsLongLease(s.now(), terms.Until) {
 			fullyRead = append(fullyRead, c.Lease)
 		} else {
 			rest = append(rest, c.Lease)
@@ -77,13 +77,13 @@ func executionIDs(leases []*Lease) []string {
 
 // leaseIfUnchanged leases executions whose pending entries were all read, provided those entries have not
 // changed since. If it gets every lease, no second read is needed.
-func (s *Store) leaseIfUnchanged(ctx context.Context, read []*Lease, terms document.Terms) ([]*Lease, error) {
+func (s *Store) leaseIfUnchanged(ctx context.Context, read []*Lease, terms document.ClaimParams) ([]*Lease, error) {
 	var entries document.EntrySet
 	for _, l := range read {
 		entries.Add(l.ExecutionID, keysOf(l.entries()))
 	}
 	token := rand.Text()
-	filter, update := s.rules.TakeRead(&entries, s.now(), terms, token)
+	filter, update := s.rules.FastClaim(&entries, s.now(), terms, token)
 	taken, err := s.updateUnlessLocked(ctx, filter, update)
 	if err != nil {
 		return s.readBackLeases(ctx, read, token, terms, err)
@@ -103,10 +103,10 @@ func (s *Store) leaseIfUnchanged(ctx context.Context, read []*Lease, terms docum
 }
 
 // leaseIfFree leases the candidates that are still due and free, and then reads their entries.
-func (s *Store) leaseIfFree(ctx context.Context, candidates []*Lease, terms document.Terms) ([]*Lease, error) {
+func (s *Store) leaseIfFree(ctx context.Context, candidates []*Lease, terms document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
-	filter := append(document.AnyID(executionIDs(candidates)), terms.Free(now)...)
-	taken, err := s.updateUnlessLocked(ctx, filter, s.rules.Take(now, terms, token, document.FullLease))
+	filter := append(document.AnyID(executionIDs(candidates)), terms.ClaimableFilter(now)...)
+	taken, err := s.updateUnlessLocked(ctx, filter, s.rules.ClaimUpdate(now, terms, token, document.FullLease))
 	if err == nil && taken == 0 {
 		return nil, nil
 	}
@@ -128,17 +128,17 @@ func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update an
 // readBackLeases reads which candidates a batched claim has leased, since only the documents show who holds
 // them. cause is the error of the claim's write, or nil. If a single document may have failed the whole
 // batch, the remaining candidates are claimed again.
-func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, terms document.Terms, cause error) ([]*Lease, error) {
+func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, terms document.ClaimParams, cause error) ([]*Lease, error) {
 	timeout := s.lockTimeout()
 	switch {
-	case cause != nil && !isOpen(cause) && !isFull(cause):
+	case cause != nil && !isOutcomeUnknown(cause) && !isDocumentFull(cause):
 		return nil, cause
-	case isOpen(cause):
+	case isOutcomeUnknown(cause):
 		if err := s.awaitWrites(ctx); err != nil { // otherwise the read could miss a lease that was granted
 			return nil, err
 		}
 	}
-	docs, err := s.readDurable(ctx, document.Leased(executionIDs(candidates), token), candidates...)
+	docs, err := s.readDurable(ctx, document.LeasedQuery(executionIDs(candidates), token), candidates...)
 	if err != nil {
 		return nil, err
 	}
@@ -148,14 +148,14 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	}
 	var more []*Lease
 	rest := notTaken(candidates, leases)
-	if isOpen(cause) {
+	if isOutcomeUnknown(cause) {
 		s.expectLateLeases(token, executionIDs(rest)...)
 	}
 	switch {
 	case len(rest) == 0:
 	case mongo.IsTimeout(cause) && s.lockTimeout() >= 2*timeout: // the server is slow for all writes
 		more, err = s.leaseIfFree(ctx, rest, terms)
-	case mongo.IsTimeout(cause) || isFull(cause):
+	case mongo.IsTimeout(cause) || isDocumentFull(cause):
 		more, err = s.claimEach(ctx, rest, terms)
 	default:
 		err = unclaimedError{cause}
@@ -189,10 +189,10 @@ func (s *Store) readDurable(ctx context.Context, leased document.Query, known ..
 		}
 	}
 	errs := make([]error, len(newer))
-	runner.SideBySide(len(newer), func(i int) {
+	runner.RunConcurrently(len(newer), func(i int) {
 		doc := docs[newer[i]]
 		var stillCommitted bool
-		if stillCommitted, errs[i] = s.touch(ctx, document.StillCommitted(doc), document.ReadFound(doc).ID); !stillCommitted {
+		if stillCommitted, errs[i] = s.awaitDurable(ctx, document.StillCommittedFilter(doc), document.ReadFound(doc).ID); !stillCommitted {
 			docs[newer[i]] = nil
 		}
 	})
@@ -200,50 +200,50 @@ func (s *Store) readDurable(ctx context.Context, leased document.Query, known ..
 }
 
 // isDocumentFull reports whether the server rejected an update because the document would exceed 16 MiB.
-func isFull(err error) bool {
+func isDocumentFull(err error) bool {
 	return mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge)
 }
 
 // claimEach claims the candidates individually and concurrently. It is the fallback for a batch in which one
 // document has no space for a lease or is locked by a user's transaction.
-func (s *Store) claimEach(ctx context.Context, candidates []*Lease, terms document.Terms) ([]*Lease, error) {
+func (s *Store) claimEach(ctx context.Context, candidates []*Lease, terms document.ClaimParams) ([]*Lease, error) {
 	leases, errs := make([]*Lease, len(candidates)), make([]error, len(candidates))
-	runner.SideBySide(len(candidates), func(i int) { leases[i], errs[i] = s.claimOne(ctx, candidates[i].ExecutionID, terms) })
+	runner.RunConcurrently(len(candidates), func(i int) { leases[i], errs[i] = s.claimOne(ctx, candidates[i].ExecutionID, terms) })
 	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), firstFatalError(errs...)
 }
 
 // claimOne claims one execution, or returns nil if it is not due or not free. A full document gets a smaller
 // lease. If even the smallest lease does not fit, the execution is postponed.
-func (s *Store) claimOne(ctx context.Context, id string, terms document.Terms) (*Lease, error) {
+func (s *Store) claimOne(ctx context.Context, id string, terms document.ClaimParams) (*Lease, error) {
 	const shortTokenLen, postponeSeconds = 8, 60
 	l, err := s.leaseOne(ctx, id, rand.Text(), terms, document.FullLease)
-	for size := document.CompactLease; isFull(err) && size <= document.MinimalLease; size++ {
-		s.seldom.Warn("mongostore: document has no space for a full-size lease, trying a smaller lease", "execution", id)
+	for size := document.CompactLease; isDocumentFull(err) && size <= document.MinimalLease; size++ {
+		s.rateLimitedLog.Warn("mongostore: document has no space for a full-size lease, trying a smaller lease", "execution", id)
 		l, err = s.leaseOne(ctx, id, rand.Text()[:shortTokenLen], terms, size)
 		if l != nil {
 			l.compact = true
 		}
 	}
-	if isFull(err) {
+	if isDocumentFull(err) {
 		s.reportDamage(&DamagedError{ExecutionID: id, Field: "lease", Reason: "does not fit within the 16 MiB document limit; acknowledge an entry or commit a smaller snapshot", cause: err})
-		_, err = s.updateTwice(ctx, document.ByID(id), document.DueAgain(s.now()+postponeSeconds))
+		_, err = s.updateWithRetry(ctx, document.ByID(id), document.SetDueAt(s.now()+postponeSeconds))
 	}
 	return l, err
 }
 
 // leaseOne leases one execution and reads its entries in a single round trip.
-func (s *Store) leaseOne(ctx context.Context, id, token string, terms document.Terms, size document.LeaseSize) (*Lease, error) {
+func (s *Store) leaseOne(ctx context.Context, id, token string, terms document.ClaimParams, size document.LeaseSize) (*Lease, error) {
 	now := s.now()
 	var doc bson.Raw
 	err := s.withLockTimeout(ctx, func(ctx context.Context) (err error) {
-		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), terms.Free(now)...), s.rules.Take(now, terms, token, size),
+		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), terms.ClaimableFilter(now)...), s.rules.ClaimUpdate(now, terms, token, size),
 			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields)).Raw()
 		return err
 	})
 	switch {
 	case errors.Is(err, mongo.ErrNoDocuments):
 		return nil, nil
-	case mayHaveLanded(err) && !isFull(err):
+	case mayHaveApplied(err) && !isDocumentFull(err):
 		if doc, err = s.readBackOne(ctx, id, token, err); err != nil {
 			return nil, err
 		}
@@ -266,13 +266,13 @@ func (s *Store) readBackOne(ctx context.Context, id, token string, cause error) 
 	if err := s.awaitWrites(ctx); err != nil {
 		return nil, err
 	}
-	docs, err := s.readDurable(ctx, document.Leased([]string{id}, token))
+	docs, err := s.readDurable(ctx, document.LeasedQuery([]string{id}, token))
 	switch {
 	case err != nil:
 		return nil, err
 	case len(docs) > 0:
 		return docs[0], nil
-	case isOpen(cause):
+	case isOutcomeUnknown(cause):
 		s.expectLateLeases(token, id)
 		return nil, unclaimedError{cause}
 	}
@@ -291,7 +291,7 @@ func (s *Store) readLeases(ctx context.Context, docs []bson.Raw, ids []string, n
 		if !ok {
 			continue
 		}
-		l, malformed := s.lease(id, doc, now)
+		l, malformed := s.readLease(id, doc, now)
 		if len(malformed) == 0 || s.dropMalformed(ctx, l, malformed) {
 			leases = append(leases, l)
 		}
@@ -301,7 +301,7 @@ func (s *Store) readLeases(ctx context.Context, docs []bson.Raw, ids []string, n
 
 // dropMalformed dead-letters the malformed entries of l and reports whether l still has entries to deliver.
 // If not, it finishes the lease. Errors are only logged, so that one document cannot fail the whole batch.
-func (s *Store) dropMalformed(ctx context.Context, l *Lease, malformed []document.Misfit) bool {
+func (s *Store) dropMalformed(ctx context.Context, l *Lease, malformed []document.MalformedEntry) bool {
 	err := s.buryMalformed(ctx, l, malformed)
 	switch {
 	case err != nil:
@@ -378,8 +378,8 @@ func (s *Store) assumeSlow(knownSlow bool) {
 // once a minute. A server that is slow only for writes that modify a document looks like a lock, and waiting
 // for a real lock delays all other claims.
 func (s *Store) allowLongerTimeout() bool {
-	last, now := s.longerTry.Load(), time.Now()
-	return (last == nil || now.Sub(*last) > time.Minute) && s.longerTry.CompareAndSwap(last, &now)
+	last, now := s.longerTimeoutAt.Load(), time.Now()
+	return (last == nil || now.Sub(*last) > time.Minute) && s.longerTimeoutAt.CompareAndSwap(last, &now)
 }
 
 // withLockTimeout runs write with a deadline of lockTimeout, and records its latency.
@@ -393,7 +393,7 @@ func (s *Store) withLockTimeout(ctx context.Context, write func(context.Context)
 // can block this wait, so it also measures the server's write latency.
 func (s *Store) awaitWrites(ctx context.Context) error {
 	return s.recordWriteLatency(ctx, func(ctx context.Context) error {
-		_, err := s.touch(ctx, document.ByID(""), "") // a no-op write: no execution has an empty ID
+		_, err := s.awaitDurable(ctx, document.ByID(""), "") // a no-op write: no execution has an empty ID
 		return err
 	})
 }
@@ -453,7 +453,7 @@ func (s *Store) releaseLateLeases(ctx context.Context) (found bool, err error) {
 	}
 	if len(leases) > 0 {
 		now := s.now() // these leases were never read, so use the rules that also handle split leases
-		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseOutcome{releaseOutcome(s.rules.Passing(), now, nil)}, len(leases)), now)
+		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseOutcome{releaseOutcome(s.rules.WithSplitLeases(), now, nil)}, len(leases)), now)
 	}
 	return len(leases) > 0, err
 }

@@ -19,13 +19,13 @@ import (
 func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
-	s, err := New(client, Config{Database: database, Clock: stillClock{}})
+	s, err := New(client, Config{Database: database, Clock: fixedClock{}})
 	require.NoError(t, err)
 	require.NoError(t, s.Setup(t.Context()))
 	event, ended := bson.D{{Key: "seq", Value: 7}, {Key: "target_id", Value: nil}, {Key: "event", Value: "1"}}, bson.D{{Key: "token", Value: "t"}, {Key: "until", Value: 1.0}}
 	plain := bson.D{{Key: "outbox", Value: bson.A{event}}, {Key: "spawns", Value: bson.A{}}, {Key: "timers", Value: bson.D{}}, {Key: "lease", Value: ended}}
 	var all bson.D
-	for _, e := range soundDocument("x") {
+	for _, e := range validDocument("x") {
 		if slices.Contains([]string{"outbox", "spawns", "timers", "lease"}, e.Key) {
 			all = append(all, e)
 		}
@@ -52,7 +52,7 @@ func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 		taken += len(leases)
 	}
 	t.Logf("claimed %d of %d documents", taken, len(docs))
-	cursor, err := s.executions.Find(t.Context(), document.Terms{}.Free(s.now()))
+	cursor, err := s.executions.Find(t.Context(), document.ClaimParams{}.ClaimableFilter(s.now()))
 	require.NoError(t, err)
 	var left []bson.Raw
 	require.NoError(t, cursor.All(t.Context(), &left))

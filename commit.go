@@ -62,7 +62,7 @@ func (s *Store) encodeCommit(ctx context.Context, exe Execution, ch *Changes) (c
 	if err := ctx.Err(); err != nil {
 		return c, wrapErr("commit", c.header.ID, err)
 	}
-	if c.inTransaction, err = joins(ctx); err != nil {
+	if c.inTransaction, err = joinsTransaction(ctx); err != nil {
 		return c, err
 	}
 	c.contents, err = s.encodeContents(ctx, c.header, exe, ch)
@@ -71,14 +71,14 @@ func (s *Store) encodeCommit(ctx context.Context, exe Execution, ch *Changes) (c
 
 func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, error) {
 	h, contents, inTransaction := c.header, c.contents, c.inTransaction
-	scope := s.turnOn(ctx, h.ID)
-	contents.Acks.All = scope.consumes(contents.Acks)
+	scope := s.leaseScopeFor(ctx, h.ID)
+	contents.Acks.CoversAllPending = scope.acksAllEvents(contents.Acks)
 	start := time.Now()
 	a, err := s.writeContents(ctx, h, contents, inTransaction)
 	if err != nil && !inTransaction && s.dropRejectedMetadata(a, err) {
 		a, err = s.writeContents(ctx, h, contents, inTransaction)
 	}
-	if isFull(err) && !inTransaction && contents.Acks.Token != "" && len(contents.Timers) == 0 {
+	if isDocumentFull(err) && !inTransaction && contents.Acks.Token != "" && len(contents.Timers) == 0 {
 		contents.Acks.Unrecorded = true
 		a, err = s.writeContents(ctx, h, contents, inTransaction)
 	}
@@ -86,14 +86,14 @@ func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, erro
 		return CommitResult{}, err
 	}
 	h.recordApplied(a)
-	woke := s.wakeFor(a, inTransaction)
+	woke := s.wakeForCommit(a, inTransaction)
 	if !inTransaction { // a commit in a transaction is not visible yet
-		scope.landed(h, a, woke, time.Since(start))
+		scope.recordCommit(h, a, woke, time.Since(start))
 	}
 	return CommitResult{
 		Version:      h.Version,
-		OutboxSeqs:   a.Numbers(document.Outbox),
-		SpawnSeqs:    a.Numbers(document.Spawns),
+		OutboxSeqs:   a.Seqs(document.Outbox),
+		SpawnSeqs:    a.Seqs(document.Spawns),
 		Deduplicated: a.AlreadyProcessed,
 	}, nil
 }
@@ -129,7 +129,7 @@ func (s *Store) prepareAttempt(ctx context.Context, h *Header, contents *documen
 	}
 	a := &attempt{Commit: document.NewCommit(contents, h.baseState())}
 	switch {
-	case inTransaction && a.Old == 0: // a duplicate-key error would abort the caller's transaction
+	case inTransaction && a.OldVersion == 0: // a duplicate-key error would abort the caller's transaction
 		if _, err := s.reconcile(ctx, h, a, nil); err != nil {
 			return nil, err
 		}
@@ -138,8 +138,8 @@ func (s *Store) prepareAttempt(ctx context.Context, h *Header, contents *documen
 		if err != nil {
 			return nil, err
 		}
-		a.TakeTraceIndex(doc) // a missing document is detected by the update
-		a.TakeTimers(doc)
+		a.RefreshTraceIndex(doc) // a missing document is detected by the update
+		a.RefreshAckedTimers(doc)
 	}
 	return a, s.allocateSeqs(ctx, a)
 }
@@ -150,7 +150,7 @@ func (s *Store) allocateSeqs(ctx context.Context, a *attempt) (err error) {
 	if count == (sequence.Counts{}) {
 		return nil
 	}
-	a.Firsts, err = s.seqAllocator.Allocate(outside(ctx), count, a.Base.SeqHigh)
+	a.FirstSeq, err = s.seqAllocator.Allocate(withoutSession(ctx), count, a.Base.SeqHigh)
 	return err
 }
 
@@ -159,8 +159,8 @@ func (s *Store) apply(ctx context.Context, h *Header, a *attempt) error {
 	const maxSends = 4
 	var sendErr error
 	for try := range maxSends {
-		a.ServerNumbers = a.Trace != nil && try == maxSends-1 && a.Mode != document.ToInsert // concurrent AppendTrace calls took the index each time
-		a.Replaces = a.Acks.All && try == 0                                                  // after a miss the document may hold unacked events
+		a.ServerTraceIndex = a.Trace != nil && try == maxSends-1 && a.Mode != document.ModeInsert // concurrent AppendTrace calls took the index each time
+		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0                                  // after a miss the document may hold unacked events
 		var matched bool
 		matched, sendErr = s.send(ctx, a)
 		if matched {
@@ -170,11 +170,11 @@ func (s *Store) apply(ctx context.Context, h *Header, a *attempt) error {
 			return s.resolveOutcome(ctx, h, a, sendErr)
 		}
 		writeErr := sendErr
-		if a.Mode == document.ToInsert && mongo.IsDuplicateKeyError(sendErr) {
+		if a.Mode == document.ModeInsert && mongo.IsDuplicateKeyError(sendErr) {
 			writeErr = nil // treat an existing document like a version mismatch
 		}
 		status, err := s.reconcile(ctx, h, a, writeErr)
-		readNotSent := mongox.NeverSent(err) && !mongox.NeverSent(sendErr)                     // a retried write may have collided with itself
+		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)                     // a retried write may have collided with itself
 		if s.mustResolve(h, err) || readNotSent || status == writeApplied && writeErr != nil { // a rejected write has not waited for the journal
 			return s.resolveOutcome(ctx, h, a, cmp.Or(err, sendErr))
 		}
@@ -191,7 +191,7 @@ func (s *Store) apply(ctx context.Context, h *Header, a *attempt) error {
 // mustResolve reports whether the write may have been applied, or an earlier attempt may have been and the
 // server is unreachable now.
 func (s *Store) mustResolve(h *Header, err error) bool {
-	return isOpen(err) || h.unresolvedCommits() != nil && mongox.NeverSent(err)
+	return isOutcomeUnknown(err) || h.unresolvedCommits() != nil && mongox.IsNotSent(err)
 }
 
 // applyInTransaction sends the attempt, and resends it once if a refresh can fix a miss. Other errors keep
@@ -218,16 +218,16 @@ const maxGroupedUpdateBytes = 64 << 10
 
 // send performs one write and reports whether it matched the expected version.
 func (s *Store) send(ctx context.Context, a *attempt) (matched bool, err error) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	if a.Mode == document.ToInsert {
+	if a.Mode == document.ModeInsert {
 		err = s.insert(ctx, a)
 		return err == nil, err
 	}
-	filter, update := s.rules.Filter(&a.Commit), s.rules.Update(&a.Commit)
+	filter, update := s.rules.CommitFilter(&a.Commit), s.rules.CommitUpdate(&a.Commit)
 	// A grouped update can be in flight twice. Without a commit ID in its filter, it could also be applied to
 	// an execution that was recreated under the same ID.
-	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxGroupedUpdateBytes && !a.ungrouped && a.Base.Slot != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
+	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxGroupedUpdateBytes && !a.ungrouped && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
 		return s.updates.Update(ctx, filter, raw)
 	}
 	res, err := s.executions.UpdateOne(ctx, filter, update)
@@ -235,7 +235,7 @@ func (s *Store) send(ctx context.Context, a *attempt) (matched bool, err error) 
 }
 
 func (s *Store) insert(ctx context.Context, a *attempt) error {
-	doc := s.rules.Insert(&a.Commit)
+	doc := s.rules.NewDocument(&a.Commit)
 	if len(doc) > maxDocumentBytes { // the server has no distinct error code for an oversized insert
 		return newTooLargeError("commit", a.ID, len(doc))
 	}

@@ -24,9 +24,9 @@ import (
 // while the server is unreachable. An unchanged version does not prove that the write failed, because the
 // write may still arrive.
 func (s *Store) resolveOutcome(ctx context.Context, h *Header, a *attempt, cause error) error {
-	var grouped *groupcommit.HeldUp // the group commit that carried the attempt, whose reply may still arrive
+	var grouped *groupcommit.PendingError // the group commit that carried the attempt, whose reply may still arrive
 	errors.As(cause, &grouped)
-	a.ungrouped, a.Replaces = true, false // a resend must apply even if events were added meanwhile
+	a.ungrouped, a.MayReplaceEvents = true, false // a resend must apply even if events were added meanwhile
 	h.addUnresolved(a)
 	resolveCtx, cancel := s.outcomeContext(ctx)
 	defer cancel()
@@ -36,13 +36,13 @@ func (s *Store) resolveOutcome(ctx context.Context, h *Header, a *attempt, cause
 		round, cancel := context.WithTimeout(resolveCtx, timeout)
 		applied, finalErr, err := s.resolveOnce(round, h, a, &seen)
 		cancel()
-		if mongo.IsTimeout(err) && !mongox.NeverSent(err) { // the server may be slow
+		if mongo.IsTimeout(err) && !mongox.IsNotSent(err) { // the server may be slow
 			timeout = min(2*timeout, max(timeout, s.cfg.OpTimeout))
 		}
 		if applied || finalErr != nil {
 			return s.concludeOutcome(resolveCtx, h, a, grouped, finalErr)
 		}
-		if mongox.NeverMet(err) {
+		if mongox.IsWriteConcernUnsatisfiable(err) {
 			return err // retrying cannot satisfy the write concern
 		}
 		if err != nil {
@@ -57,7 +57,7 @@ func (s *Store) resolveOutcome(ctx context.Context, h *Header, a *attempt, cause
 
 // concludeOutcome returns the final result of an attempt. If a group commit is still awaiting its reply, that
 // reply can decide the outcome even after later commits have overwritten the commit ID.
-func (s *Store) concludeOutcome(ctx context.Context, h *Header, a *attempt, grouped *groupcommit.HeldUp, finalErr error) error {
+func (s *Store) concludeOutcome(ctx context.Context, h *Header, a *attempt, grouped *groupcommit.PendingError, finalErr error) error {
 	if grouped == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // a conflict proves that the attempt was not applied
 		return finalErr
 	}
@@ -70,7 +70,7 @@ func (s *Store) concludeOutcome(ctx context.Context, h *Header, a *attempt, grou
 		return &unknownOutcomeError{id: a.ID, cause: finalErr}
 	case reply.Err != nil || !unknown || a.resendUnknown:
 		return finalErr
-	case reply.Refused: // inconclusive: the driver may have retried, and only the retry was rejected
+	case reply.Rejected: // inconclusive: the driver may have retried, and only the retry was rejected
 		return finalErr
 	}
 	pruned := *h // the late reply proves that the attempt was not applied
@@ -102,16 +102,16 @@ func (s *Store) resolveOnce(ctx context.Context, h *Header, a *attempt, seen *bo
 	}
 	h.addUnresolved(a) // record the refreshed attempt, with its sequence numbers
 	matched, err := s.send(ctx, a)
-	a.resendUnknown = a.resendUnknown || err != nil && !mongox.NeverSent(err) // even a rejection may be that of the driver's retry
+	a.resendUnknown = a.resendUnknown || err != nil && !mongox.IsNotSent(err) // even a rejection may be that of the driver's retry
 	switch {
-	case err == nil || a.Mode == document.ToInsert && mongo.IsDuplicateKeyError(err):
+	case err == nil || a.Mode == document.ModeInsert && mongo.IsDuplicateKeyError(err):
 		return matched, nil, nil
-	case isOpen(err) || mongox.NeverSent(err):
+	case isOutcomeUnknown(err) || mongox.IsNotSent(err):
 		return false, nil, err
 	}
 	status, err = s.reconcile(ctx, h, a, err)
 	*seen = status == writeApplied
-	if isOpen(err) || mongox.NeverSent(err) {
+	if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 		return false, nil, err
 	}
 	return false, err, nil // err is nil if the commit was seen or is ready to be resent
@@ -120,13 +120,13 @@ func (s *Store) resolveOnce(ctx context.Context, h *Header, a *attempt, seen *bo
 // awaitJournal waits until a commit that a read showed is as durable as an acknowledged one. A standalone can
 // show a write before journaling it. found is false if a server crash lost the write.
 func (s *Store) awaitJournal(ctx context.Context, a *attempt) (found bool, err error) {
-	return s.touch(ctx, a.IsThere(), a.ID)
+	return s.awaitDurable(ctx, a.AppliedFilter(), a.ID)
 }
 
 // awaitDurable runs a no-op update on the document that matches filter and reports whether there is one. If
 // so, all earlier writes to it are as durable as Config.WriteConcern requires.
-func (s *Store) touch(ctx context.Context, filter bson.D, id string) (found bool, err error) {
-	ctx, cancel := s.bounded(ctx)
+func (s *Store) awaitDurable(ctx context.Context, filter bson.D, id string) (found bool, err error) {
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	res, err := s.executions.UpdateOne(ctx, filter, bson.D{{Key: "$set", Value: document.ByID(id)}})
 	return err == nil && res.MatchedCount == 1, err
@@ -144,7 +144,7 @@ func (s *Store) outcomeContext(ctx context.Context) (context.Context, context.Ca
 		deadline = minDeadline
 	}
 	detached, release := wait.Detach(ctx)
-	detached, cancel := context.WithDeadline(outside(detached), deadline)
+	detached, cancel := context.WithDeadline(withoutSession(detached), deadline)
 	stop := context.AfterFunc(ctx, func() {
 		if wait.For(detached, time.Until(minDeadline)) {
 			cancel()
@@ -156,7 +156,7 @@ func (s *Store) outcomeContext(ctx context.Context) (context.Context, context.Ca
 // readCommitState reads the fields that classify and refresh need. It returns nil if the document does not
 // exist.
 func (s *Store) readCommitState(ctx context.Context, a *attempt) (bson.Raw, error) {
-	doc, err := s.findOne(ctx, document.ByID(a.ID), a.Look())
+	doc, err := s.findOne(ctx, document.ByID(a.ID), a.DiagnosticFields())
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, nil
 	}
@@ -210,22 +210,22 @@ func (s *Store) classify(ctx context.Context, h *Header, a *attempt, writeErr er
 	}
 	doc, err := s.readCommitState(ctx, a)
 	switch {
-	case err != nil && writeErr != nil && !isOpen(err) && !mongox.NeverSent(err):
+	case err != nil && writeErr != nil && !isOutcomeUnknown(err) && !mongox.IsNotSent(err):
 		return classifyAsFailed(writeErr) // the server rejected the read as well
 	case err != nil:
 		return classifyAsFailed(err)
 	case doc == nil:
 		return a.classifyMissing(h)
 	}
-	if slot := document.SlotOf(doc, a.Old+1); slot == a.Mark {
+	if slot := document.SlotOf(doc, a.OldVersion+1); slot == a.CommitID {
 		return classification{status: writeApplied}
 	} else if h.unresolvedCommits().has(slot) {
 		version, _ := rawbson.WholeNumber(doc.Lookup("version"))
-		return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.Old, Actual: version, Own: true})
+		return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version, Own: true})
 	}
 	c := a.classifyVersion(h, doc)
-	if errors.Is(c.err, ErrConflict) && a.Base.Slot != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
-		h.known.unresolved = nil // no unresolved commit was applied, and none can be: their filters name a superseded commit
+	if errors.Is(c.err, ErrConflict) && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
+		h.cache.unresolved = nil // no unresolved commit was applied, and none can be: their filters name a superseded commit
 	}
 	return c
 }
@@ -234,12 +234,12 @@ func (s *Store) classify(ctx context.Context, h *Header, a *attempt, writeErr er
 // insert. A loaded execution was deleted, possibly after an unresolved commit was applied.
 func (a *attempt) classifyMissing(h *Header) classification {
 	switch {
-	case a.Old == 0:
-		return classification{status: writeResend, mode: document.ToInsert}
+	case a.OldVersion == 0:
+		return classification{status: writeResend, mode: document.ModeInsert}
 	case h.unresolvedCommits() != nil:
 		return classifyAsFailed(&unknownOutcomeError{id: a.ID, final: true, cause: errors.New("cannot confirm commit: execution was deleted")})
 	}
-	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.Old})
+	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion})
 }
 
 // classifyVersion classifies a write by the stored version, when doc does not hold its commit ID.
@@ -247,22 +247,22 @@ func (a *attempt) classifyVersion(h *Header, doc bson.Raw) classification {
 	field := doc.Lookup("version")
 	version, ok := rawbson.WholeNumber(field)
 	ok = ok && version >= 0
-	stub := rawbson.Missing(field) && doc.Lookup("data").StringValue() == "missing"
+	stub := rawbson.IsMissing(field) && doc.Lookup("data").StringValue() == "missing"
 	switch {
 	case !ok && !stub:
 		return classifyAsFailed(&DamagedError{ExecutionID: a.ID, Field: "version", Reason: "is " + rawbson.TypeName(field) + ", not an integer"})
-	case stub && a.Old == 0:
-		return classification{status: writeResend, mode: document.ToFill, doc: doc}
-	case version == a.Old && a.isSameIncarnation(doc):
-		return classification{status: writeResend, mode: document.ToUpdate, doc: doc}
+	case stub && a.OldVersion == 0:
+		return classification{status: writeResend, mode: document.ModeFillStub, doc: doc}
+	case version == a.OldVersion && a.isSameIncarnation(doc):
+		return classification{status: writeResend, mode: document.ModeUpdate, doc: doc}
 	}
-	// A document keeps only its last document.Slots commit IDs. After that many commits it no longer
+	// A document keeps only its last document.CommitSlots commit IDs. After that many commits it no longer
 	// shows even whether it is the document that was loaded.
-	if h.unresolvedCommits() != nil && (version <= a.Old || version >= a.Old+document.Slots || !a.isSameIncarnation(doc)) {
-		cause := fmt.Errorf("cannot confirm commit of version %d: document is at version %d", a.Old+1, version)
+	if h.unresolvedCommits() != nil && (version <= a.OldVersion || version >= a.OldVersion+document.CommitSlots || !a.isSameIncarnation(doc)) {
+		cause := fmt.Errorf("cannot confirm commit of version %d: document is at version %d", a.OldVersion+1, version)
 		return classifyAsFailed(&unknownOutcomeError{id: a.ID, final: true, cause: cause})
 	}
-	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.Old, Actual: version})
+	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version})
 }
 
 // refresh prepares an attempt that was classified as writeResend for its next send. After a
@@ -276,7 +276,7 @@ func (s *Store) refresh(ctx context.Context, a *attempt, c classification, write
 	case writeErr != nil:
 		return s.repairNulls(ctx, a, c.doc, writeErr)
 	}
-	switch leaseLost, behind := a.Adapt(c.doc); {
+	switch leaseLost, behind := a.Refresh(c.doc); {
 	case leaseLost:
 		return &LeaseLostError{IDs: []string{a.ID}}
 	case behind:
@@ -288,7 +288,7 @@ func (s *Store) refresh(ctx context.Context, a *attempt, c classification, write
 // isSameIncarnation reports whether doc is the document that was loaded, and not one that was recreated under
 // the same ID and has reached the same version.
 func (a *attempt) isSameIncarnation(doc bson.Raw) bool {
-	return a.Base.Version == 0 || document.SlotOf(doc, a.Old) == a.Base.Slot
+	return a.Base.Version == 0 || document.SlotOf(doc, a.OldVersion) == a.Base.CommitID
 }
 
 // damageCodes are the server's error codes for an update of a field that has the wrong type.
@@ -300,17 +300,17 @@ func (s *Store) repairNulls(ctx context.Context, a *attempt, doc bson.Raw, write
 	if !mongox.HasCode(writeErr, damageCodes...) {
 		return writeErr
 	}
-	nulls, damage := document.Unsound(doc)
+	nulls, damage := document.CheckContainers(doc)
 	if damage != nil {
-		return damaged(a.ID, damage, writeErr)
+		return newDamagedError(a.ID, damage, writeErr)
 	}
 	if len(nulls) == 0 {
 		return writeErr
 	}
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	for _, null := range nulls {
-		filter, update := document.EmptyNull(a.ID, null.Field)
+		filter, update := document.RepairNull(a.ID, null.Field)
 		if _, err := s.executions.UpdateOne(ctx, filter, update); err != nil {
 			return err
 		}
@@ -325,18 +325,18 @@ func (s *Store) diagnoseDamage(ctx context.Context, a *attempt, writeErr error) 
 	if !mongox.HasCode(writeErr, damageCodes...) {
 		return writeErr
 	}
-	doc, err := s.readCommitState(outside(ctx), a)
+	doc, err := s.readCommitState(withoutSession(ctx), a)
 	if err != nil || doc == nil {
 		return writeErr
 	}
-	nulls, damage := document.Unsound(doc)
+	nulls, damage := document.CheckContainers(doc)
 	if damage == nil && len(nulls) > 0 {
 		damage = &nulls[0]
 	}
 	if damage == nil {
 		return writeErr
 	}
-	return damaged(a.ID, damage, writeErr)
+	return newDamagedError(a.ID, damage, writeErr)
 }
 
 // diagnoseMisses returns the error for a commit that repeatedly failed to match a document at the expected
@@ -344,13 +344,13 @@ func (s *Store) diagnoseDamage(ctx context.Context, a *attempt, writeErr error) 
 func (s *Store) diagnoseMisses(ctx context.Context, a *attempt) error {
 	doc, err := s.readCommitState(ctx, a)
 	if err == nil && doc != nil {
-		_, damage := document.Unsound(doc)
-		if damage = cmp.Or(damage, document.Stuck(doc, a.Old)); damage != nil {
-			return damaged(a.ID, damage, nil)
+		_, damage := document.CheckContainers(doc)
+		if damage = cmp.Or(damage, document.CheckGuardFields(doc, a.OldVersion)); damage != nil {
+			return newDamagedError(a.ID, damage, nil)
 		}
-		if a.Old == 0 {
+		if a.OldVersion == 0 {
 			return errors.New("cannot create execution: other writers keep changing its document")
 		}
 	}
-	return &ConflictError{ExecutionID: a.ID, Expected: a.Old, Actual: a.Old}
+	return &ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: a.OldVersion}
 }

@@ -122,7 +122,7 @@ func (c Config) withDefaults() Config {
 	if c.Clock == nil {
 		c.Clock = systemClock{}
 	}
-	c.Logger = texts.Logger(c.Logger)
+	c.Logger = texts.TruncatingLogger(c.Logger)
 	if c.OnDamaged == nil {
 		c.OnDamaged = func(*DamagedError) {}
 	}
@@ -150,7 +150,7 @@ func (c Config) documentRules() document.Rules {
 	for _, status := range c.FinishedStatuses {
 		finished[status] = true
 	}
-	return document.Rules{Relayed: document.Kinds(c.RelayKinds), Finished: finished, ProcessedMax: c.ProcessedMax, TraceMax: c.TraceMax}
+	return document.Rules{Relayed: document.Kinds(c.RelayKinds), FinalStatuses: finished, ProcessedMax: c.ProcessedMax, TraceMax: c.TraceMax}
 }
 
 // validate checks a Config after its defaults have been applied.
@@ -192,7 +192,7 @@ func (c Config) validate() error {
 		return invalid("Config.SeqBlock", "must not exceed 1,000,000")
 	}
 	for i, s := range c.FinishedStatuses {
-		if err := validText(fmt.Sprintf("Config.FinishedStatuses[%d]", i), s); err != nil {
+		if err := validateText(fmt.Sprintf("Config.FinishedStatuses[%d]", i), s); err != nil {
 			return err
 		}
 	}

@@ -27,12 +27,12 @@ func newCounters(s *Store) *counters {
 	c := &counters{store: s}
 	for set := range c.findCommands {
 		wanted := []string{}
-		for _, kind := range document.Numbered {
+		for _, kind := range document.SequencedKinds {
 			if document.Kinds(set).Has(kind) {
 				wanted = append(wanted, kind.Name())
 			}
 		}
-		c.findCommands[set] = rawbson.Must(bson.D{{Key: "find", Value: s.counters.Name()}, {Key: "filter", Value: document.AnyID(wanted)}, {Key: "singleBatch", Value: true}})
+		c.findCommands[set] = rawbson.MustMarshal(bson.D{{Key: "find", Value: s.counters.Name()}, {Key: "filter", Value: document.AnyID(wanted)}, {Key: "singleBatch", Value: true}})
 	}
 	return c
 }
@@ -64,7 +64,7 @@ func (c *counters) Increment(ctx context.Context, kind int, n, above int64, rese
 
 // Read implements sequence.Source.
 func (c *counters) Read(ctx context.Context, wanted sequence.Counts) (*[2]sequence.Counter, error) {
-	ctx, cancel := c.store.bounded(ctx)
+	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
 	set := 0
 	for kind, n := range wanted {
@@ -76,25 +76,25 @@ func (c *counters) Read(ctx context.Context, wanted sequence.Counts) (*[2]sequen
 	if err != nil {
 		return nil, err
 	}
-	if !rawbson.Missing(reply.Lookup("operationTime")) { // only replica set members report an operationTime
+	if !rawbson.IsMissing(reply.Lookup("operationTime")) { // only replica set members report an operationTime
 		return nil, nil
 	}
 	var found [2]sequence.Counter
-	batch, _ := rawbson.Within(reply, "cursor", "firstBatch").ArrayOK()
+	batch, _ := rawbson.LookupNested(reply, "cursor", "firstBatch").ArrayOK()
 	for e := range rawbson.Elements(bson.Raw(batch)) {
 		doc, _ := e.Value().DocumentOK()
 		kind := document.Outbox
-		if id, _ := rawbson.Text(doc.Lookup("_id")); id == document.Spawns.Name() {
+		if id, _ := rawbson.OptionalString(doc.Lookup("_id")); id == document.Spawns.Name() {
 			kind = document.Spawns
 		}
 		found[kind].Last, _ = rawbson.WholeNumber(doc.Lookup("n"))
-		found[kind].Mark, _ = doc.Lookup("by").ObjectIDOK()
+		found[kind].ReservationID, _ = doc.Lookup("by").ObjectIDOK()
 	}
 	return &found, nil
 }
 
-// Open implements sequence.Source.
-func (*counters) Open(err error) bool { return isOpen(err) }
+// IsOutcomeUnknown implements sequence.Source.
+func (*counters) IsOutcomeUnknown(err error) bool { return isOutcomeUnknown(err) }
 
 // Standalone implements sequence.Source.
 func (c *counters) Standalone(ctx context.Context) bool { return c.store.isStandalone(ctx) }
@@ -102,7 +102,7 @@ func (c *counters) Standalone(ctx context.Context) bool { return c.store.isStand
 // update applies change to a counter and returns its new value, or mongo.ErrNoDocuments if the counter does
 // not exist.
 func (c *counters) update(ctx context.Context, kind document.Kind, change bson.D) (int64, error) {
-	ctx, cancel := c.store.bounded(ctx)
+	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
 	doc, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), change, options.FindOneAndUpdate().SetReturnDocument(options.After)).Raw()
 	if errors.Is(err, mongo.ErrNoDocuments) {
@@ -132,7 +132,7 @@ func (c *counters) create(ctx context.Context, kind document.Kind, above int64) 
 }
 
 func (c *counters) upsert(ctx context.Context, kind document.Kind, operator string, n int64) error {
-	ctx, cancel := c.store.bounded(ctx)
+	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
 	update := rawbson.Op(operator, rawbson.Op("n", n))
 	err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), update, options.FindOneAndUpdate().SetUpsert(true)).Err()
@@ -150,11 +150,11 @@ func safeRestartValue(above int64) int64 { return max(above, time.Now().UnixMicr
 // mayHaveAllocated reports whether sequence numbers of a kind may have been allocated before. It checks only
 // the first 1,000 executions: the oldest if IDs increase, and a sample otherwise.
 func (c *counters) mayHaveAllocated(ctx context.Context, kind document.Kind) (bool, error) {
-	docs, err := c.store.find(ctx, document.Oldest(1000))
+	docs, err := c.store.find(ctx, document.LowestIDsQuery(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return true, nil // assume so, to spare a write-only user the find privilege
 	}
-	return slices.ContainsFunc(docs, func(doc bson.Raw) bool { return document.HasNumbers(doc, kind) }), err
+	return slices.ContainsFunc(docs, func(doc bson.Raw) bool { return document.MayHaveSeqs(doc, kind) }), err
 }
 
 func counterError(kind document.Kind, err error) error {

@@ -96,7 +96,7 @@ func TestDeletedCounterRestartsAboveStoredSeqs(t *testing.T) {
 	require.NoError(t, fresh.Load(t.Context(), "o", &again))
 	res, err := fresh.Commit(t.Context(), &again, Changes{Emits: []Emit{{}}})
 	require.NoError(t, err)
-	require.Greater(t, res.OutboxSeqs[0], o.known.SeqHigh[document.Outbox])
+	require.Greater(t, res.OutboxSeqs[0], o.cache.SeqHigh[document.Outbox])
 }
 
 func TestConcurrentSeqsAreUnique(t *testing.T) {
@@ -146,7 +146,7 @@ func newSeqFixture(t *testing.T, server *mongotest.Server, database string) *seq
 	var err error
 	n.store, err = New(server.Client(t, options.Client().SetMonitor(n.sent.Monitor())), Config{Database: database})
 	require.NoError(t, err)
-	for _, kind := range document.Numbered { // create the counters up front, which takes extra commands
+	for _, kind := range document.SequencedKinds { // create the counters up front, which takes extra commands
 		require.NoError(t, newCounters(n.store).create(t.Context(), kind, 0))
 	}
 	_, err = n.store.Commit(t.Context(), n.exe, Changes{})

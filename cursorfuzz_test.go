@@ -47,7 +47,7 @@ func newListingStore(f *testing.F) (*Store, *mongotest.Commands) {
 	s, err := New(server.Client(f, options.Client().SetMonitor(sent.Monitor())), Config{Database: database})
 	require.NoError(f, err)
 	for _, id := range []string{"x-1", "x-2", "y"} {
-		_, err := s.executions.InsertOne(f.Context(), soundDocument(id))
+		_, err := s.executions.InsertOne(f.Context(), validDocument(id))
 		require.NoError(f, err)
 	}
 	return s, sent
@@ -124,7 +124,7 @@ func FuzzCursorsOfDeadLetters(f *testing.F) {
 		opts := DeadLetterOptions{Limit: 1, ExecutionID: only}
 		opts.Cursor = makeCursor(form, text, nil)
 		if form%cursorForms == asPosition {
-			opts.Cursor = deadCursor{ID: text, Key: text}.encode(opts)
+			opts.Cursor = deadLetterCursor{ID: text, Key: text}.encode(opts)
 		}
 		page, err := s.DeadLetters(t.Context(), opts)
 		switch {
@@ -152,7 +152,7 @@ func FuzzCursorsOfStuck(f *testing.F) {
 		f.Add(uint8(asJSON), `{"a":"1.5 `+text+`","f":null}`)
 	}
 	f.Fuzz(func(t *testing.T, form uint8, text string) {
-		page, err := s.Stuck(t.Context(), StuckOptions{Limit: 1, Cursor: makeCursor(form, text, stuckDigest)})
+		page, err := s.Stuck(t.Context(), StuckOptions{Limit: 1, Cursor: makeCursor(form, text, stuckCursorDigest)})
 		switch {
 		case err != nil && !errors.Is(err, ErrInvalid):
 			t.Fatal(err)

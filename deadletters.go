@@ -46,14 +46,14 @@ type DeadLetter struct {
 func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 	key, err := keyOf(e)
 	if err != nil {
-		return inField("entry", err)
+		return prefixField("entry", err)
 	}
-	ctx, err = refuseTransaction(ctx)
+	ctx, err = rejectTransaction(ctx)
 	if err != nil {
 		return err
 	}
-	scope := s.turnOn(ctx, key.execution)
-	scope.forget()
+	scope := s.leaseScopeFor(ctx, key.execution)
+	scope.invalidateCache()
 	if err = s.bury(ctx, key, cause, key.Leased || scope != nil); err == nil {
 		scope.markRemoved(key.Key)
 	}
@@ -64,15 +64,15 @@ func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 }
 
 func (s *Store) bury(ctx context.Context, key entryKey, cause error, byHolder bool) error {
-	now, err := s.soundNow()
+	now, err := s.validNow()
 	if err != nil {
 		return err
 	}
 	buryWithCause := func(cause string) (int64, error) {
-		return s.updateTwice(ctx, key.executionFilter(), s.rules.Bury(key.Key, document.Burial{Cause: cause, Attempts: key.attempt, ByHolder: byHolder}, now))
+		return s.updateWithRetry(ctx, key.executionFilter(), s.rules.Bury(key.Key, document.BuryParams{Cause: cause, Attempts: key.attempt, ByHolder: byHolder}, now))
 	}
-	matched, err := buryWithCause(texts.OfError(cause))
-	if isFull(err) {
+	matched, err := buryWithCause(texts.ErrorText(cause))
+	if isDocumentFull(err) {
 		matched, err = buryWithCause("") // the document has no space for the reason
 	}
 	if err == nil && matched == 0 && key.token != "" {
@@ -83,10 +83,10 @@ func (s *Store) bury(ctx context.Context, key entryKey, cause error, byHolder bo
 
 // buryMalformed moves malformed entries, unchanged, to the dead letters. It sends one update per entry,
 // because together they may exceed the size limit of a command.
-func (s *Store) buryMalformed(ctx context.Context, l *Lease, malformed []document.Misfit) error {
+func (s *Store) buryMalformed(ctx context.Context, l *Lease, malformed []document.MalformedEntry) error {
 	for _, m := range malformed {
-		damage := damaged(l.ExecutionID, &m.Damage, nil)
-		matched, err := s.updateTwice(ctx, document.HeldBy(l.ExecutionID, l.Token), document.BuryMisfit(m, texts.OfError(damage), s.now()))
+		damage := newDamagedError(l.ExecutionID, &m.Damage, nil)
+		matched, err := s.updateWithRetry(ctx, document.HeldBy(l.ExecutionID, l.Token), document.BuryMalformed(m, texts.ErrorText(damage), s.now()))
 		if err != nil {
 			return err
 		}
@@ -125,7 +125,7 @@ func changeEach(ctx context.Context, entries []Entry, change func(context.Contex
 	if err != nil {
 		return 0, err
 	}
-	if ctx, err = refuseTransaction(ctx); err != nil {
+	if ctx, err = rejectTransaction(ctx); err != nil {
 		return 0, err
 	}
 	for _, key := range keys {
@@ -141,21 +141,21 @@ func changeEach(ctx context.Context, entries []Entry, change func(context.Contex
 }
 
 func (s *Store) requeue(ctx context.Context, k entryKey) (moved bool, err error) {
-	now, err := s.soundNow()
+	now, err := s.validNow()
 	if err != nil {
 		return false, err
 	}
 	dead, update := s.rules.Requeue(k.Key, now)
 	for resent := false; ; resent = true {
-		opCtx, cancel := s.bounded(ctx)
+		opCtx, cancel := s.withOpTimeout(ctx)
 		res, err := s.executions.UpdateOne(opCtx, append(document.ByID(k.execution), dead...), update)
 		cancel()
 		switch {
 		case err == nil && resent && res.MatchedCount == 0:
-			return s.isThere(ctx, append(document.ByID(k.execution), k.IsBack()))
+			return s.exists(ctx, append(document.ByID(k.execution), k.RequeuedCondition()))
 		case err == nil:
 			return res.MatchedCount == 1, nil
-		case !mayHaveLanded(err) || resent || ctx.Err() != nil:
+		case !mayHaveApplied(err) || resent || ctx.Err() != nil:
 			return false, err
 		}
 	}
@@ -183,11 +183,11 @@ type DeadLetterPage struct {
 //
 // Returns ErrInvalid if opts is invalid or the cursor did not come from DeadLetters.
 func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadLetterPage, error) {
-	limit, err := validLimit("DeadLetterOptions.Limit", opts.Limit)
+	limit, err := resolveLimit("DeadLetterOptions.Limit", opts.Limit)
 	if err != nil {
 		return nil, err
 	}
-	if err := optionalText("DeadLetterOptions.ExecutionID", opts.ExecutionID); err != nil {
+	if err := validateOptionalText("DeadLetterOptions.ExecutionID", opts.ExecutionID); err != nil {
 		return nil, err
 	}
 	after, err := decodeDeadLetterCursor(opts)
@@ -197,12 +197,12 @@ func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadL
 	page := &DeadLetterPage{}
 	last := after
 	for batch := min(limit+1, 100); ; {
-		docs, err := s.find(outside(ctx), document.Dead(last.ID, last.Done, opts.ExecutionID, batch))
+		docs, err := s.find(withoutSession(ctx), document.DeadLettersQuery(last.ID, last.Done, opts.ExecutionID, batch))
 		if err != nil {
 			return nil, wrapErr("list dead letters", "", err)
 		}
 		for _, doc := range docs {
-			for _, l := range s.lettersOf(doc) {
+			for _, l := range s.readDeadLetters(doc) {
 				if l.cursor.ID == after.ID && !l.cursor.isAfter(after) {
 					continue
 				}
@@ -213,7 +213,7 @@ func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadL
 				page.Items, last = append(page.Items, l.letter), l.cursor
 			}
 			id, _ := doc.Lookup("_id").StringValueOK()
-			last = deadCursor{ID: id, At: last.At, Key: last.Key, Done: true}
+			last = deadLetterCursor{ID: id, At: last.At, Key: last.Key, Done: true}
 		}
 		if len(docs) < batch {
 			return page, nil
@@ -222,7 +222,7 @@ func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadL
 }
 
 // deadLetterCursor identifies the last dead letter of a page by its execution, time and sort key.
-type deadCursor struct {
+type deadLetterCursor struct {
 	ID   string  `json:"i"`
 	Raw  []byte  `json:"r,omitempty"` // replaces an ID that is not valid UTF-8, which JSON would corrupt
 	At   float64 `json:"t"`
@@ -231,11 +231,11 @@ type deadCursor struct {
 	Done bool    `json:"d"` // the execution has no more dead letters
 }
 
-func (c deadCursor) isAfter(other deadCursor) bool {
+func (c deadLetterCursor) isAfter(other deadLetterCursor) bool {
 	return cmp.Or(cmp.Compare(c.At, other.At), cmp.Compare(c.Key, other.Key)) > 0 && !other.Done
 }
 
-func (c deadCursor) encode(opts DeadLetterOptions) string {
+func (c deadLetterCursor) encode(opts DeadLetterOptions) string {
 	c.Only = opts.ExecutionID
 	if !utf8.ValidString(c.ID) {
 		c.ID, c.Raw = "", []byte(c.ID)
@@ -244,7 +244,7 @@ func (c deadCursor) encode(opts DeadLetterOptions) string {
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
-func decodeDeadLetterCursor(opts DeadLetterOptions) (c deadCursor, err error) {
+func decodeDeadLetterCursor(opts DeadLetterOptions) (c deadLetterCursor, err error) {
 	if opts.Cursor == "" {
 		return c, nil
 	}
@@ -266,11 +266,11 @@ func decodeDeadLetterCursor(opts DeadLetterOptions) (c deadCursor, err error) {
 
 type letterWithCursor struct {
 	letter DeadLetter
-	cursor deadCursor
+	cursor deadLetterCursor
 }
 
 // readDeadLetters returns the dead letters of a document, oldest first.
-func (s *Store) lettersOf(doc bson.Raw) []letterWithCursor {
+func (s *Store) readDeadLetters(doc bson.Raw) []letterWithCursor {
 	r := document.ReadFound(doc)
 	var out []letterWithCursor
 	duplicates := map[string]int{}
@@ -278,7 +278,7 @@ func (s *Store) lettersOf(doc bson.Raw) []letterWithCursor {
 		l := s.readDeadLetter(r.ID, raw)
 		at, _ := document.ReadSeconds(raw.Lookup("at"))
 		key := strings.ToValidUTF8(l.Entry.EntryID(), "\uFFFD") + contentHash(raw) // the key must survive JSON encoding
-		out = append(out, letterWithCursor{l, deadCursor{ID: r.ID, At: at, Key: fmt.Sprintf("%s%06d", key, duplicates[key])}})
+		out = append(out, letterWithCursor{l, deadLetterCursor{ID: r.ID, At: at, Key: fmt.Sprintf("%s%06d", key, duplicates[key])}})
 		duplicates[key]++
 	}
 	s.reportDamage(damageOf(r))
@@ -297,7 +297,7 @@ func contentHash(raw bson.Raw) string {
 // readDeadLetter decodes one dead letter, leaving malformed fields at their zero values.
 func (s *Store) readDeadLetter(id string, raw bson.Raw) DeadLetter {
 	var l DeadLetter
-	l.Cause, _ = rawbson.Text(raw.Lookup("cause"))
+	l.Cause, _ = rawbson.OptionalString(raw.Lookup("cause"))
 	attempts, _ := rawbson.WholeNumber(raw.Lookup("attempts"))
 	l.Attempts = int(attempts)
 	if at, ok := document.ReadSeconds(raw.Lookup("at")); ok {
@@ -310,14 +310,14 @@ func (s *Store) readDeadLetter(id string, raw bson.Raw) DeadLetter {
 		}
 	}
 	r := document.Read(id, raw)
-	switch kind, _ := rawbson.Text(raw.Lookup("kind")); kind {
+	switch kind, _ := rawbson.OptionalString(raw.Lookup("kind")); kind {
 	case document.Spawns.Name():
 		e := readSpawnEntry(r, entry)
 		e.ParentID = id // a malformed entry may name the wrong parent
 		l.Entry = e
 	case document.Timers.Name():
-		t := Timer{ExecutionID: id, carried: document.Carried(raw)}
-		path, _ := rawbson.Text(raw.Lookup("path"))
+		t := Timer{ExecutionID: id, carried: document.ReadCarried(raw)}
+		path, _ := rawbson.OptionalString(raw.Lookup("path"))
 		t.Path = strings.ToValidUTF8(path, "\uFFFD") // an invalid path would make Requeue reject all its arguments
 		if at, ok := document.ReadSeconds(raw.Lookup("fire_at")); ok {
 			t.FireAt = document.Time(at)
@@ -348,13 +348,13 @@ func (s *Store) Discard(ctx context.Context, entries ...Entry) (int, error) {
 func (s *Store) discard(ctx context.Context, key entryKey) (removed bool, err error) {
 	dead, update := document.Discard(key.Key)
 	for resent := false; ; resent = true {
-		opCtx, cancel := s.bounded(ctx)
+		opCtx, cancel := s.withOpTimeout(ctx)
 		res, err := s.executions.UpdateOne(opCtx, append(document.ByID(key.execution), dead), update)
 		cancel()
 		if err == nil {
 			return resent || res.MatchedCount == 1, nil
 		}
-		if resent || !mayHaveLanded(err) || ctx.Err() != nil {
+		if resent || !mayHaveApplied(err) || ctx.Err() != nil {
 			return false, err
 		}
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // validDocument returns an execution document with every field set.
-func soundDocument(id any) bson.D {
+func validDocument(id any) bson.D {
 	return bson.D{
 		{Key: "_id", Value: id}, {Key: "definition_id", Value: "d"}, {Key: "version", Value: 3}, {Key: "data", Value: `{"id":"x","version":3,"status":"NEW","total":5}`},
 		{Key: "outbox", Value: bson.A{
@@ -42,15 +42,15 @@ func soundDocument(id any) bson.D {
 
 // newOfflineStore returns a store without a client, for testing decoders.
 func newOfflineStore() *Store {
-	cfg := Config{Clock: stillClock{}}.withDefaults()
+	cfg := Config{Clock: fixedClock{}}.withDefaults()
 	return &Store{cfg: cfg, rules: cfg.documentRules(), usesJSON: true}
 }
 
-type stillClock struct{}
+type fixedClock struct{}
 
-func (stillClock) Now() time.Time { return time.Unix(1_800_000_000, 0) }
+func (fixedClock) Now() time.Time { return time.Unix(1_800_000_000, 0) }
 
-type fuzzed struct {
+type fuzzExecution struct {
 	Header
 	Total int `json:"total"`
 }
@@ -59,7 +59,7 @@ type fuzzed struct {
 func TestFieldsOfEveryTypeDecode(t *testing.T) {
 	t.Parallel()
 	s := newOfflineStore()
-	for _, doc := range append(fuzzdocs.Variants(soundDocument("x")), fuzzdocs.Broken(soundDocument("x"))...) {
+	for _, doc := range append(fuzzdocs.Variants(validDocument("x")), fuzzdocs.Broken(validDocument("x"))...) {
 		runAllDecoders(t, s, doc)
 	}
 }
@@ -69,7 +69,7 @@ func TestFieldsOfEveryTypeDecode(t *testing.T) {
 func FuzzStoredDocumentsDecode(f *testing.F) {
 	f.Add(uint16(0), uint16(0), []byte(nil))
 	f.Add(uint16(7), uint16(1000), []byte(nil))
-	for i, doc := range append(fuzzdocs.Variants(soundDocument("x")), fuzzdocs.Broken(soundDocument("x"))...) {
+	for i, doc := range append(fuzzdocs.Variants(validDocument("x")), fuzzdocs.Broken(validDocument("x"))...) {
 		if i%50 == 0 {
 			f.Add(uint16(i), uint16(i/2), []byte(doc))
 		}
@@ -77,7 +77,7 @@ func FuzzStoredDocumentsDecode(f *testing.F) {
 	s := newOfflineStore()
 	f.Fuzz(func(t *testing.T, one, other uint16, raw []byte) {
 		if len(raw) == 0 {
-			raw = fuzzdocs.Encode(fuzzdocs.Variant(fuzzdocs.Variant(soundDocument("x"), one), other))
+			raw = fuzzdocs.Encode(fuzzdocs.Variant(fuzzdocs.Variant(validDocument("x"), one), other))
 		}
 		runAllDecoders(t, s, raw)
 	})
@@ -87,33 +87,33 @@ func runAllDecoders(t *testing.T, s *Store, doc bson.Raw) {
 	wellFormed := doc.Validate() == nil && doc.Lookup("_id").Type != 0 // true of every document that a server sends
 	readExecution(t, s, doc)
 	readSweeps(s, doc)
-	l, malformed := s.lease("x", doc, 7)
+	l, malformed := s.readLease("x", doc, 7)
 	for _, e := range l.entries() {
 		if e.EntryID() == "" {
 			t.Fatalf("%T has an empty EntryID", e)
 		}
 	}
 	for _, m := range malformed {
-		requireEncodes(t, wellFormed, document.BuryMisfit(m, "c", 7))
+		requireEncodes(t, wellFormed, document.BuryMalformed(m, "c", 7))
 	}
 	acked := new(document.EntrySet)
 	acked.Add("x", keysOf(l.entries()))
 	filter, update := s.rules.AckAll(acked, []string{"t"})
-	requireEncodes(t, wellFormed, filter, update, s.rules.HandOver(acked, document.NoLease, 7, false))
+	requireEncodes(t, wellFormed, filter, update, s.rules.FinishLease(acked, document.NoLease, 7, false))
 	s.reportUnreadable(doc)
 	filter, adopt := s.rules.Adopt(doc, 7)
 	requireEncodes(t, wellFormed, filter, adopt)
 }
 
 func readExecution(t *testing.T, s *Store, doc bson.Raw) {
-	exe := &fuzzed{}
+	exe := &fuzzExecution{}
 	switch err := s.decodeExecution(exe, &exe.Header, "x", doc); {
 	case err == nil && (exe.ID != "x" || exe.Version < 0):
 		t.Fatalf("decoding succeeded with an invalid header: %+v", exe.Header)
 	case err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrNotFound):
 		t.Fatal(err)
 	}
-	in := s.inspection("x", doc)
+	in := s.newInspection("x", doc)
 	for _, e := range in.Outbox {
 		_ = e.Decode(new(any))
 	}
@@ -125,20 +125,20 @@ func readExecution(t *testing.T, s *Store, doc bson.Raw) {
 			t.Fatal(err)
 		}
 	}
-	a := document.NewCommit(&document.Contents{ID: "x", Old: 3, Trace: rawbson.Empty}, document.Known{})
-	a.Adapt(doc)
+	a := document.NewCommit(&document.Contents{ID: "x", OldVersion: 3, Trace: rawbson.Empty}, document.KnownState{})
+	a.Refresh(doc)
 	if a.TraceIndex < 0 {
 		t.Fatalf("trace index is negative: %d", a.TraceIndex)
 	}
-	document.Unsound(doc)
-	document.Stuck(doc, 3)
+	document.CheckContainers(doc)
+	document.CheckGuardFields(doc, 3)
 }
 
 func readSweeps(s *Store, doc bson.Raw) {
 	readEntries(document.Outbox, []bson.Raw{doc, doc}, 2, s.readOutboxEntry, func(e OutboxEntry) int64 { return e.Seq })
 	readEntries(document.Spawns, []bson.Raw{doc, doc}, 2, readSpawnEntry, func(e SpawnEntry) int64 { return e.Seq })
-	s.readDue([]bson.Raw{doc}, math.Inf(-1))
-	for _, l := range s.lettersOf(doc) {
+	s.readDueTimers([]bson.Raw{doc}, math.Inf(-1))
+	for _, l := range s.readDeadLetters(doc) {
 		_ = l.letter.Entry.EntryID()
 	}
 }

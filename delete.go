@@ -29,7 +29,7 @@ import (
 // lost reply, an execution recreated under the same ID before the store's next read cannot be distinguished
 // from the one to delete.
 func (s *Store) Delete(ctx context.Context, id string, version int64) error {
-	if err := validText("id", id); err != nil {
+	if err := validateText("id", id); err != nil {
 		return err
 	}
 	if version < 0 {
@@ -38,15 +38,15 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 	if err := ctx.Err(); err != nil {
 		return wrapErr("delete", id, err)
 	}
-	inTransaction, err := joins(ctx)
+	inTransaction, err := joinsTransaction(ctx)
 	if err != nil {
 		return err
 	}
-	s.turnOn(ctx, id).forget() // drop the lease scope's cache, including the events that the handler emitted
+	s.leaseScopeFor(ctx, id).invalidateCache() // drop the lease scope's cache, including the events that the handler emitted
 	deleted, err := s.deleteVersion(ctx, id, version)
 	switch {
 	case err == nil:
-	case isOpen(err) && !inTransaction:
+	case isOutcomeUnknown(err) && !inTransaction:
 		return s.resolveDelete(ctx, id, version, err)
 	case inTransaction || !s.isDeleted(ctx, id, version):
 		return wrapErr("delete", id, err)
@@ -60,7 +60,7 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 }
 
 func (s *Store) deleteVersion(ctx context.Context, id string, version int64, more ...bson.E) (bool, error) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	res, err := s.executions.DeleteOne(ctx, append(document.AtVersion(id, version), more...))
 	return err == nil && res.DeletedCount == 1, err
@@ -118,7 +118,7 @@ func (s *Store) readIncarnation(ctx context.Context, id string, version int64) (
 	if actual, _ := rawbson.WholeNumber(doc.Lookup("version")); actual != version {
 		return condition, &ConflictError{ExecutionID: id, Expected: version, Actual: actual}
 	}
-	return document.Incarnation(doc, version), nil
+	return document.SameIncarnation(doc, version), nil
 }
 
 // deleteConflict reads the document and returns the error for a delete that matched nothing.
@@ -139,7 +139,7 @@ func (s *Store) deleteConflict(ctx context.Context, id string, version int64) er
 // is only logged, because the execution is already deleted.
 func (s *Store) deleteTraceCounter(ctx context.Context, id string) error {
 	inTransaction := mongo.SessionFromContext(ctx) != nil
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	_, err := s.counters.DeleteOne(ctx, document.ByID(traceCounterID(id)))
 	if err == nil || inTransaction {
@@ -214,15 +214,15 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 	if err := opts.validate(); err != nil {
 		return 0, err
 	}
-	if _, err := s.soundNow(); err != nil { // the clock determines which leases are held
+	if _, err := s.validNow(); err != nil { // the clock determines which leases are held
 		return 0, err
 	}
-	if ctx, err = refuseTransaction(ctx); err != nil {
+	if ctx, err = rejectTransaction(ctx); err != nil {
 		return 0, err
 	}
 	before, limit := document.Seconds(opts.FinishedBefore), min(cmp.Or(opts.Batch, defaultPurgeBatch), maxLimit)
 	for after := (bson.Raw)(nil); ; {
-		page, more, err := s.findPage(ctx, document.Finished(before, s.now(), after, limit))
+		page, more, err := s.findPage(ctx, document.FinishedQuery(before, s.now(), after, limit))
 		if err != nil {
 			return total, wrapErr("purge", "", err)
 		}
@@ -248,7 +248,7 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 // purgeable parent needs no child, so the order of deletion does not change the result.
 func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
 	docs := slices.DeleteFunc(slices.Clone(finished), document.HasPendingWork)
-	query, hasParents := document.Parents(docs, s.now())
+	query, hasParents := document.ActiveParentsQuery(docs, s.now())
 	if !hasParents {
 		return docs, nil
 	}
@@ -259,7 +259,7 @@ func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWh
 	spawning := map[string]map[string]bool{} // for each running parent, the children that it has entries for
 	for _, parent := range parents {
 		children := map[string]bool{}
-		for _, child := range document.Children(parent) {
+		for _, child := range document.ChildIDs(parent) {
 			children[child] = true
 		}
 		spawning[textField(parent, "_id")] = children
@@ -275,10 +275,10 @@ func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, before flo
 	var writes []mongo.WriteModel
 	var traces []string
 	for _, doc := range docs {
-		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(document.Purgeable(doc, before, s.now())))
+		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(document.PurgeFilter(doc, before, s.now())))
 		traces = append(traces, traceCounterID(textField(doc, "_id")))
 	}
-	first, cancelFirst := s.bounded(ctx)
+	first, cancelFirst := s.withOpTimeout(ctx)
 	defer cancelFirst()
 	res, err := s.executions.BulkWrite(first, writes, options.BulkWrite().SetOrdered(false))
 	if res != nil {
@@ -287,13 +287,13 @@ func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, before flo
 	if err != nil || deleted < int64(len(writes)) {
 		return deleted, err // it is unknown which executions were deleted, so their small counters stay
 	}
-	second, cancelSecond := s.bounded(ctx)
+	second, cancelSecond := s.withOpTimeout(ctx)
 	defer cancelSecond()
 	_, err = s.counters.DeleteMany(second, document.AnyID(traces))
 	return deleted, err
 }
 
 func textField(doc bson.Raw, field string) string {
-	text, _ := rawbson.Text(doc.Lookup(field))
+	text, _ := rawbson.OptionalString(doc.Lookup(field))
 	return text
 }

@@ -87,7 +87,7 @@ func (e OutboxEntry) Decode(v any) error {
 		unmarshal = e.codec.Unmarshal
 	}
 	if err := unmarshal(e.Event, v); err != nil {
-		return undecodable(e.ExecutionID, "outbox.event", v, e.codec == nil && json.Valid(e.Event), err).ofSeq(e.Seq)
+		return newDecodeError(e.ExecutionID, "outbox.event", v, e.codec == nil && json.Valid(e.Event), err).withSeq(e.Seq)
 	}
 	return nil
 }
@@ -96,7 +96,7 @@ func (e OutboxEntry) Decode(v any) error {
 // map[string]any become maps. Returns ErrDamaged if Input cannot be decoded.
 func (e SpawnEntry) Decode(v any) error {
 	if err := codec.DecodeDocument(e.Input, v); err != nil {
-		return undecodable(e.ParentID, "spawns.context", v, e.Input.Validate() == nil, err).ofSeq(e.Seq)
+		return newDecodeError(e.ParentID, "spawns.context", v, e.Input.Validate() == nil, err).withSeq(e.Seq)
 	}
 	return nil
 }
@@ -156,14 +156,14 @@ func keyOf(e Entry) (key entryKey, err error) {
 		idField = ".ParentID"
 	case Timer:
 		at := document.Seconds(e.FireAt)
-		timer := document.Key{Kind: document.Timers, Path: e.Path, Names: pathNames(e.Path), At: at, Carried: e.carried != ""}
+		timer := document.Key{Kind: document.Timers, Path: e.Path, Names: timerFieldNames(e.Path), At: at, Carried: e.carried != ""}
 		key = entryKey{timer, e.ExecutionID, e.Token, e.Attempt}
-		err = optionalText(".Path", e.Path)
+		err = validateOptionalText(".Path", e.Path)
 	default:
 		return key, invalid("", fmt.Sprintf("must be an OutboxEntry, SpawnEntry or Timer, not %T", e))
 	}
 	key.Leased = key.token != ""
-	return key, cmp.Or(err, validText(idField, key.execution))
+	return key, cmp.Or(err, validateText(idField, key.execution))
 }
 
 func validKeys[E Entry](entries []E) ([]entryKey, error) {
@@ -171,7 +171,7 @@ func validKeys[E Entry](entries []E) ([]entryKey, error) {
 	for i, e := range entries {
 		var err error
 		if keys[i], err = keyOf(e); err != nil {
-			return nil, atIndex("entries", i, err)
+			return nil, prefixFieldIndex("entries", i, err)
 		}
 	}
 	return keys, nil
@@ -186,7 +186,7 @@ func (k entryKey) executionFilter() bson.D {
 }
 
 func (s *Store) readOutboxEntry(r *document.Reader, entry bson.Raw) OutboxEntry {
-	e := OutboxEntry{ExecutionID: r.ID, Seq: r.Seq(document.Outbox, entry), TargetID: r.TextIn(entry, "outbox", "target_id"), carried: document.Carried(entry)}
+	e := OutboxEntry{ExecutionID: r.ID, Seq: r.Seq(document.Outbox, entry), TargetID: r.TextIn(entry, "outbox", "target_id"), carried: document.ReadCarried(entry)}
 	data, text := r.Encoded("outbox.event", entry.Lookup("event"))
 	e.Event = data
 	if !text {
@@ -202,23 +202,23 @@ func readSpawnEntry(r *document.Reader, entry bson.Raw) SpawnEntry {
 		RootPath: r.TextIn(entry, "spawns", "root_path"),
 		Seq:      r.Seq(document.Spawns, entry),
 		Input:    slices.Clone(rawbson.Empty),
-		carried:  document.Carried(entry),
+		carried:  document.ReadCarried(entry),
 	}
-	if v := entry.Lookup("context"); !rawbson.Missing(v) {
+	if v := entry.Lookup("context"); !rawbson.IsMissing(v) {
 		doc, ok := v.DocumentOK()
 		if !ok {
-			r.Damaged("spawns.context", "is "+rawbson.TypeName(v)+", not a document")
+			r.SetDamage("spawns.context", "is "+rawbson.TypeName(v)+", not a document")
 		}
 		e.Input = slices.Clip(doc) // so that appending to Input cannot overwrite the next entry
 	}
 	if e.ChildID == "" {
-		r.Damaged("spawns.child_id", "is missing or empty")
+		r.SetDamage("spawns.child_id", "is missing or empty")
 	}
 	return e
 }
 
 // timersOf converts the stored timers of an execution to Timers, earliest first.
-func timersOf(id string, armed []document.Armed) []Timer {
+func timersOf(id string, armed []document.StoredTimer) []Timer {
 	var timers []Timer
 	for _, t := range armed {
 		timers = append(timers, Timer{ExecutionID: id, Path: decodePath(t.Field), FireAt: document.Time(t.At), carried: t.Carried})

@@ -149,7 +149,7 @@ func (e *DamagedError) Is(target error) bool { return target == ErrDamaged }
 func (e *DamagedError) Unwrap() error { return e.cause }
 
 // newDamagedError returns the error for an unreadable field. cause may be nil.
-func damaged(id string, d *document.Damage, cause error) *DamagedError {
+func newDamagedError(id string, d *document.Damage, cause error) *DamagedError {
 	return &DamagedError{ExecutionID: id, Field: d.Field, Reason: d.Reason, cause: cause}
 }
 
@@ -158,7 +158,7 @@ func damageOf(r *document.Reader) error {
 	if r.Damage == nil {
 		return nil
 	}
-	return damaged(r.ID, r.Damage, nil)
+	return newDamagedError(r.ID, r.Damage, nil)
 }
 
 // unknownOutcomeError is an ErrUnknownOutcome with its causes.
@@ -201,15 +201,15 @@ func quoteID(id string) string {
 func invalid(field, reason string) error { return &ValidationError{Field: field, Reason: reason} }
 
 // validateText checks an ID or other text that must not be empty.
-func validText(field, s string) error {
+func validateText(field, s string) error {
 	if s == "" {
 		return invalid(field, "must not be empty")
 	}
-	return optionalText(field, s)
+	return validateOptionalText(field, s)
 }
 
 // validateOptionalText checks text that may be empty.
-func optionalText(field, s string) error {
+func validateOptionalText(field, s string) error {
 	if reason := mongox.TextProblem(s); reason != "" {
 		return invalid(field, reason)
 	}
@@ -217,10 +217,12 @@ func optionalText(field, s string) error {
 }
 
 // prefixFieldIndex prepends list[i] to the Field of a *ValidationError.
-func atIndex(list string, i int, err error) error { return inField(list+"["+strconv.Itoa(i)+"]", err) }
+func prefixFieldIndex(list string, i int, err error) error {
+	return prefixField(list+"["+strconv.Itoa(i)+"]", err)
+}
 
 // prefixField prepends prefix to the Field of a *ValidationError. Other errors are returned unchanged.
-func inField(prefix string, err error) error {
+func prefixField(prefix string, err error) error {
 	if v, ok := err.(*ValidationError); ok {
 		v.Field = prefix + v.Field
 	}
@@ -276,12 +278,12 @@ func newTooLargeError(op, id string, bytes int) error {
 }
 
 // isOutcomeUnknown reports whether a write that failed with err may have been applied, or may still be.
-func isOpen(err error) bool { return !isFinal(err) && mongox.IsOutcomeUnknown(err) }
+func isOutcomeUnknown(err error) bool { return !isFinal(err) && mongox.IsOutcomeUnknown(err) }
 
 // mayHaveApplied reports whether a write may have been applied despite err: its outcome is unknown, or the
 // whole command was rejected. The driver retries after a lost reply and reports only the last result.
-func mayHaveLanded(err error) bool {
-	return isOpen(err) || !isFinal(err) && mongox.IsCommandError(err)
+func mayHaveApplied(err error) bool {
+	return isOutcomeUnknown(err) || !isFinal(err) && mongox.IsCommandError(err)
 }
 
 // isFinal reports whether err is one of the store's own errors, which resending cannot change.

@@ -41,7 +41,7 @@ type Header struct {
 	// Version counts commits; 0 means never stored. Only Commit and Load should change it.
 	Version int64 `json:"version" bson:"version"`
 
-	known documentCache
+	cache documentCache
 }
 
 // ExecutionHeader returns h, so that engines and fakes can work with any Execution.
@@ -83,30 +83,30 @@ func headerOf(exe Execution) (*Header, error) {
 // documentCache is the state of the stored document that a Header keeps between Load and Commit. Copies of a
 // Header share only immutable data. The cache is valid only while its ID and version match the Header's.
 type documentCache struct {
-	document.Known
+	document.KnownState
 	id         string
 	unresolved *unresolvedCommit // commits with an unknown outcome, newest first
-	kept       *snapshotText     // the stored snapshot, or nil if unknown
+	snapshot   *snapshotText     // the stored snapshot, or nil if unknown
 }
 
 // baseState returns the cached document state on which the next commit builds. A value decoded from another
 // source has none, not even a version.
-func (h *Header) baseState() document.Known {
+func (h *Header) baseState() document.KnownState {
 	switch {
 	case h.Version == 0:
-		return document.Known{}
-	case h.known.Version != h.Version || h.known.id != h.ID:
-		return document.Known{Labels: document.UnknownLabels, TraceNext: document.UnknownTrace}
+		return document.KnownState{}
+	case h.cache.Version != h.Version || h.cache.id != h.ID:
+		return document.KnownState{Labels: document.UnknownLabels, TraceNext: document.UnknownTrace}
 	}
-	return h.known.Known
+	return h.cache.KnownState
 }
 
 // recordApplied increments the version in memory and caches the document state after the commit.
 func (h *Header) recordApplied(a *attempt) {
-	h.Version = a.Old + 1
-	h.known = documentCache{Known: a.Landed(), id: h.ID}
-	if a.Text {
-		h.known.kept = &snapshotText{a.Data}
+	h.Version = a.OldVersion + 1
+	h.cache = documentCache{KnownState: a.StateAfter(), id: h.ID}
+	if a.IsJSON {
+		h.cache.snapshot = &snapshotText{a.Data}
 	}
 }
 
@@ -120,21 +120,21 @@ type unresolvedCommit struct {
 
 // unresolvedCommits returns the commits with an unknown outcome that start from h's current version.
 func (h *Header) unresolvedCommits() *unresolvedCommit {
-	if h.known.unresolved == nil || h.known.unresolved.attempt.Old != h.Version || h.known.unresolved.attempt.ID != h.ID {
+	if h.cache.unresolved == nil || h.cache.unresolved.attempt.OldVersion != h.Version || h.cache.unresolved.attempt.ID != h.ID {
 		return nil
 	}
-	return h.known.unresolved
+	return h.cache.unresolved
 }
 
 // addUnresolved puts a copy of the attempt at the head of h's unresolved commits, replacing any earlier copy.
 func (h *Header) addUnresolved(a *attempt) {
-	older := h.unresolvedCommits().without(a.Mark)
-	h.known.unresolved = &unresolvedCommit{attempt: *a, digest: contentsDigest(a.Contents), older: older}
+	older := h.unresolvedCommits().without(a.CommitID)
+	h.cache.unresolved = &unresolvedCommit{attempt: *a, digest: contentsDigest(a.Contents), older: older}
 }
 
 // removeUnresolved removes an attempt that is known not to have been applied.
 func (h *Header) removeUnresolved(a *attempt) {
-	h.known.unresolved = h.unresolvedCommits().without(a.Mark)
+	h.cache.unresolved = h.unresolvedCommits().without(a.CommitID)
 }
 
 // without returns the list without the commit that has the given ID.
@@ -142,7 +142,7 @@ func (o *unresolvedCommit) without(id document.CommitID) *unresolvedCommit {
 	switch {
 	case o == nil:
 		return nil
-	case o.attempt.Mark == id:
+	case o.attempt.CommitID == id:
 		return o.older
 	}
 	return &unresolvedCommit{attempt: o.attempt, digest: o.digest, older: o.older.without(id)}
@@ -151,7 +151,7 @@ func (o *unresolvedCommit) without(id document.CommitID) *unresolvedCommit {
 // has reports whether the list contains the commit ID.
 func (o *unresolvedCommit) has(id document.CommitID) bool {
 	for ; o != nil; o = o.older {
-		if o.attempt.Mark == id {
+		if o.attempt.CommitID == id {
 			return true
 		}
 	}
@@ -226,7 +226,7 @@ func addLabels(c *document.Contents, exe Execution) error {
 // keepUnknownLabels adds to c the stored labels that describe the unknown members in c.Data; own is the snapshot
 // without them. A label that is merely missing from the type's map may have been removed on purpose.
 func keepUnknownLabels(c *document.Contents, h *Header, exe Execution, own []byte) {
-	stored := h.known.Labels
+	stored := h.cache.Labels
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {
 		return
 	}
@@ -276,7 +276,7 @@ func validateLabels(field string, labels map[string]string) error {
 	}
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		if err := validateLabel(key, labels[key]); err != nil {
-			return inField(field+"["+quoteID(key)+"]", err)
+			return prefixField(field+"["+quoteID(key)+"]", err)
 		}
 	}
 	return nil

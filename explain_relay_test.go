@@ -183,7 +183,7 @@ func TestClaimSkippingLockedExecutionsUsesIndex(t *testing.T) {
 	insertDue(t, db.Collection("executions"), 500, outboxWithOneEvent)
 	locked := []string{"x-0000000", "x-0000419"} // the first two executions in the queue
 	for _, shallow := range []bool{false, true} {
-		q := document.Due(1000, nil, document.Line{Except: locked, Shallow: shallow, Limit: limit})
+		q := document.DueQuery(1000, nil, document.DueRange{Except: locked, Shallow: shallow, Limit: limit})
 		find, err := bson.Marshal(bson.D{
 			{Key: "find", Value: "executions"}, {Key: "filter", Value: q.Filter}, {Key: "projection", Value: q.Fields},
 			{Key: "sort", Value: q.Sort}, {Key: "limit", Value: q.Limit},

@@ -37,7 +37,7 @@ type commitReturn struct {
 }
 
 // noTimeouts makes commits wait for the first one indefinitely.
-var noTimeouts = groupcommit.Config{Busy: time.Hour, Slow: time.Hour}
+var noTimeouts = groupcommit.Config{SlotTimeout: time.Hour, MinBatchTimeout: time.Hour}
 
 // newGroupFixture holds back a commit in the only in-flight slot. Later commits are grouped according to cfg.
 func newGroupFixture(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *groupFixture {
@@ -50,7 +50,7 @@ func newGroupFixture(t *testing.T, server *mongotest.Server, cfg groupcommit.Con
 	c.store, err = New(server.Client(t, mongotest.Through(c.proxy), options.Client().SetRetryWrites(false)),
 		Config{Database: database, OpTimeout: time.Hour, OutcomeTimeout: mongotest.Timeout})
 	require.NoError(t, err)
-	cfg.Coll, cfg.Bounded, cfg.Standalone, cfg.Places = c.store.executions, c.store.bounded, c.store.isStandalone, 1
+	cfg.Coll, cfg.WithTimeout, cfg.IsStandalone, cfg.MaxInFlight = c.store.executions, c.store.withOpTimeout, c.store.isStandalone, 1
 	c.timers = make(chan *time.Timer, 1000)
 	cfg.NewTimer = func(d time.Duration) *time.Timer {
 		timer := time.NewTimer(d)
@@ -115,7 +115,7 @@ func (c *groupFixture) commit(ctx context.Context, run *plainExecution, ch Chang
 		res, err := c.store.Commit(ctx, run, ch)
 		got <- commitReturn{res, err}
 	}()
-	require.Eventually(c.t, func() bool { return c.store.updates.Waiting() >= waiting }, mongotest.Timeout, time.Millisecond)
+	require.Eventually(c.t, func() bool { return c.store.updates.QueueLen() >= waiting }, mongotest.Timeout, time.Millisecond)
 	return got
 }
 
@@ -228,7 +228,7 @@ func (c *groupFixture) awaitApplied(id string) *plainExecution {
 func (c *groupFixture) overwriteCommitID(id string) {
 	c.t.Helper()
 	run := c.awaitApplied(id)
-	for range document.Slots + 1 {
+	for range document.CommitSlots + 1 {
 		_, err := c.direct.Commit(c.t.Context(), run, Changes{})
 		require.NoError(c.t, err)
 	}
@@ -279,7 +279,7 @@ func TestLateReplyConfirmsCommit(t *testing.T) {
 		"other writers committed later": func(_ *testing.T, c *groupFixture, id string) { c.overwriteCommitID(id) },
 		"it was deleted": func(t *testing.T, c *groupFixture, id string) {
 			c.overwriteCommitID(id)
-			require.NoError(t, c.direct.Delete(t.Context(), id, 3+document.Slots))
+			require.NoError(t, c.direct.Delete(t.Context(), id, 3+document.CommitSlots))
 		},
 		"it was recreated": func(t *testing.T, c *groupFixture, id string) {
 			c.awaitApplied(id)
@@ -315,11 +315,11 @@ func TestLateReplyProvesConflict(t *testing.T) {
 	}{
 		"others have committed": {func(t *testing.T, c *groupFixture, id string) {
 			run := c.load(id)
-			for range document.Slots + 1 {
+			for range document.CommitSlots + 1 {
 				_, err := c.direct.Commit(t.Context(), run, Changes{})
 				require.NoError(t, err)
 			}
-		}, 2 + document.Slots},
+		}, 2 + document.CommitSlots},
 		"it was deleted": {func(t *testing.T, c *groupFixture, id string) {
 			require.NoError(t, c.direct.Delete(t.Context(), id, 1))
 		}, 0},
@@ -364,7 +364,7 @@ func TestUpdateWithoutCommitIDIsNotGrouped(t *testing.T) {
 // A hanging commit must not block the process's later commits.
 func TestSlowCommandFreesItsSlot(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupFixture(t, server, groupcommit.Config{Busy: time.Nanosecond, Slow: time.Minute})
+		c := newGroupFixture(t, server, groupcommit.Config{SlotTimeout: time.Nanosecond, MinBatchTimeout: time.Minute})
 		run := c.create("o")
 		for range 3 {
 			_, err := c.store.Commit(t.Context(), run, Changes{})
@@ -372,14 +372,14 @@ func TestSlowCommandFreesItsSlot(t *testing.T) {
 		}
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
-		require.Zero(t, c.store.updates.Waiting())
+		require.Zero(t, c.store.updates.QueueLen())
 	})
 }
 
 // A hanging commit must not block commits that are already queued.
 func TestQueuedCommitProceedsAfterTimeout(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupFixture(t, server, groupcommit.Config{Busy: time.Minute, Slow: 100 * time.Millisecond})
+		c := newGroupFixture(t, server, groupcommit.Config{SlotTimeout: time.Minute, MinBatchTimeout: 100 * time.Millisecond})
 		require.NoError(t, (<-c.commit(t.Context(), c.create("o"), Changes{}, 0)).err, "while the first commit is in flight")
 		close(c.held)
 		require.NoError(t, (<-c.first).err)

@@ -43,14 +43,14 @@ type Inspection struct {
 //
 // Returns ErrNotFound if there is no document with this ID. Returns ErrInvalid if id is not valid.
 func (s *Store) Inspect(ctx context.Context, id string) (*Inspection, error) {
-	doc, err := s.read(outside(ctx), "inspect", id, bson.D{})
+	doc, err := s.readFields(withoutSession(ctx), "inspect", id, bson.D{})
 	if err != nil {
 		return nil, err
 	}
-	return s.inspection(id, doc), nil
+	return s.newInspection(id, doc), nil
 }
 
-func (s *Store) inspection(id string, doc bson.Raw) *Inspection {
+func (s *Store) newInspection(id string, doc bson.Raw) *Inspection {
 	r := document.Read(id, doc)
 	in := &Inspection{Summary: Summary{ID: id}, Bytes: len(doc)}
 	if !r.IsStub() {
@@ -63,15 +63,15 @@ func (s *Store) inspection(id string, doc bson.Raw) *Inspection {
 	for _, entry := range r.Documents("spawns") {
 		in.Spawns = append(in.Spawns, readSpawnEntry(r, entry))
 	}
-	in.Timers = timersOf(id, r.Armed())
+	in.Timers = timersOf(id, r.Timers())
 	for _, step := range r.Documents("trace") {
 		in.Trace = append(in.Trace, bytes.Clone(step))
 	}
-	for _, l := range s.lettersOf(doc) {
+	for _, l := range s.readDeadLetters(doc) {
 		in.Dead = append(in.Dead, l.letter)
 	}
 	in.Processed = len(r.Values("processed"))
-	if lease := document.LeaseOf(doc); lease.Ends && lease.Token != "" {
+	if lease := document.LeaseOf(doc); lease.HasUntil && lease.Token != "" {
 		in.LeasedUntil = document.Time(lease.Until)
 	}
 	in.Stuck = s.describeStuck(id, doc)
@@ -104,8 +104,8 @@ type Stats struct {
 // Stats counts pending work and dead letters, using Config.Clock. It reads only the executions that have
 // either, not the whole collection. It takes two round trips, so the counts are not an atomic snapshot.
 func (s *Store) Stats(ctx context.Context) (Stats, error) {
-	ctx = outside(ctx)
-	st, err := s.countPending(ctx, s.rules.CountOwing(s.now()))
+	ctx = withoutSession(ctx)
+	st, err := s.countPending(ctx, s.rules.CountPending(s.now()))
 	if err != nil {
 		return st, err
 	}
@@ -136,7 +136,7 @@ func (s *Store) countPending(ctx context.Context, stages mongo.Pipeline) (st Sta
 
 // aggregateOne returns the first result of an aggregation, or an empty document if there is none.
 func (s *Store) aggregateOne(ctx context.Context, stages mongo.Pipeline) (bson.Raw, error) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	cursor, err := s.executions.Aggregate(ctx, stages)
 	if err != nil {
@@ -201,7 +201,7 @@ type StuckPage struct {
 //
 // Returns ErrInvalid if Limit is negative or the cursor did not come from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error) {
-	limit, err := validLimit("StuckOptions.Limit", opts.Limit)
+	limit, err := resolveLimit("StuckOptions.Limit", opts.Limit)
 	if err != nil {
 		return nil, err
 	}
@@ -211,7 +211,7 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 	}
 	page := &StuckPage{}
 	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultLimit) { // after false matches in the index, read larger batches
-		docs, err := s.find(outside(ctx), document.LongestStuck(last.since, last.id, want))
+		docs, err := s.find(withoutSession(ctx), document.StuckQuery(last.since, last.id, want))
 		if err != nil {
 			return nil, wrapErr("list stuck executions", "", err)
 		}
@@ -246,14 +246,14 @@ func (s *Store) describeStuck(id string, doc bson.Raw) *Stuck {
 	} else if ok {
 		lease = passed
 	}
-	first := s.firstEntry(id, doc, rules.Pending(doc, now))
+	first := s.firstEntry(id, doc, rules.ReadPending(doc, now))
 	key, err := keyOf(first) // fails if first is nil
 	var found *Stuck
 	switch {
 	case err == nil && lease.IsStuckOn(key.Key, now):
 		found = &Stuck{Entry: first, Attempts: lease.Attempts, LastError: lease.Cause}
-		if lease.Stuck != 0 {
-			found.Since = document.Time(lease.Stuck)
+		if lease.StuckSince != 0 {
+			found.Since = document.Time(lease.StuckSince)
 		}
 	case !running:
 		return nil
@@ -266,9 +266,9 @@ func (s *Store) describeStuck(id string, doc bson.Raw) *Stuck {
 		found.RunningSince = document.Time(began)
 	}
 	switch {
-	case lease.Holds(now):
+	case lease.IsHeld(now):
 		found.LeasedUntil = document.Time(lease.Until)
-	case lease.Token == "" && lease.Ends && lease.Until > now:
+	case lease.Token == "" && lease.HasUntil && lease.Until > now:
 		found.RetryAt = document.Time(lease.Until)
 	case lease.RetryAt > now:
 		found.RetryAt = document.Time(lease.RetryAt)
@@ -294,14 +294,14 @@ type stuckCursor struct {
 }
 
 // stuckCursorDigest distinguishes the cursors of Stuck from the cursors of List.
-var stuckDigest = cursor.Digest("stuck")
+var stuckCursorDigest = cursor.Digest("stuck")
 
 func (p stuckCursor) encode() string {
-	return cursor.Encode(strconv.FormatFloat(p.since, 'g', -1, 64)+" "+p.id, stuckDigest)
+	return cursor.Encode(strconv.FormatFloat(p.since, 'g', -1, 64)+" "+p.id, stuckCursorDigest)
 }
 
 func decodeStuckCursor(text string) (p stuckCursor, reason string) {
-	after, reason := cursor.Decode(text, stuckDigest)
+	after, reason := cursor.Decode(text, stuckCursorDigest)
 	if reason != "" || after == "" {
 		return p, reason
 	}

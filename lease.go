@@ -54,8 +54,8 @@ type Lease struct {
 }
 
 // readLease builds a Lease from a document, and returns its malformed entries separately.
-func (s *Store) lease(id string, doc bson.Raw, now float64) (l *Lease, malformed []document.Misfit) {
-	work := s.rules.Work(doc, now)
+func (s *Store) readLease(id string, doc bson.Raw, now float64) (l *Lease, malformed []document.MalformedEntry) {
+	work := s.rules.ReadWork(doc, now)
 	l, malformed = s.newLease(id, doc, document.LeaseOf(doc), work)
 	if work.Passed != nil {
 		state, _ := document.PassedLease(doc)
@@ -65,40 +65,40 @@ func (s *Store) lease(id string, doc bson.Raw, now float64) (l *Lease, malformed
 	return l, malformed
 }
 
-func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work document.Work) (l *Lease, malformed []document.Misfit) {
+func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work document.Work) (l *Lease, malformed []document.MalformedEntry) {
 	l = &Lease{
 		ExecutionID: id, Token: stored.Token, Until: document.Time(stored.Until), Attempt: max(stored.Attempts, 1),
 		hasMore: work.More, split: work.Split, noTimers: work.NoTimers || !s.rules.Relayed.Has(document.Timers),
-		crashes: stored.Deaths, afterCrash: stored.Crashed, queued: stored.Queued, uncounted: stored.Excused,
+		crashes: stored.Crashes, afterCrash: stored.Crashed, queued: stored.Queued, uncounted: stored.Excused,
 	}
-	l.DefinitionID, _ = rawbson.Text(doc.Lookup("definition_id"))
+	l.DefinitionID, _ = rawbson.OptionalString(doc.Lookup("definition_id"))
 	l.version, _ = rawbson.WholeNumber(doc.Lookup("version"))
-	if stored.Fails {
-		l.failingSince = document.Time(stored.Since)
+	if stored.HasFailed {
+		l.failingSince = document.Time(stored.FailingSince)
 	}
-	if stored.Stuck != 0 {
-		l.stuckSince = document.Time(stored.Stuck)
+	if stored.StuckSince != 0 {
+		l.stuckSince = document.Time(stored.StuckSince)
 	}
-	malformed = work.Misfits
+	malformed = work.Malformed
 	l.Spawns = decodeEntries(id, document.Spawns, work.Spawns, &malformed, func(r *document.Reader, entry bson.Raw) SpawnEntry {
 		e := readSpawnEntry(r, entry)
 		if e.ParentID != id {
-			r.Damaged("spawns.parent_id", "is not the execution that holds it")
+			r.SetDamage("spawns.parent_id", "is not the execution that holds it")
 		}
 		return e
 	})
 	l.Outbox = decodeEntries(id, document.Outbox, work.Outbox, &malformed, func(r *document.Reader, entry bson.Raw) OutboxEntry {
 		e := s.readOutboxEntry(r, entry)
 		if e.codec == nil && !json.Valid(e.Event) {
-			r.Damaged("outbox.event", "is not JSON")
+			r.SetDamage("outbox.event", "is not JSON")
 		}
 		return e
 	})
 	for _, t := range work.Timers {
 		path := decodePath(t.Field)
-		if !slices.Contains(pathNames(path), t.Field) {
+		if !slices.Contains(timerFieldNames(path), t.Field) {
 			damage := document.Damage{Field: "timers." + t.Field, Reason: "is a key that no path encodes to"}
-			malformed = append(malformed, document.Misfit{Damage: damage, Kind: document.Timers, Name: t.Field})
+			malformed = append(malformed, document.MalformedEntry{Damage: damage, Kind: document.Timers, Name: t.Field})
 			continue
 		}
 		l.Timers = append(l.Timers, Timer{ExecutionID: id, Path: path, FireAt: document.Time(t.At), carried: t.Carried})
@@ -108,17 +108,17 @@ func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work do
 }
 
 // decodeEntries decodes stored entries of one kind, and appends those that fail to malformed.
-func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue, malformed *[]document.Misfit, read func(*document.Reader, bson.Raw) E) (entries []E) {
+func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue, malformed *[]document.MalformedEntry, read func(*document.Reader, bson.Raw) E) (entries []E) {
 	for _, v := range values {
 		r := document.Read(id, nil)
 		entry, ok := v.DocumentOK()
 		if !ok {
-			r.Damaged(kind.Field(), "holds "+rawbson.TypeName(v)+", not a document")
+			r.SetDamage(kind.Field(), "holds "+rawbson.TypeName(v)+", not a document")
 		}
 		if e := read(r, entry); r.Damage == nil {
 			entries = append(entries, e)
 		} else {
-			*malformed = append(*malformed, document.Misfit{Damage: *r.Damage, Kind: kind, Value: v})
+			*malformed = append(*malformed, document.MalformedEntry{Damage: *r.Damage, Kind: kind, Value: v})
 		}
 	}
 	return entries
@@ -161,17 +161,17 @@ func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.
 
 // hasOnlyFewEvents reports whether a few events were the execution's only due entries when it was claimed.
 func (l *Lease) hasOnlyFewEvents() bool {
-	return !l.hasMore && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.QuickEntries
+	return !l.hasMore && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.MaxFastPathEntries
 }
 
 func (l *Lease) validate() error {
 	if l == nil {
 		return invalid("Lease", "must not be nil")
 	}
-	if err := validText("Lease.ExecutionID", l.ExecutionID); err != nil {
+	if err := validateText("Lease.ExecutionID", l.ExecutionID); err != nil {
 		return err
 	}
-	return validText("Lease.Token", l.Token)
+	return validateText("Lease.Token", l.Token)
 }
 
 // Complete acks every entry in l and frees the lease, in one update. Entries that were already acked are
@@ -203,7 +203,7 @@ func (s *Store) Release(ctx context.Context, l *Lease) error {
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
 // has no ExecutionID or Token, the delay ends after the year 9999, or ctx has an open transaction.
 func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause error) error {
-	if now, err := s.soundNow(); err == nil && !document.FitsSeconds(now+after.Seconds()) {
+	if now, err := s.validNow(); err == nil && !document.FitsSeconds(now+after.Seconds()) {
 		return invalid("after", "must not extend beyond the year 9999")
 	}
 	return s.finishLease(ctx, "retry", l, func(now float64) leaseOutcome {
@@ -213,15 +213,15 @@ func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause 
 
 // releaseOutcome acks the given entries and leaves the others as if they had never been claimed.
 func releaseOutcome(rules *document.Rules, now float64, acked []document.Key) leaseOutcome {
-	return leaseOutcome{acked: acked, lease: rules.Released(now), released: true}
+	return leaseOutcome{acked: acked, lease: rules.ReleasedLease(now), released: true}
 }
 
 // retryOutcome acks the given entries and starts a backoff for the entries that may have failed.
 func retryOutcome(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseOutcome {
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseOutcome{
-		acked: acked, lease: rules.Retried(now, until, texts.OfError(cause), failed),
-		compactLease: document.RetriedCompact(now, until, len(acked) > 0),
+		acked: acked, lease: rules.RetryLease(now, until, texts.ErrorText(cause), failed),
+		compactLease: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 
@@ -229,8 +229,8 @@ func retryOutcome(rules *document.Rules, now float64, after time.Duration, cause
 func passableRetryOutcome(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseOutcome {
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseOutcome{
-		acked: acked, lease: rules.RetriedPassable(now, until, texts.OfError(cause), failed), splitsLease: true,
-		compactLease: document.RetriedCompact(now, until, len(acked) > 0),
+		acked: acked, lease: rules.PassableRetryLease(now, until, texts.ErrorText(cause), failed), splitsLease: true,
+		compactLease: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 
@@ -239,11 +239,11 @@ func (s *Store) finishLease(ctx context.Context, op string, l *Lease, makeOutcom
 	if err := l.validate(); err != nil {
 		return err
 	}
-	ctx, err := refuseTransaction(ctx)
+	ctx, err := rejectTransaction(ctx)
 	if err != nil {
 		return err
 	}
-	now, err := s.soundNow()
+	now, err := s.validNow()
 	if err != nil {
 		return err
 	}
@@ -268,7 +268,7 @@ func (s *Store) Extend(ctx context.Context, l *Lease, d time.Duration) error {
 	if err != nil {
 		return err
 	}
-	ctx, err = refuseTransaction(ctx)
+	ctx, err = rejectTransaction(ctx)
 	if err != nil {
 		return err
 	}
@@ -284,7 +284,7 @@ func (s *Store) Extend(ctx context.Context, l *Lease, d time.Duration) error {
 
 // leaseEnd validates d and returns the time d from now, in seconds. field names d in validation errors.
 func (s *Store) leaseEnd(field string, d time.Duration) (float64, error) {
-	now, err := s.soundNow()
+	now, err := s.validNow()
 	switch {
 	case err != nil:
 		return 0, err
@@ -315,8 +315,8 @@ func (s *Store) extendBatch(ctx context.Context, leases []*Lease, until float64)
 	}
 	slices.Sort(tokens)
 	held := document.HeldByAny(ids, slices.Compact(tokens))
-	opCtx, cancel := s.bounded(ctx)
-	res, err := s.executions.UpdateMany(opCtx, held, document.Extend(until))
+	opCtx, cancel := s.withOpTimeout(ctx)
+	res, err := s.executions.UpdateMany(opCtx, held, document.ExtendUpdate(until))
 	cancel()
 	if err != nil || res.MatchedCount == int64(len(leases)) {
 		return nil, err

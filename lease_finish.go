@@ -42,7 +42,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, outcomes []le
 		return nil, nil
 	case err == nil && single && !outcomes[0].acksAll:
 		return leases, nil
-	case err != nil && single && !mayHaveLanded(err) && !isFull(err):
+	case err != nil && single && !mayHaveApplied(err) && !isDocumentFull(err):
 		return nil, err
 	}
 	replyLost := err != nil
@@ -59,7 +59,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, outcomes []le
 				done, err = s.finishOne(ctx, l, outcomes[i], now)
 			}
 		}
-		if isOpen(err) || mongox.NeverSent(err) {
+		if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 			return nil, err // the server is unreachable, so the remaining leases would fail too
 		}
 		if lastErr = cmp.Or(err, lastErr); !done { // one rejected update must not fail the rest of the batch
@@ -99,7 +99,7 @@ func (s *Store) finishStillHeld(ctx context.Context, leases []*Lease, outcomes [
 func (s *Store) finishOne(ctx context.Context, l *Lease, outcome leaseOutcome, now float64) (done bool, err error) {
 	outcome.acksAll = false
 	matched, err := s.sendOutcomes(ctx, []*Lease{l}, []leaseOutcome{outcome}, now)
-	if isFull(err) && outcome.compactLease != nil {
+	if isDocumentFull(err) && outcome.compactLease != nil {
 		outcome.lease = outcome.compactLease
 		matched, err = s.sendOutcomes(ctx, []*Lease{l}, []leaseOutcome{outcome}, now)
 	}
@@ -114,7 +114,7 @@ func (s *Store) finishOne(ctx context.Context, l *Lease, outcome leaseOutcome, n
 func (s *Store) readPendingState(ctx context.Context, ids ...string) (map[string]bson.Raw, error) {
 	byID := make(map[string]bson.Raw, len(ids))
 	for _, batch := range mongox.SplitBatches(ids, idSize) {
-		docs, err := s.find(ctx, document.Query{Filter: document.AnyID(batch), Fields: document.OwedFields})
+		docs, err := s.find(ctx, document.Query{Filter: document.AnyID(batch), Fields: document.PendingFields})
 		if err != nil {
 			return nil, err
 		}
@@ -138,7 +138,7 @@ func (o leaseOutcome) wasApplied(doc bson.Raw, replyLost bool) bool {
 	if len(acked) == 0 {
 		return free
 	}
-	return !document.StillOwes(doc, acked)
+	return !document.HasAnyPending(doc, acked)
 }
 
 // sendOutcomes sends one bulk write, with one update for each group of compatible outcomes.
@@ -155,16 +155,16 @@ func (s *Store) sendOutcomes(ctx context.Context, leases []*Lease, outcomes []le
 		write := mongo.NewUpdateManyModel().SetHint(document.OnlyID)
 		outcome, rules := outcomes[group[0]], s.rulesFor(leases[group[0]])
 		if outcome.splitsLease {
-			rules = rules.Passing()
+			rules = rules.WithSplitLeases()
 		}
 		if outcome.acksAll {
 			filter, update := rules.AckAll(&acked, tokens)
 			writes = append(writes, write.SetFilter(filter).SetUpdate(update))
 		} else {
-			writes = append(writes, write.SetFilter(document.HeldByAny(acked.IDs(), tokens)).SetUpdate(rules.HandOver(&acked, outcome.lease, now, outcome.released)))
+			writes = append(writes, write.SetFilter(document.HeldByAny(acked.IDs(), tokens)).SetUpdate(rules.FinishLease(&acked, outcome.lease, now, outcome.released)))
 		}
 	}
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	res, err := s.executions.BulkWrite(ctx, writes, options.BulkWrite().SetOrdered(false))
 	if err != nil {
@@ -217,12 +217,12 @@ func groupOutcomes(leases []*Lease, outcomes []leaseOutcome) (groups [][]int) {
 // canAckAll reports whether a cheap update without a pipeline can complete l, provided that no entry has been
 // added to the document since the claim.
 func canAckAll(l *Lease) bool {
-	return l.noTimers && !l.hasMore && len(l.Outbox)+len(l.Spawns) <= document.QuickEntries
+	return l.noTimers && !l.hasMore && len(l.Outbox)+len(l.Spawns) <= document.MaxFastPathEntries
 }
 
 // leaseFinisher batches a relay's requests to finish leases into shared commands.
 type leaseFinisher struct {
-	runner.Combiner[finishRequest]
+	runner.Batcher[finishRequest]
 	store *Store
 }
 
@@ -235,7 +235,7 @@ type finishRequest struct {
 
 const maxFinishBatch = 200
 
-func (f *leaseFinisher) init(s *Store) { f.store, f.Send, f.Most = s, f.send, maxFinishBatch }
+func (f *leaseFinisher) init(s *Store) { f.store, f.Send, f.MaxBatch = s, f.send, maxFinishBatch }
 
 // finish queues the outcome of l, and later calls done with the result: a *LeaseLostError if l was lost.
 func (f *leaseFinisher) finish(ctx context.Context, l *Lease, outcome leaseOutcome, done func(err error)) {
@@ -247,7 +247,7 @@ func (f *leaseFinisher) send(batch []finishRequest) {
 	for _, req := range batch {
 		leases, outcomes = append(leases, req.lease), append(outcomes, req.outcome)
 	}
-	ctx, cancel := context.WithTimeout(outside(batch[len(batch)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.lockTimeout()))
+	ctx, cancel := context.WithTimeout(withoutSession(batch[len(batch)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.lockTimeout()))
 	lost, err := f.store.finishLeases(ctx, leases, outcomes, f.store.now())
 	cancel()
 	if mongo.IsTimeout(err) {
@@ -270,9 +270,9 @@ func (f *leaseFinisher) send(batch []finishRequest) {
 // sendEach finishes the leases of a timed-out batch individually, because a user's transaction may have
 // locked one of the executions. It runs in its own goroutine, so that the next batch is not delayed.
 func (f *leaseFinisher) sendEach(batch []finishRequest) {
-	ctx, cancel := f.store.bounded(outside(batch[len(batch)-1].ctx))
+	ctx, cancel := f.store.withOpTimeout(withoutSession(batch[len(batch)-1].ctx))
 	defer cancel()
-	runner.SideBySide(len(batch), func(i int) {
+	runner.RunConcurrently(len(batch), func(i int) {
 		req := batch[i]
 		done, err := f.store.finishOne(ctx, req.lease, req.outcome, f.store.now())
 		if err == nil && !done {

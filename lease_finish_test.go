@@ -22,9 +22,9 @@ func TestFinishLeasesBatchesExecutionsWithNewEntries(t *testing.T) {
 	s, err := New(server.Client(t, options.Client().SetMonitor(sent.Monitor())), Config{Database: database})
 	require.NoError(t, err)
 	const executions = 20
-	all := make([]*fuzzed, executions)
+	all := make([]*fuzzExecution, executions)
 	for i := range all {
-		all[i] = &fuzzed{Header: Header{ID: fmt.Sprintf("x-%d", i)}}
+		all[i] = &fuzzExecution{Header: Header{ID: fmt.Sprintf("x-%d", i)}}
 		_, err := s.Commit(t.Context(), all[i], Changes{Emits: []Emit{{Event: 1}}})
 		require.NoError(t, err)
 	}

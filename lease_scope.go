@@ -53,20 +53,20 @@ func (c *cachedExecution) isFresh(clock Clock) bool {
 type leaseScopeKey struct{}
 
 // leaseScopeFor returns the lease scope in ctx if it belongs to this store and execution id, or else nil.
-func (s *Store) turnOn(ctx context.Context, id string) *leaseScope {
+func (s *Store) leaseScopeFor(ctx context.Context, id string) *leaseScope {
 	sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope)
 	if sc == nil || sc.store != s || sc.lease.ExecutionID != id {
 		return nil
 	}
 	if mongo.SessionFromContext(ctx) != nil { // the transaction may still abort, so its writes cannot be cached
-		sc.forget()
+		sc.invalidateCache()
 		return nil
 	}
 	return sc
 }
 
 // invalidateCache forces the relay and the next step to read the document. The receiver may be nil.
-func (sc *leaseScope) forget() {
+func (sc *leaseScope) invalidateCache() {
 	if sc == nil {
 		return
 	}
@@ -111,7 +111,7 @@ func (sc *leaseScope) latestDefinition() string {
 }
 
 // acksAllEvents reports whether the lease carries only a few events, and acks covers all of them.
-func (sc *leaseScope) consumes(acks document.Acks) bool {
+func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.hasOnlyFewEvents() {
 		return false
 	}
@@ -119,7 +119,7 @@ func (sc *leaseScope) consumes(acks document.Acks) bool {
 }
 
 // recordCommit caches the result of an applied commit for the next step and for the relay.
-func (sc *leaseScope) landed(h *Header, a *attempt, wokeRelay bool, took time.Duration) {
+func (sc *leaseScope) recordCommit(h *Header, a *attempt, wokeRelay bool, took time.Duration) {
 	if sc == nil {
 		return
 	}
@@ -127,7 +127,7 @@ func (sc *leaseScope) landed(h *Header, a *attempt, wokeRelay bool, took time.Du
 	defer sc.mu.Unlock()
 	sc.cached, sc.nextEvents = nil, nil
 	sc.version, sc.definition = h.Version, h.DefinitionID
-	if h.known.kept != nil && took <= maxCachedCommitLatency {
+	if h.cache.snapshot != nil && took <= maxCachedCommitLatency {
 		sc.cached = &cachedExecution{header: *h, systemTime: time.Now(), clockTime: sc.store.cfg.Clock.Now()}
 	}
 	for _, k := range a.Acks.Keys {
@@ -140,12 +140,12 @@ func (sc *leaseScope) landed(h *Header, a *attempt, wokeRelay bool, took time.Du
 	}
 	sc.armedTimer = sc.armedTimer || len(a.Timers) > 0
 	hasTimers := sc.armedTimer || !sc.lease.noTimers // a timer may have become due
-	if !a.ReplacesEvents() || hasTimers || len(a.Spawns) > 0 || len(a.Emits) > document.LeaseEntries {
+	if !a.ReplacesEvents() || hasTimers || len(a.Spawns) > 0 || len(a.Emits) > document.MaxLeaseEntries {
 		return
 	}
 	for i, e := range a.Emits {
-		entry := OutboxEntry{ExecutionID: a.ID, TargetID: e.Target, Seq: a.Firsts[document.Outbox] + int64(i), Event: e.Event, carried: a.Carried}
-		if !e.Text {
+		entry := OutboxEntry{ExecutionID: a.ID, TargetID: e.Target, Seq: a.FirstSeq[document.Outbox] + int64(i), Event: e.Event, carried: a.Carried}
+		if !e.IsJSON {
 			entry.codec = sc.store.cfg.Codec
 		}
 		sc.nextEvents = append(sc.nextEvents, entry)
@@ -155,7 +155,7 @@ func (sc *leaseScope) landed(h *Header, a *attempt, wokeRelay bool, took time.Du
 // loadCached fills exe from the previous commit under this lease, which saves a read, and clears the cache.
 // It reports false if there is no result newer than commitCacheTTL. If another writer has committed since,
 // the next commit conflicts.
-func (sc *leaseScope) recall(exe Execution) bool {
+func (sc *leaseScope) loadCached(exe Execution) bool {
 	h, err := headerOf(exe)
 	if sc == nil || err != nil {
 		return false
@@ -166,8 +166,8 @@ func (sc *leaseScope) recall(exe Execution) bool {
 	if sc.cached = nil; !cached.isFresh(sc.store.cfg.Clock) {
 		return false
 	}
-	codec.Clear(reflect.ValueOf(exe).Elem())
-	if err := decodeText(cached.header.known.kept.text, exe); err != nil {
+	codec.ZeroExceptLocks(reflect.ValueOf(exe).Elem())
+	if err := decodeText(cached.header.cache.snapshot.text, exe); err != nil {
 		return false
 	}
 	*h = cached.header

@@ -11,10 +11,10 @@ import (
 func TestCachedExecutionExpiresAfterFiveMilliseconds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		cached := &cachedExecution{systemTime: time.Now(), clockTime: stillClock{}.Now()}
+		cached := &cachedExecution{systemTime: time.Now(), clockTime: fixedClock{}.Now()}
 		time.Sleep(5 * time.Millisecond)
-		require.True(t, cached.isFresh(stillClock{}))
+		require.True(t, cached.isFresh(fixedClock{}))
 		time.Sleep(time.Nanosecond)
-		require.False(t, cached.isFresh(stillClock{}))
+		require.False(t, cached.isFresh(fixedClock{}))
 	})
 }

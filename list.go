@@ -69,7 +69,7 @@ const (
 //
 // Returns ErrInvalid if opts is invalid, or the cursor is malformed or belongs to another filter.
 func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
-	limit, err := validLimit("ListOptions.Limit", opts.Limit)
+	limit, err := resolveLimit("ListOptions.Limit", opts.Limit)
 	if err != nil {
 		return nil, err
 	}
@@ -80,7 +80,7 @@ func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 	if reason != "" {
 		return nil, invalid("ListOptions.Cursor", reason)
 	}
-	items, err := s.readRows(outside(ctx), opts, after, limit+1)
+	items, err := s.readRows(withoutSession(ctx), opts, after, limit+1)
 	if err != nil {
 		return nil, wrapErr("list", "", err)
 	}
@@ -114,7 +114,7 @@ func (s *Store) All(ctx context.Context, opts ListOptions) iter.Seq2[Summary, er
 	}
 }
 
-func validLimit(field string, limit int) (int, error) {
+func resolveLimit(field string, limit int) (int, error) {
 	if limit < 0 {
 		return 0, invalid(field, "must not be negative")
 	}
@@ -125,12 +125,12 @@ func (o ListOptions) validate() error {
 	for _, f := range []struct{ name, value string }{
 		{"ListOptions.DefinitionID", o.DefinitionID}, {"ListOptions.ParentID", o.ParentID}, {"ListOptions.IDPrefix", o.IDPrefix},
 	} {
-		if err := optionalText(f.name, f.value); err != nil {
+		if err := validateOptionalText(f.name, f.value); err != nil {
 			return err
 		}
 	}
 	for i, status := range o.Statuses {
-		if err := optionalText(fmt.Sprintf("ListOptions.Statuses[%d]", i), status); err != nil {
+		if err := validateOptionalText(fmt.Sprintf("ListOptions.Statuses[%d]", i), status); err != nil {
 			return err
 		}
 	}
@@ -165,7 +165,7 @@ func (s *Store) readRows(ctx context.Context, opts ListOptions, after string, wa
 	}
 	var items []Summary
 	for missing := want; ; missing = max(want-len(items), defaultLimit) { // after rows were filtered out, avoid many small queries
-		docs, err := s.find(ctx, listing.Rows(after, missing))
+		docs, err := s.find(ctx, listing.Query(after, missing))
 		if err != nil {
 			return nil, err
 		}
@@ -215,9 +215,9 @@ func (s *Store) reportDamage(err error) {
 // bounds the memory and the time of a scan, however large the documents are. If more is true, the page is
 // not empty and the query may have further results.
 func (s *Store) findPage(ctx context.Context, q document.Query) (page []bson.Raw, more bool, err error) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetLimit(int64(q.Limit)).SetBatchSize(rawbson.OneBatch)
+	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetLimit(int64(q.Limit)).SetBatchSize(rawbson.MaxBatchSize)
 	cursor, err := s.executions.Find(ctx, q.Filter, opts)
 	if err != nil {
 		return nil, false, err

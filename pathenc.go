@@ -58,7 +58,7 @@ var (
 
 // timerFieldNames returns the field names under which a timer may be stored: the store's own, then harel's if
 // it differs.
-func pathNames(path string) []string {
+func timerFieldNames(path string) []string {
 	names := []string{encodePath(path)}
 	if other := harelFieldName(path); other != "" {
 		names = append(names, other)

@@ -31,7 +31,7 @@ func (s *Store) Load(ctx context.Context, id string, exe Execution) error {
 	if err != nil {
 		return err
 	}
-	doc, err := s.read(ctx, "load", id, document.LoadFields)
+	doc, err := s.readFields(ctx, "load", id, document.LoadFields)
 	if err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (s *Store) Load(ctx context.Context, id string, exe Execution) error {
 // Returns ErrDamaged if the document cannot be read.
 // Returns ErrInvalid if exe is not a valid Execution or an ID is invalid.
 func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execution) (seen bool, err error) {
-	if err := validText("eventID", eventID); err != nil {
+	if err := validateText("eventID", eventID); err != nil {
 		return false, err
 	}
 	h, err := headerOf(exe)
@@ -59,12 +59,12 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 	}
 	fields, inSession := document.LoadFieldsFor(eventID), mongo.SessionFromContext(ctx) != nil
 	for {
-		doc, err := s.read(ctx, "load", id, fields)
+		doc, err := s.readFields(ctx, "load", id, fields)
 		if err != nil {
 			return false, err
 		}
 		if seen = document.HasHandled(doc); seen && !inSession {
-			found, err := s.touch(outside(ctx), document.Handled(id, eventID), id)
+			found, err := s.awaitDurable(withoutSession(ctx), document.HandledFilter(id, eventID), id)
 			if err != nil {
 				return false, wrapErr("confirm processed event of", id, err)
 			}
@@ -83,16 +83,16 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 // It returns false if the execution does not exist. It takes one round trip and joins any session in ctx.
 // Returns ErrInvalid if an ID is invalid.
 func (s *Store) IsProcessed(ctx context.Context, id, eventID string) (bool, error) {
-	if err := cmp.Or(validText("id", id), validText("eventID", eventID)); err != nil {
+	if err := cmp.Or(validateText("id", id), validateText("eventID", eventID)); err != nil {
 		return false, err
 	}
-	found, err := s.isThere(ctx, document.Handled(id, eventID))
+	found, err := s.exists(ctx, document.HandledFilter(id, eventID))
 	return found, wrapErr("read processed events of", id, err)
 }
 
 // readFields reads the given fields of an execution's document. op names the operation in errors.
-func (s *Store) read(ctx context.Context, op, id string, fields any) (bson.Raw, error) {
-	if err := validText("id", id); err != nil {
+func (s *Store) readFields(ctx context.Context, op, id string, fields any) (bson.Raw, error) {
+	if err := validateText("id", id); err != nil {
 		return nil, err
 	}
 	doc, err := s.findOne(ctx, document.ByID(id), fields)
@@ -114,24 +114,24 @@ func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Ra
 		return err
 	}
 	target := reflect.ValueOf(exe).Elem()
-	codec.Clear(target)
+	codec.ZeroExceptLocks(target)
 	if err := s.decodeSnapshot(data, text, exe); err != nil {
-		codec.Clear(target) // a partly decoded execution must not be committed
-		return undecodable(id, "data", exe, text && json.Valid(data), err)
+		codec.ZeroExceptLocks(target) // a partly decoded execution must not be committed
+		return newDecodeError(id, "data", exe, text && json.Valid(data), err)
 	}
-	k := documentCache{Known: r.Known(version), id: id}
-	if p := k.Stored; k.Current {
+	k := documentCache{KnownState: r.KnownState(version), id: id}
+	if p := k.Stored; k.StoredIsCurrent {
 		h.DefinitionID, h.ParentID, h.Status, h.Outcome, h.ActivePath = p.DefinitionID, p.ParentID, p.Status, p.Outcome, p.ActivePath
 	}
 	if s.usesJSON {
-		k.kept = &snapshotText{data}
+		k.snapshot = &snapshotText{data}
 	}
-	h.ID, h.Version, h.known = id, version, k
+	h.ID, h.Version, h.cache = id, version, k
 	if h.DefinitionID == "" {
 		h.DefinitionID = r.Text("definition_id")
 	}
 	if r.Damage != nil {
-		codec.Clear(target)
+		codec.ZeroExceptLocks(target)
 	}
 	return damageOf(r)
 }

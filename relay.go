@@ -123,11 +123,11 @@ type Relay struct {
 	store        *Store
 	handlers     Handlers
 	cfg          RelayConfig
-	retryPolicy  runner.Patience
+	retryPolicy  runner.RetryPolicy
 	log          *slog.Logger // rate-limited, for messages that can occur on every attempt
 	runner       *runner.Runner[*Lease]
 	finisher     leaseFinisher
-	positions    struct{ all, firstAttempts queuePlace }
+	positions    struct{ all, firstAttempts queuePosition }
 	delivered    atomic.Int64  // number of entries delivered so far
 	notifiedPoll time.Duration // poll interval while notifications from other processes are received
 }
@@ -155,12 +155,12 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 	}
 	r := &Relay{
 		store: s, handlers: h, cfg: cfg, notifiedPoll: notifiedPoll,
-		retryPolicy: runner.NewPatience(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), log: texts.Seldom(s.cfg.Logger),
+		retryPolicy: runner.NewRetryPolicy(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), log: texts.RateLimited(s.cfg.Logger),
 	}
 	r.finisher.init(s)
 	r.runner = runner.New[*Lease](relaySource{r}, runner.Config{
 		Workers: cfg.Workers, Batch: cfg.Batch, PollEvery: cfg.PollEvery, LeaseFor: cfg.LeaseFor, StopTimeout: cfg.StopTimeout,
-		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.suspects, Lost: ErrLeaseLost, Logger: s.cfg.Logger, Rest: r.idleSleepDuration,
+		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.suspects, ErrLost: ErrLeaseLost, Logger: s.cfg.Logger, IdleDelay: r.idleSleepDuration,
 	})
 	return r, nil
 }
@@ -208,19 +208,19 @@ const (
 // Returns ErrInvalid if the relay is already running, ctx has an open transaction, or Config.Clock is outside
 // the years 1 to 9999.
 func (r *Relay) Run(ctx context.Context) error {
-	ctx, err := refuseTransaction(ctx)
+	ctx, err := rejectTransaction(ctx)
 	if err != nil {
 		return err
 	}
-	if _, err := r.store.soundNow(); err != nil { // an out-of-range clock would fail every claim
+	if _, err := r.store.validNow(); err != nil { // an out-of-range clock would fail every claim
 		return err
 	}
 	r.warnMissingIndexes(ctx)
-	r.store.lookAtSettings(outside(ctx))
+	r.store.checkSettings(withoutSession(ctx))
 	unregister := r.store.relays.add(r)
 	defer unregister()
 	defer context.AfterFunc(ctx, unregister)() // commits must not wake a relay that is stopping
-	defer r.store.bell.Listen(ctx, runner.StopLimit(r.cfg.StopTimeout), r.onNotification)()
+	defer r.store.notifier.Listen(ctx, runner.StopLimit(r.cfg.StopTimeout), r.onNotification)()
 	return translateRunningError(r.runner.Run(ctx))
 }
 
@@ -232,7 +232,7 @@ func (r *Relay) Run(ctx context.Context) error {
 // of ctx or of a claim. A claim's error is a timeout if due executions could not be claimed for
 // Config.OpTimeout, for example because open transactions have locked them.
 func (r *Relay) Drain(ctx context.Context) (int, error) {
-	ctx, err := refuseTransaction(ctx)
+	ctx, err := rejectTransaction(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -265,9 +265,9 @@ func translateRunningError(err error) error {
 
 // warnMissingIndexes logs a warning if Setup's indexes are missing. The relay works without them, but slowly.
 func (r *Relay) warnMissingIndexes(ctx context.Context) {
-	opCtx, cancel := r.store.bounded(outside(ctx))
+	opCtx, cancel := r.store.withOpTimeout(withoutSession(ctx))
 	defer cancel()
-	if missing := indexes.MissingNames(opCtx, r.store.executions.Collection, r.store.indexes()); len(missing) > 0 {
+	if missing := indexes.MissingNames(opCtx, r.store.executions.Collection, r.store.requiredIndexes()); len(missing) > 0 {
 		r.store.cfg.Logger.Warn("mongostore: indexes are missing, so queries scan the collection: call Store.Setup",
 			"collection", r.store.executions.Name(), "missing", missing)
 	}
@@ -318,7 +318,7 @@ const (
 // wakeForCommit schedules a relay wakeup for when the commit's entries are due, and reports whether a relay
 // in this process was woken immediately. In a caller's transaction the wakeup is delayed, because the entries
 // are not visible yet and the store cannot know when they will be.
-func (s *Store) wakeFor(a *attempt, inTransaction bool) (immediate bool) {
+func (s *Store) wakeForCommit(a *attempt, inTransaction bool) (immediate bool) {
 	due, hasEntries := s.rules.DueAt(&a.Commit)
 	if inTransaction {
 		due = max(due, s.now()+transactionDelaySeconds)
@@ -351,7 +351,7 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 		}
 	}
 	if soon {
-		s.bell.Ring(due)
+		s.notifier.Notify(due)
 	}
 	return immediate
 }
@@ -390,7 +390,7 @@ func (r *Relay) onNotification(due float64) {
 func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) time.Duration {
 	now := r.store.now()
 	first, err := r.nextDueAt(ctx, math.Inf(-1))
-	if err == nil && first > now && r.store.bell.Hears() {
+	if err == nil && first > now && r.store.notifier.IsListening() {
 		interval = r.notifiedPoll
 	}
 	if err == nil && first <= now {
@@ -404,7 +404,7 @@ func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) t
 
 // nextDueAt returns the earliest due_at of the relay's executions that is later than after, or +Inf.
 func (r *Relay) nextDueAt(ctx context.Context, after float64) (float64, error) {
-	docs, err := r.store.find(ctx, document.NextDue(after, r.cfg.Definitions))
+	docs, err := r.store.find(ctx, document.NextDueQuery(after, r.cfg.Definitions))
 	if err != nil || len(docs) == 0 {
 		return math.Inf(1), err
 	}

@@ -120,7 +120,7 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 		return index == l.numEntries()-1 || r.ackEarly(sc, d, p)
 	case ctx.Err() != nil:
 		r.releaseInterrupted(sc, p.handled)
-	case isPermanent(e, err) || r.retryPolicy.GivesUp(attempts, r.failingFor(l, index)):
+	case isPermanent(e, err) || r.retryPolicy.ShouldDeadLetter(attempts, r.failingFor(l, index)):
 		return r.bury(sc, failedAttempt{d, err, took}, p)
 	default:
 		r.retry(sc, failedAttempt{d, err, took}, p.handled)
@@ -145,7 +145,7 @@ func (r *Relay) prepareAttempt(sc *leaseScope, p *leaseProgress) bool {
 }
 
 func (s *Store) markStarted(ctx context.Context, l *Lease) error {
-	matched, err := s.updateTwice(ctx, document.HeldBy(l.ExecutionID, l.Token), document.Started)
+	matched, err := s.updateWithRetry(ctx, document.HeldBy(l.ExecutionID, l.Token), document.MarkStartedUpdate)
 	if err == nil && matched == 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
 	}
@@ -161,10 +161,10 @@ func (r *Relay) runAttempt(ctx context.Context, sc *leaseScope, e Entry, handled
 		defer cancel()
 	}
 	id, handled := e.EntryID(), slices.Clone(handled)
-	defer sc.job.Attempt(id, func(ctx context.Context, since time.Time) error {
+	defer sc.job.BeginAttempt(id, func(ctx context.Context, since time.Time) error {
 		return r.store.markLongRunning(ctx, sc.lease, sc.withoutRemoved(handled), since)
 	})()
-	return runner.Handle(r.log, id, func() error { return r.callHandler(ctx, e) })
+	return runner.CallHandler(r.log, id, func() error { return r.callHandler(ctx, e) })
 }
 
 // continueLease returns a scope for the entries that handlers have committed to the leased execution,
@@ -175,7 +175,7 @@ func (r *Relay) continueLease(sc *leaseScope, handled []document.Key) *leaseScop
 	if sc.continuations == maxContinuations || r.isOutOfTime(sc) || l.Attempt > 1 || l.afterCrash || l.split || !sc.job.MayStart() {
 		return nil
 	}
-	wakeups := r.runner.Rewoken(l.ExecutionID)
+	wakeups := r.runner.TakeWakeCount(l.ExecutionID)
 	if wakeups == 0 {
 		return nil
 	}
@@ -196,12 +196,12 @@ func (r *Relay) continueLease(sc *leaseScope, handled []document.Key) *leaseScop
 // continue, for example because a handled entry is still pending.
 func (r *Relay) readNextLease(ctx context.Context, sc *leaseScope, handled []document.Key) *Lease {
 	now := r.store.now()
-	docs, err := r.store.readDurable(ctx, document.Undisturbed(sc.lease.ExecutionID, sc.lease.Token), sc.durableVersion())
-	if err != nil || len(docs) != 1 || document.StillOwes(docs[0], handled) {
+	docs, err := r.store.readDurable(ctx, document.IntactLeaseQuery(sc.lease.ExecutionID, sc.lease.Token), sc.durableVersion())
+	if err != nil || len(docs) != 1 || document.HasAnyPending(docs[0], handled) {
 		return nil
 	}
-	next, malformed := r.store.lease(sc.lease.ExecutionID, docs[0], now)
-	if len(malformed) > 0 || next.numEntries() == 0 || document.AckedTimerPaths(docs[0], keysOf(next.entries())) {
+	next, malformed := r.store.readLease(sc.lease.ExecutionID, docs[0], now)
+	if len(malformed) > 0 || next.numEntries() == 0 || document.HasAckedTimerPath(docs[0], keysOf(next.entries())) {
 		return nil // a timer that was re-armed after its ack can be acked only under a new lease
 	}
 	return next
@@ -230,14 +230,14 @@ func (r *Relay) callHandler(ctx context.Context, e Entry) error {
 
 func isPermanent(e Entry, err error) bool {
 	_, isSpawn := e.(SpawnEntry)
-	return runner.IsPermanent(err) || isSpawn && errors.Is(err, ErrExists) && !runner.WantsPause(err)
+	return runner.IsPermanent(err) || isSpawn && errors.Is(err, ErrExists) && !runner.HasRetryAfter(err)
 }
 
 // ackEarly acks one entry and keeps the lease, if there was a crash or attempts count against the first
 // entry, so that a later entry's crash cannot count against this one. It reports whether to continue.
 func (r *Relay) ackEarly(sc *leaseScope, d delivery, p *leaseProgress) (ok bool) {
 	l := sc.lease
-	if !l.afterCrash && r.retryPolicy.Counted(l.countedAttempts(), l.crashes) == 0 || len(p.handled) == 0 || !sc.job.MayStart() {
+	if !l.afterCrash && r.retryPolicy.CountedAttempts(l.countedAttempts(), l.crashes) == 0 || len(p.handled) == 0 || !sc.job.MayStart() {
 		return true
 	}
 	ok = r.writeOrAbandon(sc, func(ctx context.Context) error {
@@ -254,7 +254,7 @@ func (r *Relay) ackEarly(sc *leaseScope, d delivery, p *leaseProgress) (ok bool)
 func (r *Relay) bury(sc *leaseScope, f failedAttempt, p *leaseProgress) (ok bool) {
 	return r.writeOrAbandon(sc, func(ctx context.Context) error {
 		err := r.store.bury(ctx, f.entryKey, f.err, true)
-		if isFull(err) {
+		if isDocumentFull(err) {
 			p.unburied = cmp.Or(p.unburied, &f)
 			return nil
 		}
@@ -293,13 +293,13 @@ func (r *Relay) complete(sc *leaseScope, handled []document.Key) {
 // index of the first entry that was not attempted.
 func (r *Relay) yield(sc *leaseScope, handled []document.Key, next int) {
 	rest := keysOf(sc.lease.entries()[next:])
-	outcome := leaseOutcome{acked: handled, lease: document.Yielded(r.store.now(), next, rest), compactLease: document.NoLease}
+	outcome := leaseOutcome{acked: handled, lease: document.YieldedLease(r.store.now(), next, rest), compactLease: document.NoLease}
 	r.finishAsync(sc, outcome, func() { r.runner.Wake(sc.lease.ExecutionID) })
 }
 
 // retry finishes the lease with a backoff, which delays the failed entry and the entries behind it.
 func (r *Relay) retry(sc *leaseScope, f failedAttempt, handled []document.Key) {
-	after := r.retryPolicy.Pause(r.log, f.attempt, f.err)
+	after := r.retryPolicy.Delay(r.log, f.attempt, f.err)
 	makeOutcome := retryOutcome
 	if r.timersPassBackoff() && f.Kind != document.Timers && !sc.lease.compact { // a compact lease cannot be split, so the event would be retried at once
 		makeOutcome = passableRetryOutcome
@@ -317,12 +317,12 @@ func (r *Relay) releaseInterrupted(sc *leaseScope, handled []document.Key) {
 	if sc.job.Lost() {
 		r.reportLeaseLost(sc.lease, ErrLeaseLost)
 	}
-	r.finisher.finish(sc.job.Cleanup(), sc.lease, releaseOutcome(r.store.rulesFor(sc.lease), r.store.now(), handled), func(error) { sc.job.DoneButDue() })
+	r.finisher.finish(sc.job.CleanupContext(), sc.lease, releaseOutcome(r.store.rulesFor(sc.lease), r.store.now(), handled), func(error) { sc.job.DoneButDue() })
 }
 
 // finishAsync finishes the lease in the background, and calls onSuccess if that succeeds.
 func (r *Relay) finishAsync(sc *leaseScope, outcome leaseOutcome, onSuccess func()) {
-	r.finisher.finish(sc.job.Cleanup(), sc.lease, outcome, func(err error) {
+	r.finisher.finish(sc.job.CleanupContext(), sc.lease, outcome, func(err error) {
 		defer sc.job.Done()
 		if err != nil {
 			r.reportLeaseLost(sc.lease, err)
@@ -364,7 +364,7 @@ func (r *Relay) observeDelivery(what string, d delivery, took time.Duration, err
 // callObserver passes event to RelayConfig.Observe, and logs a panic in that user code instead of crashing.
 func (r *Relay) callObserver(event RelayEvent) {
 	if r.cfg.Observe != nil {
-		runner.Guarded(r.log, "RelayConfig.Observe", func() { r.cfg.Observe(event) })
+		runner.CallGuarded(r.log, "RelayConfig.Observe", func() { r.cfg.Observe(event) })
 	}
 }
 
@@ -375,11 +375,11 @@ func (r *Relay) callObserver(event RelayEvent) {
 // The marker lasts as long as the lease, so after the attempt the caller must finish the lease rather than
 // start another entry. Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease.
 func (s *Store) markLongRunning(ctx context.Context, l *Lease, handled []document.Key, since time.Time) error {
-	ctx, cancel := s.bounded(outside(ctx))
+	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
 	held, began := document.HeldBy(l.ExecutionID, l.Token), document.Seconds(since)
 	res, err := s.executions.UpdateOne(ctx, held, document.MarkLongRunning(handled, began, false))
-	if isFull(err) {
+	if isDocumentFull(err) {
 		res, err = s.executions.UpdateOne(ctx, held, document.MarkLongRunning(handled, began, true))
 	}
 	if err == nil && res.MatchedCount == 0 {

@@ -67,7 +67,7 @@ func TestOnlyDurableEventsAreDelivered(t *testing.T) {
 		store, err := mongostore.New(node.Client(), j.cfg)
 		require.NoError(t, err)
 		durable := make(chan bool, 1)
-		runRelay(t, eventRelay(t, store, func(ctx context.Context, e mongostore.OutboxEntry) error {
+		runRelay(t, newEventRelay(t, store, func(ctx context.Context, e mongostore.OutboxEntry) error {
 			switch string(e.Event) {
 			case `"first"`:
 				defer j.emitUnjournaled(t)

@@ -18,7 +18,7 @@ import (
 // leasedExecution is a fixture: the execution "x" under a one-hour lease. It is also its store's Clock.
 type leasedExecution struct {
 	store   *Store
-	exe     *fuzzed
+	exe     *fuzzExecution
 	lease   *Lease
 	began   time.Time
 	elapsed atomic.Int64
@@ -28,7 +28,7 @@ func (h *leasedExecution) Now() time.Time { return h.began.Add(time.Duration(h.e
 
 func newLeasedExecution(t *testing.T, events int) *leasedExecution {
 	t.Helper()
-	h := &leasedExecution{exe: &fuzzed{Header: Header{ID: "x"}}, began: time.Unix(1_800_000_000, 0).UTC()}
+	h := &leasedExecution{exe: &fuzzExecution{Header: Header{ID: "x"}}, began: time.Unix(1_800_000_000, 0).UTC()}
 	client, database := mongotest.Standalone(t).Database(t)
 	var err error
 	h.store, err = New(client, Config{Database: database, Clock: h})

@@ -14,9 +14,9 @@ import (
 // relaySource adapts a Relay to the runner.Source interface.
 type relaySource struct{ *Relay }
 
-func (r relaySource) claimTerms() (document.Terms, error) {
+func (r relaySource) claimTerms() (document.ClaimParams, error) {
 	until, err := r.store.leaseEnd("RelayConfig.LeaseFor", r.cfg.LeaseFor)
-	return document.Terms{Until: until, Definitions: r.cfg.Definitions, Relay: true, TimersPass: r.timersPassBackoff()}, err
+	return document.ClaimParams{Until: until, Definitions: r.cfg.Definitions, Relay: true, TimersPass: r.timersPassBackoff()}, err
 }
 
 func (r relaySource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
@@ -28,7 +28,7 @@ func (r relaySource) Claim(ctx context.Context, d runner.Demand) (leases []*Leas
 	if c.terms, err = r.claimTerms(); err != nil {
 		return nil, false, err
 	}
-	leases, err = r.store.claimWithRetry(outside(ctx), c)
+	leases, err = r.store.claimWithRetry(withoutSession(ctx), c)
 	for _, l := range leases {
 		r.reportClaimed(l)
 	}
@@ -41,7 +41,7 @@ func (r relaySource) ClaimOne(ctx context.Context, id string, d runner.Demand) (
 		return nil, err
 	}
 	terms.Queued = d.Idle == 0
-	l, err := r.store.claimOne(outside(ctx), id, terms)
+	l, err := r.store.claimOne(withoutSession(ctx), id, terms)
 	if err != nil || l == nil {
 		return nil, wrapErr("claim", id, err)
 	}
@@ -97,7 +97,7 @@ func (r relaySource) Describe(l *Lease) runner.Item {
 	return item
 }
 
-func (r relaySource) Notify() { r.store.bell.Ring(r.store.now()) }
+func (r relaySource) Notify() { r.store.notifier.Notify(r.store.now()) }
 
 // PassedEntries returns the pending spawns and events that a timer has passed, given the ctx of the timer's
 // handler; see RelayConfig.TimersPassBackoff. They are in delivery order, at most 100 of each kind: the first
@@ -122,7 +122,7 @@ func (l *Lease) mayBeSplit() bool { return l.split || l.numEntries() == 0 }
 // rulesFor returns the document rules that build the update to finish l.
 func (s *Store) rulesFor(l *Lease) *document.Rules {
 	if l.mayBeSplit() {
-		return s.rules.Passing()
+		return s.rules.WithSplitLeases()
 	}
 	return &s.rules
 }
@@ -142,7 +142,7 @@ func (s *Store) validateDefinition(field, id string) error {
 	if id != "" && !s.cfg.ClaimByDefinition {
 		return invalid(field, reasonNeedsDefinitionIndex)
 	}
-	return optionalText(field, id)
+	return validateOptionalText(field, id)
 }
 
 // validateDefinitions validates a filter on several definition IDs, and returns a copy of the list.
@@ -156,18 +156,18 @@ func (s *Store) validateDefinitions(field string, definitions []string) ([]strin
 		return nil, invalid(field, fmt.Sprintf("must have at most %d definitions", maxDefinitions))
 	}
 	for i, id := range definitions {
-		if err := optionalText("", id); err != nil {
-			return nil, atIndex(field, i, err)
+		if err := validateOptionalText("", id); err != nil {
+			return nil, prefixFieldIndex(field, i, err)
 		}
 	}
 	return slices.Clone(definitions), nil
 }
 
-func (s *Store) indexes() []indexes.Spec {
+func (s *Store) requiredIndexes() []indexes.Spec {
 	if !s.cfg.ClaimByDefinition {
 		return indexes.Executions
 	}
-	return append(slices.Clip(indexes.Executions), indexes.Spec{Name: "definition_due_at", Keys: document.ByDefinition, Only: "due_at"})
+	return append(slices.Clip(indexes.Executions), indexes.Spec{Name: "definition_due_at", Keys: document.DefinitionDueIndex, PartialField: "due_at"})
 }
 
 // DefinitionID returns the Header.DefinitionID of the execution whose entry is being delivered, given the ctx

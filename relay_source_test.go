@@ -15,7 +15,7 @@ import (
 func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
-	s, err := New(client, Config{Database: database, Clock: stillClock{}, RelayKinds: KindOutbox | KindTimer})
+	s, err := New(client, Config{Database: database, Clock: fixedClock{}, RelayKinds: KindOutbox | KindTimer})
 	require.NoError(t, err)
 	r, err := s.NewRelay(Handlers{
 		Outbox: func(context.Context, OutboxEntry) error { return RetryAfter(time.Hour, errors.New("down")) },
@@ -27,7 +27,7 @@ func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 	require.NoError(t, err)
 	_, err = r.Drain(t.Context())
 	require.NoError(t, err)
-	_, err = s.Commit(t.Context(), exe, Changes{Timers: []TimerOp{{Path: "late", FireAt: stillClock{}.Now()}}})
+	_, err = s.Commit(t.Context(), exe, Changes{Timers: []TimerOp{{Path: "late", FireAt: fixedClock{}.Now()}}})
 	require.NoError(t, err)
 
 	leases, _, err := relaySource{r}.Claim(t.Context(), runner.Demand{Limit: 1, Idle: 1, FirstAttempts: true})

@@ -36,7 +36,7 @@ import (
 // keys and filter, of a required index but differs from it; or if a collection has a collation that does not
 // compare IDs bytewise.
 func (s *Store) Setup(ctx context.Context) error {
-	ctx, err := refuseTransaction(ctx)
+	ctx, err := rejectTransaction(ctx)
 	if err != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func (s *Store) Setup(ctx context.Context) error {
 			return wrapSetupErr(coll, err)
 		}
 	}
-	if err := indexes.Create(ctx, s.bounded, s.executions.Collection, s.indexes()); err != nil {
+	if err := indexes.Create(ctx, s.withOpTimeout, s.executions.Collection, s.requiredIndexes()); err != nil {
 		return wrapSetupErr(s.executions.Collection, err)
 	}
 	s.recordSettings(ctx)
@@ -55,7 +55,7 @@ func (s *Store) Setup(ctx context.Context) error {
 
 // wrapSetupErr converts an index mismatch to a *ValidationError, and wraps any other error.
 func wrapSetupErr(coll *mongo.Collection, err error) error {
-	var m *indexes.Mismatch
+	var m *indexes.MismatchError
 	if errors.As(err, &m) {
 		return &ValidationError{Field: m.Name, Reason: m.Reason, cause: m.Unwrap()}
 	}
@@ -63,7 +63,7 @@ func wrapSetupErr(coll *mongo.Collection, err error) error {
 }
 
 func (s *Store) createCollection(ctx context.Context, coll *mongo.Collection) error {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	return indexes.CreateCollection(ctx, coll)
 }
@@ -71,9 +71,9 @@ func (s *Store) createCollection(ctx context.Context, coll *mongo.Collection) er
 // createNotifierCollection creates the bell collection. A failure is only logged, because relays can poll
 // instead.
 func (s *Store) createNotifierCollection(ctx context.Context) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	if err := s.bell.Make(ctx); err != nil {
+	if err := s.notifier.CreateCollection(ctx); err != nil {
 		s.cfg.Logger.Info("mongostore: failed to create the notification collection; relays will poll", "error", err)
 	}
 }
@@ -120,7 +120,7 @@ func (s *Store) sharedSettings() bson.D {
 // recordSettings stores the shared settings and compares them with the previous ones. It also keeps the last
 // ten, so that cmd/mongostore can detect processes that alternate between different settings.
 func (s *Store) recordSettings(ctx context.Context) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	own := s.sharedSettings()
 	last := bson.D{{Key: "$each", Value: bson.A{append(own[:len(own):len(own)], bson.E{Key: "at", Value: s.now()})}}, {Key: "$slice", Value: -10}}
@@ -132,8 +132,8 @@ func (s *Store) recordSettings(ctx context.Context) {
 }
 
 // checkSettings compares the store's settings with those that Setup recorded.
-func (s *Store) lookAtSettings(ctx context.Context) {
-	ctx, cancel := s.bounded(ctx)
+func (s *Store) checkSettings(ctx context.Context) {
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	if stored, err := s.counters.FindOne(ctx, document.ByID(settingsID)).Raw(); err == nil {
 		s.compareSettings(stored)
@@ -143,11 +143,11 @@ func (s *Store) lookAtSettings(ctx context.Context) {
 // compareSettings logs a warning if a stored setting differs. It ignores settings that another release did
 // not store.
 func (s *Store) compareSettings(stored bson.Raw) {
-	own := rawbson.Must(s.sharedSettings())
+	own := rawbson.MustMarshal(s.sharedSettings())
 	var differs []string
 	for e := range rawbson.Elements(own) {
 		storedValue := stored.Lookup(e.Key())
-		if !rawbson.Missing(storedValue) && !storedValue.Equal(e.Value()) {
+		if !rawbson.IsMissing(storedValue) && !storedValue.Equal(e.Value()) {
 			differs = append(differs, fmt.Sprintf("%s is %s here but stored as %s", e.Key(), e.Value(), storedValue))
 		}
 	}
@@ -170,16 +170,16 @@ const adoptBatchSize = 200
 // Call it periodically while harel writes to the database, and once after it has stopped.
 // Returns ErrInvalid if ctx has an open transaction.
 func (s *Store) Adopt(ctx context.Context) (int64, error) {
-	ctx, err := refuseTransaction(ctx)
+	ctx, err := rejectTransaction(ctx)
 	if err != nil {
 		return 0, err
 	}
-	if _, err := s.soundNow(); err != nil { // the current time is stored in documents
+	if _, err := s.validNow(); err != nil { // the current time is stored in documents
 		return 0, err
 	}
 	var changed int64
 	for after := ""; ; {
-		docs, _, err := s.findPage(ctx, document.Adoptees(after, adoptBatchSize))
+		docs, _, err := s.findPage(ctx, document.AdoptQuery(after, adoptBatchSize))
 		if err != nil {
 			return changed, wrapErr("adopt", "", err)
 		}
@@ -203,7 +203,7 @@ func (s *Store) adoptBatch(ctx context.Context, docs []bson.Raw) (changed int64,
 		filter, update := s.rules.Adopt(doc, s.now())
 		writes = append(writes, mongo.NewUpdateOneModel().SetFilter(filter).SetUpdate(update))
 	}
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	res, err := s.executions.BulkWrite(ctx, writes, options.BulkWrite().SetOrdered(false))
 	if res != nil {
@@ -225,11 +225,11 @@ func (s *Store) reportUnreadable(doc bson.Raw) {
 	for _, entry := range r.Documents("spawns") {
 		readSpawnEntry(r, entry)
 	}
-	r.Armed()
+	r.Timers()
 	if doc.Lookup("data").Type != 0 {
 		if data, text := r.Snapshot(); text {
 			if _, err := document.RowOf(data); err != nil {
-				r.Damaged("data", "is not a valid JSON snapshot")
+				r.SetDamage("data", "is not a valid JSON snapshot")
 			}
 		}
 	}

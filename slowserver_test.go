@@ -54,7 +54,7 @@ func commitEvents(t *testing.T, store *mongostore.Store, n int) {
 }
 
 // newEventRelay returns a relay with default settings that delivers events to handle.
-func eventRelay(t *testing.T, store *mongostore.Store, handle func(context.Context, mongostore.OutboxEntry) error) *mongostore.Relay {
+func newEventRelay(t *testing.T, store *mongostore.Store, handle func(context.Context, mongostore.OutboxEntry) error) *mongostore.Relay {
 	t.Helper()
 	relay, err := store.NewRelay(mongostore.Handlers{
 		Outbox: handle,
@@ -76,14 +76,14 @@ func acceptEvent(context.Context, mongostore.OutboxEntry) error { return nil }
 
 func testSlowDrain(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
 	commitEvents(t, fast, 3)
-	n, err := eventRelay(t, slow, acceptEvent).Drain(t.Context())
+	n, err := newEventRelay(t, slow, acceptEvent).Drain(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, 3, n)
 }
 
 func testSlowRun(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
 	commitEvents(t, fast, 3)
-	runRelay(t, eventRelay(t, slow, acceptEvent))
+	runRelay(t, newEventRelay(t, slow, acceptEvent))
 	require.Eventually(t, func() bool {
 		stats, err := fast.Stats(t.Context())
 		return err == nil && stats.Pending == 0
@@ -126,7 +126,7 @@ func TestClaimTimeoutReturnsError(t *testing.T) {
 	require.NoError(t, err)
 	_, err = store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.True(t, mongo.IsTimeout(err), "Claim: %v", err)
-	_, err = eventRelay(t, store, acceptEvent).Drain(t.Context())
+	_, err = newEventRelay(t, store, acceptEvent).Drain(t.Context())
 	require.True(t, mongo.IsTimeout(err), "Drain: %v", err)
 }
 
@@ -153,7 +153,7 @@ func TestClaimAdaptsToSlowWrites(t *testing.T) {
 			})
 			store, err := mongostore.New(server.Client(t, mongotest.Through(proxy)), mongostore.Config{Database: database, OpTimeout: 20 * time.Second})
 			require.NoError(t, err)
-			n, err := eventRelay(t, store, func(_ context.Context, e mongostore.OutboxEntry) error {
+			n, err := newEventRelay(t, store, func(_ context.Context, e mongostore.OutboxEntry) error {
 				assert.Equal(t, 1, e.Attempt)
 				return nil
 			}).Drain(t.Context())

@@ -80,7 +80,7 @@ func (s *Store) checkJSON(id, field string, text []byte, v any) error {
 	switch reason := codec.JSONTextProblem(text, v); reason {
 	case "":
 		return nil
-	case codec.HalfSurrogate:
+	case codec.LoneSurrogateReason:
 		return s.rejectIfStrict(id, &ValidationError{Field: field, Reason: reason})
 	default:
 		return invalid(field, reason)
@@ -92,7 +92,7 @@ func (s *Store) rejectIfStrict(id string, problem *ValidationError) error {
 	if s.cfg.StrictJSON {
 		return problem
 	}
-	s.seldom.Warn("mongostore: committing JSON that some readers cannot load; set Config.StrictJSON to reject it",
+	s.rateLimitedLog.Warn("mongostore: committing JSON that some readers cannot load; set Config.StrictJSON to reject it",
 		"execution", id, "field", strings.TrimPrefix(problem.Field, "."), "reason", problem.Reason)
 	return nil
 }
@@ -155,17 +155,17 @@ type snapshotText struct{ text []byte }
 // cachedSnapshot returns the stored snapshot of h's current version, or nil if it is not cached. That version
 // may be 0, at which another writer may have stored an execution.
 func (h *Header) cachedSnapshot() *snapshotText {
-	if h.known.Version != h.Version || h.known.id != h.ID {
+	if h.cache.Version != h.Version || h.cache.id != h.ID {
 		return nil
 	}
-	return h.known.kept
+	return h.cache.snapshot
 }
 
 // loadCache reads the document state for a value that was not loaded from the store. The state is cached
 // before the write, so that a repeated commit is not merged with its own result. A missing or damaged
 // document, or another version, is left for the update to detect.
 func (s *Store) loadCache(ctx context.Context, h *Header) error {
-	doc, err := s.read(ctx, "commit", h.ID, document.LoadFields)
+	doc, err := s.readFields(ctx, "commit", h.ID, document.LoadFields)
 	if errors.Is(err, ErrNotFound) {
 		return nil
 	}
@@ -175,11 +175,11 @@ func (s *Store) loadCache(ctx context.Context, h *Header) error {
 	r := document.Read(h.ID, doc)
 	version := r.Version()
 	data, _ := r.Snapshot()
-	k := r.Known(version)
+	k := r.KnownState(version)
 	if r.Damage != nil || version != h.Version || !json.Valid(data) {
 		return nil
 	}
-	h.known = documentCache{Known: k, id: h.ID, unresolved: h.known.unresolved, kept: &snapshotText{data}}
+	h.cache = documentCache{KnownState: k, id: h.ID, unresolved: h.cache.unresolved, snapshot: &snapshotText{data}}
 	return nil
 }
 
@@ -196,7 +196,7 @@ var headerKeys = func() (keys []string) {
 // checkLoadable returns an error if text, the JSON of exe, cannot be decoded back into exe's type.
 func checkLoadable(exe Execution, text []byte) *ValidationError {
 	v := reflect.ValueOf(exe).Elem()
-	if canHoldExecution(exe, text) && !codec.WritesOneWay(v) {
+	if canHoldExecution(exe, text) && !codec.MayFailToDecode(v) {
 		return nil
 	}
 	decoded := reflect.New(v.Type()).Interface().(Execution)
@@ -233,7 +233,7 @@ func canHoldExecution(exe Execution, text []byte) bool {
 
 // newDecodeError returns the error for a stored field that cannot be decoded into v. If the data is
 // well-formed, the message blames the Go type and not the document.
-func undecodable(id, field string, v any, wellFormed bool, err error) *DamagedError {
+func newDecodeError(id, field string, v any, wellFormed bool, err error) *DamagedError {
 	e := &DamagedError{ExecutionID: id, Field: field, Reason: "cannot be decoded: " + err.Error(), cause: err}
 	if errors.Is(err, errNotJSONObject) {
 		e.Reason = err.Error()
@@ -244,7 +244,7 @@ func undecodable(id, field string, v any, wellFormed bool, err error) *DamagedEr
 }
 
 // withSeq prefixes the reason with the sequence number of the affected entry.
-func (e *DamagedError) ofSeq(seq int64) *DamagedError {
+func (e *DamagedError) withSeq(seq int64) *DamagedError {
 	e.Reason = "seq " + strconv.FormatInt(seq, 10) + ": " + e.Reason
 	return e
 }

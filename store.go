@@ -36,21 +36,21 @@ type Store struct {
 	executions *mongox.DurableCollection
 	counters   *mongox.DurableCollection
 
-	rules        document.Rules
-	usesJSON     bool                // true if snapshots and events are stored as JSON text
-	updates      *groupcommit.Group  // batches concurrent commits into one command
-	seqAllocator *sequence.Allocator // allocates sequence numbers for events and spawns
-	relays       relaySet            // the relays running on this store
-	bell         *notify.Notifier    // wakes relays in other processes
-	pending      [3]sweep            // sweep state, indexed by document.Kind
-	claims       queuePlace          // queue position of Claim calls without a definition filter
-	suspects     runner.Suspects     // suspected poison messages, shared by the relays
-	seldom       *slog.Logger        // for warnings that could occur on every commit
+	rules          document.Rules
+	usesJSON       bool                // true if snapshots and events are stored as JSON text
+	updates        *groupcommit.Group  // batches concurrent commits into one command
+	seqAllocator   *sequence.Allocator // allocates sequence numbers for events and spawns
+	relays         relaySet            // the relays running on this store
+	notifier       *notify.Notifier    // wakes relays in other processes
+	sweeps         [3]sweepEstimate    // sweep state, indexed by document.Kind
+	claimPosition  queuePosition       // queue position of Claim calls without a definition filter
+	suspects       runner.Suspects     // suspected poison messages, shared by the relays
+	rateLimitedLog *slog.Logger        // for warnings that could occur on every commit
 
-	writeLatency atomic.Int64              // duration of the latest claim write, in nanoseconds
-	longerTry    atomic.Pointer[time.Time] // when a claim last tried a longer timeout
-	late         lateLeases
-	locked       lockedExecutions
+	writeLatency    atomic.Int64              // duration of the latest claim write, in nanoseconds
+	longerTimeoutAt atomic.Pointer[time.Time] // when a claim last tried a longer timeout
+	late            lateLeases
+	locked          lockedExecutions
 }
 
 // New returns a Store that uses client. It does no network I/O, and the zero Config is valid. The store
@@ -72,12 +72,12 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	journaled := mongox.NewDurableDatabase(db, cfg.WriteConcern)
 	s := &Store{
 		cfg: cfg, client: client, executions: journaled.Collection(cfg.Prefix + "executions"), counters: journaled.Collection(cfg.Prefix + "counters"),
-		rules: cfg.documentRules(), seldom: texts.Seldom(cfg.Logger),
+		rules: cfg.documentRules(), rateLimitedLog: texts.RateLimited(cfg.Logger),
 	}
 	_, s.usesJSON = cfg.Codec.(jsonCodec)
-	s.updates = groupcommit.New(groupcommit.Config{Coll: s.executions, Bounded: s.bounded, Standalone: s.isStandalone})
+	s.updates = groupcommit.New(groupcommit.Config{Coll: s.executions, WithTimeout: s.withOpTimeout, IsStandalone: s.isStandalone})
 	s.seqAllocator = sequence.New(newCounters(s), cfg.SeqBlock)
-	s.bell = notify.New(db, cfg.Prefix, cfg.Logger)
+	s.notifier = notify.New(db, cfg.Prefix, cfg.Logger)
 	return s, nil
 }
 
@@ -104,7 +104,7 @@ func databaseOptions(cfg Config) *options.DatabaseOptionsBuilder {
 // passed to New stays connected.
 // Returns ctx's error if ctx ends first.
 func (s *Store) Close(ctx context.Context) error {
-	for _, idle := range []func(context.Context) error{s.seqAllocator.Idle, s.updates.Idle, s.bell.Idle} {
+	for _, idle := range []func(context.Context) error{s.seqAllocator.Idle, s.updates.WaitIdle, s.notifier.Flush} {
 		if err := idle(ctx); err != nil {
 			return wrapErr("close", "", err)
 		}
@@ -116,7 +116,7 @@ func (s *Store) Close(ctx context.Context) error {
 }
 
 // withOpTimeout applies Config.OpTimeout to ctx unless ctx already has a deadline.
-func (s *Store) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, hasDeadline := ctx.Deadline(); hasDeadline {
 		return ctx, func() {}
 	}
@@ -127,7 +127,7 @@ func (s *Store) bounded(ctx context.Context) (context.Context, context.CancelFun
 func (s *Store) now() float64 { return document.Seconds(s.cfg.Clock.Now()) }
 
 // validNow is like now, but returns ErrInvalid if a document cannot store the time.
-func (s *Store) soundNow() (float64, error) {
+func (s *Store) validNow() (float64, error) {
 	now := s.now()
 	if !document.FitsSeconds(now) {
 		return 0, invalid("Config.Clock", "must return a time in the years 1 to 9999")
@@ -139,7 +139,7 @@ func (s *Store) soundNow() (float64, error) {
 // driver does not retry writes. The result is not cached, because a server may be restarted as a replica set
 // member.
 func (s *Store) isStandalone(ctx context.Context) bool {
-	ctx, cancel := s.bounded(outside(ctx))
+	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
 	standalone, err := mongox.IsStandalone(ctx, s.client)
 	return err == nil && standalone
@@ -147,9 +147,9 @@ func (s *Store) isStandalone(ctx context.Context) bool {
 
 // find returns all results of q, usually in one round trip.
 func (s *Store) find(ctx context.Context, q document.Query) ([]bson.Raw, error) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetBatchSize(rawbson.OneBatch)
+	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetBatchSize(rawbson.MaxBatchSize)
 	if q.Limit > 0 {
 		opts.SetLimit(int64(q.Limit))
 	}
@@ -168,13 +168,13 @@ func (s *Store) find(ctx context.Context, q document.Query) ([]bson.Raw, error) 
 
 // findOne reads the given fields of one document. It returns mongo.ErrNoDocuments if none matches.
 func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, error) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	return s.executions.FindOne(ctx, filter, options.FindOne().SetProjection(fields)).Raw()
 }
 
 // exists reports whether any document matches filter.
-func (s *Store) isThere(ctx context.Context, filter bson.D) (bool, error) {
+func (s *Store) exists(ctx context.Context, filter bson.D) (bool, error) {
 	_, err := s.findOne(ctx, filter, document.OnlyID)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return false, nil
@@ -184,15 +184,15 @@ func (s *Store) isThere(ctx context.Context, filter bson.D) (bool, error) {
 
 // updateWithRetry runs an idempotent update, and retries it once if the first try failed but may have been
 // applied.
-func (s *Store) updateTwice(ctx context.Context, filter bson.D, update any) (matched int64, err error) {
+func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) (matched int64, err error) {
 	for range 2 {
-		opCtx, cancel := s.bounded(ctx)
+		opCtx, cancel := s.withOpTimeout(ctx)
 		res, updateErr := s.executions.UpdateOne(opCtx, filter, update)
 		cancel()
 		if updateErr == nil {
 			return res.MatchedCount, nil
 		}
-		if err = updateErr; !mayHaveLanded(err) || ctx.Err() != nil {
+		if err = updateErr; !mayHaveApplied(err) || ctx.Err() != nil {
 			break
 		}
 	}
@@ -201,7 +201,7 @@ func (s *Store) updateTwice(ctx context.Context, filter bson.D, update any) (mat
 
 // joinsTransaction reports whether ctx carries an open transaction. It rejects a session without one, because
 // its writes would look atomic without being so.
-func joins(ctx context.Context) (bool, error) {
+func joinsTransaction(ctx context.Context) (bool, error) {
 	sess := mongo.SessionFromContext(ctx)
 	if sess == nil {
 		return false, nil
@@ -213,11 +213,11 @@ func joins(ctx context.Context) (bool, error) {
 }
 
 // withoutSession strips the session from ctx, for commands that must not join a transaction.
-func outside(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
+func withoutSession(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
 // rejectTransaction returns ErrInvalid if ctx carries a transaction. It guards writes that would commit
 // outside the caller's transaction or wait for its locks.
-func refuseTransaction(ctx context.Context) (context.Context, error) {
+func rejectTransaction(ctx context.Context) (context.Context, error) {
 	ctx, reason := mongox.RejectTransaction(ctx)
 	if reason != "" {
 		return nil, invalid("ctx", reason)

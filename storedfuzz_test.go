@@ -21,10 +21,10 @@ import (
 // only documented errors, and the valid document must still be served.
 func FuzzTheStoreLivesWithWhateverIsStored(f *testing.F) {
 	client, database := mongotest.Standalone(f).Database(f)
-	s, err := New(client, Config{Database: database, Clock: stillClock{}})
+	s, err := New(client, Config{Database: database, Clock: fixedClock{}})
 	require.NoError(f, err)
 	f.Add(uint16(0), uint16(0), []byte(nil))
-	for i, doc := range fuzzdocs.Variants(soundDocument("x")) {
+	for i, doc := range fuzzdocs.Variants(validDocument("x")) {
 		if i%100 == 0 {
 			f.Add(uint16(i), uint16(i*7), []byte(nil))
 			f.Add(uint16(0), uint16(0), []byte(doc))
@@ -32,7 +32,7 @@ func FuzzTheStoreLivesWithWhateverIsStored(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, one, other uint16, raw []byte) {
 		if len(raw) == 0 {
-			raw = fuzzdocs.Encode(fuzzdocs.Variant(fuzzdocs.Variant(soundDocument("x"), one), other))
+			raw = fuzzdocs.Encode(fuzzdocs.Variant(fuzzdocs.Variant(validDocument("x"), one), other))
 		}
 		doc, id := makeStorable(bson.Raw(raw))
 		if doc == nil {
@@ -44,7 +44,7 @@ func FuzzTheStoreLivesWithWhateverIsStored(f *testing.F) {
 		if _, err := s.executions.InsertOne(t.Context(), doc); err != nil {
 			return // the server rejects the document
 		}
-		if _, err := s.executions.InsertOne(t.Context(), soundDocument("sound")); err != nil {
+		if _, err := s.executions.InsertOne(t.Context(), validDocument("sound")); err != nil {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
@@ -69,7 +69,7 @@ func makeStorable(doc bson.Raw) (whole bson.Raw, id string) {
 	if err != nil {
 		return nil, ""
 	}
-	return rawbson.End(append(whole[:len(whole)-1:len(whole)-1], doc[4:len(doc)-1]...), 0), "x"
+	return rawbson.EndDocument(append(whole[:len(whole)-1:len(whole)-1], doc[4:len(doc)-1]...), 0), "x"
 }
 
 // requireDocumentedError fails unless err is nil or matches a documented sentinel.
@@ -121,7 +121,7 @@ func (s *Store) callAllMethods(ctx context.Context, t *testing.T, id string) {
 	}
 	_, err = s.Adopt(ctx)
 	requireDocumentedError(t, "Adopt", err)
-	_, err = s.Purge(ctx, PurgeOptions{FinishedBefore: stillClock{}.Now()})
+	_, err = s.Purge(ctx, PurgeOptions{FinishedBefore: fixedClock{}.Now()})
 	requireDocumentedError(t, "Purge", err)
 }
 
@@ -138,13 +138,13 @@ func (s *Store) callSweeps(ctx context.Context, t *testing.T, shows func(what st
 		ids = append(ids, e.ParentID)
 	}
 	shows("PendingSpawns", err, ids...)
-	timers, err := s.DueTimers(ctx, stillClock{}.Now(), 0)
+	timers, err := s.DueTimers(ctx, fixedClock{}.Now(), 0)
 	ids = nil
 	for _, e := range timers {
 		ids = append(ids, e.ExecutionID)
 	}
 	shows("DueTimers", err, ids...)
-	for _, opts := range []ListOptions{{Limit: 1}, {Limit: 1, Statuses: []string{"NEW"}}, {ParentID: "p", UpdatedBefore: stillClock{}.Now()}} {
+	for _, opts := range []ListOptions{{Limit: 1}, {Limit: 1, Statuses: []string{"NEW"}}, {ParentID: "p", UpdatedBefore: fixedClock{}.Now()}} {
 		ids = nil
 		for row, failed := range s.All(ctx, opts) {
 			err = failed
@@ -181,7 +181,7 @@ func (s *Store) callSweeps(ctx context.Context, t *testing.T, shows func(what st
 }
 
 func (s *Store) callSingleExecutionMethods(ctx context.Context, t *testing.T, id string) {
-	exe := &fuzzed{}
+	exe := &fuzzExecution{}
 	requireDocumentedError(t, "Load", s.Load(ctx, id, exe))
 	_, err := s.LoadForEvent(ctx, id, "ev-1", exe)
 	requireDocumentedError(t, "LoadForEvent", err)
@@ -205,11 +205,11 @@ func (s *Store) callSingleExecutionMethods(ctx context.Context, t *testing.T, id
 	requireDocumentedError(t, "AckOutbox", s.AckOutbox(ctx, OutboxEntry{ExecutionID: id, Seq: 2}))
 	requireDocumentedError(t, "AckSpawn", s.AckSpawn(ctx, SpawnEntry{ParentID: id, Seq: 1}))
 	if !loaded {
-		exe = &fuzzed{Header: Header{ID: id}}
+		exe = &fuzzExecution{Header: Header{ID: id}}
 	}
 	_, err = s.Commit(ctx, exe, Changes{
 		Emits: []Emit{{Event: 1}}, Spawns: []Spawn{{ChildID: "c"}}, Processed: "ev-2", Trace: bson.D{{Key: "n", Value: 1}},
-		Timers: []TimerOp{{Path: "A.B", FireAt: stillClock{}.Now()}}, Acks: []Entry{Timer{ExecutionID: id, Path: "$x", FireAt: time.Unix(6, 0)}},
+		Timers: []TimerOp{{Path: "A.B", FireAt: fixedClock{}.Now()}}, Acks: []Entry{Timer{ExecutionID: id, Path: "$x", FireAt: time.Unix(6, 0)}},
 	})
 	requireDocumentedError(t, "Commit", err)
 }

@@ -43,14 +43,14 @@ func (s *Store) PendingSpawns(ctx context.Context, limit int) ([]SpawnEntry, err
 
 // sweepEstimate remembers the average number of entries per document in the last sweep, so that the next
 // sweep reads about as many documents as it needs.
-type sweep struct{ entriesPerDocument atomic.Uint64 }
+type sweepEstimate struct{ entriesPerDocument atomic.Uint64 }
 
-func (sw *sweep) documentsNeeded(entries int) int {
+func (sw *sweepEstimate) documentsNeeded(entries int) int {
 	average := max(math.Float64frombits(sw.entriesPerDocument.Load()), 1)
 	return min(int(math.Ceil(float64(entries)/average)), entries) + 1
 }
 
-func (sw *sweep) record(entries, documents int) {
+func (sw *sweepEstimate) record(entries, documents int) {
 	if documents > 0 {
 		sw.entriesPerDocument.Store(math.Float64bits(float64(entries) / float64(documents)))
 	}
@@ -59,13 +59,13 @@ func (sw *sweep) record(entries, documents int) {
 // sweepPending reads documents by lowest sequence number until no unread document can hold one of the first
 // limit entries. A malformed entry hides neither the rest of its document nor later documents.
 func sweepPending[E any](ctx context.Context, s *Store, kind document.Kind, limit int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) ([]E, error) {
-	limit, err := validLimit("limit", limit)
+	limit, err := resolveLimit("limit", limit)
 	if err != nil {
 		return nil, err
 	}
 	depth := limit // maximum number of entries fetched per document
-	for documents := s.pending[kind].documentsNeeded(limit); ; {
-		docs, err := s.find(outside(ctx), document.Pending(kind, depth, documents))
+	for documents := s.sweeps[kind].documentsNeeded(limit); ; {
+		docs, err := s.find(withoutSession(ctx), document.PendingQuery(kind, depth, documents))
 		if err != nil {
 			return nil, wrapErr("read pending "+kind.Field(), "", err)
 		}
@@ -76,7 +76,7 @@ func sweepPending[E any](ctx context.Context, s *Store, kind document.Kind, limi
 		case found.truncated && depth < maxLimit:
 			depth *= 2
 		case complete || len(found.entries) >= limit && seq(found.entries[limit-1]) <= found.bound:
-			s.pending[kind].record(len(found.entries), len(docs)-found.unreadable)
+			s.sweeps[kind].record(len(found.entries), len(docs)-found.unreadable)
 			for _, damage := range found.damage {
 				s.reportDamage(damage)
 			}
@@ -93,9 +93,9 @@ func durableEntries[E any](ctx context.Context, s *Store, entries []E) ([]E, err
 	if len(entries) == 0 {
 		return entries, nil
 	}
-	ctx, cancel := s.bounded(outside(ctx))
+	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
-	ahead, err := s.executions.ReadsAhead(ctx)
+	ahead, err := s.executions.MayReadUnjournaled(ctx)
 	if ahead {
 		err = s.awaitWrites(ctx)
 	}
@@ -175,16 +175,16 @@ func (s *Store) ack(ctx context.Context, kind document.Kind, keys ...entryKey) e
 	if len(keys) == 0 {
 		return nil
 	}
-	inTransaction, err := joins(ctx)
+	inTransaction, err := joinsTransaction(ctx)
 	if err != nil {
 		return err
 	}
 	for _, key := range keys {
-		s.turnOn(ctx, key.execution).forget()
+		s.leaseScopeFor(ctx, key.execution).invalidateCache()
 	}
 	acks := groupAcks(keys)
 	lost, err := s.ackOnce(ctx, acks, inTransaction)
-	if mayHaveLanded(err) && !inTransaction && ctx.Err() == nil {
+	if mayHaveApplied(err) && !inTransaction && ctx.Err() == nil {
 		lost, err = s.ackOnce(ctx, acks, inTransaction)
 	}
 	if err == nil && len(lost) > 0 {
@@ -216,16 +216,16 @@ func groupAcks(keys []entryKey) (all []*ackGroup) {
 // ackOnce sends the acks, and returns the executions whose lease was lost. It ignores the error for a field
 // that is not an array, since such a field holds no entry, except in a transaction, which that error aborts.
 func (s *Store) ackOnce(ctx context.Context, groups []*ackGroup, inTransaction bool) (lost []string, err error) {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	isIgnorable := func(err error) bool {
-		return mongox.HasCode(err, mongox.CodeBadValue) && !isOpen(err) && !inTransaction
+		return mongox.HasCode(err, mongox.CodeBadValue) && !isOutcomeUnknown(err) && !inTransaction
 	}
 	var plain []mongo.WriteModel // acks without a token need no match count, so they share one bulk write
 	for _, a := range groups {
-		filter, update := a.first.executionFilter(), any(document.Pull(a.keys))
+		filter, update := a.first.executionFilter(), any(document.PullUpdate(a.keys))
 		if a.first.token != "" {
-			update = document.Ack(a.keys, false)
+			update = document.AckUpdate(a.keys, false)
 		} else if len(groups) > 1 {
 			plain = append(plain, mongo.NewUpdateOneModel().SetFilter(filter).SetUpdate(update))
 			continue
@@ -259,7 +259,7 @@ func addAcks(c *document.Contents, acks []Entry) error {
 			err = invalid(".Token", "must be the same in all entries that have one")
 		}
 		if err != nil {
-			return atIndex("Changes.Acks", i, err)
+			return prefixFieldIndex("Changes.Acks", i, err)
 		}
 		c.Acks.Token = cmp.Or(key.token, c.Acks.Token)
 		c.Acks.Keys = append(c.Acks.Keys, key.Key)
@@ -276,7 +276,7 @@ func addAcks(c *document.Contents, acks []Entry) error {
 func addTimerAck(c *document.Contents, key entryKey) {
 	acked := document.AckedTimer{Field: key.Names[0], At: key.At, Carried: key.Carried, Leased: key.Leased}
 	if len(key.Names) > 1 {
-		acked.Other = key.Names[1]
+		acked.HarelField = key.Names[1]
 	}
 	for _, op := range c.Timers {
 		if op.Field == acked.Field {
@@ -302,19 +302,19 @@ func addTimerAck(c *document.Contents, key entryKey) {
 //
 // Returns ErrInvalid if limit is negative.
 func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Timer, error) {
-	limit, err := validLimit("limit", limit)
+	limit, err := resolveLimit("limit", limit)
 	if err != nil {
 		return nil, err
 	}
-	ctx = outside(ctx)
+	ctx = withoutSession(ctx)
 	at, canRepair := document.Seconds(now), true
 	var due []Timer
-	for from, documents := math.Inf(-1), s.pending[document.Timers].documentsNeeded(limit); ; {
-		docs, err := s.find(ctx, document.DueTimers(from, at, limit, documents))
+	for from, documents := math.Inf(-1), s.sweeps[document.Timers].documentsNeeded(limit); ; {
+		docs, err := s.find(ctx, document.DueTimersQuery(from, at, limit, documents))
 		if err != nil {
 			return nil, wrapErr("read due timers", "", err)
 		}
-		found := s.readDue(docs, from)
+		found := s.readDueTimers(docs, from)
 		valid := len(docs) - found.unreadable - len(found.stale)
 		if len(found.stale) > 0 {
 			canRepair = canRepair && s.recomputeTimerAt(ctx, found.stale, at) == nil
@@ -322,7 +322,7 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 		due = earliestTimers(append(due, found.due...), limit)
 		complete := len(docs) < documents || valid > limit
 		if complete || len(due) == limit && document.Seconds(due[limit-1].FireAt) <= found.bound {
-			s.pending[document.Timers].record(len(found.due), valid)
+			s.sweeps[document.Timers].record(len(found.due), valid)
 			return durableEntries(ctx, s, due)
 		}
 		if !canRepair { // a read-only user cannot repair stale documents, and must read past them each time
@@ -340,7 +340,7 @@ type foundTimers struct {
 	unreadable int             // number of documents with an invalid _id
 }
 
-func (s *Store) readDue(docs []bson.Raw, from float64) foundTimers {
+func (s *Store) readDueTimers(docs []bson.Raw, from float64) foundTimers {
 	found := foundTimers{bound: from}
 	for _, doc := range docs {
 		r := document.ReadFound(doc)
@@ -355,7 +355,7 @@ func (s *Store) readDue(docs []bson.Raw, from float64) foundTimers {
 		}
 		found.bound = max(found.bound, at)
 		due := timersOf(r.ID, r.DueTimers())
-		if len(due) == 0 || document.Seconds(due[0].FireAt) > at+document.Nanosecond {
+		if len(due) == 0 || document.Seconds(due[0].FireAt) > at+document.TimeTolerance {
 			found.stale = append(found.stale, doc.Lookup("_id"))
 		}
 		found.due = append(found.due, due...)
@@ -377,10 +377,10 @@ func earliestTimers(timers []Timer, limit int) []Timer {
 // recomputeTimerAt corrects timer_at values that a cancelled or deleted timer has left too low. Without the
 // hint the server may choose the index on timer_at, and scan every due document for each batch.
 func (s *Store) recomputeTimerAt(ctx context.Context, ids []bson.RawValue, now float64) error {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	for _, batch := range mongox.SplitBatches(ids, func(id bson.RawValue) int { return idSize("") + len(id.Value) }) {
-		filter, update := document.MendTimerAt(batch, now)
+		filter, update := document.RecomputeTimerAt(batch, now)
 		if _, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID)); err != nil {
 			return err
 		}
@@ -397,37 +397,37 @@ func (s *Store) recomputeTimerAt(ctx context.Context, ids []bson.RawValue, now f
 func (s *Store) DeleteTimer(ctx context.Context, t Timer) error {
 	key, err := keyOf(t)
 	if err != nil {
-		return inField("Timer", err)
+		return prefixField("Timer", err)
 	}
 	if !document.FitsTime(t.FireAt) {
 		return invalid("Timer.FireAt", "must be between the years 1 and 9999")
 	}
 	if err = s.deleteTimer(ctx, key); err == nil {
-		s.turnOn(ctx, key.execution).markRemoved(key.Key)
+		s.leaseScopeFor(ctx, key.execution).markRemoved(key.Key)
 	}
 	return err
 }
 
 func (s *Store) deleteTimer(ctx context.Context, key entryKey) error {
-	inTransaction, err := joins(ctx)
+	inTransaction, err := joinsTransaction(ctx)
 	if err != nil {
 		return err
 	}
 	err = s.deleteTimerOnce(ctx, key)
-	if mayHaveLanded(err) && !inTransaction && ctx.Err() == nil {
+	if mayHaveApplied(err) && !inTransaction && ctx.Err() == nil {
 		err = s.deleteTimerOnce(ctx, key) // the update is idempotent, so it is safe to resend
 	}
 	return wrapErr("delete a timer of", key.execution, err)
 }
 
 func (s *Store) deleteTimerOnce(ctx context.Context, key entryKey) error {
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	if key.Leased {
 		return s.ackLeasedTimer(ctx, key)
 	}
 	for _, name := range key.Names {
-		stillThere, update := key.Delete(name)
+		stillThere, update := key.DeleteTimer(name)
 		res, err := s.executions.UpdateOne(ctx, append(key.executionFilter(), stillThere), update)
 		if err != nil || res.MatchedCount > 0 {
 			return err
@@ -438,9 +438,9 @@ func (s *Store) deleteTimerOnce(ctx context.Context, key entryKey) error {
 
 func (s *Store) ackLeasedTimer(ctx context.Context, key entryKey) error {
 	keys := []document.Key{key.Key}
-	res, err := s.executions.UpdateOne(ctx, key.executionFilter(), document.Ack(keys, true))
-	if isFull(err) {
-		res, err = s.executions.UpdateOne(ctx, key.executionFilter(), document.Ack(keys, false))
+	res, err := s.executions.UpdateOne(ctx, key.executionFilter(), document.AckUpdate(keys, true))
+	if isDocumentFull(err) {
+		res, err = s.executions.UpdateOne(ctx, key.executionFilter(), document.AckUpdate(keys, false))
 	}
 	if err == nil && res.MatchedCount == 0 {
 		return &LeaseLostError{IDs: []string{key.execution}}

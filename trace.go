@@ -31,11 +31,11 @@ import (
 // Returns ErrTooLarge if the document would exceed 16 MiB.
 // Returns ErrDamaged, leaving the trace unchanged, if the stored trace is not an array.
 func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
-	ctx, err := refuseTransaction(ctx)
+	ctx, err := rejectTransaction(ctx)
 	if err != nil {
 		return err
 	}
-	if err := validText("id", id); err != nil {
+	if err := validateText("id", id); err != nil {
 		return err
 	}
 	if codec.IsNil(step) {
@@ -48,7 +48,7 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	if given, err := doc.LookupErr("index"); err == nil && !isValidStepIndex(given) {
 		return invalid("step.index", "must be an integer from 0 to 2^53-1")
 	}
-	now, err := s.soundNow()
+	now, err := s.validNow()
 	if err != nil {
 		return err
 	}
@@ -58,15 +58,15 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	if len(doc) > maxDocumentBytes {
 		return newTooLargeError("append trace to", id, len(doc))
 	}
-	ctx, cancel := s.bounded(ctx)
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	res, err := s.appendTrace(ctx, id, doc, now)
 	if mongo.IsDuplicateKeyError(err) { // a concurrent upsert created the document
 		res, err = s.appendTrace(ctx, id, doc, now)
 	}
 	switch {
-	case mongox.NeverMet(err): // the step is stored but the write concern is unsatisfiable: return the server's error
-	case isOpen(err) || err != nil && s.mayHaveAppended(ctx, id, doc):
+	case mongox.IsWriteConcernUnsatisfiable(err): // the step is stored but the write concern is unsatisfiable: return the server's error
+	case isOutcomeUnknown(err) || err != nil && s.mayHaveAppended(ctx, id, doc):
 		return &unknownOutcomeError{id: id, final: true, cause: err}
 	case err == nil && res.ModifiedCount+res.UpsertedCount == 0:
 		return &DamagedError{ExecutionID: id, Field: "trace", Reason: "is not an array"}
@@ -82,7 +82,7 @@ func (s *Store) mayHaveAppended(ctx context.Context, id string, step bson.Raw) b
 		return false
 	}
 	return slices.ContainsFunc(steps, func(have bson.Raw) bool {
-		return bytes.Equal(rawbson.AppendFieldsBut(nil, have, "index"), rawbson.AppendFieldsBut(nil, step, "index"))
+		return bytes.Equal(rawbson.AppendFieldsExcept(nil, have, "index"), rawbson.AppendFieldsExcept(nil, step, "index"))
 	})
 }
 
@@ -111,7 +111,7 @@ func (s *Store) ReadTrace(ctx context.Context, id string, steps any) error {
 	if target.Kind() != reflect.Pointer || target.IsNil() || target.Elem().Kind() != reflect.Slice {
 		return invalid("steps", fmt.Sprintf("must be a pointer to a slice, got %T", steps))
 	}
-	doc, err := s.read(outside(ctx), "read trace of", id, document.TraceOnly)
+	doc, err := s.readFields(withoutSession(ctx), "read trace of", id, document.TraceOnly)
 	if errors.Is(err, ErrNotFound) {
 		doc, err = rawbson.Empty, nil
 	}
@@ -135,7 +135,7 @@ func decodeSteps(id string, doc bson.Raw, target reflect.Value) error {
 			continue
 		}
 		if err := codec.DecodeDocument(step, into); err != nil {
-			return undecodable(id, fmt.Sprintf("trace.%d", i), into, step.Validate() == nil, err)
+			return newDecodeError(id, fmt.Sprintf("trace.%d", i), into, step.Validate() == nil, err)
 		}
 	}
 	target.Set(slice)

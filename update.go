@@ -46,7 +46,7 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 	if fn == nil {
 		return CommitResult{}, invalid("fn", "must not be nil")
 	}
-	if err := optionalText("UpdateOptions.EventID", opts.EventID); err != nil {
+	if err := validateOptionalText("UpdateOptions.EventID", opts.EventID); err != nil {
 		return CommitResult{}, err
 	}
 	once := mongo.SessionFromContext(ctx) != nil
@@ -64,7 +64,7 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 // updateOnce loads, runs fn and commits. again reports whether Update should retry, which only a commit error
 // can cause.
 func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (res CommitResult, again bool, err error) {
-	cached := opts.EventID == "" && s.turnOn(ctx, id).recall(exe)
+	cached := opts.EventID == "" && s.leaseScopeFor(ctx, id).loadCached(exe)
 	if !cached {
 		seen, err := s.loadOrCreate(ctx, id, exe, opts)
 		if err != nil {
@@ -141,7 +141,7 @@ func resetExecution(exe Execution, id string) error {
 	if err != nil {
 		return err
 	}
-	codec.Clear(reflect.ValueOf(exe).Elem())
+	codec.ZeroExceptLocks(reflect.ValueOf(exe).Elem())
 	h.ID = id
 	return nil
 }
@@ -177,10 +177,10 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 	if err != nil {
 		return CommitResult{}, err
 	}
-	if err := validText("SpawnEntry.ParentID", e.ParentID); err != nil {
+	if err := validateText("SpawnEntry.ParentID", e.ParentID); err != nil {
 		return CommitResult{}, err
 	}
-	if err := validText("SpawnEntry.ChildID", e.ChildID); err != nil {
+	if err := validateText("SpawnEntry.ChildID", e.ChildID); err != nil {
 		return CommitResult{}, err
 	}
 	if h.Version != 0 {

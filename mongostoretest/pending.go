@@ -20,7 +20,7 @@ func describePending(tb testing.TB, relays []Relay) (lines []string) {
 	defer cancel()
 	for _, relay := range relays {
 		backend := backendOf(relay)
-		pending, err := backend.Owing(ctx)
+		pending, err := backend.Pending(ctx)
 		if err != nil {
 			return append(lines, "cannot read pending entries: "+err.Error())
 		}

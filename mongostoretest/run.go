@@ -83,7 +83,7 @@ func (c *Clock) run(tb testing.TB, end time.Time, relays []Relay) {
 // does. The relay would retry that entry for days.
 func hasExitedHandler(tb testing.TB, relays []Relay) bool {
 	tb.Helper()
-	return slices.ContainsFunc(describePending(tb, relays), func(line string) bool { return strings.Contains(line, runner.Exited) })
+	return slices.ContainsFunc(describePending(tb, relays), func(line string) bool { return strings.Contains(line, runner.GoexitMessage) })
 }
 
 func (c *Clock) effectiveRunTimeout() time.Duration {
@@ -132,7 +132,7 @@ func drain(ctx context.Context, relays []Relay) (delivered int, err error) {
 // The time is zero if nothing is pending.
 func nextDue(ctx context.Context, relays []Relay) (next time.Time, count int, err error) {
 	for _, relay := range relays {
-		pending, err := backendOf(relay).Owing(ctx)
+		pending, err := backendOf(relay).Pending(ctx)
 		if err != nil {
 			return next, count, err
 		}

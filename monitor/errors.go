@@ -45,9 +45,9 @@ func classifyError(err error) *pageError {
 		return &pageError{Code: http.StatusInternalServerError, Title: "Database login failed", Text: "Check the application's connection string."}
 	case mongox.HasCode(err, mongox.CodeAtlasError):
 		return &pageError{Code: http.StatusInternalServerError, Title: "Command rejected", Text: "Atlas rejected a command, for example because the cluster has reached a limit."}
-	case !mongox.NeverSent(err) && (errors.Is(err, context.DeadlineExceeded) || mongo.IsTimeout(err)):
+	case !mongox.IsNotSent(err) && (errors.Is(err, context.DeadlineExceeded) || mongo.IsTimeout(err)):
 		return &pageError{Code: http.StatusGatewayTimeout, Title: "Database timeout", Text: "The database did not respond in time."}
-	case mongox.NeverSent(err), mongox.IsOutcomeUnknown(err):
+	case mongox.IsNotSent(err), mongox.IsOutcomeUnknown(err):
 		return &pageError{Code: http.StatusServiceUnavailable, Title: "Database unavailable", Text: "No server responded, or the command was interrupted. Reload the page when the database is back."}
 	}
 	return &pageError{Code: http.StatusInternalServerError, Title: "Internal error"}

@@ -66,7 +66,7 @@ func (p *processor) process(ctx context.Context, d delivery, handle func(context
 		if err != nil {
 			attrs = append(attrs, sanitize(semconv.ErrorType(stripWrappers(err)))...)
 			span.SetAttributes(attrs[len(attrs)-1])
-			span.SetStatus(codes.Error, texts.OfError(err))
+			span.SetStatus(codes.Error, texts.ErrorText(err))
 		}
 		p.duration.Record(ctx, time.Since(began).Seconds(), messagingOperation, messagingSystem, attrs...)
 		p.consumed.Add(ctx, 1, messagingOperation, messagingSystem, attrs...)
@@ -96,11 +96,11 @@ func (p *processor) startSpan(ctx context.Context, d delivery, attrs []attribute
 		trace.WithAttributes(attrs...),
 		trace.WithAttributes(
 			semconv.MessagingSystemKey.String(messagingSystem), semconv.MessagingOperationName(messagingOperation), semconv.MessagingOperationTypeProcess,
-			semconv.MessagingMessageID(texts.Clip(d.id)), attribute.Int("messaging.mongostore.attempt", d.attempt),
+			semconv.MessagingMessageID(texts.Truncate(d.id)), attribute.Int("messaging.mongostore.attempt", d.attempt),
 		),
 	}
 	if d.conversation != "" {
-		options = append(options, trace.WithAttributes(semconv.MessagingMessageConversationID(texts.Clip(d.conversation))))
+		options = append(options, trace.WithAttributes(semconv.MessagingMessageConversationID(texts.Truncate(d.conversation))))
 	}
 	if producerSpan := trace.SpanContextFromContext(ctx); !producerSpan.Equal(relaySpan) {
 		options = append(options, trace.WithLinks(linksTo(producerSpan, relaySpan)...))
@@ -108,7 +108,7 @@ func (p *processor) startSpan(ctx context.Context, d delivery, attrs []attribute
 	if p.NewTraces {
 		options = append(options, trace.WithNewRoot())
 	}
-	return p.tracer.Start(ctx, texts.Clip(messagingOperation+" "+d.destination), options...)
+	return p.tracer.Start(ctx, texts.Truncate(messagingOperation+" "+d.destination), options...)
 }
 
 func linksTo(spans ...trace.SpanContext) (links []trace.Link) {

@@ -11,7 +11,7 @@ import (
 func sanitize(attributes ...attribute.KeyValue) []attribute.KeyValue {
 	clean := make([]attribute.KeyValue, len(attributes))
 	for i, a := range attributes {
-		clean[i] = attribute.KeyValue{Key: attribute.Key(texts.Clip(string(a.Key))), Value: sanitizeValue(a.Value)}
+		clean[i] = attribute.KeyValue{Key: attribute.Key(texts.Truncate(string(a.Key))), Value: sanitizeValue(a.Value)}
 	}
 	return clean
 }
@@ -19,9 +19,9 @@ func sanitize(attributes ...attribute.KeyValue) []attribute.KeyValue {
 func sanitizeValue(v attribute.Value) attribute.Value {
 	switch v.Type() {
 	case attribute.STRING:
-		return attribute.StringValue(texts.Clip(v.AsString()))
+		return attribute.StringValue(texts.Truncate(v.AsString()))
 	case attribute.STRINGSLICE:
-		return attribute.StringSliceValue(mapSlice(v.AsStringSlice(), texts.Clip))
+		return attribute.StringSliceValue(mapSlice(v.AsStringSlice(), texts.Truncate))
 	case attribute.SLICE:
 		return attribute.SliceValue(mapSlice(v.AsSlice(), sanitizeValue)...)
 	}

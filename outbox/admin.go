@@ -42,7 +42,7 @@ func (q adminQueries) Database() *mongo.Database {
 
 // Pending returns the pending and leased deliveries of the handlers that the bus runs, earliest due first.
 // Deliveries that wait behind another with the same key are not included.
-func (q adminQueries) Owing(ctx context.Context) ([]hook.Pending, error) {
+func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("handler", in(q.localHandlers()), "due_at", kv("$exists", true)),
 		options.Find().SetSort(indexes.Ascending("due_at", "_id")).SetProjection(kv("due_at", 1)))
 	if err != nil {

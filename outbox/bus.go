@@ -55,7 +55,7 @@ type Bus struct {
 	minIdlePollInterval time.Duration // minimum interval after an empty poll; tests raise it to disable polling
 
 	pollNow        chan struct{} // a send makes the poll loop run immediately
-	finishBatcher  runner.Combiner[queuedFinish]
+	finishBatcher  runner.Batcher[queuedFinish]
 	crashSuspects  runner.Suspects // possible poison messages; shared because a crash kills all handlers
 	completedCount atomic.Int64    // deliveries completed by this bus
 }
@@ -80,10 +80,10 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 		return nil, invalid("BusConfig.LeaseFor", "must be between 100 ms and one year")
 	}
 	b := &Bus{
-		store: store, cfg: cfg, limitedLog: texts.Seldom(store.cfg.Logger),
+		store: store, cfg: cfg, limitedLog: texts.RateLimited(store.cfg.Logger),
 		subs: map[string]*subscription{}, handlersByType: map[string][]string{}, pollNow: make(chan struct{}, 1),
 	}
-	b.finishBatcher.Send, b.finishBatcher.Most = b.finishBatch, maxFinishBatchSize
+	b.finishBatcher.Send, b.finishBatcher.MaxBatch = b.finishBatch, maxFinishBatchSize
 	return b, nil
 }
 

@@ -362,7 +362,7 @@ func TestACommitThatFindsNoServerHasNotLanded(t *testing.T) {
 		eventually(t, func() bool { // the driver has noticed
 			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 			defer cancel()
-			return mongox.NeverSent(client.Ping(ctx, nil))
+			return mongox.IsNotSent(client.Ping(ctx, nil))
 		}, "no server is known")
 		return nil
 	})

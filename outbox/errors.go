@@ -66,7 +66,7 @@ func leaseLostError(ids ...string) error {
 // wrapErr converts a driver error to an error of this package, and is the only function that classifies them.
 // It uses error codes, never message text, and wraps the driver's error so that its labels are preserved.
 func wrapErr(op string, err error) error {
-	var mismatch *indexes.Mismatch
+	var mismatch *indexes.MismatchError
 	switch {
 	case err == nil:
 		return nil

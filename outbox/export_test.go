@@ -15,7 +15,9 @@ func (s *Store) SetPace(now func() time.Time) { s.wallClock = now }
 var WasAborted = wasAborted
 
 // TakeForRouter lets a Store believe that its server is a mongos.
-func (s *Store) TakeForRouter() { s.server.Store(&mongox.ServerInfo{Router: true, Sessions: true}) }
+func (s *Store) TakeForRouter() {
+	s.server.Store(&mongox.ServerInfo{Router: true, SupportsSessions: true})
+}
 
 // StopPollingWhenIdle leaves only notifications to wake an idle Bus. Call it before Run.
 func (b *Bus) StopPollingWhenIdle() { b.minIdlePollInterval = time.Hour }
@@ -30,7 +32,7 @@ func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
 func (s *Store) ExpectNoLocks() { s.takeoverTimeout = defaultOpTimeout }
 
 // FlushNotifications waits for the notifications that are sent in the background.
-func (s *Store) FlushNotifications(ctx context.Context) error { return s.notifier.Idle(ctx) }
+func (s *Store) FlushNotifications(ctx context.Context) error { return s.notifier.Flush(ctx) }
 
 // PurgeNow runs one scheduled purge for the handlers.
 func (b *Bus) PurgeNow(ctx context.Context, handlers ...string) (int64, error) {

@@ -76,7 +76,7 @@ func (s *Store) Bury(ctx context.Context, d *Delivery, cause error) error {
 	if err != nil {
 		return err
 	}
-	return wrapErr("bury", s.finish(ctx, []finishOp{{delivery: d, status: statusDead, cause: texts.OfError(cause)}}))
+	return wrapErr("bury", s.finish(ctx, []finishOp{{delivery: d, status: statusDead, cause: texts.ErrorText(cause)}}))
 }
 
 // buryUnleased leases and dead-letters a delivery that no worker holds, then wakes its handler.
@@ -116,7 +116,7 @@ func (s *Store) finish(ctx context.Context, fs []finishOp) error {
 		next := successorIDs(remaining)
 		matched, err := s.updateDeliveries(ctx, append(promoteUpdates(next), s.finishUpdates(remaining)...)...)
 		switch {
-		case try > 0 && mongox.NeverSent(err): // an earlier try was sent, and its outcome is still unknown
+		case try > 0 && mongox.IsNotSent(err): // an earlier try was sent, and its outcome is still unknown
 			return unknownOutcomeError("finish deliveries", err, ctx.Err())
 		case err != nil && !isOutcomeUnknown(err):
 			return err

@@ -105,7 +105,7 @@ func (sub *subscription) Describe(d *Delivery) runner.Item {
 }
 
 // Notify wakes other processes so that they claim due deliveries.
-func (sub *subscription) Notify() { sub.bus.store.notifier.Ring(unixSeconds(sub.bus.store.now())) }
+func (sub *subscription) Notify() { sub.bus.store.notifier.Notify(unixSeconds(sub.bus.store.now())) }
 
 // Work runs the handler, then completes the delivery, schedules a retry, or dead-letters it.
 func (sub *subscription) Work(job *runner.Job, d *Delivery) {
@@ -176,12 +176,12 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 		ctx, cancel = context.WithTimeout(ctx, sub.opts.Timeout)
 		defer cancel()
 	}
-	defer job.Attempt(d.ID, markLongRunning)()
+	defer job.BeginAttempt(d.ID, markLongRunning)()
 	handler := func(ctx context.Context) error {
 		if !job.MayStart() {
 			return errHandlerNotStarted
 		}
-		return runner.Handle(sub.bus.limitedLog, d.ID, func() error { return sub.handle(ctx, d) })
+		return runner.CallHandler(sub.bus.limitedLog, d.ID, func() error { return sub.handle(ctx, d) })
 	}
 	if !sub.opts.Transactional {
 		return true, handler(ctx)
@@ -224,8 +224,8 @@ func (sub *subscription) resumeRenewal(d *Delivery) {
 
 // queueFinish queues d to be completed or dead-lettered in a background batch.
 func (sub *subscription) queueFinish(job *runner.Job, d *Delivery, status string, cause error, took time.Duration) {
-	f := finishOp{delivery: d, status: status, cause: texts.OfError(cause)}
-	sub.bus.finishBatcher.Add(queuedFinish{finishOp: f, ctx: job.Cleanup(), sub: sub, done: func(err error) {
+	f := finishOp{delivery: d, status: status, cause: texts.ErrorText(cause)}
+	sub.bus.finishBatcher.Add(queuedFinish{finishOp: f, ctx: job.CleanupContext(), sub: sub, done: func(err error) {
 		defer job.Done()
 		switch {
 		case err != nil:
@@ -245,13 +245,13 @@ func (sub *subscription) retryOrBury(job *runner.Job, d *Delivery, cause error, 
 	if d.failingSince.IsZero() {
 		d.failingSince = now
 	}
-	if sub.retryPolicy.GivesUp(d.handlerCalls, now.Sub(d.failingSince)) {
+	if sub.retryPolicy.ShouldDeadLetter(d.handlerCalls, now.Sub(d.failingSince)) {
 		sub.queueFinish(job, d, statusDead, cause, took)
 		return
 	}
 	defer job.Done()
-	after := sub.retryPolicy.Pause(sub.bus.limitedLog, d.Attempt, cause)
-	ctx, cancel := context.WithTimeout(job.Cleanup(), defaultOpTimeout)
+	after := sub.retryPolicy.Delay(sub.bus.limitedLog, d.Attempt, cause)
+	ctx, cancel := context.WithTimeout(job.CleanupContext(), defaultOpTimeout)
 	defer cancel()
 	failing := kv("runs", int64(d.handlerCalls), "deaths", int64(0), "failing_since", d.failingSince)
 	if err := sub.bus.store.scheduleRetry(ctx, d, after, cause, failing...); err != nil {
@@ -270,7 +270,7 @@ func (sub *subscription) releaseCanceled(job *runner.Job, d *Delivery) {
 	if job.Lost() {
 		sub.bus.reportLeaseLost(d, mongostore.ErrLeaseLost)
 	}
-	ctx, cancel := context.WithTimeout(job.Cleanup(), releaseTimeout)
+	ctx, cancel := context.WithTimeout(job.CleanupContext(), releaseTimeout)
 	defer cancel()
 	restore := append(releaseFields(), kv("runs", int64(d.handlerCalls-1), "deaths", int64(d.crashes-1))...)
 	_, _ = sub.bus.store.writePending(ctx, []*Delivery{d}, restore) // best effort: if the write fails, the lease expires
@@ -326,5 +326,5 @@ func (b *Bus) observe(kind string, d *Delivery, took time.Duration, err error) {
 		return
 	}
 	event := mongostore.RelayEvent{What: kind, ID: d.ID, Handler: d.Handler, Key: d.Message.Key, Attempt: d.Attempt, Duration: took, Err: err}
-	runner.Guarded(b.limitedLog, "BusConfig.Observe", func() { b.cfg.Observe(event) })
+	runner.CallGuarded(b.limitedLog, "BusConfig.Observe", func() { b.cfg.Observe(event) })
 }

@@ -150,7 +150,7 @@ func (s *Store) scheduleRetry(ctx context.Context, d *Delivery, after time.Durat
 	now := s.now()
 	due := now.Add(after).Truncate(time.Millisecond)
 	set := append(kv("available_at", due, "due_at", due, "stuck_at", stuckAtExpr(now)), extraFields...)
-	if text := texts.OfError(cause); text != "" {
+	if text := texts.ErrorText(cause); text != "" {
 		set = append(set, kv("last_error", kv("$literal", text))...)
 	}
 	return s.returnToPending(ctx, "retry", d, set)

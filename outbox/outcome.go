@@ -48,7 +48,7 @@ func (s *Store) readBack(ctx context.Context, ids []string, writeErr error) (map
 // isOutcomeUnknown reports whether a write that returned err may have been applied, or may still be. It is
 // false for a write that was never sent, for example because ctx ended while waiting for a connection.
 func isOutcomeUnknown(err error) bool {
-	return err != nil && !mongox.NeverSent(err) && (mongox.IsOutcomeUnknown(err) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled))
+	return err != nil && !mongox.IsNotSent(err) && (mongox.IsOutcomeUnknown(err) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled))
 }
 
 func unknownOutcomeError(op string, cause, ctxErr error) error {
@@ -112,7 +112,7 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 			return nil
 		case wasAborted(err):
 			return err
-		case try == 0 && mongox.NeverSent(err):
+		case try == 0 && mongox.IsNotSent(err):
 			return wrapErr("commit", err)
 		case !isCommitOutcomeUnknown(err):
 			return txn.resolveRejectedCommit(ctx, err)
@@ -146,7 +146,7 @@ func (txn *txnAttempt) sendCommit(detached, sending context.Context) (interrupte
 func isCommitOutcomeUnknown(err error) bool {
 	var labeled mongo.LabeledError
 	return errors.As(err, &labeled) && labeled.HasErrorLabel(labelUnknownCommit) ||
-		isOutcomeUnknown(err) || mongox.NeverSent(err) || mongox.HasCode(err, codeNoSuchTransaction)
+		isOutcomeUnknown(err) || mongox.IsNotSent(err) || mongox.HasCode(err, codeNoSuchTransaction)
 }
 
 // wasAborted reports whether the server confirmed that the transaction was aborted. An error without a code
@@ -237,7 +237,7 @@ func classifyTransient(err error) (transient, fromServer bool) {
 		if isTransient(err) {
 			transient = true
 			// NoSuchTransaction is not definite: the command may have overtaken the transaction's first one.
-			fromServer = fromServer && !mongox.IsOutcomeUnknown(err) && !mongox.NeverSent(err) && !mongox.HasCode(err, codeNoSuchTransaction)
+			fromServer = fromServer && !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err) && !mongox.HasCode(err, codeNoSuchTransaction)
 		}
 	})
 	return transient, fromServer

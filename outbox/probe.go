@@ -54,7 +54,7 @@ func (s *Store) probeEach(ctx context.Context, ids []string) (found probeResult,
 	began := s.wallClock()
 	for chunk := range slices.Chunk(ids, concurrentLockProbes) {
 		locked, errs := make([]bool, len(chunk)), make([]error, len(chunk))
-		runner.SideBySide(len(chunk), func(i int) { locked[i], errs[i] = s.probeLocks(ctx, chunk[i:i+1]) })
+		runner.RunConcurrently(len(chunk), func(i int) { locked[i], errs[i] = s.probeLocks(ctx, chunk[i:i+1]) })
 		for i, id := range chunk {
 			switch {
 			case errs[i] != nil:

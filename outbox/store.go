@@ -92,7 +92,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(bson.NewRegistry()))
 	return &Store{
-		cfg: cfg, limitedLog: texts.Seldom(cfg.Logger), client: client, wallClock: time.Now,
+		cfg: cfg, limitedLog: texts.RateLimited(cfg.Logger), client: client, wallClock: time.Now,
 		opTimeout: limit, commitGrace: totalCommitGrace - minCommitTimeout, takeoverTimeout: takeoverTimeout,
 		events:             db.Collection(cfg.Prefix + "events"),
 		deliveries:         db.Collection(cfg.Prefix + "deliveries"),
@@ -112,7 +112,7 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Clock == nil {
 		c.Clock = systemClock{}
 	}
-	c.Logger = texts.Logger(c.Logger)
+	c.Logger = texts.TruncatingLogger(c.Logger)
 	if reason := mongox.DatabaseNameProblem(c.Database); reason != "" {
 		return c, invalid("Config.Database", reason)
 	}
@@ -161,7 +161,7 @@ func withDefaultTimeout(ctx context.Context, d time.Duration) (context.Context, 
 func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D, opts ...options.Lister[options.FindOptions]) (docs []bson.Raw, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	cur, err := coll.Find(ctx, filter, append(opts, options.Find().SetBatchSize(rawbson.OneBatch))...)
+	cur, err := coll.Find(ctx, filter, append(opts, options.Find().SetBatchSize(rawbson.MaxBatchSize))...)
 	if err == nil {
 		docs, err = rawbson.ReadAll(ctx, cur)
 	}
@@ -176,7 +176,7 @@ func (s *Store) aggregate(ctx context.Context, pipelines ...bson.A) (docs []bson
 	}
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	cur, err := s.deliveries.Aggregate(ctx, combined, options.Aggregate().SetBatchSize(rawbson.OneBatch))
+	cur, err := s.deliveries.Aggregate(ctx, combined, options.Aggregate().SetBatchSize(rawbson.MaxBatchSize))
 	if err == nil {
 		docs, err = rawbson.ReadAll(ctx, cur)
 	}

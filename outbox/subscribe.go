@@ -84,7 +84,7 @@ type subscription struct {
 	runner       *runner.Runner[*Delivery]
 	claimedCount atomic.Int64 // deliveries claimed since Drain last reset the count
 
-	retryPolicy runner.Patience
+	retryPolicy runner.RetryPolicy
 
 	mu       sync.Mutex
 	inTxn    map[*Delivery]bool          // deliveries whose handler transaction is open; their leases must not be renewed
@@ -168,12 +168,12 @@ func (b *Bus) subscribe(sub *subscription, typ string) error {
 	if err := sub.opts.validateAndSetDefaults(); err != nil {
 		return err
 	}
-	sub.retryPolicy = runner.NewPatience(sub.opts.MaxAttempts, sub.opts.GiveUpAfter, sub.opts.Backoff)
+	sub.retryPolicy = runner.NewRetryPolicy(sub.opts.MaxAttempts, sub.opts.GiveUpAfter, sub.opts.Backoff)
 	sub.runner = runner.New[*Delivery](sub, runner.Config{
 		Workers: sub.opts.Concurrency, StuckAfter: sub.opts.StuckAfter, Now: b.store.now, Suspects: &b.crashSuspects,
 		PollEvery: time.Hour, // the bus polls on behalf of all subscriptions
-		Rest:      func(_ context.Context, usual time.Duration) time.Duration { return max(usual, b.minIdlePollInterval) },
-		LeaseFor:  b.cfg.LeaseFor, StopTimeout: b.cfg.StopTimeout, Lost: mongostore.ErrLeaseLost, Logger: b.store.cfg.Logger,
+		IdleDelay: func(_ context.Context, usual time.Duration) time.Duration { return max(usual, b.minIdlePollInterval) },
+		LeaseFor:  b.cfg.LeaseFor, StopTimeout: b.cfg.StopTimeout, ErrLost: mongostore.ErrLeaseLost, Logger: b.store.cfg.Logger,
 	})
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -25,7 +25,7 @@ func (c *claimCall) takeOverExpired(ctx context.Context, ids []string, now time.
 	short, cancel := context.WithTimeout(ctx, c.takeoverTimeout)
 	defer cancel()
 	err := c.leaseIfDue(short, ids, now, token, markStuckUpdates(ids, now)...)
-	if ctx.Err() != nil || !isOutcomeUnknown(err) && !mongox.NeverSent(err) {
+	if ctx.Err() != nil || !isOutcomeUnknown(err) && !mongox.IsNotSent(err) {
 		return err
 	}
 	// Also probe the expired leases beyond the limit, so that a small claim can get past many locks.

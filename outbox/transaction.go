@@ -313,7 +313,7 @@ func (s *Store) requireTransactions(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case server.Standalone, !server.Sessions:
+	case server.Standalone, !server.SupportsSessions:
 		return ErrNoTransactions
 	}
 	s.server.Store(&server)

@@ -89,7 +89,7 @@ func (s *Store) wakeHandlers(handlers map[string]bool, due time.Time) {
 		due = now
 	}
 	if !s.wakeLocal(handlers, true) && due.Before(now.Add(notifyHorizon)) {
-		s.notifier.Ring(unixSeconds(due))
+		s.notifier.Notify(unixSeconds(due))
 	}
 }
 
@@ -97,7 +97,7 @@ func (s *Store) wakeHandlers(handlers map[string]bool, due time.Time) {
 func (s *Store) setUpNotifier(ctx context.Context) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	if err := s.notifier.Make(ctx); err != nil {
+	if err := s.notifier.CreateCollection(ctx); err != nil {
 		s.cfg.Logger.Info("outbox: failed to create the notification collection; handlers will rely on polling", "error", err)
 	}
 }

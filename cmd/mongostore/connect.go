@@ -125,7 +125,7 @@ func (a *app) checkCollection(ctx context.Context, name string, needed []indexes
 	if err := a.client.Ping(ctx, readpref.Primary()); err != nil {
 		return err
 	}
-	state, err := indexes.Look(ctx, a.client.Database(a.db).Collection(name), needed)
+	state, err := indexes.Inspect(ctx, a.client.Database(a.db).Collection(name), needed)
 	switch {
 	case mongox.IsRejection(err): // the user lacks the listIndexes privilege
 	case err != nil:

@@ -85,7 +85,7 @@ func (x *doctorRun) checkCollections(ctx context.Context, prefix, indexed string
 				"stop the application and copy the documents into a collection without a collation")
 		}
 	}
-	state, err := indexes.Look(ctx, x.database.Collection(prefix+indexed), specs)
+	state, err := indexes.Inspect(ctx, x.database.Collection(prefix+indexed), specs)
 	if err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ func (x *doctorRun) checkCollections(ctx context.Context, prefix, indexed string
 	case len(state.Missing) > 0:
 		x.report(levelBad, x.db+"."+prefix+indexed+" is missing index "+strings.Join(state.Missing, ", ")+", so some queries scan the collection", callSetup)
 	}
-	for _, wrong := range state.Wrong {
+	for _, wrong := range state.Mismatches {
 		index := strings.TrimPrefix(wrong.Name, prefix+indexed+".")
 		x.report(levelBad, "the index "+wrong.Error()+", so Store.Setup fails", fmt.Sprintf("db.getCollection(%q).dropIndex(%q), then call Store.Setup", prefix+indexed, index))
 	}

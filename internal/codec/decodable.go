@@ -11,7 +11,7 @@ import (
 // MayFailToDecode reports whether the JSON of v may fail to decode into a new value of v's type, for example
 // because a field of a non-empty interface type is set. It can report a false positive if one field hides
 // another, so decode to confirm. For most types the answer is known without inspecting the value.
-func WritesOneWay(v reflect.Value) bool { return valueMayFailToDecode(v, 0) }
+func MayFailToDecode(v reflect.Value) bool { return valueMayFailToDecode(v, 0) }
 
 // maxWalkDepth limits recursion, because fields that JSON omits may form cycles.
 const maxWalkDepth = 1000

@@ -83,7 +83,7 @@ func TestMayFailToDecodeDetectsUndecodableValues(t *testing.T) {
 	for _, c := range cases {
 		v := addressableCopy(c)
 		require.False(t, roundTrips(t, v), "bad test case: %T round-trips", c)
-		require.True(t, WritesOneWay(v), "%T", c)
+		require.True(t, MayFailToDecode(v), "%T", c)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestMayFailToDecodeAcceptsDecodableValues(t *testing.T) {
 	} {
 		v := addressableCopy(c)
 		require.True(t, roundTrips(t, v), "bad test case: %T does not round-trip", c)
-		require.False(t, WritesOneWay(v), "%T", c)
+		require.False(t, MayFailToDecode(v), "%T", c)
 	}
 }
 
@@ -131,7 +131,7 @@ func TestShadowedFieldIsFalsePositive(t *testing.T) {
 	t.Parallel()
 	v := addressableCopy(hiding{hidden: hidden{square{1}}})
 	require.True(t, roundTrips(t, v))
-	require.True(t, WritesOneWay(v))
+	require.True(t, MayFailToDecode(v))
 }
 
 func TestMayFailToDecodeSkipsSafeTypes(t *testing.T) {
@@ -140,7 +140,7 @@ func TestMayFailToDecodeSkipsSafeTypes(t *testing.T) {
 		Items []struct{ N int }
 		M     map[string]any
 	}{Items: make([]struct{ N int }, 1000)})
-	require.Zero(t, testing.AllocsPerRun(100, func() { WritesOneWay(v) }))
+	require.Zero(t, testing.AllocsPerRun(100, func() { MayFailToDecode(v) }))
 	require.False(t, typeMayFailToDecode(v.Type()))
 }
 

@@ -16,16 +16,16 @@ import (
 const maxDepth = 150
 
 // EncodeError explains why a value cannot be stored as a document.
-type Refusal struct {
+type EncodeError struct {
 	Path   string // of the rejected field, such as .items[2].price; empty for the whole value
 	Reason string
 	Cause  error // may be nil
 }
 
-func (r *Refusal) Error() string { return strings.TrimSpace(r.Path + " " + r.Reason) }
+func (r *EncodeError) Error() string { return strings.TrimSpace(r.Path + " " + r.Reason) }
 
 // Unwrap returns Cause.
-func (r *Refusal) Unwrap() error { return r.Cause }
+func (r *EncodeError) Unwrap() error { return r.Cause }
 
 // EncodeDocument encodes a user's value as a document that the server and any driver can read. It uses bson
 // tags, falling back to json tags. It returns an *EncodeError if encoding fails or would lose data.
@@ -35,17 +35,17 @@ func EncodeDocument(v any) (bson.Raw, error) {
 		return nil, newEncodeError(err)
 	}
 	if err := doc.Validate(); err != nil {
-		return nil, &Refusal{Reason: "is malformed BSON: " + err.Error()}
+		return nil, &EncodeError{Reason: "is malformed BSON: " + err.Error()}
 	}
 	if problem := documentProblem(doc, maxDepth); problem != "" {
-		return nil, &Refusal{Reason: problem}
+		return nil, &EncodeError{Reason: problem}
 	}
 	return doc, nil
 }
 
 // newEncodeError converts an encoder error to an *EncodeError, with the field's path if data would be lost.
 func newEncodeError(err error) error {
-	encodeErr := &Refusal{Reason: "cannot be encoded as a BSON document: " + err.Error(), Cause: err}
+	encodeErr := &EncodeError{Reason: "cannot be encoded as a BSON document: " + err.Error(), Cause: err}
 	var pathErr *pathError
 	switch {
 	case errors.Is(err, errTooDeep):

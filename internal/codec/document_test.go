@@ -158,7 +158,7 @@ func TestLossyValuesAreRejectedWithPath(t *testing.T) {
 			m["m"] = &full
 		}
 		_, err := EncodeDocument(v)
-		var refused *Refusal
+		var refused *EncodeError
 		require.ErrorAs(t, err, &refused, path)
 		require.Equal(t, path, refused.Path, refused.Reason)
 	}
@@ -238,7 +238,7 @@ func FuzzRoundTrip(f *testing.F) {
 		}
 		doc, err := EncodeDocument(v)
 		if err != nil {
-			require.ErrorAs(t, err, new(*Refusal))
+			require.ErrorAs(t, err, new(*EncodeError))
 			return
 		}
 		back := everything{inner: inner{Number: new(json.Number)}}

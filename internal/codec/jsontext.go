@@ -24,7 +24,7 @@ var escapesInvalidUTF8 = func() bool {
 
 // LoneSurrogateReason is the only JSONTextProblem result for which the JSON is lossless and readable in Go.
 // Decoders in some other languages reject such JSON.
-const HalfSurrogate = "contains half of a surrogate pair"
+const LoneSurrogateReason = "contains half of a surrogate pair"
 
 // JSONTextProblem returns why text, the encoding/json output for v, lost data or cannot be decoded, or "" if
 // it is valid. The reason is worded to follow a field name; LoneSurrogateReason has the lowest priority.
@@ -42,7 +42,7 @@ func JSONTextProblem(text []byte, v any) (reason string) {
 		return invalidUTF8Reason
 	}
 	if lone {
-		return HalfSurrogate
+		return LoneSurrogateReason
 	}
 	return ""
 }

@@ -10,7 +10,7 @@ import (
 // unchanged: unlocking a lock that was zeroed while held crashes the process. Locks are by-value fields, at
 // any depth, of type sync.Mutex, RWMutex, Cond or WaitGroup, or of a type with Lock and Unlock methods and no
 // exported fields. A sync.Once is reset, even while it is running, so that its result is recomputed.
-func Clear(v reflect.Value) {
+func ZeroExceptLocks(v reflect.Value) {
 	if !containsLock(v.Type()) {
 		v.SetZero()
 		return

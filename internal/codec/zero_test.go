@@ -75,7 +75,7 @@ func TestZeroExceptLocksKeepsLocks(t *testing.T) {
 	for _, l := range all {
 		l.Lock()
 	}
-	Clear(reflect.ValueOf(&v).Elem())
+	ZeroExceptLocks(reflect.ValueOf(&v).Elem())
 	require.Equal(t, []any{0, 0, 0, 0}, []any{v.Number, len(v.cache.Items), v.wrapper.n, len(v.rest)})
 	require.Nil(t, v.pointer)
 	require.EqualValues(t, 1, v.spin.held.Load())
@@ -104,7 +104,7 @@ func TestZeroExceptLocksKeepsWaiters(t *testing.T) {
 	}()
 	<-waits
 	v.mu.Lock() // succeeds once the goroutine is in Wait
-	Clear(reflect.ValueOf(&v).Elem())
+	ZeroExceptLocks(reflect.ValueOf(&v).Elem())
 	v.byValue.Signal()
 	v.mu.Unlock()
 	go func() { v.workers.Wait(); close(done) }()
@@ -116,5 +116,5 @@ func TestZeroExceptLocksDoesNotAllocate(t *testing.T) {
 		N     int
 		Items []string
 	}{}).Elem()
-	require.Zero(t, testing.AllocsPerRun(100, func() { Clear(v) }))
+	require.Zero(t, testing.AllocsPerRun(100, func() { ZeroExceptLocks(v) }))
 }

@@ -15,12 +15,12 @@ import (
 const ackedTimersField = "lease.acked_timers"
 
 // HasAckedTimerPath reports whether the document's lease records an ack for the path of any timer in keys.
-func AckedTimerPaths(doc bson.Raw, keys []Key) bool {
+func HasAckedTimerPath(doc bson.Raw, keys []Key) bool {
 	return slices.ContainsFunc(keys, func(k Key) bool { return k.Kind == Timers && isAckedTimer(doc, k.Names[0]) })
 }
 
 func isAckedTimer(doc bson.Raw, name string) bool {
-	acked, _ := rawbson.Inside(rawbson.Within(doc, "lease", "acked_timers"), name).BooleanOK()
+	acked, _ := rawbson.Field(rawbson.LookupNested(doc, "lease", "acked_timers"), name).BooleanOK()
 	return acked
 }
 
@@ -35,7 +35,7 @@ func (k Key) notYetAcked() any {
 
 // AckUpdate returns the update that removes delivered entries and keeps the lease. If record is true, it also
 // records the acked timer paths in the lease, which takes space in the document.
-func Ack(keys []Key, record bool) bson.A {
+func AckUpdate(keys []Key, record bool) bson.A {
 	last := slices.Clone(dropEmptyDead)
 	for _, name := range leasedTimerNames(keys) {
 		if record {
@@ -58,7 +58,7 @@ func leasedTimerNames(keys []Key) (names []string) {
 // withoutAcked returns $set fields that remove the acked entries, including any that another caller has
 // dead-lettered since the claim. Unless the result is empty, a dropEmptyDead stage must follow.
 func withoutAcked(acked *EntrySet) (set bson.D) {
-	for _, kind := range Numbered {
+	for _, kind := range SequencedKinds {
 		if seqs := acked.seqs(kind); seqs != nil {
 			set = append(set, withoutSeqs(kind, seqs))
 		}
@@ -89,10 +89,10 @@ func withoutTimers(field, timePath string, timers []Key) bson.E {
 	for _, t := range timers {
 		latest = max(latest, t.At)
 		matches = append(matches, and(
-			t.matchesTimerName(), isTime(timePath), compare(timePath, "$gte", t.At-Nanosecond), compare(timePath, "$lte", t.At+Nanosecond), t.notYetAcked(),
+			t.matchesTimerName(), isTime(timePath), compare(timePath, "$gte", t.At-TimeTolerance), compare(timePath, "$lte", t.At+TimeTolerance), t.notYetAcked(),
 		))
 	}
-	acked := and(compare(timePath, "$lte", latest+Nanosecond), op("$or", matches)) // cheap test first: thousands of later timers may be stored
+	acked := and(compare(timePath, "$lte", latest+TimeTolerance), op("$or", matches)) // cheap test first: thousands of later timers may be stored
 	rest := op("$arrayToObject", filtered(op("$objectToArray", "$"+field), not(acked)))
 	return e(field, cond(isDocument("$"+field), rest, "$"+field))
 }

@@ -31,7 +31,7 @@ var lastCommitIsOurs = func() bson.D {
 }()
 
 // AdoptQuery returns a query for the next page of documents to adopt, in ID order.
-func Adoptees(after string, limit int) Query {
+func AdoptQuery(after string, limit int) Query {
 	return Query{Filter: op("_id", Listing{}.idRange(after)), Fields: adoptFields, Sort: ascending("_id"), Limit: limit}
 }
 
@@ -68,7 +68,7 @@ func (r *Rules) headerFromSnapshot(row Row, now float64) bson.D {
 		return cond(isTime(path), path, now)
 	}
 	finished := any(remove)
-	if r.Finished[row.Status] {
+	if r.FinalStatuses[row.Status] {
 		finished = timeOrStored("$finished_at", row.Finished)
 	}
 	return bson.D{

@@ -28,18 +28,18 @@ func (c *Commit) appendTimerCarried(dst []byte, key string, t Timer) []byte {
 }
 
 // ReadCarried returns the propagated metadata of an entry or a dead-lettered timer, or "" if there is none.
-func Carried(entry bson.Raw) string {
-	text, _ := rawbson.Text(entry.Lookup("carried"))
+func ReadCarried(entry bson.Raw) string {
+	text, _ := rawbson.OptionalString(entry.Lookup("carried"))
 	return text
 }
 
 // readTimerCarried returns a timer's metadata from the timers_carried value, or "" if it is missing or stale.
 func readTimerCarried(timersCarried bson.RawValue, name string, at float64) string {
-	metadata, found := rawbson.Inside(timersCarried, name).DocumentOK()
+	metadata, found := rawbson.Field(timersCarried, name).DocumentOK()
 	if storedAt, ok := ReadSeconds(metadata.Lookup("at")); !found || !ok || storedAt != at {
 		return ""
 	}
-	return Carried(metadata)
+	return ReadCarried(metadata)
 }
 
 // timersCarriedArray is an expression for timers_carried as {k, v} pairs; v.at is the timer's time.

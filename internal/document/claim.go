@@ -9,7 +9,7 @@ const longLeaseSeconds = 60
 
 // IsLongLease reports whether a lease from now to until must advance due_at. Otherwise every claim would have
 // to skip the document for too long.
-func HeldLong(now, until float64) bool { return until > now+longLeaseSeconds }
+func IsLongLease(now, until float64) bool { return until > now+longLeaseSeconds }
 
 // notHeldBetween returns a condition that excludes documents whose lease or backoff ends between after and
 // before. An invalid lease.until excludes nothing. The condition costs half as much as heldUntil, but must
@@ -24,7 +24,7 @@ func notHeldBetween(after, before float64) bson.E {
 }
 
 // ClaimParams holds the parameters of one claim.
-type Terms struct {
+type ClaimParams struct {
 	Until       float64  // expiry time of the new leases
 	Definitions []string // definition IDs to claim; empty means all
 	Relay       bool     // the claimer is a relay, which maintains lease.queued and lease.carry
@@ -33,7 +33,7 @@ type Terms struct {
 }
 
 // ClaimableFilter matches executions that are due, and neither leased nor backing off.
-func (t Terms) Free(now float64) bson.D {
+func (t ClaimParams) ClaimableFilter(now float64) bson.D {
 	return withDefinitions(t.Definitions, e("due_at", op("$lte", now)), notHeldBetween(now, maxUnixSeconds))
 }
 
@@ -45,7 +45,7 @@ func withDefinitions(definitions []string, conditions ...bson.E) bson.D {
 }
 
 // DueRange selects the part of the queue of due executions that a claim reads.
-type Line struct {
+type DueRange struct {
 	From          float64  // lowest due_at to read; 0 starts at the head of the queue
 	Skip          int      // number of executions to skip
 	Backwards     bool     // read from the tail of the queue
@@ -56,13 +56,13 @@ type Line struct {
 }
 
 // DefinitionDueIndex is the key pattern of the index for claims that are limited to certain definitions.
-var ByDefinition = ascending("definition_id", "due_at")
+var DefinitionDueIndex = ascending("definition_id", "due_at")
 
 // dueIndexHint returns the index hint for a query for due work. Without a hint the planner may prefer the
 // due_at index, which also holds the backlogs of other definitions.
 func dueIndexHint(definitions []string) any {
 	if len(definitions) > 0 {
-		return ByDefinition
+		return DefinitionDueIndex
 	}
 	return nil
 }
@@ -70,7 +70,7 @@ func dueIndexHint(definitions []string) any {
 // DueQuery returns a query for claim candidates and their pending entries, in due_at order. It excludes
 // leased executions, because a fast claim leaves due_at unchanged. Executions with a long lease or backoff
 // are included, so that the caller can advance their due_at.
-func Due(now float64, definitions []string, dueRange Line) Query {
+func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 	bounds, order := bson.D{e("$lte", now)}, 1
 	if dueRange.From > 0 {
 		bounds = append(bounds, e("$gte", dueRange.From))
@@ -95,7 +95,7 @@ func Due(now float64, definitions []string, dueRange Line) Query {
 // FastClaim returns the filter and update that lease executions whose pending entries have all been read. The
 // filter matches only if those entries are unchanged. The update needs no pipeline and changes no index, so
 // it costs half as much as ClaimUpdate.
-func (r *Rules) TakeRead(read *EntrySet, now float64, t Terms, token string) (filter, update bson.D) {
+func (r *Rules) FastClaim(read *EntrySet, now float64, t ClaimParams, token string) (filter, update bson.D) {
 	filter = append(AnyID(read.IDs()), withDefinitions(t.Definitions, e("lease", nil), e("due_at", op("$lte", now)))...)
 	lease := bson.D{e("token", token), e("until", t.Until), e("attempts", 1)}
 	if t.Queued {
@@ -106,15 +106,15 @@ func (r *Rules) TakeRead(read *EntrySet, now float64, t Terms, token string) (fi
 
 // ClaimUpdate returns the general claim pipeline. It stores a lease if an entry is due, and otherwise
 // corrects due_at. It checks field types, because one damaged document would fail the whole batch.
-func (r *Rules) Take(now float64, t Terms, token string, size LeaseSize) bson.A {
+func (r *Rules) ClaimUpdate(now float64, t ClaimParams, token string, size LeaseSize) bson.A {
 	if t.TimersPass {
-		return r.Passing().splitClaimUpdate(now, t, token, size)
+		return r.WithSplitLeases().splitClaimUpdate(now, t, token, size)
 	}
 	return append(bson.A{op("$set", op("due_at", let("next", r.nextDelivery(now), dueAtKeepingPosition(now))))}, r.grantLease(now, t, r.newLease(now, t, token), size)...)
 }
 
 // newLease returns an expression for the lease that a claim stores. The caller must bind $$head and $$tried.
-func (r *Rules) newLease(now float64, t Terms, token string) bson.D {
+func (r *Rules) newLease(now float64, t ClaimParams, token string) bson.D {
 	round, head := and(isDocument("$lease.round"), not(leaseExpired)), any("$$head")
 	if t.Relay { // a round may exclude the first entry, so a crash must not count against that entry
 		head = cond(round, ackedHead, head)
@@ -139,7 +139,7 @@ func (r *Rules) newLease(now float64, t Terms, token string) bson.D {
 }
 
 // grantLease returns the stages that store lease if the document is due. due_at must already be recomputed.
-func (r *Rules) grantLease(now float64, t Terms, lease bson.D, size LeaseSize) bson.A {
+func (r *Rules) grantLease(now float64, t ClaimParams, lease bson.D, size LeaseSize) bson.A {
 	tried := and(attemptsBelongTo("$$head"), isCounter("$lease.attempts"))
 	pending, due := compare(orElse("$due_at", nil), "$ne", nil), compare("$due_at", "$lte", now)
 	last := recomputeStuckAt
@@ -159,7 +159,7 @@ func (r *Rules) grantLease(now float64, t Terms, lease bson.D, size LeaseSize) b
 // counts. Events and spawns are named by sequence number, timers by time and stored name.
 func (r *Rules) headName() any {
 	head := firstTimerName
-	for _, kind := range Numbered { // spawns are delivered before events, so their cond must be outermost
+	for _, kind := range SequencedKinds { // spawns are delivered before events, so their cond must be outermost
 		if path := "$" + kind.Field(); r.Relayed.Has(kind) {
 			conditions := bson.A{op("$isArray", path), compare(path, "$ne", bson.A{})}
 			if r.splitLeases {
@@ -202,8 +202,8 @@ func attemptsBelongTo(head any) bson.D {
 }
 
 // RecomputeDueAt returns the update that corrects due_at, timer_at and stuck_at.
-func (r *Rules) Mend(now float64) bson.A {
-	return bson.A{r.Passing().dropStaleState(now, isUnset("$lease.token")), r.Passing().recomputeDueTimes(now), recomputeStuckAt}
+func (r *Rules) RecomputeDueAt(now float64) bson.A {
+	return bson.A{r.WithSplitLeases().dropStaleState(now, isUnset("$lease.token")), r.WithSplitLeases().recomputeDueTimes(now), recomputeStuckAt}
 }
 
 // Each claim counts an attempt. If the previous lease expired, the claim also counts a crash. A relay sets
@@ -231,4 +231,4 @@ func plusOneIf(count string, when any) bson.D {
 }
 
 // MarkStartedUpdate removes lease.queued, so that a crash counts against the first entry of the lease.
-var Started = op("$unset", op("lease.queued", ""))
+var MarkStartedUpdate = op("$unset", op("lease.queued", ""))

@@ -12,28 +12,28 @@ import (
 
 // Contents holds the validated and encoded data of one commit. It is shared by all attempts of the commit.
 type Contents struct {
-	ID        string
-	Old       int64 // version that the document must be at
-	Now       float64
-	Promoted  Promoted
-	Labels    Labels // UnknownLabels leaves the stored labels unchanged
-	Data      []byte // encoded snapshot
-	Text      bool   // Data is JSON and is stored as a string
-	Emits     []Emit
-	Spawns    []Spawn
-	Timers    []Timer // at most one per path
-	Processed string
-	Trace     bson.Raw // trace step to append, or nil
-	Acks      Acks
-	Carries   bool   // the store is configured to propagate metadata
-	Carried   string // metadata to store with the new entries; may be empty
+	ID           string
+	OldVersion   int64 // version that the document must be at
+	Now          float64
+	Promoted     Promoted
+	Labels       Labels // UnknownLabels leaves the stored labels unchanged
+	Data         []byte // encoded snapshot
+	IsJSON       bool   // Data is JSON and is stored as a string
+	Emits        []Emit
+	Spawns       []Spawn
+	Timers       []Timer // at most one per path
+	Processed    string
+	Trace        bson.Raw // trace step to append, or nil
+	Acks         Acks
+	CarryEnabled bool   // the store is configured to propagate metadata
+	Carried      string // metadata to store with the new entries; may be empty
 }
 
 // Emit is an event to append to the execution's outbox.
 type Emit struct {
 	Target string
 	Event  []byte
-	Text   bool // Event is JSON and is stored as a string
+	IsJSON bool // Event is JSON and is stored as a string
 }
 
 // Spawn is a request to create a child execution.
@@ -44,33 +44,33 @@ type Spawn struct {
 
 // Timer is a timer that a commit sets or cancels.
 type Timer struct {
-	Field, Other string // stored name of the timer, and harel's name for it if that differs
-	At           float64
-	Cancel       bool
+	Field, HarelField string // stored name of the timer, and harel's name for it if that differs
+	At                float64
+	Cancel            bool
 }
 
 // Acks lists the delivered entries that a commit removes.
 type Acks struct {
-	Keys      []Key      // acked entries of all kinds
-	Seqs      [2][]int64 // acked sequence numbers, indexed by Kind
-	Timers    []AckedTimer
-	Ambiguous bool   // one timer path is acked with two times; only a read shows which is stored
-	Token     string // lease token that must still be stored; empty if no lease is required
-	All       bool   // the acked entries are events, and nothing else was pending at the claim
+	Keys             []Key      // acked entries of all kinds
+	Seqs             [2][]int64 // acked sequence numbers, indexed by Kind
+	Timers           []AckedTimer
+	Ambiguous        bool   // one timer path is acked with two times; only a read shows which is stored
+	Token            string // lease token that must still be stored; empty if no lease is required
+	CoversAllPending bool   // the acked entries are events, and nothing else was pending at the claim
 
 	Unrecorded bool // do not record the acks in the lease, because the document is full
 }
 
 // AckedTimer is a timer that a commit removes if its stored time is unchanged.
 type AckedTimer struct {
-	Field, Other string // as in Timer
-	At           float64
-	Carried      bool // the timer has propagated metadata
-	Leased       bool // the timer was claimed under the current lease
+	Field, HarelField string // as in Timer
+	At                float64
+	Carried           bool // the timer has propagated metadata
+	Leased            bool // the timer was claimed under the current lease
 }
 
 // EarliestTimer returns the earliest time of the timers that the commit sets. ok is false if it sets none.
-func (c *Contents) Earliest() (at float64, ok bool) {
+func (c *Contents) EarliestTimer() (at float64, ok bool) {
 	for _, t := range c.Timers {
 		if !t.Cancel && (!ok || t.At < at) {
 			at, ok = t.At, true
@@ -80,7 +80,7 @@ func (c *Contents) Earliest() (at float64, ok bool) {
 }
 
 // NumEntries returns the number of events, spawns and timers that the commit adds.
-func (c *Contents) Entries() int {
+func (c *Contents) NumEntries() int {
 	n := len(c.Emits) + len(c.Spawns)
 	for _, t := range c.Timers {
 		if !t.Cancel {
@@ -94,7 +94,7 @@ func (c *Contents) Entries() int {
 func (c *Contents) Size() int {
 	n := len(c.Data) + len(c.Trace) + len(c.Processed)
 	if c.Carried != "" {
-		n += c.Entries() * len(c.Carried)
+		n += c.NumEntries() * len(c.Carried)
 	}
 	for _, e := range c.Emits {
 		n += len(e.Event)
@@ -110,35 +110,35 @@ type Mode int
 
 // The commit modes.
 const (
-	ToUpdate Mode = iota // update a document at the expected version
-	ToInsert             // insert a new document
-	ToFill               // complete a stub: a document without a version, created by AppendTrace
+	ModeUpdate   Mode = iota // update a document at the expected version
+	ModeInsert               // insert a new document
+	ModeFillStub             // complete a stub: a document without a version, created by AppendTrace
 )
 
 // Commit is one attempt to write Contents, with a commit ID, sequence numbers and the last known state of the
 // document. Resending it produces the same update, which is applied at most once.
 type Commit struct {
 	*Contents
-	Mark   CommitID
-	Base   Known
-	Mode   Mode
-	Firsts [2]int64 // first allocated sequence number, indexed by Kind
+	CommitID CommitID
+	Base     KnownState
+	Mode     Mode
+	FirstSeq [2]int64 // first allocated sequence number, indexed by Kind
 
-	TraceIndex       int64 // index of the trace step; negative if not yet known
-	ServerNumbers    bool  // the server assigns the trace step's index
-	AlreadyProcessed bool  // the document already lists the processed event ID
-	Replaces         bool  // new events may overwrite the outbox if it holds only acked events
-	RemovesLetters   bool  // the document has dead letters, which may include acked entries
-	AckedTimers      []AckedTimer
+	TraceIndex         int64 // index of the trace step; negative if not yet known
+	ServerTraceIndex   bool  // the server assigns the trace step's index
+	AlreadyProcessed   bool  // the document already lists the processed event ID
+	MayReplaceEvents   bool  // new events may overwrite the outbox if it holds only acked events
+	RemovesDeadLetters bool  // the document has dead letters, which may include acked entries
+	AckedTimers        []AckedTimer
 
 	hasTraceNext bool // the document has a trace_next field
 }
 
 // NewCommit returns the first attempt to write c to a document last seen in state base.
-func NewCommit(c *Contents, base Known) Commit {
-	commit := Commit{Contents: c, Mark: NewCommitID(c.Old + 1), Base: base, TraceIndex: base.TraceNext, hasTraceNext: base.TraceNext >= 0}
-	if c.Old == 0 {
-		commit.Mode = ToInsert
+func NewCommit(c *Contents, base KnownState) Commit {
+	commit := Commit{Contents: c, CommitID: NewCommitID(c.OldVersion + 1), Base: base, TraceIndex: base.TraceNext, hasTraceNext: base.TraceNext >= 0}
+	if c.OldVersion == 0 {
+		commit.Mode = ModeInsert
 	}
 	if !c.Acks.Ambiguous {
 		commit.AckedTimers = c.Acks.Timers
@@ -155,42 +155,42 @@ func (c *Commit) Count(kind Kind) int64 {
 }
 
 // LastSeq returns the highest sequence number of a kind that the commit assigns, or 0 if it assigns none.
-func (c *Commit) Last(kind Kind) int64 {
+func (c *Commit) LastSeq(kind Kind) int64 {
 	if c.Count(kind) == 0 {
 		return 0
 	}
-	return c.Firsts[kind] + c.Count(kind) - 1
+	return c.FirstSeq[kind] + c.Count(kind) - 1
 }
 
 // Seqs returns the sequence numbers of a kind that the commit assigns.
-func (c *Commit) Numbers(kind Kind) []int64 {
+func (c *Commit) Seqs(kind Kind) []int64 {
 	if c.Count(kind) == 0 {
 		return nil
 	}
 	numbers := make([]int64, c.Count(kind))
 	for i := range numbers {
-		numbers[i] = c.Firsts[kind] + int64(i)
+		numbers[i] = c.FirstSeq[kind] + int64(i)
 	}
 	return numbers
 }
 
 // StateAfter returns the state of the document once the commit has been applied.
-func (c *Commit) Landed() Known {
-	k := Known{Version: c.Old + 1, Slot: c.Mark, Stored: c.Promoted, Current: true, Labels: c.labelsAfter(), TraceNext: c.Base.TraceNext}
+func (c *Commit) StateAfter() KnownState {
+	k := KnownState{Version: c.OldVersion + 1, CommitID: c.CommitID, Stored: c.Promoted, StoredIsCurrent: true, Labels: c.labelsAfter(), TraceNext: c.Base.TraceNext}
 	switch {
-	case c.ServerNumbers:
+	case c.ServerTraceIndex:
 		k.TraceNext = UnknownTrace
 	case c.Trace != nil:
 		k.TraceNext = c.TraceIndex + 1
 	}
-	for _, kind := range Numbered {
-		k.SeqHigh[kind] = max(c.Base.SeqHigh[kind], c.Last(kind))
+	for _, kind := range SequencedKinds {
+		k.SeqHigh[kind] = max(c.Base.SeqHigh[kind], c.LastSeq(kind))
 	}
 	return k
 }
 
 // CommitSlots is the number of commit IDs that a document retains, each in commits.<version mod CommitSlots>.
-const Slots = 8
+const CommitSlots = 8
 
 // CommitID identifies a commit within its document. It consists of the version that the commit creates,
 // modulo 2^32, and 8 random bytes. The version reveals a stale slot, left by a writer that stores no commit
@@ -206,12 +206,12 @@ func NewCommitID(version int64) CommitID {
 }
 
 // IsForVersion reports whether id belongs to a commit that creates version.
-func (id CommitID) Makes(version int64) bool {
+func (id CommitID) IsForVersion(version int64) bool {
 	return id != CommitID{} && binary.BigEndian.Uint32(id[:4]) == uint32(version)
 }
 
 // SlotKey returns the key in commits that holds the commit ID for version.
-func SlotKey(version int64) string { return strconv.FormatInt(version%Slots, 10) }
+func SlotKey(version int64) string { return strconv.FormatInt(version%CommitSlots, 10) }
 
 // SlotOf returns the commit ID in the slot for version, or zero if the slot is absent or malformed.
 func SlotOf(doc bson.Raw, version int64) CommitID {
@@ -219,7 +219,7 @@ func SlotOf(doc bson.Raw, version int64) CommitID {
 }
 
 func readCommitSlot(commits bson.RawValue, version int64) CommitID {
-	oid, ok := rawbson.Inside(commits, SlotKey(version)).ObjectIDOK()
+	oid, ok := rawbson.Field(commits, SlotKey(version)).ObjectIDOK()
 	if !ok {
 		return CommitID{}
 	}

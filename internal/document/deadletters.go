@@ -12,7 +12,7 @@ import (
 // non-empty. It is absent if there are no dead letters, which keeps the partial index small.
 
 // BuryParams describes why, and by whom, an entry is dead-lettered.
-type Burial struct {
+type BuryParams struct {
 	Cause    string
 	Attempts int
 	ByHolder bool // the caller is the lease holder or its handler
@@ -22,7 +22,7 @@ type Burial struct {
 //
 // The lease holder may still deliver an entry that another caller dead-letters. Such a dead letter stores the
 // lease token in in_flight, and the holder's ack removes it.
-func (r *Rules) Bury(k Key, b Burial, now float64) bson.A {
+func (r *Rules) Bury(k Key, b BuryParams, now float64) bson.A {
 	letter := bson.D{e("kind", k.Kind.Name()), e("cause", literal(b.Cause)), e("attempts", max(b.Attempts, 0)), e("at", now)}
 	if !b.ByHolder {
 		letter = append(letter, e("in_flight", "$lease.token"))
@@ -54,7 +54,7 @@ func (r *Rules) Bury(k Key, b Burial, now float64) bson.A {
 // reschedule returns the stages that update the backoff and due_at after a caller other than the lease holder
 // has changed the pending entries.
 func (r *Rules) reschedule(now float64) bson.A {
-	return bson.A{r.dropStaleState(now, isUnset("$lease.token")), r.endStaleBackoff(), r.Passing().recomputeDueTimes(now), recomputeStuckAt}
+	return bson.A{r.dropStaleState(now, isUnset("$lease.token")), r.endStaleBackoff(), r.WithSplitLeases().recomputeDueTimes(now), recomputeStuckAt}
 }
 
 // pinHead returns a stage that stores lease.head if it is missing, as it is after FastClaim. It must run
@@ -73,12 +73,12 @@ func (r *Rules) endStaleBackoff() bson.D {
 
 // BuryMalformed returns the update that moves a malformed entry to the dead letters. The entry is matched by
 // value, so the update is idempotent.
-func BuryMisfit(m Misfit, cause string, now float64) bson.A {
+func BuryMalformed(m MalformedEntry, cause string, now float64) bson.A {
 	field, path := m.Kind.Field(), "$"+m.Kind.Field()
 	letter := bson.D{e("kind", m.Kind.Name()), e("field", m.Field), e("damaged", true), e("cause", literal(cause)), e("attempts", 0), e("at", now)}
 	var letters, rest any
 	switch {
-	case m.Whole:
+	case m.WholeField:
 		valid, empty := hasType(path, "array"), any(bson.A{})
 		if m.Kind == Timers {
 			valid, empty = hasType(path, "object"), literal(bson.D{})
@@ -99,7 +99,7 @@ func BuryMisfit(m Misfit, cause string, now float64) bson.A {
 
 // BuryInvalidID returns the filter and update for a document whose _id is not a valid execution ID. The
 // update adds a dead letter and removes the document from the due_at index.
-func BuryDocument(id bson.RawValue, cause string, now float64) (filter bson.D, update bson.A) {
+func BuryInvalidID(id bson.RawValue, cause string, now float64) (filter bson.D, update bson.A) {
 	letter := bson.D{e("kind", "damaged"), e("field", "_id"), e("cause", literal(cause)), e("attempts", 0), e("at", now)}
 	return bson.D{e("_id", id), e("due_at", op("$exists", true))}, bson.A{op("$set", bson.D{withDeadLetters(bson.A{letter}), e("due_at", remove)}), recomputeDeadAt(now)}
 }
@@ -120,7 +120,7 @@ func recomputeDeadAt(now float64) bson.D {
 // matchesDeadLetter returns an expression that tests whether "$$this" is the dead letter of an entry in s.
 func (s *EntrySet) matchesDeadLetter() bson.D {
 	var all bson.A
-	for _, kind := range Numbered {
+	for _, kind := range SequencedKinds {
 		if seqs := s.seqs(kind); seqs != nil {
 			all = append(all, and(compare("$$this.kind", "$eq", kind.Name()), op("$in", bson.A{"$$this.seq", seqs})))
 		}
@@ -178,7 +178,7 @@ func (k Key) restoreEntry(letters bson.D) bson.D {
 }
 
 // RequeuedCondition matches a document in which entry k is pending again.
-func (k Key) IsBack() bson.E {
+func (k Key) RequeuedCondition() bson.E {
 	if k.Kind != Timers {
 		return e(k.Kind.Field()+".seq", k.Seq)
 	}

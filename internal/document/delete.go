@@ -20,7 +20,7 @@ var VersionFields = bson.D{e("version", 1), e("commits", 1), e("data", cond(isNu
 
 // SameIncarnation returns a condition that matches doc at version, but not an execution that was deleted and
 // recreated with the same ID.
-func Incarnation(doc bson.Raw, version int64) bson.E {
+func SameIncarnation(doc bson.Raw, version int64) bson.E {
 	same := e("commits."+SlotKey(version), nil)
 	if slot := SlotOf(doc, version); slot != (CommitID{}) {
 		same.Value = bson.ObjectID(slot)
@@ -30,7 +30,7 @@ func Incarnation(doc bson.Raw, version int64) bson.E {
 
 // FinishedQuery returns a query for executions that finished before the given time, in the order of the
 // (finished_at, _id) index. It resumes after the document after, or starts at the beginning if after is nil.
-func Finished(before, now float64, after bson.Raw, limit int) Query {
+func FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
 	isExecution := e("_id", bson.D{stringTypeOnly})
 	filter := bson.D{e("finished_at", op("$lt", before)), isExecution}
 	if after != nil {
@@ -46,7 +46,7 @@ func Finished(before, now float64, after bson.Raw, limit int) Query {
 
 // PurgeFilter matches a document found by FinishedQuery if its version is unchanged, it still finished before
 // the given time, and it has no pending work.
-func Purgeable(doc bson.Raw, before, now float64) bson.D {
+func PurgeFilter(doc bson.Raw, before, now float64) bson.D {
 	version := e("version", op("$exists", false))
 	if v := doc.Lookup("version"); v.Type != 0 {
 		version.Value = v
@@ -74,7 +74,7 @@ func HasPendingWork(doc bson.Raw) bool {
 // ActiveParentsQuery returns a query for the parents of docs that may still need a child, because they are
 // unfinished or have pending work. Stubs do not count as parents. ChildIDs reads the results. ok is false if
 // none of docs has a parent.
-func Parents(docs []bson.Raw, now float64) (q Query, ok bool) {
+func ActiveParentsQuery(docs []bson.Raw, now float64) (q Query, ok bool) {
 	var parents []bson.RawValue
 	for _, doc := range docs {
 		if parent := doc.Lookup("parent_id"); parent.Type == bson.TypeString {
@@ -86,14 +86,14 @@ func Parents(docs []bson.Raw, now float64) (q Query, ok bool) {
 }
 
 // ChildIDs returns the child IDs in a parent's pending and dead-lettered spawns.
-func Children(parent bson.Raw) (ids []string) {
+func ChildIDs(parent bson.Raw) (ids []string) {
 	r := Read("", parent)
 	for _, entry := range r.Documents("spawns") {
-		id, _ := rawbson.Text(entry.Lookup("child_id"))
+		id, _ := rawbson.OptionalString(entry.Lookup("child_id"))
 		ids = append(ids, id)
 	}
 	for _, letter := range r.Documents("dead") {
-		id, _ := rawbson.Text(rawbson.Within(letter, "entry", "child_id"))
+		id, _ := rawbson.OptionalString(rawbson.LookupNested(letter, "entry", "child_id"))
 		ids = append(ids, id)
 	}
 	return ids

@@ -18,7 +18,7 @@ const (
 )
 
 // SequencedKinds lists the entry kinds that have sequence numbers.
-var Numbered = [...]Kind{Outbox, Spawns}
+var SequencedKinds = [...]Kind{Outbox, Spawns}
 
 // Field returns the name of the document field that holds entries of kind k.
 func (k Kind) Field() string { return [...]string{"outbox", "spawns", "timers"}[k] }
@@ -34,10 +34,10 @@ func (ks Kinds) Has(k Kind) bool { return ks&(1<<k) != 0 }
 
 // Rules holds the store settings that affect filters and updates.
 type Rules struct {
-	Relayed      Kinds           // entry kinds that relays deliver, and that therefore set due_at
-	Finished     map[string]bool // statuses that mark an execution as finished
-	ProcessedMax int             // number of processed event IDs to keep; negative keeps all
-	TraceMax     int             // number of trace steps to keep; negative keeps all
+	Relayed       Kinds           // entry kinds that relays deliver, and that therefore set due_at
+	FinalStatuses map[string]bool // statuses that mark an execution as finished
+	ProcessedMax  int             // number of processed event IDs to keep; negative keeps all
+	TraceMax      int             // number of trace steps to keep; negative keeps all
 
 	splitLeases bool // build expressions that handle split leases; see lease_split.go
 }

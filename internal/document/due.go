@@ -18,7 +18,7 @@ func (r *Rules) nextDelivery(now any) bson.D {
 	if r.splitLeases {
 		events = nextEventDelivery(now)
 	}
-	for _, kind := range Numbered {
+	for _, kind := range SequencedKinds {
 		if r.Relayed.Has(kind) {
 			times = append(times, cond(hasEntries(kind.Field()), events, nil))
 		}
@@ -69,7 +69,7 @@ func timeOrNull(path string) bson.D { return cond(isTime(path), path, nil) }
 
 // NextDueQuery returns an index-only query for the earliest due_at after the given time. Earlier values are
 // skipped, because those executions may be leased.
-func NextDue(after float64, definitions []string) Query {
+func NextDueQuery(after float64, definitions []string) Query {
 	return Query{
 		Filter: withDefinitions(definitions, e("due_at", op("$gt", after))), Fields: bson.D{e("_id", 0), e("due_at", 1)},
 		Sort: ascending("due_at"), Hint: dueIndexHint(definitions), Limit: 1,
@@ -84,14 +84,14 @@ func NextDue(after float64, definitions []string) Query {
 //   - backing: executions that are backing off
 //   - running: leased executions with a long-running attempt
 //   - oldest: the earliest due time of any claimable execution
-func (r *Rules) CountOwing(now float64) mongo.Pipeline {
+func (r *Rules) CountPending(now float64) mongo.Pipeline {
 	held, pending := compare(heldUntil(now), "$ne", nil), compare("$since", "$ne", nil)
 	due := and(compare("$due_at", "$lte", now), pending, compare("$since", "$lte", now), not("$held"))
 	count := func(when any) bson.D { return op("$sum", cond(when, 1, 0)) }
 	return mongo.Pipeline{
 		op("$match", op("due_at", op("$exists", true))),
 		op("$project", bson.D{
-			e("due_at", 1), e("since", r.Passing().nextDelivery("$due_at")), e("held", held),
+			e("due_at", 1), e("since", r.WithSplitLeases().nextDelivery("$due_at")), e("held", held),
 			e("leased", and(held, compare(op("$type", "$lease.token"), "$eq", "string"))),
 			e("passable", isTime(retryAtPath)), e("marked", isTime("$"+runningSinceField)),
 		}),

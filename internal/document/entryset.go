@@ -46,7 +46,7 @@ func (s *EntrySet) seqs(kind Kind) bson.D {
 		n := 0
 		for _, k := range keys {
 			if k.Kind == kind {
-				dst, n, found = bsoncore.AppendInt64Element(dst, rawbson.Index(n), k.Seq), n+1, true
+				dst, n, found = bsoncore.AppendInt64Element(dst, rawbson.ArrayKey(n), k.Seq), n+1, true
 			}
 		}
 		return dst
@@ -57,7 +57,7 @@ func (s *EntrySet) seqs(kind Kind) bson.D {
 	} else {
 		lists := buildArray(func(dst []byte) []byte {
 			for i, keys := range s.keys {
-				dst = rawbson.AppendArray(dst, rawbson.Index(i), func(dst []byte) []byte { return appendSeqs(dst, keys) })
+				dst = rawbson.AppendArray(dst, rawbson.ArrayKey(i), func(dst []byte) []byte { return appendSeqs(dst, keys) })
 			}
 			return dst
 		})
@@ -84,7 +84,7 @@ func (s *EntrySet) timers() (timers []Key) {
 // using the operator $eq or $setIsSubset. Kinds that relays do not deliver are ignored.
 func (r *Rules) comparePending(operator string, s *EntrySet) (conditions bson.D) {
 	var all bson.A
-	for _, kind := range Numbered {
+	for _, kind := range SequencedKinds {
 		if !r.Relayed.Has(kind) {
 			continue
 		}

@@ -9,23 +9,23 @@ import (
 
 // CommitFilter returns the compare-and-swap filter of a commit: the expected version, and every other
 // assumption that the update relies on.
-func (r *Rules) Filter(c *Commit) bson.Raw {
+func (r *Rules) CommitFilter(c *Commit) bson.Raw {
 	start, dst := bsoncore.AppendDocumentStart(make([]byte, 0, 192+len(c.ID)))
 	dst = bsoncore.AppendStringElement(dst, "_id", c.ID)
-	if c.Mode == ToFill {
+	if c.Mode == ModeFillStub {
 		dst = bsoncore.AppendNullElement(dst, "version")
 	} else {
-		dst = rawbson.AppendWhole(dst, "version", c.Old)
+		dst = rawbson.AppendInt(dst, "version", c.OldVersion)
 	}
 	if c.Base.Version != 0 {
-		dst = appendCommitID(dst, "commits."+SlotKey(c.Old), c.Base.Slot)
+		dst = appendCommitID(dst, "commits."+SlotKey(c.OldVersion), c.Base.CommitID)
 	}
 	if c.Processed != "" && !c.AlreadyProcessed {
 		dst = rawbson.AppendDocument(dst, "processed", func(dst []byte) []byte {
 			return bsoncore.AppendStringElement(dst, "$ne", c.Processed)
 		})
 	}
-	if c.Trace != nil && !c.ServerNumbers {
+	if c.Trace != nil && !c.ServerTraceIndex {
 		dst = c.appendTraceGuard(dst)
 	}
 	dst = c.appendOrderGuard(dst)
@@ -38,7 +38,7 @@ func (r *Rules) Filter(c *Commit) bson.Raw {
 	if c.needsPipeline() {
 		dst = bsoncore.AppendDocumentElement(dst, "$expr", bsoncore.Document(c.typeGuard()))
 	}
-	return rawbson.End(c.appendAckGuards(dst), start)
+	return rawbson.EndDocument(c.appendAckGuards(dst), start)
 }
 
 // appendAckGuards appends conditions that the acked timers have not been reset, and that no acked entry has
@@ -46,8 +46,8 @@ func (r *Rules) Filter(c *Commit) bson.Raw {
 func (c *Commit) appendAckGuards(dst []byte) []byte {
 	for _, t := range c.AckedTimers {
 		dst = rawbson.AppendDocument(dst, "timers."+t.Field, func(dst []byte) []byte {
-			dst = bsoncore.AppendDoubleElement(dst, "$gte", t.At-Nanosecond)
-			return bsoncore.AppendDoubleElement(dst, "$lte", t.At+Nanosecond)
+			dst = bsoncore.AppendDoubleElement(dst, "$gte", t.At-TimeTolerance)
+			return bsoncore.AppendDoubleElement(dst, "$lte", t.At+TimeTolerance)
 		})
 		if t.Leased {
 			dst = rawbson.AppendDocument(dst, ackedTimersField+"."+t.Field, func(dst []byte) []byte {
@@ -55,7 +55,7 @@ func (c *Commit) appendAckGuards(dst []byte) []byte {
 			})
 		}
 	}
-	if c.RemovesLetters {
+	if c.RemovesDeadLetters {
 		return dst
 	}
 	var seqs, times []bsoncore.Value // matching an unrelated dead letter only forces the slower pipeline update
@@ -78,17 +78,19 @@ func appendNoneOf(dst []byte, path string, values []bsoncore.Value) []byte {
 }
 
 // AppliedFilter matches the document if it contains this commit, or if later commits have reused its slot.
-func (c *Commit) IsThere() bson.D { return append(ByID(c.ID), containsCommit(c.Old+1, c.Mark)) }
+func (c *Commit) AppliedFilter() bson.D {
+	return append(ByID(c.ID), containsCommit(c.OldVersion+1, c.CommitID))
+}
 
 // containsCommit returns a condition that commit id created version, or that its slot has been reused.
 func containsCommit(version int64, id CommitID) bson.E {
-	return e("$or", bson.A{op("commits."+SlotKey(version), bson.ObjectID(id)), op("version", op("$gte", version+Slots))})
+	return e("$or", bson.A{op("commits."+SlotKey(version), bson.ObjectID(id)), op("version", op("$gte", version+CommitSlots))})
 }
 
 // appendTraceGuard appends a condition that the trace step's index is still the next free index.
 func (c *Commit) appendTraceGuard(dst []byte) []byte {
 	if c.hasTraceNext {
-		return rawbson.AppendWhole(dst, "trace_next", c.TraceIndex)
+		return rawbson.AppendInt(dst, "trace_next", c.TraceIndex)
 	}
 	return bsoncore.AppendNullElement(dst, "trace_next")
 }
@@ -96,11 +98,11 @@ func (c *Commit) appendTraceGuard(dst []byte) []byte {
 // appendOrderGuard appends conditions that all stored sequence numbers are lower than the new ones. A kind
 // whose seq_hi is known needs none: the version and commit ID conditions prove it unchanged.
 func (c *Commit) appendOrderGuard(dst []byte) []byte {
-	for _, kind := range Numbered {
+	for _, kind := range SequencedKinds {
 		if c.Count(kind) == 0 || c.Base.Version != 0 && c.Base.SeqHigh[kind] != 0 {
 			continue
 		}
-		higher := func(dst []byte) []byte { return rawbson.AppendWhole(dst, "$gte", c.Firsts[kind]) }
+		higher := func(dst []byte) []byte { return rawbson.AppendInt(dst, "$gte", c.FirstSeq[kind]) }
 		appendNot := func(path string, condition func([]byte) []byte) {
 			dst = rawbson.AppendDocument(dst, path, func(dst []byte) []byte { return rawbson.AppendDocument(dst, "$not", condition) })
 		}
@@ -123,7 +125,7 @@ func (r *Rules) appendOnlyAckedGuard(dst []byte, c *Commit) []byte {
 		conditions = append(conditions, noEntries(Spawns))
 	}
 	for _, condition := range conditions {
-		dst = bsoncore.AppendDocumentElement(dst, condition.Key, bsoncore.Document(rawbson.Must(condition.Value.(bson.D))))
+		dst = bsoncore.AppendDocumentElement(dst, condition.Key, bsoncore.Document(rawbson.MustMarshal(condition.Value.(bson.D))))
 	}
 	return dst
 }

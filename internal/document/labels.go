@@ -73,7 +73,7 @@ func (r *Reader) Labels() Labels {
 	for i, v := range r.Values("labels") {
 		text, ok := v.StringValueOK()
 		if !ok {
-			r.Damaged(fmt.Sprintf("labels.%d", i), "is "+v.Type.String()+", not a string")
+			r.SetDamage(fmt.Sprintf("labels.%d", i), "is "+v.Type.String()+", not a string")
 		}
 		pairs = append(pairs, text)
 	}
@@ -101,7 +101,7 @@ func (c *Commit) appendLabels(dst []byte) []byte {
 	}
 	return rawbson.AppendArray(dst, "labels", func(dst []byte) []byte {
 		for i, text := range c.Labels.pairs() {
-			dst = bsoncore.AppendStringElement(dst, rawbson.Index(i), text)
+			dst = bsoncore.AppendStringElement(dst, rawbson.ArrayKey(i), text)
 		}
 		return dst
 	})

@@ -9,38 +9,38 @@ import (
 // Lease is the decoded lease of a document: the exclusive right to deliver its entries, and the attempt
 // history of its first entry.
 type Lease struct {
-	Token    string  // empty if the lease has no holder; Until may then be the end of a backoff
-	Until    float64 // expiry time
-	Ends     bool    // Until is set
-	Attempts int     // attempts of the entry that was first at the claim
-	Deaths   int     // consecutive earlier attempts that ended in a crash
-	Crashed  bool    // an earlier lease expired, and no handler error has been stored since
-	Queued   bool    // the lease may be waiting for a worker, so a crash does not count
-	Excused  int     // attempts whose lease expired while queued
-	Since    float64 // time of the first handler error for the first entry
-	Fails    bool    // FailingSince is set
-	Head     string  // name of the entry that Attempts refers to; empty means whichever is first
-	Cause    string  // last handler error for the first entry
-	Stuck    float64 // time of the first failure or crash; 0 if unknown
-	RetryAt  float64 // end of a backoff that timers may overtake; 0 if none
+	Token        string  // empty if the lease has no holder; Until may then be the end of a backoff
+	Until        float64 // expiry time
+	HasUntil     bool    // Until is set
+	Attempts     int     // attempts of the entry that was first at the claim
+	Crashes      int     // consecutive earlier attempts that ended in a crash
+	Crashed      bool    // an earlier lease expired, and no handler error has been stored since
+	Queued       bool    // the lease may be waiting for a worker, so a crash does not count
+	Excused      int     // attempts whose lease expired while queued
+	FailingSince float64 // time of the first handler error for the first entry
+	HasFailed    bool    // FailingSince is set
+	Head         string  // name of the entry that Attempts refers to; empty means whichever is first
+	Cause        string  // last handler error for the first entry
+	StuckSince   float64 // time of the first failure or crash; 0 if unknown
+	RetryAt      float64 // end of a backoff that timers may overtake; 0 if none
 }
 
 // LeaseOf returns the lease of a document, or the zero Lease if it has none.
 func LeaseOf(doc bson.Raw) Lease { return readLease(doc.Lookup("lease")) }
 
 func readLease(lease bson.RawValue) (l Lease) {
-	l.Token, _ = rawbson.Text(rawbson.Inside(lease, "token"))
-	l.Until, l.Ends = ReadSeconds(rawbson.Inside(lease, "until"))
-	attempts, _ := rawbson.WholeNumber(rawbson.Inside(lease, "attempts"))
-	deaths, crashed := rawbson.WholeNumber(rawbson.Inside(lease, "deaths"))
-	excused, _ := rawbson.WholeNumber(rawbson.Inside(lease, "excused"))
-	l.Attempts, l.Deaths, l.Crashed, l.Excused = int(attempts), int(deaths), crashed, int(max(excused, 0))
-	l.Queued, _ = rawbson.Inside(lease, "queued").BooleanOK()
-	l.Since, l.Fails = ReadSeconds(rawbson.Inside(lease, "since"))
-	l.Head, _ = rawbson.Text(rawbson.Inside(lease, "head"))
-	l.Cause, _ = rawbson.Text(rawbson.Inside(lease, "cause"))
-	l.Stuck, _ = ReadSeconds(rawbson.Inside(lease, "stuck"))
-	l.RetryAt, _ = ReadSeconds(rawbson.Inside(lease, "retry_at"))
+	l.Token, _ = rawbson.OptionalString(rawbson.Field(lease, "token"))
+	l.Until, l.HasUntil = ReadSeconds(rawbson.Field(lease, "until"))
+	attempts, _ := rawbson.WholeNumber(rawbson.Field(lease, "attempts"))
+	deaths, crashed := rawbson.WholeNumber(rawbson.Field(lease, "deaths"))
+	excused, _ := rawbson.WholeNumber(rawbson.Field(lease, "excused"))
+	l.Attempts, l.Crashes, l.Crashed, l.Excused = int(attempts), int(deaths), crashed, int(max(excused, 0))
+	l.Queued, _ = rawbson.Field(lease, "queued").BooleanOK()
+	l.FailingSince, l.HasFailed = ReadSeconds(rawbson.Field(lease, "since"))
+	l.Head, _ = rawbson.OptionalString(rawbson.Field(lease, "head"))
+	l.Cause, _ = rawbson.OptionalString(rawbson.Field(lease, "cause"))
+	l.StuckSince, _ = ReadSeconds(rawbson.Field(lease, "stuck"))
+	l.RetryAt, _ = ReadSeconds(rawbson.Field(lease, "retry_at"))
 	return l
 }
 
@@ -58,34 +58,34 @@ var TokenOnly = op("lease.token", 1)
 
 // ExtendUpdate returns the update that extends a lease; it never shortens one. It also advances due_at, which
 // a commit may have lowered, because a leased execution is not due.
-func Extend(until float64) bson.D {
+func ExtendUpdate(until float64) bson.D {
 	return op("$max", bson.D{e("lease.until", until), e("due_at", until)})
 }
 
 // LeasedQuery returns a query for the executions in ids that are leased with token. ReadWork and
 // StillCommittedFilter read the results.
-func Leased(ids []string, token string) Query {
+func LeasedQuery(ids []string, token string) Query {
 	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: LeasedFields}
 }
 
 // IntactLeaseQuery is LeasedQuery for one execution, but finds nothing if another caller has dead-lettered a
 // leased entry. That dead letter stays until the holder acks the entry.
-func Undisturbed(id, token string) Query {
-	q := Leased([]string{id}, token)
+func IntactLeaseQuery(id, token string) Query {
+	q := LeasedQuery([]string{id}, token)
 	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)))
 	return q
 }
 
 // StillCommittedFilter matches a document found by LeasedQuery if it still contains the commit that was then
 // its latest. A standalone server that has crashed since the read may have lost that commit.
-func StillCommitted(doc bson.Raw) bson.D {
+func StillCommittedFilter(doc bson.Raw) bson.D {
 	filter := bson.D{e("_id", doc.Lookup("_id"))}
 	version, ok := rawbson.WholeNumber(doc.Lookup("version"))
 	if !ok {
 		return filter
 	}
 	filter = append(filter, e("version", op("$gte", version)))
-	if slot := SlotOf(doc, version); slot.Makes(version) {
+	if slot := SlotOf(doc, version); slot.IsForVersion(version) {
 		filter = append(filter, containsCommit(version, slot))
 	}
 	return filter
@@ -93,4 +93,4 @@ func StillCommitted(doc bson.Raw) bson.D {
 
 // SetDueAt returns the update that overwrites due_at, regardless of the pending entries. It does not grow the
 // document.
-func DueAgain(at float64) bson.D { return op("$set", op("due_at", at)) }
+func SetDueAt(at float64) bson.D { return op("$set", op("due_at", at)) }

@@ -45,7 +45,7 @@ const uncountedBackoffSeconds = 5
 
 // CompactRetryLease is like RetryLease but omits the diagnostics, so it is never larger than the lease it
 // replaces. If acked is true, the attempt count restarts, because it may belong to an acked entry.
-func RetriedCompact(now, until float64, acked bool) bson.D {
+func CompactRetryLease(now, until float64, acked bool) bson.D {
 	attempts, since := any("$lease.attempts"), any(op("$min", bson.A{timeOrNull("$lease.since"), now}))
 	if acked {
 		attempts, since = 1, now

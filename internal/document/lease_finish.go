@@ -32,7 +32,7 @@ const NoLease = remove
 // FinishLease returns the update that removes the acked entries and replaces the lease with the given
 // expression. The execution is not due until the new lease ends; with keepPosition it keeps its queue
 // position instead. The update checks the type of every field it reads.
-func (r *Rules) HandOver(acked *EntrySet, lease any, now float64, keepPosition bool) bson.A {
+func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPosition bool) bson.A {
 	var stages bson.A
 	var last bson.D
 	if set := withoutAcked(acked); len(set) > 0 {
@@ -55,7 +55,7 @@ func (r *Rules) HandOver(acked *EntrySet, lease any, now float64, keepPosition b
 }
 
 // ReleasedLease returns an expression for a lease with no holder, and without the attempt its claim added.
-func (r *Rules) Released(now float64) bson.D {
+func (r *Rules) ReleasedLease(now float64) bson.D {
 	return cond(and(r.headWasAttempted(), compare("$lease.attempts", "$gt", 1)),
 		bson.D{
 			e("until", now), e("attempts", op("$subtract", bson.A{"$lease.attempts", 1})), e("head", "$lease.head"),
@@ -71,7 +71,7 @@ func (r *Rules) Released(now float64) bson.D {
 //
 // If failed is non-empty and does not include the first entry, the attempt is not counted: a handler may have
 // acked its own entry and then returned an error.
-func (r *Rules) Retried(now, until float64, cause string, failed []Key) bson.D {
+func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.D {
 	var names bson.A
 	for _, k := range failed {
 		names = append(names, k.headNames()...)
@@ -100,7 +100,7 @@ func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.
 	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)))
 	filter = append(filter, r.comparePending("$setIsSubset", entries)...)
 	var set bson.D
-	for _, kind := range Numbered {
+	for _, kind := range SequencedKinds {
 		if r.Relayed.Has(kind) {
 			set = append(set, e(kind.Field(), bson.A{}))
 		}
@@ -116,10 +116,10 @@ func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.
 }
 
 // PendingFields projects the lease token and the fields that HasAnyPending reads.
-var OwedFields = bson.D{e("lease.token", 1), e("outbox.seq", 1), e("spawns.seq", 1), e("timers", 1)}
+var PendingFields = bson.D{e("lease.token", 1), e("outbox.seq", 1), e("spawns.seq", 1), e("timers", 1)}
 
 // HasAnyPending reports whether any of entries is still pending in doc.
-func StillOwes(doc bson.Raw, entries []Key) bool {
+func HasAnyPending(doc bson.Raw, entries []Key) bool {
 	for _, k := range entries {
 		if k.isPendingIn(doc) {
 			return true
@@ -131,13 +131,13 @@ func StillOwes(doc bson.Raw, entries []Key) bool {
 func (k Key) isPendingIn(doc bson.Raw) bool {
 	if k.Kind == Timers {
 		return slices.ContainsFunc(k.Names, func(name string) bool {
-			at, ok := ReadSeconds(rawbson.Within(doc, "timers", name))
-			return ok && math.Abs(at-k.At) <= Nanosecond
+			at, ok := ReadSeconds(rawbson.LookupNested(doc, "timers", name))
+			return ok && math.Abs(at-k.At) <= TimeTolerance
 		})
 	}
 	entries, _ := doc.Lookup(k.Kind.Field()).ArrayOK()
 	for entry := range rawbson.Elements(bson.Raw(entries)) {
-		if seq, ok := rawbson.WholeNumber(rawbson.Inside(entry.Value(), "seq")); ok && seq == k.Seq {
+		if seq, ok := rawbson.WholeNumber(rawbson.Field(entry.Value(), "seq")); ok && seq == k.Seq {
 			return true
 		}
 	}

@@ -24,15 +24,15 @@ const (
 )
 
 // WithSplitLeases returns a copy of r whose updates handle split leases. Those updates are more expensive.
-func (r *Rules) Passing() *Rules {
+func (r *Rules) WithSplitLeases() *Rules {
 	split := *r
 	split.splitLeases = true
 	return &split
 }
 
 // PassableRetryLease is like RetryLease, but the event's backoff does not delay timers.
-func (r *Rules) RetriedPassable(now, until float64, cause string, failed []Key) bson.D {
-	return mergeObjects(r.Retried(now, now, cause, failed), op("retry_at", until))
+func (r *Rules) PassableRetryLease(now, until float64, cause string, failed []Key) bson.D {
+	return mergeObjects(r.RetryLease(now, now, cause, failed), op("retry_at", until))
 }
 
 // timerMayPass matches an execution with a due timer that may overtake a backoff and has not itself failed.
@@ -52,7 +52,7 @@ func nextEventDelivery(now any) bson.D { return op("$max", bson.A{now, timeOrNul
 
 // splitClaimUpdate is ClaimUpdate for a relay that lets timers overtake events. A compact or minimal lease
 // has no space for two states, so it is always taken for the event.
-func (r *Rules) splitClaimUpdate(now float64, t Terms, token string, size LeaseSize) bson.A {
+func (r *Rules) splitClaimUpdate(now float64, t ClaimParams, token string, size LeaseSize) bson.A {
 	// An expired timer lease keeps a token as evidence of the crash. Replace the token, so that the old
 	// holder does not regain the lease when that state returns to the top level.
 	crashed := mergeObjects("$lease", op("token", cond(leaseExpired, "expired", remove)))
@@ -90,7 +90,7 @@ func restoreEventState(now float64, timer any) bson.D {
 // an entry that is no longer the first of its kind. If no event is left, the timer's state becomes the lease.
 func (r *Rules) dropStaleState(now float64, when any) bson.D {
 	var pending bson.A
-	for _, kind := range Numbered {
+	for _, kind := range SequencedKinds {
 		if r.Relayed.Has(kind) {
 			pending = append(pending, hasEntries(kind.Field()))
 		}
@@ -122,41 +122,41 @@ func withoutField(field string, doc any) bson.D {
 
 // IsSplit reports whether a document's lease tracks the backoffs of events and timers separately.
 func IsSplit(doc bson.Raw) bool {
-	return !rawbson.Missing(rawbson.Within(doc, "lease", "retry_at")) || !rawbson.Missing(rawbson.Within(doc, "lease", "timer"))
+	return !rawbson.IsMissing(rawbson.LookupNested(doc, "lease", "retry_at")) || !rawbson.IsMissing(rawbson.LookupNested(doc, "lease", "timer"))
 }
 
 // PassedLease returns the state of the event that a timer is overtaking. ok is false if the lease was not
 // taken for such a timer.
 func PassedLease(doc bson.Raw) (l Lease, ok bool) {
-	passed := rawbson.Within(doc, "lease", "passed")
+	passed := rawbson.LookupNested(doc, "lease", "passed")
 	return readLease(passed), passed.Type == bson.TypeEmbeddedDocument
 }
 
 // ReadWork returns the entries that can be delivered at now. For a document read with LeasedFields, these are
 // the entries that its lease was taken for; otherwise, those that are not backing off.
-func (r *Rules) Work(doc bson.Raw, now float64) Work {
+func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	lease := doc.Lookup("lease")
 	if lease.Type != bson.TypeEmbeddedDocument {
-		return r.Pending(doc, now)
+		return r.ReadPending(doc, now)
 	}
-	timer, passed := rawbson.Inside(lease, "timer"), rawbson.Inside(lease, "passed")
+	timer, passed := rawbson.Field(lease, "timer"), rawbson.Field(lease, "passed")
 	claimed, _ := doc.Lookup("claimed").BooleanOK()
 	switch {
 	case !claimed:
-		return r.onlyKinds(!isAfter(rawbson.Inside(lease, "retry_at"), now), !isAfter(rawbson.Inside(timer, "until"), now)).Pending(doc, now)
+		return r.onlyKinds(!isAfter(rawbson.Field(lease, "retry_at"), now), !isAfter(rawbson.Field(timer, "until"), now)).ReadPending(doc, now)
 	case passed.Type == bson.TypeEmbeddedDocument:
 		// Deliver one timer at a time: its handler may withdraw the failing event, and the remaining events
 		// then go before the next timer.
-		w := r.OnlyTimers().Pending(doc, now)
-		passed := r.onlyKinds(true, false).Pending(doc, now)
+		w := r.OnlyTimers().ReadPending(doc, now)
+		passed := r.onlyKinds(true, false).ReadPending(doc, now)
 		w.Timers, w.More, w.Split, w.Passed = w.Timers[:min(len(w.Timers), 1)], true, true, &passed
 		return w
 	case timer.Type == bson.TypeEmbeddedDocument:
-		w := r.onlyKinds(true, false).Pending(doc, now)
+		w := r.onlyKinds(true, false).ReadPending(doc, now)
 		w.More, w.Split = true, true
 		return w
 	}
-	return r.readRound(doc, now, rawbson.Inside(lease, "round"))
+	return r.readRound(doc, now, rawbson.Field(lease, "round"))
 }
 
 // OnlyTimers returns a copy of r for which ReadPending ignores events and spawns.

@@ -29,10 +29,10 @@ func carryLimit(now float64) bson.D {
 
 // YieldedLease returns an expression for a lease that has no holder and moves the execution to the back of
 // the queue. n is the number of entries delivered, and rest lists the undelivered ones.
-func Yielded(now float64, n int, rest []Key) bson.D {
+func YieldedLease(now float64, n int, rest []Key) bson.D {
 	lease := op("until", now)
 	if first, last := rest[0], rest[len(rest)-1]; first.Kind == Outbox && last.Kind == Outbox {
-		lease = append(lease, e("carry", int32(min(2*n, LeaseEntries))))
+		lease = append(lease, e("carry", int32(min(2*n, MaxLeaseEntries))))
 	} else {
 		lease = append(lease, e("round", lastOfEachKind(rest)))
 	}
@@ -57,22 +57,22 @@ func lastOfEachKind(rest []Key) (round bson.D) {
 // kind.
 func (r *Rules) readRound(doc bson.Raw, now float64, round bson.RawValue) Work {
 	if round.Type != bson.TypeEmbeddedDocument {
-		return r.Pending(doc, now)
+		return r.ReadPending(doc, now)
 	}
 	var byKind [3]Work
 	for kind := range byKind {
 		single := *r
 		single.Relayed &= 1 << kind
-		byKind[kind] = single.Pending(doc, now)
+		byKind[kind] = single.ReadPending(doc, now)
 	}
-	last, timed := ReadSeconds(rawbson.Inside(round, "timers"))
+	last, timed := ReadSeconds(rawbson.Field(round, "timers"))
 	w := Work{
-		Spawns: entriesUpToSeq(byKind[Spawns].Spawns, rawbson.Inside(round, "spawns")), Outbox: entriesUpToSeq(byKind[Outbox].Outbox, rawbson.Inside(round, "outbox")),
-		Timers:  slices.DeleteFunc(byKind[Timers].Timers, func(t Armed) bool { return !timed || t.At > last }),
-		Misfits: slices.Concat(byKind[Spawns].Misfits, byKind[Outbox].Misfits, byKind[Timers].Misfits), More: true,
+		Spawns: entriesUpToSeq(byKind[Spawns].Spawns, rawbson.Field(round, "spawns")), Outbox: entriesUpToSeq(byKind[Outbox].Outbox, rawbson.Field(round, "outbox")),
+		Timers:    slices.DeleteFunc(byKind[Timers].Timers, func(t StoredTimer) bool { return !timed || t.At > last }),
+		Malformed: slices.Concat(byKind[Spawns].Malformed, byKind[Outbox].Malformed, byKind[Timers].Malformed), More: true,
 	}
 	if len(w.Spawns)+len(w.Outbox)+len(w.Timers) == 0 {
-		return r.Pending(doc, now)
+		return r.ReadPending(doc, now)
 	}
 	return w
 }
@@ -81,7 +81,7 @@ func (r *Rules) readRound(doc bson.Raw, now float64, round bson.RawValue) Work {
 func entriesUpToSeq(entries []bson.RawValue, last bson.RawValue) []bson.RawValue {
 	limit, _ := rawbson.WholeNumber(last)
 	newer := slices.IndexFunc(entries, func(entry bson.RawValue) bool {
-		seq, _ := rawbson.WholeNumber(rawbson.Inside(entry, "seq"))
+		seq, _ := rawbson.WholeNumber(rawbson.Field(entry, "seq"))
 		return seq > limit
 	})
 	if newer < 0 {

@@ -23,7 +23,7 @@ type Listing struct {
 // Query returns a query for the matching documents after an ID, in ID order. It also finds documents written
 // by harel, which have no header fields; the caller must check those with Matches. The filter is shaped so
 // that one index, or a merge of two, provides the ID order without a sort.
-func (l Listing) Rows(after string, limit int) Query {
+func (l Listing) Query(after string, limit int) Query {
 	return Query{Filter: l.filter(after), Fields: RowFields, Sort: ascending("_id"), Limit: limit}
 }
 
@@ -134,7 +134,7 @@ var RowFields = bson.D{
 
 // Row decodes the top-level header fields or, if harel wrote the document, its JSON snapshot.
 func (r *Reader) Row() Row {
-	if !rawbson.Missing(r.Field("status")) {
+	if !rawbson.IsMissing(r.Field("status")) {
 		return Row{Promoted: r.Promoted(), Updated: r.secondsOrNil("updated_at"), Finished: r.secondsOrNil("finished_at")}
 	}
 	definition := r.Text("definition_id")
@@ -144,7 +144,7 @@ func (r *Reader) Row() Row {
 	}
 	row, err := RowOf(data)
 	if err != nil {
-		r.Damaged("data", "is not a valid JSON snapshot: "+err.Error())
+		r.SetDamage("data", "is not a valid JSON snapshot: "+err.Error())
 	}
 	row.DefinitionID = cmp.Or(row.DefinitionID, definition)
 	return row

@@ -11,14 +11,14 @@ type Promoted struct{ DefinitionID, ParentID, Status, Outcome, ActivePath string
 
 // KnownState is the state of a document as last loaded or committed. It lets the next commit take a single
 // round trip.
-type Known struct {
-	Version   int64    // version that the other fields describe; 0 if nothing is known
-	Slot      CommitID // ID of the commit that created Version; zero if absent
-	Stored    Promoted // header fields as stored
-	Current   bool     // Stored was written by the commit that created Version
-	Labels    Labels   // stored labels, or UnknownLabels
-	TraceNext int64    // index of the next trace step, AbsentTrace or UnknownTrace
-	SeqHigh   [2]int64 // highest sequence number used, indexed by Kind
+type KnownState struct {
+	Version         int64    // version that the other fields describe; 0 if nothing is known
+	CommitID        CommitID // ID of the commit that created Version; zero if absent
+	Stored          Promoted // header fields as stored
+	StoredIsCurrent bool     // Stored was written by the commit that created Version
+	Labels          Labels   // stored labels, or UnknownLabels
+	TraceNext       int64    // index of the next trace step, AbsentTrace or UnknownTrace
+	SeqHigh         [2]int64 // highest sequence number used, indexed by Kind
 }
 
 // Special values of KnownState.TraceNext.
@@ -34,7 +34,7 @@ var loadFields = bson.D{
 }
 
 // LoadFields is the projection for Load: the snapshot and the KnownState fields, but no growing array.
-var LoadFields = rawbson.Must(loadFields)
+var LoadFields = rawbson.MustMarshal(loadFields)
 
 // LoadFieldsFor returns LoadFields plus the field that HasHandled reads. No other event IDs are transferred.
 func LoadFieldsFor(eventID string) bson.D {
@@ -48,26 +48,26 @@ func HasHandled(doc bson.Raw) bool {
 }
 
 // HandledFilter matches an execution that lists eventID as processed.
-func Handled(id, eventID string) bson.D { return append(ByID(id), e("processed", eventID)) }
+func HandledFilter(id, eventID string) bson.D { return append(ByID(id), e("processed", eventID)) }
 
 // KnownState reads the state of a document that is at the given version.
-func (r *Reader) Known(version int64) Known {
-	k := Known{Version: version, Slot: readCommitSlot(r.Field("commits"), version), Labels: r.labelsOrUnknown(), TraceNext: AbsentTrace}
-	if k.Slot.Makes(version) {
-		k.Stored, k.Current = r.Promoted(), true
+func (r *Reader) KnownState(version int64) KnownState {
+	k := KnownState{Version: version, CommitID: readCommitSlot(r.Field("commits"), version), Labels: r.labelsOrUnknown(), TraceNext: AbsentTrace}
+	if k.CommitID.IsForVersion(version) {
+		k.Stored, k.StoredIsCurrent = r.Promoted(), true
 	}
-	if next := r.Field("trace_next"); !rawbson.Missing(next) {
+	if next := r.Field("trace_next"); !rawbson.IsMissing(next) {
 		n, ok := rawbson.WholeNumber(next)
 		switch k.TraceNext = n; {
 		case !ok:
-			r.Damaged("trace_next", "is "+next.Type.String()+", not a whole number")
+			r.SetDamage("trace_next", "is "+next.Type.String()+", not a whole number")
 		case n < 0:
-			r.Damaged("trace_next", "is negative")
+			r.SetDamage("trace_next", "is negative")
 		}
 	}
-	if high := r.Field("seq_hi"); !rawbson.Missing(high) {
-		for _, kind := range Numbered {
-			k.SeqHigh[kind], _ = rawbson.WholeNumber(rawbson.Inside(high, kind.Name()))
+	if high := r.Field("seq_hi"); !rawbson.IsMissing(high) {
+		for _, kind := range SequencedKinds {
+			k.SeqHigh[kind], _ = rawbson.WholeNumber(rawbson.Field(high, kind.Name()))
 		}
 	}
 	return k
@@ -83,12 +83,12 @@ func (r *Reader) Promoted() Promoted {
 
 // IsStub reports whether the document was created by AppendTrace and has never been committed.
 func (r *Reader) IsStub() bool {
-	return rawbson.Missing(r.Field("version")) && rawbson.Missing(r.Field("data"))
+	return rawbson.IsMissing(r.Field("version")) && rawbson.IsMissing(r.Field("data"))
 }
 
 // MayHaveSeqs reports whether an execution has used sequence numbers of a kind. It also returns true if the
 // execution has no seq_hi, because another writer may have assigned some.
-func HasNumbers(doc bson.Raw, kind Kind) bool {
+func MayHaveSeqs(doc bson.Raw, kind Kind) bool {
 	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
-	return version > 0 && (rawbson.Missing(doc.Lookup("seq_hi")) || !rawbson.Missing(rawbson.Within(doc, "seq_hi", kind.Name())))
+	return version > 0 && (rawbson.IsMissing(doc.Lookup("seq_hi")) || !rawbson.IsMissing(rawbson.LookupNested(doc, "seq_hi", kind.Name())))
 }

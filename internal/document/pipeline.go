@@ -17,35 +17,35 @@ import (
 //   - lets the server assign the trace index, because it keeps losing the race with AppendTrace;
 //   - removes the dead letters of acked entries, because dead_at depends on which remain.
 func (c *Commit) needsPipeline() bool {
-	trims := c.Mode == ToUpdate && !c.Base.Current && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)
+	trims := c.Mode == ModeUpdate && !c.Base.StoredIsCurrent && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)
 	pulls := false
-	for _, kind := range Numbered {
-		pulls = pulls || c.Mode != ToFill && len(c.Acks.Seqs[kind]) > 0 && c.Count(kind) > 0 && !(kind == Outbox && c.Replaces)
+	for _, kind := range SequencedKinds {
+		pulls = pulls || c.Mode != ModeFillStub && len(c.Acks.Seqs[kind]) > 0 && c.Count(kind) > 0 && !(kind == Outbox && c.MayReplaceEvents)
 	}
-	return trims || c.ServerNumbers || pulls || c.RemovesLetters
+	return trims || c.ServerTraceIndex || pulls || c.RemovesDeadLetters
 }
 
 // ReplacesEvents reports whether the commit overwrites the acked events with its new events. That avoids a
 // pipeline, so it costs half as much and can share a command with other commits.
 func (c *Commit) ReplacesEvents() bool {
-	return c.Replaces && c.Mode == ToUpdate && len(c.Emits) > 0 && !c.needsPipeline()
+	return c.MayReplaceEvents && c.Mode == ModeUpdate && len(c.Emits) > 0 && !c.needsPipeline()
 }
 
 // typeGuard returns the $expr condition that checks field types for a pipeline update. Update operators fail
 // on a field of the wrong type, but a pipeline would overwrite it.
 func (c *Commit) typeGuard() bson.Raw {
-	if !c.ServerNumbers {
+	if !c.ServerTraceIndex {
 		return hasValidContainers
 	}
-	return rawbson.Must(and(hasValidContainers, hasValidTraceNext))
+	return rawbson.MustMarshal(and(hasValidContainers, hasValidTraceNext))
 }
 
 func (r *Rules) commitPipeline(c *Commit) bson.A {
 	stages := bson.A{op("$set", nullContainersToEmpty)}
-	if c.ServerNumbers {
+	if c.ServerTraceIndex {
 		stages = append(stages, op("$set", op("trace_next", nextTraceIndex)))
 	}
-	if c.RemovesLetters {
+	if c.RemovesDeadLetters {
 		stages = append(stages, op("$set", bson.D{withoutDeadLetters(entriesOf(c.Acks.Keys...).matchesDeadLetter())}), op("$set", dropEmptyDead))
 	}
 	stages = append(stages, op("$set", r.pipelineSet(c)))
@@ -65,7 +65,7 @@ func (r *Rules) pipelineSet(c *Commit) bson.D {
 	var set bson.D
 	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendSet(dst, c) })) {
 		switch key := field.Key(); {
-		case key == "outbox", key == "spawns", key == "trace_next" && c.ServerNumbers: // set below
+		case key == "outbox", key == "spawns", key == "trace_next" && c.ServerTraceIndex: // set below
 		default:
 			set = append(set, e(key, literal(field.Value())))
 		}
@@ -73,7 +73,7 @@ func (r *Rules) pipelineSet(c *Commit) bson.D {
 	set = append(set, pipelineArray("outbox", c.Acks.Seqs[Outbox], literal(buildArray(c.appendOutbox)), 0))
 	set = append(set, pipelineArray("spawns", c.Acks.Seqs[Spawns], literal(buildArray(c.appendSpawns)), 0))
 	switch {
-	case c.ServerNumbers:
+	case c.ServerTraceIndex:
 		set = append(set, pipelineArray("trace", nil, bson.A{stepWithIndex(c.Trace)}, r.TraceMax), e("trace_next", narrowInt(incrementedTraceNext)))
 	case c.Trace != nil:
 		set = append(set, pipelineArray("trace", nil, literal(buildArray(c.appendTrace)), r.TraceMax))
@@ -128,7 +128,7 @@ func unsetDollarTimers(names []string) bson.D {
 
 // buildDocument returns a BSON document of the elements that fields appends.
 func buildDocument(fields func([]byte) []byte) bson.Raw {
-	return rawbson.End(fields([]byte{0, 0, 0, 0}), 0)
+	return rawbson.EndDocument(fields([]byte{0, 0, 0, 0}), 0)
 }
 
 // buildArray returns a BSON array of the elements that items appends.

@@ -30,7 +30,7 @@ func ascending(fields ...string) (sort bson.D) {
 
 // PendingQuery returns an indexed query for documents with pending events or spawns, ordered by lowest
 // sequence number. It projects at most depth entries per document.
-func Pending(kind Kind, depth, limit int) Query {
+func PendingQuery(kind Kind, depth, limit int) Query {
 	path := "$" + kind.Field()
 	return Query{
 		Filter: op(kind.Field()+".seq", op("$exists", true)), // no range bounds, or the multikey index could not provide the sort
@@ -42,7 +42,7 @@ func Pending(kind Kind, depth, limit int) Query {
 
 // DueTimersQuery returns a query for documents whose timer_at is between from and now, earliest first. It
 // projects at most perDocument due timers of each, which Reader.DueTimers decodes.
-func DueTimers(from, now float64, perDocument, limit int) Query {
+func DueTimersQuery(from, now float64, perDocument, limit int) Query {
 	return Query{
 		Filter: op("timer_at", bson.D{e("$gte", from), e("$lte", now)}),
 		Fields: bson.D{e("timer_at", 1), e("timers", projectDueTimers(now, perDocument)), e("timers_carried", dueTimersCarried(now))},
@@ -52,7 +52,7 @@ func DueTimers(from, now float64, perDocument, limit int) Query {
 
 // DeadLettersQuery returns a query for documents with dead letters, in the order of the (_id, dead_at) index.
 // It starts at ID from, or after it if exclusive is true. A non-empty onlyID limits it to that execution.
-func Dead(from string, exclusive bool, onlyID string, limit int) Query {
+func DeadLettersQuery(from string, exclusive bool, onlyID string, limit int) Query {
 	where := bson.D{e("$gte", from), stringTypeOnly}
 	if exclusive {
 		where[0].Key = "$gt"
@@ -67,6 +67,6 @@ func Dead(from string, exclusive bool, onlyID string, limit int) Query {
 
 // LowestIDsQuery returns a query for the documents with the lowest IDs, which are the oldest if IDs increase
 // over time. MayHaveSeqs reads the results.
-func Oldest(limit int) Query {
+func LowestIDsQuery(limit int) Query {
 	return Query{Filter: bson.D{}, Fields: bson.D{e("version", 1), e("seq_hi", 1)}, Sort: ascending("_id"), Limit: limit}
 }

@@ -34,15 +34,15 @@ func ReadFound(doc bson.Raw) *Reader {
 	switch r.ID, ok = id.StringValueOK(); {
 	case !ok:
 		r.ID = id.String()
-		r.Damaged("_id", "is "+rawbson.TypeName(id)+", not a string")
+		r.SetDamage("_id", "is "+rawbson.TypeName(id)+", not a string")
 	case r.ID == "":
-		r.Damaged("_id", "is empty")
+		r.SetDamage("_id", "is empty")
 	}
 	return r
 }
 
 // SetDamage records a damaged field, unless one is already recorded.
-func (r *Reader) Damaged(field, reason string) {
+func (r *Reader) SetDamage(field, reason string) {
 	if r.Damage == nil {
 		r.Damage = &Damage{field, reason}
 	}
@@ -66,18 +66,18 @@ func (r *Reader) Field(name string) bson.RawValue {
 
 // Text returns a string field, or "" if it is missing.
 func (r *Reader) Text(field string) string {
-	s, ok := rawbson.Text(r.Field(field))
+	s, ok := rawbson.OptionalString(r.Field(field))
 	if !ok {
-		r.Damaged(field, "is "+r.Field(field).Type.String()+", not a string")
+		r.SetDamage(field, "is "+r.Field(field).Type.String()+", not a string")
 	}
 	return s
 }
 
 // TextIn returns a string field of entry. array names the containing field, for reporting damage.
 func (r *Reader) TextIn(entry bson.Raw, array, field string) string {
-	s, ok := rawbson.Text(entry.Lookup(field))
+	s, ok := rawbson.OptionalString(entry.Lookup(field))
 	if !ok {
-		r.Damaged(array+"."+field, "is "+rawbson.TypeName(entry.Lookup(field))+", not a string")
+		r.SetDamage(array+"."+field, "is "+rawbson.TypeName(entry.Lookup(field))+", not a string")
 	}
 	return s
 }
@@ -86,7 +86,7 @@ func (r *Reader) TextIn(entry bson.Raw, array, field string) string {
 func (r *Reader) Seq(kind Kind, entry bson.Raw) int64 {
 	n, ok := rawbson.WholeNumber(entry.Lookup("seq"))
 	if !ok {
-		r.Damaged(kind.Field()+".seq", "is "+rawbson.TypeName(entry.Lookup("seq"))+", not a whole number")
+		r.SetDamage(kind.Field()+".seq", "is "+rawbson.TypeName(entry.Lookup("seq"))+", not a whole number")
 	}
 	return n
 }
@@ -94,11 +94,11 @@ func (r *Reader) Seq(kind Kind, entry bson.Raw) int64 {
 // Seconds returns a time field. ok is false if it is missing or damaged.
 func (r *Reader) Seconds(field string) (s float64, ok bool) {
 	v := r.Field(field)
-	if rawbson.Missing(v) {
+	if rawbson.IsMissing(v) {
 		return 0, false
 	}
 	if s, ok = ReadSeconds(v); !ok {
-		r.Damaged(field, "is not a time in seconds: "+v.String())
+		r.SetDamage(field, "is not a time in seconds: "+v.String())
 	}
 	return s, ok
 }
@@ -108,7 +108,7 @@ func (r *Reader) Version() int64 {
 	v := r.Field("version")
 	n, ok := rawbson.WholeNumber(v)
 	if !ok || n < 0 {
-		r.Damaged("version", "is "+rawbson.TypeName(v)+", not a non-negative integer")
+		r.SetDamage("version", "is "+rawbson.TypeName(v)+", not a non-negative integer")
 	}
 	return n
 }
@@ -124,24 +124,24 @@ func (r *Reader) Encoded(field string, v bson.RawValue) (data []byte, isJSON boo
 	if _, b, ok := v.BinaryOK(); ok {
 		return slices.Clip(b), false // clip, so that an append cannot overwrite the next field
 	}
-	r.Damaged(field, "is "+rawbson.TypeName(v)+", neither a string nor binary")
+	r.SetDamage(field, "is "+rawbson.TypeName(v)+", neither a string nor binary")
 	return nil, false
 }
 
 // Values returns the elements of an array field, or nil if it is missing.
 func (r *Reader) Values(field string) []bson.RawValue {
 	v := r.Field(field)
-	if rawbson.Missing(v) {
+	if rawbson.IsMissing(v) {
 		return nil
 	}
 	arr, ok := v.ArrayOK()
 	if !ok {
-		r.Damaged(field, "is "+rawbson.TypeName(v)+", not an array")
+		r.SetDamage(field, "is "+rawbson.TypeName(v)+", not an array")
 		return nil
 	}
 	values, err := arr.Values()
 	if err != nil {
-		r.Damaged(field, err.Error())
+		r.SetDamage(field, err.Error())
 	}
 	return values
 }
@@ -153,7 +153,7 @@ func (r *Reader) Documents(field string) []bson.Raw {
 	for i, v := range values {
 		doc, ok := v.DocumentOK()
 		if !ok {
-			r.Damaged(fmt.Sprintf("%s.%d", field, i), "is "+v.Type.String()+", not a document")
+			r.SetDamage(fmt.Sprintf("%s.%d", field, i), "is "+v.Type.String()+", not a document")
 			continue
 		}
 		docs = append(docs, doc)
@@ -162,32 +162,32 @@ func (r *Reader) Documents(field string) []bson.Raw {
 }
 
 // StoredTimer is a timer decoded from a document.
-type Armed struct {
+type StoredTimer struct {
 	Field   string // key in the timers subdocument
 	At      float64
 	Carried string // propagated metadata; may be empty
 }
 
 // Timers returns all timers, in stored order.
-func (r *Reader) Armed() []Armed {
+func (r *Reader) Timers() []StoredTimer {
 	v := r.Field("timers")
-	if rawbson.Missing(v) {
+	if rawbson.IsMissing(v) {
 		return nil
 	}
 	doc, ok := v.DocumentOK()
 	if !ok {
-		r.Damaged("timers", "is "+rawbson.TypeName(v)+", not a document")
+		r.SetDamage("timers", "is "+rawbson.TypeName(v)+", not a document")
 		return nil
 	}
 	elements, err := doc.Elements()
 	if err != nil {
-		r.Damaged("timers", err.Error())
+		r.SetDamage("timers", err.Error())
 	}
-	var all []Armed
+	var all []StoredTimer
 	carried := r.Field("timers_carried")
 	for _, e := range elements {
 		if at, ok := r.readTimerTime(e.Key(), e.Value()); ok {
-			all = append(all, Armed{e.Key(), at, readTimerCarried(carried, e.Key(), at)})
+			all = append(all, StoredTimer{e.Key(), at, readTimerCarried(carried, e.Key(), at)})
 		}
 	}
 	return all
@@ -195,7 +195,7 @@ func (r *Reader) Armed() []Armed {
 
 func (r *Reader) readTimerTime(field string, v bson.RawValue) (at float64, ok bool) {
 	if at, ok = ReadSeconds(v); !ok {
-		r.Damaged("timers."+field, "is not a time in seconds: "+v.String())
+		r.SetDamage("timers."+field, "is not a time in seconds: "+v.String())
 	}
 	return at, ok
 }

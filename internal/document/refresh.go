@@ -9,7 +9,7 @@ import (
 // DiagnosticFields returns the projection to read after a commit has failed or has an unknown outcome. A
 // single read shows whether the commit was applied, whether another writer won, and which fields are stale or
 // damaged.
-func (c *Commit) Look() bson.D {
+func (c *Commit) DiagnosticFields() bson.D {
 	fields := bson.D{
 		e("version", 1), e("data", op("$type", "$data")), e("commits", 1), e("lease.token", 1),
 		e("trace_next", 1), e("last_index", lastTraceIndex), e("seq_hi", 1),
@@ -22,7 +22,7 @@ func (c *Commit) Look() bson.D {
 		fields = append(fields, e(ackedTimersField, 1), e("has_dead", not(isUnset("$dead"))))
 	}
 	for _, t := range c.Acks.Timers {
-		if t.Other != "" || c.Acks.Ambiguous { // a projection rejects duplicate names and names that begin with "$"
+		if t.HarelField != "" || c.Acks.Ambiguous { // a projection rejects duplicate names and names that begin with "$"
 			return append(fields, e("timers", 1))
 		}
 	}
@@ -35,28 +35,28 @@ func (c *Commit) Look() bson.D {
 // Refresh updates the commit's assumptions from doc, which was read with DiagnosticFields. It reports whether
 // the required lease is lost, and whether the commit needs new sequence numbers because the document already
 // has equal or higher ones.
-func (c *Commit) Adapt(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
-	if token, _ := rawbson.Text(rawbson.Within(doc, "lease", "token")); c.Acks.Token != "" && token != c.Acks.Token {
+func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
+	if token, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "lease", "token")); c.Acks.Token != "" && token != c.Acks.Token {
 		return true, false
 	}
 	if found, _ := doc.Lookup("processed").BooleanOK(); found {
 		c.AlreadyProcessed = true
 	}
 	if c.Trace != nil {
-		c.TakeTraceIndex(doc)
+		c.RefreshTraceIndex(doc)
 	}
-	c.TakeTimers(doc)
-	c.RemovesLetters, _ = doc.Lookup("has_dead").BooleanOK()
-	for _, kind := range Numbered {
+	c.RefreshAckedTimers(doc)
+	c.RemovesDeadLetters, _ = doc.Lookup("has_dead").BooleanOK()
+	for _, kind := range SequencedKinds {
 		high := highestSeq(doc, kind)
 		c.Base.SeqHigh[kind] = max(c.Base.SeqHigh[kind], high)
-		needsNewSeqs = needsNewSeqs || c.Count(kind) > 0 && c.Firsts[kind] != 0 && high >= c.Firsts[kind]
+		needsNewSeqs = needsNewSeqs || c.Count(kind) > 0 && c.FirstSeq[kind] != 0 && high >= c.FirstSeq[kind]
 	}
 	return false, needsNewSeqs
 }
 
 // RefreshTraceIndex sets the trace step's index to the next free index in doc.
-func (c *Commit) TakeTraceIndex(doc bson.Raw) {
+func (c *Commit) RefreshTraceIndex(doc bson.Raw) {
 	if next, ok := rawbson.WholeNumber(doc.Lookup("trace_next")); ok && next >= 0 {
 		c.TraceIndex, c.hasTraceNext = next, true
 		return
@@ -70,15 +70,15 @@ func (c *Commit) TakeTraceIndex(doc bson.Raw) {
 
 // RefreshAckedTimers limits the commit's acks to timers whose stored time is unchanged. A timer that has been
 // reset since it fired is kept.
-func (c *Commit) TakeTimers(doc bson.Raw) {
+func (c *Commit) RefreshAckedTimers(doc bson.Raw) {
 	c.AckedTimers = nil
 	for _, t := range c.Acks.Timers {
 		if t.Leased && isAckedTimer(doc, t.Field) {
 			continue
 		}
-		for _, name := range []string{t.Field, t.Other} {
-			at, ok := ReadSeconds(rawbson.Within(doc, "timers", name))
-			if name != "" && ok && at >= t.At-Nanosecond && at <= t.At+Nanosecond {
+		for _, name := range []string{t.Field, t.HarelField} {
+			at, ok := ReadSeconds(rawbson.LookupNested(doc, "timers", name))
+			if name != "" && ok && at >= t.At-TimeTolerance && at <= t.At+TimeTolerance {
 				isOurName := name == t.Field
 				c.AckedTimers = append(c.AckedTimers, AckedTimer{Field: name, At: t.At, Carried: t.Carried && isOurName, Leased: t.Leased && isOurName})
 			}
@@ -89,14 +89,14 @@ func (c *Commit) TakeTimers(doc bson.Raw) {
 // highestSeq returns the highest sequence number of a kind in doc. It also scans the entries and dead
 // letters, because older writers do not maintain seq_hi.
 func highestSeq(doc bson.Raw, kind Kind) int64 {
-	highest, _ := rawbson.WholeNumber(rawbson.Within(doc, "seq_hi", kind.Name()))
+	highest, _ := rawbson.WholeNumber(rawbson.LookupNested(doc, "seq_hi", kind.Name()))
 	for _, field := range []string{kind.Field(), "dead"} {
 		entries, _ := doc.Lookup(field).ArrayOK()
 		for e := range rawbson.Elements(bson.Raw(entries)) {
-			if letterKind, _ := rawbson.Text(rawbson.Inside(e.Value(), "kind")); field == "dead" && letterKind != kind.Name() {
+			if letterKind, _ := rawbson.OptionalString(rawbson.Field(e.Value(), "kind")); field == "dead" && letterKind != kind.Name() {
 				continue
 			}
-			seq, _ := rawbson.WholeNumber(rawbson.Inside(e.Value(), "seq"))
+			seq, _ := rawbson.WholeNumber(rawbson.Field(e.Value(), "seq"))
 			highest = max(highest, seq)
 		}
 	}
@@ -125,9 +125,9 @@ var containerTypes = func() (types bson.D) {
 
 // CheckContainers inspects a document read with DiagnosticFields. It returns the array and subdocument fields
 // that another writer has set to null, which RepairNull can fix, or else the first field of a wrong type.
-func Unsound(doc bson.Raw) (nulls []Damage, damage *Damage) {
+func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
 	for _, c := range containers {
-		switch found, _ := rawbson.Text(rawbson.Within(doc, "types", c.field)); found {
+		switch found, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "types", c.field)); found {
 		case c.bsonType, "missing":
 		case "null", "undefined":
 			nulls = append(nulls, Damage{c.field, "is null, not " + c.bsonType})
@@ -139,7 +139,7 @@ func Unsound(doc bson.Raw) (nulls []Damage, damage *Damage) {
 }
 
 // RepairNull returns the filter and update that replace a null field with an empty array or subdocument.
-func EmptyNull(id, field string) (filter, update bson.D) {
+func RepairNull(id, field string) (filter, update bson.D) {
 	for _, c := range containers {
 		if c.field == field {
 			update = op("$set", op(field, c.empty))
@@ -150,7 +150,7 @@ func EmptyNull(id, field string) (filter, update bson.D) {
 
 // CheckGuardFields returns a damaged field that keeps the filter of a commit at version from ever matching,
 // or nil if there is none.
-func Stuck(doc bson.Raw, version int64) *Damage {
+func CheckGuardFields(doc bson.Raw, version int64) *Damage {
 	slot := SlotKey(version)
 	for _, f := range []struct {
 		name    string
@@ -158,11 +158,11 @@ func Stuck(doc bson.Raw, version int64) *Damage {
 		isValid func(bson.RawValue) bool
 	}{
 		{"trace_next", doc.Lookup("trace_next"), IsCount},
-		{"commits." + slot, rawbson.Within(doc, "commits", slot), func(v bson.RawValue) bool { return v.Type == bson.TypeObjectID }},
-		{"seq_hi.outbox", rawbson.Within(doc, "seq_hi", "outbox"), IsCount},
-		{"seq_hi.spawn", rawbson.Within(doc, "seq_hi", "spawn"), IsCount},
+		{"commits." + slot, rawbson.LookupNested(doc, "commits", slot), func(v bson.RawValue) bool { return v.Type == bson.TypeObjectID }},
+		{"seq_hi.outbox", rawbson.LookupNested(doc, "seq_hi", "outbox"), IsCount},
+		{"seq_hi.spawn", rawbson.LookupNested(doc, "seq_hi", "spawn"), IsCount},
 	} {
-		if !rawbson.Missing(f.value) && !f.isValid(f.value) {
+		if !rawbson.IsMissing(f.value) && !f.isValid(f.value) {
 			return &Damage{f.name, "is " + rawbson.TypeName(f.value) + " " + f.value.String()}
 		}
 	}
@@ -181,11 +181,11 @@ var hasValidContainers = func() bson.Raw {
 	for _, c := range containers {
 		all = append(all, isUnsetOrType("$"+c.field, c.bsonType))
 	}
-	return rawbson.Must(op("$and", all))
+	return rawbson.MustMarshal(op("$and", all))
 }()
 
 // hasValidTraceNext is an expression that tests whether trace_next is absent or a non-negative integer.
-var hasValidTraceNext = rawbson.Must(cond(op("$isNumber", "$trace_next"),
+var hasValidTraceNext = rawbson.MustMarshal(cond(op("$isNumber", "$trace_next"),
 	and(compare("$trace_next", "$gte", 0), compare("$trace_next", "$lt", float64(1<<62)), compare("$trace_next", "$eq", op("$trunc", "$trace_next"))),
 	isUnset("$trace_next"),
 ))

@@ -35,7 +35,7 @@ var headStuckSince = orElse(passedStatePath+".stuck", "$lease.stuck")
 // StuckQuery returns a query for executions that may be stuck, ordered by (stuck_at, _id). It resumes after
 // the position (since, after), or starts at the beginning if after is empty. It projects only the first event
 // and spawn.
-func LongestStuck(since float64, after string, limit int) Query {
+func StuckQuery(since float64, after string, limit int) Query {
 	later := func(than float64) bson.D {
 		return bson.D{e("stuck_at", bson.D{e("$gt", than), e("$lt", float64(maxUnixSeconds))}), e("_id", bson.D{stringTypeOnly})}
 	}
@@ -46,17 +46,17 @@ func LongestStuck(since float64, after string, limit int) Query {
 	return Query{Filter: filter, Fields: stuckFields, Sort: ascending("stuck_at", "_id"), Limit: limit}
 }
 
-var stuckFields = rawbson.Must(bson.D{
+var stuckFields = rawbson.MustMarshal(bson.D{
 	e("stuck_at", 1), e("lease", 1), e("timers", 1), e("outbox", op("$slice", 1)), e("spawns", op("$slice", 1)),
 })
 
 // IsHeld reports whether the lease has a holder and has not expired at now.
-func (l Lease) Holds(now float64) bool { return l.Token != "" && l.Ends && l.Until > now }
+func (l Lease) IsHeld(now float64) bool { return l.Token != "" && l.HasUntil && l.Until > now }
 
 // IsStuckOn reports whether an attempt of the first pending entry has failed or crashed.
 func (l Lease) IsStuckOn(first Key, now float64) bool {
 	ended := l.Attempts
-	if l.Holds(now) {
+	if l.IsHeld(now) {
 		ended--
 	}
 	return ended > 0 && l.countsAttemptsOf(first)
@@ -87,7 +87,7 @@ const runningSinceField = "lease.running_since"
 func MarkLongRunning(handled []Key, since float64, compact bool) bson.A {
 	var stages bson.A
 	if len(handled) > 0 {
-		stages = Ack(handled, true)
+		stages = AckUpdate(handled, true)
 	}
 	// Stats finds leases through due_at, which is removed when a handler acks the last entry.
 	set := bson.D{e(runningSinceField, since), e("due_at", orElse("$due_at", "$lease.until"))}
@@ -100,8 +100,8 @@ func MarkLongRunning(handled []Key, since float64, compact bool) bson.A {
 // RunningSince returns the start time of a long-running attempt. ok is false if there is none, or if the
 // lease has expired, in which case its holder has probably crashed.
 func RunningSince(doc bson.Raw, now float64) (since float64, ok bool) {
-	if !LeaseOf(doc).Holds(now) {
+	if !LeaseOf(doc).IsHeld(now) {
 		return 0, false
 	}
-	return ReadSeconds(rawbson.Within(doc, "lease", "running_since"))
+	return ReadSeconds(rawbson.LookupNested(doc, "lease", "running_since"))
 }

@@ -12,29 +12,29 @@ func isDocument(path string) bson.D { return compare(op("$type", path), "$eq", "
 var timersArray = cond(isDocument("$timers"), op("$objectToArray", "$timers"), bson.A{})
 
 // timersAreDamaged is an expression that tests whether timers has the wrong type or holds an invalid time.
-var timersAreDamaged = rawbson.Must(or(
+var timersAreDamaged = rawbson.MustMarshal(or(
 	not(isUnsetOrType("$timers", "object")),
 	op("$anyElementTrue", bson.A{mapped(timersArray, not(isTime("$$this.v")))}),
 ))
 
 // earliestTimerOrNull is an expression for the time of the earliest timer, or null if there is none.
-var earliestTimerOrNull = rawbson.Must(op("$min", mapped(filtered(timersArray, isTime("$$this.v")), op("$toDouble", "$$this.v"))))
+var earliestTimerOrNull = rawbson.MustMarshal(op("$min", mapped(filtered(timersArray, isTime("$$this.v")), op("$toDouble", "$$this.v"))))
 
 // firstTimer is an expression for the next timer to deliver, as {v, k}, or null if there is none. Timers are
 // ordered by time, then by name.
-var firstTimer = rawbson.Must(op("$min", mapped(filtered(timersArray, isTime("$$this.v")), bson.D{e("v", op("$toDouble", "$$this.v")), e("k", "$$this.k")})))
+var firstTimer = rawbson.MustMarshal(op("$min", mapped(filtered(timersArray, isTime("$$this.v")), bson.D{e("v", op("$toDouble", "$$this.v")), e("k", "$$this.k")})))
 
 // correctTimerAt is an expression for timer_at: the time of the earliest timer, or absent if there is none.
-var correctTimerAt = rawbson.Must(orElse(earliestTimerOrNull, remove))
+var correctTimerAt = rawbson.MustMarshal(orElse(earliestTimerOrNull, remove))
 
 // RecomputeTimerAt returns the filter and update that correct timer_at where a cancelled or deleted timer has
 // left it too early. It is never too late.
-func MendTimerAt(ids []bson.RawValue, now float64) (filter bson.D, update bson.A) {
+func RecomputeTimerAt(ids []bson.RawValue, now float64) (filter bson.D, update bson.A) {
 	return append(AnyID(ids), e("timer_at", op("$lte", now))), bson.A{op("$set", op("timer_at", correctTimerAt))}
 }
 
 // DeleteTimer returns the condition and update that remove the named timer if it still fires at k.At.
-func (k Key) Delete(name string) (condition bson.E, update bson.D) {
+func (k Key) DeleteTimer(name string) (condition bson.E, update bson.D) {
 	unset := op("timers."+name, "")
 	if k.Carried {
 		unset = append(unset, e("timers_carried."+name, ""))
@@ -53,16 +53,16 @@ func projectDueTimers(now float64, limit int) bson.D {
 }
 
 // DueTimers decodes the timers in a result of DueTimersQuery.
-func (r *Reader) DueTimers() (due []Armed) {
+func (r *Reader) DueTimers() (due []StoredTimer) {
 	if kind, ok := r.Field("timers").StringValueOK(); ok {
-		r.Damaged("timers", "is "+kind+", not a document")
+		r.SetDamage("timers", "is "+kind+", not a document")
 		return nil
 	}
 	carried := r.Field("timers_carried")
 	for _, t := range r.Documents("timers") {
 		name, _ := t.Lookup("k").StringValueOK()
 		if at, ok := r.readTimerTime(name, t.Lookup("v")); ok {
-			due = append(due, Armed{name, at, readTimerCarried(carried, name, at)})
+			due = append(due, StoredTimer{name, at, readTimerCarried(carried, name, at)})
 		}
 	}
 	return due

@@ -11,7 +11,7 @@ import (
 
 // TimeTolerance is the allowed difference, in seconds, between a time and its stored double. It matters only
 // near 1970: doubles for present-day times are 238 ns apart.
-const Nanosecond = 1e-9
+const TimeTolerance = 1e-9
 
 // Seconds converts t to Unix seconds. It picks the nearest double, which prints as harel would write it.
 func Seconds(t time.Time) float64 {
@@ -61,4 +61,6 @@ func ReadSeconds(v bson.RawValue) (float64, bool) {
 }
 
 // equalsTime returns a condition that a stored time is within TimeTolerance of at.
-func equalsTime(at float64) bson.D { return bson.D{e("$gte", at-Nanosecond), e("$lte", at+Nanosecond)} }
+func equalsTime(at float64) bson.D {
+	return bson.D{e("$gte", at-TimeTolerance), e("$lte", at+TimeTolerance)}
+}

@@ -10,28 +10,28 @@ import (
 // Commit updates are built by appending bytes, which avoids reflection and copies the snapshot only once.
 
 // CommitUpdate returns a commit's update: a bson.Raw of operators or, if necessary, a bson.A pipeline.
-func (r *Rules) Update(c *Commit) any {
+func (r *Rules) CommitUpdate(c *Commit) any {
 	if c.needsPipeline() {
 		return r.commitPipeline(c)
 	}
 	start, dst := bsoncore.AppendDocumentStart(make([]byte, 0, 512+c.Size()+64*len(c.Timers)))
 	dst = rawbson.AppendDocument(dst, "$set", func(dst []byte) []byte { return r.appendSet(dst, c) })
-	dst = rawbson.AppendSection(dst, "$push", func(dst []byte) []byte { return r.appendPush(dst, c) })
-	if c.Mode != ToFill { // a stub has no entries to ack
-		dst = rawbson.AppendSection(dst, "$pull", func(dst []byte) []byte { return c.appendPull(dst) })
+	dst = rawbson.AppendNonEmptyDocument(dst, "$push", func(dst []byte) []byte { return r.appendPush(dst, c) })
+	if c.Mode != ModeFillStub { // a stub has no entries to ack
+		dst = rawbson.AppendNonEmptyDocument(dst, "$pull", func(dst []byte) []byte { return c.appendPull(dst) })
 	}
-	dst = rawbson.AppendSection(dst, "$unset", func(dst []byte) []byte { return r.appendUnset(dst, c) })
-	dst = rawbson.AppendSection(dst, "$min", func(dst []byte) []byte { return r.appendMin(dst, c) })
-	return rawbson.End(dst, start)
+	dst = rawbson.AppendNonEmptyDocument(dst, "$unset", func(dst []byte) []byte { return r.appendUnset(dst, c) })
+	dst = rawbson.AppendNonEmptyDocument(dst, "$min", func(dst []byte) []byte { return r.appendMin(dst, c) })
+	return rawbson.EndDocument(dst, start)
 }
 
 func (r *Rules) appendSet(dst []byte, c *Commit) []byte {
 	dst = c.appendData(dst)
-	dst = rawbson.AppendWhole(dst, "version", c.Old+1)
+	dst = rawbson.AppendInt(dst, "version", c.OldVersion+1)
 	dst = c.appendPromoted(dst)
 	dst = c.appendLabels(dst)
 	dst = bsoncore.AppendDoubleElement(dst, "updated_at", c.Now)
-	dst = appendCommitID(dst, "commits."+SlotKey(c.Old+1), c.Mark)
+	dst = appendCommitID(dst, "commits."+SlotKey(c.OldVersion+1), c.CommitID)
 	for _, t := range c.Timers {
 		if !t.Cancel {
 			dst = bsoncore.AppendDoubleElement(dst, "timers."+t.Field, t.At)
@@ -41,11 +41,11 @@ func (r *Rules) appendSet(dst []byte, c *Commit) []byte {
 		}
 	}
 	if c.Trace != nil {
-		dst = rawbson.AppendWhole(dst, "trace_next", c.TraceIndex+1)
+		dst = rawbson.AppendInt(dst, "trace_next", c.TraceIndex+1)
 	}
-	for _, kind := range Numbered {
+	for _, kind := range SequencedKinds {
 		if c.Count(kind) > 0 {
-			dst = rawbson.AppendWhole(dst, "seq_hi."+kind.Name(), c.Last(kind))
+			dst = rawbson.AppendInt(dst, "seq_hi."+kind.Name(), c.LastSeq(kind))
 		}
 	}
 	if c.Acks.Token != "" && !c.Acks.Unrecorded { // the next entry must not inherit the acked entry's attempt count
@@ -57,9 +57,9 @@ func (r *Rules) appendSet(dst []byte, c *Commit) []byte {
 	if c.ReplacesEvents() {
 		dst = rawbson.AppendArray(dst, "outbox", c.appendOutbox)
 	}
-	if c.Mode == ToFill {
+	if c.Mode == ModeFillStub {
 		dst = c.appendStubDefaults(dst)
-		if r.Finished[c.Promoted.Status] {
+		if r.FinalStatuses[c.Promoted.Status] {
 			dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now) // overwrite the stub's finished_at
 		}
 	}
@@ -67,15 +67,15 @@ func (r *Rules) appendSet(dst []byte, c *Commit) []byte {
 }
 
 func (c *Commit) appendData(dst []byte) []byte {
-	if c.Text {
-		return rawbson.AppendText(dst, "data", c.Data)
+	if c.IsJSON {
+		return rawbson.AppendStringBytes(dst, "data", c.Data)
 	}
 	return bsoncore.AppendBinaryElement(dst, "data", 0, c.Data)
 }
 
 // appendPromoted appends the changed header fields, or all of them if the stored values are unknown.
 func (c *Commit) appendPromoted(dst []byte) []byte {
-	all := !c.Base.Current
+	all := !c.Base.StoredIsCurrent
 	old, cur := c.Base.Stored, c.Promoted
 	if all || old.DefinitionID != cur.DefinitionID {
 		dst = bsoncore.AppendStringElement(dst, "definition_id", cur.DefinitionID)
@@ -84,7 +84,7 @@ func (c *Commit) appendPromoted(dst []byte) []byte {
 		dst = bsoncore.AppendStringElement(dst, "status", cur.Status)
 	}
 	if all || old.ParentID != cur.ParentID {
-		dst = rawbson.AppendTextOrNull(dst, "parent_id", cur.ParentID)
+		dst = rawbson.AppendStringOrNull(dst, "parent_id", cur.ParentID)
 	}
 	if all || old.Outcome != cur.Outcome {
 		dst = bsoncore.AppendStringElement(dst, "outcome", cur.Outcome)
@@ -109,7 +109,7 @@ func (c *Commit) appendStubDefaults(dst []byte) []byte {
 	if c.Processed == "" {
 		dst = rawbson.AppendEmptyArray(dst, "processed")
 	}
-	if _, armed := c.Earliest(); !armed {
+	if _, armed := c.EarliestTimer(); !armed {
 		dst = bsoncore.AppendDocumentElement(dst, "timers", bsoncore.Document(rawbson.Empty))
 	}
 	return dst
@@ -133,11 +133,11 @@ func (r *Rules) appendPush(dst []byte, c *Commit) []byte {
 
 func (c *Commit) appendOutbox(dst []byte) []byte {
 	for i, e := range c.Emits {
-		dst = rawbson.AppendDocument(dst, rawbson.Index(i), func(dst []byte) []byte {
-			dst = rawbson.AppendWhole(dst, "seq", c.Firsts[Outbox]+int64(i))
-			dst = rawbson.AppendTextOrNull(dst, "target_id", e.Target)
-			if e.Text {
-				dst = rawbson.AppendText(dst, "event", e.Event)
+		dst = rawbson.AppendDocument(dst, rawbson.ArrayKey(i), func(dst []byte) []byte {
+			dst = rawbson.AppendInt(dst, "seq", c.FirstSeq[Outbox]+int64(i))
+			dst = rawbson.AppendStringOrNull(dst, "target_id", e.Target)
+			if e.IsJSON {
+				dst = rawbson.AppendStringBytes(dst, "event", e.Event)
 			} else {
 				dst = bsoncore.AppendBinaryElement(dst, "event", 0, e.Event)
 			}
@@ -149,8 +149,8 @@ func (c *Commit) appendOutbox(dst []byte) []byte {
 
 func (c *Commit) appendSpawns(dst []byte) []byte {
 	for i, sp := range c.Spawns {
-		dst = rawbson.AppendDocument(dst, rawbson.Index(i), func(dst []byte) []byte {
-			dst = rawbson.AppendWhole(dst, "seq", c.Firsts[Spawns]+int64(i))
+		dst = rawbson.AppendDocument(dst, rawbson.ArrayKey(i), func(dst []byte) []byte {
+			dst = rawbson.AppendInt(dst, "seq", c.FirstSeq[Spawns]+int64(i))
 			dst = bsoncore.AppendStringElement(dst, "parent_id", c.ID)
 			dst = bsoncore.AppendStringElement(dst, "child_id", sp.Child)
 			dst = bsoncore.AppendStringElement(dst, "root_path", sp.Path)
@@ -164,8 +164,8 @@ func (c *Commit) appendSpawns(dst []byte) []byte {
 // appendTrace appends the trace step, replacing any index set by the caller with c.TraceIndex.
 func (c *Commit) appendTrace(dst []byte) []byte {
 	return rawbson.AppendDocument(dst, "0", func(dst []byte) []byte {
-		dst = rawbson.AppendFieldsBut(dst, c.Trace, "index")
-		return rawbson.AppendWhole(dst, "index", c.TraceIndex)
+		dst = rawbson.AppendFieldsExcept(dst, c.Trace, "index")
+		return rawbson.AppendInt(dst, "index", c.TraceIndex)
 	})
 }
 
@@ -174,7 +174,7 @@ func (c *Commit) appendProcessed(dst []byte) []byte {
 }
 
 func (c *Commit) appendPull(dst []byte) []byte {
-	for _, kind := range Numbered {
+	for _, kind := range SequencedKinds {
 		if kind != Outbox || !c.ReplacesEvents() {
 			dst = appendPullSeqs(dst, kind, c.Acks.Seqs[kind])
 		}
@@ -191,7 +191,7 @@ func appendPullSeqs(dst []byte, kind Kind, seqs []int64) []byte {
 		return rawbson.AppendDocument(dst, "seq", func(dst []byte) []byte {
 			return rawbson.AppendArray(dst, "$in", func(dst []byte) []byte {
 				for i, seq := range seqs {
-					dst = rawbson.AppendWhole(dst, rawbson.Index(i), seq)
+					dst = rawbson.AppendInt(dst, rawbson.ArrayKey(i), seq)
 				}
 				return dst
 			})
@@ -200,17 +200,17 @@ func appendPullSeqs(dst []byte, kind Kind, seqs []int64) []byte {
 }
 
 // PullUpdate returns an update that only removes the given entries. They must be all events or all spawns.
-func Pull(keys []Key) bson.Raw {
+func PullUpdate(keys []Key) bson.Raw {
 	seqs := make([]int64, len(keys))
 	for i, k := range keys {
 		seqs[i] = k.Seq
 	}
 	pull := func(dst []byte) []byte { return appendPullSeqs(dst, keys[0].Kind, seqs) }
-	return rawbson.End(rawbson.AppendDocument([]byte{0, 0, 0, 0}, "$pull", pull), 0)
+	return rawbson.EndDocument(rawbson.AppendDocument([]byte{0, 0, 0, 0}, "$pull", pull), 0)
 }
 
 func (r *Rules) appendUnset(dst []byte, c *Commit) []byte {
-	if c.Mode != ToFill { // a stub has no timers
+	if c.Mode != ModeFillStub { // a stub has no timers
 		dst = c.appendUnsetTimers(dst)
 	}
 	if r.mustUnsetFinishedAt(c) {
@@ -224,11 +224,11 @@ func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 		if t.Cancel {
 			dst = bsoncore.AppendStringElement(dst, "timers."+t.Field, "")
 		}
-		if c.Carries && (t.Cancel || c.Carried == "") { // otherwise $set overwrites the timer's metadata
+		if c.CarryEnabled && (t.Cancel || c.Carried == "") { // otherwise $set overwrites the timer's metadata
 			dst = bsoncore.AppendStringElement(dst, "timers_carried."+t.Field, "")
 		}
-		if t.Other != "" {
-			dst = bsoncore.AppendStringElement(dst, "timers."+t.Other, "")
+		if t.HarelField != "" {
+			dst = bsoncore.AppendStringElement(dst, "timers."+t.HarelField, "")
 		}
 	}
 	for _, t := range c.AckedTimers {
@@ -245,7 +245,7 @@ func (r *Rules) appendMin(dst []byte, c *Commit) []byte {
 	if due, ok := r.DueAt(c); ok {
 		dst = bsoncore.AppendDoubleElement(dst, "due_at", due)
 	}
-	if at, armed := c.Earliest(); armed {
+	if at, armed := c.EarliestTimer(); armed {
 		dst = bsoncore.AppendDoubleElement(dst, "timer_at", at)
 	}
 	if r.mustSetFinishedAt(c) {
@@ -257,7 +257,7 @@ func (r *Rules) appendMin(dst []byte, c *Commit) []byte {
 // DueAt returns the time at which the commit's new entries need a relay. ok is false if none of them does.
 func (r *Rules) DueAt(c *Commit) (at float64, ok bool) {
 	if r.Relayed.Has(Timers) {
-		at, ok = c.Earliest()
+		at, ok = c.EarliestTimer()
 	}
 	dueNow := len(c.Emits) > 0 && r.Relayed.Has(Outbox) || len(c.Spawns) > 0 && r.Relayed.Has(Spawns)
 	if dueNow && (!ok || c.Now < at) {
@@ -267,20 +267,20 @@ func (r *Rules) DueAt(c *Commit) (at float64, ok bool) {
 }
 
 func (r *Rules) mustSetFinishedAt(c *Commit) bool {
-	return c.Mode != ToFill && r.Finished[c.Promoted.Status] && !(c.Base.Current && r.Finished[c.Base.Stored.Status])
+	return c.Mode != ModeFillStub && r.FinalStatuses[c.Promoted.Status] && !(c.Base.StoredIsCurrent && r.FinalStatuses[c.Base.Stored.Status])
 }
 
 func (r *Rules) mustUnsetFinishedAt(c *Commit) bool {
-	return !r.Finished[c.Promoted.Status] && !(c.Base.Current && !r.Finished[c.Base.Stored.Status])
+	return !r.FinalStatuses[c.Promoted.Status] && !(c.Base.StoredIsCurrent && !r.FinalStatuses[c.Base.Stored.Status])
 }
 
 // NewDocument returns the document that a first commit inserts: harel's fields in harel's order, followed by
 // the fields that only this library uses.
-func (r *Rules) Insert(c *Commit) bson.Raw {
+func (r *Rules) NewDocument(c *Commit) bson.Raw {
 	start, dst := bsoncore.AppendDocumentStart(make([]byte, 0, 640+c.Size()+64*len(c.Timers)))
 	dst = bsoncore.AppendStringElement(dst, "_id", c.ID)
 	dst = bsoncore.AppendStringElement(dst, "definition_id", c.Promoted.DefinitionID)
-	dst = rawbson.AppendWhole(dst, "version", c.Old+1)
+	dst = rawbson.AppendInt(dst, "version", c.OldVersion+1)
 	dst = c.appendData(dst)
 	dst = rawbson.AppendArray(dst, "outbox", c.appendOutbox)
 	dst = rawbson.AppendArray(dst, "spawns", c.appendSpawns)
@@ -304,32 +304,32 @@ func (r *Rules) Insert(c *Commit) bson.Raw {
 		}
 		return dst
 	})
-	return rawbson.End(r.appendNonHarelFields(dst, c), start)
+	return rawbson.EndDocument(r.appendNonHarelFields(dst, c), start)
 }
 
 func (r *Rules) appendNonHarelFields(dst []byte, c *Commit) []byte {
 	dst = bsoncore.AppendStringElement(dst, "status", c.Promoted.Status)
-	dst = rawbson.AppendTextOrNull(dst, "parent_id", c.Promoted.ParentID)
+	dst = rawbson.AppendStringOrNull(dst, "parent_id", c.Promoted.ParentID)
 	dst = bsoncore.AppendStringElement(dst, "outcome", c.Promoted.Outcome)
 	dst = bsoncore.AppendStringElement(dst, "active_path", c.Promoted.ActivePath)
 	dst = bsoncore.AppendDoubleElement(dst, "updated_at", c.Now)
 	dst = rawbson.AppendDocument(dst, "commits", func(dst []byte) []byte {
-		return appendCommitID(dst, SlotKey(c.Old+1), c.Mark)
+		return appendCommitID(dst, SlotKey(c.OldVersion+1), c.CommitID)
 	})
 	next := c.TraceIndex
 	if c.Trace != nil {
 		next++
 	}
-	dst = rawbson.AppendWhole(dst, "trace_next", next)
+	dst = rawbson.AppendInt(dst, "trace_next", next)
 	dst = rawbson.AppendDocument(dst, "seq_hi", func(dst []byte) []byte {
-		for _, kind := range Numbered {
+		for _, kind := range SequencedKinds {
 			if c.Count(kind) > 0 {
-				dst = rawbson.AppendWhole(dst, kind.Name(), c.Last(kind))
+				dst = rawbson.AppendInt(dst, kind.Name(), c.LastSeq(kind))
 			}
 		}
 		return dst
 	})
-	if _, armed := c.Earliest(); armed && c.Carried != "" {
+	if _, armed := c.EarliestTimer(); armed && c.Carried != "" {
 		dst = rawbson.AppendDocument(dst, "timers_carried", func(dst []byte) []byte {
 			for _, t := range c.Timers {
 				if !t.Cancel {

@@ -12,16 +12,16 @@ import (
 
 const (
 	// MaxLeaseEntries is the maximum number of entries of each kind in one lease.
-	LeaseEntries = 100
+	MaxLeaseEntries = 100
 	// MaxFastPathEntries is the maximum number of entries for which FastClaim and AckAll pay off, since their
 	// filters list every entry.
-	QuickEntries = 20
+	MaxFastPathEntries = 20
 )
 
 // workFields returns a projection of the fields that ReadWork reads, with the first n events and spawns.
 func workFields(n any) bson.D {
 	fields := bson.D{e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1)}
-	for _, kind := range Numbered {
+	for _, kind := range SequencedKinds {
 		path := "$" + kind.Field()
 		fields = append(fields, e(kind.Field(), cond(op("$isArray", path), op("$slice", bson.A{path, n}), path)))
 	}
@@ -30,25 +30,25 @@ func workFields(n any) bson.D {
 
 // candidateFields projects enough entries for FastClaim. For a document with a lease, which FastClaim cannot
 // take, it projects only enough to show whether anything is pending.
-var candidateFields = rawbson.Must(workFields(cond("$lease", 1, QuickEntries+1)))
+var candidateFields = rawbson.MustMarshal(workFields(cond("$lease", 1, MaxFastPathEntries+1)))
 
 // ShallowEntries is the number of events, and of spawns, that a query with DueRange.Shallow returns.
 const ShallowEntries = 2
 
 // shallowFields is a cheaper candidateFields for executions with a single entry: it evaluates no expressions.
-var shallowFields = rawbson.Must(bson.D{
+var shallowFields = rawbson.MustMarshal(bson.D{
 	e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
 	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
 })
 
 // LeasedFields projects the leased entries, flags for truncated events and spawns, and the commit IDs.
 var LeasedFields = func() bson.Raw {
-	n := cond(and(hasType("$lease.carry", "int"), compare("$lease.carry", "$gt", 0)), op("$min", bson.A{"$lease.carry", LeaseEntries}), LeaseEntries)
+	n := cond(and(hasType("$lease.carry", "int"), compare("$lease.carry", "$gt", 0)), op("$min", bson.A{"$lease.carry", MaxLeaseEntries}), MaxLeaseEntries)
 	fields := append(workFields(n), e("commits", 1), e("claimed", literal(true)))
-	for _, kind := range Numbered {
+	for _, kind := range SequencedKinds {
 		fields = append(fields, e(truncatedFlags[kind], compare(op("$size", orEmptyArray("$"+kind.Field())), "$gt", n)))
 	}
-	return rawbson.Must(fields)
+	return rawbson.MustMarshal(fields)
 }()
 
 var truncatedFlags = [...]string{Outbox: "more_outbox", Spawns: "more_spawns"}
@@ -56,27 +56,27 @@ var truncatedFlags = [...]string{Outbox: "more_outbox", Spawns: "more_spawns"}
 // Work holds the entries that one lease covers.
 type Work struct {
 	Spawns, Outbox []bson.RawValue
-	Timers         []Armed // due timers, earliest first
-	More           bool    // further entries may be pending
-	NoTimers       bool    // the document has no timers, due or not
-	Misfits        []Misfit
+	Timers         []StoredTimer // due timers, earliest first
+	More           bool          // further entries may be pending
+	NoTimers       bool          // the document has no timers, due or not
+	Malformed      []MalformedEntry
 	Split          bool  // the lease also stores the state of an entry that it does not cover
 	Passed         *Work // events and spawns that the leased timer overtakes, or nil
 }
 
 // MalformedEntry is a stored value that cannot be decoded as an entry.
-type Misfit struct {
+type MalformedEntry struct {
 	Damage
-	Kind  Kind
-	Whole bool          // the containing array or subdocument itself has the wrong type
-	Name  string        // stored name of a malformed timer
-	Value bson.RawValue // value of a malformed event or spawn
+	Kind       Kind
+	WholeField bool          // the containing array or subdocument itself has the wrong type
+	Name       string        // stored name of a malformed timer
+	Value      bson.RawValue // value of a malformed event or spawn
 }
 
 // ReadPending returns the entries that are due at now, ignoring backoffs. Delivery order is spawns, events,
 // timers, so that a child exists before any event for it. If one kind is truncated, the later kinds are
 // omitted.
-func (r *Rules) Pending(doc bson.Raw, now float64) (w Work) {
+func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 	for _, target := range []struct {
 		kind Kind
 		to   *[]bson.RawValue
@@ -87,16 +87,16 @@ func (r *Rules) Pending(doc bson.Raw, now float64) (w Work) {
 		read := Read("", doc)
 		values := read.Values(target.kind.Field())
 		if read.Damage != nil {
-			w.Misfits = append(w.Misfits, Misfit{Damage: *read.Damage, Kind: target.kind, Whole: true})
+			w.Malformed = append(w.Malformed, MalformedEntry{Damage: *read.Damage, Kind: target.kind, WholeField: true})
 		}
 		w.More, _ = doc.Lookup(truncatedFlags[target.kind]).BooleanOK()
-		w.More = w.More || len(values) > LeaseEntries
-		*target.to = values[:min(len(values), LeaseEntries)]
+		w.More = w.More || len(values) > MaxLeaseEntries
+		*target.to = values[:min(len(values), MaxLeaseEntries)]
 	}
 	timers := doc.Lookup("timers")
 	armed, ok := timers.DocumentOK()
 	w.NoTimers = ok && len(armed) == len(rawbson.Empty)
-	if r.Relayed.Has(Timers) && !w.More && !rawbson.Missing(timers) {
+	if r.Relayed.Has(Timers) && !w.More && !rawbson.IsMissing(timers) {
 		w.readDueTimers(timers, now)
 		for i, t := range w.Timers {
 			w.Timers[i].Carried = readTimerCarried(doc.Lookup("timers_carried"), t.Field, t.At)
@@ -110,25 +110,25 @@ func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	armed, ok := timers.DocumentOK()
 	if !ok {
 		damage := Damage{"timers", "is " + rawbson.TypeName(timers) + ", not a document"}
-		w.Misfits = append(w.Misfits, Misfit{Damage: damage, Kind: Timers, Whole: true})
+		w.Malformed = append(w.Malformed, MalformedEntry{Damage: damage, Kind: Timers, WholeField: true})
 		return
 	}
 	read, malformed := Read("", nil), ""
 	for e := range rawbson.Elements(armed) {
 		switch at, ok := read.readTimerTime(e.Key(), e.Value()); {
 		case ok && at <= now:
-			w.Timers = append(w.Timers, Armed{Field: e.Key(), At: at})
+			w.Timers = append(w.Timers, StoredTimer{Field: e.Key(), At: at})
 		case !ok && malformed == "":
 			malformed = e.Key()
 		}
 	}
 	if read.Damage != nil {
-		w.Misfits = append(w.Misfits, Misfit{Damage: *read.Damage, Kind: Timers, Name: malformed})
+		w.Malformed = append(w.Malformed, MalformedEntry{Damage: *read.Damage, Kind: Timers, Name: malformed})
 	}
-	slices.SortFunc(w.Timers, func(a, b Armed) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
-	w.Timers = w.Timers[:min(len(w.Timers), LeaseEntries)]
+	slices.SortFunc(w.Timers, func(a, b StoredTimer) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
+	w.Timers = w.Timers[:min(len(w.Timers), MaxLeaseEntries)]
 	const copiesPerName = 8 // copies of a timer's name in the FinishLease update, which must fit in one command
-	if batches := mongox.SplitBatches(w.Timers, func(t Armed) int { return copiesPerName * len(t.Field) }); len(batches) > 1 {
+	if batches := mongox.SplitBatches(w.Timers, func(t StoredTimer) int { return copiesPerName * len(t.Field) }); len(batches) > 1 {
 		w.Timers, w.More = batches[0], true
 	}
 }

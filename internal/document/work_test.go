@@ -54,12 +54,12 @@ func TestReadWork(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			rules := Rules{Relayed: c.kinds}
-			w := rules.Work(rawbson.Must(c.doc), 100)
+			w := rules.ReadWork(rawbson.MustMarshal(c.doc), 100)
 			got := workSummary{spawns: len(w.Spawns), outbox: len(w.Outbox), timers: len(w.Timers), more: w.More, noTimers: w.NoTimers}
 			if len(w.Timers) > 0 {
 				got.firstTimer = w.Timers[0].Field
 			}
-			for _, m := range w.Misfits {
+			for _, m := range w.Malformed {
 				got.malformed = append(got.malformed, m.Field)
 			}
 			require.Equal(t, c.want, got)

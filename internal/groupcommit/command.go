@@ -15,9 +15,9 @@ import (
 
 // Result is the outcome of one update in a batch.
 type Result struct {
-	Matched bool
-	Refused bool  // resend the update by itself to get the server's error
-	Err     error // set if the outcome of the batch is unknown
+	Matched  bool
+	Rejected bool  // resend the update by itself to get the server's error
+	Err      error // set if the outcome of the batch is unknown
 }
 
 // sendBatch sends a batch as one bulk write, delivers the results and releases the slot.
@@ -26,7 +26,7 @@ func (g *Group) sendBatch(batch []*request, s slot) {
 	for i, req := range batch {
 		models[i] = req.writeModel()
 	}
-	ctx, cancel := g.Bounded(context.WithoutCancel(batch[0].ctx))
+	ctx, cancel := g.WithTimeout(context.WithoutCancel(batch[0].ctx))
 	defer cancel()
 	res, err := g.Coll.BulkWrite(ctx, models, options.BulkWrite().SetOrdered(false))
 	for i, got := range splitResults(len(batch), res, err) {
@@ -47,7 +47,7 @@ func (req *request) writeModel() mongo.WriteModel {
 	update = rawbson.AppendDocument(update, "$setOnInsert", func(dst []byte) []byte {
 		return bsoncore.AppendStringElement(dst, "_id", "")
 	})
-	return mongo.NewUpdateOneModel().SetFilter(req.filter).SetUpdate(rawbson.End(update, start)).SetUpsert(true)
+	return mongo.NewUpdateOneModel().SetFilter(req.filter).SetUpdate(rawbson.EndDocument(update, start)).SetUpsert(true)
 }
 
 // splitResults derives the result of each of n updates from a bulk write's reply. An update matched no
@@ -60,15 +60,15 @@ func splitResults(n int, res *mongo.BulkWriteResult, err error) []Result {
 	case mongox.IsOutcomeUnknown(err):
 		return slices.Repeat([]Result{{Err: err}}, n)
 	case !errors.As(err, &failed):
-		return slices.Repeat([]Result{{Refused: true}}, n)
+		return slices.Repeat([]Result{{Rejected: true}}, n)
 	}
 	if res != nil {
 		for i := range res.UpsertedIDs {
-			results[i] = Result{Refused: true}
+			results[i] = Result{Rejected: true}
 		}
 	}
 	for _, e := range failed.WriteErrors {
-		results[e.Index] = Result{Refused: e.Code != mongox.CodeImmutableField}
+		results[e.Index] = Result{Rejected: e.Code != mongox.CodeImmutableField}
 	}
 	return results
 }

@@ -20,7 +20,7 @@ func TestSplitResults(t *testing.T) {
 	}
 	lost, noServer := mongo.CommandError{Labels: []string{"NetworkError"}}, topology.ServerSelectionError{}
 	concernErr := mongo.BulkWriteException{WriteConcernError: &mongo.WriteConcernError{Code: 64}, WriteErrors: writeErrors(mongox.CodeImmutableField)}
-	applied, rejected := Result{Matched: true}, Result{Refused: true}
+	applied, rejected := Result{Matched: true}, Result{Rejected: true}
 	for name, c := range map[string]struct {
 		res  *mongo.BulkWriteResult
 		err  error

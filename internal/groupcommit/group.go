@@ -22,18 +22,18 @@ const maxBatchSize = 100
 
 // Config configures a Group. Coll, WithTimeout and IsStandalone are required.
 type Config struct {
-	Coll       *mongox.DurableCollection
-	Bounded    func(context.Context) (context.Context, context.CancelFunc) // applies the timeout of one command
-	Standalone func(context.Context) bool
+	Coll         *mongox.DurableCollection
+	WithTimeout  func(context.Context) (context.Context, context.CancelFunc) // applies the timeout of one command
+	IsStandalone func(context.Context) bool
 
 	// MaxInFlight is the number of slots, that is, of commands in flight before updates start to queue. More
 	// commands would only wait for a CPU. Defaults to two per CPU, and at least 4.
-	Places int
+	MaxInFlight int
 	// SlotTimeout is how long a command keeps its slot. A slower command is waiting for a lock or the disk,
 	// not for a CPU, so another command may start. Defaults to 100 ms.
-	Busy time.Duration
+	SlotTimeout time.Duration
 	// MinBatchTimeout is the minimum time before an update stops waiting for its batch. Defaults to 250 ms.
-	Slow time.Duration
+	MinBatchTimeout time.Duration
 	// NewTimer starts the batch timeout. Defaults to time.NewTimer.
 	NewTimer func(time.Duration) *time.Timer
 }
@@ -65,31 +65,31 @@ type request struct {
 
 // New returns a Group, with defaults applied to cfg.
 func New(cfg Config) *Group {
-	cfg.Places = cmp.Or(cfg.Places, max(4, 2*runtime.GOMAXPROCS(0)))
-	cfg.Busy = cmp.Or(cfg.Busy, 100*time.Millisecond)
-	cfg.Slow = cmp.Or(cfg.Slow, 250*time.Millisecond)
+	cfg.MaxInFlight = cmp.Or(cfg.MaxInFlight, max(4, 2*runtime.GOMAXPROCS(0)))
+	cfg.SlotTimeout = cmp.Or(cfg.SlotTimeout, 100*time.Millisecond)
+	cfg.MinBatchTimeout = cmp.Or(cfg.MinBatchTimeout, 250*time.Millisecond)
 	if cfg.NewTimer == nil {
 		cfg.NewTimer = time.NewTimer
 	}
-	return &Group{Config: cfg, slots: make([]time.Time, cfg.Places)}
+	return &Group{Config: cfg, slots: make([]time.Time, cfg.MaxInFlight)}
 }
 
 // PendingError reports that an update was sent in a batch whose reply has not arrived, possibly because
 // another document in the batch is locked.
-type HeldUp struct {
+type PendingError struct {
 	result chan Result
 	cause  error
 }
 
 // Error includes the reason why Update stopped waiting.
-func (e *HeldUp) Error() string { return "no reply to batched update yet: " + e.cause.Error() }
+func (e *PendingError) Error() string { return "no reply to batched update yet: " + e.cause.Error() }
 
 // Unwrap returns the reason why Update stopped waiting.
-func (e *HeldUp) Unwrap() error { return e.cause }
+func (e *PendingError) Unwrap() error { return e.cause }
 
 // Matched reports, without blocking, whether the reply has arrived and the update was applied. It is false if
 // e is nil.
-func (e *HeldUp) Matched() bool {
+func (e *PendingError) Matched() bool {
 	if e == nil {
 		return false
 	}
@@ -103,7 +103,7 @@ func (e *HeldUp) Matched() bool {
 }
 
 // Wait returns the update's result. If ctx is done first, the result's Err is e.
-func (e *HeldUp) Wait(ctx context.Context) Result {
+func (e *PendingError) Wait(ctx context.Context) Result {
 	select {
 	case got := <-e.result:
 		return got
@@ -132,7 +132,7 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 	for {
 		select {
 		case got := <-req.result:
-			if got.Refused {
+			if got.Rejected {
 				return g.sendUnbatched(ctx, filter, update)
 			}
 			return got.Matched, got.Err
@@ -140,15 +140,15 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 			if g.dequeue(req) {
 				return false, errors.Join(mongox.ErrNotSent, ctx.Err())
 			}
-			return false, &HeldUp{result: req.result, cause: ctx.Err()}
+			return false, &PendingError{result: req.result, cause: ctx.Err()}
 		case <-timeout.C:
 			if g.dequeue(req) {
 				return g.sendUnbatched(ctx, filter, update)
 			}
 			// A standalone has no transactions that could lock a document, so keep waiting: resending would
 			// only add load to a slow server.
-			if !g.Standalone(ctx) {
-				return false, &HeldUp{result: req.result, cause: errBatchTimeout}
+			if !g.IsStandalone(ctx) {
+				return false, &PendingError{result: req.result, cause: errBatchTimeout}
 			}
 		}
 	}
@@ -164,7 +164,7 @@ func (g *Group) sendUnbatched(ctx context.Context, filter, update bson.Raw) (mat
 func (g *Group) batchTimeout() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return max(g.Slow, 4*g.medianLatency)
+	return max(g.MinBatchTimeout, 4*g.medianLatency)
 }
 
 // acquireOrEnqueue returns a free or expired slot. If there is none, it queues the request and returns false.
@@ -173,7 +173,7 @@ func (g *Group) acquireOrEnqueue(req *request) (s slot, ok bool) {
 	defer g.mu.Unlock()
 	now := time.Now()
 	for i, start := range g.slots {
-		if now.Sub(start) > g.Busy {
+		if now.Sub(start) > g.SlotTimeout {
 			g.slots[i] = now
 			return slot{i, now}, true
 		}
@@ -229,7 +229,7 @@ func (g *Group) releaseSlot(s slot) {
 }
 
 // QueueLen returns the number of updates that are waiting for a slot.
-func (g *Group) Waiting() int {
+func (g *Group) QueueLen() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return len(g.queue)
@@ -237,7 +237,7 @@ func (g *Group) Waiting() int {
 
 // WaitIdle waits until no update is queued or in flight in a batch, including updates whose callers have
 // returned.
-func (g *Group) Idle(ctx context.Context) error {
+func (g *Group) WaitIdle(ctx context.Context) error {
 	g.mu.Lock()
 	outstanding, idle := g.outstanding, g.idle
 	g.mu.Unlock()

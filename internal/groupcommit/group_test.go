@@ -8,8 +8,8 @@ import (
 
 func TestMatchedKeepsResultForWait(t *testing.T) {
 	t.Parallel()
-	for _, result := range []Result{{Matched: true}, {Refused: true}} {
-		pending := &HeldUp{result: make(chan Result, 1)}
+	for _, result := range []Result{{Matched: true}, {Rejected: true}} {
+		pending := &PendingError{result: make(chan Result, 1)}
 		require.False(t, pending.Matched())
 		pending.result <- result
 		require.Equal(t, result.Matched, pending.Matched())

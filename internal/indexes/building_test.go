@@ -61,7 +61,7 @@ func (s slowServer) awaitListed(t *testing.T, name string) {
 	require.EventuallyWithT(t, func(c *assert.CollectT) { assert.Contains(c, indexNames(t, s.coll), name) }, mongotest.Timeout, 10*time.Millisecond)
 }
 
-var replacementSpec = indexes.Spec{Name: "at_partial", Keys: indexes.Ascending("at"), Only: "at", Replaces: "at"}
+var replacementSpec = indexes.Spec{Name: "at_partial", Keys: indexes.Ascending("at"), PartialField: "at", Replaces: "at"}
 
 // legacyOptions returns a new builder on each call, because the driver's CreateMany modifies it.
 func legacyOptions() *options.IndexOptionsBuilder {

@@ -15,13 +15,13 @@ import (
 // compares by meaning, because servers and tools spell the same index in several ways. conflicts is true if
 // the server cannot have both, because the differing option is not part of an index's identity.
 func (want Spec) difference(index bson.Raw, sparse bool) (reason string, conflicts bool) {
-	if keys, _ := index.Lookup("key").DocumentOK(); !equalKeys(keys, rawbson.Must(want.Keys)) {
-		return fmt.Sprintf("has the keys %s, expected %v", keys, rawbson.Must(want.Keys)), false
+	if keys, _ := index.Lookup("key").DocumentOK(); !equalKeys(keys, rawbson.MustMarshal(want.Keys)) {
+		return fmt.Sprintf("has the keys %s, expected %v", keys, rawbson.MustMarshal(want.Keys)), false
 	}
 	if have := isTrue(index.Lookup("sparse")); have != sparse {
 		return fmt.Sprintf("has sparse %t, expected %t", have, sparse), false
 	}
-	if have, _ := index.Lookup("partialFilterExpression").DocumentOK(); !isExistsFilter(have, want.Only) {
+	if have, _ := index.Lookup("partialFilterExpression").DocumentOK(); !isExistsFilter(have, want.PartialField) {
 		return fmt.Sprintf("has the partial filter %v, expected %v", have, want.partialFilter()), false
 	}
 	unwanted := func(option string) string {
@@ -34,7 +34,7 @@ func (want Spec) difference(index bson.Raw, sparse bool) (reason string, conflic
 		return unwanted("collation"), false
 	case isTrue(index.Lookup("hidden")):
 		return unwanted("hidden"), true
-	case !rawbson.Missing(index.Lookup("expireAfterSeconds")): // a value of 0 also expires documents
+	case !rawbson.IsMissing(index.Lookup("expireAfterSeconds")): // a value of 0 also expires documents
 		return unwanted("expireAfterSeconds"), true
 	}
 	return "", false
@@ -43,7 +43,7 @@ func (want Spec) difference(index bson.Raw, sparse bool) (reason string, conflic
 // HasCollation reports whether an index definition or collection options specify a non-binary string
 // comparison. Some MongoDB 9 releases list the binary default as the locale "simple" (SERVER-89953).
 func HasCollation(options bson.Raw) bool {
-	locale, _ := rawbson.Within(options, "collation", "locale").StringValueOK()
+	locale, _ := rawbson.LookupNested(options, "collation", "locale").StringValueOK()
 	return locale != "" && locale != "simple"
 }
 

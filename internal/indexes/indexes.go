@@ -25,14 +25,14 @@ type Spec struct {
 	// Keys lists the indexed fields, each with a numeric direction.
 	Keys bson.D
 	// PartialField, if set, restricts the index to documents that have this field.
-	Only string
+	PartialField string
 	// Replaces, if set, names the sparse index with the same keys that earlier releases created.
 	Replaces string
 }
 
 // MismatchError reports that an existing collection or index conflicts with the required definition. The
 // existing definition is left unchanged.
-type Mismatch struct {
+type MismatchError struct {
 	// Name is the collection, or the index as collection.index.
 	Name string
 	// Reason describes the difference, worded to follow Name.
@@ -42,10 +42,10 @@ type Mismatch struct {
 }
 
 // Error returns Name followed by Reason.
-func (m *Mismatch) Error() string { return m.Name + " " + m.Reason }
+func (m *MismatchError) Error() string { return m.Name + " " + m.Reason }
 
 // Unwrap returns the server's error, if any.
-func (m *Mismatch) Unwrap() error { return m.cause }
+func (m *MismatchError) Unwrap() error { return m.cause }
 
 // Ascending returns a key pattern with all fields in ascending order, or nil for no fields.
 func Ascending(fields ...string) (keys bson.D) {
@@ -68,7 +68,7 @@ func CreateCollection(ctx context.Context, coll *mongo.Collection) error {
 		return err
 	}
 	if opts := found[0].Options; HasCollation(opts) {
-		return &Mismatch{Name: coll.Name(), Reason: "has the collation " + opts.Lookup("collation").String() + ", but IDs must compare byte by byte"}
+		return &MismatchError{Name: coll.Name(), Reason: "has the collation " + opts.Lookup("collation").String() + ", but IDs must compare byte by byte"}
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func Create(ctx context.Context, withTimeout func(context.Context) (context.Cont
 	}
 	_, err = coll.Indexes().CreateMany(ctx, models)
 	if mongox.HasCode(err, mongox.CodeIndexOptionsConflict, mongox.CodeIndexKeySpecsConflict) { // another process created a conflicting index first
-		return &Mismatch{Name: coll.Name(), Reason: "has a conflicting index that was created concurrently: " + err.Error(), cause: err}
+		return &MismatchError{Name: coll.Name(), Reason: "has a conflicting index that was created concurrently: " + err.Error(), cause: err}
 	}
 	if err != nil {
 		return err
@@ -138,11 +138,11 @@ func dropIndexes(ctx context.Context, withTimeout func(context.Context) (context
 // returns nil only after an error, so the caller can retry later. It returns an empty slice if the user may
 // not list indexes, or if any index conflicts with a spec.
 func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []string {
-	state, err := Look(ctx, coll, specs)
+	state, err := Inspect(ctx, coll, specs)
 	switch {
 	case err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized):
 		return nil
-	case len(state.Wrong) > 0 || len(state.Missing) == 0:
+	case len(state.Mismatches) > 0 || len(state.Missing) == 0:
 		return []string{}
 	}
 	return state.Missing
@@ -155,11 +155,11 @@ type State struct {
 	// Missing names the required indexes that exist in neither the current nor the legacy form.
 	Missing []string
 	// Mismatches lists the existing indexes that prevent a required index from being created.
-	Wrong []*Mismatch
+	Mismatches []*MismatchError
 }
 
 // Inspect compares the indexes of coll with specs. Driver errors are returned unchanged.
-func Look(ctx context.Context, coll *mongo.Collection, specs []Spec) (State, error) {
+func Inspect(ctx context.Context, coll *mongo.Collection, specs []Spec) (State, error) {
 	have, err := listIndexes(ctx, coll)
 	if err != nil {
 		return State{}, err
@@ -167,10 +167,10 @@ func Look(ctx context.Context, coll *mongo.Collection, specs []Spec) (State, err
 	state := State{Exists: len(have) > 0} // every collection has an index on _id
 	for _, want := range specs {
 		existing, problem := want.findEquivalent(coll.Name(), have)
-		var mismatch *Mismatch
+		var mismatch *MismatchError
 		switch {
 		case errors.As(problem, &mismatch):
-			state.Wrong = append(state.Wrong, mismatch)
+			state.Mismatches = append(state.Mismatches, mismatch)
 		case existing == "" && !slices.ContainsFunc(have, want.isLegacyForm):
 			state.Missing = append(state.Missing, want.Name)
 		}
@@ -188,7 +188,7 @@ func listIndexes(ctx context.Context, coll *mongo.Collection) (have []bson.Raw, 
 
 func (want Spec) indexModel() mongo.IndexModel {
 	opts := options.Index().SetName(want.Name)
-	if want.Only != "" {
+	if want.PartialField != "" {
 		opts.SetPartialFilterExpression(want.partialFilter())
 	}
 	return mongo.IndexModel{Keys: want.Keys, Options: opts}
@@ -196,10 +196,10 @@ func (want Spec) indexModel() mongo.IndexModel {
 
 // partialFilter returns the index's partialFilterExpression, or nil if the index is not partial.
 func (want Spec) partialFilter() bson.Raw {
-	if want.Only == "" {
+	if want.PartialField == "" {
 		return nil
 	}
-	return rawbson.Must(bson.D{{Key: want.Only, Value: bson.D{{Key: "$exists", Value: true}}}})
+	return rawbson.MustMarshal(bson.D{{Key: want.PartialField, Value: bson.D{{Key: "$exists", Value: true}}}})
 }
 
 // findEquivalent returns the name of an existing index that satisfies the spec. If there is none it returns
@@ -212,7 +212,7 @@ func (want Spec) findEquivalent(coll string, have []bson.Raw) (string, error) {
 			return indexName(index), nil
 		}
 		if conflicts || indexName(index) == want.Name {
-			problem = &Mismatch{Name: coll + "." + indexName(index), Reason: difference}
+			problem = &MismatchError{Name: coll + "." + indexName(index), Reason: difference}
 		}
 	}
 	return "", problem
@@ -224,7 +224,7 @@ func (want Spec) isLegacyForm(index bson.Raw) bool {
 	if want.Replaces == "" {
 		return false
 	}
-	want.Only = ""
+	want.PartialField = ""
 	difference, _ := want.difference(index, true)
 	return difference == ""
 }

@@ -20,8 +20,8 @@ func TestMain(m *testing.M) { mongotest.Main(m) }
 
 var testSpecs = []indexes.Spec{
 	{Name: "a_b", Keys: indexes.Ascending("a", "b")},
-	{Name: "newest_partial", Keys: bson.D{{Key: "at", Value: -1}}, Only: "at", Replaces: "newest"},
-	{Name: "done", Keys: indexes.Ascending("done", "_id"), Only: "done"},
+	{Name: "newest_partial", Keys: bson.D{{Key: "at", Value: -1}}, PartialField: "at", Replaces: "newest"},
+	{Name: "done", Keys: indexes.Ascending("done", "_id"), PartialField: "done"},
 }
 
 func newCollection(t *testing.T) *mongo.Collection {
@@ -38,7 +38,7 @@ func addIndex(ctx context.Context, coll *mongo.Collection, keys bson.D, opts *op
 // requireMismatch asserts that err is a *MismatchError with the given name and reason.
 func requireMismatch(t *testing.T, err error, name, reason string) {
 	t.Helper()
-	var m *indexes.Mismatch
+	var m *indexes.MismatchError
 	require.ErrorAs(t, err, &m)
 	require.Equal(t, name, m.Name)
 	require.Contains(t, m.Reason, reason)

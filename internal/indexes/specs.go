@@ -12,34 +12,34 @@ var Executions = []Spec{
 	{Name: "definition_id", Keys: Ascending("definition_id", "_id")},
 	{Name: "definition_status_id", Keys: Ascending("definition_id", "status", "_id")},
 	{Name: "parent_id", Keys: Ascending("parent_id", "_id")},
-	{Name: "labels_id", Keys: Ascending("labels", "_id"), Only: "labels"},
+	{Name: "labels_id", Keys: Ascending("labels", "_id"), PartialField: "labels"},
 	// For the sweeps: PendingOutbox, PendingSpawns, DueTimers.
-	{Name: "outbox_seq_partial", Keys: Ascending("outbox.seq"), Only: "outbox.seq", Replaces: "outbox_seq"},
-	{Name: "spawns_seq_partial", Keys: Ascending("spawns.seq"), Only: "spawns.seq", Replaces: "spawns_seq"},
-	{Name: "timer_at_partial", Keys: Ascending("timer_at"), Only: "timer_at", Replaces: "timer_at"},
+	{Name: "outbox_seq_partial", Keys: Ascending("outbox.seq"), PartialField: "outbox.seq", Replaces: "outbox_seq"},
+	{Name: "spawns_seq_partial", Keys: Ascending("spawns.seq"), PartialField: "spawns.seq", Replaces: "spawns_seq"},
+	{Name: "timer_at_partial", Keys: Ascending("timer_at"), PartialField: "timer_at", Replaces: "timer_at"},
 	// For Claim (and therefore every relay) and Stats.
-	{Name: "due_at_partial", Keys: Ascending("due_at"), Only: "due_at", Replaces: "due_at"},
+	{Name: "due_at_partial", Keys: Ascending("due_at"), PartialField: "due_at", Replaces: "due_at"},
 	// For Purge.
-	{Name: "finished_at_id", Keys: Ascending("finished_at", "_id"), Only: "finished_at"},
+	{Name: "finished_at_id", Keys: Ascending("finished_at", "_id"), PartialField: "finished_at"},
 	// For DeadLetters and Stats.
-	{Name: "id_dead_at", Keys: Ascending("_id", "dead_at"), Only: "dead_at"},
+	{Name: "id_dead_at", Keys: Ascending("_id", "dead_at"), PartialField: "dead_at"},
 	// For Stuck.
-	{Name: "stuck_at_id", Keys: Ascending("stuck_at", "_id"), Only: "stuck_at"},
+	{Name: "stuck_at_id", Keys: Ascending("stuck_at", "_id"), PartialField: "stuck_at"},
 }
 
 // RequiredDeliveries lists the essential indexes of the deliveries collection. All are partial, so the claim
 // index excludes waiting and finished deliveries, and their number does not affect the cost of a claim.
 var RequiredDeliveries = []Spec{
-	{Name: "claim", Keys: Ascending("handler", "due_at", "_id"), Only: "due_at"},             // due deliveries, for Claim and the bus
-	{Name: "active", Keys: Ascending("active_lane"), Only: "active_lane"},                    // claimable or leased deliveries of a handler and key
-	{Name: "waiting", Keys: Ascending("waiting_lane", "sequence"), Only: "waiting_lane"},     // the next delivery of a handler and key
-	{Name: "stuck", Keys: Ascending("stuck_at", "_id"), Only: "stuck_at"},                    // failing deliveries, for Stuck
-	{Name: "suspect", Keys: Ascending("suspect_since", "_id"), Only: "suspect_since"},        // for repairs
-	{Name: "finished", Keys: Ascending("status", "finished_at", "_id"), Only: "finished_at"}, // for Purge, List and Stats
-	{Name: "by_key", Keys: Ascending("key", "sequence", "_id"), Only: "key"},                 // for Append, Purge and List
+	{Name: "claim", Keys: Ascending("handler", "due_at", "_id"), PartialField: "due_at"},             // due deliveries, for Claim and the bus
+	{Name: "active", Keys: Ascending("active_lane"), PartialField: "active_lane"},                    // claimable or leased deliveries of a handler and key
+	{Name: "waiting", Keys: Ascending("waiting_lane", "sequence"), PartialField: "waiting_lane"},     // the next delivery of a handler and key
+	{Name: "stuck", Keys: Ascending("stuck_at", "_id"), PartialField: "stuck_at"},                    // failing deliveries, for Stuck
+	{Name: "suspect", Keys: Ascending("suspect_since", "_id"), PartialField: "suspect_since"},        // for repairs
+	{Name: "finished", Keys: Ascending("status", "finished_at", "_id"), PartialField: "finished_at"}, // for Purge, List and Stats
+	{Name: "by_key", Keys: Ascending("key", "sequence", "_id"), PartialField: "key"},                 // for Append, Purge and List
 }
 
 // Deliveries adds the index for the scheduled purge. That index is not in RequiredDeliveries, because the
 // monitor refuses to run without those and must work on a database set up by an earlier release.
 var Deliveries = append(slices.Clip(RequiredDeliveries),
-	Spec{Name: "retention", Keys: Ascending("handler", "status", "finished_at", "_id"), Only: "finished_at"})
+	Spec{Name: "retention", Keys: Ascending("handler", "status", "finished_at", "_id"), PartialField: "finished_at"})

@@ -57,7 +57,7 @@ func standaloneWriteConcern(concern *writeconcern.WriteConcern) *writeconcern.Wr
 
 // MayReadUnjournaled reports whether a read can see writes that do not yet satisfy the collection's majority
 // write concern. A standalone exposes a write before journaling it.
-func (c *DurableCollection) ReadsAhead(ctx context.Context) (bool, error) {
+func (c *DurableCollection) MayReadUnjournaled(ctx context.Context) (bool, error) {
 	if c.topology == nil {
 		return false, nil
 	}

@@ -68,7 +68,7 @@ func IsRejection(err error) bool { return IsCommandError(err) && !IsOutcomeUnkno
 // IsOutcomeUnknown reports whether a write that returned err may have been applied, or may still be. It is
 // false for nil, and true for errors from outside the driver, such as a cancelled context.
 func IsOutcomeUnknown(err error) bool {
-	if err == nil || NeverSent(err) {
+	if err == nil || IsNotSent(err) {
 		return false
 	}
 	var we mongo.WriteException
@@ -96,7 +96,7 @@ func IsCommandError(err error) bool {
 
 // IsWriteConcernUnsatisfiable reports whether the server applied a write but can never satisfy its write
 // concern, because the replica set has too few members or does not know the concern's name.
-func NeverMet(err error) bool {
+func IsWriteConcernUnsatisfiable(err error) bool {
 	const unknownConcern, unsatisfiable = 79, 100
 	return HasCode(err, unknownConcern, unsatisfiable)
 }
@@ -106,7 +106,7 @@ var ErrNotSent = errors.New("write was not sent")
 
 // IsNotSent reports whether a command never reached a server, for example because no server or connection was
 // available. A failed retry does not match: the driver then returns the first attempt's error.
-func NeverSent(err error) bool {
+func IsNotSent(err error) bool {
 	var sel topology.ServerSelectionError
 	var full topology.WaitQueueTimeoutError
 	return errors.As(err, &sel) || errors.As(err, &full) || errors.Is(err, mongo.ErrClientDisconnected) || errors.Is(err, ErrNotSent)

@@ -50,7 +50,7 @@ func TestWriteErrorClassification(t *testing.T) {
 		"invalid argument":         {mongo.InvalidArgumentError{}, false, false},
 	} {
 		require.Equal(t, c.unknown, mongox.IsOutcomeUnknown(c.err), name)
-		require.Equal(t, c.notSent, mongox.NeverSent(c.err), name)
+		require.Equal(t, c.notSent, mongox.IsNotSent(c.err), name)
 		if c.err != nil {
 			require.Equal(t, c.unknown, mongox.IsOutcomeUnknown(fmt.Errorf("wrapped: %w", c.err)), name)
 		}
@@ -70,9 +70,9 @@ func TestErrorCodePredicates(t *testing.T) {
 	require.True(t, mongox.IsCommandError(fmt.Errorf("wrapped: %w", mongo.CommandError{Code: 13})))
 	require.False(t, mongox.IsCommandError(writeError(13)))
 	unmet := mongo.WriteException{WriteConcernError: &mongo.WriteConcernError{Code: 100}}
-	require.True(t, mongox.NeverMet(unmet))
-	require.False(t, mongox.NeverMet(writeError(11000)))
-	require.False(t, mongox.NeverMet(nil))
+	require.True(t, mongox.IsWriteConcernUnsatisfiable(unmet))
+	require.False(t, mongox.IsWriteConcernUnsatisfiable(writeError(11000)))
+	require.False(t, mongox.IsWriteConcernUnsatisfiable(nil))
 }
 
 func TestAtlasErrorsAreClassifiedByMessage(t *testing.T) {

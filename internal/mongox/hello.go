@@ -15,7 +15,7 @@ type ServerInfo struct {
 	// Router is true for a mongos.
 	Router bool
 	// SupportsSessions is true if the server has sessions, which transactions require.
-	Sessions bool
+	SupportsSessions bool
 }
 
 // Hello runs the hello command on client's server.
@@ -34,7 +34,7 @@ func parseHello(reply bson.Raw) ServerInfo {
 	_, sessions := reply.Lookup("logicalSessionTimeoutMinutes").AsInt64OK()
 	return ServerInfo{
 		Standalone: reply.Lookup("setName").Type != bson.TypeString && !router && !ghostMember,
-		Router:     router, Sessions: sessions,
+		Router:     router, SupportsSessions: sessions,
 	}
 }
 

@@ -14,10 +14,10 @@ func TestParseHello(t *testing.T) {
 		reply bson.D
 		want  ServerInfo
 	}{
-		"a standalone":              {bson.D{{Key: "isWritablePrimary", Value: true}, sessions}, ServerInfo{Standalone: true, Sessions: true}},
-		"a member":                  {bson.D{{Key: "setName", Value: "rs0"}, sessions}, ServerInfo{Sessions: true}},
-		"an uninitiated member":     {bson.D{{Key: "isreplicaset", Value: true}, sessions}, ServerInfo{Sessions: true}},
-		"a router":                  {bson.D{{Key: "msg", Value: "isdbgrid"}, sessions}, ServerInfo{Router: true, Sessions: true}},
+		"a standalone":              {bson.D{{Key: "isWritablePrimary", Value: true}, sessions}, ServerInfo{Standalone: true, SupportsSessions: true}},
+		"a member":                  {bson.D{{Key: "setName", Value: "rs0"}, sessions}, ServerInfo{SupportsSessions: true}},
+		"an uninitiated member":     {bson.D{{Key: "isreplicaset", Value: true}, sessions}, ServerInfo{SupportsSessions: true}},
+		"a router":                  {bson.D{{Key: "msg", Value: "isdbgrid"}, sessions}, ServerInfo{Router: true, SupportsSessions: true}},
 		"a member without sessions": {bson.D{{Key: "setName", Value: "rs0"}}, ServerInfo{}},
 		"a minimal reply":           {bson.D{{Key: "ok", Value: 1}}, ServerInfo{Standalone: true}},
 	} {

@@ -23,7 +23,7 @@ func TestLeaveClosesCursorWhilePoolIsBusy(t *testing.T) {
 	l := &listener{notify.New(client.Database(s.db.Name()), "", discardLogger), make(chan float64, 10)}
 	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due })
 	l.awaitListening(t, true)
-	s.sender.Ring(1)
+	s.sender.Notify(1)
 	l.awaitDue(t, 1)
 
 	proxy.OnRequest(mongotest.Always(mongotest.Delay(2*time.Second), "dbStats"))

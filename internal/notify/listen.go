@@ -69,7 +69,7 @@ func (n *Notifier) unsubscribe(e *subscriber, grace time.Duration) {
 }
 
 // IsListening reports whether notifications are being received, in which case callers may poll less often.
-func (n *Notifier) Hears() bool { return n.listening.Load() }
+func (n *Notifier) IsListening() bool { return n.listening.Load() }
 
 func (n *Notifier) broadcast(due float64) {
 	n.mu.Lock()

@@ -68,7 +68,7 @@ func New(db *mongo.Database, prefix string, logger *slog.Logger) *Notifier {
 
 // CreateCollection creates the capped collection and inserts one document, because a tailable cursor on an
 // empty collection closes immediately. An existing collection with that name is left unchanged.
-func (n *Notifier) Make(ctx context.Context) error {
+func (n *Notifier) CreateCollection(ctx context.Context) error {
 	err := n.createCapped(ctx)
 	if err == nil {
 		err = n.insertFirstDocument(ctx)
@@ -94,7 +94,7 @@ func notificationDoc(due float64) bson.D { return bson.D{{Key: "due", Value: due
 
 // Notify asynchronously notifies other processes that work is due at the given time. Calls within
 // minSendInterval are coalesced into one notification with the earliest due time.
-func (n *Notifier) Ring(due float64) {
+func (n *Notifier) Notify(due float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if time.Now().Before(n.mutedUntil) {
@@ -182,7 +182,7 @@ func (n *Notifier) send(ctx context.Context, due float64) error {
 }
 
 // Flush waits until all pending notifications have been sent, or ctx is done.
-func (n *Notifier) Idle(ctx context.Context) error {
+func (n *Notifier) Flush(ctx context.Context) error {
 	n.mu.Lock()
 	stopThrottle, sendDone := n.stopThrottle, n.sendDone
 	n.mu.Unlock()

@@ -39,7 +39,7 @@ func newFixture(t *testing.T, server *mongotest.Server) *fixture {
 	client, name := server.Database(t)
 	s := &fixture{server: server, db: client.Database(name)}
 	s.sender = notify.New(s.db, "", discardLogger)
-	t.Cleanup(func() { require.NoError(t, s.sender.Idle(t.Context())) })
+	t.Cleanup(func() { require.NoError(t, s.sender.Flush(t.Context())) })
 	return s
 }
 
@@ -54,7 +54,7 @@ func (s *fixture) listen(t *testing.T, opts ...*options.ClientOptions) *listener
 
 func (l *listener) awaitListening(t *testing.T, want bool) {
 	t.Helper()
-	require.Eventually(t, func() bool { return l.Hears() == want }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return l.IsListening() == want }, time.Minute, time.Millisecond)
 }
 
 // awaitDue waits for a notification with the given due time.
@@ -85,12 +85,12 @@ func TestNotificationReachesOtherClients(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newFixture(t, server(t))
-			require.NoError(t, s.sender.Make(t.Context()))
-			require.NoError(t, s.sender.Make(t.Context()), "the collection already exists")
+			require.NoError(t, s.sender.CreateCollection(t.Context()))
+			require.NoError(t, s.sender.CreateCollection(t.Context()), "the collection already exists")
 			one, impatient := s.listen(t), s.listen(t, options.Client().SetTimeout(2*time.Second))
 			for i := range 20 {
 				due := float64(i) + 0.5
-				s.sender.Ring(due)
+				s.sender.Notify(due)
 				one.awaitDue(t, due)
 				impatient.awaitDue(t, due)
 			}
@@ -117,7 +117,7 @@ func TestListenerRecreatesCollection(t *testing.T) {
 		l.awaitListening(t, false)
 		l.awaitListening(t, true)
 		due := float64(i) + 1
-		s.sender.Ring(due)
+		s.sender.Notify(due)
 		l.awaitDue(t, due)
 	}
 }
@@ -125,15 +125,15 @@ func TestListenerRecreatesCollection(t *testing.T) {
 func TestNotifyWritesOnlyToItsOwnCollection(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
-	s.sender.Ring(1)
-	require.NoError(t, s.sender.Idle(t.Context()))
+	s.sender.Notify(1)
+	require.NoError(t, s.sender.Flush(t.Context()))
 	require.Empty(t, s.collectionNames(t))
 
 	_, err := s.db.Collection(notify.Collection).InsertOne(t.Context(), bson.D{{Key: "tone", Value: "c"}}) // an unrelated collection with the same name
 	require.NoError(t, err)
-	require.NoError(t, s.sender.Make(t.Context()))
-	s.sender.Ring(1)
-	require.NoError(t, s.sender.Idle(t.Context()))
+	require.NoError(t, s.sender.CreateCollection(t.Context()))
+	s.sender.Notify(1)
+	require.NoError(t, s.sender.Flush(t.Context()))
 	n, err := s.db.Collection(notify.Collection).CountDocuments(t.Context(), bson.D{})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, n)
@@ -144,13 +144,13 @@ func TestNotificationsAreCoalesced(t *testing.T) {
 	s := newFixture(t, mongotest.Standalone(t))
 	sent := mongotest.Commands{Bells: true}
 	notifier := notify.New(s.server.Client(t, options.Client().SetMonitor(sent.Monitor())).Database(s.db.Name()), "", discardLogger)
-	require.NoError(t, notifier.Make(t.Context()))
+	require.NoError(t, notifier.CreateCollection(t.Context()))
 	sent.Reset()
 	began := time.Now()
 	for time.Since(began) < 200*time.Millisecond {
-		notifier.Ring(1)
+		notifier.Notify(1)
 	}
-	require.NoError(t, notifier.Idle(t.Context()))
+	require.NoError(t, notifier.Flush(t.Context()))
 	lasted := time.Since(began)
 	require.LessOrEqual(t, len(sent.Names()), int(lasted/(20*time.Millisecond))+3)
 	require.NotEmpty(t, sent.Names())
@@ -159,7 +159,7 @@ func TestNotificationsAreCoalesced(t *testing.T) {
 func TestListenerReconnectsAfterOutage(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
-	require.NoError(t, s.sender.Make(t.Context()))
+	require.NoError(t, s.sender.CreateCollection(t.Context()))
 	proxy := mongotest.NewProxy(t, s.server.Addr(t))
 	l := s.listen(t, mongotest.Through(proxy))
 	proxy.Refuse(true)
@@ -167,7 +167,7 @@ func TestListenerReconnectsAfterOutage(t *testing.T) {
 	l.awaitListening(t, false)
 	proxy.Refuse(false)
 	l.awaitListening(t, true)
-	s.sender.Ring(2)
+	s.sender.Notify(2)
 	l.awaitDue(t, 2)
 }
 
@@ -203,7 +203,7 @@ func TestListenerLeavesUnrelatedCollectionUnchanged(t *testing.T) {
 	notifier := notify.New(s.db, "", slog.New(slog.NewTextHandler(&logs, nil)))
 	leave := notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
 	logs.awaitFirstLine(t)
-	require.False(t, notifier.Hears())
+	require.False(t, notifier.IsListening())
 	<-time.After(500 * time.Millisecond) // the listener retries meanwhile, and must not log again
 	leave()
 	require.Equal(t, 1, logs.lineCount())
@@ -216,14 +216,14 @@ func TestListenerLeavesUnrelatedCollectionUnchanged(t *testing.T) {
 func TestSingleConnectionClientFallsBackToPolling(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
-	require.NoError(t, s.sender.Make(t.Context()))
+	require.NoError(t, s.sender.CreateCollection(t.Context()))
 	var logs logBuffer
 	sent := mongotest.Commands{Bells: true}
 	client := s.server.Client(t, options.Client().SetMaxPoolSize(1).SetMonitor(sent.Monitor()))
 	notifier := notify.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&logs, nil)))
 	defer notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
 	logs.awaitFirstLine(t)
-	require.False(t, notifier.Hears())
+	require.False(t, notifier.IsListening())
 	require.NoError(t, client.Ping(t.Context(), nil))
 	require.NotContains(t, sent.Names(), "getMore", "any wait would block the only connection")
 }
@@ -238,8 +238,8 @@ func TestListenersPerClientAreLimited(t *testing.T) {
 		var logs logBuffer
 		notifier := notify.New(client.Database(s.db.Name()), fmt.Sprint("store", i), slog.New(slog.NewTextHandler(&logs, nil)))
 		defer notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
-		require.Eventually(t, func() bool { return notifier.Hears() || logs.lineCount() > 0 }, time.Minute, time.Millisecond)
-		if notifier.Hears() {
+		require.Eventually(t, func() bool { return notifier.IsListening() || logs.lineCount() > 0 }, time.Minute, time.Millisecond)
+		if notifier.IsListening() {
 			listening++
 		}
 	}
@@ -258,8 +258,8 @@ func TestUncappedCollectionStopsGrowing(t *testing.T) {
 	_, err := s.db.Collection(notify.Collection).InsertMany(t.Context(), docs)
 	require.NoError(t, err)
 	for range 10 {
-		s.sender.Ring(1)
-		require.NoError(t, s.sender.Idle(t.Context()))
+		s.sender.Notify(1)
+		require.NoError(t, s.sender.Flush(t.Context()))
 	}
 	n, err := s.db.Collection(notify.Collection).CountDocuments(t.Context(), bson.D{})
 	require.NoError(t, err)
@@ -270,7 +270,7 @@ func TestUncappedCollectionStopsGrowing(t *testing.T) {
 func TestListenWhilePoolIsBusy(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
-	require.NoError(t, s.sender.Make(t.Context()))
+	require.NoError(t, s.sender.CreateCollection(t.Context()))
 	proxy := mongotest.NewProxy(t, s.server.Addr(t))
 	release := make(chan struct{})
 	proxy.OnRequest(mongotest.Always(mongotest.Hold(release), "dbStats"))
@@ -286,7 +286,7 @@ func TestListenWhilePoolIsBusy(t *testing.T) {
 	defer l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due })()
 	l.awaitListening(t, true)
 	close(release)
-	s.sender.Ring(2)
+	s.sender.Notify(2)
 	l.awaitDue(t, 2)
 	require.Zero(t, logs.lineCount())
 	require.NoError(t, <-busy)

@@ -24,7 +24,7 @@ func startListening(t *testing.T, db *mongo.Database, prefix string) (notifier *
 	var logs logBuffer
 	notifier = notify.New(db, prefix, slog.New(slog.NewTextHandler(&logs, nil)))
 	leave = notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
-	require.Eventually(t, func() bool { return notifier.Hears() || logs.lineCount() > 0 }, mongotest.Timeout, time.Millisecond)
+	require.Eventually(t, func() bool { return notifier.IsListening() || logs.lineCount() > 0 }, mongotest.Timeout, time.Millisecond)
 	return notifier, leave
 }
 
@@ -34,7 +34,7 @@ func TestListenerNeverHoldsOnlyConnection(t *testing.T) {
 		t.Run(interval.String(), func(t *testing.T) {
 			t.Parallel()
 			s := newFixture(t, mongotest.Standalone(t))
-			require.NoError(t, s.sender.Make(t.Context()))
+			require.NoError(t, s.sender.CreateCollection(t.Context()))
 			sent := mongotest.Commands{Bells: true}
 			db := s.server.Client(t, options.Client().SetMaxPoolSize(1).SetMonitor(sent.Monitor())).Database(s.db.Name())
 			notifier, leave := startListening(t, db, "")
@@ -43,12 +43,12 @@ func TestListenerNeverHoldsOnlyConnection(t *testing.T) {
 				return len(slices.DeleteFunc(sent.Names(), func(name string) bool { return name != "find" }))
 			}
 			require.Eventually(t, func() bool {
-				s.sender.Ring(1)
+				s.sender.Notify(1)
 				return attempts() > 3 || slices.Contains(sent.Names(), "getMore")
 			}, mongotest.Timeout, interval)
-			require.NoError(t, s.sender.Idle(t.Context()))
+			require.NoError(t, s.sender.Flush(t.Context()))
 			require.NotContains(t, sent.Names(), "getMore")
-			require.False(t, notifier.Hears())
+			require.False(t, notifier.IsListening())
 		})
 	}
 }
@@ -64,7 +64,7 @@ func TestListenersLeaveAConnectionFree(t *testing.T) {
 			for i := range want + 1 {
 				notifier, leave := startListening(t, db, fmt.Sprint("store", i))
 				defer leave()
-				if notifier.Hears() {
+				if notifier.IsListening() {
 					listening++
 				}
 			}
@@ -80,17 +80,17 @@ func TestListenerTakesOverReleasedConnection(t *testing.T) {
 	_, leaveFirst := startListening(t, db, "first")
 	second, leaveSecond := startListening(t, db, "second")
 	defer leaveSecond()
-	listened := second.Hears()
+	listened := second.IsListening()
 	leaveFirst()
 	require.False(t, listened)
-	require.Eventually(t, second.Hears, mongotest.Timeout, time.Millisecond)
+	require.Eventually(t, second.IsListening, mongotest.Timeout, time.Millisecond)
 }
 
 func TestHighLatencyServer(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "waits for a slow server")
 	s := newFixture(t, mongotest.Standalone(t))
-	require.NoError(t, s.sender.Make(t.Context()))
+	require.NoError(t, s.sender.CreateCollection(t.Context()))
 	distant := func(t *testing.T, logger *slog.Logger) *notify.Notifier {
 		client := mongotest.Connect(t, imitate.Distant(t, s.server.Addr(t)))
 		require.NoError(t, client.Ping(t.Context(), nil))
@@ -102,8 +102,8 @@ func TestHighLatencyServer(t *testing.T) {
 	l.awaitListening(t, true)
 	t.Run("Sends", func(t *testing.T) {
 		sender := distant(t, discardLogger)
-		sender.Ring(7)
-		require.NoError(t, sender.Idle(t.Context()))
+		sender.Notify(7)
+		require.NoError(t, sender.Flush(t.Context()))
 		require.NoError(t, s.db.Collection(notify.Collection).FindOne(t.Context(), bson.D{{Key: "due", Value: 7}}).Err())
 		l.awaitDue(t, 7)
 	})

@@ -12,7 +12,7 @@ import (
 )
 
 // EndDocument closes the document that starts at offset start.
-func End(dst []byte, start int32) bson.Raw {
+func EndDocument(dst []byte, start int32) bson.Raw {
 	dst, _ = bsoncore.AppendDocumentEnd(dst, start) // fails only if start is invalid
 	return dst
 }
@@ -20,13 +20,13 @@ func End(dst []byte, start int32) bson.Raw {
 // AppendDocument appends a subdocument under key. body appends its fields.
 func AppendDocument(dst []byte, key string, body func([]byte) []byte) []byte {
 	start, dst := bsoncore.AppendDocumentElementStart(dst, key)
-	return End(body(dst), start)
+	return EndDocument(body(dst), start)
 }
 
 // AppendArray appends an array under key. body appends its elements.
 func AppendArray(dst []byte, key string, body func([]byte) []byte) []byte {
 	start, dst := bsoncore.AppendArrayElementStart(dst, key)
-	return End(body(dst), start)
+	return EndDocument(body(dst), start)
 }
 
 // AppendEmptyArray appends an empty array under key.
@@ -35,7 +35,7 @@ func AppendEmptyArray(dst []byte, key string) []byte {
 }
 
 // AppendNonEmptyDocument is like AppendDocument, but appends nothing if body adds no fields.
-func AppendSection(dst []byte, key string, body func([]byte) []byte) []byte {
+func AppendNonEmptyDocument(dst []byte, key string, body func([]byte) []byte) []byte {
 	before := len(dst)
 	start, dst := bsoncore.AppendDocumentElementStart(dst, key)
 	empty := len(dst)
@@ -43,7 +43,7 @@ func AppendSection(dst []byte, key string, body func([]byte) []byte) []byte {
 	if len(dst) == empty {
 		return dst[:before]
 	}
-	return End(dst, start)
+	return EndDocument(dst, start)
 }
 
 // AppendEach appends key: {$each: [...], $slice: -keep}. It omits $slice if keep is not positive.
@@ -51,14 +51,14 @@ func AppendEach(dst []byte, key string, keep int, items func([]byte) []byte) []b
 	return AppendDocument(dst, key, func(dst []byte) []byte {
 		dst = AppendArray(dst, "$each", items)
 		if keep > 0 {
-			dst = AppendWhole(dst, "$slice", -int64(keep))
+			dst = AppendInt(dst, "$slice", -int64(keep))
 		}
 		return dst
 	})
 }
 
 // AppendInt appends n as an int32 if it fits and otherwise as an int64, as other drivers do.
-func AppendWhole(dst []byte, key string, n int64) []byte {
+func AppendInt(dst []byte, key string, n int64) []byte {
 	if n >= math.MinInt32 && n <= math.MaxInt32 {
 		return bsoncore.AppendInt32Element(dst, key, int32(n))
 	}
@@ -66,14 +66,14 @@ func AppendWhole(dst []byte, key string, n int64) []byte {
 }
 
 // AppendStringBytes appends text as a BSON string, without an intermediate copy.
-func AppendText(dst []byte, key string, text []byte) []byte {
+func AppendStringBytes(dst []byte, key string, text []byte) []byte {
 	dst = bsoncore.AppendHeader(dst, bsoncore.TypeString, key)
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(text)+1))
 	return append(append(dst, text...), 0)
 }
 
 // AppendStringOrNull appends s as a BSON string, or null if s is empty.
-func AppendTextOrNull(dst []byte, key, s string) []byte {
+func AppendStringOrNull(dst []byte, key, s string) []byte {
 	if s == "" {
 		return bsoncore.AppendNullElement(dst, key)
 	}
@@ -81,7 +81,7 @@ func AppendTextOrNull(dst []byte, key, s string) []byte {
 }
 
 // AppendFieldsExcept appends all fields of doc except the one named skip.
-func AppendFieldsBut(dst []byte, doc bson.Raw, skip string) []byte {
+func AppendFieldsExcept(dst []byte, doc bson.Raw, skip string) []byte {
 	for e := range Elements(doc) {
 		if e.Key() != skip {
 			dst = append(dst, e...)
@@ -109,4 +109,4 @@ func Elements(doc bson.Raw) iter.Seq[bson.RawElement] {
 }
 
 // ArrayKey returns the BSON key of the array element at index i.
-func Index(i int) string { return strconv.Itoa(i) }
+func ArrayKey(i int) string { return strconv.Itoa(i) }

@@ -12,7 +12,7 @@ import (
 
 // MaxBatchSize makes the first reply contain all results, up to 16 MiB. By default the server opens a cursor
 // after 101 documents, and that cursor leaks if the call is cancelled before the reply arrives.
-const OneBatch = math.MaxInt32
+const MaxBatchSize = math.MaxInt32
 
 // ReadAll returns a cursor's documents without decoding them, and closes the cursor. The driver's Cursor.All
 // allocates a decoder with a 4 KiB buffer for each document.

@@ -15,7 +15,7 @@ func Op(name string, arg any) bson.D { return bson.D{{Key: name, Value: arg}} }
 func Cond(when, then, otherwise any) bson.D { return Op("$cond", bson.A{when, then, otherwise}) }
 
 // MustMarshal encodes d, and panics if that fails.
-func Must(d bson.D) bson.Raw {
+func MustMarshal(d bson.D) bson.Raw {
 	raw, err := bson.Marshal(d)
 	if err != nil {
 		panic(err)
@@ -42,23 +42,25 @@ func WholeNumber(v bson.RawValue) (int64, bool) {
 }
 
 // IsMissing reports whether a field is absent, null or undefined.
-func Missing(v bson.RawValue) bool {
+func IsMissing(v bson.RawValue) bool {
 	return v.Type == 0 || v.Type == bson.TypeNull || v.Type == bson.TypeUndefined
 }
 
 // LookupNested returns doc[field][name]. Unlike Raw.Lookup with two keys, it does not panic on a truncated
 // subdocument.
-func Within(doc bson.Raw, field, name string) bson.RawValue { return Inside(doc.Lookup(field), name) }
+func LookupNested(doc bson.Raw, field, name string) bson.RawValue {
+	return Field(doc.Lookup(field), name)
+}
 
 // Field returns the named field of v, or the zero value if v is not a document.
-func Inside(v bson.RawValue, name string) bson.RawValue {
+func Field(v bson.RawValue, name string) bson.RawValue {
 	inner, _ := v.DocumentOK()
 	return inner.Lookup(name)
 }
 
 // OptionalString returns a string value, or "" for a missing value. It returns false for any other type.
-func Text(v bson.RawValue) (string, bool) {
-	if Missing(v) {
+func OptionalString(v bson.RawValue) (string, bool) {
+	if IsMissing(v) {
 		return "", true
 	}
 	return v.StringValueOK()

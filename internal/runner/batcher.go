@@ -4,11 +4,11 @@ import "sync"
 
 // Batcher groups items into batches without blocking the caller. Items added while a batch is in flight go
 // into the next batch.
-type Combiner[T any] struct {
+type Batcher[T any] struct {
 	// Send is called with each non-empty batch, never concurrently.
 	Send func(batch []T)
 	// MaxBatch is the maximum number of items in a batch.
-	Most int
+	MaxBatch int
 
 	mu      sync.Mutex
 	queue   []T
@@ -16,7 +16,7 @@ type Combiner[T any] struct {
 }
 
 // Add queues an item for the next batch. It does not block.
-func (c *Combiner[T]) Add(item T) {
+func (c *Batcher[T]) Add(item T) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.queue = append(c.queue, item)
@@ -27,16 +27,16 @@ func (c *Combiner[T]) Add(item T) {
 }
 
 // sendLoop sends batches until the queue is empty.
-func (c *Combiner[T]) sendLoop() {
+func (c *Batcher[T]) sendLoop() {
 	for batch := c.takeBatch(); len(batch) > 0; batch = c.takeBatch() {
 		c.Send(batch)
 	}
 }
 
-func (c *Combiner[T]) takeBatch() []T {
+func (c *Batcher[T]) takeBatch() []T {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	n := min(len(c.queue), c.Most)
+	n := min(len(c.queue), c.MaxBatch)
 	batch := c.queue[:n:n]
 	c.queue = c.queue[n:]
 	c.sending = n > 0

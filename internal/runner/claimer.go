@@ -134,8 +134,8 @@ func (st *runState[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
 
 // idleDelay returns how long to sleep after a poll that failed or found no work.
 func (st *runState[T]) idleDelay(ctx context.Context, usual time.Duration, claimErr error) time.Duration {
-	if st.cfg.Rest == nil || claimErr != nil {
+	if st.cfg.IdleDelay == nil || claimErr != nil {
 		return usual
 	}
-	return st.cfg.Rest(ctx, usual)
+	return st.cfg.IdleDelay(ctx, usual)
 }

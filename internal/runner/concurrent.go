@@ -5,7 +5,7 @@ import "sync"
 const maxConcurrentCalls = 32
 
 // RunConcurrently calls do(0) to do(n-1), at most maxConcurrentCalls at a time, and waits for them.
-func SideBySide(n int, do func(i int)) {
+func RunConcurrently(n int, do func(i int)) {
 	sem := make(chan struct{}, maxConcurrentCalls)
 	var wg sync.WaitGroup
 	for i := range n {

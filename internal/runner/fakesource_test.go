@@ -69,7 +69,7 @@ func (src *fakeSource) add(n int, template fakeJob) (added []*fakeJob) {
 func (src *fakeSource) newRunner(cfg runner.Config) *runner.Runner[*fakeJob] {
 	cfg.Workers, cfg.LeaseFor = cmp.Or(cfg.Workers, 4), cmp.Or(cfg.LeaseFor, 30*time.Second)
 	cfg.PollEvery, cfg.StopTimeout, cfg.StuckAfter = 5*time.Second, 10*time.Second, runner.DefaultStuckAfter
-	cfg.Now, cfg.Lost = time.Now, errLost
+	cfg.Now, cfg.ErrLost = time.Now, errLost
 	cfg.Suspects, cfg.Logger = cmp.Or(cfg.Suspects, new(runner.Suspects)), cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	r := runner.New[*fakeJob](src, cfg)
 	src.mu.Lock()
@@ -160,7 +160,7 @@ func (src *fakeSource) Work(run *runner.Job, j *fakeJob) {
 	if run.MayStart() {
 		src.handle(run, j)
 	}
-	ctx, done := run.Cleanup(), run.Done
+	ctx, done := run.CleanupContext(), run.Done
 	if run.Context().Err() != nil {
 		done = run.DoneButDue
 	}
@@ -177,7 +177,7 @@ func (src *fakeSource) handle(run *runner.Job, j *fakeJob) {
 		src.onStart(j, src.running)
 	}
 	src.mu.Unlock()
-	end := run.Attempt(j.ID, nil)
+	end := run.BeginAttempt(j.ID, nil)
 	select {
 	case <-time.After(j.duration):
 	case <-run.Context().Done():

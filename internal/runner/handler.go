@@ -47,11 +47,11 @@ func IsPermanent(err error) bool {
 }
 
 // HasRetryAfter reports whether err was wrapped by RetryAfter.
-func WantsPause(err error) bool { return errors.As(err, new(*retryAfterError)) }
+func HasRetryAfter(err error) bool { return errors.As(err, new(*retryAfterError)) }
 
 // CallGuarded calls a user callback and logs any panic. The callback runs in its own goroutine, because it
 // may call runtime.Goexit.
-func Guarded(logger *slog.Logger, name string, f func()) {
+func CallGuarded(logger *slog.Logger, name string, f func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -66,11 +66,11 @@ func Guarded(logger *slog.Logger, name string, f func()) {
 }
 
 // GoexitMessage is the error text for a handler that called runtime.Goexit.
-const Exited = "the handler called runtime.Goexit"
+const GoexitMessage = "the handler called runtime.Goexit"
 
 // CallHandler runs handler in its own goroutine and waits for it. It converts a panic to an error, and
 // likewise runtime.Goexit, which t.FailNow calls.
-func Handle(logger *slog.Logger, id string, handler func() error) (err error) {
+func CallHandler(logger *slog.Logger, id string, handler func() error) (err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -82,7 +82,7 @@ func Handle(logger *slog.Logger, id string, handler func() error) (err error) {
 				logger.Error("mongostore: a handler panicked", "entry", id, "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
 				err = fmt.Errorf("panic: %v", p)
 			case !returned:
-				err = errors.New(Exited)
+				err = errors.New(GoexitMessage)
 			}
 		}()
 		if err = handler(); err != nil {

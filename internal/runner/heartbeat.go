@@ -29,7 +29,7 @@ func (st *runState[T]) renewAll(ctx context.Context) {
 	st.mu.Lock()
 	leases := make([]T, 0, len(st.held))
 	for l, h := range st.held {
-		if !errors.Is(context.Cause(h.ctx), st.cfg.Lost) { // keep renewing after a stop: Run waits for cancelled handlers
+		if !errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // keep renewing after a stop: Run waits for cancelled handlers
 			leases = append(leases, l)
 		}
 	}
@@ -41,7 +41,7 @@ func (st *runState[T]) renewAll(ctx context.Context) {
 		return
 	}
 	errs := make([]error, len(leases)) // retry individually: a reply may be lost, or a user's transaction may lock one document
-	SideBySide(len(leases), func(i int) { errs[i] = st.extend(ctx, leases[i:i+1]) })
+	RunConcurrently(len(leases), func(i int) { errs[i] = st.extend(ctx, leases[i:i+1]) })
 	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
 		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(errs), "error", errs[0])
 	}
@@ -64,7 +64,7 @@ func (st *runState[T]) extend(ctx context.Context, leases []T) error {
 		switch {
 		case !holding:
 		case slices.Contains(lost, l):
-			h.cancel(st.cfg.Lost)
+			h.cancel(st.cfg.ErrLost)
 		case h.expiryTimer.Stop(): // false if the lease has just expired locally
 			h.expiryTimer.Reset(st.cfg.LeaseFor/2 - time.Since(sent))
 		}

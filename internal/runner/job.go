@@ -31,7 +31,7 @@ func (j *Job) Lost() bool { return j.ctx.Err() != nil && !errors.Is(context.Caus
 
 // CleanupContext returns the context for the writes that finish the lease. If the handler returns late in a
 // shutdown, those writes still get a full cleanupTimeout.
-func (j *Job) Cleanup() context.Context {
+func (j *Job) CleanupContext() context.Context {
 	if j.stop.resolving.Err() == nil {
 		return j.stop.cleaning
 	}

@@ -11,19 +11,19 @@ import (
 const DefaultStuckAfter = 5 * time.Minute
 
 // MarkFunc stores the start time of a long-running attempt, so that other processes can report it.
-type Mark func(ctx context.Context, since time.Time) error
+type MarkFunc func(ctx context.Context, since time.Time) error
 
 // attempt is one call of a handler. Only the watchAttempts goroutine modifies it.
 type attempt struct {
 	id              string
 	since           time.Time
-	mark            Mark          // nil once the start time is stored, or if it cannot be stored
+	mark            MarkFunc      // nil once the start time is stored, or if it cannot be stored
 	lastLoggedAfter time.Duration // running time at the last warning
 }
 
 // BeginAttempt records that a handler is running until end is called. After Config.StuckAfter, the runner
 // logs a warning and calls mark, if not nil, repeatedly until it succeeds.
-func (j *Job) Attempt(id string, mark Mark) (end func()) {
+func (j *Job) BeginAttempt(id string, mark MarkFunc) (end func()) {
 	j.attempt.Store(&attempt{id: id, since: j.now(), mark: mark})
 	return func() { j.attempt.Store(nil) }
 }
@@ -33,7 +33,7 @@ func (j *Job) Attempt(id string, mark Mark) (end func()) {
 func (st *runState[T]) watchAttempts(ctx context.Context) {
 	for st.cfg.StuckAfter >= 0 && wait.For(ctx, st.renewInterval()) {
 		jobs := st.runningJobs()
-		SideBySide(len(jobs), func(i int) { st.reportIfLongRunning(ctx, jobs[i]) })
+		RunConcurrently(len(jobs), func(i int) { st.reportIfLongRunning(ctx, jobs[i]) })
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 )
 
 // RetryPolicy determines the delay before a failed delivery is retried, and when it is dead-lettered.
-type Patience struct {
+type RetryPolicy struct {
 	MaxAttempts int           // negative means unlimited
 	GiveUpAfter time.Duration // 0 limits attempts only; negative retries handler errors forever
 	Backoff     func(attempt int) time.Duration
@@ -22,7 +22,7 @@ const (
 
 // NewRetryPolicy applies defaults to the zero arguments. giveUpAfter gets its default only if maxAttempts and
 // backoff are both unset, because a caller that sets either has already chosen how long retries last.
-func NewPatience(maxAttempts int, giveUpAfter time.Duration, backoff func(attempt int) time.Duration) Patience {
+func NewRetryPolicy(maxAttempts int, giveUpAfter time.Duration, backoff func(attempt int) time.Duration) RetryPolicy {
 	if maxAttempts == 0 && backoff == nil {
 		giveUpAfter = cmp.Or(giveUpAfter, defaultGiveUpAfter)
 	}
@@ -33,12 +33,12 @@ func NewPatience(maxAttempts int, giveUpAfter time.Duration, backoff func(attemp
 	if backoff == nil {
 		backoff = func(attempt int) time.Duration { return fullJitter(attempt, maxBackoff) }
 	}
-	return Patience{cmp.Or(maxAttempts, defaultMaxAttempts), giveUpAfter, backoff}
+	return RetryPolicy{cmp.Or(maxAttempts, defaultMaxAttempts), giveUpAfter, backoff}
 }
 
 // CountedAttempts returns how many earlier attempts count toward MaxAttempts. If GiveUpAfter is set, only
 // consecutive crashes count, because handler errors are limited by time.
-func (p Patience) Counted(attempts, crashes int) int {
+func (p RetryPolicy) CountedAttempts(attempts, crashes int) int {
 	if p.GiveUpAfter != 0 {
 		return crashes
 	}
@@ -46,14 +46,14 @@ func (p Patience) Counted(attempts, crashes int) int {
 }
 
 // Exhausted reports whether a delivery has used up its attempts and must not be started again.
-func (p Patience) Exhausted(attempts, crashes int) bool {
-	return p.MaxAttempts > 0 && p.Counted(attempts, crashes) >= p.MaxAttempts
+func (p RetryPolicy) Exhausted(attempts, crashes int) bool {
+	return p.MaxAttempts > 0 && p.CountedAttempts(attempts, crashes) >= p.MaxAttempts
 }
 
 // ShouldDeadLetter reports whether to dead-letter a delivery whose handler has just returned an error, given
 // how long it has been failing. MaxAttempts must be reached as well as GiveUpAfter, because the relays
 // themselves may have been down since the first error.
-func (p Patience) GivesUp(attempts int, failing time.Duration) bool {
+func (p RetryPolicy) ShouldDeadLetter(attempts int, failing time.Duration) bool {
 	enough := p.MaxAttempts > 0 && attempts >= p.MaxAttempts
 	return enough && p.GiveUpAfter >= 0 && max(failing, 0) >= p.GiveUpAfter
 }
@@ -63,13 +63,13 @@ const maxRetryDelay = 365 * 24 * time.Hour
 
 // Delay returns how long to wait before retrying a delivery that failed with err: the RetryAfter duration if
 // err has one, otherwise the result of Backoff, which may be user code. The delay is between 0 and one year.
-func (p Patience) Pause(logger *slog.Logger, attempt int, err error) time.Duration {
+func (p RetryPolicy) Delay(logger *slog.Logger, attempt int, err error) time.Duration {
 	var retryAfter *retryAfterError
 	if errors.As(err, &retryAfter) {
 		return min(max(retryAfter.after, 0), maxRetryDelay)
 	}
 	delay := fullJitter(attempt, time.Minute)
-	Guarded(logger, "Backoff", func() { delay = p.Backoff(max(attempt, 1)) })
+	CallGuarded(logger, "Backoff", func() { delay = p.Backoff(max(attempt, 1)) })
 	return min(max(delay, 0), maxRetryDelay)
 }
 

@@ -40,13 +40,13 @@ type Config struct {
 	PollEvery, LeaseFor, StopTimeout time.Duration
 	StuckAfter                       time.Duration    // running time after which an attempt is reported; negative disables reports
 	Now                              func() time.Time // clock for StuckAfter
-	Lost                             error            // cancellation cause of a job's context when its lease is lost
+	ErrLost                          error            // cancellation cause of a job's context when its lease is lost
 	Suspects                         *Suspects
 	Logger                           *slog.Logger
 
 	// IdleDelay returns how long to sleep after a poll that found no work, given the usual delay. If it is
 	// nil, the usual delay applies.
-	Rest func(ctx context.Context, usual time.Duration) time.Duration
+	IdleDelay func(ctx context.Context, usual time.Duration) time.Duration
 }
 
 // ErrStopped is the cause with which a job's context is cancelled, StopTimeout after Run's context ends.

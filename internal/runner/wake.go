@@ -45,7 +45,7 @@ func (r *Runner[T]) pollAtLocked(t time.Time) {
 
 // TakeWakeCount returns and resets the number of Wake calls for a held lease. The caller becomes responsible
 // for reading the new work.
-func (r *Runner[T]) Rewoken(id string) (n int) {
+func (r *Runner[T]) TakeWakeCount(id string) (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	h := r.byID[id]

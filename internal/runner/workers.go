@@ -24,9 +24,9 @@ func (st *runState[T]) newHeldLease(l T, sent time.Time) *heldLease[T] {
 	h.stop, h.now, h.done = st.stopContexts, st.cfg.Now, func(due bool) { st.removeLease(h, due) }
 	validFor := st.cfg.LeaseFor/2 - time.Since(sent)
 	if validFor <= 0 {
-		h.cancel(st.cfg.Lost) // cancel synchronously, so that no worker starts the lease
+		h.cancel(st.cfg.ErrLost) // cancel synchronously, so that no worker starts the lease
 	}
-	h.expiryTimer = time.AfterFunc(validFor, func() { h.cancel(st.cfg.Lost) })
+	h.expiryTimer = time.AfterFunc(validFor, func() { h.cancel(st.cfg.ErrLost) })
 	return h
 }
 

@@ -34,7 +34,7 @@ type batch struct {
 
 // New returns an Allocator that reserves block numbers per increment; a block of 1 reserves none.
 func New(source Source, block int) *Allocator {
-	return &Allocator{increment: newReserve(source, block).take, isOutcomeUnknown: source.Open, blockSize: int64(block)}
+	return &Allocator{increment: newReserve(source, block).take, isOutcomeUnknown: source.IsOutcomeUnknown, blockSize: int64(block)}
 }
 
 // ticket is one caller's position in a batch, or its numbers if the reserved blocks had enough.

@@ -111,9 +111,9 @@ func (r *reserve) hasEnough(count, above Counts) bool {
 func (r *reserve) increment(ctx context.Context, kind int, count, ahead, above int64) (last int64, err error) {
 	b := block{}
 	if ahead > 0 {
-		b.lastWritten.Mark = bson.NewObjectID()
+		b.lastWritten.ReservationID = bson.NewObjectID()
 	}
-	b.lastWritten.Last, err = r.source.Increment(ctx, kind, count+ahead, max(above, r.highestAllocated[kind]), b.lastWritten.Mark)
+	b.lastWritten.Last, err = r.source.Increment(ctx, kind, count+ahead, max(above, r.highestAllocated[kind]), b.lastWritten.ReservationID)
 	if err != nil {
 		r.reserved[kind] = block{}
 		return 0, err

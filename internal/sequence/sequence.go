@@ -19,15 +19,15 @@ type Source interface {
 	// Read returns the counters whose entry in wanted is positive, or nil if the server may return stale data.
 	Read(ctx context.Context, wanted Counts) (*[2]Counter, error)
 	// IsOutcomeUnknown reports whether an increment that failed with err may have been applied.
-	Open(err error) bool
+	IsOutcomeUnknown(err error) bool
 	// Standalone reports whether the server is a standalone, whose reads are never stale.
 	Standalone(ctx context.Context) bool
 }
 
 // Counter is the stored state of a counter: its last number, and the ID of the last reservation.
 type Counter struct {
-	Last int64
-	Mark bson.ObjectID
+	Last          int64
+	ReservationID bson.ObjectID
 }
 
 // incrementResult is the last allocated number, or the error, of each counter.

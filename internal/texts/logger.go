@@ -10,7 +10,7 @@ import (
 // TruncatingLogger wraps l so that string and error attributes are truncated as by Truncate. Errors can still
 // be unwrapped, but print only their Error text, even if they have custom formatting. If l is nil, the result
 // discards all records.
-func Logger(l *slog.Logger) *slog.Logger {
+func TruncatingLogger(l *slog.Logger) *slog.Logger {
 	if l == nil {
 		return slog.New(slog.DiscardHandler)
 	}
@@ -38,7 +38,7 @@ func truncateAttr(a slog.Attr) slog.Attr {
 		return slog.Any(a.Key, truncatedError{err})
 	}
 	if a.Value.Kind() == slog.KindString && a.Key != StackKey {
-		return slog.String(a.Key, Clip(a.Value.String()))
+		return slog.String(a.Key, Truncate(a.Value.String()))
 	}
 	return a
 }
@@ -46,12 +46,12 @@ func truncateAttr(a slog.Attr) slog.Attr {
 // truncatedError wraps an error and truncates its text.
 type truncatedError struct{ error }
 
-func (e truncatedError) Error() string { return Clip(e.error.Error()) }
+func (e truncatedError) Error() string { return Truncate(e.error.Error()) }
 func (e truncatedError) Unwrap() error { return e.error }
 
 // RateLimited wraps l for messages that repeat heavily during an outage. It logs each message at most ten
 // times a minute, and adds the number of dropped records to the next record that it logs.
-func Seldom(l *slog.Logger) *slog.Logger {
+func RateLimited(l *slog.Logger) *slog.Logger {
 	return slog.New(&rateLimitHandler{Handler: l.Handler(), windows: map[string]*rateWindow{}})
 }
 

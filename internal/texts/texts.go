@@ -4,22 +4,22 @@ package texts
 import "strings"
 
 // MaxBytes is the length at which Truncate cuts a string.
-const Most = 4096
+const MaxBytes = 4096
 
 // ErrorText returns the truncated text of err for storing in a document, or "" if err is nil.
-func OfError(err error) string {
+func ErrorText(err error) string {
 	if err == nil {
 		return ""
 	}
-	return Clip(err.Error())
+	return Truncate(err.Error())
 }
 
 // Truncate returns s as valid UTF-8. If s is longer than MaxBytes, it is cut at a character boundary and
 // "..." is appended.
-func Clip(s string) string {
+func Truncate(s string) string {
 	s = strings.ToValidUTF8(s, "\uFFFD")
-	if len(s) <= Most {
+	if len(s) <= MaxBytes {
 		return s
 	}
-	return strings.ToValidUTF8(s[:Most], "") + "..."
+	return strings.ToValidUTF8(s[:MaxBytes], "") + "..."
 }

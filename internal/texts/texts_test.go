@@ -19,17 +19,17 @@ import (
 
 func TestErrorTextTruncatesAtCharacterBoundary(t *testing.T) {
 	t.Parallel()
-	require.Empty(t, texts.OfError(nil))
+	require.Empty(t, texts.ErrorText(nil))
 	for text, want := range map[string]string{
 		"": "", "short": "short", "a\xffb": "a\uFFFDb",
-		strings.Repeat("x", texts.Most):         strings.Repeat("x", texts.Most),
-		strings.Repeat("x", texts.Most+1):       strings.Repeat("x", texts.Most) + "...",
-		"x" + strings.Repeat("ä", texts.Most):   "x" + strings.Repeat("ä", texts.Most/2-1) + "...",
-		strings.Repeat("\x80", 10_000):          "\uFFFD",
-		strings.Repeat("a\xff", 10_000):         strings.Repeat("a\uFFFD", texts.Most/4) + "...",
-		strings.Repeat("x", texts.Most-1) + "😀": strings.Repeat("x", texts.Most-1) + "...",
+		strings.Repeat("x", texts.MaxBytes):         strings.Repeat("x", texts.MaxBytes),
+		strings.Repeat("x", texts.MaxBytes+1):       strings.Repeat("x", texts.MaxBytes) + "...",
+		"x" + strings.Repeat("ä", texts.MaxBytes):   "x" + strings.Repeat("ä", texts.MaxBytes/2-1) + "...",
+		strings.Repeat("\x80", 10_000):              "\uFFFD",
+		strings.Repeat("a\xff", 10_000):             strings.Repeat("a\uFFFD", texts.MaxBytes/4) + "...",
+		strings.Repeat("x", texts.MaxBytes-1) + "😀": strings.Repeat("x", texts.MaxBytes-1) + "...",
 	} {
-		require.Equal(t, want, texts.OfError(errors.New(text)))
+		require.Equal(t, want, texts.ErrorText(errors.New(text)))
 	}
 }
 
@@ -52,11 +52,11 @@ func TestLogAttributesAreTruncated(t *testing.T) {
 		"json": func(w io.Writer, o *slog.HandlerOptions) slog.Handler { return slog.NewJSONHandler(w, o) },
 	} {
 		var out bytes.Buffer
-		logger := texts.Logger(slog.New(handler(&out, &slog.HandlerOptions{AddSource: true})).With("service", "billing"))
+		logger := texts.TruncatingLogger(slog.New(handler(&out, &slog.HandlerOptions{AddSource: true})).With("service", "billing"))
 		logger.Info("said", "error", verboseError{long}, "execution", long, "n", 5)
 		line := out.String()
-		require.Less(t, len(line), 3*texts.Most, name)
-		require.Equal(t, 2, strings.Count(line, strings.Repeat("x", texts.Most)+"..."), name)
+		require.Less(t, len(line), 3*texts.MaxBytes, name)
+		require.Equal(t, 2, strings.Count(line, strings.Repeat("x", texts.MaxBytes)+"..."), name)
 		require.NotContains(t, line, "stack", name)
 		require.Contains(t, line, "texts_test.go", name)
 		require.Contains(t, line, "billing", name)
@@ -66,7 +66,7 @@ func TestLogAttributesAreTruncated(t *testing.T) {
 		require.Contains(t, out.String(), long, name)
 		require.NotContains(t, out.String(), "not asked for", name)
 	}
-	texts.Logger(nil).Error("discarded")
+	texts.TruncatingLogger(nil).Error("discarded")
 }
 
 // unwrappingHandler records whether a logged error wraps io.EOF. Error reporters inspect errors in this way.
@@ -87,14 +87,14 @@ func (l unwrappingHandler) Handle(_ context.Context, line slog.Record) error {
 func TestLoggedErrorCanBeUnwrapped(t *testing.T) {
 	t.Parallel()
 	found := false
-	texts.Logger(slog.New(unwrappingHandler{slog.NewTextHandler(io.Discard, nil), &found})).Warn("said", "error", fmt.Errorf("wrapped: %w", verboseError{"end"}))
+	texts.TruncatingLogger(slog.New(unwrappingHandler{slog.NewTextHandler(io.Discard, nil), &found})).Warn("said", "error", fmt.Errorf("wrapped: %w", verboseError{"end"}))
 	require.True(t, found)
 }
 
 func TestRateLimitedDropsRepeatedMessages(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
-	handler := texts.Seldom(slog.New(slog.NewTextHandler(&out, nil))).Handler()
+	handler := texts.RateLimited(slog.New(slog.NewTextHandler(&out, nil))).Handler()
 	logAt := func(at time.Time, message string) string {
 		out.Reset()
 		require.NoError(t, handler.Handle(t.Context(), slog.NewRecord(at, slog.LevelInfo, message, 0)))

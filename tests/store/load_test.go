@@ -44,7 +44,7 @@ var loadTests = tests{
 		store, err := mongostore.New(client, mongostore.Config{})
 		require.NoError(t, err)
 		err = store.Load(t.Context(), "o", newOrder("o"))
-		require.True(t, mongox.NeverSent(err), "%v", err)
+		require.True(t, mongox.IsNotSent(err), "%v", err)
 		require.EqualValues(t, 1, failures.Load())
 	},
 }

@@ -14,7 +14,7 @@ type Queries[Clock any] interface {
 	Now() time.Time
 	Database() *mongo.Database
 	MissingIndexes(ctx context.Context) []string
-	Owing(ctx context.Context) ([]Pending, error)
+	Pending(ctx context.Context) ([]Pending, error)
 }
 
 // ExecutionQueries are the admin queries of a mongostore.Store.
