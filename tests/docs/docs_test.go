@@ -1,6 +1,5 @@
-// Package docs_test holds the written word to the code: links lead somewhere, make
-// targets and tests that are named exist, and the programs of the pages do what the
-// pages say, in empty modules of their own.
+// Package docs_test checks the documentation against the code: links resolve, make targets exist, and
+// the programs on the pages print what the pages say.
 package docs_test
 
 import (
@@ -20,7 +19,7 @@ func TestMain(m *testing.M) { mongotest.Main(m) }
 
 const root = "../.."
 
-// pages are all Markdown files of the project, by their path from its root.
+// pages returns the text of the project's Markdown files, by path.
 func pages(t *testing.T) map[string]string {
 	t.Helper()
 	found := map[string]string{}
@@ -46,7 +45,7 @@ func read(t *testing.T, name string) string {
 
 var link = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 
-func TestLinksLeadSomewhere(t *testing.T) {
+func TestLinksResolve(t *testing.T) {
 	t.Parallel()
 	for name, text := range pages(t) {
 		for _, m := range link.FindAllStringSubmatch(text, -1) {
@@ -69,7 +68,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 
 var heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
 
-// anchors are the names that a page's headings can be linked by.
+// anchors returns the link anchors of a page's headings.
 func anchors(text string) []string {
 	var names []string
 	for _, m := range heading.FindAllStringSubmatch(text, -1) {
@@ -80,8 +79,8 @@ func anchors(text string) []string {
 }
 
 var (
-	madeTarget = regexp.MustCompile("(?m)(?:`|^)(?:[A-Z_]+=\\S+ )*make ([a-z/-]+)")
-	makeTarget = regexp.MustCompile(`(?m)^([a-z/-]+):`)
+	citedMakeTarget = regexp.MustCompile("(?m)(?:`|^)(?:[A-Z_]+=\\S+ )*make ([a-z/-]+)")
+	makeTarget      = regexp.MustCompile(`(?m)^([a-z/-]+):`)
 )
 
 func TestMakeTargetsExist(t *testing.T) {
@@ -94,28 +93,28 @@ func TestMakeTargetsExist(t *testing.T) {
 	texts := pages(t)
 	texts[".ci/run"] = read(t, ".ci/run")
 	for name, text := range texts {
-		for _, m := range madeTarget.FindAllStringSubmatch(text, -1) {
+		for _, m := range citedMakeTarget.FindAllStringSubmatch(text, -1) {
 			require.True(t, targets[m[1]], "%s says make %s", name, m[1])
 			named++
 		}
 	}
-	require.Greater(t, named, 5, "the search finds what is there")
+	require.Greater(t, named, 5, "the pattern must match the pages")
 }
 
-// docs/reliability.md sums its tables up in a paragraph, and the README has the first sentence of it.
-func TestTheSummaryTellsWhatTheTablesHave(t *testing.T) {
+// The summary in docs/reliability.md must match its tables, and start with the README's headline.
+func TestReliabilitySummaryMatchesTables(t *testing.T) {
 	t.Parallel()
 	page := read(t, "docs/reliability.md")
-	summary := strings.Join(strings.Fields(between(t, page, "summary")), " ")
-	rules := strings.Count(between(t, page, "mutants"), "\n| ") - 1 // less the rule under the head
+	summary := strings.Join(strings.Fields(generatedBlock(t, page, "summary")), " ")
+	rules := strings.Count(generatedBlock(t, page, "mutants"), "\n| ") - 1 // minus the separator row
 	require.Contains(t, summary, fmt.Sprintf("The tests caught %d of %d injected bugs.", rules, rules))
-	headline := strings.TrimSpace(between(t, read(t, "README.md"), "reliability"))
+	headline := strings.TrimSpace(generatedBlock(t, read(t, "README.md"), "reliability"))
 	require.NotEmpty(t, headline)
 	require.True(t, strings.HasPrefix(summary, headline), "the README says: %s", headline)
 }
 
-// between is what a program wrote between the marks of a name.
-func between(t *testing.T, page, name string) string {
+// generatedBlock returns the text between the begin and end markers of name.
+func generatedBlock(t *testing.T, page, name string) string {
 	t.Helper()
 	_, text, found := strings.Cut(page, "<!-- "+name+":begin -->\n")
 	text, _, ended := strings.Cut(text, "<!-- "+name+":end -->")

@@ -20,10 +20,9 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// TestNewcomer goes the way of a newcomer on each page that has a program: an empty module, the
-// commands of the README, the program as it stands on the page. It has to print what the page says.
-// The other Go code of the page stands in the same module, and the tests in it have to pass. Only
-// the server's address and the name of the database are not the page's own.
+// TestNewcomer builds each page's program in an empty module with the README's commands, and compares its
+// output with the page. The page's other Go code must compile, and its tests must pass. Only the server
+// address and the database name are replaced.
 func TestNewcomer(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "compiles the programs of the docs")
@@ -77,7 +76,7 @@ func requireOnlyTheDriver(t *testing.T, module string) {
 
 var block = regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$")
 
-// blocks are a page's blocks of one language.
+// blocks returns a page's code blocks in one language.
 func blocks(text, language string) []string {
 	var found []string
 	for _, m := range block.FindAllStringSubmatch(text, -1) {
@@ -95,7 +94,7 @@ func fileName(i int, code string) string {
 	return fmt.Sprintf("page%d.go", i)
 }
 
-// wholeFile puts the package clause and the imports before code that stands on a page without them.
+// wholeFile adds the package clause and imports to a snippet that lacks them.
 func wholeFile(code string) string {
 	if strings.HasPrefix(code, "package ") {
 		return code
@@ -112,7 +111,7 @@ func wholeFile(code string) string {
 	return file + code
 }
 
-// goModCommands are those of the README, with the path of this clone.
+// goModCommands returns the README's go mod commands, with the path of this clone.
 func goModCommands(t *testing.T) []string {
 	t.Helper()
 	clone, err := filepath.Abs(root)
@@ -139,8 +138,8 @@ func goCommand(t *testing.T, dir string, server *mongotest.Server, args ...strin
 	require.NoError(t, err, "go %q: %s", args, out)
 }
 
-// output gives what a program prints. One that goes on until SIGTERM gets it once it has printed
-// as much as is wanted, and then has to end without an error.
+// output runs a program and returns what it prints. A program that runs until SIGTERM gets the signal
+// once it has printed len(want) bytes, and must then exit cleanly.
 func output(t *testing.T, program, source, want string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -152,7 +151,7 @@ func output(t *testing.T, program, source, want string) string {
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 	got := make([]byte, len(want))
-	n, _ := io.ReadFull(stdout, got) // less is told by the caller
+	n, _ := io.ReadFull(stdout, got) // the caller reports short output
 	if strings.Contains(source, "syscall.SIGTERM") {
 		require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
 	}

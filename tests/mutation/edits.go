@@ -2,14 +2,13 @@ package mutation
 
 import "slices"
 
-// Edits are the rules that a test can break.
-var Edits = slices.Concat(ofOutbox, ofRoot)
+// Edits are the bugs that tests can inject.
+var Edits = slices.Concat(outboxEdits, rootEdits)
 
-// ofOutbox breaks rules of package outbox.
-var ofOutbox = []Edit{
+var outboxEdits = []Edit{
 	{
 		Rule: "outbox: waiting delivery is not marked for repair", File: "outbox/append.go",
-		Old: "wait && !st.lanes[lane], now)",
+		Old: "wait && !txn.appendedLanes[lane], now)",
 		New: "false, now)",
 	},
 	{
@@ -19,32 +18,31 @@ var ofOutbox = []Edit{
 	},
 	{
 		Rule: "outbox: claim does not recheck the key", File: "outbox/claim.go",
-		Old: "if h.why == free {",
+		Old: "if h.blockedBy == notBlocked {",
 		New: "if true {",
 	},
 	{
 		Rule: "outbox: completion does not promote the next delivery", File: "outbox/finish.go",
-		Old: "append(promotion(next), s.endings(left)...)...)",
-		New: "s.endings(left)...)",
+		Old: "append(promoteUpdates(next), s.finishUpdates(remaining)...)...)",
+		New: "s.finishUpdates(remaining)...)",
 	},
 	{
 		Rule: "outbox: completion does not promote the next delivery", File: "outbox/finish.go",
-		Old: `f.d.lane != "" && f.d.next == ""`,
-		New: `f.d.lane != ""`,
+		Old: `f.delivery.lane != "" && f.delivery.nextID == ""`,
+		New: `f.delivery.lane != ""`,
 	},
 }
 
-// ofRoot breaks rules of the root package.
-var ofRoot = []Edit{
+var rootEdits = []Edit{
 	{
 		Rule: "commit does not compare the version", File: "internal/document/filter.go",
-		Old: `dst = rawbson.AppendWhole(dst, "version", c.Old)`,
+		Old: `dst = rawbson.AppendInt(dst, "version", c.OldVersion)`,
 		New: "",
 	},
 	{
 		Rule: "in-flight commit is reported as failed", File: "commit_outcome.go",
-		Old: "h.remember(a) // as it was mended",
-		New: `return false, errors.New("the version has not moved"), nil // as it was mended`,
+		Old: "h.addUnresolved(a) // record the refreshed attempt",
+		New: `return false, errors.New("the version has not moved"), nil // record the refreshed attempt`,
 	},
 	{
 		Rule: "commit does not compare the commit ID", File: "internal/document/filter.go",
@@ -73,7 +71,7 @@ var ofRoot = []Edit{
 	},
 	{
 		Rule: "claim returns entries from a stale read", File: "internal/document/claim.go",
-		Old: "return append(filter, r.pendingIs(\"$eq\", read)...), op(",
+		Old: "return append(filter, r.comparePending(\"$eq\", read)...), op(",
 		New: "return filter, op(",
 	},
 	{
@@ -83,13 +81,13 @@ var ofRoot = []Edit{
 	},
 	{
 		Rule: "SeqBlock ignores other writers", File: "internal/sequence/reserve.go",
-		Old: "counters[kind] != r.held[kind].left",
+		Old: "counters[kind] != r.reserved[kind].lastWritten",
 		New: "counters[kind].Last < 0",
 	},
 	{
 		Rule: "group commit hides conflicts", File: "internal/groupcommit/command.go",
-		Old: "got[e.Index] = Answer{",
-		New: "got[e.Index] = Answer{Matched: true, ",
+		Old: "results[e.Index] = Result{",
+		New: "results[e.Index] = Result{Matched: true, ",
 	},
 	{
 		Rule: "writes use w:1 without the journal", File: "store.go",

@@ -1,9 +1,6 @@
-// Package mutation breaks a rule of the product on purpose, to prove that a test notices.
-// [Build] compiles the tests of a package against a changed copy of a source file, which the
-// compiler takes in place of the file itself. So the product holds nothing for it.
-//
-// [Edits] says which rules can be broken, and how. TestMutants in tests/faults names
-// for each the test that has to notice.
+// Package mutation injects a bug into the product to check that a test detects it. [Build] compiles tests
+// against a modified copy of a source file, so the product contains no code for this. [Edits] lists the
+// bugs, and TestMutants in tests/faults names the test that must detect each.
 package mutation
 
 import (
@@ -18,37 +15,37 @@ import (
 	"testing"
 )
 
-// Edit changes one place in the source. All edits with the same Rule break it together.
+// Edit is one text replacement in the source. All edits with the same Rule form one mutant.
 type Edit struct {
 	Rule string
-	File string // its path within the module
-	Old  string // a text that stands exactly once in File
-	New  string // what stands there in its place
+	File string // relative to the module root
+	Old  string // must occur exactly once in File
+	New  string
 }
 
 // Tests are the compiled tests of a package.
 type Tests struct{ binary, folder string }
 
-// Build compiles the tests of a package, a folder of the module, with a rule broken; "" breaks
-// none. It fails t if a text that is to be replaced does not stand exactly once in its file.
+// Build compiles the tests of the module's directory pkg with the edits of rule applied, or with none if
+// rule is empty. It fails t if an edit's Old text does not occur exactly once.
 func Build(t testing.TB, pkg, rule string, tags ...string) Tests {
 	t.Helper()
 	module, dir := moduleRoot(t), t.TempDir()
-	files, err := edited(module, rule, Edits)
+	files, err := applyEdits(module, rule, Edits)
 	if err != nil {
 		t.Fatal(err)
 	}
 	tests := Tests{binary: filepath.Join(dir, "tests"), folder: filepath.Join(module, pkg)}
 	cmd := exec.CommandContext(t.Context(), "go", "test", "-c", "-o", tests.binary,
-		"-overlay", overlay(t, dir, files), "-tags", strings.Join(tags, ","), ".")
+		"-overlay", writeOverlay(t, dir, files), "-tags", strings.Join(tags, ","), ".")
 	cmd.Dir = tests.folder
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("the tests of %s with the rule %q broken: %v\n%s", pkg, rule, err, out)
+		t.Fatalf("building the tests of %s with mutant %q: %v\n%s", pkg, rule, err, out)
 	}
 	return tests
 }
 
-// Run runs one test, or one subtest, in a process of its own. env comes on top of this one's.
+// Run runs one test or subtest in a child process, with env added to the environment.
 func (ts Tests) Run(ctx context.Context, test string, env ...string) (output string, err error) {
 	only := "^" + strings.ReplaceAll(test, "/", "$/^") + "$"
 	cmd := exec.CommandContext(ctx, ts.binary, "-test.v", "-test.run", only)
@@ -67,8 +64,8 @@ func moduleRoot(t testing.TB) string {
 	return filepath.Dir(string(file))
 }
 
-// edited gives the changed text of each file that the edits of a rule touch, by its path.
-func edited(module, rule string, edits []Edit) (map[string]string, error) {
+// applyEdits returns the modified text of each file that the edits of rule change, by path.
+func applyEdits(module, rule string, edits []Edit) (map[string]string, error) {
 	files := map[string]string{}
 	for _, e := range edits {
 		if e.Rule != rule {
@@ -84,15 +81,15 @@ func edited(module, rule string, edits []Edit) (map[string]string, error) {
 			text = string(raw)
 		}
 		if n := strings.Count(text, e.Old); n != 1 {
-			return nil, fmt.Errorf("rule %q: this text stands %d times in %s, not once: %s", rule, n, e.File, e.Old)
+			return nil, fmt.Errorf("rule %q: text occurs %d times in %s, want once: %s", rule, n, e.File, e.Old)
 		}
 		files[path] = strings.Replace(text, e.Old, e.New, 1)
 	}
 	return files, nil
 }
 
-// overlay writes the changed files to dir, and with them the list that the compiler wants.
-func overlay(t testing.TB, dir string, files map[string]string) (list string) {
+// writeOverlay writes the modified files to dir, and returns the path of the list for go build -overlay.
+func writeOverlay(t testing.TB, dir string, files map[string]string) (list string) {
 	t.Helper()
 	copies := map[string]string{}
 	write := func(name, text string) string {

@@ -8,17 +8,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestEditsFit fails when the code that an edit replaces was changed: change the edit too.
-func TestEditsFit(t *testing.T) {
+// A failure means that the code an edit replaces has changed, so the edit needs an update.
+func TestEditsMatchTheSource(t *testing.T) {
 	t.Parallel()
 	module := moduleRoot(t)
 	for _, e := range Edits {
-		_, err := edited(module, e.Rule, Edits)
+		_, err := applyEdits(module, e.Rule, Edits)
 		require.NoError(t, err)
 	}
 }
 
-func TestEdited(t *testing.T) {
+func TestApplyEdits(t *testing.T) {
 	t.Parallel()
 	module := t.TempDir()
 	file := filepath.Join(module, "a.go")
@@ -30,14 +30,14 @@ func TestEdited(t *testing.T) {
 		{Rule: "twice", File: "a.go", Old: "true"},
 	}
 
-	files, err := edited(module, "both", edits)
+	files, err := applyEdits(module, "both", edits)
 	require.NoError(t, err)
 	require.Equal(t, map[string]string{file: "package a\n\nvar sure, calm = false, false\n"}, files)
-	files, err = edited(module, "", edits)
+	files, err = applyEdits(module, "", edits)
 	require.NoError(t, err)
 	require.Empty(t, files)
-	_, err = edited(module, "gone", edits)
-	require.ErrorContains(t, err, `rule "gone": this text stands 0 times in a.go`)
-	_, err = edited(module, "twice", edits)
-	require.ErrorContains(t, err, "stands 2 times")
+	_, err = applyEdits(module, "gone", edits)
+	require.ErrorContains(t, err, `rule "gone": text occurs 0 times in a.go`)
+	_, err = applyEdits(module, "twice", edits)
+	require.ErrorContains(t, err, "occurs 2 times")
 }
