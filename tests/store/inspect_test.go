@@ -9,7 +9,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseInspect: one whole document, for operators.
+// exerciseInspect tests Inspect, which returns a whole document for operators.
 func exerciseInspect(t *testing.T, h *harness) {
 	run(t, h.bundle, inspectTests)
 }
@@ -41,10 +41,10 @@ var inspectTests = tests{
 		b.lease(t, "o-1", "token")
 		require.Equal(t, b.clock.Now().Add(time.Minute), b.inspect(t, "o-1").LeasedUntil)
 		b.unset(t, "o-1", "lease.token")
-		require.Zero(t, b.inspect(t, "o-1").LeasedUntil, "backing off is not leased")
+		require.Zero(t, b.inspect(t, "o-1").LeasedUntil, "an execution in backoff is not leased")
 	},
 
-	"ShowsWhatAppendTraceMade": func(t *testing.T, b *bundle) {
+	"ShowsATraceOnlyDocument": func(t *testing.T, b *bundle) {
 		b.appendTrace(t, "stub", d("n", 0))
 		in := b.inspect(t, "stub")
 		require.Equal(t, mongostore.Summary{ID: "stub"}, in.Summary)
@@ -52,7 +52,7 @@ var inspectTests = tests{
 		require.Nil(t, in.Data)
 	},
 
-	"ShowsADocumentOfHarel": func(t *testing.T, b *bundle) {
+	"ShowsAHarelDocument": func(t *testing.T, b *bundle) {
 		b.population(t)
 		in := b.inspect(t, "b-0")
 		require.Equal(t, "bills FAILED a-1", in.Summary.DefinitionID+" "+in.Summary.Status+" "+in.Summary.ParentID)
@@ -60,7 +60,7 @@ var inspectTests = tests{
 		require.Empty(t, in.Outbox)
 	},
 
-	"GivesErrNotFoundAndErrInvalid": func(t *testing.T, b *bundle) {
+	"ReturnsErrNotFoundAndErrInvalid": func(t *testing.T, b *bundle) {
 		_, err := b.store.Inspect(t.Context(), "unknown")
 		require.ErrorIs(t, err, mongostore.ErrNotFound)
 		for _, id := range []string{"", "a\x00", "a\xff"} {

@@ -11,9 +11,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// What must be true of every document that only the store has written, whatever a
-// test has done to it. Each test's database is looked through when it ends.
-
+// checkInvariants checks the invariants of every document in the test's database. It runs when a test ends,
+// unless the test has written documents directly.
 func (b *bundle) checkInvariants(t *testing.T) {
 	cursor, err := b.executions.Find(context.Background(), bson.D{})
 	require.NoError(t, err)
@@ -23,7 +22,7 @@ func (b *bundle) checkInvariants(t *testing.T) {
 	for _, doc := range docs {
 		if doc.Lookup("data").Type == 0 {
 			checkTrace(t, doc)
-			continue // what AppendTrace made before the first commit
+			continue // created by AppendTrace before the first commit
 		}
 		checkShape(t, doc)
 		checkVersion(t, doc)
@@ -56,7 +55,7 @@ func checkShape(t *testing.T, doc bson.Raw) {
 	}
 	ids := map[string]bool{}
 	for _, v := range values(t, doc, "processed") {
-		require.False(t, ids[v.StringValue()], "processed twice: %s", v)
+		require.False(t, ids[v.StringValue()], "duplicate processed event ID: %s", v)
 		ids[v.StringValue()] = true
 	}
 }
@@ -65,10 +64,10 @@ func checkVersion(t *testing.T, doc bson.Raw) {
 	version := doc.Lookup("version").AsInt64()
 	require.Positive(t, version)
 	slot := doc.Lookup("commits", strconv.FormatInt(version%8, 10)).ObjectID()
-	require.EqualValues(t, version, binary.BigEndian.Uint32(slot[:4]), "the slot of the current version")
+	require.EqualValues(t, version, binary.BigEndian.Uint32(slot[:4]), "version in the current commit slot")
 	text, ok := doc.Lookup("data").StringValueOK()
 	if !ok {
-		return // another codec's snapshot
+		return // not a JSON snapshot
 	}
 	var head struct {
 		ID      string `json:"id"`
@@ -88,16 +87,16 @@ func checkTrace(t *testing.T, doc bson.Raw) {
 		require.GreaterOrEqual(t, index, next, "trace of %s", doc)
 		next = index + 1
 	}
-	stored, _ := doc.Lookup("trace_next").AsInt64OK() // 0: harel made the document
+	stored, _ := doc.Lookup("trace_next").AsInt64OK() // 0 if harel wrote the document
 	require.GreaterOrEqual(t, stored, next, "trace_next of %s", doc)
 }
 
-// checkTimes: what is owed is found, and not too late.
+// checkDueTimes checks that timer_at and due_at are no later than the pending entries require.
 func (b *bundle) checkTimes(t *testing.T, doc bson.Raw) {
 	elements, err := doc.Lookup("timers").Document().Elements()
 	require.NoError(t, err)
 	owes := len(values(t, doc, "outbox")) > 0 || len(values(t, doc, "spawns")) > 0
-	held, _ := doc.Lookup("lease", "until").DoubleOK() // nothing is due before
+	held, _ := doc.Lookup("lease", "until").DoubleOK() // nothing is due before the lease or backoff ends
 	retry, _ := doc.Lookup("lease", "retry_at").DoubleOK()
 	timerRetry, _ := doc.Lookup("lease", "timer", "until").DoubleOK()
 	for _, e := range elements {
@@ -110,12 +109,13 @@ func (b *bundle) checkTimes(t *testing.T, doc bson.Raw) {
 	}
 }
 
-// checkLease: held by a token or backing off without one, and the dead are found.
+// checkLease checks the lease, which has no token during a backoff, and that dead_at is set only with dead
+// letters.
 func checkLease(t *testing.T, doc bson.Raw) {
 	if lease := doc.Lookup("lease"); lease.Type != 0 && lease.Type != bson.TypeNull {
 		require.Equal(t, bson.TypeDouble, doc.Lookup("lease", "until").Type, "lease of %s", doc)
 		attempts, _ := doc.Lookup("lease", "attempts").AsInt64OK()
-		untried := doc.Lookup("lease", "carry").Type != 0 || doc.Lookup("lease", "timer").Type != 0 // after a full turn, or beside a failing timer
+		untried := doc.Lookup("lease", "carry").Type != 0 || doc.Lookup("lease", "timer").Type != 0 // the lease scope ran out of time, or only a timer is failing
 		require.True(t, attempts > 0 || untried, "lease of %s", doc)
 		token := doc.Lookup("lease", "token")
 		require.True(t, token.Type == 0 || token.StringValue() != "", "lease of %s", doc)
@@ -130,7 +130,7 @@ func checkNumbers(t *testing.T, doc bson.Raw, field string, seen map[int64]bool)
 	for _, v := range values(t, doc, field) {
 		seq := v.Document().Lookup("seq").AsInt64()
 		require.Greater(t, seq, last, "%s of %s", field, doc)
-		require.False(t, seen[seq], "%s number %d twice", field, seq)
+		require.False(t, seen[seq], "duplicate sequence number in %s: %d", field, seq)
 		seen[seq], last = true, seq
 	}
 }

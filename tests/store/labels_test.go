@@ -16,13 +16,12 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseLabels: what an execution can be listed by, beside its Header.
+// exerciseLabels tests labels, by which List can filter in addition to the Header fields.
 func exerciseLabels(t *testing.T, h *harness) {
 	run(t, h.withIndexes, labelTests)
 	run(t, h.withIndexes, newerLabelTests)
 }
 
-// labels is short for what most of these tests are about.
 type labels = map[string]string
 
 // ticket is an order with labels.
@@ -35,7 +34,7 @@ func (k *ticket) ExecutionLabels() map[string]string { return k.Has }
 
 func newTicket(id string, has labels) *ticket { return &ticket{order: *newOrder(id), Has: has} }
 
-// labelsOf gives the labels of a row, which Inspect has to show too.
+// labelsOf returns an execution's labels from List, and checks that Inspect agrees.
 func (b *bundle) labelsOf(t *testing.T, id string) labels {
 	t.Helper()
 	page, err := b.store.List(t.Context(), mongostore.ListOptions{IDPrefix: id, Limit: 1})
@@ -46,7 +45,7 @@ func (b *bundle) labelsOf(t *testing.T, id string) labels {
 	return page.Items[0].Labels()
 }
 
-// sentences is what a client was heard to send, as one text for each command.
+// commandTexts records a client's commands and returns each as Extended JSON.
 type sentences struct{ mongotest.Commands }
 
 func (s *sentences) take() (all []string) {
@@ -57,7 +56,7 @@ func (s *sentences) take() (all []string) {
 	return all
 }
 
-// heard is a store on the same database whose commands are recorded.
+// recordingStore returns a store on the same database, and the commands that it sends.
 func (b *bundle) heard(t *testing.T) (*mongostore.Store, *sentences) {
 	t.Helper()
 	var sent sentences
@@ -65,33 +64,33 @@ func (b *bundle) heard(t *testing.T) (*mongostore.Store, *sentences) {
 	return b.on(t, client, func(*mongostore.Config) {}), &sent
 }
 
-// byValue has the method itself, without a pointer.
+// valueLabeled implements Labeled with a value receiver.
 type byValue struct{ mongostore.Header }
 
 func (byValue) ExecutionLabels() map[string]string { return labels{"by": "value"} }
 
-// embedded has the method of Tags.
+// embeddedLabeled implements Labeled through the embedded Tags.
 type embedded struct {
 	mongostore.Header
 	*Tags
 }
 
-// Tags are labels that the snapshot does not have.
+// Tags holds labels that are not part of the snapshot.
 type Tags struct {
 	Of labels `json:"-"`
 }
 
-// ExecutionLabels makes whoever embeds Tags a mongostore.Labeled.
+// ExecutionLabels implements Labeled for types that embed Tags.
 func (g *Tags) ExecutionLabels() map[string]string { return g.Of }
 
-// otherwise has another method of that name.
+// wrongSignature has an ExecutionLabels method but does not implement Labeled.
 type otherwise struct{ mongostore.Header }
 
 func (*otherwise) ExecutionLabels(kind string) bool { return kind != "" }
 
 var labelTests = tests{
-	"FilterBesideAllOtherFilters": func(t *testing.T, b *bundle) {
-		b.population(t) // none of them has labels
+	"CombineWithOtherFilters": func(t *testing.T, b *bundle) {
+		b.population(t) // these executions have no labels
 		for id, has := range map[string]labels{
 			"t-1": {"assignee": "bob", "team": "claims"}, "t-2": {"assignee": "bob"}, "t-3": {"assignee": "eve", "team": "claims"}, "t-4": {},
 		} {
@@ -127,7 +126,7 @@ var labelTests = tests{
 		}
 	},
 
-	"AreAnyTextAndTakenForNoOther": func(t *testing.T, b *bundle) {
+	"AcceptAnyTextWithoutAmbiguity": func(t *testing.T, b *bundle) {
 		texts := []string{"a", "a=b", "b", "a=", "=b", "=", "%", "%3D", "%25", "$a", "a.b", "A", "ä", "日本", " ", "\n", `"`, "<b>&", strings.Repeat("k", 256)}
 		ids := map[string]labels{}
 		for i, key := range texts {
@@ -146,7 +145,7 @@ var labelTests = tests{
 		}
 	},
 
-	"ComeWithEachRow": func(t *testing.T, b *bundle) {
+	"AreReturnedWithEachSummary": func(t *testing.T, b *bundle) {
 		has := labels{"assignee": "bob", "team": "claims"}
 		b.commit(t, newTicket("o-1", has), mongostore.Changes{})
 		b.create(t, "o-2")
@@ -154,7 +153,7 @@ var labelTests = tests{
 		require.Nil(t, b.labelsOf(t, "o-2"))
 		row := b.inspect(t, "o-1").Summary
 		clear(row.Labels())
-		require.Equal(t, has, row.Labels(), "each call gives another map")
+		require.Equal(t, has, row.Labels(), "each call returns a new map")
 		require.Contains(t, fmt.Sprintf("%+v", row), `["assignee=bob","team=claims"]`)
 	},
 
@@ -192,11 +191,11 @@ var labelTests = tests{
 		require.NotContains(t, commit(nil, mongostore.Changes{}), field)
 
 		both := mongostore.Changes{Emits: emit("x").Emits, Acks: []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1}}}
-		require.Contains(t, commit(labels{"$a": "$b"}, both), `"$literal"`, "an update by a pipeline")
+		require.Contains(t, commit(labels{"$a": "$b"}, both), `"$literal"`, "pipeline update")
 		require.Contains(t, commit(nil, both), `"$unset": ["labels"`)
 	},
 
-	"CostNothingWhereThereAreNone": func(t *testing.T, b *bundle) {
+	"CostNothingWhenUnused": func(t *testing.T, b *bundle) {
 		store, sent := b.heard(t)
 		o := newOrder("o-1")
 		for range 3 {
@@ -213,10 +212,10 @@ var labelTests = tests{
 		}
 		require.NoError(t, b.db.RunCommand(t.Context(), d("validate", "executions")).Decode(&found))
 		require.Equal(t, 3, found.Keys["_id_"])
-		require.Equal(t, 2, found.Keys["labels_id"], "those of the one that has labels")
+		require.Equal(t, 2, found.Keys["labels_id"], "only the labeled execution is indexed")
 	},
 
-	"StayWhereATypeWithoutThemCommits": func(t *testing.T, b *bundle) {
+	"SurviveACommitOfAnUnlabeledType": func(t *testing.T, b *bundle) {
 		b.commit(t, newTicket("o-1", labels{"a": "1"}), mongostore.Changes{})
 		plain := b.load(t, "o-1")
 		b.commit(t, plain, b.everything("ev-1"))
@@ -225,10 +224,10 @@ var labelTests = tests{
 
 		b.commit(t, &ticket{order: *plain, Has: labels{"a": "1"}}, mongostore.Changes{})
 		b.commit(t, &ticket{order: *b.load(t, "o-1"), Has: labels{"a": "2"}}, mongostore.Changes{})
-		require.Equal(t, labels{"a": "2"}, b.labelsOf(t, "o-1"), "by a Header that came with another type")
+		require.Equal(t, labels{"a": "2"}, b.labelsOf(t, "o-1"), "Header loaded through another type")
 	},
 
-	"AreWrittenByAValueFromElsewhere": func(t *testing.T, b *bundle) {
+	"AreWrittenByAValueThatWasNotLoaded": func(t *testing.T, b *bundle) {
 		binary := b.with(t, func(c *mongostore.Config) { c.Codec = ticketCodec{} })
 		for name, store := range map[string]*mongostore.Store{"json": b.store, "binary": binary} {
 			_, err := store.Commit(t.Context(), newTicket(name, labels{"a": "1"}), mongostore.Changes{})
@@ -243,7 +242,7 @@ var labelTests = tests{
 		}
 	},
 
-	"AreWrittenByWhateverCommits": func(t *testing.T, b *bundle) {
+	"AreWrittenByEveryKindOfCommit": func(t *testing.T, b *bundle) {
 		has := func(value string) labels { return labels{"is": value} }
 		b.appendTrace(t, "traced", d("n", 1))
 		b.commit(t, newTicket("traced", has("traced")), mongostore.Changes{})
@@ -270,7 +269,7 @@ var labelTests = tests{
 			Outbox: func(context.Context, mongostore.OutboxEntry) error { return nil },
 			Spawn:  func(context.Context, mongostore.SpawnEntry) error { return nil },
 			Timer: func(ctx context.Context, e mongostore.Timer) error {
-				if err := update(ctx, "fired", e); err != nil { // the next one knows what this has left
+				if err := update(ctx, "fired", e); err != nil { // the next update starts from this commit's cached state
 					return err
 				}
 				return update(ctx, "handled")
@@ -281,7 +280,7 @@ var labelTests = tests{
 		require.Equal(t, has("handled"), b.labelsOf(t, "updated"))
 	},
 
-	"ComeFromAnyTypeThatHasTheMethod": func(t *testing.T, b *bundle) {
+	"ComeFromAnyLabeledType": func(t *testing.T, b *bundle) {
 		b.commit(t, &byValue{mongostore.Header{ID: "value"}}, mongostore.Changes{})
 		b.commit(t, &embedded{mongostore.Header{ID: "embedded"}, &Tags{labels{"by": "embedding"}}}, mongostore.Changes{})
 		b.commit(t, &otherwise{mongostore.Header{ID: "otherwise"}}, mongostore.Changes{})
@@ -293,7 +292,7 @@ var labelTests = tests{
 		require.False(t, is)
 	},
 
-	"AreRefusedWhereTheyCannotBeStored": func(t *testing.T, b *bundle) {
+	"AreValidated": func(t *testing.T, b *bundle) {
 		o := newTicket("o-1", labels{"a": "1"})
 		b.commit(t, o, mongostore.Changes{})
 		before := b.doc(t, "o-1")
@@ -322,25 +321,25 @@ var labelTests = tests{
 		delete(many, "0")
 		o.Has = many
 		b.commit(t, o, mongostore.Changes{})
-		require.Equal(t, many, b.labelsOf(t, "o-1"), "as many as there can be")
+		require.Equal(t, many, b.labelsOf(t, "o-1"), "the maximum number of labels")
 	},
 
-	"AreContentsOfACommitWhoseOutcomeIsUnknown": func(t *testing.T, b *bundle) {
+	"AreComparedWhenResolvingAnUnknownOutcome": func(t *testing.T, b *bundle) {
 		lossy := b.behind(t, quick)
 		o := &embedded{mongostore.Header{ID: "o-1"}, &Tags{labels{"a": "1"}}}
 		lossy.unknown(t, o, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
 		again := *o
 		_, err := lossy.store.Commit(longDeadline(t), &again, mongostore.Changes{})
-		require.NoError(t, err, "the same again has landed")
+		require.NoError(t, err, "an identical commit resolves as applied")
 		o.Tags = &Tags{labels{"a": "2"}}
 		_, err = lossy.store.Commit(longDeadline(t), o, mongostore.Changes{})
 		var conflict *mongostore.ConflictError
 		require.ErrorAs(t, err, &conflict)
-		require.True(t, conflict.Own, "others have not")
+		require.True(t, conflict.Own, "different labels conflict with the earlier commit")
 		require.Equal(t, labels{"a": "1"}, b.labelsOf(t, "o-1"))
 	},
 
-	"BelongToTheFilterOfACursor": func(t *testing.T, b *bundle) {
+	"ArePartOfTheCursorFilter": func(t *testing.T, b *bundle) {
 		filters := []labels{nil, {"a": "1"}, {"a": "2"}, {"a": "1", "b": "2"}, {`a":"1" "b`: "2"}}
 		for i, has := range filters {
 			for n := range 3 {
@@ -362,7 +361,7 @@ var labelTests = tests{
 		}
 	},
 
-	"AreLeftByAdoptAndMendedWhereTheyAreDamaged": func(t *testing.T, b *bundle) {
+	"AreKeptByAdoptAndRepairedIfDamaged": func(t *testing.T, b *bundle) {
 		has := labels{"a": "1", "b": "2"}
 		good := b.commitTicket(t, "good", has)
 		require.Zero(t, b.adopt(t))
@@ -371,7 +370,7 @@ var labelTests = tests{
 			b.commitTicket(t, name, has)
 			b.set(t, name, d("labels", damage))
 			b.commit(t, b.loadTicket(t, name), mongostore.Changes{})
-			require.Equal(t, has, b.labelsOf(t, name), "a commit writes them anew: %s", name)
+			require.Equal(t, has, b.labelsOf(t, name), "a commit rewrites damaged labels: %s", name)
 			b.set(t, name, d("labels", damage))
 		}
 		b.adopt(t)
@@ -380,17 +379,17 @@ var labelTests = tests{
 		require.Zero(t, b.adopt(t))
 	},
 
-	"StandWhereHarelWroteLast": func(t *testing.T, b *bundle) {
+	"AreStaleAfterAHarelCommit": func(t *testing.T, b *bundle) {
 		b.commitTicket(t, "o-1", labels{"a": "1"})
 		b.set(t, "o-1", d("version", 2, "data", `{"id":"o-1","definition_id":"orders","status":"RUNNING","has":{"a":"2"}}`))
 		b.adopt(t)
-		require.Equal(t, labels{"a": "1"}, b.labelsOf(t, "o-1"), "harel does not know them")
+		require.Equal(t, labels{"a": "1"}, b.labelsOf(t, "o-1"), "harel does not update labels")
 		b.commit(t, b.loadTicket(t, "o-1"), mongostore.Changes{})
-		require.Equal(t, labels{"a": "2"}, b.labelsOf(t, "o-1"), "until the next commit of a type that does")
+		require.Equal(t, labels{"a": "2"}, b.labelsOf(t, "o-1"), "the next commit of a Labeled type updates them")
 	},
 }
 
-// ticketCodec keeps the labels alone, in bytes that are no text.
+// ticketCodec encodes only a ticket's labels, as BSON.
 type ticketCodec struct{}
 
 func (ticketCodec) Marshal(v any) ([]byte, error) { return bson.Marshal(v.(*ticket).Has) }
@@ -398,7 +397,7 @@ func (ticketCodec) Unmarshal(data []byte, v any) error {
 	return bson.Unmarshal(data, &v.(*ticket).Has)
 }
 
-// commitTicket gives the document of the first commit.
+// commitTicket creates a ticket and returns its stored document.
 func (b *bundle) commitTicket(t *testing.T, id string, has labels) bson.Raw {
 	t.Helper()
 	b.commit(t, newTicket(id, has), mongostore.Changes{})

@@ -15,12 +15,12 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseLargeBatches: members that are valid by themselves do not exceed a command together.
+// exerciseLargeBatches tests batches whose members are valid but together exceed the command size limit.
 func exerciseLargeBatches(t *testing.T, h *harness) {
 	run(t, h.withIndexes, largeBatchTests)
 }
 
-// longIDs gives ids that exceed the size of a command together.
+// longIDs returns IDs that together exceed the command size limit.
 func longIDs() []string {
 	return numbered(filler(mebibyte/2), 36)
 }
@@ -37,7 +37,7 @@ var largeBatchTests = tests{
 		require.Equal(t, len(longIDs()), drain(t, r))
 	},
 
-	"LongIDsThatOnlyLookDueAreRepaired": func(t *testing.T, b *bundle) {
+	"StaleDueTimesOfLongIDsAreRepaired": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "stores 36 MiB")
 		for _, id := range longIDs() {
 			b.insert(t, d("_id", id, "due_at", 1.0, "timer_at", 1.0))
@@ -61,10 +61,10 @@ var largeBatchTests = tests{
 		require.Less(t, len(timersOf(t, b.doc(t, "o"))), len(ch.Timers))
 	},
 
-	"PurgeTakesIDsThatExceedOneCommandTogether": func(t *testing.T, b *bundle) {
+	"PurgeHandlesIDsThatExceedOneCommand": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "stores more than 16 MiB")
 		long := strings.Repeat("x", 1<<20)
-		for _, family := range []string{"", "parent"} { // the IDs of trace counters, then those of parents
+		for _, family := range []string{"", "parent"} { // first long execution IDs (for trace counters), then long parent IDs
 			for _, id := range numbered(long, 17) {
 				doc := d("_id", id, "version", 1, "data", "{}", "status", "DONE", "finished_at", 1.0)
 				if family != "" {

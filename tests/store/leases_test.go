@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// exerciseLeases: who holds an execution may deliver for it, and nobody else.
+// exerciseLeases tests that only the lease holder can deliver an execution's entries.
 func exerciseLeases(t *testing.T, h *harness) {
 	run(t, h.withIndexes, leaseTests)
 }
@@ -25,7 +25,7 @@ func (b *bundle) emitted(t *testing.T, id string) *order {
 	return b.create(t, id, emit("a", "b"))
 }
 
-// underLease is every call that a token fences.
+// fencedCalls lists every call that checks the lease token.
 var underLease = map[string]func(ctx context.Context, b *bundle, l *mongostore.Lease) error{
 	"Complete": func(ctx context.Context, b *bundle, l *mongostore.Lease) error { return b.store.Complete(ctx, l) },
 	"Release":  func(ctx context.Context, b *bundle, l *mongostore.Lease) error { return b.store.Release(ctx, l) },
@@ -52,7 +52,7 @@ var underLease = map[string]func(ctx context.Context, b *bundle, l *mongostore.L
 }
 
 var leaseTests = tests{
-	"CarryWhatIsOwedInTheOrderOfDelivery": func(t *testing.T, b *bundle) {
+	"HoldPendingEntriesInDeliveryOrder": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", b.everything("ev-1"))
 		now := b.clock.Advance(time.Hour)
 		l := b.claimOnly(t)
@@ -73,23 +73,23 @@ var leaseTests = tests{
 		require.Empty(t, b.spawns(t, 0))
 		require.Empty(t, b.claim(t, 0))
 		require.Zero(t, b.doc(t, "o-1").Lookup("lease").Type)
-		require.Zero(t, b.doc(t, "o-1").Lookup("due_at").Type, "nothing is owed")
+		require.Zero(t, b.doc(t, "o-1").Lookup("due_at").Type, "nothing is pending")
 	},
 
-	"EndAtTheVeryInstantOfUntil": func(t *testing.T, b *bundle) {
+	"ExpireExactlyAtUntil": func(t *testing.T, b *bundle) {
 		b.emitted(t, "o-1")
 		first := b.claimOnly(t)
 		b.clock.Advance(30*time.Second - time.Microsecond)
-		require.Empty(t, b.claim(t, 0), "a microsecond before its end")
+		require.Empty(t, b.claim(t, 0), "a microsecond before the lease expires")
 		b.clock.Advance(time.Microsecond)
 		second := b.claimOnly(t)
 		require.NotEqual(t, first.Token, second.Token)
-		require.Equal(t, 2, second.Attempt, "a holder that died counts")
+		require.Equal(t, 2, second.Attempt, "an expired lease counts as an attempt")
 		require.Equal(t, 2, second.Outbox[0].Attempt)
-		require.Equal(t, 1, second.Outbox[1].Attempt, "it has not been tried")
+		require.Equal(t, 1, second.Outbox[1].Attempt, "the second entry has not been attempted")
 	},
 
-	"BH-06_LateCallsOfASlowHolderChangeNothing": func(t *testing.T, b *bundle) {
+	"CallsAfterTakeoverChangeNothing": func(t *testing.T, b *bundle) {
 		for name, call := range underLease {
 			id := "e-" + name
 			b.emitted(t, id)
@@ -104,7 +104,7 @@ var leaseTests = tests{
 		}
 	},
 
-	"BH-06_AnEndedLeaseThatNobodyTookIsHonoured": func(t *testing.T, b *bundle) {
+	"ExpiredLeaseIsValidUntilTakenOver": func(t *testing.T, b *bundle) {
 		for name, call := range underLease {
 			b.emitted(t, "e-"+name)
 			late := b.claimOnly(t)
@@ -120,7 +120,7 @@ var leaseTests = tests{
 		}
 	},
 
-	"BH-06_ShortLeasesUnderSlowHolders": func(t *testing.T, b *bundle) {
+	"SlowHoldersOfShortLeasesCompleteOnce": func(t *testing.T, b *bundle) {
 		const items, claimers = 60, 4
 		for i := range items {
 			b.create(t, numbered("e-", items)[i], emit("x"))
@@ -163,7 +163,7 @@ var leaseTests = tests{
 		require.Zero(t, twice.Load(), "each item is completed once")
 	},
 
-	"BH-07_ClocksThatDisagree": func(t *testing.T, b *bundle) {
+	"ClockSkewCausesNoDoubleCompletion": func(t *testing.T, b *bundle) {
 		fast := &mongostoretest.Clock{}
 		b.emitted(t, "e-11")
 		ahead := b.with(t, func(cfg *mongostore.Config) { cfg.Clock = fast })
@@ -173,21 +173,21 @@ var leaseTests = tests{
 		require.Len(t, slow, 1)
 		stolen, err := ahead.Claim(t.Context(), mongostore.ClaimOptions{LeaseFor: 20 * time.Second})
 		require.NoError(t, err)
-		require.Len(t, stolen, 1, "clocks that differ by more than is allowed")
+		require.Len(t, stolen, 1, "clock skew beyond the supported limit")
 		requireLost(t, b.store.Complete(t.Context(), slow[0]), "e-11")
-		require.NoError(t, ahead.Complete(t.Context(), stolen[0]), "one completion at most")
+		require.NoError(t, ahead.Complete(t.Context(), stolen[0]), "only the new holder completes")
 
 		b.emitted(t, "e-12")
 		l := b.claimOnly(t)
 		until := l.Until
 		b.clock.Advance(-10 * time.Second)
 		require.NoError(t, b.store.Extend(t.Context(), l, 20*time.Second))
-		require.Equal(t, until, l.Until, "never shortened")
+		require.Equal(t, until, l.Until, "Extend never shortens a lease")
 		require.Equal(t, seconds(until), b.doc(t, "e-12").Lookup("lease", "until").Double())
-		require.LessOrEqual(t, b.doc(t, "e-12").Lookup("due_at").Double(), seconds(until), "else it is found too late")
+		require.LessOrEqual(t, b.doc(t, "e-12").Lookup("due_at").Double(), seconds(until), "due_at must not be after the lease expires")
 	},
 
-	"CompleteAcksExactlyWhatItCarries": func(t *testing.T, b *bundle) {
+	"CompleteAcksOnlyTheLeasedEntries": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", b.everything("ev-1"))
 		b.clock.Advance(time.Hour)
 		l := b.claimOnly(t)
@@ -201,13 +201,13 @@ var leaseTests = tests{
 		require.Equal(t, []int64{4}, outboxSeqs(b.outbox(t, 0)))
 		next := b.claimOnly(t)
 		require.Equal(t, []int64{4}, outboxSeqs(next.Outbox))
-		require.Empty(t, next.Timers, "armed anew for later")
+		require.Empty(t, next.Timers, "the timer was rearmed for a later time")
 		require.NoError(t, b.store.Complete(t.Context(), next))
 		require.Equal(t, seconds(later), b.doc(t, "o-1").Lookup("due_at").Double())
 		require.Equal(t, seconds(later), b.doc(t, "o-1").Lookup("timer_at").Double())
 	},
 
-	"ReleaseIsAsIfNeverClaimed": func(t *testing.T, b *bundle) {
+	"ReleaseCountsNoAttempt": func(t *testing.T, b *bundle) {
 		b.emitted(t, "o-1")
 		for range 3 {
 			l := b.claimOnly(t)
@@ -223,7 +223,7 @@ var leaseTests = tests{
 		_ = died
 	},
 
-	"RetryKeepsItBackWhateverCommitsDo": func(t *testing.T, b *bundle) {
+	"RetryBackoffSurvivesCommits": func(t *testing.T, b *bundle) {
 		o := b.emitted(t, "o-1")
 		l := b.claimOnly(t)
 		require.NoError(t, b.store.Retry(t.Context(), l, time.Minute, errors.New("busy")))
@@ -237,11 +237,11 @@ var leaseTests = tests{
 		require.Equal(t, 2, again.Attempt)
 		require.Len(t, again.Outbox, 3)
 		requireLost(t, b.store.Complete(t.Context(), l), "o-1")
-		require.NoError(t, b.store.Retry(t.Context(), again, -time.Hour, nil), "less than nothing is at once")
+		require.NoError(t, b.store.Retry(t.Context(), again, -time.Hour, nil), "a negative delay retries immediately")
 		require.Equal(t, 3, b.claimOnly(t).Attempt)
 	},
 
-	"AttemptsAreThoseOfTheFirstEntry": func(t *testing.T, b *bundle) {
+	"AttemptIsThatOfTheFirstEntry": func(t *testing.T, b *bundle) {
 		b.emitted(t, "o-1")
 		for want := 1; want <= 3; want++ {
 			l := b.claimOnly(t)
@@ -256,17 +256,17 @@ var leaseTests = tests{
 		require.Equal(t, []int64{2}, outboxSeqs(l.Outbox))
 	},
 
-	"ACommitThatAcksConsumesTheEntryInOneWrite": func(t *testing.T, b *bundle) {
+	"CommitAcksAnEntryInOneWrite": func(t *testing.T, b *bundle) {
 		b.emitted(t, "o-1")
 		l := b.claimOnly(t)
 		o := b.load(t, "o-1")
 		b.commit(t, o, mongostore.Changes{Processed: l.Outbox[0].EntryID(), Acks: []mongostore.Entry{l.Outbox[0]}})
 		require.Equal(t, []int64{2}, outboxSeqs(b.outbox(t, 0)))
-		require.NoError(t, b.store.Complete(t.Context(), l), "what was acked before is no error")
+		require.NoError(t, b.store.Complete(t.Context(), l), "an entry that is already acked is not an error")
 		require.Empty(t, b.outbox(t, 0))
 	},
 
-	"CarryAtMostAHundredOfAKindAndNoEventBeforeAllSpawns": func(t *testing.T, b *bundle) {
+	"HoldAtMost100PerKindAndSpawnsFirst": func(t *testing.T, b *bundle) {
 		var ch mongostore.Changes
 		for _, id := range numbered("c-", 150) {
 			ch.Spawns = append(ch.Spawns, mongostore.Spawn{ChildID: id})
@@ -283,7 +283,7 @@ var leaseTests = tests{
 		require.Empty(t, b.claim(t, 0))
 	},
 
-	"RefuseWhatCannotBeBeforeAnythingIsWritten": func(t *testing.T, b *bundle) {
+	"RejectInvalidArgumentsBeforeWriting": func(t *testing.T, b *bundle) {
 		ctx := t.Context()
 		b.emitted(t, "o-1")
 		before := b.doc(t, "o-1")
@@ -311,7 +311,7 @@ var leaseTests = tests{
 		require.Equal(t, before, b.doc(t, "o-1"))
 	},
 
-	"HostileTextStaysText": func(t *testing.T, b *bundle) {
+	"CausesAndTokensAreNotInterpretedAsExpressions": func(t *testing.T, b *bundle) {
 		b.emitted(t, "o-1")
 		l := b.claimOnly(t)
 		hostile := "$data" + strings.Repeat("é", 5000) + "\xff"

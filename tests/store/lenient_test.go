@@ -41,7 +41,7 @@ type hooks struct {
 }
 
 var lenientTests = tests{
-	"WhatOnlyAnotherTypeReadsIsStoredWithAWarning": func(t *testing.T, b *bundle) {
+	"ValuesOnlyAnotherTypeCanDecodeAreStoredWithAWarning": func(t *testing.T, b *bundle) {
 		store, log := b.logging(t)
 		b.storeSnapshot(t, "o-1", `"credit":500`)
 		var w drawing
@@ -63,7 +63,7 @@ var lenientTests = tests{
 		require.Less(t, strings.Count(log.String(), "\n"), 20, "the warning is rate-limited")
 	},
 
-	"HalfOfASurrogatePairIsStoredWithAWarning": func(t *testing.T, b *bundle) {
+	"LoneSurrogateIsStoredWithAWarning": func(t *testing.T, b *bundle) {
 		const half = `"\ud800"`
 		store, log := b.logging(t)
 		b.storeSnapshot(t, "o-1", `"raw":`+half)
@@ -87,7 +87,7 @@ var lenientTests = tests{
 		requireInvalid(t, err, "Changes.Emits[0].Event")
 	},
 
-	"InputsThatLoseNothingAreStored": func(t *testing.T, b *bundle) {
+	"LosslessInputsAreStored": func(t *testing.T, b *bundle) {
 		type input struct {
 			hooks
 			Unset handle

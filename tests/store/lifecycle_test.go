@@ -14,8 +14,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseLifecycle: construction costs no network, and nothing is owned but what
-// Connect opened.
+// exerciseLifecycle tests New, Connect and Close. New does no network I/O, and Close disconnects only a
+// client that Connect opened.
 func exerciseLifecycle(t *testing.T, h *harness) {
 	run(t, h.bundle, lifecycleTests)
 }
@@ -36,7 +36,7 @@ var lifecycleTests = tests{
 		require.NoError(t, b.client.Ping(t.Context(), nil))
 	},
 
-	"ConnectMakesAStoreThatCloseDisconnects": func(t *testing.T, b *bundle) {
+	"CloseDisconnectsTheClientOfConnect": func(t *testing.T, b *bundle) {
 		store, err := mongostore.Connect(t.Context(), b.server.URI(), b.cfg)
 		require.NoError(t, err)
 		_, err = store.Commit(t.Context(), newOrder("o-1"), mongostore.Changes{})
@@ -51,7 +51,7 @@ var lifecycleTests = tests{
 		proxy.Refuse(true)
 		var log lockedBuffer
 		b.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
-		go func() { // a server that starts once its user was told that it is waited for
+		go func() { // the server starts once Connect has logged that it is waiting
 			for t.Context().Err() == nil && !strings.Contains(log.String(), "waiting for the server") {
 				<-time.After(10 * time.Millisecond)
 			}
@@ -63,8 +63,8 @@ var lifecycleTests = tests{
 		require.Equal(t, 1, strings.Count(log.String(), "\n"), "%s", log.String())
 	},
 
-	"ConnectWarnsOfADatabaseThatIsNotUsed": func(t *testing.T, b *bundle) {
-		addr := mongotest.Standalone(t).Addr(t) // a member of a set sends the driver to names that may not lead here
+	"ConnectWarnsIfTheURIDatabaseIsIgnored": func(t *testing.T, b *bundle) {
+		addr := mongotest.Standalone(t).Addr(t) // a replica set member advertises host names that may be unreachable
 		for path, c := range map[string]struct {
 			database string
 			warns    bool
@@ -82,7 +82,7 @@ var lifecycleTests = tests{
 		}
 	},
 
-	"ConnectGivesTheErrorOfThePingWhenCtxEnds": func(t *testing.T, b *bundle) {
+	"ConnectReturnsThePingErrorWhenCtxEnds": func(t *testing.T, b *bundle) {
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		addr := listener.Addr().String()
@@ -101,7 +101,7 @@ var lifecycleTests = tests{
 		require.ErrorIs(t, err, context.Canceled, "ctx ends the wait, not Connect's own timeout")
 	},
 
-	"ConnectRefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {
+	"ConnectRejectsInvalidArguments": func(t *testing.T, b *bundle) {
 		for _, uri := range []string{"", "localhost", "mongodb://user:secret@", "mongodb://user:secret", "mongodb://user:secret%40h:1", "mongodb://h/?w=x&journal=perhaps"} {
 			_, err := mongostore.Connect(t.Context(), uri, b.cfg)
 			requireInvalid(t, err, "uri")
@@ -111,7 +111,7 @@ var lifecycleTests = tests{
 		requireInvalid(t, err, "Config.SeqBlock")
 	},
 
-	"CloseWaitsForCallsThatAreUnderWayUntilCtxEnds": func(t *testing.T, b *bundle) {
+	"CloseWaitsForCallsInFlightUntilCtxEnds": func(t *testing.T, b *bundle) {
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
 		store := b.on(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
 		release := make(chan struct{})
@@ -131,8 +131,8 @@ var lifecycleTests = tests{
 	},
 }
 
-// holdOnce holds the next command of that name until release is closed, and says when
-// it has come.
+// holdOnce blocks the next command of that name until release is closed. held is closed when the command
+// arrives.
 func holdOnce(proxy *mongotest.Proxy, command string, release <-chan struct{}) (held <-chan struct{}) {
 	came := make(chan struct{})
 	hold := mongotest.Once(mongotest.Hold(release), command)

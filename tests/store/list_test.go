@@ -13,12 +13,12 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseList: the filters, and what a row tells.
+// exerciseList tests the filters, summaries and pagination of List and All.
 func exerciseList(t *testing.T, h *harness) {
 	run(t, h.withIndexes, listTests)
 }
 
-// population is a mix of own documents and of harel's, a minute apart.
+// populate stores four executions, committed a minute apart, and two harel documents.
 func (b *bundle) population(t *testing.T) (start time.Time) {
 	t.Helper()
 	start = b.clock.Now()
@@ -39,7 +39,7 @@ func (b *bundle) population(t *testing.T) (start time.Time) {
 }
 
 var listTests = tests{
-	"FiltersOwnDocumentsAndThoseOfHarelAlike": func(t *testing.T, b *bundle) {
+	"FiltersNativeAndHarelDocumentsAlike": func(t *testing.T, b *bundle) {
 		start := b.population(t)
 		for _, c := range []struct {
 			opts mongostore.ListOptions
@@ -76,7 +76,7 @@ var listTests = tests{
 		}
 	},
 
-	"FillsARowWithoutTheSnapshotOrFromIt": func(t *testing.T, b *bundle) {
+	"FillsSummariesFromFieldsOrSnapshot": func(t *testing.T, b *bundle) {
 		start := b.population(t)
 		page, err := b.store.List(t.Context(), mongostore.ListOptions{})
 		require.NoError(t, err)
@@ -88,7 +88,7 @@ var listTests = tests{
 			UpdatedAt: start.Add(2 * time.Minute)}, page.Items[3])
 	},
 
-	"OrdersIDsByTheirBytes": func(t *testing.T, b *bundle) {
+	"OrdersIDsBytewise": func(t *testing.T, b *bundle) {
 		ids := []string{" ", "A", "Z", "a", "aa", "a\u0300", "z", "é", "日本", "\uFFFD", "\U0001F600", "\U0010FFFF", "\U0010FFFFx"}
 		for _, id := range ids {
 			b.create(t, id)
@@ -99,10 +99,10 @@ var listTests = tests{
 		require.Equal(t, []string{"\uFFFD"}, b.list(t, mongostore.ListOptions{IDPrefix: "\uFFFD"}))
 		b.create(t, "\uD7FFx")
 		b.create(t, "\uE000")
-		require.Equal(t, []string{"\uD7FFx"}, b.list(t, mongostore.ListOptions{IDPrefix: "\uD7FF"}), "across the gap of the surrogates")
+		require.Equal(t, []string{"\uD7FFx"}, b.list(t, mongostore.ListOptions{IDPrefix: "\uD7FF"}), "the prefix's upper bound skips the surrogate range")
 	},
 
-	"TakesAnyLimit": func(t *testing.T, b *bundle) {
+	"AcceptsAnyLimit": func(t *testing.T, b *bundle) {
 		ids := numbered("o-", 12)
 		for _, id := range ids {
 			b.create(t, id, b.everything("ev-1"))
@@ -118,7 +118,7 @@ var listTests = tests{
 		}
 	},
 
-	"RefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {
+	"RejectsInvalidOptions": func(t *testing.T, b *bundle) {
 		for field, opts := range map[string]mongostore.ListOptions{
 			"ListOptions.Limit":        {Limit: -1},
 			"ListOptions.RootsOnly":    {RootsOnly: true, ParentID: "p"},
@@ -135,11 +135,11 @@ var listTests = tests{
 				require.Zero(t, row)
 				yielded++
 			}
-			require.Equal(t, 1, yielded, "an error ends it")
+			require.Equal(t, 1, yielded, "an error ends the iteration")
 		}
 	},
 
-	"SeesWhatStaysExactlyOnceWhileOthersComeAndGo": func(t *testing.T, b *bundle) {
+	"ListsEachExecutionOnceDuringConcurrentWrites": func(t *testing.T, b *bundle) {
 		stay := numbered("s-", 40)
 		for _, id := range stay {
 			b.create(t, id)
@@ -171,7 +171,7 @@ var listTests = tests{
 		})
 	},
 
-	"BH-23_PagesNeitherSkipNorRepeatWhenOthersComeAndGo": func(t *testing.T, b *bundle) {
+	"PagesNeitherSkipNorRepeatAfterInsertsAndDeletes": func(t *testing.T, b *bundle) {
 		ids := numbered("x-", 100)
 		for _, id := range ids {
 			b.create(t, id)
@@ -180,15 +180,15 @@ var listTests = tests{
 			if page == 1 {
 				require.NoError(t, b.store.Delete(t.Context(), "x-003", 1))
 				require.NoError(t, b.store.Delete(t.Context(), "x-007", 1))
-				require.NoError(t, b.store.Delete(t.Context(), "x-009", 1), "the one that the cursor stands on")
+				require.NoError(t, b.store.Delete(t.Context(), "x-009", 1), "the execution at the cursor")
 				b.create(t, "x-0005")
 			}
 		})
 		require.Equal(t, ids, flat(pages))
-		require.Len(t, pages, 10, "the last full page is followed by an end")
+		require.Len(t, pages, 10, "no empty page follows the last full page")
 	},
 
-	"BH-23_PagesAreFullUntilTheEndWithAFilterThatMatchesFew": func(t *testing.T, b *bundle) {
+	"PagesAreFullWithASelectiveFilter": func(t *testing.T, b *bundle) {
 		var matching []string
 		for i := range 340 {
 			id := fmt.Sprintf("x-%03d", i)
@@ -212,7 +212,7 @@ var listTests = tests{
 		}
 	},
 
-	"BH-23_RefusesABrokenCursorAndOneOfAnotherFilter": func(t *testing.T, b *bundle) {
+	"RejectsMalformedAndMismatchedCursors": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("x-", 5) {
 			b.create(t, id)
 		}
@@ -234,12 +234,12 @@ var listTests = tests{
 			requireInvalid(t, err, "ListOptions.Cursor")
 		}
 		page, err = b.store.List(t.Context(), mongostore.ListOptions{Limit: 3, Cursor: good})
-		require.NoError(t, err, "another limit is the same filter")
+		require.NoError(t, err, "the limit is not part of the filter")
 		require.Equal(t, []string{"x-002", "x-003", "x-004"}, idsOf(page.Items))
 		require.Empty(t, page.Next)
 	},
 
-	"GoesOnFromACursorOfAnEarlierRelease": func(t *testing.T, b *bundle) {
+	"AcceptsACursorOfAnEarlierRelease": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("x-", 4) {
 			b.create(t, id)
 		}
@@ -264,7 +264,7 @@ var listTests = tests{
 		}
 	},
 
-	"IsWalkedByAllFromACursorOn": func(t *testing.T, b *bundle) {
+	"AllResumesFromACursor": func(t *testing.T, b *bundle) {
 		ids := numbered("x-", 25)
 		for _, id := range ids {
 			b.create(t, id)
@@ -275,7 +275,7 @@ var listTests = tests{
 		for row, err := range b.store.All(t.Context(), mongostore.ListOptions{Limit: 4, Cursor: page.Next}) {
 			require.NoError(t, err)
 			if rest = append(rest, row.ID); len(rest) == 7 {
-				break // an early end is fine
+				break // the caller may stop early
 			}
 		}
 		require.Equal(t, ids[5:12], rest)
@@ -293,14 +293,14 @@ var listTests = tests{
 	},
 }
 
-// walk reads all pages, with between run after each, and gives each page's ids.
+// listPages returns the IDs on each page. If between is not nil, it is called after each page.
 func (b *bundle) walk(t *testing.T, opts mongostore.ListOptions, between func(page int)) (pages [][]string) {
 	t.Helper()
 	for {
 		page, err := b.store.List(t.Context(), opts)
 		require.NoError(t, err)
 		pages = append(pages, idsOf(page.Items))
-		require.LessOrEqual(t, len(pages), 200, "it does not end")
+		require.LessOrEqual(t, len(pages), 200, "pagination does not end")
 		if between != nil {
 			between(len(pages))
 		}

@@ -12,13 +12,13 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseLoad: what a read finds, and what it leaves in the caller's value.
+// exerciseLoad tests reads of unknown executions, and reads without a server.
 func exerciseLoad(t *testing.T, h *harness) {
 	run(t, h.withIndexes, loadTests)
 }
 
 var loadTests = tests{
-	"KnowsNothingOfAnUnknownExecution": func(t *testing.T, b *bundle) {
+	"ReportsAnUnknownExecutionAsNotFound": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.store.AppendTrace(t.Context(), "stub", d("n", 1)))
 		for _, id := range []string{"unknown", "stub"} {
 			member, err := b.store.IsProcessed(t.Context(), id, "ev-1")
@@ -33,11 +33,11 @@ var loadTests = tests{
 			err = b.store.Load(t.Context(), id, o)
 			require.ErrorIs(t, err, mongostore.ErrNotFound)
 			require.ErrorContains(t, err, id)
-			require.Equal(t, before, *o, "untouched")
+			require.Equal(t, before, *o, "the value is unchanged")
 		}
 	},
 
-	"WithoutAServerWaitsForOneOnce": func(t *testing.T, _ *bundle) {
+	"WaitsForServerSelectionOnlyOnce": func(t *testing.T, _ *bundle) {
 		var failures selectionFailures
 		logger := options.Logger().SetSink(&failures).SetComponentLevel(options.LogComponentServerSelection, options.LogLevelDebug)
 		client := mongotest.Connect(t, "mongodb://127.0.0.1:1/?serverSelectionTimeoutMS=50", options.Client().SetLoggerOptions(logger))

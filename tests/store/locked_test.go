@@ -15,10 +15,9 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// lockedTests: an open transaction has written to one execution, and nobody else can. That holds up no
-// other execution.
+// lockedTests check that an execution locked by an open transaction does not block other executions.
 var lockedTests = tests{
-	"AnOpenTransactionOnOneExecutionTakesNoLeaseOfAnother": func(t *testing.T, b *bundle) {
+	"LockedExecutionCostsNoOtherItsLease": func(t *testing.T, b *bundle) {
 		locked := b.create(t, "a-locked", emit("1"))
 		b.create(t, "b-free", emit("1"))
 		finish := make(chan bool)
@@ -52,7 +51,7 @@ var lockedTests = tests{
 		require.NoError(t, cause)
 	},
 
-	"AnOpenTransactionOnOneExecutionHoldsUpNoAckOfAnother": func(t *testing.T, b *bundle) {
+	"LockedExecutionDoesNotBlockOtherAcks": func(t *testing.T, b *bundle) {
 		locked := b.create(t, "a-locked", emit("1"))
 		b.create(t, "b-free", emit("1"))
 		begun, ends := make(chan bool, 2), make(chan bool)
@@ -77,10 +76,10 @@ var lockedTests = tests{
 		require.True(t, held, "the others were acknowledged while the transaction was open")
 		require.Positive(t, requireShortWrites(t, sent, "a-locked", "b-free"))
 		require.Eventually(t, acked("a-locked"), mongotest.Timeout, 50*time.Millisecond)
-		require.Len(t, got.list(), 3, "each once")
+		require.Len(t, got.list(), 3, "each event is delivered once")
 	},
 
-	"AnOpenTransactionOnOneExecutionHoldsUpNoClaimOfAnother": func(t *testing.T, b *bundle) {
+	"LockedExecutionDoesNotBlockOtherClaims": func(t *testing.T, b *bundle) {
 		locked := b.create(t, "a-locked", emit("1"))
 		b.create(t, "b-free", emit("1"))
 		tx := b.begin(t)
@@ -94,7 +93,7 @@ var lockedTests = tests{
 		require.Positive(t, requireShortWrites(t, sent, "a-locked"))
 	},
 
-	"ALockedExecutionThatOnlyLooksDueHoldsUpNoClaim": func(t *testing.T, b *bundle) {
+	"LockedExecutionWithStaleDueAtDoesNotBlockClaims": func(t *testing.T, b *bundle) {
 		locked := b.create(t, "a-locked", arms(arm("a", 1)))
 		b.commit(t, locked, arms(arm("a", 4e9)))
 		b.create(t, "b-free", emit("1"))
@@ -107,7 +106,7 @@ var lockedTests = tests{
 		require.Equal(t, []string{"b-free"}, leasedIDs(leases))
 	},
 
-	"ALockedExecutionDelaysOneClaimOnly": func(t *testing.T, b *bundle) {
+	"LockedExecutionDelaysOnlyOneClaim": func(t *testing.T, b *bundle) {
 		locked := b.create(t, "a-locked", emit("1"))
 		b.clock.Advance(time.Second)
 		b.enqueue(t, emit("1"), "b-free", "c-free")
@@ -121,10 +120,10 @@ var lockedTests = tests{
 		tx.abort(t)
 		require.Equal(t, []string{"b-free", "c-free"}, leasedIDs(append(first, second...)))
 		require.NotContains(t, sent.Names(), "findAndModify", "no write has timed out")
-		require.Equal(t, "a-locked", b.claimOnly(t).ExecutionID, "it is claimed when nothing else is due")
+		require.Equal(t, "a-locked", b.claimOnly(t).ExecutionID, "the locked execution is claimed when nothing else is due")
 	},
 
-	"AnOpenTransactionOnOneExecutionHoldsUpNoReleaseOfAnother": func(t *testing.T, b *bundle) {
+	"LockedExecutionDoesNotBlockOtherReleases": func(t *testing.T, b *bundle) {
 		b.enqueue(t, emit("1"), numbered("o-", 20)...)
 		tx, slow := b.begin(t), newSlowdown()
 		var prefetched []string
@@ -132,7 +131,7 @@ var lockedTests = tests{
 			prefetched = slices.Sorted(slices.Values(slow.prefetched()))
 			var o order
 			assertNoError(t, b.store.Load(tx, prefetched[0], &o))
-			_, _ = b.store.Commit(tx, &o, mongostore.Changes{}) // it conflicts if the release was faster
+			_, _ = b.store.Commit(tx, &o, mongostore.Changes{}) // conflicts if the release came first
 		}
 		startRelay(t, slow.relay(t, b.store, mongostore.RelayConfig{LeaseFor: time.Hour}))
 		receive(t, slow.blocked, "a prefetch")
@@ -142,7 +141,7 @@ var lockedTests = tests{
 		require.True(t, released)
 	},
 
-	"DrainWaitsForAnExecutionThatATransactionHasLocked": func(t *testing.T, b *bundle) {
+	"DrainWaitsForALockedExecution": func(t *testing.T, b *bundle) {
 		locked := b.create(t, "locked", emit("1"))
 		tx := b.begin(t)
 		_, err := b.store.Commit(tx, locked, mongostore.Changes{})
@@ -156,7 +155,7 @@ var lockedTests = tests{
 			assert.NoError(t, err)
 			drained <- n
 		}()
-		claimedAgain := func() bool { // after the batch and the execution by itself have timed out
+		claimedAgain := func() bool { // true after both the batch claim and the single claim have timed out
 			names := sent.Names()
 			alone := slices.Index(names, "findAndModify")
 			return alone >= 0 && len(names) > alone+3
@@ -167,7 +166,7 @@ var lockedTests = tests{
 	},
 }
 
-// recordCommands replaces b.store by one whose commands are recorded.
+// recordCommands replaces b.store with a store whose commands are recorded.
 func (b *bundle) recordCommands(t *testing.T) *mongotest.Commands {
 	var sent mongotest.Commands
 	client := b.server.Client(t, append(slices.Clip(b.opts), options.Client().SetMonitor(sent.Monitor()))...)

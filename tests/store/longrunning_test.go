@@ -43,7 +43,7 @@ func startHungRelay(t *testing.T, b *bundle, stuckAfter time.Duration) *hungRela
 	select {
 	case h.entry = <-entered:
 	case <-time.After(mongotest.Timeout):
-		require.FailNow(t, "the handler is not called")
+		require.FailNow(t, "the handler was not called")
 	}
 	return h
 }
@@ -60,10 +60,11 @@ func (h *hungRelay) awaitStats(t *testing.T, want mongostore.Stats) {
 	require.Eventually(t, func() bool {
 		got, err := h.store.Stats(t.Context())
 		return err == nil && got == want
-	}, mongotest.Timeout, 20*time.Millisecond, "Stats do not become %+v", want)
+	}, mongotest.Timeout, 20*time.Millisecond, "Stats never became %+v", want)
 }
 
-// requireUnreportedAfter checks after a second renewal, by which the first has had its effect.
+// requireUnreportedAfter advances the clock by elapsed and checks that the handler is not reported as stuck.
+// It waits for two lease renewals, so that the first has taken effect.
 func (h *hungRelay) requireUnreportedAfter(t *testing.T, elapsed time.Duration) {
 	t.Helper()
 	h.advance(t, elapsed-time.Second)

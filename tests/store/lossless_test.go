@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseLossless: a commit keeps what the program did not change in the snapshot.
+// exerciseLossless tests that a commit preserves the parts of the snapshot that the program did not change.
 func exerciseLossless(t *testing.T, h *harness) {
 	run(t, h.bundle, losslessTests)
 	run(t, h.bundle, migrationTests)
@@ -21,7 +21,7 @@ func exerciseLossless(t *testing.T, h *harness) {
 	}
 }
 
-// claim is the type of the newer release, oldClaim that of the one before.
+// claim is the type in a newer release of a program; oldClaim is the type in the previous release.
 type claim struct {
 	mongostore.Header
 	Amount  int               `json:"amount"`
@@ -59,13 +59,13 @@ func newClaim(id string) *claim {
 	}
 }
 
-// snapshot is the stored text.
+// snapshot returns an execution's stored JSON snapshot.
 func (b *bundle) snapshot(t *testing.T, id string) string {
 	t.Helper()
 	return b.doc(t, id).Lookup("data").StringValue()
 }
 
-// requireClaim compares all but the Header.
+// requireClaim checks that the stored claim equals want, ignoring the Header.
 func (b *bundle) requireClaim(t *testing.T, want *claim) {
 	t.Helper()
 	var got claim
@@ -75,7 +75,7 @@ func (b *bundle) requireClaim(t *testing.T, want *claim) {
 }
 
 var losslessTests = tests{
-	"AnOlderProgramKeepsWhatANewerOneWrote": func(t *testing.T, b *bundle) {
+	"OlderTypePreservesNewerFields": func(t *testing.T, b *bundle) {
 		c := newClaim("c-1")
 		b.commit(t, c, mongostore.Changes{})
 		var old oldClaim
@@ -110,7 +110,7 @@ var losslessTests = tests{
 		var p payment
 		runs := 0
 		_, err := b.store.Update(t.Context(), "c-1", &p, mongostore.UpdateOptions{}, func(*mongostore.Changes) error {
-			if runs++; runs == 1 { // a conflict: the next run has to keep this, too
+			if runs++; runs == 1 { // cause a conflict: the retry must preserve this change too
 				c.Amount = 77
 				b.commit(t, c, mongostore.Changes{})
 			}
@@ -123,14 +123,14 @@ var losslessTests = tests{
 		require.Contains(t, b.snapshot(t, "c-1"), `"paid":3`)
 	},
 
-	"AHeaderMovedToAnotherTypeKeepsAll": func(t *testing.T, b *bundle) {
+	"HeaderMovedToAnotherTypePreservesFields": func(t *testing.T, b *bundle) {
 		c := newClaim("c-1")
 		b.commit(t, c, mongostore.Changes{})
 		b.commit(t, &payment{Header: c.Header, Paid: 1}, mongostore.Changes{})
 		b.requireClaim(t, c)
 	},
 
-	"WhatIsStoredAtVersionZeroCountsToo": func(t *testing.T, b *bundle) {
+	"SnapshotAtVersionZeroIsPreserved": func(t *testing.T, b *bundle) {
 		b.insert(t, d("_id", "c-1", "version", 0, "data", `{"id":"c-1","status":"NEW","version":0,"amount":5,"limit":616581622363398142,"insured":{"name":"Ada","zip":"00184"}}`))
 		var old oldClaim
 		require.NoError(t, b.store.Load(t.Context(), "c-1", &old))
@@ -139,7 +139,7 @@ var losslessTests = tests{
 		b.requireClaim(t, &claim{Header: old.Header, Amount: 6, Limit: 616581622363398142, Insured: person{Name: "Ada", Zip: "00184"}})
 	},
 
-	"EveryWayToCommitKeepsAll": func(t *testing.T, b *bundle) {
+	"EveryKindOfCommitPreservesFields": func(t *testing.T, b *bundle) {
 		e := b.spawned(t, "p-1", "c-1")
 		require.NoError(t, b.store.AckSpawn(t.Context(), e))
 		c := newClaim("c-1")
@@ -159,7 +159,7 @@ var losslessTests = tests{
 				old.Amount++
 				b.commit(t, old, mongostore.Changes{Processed: "ev-1", Trace: d("n", 1)})
 			},
-			"by Update, of a value that held another": func(old *oldClaim) {
+			"by Update, into a reused value": func(old *oldClaim) {
 				b.create(t, "other")
 				require.NoError(t, b.store.Load(t.Context(), "other", old))
 				_, err := b.store.Update(t.Context(), "c-1", old, mongostore.UpdateOptions{EventID: "ev-2"}, func(*mongostore.Changes) error {
@@ -180,7 +180,7 @@ var losslessTests = tests{
 		b.requireClaim(t, c)
 	},
 
-	"ANumberThatFloat64CannotHoldStays": func(t *testing.T, b *bundle) {
+	"NumbersBeyondFloat64PrecisionArePreserved": func(t *testing.T, b *bundle) {
 		type bag struct {
 			mongostore.Header
 			State map[string]any `json:"state"`
@@ -196,7 +196,7 @@ var losslessTests = tests{
 		}
 	},
 
-	"WhatIsRemovedOnPurposeIsGone": func(t *testing.T, b *bundle) {
+	"ClearedFieldsAreRemoved": func(t *testing.T, b *bundle) {
 		c := newClaim("c-1")
 		c.Labels["z"] = "y"
 		b.commit(t, c, mongostore.Changes{})
@@ -207,7 +207,7 @@ var losslessTests = tests{
 		b.commit(t, &loaded, mongostore.Changes{})
 		b.requireClaim(t, &claim{Header: loaded.Header, Amount: 5, Insured: person{Name: "Ada", City: "Rome"}, Labels: map[string]string{"z": "y"}})
 
-		type without struct { // how a field is dropped for good
+		type without struct { // a nil RawMessage with omitempty removes the field
 			mongostore.Header
 			Old json.RawMessage `json:"insured,omitempty"`
 		}
@@ -218,7 +218,7 @@ var losslessTests = tests{
 		require.NotContains(t, b.snapshot(t, "c-1"), "insured")
 	},
 
-	"AValueDecodedFromElsewhereKeepsAll": func(t *testing.T, b *bundle) {
+	"ValueThatWasNotLoadedPreservesFields": func(t *testing.T, b *bundle) {
 		c := newClaim("c-1")
 		b.commit(t, c, mongostore.Changes{})
 		var old oldClaim
@@ -235,7 +235,7 @@ var losslessTests = tests{
 		requireConflict(t, err, mongostore.ConflictError{ExecutionID: "c-1", Expected: 2, Actual: 3})
 	},
 
-	"TheSizeLimitIsForWhatIsStored": func(t *testing.T, b *bundle) {
+	"SizeLimitAppliesToTheMergedSnapshot": func(t *testing.T, b *bundle) {
 		c := newClaim("c-1")
 		c.Notes = []string{strings.Repeat("x", 9<<20)}
 		b.commit(t, c, mongostore.Changes{})
@@ -253,7 +253,7 @@ var losslessTests = tests{
 }
 
 var losslessInTransaction = tests{
-	"KeepsWhatItDidNotChange": func(t *testing.T, b *bundle) {
+	"PreservesUnknownFields": func(t *testing.T, b *bundle) {
 		c := newClaim("c-1")
 		b.commit(t, c, mongostore.Changes{})
 		tx := b.begin(t)
@@ -265,7 +265,7 @@ var losslessInTransaction = tests{
 			require.NoError(t, err)
 		}
 		_, err := b.store.Commit(tx, &payment{Header: mongostore.Header{ID: "c-1", Status: "PAID", Version: 3}}, mongostore.Changes{})
-		require.NoError(t, err, "read in the transaction, which nobody else sees yet")
+		require.NoError(t, err, "the stored snapshot is read inside the transaction")
 		tx.commit(t)
 		c.Amount += 2
 		b.requireClaim(t, c)

@@ -13,9 +13,9 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// These tests belong to the topic Lossless: a commit writes the form that the Go type has today.
+// These tests belong to the topic Lossless: a commit writes each value in the Go type's current encoding.
 
-// secret reads plain text or its own form, and writes the same "ciphertext" for the same text.
+// secret decodes plain text or "ciphertext", and encodes deterministic "ciphertext".
 type secret string
 
 func (s secret) MarshalText() ([]byte, error) {
@@ -84,7 +84,8 @@ type wallet[S ~string] struct {
 	Count quotedInt     `json:"count"`
 }
 
-// storeSnapshot writes a snapshot as another release of the program would: members follow the Header's.
+// storeSnapshot stores a snapshot with the given JSON members after the Header's, as another release of the
+// program would.
 func (b *bundle) storeSnapshot(t *testing.T, id, members string) {
 	t.Helper()
 	b.create(t, id)

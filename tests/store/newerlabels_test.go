@@ -47,14 +47,14 @@ var newerLabelTests = tests{
 		require.Equal(t, labels{"area": "us", "level": "L2"}, b.labelsOf(t, "o-1"))
 	},
 
-	"ThatNoUnknownMemberExplainsAreRemoved": func(t *testing.T, b *bundle) {
+	"NotDerivedFromUnknownMembersAreRemoved": func(t *testing.T, b *bundle) {
 		b.commitRegional(t, "o-1", labels{"a": "1"})
 		b.set(t, "o-1", d("labels", []string{"a=1", "area=eu", "retired=x"}))
 		b.commit(t, b.loadTicket(t, "o-1"), mongostore.Changes{})
 		require.Equal(t, labels{"a": "1", "area": "eu"}, b.labelsOf(t, "o-1"))
 	},
 
-	"OfUnknownMembersGoWithAnEmptyMap": func(t *testing.T, b *bundle) {
+	"OfUnknownMembersAreRemovedByAnEmptyMap": func(t *testing.T, b *bundle) {
 		b.commitRegional(t, "o-1", labels{"a": "1"})
 		old := b.loadTicket(t, "o-1")
 		old.Has = nil
@@ -62,7 +62,7 @@ var newerLabelTests = tests{
 		require.Nil(t, b.labelsOf(t, "o-1"))
 	},
 
-	"OfUnknownMembersGoWithReplaceSnapshot": func(t *testing.T, b *bundle) {
+	"OfUnknownMembersAreRemovedByReplaceSnapshot": func(t *testing.T, b *bundle) {
 		b.commitRegional(t, "o-1", labels{"a": "1"})
 		b.commit(t, b.loadTicket(t, "o-1"), mongostore.Changes{ReplaceSnapshot: true})
 		require.Equal(t, labels{"a": "1"}, b.labelsOf(t, "o-1"))

@@ -12,7 +12,7 @@ import (
 
 // These tests belong to the topic Lossless: an older release of a program commits over a newer one's snapshot.
 
-// customer falls back to the former name of its member.
+// customer decodes Email from "email", or else from the former name "mail".
 type customer struct {
 	mongostore.Header
 	Email string `json:"email"`
@@ -31,7 +31,7 @@ func (c *customer) UnmarshalJSON(text []byte) error {
 	return err
 }
 
-// contact does the same one level down.
+// contact is a nested type with the same fallback as customer.
 type contact struct {
 	Email string `json:"email"`
 }
@@ -59,7 +59,7 @@ type cart struct {
 }
 
 var olderReleaseTests = tests{
-	"OnlyTheConflictingMemberGoes": func(t *testing.T, b *bundle) {
+	"OnlyTheConflictingMemberIsDropped": func(t *testing.T, b *bundle) {
 		for id, members := range map[string]string{"former": `"mail":"a@example.com"`, "both": `"mail":"a@example.com","email":"b@example.com"`} {
 			b.storeSnapshot(t, id, members+`,"credit":500`)
 			var c customer
@@ -67,7 +67,7 @@ var olderReleaseTests = tests{
 		}
 	},
 
-	"OnlyTheConflictingMemberOfANestedTypeGoes": func(t *testing.T, b *bundle) {
+	"OnlyTheConflictingMemberOfANestedTypeIsDropped": func(t *testing.T, b *bundle) {
 		b.storeSnapshot(t, "c", `"contact":{"mail":"a@example.com","phone":"1"},"credit":500`)
 		var c cart
 		require.JSONEq(t, `{"contact":{"email":"","phone":"1"},"credit":500}`, b.edit(t, "c", &c, func() { c.Contact.Email = "" }))
@@ -97,7 +97,7 @@ var olderReleaseTests = tests{
 		require.JSONEq(t, `{"ship":{"zip":"00184"}}`, b.edit(t, "c", &c, func() { c.Ship.City, c.Contact = "", nil }))
 	},
 
-	"ARandomisedMemberCostsNoOther": func(t *testing.T, b *bundle) {
+	"ARandomisedMemberDoesNotDropOthers": func(t *testing.T, b *bundle) {
 		b.storeSnapshot(t, "c", `"token":"x-enc:YQ==","credit":500`)
 		require.Contains(t, b.edit(t, "c", &cart{}, func() {}), `"credit":500`)
 	},

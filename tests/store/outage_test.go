@@ -15,21 +15,21 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseOutage: a receiver may be away for days, and processes may die meanwhile.
+// exerciseOutage tests receivers that are unavailable for days, and processes that crash during the outage.
 func exerciseOutage(t *testing.T, h *harness) {
 	run(t, h.withIndexes, outageTests)
 }
 
-// outage is a receiver that is away, and a relay that is told nothing but its handlers.
+// failingRelay returns a relay with the default configuration whose handlers always fail.
 func (b *bundle) outage(t *testing.T) (*deliveries, *mongostore.Relay) {
 	t.Helper()
-	got := &deliveries{fail: func(mongostore.Entry, int) error { return errors.New("the receiver is away") }}
+	got := &deliveries{fail: func(mongostore.Entry, int) error { return errors.New("the receiver is unavailable") }}
 	r, err := b.store.NewRelay(got.handlers(), mongostore.RelayConfig{})
 	require.NoError(t, err)
 	return got, r
 }
 
-// diesOf claims the one execution that is due, as a process does that dies then.
+// simulateCrashes repeatedly claims the only due execution and lets the lease expire.
 func (b *bundle) diesOf(t *testing.T, times int) {
 	t.Helper()
 	for range times {
@@ -38,7 +38,7 @@ func (b *bundle) diesOf(t *testing.T, times int) {
 	}
 }
 
-// fails drains some times, an hour between two of them.
+// drainHourly drains r the given number of times, an hour apart, and checks that nothing is delivered.
 func (b *bundle) fails(t *testing.T, r *mongostore.Relay, times int) {
 	t.Helper()
 	for range times {
@@ -48,7 +48,7 @@ func (b *bundle) fails(t *testing.T, r *mongostore.Relay, times int) {
 }
 
 var outageTests = tests{
-	"OfADayLosesNothingAndKeepsTheOrder": func(t *testing.T, b *bundle) {
+	"OfADayLosesNothingAndKeepsOrder": func(t *testing.T, b *bundle) {
 		var log lockedBuffer
 		var sent mongotest.Commands
 		client := b.server.Client(t, append([]*options.ClientOptions{options.Client().SetMonitor(sent.Monitor())}, b.opts...)...)
@@ -61,11 +61,11 @@ var outageTests = tests{
 		sent.Reset()
 		require.Zero(t, drain(t, r))
 		b.byHand = true
-		_, err := b.executions.UpdateMany(t.Context(), d(), d("$set", d("lease.attempts", 587))) // as many as a day has
+		_, err := b.executions.UpdateMany(t.Context(), d(), d("$set", d("lease.attempts", 587))) // one day's worth of attempts
 		require.NoError(t, err)
 		b.clock.Advance(24 * time.Hour)
 		require.Zero(t, drain(t, r))
-		require.Less(t, len(sent.Commands()), len(got.list()), "less than one for each attempt")
+		require.Less(t, len(sent.Commands()), len(got.list()), "fewer commands than attempts")
 		require.Less(t, strings.Count(log.String(), "\n"), 50)
 
 		got.fail, got.ids = nil, nil
@@ -74,7 +74,7 @@ var outageTests = tests{
 			b.clock.Advance(5 * time.Minute)
 			drain(t, r)
 		}
-		require.Less(t, len(sent.Commands()), 2*len(executions), "a backlog is acked together")
+		require.Less(t, len(sent.Commands()), 2*len(executions), "a backlog is acked in batches")
 		last, delivered := map[string]int{}, 0
 		for _, id := range got.list() {
 			colon := strings.LastIndex(id, ":")
@@ -89,7 +89,7 @@ var outageTests = tests{
 		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
 	},
 
-	"OfAWeekIsGivenUp": func(t *testing.T, b *bundle) {
+	"OfAWeekDeadLettersTheEntry": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
 		got, r := b.outage(t)
 		b.fails(t, r, 20)
@@ -99,11 +99,11 @@ var outageTests = tests{
 		require.Zero(t, drain(t, r))
 		require.Len(t, got.list(), 22)
 		letter := b.letters(t, mongostore.DeadLetterOptions{})[0]
-		require.Equal(t, "the receiver is away", letter.Cause)
+		require.Equal(t, "the receiver is unavailable", letter.Cause)
 		require.Equal(t, 22, letter.Attempts)
 	},
 
-	"OneDeathAmongErrorsIsOne": func(t *testing.T, b *bundle) {
+	"HandlerErrorResetsTheCrashCount": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
 		got, r := b.outage(t)
 		for range 3 {
@@ -114,17 +114,17 @@ var outageTests = tests{
 		require.Equal(t, 1, drain(t, r))
 	},
 
-	"TenDeathsInARowAreTooMany": func(t *testing.T, b *bundle) {
+	"TenConsecutiveCrashesDeadLetterTheEntry": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("kills"))
 		got, r := b.outage(t)
 		b.fails(t, r, 20)
 		b.diesOf(t, 10)
 		require.Zero(t, drain(t, r))
-		require.Len(t, got.list(), 20, "it is not tried once more")
+		require.Len(t, got.list(), 20, "the handler is not called again")
 		require.Equal(t, "attempts exhausted", b.letters(t, mongostore.DeadLetterOptions{})[0].Cause)
 	},
 
-	"OnItsLastAttemptASuspectRunsAloneForAsLongAsALeaseLasts": func(t *testing.T, b *bundle) {
+	"LastAttemptAfterCrashesRunsAloneForOneLease": func(t *testing.T, b *bundle) {
 		const lease = time.Second
 		b.create(t, "suspect", emit("x"))
 		b.diesOf(t, 9)
@@ -143,14 +143,14 @@ var outageTests = tests{
 				alone = time.Since(began)
 				return nil
 			case <-time.After(time.Minute):
-				return errors.New("the other one has to wait for ever")
+				return errors.New("the other execution was never delivered")
 			}
 		}}
 		require.Equal(t, 2, drain(t, b.relay(t, &got, mongostore.RelayConfig{LeaseFor: lease})))
 		require.GreaterOrEqual(t, alone, lease)
 	},
 
-	"AStopForgetsNeitherErrorsNorDeaths": func(t *testing.T, b *bundle) {
+	"ReleaseKeepsFailureTimeAndCrashCount": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
 		_, r := b.outage(t)
 		b.fails(t, r, 1)
@@ -164,14 +164,14 @@ var outageTests = tests{
 		require.EqualValues(t, 2, lease.Lookup("deaths").AsInt64())
 	},
 
-	"IsCountedAnewForTheNextEntry": func(t *testing.T, b *bundle) {
+	"CountsRestartForTheNextEntry": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("1", "2"))
 		got, r := b.outage(t)
 		b.fails(t, r, 20)
 		b.diesOf(t, 2)
 		got.fail = func(e mongostore.Entry, _ int) error {
 			if e.EntryID() == "outbox:o-1:2" {
-				return errors.New("this one is away too")
+				return errors.New("the second receiver is unavailable too")
 			}
 			return nil
 		}
@@ -181,7 +181,7 @@ var outageTests = tests{
 		require.Zero(t, lease.Lookup("deaths").Type)
 	},
 
-	"IsCountedFromNowWhereAnOlderProcessHasTried": func(t *testing.T, b *bundle) {
+	"MissingOrInvalidFailureTimeRestartsFromNow": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
 		_, r := b.outage(t)
 		b.fails(t, r, 12)
@@ -194,7 +194,7 @@ var outageTests = tests{
 		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
 	},
 
-	"OfOneTimerIsNotCountedAgainstAnotherOfTheSameInstant": func(t *testing.T, b *bundle) {
+	"TimersDueAtTheSameInstantAreCountedSeparately": func(t *testing.T, b *bundle) {
 		fires := b.clock.Now().Add(time.Second)
 		b.create(t, "o-1", arms(mongostore.TimerOp{Path: "Bad", FireAt: fires}, mongostore.TimerOp{Path: "Good", FireAt: fires}))
 		b.clock.Advance(time.Second)
@@ -214,7 +214,7 @@ var outageTests = tests{
 		}
 		letters := b.letters(t, mongostore.DeadLetterOptions{})
 		require.Equal(t, "Bad", letters[0].Entry.(mongostore.Timer).Path)
-		require.Len(t, letters, 1, "the other one has failed once")
+		require.Len(t, letters, 1, "the other timer has failed only once")
 		require.Equal(t, 2, tried)
 	},
 }

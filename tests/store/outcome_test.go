@@ -18,7 +18,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseOutcome: the reply to a commit is lost, and the store finds out what became of it.
+// exerciseOutcome tests commits whose reply is lost and whose outcome the store resolves.
 func exerciseOutcome(t *testing.T, h *harness) {
 	h.run(t, outcomeTests)
 	if h.hasTransactions {
@@ -27,8 +27,8 @@ func exerciseOutcome(t *testing.T, h *harness) {
 }
 
 var outcomeTests = serverTests{
-	// Loses the reply to a first and to a later commit: each is told as it has landed.
-	"BH-01_TheReplyToACommitIsLost": func(t *testing.T, h *harness) {
+	// The replies to a first and a later commit are lost. Both are reported as applied.
+	"CommitWithLostReplySucceeds": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t)
 		o := newOrder("ord-1001")
 		for version, write := range []string{"insert", "update"} {
@@ -43,16 +43,14 @@ var outcomeTests = serverTests{
 			require.NoError(t, err)
 			require.EqualValues(t, version+1, in.Summary.Version)
 			require.Len(t, in.Outbox, version+1)
-			require.Equal(t, res.OutboxSeqs[0], in.Outbox[version].Seq, "the result is that of the commit that landed")
+			require.Equal(t, res.OutboxSeqs[0], in.Outbox[version].Seq, "the result is that of the applied commit")
 			require.Equal(t, version+1, in.Processed)
 			require.Len(t, in.Trace, version+1)
 		}
 	},
 
-	// Ends the caller's context while a commit is under way, before it is sent, and while
-	// nothing tells what became of it.
-	"BH-02_TheContextEndsInTheMiddleOfACommit": func(t *testing.T, h *harness) {
-		t.Run("and the reading back finds it", func(t *testing.T) {
+	"ContextEndsDuringACommit": func(t *testing.T, h *harness) {
+		t.Run("and the read-back finds the commit", func(t *testing.T) {
 			t.Parallel()
 			b := h.bundle(t).behind(t)
 			ctx := b.endsWithTheWrite(t, mongotest.Delay(100*time.Millisecond))
@@ -62,7 +60,7 @@ var outcomeTests = serverTests{
 			require.EqualValues(t, 1, res.Version)
 			require.EqualValues(t, 1, b.load(t, "ord-1002").Version)
 		})
-		t.Run("and nothing answers in time", func(t *testing.T) {
+		t.Run("and no reply arrives in time", func(t *testing.T) {
 			t.Parallel()
 			b := h.bundle(t).behind(t, quick)
 			ctx := b.endsWithTheWrite(t, mongotest.Drop)
@@ -90,9 +88,9 @@ var outcomeTests = serverTests{
 		})
 	},
 
-	// Lets the server get a write twice, so that the first is in the way of the second. Then the
-	// caller's ctx ends while another call has the only connection, so that nobody can be asked.
-	"AWriteThatIsInItsOwnWayHasLanded": func(t *testing.T, h *harness) {
+	// The server receives a write twice, so the duplicate conflicts with the original. The caller's ctx then
+	// ends while another call holds the only connection, which delays the read-back.
+	"WriteThatConflictsWithItsDuplicateSucceeds": func(t *testing.T, h *harness) {
 		for _, command := range []string{"insert", "update"} {
 			bundle, o := h.bundle(t), newOrder("o")
 			if command == "update" {
@@ -125,20 +123,20 @@ var outcomeTests = serverTests{
 			proxy.OnRequest(mongotest.Always(mongotest.Twice, command))
 			proxy.OnReply(mongotest.Always(mongotest.Delay(200*time.Millisecond), "ping"))
 			_, err := store.Commit(ctx, o, mongostore.Changes{})
-			require.NoError(t, err, "it has landed")
+			require.NoError(t, err, "the commit was applied")
 			require.EqualValues(t, o.Version, bundle.load(t, "o").Version)
 		}
 	},
 
-	// Holds a write back and closes its connection. It lands once, whether it comes before,
-	// between or after what the store sends again.
-	"AHeldWriteLandsOnce": func(t *testing.T, h *harness) {
+	// The proxy delays a write and closes its connection. The commit is applied once, whether the delayed
+	// write arrives before or after the store resends it.
+	"DelayedWriteIsAppliedOnce": func(t *testing.T, h *harness) {
 		for name, releaseAt := range map[string]string{
-			"before the read back":      "find",
-			"before the resend":         "resend",
-			"after the resend":          "end",
-			"first and after the end":   "end",
-			"first and before its twin": "resend",
+			"before the read back":            "find",
+			"before the resend":               "resend",
+			"after the resend":                "end",
+			"first commit, after the resend":  "end",
+			"first commit, before the resend": "resend",
 		} {
 			first := name[:5] == "first"
 			t.Run(name, func(t *testing.T) {
@@ -153,7 +151,7 @@ var outcomeTests = serverTests{
 				}
 				release := make(chan struct{})
 				letGo := sync.OnceFunc(func() { close(release); b.awaitVersion(t, "o", old+1) })
-				var held atomic.Bool // before that, the numbers are asked for
+				var held atomic.Bool // an earlier find reads the sequence counters
 				b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 					switch {
 					case m.Command == write && m.N == 1:
@@ -178,9 +176,9 @@ var outcomeTests = serverTests{
 		}
 	},
 
-	// Loses the request or the reply of a third commit, and lets others write to the execution
-	// or delete it before the store looks what became of it.
-	"WhatOthersDidWhileTheOutcomeWasOpen": func(t *testing.T, h *harness) {
+	// The request or reply of a third commit is lost, and other writers change or delete the execution before
+	// the store resolves the outcome.
+	"ConcurrentWritesBeforeResolution": func(t *testing.T, h *harness) {
 		commits := func(n int) func(*testing.T, *behind) {
 			return func(t *testing.T, b *behind) { b.commitOn(t, "o", n) }
 		}
@@ -190,7 +188,7 @@ var outcomeTests = serverTests{
 				assertNoError(t, b.direct.Delete(context.Background(), "o", version))
 			}
 		}
-		anew := func(deletedAt int64, version int) func(*testing.T, *behind) { // another one is made under the id
+		anew := func(deletedAt int64, version int) func(*testing.T, *behind) { // delete, then recreate under the same ID
 			return func(t *testing.T, b *behind) {
 				deleted(deletedAt)(t, b)
 				_, err := b.direct.Commit(context.Background(), newOrder("o"), mongostore.Changes{})
@@ -198,23 +196,23 @@ var outcomeTests = serverTests{
 				b.commitOn(t, "o", version-1)
 			}
 		}
-		landed, lost := mongotest.Cut, mongotest.Pass // what becomes of the reply; the request is cut where that passes
+		landed, lost := mongotest.Cut, mongotest.Pass // the action on the reply; with Pass, the request is cut instead
 		for name, c := range map[string]struct {
 			reply     mongotest.Action
 			meanwhile func(t *testing.T, b *behind)
-			want      error // nil: success
+			want      error // nil for success
 		}{
-			"another commit on top":                                   {landed, commits(1), nil},
-			"seven commits on top":                                    {landed, commits(7), nil},
-			"so many commits on top that nobody can tell":             {landed, commits(8), mongostore.ErrUnknownOutcome},
-			"a foreign commit on top":                                 {landed, foreign, nil},
-			"two others instead of ours":                              {lost, commits(2), mongostore.ErrConflict},
-			"a foreign commit instead of ours":                        {lost, foreign, mongostore.ErrConflict},
-			"deleted with ours in it":                                 {landed, deleted(3), mongostore.ErrUnknownOutcome},
-			"deleted with ours in it, another at its version":         {landed, anew(3, 3), mongostore.ErrUnknownOutcome},
-			"deleted with ours in it, another eight versions further": {landed, anew(3, 10), mongostore.ErrUnknownOutcome},
-			"deleted before ours":                                     {lost, deleted(2), mongostore.ErrUnknownOutcome},
-			"deleted and made again to the same version":              {lost, anew(2, 2), mongostore.ErrUnknownOutcome},
+			"another commit on top":                             {landed, commits(1), nil},
+			"seven commits on top":                              {landed, commits(7), nil},
+			"too many commits on top to resolve":                {landed, commits(8), mongostore.ErrUnknownOutcome},
+			"a foreign commit on top":                           {landed, foreign, nil},
+			"two others instead of ours":                        {lost, commits(2), mongostore.ErrConflict},
+			"a foreign commit instead of ours":                  {lost, foreign, mongostore.ErrConflict},
+			"deleted after ours":                                {landed, deleted(3), mongostore.ErrUnknownOutcome},
+			"deleted after ours, recreated at the same version": {landed, anew(3, 3), mongostore.ErrUnknownOutcome},
+			"deleted after ours, recreated at a later version":  {landed, anew(3, 10), mongostore.ErrUnknownOutcome},
+			"deleted before ours":                               {lost, deleted(2), mongostore.ErrUnknownOutcome},
+			"deleted before ours, recreated at the old version": {lost, anew(2, 2), mongostore.ErrUnknownOutcome},
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -251,20 +249,20 @@ var outcomeTests = serverTests{
 				}
 				b.commitOn(t, "o", 10)
 				_, err = b.store.Commit(t.Context(), o, mongostore.Changes{})
-				require.ErrorIs(t, err, mongostore.ErrConflict, "what is known stays known")
+				require.ErrorIs(t, err, mongostore.ErrConflict, "a resolved conflict remains a conflict")
 			})
 		}
 	},
 
-	// Loses a commit to a document whose outbox is null. What is sent again is refused for
-	// that, and sent once more to the mended document: a lost reply to this is no verdict.
-	"AnOpenOutcomeSurvivesTheMendingOfTheDocument": func(t *testing.T, h *harness) {
+	// A commit to a document with a null outbox is lost. The resend fails on the null, so the store repairs
+	// the document and sends the commit a third time. That reply is lost too and must still be resolved.
+	"LostReplyAfterARepairIsResolved": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t)
 		o := b.create(t, "o")
 		b.set(t, "o", d("outbox", nil))
 		b.proxy.OnRequest(mongotest.Once(mongotest.Cut, "update"))
 		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
-			if m.Command == "update" && m.N == 3 { // the first was lost, the second refused
+			if m.Command == "update" && m.N == 3 { // the first was lost, the second failed
 				return mongotest.Cut
 			}
 			return mongotest.Pass
@@ -276,8 +274,8 @@ var outcomeTests = serverTests{
 		require.Len(t, b.inspect(t, "o").Outbox, 1)
 	},
 
-	// Lets the server write, and say that it could not wait for the write concern.
-	"AWriteConcernErrorIsAnOpenOutcome": func(t *testing.T, h *harness) {
+	// The server applies the write but returns a write concern error.
+	"WriteConcernErrorIsResolved": func(t *testing.T, h *harness) {
 		b := h.bundle(t)
 		store := b.on(t, h.server.Client(t, options.Client().SetAppName(b.database)), func(*mongostore.Config) {})
 		o := b.create(t, "o")
@@ -285,15 +283,14 @@ var outcomeTests = serverTests{
 			WriteConcernError: d("code", 100, "errmsg", "made")})
 		defer clear()
 		res, err := store.Commit(t.Context(), o, oneOfEach("e"))
-		require.NoError(t, err, "the write is there")
+		require.NoError(t, err, "the write was applied")
 		require.EqualValues(t, 2, res.Version)
 		require.Len(t, b.inspect(t, "o").Outbox, 1)
 	},
 
-	// Loses the reply to a commit, lets the store see that it has landed, and then takes it out
-	// of the document, as a standalone does that is killed before its journal is written: what
-	// is acknowledged must be there.
-	"ACommitThatWasSeenAndThenLostIsSentAgain": func(t *testing.T, h *harness) {
+	// The reply is lost, the store sees the commit applied, and the commit is then rolled back, as on a
+	// standalone that is killed before it writes its journal. An acknowledged commit must be durable.
+	"CommitRolledBackAfterReadBackIsResent": func(t *testing.T, h *harness) {
 		for name, after := range map[string]mongotest.Action{"while the store waits": mongotest.Pass, "and the connection too": mongotest.Cut} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -304,7 +301,7 @@ var outcomeTests = serverTests{
 				var lost atomic.Bool
 				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
 				b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
-					if m.Command != "update" || updates.Add(1) != 2 { // the second waits for the journal
+					if m.Command != "update" || updates.Add(1) != 2 { // the second update waits for the journal
 						return mongotest.Pass
 					}
 					lost.Store(b.lose(t, before))
@@ -313,7 +310,7 @@ var outcomeTests = serverTests{
 
 				res, err := b.store.Commit(t.Context(), o, oneOfEach("ev-2"))
 				require.NoError(t, err)
-				require.True(t, lost.Load(), "it had landed, and was lost")
+				require.True(t, lost.Load(), "the commit was applied and then rolled back")
 				require.EqualValues(t, 2, res.Version)
 				in := b.inspect(t, "o")
 				require.EqualValues(t, 2, in.Summary.Version)
@@ -323,8 +320,8 @@ var outcomeTests = serverTests{
 		}
 	},
 
-	// Loses the reply to a commit, and lets the server refuse the first read that asks for it.
-	"AReadBackThatTheServerRefusesIsRepeated": func(t *testing.T, h *harness) {
+	// The reply to a commit is lost, and the first read-back fails with a server error.
+	"FailedReadBackIsRetried": func(t *testing.T, h *harness) {
 		b := h.bundle(t)
 		lossy := b.through(t, options.Client().SetAppName(b.database).SetRetryReads(false).SetRetryWrites(false))
 		o := b.create(t, "o")
@@ -334,12 +331,11 @@ var outcomeTests = serverTests{
 		res, err := lossy.store.Commit(t.Context(), o, mongostore.Changes{})
 		require.NoError(t, err)
 		require.EqualValues(t, 2, res.Version)
-		require.Equal(t, 2, lossy.proxy.Seen("find"), "the first was refused")
+		require.Equal(t, 2, lossy.proxy.Seen("find"), "the first read failed")
 	},
 
-	// Loses the reply and cuts all connections, and lets the server be reached again while the
-	// caller still waits.
-	"ACommitWhoseServerIsBackInTimeIsSettled": func(t *testing.T, h *harness) {
+	// The reply is lost and all connections are cut. The server returns before the caller's deadline.
+	"CommitIsResolvedIfServerReturnsInTime": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t, quick)
 		o := newOrder("o")
 		for version, write := range []string{"insert", "update"} {
@@ -351,7 +347,7 @@ var outcomeTests = serverTests{
 		require.EqualValues(t, 2, b.load(t, "o").Version)
 	},
 
-	"AnUpdateWhoseServerIsBackInTimeLandsOnce": func(t *testing.T, h *harness) {
+	"UpdateIsAppliedOnceIfServerReturnsInTime": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t, quick)
 		b.create(t, "o")
 		b.leaves("update", away)
@@ -368,9 +364,8 @@ var outcomeTests = serverTests{
 		require.Equal(t, 1, b.load(t, "o").Total)
 	},
 
-	// Acks timers in a commit, once with a lost reply, whose paths a projection would take for
-	// its own operators.
-	"TheAckOfATimerWhosePathHasADollar": func(t *testing.T, h *harness) {
+	// Commits ack timers whose paths look like projection operators. One reply is lost.
+	"AcksATimerWithADollarInItsPath": func(t *testing.T, h *harness) {
 		for _, path := range []string{"$pay", "$", "$[]", "$slice", "a.$.b"} {
 			t.Run(path, func(t *testing.T) {
 				t.Parallel()
@@ -390,7 +385,7 @@ var outcomeTests = serverTests{
 				b.commit(t, o, armed)
 				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
 				_, err = b.store.Commit(t.Context(), o, ack)
-				require.NoError(t, err, "a lost reply is settled")
+				require.NoError(t, err, "a lost reply is resolved")
 				require.EqualValues(t, 1, b.proxy.Replies().Cut)
 				require.Equal(t, o.Version, b.load(t, "o").Version)
 				require.Empty(t, b.inspect(t, "o").Timers)
@@ -398,9 +393,8 @@ var outcomeTests = serverTests{
 		}
 	},
 
-	// Keeps the only connection of a client busy, so that a commit waits for it until its
-	// context ends.
-	"ACommitThatGetsNoConnectionWasNotSent": func(t *testing.T, h *harness) {
+	// The client's only connection is busy, so a commit waits for it until the context ends.
+	"CommitWithoutAConnectionHasAKnownOutcome": func(t *testing.T, h *harness) {
 		b := h.bundle(t).through(t, options.Client().SetMaxPoolSize(1))
 		o := b.create(t, "o")
 		release := make(chan struct{})
@@ -422,11 +416,11 @@ var outcomeTests = serverTests{
 	},
 }
 
-// outcomeOnASetTests need a driver that repeats writes by itself, or members that are missing.
+// outcomeOnASetTests need a replica set, for retryable writes or an unsatisfiable write concern.
 var outcomeOnASetTests = serverTests{
-	// Loses the reply to a first commit while others finish and delete the execution. The driver
-	// repeats the write under its old number, which tells the server that it is the same one.
-	"AFirstCommitIsNotRepeatedAfterItsExecutionIsDone": func(t *testing.T, h *harness) {
+	// The reply to a first commit is lost while another writer deletes the execution. The driver retries with
+	// the same transaction number, so the server recognises the duplicate.
+	"RetriedFirstCommitDoesNotRecreateADeletedExecution": func(t *testing.T, h *harness) {
 		b := h.bundle(t).through(t, options.Client())
 		cut := mongotest.Once(mongotest.Cut, "insert")
 		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
@@ -442,14 +436,14 @@ var outcomeOnASetTests = serverTests{
 		require.ErrorIs(t, b.direct.Load(t.Context(), "o", &order{}), mongostore.ErrNotFound)
 	},
 
-	// Asks for members that the set does not have. The server writes, and says at once that it
-	// cannot wait for them.
-	"AWriteConcernThatIsNeverMet": func(t *testing.T, h *harness) {
+	// The write concern names members that the replica set lacks. The server applies the write and returns an
+	// error immediately.
+	"UnsatisfiableWriteConcernIsReported": func(t *testing.T, h *harness) {
 		for name, w := range map[string]any{"UnsatisfiableWriteConcern": 5, "UnknownReplWriteConcern": "nowhere"} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				b := h.bundle(t)
-				step := mongostore.Changes{Trace: d("a", 1)} // no numbers: the commit itself is what fails
+				step := mongostore.Changes{Trace: d("a", 1)} // needs no sequence number, so the commit itself fails
 				store := b.with(t, func(c *mongostore.Config) { c.WriteConcern = &writeconcern.WriteConcern{W: w} })
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
@@ -459,13 +453,13 @@ var outcomeOnASetTests = serverTests{
 					require.ErrorContains(t, err, name)
 					require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
 					require.EqualValues(t, version, o.Version)
-					require.EqualValues(t, version+1, b.commit(t, o, step).Version, "the same once more")
+					require.EqualValues(t, version+1, b.commit(t, o, step).Version, "the same commit, repeated")
 				}
 				_, err := store.Commit(ctx, o, oneOfEach("e"))
-				require.ErrorContains(t, err, name, "the numbers fail in the same way")
+				require.ErrorContains(t, err, name, "allocating sequence numbers fails in the same way")
 				require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
 				require.NoError(t, ctx.Err())
-				require.Len(t, indexes(t, b.doc(t, "o")), 2, "each has landed once")
+				require.Len(t, indexes(t, b.doc(t, "o")), 2, "each commit was applied once")
 				err = store.AppendTrace(ctx, "o", d("a", 2))
 				require.ErrorContains(t, err, name)
 				require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)

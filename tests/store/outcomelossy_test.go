@@ -17,22 +17,21 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseOutcomeOfMany: a network loses every n-th reply, whatever it answers.
+// exerciseOutcomeOfMany tests a network that loses every nth reply, whatever the command.
 func exerciseOutcomeOfMany(t *testing.T, h *harness) {
 	h.run(t, lossyTests)
 }
 
 var lossyTests = serverTests{
-	// Commits 500 times through a proxy that cuts every seventh reply, of first and later
-	// commits, while another writer commits up to seven times on top of each write whose reply
-	// was lost: no wrong conflict, no entry twice, no unknown outcome.
+	// A proxy cuts every seventh reply during up to 500 commits, and another writer commits up to seven times
+	// on top of each affected write. There must be no false conflict, duplicate entry or unknown outcome.
 	"EverySeventhReplyIsLost": func(t *testing.T, h *harness) {
 		for _, retries := range []bool{false, true} {
 			t.Run(fmt.Sprintf("with the driver's retries %t", retries), func(t *testing.T) {
 				t.Parallel()
 				b := h.bundle(t).through(t, options.Client().SetRetryWrites(retries))
 				top := &onTop{store: b.direct, made: map[string]int{}}
-				executions, commits, workers := mongotest.Scale(50, 15), 10, 5 // more workers keep the driver's pool down for good
+				executions, commits, workers := mongotest.Scale(50, 15), 10, 5 // with more workers the driver's pool never recovers
 				b.proxy.OnReply(top.losing(t, 7))
 
 				ids := numbered("x-", executions)
@@ -54,11 +53,11 @@ var lossyTests = serverTests{
 		}
 	},
 
-	// Drains through a proxy that cuts every fifth reply: every entry is delivered, in order by
-	// first delivery, and each effect is there once.
-	"ARelayWhoseRepliesAreLost": func(t *testing.T, h *harness) {
+	// A relay runs through a proxy that cuts every fifth reply. Every entry must be delivered, first
+	// deliveries must be in order, and each effect must be applied once.
+	"RelayDeliversEverythingDespiteLostReplies": func(t *testing.T, h *harness) {
 		executions, each := mongotest.Scale(60, 18), 5
-		b := h.withOwnIndexes(t).behind(t, func(c *mongostore.Config) { c.Clock = nil }) // leases have to end
+		b := h.withOwnIndexes(t).behind(t, func(c *mongostore.Config) { c.Clock = nil }) // use the real clock so that leases expire
 		for _, id := range numbered("x-", executions) {
 			b.commit(t, &ledger{Header: mongostore.Header{ID: id, Status: "RUNNING"}}, mongostore.Changes{Emits: make([]mongostore.Emit, each)})
 		}
@@ -97,16 +96,17 @@ var lossyTests = serverTests{
 	},
 }
 
-// onTop makes commits on the executions whose reply is being lost.
+// rivalWriter commits to executions whose reply is about to be lost.
 type onTop struct {
 	store *mongostore.Store
 
 	mu    sync.Mutex
-	made  map[string]int // commits on top, by execution
+	made  map[string]int // commit count by execution ID
 	total int
 }
 
-// losing cuts every n-th reply, after zero to seven commits on top of the write.
+// cutEveryNthReply returns a hook that cuts every nth reply, after making zero to seven commits on top of the
+// write.
 func (o *onTop) losing(t *testing.T, n int64) mongotest.Hook {
 	nth := mongotest.EveryNth(n, mongotest.Cut)
 	return func(m *mongotest.Message) mongotest.Action {
@@ -126,7 +126,7 @@ func (o *onTop) commit(t *testing.T, id string, n int) {
 			return nil
 		})
 		if errors.Is(err, mongostore.ErrNotFound) || !assertNoError(t, err) {
-			return // the first commit did not match
+			return // the execution's first commit was not applied
 		}
 		o.mu.Lock()
 		o.made[id]++
@@ -135,7 +135,7 @@ func (o *onTop) commit(t *testing.T, id string, n int) {
 	}
 }
 
-// writtenID is the execution that a write command is about.
+// writtenID returns the execution ID in an update or insert command, or "".
 func writtenID(command bson.Raw) string {
 	for _, path := range [][]string{{"updates", "0", "q", "_id"}, {"documents", "0", "_id"}} {
 		if id, ok := command.Lookup(path...).StringValueOK(); ok {
@@ -145,8 +145,8 @@ func writtenID(command bson.Raw) string {
 	return ""
 }
 
-// commitAll makes n commits of a writer's own events, loading again after each
-// conflict. A conflict over an event that is in the document would be a wrong one.
+// commitAll commits n events, reloading after each conflict. The test fails if a commit that returned an
+// error was applied.
 func commitAll(t *testing.T, s *mongostore.Store, id string, n int, again *atomic.Int64) {
 	for i := range n {
 		eventID := fmt.Sprintf("e-%d", i)
@@ -159,25 +159,25 @@ func commitAll(t *testing.T, s *mongostore.Store, id string, n int, again *atomi
 	}
 }
 
-// commitEvent loads and commits; false: to be done again.
+// commitEvent loads the execution and commits one event. It returns false if the caller should retry.
 func commitEvent(t *testing.T, s *mongostore.Store, id, eventID string) (done bool) {
 	o := newOrder(id)
 	seen, err := s.LoadForEvent(t.Context(), id, eventID, o)
 	switch {
 	case seen:
-		return assertNoError(t, fmt.Errorf("%s was refused, and is in the document", eventID))
+		return assertNoError(t, fmt.Errorf("commit of %s failed but was applied", eventID))
 	case err != nil && !errors.Is(err, mongostore.ErrNotFound):
 		return false // a read whose reply was lost twice
 	}
 	version := o.Version
 	_, err = s.Commit(t.Context(), o, oneOfEach(eventID))
 	if errors.Is(err, mongostore.ErrUnknownOutcome) {
-		return assertNoError(t, err) // the server is up all the time
+		return assertNoError(t, err) // the server is always reachable
 	}
 	if err != nil && o.Version != version {
-		return assertNoError(t, fmt.Errorf("%s moved the version in memory: %w", eventID, err))
+		return assertNoError(t, fmt.Errorf("failed commit of %s changed the in-memory version: %w", eventID, err))
 	}
-	return err == nil // else a conflict, or numbers whose reply was lost twice: nothing is written
+	return err == nil // a conflict, or two lost replies to a sequence number request, wrote nothing
 }
 
 // requireCommits checks that an execution holds exactly n commits of oneOfEach.
@@ -191,8 +191,8 @@ func (b *bundle) requireCommits(t *testing.T, id string, n int) {
 	require.Equal(t, min(n, 1000), in.Processed)
 	require.Len(t, in.Trace, min(n, 200))
 	for i := 1; i < n; i++ {
-		require.Greater(t, in.Outbox[i].Seq, in.Outbox[i-1].Seq, "outbox numbers rise in commit order")
-		require.Greater(t, in.Spawns[i].Seq, in.Spawns[i-1].Seq, "spawn numbers rise in commit order")
+		require.Greater(t, in.Outbox[i].Seq, in.Outbox[i-1].Seq, "outbox sequence numbers increase in commit order")
+		require.Greater(t, in.Spawns[i].Seq, in.Spawns[i-1].Seq, "spawn sequence numbers increase in commit order")
 	}
 	for i, raw := range in.Trace {
 		var step struct{ Index int }

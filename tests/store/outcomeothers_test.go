@@ -13,7 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseOutcomeOfOthers: the reply to another call than a commit is lost.
+// exerciseOutcomeOfOthers tests lost replies to calls other than Commit.
 func exerciseOutcomeOfOthers(t *testing.T, h *harness) {
 	h.run(t, otherOutcomeTests)
 	if h.hasTransactions {
@@ -21,17 +21,17 @@ func exerciseOutcomeOfOthers(t *testing.T, h *harness) {
 	}
 }
 
-// makeAnew deletes o if it is still there, and makes it anew at the same version.
+// recreate deletes the execution "o", if it exists, and creates it again at version 1.
 func (b *behind) makeAnew(t *testing.T) {
 	_ = b.direct.Delete(context.Background(), "o", 1)
-	_, err := b.direct.Commit(context.Background(), newOrder("o"), emit("new life"))
+	_, err := b.direct.Commit(context.Background(), newOrder("o"), emit("recreated"))
 	assertNoError(t, err)
 }
 
 var otherOutcomeTests = serverTests{
-	// Loses the first delete, and lets others delete the execution and make it anew once the
-	// store has looked what became of it.
-	"ADeleteLeavesAloneWhatIsMadeAnewAfterItsFirstLook": func(t *testing.T, h *harness) {
+	// The first delete request is lost. After the store's first read-back, another writer deletes and
+	// recreates the execution.
+	"DeleteSparesAnExecutionRecreatedAfterTheReadBack": func(t *testing.T, h *harness) {
 		for name, second := range map[string]struct{ request, reply mongotest.Action }{
 			"before the second delete":           {mongotest.Pass, mongotest.Pass},
 			"after the second, its reply lost":   {mongotest.Pass, mongotest.Cut},
@@ -46,7 +46,7 @@ var otherOutcomeTests = serverTests{
 				b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 					switch {
 					case m.Command == "delete" && m.N == 1:
-						return mongotest.Cut // so that the old one still stands at the first look
+						return mongotest.Cut // the first read-back still finds the old execution
 					case m.Command == "delete" && m.N == 2:
 						if second.reply == mongotest.Pass {
 							anew()
@@ -62,15 +62,15 @@ var otherOutcomeTests = serverTests{
 					}
 					return mongotest.Pass
 				})
-				require.NoError(t, b.store.Delete(t.Context(), "o", 1), "the one to delete is gone")
-				require.Len(t, b.inspect(t, "o").Outbox, 1, "the new one stands")
+				require.NoError(t, b.store.Delete(t.Context(), "o", 1), "the old execution is gone")
+				require.Len(t, b.inspect(t, "o").Outbox, 1, "the new execution remains")
 			})
 		}
 	},
 
-	// Loses the reply to a delete, and makes the execution anew at once. The store cannot tell
-	// it from the old one, and deletes it as the doc comment of Delete says.
-	"ADeleteCannotTellWhatIsMadeAnewBeforeItsFirstLook": func(t *testing.T, h *harness) {
+	// The reply to a delete is lost and the execution is recreated immediately. The store cannot distinguish
+	// it from the old one and deletes it, as Delete documents.
+	"DeleteRemovesAnExecutionRecreatedBeforeTheReadBack": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t)
 		b.create(t, "o")
 		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
@@ -84,8 +84,8 @@ var otherOutcomeTests = serverTests{
 		require.ErrorIs(t, b.direct.Load(t.Context(), "o", &order{}), mongostore.ErrNotFound)
 	},
 
-	// Loses a delete, with a commit on top that shows that it has not landed.
-	"ADeleteThatWasTooLateConflicts": func(t *testing.T, h *harness) {
+	// The delete request is lost, and a later commit proves that it was not applied.
+	"LostDeleteConflictsWithALaterCommit": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t)
 		b.create(t, "o")
 		b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -99,8 +99,8 @@ var otherOutcomeTests = serverTests{
 		require.EqualValues(t, 2, b.load(t, "o").Version)
 	},
 
-	// Loses the reply to the delete of a counter that harel keeps beside the execution. The
-	// execution is gone by then, so that is no failure.
+	// The reply to the deletion of harel's trace counter is lost. The execution is already deleted, so Delete
+	// succeeds.
 	"ALostReplyForTheTraceCounterDoesNotFailADelete": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t)
 		b.create(t, "o")
@@ -117,13 +117,13 @@ var otherOutcomeTests = serverTests{
 		require.ErrorIs(t, b.direct.Load(t.Context(), "o", &order{}), mongostore.ErrNotFound)
 	},
 
-	// Loses the reply to a delete, and the server with it, for good or for a while.
-	"ADeleteWhoseServerGoesAway": func(t *testing.T, h *harness) {
+	// The reply to a delete is lost and the server becomes unavailable, permanently or briefly.
+	"DeleteWhileTheServerBecomesUnavailable": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t, quick)
 		for id, c := range map[string]struct {
 			away time.Duration
 			want error
-		}{"for good": {0, mongostore.ErrUnknownOutcome}, "and is back in time": {away, nil}} {
+		}{"permanently": {0, mongostore.ErrUnknownOutcome}, "briefly": {away, nil}} {
 			b.proxy.Refuse(false)
 			b.create(t, id)
 			b.leaves("delete", c.away)
@@ -132,14 +132,13 @@ var otherOutcomeTests = serverTests{
 				ctx = longDeadline(t)
 			}
 			require.ErrorIs(t, b.store.Delete(ctx, id, 1), c.want, id)
-			require.ErrorIs(t, b.direct.Load(t.Context(), id, &order{}), mongostore.ErrNotFound, "it has landed")
+			require.ErrorIs(t, b.direct.Load(t.Context(), id, &order{}), mongostore.ErrNotFound, "the delete was applied")
 		}
 	},
 
-	// Takes a commit out of the document between the read that shows its event as handled and
-	// the answer, as a standalone does that is killed before its journal is written: who is told
-	// that an event was handled forgets it.
-	"AnEventThatWasSeenAndThenLostIsNotToldAsHandled": func(t *testing.T, h *harness) {
+	// A commit is rolled back after LoadForEvent has read its event ID, as on a standalone that is killed
+	// before it writes its journal. Reporting the event as processed would make the caller drop it.
+	"RolledBackEventIsNotReportedAsProcessed": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t)
 		o := b.create(t, "o", oneOfEach("ev-1"))
 		before := b.doc(t, "o")
@@ -155,14 +154,13 @@ var otherOutcomeTests = serverTests{
 		seen, err := b.store.LoadForEvent(t.Context(), "o", "ev-2", &got)
 		require.NoError(t, err)
 		require.False(t, seen)
-		require.EqualValues(t, 1, got.Version, "as it is after that")
+		require.EqualValues(t, 1, got.Version, "the version after the rollback")
 		seen, err = b.store.LoadForEvent(t.Context(), "o", "ev-1", &got)
 		require.NoError(t, err)
 		require.True(t, seen)
 	},
 
-	// Deletes the execution between the read and the wait for the journal.
-	"AnExecutionThatIsDeletedWhileTheJournalIsAwaitedLeavesTheCallersValueAlone": func(t *testing.T, h *harness) {
+	"DeleteDuringTheJournalWaitLeavesTheValueUnchanged": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t)
 		b.create(t, "o", oneOfEach("ev-1"))
 		b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -177,14 +175,14 @@ var otherOutcomeTests = serverTests{
 		require.Equal(t, order{Total: 42}, got)
 	},
 
-	// Loses the reply to a claim, and to each write under its lease: all is sent again, and told
-	// apart from a lease that is lost.
-	"LeaseCallsWhoseReplyIsLost": func(t *testing.T, h *harness) {
+	// The replies to a claim and to a write under its lease are lost. Neither may be mistaken for a lost
+	// lease.
+	"LeaseCallsSurviveLostReplies": func(t *testing.T, h *harness) {
 		for name, write := range relayWrites {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				b := h.withOwnIndexes(t).behind(t)
-				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update")) // the claim's
+				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update")) // the reply to the claim
 				l := b.leased(t)
 				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
 				require.NoError(t, write(t.Context(), b.store, l))
@@ -194,7 +192,7 @@ var otherOutcomeTests = serverTests{
 	},
 }
 
-// relayWrites are the writes of who holds a lease.
+// leaseWrites lists the writes that a lease holder can make.
 var relayWrites = map[string]func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error{
 	"Complete": func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error { return s.Complete(ctx, l) },
 	"Release":  func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error { return s.Release(ctx, l) },
@@ -207,7 +205,7 @@ var relayWrites = map[string]func(ctx context.Context, s *mongostore.Store, l *m
 	"Requeue": func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error {
 		n, err := s.Requeue(ctx, l.Outbox[1])
 		if err == nil && n != 1 {
-			return errors.New("it is not counted")
+			return errors.New("Requeue did not count the entry")
 		}
 		return err
 	},
@@ -222,8 +220,8 @@ var relayWrites = map[string]func(ctx context.Context, s *mongostore.Store, l *m
 	},
 }
 
-// leased claims an execution that owes something of each kind, through the proxy, and
-// buries the second of its two events.
+// claimWithDeadLetter claims, through the proxy, an execution with pending entries of each kind, and
+// dead-letters the second of its two events.
 func (b *behind) leased(t *testing.T) *mongostore.Lease {
 	t.Helper()
 	ch := oneOfEach("e")
@@ -232,16 +230,16 @@ func (b *behind) leased(t *testing.T) *mongostore.Lease {
 	b.create(t, "o", ch)
 	leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)
-	require.Len(t, leases, 1, "read back by the token, whatever became of the reply")
+	require.Len(t, leases, 1, "the lease is read back by its token even if the reply was lost")
 	require.NoError(t, b.direct.Bury(t.Context(), leases[0].Outbox[1], nil))
 	return leases[0]
 }
 
-// otherOutcomeOnASetTests need a majority that does not answer.
+// otherOutcomeOnASetTests need a replica set whose majority can be paused.
 var otherOutcomeOnASetTests = serverTests{
-	// Claims while two of three members stand still. The lease stands in the document, and may
-	// be lost with the primary: to say that nothing was due would be wrong, and so would a lease.
-	"AClaimThatTheMajorityDoesNotHave": func(t *testing.T, _ *harness) {
+	// Two of three members are paused. The lease is written but could be rolled back, so Claim must neither
+	// return it nor report that nothing was due.
+	"ClaimFailsWithoutMajorityAcknowledgement": func(t *testing.T, _ *harness) {
 		set := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
 		store, err := mongostore.New(set.Client(), mongostore.Config{})
 		require.NoError(t, err)

@@ -14,22 +14,21 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseOutcomeOfRepeats: the reply to a write is lost, the driver sends it again by itself,
-// and the server refuses the repetition. The write has landed all the same. Only where the
-// driver repeats writes.
+// exerciseOutcomeOfRepeats tests applied writes whose reply is lost and whose retry by the driver fails with
+// a server error. It needs retryable writes.
 func exerciseOutcomeOfRepeats(t *testing.T, h *harness) {
 	h.run(t, repeatTests)
 }
 
-// refusals are command errors that a server may answer to what the driver sends again; it
-// does so once, and after the labels of overload protection once more.
+// retryErrors are server errors for a retried write. The driver retries once, and once more after an error
+// with the overload labels.
 var refusals = map[string]mongotest.FailPoint{
 	"overload protection": {ErrorCode: 462, ErrorLabels: []string{"SystemOverloadedError", "RetryableError"}, Times: 2},
 	"without labels":      {ErrorCode: 462, ErrorLabels: []string{}, Times: 1},
-	"no rights":           {ErrorCode: 13, Times: 1},
+	"unauthorized":        {ErrorCode: 13, Times: 1},
 }
 
-// retrying is a store whose driver repeats writes, and whose fail points meet no other test.
+// retryingStore returns a proxied store with retryable writes, whose fail points affect no other test.
 func (h *harness) retrying(t *testing.T) *behind {
 	t.Helper()
 	h.failsAlone(t)
@@ -37,8 +36,7 @@ func (h *harness) retrying(t *testing.T) *behind {
 	return b.through(t, options.Client().SetAppName(b.database))
 }
 
-// refuseNext lets the reply to the next command of that name be lost, and its repetition
-// be refused.
+// failNextRetry drops the reply to the next command of that name, and makes the driver's retry fail.
 func (b *behind) refuseNext(t *testing.T, command string, refusal mongotest.FailPoint) {
 	refusal.Commands, refusal.AppName = []string{command}, b.database
 	client := b.server.Client(t)
@@ -53,8 +51,7 @@ func (b *behind) refuseNext(t *testing.T, command string, refusal mongotest.Fail
 }
 
 var repeatTests = serverTests{
-	// Refuses the repetition of a commit, a first commit, a delete and a step of the timeline.
-	"ARefusalOfARepeatedWriteIsNoAnswer": func(t *testing.T, h *harness) {
+	"ErrorOnARetriedWriteIsNotTreatedAsFailure": func(t *testing.T, h *harness) {
 		for name, refusal := range refusals {
 			for _, c := range []struct {
 				name, command string
@@ -80,9 +77,9 @@ var repeatTests = serverTests{
 				}, func(t *testing.T, b *behind) {
 					require.Zero(t, b.count(t))
 				}},
-				{"a step", "update", func(b *behind, _ *order) error {
+				{"a trace step", "update", func(b *behind, _ *order) error {
 					err := b.store.AppendTrace(t.Context(), "o", d("a", 1))
-					if errors.Is(err, mongostore.ErrUnknownOutcome) { // it may be there
+					if errors.Is(err, mongostore.ErrUnknownOutcome) { // the step may have been applied
 						return nil
 					}
 					return fmt.Errorf("not ErrUnknownOutcome: %w", err)
@@ -102,8 +99,8 @@ var repeatTests = serverTests{
 		}
 	},
 
-	// Refuses each write from the start: nothing has landed, and that is sure.
-	"ARefusalOfAWriteThatNeverLandedIsAnAnswer": func(t *testing.T, h *harness) {
+	// The first attempt of each write fails, so the write was certainly not applied.
+	"ErrorOnAFirstAttemptIsADefiniteFailure": func(t *testing.T, h *harness) {
 		b := h.retrying(t)
 		o := b.create(t, "o")
 		clear := mongotest.FailCommand(t, b.server.Client(t), mongotest.FailPoint{Commands: []string{"update", "delete"}, AppName: b.database, ErrorCode: 13})
@@ -118,8 +115,7 @@ var repeatTests = serverTests{
 		require.EqualValues(t, 2, res.Version)
 	},
 
-	// Refuses the repetition of each write under a lease: it is no failure, and the lease stands.
-	"ARefusalOfARepeatedWriteCostsNoLease": func(t *testing.T, h *harness) {
+	"ErrorOnARetriedWriteDoesNotLoseTheLease": func(t *testing.T, h *harness) {
 		for name, write := range relayWrites {
 			t.Run(name, func(t *testing.T) {
 				b := h.retrying(t)
@@ -131,9 +127,9 @@ var repeatTests = serverTests{
 		}
 	},
 
-	// Refuses the repetition of the claim that a relay makes when a commit of its own process
-	// wakes it. It must not wait for the end of the lease that it has without knowing.
-	"ARefusalOfARepeatedClaimDoesNotDelayARelay": func(t *testing.T, h *harness) {
+	// A commit in the same process wakes a relay, and the retry of its claim fails. The relay must not wait
+	// for the expiry of a lease that it holds unknowingly.
+	"ErrorOnARetriedClaimDoesNotDelayARelay": func(t *testing.T, h *harness) {
 		b := h.retrying(t)
 		got := make(chan int, 1)
 		handlers := (&deliveries{}).handlers()
@@ -142,7 +138,7 @@ var repeatTests = serverTests{
 		require.NoError(t, err)
 		stop := running(t, relay)
 		b.refuseNext(t, "findAndModify", refusals["overload protection"])
-		for n := 0; b.proxy.Replies().Cut == 0; n++ { // else the relay was looking by itself, and claimed by an update
+		for n := 0; b.proxy.Replies().Cut == 0; n++ { // repeat if the relay polled instead, which claims by update
 			require.Less(t, n, 100)
 			_, err = b.store.Commit(t.Context(), newOrder(fmt.Sprint("o-", n)), arms(mongostore.TimerOp{Path: "late", FireAt: b.clock.Now()}))
 			require.NoError(t, err)
@@ -150,7 +146,7 @@ var repeatTests = serverTests{
 			case attempt := <-got:
 				require.Equal(t, 1, attempt)
 			case <-time.After(30 * time.Second):
-				require.Fail(t, "it waits for the end of its own lease")
+				require.Fail(t, "the relay is waiting for its own lease to expire")
 			}
 		}
 		stop()

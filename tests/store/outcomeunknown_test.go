@@ -15,27 +15,27 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseOutcomeUnknown: nothing tells in time what became of a commit. The caller gets
-// ErrUnknownOutcome, and commits the same contents again.
+// exerciseOutcomeUnknown tests commits that cannot be resolved in time. The caller gets ErrUnknownOutcome and
+// repeats the commit.
 func exerciseOutcomeUnknown(t *testing.T, h *harness) {
 	h.run(t, outcomeUnknownTests)
 }
 
-// wider is order as a program of a later release has it.
+// newerOrder is order with a field added by a later release of the program.
 type wider struct {
 	order
 	Limit int `json:"limit"`
 }
 
 var outcomeUnknownTests = serverTests{
-	// Loses a commit, or the reply to it, and all that would tell of it. The same contents
-	// again, also from a copy of the value, land once.
-	"AnUnknownOutcomeIsSettledByCommittingAgain": func(t *testing.T, h *harness) {
+	// The request or reply is lost, and so is every read-back. Repeating the commit, even from a copy of the
+	// value, applies it once.
+	"RepeatingTheCommitResolvesIt": func(t *testing.T, h *harness) {
 		for name, lost := range map[string]struct {
 			request, reply mongotest.Action
 		}{
-			"that landed":       {mongotest.Pass, mongotest.Cut},
-			"that never landed": {mongotest.Cut, mongotest.Pass},
+			"applied":     {mongotest.Pass, mongotest.Cut},
+			"not applied": {mongotest.Cut, mongotest.Pass},
 		} {
 			for _, start := range []int64{0, 1} {
 				t.Run(name, func(t *testing.T) {
@@ -50,7 +50,7 @@ var outcomeUnknownTests = serverTests{
 
 					copied := *o
 					res, err := b.store.Commit(longDeadline(t), o, oneOfEach("e"))
-					require.NoError(t, err, "the same contents again land or have landed")
+					require.NoError(t, err, "the repeated commit succeeds either way")
 					require.Equal(t, start+1, res.Version)
 					in, err := b.direct.Inspect(t.Context(), "o")
 					require.NoError(t, err)
@@ -61,16 +61,16 @@ var outcomeUnknownTests = serverTests{
 					require.Equal(t, 1, in.Processed)
 
 					_, err = b.store.Commit(longDeadline(t), &copied, oneOfEach("e"))
-					require.NoError(t, err, "a copy of the value knows it too")
+					require.NoError(t, err, "a copy of the value resolves the outcome too")
 					require.Equal(t, start+1, b.load(t, "o").Version)
 				})
 			}
 		}
 	},
 
-	// Commits other contents after a commit whose outcome stayed open: where that has landed, the
-	// caller is told that it is in its own way.
-	"OtherContentsAfterAnUnknownOutcome": func(t *testing.T, h *harness) {
+	// A different commit follows an unknown outcome. If the first was applied, the caller gets a conflict
+	// with Own set.
+	"DifferentCommitConflictsOnlyIfTheFirstWasApplied": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t, quick)
 		o := newOrder("landed")
 		o.Total = 10
@@ -79,8 +79,8 @@ var outcomeUnknownTests = serverTests{
 		_, err := b.store.Commit(longDeadline(t), o, mongostore.Changes{})
 		var conflict *mongostore.ConflictError
 		require.ErrorAs(t, err, &conflict)
-		require.True(t, conflict.Own, "our own earlier commit is in the way")
-		require.NotErrorIs(t, err, mongostore.ErrExists, "it is not somebody else's")
+		require.True(t, conflict.Own, "the conflict is with the caller's earlier commit")
+		require.NotErrorIs(t, err, mongostore.ErrExists, "no other writer created the execution")
 		require.Equal(t, 10, b.load(t, "landed").Total)
 
 		o = newOrder("lost")
@@ -92,9 +92,9 @@ var outcomeUnknownTests = serverTests{
 		require.Equal(t, 20, b.load(t, "lost").Total)
 	},
 
-	// Loses the reply to a commit, and the server with it. That it cannot be asked is no answer;
-	// once it is back, the same contents again are told as what has landed.
-	"ACommitWhoseServerGoesAwayHasAnUnknownOutcome": func(t *testing.T, h *harness) {
+	// The reply is lost and the server becomes unavailable. Once the server is back, the repeated commit is
+	// reported as applied.
+	"CommitReturnsErrUnknownOutcomeWhileServerIsUnavailable": func(t *testing.T, h *harness) {
 		for version, write := range []string{"insert", "update"} {
 			t.Run(write, func(t *testing.T) {
 				t.Parallel()
@@ -106,15 +106,15 @@ var outcomeUnknownTests = serverTests{
 				b.leaves(write, 0)
 				_, err := b.store.Commit(t.Context(), o, oneOfEach("e"))
 				require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
-				require.EqualValues(t, version, o.Version, "in memory")
-				require.EqualValues(t, version+1, b.load(t, "o").Version, "it has landed")
+				require.EqualValues(t, version, o.Version, "in-memory version")
+				require.EqualValues(t, version+1, b.load(t, "o").Version, "the commit was applied")
 
 				_, err = b.store.Commit(t.Context(), o, oneOfEach("e"))
-				require.ErrorIs(t, err, mongostore.ErrUnknownOutcome, "again, while the server is still away")
+				require.ErrorIs(t, err, mongostore.ErrUnknownOutcome, "repeated while the server is unavailable")
 
 				b.proxy.Refuse(false)
 				res, err := b.store.Commit(longDeadline(t), o, oneOfEach("e"))
-				require.NoError(t, err, "again, once it is back")
+				require.NoError(t, err, "repeated after the server is back")
 				require.EqualValues(t, version+1, res.Version)
 				in, err := b.direct.Inspect(t.Context(), "o")
 				require.NoError(t, err)
@@ -142,8 +142,8 @@ var outcomeUnknownTests = serverTests{
 		require.Equal(t, 1, b.load(t, "o").Total)
 	},
 
-	// Does the same to an Update, whose fn must not run again: it could apply its event twice.
-	"AnUpdateWhoseServerGoesAwayHasAnUnknownOutcome": func(t *testing.T, h *harness) {
+	// Update must not run fn again after an unknown outcome, because that could apply the event twice.
+	"UpdateReturnsErrUnknownOutcomeWhileServerIsUnavailable": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t, quick)
 		b.create(t, "o")
 		b.leaves("update", 0)
@@ -161,13 +161,13 @@ var outcomeUnknownTests = serverTests{
 		})
 		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 		require.Equal(t, 1, runs)
-		require.Equal(t, 1, b.load(t, "o").Total, "it has landed")
+		require.Equal(t, 1, b.load(t, "o").Total, "the commit was applied")
 	},
 
-	// Commits by a value that knows neither the numbers nor the event id that are stored. What
-	// is sent is mended while the outcome is open, lands, and its reply is lost as well:
-	// committed again, the result is that of what landed.
-	"TheResultOfATryThatWasMendedWhileItWasOpen": func(t *testing.T, h *harness) {
+	// The value knows neither the stored sequence numbers nor the stored event ID, so the store adjusts the
+	// write and resends it. That write is applied but its reply is lost. Repeating the commit returns the
+	// applied write's result.
+	"RepeatedCommitReturnsTheResultOfTheAdjustedWrite": func(t *testing.T, h *harness) {
 		for name, block := range map[string]int{"numbers one by one": 0, "numbers in blocks": 10} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -202,27 +202,25 @@ var outcomeUnknownTests = serverTests{
 				require.Len(t, in.Outbox, 2)
 				require.Equal(t, []int64{in.Outbox[1].Seq}, res.OutboxSeqs)
 				require.Greater(t, in.Outbox[1].Seq, in.Outbox[0].Seq)
-				require.True(t, res.Deduplicated, "the event id was there before")
+				require.True(t, res.Deduplicated, "the event ID was already recorded")
 			})
 		}
 	},
 
-	// Creates a child, whose outcome stays open, and then the same child with other contents.
-	"CreateChildAfterAnOpenTryWithOtherContents": func(t *testing.T, h *harness) {
+	"CreateChildWithDifferentContentsIsDeduplicated": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t, quick)
 		child := newOrder("c")
 		child.ParentID = "p"
 		b.unknown(t, child, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
-		child.Total = 5 // a time stamp, say
+		child.Total = 5 // for example, a timestamp
 		res, err := b.store.CreateChild(longDeadline(t), mongostore.SpawnEntry{ParentID: "p", ChildID: "c"}, child, mongostore.Changes{})
-		require.NoError(t, err, "the child of this parent is there")
+		require.NoError(t, err, "this parent's child already exists")
 		require.True(t, res.Deduplicated)
-		require.Zero(t, b.load(t, "c").Total, "as the first try made it")
+		require.Zero(t, b.load(t, "c").Total, "the child keeps the contents of the first attempt")
 	},
 
-	// Commits again with timers and acks in another order, as an engine does that fills them
-	// from maps: their order is none of the contents.
-	"TimersAndAcksInAnotherOrderAreTheSameContents": func(t *testing.T, h *harness) {
+	// An engine that fills timers and acks from maps repeats them in a different order.
+	"OrderOfTimersAndAcksIsIgnored": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t, quick)
 		o := b.create(t, "o", arms(arm("a", 5), arm("b", 5)))
 		contents := func() mongostore.Changes {
@@ -246,8 +244,7 @@ var outcomeUnknownTests = serverTests{
 		require.Len(t, b.inspect(t, "o").Timers, 2)
 	},
 
-	// Commits again with a timer of another path.
-	"OtherTimersAfterAnUnknownOutcomeAreOtherContents": func(t *testing.T, h *harness) {
+	"DifferentTimersMakeADifferentCommit": func(t *testing.T, h *harness) {
 		b := h.bundle(t).behind(t, quick)
 		o := newOrder("o")
 		b.unknown(t, o, arms(arm("x", 5)), mongotest.Pass, mongotest.Cut)
@@ -257,10 +254,10 @@ var outcomeUnknownTests = serverTests{
 		require.True(t, conflict.Own)
 	},
 
-	// Commits again by a value that does not know all that stands in the document. What is sent
-	// has the same bytes each time: else the caller would be told of a conflict with itself.
-	"WhatIsKeptIsTheSameAfterAnUnknownOutcome": func(t *testing.T, h *harness) {
-		for name, reply := range map[string]mongotest.Action{"landed": mongotest.Cut, "lost": mongotest.Pass} {
+	// The value's type lacks a stored field. The merged snapshot must have the same bytes each time, or the
+	// repeated commit would conflict with itself.
+	"MergedSnapshotIsIdenticalWhenRepeated": func(t *testing.T, h *harness) {
+		for name, reply := range map[string]mongotest.Action{"applied": mongotest.Cut, "lost": mongotest.Pass} {
 			for _, from := range []string{"loaded", "elsewhere"} {
 				t.Run(name+" "+from, func(t *testing.T) {
 					t.Parallel()
@@ -283,7 +280,7 @@ var outcomeUnknownTests = serverTests{
 						_, err := b.store.Commit(longDeadline(t), o, mongostore.Changes{})
 						require.NoError(t, err)
 						_, err = b.store.Commit(longDeadline(t), &copied, mongostore.Changes{})
-						require.NoError(t, err, "the same once more")
+						require.NoError(t, err, "the same commit, repeated")
 						require.NoError(t, b.direct.Load(t.Context(), "o", newer))
 						require.Equal(t, version, newer.Version)
 						require.Equal(t, []int{int(version) - 1, 7}, []int{newer.Total, newer.Limit})
@@ -293,10 +290,9 @@ var outcomeUnknownTests = serverTests{
 		}
 	},
 
-	// Loses the reply to an Update, with eight commits on top of it. Neither the document's
-	// memory of commits nor that of events tells then whether ours has landed: to run fn again
-	// could apply it twice.
-	"AnUpdateWhoseEventMayBeForgottenDoesNotRunAgain": func(t *testing.T, h *harness) {
+	// The reply to an Update is lost and eight commits follow. Neither the commit IDs nor the processed event
+	// IDs then show whether it was applied, so running fn again could apply it twice.
+	"UpdateDoesNotRerunIfItsEventIDMayBeEvicted": func(t *testing.T, h *harness) {
 		forgetful := func(c *mongostore.Config) { c.ProcessedMax = 1 }
 		b := h.bundle(t).behind(t, forgetful)
 		other := b.with(t, forgetful)

@@ -12,13 +12,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exercisePaths: any path names its own timer and comes back as it was given.
+// exercisePaths tests that distinct timer paths never collide and are returned unchanged.
 func exercisePaths(t *testing.T, h *harness) {
 	run(t, h.bundle, pathTests)
 }
 
 const (
-	lookAlike = "\uFF0E" // what a dot becomes in a field name
+	lookAlike = "\uFF0E" // replaces a dot in a stored field name
 	escape    = "\uFF3C"
 )
 
@@ -30,7 +30,7 @@ var oddPaths = []string{
 	"ü", "u\u0308", "日本", "\U0001F600", "\uFFFD", "\u200b", "\u007f", "\x01", "null", "'\"`", strings.Repeat("long.", 200),
 }
 
-// armAll arms each path for its place in the list.
+// armAll arms a timer for each path, at second 1000 plus its index.
 func armAll(paths []string) (ops []mongostore.TimerOp) {
 	for i, path := range paths {
 		ops = append(ops, arm(path, float64(1000+i)))
@@ -38,7 +38,7 @@ func armAll(paths []string) (ops []mongostore.TimerOp) {
 	return ops
 }
 
-// requirePaths checks that the armed timers are these, each for its place.
+// requirePaths checks that the armed timers are exactly those of armAll(paths).
 func (b *bundle) requirePaths(t *testing.T, paths []string) []mongostore.Timer {
 	t.Helper()
 	timers := b.due(t, 1e6, len(paths)+10)
@@ -51,7 +51,7 @@ func (b *bundle) requirePaths(t *testing.T, paths []string) []mongostore.Timer {
 }
 
 var pathTests = tests{
-	"BH-08_LookAlikesLiveApartAndComeBackAsGiven": func(t *testing.T, b *bundle) {
+	"LookAlikesAreDistinctAndRoundTrip": func(t *testing.T, b *bundle) {
 		typed := "Fork" + lookAlike + "A"
 		o := b.create(t, "o-1", arms(arm("Fork.A", 100.5), arm(typed, 200.5)))
 		require.Equal(t, []string{"o-1:Fork.A@100.5", "o-1:" + typed + "@200.5"}, names(b.due(t, 300, 0)))
@@ -68,7 +68,7 @@ var pathTests = tests{
 		require.Less(t, len(b.doc(t, "o-1")), size+300, "only the commit slots may have been added")
 	},
 
-	"BH-08_OddPathsAllLiveTogether": func(t *testing.T, b *bundle) {
+	"OddPathsDoNotCollide": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", arms(armAll(oddPaths)...))
 		for _, tm := range b.requirePaths(t, oddPaths) {
 			require.NoError(t, b.store.DeleteTimer(t.Context(), tm))
@@ -76,7 +76,7 @@ var pathTests = tests{
 		require.Empty(t, timersOf(t, b.doc(t, "o-1")))
 	},
 
-	"BH-08_OddPathsAreArmedAgainAndCancelledByLaterCommits": func(t *testing.T, b *bundle) {
+	"OddPathsCanBeRearmedAndCancelled": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		var before []mongostore.TimerOp
 		for _, path := range oddPaths {
@@ -91,7 +91,7 @@ var pathTests = tests{
 		}
 	},
 
-	"BH-08_OddPathsAreAckedAndArmedBesideNewEntries": func(t *testing.T, b *bundle) {
+	"OddPathsWorkInPipelineUpdates": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", mongostore.Changes{Emits: []mongostore.Emit{{Event: 1}}})
 		pipeline := func(ch mongostore.Changes) { // acking and emitting makes the update a pipeline
 			entries, err := b.store.PendingOutbox(t.Context(), 0)
@@ -116,7 +116,7 @@ var pathTests = tests{
 		b.requirePaths(t, nil)
 	},
 
-	"BH-08_RandomPathsComeBackAsGiven": func(t *testing.T, b *bundle) {
+	"RandomPathsRoundTrip": func(t *testing.T, b *bundle) {
 		rnd := rand.New(rand.NewPCG(seed(t), 0))
 		alphabet := []string{".", lookAlike, escape, "%2E", "%", `\`, "~", "$", "a", "d", "e", "s", "z", "[", "]"}
 		for round := range 5 {
@@ -140,7 +140,7 @@ var pathTests = tests{
 		}
 	},
 
-	"BH-08_KeysOfHarelMeanWhatHarelMeans": func(t *testing.T, b *bundle) {
+	"HarelKeysDecodeAsInHarel": func(t *testing.T, b *bundle) {
 		keys := map[string]string{ // as harel writes them: only the dot is replaced
 			"Fork" + lookAlike + "A": "Fork.A", "$x": "$x", "a" + lookAlike + lookAlike + "b": "a..b", "@ttl": "@ttl", escape + "q": escape + "q", "plain": "plain",
 		}
@@ -173,12 +173,12 @@ var pathTests = tests{
 		b.commit(t, b.load(t, "armed"), arms(again...))
 		require.Empty(t, timersOf(t, b.doc(t, "deleted")))
 		require.Empty(t, timersOf(t, b.doc(t, "cancelled")))
-		require.Len(t, timersOf(t, b.doc(t, "armed")), len(keys), "one timer a path")
+		require.Len(t, timersOf(t, b.doc(t, "armed")), len(keys), "one timer per path")
 		require.Empty(t, b.due(t, 200, 0))
 		require.Len(t, b.due(t, 300, 0), len(keys))
 	},
 
-	"ThatHoldNULOrAreNotUTF8AreRefused": func(t *testing.T, b *bundle) {
+	"WithNULOrInvalidUTF8AreRejected": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		for _, path := range []string{"a\x00b", "\x00", "a\xff", "\xed\xa0\x80"} {
 			for _, op := range []mongostore.TimerOp{arm(path, 5), {Path: path, Cancel: true}} {

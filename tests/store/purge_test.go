@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exercisePurge: what is finished and owes nothing goes; and the counts of the rest.
+// exercisePurge tests the deletion of finished executions that have no pending entries.
 func exercisePurge(t *testing.T, h *harness) {
 	run(t, h.withIndexes, purgeTests)
 }
@@ -37,16 +37,16 @@ func (b *bundle) failedChild(t *testing.T, id, parent string) {
 }
 
 var purgeTests = tests{
-	"TakesWhatFinishedBeforeAndOwesNothing": func(t *testing.T, b *bundle) {
+	"DeletesFinishedExecutionsWithoutPendingEntries": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("old-", 25) {
 			b.finished(t, id, mongostore.Changes{})
 		}
-		b.finished(t, "owes-event", emit("x"))
-		b.finished(t, "owes-spawn", mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}})
-		b.finished(t, "owes-timer", arms(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now().Add(time.Hour)}))
-		b.finished(t, "owes-dead", emit("x"))
+		b.finished(t, "pending-event", emit("x"))
+		b.finished(t, "pending-spawn", mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}})
+		b.finished(t, "pending-timer", arms(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now().Add(time.Hour)}))
+		b.finished(t, "pending-dead", emit("x"))
 		for _, e := range b.outbox(t, 0) {
-			if e.ExecutionID == "owes-dead" {
+			if e.ExecutionID == "pending-dead" {
 				require.NoError(t, b.store.Bury(t.Context(), e, nil))
 			}
 		}
@@ -57,19 +57,19 @@ var purgeTests = tests{
 		b.finished(t, "at-the-limit", mongostore.Changes{})
 		b.clock.Advance(time.Second)
 		require.EqualValues(t, 25, b.purge(t, limit, 4))
-		require.Equal(t, []string{"at-the-limit", "owes-dead", "owes-event", "owes-spawn", "owes-timer", "running"}, b.list(t, mongostore.ListOptions{}))
+		require.Equal(t, []string{"at-the-limit", "pending-dead", "pending-event", "pending-spawn", "pending-timer", "running"}, b.list(t, mongostore.ListOptions{}))
 		require.Zero(t, b.counter(t, "trace:old-003"))
 		require.Zero(t, b.purge(t, limit, 0))
 
 		leases := b.claim(t, 0)
-		require.Zero(t, b.purge(t, limit, 1), "held")
+		require.Zero(t, b.purge(t, limit, 1), "leased executions are kept")
 		for _, l := range leases {
 			require.NoError(t, b.store.Complete(t.Context(), l))
 		}
 		require.EqualValues(t, 2, b.purge(t, limit, 1))
 	},
 
-	"TakesStepsThatNoCommitHasFollowed": func(t *testing.T, b *bundle) {
+	"DeletesTraceOnlyDocuments": func(t *testing.T, b *bundle) {
 		b.finished(t, "purged", mongostore.Changes{})
 		require.EqualValues(t, 1, b.purge(t, b.clock.Advance(time.Second), 0))
 		for _, id := range []string{"purged", "never made", "traced again", "committed", "committed by harel", "by an older version"} {
@@ -83,13 +83,13 @@ var purgeTests = tests{
 		require.EqualValues(t, 2, b.purge(t, limit, 0))
 		require.Equal(t, 4, b.count(t))
 
-		require.EqualValues(t, 2, b.adopt(t), "harel's, and the one without a time")
+		require.EqualValues(t, 2, b.adopt(t), "the harel document and the one without finished_at")
 		require.Zero(t, b.adopt(t))
 		require.EqualValues(t, 2, b.purge(t, b.clock.Advance(time.Second), 0))
 		require.Equal(t, []string{"committed", "committed by harel"}, b.list(t, mongostore.ListOptions{}))
 	},
 
-	"LeavesAChildThatItsParentMayStillAskFor": func(t *testing.T, b *bundle) {
+	"KeepsAChildWhoseSpawnIsNotAcked": func(t *testing.T, b *bundle) {
 		e := b.spawned(t, "p-1", "p-1/c1")
 		other := b.spawned(t, "p-2", "p-2/c1")
 		for _, e := range []mongostore.SpawnEntry{e, other} {
@@ -105,9 +105,9 @@ var purgeTests = tests{
 			require.Equal(t, n, b.purge(t, limit, 1))
 			res, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
 			require.NoError(t, err)
-			require.True(t, res.Deduplicated, "created again")
+			require.True(t, res.Deduplicated, "the child was created again")
 		}
-		stays(1) // the one that nobody asks for any more
+		stays(1) // deletes only the child whose spawn is acked
 		require.NoError(t, b.store.Bury(t.Context(), e, nil))
 		stays(0)
 		_, err := b.store.Requeue(t.Context(), e)
@@ -150,10 +150,10 @@ var purgeTests = tests{
 		require.EqualValues(t, 3, b.purge(t, b.clock.Now(), 0), "by default they are deleted")
 	},
 
-	"RefusesWhatWouldMeanEverything": func(t *testing.T, b *bundle) {
+	"RejectsInvalidOptions": func(t *testing.T, b *bundle) {
 		_, err := b.store.Purge(t.Context(), mongostore.PurgeOptions{})
 		requireInvalid(t, err, "PurgeOptions.FinishedBefore")
-		milliseconds := b.clock.Now().UnixMilli() // given for seconds
+		milliseconds := b.clock.Now().UnixMilli() // mistakenly passed as seconds
 		for _, before := range []time.Time{time.Unix(milliseconds, 0), time.Unix(1<<60, 0), time.Unix(math.MaxInt64, 0), time.Unix(math.MinInt64, 0)} {
 			_, err = b.store.Purge(t.Context(), mongostore.PurgeOptions{FinishedBefore: before})
 			requireInvalid(t, err, "PurgeOptions.FinishedBefore")

@@ -39,7 +39,7 @@ func ackAndArmAgain(tm mongostore.Timer) mongostore.Changes {
 	return ch
 }
 
-// countFirings drains one due timer, whose first firing calls first.
+// countFirings drains one due timer and returns how often it fired. The first firing calls first.
 func (b *bundle) countFirings(t *testing.T, first func(context.Context, mongostore.Timer) error) (firings int) {
 	t.Helper()
 	b.create(t, "o", arms(mongostore.TimerOp{Path: "Poll.$1", FireAt: b.clock.Now()}))
@@ -78,7 +78,7 @@ var rearmTests = tests{
 		}))
 	},
 
-	"IsNoLostLeaseIfTheReplyToCompleteIsLost": func(t *testing.T, b *bundle) {
+	"KeepsTheLeaseIfTheReplyToCompleteIsLost": func(t *testing.T, b *bundle) {
 		b.create(t, "o", entryKinds["Timer"](b))
 		l := b.claimOnly(t)
 		require.NoError(t, b.apply(t.Context(), "o", ackAndArmAgain(l.Timers[0])))
@@ -106,7 +106,7 @@ var rearmTests = tests{
 		}))
 	},
 
-	"IsNotBuriedForItsPredecessor": func(t *testing.T, b *bundle) {
+	"IsNotDeadLetteredForItsPredecessor": func(t *testing.T, b *bundle) {
 		require.Equal(t, 2, b.countFirings(t, func(ctx context.Context, tm mongostore.Timer) error {
 			return errors.Join(b.apply(ctx, "o", ackAndArmAgain(tm)), mongostore.Permanent(errors.New("after the commit")))
 		}))

@@ -16,12 +16,12 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseRelay: the relay delivers in order, at least once, and lives.
+// exerciseRelay tests ordered, at-least-once delivery, and how a relay starts and stops.
 func exerciseRelay(t *testing.T, h *harness) {
 	run(t, h.withIndexes, relayTests)
 }
 
-// deliveries is what handlers were called with.
+// deliveries records handler calls and relay events. If fail is set, the handlers return its result.
 type deliveries struct {
 	mu     sync.Mutex
 	ids    []string
@@ -60,7 +60,7 @@ func (d *deliveries) list() []string {
 	return slices.Clone(d.ids)
 }
 
-// what counts the events of a kind.
+// countEvents returns the number of relay events of a kind.
 func (d *deliveries) what(kind string) (n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -148,7 +148,7 @@ var relayTests = tests{
 		require.NoError(t, <-ended)
 	},
 
-	"RunPollsForWhatOthersCommit": func(t *testing.T, b *bundle) {
+	"RunPollsForCommitsOfOtherProcesses": func(t *testing.T, b *bundle) {
 		delivered := make(chan string, 100)
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error { delivered <- e.EntryID(); return nil }}
 		r := b.relay(t, &got, mongostore.RelayConfig{PollEvery: 10 * time.Millisecond})
@@ -159,13 +159,13 @@ var relayTests = tests{
 		_, err := other.Commit(t.Context(), newOrder("o-1"), emit("1"))
 		require.NoError(t, err)
 		require.Equal(t, "outbox:o-1:1", <-delivered)
-		require.ErrorIs(t, r.Run(t.Context()), mongostore.ErrInvalid, "it runs already")
+		require.ErrorIs(t, r.Run(t.Context()), mongostore.ErrInvalid, "the relay is already running")
 		stop()
 		require.NoError(t, <-ended)
-		require.Zero(t, drain(t, r), "and may run again")
+		require.Zero(t, drain(t, r), "a stopped relay can run again")
 	},
 
-	"StopReleasesWhatWasNotBegunAndWaitsForTheRest": func(t *testing.T, b *bundle) {
+	"StopReleasesUnstartedLeasesAndWaitsForHandlers": func(t *testing.T, b *bundle) {
 		begun, goOn := make(chan bool, 100), make(chan bool)
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error { begun <- true; <-goOn; return nil }}
 		for _, id := range numbered("o-", 6) {
@@ -189,11 +189,11 @@ var relayTests = tests{
 		require.EqualValues(t, 4, st.Due)
 		require.Zero(t, st.Leased)
 		for _, l := range b.claim(t, 0) {
-			require.Equal(t, 1, l.Attempt, "as if never claimed")
+			require.Equal(t, 1, l.Attempt, "a release counts no attempt")
 		}
 	},
 
-	"StopCutsShortWhoGoesOnForTooLong": func(t *testing.T, b *bundle) {
+	"StopCancelsHandlersAfterStopTimeout": func(t *testing.T, b *bundle) {
 		begun := make(chan bool, 1)
 		var cause error
 		b.create(t, "o-1", emit("1"))
@@ -213,10 +213,10 @@ var relayTests = tests{
 		stop()
 		require.NoError(t, <-ended)
 		require.ErrorContains(t, cause, "stops")
-		require.Equal(t, 1, b.claimOnly(t).Attempt, "released")
+		require.Equal(t, 1, b.claimOnly(t).Attempt, "the lease was released")
 	},
 
-	"TheHeartbeatKeepsALeaseThatTakesLong": func(t *testing.T, b *bundle) {
+	"HeartbeatExtendsTheLeaseOfASlowHandler": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("1"))
 		begun, goOn := make(chan bool, 1), make(chan bool)
 		h := (&deliveries{}).handlers()
@@ -235,7 +235,7 @@ var relayTests = tests{
 		require.Equal(t, 1, <-done)
 	},
 
-	"RefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {
+	"RejectsInvalidConfig": func(t *testing.T, b *bundle) {
 		h := (&deliveries{}).handlers()
 		for field, cfg := range map[string]mongostore.RelayConfig{
 			"RelayConfig.Workers": {Workers: -1}, "RelayConfig.Batch": {Batch: -1}, "RelayConfig.LeaseFor": {LeaseFor: -1},
@@ -268,7 +268,7 @@ var relayTests = tests{
 		require.NoError(t, err)
 	},
 
-	"DrainTellsWhyItEnds": func(t *testing.T, b *bundle) {
+	"DrainReturnsTheErrorThatEndedIt": func(t *testing.T, b *bundle) {
 		begun, goOn := make(chan bool, 1), make(chan bool)
 		got := deliveries{fail: func(mongostore.Entry, int) error { begun <- true; <-goOn; return nil }}
 		b.create(t, "o-1", emit("x"))
@@ -294,7 +294,7 @@ var relayTests = tests{
 		require.ErrorIs(t, err, mongo.ErrClientDisconnected)
 	},
 
-	"CommitsOfItsOwnProcessDoNotKeepOthersWaiting": func(t *testing.T, b *bundle) {
+	"LocalCommitsDoNotStarveOtherProcesses": func(t *testing.T, b *bundle) {
 		got := make(chan string, 10_000)
 		d := deliveries{fail: func(e mongostore.Entry, _ int) error { got <- e.EntryID(); return nil }}
 		stop := running(t, b.relay(t, &d, mongostore.RelayConfig{}))
@@ -340,11 +340,11 @@ var relayTests = tests{
 		cancel()
 		require.NoError(t, <-ended)
 		require.Less(t, len(d.list()), 100)
-		require.NoError(t, r.Run(ctx), "one that has ended already")
+		require.NoError(t, r.Run(ctx), "the context is already cancelled")
 		require.Less(t, len(d.list()), 100)
 	},
 
-	"ACommitWhileItsExecutionIsHeldIsNotForgotten": func(t *testing.T, b *bundle) {
+	"CommitToALeasedExecutionIsDeliveredWithoutAPoll": func(t *testing.T, b *bundle) {
 		begun, goOn, second := make(chan bool, 1), make(chan bool), make(chan bool, 1)
 		d := deliveries{fail: func(e mongostore.Entry, _ int) error {
 			if e.(mongostore.OutboxEntry).Seq > 1 {
@@ -364,11 +364,11 @@ var relayTests = tests{
 		select {
 		case <-second:
 		case <-time.After(time.Minute):
-			require.Fail(t, "forgotten")
+			require.Fail(t, "the second event was never delivered")
 		}
 	},
 
-	"ARefusedRunTakesNothingFromTheOneThatRuns": func(t *testing.T, b *bundle) {
+	"RejectedSecondRunDoesNotAffectTheFirst": func(t *testing.T, b *bundle) {
 		got := make(chan bool, 10)
 		d := deliveries{fail: func(mongostore.Entry, int) error { got <- true; return nil }}
 		r := b.relay(t, &d, mongostore.RelayConfig{PollEvery: time.Hour})
@@ -416,7 +416,7 @@ func (b *bundle) requireRenewed(t *testing.T, id string) {
 	require.Empty(t, b.claim(t, 1))
 }
 
-// running starts a relay and gives what ends it.
+// runInBackground runs r in a goroutine. stop cancels Run and waits for it to return.
 func running(t *testing.T, r *mongostore.Relay) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -428,7 +428,7 @@ func running(t *testing.T, r *mongostore.Relay) (stop func()) {
 		case err := <-ended:
 			require.NoError(t, err)
 		case <-time.After(time.Minute):
-			require.Fail(t, "Run does not end")
+			require.Fail(t, "Run did not return")
 		}
 	}
 }

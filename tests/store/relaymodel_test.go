@@ -15,9 +15,9 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// testRelayModel drains random work. Between the drains and inside the handlers, operators bury,
-// requeue, discard and delete, timers are armed again, and the counters are restored. No process
-// dies, so every entry must succeed exactly once, unless an operator has removed it.
+// testRelayModel drains random work. Between drains and inside handlers, operators dead-letter, requeue,
+// discard and delete, timers are rearmed, and the counters are restored. No process crashes, so every entry
+// must succeed exactly once unless an operator has removed it.
 func testRelayModel(t *testing.T, b *bundle) {
 	m := &relayModel{bundle: b, t: t, rnd: rand.New(rand.NewPCG(seed(t), 2)), ledger: map[string]*account{}, did: map[string]int{}}
 	var proxy *mongotest.Proxy
@@ -54,10 +54,10 @@ type relayModel struct {
 	relayStore *mongostore.Store
 	ledger     map[string]*account // by payload, child ID or timer path
 	did        map[string]int
-	quiet      bool // handlers only succeed
+	quiet      bool // if set, handlers always succeed
 }
 
-// account counts what became of one entry, or of all timers of one path.
+// account counts the outcomes of one entry, or of all timers of one path.
 type account struct {
 	execution                     string
 	committed, succeeded, removed int
@@ -78,7 +78,7 @@ func (m *relayModel) accountOf(e mongostore.Entry) *account {
 	return m.ledger[name]
 }
 
-// commit adds an entry, mostly an event.
+// commit adds a random entry to an execution, usually an event.
 func (m *relayModel) commit(id string) {
 	name := fmt.Sprint("entry.", len(m.ledger))
 	m.ledger[name] = &account{execution: id, committed: 1}
@@ -97,7 +97,7 @@ func (m *relayModel) commit(id string) {
 	assertNoError(m.t, err)
 }
 
-// handle succeeds with or without a commit, or fails, after others may have interfered.
+// handle may interfere with the execution, and then randomly succeeds or fails, with or without a commit.
 func (m *relayModel) handle(ctx context.Context, e mongostore.Entry) error {
 	if !m.quiet && m.rnd.IntN(2) == 0 {
 		m.interfere(ownerOf(e))
@@ -135,7 +135,7 @@ func (m *relayModel) consume(ctx context.Context, e mongostore.Entry) error {
 	return err
 }
 
-// interfere does something to an execution from outside the relay.
+// interfere applies a random operator action to an execution.
 func (m *relayModel) interfere(id string) {
 	in, err := m.store.Inspect(m.t.Context(), id)
 	if errors.Is(err, mongostore.ErrNotFound) || !assertNoError(m.t, err) {

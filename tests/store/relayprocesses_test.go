@@ -23,7 +23,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseRelayProcesses: relays in processes of their own, which are killed.
+// exerciseRelayProcesses tests relays that run in child processes and are killed.
 func exerciseRelayProcesses(t *testing.T, h *harness) {
 	run(t, h.withOwnIndexes, relayProcessTests)
 }
@@ -32,31 +32,31 @@ const (
 	relayProcesses = 8
 	relayLease     = 2 * time.Second
 	entriesEach    = 20
-	diedOfIt       = 3 // the exit code
+	diedOfIt       = 3
 
-	envRelayURI      = "MONGOSTORE_TEST_RELAY_URI" // set: this process is a relay, not a test
+	envRelayURI      = "MONGOSTORE_TEST_RELAY_URI" // if set, this process runs a relay instead of the tests
 	envRelayDatabase = "MONGOSTORE_TEST_RELAY_DATABASE"
 	envRelaySkew     = "MONGOSTORE_TEST_RELAY_SKEW"
-	envRelayDeadly   = "MONGOSTORE_TEST_RELAY_DEADLY" // the execution whose events end the process
+	envRelayDeadly   = "MONGOSTORE_TEST_RELAY_DEADLY" // ID of the execution whose events crash the process
 )
 
-// ledger is an execution that keeps what was applied to it.
+// ledger is an execution that records the sequence numbers of the events applied to it.
 type ledger struct {
 	mongostore.Header
 	Applied []int64 `json:"applied"`
 }
 
-// delivery is one run of a handler, as its process wrote it down.
+// delivery is the record of one handler call, written by the relay process.
 type delivery struct {
 	ID        bson.ObjectID `bson:"_id"`
 	Execution string        `bson:"execution"`
 	Seq       int64         `bson:"seq"`
 	PID       int           `bson:"pid"`
-	Start     int64         `bson:"start"` // nanoseconds, by the clock of the machine
-	End       int64         `bson:"end"`   // 0: the process died first
+	Start     int64         `bson:"start"` // Unix nanoseconds, without skew
+	End       int64         `bson:"end"`   // 0 if the process was killed first
 }
 
-// skewedClock is a clock that differs.
+// skewedClock is the system clock plus a fixed offset.
 type skewedClock struct{ by time.Duration }
 
 func (c skewedClock) Now() time.Time { return time.Now().Add(c.by) }
@@ -73,8 +73,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// relayProcess is the life of a child: a relay whose handler applies each event to its
-// own execution and consumes it in the same commit.
+// relayProcess is the main function of a child process. It runs a relay whose handler calls deliver.
 func relayProcess() error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
@@ -115,10 +114,10 @@ func relayProcess() error {
 	return relay.Run(ctx)
 }
 
-// deliver applies an event, and writes down when it began and when it ended.
+// deliver applies an event and records the start and end times in log.
 func deliver(ctx context.Context, store *mongostore.Store, log *mongo.Collection, e mongostore.OutboxEntry) error {
 	run := delivery{ID: bson.NewObjectID(), Execution: e.ExecutionID, Seq: e.Seq, PID: os.Getpid(), Start: time.Now().UnixNano()}
-	if _, err := log.InsertOne(context.WithoutCancel(ctx), run); err != nil { // cut off, it would stand there without an end
+	if _, err := log.InsertOne(context.WithoutCancel(ctx), run); err != nil { // a cancelled insert could leave a record without an end time
 		return err
 	}
 	err := applyOnce(ctx, store, e)
@@ -137,16 +136,16 @@ func applyOnce(ctx context.Context, store *mongostore.Store, e mongostore.Outbox
 	return err
 }
 
-// relayFleet are the processes, one of which is killed from time to time.
+// relayFleet manages the relay processes of a test.
 type relayFleet struct {
 	uri, database string
 	rnd           *rand.Rand
 	slots         [relayProcesses]*exec.Cmd
-	died          map[int]int64 // when by pid
+	died          map[int]int64 // exit time in Unix nanoseconds, by PID
 }
 
 func (f *relayFleet) start(slot int) error {
-	skew := time.Duration(f.rnd.Int64N(int64(relayLease/4))) - relayLease/8 // two differ by a quarter of the lease at most
+	skew := time.Duration(f.rnd.Int64N(int64(relayLease/4))) - relayLease/8 // any two clocks differ by at most a quarter of the lease
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), envRelayURI+"="+f.uri, envRelayDatabase+"="+f.database, envRelaySkew+"="+skew.String())
 	cmd.Stderr = os.Stderr
@@ -162,10 +161,10 @@ func (f *relayFleet) kill(slot int, sig syscall.Signal) {
 }
 
 var relayProcessTests = tests{
-	// Eight relay processes with clocks apart drain what a store owes while they are killed.
-	// MONGOSTORE_TEST_EXECUTIONS is how many executions, MONGOSTORE_TEST_SEED replays the kills
-	// and clocks of a run.
-	"ThatAreKilledLoseNothing": func(t *testing.T, b *bundle) {
+	// Eight relay processes with skewed clocks drain a store while they are killed at random.
+	// MONGOSTORE_TEST_EXECUTIONS sets the number of executions; MONGOSTORE_TEST_SEED replays a run's kills
+	// and skews.
+	"LoseNothingWhenKilled": func(t *testing.T, b *bundle) {
 		executions := setting(t, "MONGOSTORE_TEST_EXECUTIONS", mongotest.Scale(80, 16))
 		kills := max(8, executions/20)
 		store := b.with(t, func(c *mongostore.Config) { c.Clock, c.SeqBlock = nil, 1000 })
@@ -206,8 +205,8 @@ var relayProcessTests = tests{
 		b.checkDeliveries(t, f.died, executions)
 	},
 
-	// One event ends its process at once, each time. The others were claimed with it, and are innocent.
-	"ThatDieOfOneExecutionBuryNoOther": func(t *testing.T, b *bundle) {
+	// One event always crashes its process. The events claimed in the same batch must not be dead-lettered.
+	"DeadLetterOnlyThePoisonMessage": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "waits for the leases of crashed processes")
 		store := b.with(t, func(c *mongostore.Config) { c.Clock = nil })
 		for _, id := range numbered("x-", 10) {
@@ -223,7 +222,7 @@ var relayProcessTests = tests{
 			cmd.Stderr = os.Stderr
 			require.NoError(t, cmd.Start())
 			ended := make(chan bool)
-			go func() { _ = cmd.Wait(); close(ended) }() // its exit code tells
+			go func() { _ = cmd.Wait(); close(ended) }() // the exit code is checked below
 			for running := true; running; {
 				select {
 				case <-ended:
@@ -244,8 +243,8 @@ var relayProcessTests = tests{
 	},
 }
 
-// checkDeliveries checks that every entry was delivered, in order by first delivery, no
-// two at once on one execution, and each effect once.
+// checkDeliveries checks that every entry was delivered, that first deliveries were in order, that handlers
+// of one execution never overlapped, and that each effect was applied once.
 func (b *bundle) checkDeliveries(t *testing.T, died map[int]int64, executions int) {
 	cursor, err := b.db.Collection("deliveries").Find(t.Context(), bson.D{})
 	require.NoError(t, err)
@@ -275,11 +274,11 @@ func (b *bundle) checkDeliveries(t *testing.T, died map[int]int64, executions in
 			last = d
 		}
 		require.Len(t, first, entriesEach, "every entry of %s is delivered", id)
-		require.IsIncreasing(t, first, "in order of first delivery, of %s", id)
+		require.IsIncreasing(t, first, "first deliveries of %s are in order", id)
 		var o ledger
 		require.NoError(t, b.store.Load(t.Context(), id, &o))
-		require.Equal(t, first, o.Applied, "each effect on %s once", id)
+		require.Equal(t, first, o.Applied, "each effect on %s is applied once", id)
 		require.Empty(t, b.inspect(t, id).Outbox)
 	}
-	t.Logf("%d deliveries of %d entries, %d of them again, %d processes", len(all), executions*entriesEach, again, len(died))
+	t.Logf("%d deliveries of %d entries, %d redeliveries, %d processes", len(all), executions*entriesEach, again, len(died))
 }

@@ -174,7 +174,7 @@ func (s *slowdown) prefetched() (ids []string) {
 	return except(ids, s.owners())
 }
 
-// mortalStore is the store of a simulated process. After crash the server gets none of its commands.
+// crashableStore is the store of a simulated process. After crash, none of its commands reach the server.
 type mortalStore struct {
 	*mongostore.Store
 	crashed chan struct{}

@@ -19,7 +19,8 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// exerciseScheduling: a relay holds only what it will start soon, and shares its workers fairly.
+// exerciseScheduling tests that a relay leases only work that it will start soon, and shares its workers
+// fairly.
 func exerciseScheduling(t *testing.T, h *harness) {
 	run(t, h.withIndexes, schedulingTests)
 }
@@ -65,7 +66,7 @@ var schedulingTests = tests{
 		other := b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(c *mongostore.Config) { c.Clock = lagging })
 		var idle callLog
 		startRelay(t, newRelay(t, other, mongostore.RelayConfig{PollEvery: time.Hour}, idle.accept))
-		require.Eventually(t, func() bool { return slices.Contains(sent.Names(), "getMore") }, mongotest.Timeout, 10*time.Millisecond, "it listens")
+		require.Eventually(t, func() bool { return slices.Contains(sent.Names(), "getMore") }, mongotest.Timeout, 10*time.Millisecond, "the idle relay listens for notifications")
 
 		slow := newSlowdown()
 		slow.beforeBlocking = func() { lagging.Advance(2 * time.Hour) }
@@ -84,11 +85,11 @@ var schedulingTests = tests{
 		require.Greater(t, b.largestClaim(t, 100, mongostore.RelayConfig{Workers: 8}), int64(16))
 	},
 
-	"ManyEventsDelayAnotherExecutionByOneTurn": func(t *testing.T, b *bundle) {
+	"ManyEventsDelayAnotherExecutionByOneLeaseScope": func(t *testing.T, b *bundle) {
 		requireFairTurns(t, b, emitN(20))
 	},
 
-	"ManyDueTimersDelayAnotherExecutionByOneTurn": func(t *testing.T, b *bundle) {
+	"ManyDueTimersDelayAnotherExecutionByOneLeaseScope": func(t *testing.T, b *bundle) {
 		var ch mongostore.Changes
 		for i, path := range numbered("t", 20) {
 			ch.Timers = append(ch.Timers, arm(path, float64(1+i)))
@@ -113,11 +114,11 @@ var schedulingTests = tests{
 				}
 				return err
 			}))
-			require.Equal(t, 3+backlog, fired, "it follows the events that were pending when it became due")
+			require.Equal(t, 3+backlog, fired, "the timer follows the events that were pending when it became due")
 		}
 	},
 
-	"ATimerLeftByATurnComesBeforeAnyNumberOfNewEvents": func(t *testing.T, b *bundle) {
+	"ADeferredTimerPrecedesNewEvents": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o", mongostore.Changes{Emits: emitN(1).Emits, Timers: []mongostore.TimerOp{arm("due", 1)}})
 		var calls callLog
 		drain(t, newRelay(t, b.store, mongostore.RelayConfig{}, func(ctx context.Context, e mongostore.Entry) (err error) {
@@ -131,7 +132,7 @@ var schedulingTests = tests{
 		require.IsType(t, mongostore.Timer{}, calls.all()[1])
 	},
 
-	"ACrashInATimerLeftByATurnDoesNotCountAgainstANewEvent": func(t *testing.T, b *bundle) {
+	"ACrashInADeferredTimerDoesNotCountAgainstANewEvent": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o", mongostore.Changes{Emits: emitN(1).Emits, Timers: []mongostore.TimerOp{arm("due", 1)}})
 		m, cfg := b.mortal(t), mongostore.RelayConfig{MaxAttempts: 1}
 		require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(ctx context.Context, e mongostore.Entry) (err error) {
@@ -147,7 +148,7 @@ var schedulingTests = tests{
 		require.Equal(t, 2, drain(t, b.relay(t, &deliveries{}, cfg)))
 	},
 
-	"ARetryThatCannotBeReadDoesNotEndADrain": func(t *testing.T, b *bundle) {
+	"AMalformedRetriedEntryDoesNotEndADrain": func(t *testing.T, b *bundle) {
 		b.create(t, "o", emitN(2))
 		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), 0, errors.New("down")))
 		b.set(t, "o", d("outbox.0.event", "{no JSON"))
@@ -237,7 +238,7 @@ func requireReleasedInPlace(t *testing.T, b *bundle, ch mongostore.Changes, cfg 
 	require.Equal(t, except(ids, slow.owners()), except(leasedIDs(leases), slow.owners()))
 }
 
-// largestClaim drains n executions, and returns the most that one claim asked for.
+// largestClaim drains n executions and returns the largest limit of any claim query.
 func (b *bundle) largestClaim(t *testing.T, n int, cfg mongostore.RelayConfig) (largest int64) {
 	t.Helper()
 	b.enqueue(t, emitN(1), numbered("o-", n)...)
@@ -251,7 +252,8 @@ func (b *bundle) largestClaim(t *testing.T, n int, cfg mongostore.RelayConfig) (
 	return largest
 }
 
-// requireFairTurns puts two executions with long backlogs before a third. Each call takes 200 ms.
+// requireFairScheduling checks that two executions with long backlogs do not starve a third. Each handler
+// call takes 200 ms.
 func requireFairTurns(t *testing.T, b *bundle, long mongostore.Changes) {
 	b.enqueue(t, long, "long-1", "long-2")
 	var inOrder []string
@@ -266,7 +268,7 @@ func requireFairTurns(t *testing.T, b *bundle, long mongostore.Changes) {
 		b.clock.Advance(200 * time.Millisecond)
 		return calls.accept(ctx, e)
 	}))
-	require.LessOrEqual(t, slices.Index(calls.owners(), "waiting"), 2*6, "calls before it")
+	require.LessOrEqual(t, slices.Index(calls.owners(), "waiting"), 2*6, "calls before the waiting execution")
 
 	got := slices.DeleteFunc(calls.all(), func(e mongostore.Entry) bool { return ownerOf(e) == "waiting" })
 	slices.SortStableFunc(got, func(x, y mongostore.Entry) int { return strings.Compare(ownerOf(x), ownerOf(y)) })

@@ -80,7 +80,7 @@ func TestConnectKeepsTheServersErrorWhenCtxEndsDuringAPing(t *testing.T) {
 	require.ErrorContains(t, err, imitate.OverQuota)
 }
 
-// The first sequence number is preceded by a read, which a user who may only write is not allowed.
+// Allocating the first sequence number starts with a read, for which a write-only user lacks the privilege.
 func TestAWriteOnlyUserOfAtlasCanCommit(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)

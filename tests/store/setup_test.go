@@ -16,12 +16,12 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseSetup: collections and indexes, whatever is there already.
+// exerciseSetup tests the creation of collections and indexes, including when some already exist.
 func exerciseSetup(t *testing.T, h *harness) {
 	run(t, h.bundle, setupTests)
 }
 
-// indexNames lists the indexes of the executions collection by their keys.
+// indexNames returns the key pattern of each index of the executions collection, by index name.
 func (b *bundle) indexNames(t *testing.T) map[string]string {
 	t.Helper()
 	cursor, err := b.executions.Indexes().List(t.Context())
@@ -41,11 +41,11 @@ func (b *bundle) index(t *testing.T, keys bson.D, opts *options.IndexOptionsBuil
 	require.NoError(t, err)
 }
 
-// ownIndexes is how many Setup makes, beside that of _id.
+// ownIndexes is the number of indexes that Setup creates, excluding _id.
 const ownIndexes = 12
 
 var setupTests = tests{
-	"MakesCollectionsAndIndexesAndThenChangesNothing": func(t *testing.T, b *bundle) {
+	"CreatesCollectionsAndIndexesIdempotently": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.store.Setup(t.Context()))
 		first := b.indexNames(t)
 		require.Len(t, first, ownIndexes+1)
@@ -78,7 +78,7 @@ var setupTests = tests{
 		require.Len(t, b.indexNames(t), ownIndexes+1)
 	},
 
-	"GivesALargeCollectionTheTimeThatItsIndexesTake": func(t *testing.T, b *bundle) {
+	"SetsNoTimeoutOnIndexBuilds": func(t *testing.T, b *bundle) {
 		var sent mongotest.Commands
 		store := b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(*mongostore.Config) {})
 		require.NoError(t, store.Setup(t.Context()))
@@ -86,7 +86,7 @@ var setupTests = tests{
 		require.Equal(t, []string{"createIndexes"}, sent.Unlimited())
 	},
 
-	"BH-14_TakesAnEquivalentIndexUnderAnotherName": func(t *testing.T, b *bundle) {
+	"AcceptsAnEquivalentIndexUnderAnotherName": func(t *testing.T, b *bundle) {
 		b.index(t, d("due_at", 1), options.Index().SetName("legacy_claim").SetPartialFilterExpression(d("due_at", d("$exists", true))))
 		b.index(t, d("status", int64(1), "_id", 1.0), options.Index().SetName("legacy_status"))
 		for range 2 {
@@ -99,7 +99,7 @@ var setupTests = tests{
 		}
 	},
 
-	// Processes of an earlier release may make them again as long as they run.
+	// Running processes of an earlier release may recreate the sparse indexes.
 	"ReplacesTheSparseIndexesOfEarlierReleases": func(t *testing.T, b *bundle) {
 		stable := options.Client().SetServerAPIOptions(options.ServerAPI(options.ServerAPIVersion1).SetStrict(true))
 		stores := []*mongostore.Store{b.store, b.on(t, b.server.Client(t, stable), func(*mongostore.Config) {})}
@@ -119,14 +119,14 @@ var setupTests = tests{
 		}
 	},
 
-	"BH-14_NamesADifferentIndexUnderItsName": func(t *testing.T, b *bundle) {
+	"RejectsADifferentIndexWithTheSameName": func(t *testing.T, b *bundle) {
 		for name, keys := range map[string]bson.D{"due_at_partial": d("due_at", 1, "_id", 1), "parent_id": d("parent_id", -1)} {
 			b.index(t, keys, options.Index().SetName(name))
 			b.requireRefused(t, "executions."+name)
 		}
 	},
 
-	"BH-14_NamesAnIndexThatCannotStandBesideItsOwn": func(t *testing.T, b *bundle) {
+	"RejectsAnIndexWithConflictingOptions": func(t *testing.T, b *bundle) {
 		alike := func() *options.IndexOptionsBuilder {
 			return options.Index().SetPartialFilterExpression(d("due_at", d("$exists", true)))
 		}
@@ -140,7 +140,7 @@ var setupTests = tests{
 		}
 	},
 
-	"BH-14_LeavesTheIndexesOfOthersAlone": func(t *testing.T, b *bundle) {
+	"KeepsUnrelatedIndexes": func(t *testing.T, b *bundle) {
 		b.index(t, d("team", 1), options.Index().SetName("team_idx").SetUnique(true).SetSparse(true))
 		b.index(t, d("due_at", 1), options.Index().SetName("due_soon").SetPartialFilterExpression(d("team", "blue")))
 		b.index(t, d("due_at", 1), options.Index().SetName("dense"))
@@ -157,7 +157,7 @@ var setupTests = tests{
 		}
 	},
 
-	"RefusesACollectionThatDoesNotCompareIDsByteByByte": func(t *testing.T, b *bundle) {
+	"RejectsACollectionWithACollation": func(t *testing.T, b *bundle) {
 		for _, name := range []string{"executions", "counters"} {
 			opts := options.CreateCollection().SetCollation(&options.Collation{Locale: "en", Strength: 2})
 			require.NoError(t, b.db.CreateCollection(t.Context(), name, opts))
@@ -167,8 +167,8 @@ var setupTests = tests{
 		require.NoError(t, b.store.Setup(t.Context()))
 	},
 
-	"WarnsOfAProcessThatDoesNotAgree": func(t *testing.T, b *bundle) {
-		b.byHand = true // a timer that is due for nobody
+	"WarnsOfAProcessWithDifferentSettings": func(t *testing.T, b *bundle) {
+		b.byHand = true // the timer is not reflected in due_at
 		var log lockedBuffer
 		said := func(what string) int {
 			t.Helper()
@@ -181,7 +181,7 @@ var setupTests = tests{
 		narrow := b.with(t, func(c *mongostore.Config) { logging(c); c.RelayKinds = mongostore.KindOutbox })
 		require.NoError(t, narrow.Setup(t.Context()))
 		require.NoError(t, narrow.Setup(t.Context()))
-		require.Empty(t, log.String(), "nobody else, and then itself")
+		require.Empty(t, log.String(), "no warning for the first Setup or for equal settings")
 
 		_, err := narrow.Commit(t.Context(), newOrder("o-1"), arms(arm("Wait", 1)))
 		require.NoError(t, err)
@@ -191,7 +191,7 @@ var setupTests = tests{
 		runs := func(id string) {
 			b.create(t, id, emit("x"))
 			stop := running(t, relay)
-			require.Contains(t, <-delivered, id, "not the timer")
+			require.Contains(t, <-delivered, id, "the timer is not delivered")
 			stop()
 		}
 		runs("o-2")
@@ -199,11 +199,11 @@ var setupTests = tests{
 		require.NoError(t, b.store.Setup(t.Context()))
 		require.Equal(t, 1, said("relay_kinds is"))
 		runs("o-3")
-		require.Empty(t, log.String(), "they agree")
+		require.Empty(t, log.String(), "the settings now match")
 
 		_, err = b.store.Adopt(t.Context())
 		require.NoError(t, err)
-		require.Equal(t, 1, drain(t, relay), "the timer that waited")
+		require.Equal(t, 1, drain(t, relay), "Adopt makes the timer due")
 	},
 
 	"NamesEachSettingThatDiffers": func(t *testing.T, b *bundle) {
@@ -228,7 +228,7 @@ var setupTests = tests{
 		}
 	},
 
-	"TakesACollectionOfHarel": func(t *testing.T, b *bundle) {
+	"AcceptsAHarelCollection": func(t *testing.T, b *bundle) {
 		b.insert(t, harel("o-1", `{"id":"o-1","status":"RUNNING"}`, d("Wait", 5)))
 		_, err := b.counters.InsertOne(t.Context(), d("_id", "outbox", "n", 5))
 		require.NoError(t, err)
@@ -237,7 +237,8 @@ var setupTests = tests{
 	},
 }
 
-// requireRefused: Setup names the index each time, and leaves it as it is.
+// requireSetupRejects checks that Setup repeatedly reports field as invalid and changes no index. It then
+// drops the collection.
 func (b *bundle) requireRefused(t *testing.T, field string) {
 	t.Helper()
 	before := b.indexNames(t)

@@ -18,8 +18,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseSize: the server's limit for a document is met with a typed error, and
-// is no trap.
+// exerciseSize tests that exceeding the document size limit returns ErrTooLarge and leaves the execution
+// usable.
 func exerciseSize(t *testing.T, h *harness) {
 	run(t, h.bundle, sizeTests)
 }
@@ -31,7 +31,7 @@ const (
 
 func filler(bytes int) string { return strings.Repeat("x", bytes) }
 
-// requireTooLarge: the error, and nothing written.
+// requireTooLarge checks that the commit returns ErrTooLarge and writes nothing.
 func (b *bundle) requireTooLarge(t *testing.T, o *order, ch mongostore.Changes) {
 	t.Helper()
 	version := o.Version
@@ -55,15 +55,15 @@ func digest(doc bson.Raw) string {
 }
 
 var sizeTests = tests{
-	"BH-13_ADocumentThatIsFullGoesOnOnceItIsAcked": func(t *testing.T, b *bundle) {
+	"FullDocumentAcceptsCommitsAfterAcks": func(t *testing.T, b *bundle) {
 		o := newOrder("ord-1013")
 		o.Notes = []string{filler(mebibyte)}
 		b.commit(t, o, mongostore.Changes{})
 		big := emit(filler(500_000))
-		n := 28 // nearly full in one write
+		n := 28 // nearly fills the document in one write
 		b.commit(t, o, mongostore.Changes{Emits: slices.Repeat(big.Emits, n)})
 		for ; ; n++ {
-			require.Less(t, n, 40, "it never gets full")
+			require.Less(t, n, 40, "the document never became full")
 			if _, err := b.store.Commit(t.Context(), o, big); err != nil {
 				require.ErrorIs(t, err, mongostore.ErrTooLarge)
 				break
@@ -91,7 +91,7 @@ var sizeTests = tests{
 		require.Equal(t, n, b.inspect(t, o.ID).Bytes/500_000-mebibyte/500_000+9)
 	},
 
-	"BH-13_TheRememberedEventsAreBounded": func(t *testing.T, b *bundle) {
+	"ProcessedEventIDsAreBounded": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		old := make([]string, 5000)
 		for i := range old {
@@ -99,11 +99,11 @@ var sizeTests = tests{
 		}
 		b.set(t, "o-1", d("processed", old))
 		b.commit(t, o, mongostore.Changes{Processed: "ev-1"})
-		require.Len(t, values(t, b.doc(t, "o-1"), "processed"), 1000, "and shrink to the bound")
+		require.Len(t, values(t, b.doc(t, "o-1"), "processed"), 1000, "the list shrinks to ProcessedMax")
 
 		all := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = -1 })
 		for n := 0; ; n++ {
-			require.Less(t, n, 200, "it never gets full")
+			require.Less(t, n, 200, "the document never became full")
 			_, err := all.Commit(t.Context(), o, mongostore.Changes{Processed: fmt.Sprint(filler(mebibyte), n)})
 			if err != nil {
 				require.ErrorIs(t, err, mongostore.ErrTooLarge)
@@ -116,7 +116,7 @@ var sizeTests = tests{
 		require.NoError(t, err)
 	},
 
-	"BH-13_AFirstCommitThatCannotFitWritesNothing": func(t *testing.T, b *bundle) {
+	"OversizedFirstCommitWritesNothing": func(t *testing.T, b *bundle) {
 		for id, ch := range map[string]mongostore.Changes{
 			"event": emit(filler(maxDocument)), "many events": emit(filler(6*mebibyte), filler(6*mebibyte), filler(6*mebibyte)),
 			"spawn": {Spawns: []mongostore.Spawn{{ChildID: "c", Input: d("n", filler(maxDocument))}}}, "trace": {Trace: d("n", filler(maxDocument))},
@@ -126,10 +126,10 @@ var sizeTests = tests{
 		}
 		require.ErrorIs(t, b.store.AppendTrace(t.Context(), "o-1", d("n", filler(maxDocument))), mongostore.ErrTooLarge)
 		require.Zero(t, b.count(t))
-		require.Zero(t, b.counter(t, "outbox"), "no number was burned")
+		require.Zero(t, b.counter(t, "outbox"), "no sequence number was allocated")
 	},
 
-	"BH-13_TheLimitIsMetToTheByte": func(t *testing.T, b *bundle) {
+	"LimitIsExactToTheByte": func(t *testing.T, b *bundle) {
 		const some = 1000
 		for _, first := range []bool{true, false} {
 			sized := func(bytes int) *order {
@@ -157,8 +157,8 @@ var sizeTests = tests{
 		}
 	},
 
-	"BH-13_ADocumentWithoutRoomForALeaseStopsNobody": func(t *testing.T, b *bundle) {
-		b.insert(t, d("_id", "full", "outbox", bson.A{d("seq", 1, "event", "1")}, "due_at", 1.0)) // has no field to spare
+	"DocumentTooFullForALeaseDoesNotBlockOthers": func(t *testing.T, b *bundle) {
+		b.insert(t, d("_id", "full", "outbox", bson.A{d("seq", 1, "event", "1")}, "due_at", 1.0)) // has no field that could be removed to free space
 		for _, id := range []string{"a", "z"} {
 			b.create(t, id, emit("x"))
 		}
@@ -168,7 +168,7 @@ var sizeTests = tests{
 		require.Empty(t, b.claim(t, 10))
 	},
 
-	"ADocumentWithoutRoomForACauseDoesNotCostTheOthersTheirs": func(t *testing.T, b *bundle) {
+	"DocumentTooFullForACauseDoesNotAffectOthers": func(t *testing.T, b *bundle) {
 		for _, id := range []string{"full", "o-1", "o-2"} {
 			b.create(t, id, emit("x"))
 		}
@@ -193,7 +193,7 @@ var sizeTests = tests{
 		require.NotZero(t, b.doc(t, "o-2").Lookup("lease", "cause").Type)
 	},
 
-	"ALargeCommitIsWarnedOf": func(t *testing.T, b *bundle) {
+	"LargeCommitLogsAWarning": func(t *testing.T, b *bundle) {
 		var log bytes.Buffer
 		store := b.with(t, func(c *mongostore.Config) {
 			c.WarnBytes, c.Logger = 1000, slog.New(slog.NewTextHandler(&log, nil))
@@ -210,12 +210,12 @@ var sizeTests = tests{
 	},
 }
 
-// fillUp leaves so many bytes of the server's limit in a document.
+// padDocument pads a document until it is left bytes below the size limit.
 func (b *bundle) fillUp(t *testing.T, id string, left int) {
 	t.Helper()
 	b.byHand = true
-	pad := strings.Repeat("x", maxDocument-len(b.doc(t, id))-left-10) // 10: name, type and lengths of the field
-	require.Eventually(t, func() bool {                               // the tests' servers have little cache
+	pad := strings.Repeat("x", maxDocument-len(b.doc(t, id))-left-10) // the field's name, type and length take 10 bytes
+	require.Eventually(t, func() bool {                               // retry, because the test servers have a small cache
 		_, err := b.executions.UpdateByID(t.Context(), id, d("$set", d("pad", pad)))
 		return err == nil
 	}, time.Minute, 100*time.Millisecond)

@@ -9,13 +9,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseStats: what is owed is counted by its state.
+// exerciseStats tests the counts of executions with pending entries, by state.
 func exerciseStats(t *testing.T, h *harness) {
 	run(t, h.withIndexes, statsTests)
 }
 
 var statsTests = tests{
-	"CountWhatIsOwed": func(t *testing.T, b *bundle) {
+	"CountPendingExecutionsByState": func(t *testing.T, b *bundle) {
 		st, err := b.store.Stats(t.Context())
 		require.NoError(t, err)
 		require.Zero(t, st)
@@ -37,7 +37,7 @@ var statsTests = tests{
 		require.Equal(t, mongostore.Stats{Pending: 5, Due: 2, Leased: 1, BackingOff: 1, Dead: 2, OldestDue: oldest}, st)
 	},
 
-	"TellSinceWhenWhatBackedOffIsDue": func(t *testing.T, b *bundle) {
+	"OldestDueIsTheEndOfTheBackoff": func(t *testing.T, b *bundle) {
 		start := b.clock.Now()
 		b.create(t, "event", emit("1"))
 		b.create(t, "timer", arms(mongostore.TimerOp{Path: "A", FireAt: start}))
@@ -54,8 +54,8 @@ var statsTests = tests{
 		require.Equal(t, mongostore.Stats{Pending: 2, Due: 2, OldestDue: start.Add(time.Hour + time.Minute)}, st)
 	},
 
-	// due_at lags behind what the sweeps ack and what commits cancel.
-	"DoNotCountWhatOnlyLooksDue": func(t *testing.T, b *bundle) {
+	// Acks outside a lease and cancelled timers leave due_at stale.
+	"IgnoreStaleDueAt": func(t *testing.T, b *bundle) {
 		start := b.clock.Now()
 		in := func(path string, after time.Duration) mongostore.TimerOp {
 			return mongostore.TimerOp{Path: path, FireAt: start.Add(after)}

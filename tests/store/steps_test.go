@@ -13,22 +13,22 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseSteps: a workflow whose handler consumes its event in the commit that emits the next one.
-// Relay and handler go on by what that commit has left, whatever others do to the execution meanwhile.
+// exerciseSteps tests workflows whose handler acks its event in the commit that emits the next. The relay and
+// handler reuse that commit's cached state, and must stay correct when other writers change the execution.
 func exerciseSteps(t *testing.T, h *harness) {
 	run(t, h.withIndexes, stepTests)
 }
 
-// workflow is an order that notes what it is told. Its steps are the events "1" to "4", each of which
-// emits the next.
+// workflow drives an order that records each event in its Notes. The steps are the events "1" to "4", each of
+// which emits the next.
 type workflow struct {
 	*bundle
 	other *mongostore.Store
-	seen  []string                                                       // what was delivered, in order
-	then  map[string]func(ctx context.Context, e mongostore.OutboxEntry) // what a handler does after its commit
-	fails func(step string, o *order) error                              // inside its update
-	after func(step string) error                                        // what a handler returns after its commit
-	poll  time.Duration                                                  // of the relay; zero: the default
+	seen  []string                                                       // delivered entries, in order
+	then  map[string]func(ctx context.Context, e mongostore.OutboxEntry) // by event; runs after the handler's commit
+	fails func(step string, o *order) error                              // runs inside the handler's Update
+	after func(step string) error                                        // supplies the handler's return value
+	poll  time.Duration                                                  // RelayConfig.PollEvery
 }
 
 func newWorkflow(b *bundle) *workflow {
@@ -38,7 +38,7 @@ func newWorkflow(b *bundle) *workflow {
 	}
 }
 
-// run lets a relay work until nothing is owed, and gives the order in the end.
+// run runs a relay until nothing is pending, and returns the final order.
 func (w *workflow) run(t *testing.T) *order {
 	t.Helper()
 	w.other = w.with(t, func(*mongostore.Config) {})
@@ -94,7 +94,7 @@ func (w *workflow) step(ctx context.Context, e mongostore.OutboxEntry) error {
 	return w.after(event)
 }
 
-// otherwise lets another process change the order.
+// updateFromOtherStore changes the order as another process would.
 func (w *workflow) otherwise(t *testing.T, ch mongostore.Changes, change func(o *order)) {
 	t.Helper()
 	var o order
@@ -106,7 +106,7 @@ func (w *workflow) otherwise(t *testing.T, ch mongostore.Changes, change func(o 
 	require.NoError(t, err)
 }
 
-// lendingCodec gives bytes as they are, and all else as JSON.
+// zeroCopyCodec returns a []byte without copying it, and encodes other values as JSON.
 type lendingCodec struct{}
 
 func (lendingCodec) Marshal(v any) ([]byte, error) {
@@ -119,13 +119,13 @@ func (lendingCodec) Marshal(v any) ([]byte, error) {
 func (lendingCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
 
 var stepTests = tests{
-	"EachSeesWhatTheLastHasLeft": func(t *testing.T, b *bundle) {
+	"EachSeesThePreviousCommit": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		require.Equal(t, []string{"1", "2", "3", "4"}, w.run(t).Notes)
 		require.Equal(t, []string{"1", "2", "3", "4"}, w.seen)
 	},
 
-	"WhatAnotherWriterChangesBetweenTwoIsSeen": func(t *testing.T, b *bundle) {
+	"SeeAnotherWritersCommitBetweenSteps": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		w.then["2"] = func(context.Context, mongostore.OutboxEntry) {
 			w.otherwise(t, emit("signal"), func(o *order) { o.Notes = append(o.Notes, "other") })
@@ -175,7 +175,7 @@ var stepTests = tests{
 		require.Equal(t, []string{"RUNNING", "CANCELLED", "CANCELLED", "CANCELLED"}, seen)
 	},
 
-	"AnErrorThatAnotherWriterHasMendedIsNone": func(t *testing.T, b *bundle) {
+	"ErrorFromStaleCachedStateCausesNoRedelivery": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		w.then["1"] = func(context.Context, mongostore.OutboxEntry) {
 			w.otherwise(t, mongostore.Changes{}, func(o *order) { o.Total = 1 })
@@ -187,14 +187,14 @@ var stepTests = tests{
 			return nil
 		}
 		w.run(t)
-		require.Equal(t, []string{"1", "2", "3", "4"}, w.seen, "none comes twice")
+		require.Equal(t, []string{"1", "2", "3", "4"}, w.seen, "no event is delivered twice")
 	},
 
-	"AChildIsThereBeforeAnEventForIt": func(t *testing.T, b *bundle) {
+	"SpawnIsDeliveredBeforeLaterEvents": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		asked := false
 		w.fails = func(event string, o *order) error {
-			if event == "2" && !asked { // while this step is on its way
+			if event == "2" && !asked { // while this step is in flight
 				asked = true
 				w.otherwise(t, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}}, func(*order) {})
 			}
@@ -204,7 +204,7 @@ var stepTests = tests{
 		require.Equal(t, []string{"1", "2", "child c", "3", "4"}, w.seen)
 	},
 
-	"WhatItsOwnProcessAddsIsNotLeftToThePoll": func(t *testing.T, b *bundle) {
+	"LocalCommitIsDeliveredWithoutAPoll": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		w.poll = time.Hour
 		w.then["3"] = func(context.Context, mongostore.OutboxEntry) { w.commit(t, w.load(t, "o"), emit("signal")) }
@@ -249,34 +249,34 @@ var stepTests = tests{
 		require.Equal(t, []string{"1", "2", "3", "timer soon", "4"}, w.seen)
 	},
 
-	"AnExecutionThatAStepMakesAnewIsClaimedAnew": func(t *testing.T, b *bundle) {
+	"RecreatedExecutionIsClaimedAgain": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
-		b.create(t, "another", arms(mongostore.TimerOp{Path: "end", FireAt: b.clock.Now().Add(time.Second)})) // something is owed all the time
+		b.create(t, "another", arms(mongostore.TimerOp{Path: "end", FireAt: b.clock.Now().Add(time.Second)})) // keeps an entry pending throughout
 		w.then["4"] = func(ctx context.Context, e mongostore.OutboxEntry) {
 			require.NoError(t, w.store.Delete(ctx, "o", w.load(t, "o").Version))
 			_, err := w.store.Update(ctx, "o", &order{}, mongostore.UpdateOptions{Create: true}, func(ch *mongostore.Changes) error {
-				*ch = emit("anew")
+				*ch = emit("recreated")
 				ch.Acks = []mongostore.Entry{e}
 				return nil
 			})
 			require.NoError(t, err)
 		}
-		w.then["anew"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Second) }
+		w.then["recreated"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Second) }
 		w.run(t)
-		require.Equal(t, []string{"1", "2", "3", "4", "anew", "timer end"}, w.seen)
+		require.Equal(t, []string{"1", "2", "3", "4", "recreated", "timer end"}, w.seen)
 	},
 
-	"NoneComesTwiceWhereTheClockIsMovedByHand": func(t *testing.T, b *bundle) {
+	"ClockJumpCausesNoRedelivery": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		w.then["1"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Hour) }
 		w.then["2"] = func(context.Context, mongostore.OutboxEntry) {
-			require.Empty(t, b.claim(t, 0), "it is held")
+			require.Empty(t, b.claim(t, 0), "the execution is leased")
 		}
 		w.run(t)
 		require.Equal(t, []string{"1", "2", "3", "4"}, w.seen)
 	},
 
-	"WhatAStepHasTakenBackIsNotDelivered": func(t *testing.T, b *bundle) {
+	"EventRemovedByAStepIsNotDelivered": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		for name, takeBack := range map[string]func(context.Context, mongostore.OutboxEntry) error{
 			"acked":  func(ctx context.Context, e mongostore.OutboxEntry) error { return w.store.AckOutbox(ctx, e) },
@@ -309,7 +309,7 @@ var stepTests = tests{
 				ch.Emits = []mongostore.Emit{{Event: buffer}}
 			}
 			_, err := b.store.Commit(ctx, b.load(t, "o"), ch)
-			copy(buffer, "?") // which is the caller's again
+			copy(buffer, "?") // the caller may reuse the buffer after Commit
 			return err
 		}
 		r, err := b.store.NewRelay(h, mongostore.RelayConfig{})
@@ -318,7 +318,7 @@ var stepTests = tests{
 		require.Equal(t, []string{"1", "2"}, []string{<-seen, <-seen})
 	},
 
-	"AnErrorAfterTheCommitIsNotThatOfTheNextStep": func(t *testing.T, b *bundle) {
+	"ErrorAfterTheCommitDoesNotCountAgainstTheNextStep": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		w.after = func(step string) error {
 			if step == "1" {
@@ -331,7 +331,7 @@ var stepTests = tests{
 		require.Equal(t, []string{"1", "2", "3", "4"}, w.seen)
 	},
 
-	"AStepOfManyEventsGivesNoMoreToALeaseThanAClaim": func(t *testing.T, b *bundle) {
+	"StepAddsAtMost100EventsToItsLease": func(t *testing.T, b *bundle) {
 		const emitted = 150
 		var got deliveries
 		all := make(chan bool)
@@ -363,7 +363,7 @@ var stepTests = tests{
 		}
 	},
 
-	"WhatASweepHasAckedIsHarmless": func(t *testing.T, b *bundle) {
+	"AckOutsideTheLeaseIsHarmless": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		w.then["1"] = func(context.Context, mongostore.OutboxEntry) {
 			entries, err := w.other.PendingOutbox(t.Context(), 0)

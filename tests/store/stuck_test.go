@@ -14,18 +14,18 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseStuck: what was tried in vain is found, with the reason.
+// exerciseStuck tests the listing of entries whose delivery has failed or hangs.
 func exerciseStuck(t *testing.T, h *harness) {
 	run(t, h.withIndexes, stuckTests)
 	run(t, h.withIndexes, longRunningTests)
 }
 
-// stuck gives all that is stuck, page by page. Inspect must tell the same.
+// stuck returns the items on all pages of Stuck, and checks that Inspect agrees.
 func (b *bundle) stuck(t *testing.T, limit int) (all []mongostore.Stuck) {
 	t.Helper()
 	opts := mongostore.StuckOptions{Limit: limit}
 	for pages := 0; ; pages++ {
-		require.Less(t, pages, 1000, "a listing that never ends")
+		require.Less(t, pages, 1000, "pagination does not end")
 		page, err := b.store.Stuck(t.Context(), opts)
 		require.NoError(t, err)
 		for _, s := range page.Items {
@@ -58,48 +58,48 @@ func ownersOf(all []mongostore.Stuck) []string {
 	return ids
 }
 
-// retry fails all that is due, with an error.
+// retryAllDue claims every due execution and fails its lease with Retry.
 func (b *bundle) retry(t *testing.T, after time.Duration) {
 	t.Helper()
 	for _, l := range b.claim(t, 1000) {
-		require.NoError(t, b.store.Retry(t.Context(), l, after, errors.New("the receiver is away")))
+		require.NoError(t, b.store.Retry(t.Context(), l, after, errors.New("the receiver is unavailable")))
 	}
 }
 
-// isMarked is whether the index on what is stuck has an execution.
+// hasStuckAt reports whether the execution's document has the indexed field stuck_at.
 func (b *bundle) isMarked(t *testing.T, id string) bool {
 	t.Helper()
 	return b.doc(t, id).Lookup("stuck_at").Type != 0
 }
 
 var stuckTests = tests{
-	"TellsWhatWaitsAndWhy": func(t *testing.T, b *bundle) {
+	"ReportsTheFailedEntryAndItsError": func(t *testing.T, b *bundle) {
 		b.create(t, "other", emit("x"))
 		require.NoError(t, b.store.Complete(t.Context(), b.claimOnly(t)))
 		b.create(t, "o-1", emit("1", "2"))
 		first := b.outbox(t, 1)[0]
-		require.Empty(t, b.stuck(t, 10), "it is due")
+		require.Empty(t, b.stuck(t, 10), "the entry has not been attempted")
 		failed := b.clock.Now()
 		b.retry(t, time.Hour)
-		want := mongostore.Stuck{Entry: first, Attempts: 1, LastError: "the receiver is away", Since: failed, RetryAt: failed.Add(time.Hour)}
+		want := mongostore.Stuck{Entry: first, Attempts: 1, LastError: "the receiver is unavailable", Since: failed, RetryAt: failed.Add(time.Hour)}
 		require.Equal(t, []mongostore.Stuck{want}, b.stuck(t, 10))
 
 		b.clock.Advance(time.Hour)
 		want.RetryAt = time.Time{}
-		require.Equal(t, []mongostore.Stuck{want}, b.stuck(t, 10), "it can be tried at once")
+		require.Equal(t, []mongostore.Stuck{want}, b.stuck(t, 10), "the backoff has ended")
 		l := b.claimOnly(t)
 		want.Attempts, want.LeasedUntil = 2, l.Until
-		require.Equal(t, []mongostore.Stuck{want}, b.stuck(t, 10), "it is being tried")
+		require.Equal(t, []mongostore.Stuck{want}, b.stuck(t, 10), "an attempt is in progress")
 		require.NoError(t, b.store.Release(t.Context(), l))
 		want.Attempts, want.LeasedUntil = 1, time.Time{}
-		require.Equal(t, []mongostore.Stuck{want}, b.stuck(t, 10), "as if it had not been")
+		require.Equal(t, []mongostore.Stuck{want}, b.stuck(t, 10), "a release counts no attempt")
 		require.NoError(t, b.store.Complete(t.Context(), b.claimOnly(t)))
 		require.Empty(t, b.stuck(t, 10))
 		require.Nil(t, b.inspect(t, "o-1").Stuck)
 		require.False(t, b.isMarked(t, "o-1"))
 	},
 
-	"IsNotWhatIsTriedForTheFirstTime": func(t *testing.T, b *bundle) {
+	"ExcludesFirstAttempts": func(t *testing.T, b *bundle) {
 		b.create(t, "event", emit("1"))
 		b.create(t, "timer", arms(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now()}))
 		leases := b.claim(t, 10)
@@ -112,7 +112,7 @@ var stuckTests = tests{
 		require.Empty(t, b.stuck(t, 10))
 	},
 
-	"KnowsEachKindOfEntry": func(t *testing.T, b *bundle) {
+	"ReportsEachKindOfEntry": func(t *testing.T, b *bundle) {
 		b.create(t, "all", b.everything("ev-1"), mongostore.Changes{})
 		b.create(t, "event", emit("1"))
 		for i, nanos := range []int{0, 1000, 123456000, 999999000} {
@@ -127,7 +127,7 @@ var stuckTests = tests{
 		require.Equal(t, map[string]int{"mongostore.SpawnEntry": 1, "mongostore.OutboxEntry": 1, "mongostore.Timer": 4}, kinds)
 	},
 
-	"AProcessThatDiedLeavesNoError": func(t *testing.T, b *bundle) {
+	"ReportsACrashWithoutAnError": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("kills"))
 		died := b.claimOnly(t).Until
 		b.clock.Advance(time.Hour)
@@ -137,16 +137,16 @@ var stuckTests = tests{
 		want := mongostore.Stuck{Entry: left.Entry, Attempts: 2, Since: died, LeasedUntil: second.Until}
 		require.Equal(t, []mongostore.Stuck{want}, b.stuck(t, 10))
 		require.NoError(t, b.store.Retry(t.Context(), second, time.Minute, errors.New("an error at last")))
-		require.Equal(t, died, b.stuck(t, 10)[0].Since, "it keeps its place")
+		require.Equal(t, died, b.stuck(t, 10)[0].Since, "Since is unchanged")
 		b.clock.Advance(time.Hour)
 		b.claimOnly(t)
 		b.clock.Advance(time.Hour)
 		require.Equal(t, "an error at last", b.stuck(t, 10)[0].LastError)
 	},
 
-	"ComeTheLongestFirstAndOnceEach": func(t *testing.T, b *bundle) {
+	"ListsOldestFirstAndEachOnce": func(t *testing.T, b *bundle) {
 		var want []string
-		for round := range 4 { // of each some fail at the same time
+		for round := range 4 { // the executions of one round fail at the same time
 			ids := numbered(fmt.Sprint(9-round, "-"), 7)
 			for _, id := range ids {
 				b.create(t, id, emit("x"))
@@ -164,7 +164,7 @@ var stuckTests = tests{
 		b.retry(t, time.Hour)
 		rest, err := b.store.Stuck(t.Context(), mongostore.StuckOptions{Cursor: page.Next})
 		require.NoError(t, err)
-		require.Equal(t, want[10:], ownersOf(rest.Items), "another failure moves none")
+		require.Equal(t, want[10:], ownersOf(rest.Items), "another failure does not change the order")
 	},
 
 	"EndsWhenTheEntryIsGone": func(t *testing.T, b *bundle) {
@@ -203,20 +203,20 @@ var stuckTests = tests{
 		require.Empty(t, b.stuck(t, 10))
 	},
 
-	"IsNothingThatOnlyStoodBehindWhatKilledAProcess": func(t *testing.T, b *bundle) {
+	"ExcludesAnEntryQueuedBehindAPoisonMessage": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("kills", "good"))
 		kills := b.claimOnly(t).Outbox[0]
 		b.clock.Advance(time.Hour)
 		require.NoError(t, b.store.Bury(t.Context(), mongostore.OutboxEntry{ExecutionID: "o-1", Seq: kills.Seq}, nil))
-		require.Nil(t, b.inspect(t, "o-1").Stuck, "the next was not tried")
+		require.Nil(t, b.inspect(t, "o-1").Stuck, "the next entry has not been attempted")
 		_, err := b.store.Requeue(t.Context(), kills)
 		require.NoError(t, err)
 		require.Nil(t, b.inspect(t, "o-1").Stuck, "attempts count from 1 again")
 		require.Equal(t, 1, b.claimOnly(t).Attempt)
 	},
 
-	// What an earlier release delivers keeps its mark, and what it has tried has none.
-	"GoesOnBesideOlderRelays": func(t *testing.T, b *bundle) {
+	// A relay of an earlier release neither clears stuck_at on success nor sets it on failure.
+	"WorksAlongsideRelaysOfEarlierReleases": func(t *testing.T, b *bundle) {
 		for _, id := range numbered("o-", 150) {
 			b.create(t, id, emit("x"))
 		}
@@ -237,7 +237,7 @@ var stuckTests = tests{
 		require.Equal(t, []string{"o-149", "older"}, ownersOf(b.stuck(t, 1)))
 	},
 
-	"GoesPastWhatIsDamaged": func(t *testing.T, b *bundle) {
+	"SkipsDamagedDocuments": func(t *testing.T, b *bundle) {
 		ids := numbered("o-", 8)
 		for _, id := range ids {
 			b.create(t, id, emit("x"))
@@ -253,10 +253,10 @@ var stuckTests = tests{
 		require.Contains(t, ownersOf(page.Items), "o-007")
 		b.clock.Advance(time.Hour)
 		b.retry(t, time.Minute)
-		require.Contains(t, ownersOf(b.stuck(t, 2)), "o-000", "another try mends it")
+		require.Contains(t, ownersOf(b.stuck(t, 2)), "o-000", "another attempt repairs stuck_at")
 	},
 
-	"RefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {
+	"RejectsInvalidOptions": func(t *testing.T, b *bundle) {
 		_, err := b.store.Stuck(t.Context(), mongostore.StuckOptions{Limit: -1})
 		requireInvalid(t, err, "StuckOptions.Limit")
 		b.create(t, "o-1")
@@ -269,7 +269,7 @@ var stuckTests = tests{
 		}
 	},
 
-	"IsLoggedWhereAProcessDied": func(t *testing.T, b *bundle) {
+	"TakeoverAfterACrashIsLogged": func(t *testing.T, b *bundle) {
 		var log lockedBuffer
 		b.store = b.with(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 		for _, id := range numbered("o-", 30) {
@@ -280,7 +280,7 @@ var stuckTests = tests{
 		var got deliveries
 		require.Equal(t, 30, drain(t, b.relay(t, &got, mongostore.RelayConfig{})))
 		const line = "took over expired lease from a crashed or hung process"
-		require.Equal(t, 10, strings.Count(log.String(), line), "that is enough for a minute")
+		require.Equal(t, 10, strings.Count(log.String(), line), "the log is limited to 10 lines a minute")
 		require.Contains(t, log.String(), fmt.Sprintf("execution=o-000 attempt=2 since=%s", until.Format("2006-01-02T15:04:05.000Z07:00")))
 		b.create(t, "new", emit("x"))
 		log.Reset()

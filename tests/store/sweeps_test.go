@@ -14,13 +14,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseSweeps: what is pending, oldest first, and its acknowledgement.
+// exerciseSweeps tests reading pending entries without a lease, oldest first, and acking them.
 func exerciseSweeps(t *testing.T, h *harness) {
 	run(t, h.withIndexes, sweepTests)
 }
 
 var sweepTests = tests{
-	"GiveEntriesAsTheyWereEmitted": func(t *testing.T, b *bundle) {
+	"ReturnEntriesAsEmitted": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", b.everything("ev-1"))
 		entries := b.outbox(t, 0)
 		require.Len(t, entries, 3)
@@ -43,7 +43,7 @@ var sweepTests = tests{
 		require.Empty(t, empty)
 	},
 
-	"GiveTheOldestFirstWhateverTheLimitAndTheirDocuments": func(t *testing.T, b *bundle) {
+	"ReturnOldestFirstForAnyLimit": func(t *testing.T, b *bundle) {
 		rnd := rand.New(rand.NewPCG(seed(t), 0))
 		loaded := map[string]*order{}
 		total := 0
@@ -70,7 +70,7 @@ var sweepTests = tests{
 		}
 	},
 
-	"GiveAHundredByDefault": func(t *testing.T, b *bundle) {
+	"Return100ByDefault": func(t *testing.T, b *bundle) {
 		o := newOrder("o-1")
 		var ops []mongostore.TimerOp
 		ch := emit(slices.Repeat([]any{"e"}, 101)...)
@@ -86,8 +86,9 @@ var sweepTests = tests{
 		require.Len(t, b.outbox(t, 1000), 101)
 	},
 
-	"FindTheOldestOfDocumentsThatHoldManyYoungerOnes": func(t *testing.T, b *bundle) {
-		// Documents come by their lowest number; here each one's others are far away.
+	"FindTheOldestInDocumentsWithManyNewerEntries": func(t *testing.T, b *bundle) {
+		// Documents are read in order of their lowest sequence number. Here all their other numbers are much
+		// higher.
 		for i := range 10 {
 			seqs := bson.A{d("seq", i+1, "target_id", nil, "event", "{}")}
 			for j := range 20 {
@@ -107,12 +108,12 @@ var sweepTests = tests{
 		}
 	},
 
-	"AcksTakeAwayExactlyTheirEntries": func(t *testing.T, b *bundle) {
+	"AcksRemoveOnlyTheirEntries": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", b.everything("ev-1"))
 		b.create(t, "o-2", b.everything("ev-1"))
 		entries, spawns := b.outbox(t, 0), b.spawns(t, 0)
 		require.NoError(t, b.store.AckOutbox(t.Context(), entries[1]))
-		require.NoError(t, b.store.AckOutbox(t.Context(), entries[1]), "gone: no error")
+		require.NoError(t, b.store.AckOutbox(t.Context(), entries[1]), "a repeated ack is not an error")
 		require.NoError(t, b.store.AckOutbox(t.Context(), entries[0], entries[4], entries[5]))
 		require.Equal(t, []int64{3, 4}, outboxSeqs(b.outbox(t, 0)))
 		require.NoError(t, b.store.AckSpawn(t.Context(), spawns[0], spawns[3]))
@@ -122,14 +123,14 @@ var sweepTests = tests{
 		require.NoError(t, b.store.AckOutbox(t.Context()))
 		require.NoError(t, b.store.AckSpawn(t.Context()))
 		require.NoError(t, b.store.AckOutbox(t.Context(), mongostore.OutboxEntry{ExecutionID: "unknown", Seq: 3}))
-		require.EqualValues(t, 1, b.load(t, "o-1").Version, "an ack does not move the version")
+		require.EqualValues(t, 1, b.load(t, "o-1").Version, "an ack does not change the version")
 		require.Len(t, b.outbox(t, 0), 2)
 	},
 
-	"AcksGoByExecutionAndNumber": func(t *testing.T, b *bundle) {
+	"AcksMatchExecutionAndSequenceNumber": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("a"))
 		b.create(t, "o-2", emit("b"))
-		b.set(t, "o-2", d("outbox.0.seq", 1)) // as after a lost counter of an earlier release
+		b.set(t, "o-2", d("outbox.0.seq", 1)) // a duplicate, as an earlier release wrote after losing its counter
 		require.Equal(t, []int64{1, 1}, outboxSeqs(b.outbox(t, 0)))
 		require.NoError(t, b.store.AckOutbox(t.Context(), mongostore.OutboxEntry{ExecutionID: "o-2", Seq: 1}))
 		require.Equal(t, "o-1", b.outbox(t, 0)[0].ExecutionID)
@@ -151,13 +152,13 @@ var sweepTests = tests{
 			require.Equal(t, []string{"o-2"}, lost.IDs)
 			require.ErrorIs(t, err, mongostore.ErrLeaseLost)
 		}
-		require.Equal(t, []int64{2}, outboxSeqs(b.outbox(t, 0)), "the others landed")
+		require.Equal(t, []int64{2}, outboxSeqs(b.outbox(t, 0)), "the other acks were applied")
 		require.Len(t, b.spawns(t, 0), 1)
-		require.NoError(t, b.store.AckOutbox(t.Context(), entries[0]), "gone, and the lease is held")
+		require.NoError(t, b.store.AckOutbox(t.Context(), entries[0]), "a repeated ack under the lease is not an error")
 		require.Equal(t, "another", b.doc(t, "o-2").Lookup("lease", "token").StringValue())
 	},
 
-	"RefuseWhatCannotBe": func(t *testing.T, b *bundle) {
+	"RejectInvalidArguments": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", b.everything("ev-1"))
 		_, err := b.store.PendingOutbox(t.Context(), -1)
 		requireInvalid(t, err, "limit")
@@ -168,10 +169,10 @@ var sweepTests = tests{
 			requireInvalid(t, b.store.AckOutbox(t.Context(), good, mongostore.OutboxEntry{ExecutionID: id, Seq: 2}), "entries[1].ExecutionID")
 			requireInvalid(t, b.store.AckSpawn(t.Context(), mongostore.SpawnEntry{ParentID: id, Seq: 2}), "entries[0].ParentID")
 		}
-		require.Len(t, b.outbox(t, 0), 3, "the good one beside it waits too")
+		require.Len(t, b.outbox(t, 0), 3, "the valid entry is not acked either")
 	},
 
-	"DecodeGivesErrDamagedForAnotherShape": func(t *testing.T, b *bundle) {
+	"DecodeReturnsErrDamagedForAnotherType": func(t *testing.T, b *bundle) {
 		ch := emit("a text")
 		ch.Spawns = []mongostore.Spawn{{ChildID: "c", Input: d("n", "a text")}}
 		b.create(t, "o-1", ch)
@@ -181,7 +182,7 @@ var sweepTests = tests{
 		requireDamaged(t, b.spawns(t, 0)[0].Decode(&input), "o-1", "spawns.context")
 	},
 
-	"DeliverEverythingWhileWritersWrite": func(t *testing.T, b *bundle) {
+	"DeliverEverythingDuringConcurrentCommits": func(t *testing.T, b *bundle) {
 		const writers, perWriter = 4, 40
 		var writing atomic.Int64
 		writing.Store(writers)

@@ -12,13 +12,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseTimers: armed with the transition, found when due, deleted only as found.
+// exerciseTimers tests arming timers in a commit, DueTimers and DeleteTimer.
 func exerciseTimers(t *testing.T, h *harness) {
 	run(t, h.withIndexes, timerTests)
 }
 
 var timerTests = tests{
-	"AreDueFromTheirTimeOnTheEarliestFirst": func(t *testing.T, b *bundle) {
+	"AreReturnedWhenDueEarliestFirst": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", arms(arm("A.B", 100), arm("C", 300), arm("D", 900)))
 		b.create(t, "o-2", arms(arm("A", 200.5), arm("B", 50)))
 		b.create(t, "o-3")
@@ -33,7 +33,7 @@ var timerTests = tests{
 		require.Len(t, all, 5)
 	},
 
-	"AreTheEarliestWhateverTheLimitAndTheirDocuments": func(t *testing.T, b *bundle) {
+	"AreReturnedEarliestFirstForAnyLimit": func(t *testing.T, b *bundle) {
 		rnd := rand.New(rand.NewPCG(7, 7))
 		total := 0
 		for i := range 12 {
@@ -55,13 +55,13 @@ var timerTests = tests{
 		}
 	},
 
-	"KeepTheMicrosecondAndDeleteExactlyThemselves": func(t *testing.T, b *bundle) {
+	"HaveMicrosecondPrecision": func(t *testing.T, b *bundle) {
 		rnd := rand.New(rand.NewPCG(1, 2))
 		var ops []mongostore.TimerOp
 		want := map[string]time.Time{}
 		for i := range 200 {
 			path := fmt.Sprint("p", i)
-			fireAt := time.Unix(rnd.Int64N(1<<33)-(1<<31), 1000*rnd.Int64N(1e6)) // 1901 to 2242: where a double holds it
+			fireAt := time.Unix(rnd.Int64N(1<<33)-(1<<31), 1000*rnd.Int64N(1e6)) // from 1901 to 2242 a float64 holds microseconds exactly
 			ops = append(ops, mongostore.TimerOp{Path: path, FireAt: fireAt})
 			want[path] = fireAt.UTC()
 		}
@@ -76,13 +76,13 @@ var timerTests = tests{
 			near = mongostore.Timer{ExecutionID: tm.ExecutionID, Path: tm.Path, FireAt: tm.FireAt.Add(-2 * time.Microsecond)}
 			require.NoError(t, b.store.DeleteTimer(t.Context(), near))
 			require.Contains(t, timersOf(t, b.doc(t, "o-1")), tm.Path)
-			plain := mongostore.Timer{ExecutionID: tm.ExecutionID, Path: tm.Path, FireAt: tm.FireAt} // it may have travelled
+			plain := mongostore.Timer{ExecutionID: tm.ExecutionID, Path: tm.Path, FireAt: tm.FireAt} // only the exported fields, as after serialization
 			require.NoError(t, b.store.DeleteTimer(t.Context(), plain))
 			require.NotContains(t, timersOf(t, b.doc(t, "o-1")), tm.Path)
 		}
 	},
 
-	"MayBeAnywhereInTheRangeOfTimes": func(t *testing.T, b *bundle) {
+	"SupportYears1To9999": func(t *testing.T, b *bundle) {
 		times := []time.Time{
 			time.Date(1, 1, 1, 0, 0, 1, 0, time.UTC), time.Date(1900, 2, 3, 4, 5, 6, 7000, time.UTC),
 			time.Unix(-1, 999_999_000), time.Unix(0, 0), time.Unix(0, 1000),
@@ -97,13 +97,13 @@ var timerTests = tests{
 		require.NoError(t, err)
 		require.Len(t, timers, len(times))
 		for i, tm := range timers {
-			require.WithinDuration(t, times[i], tm.FireAt, 20*time.Microsecond) // as near as the double at that distance
+			require.WithinDuration(t, times[i], tm.FireAt, 20*time.Microsecond) // float64 is less precise for distant times
 			require.NoError(t, b.store.DeleteTimer(t.Context(), tm))
 		}
 		require.Empty(t, timersOf(t, b.doc(t, "o-1")))
 	},
 
-	"OfOnePathTheLastOpWins": func(t *testing.T, b *bundle) {
+	"LastOpOnAPathWins": func(t *testing.T, b *bundle) {
 		off := mongostore.TimerOp{Path: "Wait.A", Cancel: true}
 		for name, c := range map[string]struct {
 			ops  []mongostore.TimerOp
@@ -129,7 +129,7 @@ var timerTests = tests{
 		}
 	},
 
-	"HaveTheEntryIDOfHarel": func(t *testing.T, b *bundle) {
+	"HaveTheSameEntryIDAsInHarel": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", arms(arm("Pay.Wait", 1800000000), arm("B", 1796053409.038905), arm("C", 0), arm("D", 0.000025), arm("E", 1800000000.5)))
 		var ids []string
 		for _, tm := range b.due(t, 1<<35, 0) {
@@ -139,21 +139,21 @@ var timerTests = tests{
 			"timeout:o-1:Pay.Wait:1800000000.0", "timeout:o-1:E:1800000000.5"}, ids)
 	},
 
-	"LeaveNothingInTheWayOnceCancelledOrDeleted": func(t *testing.T, b *bundle) {
+	"StaleTimerAtIsRepairedAfterCancelOrDelete": func(t *testing.T, b *bundle) {
 		for i := range 30 {
 			o := b.create(t, fmt.Sprintf("o-%02d", i), arms(arm("A", float64(i)), arm("B", 1000)))
 			b.commit(t, o, arms(mongostore.TimerOp{Path: "A", Cancel: true}))
 		}
 		b.create(t, "late", arms(arm("A", 99)))
 		require.Equal(t, []string{"late:A@99"}, names(b.due(t, 100, 1)))
-		require.Equal(t, 1000.0, b.doc(t, "o-00").Lookup("timer_at").Double(), "what it met is mended")
+		require.Equal(t, 1000.0, b.doc(t, "o-00").Lookup("timer_at").Double(), "DueTimers repairs a stale timer_at")
 		require.NoError(t, b.store.DeleteTimer(t.Context(), mongostore.Timer{ExecutionID: "late", Path: "A", FireAt: at(99)}))
 		require.Empty(t, b.due(t, 100, 1))
-		require.Zero(t, b.doc(t, "late").Lookup("timer_at").Type, "no timer, no place in the index")
+		require.Zero(t, b.doc(t, "late").Lookup("timer_at").Type, "timer_at is removed with the last timer")
 		require.Len(t, b.due(t, 1000, 0), 30)
 	},
 
-	"AreLeftAloneByDeleteTimerUnlessTheyStandAtItsTime": func(t *testing.T, b *bundle) {
+	"DeleteTimerMatchesPathAndTime": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", arms(arm("A", 100), arm("A.B", 100)))
 		for _, tm := range []mongostore.Timer{
 			{ExecutionID: "o-1", Path: "A", FireAt: at(101)}, {ExecutionID: "o-1", Path: "C", FireAt: at(100)}, {ExecutionID: "unknown", Path: "A", FireAt: at(100)},
@@ -163,7 +163,7 @@ var timerTests = tests{
 		require.Len(t, timersOf(t, b.doc(t, "o-1")), 2)
 		require.NoError(t, b.store.DeleteTimer(t.Context(), mongostore.Timer{ExecutionID: "o-1", Path: "A.B", FireAt: at(100)}))
 		require.Equal(t, map[string]float64{"A": 100}, timersOf(t, b.doc(t, "o-1")))
-		require.EqualValues(t, 1, b.load(t, "o-1").Version, "a sweep does not move the version")
+		require.EqualValues(t, 1, b.load(t, "o-1").Version, "DeleteTimer does not change the version")
 	},
 
 	"AreFencedByTheirToken": func(t *testing.T, b *bundle) {
@@ -184,10 +184,10 @@ var timerTests = tests{
 		b.lease(t, "o-1", "mine")
 		require.NoError(t, b.store.DeleteTimer(t.Context(), tm))
 		require.Empty(t, timersOf(t, b.doc(t, "o-1")))
-		require.NoError(t, b.store.DeleteTimer(t.Context(), tm), "gone, and the lease is held")
+		require.NoError(t, b.store.DeleteTimer(t.Context(), tm), "a repeated delete under the lease is not an error")
 	},
 
-	"RefuseWhatCannotBe": func(t *testing.T, b *bundle) {
+	"RejectInvalidArguments": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", arms(arm("A", 100)))
 		good := mongostore.Timer{ExecutionID: "o-1", Path: "A", FireAt: at(100)}
 		for field, change := range map[string]func(*mongostore.Timer){
@@ -204,7 +204,7 @@ var timerTests = tests{
 		require.Len(t, timersOf(t, b.doc(t, "o-1")), 1)
 	},
 
-	"BH-22_OutliveTheSweepOfAnEarlierArming": func(t *testing.T, b *bundle) {
+	"RearmedTimerSurvivesAStaleDeleteTimer": func(t *testing.T, b *bundle) {
 		sweep := func(id string) (*order, mongostore.Timer) {
 			o := b.create(t, id, arms(arm("Wait", 100)))
 			for _, tm := range b.due(t, 120, 0) {
@@ -234,9 +234,9 @@ var timerTests = tests{
 		require.Empty(t, timersOf(t, b.doc(t, "armed for the same time")))
 	},
 
-	"BH-22_AreHandledOnceWhenTheSweepDiesBeforeDeleteTimer": func(t *testing.T, b *bundle) {
+	"AreHandledOnceAfterACrashBeforeDeleteTimer": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", arms(arm("Wait", 100)))
-		for range 3 { // the sweeper dies twice after handling
+		for range 3 { // the sweeper crashes twice after handling the timer
 			timers := b.due(t, 120, 0)
 			require.Len(t, timers, 1)
 			o := &order{}
@@ -248,7 +248,7 @@ var timerTests = tests{
 		require.Equal(t, 1, b.load(t, "o-1").Total)
 	},
 
-	"ThatAreArmedAgainSurviveTheSweepers": func(t *testing.T, b *bundle) {
+	"RearmedTimerSurvivesConcurrentSweepers": func(t *testing.T, b *bundle) {
 		const rounds = 60
 		var done atomic.Bool
 		together(3, func(i int) {
@@ -275,9 +275,9 @@ var timerTests = tests{
 		require.Equal(t, []string{fmt.Sprintf("o-1:Wait@%d", 100+rounds-1)}, names(b.due(t, 1e6, 0)))
 	},
 
-	// Documents are read in the order of timer_at. That of two here stands for a timer that
-	// was cancelled, and must not push the earliest one out of the answer.
-	"ComeEarliestFirstThoughBoundsLag": func(t *testing.T, b *bundle) {
+	// Documents are read in timer_at order. Two have the stale timer_at of a cancelled timer, and must not
+	// displace the earliest timer from the result.
+	"AreReturnedEarliestFirstDespiteStaleTimerAt": func(t *testing.T, b *bundle) {
 		for id, later := range map[string]float64{"a": 9, "b": 8} {
 			o := b.create(t, id, arms(arm("p", 1), arm("q", later)))
 			b.commit(t, o, arms(mongostore.TimerOp{Path: "p", Cancel: true})) // timer_at stays at 1

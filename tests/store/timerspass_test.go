@@ -34,8 +34,8 @@ type checkout struct {
 	t       *testing.T
 	began   time.Time
 	relay   *mongostore.Relay
-	onEvent func(e mongostore.OutboxEntry) error                // nil: the charge is retried after a day
-	onTimer func(ctx context.Context, t mongostore.Timer) error // nil: it succeeds
+	onEvent func(e mongostore.OutboxEntry) error                // if nil, the charge fails and is retried after a day
+	onTimer func(ctx context.Context, t mongostore.Timer) error // if nil, the timer succeeds
 
 	mu    sync.Mutex
 	calls []string // as name#attempt@time
@@ -122,8 +122,8 @@ func (c *checkout) assertChargeStuck(attempts int, retryAt time.Duration) {
 	}
 }
 
-// crashOnTimer leaves the document as a process does that dies in the timer's handler, after it has called
-// before. It returns the timer and the passed entries that this handler was given.
+// crashOnTimer simulates a crash in the timer's handler, after calling before if it is not nil. It returns
+// the timer and the passed entries that the handler received.
 func (c *checkout) crashOnTimer(before func(ctx context.Context, t mongostore.Timer) error) (held []mongostore.Entry) {
 	var doc bson.Raw
 	onTimer := c.onTimer
@@ -214,7 +214,7 @@ var timersPassTests = tests{
 		require.Empty(t, b.inspect(t, "o-1").Dead)
 	},
 
-	"TheBackoffOfACancelledTimerHoldsBackNoOther": func(t *testing.T, b *bundle) {
+	"BackoffOfACancelledTimerDoesNotDelayAnother": func(t *testing.T, b *bundle) {
 		c := b.checkout(t, mongostore.RelayConfig{})
 		c.onTimer = func(context.Context, mongostore.Timer) error { return mongostore.RetryAfter(10*time.Hour, nil) }
 		c.runUntil(time.Hour, "charge#1@0s", "late#1@15m0s")
@@ -244,7 +244,7 @@ var timersPassTests = tests{
 		c.runUntil(25*time.Hour, "late#2@24h15m0s")
 	},
 
-	"AnEventAndATimerThatAreAlwaysDueTakeTurns": func(t *testing.T, b *bundle) {
+	"AnEventAndATimerThatAreAlwaysDueAlternate": func(t *testing.T, b *bundle) {
 		c := b.checkout(t, mongostore.RelayConfig{MaxAttempts: 3})
 		c.onEvent = func(mongostore.OutboxEntry) error { return mongostore.RetryAfter(0, errReceiverDown) }
 		c.onTimer = func(context.Context, mongostore.Timer) error { return mongostore.RetryAfter(0, nil) }
@@ -300,7 +300,7 @@ var timersPassTests = tests{
 }
 
 var withdrawalTests = tests{
-	"AWithdrawnEventIsNotDeliveredAndTheNextGoesAtOnce": func(t *testing.T, b *bundle) {
+	"WithdrawnEventIsSkippedAndTheNextIsDeliveredImmediately": func(t *testing.T, b *bundle) {
 		c := b.checkout(t, mongostore.RelayConfig{}, "receipt", "survey")
 		c.onTimer = func(ctx context.Context, timer mongostore.Timer) error {
 			passed := mongostore.PassedEntries(ctx)
@@ -367,7 +367,7 @@ var passingLeaseTests = tests{
 		require.IsType(t, mongostore.Timer{}, b.inspect(t, "o-1").Dead[0].Entry)
 	},
 
-	"ATurnThatRunsOutOfTimeIsNoCrash": func(t *testing.T, b *bundle) {
+	"LeaseScopeTimeoutIsNotACrash": func(t *testing.T, b *bundle) {
 		c := b.checkout(t, mongostore.RelayConfig{}, "receipt")
 		c.onEvent = func(mongostore.OutboxEntry) error {
 			b.clock.Advance(time.Second)
@@ -391,7 +391,7 @@ var passingLeaseTests = tests{
 		c.runUntil(day, "late#1@15m0s", "late#1@15m0s", "charge#2@24h0m0s")
 	},
 
-	"BuryingTheEventEndsItsBackoff": func(t *testing.T, b *bundle) {
+	"DeadLetteringTheEventEndsItsBackoff": func(t *testing.T, b *bundle) {
 		c := b.checkout(t, mongostore.RelayConfig{}, "receipt")
 		charge := b.outbox(t, 1)[0]
 		c.onTimer = func(context.Context, mongostore.Timer) error { return b.store.Bury(t.Context(), charge, nil) }
@@ -409,7 +409,7 @@ var passingLeaseTests = tests{
 		c.runUntil(time.Hour, "charge#1@0s", "late#1@15m0s", "charge#1@15m0s")
 	},
 
-	"BuryingOneLeavesTheOtherItsBackoff": func(t *testing.T, b *bundle) {
+	"DeadLetteringOneEntryKeepsTheOthersBackoff": func(t *testing.T, b *bundle) {
 		c := b.checkout(t, mongostore.RelayConfig{}, "receipt")
 		c.onTimer = func(context.Context, mongostore.Timer) error { return mongostore.RetryAfter(time.Hour, nil) }
 		c.runUntil(time.Hour, "charge#1@0s", "late#1@15m0s")

@@ -13,12 +13,12 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseTrace: the timeline of an execution, a ring of steps with rising indexes.
+// exerciseTrace tests an execution's trace, a bounded list of steps with increasing indexes.
 func exerciseTrace(t *testing.T, h *harness) {
 	run(t, h.bundle, traceTests)
 }
 
-// step is a trace step by json tags alone.
+// step is a trace step with json tags but no bson tags.
 type step struct {
 	EventKind string         `json:"event_kind"`
 	Context   map[string]any `json:"context_out,omitempty"`
@@ -26,7 +26,7 @@ type step struct {
 }
 
 var traceTests = tests{
-	"NumbersStepsOfCommitsAndOfAppendTraceInOneRow": func(t *testing.T, b *bundle) {
+	"CommitAndAppendTraceShareOneIndexSequence": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", mongostore.Changes{Trace: d("n", 0)})
 		b.appendTrace(t, "o-1", d("n", 1))
 		b.appendTrace(t, "o-1", d("n", 2))
@@ -51,7 +51,7 @@ var traceTests = tests{
 			require.NoError(t, err)
 			require.NoError(t, store.AppendTrace(t.Context(), "o-1", d("by", "append")))
 		}
-		require.Equal(t, []int64{5, 6, 7}, indexes(t, b.doc(t, "o-1")), "indexes go on after the ring has turned")
+		require.Equal(t, []int64{5, 6, 7}, indexes(t, b.doc(t, "o-1")), "indexes keep increasing after old steps are dropped")
 	},
 
 	"KeepsTwoHundredByDefaultAndAllWhenNegative": func(t *testing.T, b *bundle) {
@@ -77,7 +77,7 @@ var traceTests = tests{
 		require.Len(t, values(t, b.doc(t, "o-2"), "trace"), 202)
 	},
 
-	"KeepsAnIndexThatTheCallerGivesToAppendTraceOnly": func(t *testing.T, b *bundle) {
+	"OnlyAppendTraceKeepsTheCallersIndex": func(t *testing.T, b *bundle) {
 		b.appendTrace(t, "o-1", d("index", 7, "n", 0))
 		b.appendTrace(t, "o-1", d("n", 1))
 		b.appendTrace(t, "o-1", d("index", "a text"))
@@ -85,13 +85,13 @@ var traceTests = tests{
 		doc := b.doc(t, "o-1")
 		require.Equal(t, "a text", values(t, doc, "trace")[2].Document().Lookup("index").StringValue())
 		require.EqualValues(t, 9, values(t, doc, "trace")[3].Document().Lookup("index").AsInt64())
-		b.byHand = true // a text is no index that rises
+		b.byHand = true // a string index violates the invariants
 
 		b.create(t, "o-2", mongostore.Changes{Trace: d("index", 7, "n", 0)})
-		require.Equal(t, []int64{0}, indexes(t, b.doc(t, "o-2")), "in a commit the store numbers")
+		require.Equal(t, []int64{0}, indexes(t, b.doc(t, "o-2")), "Commit assigns the index itself")
 	},
 
-	"MendsTheIndexOfAValueThatIsBehind": func(t *testing.T, b *bundle) {
+	"CorrectsTheIndexOfAStaleValue": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", mongostore.Changes{Trace: d("n", 0)})
 		for range 3 {
 			b.appendTrace(t, "o-1", d("by", "another"))
@@ -100,7 +100,7 @@ var traceTests = tests{
 		require.Equal(t, []int64{0, 1, 2, 3, 4}, indexes(t, b.doc(t, "o-1")))
 	},
 
-	"GoesOnFromWhatHarelTraced": func(t *testing.T, b *bundle) {
+	"ContinuesAHarelTrace": func(t *testing.T, b *bundle) {
 		for _, id := range []string{"by commit", "by append"} {
 			b.insert(t, d("_id", id, "version", 1, "data", `{"version":1}`, "trace", bson.A{d("index", 3), d("index", 4)}))
 		}
@@ -112,7 +112,7 @@ var traceTests = tests{
 		}
 	},
 
-	"TakesAnyValueThatIsADocument": func(t *testing.T, b *bundle) {
+	"AcceptsAnyValueThatEncodesAsADocument": func(t *testing.T, b *bundle) {
 		raw, err := bson.Marshal(d("event_kind", "Go"))
 		require.NoError(t, err)
 		type tagged struct {
@@ -132,7 +132,7 @@ var traceTests = tests{
 		}
 		var none *step
 		b.commit(t, o, mongostore.Changes{Trace: none})
-		require.Len(t, values(t, b.doc(t, "o-1"), "trace"), len(given), "a nil pointer is no step")
+		require.Len(t, values(t, b.doc(t, "o-1"), "trace"), len(given), "a nil pointer adds no step")
 	},
 
 	"IsReadIntoAnySliceOfDocuments": func(t *testing.T, b *bundle) {
@@ -169,7 +169,7 @@ var traceTests = tests{
 		}
 	},
 
-	"OfAnExecutionThatIsYetToComeIsNoExecution": func(t *testing.T, b *bundle) {
+	"TraceOnlyDocumentIsNotAnExecution": func(t *testing.T, b *bundle) {
 		b.appendTrace(t, "stub", d("n", 0))
 		require.ErrorIs(t, b.store.Load(t.Context(), "stub", &order{}), mongostore.ErrNotFound)
 		for _, opts := range []mongostore.ListOptions{{}, {Statuses: []string{""}}, {RootsOnly: true}, {IDPrefix: "s"}, {UpdatedBefore: b.clock.Now().Add(9e9)}} {
@@ -186,7 +186,7 @@ var traceTests = tests{
 		require.Empty(t, b.damage.take())
 	},
 
-	"RefusesWhatIsNoStepAndNoSlice": func(t *testing.T, b *bundle) {
+	"RejectsInvalidArguments": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", mongostore.Changes{Trace: d("n", "a text")})
 		before := b.doc(t, "o-1")
 		var none *step
@@ -206,8 +206,8 @@ var traceTests = tests{
 		requireDamaged(t, b.store.ReadTrace(t.Context(), "o-1", &wrong), "o-1", "trace.0")
 	},
 
-	// A number that leaves no room for those after it would end the execution.
-	"RefusesAnIndexWithoutRoomAfterIt": func(t *testing.T, b *bundle) {
+	// An index too large to increment would make every later step fail.
+	"RejectsAnIndexOutOfRange": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		for _, index := range []any{
 			int64(math.MaxInt64), int64(math.MaxInt64 - 1), int64(1) << 53, float64(1 << 53), float64(1 << 62),
@@ -219,16 +219,16 @@ var traceTests = tests{
 		}
 		require.Empty(t, indexes(t, b.doc(t, "o-1")), "nothing was written")
 
-		b.appendTrace(t, "o-1", d("index", int64(1)<<53-1)) // the last one that is taken
+		b.appendTrace(t, "o-1", d("index", int64(1)<<53-1)) // the largest accepted index
 		b.appendTrace(t, "o-1", d())
-		b.commit(t, o, mongostore.Changes{Trace: d()})                // from memory
-		b.commit(t, b.load(t, "o-1"), mongostore.Changes{Trace: d()}) // and as loaded
+		b.commit(t, o, mongostore.Changes{Trace: d()})                // with the in-memory value
+		b.commit(t, b.load(t, "o-1"), mongostore.Changes{Trace: d()}) // with a reloaded value
 		require.Equal(t, []int64{1<<53 - 1, 1 << 53, 1<<53 + 1, 1<<53 + 2}, indexes(t, b.doc(t, "o-1")))
 	},
 
-	// Lets AppendTrace take the number of the commit's step each time that the commit is sent.
-	// That is no other commit, so it is no conflict, and must not keep this one from landing.
-	"LetsACommitLandThoughAppendTraceIsFasterEachTime": func(t *testing.T, b *bundle) {
+	// AppendTrace takes the index of the commit's step each time the commit is sent. That is not a conflict,
+	// and must not prevent the commit.
+	"CommitSucceedsDespiteConcurrentAppendTrace": func(t *testing.T, b *bundle) {
 		for name, old := range map[string]int64{"first": 0, "later": 1} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -254,14 +254,14 @@ var traceTests = tests{
 				require.Greater(t, raced.Load(), int64(4), "each commit was sent more than once")
 
 				_, err := b.store.Commit(t.Context(), o, mongostore.Changes{Trace: d()})
-				require.NoError(t, err, "and the next one goes on from there")
+				require.NoError(t, err, "the next commit continues the indexes")
 				require.Equal(t, old+3, b.load(t, "o").Version)
 				all := indexes(t, b.doc(t, "o"))
 				require.Len(t, all, int(old+raced.Load())+3)
 				for i, index := range all {
 					require.EqualValues(t, i, index)
 				}
-				require.Len(t, b.inspect(t, "o").Outbox, 2, "everything else landed once")
+				require.Len(t, b.inspect(t, "o").Outbox, 2, "the events were stored once")
 			})
 		}
 	},

@@ -14,8 +14,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseTransactions: the caller's transaction, by a session in ctx. Only where
-// the server has transactions.
+// exerciseTransactions tests calls whose ctx holds the caller's session. It needs a replica set.
 func exerciseTransactions(t *testing.T, h *harness) {
 	run(t, h.bundle, transactionTests)
 	t.Run("Joined", func(t *testing.T) { t.Parallel(); run(t, h.bundle, joiningTests) })
@@ -23,13 +22,13 @@ func exerciseTransactions(t *testing.T, h *harness) {
 	run(t, h.withIndexes, lockedTests)
 }
 
-// transaction is one that the test opens and ends by hand.
+// transaction is a session context whose transaction the test commits or aborts explicitly.
 type transaction struct {
 	context.Context
 	session *mongo.Session
 }
 
-// begin opens a transaction by the client that the store has.
+// begin starts a transaction on the store's client.
 func (b *bundle) begin(t *testing.T) *transaction {
 	t.Helper()
 	session, err := b.client.StartSession()
@@ -49,7 +48,7 @@ func (tx *transaction) abort(t *testing.T) {
 	require.NoError(t, tx.session.AbortTransaction(tx))
 }
 
-// business is a write of the caller's own.
+// insertBusinessDoc writes a document to a collection of the application.
 func (b *bundle) business(t *testing.T, ctx context.Context, id string) {
 	t.Helper()
 	_, err := b.client.Database(b.database).Collection("business").InsertOne(ctx, bson.D{{Key: "_id", Value: id}})
@@ -63,7 +62,7 @@ func (b *bundle) hasBusiness(t *testing.T) bool {
 	return n > 0
 }
 
-// everyWrite does all that joins, on executions made by someExecutions.
+// runJoiningWrites makes every write that can join a transaction, on the executions of createFixtures.
 func (b *bundle) everyWrite(t *testing.T, ctx context.Context) {
 	t.Helper()
 	ok := func(_ any, err error) { t.Helper(); require.NoError(t, err) }
@@ -75,12 +74,12 @@ func (b *bundle) everyWrite(t *testing.T, ctx context.Context) {
 	ok(b.store.Commit(ctx, newOrder("first"), b.everything("ev-1")))
 	ok(b.store.Update(ctx, "updated", o, mongostore.UpdateOptions{EventID: "ev-9"}, add1(o)))
 	ok(b.store.Update(ctx, "made", o, mongostore.UpdateOptions{Create: true}, add1(o)))
-	ok(b.store.CreateChild(ctx, mongostore.SpawnEntry{ParentID: "owing", ChildID: "child", Seq: 1}, child(), mongostore.Changes{}))
+	ok(b.store.CreateChild(ctx, mongostore.SpawnEntry{ParentID: "pending", ChildID: "child", Seq: 1}, child(), mongostore.Changes{}))
 	ok(nil, b.store.Delete(ctx, "deleted", 1))
-	first := seqs(t, b.doc(t, "owing"), "outbox")[0]
-	ok(nil, b.store.AckOutbox(ctx, mongostore.OutboxEntry{ExecutionID: "owing", Seq: first}, mongostore.OutboxEntry{ExecutionID: "loaded", Seq: 999}))
-	ok(nil, b.store.AckSpawn(ctx, mongostore.SpawnEntry{ParentID: "owing", Seq: seqs(t, b.doc(t, "owing"), "spawns")[0]}))
-	ok(nil, b.store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "owing", Path: "Idle", FireAt: b.clock.Now().Add(5e9)}))
+	first := seqs(t, b.doc(t, "pending"), "outbox")[0]
+	ok(nil, b.store.AckOutbox(ctx, mongostore.OutboxEntry{ExecutionID: "pending", Seq: first}, mongostore.OutboxEntry{ExecutionID: "loaded", Seq: 999}))
+	ok(nil, b.store.AckSpawn(ctx, mongostore.SpawnEntry{ParentID: "pending", Seq: seqs(t, b.doc(t, "pending"), "spawns")[0]}))
+	ok(nil, b.store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "pending", Path: "Idle", FireAt: b.clock.Now().Add(5e9)}))
 }
 
 func (b *bundle) someExecutions(t *testing.T) {
@@ -88,7 +87,7 @@ func (b *bundle) someExecutions(t *testing.T) {
 	for _, id := range []string{"loaded", "updated", "deleted"} {
 		b.create(t, id)
 	}
-	b.create(t, "owing", b.everything("ev-1"))
+	b.create(t, "pending", b.everything("ev-1"))
 }
 
 var transactionTests = tests{
@@ -96,17 +95,17 @@ var transactionTests = tests{
 		b.someExecutions(t)
 		tx := b.begin(t)
 		b.everyWrite(t, tx)
-		require.Equal(t, []string{"deleted", "loaded", "owing", "updated"}, b.list(t, mongostore.ListOptions{}), "nobody sees it before")
+		require.Equal(t, []string{"deleted", "loaded", "pending", "updated"}, b.list(t, mongostore.ListOptions{}), "the writes are invisible before the commit")
 		tx.commit(t)
 		require.True(t, b.hasBusiness(t))
-		require.Equal(t, []string{"child", "first", "loaded", "made", "owing", "updated"}, b.list(t, mongostore.ListOptions{}))
+		require.Equal(t, []string{"child", "first", "loaded", "made", "pending", "updated"}, b.list(t, mongostore.ListOptions{}))
 		require.Equal(t, 7, b.load(t, "loaded").Total)
 		require.True(t, b.seen(t, "updated", "ev-9"))
-		owing := b.inspect(t, "owing")
+		owing := b.inspect(t, "pending")
 		require.Len(t, owing.Outbox, 2)
 		require.Len(t, owing.Spawns, 1)
 		require.Len(t, owing.Timers, 1)
-		require.Equal(t, "owing", b.load(t, "child").ParentID)
+		require.Equal(t, "pending", b.load(t, "child").ParentID)
 	},
 
 	"AbortsWithTheCallersWrites": func(t *testing.T, b *bundle) {
@@ -119,7 +118,7 @@ var transactionTests = tests{
 		after := b.documents(t)
 		require.Equal(t, before[:4], after[:4], "every execution is as it was")
 		require.Len(t, b.list(t, mongostore.ListOptions{}), 4)
-		require.EqualValues(t, 1, b.load(t, "loaded").Version, "Load tells the old truth")
+		require.EqualValues(t, 1, b.load(t, "loaded").Version, "Load returns the version from before the transaction")
 		b.everyWrite(t, t.Context())
 	},
 
@@ -145,7 +144,7 @@ var transactionTests = tests{
 		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), 1)
 	},
 
-	"ShowsTheDriversErrorWithItsLabels": func(t *testing.T, b *bundle) {
+	"ReturnsTheDriversErrorWithItsLabels": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		one, two := b.begin(t), b.begin(t)
 		ours, theirs := &order{}, &order{}
@@ -163,7 +162,7 @@ var transactionTests = tests{
 		one.commit(t)
 	},
 
-	"MovesTheVersionInMemoryAtOnce": func(t *testing.T, b *bundle) {
+	"AdvancesTheInMemoryVersionImmediately": func(t *testing.T, b *bundle) {
 		tx := b.begin(t)
 		o := newOrder("o-1")
 		for version := int64(1); version <= 3; version++ {
@@ -176,22 +175,22 @@ var transactionTests = tests{
 		tx.abort(t)
 		require.ErrorIs(t, b.store.Load(t.Context(), "o-1", &order{}), mongostore.ErrNotFound)
 		_, err := b.store.Commit(t.Context(), o, mongostore.Changes{})
-		require.ErrorIs(t, err, mongostore.ErrNotFound, "the value belonged to the attempt")
+		require.ErrorIs(t, err, mongostore.ErrNotFound, "the value is stale after the abort")
 	},
 
-	"TakesNumbersOutsideOfIt": func(t *testing.T, b *bundle) {
+	"AllocatesSequenceNumbersOutsideTheTransaction": func(t *testing.T, b *bundle) {
 		one, two := b.begin(t), b.begin(t)
 		a, err := b.store.Commit(one, newOrder("o-1"), emit(1))
 		require.NoError(t, err)
 		c, err := b.store.Commit(two, newOrder("o-2"), emit(1))
-		require.NoError(t, err, "two open transactions do not wait for each other's numbers")
+		require.NoError(t, err, "open transactions do not contend for the counter")
 		require.Less(t, a.OutboxSeqs[0], c.OutboxSeqs[0])
 		one.abort(t)
 		two.commit(t)
 		require.EqualValues(t, 2, b.counter(t, "outbox"))
 	},
 
-	"HoldsAPlainCommitUpUntilItsDeadline": func(t *testing.T, b *bundle) {
+	"BlocksAPlainCommitUntilItsDeadline": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		tx := b.begin(t)
 		held := b.load(t, "o-1")
@@ -208,11 +207,11 @@ var transactionTests = tests{
 		require.EqualValues(t, 1, o.Version)
 		tx.abort(t)
 		_, err = b.store.Commit(t.Context(), o, mongostore.Changes{})
-		require.NoError(t, err, "the same contents again: landed once, now or before")
+		require.NoError(t, err, "the repeated commit is applied exactly once")
 		require.EqualValues(t, 2, b.load(t, "o-1").Version)
 	},
 
-	"LetsAWaitingPlainCommitGoOnceItEnds": func(t *testing.T, b *bundle) {
+	"UnblocksAPlainCommitOnCommitOrAbort": func(t *testing.T, b *bundle) {
 		for id, end := range map[string]func(*transaction, *testing.T){"aborted": (*transaction).abort, "committed": (*transaction).commit} {
 			b.create(t, id)
 			tx := b.begin(t)
@@ -226,7 +225,7 @@ var transactionTests = tests{
 			}()
 			select {
 			case err = <-waiting:
-				t.Fatalf("it did not wait: %v", err)
+				t.Fatalf("Commit did not wait for the transaction: %v", err)
 			case <-time.After(100 * time.Millisecond):
 			}
 			end(tx, t)
@@ -242,7 +241,7 @@ var transactionTests = tests{
 }
 
 var joiningTests = tests{
-	"FirstCommitThatMeetsAnExecutionLeavesTheTransactionAlive": func(t *testing.T, b *bundle) {
+	"FirstCommitOfAnExistingIDDoesNotAbort": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		b.appendTrace(t, "stub", d("n", 0))
 		b.insert(t, d("_id", "zero", "version", 0, "data", "{}"))
@@ -262,7 +261,7 @@ var joiningTests = tests{
 		require.EqualValues(t, 1, b.load(t, "zero").Version)
 	},
 
-	"FirstCommitAfterAppendTraceLandsWithCancelsAndAcks": func(t *testing.T, b *bundle) {
+	"FirstCommitAfterAppendTraceAcceptsCancelsAndAcks": func(t *testing.T, b *bundle) {
 		for id, ch := range map[string]mongostore.Changes{
 			"cancels": {Timers: []mongostore.TimerOp{{Path: "Gone", Cancel: true}}},
 			"acks":    {Acks: []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: "acks", Seq: 1}, mongostore.Timer{ExecutionID: "acks", Path: "Gone", FireAt: at(5)}}},
@@ -278,7 +277,7 @@ var joiningTests = tests{
 		}
 	},
 
-	"ConflictIsToldOnceAndLeavesTheTransactionAlive": func(t *testing.T, b *bundle) {
+	"ConflictIsNotRetriedAndDoesNotAbort": func(t *testing.T, b *bundle) {
 		stale := b.create(t, "o-1")
 		b.commit(t, b.load(t, "o-1"), mongostore.Changes{})
 		tx := b.begin(t)
@@ -300,7 +299,7 @@ var joiningTests = tests{
 		require.True(t, b.hasBusiness(t))
 	},
 
-	"MissesAreMendedAsOutsideOfIt": func(t *testing.T, b *bundle) {
+	"StaleWriteIsAdjustedAsOutsideATransaction": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", mongostore.Changes{Processed: "ev-1", Trace: d("n", 0)})
 		b.appendTrace(t, "o-1", d("n", 1))
 		tx := b.begin(t)
@@ -312,7 +311,7 @@ var joiningTests = tests{
 		require.Equal(t, []int64{0, 1, 2}, indexes(t, b.doc(t, "o-1")))
 	},
 
-	"ReadsSeeTheTransactionsOwnWritesOrAreOutside": func(t *testing.T, b *bundle) {
+	"LoadsJoinAndOtherReadsDoNot": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		tx := b.begin(t)
 		_, err := b.store.Commit(tx, b.load(t, "o-1"), b.everything("ev-1"))
@@ -349,7 +348,7 @@ var joiningTests = tests{
 		require.Len(t, b.outbox(t, 0), 3)
 	},
 
-	"AckOfALostLeaseIsToldAndLeavesTheTransactionAlive": func(t *testing.T, b *bundle) {
+	"LostLeaseIsReportedAndDoesNotAbort": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", b.everything("ev-1"))
 		b.lease(t, "o-1", "another")
 		tx := b.begin(t)
@@ -363,7 +362,7 @@ var joiningTests = tests{
 		require.True(t, b.hasBusiness(t))
 	},
 
-	"DamageIsToldEvenIfItKillsTheTransaction": func(t *testing.T, b *bundle) {
+	"DamageIsReportedEvenIfTheServerAborts": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", b.everything("ev-1"))
 		b.create(t, "o-2")
 		b.set(t, "o-1", d("outbox", "a text"))
@@ -376,24 +375,23 @@ var joiningTests = tests{
 			tx = b.begin(t)
 			b.business(t, tx, "b-1")
 			err = b.store.AckOutbox(tx, append(others, mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1})...)
-			require.Error(t, err, "the server has aborted the transaction: it must not look well")
+			require.Error(t, err, "the server aborted the transaction, so the call must fail")
 			tx.abort(t)
 		}
 	},
 
-	"BH-10_NullsAreMendedOrTold": func(t *testing.T, b *bundle) {
+	"NullFieldsAreRepairedOnlyOutsideATransaction": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		b.set(t, "o-1", d("outbox", nil, "timers", nil))
 		tx := b.begin(t)
 		_, err := b.store.Commit(tx, o, b.everything("ev-1"))
-		require.ErrorIs(t, err, mongostore.ErrDamaged, "a classic update fails on null, and with it the transaction")
+		require.ErrorIs(t, err, mongostore.ErrDamaged, "an operator update fails on null and aborts the transaction")
 		tx.abort(t)
-		b.commit(t, o, b.everything("ev-1")) // outside it is mended
+		b.commit(t, o, b.everything("ev-1")) // outside a transaction the store repairs the nulls
 	},
 
-	// What a snapshot session shows stays as it was, and no wait brings it nearer to what is
-	// stored by then.
-	"ASnapshotSessionSeesAnEventAsHandledWhoeverForgotIt": func(t *testing.T, b *bundle) {
+	// A snapshot session never sees later writes, so LoadForEvent must not wait for it to catch up.
+	"SnapshotSessionSeesAnEventIDThatWasEvictedLater": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = 1 })
 		o := newOrder("o-1")
 		_, err := store.Commit(t.Context(), o, mongostore.Changes{Processed: "ev-1"})
@@ -408,12 +406,12 @@ var joiningTests = tests{
 		require.NoError(t, err)
 		seen, err := store.LoadForEvent(ctx, "o-1", "ev-1", &got)
 		require.NoError(t, err)
-		require.True(t, seen, "of the snapshot")
+		require.True(t, seen, "the event ID is in the session's snapshot")
 	},
 }
 
 var refusedTests = tests{
-	"ASessionWithoutAnOpenTransactionIsRefused": func(t *testing.T, b *bundle) {
+	"SessionWithoutAnOpenTransactionIsRejected": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", b.everything("ev-1"))
 		before := b.doc(t, "o-1")
 		never, err := b.client.StartSession()
@@ -439,14 +437,14 @@ var refusedTests = tests{
 		require.Equal(t, 1, b.count(t))
 	},
 
-	"AnOpenTransactionIsRefusedByWhatCannotJoin": func(t *testing.T, b *bundle) {
+	"CallsThatCannotJoinRejectATransaction": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
 		l := b.claimOnly(t)
 		before := b.doc(t, "o-1")
 		tx := b.begin(t)
 		b.business(t, tx, "b-1")
 		for name, call := range underLease {
-			if name != "AckOutbox" && name != "Commit" { // these join
+			if name != "AckOutbox" && name != "Commit" { // these two join the transaction
 				requireInvalid(t, call(tx, b, l), "ctx")
 			}
 		}
@@ -474,10 +472,10 @@ var refusedTests = tests{
 		_, err = b.store.Commit(detached, o, mongostore.Changes{})
 		require.NoError(t, err)
 		tx.abort(t)
-		require.EqualValues(t, 2, b.load(t, "o-1").Version, "it was outside on purpose")
+		require.EqualValues(t, 2, b.load(t, "o-1").Version, "the detached commit survives the abort")
 	},
 
-	"ASessionOfAnotherClientIsRefusedByTheDriver": func(t *testing.T, b *bundle) {
+	"SessionOfAnotherClientIsRejectedByTheDriver": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		session, err := b.server.Client(t).StartSession()
 		require.NoError(t, err)

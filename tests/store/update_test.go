@@ -12,12 +12,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseUpdate: load, apply, commit, and again when another writer was first.
+// exerciseUpdate tests Update, which loads, applies fn, commits, and retries after a conflict.
 func exerciseUpdate(t *testing.T, h *harness) {
 	run(t, h.bundle, updateTests)
 }
 
-// failing is an event whose encoder fails, as one does that asks a store for what it holds.
+// failingMarshaler is an execution or event whose MarshalJSON returns an error, as an encoder that calls a
+// store might.
 type failing struct {
 	mongostore.Header
 	encode error
@@ -25,7 +26,7 @@ type failing struct {
 
 func (f *failing) MarshalJSON() ([]byte, error) { return nil, f.encode }
 
-// failingCodec cannot decode, for a reason of its own.
+// failingCodec is a codec whose Unmarshal returns reason.
 type failingCodec struct{ reason error }
 
 func (failingCodec) Marshal(any) ([]byte, error)   { return []byte("x"), nil }
@@ -43,18 +44,18 @@ var updateTests = tests{
 		require.Empty(t, b.load(t, "o-1").Notes)
 	},
 
-	"GivesErrNotFoundUnlessToldToCreate": func(t *testing.T, b *bundle) {
+	"ReturnsErrNotFoundWithoutCreate": func(t *testing.T, b *bundle) {
 		o := &order{Total: 99}
 		ran := false
 		_, err := b.store.Update(t.Context(), "o-1", o, mongostore.UpdateOptions{}, func(*mongostore.Changes) error { ran = true; return nil })
 		require.ErrorIs(t, err, mongostore.ErrNotFound)
 		require.False(t, ran)
-		require.Equal(t, 99, o.Total, "untouched")
+		require.Equal(t, 99, o.Total, "the value is unchanged")
 		for _, opts := range []mongostore.UpdateOptions{{Create: true}, {Create: true, EventID: "ev-1"}} {
 			id := "o-" + opts.EventID
 			o = &order{Header: mongostore.Header{ID: "another", Version: 7, Status: "OLD"}, Total: 99}
 			res, err := b.store.Update(t.Context(), id, o, opts, func(*mongostore.Changes) error {
-				require.Equal(t, &order{Header: mongostore.Header{ID: id}}, o, "zero but for its ID")
+				require.Equal(t, &order{Header: mongostore.Header{ID: id}}, o, "zero except for its ID")
 				o.Status = "NEW"
 				return nil
 			})
@@ -78,7 +79,7 @@ var updateTests = tests{
 			require.Equal(t, n > 0, res.Deduplicated)
 			require.Equal(t, n == 0, runs == 1)
 			require.EqualValues(t, 2, res.Version)
-			require.Equal(t, 1, o.Total, "loaded in any case")
+			require.Equal(t, 1, o.Total, "the execution is loaded even for a duplicate event")
 		}
 		require.Equal(t, []string{"ev-1"}, texts(t, b.doc(t, "o-1"), "processed"))
 		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), 1)
@@ -99,10 +100,10 @@ var updateTests = tests{
 		require.Equal(t, 3, runs)
 		require.EqualValues(t, 4, res.Version)
 		require.Equal(t, 21, b.load(t, "o-1").Total)
-		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), 1, "the losing runs left nothing")
+		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), 1, "the conflicting runs wrote nothing")
 	},
 
-	"LoadsWhatAnotherCreatedFirst": func(t *testing.T, b *bundle) {
+	"LoadsAnExecutionCreatedConcurrently": func(t *testing.T, b *bundle) {
 		o, runs := &order{}, 0
 		_, err := b.store.Update(t.Context(), "o-1", o, mongostore.UpdateOptions{Create: true}, func(ch *mongostore.Changes) error {
 			if runs++; runs == 1 {
@@ -123,11 +124,11 @@ var updateTests = tests{
 			_ = add1(o)(ch)
 			return mine
 		})
-		require.Equal(t, mine, err, "as it is")
+		require.Equal(t, mine, err, "the error is not wrapped")
 		require.EqualValues(t, 1, b.load(t, "o-1").Version)
 	},
 
-	"EndsWithWhateverFnReturns": func(t *testing.T, b *bundle) {
+	"DoesNotRetryAnyErrorOfFn": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		b.create(t, "taken")
 		_, exists := b.store.Commit(t.Context(), newOrder("taken"), mongostore.Changes{})
@@ -142,26 +143,26 @@ var updateTests = tests{
 				ctx, cancel := context.WithCancel(t.Context())
 				_, err := b.store.Update(ctx, id, &order{}, opts, func(*mongostore.Changes) error {
 					if runs++; runs == 3 {
-						cancel() // it would go on for ever
+						cancel() // stops an endless retry loop
 					}
 					return mine
 				})
 				cancel()
 				require.Equal(t, 1, runs, "%v", mine)
-				require.Equal(t, mine, err, "as it is")
+				require.Equal(t, mine, err, "the error is not wrapped")
 			}
 		}
 		require.Equal(t, 2, b.count(t))
 	},
 
-	"EndsWithTheErrorsOfEncodersAndDecoders": func(t *testing.T, b *bundle) {
+	"DoesNotRetryCodecErrors": func(t *testing.T, b *bundle) {
 		b.insert(t, d("_id", "o-1", "version", 1, "data", `{"id":"o-1"}`))
 		for _, mine := range []error{mongostore.ErrConflict, mongostore.ErrUnknownOutcome, mongostore.ErrNotFound} {
 			ctx, cancel := context.WithCancel(t.Context())
 			runs := 0
 			fn := func(*mongostore.Changes) error {
 				if runs++; runs == 3 {
-					cancel() // it would go on for ever
+					cancel() // stops an endless retry loop
 				}
 				return nil
 			}
@@ -183,7 +184,7 @@ var updateTests = tests{
 		}
 	},
 
-	"EndsWithCtxWhenItLosesForEver": func(t *testing.T, b *bundle) {
+	"RetriesConflictsUntilCtxEnds": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -197,10 +198,10 @@ var updateTests = tests{
 		})
 		require.Error(t, err)
 		require.Equal(t, 3, runs)
-		require.EqualValues(t, 4, b.load(t, "o-1").Version, "the others' commits")
+		require.EqualValues(t, 4, b.load(t, "o-1").Version, "only the other writer's commits were applied")
 	},
 
-	"GivesErrNotFoundWhenDeletedMeanwhile": func(t *testing.T, b *bundle) {
+	"ReturnsErrNotFoundIfDeletedConcurrently": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		o := &order{}
 		_, err := b.store.Update(t.Context(), "o-1", o, mongostore.UpdateOptions{}, func(*mongostore.Changes) error {
@@ -218,10 +219,10 @@ var updateTests = tests{
 			return add1(o)(ch)
 		})
 		require.NoError(t, err)
-		require.EqualValues(t, 1, res.Version, "made anew")
+		require.EqualValues(t, 1, res.Version, "the execution was recreated")
 	},
 
-	"GivesTheErrorsOfLoadAndCommit": func(t *testing.T, b *bundle) {
+	"ReturnsTheErrorsOfLoadAndCommit": func(t *testing.T, b *bundle) {
 		b.insert(t, d("_id", "damaged", "version", 1, "data", 5))
 		nothing := func(*mongostore.Changes) error { return nil }
 		_, err := b.store.Update(t.Context(), "damaged", &order{}, mongostore.UpdateOptions{Create: true}, nothing)
@@ -241,10 +242,10 @@ var updateTests = tests{
 		requireInvalid(t, err, "Execution")
 	},
 
-	"UpdatesAllLandAndEachEventOnce": func(t *testing.T, b *bundle) {
+	"ConcurrentUpdatesApplyEachEventOnce": func(t *testing.T, b *bundle) {
 		const workers, events = 6, 30
 		together(workers, func(i int) {
-			for n := range events { // each event comes to every worker
+			for n := range events { // every worker receives every event
 				o := &order{}
 				opts := mongostore.UpdateOptions{EventID: fmt.Sprint("ev-", (n+i*5)%events), Create: true}
 				_, err := b.store.Update(t.Context(), "o-1", o, opts, add1(o))
@@ -257,20 +258,20 @@ var updateTests = tests{
 		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), events)
 	},
 
-	"RefusesAFnThatChangesWhatIsNotItsOwn": func(t *testing.T, b *bundle) {
+	"RejectsFnThatChangesIDOrVersion": func(t *testing.T, b *bundle) {
 		b.create(t, "a")
 		b.create(t, "b")
 		for name, c := range map[string]struct {
 			id     string
 			change func(o *order)
 		}{
-			"the ID to another's":          {"a", func(o *order) { o.ID = "b" }},
-			"the ID to a new one":          {"a", func(o *order) { o.ID = "new" }},
-			"the Version":                  {"a", func(o *order) { o.Version++ }},
-			"all of the Header":            {"a", func(o *order) { *o = *newOrder("a") }},
-			"the ID of one that it makes":  {"new", func(o *order) { o.ID = "other" }},
-			"the Version of one it makes":  {"new", func(o *order) { o.Version = 1 }},
-			"the ID of one made to be b's": {"new", func(o *order) { o.ID = "b" }},
+			"ID to an existing ID":           {"a", func(o *order) { o.ID = "b" }},
+			"ID to an unused ID":             {"a", func(o *order) { o.ID = "new" }},
+			"Version":                        {"a", func(o *order) { o.Version++ }},
+			"whole Header":                   {"a", func(o *order) { *o = *newOrder("a") }},
+			"ID on create":                   {"new", func(o *order) { o.ID = "other" }},
+			"Version on create":              {"new", func(o *order) { o.Version = 1 }},
+			"ID to an existing ID on create": {"new", func(o *order) { o.ID = "b" }},
 		} {
 			runs := 0
 			var o order

@@ -17,13 +17,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseValues: what goes in comes out, or is refused by its name; and what came out
-// belongs to who asked.
+// exerciseValues tests that values round-trip or are rejected with their path, and that returned bytes belong
+// to the caller.
 func exerciseValues(t *testing.T, h *harness) {
 	run(t, h.bundle, valueTests)
 }
 
-// decimal is a number as decimal libraries make it: all of it is unexported.
+// decimal has only unexported fields, like the types of decimal libraries.
 type decimal struct{ cents int64 }
 
 func (d decimal) MarshalText() ([]byte, error) {
@@ -39,7 +39,7 @@ func (d *decimal) UnmarshalText(text []byte) (err error) {
 }
 func (d *decimal) UnmarshalJSON(text []byte) error { return d.UnmarshalText(bytes.Trim(text, `"`)) }
 
-// invoice is what a parent gives to its child.
+// invoice has fields with custom JSON or text encodings.
 type invoice struct {
 	Amount decimal     `json:"amount"`
 	Tax    *decimal    `json:"tax,omitempty"`
@@ -48,10 +48,10 @@ type invoice struct {
 	Weight json.Number `json:"weight"`
 }
 
-// sealed has nothing that can be stored.
+// sealed has no exported field, so encoding it would lose its data.
 type sealed struct{ secret string }
 
-// bytesCodec is a codec whose bytes are no text.
+// bytesCodec is a codec whose output is not valid UTF-8.
 type bytesCodec struct{}
 
 func (bytesCodec) Marshal(v any) ([]byte, error) {
@@ -61,7 +61,7 @@ func (bytesCodec) Marshal(v any) ([]byte, error) {
 func (bytesCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data[1:], v) }
 
 var valueTests = tests{
-	"OfOneStructAreTheSameAsInputTraceAndEvent": func(t *testing.T, b *bundle) {
+	"RoundTripAsInputTraceAndEvent": func(t *testing.T, b *bundle) {
 		want := invoice{decimal{1250}, &decimal{19}, new(big.Int).Lsh(big.NewInt(1), 200), netip.MustParseAddr("10.0.0.1"), "12345678901234567890"}
 		b.create(t, "o-1", mongostore.Changes{
 			Emits: emit(want).Emits, Spawns: []mongostore.Spawn{{ChildID: "c", Input: want}, {ChildID: "d", Input: map[string]any{"list": []any{want}}}}, Trace: &want,
@@ -92,7 +92,7 @@ var valueTests = tests{
 		require.Equal(t, asMap, rows[0])
 	},
 
-	"ThatWouldBeLostAreRefusedByTheirPlace": func(t *testing.T, b *bundle) {
+	"ThatWouldLoseDataAreRejectedWithTheirPath": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		before := b.doc(t, "o-1")
 		lost := map[string]any{"n": 1, "items": []any{1, sealed{"x"}}}
@@ -105,7 +105,7 @@ var valueTests = tests{
 		require.Zero(t, b.counter(t, "spawn"))
 	},
 
-	"OfBrokenTextAreRefused": func(t *testing.T, b *bundle) {
+	"WithInvalidUnicodeAreRejected": func(t *testing.T, b *bundle) {
 		b.store = b.with(t, strictJSON)
 		type state struct {
 			order
@@ -133,7 +133,7 @@ var valueTests = tests{
 		require.Equal(t, []any{"\uFFFD", "\uFFFD\U0001F600"}, loaded.Any)
 	},
 
-	"ThatWereGivenBelongToTheCaller": func(t *testing.T, b *bundle) {
+	"ReturnedBytesBelongToTheCaller": func(t *testing.T, b *bundle) {
 		store := b.with(t, func(c *mongostore.Config) { c.Codec = bytesCodec{} })
 		o := newOrder("o-1")
 		ch := emit("one", "two")
@@ -201,7 +201,7 @@ var valueTests = tests{
 		require.Equal(t, "bytes", string(input.B))
 	},
 
-	"BH-09_DotsAndDollarsInKeysComeBackKeyByKey": func(t *testing.T, b *bundle) {
+	"KeysWithDotsAndDollarsRoundTrip": func(t *testing.T, b *bundle) {
 		headers := json.RawMessage(`{"kubernetes.io/app":1,"$set":{"a.b":2},"":3,"q":{"$ne":null}}`)
 		want := encoded(t, odd())
 		o := newOrder("o-1")
@@ -210,11 +210,11 @@ var valueTests = tests{
 			Spawns: []mongostore.Spawn{{ChildID: "$child", RootPath: "$root.path", Input: odd()}},
 			Trace:  odd(), Processed: "$processed",
 		}
-		b.commit(t, o, ch)             // an insert
-		b.commit(t, o, ch)             // an update
-		b.appendTrace(t, "o-1", odd()) // a pipeline
+		b.commit(t, o, ch)             // insert
+		b.commit(t, o, ch)             // operator update
+		b.appendTrace(t, "o-1", odd()) // pipeline update
 		ch.Acks = []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 99}, mongostore.SpawnEntry{ParentID: "o-1", Seq: 99}}
-		b.commit(t, o, ch) // another
+		b.commit(t, o, ch) // pipeline update
 		for _, e := range b.spawns(t, 0) {
 			require.Equal(t, want, e.Input)
 			require.Equal(t, "$child $root.path", e.ChildID+" "+e.RootPath)
@@ -235,10 +235,10 @@ var valueTests = tests{
 			require.EqualValues(t, i, step.Lookup("index").AsInt64())
 		}
 		require.Equal(t, []string{"$processed"}, texts(t, b.doc(t, "o-1"), "processed"))
-		require.EqualValues(t, 3, b.load(t, "o-1").Version, "nothing of it was executed")
+		require.EqualValues(t, 3, b.load(t, "o-1").Version, "no key was executed as an operator")
 	},
 
-	"BH-09_HeaderAndSnapshotMayHoldAnyText": func(t *testing.T, b *bundle) {
+	"HeaderAndSnapshotMayHoldAnyText": func(t *testing.T, b *bundle) {
 		for _, text := range []string{"$status", "$$NOW", "a.b", "{$ne: null}", "\U0001F600", "\u2028<>&\x01"} {
 			id := "id " + text
 			o := newOrder(id)
@@ -341,8 +341,8 @@ func entryBytes(outbox []mongostore.OutboxEntry, spawns []mongostore.SpawnEntry)
 	return all
 }
 
-// requireOwn spoils each of the slices that were read, and what lies behind it: the others
-// stay, and so does what is read next.
+// requireNoAliasing overwrites and appends to each slice that read returns, and checks that neither the other
+// slices nor the next read are affected.
 func requireOwn(t *testing.T, name string, read func() [][]byte) {
 	t.Helper()
 	want := read()
@@ -359,13 +359,13 @@ func requireOwn(t *testing.T, name string, read func() [][]byte) {
 		}
 		for j := range got {
 			if j != i {
-				require.Equal(t, want[j], got[j], "%s: %d after %d", name, j, i)
+				require.Equal(t, want[j], got[j], "%s: slice %d changed after overwriting slice %d", name, j, i)
 			}
 		}
 	}
 }
 
-// odd is a document whose keys mean something to MongoDB elsewhere.
+// operatorLikeDoc returns a document whose keys have a special meaning in MongoDB queries and updates.
 func odd() bson.D {
 	return d("kubernetes.io/app", int32(1), "$set", d("a.b", int32(2), "$inc", d("version", int32(9))), "", int32(3), "q", d("$ne", nil),
 		"$where", "1", "a", bson.A{d("$gt", ""), "$data", "$$ROOT"}, "_id", int32(5), "..", d(".", "$"), "$ref", "x", "$id", "y")
@@ -378,7 +378,7 @@ func encoded(t *testing.T, v any) bson.Raw {
 	return raw
 }
 
-// asMap is a document as Go maps, whatever the order of its keys.
+// asMap decodes a document into Go maps, so that comparisons ignore key order.
 func asMap(t *testing.T, doc bson.Raw) (m map[string]any) {
 	t.Helper()
 	decoder := bson.NewDecoder(bson.NewDocumentReader(bytes.NewReader(doc)))
@@ -387,7 +387,7 @@ func asMap(t *testing.T, doc bson.Raw) (m map[string]any) {
 	return m
 }
 
-// without gives the fields of a document except one, as a document.
+// withoutField returns a copy of doc without the named field.
 func without(t *testing.T, doc bson.Raw, but string) bson.Raw {
 	t.Helper()
 	var kept, all bson.D
