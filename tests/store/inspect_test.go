@@ -53,7 +53,7 @@ var inspectTests = tests{
 	},
 
 	"ShowsAHarelDocument": func(t *testing.T, b *bundle) {
-		b.population(t)
+		b.populate(t)
 		in := b.inspect(t, "b-0")
 		require.Equal(t, "bills FAILED a-1", in.Summary.DefinitionID+" "+in.Summary.Status+" "+in.Summary.ParentID)
 		require.NoError(t, in.Summary.Err)

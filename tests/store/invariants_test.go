@@ -27,10 +27,10 @@ func (b *bundle) checkInvariants(t *testing.T) {
 		checkShape(t, doc)
 		checkVersion(t, doc)
 		checkTrace(t, doc)
-		b.checkTimes(t, doc)
+		b.checkDueTimes(t, doc)
 		checkLease(t, doc)
 		for field := range seen {
-			checkNumbers(t, doc, field, seen[field])
+			checkSequenceNumbers(t, doc, field, seen[field])
 		}
 	}
 }
@@ -92,20 +92,20 @@ func checkTrace(t *testing.T, doc bson.Raw) {
 }
 
 // checkDueTimes checks that timer_at and due_at are no later than the pending entries require.
-func (b *bundle) checkTimes(t *testing.T, doc bson.Raw) {
+func (b *bundle) checkDueTimes(t *testing.T, doc bson.Raw) {
 	elements, err := doc.Lookup("timers").Document().Elements()
 	require.NoError(t, err)
-	owes := len(values(t, doc, "outbox")) > 0 || len(values(t, doc, "spawns")) > 0
-	held, _ := doc.Lookup("lease", "until").DoubleOK() // nothing is due before the lease or backoff ends
+	hasPending := len(values(t, doc, "outbox")) > 0 || len(values(t, doc, "spawns")) > 0
+	leasedUntil, _ := doc.Lookup("lease", "until").DoubleOK() // nothing is due before the lease or backoff ends
 	retry, _ := doc.Lookup("lease", "retry_at").DoubleOK()
 	timerRetry, _ := doc.Lookup("lease", "timer", "until").DoubleOK()
 	for _, e := range elements {
 		fire := e.Value().Double()
 		require.LessOrEqual(t, doc.Lookup("timer_at").Double(), fire, "timer_at of %s", doc)
-		require.LessOrEqual(t, doc.Lookup("due_at").Double(), max(fire, held, timerRetry), "due_at of %s", doc)
+		require.LessOrEqual(t, doc.Lookup("due_at").Double(), max(fire, leasedUntil, timerRetry), "due_at of %s", doc)
 	}
-	if owes {
-		require.LessOrEqual(t, doc.Lookup("due_at").Double(), max(seconds(b.clock.Now()), held, retry), "due_at of %s", doc)
+	if hasPending {
+		require.LessOrEqual(t, doc.Lookup("due_at").Double(), max(seconds(b.clock.Now()), leasedUntil, retry), "due_at of %s", doc)
 	}
 }
 
@@ -125,7 +125,7 @@ func checkLease(t *testing.T, doc bson.Raw) {
 	require.Equal(t, dead, doc.Lookup("dead").Type == bson.TypeArray, "dead of %s", doc)
 }
 
-func checkNumbers(t *testing.T, doc bson.Raw, field string, seen map[int64]bool) {
+func checkSequenceNumbers(t *testing.T, doc bson.Raw, field string, seen map[int64]bool) {
 	last := int64(0)
 	for _, v := range values(t, doc, field) {
 		seq := v.Document().Lookup("seq").AsInt64()

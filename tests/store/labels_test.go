@@ -46,9 +46,9 @@ func (b *bundle) labelsOf(t *testing.T, id string) labels {
 }
 
 // commandTexts records a client's commands and returns each as Extended JSON.
-type sentences struct{ mongotest.Commands }
+type commandTexts struct{ mongotest.Commands }
 
-func (s *sentences) take() (all []string) {
+func (s *commandTexts) take() (all []string) {
 	for _, c := range s.Commands.Commands() {
 		all = append(all, c.Body.String())
 	}
@@ -57,20 +57,20 @@ func (s *sentences) take() (all []string) {
 }
 
 // recordingStore returns a store on the same database, and the commands that it sends.
-func (b *bundle) heard(t *testing.T) (*mongostore.Store, *sentences) {
+func (b *bundle) heard(t *testing.T) (*mongostore.Store, *commandTexts) {
 	t.Helper()
-	var sent sentences
+	var sent commandTexts
 	client := b.server.Client(t, append([]*options.ClientOptions{options.Client().SetMonitor(sent.Monitor())}, b.opts...)...)
 	return b.on(t, client, func(*mongostore.Config) {}), &sent
 }
 
 // valueLabeled implements Labeled with a value receiver.
-type byValue struct{ mongostore.Header }
+type valueLabeled struct{ mongostore.Header }
 
-func (byValue) ExecutionLabels() map[string]string { return labels{"by": "value"} }
+func (valueLabeled) ExecutionLabels() map[string]string { return labels{"by": "value"} }
 
 // embeddedLabeled implements Labeled through the embedded Tags.
-type embedded struct {
+type embeddedLabeled struct {
 	mongostore.Header
 	*Tags
 }
@@ -90,7 +90,7 @@ func (*otherwise) ExecutionLabels(kind string) bool { return kind != "" }
 
 var labelTests = tests{
 	"CombineWithOtherFilters": func(t *testing.T, b *bundle) {
-		b.population(t) // these executions have no labels
+		b.populate(t) // these executions have no labels
 		for id, has := range map[string]labels{
 			"t-1": {"assignee": "bob", "team": "claims"}, "t-2": {"assignee": "bob"}, "t-3": {"assignee": "eve", "team": "claims"}, "t-4": {},
 		} {
@@ -281,8 +281,8 @@ var labelTests = tests{
 	},
 
 	"ComeFromAnyLabeledType": func(t *testing.T, b *bundle) {
-		b.commit(t, &byValue{mongostore.Header{ID: "value"}}, mongostore.Changes{})
-		b.commit(t, &embedded{mongostore.Header{ID: "embedded"}, &Tags{labels{"by": "embedding"}}}, mongostore.Changes{})
+		b.commit(t, &valueLabeled{mongostore.Header{ID: "value"}}, mongostore.Changes{})
+		b.commit(t, &embeddedLabeled{mongostore.Header{ID: "embedded"}, &Tags{labels{"by": "embedding"}}}, mongostore.Changes{})
 		b.commit(t, &otherwise{mongostore.Header{ID: "otherwise"}}, mongostore.Changes{})
 		require.Equal(t, labels{"by": "value"}, b.labelsOf(t, "value"))
 		require.Equal(t, labels{"by": "embedding"}, b.labelsOf(t, "embedded"))
@@ -326,7 +326,7 @@ var labelTests = tests{
 
 	"AreComparedWhenResolvingAnUnknownOutcome": func(t *testing.T, b *bundle) {
 		lossy := b.behind(t, quick)
-		o := &embedded{mongostore.Header{ID: "o-1"}, &Tags{labels{"a": "1"}}}
+		o := &embeddedLabeled{mongostore.Header{ID: "o-1"}, &Tags{labels{"a": "1"}}}
 		lossy.unknown(t, o, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
 		again := *o
 		_, err := lossy.store.Commit(longDeadline(t), &again, mongostore.Changes{})

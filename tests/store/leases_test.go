@@ -26,7 +26,7 @@ func (b *bundle) emitted(t *testing.T, id string) *order {
 }
 
 // fencedCalls lists every call that checks the lease token.
-var underLease = map[string]func(ctx context.Context, b *bundle, l *mongostore.Lease) error{
+var fencedCalls = map[string]func(ctx context.Context, b *bundle, l *mongostore.Lease) error{
 	"Complete": func(ctx context.Context, b *bundle, l *mongostore.Lease) error { return b.store.Complete(ctx, l) },
 	"Release":  func(ctx context.Context, b *bundle, l *mongostore.Lease) error { return b.store.Release(ctx, l) },
 	"Retry": func(ctx context.Context, b *bundle, l *mongostore.Lease) error {
@@ -90,7 +90,7 @@ var leaseTests = tests{
 	},
 
 	"CallsAfterTakeoverChangeNothing": func(t *testing.T, b *bundle) {
-		for name, call := range underLease {
+		for name, call := range fencedCalls {
 			id := "e-" + name
 			b.emitted(t, id)
 			late := b.claimOnly(t)
@@ -105,7 +105,7 @@ var leaseTests = tests{
 	},
 
 	"ExpiredLeaseIsValidUntilTakenOver": func(t *testing.T, b *bundle) {
-		for name, call := range underLease {
+		for name, call := range fencedCalls {
 			b.emitted(t, "e-"+name)
 			late := b.claimOnly(t)
 			b.clock.Advance(31 * time.Second)

@@ -17,8 +17,8 @@ import (
 
 func strictJSON(c *mongostore.Config) { c.StrictJSON = true }
 
-// logging returns a store on the same database, and its log.
-func (b *bundle) logging(t *testing.T) (*mongostore.Store, *lockedBuffer) {
+// loggingStore returns a store on the same database, and its log.
+func (b *bundle) loggingStore(t *testing.T) (*mongostore.Store, *lockedBuffer) {
 	t.Helper()
 	log := &lockedBuffer{}
 	return b.with(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) }), log
@@ -42,7 +42,7 @@ type hooks struct {
 
 var lenientTests = tests{
 	"ValuesOnlyAnotherTypeCanDecodeAreStoredWithAWarning": func(t *testing.T, b *bundle) {
-		store, log := b.logging(t)
+		store, log := b.loggingStore(t)
 		b.storeSnapshot(t, "o-1", `"credit":500`)
 		var w drawing
 		require.NoError(t, store.Load(t.Context(), "o-1", &w))
@@ -65,7 +65,7 @@ var lenientTests = tests{
 
 	"LoneSurrogateIsStoredWithAWarning": func(t *testing.T, b *bundle) {
 		const half = `"\ud800"`
-		store, log := b.logging(t)
+		store, log := b.loggingStore(t)
 		b.storeSnapshot(t, "o-1", `"raw":`+half)
 		var o struct {
 			mongostore.Header

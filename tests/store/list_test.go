@@ -19,7 +19,7 @@ func exerciseList(t *testing.T, h *harness) {
 }
 
 // populate stores four executions, committed a minute apart, and two harel documents.
-func (b *bundle) population(t *testing.T) (start time.Time) {
+func (b *bundle) populate(t *testing.T) (start time.Time) {
 	t.Helper()
 	start = b.clock.Now()
 	for _, h := range []mongostore.Header{
@@ -40,7 +40,7 @@ func (b *bundle) population(t *testing.T) (start time.Time) {
 
 var listTests = tests{
 	"FiltersNativeAndHarelDocumentsAlike": func(t *testing.T, b *bundle) {
-		start := b.population(t)
+		start := b.populate(t)
 		for _, c := range []struct {
 			opts mongostore.ListOptions
 			want []string
@@ -77,7 +77,7 @@ var listTests = tests{
 	},
 
 	"FillsSummariesFromFieldsOrSnapshot": func(t *testing.T, b *bundle) {
-		start := b.population(t)
+		start := b.populate(t)
 		page, err := b.store.List(t.Context(), mongostore.ListOptions{})
 		require.NoError(t, err)
 		require.Equal(t, mongostore.Summary{ID: "a-2", DefinitionID: "orders", Status: "DONE", Outcome: "paid", Version: 1,

@@ -70,7 +70,7 @@ var newerLabelTests = tests{
 
 	"AreExactIfTheMethodPanicsOnADecodedValue": func(t *testing.T, b *bundle) {
 		b.commitRegional(t, "o-1", labels{"a": "1"})
-		b.commit(t, &embedded{b.load(t, "o-1").Header, &Tags{labels{"b": "2"}}}, mongostore.Changes{})
+		b.commit(t, &embeddedLabeled{b.load(t, "o-1").Header, &Tags{labels{"b": "2"}}}, mongostore.Changes{})
 		require.Equal(t, labels{"b": "2"}, b.labelsOf(t, "o-1"))
 	},
 

@@ -21,16 +21,16 @@ func exerciseOutage(t *testing.T, h *harness) {
 }
 
 // failingRelay returns a relay with the default configuration whose handlers always fail.
-func (b *bundle) outage(t *testing.T) (*deliveries, *mongostore.Relay) {
+func (b *bundle) failingRelay(t *testing.T) (*deliveries, *mongostore.Relay) {
 	t.Helper()
-	got := &deliveries{fail: func(mongostore.Entry, int) error { return errors.New("the receiver is unavailable") }}
+	got := &deliveries{fail: func(mongostore.Entry, int) error { return errors.New("the receiver is away") }}
 	r, err := b.store.NewRelay(got.handlers(), mongostore.RelayConfig{})
 	require.NoError(t, err)
 	return got, r
 }
 
 // simulateCrashes repeatedly claims the only due execution and lets the lease expire.
-func (b *bundle) diesOf(t *testing.T, times int) {
+func (b *bundle) simulateCrashes(t *testing.T, times int) {
 	t.Helper()
 	for range times {
 		b.claimOnly(t)
@@ -39,7 +39,7 @@ func (b *bundle) diesOf(t *testing.T, times int) {
 }
 
 // drainHourly drains r the given number of times, an hour apart, and checks that nothing is delivered.
-func (b *bundle) fails(t *testing.T, r *mongostore.Relay, times int) {
+func (b *bundle) drainHourly(t *testing.T, r *mongostore.Relay, times int) {
 	t.Helper()
 	for range times {
 		require.Zero(t, drain(t, r))
@@ -57,7 +57,7 @@ var outageTests = tests{
 		for _, id := range executions {
 			b.create(t, id, emit("1", "2", "3"))
 		}
-		got, r := b.outage(t)
+		got, r := b.failingRelay(t)
 		sent.Reset()
 		require.Zero(t, drain(t, r))
 		b.byHand = true
@@ -91,24 +91,24 @@ var outageTests = tests{
 
 	"OfAWeekDeadLettersTheEntry": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
-		got, r := b.outage(t)
-		b.fails(t, r, 20)
+		got, r := b.failingRelay(t)
+		b.drainHourly(t, r, 20)
 		b.clock.Advance(7*24*time.Hour - 21*time.Hour)
-		b.fails(t, r, 1)
+		b.drainHourly(t, r, 1)
 		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
 		require.Zero(t, drain(t, r))
 		require.Len(t, got.list(), 22)
 		letter := b.letters(t, mongostore.DeadLetterOptions{})[0]
-		require.Equal(t, "the receiver is unavailable", letter.Cause)
+		require.Equal(t, "the receiver is away", letter.Cause)
 		require.Equal(t, 22, letter.Attempts)
 	},
 
 	"HandlerErrorResetsTheCrashCount": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
-		got, r := b.outage(t)
+		got, r := b.failingRelay(t)
 		for range 3 {
-			b.fails(t, r, 20)
-			b.diesOf(t, 9)
+			b.drainHourly(t, r, 20)
+			b.simulateCrashes(t, 9)
 		}
 		got.fail = nil
 		require.Equal(t, 1, drain(t, r))
@@ -116,9 +116,9 @@ var outageTests = tests{
 
 	"TenConsecutiveCrashesDeadLetterTheEntry": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("kills"))
-		got, r := b.outage(t)
-		b.fails(t, r, 20)
-		b.diesOf(t, 10)
+		got, r := b.failingRelay(t)
+		b.drainHourly(t, r, 20)
+		b.simulateCrashes(t, 10)
 		require.Zero(t, drain(t, r))
 		require.Len(t, got.list(), 20, "the handler is not called again")
 		require.Equal(t, "attempts exhausted", b.letters(t, mongostore.DeadLetterOptions{})[0].Cause)
@@ -127,7 +127,7 @@ var outageTests = tests{
 	"LastAttemptAfterCrashesRunsAloneForOneLease": func(t *testing.T, b *bundle) {
 		const lease = time.Second
 		b.create(t, "suspect", emit("x"))
-		b.diesOf(t, 9)
+		b.simulateCrashes(t, 9)
 		b.clock.Advance(time.Second)
 		b.create(t, "other", emit("x"))
 		var alone time.Duration
@@ -152,11 +152,11 @@ var outageTests = tests{
 
 	"ReleaseKeepsFailureTimeAndCrashCount": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
-		_, r := b.outage(t)
-		b.fails(t, r, 1)
+		_, r := b.failingRelay(t)
+		b.drainHourly(t, r, 1)
 		since := b.doc(t, "o-1").Lookup("lease", "since").Double()
 		require.Equal(t, seconds(b.clock.Now().Add(-time.Hour)), since)
-		b.diesOf(t, 2)
+		b.simulateCrashes(t, 2)
 		require.NoError(t, b.store.Release(t.Context(), b.claimOnly(t)))
 		b.claimOnly(t)
 		lease := b.doc(t, "o-1").Lookup("lease").Document()
@@ -166,9 +166,9 @@ var outageTests = tests{
 
 	"CountsRestartForTheNextEntry": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("1", "2"))
-		got, r := b.outage(t)
-		b.fails(t, r, 20)
-		b.diesOf(t, 2)
+		got, r := b.failingRelay(t)
+		b.drainHourly(t, r, 20)
+		b.simulateCrashes(t, 2)
 		got.fail = func(e mongostore.Entry, _ int) error {
 			if e.EntryID() == "outbox:o-1:2" {
 				return errors.New("the second receiver is unavailable too")
@@ -183,8 +183,8 @@ var outageTests = tests{
 
 	"MissingOrInvalidFailureTimeRestartsFromNow": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
-		_, r := b.outage(t)
-		b.fails(t, r, 12)
+		_, r := b.failingRelay(t)
+		b.drainHourly(t, r, 12)
 		for _, since := range []any{nil, "yesterday", nan} {
 			b.set(t, "o-1", d("lease.since", since))
 			b.clock.Advance(30 * 24 * time.Hour)

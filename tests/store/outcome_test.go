@@ -22,7 +22,7 @@ import (
 func exerciseOutcome(t *testing.T, h *harness) {
 	h.run(t, outcomeTests)
 	if h.hasTransactions {
-		h.run(t, outcomeOnASetTests)
+		h.run(t, replicaSetOutcomeTests)
 	}
 }
 
@@ -150,7 +150,7 @@ var outcomeTests = serverTests{
 					write, old = "update", 1
 				}
 				release := make(chan struct{})
-				letGo := sync.OnceFunc(func() { close(release); b.awaitVersion(t, "o", old+1) })
+				releaseWrite := sync.OnceFunc(func() { close(release); b.awaitVersion(t, "o", old+1) })
 				var held atomic.Bool // an earlier find reads the sequence counters
 				b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 					switch {
@@ -158,14 +158,14 @@ var outcomeTests = serverTests{
 						held.Store(true)
 						return mongotest.Strand(release)
 					case m.Command == "find" && releaseAt == "find" && held.Load(), m.Command == write && releaseAt == "resend":
-						letGo()
+						releaseWrite()
 					}
 					return mongotest.Pass
 				})
 				res, err := b.store.Commit(t.Context(), o, oneOfEach("e"))
 				require.NoError(t, err)
 				require.Equal(t, old+1, res.Version)
-				letGo()
+				releaseWrite()
 				in, err := b.direct.Inspect(t.Context(), "o")
 				require.NoError(t, err)
 				require.Equal(t, old+1, in.Summary.Version)
@@ -188,7 +188,7 @@ var outcomeTests = serverTests{
 				assertNoError(t, b.direct.Delete(context.Background(), "o", version))
 			}
 		}
-		anew := func(deletedAt int64, version int) func(*testing.T, *behind) { // delete, then recreate under the same ID
+		recreated := func(deletedAt int64, version int) func(*testing.T, *behind) { // delete, then recreate under the same ID
 			return func(t *testing.T, b *behind) {
 				deleted(deletedAt)(t, b)
 				_, err := b.direct.Commit(context.Background(), newOrder("o"), mongostore.Changes{})
@@ -196,23 +196,23 @@ var outcomeTests = serverTests{
 				b.commitOn(t, "o", version-1)
 			}
 		}
-		landed, lost := mongotest.Cut, mongotest.Pass // the action on the reply; with Pass, the request is cut instead
+		applied, lost := mongotest.Cut, mongotest.Pass // the action on the reply; with Pass, the request is cut instead
 		for name, c := range map[string]struct {
 			reply     mongotest.Action
 			meanwhile func(t *testing.T, b *behind)
 			want      error // nil for success
 		}{
-			"another commit on top":                             {landed, commits(1), nil},
-			"seven commits on top":                              {landed, commits(7), nil},
-			"too many commits on top to resolve":                {landed, commits(8), mongostore.ErrUnknownOutcome},
-			"a foreign commit on top":                           {landed, foreign, nil},
+			"another commit on top":                             {applied, commits(1), nil},
+			"seven commits on top":                              {applied, commits(7), nil},
+			"too many commits on top to resolve":                {applied, commits(8), mongostore.ErrUnknownOutcome},
+			"a foreign commit on top":                           {applied, foreign, nil},
 			"two others instead of ours":                        {lost, commits(2), mongostore.ErrConflict},
 			"a foreign commit instead of ours":                  {lost, foreign, mongostore.ErrConflict},
-			"deleted after ours":                                {landed, deleted(3), mongostore.ErrUnknownOutcome},
-			"deleted after ours, recreated at the same version": {landed, anew(3, 3), mongostore.ErrUnknownOutcome},
-			"deleted after ours, recreated at a later version":  {landed, anew(3, 10), mongostore.ErrUnknownOutcome},
+			"deleted after ours":                                {applied, deleted(3), mongostore.ErrUnknownOutcome},
+			"deleted after ours, recreated at the same version": {applied, recreated(3, 3), mongostore.ErrUnknownOutcome},
+			"deleted after ours, recreated at a later version":  {applied, recreated(3, 10), mongostore.ErrUnknownOutcome},
 			"deleted before ours":                               {lost, deleted(2), mongostore.ErrUnknownOutcome},
-			"deleted before ours, recreated at the old version": {lost, anew(2, 2), mongostore.ErrUnknownOutcome},
+			"deleted before ours, recreated at the old version": {lost, recreated(2, 2), mongostore.ErrUnknownOutcome},
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -223,7 +223,7 @@ var outcomeTests = serverTests{
 					require.NoError(t, err)
 				}
 				meanwhile := sync.OnceFunc(func() { c.meanwhile(t, b) })
-				if c.reply == landed {
+				if c.reply == applied {
 					b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
 				}
 				b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -416,8 +416,8 @@ var outcomeTests = serverTests{
 	},
 }
 
-// outcomeOnASetTests need a replica set, for retryable writes or an unsatisfiable write concern.
-var outcomeOnASetTests = serverTests{
+// replicaSetOutcomeTests need a replica set, for retryable writes or an unsatisfiable write concern.
+var replicaSetOutcomeTests = serverTests{
 	// The reply to a first commit is lost while another writer deletes the execution. The driver retries with
 	// the same transaction number, so the server recognises the duplicate.
 	"RetriedFirstCommitDoesNotRecreateADeletedExecution": func(t *testing.T, h *harness) {

@@ -17,7 +17,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseOutcomeOfMany tests a network that loses every nth reply, whatever the command.
+// exerciseOutcomeLossyNetwork tests a network that loses every nth reply, whatever the command.
 func exerciseOutcomeOfMany(t *testing.T, h *harness) {
 	h.run(t, lossyTests)
 }
@@ -30,9 +30,9 @@ var lossyTests = serverTests{
 			t.Run(fmt.Sprintf("with the driver's retries %t", retries), func(t *testing.T) {
 				t.Parallel()
 				b := h.bundle(t).through(t, options.Client().SetRetryWrites(retries))
-				top := &onTop{store: b.direct, made: map[string]int{}}
+				top := &rivalWriter{store: b.direct, commitsByID: map[string]int{}}
 				executions, commits, workers := mongotest.Scale(50, 15), 10, 5 // with more workers the driver's pool never recovers
-				b.proxy.OnReply(top.losing(t, 7))
+				b.proxy.OnReply(top.cutEveryNthReply(t, 7))
 
 				ids := numbered("x-", executions)
 				var again atomic.Int64
@@ -47,7 +47,7 @@ var lossyTests = serverTests{
 				require.Greater(t, b.proxy.Replies().Cut, executions*commits/7)
 				require.Greater(t, top.total, executions)
 				for _, id := range ids {
-					b.requireCommits(t, id, commits+top.made[id])
+					b.requireCommits(t, id, commits+top.commitsByID[id])
 				}
 			})
 		}
@@ -97,17 +97,17 @@ var lossyTests = serverTests{
 }
 
 // rivalWriter commits to executions whose reply is about to be lost.
-type onTop struct {
+type rivalWriter struct {
 	store *mongostore.Store
 
-	mu    sync.Mutex
-	made  map[string]int // commit count by execution ID
-	total int
+	mu          sync.Mutex
+	commitsByID map[string]int // commit count by execution ID
+	total       int
 }
 
 // cutEveryNthReply returns a hook that cuts every nth reply, after making zero to seven commits on top of the
 // write.
-func (o *onTop) losing(t *testing.T, n int64) mongotest.Hook {
+func (o *rivalWriter) cutEveryNthReply(t *testing.T, n int64) mongotest.Hook {
 	nth := mongotest.EveryNth(n, mongotest.Cut)
 	return func(m *mongotest.Message) mongotest.Action {
 		action := nth(m)
@@ -118,7 +118,7 @@ func (o *onTop) losing(t *testing.T, n int64) mongotest.Hook {
 	}
 }
 
-func (o *onTop) commit(t *testing.T, id string, n int) {
+func (o *rivalWriter) commit(t *testing.T, id string, n int) {
 	for range n {
 		var x order
 		_, err := o.store.Update(context.Background(), id, &x, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
@@ -129,7 +129,7 @@ func (o *onTop) commit(t *testing.T, id string, n int) {
 			return // the execution's first commit was not applied
 		}
 		o.mu.Lock()
-		o.made[id]++
+		o.commitsByID[id]++
 		o.total++
 		o.mu.Unlock()
 	}

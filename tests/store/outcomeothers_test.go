@@ -13,16 +13,16 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseOutcomeOfOthers tests lost replies to calls other than Commit.
+// exerciseOutcomeOtherCalls tests lost replies to calls other than Commit.
 func exerciseOutcomeOfOthers(t *testing.T, h *harness) {
 	h.run(t, otherOutcomeTests)
 	if h.hasTransactions {
-		h.run(t, otherOutcomeOnASetTests)
+		h.run(t, replicaSetOtherOutcomeTests)
 	}
 }
 
 // recreate deletes the execution "o", if it exists, and creates it again at version 1.
-func (b *behind) makeAnew(t *testing.T) {
+func (b *behind) recreate(t *testing.T) {
 	_ = b.direct.Delete(context.Background(), "o", 1)
 	_, err := b.direct.Commit(context.Background(), newOrder("o"), emit("recreated"))
 	assertNoError(t, err)
@@ -42,14 +42,14 @@ var otherOutcomeTests = serverTests{
 				b := h.bundle(t).behind(t)
 				b.create(t, "o")
 				var again sync.Once
-				anew := func() { again.Do(func() { b.makeAnew(t) }) }
+				recreateOnce := func() { again.Do(func() { b.recreate(t) }) }
 				b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 					switch {
 					case m.Command == "delete" && m.N == 1:
 						return mongotest.Cut // the first read-back still finds the old execution
 					case m.Command == "delete" && m.N == 2:
 						if second.reply == mongotest.Pass {
-							anew()
+							recreateOnce()
 						}
 						return second.request
 					}
@@ -57,7 +57,7 @@ var otherOutcomeTests = serverTests{
 				})
 				b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 					if m.Command == "delete" && second.reply != mongotest.Pass {
-						anew()
+						recreateOnce()
 						return mongotest.Cut
 					}
 					return mongotest.Pass
@@ -75,7 +75,7 @@ var otherOutcomeTests = serverTests{
 		b.create(t, "o")
 		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 			if m.Command == "delete" && m.N == 1 {
-				b.makeAnew(t)
+				b.recreate(t)
 				return mongotest.Cut
 			}
 			return mongotest.Pass
@@ -178,12 +178,12 @@ var otherOutcomeTests = serverTests{
 	// The replies to a claim and to a write under its lease are lost. Neither may be mistaken for a lost
 	// lease.
 	"LeaseCallsSurviveLostReplies": func(t *testing.T, h *harness) {
-		for name, write := range relayWrites {
+		for name, write := range leaseWrites {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				b := h.withOwnIndexes(t).behind(t)
 				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update")) // the reply to the claim
-				l := b.leased(t)
+				l := b.claimWithDeadLetter(t)
 				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
 				require.NoError(t, write(t.Context(), b.store, l))
 				require.Equal(t, 2, b.proxy.Replies().Cut)
@@ -193,7 +193,7 @@ var otherOutcomeTests = serverTests{
 }
 
 // leaseWrites lists the writes that a lease holder can make.
-var relayWrites = map[string]func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error{
+var leaseWrites = map[string]func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error{
 	"Complete": func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error { return s.Complete(ctx, l) },
 	"Release":  func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error { return s.Release(ctx, l) },
 	"Retry": func(ctx context.Context, s *mongostore.Store, l *mongostore.Lease) error {
@@ -222,7 +222,7 @@ var relayWrites = map[string]func(ctx context.Context, s *mongostore.Store, l *m
 
 // claimWithDeadLetter claims, through the proxy, an execution with pending entries of each kind, and
 // dead-letters the second of its two events.
-func (b *behind) leased(t *testing.T) *mongostore.Lease {
+func (b *behind) claimWithDeadLetter(t *testing.T) *mongostore.Lease {
 	t.Helper()
 	ch := oneOfEach("e")
 	ch.Emits = append(ch.Emits, mongostore.Emit{Event: 2})
@@ -235,8 +235,8 @@ func (b *behind) leased(t *testing.T) *mongostore.Lease {
 	return leases[0]
 }
 
-// otherOutcomeOnASetTests need a replica set whose majority can be paused.
-var otherOutcomeOnASetTests = serverTests{
+// replicaSetOtherOutcomeTests need a replica set whose majority can be paused.
+var replicaSetOtherOutcomeTests = serverTests{
 	// Two of three members are paused. The lease is written but could be rolled back, so Claim must neither
 	// return it nor report that nothing was due.
 	"ClaimFailsWithoutMajorityAcknowledgement": func(t *testing.T, _ *harness) {

@@ -14,22 +14,22 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseOutcomeOfRepeats tests applied writes whose reply is lost and whose retry by the driver fails with
+// exerciseOutcomeDriverRetries tests applied writes whose reply is lost and whose retry by the driver fails with
 // a server error. It needs retryable writes.
 func exerciseOutcomeOfRepeats(t *testing.T, h *harness) {
-	h.run(t, repeatTests)
+	h.run(t, retriedWriteTests)
 }
 
 // retryErrors are server errors for a retried write. The driver retries once, and once more after an error
 // with the overload labels.
-var refusals = map[string]mongotest.FailPoint{
+var retryErrors = map[string]mongotest.FailPoint{
 	"overload protection": {ErrorCode: 462, ErrorLabels: []string{"SystemOverloadedError", "RetryableError"}, Times: 2},
 	"without labels":      {ErrorCode: 462, ErrorLabels: []string{}, Times: 1},
 	"unauthorized":        {ErrorCode: 13, Times: 1},
 }
 
 // retryingStore returns a proxied store with retryable writes, whose fail points affect no other test.
-func (h *harness) retrying(t *testing.T) *behind {
+func (h *harness) retryingStore(t *testing.T) *behind {
 	t.Helper()
 	h.failsAlone(t)
 	b := h.withOwnIndexes(t)
@@ -37,26 +37,26 @@ func (h *harness) retrying(t *testing.T) *behind {
 }
 
 // failNextRetry drops the reply to the next command of that name, and makes the driver's retry fail.
-func (b *behind) refuseNext(t *testing.T, command string, refusal mongotest.FailPoint) {
-	refusal.Commands, refusal.AppName = []string{command}, b.database
+func (b *behind) failNextRetry(t *testing.T, command string, failPoint mongotest.FailPoint) {
+	failPoint.Commands, failPoint.AppName = []string{command}, b.database
 	client := b.server.Client(t)
 	lost := b.proxy.Replies().Cut
 	b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 		if m.Command != command || b.proxy.Replies().Cut > lost {
 			return mongotest.Pass
 		}
-		mongotest.FailCommand(t, client, refusal)
+		mongotest.FailCommand(t, client, failPoint)
 		return mongotest.Cut
 	})
 }
 
-var repeatTests = serverTests{
+var retriedWriteTests = serverTests{
 	"ErrorOnARetriedWriteIsNotTreatedAsFailure": func(t *testing.T, h *harness) {
-		for name, refusal := range refusals {
+		for name, refusal := range retryErrors {
 			for _, c := range []struct {
-				name, command string
-				write         func(b *behind, o *order) error
-				landed        func(t *testing.T, b *behind)
+				name, command  string
+				write          func(b *behind, o *order) error
+				requireApplied func(t *testing.T, b *behind)
 			}{
 				{"a commit", "update", func(b *behind, o *order) error {
 					_, err := b.store.Commit(t.Context(), o, oneOfEach("e2"))
@@ -88,12 +88,12 @@ var repeatTests = serverTests{
 				}},
 			} {
 				t.Run(c.name+", "+name, func(t *testing.T) {
-					b := h.retrying(t)
+					b := h.retryingStore(t)
 					o := b.create(t, "o")
-					b.refuseNext(t, c.command, refusal)
+					b.failNextRetry(t, c.command, refusal)
 					require.NoError(t, c.write(b, o))
 					require.Equal(t, 1, b.proxy.Replies().Cut, "the reply was lost")
-					c.landed(t, b)
+					c.requireApplied(t, b)
 				})
 			}
 		}
@@ -101,7 +101,7 @@ var repeatTests = serverTests{
 
 	// The first attempt of each write fails, so the write was certainly not applied.
 	"ErrorOnAFirstAttemptIsADefiniteFailure": func(t *testing.T, h *harness) {
-		b := h.retrying(t)
+		b := h.retryingStore(t)
 		o := b.create(t, "o")
 		clear := mongotest.FailCommand(t, b.server.Client(t), mongotest.FailPoint{Commands: []string{"update", "delete"}, AppName: b.database, ErrorCode: 13})
 		_, commit := b.store.Commit(t.Context(), o, oneOfEach("e2"))
@@ -116,11 +116,11 @@ var repeatTests = serverTests{
 	},
 
 	"ErrorOnARetriedWriteDoesNotLoseTheLease": func(t *testing.T, h *harness) {
-		for name, write := range relayWrites {
+		for name, write := range leaseWrites {
 			t.Run(name, func(t *testing.T) {
-				b := h.retrying(t)
-				l := b.leased(t)
-				b.refuseNext(t, "update", refusals["overload protection"])
+				b := h.retryingStore(t)
+				l := b.claimWithDeadLetter(t)
+				b.failNextRetry(t, "update", retryErrors["overload protection"])
 				require.NoError(t, write(t.Context(), b.store, l))
 				require.Equal(t, 1, b.proxy.Replies().Cut, "the reply was lost")
 			})
@@ -130,14 +130,14 @@ var repeatTests = serverTests{
 	// A commit in the same process wakes a relay, and the retry of its claim fails. The relay must not wait
 	// for the expiry of a lease that it holds unknowingly.
 	"ErrorOnARetriedClaimDoesNotDelayARelay": func(t *testing.T, h *harness) {
-		b := h.retrying(t)
+		b := h.retryingStore(t)
 		got := make(chan int, 1)
 		handlers := (&deliveries{}).handlers()
 		handlers.Timer = func(_ context.Context, timer mongostore.Timer) error { got <- timer.Attempt; return nil }
 		relay, err := b.store.NewRelay(handlers, mongostore.RelayConfig{PollEvery: time.Hour, LeaseFor: time.Hour})
 		require.NoError(t, err)
 		stop := running(t, relay)
-		b.refuseNext(t, "findAndModify", refusals["overload protection"])
+		b.failNextRetry(t, "findAndModify", retryErrors["overload protection"])
 		for n := 0; b.proxy.Replies().Cut == 0; n++ { // repeat if the relay polled instead, which claims by update
 			require.Less(t, n, 100)
 			_, err = b.store.Commit(t.Context(), newOrder(fmt.Sprint("o-", n)), arms(mongostore.TimerOp{Path: "late", FireAt: b.clock.Now()}))

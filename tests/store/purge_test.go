@@ -29,7 +29,7 @@ func (b *bundle) purge(t *testing.T, before time.Time, batch int) int64 {
 	return n
 }
 
-func (b *bundle) failedChild(t *testing.T, id, parent string) {
+func (b *bundle) createFailedChild(t *testing.T, id, parent string) {
 	t.Helper()
 	o := newOrder(id)
 	o.Status, o.ParentID = "FAILED", parent
@@ -41,12 +41,12 @@ var purgeTests = tests{
 		for _, id := range numbered("old-", 25) {
 			b.finished(t, id, mongostore.Changes{})
 		}
-		b.finished(t, "pending-event", emit("x"))
-		b.finished(t, "pending-spawn", mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}})
-		b.finished(t, "pending-timer", arms(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now().Add(time.Hour)}))
-		b.finished(t, "pending-dead", emit("x"))
+		b.finished(t, "owes-event", emit("x"))
+		b.finished(t, "owes-spawn", mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}})
+		b.finished(t, "owes-timer", arms(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now().Add(time.Hour)}))
+		b.finished(t, "owes-dead", emit("x"))
 		for _, e := range b.outbox(t, 0) {
-			if e.ExecutionID == "pending-dead" {
+			if e.ExecutionID == "owes-dead" {
 				require.NoError(t, b.store.Bury(t.Context(), e, nil))
 			}
 		}
@@ -57,7 +57,7 @@ var purgeTests = tests{
 		b.finished(t, "at-the-limit", mongostore.Changes{})
 		b.clock.Advance(time.Second)
 		require.EqualValues(t, 25, b.purge(t, limit, 4))
-		require.Equal(t, []string{"at-the-limit", "pending-dead", "pending-event", "pending-spawn", "pending-timer", "running"}, b.list(t, mongostore.ListOptions{}))
+		require.Equal(t, []string{"at-the-limit", "owes-dead", "owes-event", "owes-spawn", "owes-timer", "running"}, b.list(t, mongostore.ListOptions{}))
 		require.Zero(t, b.counter(t, "trace:old-003"))
 		require.Zero(t, b.purge(t, limit, 0))
 
@@ -131,7 +131,7 @@ var purgeTests = tests{
 		b.insert(t, harel("harel-done", `{"id":"harel-done","status":"DONE"}`, d()))
 		b.appendTrace(t, "only-steps", d("n", 0))
 		for _, parent := range []string{"running", "running/c", "done", "gone", "with-event", "with-timer", "with-dead", "harel-running", "harel-done", "only-steps"} {
-			b.failedChild(t, parent+"/c", parent)
+			b.createFailedChild(t, parent+"/c", parent)
 		}
 		purge := func() []string {
 			t.Helper()

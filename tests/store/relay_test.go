@@ -166,8 +166,8 @@ var relayTests = tests{
 	},
 
 	"StopReleasesUnstartedLeasesAndWaitsForHandlers": func(t *testing.T, b *bundle) {
-		begun, goOn := make(chan bool, 100), make(chan bool)
-		got := deliveries{fail: func(e mongostore.Entry, _ int) error { begun <- true; <-goOn; return nil }}
+		begun, resume := make(chan bool, 100), make(chan bool)
+		got := deliveries{fail: func(e mongostore.Entry, _ int) error { begun <- true; <-resume; return nil }}
 		for _, id := range numbered("o-", 6) {
 			b.create(t, id, emit("1"))
 		}
@@ -182,7 +182,7 @@ var relayTests = tests{
 			st, err := b.store.Stats(t.Context())
 			return err == nil && st.Leased == 2
 		}, time.Minute, 5*time.Millisecond, "four are released at once")
-		close(goOn)
+		close(resume)
 		require.NoError(t, <-ended)
 		st, err := b.store.Stats(t.Context())
 		require.NoError(t, err)
@@ -218,11 +218,11 @@ var relayTests = tests{
 
 	"HeartbeatExtendsTheLeaseOfASlowHandler": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("1"))
-		begun, goOn := make(chan bool, 1), make(chan bool)
+		begun, resume := make(chan bool, 1), make(chan bool)
 		h := (&deliveries{}).handlers()
 		h.Outbox = func(ctx context.Context, _ mongostore.OutboxEntry) error {
 			begun <- true
-			<-goOn
+			<-resume
 			return context.Cause(ctx)
 		}
 		r, err := b.store.NewRelay(h, mongostore.RelayConfig{})
@@ -231,7 +231,7 @@ var relayTests = tests{
 		go func() { n, _ := r.Drain(t.Context()); done <- n }()
 		<-begun
 		b.requireRenewed(t, "o-1")
-		close(goOn)
+		close(resume)
 		require.Equal(t, 1, <-done)
 	},
 
@@ -269,8 +269,8 @@ var relayTests = tests{
 	},
 
 	"DrainReturnsTheErrorThatEndedIt": func(t *testing.T, b *bundle) {
-		begun, goOn := make(chan bool, 1), make(chan bool)
-		got := deliveries{fail: func(mongostore.Entry, int) error { begun <- true; <-goOn; return nil }}
+		begun, resume := make(chan bool, 1), make(chan bool)
+		got := deliveries{fail: func(mongostore.Entry, int) error { begun <- true; <-resume; return nil }}
 		b.create(t, "o-1", emit("x"))
 		r := b.relay(t, &got, mongostore.RelayConfig{})
 		done := make(chan error, 1)
@@ -278,7 +278,7 @@ var relayTests = tests{
 		<-begun
 		_, err := r.Drain(t.Context())
 		requireInvalid(t, err, "Relay")
-		close(goOn)
+		close(resume)
 		require.NoError(t, <-done)
 
 		ended, cancel := context.WithCancel(t.Context())
@@ -345,14 +345,14 @@ var relayTests = tests{
 	},
 
 	"CommitToALeasedExecutionIsDeliveredWithoutAPoll": func(t *testing.T, b *bundle) {
-		begun, goOn, second := make(chan bool, 1), make(chan bool), make(chan bool, 1)
+		begun, resume, second := make(chan bool, 1), make(chan bool), make(chan bool, 1)
 		d := deliveries{fail: func(e mongostore.Entry, _ int) error {
 			if e.(mongostore.OutboxEntry).Seq > 1 {
 				second <- true
 				return nil
 			}
 			begun <- true
-			<-goOn
+			<-resume
 			return nil
 		}}
 		stop := running(t, b.relay(t, &d, mongostore.RelayConfig{PollEvery: time.Hour}))
@@ -360,7 +360,7 @@ var relayTests = tests{
 		o := b.create(t, "o-1", emit("x"))
 		<-begun
 		b.commit(t, o, emit("y"))
-		close(goOn)
+		close(resume)
 		select {
 		case <-second:
 		case <-time.After(time.Minute):

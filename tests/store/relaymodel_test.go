@@ -19,7 +19,7 @@ import (
 // discard and delete, timers are rearmed, and the counters are restored. No process crashes, so every entry
 // must succeed exactly once unless an operator has removed it.
 func testRelayModel(t *testing.T, b *bundle) {
-	m := &relayModel{bundle: b, t: t, rnd: rand.New(rand.NewPCG(seed(t), 2)), ledger: map[string]*account{}, did: map[string]int{}}
+	m := &relayModel{bundle: b, t: t, rnd: rand.New(rand.NewPCG(seed(t), 2)), ledger: map[string]*account{}, actionCounts: map[string]int{}}
 	var proxy *mongotest.Proxy
 	m.relayStore, proxy = b.proxied(t, func(*mongostore.Config) {})
 	proxy.OnRequest(mongotest.Always(mongotest.Delay(10*time.Millisecond), "update")) // lets acks share commands
@@ -33,13 +33,13 @@ func testRelayModel(t *testing.T, b *bundle) {
 		drain(t, r)
 		b.clock.Advance(time.Minute)
 	}
-	m.quiet = true
+	m.alwaysSucceed = true
 	for _, letter := range b.letters(t, mongostore.DeadLetterOptions{}) {
 		_, err := b.store.Requeue(t.Context(), letter.Entry)
 		require.NoError(t, err)
 	}
 	drain(t, r)
-	t.Logf("%d entries, %v", len(m.ledger), m.did)
+	t.Logf("%d entries, %v", len(m.ledger), m.actionCounts)
 	for name, a := range m.ledger {
 		assert.LessOrEqual(t, a.succeeded, a.committed, "%s of %s took effect twice", name, a.execution)
 		assert.GreaterOrEqual(t, a.succeeded, a.committed-a.removed, "%s of %s is lost", name, a.execution)
@@ -49,12 +49,12 @@ func testRelayModel(t *testing.T, b *bundle) {
 // relayModel is used by one goroutine at a time: the test's, or that of the relay's only worker.
 type relayModel struct {
 	*bundle
-	t          *testing.T
-	rnd        *rand.Rand
-	relayStore *mongostore.Store
-	ledger     map[string]*account // by payload, child ID or timer path
-	did        map[string]int
-	quiet      bool // if set, handlers always succeed
+	t             *testing.T
+	rnd           *rand.Rand
+	relayStore    *mongostore.Store
+	ledger        map[string]*account // by payload, child ID or timer path
+	actionCounts  map[string]int
+	alwaysSucceed bool // if set, handlers always succeed
 }
 
 // account counts the outcomes of one entry, or of all timers of one path.
@@ -99,11 +99,11 @@ func (m *relayModel) commit(id string) {
 
 // handle may interfere with the execution, and then randomly succeeds or fails, with or without a commit.
 func (m *relayModel) handle(ctx context.Context, e mongostore.Entry) error {
-	if !m.quiet && m.rnd.IntN(2) == 0 {
+	if !m.alwaysSucceed && m.rnd.IntN(2) == 0 {
 		m.interfere(ownerOf(e))
 	}
 	switch choice := m.rnd.IntN(10); {
-	case m.quiet || choice < 5:
+	case m.alwaysSucceed || choice < 5:
 		m.accountOf(e).succeeded++
 		return nil
 	case choice < 6:
@@ -130,7 +130,7 @@ func (m *relayModel) consume(ctx context.Context, e mongostore.Entry) error {
 	if err == nil {
 		a.succeeded++
 		a.committed += len(changes.Timers)
-		m.did["arm again"] += len(changes.Timers)
+		m.actionCounts["arm again"] += len(changes.Timers)
 	}
 	return err
 }
@@ -144,18 +144,18 @@ func (m *relayModel) interfere(id string) {
 	pending := entriesOf(&mongostore.Lease{Outbox: in.Outbox, Spawns: in.Spawns, Timers: in.Timers})
 	switch choice := m.rnd.IntN(20); {
 	case choice < 7 && len(pending) > 0:
-		m.did["bury"]++
+		m.actionCounts["bury"]++
 		assertNoError(m.t, m.store.Bury(m.t.Context(), pending[m.rnd.IntN(len(pending))], nil))
 	case choice < 10 && len(in.Dead) > 0:
 		n, err := m.store.Requeue(m.t.Context(), in.Dead[m.rnd.IntN(len(in.Dead))].Entry)
 		assertNoError(m.t, err)
-		m.did["requeue"] += n
+		m.actionCounts["requeue"] += n
 	case choice < 12 && len(in.Dead) > 0:
 		e := in.Dead[m.rnd.IntN(len(in.Dead))].Entry
 		n, err := m.store.Discard(m.t.Context(), e)
 		assertNoError(m.t, err)
 		m.accountOf(e).removed += n
-		m.did["discard"] += n
+		m.actionCounts["discard"] += n
 	case choice == 12:
 		m.delete(id, in, pending)
 	default:
@@ -164,7 +164,7 @@ func (m *relayModel) interfere(id string) {
 }
 
 func (m *relayModel) delete(id string, in *mongostore.Inspection, pending []mongostore.Entry) {
-	m.did["delete"]++
+	m.actionCounts["delete"]++
 	for _, letter := range in.Dead {
 		pending = append(pending, letter.Entry)
 	}
@@ -178,7 +178,7 @@ func (m *relayModel) delete(id string, in *mongostore.Inspection, pending []mong
 // another execution's pending one.
 func (m *relayModel) reuseSequenceNumber(id string) {
 	if events := m.outbox(m.t, 0); len(events) > 0 && events[len(events)-1].ExecutionID != id {
-		m.did["restore"]++
+		m.actionCounts["restore"]++
 		m.restoreCounters(m.t, events[len(events)-1].Seq-1)
 	}
 	m.commit(id)

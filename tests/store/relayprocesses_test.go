@@ -29,15 +29,15 @@ func exerciseRelayProcesses(t *testing.T, h *harness) {
 }
 
 const (
-	relayProcesses = 8
-	relayLease     = 2 * time.Second
-	entriesEach    = 20
-	diedOfIt       = 3
+	relayProcesses      = 8
+	relayLease          = 2 * time.Second
+	entriesPerExecution = 20
+	poisonExitCode      = 3
 
 	envRelayURI      = "MONGOSTORE_TEST_RELAY_URI" // if set, this process runs a relay instead of the tests
 	envRelayDatabase = "MONGOSTORE_TEST_RELAY_DATABASE"
 	envRelaySkew     = "MONGOSTORE_TEST_RELAY_SKEW"
-	envRelayDeadly   = "MONGOSTORE_TEST_RELAY_DEADLY" // ID of the execution whose events crash the process
+	envRelayPoison   = "MONGOSTORE_TEST_RELAY_DEADLY" // ID of the execution whose events crash the process
 )
 
 // ledger is an execution that records the sequence numbers of the events applied to it.
@@ -91,21 +91,21 @@ func relayProcess() error {
 		return err
 	}
 	log := client.Database(os.Getenv(envRelayDatabase)).Collection("deliveries")
-	deadly, patience := os.Getenv(envRelayDeadly), -1
-	if deadly != "" {
-		patience = 3
+	poisonID, maxAttempts := os.Getenv(envRelayPoison), -1
+	if poisonID != "" {
+		maxAttempts = 3
 	}
 	relay, err := store.NewRelay(mongostore.Handlers{
 		Outbox: func(ctx context.Context, e mongostore.OutboxEntry) error {
-			if e.ExecutionID == deadly {
-				os.Exit(diedOfIt)
+			if e.ExecutionID == poisonID {
+				os.Exit(poisonExitCode)
 			}
 			return deliver(ctx, store, log, e)
 		},
 		Spawn: func(context.Context, mongostore.SpawnEntry) error { return nil },
 		Timer: func(context.Context, mongostore.Timer) error { return nil },
 	}, mongostore.RelayConfig{
-		LeaseFor: relayLease, PollEvery: 100 * time.Millisecond, MaxAttempts: patience, GiveUpAfter: 7 * 24 * time.Hour,
+		LeaseFor: relayLease, PollEvery: 100 * time.Millisecond, MaxAttempts: maxAttempts, GiveUpAfter: 7 * 24 * time.Hour,
 		Backoff: func(int) time.Duration { return 50 * time.Millisecond },
 	})
 	if err != nil {
@@ -141,7 +141,7 @@ type relayFleet struct {
 	uri, database string
 	rnd           *rand.Rand
 	slots         [relayProcesses]*exec.Cmd
-	died          map[int]int64 // exit time in Unix nanoseconds, by PID
+	exitedAt      map[int]int64 // exit time in Unix nanoseconds, by PID
 }
 
 func (f *relayFleet) start(slot int) error {
@@ -157,7 +157,7 @@ func (f *relayFleet) kill(slot int, sig syscall.Signal) {
 	cmd := f.slots[slot]
 	_ = cmd.Process.Signal(sig)
 	_ = cmd.Wait()
-	f.died[cmd.Process.Pid] = time.Now().UnixNano()
+	f.exitedAt[cmd.Process.Pid] = time.Now().UnixNano()
 }
 
 var relayProcessTests = tests{
@@ -170,10 +170,10 @@ var relayProcessTests = tests{
 		store := b.with(t, func(c *mongostore.Config) { c.Clock, c.SeqBlock = nil, 1000 })
 		for _, id := range numbered("x-", executions) {
 			o := &ledger{Header: mongostore.Header{ID: id, Status: "RUNNING"}}
-			_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: make([]mongostore.Emit, entriesEach)})
+			_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: make([]mongostore.Emit, entriesPerExecution)})
 			require.NoError(t, err)
 		}
-		f := &relayFleet{uri: b.server.URI(), database: b.database, rnd: rand.New(rand.NewPCG(seed(t), 0)), died: map[int]int64{}}
+		f := &relayFleet{uri: b.server.URI(), database: b.database, rnd: rand.New(rand.NewPCG(seed(t), 0)), exitedAt: map[int]int64{}}
 		end := sync.OnceFunc(func() {
 			for slot := range f.slots {
 				if f.slots[slot] != nil {
@@ -202,7 +202,7 @@ var relayProcessTests = tests{
 			}
 		}
 		end()
-		b.checkDeliveries(t, f.died, executions)
+		b.checkDeliveries(t, f.exitedAt, executions)
 	},
 
 	// One event always crashes its process. The events claimed in the same batch must not be dead-lettered.
@@ -218,7 +218,7 @@ var relayProcessTests = tests{
 		defer cancel()
 		for died := true; died; {
 			cmd := exec.CommandContext(ctx, os.Args[0])
-			cmd.Env = append(os.Environ(), envRelayURI+"="+b.server.URI(), envRelayDatabase+"="+b.database, envRelaySkew+"=0s", envRelayDeadly+"=x-000")
+			cmd.Env = append(os.Environ(), envRelayURI+"="+b.server.URI(), envRelayDatabase+"="+b.database, envRelaySkew+"=0s", envRelayPoison+"=x-000")
 			cmd.Stderr = os.Stderr
 			require.NoError(t, cmd.Start())
 			ended := make(chan bool)
@@ -233,7 +233,7 @@ var relayProcessTests = tests{
 					}
 				}
 			}
-			died = cmd.ProcessState.ExitCode() == diedOfIt
+			died = cmd.ProcessState.ExitCode() == poisonExitCode
 		}
 		buried := []string{}
 		for _, l := range b.letters(t, mongostore.DeadLetterOptions{}) {
@@ -273,12 +273,12 @@ func (b *bundle) checkDeliveries(t *testing.T, died map[int]int64, executions in
 			require.LessOrEqual(t, ended, d.Start, "two handlers at once on %s: %+v and %+v", id, last, d)
 			last = d
 		}
-		require.Len(t, first, entriesEach, "every entry of %s is delivered", id)
+		require.Len(t, first, entriesPerExecution, "every entry of %s is delivered", id)
 		require.IsIncreasing(t, first, "first deliveries of %s are in order", id)
 		var o ledger
 		require.NoError(t, b.store.Load(t.Context(), id, &o))
 		require.Equal(t, first, o.Applied, "each effect on %s is applied once", id)
 		require.Empty(t, b.inspect(t, id).Outbox)
 	}
-	t.Logf("%d deliveries of %d entries, %d redeliveries, %d processes", len(all), executions*entriesEach, again, len(died))
+	t.Logf("%d deliveries of %d entries, %d redeliveries, %d processes", len(all), executions*entriesPerExecution, again, len(died))
 }

@@ -175,13 +175,13 @@ func (s *slowdown) prefetched() (ids []string) {
 }
 
 // crashableStore is the store of a simulated process. After crash, none of its commands reach the server.
-type mortalStore struct {
+type crashableStore struct {
 	*mongostore.Store
 	crashed chan struct{}
 	crash   func()
 }
 
-func (b *bundle) mortal(t *testing.T) *mortalStore {
+func (b *bundle) mortal(t *testing.T) *crashableStore {
 	t.Helper()
 	var inFlight sync.RWMutex // a crash waits for commands in flight, so that none is applied after it
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
@@ -190,7 +190,7 @@ func (b *bundle) mortal(t *testing.T) *mortalStore {
 		Succeeded: func(context.Context, *driverevent.CommandSucceededEvent) { inFlight.RUnlock() },
 		Failed:    func(context.Context, *driverevent.CommandFailedEvent) { inFlight.RUnlock() },
 	}))
-	m := &mortalStore{Store: b.on(t, client, func(c *mongostore.Config) { c.Logger = quiet }), crashed: make(chan struct{})}
+	m := &crashableStore{Store: b.on(t, client, func(c *mongostore.Config) { c.Logger = discardLogger }), crashed: make(chan struct{})}
 	m.crash = sync.OnceFunc(func() {
 		inFlight.Lock()
 		defer inFlight.Unlock()
@@ -202,7 +202,7 @@ func (b *bundle) mortal(t *testing.T) *mortalStore {
 
 // drainUntilCrash reports whether the process crashed before r had drained the store. If so, it lets
 // the leases expire.
-func (b *bundle) drainUntilCrash(t *testing.T, m *mortalStore, r *mongostore.Relay) (crashed bool) {
+func (b *bundle) drainUntilCrash(t *testing.T, m *crashableStore, r *mongostore.Relay) (crashed bool) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -86,7 +86,7 @@ var schedulingTests = tests{
 	},
 
 	"ManyEventsDelayAnotherExecutionByOneLeaseScope": func(t *testing.T, b *bundle) {
-		requireFairTurns(t, b, emitN(20))
+		requireFairScheduling(t, b, emitN(20))
 	},
 
 	"ManyDueTimersDelayAnotherExecutionByOneLeaseScope": func(t *testing.T, b *bundle) {
@@ -94,7 +94,7 @@ var schedulingTests = tests{
 		for i, path := range numbered("t", 20) {
 			ch.Timers = append(ch.Timers, arm(path, float64(1+i)))
 		}
-		requireFairTurns(t, b, ch)
+		requireFairScheduling(t, b, ch)
 	},
 
 	"ASteadyFlowOfSlowEventsDoesNotStarveATimer": func(t *testing.T, b *bundle) {
@@ -254,7 +254,7 @@ func (b *bundle) largestClaim(t *testing.T, n int, cfg mongostore.RelayConfig) (
 
 // requireFairScheduling checks that two executions with long backlogs do not starve a third. Each handler
 // call takes 200 ms.
-func requireFairTurns(t *testing.T, b *bundle, long mongostore.Changes) {
+func requireFairScheduling(t *testing.T, b *bundle, long mongostore.Changes) {
 	b.enqueue(t, long, "long-1", "long-2")
 	var inOrder []string
 	for _, l := range b.claim(t, 2) {

@@ -16,7 +16,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-var quiet = slog.New(slog.DiscardHandler)
+var discardLogger = slog.New(slog.DiscardHandler)
 
 func withLogin(uri, user, password string) string {
 	return strings.Replace(uri, "mongodb://", "mongodb://"+user+":"+password+"@", 1)
@@ -53,7 +53,7 @@ func TestConnectReportsTheErrorOfAtlas(t *testing.T) {
 			if isLogin {
 				uri = withLogin(uri, "ann", "wr0ng")
 			}
-			_, err := mongostore.Connect(t.Context(), uri, mongostore.Config{Logger: quiet})
+			_, err := mongostore.Connect(t.Context(), uri, mongostore.Config{Logger: discardLogger})
 			require.ErrorContains(t, err, message)
 			require.Equal(t, isLogin, strings.Contains(err.Error(), "refuses the login"), "%v", err)
 		})
@@ -75,7 +75,7 @@ func TestConnectKeepsTheServersErrorWhenCtxEndsDuringAPing(t *testing.T) {
 		}
 		return mongotest.Pass
 	})
-	_, err := mongostore.Connect(ctx, "mongodb://"+proxy.Addr()+"/"+options, mongostore.Config{Logger: quiet})
+	_, err := mongostore.Connect(ctx, "mongodb://"+proxy.Addr()+"/"+options, mongostore.Config{Logger: discardLogger})
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorContains(t, err, imitate.OverQuota)
 }
@@ -85,7 +85,7 @@ func TestAWriteOnlyUserOfAtlasCanCommit(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
-	store, err := mongostore.Connect(t.Context(), imitate.Atlas(t, server.Addr(t), imitate.NotAllowed, "find"), mongostore.Config{Database: database, Logger: quiet})
+	store, err := mongostore.Connect(t.Context(), imitate.Atlas(t, server.Addr(t), imitate.NotAllowed, "find"), mongostore.Config{Database: database, Logger: discardLogger})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, store.Close(t.Context())) }()
 	_, err = store.Commit(t.Context(), newOrder("o-1"), emit("x"))
@@ -97,11 +97,11 @@ func TestConnectReportsAWrongPasswordOfADistantServer(t *testing.T) {
 	mongotest.SkipIfShort(t, "waits for a slow server")
 	node := startWithUser(t, "right")
 	uri := imitate.Distant(t, node.Addr())
-	_, err := mongostore.Connect(t.Context(), withLogin(uri, "root", "wr0ng"), mongostore.Config{Logger: quiet})
+	_, err := mongostore.Connect(t.Context(), withLogin(uri, "root", "wr0ng"), mongostore.Config{Logger: discardLogger})
 	require.ErrorContains(t, err, "refuses the login")
 	require.LessOrEqual(t, strings.Count(node.Log(), `"error":"AuthenticationFailed:`), 3)
 
-	store, err := mongostore.Connect(t.Context(), withLogin(uri, "root", "right"), mongostore.Config{Logger: quiet})
+	store, err := mongostore.Connect(t.Context(), withLogin(uri, "root", "right"), mongostore.Config{Logger: discardLogger})
 	require.NoError(t, err)
 	require.NoError(t, store.Close(t.Context()))
 }

@@ -122,7 +122,7 @@ var setupTests = tests{
 	"RejectsADifferentIndexWithTheSameName": func(t *testing.T, b *bundle) {
 		for name, keys := range map[string]bson.D{"due_at_partial": d("due_at", 1, "_id", 1), "parent_id": d("parent_id", -1)} {
 			b.index(t, keys, options.Index().SetName(name))
-			b.requireRefused(t, "executions."+name)
+			b.requireSetupRejects(t, "executions."+name)
 		}
 	},
 
@@ -136,7 +136,7 @@ var setupTests = tests{
 			"hidden":         alike().SetHidden(true),
 		} {
 			b.index(t, d("due_at", 1), opts.SetName(name))
-			b.requireRefused(t, "executions."+name)
+			b.requireSetupRejects(t, "executions."+name)
 		}
 	},
 
@@ -170,7 +170,7 @@ var setupTests = tests{
 	"WarnsOfAProcessWithDifferentSettings": func(t *testing.T, b *bundle) {
 		b.byHand = true // the timer is not reflected in due_at
 		var log lockedBuffer
-		said := func(what string) int {
+		countWarnings := func(what string) int {
 			t.Helper()
 			defer log.Reset()
 			require.Equal(t, strings.Count(log.String(), "\n"), strings.Count(log.String(), what), "%s", log.String())
@@ -195,9 +195,9 @@ var setupTests = tests{
 			stop()
 		}
 		runs("o-2")
-		require.Equal(t, 1, said("relay_kinds is"))
+		require.Equal(t, 1, countWarnings("relay_kinds is"))
 		require.NoError(t, b.store.Setup(t.Context()))
-		require.Equal(t, 1, said("relay_kinds is"))
+		require.Equal(t, 1, countWarnings("relay_kinds is"))
 		runs("o-3")
 		require.Empty(t, log.String(), "the settings now match")
 
@@ -239,7 +239,7 @@ var setupTests = tests{
 
 // requireSetupRejects checks that Setup repeatedly reports field as invalid and changes no index. It then
 // drops the collection.
-func (b *bundle) requireRefused(t *testing.T, field string) {
+func (b *bundle) requireSetupRejects(t *testing.T, field string) {
 	t.Helper()
 	before := b.indexNames(t)
 	for range 2 {

@@ -172,10 +172,10 @@ var sizeTests = tests{
 		for _, id := range []string{"full", "o-1", "o-2"} {
 			b.create(t, id, emit("x"))
 		}
-		begun, goOn := make(chan bool, 3), make(chan bool)
+		begun, resume := make(chan bool, 3), make(chan bool)
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
 			begun <- true
-			<-goOn
+			<-resume
 			return errors.New(strings.Repeat("long ", 150))
 		}}
 		r := b.relay(t, &got, mongostore.RelayConfig{})
@@ -185,7 +185,7 @@ var sizeTests = tests{
 			<-begun
 		}
 		b.fillUp(t, "full", 100)
-		close(goOn)
+		close(resume)
 		require.NoError(t, <-done)
 		require.Equal(t, 3, got.what("retried"))
 		require.Zero(t, got.what("lease_lost"))

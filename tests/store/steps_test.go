@@ -23,18 +23,18 @@ func exerciseSteps(t *testing.T, h *harness) {
 // which emits the next.
 type workflow struct {
 	*bundle
-	other *mongostore.Store
-	seen  []string                                                       // delivered entries, in order
-	then  map[string]func(ctx context.Context, e mongostore.OutboxEntry) // by event; runs after the handler's commit
-	fails func(step string, o *order) error                              // runs inside the handler's Update
-	after func(step string) error                                        // supplies the handler's return value
-	poll  time.Duration                                                  // RelayConfig.PollEvery
+	other         *mongostore.Store
+	seen          []string                                                       // delivered entries, in order
+	afterCommit   map[string]func(ctx context.Context, e mongostore.OutboxEntry) // by event; runs after the handler's commit
+	inUpdate      func(step string, o *order) error                              // runs inside the handler's Update
+	handlerResult func(step string) error                                        // supplies the handler's return value
+	poll          time.Duration                                                  // RelayConfig.PollEvery
 }
 
 func newWorkflow(b *bundle) *workflow {
 	return &workflow{
-		bundle: b, then: map[string]func(context.Context, mongostore.OutboxEntry){},
-		fails: func(string, *order) error { return nil }, after: func(string) error { return nil },
+		bundle: b, afterCommit: map[string]func(context.Context, mongostore.OutboxEntry){},
+		inUpdate: func(string, *order) error { return nil }, handlerResult: func(string) error { return nil },
 	}
 }
 
@@ -83,19 +83,19 @@ func (w *workflow) step(ctx context.Context, e mongostore.OutboxEntry) error {
 		if event >= "1" && event < "4" {
 			ch.Emits = []mongostore.Emit{{Event: string(event[0] + 1)}}
 		}
-		return w.fails(event, &o)
+		return w.inUpdate(event, &o)
 	})
 	if err != nil {
 		return err
 	}
-	if then := w.then[event]; then != nil {
+	if then := w.afterCommit[event]; then != nil {
 		then(ctx, e)
 	}
-	return w.after(event)
+	return w.handlerResult(event)
 }
 
 // updateFromOtherStore changes the order as another process would.
-func (w *workflow) otherwise(t *testing.T, ch mongostore.Changes, change func(o *order)) {
+func (w *workflow) updateFromOtherStore(t *testing.T, ch mongostore.Changes, change func(o *order)) {
 	t.Helper()
 	var o order
 	_, err := w.other.Update(t.Context(), "o", &o, mongostore.UpdateOptions{}, func(to *mongostore.Changes) error {
@@ -107,16 +107,16 @@ func (w *workflow) otherwise(t *testing.T, ch mongostore.Changes, change func(o 
 }
 
 // zeroCopyCodec returns a []byte without copying it, and encodes other values as JSON.
-type lendingCodec struct{}
+type zeroCopyCodec struct{}
 
-func (lendingCodec) Marshal(v any) ([]byte, error) {
+func (zeroCopyCodec) Marshal(v any) ([]byte, error) {
 	if data, is := v.([]byte); is {
 		return data, nil
 	}
 	return json.Marshal(v)
 }
 
-func (lendingCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
+func (zeroCopyCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
 
 var stepTests = tests{
 	"EachSeesThePreviousCommit": func(t *testing.T, b *bundle) {
@@ -127,8 +127,8 @@ var stepTests = tests{
 
 	"SeeAnotherWritersCommitBetweenSteps": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
-		w.then["2"] = func(context.Context, mongostore.OutboxEntry) {
-			w.otherwise(t, emit("signal"), func(o *order) { o.Notes = append(o.Notes, "other") })
+		w.afterCommit["2"] = func(context.Context, mongostore.OutboxEntry) {
+			w.updateFromOtherStore(t, emit("signal"), func(o *order) { o.Notes = append(o.Notes, "other") })
 		}
 		require.Equal(t, []string{"1", "2", "other", "3", "signal", "4"}, w.run(t).Notes)
 		require.Equal(t, []string{"1", "2", "3", "signal", "4"}, w.seen)
@@ -137,12 +137,12 @@ var stepTests = tests{
 	"UpdateSeesACancellationAfterAPause": func(t *testing.T, b *bundle) {
 		for _, pause := range []func(){func() { time.Sleep(20 * time.Millisecond) }, func() { b.clock.Advance(20 * time.Millisecond) }} {
 			w := newWorkflow(b)
-			w.then["1"] = func(context.Context, mongostore.OutboxEntry) {
-				w.otherwise(t, mongostore.Changes{}, func(o *order) { o.Status = "CANCELLED" })
+			w.afterCommit["1"] = func(context.Context, mongostore.OutboxEntry) {
+				w.updateFromOtherStore(t, mongostore.Changes{}, func(o *order) { o.Status = "CANCELLED" })
 				pause()
 			}
 			var seen []string
-			w.fails = func(_ string, o *order) error {
+			w.inUpdate = func(_ string, o *order) error {
 				seen = append(seen, o.Status)
 				return nil
 			}
@@ -158,14 +158,14 @@ var stepTests = tests{
 		b.store, proxy = b.proxied(t, func(*mongostore.Config) {})
 		t.Cleanup(func() { assertNoError(t, b.store.Close(context.Background())) })
 		var seen []string
-		w.fails = func(_ string, o *order) error {
+		w.inUpdate = func(_ string, o *order) error {
 			if seen = append(seen, o.Status); len(seen) == 1 {
 				proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 					if m.Command != "update" || m.Request.Lookup("updates", "0", "q", "version").Type == 0 {
 						return mongotest.Pass
 					}
 					proxy.OnReply(nil)
-					w.otherwise(t, mongostore.Changes{}, func(o *order) { o.Status = "CANCELLED" })
+					w.updateFromOtherStore(t, mongostore.Changes{}, func(o *order) { o.Status = "CANCELLED" })
 					return mongotest.Delay(100 * time.Millisecond)
 				})
 			}
@@ -177,10 +177,10 @@ var stepTests = tests{
 
 	"ErrorFromStaleCachedStateCausesNoRedelivery": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
-		w.then["1"] = func(context.Context, mongostore.OutboxEntry) {
-			w.otherwise(t, mongostore.Changes{}, func(o *order) { o.Total = 1 })
+		w.afterCommit["1"] = func(context.Context, mongostore.OutboxEntry) {
+			w.updateFromOtherStore(t, mongostore.Changes{}, func(o *order) { o.Total = 1 })
 		}
-		w.fails = func(event string, o *order) error {
+		w.inUpdate = func(event string, o *order) error {
 			if event == "2" && o.Total == 0 {
 				return errors.New("not paid")
 			}
@@ -193,10 +193,10 @@ var stepTests = tests{
 	"SpawnIsDeliveredBeforeLaterEvents": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		asked := false
-		w.fails = func(event string, o *order) error {
+		w.inUpdate = func(event string, o *order) error {
 			if event == "2" && !asked { // while this step is in flight
 				asked = true
-				w.otherwise(t, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}}, func(*order) {})
+				w.updateFromOtherStore(t, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}}, func(*order) {})
 			}
 			return nil
 		}
@@ -207,14 +207,14 @@ var stepTests = tests{
 	"LocalCommitIsDeliveredWithoutAPoll": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		w.poll = time.Hour
-		w.then["3"] = func(context.Context, mongostore.OutboxEntry) { w.commit(t, w.load(t, "o"), emit("signal")) }
+		w.afterCommit["3"] = func(context.Context, mongostore.OutboxEntry) { w.commit(t, w.load(t, "o"), emit("signal")) }
 		w.run(t)
 		require.Equal(t, []string{"1", "2", "3", "4", "signal"}, w.seen)
 	},
 
 	"AStepMayCommitTwice": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
-		w.then["1"] = func(ctx context.Context, e mongostore.OutboxEntry) {
+		w.afterCommit["1"] = func(ctx context.Context, e mongostore.OutboxEntry) {
 			var o order
 			_, err := w.store.Update(ctx, "o", &o, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
 				o.Notes = append(o.Notes, "again")
@@ -229,7 +229,7 @@ var stepTests = tests{
 
 	"ATimerThatAStepArmsFires": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
-		w.then["3"] = func(ctx context.Context, e mongostore.OutboxEntry) {
+		w.afterCommit["3"] = func(ctx context.Context, e mongostore.OutboxEntry) {
 			o := w.load(t, "o")
 			_, err := w.store.Commit(ctx, o, arms(mongostore.TimerOp{Path: "late", FireAt: b.clock.Now().Add(-time.Second)}))
 			require.NoError(t, err)
@@ -240,11 +240,11 @@ var stepTests = tests{
 
 	"ATimerThatIsDueWaitsForOneStep": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
-		w.then["1"] = func(ctx context.Context, e mongostore.OutboxEntry) {
+		w.afterCommit["1"] = func(ctx context.Context, e mongostore.OutboxEntry) {
 			_, err := w.store.Commit(ctx, w.load(t, "o"), arms(mongostore.TimerOp{Path: "soon", FireAt: b.clock.Now().Add(time.Second)}))
 			require.NoError(t, err)
 		}
-		w.then["2"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Second) }
+		w.afterCommit["2"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Second) }
 		w.run(t)
 		require.Equal(t, []string{"1", "2", "3", "timer soon", "4"}, w.seen)
 	},
@@ -252,24 +252,24 @@ var stepTests = tests{
 	"RecreatedExecutionIsClaimedAgain": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		b.create(t, "another", arms(mongostore.TimerOp{Path: "end", FireAt: b.clock.Now().Add(time.Second)})) // keeps an entry pending throughout
-		w.then["4"] = func(ctx context.Context, e mongostore.OutboxEntry) {
+		w.afterCommit["4"] = func(ctx context.Context, e mongostore.OutboxEntry) {
 			require.NoError(t, w.store.Delete(ctx, "o", w.load(t, "o").Version))
 			_, err := w.store.Update(ctx, "o", &order{}, mongostore.UpdateOptions{Create: true}, func(ch *mongostore.Changes) error {
-				*ch = emit("recreated")
+				*ch = emit("anew")
 				ch.Acks = []mongostore.Entry{e}
 				return nil
 			})
 			require.NoError(t, err)
 		}
-		w.then["recreated"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Second) }
+		w.afterCommit["anew"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Second) }
 		w.run(t)
-		require.Equal(t, []string{"1", "2", "3", "4", "recreated", "timer end"}, w.seen)
+		require.Equal(t, []string{"1", "2", "3", "4", "anew", "timer end"}, w.seen)
 	},
 
 	"ClockJumpCausesNoRedelivery": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
-		w.then["1"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Hour) }
-		w.then["2"] = func(context.Context, mongostore.OutboxEntry) {
+		w.afterCommit["1"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Hour) }
+		w.afterCommit["2"] = func(context.Context, mongostore.OutboxEntry) {
 			require.Empty(t, b.claim(t, 0), "the execution is leased")
 		}
 		w.run(t)
@@ -287,7 +287,7 @@ var stepTests = tests{
 			},
 		} {
 			w.seen = nil
-			w.then["2"] = func(ctx context.Context, _ mongostore.OutboxEntry) {
+			w.afterCommit["2"] = func(ctx context.Context, _ mongostore.OutboxEntry) {
 				require.NoError(t, takeBack(ctx, w.outbox(t, 0)[0]), name)
 			}
 			w.run(t)
@@ -297,7 +297,7 @@ var stepTests = tests{
 	},
 
 	"AnEventIsDeliveredAsItWasCommitted": func(t *testing.T, b *bundle) {
-		b.store = b.with(t, func(c *mongostore.Config) { c.Codec = lendingCodec{} })
+		b.store = b.with(t, func(c *mongostore.Config) { c.Codec = zeroCopyCodec{} })
 		b.create(t, "o", emit([]byte("1")))
 		seen := make(chan string, 2)
 		h := (&deliveries{}).handlers()
@@ -320,13 +320,13 @@ var stepTests = tests{
 
 	"ErrorAfterTheCommitDoesNotCountAgainstTheNextStep": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
-		w.after = func(step string) error {
+		w.handlerResult = func(step string) error {
 			if step == "1" {
 				return mongostore.RetryAfter(0, errors.New("too late"))
 			}
 			return nil
 		}
-		w.then["2"] = func(_ context.Context, e mongostore.OutboxEntry) { require.Equal(t, 1, e.Attempt) }
+		w.afterCommit["2"] = func(_ context.Context, e mongostore.OutboxEntry) { require.Equal(t, 1, e.Attempt) }
 		w.run(t)
 		require.Equal(t, []string{"1", "2", "3", "4"}, w.seen)
 	},
@@ -365,7 +365,7 @@ var stepTests = tests{
 
 	"AckOutsideTheLeaseIsHarmless": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
-		w.then["1"] = func(context.Context, mongostore.OutboxEntry) {
+		w.afterCommit["1"] = func(context.Context, mongostore.OutboxEntry) {
 			entries, err := w.other.PendingOutbox(t.Context(), 0)
 			require.NoError(t, err)
 			require.NoError(t, w.other.AckOutbox(t.Context(), entries...))

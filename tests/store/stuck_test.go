@@ -62,12 +62,12 @@ func ownersOf(all []mongostore.Stuck) []string {
 func (b *bundle) retry(t *testing.T, after time.Duration) {
 	t.Helper()
 	for _, l := range b.claim(t, 1000) {
-		require.NoError(t, b.store.Retry(t.Context(), l, after, errors.New("the receiver is unavailable")))
+		require.NoError(t, b.store.Retry(t.Context(), l, after, errors.New("the receiver is away")))
 	}
 }
 
 // hasStuckAt reports whether the execution's document has the indexed field stuck_at.
-func (b *bundle) isMarked(t *testing.T, id string) bool {
+func (b *bundle) hasStuckAt(t *testing.T, id string) bool {
 	t.Helper()
 	return b.doc(t, id).Lookup("stuck_at").Type != 0
 }
@@ -81,7 +81,7 @@ var stuckTests = tests{
 		require.Empty(t, b.stuck(t, 10), "the entry has not been attempted")
 		failed := b.clock.Now()
 		b.retry(t, time.Hour)
-		want := mongostore.Stuck{Entry: first, Attempts: 1, LastError: "the receiver is unavailable", Since: failed, RetryAt: failed.Add(time.Hour)}
+		want := mongostore.Stuck{Entry: first, Attempts: 1, LastError: "the receiver is away", Since: failed, RetryAt: failed.Add(time.Hour)}
 		require.Equal(t, []mongostore.Stuck{want}, b.stuck(t, 10))
 
 		b.clock.Advance(time.Hour)
@@ -96,7 +96,7 @@ var stuckTests = tests{
 		require.NoError(t, b.store.Complete(t.Context(), b.claimOnly(t)))
 		require.Empty(t, b.stuck(t, 10))
 		require.Nil(t, b.inspect(t, "o-1").Stuck)
-		require.False(t, b.isMarked(t, "o-1"))
+		require.False(t, b.hasStuckAt(t, "o-1"))
 	},
 
 	"ExcludesFirstAttempts": func(t *testing.T, b *bundle) {
@@ -106,7 +106,7 @@ var stuckTests = tests{
 		require.Len(t, leases, 2)
 		for _, l := range leases {
 			require.Nil(t, b.inspect(t, l.ExecutionID).Stuck)
-			require.False(t, b.isMarked(t, l.ExecutionID))
+			require.False(t, b.hasStuckAt(t, l.ExecutionID))
 			require.NoError(t, b.store.Release(t.Context(), l))
 		}
 		require.Empty(t, b.stuck(t, 10))
@@ -187,7 +187,7 @@ var stuckTests = tests{
 					require.Equal(t, 1, l.Attempt)
 					require.NoError(t, b.store.Complete(t.Context(), l))
 				}
-				require.False(t, b.isMarked(t, o.ID), o.ID)
+				require.False(t, b.hasStuckAt(t, o.ID), o.ID)
 			}
 		}
 	},
@@ -231,9 +231,9 @@ var stuckTests = tests{
 		b.clock.Advance(time.Hour)
 		b.retry(t, time.Minute)
 		require.Equal(t, []string{"o-149", "older"}, ownersOf(b.stuck(t, 1)))
-		require.True(t, b.isMarked(t, "o-000"))
+		require.True(t, b.hasStuckAt(t, "o-000"))
 		b.adopt(t)
-		require.False(t, b.isMarked(t, "o-000"))
+		require.False(t, b.hasStuckAt(t, "o-000"))
 		require.Equal(t, []string{"o-149", "older"}, ownersOf(b.stuck(t, 1)))
 	},
 

@@ -18,7 +18,7 @@ import (
 func exerciseTransactions(t *testing.T, h *harness) {
 	run(t, h.bundle, transactionTests)
 	t.Run("Joined", func(t *testing.T) { t.Parallel(); run(t, h.bundle, joiningTests) })
-	t.Run("Refused", func(t *testing.T) { t.Parallel(); run(t, h.bundle, refusedTests) })
+	t.Run("Refused", func(t *testing.T) { t.Parallel(); run(t, h.bundle, rejectedSessionTests) })
 	run(t, h.withIndexes, lockedTests)
 }
 
@@ -49,13 +49,13 @@ func (tx *transaction) abort(t *testing.T) {
 }
 
 // insertBusinessDoc writes a document to a collection of the application.
-func (b *bundle) business(t *testing.T, ctx context.Context, id string) {
+func (b *bundle) insertBusinessDoc(t *testing.T, ctx context.Context, id string) {
 	t.Helper()
 	_, err := b.client.Database(b.database).Collection("business").InsertOne(ctx, bson.D{{Key: "_id", Value: id}})
 	require.NoError(t, err)
 }
 
-func (b *bundle) hasBusiness(t *testing.T) bool {
+func (b *bundle) hasBusinessDoc(t *testing.T) bool {
 	t.Helper()
 	n, err := b.db.Collection("business").CountDocuments(t.Context(), d())
 	require.NoError(t, err)
@@ -63,10 +63,10 @@ func (b *bundle) hasBusiness(t *testing.T) bool {
 }
 
 // runJoiningWrites makes every write that can join a transaction, on the executions of createFixtures.
-func (b *bundle) everyWrite(t *testing.T, ctx context.Context) {
+func (b *bundle) runJoiningWrites(t *testing.T, ctx context.Context) {
 	t.Helper()
 	ok := func(_ any, err error) { t.Helper(); require.NoError(t, err) }
-	b.business(t, ctx, "b-1")
+	b.insertBusinessDoc(t, ctx, "b-1")
 	o := &order{}
 	require.NoError(t, b.store.Load(ctx, "loaded", o))
 	o.Total = 7
@@ -74,52 +74,52 @@ func (b *bundle) everyWrite(t *testing.T, ctx context.Context) {
 	ok(b.store.Commit(ctx, newOrder("first"), b.everything("ev-1")))
 	ok(b.store.Update(ctx, "updated", o, mongostore.UpdateOptions{EventID: "ev-9"}, add1(o)))
 	ok(b.store.Update(ctx, "made", o, mongostore.UpdateOptions{Create: true}, add1(o)))
-	ok(b.store.CreateChild(ctx, mongostore.SpawnEntry{ParentID: "pending", ChildID: "child", Seq: 1}, child(), mongostore.Changes{}))
+	ok(b.store.CreateChild(ctx, mongostore.SpawnEntry{ParentID: "owing", ChildID: "child", Seq: 1}, child(), mongostore.Changes{}))
 	ok(nil, b.store.Delete(ctx, "deleted", 1))
-	first := seqs(t, b.doc(t, "pending"), "outbox")[0]
-	ok(nil, b.store.AckOutbox(ctx, mongostore.OutboxEntry{ExecutionID: "pending", Seq: first}, mongostore.OutboxEntry{ExecutionID: "loaded", Seq: 999}))
-	ok(nil, b.store.AckSpawn(ctx, mongostore.SpawnEntry{ParentID: "pending", Seq: seqs(t, b.doc(t, "pending"), "spawns")[0]}))
-	ok(nil, b.store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "pending", Path: "Idle", FireAt: b.clock.Now().Add(5e9)}))
+	first := seqs(t, b.doc(t, "owing"), "outbox")[0]
+	ok(nil, b.store.AckOutbox(ctx, mongostore.OutboxEntry{ExecutionID: "owing", Seq: first}, mongostore.OutboxEntry{ExecutionID: "loaded", Seq: 999}))
+	ok(nil, b.store.AckSpawn(ctx, mongostore.SpawnEntry{ParentID: "owing", Seq: seqs(t, b.doc(t, "owing"), "spawns")[0]}))
+	ok(nil, b.store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "owing", Path: "Idle", FireAt: b.clock.Now().Add(5e9)}))
 }
 
-func (b *bundle) someExecutions(t *testing.T) {
+func (b *bundle) createFixtures(t *testing.T) {
 	t.Helper()
 	for _, id := range []string{"loaded", "updated", "deleted"} {
 		b.create(t, id)
 	}
-	b.create(t, "pending", b.everything("ev-1"))
+	b.create(t, "owing", b.everything("ev-1"))
 }
 
 var transactionTests = tests{
 	"CommitsWithTheCallersWrites": func(t *testing.T, b *bundle) {
-		b.someExecutions(t)
+		b.createFixtures(t)
 		tx := b.begin(t)
-		b.everyWrite(t, tx)
-		require.Equal(t, []string{"deleted", "loaded", "pending", "updated"}, b.list(t, mongostore.ListOptions{}), "the writes are invisible before the commit")
+		b.runJoiningWrites(t, tx)
+		require.Equal(t, []string{"deleted", "loaded", "owing", "updated"}, b.list(t, mongostore.ListOptions{}), "the writes are invisible before the commit")
 		tx.commit(t)
-		require.True(t, b.hasBusiness(t))
-		require.Equal(t, []string{"child", "first", "loaded", "made", "pending", "updated"}, b.list(t, mongostore.ListOptions{}))
+		require.True(t, b.hasBusinessDoc(t))
+		require.Equal(t, []string{"child", "first", "loaded", "made", "owing", "updated"}, b.list(t, mongostore.ListOptions{}))
 		require.Equal(t, 7, b.load(t, "loaded").Total)
 		require.True(t, b.seen(t, "updated", "ev-9"))
-		owing := b.inspect(t, "pending")
-		require.Len(t, owing.Outbox, 2)
-		require.Len(t, owing.Spawns, 1)
-		require.Len(t, owing.Timers, 1)
-		require.Equal(t, "pending", b.load(t, "child").ParentID)
+		pending := b.inspect(t, "owing")
+		require.Len(t, pending.Outbox, 2)
+		require.Len(t, pending.Spawns, 1)
+		require.Len(t, pending.Timers, 1)
+		require.Equal(t, "owing", b.load(t, "child").ParentID)
 	},
 
 	"AbortsWithTheCallersWrites": func(t *testing.T, b *bundle) {
-		b.someExecutions(t)
+		b.createFixtures(t)
 		before := b.documents(t)
 		tx := b.begin(t)
-		b.everyWrite(t, tx)
+		b.runJoiningWrites(t, tx)
 		tx.abort(t)
-		require.False(t, b.hasBusiness(t))
+		require.False(t, b.hasBusinessDoc(t))
 		after := b.documents(t)
 		require.Equal(t, before[:4], after[:4], "every execution is as it was")
 		require.Len(t, b.list(t, mongostore.ListOptions{}), 4)
 		require.EqualValues(t, 1, b.load(t, "loaded").Version, "Load returns the version from before the transaction")
-		b.everyWrite(t, t.Context())
+		b.runJoiningWrites(t, t.Context())
 	},
 
 	"IsRunAgainByWithTransactionAfterAWriteConflict": func(t *testing.T, b *bundle) {
@@ -246,7 +246,7 @@ var joiningTests = tests{
 		b.appendTrace(t, "stub", d("n", 0))
 		b.insert(t, d("_id", "zero", "version", 0, "data", "{}"))
 		tx := b.begin(t)
-		b.business(t, tx, "b-1")
+		b.insertBusinessDoc(t, tx, "b-1")
 		_, err := b.store.Commit(tx, newOrder("o-1"), b.everything("ev-1"))
 		requireConflict(t, err, mongostore.ConflictError{ExecutionID: "o-1", Actual: 1})
 		_, err = b.store.CreateChild(tx, mongostore.SpawnEntry{ParentID: "p-1", ChildID: "o-1"}, child(), mongostore.Changes{})
@@ -256,7 +256,7 @@ var joiningTests = tests{
 			require.NoError(t, err, id)
 		}
 		tx.commit(t)
-		require.True(t, b.hasBusiness(t))
+		require.True(t, b.hasBusinessDoc(t))
 		require.Equal(t, []int64{0, 1}, indexes(t, b.doc(t, "stub")))
 		require.EqualValues(t, 1, b.load(t, "zero").Version)
 	},
@@ -281,7 +281,7 @@ var joiningTests = tests{
 		stale := b.create(t, "o-1")
 		b.commit(t, b.load(t, "o-1"), mongostore.Changes{})
 		tx := b.begin(t)
-		b.business(t, tx, "b-1")
+		b.insertBusinessDoc(t, tx, "b-1")
 		_, err := b.store.Commit(tx, stale, mongostore.Changes{})
 		requireConflict(t, err, mongostore.ConflictError{ExecutionID: "o-1", Expected: 1, Actual: 2})
 		requireConflict(t, b.store.Delete(tx, "o-1", 1), mongostore.ConflictError{ExecutionID: "o-1", Expected: 1, Actual: 2})
@@ -296,7 +296,7 @@ var joiningTests = tests{
 		requireConflict(t, err, mongostore.ConflictError{ExecutionID: "o-1", Expected: 2, Actual: 3})
 		require.Equal(t, 1, runs)
 		tx.commit(t)
-		require.True(t, b.hasBusiness(t))
+		require.True(t, b.hasBusinessDoc(t))
 	},
 
 	"StaleWriteIsAdjustedAsOutsideATransaction": func(t *testing.T, b *bundle) {
@@ -352,14 +352,14 @@ var joiningTests = tests{
 		o := b.create(t, "o-1", b.everything("ev-1"))
 		b.lease(t, "o-1", "another")
 		tx := b.begin(t)
-		b.business(t, tx, "b-1")
+		b.insertBusinessDoc(t, tx, "b-1")
 		entry := mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1, Token: "mine"}
 		require.ErrorIs(t, b.store.AckOutbox(tx, entry), mongostore.ErrLeaseLost)
 		require.ErrorIs(t, b.store.DeleteTimer(tx, mongostore.Timer{ExecutionID: "o-1", Path: "Idle", FireAt: b.clock.Now().Add(5e9), Token: "mine"}), mongostore.ErrLeaseLost)
 		_, err := b.store.Commit(tx, o, mongostore.Changes{Acks: []mongostore.Entry{entry}})
 		require.ErrorIs(t, err, mongostore.ErrLeaseLost)
 		tx.commit(t)
-		require.True(t, b.hasBusiness(t))
+		require.True(t, b.hasBusinessDoc(t))
 	},
 
 	"DamageIsReportedEvenIfTheServerAborts": func(t *testing.T, b *bundle) {
@@ -373,7 +373,7 @@ var joiningTests = tests{
 		tx.abort(t)
 		for _, others := range [][]mongostore.OutboxEntry{nil, {{ExecutionID: "o-2", Seq: 1}}} {
 			tx = b.begin(t)
-			b.business(t, tx, "b-1")
+			b.insertBusinessDoc(t, tx, "b-1")
 			err = b.store.AckOutbox(tx, append(others, mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1})...)
 			require.Error(t, err, "the server aborted the transaction, so the call must fail")
 			tx.abort(t)
@@ -410,7 +410,7 @@ var joiningTests = tests{
 	},
 }
 
-var refusedTests = tests{
+var rejectedSessionTests = tests{
 	"SessionWithoutAnOpenTransactionIsRejected": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", b.everything("ev-1"))
 		before := b.doc(t, "o-1")
@@ -442,8 +442,8 @@ var refusedTests = tests{
 		l := b.claimOnly(t)
 		before := b.doc(t, "o-1")
 		tx := b.begin(t)
-		b.business(t, tx, "b-1")
-		for name, call := range underLease {
+		b.insertBusinessDoc(t, tx, "b-1")
+		for name, call := range fencedCalls {
 			if name != "AckOutbox" && name != "Commit" { // these two join the transaction
 				requireInvalid(t, call(tx, b, l), "ctx")
 			}

@@ -17,7 +17,7 @@ func exerciseUpdate(t *testing.T, h *harness) {
 	run(t, h.bundle, updateTests)
 }
 
-// failingMarshaler is an execution or event whose MarshalJSON returns an error, as an encoder that calls a
+// unencodable is an execution or event whose MarshalJSON returns an error, as an encoder that calls a
 // store might.
 type failing struct {
 	mongostore.Header

@@ -191,7 +191,7 @@ var valueTests = tests{
 				return all
 			},
 		} {
-			requireOwn(t, name, read)
+			requireNoAliasing(t, name, read)
 		}
 		var input struct{ B []byte }
 		spawn := b.spawns(t, 0)[2]
@@ -343,7 +343,7 @@ func entryBytes(outbox []mongostore.OutboxEntry, spawns []mongostore.SpawnEntry)
 
 // requireNoAliasing overwrites and appends to each slice that read returns, and checks that neither the other
 // slices nor the next read are affected.
-func requireOwn(t *testing.T, name string, read func() [][]byte) {
+func requireNoAliasing(t *testing.T, name string, read func() [][]byte) {
 	t.Helper()
 	want := read()
 	require.Greater(t, len(want), 1, name)
@@ -388,12 +388,12 @@ func asMap(t *testing.T, doc bson.Raw) (m map[string]any) {
 }
 
 // withoutField returns a copy of doc without the named field.
-func without(t *testing.T, doc bson.Raw, but string) bson.Raw {
+func without(t *testing.T, doc bson.Raw, field string) bson.Raw {
 	t.Helper()
 	var kept, all bson.D
 	require.NoError(t, bson.Unmarshal(doc, &all))
 	for _, e := range all {
-		if e.Key != but {
+		if e.Key != field {
 			kept = append(kept, e)
 		}
 	}
