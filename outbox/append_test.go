@@ -45,22 +45,22 @@ var appendTests = tests{
 		require.Equal(t, kv("_id", "k", "n", int64(1)), decoded(t, all(t, b.keys)[0]))
 	},
 
-	"LeavesNothingOfATransactionThatAborts": func(t *testing.T, b *bundle) {
+	"AbortedTransactionStoresNothing": func(t *testing.T, b *bundle) {
 		failed := errors.New("no")
 		require.ErrorIs(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			return errors.Join(b.store.Append(ctx, msg("e-1", "k"), msg("e-2", "")), failed)
 		}), failed)
 		b.requireEmpty(t)
 		b.append(t, msg("e-3", "k"))
-		require.EqualValues(t, 1, b.claimOne(t).Sequence, "the number was not used up")
+		require.EqualValues(t, 1, b.claimOne(t).Sequence, "the aborted transaction consumed no sequence number")
 	},
 
-	"OfNothingIsNothing": func(t *testing.T, b *bundle) {
+	"NoMessagesIsANoOp": func(t *testing.T, b *bundle) {
 		b.append(t)
 		b.requireEmpty(t)
 	},
 
-	"BH-16_IsRefusedWithoutAnOpenTransaction": func(t *testing.T, b *bundle) {
+	"RequiresAnOpenTransaction": func(t *testing.T, b *bundle) {
 		none, err := b.client.StartSession()
 		require.NoError(t, err)
 		defer none.EndSession(context.Background())
@@ -79,12 +79,12 @@ var appendTests = tests{
 			ctx  context.Context
 			want error
 		}{
-			"no session":               {t.Context(), outbox.ErrOutsideTransaction},
-			"no transaction":           {mongo.NewSessionContext(t.Context(), none), outbox.ErrOutsideTransaction},
-			"an aborted one":           {aborted, outbox.ErrOutsideTransaction},
-			"a committed one":          {committed, outbox.ErrOutsideTransaction},
-			"one of another client":    {mongo.NewSessionContext(t.Context(), other), mongostore.ErrInvalid},
-			"no session, and no event": {t.Context(), outbox.ErrOutsideTransaction},
+			"no session":                {t.Context(), outbox.ErrOutsideTransaction},
+			"no transaction":            {mongo.NewSessionContext(t.Context(), none), outbox.ErrOutsideTransaction},
+			"aborted transaction":       {aborted, outbox.ErrOutsideTransaction},
+			"committed transaction":     {committed, outbox.ErrOutsideTransaction},
+			"session of another client": {mongo.NewSessionContext(t.Context(), other), mongostore.ErrInvalid},
+			"no session, and no event":  {t.Context(), outbox.ErrOutsideTransaction},
 		} {
 			events := []outbox.Message{msg("e-1", "k")}
 			if strings.HasSuffix(name, "no event") {
@@ -95,7 +95,7 @@ var appendTests = tests{
 		b.requireEmpty(t)
 	},
 
-	"BH-17_AKnownEventIsNotStoredAgain": func(t *testing.T, b *bundle) {
+	"KnownEventIsNotStoredAgain": func(t *testing.T, b *bundle) {
 		store, client, duplicates := b.watchingDuplicates(t)
 		orders := b.db.Collection("orders")
 		publish := func(order string, times int) {
@@ -122,9 +122,9 @@ var appendTests = tests{
 		require.Zero(t, duplicates.Load())
 	},
 
-	"BH-17_TwoAtOnceStoreANewEventOnce": func(t *testing.T, b *bundle) {
+	"ConcurrentAppendsStoreAnEventOnce": func(t *testing.T, b *bundle) {
 		store, _, duplicates := b.watchingDuplicates(t)
-		for _, many := range []int{1, 70} { // both ways of finding out what is known
+		for _, many := range []int{1, 70} { // covers both ways of detecting known events
 			for round := range 50 {
 				key := []string{"", "k"}[round%2]
 				batch := msgs(fmt.Sprintf("e-71-%d-%d", many, round), key, many, "h", "g")
@@ -142,7 +142,7 @@ var appendTests = tests{
 		require.Zero(t, duplicates.Load())
 	},
 
-	"BH-18_AnOpenTransactionBlocksItsKeyAlone": func(t *testing.T, b *bundle) {
+	"OpenTransactionBlocksOnlyItsKey": func(t *testing.T, b *bundle) {
 		t1, session := b.begin(t)
 		require.NoError(t, b.store.Append(t1, msg("a1", "acct-1")))
 		require.Empty(t, b.claim(t, 10))
@@ -154,7 +154,7 @@ var appendTests = tests{
 				return b.store.Append(ctx, msg("a2", "acct-1"))
 			})
 		}()
-		eventually(t, func() bool { return tries.Load() > 2 }, "T2 conflicts")
+		eventually(t, func() bool { return tries.Load() > 2 }, "the second transaction conflicts")
 		require.Empty(t, b.claim(t, 10))
 		b.append(t, msg("b1", "acct-2"))
 		require.Equal(t, "h:b1", b.claimOne(t).ID)
@@ -169,7 +169,7 @@ var appendTests = tests{
 		require.Equal(t, []any{"h:a2", int64(1), int64(2)}, []any{second.ID, first.Sequence, second.Sequence})
 	},
 
-	"BH-18_ManyPublishersOfOneKeyLoseAndOvertakeNothing": func(t *testing.T, b *bundle) {
+	"ConcurrentPublishersOfOneKeyKeepOrderAndLoseNothing": func(t *testing.T, b *bundle) {
 		publishers, events := 16, mongotest.Scale(500, 100)
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 		defer cancel()
@@ -189,7 +189,7 @@ var appendTests = tests{
 				}
 				for _, d := range ds {
 					if running.Add(1) != 1 {
-						t.Error("two of the key run at once")
+						t.Error("two deliveries of one key run concurrently")
 					}
 					mu.Lock()
 					done = append(done, d)
@@ -228,22 +228,22 @@ var appendTests = tests{
 		require.Len(t, seen, events)
 	},
 
-	"AKnownEventGainsOnlyTheHandlersThatItLacks": func(t *testing.T, b *bundle) {
+	"KnownEventGainsOnlyMissingHandlers": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", "k", "h"), msg("e-2", "k", "h"))
 		b.complete(t, b.claimOne(t))
 		again := msg("e-1", "k", "h", "new")
 		b.append(t, again)
-		require.Equal(t, "completed", b.status(t, "h:e-1"), "known ones stay as they are")
+		require.Equal(t, "completed", b.status(t, "h:e-1"), "existing deliveries are unchanged")
 		require.Contains(t, decoded(t, all(t, b.events)[0]), bson.E{Key: "handlers", Value: bson.A{"h", "new"}})
 		require.Len(t, all(t, b.deliveries), 3)
 		d := b.claimOne(t, "new")
 		require.JSONEq(t, `"e-1"`, string(d.Message.Payload.(json.RawMessage)))
-		require.EqualValues(t, 3, d.Sequence, "its number is of now: it comes after what is there")
+		require.EqualValues(t, 3, d.Sequence, "the new delivery gets the next sequence number")
 		b.append(t, again, again)
 		require.Len(t, all(t, b.deliveries), 3)
 	},
 
-	"AKnownEventAmongManyGainsOnlyTheHandlersThatItLacks": func(t *testing.T, b *bundle) {
+	"KnownEventsInALargeBatchGainOnlyMissingHandlers": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 50)...)
 		b.append(t, msgs("e", "k", 100, "h", "new")...)
 		require.Len(t, all(t, b.events), 100)
@@ -257,17 +257,17 @@ var appendTests = tests{
 		}
 	},
 
-	"AnEventNamedTwiceInOneCallGetsTheHandlersOfBoth": func(t *testing.T, b *bundle) {
+	"DuplicateIDsInOneCallMergeTheirHandlers": func(t *testing.T, b *bundle) {
 		backing := []string{"h", "mine"}
 		first := msg("e-1", "k", "h")
 		first.Handlers = backing[:1]
 		b.append(t, first, msg("e-1", "k", "h", "g"))
-		require.Equal(t, []string{"h", "mine"}, backing, "the caller's slice is the caller's")
+		require.Equal(t, []string{"h", "mine"}, backing, "the caller's slice is not modified")
 		require.ElementsMatch(t, []string{"h:e-1", "g:e-1"}, idsOf(b.claim(t, 10, "h", "g")))
 		require.Equal(t, []string{"h", "g"}, b.listed(t, outbox.ListOptions{Handler: "g"})[0].Message.Handlers)
 	},
 
-	"NumbersAKeyInTheOrderOfMessages": func(t *testing.T, b *bundle) {
+	"AssignsSequenceNumbersInMessageOrder": func(t *testing.T, b *bundle) {
 		b.append(t, msg("a-0", "a"), msg("b-0", "b"), msg("a-1", "a"), msg("none", ""), msg("b-1", "b"))
 		b.append(t, msg("a-2", "a"))
 		numbers := map[string]int64{}
@@ -289,7 +289,7 @@ var appendTests = tests{
 		require.Len(t, all(t, b.deliveries), 1)
 	},
 
-	"ASessionOfTheCallersOwnStrandsNothing": func(t *testing.T, b *bundle) {
+	"EventsOfACallerManagedTransactionAreAllDelivered": func(t *testing.T, b *bundle) {
 		ctx, session := b.begin(t)
 		require.NoError(t, b.store.Append(ctx, msg("e-1", "k")))
 		require.NoError(t, b.store.Append(ctx, msg("e-2", "k"), msg("e-3", "k")))
@@ -303,11 +303,11 @@ var appendTests = tests{
 				require.Equal(t, []string{fmt.Sprintf("h:e-%d", i+1)}, idsOf(ds))
 				b.complete(t, ds...)
 				return true
-			}, "the next of the key is claimed")
+			}, "the key's next delivery is claimed")
 		}
 	},
 
-	"MoreInTheSameTransactionWaitsBehindWhatIsThere": func(t *testing.T, b *bundle) {
+	"LaterAppendsInATransactionWaitBehindEarlierOnes": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			return errors.Join(b.store.Append(ctx, msg("e-1", "k")), b.store.Append(ctx, msg("e-2", "k")), b.store.Append(ctx, msg("e-2", "k", "g")))
 		}))
@@ -320,18 +320,18 @@ var appendTests = tests{
 		}
 	},
 
-	"AnEventWithATimeIsDueThen_AndLaterOnesOfItsKeyWait": func(t *testing.T, b *bundle) {
+	"NotBeforeDelaysTheEventAndLaterEventsOfItsKey": func(t *testing.T, b *bundle) {
 		m := msg("e-1", "k")
 		m.NotBefore = b.clock.Now().Add(time.Hour + 900*time.Microsecond)
 		b.append(t, m, msg("e-2", "k"), msg("e-3", "other"))
 		require.Equal(t, "h:e-3", b.claimOne(t).ID)
 		b.clock.Advance(time.Hour - time.Millisecond)
-		require.Equal(t, "h:e-3", b.claimOne(t).ID, "its lease has run out")
+		require.Equal(t, "h:e-3", b.claimOne(t).ID, "the lease on e-3 has expired")
 		b.clock.Advance(time.Millisecond)
-		require.Equal(t, "h:e-1", b.claimOne(t).ID, "to the millisecond")
+		require.Equal(t, "h:e-1", b.claimOne(t).ID, "NotBefore has millisecond precision")
 	},
 
-	"AnEventOf16MiBLess64KiBIsStored_OneByteMoreIsTooLarge": func(t *testing.T, b *bundle) {
+	"SizeLimitIsExactly16MiBMinus64KiB": func(t *testing.T, b *bundle) {
 		m := msg("big", "k")
 		m.Payload = ""
 		b.append(t, m)
@@ -373,7 +373,8 @@ func (b *bundle) requireEmpty(t testing.TB) {
 	}
 }
 
-// watchingDuplicates is a store, and how many answers to it spoke of a duplicate key.
+// storeCountingDuplicates returns a new store, its client, and the number of duplicate key errors that the
+// client has received.
 func (b *bundle) watchingDuplicates(t testing.TB) (*outbox.Store, *mongo.Client, *atomic.Int64) {
 	t.Helper()
 	var seen atomic.Int64

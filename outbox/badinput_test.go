@@ -20,7 +20,7 @@ func TestBadInput(t *testing.T) { run(t, badInputTests) }
 var badTexts = []string{"", "a\xff", "a\x00b"}
 
 var badInputTests = tests{
-	"AMessageThatCannotBeStoredIsRefused_AndTheOthersOfTheCallToo": func(t *testing.T, b *bundle) {
+	"InvalidMessageFailsTheWholeAppend": func(t *testing.T, b *bundle) {
 		with := func(change func(m *outbox.Message)) outbox.Message {
 			m := msg("e-1", "k")
 			change(&m)
@@ -59,7 +59,7 @@ var badInputTests = tests{
 		b.requireEmpty(t)
 	},
 
-	"ClaimOptionsThatMakeNoSenseAreRefused": func(t *testing.T, b *bundle) {
+	"ClaimRejectsInvalidOptions": func(t *testing.T, b *bundle) {
 		h := []string{"h"}
 		for _, c := range []struct {
 			field string
@@ -85,12 +85,12 @@ var badInputTests = tests{
 		require.Len(t, ds, 1)
 	},
 
-	"ADeliveryThatIsNoneIsRefused": func(t *testing.T, b *bundle) {
+	"LeaseMethodsRejectInvalidArguments": func(t *testing.T, b *bundle) {
 		for name, end := range ends {
 			for _, d := range []*outbox.Delivery{nil, {}, {ID: "a\xff"}, {Token: "x"}, {ID: "a\xff", Token: "x"}, {ID: "a\x00", Token: "x"}} {
 				require.ErrorIs(t, end(t.Context(), b.store, d), mongostore.ErrInvalid, name)
 			}
-			if name != "Bury" { // which needs no token
+			if name != "Bury" { // Bury needs no token
 				require.ErrorIs(t, end(t.Context(), b.store, &outbox.Delivery{ID: "h:e-1"}), mongostore.ErrInvalid, name)
 			}
 			err := end(t.Context(), b.store, &outbox.Delivery{ID: "h:never", Token: "x"})
@@ -108,7 +108,7 @@ var badInputTests = tests{
 		require.Equal(t, "processing", b.status(t, d.ID))
 	},
 
-	"ARequeueOfNoIdIsRefused": func(t *testing.T, b *bundle) {
+	"RequeueRejectsInvalidIDs": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", ""))
 		id := b.bury(t, 1)[0]
 		for _, bad := range badTexts {
@@ -118,7 +118,7 @@ var badInputTests = tests{
 		require.Equal(t, "dead", b.status(t, id))
 	},
 
-	"APurgeOfNothingIsRefused": func(t *testing.T, b *bundle) {
+	"PurgeRejectsInvalidOptions": func(t *testing.T, b *bundle) {
 		now := b.clock.Now()
 		for _, opts := range []outbox.PurgeOptions{{}, {Batch: 5}, {DeadBefore: now, Batch: -1}, {CompletedBefore: now, Batch: 10_001}} {
 			_, err := b.store.Purge(t.Context(), opts)
@@ -128,7 +128,7 @@ var badInputTests = tests{
 		require.NoError(t, err)
 	},
 
-	"AListingThatMakesNoSenseIsRefused": func(t *testing.T, b *bundle) {
+	"ListRejectsInvalidOptions": func(t *testing.T, b *bundle) {
 		for _, opts := range []outbox.ListOptions{
 			{Status: "done"}, {Status: "$ne"}, {Limit: -1}, {Limit: 10_001}, {Handler: "a\xff"}, {Type: "a\xff"}, {Key: "a\x00"},
 		} {
@@ -139,7 +139,7 @@ var badInputTests = tests{
 		require.NoError(t, err)
 	},
 
-	"NothingThatAUserTypesIsAnOperator": func(t *testing.T, b *bundle) {
+	"UserInputIsNeverAQueryOperator": func(t *testing.T, b *bundle) {
 		odd := []string{"$ne", "$where", "a.b", "$", "{}", "*", ";", "\u2028", "h;", "\U0001F600"}
 		for _, s := range odd {
 			m := msg(s, s, s)
@@ -159,14 +159,14 @@ var badInputTests = tests{
 	},
 }
 
-// failing cannot be held by JSON.
+// failingMarshaler cannot be encoded as JSON.
 type failing struct{}
 
 func (failing) MarshalJSON() ([]byte, error) { return nil, errors.New("no") }
 
 func TestTimes(t *testing.T) { run(t, timesTests) }
 
-// odd are times outside the years 1 to 9999, such as milliseconds that were taken for seconds.
+// outOfRangeTimes lie outside the years 1 to 9999. The first is milliseconds mistaken for seconds.
 var odd = []time.Time{
 	time.Unix(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli(), 0),
 	time.Date(10_000, 1, 1, 0, 0, 0, 0, time.UTC), time.Date(0, 12, 31, 0, 0, 0, 0, time.UTC), time.Date(-5, 1, 1, 0, 0, 0, 0, time.UTC),
@@ -174,7 +174,7 @@ var odd = []time.Time{
 }
 
 var timesTests = tests{
-	"APurgeBeforeNoTimeOfTheCalendarDeletesNothing": func(t *testing.T, b *bundle) {
+	"PurgeRejectsOutOfRangeTimes": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", "k"), msg("e-2", "k"))
 		b.bury(t, 1)
 		b.complete(t, b.claimOne(t))
@@ -187,7 +187,7 @@ var timesTests = tests{
 		require.Len(t, all(t, b.deliveries), 2)
 	},
 
-	"AnEventForNoTimeOfTheCalendarIsRefused": func(t *testing.T, b *bundle) {
+	"AppendRejectsOutOfRangeNotBefore": func(t *testing.T, b *bundle) {
 		for _, at := range odd {
 			m := msg("e-1", "k")
 			m.NotBefore = at
@@ -196,7 +196,7 @@ var timesTests = tests{
 		b.requireEmpty(t)
 	},
 
-	"AClockOutsideTheCalendarWritesNothing": func(t *testing.T, b *bundle) {
+	"OutOfRangeClockWritesNothing": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", "k"), msg("e-2", ""), msg("e-3", "k", "dead"))
 		held := b.claim(t, 2)
 		require.NoError(t, b.store.Bury(t.Context(), b.claimOne(t, "dead"), nil))
@@ -231,7 +231,7 @@ var timesTests = tests{
 		require.Equal(t, before, all(t, b.deliveries))
 	},
 
-	"AnyTimeOfTheCalendarServes": func(t *testing.T, b *bundle) {
+	"AnyClockInYears1To9999Works": func(t *testing.T, b *bundle) {
 		for i, at := range []time.Time{{}, time.Date(1, 1, 2, 0, 0, 0, 0, time.UTC), time.Date(1960, 1, 1, 0, 0, 0, 0, time.UTC), time.Date(9999, 12, 30, 0, 0, 0, 0, time.UTC)} {
 			s, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Clock: fixed(at)})
 			require.NoError(t, err)
@@ -248,7 +248,7 @@ var timesTests = tests{
 	},
 }
 
-// fixed is a clock that stands still, also at the zero time.
+// frozenClock always returns the same time, which may be the zero time.
 type fixed time.Time
 
 func (c fixed) Now() time.Time { return time.Time(c) }

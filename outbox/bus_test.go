@@ -19,7 +19,7 @@ import (
 
 func TestBus(t *testing.T) { run(t, busTests) }
 
-// untyped says no type, panicking says it with a panic.
+// Payloads with unusual EventType methods: an empty type, a panic, and a pointer receiver.
 type (
 	untyped   struct{}
 	panicking struct{ inner fmt.Stringer }
@@ -33,7 +33,7 @@ func (p *pointed) EventType() string  { return "pointed" + p.Type }
 func ignore[T outbox.Payload](context.Context, outbox.Event[T]) error { return nil }
 
 var busTests = tests{
-	"NewBusRefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {
+	"NewBusRejectsInvalidArguments": func(t *testing.T, b *bundle) {
 		_, err := outbox.NewBus(nil, outbox.BusConfig{})
 		require.Equal(t, "store", invalidField(err))
 		for field, cfg := range map[string]outbox.BusConfig{
@@ -45,7 +45,7 @@ var busTests = tests{
 		b.newBus(t, outbox.BusConfig{PurgeEvery: -1, KeepCompleted: -1, KeepDead: -1})
 	},
 
-	"SubscribeRefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {
+	"SubscribeRejectsInvalidArguments": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		refused := func(field string, err error) {
 			t.Helper()
@@ -65,12 +65,12 @@ var busTests = tests{
 		} {
 			refused("SubscribeOptions."+strings.TrimSpace(field), outbox.Subscribe(bus, "h", ignore[placed], opts))
 		}
-		require.NoError(t, outbox.Subscribe(bus, "h", ignore[placed], outbox.SubscribeOptions{}), "nothing has taken the name")
+		require.NoError(t, outbox.Subscribe(bus, "h", ignore[placed], outbox.SubscribeOptions{}), "failed calls did not register the ID")
 		refused("id", outbox.Subscribe(bus, "h", ignore[placed], outbox.SubscribeOptions{}))
 		refused("id", outbox.Subscribe(bus, "h", ignore[*shipped], outbox.SubscribeOptions{}))
 	},
 
-	"PublishRefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {
+	"PublishRejectsInvalidArguments": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
 		require.NoError(t, outbox.Subscribe(bus, "p", ignore[*pointed], outbox.SubscribeOptions{}))
@@ -92,17 +92,17 @@ var busTests = tests{
 			opts  outbox.PublishOptions
 			ps    []outbox.Payload
 		}{
-			"nobody subscribed":      {"Payload[1]", outbox.PublishOptions{}, []outbox.Payload{placed{}, probe{}}},
-			"one id for several":     {"PublishOptions.ID", outbox.PublishOptions{ID: "e"}, []outbox.Payload{placed{}, placed{}}},
-			"nil":                    {"Payload[0].Payload", outbox.PublishOptions{}, []outbox.Payload{nil}},
-			"a nil that panics":      {"Payload[0].Payload", outbox.PublishOptions{}, []outbox.Payload{(*pointed)(nil)}},
-			"a nil that has a type":  {"Payload[0].Payload", outbox.PublishOptions{}, []outbox.Payload{(*shipped)(nil)}},
-			"no type":                {"Payload[0].EventType", outbox.PublishOptions{}, []outbox.Payload{untyped{}}},
-			"what JSON cannot hold":  {"Message[0].Payload", outbox.PublishOptions{}, []outbox.Payload{wild{Any: func() {}}}},
-			"what is not UTF-8":      {"Message[0].Payload", outbox.PublishOptions{}, []outbox.Payload{placed{Order: "\xff"}}},
-			"headers JSON cannot":    {"Message[0].Headers", outbox.PublishOptions{Headers: map[string]any{"a": func() {}}}, []outbox.Payload{placed{}}},
-			"a key that is no text":  {"Message[0].Key", outbox.PublishOptions{Key: "\xff"}, []outbox.Payload{placed{}}},
-			"a time before all time": {"Message[0].NotBefore", outbox.PublishOptions{NotBefore: time.Unix(-1e11, 0)}, []outbox.Payload{placed{}}},
+			"no subscriber":                      {"Payload[1]", outbox.PublishOptions{}, []outbox.Payload{placed{}, probe{}}},
+			"one ID for several payloads":        {"PublishOptions.ID", outbox.PublishOptions{ID: "e"}, []outbox.Payload{placed{}, placed{}}},
+			"nil":                                {"Payload[0].Payload", outbox.PublishOptions{}, []outbox.Payload{nil}},
+			"nil pointer whose EventType panics": {"Payload[0].Payload", outbox.PublishOptions{}, []outbox.Payload{(*pointed)(nil)}},
+			"nil pointer with an event type":     {"Payload[0].Payload", outbox.PublishOptions{}, []outbox.Payload{(*shipped)(nil)}},
+			"no type":                            {"Payload[0].EventType", outbox.PublishOptions{}, []outbox.Payload{untyped{}}},
+			"payload not encodable as JSON":      {"Message[0].Payload", outbox.PublishOptions{}, []outbox.Payload{wild{Any: func() {}}}},
+			"payload not valid UTF-8":            {"Message[0].Payload", outbox.PublishOptions{}, []outbox.Payload{placed{Order: "\xff"}}},
+			"headers not encodable as JSON":      {"Message[0].Headers", outbox.PublishOptions{Headers: map[string]any{"a": func() {}}}, []outbox.Payload{placed{}}},
+			"key not valid UTF-8":                {"Message[0].Key", outbox.PublishOptions{Key: "\xff"}, []outbox.Payload{placed{}}},
+			"NotBefore out of range":             {"Message[0].NotBefore", outbox.PublishOptions{NotBefore: time.Unix(-1e11, 0)}, []outbox.Payload{placed{}}},
 		} {
 			err := b.publishing(t.Context(), bus, c.opts, c.ps...)
 			require.ErrorIs(t, err, mongostore.ErrInvalid, name)
@@ -111,10 +111,10 @@ var busTests = tests{
 		err = b.publishing(t.Context(), bus, outbox.PublishOptions{}, placed{Order: strings.Repeat("x", 16<<20)})
 		require.ErrorIs(t, err, mongostore.ErrTooLarge)
 		b.holdsNothing(t)
-		require.NoError(t, b.publishing(t.Context(), bus, outbox.PublishOptions{}), "nothing is nothing")
+		require.NoError(t, b.publishing(t.Context(), bus, outbox.PublishOptions{}), "publishing no payloads succeeds")
 	},
 
-	"AHandlerGetsWhatWasPublished": func(t *testing.T, b *bundle) {
+	"HandlerReceivesThePublishedEvent": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		got := make(chan outbox.Event[placed], 10)
 		subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error { got <- e; return nil }, outbox.SubscribeOptions{})
@@ -122,7 +122,7 @@ var busTests = tests{
 		b.publish(t, bus, outbox.PublishOptions{
 			ID: "e-1", Key: "k", Headers: map[string]any{"n": int64(1<<53 + 1), "s": "<&>"}, NotBefore: at.Add(time.Minute),
 		}, placed{Order: "o-1", N: 7})
-		require.Zero(t, drain(t, bus), "not before its time")
+		require.Zero(t, drain(t, bus), "the event is not due before NotBefore")
 		b.clock.Advance(time.Minute)
 		require.Equal(t, 1, drain(t, bus))
 		require.Equal(t, outbox.Event[placed]{
@@ -132,13 +132,13 @@ var busTests = tests{
 		b.publish(t, bus, outbox.PublishOptions{}, placed{Order: "o-2"}, placed{Order: "o-3"})
 		require.Equal(t, 2, drain(t, bus))
 		one, two := <-got, <-got
-		require.NotEmpty(t, one.ID, "an id is made")
+		require.NotEmpty(t, one.ID, "an ID is generated")
 		require.NotEqual(t, one.ID, two.ID)
 		require.Zero(t, one.Sequence)
 		require.Nil(t, one.Headers)
 	},
 
-	"SeveralGetTheirPlaceInTheOrderGiven": func(t *testing.T, b *bundle) {
+	"PayloadsOfOneCallAreDeliveredInOrder": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{Concurrency: 8})
@@ -165,7 +165,7 @@ var busTests = tests{
 		require.Equal(t, []string{"s-1"}, other.list())
 	},
 
-	"OfOneKeyOneAtATimeOverAllBuses": func(t *testing.T, b *bundle) {
+	"EventsOfAKeyRunOneAtATimeAcrossBuses": func(t *testing.T, b *bundle) {
 		const keys, each, buses = 5, 12, 3
 		var mu sync.Mutex
 		inside, next, most := map[string]int{}, map[string]int{}, 0
@@ -173,7 +173,7 @@ var busTests = tests{
 			mu.Lock()
 			inside[e.Key]++
 			if inside[e.Key] > 1 || e.Payload.N != next[e.Key] || e.Sequence != int64(e.Payload.N)+1 {
-				t.Errorf("%d of %s beside %d others, after %d", e.Payload.N, e.Key, inside[e.Key]-1, next[e.Key])
+				t.Errorf("event %d of key %s runs with %d others, want event %d alone", e.Payload.N, e.Key, inside[e.Key]-1, next[e.Key])
 			}
 			next[e.Key]++
 			busy := 0
@@ -204,10 +204,10 @@ var busTests = tests{
 			st, err := b.store.Stats(t.Context())
 			return err == nil && st.Completed == keys*each
 		}, "all are handled")
-		require.Greater(t, most, 1, "different keys run at a time")
+		require.Greater(t, most, 1, "different keys run concurrently")
 	},
 
-	"NoMoreThanConcurrencyAtATime": func(t *testing.T, b *bundle) {
+	"ConcurrencyLimitsRunningHandlers": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		begun, goOn := make(chan bool, 100), make(chan bool)
 		subscribe(t, bus, "h", func(context.Context, outbox.Event[placed]) error { begun <- true; <-goOn; return nil },
@@ -231,13 +231,13 @@ var busTests = tests{
 		got := make(chan *shipped, 2)
 		require.NoError(t, outbox.Subscribe(bus, "h", func(_ context.Context, e outbox.Event[*shipped]) error { got <- e.Payload; return nil }, outbox.SubscribeOptions{}))
 		require.NoError(t, outbox.Subscribe(bus, "p", func(_ context.Context, e outbox.Event[*placed]) error { return nil }, outbox.SubscribeOptions{}),
-			"also to a type whose method is the value's")
+			"a pointer to a type with a value receiver is accepted")
 		b.publish(t, bus, outbox.PublishOptions{}, &shipped{"o-1"}, &placed{Order: "o-2"}, placed{Order: "o-3"})
 		require.Equal(t, 3, drain(t, bus))
 		require.Equal(t, &shipped{"o-1"}, <-got)
 	},
 
-	"APayloadThatCannotBeDecodedIsBuriedAtOnce": func(t *testing.T, b *bundle) {
+	"UndecodablePayloadIsDeadLetteredImmediately": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{MaxAttempts: -1})
@@ -250,7 +250,7 @@ var busTests = tests{
 		require.Contains(t, b.doc(t, "h:bad").Lookup("last_error").StringValue(), "decode the payload")
 	},
 
-	"AnIDThatIsKnownIsNotStoredAgain": func(t *testing.T, b *bundle) {
+	"KnownIDIsNotStoredAgain": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
@@ -259,13 +259,13 @@ var busTests = tests{
 		}
 		require.Equal(t, 1, drain(t, bus))
 		b.publish(t, bus, outbox.PublishOptions{ID: "e-1", Key: "k"}, placed{Order: "first"})
-		require.Zero(t, drain(t, bus), "nor after it was handled")
+		require.Zero(t, drain(t, bus), "a completed event is not delivered again")
 		require.Equal(t, []string{"first"}, got.list())
 		late := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, late, "h", nil, outbox.SubscribeOptions{})
 		subscribe(t, late, "late", got.take, outbox.SubscribeOptions{})
 		b.publish(t, late, outbox.PublishOptions{ID: "e-1", Key: "k"}, placed{Order: "first"})
-		require.Equal(t, 1, drain(t, late), "it gains the handler that it lacks")
+		require.Equal(t, 1, drain(t, late), "the event gains the missing handler")
 		require.Equal(t, []string{"first", "first"}, got.list())
 	},
 
@@ -280,7 +280,7 @@ var busTests = tests{
 		require.Equal(t, []string{"o-1"}, got.list())
 	},
 
-	"OneRunOrDrainAtATimeAndNoSubscribeMeanwhile": func(t *testing.T, b *bundle) {
+	"RunExcludesRunDrainAndSubscribe": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
 		stop := running(t, bus)
@@ -292,7 +292,7 @@ var busTests = tests{
 		stop()
 		subscribe(t, bus, "new", ignore[placed], outbox.SubscribeOptions{})
 		b.publish(t, bus, outbox.PublishOptions{}, placed{})
-		require.Equal(t, 2, drain(t, bus), "it can be used again")
+		require.Equal(t, 2, drain(t, bus), "a stopped bus is reusable")
 	},
 
 	"RunAndDrainRefuseAnOpenTransaction": func(t *testing.T, b *bundle) {
@@ -303,10 +303,10 @@ var busTests = tests{
 		require.Equal(t, "ctx", invalidField(err))
 		require.NoError(t, sess.AbortTransaction(ctx))
 		_, err = bus.Drain(ctx)
-		require.NoError(t, err, "one that has ended is none")
+		require.NoError(t, err, "an ended transaction is ignored")
 	},
 
-	"RunWithoutHandlersWaitsForTheEndToo": func(t *testing.T, b *bundle) {
+	"RunWithoutHandlersBlocksUntilCanceled": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{PurgeEvery: -1})
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
@@ -316,7 +316,7 @@ var busTests = tests{
 		require.NoError(t, within(t, ended))
 	},
 
-	"DrainTakesWhatHandlersPublishToo": func(t *testing.T, b *bundle) {
+	"DrainDeliversEventsPublishedByHandlers": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		for _, id := range []string{"a", "b"} {
@@ -334,18 +334,18 @@ var busTests = tests{
 		require.Zero(t, drain(t, bus))
 	},
 
-	"DrainEndsWhenWhatIsDueIsBlocked": func(t *testing.T, b *bundle) {
+	"DrainReturnsWhenAllDueDeliveriesAreBlocked": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, orders(3)...)
 		dead := b.claimOne(t)
 		require.NoError(t, b.store.Bury(t.Context(), dead, nil))
-		b.claimOne(t) // another process is at work
+		b.claimOne(t) // simulates a worker in another process
 		n, err := b.store.Requeue(t.Context(), dead.ID)
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
-		require.Zero(t, drain(t, bus), "what is in front cannot start while a later one is running")
+		require.Zero(t, drain(t, bus), "the requeued delivery cannot start while a later one is running")
 		require.Empty(t, got.list())
 	},
 
@@ -366,10 +366,10 @@ var busTests = tests{
 		require.Error(t, err)
 		require.NotErrorIs(t, err, mongostore.ErrInvalid)
 		proxy.OnRequest(nil)
-		require.Equal(t, 3, drain(t, away), "and can be called again")
+		require.Equal(t, 3, drain(t, away), "Drain works again after an error")
 	},
 
-	"DrainRepairsWhatASessionOfTheCallersOwnLeft": func(t *testing.T, b *bundle) {
+	"DrainDeliversEventsOfACallerManagedTransaction": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
@@ -383,7 +383,7 @@ var busTests = tests{
 	},
 }
 
-// wild holds anything.
+// anyPayload is a payload that can hold any value.
 type wild struct{ Any any }
 
 func (wild) EventType() string { return "wild" }

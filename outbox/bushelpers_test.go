@@ -32,14 +32,13 @@ type placed struct {
 
 func (placed) EventType() string { return "placed" }
 
-// shipped is another, with a pointer as its payload.
+// shipped is a second event type, whose payload is a pointer.
 type shipped struct {
 	Order string `json:"order"`
 }
 
 func (*shipped) EventType() string { return "shipped" }
 
-// newBus is a bus on the bundle's store.
 func (b *bundle) newBus(t testing.TB, cfg outbox.BusConfig) *outbox.Bus {
 	t.Helper()
 	return newBusOn(t, b.store, cfg)
@@ -52,7 +51,7 @@ func newBusOn(t testing.TB, s *outbox.Store, cfg outbox.BusConfig) *outbox.Bus {
 	return bus
 }
 
-// subscribe lets a handler get what is placed. Without a Backoff it is a second.
+// subscribe subscribes h to placed events. Backoff defaults to one second.
 func subscribe(t testing.TB, bus *outbox.Bus, id string, h func(context.Context, outbox.Event[placed]) error, opts outbox.SubscribeOptions) {
 	t.Helper()
 	if opts.Backoff == nil {
@@ -61,7 +60,7 @@ func subscribe(t testing.TB, bus *outbox.Bus, id string, h func(context.Context,
 	require.NoError(t, outbox.Subscribe(bus, id, h, opts))
 }
 
-// publisher is a bus on the bundle's store that knows of handlers elsewhere.
+// publisher returns a bus that only publishes: its handlers are subscribed with nil functions.
 func (b *bundle) publisher(t testing.TB, handlers ...string) *outbox.Bus {
 	t.Helper()
 	bus := b.newBus(t, outbox.BusConfig{})
@@ -81,7 +80,7 @@ func (b *bundle) publishing(ctx context.Context, bus *outbox.Bus, opts outbox.Pu
 	return b.store.Transaction(ctx, func(ctx context.Context) error { return bus.Publish(ctx, opts, ps...) })
 }
 
-// orders are n events: 0 and so on.
+// orders returns n placed events, numbered from 0.
 func orders(n int) (ps []outbox.Payload) {
 	for i := range n {
 		ps = append(ps, placed{Order: fmt.Sprint(i), N: i})
@@ -98,7 +97,7 @@ func drain(t testing.TB, bus *outbox.Bus) int {
 	return n
 }
 
-// running starts a bus and gives what ends it. It has begun when this returns.
+// startBus runs the bus in the background, and returns once Run has started.
 func running(t testing.TB, bus *outbox.Bus) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -109,14 +108,14 @@ func running(t testing.TB, bus *outbox.Bus) (stop func()) {
 		require.NoError(t, within(t, ended))
 	})
 	t.Cleanup(stop)
-	_ = outbox.Subscribe[probe](bus, "probe", nil, outbox.SubscribeOptions{}) // so that its name is taken below
+	_ = outbox.Subscribe[probe](bus, "probe", nil, outbox.SubscribeOptions{}) // makes the calls below fail instead of subscribing
 	eventually(t, func() bool {
 		return invalidField(outbox.Subscribe[probe](bus, "probe", nil, outbox.SubscribeOptions{})) == "Bus"
 	}, "Run begins")
 	return stop
 }
 
-// probe is published by nobody.
+// probe is an event type that startBus subscribes to in order to detect a running bus.
 type probe struct{}
 
 func (probe) EventType() string { return "probe" }
@@ -128,18 +127,18 @@ func invalidField(err error) string {
 	return ""
 }
 
-// within receives, or fails the test after a minute.
+// receive returns the next value of c, or fails the test after a minute.
 func within[T any](t testing.TB, c <-chan T) (v T) {
 	t.Helper()
 	select {
 	case v = <-c:
 	case <-time.After(time.Minute):
-		require.FailNow(t, "nothing comes")
+		require.FailNow(t, "timed out waiting for a value")
 	}
 	return v
 }
 
-// notes keeps what handlers and Observe were told, in order.
+// recorder collects values from handlers and events from Observe, in order. It is safe for concurrent use.
 type notes struct {
 	mu     sync.Mutex
 	got    []string
@@ -158,7 +157,7 @@ func (r *notes) list() []string {
 	return slices.Clone(r.got)
 }
 
-// take is a handler that writes down the order.
+// handle is a handler that records the payload's Order.
 func (r *notes) take(_ context.Context, e outbox.Event[placed]) error {
 	r.add(e.Payload.Order)
 	return nil
@@ -170,7 +169,7 @@ func (r *notes) observe(e mongostore.RelayEvent) {
 	r.events = append(r.events, e)
 }
 
-// what are the events of a kind.
+// eventsOf returns the observed events whose What equals kind.
 func (r *notes) what(kind string) (all []mongostore.RelayEvent) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -182,7 +181,7 @@ func (r *notes) what(kind string) (all []mongostore.RelayEvent) {
 	return all
 }
 
-// logged is a store whose log can be read.
+// logBuffer captures log output. It is safe for concurrent use.
 type logged struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -208,18 +207,18 @@ func (b *bundle) logging(t testing.TB, client *mongo.Client) (*outbox.Store, *lo
 	return s, &log
 }
 
-// behind is another store on the bundle's collections, whose client sits behind a proxy.
+// storeBehindProxy returns a new store on the bundle's collections, and the proxy that it connects through.
 func (b *bundle) behind(t testing.TB, opts ...*options.ClientOptions) (*outbox.Store, *mongotest.Proxy) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	return b.on(t, b.server.Client(t, append([]*options.ClientOptions{mongotest.Through(proxy)}, opts...)...)), proxy
 }
 
-// business is a collection of the user's own.
+// business returns a collection that represents the application's own data.
 func (b *bundle) business() *mongo.Collection { return b.db.Collection("business") }
 
-// insert writes one document of the user's own. In a transaction coll must be of the client
-// that has started it.
+// insert writes one application document. In a transaction, coll must belong to the client that started the
+// transaction.
 func insert(ctx context.Context, coll *mongo.Collection, id string) error {
 	_, err := coll.InsertOne(ctx, kv("_id", id))
 	return err
@@ -234,12 +233,12 @@ func idsIn(t testing.TB, coll *mongo.Collection) []string {
 	return ids
 }
 
-// sessionID names the session of a transaction on the server.
+// sessionID returns the server-side ID of the session in ctx.
 func sessionID(ctx context.Context) bson.RawValue {
 	return mongo.SessionFromContext(ctx).ID().Lookup("id")
 }
 
-// isOpen is whether a session has a transaction that is open on the server.
+// hasOpenTxn reports whether the session has an open transaction on the server.
 func (b *bundle) isOpen(t testing.TB, session bson.RawValue) bool {
 	t.Helper()
 	cur, err := b.client.Database("admin").Aggregate(t.Context(), bson.A{
@@ -252,8 +251,8 @@ func (b *bundle) isOpen(t testing.TB, session bson.RawValue) bool {
 	return len(docs) > 0
 }
 
-// closesSoon fails the test if the session's transaction stays open. The server would abort it
-// after a minute, so the wait is shorter than that.
+// requireTxnEnds fails the test if the session's transaction stays open. It waits less than the minute after
+// which the server would abort the transaction.
 func (b *bundle) closesSoon(t testing.TB, session bson.RawValue) {
 	t.Helper()
 	require.Eventually(t, func() bool { return !b.isOpen(t, session) }, 30*time.Second, 20*time.Millisecond, "the transaction is left open on the server")
@@ -264,10 +263,9 @@ func asError[T error](err error) (target T, ok bool) {
 	return target, ok
 }
 
-// mongotestName makes a database name of a sentence.
 func mongotestName(sentence string) string { return strings.ReplaceAll(sentence, " ", "_") }
 
-// cutFind loses every find.
+// cutFind is a proxy hook that closes the connection on every find command.
 func cutFind(m *mongotest.Message) mongotest.Action {
 	if m.Command == "find" {
 		return mongotest.Cut
@@ -275,7 +273,7 @@ func cutFind(m *mongotest.Message) mongotest.Action {
 	return mongotest.Pass
 }
 
-// setting is a number from the environment.
+// envInt returns the integer in an environment variable, or fallback if the variable is empty.
 func setting(t *testing.T, name string, otherwise int) int {
 	t.Helper()
 	text := strings.TrimSpace(os.Getenv(name))
@@ -287,8 +285,8 @@ func setting(t *testing.T, name string, otherwise int) int {
 	return n
 }
 
-// expiresAtCommit applies an action to every reply to a commit, and returns a context that times
-// out at the first.
+// expiresAtCommit applies action to every commitTransaction reply, and returns a context that times out at
+// the first such reply.
 func expiresAtCommit(t testing.TB, proxy *mongotest.Proxy, action mongotest.Action) context.Context {
 	ctx, expire := mongotest.ManualDeadline(t)
 	proxy.OnReply(func(m *mongotest.Message) mongotest.Action {

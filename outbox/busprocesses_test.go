@@ -29,13 +29,13 @@ const (
 	clockRate    = 10 // so that a lease of 30 s ends after 3 s
 	busLease     = 30 * time.Second
 
-	envBusURI      = "MONGOSTORE_TEST_BUS_URI" // set: this process is a bus, not a test
+	envBusURI      = "MONGOSTORE_TEST_BUS_URI" // if set, TestMain runs a bus instead of the tests
 	envBusDatabase = "MONGOSTORE_TEST_BUS_DATABASE"
 	envBusSkew     = "MONGOSTORE_TEST_BUS_SKEW"
 	envBusStart    = "MONGOSTORE_TEST_BUS_START"
 )
 
-// fastClock runs faster than the real time, and differs by skew from that of other processes.
+// fastClock runs clockRate times faster than real time, offset by skew.
 type fastClock struct {
 	start time.Time
 	skew  time.Duration
@@ -43,16 +43,16 @@ type fastClock struct {
 
 func (c fastClock) Now() time.Time { return c.start.Add(time.Since(c.start)*clockRate + c.skew) }
 
-// busRun is one run of a handler, as its process wrote it down when it began.
+// busRun is the record that a child process writes when a handler starts.
 type busRun struct {
 	Handler  string `bson:"handler"`
 	Key      string `bson:"key"`
 	Sequence int64  `bson:"sequence"`
 	PID      int    `bson:"pid"`
-	Start    int64  `bson:"start"` // nanoseconds, by the clock of the machine
+	Start    int64  `bson:"start"` // Unix nanoseconds, in real time
 }
 
-// busProcess is the life of a child: a bus with a handler of each sort.
+// runBusProcess is the main function of a child process. It runs a bus until SIGTERM.
 func busProcess() error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
@@ -84,8 +84,8 @@ func busProcess() error {
 	return bus.Run(ctx)
 }
 
-// subscribeBoth adds a handler that notes its runs, and one that also has an effect in
-// the transaction that completes its delivery; with a nil db they run elsewhere.
+// subscribeBoth subscribes a plain handler that records its runs, and a transactional handler that also
+// writes an effect. If db is nil, both are subscribed with nil functions, for a publisher.
 func subscribeBoth(bus *outbox.Bus, db *mongo.Database) error {
 	opts := outbox.SubscribeOptions{MaxAttempts: -1, Backoff: func(int) time.Duration { return 500 * time.Millisecond }}
 	transactional := opts
@@ -110,7 +110,7 @@ func subscribeBoth(bus *outbox.Bus, db *mongo.Database) error {
 	return errors.Join(outbox.Subscribe(bus, "plain", plain, opts), outbox.Subscribe(bus, "effect", effect, transactional))
 }
 
-// busFleet are the processes, one of which is killed from time to time.
+// busFleet manages the child processes that run buses.
 type busFleet struct {
 	t             *testing.T
 	uri, database string
@@ -120,7 +120,7 @@ type busFleet struct {
 }
 
 func (f *busFleet) run(slot int) {
-	skew := time.Duration(f.rnd.Int64N(int64(busLease/4))) - busLease/8 // two differ by a quarter of the lease at most
+	skew := time.Duration(f.rnd.Int64N(int64(busLease/4))) - busLease/8 // two clocks differ by at most a quarter of the lease
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), envBusURI+"="+f.uri, envBusDatabase+"="+f.database,
 		envBusSkew+"="+skew.String(), envBusStart+"="+strconv.FormatInt(f.start.UnixNano(), 10))
@@ -136,13 +136,13 @@ func (f *busFleet) end(slot int, sig syscall.Signal) {
 	}
 }
 
-// TestBusProcessesThatAreKilled lets 4 processes, whose clocks differ, handle what another one
-// publishes meanwhile, and kills them again and again. MONGOSTORE_TEST_EXECUTIONS is the number
-// of keys. MONGOSTORE_TEST_SEED repeats the kills and clocks of a run.
+// TestBusProcessesThatAreKilled repeatedly kills 4 bus processes with skewed clocks while the test publishes
+// events. MONGOSTORE_TEST_EXECUTIONS sets the number of keys. MONGOSTORE_TEST_SEED reproduces the kills and
+// clock skews of a run.
 func TestBusProcessesThatAreKilled(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "kills processes")
-	// a process that is killed leaves its transactions open, with their locks, for so long
+	// Limit how long the open transactions of a killed process hold their locks.
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Args: []string{"--setParameter", "transactionLifetimeLimitSeconds=2"}})
 	keys := setting(t, "MONGOSTORE_TEST_EXECUTIONS", 16)
 	kills := max(8, keys/10)
@@ -189,7 +189,7 @@ func TestBusProcessesThatAreKilled(t *testing.T) {
 	checkRuns(t, db, keys)
 }
 
-// publishAll publishes the events of all keys, by turns.
+// publishAll publishes the events of all keys, round-robin.
 func publishAll(ctx context.Context, store *outbox.Store, keys int) error {
 	bus, err := outbox.NewBus(store, outbox.BusConfig{})
 	if err != nil {
@@ -211,8 +211,8 @@ func publishAll(ctx context.Context, store *outbox.Store, keys int) error {
 	return nil
 }
 
-// checkRuns fails the test unless each handler has handled every event, in order by their first
-// runs, and each effect is there once.
+// checkRuns fails the test unless each handler's first runs cover every event in order, and each effect was
+// applied exactly once.
 func checkRuns(t *testing.T, db *mongo.Database, keys int) {
 	t.Helper()
 	cur, err := db.Collection("runs").Find(t.Context(), bson.D{}, options.Find().SetSort(kv("start", 1)))
@@ -235,7 +235,7 @@ func checkRuns(t *testing.T, db *mongo.Database, keys int) {
 	}
 	require.Len(t, first, 2*keys)
 	for lane, sequences := range first {
-		require.Equal(t, want, sequences, "in order of first delivery, of %s", lane)
+		require.Equal(t, want, sequences, "order of first deliveries in lane %s", lane)
 	}
 	effects := all(t, db.Collection("effects"))
 	require.Len(t, effects, keys)

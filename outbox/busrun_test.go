@@ -17,7 +17,7 @@ import (
 
 func TestBusRun(t *testing.T) { run(t, busRunTests) }
 
-// blocking is a handler that tells what begins, and goes on when it is let.
+// blockingHandler sends each event's Order to started, then blocks until it receives its result.
 type blocking struct {
 	begun chan string
 	goOn  chan error
@@ -32,10 +32,10 @@ func (h *blocking) handle(_ context.Context, e outbox.Event[placed]) error {
 	return <-h.goOn
 }
 
-// slowPoll is for tests in which nothing may depend on polling.
+// slowPoll configures a bus for tests that must not depend on polling.
 var slowPoll = outbox.BusConfig{PollEvery: time.Hour}
 
-// unpolledBus is a bus that, once idle, delivers only if it is woken.
+// unpolledBus returns a bus that, once idle, delivers only when notified.
 func (b *bundle) unpolledBus(t *testing.T) *outbox.Bus {
 	t.Helper()
 	bus := b.newBus(t, outbox.BusConfig{PollEvery: time.Hour, LeaseFor: time.Hour})
@@ -43,11 +43,11 @@ func (b *bundle) unpolledBus(t *testing.T) *outbox.Bus {
 	return bus
 }
 
-// letIdle lets the one poll pass that follows a bus's work. A later poll cannot fail a test.
+// waitUntilIdle waits out the one poll that follows a bus's work. A later poll cannot fail a test.
 func letIdle() { <-time.After(300 * time.Millisecond) }
 
 var busRunTests = tests{
-	"IsWokenAtOnceByAPublishOfItsOwnProcess": func(t *testing.T, b *bundle) {
+	"IsWokenByALocalPublish": func(t *testing.T, b *bundle) {
 		bus := b.unpolledBus(t)
 		got := make(chan string, 100)
 		subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error { got <- e.Payload.Order; return nil }, outbox.SubscribeOptions{})
@@ -61,7 +61,7 @@ var busRunTests = tests{
 		}
 	},
 
-	"IsWokenByARequeueOfItsOwnProcess": func(t *testing.T, b *bundle) {
+	"IsWokenByALocalRequeue": func(t *testing.T, b *bundle) {
 		bus := b.unpolledBus(t)
 		got := make(chan int, 100)
 		var runs atomic.Int64
@@ -74,16 +74,16 @@ var busRunTests = tests{
 		}, outbox.SubscribeOptions{})
 		running(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
-		eventually(t, func() bool { return b.status(t, "h:e") == "dead" }, "it is buried")
+		eventually(t, func() bool { return b.status(t, "h:e") == "dead" }, "the delivery is dead-lettered")
 		letIdle()
 		_, err := b.store.Requeue(t.Context(), "h:e")
 		require.NoError(t, err)
 		within(t, got)
 		within(t, got)
-		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "it is handled")
+		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "the delivery is completed")
 	},
 
-	"WhatWasPublishedBehindARunningOneIsNotForgotten": func(t *testing.T, b *bundle) {
+	"DeliversEventsPublishedBehindARunningDelivery": func(t *testing.T, b *bundle) {
 		bus := b.unpolledBus(t)
 		h := newBlocking()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
@@ -99,7 +99,7 @@ var busRunTests = tests{
 		require.Equal(t, "c", within(t, h.begun))
 	},
 
-	"FindsWhatOthersPublishWithinPollEvery": func(t *testing.T, b *bundle) {
+	"FindsEventsOfOtherStoresWithinPollEvery": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{PollEvery: 200 * time.Millisecond})
 		h := newBlocking()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
@@ -112,7 +112,7 @@ var busRunTests = tests{
 		require.Equal(t, "a", within(t, h.begun))
 	},
 
-	"IsWokenWhenAnotherProcessBuriesWhatFails": func(t *testing.T, b *bundle) {
+	"IsWokenWhenAnotherProcessDeadLettersTheBlockingDelivery": func(t *testing.T, b *bundle) {
 		bus := b.unpolledBus(t)
 		h := newBlocking()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
@@ -121,7 +121,7 @@ var busRunTests = tests{
 		require.Equal(t, "a", within(t, h.begun))
 		h.goOn <- mongostore.RetryAfter(time.Hour, errNotYet)
 		var stuck []outbox.Delivery
-		eventually(t, func() bool { stuck = b.stuck(t, 10); return len(stuck) == 1 && stuck[0].Status == "pending" }, "it has failed")
+		eventually(t, func() bool { stuck = b.stuck(t, 10); return len(stuck) == 1 && stuck[0].Status == "pending" }, "the first attempt has failed")
 		letIdle()
 		require.NoError(t, b.on(t, b.server.Client(t)).Bury(t.Context(), &stuck[0], nil))
 		require.Equal(t, "b", within(t, h.begun))
@@ -146,7 +146,7 @@ var busRunTests = tests{
 		}
 	},
 
-	"StopsInOrder": func(t *testing.T, b *bundle) {
+	"StopsGracefully": func(t *testing.T, b *bundle) {
 		var seen notes
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe, StopTimeout: time.Hour})
 		h := newBlocking()
@@ -157,21 +157,21 @@ var busRunTests = tests{
 		go func() { ended <- bus.Run(ctx) }()
 		within(t, h.begun)
 		cancel()
-		eventually(t, func() bool { return b.stats(t).Pending == 7 }, "what was not begun is given back")
-		require.Empty(t, ended, "Run waits for what was begun")
+		eventually(t, func() bool { return b.stats(t).Pending == 7 }, "unstarted deliveries are released")
+		require.Empty(t, ended, "Run waits for the running handler")
 		h.goOn <- nil
 		require.NoError(t, within(t, ended))
-		require.Empty(t, h.begun, "nothing is begun after the end")
+		require.Empty(t, h.begun, "no handler starts after cancellation")
 		require.EqualValues(t, 1, b.stats(t).Completed)
 		for _, d := range all(t, b.deliveries) {
 			if d.Lookup("status").StringValue() == "pending" {
-				require.Zero(t, d.Lookup("attempts").AsInt64(), "as if never claimed")
+				require.Zero(t, d.Lookup("attempts").AsInt64(), "a released delivery has used no attempt")
 			}
 		}
 		require.Empty(t, seen.what("lease_lost"))
 	},
 
-	"AHandlerThatOutlastsTheStopIsCutOff": func(t *testing.T, b *bundle) {
+	"HandlerIsCanceledAfterStopTimeout": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{StopTimeout: 300 * time.Millisecond})
 		begun, causes := make(chan bool, 2), make(chan error, 2)
 		for id, transactional := range map[string]bool{"plain": false, "transactional": true} {
@@ -208,16 +208,16 @@ var busRunTests = tests{
 		within(t, h.begun)
 		for range mongotest.Scale(2, 1) {
 			until := b.clock.Advance(20 * time.Second)
-			eventually(t, func() bool { return b.doc(t, "h:e").Lookup("due_at").Time().After(until.Add(20 * time.Second)) }, "it is renewed")
+			eventually(t, func() bool { return b.doc(t, "h:e").Lookup("due_at").Time().After(until.Add(20 * time.Second)) }, "the lease is renewed")
 		}
 		b.clock.Advance(20 * time.Second)
-		require.Empty(t, b.claim(t, 10), "after the end of the first lease nobody else gets it")
+		require.Empty(t, b.claim(t, 10), "a renewed lease cannot be claimed at its original expiry")
 		h.goOn <- nil
-		eventually(t, func() bool { return b.stats(t).Completed == 1 }, "it is completed")
+		eventually(t, func() bool { return b.stats(t).Completed == 1 }, "the delivery is completed")
 		require.EqualValues(t, 1, b.doc(t, "h:e").Lookup("attempts").AsInt64())
 	},
 
-	"CtxEndsWithErrLeaseLostWhenAnotherHasTaken": func(t *testing.T, b *bundle) {
+	"TakeoverCancelsTheHandlerWithErrLeaseLost": func(t *testing.T, b *bundle) {
 		var seen notes
 		bus := b.newBus(t, outbox.BusConfig{PollEvery: time.Hour, Observe: seen.observe})
 		begun, causes := make(chan bool, 1), make(chan error, 1)
@@ -232,7 +232,7 @@ var busRunTests = tests{
 		within(t, begun)
 		edit(t, b.deliveries, "h:e", kv("$set", kv("token", "another's")))
 		require.ErrorIs(t, within(t, causes), mongostore.ErrLeaseLost)
-		eventually(t, func() bool { return len(seen.what("lease_lost")) == 1 }, "it is told")
+		eventually(t, func() bool { return len(seen.what("lease_lost")) == 1 }, "Observe reports the lost lease")
 		require.Equal(t, "processing", b.status(t, "h:e"))
 	},
 
@@ -241,11 +241,11 @@ var busRunTests = tests{
 			cfg  outbox.BusConfig
 			left []string
 		}{
-			"by default":           {outbox.BusConfig{}, []string{"dead", "new"}},
-			"dead ones too":        {outbox.BusConfig{KeepDead: time.Hour}, []string{"new"}},
-			"dead ones alone":      {outbox.BusConfig{KeepCompleted: -1, KeepDead: time.Hour}, []string{"done", "new"}},
-			"with a time":          {outbox.BusConfig{KeepCompleted: 9 * 24 * time.Hour}, []string{"dead", "done", "new"}},
-			"completed ones never": {outbox.BusConfig{KeepCompleted: -1, KeepDead: -1}, []string{"dead", "done", "new"}},
+			"by default":         {outbox.BusConfig{}, []string{"dead", "new"}},
+			"completed and dead": {outbox.BusConfig{KeepDead: time.Hour}, []string{"new"}},
+			"dead only":          {outbox.BusConfig{KeepCompleted: -1, KeepDead: time.Hour}, []string{"done", "new"}},
+			"longer retention":   {outbox.BusConfig{KeepCompleted: 9 * 24 * time.Hour}, []string{"dead", "done", "new"}},
+			"disabled":           {outbox.BusConfig{KeepCompleted: -1, KeepDead: -1}, []string{"dead", "done", "new"}},
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -266,27 +266,27 @@ var busRunTests = tests{
 				b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "new"}, placed{})
 				running(t, bus)
 				if len(c.left) < 3 {
-					eventually(t, func() bool { return len(idsIn(t, b.events)) == len(c.left) }, "what is old is deleted")
+					eventually(t, func() bool { return len(idsIn(t, b.events)) == len(c.left) }, "old deliveries are purged")
 				} else {
 					<-time.After(500 * time.Millisecond)
 				}
 				require.Equal(t, c.left, idsIn(t, b.events))
 				if c.cfg.KeepCompleted < 0 && c.cfg.KeepDead < 0 {
 					for _, command := range sent.Commands() {
-						require.Zero(t, command.Body.Lookup("filter", "finished_at").Type, "nor is it looked for")
+						require.Zero(t, command.Body.Lookup("filter", "finished_at").Type, "a disabled purge sends no query")
 					}
 				}
 			})
 		}
 	},
 
-	"WarnsByNameWhereSetupWasForgotten": func(t *testing.T, b *bundle) {
+	"LogsMissingIndexesIfSetupWasNotCalled": func(t *testing.T, b *bundle) {
 		err := b.deliveries.Indexes().DropOne(t.Context(), "claim")
 		require.NoError(t, err)
 		store, log := b.logging(t, b.client)
 		bus := newBusOn(t, store, outbox.BusConfig{})
 		stop := running(t, bus)
-		eventually(t, func() bool { return strings.Contains(log.String(), "call Store.Setup") }, "a warning")
+		eventually(t, func() bool { return strings.Contains(log.String(), "call Store.Setup") }, "a warning is logged")
 		stop()
 		require.Contains(t, log.String(), "missing=[claim]")
 		require.NoError(t, b.store.Setup(t.Context()))
@@ -295,7 +295,7 @@ var busRunTests = tests{
 		require.NotContains(t, log.String(), "Setup")
 	},
 
-	"ObserveIsToldWhatHappens": func(t *testing.T, b *bundle) {
+	"ObserveReceivesEachEvent": func(t *testing.T, b *bundle) {
 		var seen notes
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
 		subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error {
@@ -330,7 +330,7 @@ var busRunTests = tests{
 		}
 	},
 
-	"AnIdleBusAsksAtMostThreeTimesASecond": func(t *testing.T, b *bundle) {
+	"IdleBusSendsAtMostThreeCommandsPerSecond": func(t *testing.T, b *bundle) {
 		var sent mongotest.Commands
 		store := b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())))
 		bus := newBusOn(t, store, outbox.BusConfig{})
@@ -338,10 +338,10 @@ var busRunTests = tests{
 			subscribe(t, bus, id, ignore[placed], outbox.SubscribeOptions{})
 		}
 		running(t, bus)
-		<-time.After(9 * time.Second) // until the pauses have grown
+		<-time.After(9 * time.Second) // until the poll interval has backed off
 		began := time.Now()
 		sent.Reset()
-		<-time.After(10 * time.Second) // so long that one round more or less does not matter
+		<-time.After(10 * time.Second) // long enough that one extra poll does not matter
 		asked, elapsed := sent.Names(), time.Since(began)
 		require.LessOrEqual(t, float64(len(asked)), 3*elapsed.Seconds(), "%v in %s", asked, elapsed)
 		require.NotEmpty(t, sent.Names())

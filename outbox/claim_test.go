@@ -21,7 +21,7 @@ import (
 func TestClaim(t *testing.T) { run(t, claimTests) }
 
 var claimTests = tests{
-	"GivesTheDeliveryItsEventAndItsLease": func(t *testing.T, b *bundle) {
+	"ReturnsTheDeliveryWithItsEventAndLease": func(t *testing.T, b *bundle) {
 		m := msg("e-1", "k", "h", "g")
 		m.Headers = map[string]any{"n": 1}
 		b.append(t, m)
@@ -35,7 +35,7 @@ var claimTests = tests{
 		require.Equal(t, "map[n:1]", fmt.Sprint(d.Message.Headers))
 	},
 
-	"TakesTheLongestDueFirst_TenIfNoLimitIsGiven": func(t *testing.T, b *bundle) {
+	"ClaimsOldestDueFirst_DefaultLimitIsTen": func(t *testing.T, b *bundle) {
 		var want []string
 		for i := range 12 {
 			m := msg(fmt.Sprintf("e-%02d", 99-i), "")
@@ -48,21 +48,21 @@ var claimTests = tests{
 		require.ElementsMatch(t, want[3:12], idsOf(b.claim(t, 0)))
 		b.append(t, msgs("more", "", 11)...)
 		require.Len(t, b.claim(t, 0), 10)
-		require.Empty(t, b.claim(t, 5, "nobody"), "none is no error")
+		require.Empty(t, b.claim(t, 5, "nobody"), "an empty result is not an error")
 	},
 
-	"TakesOfTheGivenHandlersOnly": func(t *testing.T, b *bundle) {
+	"ClaimsOnlyForTheGivenHandlers": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", "k", "h", "g", "x"), msg("e-2", "", "h", "g", "x"))
 		require.ElementsMatch(t, []string{"g:e-1", "g:e-2", "x:e-1", "x:e-2"}, idsOf(b.claim(t, 10, "x", "g")))
 	},
 
-	"NeverTakesTwoOfAKey_NorOneBehindAnUnfinishedOne": func(t *testing.T, b *bundle) {
+	"ClaimsOnlyTheFirstUnfinishedDeliveryOfAKey": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 3)...)
 		first := b.claimOne(t)
 		require.Empty(t, b.claim(t, 10), "the first is leased")
 		b.clock.Advance(time.Minute)
 		again := b.claimOne(t)
-		require.Equal(t, first.ID, again.ID, "its lease has run out, and it is still the first")
+		require.Equal(t, first.ID, again.ID, "the first delivery is claimed again after its lease expires")
 		require.Equal(t, 2, again.Attempt)
 		require.NotEqual(t, first.Token, again.Token)
 		require.NoError(t, b.store.Retry(t.Context(), again, time.Hour, nil))
@@ -72,7 +72,7 @@ var claimTests = tests{
 		require.Equal(t, first.ID, b.claimOne(t).ID)
 	},
 
-	"EachHandlerGoesThroughAKeyByItself": func(t *testing.T, b *bundle) {
+	"HandlersProgressThroughAKeyIndependently": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 3, "h", "g")...)
 		for i := range 3 {
 			d := b.claimOne(t, "h")
@@ -83,12 +83,12 @@ var claimTests = tests{
 		require.Equal(t, "g:e-0", b.claimOne(t, "g", "h").ID)
 	},
 
-	"AKeyHandlerPairIsNoOtherPair": func(t *testing.T, b *bundle) {
+	"LaneNamesAreUnambiguous": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", "b:k", "a"), msg("e-2", "k", "a", "b"), msg("e-3", ":", "a"))
 		require.Len(t, b.claim(t, 10, "a", "b"), 4)
 	},
 
-	"ALeaseRunsOutAtItsEndAndNotBefore": func(t *testing.T, b *bundle) {
+	"LeaseExpiresExactlyAtUntil": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", ""))
 		ds, err := b.store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, LeaseFor: 1500*time.Millisecond + 999*time.Microsecond})
 		require.NoError(t, err)
@@ -99,7 +99,7 @@ var claimTests = tests{
 		require.Len(t, b.claim(t, 1), 1)
 	},
 
-	"ManyAtOnceTakeEachOnce": func(t *testing.T, b *bundle) {
+	"ConcurrentClaimsLeaseEachDeliveryOnce": func(t *testing.T, b *bundle) {
 		for i := range 40 {
 			b.append(t, msg(fmt.Sprintf("u-%d", i), ""), msg(fmt.Sprintf("k-%d", i), fmt.Sprintf("k-%d", i%10)))
 		}
@@ -131,7 +131,7 @@ var claimTests = tests{
 		}
 	},
 
-	"LeavesAloneWhatAnotherTookMeanwhile": func(t *testing.T, b *bundle) {
+	"SkipsDeliveriesLeasedSinceItsRead": func(t *testing.T, b *bundle) {
 		s, proxy := b.proxied(t)
 		b.append(t, msg("e-1", ""), msg("e-2", "k"))
 		release := make(chan struct{})
@@ -144,7 +144,7 @@ var claimTests = tests{
 			}
 			slow <- ds
 		}()
-		eventually(t, func() bool { return proxy.Seen("update") > 0 }, "it has looked, and is about to lease")
+		eventually(t, func() bool { return proxy.Seen("update") > 0 }, "the slow claim has read its candidates and is about to lease them")
 		ds := b.claim(t, 10)
 		require.Len(t, ds, 2)
 		close(release)
@@ -152,7 +152,7 @@ var claimTests = tests{
 		b.complete(t, ds...)
 	},
 
-	"IsRefusedInATransaction_AndLeavesASessionAlone": func(t *testing.T, b *bundle) {
+	"RejectsAnOpenTransaction_IgnoresAnIdleSession": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", ""))
 		ctx, session := b.begin(t)
 		_, err := b.store.Claim(ctx, outbox.ClaimOptions{Handlers: []string{"h"}})
@@ -163,7 +163,7 @@ var claimTests = tests{
 		require.Len(t, ds, 1)
 	},
 
-	"WhoseReplyIsLostReadsBackWhatItHolds": func(t *testing.T, b *bundle) {
+	"ReadsBackItsLeasesAfterALostReply": func(t *testing.T, b *bundle) {
 		s, proxy := b.proxied(t)
 		b.append(t, msg("e-1", ""), msg("e-2", "k"), msg("e-3", "k"))
 		proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
@@ -175,10 +175,10 @@ var claimTests = tests{
 		require.Equal(t, "h:e-3", b.claimOne(t).ID)
 	},
 
-	"AfterAnErrorWhatWasLeasedComesBackWhenItsLeaseEnds": func(t *testing.T, b *bundle) {
+	"LeasesOfAFailedClaimExpire": func(t *testing.T, b *bundle) {
 		s, proxy := b.proxied(t)
 		b.append(t, msg("e-1", ""), msg("e-2", "k"))
-		_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}}) // the repair is done
+		_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}}) // runs the initial repair
 		require.NoError(t, err)
 		proxy.OnRequest(mongotest.Always(mongotest.Cut, "aggregate"))
 		_, err = s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
@@ -190,7 +190,7 @@ var claimTests = tests{
 		require.Len(t, b.claim(t, 10), 2)
 	},
 
-	"BH-07_ClocksThatDisagreeRecordOneCompletion": func(t *testing.T, b *bundle) {
+	"SkewedClocksRecordOneCompletion": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-11", "k"))
 		fast, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Clock: mongostoretest.NewClock(b.clock.Now().Add(25 * time.Second))})
 		require.NoError(t, err)
@@ -199,14 +199,14 @@ var claimTests = tests{
 		require.NoError(t, err)
 		w2, err := fast.Claim(t.Context(), opts)
 		require.NoError(t, err)
-		require.Len(t, w2, 1, "for the fast clock the lease has run out")
+		require.Len(t, w2, 1, "the lease has expired by the fast clock")
 		require.ErrorIs(t, b.store.Complete(t.Context(), w1...), mongostore.ErrLeaseLost)
 		require.ErrorIs(t, b.store.Extend(t.Context(), w1[0], time.Hour), mongostore.ErrLeaseLost)
 		require.NoError(t, fast.Complete(t.Context(), w2...))
 		require.Equal(t, "completed", b.status(t, "h:e-11"))
 	},
 
-	"BH-07_ExtendNeverMovesAnEndBackwards": func(t *testing.T, b *bundle) {
+	"ExtendNeverShortensALease": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-11", ""))
 		d := b.claimOne(t)
 		until := d.Until
@@ -216,7 +216,7 @@ var claimTests = tests{
 		require.Equal(t, until, b.doc(t, d.ID).Lookup("due_at").Time().UTC())
 	},
 
-	"BH-20_ABlockedKeyStarvesNobody": func(t *testing.T, _ *bundle) {
+	"BlockedKeyDoesNotStarveOtherKeys": func(t *testing.T, _ *bundle) {
 		b := newOwnBundle(t)
 		s, sent := b.monitored(t)
 		b.append(t, msg("slow", "slow"))
@@ -239,7 +239,7 @@ var claimTests = tests{
 			for _, c := range sent.Commands() {
 				keys += mongotest.Explain(t, b.db, c.Body).KeysExamined
 			}
-			require.LessOrEqual(t, keys, int64(100), "whatever waits")
+			require.LessOrEqual(t, keys, int64(100), "index keys examined do not grow with the backlog")
 		}
 		require.Len(t, got, 50)
 		require.Empty(t, b.claim(t, 10))
@@ -247,7 +247,7 @@ var claimTests = tests{
 		require.Equal(t, "h:behind-0", b.claimOne(t).ID)
 	},
 
-	"BH-20_WhatFailsAgainAndAgainLetsAFreshOneThrough": func(t *testing.T, b *bundle) {
+	"RepeatedRetriesDoNotStarveANewDelivery": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 100)...)
 		failAll := func() []*outbox.Delivery {
 			b.clock.Advance(time.Second)
@@ -264,9 +264,9 @@ var claimTests = tests{
 		require.Contains(t, idsOf(failAll()), "h:fresh")
 	},
 
-	"BlockedOnesDoNotUseUpTheLimit": func(t *testing.T, b *bundle) {
+	"BlockedDeliveriesDoNotCountTowardTheLimit": func(t *testing.T, b *bundle) {
 		const keys = 30
-		for i := range keys { // a dead letter comes back while a later one runs: due, and blocked
+		for i := range keys { // a dead letter that is requeued while its successor runs is due but blocked
 			key := fmt.Sprintf("k-%02d", i)
 			b.append(t, msg("a-"+key, key), msg("b-"+key, key))
 		}
@@ -288,7 +288,7 @@ var claimTests = tests{
 		}
 	},
 
-	"OneThatWasTakenTooEarlyWaitsAgain": func(t *testing.T, b *bundle) {
+	"PrematurelyPromotedDeliveryIsDemoted": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 3)...)
 		first := b.claimOne(t)
 		b.clock.Advance(time.Second)
@@ -302,25 +302,25 @@ var claimTests = tests{
 		require.Equal(t, "h:e-1", b.claimOne(t).ID)
 	},
 
-	"GivingWayPutsACrashedLeaseBackAsItWas": func(t *testing.T, b *bundle) {
+	"BlockedTakeoverRestoresTheExpiredLease": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 2)...)
 		first := b.claimOne(t)
 		require.NoError(t, b.store.Bury(t.Context(), first, nil))
-		second := b.claimOne(t) // and its worker crashes
+		second := b.claimOne(t) // its worker then crashes
 		b.clock.Advance(time.Minute)
 		_, err := b.store.Requeue(t.Context(), first.ID)
 		require.NoError(t, err)
 		before := b.doc(t, second.ID)
 		d := b.claimOne(t)
-		require.Equal(t, first.ID, d.ID, "the lower number comes first")
+		require.Equal(t, first.ID, d.ID, "the lower sequence number comes first")
 		require.Empty(t, b.claim(t, 10))
-		require.Equal(t, before, b.doc(t, second.ID), "as it was, its old token and its attempts included")
+		require.Equal(t, before, b.doc(t, second.ID), "the document is unchanged, including its token and attempts")
 		b.complete(t, d)
 		require.Equal(t, second.ID, b.claimOne(t).ID)
 	},
 
-	"BH-19_ARequeuedDeadLetterRunsBesideNothingOfItsKey": func(t *testing.T, b *bundle) {
-		b.append(t, msgs("e", "acct-3", 5)...) // e-0 is event 1
+	"RequeuedDeadLetterNeverOverlapsItsKey": func(t *testing.T, b *bundle) {
+		b.append(t, msgs("e", "acct-3", 5)...) // e-0 has sequence number 1
 		one := b.claimOne(t)
 		require.NoError(t, b.store.Bury(t.Context(), one, errors.New("no")))
 		b.complete(t, b.claimOne(t))
@@ -330,7 +330,7 @@ var claimTests = tests{
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
 		for range 3 {
-			require.Empty(t, b.claim(t, 10), "while 3 runs")
+			require.Empty(t, b.claim(t, 10), "the key is blocked while e-2 runs")
 		}
 		b.complete(t, three)
 		var mu sync.Mutex
@@ -345,7 +345,7 @@ var claimTests = tests{
 				}
 				mu.Lock()
 				if running += len(ds); running > 1 {
-					t.Error("two of the key run")
+					t.Error("two deliveries of one key run concurrently")
 				}
 				order = append(order, idsOf(ds)...)
 				done = len(order) >= 3
@@ -362,7 +362,7 @@ var claimTests = tests{
 	},
 }
 
-// proxied is another store, behind a proxy, whose driver does not try again by itself.
+// proxiedStoreNoRetries returns a new store behind a proxy, with the driver's retries disabled.
 func (b *bundle) proxied(t testing.TB) (*outbox.Store, *mongotest.Proxy) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))

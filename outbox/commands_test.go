@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// sentNames are the names of what was sent: inside a transaction, and beside one.
+// sentNames returns the names of the commands sent inside and outside a transaction, and resets sent.
 func sentNames(sent *mongotest.Commands) (inside, beside []string) {
 	for _, c := range sent.Commands() {
 		if c.Body.Lookup("autocommit").Type != 0 {
@@ -28,8 +28,8 @@ func sentNames(sent *mongotest.Commands) (inside, beside []string) {
 func TestCommands(t *testing.T) { run(t, commandsTests) }
 
 var commandsTests = tests{
-	"OfManyDeliveriesLeaveNoCursor": func(t *testing.T, b *bundle) {
-		const many = 150 // more than the server gives at once by itself
+	"LargeBatchesNeedNoGetMore": func(t *testing.T, b *bundle) {
+		const many = 150 // more than the server's default first batch
 		s, sent := b.monitored(t)
 		b.append(t, msgs("e", "", many)...)
 		ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: many})
@@ -41,7 +41,7 @@ var commandsTests = tests{
 		require.EqualValues(t, many, n)
 		require.NotContains(t, sent.Names(), "getMore")
 	},
-	"OfClaimAndComplete": func(t *testing.T, b *bundle) {
+	"ClaimAndComplete": func(t *testing.T, b *bundle) {
 		s, sent := b.monitored(t)
 		claim := func() []*outbox.Delivery {
 			sent.Reset()
@@ -52,16 +52,16 @@ var commandsTests = tests{
 		for i := range 20 {
 			b.append(t, msgs(fmt.Sprintf("e-%d", i), fmt.Sprintf("k-%d", i), 3)...)
 		}
-		claim() // the first repairs, and sweeps
+		claim() // the first claim also repairs and sweeps
 		withRepair := sent.Names()
 		require.Subset(t, []string{"find", "aggregate", "update"}, withRepair)
 		require.LessOrEqual(t, len(withRepair), 4+5, "%v", withRepair)
 		ds := claim()
 		require.Len(t, ds, 10)
-		require.ElementsMatch(t, []string{"find", "update", "aggregate", "find"}, sent.Names(), "three, and one for the events")
+		require.ElementsMatch(t, []string{"find", "update", "aggregate", "find"}, sent.Names(), "three commands to claim and one to read the events")
 		sent.Reset()
 		require.NoError(t, s.Complete(t.Context(), ds...))
-		require.Equal(t, []string{"update"}, sent.Names(), "all that waits was known")
+		require.Equal(t, []string{"update"}, sent.Names(), "all successors were known from the claim")
 
 		var alone []outbox.Message
 		for i := range 10 {
@@ -73,7 +73,7 @@ var commandsTests = tests{
 		require.Len(t, ds, 10)
 		sent.Reset()
 		require.NoError(t, s.Complete(t.Context(), ds...))
-		require.Equal(t, []string{"update", "aggregate"}, sent.Names(), "a look at lanes where nothing was known to wait")
+		require.Equal(t, []string{"update", "aggregate"}, sent.Names(), "lanes without a known successor are read again")
 
 		sent.Reset()
 		ds, err = s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
@@ -82,7 +82,7 @@ var commandsTests = tests{
 		require.Equal(t, []string{"find"}, sent.Names())
 	},
 
-	"OfAnIdleClaim": func(t *testing.T, b *bundle) {
+	"IdleClaim": func(t *testing.T, b *bundle) {
 		s, sent := b.monitored(t)
 		idle := func() int {
 			sent.Reset()
@@ -90,15 +90,15 @@ var commandsTests = tests{
 			require.NoError(t, err)
 			return len(sent.Names())
 		}
-		require.Equal(t, 3, idle(), "the first repairs and sweeps")
+		require.Equal(t, 3, idle(), "the first claim also repairs and sweeps")
 		for range 3 {
 			require.Equal(t, 1, idle())
 			b.clock.Advance(time.Second)
-			require.Equal(t, 2, idle(), "once a second it repairs")
+			require.Equal(t, 2, idle(), "claims repair once per second")
 		}
 	},
 
-	"OfGivingUp": func(t *testing.T, b *bundle) {
+	"LeaseAndDeadLetterMethods": func(t *testing.T, b *bundle) {
 		s, sent := b.monitored(t)
 		for name, most := range map[string][]string{
 			"Release": {"update"}, "Retry": {"update"}, "Bury": {"update"}, "Extend": {"update", "find"},
@@ -122,17 +122,17 @@ var commandsTests = tests{
 		require.Equal(t, []string{"update"}, sent.Names())
 	},
 
-	"OfAppend": func(t *testing.T, b *bundle) {
+	"Append": func(t *testing.T, b *bundle) {
 		s, sent := b.monitored(t)
 		require.NoError(t, appendBy(t.Context(), s, msg("e-1", "k", "h", "g")))
 		inside, beside := sentNames(sent)
 		require.Equal(t, []string{"update", "findAndModify", "insert", "commitTransaction"}, inside)
-		require.Equal(t, []string{"find"}, beside, "nothing waits: there is nothing to settle")
+		require.Equal(t, []string{"find"}, beside, "no delivery is waiting, so no lane is read after the commit")
 
 		require.NoError(t, appendBy(t.Context(), s, msg("e-2", "k", "h", "g")))
 		inside, beside = sentNames(sent)
 		require.Len(t, inside, 4)
-		require.Equal(t, []string{"find", "find"}, beside, "a look at what waits")
+		require.Equal(t, []string{"find", "find"}, beside, "lanes with waiting deliveries are read after the commit")
 
 		require.NoError(t, appendBy(t.Context(), s, msg("e-3", "")))
 		inside, beside = sentNames(sent)
@@ -145,15 +145,15 @@ var commandsTests = tests{
 		require.Empty(t, beside)
 	},
 
-	"OfAnAppendOfNothing": func(t *testing.T, b *bundle) {
+	"EmptyAppend": func(t *testing.T, b *bundle) {
 		s, sent := b.monitored(t)
 		require.NoError(t, appendBy(t.Context(), s))
 		require.Empty(t, sent.Names(), "nothing to store, nothing to commit")
 	},
 }
 
-// TestCommandsOfAnAppendOfTwentyThousand has a server of its own: the cache of the shared
-// one is too small for such a transaction while others work.
+// TestAppendOf20000EventsSendsFewCommands starts its own server, because the shared server's cache is too
+// small for such a transaction while other tests run.
 func TestCommandsOfAnAppendOfTwentyThousand(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "appends 20,000 events")
@@ -173,7 +173,7 @@ func TestCommandsOfAnAppendOfTwentyThousand(t *testing.T) {
 	sent.Reset()
 	require.NoError(t, appendBy(t.Context(), s, many...))
 	inside, beside := sentNames(&sent)
-	require.LessOrEqual(t, len(inside)+len(beside), 10, "%v beside %v", inside, beside)
+	require.LessOrEqual(t, len(inside)+len(beside), 10, "in the transaction: %v, outside: %v", inside, beside)
 	st, err := s.Stats(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 20_000, st.Pending+st.Waiting)

@@ -19,16 +19,15 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// unsure is a store behind a proxy, and a transaction on it that writes one document
-// and one event.
+// txnFixture is a store behind a proxy, for a transaction that writes one document and one event.
 type unsure struct {
 	*bundle
 	store   *outbox.Store
 	proxy   *mongotest.Proxy
-	coll    *mongo.Collection // through the proxy
+	coll    *mongo.Collection // connects through the proxy
 	sent    *mongotest.Commands
 	runs    int
-	session bson.RawValue // of the last run
+	session bson.RawValue // session ID of the callback's last run
 }
 
 func newUnsure(t *testing.T) *unsure {
@@ -40,7 +39,7 @@ func newUnsure(t *testing.T) *unsure {
 	return &unsure{sent: sent, bundle: b, store: b.on(t, client), proxy: proxy, coll: client.Database(b.db.Name()).Collection("business")}
 }
 
-// write runs the transaction; then goes first what the test wants inside it.
+// write runs the transaction. If then is not nil, it is called last, inside the transaction.
 func (u *unsure) write(ctx context.Context, then func(ctx context.Context) error) error {
 	return u.store.Transaction(ctx, func(ctx context.Context) error {
 		u.runs++
@@ -53,7 +52,7 @@ func (u *unsure) write(ctx context.Context, then func(ctx context.Context) error
 	})
 }
 
-// landed is whether the document and the event are stored. It fails the test if only one is.
+// isCommitted reports whether the document and the event are stored. It fails the test if only one is.
 func (u *unsure) landed(t *testing.T) bool {
 	t.Helper()
 	business, events := idsIn(t, u.business()), idsIn(t, u.events)
@@ -61,14 +60,14 @@ func (u *unsure) landed(t *testing.T) bool {
 	return len(business) > 0
 }
 
-// cleanEnd checks what a ctx that ended before the commit must leave: a clean error,
-// soon, and nothing on the server.
+// requireCleanAbort checks a transaction whose ctx ended before the commit: it must promptly return
+// context.Canceled and leave nothing on the server.
 func (u *unsure) cleanEnd(t *testing.T, err error) {
 	t.Helper()
 	require.Less(t, u.sent.TimedOut(), time.Second)
 	require.ErrorIs(t, err, context.Canceled)
 	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
-	require.Equal(t, 1, u.runs, "never again after the end")
+	require.Equal(t, 1, u.runs, "the callback is not retried after cancellation")
 	u.proxy.OnReply(nil)
 	u.proxy.OnRequest(nil)
 	u.closesSoon(t, u.session)
@@ -79,12 +78,12 @@ func (u *unsure) cleanEnd(t *testing.T, err error) {
 func TestBH02TheContextEndsBeforeTheCommit(t *testing.T) {
 	t.Parallel()
 	for name, then := range map[string]func(ctx context.Context, u *unsure, cancel func()) error{
-		"inside the function, which returns its error": func(ctx context.Context, _ *unsure, cancel func()) error {
+		"in the callback, which returns the context's error": func(ctx context.Context, _ *unsure, cancel func()) error {
 			cancel()
 			<-ctx.Done()
 			return ctx.Err()
 		},
-		"inside the function, which returns another error": func(_ context.Context, _ *unsure, cancel func()) error {
+		"in the callback, which returns another error": func(_ context.Context, _ *unsure, cancel func()) error {
 			cancel()
 			return errors.Join(errRefused, context.Canceled)
 		},
@@ -92,7 +91,7 @@ func TestBH02TheContextEndsBeforeTheCommit(t *testing.T) {
 			cancel()
 			return nil
 		},
-		"while a command is on its way": func(ctx context.Context, u *unsure, cancel func()) error {
+		"while a command is in flight": func(ctx context.Context, u *unsure, cancel func()) error {
 			u.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 				if m.Command == "find" {
 					cancel()
@@ -103,11 +102,11 @@ func TestBH02TheContextEndsBeforeTheCommit(t *testing.T) {
 			return u.coll.FindOne(ctx, bson.D{}).Err()
 		},
 		"after a conflict": func(ctx context.Context, u *unsure, cancel func()) error {
-			err := insert(ctx, u.coll, "hot") // of another transaction, that is open
+			err := insert(ctx, u.coll, "hot") // conflicts with another open transaction
 			cancel()
 			return err
 		},
-		"and then no reply comes any more": func(ctx context.Context, u *unsure, cancel func()) error {
+		"and the server stops replying": func(ctx context.Context, u *unsure, cancel func()) error {
 			u.proxy.OnReply(mongotest.Always(mongotest.Drop))
 			cancel()
 			<-ctx.Done()
@@ -133,11 +132,11 @@ func TestBH02TheContextEndsDuringTheCommit(t *testing.T) {
 		request, reply mongotest.Action
 		landed, known  bool
 	}{
-		"and the reply comes late":      {mongotest.Pass, mongotest.Delay(100 * time.Millisecond), true, true},
-		"and the request comes late":    {mongotest.Delay(100 * time.Millisecond), mongotest.Pass, true, true},
-		"and no reply comes":            {mongotest.Pass, mongotest.Drop, true, false},
-		"and it never reaches a server": {mongotest.Drop, mongotest.Pass, false, false},
-		"and its connection is lost":    {mongotest.Cut, mongotest.Pass, false, false},
+		"reply delayed":     {mongotest.Pass, mongotest.Delay(100 * time.Millisecond), true, true},
+		"request delayed":   {mongotest.Delay(100 * time.Millisecond), mongotest.Pass, true, true},
+		"reply dropped":     {mongotest.Pass, mongotest.Drop, true, false},
+		"request dropped":   {mongotest.Drop, mongotest.Pass, false, false},
+		"connection closed": {mongotest.Cut, mongotest.Pass, false, false},
 	} {
 		for _, deadline := range []bool{false, true} {
 			t.Run(name, func(t *testing.T) {
@@ -192,12 +191,12 @@ func TestTheReplyToACommitIsLostWhileTheCallerWaits(t *testing.T) {
 		}
 	}
 	for name, c := range map[string]struct{ request, reply mongotest.Hook }{
-		"once":                            {reply: lose(1, mongotest.Cut)},
-		"more often than a driver tries":  {reply: lose(5, mongotest.Cut)},
-		"without a word":                  {reply: lose(1, mongotest.Drop)},
-		"because the request was":         {request: lose(1, mongotest.Cut)},
-		"because the requests were":       {request: lose(5, mongotest.Cut)},
-		"because the request was ignored": {request: lose(1, mongotest.Drop)},
+		"reply cut once": {reply: lose(1, mongotest.Cut)},
+		"reply cut more often than the driver retries": {reply: lose(5, mongotest.Cut)},
+		"reply dropped":          {reply: lose(1, mongotest.Drop)},
+		"request cut once":       {request: lose(1, mongotest.Cut)},
+		"request cut repeatedly": {request: lose(5, mongotest.Cut)},
+		"request dropped":        {request: lose(1, mongotest.Drop)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -220,7 +219,7 @@ func TestTheReplyToAWriteInsideIsLost(t *testing.T) {
 			u := newUnsure(t)
 			u.proxy.OnReply(mongotest.Once(mongotest.Cut, command))
 			require.NoError(t, u.write(t.Context(), nil))
-			require.Equal(t, 2, u.runs, "the function runs again")
+			require.Equal(t, 2, u.runs, "the callback runs again")
 			require.Equal(t, []string{"b-1"}, idsIn(t, u.business()))
 			require.Equal(t, []string{"h:e-1"}, idsIn(t, u.deliveries))
 			require.EqualValues(t, 1, u.doc(t, "h:e-1").Lookup("sequence").AsInt64())
@@ -228,11 +227,10 @@ func TestTheReplyToAWriteInsideIsLost(t *testing.T) {
 	}
 }
 
-// What fails after a commit has landed is no error of the transaction.
 func TestASettlementThatFailsIsNoErrorOfTheTransaction(t *testing.T) {
 	t.Parallel()
 	u := newUnsure(t)
-	u.append(t, msg("e-0", "k")) // so that the next one waits
+	u.append(t, msg("e-0", "k")) // makes the next event of the key wait
 	u.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		if u.proxy.Seen("commitTransaction") > 0 && m.Command == "aggregate" {
 			return mongotest.Cut
@@ -243,8 +241,7 @@ func TestASettlementThatFailsIsNoErrorOfTheTransaction(t *testing.T) {
 	require.Equal(t, "waiting", u.status(t, "h:e-1"))
 }
 
-// These tests run one after the other, on a server of their own, because a server has only one
-// fail point for commands.
+// The cases run sequentially on their own server, because a server has only one command fail point.
 func TestWhatTheServerSaysOfATransaction(t *testing.T) {
 	t.Parallel()
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
@@ -252,18 +249,18 @@ func TestWhatTheServerSaysOfATransaction(t *testing.T) {
 		name string
 		fail mongotest.FailPoint
 		runs int
-		want error // nil: success
+		want error // nil if the transaction succeeds
 	}{
-		{"a write fails for a while", mongotest.FailPoint{Commands: []string{"insert"}, Times: 2, ErrorCode: 112, ErrorLabels: []string{"TransientTransactionError"}}, 3, nil},
-		{"a write fails for good", mongotest.FailPoint{Commands: []string{"insert"}, Times: 1, ErrorCode: 8000, ErrorLabels: []string{}}, 1, errAny},
-		{"the primary steps down inside", mongotest.FailPoint{Commands: []string{"update"}, Times: 1, ErrorCode: 10107}, 2, nil},
-		{"the connection ends inside", mongotest.FailPoint{Commands: []string{"update"}, Times: 1, CloseConnection: true}, 2, nil},
-		{"the commit is refused for a while", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 1, ErrorCode: 112, ErrorLabels: []string{"TransientTransactionError"}}, 2, nil},
-		{"the commit is refused for good", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 1, ErrorCode: 8000, ErrorLabels: []string{}}, 1, errAny},
-		{"the outcome is not known once", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 1, ErrorCode: 50, ErrorLabels: []string{"UnknownTransactionCommitResult"}}, 1, nil},
+		{"transient write error", mongotest.FailPoint{Commands: []string{"insert"}, Times: 2, ErrorCode: 112, ErrorLabels: []string{"TransientTransactionError"}}, 3, nil},
+		{"permanent write error", mongotest.FailPoint{Commands: []string{"insert"}, Times: 1, ErrorCode: 8000, ErrorLabels: []string{}}, 1, errAny},
+		{"stepdown during a write", mongotest.FailPoint{Commands: []string{"update"}, Times: 1, ErrorCode: 10107}, 2, nil},
+		{"connection closed during a write", mongotest.FailPoint{Commands: []string{"update"}, Times: 1, CloseConnection: true}, 2, nil},
+		{"transient commit error", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 1, ErrorCode: 112, ErrorLabels: []string{"TransientTransactionError"}}, 2, nil},
+		{"permanent commit error", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 1, ErrorCode: 8000, ErrorLabels: []string{}}, 1, errAny},
+		{"unknown commit result", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 1, ErrorCode: 50, ErrorLabels: []string{"UnknownTransactionCommitResult"}}, 1, nil},
 		{"the primary steps down during the commit", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 3, ErrorCode: 11602}, 1, nil},
-		{"the majority is late", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 1, WriteConcernError: kv("code", 64, "errmsg", "late", "errInfo", kv("wtimeout", true))}, 1, nil},
-		{"the connection ends during the commit", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 3, CloseConnection: true}, 1, nil},
+		{"write concern timeout", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 1, WriteConcernError: kv("code", 64, "errmsg", "late", "errInfo", kv("wtimeout", true))}, 1, nil},
+		{"connection closed during the commit", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 3, CloseConnection: true}, 1, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) { //nolint:paralleltest // one fail point
 			client := cluster.Client(options.Client().SetAppName("failing"))
@@ -298,7 +295,7 @@ func TestWhatTheServerSaysOfATransaction(t *testing.T) {
 
 var errAny = errors.New("any")
 
-// ownServer gives a server that the test may break, and a store on it.
+// startDedicatedServer starts a server that the test may break, and returns it with a client and a store.
 func ownServer(t *testing.T) (*mongotest.Cluster, *mongo.Client, *outbox.Store) {
 	t.Helper()
 	server := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
@@ -309,8 +306,8 @@ func ownServer(t *testing.T) (*mongotest.Cluster, *mongo.Client, *outbox.Store) 
 	return server, client, s
 }
 
-// A commit gets as much time as it takes. The server aborts a transaction if its commit does not
-// end within the time that the driver has given it.
+// A slow commit must not get a short timeout: the server aborts a transaction whose commit exceeds the time
+// limit that the driver sent.
 func TestACommitThatTakesLongLandsAllTheSame(t *testing.T) {
 	t.Parallel()
 	_, client, s := ownServer(t)
@@ -323,7 +320,7 @@ func TestACommitThatTakesLongLandsAllTheSame(t *testing.T) {
 
 func TestTheCallerLeavesDuringACommitThatTakesLong(t *testing.T) {
 	t.Parallel()
-	for name, request := range map[string]mongotest.Action{"which has landed": mongotest.Pass, "which never came": mongotest.Drop} {
+	for name, request := range map[string]mongotest.Action{"commit applied": mongotest.Pass, "commit never arrived": mongotest.Drop} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			u := newUnsure(t)
@@ -333,7 +330,7 @@ func TestTheCallerLeavesDuringACommitThatTakesLong(t *testing.T) {
 				if m.Command != "commitTransaction" {
 					return mongotest.Pass
 				}
-				if m.N == 3 { // it has 4 s
+				if m.N == 3 { // the third attempt has a timeout of 4 s
 					u.sent.Reset()
 					cancel()
 				}
@@ -341,8 +338,8 @@ func TestTheCallerLeavesDuringACommitThatTakesLong(t *testing.T) {
 			})
 			u.proxy.OnReply(mongotest.Always(mongotest.Drop, "commitTransaction"))
 			err := u.write(ctx, nil)
-			require.Less(t, u.sent.TimedOut(), 3*time.Second, "the try of 4 s was cancelled")
-			require.LessOrEqual(t, u.proxy.Seen("commitTransaction"), 4, "one more try")
+			require.Less(t, u.sent.TimedOut(), 3*time.Second, "the 4 s attempt was canceled")
+			require.LessOrEqual(t, u.proxy.Seen("commitTransaction"), 4, "at most one more attempt")
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 			require.ErrorIs(t, err, context.Canceled)
 			u.closesSoon(t, u.session)
@@ -359,7 +356,7 @@ func TestACommitThatFindsNoServerHasNotLanded(t *testing.T) {
 			return err
 		}
 		server.Node(0).Kill()
-		eventually(t, func() bool { // the driver has noticed
+		eventually(t, func() bool { // wait until the driver has noticed
 			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 			defer cancel()
 			return mongox.IsNotSent(client.Ping(ctx, nil))
@@ -370,7 +367,7 @@ func TestACommitThatFindsNoServerHasNotLanded(t *testing.T) {
 	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
 }
 
-// An error of one call closes the connections of all, in the middle of their transactions.
+// A network error in one call closes the connections of all calls, in the middle of their transactions.
 func TestTransactionsGoOnWhileConnectionsAreLost(t *testing.T) {
 	t.Parallel()
 	u := newUnsure(t)
@@ -392,14 +389,14 @@ func TestTransactionsGoOnWhileConnectionsAreLost(t *testing.T) {
 	u.proxy.OnReply(nil)
 	done, err := u.business().CountDocuments(t.Context(), kv("n", each))
 	require.NoError(t, err)
-	require.EqualValues(t, workers, done, "each once")
+	require.EqualValues(t, workers, done, "each transaction is applied once")
 }
 
-// A refusal does not say that a commit has not landed: the driver tries a commit twice by itself,
-// and may tell only what became of the second try.
+// A server error does not prove that a commit was not applied: the driver retries a commit once, and may
+// report only the result of the retry.
 func TestACommitThatIsRefused(t *testing.T) {
 	t.Parallel()
-	for name, landed := range map[string]bool{"at once": false, "after one that landed": true} {
+	for name, landed := range map[string]bool{"on the first attempt": false, "after an applied attempt": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			server := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
@@ -437,13 +434,13 @@ func TestACommitThatIsRefused(t *testing.T) {
 	}
 }
 
-// The function must not run again after a commit that could not be sent, because one before it
-// may have landed. The driver gives its error the same label as that of an aborted one.
+// The callback must not run again after a commit that could not be sent, because an earlier attempt may have
+// been applied. The driver gives that error the same label as an aborted transaction.
 func TestOnlyTheServerSaysThatACommitWasAborted(t *testing.T) {
 	t.Parallel()
 	label := []string{"TransientTransactionError"}
 	require.True(t, outbox.WasAborted(mongo.CommandError{Code: 251, Labels: label}))
-	require.False(t, outbox.WasAborted(mongo.CommandError{Code: 251}), "the majority has not heard it")
+	require.False(t, outbox.WasAborted(mongo.CommandError{Code: 251}), "without the label, the abort is not majority-committed")
 	require.False(t, outbox.WasAborted(mongo.CommandError{Message: "connection pool was cleared", Labels: label}))
 	require.False(t, outbox.WasAborted(nil))
 }

@@ -16,10 +16,10 @@ import (
 
 func TestDamaged(t *testing.T) { run(t, damagedTests) }
 
-// wrong are values of other types than a field has; nil is null.
+// wrongTypeValues are values of assorted BSON types, for damaging a field; nil is stored as null.
 var wrong = []any{int32(7), "x", nil, bson.D{{Key: "$ne", Value: 1}}, bson.A{"x"}, true, bson.MaxKey{}}
 
-// work claims and completes all there is, and fails for an error.
+// completeAll runs five rounds of Claim and Complete for the handler.
 func (b *bundle) work(t testing.TB, handler string) {
 	t.Helper()
 	for range 5 {
@@ -29,9 +29,9 @@ func (b *bundle) work(t testing.TB, handler string) {
 	}
 }
 
-// damage sets one field of the first of two events of a key to a wrong value, lets a worker work,
-// and looks at what became of it. It does so for every field and value. Other deliveries are
-// never held up.
+// checkDamagedField unsets a field of a key's first delivery, or sets it to each of wrongTypeValues, and runs
+// a worker. The delivery must then satisfy check. Other keys must not be blocked, nor its own key unless
+// blocks is true.
 func (b *bundle) damage(t *testing.T, field string, of func(doc bson.Raw) bool, blocks bool) {
 	for i, value := range append([]any{"\x00none"}, wrong...) {
 		h := fmt.Sprintf("%s%d", field, i)
@@ -72,25 +72,25 @@ func either(doc bson.Raw) bool { return buried(doc) || done(doc) }
 func leftAlone(doc bson.Raw) bool { return stateOf(doc) == "pending" }
 
 var damagedTests = tests{
-	"ADeliveryThatCannotBeReadIsBuriedAtOnce": func(t *testing.T, b *bundle) {
+	"UnreadableDeliveryIsDeadLetteredImmediately": func(t *testing.T, b *bundle) {
 		for _, field := range []string{"event_id", "key"} {
 			b.damage(t, field, buried, false)
 		}
 	},
 
-	"ADeliveryWhoseRestIsDamagedHoldsUpNobody": func(t *testing.T, b *bundle) {
+	"OtherDamagedFieldsBlockNothing": func(t *testing.T, b *bundle) {
 		for _, field := range []string{"type", "status", "available_at", "requeues", "token", "last_error", "attempts", "sequence", "active_lane"} {
 			b.damage(t, field, either, false)
 		}
 	},
 
-	"ADeliveryThatNobodyIsForOrThatIsNeverDueHoldsUpItsKeyAlone": func(t *testing.T, b *bundle) {
+	"DamagedHandlerOrDueAtBlocksOnlyItsKey": func(t *testing.T, b *bundle) {
 		for _, field := range []string{"handler", "due_at"} {
 			b.damage(t, field, leftAlone, true)
 		}
 	},
 
-	"ADeliveryOfAnotherIdIsBuried": func(t *testing.T, b *bundle) {
+	"DeliveryWithAnInvalidIDIsDeadLettered": func(t *testing.T, b *bundle) {
 		for i, id := range []any{int64(7), "no colon", bson.D{{Key: "a", Value: 1}}, bson.ObjectID{1}, "h:other"} {
 			h := fmt.Sprintf("h%d", i)
 			b.append(t, msg(h+"-1", "k", h), msg(h+"-2", "k", h))
@@ -108,7 +108,7 @@ var damagedTests = tests{
 		}
 	},
 
-	"OneThatWaitsIsBuriedWhenItsTurnComes": func(t *testing.T, b *bundle) {
+	"DamagedWaitingDeliveryDoesNotBlockItsKey": func(t *testing.T, b *bundle) {
 		for i, field := range []string{"sequence", "key", "event_id", "available_at", "attempts", "suspect_since"} {
 			for j, value := range wrong {
 				h := fmt.Sprintf("h%d-%d", i, j)
@@ -123,7 +123,7 @@ var damagedTests = tests{
 		}
 	},
 
-	"BH-21_OneEventThatCannotBeReadDoesNotStopTheOthers": func(t *testing.T, b *bundle) {
+	"UnreadableEventDoesNotBlockOthers": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 100)...)
 		for i, value := range wrong {
 			edit(t, b.events, fmt.Sprintf("e-%d", i), kv("$set", kv("payload", value)))
@@ -135,23 +135,23 @@ var damagedTests = tests{
 		require.NoError(t, err)
 		ds := b.claim(t, 100)
 		bad := 2*len(wrong) + 3
-		require.Len(t, ds, 100-bad, "in the first claim")
+		require.Len(t, ds, 100-bad, "the first claim returns all valid deliveries")
 		b.complete(t, ds...)
 		dead := b.listed(t, outbox.ListOptions{Status: "dead"})
 		require.Len(t, dead, bad)
 		for _, d := range dead {
 			require.Contains(t, d.LastError, "damaged: ")
 		}
-		require.Empty(t, b.claim(t, 100), "and they are not tried again")
+		require.Empty(t, b.claim(t, 100), "damaged deliveries are not retried")
 	},
 
-	"ADamagedEventOfAKeyLetsTheNextThrough": func(t *testing.T, b *bundle) {
+	"DamagedEventDoesNotBlockItsKey": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 2)...)
 		edit(t, b.events, "e-0", kv("$set", kv("payload", 5)))
 		require.Empty(t, b.claim(t, 10))
 		require.Equal(t, "h:e-1", b.claimOne(t).ID)
 		edit(t, b.events, "e-0", kv("$set", kv("payload", `"mended"`)))
-		require.Equal(t, 1, b.requeue(t, "h:e-0"), "a dead letter like others")
+		require.Equal(t, 1, b.requeue(t, "h:e-0"), "the dead letter can be requeued")
 	},
 
 	"OtherFieldsOfAnEventDoNotMatter": func(t *testing.T, b *bundle) {
@@ -163,7 +163,7 @@ var damagedTests = tests{
 				d := b.claimOne(t)
 				require.Equal(t, "h:"+id, d.ID)
 				if _, isText := value.(string); field != "type" || !isText {
-					require.Equal(t, "made", d.Message.Type, "the delivery knows it too")
+					require.Equal(t, "made", d.Message.Type, "the type is also stored in the delivery")
 				}
 				b.complete(t, d)
 			}
@@ -172,7 +172,7 @@ var damagedTests = tests{
 		b.purge(t, "completed")
 	},
 
-	"ADamagedCounterIsALostOne": func(t *testing.T, b *bundle) {
+	"DamagedCounterIsRebuilt": func(t *testing.T, b *bundle) {
 		for i, value := range wrong {
 			key := fmt.Sprint("k", i)
 			b.append(t, msg("a"+key, key, "h"), msg("x"+key, "x"+key, "h"))
@@ -186,7 +186,7 @@ var damagedTests = tests{
 		}
 	},
 
-	"ReleaseAndRetryOfADamagedOneStrandNothing": func(t *testing.T, b *bundle) {
+	"DamagedDeliveryStaysClaimableAfterReleaseAndRetry": func(t *testing.T, b *bundle) {
 		for i, field := range []string{"available_at", "requeues", "last_error", "type"} {
 			for j, value := range wrong {
 				b.append(t, msg(fmt.Sprintf("e-%d-%d", i, j), ""))

@@ -24,7 +24,7 @@ func (b *bundle) discard(t testing.TB, ids ...string) int {
 }
 
 var discardTests = tests{
-	"EndsADeadLetterForGood": func(t *testing.T, b *bundle) {
+	"DropsADeadLetterPermanently": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "k"))
 		id := b.bury(t, 1)[0]
 		require.Equal(t, 1, b.discard(t, id))
@@ -39,7 +39,7 @@ var discardTests = tests{
 		require.Empty(t, b.claim(t, 10))
 	},
 
-	"CountsOnlyWhatWasDead": func(t *testing.T, b *bundle) {
+	"CountsOnlyDeadLetters": func(t *testing.T, b *bundle) {
 		b.append(t, append(msgs("e", "", 3), msgs("k", "k", 2, "g")...)...)
 		ds := b.claim(t, 3)
 		b.complete(t, ds[0])
@@ -53,7 +53,7 @@ var discardTests = tests{
 		require.Zero(t, b.discard(t, ds[1].ID))
 	},
 
-	"LeavesTheKeyInOrder_AndOtherHandlersAlone": func(t *testing.T, b *bundle) {
+	"PreservesKeyOrderAndOtherHandlers": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 3, "h", "g")...)
 		ids := b.bury(t, 2)
 		require.Equal(t, 1, b.discard(t, ids[0]))
@@ -77,7 +77,7 @@ var discardTests = tests{
 		b.requireEmpty(t)
 	},
 
-	"IsNoCompletionForTheLastHolder": func(t *testing.T, b *bundle) {
+	"LastLeaseHolderCannotCompleteAfterwards": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", ""))
 		d := b.claimOne(t)
 		require.NoError(t, b.store.Bury(t.Context(), d, errors.New("no")))
@@ -87,7 +87,7 @@ var discardTests = tests{
 		require.ErrorIs(t, err, mongostore.ErrLeaseLost)
 	},
 
-	"BesideRequeueExactlyOneSucceeds": func(t *testing.T, b *bundle) {
+	"RacingRequeueExactlyOneSucceeds": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 30)...)
 		ds := b.claim(t, 30)
 		for _, d := range ds {
@@ -104,14 +104,14 @@ var discardTests = tests{
 		require.Equal(t, len(ds), counts[0]+counts[1])
 	},
 
-	"OfADamagedOneSucceeds": func(t *testing.T, b *bundle) {
+	"AcceptsADamagedDelivery": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "k"))
 		id := b.bury(t, 1)[0]
 		edit(t, b.deliveries, id, kv("$set", kv("last_error", 7, "key", 7)))
 		require.Equal(t, 1, b.discard(t, id))
 	},
 
-	"WhoseReplyIsLostHasAnUnknownOutcome": func(t *testing.T, b *bundle) {
+	"LostReplyIsAnUnknownOutcome": func(t *testing.T, b *bundle) {
 		s, proxy := b.proxied(t)
 		b.append(t, msg("e", "k"))
 		id := b.bury(t, 1)[0]

@@ -17,10 +17,10 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Where much is due, a claim looks from where the one before it found the first delivery.
+// Under heavy load a claim scans from the low-water mark: the earliest due time that the previous claim saw.
 func TestFront(t *testing.T) {
 	run(t, tests{
-		"a claim looks from where the last one saw the first": func(t *testing.T, b *bundle) {
+		"ScanStartsAtTheMark": func(t *testing.T, b *bundle) {
 			s, sent := b.monitored(t)
 			muchTaken(t, b, s, "h")
 			b.append(t, b.dueSince(time.Minute, msgs("m", "", 30)...)...)
@@ -31,9 +31,9 @@ func TestFront(t *testing.T) {
 			}
 			from := sent.Commands()[0].Body.Lookup("filter", "due_at", "$gte")
 			require.Equal(t, bson.TypeDateTime, from.Type)
-			require.Equal(t, b.clock.Now().Add(-time.Minute+5*time.Millisecond), from.Time().UTC(), "of the first that the second claim saw")
+			require.Equal(t, b.clock.Now().Add(-time.Minute+5*time.Millisecond), from.Time().UTC(), "the mark is the first due time that the second claim saw")
 		},
-		"a claim looks from the beginning where little was taken": func(t *testing.T, b *bundle) {
+		"ScanIgnoresTheMarkUnderLightLoad": func(t *testing.T, b *bundle) {
 			b.append(t, b.dueSince(time.Minute, msgs("m", "", 30)...)...)
 			s, sent := b.monitored(t)
 			for range 3 {
@@ -43,7 +43,7 @@ func TestFront(t *testing.T) {
 			}
 			require.Zero(t, sent.Commands()[0].Body.Lookup("filter", "due_at", "$gte").Type)
 		},
-		"where nothing is left it is one command": func(t *testing.T, b *bundle) {
+		"EmptyClaimSendsOneCommand": func(t *testing.T, b *bundle) {
 			s, sent := b.monitored(t)
 			muchTaken(t, b, s, "h")
 			b.append(t, msgs("m", "", 10)...)
@@ -55,14 +55,14 @@ func TestFront(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, []string{"find"}, sent.Names())
 		},
-		"what was due before it is claimed in its turn when this process appends it": func(t *testing.T, b *bundle) {
+		"LocalAppendBelowTheMarkIsClaimedFirst": func(t *testing.T, b *bundle) {
 			b.aheadOfFront(t)
 			b.append(t, b.dueSince(time.Hour, msg("older", ""))...)
 			require.Equal(t, "h:older", b.claim(t, 1)[0].ID)
 		},
-		"so is what another process commits late": func(t *testing.T, b *bundle) {
+		"LateCommitOfAnotherProcessIsClaimedFirst": func(t *testing.T, b *bundle) {
 			b.aheadOfFront(t)
-			b.complete(t, b.claim(t, 30)...) // what is old
+			b.complete(t, b.claim(t, 30)...) // the older deliveries
 			other := b.on(t, b.client)
 			require.NoError(t, other.Transaction(t.Context(), func(ctx context.Context) error {
 				if err := other.Append(ctx, msg("late", "")); err != nil {
@@ -75,7 +75,7 @@ func TestFront(t *testing.T) {
 			}))
 			require.Equal(t, "h:late", b.claim(t, 1)[0].ID)
 		},
-		"so is the next of a key whose time is damaged": func(t *testing.T, b *bundle) {
+		"SuccessorWithADamagedTimeIsClaimedFirst": func(t *testing.T, b *bundle) {
 			muchTaken(t, b, b.store, "h")
 			b.append(t, b.dueSince(time.Hour, msgs("old", "old", 3)...)...)
 			b.append(t, b.dueSince(time.Minute, msgs("m", "", 20)...)...)
@@ -85,34 +85,34 @@ func TestFront(t *testing.T) {
 			b.complete(t, first)
 			require.Equal(t, "h:old-1", b.claim(t, 1)[0].ID)
 		},
-		"the next of a key that is older than all others is claimed as soon as it may": func(t *testing.T, b *bundle) {
+		"SuccessorBelowTheMarkIsClaimedFirst": func(t *testing.T, b *bundle) {
 			first := b.aheadOfFront(t)
 			b.complete(t, first)
 			require.Equal(t, "h:old-1", b.claim(t, 1)[0].ID)
 		},
-		"so is the next of one that was completed in a transaction": func(t *testing.T, b *bundle) {
+		"SuccessorIsClaimedFirstAfterCompleteInATransaction": func(t *testing.T, b *bundle) {
 			first := b.aheadOfFront(t)
 			ctx, sess := b.begin(t)
 			require.NoError(t, b.store.Complete(ctx, first))
 			require.NoError(t, sess.CommitTransaction(ctx))
 			require.Equal(t, "h:old-1", b.claim(t, 1)[0].ID)
 		},
-		"so is the next of one that was completed by its id and token": func(t *testing.T, b *bundle) {
+		"SuccessorIsClaimedFirstAfterCompleteByIDAndToken": func(t *testing.T, b *bundle) {
 			first := b.aheadOfFront(t)
 			b.complete(t, &outbox.Delivery{ID: first.ID, Token: first.Token})
 			require.Equal(t, "h:old-1", b.claim(t, 1)[0].ID)
 		},
-		"so is one that was released": func(t *testing.T, b *bundle) {
+		"ReleasedDeliveryIsClaimedFirst": func(t *testing.T, b *bundle) {
 			first := b.aheadOfFront(t)
 			require.NoError(t, b.store.Release(t.Context(), first))
 			require.Equal(t, "h:old-0", b.claim(t, 1)[0].ID)
 		},
-		"so is one that was released by its id and token": func(t *testing.T, b *bundle) {
+		"DeliveryReleasedByIDAndTokenIsClaimedFirst": func(t *testing.T, b *bundle) {
 			first := b.aheadOfFront(t)
 			require.NoError(t, b.store.Release(t.Context(), &outbox.Delivery{ID: first.ID, Token: first.Token}))
 			require.Equal(t, "h:old-0", b.claim(t, 1)[0].ID)
 		},
-		"what another process puts before it is found within a second": func(t *testing.T, b *bundle) {
+		"RemoteAppendBelowTheMarkIsFoundWithinASecond": func(t *testing.T, b *bundle) {
 			b.aheadOfFront(t)
 			other := b.on(t, b.client)
 			require.NoError(t, appendBy(t.Context(), other, b.dueSince(time.Hour, msg("older", ""))...))
@@ -121,11 +121,11 @@ func TestFront(t *testing.T) {
 				if d.ID == "h:older" {
 					return true
 				}
-				require.NoError(t, b.store.Release(t.Context(), d)) // so that there is always much to do
+				require.NoError(t, b.store.Release(t.Context(), d)) // keeps the backlog large
 				return false
-			}, "the older one")
+			}, "the older delivery is claimed")
 		},
-		"what another process puts before it is found at once where little is left": func(t *testing.T, b *bundle) {
+		"RemoteAppendBelowTheMarkIsFoundImmediatelyIfFewAreDue": func(t *testing.T, b *bundle) {
 			b.aheadOfFront(t)
 			other := b.on(t, b.client)
 			require.NoError(t, appendBy(t.Context(), other, b.dueSince(time.Hour, msg("older", ""))...))
@@ -133,7 +133,7 @@ func TestFront(t *testing.T) {
 			require.Equal(t, "h:older", ds[0].ID)
 			require.Len(t, ds, 16)
 		},
-		"it is one for each set of handlers": func(t *testing.T, b *bundle) {
+		"EachHandlerSetHasItsOwnMark": func(t *testing.T, b *bundle) {
 			muchTaken(t, b, b.store, "b")
 			muchTaken(t, b, b.store, "a", "b")
 			b.append(t, b.dueSince(time.Hour, msgs("a", "", 10, "a")...)...)
@@ -146,7 +146,7 @@ func TestFront(t *testing.T) {
 	})
 }
 
-// dueSince makes messages that are due since ago, each a millisecond after the one before it.
+// dueSince backdates the messages by ago, spaced one millisecond apart.
 func (b *bundle) dueSince(ago time.Duration, all ...outbox.Message) []outbox.Message {
 	for i := range all {
 		all[i].NotBefore = b.clock.Now().Add(-ago + time.Duration(i)*time.Millisecond)
@@ -154,8 +154,8 @@ func (b *bundle) dueSince(ago time.Duration, all ...outbox.Message) []outbox.Mes
 	return all
 }
 
-// aheadOfFront claims the first of three events of an old key, and then five of twenty that became
-// due later. So the next claim looks from the rest of those twenty. It gives the first delivery.
+// advanceLowWater claims and returns the first of three events of an old key. It then claims five of twenty
+// newer events, which moves the low-water mark past the old key.
 func (b *bundle) aheadOfFront(t *testing.T) *outbox.Delivery {
 	t.Helper()
 	muchTaken(t, b, b.store, "h")
@@ -167,7 +167,8 @@ func (b *bundle) aheadOfFront(t *testing.T) *outbox.Delivery {
 	return first
 }
 
-// muchTaken lets a store claim so many for these handlers that it remembers the front.
+// enableLowWater makes the store claim enough deliveries for these handlers that it starts using a low-water
+// mark.
 func muchTaken(t *testing.T, b *bundle, s *outbox.Store, handlers ...string) {
 	t.Helper()
 	const n = 1000
@@ -178,8 +179,8 @@ func muchTaken(t *testing.T, b *bundle, s *outbox.Store, handlers ...string) {
 	require.NoError(t, s.Complete(t.Context(), ds...))
 }
 
-// TestClaimersShareTheFront lets many claimers work on many keys. They find all, in order and
-// without an error.
+// TestConcurrentClaimersDeliverAllInOrder runs eight claimers on two stores, so that they share each store's
+// scan state.
 func TestClaimersShareTheFront(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
@@ -228,9 +229,9 @@ func TestClaimersShareTheFront(t *testing.T) {
 	}
 }
 
-// TestAClaimDoesNotWaitForALockedDelivery leaves a transaction open that has completed a delivery,
-// as a worker does that is killed before its commit. The server keeps the delivery locked for up
-// to a minute, longer than the lease lasts.
+// TestAClaimDoesNotWaitForALockedDelivery completes a delivery in a transaction that stays open, like a
+// worker killed before its commit. The server keeps the delivery locked for up to a minute, which is longer
+// than the lease.
 func TestAClaimDoesNotWaitForALockedDelivery(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
@@ -262,11 +263,11 @@ func TestAClaimDoesNotWaitForALockedDelivery(t *testing.T) {
 	require.Eventually(t, func() bool {
 		ds, err := b.store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 		return err == nil && len(ds) == 1 && ds[0].Message.ID == "locked"
-	}, mongotest.Timeout, 50*time.Millisecond, "once the lock is gone it is delivered")
+	}, mongotest.Timeout, 50*time.Millisecond, "the delivery is claimed once the lock is released")
 }
 
-// TestBlockedHeadsDoNotEndAClaim requeues dead letters while later ones of their keys run. They
-// are due, stand before all others, and cannot be claimed yet.
+// TestBlockedHeadsDoNotEndAClaim requeues dead letters while their successors run. They sort first among the
+// due deliveries, but cannot be claimed yet.
 func TestBlockedHeadsDoNotEndAClaim(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)

@@ -50,11 +50,11 @@ func TestAnEventIsNotDeliveredBeforeTheMajorityHasIt(t *testing.T) {
 	eventually(t, func() bool {
 		ds, err := patient.Claim(t.Context(), claim)
 		return err == nil && len(ds) == 1
-	}, "it is delivered once the majority has it")
+	}, "the event is delivered once it is majority-committed")
 }
 
-// Between a claim's query and its lease, an event can vanish and be published again under its ID:
-// by a rollback, or by a purge as here. The claim must deliver the event that it has leased.
+// Between a claim's query and its lease, an event can be removed, by a rollback or a purge, and published
+// again under the same ID. The claim must return the new event.
 func TestAClaimDeliversTheEventThatItHasLeased(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)

@@ -12,16 +12,16 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestKnownEvents appends events whose ids are known already. An id names one event for ever.
+// TestKnownEvents appends events whose IDs are already stored. An ID always identifies the same event.
 func TestKnownEvents(t *testing.T) { run(t, knownTests) }
 
-// others are changes that make another event of one.
+// conflictingChanges each modify one field so that a message no longer matches the stored event.
 var others = map[string]func(m *outbox.Message){
 	"Key": func(m *outbox.Message) { m.Key = "k-2" }, "Type": func(m *outbox.Message) { m.Type = "other" },
 	"Payload": func(m *outbox.Message) { m.Payload = map[string]any{"n": 2} },
 }
 
-// strict is another store, with Config.StrictAppend.
+// strictStore returns a new store with Config.StrictAppend set.
 func (b *bundle) strict(t testing.TB) *outbox.Store {
 	t.Helper()
 	s, err := outbox.New(b.server.Client(t), outbox.Config{Database: b.db.Name(), Clock: b.clock, StrictAppend: true})
@@ -45,7 +45,7 @@ var knownTests = tests{
 		require.True(t, b.isPermanent(t, err))
 	},
 
-	"AnotherEventUnderAKnownIDIsRefused_AndWritesNothing": func(t *testing.T, b *bundle) {
+	"DifferentEventUnderAKnownIDIsRejectedAndWritesNothing": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "k"))
 		before := b.contents(t)
 		strict := b.strict(t)
@@ -57,13 +57,13 @@ var knownTests = tests{
 				if field == "Payload" && c.store == b.store && c.handler == "h" {
 					continue // see TestIdempotentAppend
 				}
-				for _, many := range []int{0, 1, 70} { // each way of finding out what is known
+				for _, many := range []int{0, 1, 70} { // covers each way of detecting known events
 					m := msg("e", "k", c.handler)
 					change(&m)
 					var refused error
 					require.NoError(t, c.store.Transaction(t.Context(), func(ctx context.Context) error {
 						refused = c.store.Append(ctx, append(msgs("beside", "k", many), m)...)
-						return nil // who goes on commits nothing of it
+						return nil // committing anyway must store nothing from the call
 					}))
 					require.ErrorIs(t, refused, mongostore.ErrInvalid)
 					require.Equal(t, fmt.Sprintf("Message[%d].%s", many, field), invalidField(refused))
@@ -92,14 +92,14 @@ var knownTests = tests{
 		b.append(t, m)
 		d := b.claimOne(t, "new")
 		require.Equal(t, "k", d.Message.Key)
-		require.Nil(t, d.Message.Headers, "the event is the one that was stored")
+		require.Nil(t, d.Message.Headers, "the stored event is unchanged")
 		m.Payload = json.RawMessage(`{"a":[9007199254740992,null],"b":1.50}`)
 		require.Equal(t, "Message[0].Payload", invalidField(appendBy(t.Context(), b.strict(t), m)))
 		m.Handlers = []string{"third"}
 		require.Equal(t, "Message[0].Payload", invalidField(appendBy(t.Context(), b.store, m)))
 	},
 
-	"AnEventThatWasForwardedAsAnotherTypeIsPermanent": func(t *testing.T, b *bundle) {
+	"ForwardingAKnownIDAsAnotherTypeFailsPermanently": func(t *testing.T, b *bundle) {
 		bus := b.publisher(t, "h")
 		entry := mongostore.OutboxEntry{ExecutionID: "x", Seq: 1, Event: []byte(`{}`)}
 		b.append(t, outbox.Message{ID: entry.EntryID(), Type: "old", Key: "x", Payload: json.RawMessage(`{}`), Handlers: []string{"h"}})

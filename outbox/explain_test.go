@@ -18,9 +18,9 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// populate stores 20,000 deliveries that wait behind one of a hot key, 5,000 finished
-// ones, and 2,000 keys with one that is due, and one that waits, for each of two handlers. What is due
-// for one of the handlers has failed before, all at the same time.
+// populate stores a hot key with 20,000 deliveries, 5,000 finished deliveries, and 2,000 keys, split between
+// handlers h and g, that each have one due and one waiting delivery. The due deliveries of g have all failed
+// once, at the same time.
 func (b *bundle) populate(t testing.TB) {
 	t.Helper()
 	now := b.clock.Now()
@@ -57,7 +57,7 @@ func (b *bundle) populate(t testing.TB) {
 	b.clock.Advance(time.Hour - time.Second)
 }
 
-// statements splits a command into what the server can explain: single updates and deletes.
+// splitStatements splits a bulk update or delete into single statements, because explain accepts only one.
 func statements(t testing.TB, c mongotest.Command) (all []bson.Raw) {
 	t.Helper()
 	list := map[string]string{"update": "updates", "delete": "deletes"}[c.Name]
@@ -81,15 +81,15 @@ func statements(t testing.TB, c mongotest.Command) (all []bson.Raw) {
 	return all
 }
 
-// TestEveryQueryCostsWhatItReturns captures every command of every call, those inside
-// transactions too, and explains it.
+// TestQueryPlansAreBounded explains every command of every method, including those in transactions. None may
+// scan a collection, sort in memory, or examine much more than it returns.
 func TestEveryQueryCostsWhatItReturns(t *testing.T) {
 	t.Parallel()
 	t.Run("Default", func(t *testing.T) {
 		t.Parallel()
 		everyQueryCostsWhatItReturns(t, options.Client())
 	})
-	t.Run("StableAPI", func(t *testing.T) { // for such a client the planner leaves sparse indexes aside
+	t.Run("StableAPI", func(t *testing.T) { // the planner ignores sparse indexes for a strict Stable API client
 		t.Parallel()
 		everyQueryCostsWhatItReturns(t, options.Client().SetServerAPIOptions(options.ServerAPI(options.ServerAPIVersion1).SetStrict(true)))
 	})
@@ -110,12 +110,12 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 	next := func() *outbox.Delivery { d := held[0]; held = held[1:]; return d }
 	calls := []struct {
 		name string
-		most int64 // keys of one command beyond what it returns
+		most int64 // keys or documents that a command may examine beyond twice its result
 		do   func() error
 	}{
-		{"Claim with repair and sweep", 6000, func() error { held = claim("h"); return nil }}, // the sweep walks a page of 1,000 lanes
+		{"Claim with repair and sweep", 6000, func() error { held = claim("h"); return nil }}, // the sweep reads a page of 1,000 lanes
 		{"Claim", 60, func() error { held = claim("h"); return nil }},
-		{"Claim for two", 60, func() error { held = append(held, claim("h", "g")...); return nil }},
+		{"Claim for two handlers", 60, func() error { held = append(held, claim("h", "g")...); return nil }},
 		{"Complete", 60, func() error { return s.Complete(ctx, next(), next(), next()) }},
 		{"Complete by id and token", 60, func() error { d := next(); return s.Complete(ctx, &outbox.Delivery{ID: d.ID, Token: d.Token}) }},
 		{"Complete again", 60, func() error { return s.Complete(ctx, held[0], held[0], held[1]) }},
@@ -129,15 +129,15 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 		{"Bury without a token", 60, func() error { return s.Bury(ctx, &outbox.Delivery{ID: held[4].ID}, nil) }},
 		{"Requeue", 60, func() error { _, err := s.Requeue(ctx, held[6].ID, "h:old-1"); return err }},
 		{"Discard", 60, func() error { _, err := s.Discard(ctx, "h:old-3", "h:old-4", "h:never"); return err }},
-		{"Claim of what was requeued", 100, func() error { claim("h", "g"); return nil }},
+		{"Claim of requeued deliveries", 100, func() error { claim("h", "g"); return nil }},
 		{"Append to a hot key", 60, func() error { return appendBy(ctx, s, msg("n-1", "hot", "h", "g")) }},
 		{"Append of many", 1000, func() error {
 			return appendBy(ctx, s, append(msgs("n-2", "hot", 70), msg("n-3", "k-7"), msg("n-4", "new"))...)
 		}},
-		{"Append of known ones", 60, func() error { return appendBy(ctx, s, msg("hot-5", "hot", "h", "late"), msg("hot-6", "hot", "h")) }},
+		{"Append of known events", 60, func() error { return appendBy(ctx, s, msg("hot-5", "hot", "h", "late"), msg("hot-6", "hot", "h")) }},
 		{"Append of another event under a known id", 60, func() error {
 			if err := appendBy(ctx, s, msg("n-5", "hot"), msg("hot-5", "other")); !errors.Is(err, mongostore.ErrInvalid) {
-				return errors.Join(errors.New("it is not refused"), err)
+				return errors.Join(errors.New("the append was not rejected"), err)
 			}
 			return nil
 		}},
@@ -233,7 +233,8 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 	t.Log(seen)
 }
 
-// The query for first attempts passes over the due retries before them, and reads no further than its limit.
+// The query for first attempts skips the due retries that sort before them, and reads no further than its
+// limit.
 func TestAClaimOfFirstAttemptsUsesTheIndex(t *testing.T) {
 	t.Parallel()
 	const retries = 10

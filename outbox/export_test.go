@@ -7,17 +7,15 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// SetPace says by which clock a Store does what it does once in a while, so that a test
-// sees the same commands on a slow machine. Call it before the Store is used.
+// SetWallClock sets the clock that schedules periodic work such as repairs, so that a test sees the same
+// commands on a slow machine. Call it before the Store is used.
 func (s *Store) SetPace(now func() time.Time) { s.wallClock = now }
 
-// WasAborted is how the error of a commit is judged.
+// WasAborted reports whether a commit error proves that the transaction was aborted.
 var WasAborted = wasAborted
 
-// TakeForRouter lets a Store believe that its server is a mongos.
-func (s *Store) TakeForRouter() {
-	s.server.Store(&mongox.ServerInfo{Router: true, SupportsSessions: true})
-}
+// AssumeMongos makes the Store treat its server as a mongos.
+func (s *Store) TakeForRouter() { s.server.Store(&mongox.ServerInfo{Router: true, SupportsSessions: true}) }
 
 // StopPollingWhenIdle leaves only notifications to wake an idle Bus. Call it before Run.
 func (b *Bus) StopPollingWhenIdle() { b.minIdlePollInterval = time.Hour }
@@ -32,7 +30,7 @@ func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
 func (s *Store) ExpectNoLocks() { s.takeoverTimeout = defaultOpTimeout }
 
 // FlushNotifications waits for the notifications that are sent in the background.
-func (s *Store) FlushNotifications(ctx context.Context) error { return s.notifier.Flush(ctx) }
+func (s *Store) FlushNotifications(ctx context.Context) error { return s.notifier.Idle(ctx) }
 
 // PurgeNow runs one scheduled purge for the handlers.
 func (b *Bus) PurgeNow(ctx context.Context, handlers ...string) (int64, error) {
@@ -45,12 +43,12 @@ func (b *Bus) Renew(ctx context.Context, d *Delivery) error {
 	return err
 }
 
-// Enter prepares a transactional run of a delivery.
+// SuspendRenewal stops renewing a lease, as the bus does before a transactional handler runs.
 func (b *Bus) Enter(ctx context.Context, d *Delivery) error {
 	return b.subs[d.Handler].suspendRenewal(ctx, d)
 }
 
-// EndLockPause lets the time pass for which claims for the handler skip locked deliveries.
+// EndLockPause ends the period during which claims for the handler skip locked deliveries.
 func (s *Store) EndLockPause(handler string) {
 	s.scans.stateFor([]string{handler}).locks.skipUntil = time.Time{}
 }

@@ -21,7 +21,7 @@ import (
 
 func TestFinish(t *testing.T) { run(t, finishTests) }
 
-// ends are the calls for which a delivery must be held.
+// leaseOps are the methods that require a lease on the delivery.
 var ends = map[string]func(ctx context.Context, s *outbox.Store, d *outbox.Delivery) error{
 	"Complete": func(ctx context.Context, s *outbox.Store, d *outbox.Delivery) error { return s.Complete(ctx, d) },
 	"Bury": func(ctx context.Context, s *outbox.Store, d *outbox.Delivery) error {
@@ -36,11 +36,11 @@ var ends = map[string]func(ctx context.Context, s *outbox.Store, d *outbox.Deliv
 	},
 }
 
-// after is the state that each of them leaves.
+// statusAfter is the delivery's status after each of leaseOps.
 var after = map[string]string{"Complete": "completed", "Bury": "dead", "Release": "pending", "Retry": "pending", "Extend": "processing"}
 
 var finishTests = tests{
-	"BH-06_ALateWorkerChangesNothing": func(t *testing.T, b *bundle) {
+	"StaleLeaseTokenChangesNothing": func(t *testing.T, b *bundle) {
 		for name, end := range ends {
 			key := "cart-" + name
 			b.append(t, msg("e-"+name, key, "mailer"), msg("next-"+name, key, "mailer"))
@@ -55,7 +55,7 @@ var finishTests = tests{
 			var l *mongostore.LeaseLostError
 			require.ErrorAs(t, err, &l, name)
 			require.Equal(t, []string{w1.ID}, l.IDs, name)
-			require.Empty(t, b.claim(t, 10, "mailer"), "what was promoted for nothing waits again")
+			require.Empty(t, b.claim(t, 10, "mailer"), "a successor promoted by the failed call is not claimable")
 			require.Equal(t, find(before, w1.ID), b.doc(t, w1.ID).String(), name)
 			require.Equal(t, lost.Until, w1.Until, name)
 			b.complete(t, w2)
@@ -65,7 +65,7 @@ var finishTests = tests{
 		}
 	},
 
-	"BH-06_ALeaseThatHasRunOutCountsAsLongAsNobodyTookIt": func(t *testing.T, b *bundle) {
+	"ExpiredLeaseIsValidUntilTakenOver": func(t *testing.T, b *bundle) {
 		for name, end := range ends {
 			b.append(t, msg("e-"+name, "", name))
 			d := b.claimOne(t, name)
@@ -75,7 +75,7 @@ var finishTests = tests{
 		}
 	},
 
-	"BH-06_EachIsCompletedOnceUnderLeasesThatRunOut": func(t *testing.T, b *bundle) {
+	"EachDeliveryIsCompletedOnceUnderExpiringLeases": func(t *testing.T, b *bundle) {
 		const items = 200
 		b.append(t, msgs("e", "", items)...)
 		var mu sync.Mutex
@@ -85,7 +85,7 @@ var finishTests = tests{
 		held := make(chan *outbox.Delivery)
 		together(8, func(i int) {
 			for ctx.Err() == nil {
-				if i < 4 { // a claimer, with leases that run out at once
+				if i < 4 { // claimer, whose leases expire immediately
 					b.clock.Advance(time.Millisecond)
 					ds, err := b.store.Claim(ctx, outbox.ClaimOptions{Handlers: []string{"h"}, LeaseFor: time.Millisecond})
 					if err != nil && ctx.Err() == nil {
@@ -100,7 +100,7 @@ var finishTests = tests{
 					}
 					continue
 				}
-				select { // a slow completer
+				select { // slow completer
 				case d := <-held:
 					err := b.store.Complete(ctx, d)
 					mu.Lock()
@@ -124,10 +124,10 @@ var finishTests = tests{
 		}
 	},
 
-	"EachEndsADeliveryAsItSays": func(t *testing.T, b *bundle) {
+	"EachMethodWritesTheExpectedFields": func(t *testing.T, b *bundle) {
 		for name, end := range ends {
 			b.append(t, msg("e-"+name, "k-"+name, name))
-			require.NoError(t, b.store.Retry(t.Context(), b.claimOne(t, name), 0, errors.New("first")), "an attempt before")
+			require.NoError(t, b.store.Retry(t.Context(), b.claimOne(t, name), 0, errors.New("first")), "first attempt")
 			claimed := b.clock.Advance(time.Second)
 			d := b.claimOne(t, name)
 			require.Equal(t, []any{2, "first"}, []any{d.Attempt, d.LastError})
@@ -151,7 +151,7 @@ var finishTests = tests{
 				require.Zero(t, doc.Lookup("active_lane"))
 				require.Empty(t, b.claim(t, 10, name))
 			case "Release":
-				require.Equal(t, claimed.Add(-time.Second), doc.Lookup("due_at").Time().UTC(), "due as before")
+				require.Equal(t, claimed.Add(-time.Second), doc.Lookup("due_at").Time().UTC(), "the due time is restored")
 				require.Equal(t, 2, b.claimOne(t, name).Attempt)
 			case "Retry":
 				require.Equal(t, now.Add(time.Minute), doc.Lookup("due_at").Time().UTC())
@@ -163,7 +163,7 @@ var finishTests = tests{
 		}
 	},
 
-	"WhatWaitsBehindIsClaimableAtOnce": func(t *testing.T, b *bundle) {
+	"SuccessorIsClaimableImmediately": func(t *testing.T, b *bundle) {
 		for _, name := range []string{"Complete", "Bury"} {
 			b.append(t, msg("a-"+name, name), msg("b-"+name, name), msg("c-"+name, name))
 			for _, id := range []string{"a", "b"} {
@@ -172,17 +172,17 @@ var finishTests = tests{
 				require.NoError(t, ends[name](t.Context(), b.store, d))
 			}
 			late := b.claimOne(t)
-			b.append(t, msg("d-"+name, name), msg("e-"+name, name)) // not known when c was claimed
+			b.append(t, msg("d-"+name, name), msg("e-"+name, name)) // appended after c was claimed
 			require.NoError(t, ends[name](t.Context(), b.store, late))
 			d := b.claimOne(t)
 			require.Equal(t, "h:d-"+name, d.ID)
-			foreign := &outbox.Delivery{ID: d.ID, Token: d.Token} // from another process
+			foreign := &outbox.Delivery{ID: d.ID, Token: d.Token} // as another process would pass it
 			require.NoError(t, ends[name](t.Context(), b.on(t, b.client), foreign))
 			b.complete(t, b.claimOne(t))
 		}
 	},
 
-	"OthersOfACallAreCompletedBesideALostOne": func(t *testing.T, b *bundle) {
+	"LostLeaseDoesNotFailTheRestOfTheBatch": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 3)...)
 		b.append(t, msg("k-0", "k"), msg("k-1", "k"))
 		ds := b.claim(t, 10)
@@ -212,36 +212,36 @@ var finishTests = tests{
 		require.Equal(t, int64(4), b.stats(t).Completed)
 		b.complete(t)
 		b.complete(t, ds...)
-		require.Equal(t, int64(4), b.stats(t).Completed, "to complete again is no error")
+		require.Equal(t, int64(4), b.stats(t).Completed, "Complete is idempotent")
 	},
 
-	"ExtendOfALaneThatWasGivenToAnotherIsLost": func(t *testing.T, b *bundle) {
+	"ExtendFailsOnceAnotherDeliveryHoldsTheLane": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 2)...)
 		first := b.claimOne(t)
 		require.NoError(t, b.store.Bury(t.Context(), first, nil))
 		second := b.claimOne(t)
-		b.clock.Advance(time.Minute) // second's lease runs out
+		b.clock.Advance(time.Minute) // expires the lease on second
 		_, err := b.store.Requeue(t.Context(), first.ID)
 		require.NoError(t, err)
 		require.Equal(t, first.ID, b.claimOne(t).ID)
 		require.ErrorIs(t, b.store.Extend(t.Context(), second, time.Hour), mongostore.ErrLeaseLost)
-		require.False(t, b.doc(t, second.ID).Lookup("due_at").Time().After(b.clock.Now()), "it does not block its lane")
+		require.False(t, b.doc(t, second.ID).Lookup("due_at").Time().After(b.clock.Now()), "the lost lease does not block its lane")
 		require.ErrorIs(t, b.store.Complete(t.Context(), second), mongostore.ErrLeaseLost)
 	},
 
-	"ExtendOfALiveLeaseIsNotLostToOneThatHasToGiveWay": func(t *testing.T, b *bundle) {
+	"ExtendOfALiveLeaseWinsOverAnUnverifiedClaim": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 2)...)
 		first := b.claimOne(t)
 		require.NoError(t, b.store.Bury(t.Context(), first, nil))
 		second := b.claimOne(t)
 		_, err := b.store.Requeue(t.Context(), first.ID)
 		require.NoError(t, err)
-		edit(t, b.deliveries, first.ID, bson.D{{Key: "$set", Value: bson.D{ // a claim between its lease and its look
+		edit(t, b.deliveries, first.ID, bson.D{{Key: "$set", Value: bson.D{ // a claim between its lease and verifyLeases
 			{Key: "status", Value: "processing"}, {Key: "token", Value: "another"}, {Key: "due_at", Value: b.clock.Now().Add(time.Minute)}}}})
 		require.NoError(t, b.store.Extend(t.Context(), second, time.Minute))
 		b.complete(t, second)
 	},
-	"WhatAListingGivesIsBuriedUnlessSomebodyHoldsIt": func(t *testing.T, b *bundle) {
+	"BuryAcceptsAListedDeliveryUnlessItIsLeased": func(t *testing.T, b *bundle) {
 		b.append(t, append(msgs("e", "k", 3), msg("alone", ""))...)
 		b.retry(t, time.Hour)
 		bury := func(id string) error {
@@ -251,15 +251,15 @@ var finishTests = tests{
 			require.Empty(t, page.Items[i].Token)
 			return b.store.Bury(t.Context(), &page.Items[i], errors.New("by an operator"))
 		}
-		require.ErrorIs(t, bury("h:e-1"), mongostore.ErrLeaseLost, "it waits for another")
+		require.ErrorIs(t, bury("h:e-1"), mongostore.ErrLeaseLost, "a waiting delivery cannot be dead-lettered")
 		require.NoError(t, bury("h:alone"))
-		require.ErrorIs(t, bury("h:alone"), mongostore.ErrLeaseLost, "it is dead")
+		require.ErrorIs(t, bury("h:alone"), mongostore.ErrLeaseLost, "the delivery is already dead")
 		require.NoError(t, bury("h:e-0"))
 		require.Equal(t, "by an operator", b.doc(t, "h:e-0").Lookup("last_error").StringValue())
 
 		next := b.claimOne(t)
-		require.Equal(t, "h:e-1", next.ID, "it is due at once")
-		require.ErrorIs(t, bury(next.ID), mongostore.ErrLeaseLost, "a handler has it")
+		require.Equal(t, "h:e-1", next.ID, "the successor is due immediately")
+		require.ErrorIs(t, bury(next.ID), mongostore.ErrLeaseLost, "the delivery is leased")
 		b.clock.Advance(time.Minute)
 		require.NoError(t, bury(next.ID))
 		require.ErrorIs(t, b.store.Complete(t.Context(), next), mongostore.ErrLeaseLost)
@@ -267,7 +267,7 @@ var finishTests = tests{
 		require.Equal(t, outbox.Stats{Completed: 1, Dead: 3}, b.stats(t))
 	},
 
-	"ALongCauseIsCut_AndABrokenOneMended": func(t *testing.T, b *bundle) {
+	"CauseIsTruncatedAndMadeValidUTF8": func(t *testing.T, b *bundle) {
 		for i, end := range []func(d *outbox.Delivery, cause error) error{
 			func(d *outbox.Delivery, cause error) error { return b.store.Bury(t.Context(), d, cause) },
 			func(d *outbox.Delivery, cause error) error { return b.store.Retry(t.Context(), d, time.Hour, cause) },
@@ -282,7 +282,7 @@ var finishTests = tests{
 		}
 	},
 
-	"InATransactionOnlyCompleteJoins": func(t *testing.T, b *bundle) {
+	"OnlyCompleteJoinsATransaction": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", "k"))
 		d := b.claimOne(t)
 		ctx, session := b.begin(t)
@@ -296,12 +296,12 @@ var finishTests = tests{
 		require.NoError(t, session.AbortTransaction(t.Context()))
 		require.Equal(t, "processing", b.status(t, d.ID))
 		require.ErrorIs(t, b.store.Complete(ctx, d), outbox.ErrOutsideTransaction)
-		for _, name := range []string{"Extend", "Bury"} { // a session without a transaction does not matter to them
+		for _, name := range []string{"Extend", "Bury"} { // these methods ignore a session without a transaction
 			require.NoError(t, ends[name](ctx, b.store, d), name)
 		}
 	},
 
-	"CompleteInASessionOfTheCallersOwnLetsTheNextBeClaimed": func(t *testing.T, b *bundle) {
+	"CompleteInACallerManagedTransactionPromotesTheSuccessor": func(t *testing.T, b *bundle) {
 		for _, known := range []bool{true, false} {
 			key := fmt.Sprint("k-", known)
 			b.append(t, msg("a-"+key, key))
@@ -314,16 +314,16 @@ var finishTests = tests{
 			}
 			ctx, session := b.begin(t)
 			require.NoError(t, b.store.Complete(ctx, d))
-			require.Empty(t, b.claim(t, 10), "not before the commit")
+			require.Empty(t, b.claim(t, 10), "the successor is not claimable before the commit")
 			require.NoError(t, session.CommitTransaction(t.Context()))
 			var next []*outbox.Delivery
-			eventually(t, func() bool { next = b.claim(t, 10); return len(next) > 0 }, "the next is claimed")
+			eventually(t, func() bool { next = b.claim(t, 10); return len(next) > 0 }, "the successor is claimed")
 			require.Equal(t, []string{"h:b-" + key}, idsOf(next))
 			b.complete(t, next...)
 		}
 	},
 
-	"CompleteInATransactionOfALostOneSaysSo": func(t *testing.T, b *bundle) {
+	"CompleteInATransactionReportsALostLease": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", ""), msg("e-2", ""))
 		ds := b.claim(t, 10)
 		require.NoError(t, b.store.Release(t.Context(), ds[0]))
@@ -352,7 +352,7 @@ var finishTests = tests{
 		require.Equal(t, "processing", b.status(t, d.ID))
 	},
 
-	"ALostReplyIsSettledByTheToken": func(t *testing.T, b *bundle) {
+	"LostReplyIsResolvedByTheLeaseToken": func(t *testing.T, b *bundle) {
 		s, proxy := b.proxied(t)
 		for name, end := range ends {
 			b.append(t, msg("e-"+name, "k-"+name, name), msg("next-"+name, "k-"+name, name))
@@ -376,7 +376,7 @@ var finishTests = tests{
 		}
 	},
 
-	"WhereTheServerCannotBeAskedTheOutcomeIsUnknown": func(t *testing.T, b *bundle) {
+	"OutcomeIsUnknownIfTheReadBackFails": func(t *testing.T, b *bundle) {
 		for name, end := range ends {
 			if name == "Extend" {
 				continue
@@ -387,7 +387,7 @@ var finishTests = tests{
 			proxy.OnReply(mongotest.Always(mongotest.Cut, "update", "find"))
 			require.ErrorIs(t, end(t.Context(), s, d), mongostore.ErrUnknownOutcome, name)
 			proxy.OnReply(nil)
-			require.NoError(t, end(t.Context(), s, d), "to do it again settles it: %s", name)
+			require.NoError(t, end(t.Context(), s, d), "repeating the call resolves the outcome: %s", name)
 			require.Equal(t, after[name], b.status(t, d.ID), name)
 		}
 	},

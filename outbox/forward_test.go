@@ -13,7 +13,7 @@ import (
 
 func TestForward(t *testing.T) { run(t, forwardTests) }
 
-// emitted is an entry of an execution's outbox.
+// emitted returns an entry of an execution's outbox.
 func emitted(execution string, seq int64, event string) mongostore.OutboxEntry {
 	return mongostore.OutboxEntry{ExecutionID: execution, Seq: seq, Event: []byte(event)}
 }
@@ -22,7 +22,7 @@ func always(typ string) func(mongostore.OutboxEntry) string {
 	return func(mongostore.OutboxEntry) string { return typ }
 }
 
-// isPermanent asks a bus whether an error buries.
+// isPermanent reports whether a bus dead-letters a delivery whose handler returns err.
 func (b *bundle) isPermanent(t *testing.T, err error) bool {
 	t.Helper()
 	require.Error(t, err)
@@ -52,7 +52,7 @@ var forwardTests = tests{
 		require.Equal(t, placed{"o-1", 3}, e.Payload)
 	},
 
-	"OneThatIsDeliveredTwiceIsStoredOnce": func(t *testing.T, b *bundle) {
+	"RedeliveredEntryIsStoredOnce": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
@@ -63,33 +63,33 @@ var forwardTests = tests{
 			}
 		})
 		require.Equal(t, 1, drain(t, bus))
-		require.NoError(t, forward(t.Context(), emitted("x-1", 1, `{"order":"o"}`)), "also after it was handled")
+		require.NoError(t, forward(t.Context(), emitted("x-1", 1, `{"order":"o"}`)), "a repeat after delivery succeeds")
 		require.Zero(t, drain(t, bus))
 		require.Len(t, idsIn(t, b.events), 1)
 	},
 
-	"WithoutATypeItIsDoneWith": func(t *testing.T, b *bundle) {
+	"EntryWithAnEmptyTypeIsSkipped": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		require.NoError(t, bus.Forward(always(""))(t.Context(), emitted("x-1", 1, `no json`)))
 		b.holdsNothing(t)
 	},
 
-	"WhatNoRetryMendsIsPermanent": func(t *testing.T, b *bundle) {
+	"InvalidEntryFailsPermanently": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
 		for name, err := range map[string]error{
-			"nobody subscribed": bus.Forward(always("unknown"))(t.Context(), emitted("x-1", 1, `{}`)),
-			"no JSON":           bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, `{`)),
-			"nothing":           bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, ``)),
-			"two values":        bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, `{} {}`)),
-			"no UTF-8":          bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, "\"\xff\"")),
+			"no subscriber": bus.Forward(always("unknown"))(t.Context(), emitted("x-1", 1, `{}`)),
+			"invalid JSON":  bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, `{`)),
+			"empty event":   bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, ``)),
+			"two values":    bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, `{} {}`)),
+			"invalid UTF-8": bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, "\"\xff\"")),
 		} {
 			require.ErrorIs(t, err, mongostore.ErrInvalid, name)
 			require.True(t, b.isPermanent(t, err), name)
 		}
 	},
 
-	"AnErrorOfTheServerIsNotPermanent": func(t *testing.T, b *bundle) {
+	"CancellationIsNotPermanent": func(t *testing.T, b *bundle) {
 		store, proxy := b.behind(t)
 		bus := newBusOn(t, store, outbox.BusConfig{})
 		subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
@@ -101,7 +101,7 @@ var forwardTests = tests{
 		require.Zero(t, proxy.Seen("commitTransaction"))
 	},
 
-	"ARelayForwardsWhatExecutionsEmit": func(t *testing.T, b *bundle) {
+	"RelayForwardsEmittedEvents": func(t *testing.T, b *bundle) {
 		executions, err := mongostore.New(b.client, mongostore.Config{
 			Database: b.db.Name(), Clock: b.clock, Carry: func(context.Context) map[string]string { return map[string]string{"request": "r"} },
 		})
@@ -128,7 +128,7 @@ var forwardTests = tests{
 		}
 		n, err := relay.Drain(t.Context())
 		require.NoError(t, err)
-		require.Equal(t, 6, n, "those that nobody subscribed to are dead letters")
+		require.Equal(t, 6, n, "entries without a subscriber are dead-lettered")
 		require.Equal(t, 3, drain(t, bus))
 		require.Equal(t, []string{"0map[request:r]", "1map[request:r]", "2map[request:r]"}, got.list())
 		letters, err := executions.DeadLetters(t.Context(), mongostore.DeadLetterOptions{})
@@ -163,7 +163,7 @@ var forwardTests = tests{
 	},
 }
 
-// execution is one of the root package.
+// execution is a minimal execution type for a mongostore.Store.
 type execution struct {
 	mongostore.Header
 	Total int

@@ -26,7 +26,7 @@ type fuzzClock struct{}
 
 func (fuzzClock) Now() time.Time { return fuzzTime }
 
-// soundDelivery is one of each field; status says which of them a real one has.
+// validDelivery returns a delivery document with all fields that apply to the status.
 func soundDelivery(handler, event, status string) bson.D {
 	doc := bson.D{
 		{Key: "_id", Value: handler + ":" + event}, {Key: "event_id", Value: event}, {Key: "type", Value: "made"}, {Key: "handler", Value: handler},
@@ -50,8 +50,8 @@ func soundEvent(id string) bson.D {
 	}
 }
 
-// readDelivery gives two documents to everything that reads such. Nothing may panic, and what is
-// read without damage must be sound.
+// readDelivery passes both documents to every function that decodes them. None may panic, and a document that
+// is not reported as damaged must be valid.
 func readDelivery(t *testing.T, delivery, event bson.Raw) {
 	d := decodeDelivery(delivery)
 	out := d.toDelivery()
@@ -93,7 +93,7 @@ func TestFieldsOfEveryTypeAreRead(t *testing.T) {
 	}
 }
 
-// FuzzDeliveriesAreRead gives every reader whatever bytes.
+// FuzzDeliveriesAreRead passes arbitrary bytes to every decoder.
 func FuzzDeliveriesAreRead(f *testing.F) {
 	sound, event := fuzzdocs.Encode(soundDelivery("h", "e", statusProcessing)), fuzzdocs.Encode(soundEvent("e"))
 	f.Add([]byte(sound), []byte(event))
@@ -110,7 +110,7 @@ func FuzzDeliveriesAreRead(f *testing.F) {
 	f.Fuzz(func(t *testing.T, delivery, event []byte) { readDelivery(t, delivery, event) })
 }
 
-// fuzzStore needs no transactions, and so any server.
+// fuzzStore returns a store on a standalone server, because the fuzz tests need no transactions.
 func fuzzStore(f *testing.F) (*Store, *mongotest.Commands) {
 	server := mongotest.Standalone(f)
 	_, database := server.Database(f)
@@ -120,7 +120,7 @@ func fuzzStore(f *testing.F) (*Store, *mongotest.Commands) {
 	return s, sent
 }
 
-// listings are all orders of List.
+// listVariants cover every sort order of List.
 var listings = []ListOptions{
 	{}, {Handler: "h"}, {Key: "k"}, {Status: statusDead}, {Status: statusCompleted}, {Status: statusWaiting}, {Status: statusWaiting, Handler: "h"}, {Status: statusPending, Type: "made"},
 }
@@ -162,7 +162,7 @@ func FuzzCursorsOfList(f *testing.F) {
 			t.Fatal(err)
 		}
 		if err == nil && len(page.Items) > 1 {
-			t.Fatal("more than was asked for")
+			t.Fatal("the page exceeds its limit")
 		}
 		for _, c := range sent.Commands() {
 			requireNoForeignOperator(t, c.Body.Lookup("filter"))
@@ -193,8 +193,8 @@ func requireNoForeignOperator(t *testing.T, v bson.RawValue) {
 	}
 }
 
-// FuzzTheOutboxLivesWithWhateverIsStored puts a delivery and an event beside a sound
-// pair, and calls everything.
+// FuzzOutboxToleratesDamagedDocuments stores a fuzzed delivery and event next to a valid pair, and calls
+// every method that needs no transaction.
 func FuzzTheOutboxLivesWithWhateverIsStored(f *testing.F) {
 	s, _ := fuzzStore(f)
 	f.Add(uint8(0), uint16(0), uint16(0), []byte(nil))
@@ -215,13 +215,13 @@ func FuzzTheOutboxLivesWithWhateverIsStored(f *testing.F) {
 			}
 		}
 		if _, err := s.deliveries.InsertOne(t.Context(), delivery); err != nil {
-			return // the server does not take it either
+			return // the server rejects the document
 		}
 		_, _ = s.events.InsertOne(t.Context(), event)
 		neighbour := soundDelivery("h", "sound", statusPending)
 		neighbour[4].Value, neighbour[len(neighbour)-1].Value = "other", "h:other"
 		if _, err := s.deliveries.InsertOne(t.Context(), neighbour); err != nil {
-			return // it has the same _id
+			return // the fuzzed document has the same _id
 		}
 		_, _ = s.events.InsertOne(t.Context(), soundEvent("sound"))
 		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
@@ -255,7 +255,7 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 		}
 	}
 	if !ids["h:sound"] {
-		t.Fatal("List does not show the sound delivery")
+		t.Fatal("List omits the valid delivery")
 	}
 	for opts, pages := (StuckOptions{Limit: 1}), 0; ; pages++ {
 		page, err := s.Stuck(ctx, opts)
@@ -282,7 +282,7 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 		}
 	}
 	if !taken {
-		t.Fatal("the sound delivery was not claimed")
+		t.Fatal("the valid delivery was not claimed")
 	}
 	for id := range ids {
 		if id == "" {
@@ -296,5 +296,5 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 		owned(t, "Complete", s.Complete(ctx, &Delivery{ID: id, Token: "t"}))
 	}
 	_, _, err = s.findDueHandlers(ctx, []string{"h", "x"}, 0)
-	owned(t, "dueHandlers", err)
+	owned(t, "findDueHandlers", err)
 }

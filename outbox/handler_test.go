@@ -18,7 +18,7 @@ import (
 
 func TestBusFaults(t *testing.T) { run(t, busFaultTests) }
 
-// failsBy is a handler that fails as told by the attempt, and notes "order attempt".
+// failingHandler returns a handler that records "order attempt" in got, and returns fail(attempt).
 func failsBy(got *notes, fail func(attempt int) error) func(context.Context, outbox.Event[placed]) error {
 	return func(_ context.Context, e outbox.Event[placed]) error {
 		got.add(fmt.Sprint(e.Payload.Order, " ", e.Attempt))
@@ -29,7 +29,7 @@ func failsBy(got *notes, fail func(attempt int) error) func(context.Context, out
 var errNotYet = errors.New("not yet")
 
 var busFaultTests = tests{
-	"AFailedDeliveryComesAgainAfterItsBackoff": func(t *testing.T, b *bundle) {
+	"FailedDeliveryIsRetriedAfterItsBackoff": func(t *testing.T, b *bundle) {
 		var seen notes
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
 		var got notes
@@ -42,7 +42,7 @@ var busFaultTests = tests{
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "a"}, placed{Order: "b"})
 		b.publish(t, bus, outbox.PublishOptions{Key: "other"}, placed{Order: "c"})
 		require.Zero(t, drain(t, bus))
-		require.ElementsMatch(t, []string{"a 1", "c 1"}, got.list(), "it holds back its key and nobody else")
+		require.ElementsMatch(t, []string{"a 1", "c 1"}, got.list(), "a failing delivery blocks only its own key")
 		b.clock.Advance(time.Minute - time.Millisecond)
 		require.Zero(t, drain(t, bus))
 		require.Len(t, got.list(), 2)
@@ -58,7 +58,7 @@ var busFaultTests = tests{
 		require.Len(t, seen.what("retried"), 5)
 	},
 
-	"WithoutABackoffItIsARandomTimeUpTo200Milliseconds": func(t *testing.T, b *bundle) {
+	"DefaultFirstBackoffIsAtMost200Milliseconds": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		require.NoError(t, outbox.Subscribe(bus, "h", failsBy(&got, func(int) error { return errNotYet }), outbox.SubscribeOptions{}))
@@ -68,7 +68,7 @@ var busFaultTests = tests{
 		require.WithinRange(t, again, b.clock.Now(), b.clock.Now().Add(200*time.Millisecond))
 	},
 
-	"RetryAfterSaysWhen": func(t *testing.T, b *bundle) {
+	"RetryAfterOverridesTheBackoff": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", failsBy(&got, func(attempt int) error {
@@ -85,7 +85,7 @@ var busFaultTests = tests{
 		require.Equal(t, 1, drain(t, bus))
 	},
 
-	"APermanentErrorBuriesAndFreesTheKey": func(t *testing.T, b *bundle) {
+	"PermanentErrorDeadLettersAndUnblocksTheKey": func(t *testing.T, b *bundle) {
 		var seen notes
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
 		var got notes
@@ -109,7 +109,7 @@ var busFaultTests = tests{
 		require.Equal(t, 1, drain(t, bus))
 	},
 
-	"MaxAttemptsBury": func(t *testing.T, b *bundle) {
+	"DeadLettersAfterMaxAttempts": func(t *testing.T, b *bundle) {
 		for name, c := range map[string]struct{ max, runs int }{"one": {1, 1}, "three": {3, 3}, "default": {0, 10}} {
 			bus := b.newBus(t, outbox.BusConfig{})
 			var got notes
@@ -125,7 +125,7 @@ var busFaultTests = tests{
 		}
 	},
 
-	"NegativeMaxAttemptsNeverBury": func(t *testing.T, b *bundle) {
+	"NegativeMaxAttemptsRetriesForever": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", failsBy(&got, func(int) error { return errNotYet }), outbox.SubscribeOptions{MaxAttempts: -1})
@@ -138,7 +138,7 @@ var busFaultTests = tests{
 		require.Equal(t, "pending", b.status(t, "h:e"))
 	},
 
-	"ADeliveryThatProcessesDiedOfIsBuriedWithoutRunning": func(t *testing.T, b *bundle) {
+	"PoisonMessageIsDeadLetteredWithoutRunning": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{MaxAttempts: 3})
@@ -154,7 +154,7 @@ var busFaultTests = tests{
 		require.Equal(t, "attempts exhausted", b.doc(t, "h:kills").Lookup("last_error").StringValue())
 	},
 
-	"WhatOnlyWaitedInTheQueueOfTheDeadIsNotBuriedWithThem": func(t *testing.T, b *bundle) {
+	"ExpiredLeasesWithoutARunDoNotCountAsAttempts": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{MaxAttempts: 3})
@@ -166,17 +166,17 @@ var busFaultTests = tests{
 		require.Equal(t, 1, drain(t, bus))
 		require.Equal(t, []string{"waits"}, got.list())
 	},
-	"ARunThatAProcessDiedOfCounts": func(t *testing.T, b *bundle) {
+	"RetriesAreCountedBeforeTheHandlerRuns": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var runs []int64
 		subscribe(t, bus, "h", func(context.Context, outbox.Event[placed]) error {
-			stored, _ := b.doc(t, "h:e").Lookup("runs").AsInt64OK() // as a process that dies now leaves it
+			stored, _ := b.doc(t, "h:e").Lookup("runs").AsInt64OK() // the value that a crash at this point would leave
 			runs = append(runs, stored)
 			return errors.New("no")
 		}, outbox.SubscribeOptions{MaxAttempts: 3, Backoff: func(int) time.Duration { return 0 }})
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 		require.Equal(t, 0, drain(t, bus))
-		require.Equal(t, []int64{0, 2, 3}, runs, "the first counts when it has failed")
+		require.Equal(t, []int64{0, 2, 3}, runs, "the first run is counted only after it fails")
 		require.Equal(t, "dead", b.status(t, "h:e"))
 	},
 	"AnErrorThatPanicsIsAFailedAttempt": func(t *testing.T, b *bundle) {
@@ -186,23 +186,23 @@ var busFaultTests = tests{
 		require.Equal(t, 0, drain(t, bus))
 		require.Contains(t, b.doc(t, "h:e").Lookup("last_error").StringValue(), "panic")
 	},
-	"AnEventOfAnotherTypeIsBuriedAtOnce": func(t *testing.T, b *bundle) {
+	"EventOfAnotherTypeIsDeadLetteredImmediately": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
-		b.append(t, msg("e", "", "h")) // for a handler that was subscribed to another event then
+		b.append(t, msg("e", "", "h")) // an event of a type that h was subscribed to earlier
 		require.Equal(t, 0, drain(t, bus))
 		require.Empty(t, got.list())
 		require.Equal(t, "dead", b.status(t, "h:e"))
 	},
-	"ObserveMayEndItsGoroutine": func(t *testing.T, b *bundle) {
+	"ObserveMayCallGoexit": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{Observe: func(mongostore.RelayEvent) { runtime.Goexit() }})
 		var got notes
 		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{Order: "e"})
 		require.Equal(t, 1, drain(t, bus))
 	},
-	"APanicAndTheEndOfItsGoroutineAreFailedAttempts": func(t *testing.T, b *bundle) {
+	"PanicAndGoexitAreFailedAttempts": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		for id, transactional := range map[string]bool{"plain": false, "transactional": true} {
 			var got notes
@@ -240,7 +240,7 @@ var busFaultTests = tests{
 			return nil
 		}), outbox.SubscribeOptions{Backoff: func(int) time.Duration { panic("backoff") }})
 		b.publish(t, bus, outbox.PublishOptions{}, placed{})
-		delivered := drain(t, bus) // none, as a rule: the pause is a random one, up to 200 ms
+		delivered := drain(t, bus) // usually zero: the fallback backoff is random, up to 200 ms
 		b.clock.Advance(200 * time.Millisecond)
 		require.Equal(t, 1, delivered+drain(t, bus))
 	},
@@ -260,7 +260,7 @@ var busFaultTests = tests{
 		for _, id := range []string{"plain:e", "transactional:e"} {
 			require.Equal(t, "pending", b.status(t, id))
 			require.Contains(t, b.doc(t, id).Lookup("last_error").StringValue(), "deadline")
-			require.EqualValues(t, 1, b.doc(t, id).Lookup("attempts").AsInt64(), "it counts")
+			require.EqualValues(t, 1, b.doc(t, id).Lookup("attempts").AsInt64(), "a timeout counts as an attempt")
 		}
 		eventually(t, func() bool { // on a slow machine a retry may time out too
 			b.clock.Advance(time.Second)
@@ -287,7 +287,7 @@ var busFaultTests = tests{
 		require.WithinRange(t, inside.Add(-20*time.Second), start, time.Now())
 	},
 
-	"AnErrorThatNamesAnothersLeaseIsAFailure": func(t *testing.T, b *bundle) {
+	"LeaseLostErrorForAnotherDeliveryIsAFailedAttempt": func(t *testing.T, b *bundle) {
 		var seen notes
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
 		var got notes
@@ -304,14 +304,14 @@ var busFaultTests = tests{
 		require.Equal(t, 1, drain(t, bus))
 	},
 
-	"WhoLostHisLeaseChangesNothing": func(t *testing.T, b *bundle) {
+	"HandlerThatLostItsLeaseChangesNothing": func(t *testing.T, b *bundle) {
 		for name, result := range map[string]error{"completed": nil, "failed": errNotYet, "buried": mongostore.Permanent(errNotYet)} {
 			var seen notes
 			bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
 			id := name + ":e-" + name
 			var taken bson.Raw
 			subscribe(t, bus, name, func(context.Context, outbox.Event[placed]) error {
-				edit(t, b.deliveries, id, kv("$set", kv("token", "another's"))) // another process has taken it
+				edit(t, b.deliveries, id, kv("$set", kv("token", "another's"))) // simulates a takeover by another process
 				taken = b.doc(t, id)
 				return result
 			}, outbox.SubscribeOptions{})
@@ -324,7 +324,7 @@ var busFaultTests = tests{
 		}
 	},
 
-	"TheReplyToAHandoverIsLost": func(t *testing.T, b *bundle) {
+	"LostReplyToAFinishIsResolved": func(t *testing.T, b *bundle) {
 		for name, result := range map[string]error{"completed": nil, "failed": errNotYet, "buried": mongostore.Permanent(errNotYet)} {
 			store, proxy := b.behind(t)
 			var seen notes
@@ -341,7 +341,7 @@ var busFaultTests = tests{
 		}
 	},
 
-	"RunGoesOnThroughErrorsOfTheServer": func(t *testing.T, b *bundle) {
+	"RunSurvivesNetworkErrors": func(t *testing.T, b *bundle) {
 		store, proxy := b.behind(t)
 		bus := newBusOn(t, store, outbox.BusConfig{PollEvery: 100 * time.Millisecond})
 		got := make(chan string, 100)
@@ -362,24 +362,23 @@ var busFaultTests = tests{
 		b.publish(t, publisher, outbox.PublishOptions{Key: "k"}, orders(30)...)
 		eventually(t, func() bool {
 			st, err := b.store.Stats(t.Context())
-			b.clock.Advance(500 * time.Millisecond) // what a lost reply left leased, or backs off
+			b.clock.Advance(500 * time.Millisecond) // expires leases left by lost replies, and backoffs
 			return err == nil && st.Completed == 62
-		}, "all is delivered in the end")
+		}, "all deliveries are completed")
 	},
 }
 
-// typedNil is an error whose method cannot be called.
+// typedNil is an error whose Error method panics on a nil pointer.
 type typedNil struct{ text string }
 
 func (e *typedNil) Error() string { return e.text }
 
-// drainLimitless drains by a ctx that has no deadline.
 func drainLimitless(t testing.TB, bus *outbox.Bus) error {
 	_, err := bus.Drain(t.Context())
 	return err
 }
 
-// hollow is an error that can be printed, and not be unwrapped, when it is nil.
+// unwrapPanicError is an error whose Unwrap method, but not Error, panics on a nil pointer.
 type hollow struct{ cause error }
 
 func (*hollow) Error() string   { return "hollow" }

@@ -14,9 +14,8 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestWhatAHandlerReturnsIsNoNewsOfItsLease lets handlers return ErrLeaseLost and
-// ErrUnknownOutcome. That is a failure like any other, which counts as an attempt: only the store
-// knows whether it holds the delivery.
+// A handler's ErrLeaseLost or ErrUnknownOutcome is an ordinary failed attempt, because only the store knows
+// whether the lease is still held.
 func TestWhatAHandlerReturnsIsNoNewsOfItsLease(t *testing.T) {
 	t.Parallel()
 	for name, mine := range map[string]func(id string) error{
@@ -40,21 +39,20 @@ func TestWhatAHandlerReturnsIsNoNewsOfItsLease(t *testing.T) {
 				require.Zero(t, drain(t, bus))
 				require.Empty(t, seen.what("lease_lost"))
 				require.Len(t, seen.what("retried"), 1)
-				require.Equal(t, "pending", b.status(t, "h:e"), "it does not wait for the end of its lease")
+				require.Equal(t, "pending", b.status(t, "h:e"), "the retry is scheduled without waiting for the lease to expire")
 				b.clock.Advance(time.Second)
 				require.Zero(t, drain(t, bus))
-				require.Equal(t, "dead", b.status(t, "h:e"), "each run has counted")
+				require.Equal(t, "dead", b.status(t, "h:e"), "each run counted as an attempt")
 
 				b.publish(t, bus, outbox.PublishOptions{ID: "hopeless"}, placed{})
 				require.Zero(t, drain(t, bus))
-				require.Equal(t, "dead", b.status(t, "h:hopeless"), "at once")
+				require.Equal(t, "dead", b.status(t, "h:hopeless"), "a permanent error dead-letters immediately")
 				require.Empty(t, seen.what("lease_lost"))
 			})
 		}
 	}
 }
 
-// TestALongErrorIsLoggedAsItIsStored shows that the log, too, gets only the beginning of an error.
 func TestALongErrorIsLoggedAsItIsStored(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
@@ -78,5 +76,5 @@ func TestALongErrorIsLoggedAsItIsStored(t *testing.T) {
 	require.Equal(t, long[:4096]+"...", stored)
 	lines := log.String()
 	require.Less(t, len(lines), 50_000)
-	require.GreaterOrEqual(t, strings.Count(lines, stored), 3, "each failure, and the panic")
+	require.GreaterOrEqual(t, strings.Count(lines, stored), 3, "each failure and the panic are logged")
 }

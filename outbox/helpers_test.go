@@ -17,10 +17,10 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// bundle is a store on a database of its own, set up, with a clock that stands still.
+// bundle is the test fixture: a set-up store on its own database, with a manual clock.
 type bundle struct {
 	server *mongotest.Server
-	client *mongo.Client // the store's
+	client *mongo.Client // the client that store uses
 	db     *mongo.Database
 	store  *outbox.Store
 	clock  *mongostoretest.Clock
@@ -28,7 +28,7 @@ type bundle struct {
 	events, deliveries, keys *mongo.Collection
 }
 
-// newBundle returns a bundle on a database that tests use in turn.
+// newBundle returns a bundle on a database that is reused between tests.
 func newBundle(t testing.TB) *bundle {
 	t.Helper()
 	client, name := mongotest.ReplicaSet(t).IndexedDatabase(t, "outbox", func(client *mongo.Client, name string) {
@@ -37,7 +37,7 @@ func newBundle(t testing.TB) *bundle {
 	return bundleIn(t, client, name)
 }
 
-// newOwnBundle returns a bundle on a new database, for a test of query plans.
+// newFreshBundle returns a bundle on a new database, for example to test query plans.
 func newOwnBundle(t testing.TB) *bundle {
 	t.Helper()
 	client, name := mongotest.ReplicaSet(t).Database(t)
@@ -56,18 +56,18 @@ func bundleIn(t testing.TB, client *mongo.Client, name string) *bundle {
 	return b
 }
 
-// on is another store on the same collections and clock, by another client.
+// newStore returns a new store on the bundle's collections and clock that uses client.
 func (b *bundle) on(t testing.TB, client *mongo.Client) *outbox.Store {
 	t.Helper()
 	s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock})
 	require.NoError(t, err)
-	if client == b.client { // it outlives the test, and the next test uses the same database
+	if client == b.client { // the shared client outlives the test, and the next test reuses the database
 		t.Cleanup(func() { require.NoError(t, s.FlushNotifications(context.Background())) })
 	}
 	return s
 }
 
-// monitored is another store, and the commands that it sends.
+// monitoredStore returns a new store and a record of the commands that it sends.
 func (b *bundle) monitored(t testing.TB, opts ...*options.ClientOptions) (*outbox.Store, *mongotest.Commands) {
 	t.Helper()
 	var sent mongotest.Commands
@@ -76,7 +76,7 @@ func (b *bundle) monitored(t testing.TB, opts ...*options.ClientOptions) (*outbo
 	return s, &sent
 }
 
-// msg is an event for one handler, h, and with a payload.
+// msg returns a message whose payload is its ID. The handlers default to h.
 func msg(id, key string, handlers ...string) outbox.Message {
 	if len(handlers) == 0 {
 		handlers = []string{"h"}
@@ -84,7 +84,7 @@ func msg(id, key string, handlers ...string) outbox.Message {
 	return outbox.Message{ID: id, Type: "made", Key: key, Payload: id, Handlers: handlers}
 }
 
-// msgs are n events of a key: prefix-0 and so on.
+// msgs returns n messages of one key, with the IDs prefix-0, prefix-1 and so on.
 func msgs(prefix, key string, n int, handlers ...string) []outbox.Message {
 	all := make([]outbox.Message, 0, n)
 	for i := range n {
@@ -103,7 +103,7 @@ func appendBy(ctx context.Context, s *outbox.Store, all ...outbox.Message) error
 	return s.Transaction(ctx, func(ctx context.Context) error { return s.Append(ctx, all...) })
 }
 
-// claim leases up to limit deliveries of the handlers, of h if none is named.
+// claim leases up to limit deliveries. The handlers default to h.
 func (b *bundle) claim(t testing.TB, limit int, handlers ...string) []*outbox.Delivery {
 	t.Helper()
 	if len(handlers) == 0 {
@@ -114,7 +114,7 @@ func (b *bundle) claim(t testing.TB, limit int, handlers ...string) []*outbox.De
 	return ds
 }
 
-// claimOne leases the one delivery that there must be.
+// claimOne fails the test unless a claim returns exactly one delivery.
 func (b *bundle) claimOne(t testing.TB, handlers ...string) *outbox.Delivery {
 	t.Helper()
 	ds := b.claim(t, 10, handlers...)
@@ -127,7 +127,7 @@ func (b *bundle) complete(t testing.TB, ds ...*outbox.Delivery) {
 	require.NoError(t, b.store.Complete(t.Context(), ds...))
 }
 
-// doc is the document of one delivery.
+// doc returns the stored document of a delivery.
 func (b *bundle) doc(t testing.TB, id string) bson.Raw {
 	t.Helper()
 	doc, err := b.deliveries.FindOne(t.Context(), bson.D{{Key: "_id", Value: id}}).Raw()
@@ -135,13 +135,13 @@ func (b *bundle) doc(t testing.TB, id string) bson.Raw {
 	return doc
 }
 
-// status is the stored state of one delivery.
+// status returns the stored status of a delivery.
 func (b *bundle) status(t testing.TB, id string) string {
 	t.Helper()
 	return b.doc(t, id).Lookup("status").StringValue()
 }
 
-// all are the documents of a collection, by id.
+// allDocs returns the documents of a collection, sorted by _id.
 func all(t testing.TB, coll *mongo.Collection) []bson.Raw {
 	t.Helper()
 	cur, err := coll.Find(t.Context(), bson.D{}, options.Find().SetSort(bson.D{{Key: "_id", Value: 1}}))
@@ -151,7 +151,7 @@ func all(t testing.TB, coll *mongo.Collection) []bson.Raw {
 	return docs
 }
 
-// edit changes one document by hand.
+// edit updates one document directly, bypassing the store.
 func edit(t testing.TB, coll *mongo.Collection, id any, update any) {
 	t.Helper()
 	res, err := coll.UpdateOne(t.Context(), bson.D{{Key: "_id", Value: id}}, update)
@@ -167,7 +167,7 @@ func idsOf(ds []*outbox.Delivery) []string {
 	return ids
 }
 
-// together runs n goroutines that begin at the same moment, and waits for them.
+// concurrently starts n goroutines at the same moment and waits for them.
 func together(n int, work func(i int)) {
 	var wg sync.WaitGroup
 	start := make(chan struct{})
@@ -181,7 +181,7 @@ func together(n int, work func(i int)) {
 	wg.Wait()
 }
 
-// tests are by name; each gets a bundle of its own, in parallel.
+// tests maps subtest names to functions. The subtests run in parallel, each with its own bundle.
 type tests map[string]func(t *testing.T, b *bundle)
 
 func run(t *testing.T, all tests) {
@@ -194,7 +194,7 @@ func run(t *testing.T, all tests) {
 	}
 }
 
-// kv is a document of the given keys and values, by turns.
+// kv builds a document from alternating keys and values.
 func kv(all ...any) bson.D {
 	doc := make(bson.D, 0, len(all)/2)
 	for i := 0; i < len(all); i += 2 {
@@ -203,7 +203,7 @@ func kv(all ...any) bson.D {
 	return doc
 }
 
-// begin opens a transaction in a session of the caller's own.
+// begin starts a caller-managed transaction in a new session.
 func (b *bundle) begin(t testing.TB) (context.Context, *mongo.Session) {
 	t.Helper()
 	sess, err := b.client.StartSession()
@@ -213,7 +213,7 @@ func (b *bundle) begin(t testing.TB) (context.Context, *mongo.Session) {
 	return mongo.NewSessionContext(t.Context(), sess), sess
 }
 
-// eventually waits for what another goroutine, or the pace of a repair, brings about.
+// eventually fails the test unless done returns true within a minute.
 func eventually(t testing.TB, done func() bool, what string) {
 	t.Helper()
 	require.Eventually(t, done, time.Minute, 20*time.Millisecond, what)

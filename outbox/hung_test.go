@@ -13,7 +13,7 @@ import (
 
 func TestHungHandlers(t *testing.T) { run(t, hungHandlerTests) }
 
-// hungBus is a running bus whose handler hangs at the delivery id.
+// hungBus is a running bus whose handler is blocked on the delivery with the given id.
 type hungBus struct {
 	*bundle
 	log     *logged
@@ -47,7 +47,8 @@ func (h *hungBus) advance(t *testing.T, by time.Duration) {
 	eventually(t, func() bool { return h.doc(t, h.id).Lookup("due_at").Time().After(now) }, "the lease is renewed")
 }
 
-// requireUnreportedAfter checks after a second renewal, by which the first has had its effect.
+// requireUnreportedAfter advances the clock and checks that the handler is not reported as stuck. It waits
+// for two renewals, so that the first has taken effect.
 func (h *hungBus) requireUnreportedAfter(t *testing.T, elapsed time.Duration) {
 	t.Helper()
 	h.advance(t, elapsed-time.Second)

@@ -13,19 +13,20 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestIdempotentAppend repeats events with a payload that differs, as one that holds the time does.
+// TestIdempotentAppend repeats events with a different payload, as happens when a payload contains the
+// current time.
 func TestIdempotentAppend(t *testing.T) { run(t, idempotentTests) }
 
 const changedPayload = "different payload"
 
-// withPayload is the event e of key k.
+// withPayload returns event e of key k with the given payload.
 func withPayload(payload string, handlers ...string) outbox.Message {
 	m := msg("e", "k", handlers...)
 	m.Payload = payload
 	return m
 }
 
-// contents are all documents of the outbox.
+// contents returns all documents of the outbox's collections.
 func (b *bundle) contents(t testing.TB) [][]bson.Raw {
 	t.Helper()
 	return [][]bson.Raw{all(t, b.events), all(t, b.deliveries), all(t, b.keys)}
@@ -43,8 +44,8 @@ var idempotentTests = tests{
 		s, log := b.logging(t, b.client)
 		b.append(t, withPayload("secret-1", "h", "g"))
 		require.NoError(t, appendBy(t.Context(), s, withPayload("secret-1", "h", "g")))
-		require.Empty(t, log.String(), "the same payload is no reason to warn")
-		for i, many := range []int{0, 1, 70} { // each way of finding the known events
+		require.Empty(t, log.String(), "an identical payload logs no warning")
+		for i, many := range []int{0, 1, 70} { // covers each way of detecting known events
 			id := fmt.Sprint("with-", many)
 			require.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
 				if err := insert(ctx, b.business(), id); err != nil {
@@ -85,7 +86,7 @@ var idempotentTests = tests{
 		require.Equal(t, before, b.contents(t))
 	},
 
-	// After a restore an execution can use a sequence number again, for another event.
+	// After a restore from backup, an execution can reuse a sequence number for a different event.
 	"ForwardRefusesEveryDifferentPayload": func(t *testing.T, b *bundle) {
 		forward := func(event string, handlers ...string) error {
 			return b.publisher(t, handlers...).Forward(always("placed"))(t.Context(), emitted("x", 1, event))
@@ -101,7 +102,7 @@ var idempotentTests = tests{
 		}
 	},
 
-	"ARefusalNamesTheEvent": func(t *testing.T, b *bundle) {
+	"ErrorNamesTheEvent": func(t *testing.T, b *bundle) {
 		err := appendBy(t.Context(), b.store, withPayload("a", "h"), withPayload("b", "g"))
 		require.ErrorContains(t, err, `Message[1].Payload: differs from that of an earlier message with the ID "e"`)
 		b.append(t, withPayload("a"))
@@ -113,8 +114,8 @@ var idempotentTests = tests{
 		m := withPayload
 		for name, c := range map[string]struct {
 			stored, call []outbox.Message
-			refused      string   // the field; empty if the call succeeds
-			deliveries   []string // after the call
+			refused      string   // the invalid field; empty if the call succeeds
+			deliveries   []string // the stored delivery IDs after the call
 		}{
 			"a repeat":                       {nil, []outbox.Message{m("a", "h"), m("b", "h")}, "", []string{"h:e"}},
 			"a repeat for an added handler":  {nil, []outbox.Message{m("a", "h"), m("a", "g"), m("b", "g")}, "", []string{"g:e", "h:e"}},
@@ -131,7 +132,7 @@ var idempotentTests = tests{
 				var refused error
 				require.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
 					if refused = s.Append(ctx, c.call...); invalidField(refused) != "" {
-						return nil // commits whatever the refused call has left
+						return nil // commits anything that the rejected call wrote
 					}
 					return refused
 				}))

@@ -18,9 +18,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// killable is the client of a simulated process. Once it is dead no connection of it
-// reads, writes, or can be made: for the server that is the death of a process, between
-// any two commands or in the midst of one.
+// killable is the client of a simulated process. After kill it can neither use nor open connections, so the
+// server sees a process crash, between two commands or during one.
 type killable struct {
 	client *mongo.Client
 	died   context.Context
@@ -28,16 +27,16 @@ type killable struct {
 
 	mu       sync.Mutex
 	conns    map[net.Conn]bool
-	sessions map[string]bson.Raw // with an open transaction
+	sessions map[string]bson.Raw // sessions that have started a transaction
 	dead     bool
 	fate     fate
 	giveWays *atomic.Int64
 }
 
-// fate says when a killable dies: at the left-th command from now on. If it has a name, only
+// crashPlan schedules the crash of a killable at the left-th command from now. If command is set, only
 // commands of that name count.
 type fate struct {
-	left    int // 0: it lives on
+	left    int // 0 means no crash
 	command string
 	moment  moment
 	during  time.Duration
@@ -51,7 +50,7 @@ const (
 	afterCommand
 )
 
-// someFate dies at one of the next commands.
+// randomCrashPlan returns a plan to crash within the next maxCommands commands.
 func someFate(rnd *rand.Rand, most int, commands ...string) fate {
 	f := fate{left: 1 + rnd.IntN(most), moment: moment(rnd.IntN(3)), during: time.Duration(rnd.IntN(3000)) * time.Microsecond}
 	if len(commands) > 0 {
@@ -62,7 +61,7 @@ func someFate(rnd *rand.Rand, most int, commands ...string) fate {
 
 var errKilled = errors.New("the process is dead")
 
-// newKillable makes a client for uri. Who has it calls close.
+// newKillable connects a client to uri. The caller must call close.
 func newKillable(tb testing.TB, uri string, giveWays *atomic.Int64) *killable {
 	tb.Helper()
 	k := &killable{conns: map[net.Conn]bool{}, sessions: map[string]bson.Raw{}, giveWays: giveWays}
@@ -74,15 +73,15 @@ func newKillable(tb testing.TB, uri string, giveWays *atomic.Int64) *killable {
 	return k
 }
 
-// close lets go of what the driver keeps for a client, dead or not.
+// close releases the driver's resources, whether or not the client was killed.
 func (k *killable) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	_ = k.client.Disconnect(ctx) // it may be dead
+	_ = k.client.Disconnect(ctx) // fails if the client was killed
 	k.bury()
 }
 
-// DialContext is options.ContextDialer.
+// DialContext implements options.ContextDialer.
 func (k *killable) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
 	if err != nil {
@@ -110,7 +109,7 @@ func (c *killableConn) Close() error {
 	return c.Conn.Close()
 }
 
-// kill ends it. Closed connections neither read nor write.
+// kill simulates a crash by closing all connections and refusing new ones.
 func (k *killable) kill() {
 	k.mu.Lock()
 	k.dead = true
@@ -129,14 +128,14 @@ func (k *killable) isDead() bool {
 	return k.dead
 }
 
-// arm sets its fate, over one that it has.
+// arm replaces the crash plan.
 func (k *killable) arm(f fate) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.fate = f
 }
 
-// orphans are the sessions whose transactions its death has left open.
+// orphans returns the sessions whose transactions a crash may have left open.
 func (k *killable) orphans() bson.A {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -161,7 +160,7 @@ func (k *killable) monitor() *event.CommandMonitor {
 	}
 }
 
-// follow keeps which transactions are open.
+// trackSession records the session of a command that starts a transaction.
 func (k *killable) follow(e *event.CommandStartedEvent) {
 	lsid, ok := e.Command.Lookup("lsid").DocumentOK()
 	if !ok || e.Command.Lookup("autocommit").Type == 0 {
@@ -174,7 +173,7 @@ func (k *killable) follow(e *event.CommandStartedEvent) {
 	}
 }
 
-// moment is one at which it may die.
+// maybeCrash is called before and after each command, and kills the client when the crash plan says so.
 func (k *killable) moment(command string, succeeded bool) {
 	k.mu.Lock()
 	f := &k.fate

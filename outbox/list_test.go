@@ -20,7 +20,7 @@ import (
 func TestList(t *testing.T)  { run(t, listTests) }
 func TestStats(t *testing.T) { run(t, statsTests) }
 
-// listed is one page.
+// listPage returns the items of one page.
 func (b *bundle) listed(t testing.TB, opts outbox.ListOptions) []outbox.Delivery {
 	t.Helper()
 	page, err := b.store.List(t.Context(), opts)
@@ -28,7 +28,7 @@ func (b *bundle) listed(t testing.TB, opts outbox.ListOptions) []outbox.Delivery
 	return page.Items
 }
 
-// pages are the ids of all pages.
+// listAllIDs returns the delivery IDs of all pages.
 func (b *bundle) pages(t testing.TB, opts outbox.ListOptions) (ids []string) {
 	t.Helper()
 	for range 1000 {
@@ -42,7 +42,7 @@ func (b *bundle) pages(t testing.TB, opts outbox.ListOptions) (ids []string) {
 			return ids
 		}
 	}
-	t.Fatal("the pages do not end")
+	t.Fatal("pagination does not end")
 	return nil
 }
 
@@ -53,7 +53,8 @@ func (b *bundle) stats(t testing.TB) outbox.Stats {
 	return st
 }
 
-// mixed stores deliveries in every state: of h and g, three keys and none.
+// storeAllStatuses stores deliveries in every status, for handlers h and g, with three keys and without a
+// key.
 func (b *bundle) mixed(t testing.TB) {
 	t.Helper()
 	for i := range 6 {
@@ -79,7 +80,7 @@ func (b *bundle) mixed(t testing.TB) {
 }
 
 var listTests = tests{
-	"GivesADeliveryWithItsEvent": func(t *testing.T, b *bundle) {
+	"ReturnsADeliveryWithItsEvent": func(t *testing.T, b *bundle) {
 		m := msg("e-1", "k", "h", "g")
 		m.Headers = map[string]any{"n": 12345678901234567}
 		b.append(t, m)
@@ -99,10 +100,10 @@ var listTests = tests{
 		d := b.listed(t, outbox.ListOptions{})[0]
 		require.Empty(t, d.Token)
 		require.Equal(t, []any{"processing", held.Until}, []any{d.Status, d.Until})
-		require.ErrorIs(t, b.store.Complete(t.Context(), &d), mongostore.ErrInvalid, "who lists does not hold")
+		require.ErrorIs(t, b.store.Complete(t.Context(), &d), mongostore.ErrInvalid, "a listed delivery carries no lease")
 	},
 
-	"FiltersTogetherAndEachAlone_InPagesOfEverySize": func(t *testing.T, b *bundle) {
+	"FiltersCombineAtEveryPageSize": func(t *testing.T, b *bundle) {
 		b.mixed(t)
 		everything := b.listed(t, outbox.ListOptions{})
 		require.Len(t, everything, 48)
@@ -127,7 +128,7 @@ var listTests = tests{
 		}
 	},
 
-	"OrdersByWhatIsAskedFor": func(t *testing.T, b *bundle) {
+	"SortOrderDependsOnTheFilter": func(t *testing.T, b *bundle) {
 		b.mixed(t)
 		var last *outbox.Delivery
 		rising := func(opts outbox.ListOptions, by func(d outbox.Delivery) string) {
@@ -152,7 +153,7 @@ var listTests = tests{
 		}
 	},
 
-	"PagesSkipAndRepeatNothingWhileOthersComeAndGo": func(t *testing.T, b *bundle) {
+	"PaginationIsStableUnderInsertsAndDeletes": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 60)...)
 		opts := outbox.ListOptions{Limit: 7}
 		seen := map[string]int{}
@@ -174,7 +175,7 @@ var listTests = tests{
 		}
 	},
 
-	"AFullLastPageIsTheLast": func(t *testing.T, b *bundle) {
+	"FullLastPageHasNoNextCursor": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 10)...)
 		page, err := b.store.List(t.Context(), outbox.ListOptions{Limit: 5})
 		require.NoError(t, err)
@@ -185,7 +186,7 @@ var listTests = tests{
 		require.Empty(t, page.Next)
 	},
 
-	"GivesAHundredIfNoLimitIsGiven": func(t *testing.T, b *bundle) {
+	"DefaultLimitIs100": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 101)...)
 		require.Len(t, b.listed(t, outbox.ListOptions{}), 100)
 	},
@@ -231,31 +232,31 @@ var statsTests = tests{
 		require.Equal(t, want, map[string]int64{"waiting": st.Waiting, "pending": st.Pending, "processing": st.Processing, "completed": st.Completed, "dead": st.Dead})
 	},
 
-	"KnowsSinceWhenTheLongestDueOneCouldBeClaimed": func(t *testing.T, b *bundle) {
+	"OldestDueIsTheEarliestDueTime": func(t *testing.T, b *bundle) {
 		start := b.clock.Now()
 		m := msg("e-1", "k")
 		m.NotBefore = start.Add(time.Hour)
 		b.append(t, m)
-		require.Equal(t, start.Add(time.Hour), b.stats(t).OldestDue, "it may lie ahead")
+		require.Equal(t, start.Add(time.Hour), b.stats(t).OldestDue, "OldestDue may be in the future")
 		b.append(t, msg("e-2", "k"))
-		require.Equal(t, start.Add(time.Hour), b.stats(t).OldestDue, "one that waits does not count")
+		require.Equal(t, start.Add(time.Hour), b.stats(t).OldestDue, "a waiting delivery does not count")
 		b.append(t, msg("e-3", ""))
 		require.Equal(t, start, b.stats(t).OldestDue)
 		d := b.claimOne(t)
-		require.Equal(t, start.Add(30*time.Second), b.stats(t).OldestDue, "a leased one can be again when its lease ends")
+		require.Equal(t, start.Add(30*time.Second), b.stats(t).OldestDue, "a leased delivery is due when its lease expires")
 		b.complete(t, d)
 		require.Equal(t, start.Add(time.Hour), b.stats(t).OldestDue)
 	},
 }
 
-// exported is d without what only the package knows.
+// exportedFields returns d without its unexported fields and stuck times.
 func exported(d outbox.Delivery) outbox.Delivery {
 	return outbox.Delivery{ID: d.ID, Handler: d.Handler, Token: d.Token, Status: d.Status, LastError: d.LastError, Message: d.Message,
 		Sequence: d.Sequence, Attempt: d.Attempt, DueAt: d.DueAt, Until: d.Until}
 }
 
-// TestDeliveriesOfStrangeTypesEndNoListing puts documents between sound ones in which the field of
-// the order has another type. A page that ended with such a document would be the last.
+// TestListContinuesPastDamagedSortFields mixes valid deliveries with documents whose sort field has the wrong
+// type. A page that ended with such a document would wrongly be the last.
 func TestDeliveriesOfStrangeTypesEndNoListing(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
@@ -276,7 +277,7 @@ func TestDeliveriesOfStrangeTypesEndNoListing(t *testing.T) {
 	for i, v := range []any{"x", nil, bson.D{}, math.NaN(), bson.A{1}, bson.Undefined{}, bson.Regex{Pattern: "x"}} {
 		lane := v
 		if _, isArray := v.(bson.A); isArray {
-			lane = 5 // the server indexes one array, not two
+			lane = 5 // an index cannot cover two array fields
 		}
 		_, err := b.deliveries.InsertOne(t.Context(), kv("_id", fmt.Sprintf("z:%d", i), "status", "waiting", "finished_at", v, "key", "k", "sequence", v, "waiting_lane", lane))
 		require.NoError(t, err)
@@ -305,8 +306,6 @@ func TestDeliveriesOfStrangeTypesEndNoListing(t *testing.T) {
 	}
 }
 
-// TestACursorIsNoQuery makes cursors whose positions have every type but the right one. List
-// refuses them.
 func TestACursorIsNoQuery(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)

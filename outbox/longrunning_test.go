@@ -12,7 +12,7 @@ import (
 
 func TestLongRunning(t *testing.T) { run(t, longRunningTests) }
 
-// markRunning claims the one delivery that is due, and marks its attempt as begun a second ago.
+// markRunning claims the only due delivery, and marks its attempt as running for a second.
 func (b *bundle) markRunning(t *testing.T) (d *outbox.Delivery, began time.Time) {
 	t.Helper()
 	d, began = b.claimOne(t), b.clock.Now()

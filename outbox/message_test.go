@@ -17,7 +17,7 @@ import (
 
 func TestPayload(t *testing.T) { run(t, payloadTests) }
 
-// travels stores one event and gives what a handler gets.
+// roundTrip appends one event and returns the message that a claim delivers.
 func (b *bundle) travels(t testing.TB, payload any, headers map[string]any) outbox.Message {
 	t.Helper()
 	b.append(t, outbox.Message{ID: "e-1", Type: "made", Payload: payload, Headers: headers, Handlers: []string{"h"}})
@@ -30,7 +30,7 @@ func (b *bundle) travels(t testing.TB, payload any, headers map[string]any) outb
 }
 
 var payloadTests = tests{
-	"IsItsJSONText": func(t *testing.T, b *bundle) {
+	"IsDeliveredAsJSONText": func(t *testing.T, b *bundle) {
 		type item struct {
 			Name  string    `json:"name"`
 			At    time.Time `json:"at"`
@@ -53,13 +53,13 @@ var payloadTests = tests{
 		}
 	},
 
-	"BH-09_DotsAndDollarsInKeysComeBackAsTheyAre": func(t *testing.T, b *bundle) {
+	"DotsAndDollarsInKeysRoundTrip": func(t *testing.T, b *bundle) {
 		headers := map[string]any{"kubernetes.io/app": 1, "$set": map[string]any{"a.b": 2}, "": 3, "q": map[string]any{"$ne": nil}}
 		want := map[string]any{"kubernetes.io/app": json.Number("1"), "$set": map[string]any{"a.b": json.Number("2")}, "": json.Number("3"), "q": map[string]any{"$ne": nil}}
 		m := b.travels(t, headers, headers)
 		require.Equal(t, want, m.Headers)
 		require.JSONEq(t, `{"kubernetes.io/app":1,"$set":{"a.b":2},"":3,"q":{"$ne":null}}`, string(m.Payload.(json.RawMessage)))
-		var batch []outbox.Message // by the other way of storing
+		var batch []outbox.Message // large batches take a different write path
 		for i := range 70 {
 			batch = append(batch, outbox.Message{ID: fmt.Sprintf("e-%d", i), Type: "$set", Key: "$k.x", Payload: headers, Headers: headers, Handlers: []string{"$h.x"}})
 		}
@@ -76,7 +76,7 @@ var payloadTests = tests{
 		require.Nil(t, b.travels(t, nil, nil).Headers)
 	},
 
-	"ThatWasGivenBelongsToTheCaller": func(t *testing.T, b *bundle) {
+	"DeliveriesShareNoMemory": func(t *testing.T, b *bundle) {
 		headers := map[string]any{"n": "one"}
 		b.append(t, outbox.Message{ID: "e-1", Type: "made", Payload: "one", Headers: headers, Handlers: []string{"g", "h"}}, msg("e-2", "", "g", "h"))
 		ds := b.claim(t, 4, "g", "h")
@@ -84,7 +84,7 @@ var payloadTests = tests{
 		want := map[string]string{"e-1": `"one"`, "e-2": `"e-2"`}
 		for i, d := range ds {
 			payload := d.Message.Payload.(json.RawMessage)
-			require.Equal(t, want[d.Message.ID], string(payload), "%d, after those before it were spoiled", i)
+			require.Equal(t, want[d.Message.ID], string(payload), "delivery %d, after the earlier ones were modified", i)
 			if d.Message.ID == "e-1" {
 				require.Equal(t, headers, d.Message.Headers)
 				d.Message.Headers["n"] = "spoiled"
@@ -111,12 +111,12 @@ var payloadTests = tests{
 	},
 }
 
-// longest is a name of the greatest length that is allowed, which begins with prefix.
+// maxLenName pads prefix to the maximum length of a name.
 func longest(prefix string) string { return prefix + strings.Repeat("x", 2048-len(prefix)) }
 
 func TestLongNames(t *testing.T) {
 	run(t, tests{
-		"a delivery of the longest names goes through all methods": func(t *testing.T, b *bundle) {
+		"MaxLengthNamesWorkInAllMethods": func(t *testing.T, b *bundle) {
 			m := msg(longest("e"), longest("k"), longest("h"))
 			m.Type = longest("t")
 			b.append(t, m)
@@ -135,20 +135,20 @@ func TestLongNames(t *testing.T) {
 			require.Len(t, page.Items, 1)
 			b.complete(t, claim())
 		},
-		"an id that no delivery can have is refused": func(t *testing.T, b *bundle) {
+		"OverlongDeliveryIDIsRejected": func(t *testing.T, b *bundle) {
 			id := longest("h") + ":" + longest("e") + "x"
 			_, err := b.store.Requeue(t.Context(), id)
 			require.ErrorIs(t, err, mongostore.ErrInvalid)
 			require.ErrorIs(t, b.store.Complete(t.Context(), &outbox.Delivery{ID: id, Token: "t"}), mongostore.ErrInvalid)
 		},
-		"thousands of them are never more than one command can hold": func(t *testing.T, b *bundle) {
+		"ThousandsOfLongNamesAreSplitAcrossCommands": func(t *testing.T, b *bundle) {
 			const n = 2200
 			s, sent := b.monitored(t)
 			all := make([]outbox.Message, 0, n)
 			for i := range n {
 				all = append(all, msg(longest(fmt.Sprint(i, "-")), ""))
 			}
-			for some := range slices.Chunk(all, n/5) { // the servers of tests have small caches
+			for some := range slices.Chunk(all, n/5) { // test servers have small caches
 				require.NoError(t, appendBy(t.Context(), s, some...))
 			}
 			ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: n})
@@ -170,7 +170,7 @@ func TestLongNames(t *testing.T) {
 			require.NoError(t, err)
 			require.Zero(t, stored)
 			for _, c := range sent.Commands() {
-				if c.Name != "insert" { // the driver cuts those
+				if c.Name != "insert" { // the driver splits inserts itself
 					require.Less(t, len(c.Body), 5<<20, c.Name)
 				}
 			}

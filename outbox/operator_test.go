@@ -15,12 +15,12 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestOperatorActionsDuringAHandler acts on a delivery from inside its first run. An effect that
-// is acknowledged must happen exactly once.
+// TestOperatorActionsDuringAHandler modifies a delivery during its handler's first run. An acknowledged
+// effect must be applied exactly once.
 func TestOperatorActionsDuringAHandler(t *testing.T) { run(t, operatorTests) }
 
-// interfere delivers the event e to a handler that counts its runs in the business collection,
-// and calls act during the first one. It returns the bus.
+// interfere publishes event e and returns a bus whose handler counts its runs in the business collection. The
+// handler calls act during its first run.
 func (b *bundle) interfere(t *testing.T, opts outbox.SubscribeOptions, act func()) *outbox.Bus {
 	t.Helper()
 	require.NoError(t, insert(t.Context(), b.business(), "c"))
@@ -38,7 +38,7 @@ func (b *bundle) interfere(t *testing.T, opts outbox.SubscribeOptions, act func(
 	return bus
 }
 
-// buryExpired lets the lease on h:e expire and buries the delivery, in one step for the bus.
+// buryExpired dead-letters h:e through a store whose clock is past the end of the lease.
 func (b *bundle) buryExpired(t *testing.T) {
 	t.Helper()
 	later, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Clock: fixedClock(b.clock.Now().Add(2 * time.Hour))})
@@ -60,7 +60,7 @@ func (b *bundle) purgeEverything(t *testing.T) int64 {
 }
 
 var operatorTests = tests{
-	"UnderALiveLeaseNothingChanges": func(t *testing.T, _ *bundle) {
+	"LiveLeaseBlocksAllActions": func(t *testing.T, _ *bundle) {
 		for _, transactional := range []bool{false, true} {
 			t.Run(fmt.Sprint("transactional ", transactional), func(t *testing.T) {
 				t.Parallel()
@@ -80,12 +80,12 @@ var operatorTests = tests{
 		}
 	},
 
-	"AfterItsLeaseATransactionalHandlerCommitsNothing": func(t *testing.T, _ *bundle) {
+	"TransactionalHandlerCommitsNothingAfterLosingItsLease": func(t *testing.T, _ *bundle) {
 		for name, c := range map[string]struct {
 			then    func(t *testing.T, b *bundle)
 			effects int
 		}{
-			"buried":    {func(*testing.T, *bundle) {}, 1}, // by the requeue below
+			"buried":    {func(*testing.T, *bundle) {}, 1}, // the effect comes from the requeue below
 			"requeued":  {func(t *testing.T, b *bundle) { assert.Equal(t, 1, b.requeue(t, "h:e")) }, 1},
 			"discarded": {func(t *testing.T, b *bundle) { assert.Equal(t, 1, b.discard(t, "h:e")) }, 0},
 			"purged":    {func(t *testing.T, b *bundle) { assert.EqualValues(t, 1, b.purgeEverything(t)) }, 0},
@@ -102,14 +102,14 @@ var operatorTests = tests{
 		}
 	},
 
-	"AfterItsLeaseAPlainHandlerIsNotAcknowledged": func(t *testing.T, b *bundle) {
+	"PlainHandlerIsNotAcknowledgedAfterLosingItsLease": func(t *testing.T, b *bundle) {
 		bus := b.interfere(t, outbox.SubscribeOptions{}, func() { b.buryExpired(t) })
 		require.Zero(t, drain(t, bus))
 		require.Equal(t, 1, b.requeue(t, "h:e"))
 		require.Equal(t, 1, drain(t, bus))
 	},
 
-	"NoListingRevealsTheTokenThatWouldBuryARunningDelivery": func(t *testing.T, b *bundle) {
+	"AdminQueriesDoNotExposeLeaseTokens": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "k"))
 		require.NoError(t, b.store.Retry(t.Context(), b.claimOne(t), 0, errors.New("no")))
 		b.claimOne(t)
@@ -124,7 +124,7 @@ var operatorTests = tests{
 	},
 }
 
-// A caller that repeats a transaction, such as after ErrUnknownOutcome, must not commit its effect again.
+// A caller that repeats a transaction, for example after ErrUnknownOutcome, must not commit its effect twice.
 func TestASecondTransactionCannotCompleteTheSameDelivery(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)

@@ -15,16 +15,17 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestOutage lets a receiver be away for days, and processes die meanwhile.
+// TestOutage simulates a downstream service that is unavailable for days, and worker crashes during the
+// outage.
 func TestOutage(t *testing.T) { run(t, outageTests) }
 
-// receiver is what a handler delivers to.
+// receiver simulates the downstream service that a handler calls.
 type receiver struct {
 	notes
 	away bool
 }
 
-// receive is a subscription that is told nothing of attempts, times and pauses.
+// subscribe adds a handler that calls the receiver, with the default retry policy.
 func (r *receiver) receive(t testing.TB, bus *outbox.Bus, id string) {
 	t.Helper()
 	require.NoError(t, outbox.Subscribe(bus, id, failsBy(&r.notes, func(int) error {
@@ -35,7 +36,7 @@ func (r *receiver) receive(t testing.TB, bus *outbox.Bus, id string) {
 	}), outbox.SubscribeOptions{Concurrency: 20}))
 }
 
-// fails drains some times, an hour between two of them.
+// failHourly drains the bus the given number of times, an hour apart. No delivery may succeed.
 func (b *bundle) fails(t testing.TB, bus *outbox.Bus, times int) {
 	t.Helper()
 	for range times {
@@ -44,7 +45,7 @@ func (b *bundle) fails(t testing.TB, bus *outbox.Bus, times int) {
 	}
 }
 
-// diesOf claims the one delivery that is due, and begins its run, as a process does that dies then.
+// simulateCrashes repeatedly claims the only due delivery, records a started run and lets the lease expire.
 func (b *bundle) diesOf(t testing.TB, times int) {
 	t.Helper()
 	for range times {
@@ -54,7 +55,7 @@ func (b *bundle) diesOf(t testing.TB, times int) {
 }
 
 var outageTests = tests{
-	"OfADayLosesNothingAndKeepsTheOrder": func(t *testing.T, b *bundle) {
+	"OneDayLosesNothingAndKeepsOrder": func(t *testing.T, b *bundle) {
 		keys := mongotest.Scale(1000, 100)
 		store, log := b.logging(t, b.client)
 		bus := newBusOn(t, store, outbox.BusConfig{})
@@ -71,7 +72,7 @@ var outageTests = tests{
 		}
 		b.append(t, events...)
 		require.Zero(t, drain(t, bus))
-		_, err := b.deliveries.UpdateMany(t.Context(), kv("status", "pending"), kv("$set", kv("attempts", 587, "runs", 587))) // as many as a day has
+		_, err := b.deliveries.UpdateMany(t.Context(), kv("status", "pending"), kv("$set", kv("attempts", 587, "runs", 587))) // about a day's worth of attempts
 		require.NoError(t, err)
 		b.clock.Advance(24 * time.Hour)
 		require.Zero(t, drain(t, bus))
@@ -96,7 +97,7 @@ var outageTests = tests{
 		require.Zero(t, b.stats(t).Dead)
 	},
 
-	"OfAWeekIsGivenUp": func(t *testing.T, b *bundle) {
+	"OneWeekDeadLettersTheDelivery": func(t *testing.T, b *bundle) {
 		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{away: true}
 		r.receive(t, bus, "h")
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
@@ -111,12 +112,12 @@ var outageTests = tests{
 		n, err := b.store.Requeue(t.Context(), "h:e")
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
-		edit(t, b.deliveries, "h:e", kv("$set", kv("deaths", 99, "failing_since", b.clock.Now().Add(-8*24*time.Hour)))) // as an older process leaves it
+		edit(t, b.deliveries, "h:e", kv("$set", kv("deaths", 99, "failing_since", b.clock.Now().Add(-8*24*time.Hour)))) // as an earlier release leaves it
 		b.fails(t, bus, 20)
-		require.Equal(t, "pending", b.status(t, "h:e"), "it counts anew")
+		require.Equal(t, "pending", b.status(t, "h:e"), "Requeue resets the retry limits")
 	},
 
-	"OneDeathAmongErrorsIsOne": func(t *testing.T, b *bundle) {
+	"HandlerErrorResetsTheCrashCount": func(t *testing.T, b *bundle) {
 		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{away: true}
 		r.receive(t, bus, "h")
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
@@ -128,18 +129,18 @@ var outageTests = tests{
 		require.Equal(t, 1, drain(t, bus))
 	},
 
-	"TenDeathsInARowAreTooMany": func(t *testing.T, b *bundle) {
+	"TenConsecutiveCrashesDeadLetter": func(t *testing.T, b *bundle) {
 		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{away: true}
 		r.receive(t, bus, "h")
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 		b.fails(t, bus, 20)
 		b.diesOf(t, 10)
 		require.Zero(t, drain(t, bus))
-		require.Len(t, r.list(), 20, "it is not tried once more")
+		require.Len(t, r.list(), 20, "the handler does not run again")
 		require.Equal(t, "attempts exhausted", b.doc(t, "h:e").Lookup("last_error").StringValue())
 	},
 
-	"AStopIsNoDeath": func(t *testing.T, b *bundle) {
+	"StopDoesNotCountAsACrash": func(t *testing.T, b *bundle) {
 		bus, begun := b.newBus(t, outbox.BusConfig{StopTimeout: 100 * time.Millisecond}), make(chan bool, 1)
 		require.NoError(t, outbox.Subscribe(bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
 			if e.Attempt == 1 {

@@ -15,9 +15,8 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// A primary that is cut off from the others takes writes, shows them, and loses them again. In
-// this test the majority seems to be out of reach: the updates land on the primary, and the
-// calls must not report success.
+// An isolated primary applies writes that are later rolled back. Here the updates are applied but fail their
+// write concern, so the calls must not report success.
 func TestWhatTheMajorityMayNotHaveIsNotAcknowledged(t *testing.T) {
 	t.Parallel()
 	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true}).Client()
@@ -36,7 +35,7 @@ func TestWhatTheMajorityMayNotHaveIsNotAcknowledged(t *testing.T) {
 		require.Empty(t, ds, name)
 		back()
 
-		eventually(t, func() bool { // when that lease ends
+		eventually(t, func() bool { // wait for the failed claim's lease to expire
 			ds, err = store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{name}})
 			return err == nil && len(ds) == 1
 		}, name)
@@ -51,8 +50,8 @@ func TestWhatTheMajorityMayNotHaveIsNotAcknowledged(t *testing.T) {
 	}
 }
 
-// TestARefusalOfARepeatedWriteIsNoAnswer loses the reply to a write that has landed. The driver
-// sends the write again, and the server refuses that. The call must not report the refusal.
+// The reply to an applied write is lost, and the server rejects the driver's retry. The call must still
+// succeed.
 func TestARefusalOfARepeatedWriteIsNoAnswer(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
@@ -62,7 +61,7 @@ func TestARefusalOfARepeatedWriteIsNoAnswer(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
 	refusal := mongotest.FailPoint{Commands: []string{"update"}, AppName: "refused", ErrorCode: 13, Times: 1}
-	for _, name := range []string{"Release", "Retry"} { // the driver repeats no update of many
+	for _, name := range []string{"Release", "Retry"} { // the driver does not retry multi-document updates
 		require.NoError(t, appendBy(t.Context(), store, msg("e-"+name, "k", name)))
 		ds, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{name}})
 		require.NoError(t, err)
@@ -77,7 +76,7 @@ func TestARefusalOfARepeatedWriteIsNoAnswer(t *testing.T) {
 		})
 		require.NoError(t, ends[name](t.Context(), store, ds[0]), name)
 		require.Equal(t, cut+1, proxy.Replies().Cut, name)
-		mongotest.FailCommand(t, direct, refusal)() // whatever is left of it
+		mongotest.FailCommand(t, direct, refusal)() // clears the fail point
 	}
 
 	require.NoError(t, appendBy(t.Context(), store, msg("e", "k", "h")))
@@ -87,11 +86,11 @@ func TestARefusalOfARepeatedWriteIsNoAnswer(t *testing.T) {
 	mongotest.FailCommand(t, direct, refusal)
 	err = store.Release(t.Context(), ds[0])
 	require.ErrorContains(t, err, "failCommand")
-	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome, "nothing landed")
+	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome, "the write was not applied")
 }
 
-// TestWhatGetsNoConnectionWasNotSent keeps the only connection of a pool busy. The calls that wait
-// for it never send anything, and so must not return ErrUnknownOutcome.
+// The pool's only connection is busy. Calls that time out waiting for it have sent nothing, so they must not
+// return ErrUnknownOutcome.
 func TestWhatGetsNoConnectionWasNotSent(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
@@ -103,7 +102,7 @@ func TestWhatGetsNoConnectionWasNotSent(t *testing.T) {
 		b.append(t, msg("e-"+name, "", name))
 		held[name] = b.claimOne(t, name)
 	}
-	require.NoError(t, appendBy(t.Context(), s, msg("warm", "", "x"))) // the server is known
+	require.NoError(t, appendBy(t.Context(), s, msg("warm", "", "x"))) // caches the server's capabilities
 
 	busy, release := make(chan struct{}), make(chan struct{})
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -137,9 +136,8 @@ func TestWhatGetsNoConnectionWasNotSent(t *testing.T) {
 	}
 }
 
-// After a transaction or a completion has landed, the Store looks at what waits behind it. Once
-// ctx has ended it does so for two seconds at most, though no server answers, and then leaves it
-// to a repair.
+// After a commit or a completion is applied, the Store makes follow-up reads, such as readLanes. If ctx has
+// ended and the server does not reply, the Store gives up after two seconds and leaves the lanes to a repair.
 func TestNothingAnswersAfterWhatHasLanded(t *testing.T) {
 	run(t, tests{
 		"a transaction": func(t *testing.T, b *bundle) {
@@ -169,8 +167,8 @@ func TestNothingAnswersAfterWhatHasLanded(t *testing.T) {
 	})
 }
 
-// lingers cancels ctx at the first read after a command, and lets no read reach the server. The
-// call must succeed, and soon.
+// requireBoundedCleanup cancels ctx at the first read that follows the command named after, and drops all
+// such reads. The call must still succeed promptly.
 func lingers(t *testing.T, b *bundle, after string, do func(ctx context.Context, s *outbox.Store) error) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
@@ -185,12 +183,12 @@ func lingers(t *testing.T, b *bundle, after string, do func(ctx context.Context,
 		cancel()
 		return mongotest.Drop
 	})
-	require.NoError(t, do(ctx, store), "it has landed")
-	require.Error(t, ctx.Err(), "nothing was looked at")
+	require.NoError(t, do(ctx, store), "the write was applied")
+	require.Error(t, ctx.Err(), "the call made no follow-up read")
 	require.Less(t, sent.TimedOut(), 4*time.Second, "a read with a long timeout was not cancelled")
 }
 
-// A purge cleans the counters of the keys also if ctx ends as soon as the deliveries are gone.
+// A purge deletes unused key counters even if ctx ends right after the deliveries are deleted.
 func TestAPurgeThatIsCancelledCleansTheCountersOfWhatItHasDeleted(t *testing.T) {
 	run(t, tests{"": func(t *testing.T, b *bundle) {
 		b.append(t, msg("a", "k"))

@@ -15,11 +15,10 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestPropertyOrderAndNothingLost lets processes publish, claim, finish, requeue and
-// purge at random, and die between any two commands, and checks from outside what they
-// saw against the order of commits in the server's log. MONGOSTORE_TEST_DURATION is how
-// long, MONGOSTORE_TEST_SEED chooses the same things again; how they interleave is up to
-// the machine. It stops at the first violation.
+// TestPropertyOrderAndNothingLost runs simulated processes that publish, claim, finish, requeue and purge at
+// random, and crash at any command. It checks their history against the commit order in the oplog, and stops
+// at the first violation. MONGOSTORE_TEST_DURATION sets the duration. MONGOSTORE_TEST_SEED reproduces the
+// random choices, but not their interleaving.
 func TestPropertyOrderAndNothingLost(t *testing.T) {
 	t.Parallel()
 	length, seed := propertySettings(t)
@@ -71,7 +70,7 @@ func TestPropertyOrderAndNothingLost(t *testing.T) {
 	}
 }
 
-// report logs what the run was.
+// report logs the statistics of the run.
 func (w *propertyWorld) report(ran time.Duration) {
 	cleaned := 0
 	for _, n := range w.commits.epochs {
@@ -83,11 +82,11 @@ func (w *propertyWorld) report(ran time.Duration) {
 			acknowledgedOnes++
 		}
 	}
-	w.t.Logf("%s: %d deliveries claimed, %d publications of %d committed for sure, %d events and %d deliveries in the log, %d processes, %d crashes, %d ways given, %d requeued, %d purged, %d counters cleaned; longest waiting head %s in %d reads with %d gaps",
+	w.t.Logf("%s: %d deliveries claimed, %d of %d publications acknowledged, %d events and %d deliveries in the oplog, %d processes, %d crashes, %d leases released, %d requeued, %d purged, %d counters deleted; longest lane stall %s in %d reads with %d gaps",
 		ran.Round(100*time.Millisecond), w.claims.Load(), acknowledgedOnes, len(w.h.publications), len(w.commits.events), len(w.commits.deliveries),
 		w.processes.Load(), w.crashes.Load(), w.giveWays.Load(), w.requeues.Load(), w.purged.Load(), cleaned, w.heads.longest.Round(time.Millisecond), w.heads.reads, w.heads.stalls)
 	if lane := w.heads.stuck; lane != "" {
-		w.t.Logf("the lane of the waiting head:\n%s", (&facts{record: w.h.copied(), commits: w.commits}).story(lane))
+		w.t.Logf("history of the stalled lane:\n%s", (&facts{record: w.h.copied(), commits: w.commits}).story(lane))
 	}
 	for text, n := range w.errors {
 		w.t.Logf("%d x %s", n, text)

@@ -19,7 +19,7 @@ import (
 
 var errOnPurpose = errors.New("aborted on purpose")
 
-// publisher publishes until it dies.
+// runPublisher publishes until the process crashes.
 func publisher(p *process) {
 	p.arm(someFate(p.rnd, 100))
 	if p.chance(40) {
@@ -84,8 +84,8 @@ func (p *process) publish() {
 	}
 }
 
-// messages are some new events of mostly one key, and now and then one that was
-// published already, with the handlers that it had, or more.
+// randomMessages returns new events, mostly of one key. Sometimes it also repeats a recently published event,
+// possibly with more handlers; again holds the IDs of the repeats.
 func (p *process) messages() (msgs []outbox.Message, again map[string]bool) {
 	again = map[string]bool{}
 	if p.chance(10) {
@@ -117,7 +117,7 @@ func (p *process) messages() (msgs []outbox.Message, again map[string]bool) {
 	return msgs, again
 }
 
-// ownTransaction is what a caller writes who has a session already.
+// callerManagedTxn runs work in a transaction without Store.Transaction, retrying transient errors.
 func (p *process) ownTransaction(ctx context.Context, work func(ctx context.Context) error) error {
 	sess, err := p.client.StartSession()
 	if err != nil {
@@ -135,7 +135,7 @@ func (p *process) ownTransaction(ctx context.Context, work func(ctx context.Cont
 }
 
 func (p *process) ownAttempt(ctx context.Context, sess *mongo.Session, work func(ctx context.Context) error) error {
-	opts := options.Transaction() // the client's defaults, or these
+	opts := options.Transaction() // uses the client's defaults half of the time
 	if p.chance(50) {
 		opts.SetReadConcern(readconcern.Snapshot())
 	}
@@ -145,7 +145,7 @@ func (p *process) ownAttempt(ctx context.Context, sess *mongo.Session, work func
 	if err := work(mongo.NewSessionContext(ctx, sess)); err != nil {
 		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 		defer cancel()
-		_ = sess.AbortTransaction(ending) // the server would do it in the end
+		_ = sess.AbortTransaction(ending) // the server eventually aborts it anyway
 		return err
 	}
 	err := sess.CommitTransaction(ctx)
@@ -156,23 +156,24 @@ func (p *process) ownAttempt(ctx context.Context, sess *mongo.Session, work func
 	return err
 }
 
-// mortalClaimer is a claimer that dies in its time of the cycle, often while it finishes.
+// runCrashingClaimer runs a claimer that crashes during the crash window of a cycle, often while finishing a
+// lease.
 func mortalClaimer(p *process) {
-	rnd := rand.New(rand.NewPCG(p.rnd.Uint64(), 0)) // the other one is the claimer's
+	rnd := rand.New(rand.NewPCG(p.rnd.Uint64(), 0)) // p.rnd is used by the claimer's goroutine
 	p.wg.Go(func() {
 		for p.ctx.Err() == nil {
 			at := claimersDie + time.Duration(rnd.Int64N(int64(claimersDying)))
 			restFor(p.ctx, p.untilCycle(0, at))
 			p.arm(someFate(rnd, 3, "update", "update", "update", "aggregate", ""))
 			restFor(p.ctx, claimersDying)
-			p.arm(fate{}) // too late for this cycle
+			p.arm(fate{}) // the crash window of this cycle has passed
 			restFor(p.ctx, p.untilCycle(1, 0))
 		}
 	})
 	claimer(p)
 }
 
-// claimer claims and does something with what it gets, until it dies.
+// runClaimer claims and handles deliveries until the process crashes.
 func claimer(p *process) {
 	for p.ctx.Err() == nil {
 		called := p.h.now()
@@ -198,7 +199,7 @@ func claimer(p *process) {
 	}
 }
 
-// handle ends what it holds in one way or another, or does not.
+// handle finishes the leases in a randomly chosen way, or abandons them.
 func (p *process) handle(ds []*outbox.Delivery, holds []*heldClaim) {
 	switch n := p.rnd.IntN(100); {
 	case n < 50:
@@ -210,7 +211,7 @@ func (p *process) handle(ds []*outbox.Delivery, holds []*heldClaim) {
 			p.handleOne(ds[i], holds[i])
 		}
 	case n < 96:
-		p.pause(200*time.Millisecond, 1200*time.Millisecond) // past the lease, mostly
+		p.pause(200*time.Millisecond, 1200*time.Millisecond) // usually outlasts the lease
 		p.complete(ds, holds)
 	}
 }
@@ -241,8 +242,8 @@ func (p *process) extend(d *outbox.Delivery, l *heldClaim) {
 	p.lost("extend", err, l)
 }
 
-// lost complains if a lease that has not run out was lost. A requeue may end one: of the
-// same delivery after a burial, of one before it between two looks.
+// checkLeaseError reports a violation if an unexpired lease was lost. A requeue in the same lane is exempt:
+// requeuing the delivery itself or a predecessor can end a lease.
 func (p *process) lost(what string, err error, holds ...*heldClaim) {
 	if err == nil {
 		return
@@ -253,7 +254,7 @@ func (p *process) lost(what string, err error, holds ...*heldClaim) {
 	case errors.As(err, &lost):
 		for _, l := range holds {
 			if slices.Contains(lost.IDs, l.id) && now < p.h.end(l)-20*time.Millisecond && !p.h.requeuedSince(l) {
-				p.h.violate("lost: %s of %s, claimed at %s until %s, was refused at %s: %s", what, l.id, l.returned, p.h.end(l), now, err.Error())
+				p.h.violate("lease lost: %s of %s, claimed at %s until %s, was rejected at %s: %s", what, l.id, l.returned, p.h.end(l), now, err.Error())
 			}
 		}
 	case p.ctx.Err() == nil:
@@ -261,20 +262,20 @@ func (p *process) lost(what string, err error, holds ...*heldClaim) {
 	}
 }
 
-// ending calls what may end a lease.
+// recordFinish runs a call that may finish a lease, and records its outcome.
 func (p *process) ending(what string, l *heldClaim, call func() error) error {
 	ended := p.h.finishes(what, l)
 	err := call()
 	switch {
 	case err == nil:
 		ended(acknowledged)
-	case errors.Is(err, mongostore.ErrLeaseLost) && what != "bury": // a burial may be lost after a requeue
+	case errors.Is(err, mongostore.ErrLeaseLost) && what != "bury": // after a requeue, an applied Bury can also return ErrLeaseLost
 		ended(refused)
 	}
 	return err
 }
 
-// complete completes all at once, some of them from their id and token alone.
+// complete completes the deliveries in one call, sometimes passing only their IDs and tokens.
 func (p *process) complete(ds []*outbox.Delivery, holds []*heldClaim) {
 	if p.chance(15) {
 		ds = slices.Clone(ds)
@@ -288,7 +289,7 @@ func (p *process) complete(ds []*outbox.Delivery, holds []*heldClaim) {
 	}
 }
 
-// completes takes down how a completion of several ends.
+// recordComplete runs a batch completion and records the outcome for each delivery.
 func (p *process) completes(holds []*heldClaim, call func() error) error {
 	ended := p.h.finishes("complete", holds...)
 	err := call()
@@ -302,10 +303,11 @@ func (p *process) completes(holds []*heldClaim, call func() error) error {
 	return err
 }
 
-// afterwards uses a token again: only the same is no error, and has no effect.
+// reuseToken finishes a lease a second time. Only a repeat of the same operation may succeed, and it must
+// have no effect.
 func (p *process) afterwards(d *outbox.Delivery, l *heldClaim) {
 	what := []string{"complete", "retry", "release", "bury"}[p.rnd.IntN(4)]
-	_ = p.ending(what, l, func() error { // the checker judges what is acknowledged
+	_ = p.ending(what, l, func() error { // the checker verifies acknowledged calls
 		switch what {
 		case "complete":
 			return p.store.Complete(p.ctx, d)
@@ -318,7 +320,7 @@ func (p *process) afterwards(d *outbox.Delivery, l *heldClaim) {
 	})
 }
 
-// completeInside completes in a transaction, which may be slow, abort, and publish.
+// completeInTxn completes the deliveries in a transaction that may also be slow, publish or abort.
 func (p *process) completeInside(ds []*outbox.Delivery, holds []*heldClaim) {
 	aborts, slow := p.chance(15), time.Duration(0)
 	if p.chance(50) {
@@ -362,11 +364,11 @@ func (p *process) completeInside(ds []*outbox.Delivery, holds []*heldClaim) {
 		published(refused)
 	}
 	if !errors.Is(err, errOnPurpose) {
-		p.lost("complete inside", err, holds...)
+		p.lost("complete in a transaction", err, holds...)
 	}
 }
 
-// requeuer puts back dead letters until it dies.
+// runRequeuer requeues dead letters until the process crashes.
 func requeuer(p *process) {
 	p.arm(someFate(p.rnd, 60, "find", "update", "aggregate"))
 	for p.ctx.Err() == nil {
@@ -393,7 +395,7 @@ func (p *process) requeueOne(id string) {
 	}
 }
 
-// purger deletes what was finished some time ago until it dies.
+// runPurger purges old finished deliveries until the process crashes.
 func purger(p *process) {
 	p.arm(someFate(p.rnd, 150))
 	for p.ctx.Err() == nil {

@@ -10,13 +10,13 @@ import (
 	"time"
 )
 
-// The checker reports only what is certainly wrong. Of two calls it knows which came first only
-// if one had returned before the other began.
+// The checker reports only definite violations. It orders two calls only if one returned before the other
+// began.
 
-// leaseMargin is how much earlier than it says a lease may end for the checker.
+// leaseMargin is how much earlier than its stated expiry the checker allows a lease to end.
 const leaseMargin = 5 * time.Millisecond
 
-// record is a history to check.
+// historySnapshot is a copy of the history, for checking.
 type record struct {
 	holds        []heldClaim
 	finishings   []finishing
@@ -26,20 +26,20 @@ type record struct {
 
 const endless = time.Duration(math.MaxInt64)
 
-// facts are a record, sorted for the checks, and what was committed.
+// checker holds a history snapshot, indexed for the checks, and the commits from the oplog.
 type facts struct {
 	record
 	*commits
-	first    map[string]time.Duration // when the first Claim of a delivery returned
-	ended    map[string]time.Duration // when the first call began that may have finished it
+	first    map[string]time.Duration // by delivery ID: when its first Claim returned
+	ended    map[string]time.Duration // by delivery ID: start of the first call that may have finished it
 	byID     map[string][]finishing
-	byLane   map[string][]heldClaim // of those without a key: by id
-	claims   map[string][]heldClaim // by id
+	byLane   map[string][]heldClaim // a delivery without a key uses its ID as the lane
+	claims   map[string][]heldClaim // by delivery ID
 	requeued map[string][]requeueing
 	found    []string
 }
 
-// checkRecord gives what is violated. It may run while the processes go on.
+// checkHistory returns the violations in a snapshot. It may run while the processes are running.
 func checkRecord(r record, c *commits) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -90,7 +90,7 @@ func (f *facts) violate(lane, format string, args ...any) {
 	f.found = append(f.found, fmt.Sprintf(format, args...)+"\n"+f.story(lane))
 }
 
-// order checks that the first claims of a lane come in the order of commits.
+// checkOrder checks that the first claims in a lane follow commit order.
 func (f *facts) order(lane string, ids []string) {
 	var unclaimed string
 	var latest time.Duration
@@ -112,7 +112,8 @@ func (f *facts) order(lane string, ids []string) {
 	}
 }
 
-// overtaking checks that a delivery is claimed only after all before it were finished once.
+// checkOvertaking checks that a delivery is claimed only after each of its predecessors was finished at least
+// once.
 func (f *facts) overtaking(lane string, ids []string) {
 	latest, latestID := time.Duration(0), ""
 	finishedBefore := make(map[string]time.Duration, len(ids))
@@ -129,26 +130,26 @@ func (f *facts) overtaking(lane string, ids []string) {
 	}
 	for _, h := range f.byLane[lane] {
 		if t, known := finishedBefore[h.id]; known && t > h.returned {
-			f.violate(lane, "overtaking: %s was claimed over %s", h.id, blocker[h.id])
+			f.violate(lane, "overtaking: %s was claimed before %s was finished", h.id, blocker[h.id])
 			return
 		}
 	}
 }
 
-// overtakingRequeued checks that nothing overtakes a requeued delivery once Requeue has returned.
+// checkRequeuedOvertaking checks that no delivery overtakes a requeued one once Requeue has returned.
 func (f *facts) overtakingRequeued(lane, id string) {
 	d := f.deliveries[id]
 	for _, q := range f.requeued[id] {
 		for _, h := range f.byLane[lane] {
 			if q.outcome == acknowledged && h.called > q.ended && d.order(f.deliveries[h.id]) < 0 && h.returned < f.endedAfter(id, q.began) {
-				f.violate(lane, "overtaking: %s was claimed over %s, which had been requeued", h.id, id)
+				f.violate(lane, "overtaking: %s was claimed before the requeued %s was finished", h.id, id)
 				return
 			}
 		}
 	}
 }
 
-// endedAfter is when the first call after t began that may have finished a delivery.
+// endedAfter returns the start of the first call after t that may have finished the delivery.
 func (f *facts) endedAfter(id string, t time.Duration) time.Duration {
 	first := endless
 	for _, e := range f.byID[id] {
@@ -159,7 +160,7 @@ func (f *facts) endedAfter(id string, t time.Duration) time.Duration {
 	return first
 }
 
-// spans are when it was certainly held.
+// spans returns the periods during which the lease was definitely held.
 func (h heldClaim) spans() []timeSpan {
 	all := []timeSpan{{h.returned, h.until - leaseMargin}}
 	for _, e := range h.extended {
@@ -177,7 +178,7 @@ func (h heldClaim) spans() []timeSpan {
 	return all
 }
 
-// overlaps checks that no two deliveries of a lane are held at the same time.
+// checkOverlaps checks that no two deliveries of a lane are leased at the same time.
 func (f *facts) overlaps(lane string, holds []heldClaim) {
 	type held struct {
 		timeSpan
@@ -195,7 +196,7 @@ func (f *facts) overlaps(lane string, holds []heldClaim) {
 	var last held
 	for _, h := range all {
 		if h.from < last.to {
-			f.violate(lane, "two at once: %s by %s and %s by %s, for %s", last.id, last.process, h.id, h.process, last.to-h.from)
+			f.violate(lane, "overlapping leases: %s by %s and %s by %s, for %s", last.id, last.process, h.id, h.process, last.to-h.from)
 			return
 		}
 		if h.to > last.to {
@@ -204,8 +205,8 @@ func (f *facts) overlaps(lane string, holds []heldClaim) {
 	}
 }
 
-// outcomes checks that a delivery is completed once, that a token has one outcome, and that what
-// is finished is claimed again only after a requeue.
+// checkOutcomes checks that a delivery is completed at most once, that each lease token has one outcome, and
+// that a finished delivery is claimed again only after a requeue.
 func (f *facts) outcomes(id string, all []finishing) {
 	completed, tokens, buried := map[string]bool{}, map[string]string{}, map[string]bool{}
 	for _, e := range all {
@@ -259,8 +260,8 @@ func (f *facts) laneOf(id string) string {
 	return id
 }
 
-// published checks that an aborted transaction has left nothing, and that a committed one has
-// stored everything at once.
+// checkPublications checks that an aborted transaction stored nothing, and that a committed one stored
+// everything atomically.
 func (f *facts) published() {
 	tried, again := map[string]bool{}, map[string]bool{}
 	for _, p := range f.publications {
@@ -276,7 +277,7 @@ func (f *facts) published() {
 			if again[m.ID] {
 				continue // another transaction may have stored it
 			}
-			fresh[commit] = true // 0: not there
+			fresh[commit] = true // commit is 0 if the event is not stored
 			if there && p.outcome == refused {
 				f.violate(m.ID, "publish: %s is stored, its transaction was aborted", m.ID)
 			}
@@ -292,12 +293,13 @@ func (f *facts) published() {
 	}
 	for id := range f.events {
 		if !tried[id] {
-			f.violate(id, "publish: nobody has published %s", id)
+			f.violate(id, "publish: %s is stored but was never published", id)
 		}
 	}
 }
 
-// checkEnd is for when all has come to an end: what the database holds, by status.
+// checkFinalState returns the violations after the run has ended. status maps each stored delivery ID to its
+// status.
 func checkEnd(r record, c *commits, status map[string]string) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -311,11 +313,11 @@ func checkEnd(r record, c *commits, status map[string]string) []string {
 		_, ended := f.ended[id]
 		switch s := status[id]; {
 		case c.gone[id] && s != "":
-			f.violate(d.lane(), "end: %s is stored and was deleted", id)
+			f.violate(d.lane(), "end: %s is still stored after its deletion", id)
 		case !c.gone[id] && s != "completed" && s != "dead":
-			f.violate(d.lane(), "end: %s is lost, it is %q", id, s)
+			f.violate(d.lane(), "end: %s is lost, its status is %q", id, s)
 		case !ended:
-			f.violate(d.lane(), "end: nobody has finished %s, it is %q", id, s)
+			f.violate(d.lane(), "end: %s was never finished, its status is %q", id, s)
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(status)) {
@@ -325,14 +327,14 @@ func checkEnd(r record, c *commits, status map[string]string) []string {
 	}
 	for _, h := range r.holds {
 		if d, there := c.deliveries[h.id]; !there || d.sequence != h.sequence || d.key != h.key {
-			f.violate(h.lane(), "end: %s was claimed with number %d of key %q, committed was %+v", h.id, h.sequence, h.key, d)
+			f.violate(h.lane(), "end: %s was claimed with sequence number %d and key %q, but committed as %+v", h.id, h.sequence, h.key, d)
 		}
 	}
 	for _, p := range r.publications {
 		for _, m := range p.messages {
 			for _, h := range m.Handlers {
 				if _, there := c.deliveries[h+":"+m.ID]; !there && p.outcome == acknowledged {
-					f.violate(m.ID, "end: the publication of %s for %s was committed, and is not there", m.ID, h)
+					f.violate(m.ID, "end: the publication of %s for %s was acknowledged but is not stored", m.ID, h)
 				}
 			}
 		}
@@ -340,7 +342,7 @@ func checkEnd(r record, c *commits, status map[string]string) []string {
 	return f.found
 }
 
-// story tells what happened to a lane, the last of it.
+// laneHistory formats the last 60 operations on a lane.
 func (f *facts) story(lane string) string {
 	type line struct {
 		at   time.Duration

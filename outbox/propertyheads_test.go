@@ -12,13 +12,13 @@ import (
 
 const (
 	readHeadsEvery = 60 * time.Millisecond
-	denseReads     = 250 * time.Millisecond // the most between two reads that say that nothing changed
+	denseReads     = 250 * time.Millisecond // longest gap between reads that still counts as continuous observation
 	longestHead    = 1300 * time.Millisecond
-	repairWithin   = time.Second // after a repair began, the next claim of its Store begins another
+	repairWithin   = time.Second // a Store's next claim starts a repair this long after the previous one
 )
 
-// heads watches the database for stuck lanes: their first unfinished delivery waits, and nobody
-// can claim it.
+// stallWatcher polls the database for stalled lanes, whose first unfinished delivery (the head) is waiting
+// and so cannot be claimed.
 type heads struct {
 	h          *propertyHistory
 	db         *mongo.Database
@@ -28,30 +28,30 @@ type heads struct {
 	reads      int
 	stalls     int
 	lastRead   time.Duration
-	unfinished int    // at the last read
-	stuck      string // a lane whose head waited too long
+	unfinished int    // number of unfinished deliveries at the last read
+	stuck      string // a lane that stalled for too long
 }
 
 type waitingHead struct{ lane, id string }
 
-// sighting is when a head was seen to wait first, at the end of a read.
+// sighting records the end of the read that first found a head waiting.
 type sighting struct {
 	at    time.Duration
-	log   bson.Timestamp // the server's time
-	dense bool           // no two reads since then were far apart
+	log   bson.Timestamp // cluster time of the read
+	dense bool           // whether all later reads were at most maxReadGap apart
 }
 
-// watch reads until ctx ends.
+// watch polls until ctx ends.
 func (w *heads) watch(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := w.read(context.WithoutCancel(ctx)); err != nil {
-			w.h.violate("a read of the heads failed: %s", err.Error())
+			w.h.violate("failed to read the lane heads: %s", err.Error())
 		}
 		restFor(ctx, readHeadsEvery)
 	}
 }
 
-// rest waits, but no longer than ctx.
+// sleepCtx waits for d or until ctx ends.
 func restFor(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -61,7 +61,7 @@ func restFor(ctx context.Context, d time.Duration) {
 	}
 }
 
-// snapshot runs reads that all see one moment.
+// snapshot calls read in a snapshot session, and returns the cluster time of the snapshot.
 func (w *heads) snapshot(ctx context.Context, read func(ctx context.Context) error) (at bson.Timestamp, err error) {
 	sess, err := w.db.Client().StartSession(options.Session().SetSnapshot(true))
 	if err != nil {
@@ -106,7 +106,7 @@ func (w *heads) read(ctx context.Context) error {
 	return nil
 }
 
-// waitingHeads gives the lanes whose first unfinished delivery waits, and its id.
+// waitingHeads returns the lanes whose first unfinished delivery is waiting, with that delivery's ID.
 func waitingHeads(docs []bson.Raw) map[waitingHead]bool {
 	first := map[string]bson.Raw{}
 	for _, doc := range docs {
@@ -128,10 +128,9 @@ func waitingHeads(docs []bson.Raw) map[waitingHead]bool {
 	return waiting
 }
 
-// judge reports a head that still waits though a repair must have found it. That is certain once a
-// claim has returned which began long enough after the head was seen first that its Store had to
-// repair. A machine that stalls is no excuse then. The log tells whether anything else changed
-// between the reads.
+// checkStalls reports a head that is still waiting although a repair must have found it: a claim has returned
+// that began at least repairInterval after the head was first seen. This holds even on a slow machine. A head
+// is exempt if the oplog shows a write to it or a predecessor in the meantime.
 func (w *heads) judge(ctx context.Context, waiting map[waitingHead]bool, claimed, began time.Duration, now sighting) error {
 	since := make(map[waitingHead]sighting, len(waiting))
 	for head := range waiting {
@@ -150,7 +149,7 @@ func (w *heads) judge(ctx context.Context, waiting map[waitingHead]bool, claimed
 			}
 			if !written {
 				w.stuck = head.lane
-				w.h.violate("a waiting head: %s, for %s since %s, the last claim began at %s", head.id, age, seen.at, claimed)
+				w.h.violate("stalled lane: head %s has waited for %s since %s, the last claim began at %s", head.id, age, seen.at, claimed)
 			}
 			seen = now
 		}
@@ -160,7 +159,7 @@ func (w *heads) judge(ctx context.Context, waiting map[waitingHead]bool, claimed
 	return nil
 }
 
-// pairs reads events and deliveries of one moment: none is without the other.
+// checkOrphans checks in one snapshot that every delivery has its event and every event has a delivery.
 func (w *heads) pairs(ctx context.Context) error {
 	_, err := w.snapshot(ctx, func(ctx context.Context) error {
 		events, err := propertyDocs(ctx, w.db.Collection("outbox_events"), bson.D{}, bson.D{{Key: "handlers", Value: 1}})
@@ -185,12 +184,12 @@ func (w *heads) pairs(ctx context.Context) error {
 			event, handler := doc.Lookup("event_id").StringValue(), doc.Lookup("handler").StringValue()
 			has[event] = true
 			if !slices.Contains(handlers[event], handler) {
-				w.h.violate("pairs: a delivery to %s without its event %s, which names %v", handler, event, handlers[event])
+				w.h.violate("orphan: delivery to %s is not listed by event %s, whose handlers are %v", handler, event, handlers[event])
 			}
 		}
 		for event := range handlers {
 			if !has[event] {
-				w.h.violate("pairs: event %s without a delivery", event)
+				w.h.violate("orphan: event %s has no delivery", event)
 			}
 		}
 		return nil

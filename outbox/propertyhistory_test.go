@@ -9,34 +9,34 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// The history is what the simulated processes saw, with times of one clock that only
-// goes forward: each call has one from before it and one from after it.
+// The history records the calls of the simulated processes, each with a start and an end time from one
+// monotonic clock.
 
 // outcome is how a call ended, as far as its process knows.
 type outcome int
 
 const (
-	unsettled    outcome = iota // not back yet, or nobody knows
-	acknowledged                // acknowledged
-	refused                     // certainly without effect
+	unsettled    outcome = iota // the call has not returned, or its outcome is unknown
+	acknowledged                // the call succeeded
+	refused                     // the call definitely had no effect
 )
 
-func (o outcome) String() string { return [...]string{"unsettled", "acknowledged", "refused"}[o] }
+func (o outcome) String() string { return [...]string{"unresolved", "acknowledged", "rejected"}[o] }
 
 // heldClaim is a delivery that a Claim returned.
 type heldClaim struct {
 	process, id, handler, key, token string
 
 	sequence         int64
-	called, returned time.Duration // the Claim
+	called, returned time.Duration // start and end of the Claim call
 	until            time.Duration
-	given            time.Duration // when the first call began that may end it; 0: none has
+	given            time.Duration // start of the first call that may finish the lease; 0 if there is none
 	extended         []timeSpan
 }
 
 type timeSpan struct{ from, to time.Duration }
 
-// finishing is a call that ends a claim, or tries to.
+// finishCall is an attempt to finish a lease.
 type finishing struct {
 	id, token, what string
 	began, ended    time.Duration
@@ -53,10 +53,10 @@ type requeueing struct {
 	outcome      outcome
 }
 
-// publication is one try to publish, from its transaction's begin to its end.
+// publication is one publishing transaction, from its start to its end.
 type publication struct {
 	messages     []outbox.Message
-	again        map[string]bool // ids that were published before
+	again        map[string]bool // IDs that were published before
 	began, ended time.Duration
 	outcome      outcome
 }
@@ -69,15 +69,15 @@ type propertyHistory struct {
 	finishings   []*finishing
 	requeueings  []*requeueing
 	publications []*publication
-	lastClaim    time.Duration // the latest begin of a Claim that has returned
+	lastClaim    time.Duration // latest start time of a Claim that has returned
 	violations   []string
-	violated     func() // called at each
+	violated     func() // called on each violation
 }
 
-// now is the time of the history.
+// now returns the time since the history began.
 func (h *propertyHistory) now() time.Duration { return time.Since(h.began) }
 
-// at is a time of the wall clock in that of the history.
+// at converts a wall-clock time to the history's time scale.
 func (h *propertyHistory) at(t time.Time) time.Duration { return t.Sub(h.began.Round(0)) }
 
 func (h *propertyHistory) violate(format string, args ...any) {
@@ -87,7 +87,7 @@ func (h *propertyHistory) violate(format string, args ...any) {
 	h.violated()
 }
 
-// claimed takes down what a Claim returned.
+// recordClaim records the deliveries that a Claim returned.
 func (h *propertyHistory) claimed(process string, called time.Duration, ds []*outbox.Delivery) []*heldClaim {
 	returned := h.now()
 	h.mu.Lock()
@@ -110,7 +110,7 @@ func (h *propertyHistory) latestClaim() time.Duration {
 	return h.lastClaim
 }
 
-// finishes takes down that a call begins; what it returns, how it ended.
+// beginFinish records the start of a finishing call, and returns a function that records its outcome.
 func (h *propertyHistory) finishes(what string, holds ...*heldClaim) func(outcome, ...string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -141,7 +141,8 @@ func (h *propertyHistory) extended(l *heldClaim, until time.Time) {
 	l.extended = append(l.extended, timeSpan{h.now(), h.at(until)})
 }
 
-// requeuedSince is whether something of a claim's lane may have been put back near it.
+// hasRecentRequeue reports whether a delivery in the claim's lane may have been requeued since shortly before
+// the claim.
 func (h *propertyHistory) requeuedSince(l *heldClaim) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -154,7 +155,7 @@ func (h *propertyHistory) requeuedSince(l *heldClaim) bool {
 	})
 }
 
-// end is until when a claim holds.
+// leaseEnd returns when the lease expires, including extensions.
 func (h *propertyHistory) end(l *heldClaim) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -189,7 +190,7 @@ func (h *propertyHistory) publishes(msgs []outbox.Message, again map[string]bool
 	}
 }
 
-// recent gives messages whose first publication began not long ago.
+// recent returns the messages that were first published within the given duration.
 func (h *propertyHistory) recent(within time.Duration) (all []outbox.Message) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -206,7 +207,6 @@ func (h *propertyHistory) recent(within time.Duration) (all []outbox.Message) {
 	return all
 }
 
-// copied is the history as it is now.
 func (h *propertyHistory) copied() record {
 	h.mu.Lock()
 	defer h.mu.Unlock()

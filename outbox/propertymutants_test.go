@@ -12,19 +12,19 @@ import (
 	"github.com/execstore/mongostore/tests/mutation"
 )
 
-// TestThePropertyTestNotices runs the property test in processes of their own with one
-// rule of the store broken: within a minute it must find a violation.
+// TestPropertyTestDetectsMutants runs the property test in a child process for each mutant, a build that
+// breaks one rule of the store. The property test must find a violation within a minute.
 func TestThePropertyTestNotices(t *testing.T) {
 	for _, rule := range []string{"outbox: claim does not recheck the key", "outbox: waiting delivery is not marked for repair", "outbox: completion does not promote the next delivery"} {
 		t.Run(rule, func(t *testing.T) {
 			tests := mutation.Build(t, "outbox", rule)
 			began := time.Now()
 			out, err := tests.Run(t.Context(), "TestPropertyOrderAndNothingLost", "MONGOSTORE_TEST_DURATION=60s")
-			require.Error(t, err, "the store without its rule passed:\n%s", out)
+			require.Error(t, err, "the mutant passed the property test:\n%s", out)
 			_, found, _ := strings.Cut(out, "violated after ")
-			require.NotEmpty(t, found, "it failed for another reason:\n%s", out)
+			require.NotEmpty(t, found, "the property test failed without a violation:\n%s", out)
 			first, _, _ := strings.Cut(found, "\n")
-			t.Logf("noticed after %s: %s", time.Since(began).Round(100*time.Millisecond), first)
+			t.Logf("detected after %s: %s", time.Since(began).Round(100*time.Millisecond), first)
 		})
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// commits is what the server's own log says of one database, in the order of commits.
+// commitLog is the history of one database according to the oplog, in commit order.
 type commits struct {
 	log      *mongo.Collection
 	database string
@@ -21,18 +21,18 @@ type commits struct {
 
 	mu         sync.Mutex
 	last       bson.Timestamp
-	unfinished map[string][]bson.Raw // parts of transactions that are larger than one entry
-	number     int                   // of commits
+	unfinished map[string][]bson.Raw // operations of transactions that span several oplog entries
+	number     int                   // number of commits so far
 	deliveries map[string]inserted
-	lanes      map[string][]string // deliveries in the order of commits
-	gone       map[string]bool     // deliveries that were deleted
-	events     map[string]int      // in which commit
-	living     map[string]int      // deliveries by key
-	highest    map[string]inserted // by key, since its counter began
-	epochs     map[string]int      // how often a key's counter was deleted
+	lanes      map[string][]string // delivery IDs in commit order
+	gone       map[string]bool     // IDs of deleted deliveries
+	events     map[string]int      // commit number by event ID
+	living     map[string]int      // number of stored deliveries by key
+	highest    map[string]inserted // by key: the highest sequence number since the counter was created
+	epochs     map[string]int      // by key: how often the counter was deleted
 }
 
-// inserted is a delivery as it was committed.
+// committedDelivery is a delivery as inserted according to the oplog.
 type inserted struct {
 	id, event, handler, key string
 
@@ -43,7 +43,7 @@ type inserted struct {
 
 func (d inserted) lane() string { return d.handler + ":" + d.key }
 
-// commitsSince follows the log from now on.
+// newCommitLog returns a commitLog that starts at the current end of the oplog.
 func commitsSince(ctx context.Context, client *mongo.Client, database string, violate func(string, ...any)) (*commits, error) {
 	hello, err := client.Database("admin").RunCommand(ctx, bson.D{{Key: "hello", Value: 1}}).Raw()
 	if err != nil {
@@ -58,7 +58,7 @@ func commitsSince(ctx context.Context, client *mongo.Client, database string, vi
 	return c, nil
 }
 
-// read takes in what was committed since the last read.
+// read applies the oplog entries written since the last read.
 func (c *commits) read(ctx context.Context) error {
 	ours := bson.Regex{Pattern: "^" + regexp.QuoteMeta(c.database) + `\.`}
 	cursor, err := c.log.Find(ctx, bson.D{
@@ -84,8 +84,8 @@ func (c *commits) read(ctx context.Context) error {
 	return nil
 }
 
-// written is whether the log has a write after a time on a head, or on what stands
-// before it, or may have because the head is not known yet.
+// wasWrittenAfter reports whether the oplog has a write to head or a predecessor after the given time. It
+// also returns true if head is not in the commitLog yet.
 func (c *commits) written(ctx context.Context, head waitingHead, after bson.Timestamp) (bool, error) {
 	c.mu.Lock()
 	ids := slices.Clone(c.lanes[head.lane])
@@ -105,7 +105,7 @@ func (c *commits) written(ctx context.Context, head waitingHead, after bson.Time
 	return n > 0, err
 }
 
-// entry is one of the log: a write, a transaction, or a part of one.
+// applyEntry applies one oplog entry: a write, a transaction, or part of a transaction.
 func (c *commits) entry(e bson.Raw) {
 	ops := []bson.Raw{e}
 	transaction := fmt.Sprintf("%s %s", e.Lookup("lsid"), e.Lookup("txnNumber"))
@@ -151,14 +151,14 @@ func (c *commits) op(o bson.Raw) {
 		c.events[id] = c.number
 	case ns == c.database+".outbox_keys" && kind == "d":
 		if c.living[id] != 0 {
-			c.violate("the counter of key %s is deleted while %d deliveries have it", id, c.living[id])
+			c.violate("the counter of key %s was deleted while the key has %d deliveries", id, c.living[id])
 		}
 		c.epochs[id]++
 		delete(c.highest, id)
 	}
 }
 
-// delivery checks that numbers follow the order of commits, and never repeat.
+// addDelivery records an insert, and checks that sequence numbers follow commit order and never repeat.
 func (c *commits) delivery(doc bson.Raw) {
 	d := inserted{commit: c.number}
 	d.id, d.event, d.handler = doc.Lookup("_id").StringValue(), doc.Lookup("event_id").StringValue(), doc.Lookup("handler").StringValue()
@@ -175,13 +175,13 @@ func (c *commits) delivery(doc bson.Raw) {
 	}
 	before := c.highest[d.key]
 	if d.sequence < before.sequence || d.sequence == before.sequence && d.event != before.event || d.sequence < 1 {
-		c.violate("%s has number %d, but %s, committed before it, has %d", d.id, d.sequence, before.id, before.sequence)
+		c.violate("%s has sequence number %d, but %s, committed before it, has %d", d.id, d.sequence, before.id, before.sequence)
 	}
 	c.highest[d.key] = d
 	c.lanes[d.lane()] = append(c.lanes[d.lane()], d.id)
 }
 
-// order sorts holds of a lane by their numbers, those of an earlier counter first.
+// compare orders the deliveries of a lane by counter epoch, then by sequence number.
 func (d inserted) order(other inserted) int {
 	return cmp.Or(cmp.Compare(d.epoch, other.epoch), cmp.Compare(d.sequence, other.sequence))
 }

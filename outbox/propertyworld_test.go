@@ -20,21 +20,21 @@ import (
 
 const (
 	propertyKeys   = 20
-	keyTurn        = 2500 * time.Millisecond // how long a key has appends, of three times that: then nothing hides what is stuck
+	keyTurn        = 2500 * time.Millisecond // a key gets appends in one period of three, so that appends cannot hide a stalled lane
 	purgedAfter    = 4 * time.Second
-	publishWithin  = 2500 * time.Millisecond // of one transaction
-	repeatedWithin = 500 * time.Millisecond  // with publishWithin less than purgedAfter: a purged id would be new
+	publishWithin  = 2500 * time.Millisecond // timeout of one transaction
+	repeatedWithin = 500 * time.Millisecond  // plus publishTimeout, must be below purgeAge: a purged ID would count as new
 
-	// The rhythm of the claimers that die. All but the first part of it is without new
-	// claimers, because a new Store walks all lanes once, and would hide what a crash left.
+	// Crashing claimers run in cycles, and most restart only at the start of a cycle, because a new Store
+	// sweeps all lanes and would hide a stall left by a crash.
 	claimersCycle = 3500 * time.Millisecond
-	claimersDie   = 600 * time.Millisecond // into the cycle, and within claimersDying
+	claimersDie   = 600 * time.Millisecond // offset of the crash window in the cycle
 	claimersDying = 500 * time.Millisecond
 )
 
 var propertyHandlers = []string{"a", "b", "c"}
 
-// propertyWorld is all that runs.
+// propertyWorld is the state shared by all simulated processes.
 type propertyWorld struct {
 	t             *testing.T
 	uri, database string
@@ -50,8 +50,8 @@ type propertyWorld struct {
 	crashes, giveWays, claims, requeues, purged atomic.Int64
 
 	mu       sync.Mutex
-	errors   map[string]int // of calls, by their text, to see what a run met
-	orphaned bson.A         // sessions
+	errors   map[string]int // count by error text, for the report
+	orphaned bson.A         // sessions of crashed processes
 }
 
 // process is one simulated process.
@@ -61,12 +61,12 @@ type process struct {
 	name  string
 	rnd   *rand.Rand
 	store *outbox.Store
-	ctx   context.Context // ends with the run, or with the process
+	ctx   context.Context // ends when the run ends or the process crashes
 }
 
-// live runs one process after the other in a place, until ctx ends. life returns when
-// ctx has ended, or, some time after its end, when its process is dead. The next one
-// does not wait for that; between, which may be nil, is called before it starts.
+// supervise runs life in a simulated process, and starts a new process after each crash, until ctx ends. The
+// new process does not wait for the old life to return. If between is not nil, it is called before each
+// restart.
 func (w *propertyWorld) live(ctx context.Context, kind string, life func(p *process), between func(rnd *rand.Rand)) {
 	w.wg.Go(func() {
 		rnd := rand.New(rand.NewPCG(w.seed, 1<<32+w.processes.Load()))
@@ -108,10 +108,10 @@ func (w *propertyWorld) start(ctx context.Context, kind string) (*process, func(
 	}
 }
 
-// endTransactions does what the server does after a minute: it aborts the transactions
-// that a dead process has left open.
+// endTransactions aborts the transactions that a crashed process left open, as the server would after a
+// minute.
 func (w *propertyWorld) endTransactions(p *process, after time.Duration) {
-	time.Sleep(after) // they hold their locks till then
+	time.Sleep(after) // the transactions hold their locks until then
 	left := p.orphans()
 	w.mu.Lock()
 	w.orphaned = append(w.orphaned, left...)
@@ -119,20 +119,21 @@ func (w *propertyWorld) endTransactions(p *process, after time.Duration) {
 	w.killSessions(left)
 }
 
-// killSessions is also for the end: a command that was on its way may have come later.
+// killSessions kills sessions on the server. It is called again at the end of the run, because a command in
+// flight may have arrived after the first call.
 func (w *propertyWorld) killSessions(left bson.A) {
 	if len(left) > 0 {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
 		if err := w.admin.Database("admin").RunCommand(ctx, bson.D{{Key: "killSessions", Value: left}}).Err(); err != nil {
-			w.h.violate("transactions of a dead process could not be ended: %s", err.Error())
+			w.h.violate("failed to abort the transactions of a crashed process: %s", err.Error())
 		}
 	}
 }
 
 var digits = regexp.MustCompile(`-?[0-9.]+`)
 
-// met counts an error of a call.
+// countError tallies a non-nil error for the report.
 func (w *propertyWorld) met(what string, err error) {
 	if err == nil {
 		return
@@ -143,14 +144,14 @@ func (w *propertyWorld) met(what string, err error) {
 	w.errors[text]++
 }
 
-// pause is for between two things that a process does.
+// pause sleeps for a random duration between from and to.
 func (p *process) pause(from, to time.Duration) {
 	restFor(p.ctx, from+time.Duration(p.rnd.Int64N(int64(to-from)+1)))
 }
 
 func (p *process) chance(percent int) bool { return p.rnd.IntN(100) < percent }
 
-// handlers are some of them, mostly all.
+// randomHandlers returns all handlers with the given probability in percent, and otherwise a random subset.
 func (p *process) handlers(all int) []string {
 	if p.chance(all) {
 		return slices.Clone(propertyHandlers)
@@ -160,7 +161,8 @@ func (p *process) handlers(all int) []string {
 	return some[:1+p.rnd.IntN(len(some))]
 }
 
-// key is one that has its turn, now and then one of two that always have; or none.
+// randomKey usually returns a key that is in its active period, sometimes one of two keys that are always
+// active, and sometimes no key.
 func (p *process) key() string {
 	if p.chance(8) {
 		return ""
@@ -176,7 +178,6 @@ func (p *process) key() string {
 	}
 }
 
-// populate starts the processes.
 func (w *propertyWorld) populate(ctx context.Context) {
 	for range 8 {
 		w.live(ctx, "publisher", publisher, nil)
@@ -197,13 +198,14 @@ func (w *propertyWorld) populate(ctx context.Context) {
 	}
 }
 
-// untilCycle is how long it is until a time into a coming cycle: 0 is this one.
+// untilCycle returns the time until the offset into in a cycle; coming is 0 for the current cycle and 1 for
+// the next.
 func (w *propertyWorld) untilCycle(coming int, into time.Duration) time.Duration {
 	now := w.h.now()
 	return now.Truncate(claimersCycle) + time.Duration(coming)*claimersCycle + into - now
 }
 
-// follow reads the log and checks what is known so far, every now and then.
+// checkPeriodically checks the history every second until ctx ends.
 func (w *propertyWorld) follow(ctx context.Context) {
 	for ctx.Err() == nil {
 		restFor(ctx, time.Second)
@@ -211,12 +213,12 @@ func (w *propertyWorld) follow(ctx context.Context) {
 	}
 }
 
-// check copies what was claimed before it reads the log, and what was published after:
-// then each that is in the one is in the other.
+// check verifies the history against the oplog. It copies the claims before reading the oplog and the
+// publications afterwards, so that every claim is in the oplog and every oplog event has a publication.
 func (w *propertyWorld) check(ctx context.Context) record {
 	r := w.h.copied()
 	if err := w.commits.read(ctx); err != nil {
-		w.h.violate("the log could not be read: %s", err.Error())
+		w.h.violate("failed to read the oplog: %s", err.Error())
 	}
 	r.publications = w.h.copied().publications
 	for _, v := range checkRecord(r, w.commits) {
@@ -225,8 +227,8 @@ func (w *propertyWorld) check(ctx context.Context) record {
 	return r
 }
 
-// drain completes, with a Store of its own, all that is left. It takes as long as the
-// machine needs, and has failed when nothing was completed for longer than any lease lasts.
+// drain completes all remaining deliveries with a new Store. It has no overall timeout, and fails if nothing
+// is completed for longer than any lease lasts.
 func (w *propertyWorld) drain(ctx context.Context) {
 	p, end := w.start(ctx, "drain")
 	defer end()
@@ -250,10 +252,10 @@ func (w *propertyWorld) drain(ctx context.Context) {
 		}
 		restFor(ctx, 50*time.Millisecond)
 	}
-	w.h.violate("the drain did not come to an end, %d deliveries are unfinished", w.heads.unfinished)
+	w.h.violate("the drain made no progress, %d deliveries are unfinished", w.heads.unfinished)
 }
 
-// statuses reads what the database holds at the end.
+// statuses returns the stored status of every delivery, by ID.
 func (w *propertyWorld) statuses(ctx context.Context) (map[string]string, error) {
 	docs, err := propertyDocs(ctx, w.admin.Database(w.database).Collection("outbox_deliveries"), bson.D{}, bson.D{{Key: "status", Value: 1}})
 	all := make(map[string]string, len(docs))

@@ -18,7 +18,7 @@ import (
 
 func TestPurge(t *testing.T) { run(t, purgeTests) }
 
-// purge deletes what was finished before now, of the given states.
+// purge deletes the deliveries in the given states that were finished before now.
 func (b *bundle) purge(t testing.TB, states ...string) int64 {
 	t.Helper()
 	n, err := b.store.Purge(t.Context(), b.purging(states...))
@@ -38,8 +38,7 @@ func (b *bundle) purging(states ...string) (opts outbox.PurgeOptions) {
 	return opts
 }
 
-// requireWhole fails the test if there is a delivery without its event, or an event without
-// deliveries.
+// requireNoOrphans fails the test if a delivery has no event, or an event has no deliveries.
 func (b *bundle) requireWhole(t testing.TB) {
 	t.Helper()
 	used := map[string]bool{}
@@ -51,7 +50,7 @@ func (b *bundle) requireWhole(t testing.TB) {
 		require.True(t, used[id], "%s has no delivery", id)
 		delete(used, id)
 	}
-	require.Empty(t, used, "they have no event")
+	require.Empty(t, used, "deliveries refer to missing events")
 }
 
 func (b *bundle) ids(t testing.TB, coll *mongo.Collection) []string {
@@ -64,7 +63,7 @@ func (b *bundle) ids(t testing.TB, coll *mongo.Collection) []string {
 }
 
 var purgeTests = tests{
-	"BH-24_RemovesOnlyTheStatesThatWereAskedFor": func(t *testing.T, b *bundle) {
+	"DeletesOnlyTheRequestedStates": func(t *testing.T, b *bundle) {
 		far := msg("far", "")
 		far.NotBefore = b.clock.Now().Add(365 * 24 * time.Hour)
 		b.append(t, msg("shared", "", "mailer", "ledger"), msg("dead", "", "undertaker"), msg("running", "", "runner"), far, msg("done", "k", "mailer"))
@@ -85,7 +84,7 @@ var purgeTests = tests{
 		require.Empty(t, all(t, b.keys))
 	},
 
-	"BH-24_BesideRequeueEachIsEitherRequeuedOrGone": func(t *testing.T, b *bundle) {
+	"RacingRequeueEitherRequeuesOrDeletes": func(t *testing.T, b *bundle) {
 		const items = 200
 		var ids []string
 		for i := range items {
@@ -129,7 +128,7 @@ var purgeTests = tests{
 		b.requireWhole(t)
 	},
 
-	"DeletesWhatWasFinishedBeforeTheTimeAndNotAtIt": func(t *testing.T, b *bundle) {
+	"CutoffIsExclusive": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 5)...)
 		b.complete(t, b.claim(t, 10)...)
 		require.Zero(t, b.purge(t, "completed"))
@@ -138,11 +137,11 @@ var purgeTests = tests{
 		opts.Batch = 2
 		n, err := b.store.Purge(t.Context(), opts)
 		require.NoError(t, err)
-		require.EqualValues(t, 5, n, "batch after batch")
+		require.EqualValues(t, 5, n, "all batches are purged")
 		b.requireEmpty(t)
 	},
 
-	"OfTwoThatEachTakeAPartOfAnEventOneSeesTheOther": func(t *testing.T, b *bundle) {
+	"ConcurrentPurgesOfOneEventLeaveNoOrphan": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", "", "h", "g"))
 		b.complete(t, b.claimOne(t, "h"))
 		require.NoError(t, b.store.Bury(t.Context(), b.claimOne(t, "g"), nil))
@@ -170,7 +169,7 @@ var purgeTests = tests{
 		late, session := b.begin(t)
 		require.NoError(t, b.store.Append(late, msg("e-1", "k", "late")))
 		stale, _ := b.begin(t)
-		require.NoError(t, b.events.FindOne(stale, kv("_id", "e-2")).Err(), "its snapshot is of before the purge")
+		require.NoError(t, b.events.FindOne(stale, kv("_id", "e-2")).Err(), "takes a snapshot before the purge")
 		store, sent := b.monitored(t)
 		purged := make(chan error, 1)
 		go func() { _, err := store.Purge(context.Background(), b.purging("completed")); purged <- err }()
@@ -188,7 +187,7 @@ var purgeTests = tests{
 		b.requireWhole(t)
 	},
 
-	"RacingNewHandlersLeavesNothingHalf": func(t *testing.T, b *bundle) {
+	"RacingNewHandlersLeavesNoOrphans": func(t *testing.T, b *bundle) {
 		for round := range 30 {
 			id := fmt.Sprintf("e-%d", round)
 			b.append(t, msg(id, "k"))
@@ -210,7 +209,7 @@ var purgeTests = tests{
 		}
 	},
 
-	"CountersOfDeadKeysBeginAnew_AndNeverBelowALivingNumber": func(t *testing.T, b *bundle) {
+	"DeletesOnlyTheCountersOfKeysWithoutDeliveries": func(t *testing.T, b *bundle) {
 		b.append(t, msg("a-0", "a"), msg("a-1", "a"), msg("b-0", "b"))
 		b.append(t, msg("c-0", "c", "g"))
 		for range 2 {
@@ -221,13 +220,13 @@ var purgeTests = tests{
 		require.NoError(t, b.store.Bury(t.Context(), dead, nil))
 		b.clock.Advance(time.Second)
 		require.EqualValues(t, 3, b.purge(t, "completed"))
-		require.Equal(t, []string{"a", "c"}, b.ids(t, b.keys), "a has a dead letter, c one that is pending")
+		require.Equal(t, []string{"a", "c"}, b.ids(t, b.keys), "key a has a dead letter, and key c a pending delivery")
 		b.append(t, msg("a-3", "a"), msg("b-1", "b"))
 		require.EqualValues(t, 4, b.doc(t, "h:a-3").Lookup("sequence").AsInt64())
 		require.EqualValues(t, 1, b.doc(t, "h:b-1").Lookup("sequence").AsInt64())
 	},
 
-	"ACounterLostByHandStartsAboveTheHighestNumber": func(t *testing.T, b *bundle) {
+	"LostCounterRestartsAboveTheHighestSequenceNumber": func(t *testing.T, b *bundle) {
 		b.append(t, append(msgs("a", "a", 3), msgs("b", "b", 2)...)...)
 		lose := func() {
 			_, err := b.keys.DeleteMany(t.Context(), kv())
@@ -240,7 +239,7 @@ var purgeTests = tests{
 		b.append(t, msg("a-4", "a"), msg("a-5", "a"), msg("b-2", "b"))
 		require.EqualValues(t, 6, b.doc(t, "h:a-5").Lookup("sequence").AsInt64())
 		require.EqualValues(t, 3, b.doc(t, "h:b-2").Lookup("sequence").AsInt64())
-		edit(t, b.keys, "a", kv("$set", kv("n", 2))) // set back
+		edit(t, b.keys, "a", kv("$set", kv("n", 2))) // moves the counter backwards
 		b.append(t, msg("a-6", "a"))
 		require.EqualValues(t, 7, b.doc(t, "h:a-6").Lookup("sequence").AsInt64())
 		b.append(t, msg("a-7", "a"))
@@ -252,7 +251,7 @@ var purgeTests = tests{
 		}
 	},
 
-	"RacingAppendsNeverGivesANumberTwice": func(t *testing.T, b *bundle) {
+	"RacingAppendsNeverReuseASequenceNumber": func(t *testing.T, b *bundle) {
 		var published atomic.Int64
 		together(3, func(i int) {
 			for round := range 40 {
@@ -278,7 +277,7 @@ var purgeTests = tests{
 		numbers := map[int64]bool{}
 		for _, doc := range all(t, b.deliveries) {
 			n := doc.Lookup("sequence").AsInt64()
-			require.False(t, numbers[n], "%d is there twice", n)
+			require.False(t, numbers[n], "duplicate sequence number %d", n)
 			numbers[n] = true
 		}
 		b.requireWhole(t)
@@ -291,7 +290,7 @@ var purgeTests = tests{
 		}
 	},
 
-	"WhoseCommitCannotBeToldSaysSo": func(t *testing.T, b *bundle) {
+	"LostCommitReplyIsAnUnknownOutcome": func(t *testing.T, b *bundle) {
 		s, proxy := b.proxied(t)
 		b.append(t, msg("e-1", ""))
 		b.complete(t, b.claimOne(t))
@@ -309,18 +308,18 @@ var purgeTests = tests{
 		require.ErrorIs(t, err, mongostore.ErrInvalid)
 	},
 
-	"LeavesAnEventAloneWhoseHandlersCannotBeRead": func(t *testing.T, b *bundle) {
+	"KeepsAnEventWithDamagedHandlers": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", "", "h", "g"))
 		b.complete(t, b.claimOne(t))
 		edit(t, b.events, "e-1", kv("$set", kv("handlers", "damaged")))
 		b.clock.Advance(time.Second)
 		require.EqualValues(t, 1, b.purge(t, "completed"))
-		require.Len(t, all(t, b.events), 1, "g has a delivery still")
+		require.Len(t, all(t, b.events), 1, "handler g still has a delivery")
 		require.Equal(t, "g:e-1", b.claimOne(t, "g").ID)
 	},
 }
 
-// claimOneOf leases what is due of h, gives back what is of another key, and keeps the rest.
+// claimOneOf claims the due deliveries of h, returns the one with the given key, and releases the others.
 func (b *bundle) claimOneOf(t testing.TB, key string) (of *outbox.Delivery) {
 	t.Helper()
 	for _, d := range b.claim(t, 100) {

@@ -17,8 +17,8 @@ import (
 
 func TestRepair(t *testing.T) { run(t, repairTests) }
 
-// strand makes n lanes that are stuck: in each, one event waits though nothing stands before it.
-// marked is whether it is marked as suspect.
+// stallLanes creates n stalled lanes, each with one waiting delivery that has no predecessor. If marked is
+// true, the deliveries are marked as suspect.
 func (b *bundle) strand(t testing.TB, n int, marked bool) {
 	t.Helper()
 	var all []outbox.Message
@@ -35,7 +35,7 @@ func (b *bundle) strand(t testing.TB, n int, marked bool) {
 	require.EqualValues(t, n, b.stats(t).Waiting)
 }
 
-// finishByHand ends a delivery as a worker does that dies before it looks at its lane.
+// finishWithoutPromotion completes a delivery like a worker that crashes before it promotes the successor.
 func (b *bundle) finishByHand(t testing.TB, id string) {
 	t.Helper()
 	edit(t, b.deliveries, id, kv("$set", kv("status", "completed", "finished_at", b.clock.Now()), "$unset", kv("due_at", "", "active_lane", "")))
@@ -52,36 +52,36 @@ func (b *bundle) marked(t testing.TB) (ids []string) {
 }
 
 var repairTests = tests{
-	"FindsALaneWhoseFinisherDied": func(t *testing.T, b *bundle) {
+	"RepairsALaneStalledByACrash": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", "k"))
 		d := b.claimOne(t)
 		b.append(t, msg("e-2", "k"), msg("e-3", "k"))
-		require.Equal(t, []string{"h:e-2"}, b.marked(t), "the first of those that wait")
+		require.Equal(t, []string{"h:e-2"}, b.marked(t), "only the first waiting delivery is marked")
 		b.finishByHand(t, d.ID)
-		eventually(t, func() bool { return len(b.claim(t, 10)) == 1 }, "the next is claimed")
+		eventually(t, func() bool { return len(b.claim(t, 10)) == 1 }, "the successor is claimed")
 		require.Equal(t, "processing", b.status(t, "h:e-2"))
 		require.Empty(t, b.marked(t))
 	},
 
-	"KeepsAMarkWhileOneOfTheLaneIsHeld_AndClearsItThen": func(t *testing.T, b *bundle) {
+	"KeepsTheSuspectMarkOnlyWhileTheLaneIsLeased": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", "k"))
 		d := b.claimOne(t)
 		b.append(t, msg("e-2", "k"))
-		claims := func() { // a new store repairs at once
+		claims := func() { // a new store repairs on its first claim
 			ds, err := b.on(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
 			require.NoError(t, err)
 			require.Empty(t, ds)
 		}
 		claims()
-		require.Equal(t, []string{"h:e-2"}, b.marked(t), "who holds e-1 could finish it without having seen e-2")
+		require.Equal(t, []string{"h:e-2"}, b.marked(t), "the holder of e-1 could finish it without having seen e-2")
 		require.NoError(t, b.store.Release(t.Context(), d))
 		claims()
-		require.Empty(t, b.marked(t), "who claims e-1 sees e-2")
+		require.Empty(t, b.marked(t), "the next claim of e-1 will see e-2")
 		b.complete(t, b.claimOne(t))
 		require.Equal(t, "h:e-2", b.claimOne(t).ID)
 	},
 
-	"GoesThroughAllMarksAtOnce": func(t *testing.T, b *bundle) {
+	"RepairsAllSuspectsInOnePass": func(t *testing.T, b *bundle) {
 		b.strand(t, 2300, true)
 		_, err := b.on(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
 		require.NoError(t, err)
@@ -89,7 +89,7 @@ var repairTests = tests{
 		require.EqualValues(t, 2300, b.stats(t).Pending)
 	},
 
-	"GoesOnceMoreThroughLanesThatLeftNoMark": func(t *testing.T, b *bundle) {
+	"SweepRepairsUnmarkedLanes": func(t *testing.T, b *bundle) {
 		b.strand(t, 2300, false)
 		s := b.on(t, b.client)
 		claim := func() {
@@ -97,14 +97,14 @@ var repairTests = tests{
 			require.NoError(t, err)
 		}
 		claim()
-		require.EqualValues(t, 1300, b.stats(t).Waiting, "a page at a time")
-		eventually(t, func() bool { claim(); return b.stats(t).Waiting == 0 }, "the slow sweep ends")
+		require.EqualValues(t, 1300, b.stats(t).Waiting, "the sweep handles one page at a time")
+		eventually(t, func() bool { claim(); return b.stats(t).Waiting == 0 }, "the sweep finishes")
 		edit(t, b.deliveries, "h:e-00001", bson.A{kv("$set", kv("status", "waiting", "waiting_lane", "$active_lane")), kv("$unset", bson.A{"active_lane", "due_at"})})
 		claim()
-		require.EqualValues(t, 1, b.stats(t).Waiting, "then it rests")
+		require.EqualValues(t, 1, b.stats(t).Waiting, "the next sweep does not start immediately")
 	},
 
-	"TheSweepLeavesLanesAloneThatLive": func(t *testing.T, b *bundle) {
+	"SweepLeavesHealthyLanesUnchanged": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 5)...)
 		before := all(t, b.deliveries)
 		_, err := b.on(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
@@ -113,13 +113,13 @@ var repairTests = tests{
 			want := decoded(t, before[i])
 			got := append(decoded(t, doc), bson.E{})[:len(want)]
 			if before[i].Lookup("suspect_since").Type != 0 {
-				want, got = want[:len(want)-1], got[:len(want)-1] // the mark is cleared
+				want, got = want[:len(want)-1], got[:len(want)-1] // the suspect mark is cleared
 			}
 			require.Equal(t, want, got)
 		}
 	},
 
-	"ThatFailsLetsTheClaimGoOn": func(t *testing.T, b *bundle) {
+	"FailedRepairDoesNotFailTheClaim": func(t *testing.T, b *bundle) {
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
 		client := b.server.Client(t, mongotest.Through(proxy), options.Client().SetRetryReads(false))
 		var log syncBuffer
@@ -139,7 +139,7 @@ var repairTests = tests{
 	},
 }
 
-// syncBuffer is a log that several goroutines write.
+// syncBuffer is a bytes.Buffer that is safe for concurrent use.
 type syncBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer

@@ -14,7 +14,7 @@ import (
 
 func TestRequeue(t *testing.T) { run(t, requeueTests) }
 
-// bury makes dead letters of all that the handler h has of a key, one after the other.
+// bury claims and dead-letters the next n deliveries of handler h, one at a time.
 func (b *bundle) bury(t testing.TB, n int) (ids []string) {
 	t.Helper()
 	for range n {
@@ -33,7 +33,7 @@ func (b *bundle) requeue(t testing.TB, ids ...string) int {
 }
 
 var requeueTests = tests{
-	"DeliversADeadLetterAgain_ItsAttemptsCountedAnew": func(t *testing.T, b *bundle) {
+	"RedeliversADeadLetterWithAttemptsReset": func(t *testing.T, b *bundle) {
 		for _, key := range []string{"", "k"} {
 			b.append(t, msg("e-"+key, key))
 			require.NoError(t, b.store.Retry(t.Context(), b.claimOne(t), 0, nil))
@@ -55,7 +55,7 @@ var requeueTests = tests{
 		}
 	},
 
-	"CountsOnlyWhatWasDead": func(t *testing.T, b *bundle) {
+	"CountsOnlyDeadLetters": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 4)...)
 		ds := b.claim(t, 3)
 		b.complete(t, ds[0])
@@ -68,7 +68,7 @@ var requeueTests = tests{
 		require.Equal(t, 0, b.requeue(t, ds[1].ID))
 	},
 
-	"TakesItsPlaceAmongThoseNotDeliveredYet": func(t *testing.T, b *bundle) {
+	"KeepsSequenceOrderAmongUnfinishedDeliveries": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 4)...)
 		ids := b.bury(t, 2)
 		b.complete(t, b.claimOne(t))
@@ -80,7 +80,7 @@ var requeueTests = tests{
 		}
 	},
 
-	"ManyOfOneKeyComeBackInTheirOrder": func(t *testing.T, b *bundle) {
+	"DeadLettersOfOneKeyAreRedeliveredInOrder": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 8)...)
 		ids := b.bury(t, 8)
 		require.Equal(t, 8, b.requeue(t, ids...))
@@ -92,7 +92,7 @@ var requeueTests = tests{
 		}
 	},
 
-	"WhosePromotionFailsIsRepaired": func(t *testing.T, b *bundle) {
+	"FailedPromotionIsRepaired": func(t *testing.T, b *bundle) {
 		s, proxy := b.proxied(t)
 		b.append(t, msg("e-1", "k"))
 		id := b.bury(t, 1)[0]
@@ -101,10 +101,10 @@ var requeueTests = tests{
 		require.Error(t, err)
 		require.Equal(t, 1, n)
 		require.Equal(t, "waiting", b.status(t, id))
-		eventually(t, func() bool { return len(b.claim(t, 10)) == 1 }, "the repair finds it")
+		eventually(t, func() bool { return len(b.claim(t, 10)) == 1 }, "a repair promotes the delivery")
 	},
 
-	"WhoseReplyIsLostHasAnUnknownOutcome_AndStrandsNothing": func(t *testing.T, b *bundle) {
+	"LostReplyIsAnUnknownOutcomeAndSafeToRetry": func(t *testing.T, b *bundle) {
 		s, proxy := b.proxied(t)
 		b.append(t, msg("e-1", "k"))
 		id := b.bury(t, 1)[0]
@@ -114,7 +114,7 @@ var requeueTests = tests{
 		require.Equal(t, "waiting", b.status(t, id))
 		_, err = s.Requeue(t.Context(), id)
 		require.NoError(t, err)
-		require.Equal(t, id, b.claimOne(t).ID, "to do it again is right, whatever is counted")
+		require.Equal(t, id, b.claimOne(t).ID, "repeating Requeue makes the delivery claimable")
 	},
 
 	"IsRefusedInATransaction": func(t *testing.T, b *bundle) {
@@ -131,10 +131,10 @@ var requeueTests = tests{
 		require.Empty(t, b.claim(t, 10))
 		require.NoError(t, b.store.Release(t.Context(), running))
 		require.Equal(t, id, b.claimOne(t).ID)
-		require.Empty(t, b.claim(t, 10), "what was released waits behind it")
+		require.Empty(t, b.claim(t, 10), "the released delivery waits behind the requeued one")
 	},
 
-	"OfADamagedCountGoesOn": func(t *testing.T, b *bundle) {
+	"ToleratesADamagedRequeueCount": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", ""))
 		id := b.bury(t, 1)[0]
 		edit(t, b.deliveries, id, kv("$set", kv("requeues", "many")))

@@ -14,11 +14,11 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestWhoseErrorItIs lets the function of a transaction return errors of other clients, too. Only
-// an error of its own transaction lets it run again.
+// TestTransactionRetries checks that only an error of the transaction itself causes a retry, not an error
+// that the callback got from another client.
 func TestWhoseErrorItIs(t *testing.T) { run(t, whoseTests) }
 
-// mailError is what clients for mail and the web return.
+// mailError imitates a retryable error of a mail or HTTP client.
 type mailError struct{ cause error }
 
 func (mailError) Error() string     { return "the mail server is busy" }
@@ -29,7 +29,7 @@ func (mailError) Timeout() bool     { return false }
 func (mailError) StatusCode() int   { return 503 }
 func (mailError) ErrorCodes() []int { return []int{112} }
 
-// labelError has labels of its own.
+// labelError is an application error that implements HasErrorLabel.
 type labelError struct {
 	label bool
 	cause error
@@ -40,7 +40,7 @@ func (e labelError) HasErrorLabel(string) bool { return e.label }
 func (e labelError) Unwrap() error             { return e.cause }
 
 var whoseTests = tests{
-	"AnErrorOfTheUsersEndsTheTransaction": func(t *testing.T, b *bundle) {
+	"ApplicationErrorIsNotRetried": func(t *testing.T, b *bundle) {
 		for name, of := range map[string]error{
 			"Retryable": mailError{}, "HasErrorLabel": labelError{label: true},
 			"wrapped": fmt.Errorf("send: %w", mailError{}), "joined": errors.Join(errRefused, labelError{label: true}),
@@ -59,7 +59,7 @@ var whoseTests = tests{
 		b.holdsNothing(t)
 	},
 
-	"AConflictOfAnotherClientEndsTheTransaction": func(t *testing.T, b *bundle) {
+	"ConflictOfAnotherClientIsNotRetried": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
 		holder, sess := b.begin(t)
 		require.NoError(t, insert(holder, b.business(), "hot"))
@@ -89,16 +89,16 @@ var whoseTests = tests{
 		b.holdsNothing(t)
 	},
 
-	"AConflictOfItsOwnRunsItAgain_HoweverItIsWrapped": func(t *testing.T, b *bundle) {
+	"OwnConflictIsRetriedHoweverWrapped": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
 		for name, wrap := range map[string]func(ctx context.Context, err error) error{
-			"as it is":                func(_ context.Context, err error) error { return err },
-			"by fmt":                  func(_ context.Context, err error) error { return fmt.Errorf("insert the order: %w", err) },
-			"behind another":          func(_ context.Context, err error) error { return errors.Join(mongo.CommandError{Code: 1}, err) },
-			"in one without a label":  func(_ context.Context, err error) error { return labelError{cause: err} },
-			"in one that has a label": func(_ context.Context, err error) error { return labelError{label: true, cause: err} },
-			"in one that is retried":  func(_ context.Context, err error) error { return mailError{err} },
-			"after an abort of its own": func(ctx context.Context, err error) error {
+			"unwrapped":                     func(_ context.Context, err error) error { return err },
+			"wrapped by fmt.Errorf":         func(_ context.Context, err error) error { return fmt.Errorf("insert the order: %w", err) },
+			"joined after another error":    func(_ context.Context, err error) error { return errors.Join(mongo.CommandError{Code: 1}, err) },
+			"wrapped in an unlabeled error": func(_ context.Context, err error) error { return labelError{cause: err} },
+			"wrapped in a labeled error":    func(_ context.Context, err error) error { return labelError{label: true, cause: err} },
+			"wrapped in a retryable error":  func(_ context.Context, err error) error { return mailError{err} },
+			"after the callback aborted": func(ctx context.Context, err error) error {
 				return errors.Join(mongo.SessionFromContext(ctx).AbortTransaction(ctx), err)
 			},
 		} {
@@ -120,7 +120,7 @@ var whoseTests = tests{
 		}
 	},
 
-	"WhatHasCommittedItselfNeverRunsAgain": func(t *testing.T, b *bundle) {
+	"CallbackThatCommittedIsNotRetried": func(t *testing.T, b *bundle) {
 		runs := 0
 		foreign := mongo.CommandError{Code: 112, Labels: []string{"TransientTransactionError"}}
 		err := b.store.Transaction(t.Context(), func(ctx context.Context) error {
@@ -134,7 +134,7 @@ var whoseTests = tests{
 		require.Equal(t, []string{"b-1"}, idsIn(t, b.business()))
 	},
 
-	"ALostConnectionOfAnotherClientEndsItSoon": func(t *testing.T, b *bundle) {
+	"NetworkErrorOfAnotherClientHasLimitedRetries": func(t *testing.T, b *bundle) {
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
 		other := b.server.Client(t, mongotest.Through(proxy)).Database(b.db.Name()).Collection("business")
 		proxy.OnRequest(mongotest.Always(mongotest.Cut))
@@ -152,7 +152,7 @@ var whoseTests = tests{
 		b.holdsNothing(t)
 	},
 
-	"AHandlerThatFailsOfItselfCountsEachRun": func(t *testing.T, b *bundle) {
+	"EachHandlerErrorCountsAsAnAttempt": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		runs := 0
 		subscribe(t, bus, "h", func(context.Context, outbox.Event[placed]) error {

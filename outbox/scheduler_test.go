@@ -66,8 +66,8 @@ func blockUntilEnd(t *testing.T) (handle placedHandler, started <-chan outbox.Ev
 	}, calls
 }
 
-// slowdown is a handler with one worker. It returns at once until the bus has prefetched two deliveries.
-// That call blocks until resume is closed or the test ends.
+// slowdown is a handler with one worker. It returns immediately until the bus has prefetched two deliveries;
+// that call blocks until resume is closed or the test ends.
 type slowdown struct {
 	notes
 	blocked, resume chan struct{}
@@ -97,7 +97,7 @@ func (s *slowdown) bus(t *testing.T, store *outbox.Store, cfg outbox.BusConfig, 
 	})
 }
 
-// mortalStore is the store of a simulated process. After crash the server gets none of its commands.
+// crashableStore is the store of a simulated process. After crash, none of its commands reach the server.
 type mortalStore struct {
 	*outbox.Store
 	crashed chan struct{}
@@ -163,7 +163,7 @@ func (b *bundle) withStatus(t *testing.T, status string) (ids []string) {
 func TestBusScheduling(t *testing.T) { run(t, schedulingTests) }
 
 var schedulingTests = tests{
-	"ABusyBusLeavesTheRestToAnother": func(t *testing.T, b *bundle) {
+	"BusyBusLeavesUnstartedWorkToOtherBuses": func(t *testing.T, b *bundle) {
 		b.enqueue(t, "h", "", jobIDs("job", 20)...)
 		var first notes
 		handle, started := blockUntilEnd(t)
@@ -206,7 +206,7 @@ var schedulingTests = tests{
 	"AnIdleBusIsWokenForReleasedLeases": func(t *testing.T, b *bundle) {
 		ids := jobIDs("job", 12)
 		b.enqueue(t, "h", "", ids...)
-		// By its own clock nothing is due for the idle bus until the other one blocks.
+		// By the idle bus's lagging clock, nothing is due until the other bus blocks.
 		lagging := mongostoretest.NewClock(b.clock.Now().Add(-2 * time.Hour))
 		sent := mongotest.Commands{Bells: true}
 		other, err := outbox.New(b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), outbox.Config{Database: b.db.Name(), Clock: lagging})
@@ -215,7 +215,7 @@ var schedulingTests = tests{
 		bus := busWith(t, other, outbox.BusConfig{}, outbox.SubscribeOptions{}, idle.take)
 		bus.StopPollingWhenIdle()
 		running(t, bus)
-		eventually(t, func() bool { return slices.Contains(sent.Names(), "getMore") }, "it listens")
+		eventually(t, func() bool { return slices.Contains(sent.Names(), "getMore") }, "the idle bus listens for notifications")
 
 		slow := newSlowdown()
 		slow.beforeBlocking = func() { lagging.Advance(2 * time.Hour) }
@@ -275,9 +275,9 @@ var schedulingTests = tests{
 
 func TestBusCrashes(t *testing.T) {
 	all := tests{
-		"PrefetchedWorkKeepsItsOnlyAttempt":                  func(t *testing.T, b *bundle) { requireUnstartedNotCharged(t, b, 1) },
-		"PrefetchedWorkKeepsAllItsAttempts":                  func(t *testing.T, b *bundle) { requireUnstartedNotCharged(t, b, 2) },
-		"JobsOfThreeCrashesRunConcurrentlyAndHoldUpNoNewJob": requireConcurrentAfterCrashes,
+		"PrefetchedWorkKeepsItsOnlyAttempt":                        func(t *testing.T, b *bundle) { requireUnstartedNotCharged(t, b, 1) },
+		"PrefetchedWorkKeepsAllItsAttempts":                        func(t *testing.T, b *bundle) { requireUnstartedNotCharged(t, b, 2) },
+		"JobsRunConcurrentlyAfterThreeCrashesAndDoNotBlockNewJobs": requireConcurrentAfterCrashes,
 	}
 	for name, arrange := range poisonPositions {
 		for _, maxAttempts := range []int{2, 4} {

@@ -24,11 +24,11 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestStandalone calls Setup, Append, Run and Drain on a server without transactions. They say so,
+// TestStandalone checks that Setup, Append, Run and Drain return ErrNoTransactions on a standalone server,
 // and create nothing.
 func TestStandalone(t *testing.T) {
 	t.Parallel()
-	t.Run("BH-15_SetupAndAppendSayThatAReplicaSetIsNeeded", func(t *testing.T) {
+	t.Run("SetupAndAppendRequireAReplicaSet", func(t *testing.T) {
 		t.Parallel()
 		client, name := mongotest.Standalone(t).Database(t)
 		s, err := outbox.New(client, outbox.Config{Database: name})
@@ -61,7 +61,7 @@ func TestAStandaloneServerHasNoTransactions(t *testing.T) {
 	require.NoError(t, err)
 	for what, fn := range map[string]func(ctx context.Context) error{
 		"append": func(ctx context.Context) error { return store.Append(ctx, msg("e-1", "k")) },
-		"a write of the user's": func(ctx context.Context) error {
+		"an application write": func(ctx context.Context) error {
 			return insert(ctx, client.Database(name).Collection("business"), "b-1")
 		},
 		"a wrapped error": func(ctx context.Context) error {
@@ -78,8 +78,8 @@ func TestAStandaloneServerHasNoTransactions(t *testing.T) {
 	require.Empty(t, names, "nothing was created")
 }
 
-// A server that is only like MongoDB may store the writes of a transaction one by one. So the
-// Store asks the server whether it has transactions, once, before it writes anything.
+// A MongoDB-compatible server might apply a transaction's writes one by one. The Store therefore checks once,
+// before its first write, that the server supports transactions.
 func TestTheServerIsAskedBeforeTheFirstTransaction(t *testing.T) {
 	t.Parallel()
 	counting := func(asked *atomic.Int64) *options.ClientOptions {
@@ -89,7 +89,7 @@ func TestTheServerIsAskedBeforeTheFirstTransaction(t *testing.T) {
 			}
 		}})
 	}
-	t.Run("NothingRunsWhereThereAreNone", func(t *testing.T) {
+	t.Run("CallbackDoesNotRunOnAStandalone", func(t *testing.T) {
 		t.Parallel()
 		client, name := mongotest.Standalone(t).Database(t)
 		store, err := outbox.New(client, outbox.Config{Database: name})
@@ -103,7 +103,7 @@ func TestTheServerIsAskedBeforeTheFirstTransaction(t *testing.T) {
 		require.ErrorIs(t, store.Transaction(ctx, func(context.Context) error { panic("never called") }), outbox.ErrNoTransactions)
 		require.ErrorIs(t, store.Complete(ctx, &outbox.Delivery{ID: "h:e", Token: "x"}), outbox.ErrNoTransactions)
 	})
-	t.Run("OnceForAStore", func(t *testing.T) {
+	t.Run("OncePerStore", func(t *testing.T) {
 		t.Parallel()
 		b := newBundle(t)
 		var asked atomic.Int64
@@ -113,7 +113,7 @@ func TestTheServerIsAskedBeforeTheFirstTransaction(t *testing.T) {
 		}
 		require.EqualValues(t, 1, asked.Load())
 	})
-	t.Run("AgainWhereTheAnswerIsLost", func(t *testing.T) {
+	t.Run("RepeatedAfterALostReply", func(t *testing.T) {
 		t.Parallel()
 		u := newUnsure(t)
 		u.proxy.ShowHousekeeping(true)
@@ -123,8 +123,8 @@ func TestTheServerIsAskedBeforeTheFirstTransaction(t *testing.T) {
 	})
 }
 
-// Behind several mongos an abort could reach another one than the commit before it, and run
-// beside that.
+// With several mongos routers, an abort could reach a different router than the preceding commit and race
+// with it.
 func TestNothingIsAbortedOnARouterAfterItsCommit(t *testing.T) {
 	t.Parallel()
 	for name, reply := range map[string]mongotest.Action{"no reply comes": mongotest.Drop, "the connection is lost": mongotest.Cut} {
@@ -139,7 +139,7 @@ func TestNothingIsAbortedOnARouterAfterItsCommit(t *testing.T) {
 			require.True(t, u.landed(t))
 		})
 	}
-	t.Run("it is refused", func(t *testing.T) {
+	t.Run("the commit is rejected", func(t *testing.T) {
 		t.Parallel()
 		server, client, _ := ownServer(t)
 		var sent mongotest.Commands
@@ -148,11 +148,11 @@ func TestNothingIsAbortedOnARouterAfterItsCommit(t *testing.T) {
 		watched.TakeForRouter()
 		mongotest.FailCommand(t, client, mongotest.FailPoint{Commands: []string{"commitTransaction"}, ErrorCode: 8000, ErrorLabels: []string{}})
 		err = appendBy(t.Context(), watched, msg("e-1", "k"))
-		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome, "whether one before it has landed cannot be asked")
+		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome, "the outcome of an earlier attempt cannot be resolved")
 		require.Contains(t, sent.Names(), "commitTransaction")
 		require.NotContains(t, sent.Names(), "abortTransaction")
 	})
-	t.Run("but before it is", func(t *testing.T) {
+	t.Run("an abort before the commit is sent", func(t *testing.T) {
 		t.Parallel()
 		u := newUnsure(t)
 		u.store.TakeForRouter()
@@ -162,8 +162,8 @@ func TestNothingIsAbortedOnARouterAfterItsCommit(t *testing.T) {
 	})
 }
 
-// TestClientOptions goes through all calls with clients of different options. The results and the
-// documents are the same.
+// TestClientOptions checks that client options affect neither the results of any method nor the stored
+// documents.
 func TestClientOptions(t *testing.T) {
 	t.Parallel()
 	tour := func(t *testing.T, opts *options.ClientOptions) (saw []any) {
@@ -179,7 +179,7 @@ func TestClientOptions(t *testing.T) {
 		m.Handlers = []string{"late"}
 		b.append(t, append(msgs("many", "y", 70), m)...)
 		saw = append(saw, listOf(b.claim(t, 20, "late")))
-		ds := append(b.claim(t, 1, "h"), b.claim(t, 1, "h")...) // one call gives them in no order
+		ds := append(b.claim(t, 1, "h"), b.claim(t, 1, "h")...) // a single call returns deliveries in no particular order
 		require.NoError(t, b.store.Retry(t.Context(), ds[0], 0, errors.New("no")))
 		require.NoError(t, b.store.Bury(t.Context(), ds[1], errors.New("no")))
 		saw = append(saw, b.requeue(t, ds[1].ID))
@@ -208,13 +208,13 @@ func TestClientOptions(t *testing.T) {
 	}
 	plain := tour(t, options.Client())
 	for name, opts := range map[string]*options.ClientOptions{
-		"BH-12_EveryOptionAtOnce": mongotest.EveryClientOption(),
-		"Unacknowledged":          options.Client().SetWriteConcern(writeconcern.Unacknowledged()),
-		"ReadFromAnywhere":        options.Client().SetReadPreference(readpref.SecondaryPreferred()).SetReadConcern(readconcern.Available()),
-		"ReadLinearizable":        options.Client().SetReadConcern(readconcern.Linearizable()),
-		"ClientTimeout":           options.Client().SetTimeout(time.Minute),
-		"NoRetries":               options.Client().SetRetryWrites(false).SetRetryReads(false),
-		"ServerAPIVersion":        options.Client().SetServerAPIOptions(options.ServerAPI(options.ServerAPIVersion1).SetStrict(true)),
+		"EveryOptionAtOnce": mongotest.EveryClientOption(),
+		"Unacknowledged":    options.Client().SetWriteConcern(writeconcern.Unacknowledged()),
+		"ReadFromAnywhere":  options.Client().SetReadPreference(readpref.SecondaryPreferred()).SetReadConcern(readconcern.Available()),
+		"ReadLinearizable":  options.Client().SetReadConcern(readconcern.Linearizable()),
+		"ClientTimeout":     options.Client().SetTimeout(time.Minute),
+		"NoRetries":         options.Client().SetRetryWrites(false).SetRetryReads(false),
+		"ServerAPIVersion":  options.Client().SetServerAPIOptions(options.ServerAPI(options.ServerAPIVersion1).SetStrict(true)),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -223,7 +223,7 @@ func TestClientOptions(t *testing.T) {
 	}
 }
 
-// listOf is what was claimed, but for its random tokens.
+// deliveriesByID indexes the deliveries by ID, without their random lease tokens.
 func listOf(ds []*outbox.Delivery) map[string]outbox.Delivery {
 	byID := map[string]outbox.Delivery{}
 	for _, d := range ds {
@@ -234,8 +234,8 @@ func listOf(ds []*outbox.Delivery) map[string]outbox.Delivery {
 	return byID
 }
 
-// TestASetThatIsNotInitiatedYetIsNoStandalone starts a worker before its replica set is initiated.
-// It goes on, as through any error of the server, until the set works.
+// A bus that starts before its replica set is initiated keeps retrying, as after any server error, until the
+// set is available.
 func TestASetThatIsNotInitiatedYetIsNoStandalone(t *testing.T) {
 	t.Parallel()
 	node := mongotest.Start(t, mongotest.Options{Args: []string{"--replSet", "later"}}).Node(0)
@@ -254,7 +254,7 @@ func TestASetThatIsNotInitiatedYetIsNoStandalone(t *testing.T) {
 	running(t, bus)
 	initiate := kv("replSetInitiate", kv("_id", "later", "members", bson.A{kv("_id", 0, "host", node.Addr())}))
 	require.NoError(t, client.Database("admin").RunCommand(t.Context(), initiate).Err())
-	eventually(t, func() bool { return s.Setup(t.Context()) == nil }, "it becomes a set")
+	eventually(t, func() bool { return s.Setup(t.Context()) == nil }, "the replica set becomes available")
 	require.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
 		return bus.Publish(ctx, outbox.PublishOptions{}, placed{Order: "o-1"})
 	}))

@@ -16,7 +16,7 @@ import (
 
 func TestSetup(t *testing.T) { run(t, setupTests) }
 
-// indexes are those of the deliveries, as the server holds them.
+// indexes returns the index specifications of the deliveries collection, by name.
 func (b *bundle) indexes(t testing.TB) map[string]string {
 	t.Helper()
 	cur, err := b.deliveries.Indexes().List(t.Context())
@@ -37,10 +37,10 @@ func (b *bundle) index(t testing.TB, keys bson.D, opts *options.IndexOptionsBuil
 	require.NoError(t, err)
 }
 
-const ownIndexes = 8 // beside that of _id
+const ownIndexes = 8 // not counting the _id index
 
 var setupTests = tests{
-	"MakesCollectionsAndIndexes_AndThenChangesNothing": func(t *testing.T, b *bundle) {
+	"CreatesCollectionsAndIndexesIdempotently": func(t *testing.T, b *bundle) {
 		names, err := b.db.ListCollectionNames(t.Context(), bson.D{})
 		require.NoError(t, err)
 		require.ElementsMatch(t, []string{"outbox_events", "outbox_deliveries", "outbox_keys", "outbox_bell"}, names)
@@ -73,7 +73,7 @@ var setupTests = tests{
 		require.Len(t, b.indexes(t), ownIndexes+1)
 	},
 
-	"GivesALargeCollectionTheTimeThatItsIndexesTake": func(t *testing.T, b *bundle) {
+	"OnlyCreateIndexesHasNoTimeout": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.db.Drop(t.Context()))
 		store, sent := b.monitored(t)
 		require.NoError(t, store.Setup(t.Context()))
@@ -81,7 +81,7 @@ var setupTests = tests{
 		require.Equal(t, []string{"createIndexes"}, sent.Unlimited())
 	},
 
-	"BH-14_TakesAnEquivalentIndexUnderAnotherName_AndLeavesOthersAlone": func(t *testing.T, b *bundle) {
+	"AcceptsAnEquivalentIndexAndKeepsOtherIndexes": func(t *testing.T, b *bundle) {
 		b.index(t, kv("handler", 1, "due_at", int64(1), "_id", 1.0),
 			options.Index().SetName("legacy_claim").SetPartialFilterExpression(kv("due_at", kv("$exists", true))))
 		_, err := b.deliveries.Indexes().CreateOne(t.Context(), mongo.IndexModel{Keys: kv("team", 1), Options: options.Index().SetName("team_idx")})
@@ -101,7 +101,7 @@ var setupTests = tests{
 		}
 	},
 
-	"BH-14_NamesAnIndexThatIsAnother": func(t *testing.T, b *bundle) {
+	"ReportsAConflictingIndexByName": func(t *testing.T, b *bundle) {
 		for name, other := range map[string]struct {
 			keys bson.D
 			opts *options.IndexOptionsBuilder
@@ -124,7 +124,7 @@ var setupTests = tests{
 		}
 	},
 
-	"RefusesACollationThatDoesNotCompareIdsByteByByte": func(t *testing.T, b *bundle) {
+	"RejectsANonBinaryCollation": func(t *testing.T, b *bundle) {
 		for _, coll := range []*mongo.Collection{b.events, b.deliveries, b.keys} {
 			require.NoError(t, coll.Drop(t.Context()))
 			require.NoError(t, b.db.CreateCollection(t.Context(), coll.Name(), options.CreateCollection().SetCollation(&options.Collation{Locale: "en", Strength: 1})))
@@ -141,7 +141,7 @@ var setupTests = tests{
 		require.ErrorIs(t, b.store.Setup(ctx), mongostore.ErrInvalid)
 	},
 
-	"NewRefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {
+	"NewRejectsInvalidArguments": func(t *testing.T, b *bundle) {
 		for field, try := range map[string]func() (*outbox.Store, error){
 			"client": func() (*outbox.Store, error) { return outbox.New(nil, outbox.Config{}) },
 			"Config.Database": func() (*outbox.Store, error) {
@@ -161,7 +161,7 @@ var setupTests = tests{
 		require.NotNil(t, s)
 	},
 
-	"TheSystemsClockTellsTheTimeIfNoneIsGiven": func(t *testing.T, b *bundle) {
+	"DefaultsToTheSystemClock": func(t *testing.T, b *bundle) {
 		s, err := outbox.New(b.client, outbox.Config{Database: b.db.Name()})
 		require.NoError(t, err)
 		before := time.Now().Truncate(time.Millisecond)
@@ -174,7 +174,7 @@ var setupTests = tests{
 	},
 
 	"TheServersClockIsNeverUsed": func(t *testing.T, b *bundle) {
-		b.clock.Advance(200 * 365 * 24 * time.Hour) // far from any server's
+		b.clock.Advance(200 * 365 * 24 * time.Hour) // far from the server's time
 		b.mixed(t)
 		for _, doc := range all(t, b.deliveries) {
 			for _, field := range []string{"available_at", "due_at", "finished_at", "suspect_since"} {

@@ -16,7 +16,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// longNames are n different names of the greatest length.
+// longNames returns n distinct names of maximum length.
 func longNames(prefix string, n int) []string {
 	names := make([]string, n)
 	for i := range names {
@@ -25,7 +25,8 @@ func longNames(prefix string, n int) []string {
 	return names
 }
 
-// shortNames are n handlers, which make long lanes and ids together with a long key or event ID.
+// shortNames returns n short handler IDs. With a long key or event ID they form long lane names and delivery
+// IDs.
 func shortNames(n int) []string {
 	names := make([]string, n)
 	for i := range names {
@@ -34,8 +35,8 @@ func shortNames(n int) []string {
 	return names
 }
 
-// TestMembersThatAreTooLargeTogether gives each call more than 16 MiB of valid names. The cases
-// share a server with a cache that is large enough, and run one after the other.
+// TestCallsLargerThan16MiB passes more than 16 MiB of valid names to each method. The cases run sequentially
+// on one server with a large cache.
 func TestMembersThatAreTooLargeTogether(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "stores about 150 MB")
@@ -44,7 +45,7 @@ func TestMembersThatAreTooLargeTogether(t *testing.T) {
 		t.Run(name, func(t *testing.T) { //nolint:paralleltest // one cache
 			b := bundleIn(t, client, name)
 			defer func() { require.NoError(t, b.db.Drop(t.Context())) }()
-			for _, coll := range []*mongo.Collection{b.events, b.deliveries, b.keys} { // indexes of long names are slow
+			for _, coll := range []*mongo.Collection{b.events, b.deliveries, b.keys} { // no Setup, because indexing long names is slow
 				require.NoError(t, b.db.CreateCollection(t.Context(), coll.Name()))
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
@@ -68,7 +69,7 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 		const n = 8300
 		ids := longNames("e", n)
 		require.NoError(t, appendBy(ctx, b.store, msg(ids[0], ""), msg(ids[n-1], "")))
-		var docs []any // without events, but List asks for those all the same
+		var docs []any // deliveries without events; List still queries for their events
 		for _, id := range ids[1 : n-1] {
 			docs = append(docs, kv("_id", "h:"+id, "event_id", id, "status", "completed"))
 		}
@@ -84,7 +85,7 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 	"Purge": func(ctx context.Context, t *testing.T, b *bundle) {
 		id := longest("e")
 		require.NoError(t, appendBy(ctx, b.store, msg(id, "", "g", "h")))
-		edit(t, b.events, id, kv("$set", kv("handlers", append(shortNames(8300), "h", "g")))) // the others were purged
+		edit(t, b.events, id, kv("$set", kv("handlers", append(shortNames(8300), "h", "g")))) // as if the other handlers' deliveries were purged
 		require.NoError(t, b.store.Complete(ctx, b.claimAll(ctx, t, 1, "h")...))
 		b.clock.Advance(time.Second)
 		purged, err := b.store.Purge(ctx, b.purging("completed"))
@@ -130,11 +131,11 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 			b.clock.Advance(time.Second)
 		}
 		ds := b.claimAll(ctx, t, 2, handlers...)
-		require.Equal(t, []string{"0", "1"}, []string{ds[0].Message.ID, ds[1].Message.ID}, "the longest due first")
+		require.Equal(t, []string{"0", "1"}, []string{ds[0].Message.ID, ds[1].Message.ID}, "the oldest due deliveries come first")
 	},
 
 	"TheLargestEvents": func(ctx context.Context, t *testing.T, b *bundle) {
-		const n = 3 // more than one message to the server holds
+		const n = 3 // more than fit in one wire message
 		var large []outbox.Message
 		for _, id := range longNames("e", n) {
 			large = append(large, largest(id))
@@ -162,7 +163,7 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 					return nil
 				}
 				return err
-			}), "the refusal leaves the transaction usable")
+			}), "the rejected call leaves the transaction usable")
 		}
 		require.ErrorIs(t, err, mongostore.ErrTooLarge)
 		require.Equal(t, "Message[1].Handlers", invalidField(err))
@@ -186,7 +187,7 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 	},
 }
 
-// largest is an event with room for 8 KiB of names.
+// maxSizeMessage returns a message that is 8 KiB below the size limit, which leaves room for names.
 func largest(id string) outbox.Message {
 	m := msg(id, "")
 	m.Payload = strings.Repeat("x", 16<<20-64<<10-8<<10)

@@ -18,7 +18,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// slowly delays each command by a round trip of 300 ms, and each write by 2 s more.
+// addLatency is a proxy hook that delays each command by 300 ms, and each write by another 2 s.
 func slowly(m *mongotest.Message) mongotest.Action {
 	const roundTrip, write = 300 * time.Millisecond, 2 * time.Second
 	if slices.Contains([]string{"insert", "update", "delete", "findAndModify", "commitTransaction", "abortTransaction"}, m.Command) {
@@ -167,7 +167,7 @@ var slowTests = map[string]func(t *testing.T, b *slowBundle){
 	"ResolvesALostReplyToARetry": func(t *testing.T, b *slowBundle) {
 		b.append(t, msg("e", ""))
 		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
-			if m.Command == "update" && m.N <= 2 { // the driver sends it twice
+			if m.Command == "update" && m.N <= 2 { // the driver retries the write once
 				return mongotest.Cut
 			}
 			return mongotest.Pass

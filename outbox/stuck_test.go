@@ -14,15 +14,14 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestStuck: what was tried in vain is found, with the reason.
 func TestStuck(t *testing.T) { run(t, stuckTests) }
 
-// stuck gives all that is stuck, page by page.
+// stuck returns all stuck deliveries, reading pages of the given size.
 func (b *bundle) stuck(t testing.TB, limit int) (all []outbox.Delivery) {
 	t.Helper()
 	opts := outbox.StuckOptions{Limit: limit}
 	for pages := 0; ; pages++ {
-		require.Less(t, pages, 1000, "a listing that never ends")
+		require.Less(t, pages, 1000, "pagination does not end")
 		page, err := b.store.Stuck(t.Context(), opts)
 		require.NoError(t, err)
 		all = append(all, page.Items...)
@@ -32,7 +31,7 @@ func (b *bundle) stuck(t testing.TB, limit int) (all []outbox.Delivery) {
 	}
 }
 
-// retry fails what is due, with an error.
+// failAllDue claims the due deliveries and schedules a retry for each, with an error.
 func (b *bundle) retry(t testing.TB, after time.Duration) {
 	t.Helper()
 	for _, d := range b.claim(t, 1000) {
@@ -41,10 +40,10 @@ func (b *bundle) retry(t testing.TB, after time.Duration) {
 }
 
 var stuckTests = tests{
-	"TellsWhatWaitsAndWhy": func(t *testing.T, b *bundle) {
+	"ListsFailedDeliveriesWithTheirError": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 2)...)
 		first := b.claimOne(t)
-		require.Empty(t, b.stuck(t, 10), "it is tried for the first time")
+		require.Empty(t, b.stuck(t, 10), "a first attempt is not stuck")
 		failed := b.clock.Now()
 		require.NoError(t, b.store.Retry(t.Context(), first, time.Hour, errors.New("no")))
 		b.clock.Advance(time.Minute)
@@ -66,7 +65,7 @@ var stuckTests = tests{
 		require.Zero(t, b.doc(t, "h:e-0").Lookup("stuck_at").Type)
 	},
 
-	"AProcessThatDiedLeavesNoError": func(t *testing.T, b *bundle) {
+	"CrashedDeliveryIsListedWithoutAnError": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "k"))
 		died := b.claimOne(t).Until
 		b.clock.Advance(time.Hour)
@@ -77,12 +76,12 @@ var stuckTests = tests{
 		require.Empty(t, d.LastError)
 		b.clock.Advance(time.Hour)
 		b.retry(t, time.Minute)
-		require.Equal(t, died, b.stuck(t, 10)[0].StuckSince, "it keeps its place")
+		require.Equal(t, died, b.stuck(t, 10)[0].StuckSince, "a later failure does not change StuckSince")
 	},
 
-	"ComeTheLongestFirstAndOnceEach": func(t *testing.T, b *bundle) {
+	"ListsOldestFirstWithoutDuplicates": func(t *testing.T, b *bundle) {
 		var want []string
-		for round := range 4 { // of each some fail at the same time
+		for round := range 4 { // the deliveries of one round fail at the same time
 			all := msgs(fmt.Sprint(9-round), "", 7)
 			b.append(t, all...)
 			b.retry(t, time.Duration(round+1)*time.Hour)
@@ -100,7 +99,7 @@ var stuckTests = tests{
 		}
 	},
 
-	"EndsWithTheDelivery": func(t *testing.T, b *bundle) {
+	"FinishedDeliveryIsNoLongerStuck": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 3)...)
 		b.retry(t, 0)
 		require.Len(t, b.stuck(t, 10), 3)
@@ -115,11 +114,11 @@ var stuckTests = tests{
 		require.Empty(t, b.stuck(t, 10))
 		b.clock.Advance(time.Hour)
 		b.retry(t, time.Minute)
-		require.Equal(t, b.clock.Now(), b.stuck(t, 10)[0].StuckSince, "it counts anew")
+		require.Equal(t, b.clock.Now(), b.stuck(t, 10)[0].StuckSince, "Requeue resets StuckSince")
 	},
 
-	// Older processes leave the mark in what they complete and requeue.
-	"GoesOnBesideOlderProcesses": func(t *testing.T, b *bundle) {
+	// Earlier releases do not clear stuck_at when they complete or requeue a delivery.
+	"IgnoresStaleMarksOfEarlierReleases": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 3)...)
 		b.retry(t, 0)
 		edit(t, b.deliveries, "h:e-0", kv("$set", kv("status", "completed", "finished_at", b.clock.Now()), "$unset", kv("due_at", "")))
@@ -134,7 +133,7 @@ var stuckTests = tests{
 		}
 	},
 
-	"RefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {
+	"RejectsInvalidOptions": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 2)...)
 		page, err := b.store.List(t.Context(), outbox.ListOptions{Limit: 1})
 		require.NoError(t, err)
@@ -151,7 +150,7 @@ var stuckTests = tests{
 		}
 	},
 
-	"IsLoggedWhereAProcessDied": func(t *testing.T, b *bundle) {
+	"TakeoverAfterACrashIsLogged": func(t *testing.T, b *bundle) {
 		store, log := b.logging(t, b.client)
 		bus := newBusOn(t, store, outbox.BusConfig{})
 		r := receiver{}
@@ -161,12 +160,12 @@ var stuckTests = tests{
 		b.clock.Advance(time.Hour)
 		require.Equal(t, 30, drain(t, bus))
 		const line = "took over expired lease from a crashed or hung process"
-		require.Equal(t, 10, strings.Count(log.String(), line), "that is enough for a minute")
+		require.Equal(t, 10, strings.Count(log.String(), line), "the message is limited to 10 per minute")
 		require.Contains(t, log.String(), "attempt=2 since="+until.Format("2006-01-02T15:04:05.000Z07:00"))
 	},
 }
 
-// withStuck is d without what only the package knows.
+// withStuck returns exportedFields(d) with StuckSince kept.
 func withStuck(d outbox.Delivery) outbox.Delivery {
 	out := exported(d)
 	out.StuckSince = d.StuckSince

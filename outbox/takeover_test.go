@@ -13,17 +13,17 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestTakeover claims expired leases whose first attempt times out.
+// TestTakeover covers claims whose first attempt to take over expired leases times out.
 func TestTakeover(t *testing.T) { run(t, takeoverTests) }
 
-// lock leaves a transaction open that has written the deliveries, as a killed worker does.
+// lock writes the deliveries in a transaction that stays open, as a killed worker's does.
 func (b *bundle) lock(t testing.TB, ds ...*outbox.Delivery) {
 	t.Helper()
 	ctx, _ := b.begin(t)
 	require.NoError(t, b.store.Complete(ctx, ds...))
 }
 
-// probing is a store behind a proxy, whose time for probes runs by the bundle's clock.
+// probingStore returns a store behind a proxy, whose time budget for lock probes follows the bundle's clock.
 func (b *bundle) probing(t testing.TB, opts ...*options.ClientOptions) (*outbox.Store, *mongotest.Proxy) {
 	t.Helper()
 	s, proxy := b.behind(t, opts...)
@@ -40,7 +40,7 @@ func claimBy(t testing.TB, s *outbox.Store, limit int) []string {
 
 func isProbe(command bson.Raw) bool { return command.Lookup("startTransaction").Type != 0 }
 
-// refuseProbe answers a probe with an error: its session has begun that transaction already.
+// rejectProbe makes a probe fail by sending it twice: its session has then already started that transaction.
 var refuseProbe = mongotest.Twice
 
 var takeoverTests = tests{
@@ -105,7 +105,7 @@ var takeoverTests = tests{
 		require.Equal(t, []string{"h:fresh"}, claimBy(t, s, 2))
 	},
 
-	// An abort that gave up in the queue for a connection would leave the delivery locked.
+	// An abort that timed out waiting for a connection would leave the delivery locked.
 	"TheAbortOfAProbeOutlastsTheUsualTimeout": func(t *testing.T, b *bundle) {
 		ds := b.expire(t, 2)
 		b.lock(t, ds[0])
@@ -121,7 +121,7 @@ var takeoverTests = tests{
 		require.Greater(t, longest, 10*time.Second)
 	},
 
-	"OneClaimOfOneGetsPastThreeLockedDeliveries": func(t *testing.T, b *bundle) {
+	"ClaimWithLimitOneSkipsThreeLockedDeliveries": func(t *testing.T, b *bundle) {
 		ds := b.expire(t, 4)
 		b.lock(t, ds[:3]...)
 		s, _ := b.probing(t)
@@ -129,7 +129,7 @@ var takeoverTests = tests{
 	},
 
 	"TheNextClaimContinuesBehindTheLockedDeliveries": func(t *testing.T, b *bundle) {
-		const locked = 25 // more than one claim of one probes
+		const locked = 25 // more than a claim with Limit 1 probes
 		ds := b.expire(t, locked+1)
 		b.lock(t, ds[:locked]...)
 		s, _ := b.probing(t)

@@ -13,7 +13,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// TestAFailedCommandDoesNotMeanThatNothingIsDue loses single commands of a claim or a drain.
+// TestAFailedCommandDoesNotMeanThatNothingIsDue drops individual commands of a claim or a drain.
 func TestAFailedCommandDoesNotMeanThatNothingIsDue(t *testing.T) { run(t, timeoutTests) }
 
 // expire publishes n events whose leases have expired, and returns those leases.
@@ -34,7 +34,7 @@ func ignoringBus(t testing.TB, s *outbox.Store) *outbox.Bus {
 }
 
 var timeoutTests = tests{
-	"DrainReportsALeaseThatTimedOut": func(t *testing.T, b *bundle) {
+	"DrainReportsATimedOutLeaseWrite": func(t *testing.T, b *bundle) {
 		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{}, placed{})
 		s, proxy := b.behind(t, options.Client().SetTimeout(time.Second))
 		proxy.OnRequest(mongotest.Once(mongotest.Drop, "update"))
@@ -42,7 +42,7 @@ var timeoutTests = tests{
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 	},
 
-	"ClaimReportsALeaseThatWasLost": func(t *testing.T, b *bundle) {
+	"ClaimReportsALostLeaseWrite": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "k"))
 		s, proxy := b.proxied(t)
 		proxy.OnRequest(mongotest.Once(mongotest.Cut, "update"))
@@ -50,7 +50,7 @@ var timeoutTests = tests{
 		require.Error(t, err)
 	},
 
-	"ASlowTakeoverIsNotTakenForALock": func(t *testing.T, b *bundle) {
+	"SlowTakeoverIsNotMistakenForALock": func(t *testing.T, b *bundle) {
 		const many = 40 // more than are probed one by one
 		b.expire(t, many)
 		s, proxy := b.proxied(t)
@@ -118,7 +118,7 @@ var timeoutTests = tests{
 	},
 }
 
-// The server keeps the locks of a transaction that nobody aborts for a minute.
+// Without an abort, the server holds a transaction's locks for a minute.
 func TestAnAbortOutlastsTheCallerWhoHasLeft(t *testing.T) {
 	t.Parallel()
 	u := newUnsure(t)
@@ -128,7 +128,7 @@ func TestAnAbortOutlastsTheCallerWhoHasLeft(t *testing.T) {
 	defer cancel()
 	err := u.write(ctx, func(ctx context.Context) error {
 		u.proxy.OnRequest(mongotest.Always(mongotest.Hold(release)))
-		u.proxy.CutAll() // as a timeout does: the abort needs a new connection, and a slow handshake
+		u.proxy.CutAll() // as after a timeout, the abort needs a new connection and a slow handshake
 		cancel()
 		return ctx.Err()
 	})
@@ -159,13 +159,13 @@ func TestATransactionalRunWaitsForARenewalInFlight(t *testing.T) {
 	within(t, renewing)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	require.ErrorIs(t, bus.Enter(ended, d), context.Canceled, "it has to wait")
+	require.ErrorIs(t, bus.Enter(ended, d), context.Canceled, "SuspendRenewal waits for the renewal in flight")
 	close(release)
 	require.NoError(t, within(t, renewed))
-	require.NoError(t, bus.Enter(ended, d), "it has nothing to wait for")
+	require.NoError(t, bus.Enter(ended, d), "no renewal is in flight")
 }
 
-// blockedBus runs a bus whose handler has begun the event e, and returns only when it is cancelled.
+// blockedBus runs a bus whose handler has started event e, and returns only when it is canceled.
 func (b *bundle) blockedBus(t testing.TB, s *outbox.Store) (stop func()) {
 	t.Helper()
 	bus, begun := newBusOn(t, s, outbox.BusConfig{StopTimeout: time.Millisecond, LeaseFor: time.Hour}), make(chan bool, 1)
@@ -195,7 +195,8 @@ func TestTheReleaseOfACancelledRunHasTimeForASlowWrite(t *testing.T) {
 	}
 }
 
-// The writes fail at once here. Their time limits add up to what a silent server would cost.
+// The writes fail immediately here. The sum of their timeouts is how long an unresponsive server would delay
+// the stop.
 func TestAStopDoesNotWaitLongForAServerThatIsUnavailable(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)

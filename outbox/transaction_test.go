@@ -23,13 +23,13 @@ func TestTransaction(t *testing.T) { run(t, transactionTests) }
 var errRefused = errors.New("refused by the function")
 
 var transactionTests = tests{
-	"CommitsWhatItsFunctionWrites": func(t *testing.T, b *bundle) {
+	"CommitsTheCallbacksWrites": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			if err := insert(ctx, b.business(), "b-1"); err != nil {
 				return err
 			}
 			err := b.store.Append(ctx, msg("e-1", "k"))
-			require.Empty(t, idsIn(t, b.business()), "nobody sees it before")
+			require.Empty(t, idsIn(t, b.business()), "writes are invisible before the commit")
 			require.Empty(t, idsIn(t, b.events))
 			return err
 		}))
@@ -56,13 +56,13 @@ var transactionTests = tests{
 		require.Contains(t, sent.Names(), "commitTransaction")
 	},
 
-	"ReturnsTheErrorOfItsFunctionAndCommitsNothing": func(t *testing.T, b *bundle) {
+	"ReturnsTheCallbacksErrorAndCommitsNothing": func(t *testing.T, b *bundle) {
 		err := b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			require.NoError(t, insert(ctx, b.business(), "b-1"))
 			require.NoError(t, b.store.Append(ctx, msg("e-1", "k")))
 			return errRefused
 		})
-		require.Equal(t, errRefused, err, "as it is")
+		require.Equal(t, errRefused, err, "the error is not wrapped")
 		b.holdsNothing(t)
 	},
 
@@ -87,10 +87,10 @@ var transactionTests = tests{
 			return err
 		}))
 		require.Equal(t, 2, runs)
-		require.EqualValues(t, 1, before, "the second run sees what the first conflicted with")
+		require.EqualValues(t, 1, before, "the retry sees the conflicting write")
 	},
 
-	"ManyPublishersOfOneKeyAllGetThrough": func(t *testing.T, b *bundle) {
+	"ConcurrentPublishersOfOneKeyAllCommit": func(t *testing.T, b *bundle) {
 		const publishers, each = 8, 6
 		var runs atomic.Int64
 		together(publishers, func(i int) {
@@ -110,14 +110,14 @@ var transactionTests = tests{
 		for _, doc := range docs {
 			seen[doc.Lookup("sequence").AsInt64()] = true
 		}
-		require.Len(t, seen, publishers*each, "no number twice")
-		require.Greater(t, runs.Load(), int64(publishers*each), "there were conflicts, else this shows nothing")
+		require.Len(t, seen, publishers*each, "sequence numbers are unique")
+		require.Greater(t, runs.Load(), int64(publishers*each), "the test needs at least one conflict")
 	},
 
-	"GoesOnRunningUntilCtxEnds": func(t *testing.T, b *bundle) {
+	"RetriesUntilTheContextEnds": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
 		holder, sess := b.begin(t)
-		require.NoError(t, insert(holder, b.business(), "hot")) // stays open: everybody conflicts with it
+		require.NoError(t, insert(holder, b.business(), "hot")) // stays open, so every attempt conflicts
 		ctx, expire := mongotest.ManualDeadline(t)
 		runs := 0
 		err := b.store.Transaction(ctx, func(ctx context.Context) error {
@@ -135,7 +135,7 @@ var transactionTests = tests{
 		require.Empty(t, idsIn(t, b.business()))
 	},
 
-	"ReturnsAnErrorThatNoRetryMendsAtOnce": func(t *testing.T, b *bundle) {
+	"DoesNotRetryANonTransientError": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "b-1"))
 		runs := 0
 		err := b.store.Transaction(t.Context(), func(ctx context.Context) error {
@@ -158,12 +158,12 @@ var transactionTests = tests{
 		defer cancel()
 		require.NoError(t, b.store.Transaction(own, func(ctx context.Context) error {
 			deadline, _ := ctx.Deadline()
-			require.WithinRange(t, deadline.Add(-time.Hour), start, time.Now(), "a later one of the caller's is kept")
+			require.WithinRange(t, deadline.Add(-time.Hour), start, time.Now(), "the caller's later deadline is kept")
 			return nil
 		}))
 	},
 
-	"APanicAbortsAndPassesThrough": func(t *testing.T, b *bundle) {
+	"PanicAbortsAndPropagates": func(t *testing.T, b *bundle) {
 		var session bson.RawValue
 		require.PanicsWithValue(t, "boom", func() {
 			_ = b.store.Transaction(t.Context(), func(ctx context.Context) error {
@@ -177,7 +177,7 @@ var transactionTests = tests{
 		b.holdsNothing(t)
 	},
 
-	"TheEndOfItsGoroutineAborts": func(t *testing.T, b *bundle) {
+	"GoexitAborts": func(t *testing.T, b *bundle) {
 		var session bson.RawValue
 		ended := make(chan bool)
 		go func() {
@@ -194,24 +194,24 @@ var transactionTests = tests{
 		b.holdsNothing(t)
 	},
 
-	"ItsFunctionMayAbortOrCommitItself": func(t *testing.T, b *bundle) {
+	"CallbackMayAbortOrCommit": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			if err := b.store.Append(ctx, msg("e-1", "k")); err != nil {
-				return err // a conflict runs it again
+				return err // Transaction retries a conflict
 			}
 			return mongo.SessionFromContext(ctx).AbortTransaction(ctx)
 		}))
 		b.holdsNothing(t)
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			if err := b.store.Append(ctx, msg("e-2", "k")); err != nil {
-				return err // a conflict runs it again
+				return err // Transaction retries a conflict
 			}
 			return mongo.SessionFromContext(ctx).CommitTransaction(ctx)
 		}))
 		require.Equal(t, []string{"e-2"}, idsIn(t, b.events))
 	},
 
-	"ANestedOneJoins": func(t *testing.T, b *bundle) {
+	"NestedCallJoinsTheOuterTransaction": func(t *testing.T, b *bundle) {
 		inner := 0
 		nested := func(ctx context.Context) error {
 			return b.store.Transaction(ctx, func(ctx context.Context) error {
@@ -227,26 +227,26 @@ var transactionTests = tests{
 		b.holdsNothing(t)
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			require.NoError(t, nested(ctx))
-			require.Empty(t, idsIn(t, b.events), "who started it commits it")
+			require.Empty(t, idsIn(t, b.events), "only the outer call commits")
 			return nil
 		}))
 		require.Equal(t, 2, inner)
 		require.Equal(t, []string{"h:e-1"}, idsIn(t, b.deliveries))
 	},
 
-	"JoinsATransactionOfTheCallersOwn": func(t *testing.T, b *bundle) {
+	"JoinsACallerManagedTransaction": func(t *testing.T, b *bundle) {
 		ctx, sess := b.begin(t)
 		require.NoError(t, b.store.Transaction(ctx, func(ctx context.Context) error {
 			require.Same(t, sess, mongo.SessionFromContext(ctx))
 			return b.store.Append(ctx, msg("e-1", "k"))
 		}))
 		require.Equal(t, errRefused, b.store.Transaction(ctx, func(context.Context) error { return errRefused }))
-		require.True(t, sess.TransactionRunning(), "the caller decides")
+		require.True(t, sess.TransactionRunning(), "the caller's transaction stays open")
 		require.NoError(t, sess.CommitTransaction(ctx))
 		require.Equal(t, []string{"h:e-1"}, idsIn(t, b.deliveries))
 	},
 
-	"TwoStoresOfOneClientShareOne": func(t *testing.T, b *bundle) {
+	"TwoStoresOfOneClientShareATransaction": func(t *testing.T, b *bundle) {
 		other, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Prefix: "other_", Clock: b.clock})
 		require.NoError(t, err)
 		require.NoError(t, other.Setup(t.Context()))
@@ -278,7 +278,7 @@ var transactionTests = tests{
 		b.holdsNothing(t)
 	},
 
-	"RefusesWhatMakesNoSense": func(t *testing.T, b *bundle) {
+	"RejectsInvalidArguments": func(t *testing.T, b *bundle) {
 		require.Equal(t, "fn", invalidField(b.store.Transaction(t.Context(), nil)))
 		sess, err := b.server.Client(t).StartSession()
 		require.NoError(t, err)
@@ -289,7 +289,7 @@ var transactionTests = tests{
 		require.Equal(t, "ctx", invalidField(err))
 	},
 
-	"IsNotBegunAfterCtxHasEnded": func(t *testing.T, b *bundle) {
+	"DoesNotStartAfterTheContextEnds": func(t *testing.T, b *bundle) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		err := b.store.Transaction(ctx, func(context.Context) error { panic("never called") })
@@ -298,7 +298,7 @@ var transactionTests = tests{
 	},
 }
 
-// holdsNothing fails the test if a transaction has left anything.
+// requireNothingStored fails the test unless the business and outbox collections are empty.
 func (b *bundle) holdsNothing(t testing.TB) {
 	t.Helper()
 	for _, coll := range []*mongo.Collection{b.business(), b.events, b.deliveries, b.keys} {
@@ -306,8 +306,7 @@ func (b *bundle) holdsNothing(t testing.TB) {
 	}
 }
 
-// Many goroutines can append in one transaction, though a session takes only one command at a
-// time: the Store lets them wait for each other.
+// A session allows only one command at a time, so the Store serializes goroutines that share a transaction.
 func TestManyGoroutinesInOneTransaction(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)

@@ -20,16 +20,15 @@ import (
 
 func TestTransactionalHandlers(t *testing.T) { run(t, transactionalTests) }
 
-// transactionally is how the handlers of these tests run.
 var transactionally = outbox.SubscribeOptions{Transactional: true}
 
-// add counts up a document of the user's own.
+// increment adds one to the counter in a business document.
 func (b *bundle) add(ctx context.Context, id string) error {
 	_, err := b.business().UpdateOne(ctx, kv("_id", id), kv("$inc", kv("n", 1)))
 	return err
 }
 
-// counted is what add has counted.
+// counter returns the value that increment maintains.
 func (b *bundle) counted(t testing.TB, id string) int64 {
 	t.Helper()
 	doc, err := b.business().FindOne(t.Context(), kv("_id", id)).Raw()
@@ -39,7 +38,7 @@ func (b *bundle) counted(t testing.TB, id string) int64 {
 }
 
 var transactionalTests = tests{
-	"WritesAndCompletionAreBothThereOrNeither": func(t *testing.T, b *bundle) {
+	"WritesAndCompletionAreAtomic": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		bus := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
@@ -47,7 +46,7 @@ var transactionalTests = tests{
 				return err
 			}
 			require.Equal(t, "processing", b.status(t, "h:"+e.ID))
-			require.Zero(t, b.counted(t, "c"), "nobody sees it before")
+			require.Zero(t, b.counted(t, "c"), "writes are invisible before the commit")
 			if e.Attempt == 1 {
 				return errNotYet
 			}
@@ -83,13 +82,13 @@ var transactionalTests = tests{
 		require.Equal(t, 1, finished)
 	},
 
-	"WhoLostHisLeaseCommitsNothing": func(t *testing.T, b *bundle) {
+	"LeaseLostBeforeTheSnapshotCommitsNothing": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		var seen notes
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
 		var taken bson.Raw
 		subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
-			if taken == nil { // before the snapshot
+			if taken == nil { // the takeover precedes the transaction's snapshot
 				edit(t, b.deliveries, "h:e", kv("$set", kv("token", "another's")))
 				taken = b.doc(t, "h:e")
 			}
@@ -105,7 +104,7 @@ var transactionalTests = tests{
 		require.Empty(t, seen.what("retried"))
 	},
 
-	"ALeaseThatIsTakenAfterTheSnapshotCommitsNothingEither": func(t *testing.T, b *bundle) {
+	"LeaseLostAfterTheSnapshotCommitsNothing": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		bus := b.newBus(t, outbox.BusConfig{})
 		runs := 0
@@ -144,7 +143,7 @@ var transactionalTests = tests{
 		require.EqualValues(t, 2, b.counted(t, "c"))
 	},
 
-	"HandlersOfOneDocumentAllGetThrough": func(t *testing.T, b *bundle) {
+	"ConcurrentHandlersOfOneDocumentAllCommit": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		bus := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error { return b.add(ctx, "c") },
@@ -154,7 +153,7 @@ var transactionalTests = tests{
 		require.EqualValues(t, 40, b.counted(t, "c"))
 	},
 
-	"WhatItPublishesIsPartOfIt": func(t *testing.T, b *bundle) {
+	"PublishJoinsTheHandlersTransaction": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got notes
 		subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
@@ -167,13 +166,13 @@ var transactionalTests = tests{
 		require.NoError(t, outbox.Subscribe(bus, "s", func(_ context.Context, e outbox.Event[*shipped]) error { got.add(e.ID); return nil }, outbox.SubscribeOptions{}))
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
 		require.Zero(t, drain(t, bus))
-		require.Equal(t, []string{"e"}, idsIn(t, b.events), "what failed has published nothing")
+		require.Equal(t, []string{"e"}, idsIn(t, b.events), "the failed attempt published nothing")
 		b.clock.Advance(time.Second)
 		require.Equal(t, 2, drain(t, bus))
 		require.Equal(t, []string{"e+"}, got.list())
 	},
 
-	"AnErrorOfTheServerInsideIsAFailedAttempt": func(t *testing.T, b *bundle) {
+	"ServerErrorIsAFailedAttempt": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		bus := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
@@ -189,7 +188,7 @@ var transactionalTests = tests{
 		require.Equal(t, 1, drain(t, bus))
 	},
 
-	"APermanentErrorBuriesAndWritesNothing": func(t *testing.T, b *bundle) {
+	"PermanentErrorDeadLettersAndWritesNothing": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		bus := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
@@ -215,19 +214,19 @@ var transactionalTests = tests{
 		running(t, bus)
 		within(t, h.begun)
 		until := b.doc(t, "h:e").Lookup("due_at").Time()
-		require.GreaterOrEqual(t, until.Sub(b.clock.Now()), time.Minute, "it outlasts the run")
+		require.GreaterOrEqual(t, until.Sub(b.clock.Now()), time.Minute, "the lease outlasts the handler's timeout")
 		sent.Reset()
-		<-time.After(8500 * time.Millisecond) // more than the pause between renewals
+		<-time.After(8500 * time.Millisecond) // longer than the renewal interval
 		for _, c := range sent.Commands() {
 			require.Zero(t, c.Body.Lookup("updates", "0", "u", "$max").Type, "%v", c)
 		}
 		require.Equal(t, until, b.doc(t, "h:e").Lookup("due_at").Time())
 		h.goOn <- nil
-		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "it is completed")
+		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "the delivery is completed")
 		require.EqualValues(t, 1, runs.Load())
 	},
 
-	"TheReplyToItsCommitIsLost": func(t *testing.T, b *bundle) {
+	"LostCommitReplyAppliesTheEffectOnce": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		store, proxy := b.behind(t)
 		var seen notes
@@ -243,7 +242,7 @@ var transactionalTests = tests{
 		require.Len(t, seen.what("delivered"), 1)
 	},
 
-	"NextOfTheKeyIsHandledAtOnce": func(t *testing.T, b *bundle) {
+	"SuccessorIsHandledImmediately": func(t *testing.T, b *bundle) {
 		bus := b.unpolledBus(t)
 		h := newBlocking()
 		subscribe(t, bus, "h", h.handle, transactionally)
