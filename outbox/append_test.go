@@ -35,14 +35,14 @@ var appendTests = tests{
 			}
 			return b.store.Append(ctx, m)
 		}))
-		require.Len(t, all(t, orders), 1)
+		require.Len(t, allDocs(t, orders), 1)
 		now := b.clock.Now()
 		require.ElementsMatch(t, kv("_id", "e-1", "type", "made", "key", "k", "payload", `"e-1"`, "headers", `{"trace":"t-1"}`,
-			"created_at", bson.NewDateTimeFromTime(now), "handlers", bson.A{"h", "g"}), decoded(t, all(t, b.events)[0]))
+			"created_at", bson.NewDateTimeFromTime(now), "handlers", bson.A{"h", "g"}), decodeDoc(t, allDocs(t, b.events)[0]))
 		require.Equal(t, kv("_id", "h:e-1", "event_id", "e-1", "type", "made", "handler", "h", "key", "k", "sequence", int64(1),
 			"status", "pending", "available_at", bson.NewDateTimeFromTime(now), "attempts", int64(0), "requeues", int64(0),
-			"due_at", bson.NewDateTimeFromTime(now), "active_lane", "h:k"), decoded(t, b.doc(t, "h:e-1")))
-		require.Equal(t, kv("_id", "k", "n", int64(1)), decoded(t, all(t, b.keys)[0]))
+			"due_at", bson.NewDateTimeFromTime(now), "active_lane", "h:k"), decodeDoc(t, b.doc(t, "h:e-1")))
+		require.Equal(t, kv("_id", "k", "n", int64(1)), decodeDoc(t, allDocs(t, b.keys)[0]))
 	},
 
 	"AbortedTransactionStoresNothing": func(t *testing.T, b *bundle) {
@@ -96,7 +96,7 @@ var appendTests = tests{
 	},
 
 	"KnownEventIsNotStoredAgain": func(t *testing.T, b *bundle) {
-		store, client, duplicates := b.watchingDuplicates(t)
+		store, client, duplicates := b.storeCountingDuplicates(t)
 		orders := b.db.Collection("orders")
 		publish := func(order string, times int) {
 			ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
@@ -116,29 +116,29 @@ var appendTests = tests{
 		publish("o-7", 2)
 		publish("o-8", 1)
 		b.append(t, msg("e-70", "k", "h"), msg("e-70", "k", "g"))
-		require.Len(t, all(t, orders), 2)
-		require.Len(t, all(t, b.events), 1)
-		require.Len(t, all(t, b.deliveries), 2)
+		require.Len(t, allDocs(t, orders), 2)
+		require.Len(t, allDocs(t, b.events), 1)
+		require.Len(t, allDocs(t, b.deliveries), 2)
 		require.Zero(t, duplicates.Load())
 	},
 
 	"ConcurrentAppendsStoreAnEventOnce": func(t *testing.T, b *bundle) {
-		store, _, duplicates := b.watchingDuplicates(t)
+		store, _, duplicates := b.storeCountingDuplicates(t)
 		for _, many := range []int{1, 70} { // covers both ways of detecting known events
 			for round := range 50 {
 				key := []string{"", "k"}[round%2]
 				batch := msgs(fmt.Sprintf("e-71-%d-%d", many, round), key, many, "h", "g")
-				together(2, func(i int) {
+				concurrently(2, func(i int) {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 					defer cancel()
-					if err := appendBy(ctx, store, batch...); err != nil {
+					if err := appendInTxn(ctx, store, batch...); err != nil {
 						t.Errorf("publisher %d: %v", i, err)
 					}
 				})
 			}
 		}
-		require.Len(t, all(t, b.events), 50*71)
-		require.Len(t, all(t, b.deliveries), 2*50*71)
+		require.Len(t, allDocs(t, b.events), 50*71)
+		require.Len(t, allDocs(t, b.deliveries), 2*50*71)
 		require.Zero(t, duplicates.Load())
 	},
 
@@ -205,7 +205,7 @@ var appendTests = tests{
 				}
 			}
 		}
-		together(publishers+2, func(i int) {
+		concurrently(publishers+2, func(i int) {
 			if i >= publishers {
 				work()
 				return
@@ -213,7 +213,7 @@ var appendTests = tests{
 			for n := left.Add(-1); n >= 0; n = left.Add(-1) {
 				m := msg(fmt.Sprintf("e-%d", n), "acct-1")
 				m.Payload = i
-				if err := appendBy(ctx, b.store, m); err != nil && ctx.Err() == nil {
+				if err := appendInTxn(ctx, b.store, m); err != nil && ctx.Err() == nil {
 					t.Errorf("publisher %d: %v", i, err)
 					return
 				}
@@ -234,20 +234,20 @@ var appendTests = tests{
 		again := msg("e-1", "k", "h", "new")
 		b.append(t, again)
 		require.Equal(t, "completed", b.status(t, "h:e-1"), "existing deliveries are unchanged")
-		require.Contains(t, decoded(t, all(t, b.events)[0]), bson.E{Key: "handlers", Value: bson.A{"h", "new"}})
-		require.Len(t, all(t, b.deliveries), 3)
+		require.Contains(t, decodeDoc(t, allDocs(t, b.events)[0]), bson.E{Key: "handlers", Value: bson.A{"h", "new"}})
+		require.Len(t, allDocs(t, b.deliveries), 3)
 		d := b.claimOne(t, "new")
 		require.JSONEq(t, `"e-1"`, string(d.Message.Payload.(json.RawMessage)))
 		require.EqualValues(t, 3, d.Sequence, "the new delivery gets the next sequence number")
 		b.append(t, again, again)
-		require.Len(t, all(t, b.deliveries), 3)
+		require.Len(t, allDocs(t, b.deliveries), 3)
 	},
 
 	"KnownEventsInALargeBatchGainOnlyMissingHandlers": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 50)...)
 		b.append(t, msgs("e", "k", 100, "h", "new")...)
-		require.Len(t, all(t, b.events), 100)
-		require.Len(t, all(t, b.deliveries), 200)
+		require.Len(t, allDocs(t, b.events), 100)
+		require.Len(t, allDocs(t, b.deliveries), 200)
 		var last int64
 		for range 100 {
 			d := b.claimOne(t, "new")
@@ -264,14 +264,14 @@ var appendTests = tests{
 		b.append(t, first, msg("e-1", "k", "h", "g"))
 		require.Equal(t, []string{"h", "mine"}, backing, "the caller's slice is not modified")
 		require.ElementsMatch(t, []string{"h:e-1", "g:e-1"}, idsOf(b.claim(t, 10, "h", "g")))
-		require.Equal(t, []string{"h", "g"}, b.listed(t, outbox.ListOptions{Handler: "g"})[0].Message.Handlers)
+		require.Equal(t, []string{"h", "g"}, b.listPage(t, outbox.ListOptions{Handler: "g"})[0].Message.Handlers)
 	},
 
 	"AssignsSequenceNumbersInMessageOrder": func(t *testing.T, b *bundle) {
 		b.append(t, msg("a-0", "a"), msg("b-0", "b"), msg("a-1", "a"), msg("none", ""), msg("b-1", "b"))
 		b.append(t, msg("a-2", "a"))
 		numbers := map[string]int64{}
-		for _, d := range b.listed(t, outbox.ListOptions{}) {
+		for _, d := range b.listPage(t, outbox.ListOptions{}) {
 			numbers[d.ID] = d.Sequence
 		}
 		require.Equal(t, map[string]int64{"h:a-0": 1, "h:a-1": 2, "h:a-2": 3, "h:b-0": 1, "h:b-1": 2, "h:none": 0}, numbers)
@@ -286,7 +286,7 @@ var appendTests = tests{
 		require.ErrorAs(t, err, &labeled)
 		require.True(t, labeled.HasErrorLabel("TransientTransactionError"), "%v", err)
 		require.NoError(t, session.CommitTransaction(t.Context()))
-		require.Len(t, all(t, b.deliveries), 1)
+		require.Len(t, allDocs(t, b.deliveries), 1)
 	},
 
 	"EventsOfACallerManagedTransactionAreAllDelivered": func(t *testing.T, b *bundle) {
@@ -335,12 +335,12 @@ var appendTests = tests{
 		m := msg("big", "k")
 		m.Payload = ""
 		b.append(t, m)
-		rest := 16<<20 - 64<<10 - len(all(t, b.events)[0])
+		rest := 16<<20 - 64<<10 - len(allDocs(t, b.events)[0])
 		for _, many := range []int{0, 70} {
 			m.ID = fmt.Sprintf("b%02d", many)
 			stored := b.count(t, b.events)
 			m.Payload = strings.Repeat("x", rest+1)
-			err := appendBy(t.Context(), b.store, append(msgs("beside", "", many), m)...)
+			err := appendInTxn(t.Context(), b.store, append(msgs("beside", "", many), m)...)
 			require.ErrorIs(t, err, mongostore.ErrTooLarge)
 			require.ErrorIs(t, err, mongostore.ErrInvalid)
 			var v *mongostore.ValidationError
@@ -353,7 +353,7 @@ var appendTests = tests{
 	},
 }
 
-func decoded(t testing.TB, doc bson.Raw) (d bson.D) {
+func decodeDoc(t testing.TB, doc bson.Raw) (d bson.D) {
 	t.Helper()
 	require.NoError(t, bson.Unmarshal(doc, &d))
 	return d
@@ -369,13 +369,13 @@ func (b *bundle) count(t testing.TB, coll *mongo.Collection) int64 {
 func (b *bundle) requireEmpty(t testing.TB) {
 	t.Helper()
 	for _, coll := range []*mongo.Collection{b.events, b.deliveries, b.keys} {
-		require.Empty(t, all(t, coll), coll.Name())
+		require.Empty(t, allDocs(t, coll), coll.Name())
 	}
 }
 
 // storeCountingDuplicates returns a new store, its client, and the number of duplicate key errors that the
 // client has received.
-func (b *bundle) watchingDuplicates(t testing.TB) (*outbox.Store, *mongo.Client, *atomic.Int64) {
+func (b *bundle) storeCountingDuplicates(t testing.TB) (*outbox.Store, *mongo.Client, *atomic.Int64) {
 	t.Helper()
 	var seen atomic.Int64
 	note := func(text string) {
@@ -387,5 +387,5 @@ func (b *bundle) watchingDuplicates(t testing.TB) (*outbox.Store, *mongo.Client,
 		Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) { note(e.Reply.String()) },
 		Failed:    func(_ context.Context, e *event.CommandFailedEvent) { note(e.Failure.Error()) },
 	}))
-	return b.on(t, client), client, &seen
+	return b.newStore(t, client), client, &seen
 }

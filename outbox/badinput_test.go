@@ -17,7 +17,7 @@ import (
 
 func TestBadInput(t *testing.T) { run(t, badInputTests) }
 
-var badTexts = []string{"", "a\xff", "a\x00b"}
+var invalidStrings = []string{"", "a\xff", "a\x00b"}
 
 var badInputTests = tests{
 	"InvalidMessageFailsTheWholeAppend": func(t *testing.T, b *bundle) {
@@ -30,13 +30,13 @@ var badInputTests = tests{
 			field string
 			m     outbox.Message
 		}{
-			{"ID", with(func(m *outbox.Message) { m.ID = badTexts[0] })},
-			{"ID", with(func(m *outbox.Message) { m.ID = badTexts[1] })},
-			{"ID", with(func(m *outbox.Message) { m.ID = badTexts[2] })},
-			{"Type", with(func(m *outbox.Message) { m.Type = badTexts[0] })},
-			{"Type", with(func(m *outbox.Message) { m.Type = badTexts[1] })},
-			{"Key", with(func(m *outbox.Message) { m.Key = badTexts[1] })},
-			{"Key", with(func(m *outbox.Message) { m.Key = badTexts[2] })},
+			{"ID", with(func(m *outbox.Message) { m.ID = invalidStrings[0] })},
+			{"ID", with(func(m *outbox.Message) { m.ID = invalidStrings[1] })},
+			{"ID", with(func(m *outbox.Message) { m.ID = invalidStrings[2] })},
+			{"Type", with(func(m *outbox.Message) { m.Type = invalidStrings[0] })},
+			{"Type", with(func(m *outbox.Message) { m.Type = invalidStrings[1] })},
+			{"Key", with(func(m *outbox.Message) { m.Key = invalidStrings[1] })},
+			{"Key", with(func(m *outbox.Message) { m.Key = invalidStrings[2] })},
 			{"Handlers", with(func(m *outbox.Message) { m.Handlers = nil })},
 			{"Handlers[0]", with(func(m *outbox.Message) { m.Handlers = []string{""} })},
 			{"Handlers[1]", with(func(m *outbox.Message) { m.Handlers = []string{"h", "a:b"} })},
@@ -46,11 +46,11 @@ var badInputTests = tests{
 			{"NotBefore", with(func(m *outbox.Message) { m.NotBefore = time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC) })},
 			{"Payload", with(func(m *outbox.Message) { m.Payload = make(chan int) })},
 			{"Payload", with(func(m *outbox.Message) { m.Payload = math.NaN() })},
-			{"Payload", with(func(m *outbox.Message) { m.Payload = failing{} })},
+			{"Payload", with(func(m *outbox.Message) { m.Payload = failingMarshaler{} })},
 			{"Headers", with(func(m *outbox.Message) { m.Headers = map[string]any{"f": func() {}} })},
 			{"Headers", with(func(m *outbox.Message) { m.Headers = map[string]any{"\xff": 1} })},
 		} {
-			err := appendBy(t.Context(), b.store, msg("good", "k"), c.m)
+			err := appendInTxn(t.Context(), b.store, msg("good", "k"), c.m)
 			require.ErrorIs(t, err, mongostore.ErrInvalid, c.field)
 			var v *mongostore.ValidationError
 			require.ErrorAs(t, err, &v, c.field)
@@ -86,7 +86,7 @@ var badInputTests = tests{
 	},
 
 	"LeaseMethodsRejectInvalidArguments": func(t *testing.T, b *bundle) {
-		for name, end := range ends {
+		for name, end := range leaseOps {
 			for _, d := range []*outbox.Delivery{nil, {}, {ID: "a\xff"}, {Token: "x"}, {ID: "a\xff", Token: "x"}, {ID: "a\x00", Token: "x"}} {
 				require.ErrorIs(t, end(t.Context(), b.store, d), mongostore.ErrInvalid, name)
 			}
@@ -111,7 +111,7 @@ var badInputTests = tests{
 	"RequeueRejectsInvalidIDs": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", ""))
 		id := b.bury(t, 1)[0]
-		for _, bad := range badTexts {
+		for _, bad := range invalidStrings {
 			_, err := b.store.Requeue(t.Context(), id, bad)
 			require.ErrorIs(t, err, mongostore.ErrInvalid)
 		}
@@ -148,7 +148,7 @@ var badInputTests = tests{
 		}
 		for _, s := range odd {
 			for _, opts := range []outbox.ListOptions{{Handler: s}, {Key: s}, {Type: s}, {Handler: s, Key: s, Type: s, Status: "pending"}} {
-				require.Len(t, b.listed(t, opts), 1, "%+v", opts)
+				require.Len(t, b.listPage(t, opts), 1, "%+v", opts)
 			}
 			d := b.claimOne(t, s)
 			require.Equal(t, []string{s + ":" + s, s, s}, []string{d.ID, d.Message.Key, d.Message.Type})
@@ -160,14 +160,14 @@ var badInputTests = tests{
 }
 
 // failingMarshaler cannot be encoded as JSON.
-type failing struct{}
+type failingMarshaler struct{}
 
-func (failing) MarshalJSON() ([]byte, error) { return nil, errors.New("no") }
+func (failingMarshaler) MarshalJSON() ([]byte, error) { return nil, errors.New("no") }
 
 func TestTimes(t *testing.T) { run(t, timesTests) }
 
 // outOfRangeTimes lie outside the years 1 to 9999. The first is milliseconds mistaken for seconds.
-var odd = []time.Time{
+var outOfRangeTimes = []time.Time{
 	time.Unix(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli(), 0),
 	time.Date(10_000, 1, 1, 0, 0, 0, 0, time.UTC), time.Date(0, 12, 31, 0, 0, 0, 0, time.UTC), time.Date(-5, 1, 1, 0, 0, 0, 0, time.UTC),
 	time.Unix(math.MaxInt64, 0), time.Unix(math.MinInt64, 0), time.Unix(1<<62, 0), time.UnixMilli(math.MaxInt64), time.UnixMilli(math.MinInt64),
@@ -178,20 +178,20 @@ var timesTests = tests{
 		b.append(t, msg("e-1", "k"), msg("e-2", "k"))
 		b.bury(t, 1)
 		b.complete(t, b.claimOne(t))
-		for _, at := range odd {
+		for _, at := range outOfRangeTimes {
 			_, err := b.store.Purge(t.Context(), outbox.PurgeOptions{DeadBefore: at})
 			require.Equal(t, "PurgeOptions.DeadBefore", invalidField(err), "%v", at)
 			_, err = b.store.Purge(t.Context(), outbox.PurgeOptions{DeadBefore: b.clock.Now().Add(time.Hour), CompletedBefore: at})
 			require.Equal(t, "PurgeOptions.CompletedBefore", invalidField(err), "%v", at)
 		}
-		require.Len(t, all(t, b.deliveries), 2)
+		require.Len(t, allDocs(t, b.deliveries), 2)
 	},
 
 	"AppendRejectsOutOfRangeNotBefore": func(t *testing.T, b *bundle) {
-		for _, at := range odd {
+		for _, at := range outOfRangeTimes {
 			m := msg("e-1", "k")
 			m.NotBefore = at
-			require.Equal(t, "Message[0].NotBefore", invalidField(appendBy(t.Context(), b.store, m)), "%v", at)
+			require.Equal(t, "Message[0].NotBefore", invalidField(appendInTxn(t.Context(), b.store, m)), "%v", at)
 		}
 		b.requireEmpty(t)
 	},
@@ -200,14 +200,14 @@ var timesTests = tests{
 		b.append(t, msg("e-1", "k"), msg("e-2", ""), msg("e-3", "k", "dead"))
 		held := b.claim(t, 2)
 		require.NoError(t, b.store.Bury(t.Context(), b.claimOne(t, "dead"), nil))
-		before := all(t, b.deliveries)
-		for _, at := range odd {
+		before := allDocs(t, b.deliveries)
+		for _, at := range outOfRangeTimes {
 			clock := mongostoretest.NewClock(at)
 			s, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Clock: clock})
 			require.NoError(t, err)
 			bus := newBusOn(t, s, outbox.BusConfig{})
 			for name, write := range map[string]func(ctx context.Context) error{
-				"Append": func(ctx context.Context) error { return appendBy(ctx, s, msg("e-4", "k")) },
+				"Append": func(ctx context.Context) error { return appendInTxn(ctx, s, msg("e-4", "k")) },
 				"Claim": func(ctx context.Context) error {
 					_, err := s.Claim(ctx, outbox.ClaimOptions{Handlers: []string{"h"}})
 					return err
@@ -224,19 +224,19 @@ var timesTests = tests{
 				require.Equal(t, "Config.Clock", invalidField(write(ctx)), "%s at %v", name, at)
 				cancel()
 			}
-			for name, end := range ends {
+			for name, end := range leaseOps {
 				require.Equal(t, "Config.Clock", invalidField(end(t.Context(), s, held[0])), "%s at %v", name, at)
 			}
 		}
-		require.Equal(t, before, all(t, b.deliveries))
+		require.Equal(t, before, allDocs(t, b.deliveries))
 	},
 
 	"AnyClockInYears1To9999Works": func(t *testing.T, b *bundle) {
 		for i, at := range []time.Time{{}, time.Date(1, 1, 2, 0, 0, 0, 0, time.UTC), time.Date(1960, 1, 1, 0, 0, 0, 0, time.UTC), time.Date(9999, 12, 30, 0, 0, 0, 0, time.UTC)} {
-			s, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Clock: fixed(at)})
+			s, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Clock: frozenClock(at)})
 			require.NoError(t, err)
 			id := string(rune('a' + i))
-			require.NoError(t, appendBy(t.Context(), s, msg(id, id, id)))
+			require.NoError(t, appendInTxn(t.Context(), s, msg(id, id, id)))
 			ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{id}})
 			require.NoError(t, err)
 			require.Len(t, ds, 1, "%v", at)
@@ -249,8 +249,8 @@ var timesTests = tests{
 }
 
 // frozenClock always returns the same time, which may be the zero time.
-type fixed time.Time
+type frozenClock time.Time
 
-func (c fixed) Now() time.Time { return time.Time(c) }
+func (c frozenClock) Now() time.Time { return time.Time(c) }
 
-var _ mongostore.Clock = fixed{}
+var _ mongostore.Clock = frozenClock{}

@@ -21,16 +21,16 @@ func TestBus(t *testing.T) { run(t, busTests) }
 
 // Payloads with unusual EventType methods: an empty type, a panic, and a pointer receiver.
 type (
-	untyped   struct{}
-	panicking struct{ inner fmt.Stringer }
-	pointed   struct{ Type string }
+	emptyTypePayload struct{}
+	panickingPayload struct{ inner fmt.Stringer }
+	pointerPayload   struct{ Type string }
 )
 
-func (untyped) EventType() string     { return "" }
-func (p panicking) EventType() string { return p.inner.String() }
-func (p *pointed) EventType() string  { return "pointed" + p.Type }
+func (emptyTypePayload) EventType() string   { return "" }
+func (p panickingPayload) EventType() string { return p.inner.String() }
+func (p *pointerPayload) EventType() string  { return "pointed" + p.Type }
 
-func ignore[T outbox.Payload](context.Context, outbox.Event[T]) error { return nil }
+func noopHandler[T outbox.Payload](context.Context, outbox.Event[T]) error { return nil }
 
 var busTests = tests{
 	"NewBusRejectsInvalidArguments": func(t *testing.T, b *bundle) {
@@ -52,30 +52,30 @@ var busTests = tests{
 			require.ErrorIs(t, err, mongostore.ErrInvalid)
 			require.Equal(t, field, invalidField(err))
 		}
-		refused("b", outbox.Subscribe(nil, "h", ignore[placed], outbox.SubscribeOptions{}))
+		refused("b", outbox.Subscribe(nil, "h", noopHandler[placed], outbox.SubscribeOptions{}))
 		for _, id := range []string{"", "a:b", "a\xff", "a\x00"} {
-			refused("id", outbox.Subscribe(bus, id, ignore[placed], outbox.SubscribeOptions{}))
+			refused("id", outbox.Subscribe(bus, id, noopHandler[placed], outbox.SubscribeOptions{}))
 		}
-		refused("EventType", outbox.Subscribe(bus, "h", ignore[untyped], outbox.SubscribeOptions{}))
-		refused("EventType", outbox.Subscribe(bus, "h", ignore[panicking], outbox.SubscribeOptions{}))
-		refused("Payload", outbox.Subscribe(bus, "h", ignore[outbox.Payload], outbox.SubscribeOptions{}))
+		refused("EventType", outbox.Subscribe(bus, "h", noopHandler[emptyTypePayload], outbox.SubscribeOptions{}))
+		refused("EventType", outbox.Subscribe(bus, "h", noopHandler[panickingPayload], outbox.SubscribeOptions{}))
+		refused("Payload", outbox.Subscribe(bus, "h", noopHandler[outbox.Payload], outbox.SubscribeOptions{}))
 		for field, opts := range map[string]outbox.SubscribeOptions{
 			"Concurrency": {Concurrency: -1}, "Concurrency ": {Concurrency: 1001},
 			"Timeout": {Timeout: -1}, "Timeout ": {Timeout: 200 * 24 * time.Hour},
 		} {
-			refused("SubscribeOptions."+strings.TrimSpace(field), outbox.Subscribe(bus, "h", ignore[placed], opts))
+			refused("SubscribeOptions."+strings.TrimSpace(field), outbox.Subscribe(bus, "h", noopHandler[placed], opts))
 		}
-		require.NoError(t, outbox.Subscribe(bus, "h", ignore[placed], outbox.SubscribeOptions{}), "failed calls did not register the ID")
-		refused("id", outbox.Subscribe(bus, "h", ignore[placed], outbox.SubscribeOptions{}))
-		refused("id", outbox.Subscribe(bus, "h", ignore[*shipped], outbox.SubscribeOptions{}))
+		require.NoError(t, outbox.Subscribe(bus, "h", noopHandler[placed], outbox.SubscribeOptions{}), "failed calls did not register the ID")
+		refused("id", outbox.Subscribe(bus, "h", noopHandler[placed], outbox.SubscribeOptions{}))
+		refused("id", outbox.Subscribe(bus, "h", noopHandler[*shipped], outbox.SubscribeOptions{}))
 	},
 
 	"PublishRejectsInvalidArguments": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
-		require.NoError(t, outbox.Subscribe(bus, "p", ignore[*pointed], outbox.SubscribeOptions{}))
-		require.NoError(t, outbox.Subscribe(bus, "s", ignore[*shipped], outbox.SubscribeOptions{}))
-		require.NoError(t, outbox.Subscribe(bus, "w", ignore[wild], outbox.SubscribeOptions{}))
+		subscribe(t, bus, "h", noopHandler[placed], outbox.SubscribeOptions{})
+		require.NoError(t, outbox.Subscribe(bus, "p", noopHandler[*pointerPayload], outbox.SubscribeOptions{}))
+		require.NoError(t, outbox.Subscribe(bus, "s", noopHandler[*shipped], outbox.SubscribeOptions{}))
+		require.NoError(t, outbox.Subscribe(bus, "w", noopHandler[anyPayload], outbox.SubscribeOptions{}))
 		outside := bus.Publish(t.Context(), outbox.PublishOptions{}, placed{})
 		require.ErrorIs(t, outside, outbox.ErrOutsideTransaction)
 		ended, sess := b.begin(t)
@@ -95,23 +95,23 @@ var busTests = tests{
 			"no subscriber":                      {"Payload[1]", outbox.PublishOptions{}, []outbox.Payload{placed{}, probe{}}},
 			"one ID for several payloads":        {"PublishOptions.ID", outbox.PublishOptions{ID: "e"}, []outbox.Payload{placed{}, placed{}}},
 			"nil":                                {"Payload[0].Payload", outbox.PublishOptions{}, []outbox.Payload{nil}},
-			"nil pointer whose EventType panics": {"Payload[0].Payload", outbox.PublishOptions{}, []outbox.Payload{(*pointed)(nil)}},
+			"nil pointer whose EventType panics": {"Payload[0].Payload", outbox.PublishOptions{}, []outbox.Payload{(*pointerPayload)(nil)}},
 			"nil pointer with an event type":     {"Payload[0].Payload", outbox.PublishOptions{}, []outbox.Payload{(*shipped)(nil)}},
-			"no type":                            {"Payload[0].EventType", outbox.PublishOptions{}, []outbox.Payload{untyped{}}},
-			"payload not encodable as JSON":      {"Message[0].Payload", outbox.PublishOptions{}, []outbox.Payload{wild{Any: func() {}}}},
+			"no type":                            {"Payload[0].EventType", outbox.PublishOptions{}, []outbox.Payload{emptyTypePayload{}}},
+			"payload not encodable as JSON":      {"Message[0].Payload", outbox.PublishOptions{}, []outbox.Payload{anyPayload{Any: func() {}}}},
 			"payload not valid UTF-8":            {"Message[0].Payload", outbox.PublishOptions{}, []outbox.Payload{placed{Order: "\xff"}}},
 			"headers not encodable as JSON":      {"Message[0].Headers", outbox.PublishOptions{Headers: map[string]any{"a": func() {}}}, []outbox.Payload{placed{}}},
 			"key not valid UTF-8":                {"Message[0].Key", outbox.PublishOptions{Key: "\xff"}, []outbox.Payload{placed{}}},
 			"NotBefore out of range":             {"Message[0].NotBefore", outbox.PublishOptions{NotBefore: time.Unix(-1e11, 0)}, []outbox.Payload{placed{}}},
 		} {
-			err := b.publishing(t.Context(), bus, c.opts, c.ps...)
+			err := b.tryPublish(t.Context(), bus, c.opts, c.ps...)
 			require.ErrorIs(t, err, mongostore.ErrInvalid, name)
 			require.Equal(t, c.field, invalidField(err), name)
 		}
-		err = b.publishing(t.Context(), bus, outbox.PublishOptions{}, placed{Order: strings.Repeat("x", 16<<20)})
+		err = b.tryPublish(t.Context(), bus, outbox.PublishOptions{}, placed{Order: strings.Repeat("x", 16<<20)})
 		require.ErrorIs(t, err, mongostore.ErrTooLarge)
-		b.holdsNothing(t)
-		require.NoError(t, b.publishing(t.Context(), bus, outbox.PublishOptions{}), "publishing no payloads succeeds")
+		b.requireNothingStored(t)
+		require.NoError(t, b.tryPublish(t.Context(), bus, outbox.PublishOptions{}), "publishing no payloads succeeds")
 	},
 
 	"HandlerReceivesThePublishedEvent": func(t *testing.T, b *bundle) {
@@ -140,8 +140,8 @@ var busTests = tests{
 
 	"PayloadsOfOneCallAreDeliveredInOrder": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{Concurrency: 8})
+		var got recorder
+		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{Concurrency: 8})
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, orders(20)...)
 		require.Equal(t, 20, drain(t, bus))
 		for i, order := range got.list() {
@@ -151,9 +151,9 @@ var busTests = tests{
 
 	"EveryHandlerOfATypeGetsEachOfItsEvents": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var first, second, other notes
-		subscribe(t, bus, "first", first.take, outbox.SubscribeOptions{})
-		subscribe(t, bus, "second", second.take, outbox.SubscribeOptions{})
+		var first, second, other recorder
+		subscribe(t, bus, "first", first.handle, outbox.SubscribeOptions{})
+		subscribe(t, bus, "second", second.handle, outbox.SubscribeOptions{})
 		require.NoError(t, outbox.Subscribe(bus, "other", func(_ context.Context, e outbox.Event[*shipped]) error {
 			other.add(e.Payload.Order)
 			return nil
@@ -168,7 +168,7 @@ var busTests = tests{
 	"EventsOfAKeyRunOneAtATimeAcrossBuses": func(t *testing.T, b *bundle) {
 		const keys, each, buses = 5, 12, 3
 		var mu sync.Mutex
-		inside, next, most := map[string]int{}, map[string]int{}, 0
+		inside, next, maxBusy := map[string]int{}, map[string]int{}, 0
 		handler := func(_ context.Context, e outbox.Event[placed]) error {
 			mu.Lock()
 			inside[e.Key]++
@@ -180,7 +180,7 @@ var busTests = tests{
 			for _, n := range inside {
 				busy += n
 			}
-			most = max(most, busy)
+			maxBusy = max(maxBusy, busy)
 			mu.Unlock()
 			<-time.After(time.Millisecond)
 			mu.Lock()
@@ -190,7 +190,7 @@ var busTests = tests{
 		}
 		var all []*outbox.Bus
 		for range buses {
-			bus := newBusOn(t, b.on(t, b.client), outbox.BusConfig{})
+			bus := newBusOn(t, b.newStore(t, b.client), outbox.BusConfig{})
 			subscribe(t, bus, "h", handler, outbox.SubscribeOptions{Concurrency: 8})
 			all = append(all, bus)
 		}
@@ -198,19 +198,19 @@ var busTests = tests{
 			b.publish(t, all[0], outbox.PublishOptions{Key: fmt.Sprint("k-", k)}, orders(each)...)
 		}
 		for _, bus := range all {
-			running(t, bus)
+			startBus(t, bus)
 		}
 		eventually(t, func() bool {
 			st, err := b.store.Stats(t.Context())
 			return err == nil && st.Completed == keys*each
-		}, "all are handled")
-		require.Greater(t, most, 1, "different keys run concurrently")
+		}, "all events are handled")
+		require.Greater(t, maxBusy, 1, "different keys run concurrently")
 	},
 
 	"ConcurrencyLimitsRunningHandlers": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		begun, goOn := make(chan bool, 100), make(chan bool)
-		subscribe(t, bus, "h", func(context.Context, outbox.Event[placed]) error { begun <- true; <-goOn; return nil },
+		begun, release := make(chan bool, 100), make(chan bool)
+		subscribe(t, bus, "h", func(context.Context, outbox.Event[placed]) error { begun <- true; <-release; return nil },
 			outbox.SubscribeOptions{Concurrency: 3})
 		b.publish(t, bus, outbox.PublishOptions{}, orders(30)...)
 		ended := make(chan int, 1)
@@ -219,11 +219,11 @@ var busTests = tests{
 			ended <- n
 		}()
 		for range 3 {
-			within(t, begun)
+			receive(t, begun)
 		}
 		require.Never(t, func() bool { return len(begun) > 0 }, 200*time.Millisecond, 10*time.Millisecond)
-		close(goOn)
-		require.Equal(t, 30, within(t, ended))
+		close(release)
+		require.Equal(t, 30, receive(t, ended))
 	},
 
 	"APayloadMayBeAPointer": func(t *testing.T, b *bundle) {
@@ -239,8 +239,8 @@ var busTests = tests{
 
 	"UndecodablePayloadIsDeadLetteredImmediately": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{MaxAttempts: -1})
+		var got recorder
+		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{MaxAttempts: -1})
 		bad := outbox.Message{ID: "bad", Type: "placed", Key: "k", Payload: map[string]any{"order": 7}, Handlers: []string{"h"}}
 		good := outbox.Message{ID: "good", Type: "placed", Key: "k", Payload: map[string]any{"order": "o-1", "more": 1}, Handlers: []string{"h"}}
 		b.append(t, bad, good)
@@ -252,8 +252,8 @@ var busTests = tests{
 
 	"KnownIDIsNotStoredAgain": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
+		var got recorder
+		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{})
 		for range 2 {
 			b.publish(t, bus, outbox.PublishOptions{ID: "e-1", Key: "k"}, placed{Order: "first"})
 		}
@@ -263,17 +263,17 @@ var busTests = tests{
 		require.Equal(t, []string{"first"}, got.list())
 		late := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, late, "h", nil, outbox.SubscribeOptions{})
-		subscribe(t, late, "late", got.take, outbox.SubscribeOptions{})
+		subscribe(t, late, "late", got.handle, outbox.SubscribeOptions{})
 		b.publish(t, late, outbox.PublishOptions{ID: "e-1", Key: "k"}, placed{Order: "first"})
 		require.Equal(t, 1, drain(t, late), "the event gains the missing handler")
 		require.Equal(t, []string{"first", "first"}, got.list())
 	},
 
 	"AHandlerWithoutAFunctionRunsInAnotherProcess": func(t *testing.T, b *bundle) {
-		var got notes
+		var got recorder
 		publisher, worker := b.newBus(t, outbox.BusConfig{}), b.newBus(t, outbox.BusConfig{})
 		subscribe(t, publisher, "h", nil, outbox.SubscribeOptions{})
-		subscribe(t, worker, "h", got.take, outbox.SubscribeOptions{})
+		subscribe(t, worker, "h", got.handle, outbox.SubscribeOptions{})
 		b.publish(t, publisher, outbox.PublishOptions{}, placed{Order: "o-1"})
 		require.Zero(t, drain(t, publisher))
 		require.Equal(t, 1, drain(t, worker))
@@ -282,20 +282,20 @@ var busTests = tests{
 
 	"RunExcludesRunDrainAndSubscribe": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
-		stop := running(t, bus)
+		subscribe(t, bus, "h", noopHandler[placed], outbox.SubscribeOptions{})
+		stop := startBus(t, bus)
 		require.Equal(t, "Bus", invalidField(bus.Run(t.Context())))
 		_, err := bus.Drain(t.Context())
 		require.Equal(t, "Bus", invalidField(err))
-		err = outbox.Subscribe(bus, "new", ignore[placed], outbox.SubscribeOptions{})
+		err = outbox.Subscribe(bus, "new", noopHandler[placed], outbox.SubscribeOptions{})
 		require.Equal(t, "Bus", invalidField(err))
 		stop()
-		subscribe(t, bus, "new", ignore[placed], outbox.SubscribeOptions{})
+		subscribe(t, bus, "new", noopHandler[placed], outbox.SubscribeOptions{})
 		b.publish(t, bus, outbox.PublishOptions{}, placed{})
 		require.Equal(t, 2, drain(t, bus), "a stopped bus is reusable")
 	},
 
-	"RunAndDrainRefuseAnOpenTransaction": func(t *testing.T, b *bundle) {
+	"RunAndDrainRejectAnOpenTransaction": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		ctx, sess := b.begin(t)
 		require.Equal(t, "ctx", invalidField(bus.Run(ctx)))
@@ -313,19 +313,19 @@ var busTests = tests{
 		go func() { ended <- bus.Run(ctx) }()
 		require.Never(t, func() bool { return len(ended) > 0 }, 300*time.Millisecond, 10*time.Millisecond)
 		cancel()
-		require.NoError(t, within(t, ended))
+		require.NoError(t, receive(t, ended))
 	},
 
 	"DrainDeliversEventsPublishedByHandlers": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
+		var got recorder
 		for _, id := range []string{"a", "b"} {
 			subscribe(t, bus, id, func(ctx context.Context, e outbox.Event[placed]) error {
 				got.add(id + e.Payload.Order)
 				if e.Payload.N == 0 {
 					return nil
 				}
-				return b.publishing(ctx, bus, outbox.PublishOptions{ID: id + e.ID, Key: e.Key}, placed{Order: e.Payload.Order + "+", N: e.Payload.N - 1})
+				return b.tryPublish(ctx, bus, outbox.PublishOptions{ID: id + e.ID, Key: e.Key}, placed{Order: e.Payload.Order + "+", N: e.Payload.N - 1})
 			}, outbox.SubscribeOptions{})
 		}
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{N: 2})
@@ -336,8 +336,8 @@ var busTests = tests{
 
 	"DrainReturnsWhenAllDueDeliveriesAreBlocked": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
+		var got recorder
+		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{})
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, orders(3)...)
 		dead := b.claimOne(t)
 		require.NoError(t, b.store.Bury(t.Context(), dead, nil))
@@ -351,28 +351,28 @@ var busTests = tests{
 
 	"DrainReturnsItsError": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
+		subscribe(t, bus, "h", noopHandler[placed], outbox.SubscribeOptions{})
 		b.publish(t, bus, outbox.PublishOptions{}, orders(3)...)
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		_, err := bus.Drain(ctx)
 		require.ErrorIs(t, err, context.Canceled)
 
-		store, proxy := b.behind(t, options.Client().SetRetryReads(false))
-		away := newBusOn(t, store, outbox.BusConfig{})
-		subscribe(t, away, "h", ignore[placed], outbox.SubscribeOptions{})
+		store, proxy := b.storeBehindProxy(t, options.Client().SetRetryReads(false))
+		proxied := newBusOn(t, store, outbox.BusConfig{})
+		subscribe(t, proxied, "h", noopHandler[placed], outbox.SubscribeOptions{})
 		proxy.OnRequest(cutFind)
-		_, err = away.Drain(t.Context())
+		_, err = proxied.Drain(t.Context())
 		require.Error(t, err)
 		require.NotErrorIs(t, err, mongostore.ErrInvalid)
 		proxy.OnRequest(nil)
-		require.Equal(t, 3, drain(t, away), "Drain works again after an error")
+		require.Equal(t, 3, drain(t, proxied), "Drain works again after an error")
 	},
 
 	"DrainDeliversEventsOfACallerManagedTransaction": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
+		var got recorder
+		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{})
 		ctx, sess := b.begin(t)
 		for i := range 3 {
 			require.NoError(t, bus.Publish(ctx, outbox.PublishOptions{Key: "k"}, placed{Order: fmt.Sprint(i)}))
@@ -384,6 +384,6 @@ var busTests = tests{
 }
 
 // anyPayload is a payload that can hold any value.
-type wild struct{ Any any }
+type anyPayload struct{ Any any }
 
-func (wild) EventType() string { return "wild" }
+func (anyPayload) EventType() string { return "wild" }

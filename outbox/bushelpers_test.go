@@ -73,10 +73,10 @@ func (b *bundle) publisher(t testing.TB, handlers ...string) *outbox.Bus {
 // publish commits events in a transaction of their own.
 func (b *bundle) publish(t testing.TB, bus *outbox.Bus, opts outbox.PublishOptions, ps ...outbox.Payload) {
 	t.Helper()
-	require.NoError(t, b.publishing(t.Context(), bus, opts, ps...))
+	require.NoError(t, b.tryPublish(t.Context(), bus, opts, ps...))
 }
 
-func (b *bundle) publishing(ctx context.Context, bus *outbox.Bus, opts outbox.PublishOptions, ps ...outbox.Payload) error {
+func (b *bundle) tryPublish(ctx context.Context, bus *outbox.Bus, opts outbox.PublishOptions, ps ...outbox.Payload) error {
 	return b.store.Transaction(ctx, func(ctx context.Context) error { return bus.Publish(ctx, opts, ps...) })
 }
 
@@ -98,14 +98,14 @@ func drain(t testing.TB, bus *outbox.Bus) int {
 }
 
 // startBus runs the bus in the background, and returns once Run has started.
-func running(t testing.TB, bus *outbox.Bus) (stop func()) {
+func startBus(t testing.TB, bus *outbox.Bus) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- bus.Run(ctx) }()
 	stop = sync.OnceFunc(func() {
 		cancel()
-		require.NoError(t, within(t, ended))
+		require.NoError(t, receive(t, ended))
 	})
 	t.Cleanup(stop)
 	_ = outbox.Subscribe[probe](bus, "probe", nil, outbox.SubscribeOptions{}) // makes the calls below fail instead of subscribing
@@ -128,7 +128,7 @@ func invalidField(err error) string {
 }
 
 // receive returns the next value of c, or fails the test after a minute.
-func within[T any](t testing.TB, c <-chan T) (v T) {
+func receive[T any](t testing.TB, c <-chan T) (v T) {
 	t.Helper()
 	select {
 	case v = <-c:
@@ -139,38 +139,38 @@ func within[T any](t testing.TB, c <-chan T) (v T) {
 }
 
 // recorder collects values from handlers and events from Observe, in order. It is safe for concurrent use.
-type notes struct {
+type recorder struct {
 	mu     sync.Mutex
 	got    []string
 	events []mongostore.RelayEvent
 }
 
-func (r *notes) add(s string) {
+func (r *recorder) add(s string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.got = append(r.got, s)
 }
 
-func (r *notes) list() []string {
+func (r *recorder) list() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.got)
 }
 
 // handle is a handler that records the payload's Order.
-func (r *notes) take(_ context.Context, e outbox.Event[placed]) error {
+func (r *recorder) handle(_ context.Context, e outbox.Event[placed]) error {
 	r.add(e.Payload.Order)
 	return nil
 }
 
-func (r *notes) observe(e mongostore.RelayEvent) {
+func (r *recorder) observe(e mongostore.RelayEvent) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.events = append(r.events, e)
 }
 
 // eventsOf returns the observed events whose What equals kind.
-func (r *notes) what(kind string) (all []mongostore.RelayEvent) {
+func (r *recorder) eventsOf(kind string) (all []mongostore.RelayEvent) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, e := range r.events {
@@ -182,36 +182,36 @@ func (r *notes) what(kind string) (all []mongostore.RelayEvent) {
 }
 
 // logBuffer captures log output. It is safe for concurrent use.
-type logged struct {
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (l *logged) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.Write(p)
 }
 
-func (l *logged) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.String()
 }
 
-func (b *bundle) logging(t testing.TB, client *mongo.Client) (*outbox.Store, *logged) {
+func (b *bundle) loggingStore(t testing.TB, client *mongo.Client) (*outbox.Store, *logBuffer) {
 	t.Helper()
-	var log logged
+	var log logBuffer
 	s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	require.NoError(t, err)
 	return s, &log
 }
 
 // storeBehindProxy returns a new store on the bundle's collections, and the proxy that it connects through.
-func (b *bundle) behind(t testing.TB, opts ...*options.ClientOptions) (*outbox.Store, *mongotest.Proxy) {
+func (b *bundle) storeBehindProxy(t testing.TB, opts ...*options.ClientOptions) (*outbox.Store, *mongotest.Proxy) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	return b.on(t, b.server.Client(t, append([]*options.ClientOptions{mongotest.Through(proxy)}, opts...)...)), proxy
+	return b.newStore(t, b.server.Client(t, append([]*options.ClientOptions{mongotest.Through(proxy)}, opts...)...)), proxy
 }
 
 // business returns a collection that represents the application's own data.
@@ -227,7 +227,7 @@ func insert(ctx context.Context, coll *mongo.Collection, id string) error {
 func idsIn(t testing.TB, coll *mongo.Collection) []string {
 	t.Helper()
 	ids := []string{}
-	for _, doc := range all(t, coll) {
+	for _, doc := range allDocs(t, coll) {
 		ids = append(ids, doc.Lookup("_id").StringValue())
 	}
 	return ids
@@ -239,7 +239,7 @@ func sessionID(ctx context.Context) bson.RawValue {
 }
 
 // hasOpenTxn reports whether the session has an open transaction on the server.
-func (b *bundle) isOpen(t testing.TB, session bson.RawValue) bool {
+func (b *bundle) hasOpenTxn(t testing.TB, session bson.RawValue) bool {
 	t.Helper()
 	cur, err := b.client.Database("admin").Aggregate(t.Context(), bson.A{
 		kv("$currentOp", kv("allUsers", true, "idleSessions", true)),
@@ -253,9 +253,9 @@ func (b *bundle) isOpen(t testing.TB, session bson.RawValue) bool {
 
 // requireTxnEnds fails the test if the session's transaction stays open. It waits less than the minute after
 // which the server would abort the transaction.
-func (b *bundle) closesSoon(t testing.TB, session bson.RawValue) {
+func (b *bundle) requireTxnEnds(t testing.TB, session bson.RawValue) {
 	t.Helper()
-	require.Eventually(t, func() bool { return !b.isOpen(t, session) }, 30*time.Second, 20*time.Millisecond, "the transaction is left open on the server")
+	require.Eventually(t, func() bool { return !b.hasOpenTxn(t, session) }, 30*time.Second, 20*time.Millisecond, "the transaction is left open on the server")
 }
 
 func asError[T error](err error) (target T, ok bool) {
@@ -263,7 +263,7 @@ func asError[T error](err error) (target T, ok bool) {
 	return target, ok
 }
 
-func mongotestName(sentence string) string { return strings.ReplaceAll(sentence, " ", "_") }
+func toDatabaseName(sentence string) string { return strings.ReplaceAll(sentence, " ", "_") }
 
 // cutFind is a proxy hook that closes the connection on every find command.
 func cutFind(m *mongotest.Message) mongotest.Action {
@@ -274,11 +274,11 @@ func cutFind(m *mongotest.Message) mongotest.Action {
 }
 
 // envInt returns the integer in an environment variable, or fallback if the variable is empty.
-func setting(t *testing.T, name string, otherwise int) int {
+func envInt(t *testing.T, name string, fallback int) int {
 	t.Helper()
 	text := strings.TrimSpace(os.Getenv(name))
 	if text == "" {
-		return otherwise
+		return fallback
 	}
 	n, err := strconv.Atoi(text)
 	require.NoError(t, err, name)

@@ -25,7 +25,7 @@ import (
 
 const (
 	busProcesses = 4
-	eventsOfKey  = 20
+	eventsPerKey = 20
 	clockRate    = 10 // so that a lease of 30 s ends after 3 s
 	busLease     = 30 * time.Second
 
@@ -53,7 +53,7 @@ type busRun struct {
 }
 
 // runBusProcess is the main function of a child process. It runs a bus until SIGTERM.
-func busProcess() error {
+func runBusProcess() error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	skew, err := time.ParseDuration(os.Getenv(envBusSkew))
@@ -119,7 +119,7 @@ type busFleet struct {
 	slots         [busProcesses]*exec.Cmd
 }
 
-func (f *busFleet) run(slot int) {
+func (f *busFleet) spawn(slot int) {
 	skew := time.Duration(f.rnd.Int64N(int64(busLease/4))) - busLease/8 // two clocks differ by at most a quarter of the lease
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), envBusURI+"="+f.uri, envBusDatabase+"="+f.database,
@@ -129,7 +129,7 @@ func (f *busFleet) run(slot int) {
 	f.slots[slot] = cmd
 }
 
-func (f *busFleet) end(slot int, sig syscall.Signal) {
+func (f *busFleet) stop(slot int, sig syscall.Signal) {
 	if cmd := f.slots[slot]; cmd != nil {
 		_ = cmd.Process.Signal(sig)
 		_ = cmd.Wait()
@@ -144,9 +144,9 @@ func TestBusProcessesThatAreKilled(t *testing.T) {
 	mongotest.SkipIfShort(t, "kills processes")
 	// Limit how long the open transactions of a killed process hold their locks.
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Args: []string{"--setParameter", "transactionLifetimeLimitSeconds=2"}})
-	keys := setting(t, "MONGOSTORE_TEST_EXECUTIONS", 16)
+	keys := envInt(t, "MONGOSTORE_TEST_EXECUTIONS", 16)
 	kills := max(8, keys/10)
-	seed := uint64(setting(t, "MONGOSTORE_TEST_SEED", int(rand.Uint32())))
+	seed := uint64(envInt(t, "MONGOSTORE_TEST_SEED", int(rand.Uint32())))
 	t.Logf("seed %d (MONGOSTORE_TEST_SEED)", seed)
 	client := cluster.Client()
 	f := &busFleet{t: t, uri: cluster.URI(), database: "killed", start: time.Now(), rnd: rand.New(rand.NewPCG(seed, 0))}
@@ -159,12 +159,12 @@ func TestBusProcessesThatAreKilled(t *testing.T) {
 	}
 	end := sync.OnceFunc(func() {
 		for slot := range f.slots {
-			f.end(slot, syscall.SIGTERM)
+			f.stop(slot, syscall.SIGTERM)
 		}
 	})
 	t.Cleanup(end)
 	for slot := range busProcesses {
-		f.run(slot)
+		f.spawn(slot)
 	}
 	published := make(chan error, 1)
 	go func() { published <- publishAll(t.Context(), store, keys) }()
@@ -173,18 +173,18 @@ func TestBusProcessesThatAreKilled(t *testing.T) {
 	for killed := 0; ; {
 		st, err := store.Stats(ctx)
 		require.NoError(t, err)
-		if st.Completed == int64(2*keys*eventsOfKey) {
+		if st.Completed == int64(2*keys*eventsPerKey) {
 			break
 		}
 		<-time.After(time.Duration(50+f.rnd.IntN(200)) * time.Millisecond)
 		if killed < kills {
 			slot := f.rnd.IntN(busProcesses)
-			f.end(slot, syscall.SIGKILL)
-			f.run(slot)
+			f.stop(slot, syscall.SIGKILL)
+			f.spawn(slot)
 			killed++
 		}
 	}
-	require.NoError(t, within(t, published))
+	require.NoError(t, receive(t, published))
 	end()
 	checkRuns(t, db, keys)
 }
@@ -198,7 +198,7 @@ func publishAll(ctx context.Context, store *outbox.Store, keys int) error {
 	if err := subscribeBoth(bus, nil); err != nil {
 		return err
 	}
-	for i := range eventsOfKey {
+	for i := range eventsPerKey {
 		for k := range keys {
 			err := store.Transaction(ctx, func(ctx context.Context) error {
 				return bus.Publish(ctx, outbox.PublishOptions{ID: fmt.Sprintf("e-%d-%d", k, i), Key: fmt.Sprint("k-", k)}, placed{N: i})
@@ -230,22 +230,22 @@ func checkRuns(t *testing.T, db *mongo.Database, keys int) {
 		}
 	}
 	var want []int64
-	for i := range eventsOfKey {
+	for i := range eventsPerKey {
 		want = append(want, int64(i)+1)
 	}
 	require.Len(t, first, 2*keys)
 	for lane, sequences := range first {
 		require.Equal(t, want, sequences, "order of first deliveries in lane %s", lane)
 	}
-	effects := all(t, db.Collection("effects"))
+	effects := allDocs(t, db.Collection("effects"))
 	require.Len(t, effects, keys)
 	for _, doc := range effects {
 		var e struct{ Applied []int64 }
 		require.NoError(t, bson.Unmarshal(doc, &e))
 		require.Equal(t, want, e.Applied, "each effect once, and in order: %s", doc)
 	}
-	for _, doc := range all(t, db.Collection("outbox_deliveries")) {
+	for _, doc := range allDocs(t, db.Collection("outbox_deliveries")) {
 		require.Equal(t, "completed", doc.Lookup("status").StringValue())
 	}
-	t.Logf("%d runs of %d deliveries, by %d processes", len(runs), 2*keys*eventsOfKey, len(pids))
+	t.Logf("%d runs of %d deliveries, by %d processes", len(runs), 2*keys*eventsPerKey, len(pids))
 }

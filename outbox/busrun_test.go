@@ -18,18 +18,18 @@ import (
 func TestBusRun(t *testing.T) { run(t, busRunTests) }
 
 // blockingHandler sends each event's Order to started, then blocks until it receives its result.
-type blocking struct {
-	begun chan string
-	goOn  chan error
+type blockingHandler struct {
+	started chan string
+	result  chan error
 }
 
-func newBlocking() *blocking {
-	return &blocking{begun: make(chan string, 1000), goOn: make(chan error, 1000)}
+func newBlockingHandler() *blockingHandler {
+	return &blockingHandler{started: make(chan string, 1000), result: make(chan error, 1000)}
 }
 
-func (h *blocking) handle(_ context.Context, e outbox.Event[placed]) error {
-	h.begun <- e.Payload.Order
-	return <-h.goOn
+func (h *blockingHandler) handle(_ context.Context, e outbox.Event[placed]) error {
+	h.started <- e.Payload.Order
+	return <-h.result
 }
 
 // slowPoll configures a bus for tests that must not depend on polling.
@@ -44,20 +44,20 @@ func (b *bundle) unpolledBus(t *testing.T) *outbox.Bus {
 }
 
 // waitUntilIdle waits out the one poll that follows a bus's work. A later poll cannot fail a test.
-func letIdle() { <-time.After(300 * time.Millisecond) }
+func waitUntilIdle() { <-time.After(300 * time.Millisecond) }
 
 var busRunTests = tests{
 	"IsWokenByALocalPublish": func(t *testing.T, b *bundle) {
 		bus := b.unpolledBus(t)
 		got := make(chan string, 100)
 		subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error { got <- e.Payload.Order; return nil }, outbox.SubscribeOptions{})
-		running(t, bus)
+		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{}, placed{Order: "first"})
-		within(t, got)
-		letIdle()
+		receive(t, got)
+		waitUntilIdle()
 		for _, key := range []string{"", "k", "k"} {
 			b.publish(t, bus, outbox.PublishOptions{Key: key}, placed{Order: "next"})
-			within(t, got)
+			receive(t, got)
 		}
 	},
 
@@ -72,103 +72,103 @@ var busRunTests = tests{
 			}
 			return nil
 		}, outbox.SubscribeOptions{})
-		running(t, bus)
+		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
 		eventually(t, func() bool { return b.status(t, "h:e") == "dead" }, "the delivery is dead-lettered")
-		letIdle()
+		waitUntilIdle()
 		_, err := b.store.Requeue(t.Context(), "h:e")
 		require.NoError(t, err)
-		within(t, got)
-		within(t, got)
+		receive(t, got)
+		receive(t, got)
 		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "the delivery is completed")
 	},
 
 	"DeliversEventsPublishedBehindARunningDelivery": func(t *testing.T, b *bundle) {
 		bus := b.unpolledBus(t)
-		h := newBlocking()
+		h := newBlockingHandler()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
-		running(t, bus)
+		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "a"})
-		require.Equal(t, "a", within(t, h.begun))
+		require.Equal(t, "a", receive(t, h.started))
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "b"}, placed{Order: "c"})
-		letIdle()
+		waitUntilIdle()
 		for range 3 {
-			h.goOn <- nil
+			h.result <- nil
 		}
-		require.Equal(t, "b", within(t, h.begun))
-		require.Equal(t, "c", within(t, h.begun))
+		require.Equal(t, "b", receive(t, h.started))
+		require.Equal(t, "c", receive(t, h.started))
 	},
 
 	"FindsEventsOfOtherStoresWithinPollEvery": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{PollEvery: 200 * time.Millisecond})
-		h := newBlocking()
+		h := newBlockingHandler()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
-		running(t, bus)
-		other := newBusOn(t, b.on(t, b.client), outbox.BusConfig{})
+		startBus(t, bus)
+		other := newBusOn(t, b.newStore(t, b.client), outbox.BusConfig{})
 		subscribe(t, other, "h", nil, outbox.SubscribeOptions{})
 		<-time.After(500 * time.Millisecond)
-		h.goOn <- nil
+		h.result <- nil
 		b.publish(t, other, outbox.PublishOptions{}, placed{Order: "a"})
-		require.Equal(t, "a", within(t, h.begun))
+		require.Equal(t, "a", receive(t, h.started))
 	},
 
 	"IsWokenWhenAnotherProcessDeadLettersTheBlockingDelivery": func(t *testing.T, b *bundle) {
 		bus := b.unpolledBus(t)
-		h := newBlocking()
+		h := newBlockingHandler()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
-		running(t, bus)
+		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "a"}, placed{Order: "b"})
-		require.Equal(t, "a", within(t, h.begun))
-		h.goOn <- mongostore.RetryAfter(time.Hour, errNotYet)
+		require.Equal(t, "a", receive(t, h.started))
+		h.result <- mongostore.RetryAfter(time.Hour, errNotYet)
 		var stuck []outbox.Delivery
 		eventually(t, func() bool { stuck = b.stuck(t, 10); return len(stuck) == 1 && stuck[0].Status == "pending" }, "the first attempt has failed")
-		letIdle()
-		require.NoError(t, b.on(t, b.server.Client(t)).Bury(t.Context(), &stuck[0], nil))
-		require.Equal(t, "b", within(t, h.begun))
-		h.goOn <- nil
+		waitUntilIdle()
+		require.NoError(t, b.newStore(t, b.server.Client(t)).Bury(t.Context(), &stuck[0], nil))
+		require.Equal(t, "b", receive(t, h.started))
+		h.result <- nil
 	},
 
 	"IsWokenByAPublishOfAnotherProcess": func(t *testing.T, b *bundle) {
 		bus := b.unpolledBus(t)
-		h := newBlocking()
+		h := newBlockingHandler()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
-		running(t, bus)
-		store := b.on(t, b.server.Client(t))
+		startBus(t, bus)
+		store := b.newStore(t, b.server.Client(t))
 		other := newBusOn(t, store, outbox.BusConfig{})
 		subscribe(t, other, "h", nil, outbox.SubscribeOptions{})
-		letIdle()
+		waitUntilIdle()
 		for _, order := range []string{"a", "b"} {
-			h.goOn <- nil
+			h.result <- nil
 			require.NoError(t, store.Transaction(t.Context(), func(ctx context.Context) error {
 				return other.Publish(ctx, outbox.PublishOptions{}, placed{Order: order})
 			}))
-			require.Equal(t, order, within(t, h.begun))
+			require.Equal(t, order, receive(t, h.started))
 		}
 	},
 
 	"StopsGracefully": func(t *testing.T, b *bundle) {
-		var seen notes
+		var seen recorder
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe, StopTimeout: time.Hour})
-		h := newBlocking()
+		h := newBlockingHandler()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{Concurrency: 1})
 		b.publish(t, bus, outbox.PublishOptions{}, orders(8)...)
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() { ended <- bus.Run(ctx) }()
-		within(t, h.begun)
+		receive(t, h.started)
 		cancel()
 		eventually(t, func() bool { return b.stats(t).Pending == 7 }, "unstarted deliveries are released")
 		require.Empty(t, ended, "Run waits for the running handler")
-		h.goOn <- nil
-		require.NoError(t, within(t, ended))
-		require.Empty(t, h.begun, "no handler starts after cancellation")
+		h.result <- nil
+		require.NoError(t, receive(t, ended))
+		require.Empty(t, h.started, "no handler starts after cancellation")
 		require.EqualValues(t, 1, b.stats(t).Completed)
-		for _, d := range all(t, b.deliveries) {
+		for _, d := range allDocs(t, b.deliveries) {
 			if d.Lookup("status").StringValue() == "pending" {
 				require.Zero(t, d.Lookup("attempts").AsInt64(), "a released delivery has used no attempt")
 			}
 		}
-		require.Empty(t, seen.what("lease_lost"))
+		require.Empty(t, seen.eventsOf("lease_lost"))
 	},
 
 	"HandlerIsCanceledAfterStopTimeout": func(t *testing.T, b *bundle) {
@@ -186,12 +186,12 @@ var busRunTests = tests{
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() { ended <- bus.Run(ctx) }()
-		within(t, begun)
-		within(t, begun)
+		receive(t, begun)
+		receive(t, begun)
 		cancel()
-		require.NoError(t, within(t, ended))
+		require.NoError(t, receive(t, ended))
 		for range 2 {
-			require.NotErrorIs(t, within(t, causes), mongostore.ErrLeaseLost)
+			require.NotErrorIs(t, receive(t, causes), mongostore.ErrLeaseLost)
 		}
 		for _, id := range []string{"plain:e", "transactional:e"} {
 			require.Equal(t, "pending", b.status(t, id))
@@ -199,26 +199,26 @@ var busRunTests = tests{
 		}
 	},
 
-	"ALongHandlerKeepsItsLease": func(t *testing.T, b *bundle) {
+	"LongRunningHandlerKeepsItsLease": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, slowPoll)
-		h := newBlocking()
+		h := newBlockingHandler()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{Concurrency: 1})
-		running(t, bus)
+		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
-		within(t, h.begun)
+		receive(t, h.started)
 		for range mongotest.Scale(2, 1) {
 			until := b.clock.Advance(20 * time.Second)
 			eventually(t, func() bool { return b.doc(t, "h:e").Lookup("due_at").Time().After(until.Add(20 * time.Second)) }, "the lease is renewed")
 		}
 		b.clock.Advance(20 * time.Second)
 		require.Empty(t, b.claim(t, 10), "a renewed lease cannot be claimed at its original expiry")
-		h.goOn <- nil
+		h.result <- nil
 		eventually(t, func() bool { return b.stats(t).Completed == 1 }, "the delivery is completed")
 		require.EqualValues(t, 1, b.doc(t, "h:e").Lookup("attempts").AsInt64())
 	},
 
 	"TakeoverCancelsTheHandlerWithErrLeaseLost": func(t *testing.T, b *bundle) {
-		var seen notes
+		var seen recorder
 		bus := b.newBus(t, outbox.BusConfig{PollEvery: time.Hour, Observe: seen.observe})
 		begun, causes := make(chan bool, 1), make(chan error, 1)
 		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
@@ -227,12 +227,12 @@ var busRunTests = tests{
 			causes <- context.Cause(ctx)
 			return ctx.Err()
 		}, outbox.SubscribeOptions{})
-		running(t, bus)
+		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
-		within(t, begun)
+		receive(t, begun)
 		edit(t, b.deliveries, "h:e", kv("$set", kv("token", "another's")))
-		require.ErrorIs(t, within(t, causes), mongostore.ErrLeaseLost)
-		eventually(t, func() bool { return len(seen.what("lease_lost")) == 1 }, "Observe reports the lost lease")
+		require.ErrorIs(t, receive(t, causes), mongostore.ErrLeaseLost)
+		eventually(t, func() bool { return len(seen.eventsOf("lease_lost")) == 1 }, "Observe reports the lost lease")
 		require.Equal(t, "processing", b.status(t, "h:e"))
 	},
 
@@ -251,9 +251,9 @@ var busRunTests = tests{
 				t.Parallel()
 				b := newBundle(t)
 				c.cfg.PurgeEvery = 50 * time.Millisecond
-				store, sent := b.monitored(t)
+				store, sent := b.monitoredStore(t)
 				bus := newBusOn(t, store, c.cfg)
-				subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
+				subscribe(t, bus, "h", noopHandler[placed], outbox.SubscribeOptions{})
 				b.append(t, msg("done", ""), msg("dead", ""))
 				for _, d := range b.claim(t, 10) {
 					if d.Message.ID == "done" {
@@ -264,7 +264,7 @@ var busRunTests = tests{
 				}
 				b.clock.Advance(8 * 24 * time.Hour)
 				b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "new"}, placed{})
-				running(t, bus)
+				startBus(t, bus)
 				if len(c.left) < 3 {
 					eventually(t, func() bool { return len(idsIn(t, b.events)) == len(c.left) }, "old deliveries are purged")
 				} else {
@@ -283,20 +283,20 @@ var busRunTests = tests{
 	"LogsMissingIndexesIfSetupWasNotCalled": func(t *testing.T, b *bundle) {
 		err := b.deliveries.Indexes().DropOne(t.Context(), "claim")
 		require.NoError(t, err)
-		store, log := b.logging(t, b.client)
+		store, log := b.loggingStore(t, b.client)
 		bus := newBusOn(t, store, outbox.BusConfig{})
-		stop := running(t, bus)
+		stop := startBus(t, bus)
 		eventually(t, func() bool { return strings.Contains(log.String(), "call Store.Setup") }, "a warning is logged")
 		stop()
 		require.Contains(t, log.String(), "missing=[claim]")
 		require.NoError(t, b.store.Setup(t.Context()))
-		store, log = b.logging(t, b.client)
-		running(t, newBusOn(t, store, outbox.BusConfig{}))()
+		store, log = b.loggingStore(t, b.client)
+		startBus(t, newBusOn(t, store, outbox.BusConfig{}))()
 		require.NotContains(t, log.String(), "Setup")
 	},
 
 	"ObserveReceivesEachEvent": func(t *testing.T, b *bundle) {
-		var seen notes
+		var seen recorder
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
 		subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error {
 			<-time.After(2 * time.Millisecond)
@@ -319,7 +319,7 @@ var busRunTests = tests{
 			"buried":    {{ID: "h:bad", Key: "other", Attempt: 1}},
 			"delivered": {{ID: "h:e", Key: "k", Attempt: 2}},
 		} {
-			got := seen.what(what)
+			got := seen.eventsOf(what)
 			for i, e := range got {
 				require.Equal(t, "h", e.Handler)
 				require.Equal(t, what == "claimed", e.Duration == 0)
@@ -332,12 +332,12 @@ var busRunTests = tests{
 
 	"IdleBusSendsAtMostThreeCommandsPerSecond": func(t *testing.T, b *bundle) {
 		var sent mongotest.Commands
-		store := b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())))
+		store := b.newStore(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())))
 		bus := newBusOn(t, store, outbox.BusConfig{})
 		for _, id := range []string{"a", "b", "c", "d", "e"} {
-			subscribe(t, bus, id, ignore[placed], outbox.SubscribeOptions{})
+			subscribe(t, bus, id, noopHandler[placed], outbox.SubscribeOptions{})
 		}
-		running(t, bus)
+		startBus(t, bus)
 		<-time.After(9 * time.Second) // until the poll interval has backed off
 		began := time.Now()
 		sent.Reset()

@@ -105,7 +105,7 @@ var claimTests = tests{
 		}
 		var mu sync.Mutex
 		taken := map[string]int{}
-		together(8, func(int) {
+		concurrently(8, func(int) {
 			for {
 				ds, err := b.store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: 3})
 				if err == nil {
@@ -132,7 +132,7 @@ var claimTests = tests{
 	},
 
 	"SkipsDeliveriesLeasedSinceItsRead": func(t *testing.T, b *bundle) {
-		s, proxy := b.proxied(t)
+		s, proxy := b.proxiedStoreNoRetries(t)
 		b.append(t, msg("e-1", ""), msg("e-2", "k"))
 		release := make(chan struct{})
 		proxy.OnRequest(mongotest.Once(mongotest.Hold(release), "update"))
@@ -164,7 +164,7 @@ var claimTests = tests{
 	},
 
 	"ReadsBackItsLeasesAfterALostReply": func(t *testing.T, b *bundle) {
-		s, proxy := b.proxied(t)
+		s, proxy := b.proxiedStoreNoRetries(t)
 		b.append(t, msg("e-1", ""), msg("e-2", "k"), msg("e-3", "k"))
 		proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
 		ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
@@ -176,7 +176,7 @@ var claimTests = tests{
 	},
 
 	"LeasesOfAFailedClaimExpire": func(t *testing.T, b *bundle) {
-		s, proxy := b.proxied(t)
+		s, proxy := b.proxiedStoreNoRetries(t)
 		b.append(t, msg("e-1", ""), msg("e-2", "k"))
 		_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}}) // runs the initial repair
 		require.NoError(t, err)
@@ -217,8 +217,8 @@ var claimTests = tests{
 	},
 
 	"BlockedKeyDoesNotStarveOtherKeys": func(t *testing.T, _ *bundle) {
-		b := newOwnBundle(t)
-		s, sent := b.monitored(t)
+		b := newFreshBundle(t)
+		s, sent := b.monitoredStore(t)
 		b.append(t, msg("slow", "slow"))
 		head := b.claimOne(t)
 		b.append(t, msgs("behind", "slow", 10_000)...)
@@ -336,7 +336,7 @@ var claimTests = tests{
 		var mu sync.Mutex
 		var order []string
 		running := 0
-		together(8, func(int) {
+		concurrently(8, func(int) {
 			for done := false; !done; {
 				ds, err := b.store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 				if err != nil {
@@ -363,9 +363,9 @@ var claimTests = tests{
 }
 
 // proxiedStoreNoRetries returns a new store behind a proxy, with the driver's retries disabled.
-func (b *bundle) proxied(t testing.TB) (*outbox.Store, *mongotest.Proxy) {
+func (b *bundle) proxiedStoreNoRetries(t testing.TB) (*outbox.Store, *mongotest.Proxy) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	client := b.server.Client(t, mongotest.Through(proxy), options.Client().SetRetryWrites(false).SetRetryReads(false))
-	return b.on(t, client), proxy
+	return b.newStore(t, client), proxy
 }

@@ -13,16 +13,16 @@ import (
 )
 
 // sentNames returns the names of the commands sent inside and outside a transaction, and resets sent.
-func sentNames(sent *mongotest.Commands) (inside, beside []string) {
+func sentNames(sent *mongotest.Commands) (inside, outside []string) {
 	for _, c := range sent.Commands() {
 		if c.Body.Lookup("autocommit").Type != 0 {
 			inside = append(inside, c.Name)
 		} else {
-			beside = append(beside, c.Name)
+			outside = append(outside, c.Name)
 		}
 	}
 	sent.Reset()
-	return inside, beside
+	return inside, outside
 }
 
 func TestCommands(t *testing.T) { run(t, commandsTests) }
@@ -30,19 +30,19 @@ func TestCommands(t *testing.T) { run(t, commandsTests) }
 var commandsTests = tests{
 	"LargeBatchesNeedNoGetMore": func(t *testing.T, b *bundle) {
 		const many = 150 // more than the server's default first batch
-		s, sent := b.monitored(t)
+		s, sent := b.monitoredStore(t)
 		b.append(t, msgs("e", "", many)...)
 		ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: many})
 		require.NoError(t, err)
 		require.NoError(t, s.Complete(t.Context(), ds...))
 		b.clock.Advance(time.Hour)
-		n, err := s.Purge(t.Context(), b.purging("completed"))
+		n, err := s.Purge(t.Context(), b.purgeOptions("completed"))
 		require.NoError(t, err)
 		require.EqualValues(t, many, n)
 		require.NotContains(t, sent.Names(), "getMore")
 	},
 	"ClaimAndComplete": func(t *testing.T, b *bundle) {
-		s, sent := b.monitored(t)
+		s, sent := b.monitoredStore(t)
 		claim := func() []*outbox.Delivery {
 			sent.Reset()
 			ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
@@ -83,7 +83,7 @@ var commandsTests = tests{
 	},
 
 	"IdleClaim": func(t *testing.T, b *bundle) {
-		s, sent := b.monitored(t)
+		s, sent := b.monitoredStore(t)
 		idle := func() int {
 			sent.Reset()
 			_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
@@ -99,15 +99,15 @@ var commandsTests = tests{
 	},
 
 	"LeaseAndDeadLetterMethods": func(t *testing.T, b *bundle) {
-		s, sent := b.monitored(t)
-		for name, most := range map[string][]string{
+		s, sent := b.monitoredStore(t)
+		for name, want := range map[string][]string{
 			"Release": {"update"}, "Retry": {"update"}, "Bury": {"update"}, "Extend": {"update", "find"},
 		} {
 			b.append(t, msg("e-"+name, "k-"+name, name), msg("next-"+name, "k-"+name, name))
 			d := b.claimOne(t, name)
 			sent.Reset()
-			require.NoError(t, ends[name](t.Context(), s, d))
-			require.Equal(t, most, sent.Names(), name)
+			require.NoError(t, leaseOps[name](t.Context(), s, d))
+			require.Equal(t, want, sent.Names(), name)
 		}
 		sent.Reset()
 		n, err := s.Requeue(t.Context(), "Bury:e-Bury")
@@ -123,38 +123,38 @@ var commandsTests = tests{
 	},
 
 	"Append": func(t *testing.T, b *bundle) {
-		s, sent := b.monitored(t)
-		require.NoError(t, appendBy(t.Context(), s, msg("e-1", "k", "h", "g")))
-		inside, beside := sentNames(sent)
+		s, sent := b.monitoredStore(t)
+		require.NoError(t, appendInTxn(t.Context(), s, msg("e-1", "k", "h", "g")))
+		inside, outside := sentNames(sent)
 		require.Equal(t, []string{"update", "findAndModify", "insert", "commitTransaction"}, inside)
-		require.Equal(t, []string{"find"}, beside, "no delivery is waiting, so no lane is read after the commit")
+		require.Equal(t, []string{"find"}, outside, "no delivery is waiting, so no lane is read after the commit")
 
-		require.NoError(t, appendBy(t.Context(), s, msg("e-2", "k", "h", "g")))
-		inside, beside = sentNames(sent)
+		require.NoError(t, appendInTxn(t.Context(), s, msg("e-2", "k", "h", "g")))
+		inside, outside = sentNames(sent)
 		require.Len(t, inside, 4)
-		require.Equal(t, []string{"find", "find"}, beside, "lanes with waiting deliveries are read after the commit")
+		require.Equal(t, []string{"find", "find"}, outside, "lanes with waiting deliveries are read after the commit")
 
-		require.NoError(t, appendBy(t.Context(), s, msg("e-3", "")))
-		inside, beside = sentNames(sent)
+		require.NoError(t, appendInTxn(t.Context(), s, msg("e-3", "")))
+		inside, outside = sentNames(sent)
 		require.Equal(t, []string{"update", "insert", "commitTransaction"}, inside)
-		require.Empty(t, beside)
+		require.Empty(t, outside)
 
-		require.NoError(t, appendBy(t.Context(), s, msg("e-3", "")))
-		inside, beside = sentNames(sent)
+		require.NoError(t, appendInTxn(t.Context(), s, msg("e-3", "")))
+		inside, outside = sentNames(sent)
 		require.Equal(t, []string{"update", "find", "commitTransaction"}, inside)
-		require.Empty(t, beside)
+		require.Empty(t, outside)
 	},
 
 	"EmptyAppend": func(t *testing.T, b *bundle) {
-		s, sent := b.monitored(t)
-		require.NoError(t, appendBy(t.Context(), s))
+		s, sent := b.monitoredStore(t)
+		require.NoError(t, appendInTxn(t.Context(), s))
 		require.Empty(t, sent.Names(), "nothing to store, nothing to commit")
 	},
 }
 
 // TestAppendOf20000EventsSendsFewCommands starts its own server, because the shared server's cache is too
 // small for such a transaction while other tests run.
-func TestCommandsOfAnAppendOfTwentyThousand(t *testing.T) {
+func TestAppendOf20000EventsSendsFewCommands(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "appends 20,000 events")
 	var sent mongotest.Commands
@@ -171,9 +171,9 @@ func TestCommandsOfAnAppendOfTwentyThousand(t *testing.T) {
 		many = append(many, msg(fmt.Sprintf("e-%d", i), key))
 	}
 	sent.Reset()
-	require.NoError(t, appendBy(t.Context(), s, many...))
-	inside, beside := sentNames(&sent)
-	require.LessOrEqual(t, len(inside)+len(beside), 10, "in the transaction: %v, outside: %v", inside, beside)
+	require.NoError(t, appendInTxn(t.Context(), s, many...))
+	inside, outside := sentNames(&sent)
+	require.LessOrEqual(t, len(inside)+len(outside), 10, "in the transaction: %v, outside: %v", inside, outside)
 	st, err := s.Stats(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 20_000, st.Pending+st.Waiting)

@@ -20,7 +20,7 @@ import (
 )
 
 // txnFixture is a store behind a proxy, for a transaction that writes one document and one event.
-type unsure struct {
+type txnFixture struct {
 	*bundle
 	store   *outbox.Store
 	proxy   *mongotest.Proxy
@@ -30,17 +30,17 @@ type unsure struct {
 	session bson.RawValue // session ID of the callback's last run
 }
 
-func newUnsure(t *testing.T) *unsure {
+func newTxnFixture(t *testing.T) *txnFixture {
 	b := newBundle(t)
 	require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	sent := &mongotest.Commands{}
 	client := b.server.Client(t, mongotest.Through(proxy), options.Client().SetMonitor(sent.Monitor()))
-	return &unsure{sent: sent, bundle: b, store: b.on(t, client), proxy: proxy, coll: client.Database(b.db.Name()).Collection("business")}
+	return &txnFixture{sent: sent, bundle: b, store: b.newStore(t, client), proxy: proxy, coll: client.Database(b.db.Name()).Collection("business")}
 }
 
 // write runs the transaction. If then is not nil, it is called last, inside the transaction.
-func (u *unsure) write(ctx context.Context, then func(ctx context.Context) error) error {
+func (u *txnFixture) write(ctx context.Context, then func(ctx context.Context) error) error {
 	return u.store.Transaction(ctx, func(ctx context.Context) error {
 		u.runs++
 		u.session = sessionID(ctx)
@@ -53,7 +53,7 @@ func (u *unsure) write(ctx context.Context, then func(ctx context.Context) error
 }
 
 // isCommitted reports whether the document and the event are stored. It fails the test if only one is.
-func (u *unsure) landed(t *testing.T) bool {
+func (u *txnFixture) isCommitted(t *testing.T) bool {
 	t.Helper()
 	business, events := idsIn(t, u.business()), idsIn(t, u.events)
 	require.Len(t, events, len(business), "both or neither")
@@ -62,7 +62,7 @@ func (u *unsure) landed(t *testing.T) bool {
 
 // requireCleanAbort checks a transaction whose ctx ended before the commit: it must promptly return
 // context.Canceled and leave nothing on the server.
-func (u *unsure) cleanEnd(t *testing.T, err error) {
+func (u *txnFixture) requireCleanAbort(t *testing.T, err error) {
 	t.Helper()
 	require.Less(t, u.sent.TimedOut(), time.Second)
 	require.ErrorIs(t, err, context.Canceled)
@@ -70,28 +70,28 @@ func (u *unsure) cleanEnd(t *testing.T, err error) {
 	require.Equal(t, 1, u.runs, "the callback is not retried after cancellation")
 	u.proxy.OnReply(nil)
 	u.proxy.OnRequest(nil)
-	u.closesSoon(t, u.session)
-	require.False(t, u.landed(t))
+	u.requireTxnEnds(t, u.session)
+	require.False(t, u.isCommitted(t))
 	require.Zero(t, u.proxy.Seen("commitTransaction"))
 }
 
-func TestBH02TheContextEndsBeforeTheCommit(t *testing.T) {
+func TestContextEndsBeforeCommit(t *testing.T) {
 	t.Parallel()
-	for name, then := range map[string]func(ctx context.Context, u *unsure, cancel func()) error{
-		"in the callback, which returns the context's error": func(ctx context.Context, _ *unsure, cancel func()) error {
+	for name, then := range map[string]func(ctx context.Context, u *txnFixture, cancel func()) error{
+		"in the callback, which returns the context's error": func(ctx context.Context, _ *txnFixture, cancel func()) error {
 			cancel()
 			<-ctx.Done()
 			return ctx.Err()
 		},
-		"in the callback, which returns another error": func(_ context.Context, _ *unsure, cancel func()) error {
+		"in the callback, which returns another error": func(_ context.Context, _ *txnFixture, cancel func()) error {
 			cancel()
-			return errors.Join(errRefused, context.Canceled)
+			return errors.Join(errCallback, context.Canceled)
 		},
-		"just before the commit": func(_ context.Context, _ *unsure, cancel func()) error {
+		"just before the commit": func(_ context.Context, _ *txnFixture, cancel func()) error {
 			cancel()
 			return nil
 		},
-		"while a command is in flight": func(ctx context.Context, u *unsure, cancel func()) error {
+		"while a command is in flight": func(ctx context.Context, u *txnFixture, cancel func()) error {
 			u.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 				if m.Command == "find" {
 					cancel()
@@ -101,12 +101,12 @@ func TestBH02TheContextEndsBeforeTheCommit(t *testing.T) {
 			})
 			return u.coll.FindOne(ctx, bson.D{}).Err()
 		},
-		"after a conflict": func(ctx context.Context, u *unsure, cancel func()) error {
+		"after a conflict": func(ctx context.Context, u *txnFixture, cancel func()) error {
 			err := insert(ctx, u.coll, "hot") // conflicts with another open transaction
 			cancel()
 			return err
 		},
-		"and the server stops replying": func(ctx context.Context, u *unsure, cancel func()) error {
+		"and the server stops replying": func(ctx context.Context, u *txnFixture, cancel func()) error {
 			u.proxy.OnReply(mongotest.Always(mongotest.Drop))
 			cancel()
 			<-ctx.Done()
@@ -115,22 +115,22 @@ func TestBH02TheContextEndsBeforeTheCommit(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			u := newUnsure(t)
+			u := newTxnFixture(t)
 			holder, sess := u.begin(t)
 			require.NoError(t, insert(holder, u.business(), "hot"))
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			u.cleanEnd(t, u.write(ctx, func(ctx context.Context) error { return then(ctx, u, cancel) }))
+			u.requireCleanAbort(t, u.write(ctx, func(ctx context.Context) error { return then(ctx, u, cancel) }))
 			require.NoError(t, sess.AbortTransaction(holder))
 		})
 	}
 }
 
-func TestBH02TheContextEndsDuringTheCommit(t *testing.T) {
+func TestContextEndsDuringCommit(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		request, reply mongotest.Action
-		landed, known  bool
+		applied, known bool
 	}{
 		"reply delayed":     {mongotest.Pass, mongotest.Delay(100 * time.Millisecond), true, true},
 		"request delayed":   {mongotest.Delay(100 * time.Millisecond), mongotest.Pass, true, true},
@@ -141,7 +141,7 @@ func TestBH02TheContextEndsDuringTheCommit(t *testing.T) {
 		for _, deadline := range []bool{false, true} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				u := newUnsure(t)
+				u := newTxnFixture(t)
 				ctx, cancel := context.WithCancel(t.Context())
 				if c.known {
 					require.Equal(t, time.Second, u.store.SwapCommitGrace(mongotest.Timeout))
@@ -167,8 +167,8 @@ func TestBH02TheContextEndsDuringTheCommit(t *testing.T) {
 				u.proxy.OnRequest(nil)
 				require.Equal(t, 1, u.runs)
 				require.Less(t, u.sent.TimedOut(), 4*time.Second)
-				u.closesSoon(t, u.session)
-				require.Equal(t, c.landed, u.landed(t))
+				u.requireTxnEnds(t, u.session)
+				require.Equal(t, c.applied, u.isCommitted(t))
 				if c.known {
 					require.NoError(t, err)
 					return
@@ -180,7 +180,7 @@ func TestBH02TheContextEndsDuringTheCommit(t *testing.T) {
 	}
 }
 
-func TestTheReplyToACommitIsLostWhileTheCallerWaits(t *testing.T) {
+func TestLostCommitIsResent(t *testing.T) {
 	t.Parallel()
 	lose := func(n int64, action mongotest.Action) mongotest.Hook {
 		return func(m *mongotest.Message) mongotest.Action {
@@ -200,23 +200,23 @@ func TestTheReplyToACommitIsLostWhileTheCallerWaits(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			u := newUnsure(t)
+			u := newTxnFixture(t)
 			u.proxy.OnRequest(c.request)
 			u.proxy.OnReply(c.reply)
 			require.NoError(t, u.write(t.Context(), nil))
 			require.Equal(t, 1, u.runs, "only the commit is sent again")
-			require.True(t, u.landed(t))
+			require.True(t, u.isCommitted(t))
 			require.Greater(t, u.proxy.Seen("commitTransaction"), 1)
 		})
 	}
 }
 
-func TestTheReplyToAWriteInsideIsLost(t *testing.T) {
+func TestLostWriteReplyRetriesTheTransaction(t *testing.T) {
 	t.Parallel()
 	for _, command := range []string{"insert", "update", "findAndModify"} {
 		t.Run(command, func(t *testing.T) {
 			t.Parallel()
-			u := newUnsure(t)
+			u := newTxnFixture(t)
 			u.proxy.OnReply(mongotest.Once(mongotest.Cut, command))
 			require.NoError(t, u.write(t.Context(), nil))
 			require.Equal(t, 2, u.runs, "the callback runs again")
@@ -227,9 +227,9 @@ func TestTheReplyToAWriteInsideIsLost(t *testing.T) {
 	}
 }
 
-func TestASettlementThatFailsIsNoErrorOfTheTransaction(t *testing.T) {
+func TestFailedPromotionAfterCommitDoesNotFailTheTransaction(t *testing.T) {
 	t.Parallel()
-	u := newUnsure(t)
+	u := newTxnFixture(t)
 	u.append(t, msg("e-0", "k")) // makes the next event of the key wait
 	u.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		if u.proxy.Seen("commitTransaction") > 0 && m.Command == "aggregate" {
@@ -242,7 +242,7 @@ func TestASettlementThatFailsIsNoErrorOfTheTransaction(t *testing.T) {
 }
 
 // The cases run sequentially on their own server, because a server has only one command fail point.
-func TestWhatTheServerSaysOfATransaction(t *testing.T) {
+func TestServerErrorsInATransaction(t *testing.T) {
 	t.Parallel()
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	for _, c := range []struct {
@@ -262,10 +262,10 @@ func TestWhatTheServerSaysOfATransaction(t *testing.T) {
 		{"write concern timeout", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 1, WriteConcernError: kv("code", 64, "errmsg", "late", "errInfo", kv("wtimeout", true))}, 1, nil},
 		{"connection closed during the commit", mongotest.FailPoint{Commands: []string{"commitTransaction"}, Times: 3, CloseConnection: true}, 1, nil},
 	} {
-		t.Run(c.name, func(t *testing.T) { //nolint:paralleltest // one fail point
+		t.Run(c.name, func(t *testing.T) { //nolint:paralleltest // the cases share one fail point
 			client := cluster.Client(options.Client().SetAppName("failing"))
 			c.fail.AppName = "failing"
-			db := client.Database(mongotestName(c.name))
+			db := client.Database(toDatabaseName(c.name))
 			store, err := outbox.New(client, outbox.Config{Database: db.Name()})
 			require.NoError(t, err)
 			require.NoError(t, store.Setup(t.Context()))
@@ -296,7 +296,7 @@ func TestWhatTheServerSaysOfATransaction(t *testing.T) {
 var errAny = errors.New("any")
 
 // startDedicatedServer starts a server that the test may break, and returns it with a client and a store.
-func ownServer(t *testing.T) (*mongotest.Cluster, *mongo.Client, *outbox.Store) {
+func startDedicatedServer(t *testing.T) (*mongotest.Cluster, *mongo.Client, *outbox.Store) {
 	t.Helper()
 	server := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	client := server.Client()
@@ -308,22 +308,22 @@ func ownServer(t *testing.T) (*mongotest.Cluster, *mongo.Client, *outbox.Store) 
 
 // A slow commit must not get a short timeout: the server aborts a transaction whose commit exceeds the time
 // limit that the driver sent.
-func TestACommitThatTakesLongLandsAllTheSame(t *testing.T) {
+func TestSlowCommitSucceeds(t *testing.T) {
 	t.Parallel()
-	_, client, s := ownServer(t)
+	_, client, s := startDedicatedServer(t)
 	mongotest.FailCommand(t, client, mongotest.FailPoint{Commands: []string{"commitTransaction"}, Block: 2500 * time.Millisecond})
-	require.NoError(t, appendBy(t.Context(), s, msg("e-1", "k")))
+	require.NoError(t, appendInTxn(t.Context(), s, msg("e-1", "k")))
 	st, err := s.Stats(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 1, st.Pending)
 }
 
-func TestTheCallerLeavesDuringACommitThatTakesLong(t *testing.T) {
+func TestCancelDuringSlowCommit(t *testing.T) {
 	t.Parallel()
 	for name, request := range map[string]mongotest.Action{"commit applied": mongotest.Pass, "commit never arrived": mongotest.Drop} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			u := newUnsure(t)
+			u := newTxnFixture(t)
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			u.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -342,15 +342,15 @@ func TestTheCallerLeavesDuringACommitThatTakesLong(t *testing.T) {
 			require.LessOrEqual(t, u.proxy.Seen("commitTransaction"), 4, "at most one more attempt")
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 			require.ErrorIs(t, err, context.Canceled)
-			u.closesSoon(t, u.session)
-			require.Equal(t, request == mongotest.Pass, u.landed(t))
+			u.requireTxnEnds(t, u.session)
+			require.Equal(t, request == mongotest.Pass, u.isCommitted(t))
 		})
 	}
 }
 
-func TestACommitThatFindsNoServerHasNotLanded(t *testing.T) {
+func TestUnsentCommitIsNotAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
-	server, client, s := ownServer(t)
+	server, client, s := startDedicatedServer(t)
 	err := s.Transaction(t.Context(), func(ctx context.Context) error {
 		if err := s.Append(ctx, msg("e-1", "k")); err != nil {
 			return err
@@ -368,9 +368,9 @@ func TestACommitThatFindsNoServerHasNotLanded(t *testing.T) {
 }
 
 // A network error in one call closes the connections of all calls, in the middle of their transactions.
-func TestTransactionsGoOnWhileConnectionsAreLost(t *testing.T) {
+func TestTransactionsSurviveLostConnections(t *testing.T) {
 	t.Parallel()
-	u := newUnsure(t)
+	u := newTxnFixture(t)
 	u.proxy.OnReply(mongotest.EveryNth(20, mongotest.Cut))
 	const workers, each = 8, 25
 	var wg sync.WaitGroup
@@ -394,9 +394,9 @@ func TestTransactionsGoOnWhileConnectionsAreLost(t *testing.T) {
 
 // A server error does not prove that a commit was not applied: the driver retries a commit once, and may
 // report only the result of the retry.
-func TestACommitThatIsRefused(t *testing.T) {
+func TestRejectedCommit(t *testing.T) {
 	t.Parallel()
-	for name, landed := range map[string]bool{"on the first attempt": false, "after an applied attempt": true} {
+	for name, applied := range map[string]bool{"on the first attempt": false, "after an applied attempt": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			server := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
@@ -410,7 +410,7 @@ func TestACommitThatIsRefused(t *testing.T) {
 			refuse := func() {
 				mongotest.FailCommand(t, direct, mongotest.FailPoint{Commands: []string{"commitTransaction"}, ErrorCode: 13, AppName: "refused"})
 			}
-			if landed {
+			if applied {
 				proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 					if m.Command != "commitTransaction" || m.N > 1 {
 						return mongotest.Pass
@@ -427,16 +427,16 @@ func TestACommitThatIsRefused(t *testing.T) {
 				return insert(ctx, client.Database("d").Collection("orders"), "o-1")
 			})
 			require.Error(t, err)
-			require.Equal(t, landed, errors.Is(err, mongostore.ErrUnknownOutcome), "%v", err)
-			require.Equal(t, landed, len(idsIn(t, orders)) == 1)
-			(&bundle{client: direct}).closesSoon(t, session)
+			require.Equal(t, applied, errors.Is(err, mongostore.ErrUnknownOutcome), "%v", err)
+			require.Equal(t, applied, len(idsIn(t, orders)) == 1)
+			(&bundle{client: direct}).requireTxnEnds(t, session)
 		})
 	}
 }
 
 // The callback must not run again after a commit that could not be sent, because an earlier attempt may have
 // been applied. The driver gives that error the same label as an aborted transaction.
-func TestOnlyTheServerSaysThatACommitWasAborted(t *testing.T) {
+func TestWasAbortedRequiresAServerError(t *testing.T) {
 	t.Parallel()
 	label := []string{"TransientTransactionError"}
 	require.True(t, outbox.WasAborted(mongo.CommandError{Code: 251, Labels: label}))

@@ -16,12 +16,12 @@ import (
 func TestACrashAfterCompleteBlocksNoKey(t *testing.T) {
 	run(t, tests{
 		"NextAppendedBeforeTheClaim": func(t *testing.T, b *bundle) {
-			b.store.SetPace(b.clock.Now)
+			b.store.SetWallClock(b.clock.Now)
 			b.append(t, msg("e-1", "k"), msg("e-2", "k"))
 			requireNextAfterCrash(t, b, b.claimOne(t))
 		},
 		"NextAppendedAfterTheClaim": func(t *testing.T, b *bundle) {
-			b.store.SetPace(b.clock.Now)
+			b.store.SetWallClock(b.clock.Now)
 			b.append(t, msg("e-1", "k"))
 			first := b.claimOne(t)
 			b.append(t, msg("e-2", "k"))
@@ -32,7 +32,7 @@ func TestACrashAfterCompleteBlocksNoKey(t *testing.T) {
 
 func requireNextAfterCrash(t *testing.T, b *bundle, first *outbox.Delivery) {
 	t.Helper()
-	worker, proxy := b.behind(t)
+	worker, proxy := b.storeBehindProxy(t)
 	ctx, crash := context.WithCancel(t.Context())
 	defer crash()
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {

@@ -17,10 +17,10 @@ import (
 func TestDamaged(t *testing.T) { run(t, damagedTests) }
 
 // wrongTypeValues are values of assorted BSON types, for damaging a field; nil is stored as null.
-var wrong = []any{int32(7), "x", nil, bson.D{{Key: "$ne", Value: 1}}, bson.A{"x"}, true, bson.MaxKey{}}
+var wrongTypeValues = []any{int32(7), "x", nil, bson.D{{Key: "$ne", Value: 1}}, bson.A{"x"}, true, bson.MaxKey{}}
 
 // completeAll runs five rounds of Claim and Complete for the handler.
-func (b *bundle) work(t testing.TB, handler string) {
+func (b *bundle) completeAll(t testing.TB, handler string) {
 	t.Helper()
 	for range 5 {
 		ds, err := b.store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{handler}})
@@ -32,8 +32,8 @@ func (b *bundle) work(t testing.TB, handler string) {
 // checkDamagedField unsets a field of a key's first delivery, or sets it to each of wrongTypeValues, and runs
 // a worker. The delivery must then satisfy check. Other keys must not be blocked, nor its own key unless
 // blocks is true.
-func (b *bundle) damage(t *testing.T, field string, of func(doc bson.Raw) bool, blocks bool) {
-	for i, value := range append([]any{"\x00none"}, wrong...) {
+func (b *bundle) checkDamagedField(t *testing.T, field string, check func(doc bson.Raw) bool, blocks bool) {
+	for i, value := range append([]any{"\x00none"}, wrongTypeValues...) {
 		h := fmt.Sprintf("%s%d", field, i)
 		name := fmt.Sprintf("%s: %v", field, value)
 		b.append(t, msg(h+"-1", "k", h), msg(h+"-2", "k", h), msg(h+"-3", "other", h))
@@ -42,12 +42,12 @@ func (b *bundle) damage(t *testing.T, field string, of func(doc bson.Raw) bool, 
 			change = kv("$unset", kv(field, ""))
 		}
 		edit(t, b.deliveries, h+":"+h+"-1", change)
-		b.work(t, h)
+		b.completeAll(t, h)
 		require.Equal(t, "completed", b.status(t, h+":"+h+"-3"), name)
 		if !blocks {
 			require.Equal(t, "completed", b.status(t, h+":"+h+"-2"), name)
 		}
-		require.True(t, of(b.doc(t, h+":"+h+"-1")), "%s: %s", name, b.doc(t, h+":"+h+"-1"))
+		require.True(t, check(b.doc(t, h+":"+h+"-1")), "%s: %s", name, b.doc(t, h+":"+h+"-1"))
 		_, err := b.store.List(t.Context(), outbox.ListOptions{Key: "k", Limit: 1000})
 		require.NoError(t, err, name)
 	}
@@ -55,38 +55,38 @@ func (b *bundle) damage(t *testing.T, field string, of func(doc bson.Raw) bool, 
 	require.NoError(t, err)
 }
 
-func buried(doc bson.Raw) bool {
+func isDeadAsDamaged(doc bson.Raw) bool {
 	reason, _ := doc.Lookup("last_error").StringValueOK()
-	return stateOf(doc) == "dead" && strings.HasPrefix(reason, "damaged: ")
+	return statusOf(doc) == "dead" && strings.HasPrefix(reason, "damaged: ")
 }
 
-func stateOf(doc bson.Raw) string {
+func statusOf(doc bson.Raw) string {
 	s, _ := doc.Lookup("status").StringValueOK()
 	return s
 }
 
-func done(doc bson.Raw) bool { return stateOf(doc) == "completed" }
+func isCompleted(doc bson.Raw) bool { return statusOf(doc) == "completed" }
 
-func either(doc bson.Raw) bool { return buried(doc) || done(doc) }
+func isFinished(doc bson.Raw) bool { return isDeadAsDamaged(doc) || isCompleted(doc) }
 
-func leftAlone(doc bson.Raw) bool { return stateOf(doc) == "pending" }
+func isPending(doc bson.Raw) bool { return statusOf(doc) == "pending" }
 
 var damagedTests = tests{
 	"UnreadableDeliveryIsDeadLetteredImmediately": func(t *testing.T, b *bundle) {
 		for _, field := range []string{"event_id", "key"} {
-			b.damage(t, field, buried, false)
+			b.checkDamagedField(t, field, isDeadAsDamaged, false)
 		}
 	},
 
 	"OtherDamagedFieldsBlockNothing": func(t *testing.T, b *bundle) {
 		for _, field := range []string{"type", "status", "available_at", "requeues", "token", "last_error", "attempts", "sequence", "active_lane"} {
-			b.damage(t, field, either, false)
+			b.checkDamagedField(t, field, isFinished, false)
 		}
 	},
 
 	"DamagedHandlerOrDueAtBlocksOnlyItsKey": func(t *testing.T, b *bundle) {
 		for _, field := range []string{"handler", "due_at"} {
-			b.damage(t, field, leftAlone, true)
+			b.checkDamagedField(t, field, isPending, true)
 		}
 	},
 
@@ -94,38 +94,38 @@ var damagedTests = tests{
 		for i, id := range []any{int64(7), "no colon", bson.D{{Key: "a", Value: 1}}, bson.ObjectID{1}, "h:other"} {
 			h := fmt.Sprintf("h%d", i)
 			b.append(t, msg(h+"-1", "k", h), msg(h+"-2", "k", h))
-			doc := decoded(t, b.doc(t, h+":"+h+"-1"))
+			doc := decodeDoc(t, b.doc(t, h+":"+h+"-1"))
 			_, err := b.deliveries.DeleteOne(t.Context(), kv("_id", doc[0].Value))
 			require.NoError(t, err)
 			doc[0].Value = id
 			_, err = b.deliveries.InsertOne(t.Context(), doc)
 			require.NoError(t, err)
-			b.work(t, h)
+			b.completeAll(t, h)
 			require.Equal(t, "completed", b.status(t, h+":"+h+"-2"))
 			stored, err := b.deliveries.FindOne(t.Context(), kv("_id", kv("$eq", id))).Raw()
 			require.NoError(t, err)
-			require.True(t, buried(stored), "%s", stored)
+			require.True(t, isDeadAsDamaged(stored), "%s", stored)
 		}
 	},
 
 	"DamagedWaitingDeliveryDoesNotBlockItsKey": func(t *testing.T, b *bundle) {
 		for i, field := range []string{"sequence", "key", "event_id", "available_at", "attempts", "suspect_since"} {
-			for j, value := range wrong {
+			for j, value := range wrongTypeValues {
 				h := fmt.Sprintf("h%d-%d", i, j)
 				b.append(t, msg(h+"-1", "k", h), msg(h+"-2", "k", h), msg(h+"-3", "k", h))
 				edit(t, b.deliveries, h+":"+h+"-2", kv("$set", kv(field, value)))
-				b.work(t, h)
+				b.completeAll(t, h)
 				for _, id := range []string{"-1", "-3"} {
 					require.Equal(t, "completed", b.status(t, h+":"+h+id), "%s: %v", field, value)
 				}
-				require.True(t, either(b.doc(t, h+":"+h+"-2")), "%s: %v", field, value)
+				require.True(t, isFinished(b.doc(t, h+":"+h+"-2")), "%s: %v", field, value)
 			}
 		}
 	},
 
 	"UnreadableEventDoesNotBlockOthers": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 100)...)
-		for i, value := range wrong {
+		for i, value := range wrongTypeValues {
 			edit(t, b.events, fmt.Sprintf("e-%d", i), kv("$set", kv("payload", value)))
 			edit(t, b.events, fmt.Sprintf("e-%d", i+10), kv("$set", kv("headers", value)))
 		}
@@ -134,10 +134,10 @@ var damagedTests = tests{
 		_, err := b.events.DeleteOne(t.Context(), kv("_id", "e-22"))
 		require.NoError(t, err)
 		ds := b.claim(t, 100)
-		bad := 2*len(wrong) + 3
+		bad := 2*len(wrongTypeValues) + 3
 		require.Len(t, ds, 100-bad, "the first claim returns all valid deliveries")
 		b.complete(t, ds...)
-		dead := b.listed(t, outbox.ListOptions{Status: "dead"})
+		dead := b.listPage(t, outbox.ListOptions{Status: "dead"})
 		require.Len(t, dead, bad)
 		for _, d := range dead {
 			require.Contains(t, d.LastError, "damaged: ")
@@ -156,7 +156,7 @@ var damagedTests = tests{
 
 	"OtherFieldsOfAnEventDoNotMatter": func(t *testing.T, b *bundle) {
 		for i, field := range []string{"type", "key", "created_at", "handlers"} {
-			for j, value := range wrong {
+			for j, value := range wrongTypeValues {
 				id := fmt.Sprintf("e-%d-%d", i, j)
 				b.append(t, msg(id, ""))
 				edit(t, b.events, id, kv("$set", kv(field, value)))
@@ -173,7 +173,7 @@ var damagedTests = tests{
 	},
 
 	"DamagedCounterIsRebuilt": func(t *testing.T, b *bundle) {
-		for i, value := range wrong {
+		for i, value := range wrongTypeValues {
 			key := fmt.Sprint("k", i)
 			b.append(t, msg("a"+key, key, "h"), msg("x"+key, "x"+key, "h"))
 			edit(t, b.keys, key, kv("$set", kv("n", value)))
@@ -188,7 +188,7 @@ var damagedTests = tests{
 
 	"DamagedDeliveryStaysClaimableAfterReleaseAndRetry": func(t *testing.T, b *bundle) {
 		for i, field := range []string{"available_at", "requeues", "last_error", "type"} {
-			for j, value := range wrong {
+			for j, value := range wrongTypeValues {
 				b.append(t, msg(fmt.Sprintf("e-%d-%d", i, j), ""))
 				d := b.claimOne(t)
 				edit(t, b.deliveries, d.ID, kv("$set", kv(field, value)))
@@ -202,6 +202,6 @@ var damagedTests = tests{
 				b.complete(t, b.claimOne(t))
 			}
 		}
-		require.True(t, slices.IsSorted(b.pages(t, outbox.ListOptions{Limit: 3})))
+		require.True(t, slices.IsSorted(b.listAllIDs(t, outbox.ListOptions{Limit: 3})))
 	},
 }

@@ -94,7 +94,7 @@ var discardTests = tests{
 			require.NoError(t, b.store.Bury(t.Context(), d, nil))
 		}
 		var counts [2]int
-		together(2, func(i int) {
+		concurrently(2, func(i int) {
 			var err error
 			counts[i], err = []func(context.Context, ...string) (int, error){b.store.Discard, b.store.Requeue}[i](t.Context(), idsOf(ds)...)
 			assert.NoError(t, err)
@@ -112,7 +112,7 @@ var discardTests = tests{
 	},
 
 	"LostReplyIsAnUnknownOutcome": func(t *testing.T, b *bundle) {
-		s, proxy := b.proxied(t)
+		s, proxy := b.proxiedStoreNoRetries(t)
 		b.append(t, msg("e", "k"))
 		id := b.bury(t, 1)[0]
 		proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
@@ -124,10 +124,10 @@ var discardTests = tests{
 		require.Equal(t, "completed", b.status(t, id))
 	},
 
-	"RefusesBadInputBeforeItWrites": func(t *testing.T, b *bundle) {
+	"RejectsBadInputBeforeItWrites": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", ""))
 		id := b.bury(t, 1)[0]
-		for _, bad := range badTexts {
+		for _, bad := range invalidStrings {
 			_, err := b.store.Discard(t.Context(), id, bad)
 			require.Equal(t, "deliveryIDs[1]", invalidField(err), "%.20q", bad)
 		}

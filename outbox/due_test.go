@@ -18,11 +18,11 @@ import (
 )
 
 // Under heavy load a claim scans from the low-water mark: the earliest due time that the previous claim saw.
-func TestFront(t *testing.T) {
+func TestLowWaterMark(t *testing.T) {
 	run(t, tests{
 		"ScanStartsAtTheMark": func(t *testing.T, b *bundle) {
-			s, sent := b.monitored(t)
-			muchTaken(t, b, s, "h")
+			s, sent := b.monitoredStore(t)
+			enableLowWater(t, b, s, "h")
 			b.append(t, b.dueSince(time.Minute, msgs("m", "", 30)...)...)
 			for range 3 {
 				sent.Reset()
@@ -35,7 +35,7 @@ func TestFront(t *testing.T) {
 		},
 		"ScanIgnoresTheMarkUnderLightLoad": func(t *testing.T, b *bundle) {
 			b.append(t, b.dueSince(time.Minute, msgs("m", "", 30)...)...)
-			s, sent := b.monitored(t)
+			s, sent := b.monitoredStore(t)
 			for range 3 {
 				sent.Reset()
 				_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: 5})
@@ -44,8 +44,8 @@ func TestFront(t *testing.T) {
 			require.Zero(t, sent.Commands()[0].Body.Lookup("filter", "due_at", "$gte").Type)
 		},
 		"EmptyClaimSendsOneCommand": func(t *testing.T, b *bundle) {
-			s, sent := b.monitored(t)
-			muchTaken(t, b, s, "h")
+			s, sent := b.monitoredStore(t)
+			enableLowWater(t, b, s, "h")
 			b.append(t, msgs("m", "", 10)...)
 			ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 			require.NoError(t, err)
@@ -56,14 +56,14 @@ func TestFront(t *testing.T) {
 			require.Equal(t, []string{"find"}, sent.Names())
 		},
 		"LocalAppendBelowTheMarkIsClaimedFirst": func(t *testing.T, b *bundle) {
-			b.aheadOfFront(t)
+			b.advanceLowWater(t)
 			b.append(t, b.dueSince(time.Hour, msg("older", ""))...)
 			require.Equal(t, "h:older", b.claim(t, 1)[0].ID)
 		},
 		"LateCommitOfAnotherProcessIsClaimedFirst": func(t *testing.T, b *bundle) {
-			b.aheadOfFront(t)
+			b.advanceLowWater(t)
 			b.complete(t, b.claim(t, 30)...) // the older deliveries
-			other := b.on(t, b.client)
+			other := b.newStore(t, b.client)
 			require.NoError(t, other.Transaction(t.Context(), func(ctx context.Context) error {
 				if err := other.Append(ctx, msg("late", "")); err != nil {
 					return err
@@ -76,7 +76,7 @@ func TestFront(t *testing.T) {
 			require.Equal(t, "h:late", b.claim(t, 1)[0].ID)
 		},
 		"SuccessorWithADamagedTimeIsClaimedFirst": func(t *testing.T, b *bundle) {
-			muchTaken(t, b, b.store, "h")
+			enableLowWater(t, b, b.store, "h")
 			b.append(t, b.dueSince(time.Hour, msgs("old", "old", 3)...)...)
 			b.append(t, b.dueSince(time.Minute, msgs("m", "", 20)...)...)
 			edit(t, b.deliveries, "h:old-1", kv("$set", kv("available_at", "damaged")))
@@ -86,36 +86,36 @@ func TestFront(t *testing.T) {
 			require.Equal(t, "h:old-1", b.claim(t, 1)[0].ID)
 		},
 		"SuccessorBelowTheMarkIsClaimedFirst": func(t *testing.T, b *bundle) {
-			first := b.aheadOfFront(t)
+			first := b.advanceLowWater(t)
 			b.complete(t, first)
 			require.Equal(t, "h:old-1", b.claim(t, 1)[0].ID)
 		},
 		"SuccessorIsClaimedFirstAfterCompleteInATransaction": func(t *testing.T, b *bundle) {
-			first := b.aheadOfFront(t)
+			first := b.advanceLowWater(t)
 			ctx, sess := b.begin(t)
 			require.NoError(t, b.store.Complete(ctx, first))
 			require.NoError(t, sess.CommitTransaction(ctx))
 			require.Equal(t, "h:old-1", b.claim(t, 1)[0].ID)
 		},
 		"SuccessorIsClaimedFirstAfterCompleteByIDAndToken": func(t *testing.T, b *bundle) {
-			first := b.aheadOfFront(t)
+			first := b.advanceLowWater(t)
 			b.complete(t, &outbox.Delivery{ID: first.ID, Token: first.Token})
 			require.Equal(t, "h:old-1", b.claim(t, 1)[0].ID)
 		},
 		"ReleasedDeliveryIsClaimedFirst": func(t *testing.T, b *bundle) {
-			first := b.aheadOfFront(t)
+			first := b.advanceLowWater(t)
 			require.NoError(t, b.store.Release(t.Context(), first))
 			require.Equal(t, "h:old-0", b.claim(t, 1)[0].ID)
 		},
 		"DeliveryReleasedByIDAndTokenIsClaimedFirst": func(t *testing.T, b *bundle) {
-			first := b.aheadOfFront(t)
+			first := b.advanceLowWater(t)
 			require.NoError(t, b.store.Release(t.Context(), &outbox.Delivery{ID: first.ID, Token: first.Token}))
 			require.Equal(t, "h:old-0", b.claim(t, 1)[0].ID)
 		},
 		"RemoteAppendBelowTheMarkIsFoundWithinASecond": func(t *testing.T, b *bundle) {
-			b.aheadOfFront(t)
-			other := b.on(t, b.client)
-			require.NoError(t, appendBy(t.Context(), other, b.dueSince(time.Hour, msg("older", ""))...))
+			b.advanceLowWater(t)
+			other := b.newStore(t, b.client)
+			require.NoError(t, appendInTxn(t.Context(), other, b.dueSince(time.Hour, msg("older", ""))...))
 			eventually(t, func() bool {
 				d := b.claim(t, 1)[0]
 				if d.ID == "h:older" {
@@ -126,16 +126,16 @@ func TestFront(t *testing.T) {
 			}, "the older delivery is claimed")
 		},
 		"RemoteAppendBelowTheMarkIsFoundImmediatelyIfFewAreDue": func(t *testing.T, b *bundle) {
-			b.aheadOfFront(t)
-			other := b.on(t, b.client)
-			require.NoError(t, appendBy(t.Context(), other, b.dueSince(time.Hour, msg("older", ""))...))
+			b.advanceLowWater(t)
+			other := b.newStore(t, b.client)
+			require.NoError(t, appendInTxn(t.Context(), other, b.dueSince(time.Hour, msg("older", ""))...))
 			ds := b.claim(t, 100)
 			require.Equal(t, "h:older", ds[0].ID)
 			require.Len(t, ds, 16)
 		},
 		"EachHandlerSetHasItsOwnMark": func(t *testing.T, b *bundle) {
-			muchTaken(t, b, b.store, "b")
-			muchTaken(t, b, b.store, "a", "b")
+			enableLowWater(t, b, b.store, "b")
+			enableLowWater(t, b, b.store, "a", "b")
 			b.append(t, b.dueSince(time.Hour, msgs("a", "", 10, "a")...)...)
 			b.append(t, b.dueSince(time.Minute, msgs("b", "", 10, "b")...)...)
 			for i := range 3 {
@@ -156,9 +156,9 @@ func (b *bundle) dueSince(ago time.Duration, all ...outbox.Message) []outbox.Mes
 
 // advanceLowWater claims and returns the first of three events of an old key. It then claims five of twenty
 // newer events, which moves the low-water mark past the old key.
-func (b *bundle) aheadOfFront(t *testing.T) *outbox.Delivery {
+func (b *bundle) advanceLowWater(t *testing.T) *outbox.Delivery {
 	t.Helper()
-	muchTaken(t, b, b.store, "h")
+	enableLowWater(t, b, b.store, "h")
 	b.append(t, b.dueSince(time.Hour, msgs("old", "old", 3)...)...)
 	b.append(t, b.dueSince(time.Minute, msgs("m", "", 20)...)...)
 	first := b.claim(t, 1)[0]
@@ -169,7 +169,7 @@ func (b *bundle) aheadOfFront(t *testing.T) *outbox.Delivery {
 
 // enableLowWater makes the store claim enough deliveries for these handlers that it starts using a low-water
 // mark.
-func muchTaken(t *testing.T, b *bundle, s *outbox.Store, handlers ...string) {
+func enableLowWater(t *testing.T, b *bundle, s *outbox.Store, handlers ...string) {
 	t.Helper()
 	const n = 1000
 	b.append(t, b.dueSince(2*time.Hour, msgs("taken-"+handlers[0]+fmt.Sprint(len(handlers)), "", n, handlers[0])...)...)
@@ -181,7 +181,7 @@ func muchTaken(t *testing.T, b *bundle, s *outbox.Store, handlers ...string) {
 
 // TestConcurrentClaimersDeliverAllInOrder runs eight claimers on two stores, so that they share each store's
 // scan state.
-func TestClaimersShareTheFront(t *testing.T) {
+func TestConcurrentClaimersDeliverAllInOrder(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
 	const keys, each = 20, 10
@@ -192,13 +192,13 @@ func TestClaimersShareTheFront(t *testing.T) {
 		}
 		b.append(t, all...)
 	}
-	stores := []*outbox.Store{b.store, b.on(t, b.client)}
+	stores := []*outbox.Store{b.store, b.newStore(t, b.client)}
 	var mu sync.Mutex
 	order := map[string][]string{}
 	left := 2 * keys * each
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	together(8, func(i int) {
+	concurrently(8, func(i int) {
 		for {
 			ds, err := stores[i%2].Claim(ctx, outbox.ClaimOptions{Handlers: []string{"h", "g"}, Limit: 5})
 			if err != nil {
@@ -246,7 +246,7 @@ func TestAClaimDoesNotWaitForALockedDelivery(t *testing.T) {
 	b.append(t, msgs("free", "", 25)...)
 
 	var sent *mongotest.Commands
-	b.store, sent = b.monitored(t)
+	b.store, sent = b.monitoredStore(t)
 	first := b.claim(t, 10)
 	require.Contains(t, []int{9, 10}, len(first), "all but the locked one")
 	second := b.claim(t, 20)

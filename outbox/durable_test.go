@@ -59,7 +59,7 @@ func TestAClaimDeliversTheEventThatItHasLeased(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
 	b.append(t, withPayload("gone"))
-	s, proxy := b.proxied(t)
+	s, proxy := b.proxiedStoreNoRetries(t)
 	leasing, release := make(chan bool, 1), make(chan struct{})
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		if m.Command != "update" || m.N > 1 {
@@ -74,12 +74,12 @@ func TestAClaimDeliversTheEventThatItHasLeased(t *testing.T) {
 		ds, _ := s.Claim(ctx, outbox.ClaimOptions{Handlers: []string{"h"}})
 		claimed <- ds
 	}()
-	within(t, leasing)
+	receive(t, leasing)
 	b.complete(t, b.claimOne(t))
 	require.EqualValues(t, 1, b.purgeEverything(t))
 	b.append(t, withPayload("current"))
 	close(release)
-	ds := within(t, claimed)
+	ds := receive(t, claimed)
 	require.Len(t, ds, 1)
 	require.Equal(t, json.RawMessage(`"current"`), ds[0].Message.Payload)
 }

@@ -13,30 +13,30 @@ import (
 )
 
 // TestKnownEvents appends events whose IDs are already stored. An ID always identifies the same event.
-func TestKnownEvents(t *testing.T) { run(t, knownTests) }
+func TestKnownEvents(t *testing.T) { run(t, knownEventTests) }
 
 // conflictingChanges each modify one field so that a message no longer matches the stored event.
-var others = map[string]func(m *outbox.Message){
+var conflictingChanges = map[string]func(m *outbox.Message){
 	"Key": func(m *outbox.Message) { m.Key = "k-2" }, "Type": func(m *outbox.Message) { m.Type = "other" },
 	"Payload": func(m *outbox.Message) { m.Payload = map[string]any{"n": 2} },
 }
 
 // strictStore returns a new store with Config.StrictAppend set.
-func (b *bundle) strict(t testing.TB) *outbox.Store {
+func (b *bundle) strictStore(t testing.TB) *outbox.Store {
 	t.Helper()
 	s, err := outbox.New(b.server.Client(t), outbox.Config{Database: b.db.Name(), Clock: b.clock, StrictAppend: true})
 	require.NoError(t, err)
 	return s
 }
 
-var knownTests = tests{
-	"StrictAppendRefusesEveryDifferentPayload": func(t *testing.T, b *bundle) {
-		s := b.strict(t)
-		require.Equal(t, "Message[1].Payload", invalidField(appendBy(t.Context(), s, withPayload("a"), withPayload("b"))))
+var knownEventTests = tests{
+	"StrictAppendRejectsEveryDifferentPayload": func(t *testing.T, b *bundle) {
+		s := b.strictStore(t)
+		require.Equal(t, "Message[1].Payload", invalidField(appendInTxn(t.Context(), s, withPayload("a"), withPayload("b"))))
 		b.requireEmpty(t)
 		bus := newBusOn(t, s, outbox.BusConfig{})
 		subscribe(t, bus, "h", nil, outbox.SubscribeOptions{})
-		forward := bus.Forward(always("placed"))
+		forward := bus.Forward(constantType("placed"))
 		for range 2 {
 			require.NoError(t, forward(t.Context(), emitted("x", 1, `{"n":1}`)))
 		}
@@ -48,8 +48,8 @@ var knownTests = tests{
 	"DifferentEventUnderAKnownIDIsRejectedAndWritesNothing": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "k"))
 		before := b.contents(t)
-		strict := b.strict(t)
-		for field, change := range others {
+		strict := b.strictStore(t)
+		for field, change := range conflictingChanges {
 			for _, c := range []struct {
 				store   *outbox.Store
 				handler string
@@ -73,11 +73,11 @@ var knownTests = tests{
 		}
 	},
 
-	"TwoEventsWithOneIDInACallAreRefused": func(t *testing.T, b *bundle) {
-		for field, change := range others {
+	"TwoEventsWithOneIDInACallAreRejected": func(t *testing.T, b *bundle) {
+		for field, change := range conflictingChanges {
 			m := msg("e", "k", "new")
 			change(&m)
-			require.Equal(t, "Message[1]."+field, invalidField(appendBy(t.Context(), b.store, msg("e", "k"), m)))
+			require.Equal(t, "Message[1]."+field, invalidField(appendInTxn(t.Context(), b.store, msg("e", "k"), m)))
 		}
 		b.requireEmpty(t)
 	},
@@ -94,9 +94,9 @@ var knownTests = tests{
 		require.Equal(t, "k", d.Message.Key)
 		require.Nil(t, d.Message.Headers, "the stored event is unchanged")
 		m.Payload = json.RawMessage(`{"a":[9007199254740992,null],"b":1.50}`)
-		require.Equal(t, "Message[0].Payload", invalidField(appendBy(t.Context(), b.strict(t), m)))
+		require.Equal(t, "Message[0].Payload", invalidField(appendInTxn(t.Context(), b.strictStore(t), m)))
 		m.Handlers = []string{"third"}
-		require.Equal(t, "Message[0].Payload", invalidField(appendBy(t.Context(), b.store, m)))
+		require.Equal(t, "Message[0].Payload", invalidField(appendInTxn(t.Context(), b.store, m)))
 	},
 
 	"ForwardingAKnownIDAsAnotherTypeFailsPermanently": func(t *testing.T, b *bundle) {

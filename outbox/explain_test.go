@@ -58,7 +58,7 @@ func (b *bundle) populate(t testing.TB) {
 }
 
 // splitStatements splits a bulk update or delete into single statements, because explain accepts only one.
-func statements(t testing.TB, c mongotest.Command) (all []bson.Raw) {
+func splitStatements(t testing.TB, c mongotest.Command) (all []bson.Raw) {
 	t.Helper()
 	list := map[string]string{"update": "updates", "delete": "deletes"}[c.Name]
 	if list == "" {
@@ -68,7 +68,7 @@ func statements(t testing.TB, c mongotest.Command) (all []bson.Raw) {
 	require.NoError(t, err)
 	for _, v := range values {
 		one := bson.D{}
-		for _, e := range decoded(t, c.Body) {
+		for _, e := range decodeDoc(t, c.Body) {
 			if e.Key == list {
 				e.Value = bson.A{v}
 			}
@@ -81,25 +81,25 @@ func statements(t testing.TB, c mongotest.Command) (all []bson.Raw) {
 	return all
 }
 
-// TestQueryPlansAreBounded explains every command of every method, including those in transactions. None may
+// TestQueryCostIsProportionalToResult explains every command of every method, including those in transactions. None may
 // scan a collection, sort in memory, or examine much more than it returns.
-func TestEveryQueryCostsWhatItReturns(t *testing.T) {
+func TestQueryCostIsProportionalToResult(t *testing.T) {
 	t.Parallel()
 	t.Run("Default", func(t *testing.T) {
 		t.Parallel()
-		everyQueryCostsWhatItReturns(t, options.Client())
+		checkQueryPlans(t, options.Client())
 	})
 	t.Run("StableAPI", func(t *testing.T) { // the planner ignores sparse indexes for a strict Stable API client
 		t.Parallel()
-		everyQueryCostsWhatItReturns(t, options.Client().SetServerAPIOptions(options.ServerAPI(options.ServerAPIVersion1).SetStrict(true)))
+		checkQueryPlans(t, options.Client().SetServerAPIOptions(options.ServerAPI(options.ServerAPIVersion1).SetStrict(true)))
 	})
 }
 
-func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
-	b := newOwnBundle(t)
+func checkQueryPlans(t *testing.T, opts *options.ClientOptions) {
+	b := newFreshBundle(t)
 	b.populate(t)
 	db := b.server.Client(t, opts).Database(b.db.Name())
-	s, sent := b.monitored(t, opts)
+	s, sent := b.monitoredStore(t, opts)
 	ctx := t.Context()
 	claim := func(handlers ...string) []*outbox.Delivery {
 		ds, err := s.Claim(ctx, outbox.ClaimOptions{Handlers: handlers})
@@ -109,9 +109,9 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 	var held []*outbox.Delivery
 	next := func() *outbox.Delivery { d := held[0]; held = held[1:]; return d }
 	calls := []struct {
-		name string
-		most int64 // keys or documents that a command may examine beyond twice its result
-		do   func() error
+		name  string
+		slack int64 // keys or documents that a command may examine beyond twice its result
+		do    func() error
 	}{
 		{"Claim with repair and sweep", 6000, func() error { held = claim("h"); return nil }}, // the sweep reads a page of 1,000 lanes
 		{"Claim", 60, func() error { held = claim("h"); return nil }},
@@ -130,13 +130,13 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 		{"Requeue", 60, func() error { _, err := s.Requeue(ctx, held[6].ID, "h:old-1"); return err }},
 		{"Discard", 60, func() error { _, err := s.Discard(ctx, "h:old-3", "h:old-4", "h:never"); return err }},
 		{"Claim of requeued deliveries", 100, func() error { claim("h", "g"); return nil }},
-		{"Append to a hot key", 60, func() error { return appendBy(ctx, s, msg("n-1", "hot", "h", "g")) }},
+		{"Append to a hot key", 60, func() error { return appendInTxn(ctx, s, msg("n-1", "hot", "h", "g")) }},
 		{"Append of many", 1000, func() error {
-			return appendBy(ctx, s, append(msgs("n-2", "hot", 70), msg("n-3", "k-7"), msg("n-4", "new"))...)
+			return appendInTxn(ctx, s, append(msgs("n-2", "hot", 70), msg("n-3", "k-7"), msg("n-4", "new"))...)
 		}},
-		{"Append of known events", 60, func() error { return appendBy(ctx, s, msg("hot-5", "hot", "h", "late"), msg("hot-6", "hot", "h")) }},
+		{"Append of known events", 60, func() error { return appendInTxn(ctx, s, msg("hot-5", "hot", "h", "late"), msg("hot-6", "hot", "h")) }},
 		{"Append of another event under a known id", 60, func() error {
-			if err := appendBy(ctx, s, msg("n-5", "hot"), msg("hot-5", "other")); !errors.Is(err, mongostore.ErrInvalid) {
+			if err := appendInTxn(ctx, s, msg("n-5", "hot"), msg("hot-5", "other")); !errors.Is(err, mongostore.ErrInvalid) {
 				return errors.Join(errors.New("the append was not rejected"), err)
 			}
 			return nil
@@ -170,9 +170,9 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 	} {
 		opts.Limit = 20
 		calls = append(calls, struct {
-			name string
-			most int64
-			do   func() error
+			name  string
+			slack int64
+			do    func() error
 		}{fmt.Sprintf("List %+v", opts), 60, func() error {
 			for range 3 {
 				page, err := s.List(ctx, opts)
@@ -185,9 +185,9 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 		}})
 	}
 	calls = append(calls, struct {
-		name string
-		most int64
-		do   func() error
+		name  string
+		slack int64
+		do    func() error
 	}{"Stuck", 60, func() error {
 		opts := outbox.StuckOptions{Limit: 20}
 		for range 3 {
@@ -203,9 +203,9 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 		return nil
 	}})
 	calls = append(calls, struct {
-		name string
-		most int64
-		do   func() error
+		name  string
+		slack int64
+		do    func() error
 	}{"Stats", 100_000, func() error { _, err := s.Stats(ctx); return err }})
 	seen := map[string]int{}
 	for _, call := range calls {
@@ -216,14 +216,14 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 			case "insert", "commitTransaction", "abortTransaction", "getMore":
 				continue
 			}
-			for _, statement := range statements(t, c) {
+			for _, statement := range splitStatements(t, c) {
 				seen[c.Name]++
 				totals := mongotest.Explain(t, db, statement)
 				what := fmt.Sprintf("%s: %.600s: %+v", call.name, statement, totals)
 				require.False(t, totals.CollectionScan(), "scans the collection: %s", what)
 				require.False(t, totals.Stages["SORT"] || totals.Stages["$sort"], "sorts in memory: %s", what)
-				require.LessOrEqual(t, totals.KeysExamined, 2*totals.Returned+call.most, what)
-				require.LessOrEqual(t, totals.DocsExamined, 2*totals.Returned+call.most, what)
+				require.LessOrEqual(t, totals.KeysExamined, 2*totals.Returned+call.slack, what)
+				require.LessOrEqual(t, totals.DocsExamined, 2*totals.Returned+call.slack, what)
 			}
 		}
 	}
@@ -238,12 +238,12 @@ func everyQueryCostsWhatItReturns(t *testing.T, opts *options.ClientOptions) {
 func TestAClaimOfFirstAttemptsUsesTheIndex(t *testing.T) {
 	t.Parallel()
 	const retries = 10
-	b := newOwnBundle(t)
+	b := newFreshBundle(t)
 	b.enqueue(t, "h", "", jobIDs("failing", retries)...)
 	for _, d := range b.claim(t, retries) {
 		require.NoError(t, b.store.Retry(t.Context(), d, 0, errors.New("down")))
 	}
-	s, sent := b.monitored(t)
+	s, sent := b.monitoredStore(t)
 	query := func() bson.Raw {
 		for _, c := range sent.Commands() {
 			if !c.Body.Lookup("filter", "attempts").IsZero() {

@@ -9,13 +9,15 @@ import (
 
 // SetWallClock sets the clock that schedules periodic work such as repairs, so that a test sees the same
 // commands on a slow machine. Call it before the Store is used.
-func (s *Store) SetPace(now func() time.Time) { s.wallClock = now }
+func (s *Store) SetWallClock(now func() time.Time) { s.wallClock = now }
 
 // WasAborted reports whether a commit error proves that the transaction was aborted.
 var WasAborted = wasAborted
 
 // AssumeMongos makes the Store treat its server as a mongos.
-func (s *Store) TakeForRouter() { s.server.Store(&mongox.ServerInfo{Router: true, SupportsSessions: true}) }
+func (s *Store) AssumeMongos() {
+	s.server.Store(&mongox.ServerInfo{Router: true, SupportsSessions: true})
+}
 
 // StopPollingWhenIdle leaves only notifications to wake an idle Bus. Call it before Run.
 func (b *Bus) StopPollingWhenIdle() { b.minIdlePollInterval = time.Hour }
@@ -44,7 +46,7 @@ func (b *Bus) Renew(ctx context.Context, d *Delivery) error {
 }
 
 // SuspendRenewal stops renewing a lease, as the bus does before a transactional handler runs.
-func (b *Bus) Enter(ctx context.Context, d *Delivery) error {
+func (b *Bus) SuspendRenewal(ctx context.Context, d *Delivery) error {
 	return b.subs[d.Handler].suspendRenewal(ctx, d)
 }
 

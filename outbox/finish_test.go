@@ -22,7 +22,7 @@ import (
 func TestFinish(t *testing.T) { run(t, finishTests) }
 
 // leaseOps are the methods that require a lease on the delivery.
-var ends = map[string]func(ctx context.Context, s *outbox.Store, d *outbox.Delivery) error{
+var leaseOps = map[string]func(ctx context.Context, s *outbox.Store, d *outbox.Delivery) error{
 	"Complete": func(ctx context.Context, s *outbox.Store, d *outbox.Delivery) error { return s.Complete(ctx, d) },
 	"Bury": func(ctx context.Context, s *outbox.Store, d *outbox.Delivery) error {
 		return s.Bury(ctx, d, errors.New("no"))
@@ -37,18 +37,18 @@ var ends = map[string]func(ctx context.Context, s *outbox.Store, d *outbox.Deliv
 }
 
 // statusAfter is the delivery's status after each of leaseOps.
-var after = map[string]string{"Complete": "completed", "Bury": "dead", "Release": "pending", "Retry": "pending", "Extend": "processing"}
+var statusAfter = map[string]string{"Complete": "completed", "Bury": "dead", "Release": "pending", "Retry": "pending", "Extend": "processing"}
 
 var finishTests = tests{
 	"StaleLeaseTokenChangesNothing": func(t *testing.T, b *bundle) {
-		for name, end := range ends {
+		for name, end := range leaseOps {
 			key := "cart-" + name
 			b.append(t, msg("e-"+name, key, "mailer"), msg("next-"+name, key, "mailer"))
 			w1 := b.claimOne(t, "mailer")
 			b.clock.Advance(31 * time.Second)
 			w2 := b.claimOne(t, "mailer")
 			require.Equal(t, w1.ID, w2.ID)
-			before := all(t, b.deliveries)
+			before := allDocs(t, b.deliveries)
 			lost := *w1
 			err := end(t.Context(), b.store, w1)
 			require.ErrorIs(t, err, mongostore.ErrLeaseLost, name)
@@ -56,7 +56,7 @@ var finishTests = tests{
 			require.ErrorAs(t, err, &l, name)
 			require.Equal(t, []string{w1.ID}, l.IDs, name)
 			require.Empty(t, b.claim(t, 10, "mailer"), "a successor promoted by the failed call is not claimable")
-			require.Equal(t, find(before, w1.ID), b.doc(t, w1.ID).String(), name)
+			require.Equal(t, docString(before, w1.ID), b.doc(t, w1.ID).String(), name)
 			require.Equal(t, lost.Until, w1.Until, name)
 			b.complete(t, w2)
 			require.ErrorIs(t, end(t.Context(), b.store, w1), mongostore.ErrLeaseLost, name)
@@ -66,12 +66,12 @@ var finishTests = tests{
 	},
 
 	"ExpiredLeaseIsValidUntilTakenOver": func(t *testing.T, b *bundle) {
-		for name, end := range ends {
+		for name, end := range leaseOps {
 			b.append(t, msg("e-"+name, "", name))
 			d := b.claimOne(t, name)
 			b.clock.Advance(time.Hour)
 			require.NoError(t, end(t.Context(), b.store, d), name)
-			require.Equal(t, after[name], b.status(t, d.ID))
+			require.Equal(t, statusAfter[name], b.status(t, d.ID))
 		}
 	},
 
@@ -83,7 +83,7 @@ var finishTests = tests{
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
 		held := make(chan *outbox.Delivery)
-		together(8, func(i int) {
+		concurrently(8, func(i int) {
 			for ctx.Err() == nil {
 				if i < 4 { // claimer, whose leases expire immediately
 					b.clock.Advance(time.Millisecond)
@@ -125,7 +125,7 @@ var finishTests = tests{
 	},
 
 	"EachMethodWritesTheExpectedFields": func(t *testing.T, b *bundle) {
-		for name, end := range ends {
+		for name, end := range leaseOps {
 			b.append(t, msg("e-"+name, "k-"+name, name))
 			require.NoError(t, b.store.Retry(t.Context(), b.claimOne(t, name), 0, errors.New("first")), "first attempt")
 			claimed := b.clock.Advance(time.Second)
@@ -134,7 +134,7 @@ var finishTests = tests{
 			now := b.clock.Advance(time.Second)
 			require.NoError(t, end(t.Context(), b.store, d), name)
 			doc := b.doc(t, d.ID)
-			require.Equal(t, after[name], doc.Lookup("status").StringValue())
+			require.Equal(t, statusAfter[name], doc.Lookup("status").StringValue())
 			attempts, lastError := 2, "first"
 			if name == "Release" {
 				attempts = 1
@@ -169,15 +169,15 @@ var finishTests = tests{
 			for _, id := range []string{"a", "b"} {
 				d := b.claimOne(t)
 				require.Equal(t, "h:"+id+"-"+name, d.ID)
-				require.NoError(t, ends[name](t.Context(), b.store, d))
+				require.NoError(t, leaseOps[name](t.Context(), b.store, d))
 			}
 			late := b.claimOne(t)
 			b.append(t, msg("d-"+name, name), msg("e-"+name, name)) // appended after c was claimed
-			require.NoError(t, ends[name](t.Context(), b.store, late))
+			require.NoError(t, leaseOps[name](t.Context(), b.store, late))
 			d := b.claimOne(t)
 			require.Equal(t, "h:d-"+name, d.ID)
 			foreign := &outbox.Delivery{ID: d.ID, Token: d.Token} // as another process would pass it
-			require.NoError(t, ends[name](t.Context(), b.on(t, b.client), foreign))
+			require.NoError(t, leaseOps[name](t.Context(), b.newStore(t, b.client), foreign))
 			b.complete(t, b.claimOne(t))
 		}
 	},
@@ -243,7 +243,7 @@ var finishTests = tests{
 	},
 	"BuryAcceptsAListedDeliveryUnlessItIsLeased": func(t *testing.T, b *bundle) {
 		b.append(t, append(msgs("e", "k", 3), msg("alone", ""))...)
-		b.retry(t, time.Hour)
+		b.failAllDue(t, time.Hour)
 		bury := func(id string) error {
 			page, err := b.store.List(t.Context(), outbox.ListOptions{})
 			require.NoError(t, err)
@@ -286,7 +286,7 @@ var finishTests = tests{
 		b.append(t, msg("e-1", "k"))
 		d := b.claimOne(t)
 		ctx, session := b.begin(t)
-		for name, end := range ends {
+		for name, end := range leaseOps {
 			if name != "Complete" {
 				require.ErrorIs(t, end(ctx, b.store, d), mongostore.ErrInvalid, name)
 			}
@@ -297,7 +297,7 @@ var finishTests = tests{
 		require.Equal(t, "processing", b.status(t, d.ID))
 		require.ErrorIs(t, b.store.Complete(ctx, d), outbox.ErrOutsideTransaction)
 		for _, name := range []string{"Extend", "Bury"} { // these methods ignore a session without a transaction
-			require.NoError(t, ends[name](ctx, b.store, d), name)
+			require.NoError(t, leaseOps[name](ctx, b.store, d), name)
 		}
 	},
 
@@ -337,11 +337,11 @@ var finishTests = tests{
 		var l *mongostore.LeaseLostError
 		require.ErrorAs(t, err, &l)
 		require.Equal(t, []string{ds[0].ID}, l.IDs)
-		require.Empty(t, all(t, orders))
+		require.Empty(t, allDocs(t, orders))
 		require.Equal(t, "processing", b.status(t, ds[1].ID), "inside a transaction it is all or nothing")
 	},
 
-	"CompleteOfAnotherClientsSessionIsRefused": func(t *testing.T, b *bundle) {
+	"CompleteOfAnotherClientsSessionIsRejected": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", ""))
 		d := b.claimOne(t)
 		sess, err := b.server.Client(t).StartSession()
@@ -353,47 +353,47 @@ var finishTests = tests{
 	},
 
 	"LostReplyIsResolvedByTheLeaseToken": func(t *testing.T, b *bundle) {
-		s, proxy := b.proxied(t)
-		for name, end := range ends {
+		s, proxy := b.proxiedStoreNoRetries(t)
+		for name, end := range leaseOps {
 			b.append(t, msg("e-"+name, "k-"+name, name), msg("next-"+name, "k-"+name, name))
 			d := b.claimOne(t, name)
 			cut := proxy.Replies().Cut
 			proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
 			require.NoError(t, end(t.Context(), s, d), name)
 			require.Equal(t, cut+1, proxy.Replies().Cut, name)
-			require.Equal(t, after[name], b.status(t, d.ID), name)
+			require.Equal(t, statusAfter[name], b.status(t, d.ID), name)
 		}
 	},
 
 	"ALostRequestIsSentAgain": func(t *testing.T, b *bundle) {
-		s, proxy := b.proxied(t)
+		s, proxy := b.proxiedStoreNoRetries(t)
 		for _, name := range []string{"Complete", "Bury"} {
 			b.append(t, msg("e-"+name, "k-"+name, name), msg("next-"+name, "k-"+name, name))
 			d := b.claimOne(t, name)
 			proxy.OnRequest(mongotest.Once(mongotest.Cut, "update"))
-			require.NoError(t, ends[name](t.Context(), s, d), name)
-			require.Equal(t, after[name], b.status(t, d.ID), name)
+			require.NoError(t, leaseOps[name](t.Context(), s, d), name)
+			require.Equal(t, statusAfter[name], b.status(t, d.ID), name)
 		}
 	},
 
 	"OutcomeIsUnknownIfTheReadBackFails": func(t *testing.T, b *bundle) {
-		for name, end := range ends {
+		for name, end := range leaseOps {
 			if name == "Extend" {
 				continue
 			}
-			s, proxy := b.proxied(t)
+			s, proxy := b.proxiedStoreNoRetries(t)
 			b.append(t, msg("e-"+name, "", name))
 			d := b.claimOne(t, name)
 			proxy.OnReply(mongotest.Always(mongotest.Cut, "update", "find"))
 			require.ErrorIs(t, end(t.Context(), s, d), mongostore.ErrUnknownOutcome, name)
 			proxy.OnReply(nil)
 			require.NoError(t, end(t.Context(), s, d), "repeating the call resolves the outcome: %s", name)
-			require.Equal(t, after[name], b.status(t, d.ID), name)
+			require.Equal(t, statusAfter[name], b.status(t, d.ID), name)
 		}
 	},
 
-	"AnExtendThatNeverReachedTheServerHasNotLostItsLease": func(t *testing.T, b *bundle) {
-		s, proxy := b.proxied(t)
+	"UnsentExtendDoesNotLoseTheLease": func(t *testing.T, b *bundle) {
+		s, proxy := b.proxiedStoreNoRetries(t)
 		b.append(t, msg("e-1", ""))
 		d := b.claimOne(t)
 		proxy.OnRequest(mongotest.Once(mongotest.Cut, "update"))
@@ -404,7 +404,7 @@ var finishTests = tests{
 	},
 }
 
-func find(docs []bson.Raw, id string) string {
+func docString(docs []bson.Raw, id string) string {
 	for _, doc := range docs {
 		if doc.Lookup("_id").StringValue() == id {
 			return doc.String()

@@ -18,7 +18,7 @@ func emitted(execution string, seq int64, event string) mongostore.OutboxEntry {
 	return mongostore.OutboxEntry{ExecutionID: execution, Seq: seq, Event: []byte(event)}
 }
 
-func always(typ string) func(mongostore.OutboxEntry) string {
+func constantType(typ string) func(mongostore.OutboxEntry) string {
 	return func(mongostore.OutboxEntry) string { return typ }
 }
 
@@ -28,7 +28,7 @@ func (b *bundle) isPermanent(t *testing.T, err error) bool {
 	require.Error(t, err)
 	bus := b.newBus(t, outbox.BusConfig{})
 	subscribe(t, bus, "asked", func(context.Context, outbox.Event[placed]) error { return err }, outbox.SubscribeOptions{})
-	id := fmt.Sprintf("ask-%d", len(all(t, b.events)))
+	id := fmt.Sprintf("ask-%d", len(allDocs(t, b.events)))
 	b.publish(t, bus, outbox.PublishOptions{ID: id}, placed{})
 	drain(t, bus)
 	return b.status(t, "asked:"+id) == "dead"
@@ -46,7 +46,7 @@ var forwardTests = tests{
 		entry := emitted("x-1", 7, `{"order":"o-1","n":3}`)
 		require.NoError(t, forward(t.Context(), entry))
 		require.Equal(t, 1, drain(t, bus))
-		e := within(t, got)
+		e := receive(t, got)
 		require.Equal(t, entry.EntryID(), e.ID)
 		require.Equal(t, "x-1", e.Key)
 		require.Equal(t, placed{"o-1", 3}, e.Payload)
@@ -54,10 +54,10 @@ var forwardTests = tests{
 
 	"RedeliveredEntryIsStoredOnce": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
-		forward := bus.Forward(always("placed"))
-		together(6, func(int) {
+		var got recorder
+		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{})
+		forward := bus.Forward(constantType("placed"))
+		concurrently(6, func(int) {
 			if err := forward(t.Context(), emitted("x-1", 1, `{"order":"o"}`)); err != nil {
 				t.Error(err)
 			}
@@ -70,19 +70,19 @@ var forwardTests = tests{
 
 	"EntryWithAnEmptyTypeIsSkipped": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		require.NoError(t, bus.Forward(always(""))(t.Context(), emitted("x-1", 1, `no json`)))
-		b.holdsNothing(t)
+		require.NoError(t, bus.Forward(constantType(""))(t.Context(), emitted("x-1", 1, `no json`)))
+		b.requireNothingStored(t)
 	},
 
 	"InvalidEntryFailsPermanently": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
+		subscribe(t, bus, "h", noopHandler[placed], outbox.SubscribeOptions{})
 		for name, err := range map[string]error{
-			"no subscriber": bus.Forward(always("unknown"))(t.Context(), emitted("x-1", 1, `{}`)),
-			"invalid JSON":  bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, `{`)),
-			"empty event":   bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, ``)),
-			"two values":    bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, `{} {}`)),
-			"invalid UTF-8": bus.Forward(always("placed"))(t.Context(), emitted("x-1", 1, "\"\xff\"")),
+			"no subscriber": bus.Forward(constantType("unknown"))(t.Context(), emitted("x-1", 1, `{}`)),
+			"invalid JSON":  bus.Forward(constantType("placed"))(t.Context(), emitted("x-1", 1, `{`)),
+			"empty event":   bus.Forward(constantType("placed"))(t.Context(), emitted("x-1", 1, ``)),
+			"two values":    bus.Forward(constantType("placed"))(t.Context(), emitted("x-1", 1, `{} {}`)),
+			"invalid UTF-8": bus.Forward(constantType("placed"))(t.Context(), emitted("x-1", 1, "\"\xff\"")),
 		} {
 			require.ErrorIs(t, err, mongostore.ErrInvalid, name)
 			require.True(t, b.isPermanent(t, err), name)
@@ -90,12 +90,12 @@ var forwardTests = tests{
 	},
 
 	"CancellationIsNotPermanent": func(t *testing.T, b *bundle) {
-		store, proxy := b.behind(t)
+		store, proxy := b.storeBehindProxy(t)
 		bus := newBusOn(t, store, outbox.BusConfig{})
-		subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
+		subscribe(t, bus, "h", noopHandler[placed], outbox.SubscribeOptions{})
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		err := bus.Forward(always("placed"))(ctx, emitted("x-1", 1, `{}`))
+		err := bus.Forward(constantType("placed"))(ctx, emitted("x-1", 1, `{}`))
 		require.ErrorIs(t, err, context.Canceled)
 		require.False(t, b.isPermanent(t, err))
 		require.Zero(t, proxy.Seen("commitTransaction"))
@@ -108,7 +108,7 @@ var forwardTests = tests{
 		require.NoError(t, err)
 		require.NoError(t, executions.Setup(t.Context()))
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
+		var got recorder
 		subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error {
 			got.add(fmt.Sprint(e.Payload.Order, e.Headers))
 			return nil
@@ -136,7 +136,7 @@ var forwardTests = tests{
 		require.Len(t, letters.Items, 3)
 	},
 
-	"ACommitOfAnExecutionAndAnEventAreOneTransaction": func(t *testing.T, b *bundle) {
+	"ExecutionCommitAndAppendAreAtomic": func(t *testing.T, b *bundle) {
 		executions, err := mongostore.New(b.client, mongostore.Config{Database: b.db.Name(), Clock: b.clock})
 		require.NoError(t, err)
 		require.NoError(t, executions.Setup(t.Context()))
@@ -153,9 +153,9 @@ var forwardTests = tests{
 			})
 		}
 		var x execution
-		require.ErrorIs(t, both(errRefused), errRefused)
+		require.ErrorIs(t, both(errCallback), errCallback)
 		require.ErrorIs(t, executions.Load(t.Context(), "x-1", &x), mongostore.ErrNotFound)
-		b.holdsNothing(t)
+		b.requireNothingStored(t)
 		require.NoError(t, both(nil))
 		require.NoError(t, executions.Load(t.Context(), "x-1", &x))
 		require.Equal(t, []string{"h:e-1"}, idsIn(t, b.deliveries))

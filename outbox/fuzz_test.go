@@ -27,7 +27,7 @@ type fuzzClock struct{}
 func (fuzzClock) Now() time.Time { return fuzzTime }
 
 // validDelivery returns a delivery document with all fields that apply to the status.
-func soundDelivery(handler, event, status string) bson.D {
+func validDelivery(handler, event, status string) bson.D {
 	doc := bson.D{
 		{Key: "_id", Value: handler + ":" + event}, {Key: "event_id", Value: event}, {Key: "type", Value: "made"}, {Key: "handler", Value: handler},
 		{Key: "key", Value: "k"}, {Key: "sequence", Value: int64(1)}, {Key: "status", Value: status}, {Key: "available_at", Value: fuzzTime.Add(-time.Second)},
@@ -43,7 +43,7 @@ func soundDelivery(handler, event, status string) bson.D {
 		bson.E{Key: "active_lane", Value: handler + ":k"})
 }
 
-func soundEvent(id string) bson.D {
+func validEvent(id string) bson.D {
 	return bson.D{
 		{Key: "_id", Value: id}, {Key: "type", Value: "made"}, {Key: "key", Value: "k"}, {Key: "payload", Value: `{"a":1}`}, {Key: "headers", Value: `{"n":1.5}`},
 		{Key: "created_at", Value: fuzzTime}, {Key: "handlers", Value: bson.A{"h"}},
@@ -84,27 +84,27 @@ func readDelivery(t *testing.T, delivery, event bson.Raw) {
 
 func TestFieldsOfEveryTypeAreRead(t *testing.T) {
 	t.Parallel()
-	sound, event := soundDelivery("h", "e", statusProcessing), soundEvent("e")
-	for _, doc := range append(fuzzdocs.Variants(sound), fuzzdocs.Broken(sound)...) {
+	valid, event := validDelivery("h", "e", statusProcessing), validEvent("e")
+	for _, doc := range append(fuzzdocs.Variants(valid), fuzzdocs.Broken(valid)...) {
 		readDelivery(t, doc, fuzzdocs.Encode(event))
 	}
 	for _, doc := range append(fuzzdocs.Variants(event), fuzzdocs.Broken(event)...) {
-		readDelivery(t, fuzzdocs.Encode(sound), doc)
+		readDelivery(t, fuzzdocs.Encode(valid), doc)
 	}
 }
 
 // FuzzDeliveriesAreRead passes arbitrary bytes to every decoder.
 func FuzzDeliveriesAreRead(f *testing.F) {
-	sound, event := fuzzdocs.Encode(soundDelivery("h", "e", statusProcessing)), fuzzdocs.Encode(soundEvent("e"))
-	f.Add([]byte(sound), []byte(event))
-	for i, doc := range append(fuzzdocs.Variants(soundDelivery("h", "e", statusWaiting)), fuzzdocs.Broken(soundDelivery("h", "e", statusDead))...) {
+	valid, event := fuzzdocs.Encode(validDelivery("h", "e", statusProcessing)), fuzzdocs.Encode(validEvent("e"))
+	f.Add([]byte(valid), []byte(event))
+	for i, doc := range append(fuzzdocs.Variants(validDelivery("h", "e", statusWaiting)), fuzzdocs.Broken(validDelivery("h", "e", statusDead))...) {
 		if i%25 == 0 {
 			f.Add([]byte(doc), []byte(event))
 		}
 	}
-	for i, doc := range append(fuzzdocs.Variants(soundEvent("e")), fuzzdocs.Broken(soundEvent("e"))...) {
+	for i, doc := range append(fuzzdocs.Variants(validEvent("e")), fuzzdocs.Broken(validEvent("e"))...) {
 		if i%25 == 0 {
-			f.Add([]byte(sound), []byte(doc))
+			f.Add([]byte(valid), []byte(doc))
 		}
 	}
 	f.Fuzz(func(t *testing.T, delivery, event []byte) { readDelivery(t, delivery, event) })
@@ -121,7 +121,7 @@ func fuzzStore(f *testing.F) (*Store, *mongotest.Commands) {
 }
 
 // listVariants cover every sort order of List.
-var listings = []ListOptions{
+var listVariants = []ListOptions{
 	{}, {Handler: "h"}, {Key: "k"}, {Status: statusDead}, {Status: statusCompleted}, {Status: statusWaiting}, {Status: statusWaiting, Handler: "h"}, {Status: statusPending, Type: "made"},
 }
 
@@ -129,11 +129,11 @@ func FuzzCursorsOfList(f *testing.F) {
 	s, sent := fuzzStore(f)
 	for _, status := range []string{statusWaiting, statusDead, statusCompleted, statusPending} {
 		for _, event := range []string{"1", "2"} {
-			_, err := s.deliveries.InsertOne(f.Context(), soundDelivery("h", status+event, status))
+			_, err := s.deliveries.InsertOne(f.Context(), validDelivery("h", status+event, status))
 			require.NoError(f, err)
 		}
 	}
-	for i, opts := range listings {
+	for i, opts := range listVariants {
 		opts.Limit = 1
 		page, err := s.List(f.Context(), opts)
 		require.NoError(f, err)
@@ -149,7 +149,7 @@ func FuzzCursorsOfList(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, which, form uint8, text []byte) {
-		opts := listings[int(which)%len(listings)]
+		opts := listVariants[int(which)%len(listVariants)]
 		opts.Limit, opts.Cursor = 1, string(text)
 		switch form % 3 {
 		case 1:
@@ -195,7 +195,7 @@ func requireNoForeignOperator(t *testing.T, v bson.RawValue) {
 
 // FuzzOutboxToleratesDamagedDocuments stores a fuzzed delivery and event next to a valid pair, and calls
 // every method that needs no transaction.
-func FuzzTheOutboxLivesWithWhateverIsStored(f *testing.F) {
+func FuzzOutboxToleratesDamagedDocuments(f *testing.F) {
 	s, _ := fuzzStore(f)
 	f.Add(uint8(0), uint16(0), uint16(0), []byte(nil))
 	for i := range uint16(60) {
@@ -203,9 +203,9 @@ func FuzzTheOutboxLivesWithWhateverIsStored(f *testing.F) {
 	}
 	statuses := []string{statusPending, statusWaiting, statusProcessing, statusCompleted, statusDead}
 	f.Fuzz(func(t *testing.T, which uint8, one, other uint16, raw []byte) {
-		sound := soundDelivery("h", "e", statuses[int(which)%len(statuses)])
-		delivery := fuzzdocs.Encode(fuzzdocs.Variant(fuzzdocs.Variant(sound, one), other))
-		event := fuzzdocs.Encode(fuzzdocs.Variant(soundEvent("e"), other/2))
+		valid := validDelivery("h", "e", statuses[int(which)%len(statuses)])
+		delivery := fuzzdocs.Encode(fuzzdocs.Variant(fuzzdocs.Variant(valid, one), other))
+		event := fuzzdocs.Encode(fuzzdocs.Variant(validEvent("e"), other/2))
 		if doc := bson.Raw(raw); len(raw) > 0 && len(raw) < 1<<16 && doc.Validate() == nil {
 			delivery = doc
 		}
@@ -218,19 +218,19 @@ func FuzzTheOutboxLivesWithWhateverIsStored(f *testing.F) {
 			return // the server rejects the document
 		}
 		_, _ = s.events.InsertOne(t.Context(), event)
-		neighbour := soundDelivery("h", "sound", statusPending)
+		neighbour := validDelivery("h", "sound", statusPending)
 		neighbour[4].Value, neighbour[len(neighbour)-1].Value = "other", "h:other"
 		if _, err := s.deliveries.InsertOne(t.Context(), neighbour); err != nil {
 			return // the fuzzed document has the same _id
 		}
-		_, _ = s.events.InsertOne(t.Context(), soundEvent("sound"))
+		_, _ = s.events.InsertOne(t.Context(), validEvent("sound"))
 		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer cancel()
 		s.callAll(ctx, t)
 	})
 }
 
-func owned(t *testing.T, what string, err error) {
+func requireExpectedError(t *testing.T, what string, err error) {
 	t.Helper()
 	if err != nil && !errors.Is(err, mongostore.ErrLeaseLost) && !errors.Is(err, mongostore.ErrInvalid) {
 		t.Fatalf("%s: %v", what, err)
@@ -239,7 +239,7 @@ func owned(t *testing.T, what string, err error) {
 
 func (s *Store) callAll(ctx context.Context, t *testing.T) {
 	ids := map[string]bool{}
-	for _, opts := range listings {
+	for _, opts := range listVariants {
 		pages := 0
 		for opts.Limit = 1; ; pages++ {
 			page, err := s.List(ctx, opts)
@@ -267,18 +267,18 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 		}
 	}
 	_, err := s.Stats(ctx)
-	owned(t, "Stats", err)
-	owned(t, "repair", s.repairSuspects(ctx))
+	requireExpectedError(t, "Stats", err)
+	requireExpectedError(t, "repair", s.repairSuspects(ctx))
 	s.repairs.lastSweep, s.repairs.sweepCursor = time.Time{}, ""
-	owned(t, "sweep", s.sweepLanes(ctx, time.Now()))
+	requireExpectedError(t, "sweep", s.sweepLanes(ctx, time.Now()))
 	taken := false
 	for range 3 {
 		ds, err := s.Claim(ctx, ClaimOptions{Handlers: []string{"h", "x"}})
-		owned(t, "Claim", err)
+		requireExpectedError(t, "Claim", err)
 		for _, d := range ds {
 			taken = taken || d.ID == "h:sound"
-			owned(t, "Extend", s.Extend(ctx, d, time.Minute))
-			owned(t, "Complete", s.Complete(ctx, d))
+			requireExpectedError(t, "Extend", s.Extend(ctx, d, time.Minute))
+			requireExpectedError(t, "Complete", s.Complete(ctx, d))
 		}
 	}
 	if !taken {
@@ -289,12 +289,12 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 			continue
 		}
 		_, err := s.Requeue(ctx, id)
-		owned(t, "Requeue", err)
-		owned(t, "Release", s.Release(ctx, &Delivery{ID: id, Token: "t"}))
-		owned(t, "Retry", s.Retry(ctx, &Delivery{ID: id, Token: "t"}, 0, errors.New("e")))
-		owned(t, "Bury", s.Bury(ctx, &Delivery{ID: id, Token: "t"}, nil))
-		owned(t, "Complete", s.Complete(ctx, &Delivery{ID: id, Token: "t"}))
+		requireExpectedError(t, "Requeue", err)
+		requireExpectedError(t, "Release", s.Release(ctx, &Delivery{ID: id, Token: "t"}))
+		requireExpectedError(t, "Retry", s.Retry(ctx, &Delivery{ID: id, Token: "t"}, 0, errors.New("e")))
+		requireExpectedError(t, "Bury", s.Bury(ctx, &Delivery{ID: id, Token: "t"}, nil))
+		requireExpectedError(t, "Complete", s.Complete(ctx, &Delivery{ID: id, Token: "t"}))
 	}
 	_, _, err = s.findDueHandlers(ctx, []string{"h", "x"}, 0)
-	owned(t, "findDueHandlers", err)
+	requireExpectedError(t, "findDueHandlers", err)
 }

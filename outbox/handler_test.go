@@ -19,7 +19,7 @@ import (
 func TestBusFaults(t *testing.T) { run(t, busFaultTests) }
 
 // failingHandler returns a handler that records "order attempt" in got, and returns fail(attempt).
-func failsBy(got *notes, fail func(attempt int) error) func(context.Context, outbox.Event[placed]) error {
+func failingHandler(got *recorder, fail func(attempt int) error) func(context.Context, outbox.Event[placed]) error {
 	return func(_ context.Context, e outbox.Event[placed]) error {
 		got.add(fmt.Sprint(e.Payload.Order, " ", e.Attempt))
 		return fail(e.Attempt)
@@ -30,10 +30,10 @@ var errNotYet = errors.New("not yet")
 
 var busFaultTests = tests{
 	"FailedDeliveryIsRetriedAfterItsBackoff": func(t *testing.T, b *bundle) {
-		var seen notes
+		var seen recorder
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
-		var got notes
-		subscribe(t, bus, "h", failsBy(&got, func(attempt int) error {
+		var got recorder
+		subscribe(t, bus, "h", failingHandler(&got, func(attempt int) error {
 			if attempt < 3 {
 				return errNotYet
 			}
@@ -52,16 +52,16 @@ var busFaultTests = tests{
 		b.clock.Advance(2 * time.Minute)
 		require.Equal(t, 2, drain(t, bus))
 		require.ElementsMatch(t, []string{"a 3", "c 3", "b 1"}, got.list()[4:])
-		for _, e := range seen.what("retried") {
+		for _, e := range seen.eventsOf("retried") {
 			require.ErrorIs(t, e.Err, errNotYet)
 		}
-		require.Len(t, seen.what("retried"), 5)
+		require.Len(t, seen.eventsOf("retried"), 5)
 	},
 
 	"DefaultFirstBackoffIsAtMost200Milliseconds": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		require.NoError(t, outbox.Subscribe(bus, "h", failsBy(&got, func(int) error { return errNotYet }), outbox.SubscribeOptions{}))
+		var got recorder
+		require.NoError(t, outbox.Subscribe(bus, "h", failingHandler(&got, func(int) error { return errNotYet }), outbox.SubscribeOptions{}))
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{Order: "a"})
 		drain(t, bus)
 		again := b.doc(t, "h:e").Lookup("available_at").Time()
@@ -70,8 +70,8 @@ var busFaultTests = tests{
 
 	"RetryAfterOverridesTheBackoff": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		subscribe(t, bus, "h", failsBy(&got, func(attempt int) error {
+		var got recorder
+		subscribe(t, bus, "h", failingHandler(&got, func(attempt int) error {
 			if attempt == 1 {
 				return fmt.Errorf("wrapped: %w", mongostore.RetryAfter(time.Hour, errNotYet))
 			}
@@ -86,9 +86,9 @@ var busFaultTests = tests{
 	},
 
 	"PermanentErrorDeadLettersAndUnblocksTheKey": func(t *testing.T, b *bundle) {
-		var seen notes
+		var seen recorder
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
-		var got notes
+		var got recorder
 		subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error {
 			got.add(e.Payload.Order)
 			if e.ID == "bad" && len(got.list()) == 1 {
@@ -102,7 +102,7 @@ var busFaultTests = tests{
 		require.Equal(t, []string{"a", "b"}, got.list())
 		require.Equal(t, "dead", b.status(t, "h:bad"))
 		require.Equal(t, "wrapped: never", b.doc(t, "h:bad").Lookup("last_error").StringValue())
-		require.Len(t, seen.what("buried"), 1)
+		require.Len(t, seen.eventsOf("buried"), 1)
 		n, err := b.store.Requeue(t.Context(), "h:bad")
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
@@ -112,8 +112,8 @@ var busFaultTests = tests{
 	"DeadLettersAfterMaxAttempts": func(t *testing.T, b *bundle) {
 		for name, c := range map[string]struct{ max, runs int }{"one": {1, 1}, "three": {3, 3}, "default": {0, 10}} {
 			bus := b.newBus(t, outbox.BusConfig{})
-			var got notes
-			subscribe(t, bus, name, failsBy(&got, func(int) error { return errNotYet }), outbox.SubscribeOptions{MaxAttempts: c.max})
+			var got recorder
+			subscribe(t, bus, name, failingHandler(&got, func(int) error { return errNotYet }), outbox.SubscribeOptions{MaxAttempts: c.max})
 			b.publish(t, bus, outbox.PublishOptions{ID: name}, placed{})
 			for range 12 {
 				require.Zero(t, drain(t, bus))
@@ -127,8 +127,8 @@ var busFaultTests = tests{
 
 	"NegativeMaxAttemptsRetriesForever": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		subscribe(t, bus, "h", failsBy(&got, func(int) error { return errNotYet }), outbox.SubscribeOptions{MaxAttempts: -1})
+		var got recorder
+		subscribe(t, bus, "h", failingHandler(&got, func(int) error { return errNotYet }), outbox.SubscribeOptions{MaxAttempts: -1})
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 		for range 15 {
 			require.Zero(t, drain(t, bus))
@@ -140,8 +140,8 @@ var busFaultTests = tests{
 
 	"PoisonMessageIsDeadLetteredWithoutRunning": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{MaxAttempts: 3})
+		var got recorder
+		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{MaxAttempts: 3})
 		b.publish(t, bus, outbox.PublishOptions{ID: "kills", Key: "k"}, placed{Order: "kills"})
 		b.publish(t, bus, outbox.PublishOptions{ID: "next", Key: "k"}, placed{Order: "next"})
 		for range 3 {
@@ -156,8 +156,8 @@ var busFaultTests = tests{
 
 	"ExpiredLeasesWithoutARunDoNotCountAsAttempts": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{MaxAttempts: 3})
+		var got recorder
+		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{MaxAttempts: 3})
 		b.publish(t, bus, outbox.PublishOptions{ID: "waits"}, placed{Order: "waits"})
 		for range 5 {
 			b.claimOne(t)
@@ -181,15 +181,15 @@ var busFaultTests = tests{
 	},
 	"AnErrorThatPanicsIsAFailedAttempt": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		subscribe(t, bus, "h", func(context.Context, outbox.Event[placed]) error { return (*hollow)(nil) }, outbox.SubscribeOptions{MaxAttempts: 1})
+		subscribe(t, bus, "h", func(context.Context, outbox.Event[placed]) error { return (*unwrapPanicError)(nil) }, outbox.SubscribeOptions{MaxAttempts: 1})
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 		require.Equal(t, 0, drain(t, bus))
 		require.Contains(t, b.doc(t, "h:e").Lookup("last_error").StringValue(), "panic")
 	},
 	"EventOfAnotherTypeIsDeadLetteredImmediately": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
-		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
+		var got recorder
+		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{})
 		b.append(t, msg("e", "", "h")) // an event of a type that h was subscribed to earlier
 		require.Equal(t, 0, drain(t, bus))
 		require.Empty(t, got.list())
@@ -197,16 +197,16 @@ var busFaultTests = tests{
 	},
 	"ObserveMayCallGoexit": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{Observe: func(mongostore.RelayEvent) { runtime.Goexit() }})
-		var got notes
-		subscribe(t, bus, "h", got.take, outbox.SubscribeOptions{})
+		var got recorder
+		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{})
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{Order: "e"})
 		require.Equal(t, 1, drain(t, bus))
 	},
 	"PanicAndGoexitAreFailedAttempts": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
 		for id, transactional := range map[string]bool{"plain": false, "transactional": true} {
-			var got notes
-			subscribe(t, bus, id, failsBy(&got, func(attempt int) error {
+			var got recorder
+			subscribe(t, bus, id, failingHandler(&got, func(attempt int) error {
 				switch attempt {
 				case 1:
 					panic("boom")
@@ -232,8 +232,8 @@ var busFaultTests = tests{
 
 	"BackoffAndObserveMayPanic": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{Observe: func(mongostore.RelayEvent) { panic("observe") }})
-		var got notes
-		subscribe(t, bus, "h", failsBy(&got, func(attempt int) error {
+		var got recorder
+		subscribe(t, bus, "h", failingHandler(&got, func(attempt int) error {
 			if attempt == 1 {
 				return errNotYet
 			}
@@ -282,16 +282,16 @@ var busFaultTests = tests{
 		subscribe(t, bus, "plain", until(&plain), outbox.SubscribeOptions{})
 		subscribe(t, bus, "transactional", until(&inside), outbox.SubscribeOptions{Transactional: true})
 		b.publish(t, bus, outbox.PublishOptions{}, placed{})
-		require.NoError(t, drainLimitless(t, bus))
+		require.NoError(t, drainWithoutDeadline(t, bus))
 		require.Zero(t, plain)
 		require.WithinRange(t, inside.Add(-20*time.Second), start, time.Now())
 	},
 
 	"LeaseLostErrorForAnotherDeliveryIsAFailedAttempt": func(t *testing.T, b *bundle) {
-		var seen notes
+		var seen recorder
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
-		var got notes
-		subscribe(t, bus, "h", failsBy(&got, func(attempt int) error {
+		var got recorder
+		subscribe(t, bus, "h", failingHandler(&got, func(attempt int) error {
 			if attempt == 1 {
 				return &mongostore.LeaseLostError{IDs: []string{"another"}}
 			}
@@ -299,14 +299,14 @@ var busFaultTests = tests{
 		}), outbox.SubscribeOptions{})
 		b.publish(t, bus, outbox.PublishOptions{}, placed{})
 		require.Zero(t, drain(t, bus))
-		require.Len(t, seen.what("retried"), 1)
+		require.Len(t, seen.eventsOf("retried"), 1)
 		b.clock.Advance(time.Second)
 		require.Equal(t, 1, drain(t, bus))
 	},
 
 	"HandlerThatLostItsLeaseChangesNothing": func(t *testing.T, b *bundle) {
 		for name, result := range map[string]error{"completed": nil, "failed": errNotYet, "buried": mongostore.Permanent(errNotYet)} {
-			var seen notes
+			var seen recorder
 			bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
 			id := name + ":e-" + name
 			var taken bson.Raw
@@ -318,7 +318,7 @@ var busFaultTests = tests{
 			b.publish(t, bus, outbox.PublishOptions{ID: "e-" + name, Key: "k"}, placed{})
 			require.Zero(t, drain(t, bus))
 			require.Equal(t, taken, b.doc(t, id))
-			lost := seen.what("lease_lost")
+			lost := seen.eventsOf("lease_lost")
 			require.Len(t, lost, 1, name)
 			require.ErrorIs(t, lost[0].Err, mongostore.ErrLeaseLost)
 		}
@@ -326,8 +326,8 @@ var busFaultTests = tests{
 
 	"LostReplyToAFinishIsResolved": func(t *testing.T, b *bundle) {
 		for name, result := range map[string]error{"completed": nil, "failed": errNotYet, "buried": mongostore.Permanent(errNotYet)} {
-			store, proxy := b.behind(t)
-			var seen notes
+			store, proxy := b.storeBehindProxy(t)
+			var seen recorder
 			bus := newBusOn(t, store, outbox.BusConfig{Observe: seen.observe})
 			subscribe(t, bus, name, func(context.Context, outbox.Event[placed]) error {
 				proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
@@ -336,13 +336,13 @@ var busFaultTests = tests{
 			b.publish(t, b.publisher(t, name), outbox.PublishOptions{ID: "e-" + name}, placed{})
 			drain(t, bus)
 			proxy.OnReply(nil)
-			require.Empty(t, seen.what("lease_lost"), name)
+			require.Empty(t, seen.eventsOf("lease_lost"), name)
 			require.Equal(t, map[string]string{"completed": "completed", "failed": "pending", "buried": "dead"}[name], b.status(t, name+":e-"+name))
 		}
 	},
 
 	"RunSurvivesNetworkErrors": func(t *testing.T, b *bundle) {
-		store, proxy := b.behind(t)
+		store, proxy := b.storeBehindProxy(t)
 		bus := newBusOn(t, store, outbox.BusConfig{PollEvery: 100 * time.Millisecond})
 		got := make(chan string, 100)
 		for id, transactional := range map[string]bool{"plain": false, "transactional": true} {
@@ -352,12 +352,12 @@ var busFaultTests = tests{
 			}, outbox.SubscribeOptions{Transactional: transactional})
 		}
 		proxy.Refuse(true)
-		running(t, bus)
+		startBus(t, bus)
 		publisher := b.publisher(t, "plain", "transactional")
 		b.publish(t, publisher, outbox.PublishOptions{Key: "k"}, placed{Order: "a"})
 		require.Never(t, func() bool { return len(got) > 0 }, 300*time.Millisecond, 10*time.Millisecond)
 		proxy.Refuse(false)
-		require.ElementsMatch(t, []string{"plain a", "transactional a"}, []string{within(t, got), within(t, got)})
+		require.ElementsMatch(t, []string{"plain a", "transactional a"}, []string{receive(t, got), receive(t, got)})
 		proxy.OnReply(mongotest.EveryNth(7, mongotest.Cut))
 		b.publish(t, publisher, outbox.PublishOptions{Key: "k"}, orders(30)...)
 		eventually(t, func() bool {
@@ -373,13 +373,13 @@ type typedNil struct{ text string }
 
 func (e *typedNil) Error() string { return e.text }
 
-func drainLimitless(t testing.TB, bus *outbox.Bus) error {
+func drainWithoutDeadline(t testing.TB, bus *outbox.Bus) error {
 	_, err := bus.Drain(t.Context())
 	return err
 }
 
 // unwrapPanicError is an error whose Unwrap method, but not Error, panics on a nil pointer.
-type hollow struct{ cause error }
+type unwrapPanicError struct{ cause error }
 
-func (*hollow) Error() string   { return "hollow" }
-func (h *hollow) Unwrap() error { return h.cause }
+func (*unwrapPanicError) Error() string   { return "hollow" }
+func (h *unwrapPanicError) Unwrap() error { return h.cause }

@@ -16,7 +16,7 @@ import (
 
 // A handler's ErrLeaseLost or ErrUnknownOutcome is an ordinary failed attempt, because only the store knows
 // whether the lease is still held.
-func TestWhatAHandlerReturnsIsNoNewsOfItsLease(t *testing.T) {
+func TestHandlerErrorsDoNotSignalALostLease(t *testing.T) {
 	t.Parallel()
 	for name, mine := range map[string]func(id string) error{
 		"an unknown outcome of another write": func(string) error { return fmt.Errorf("book it: %w", mongostore.ErrUnknownOutcome) },
@@ -26,7 +26,7 @@ func TestWhatAHandlerReturnsIsNoNewsOfItsLease(t *testing.T) {
 			t.Run(fmt.Sprintf("%s, transactional: %v", name, transactional), func(t *testing.T) {
 				t.Parallel()
 				b := newBundle(t)
-				var seen notes
+				var seen recorder
 				bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
 				subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error {
 					if e.ID == "hopeless" {
@@ -37,8 +37,8 @@ func TestWhatAHandlerReturnsIsNoNewsOfItsLease(t *testing.T) {
 					outbox.SubscribeOptions{Transactional: transactional, MaxAttempts: 2})
 				b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 				require.Zero(t, drain(t, bus))
-				require.Empty(t, seen.what("lease_lost"))
-				require.Len(t, seen.what("retried"), 1)
+				require.Empty(t, seen.eventsOf("lease_lost"))
+				require.Len(t, seen.eventsOf("retried"), 1)
 				require.Equal(t, "pending", b.status(t, "h:e"), "the retry is scheduled without waiting for the lease to expire")
 				b.clock.Advance(time.Second)
 				require.Zero(t, drain(t, bus))
@@ -47,17 +47,17 @@ func TestWhatAHandlerReturnsIsNoNewsOfItsLease(t *testing.T) {
 				b.publish(t, bus, outbox.PublishOptions{ID: "hopeless"}, placed{})
 				require.Zero(t, drain(t, bus))
 				require.Equal(t, "dead", b.status(t, "h:hopeless"), "a permanent error dead-letters immediately")
-				require.Empty(t, seen.what("lease_lost"))
+				require.Empty(t, seen.eventsOf("lease_lost"))
 			})
 		}
 	}
 }
 
-func TestALongErrorIsLoggedAsItIsStored(t *testing.T) {
+func TestLongErrorIsTruncatedInTheLog(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
 	long := strings.Repeat("long ", 100_000)
-	store, log := b.logging(t, b.client)
+	store, log := b.loggingStore(t, b.client)
 	bus := newBusOn(t, store, outbox.BusConfig{})
 	subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error {
 		if e.Attempt == 2 {

@@ -38,7 +38,7 @@ func newBundle(t testing.TB) *bundle {
 }
 
 // newFreshBundle returns a bundle on a new database, for example to test query plans.
-func newOwnBundle(t testing.TB) *bundle {
+func newFreshBundle(t testing.TB) *bundle {
 	t.Helper()
 	client, name := mongotest.ReplicaSet(t).Database(t)
 	b := bundleIn(t, client, name)
@@ -51,13 +51,13 @@ func bundleIn(t testing.TB, client *mongo.Client, name string) *bundle {
 	server := mongotest.ReplicaSet(t)
 	b := &bundle{server: server, client: client, db: client.Database(name), clock: &mongostoretest.Clock{}}
 	b.events, b.deliveries, b.keys = b.db.Collection("outbox_events"), b.db.Collection("outbox_deliveries"), b.db.Collection("outbox_keys")
-	b.store = b.on(t, client)
+	b.store = b.newStore(t, client)
 	b.store.ExpectNoLocks()
 	return b
 }
 
 // newStore returns a new store on the bundle's collections and clock that uses client.
-func (b *bundle) on(t testing.TB, client *mongo.Client) *outbox.Store {
+func (b *bundle) newStore(t testing.TB, client *mongo.Client) *outbox.Store {
 	t.Helper()
 	s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock})
 	require.NoError(t, err)
@@ -68,11 +68,11 @@ func (b *bundle) on(t testing.TB, client *mongo.Client) *outbox.Store {
 }
 
 // monitoredStore returns a new store and a record of the commands that it sends.
-func (b *bundle) monitored(t testing.TB, opts ...*options.ClientOptions) (*outbox.Store, *mongotest.Commands) {
+func (b *bundle) monitoredStore(t testing.TB, opts ...*options.ClientOptions) (*outbox.Store, *mongotest.Commands) {
 	t.Helper()
 	var sent mongotest.Commands
-	s := b.on(t, b.server.Client(t, append(opts, options.Client().SetMonitor(sent.Monitor()))...))
-	s.SetPace(b.clock.Now)
+	s := b.newStore(t, b.server.Client(t, append(opts, options.Client().SetMonitor(sent.Monitor()))...))
+	s.SetWallClock(b.clock.Now)
 	return s, &sent
 }
 
@@ -96,10 +96,10 @@ func msgs(prefix, key string, n int, handlers ...string) []outbox.Message {
 // append stores messages in one transaction.
 func (b *bundle) append(t testing.TB, all ...outbox.Message) {
 	t.Helper()
-	require.NoError(t, appendBy(t.Context(), b.store, all...))
+	require.NoError(t, appendInTxn(t.Context(), b.store, all...))
 }
 
-func appendBy(ctx context.Context, s *outbox.Store, all ...outbox.Message) error {
+func appendInTxn(ctx context.Context, s *outbox.Store, all ...outbox.Message) error {
 	return s.Transaction(ctx, func(ctx context.Context) error { return s.Append(ctx, all...) })
 }
 
@@ -142,7 +142,7 @@ func (b *bundle) status(t testing.TB, id string) string {
 }
 
 // allDocs returns the documents of a collection, sorted by _id.
-func all(t testing.TB, coll *mongo.Collection) []bson.Raw {
+func allDocs(t testing.TB, coll *mongo.Collection) []bson.Raw {
 	t.Helper()
 	cur, err := coll.Find(t.Context(), bson.D{}, options.Find().SetSort(bson.D{{Key: "_id", Value: 1}}))
 	require.NoError(t, err)
@@ -168,7 +168,7 @@ func idsOf(ds []*outbox.Delivery) []string {
 }
 
 // concurrently starts n goroutines at the same moment and waits for them.
-func together(n int, work func(i int)) {
+func concurrently(n int, work func(i int)) {
 	var wg sync.WaitGroup
 	start := make(chan struct{})
 	for i := range n {

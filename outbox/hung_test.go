@@ -16,7 +16,7 @@ func TestHungHandlers(t *testing.T) { run(t, hungHandlerTests) }
 // hungBus is a running bus whose handler is blocked on the delivery with the given id.
 type hungBus struct {
 	*bundle
-	log     *logged
+	log     *logBuffer
 	id      string
 	unblock func()
 }
@@ -24,7 +24,7 @@ type hungBus struct {
 func startHungBus(t *testing.T, b *bundle, stuckAfter time.Duration) *hungBus {
 	t.Helper()
 	entered, blocked := make(chan string, 10), make(chan struct{})
-	store, log := b.logging(t, b.client)
+	store, log := b.loggingStore(t, b.client)
 	bus := newBusOn(t, store, outbox.BusConfig{LeaseFor: time.Second, PollEvery: time.Hour})
 	bus.StopPollingWhenIdle()
 	subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error {
@@ -33,10 +33,10 @@ func startHungBus(t *testing.T, b *bundle, stuckAfter time.Duration) *hungBus {
 		return nil
 	}, outbox.SubscribeOptions{Concurrency: 1, StuckAfter: stuckAfter})
 	b.publish(t, bus, outbox.PublishOptions{}, orders(1)...)
-	running(t, bus)
+	startBus(t, bus)
 	h := &hungBus{bundle: b, log: log, unblock: sync.OnceFunc(func() { close(blocked) })}
 	t.Cleanup(h.unblock)
-	h.id = within(t, entered)
+	h.id = receive(t, entered)
 	return h
 }
 

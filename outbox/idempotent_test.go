@@ -29,7 +29,7 @@ func withPayload(payload string, handlers ...string) outbox.Message {
 // contents returns all documents of the outbox's collections.
 func (b *bundle) contents(t testing.TB) [][]bson.Raw {
 	t.Helper()
-	return [][]bson.Raw{all(t, b.events), all(t, b.deliveries), all(t, b.keys)}
+	return [][]bson.Raw{allDocs(t, b.events), allDocs(t, b.deliveries), allDocs(t, b.keys)}
 }
 
 func (b *bundle) payloadOf(t testing.TB, id string) string {
@@ -41,9 +41,9 @@ func (b *bundle) payloadOf(t testing.TB, id string) string {
 
 var idempotentTests = tests{
 	"KeepsTheFirstPayloadAndTheRestOfTheTransaction": func(t *testing.T, b *bundle) {
-		s, log := b.logging(t, b.client)
+		s, log := b.loggingStore(t, b.client)
 		b.append(t, withPayload("secret-1", "h", "g"))
-		require.NoError(t, appendBy(t.Context(), s, withPayload("secret-1", "h", "g")))
+		require.NoError(t, appendInTxn(t.Context(), s, withPayload("secret-1", "h", "g")))
 		require.Empty(t, log.String(), "an identical payload logs no warning")
 		for i, many := range []int{0, 1, 70} { // covers each way of detecting known events
 			id := fmt.Sprint("with-", many)
@@ -64,14 +64,14 @@ var idempotentTests = tests{
 	},
 
 	"WritesNothing_AndLimitsItsWarnings": func(t *testing.T, b *bundle) {
-		s, log := b.logging(t, b.client)
+		s, log := b.loggingStore(t, b.client)
 		known := msgs("e", "k", 30)
 		b.append(t, known...)
 		before := b.contents(t)
 		for i := range known {
 			known[i].Payload = "changed"
 		}
-		require.NoError(t, appendBy(t.Context(), s, known...))
+		require.NoError(t, appendInTxn(t.Context(), s, known...))
 		require.Equal(t, before, b.contents(t))
 		require.Equal(t, 10, strings.Count(log.String(), changedPayload))
 	},
@@ -81,15 +81,15 @@ var idempotentTests = tests{
 		b.publish(t, b.publisher(t, "h"), opts, placed{N: 1})
 		before := b.contents(t)
 		b.publish(t, b.publisher(t, "h"), opts, placed{N: 2})
-		err := b.publishing(t.Context(), b.publisher(t, "h", "new"), opts, placed{N: 2})
+		err := b.tryPublish(t.Context(), b.publisher(t, "h", "new"), opts, placed{N: 2})
 		require.Equal(t, "Message[0].Payload", invalidField(err))
 		require.Equal(t, before, b.contents(t))
 	},
 
 	// After a restore from backup, an execution can reuse a sequence number for a different event.
-	"ForwardRefusesEveryDifferentPayload": func(t *testing.T, b *bundle) {
+	"ForwardRejectsEveryDifferentPayload": func(t *testing.T, b *bundle) {
 		forward := func(event string, handlers ...string) error {
-			return b.publisher(t, handlers...).Forward(always("placed"))(t.Context(), emitted("x", 1, event))
+			return b.publisher(t, handlers...).Forward(constantType("placed"))(t.Context(), emitted("x", 1, event))
 		}
 		require.NoError(t, forward(`{"n":1}`, "h"))
 		before := b.contents(t)
@@ -103,10 +103,10 @@ var idempotentTests = tests{
 	},
 
 	"ErrorNamesTheEvent": func(t *testing.T, b *bundle) {
-		err := appendBy(t.Context(), b.store, withPayload("a", "h"), withPayload("b", "g"))
+		err := appendInTxn(t.Context(), b.store, withPayload("a", "h"), withPayload("b", "g"))
 		require.ErrorContains(t, err, `Message[1].Payload: differs from that of an earlier message with the ID "e"`)
 		b.append(t, withPayload("a"))
-		err = appendBy(t.Context(), b.strict(t), withPayload("b"))
+		err = appendInTxn(t.Context(), b.strictStore(t), withPayload("b"))
 		require.ErrorContains(t, err, `Message[0].Payload: differs from that of the stored event "e"`)
 	},
 
@@ -128,7 +128,7 @@ var idempotentTests = tests{
 				t.Parallel()
 				b := newBundle(t)
 				b.append(t, c.stored...)
-				s, log := b.logging(t, b.client)
+				s, log := b.loggingStore(t, b.client)
 				var refused error
 				require.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
 					if refused = s.Append(ctx, c.call...); invalidField(refused) != "" {
@@ -139,7 +139,7 @@ var idempotentTests = tests{
 				require.Equal(t, c.refused, invalidField(refused))
 				require.Equal(t, c.deliveries, idsIn(t, b.deliveries))
 				require.Equal(t, c.refused == "", strings.Contains(log.String(), changedPayload))
-				b.requireWhole(t)
+				b.requireNoOrphans(t)
 				if len(c.deliveries) > 0 {
 					require.Equal(t, `"a"`, b.payloadOf(t, "e"))
 				}
@@ -161,7 +161,7 @@ var idempotentTests = tests{
 	"ConcurrentTransactionsAllCommit_AndStoreOneEvent": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
 		const publishers = 6
-		together(publishers, func(i int) {
+		concurrently(publishers, func(i int) {
 			assert.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 				if err := insert(ctx, b.business(), fmt.Sprint(i)); err != nil {
 					return err

@@ -21,38 +21,38 @@ import (
 // killable is the client of a simulated process. After kill it can neither use nor open connections, so the
 // server sees a process crash, between two commands or during one.
 type killable struct {
-	client *mongo.Client
-	died   context.Context
-	bury   context.CancelFunc
+	client   *mongo.Client
+	died     context.Context
+	markDead context.CancelFunc
 
 	mu       sync.Mutex
 	conns    map[net.Conn]bool
 	sessions map[string]bson.Raw // sessions that have started a transaction
 	dead     bool
-	fate     fate
-	giveWays *atomic.Int64
+	plan     crashPlan
+	releases *atomic.Int64
 }
 
 // crashPlan schedules the crash of a killable at the left-th command from now. If command is set, only
 // commands of that name count.
-type fate struct {
+type crashPlan struct {
 	left    int // 0 means no crash
 	command string
-	moment  moment
-	during  time.Duration
+	point   crashPoint
+	delay   time.Duration
 }
 
-type moment int
+type crashPoint int
 
 const (
-	beforeCommand moment = iota
+	beforeCommand crashPoint = iota
 	duringCommand
 	afterCommand
 )
 
 // randomCrashPlan returns a plan to crash within the next maxCommands commands.
-func someFate(rnd *rand.Rand, most int, commands ...string) fate {
-	f := fate{left: 1 + rnd.IntN(most), moment: moment(rnd.IntN(3)), during: time.Duration(rnd.IntN(3000)) * time.Microsecond}
+func randomCrashPlan(rnd *rand.Rand, maxCommands int, commands ...string) crashPlan {
+	f := crashPlan{left: 1 + rnd.IntN(maxCommands), point: crashPoint(rnd.IntN(3)), delay: time.Duration(rnd.IntN(3000)) * time.Microsecond}
 	if len(commands) > 0 {
 		f.command = commands[rnd.IntN(len(commands))]
 	}
@@ -62,10 +62,10 @@ func someFate(rnd *rand.Rand, most int, commands ...string) fate {
 var errKilled = errors.New("the process is dead")
 
 // newKillable connects a client to uri. The caller must call close.
-func newKillable(tb testing.TB, uri string, giveWays *atomic.Int64) *killable {
+func newKillable(tb testing.TB, uri string, releases *atomic.Int64) *killable {
 	tb.Helper()
-	k := &killable{conns: map[net.Conn]bool{}, sessions: map[string]bson.Raw{}, giveWays: giveWays}
-	k.died, k.bury = context.WithCancel(context.Background())
+	k := &killable{conns: map[net.Conn]bool{}, sessions: map[string]bson.Raw{}, releases: releases}
+	k.died, k.markDead = context.WithCancel(context.Background())
 	client, err := mongo.Connect(options.Client().ApplyURI(uri).SetDialer(k).SetMonitor(k.monitor()).
 		SetServerSelectionTimeout(time.Second).SetMaxPoolSize(4).SetServerMonitoringMode("poll"))
 	require.NoError(tb, err)
@@ -78,7 +78,7 @@ func (k *killable) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
 	_ = k.client.Disconnect(ctx) // fails if the client was killed
-	k.bury()
+	k.markDead()
 }
 
 // DialContext implements options.ContextDialer.
@@ -94,18 +94,18 @@ func (k *killable) DialContext(ctx context.Context, network, address string) (ne
 		return nil, errKilled
 	}
 	k.conns[conn] = true
-	return &killableConn{Conn: conn, of: k}, nil
+	return &killableConn{Conn: conn, owner: k}, nil
 }
 
 type killableConn struct {
 	net.Conn
-	of *killable
+	owner *killable
 }
 
 func (c *killableConn) Close() error {
-	c.of.mu.Lock()
-	delete(c.of.conns, c.Conn)
-	c.of.mu.Unlock()
+	c.owner.mu.Lock()
+	delete(c.owner.conns, c.Conn)
+	c.owner.mu.Unlock()
 	return c.Conn.Close()
 }
 
@@ -119,7 +119,7 @@ func (k *killable) kill() {
 	for conn := range conns {
 		_ = conn.Close()
 	}
-	k.bury()
+	k.markDead()
 }
 
 func (k *killable) isDead() bool {
@@ -129,10 +129,10 @@ func (k *killable) isDead() bool {
 }
 
 // arm replaces the crash plan.
-func (k *killable) arm(f fate) {
+func (k *killable) arm(f crashPlan) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.fate = f
+	k.plan = f
 }
 
 // orphans returns the sessions whose transactions a crash may have left open.
@@ -151,17 +151,17 @@ func (k *killable) monitor() *event.CommandMonitor {
 	return &event.CommandMonitor{
 		Started: func(_ context.Context, e *event.CommandStartedEvent) {
 			if e.CommandName == "update" && bytes.Contains(e.Command, oneAttemptLess) {
-				k.giveWays.Add(1)
+				k.releases.Add(1)
 			}
-			k.follow(e)
-			k.moment(e.CommandName, false)
+			k.trackSession(e)
+			k.maybeCrash(e.CommandName, false)
 		},
-		Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) { k.moment(e.CommandName, true) },
+		Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) { k.maybeCrash(e.CommandName, true) },
 	}
 }
 
 // trackSession records the session of a command that starts a transaction.
-func (k *killable) follow(e *event.CommandStartedEvent) {
+func (k *killable) trackSession(e *event.CommandStartedEvent) {
 	lsid, ok := e.Command.Lookup("lsid").DocumentOK()
 	if !ok || e.Command.Lookup("autocommit").Type == 0 {
 		return
@@ -174,10 +174,10 @@ func (k *killable) follow(e *event.CommandStartedEvent) {
 }
 
 // maybeCrash is called before and after each command, and kills the client when the crash plan says so.
-func (k *killable) moment(command string, succeeded bool) {
+func (k *killable) maybeCrash(command string, succeeded bool) {
 	k.mu.Lock()
-	f := &k.fate
-	if f.left == 0 || succeeded != (f.moment == afterCommand) || f.command != "" && f.command != command {
+	f := &k.plan
+	if f.left == 0 || succeeded != (f.point == afterCommand) || f.command != "" && f.command != command {
 		k.mu.Unlock()
 		return
 	}
@@ -186,8 +186,8 @@ func (k *killable) moment(command string, succeeded bool) {
 	k.mu.Unlock()
 	switch {
 	case now.left > 0:
-	case now.moment == duringCommand:
-		time.AfterFunc(now.during, k.kill)
+	case now.point == duringCommand:
+		time.AfterFunc(now.delay, k.kill)
 	default:
 		k.kill()
 	}

@@ -21,7 +21,7 @@ func TestList(t *testing.T)  { run(t, listTests) }
 func TestStats(t *testing.T) { run(t, statsTests) }
 
 // listPage returns the items of one page.
-func (b *bundle) listed(t testing.TB, opts outbox.ListOptions) []outbox.Delivery {
+func (b *bundle) listPage(t testing.TB, opts outbox.ListOptions) []outbox.Delivery {
 	t.Helper()
 	page, err := b.store.List(t.Context(), opts)
 	require.NoError(t, err)
@@ -29,7 +29,7 @@ func (b *bundle) listed(t testing.TB, opts outbox.ListOptions) []outbox.Delivery
 }
 
 // listAllIDs returns the delivery IDs of all pages.
-func (b *bundle) pages(t testing.TB, opts outbox.ListOptions) (ids []string) {
+func (b *bundle) listAllIDs(t testing.TB, opts outbox.ListOptions) (ids []string) {
 	t.Helper()
 	for range 1000 {
 		page, err := b.store.List(t.Context(), opts)
@@ -55,7 +55,7 @@ func (b *bundle) stats(t testing.TB) outbox.Stats {
 
 // storeAllStatuses stores deliveries in every status, for handlers h and g, with three keys and without a
 // key.
-func (b *bundle) mixed(t testing.TB) {
+func (b *bundle) storeAllStatuses(t testing.TB) {
 	t.Helper()
 	for i := range 6 {
 		for _, key := range []string{"", "a", "b", "c"} {
@@ -85,27 +85,27 @@ var listTests = tests{
 		m.Headers = map[string]any{"n": 12345678901234567}
 		b.append(t, m)
 		require.NoError(t, b.store.Retry(t.Context(), b.claimOne(t), time.Hour, errors.New("no")))
-		d := b.listed(t, outbox.ListOptions{Handler: "h"})[0]
+		d := b.listPage(t, outbox.ListOptions{Handler: "h"})[0]
 		at := b.clock.Now().Add(time.Hour)
 		require.Equal(t, outbox.Delivery{
 			ID: "h:e-1", Handler: "h", Status: "pending", LastError: "no", Sequence: 1, Attempt: 1, DueAt: at,
 			Message: outbox.Message{ID: "e-1", Type: "made", Key: "k", Payload: json.RawMessage(`"e-1"`), NotBefore: at,
 				Handlers: []string{"h", "g"}, Headers: map[string]any{"n": json.Number("12345678901234567")}},
-		}, exported(d))
+		}, exportedFields(d))
 	},
 
 	"ShowsALeaseWithoutItsToken": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", ""))
 		held := b.claimOne(t)
-		d := b.listed(t, outbox.ListOptions{})[0]
+		d := b.listPage(t, outbox.ListOptions{})[0]
 		require.Empty(t, d.Token)
 		require.Equal(t, []any{"processing", held.Until}, []any{d.Status, d.Until})
 		require.ErrorIs(t, b.store.Complete(t.Context(), &d), mongostore.ErrInvalid, "a listed delivery carries no lease")
 	},
 
 	"FiltersCombineAtEveryPageSize": func(t *testing.T, b *bundle) {
-		b.mixed(t)
-		everything := b.listed(t, outbox.ListOptions{})
+		b.storeAllStatuses(t)
+		everything := b.listPage(t, outbox.ListOptions{})
 		require.Len(t, everything, 48)
 		for _, handler := range []string{"", "h", "g", "nobody"} {
 			for _, status := range []string{"", "waiting", "pending", "processing", "completed", "dead"} {
@@ -120,7 +120,7 @@ var listTests = tests{
 							}
 						}
 						for _, opts.Limit = range []int{1, 3, 48} {
-							require.ElementsMatch(t, want, b.pages(t, opts), "%+v", opts)
+							require.ElementsMatch(t, want, b.listAllIDs(t, opts), "%+v", opts)
 						}
 					}
 				}
@@ -129,11 +129,11 @@ var listTests = tests{
 	},
 
 	"SortOrderDependsOnTheFilter": func(t *testing.T, b *bundle) {
-		b.mixed(t)
+		b.storeAllStatuses(t)
 		var last *outbox.Delivery
 		rising := func(opts outbox.ListOptions, by func(d outbox.Delivery) string) {
 			last = nil
-			for _, d := range b.listed(t, opts) {
+			for _, d := range b.listPage(t, opts) {
 				if last != nil {
 					require.LessOrEqual(t, by(*last), by(d), "%+v", opts)
 				}
@@ -188,10 +188,10 @@ var listTests = tests{
 
 	"DefaultLimitIs100": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 101)...)
-		require.Len(t, b.listed(t, outbox.ListOptions{}), 100)
+		require.Len(t, b.listPage(t, outbox.ListOptions{}), 100)
 	},
 
-	"RefusesACursorOfAnotherListing": func(t *testing.T, b *bundle) {
+	"RejectsACursorOfAnotherListing": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 3)...)
 		page, err := b.store.List(t.Context(), outbox.ListOptions{Limit: 1, Key: "k"})
 		require.NoError(t, err)
@@ -223,9 +223,9 @@ var listTests = tests{
 var statsTests = tests{
 	"CountsEachState": func(t *testing.T, b *bundle) {
 		require.Zero(t, b.stats(t))
-		b.mixed(t)
+		b.storeAllStatuses(t)
 		want := map[string]int64{}
-		for _, d := range b.listed(t, outbox.ListOptions{}) {
+		for _, d := range b.listPage(t, outbox.ListOptions{}) {
 			want[d.Status]++
 		}
 		st := b.stats(t)
@@ -250,14 +250,14 @@ var statsTests = tests{
 }
 
 // exportedFields returns d without its unexported fields and stuck times.
-func exported(d outbox.Delivery) outbox.Delivery {
+func exportedFields(d outbox.Delivery) outbox.Delivery {
 	return outbox.Delivery{ID: d.ID, Handler: d.Handler, Token: d.Token, Status: d.Status, LastError: d.LastError, Message: d.Message,
 		Sequence: d.Sequence, Attempt: d.Attempt, DueAt: d.DueAt, Until: d.Until}
 }
 
 // TestListContinuesPastDamagedSortFields mixes valid deliveries with documents whose sort field has the wrong
 // type. A page that ended with such a document would wrongly be the last.
-func TestDeliveriesOfStrangeTypesEndNoListing(t *testing.T) {
+func TestListContinuesPastDamagedSortFields(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
 	at := time.UnixMilli(1000)
@@ -283,7 +283,7 @@ func TestDeliveriesOfStrangeTypesEndNoListing(t *testing.T) {
 		require.NoError(t, err)
 	}
 	for _, opts := range []outbox.ListOptions{{Handler: "h", Type: ""}, {}, {Status: "dead"}, {Key: "k"}, {Status: "waiting"}} {
-		sound := 0
+		valid := 0
 		opts.Limit = 1
 		for pages := 0; ; pages++ {
 			require.Less(t, pages, 100, "%+v does not end", opts)
@@ -291,7 +291,7 @@ func TestDeliveriesOfStrangeTypesEndNoListing(t *testing.T) {
 			require.NoError(t, err, "%+v", opts)
 			for _, item := range page.Items {
 				if item.Handler == "h" && item.Message.ID != "" {
-					sound++
+					valid++
 				}
 			}
 			if opts.Cursor = page.Next; page.Next == "" {
@@ -302,11 +302,11 @@ func TestDeliveriesOfStrangeTypesEndNoListing(t *testing.T) {
 		if opts.Status == "" && opts.Key == "" {
 			want = 6
 		}
-		require.Equal(t, want, sound, "%+v", opts)
+		require.Equal(t, want, valid, "%+v", opts)
 	}
 }
 
-func TestACursorIsNoQuery(t *testing.T) {
+func TestListRejectsCursorsWithWrongTypes(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
 	digest := cursor.Digest("%q %q %q %q", "", "dead", "", "")

@@ -10,7 +10,7 @@ import (
 
 func TestMain(m *testing.M) {
 	if os.Getenv(envBusURI) != "" {
-		if err := busProcess(); err != nil {
+		if err := runBusProcess(); err != nil {
 			fmt.Fprintln(os.Stderr, "bus process:", err)
 			os.Exit(1)
 		}

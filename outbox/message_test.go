@@ -18,7 +18,7 @@ import (
 func TestPayload(t *testing.T) { run(t, payloadTests) }
 
 // roundTrip appends one event and returns the message that a claim delivers.
-func (b *bundle) travels(t testing.TB, payload any, headers map[string]any) outbox.Message {
+func (b *bundle) roundTrip(t testing.TB, payload any, headers map[string]any) outbox.Message {
 	t.Helper()
 	b.append(t, outbox.Message{ID: "e-1", Type: "made", Payload: payload, Headers: headers, Handlers: []string{"h"}})
 	d := b.claimOne(t)
@@ -49,14 +49,14 @@ var payloadTests = tests{
 			{json.Number("12345678901234567890"), `12345678901234567890`},
 			{[]byte{0xff}, `"/w=="`},
 		} {
-			require.Equal(t, c.want, string(b.travels(t, c.payload, nil).Payload.(json.RawMessage)))
+			require.Equal(t, c.want, string(b.roundTrip(t, c.payload, nil).Payload.(json.RawMessage)))
 		}
 	},
 
 	"DotsAndDollarsInKeysRoundTrip": func(t *testing.T, b *bundle) {
 		headers := map[string]any{"kubernetes.io/app": 1, "$set": map[string]any{"a.b": 2}, "": 3, "q": map[string]any{"$ne": nil}}
 		want := map[string]any{"kubernetes.io/app": json.Number("1"), "$set": map[string]any{"a.b": json.Number("2")}, "": json.Number("3"), "q": map[string]any{"$ne": nil}}
-		m := b.travels(t, headers, headers)
+		m := b.roundTrip(t, headers, headers)
 		require.Equal(t, want, m.Headers)
 		require.JSONEq(t, `{"kubernetes.io/app":1,"$set":{"a.b":2},"":3,"q":{"$ne":null}}`, string(m.Payload.(json.RawMessage)))
 		var batch []outbox.Message // large batches take a different write path
@@ -70,10 +70,10 @@ var payloadTests = tests{
 	},
 
 	"HeadersKeepTheirNumbersExactly": func(t *testing.T, b *bundle) {
-		m := b.travels(t, nil, map[string]any{"n": int64(math.MaxInt64), "f": json.Number("1.10")})
+		m := b.roundTrip(t, nil, map[string]any{"n": int64(math.MaxInt64), "f": json.Number("1.10")})
 		require.Equal(t, map[string]any{"n": json.Number("9223372036854775807"), "f": json.Number("1.10")}, m.Headers)
-		require.Nil(t, b.travels(t, nil, map[string]any{}).Headers)
-		require.Nil(t, b.travels(t, nil, nil).Headers)
+		require.Nil(t, b.roundTrip(t, nil, map[string]any{}).Headers)
+		require.Nil(t, b.roundTrip(t, nil, nil).Headers)
 	},
 
 	"DeliveriesShareNoMemory": func(t *testing.T, b *bundle) {
@@ -103,26 +103,26 @@ var payloadTests = tests{
 		} {
 			m := msg("e-1", "")
 			m.Payload = payload
-			require.ErrorIs(t, appendBy(t.Context(), b.store, m), mongostore.ErrInvalid, "%#v", payload)
+			require.ErrorIs(t, appendInTxn(t.Context(), b.store, m), mongostore.ErrInvalid, "%#v", payload)
 			m.Payload, m.Headers = nil, map[string]any{"h": payload}
-			require.ErrorIs(t, appendBy(t.Context(), b.store, m), mongostore.ErrInvalid, "%#v", payload)
+			require.ErrorIs(t, appendInTxn(t.Context(), b.store, m), mongostore.ErrInvalid, "%#v", payload)
 		}
 		b.requireEmpty(t)
 	},
 }
 
 // maxLenName pads prefix to the maximum length of a name.
-func longest(prefix string) string { return prefix + strings.Repeat("x", 2048-len(prefix)) }
+func maxLenName(prefix string) string { return prefix + strings.Repeat("x", 2048-len(prefix)) }
 
 func TestLongNames(t *testing.T) {
 	run(t, tests{
 		"MaxLengthNamesWorkInAllMethods": func(t *testing.T, b *bundle) {
-			m := msg(longest("e"), longest("k"), longest("h"))
-			m.Type = longest("t")
+			m := msg(maxLenName("e"), maxLenName("k"), maxLenName("h"))
+			m.Type = maxLenName("t")
 			b.append(t, m)
-			claim := func() *outbox.Delivery { return b.claimOne(t, longest("h")) }
+			claim := func() *outbox.Delivery { return b.claimOne(t, maxLenName("h")) }
 			d := claim()
-			require.Equal(t, longest("h")+":"+longest("e"), d.ID)
+			require.Equal(t, maxLenName("h")+":"+maxLenName("e"), d.ID)
 			require.NoError(t, b.store.Extend(t.Context(), d, time.Hour))
 			require.NoError(t, b.store.Release(t.Context(), d))
 			require.NoError(t, b.store.Retry(t.Context(), claim(), 0, nil))
@@ -130,26 +130,26 @@ func TestLongNames(t *testing.T) {
 			n, err := b.store.Requeue(t.Context(), d.ID)
 			require.NoError(t, err)
 			require.Equal(t, 1, n)
-			page, err := b.store.List(t.Context(), outbox.ListOptions{Handler: longest("h"), Key: longest("k"), Type: longest("t")})
+			page, err := b.store.List(t.Context(), outbox.ListOptions{Handler: maxLenName("h"), Key: maxLenName("k"), Type: maxLenName("t")})
 			require.NoError(t, err)
 			require.Len(t, page.Items, 1)
 			b.complete(t, claim())
 		},
 		"OverlongDeliveryIDIsRejected": func(t *testing.T, b *bundle) {
-			id := longest("h") + ":" + longest("e") + "x"
+			id := maxLenName("h") + ":" + maxLenName("e") + "x"
 			_, err := b.store.Requeue(t.Context(), id)
 			require.ErrorIs(t, err, mongostore.ErrInvalid)
 			require.ErrorIs(t, b.store.Complete(t.Context(), &outbox.Delivery{ID: id, Token: "t"}), mongostore.ErrInvalid)
 		},
 		"ThousandsOfLongNamesAreSplitAcrossCommands": func(t *testing.T, b *bundle) {
 			const n = 2200
-			s, sent := b.monitored(t)
+			s, sent := b.monitoredStore(t)
 			all := make([]outbox.Message, 0, n)
 			for i := range n {
-				all = append(all, msg(longest(fmt.Sprint(i, "-")), ""))
+				all = append(all, msg(maxLenName(fmt.Sprint(i, "-")), ""))
 			}
 			for some := range slices.Chunk(all, n/5) { // test servers have small caches
-				require.NoError(t, appendBy(t.Context(), s, some...))
+				require.NoError(t, appendInTxn(t.Context(), s, some...))
 			}
 			ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: n})
 			require.NoError(t, err)
@@ -178,13 +178,13 @@ func TestLongNames(t *testing.T) {
 	})
 }
 
-func TestAnErrorNamesWhatIsTooLarge(t *testing.T) {
+func TestTooLargeErrorNamesTheField(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
 	m := msg("e", "k")
 	m.Headers = map[string]any{"x": make([]byte, 16<<20)}
-	require.Equal(t, "Message[0].Headers", invalidField(appendBy(t.Context(), b.store, m)))
+	require.Equal(t, "Message[0].Headers", invalidField(appendInTxn(t.Context(), b.store, m)))
 	m.Headers, m.Payload = map[string]any{"x": 1}, make([]byte, 16<<20)
-	require.Equal(t, "Message[0].Payload", invalidField(appendBy(t.Context(), b.store, m)))
+	require.Equal(t, "Message[0].Payload", invalidField(appendInTxn(t.Context(), b.store, m)))
 	b.requireEmpty(t)
 }

@@ -27,7 +27,7 @@ func (b *bundle) interfere(t *testing.T, opts outbox.SubscribeOptions, act func(
 	bus := b.newBus(t, outbox.BusConfig{LeaseFor: time.Hour}) // no renewal during the test
 	first := true
 	subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
-		err := b.add(ctx, "c")
+		err := b.increment(ctx, "c")
 		if first {
 			first = false
 			act()
@@ -75,7 +75,7 @@ var operatorTests = tests{
 				require.Equal(t, 1, drain(t, bus))
 				require.ErrorIs(t, buryErr, mongostore.ErrLeaseLost)
 				require.Zero(t, b.requeue(t, "h:e"))
-				require.EqualValues(t, 1, b.counted(t, "c"))
+				require.EqualValues(t, 1, b.counter(t, "c"))
 			})
 		}
 	},
@@ -93,11 +93,11 @@ var operatorTests = tests{
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				b := newBundle(t)
-				bus := b.interfere(t, transactionally, func() { b.buryExpired(t); c.then(t, b) })
+				bus := b.interfere(t, transactionalOpts, func() { b.buryExpired(t); c.then(t, b) })
 				delivered := drain(t, bus)
 				b.requeue(t, "h:e")
 				require.Equal(t, c.effects, delivered+drain(t, bus))
-				require.EqualValues(t, c.effects, b.counted(t, "c"))
+				require.EqualValues(t, c.effects, b.counter(t, "c"))
 			})
 		}
 	},
@@ -132,14 +132,14 @@ func TestASecondTransactionCannotCompleteTheSameDelivery(t *testing.T) {
 	b.append(t, msg("e", "k"))
 	d := b.claimOne(t)
 	handle := func(ctx context.Context) error {
-		if err := errors.Join(b.add(ctx, "c"), b.store.Complete(ctx, d, d)); err != nil {
+		if err := errors.Join(b.increment(ctx, "c"), b.store.Complete(ctx, d, d)); err != nil {
 			return err
 		}
 		return b.store.Complete(ctx, d) // a repeat within the transaction is harmless
 	}
 	require.NoError(t, b.store.Transaction(t.Context(), handle))
 	require.ErrorIs(t, b.store.Transaction(t.Context(), handle), mongostore.ErrLeaseLost)
-	require.EqualValues(t, 1, b.counted(t, "c"))
+	require.EqualValues(t, 1, b.counter(t, "c"))
 }
 
 // Each statement of a batched completion must match one token's deliveries only.

@@ -21,15 +21,15 @@ func TestOutage(t *testing.T) { run(t, outageTests) }
 
 // receiver simulates the downstream service that a handler calls.
 type receiver struct {
-	notes
-	away bool
+	recorder
+	unavailable bool
 }
 
 // subscribe adds a handler that calls the receiver, with the default retry policy.
-func (r *receiver) receive(t testing.TB, bus *outbox.Bus, id string) {
+func (r *receiver) subscribe(t testing.TB, bus *outbox.Bus, id string) {
 	t.Helper()
-	require.NoError(t, outbox.Subscribe(bus, id, failsBy(&r.notes, func(int) error {
-		if r.away {
+	require.NoError(t, outbox.Subscribe(bus, id, failingHandler(&r.recorder, func(int) error {
+		if r.unavailable {
 			return errors.New("the receiver is away")
 		}
 		return nil
@@ -37,7 +37,7 @@ func (r *receiver) receive(t testing.TB, bus *outbox.Bus, id string) {
 }
 
 // failHourly drains the bus the given number of times, an hour apart. No delivery may succeed.
-func (b *bundle) fails(t testing.TB, bus *outbox.Bus, times int) {
+func (b *bundle) failHourly(t testing.TB, bus *outbox.Bus, times int) {
 	t.Helper()
 	for range times {
 		require.Zero(t, drain(t, bus))
@@ -46,7 +46,7 @@ func (b *bundle) fails(t testing.TB, bus *outbox.Bus, times int) {
 }
 
 // simulateCrashes repeatedly claims the only due delivery, records a started run and lets the lease expire.
-func (b *bundle) diesOf(t testing.TB, times int) {
+func (b *bundle) simulateCrashes(t testing.TB, times int) {
 	t.Helper()
 	for range times {
 		edit(t, b.deliveries, b.claimOne(t).ID, kv("$inc", kv("runs", 1, "deaths", 1)))
@@ -57,10 +57,10 @@ func (b *bundle) diesOf(t testing.TB, times int) {
 var outageTests = tests{
 	"OneDayLosesNothingAndKeepsOrder": func(t *testing.T, b *bundle) {
 		keys := mongotest.Scale(1000, 100)
-		store, log := b.logging(t, b.client)
+		store, log := b.loggingStore(t, b.client)
 		bus := newBusOn(t, store, outbox.BusConfig{})
-		r := receiver{away: true}
-		r.receive(t, bus, "h")
+		r := receiver{unavailable: true}
+		r.subscribe(t, bus, "h")
 		var events []outbox.Message
 		want := map[string]string{}
 		for i := range 3 * keys {
@@ -78,7 +78,7 @@ var outageTests = tests{
 		require.Zero(t, drain(t, bus))
 		require.Less(t, strings.Count(log.String(), "\n"), 50)
 
-		r.away, r.got = false, nil
+		r.unavailable, r.got = false, nil
 		for range 3 { // a slow machine may lose a lease
 			b.clock.Advance(5 * time.Minute)
 			drain(t, bus)
@@ -98,12 +98,12 @@ var outageTests = tests{
 	},
 
 	"OneWeekDeadLettersTheDelivery": func(t *testing.T, b *bundle) {
-		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{away: true}
-		r.receive(t, bus, "h")
+		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{unavailable: true}
+		r.subscribe(t, bus, "h")
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
-		b.fails(t, bus, 20)
+		b.failHourly(t, bus, 20)
 		b.clock.Advance(7*24*time.Hour - 21*time.Hour)
-		b.fails(t, bus, 1)
+		b.failHourly(t, bus, 1)
 		require.Equal(t, "pending", b.status(t, "h:e"))
 		require.Zero(t, drain(t, bus))
 		require.Equal(t, "dead", b.status(t, "h:e"))
@@ -113,28 +113,28 @@ var outageTests = tests{
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
 		edit(t, b.deliveries, "h:e", kv("$set", kv("deaths", 99, "failing_since", b.clock.Now().Add(-8*24*time.Hour)))) // as an earlier release leaves it
-		b.fails(t, bus, 20)
+		b.failHourly(t, bus, 20)
 		require.Equal(t, "pending", b.status(t, "h:e"), "Requeue resets the retry limits")
 	},
 
 	"HandlerErrorResetsTheCrashCount": func(t *testing.T, b *bundle) {
-		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{away: true}
-		r.receive(t, bus, "h")
+		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{unavailable: true}
+		r.subscribe(t, bus, "h")
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 		for range 3 {
-			b.fails(t, bus, 20)
-			b.diesOf(t, 9)
+			b.failHourly(t, bus, 20)
+			b.simulateCrashes(t, 9)
 		}
-		r.away = false
+		r.unavailable = false
 		require.Equal(t, 1, drain(t, bus))
 	},
 
 	"TenConsecutiveCrashesDeadLetter": func(t *testing.T, b *bundle) {
-		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{away: true}
-		r.receive(t, bus, "h")
+		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{unavailable: true}
+		r.subscribe(t, bus, "h")
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
-		b.fails(t, bus, 20)
-		b.diesOf(t, 10)
+		b.failHourly(t, bus, 20)
+		b.simulateCrashes(t, 10)
 		require.Zero(t, drain(t, bus))
 		require.Len(t, r.list(), 20, "the handler does not run again")
 		require.Equal(t, "attempts exhausted", b.doc(t, "h:e").Lookup("last_error").StringValue())
@@ -155,9 +155,9 @@ var outageTests = tests{
 			ctx, stop := context.WithCancel(t.Context())
 			ended := make(chan error, 1)
 			go func() { ended <- bus.Run(ctx) }()
-			within(t, begun)
+			receive(t, begun)
 			stop()
-			require.NoError(t, within(t, ended))
+			require.NoError(t, receive(t, ended))
 			doc := b.doc(t, "h:e")
 			require.Equal(t, []int64{1, 0}, []int64{doc.Lookup("runs").AsInt64(), doc.Lookup("deaths").AsInt64()})
 		}

@@ -17,7 +17,7 @@ import (
 
 // An isolated primary applies writes that are later rolled back. Here the updates are applied but fail their
 // write concern, so the calls must not report success.
-func TestWhatTheMajorityMayNotHaveIsNotAcknowledged(t *testing.T) {
+func TestWriteConcernErrorIsNotAcknowledged(t *testing.T) {
 	t.Parallel()
 	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true}).Client()
 	store, err := outbox.New(client, outbox.Config{})
@@ -26,8 +26,8 @@ func TestWhatTheMajorityMayNotHaveIsNotAcknowledged(t *testing.T) {
 	const writeConcernFailed = 64
 	outOfReach := mongotest.FailPoint{Commands: []string{"update"}, WriteConcernError: bson.D{{Key: "code", Value: writeConcernFailed}, {Key: "errmsg", Value: "waiting for replication timed out"}}}
 
-	for name, end := range ends {
-		require.NoError(t, appendBy(t.Context(), store, msg("e-"+name, "k", name)))
+	for name, end := range leaseOps {
+		require.NoError(t, appendInTxn(t.Context(), store, msg("e-"+name, "k", name)))
 		claim := outbox.ClaimOptions{Handlers: []string{name}, LeaseFor: 500 * time.Millisecond}
 		back := mongotest.FailCommand(t, client, outOfReach)
 		ds, err := store.Claim(t.Context(), claim)
@@ -52,7 +52,7 @@ func TestWhatTheMajorityMayNotHaveIsNotAcknowledged(t *testing.T) {
 
 // The reply to an applied write is lost, and the server rejects the driver's retry. The call must still
 // succeed.
-func TestARefusalOfARepeatedWriteIsNoAnswer(t *testing.T) {
+func TestRejectedRetryOfAnAppliedWriteSucceeds(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	direct := server.Client()
@@ -62,7 +62,7 @@ func TestARefusalOfARepeatedWriteIsNoAnswer(t *testing.T) {
 	require.NoError(t, store.Setup(t.Context()))
 	refusal := mongotest.FailPoint{Commands: []string{"update"}, AppName: "refused", ErrorCode: 13, Times: 1}
 	for _, name := range []string{"Release", "Retry"} { // the driver does not retry multi-document updates
-		require.NoError(t, appendBy(t.Context(), store, msg("e-"+name, "k", name)))
+		require.NoError(t, appendInTxn(t.Context(), store, msg("e-"+name, "k", name)))
 		ds, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{name}})
 		require.NoError(t, err)
 		require.Len(t, ds, 1)
@@ -74,12 +74,12 @@ func TestARefusalOfARepeatedWriteIsNoAnswer(t *testing.T) {
 			mongotest.FailCommand(t, direct, refusal)
 			return mongotest.Cut
 		})
-		require.NoError(t, ends[name](t.Context(), store, ds[0]), name)
+		require.NoError(t, leaseOps[name](t.Context(), store, ds[0]), name)
 		require.Equal(t, cut+1, proxy.Replies().Cut, name)
 		mongotest.FailCommand(t, direct, refusal)() // clears the fail point
 	}
 
-	require.NoError(t, appendBy(t.Context(), store, msg("e", "k", "h")))
+	require.NoError(t, appendInTxn(t.Context(), store, msg("e", "k", "h")))
 	ds, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 	require.NoError(t, err)
 	refusal.Times = 0
@@ -91,18 +91,18 @@ func TestARefusalOfARepeatedWriteIsNoAnswer(t *testing.T) {
 
 // The pool's only connection is busy. Calls that time out waiting for it have sent nothing, so they must not
 // return ErrUnknownOutcome.
-func TestWhatGetsNoConnectionWasNotSent(t *testing.T) {
+func TestPoolTimeoutIsNotAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	through := b.server.Client(t, mongotest.Through(proxy), options.Client().SetMaxPoolSize(1))
-	s := b.on(t, through)
+	s := b.newStore(t, through)
 	held := map[string]*outbox.Delivery{}
-	for name := range ends {
+	for name := range leaseOps {
 		b.append(t, msg("e-"+name, "", name))
 		held[name] = b.claimOne(t, name)
 	}
-	require.NoError(t, appendBy(t.Context(), s, msg("warm", "", "x"))) // caches the server's capabilities
+	require.NoError(t, appendInTxn(t.Context(), s, msg("warm", "", "x"))) // caches the server's capabilities
 
 	busy, release := make(chan struct{}), make(chan struct{})
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -116,8 +116,8 @@ func TestWhatGetsNoConnectionWasNotSent(t *testing.T) {
 	go func() {
 		counted <- through.Database(b.db.Name()).RunCommand(t.Context(), bson.D{{Key: "count", Value: "x"}}).Err()
 	}()
-	within(t, busy)
-	for name, end := range ends {
+	receive(t, busy)
+	for name, end := range leaseOps {
 		short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		err := end(short, s, held[name])
 		cancel()
@@ -130,50 +130,50 @@ func TestWhatGetsNoConnectionWasNotSent(t *testing.T) {
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome, "Requeue")
 	close(release)
-	require.NoError(t, within(t, counted))
-	for name, end := range ends {
+	require.NoError(t, receive(t, counted))
+	for name, end := range leaseOps {
 		require.NoError(t, end(t.Context(), s, held[name]), name)
 	}
 }
 
 // After a commit or a completion is applied, the Store makes follow-up reads, such as readLanes. If ctx has
 // ended and the server does not reply, the Store gives up after two seconds and leaves the lanes to a repair.
-func TestNothingAnswersAfterWhatHasLanded(t *testing.T) {
+func TestCleanupAfterAnAppliedWriteIsBounded(t *testing.T) {
 	run(t, tests{
 		"a transaction": func(t *testing.T, b *bundle) {
 			b.append(t, msg("a", "k"))
-			lingers(t, b, "commitTransaction", func(ctx context.Context, s *outbox.Store) error {
-				return appendBy(ctx, s, msg("b", "k"))
+			requireBoundedCleanup(t, b, "commitTransaction", func(ctx context.Context, s *outbox.Store) error {
+				return appendInTxn(ctx, s, msg("b", "k"))
 			})
 			require.Equal(t, "waiting", b.status(t, "h:b"))
 		},
 		"a completion": func(t *testing.T, b *bundle) {
 			b.append(t, msg("a", "k"))
 			d := b.claimOne(t)
-			lingers(t, b, "update", func(ctx context.Context, s *outbox.Store) error { return s.Complete(ctx, d) })
+			requireBoundedCleanup(t, b, "update", func(ctx context.Context, s *outbox.Store) error { return s.Complete(ctx, d) })
 			require.Equal(t, "completed", b.status(t, "h:a"))
 		},
 		"a purge": func(t *testing.T, b *bundle) {
 			b.append(t, msg("a", "k"))
 			b.complete(t, b.claimOne(t))
 			b.clock.Advance(time.Hour)
-			lingers(t, b, "commitTransaction", func(ctx context.Context, s *outbox.Store) error {
+			requireBoundedCleanup(t, b, "commitTransaction", func(ctx context.Context, s *outbox.Store) error {
 				n, err := s.Purge(ctx, outbox.PurgeOptions{CompletedBefore: b.clock.Now()})
 				require.EqualValues(t, 1, n)
 				return err
 			})
-			require.Empty(t, all(t, b.deliveries))
+			require.Empty(t, allDocs(t, b.deliveries))
 		},
 	})
 }
 
 // requireBoundedCleanup cancels ctx at the first read that follows the command named after, and drops all
 // such reads. The call must still succeed promptly.
-func lingers(t *testing.T, b *bundle, after string, do func(ctx context.Context, s *outbox.Store) error) {
+func requireBoundedCleanup(t *testing.T, b *bundle, after string, do func(ctx context.Context, s *outbox.Store) error) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	var sent mongotest.Commands
-	store := b.on(t, b.server.Client(t, mongotest.Through(proxy), options.Client().SetMonitor(sent.Monitor())))
+	store := b.newStore(t, b.server.Client(t, mongotest.Through(proxy), options.Client().SetMonitor(sent.Monitor())))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -189,13 +189,13 @@ func lingers(t *testing.T, b *bundle, after string, do func(ctx context.Context,
 }
 
 // A purge deletes unused key counters even if ctx ends right after the deliveries are deleted.
-func TestAPurgeThatIsCancelledCleansTheCountersOfWhatItHasDeleted(t *testing.T) {
+func TestCanceledPurgeStillDeletesUnusedCounters(t *testing.T) {
 	run(t, tests{"": func(t *testing.T, b *bundle) {
 		b.append(t, msg("a", "k"))
 		b.complete(t, b.claimOne(t))
 		b.clock.Advance(time.Hour)
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
-		store := b.on(t, b.server.Client(t, mongotest.Through(proxy)))
+		store := b.newStore(t, b.server.Client(t, mongotest.Through(proxy)))
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
@@ -205,17 +205,17 @@ func TestAPurgeThatIsCancelledCleansTheCountersOfWhatItHasDeleted(t *testing.T) 
 			return mongotest.Pass
 		})
 		_, _ = store.Purge(ctx, outbox.PurgeOptions{CompletedBefore: b.clock.Now()})
-		require.Empty(t, all(t, b.deliveries))
-		require.Empty(t, all(t, b.keys))
+		require.Empty(t, allDocs(t, b.deliveries))
+		require.Empty(t, allDocs(t, b.keys))
 	}})
 }
 
-func TestTheTimeoutOfTheClientCountsOnAServerThatIsFrozen(t *testing.T) {
+func TestClientTimeoutAppliesToAFrozenServer(t *testing.T) {
 	t.Parallel()
 	set := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	store, err := outbox.New(set.Client(), outbox.Config{})
 	require.NoError(t, err)
-	require.NoError(t, appendBy(t.Context(), store, msg("e", "k", "h")))
+	require.NoError(t, appendInTxn(t.Context(), store, msg("e", "k", "h")))
 	ds, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 	require.NoError(t, err)
 	require.Len(t, ds, 1)
@@ -246,5 +246,5 @@ func TestTheTimeoutOfTheClientCountsOnAServerThatIsFrozen(t *testing.T) {
 	}
 	set.Node(0).Pause()
 	defer set.Node(0).Resume()
-	together(len(whileFrozen), func(i int) { whileFrozen[i]() })
+	concurrently(len(whileFrozen), func(i int) { whileFrozen[i]() })
 }

@@ -32,18 +32,18 @@ func TestPropertyOrderAndNothingLost(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), length)
 	defer cancel()
-	h := &propertyHistory{began: time.Now(), violated: cancel}
+	h := &propertyHistory{began: time.Now(), onViolation: cancel}
 	w := &propertyWorld{
 		t: t, uri: server.URI(), database: database, seed: seed, admin: client, h: h,
-		heads: &heads{h: h, db: client.Database(database)}, errors: map[string]int{},
+		heads: &stallWatcher{h: h, db: client.Database(database)}, errors: map[string]int{},
 	}
-	w.commits, err = commitsSince(t.Context(), client, database, h.violate)
+	w.commits, err = newCommitLog(t.Context(), client, database, h.violate)
 	require.NoError(t, err)
 	w.heads.commits = w.commits
 	var watchers sync.WaitGroup
 	watchers.Go(func() { w.heads.watch(ctx) })
-	watchers.Go(func() { w.follow(ctx) })
-	w.populate(ctx)
+	watchers.Go(func() { w.checkPeriodically(ctx) })
+	w.startProcesses(ctx)
 	<-ctx.Done()
 	watchers.Wait()
 	w.wg.Wait()
@@ -55,8 +55,8 @@ func TestPropertyOrderAndNothingLost(t *testing.T) {
 		r := w.check(t.Context())
 		statuses, err := w.statuses(t.Context())
 		require.NoError(t, err)
-		require.NoError(t, w.heads.pairs(t.Context()))
-		for _, v := range checkEnd(r, w.commits, statuses) {
+		require.NoError(t, w.heads.checkOrphans(t.Context()))
+		for _, v := range checkFinalState(r, w.commits, statuses) {
 			h.violate("%s", v)
 		}
 	}
@@ -84,9 +84,9 @@ func (w *propertyWorld) report(ran time.Duration) {
 	}
 	w.t.Logf("%s: %d deliveries claimed, %d of %d publications acknowledged, %d events and %d deliveries in the oplog, %d processes, %d crashes, %d leases released, %d requeued, %d purged, %d counters deleted; longest lane stall %s in %d reads with %d gaps",
 		ran.Round(100*time.Millisecond), w.claims.Load(), acknowledgedOnes, len(w.h.publications), len(w.commits.events), len(w.commits.deliveries),
-		w.processes.Load(), w.crashes.Load(), w.giveWays.Load(), w.requeues.Load(), w.purged.Load(), cleaned, w.heads.longest.Round(time.Millisecond), w.heads.reads, w.heads.stalls)
-	if lane := w.heads.stuck; lane != "" {
-		w.t.Logf("history of the stalled lane:\n%s", (&facts{record: w.h.copied(), commits: w.commits}).story(lane))
+		w.processes.Load(), w.crashes.Load(), w.releases.Load(), w.requeues.Load(), w.purged.Load(), cleaned, w.heads.longestStall.Round(time.Millisecond), w.heads.reads, w.heads.readGaps)
+	if lane := w.heads.stalledLane; lane != "" {
+		w.t.Logf("history of the stalled lane:\n%s", (&checker{historySnapshot: w.h.snapshot(), commitLog: w.commits}).laneHistory(lane))
 	}
 	for text, n := range w.errors {
 		w.t.Logf("%d x %s", n, text)

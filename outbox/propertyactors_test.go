@@ -20,10 +20,10 @@ import (
 var errOnPurpose = errors.New("aborted on purpose")
 
 // runPublisher publishes until the process crashes.
-func publisher(p *process) {
-	p.arm(someFate(p.rnd, 100))
+func runPublisher(p *process) {
+	p.arm(randomCrashPlan(p.rnd, 100))
 	if p.chance(40) {
-		p.arm(someFate(p.rnd, 10, "commitTransaction", "insert", "aggregate", "find"))
+		p.arm(randomCrashPlan(p.rnd, 10, "commitTransaction", "insert", "aggregate", "find"))
 	}
 	for p.ctx.Err() == nil {
 		p.publish()
@@ -33,7 +33,7 @@ func publisher(p *process) {
 
 // publish runs one transaction of a random kind.
 func (p *process) publish() {
-	msgs, again := p.messages()
+	msgs, again := p.randomMessages()
 	before, after, aborts := time.Duration(0), time.Duration(0), p.chance(10)
 	switch slow := time.Duration(p.rnd.IntN(1000)) * time.Millisecond; p.rnd.IntN(6) {
 	case 0:
@@ -45,7 +45,7 @@ func (p *process) publish() {
 	if n := p.rnd.IntN(2 * len(msgs)); n > 0 && n < len(msgs) {
 		parts = [][]outbox.Message{msgs[:n], msgs[n:]}
 	}
-	ctx, cancel := context.WithTimeout(p.ctx, publishWithin)
+	ctx, cancel := context.WithTimeout(p.ctx, publishTimeout)
 	defer cancel()
 	orders := p.client.Database(p.database).Collection("orders")
 	work := func(ctx context.Context) error {
@@ -53,14 +53,14 @@ func (p *process) publish() {
 			if _, err := orders.InsertOne(ctx, bson.D{{Key: "event", Value: msgs[0].ID}}); err != nil {
 				return err
 			}
-			restFor(ctx, before)
+			sleepCtx(ctx, before)
 		}
 		for _, part := range parts {
 			if err := p.store.Append(ctx, part...); err != nil {
 				return err
 			}
 		}
-		restFor(ctx, after)
+		sleepCtx(ctx, after)
 		if aborts {
 			return errOnPurpose
 		}
@@ -68,28 +68,28 @@ func (p *process) publish() {
 	}
 	run := p.store.Transaction
 	if p.chance(40) {
-		run = p.ownTransaction
+		run = p.callerManagedTxn
 	}
-	published := p.h.publishes(msgs, again)
+	published := p.h.beginPublish(msgs, again)
 	switch err := run(ctx, work); {
 	case err == nil:
 		published(acknowledged)
 	case errors.Is(err, mongostore.ErrUnknownOutcome):
-		p.met("publish", errors.New("unknown outcome"))
+		p.countError("publish", errors.New("unknown outcome"))
 	default:
-		published(refused)
+		published(rejected)
 		if !p.isDead() && !errors.Is(err, errOnPurpose) {
-			p.met("publish", err)
+			p.countError("publish", err)
 		}
 	}
 }
 
 // randomMessages returns new events, mostly of one key. Sometimes it also repeats a recently published event,
 // possibly with more handlers; again holds the IDs of the repeats.
-func (p *process) messages() (msgs []outbox.Message, again map[string]bool) {
+func (p *process) randomMessages() (msgs []outbox.Message, again map[string]bool) {
 	again = map[string]bool{}
 	if p.chance(10) {
-		if recent := p.h.recent(repeatedWithin); len(recent) > 0 {
+		if recent := p.h.recent(republishWindow); len(recent) > 0 {
 			m := recent[p.rnd.IntN(len(recent))]
 			if p.chance(50) {
 				m.Handlers = slices.Clone(propertyHandlers)
@@ -97,17 +97,17 @@ func (p *process) messages() (msgs []outbox.Message, again map[string]bool) {
 			msgs, again[m.ID] = append(msgs, m), true
 		}
 	}
-	n, key := 1, p.key()
+	n, key := 1, p.randomKey()
 	if p.chance(55) {
 		n = 2 + p.rnd.IntN(4)
 	}
 	for range n {
 		if p.chance(5) {
-			key = p.key()
+			key = p.randomKey()
 		}
 		m := outbox.Message{
 			ID: fmt.Sprintf("e%d", p.propertyWorld.events.Add(1)), Type: "happened", Key: key,
-			Payload: map[string]any{"by": p.name}, Handlers: p.handlers(70),
+			Payload: map[string]any{"by": p.name}, Handlers: p.randomHandlers(70),
 		}
 		if p.chance(7) {
 			m.NotBefore = time.Now().Add(time.Duration(p.rnd.IntN(800)) * time.Millisecond)
@@ -118,14 +118,14 @@ func (p *process) messages() (msgs []outbox.Message, again map[string]bool) {
 }
 
 // callerManagedTxn runs work in a transaction without Store.Transaction, retrying transient errors.
-func (p *process) ownTransaction(ctx context.Context, work func(ctx context.Context) error) error {
+func (p *process) callerManagedTxn(ctx context.Context, work func(ctx context.Context) error) error {
 	sess, err := p.client.StartSession()
 	if err != nil {
 		return err
 	}
 	defer sess.EndSession(context.WithoutCancel(ctx))
 	for {
-		err := p.ownAttempt(ctx, sess, work)
+		err := p.callerManagedAttempt(ctx, sess, work)
 		var labeled mongo.LabeledError
 		if err == nil || ctx.Err() != nil || !errors.As(err, &labeled) || !labeled.HasErrorLabel("TransientTransactionError") {
 			return err
@@ -134,7 +134,7 @@ func (p *process) ownTransaction(ctx context.Context, work func(ctx context.Cont
 	}
 }
 
-func (p *process) ownAttempt(ctx context.Context, sess *mongo.Session, work func(ctx context.Context) error) error {
+func (p *process) callerManagedAttempt(ctx context.Context, sess *mongo.Session, work func(ctx context.Context) error) error {
 	opts := options.Transaction() // uses the client's defaults half of the time
 	if p.chance(50) {
 		opts.SetReadConcern(readconcern.Snapshot())
@@ -158,38 +158,38 @@ func (p *process) ownAttempt(ctx context.Context, sess *mongo.Session, work func
 
 // runCrashingClaimer runs a claimer that crashes during the crash window of a cycle, often while finishing a
 // lease.
-func mortalClaimer(p *process) {
+func runCrashingClaimer(p *process) {
 	rnd := rand.New(rand.NewPCG(p.rnd.Uint64(), 0)) // p.rnd is used by the claimer's goroutine
 	p.wg.Go(func() {
 		for p.ctx.Err() == nil {
-			at := claimersDie + time.Duration(rnd.Int64N(int64(claimersDying)))
-			restFor(p.ctx, p.untilCycle(0, at))
-			p.arm(someFate(rnd, 3, "update", "update", "update", "aggregate", ""))
-			restFor(p.ctx, claimersDying)
-			p.arm(fate{}) // the crash window of this cycle has passed
-			restFor(p.ctx, p.untilCycle(1, 0))
+			at := crashWindowStart + time.Duration(rnd.Int64N(int64(crashWindow)))
+			sleepCtx(p.ctx, p.untilCycle(0, at))
+			p.arm(randomCrashPlan(rnd, 3, "update", "update", "update", "aggregate", ""))
+			sleepCtx(p.ctx, crashWindow)
+			p.arm(crashPlan{}) // the crash window of this cycle has passed
+			sleepCtx(p.ctx, p.untilCycle(1, 0))
 		}
 	})
-	claimer(p)
+	runClaimer(p)
 }
 
 // runClaimer claims and handles deliveries until the process crashes.
-func claimer(p *process) {
+func runClaimer(p *process) {
 	for p.ctx.Err() == nil {
 		called := p.h.now()
 		ds, err := p.store.Claim(p.ctx, outbox.ClaimOptions{
-			Handlers: p.handlers(60), Limit: 1 + p.rnd.IntN(10),
+			Handlers: p.randomHandlers(60), Limit: 1 + p.rnd.IntN(10),
 			LeaseFor: time.Duration(300+p.rnd.IntN(500)) * time.Millisecond,
 		})
 		if err != nil {
 			if p.ctx.Err() == nil {
-				p.met("claim", err)
+				p.countError("claim", err)
 			}
 			p.pause(0, 20*time.Millisecond)
 			continue
 		}
 		p.claims.Add(int64(len(ds)))
-		holds := p.h.claimed(p.name, called, ds)
+		holds := p.h.recordClaim(p.name, called, ds)
 		p.pause(0, 40*time.Millisecond)
 		for len(ds) > 0 && p.ctx.Err() == nil {
 			n := 1 + p.rnd.IntN(len(ds))
@@ -205,7 +205,7 @@ func (p *process) handle(ds []*outbox.Delivery, holds []*heldClaim) {
 	case n < 50:
 		p.complete(ds, holds)
 	case n < 65:
-		p.completeInside(ds, holds)
+		p.completeInTxn(ds, holds)
 	case n < 90:
 		for i := range ds {
 			p.handleOne(ds[i], holds[i])
@@ -220,13 +220,13 @@ func (p *process) handleOne(d *outbox.Delivery, l *heldClaim) {
 	cause := errors.New("on purpose")
 	switch p.rnd.IntN(4) {
 	case 0:
-		p.lost("retry", p.ending("retry", l, func() error {
+		p.checkLeaseError("retry", p.recordFinish("retry", l, func() error {
 			return p.store.Retry(p.ctx, d, time.Duration(p.rnd.IntN(300))*time.Millisecond, cause)
 		}), l)
 	case 1:
-		p.lost("release", p.ending("release", l, func() error { return p.store.Release(p.ctx, d) }), l)
+		p.checkLeaseError("release", p.recordFinish("release", l, func() error { return p.store.Release(p.ctx, d) }), l)
 	case 2:
-		p.lost("bury", p.ending("bury", l, func() error { return p.store.Bury(p.ctx, d, cause) }), l)
+		p.checkLeaseError("bury", p.recordFinish("bury", l, func() error { return p.store.Bury(p.ctx, d, cause) }), l)
 	case 3:
 		p.extend(d, l)
 		p.pause(0, 100*time.Millisecond)
@@ -237,14 +237,14 @@ func (p *process) handleOne(d *outbox.Delivery, l *heldClaim) {
 func (p *process) extend(d *outbox.Delivery, l *heldClaim) {
 	err := p.store.Extend(p.ctx, d, time.Duration(300+p.rnd.IntN(500))*time.Millisecond)
 	if err == nil {
-		p.h.extended(l, d.Until)
+		p.h.recordExtend(l, d.Until)
 	}
-	p.lost("extend", err, l)
+	p.checkLeaseError("extend", err, l)
 }
 
 // checkLeaseError reports a violation if an unexpired lease was lost. A requeue in the same lane is exempt:
 // requeuing the delivery itself or a predecessor can end a lease.
-func (p *process) lost(what string, err error, holds ...*heldClaim) {
+func (p *process) checkLeaseError(what string, err error, holds ...*heldClaim) {
 	if err == nil {
 		return
 	}
@@ -253,24 +253,24 @@ func (p *process) lost(what string, err error, holds ...*heldClaim) {
 	switch {
 	case errors.As(err, &lost):
 		for _, l := range holds {
-			if slices.Contains(lost.IDs, l.id) && now < p.h.end(l)-20*time.Millisecond && !p.h.requeuedSince(l) {
-				p.h.violate("lease lost: %s of %s, claimed at %s until %s, was rejected at %s: %s", what, l.id, l.returned, p.h.end(l), now, err.Error())
+			if slices.Contains(lost.IDs, l.id) && now < p.h.leaseEnd(l)-20*time.Millisecond && !p.h.hasRecentRequeue(l) {
+				p.h.violate("lease lost: %s of %s, claimed at %s until %s, was rejected at %s: %s", what, l.id, l.returned, p.h.leaseEnd(l), now, err.Error())
 			}
 		}
 	case p.ctx.Err() == nil:
-		p.met(what, err)
+		p.countError(what, err)
 	}
 }
 
 // recordFinish runs a call that may finish a lease, and records its outcome.
-func (p *process) ending(what string, l *heldClaim, call func() error) error {
-	ended := p.h.finishes(what, l)
+func (p *process) recordFinish(what string, l *heldClaim, call func() error) error {
+	ended := p.h.beginFinish(what, l)
 	err := call()
 	switch {
 	case err == nil:
 		ended(acknowledged)
 	case errors.Is(err, mongostore.ErrLeaseLost) && what != "bury": // after a requeue, an applied Bury can also return ErrLeaseLost
-		ended(refused)
+		ended(rejected)
 	}
 	return err
 }
@@ -283,15 +283,15 @@ func (p *process) complete(ds []*outbox.Delivery, holds []*heldClaim) {
 			ds[i] = &outbox.Delivery{ID: d.ID, Token: d.Token}
 		}
 	}
-	p.lost("complete", p.completes(holds, func() error { return p.store.Complete(p.ctx, ds...) }), holds...)
+	p.checkLeaseError("complete", p.recordComplete(holds, func() error { return p.store.Complete(p.ctx, ds...) }), holds...)
 	if p.chance(5) {
-		p.afterwards(ds[0], holds[0])
+		p.reuseToken(ds[0], holds[0])
 	}
 }
 
 // recordComplete runs a batch completion and records the outcome for each delivery.
-func (p *process) completes(holds []*heldClaim, call func() error) error {
-	ended := p.h.finishes("complete", holds...)
+func (p *process) recordComplete(holds []*heldClaim, call func() error) error {
+	ended := p.h.beginFinish("complete", holds...)
 	err := call()
 	var lost *mongostore.LeaseLostError
 	switch {
@@ -305,9 +305,9 @@ func (p *process) completes(holds []*heldClaim, call func() error) error {
 
 // reuseToken finishes a lease a second time. Only a repeat of the same operation may succeed, and it must
 // have no effect.
-func (p *process) afterwards(d *outbox.Delivery, l *heldClaim) {
+func (p *process) reuseToken(d *outbox.Delivery, l *heldClaim) {
 	what := []string{"complete", "retry", "release", "bury"}[p.rnd.IntN(4)]
-	_ = p.ending(what, l, func() error { // the checker verifies acknowledged calls
+	_ = p.recordFinish(what, l, func() error { // the checker verifies acknowledged calls
 		switch what {
 		case "complete":
 			return p.store.Complete(p.ctx, d)
@@ -321,7 +321,7 @@ func (p *process) afterwards(d *outbox.Delivery, l *heldClaim) {
 }
 
 // completeInTxn completes the deliveries in a transaction that may also be slow, publish or abort.
-func (p *process) completeInside(ds []*outbox.Delivery, holds []*heldClaim) {
+func (p *process) completeInTxn(ds []*outbox.Delivery, holds []*heldClaim) {
 	aborts, slow := p.chance(15), time.Duration(0)
 	if p.chance(50) {
 		slow = time.Duration(p.rnd.IntN(150)) * time.Millisecond
@@ -330,16 +330,16 @@ func (p *process) completeInside(ds []*outbox.Delivery, holds []*heldClaim) {
 	published := func(outcome) {}
 	if p.chance(20) {
 		var again map[string]bool
-		msgs, again = p.messages()
-		published = p.h.publishes(msgs, again)
+		msgs, again = p.randomMessages()
+		published = p.h.beginPublish(msgs, again)
 	}
 	run := p.store.Transaction
 	if p.chance(30) {
-		run = p.ownTransaction
+		run = p.callerManagedTxn
 	}
-	ctx, cancel := context.WithTimeout(p.ctx, publishWithin)
+	ctx, cancel := context.WithTimeout(p.ctx, publishTimeout)
 	defer cancel()
-	ended := p.h.finishes("complete", holds...)
+	ended := p.h.beginFinish("complete", holds...)
 	err := run(ctx, func(ctx context.Context) error {
 		if err := p.store.Complete(ctx, ds...); err != nil {
 			return err
@@ -349,7 +349,7 @@ func (p *process) completeInside(ds []*outbox.Delivery, holds []*heldClaim) {
 				return err
 			}
 		}
-		restFor(ctx, slow)
+		sleepCtx(ctx, slow)
 		if aborts {
 			return errOnPurpose
 		}
@@ -360,17 +360,17 @@ func (p *process) completeInside(ds []*outbox.Delivery, holds []*heldClaim) {
 		ended(acknowledged)
 		published(acknowledged)
 	case !errors.Is(err, mongostore.ErrUnknownOutcome):
-		ended(refused)
-		published(refused)
+		ended(rejected)
+		published(rejected)
 	}
 	if !errors.Is(err, errOnPurpose) {
-		p.lost("complete in a transaction", err, holds...)
+		p.checkLeaseError("complete in a transaction", err, holds...)
 	}
 }
 
 // runRequeuer requeues dead letters until the process crashes.
-func requeuer(p *process) {
-	p.arm(someFate(p.rnd, 60, "find", "update", "aggregate"))
+func runRequeuer(p *process) {
+	p.arm(randomCrashPlan(p.rnd, 60, "find", "update", "aggregate"))
 	for p.ctx.Err() == nil {
 		page, err := p.store.List(p.ctx, outbox.ListOptions{Status: "dead", Limit: 50})
 		if err == nil && len(page.Items) > 0 {
@@ -381,29 +381,29 @@ func requeuer(p *process) {
 }
 
 func (p *process) requeueOne(id string) {
-	requeued := p.h.requeues(id)
+	requeued := p.h.beginRequeue(id)
 	n, err := p.store.Requeue(p.ctx, id)
 	switch {
 	case n == 1:
 		requeued(acknowledged)
 		p.requeues.Add(1)
 	case err == nil:
-		requeued(refused)
+		requeued(rejected)
 	}
 	if p.ctx.Err() == nil {
-		p.met("requeue", err)
+		p.countError("requeue", err)
 	}
 }
 
 // runPurger purges old finished deliveries until the process crashes.
-func purger(p *process) {
-	p.arm(someFate(p.rnd, 150))
+func runPurger(p *process) {
+	p.arm(randomCrashPlan(p.rnd, 150))
 	for p.ctx.Err() == nil {
-		before := time.Now().Add(-purgedAfter)
+		before := time.Now().Add(-purgeAge)
 		n, err := p.store.Purge(p.ctx, outbox.PurgeOptions{CompletedBefore: before, DeadBefore: before, Batch: 1 + p.rnd.IntN(60)})
 		p.purged.Add(n)
 		if p.ctx.Err() == nil {
-			p.met("purge", err)
+			p.countError("purge", err)
 		}
 		p.pause(20*time.Millisecond, 400*time.Millisecond)
 	}

@@ -17,66 +17,66 @@ import (
 const leaseMargin = 5 * time.Millisecond
 
 // historySnapshot is a copy of the history, for checking.
-type record struct {
+type historySnapshot struct {
 	holds        []heldClaim
-	finishings   []finishing
-	requeueings  []requeueing
+	finishCalls  []finishCall
+	requeueCalls []requeueCall
 	publications []publication
 }
 
-const endless = time.Duration(math.MaxInt64)
+const never = time.Duration(math.MaxInt64)
 
 // checker holds a history snapshot, indexed for the checks, and the commits from the oplog.
-type facts struct {
-	record
-	*commits
-	first    map[string]time.Duration // by delivery ID: when its first Claim returned
-	ended    map[string]time.Duration // by delivery ID: start of the first call that may have finished it
-	byID     map[string][]finishing
-	byLane   map[string][]heldClaim // a delivery without a key uses its ID as the lane
-	claims   map[string][]heldClaim // by delivery ID
-	requeued map[string][]requeueing
-	found    []string
+type checker struct {
+	historySnapshot
+	*commitLog
+	firstClaim  map[string]time.Duration // by delivery ID: when its first Claim returned
+	firstFinish map[string]time.Duration // by delivery ID: start of the first call that may have finished it
+	byID        map[string][]finishCall
+	byLane      map[string][]heldClaim // a delivery without a key uses its ID as the lane
+	claims      map[string][]heldClaim // by delivery ID
+	requeued    map[string][]requeueCall
+	violations  []string
 }
 
 // checkHistory returns the violations in a snapshot. It may run while the processes are running.
-func checkRecord(r record, c *commits) []string {
+func checkHistory(r historySnapshot, c *commitLog) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := &facts{
-		record: r, commits: c, first: map[string]time.Duration{}, ended: map[string]time.Duration{},
-		byID: map[string][]finishing{}, byLane: map[string][]heldClaim{}, claims: map[string][]heldClaim{}, requeued: map[string][]requeueing{},
+	f := &checker{
+		historySnapshot: r, commitLog: c, firstClaim: map[string]time.Duration{}, firstFinish: map[string]time.Duration{},
+		byID: map[string][]finishCall{}, byLane: map[string][]heldClaim{}, claims: map[string][]heldClaim{}, requeued: map[string][]requeueCall{},
 	}
 	for _, h := range r.holds {
-		if t, there := f.first[h.id]; !there || h.returned < t {
-			f.first[h.id] = h.returned
+		if t, ok := f.firstClaim[h.id]; !ok || h.returned < t {
+			f.firstClaim[h.id] = h.returned
 		}
 		f.byLane[h.lane()], f.claims[h.id] = append(f.byLane[h.lane()], h), append(f.claims[h.id], h)
 	}
-	for _, e := range r.finishings {
+	for _, e := range r.finishCalls {
 		f.byID[e.id] = append(f.byID[e.id], e)
-		if t, there := f.ended[e.id]; e.ends() && (!there || e.began < t) {
-			f.ended[e.id] = e.began
+		if t, ok := f.firstFinish[e.id]; e.mayHaveFinished() && (!ok || e.began < t) {
+			f.firstFinish[e.id] = e.began
 		}
 	}
-	for _, q := range r.requeueings {
+	for _, q := range r.requeueCalls {
 		f.requeued[q.id] = append(f.requeued[q.id], q)
 	}
 	for lane, ids := range c.lanes {
-		f.order(lane, ids)
-		f.overtaking(lane, ids)
+		f.checkOrder(lane, ids)
+		f.checkOvertaking(lane, ids)
 	}
 	for id := range f.requeued {
-		f.overtakingRequeued(f.laneOf(id), id)
+		f.checkRequeuedOvertaking(f.laneOf(id), id)
 	}
 	for lane, holds := range f.byLane {
-		f.overlaps(lane, holds)
+		f.checkOverlaps(lane, holds)
 	}
 	for id, all := range f.byID {
-		f.outcomes(id, all)
+		f.checkOutcomes(id, all)
 	}
-	f.published()
-	return f.found
+	f.checkPublications()
+	return f.violations
 }
 
 func (h heldClaim) lane() string {
@@ -86,17 +86,17 @@ func (h heldClaim) lane() string {
 	return h.handler + ":" + h.key
 }
 
-func (f *facts) violate(lane, format string, args ...any) {
-	f.found = append(f.found, fmt.Sprintf(format, args...)+"\n"+f.story(lane))
+func (f *checker) violate(lane, format string, args ...any) {
+	f.violations = append(f.violations, fmt.Sprintf(format, args...)+"\n"+f.laneHistory(lane))
 }
 
 // checkOrder checks that the first claims in a lane follow commit order.
-func (f *facts) order(lane string, ids []string) {
+func (f *checker) checkOrder(lane string, ids []string) {
 	var unclaimed string
 	var latest time.Duration
 	var latestID string
 	for _, id := range ids {
-		at, claimed := f.first[id]
+		at, claimed := f.firstClaim[id]
 		switch {
 		case !claimed:
 			unclaimed = cmp.Or(unclaimed, id)
@@ -114,15 +114,15 @@ func (f *facts) order(lane string, ids []string) {
 
 // checkOvertaking checks that a delivery is claimed only after each of its predecessors was finished at least
 // once.
-func (f *facts) overtaking(lane string, ids []string) {
+func (f *checker) checkOvertaking(lane string, ids []string) {
 	latest, latestID := time.Duration(0), ""
 	finishedBefore := make(map[string]time.Duration, len(ids))
 	blocker := make(map[string]string, len(ids))
 	for _, id := range ids {
 		finishedBefore[id], blocker[id] = latest, latestID
-		ended, there := f.ended[id]
-		if !there {
-			ended = endless
+		ended, ok := f.firstFinish[id]
+		if !ok {
+			ended = never
 		}
 		if ended > latest {
 			latest, latestID = ended, id
@@ -137,11 +137,11 @@ func (f *facts) overtaking(lane string, ids []string) {
 }
 
 // checkRequeuedOvertaking checks that no delivery overtakes a requeued one once Requeue has returned.
-func (f *facts) overtakingRequeued(lane, id string) {
+func (f *checker) checkRequeuedOvertaking(lane, id string) {
 	d := f.deliveries[id]
 	for _, q := range f.requeued[id] {
 		for _, h := range f.byLane[lane] {
-			if q.outcome == acknowledged && h.called > q.ended && d.order(f.deliveries[h.id]) < 0 && h.returned < f.endedAfter(id, q.began) {
+			if q.outcome == acknowledged && h.called > q.ended && d.compare(f.deliveries[h.id]) < 0 && h.returned < f.endedAfter(id, q.began) {
 				f.violate(lane, "overtaking: %s was claimed before the requeued %s was finished", h.id, id)
 				return
 			}
@@ -150,10 +150,10 @@ func (f *facts) overtakingRequeued(lane, id string) {
 }
 
 // endedAfter returns the start of the first call after t that may have finished the delivery.
-func (f *facts) endedAfter(id string, t time.Duration) time.Duration {
-	first := endless
+func (f *checker) endedAfter(id string, t time.Duration) time.Duration {
+	first := never
 	for _, e := range f.byID[id] {
-		if e.ends() && e.began > t {
+		if e.mayHaveFinished() && e.began > t {
 			first = min(first, e.began)
 		}
 	}
@@ -170,16 +170,16 @@ func (h heldClaim) spans() []timeSpan {
 			all = append(all, timeSpan{e.from, e.to - leaseMargin})
 		}
 	}
-	if h.given != 0 {
+	if h.finishStarted != 0 {
 		for i := range all {
-			all[i].to = min(all[i].to, h.given)
+			all[i].to = min(all[i].to, h.finishStarted)
 		}
 	}
 	return all
 }
 
 // checkOverlaps checks that no two deliveries of a lane are leased at the same time.
-func (f *facts) overlaps(lane string, holds []heldClaim) {
+func (f *checker) checkOverlaps(lane string, holds []heldClaim) {
 	type held struct {
 		timeSpan
 		heldClaim
@@ -207,29 +207,29 @@ func (f *facts) overlaps(lane string, holds []heldClaim) {
 
 // checkOutcomes checks that a delivery is completed at most once, that each lease token has one outcome, and
 // that a finished delivery is claimed again only after a requeue.
-func (f *facts) outcomes(id string, all []finishing) {
+func (f *checker) checkOutcomes(id string, all []finishCall) {
 	completed, tokens, buried := map[string]bool{}, map[string]string{}, map[string]bool{}
 	for _, e := range all {
 		if e.outcome != acknowledged {
 			continue
 		}
-		if before, there := tokens[e.token]; there && before != e.what {
-			f.violate(f.laneOf(id), "outcome: %s under one token: %s and %s", id, before, e.what)
+		if before, ok := tokens[e.token]; ok && before != e.op {
+			f.violate(f.laneOf(id), "outcome: %s under one token: %s and %s", id, before, e.op)
 		}
-		tokens[e.token] = e.what
-		switch e.what {
+		tokens[e.token] = e.op
+		switch e.op {
 		case "complete":
 			completed[e.token] = true
 		case "bury":
 			buried[e.token] = true
 		}
-		if e.what == "complete" || e.what == "bury" {
-			f.claimedAfter(id, e)
+		if e.op == "complete" || e.op == "bury" {
+			f.checkClaimsAfter(id, e)
 		}
 	}
 	requeues := 0
 	for _, q := range f.requeued[id] {
-		if q.outcome != refused {
+		if q.outcome != rejected {
 			requeues++
 		}
 	}
@@ -238,22 +238,22 @@ func (f *facts) outcomes(id string, all []finishing) {
 	}
 }
 
-func (f *facts) claimedAfter(id string, e finishing) {
+func (f *checker) checkClaimsAfter(id string, e finishCall) {
 	for _, h := range f.claims[id] {
-		if h.called < e.ended || e.what == "bury" && f.requeuedBetween(id, e.began, h.returned) {
+		if h.called < e.ended || e.op == "bury" && f.requeuedBetween(id, e.began, h.returned) {
 			continue
 		}
-		f.violate(f.laneOf(id), "outcome: %s was claimed after %s", id, e.what)
+		f.violate(f.laneOf(id), "outcome: %s was claimed after %s", id, e.op)
 	}
 }
 
-func (f *facts) requeuedBetween(id string, from, to time.Duration) bool {
-	return slices.ContainsFunc(f.requeued[id], func(q requeueing) bool {
-		return q.outcome != refused && q.began < to && (q.outcome == unsettled || q.ended > from)
+func (f *checker) requeuedBetween(id string, from, to time.Duration) bool {
+	return slices.ContainsFunc(f.requeued[id], func(q requeueCall) bool {
+		return q.outcome != rejected && q.began < to && (q.outcome == unresolved || q.ended > from)
 	})
 }
 
-func (f *facts) laneOf(id string) string {
+func (f *checker) laneOf(id string) string {
 	if d := f.deliveries[id]; d.key != "" {
 		return d.lane()
 	}
@@ -262,7 +262,7 @@ func (f *facts) laneOf(id string) string {
 
 // checkPublications checks that an aborted transaction stored nothing, and that a committed one stored
 // everything atomically.
-func (f *facts) published() {
+func (f *checker) checkPublications() {
 	tried, again := map[string]bool{}, map[string]bool{}
 	for _, p := range f.publications {
 		for _, m := range p.messages {
@@ -273,16 +273,16 @@ func (f *facts) published() {
 	for _, p := range f.publications {
 		fresh := map[int]bool{}
 		for _, m := range p.messages {
-			commit, there := f.events[m.ID]
+			commit, ok := f.events[m.ID]
 			if again[m.ID] {
 				continue // another transaction may have stored it
 			}
 			fresh[commit] = true // commit is 0 if the event is not stored
-			if there && p.outcome == refused {
+			if ok && p.outcome == rejected {
 				f.violate(m.ID, "publish: %s is stored, its transaction was aborted", m.ID)
 			}
 			for _, h := range m.Handlers {
-				if d := f.deliveries[h+":"+m.ID]; there && d.commit != commit {
+				if d := f.deliveries[h+":"+m.ID]; ok && d.commit != commit {
 					f.violate(m.ID, "publish: %s is stored without its delivery to %s", m.ID, h)
 				}
 			}
@@ -300,50 +300,50 @@ func (f *facts) published() {
 
 // checkFinalState returns the violations after the run has ended. status maps each stored delivery ID to its
 // status.
-func checkEnd(r record, c *commits, status map[string]string) []string {
+func checkFinalState(r historySnapshot, c *commitLog, status map[string]string) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := &facts{record: r, commits: c, ended: map[string]time.Duration{}}
-	for _, e := range r.finishings {
-		if e.ends() {
-			f.ended[e.id] = e.began
+	f := &checker{historySnapshot: r, commitLog: c, firstFinish: map[string]time.Duration{}}
+	for _, e := range r.finishCalls {
+		if e.mayHaveFinished() {
+			f.firstFinish[e.id] = e.began
 		}
 	}
 	for id, d := range c.deliveries {
-		_, ended := f.ended[id]
+		_, ended := f.firstFinish[id]
 		switch s := status[id]; {
-		case c.gone[id] && s != "":
+		case c.deleted[id] && s != "":
 			f.violate(d.lane(), "end: %s is still stored after its deletion", id)
-		case !c.gone[id] && s != "completed" && s != "dead":
+		case !c.deleted[id] && s != "completed" && s != "dead":
 			f.violate(d.lane(), "end: %s is lost, its status is %q", id, s)
 		case !ended:
 			f.violate(d.lane(), "end: %s was never finished, its status is %q", id, s)
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(status)) {
-		if _, there := c.deliveries[id]; !there {
+		if _, ok := c.deliveries[id]; !ok {
 			f.violate(id, "end: %s was never committed", id)
 		}
 	}
 	for _, h := range r.holds {
-		if d, there := c.deliveries[h.id]; !there || d.sequence != h.sequence || d.key != h.key {
+		if d, ok := c.deliveries[h.id]; !ok || d.sequence != h.sequence || d.key != h.key {
 			f.violate(h.lane(), "end: %s was claimed with sequence number %d and key %q, but committed as %+v", h.id, h.sequence, h.key, d)
 		}
 	}
 	for _, p := range r.publications {
 		for _, m := range p.messages {
 			for _, h := range m.Handlers {
-				if _, there := c.deliveries[h+":"+m.ID]; !there && p.outcome == acknowledged {
+				if _, ok := c.deliveries[h+":"+m.ID]; !ok && p.outcome == acknowledged {
 					f.violate(m.ID, "end: the publication of %s for %s was acknowledged but is not stored", m.ID, h)
 				}
 			}
 		}
 	}
-	return f.found
+	return f.violations
 }
 
 // laneHistory formats the last 60 operations on a lane.
-func (f *facts) story(lane string) string {
+func (f *checker) laneHistory(lane string) string {
 	type line struct {
 		at   time.Duration
 		text string
@@ -357,12 +357,12 @@ func (f *facts) story(lane string) string {
 			add(h.returned, "claim %s #%d by %s, called %.3f, until %.3f, extended %v, token %.6s", h.id, h.sequence, h.process, h.called.Seconds(), h.until.Seconds(), h.extended, h.token)
 		}
 	}
-	for _, e := range f.finishings {
+	for _, e := range f.finishCalls {
 		if f.laneOf(e.id) == lane {
-			add(e.began, "%s %s, %s at %.3f, token %.6s", e.what, e.id, e.outcome, e.ended.Seconds(), e.token)
+			add(e.began, "%s %s, %s at %.3f, token %.6s", e.op, e.id, e.outcome, e.ended.Seconds(), e.token)
 		}
 	}
-	for _, q := range f.requeueings {
+	for _, q := range f.requeueCalls {
 		if f.laneOf(q.id) == lane {
 			add(q.began, "requeue %s, %s at %.3f", q.id, q.outcome, q.ended.Seconds())
 		}

@@ -16,9 +16,9 @@ import (
 type outcome int
 
 const (
-	unsettled    outcome = iota // the call has not returned, or its outcome is unknown
+	unresolved   outcome = iota // the call has not returned, or its outcome is unknown
 	acknowledged                // the call succeeded
-	refused                     // the call definitely had no effect
+	rejected                    // the call definitely had no effect
 )
 
 func (o outcome) String() string { return [...]string{"unresolved", "acknowledged", "rejected"}[o] }
@@ -30,24 +30,24 @@ type heldClaim struct {
 	sequence         int64
 	called, returned time.Duration // start and end of the Claim call
 	until            time.Duration
-	given            time.Duration // start of the first call that may finish the lease; 0 if there is none
+	finishStarted    time.Duration // start of the first call that may finish the lease; 0 if there is none
 	extended         []timeSpan
 }
 
 type timeSpan struct{ from, to time.Duration }
 
 // finishCall is an attempt to finish a lease.
-type finishing struct {
-	id, token, what string
-	began, ended    time.Duration
-	outcome         outcome
+type finishCall struct {
+	id, token, op string
+	began, ended  time.Duration
+	outcome       outcome
 }
 
-func (f finishing) ends() bool {
-	return f.outcome != refused && (f.what == "complete" || f.what == "bury")
+func (f finishCall) mayHaveFinished() bool {
+	return f.outcome != rejected && (f.op == "complete" || f.op == "bury")
 }
 
-type requeueing struct {
+type requeueCall struct {
 	id           string
 	began, ended time.Duration
 	outcome      outcome
@@ -66,12 +66,12 @@ type propertyHistory struct {
 
 	mu           sync.Mutex
 	holds        []*heldClaim
-	finishings   []*finishing
-	requeueings  []*requeueing
+	finishCalls  []*finishCall
+	requeueCalls []*requeueCall
 	publications []*publication
 	lastClaim    time.Duration // latest start time of a Claim that has returned
 	violations   []string
-	violated     func() // called on each violation
+	onViolation  func() // called on each violation
 }
 
 // now returns the time since the history began.
@@ -84,11 +84,11 @@ func (h *propertyHistory) violate(format string, args ...any) {
 	h.mu.Lock()
 	h.violations = append(h.violations, fmt.Sprintf(format, args...))
 	h.mu.Unlock()
-	h.violated()
+	h.onViolation()
 }
 
 // recordClaim records the deliveries that a Claim returned.
-func (h *propertyHistory) claimed(process string, called time.Duration, ds []*outbox.Delivery) []*heldClaim {
+func (h *propertyHistory) recordClaim(process string, called time.Duration, ds []*outbox.Delivery) []*heldClaim {
 	returned := h.now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -111,31 +111,31 @@ func (h *propertyHistory) latestClaim() time.Duration {
 }
 
 // beginFinish records the start of a finishing call, and returns a function that records its outcome.
-func (h *propertyHistory) finishes(what string, holds ...*heldClaim) func(outcome, ...string) {
+func (h *propertyHistory) beginFinish(what string, holds ...*heldClaim) func(outcome, ...string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := h.now()
-	fs := make([]*finishing, 0, len(holds))
+	fs := make([]*finishCall, 0, len(holds))
 	for _, l := range holds {
-		if l.given == 0 {
-			l.given = now
+		if l.finishStarted == 0 {
+			l.finishStarted = now
 		}
-		fs = append(fs, &finishing{id: l.id, token: l.token, what: what, began: now})
+		fs = append(fs, &finishCall{id: l.id, token: l.token, op: what, began: now})
 	}
-	h.finishings = append(h.finishings, fs...)
+	h.finishCalls = append(h.finishCalls, fs...)
 	return func(o outcome, lost ...string) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		for _, f := range fs {
 			f.ended, f.outcome = h.now(), o
 			if slices.Contains(lost, f.id) {
-				f.outcome = refused
+				f.outcome = rejected
 			}
 		}
 	}
 }
 
-func (h *propertyHistory) extended(l *heldClaim, until time.Time) {
+func (h *propertyHistory) recordExtend(l *heldClaim, until time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	l.extended = append(l.extended, timeSpan{h.now(), h.at(until)})
@@ -143,20 +143,20 @@ func (h *propertyHistory) extended(l *heldClaim, until time.Time) {
 
 // hasRecentRequeue reports whether a delivery in the claim's lane may have been requeued since shortly before
 // the claim.
-func (h *propertyHistory) requeuedSince(l *heldClaim) bool {
+func (h *propertyHistory) hasRecentRequeue(l *heldClaim) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	ofLane := make(map[string]bool)
 	for _, other := range h.holds {
 		ofLane[other.id] = other.lane() == l.lane()
 	}
-	return slices.ContainsFunc(h.requeueings, func(q *requeueing) bool {
-		return ofLane[q.id] && (q.outcome == unsettled || q.outcome == acknowledged && q.ended > l.called-3*time.Second)
+	return slices.ContainsFunc(h.requeueCalls, func(q *requeueCall) bool {
+		return ofLane[q.id] && (q.outcome == unresolved || q.outcome == acknowledged && q.ended > l.called-3*time.Second)
 	})
 }
 
 // leaseEnd returns when the lease expires, including extensions.
-func (h *propertyHistory) end(l *heldClaim) time.Duration {
+func (h *propertyHistory) leaseEnd(l *heldClaim) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	end := l.until
@@ -166,11 +166,11 @@ func (h *propertyHistory) end(l *heldClaim) time.Duration {
 	return end
 }
 
-func (h *propertyHistory) requeues(id string) func(outcome) {
+func (h *propertyHistory) beginRequeue(id string) func(outcome) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	r := &requeueing{id: id, began: h.now()}
-	h.requeueings = append(h.requeueings, r)
+	r := &requeueCall{id: id, began: h.now()}
+	h.requeueCalls = append(h.requeueCalls, r)
 	return func(o outcome) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
@@ -178,7 +178,7 @@ func (h *propertyHistory) requeues(id string) func(outcome) {
 	}
 }
 
-func (h *propertyHistory) publishes(msgs []outbox.Message, again map[string]bool) func(outcome) {
+func (h *propertyHistory) beginPublish(msgs []outbox.Message, again map[string]bool) func(outcome) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	p := &publication{messages: msgs, again: again, began: h.now()}
@@ -207,10 +207,10 @@ func (h *propertyHistory) recent(within time.Duration) (all []outbox.Message) {
 	return all
 }
 
-func (h *propertyHistory) copied() record {
+func (h *propertyHistory) snapshot() historySnapshot {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return record{holds: copiesOf(h.holds), finishings: copiesOf(h.finishings), requeueings: copiesOf(h.requeueings), publications: copiesOf(h.publications)}
+	return historySnapshot{holds: copiesOf(h.holds), finishCalls: copiesOf(h.finishCalls), requeueCalls: copiesOf(h.requeueCalls), publications: copiesOf(h.publications)}
 }
 
 func copiesOf[T any](all []*T) []T {

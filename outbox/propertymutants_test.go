@@ -14,7 +14,7 @@ import (
 
 // TestPropertyTestDetectsMutants runs the property test in a child process for each mutant, a build that
 // breaks one rule of the store. The property test must find a violation within a minute.
-func TestThePropertyTestNotices(t *testing.T) {
+func TestPropertyTestDetectsMutants(t *testing.T) {
 	for _, rule := range []string{"outbox: claim does not recheck the key", "outbox: waiting delivery is not marked for repair", "outbox: completion does not promote the next delivery"} {
 		t.Run(rule, func(t *testing.T) {
 			tests := mutation.Build(t, "outbox", rule)

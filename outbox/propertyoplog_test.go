@@ -14,26 +14,26 @@ import (
 )
 
 // commitLog is the history of one database according to the oplog, in commit order.
-type commits struct {
-	log      *mongo.Collection
+type commitLog struct {
+	oplog    *mongo.Collection
 	database string
 	violate  func(format string, args ...any)
 
-	mu         sync.Mutex
-	last       bson.Timestamp
-	unfinished map[string][]bson.Raw // operations of transactions that span several oplog entries
-	number     int                   // number of commits so far
-	deliveries map[string]inserted
-	lanes      map[string][]string // delivery IDs in commit order
-	gone       map[string]bool     // IDs of deleted deliveries
-	events     map[string]int      // commit number by event ID
-	living     map[string]int      // number of stored deliveries by key
-	highest    map[string]inserted // by key: the highest sequence number since the counter was created
-	epochs     map[string]int      // by key: how often the counter was deleted
+	mu          sync.Mutex
+	last        bson.Timestamp
+	unfinished  map[string][]bson.Raw // operations of transactions that span several oplog entries
+	count       int                   // number of commits so far
+	deliveries  map[string]committedDelivery
+	lanes       map[string][]string          // delivery IDs in commit order
+	deleted     map[string]bool              // IDs of deleted deliveries
+	events      map[string]int               // commit number by event ID
+	storedByKey map[string]int               // number of stored deliveries by key
+	highest     map[string]committedDelivery // by key: the highest sequence number since the counter was created
+	epochs      map[string]int               // by key: how often the counter was deleted
 }
 
 // committedDelivery is a delivery as inserted according to the oplog.
-type inserted struct {
+type committedDelivery struct {
 	id, event, handler, key string
 
 	sequence int64
@@ -41,27 +41,27 @@ type inserted struct {
 	commit   int
 }
 
-func (d inserted) lane() string { return d.handler + ":" + d.key }
+func (d committedDelivery) lane() string { return d.handler + ":" + d.key }
 
 // newCommitLog returns a commitLog that starts at the current end of the oplog.
-func commitsSince(ctx context.Context, client *mongo.Client, database string, violate func(string, ...any)) (*commits, error) {
+func newCommitLog(ctx context.Context, client *mongo.Client, database string, violate func(string, ...any)) (*commitLog, error) {
 	hello, err := client.Database("admin").RunCommand(ctx, bson.D{{Key: "hello", Value: 1}}).Raw()
 	if err != nil {
 		return nil, err
 	}
-	c := &commits{
-		log: client.Database("local").Collection("oplog.rs"), database: database, violate: violate,
-		unfinished: map[string][]bson.Raw{}, deliveries: map[string]inserted{}, lanes: map[string][]string{}, gone: map[string]bool{},
-		events: map[string]int{}, living: map[string]int{}, highest: map[string]inserted{}, epochs: map[string]int{},
+	c := &commitLog{
+		oplog: client.Database("local").Collection("oplog.rs"), database: database, violate: violate,
+		unfinished: map[string][]bson.Raw{}, deliveries: map[string]committedDelivery{}, lanes: map[string][]string{}, deleted: map[string]bool{},
+		events: map[string]int{}, storedByKey: map[string]int{}, highest: map[string]committedDelivery{}, epochs: map[string]int{},
 	}
 	c.last.T, c.last.I = hello.Lookup("lastWrite", "opTime", "ts").Timestamp()
 	return c, nil
 }
 
 // read applies the oplog entries written since the last read.
-func (c *commits) read(ctx context.Context) error {
+func (c *commitLog) read(ctx context.Context) error {
 	ours := bson.Regex{Pattern: "^" + regexp.QuoteMeta(c.database) + `\.`}
-	cursor, err := c.log.Find(ctx, bson.D{
+	cursor, err := c.oplog.Find(ctx, bson.D{
 		{Key: "ts", Value: bson.D{{Key: "$gt", Value: c.last}}},
 		{Key: "$or", Value: bson.A{
 			bson.D{{Key: "ns", Value: ours}}, bson.D{{Key: "o.applyOps.ns", Value: ours}},
@@ -79,14 +79,14 @@ func (c *commits) read(ctx context.Context) error {
 	defer c.mu.Unlock()
 	for _, e := range entries {
 		c.last.T, c.last.I = e.Lookup("ts").Timestamp()
-		c.entry(e)
+		c.applyEntry(e)
 	}
 	return nil
 }
 
 // wasWrittenAfter reports whether the oplog has a write to head or a predecessor after the given time. It
 // also returns true if head is not in the commitLog yet.
-func (c *commits) written(ctx context.Context, head waitingHead, after bson.Timestamp) (bool, error) {
+func (c *commitLog) wasWrittenAfter(ctx context.Context, head waitingHead, after bson.Timestamp) (bool, error) {
 	c.mu.Lock()
 	ids := slices.Clone(c.lanes[head.lane])
 	c.mu.Unlock()
@@ -95,7 +95,7 @@ func (c *commits) written(ctx context.Context, head waitingHead, after bson.Time
 		return true, nil
 	}
 	these := bson.D{{Key: "$in", Value: ids[:at+1]}}
-	n, err := c.log.CountDocuments(ctx, bson.D{
+	n, err := c.oplog.CountDocuments(ctx, bson.D{
 		{Key: "ts", Value: bson.D{{Key: "$gt", Value: after}}},
 		{Key: "$or", Value: bson.A{
 			bson.D{{Key: "ns", Value: c.database + ".outbox_deliveries"}, {Key: "o2._id", Value: these}},
@@ -106,7 +106,7 @@ func (c *commits) written(ctx context.Context, head waitingHead, after bson.Time
 }
 
 // applyEntry applies one oplog entry: a write, a transaction, or part of a transaction.
-func (c *commits) entry(e bson.Raw) {
+func (c *commitLog) applyEntry(e bson.Raw) {
 	ops := []bson.Raw{e}
 	transaction := fmt.Sprintf("%s %s", e.Lookup("lsid"), e.Lookup("txnNumber"))
 	if list, ok := e.Lookup("o", "applyOps").ArrayOK(); ok {
@@ -126,32 +126,32 @@ func (c *commits) entry(e bson.Raw) {
 		ops = c.unfinished[transaction]
 		delete(c.unfinished, transaction)
 	}
-	c.number++
+	c.count++
 	for _, o := range ops {
-		c.op(o)
+		c.applyOp(o)
 	}
 }
 
-func (c *commits) op(o bson.Raw) {
+func (c *commitLog) applyOp(o bson.Raw) {
 	ns, kind := o.Lookup("ns").StringValue(), o.Lookup("op").StringValue()
 	id, _ := o.Lookup("o", "_id").StringValueOK()
 	switch {
 	case ns == c.database+".outbox_deliveries" && kind == "i":
-		c.delivery(o.Lookup("o").Document())
+		c.addDelivery(o.Lookup("o").Document())
 	case ns == c.database+".outbox_deliveries" && kind == "d":
-		if c.gone[id] {
+		if c.deleted[id] {
 			c.violate("%s is deleted twice", id)
 		}
-		c.gone[id] = true
-		c.living[c.deliveries[id].key]--
+		c.deleted[id] = true
+		c.storedByKey[c.deliveries[id].key]--
 	case ns == c.database+".outbox_events" && kind == "i":
 		if _, twice := c.events[id]; twice {
 			c.violate("event %s is stored twice", id)
 		}
-		c.events[id] = c.number
+		c.events[id] = c.count
 	case ns == c.database+".outbox_keys" && kind == "d":
-		if c.living[id] != 0 {
-			c.violate("the counter of key %s was deleted while the key has %d deliveries", id, c.living[id])
+		if c.storedByKey[id] != 0 {
+			c.violate("the counter of key %s was deleted while the key has %d deliveries", id, c.storedByKey[id])
 		}
 		c.epochs[id]++
 		delete(c.highest, id)
@@ -159,8 +159,8 @@ func (c *commits) op(o bson.Raw) {
 }
 
 // addDelivery records an insert, and checks that sequence numbers follow commit order and never repeat.
-func (c *commits) delivery(doc bson.Raw) {
-	d := inserted{commit: c.number}
+func (c *commitLog) addDelivery(doc bson.Raw) {
+	d := committedDelivery{commit: c.count}
 	d.id, d.event, d.handler = doc.Lookup("_id").StringValue(), doc.Lookup("event_id").StringValue(), doc.Lookup("handler").StringValue()
 	d.key, _ = doc.Lookup("key").StringValueOK()
 	d.sequence, _ = doc.Lookup("sequence").AsInt64OK()
@@ -169,7 +169,7 @@ func (c *commits) delivery(doc bson.Raw) {
 		c.violate("%s is stored twice", d.id)
 	}
 	c.deliveries[d.id] = d
-	c.living[d.key]++
+	c.storedByKey[d.key]++
 	if d.key == "" {
 		return
 	}
@@ -182,6 +182,6 @@ func (c *commits) delivery(doc bson.Raw) {
 }
 
 // compare orders the deliveries of a lane by counter epoch, then by sequence number.
-func (d inserted) order(other inserted) int {
+func (d committedDelivery) compare(other committedDelivery) int {
 	return cmp.Or(cmp.Compare(d.epoch, other.epoch), cmp.Compare(d.sequence, other.sequence))
 }

@@ -19,17 +19,17 @@ import (
 )
 
 const (
-	propertyKeys   = 20
-	keyTurn        = 2500 * time.Millisecond // a key gets appends in one period of three, so that appends cannot hide a stalled lane
-	purgedAfter    = 4 * time.Second
-	publishWithin  = 2500 * time.Millisecond // timeout of one transaction
-	repeatedWithin = 500 * time.Millisecond  // plus publishTimeout, must be below purgeAge: a purged ID would count as new
+	propertyKeys    = 20
+	keyActivePeriod = 2500 * time.Millisecond // a key gets appends in one period of three, so that appends cannot hide a stalled lane
+	purgeAge        = 4 * time.Second
+	publishTimeout  = 2500 * time.Millisecond // timeout of one transaction
+	republishWindow = 500 * time.Millisecond  // plus publishTimeout, must be below purgeAge: a purged ID would count as new
 
 	// Crashing claimers run in cycles, and most restart only at the start of a cycle, because a new Store
 	// sweeps all lanes and would hide a stall left by a crash.
-	claimersCycle = 3500 * time.Millisecond
-	claimersDie   = 600 * time.Millisecond // offset of the crash window in the cycle
-	claimersDying = 500 * time.Millisecond
+	crashCycle       = 3500 * time.Millisecond
+	crashWindowStart = 600 * time.Millisecond // offset of the crash window in the cycle
+	crashWindow      = 500 * time.Millisecond
 )
 
 var propertyHandlers = []string{"a", "b", "c"}
@@ -41,13 +41,13 @@ type propertyWorld struct {
 	seed          uint64
 	admin         *mongo.Client
 	h             *propertyHistory
-	commits       *commits
-	heads         *heads
+	commits       *commitLog
+	heads         *stallWatcher
 	processes     atomic.Uint64
 	events        atomic.Uint64
 	wg            sync.WaitGroup
 
-	crashes, giveWays, claims, requeues, purged atomic.Int64
+	crashes, releases, claims, requeues, purged atomic.Int64
 
 	mu       sync.Mutex
 	errors   map[string]int // count by error text, for the report
@@ -67,7 +67,7 @@ type process struct {
 // supervise runs life in a simulated process, and starts a new process after each crash, until ctx ends. The
 // new process does not wait for the old life to return. If between is not nil, it is called before each
 // restart.
-func (w *propertyWorld) live(ctx context.Context, kind string, life func(p *process), between func(rnd *rand.Rand)) {
+func (w *propertyWorld) supervise(ctx context.Context, kind string, life func(p *process), between func(rnd *rand.Rand)) {
 	w.wg.Go(func() {
 		rnd := rand.New(rand.NewPCG(w.seed, 1<<32+w.processes.Load()))
 		for ctx.Err() == nil {
@@ -92,7 +92,7 @@ func (w *propertyWorld) live(ctx context.Context, kind string, life func(p *proc
 func (w *propertyWorld) start(ctx context.Context, kind string) (*process, func()) {
 	number := w.processes.Add(1)
 	p := &process{
-		propertyWorld: w, killable: newKillable(w.t, w.uri, &w.giveWays),
+		propertyWorld: w, killable: newKillable(w.t, w.uri, &w.releases),
 		name: fmt.Sprintf("%s%d", kind, number), rnd: rand.New(rand.NewPCG(w.seed, number)),
 	}
 	store, err := outbox.New(p.client, outbox.Config{Database: w.database})
@@ -134,7 +134,7 @@ func (w *propertyWorld) killSessions(left bson.A) {
 var digits = regexp.MustCompile(`-?[0-9.]+`)
 
 // countError tallies a non-nil error for the report.
-func (w *propertyWorld) met(what string, err error) {
+func (w *propertyWorld) countError(what string, err error) {
 	if err == nil {
 		return
 	}
@@ -146,14 +146,14 @@ func (w *propertyWorld) met(what string, err error) {
 
 // pause sleeps for a random duration between from and to.
 func (p *process) pause(from, to time.Duration) {
-	restFor(p.ctx, from+time.Duration(p.rnd.Int64N(int64(to-from)+1)))
+	sleepCtx(p.ctx, from+time.Duration(p.rnd.Int64N(int64(to-from)+1)))
 }
 
 func (p *process) chance(percent int) bool { return p.rnd.IntN(100) < percent }
 
 // randomHandlers returns all handlers with the given probability in percent, and otherwise a random subset.
-func (p *process) handlers(all int) []string {
-	if p.chance(all) {
+func (p *process) randomHandlers(allPercent int) []string {
+	if p.chance(allPercent) {
 		return slices.Clone(propertyHandlers)
 	}
 	some := slices.Clone(propertyHandlers)
@@ -163,11 +163,11 @@ func (p *process) handlers(all int) []string {
 
 // randomKey usually returns a key that is in its active period, sometimes one of two keys that are always
 // active, and sometimes no key.
-func (p *process) key() string {
+func (p *process) randomKey() string {
 	if p.chance(8) {
 		return ""
 	}
-	turn := int(p.h.now() / keyTurn)
+	turn := int(p.h.now() / keyActivePeriod)
 	if p.chance(10) {
 		return fmt.Sprintf("key-%d", p.rnd.IntN(2))
 	}
@@ -178,23 +178,23 @@ func (p *process) key() string {
 	}
 }
 
-func (w *propertyWorld) populate(ctx context.Context) {
+func (w *propertyWorld) startProcesses(ctx context.Context) {
 	for range 8 {
-		w.live(ctx, "publisher", publisher, nil)
+		w.supervise(ctx, "publisher", runPublisher, nil)
 	}
 	for range 4 {
-		w.live(ctx, "claimer", func(p *process) { claimer(p) }, nil)
+		w.supervise(ctx, "claimer", func(p *process) { runClaimer(p) }, nil)
 	}
 	for range 8 {
-		w.live(ctx, "mortal", mortalClaimer, func(rnd *rand.Rand) {
+		w.supervise(ctx, "crashing-claimer", runCrashingClaimer, func(rnd *rand.Rand) {
 			if rnd.IntN(5) > 0 {
-				restFor(ctx, w.untilCycle(1, 0))
+				sleepCtx(ctx, w.untilCycle(1, 0))
 			}
 		})
 	}
-	w.live(ctx, "requeuer", requeuer, nil)
+	w.supervise(ctx, "requeuer", runRequeuer, nil)
 	for range 2 {
-		w.live(ctx, "purger", purger, nil)
+		w.supervise(ctx, "purger", runPurger, nil)
 	}
 }
 
@@ -202,26 +202,26 @@ func (w *propertyWorld) populate(ctx context.Context) {
 // the next.
 func (w *propertyWorld) untilCycle(coming int, into time.Duration) time.Duration {
 	now := w.h.now()
-	return now.Truncate(claimersCycle) + time.Duration(coming)*claimersCycle + into - now
+	return now.Truncate(crashCycle) + time.Duration(coming)*crashCycle + into - now
 }
 
 // checkPeriodically checks the history every second until ctx ends.
-func (w *propertyWorld) follow(ctx context.Context) {
+func (w *propertyWorld) checkPeriodically(ctx context.Context) {
 	for ctx.Err() == nil {
-		restFor(ctx, time.Second)
+		sleepCtx(ctx, time.Second)
 		w.check(context.WithoutCancel(ctx))
 	}
 }
 
 // check verifies the history against the oplog. It copies the claims before reading the oplog and the
 // publications afterwards, so that every claim is in the oplog and every oplog event has a publication.
-func (w *propertyWorld) check(ctx context.Context) record {
-	r := w.h.copied()
+func (w *propertyWorld) check(ctx context.Context) historySnapshot {
+	r := w.h.snapshot()
 	if err := w.commits.read(ctx); err != nil {
 		w.h.violate("failed to read the oplog: %s", err.Error())
 	}
-	r.publications = w.h.copied().publications
-	for _, v := range checkRecord(r, w.commits) {
+	r.publications = w.h.snapshot().publications
+	for _, v := range checkHistory(r, w.commits) {
 		w.h.violate("%s", v)
 	}
 	return r
@@ -235,12 +235,12 @@ func (w *propertyWorld) drain(ctx context.Context) {
 	for progress := time.Now(); time.Since(progress) < 30*time.Second; {
 		called := w.h.now()
 		ds, err := p.store.Claim(ctx, outbox.ClaimOptions{Handlers: propertyHandlers, Limit: 100, LeaseFor: 20 * time.Second})
-		w.met("drain: claim", err)
-		holds := w.h.claimed(p.name, called, ds)
+		w.countError("drain: claim", err)
+		holds := w.h.recordClaim(p.name, called, ds)
 		if len(ds) > 0 {
-			finished := w.h.finishes("complete", holds...)
+			finished := w.h.beginFinish("complete", holds...)
 			err := p.store.Complete(ctx, ds...)
-			w.met("drain: complete", err)
+			w.countError("drain: complete", err)
 			if err == nil {
 				finished(acknowledged)
 				progress = time.Now()
@@ -250,14 +250,14 @@ func (w *propertyWorld) drain(ctx context.Context) {
 		if err := w.heads.read(ctx); err == nil && w.heads.unfinished == 0 {
 			return
 		}
-		restFor(ctx, 50*time.Millisecond)
+		sleepCtx(ctx, 50*time.Millisecond)
 	}
 	w.h.violate("the drain made no progress, %d deliveries are unfinished", w.heads.unfinished)
 }
 
 // statuses returns the stored status of every delivery, by ID.
 func (w *propertyWorld) statuses(ctx context.Context) (map[string]string, error) {
-	docs, err := propertyDocs(ctx, w.admin.Database(w.database).Collection("outbox_deliveries"), bson.D{}, bson.D{{Key: "status", Value: 1}})
+	docs, err := findProjected(ctx, w.admin.Database(w.database).Collection("outbox_deliveries"), bson.D{}, bson.D{{Key: "status", Value: 1}})
 	all := make(map[string]string, len(docs))
 	for _, doc := range docs {
 		all[doc.Lookup("_id").StringValue()] = doc.Lookup("status").StringValue()

@@ -21,12 +21,12 @@ func TestPurge(t *testing.T) { run(t, purgeTests) }
 // purge deletes the deliveries in the given states that were finished before now.
 func (b *bundle) purge(t testing.TB, states ...string) int64 {
 	t.Helper()
-	n, err := b.store.Purge(t.Context(), b.purging(states...))
+	n, err := b.store.Purge(t.Context(), b.purgeOptions(states...))
 	require.NoError(t, err)
 	return n
 }
 
-func (b *bundle) purging(states ...string) (opts outbox.PurgeOptions) {
+func (b *bundle) purgeOptions(states ...string) (opts outbox.PurgeOptions) {
 	for _, state := range states {
 		switch state {
 		case "completed":
@@ -39,13 +39,13 @@ func (b *bundle) purging(states ...string) (opts outbox.PurgeOptions) {
 }
 
 // requireNoOrphans fails the test if a delivery has no event, or an event has no deliveries.
-func (b *bundle) requireWhole(t testing.TB) {
+func (b *bundle) requireNoOrphans(t testing.TB) {
 	t.Helper()
 	used := map[string]bool{}
-	for _, doc := range all(t, b.deliveries) {
+	for _, doc := range allDocs(t, b.deliveries) {
 		used[doc.Lookup("event_id").StringValue()] = true
 	}
-	for _, doc := range all(t, b.events) {
+	for _, doc := range allDocs(t, b.events) {
 		id := doc.Lookup("_id").StringValue()
 		require.True(t, used[id], "%s has no delivery", id)
 		delete(used, id)
@@ -56,7 +56,7 @@ func (b *bundle) requireWhole(t testing.TB) {
 func (b *bundle) ids(t testing.TB, coll *mongo.Collection) []string {
 	t.Helper()
 	ids := []string{}
-	for _, doc := range all(t, coll) {
+	for _, doc := range allDocs(t, coll) {
 		ids = append(ids, doc.Lookup("_id").StringValue())
 	}
 	return ids
@@ -81,7 +81,7 @@ var purgeTests = tests{
 		b.clock.Advance(time.Second)
 		require.EqualValues(t, 2, b.purge(t, "completed"))
 		require.Equal(t, []string{"far"}, b.ids(t, b.events))
-		require.Empty(t, all(t, b.keys))
+		require.Empty(t, allDocs(t, b.keys))
 	},
 
 	"RacingRequeueEitherRequeuesOrDeletes": func(t *testing.T, b *bundle) {
@@ -99,10 +99,10 @@ var purgeTests = tests{
 			}
 		}
 		b.clock.Advance(time.Second)
-		opts := b.purging("dead")
+		opts := b.purgeOptions("dead")
 		opts.Batch = 10
 		var requeued, purged atomic.Int64
-		together(4, func(i int) {
+		concurrently(4, func(i int) {
 			if i < 2 {
 				n, err := b.store.Purge(t.Context(), opts)
 				purged.Add(n)
@@ -125,7 +125,7 @@ var purgeTests = tests{
 		t.Logf("%d requeued, %d purged", requeued.Load(), purged.Load())
 		require.EqualValues(t, items, requeued.Load()+purged.Load())
 		require.Equal(t, requeued.Load(), b.count(t, b.deliveries))
-		b.requireWhole(t)
+		b.requireNoOrphans(t)
 	},
 
 	"CutoffIsExclusive": func(t *testing.T, b *bundle) {
@@ -133,7 +133,7 @@ var purgeTests = tests{
 		b.complete(t, b.claim(t, 10)...)
 		require.Zero(t, b.purge(t, "completed"))
 		b.clock.Advance(time.Millisecond)
-		opts := b.purging("completed")
+		opts := b.purgeOptions("completed")
 		opts.Batch = 2
 		n, err := b.store.Purge(t.Context(), opts)
 		require.NoError(t, err)
@@ -146,14 +146,14 @@ var purgeTests = tests{
 		b.complete(t, b.claimOne(t, "h"))
 		require.NoError(t, b.store.Bury(t.Context(), b.claimOne(t, "g"), nil))
 		b.clock.Advance(time.Second)
-		slow, proxy := b.proxied(t)
-		fast, sent := b.monitored(t)
+		slow, proxy := b.proxiedStoreNoRetries(t)
+		fast, sent := b.monitoredStore(t)
 		release := make(chan struct{})
 		proxy.OnRequest(mongotest.Once(mongotest.Hold(release), "commitTransaction"))
 		errs := make(chan error, 2)
-		go func() { _, err := slow.Purge(context.Background(), b.purging("completed")); errs <- err }()
+		go func() { _, err := slow.Purge(context.Background(), b.purgeOptions("completed")); errs <- err }()
 		eventually(t, func() bool { return proxy.Seen("commitTransaction") > 0 }, "the first is about to commit")
-		go func() { _, err := fast.Purge(context.Background(), b.purging("dead")); errs <- err }()
+		go func() { _, err := fast.Purge(context.Background(), b.purgeOptions("dead")); errs <- err }()
 		eventually(t, func() bool { return len(sent.Names()) > 8 || len(errs) > 0 }, "the second conflicts")
 		close(release)
 		require.NoError(t, errors.Join(<-errs, <-errs))
@@ -170,9 +170,9 @@ var purgeTests = tests{
 		require.NoError(t, b.store.Append(late, msg("e-1", "k", "late")))
 		stale, _ := b.begin(t)
 		require.NoError(t, b.events.FindOne(stale, kv("_id", "e-2")).Err(), "takes a snapshot before the purge")
-		store, sent := b.monitored(t)
+		store, sent := b.monitoredStore(t)
 		purged := make(chan error, 1)
-		go func() { _, err := store.Purge(context.Background(), b.purging("completed")); purged <- err }()
+		go func() { _, err := store.Purge(context.Background(), b.purgeOptions("completed")); purged <- err }()
 		eventually(t, func() bool { return len(sent.Names()) > 12 }, "the purge conflicts")
 		require.NoError(t, session.CommitTransaction(t.Context()))
 		require.NoError(t, <-purged)
@@ -184,7 +184,7 @@ var purgeTests = tests{
 		var labeled mongo.LabeledError
 		require.ErrorAs(t, err, &labeled)
 		require.True(t, labeled.HasErrorLabel("TransientTransactionError"), "%v", err)
-		b.requireWhole(t)
+		b.requireNoOrphans(t)
 	},
 
 	"RacingNewHandlersLeavesNoOrphans": func(t *testing.T, b *bundle) {
@@ -193,18 +193,18 @@ var purgeTests = tests{
 			b.append(t, msg(id, "k"))
 			b.complete(t, b.claimOne(t))
 			b.clock.Advance(time.Second)
-			together(2, func(i int) {
+			concurrently(2, func(i int) {
 				var err error
 				if i == 0 {
-					_, err = b.store.Purge(t.Context(), b.purging("completed"))
+					_, err = b.store.Purge(t.Context(), b.purgeOptions("completed"))
 				} else {
-					err = appendBy(t.Context(), b.store, msg(id, "k", "late"))
+					err = appendInTxn(t.Context(), b.store, msg(id, "k", "late"))
 				}
 				if err != nil {
 					t.Error(err)
 				}
 			})
-			b.requireWhole(t)
+			b.requireNoOrphans(t)
 			b.complete(t, b.claimOne(t, "late"))
 		}
 	},
@@ -253,20 +253,20 @@ var purgeTests = tests{
 
 	"RacingAppendsNeverReuseASequenceNumber": func(t *testing.T, b *bundle) {
 		var published atomic.Int64
-		together(3, func(i int) {
+		concurrently(3, func(i int) {
 			for round := range 40 {
 				var err error
 				switch i {
 				case 0:
 					b.clock.Advance(time.Millisecond)
-					_, err = b.store.Purge(t.Context(), b.purging("completed"))
+					_, err = b.store.Purge(t.Context(), b.purgeOptions("completed"))
 				case 1:
 					var ds []*outbox.Delivery
 					if ds, err = b.store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}}); err == nil {
 						err = b.store.Complete(t.Context(), ds...)
 					}
 				default:
-					err = appendBy(t.Context(), b.store, msg(fmt.Sprintf("e-%d", round), "k"))
+					err = appendInTxn(t.Context(), b.store, msg(fmt.Sprintf("e-%d", round), "k"))
 					published.Add(1)
 				}
 				if err != nil {
@@ -275,12 +275,12 @@ var purgeTests = tests{
 			}
 		})
 		numbers := map[int64]bool{}
-		for _, doc := range all(t, b.deliveries) {
+		for _, doc := range allDocs(t, b.deliveries) {
 			n := doc.Lookup("sequence").AsInt64()
 			require.False(t, numbers[n], "duplicate sequence number %d", n)
 			numbers[n] = true
 		}
-		b.requireWhole(t)
+		b.requireNoOrphans(t)
 		var last int64
 		for b.stats(t).Pending+b.stats(t).Waiting > 0 {
 			d := b.claimOne(t)
@@ -291,20 +291,20 @@ var purgeTests = tests{
 	},
 
 	"LostCommitReplyIsAnUnknownOutcome": func(t *testing.T, b *bundle) {
-		s, proxy := b.proxied(t)
+		s, proxy := b.proxiedStoreNoRetries(t)
 		b.append(t, msg("e-1", ""))
 		b.complete(t, b.claimOne(t))
 		b.clock.Advance(time.Second)
 		ctx := expiresAtCommit(t, proxy, mongotest.Cut)
-		n, err := s.Purge(ctx, b.purging("completed"))
+		n, err := s.Purge(ctx, b.purgeOptions("completed"))
 		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 		require.EqualValues(t, 1, n)
 		b.requireEmpty(t)
 	},
 
-	"IsRefusedInATransaction": func(t *testing.T, b *bundle) {
+	"IsRejectedInATransaction": func(t *testing.T, b *bundle) {
 		ctx, _ := b.begin(t)
-		_, err := b.store.Purge(ctx, b.purging("completed"))
+		_, err := b.store.Purge(ctx, b.purgeOptions("completed"))
 		require.ErrorIs(t, err, mongostore.ErrInvalid)
 	},
 
@@ -314,21 +314,21 @@ var purgeTests = tests{
 		edit(t, b.events, "e-1", kv("$set", kv("handlers", "damaged")))
 		b.clock.Advance(time.Second)
 		require.EqualValues(t, 1, b.purge(t, "completed"))
-		require.Len(t, all(t, b.events), 1, "handler g still has a delivery")
+		require.Len(t, allDocs(t, b.events), 1, "handler g still has a delivery")
 		require.Equal(t, "g:e-1", b.claimOne(t, "g").ID)
 	},
 }
 
 // claimOneOf claims the due deliveries of h, returns the one with the given key, and releases the others.
-func (b *bundle) claimOneOf(t testing.TB, key string) (of *outbox.Delivery) {
+func (b *bundle) claimOneOf(t testing.TB, key string) (match *outbox.Delivery) {
 	t.Helper()
 	for _, d := range b.claim(t, 100) {
 		if d.Message.Key == key {
-			of = d
+			match = d
 			continue
 		}
 		require.NoError(t, b.store.Release(t.Context(), d))
 	}
-	require.NotNil(t, of)
-	return of
+	require.NotNil(t, match)
+	return match
 }

@@ -19,7 +19,7 @@ func TestRepair(t *testing.T) { run(t, repairTests) }
 
 // stallLanes creates n stalled lanes, each with one waiting delivery that has no predecessor. If marked is
 // true, the deliveries are marked as suspect.
-func (b *bundle) strand(t testing.TB, n int, marked bool) {
+func (b *bundle) stallLanes(t testing.TB, n int, marked bool) {
 	t.Helper()
 	var all []outbox.Message
 	for i := range n {
@@ -36,14 +36,14 @@ func (b *bundle) strand(t testing.TB, n int, marked bool) {
 }
 
 // finishWithoutPromotion completes a delivery like a worker that crashes before it promotes the successor.
-func (b *bundle) finishByHand(t testing.TB, id string) {
+func (b *bundle) finishWithoutPromotion(t testing.TB, id string) {
 	t.Helper()
 	edit(t, b.deliveries, id, kv("$set", kv("status", "completed", "finished_at", b.clock.Now()), "$unset", kv("due_at", "", "active_lane", "")))
 }
 
-func (b *bundle) marked(t testing.TB) (ids []string) {
+func (b *bundle) suspectIDs(t testing.TB) (ids []string) {
 	t.Helper()
-	for _, doc := range all(t, b.deliveries) {
+	for _, doc := range allDocs(t, b.deliveries) {
 		if doc.Lookup("suspect_since").Type != 0 {
 			ids = append(ids, doc.Lookup("_id").StringValue())
 		}
@@ -56,11 +56,11 @@ var repairTests = tests{
 		b.append(t, msg("e-1", "k"))
 		d := b.claimOne(t)
 		b.append(t, msg("e-2", "k"), msg("e-3", "k"))
-		require.Equal(t, []string{"h:e-2"}, b.marked(t), "only the first waiting delivery is marked")
-		b.finishByHand(t, d.ID)
+		require.Equal(t, []string{"h:e-2"}, b.suspectIDs(t), "only the first waiting delivery is marked")
+		b.finishWithoutPromotion(t, d.ID)
 		eventually(t, func() bool { return len(b.claim(t, 10)) == 1 }, "the successor is claimed")
 		require.Equal(t, "processing", b.status(t, "h:e-2"))
-		require.Empty(t, b.marked(t))
+		require.Empty(t, b.suspectIDs(t))
 	},
 
 	"KeepsTheSuspectMarkOnlyWhileTheLaneIsLeased": func(t *testing.T, b *bundle) {
@@ -68,30 +68,30 @@ var repairTests = tests{
 		d := b.claimOne(t)
 		b.append(t, msg("e-2", "k"))
 		claims := func() { // a new store repairs on its first claim
-			ds, err := b.on(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
+			ds, err := b.newStore(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
 			require.NoError(t, err)
 			require.Empty(t, ds)
 		}
 		claims()
-		require.Equal(t, []string{"h:e-2"}, b.marked(t), "the holder of e-1 could finish it without having seen e-2")
+		require.Equal(t, []string{"h:e-2"}, b.suspectIDs(t), "the holder of e-1 could finish it without having seen e-2")
 		require.NoError(t, b.store.Release(t.Context(), d))
 		claims()
-		require.Empty(t, b.marked(t), "the next claim of e-1 will see e-2")
+		require.Empty(t, b.suspectIDs(t), "the next claim of e-1 will see e-2")
 		b.complete(t, b.claimOne(t))
 		require.Equal(t, "h:e-2", b.claimOne(t).ID)
 	},
 
 	"RepairsAllSuspectsInOnePass": func(t *testing.T, b *bundle) {
-		b.strand(t, 2300, true)
-		_, err := b.on(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
+		b.stallLanes(t, 2300, true)
+		_, err := b.newStore(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
 		require.NoError(t, err)
 		require.Zero(t, b.stats(t).Waiting)
 		require.EqualValues(t, 2300, b.stats(t).Pending)
 	},
 
 	"SweepRepairsUnmarkedLanes": func(t *testing.T, b *bundle) {
-		b.strand(t, 2300, false)
-		s := b.on(t, b.client)
+		b.stallLanes(t, 2300, false)
+		s := b.newStore(t, b.client)
 		claim := func() {
 			_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
 			require.NoError(t, err)
@@ -106,12 +106,12 @@ var repairTests = tests{
 
 	"SweepLeavesHealthyLanesUnchanged": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 5)...)
-		before := all(t, b.deliveries)
-		_, err := b.on(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
+		before := allDocs(t, b.deliveries)
+		_, err := b.newStore(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
 		require.NoError(t, err)
-		for i, doc := range all(t, b.deliveries) {
-			want := decoded(t, before[i])
-			got := append(decoded(t, doc), bson.E{})[:len(want)]
+		for i, doc := range allDocs(t, b.deliveries) {
+			want := decodeDoc(t, before[i])
+			got := append(decodeDoc(t, doc), bson.E{})[:len(want)]
 			if before[i].Lookup("suspect_since").Type != 0 {
 				want, got = want[:len(want)-1], got[:len(want)-1] // the suspect mark is cleared
 			}

@@ -60,10 +60,10 @@ var requeueTests = tests{
 		ds := b.claim(t, 3)
 		b.complete(t, ds[0])
 		require.NoError(t, b.store.Bury(t.Context(), ds[1], nil))
-		before := all(t, b.deliveries)
+		before := allDocs(t, b.deliveries)
 		require.Equal(t, 0, b.requeue(t))
 		require.Equal(t, 0, b.requeue(t, "h:never", ds[0].ID, ds[2].ID, "h:e-3"))
-		require.Equal(t, before, all(t, b.deliveries))
+		require.Equal(t, before, allDocs(t, b.deliveries))
 		require.Equal(t, 1, b.requeue(t, ds[1].ID, ds[1].ID, "h:never"))
 		require.Equal(t, 0, b.requeue(t, ds[1].ID))
 	},
@@ -93,7 +93,7 @@ var requeueTests = tests{
 	},
 
 	"FailedPromotionIsRepaired": func(t *testing.T, b *bundle) {
-		s, proxy := b.proxied(t)
+		s, proxy := b.proxiedStoreNoRetries(t)
 		b.append(t, msg("e-1", "k"))
 		id := b.bury(t, 1)[0]
 		proxy.OnRequest(mongotest.Once(mongotest.Cut, "aggregate"))
@@ -105,7 +105,7 @@ var requeueTests = tests{
 	},
 
 	"LostReplyIsAnUnknownOutcomeAndSafeToRetry": func(t *testing.T, b *bundle) {
-		s, proxy := b.proxied(t)
+		s, proxy := b.proxiedStoreNoRetries(t)
 		b.append(t, msg("e-1", "k"))
 		id := b.bury(t, 1)[0]
 		proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
@@ -117,13 +117,13 @@ var requeueTests = tests{
 		require.Equal(t, id, b.claimOne(t).ID, "repeating Requeue makes the delivery claimable")
 	},
 
-	"IsRefusedInATransaction": func(t *testing.T, b *bundle) {
+	"IsRejectedInATransaction": func(t *testing.T, b *bundle) {
 		ctx, _ := b.begin(t)
 		_, err := b.store.Requeue(ctx, "h:e-1")
 		require.ErrorIs(t, err, mongostore.ErrInvalid)
 	},
 
-	"CannotStartWhileALaterOneRuns": func(t *testing.T, b *bundle) {
+	"WaitsForARunningSuccessor": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "k", 3)...)
 		id := b.bury(t, 1)[0]
 		running := b.claimOne(t)

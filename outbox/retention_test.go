@@ -26,10 +26,10 @@ var scheduledPurgeTests = tests{
 		}
 		b.clock.Advance(8 * 24 * time.Hour)
 		bus := b.newBus(t, outbox.BusConfig{KeepDead: 24 * time.Hour, PurgeEvery: 20 * time.Millisecond})
-		subscribe(t, bus, "own", ignore[placed], outbox.SubscribeOptions{})
-		subscribe(t, bus, "own-too", ignore[placed], outbox.SubscribeOptions{})
+		subscribe(t, bus, "own", noopHandler[placed], outbox.SubscribeOptions{})
+		subscribe(t, bus, "own-too", noopHandler[placed], outbox.SubscribeOptions{})
 		subscribe(t, bus, "own-elsewhere", nil, outbox.SubscribeOptions{})
-		stop := running(t, bus)
+		stop := startBus(t, bus)
 		eventually(t, func() bool {
 			return b.count(t, b.deliveries) <= 4 && !slices.Contains(idsIn(t, b.keys), "c") && !slices.Contains(idsIn(t, b.keys), "d")
 		}, "the bus purges")

@@ -69,7 +69,7 @@ func blockUntilEnd(t *testing.T) (handle placedHandler, started <-chan outbox.Ev
 // slowdown is a handler with one worker. It returns immediately until the bus has prefetched two deliveries;
 // that call blocks until resume is closed or the test ends.
 type slowdown struct {
-	notes
+	recorder
 	blocked, resume chan struct{}
 	beforeBlocking  func()
 	once            sync.Once
@@ -83,7 +83,7 @@ func (s *slowdown) bus(t *testing.T, store *outbox.Store, cfg outbox.BusConfig, 
 	t.Helper()
 	cfg.Observe, opts.Concurrency = s.observe, 1
 	return busWith(t, store, cfg, opts, func(_ context.Context, e outbox.Event[placed]) error {
-		if s.add(e.ID); len(s.what("claimed")) >= len(s.list())+2 {
+		if s.add(e.ID); len(s.eventsOf("claimed")) >= len(s.list())+2 {
 			s.once.Do(func() {
 				s.beforeBlocking()
 				close(s.blocked)
@@ -98,13 +98,13 @@ func (s *slowdown) bus(t *testing.T, store *outbox.Store, cfg outbox.BusConfig, 
 }
 
 // crashableStore is the store of a simulated process. After crash, none of its commands reach the server.
-type mortalStore struct {
+type crashableStore struct {
 	*outbox.Store
 	crashed chan struct{}
 	crash   func()
 }
 
-func (b *bundle) mortal(t *testing.T) *mortalStore {
+func (b *bundle) newCrashableStore(t *testing.T) *crashableStore {
 	t.Helper()
 	var inFlight sync.RWMutex // a crash waits for commands in flight, so that none is applied after it
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
@@ -116,7 +116,7 @@ func (b *bundle) mortal(t *testing.T) *mortalStore {
 	s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock, Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	s.ExpectNoLocks()
-	m := &mortalStore{Store: s, crashed: make(chan struct{})}
+	m := &crashableStore{Store: s, crashed: make(chan struct{})}
 	m.crash = sync.OnceFunc(func() {
 		inFlight.Lock()
 		defer inFlight.Unlock()
@@ -130,7 +130,7 @@ var stopAtOnce = outbox.BusConfig{StopTimeout: time.Millisecond}
 
 // drainUntilCrash reports whether the process crashed before the bus had drained the store. If so, it lets
 // the leases expire.
-func (b *bundle) drainUntilCrash(t *testing.T, m *mortalStore, bus *outbox.Bus) (crashed bool) {
+func (b *bundle) drainUntilCrash(t *testing.T, m *crashableStore, bus *outbox.Bus) (crashed bool) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -153,8 +153,8 @@ func (b *bundle) drainUntilCrash(t *testing.T, m *mortalStore, bus *outbox.Bus) 
 	return false
 }
 
-// withStatus returns the IDs of the deliveries in a state.
-func (b *bundle) withStatus(t *testing.T, status string) (ids []string) {
+// idsWithStatus returns the IDs of the deliveries in a state.
+func (b *bundle) idsWithStatus(t *testing.T, status string) (ids []string) {
 	t.Helper()
 	assert.NoError(t, b.deliveries.Distinct(t.Context(), "_id", kv("status", status)).Decode(&ids))
 	return ids
@@ -165,17 +165,17 @@ func TestBusScheduling(t *testing.T) { run(t, schedulingTests) }
 var schedulingTests = tests{
 	"BusyBusLeavesUnstartedWorkToOtherBuses": func(t *testing.T, b *bundle) {
 		b.enqueue(t, "h", "", jobIDs("job", 20)...)
-		var first notes
+		var first recorder
 		handle, started := blockUntilEnd(t)
-		running(t, busWith(t, b.store, outbox.BusConfig{Observe: first.observe}, outbox.SubscribeOptions{}, handle))
+		startBus(t, busWith(t, b.store, outbox.BusConfig{Observe: first.observe}, outbox.SubscribeOptions{}, handle))
 		for range 4 {
-			within(t, started)
+			receive(t, started)
 		}
-		running(t, busWith(t, b.on(t, b.client), outbox.BusConfig{}, outbox.SubscribeOptions{Concurrency: 16}, handle))
+		startBus(t, busWith(t, b.newStore(t, b.client), outbox.BusConfig{}, outbox.SubscribeOptions{Concurrency: 16}, handle))
 		for range 16 {
-			require.Equal(t, 1, within(t, started).Attempt)
+			require.Equal(t, 1, receive(t, started).Attempt)
 		}
-		require.Len(t, first.what("claimed"), 4)
+		require.Len(t, first.eventsOf("claimed"), 4)
 	},
 
 	"PrefetchedLeasesAreReleasedInPlace": func(t *testing.T, b *bundle) {
@@ -187,11 +187,11 @@ var schedulingTests = tests{
 		defer cancel()
 		ended := make(chan error, 1)
 		go func() { ended <- bus.Run(ctx) }()
-		within(t, slow.blocked)
-		eventually(t, func() bool { return len(b.withStatus(t, "processing")) == 1 }, "only the running lease is kept")
+		receive(t, slow.blocked)
+		eventually(t, func() bool { return len(b.idsWithStatus(t, "processing")) == 1 }, "only the running lease is kept")
 		cancel()
 		close(slow.resume)
-		require.NoError(t, within(t, ended))
+		require.NoError(t, receive(t, ended))
 		for _, id := range except(ids, slow.list()) {
 			require.WithinDuration(t, due, b.doc(t, "h:"+id).Lookup("due_at").Time(), 0, id)
 		}
@@ -211,16 +211,16 @@ var schedulingTests = tests{
 		sent := mongotest.Commands{Bells: true}
 		other, err := outbox.New(b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), outbox.Config{Database: b.db.Name(), Clock: lagging})
 		require.NoError(t, err)
-		var idle notes
-		bus := busWith(t, other, outbox.BusConfig{}, outbox.SubscribeOptions{}, idle.take)
+		var idle recorder
+		bus := busWith(t, other, outbox.BusConfig{}, outbox.SubscribeOptions{}, idle.handle)
 		bus.StopPollingWhenIdle()
-		running(t, bus)
+		startBus(t, bus)
 		eventually(t, func() bool { return slices.Contains(sent.Names(), "getMore") }, "the idle bus listens for notifications")
 
 		slow := newSlowdown()
 		slow.beforeBlocking = func() { lagging.Advance(2 * time.Hour) }
-		running(t, slow.bus(t, b.store, outbox.BusConfig{LeaseFor: time.Hour}, outbox.SubscribeOptions{}))
-		within(t, slow.blocked)
+		startBus(t, slow.bus(t, b.store, outbox.BusConfig{LeaseFor: time.Hour}, outbox.SubscribeOptions{}))
+		receive(t, slow.blocked)
 		rest := except(ids, slow.list())
 		eventually(t, func() bool { return len(idle.list()) >= len(rest) }, "the idle bus delivers the rest")
 		require.ElementsMatch(t, rest, idle.list())
@@ -233,7 +233,7 @@ var schedulingTests = tests{
 		require.Zero(t, drain(t, busWith(t, b.store, outbox.BusConfig{}, outbox.SubscribeOptions{}, fail)))
 		b.clock.Advance(time.Minute)
 		b.enqueue(t, "h", "", "new")
-		var calls notes
+		var calls recorder
 		delivered := make(chan struct{})
 		drain(t, busWith(t, b.store, outbox.BusConfig{}, outbox.SubscribeOptions{Concurrency: 1}, func(ctx context.Context, e outbox.Event[placed]) error {
 			if calls.add(e.ID); e.ID == "new" {
@@ -264,7 +264,7 @@ var schedulingTests = tests{
 		close(slow.resume)
 		require.NoError(t, slow.bus(t, b.store, outbox.BusConfig{StopTimeout: time.Hour}, outbox.SubscribeOptions{}).Run(ctx))
 		require.Equal(t, completed, slow.list())
-		require.Len(t, b.withStatus(t, "completed"), len(completed))
+		require.Len(t, b.idsWithStatus(t, "completed"), len(completed))
 		rest := b.claim(t, len(ids))
 		require.Len(t, rest, len(ids)-len(completed))
 		for _, d := range rest {
@@ -298,17 +298,17 @@ func requireUnstartedNotCharged(t *testing.T, b *bundle, maxAttempts int) {
 	ids := jobIDs("job", 12)
 	b.enqueue(t, "h", "", ids...)
 	opts := outbox.SubscribeOptions{MaxAttempts: maxAttempts}
-	m, slow := b.mortal(t), newSlowdown()
+	m, slow := b.newCrashableStore(t), newSlowdown()
 	slow.beforeBlocking = m.crash
 	require.True(t, b.drainUntilCrash(t, m, slow.bus(t, m.Store, stopAtOnce, opts)))
 
-	var calls, delivered notes
+	var calls, delivered recorder
 	drain(t, busWith(t, b.store, outbox.BusConfig{}, opts, func(ctx context.Context, e outbox.Event[placed]) error {
 		calls.add(e.ID)
 		if own := slices.DeleteFunc(calls.list(), func(id string) bool { return id != e.ID }); len(own) < maxAttempts {
 			return mongostore.RetryAfter(0, errors.New("down"))
 		}
-		return delivered.take(ctx, e)
+		return delivered.handle(ctx, e)
 	}))
 	require.Subset(t, delivered.list(), except(ids, slow.list()))
 }
@@ -318,7 +318,7 @@ func requireConcurrentAfterCrashes(t *testing.T, b *bundle) {
 	opts := outbox.SubscribeOptions{Concurrency: 32}
 	b.enqueue(t, "h", "", jobIDs("job", jobs)...)
 	for range 3 { // the bus does not count a crash in the first run
-		m := b.mortal(t)
+		m := b.newCrashableStore(t)
 		var started atomic.Int64
 		require.True(t, b.drainUntilCrash(t, m, busWith(t, m.Store, stopAtOnce, opts, func(context.Context, outbox.Event[placed]) error {
 			if started.Add(1) == jobs {
@@ -329,13 +329,13 @@ func requireConcurrentAfterCrashes(t *testing.T, b *bundle) {
 		})))
 	}
 	handle, started := blockUntilEnd(t)
-	running(t, busWith(t, b.store, outbox.BusConfig{}, opts, handle))
+	startBus(t, busWith(t, b.store, outbox.BusConfig{}, opts, handle))
 	for range jobs / 2 {
-		within(t, started)
+		receive(t, started)
 	}
 	b.enqueue(t, "h", "", "new")
 	for id := ""; id != "new"; {
-		id = within(t, started).ID
+		id = receive(t, started).ID
 	}
 }
 
@@ -355,7 +355,7 @@ func requirePoisonIsolated(t *testing.T, b *bundle, maxAttempts int) {
 	crashes := 0
 	for ; ; crashes++ {
 		require.LessOrEqual(t, crashes, maxAttempts+1)
-		m := b.mortal(t)
+		m := b.newCrashableStore(t)
 		handle := func(_ context.Context, e outbox.Event[placed]) error {
 			switch {
 			case e.ID == "poison":
@@ -375,7 +375,7 @@ func requirePoisonIsolated(t *testing.T, b *bundle, maxAttempts int) {
 			break
 		}
 	}
-	require.Equal(t, []string{"h:poison"}, b.withStatus(t, "dead"), "after %d crashes", crashes)
+	require.Equal(t, []string{"h:poison"}, b.idsWithStatus(t, "dead"), "after %d crashes", crashes)
 	require.GreaterOrEqual(t, crashes, maxAttempts)
-	require.Len(t, b.withStatus(t, "completed"), len(all(t, b.deliveries))-1)
+	require.Len(t, b.idsWithStatus(t, "completed"), len(allDocs(t, b.deliveries))-1)
 }

@@ -36,8 +36,8 @@ func TestStandalone(t *testing.T) {
 		err = s.Setup(t.Context())
 		require.ErrorIs(t, err, outbox.ErrNoTransactions)
 		require.ErrorContains(t, err, "replica set")
-		require.ErrorIs(t, appendBy(t.Context(), s, msg("e-1", "k")), outbox.ErrNoTransactions)
-		require.ErrorIs(t, appendBy(t.Context(), s, msgs("e", "", 70)...), outbox.ErrNoTransactions)
+		require.ErrorIs(t, appendInTxn(t.Context(), s, msg("e-1", "k")), outbox.ErrNoTransactions)
+		require.ErrorIs(t, appendInTxn(t.Context(), s, msgs("e", "", 70)...), outbox.ErrNoTransactions)
 		sess, err := client.StartSession()
 		require.NoError(t, err)
 		defer sess.EndSession(context.Background())
@@ -80,7 +80,7 @@ func TestAStandaloneServerHasNoTransactions(t *testing.T) {
 
 // A MongoDB-compatible server might apply a transaction's writes one by one. The Store therefore checks once,
 // before its first write, that the server supports transactions.
-func TestTheServerIsAskedBeforeTheFirstTransaction(t *testing.T) {
+func TestTransactionSupportIsCheckedFirst(t *testing.T) {
 	t.Parallel()
 	counting := func(asked *atomic.Int64) *options.ClientOptions {
 		return options.Client().SetMonitor(&event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
@@ -107,58 +107,58 @@ func TestTheServerIsAskedBeforeTheFirstTransaction(t *testing.T) {
 		t.Parallel()
 		b := newBundle(t)
 		var asked atomic.Int64
-		store := b.on(t, b.server.Client(t, counting(&asked)))
+		store := b.newStore(t, b.server.Client(t, counting(&asked)))
 		for range 3 {
-			require.NoError(t, appendBy(t.Context(), store, msg("e", "k")))
+			require.NoError(t, appendInTxn(t.Context(), store, msg("e", "k")))
 		}
 		require.EqualValues(t, 1, asked.Load())
 	})
 	t.Run("RepeatedAfterALostReply", func(t *testing.T) {
 		t.Parallel()
-		u := newUnsure(t)
+		u := newTxnFixture(t)
 		u.proxy.ShowHousekeeping(true)
 		u.proxy.OnReply(mongotest.Once(mongotest.Cut, "hello"))
 		require.NoError(t, u.write(t.Context(), nil))
-		require.True(t, u.landed(t))
+		require.True(t, u.isCommitted(t))
 	})
 }
 
 // With several mongos routers, an abort could reach a different router than the preceding commit and race
 // with it.
-func TestNothingIsAbortedOnARouterAfterItsCommit(t *testing.T) {
+func TestNoAbortAfterCommitOnMongos(t *testing.T) {
 	t.Parallel()
 	for name, reply := range map[string]mongotest.Action{"no reply comes": mongotest.Drop, "the connection is lost": mongotest.Cut} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			u := newUnsure(t)
-			u.store.TakeForRouter()
+			u := newTxnFixture(t)
+			u.store.AssumeMongos()
 			ctx := expiresAtCommit(t, u.proxy, reply)
 			err := u.write(ctx, nil)
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 			require.Zero(t, u.proxy.Seen("abortTransaction"))
-			require.True(t, u.landed(t))
+			require.True(t, u.isCommitted(t))
 		})
 	}
 	t.Run("the commit is rejected", func(t *testing.T) {
 		t.Parallel()
-		server, client, _ := ownServer(t)
+		server, client, _ := startDedicatedServer(t)
 		var sent mongotest.Commands
 		watched, err := outbox.New(server.Client(options.Client().SetMonitor(sent.Monitor())), outbox.Config{})
 		require.NoError(t, err)
-		watched.TakeForRouter()
+		watched.AssumeMongos()
 		mongotest.FailCommand(t, client, mongotest.FailPoint{Commands: []string{"commitTransaction"}, ErrorCode: 8000, ErrorLabels: []string{}})
-		err = appendBy(t.Context(), watched, msg("e-1", "k"))
+		err = appendInTxn(t.Context(), watched, msg("e-1", "k"))
 		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome, "the outcome of an earlier attempt cannot be resolved")
 		require.Contains(t, sent.Names(), "commitTransaction")
 		require.NotContains(t, sent.Names(), "abortTransaction")
 	})
 	t.Run("an abort before the commit is sent", func(t *testing.T) {
 		t.Parallel()
-		u := newUnsure(t)
-		u.store.TakeForRouter()
-		require.ErrorIs(t, u.write(t.Context(), func(context.Context) error { return errRefused }), errRefused)
+		u := newTxnFixture(t)
+		u.store.AssumeMongos()
+		require.ErrorIs(t, u.write(t.Context(), func(context.Context) error { return errCallback }), errCallback)
 		require.Equal(t, 1, u.proxy.Seen("abortTransaction"))
-		require.False(t, u.landed(t))
+		require.False(t, u.isCommitted(t))
 	})
 }
 
@@ -170,7 +170,7 @@ func TestClientOptions(t *testing.T) {
 		t.Helper()
 		b := newBundle(t)
 		require.NoError(t, b.db.Drop(t.Context()))
-		b.store = b.on(t, b.server.Client(t, opts))
+		b.store = b.newStore(t, b.server.Client(t, opts))
 		require.NoError(t, b.store.Setup(t.Context()))
 		m := msg("e-1", "k", "h", "g")
 		m.Headers = map[string]any{"$set": 1, "list": []string(nil)}
@@ -178,7 +178,7 @@ func TestClientOptions(t *testing.T) {
 		b.append(t, m, msg("e-2", "k"), msg("e-3", "", "g"), msg("e-4", "x"))
 		m.Handlers = []string{"late"}
 		b.append(t, append(msgs("many", "y", 70), m)...)
-		saw = append(saw, listOf(b.claim(t, 20, "late")))
+		saw = append(saw, deliveriesByID(b.claim(t, 20, "late")))
 		ds := append(b.claim(t, 1, "h"), b.claim(t, 1, "h")...) // a single call returns deliveries in no particular order
 		require.NoError(t, b.store.Retry(t.Context(), ds[0], 0, errors.New("no")))
 		require.NoError(t, b.store.Bury(t.Context(), ds[1], errors.New("no")))
@@ -188,16 +188,16 @@ func TestClientOptions(t *testing.T) {
 		for _, d := range held {
 			require.NoError(t, b.store.Extend(t.Context(), d, time.Hour))
 		}
-		saw = append(saw, listOf(held))
+		saw = append(saw, deliveriesByID(held))
 		require.NoError(t, b.store.Release(t.Context(), held[0]))
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error { return b.store.Complete(ctx, held[1]) }))
 		b.complete(t, held[2:]...)
-		saw = append(saw, b.stats(t), b.pages(t, outbox.ListOptions{Limit: 7}), b.pages(t, outbox.ListOptions{Limit: 7, Status: "waiting"}))
+		saw = append(saw, b.stats(t), b.listAllIDs(t, outbox.ListOptions{Limit: 7}), b.listAllIDs(t, outbox.ListOptions{Limit: 7, Status: "waiting"}))
 		b.clock.Advance(time.Second)
 		saw = append(saw, b.purge(t, "completed", "dead"))
 		for _, coll := range []*mongo.Collection{b.events, b.deliveries, b.keys} {
-			for _, doc := range all(t, coll) {
-				for _, e := range decoded(t, doc) {
+			for _, doc := range allDocs(t, coll) {
+				for _, e := range decodeDoc(t, doc) {
 					if e.Key != "token" {
 						saw = append(saw, e)
 					}
@@ -224,10 +224,10 @@ func TestClientOptions(t *testing.T) {
 }
 
 // deliveriesByID indexes the deliveries by ID, without their random lease tokens.
-func listOf(ds []*outbox.Delivery) map[string]outbox.Delivery {
+func deliveriesByID(ds []*outbox.Delivery) map[string]outbox.Delivery {
 	byID := map[string]outbox.Delivery{}
 	for _, d := range ds {
-		plain := exported(*d)
+		plain := exportedFields(*d)
 		plain.Token = ""
 		byID[d.ID] = plain
 	}
@@ -236,7 +236,7 @@ func listOf(ds []*outbox.Delivery) map[string]outbox.Delivery {
 
 // A bus that starts before its replica set is initiated keeps retrying, as after any server error, until the
 // set is available.
-func TestASetThatIsNotInitiatedYetIsNoStandalone(t *testing.T) {
+func TestUninitiatedReplicaSetIsNotAStandalone(t *testing.T) {
 	t.Parallel()
 	node := mongotest.Start(t, mongotest.Options{Args: []string{"--replSet", "later"}}).Node(0)
 	client := node.Client()
@@ -251,12 +251,12 @@ func TestASetThatIsNotInitiatedYetIsNoStandalone(t *testing.T) {
 	err = s.Setup(t.Context())
 	require.Error(t, err)
 	require.NotErrorIs(t, err, outbox.ErrNoTransactions)
-	running(t, bus)
+	startBus(t, bus)
 	initiate := kv("replSetInitiate", kv("_id", "later", "members", bson.A{kv("_id", 0, "host", node.Addr())}))
 	require.NoError(t, client.Database("admin").RunCommand(t.Context(), initiate).Err())
 	eventually(t, func() bool { return s.Setup(t.Context()) == nil }, "the replica set becomes available")
 	require.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
 		return bus.Publish(ctx, outbox.PublishOptions{}, placed{Order: "o-1"})
 	}))
-	require.Equal(t, "o-1", within(t, got))
+	require.Equal(t, "o-1", receive(t, got))
 }

@@ -30,14 +30,14 @@ func (b *bundle) indexes(t testing.TB) map[string]string {
 	return byName
 }
 
-func (b *bundle) index(t testing.TB, keys bson.D, opts *options.IndexOptionsBuilder) {
+func (b *bundle) resetWithIndex(t testing.TB, keys bson.D, opts *options.IndexOptionsBuilder) {
 	t.Helper()
 	require.NoError(t, b.deliveries.Drop(t.Context()))
 	_, err := b.deliveries.Indexes().CreateOne(t.Context(), mongo.IndexModel{Keys: keys, Options: opts})
 	require.NoError(t, err)
 }
 
-const ownIndexes = 8 // not counting the _id index
+const setupIndexCount = 8 // not counting the _id index
 
 var setupTests = tests{
 	"CreatesCollectionsAndIndexesIdempotently": func(t *testing.T, b *bundle) {
@@ -45,7 +45,7 @@ var setupTests = tests{
 		require.NoError(t, err)
 		require.ElementsMatch(t, []string{"outbox_events", "outbox_deliveries", "outbox_keys", "outbox_bell"}, names)
 		first := b.indexes(t)
-		require.Len(t, first, ownIndexes+1)
+		require.Len(t, first, setupIndexCount+1)
 		b.append(t, msg("e-1", "k"))
 		require.NoError(t, b.store.Setup(t.Context()))
 		require.Equal(t, first, b.indexes(t))
@@ -56,7 +56,7 @@ var setupTests = tests{
 		s, err := outbox.New(b.client, outbox.Config{Database: other, Prefix: "mail.", Clock: b.clock})
 		require.NoError(t, err)
 		require.NoError(t, s.Setup(t.Context()))
-		require.NoError(t, appendBy(t.Context(), s, msg("e-1", "k")))
+		require.NoError(t, appendInTxn(t.Context(), s, msg("e-1", "k")))
 		names, err := b.client.Database(other).ListCollectionNames(t.Context(), bson.D{})
 		require.NoError(t, err)
 		require.ElementsMatch(t, []string{"mail.events", "mail.deliveries", "mail.keys", "mail.bell"}, names)
@@ -65,24 +65,24 @@ var setupTests = tests{
 
 	"IsSafeFromManyProcessesAtOnce": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.db.Drop(t.Context()))
-		together(8, func(int) {
-			if err := b.on(t, b.client).Setup(t.Context()); err != nil {
+		concurrently(8, func(int) {
+			if err := b.newStore(t, b.client).Setup(t.Context()); err != nil {
 				t.Error(err)
 			}
 		})
-		require.Len(t, b.indexes(t), ownIndexes+1)
+		require.Len(t, b.indexes(t), setupIndexCount+1)
 	},
 
 	"OnlyCreateIndexesHasNoTimeout": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.db.Drop(t.Context()))
-		store, sent := b.monitored(t)
+		store, sent := b.monitoredStore(t)
 		require.NoError(t, store.Setup(t.Context()))
 		require.Contains(t, sent.Names(), "listIndexes")
 		require.Equal(t, []string{"createIndexes"}, sent.Unlimited())
 	},
 
 	"AcceptsAnEquivalentIndexAndKeepsOtherIndexes": func(t *testing.T, b *bundle) {
-		b.index(t, kv("handler", 1, "due_at", int64(1), "_id", 1.0),
+		b.resetWithIndex(t, kv("handler", 1, "due_at", int64(1), "_id", 1.0),
 			options.Index().SetName("legacy_claim").SetPartialFilterExpression(kv("due_at", kv("$exists", true))))
 		_, err := b.deliveries.Indexes().CreateOne(t.Context(), mongo.IndexModel{Keys: kv("team", 1), Options: options.Index().SetName("team_idx")})
 		require.NoError(t, err)
@@ -91,7 +91,7 @@ var setupTests = tests{
 		for range 2 {
 			require.NoError(t, b.store.Setup(t.Context()))
 			now := b.indexes(t)
-			require.Len(t, now, ownIndexes+2)
+			require.Len(t, now, setupIndexCount+2)
 			require.Equal(t, []string{before["legacy_claim"], before["team_idx"]}, []string{now["legacy_claim"], now["team_idx"]})
 			require.NotContains(t, now, "claim")
 			if first != nil {
@@ -111,7 +111,7 @@ var setupTests = tests{
 			"other keys":            {kv("handler", 1), options.Index().SetName("claim").SetPartialFilterExpression(kv("due_at", kv("$exists", true)))},
 			"unique":                {kv("handler", 1, "due_at", 1, "_id", 1), options.Index().SetName("claim").SetUnique(true).SetPartialFilterExpression(kv("due_at", kv("$exists", true)))},
 		} {
-			b.index(t, other.keys, other.opts)
+			b.resetWithIndex(t, other.keys, other.opts)
 			before := b.indexes(t)
 			for range 2 {
 				err := b.store.Setup(t.Context())
@@ -136,7 +136,7 @@ var setupTests = tests{
 		require.NoError(t, b.store.Setup(t.Context()))
 	},
 
-	"IsRefusedInATransaction": func(t *testing.T, b *bundle) {
+	"IsRejectedInATransaction": func(t *testing.T, b *bundle) {
 		ctx, _ := b.begin(t)
 		require.ErrorIs(t, b.store.Setup(ctx), mongostore.ErrInvalid)
 	},
@@ -165,7 +165,7 @@ var setupTests = tests{
 		s, err := outbox.New(b.client, outbox.Config{Database: b.db.Name()})
 		require.NoError(t, err)
 		before := time.Now().Truncate(time.Millisecond)
-		require.NoError(t, appendBy(t.Context(), s, msg("e-1", "")))
+		require.NoError(t, appendInTxn(t.Context(), s, msg("e-1", "")))
 		at := b.doc(t, "h:e-1").Lookup("available_at").Time()
 		require.False(t, at.Before(before) || at.After(time.Now()), "%v", at)
 		ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
@@ -175,8 +175,8 @@ var setupTests = tests{
 
 	"TheServersClockIsNeverUsed": func(t *testing.T, b *bundle) {
 		b.clock.Advance(200 * 365 * 24 * time.Hour) // far from the server's time
-		b.mixed(t)
-		for _, doc := range all(t, b.deliveries) {
+		b.storeAllStatuses(t)
+		for _, doc := range allDocs(t, b.deliveries) {
 			for _, field := range []string{"available_at", "due_at", "finished_at", "suspect_since"} {
 				if at, ok := doc.Lookup(field).TimeOK(); ok {
 					require.Greater(t, at.Year(), 2200, field)

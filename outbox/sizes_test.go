@@ -20,7 +20,7 @@ import (
 func longNames(prefix string, n int) []string {
 	names := make([]string, n)
 	for i := range names {
-		names[i] = longest(fmt.Sprintf("%s%05d", prefix, i))
+		names[i] = maxLenName(fmt.Sprintf("%s%05d", prefix, i))
 	}
 	return names
 }
@@ -37,12 +37,12 @@ func shortNames(n int) []string {
 
 // TestCallsLargerThan16MiB passes more than 16 MiB of valid names to each method. The cases run sequentially
 // on one server with a large cache.
-func TestMembersThatAreTooLargeTogether(t *testing.T) {
+func TestCallsLargerThan16MiB(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "stores about 150 MB")
 	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true, CacheGB: 2}).Client()
 	for name, test := range sizeTests {
-		t.Run(name, func(t *testing.T) { //nolint:paralleltest // one cache
+		t.Run(name, func(t *testing.T) { //nolint:paralleltest // the cases share the server's cache
 			b := bundleIn(t, client, name)
 			defer func() { require.NoError(t, b.db.Drop(t.Context())) }()
 			for _, coll := range []*mongo.Collection{b.events, b.deliveries, b.keys} { // no Setup, because indexing long names is slow
@@ -68,7 +68,7 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 	"List": func(ctx context.Context, t *testing.T, b *bundle) {
 		const n = 8300
 		ids := longNames("e", n)
-		require.NoError(t, appendBy(ctx, b.store, msg(ids[0], ""), msg(ids[n-1], "")))
+		require.NoError(t, appendInTxn(ctx, b.store, msg(ids[0], ""), msg(ids[n-1], "")))
 		var docs []any // deliveries without events; List still queries for their events
 		for _, id := range ids[1 : n-1] {
 			docs = append(docs, kv("_id", "h:"+id, "event_id", id, "status", "completed"))
@@ -83,12 +83,12 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 	},
 
 	"Purge": func(ctx context.Context, t *testing.T, b *bundle) {
-		id := longest("e")
-		require.NoError(t, appendBy(ctx, b.store, msg(id, "", "g", "h")))
+		id := maxLenName("e")
+		require.NoError(t, appendInTxn(ctx, b.store, msg(id, "", "g", "h")))
 		edit(t, b.events, id, kv("$set", kv("handlers", append(shortNames(8300), "h", "g")))) // as if the other handlers' deliveries were purged
 		require.NoError(t, b.store.Complete(ctx, b.claimAll(ctx, t, 1, "h")...))
 		b.clock.Advance(time.Second)
-		purged, err := b.store.Purge(ctx, b.purging("completed"))
+		purged, err := b.store.Purge(ctx, b.purgeOptions("completed"))
 		require.NoError(t, err)
 		require.EqualValues(t, 1, purged)
 		require.EqualValues(t, 1, b.count(t, b.events), "the last of its handlers still has a delivery")
@@ -96,10 +96,10 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 
 	"AppendForManyHandlers": func(_ context.Context, t *testing.T, b *bundle) {
 		handlers := shortNames(8300)
-		b.append(t, msg("e", longest("k")))
+		b.append(t, msg("e", maxLenName("k")))
 		edit(t, b.events, "e", kv("$set", kv("handlers", handlers[1:]))) // all lanes are read, but only one is written
 		ctx, sess := b.begin(t)
-		require.NoError(t, b.store.Append(ctx, msg("e", longest("k"), handlers...)))
+		require.NoError(t, b.store.Append(ctx, msg("e", maxLenName("k"), handlers...)))
 		require.NoError(t, sess.CommitTransaction(ctx))
 		require.Equal(t, "pending", b.status(t, handlers[0]+":e"))
 	},
@@ -109,7 +109,7 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 		var held []*outbox.Delivery
 		var docs []any // only the fields that a completion reads, which is much faster than publishing
 		for _, name := range longNames("e", n) {
-			id, lane := longest("h")+":"+name, longest("h")+":"+name[:8]
+			id, lane := maxLenName("h")+":"+name, maxLenName("h")+":"+name[:8]
 			held = append(held, &outbox.Delivery{ID: id, Token: "t"})
 			docs = append(docs, kv("_id", id, "sequence", 1, "status", "processing", "token", "t", "active_lane", lane),
 				kv("_id", id[:len(id)-1]+"y", "sequence", 2, "status", "waiting", "waiting_lane", lane))
@@ -138,22 +138,22 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 		const n = 3 // more than fit in one wire message
 		var large []outbox.Message
 		for _, id := range longNames("e", n) {
-			large = append(large, largest(id))
+			large = append(large, maxSizeMessage(id))
 		}
-		require.NoError(t, appendBy(ctx, b.store, large...))
-		require.NoError(t, appendBy(ctx, b.store, large...))
+		require.NoError(t, appendInTxn(ctx, b.store, large...))
+		require.NoError(t, appendInTxn(ctx, b.store, large...))
 		cause := errors.New(strings.Repeat("x", 5000))
 		ds := b.claimAll(ctx, t, n, "h")
-		require.NoError(t, b.store.Retry(ctx, ds[0], 0, cause)) // one is enough, as each claim reads its event again
+		require.NoError(t, b.store.Retry(ctx, ds[0], 0, cause)) // retry only one delivery, because each claim reads its event again
 		require.NoError(t, b.store.Bury(ctx, b.claimAll(ctx, t, 1, "h")[0], cause))
 		require.Equal(t, 1, b.requeue(t, ds[0].ID))
 		require.NoError(t, b.store.Complete(ctx, append(b.claimAll(ctx, t, 1, "h"), ds[1:]...)...))
 		require.EqualValues(t, n, b.purgeEverything(t))
 	},
 
-	"HandlersThatOverfillAnEventAreRefused": func(ctx context.Context, t *testing.T, b *bundle) {
+	"AddingHandlersPastTheSizeLimitIsRejected": func(ctx context.Context, t *testing.T, b *bundle) {
 		first, more := msg("e", ""), msg("e", "")
-		require.NoError(t, appendBy(ctx, b.store, first))
+		require.NoError(t, appendInTxn(ctx, b.store, first))
 		edit(t, b.events, "e", kv("$set", kv("padding", strings.Repeat("x", 16<<20-10<<10)))) // cheaper than a large payload
 		var err error
 		for i := 0; err == nil; i++ { // each message alone is valid
@@ -167,19 +167,19 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 		}
 		require.ErrorIs(t, err, mongostore.ErrTooLarge)
 		require.Equal(t, "Message[1].Handlers", invalidField(err))
-		b.requireWhole(t)
+		b.requireNoOrphans(t)
 
-		first, more = largest("f"), largest("f")
+		first, more = maxSizeMessage("f"), maxSizeMessage("f")
 		first.Handlers, more.Handlers = longNames("h", 3), longNames("g", 3)
-		err = appendBy(ctx, b.store, first, more)
+		err = appendInTxn(ctx, b.store, first, more)
 		require.ErrorIs(t, err, mongostore.ErrTooLarge)
 		require.Equal(t, "Message[1].Handlers", invalidField(err))
 	},
 
-	"ARefusedAppendOfSeveralBatchesWritesNothing": func(ctx context.Context, t *testing.T, b *bundle) {
+	"ARejectedAppendOfSeveralBatchesWritesNothing": func(ctx context.Context, t *testing.T, b *bundle) {
 		b.append(t, msg("known", "k"))
 		require.NoError(t, b.store.Transaction(ctx, func(ctx context.Context) error {
-			err := b.store.Append(ctx, msg("e", longest("k"), longNames("h", 2100)...), msg("known", "other"))
+			err := b.store.Append(ctx, msg("e", maxLenName("k"), longNames("h", 2100)...), msg("known", "other"))
 			require.Equal(t, "Message[1].Key", invalidField(err))
 			return nil
 		}))
@@ -188,7 +188,7 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 }
 
 // maxSizeMessage returns a message that is 8 KiB below the size limit, which leaves room for names.
-func largest(id string) outbox.Message {
+func maxSizeMessage(id string) outbox.Message {
 	m := msg(id, "")
 	m.Payload = strings.Repeat("x", 16<<20-64<<10-8<<10)
 	return m

@@ -19,7 +19,7 @@ import (
 )
 
 // addLatency is a proxy hook that delays each command by 300 ms, and each write by another 2 s.
-func slowly(m *mongotest.Message) mongotest.Action {
+func addLatency(m *mongotest.Message) mongotest.Action {
 	const roundTrip, write = 300 * time.Millisecond, 2 * time.Second
 	if slices.Contains([]string{"insert", "update", "delete", "findAndModify", "commitTransaction", "abortTransaction"}, m.Command) {
 		return mongotest.Delay(roundTrip + write)
@@ -50,12 +50,12 @@ func TestASlowServer(t *testing.T) {
 
 func newSlowBundle(t *testing.T) *slowBundle {
 	t.Helper()
-	b := &slowBundle{bundle: newOwnBundle(t)} // a write that timed out may arrive after the test
+	b := &slowBundle{bundle: newFreshBundle(t)} // a write that timed out may arrive after the test
 	b.proxy = mongotest.NewProxy(t, b.server.Addr(t))
 	b.proxy.ShowHousekeeping(true)
-	b.proxy.OnRequest(slowly)
+	b.proxy.OnRequest(addLatency)
 	b.slowClient = b.server.Client(t, mongotest.Through(b.proxy))
-	b.slow = b.on(t, b.slowClient)
+	b.slow = b.newStore(t, b.slowClient)
 	return b
 }
 
@@ -73,16 +73,16 @@ var slowTests = map[string]func(t *testing.T, b *slowBundle){
 		var session bson.RawValue
 		require.ErrorIs(t, b.slow.Transaction(t.Context(), func(ctx context.Context) error {
 			session = sessionID(ctx)
-			return errors.Join(errRefused, insert(ctx, b.slowClient.Database(b.db.Name()).Collection("business"), "b"))
-		}), errRefused)
-		require.False(t, b.isOpen(t, session))
+			return errors.Join(errCallback, insert(ctx, b.slowClient.Database(b.db.Name()).Collection("business"), "b"))
+		}), errCallback)
+		require.False(t, b.hasOpenTxn(t, session))
 	},
 
 	"DoesNotRepeatATransactionForAnotherClientsConflict": func(t *testing.T, b *slowBundle) {
 		foreign, runs := mongo.CommandError{Code: 112, Labels: []string{"TransientTransactionError"}}, 0
 		err := b.slow.Transaction(t.Context(), func(ctx context.Context) error {
 			if runs++; runs > 1 {
-				return errRefused
+				return errCallback
 			}
 			return errors.Join(foreign, insert(ctx, b.slowClient.Database(b.db.Name()).Collection("business"), "b"))
 		})
@@ -106,15 +106,15 @@ var slowTests = map[string]func(t *testing.T, b *slowBundle){
 		require.Len(t, b.claim(t, 3), 3)
 		b.clock.Advance(time.Minute)
 		bus := newBusOn(t, b.slow, outbox.BusConfig{})
-		subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
+		subscribe(t, bus, "h", noopHandler[placed], outbox.SubscribeOptions{})
 		require.Equal(t, 3, drain(t, bus))
 	},
 
 	"TakesOverExpiredLeasesWithASmallPool": func(t *testing.T, b *slowBundle) {
-		b.expire(t, 12)
+		b.createExpiredLeases(t, 12)
 		b.append(t, msg("fresh", ""))
-		s := b.on(t, b.server.Client(t, mongotest.Through(b.proxy), options.Client().SetMaxPoolSize(2)))
-		require.Len(t, claimBy(t, s, 13), 13)
+		s := b.newStore(t, b.server.Client(t, mongotest.Through(b.proxy), options.Client().SetMaxPoolSize(2)))
+		require.Len(t, claimIDs(t, s, 13), 13)
 	},
 
 	"RunServesATransactionalHandler": func(t *testing.T, b *slowBundle) {
@@ -124,10 +124,10 @@ var slowTests = map[string]func(t *testing.T, b *slowBundle){
 		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
 			_, err := b.slowClient.Database(b.db.Name()).Collection("business").UpdateOne(ctx, kv("_id", "c"), kv("$inc", kv("n", 1)))
 			return err
-		}, transactionally)
-		running(t, bus)
-		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "it is delivered")
-		require.EqualValues(t, 1, b.counted(t, "c"))
+		}, transactionalOpts)
+		startBus(t, bus)
+		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "the delivery is completed")
+		require.EqualValues(t, 1, b.counter(t, "c"))
 	},
 
 	"AStopWaitsForTheCompletionOfARunningHandler": func(t *testing.T, b *slowBundle) {
@@ -135,7 +135,7 @@ var slowTests = map[string]func(t *testing.T, b *slowBundle){
 		ctx, stop := context.WithCancel(t.Context())
 		bus := newBusOn(t, b.slow, outbox.BusConfig{})
 		subscribe(t, bus, "h", func(context.Context, outbox.Event[placed]) error {
-			b.proxy.OnRequest(slowly)
+			b.proxy.OnRequest(addLatency)
 			stop()
 			return nil
 		}, outbox.SubscribeOptions{})
@@ -159,7 +159,7 @@ var slowTests = map[string]func(t *testing.T, b *slowBundle){
 			if m.Command == "update" && m.N == 1 {
 				return mongotest.Cut
 			}
-			return slowly(m)
+			return addLatency(m)
 		})
 		require.NoError(t, b.slow.Complete(t.Context(), b.claimOne(t)))
 	},

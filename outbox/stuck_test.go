@@ -32,7 +32,7 @@ func (b *bundle) stuck(t testing.TB, limit int) (all []outbox.Delivery) {
 }
 
 // failAllDue claims the due deliveries and schedules a retry for each, with an error.
-func (b *bundle) retry(t testing.TB, after time.Duration) {
+func (b *bundle) failAllDue(t testing.TB, after time.Duration) {
 	t.Helper()
 	for _, d := range b.claim(t, 1000) {
 		require.NoError(t, b.store.Retry(t.Context(), d, after, errors.New("the receiver is away")))
@@ -75,7 +75,7 @@ var stuckTests = tests{
 		require.Equal(t, died, d.StuckSince)
 		require.Empty(t, d.LastError)
 		b.clock.Advance(time.Hour)
-		b.retry(t, time.Minute)
+		b.failAllDue(t, time.Minute)
 		require.Equal(t, died, b.stuck(t, 10)[0].StuckSince, "a later failure does not change StuckSince")
 	},
 
@@ -84,7 +84,7 @@ var stuckTests = tests{
 		for round := range 4 { // the deliveries of one round fail at the same time
 			all := msgs(fmt.Sprint(9-round), "", 7)
 			b.append(t, all...)
-			b.retry(t, time.Duration(round+1)*time.Hour)
+			b.failAllDue(t, time.Duration(round+1)*time.Hour)
 			for _, m := range all {
 				want = append(want, "h:"+m.ID)
 			}
@@ -101,7 +101,7 @@ var stuckTests = tests{
 
 	"FinishedDeliveryIsNoLongerStuck": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 3)...)
-		b.retry(t, 0)
+		b.failAllDue(t, 0)
 		require.Len(t, b.stuck(t, 10), 3)
 		ds := b.claim(t, 10)
 		b.complete(t, ds[0])
@@ -113,14 +113,14 @@ var stuckTests = tests{
 		require.Equal(t, 1, n)
 		require.Empty(t, b.stuck(t, 10))
 		b.clock.Advance(time.Hour)
-		b.retry(t, time.Minute)
+		b.failAllDue(t, time.Minute)
 		require.Equal(t, b.clock.Now(), b.stuck(t, 10)[0].StuckSince, "Requeue resets StuckSince")
 	},
 
 	// Earlier releases do not clear stuck_at when they complete or requeue a delivery.
 	"IgnoresStaleMarksOfEarlierReleases": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 3)...)
-		b.retry(t, 0)
+		b.failAllDue(t, 0)
 		edit(t, b.deliveries, "h:e-0", kv("$set", kv("status", "completed", "finished_at", b.clock.Now()), "$unset", kv("due_at", "")))
 		edit(t, b.deliveries, "h:e-1", kv("$set", kv("attempts", int64(0))))
 		found := b.stuck(t, 1)
@@ -151,10 +151,10 @@ var stuckTests = tests{
 	},
 
 	"TakeoverAfterACrashIsLogged": func(t *testing.T, b *bundle) {
-		store, log := b.logging(t, b.client)
+		store, log := b.loggingStore(t, b.client)
 		bus := newBusOn(t, store, outbox.BusConfig{})
 		r := receiver{}
-		r.receive(t, bus, "h")
+		r.subscribe(t, bus, "h")
 		b.publish(t, bus, outbox.PublishOptions{}, orders(30)...)
 		until := b.claim(t, 30)[0].Until
 		b.clock.Advance(time.Hour)
@@ -167,7 +167,7 @@ var stuckTests = tests{
 
 // withStuck returns exportedFields(d) with StuckSince kept.
 func withStuck(d outbox.Delivery) outbox.Delivery {
-	out := exported(d)
+	out := exportedFields(d)
 	out.StuckSince = d.StuckSince
 	return out
 }

@@ -24,14 +24,14 @@ func (b *bundle) lock(t testing.TB, ds ...*outbox.Delivery) {
 }
 
 // probingStore returns a store behind a proxy, whose time budget for lock probes follows the bundle's clock.
-func (b *bundle) probing(t testing.TB, opts ...*options.ClientOptions) (*outbox.Store, *mongotest.Proxy) {
+func (b *bundle) probingStore(t testing.TB, opts ...*options.ClientOptions) (*outbox.Store, *mongotest.Proxy) {
 	t.Helper()
-	s, proxy := b.behind(t, opts...)
-	s.SetPace(b.clock.Now)
+	s, proxy := b.storeBehindProxy(t, opts...)
+	s.SetWallClock(b.clock.Now)
 	return s, proxy
 }
 
-func claimBy(t testing.TB, s *outbox.Store, limit int) []string {
+func claimIDs(t testing.TB, s *outbox.Store, limit int) []string {
 	t.Helper()
 	ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: limit})
 	require.NoError(t, err)
@@ -41,23 +41,23 @@ func claimBy(t testing.TB, s *outbox.Store, limit int) []string {
 func isProbe(command bson.Raw) bool { return command.Lookup("startTransaction").Type != 0 }
 
 // rejectProbe makes a probe fail by sending it twice: its session has then already started that transaction.
-var refuseProbe = mongotest.Twice
+var rejectProbe = mongotest.Twice
 
 var takeoverTests = tests{
 	"ProbesOnceIfNothingIsLocked": func(t *testing.T, b *bundle) {
-		ds := b.expire(t, 40)
-		s, proxy := b.probing(t)
+		ds := b.createExpiredLeases(t, 40)
+		s, proxy := b.probingStore(t)
 		proxy.OnRequest(mongotest.Once(mongotest.Drop, "update"))
-		require.Equal(t, idsOf(ds), claimBy(t, s, 40))
+		require.Equal(t, idsOf(ds), claimIDs(t, s, 40))
 		require.LessOrEqual(t, proxy.Seen("abortTransaction"), 1)
 	},
 
 	"ProbesTwoAtATime": func(t *testing.T, b *bundle) {
-		ds := b.expire(t, 12)
+		ds := b.createExpiredLeases(t, 12)
 		b.lock(t, ds[0])
 		var sent mongotest.Commands
-		s, _ := b.probing(t, options.Client().SetMonitor(sent.Monitor()))
-		require.Equal(t, idsOf(ds[1:]), claimBy(t, s, 12))
+		s, _ := b.probingStore(t, options.Client().SetMonitor(sent.Monitor()))
+		require.Equal(t, idsOf(ds[1:]), claimIDs(t, s, 12))
 		open := map[string]bool{}
 		for _, c := range sent.Commands() {
 			if session := c.Body.Lookup("lsid").String(); isProbe(c.Body) {
@@ -70,48 +70,48 @@ var takeoverTests = tests{
 		require.Empty(t, open)
 	},
 
-	"StopsProbingBeforeItsOtherLeasesAge": func(t *testing.T, b *bundle) {
-		ds := b.expire(t, 12)
+	"StopsProbingWhenItsTimeBudgetIsSpent": func(t *testing.T, b *bundle) {
+		ds := b.createExpiredLeases(t, 12)
 		b.lock(t, ds[11])
-		s, proxy := b.probing(t)
+		s, proxy := b.probingStore(t)
 		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 			if m.Command == "findAndModify" {
 				b.clock.Advance(2300 * time.Millisecond)
 			}
 			return mongotest.Pass
 		})
-		require.NotEmpty(t, claimBy(t, s, 12))
+		require.NotEmpty(t, claimIDs(t, s, 12))
 		require.LessOrEqual(t, proxy.Seen("findAndModify"), 2)
 	},
 
 	"AFailedProbeKeepsTheResultsOfTheOthers": func(t *testing.T, b *bundle) {
-		ds := b.expire(t, 5)
+		ds := b.createExpiredLeases(t, 5)
 		b.lock(t, ds[0])
-		s, proxy := b.probing(t)
+		s, proxy := b.probingStore(t)
 		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 			if m.Command == "findAndModify" && bytes.Contains(m.Request, []byte(ds[1].ID)) {
-				return refuseProbe
+				return rejectProbe
 			}
 			return mongotest.Pass
 		})
-		require.Equal(t, idsOf(ds[2:]), claimBy(t, s, 5))
+		require.Equal(t, idsOf(ds[2:]), claimIDs(t, s, 5))
 	},
 
 	"AFailedProbeKeepsThePendingDeliveries": func(t *testing.T, b *bundle) {
-		b.lock(t, b.expire(t, 1)...)
+		b.lock(t, b.createExpiredLeases(t, 1)...)
 		b.append(t, msg("fresh", ""))
-		s, proxy := b.probing(t)
-		proxy.OnRequest(mongotest.Always(refuseProbe, "findAndModify"))
-		require.Equal(t, []string{"h:fresh"}, claimBy(t, s, 2))
+		s, proxy := b.probingStore(t)
+		proxy.OnRequest(mongotest.Always(rejectProbe, "findAndModify"))
+		require.Equal(t, []string{"h:fresh"}, claimIDs(t, s, 2))
 	},
 
 	// An abort that timed out waiting for a connection would leave the delivery locked.
 	"TheAbortOfAProbeOutlastsTheUsualTimeout": func(t *testing.T, b *bundle) {
-		ds := b.expire(t, 2)
+		ds := b.createExpiredLeases(t, 2)
 		b.lock(t, ds[0])
 		var sent mongotest.Commands
-		s, _ := b.probing(t, options.Client().SetMonitor(sent.Monitor()))
-		require.Equal(t, idsOf(ds[1:]), claimBy(t, s, 2))
+		s, _ := b.probingStore(t, options.Client().SetMonitor(sent.Monitor()))
+		require.Equal(t, idsOf(ds[1:]), claimIDs(t, s, 2))
 		var longest time.Duration
 		for _, c := range sent.Commands() {
 			if c.Name == "abortTransaction" {
@@ -122,27 +122,27 @@ var takeoverTests = tests{
 	},
 
 	"ClaimWithLimitOneSkipsThreeLockedDeliveries": func(t *testing.T, b *bundle) {
-		ds := b.expire(t, 4)
+		ds := b.createExpiredLeases(t, 4)
 		b.lock(t, ds[:3]...)
-		s, _ := b.probing(t)
-		require.Equal(t, idsOf(ds[3:]), claimBy(t, s, 1))
+		s, _ := b.probingStore(t)
+		require.Equal(t, idsOf(ds[3:]), claimIDs(t, s, 1))
 	},
 
 	"TheNextClaimContinuesBehindTheLockedDeliveries": func(t *testing.T, b *bundle) {
 		const locked = 25 // more than a claim with Limit 1 probes
-		ds := b.expire(t, locked+1)
+		ds := b.createExpiredLeases(t, locked+1)
 		b.lock(t, ds[:locked]...)
-		s, _ := b.probing(t)
-		require.Empty(t, claimBy(t, s, 1))
+		s, _ := b.probingStore(t)
+		require.Empty(t, claimIDs(t, s, 1))
 		s.EndLockPause("h")
-		require.Equal(t, idsOf(ds[locked:]), claimBy(t, s, 1))
+		require.Equal(t, idsOf(ds[locked:]), claimIDs(t, s, 1))
 	},
 
 	"TheLocksOfOneHandlerDoNotPauseAnother": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "", "g"))
 		b.claimOne(t, "g")
-		b.lock(t, b.expire(t, 25)...)
-		b.store, _ = b.probing(t)
+		b.lock(t, b.createExpiredLeases(t, 25)...)
+		b.store, _ = b.probingStore(t)
 		require.Empty(t, b.claim(t, 1))
 		b.claimOne(t, "g")
 	},

@@ -16,8 +16,8 @@ import (
 // TestAFailedCommandDoesNotMeanThatNothingIsDue drops individual commands of a claim or a drain.
 func TestAFailedCommandDoesNotMeanThatNothingIsDue(t *testing.T) { run(t, timeoutTests) }
 
-// expire publishes n events whose leases have expired, and returns those leases.
-func (b *bundle) expire(t testing.TB, n int) []*outbox.Delivery {
+// createExpiredLeases publishes n events whose leases have expired, and returns those leases.
+func (b *bundle) createExpiredLeases(t testing.TB, n int) []*outbox.Delivery {
 	t.Helper()
 	b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{}, orders(n)...)
 	ds := b.claim(t, n)
@@ -26,25 +26,25 @@ func (b *bundle) expire(t testing.TB, n int) []*outbox.Delivery {
 	return ds
 }
 
-func ignoringBus(t testing.TB, s *outbox.Store) *outbox.Bus {
+func noopBus(t testing.TB, s *outbox.Store) *outbox.Bus {
 	t.Helper()
 	bus := newBusOn(t, s, outbox.BusConfig{})
-	subscribe(t, bus, "h", ignore[placed], outbox.SubscribeOptions{})
+	subscribe(t, bus, "h", noopHandler[placed], outbox.SubscribeOptions{})
 	return bus
 }
 
 var timeoutTests = tests{
 	"DrainReportsATimedOutLeaseWrite": func(t *testing.T, b *bundle) {
 		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{}, placed{})
-		s, proxy := b.behind(t, options.Client().SetTimeout(time.Second))
+		s, proxy := b.storeBehindProxy(t, options.Client().SetTimeout(time.Second))
 		proxy.OnRequest(mongotest.Once(mongotest.Drop, "update"))
-		_, err := ignoringBus(t, s).Drain(t.Context())
+		_, err := noopBus(t, s).Drain(t.Context())
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 	},
 
 	"ClaimReportsALostLeaseWrite": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "k"))
-		s, proxy := b.proxied(t)
+		s, proxy := b.proxiedStoreNoRetries(t)
 		proxy.OnRequest(mongotest.Once(mongotest.Cut, "update"))
 		_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 		require.Error(t, err)
@@ -52,8 +52,8 @@ var timeoutTests = tests{
 
 	"SlowTakeoverIsNotMistakenForALock": func(t *testing.T, b *bundle) {
 		const many = 40 // more than are probed one by one
-		b.expire(t, many)
-		s, proxy := b.proxied(t)
+		b.createExpiredLeases(t, many)
+		s, proxy := b.proxiedStoreNoRetries(t)
 		proxy.OnRequest(mongotest.Once(mongotest.Drop, "update"))
 		ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: many})
 		require.NoError(t, err)
@@ -63,12 +63,12 @@ var timeoutTests = tests{
 			require.Zero(t, b.doc(t, d.ID).Lookup("probe"), "a probe leaves nothing behind")
 		}
 		b.complete(t, ds...)
-		require.Equal(t, many-len(ds), drain(t, ignoringBus(t, s)))
+		require.Equal(t, many-len(ds), drain(t, noopBus(t, s)))
 	},
 
 	"ATakeoverWhoseProbeFailsIsAnError": func(t *testing.T, b *bundle) {
-		b.expire(t, 1)
-		s, proxy := b.proxied(t)
+		b.createExpiredLeases(t, 1)
+		s, proxy := b.proxiedStoreNoRetries(t)
 		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 			switch {
 			case m.Command == "update" && m.N == 1:
@@ -78,32 +78,32 @@ var timeoutTests = tests{
 			}
 			return mongotest.Pass
 		})
-		_, err := ignoringBus(t, s).Drain(t.Context())
+		_, err := noopBus(t, s).Drain(t.Context())
 		require.Error(t, err)
 	},
 
 	"LockedDeliveriesDoNotHoldUpOtherExpiredOnes": func(t *testing.T, b *bundle) {
 		const locked, free = 12, 5 // the locked ones fill the first claim
-		ds := b.expire(t, locked+free)
+		ds := b.createExpiredLeases(t, locked+free)
 		ctx, _ := b.begin(t)
 		require.NoError(t, b.store.Complete(ctx, ds[:locked]...))
-		s, _ := b.monitored(t)
-		require.Equal(t, free, drain(t, ignoringBus(t, s)))
+		s, _ := b.monitoredStore(t)
+		require.Equal(t, free, drain(t, noopBus(t, s)))
 	},
 
 	"ManyLockedDeliveriesDoNotHoldUpPendingOnes": func(t *testing.T, b *bundle) {
-		ds := b.expire(t, 100)
+		ds := b.createExpiredLeases(t, 100)
 		ctx, _ := b.begin(t)
 		require.NoError(t, b.store.Complete(ctx, ds...))
 		b.append(t, msg("free", ""))
-		claimed, err := b.on(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: 1})
+		claimed, err := b.newStore(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: 1})
 		require.NoError(t, err)
 		require.Equal(t, []string{"h:free"}, idsOf(claimed))
 	},
 
 	"DrainFindsTheDeliveryWhosePromotionFailed": func(t *testing.T, b *bundle) {
-		s, proxy := b.proxied(t)
-		s.SetPace(b.clock.Now) // claims repair only once
+		s, proxy := b.proxiedStoreNoRetries(t)
+		s.SetWallClock(b.clock.Now) // claims repair only once
 		var handled atomic.Bool
 		publisher, bus := b.publisher(t, "h"), newBusOn(t, s, outbox.BusConfig{})
 		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
@@ -111,7 +111,7 @@ var timeoutTests = tests{
 				return nil
 			}
 			proxy.OnRequest(mongotest.Once(mongotest.Cut, "aggregate"))
-			return b.publishing(ctx, publisher, outbox.PublishOptions{Key: "k"}, placed{})
+			return b.tryPublish(ctx, publisher, outbox.PublishOptions{Key: "k"}, placed{})
 		}, outbox.SubscribeOptions{})
 		b.publish(t, publisher, outbox.PublishOptions{Key: "k"}, placed{})
 		require.Equal(t, 2, drain(t, bus))
@@ -119,9 +119,9 @@ var timeoutTests = tests{
 }
 
 // Without an abort, the server holds a transaction's locks for a minute.
-func TestAnAbortOutlastsTheCallerWhoHasLeft(t *testing.T) {
+func TestAbortContinuesAfterCancellation(t *testing.T) {
 	t.Parallel()
-	u := newUnsure(t)
+	u := newTxnFixture(t)
 	release := make(chan struct{})
 	u.proxy.ShowHousekeeping(true)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -134,7 +134,7 @@ func TestAnAbortOutlastsTheCallerWhoHasLeft(t *testing.T) {
 	})
 	require.ErrorIs(t, err, context.Canceled)
 	close(release)
-	u.closesSoon(t, u.session)
+	u.requireTxnEnds(t, u.session)
 }
 
 // A renewal that is applied after the transaction's snapshot conflicts with the completion. On a
@@ -142,9 +142,9 @@ func TestAnAbortOutlastsTheCallerWhoHasLeft(t *testing.T) {
 func TestATransactionalRunWaitsForARenewalInFlight(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
-	s, proxy := b.behind(t)
+	s, proxy := b.storeBehindProxy(t)
 	bus := newBusOn(t, s, outbox.BusConfig{})
-	subscribe(t, bus, "h", ignore[placed], transactionally)
+	subscribe(t, bus, "h", noopHandler[placed], transactionalOpts)
 	b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{}, placed{})
 	d := b.claimOne(t)
 	renewing, release, renewed := make(chan bool, 1), make(chan struct{}), make(chan error, 1)
@@ -156,13 +156,13 @@ func TestATransactionalRunWaitsForARenewalInFlight(t *testing.T) {
 		return mongotest.Hold(release)
 	})
 	go func() { renewed <- bus.Renew(t.Context(), d) }()
-	within(t, renewing)
+	receive(t, renewing)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	require.ErrorIs(t, bus.Enter(ended, d), context.Canceled, "SuspendRenewal waits for the renewal in flight")
+	require.ErrorIs(t, bus.SuspendRenewal(ended, d), context.Canceled, "SuspendRenewal waits for the renewal in flight")
 	close(release)
-	require.NoError(t, within(t, renewed))
-	require.NoError(t, bus.Enter(ended, d), "no renewal is in flight")
+	require.NoError(t, receive(t, renewed))
+	require.NoError(t, bus.SuspendRenewal(ended, d), "no renewal is in flight")
 }
 
 // blockedBus runs a bus whose handler has started event e, and returns only when it is canceled.
@@ -175,15 +175,15 @@ func (b *bundle) blockedBus(t testing.TB, s *outbox.Store) (stop func()) {
 		return ctx.Err()
 	}, outbox.SubscribeOptions{})
 	b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e"}, placed{})
-	stop = running(t, bus)
-	within(t, begun)
+	stop = startBus(t, bus)
+	receive(t, begun)
 	return stop
 }
 
-func TestTheReleaseOfACancelledRunHasTimeForASlowWrite(t *testing.T) {
+func TestReleaseOnStopAllowsForASlowWrite(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
-	s, sent := b.monitored(t)
+	s, sent := b.monitoredStore(t)
 	stop := b.blockedBus(t, s)
 	sent.Reset()
 	stop()
@@ -201,7 +201,7 @@ func TestAStopDoesNotWaitLongForAServerThatIsUnavailable(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
 	var sent mongotest.Commands
-	s, proxy := b.behind(t, options.Client().SetMonitor(sent.Monitor()).SetRetryWrites(false))
+	s, proxy := b.storeBehindProxy(t, options.Client().SetMonitor(sent.Monitor()).SetRetryWrites(false))
 	stop := b.blockedBus(t, s)
 	proxy.OnRequest(mongotest.Always(mongotest.Cut, "update"))
 	sent.Reset()

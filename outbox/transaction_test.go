@@ -20,7 +20,7 @@ import (
 
 func TestTransaction(t *testing.T) { run(t, transactionTests) }
 
-var errRefused = errors.New("refused by the function")
+var errCallback = errors.New("refused by the function")
 
 var transactionTests = tests{
 	"CommitsTheCallbacksWrites": func(t *testing.T, b *bundle) {
@@ -39,8 +39,8 @@ var transactionTests = tests{
 	},
 
 	"ReadsASnapshotAndCommitsToTheMajority": func(t *testing.T, b *bundle) {
-		store, sent := b.monitored(t)
-		require.NoError(t, appendBy(t.Context(), store, msg("e-1", "k")))
+		store, sent := b.monitoredStore(t)
+		require.NoError(t, appendInTxn(t.Context(), store, msg("e-1", "k")))
 		started := false
 		for _, c := range sent.Commands() {
 			if c.Body.Lookup("startTransaction").Type != 0 {
@@ -60,10 +60,10 @@ var transactionTests = tests{
 		err := b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			require.NoError(t, insert(ctx, b.business(), "b-1"))
 			require.NoError(t, b.store.Append(ctx, msg("e-1", "k")))
-			return errRefused
+			return errCallback
 		})
-		require.Equal(t, errRefused, err, "the error is not wrapped")
-		b.holdsNothing(t)
+		require.Equal(t, errCallback, err, "the error is not wrapped")
+		b.requireNothingStored(t)
 	},
 
 	"RunsAgainFromANewSnapshotAfterAConflict": func(t *testing.T, b *bundle) {
@@ -93,7 +93,7 @@ var transactionTests = tests{
 	"ConcurrentPublishersOfOneKeyAllCommit": func(t *testing.T, b *bundle) {
 		const publishers, each = 8, 6
 		var runs atomic.Int64
-		together(publishers, func(i int) {
+		concurrently(publishers, func(i int) {
 			for n := range each {
 				err := b.store.Transaction(t.Context(), func(ctx context.Context) error {
 					runs.Add(1)
@@ -104,7 +104,7 @@ var transactionTests = tests{
 				}
 			}
 		})
-		docs := all(t, b.deliveries)
+		docs := allDocs(t, b.deliveries)
 		require.Len(t, docs, publishers*each)
 		seen := map[int64]bool{}
 		for _, doc := range docs {
@@ -169,12 +169,12 @@ var transactionTests = tests{
 			_ = b.store.Transaction(t.Context(), func(ctx context.Context) error {
 				session = sessionID(ctx)
 				require.NoError(t, insert(ctx, b.business(), "b-1"))
-				require.True(t, b.isOpen(t, session))
+				require.True(t, b.hasOpenTxn(t, session))
 				panic("boom")
 			})
 		})
-		require.False(t, b.isOpen(t, session))
-		b.holdsNothing(t)
+		require.False(t, b.hasOpenTxn(t, session))
+		b.requireNothingStored(t)
 	},
 
 	"GoexitAborts": func(t *testing.T, b *bundle) {
@@ -189,9 +189,9 @@ var transactionTests = tests{
 				return nil
 			})
 		}()
-		within(t, ended)
-		require.False(t, b.isOpen(t, session))
-		b.holdsNothing(t)
+		receive(t, ended)
+		require.False(t, b.hasOpenTxn(t, session))
+		b.requireNothingStored(t)
 	},
 
 	"CallbackMayAbortOrCommit": func(t *testing.T, b *bundle) {
@@ -201,7 +201,7 @@ var transactionTests = tests{
 			}
 			return mongo.SessionFromContext(ctx).AbortTransaction(ctx)
 		}))
-		b.holdsNothing(t)
+		b.requireNothingStored(t)
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			if err := b.store.Append(ctx, msg("e-2", "k")); err != nil {
 				return err // Transaction retries a conflict
@@ -221,10 +221,10 @@ var transactionTests = tests{
 		}
 		err := b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			require.NoError(t, nested(ctx))
-			return errRefused
+			return errCallback
 		})
-		require.ErrorIs(t, err, errRefused)
-		b.holdsNothing(t)
+		require.ErrorIs(t, err, errCallback)
+		b.requireNothingStored(t)
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			require.NoError(t, nested(ctx))
 			require.Empty(t, idsIn(t, b.events), "only the outer call commits")
@@ -240,7 +240,7 @@ var transactionTests = tests{
 			require.Same(t, sess, mongo.SessionFromContext(ctx))
 			return b.store.Append(ctx, msg("e-1", "k"))
 		}))
-		require.Equal(t, errRefused, b.store.Transaction(ctx, func(context.Context) error { return errRefused }))
+		require.Equal(t, errCallback, b.store.Transaction(ctx, func(context.Context) error { return errCallback }))
 		require.True(t, sess.TransactionRunning(), "the caller's transaction stays open")
 		require.NoError(t, sess.CommitTransaction(ctx))
 		require.Equal(t, []string{"h:e-1"}, idsIn(t, b.deliveries))
@@ -253,17 +253,17 @@ var transactionTests = tests{
 		both := func(fails error) error {
 			return b.store.Transaction(t.Context(), func(ctx context.Context) error {
 				require.NoError(t, b.store.Append(ctx, msg("e-1", "k")))
-				require.NoError(t, appendBy(ctx, other, msg("e-2", "k")))
+				require.NoError(t, appendInTxn(ctx, other, msg("e-2", "k")))
 				return fails
 			})
 		}
-		require.ErrorIs(t, both(errRefused), errRefused)
+		require.ErrorIs(t, both(errCallback), errCallback)
 		require.NoError(t, both(nil))
 		require.Equal(t, []string{"h:e-1"}, idsIn(t, b.deliveries))
 		require.Equal(t, []string{"h:e-2"}, idsIn(t, b.db.Collection("other_deliveries")))
 	},
 
-	"RefusesASessionWithoutAnOpenTransaction": func(t *testing.T, b *bundle) {
+	"RejectsASessionWithoutAnOpenTransaction": func(t *testing.T, b *bundle) {
 		never, err := b.client.StartSession()
 		require.NoError(t, err)
 		defer never.EndSession(t.Context())
@@ -275,7 +275,7 @@ var transactionTests = tests{
 			require.ErrorIs(t, b.store.Transaction(ctx, func(context.Context) error { panic("never called") }), outbox.ErrOutsideTransaction)
 			require.ErrorIs(t, b.store.Append(ctx, msg("e-1", "k")), outbox.ErrOutsideTransaction)
 		}
-		b.holdsNothing(t)
+		b.requireNothingStored(t)
 	},
 
 	"RejectsInvalidArguments": func(t *testing.T, b *bundle) {
@@ -299,7 +299,7 @@ var transactionTests = tests{
 }
 
 // requireNothingStored fails the test unless the business and outbox collections are empty.
-func (b *bundle) holdsNothing(t testing.TB) {
+func (b *bundle) requireNothingStored(t testing.TB) {
 	t.Helper()
 	for _, coll := range []*mongo.Collection{b.business(), b.events, b.deliveries, b.keys} {
 		require.Empty(t, idsIn(t, coll), coll.Name())
@@ -315,19 +315,19 @@ func TestManyGoroutinesInOneTransaction(t *testing.T) {
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			runs++
 			errs := make([]error, 10)
-			together(len(errs), func(i int) {
+			concurrently(len(errs), func(i int) {
 				errs[i] = b.store.Append(ctx, msg(fmt.Sprintf("e-%d-%d", round, i), fmt.Sprint("k-", i%5)))
 			})
 			return errors.Join(errs...)
 		}))
 		require.Equal(t, 1, runs)
 	}
-	require.Len(t, all(t, b.deliveries), 50)
+	require.Len(t, allDocs(t, b.deliveries), 50)
 	held := b.claim(t, 10)
 	require.Len(t, held, 5)
 	require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 		errs := make([]error, len(held))
-		together(len(held), func(i int) { errs[i] = b.store.Complete(ctx, held[i]) })
+		concurrently(len(held), func(i int) { errs[i] = b.store.Complete(ctx, held[i]) })
 		return errors.Join(errs...)
 	}))
 	require.EqualValues(t, 5, b.stats(t).Completed)

@@ -20,16 +20,16 @@ import (
 
 func TestTransactionalHandlers(t *testing.T) { run(t, transactionalTests) }
 
-var transactionally = outbox.SubscribeOptions{Transactional: true}
+var transactionalOpts = outbox.SubscribeOptions{Transactional: true}
 
 // increment adds one to the counter in a business document.
-func (b *bundle) add(ctx context.Context, id string) error {
+func (b *bundle) increment(ctx context.Context, id string) error {
 	_, err := b.business().UpdateOne(ctx, kv("_id", id), kv("$inc", kv("n", 1)))
 	return err
 }
 
 // counter returns the value that increment maintains.
-func (b *bundle) counted(t testing.TB, id string) int64 {
+func (b *bundle) counter(t testing.TB, id string) int64 {
 	t.Helper()
 	doc, err := b.business().FindOne(t.Context(), kv("_id", id)).Raw()
 	require.NoError(t, err)
@@ -42,34 +42,34 @@ var transactionalTests = tests{
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		bus := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
-			if err := b.add(ctx, "c"); err != nil {
+			if err := b.increment(ctx, "c"); err != nil {
 				return err
 			}
 			require.Equal(t, "processing", b.status(t, "h:"+e.ID))
-			require.Zero(t, b.counted(t, "c"), "writes are invisible before the commit")
+			require.Zero(t, b.counter(t, "c"), "writes are invisible before the commit")
 			if e.Attempt == 1 {
 				return errNotYet
 			}
 			return nil
-		}, transactionally)
+		}, transactionalOpts)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
 		require.Zero(t, drain(t, bus))
-		require.Zero(t, b.counted(t, "c"))
+		require.Zero(t, b.counter(t, "c"))
 		require.Equal(t, "pending", b.status(t, "h:e"))
 		b.clock.Advance(time.Second)
 		require.Equal(t, 1, drain(t, bus))
-		require.EqualValues(t, 1, b.counted(t, "c"))
+		require.EqualValues(t, 1, b.counter(t, "c"))
 		require.Equal(t, "completed", b.status(t, "h:e"))
 	},
 
 	"TheCompletionIsInTheHandlersTransaction": func(t *testing.T, b *bundle) {
-		store, sent := b.monitored(t)
+		store, sent := b.monitoredStore(t)
 		bus := newBusOn(t, store, outbox.BusConfig{})
 		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
 			require.True(t, mongo.SessionFromContext(ctx).TransactionRunning())
 			sent.Reset()
 			return nil
-		}, transactionally)
+		}, transactionalOpts)
 		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{Key: "k"}, orders(2)...)
 		require.Equal(t, 2, drain(t, bus))
 		finished := 0
@@ -84,7 +84,7 @@ var transactionalTests = tests{
 
 	"LeaseLostBeforeTheSnapshotCommitsNothing": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
-		var seen notes
+		var seen recorder
 		bus := b.newBus(t, outbox.BusConfig{Observe: seen.observe})
 		var taken bson.Raw
 		subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
@@ -92,16 +92,16 @@ var transactionalTests = tests{
 				edit(t, b.deliveries, "h:e", kv("$set", kv("token", "another's")))
 				taken = b.doc(t, "h:e")
 			}
-			return b.add(ctx, "c")
-		}, transactionally)
+			return b.increment(ctx, "c")
+		}, transactionalOpts)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
 		require.Zero(t, drain(t, bus))
-		require.Zero(t, b.counted(t, "c"))
+		require.Zero(t, b.counter(t, "c"))
 		require.Equal(t, taken, b.doc(t, "h:e"))
-		lost := seen.what("lease_lost")
+		lost := seen.eventsOf("lease_lost")
 		require.Len(t, lost, 1)
 		require.ErrorIs(t, lost[0].Err, mongostore.ErrLeaseLost)
-		require.Empty(t, seen.what("retried"))
+		require.Empty(t, seen.eventsOf("retried"))
 	},
 
 	"LeaseLostAfterTheSnapshotCommitsNothing": func(t *testing.T, b *bundle) {
@@ -109,60 +109,60 @@ var transactionalTests = tests{
 		bus := b.newBus(t, outbox.BusConfig{})
 		runs := 0
 		subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
-			if err := b.add(ctx, "c"); err != nil {
+			if err := b.increment(ctx, "c"); err != nil {
 				return err
 			}
 			if runs++; runs == 1 {
 				edit(t, b.deliveries, "h:e", kv("$set", kv("token", "another's")))
 			}
 			return nil
-		}, transactionally)
+		}, transactionalOpts)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
 		require.Zero(t, drain(t, bus))
-		require.Zero(t, b.counted(t, "c"))
+		require.Zero(t, b.counter(t, "c"))
 		require.Equal(t, "processing", b.status(t, "h:e"))
 	},
 
 	"AConflictRunsTheHandlerAgainWithinTheAttempt": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
+		var got recorder
 		subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
 			got.add(fmt.Sprint(e.Attempt))
 			if _, err := b.business().CountDocuments(ctx, bson.D{}); err != nil {
 				return err
 			}
 			if len(got.list()) == 1 {
-				require.NoError(t, b.add(t.Context(), "c"))
+				require.NoError(t, b.increment(t.Context(), "c"))
 			}
-			return b.add(ctx, "c")
+			return b.increment(ctx, "c")
 		}, outbox.SubscribeOptions{Transactional: true, MaxAttempts: 1})
 		b.publish(t, bus, outbox.PublishOptions{}, placed{})
 		require.Equal(t, 1, drain(t, bus))
 		require.Equal(t, []string{"1", "1"}, got.list())
-		require.EqualValues(t, 2, b.counted(t, "c"))
+		require.EqualValues(t, 2, b.counter(t, "c"))
 	},
 
 	"ConcurrentHandlersOfOneDocumentAllCommit": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		bus := b.newBus(t, outbox.BusConfig{})
-		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error { return b.add(ctx, "c") },
+		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error { return b.increment(ctx, "c") },
 			outbox.SubscribeOptions{Transactional: true, Concurrency: 8})
 		b.publish(t, bus, outbox.PublishOptions{}, orders(40)...)
 		require.Equal(t, 40, drain(t, bus))
-		require.EqualValues(t, 40, b.counted(t, "c"))
+		require.EqualValues(t, 40, b.counter(t, "c"))
 	},
 
 	"PublishJoinsTheHandlersTransaction": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{})
-		var got notes
+		var got recorder
 		subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
 			err := bus.Publish(ctx, outbox.PublishOptions{ID: e.ID + "+", Key: e.Key}, &shipped{Order: "s"})
 			if err == nil && e.Attempt == 1 {
 				err = errNotYet
 			}
 			return err
-		}, transactionally)
+		}, transactionalOpts)
 		require.NoError(t, outbox.Subscribe(bus, "s", func(_ context.Context, e outbox.Event[*shipped]) error { got.add(e.ID); return nil }, outbox.SubscribeOptions{}))
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
 		require.Zero(t, drain(t, bus))
@@ -180,7 +180,7 @@ var transactionalTests = tests{
 				return insert(ctx, b.business(), "c") // a duplicate: the server aborts the transaction
 			}
 			return nil
-		}, transactionally)
+		}, transactionalOpts)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 		require.Zero(t, drain(t, bus))
 		require.Contains(t, b.doc(t, "h:e").Lookup("last_error").StringValue(), "E11000")
@@ -192,27 +192,27 @@ var transactionalTests = tests{
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
 		bus := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
-			return errors.Join(b.add(ctx, "c"), mongostore.Permanent(errNotYet))
-		}, transactionally)
+			return errors.Join(b.increment(ctx, "c"), mongostore.Permanent(errNotYet))
+		}, transactionalOpts)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 		require.Zero(t, drain(t, bus))
 		require.Equal(t, "dead", b.status(t, "h:e"))
-		require.Zero(t, b.counted(t, "c"))
+		require.Zero(t, b.counter(t, "c"))
 	},
 
 	"TheLeaseIsNotRenewedDuringARun": func(t *testing.T, b *bundle) {
 		var sent mongotest.Commands
-		store := b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())))
+		store := b.newStore(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())))
 		bus := newBusOn(t, store, slowPoll)
-		h := newBlocking()
+		h := newBlockingHandler()
 		var runs atomic.Int64
 		subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
 			runs.Add(1)
 			return h.handle(ctx, e)
 		}, outbox.SubscribeOptions{Transactional: true, Concurrency: 1, Timeout: time.Minute})
 		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e"}, placed{})
-		running(t, bus)
-		within(t, h.begun)
+		startBus(t, bus)
+		receive(t, h.started)
 		until := b.doc(t, "h:e").Lookup("due_at").Time()
 		require.GreaterOrEqual(t, until.Sub(b.clock.Now()), time.Minute, "the lease outlasts the handler's timeout")
 		sent.Reset()
@@ -221,40 +221,40 @@ var transactionalTests = tests{
 			require.Zero(t, c.Body.Lookup("updates", "0", "u", "$max").Type, "%v", c)
 		}
 		require.Equal(t, until, b.doc(t, "h:e").Lookup("due_at").Time())
-		h.goOn <- nil
+		h.result <- nil
 		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "the delivery is completed")
 		require.EqualValues(t, 1, runs.Load())
 	},
 
 	"LostCommitReplyAppliesTheEffectOnce": func(t *testing.T, b *bundle) {
 		require.NoError(t, insert(t.Context(), b.business(), "c"))
-		store, proxy := b.behind(t)
-		var seen notes
+		store, proxy := b.storeBehindProxy(t)
+		var seen recorder
 		bus := newBusOn(t, store, outbox.BusConfig{Observe: seen.observe})
 		subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
 			_, err := mongo.SessionFromContext(ctx).Client().Database(b.db.Name()).Collection("business").UpdateOne(ctx, kv("_id", "c"), kv("$inc", kv("n", 1)))
 			return err
-		}, transactionally)
+		}, transactionalOpts)
 		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e"}, placed{})
 		proxy.OnReply(mongotest.Once(mongotest.Cut, "commitTransaction"))
 		require.Equal(t, 1, drain(t, bus))
-		require.EqualValues(t, 1, b.counted(t, "c"))
-		require.Len(t, seen.what("delivered"), 1)
+		require.EqualValues(t, 1, b.counter(t, "c"))
+		require.Len(t, seen.eventsOf("delivered"), 1)
 	},
 
 	"SuccessorIsHandledImmediately": func(t *testing.T, b *bundle) {
 		bus := b.unpolledBus(t)
-		h := newBlocking()
-		subscribe(t, bus, "h", h.handle, transactionally)
-		running(t, bus)
+		h := newBlockingHandler()
+		subscribe(t, bus, "h", h.handle, transactionalOpts)
+		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "a"})
-		require.Equal(t, "a", within(t, h.begun))
+		require.Equal(t, "a", receive(t, h.started))
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "b"}, placed{Order: "c"})
-		letIdle()
+		waitUntilIdle()
 		for range 3 {
-			h.goOn <- nil
+			h.result <- nil
 		}
-		require.Equal(t, "b", within(t, h.begun))
-		require.Equal(t, "c", within(t, h.begun))
+		require.Equal(t, "b", receive(t, h.started))
+		require.Equal(t, "c", receive(t, h.started))
 	},
 }

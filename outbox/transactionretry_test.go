@@ -16,7 +16,7 @@ import (
 
 // TestTransactionRetries checks that only an error of the transaction itself causes a retry, not an error
 // that the callback got from another client.
-func TestWhoseErrorItIs(t *testing.T) { run(t, whoseTests) }
+func TestTransactionRetries(t *testing.T) { run(t, transactionRetryTests) }
 
 // mailError imitates a retryable error of a mail or HTTP client.
 type mailError struct{ cause error }
@@ -39,11 +39,11 @@ func (labelError) Error() string               { return "labelled" }
 func (e labelError) HasErrorLabel(string) bool { return e.label }
 func (e labelError) Unwrap() error             { return e.cause }
 
-var whoseTests = tests{
+var transactionRetryTests = tests{
 	"ApplicationErrorIsNotRetried": func(t *testing.T, b *bundle) {
 		for name, of := range map[string]error{
 			"Retryable": mailError{}, "HasErrorLabel": labelError{label: true},
-			"wrapped": fmt.Errorf("send: %w", mailError{}), "joined": errors.Join(errRefused, labelError{label: true}),
+			"wrapped": fmt.Errorf("send: %w", mailError{}), "joined": errors.Join(errCallback, labelError{label: true}),
 		} {
 			runs := 0
 			ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
@@ -56,7 +56,7 @@ var whoseTests = tests{
 			require.Equal(t, of, err, name)
 			require.Equal(t, 1, runs, name)
 		}
-		b.holdsNothing(t)
+		b.requireNothingStored(t)
 	},
 
 	"ConflictOfAnotherClientIsNotRetried": func(t *testing.T, b *bundle) {
@@ -86,7 +86,7 @@ var whoseTests = tests{
 			require.Equal(t, 1, runs, "with writes of its own: %v", writes)
 		}
 		require.NoError(t, sess.AbortTransaction(holder))
-		b.holdsNothing(t)
+		b.requireNothingStored(t)
 	},
 
 	"OwnConflictIsRetriedHoweverWrapped": func(t *testing.T, b *bundle) {
@@ -149,7 +149,7 @@ var whoseTests = tests{
 		})
 		require.True(t, mongo.IsNetworkError(err), "%v", err)
 		require.LessOrEqual(t, runs, 10)
-		b.holdsNothing(t)
+		b.requireNothingStored(t)
 	},
 
 	"EachHandlerErrorCountsAsAnAttempt": func(t *testing.T, b *bundle) {

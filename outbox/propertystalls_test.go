@@ -11,48 +11,48 @@ import (
 )
 
 const (
-	readHeadsEvery = 60 * time.Millisecond
-	denseReads     = 250 * time.Millisecond // longest gap between reads that still counts as continuous observation
-	longestHead    = 1300 * time.Millisecond
-	repairWithin   = time.Second // a Store's next claim starts a repair this long after the previous one
+	stallPollInterval = 60 * time.Millisecond
+	maxReadGap        = 250 * time.Millisecond // longest gap between reads that still counts as continuous observation
+	maxStall          = 1300 * time.Millisecond
+	repairInterval    = time.Second // a Store's next claim starts a repair this long after the previous one
 )
 
 // stallWatcher polls the database for stalled lanes, whose first unfinished delivery (the head) is waiting
 // and so cannot be claimed.
-type heads struct {
-	h          *propertyHistory
-	db         *mongo.Database
-	commits    *commits
-	since      map[waitingHead]sighting
-	longest    time.Duration
-	reads      int
-	stalls     int
-	lastRead   time.Duration
-	unfinished int    // number of unfinished deliveries at the last read
-	stuck      string // a lane that stalled for too long
+type stallWatcher struct {
+	h            *propertyHistory
+	db           *mongo.Database
+	commits      *commitLog
+	since        map[waitingHead]sighting
+	longestStall time.Duration
+	reads        int
+	readGaps     int
+	lastRead     time.Duration
+	unfinished   int    // number of unfinished deliveries at the last read
+	stalledLane  string // a lane that stalled for too long
 }
 
 type waitingHead struct{ lane, id string }
 
 // sighting records the end of the read that first found a head waiting.
 type sighting struct {
-	at    time.Duration
-	log   bson.Timestamp // cluster time of the read
-	dense bool           // whether all later reads were at most maxReadGap apart
+	at          time.Duration
+	clusterTime bson.Timestamp // cluster time of the read
+	continuous  bool           // whether all later reads were at most maxReadGap apart
 }
 
 // watch polls until ctx ends.
-func (w *heads) watch(ctx context.Context) {
+func (w *stallWatcher) watch(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := w.read(context.WithoutCancel(ctx)); err != nil {
 			w.h.violate("failed to read the lane heads: %s", err.Error())
 		}
-		restFor(ctx, readHeadsEvery)
+		sleepCtx(ctx, stallPollInterval)
 	}
 }
 
 // sleepCtx waits for d or until ctx ends.
-func restFor(ctx context.Context, d time.Duration) {
+func sleepCtx(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -62,7 +62,7 @@ func restFor(ctx context.Context, d time.Duration) {
 }
 
 // snapshot calls read in a snapshot session, and returns the cluster time of the snapshot.
-func (w *heads) snapshot(ctx context.Context, read func(ctx context.Context) error) (at bson.Timestamp, err error) {
+func (w *stallWatcher) snapshot(ctx context.Context, read func(ctx context.Context) error) (at bson.Timestamp, err error) {
 	sess, err := w.db.Client().StartSession(options.Session().SetSnapshot(true))
 	if err != nil {
 		return at, err
@@ -77,31 +77,31 @@ func (w *heads) snapshot(ctx context.Context, read func(ctx context.Context) err
 	return at, err
 }
 
-func (w *heads) read(ctx context.Context) error {
+func (w *stallWatcher) read(ctx context.Context) error {
 	claimed, began := w.h.latestClaim(), w.h.now()
 	var docs []bson.Raw
 	at, err := w.snapshot(ctx, func(ctx context.Context) (err error) {
-		docs, err = propertyDocs(ctx, w.db.Collection("outbox_deliveries"), bson.D{{Key: "status", Value: bson.D{{Key: "$in", Value: bson.A{"waiting", "pending", "processing"}}}}},
+		docs, err = findProjected(ctx, w.db.Collection("outbox_deliveries"), bson.D{{Key: "status", Value: bson.D{{Key: "$in", Value: bson.A{"waiting", "pending", "processing"}}}}},
 			bson.D{{Key: "handler", Value: 1}, {Key: "key", Value: 1}, {Key: "sequence", Value: 1}, {Key: "status", Value: 1}})
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	now := sighting{at: w.h.now(), log: at, dense: true}
-	if w.reads++; now.at-w.lastRead > denseReads {
-		w.stalls++
+	now := sighting{at: w.h.now(), clusterTime: at, continuous: true}
+	if w.reads++; now.at-w.lastRead > maxReadGap {
+		w.readGaps++
 		for head, seen := range w.since {
-			seen.dense = false
+			seen.continuous = false
 			w.since[head] = seen
 		}
 	}
 	w.lastRead, w.unfinished = now.at, len(docs)
-	if err := w.judge(ctx, waitingHeads(docs), claimed, began, now); err != nil {
+	if err := w.checkStalls(ctx, waitingHeads(docs), claimed, began, now); err != nil {
 		return err
 	}
 	if w.reads%20 == 0 {
-		return w.pairs(ctx)
+		return w.checkOrphans(ctx)
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func waitingHeads(docs []bson.Raw) map[waitingHead]bool {
 			continue
 		}
 		lane := doc.Lookup("handler").StringValue() + ":" + key
-		if other, there := first[lane]; !there || doc.Lookup("sequence").AsInt64() < other.Lookup("sequence").AsInt64() {
+		if other, ok := first[lane]; !ok || doc.Lookup("sequence").AsInt64() < other.Lookup("sequence").AsInt64() {
 			first[lane] = doc
 		}
 	}
@@ -131,7 +131,7 @@ func waitingHeads(docs []bson.Raw) map[waitingHead]bool {
 // checkStalls reports a head that is still waiting although a repair must have found it: a claim has returned
 // that began at least repairInterval after the head was first seen. This holds even on a slow machine. A head
 // is exempt if the oplog shows a write to it or a predecessor in the meantime.
-func (w *heads) judge(ctx context.Context, waiting map[waitingHead]bool, claimed, began time.Duration, now sighting) error {
+func (w *stallWatcher) checkStalls(ctx context.Context, waiting map[waitingHead]bool, claimed, began time.Duration, now sighting) error {
 	since := make(map[waitingHead]sighting, len(waiting))
 	for head := range waiting {
 		seen, known := w.since[head]
@@ -139,16 +139,16 @@ func (w *heads) judge(ctx context.Context, waiting map[waitingHead]bool, claimed
 			seen = now
 		}
 		age := began - seen.at
-		if seen.dense {
-			w.longest = max(w.longest, age)
+		if seen.continuous {
+			w.longestStall = max(w.longestStall, age)
 		}
-		if age > longestHead && claimed >= seen.at+repairWithin {
-			written, err := w.commits.written(ctx, head, seen.log)
+		if age > maxStall && claimed >= seen.at+repairInterval {
+			written, err := w.commits.wasWrittenAfter(ctx, head, seen.clusterTime)
 			if err != nil {
 				return err
 			}
 			if !written {
-				w.stuck = head.lane
+				w.stalledLane = head.lane
 				w.h.violate("stalled lane: head %s has waited for %s since %s, the last claim began at %s", head.id, age, seen.at, claimed)
 			}
 			seen = now
@@ -160,13 +160,13 @@ func (w *heads) judge(ctx context.Context, waiting map[waitingHead]bool, claimed
 }
 
 // checkOrphans checks in one snapshot that every delivery has its event and every event has a delivery.
-func (w *heads) pairs(ctx context.Context) error {
+func (w *stallWatcher) checkOrphans(ctx context.Context) error {
 	_, err := w.snapshot(ctx, func(ctx context.Context) error {
-		events, err := propertyDocs(ctx, w.db.Collection("outbox_events"), bson.D{}, bson.D{{Key: "handlers", Value: 1}})
+		events, err := findProjected(ctx, w.db.Collection("outbox_events"), bson.D{}, bson.D{{Key: "handlers", Value: 1}})
 		if err != nil {
 			return err
 		}
-		deliveries, err := propertyDocs(ctx, w.db.Collection("outbox_deliveries"), bson.D{}, bson.D{{Key: "event_id", Value: 1}, {Key: "handler", Value: 1}})
+		deliveries, err := findProjected(ctx, w.db.Collection("outbox_deliveries"), bson.D{}, bson.D{{Key: "event_id", Value: 1}, {Key: "handler", Value: 1}})
 		if err != nil {
 			return err
 		}
@@ -197,7 +197,7 @@ func (w *heads) pairs(ctx context.Context) error {
 	return err
 }
 
-func propertyDocs(ctx context.Context, coll *mongo.Collection, filter, projection bson.D) (docs []bson.Raw, err error) {
+func findProjected(ctx context.Context, coll *mongo.Collection, filter, projection bson.D) (docs []bson.Raw, err error) {
 	cursor, err := coll.Find(ctx, filter, options.Find().SetProjection(projection).SetBatchSize(100_000))
 	if err == nil {
 		err = cursor.All(ctx, &docs)
