@@ -129,7 +129,7 @@ func TestTwiceDetectsChildCreatedTwice(t *testing.T) {
 		_, err := store.Commit(ctx, &Order{Header: mongostore.Header{ID: s.ChildID, ParentID: s.ParentID}}, mongostore.Changes{})
 		return err
 	})
-	require.Contains(t, output, "exists already")
+	require.Contains(t, output, "already exists")
 	require.Contains(t, output, "Create the child with Store.CreateChild")
 	require.Empty(t, run(func(ctx context.Context, store *mongostore.Store, s mongostore.SpawnEntry) error {
 		_, err := store.CreateChild(ctx, s, &Order{Header: mongostore.Header{ID: s.ChildID, ParentID: s.ParentID}}, mongostore.Changes{})

@@ -47,7 +47,7 @@ func TestInvalidURLsReturnErrorPages(t *testing.T) {
 		"/?text=nothing":                              {404, "Payload not found"},
 		"/?page=execution&id=nobody":                  {404, "Execution not found"},
 		"/?text=state&id=nobody":                      {404, "Execution not found"},
-		"/?page=execution":                            {400, "is empty"},
+		"/?page=execution":                            {400, "must not be empty"},
 		"/?page=execution&id=%ff":                     {400, "is not UTF-8"},
 		"/?page=executions&after=x":                   {400, "ListOptions.Cursor"},
 		"/?page=stuck&after=x":                        {400, "StuckOptions.Cursor"},

@@ -57,8 +57,8 @@ var accessTests = serverTests{
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error { delivered <- e.EntryID(); return nil }}
 		relay, err := store.NewRelay(got.handlers(), mongostore.RelayConfig{})
 		require.NoError(t, err)
-		stop := running(t, relay)
-		for _, id := range numbered("o-", 3) {
+		stop := runInBackground(t, relay)
+		for _, id := range numberedIDs("o-", 3) {
 			_, err := other.Commit(t.Context(), newOrder(id), emit("x"))
 			require.NoError(t, err)
 			require.Contains(t, <-delivered, id)
@@ -66,7 +66,7 @@ var accessTests = serverTests{
 		stop()
 		require.NoError(t, other.Close(t.Context()))
 		require.Equal(t, 1, strings.Count(listening.String(), "\n"), "%s", listening.String())
-		require.Contains(t, listening.String(), "cannot wake")
+		require.Contains(t, listening.String(), "cannot receive notifications")
 		require.Empty(t, committing.String())
 	},
 
@@ -75,7 +75,7 @@ var accessTests = serverTests{
 		var log bytes.Buffer
 		cfg := mongostore.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}
 		_, err := mongostore.Connect(t.Context(), "mongodb://root:wr0ng@"+node.Addr()+"/", cfg)
-		require.ErrorContains(t, err, "refuses the login")
+		require.ErrorContains(t, err, "rejected the login")
 		require.Equal(t, 3, strings.Count(node.Log(), `"error":"AuthenticationFailed:`))
 		require.NotContains(t, err.Error()+log.String(), "wr0ng")
 

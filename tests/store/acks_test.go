@@ -18,7 +18,7 @@ func exerciseAcks(t *testing.T, h *harness) {
 // entries in that order.
 func (b *bundle) createWithEntries(t *testing.T, id string) (*order, []mongostore.Entry) {
 	t.Helper()
-	o := b.create(t, id, b.everything("ev-1"))
+	o := b.create(t, id, b.allChanges("ev-1"))
 	var entries []mongostore.Entry
 	outbox, err := b.store.PendingOutbox(t.Context(), 0)
 	require.NoError(t, err)
@@ -68,8 +68,8 @@ var ackTests = tests{
 		doc := b.doc(t, "o-1")
 		require.Equal(t, []int64{3, 4}, seqs(t, doc, "outbox"))
 		require.Equal(t, []int64{2, 3}, seqs(t, doc, "spawns"))
-		require.Equal(t, []string{"ev-1", "$processed"}, texts(t, doc, "processed"))
-		require.Equal(t, []int64{0, 1}, indexes(t, doc))
+		require.Equal(t, []string{"ev-1", "$processed"}, arrayStrings(t, doc, "processed"))
+		require.Equal(t, []int64{0, 1}, traceIndexes(t, doc))
 		timers, err := b.store.DueTimers(t.Context(), b.clock.Now().Add(3600e9), 0)
 		require.NoError(t, err)
 		require.Len(t, timers, 1)
@@ -80,11 +80,11 @@ var ackTests = tests{
 		require.Equal(t, "$child $root", spawns[1].ChildID+" "+spawns[1].RootPath)
 		loaded := b.load(t, "o-1")
 		require.EqualValues(t, 2, loaded.Version)
-		b.commit(t, loaded, b.everything("ev-3"))
+		b.commit(t, loaded, b.allChanges("ev-3"))
 	},
 
 	"RespectTraceMaxAndProcessedMax": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.TraceMax, c.ProcessedMax = 2, 2 })
+		store := b.newStore(t, func(c *mongostore.Config) { c.TraceMax, c.ProcessedMax = 2, 2 })
 		o := newOrder("o-1")
 		for _, ev := range []string{"ev-1", "ev-2", "ev-3", "ev-3"} {
 			entries, err := store.PendingOutbox(t.Context(), 0)
@@ -99,8 +99,8 @@ var ackTests = tests{
 		}
 		doc := b.doc(t, "o-1")
 		require.Equal(t, []int64{4}, seqs(t, doc, "outbox"))
-		require.Equal(t, []int64{2, 3}, indexes(t, doc))
-		require.Equal(t, []string{"ev-2", "ev-3"}, texts(t, doc, "processed"))
+		require.Equal(t, []int64{2, 3}, traceIndexes(t, doc))
+		require.Equal(t, []string{"ev-2", "ev-3"}, arrayStrings(t, doc, "processed"))
 	},
 
 	"KeepRescheduledTimer": func(t *testing.T, b *bundle) {
@@ -129,7 +129,7 @@ var ackTests = tests{
 	"AreFencedByLeaseToken": func(t *testing.T, b *bundle) {
 		for _, ch := range []mongostore.Changes{{}, {Emits: []mongostore.Emit{{Event: 1}}}} { // an operator update and a pipeline update
 			id := map[bool]string{true: "o-1", false: "o-2"}[ch.Emits == nil]
-			o := b.create(t, id, b.everything("ev-1"))
+			o := b.create(t, id, b.allChanges("ev-1"))
 			entry := mongostore.OutboxEntry{ExecutionID: id, Seq: seqs(t, b.doc(t, id), "outbox")[0], Token: "mine"}
 			ch.Acks = []mongostore.Entry{entry}
 			for _, holder := range []string{"", "another"} {
@@ -157,7 +157,7 @@ var ackTests = tests{
 	},
 
 	"ConflictTakesPrecedenceOverLeaseLost": func(t *testing.T, b *bundle) {
-		stale := b.create(t, "o-1", b.everything("ev-1"))
+		stale := b.create(t, "o-1", b.allChanges("ev-1"))
 		b.commit(t, b.load(t, "o-1"), mongostore.Changes{})
 		ack := mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1, Token: "lost"}
 		_, err := b.store.Commit(t.Context(), stale, mongostore.Changes{Acks: []mongostore.Entry{ack}})
@@ -176,7 +176,7 @@ var ackTests = tests{
 			"earlier matches": {[]time.Time{stored, after}, 0},
 			"neither matches": {[]time.Time{before, after}, 1},
 		} {
-			o := b.create(t, id, arms(mongostore.TimerOp{Path: "p", FireAt: stored}))
+			o := b.create(t, id, timerChanges(mongostore.TimerOp{Path: "p", FireAt: stored}))
 			stale := *o
 			var acks mongostore.Changes
 			for _, at := range c.at {

@@ -22,12 +22,12 @@ func exerciseAdopt(t *testing.T, h *harness) {
 
 var adoptTests = tests{
 	"BackfillsHarelDocumentsOnce": func(t *testing.T, b *bundle) {
-		b.insert(t, harel("o-1", `{"id":"o-1","definition_id":"M","status":"RUNNING","outcome":null,"active_path":"Wait","parent_id":null,"updated_at":1704067200.5}`, d("Wait", 500.5, "Idle", 400)))
-		b.insert(t, harel("o-2", `{"id":"o-2","definition_id":"M","status":"DONE","outcome":"ok","active_path":null,"parent_id":"o-1","finished_at":1704067201.5}`, d()))
-		withEvent := harel("o-3", `{"id":"o-3","definition_id":"M","status":"RUNNING"}`, d())
+		b.insert(t, harelDocument("o-1", `{"id":"o-1","definition_id":"M","status":"RUNNING","outcome":null,"active_path":"Wait","parent_id":null,"updated_at":1704067200.5}`, d("Wait", 500.5, "Idle", 400)))
+		b.insert(t, harelDocument("o-2", `{"id":"o-2","definition_id":"M","status":"DONE","outcome":"ok","active_path":null,"parent_id":"o-1","finished_at":1704067201.5}`, d()))
+		withEvent := harelDocument("o-3", `{"id":"o-3","definition_id":"M","status":"RUNNING"}`, d())
 		withEvent[4].Value = bson.A{d("seq", 1, "target_id", nil, "event", "{}")}
 		b.insert(t, withEvent)
-		require.Empty(t, b.due(t, 1000, 0))
+		require.Empty(t, b.dueTimers(t, 1000, 0))
 		require.EqualValues(t, 3, b.adopt(t))
 		require.EqualValues(t, 0, b.adopt(t), "all fields are up to date")
 
@@ -42,14 +42,14 @@ var adoptTests = tests{
 		require.Equal(t, 1704067201.5, doc.Lookup("finished_at").Double())
 		require.Zero(t, doc.Lookup("due_at").Type)
 		require.LessOrEqual(t, b.doc(t, "o-3").Lookup("due_at").Double(), seconds(b.clock.Now()))
-		require.Equal(t, []string{"o-1:Idle@400", "o-1:Wait@500.5"}, names(b.due(t, 1000, 0)))
+		require.Equal(t, []string{"o-1:Idle@400", "o-1:Wait@500.5"}, timerNames(b.dueTimers(t, 1000, 0)))
 		require.Equal(t, []string{"o-1", "o-3"}, b.list(t, mongostore.ListOptions{Statuses: []string{"RUNNING"}, RootsOnly: true}))
-		b.commit(t, b.load(t, "o-1"), b.everything("ev-1"))
+		b.commit(t, b.load(t, "o-1"), b.allChanges("ev-1"))
 	},
 
 	"RefreshesFieldsAfterHarelCommit": func(t *testing.T, b *bundle) {
 		o := newOrder("o-1")
-		b.commit(t, o, arms(arm("Wait", 500)))
+		b.commit(t, o, timerChanges(arm("Wait", 500)))
 		// harel updates the snapshot, version and timers, but not the derived fields.
 		b.set(t, "o-1", d("version", 2, "data", `{"id":"o-1","definition_id":"orders","status":"FAILED","active_path":"End","outcome":"broken","finished_at":1704067300}`, "timers", d("Other", 300)))
 		loaded := b.load(t, "o-1")
@@ -59,7 +59,7 @@ var adoptTests = tests{
 		in := b.inspect(t, "o-1")
 		require.Equal(t, "End broken", in.Summary.ActivePath+" "+in.Summary.Outcome)
 		require.Equal(t, time.Unix(1704067300, 0).UTC(), in.Summary.FinishedAt)
-		require.Equal(t, []string{"o-1:Other@300"}, names(b.due(t, 400, 0)))
+		require.Equal(t, []string{"o-1:Other@300"}, timerNames(b.dueTimers(t, 400, 0)))
 
 		o = b.load(t, "o-1")
 		o.Status = "RUNNING"
@@ -69,8 +69,8 @@ var adoptTests = tests{
 	},
 
 	"LeavesOwnDocumentsUnchanged": func(t *testing.T, b *bundle) {
-		o := b.create(t, "o-1", b.everything("ev-1"))
-		b.commit(t, o, b.everything("ev-2"))
+		o := b.create(t, "o-1", b.allChanges("ev-1"))
+		b.commit(t, o, b.allChanges("ev-2"))
 		b.create(t, "o-2")
 		b.appendTrace(t, "stub", d("n", 1))
 		done := newOrder("o-3")
@@ -91,20 +91,20 @@ var adoptTests = tests{
 		var docs []any
 		for i := range 450 {
 			id := fmt.Sprintf("o-%03d", i)
-			docs = append(docs, harel(id, `{"id":"`+id+`","status":"RUNNING"}`, d("Wait", 100+i)))
+			docs = append(docs, harelDocument(id, `{"id":"`+id+`","status":"RUNNING"}`, d("Wait", 100+i)))
 		}
 		_, err := b.executions.InsertMany(t.Context(), docs)
 		require.NoError(t, err)
-		b.byHand = true
+		b.skipInvariants = true
 		require.EqualValues(t, 450, b.adopt(t))
-		require.Len(t, b.due(t, 1000, 1000), 450)
+		require.Len(t, b.dueTimers(t, 1000, 1000), 450)
 		require.EqualValues(t, 0, b.adopt(t))
 	},
 
 	"DoesNotOverwriteConcurrentCommit": func(t *testing.T, b *bundle) {
-		b.insert(t, harel("o-1", `{"id":"o-1","status":"RUNNING"}`, d("Wait", 500)))
+		b.insert(t, harelDocument("o-1", `{"id":"o-1","status":"RUNNING"}`, d("Wait", 500)))
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
-		store := b.on(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
+		store := b.newStoreOn(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
 		release := make(chan struct{})
 		reached := holdOnce(proxy, "update", release)
 		adopted := make(chan error)
@@ -115,7 +115,7 @@ var adoptTests = tests{
 		<-reached // Adopt has read the document
 		o := b.load(t, "o-1")
 		o.Status = "DONE"
-		b.commit(t, o, arms(arm("Wait", 300)))
+		b.commit(t, o, timerChanges(arm("Wait", 300)))
 		close(release)
 		require.NoError(t, <-adopted)
 		require.Equal(t, []string{"o-1"}, b.list(t, mongostore.ListOptions{Statuses: []string{"DONE"}}))
@@ -124,9 +124,9 @@ var adoptTests = tests{
 	},
 
 	"IsSafeWithConcurrentWriters": func(t *testing.T, b *bundle) {
-		ids := numbered("o-", 8)
+		ids := numberedIDs("o-", 8)
 		for _, id := range ids {
-			b.insert(t, harel(id, `{"id":"`+id+`","status":"RUNNING"}`, d()))
+			b.insert(t, harelDocument(id, `{"id":"`+id+`","status":"RUNNING"}`, d()))
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -162,14 +162,14 @@ var adoptTests = tests{
 		b.create(t, "overtaken") // the next line simulates a harel commit, which leaves derived fields stale
 		b.set(t, "overtaken", d("version", 2, "data", running("overtaken")))
 		for _, id := range []string{"calm", "foreign"} {
-			b.insert(t, harel(id, running(id), d()))
+			b.insert(t, harelDocument(id, running(id), d()))
 		}
 
 		newer := map[string]bson.Raw{}
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
 		release := make(chan struct{})
 		reached := holdOnce(proxy, "update", release)
-		store := b.on(t, b.server.Client(t, mongotest.Through(proxy)), func(*mongostore.Config) {})
+		store := b.newStoreOn(t, b.server.Client(t, mongotest.Through(proxy)), func(*mongostore.Config) {})
 		type result struct {
 			changed int64
 			err     error

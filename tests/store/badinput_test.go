@@ -69,7 +69,7 @@ func spawnOf(s mongostore.Spawn) mongostore.Changes {
 }
 
 func armAt(at time.Time) mongostore.Changes {
-	return arms(arm("good", 1), mongostore.TimerOp{Path: "x", FireAt: at})
+	return timerChanges(arm("good", 1), mongostore.TimerOp{Path: "x", FireAt: at})
 }
 
 func ackOf(entries ...mongostore.Entry) mongostore.Changes { return mongostore.Changes{Acks: entries} }
@@ -188,7 +188,7 @@ var badInputTests = tests{
 		require.ErrorAs(t, err, new(*json.UnsupportedTypeError))
 		require.Zero(t, bad.Version)
 
-		store := b.with(t, func(c *mongostore.Config) { c.Codec = totalOnly{} })
+		store := b.newStore(t, func(c *mongostore.Config) { c.Codec = totalOnly{} })
 		_, err = store.Commit(t.Context(), newOrder("o-1"), emit("not an order"))
 		requireInvalid(t, err, "Changes.Emits[0].Event")
 		require.ErrorContains(t, err, "not an order")
@@ -215,7 +215,7 @@ var badInputTests = tests{
 	"CancelledContextIsReported": func(t *testing.T, b *bundle) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		o := b.create(t, "o-1", b.everything("ev-1"))
+		o := b.create(t, "o-1", b.allChanges("ev-1"))
 		before := b.doc(t, "o-1")
 		_, listed := b.store.List(ctx, mongostore.ListOptions{})
 		_, pending := b.store.PendingOutbox(ctx, 0)

@@ -25,17 +25,17 @@ func exerciseBatches(t *testing.T, h *harness) {
 // a restart.
 func (b *bundle) restoreCounters(t *testing.T, n int64) {
 	t.Helper()
-	b.byHand = true
+	b.skipInvariants = true
 	_, err := b.counters.UpdateMany(t.Context(), d("_id", d("$in", []string{"outbox", "spawn"})), d("$set", d("n", n), "$unset", d("by", "")))
 	assertNoError(t, err)
-	b.store = b.with(t, func(*mongostore.Config) {})
+	b.store = b.newStore(t, func(*mongostore.Config) {})
 }
 
 // newProxiedStore returns another store on the same database, and the proxy that it connects through.
-func (b *bundle) proxied(t *testing.T, change func(*mongostore.Config)) (*mongostore.Store, *mongotest.Proxy) {
+func (b *bundle) newProxiedStore(t *testing.T, change func(*mongostore.Config)) (*mongostore.Store, *mongotest.Proxy) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	return b.on(t, b.server.Client(t, append(slices.Clip(b.opts), mongotest.Through(proxy))...), change), proxy
+	return b.newStoreOn(t, b.server.Client(t, append(slices.Clip(b.opts), mongotest.Through(proxy))...), change), proxy
 }
 
 // requireAckMatchesOneExecution makes a new entry of "b" reuse the sequence number of an entry of "a"
@@ -47,7 +47,7 @@ func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, extra mongost
 		b.create(t, id, withTimers)
 		b.clock.Advance(time.Second)
 	}
-	store, proxy := b.proxied(t, func(*mongostore.Config) {})
+	store, proxy := b.newProxiedStore(t, func(*mongostore.Config) {})
 	queued := make(chan struct{})
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action { // a slow first ack lets the next two share a command
 		if m.Command == "update" && m.N > 1 && bytes.Contains(m.Request, []byte("\x00first\x00")) { // the first update is the claim
@@ -56,7 +56,7 @@ func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, extra mongost
 		return mongotest.Pass
 	})
 	// Once these three executions are being handled, each worker has queued its ack.
-	b.enqueue(t, emit("x"), numbered("last-", 3)...)
+	b.enqueue(t, emit("x"), numberedIDs("last-", 3)...)
 	var last atomic.Int64
 	var got deliveries
 	got.fail = func(e mongostore.Entry, _ int) error {
@@ -87,7 +87,7 @@ var batchTests = tests{
 	},
 
 	"AckIgnoresEventOfOtherExecutionWithTimer": func(t *testing.T, b *bundle) {
-		requireAckMatchesOneExecution(t, b, emit("x"), arms(arm("later", 4e9)))
+		requireAckMatchesOneExecution(t, b, emit("x"), timerChanges(arm("later", 4e9)))
 	},
 
 	"AckIgnoresSpawnOfOtherExecution": func(t *testing.T, b *bundle) {
@@ -98,7 +98,7 @@ var batchTests = tests{
 		b.create(t, "b", emit("old"))
 		b.clock.Advance(time.Second)
 		b.create(t, "a", emit("x"))
-		store, proxy := b.proxied(t, func(*mongostore.Config) {})
+		store, proxy := b.newProxiedStore(t, func(*mongostore.Config) {})
 		var once sync.Once
 		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 			if m.Command == "update" { // between the claim's read and its write

@@ -38,14 +38,14 @@ func newHarness(t *testing.T, server *mongotest.Server, opts ...*options.ClientO
 
 // setFailPoint sets a fail point on the server and returns a function that clears it. The test's cleanup also
 // clears it.
-func (h *harness) fail(t *testing.T, point mongotest.FailPoint) (clear func()) {
+func (h *harness) setFailPoint(t *testing.T, point mongotest.FailPoint) (clear func()) {
 	t.Helper()
-	h.failsAlone(t)
+	h.lockFailPoint(t)
 	return mongotest.FailCommand(t, h.server.Client(t), point)
 }
 
 // lockFailPoint reserves the server's only fail point until the test ends.
-func (h *harness) failsAlone(t *testing.T) {
+func (h *harness) lockFailPoint(t *testing.T) {
 	h.failPointMu.Lock()
 	t.Cleanup(h.failPointMu.Unlock)
 }
@@ -54,15 +54,15 @@ func (h *harness) failsAlone(t *testing.T) {
 // error.
 type bundle struct {
 	*harness
-	store      *mongostore.Store
-	cfg        mongostore.Config
-	clock      *mongostoretest.Clock
-	damage     *damageLog
-	database   string
-	db         *mongo.Database // uses a client with default options
-	executions *mongo.Collection
-	counters   *mongo.Collection
-	byHand     bool // skips the final invariant check, for tests that write documents directly
+	store          *mongostore.Store
+	cfg            mongostore.Config
+	clock          *mongostoretest.Clock
+	damage         *damageLog
+	database       string
+	db             *mongo.Database // uses a client with default options
+	executions     *mongo.Collection
+	counters       *mongo.Collection
+	skipInvariants bool // skips the final invariant check, for tests that write documents directly
 }
 
 func (h *harness) bundle(t *testing.T) *bundle {
@@ -76,9 +76,9 @@ func (h *harness) bundleIn(t *testing.T, plain *mongo.Client, name string) *bund
 	b := &bundle{harness: h, clock: &mongostoretest.Clock{}, damage: &damageLog{}, database: name, db: plain.Database(name)}
 	b.executions, b.counters = b.db.Collection("executions"), b.db.Collection("counters")
 	b.cfg = mongostore.Config{Database: name, Clock: b.clock, OnDamaged: b.damage.add}
-	b.store = b.with(t, func(*mongostore.Config) {})
+	b.store = b.newStore(t, func(*mongostore.Config) {})
 	t.Cleanup(func() {
-		if !t.Failed() && !b.byHand {
+		if !t.Failed() && !b.skipInvariants {
 			b.checkInvariants(t)
 		}
 	})
@@ -105,13 +105,13 @@ func (h *harness) withOwnIndexes(t *testing.T) *bundle {
 }
 
 // newStore returns another store on the same database, with change applied to its Config.
-func (b *bundle) with(t *testing.T, change func(*mongostore.Config)) *mongostore.Store {
+func (b *bundle) newStore(t *testing.T, change func(*mongostore.Config)) *mongostore.Store {
 	t.Helper()
-	return b.on(t, b.client, change)
+	return b.newStoreOn(t, b.client, change)
 }
 
 // newStoreOn is like newStore but uses the given client.
-func (b *bundle) on(t *testing.T, client *mongo.Client, change func(*mongostore.Config)) *mongostore.Store {
+func (b *bundle) newStoreOn(t *testing.T, client *mongo.Client, change func(*mongostore.Config)) *mongostore.Store {
 	t.Helper()
 	cfg := b.cfg
 	change(&cfg)
@@ -189,7 +189,7 @@ func (b *bundle) spawns(t *testing.T, limit int) []mongostore.SpawnEntry {
 	return entries
 }
 
-func (b *bundle) due(t *testing.T, now float64, limit int) []mongostore.Timer {
+func (b *bundle) dueTimers(t *testing.T, now float64, limit int) []mongostore.Timer {
 	t.Helper()
 	timers, err := b.store.DueTimers(t.Context(), at(now), limit)
 	require.NoError(t, err)
@@ -211,7 +211,7 @@ func (b *bundle) claimOnly(t *testing.T) *mongostore.Lease {
 	return leases[0]
 }
 
-func (b *bundle) letters(t *testing.T, opts mongostore.DeadLetterOptions) []mongostore.DeadLetter {
+func (b *bundle) deadLetters(t *testing.T, opts mongostore.DeadLetterOptions) []mongostore.DeadLetter {
 	t.Helper()
 	var all []mongostore.DeadLetter
 	for pages := 0; ; pages++ {
@@ -229,7 +229,7 @@ func (b *bundle) letters(t *testing.T, opts mongostore.DeadLetterOptions) []mong
 	}
 }
 
-func (b *bundle) seen(t *testing.T, id, eventID string) bool {
+func (b *bundle) isProcessed(t *testing.T, id, eventID string) bool {
 	t.Helper()
 	member, err := b.store.IsProcessed(t.Context(), id, eventID)
 	require.NoError(t, err)
@@ -249,7 +249,7 @@ func (b *bundle) appendTrace(t *testing.T, id string, step any) {
 // insert inserts a document directly, bypassing the store.
 func (b *bundle) insert(t *testing.T, doc any) {
 	t.Helper()
-	b.byHand = true
+	b.skipInvariants = true
 	_, err := b.executions.InsertOne(t.Context(), doc)
 	require.NoError(t, err)
 }
@@ -272,7 +272,7 @@ func (b *bundle) unset(t *testing.T, id any, fields ...string) {
 
 func (b *bundle) change(t *testing.T, id any, update bson.D) {
 	t.Helper()
-	b.byHand = true
+	b.skipInvariants = true
 	res, err := b.executions.UpdateOne(t.Context(), bson.D{{Key: "_id", Value: id}}, update)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, res.MatchedCount, "no document %v", id)

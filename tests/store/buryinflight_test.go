@@ -32,7 +32,7 @@ var entryKinds = map[string]func(b *bundle) mongostore.Changes{
 		return mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}}
 	},
 	"Timer": func(b *bundle) mongostore.Changes {
-		return arms(mongostore.TimerOp{Path: "$a.b", FireAt: b.clock.Now()})
+		return timerChanges(mongostore.TimerOp{Path: "$a.b", FireAt: b.clock.Now()})
 	},
 }
 

@@ -21,7 +21,7 @@ import (
 func exerciseCarried(t *testing.T, h *harness) {
 	run(t, func(t *testing.T) *bundle {
 		b := h.withIndexes(t)
-		b.store = b.with(t, func(c *mongostore.Config) { c.Carry = carryRequestName })
+		b.store = b.newStore(t, func(c *mongostore.Config) { c.Carry = carryRequestName })
 		return b
 	}, carriedTests)
 }
@@ -64,7 +64,7 @@ func (b *bundle) timersCarried(t *testing.T, id string) []string {
 	if doc == nil {
 		return []string{}
 	}
-	return fields(t, doc)
+	return fieldNames(t, doc)
 }
 
 var carriedTests = tests{
@@ -85,8 +85,8 @@ var carriedTests = tests{
 		require.Equal(t, want, requestNames(t, in.Timers))
 		require.Equal(t, want, requestNames(t, b.outbox(t, 0)))
 		require.Equal(t, want, requestNames(t, b.spawns(t, 0)))
-		require.Equal(t, want, requestNames(t, b.due(t, 4, 0)))
-		require.Equal(t, want[:2], requestNames(t, b.due(t, 2, 0)))
+		require.Equal(t, want, requestNames(t, b.dueTimers(t, 4, 0)))
+		require.Equal(t, want[:2], requestNames(t, b.dueTimers(t, 2, 0)))
 		require.Equal(t, map[string]float64{"\uFF3Csa\uFF0Eb": 1, "c": 2, "d": 3}, timersOf(t, b.doc(t, "o")), "timers are still stored as plain numbers")
 
 		l := b.claimOnly(t)
@@ -98,11 +98,11 @@ var carriedTests = tests{
 	},
 
 	"StoresNothingWithoutMetadataOrEntries": func(t *testing.T, b *bundle) {
-		without := b.with(t, func(*mongostore.Config) {})
+		without := b.newStore(t, func(*mongostore.Config) {})
 		for id, store := range map[string]*mongostore.Store{"no hook": without, "an empty map": b.store} {
 			o := newOrder(id)
 			for i := range 3 {
-				_, err := store.Commit(t.Context(), o, b.everything(fmt.Sprint(i)))
+				_, err := store.Commit(t.Context(), o, b.allChanges(fmt.Sprint(i)))
 				require.NoError(t, err)
 				require.NotContains(t, b.doc(t, id).String(), "carried")
 			}
@@ -113,16 +113,16 @@ var carriedTests = tests{
 
 	"RescheduledTimerHasLatestMetadata": func(t *testing.T, b *bundle) {
 		o := newOrder("o")
-		armed := func(second float64) mongostore.Changes { return arms(arm("x", second)) }
+		armed := func(second float64) mongostore.Changes { return timerChanges(arm("x", second)) }
 		b.commitInRequest(t, "first", o, armed(10))
 		b.commitInRequest(t, "second", o, armed(20))
-		require.Equal(t, []string{"second"}, requestNames(t, b.due(t, 30, 0)))
+		require.Equal(t, []string{"second"}, requestNames(t, b.dueTimers(t, 30, 0)))
 		b.commit(t, o, armed(30))
-		require.Equal(t, []string{""}, requestNames(t, b.due(t, 30, 0)))
+		require.Equal(t, []string{""}, requestNames(t, b.dueTimers(t, 30, 0)))
 		require.Empty(t, b.timersCarried(t, "o"))
 		b.commitInRequest(t, "third", o, armed(40))
 		b.set(t, "o", d("timers.x", 50.0)) // reschedule as harel does
-		require.Equal(t, []string{""}, requestNames(t, b.due(t, 60, 0)), "the metadata belongs to the previous fire time")
+		require.Equal(t, []string{""}, requestNames(t, b.dueTimers(t, 60, 0)), "the metadata belongs to the previous fire time")
 		require.Equal(t, []string{""}, requestNames(t, b.inspect(t, "o").Timers))
 	},
 
@@ -134,7 +134,7 @@ var carriedTests = tests{
 		}
 		b.commitInRequest(t, "r", o, mongostore.Changes{Emits: emit(1, 2).Emits, Timers: ops})
 		require.Len(t, b.timersCarried(t, "o"), 5)
-		due := b.due(t, 4, 0)
+		due := b.dueTimers(t, 4, 0)
 		b.commitInRequest(t, "more", o, mongostore.Changes{
 			Emits: emit(3).Emits, Timers: []mongostore.TimerOp{{Path: "cancelled", Cancel: true}, arm("late", 5)},
 			Acks: []mongostore.Entry{due[1], b.outbox(t, 1)[0]}, // forces a pipeline update
@@ -143,10 +143,10 @@ var carriedTests = tests{
 		require.NoError(t, b.store.DeleteTimer(t.Context(), due[2]))
 		require.Equal(t, []string{"completed", "late"}, b.timersCarried(t, "o"))
 		l := b.claimOnly(t)
-		b.commitInRequest(t, "again", o, arms(arm("late", 6))) // reschedule while the previous firing is being handled
+		b.commitInRequest(t, "again", o, timerChanges(arm("late", 6))) // reschedule while the previous firing is being handled
 		require.NoError(t, b.store.Complete(t.Context(), l))
 		require.Equal(t, []string{"late"}, b.timersCarried(t, "o"))
-		require.Equal(t, []string{"again"}, requestNames(t, b.due(t, 6, 0)))
+		require.Equal(t, []string{"again"}, requestNames(t, b.dueTimers(t, 6, 0)))
 	},
 
 	"SurvivesBuryAndRequeue": func(t *testing.T, b *bundle) {
@@ -160,8 +160,8 @@ var carriedTests = tests{
 		}
 		require.NoError(t, b.store.Release(t.Context(), l))
 		require.Empty(t, b.timersCarried(t, "o"))
-		b.commitInRequest(t, "again", o, arms(arm("z", 2)))
-		for _, letter := range b.letters(t, mongostore.DeadLetterOptions{}) {
+		b.commitInRequest(t, "again", o, timerChanges(arm("z", 2)))
+		for _, letter := range b.deadLetters(t, mongostore.DeadLetterOptions{}) {
 			require.Equal(t, "r", letter.Entry.(interface{ Carried() map[string]string }).Carried()["request"])
 			bare := letter.Entry
 			if timer, ok := bare.(mongostore.Timer); ok { // a caller that knows only the timer's ID has no metadata
@@ -178,8 +178,8 @@ var carriedTests = tests{
 	},
 
 	"BuryAndRequeueAddNoMetadata": func(t *testing.T, b *bundle) {
-		b.create(t, "o", arms(arm("x", 1)))
-		due := b.due(t, 1, 0)
+		b.create(t, "o", timerChanges(arm("x", 1)))
+		due := b.dueTimers(t, 1, 0)
 		require.NoError(t, b.store.Bury(t.Context(), due[0], nil))
 		n, err := b.store.Requeue(t.Context(), due[0])
 		require.NoError(t, err)
@@ -208,7 +208,7 @@ var carriedTests = tests{
 			Timer: func(context.Context, mongostore.Timer) error { return nil },
 		}, mongostore.RelayConfig{Workers: 1})
 		require.NoError(t, err)
-		stop := running(t, relay)
+		stop := runInBackground(t, relay)
 		require.Eventually(t, func() bool {
 			st, err := b.store.Stats(t.Context())
 			return err == nil && st.Pending == 0
@@ -226,7 +226,7 @@ var carriedTests = tests{
 			"empty key and value": {map[string]string{"": ""}, map[string]string{"": ""}},
 		} {
 			var log lockedBuffer
-			store := b.with(t, func(cfg *mongostore.Config) {
+			store := b.newStore(t, func(cfg *mongostore.Config) {
 				cfg.Carry = func(context.Context) map[string]string { return c.given }
 				cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
 			})
@@ -236,17 +236,17 @@ var carriedTests = tests{
 			require.Equal(t, len(c.given) > len(c.want), strings.Contains(log.String(), "left_out"), log.String())
 		}
 		many := map[string]string{}
-		for _, name := range numbered("n", 33) {
+		for _, name := range numberedIDs("n", 33) {
 			many[name] = name
 		}
-		store := b.with(t, func(cfg *mongostore.Config) { cfg.Carry = func(context.Context) map[string]string { return many } })
+		store := b.newStore(t, func(cfg *mongostore.Config) { cfg.Carry = func(context.Context) map[string]string { return many } })
 		_, err := store.Commit(t.Context(), newOrder("many"), emit(1))
 		require.NoError(t, err)
 		require.Len(t, b.inspect(t, "many").Outbox[0].Carried(), 32)
 	},
 
 	"NeverFailsCommit": func(t *testing.T, b *bundle) {
-		b.store = b.with(t, func(cfg *mongostore.Config) {
+		b.store = b.newStore(t, func(cfg *mongostore.Config) {
 			cfg.Carry = func(context.Context) map[string]string { return map[string]string{"long": filler(4000)} }
 		})
 		full := b.create(t, "full")
@@ -259,7 +259,7 @@ var carriedTests = tests{
 
 		damaged := b.create(t, "damaged")
 		b.set(t, "damaged", d("timers_carried", "text"))
-		b.commit(t, damaged, arms(arm("x", 1)))
+		b.commit(t, damaged, timerChanges(arm("x", 1)))
 		require.Equal(t, map[string]float64{"x": 1}, timersOf(t, b.doc(t, "damaged")))
 		l := b.claim(t, 10)
 		require.Len(t, l, 3)
@@ -270,14 +270,14 @@ var carriedTests = tests{
 
 	"RetriedCommitIsRecognizedDespiteNewMetadata": func(t *testing.T, b *bundle) {
 		tries := 0
-		proxied := b.behind(t, quick, func(cfg *mongostore.Config) {
+		proxied := b.withProxy(t, shortTimeouts, func(cfg *mongostore.Config) {
 			cfg.Carry = func(context.Context) map[string]string {
 				tries++
 				return map[string]string{"request": fmt.Sprint(tries)}
 			}
 		})
 		o := newOrder("o")
-		proxied.unknown(t, o, emit(1), mongotest.Pass, mongotest.Cut)
+		proxied.commitWithUnknownOutcome(t, o, emit(1), mongotest.Pass, mongotest.Cut)
 		_, err := proxied.store.Commit(t.Context(), o, emit(1))
 		require.NoError(t, err)
 		entries := b.outbox(t, 0)

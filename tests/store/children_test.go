@@ -18,9 +18,9 @@ func exerciseChildren(t *testing.T, h *harness) {
 
 var childTests = tests{
 	"SetsIDAndParentID": func(t *testing.T, b *bundle) {
-		e := b.spawned(t, "p-1", "p-1/c1")
-		c := child()
-		res, err := b.store.CreateChild(t.Context(), e, c, b.everything("ev-1"))
+		e := b.createParent(t, "p-1", "p-1/c1")
+		c := newChild()
+		res, err := b.store.CreateChild(t.Context(), e, c, b.allChanges("ev-1"))
 		require.NoError(t, err)
 		require.Equal(t, mongostore.CommitResult{Version: 1, OutboxSeqs: []int64{1, 2, 3}, SpawnSeqs: []int64{2, 3}}, res)
 		require.Equal(t, "p-1/c1 p-1", c.ID+" "+c.ParentID)
@@ -34,16 +34,16 @@ var childTests = tests{
 	},
 
 	"DoesNotRecreateAdvancedChild": func(t *testing.T, b *bundle) {
-		e := b.spawned(t, "p-1", "p-1/c1")
-		c := child()
+		e := b.createParent(t, "p-1", "p-1/c1")
+		c := newChild()
 		_, err := b.store.CreateChild(t.Context(), e, c, mongostore.Changes{})
 		require.NoError(t, err)
 		for c.Version < 4 {
-			b.commit(t, c, b.everything("ev-1"))
+			b.commit(t, c, b.allChanges("ev-1"))
 		}
 		before := b.doc(t, "p-1/c1")
-		again := child()
-		res, err := b.store.CreateChild(t.Context(), e, again, b.everything("ev-2")) // as after a relay crash before AckSpawn
+		again := newChild()
+		res, err := b.store.CreateChild(t.Context(), e, again, b.allChanges("ev-2")) // as after a relay crash before AckSpawn
 		require.NoError(t, err)
 		require.Equal(t, mongostore.CommitResult{Version: 4, Deduplicated: true}, res)
 		require.Equal(t, before, b.doc(t, "p-1/c1"))
@@ -51,13 +51,13 @@ var childTests = tests{
 
 	"ReturnsErrExistsForOtherParent": func(t *testing.T, b *bundle) {
 		root := b.create(t, "root")
-		others := b.spawned(t, "p-2", "of p-2")
-		_, err := b.store.CreateChild(t.Context(), others, child(), mongostore.Changes{})
+		others := b.createParent(t, "p-2", "of p-2")
+		_, err := b.store.CreateChild(t.Context(), others, newChild(), mongostore.Changes{})
 		require.NoError(t, err)
 		b.create(t, "p-1")
 		for _, id := range []string{root.ID, "of p-2"} {
 			before := b.doc(t, id)
-			c := child()
+			c := newChild()
 			_, err = b.store.CreateChild(t.Context(), mongostore.SpawnEntry{ParentID: "p-1", ChildID: id, Seq: 1}, c, mongostore.Changes{})
 			requireConflict(t, err, mongostore.ConflictError{ExecutionID: id, Expected: 0, Actual: 1})
 			require.Zero(t, c.Version)
@@ -66,30 +66,30 @@ var childTests = tests{
 	},
 
 	"FillsTraceStub": func(t *testing.T, b *bundle) {
-		e := b.spawned(t, "p-1", "p-1/c1")
+		e := b.createParent(t, "p-1", "p-1/c1")
 		b.appendTrace(t, "p-1/c1", d("n", 0))
-		res, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{Trace: d("n", 1)})
+		res, err := b.store.CreateChild(t.Context(), e, newChild(), mongostore.Changes{Trace: d("n", 1)})
 		require.NoError(t, err)
 		require.False(t, res.Deduplicated)
-		require.Equal(t, []int64{0, 1}, indexes(t, b.doc(t, "p-1/c1")))
+		require.Equal(t, []int64{0, 1}, traceIndexes(t, b.doc(t, "p-1/c1")))
 	},
 
 	"RecognizesChildCreatedByHarel": func(t *testing.T, b *bundle) {
-		e := b.spawned(t, "p-1", "p-1/c1")
+		e := b.createParent(t, "p-1", "p-1/c1")
 		b.insert(t, d("_id", "p-1/c1", "definition_id", "M", "version", 3, "data", `{"id":"p-1/c1","status":"RUNNING","parent_id":"p-1","version":3}`))
-		res, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
+		res, err := b.store.CreateChild(t.Context(), e, newChild(), mongostore.Changes{})
 		require.NoError(t, err)
 		require.Equal(t, mongostore.CommitResult{Version: 3, Deduplicated: true}, res)
 		e.ParentID = "p-2"
-		_, err = b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
+		_, err = b.store.CreateChild(t.Context(), e, newChild(), mongostore.Changes{})
 		require.ErrorIs(t, err, mongostore.ErrExists)
 	},
 
 	"EncoderErrConflictIsNotTreatedAsDuplicate": func(t *testing.T, b *bundle) {
-		e := b.spawned(t, "p-1", "p-1/c1")
-		_, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
+		e := b.createParent(t, "p-1", "p-1/c1")
+		_, err := b.store.CreateChild(t.Context(), e, newChild(), mongostore.Changes{})
 		require.NoError(t, err)
-		_, err = b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{Emits: []mongostore.Emit{{Event: &failing{encode: mongostore.ErrConflict}}}})
+		_, err = b.store.CreateChild(t.Context(), e, newChild(), mongostore.Changes{Emits: []mongostore.Emit{{Event: &unencodable{err: mongostore.ErrConflict}}}})
 		requireInvalid(t, err, "Changes.Emits[0].Event")
 	},
 
@@ -98,11 +98,11 @@ var childTests = tests{
 		committed := b.create(t, "o-1")
 		bad := good
 		bad.ParentID = ""
-		_, err := b.store.CreateChild(t.Context(), bad, child(), mongostore.Changes{})
+		_, err := b.store.CreateChild(t.Context(), bad, newChild(), mongostore.Changes{})
 		requireInvalid(t, err, "SpawnEntry.ParentID")
 		bad = good
 		bad.ChildID = "a\x00"
-		_, err = b.store.CreateChild(t.Context(), bad, child(), mongostore.Changes{})
+		_, err = b.store.CreateChild(t.Context(), bad, newChild(), mongostore.Changes{})
 		requireInvalid(t, err, "SpawnEntry.ChildID")
 		_, err = b.store.CreateChild(t.Context(), good, committed, mongostore.Changes{})
 		requireInvalid(t, err, "child")
@@ -114,10 +114,10 @@ var childTests = tests{
 
 	"ConcurrentCallsCreateChildOnce": func(t *testing.T, b *bundle) {
 		for n := range 10 {
-			e := b.spawned(t, fmt.Sprint("p-", n), fmt.Sprint("c-", n))
+			e := b.createParent(t, fmt.Sprint("p-", n), fmt.Sprint("c-", n))
 			var made, found atomic.Int64
-			together(8, func(int) {
-				res, err := b.store.CreateChild(t.Context(), e, child(), emit(1))
+			runConcurrently(8, func(int) {
+				res, err := b.store.CreateChild(t.Context(), e, newChild(), emit(1))
 				if assertNoError(t, err) && res.Deduplicated {
 					found.Add(1)
 				} else {

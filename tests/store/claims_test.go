@@ -22,9 +22,9 @@ func exerciseClaims(t *testing.T, h *harness) {
 
 var claimTests = tests{
 	"ClaimsOldestDueFirst": func(t *testing.T, b *bundle) {
-		ids := numbered("o-", 25)
+		ids := numberedIDs("o-", 25)
 		for _, id := range ids {
-			b.emitted(t, id)
+			b.createWithTwoEvents(t, id)
 			b.clock.Advance(time.Second)
 		}
 		require.Equal(t, ids[:10], leasedIDs(b.claim(t, 0)), "10 by default")
@@ -34,16 +34,16 @@ var claimTests = tests{
 	},
 
 	"ClaimsOldestDueFirstDespiteStaleDueAt": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("acked-", 10) {
+		for _, id := range numberedIDs("acked-", 10) {
 			b.create(t, id)
 			b.set(t, id, d("due_at", 1.0))
 		}
-		ids := numbered("o-", 20)
+		ids := numberedIDs("o-", 20)
 		for i, id := range ids {
 			if b.clock.Advance(time.Second); i%2 == 0 {
-				b.emitted(t, id)
+				b.createWithTwoEvents(t, id)
 			} else {
-				b.create(t, id, arms(mongostore.TimerOp{Path: "Wait", FireAt: b.clock.Now()}))
+				b.create(t, id, timerChanges(mongostore.TimerOp{Path: "Wait", FireAt: b.clock.Now()}))
 			}
 		}
 		require.Equal(t, ids[:10], leasedIDs(b.claim(t, 10)))
@@ -53,7 +53,7 @@ var claimTests = tests{
 	"RecomputesStaleDueAtDespiteLostReply": func(t *testing.T, b *bundle) {
 		b.create(t, "acked")
 		b.set(t, "acked", d("due_at", 1.0))
-		h := b.behind(t)
+		h := b.withProxy(t)
 		h.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
 		leases, err := h.store.Claim(t.Context(), mongostore.ClaimOptions{})
 		require.NoError(t, err)
@@ -62,8 +62,8 @@ var claimTests = tests{
 	},
 
 	"NeverReturnsEntriesFromStaleRead": func(t *testing.T, b *bundle) {
-		o := b.emitted(t, "o")
-		h := b.behind(t)
+		o := b.createWithTwoEvents(t, "o")
+		h := b.withProxy(t)
 		other := sync.OnceFunc(func() { // another relay delivers the entry first, then a new entry is committed
 			l := b.claimOnly(t)
 			require.NoError(t, b.store.Complete(t.Context(), l))
@@ -108,10 +108,10 @@ var claimTests = tests{
 	// The test drops the reply to each in turn.
 	"LostReplyLosesNoLease": func(t *testing.T, b *bundle) {
 		for lost := 1; lost <= 2; lost++ {
-			h := b.behind(t)
-			ids := numbered(fmt.Sprintf("lost-%d-", lost), 3)
+			h := b.withProxy(t)
+			ids := numberedIDs(fmt.Sprintf("lost-%d-", lost), 3)
 			b.create(t, ids[0], emit("a"))
-			b.create(t, ids[1], arms(mongostore.TimerOp{Path: "Wait", FireAt: b.clock.Advance(time.Second)}))
+			b.create(t, ids[1], timerChanges(mongostore.TimerOp{Path: "Wait", FireAt: b.clock.Advance(time.Second)}))
 			b.clock.Advance(time.Second)
 			b.create(t, ids[2], emit("a", "b"))
 			updates := 0
@@ -141,7 +141,7 @@ var claimTests = tests{
 			moves bool
 		}{{time.Minute, false}, {time.Hour, true}} {
 			id := c.lasts.String()
-			b.emitted(t, id)
+			b.createWithTwoEvents(t, id)
 			since := b.doc(t, id).Lookup("due_at").Double()
 			leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{LeaseFor: c.lasts})
 			require.NoError(t, err)
@@ -160,8 +160,8 @@ var claimTests = tests{
 
 	"NeverLeasesExecutionTwice": func(t *testing.T, b *bundle) {
 		const executions, claimers = 120, 8
-		for _, id := range numbered("o-", executions) {
-			b.emitted(t, id)
+		for _, id := range numberedIDs("o-", executions) {
+			b.createWithTwoEvents(t, id)
 		}
 		var held sync.Map
 		var total atomic.Int64
@@ -188,16 +188,16 @@ var claimTests = tests{
 
 	"LeasedExecutionsDoNotBlockQueue": func(t *testing.T, b *bundle) {
 		busy := map[string]*order{}
-		for _, id := range numbered("busy-", 200) {
-			busy[id] = b.emitted(t, id)
+		for _, id := range numberedIDs("busy-", 200) {
+			busy[id] = b.createWithTwoEvents(t, id)
 		}
 		require.Len(t, b.claim(t, 200), 200)
 		for _, o := range busy {
 			b.commit(t, o, emit("more")) // makes the execution due again
 		}
 		b.clock.Advance(time.Second)
-		for _, id := range numbered("fresh-", 50) {
-			b.emitted(t, id)
+		for _, id := range numberedIDs("fresh-", 50) {
+			b.createWithTwoEvents(t, id)
 		}
 		seen := map[string]bool{}
 		for range 5 {
@@ -211,24 +211,24 @@ var claimTests = tests{
 	},
 
 	"BackedOffExecutionsDoNotFillClaim": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("bad-", 100) {
-			b.emitted(t, id)
+		for _, id := range numberedIDs("bad-", 100) {
+			b.createWithTwoEvents(t, id)
 		}
 		for _, l := range b.claim(t, 100) {
 			require.NoError(t, b.store.Retry(t.Context(), l, time.Minute, nil))
 		}
-		b.emitted(t, "fresh")
+		b.createWithTwoEvents(t, "fresh")
 		require.Equal(t, []string{"fresh"}, leasedIDs(b.claim(t, 10)))
 	},
 
 	"ClearsDueAtWithoutPendingEntries": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("o-", 100) {
-			b.emitted(t, id)
+		for _, id := range numberedIDs("o-", 100) {
+			b.createWithTwoEvents(t, id)
 		}
 		b.set(t, "o-007", d("due_at", seconds(b.clock.Now())-3600))
 		require.NoError(t, b.store.AckOutbox(t.Context(), b.outbox(t, 1000)...))
 		b.clock.Advance(time.Second)
-		b.emitted(t, "fresh")
+		b.createWithTwoEvents(t, "fresh")
 		require.Equal(t, []string{"fresh"}, leasedIDs(b.claim(t, 5)), "the claim skips 100 executions with a stale due_at")
 		require.Zero(t, b.doc(t, "o-007").Lookup("due_at").Type)
 		require.Zero(t, b.doc(t, "o-007").Lookup("lease").Type)
@@ -236,7 +236,7 @@ var claimTests = tests{
 
 	"TimerMakesExecutionDueAtFireTime": func(t *testing.T, b *bundle) {
 		at := b.clock.Now().Add(time.Minute)
-		b.create(t, "o-1", arms(mongostore.TimerOp{Path: "Wait", FireAt: at}, mongostore.TimerOp{Path: "Later", FireAt: at.Add(time.Hour)}))
+		b.create(t, "o-1", timerChanges(mongostore.TimerOp{Path: "Wait", FireAt: at}, mongostore.TimerOp{Path: "Later", FireAt: at.Add(time.Hour)}))
 		require.Empty(t, b.claim(t, 0))
 		b.clock.Advance(time.Minute)
 		l := b.claimOnly(t)
@@ -256,7 +256,7 @@ var claimTests = tests{
 			"cancelled":    {mongostore.TimerOp{Path: "Wait", Cancel: true}, nil},
 			"the very one": {mongostore.TimerOp{Path: "Wait", FireAt: at}, nil},
 		} {
-			b.create(t, "ord-"+name, arms(mongostore.TimerOp{Path: "Wait", FireAt: at}))
+			b.create(t, "ord-"+name, timerChanges(mongostore.TimerOp{Path: "Wait", FireAt: at}))
 			_ = c
 		}
 		b.clock.Advance(120 * time.Second)
@@ -268,12 +268,12 @@ var claimTests = tests{
 			var left int
 			switch l.ExecutionID {
 			case "ord-later":
-				b.commit(t, o, arms(mongostore.TimerOp{Path: "Wait", FireAt: at.Add(400 * time.Second)}))
+				b.commit(t, o, timerChanges(mongostore.TimerOp{Path: "Wait", FireAt: at.Add(400 * time.Second)}))
 				left = 1
 			case "ord-cancelled":
-				b.commit(t, o, arms(mongostore.TimerOp{Path: "Wait", Cancel: true}))
+				b.commit(t, o, timerChanges(mongostore.TimerOp{Path: "Wait", Cancel: true}))
 			default:
-				b.commit(t, o, arms(mongostore.TimerOp{Path: "Wait", FireAt: at}))
+				b.commit(t, o, timerChanges(mongostore.TimerOp{Path: "Wait", FireAt: at}))
 			}
 			require.NoError(t, b.store.Complete(t.Context(), l))
 			require.Len(t, b.inspect(t, l.ExecutionID).Timers, left, l.ExecutionID)
@@ -312,11 +312,11 @@ var claimTests = tests{
 			return nil
 		}
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
-		store := b.on(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
+		store := b.newStoreOn(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
 		r, err := store.NewRelay(h, mongostore.RelayConfig{Workers: 10, PollEvery: 10 * time.Millisecond})
 		require.NoError(t, err)
 		late, _ := b.create(t, "late", emit("1")), b.create(t, "quick", emit("1"))
-		stop := running(t, r)
+		stop := runInBackground(t, r)
 		lateFirst, quickFirst := next("late"), next("quick")
 		b.clock.Advance(31 * time.Second)
 		lateSecond, quickSecond := next("late"), next("quick")

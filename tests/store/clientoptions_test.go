@@ -23,13 +23,13 @@ func exerciseClientOptions(t *testing.T, h *harness) {
 	var plain observedResults
 	t.Run("PlainClient", func(t *testing.T) {
 		b := h.withOwnIndexes(t)
-		plain = callStoreMethods(t, b, b.on(t, h.server.Client(t), func(*mongostore.Config) {}))
+		plain = callStoreMethods(t, b, b.newStoreOn(t, h.server.Client(t), func(*mongostore.Config) {}))
 	})
 	for name, opts := range clientOptions() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := h.withOwnIndexes(t)
-			require.Equal(t, plain, callStoreMethods(t, b, b.on(t, h.server.Client(t, opts), func(*mongostore.Config) {})))
+			require.Equal(t, plain, callStoreMethods(t, b, b.newStoreOn(t, h.server.Client(t, opts), func(*mongostore.Config) {})))
 		})
 	}
 }
@@ -119,17 +119,17 @@ func callStoreMethods(t *testing.T, b *bundle, store *mongostore.Store) (got obs
 	}
 	ok(store.Setup(ctx))
 	o := newOrder("o-1")
-	ch := b.everything("ev-1")
+	ch := b.allChanges("ev-1")
 	ch.Spawns[0].Input = d("n", int64(1), "nil", nil, "slice", []string(nil), "map", map[string]int(nil), "doc", map[string]int{"a.b": 2})
 	ch.Trace = step{EventKind: "Go", Context: map[string]any{"deep": d("id", bson.ObjectID{1}, "at", time.Unix(5, 0), "none", []byte(nil))}}
 	result(store.Commit(ctx, o, ch))
-	result(store.Commit(ctx, o, b.everything("ev-2")))
+	result(store.Commit(ctx, o, b.allChanges("ev-2")))
 	ch.Acks = []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1}, mongostore.Timer{ExecutionID: "o-1", Path: "Never", FireAt: at(1)}}
 	result(store.Commit(ctx, o, ch))
 	result(store.Update(ctx, "o-2", &order{}, mongostore.UpdateOptions{Create: true, EventID: "ev-1"}, func(*mongostore.Changes) error { return nil }))
 	ok(store.AppendTrace(ctx, "o-1", ch.Trace))
 	ok(store.AppendTrace(ctx, "stub", map[string]any{"n": 1}))
-	b.insert(t, harel("o-3", `{"id":"o-3","status":"RUNNING"}`, d("Wait", 5)))
+	b.insert(t, harelDocument("o-3", `{"id":"o-3","status":"RUNNING"}`, d("Wait", 5)))
 	var err error
 	got.Adopted, err = store.Adopt(ctx)
 	ok(err)
@@ -149,9 +149,9 @@ func callStoreMethods(t *testing.T, b *bundle, store *mongostore.Store) (got obs
 	ok(got.Spawns[0].Decode(&got.Input))
 	timers, err := store.DueTimers(ctx, at(1e10), 0)
 	ok(err)
-	got.Timers = names(timers)
-	result(store.CreateChild(ctx, got.Spawns[0], child(), mongostore.Changes{}))
-	result(store.CreateChild(ctx, got.Spawns[0], child(), mongostore.Changes{}))
+	got.Timers = timerNames(timers)
+	result(store.CreateChild(ctx, got.Spawns[0], newChild(), mongostore.Changes{}))
+	result(store.CreateChild(ctx, got.Spawns[0], newChild(), mongostore.Changes{}))
 	ok(store.AckOutbox(ctx, got.Outbox[0], mongostore.OutboxEntry{ExecutionID: "o-2", Seq: 1}))
 	ok(store.AckSpawn(ctx, got.Spawns[0]))
 	ok(store.DeleteTimer(ctx, timers[0]))

@@ -36,20 +36,20 @@ var commitTests = tests{
 
 	"WritesAllChangesAtomically": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
-		ch := b.everything("ev-1")
+		ch := b.allChanges("ev-1")
 		res := b.commit(t, o, ch)
 		require.Equal(t, mongostore.CommitResult{Version: 2, OutboxSeqs: []int64{1, 2, 3}, SpawnSeqs: []int64{1, 2}}, res)
 		b.requireAllChangesStored(t, "o-1", "ev-1", 0)
 	},
 
 	"LeavesOtherFieldsUnchanged": func(t *testing.T, b *bundle) {
-		o := b.create(t, "o-1", b.everything("ev-1"))
+		o := b.create(t, "o-1", b.allChanges("ev-1"))
 		before := b.doc(t, "o-1")
 		o.Total = 9
 		b.commit(t, o, mongostore.Changes{})
 		after := b.doc(t, "o-1")
-		require.Equal(t, fields(t, before), fields(t, after))
-		for _, key := range fields(t, before) {
+		require.Equal(t, fieldNames(t, before), fieldNames(t, after))
+		for _, key := range fieldNames(t, before) {
 			switch key {
 			case "data", "version", "commits":
 				require.NotEqual(t, before.Lookup(key), after.Lookup(key), key)
@@ -67,7 +67,7 @@ var commitTests = tests{
 	},
 
 	"AcceptsValueDecodedByCaller": func(t *testing.T, b *bundle) {
-		o := b.create(t, "o-1", b.everything("ev-1"))
+		o := b.create(t, "o-1", b.allChanges("ev-1"))
 		text, err := json.Marshal(o)
 		require.NoError(t, err)
 		elsewhere := &order{}
@@ -75,14 +75,14 @@ var commitTests = tests{
 		elsewhere.Status = "DONE"
 		b.commit(t, elsewhere, mongostore.Changes{Trace: bson.D{}, Processed: "ev-2"})
 		require.Equal(t, "DONE", b.load(t, "o-1").Status)
-		require.Equal(t, []int64{0, 1}, indexes(t, b.doc(t, "o-1")))
+		require.Equal(t, []int64{0, 1}, traceIndexes(t, b.doc(t, "o-1")))
 	},
 
 	"SendsNothingAfterCancellation": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		for _, ch := range []mongostore.Changes{{}, b.everything("ev-1")} {
+		for _, ch := range []mongostore.Changes{{}, b.allChanges("ev-1")} {
 			_, err := b.store.Commit(ctx, o, ch)
 			require.ErrorIs(t, err, context.Canceled)
 			require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
@@ -94,7 +94,7 @@ var commitTests = tests{
 	},
 
 	"DoesNotModifyChanges": func(t *testing.T, b *bundle) {
-		ch, same := b.everything("ev-1"), b.everything("ev-1")
+		ch, same := b.allChanges("ev-1"), b.allChanges("ev-1")
 		b.create(t, "o-1", ch)
 		require.Equal(t, same, ch)
 	},
@@ -117,9 +117,9 @@ func (b *bundle) requireAllChangesStored(t *testing.T, id, eventID string, trace
 	require.Equal(t, `[{"seq": {"$numberInt":"1"},"parent_id": "`+id+`","child_id": "c1","root_path": "Fork.A","context": {"n": {"$numberInt":"1"}}},`+
 		`{"seq": {"$numberInt":"2"},"parent_id": "`+id+`","child_id": "c2","root_path": "","context": {}}]`, doc.Lookup("spawns").String())
 	require.Equal(t, map[string]float64{"Pay．Wait": seconds(b.clock.Now()) + 60, "Idle": seconds(b.clock.Now()) + 5}, timersOf(t, doc))
-	require.Equal(t, []string{eventID}, texts(t, doc, "processed"))
-	step := values(t, doc, "trace")[0].Document()
-	require.Equal(t, []string{"event_kind", "index"}, fields(t, step))
+	require.Equal(t, []string{eventID}, arrayStrings(t, doc, "processed"))
+	step := arrayValues(t, doc, "trace")[0].Document()
+	require.Equal(t, []string{"event_kind", "index"}, fieldNames(t, step))
 	require.Equal(t, traceIndex, step.Lookup("index").AsInt64())
 	require.Equal(t, seconds(b.clock.Now()), doc.Lookup("due_at").Double())
 	require.Equal(t, seconds(b.clock.Now())+5, doc.Lookup("timer_at").Double())

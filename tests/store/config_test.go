@@ -51,9 +51,9 @@ var configTests = tests{
 	"RejectsUnusableWriteConcern": func(t *testing.T, b *bundle) {
 		yes, no := true, false
 		for reason, concerns := range map[string][]*writeconcern.WriteConcern{
-			"is empty":          {{}},
-			"has an empty W":    {{W: ""}, {W: "", Journal: &yes}},
-			"is unacknowledged": {{W: 0}, {W: 0, Journal: &no}, {W: 0, Journal: &yes}},
+			"must not be empty": {{}},
+			"an empty W":        {{W: ""}, {W: "", Journal: &yes}},
+			"be acknowledged":   {{W: 0}, {W: 0, Journal: &no}, {W: 0, Journal: &yes}},
 			"1 to 50":           {{W: -1}, {W: 51}, {W: math.MaxInt, Journal: &yes}},
 			"of type":           {{W: int32(1)}, {W: int64(0)}, {W: 1.0}, {W: []string{"majority"}}},
 		} {
@@ -66,13 +66,13 @@ var configTests = tests{
 	},
 
 	"RejectsOutOfRangeClockBeforeWriting": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		l := b.claimOnly(t)
-		b.create(t, "o-2", arms(arm("Wait", 100)))
+		b.create(t, "o-2", timerChanges(arm("Wait", 100)))
 		require.NoError(t, b.store.Bury(t.Context(), l.Outbox[0], nil))
 		before := []bson.Raw{b.doc(t, "o-1"), b.doc(t, "o-2")}
 		for _, now := range []time.Time{{}, time.Date(-5, 1, 1, 0, 0, 0, 0, time.UTC), time.Date(10_000, 1, 1, 0, 0, 0, 0, time.UTC), time.Unix(1<<60, 0)} {
-			b.store = b.with(t, func(c *mongostore.Config) { c.Clock = fixedClock{now} })
+			b.store = b.newStore(t, func(c *mongostore.Config) { c.Clock = fixedClock{now} })
 			relay, ctx := b.relay(t, &deliveries{}, mongostore.RelayConfig{}), t.Context()
 			for name, call := range map[string]func() error{
 				"Claim":       func() error { _, err := b.store.Claim(ctx, mongostore.ClaimOptions{}); return err },
@@ -106,7 +106,7 @@ var configTests = tests{
 
 	"AcceptsDatabaseNameInvalidOnlyOnWindows": func(t *testing.T, b *bundle) {
 		name := b.database[max(len(b.database)-50, 0):] + "*<>:|?" // keep the random suffix
-		store := b.with(t, func(c *mongostore.Config) { c.Database = name })
+		store := b.newStore(t, func(c *mongostore.Config) { c.Database = name })
 		defer func() { require.NoError(t, b.client.Database(name).Drop(context.Background())) }()
 		require.NoError(t, store.Setup(t.Context()))
 		_, err := store.Commit(t.Context(), newOrder("o-1"), emit(1))
@@ -115,7 +115,7 @@ var configTests = tests{
 
 	"AcceptsUnusualPrefixes": func(t *testing.T, b *bundle) {
 		for _, prefix := range []string{"a.", "é_", "systemic.", "0", "-", "a b ", strings.Repeat("x", 255-len(b.database)-len(".executions"))} {
-			store := b.with(t, func(c *mongostore.Config) { c.Prefix = prefix })
+			store := b.newStore(t, func(c *mongostore.Config) { c.Prefix = prefix })
 			require.NoError(t, store.Setup(t.Context()), prefix)
 			_, err := store.Commit(t.Context(), newOrder("o-1"), emit(1))
 			require.NoError(t, err, prefix)
@@ -133,7 +133,7 @@ var configTests = tests{
 				continue
 			}
 			o := newOrder(fmt.Sprint("o-", i))
-			ch := b.everything("ev-1")
+			ch := b.allChanges("ev-1")
 			for n := range 3 {
 				ch.Processed = fmt.Sprint("ev-", n)
 				_, err = store.Commit(t.Context(), o, ch)
@@ -142,18 +142,18 @@ var configTests = tests{
 				ch.Acks = []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: o.ID, Seq: 1}}
 			}
 			doc := b.doc(t, o.ID)
-			require.Len(t, values(t, doc, "trace"), map[bool]int{true: 1, false: 6}[limit == 1])
-			require.Len(t, values(t, doc, "processed"), map[bool]int{true: 1, false: 3}[limit == 1])
+			require.Len(t, arrayValues(t, doc, "trace"), map[bool]int{true: 1, false: 6}[limit == 1])
+			require.Len(t, arrayValues(t, doc, "processed"), map[bool]int{true: 1, false: 3}[limit == 1])
 		}
 	},
 
 	"AcceptsWeakerWriteConcern": func(t *testing.T, b *bundle) {
 		no := false
 		for i, concern := range []*writeconcern.WriteConcern{writeconcern.W1(), writeconcern.Journaled(), {Journal: &no}, {W: "majority", Journal: &no}, writeconcern.Majority()} {
-			store := b.with(t, func(c *mongostore.Config) { c.WriteConcern = concern })
+			store := b.newStore(t, func(c *mongostore.Config) { c.WriteConcern = concern })
 			o := newOrder(fmt.Sprint("o-", i))
 			for range 5 {
-				_, err := store.Commit(t.Context(), o, b.everything("ev-1"))
+				_, err := store.Commit(t.Context(), o, b.allChanges("ev-1"))
 				require.NoError(t, err)
 				loaded := &order{}
 				require.NoError(t, store.Load(t.Context(), o.ID, loaded))
@@ -163,7 +163,7 @@ var configTests = tests{
 	},
 
 	"RelayKindsDeterminesDueAt": func(t *testing.T, b *bundle) {
-		b.byHand = true // due_at does not cover every pending entry here
+		b.skipInvariants = true // due_at does not cover every pending entry here
 		for name, c := range map[string]struct {
 			kinds mongostore.Kind
 			due   []string
@@ -171,8 +171,8 @@ var configTests = tests{
 			"outbox": {mongostore.KindOutbox, []string{"emits"}}, "spawns": {mongostore.KindSpawn, []string{"spawns"}}, "timers": {mongostore.KindTimer, []string{"timers"}},
 			"two": {mongostore.KindOutbox | mongostore.KindTimer, []string{"emits", "timers"}}, "all": {0, []string{"emits", "spawns", "timers"}},
 		} {
-			store := b.with(t, func(cfg *mongostore.Config) { cfg.RelayKinds = c.kinds })
-			all := b.everything("")
+			store := b.newStore(t, func(cfg *mongostore.Config) { cfg.RelayKinds = c.kinds })
+			all := b.allChanges("")
 			for what, ch := range map[string]mongostore.Changes{"emits": {Emits: all.Emits}, "spawns": {Spawns: all.Spawns}, "timers": {Timers: all.Timers}} {
 				id := name + " " + what
 				_, err := store.Commit(t.Context(), newOrder(id), ch)
@@ -190,8 +190,8 @@ var configTests = tests{
 
 	"AcceptsClockBefore1970": func(t *testing.T, b *bundle) {
 		b.clock.Advance(-200 * 365 * 24 * time.Hour) // stored times become negative
-		o := b.create(t, "o-1", arms(mongostore.TimerOp{Path: "Wait", FireAt: b.clock.Now()}))
-		b.commit(t, o, b.everything("ev-1"))
+		o := b.create(t, "o-1", timerChanges(mongostore.TimerOp{Path: "Wait", FireAt: b.clock.Now()}))
+		b.commit(t, o, b.allChanges("ev-1"))
 		in := b.inspect(t, "o-1")
 		require.NoError(t, in.Summary.Err)
 		require.Equal(t, b.clock.Now(), in.Summary.UpdatedAt)
@@ -199,8 +199,8 @@ var configTests = tests{
 	},
 
 	"CommitRejectsZeroClock": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.Clock = fixedClock{} })
-		_, err := store.Commit(t.Context(), newOrder("o-1"), b.everything("ev-1"))
+		store := b.newStore(t, func(c *mongostore.Config) { c.Clock = fixedClock{} })
+		_, err := store.Commit(t.Context(), newOrder("o-1"), b.allChanges("ev-1"))
 		requireInvalid(t, err, "Config.Clock")
 		require.Zero(t, b.count(t), "nothing was written")
 	},

@@ -28,7 +28,7 @@ var conflictTests = tests{
 			b.commit(t, winner, mongostore.Changes{})
 		}
 		before := b.doc(t, "o-1")
-		_, err := b.store.Commit(t.Context(), stale, b.everything("ev-1"))
+		_, err := b.store.Commit(t.Context(), stale, b.allChanges("ev-1"))
 		requireConflict(t, err, mongostore.ConflictError{ExecutionID: "o-1", Expected: 1, Actual: 4})
 		require.EqualValues(t, 1, stale.Version)
 		require.Equal(t, before, b.doc(t, "o-1"), "nothing was written")
@@ -54,7 +54,7 @@ var conflictTests = tests{
 		require.NoError(t, b.store.Delete(t.Context(), "o-1", 1))
 		b.create(t, "o-1")
 		before := b.doc(t, "o-1")
-		for _, ch := range []mongostore.Changes{{}, b.everything("ev-1")} {
+		for _, ch := range []mongostore.Changes{{}, b.allChanges("ev-1")} {
 			_, err := b.store.Commit(t.Context(), old, ch)
 			requireConflict(t, err, mongostore.ConflictError{ExecutionID: "o-1", Expected: 1, Actual: 1})
 		}
@@ -70,10 +70,10 @@ var conflictTests = tests{
 	},
 
 	"FirstCommitOfExistingIDReturnsErrExists": func(t *testing.T, b *bundle) {
-		b.commit(t, b.create(t, "o-1", b.everything("ev-1")), mongostore.Changes{})
+		b.commit(t, b.create(t, "o-1", b.allChanges("ev-1")), mongostore.Changes{})
 		before := b.doc(t, "o-1")
 		o := newOrder("o-1")
-		for _, ch := range []mongostore.Changes{{}, b.everything("ev-2")} {
+		for _, ch := range []mongostore.Changes{{}, b.allChanges("ev-2")} {
 			_, err := b.store.Commit(t.Context(), o, ch)
 			requireConflict(t, err, mongostore.ConflictError{ExecutionID: "o-1", Expected: 0, Actual: 2})
 			require.Zero(t, o.Version)
@@ -92,7 +92,7 @@ var conflictTests = tests{
 			loaded[i] = b.load(t, "ord-1003")
 		}
 		var won atomic.Int64
-		together(writers, func(i int) {
+		runConcurrently(writers, func(i int) {
 			_, err := b.store.Commit(t.Context(), loaded[i], emit(i))
 			if err == nil {
 				won.Add(1)
@@ -105,7 +105,7 @@ var conflictTests = tests{
 		})
 		require.EqualValues(t, 1, won.Load())
 
-		together(writers, func(i int) {
+		runConcurrently(writers, func(i int) {
 			for round := range rounds {
 				for {
 					mine := &order{}
@@ -134,9 +134,9 @@ var conflictTests = tests{
 	},
 
 	"OneConcurrentFirstCommitWins": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("o-", 10) {
+		for _, id := range numberedIDs("o-", 10) {
 			var made atomic.Int64
-			together(16, func(i int) {
+			runConcurrently(16, func(i int) {
 				o := newOrder(id)
 				o.Total = i
 				_, err := b.store.Commit(t.Context(), o, mongostore.Changes{Processed: fmt.Sprint("ev-", i), Emits: emit(i).Emits})
@@ -148,8 +148,8 @@ var conflictTests = tests{
 				}
 			})
 			require.EqualValues(t, 1, made.Load())
-			require.Len(t, values(t, b.doc(t, id), "outbox"), 1)
-			require.Len(t, values(t, b.doc(t, id), "processed"), 1)
+			require.Len(t, arrayValues(t, b.doc(t, id), "outbox"), 1)
+			require.Len(t, arrayValues(t, b.doc(t, id), "processed"), 1)
 		}
 	},
 
@@ -178,7 +178,7 @@ var conflictTests = tests{
 
 	// The server returns E11000 for any unique index. Only a duplicate _id is a conflict.
 	"UserUniqueIndexViolationIsNotConflict": func(t *testing.T, b *bundle) {
-		b.index(t, d("active_path", 1), options.Index().SetUnique(true))
+		b.createIndex(t, d("active_path", 1), options.Index().SetUnique(true))
 		b.create(t, "o-1")
 		_, err := b.store.Commit(t.Context(), newOrder("o-2"), mongostore.Changes{})
 		require.NotErrorIs(t, err, mongostore.ErrConflict)
@@ -189,7 +189,7 @@ var conflictTests = tests{
 	// 16 writers make 1,000 commits to one execution while a sweep acks its events and spawns.
 	// MONGOSTORE_TEST_WRITERS and MONGOSTORE_TEST_COMMITS override the counts.
 	"ConcurrentWritersLoseNothing": func(t *testing.T, b *bundle) {
-		writers, commits := setting(t, "MONGOSTORE_TEST_WRITERS", 16), b.rounds(setting(t, "MONGOSTORE_TEST_COMMITS", 1000))
+		writers, commits := envInt(t, "MONGOSTORE_TEST_WRITERS", 16), b.rounds(envInt(t, "MONGOSTORE_TEST_COMMITS", 1000))
 		for name, block := range map[string]int{"WithoutSeqBlock": 0, "WithSeqBlock": 50} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -197,13 +197,13 @@ var conflictTests = tests{
 				// Two stores simulate two processes, each with its own blocks of sequence numbers.
 				var stores [2]*mongostore.Store
 				for i := range stores {
-					stores[i] = b.with(t, func(c *mongostore.Config) { c.ProcessedMax, c.SeqBlock = -1, block })
+					stores[i] = b.newStore(t, func(c *mongostore.Config) { c.ProcessedMax, c.SeqBlock = -1, block })
 				}
 				done := make(chan struct{})
 				relayed := make(chan *sweepCounts, 1)
 				go func() { relayed <- b.sweepUntil(t, done) }()
 				results := make([]mongostore.CommitResult, commits)
-				together(writers, func(w int) {
+				runConcurrently(writers, func(w int) {
 					for i := w; i < commits; i += writers {
 						results[i] = incrementTotal(t, stores[w%2], fmt.Sprintf("e-%d", i))
 					}

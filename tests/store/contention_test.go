@@ -61,7 +61,7 @@ func (c *contender) claimAndRelease(t *testing.T) []string {
 
 var contentionTests = tests{
 	"ClaimerSkipsAheadAfterLostPageThenReturnsToHead": func(t *testing.T, b *bundle) {
-		ids := numbered("o-", 72)
+		ids := numberedIDs("o-", 72)
 		for _, id := range ids { // all due at the same time, so that the claimer cannot reach the end of the queue
 			b.create(t, id, emitN(1))
 		}
@@ -78,7 +78,7 @@ var contentionTests = tests{
 	},
 
 	"ClaimerSkipsAheadAfterPartlyLostPage": func(t *testing.T, b *bundle) {
-		b.enqueue(t, emitN(1), numbered("o-", 4)...)
+		b.enqueue(t, emitN(1), numberedIDs("o-", 4)...)
 		c := b.contender(t)
 		c.lose.Store(1)
 		require.NotEmpty(t, c.claimAndRelease(t))
@@ -95,7 +95,7 @@ var contentionTests = tests{
 	},
 
 	"RelaySkipsAheadAfterLostPageAndDrainsQueue": func(t *testing.T, b *bundle) {
-		ids := numbered("o-", 20)
+		ids := numberedIDs("o-", 20)
 		b.enqueue(t, emitN(1), ids...)
 		c := b.contender(t)
 		c.lose.Store(2)

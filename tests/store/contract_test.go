@@ -101,9 +101,9 @@ var topics = map[string]func(*testing.T, *harness){
 
 	"Outcome":              exerciseOutcome,
 	"OutcomeUnknown":       exerciseOutcomeUnknown,
-	"OutcomeOtherCalls":    exerciseOutcomeOfOthers,
-	"OutcomeDriverRetries": exerciseOutcomeOfRepeats,
-	"OutcomeLossyNetwork":  exerciseOutcomeOfMany,
+	"OutcomeOtherCalls":    exerciseOutcomeOtherCalls,
+	"OutcomeDriverRetries": exerciseOutcomeDriverRetries,
+	"OutcomeLossyNetwork":  exerciseOutcomeLossyNetwork,
 
 	"History": exerciseHistory,
 }

@@ -80,7 +80,7 @@ var counterTests = tests{
 	"BlocksIncreaseWithinExecutionAcrossStores": func(t *testing.T, b *bundle) {
 		stores := make([]*mongostore.Store, 3)
 		for i := range stores {
-			stores[i] = b.with(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
+			stores[i] = b.newStore(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
 		}
 		seen := map[int64]bool{}
 		for n := range 60 {
@@ -104,8 +104,8 @@ var counterTests = tests{
 	},
 
 	"BlocksIncreaseForValueThatWasNotLoaded": func(t *testing.T, b *bundle) {
-		one := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
-		two := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
+		one := b.newStore(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
+		two := b.newStore(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
 		o := newOrder("o-1")
 		commitEntries(t, one, o, 1, 1) // takes 1 from the block 1 to 10
 		commitEntries(t, two, o, 1, 1) // takes 11 from the block 11 to 20
@@ -118,14 +118,14 @@ var counterTests = tests{
 	},
 
 	"BlocksIncreaseAfterCounterIsDeleted": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 5 })
+		store := b.newStore(t, func(c *mongostore.Config) { c.SeqBlock = 5 })
 		o := newOrder("o-1")
 		for range 4 {
 			commitEntries(t, store, o, 3, 0)
 		}
 		_, err := b.counters.DeleteMany(t.Context(), d())
 		require.NoError(t, err)
-		fresh := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 5 })
+		fresh := b.newStore(t, func(c *mongostore.Config) { c.SeqBlock = 5 })
 		loaded := &order{}
 		require.NoError(t, fresh.Load(t.Context(), "o-1", loaded))
 		commitEntries(t, fresh, loaded, 3, 0)
@@ -133,7 +133,7 @@ var counterTests = tests{
 	},
 
 	"CommitMayNeedMoreThanOneBlock": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 4 })
+		store := b.newStore(t, func(c *mongostore.Config) { c.SeqBlock = 4 })
 		o := newOrder("o-1")
 		last := int64(0)
 		for _, n := range []int{3, 1, 9, 2, 4, 5} {
@@ -174,7 +174,7 @@ var counterTests = tests{
 					lose(t, b)
 					store := b.store
 					if c.otherProcess {
-						store = b.with(t, func(*mongostore.Config) {})
+						store = b.newStore(t, func(*mongostore.Config) {})
 					}
 					after, spawnedAfter := commitEntries(t, store, b.load(t, "o-1"), 5, 5)
 					require.Greater(t, after[0], before[4])
@@ -192,7 +192,7 @@ var counterTests = tests{
 		}
 		b.unset(t, "o-1", "seq_hi")
 		b.setCounters(t, 1)
-		other := b.with(t, func(*mongostore.Config) {})
+		other := b.newStore(t, func(*mongostore.Config) {})
 		outbox, spawned := commitEntries(t, other, b.load(t, "o-1"), 1, 1)
 		require.Greater(t, outbox[0], dead[4].Seq)
 		require.Less(t, spawned[0], dead[4].Seq, "event sequence numbers do not raise the spawn counter")
@@ -207,7 +207,7 @@ var counterTests = tests{
 		require.NoError(t, b.counters.Drop(t.Context()))
 		var wg sync.WaitGroup
 		for _, o := range orders {
-			store, o := b.with(t, func(*mongostore.Config) {}), b.load(t, o.ID)
+			store, o := b.newStore(t, func(*mongostore.Config) {}), b.load(t, o.ID)
 			wg.Go(func() {
 				for range 5 {
 					_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: make([]mongostore.Emit, 3)})
@@ -219,19 +219,19 @@ var counterTests = tests{
 	},
 
 	"StartAtOneDespiteExecutionsWithoutEntries": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("o-", 5) {
+		for _, id := range numberedIDs("o-", 5) {
 			b.commit(t, b.create(t, id), mongostore.Changes{Trace: d()})
 		}
 		b.appendTrace(t, "stub", d())
 		_, spawned := commitEntries(t, b.store, newOrder("p-1"), 0, 2)
 		require.Equal(t, []int64{1, 2}, spawned)
-		outbox, _ := commitEntries(t, b.with(t, func(*mongostore.Config) {}), newOrder("p-2"), 2, 0)
+		outbox, _ := commitEntries(t, b.newStore(t, func(*mongostore.Config) {}), newOrder("p-2"), 2, 0)
 		require.Equal(t, []int64{1, 2}, outbox)
 	},
 
 	"AllocationHonorsContextDeadline": func(t *testing.T, b *bundle) {
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
-		store := b.on(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
+		store := b.newStoreOn(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
 		release := make(chan struct{})
 		proxy.OnRequest(mongotest.Once(mongotest.Hold(release), "findAndModify"))
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -251,14 +251,14 @@ var counterTests = tests{
 	"ConcurrentFirstUseSucceeds": func(t *testing.T, b *bundle) {
 		writers, rounds := 64, b.rounds(20)
 		for round := range rounds {
-			store := b.with(t, func(c *mongostore.Config) { c.Prefix = fmt.Sprintf("r%d_", round) })
-			others := b.with(t, func(c *mongostore.Config) { c.Prefix = fmt.Sprintf("r%d_", round) }) // simulates another process
-			if round%5 != 0 {                                                                         // concurrent implicit creation of a collection is slow
+			store := b.newStore(t, func(c *mongostore.Config) { c.Prefix = fmt.Sprintf("r%d_", round) })
+			others := b.newStore(t, func(c *mongostore.Config) { c.Prefix = fmt.Sprintf("r%d_", round) }) // simulates another process
+			if round%5 != 0 {                                                                             // concurrent implicit creation of a collection is slow
 				require.NoError(t, b.db.CreateCollection(t.Context(), fmt.Sprintf("r%d_executions", round)))
 			}
 			var mu sync.Mutex
 			outbox, spawns := map[int64]bool{}, map[int64]bool{}
-			together(writers, func(i int) {
+			runConcurrently(writers, func(i int) {
 				s := []*mongostore.Store{store, others}[i%2]
 				ch := emit(1, 2, 3)
 				ch.Spawns = []mongostore.Spawn{{ChildID: "c"}}

@@ -35,9 +35,9 @@ var crashTests = tests{
 	"JobsRunConcurrentlyAfterTwoCrashesAndDoNotBlockNewJob": func(t *testing.T, b *bundle) {
 		const jobs = 20
 		cfg := mongostore.RelayConfig{Workers: 32, StopTimeout: time.Millisecond}
-		b.enqueue(t, emitN(1), numbered("o-", jobs)...)
+		b.enqueue(t, emitN(1), numberedIDs("o-", jobs)...)
 		for range 2 {
-			m := b.mortal(t)
+			m := b.newCrashableStore(t)
 			var started atomic.Int64
 			require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(context.Context, mongostore.Entry) error {
 				if started.Add(1) == jobs {
@@ -61,7 +61,7 @@ var crashTests = tests{
 	"AtMostASecondOfCompletedWorkIsRepeated": func(t *testing.T, b *bundle) {
 		const mails, crashAt = 100, 91
 		b.create(t, "o", emitN(mails))
-		m := b.mortal(t)
+		m := b.newCrashableStore(t)
 		var sent atomic.Int64
 		cfg := mongostore.RelayConfig{StopTimeout: time.Millisecond}
 		require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(context.Context, mongostore.Entry) error {
@@ -81,9 +81,9 @@ var crashTests = tests{
 // requireUnstartedNotCharged crashes a relay that holds prefetched leases. Their entries must then
 // survive maxAttempts-1 errors.
 func requireUnstartedNotCharged(t *testing.T, b *bundle, maxAttempts int) {
-	ids := numbered("o-", 16)
+	ids := numberedIDs("o-", 16)
 	b.enqueue(t, emitN(1), ids...)
-	m, slow := b.mortal(t), newSlowdown()
+	m, slow := b.newCrashableStore(t), newSlowdown()
 	slow.beforeBlocking = m.crash
 	require.True(t, b.drainUntilCrash(t, m, slow.relay(t, m.Store, mongostore.RelayConfig{MaxAttempts: maxAttempts, StopTimeout: time.Millisecond})))
 
@@ -117,7 +117,7 @@ var poisonPositions = map[string]struct {
 // take longer than the poison message, so they are running at each crash unless the relay separates them.
 func requirePoisonIsolated(t *testing.T, b *bundle, maxAttempts int) {
 	neighbours := []string{"neighbour-1", "neighbour-2"}
-	b.enqueue(t, arms(arm("due", 1)), neighbours...)
+	b.enqueue(t, timerChanges(arm("due", 1)), neighbours...)
 	isPoison := func(e mongostore.Entry) bool {
 		event, ok := e.(mongostore.OutboxEntry)
 		return ok && string(event.Event) == `"kill"`
@@ -126,7 +126,7 @@ func requirePoisonIsolated(t *testing.T, b *bundle, maxAttempts int) {
 	crashes := 0
 	for ; ; crashes++ {
 		require.LessOrEqual(t, crashes, maxAttempts+2)
-		m := b.mortal(t)
+		m := b.newCrashableStore(t)
 		if !b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(_ context.Context, e mongostore.Entry) error {
 			switch {
 			case isPoison(e):
@@ -144,7 +144,7 @@ func requirePoisonIsolated(t *testing.T, b *bundle, maxAttempts int) {
 		}
 	}
 	var dead []mongostore.Entry
-	for _, letter := range b.letters(t, mongostore.DeadLetterOptions{}) {
+	for _, letter := range b.deadLetters(t, mongostore.DeadLetterOptions{}) {
 		dead = append(dead, letter.Entry)
 	}
 	require.Len(t, entryIDs(dead), 1, "after %d crashes", crashes)

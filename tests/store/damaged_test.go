@@ -27,15 +27,15 @@ var damagedTests = tests{
 		}
 		_, err := b.counters.InsertOne(t.Context(), d("_id", "outbox", "n", 100))
 		require.NoError(t, err)
-		b.create(t, "good", b.everything("ev-1"))
+		b.create(t, "good", b.allChanges("ev-1"))
 		for _, limit := range []int{1, 3, 100} {
 			require.Equal(t, "good", b.outbox(t, limit)[0].ExecutionID)
 			require.Equal(t, "good", b.spawns(t, limit)[0].ParentID)
-			require.Equal(t, "good", b.due(t, 1e10, limit)[0].ExecutionID)
+			require.Equal(t, "good", b.dueTimers(t, 1e10, limit)[0].ExecutionID)
 		}
 		require.Len(t, b.damage.take(), 7, "each document is reported")
 		require.Equal(t, []string{"good"}, b.list(t, mongostore.ListOptions{}))
-		require.Equal(t, []string{"good"}, flat(b.walk(t, mongostore.ListOptions{Limit: 1}, nil)))
+		require.Equal(t, []string{"good"}, flatten(b.listPages(t, mongostore.ListOptions{Limit: 1}, nil)))
 		b.adopt(t)
 	},
 
@@ -45,8 +45,8 @@ var damagedTests = tests{
 			b.insert(t, d("_id", id, "version", 1, "data", "{}", "status", "S", "dead_at", 5.0, "dead", bson.A{
 				d("kind", "timer", "path", "p\xff", "at", 5.0), d("kind", "timer", "path", "p\xfe", "at", 5.0), d("kind", "outbox", "at", 5.0)}))
 		}
-		require.Equal(t, ids, flat(b.walk(t, mongostore.ListOptions{Limit: 1}, nil)))
-		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{Limit: 1}), 3*len(ids))
+		require.Equal(t, ids, flatten(b.listPages(t, mongostore.ListOptions{Limit: 1}, nil)))
+		require.Len(t, b.deadLetters(t, mongostore.DeadLetterOptions{Limit: 1}), 3*len(ids))
 	},
 
 	"ListReportsDamagePerRowAndContinues": func(t *testing.T, b *bundle) {
@@ -84,9 +84,9 @@ var damagedTests = tests{
 		}
 		b.insert(t, d("_id", "all", "version", 1, "data", "{}", "timer_at", 1.0, "timers", timers))
 		b.insert(t, d("_id", "some", "version", 1, "data", "{}", "timer_at", 1.0, "timers", append(timers, d("Wait", 100.0, "Later", 900.0)...)))
-		b.create(t, "good", arms(arm("Wait", 200)))
+		b.create(t, "good", timerChanges(arm("Wait", 200)))
 		for limit := 1; limit <= 4; limit++ {
-			require.Equal(t, []string{"some:Wait@100", "good:Wait@200"}[:min(limit, 2)], names(b.due(t, 500, limit)), "limit %d", limit)
+			require.Equal(t, []string{"some:Wait@100", "good:Wait@200"}[:min(limit, 2)], timerNames(b.dueTimers(t, 500, limit)), "limit %d", limit)
 		}
 		reported := b.damage.take()
 		require.Len(t, reported, 2, "%v", reported)
@@ -104,7 +104,7 @@ var damagedTests = tests{
 			require.Equal(t, "o-2", l.ExecutionID)
 			require.Equal(t, 1, l.Attempt)
 		}
-		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 50)
+		require.Len(t, b.deadLetters(t, mongostore.DeadLetterOptions{}), 50)
 	},
 
 	"TimerWithInvalidKeyIsDeadLettered": func(t *testing.T, b *bundle) {
@@ -118,12 +118,12 @@ var damagedTests = tests{
 				fields[i].Value = d("a.b", 1.0, "", 1.0, "$a.b", 1.0)
 			}
 		}
-		b.byHand = true
+		b.skipInvariants = true
 		_, err := b.executions.ReplaceOne(t.Context(), d("_id", "o-1"), fields)
 		require.NoError(t, err)
 		var delivered deliveries
 		require.Equal(t, 1, drain(t, b.relay(t, &delivered, mongostore.RelayConfig{})))
-		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 3)
+		require.Len(t, b.deadLetters(t, mongostore.DeadLetterOptions{}), 3)
 	},
 
 	"MalformedLeaseExpiryDoesNotBlockClaim": func(t *testing.T, b *bundle) {
@@ -138,8 +138,8 @@ var damagedTests = tests{
 	},
 
 	"PurgeContinuesPastDamage": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("o-", 5) {
-			b.finished(t, id, mongostore.Changes{})
+		for _, id := range numberedIDs("o-", 5) {
+			b.createFinished(t, id, mongostore.Changes{})
 		}
 		b.unset(t, "o-001", "version")
 		b.insert(t, d("_id", 5, "version", 1, "data", "{}", "finished_at", seconds(b.clock.Now()), "outbox", bson.A{d("seq", 1)}))
@@ -147,19 +147,19 @@ var damagedTests = tests{
 	},
 
 	"ClaimRepairsMalformedDueAt": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("o-", 8) {
+		for _, id := range numberedIDs("o-", 8) {
 			b.create(t, id, emit("x"))
 			b.set(t, id, d("due_at", bson.A{1.0}, "lease", d("token", "t", "until", seconds(b.clock.Now().Add(time.Hour)), "attempts", 1)))
 		}
 		require.Empty(t, b.claim(t, 1))
-		for _, id := range numbered("o-", 8) {
+		for _, id := range numberedIDs("o-", 8) {
 			require.Equal(t, bson.TypeDouble, b.doc(t, id).Lookup("due_at").Type, "due_at is repaired, so later claims skip the document")
 		}
 	},
 
 	"MalformedEntriesDoNotStopRelay": func(t *testing.T, b *bundle) {
 		var got deliveries
-		for _, id := range numbered("o-", 100) {
+		for _, id := range numberedIDs("o-", 100) {
 			b.create(t, id, emit("x"))
 		}
 		b.set(t, "o-010", d("outbox.0.event", "not json"))
@@ -171,11 +171,11 @@ var damagedTests = tests{
 			require.Zero(t, drain(t, r), "malformed entries are not retried")
 		}
 		require.Len(t, b.damage.take(), 3)
-		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 3)
+		require.Len(t, b.deadLetters(t, mongostore.DeadLetterOptions{}), 3)
 	},
 
 	"MalformedEntriesAreDeadLetteredImmediately": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("o-", 20) {
+		for _, id := range numberedIDs("o-", 20) {
 			b.create(t, id, emit("x"))
 		}
 		b.set(t, "o-001", d("outbox.0.event", "not json"))
@@ -219,7 +219,7 @@ var damagedTests = tests{
 	},
 
 	"SweepsContinuePastUndecodableEntries": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("o-", 100) {
+		for _, id := range numberedIDs("o-", 100) {
 			b.create(t, id, emit(event{"E", 1}))
 		}
 		b.set(t, "o-010", d("outbox.0.event", "not json"))
@@ -249,8 +249,8 @@ var damagedTests = tests{
 	},
 
 	"SweepsSkipDamageAtAnyLimit": func(t *testing.T, b *bundle) {
-		for i, id := range numbered("o-", 30) {
-			ch := b.everything("ev-1")
+		for i, id := range numberedIDs("o-", 30) {
+			ch := b.allChanges("ev-1")
 			b.create(t, id, ch)
 			if i%3 != 0 { // two of three documents have only malformed entries
 				b.set(t, id, d("outbox.$[].event", 5, "spawns.$[].context", 5))
@@ -274,7 +274,7 @@ var damagedTests = tests{
 		}
 		require.NoError(t, b.store.AckOutbox(t.Context(), b.outbox(t, 0)...))
 		require.Empty(t, b.outbox(t, 0))
-		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), 3, "the malformed entries are kept")
+		require.Len(t, arrayValues(t, b.doc(t, "o-1"), "outbox"), 3, "the malformed entries are kept")
 	},
 
 	"AdoptRepairsDerivedFields": func(t *testing.T, b *bundle) {
@@ -283,12 +283,12 @@ var damagedTests = tests{
 				id := field + " is " + name
 				o := newOrder(id)
 				o.Status = "DONE"
-				b.commit(t, o, arms(arm("Wait", 500)))
+				b.commit(t, o, timerChanges(arm("Wait", 500)))
 				b.set(t, id, d(field, damage))
 			}
 		}
 		for _, field := range []string{"status", "parent_id", "outcome", "active_path", "definition_id"} {
-			b.create(t, field+" is a number", arms(arm("Wait", 500)))
+			b.create(t, field+" is a number", timerChanges(arm("Wait", 500)))
 			b.set(t, field+" is a number", d(field, 5))
 		}
 		b.adopt(t)
@@ -299,20 +299,20 @@ var damagedTests = tests{
 			require.False(t, row.UpdatedAt.IsZero())
 			require.Equal(t, row.Status == "DONE", !row.FinishedAt.IsZero(), row.ID)
 		}
-		require.Len(t, b.due(t, 500, 0), 25)
+		require.Len(t, b.dueTimers(t, 500, 0), 25)
 		require.EqualValues(t, 0, b.adopt(t))
 	},
 
 	"AdoptReportsDamageAndContinues": func(t *testing.T, b *bundle) {
-		b.insert(t, harel("a", `not json`, d("Wait", 500)))
-		b.insert(t, harel("b", `{"status":5}`, d("Wait", math.NaN(), "Other", 400)))
+		b.insert(t, harelDocument("a", `not json`, d("Wait", 500)))
+		b.insert(t, harelDocument("b", `{"status":5}`, d("Wait", math.NaN(), "Other", 400)))
 		b.insert(t, d("_id", "c", "version", "two", "data", "{}"))
 		b.insert(t, d("_id", "", "version", 1, "data", "{}"))
 		b.insert(t, d("_id", 5, "version", 1, "data", "{}"))
-		b.insert(t, harel("z", `{"id":"z","status":"RUNNING"}`, d("Wait", 300)))
+		b.insert(t, harelDocument("z", `{"id":"z","status":"RUNNING"}`, d("Wait", 300)))
 		b.adopt(t)
 		require.Equal(t, []string{"a data", "b timers.Wait", "c version"}, b.damage.take())
-		require.Equal(t, []string{"z:Wait@300", "b:Other@400", "a:Wait@500"}, names(b.due(t, 1000, 0)))
+		require.Equal(t, []string{"z:Wait@300", "b:Other@400", "a:Wait@500"}, timerNames(b.dueTimers(t, 1000, 0)))
 		require.Equal(t, "RUNNING", b.doc(t, "z").Lookup("status").StringValue())
 		require.Equal(t, "not json", b.doc(t, "a").Lookup("data").StringValue())
 	},

@@ -123,7 +123,7 @@ var damagedFields = map[string][]damageCase{
 // requireDamageReported checks every method on one damaged document.
 func (b *bundle) requireDamageReported(t *testing.T, id string, c damageCase) {
 	t.Helper()
-	o := b.create(t, id, b.everything("ev-1"))
+	o := b.create(t, id, b.allChanges("ev-1"))
 	if c.unset != "" {
 		b.unset(t, id, c.unset)
 	} else {
@@ -158,7 +158,7 @@ func (b *bundle) requireDamageReported(t *testing.T, id string, c damageCase) {
 
 	notLoaded := newOrder(id)
 	notLoaded.Version = o.Version
-	_, err = b.store.Commit(t.Context(), notLoaded, b.everything("ev-2"))
+	_, err = b.store.Commit(t.Context(), notLoaded, b.allChanges("ev-2"))
 	outcome("Commit", c.commit, err)
 	outcome("AppendTrace", c.appendTrace, b.store.AppendTrace(t.Context(), id, d("n", 1)))
 	b.damage.take()
@@ -188,12 +188,12 @@ func (b *bundle) requireDamageSkipped(t *testing.T, id, what string) {
 	require.Equal(t, before.String(), b.doc(t, id).String(), what)
 	b.outbox(t, 0)
 	b.spawns(t, 0)
-	b.due(t, 1e10, 0)
+	b.dueTimers(t, 1e10, 0)
 }
 
 var damagedFieldTests = tests{
 	"InspectReturnsReadableParts": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		b.set(t, "o-1", d("data", 5, "outbox.1.seq", "x", "timers.Idle", "soon"))
 		in := b.inspect(t, "o-1")
 		require.ErrorIs(t, in.Summary.Err, mongostore.ErrDamaged)
@@ -205,11 +205,11 @@ var damagedFieldTests = tests{
 	},
 
 	"ExecutionIsUsableAfterManualRepair": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		for _, field := range []string{"outbox", "spawns", "processed", "timers", "trace", "commits"} {
 			good := b.doc(t, "o-1").Lookup(field)
 			b.set(t, "o-1", d(field, "damaged"))
-			ch := b.everything("ev-2")
+			ch := b.allChanges("ev-2")
 			o := b.load(t, "o-1")
 			_, err := b.store.Commit(t.Context(), o, ch)
 			requireDamaged(t, err, "o-1", field)
@@ -223,7 +223,7 @@ var damagedFieldTests = tests{
 			require.EqualValues(t, 1, o.Version)
 			b.set(t, "o-1", d(field, good))
 		}
-		b.commit(t, b.load(t, "o-1"), b.everything("ev-2"))
+		b.commit(t, b.load(t, "o-1"), b.allChanges("ev-2"))
 	},
 
 	"MalformedCommitIDIsNotReportedAsConflict": func(t *testing.T, b *bundle) {
@@ -237,7 +237,7 @@ var damagedFieldTests = tests{
 	},
 
 	"SequenceBlocksSurviveDamagedHighWaterMark": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.SeqBlock = 5 })
+		store := b.newStore(t, func(c *mongostore.Config) { c.SeqBlock = 5 })
 		for i, v := range []any{"a text", 5, d("outbox", "a text"), d("outbox", nan)} {
 			id := fmt.Sprint("o-", i)
 			o := newOrder(id)
@@ -256,7 +256,7 @@ var damagedFieldTests = tests{
 	},
 
 	"CommitSucceedsIfItDoesNotUseDamagedField": func(t *testing.T, b *bundle) {
-		o := b.create(t, "o-1", b.everything("ev-1"))
+		o := b.create(t, "o-1", b.allChanges("ev-1"))
 		b.set(t, "o-1", d("outbox", "x", "spawns", 5, "processed", d(), "timers", "x", "trace", 1))
 		o.Total = 7
 		b.commit(t, o, mongostore.Changes{})
@@ -275,12 +275,12 @@ var damagedFieldTests = tests{
 	},
 
 	"CreateChildReportsDamagedChild": func(t *testing.T, b *bundle) {
-		e := b.spawned(t, "p-1", "p-1/c1")
+		e := b.createParent(t, "p-1", "p-1/c1")
 		b.insert(t, d("_id", "p-1/c1", "version", 3, "data", `{}`, "status", "S", "parent_id", 5))
-		_, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
+		_, err := b.store.CreateChild(t.Context(), e, newChild(), mongostore.Changes{})
 		requireDamaged(t, err, "p-1/c1", "parent_id")
 		b.set(t, "p-1/c1", d("version", "three"))
-		_, err = b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
+		_, err = b.store.CreateChild(t.Context(), e, newChild(), mongostore.Changes{})
 		requireDamaged(t, err, "p-1/c1", "version")
 	},
 

@@ -21,7 +21,7 @@ func exerciseDeadLetters(t *testing.T, h *harness) {
 
 var deadLetterTests = tests{
 	"KeepEntryCauseAndAttempts": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		b.clock.Advance(time.Hour)
 		l := b.claimOnly(t)
 		for _, e := range []mongostore.Entry{l.Outbox[1], l.Spawns[0], l.Timers[0]} {
@@ -42,11 +42,11 @@ var deadLetterTests = tests{
 		require.Equal(t, l.Until, b.inspect(t, "o-1").LeasedUntil, "the lease is kept")
 		require.NoError(t, b.store.Complete(t.Context(), l))
 		require.Empty(t, b.claim(t, 0), "a dead letter is not claimed")
-		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 3)
+		require.Len(t, b.deadLetters(t, mongostore.DeadLetterOptions{}), 3)
 	},
 
 	"BuryAcceptsEntryFromSweep": func(t *testing.T, b *bundle) {
-		b.emitted(t, "o-1")
+		b.createWithTwoEvents(t, "o-1")
 		for _, e := range b.outbox(t, 0) {
 			require.NoError(t, b.store.Bury(t.Context(), e, nil))
 		}
@@ -56,12 +56,12 @@ var deadLetterTests = tests{
 	},
 
 	"BuryingFailedEntryEndsBackoff": func(t *testing.T, b *bundle) {
-		for id, ch := range map[string]mongostore.Changes{"alone": emit("1"), "event": emit("1", "2"), "timers": arms(
+		for id, ch := range map[string]mongostore.Changes{"alone": emit("1"), "event": emit("1", "2"), "timers": timerChanges(
 			mongostore.TimerOp{Path: "a", FireAt: b.clock.Now()}, mongostore.TimerOp{Path: "b", FireAt: b.clock.Now().Add(time.Second)},
 		)} {
 			b.create(t, id, ch)
 			b.clock.Advance(time.Second)
-			b.retry(t, time.Hour)
+			b.retryAllDue(t, time.Hour)
 			first := b.inspect(t, id).Stuck.Entry
 			if id == "event" {
 				second := b.outbox(t, 0)[1]
@@ -78,7 +78,7 @@ var deadLetterTests = tests{
 				require.Zero(t, b.doc(t, id).Lookup("due_at").Type)
 				continue
 			}
-			b.retry(t, time.Hour)
+			b.retryAllDue(t, time.Hour)
 			require.Equal(t, 1, b.inspect(t, id).Stuck.Attempts)
 			_, err := b.store.Requeue(t.Context(), first)
 			require.NoError(t, err)
@@ -101,45 +101,45 @@ var deadLetterTests = tests{
 		require.NoError(t, err)
 		require.Zero(t, n, "the entry was already requeued")
 		require.Equal(t, []int64{1, 2, 3, 4}, outboxSeqs(b.claimOnly(t).Outbox))
-		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
+		require.Empty(t, b.deadLetters(t, mongostore.DeadLetterOptions{}))
 		require.Zero(t, b.doc(t, "o-1").Lookup("dead").Type)
 		require.Zero(t, b.doc(t, "o-1").Lookup("dead_at").Type)
 	},
 
 	"RequeueRestoresTimerUnlessRescheduled": func(t *testing.T, b *bundle) {
 		first := b.clock.Now().Add(time.Second)
-		o := b.create(t, "o-1", arms(mongostore.TimerOp{Path: "A.$b", FireAt: first}, mongostore.TimerOp{Path: "C", FireAt: first}))
+		o := b.create(t, "o-1", timerChanges(mongostore.TimerOp{Path: "A.$b", FireAt: first}, mongostore.TimerOp{Path: "C", FireAt: first}))
 		b.clock.Advance(time.Second)
 		l := b.claimOnly(t)
 		for _, tm := range l.Timers {
 			require.NoError(t, b.store.Bury(t.Context(), tm, nil))
 		}
 		require.NoError(t, b.store.Complete(t.Context(), l))
-		b.commit(t, o, arms(mongostore.TimerOp{Path: "C", FireAt: first.Add(time.Hour)}))
-		for _, letter := range b.letters(t, mongostore.DeadLetterOptions{}) {
+		b.commit(t, o, timerChanges(mongostore.TimerOp{Path: "C", FireAt: first.Add(time.Hour)}))
+		for _, letter := range b.deadLetters(t, mongostore.DeadLetterOptions{}) {
 			n, err := b.store.Requeue(t.Context(), letter.Entry)
 			require.NoError(t, err)
 			require.Equal(t, 1, n)
 		}
 		require.ElementsMatch(t, []string{
 			fmt.Sprintf("o-1:A.$b@%v", seconds(first)), fmt.Sprintf("o-1:C@%v", seconds(first.Add(time.Hour))),
-		}, names(b.inspect(t, "o-1").Timers))
+		}, timerNames(b.inspect(t, "o-1").Timers))
 		require.Len(t, b.claimOnly(t).Timers, 1)
 	},
 
 	"RequeueKeepsTimerRescheduledByHarel": func(t *testing.T, b *bundle) {
 		first := b.clock.Now()
-		b.create(t, "o-1", arms(mongostore.TimerOp{Path: "$x", FireAt: first}))
+		b.create(t, "o-1", timerChanges(mongostore.TimerOp{Path: "$x", FireAt: first}))
 		l := b.claimOnly(t)
 		require.NoError(t, b.store.Bury(t.Context(), l.Timers[0], nil))
 		require.NoError(t, b.store.Complete(t.Context(), l))
-		b.byHand = true
+		b.skipInvariants = true
 		_, err := b.executions.UpdateByID(t.Context(), "o-1", bson.A{d("$set", d("timers", d("$literal", d("$x", 5e9))))}) // harel does not escape the key
 		require.NoError(t, err)
 		n, err := b.store.Requeue(t.Context(), l.Timers[0])
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
-		require.Equal(t, []string{"o-1:$x@5e+09"}, names(b.inspect(t, "o-1").Timers))
+		require.Equal(t, []string{"o-1:$x@5e+09"}, timerNames(b.inspect(t, "o-1").Timers))
 	},
 
 	"RequeueDuringLeaseKeepsExclusivityAndOrder": func(t *testing.T, b *bundle) {
@@ -191,7 +191,7 @@ var deadLetterTests = tests{
 
 	"PaginationReturnsEachOnceDespiteRequeue": func(t *testing.T, b *bundle) {
 		const executions, each = 23, 3
-		for _, id := range numbered("o-", executions) {
+		for _, id := range numberedIDs("o-", executions) {
 			b.create(t, id, emit("1", "2", "3"))
 		}
 		for _, l := range b.claim(t, 100) {
@@ -201,19 +201,19 @@ var deadLetterTests = tests{
 		}
 		for _, limit := range []int{0, 1, 2, 7, executions * each} {
 			seen := map[string]int{}
-			for _, l := range b.letters(t, mongostore.DeadLetterOptions{Limit: limit}) {
+			for _, l := range b.deadLetters(t, mongostore.DeadLetterOptions{Limit: limit}) {
 				seen[l.Entry.EntryID()]++
 			}
 			require.Len(t, seen, executions*each, "limit %d", limit)
 		}
-		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{ExecutionID: "o-007", Limit: 2}), each)
+		require.Len(t, b.deadLetters(t, mongostore.DeadLetterOptions{ExecutionID: "o-007", Limit: 2}), each)
 
 		page, err := b.store.DeadLetters(t.Context(), mongostore.DeadLetterOptions{Limit: 4})
 		require.NoError(t, err)
 		_, err = b.store.Requeue(t.Context(), page.Items[0].Entry, page.Items[3].Entry) // includes the last item of the page
 		require.NoError(t, err)
 		seen := map[string]bool{}
-		for _, l := range append(page.Items, b.letters(t, mongostore.DeadLetterOptions{Limit: 4, Cursor: page.Next})...) {
+		for _, l := range append(page.Items, b.deadLetters(t, mongostore.DeadLetterOptions{Limit: 4, Cursor: page.Next})...) {
 			require.False(t, seen[l.Entry.EntryID()], "%s twice", l.Entry.EntryID())
 			seen[l.Entry.EntryID()] = true
 		}
@@ -240,7 +240,7 @@ var deadLetterTests = tests{
 		requireInvalid(t, err, "DeadLetterOptions.Cursor")
 		_, err = b.store.Requeue(ctx, page.Items[0].Entry, nil)
 		requireInvalid(t, err, "entries[1]")
-		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 2, "nothing was moved")
+		require.Len(t, b.deadLetters(t, mongostore.DeadLetterOptions{}), 2, "nothing was moved")
 	},
 
 	"MalformedDeadLetterDoesNotBlockRequeue": func(t *testing.T, b *bundle) {
@@ -250,7 +250,7 @@ var deadLetterTests = tests{
 		require.NoError(t, b.store.Bury(t.Context(), l.Outbox[0], nil))
 		require.NoError(t, b.store.Release(t.Context(), l))
 		var all []mongostore.Entry
-		for _, letter := range b.letters(t, mongostore.DeadLetterOptions{}) {
+		for _, letter := range b.deadLetters(t, mongostore.DeadLetterOptions{}) {
 			require.Equal(t, "o-1", ownerOf(letter.Entry))
 			all = append(all, letter.Entry)
 		}
@@ -262,7 +262,7 @@ var deadLetterTests = tests{
 
 	"RequeueResetsAttempts": func(t *testing.T, b *bundle) {
 		for id, ch := range map[string]mongostore.Changes{
-			"event": emit("x"), "child": {Spawns: []mongostore.Spawn{{ChildID: "c"}}}, "timer": arms(mongostore.TimerOp{Path: "a.b", FireAt: b.clock.Now()}),
+			"event": emit("x"), "child": {Spawns: []mongostore.Spawn{{ChildID: "c"}}}, "timer": timerChanges(mongostore.TimerOp{Path: "a.b", FireAt: b.clock.Now()}),
 		} {
 			b.create(t, id, ch)
 			for range 2 {
@@ -306,7 +306,7 @@ func (b *bundle) onlyPendingEntry(t *testing.T) mongostore.Entry {
 	for _, e := range b.spawns(t, 0) {
 		all = append(all, e)
 	}
-	for _, e := range b.due(t, seconds(b.clock.Now()), 0) {
+	for _, e := range b.dueTimers(t, seconds(b.clock.Now()), 0) {
 		all = append(all, e)
 	}
 	require.Len(t, all, 1)

@@ -22,21 +22,21 @@ var dedupeTests = tests{
 		b.commit(t, o, mongostore.Changes{Processed: "ev-2"})
 		b.create(t, "o-2")
 		for _, ev := range []string{"ev-1", "ev-2"} {
-			require.True(t, b.seen(t, "o-1", ev))
-			require.False(t, b.seen(t, "o-2", ev), "event IDs are recorded per execution")
+			require.True(t, b.isProcessed(t, "o-1", ev))
+			require.False(t, b.isProcessed(t, "o-2", ev), "event IDs are recorded per execution")
 		}
-		require.False(t, b.seen(t, "o-1", "ev-3"))
+		require.False(t, b.isProcessed(t, "o-1", "ev-3"))
 	},
 
 	"MatchesIDsExactly": func(t *testing.T, b *bundle) {
 		odd := []string{"$data", "$$ROOT", "a.b", "{\"$ne\":null}", "/.*/", " ", "é", "e\u0301", "0", strings.Repeat("x", 5000)}
 		o := newOrder("o-1")
 		for i, ev := range odd {
-			require.False(t, i > 0 && b.seen(t, "o-1", ev), ev)
+			require.False(t, i > 0 && b.isProcessed(t, "o-1", ev), ev)
 			require.False(t, b.commit(t, o, mongostore.Changes{Processed: ev}).Deduplicated)
-			require.True(t, b.seen(t, "o-1", ev), ev)
+			require.True(t, b.isProcessed(t, "o-1", ev), ev)
 		}
-		require.Equal(t, odd, texts(t, b.doc(t, "o-1"), "processed"))
+		require.Equal(t, odd, arrayStrings(t, b.doc(t, "o-1"), "processed"))
 	},
 
 	"MatchesOnlyTopLevelArrayElements": func(t *testing.T, b *bundle) {
@@ -48,48 +48,48 @@ var dedupeTests = tests{
 			require.False(t, seen, odd)
 		}
 		b.set(t, "o-1", d("processed", bson.A{nil, bson.A{"ev-2"}, 1, "ev-1", "ev-1"}))
-		require.True(t, b.seen(t, "o-1", "ev-1"))
-		require.False(t, b.seen(t, "o-1", "ev-2"))
+		require.True(t, b.isProcessed(t, "o-1", "ev-1"))
+		require.False(t, b.isProcessed(t, "o-1", "ev-2"))
 	},
 
 	"StoresEachIDOnce": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1", mongostore.Changes{Processed: "ev-1"})
 		b.commit(t, o, mongostore.Changes{Processed: "ev-2"})
-		ch := b.everything("ev-1")
+		ch := b.allChanges("ev-1")
 		res := b.commit(t, o, ch)
 		require.True(t, res.Deduplicated)
 		require.Equal(t, []int64{1, 2, 3}, res.OutboxSeqs, "the rest of the commit is applied")
 		doc := b.doc(t, "o-1")
-		require.Equal(t, []string{"ev-1", "ev-2"}, texts(t, doc, "processed"))
-		require.Len(t, values(t, doc, "outbox"), 3)
-		require.Len(t, values(t, doc, "trace"), 1)
+		require.Equal(t, []string{"ev-1", "ev-2"}, arrayStrings(t, doc, "processed"))
+		require.Len(t, arrayValues(t, doc, "outbox"), 3)
+		require.Len(t, arrayValues(t, doc, "trace"), 1)
 		require.False(t, b.commit(t, o, mongostore.Changes{}).Deduplicated)
 	},
 
 	"KeepsNewestIDsUpToProcessedMax": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = 3 })
+		store := b.newStore(t, func(c *mongostore.Config) { c.ProcessedMax = 3 })
 		o := newOrder("o-1")
 		for n := range 5 {
 			_, err := store.Commit(t.Context(), o, mongostore.Changes{Processed: fmt.Sprint("ev-", n)})
 			require.NoError(t, err)
 		}
-		require.Equal(t, []string{"ev-2", "ev-3", "ev-4"}, texts(t, b.doc(t, "o-1"), "processed"))
-		require.False(t, b.seen(t, "o-1", "ev-1"))
+		require.Equal(t, []string{"ev-2", "ev-3", "ev-4"}, arrayStrings(t, b.doc(t, "o-1"), "processed"))
+		require.False(t, b.isProcessed(t, "o-1", "ev-1"))
 		res, err := store.Commit(t.Context(), o, mongostore.Changes{Processed: "ev-1"})
 		require.NoError(t, err)
 		require.False(t, res.Deduplicated, "an evicted ID counts as new")
-		require.Equal(t, []string{"ev-3", "ev-4", "ev-1"}, texts(t, b.doc(t, "o-1"), "processed"))
+		require.Equal(t, []string{"ev-3", "ev-4", "ev-1"}, arrayStrings(t, b.doc(t, "o-1"), "processed"))
 	},
 
 	"KeepsAllWhenProcessedMaxIsNegative": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = -1 })
+		store := b.newStore(t, func(c *mongostore.Config) { c.ProcessedMax = -1 })
 		o := newOrder("o-1")
-		ids := numbered("ev-", 20)
+		ids := numberedIDs("ev-", 20)
 		for _, ev := range ids {
 			_, err := store.Commit(t.Context(), o, mongostore.Changes{Processed: ev})
 			require.NoError(t, err)
 		}
-		require.Equal(t, ids, texts(t, b.doc(t, "o-1"), "processed"))
+		require.Equal(t, ids, arrayStrings(t, b.doc(t, "o-1"), "processed"))
 	},
 
 	"KeepsAThousandByDefault": func(t *testing.T, b *bundle) {
@@ -100,7 +100,7 @@ var dedupeTests = tests{
 		}
 		b.set(t, "o-1", d("processed", old))
 		b.commit(t, o, mongostore.Changes{Processed: "new"})
-		kept := texts(t, b.doc(t, "o-1"), "processed")
+		kept := arrayStrings(t, b.doc(t, "o-1"), "processed")
 		require.Len(t, kept, 1000)
 		require.Equal(t, "old-1 new", kept[0]+" "+kept[999])
 	},
@@ -109,7 +109,7 @@ var dedupeTests = tests{
 	// within the default OpTimeout.
 	"TrimsSixtyThousandIDsFromHarel": func(t *testing.T, b *bundle) {
 		const many = 60_000
-		b.store = b.with(t, func(c *mongostore.Config) { c.ProcessedMax = 500 })
+		b.store = b.newStore(t, func(c *mongostore.Config) { c.ProcessedMax = 500 })
 		eventID := func(n int) string { return fmt.Sprintf("event-%018d", n) }
 		ids := make([]string, many)
 		for n := range ids {
@@ -124,7 +124,7 @@ var dedupeTests = tests{
 
 		require.Equal(t, 500, b.inspect(t, "o-1").Processed)
 		for id, kept := range map[string]bool{"ours": true, eventID(many - 1): true, eventID(many - 499): true, eventID(many - 500): false, eventID(0): false} {
-			require.Equal(t, kept, b.seen(t, "o-1", id), id)
+			require.Equal(t, kept, b.isProcessed(t, "o-1", id), id)
 		}
 	},
 }

@@ -21,7 +21,7 @@ func exerciseDefinitions(t *testing.T, h *harness) {
 	run(t, h.withDefinitionIndex, definitionTests)
 	run(t, h.withIndexes, definitionSettingTests)
 	run(t, h.bundle, tests{"WorkWithoutSetup": func(t *testing.T, b *bundle) {
-		b.store = b.with(t, claimByDefinition)
+		b.store = b.newStore(t, claimByDefinition)
 		requireSeparateDrains(t, b)
 	}})
 }
@@ -38,7 +38,7 @@ func (h *harness) withDefinitionIndex(t *testing.T) *bundle {
 	})
 	b := h.bundleIn(t, plain, name)
 	b.cfg.ClaimByDefinition = true
-	b.store = b.with(t, claimByDefinition)
+	b.store = b.newStore(t, claimByDefinition)
 	return b
 }
 
@@ -64,7 +64,7 @@ func (b *bundle) redefine(ctx context.Context, id, definition string, changes mo
 // hour. After handle, each call is reported as "service execution".
 func (b *bundle) startServices(t *testing.T, handle entryHandler) <-chan string {
 	t.Helper()
-	b.store = b.on(t, b.server.Client(t), func(c *mongostore.Config) { c.Clock = nil })
+	b.store = b.newStoreOn(t, b.server.Client(t), func(c *mongostore.Config) { c.Clock = nil })
 	t.Cleanup(func() { b.clock.Advance(time.Since(b.clock.Now()) + time.Second) }) // the final invariant check reads the fake clock
 	calls := make(chan string, 100)
 	for _, service := range []string{"billing", "mail"} {
@@ -115,7 +115,7 @@ var definitionTests = tests{
 			b.createWithDefinition(t, definition, id, emitN(1))
 			b.clock.Advance(time.Second)
 		}
-		b.createWithDefinition(t, "billing", "billing-timer", arms(arm("due", 1)))
+		b.createWithDefinition(t, "billing", "billing-timer", timerChanges(arm("due", 1)))
 		claim := func(definition string) (got []string) {
 			leases, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{DefinitionID: definition})
 			require.NoError(t, err)
@@ -131,7 +131,7 @@ var definitionTests = tests{
 
 	"ClaimSkipsExecutionRedefinedAfterRead": func(t *testing.T, b *bundle) {
 		b.createWithDefinition(t, "billing", "event", emitN(1))
-		b.createWithDefinition(t, "billing", "timer", arms(arm("due", 1)))
+		b.createWithDefinition(t, "billing", "timer", timerChanges(arm("due", 1)))
 		var once sync.Once
 		store := b.monitored(t, &driverevent.CommandMonitor{Succeeded: func(_ context.Context, e *driverevent.CommandSucceededEvent) {
 			if e.CommandName == "find" {
@@ -148,12 +148,12 @@ var definitionTests = tests{
 
 	"CommitOrTimerWakesMatchingRelay": func(t *testing.T, b *bundle) {
 		calls := b.startServices(t, new(callLog).accept)
-		for _, n := range numbered("-", 3) {
+		for _, n := range numberedIDs("-", 3) {
 			b.createWithDefinition(t, "other", "other"+n, emitN(1))
 			for _, service := range []string{"billing", "mail"} {
 				o := b.createWithDefinition(t, service, service+n, emitN(1))
 				require.Equal(t, service+" "+o.ID, receive(t, calls, "the event"))
-				b.commit(t, o, arms(mongostore.TimerOp{Path: "soon", FireAt: time.Now().Add(70 * time.Millisecond)}))
+				b.commit(t, o, timerChanges(mongostore.TimerOp{Path: "soon", FireAt: time.Now().Add(70 * time.Millisecond)}))
 				require.Equal(t, service+" "+o.ID, receive(t, calls, "the timer"))
 			}
 		}
@@ -185,7 +185,7 @@ var definitionTests = tests{
 			}
 			return b.redefine(ctx, ownerOf(e), "mail", mongostore.Changes{Acks: []mongostore.Entry{e}, Emits: emitN(1).Emits})
 		})
-		for _, id := range numbered("o-", 3) {
+		for _, id := range numberedIDs("o-", 3) {
 			b.createWithDefinition(t, "billing", id, emitN(1))
 			require.ElementsMatch(t, []string{"billing " + id, "mail " + id}, []string{receive(t, calls, "the first event"), receive(t, calls, "the second event")})
 		}
@@ -193,7 +193,7 @@ var definitionTests = tests{
 
 	"CommitThatChangesDefinitionWakesNewRelay": func(t *testing.T, b *bundle) {
 		calls := b.startServices(t, new(callLog).accept)
-		for _, id := range numbered("o-", 3) {
+		for _, id := range numberedIDs("o-", 3) {
 			b.createWithDefinition(t, "other", id, emitN(1))
 			require.NoError(t, b.redefine(t.Context(), id, "mail", emitN(1)))
 			for range 2 {
@@ -203,9 +203,9 @@ var definitionTests = tests{
 	},
 
 	"AreValidated": func(t *testing.T, b *bundle) {
-		requireDefinitionsRejected(t, b.store, numbered("d", 101), "Definitions")
+		requireDefinitionsRejected(t, b.store, numberedIDs("d", 101), "Definitions")
 		requireDefinitionsRejected(t, b.store, []string{"mail", "\xff"}, "Definitions[1]")
-		require.Zero(t, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{Definitions: numbered("d", 100)})))
+		require.Zero(t, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{Definitions: numberedIDs("d", 100)})))
 		_, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{DefinitionID: "\xff"})
 		requireInvalid(t, err, "ClaimOptions.DefinitionID")
 	},
@@ -229,7 +229,7 @@ var definitionSettingTests = tests{
 	"HaveAnIndexOnlyWithTheSetting": func(t *testing.T, b *bundle) {
 		before := b.indexNames(t)
 		require.NotContains(t, before, "definition_due_at")
-		require.NoError(t, b.with(t, claimByDefinition).Setup(t.Context()))
+		require.NoError(t, b.newStore(t, claimByDefinition).Setup(t.Context()))
 		require.NoError(t, b.store.Setup(t.Context()), "a process without the setting leaves the index")
 		after := b.indexNames(t)
 		require.Contains(t, after, "definition_due_at")

@@ -15,7 +15,7 @@ func exerciseDelete(t *testing.T, h *harness) {
 
 var deleteTests = tests{
 	"RemovesExecutionAndPendingEntries": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		other := emit("for o-1")
 		other.Emits[0].TargetID = "o-1"
 		b.create(t, "o-2", other)
@@ -25,7 +25,7 @@ var deleteTests = tests{
 		require.Equal(t, []string{"o-2"}, b.list(t, mongostore.ListOptions{}))
 		require.Len(t, b.outbox(t, 0), 1, "another execution's event for the deleted one is kept")
 		require.Empty(t, b.spawns(t, 0))
-		require.Empty(t, b.due(t, 1e10, 0))
+		require.Empty(t, b.dueTimers(t, 1e10, 0))
 		require.Zero(t, b.counter(t, "trace:o-1"))
 		require.NotZero(t, b.counter(t, "outbox"))
 		require.ErrorIs(t, b.store.Load(t.Context(), "o-1", &order{}), mongostore.ErrNotFound)

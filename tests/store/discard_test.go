@@ -27,7 +27,7 @@ var discardTests = tests{
 	"LetsPurgeRemoveTheExecution": func(t *testing.T, b *bundle) {
 		o := newOrder("o")
 		o.Status = "DONE"
-		b.commit(t, o, b.everything("e"))
+		b.commit(t, o, b.allChanges("e"))
 		b.clock.Advance(time.Hour)
 		l := b.claimOnly(t)
 		for _, e := range entriesOf(l) {
@@ -39,12 +39,12 @@ var discardTests = tests{
 			require.NoError(t, err)
 			return n
 		}
-		letters := b.letters(t, mongostore.DeadLetterOptions{})
+		letters := b.deadLetters(t, mongostore.DeadLetterOptions{})
 		require.Len(t, letters, 7)
 		for i, letter := range letters {
 			require.Zero(t, purge())
 			require.Equal(t, 1, b.discard(t, letter.Entry, letter.Entry))
-			require.ElementsMatch(t, letters[i+1:], b.letters(t, mongostore.DeadLetterOptions{}))
+			require.ElementsMatch(t, letters[i+1:], b.deadLetters(t, mongostore.DeadLetterOptions{}))
 			b.checkInvariants(t)
 		}
 		require.EqualValues(t, 1, purge())
@@ -66,7 +66,7 @@ var discardTests = tests{
 		for range 2 { // each claim dead-letters one malformed timer
 			require.Empty(t, b.claim(t, 0))
 		}
-		letters := b.letters(t, mongostore.DeadLetterOptions{})
+		letters := b.deadLetters(t, mongostore.DeadLetterOptions{})
 		require.Len(t, letters, 9)
 		for _, letter := range letters {
 			b.discard(t, letter.Entry)
@@ -80,7 +80,7 @@ var discardTests = tests{
 		e := b.onlyPendingEntry(t)
 		require.NoError(t, b.store.Bury(t.Context(), e, nil))
 		var proxy *mongotest.Proxy
-		b.store, proxy = b.proxied(t, func(*mongostore.Config) {})
+		b.store, proxy = b.newProxiedStore(t, func(*mongostore.Config) {})
 		proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
 		require.Equal(t, 1, b.discard(t, e))
 		require.Equal(t, 1, proxy.Replies().Cut)

@@ -36,13 +36,13 @@ var erasureTests = tests{
 		b.commit(t, &o, mongostore.Changes{})
 		require.NotContains(t, b.doc(t, "o-1").String(), "4111", "the next commit does not restore the card")
 
-		_, err = b.store.CreateChild(t.Context(), b.spawned(t, "p-1", "c-1"), child(), replaceSnapshot)
+		_, err = b.store.CreateChild(t.Context(), b.createParent(t, "p-1", "c-1"), newChild(), replaceSnapshot)
 		require.NoError(t, err)
 	},
 
 	"ReplaceSnapshotNeedsNoRead": func(t *testing.T, b *bundle) {
 		b.storeSnapshot(t, "o-1", `"card":"4111"`)
-		store, sent := b.heard(t)
+		store, sent := b.recordingStore(t)
 		_, err := store.Commit(t.Context(), &cardless{Header: mongostore.Header{ID: "o-1", Version: 1}}, replaceSnapshot)
 		require.NoError(t, err)
 		require.Len(t, sent.take(), 1)
@@ -50,12 +50,12 @@ var erasureTests = tests{
 	},
 
 	"ReplaceSnapshotIsComparedWhenResolvingUnknownOutcome": func(t *testing.T, b *bundle) {
-		lossy := b.behind(t, quick)
+		lossy := b.withProxy(t, shortTimeouts)
 		for id, first := range map[string]mongostore.Changes{"same": replaceSnapshot, "other": {}} {
 			b.storeSnapshot(t, id, `"card":"4111"`)
 			var o cardless
 			require.NoError(t, b.store.Load(t.Context(), id, &o))
-			lossy.unknown(t, &o, first, mongotest.Pass, mongotest.Cut)
+			lossy.commitWithUnknownOutcome(t, &o, first, mongotest.Pass, mongotest.Cut)
 			_, err := lossy.store.Commit(longDeadline(t), &o, replaceSnapshot)
 			if first.ReplaceSnapshot {
 				require.NoError(t, err)
@@ -67,11 +67,11 @@ var erasureTests = tests{
 	},
 
 	"AckErasesEntryData": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) {
+		store := b.newStore(t, func(c *mongostore.Config) {
 			c.Carry = func(context.Context) map[string]string { return labels{"user": "card-4111"} }
 		})
 		ch := emit("card-4111")
-		ch.Spawns, ch.Timers = []mongostore.Spawn{{ChildID: "c", Input: d("card", "card-4111")}}, arms(arm("Wait", 1)).Timers
+		ch.Spawns, ch.Timers = []mongostore.Spawn{{ChildID: "c", Input: d("card", "card-4111")}}, timerChanges(arm("Wait", 1)).Timers
 		o := newOrder("o-1")
 		_, err := store.Commit(t.Context(), o, ch)
 		require.NoError(t, err)
@@ -80,7 +80,7 @@ var erasureTests = tests{
 		require.NoError(t, store.AckOutbox(t.Context(), in.Outbox...))
 		require.NoError(t, store.AckSpawn(t.Context(), in.Spawns...))
 		require.NoError(t, store.DeleteTimer(t.Context(), in.Timers[0]))
-		require.NotContains(t, without(t, b.doc(t, "o-1"), "lease").String(), "card-4111")
+		require.NotContains(t, withoutField(t, b.doc(t, "o-1"), "lease").String(), "card-4111")
 
 		b.commit(t, o, emit("next"))
 		require.NoError(t, store.Complete(t.Context(), b.claimOnly(t)))
@@ -111,7 +111,7 @@ var erasureTests = tests{
 			b.appendTrace(t, "o-1", d("card", "card-4111"))
 		}
 		b.create(t, "o-1")
-		eraser := b.with(t, func(c *mongostore.Config) { c.TraceMax = 1 })
+		eraser := b.newStore(t, func(c *mongostore.Config) { c.TraceMax = 1 })
 		require.NoError(t, eraser.AppendTrace(t.Context(), "o-1", d("erased", true)))
 		require.NotContains(t, b.doc(t, "o-1").String(), "card-4111")
 	},

@@ -15,7 +15,7 @@ import (
 )
 
 // proxiedBundle is a bundle with a second store that connects through a fault-injecting proxy.
-type behind struct {
+type proxiedBundle struct {
 	*bundle
 	proxy  *mongotest.Proxy
 	store  *mongostore.Store // connects through the proxy
@@ -24,30 +24,30 @@ type behind struct {
 
 // withProxy adds a proxied store with driver retries disabled. On a replica set, retries would hide how the
 // store handles a lost reply.
-func (b *bundle) behind(t *testing.T, changes ...func(*mongostore.Config)) *behind {
+func (b *bundle) withProxy(t *testing.T, changes ...func(*mongostore.Config)) *proxiedBundle {
 	t.Helper()
-	return b.through(t, options.Client().SetRetryWrites(false).SetRetryReads(false), changes...)
+	return b.withProxyOptions(t, options.Client().SetRetryWrites(false).SetRetryReads(false), changes...)
 }
 
 // withProxyOptions adds a proxied store whose client uses opts.
-func (b *bundle) through(t *testing.T, opts *options.ClientOptions, changes ...func(*mongostore.Config)) *behind {
+func (b *bundle) withProxyOptions(t *testing.T, opts *options.ClientOptions, changes ...func(*mongostore.Config)) *proxiedBundle {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	store := b.on(t, b.server.Client(t, mongotest.Through(proxy), opts), func(c *mongostore.Config) {
+	store := b.newStoreOn(t, b.server.Client(t, mongotest.Through(proxy), opts), func(c *mongostore.Config) {
 		c.OutcomeTimeout = 20 * time.Second // a loaded machine is slow to reply
 		for _, change := range changes {
 			change(c)
 		}
 	})
-	return &behind{bundle: b, proxy: proxy, store: store, direct: b.store}
+	return &proxiedBundle{bundle: b, proxy: proxy, store: store, direct: b.store}
 }
 
-func quick(c *mongostore.Config) {
+func shortTimeouts(c *mongostore.Config) {
 	c.OutcomeTimeout, c.OpTimeout = 300*time.Millisecond, 2*time.Second
 }
 
 // outageDuration is longer than the OutcomeTimeout of shortTimeouts and shorter than longDeadline.
-const away = 500 * time.Millisecond
+const outageDuration = 500 * time.Millisecond
 
 func longDeadline(t *testing.T) context.Context {
 	t.Helper()
@@ -57,7 +57,7 @@ func longDeadline(t *testing.T) context.Context {
 }
 
 // commitAsOtherWriter makes n commits that bypass the proxy. It is safe to call from a proxy hook.
-func (b *behind) commitOn(t *testing.T, id string, n int) {
+func (b *proxiedBundle) commitAsOtherWriter(t *testing.T, id string, n int) {
 	for range n {
 		_, err := b.direct.Update(context.Background(), id, &order{}, mongostore.UpdateOptions{}, func(*mongostore.Changes) error { return nil })
 		assertNoError(t, err)
@@ -65,14 +65,14 @@ func (b *behind) commitOn(t *testing.T, id string, n int) {
 }
 
 // commitAsHarel increments the version without updating the fields that harel does not know.
-func (b *behind) foreignCommit(t *testing.T, id string) {
-	b.byHand = true
+func (b *proxiedBundle) commitAsHarel(t *testing.T, id string) {
+	b.skipInvariants = true
 	_, err := b.executions.UpdateOne(context.Background(), d("_id", id), d("$inc", d("version", 1)))
 	assertNoError(t, err)
 }
 
 // awaitVersion waits until an in-flight write brings the execution to the given version.
-func (b *behind) awaitVersion(t *testing.T, id string, version int64) {
+func (b *proxiedBundle) awaitVersion(t *testing.T, id string, version int64) {
 	require.Eventually(t, func() bool {
 		var o order
 		err := b.direct.Load(context.Background(), id, &o)
@@ -82,7 +82,7 @@ func (b *behind) awaitVersion(t *testing.T, id string, version int64) {
 
 // commitWithUnknownOutcome makes a commit that fails with ErrUnknownOutcome. The proxy applies onRequest to
 // the write and onReply to its reply, then cuts all later reads and writes until the commit returns.
-func (b *behind) unknown(t *testing.T, exe mongostore.Execution, ch mongostore.Changes, onRequest, onReply mongotest.Action) {
+func (b *proxiedBundle) commitWithUnknownOutcome(t *testing.T, exe mongostore.Execution, ch mongostore.Changes, onRequest, onReply mongotest.Action) {
 	t.Helper()
 	before := exe.ExecutionHeader().Version
 	var mu sync.Mutex
@@ -115,7 +115,7 @@ func (b *behind) unknown(t *testing.T, exe mongostore.Execution, ch mongostore.C
 
 // disconnectAfter cuts the first reply to command, then refuses connections for the given duration, or
 // forever if it is zero.
-func (b *behind) leaves(command string, outage time.Duration) {
+func (b *proxiedBundle) disconnectAfter(command string, outage time.Duration) {
 	var once sync.Once
 	b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 		action := mongotest.Pass
@@ -135,7 +135,7 @@ func (b *behind) leaves(command string, outage time.Duration) {
 
 // rollBack replaces an execution at version 2 with an earlier document, as when a standalone is killed before
 // it flushes its journal. It reports whether the execution was at version 2.
-func (b *behind) lose(t *testing.T, before bson.Raw) bool {
+func (b *proxiedBundle) rollBack(t *testing.T, before bson.Raw) bool {
 	id := before.Lookup("_id").StringValue()
 	res, err := b.executions.ReplaceOne(context.Background(), d("_id", id, "version", 2), before)
 	return assertNoError(t, err) && res.ModifiedCount == 1
@@ -143,7 +143,7 @@ func (b *behind) lose(t *testing.T, before bson.Raw) bool {
 
 // cancelOnInsertReply returns a context that is cancelled once the server has executed an insert. The proxy
 // applies the reply action to all insert, update and find replies.
-func (b *behind) endsWithTheWrite(t *testing.T, reply mongotest.Action) context.Context {
+func (b *proxiedBundle) cancelOnInsertReply(t *testing.T, reply mongotest.Action) context.Context {
 	ctx, cancel := context.WithCancel(t.Context())
 	late := mongotest.Always(reply, "insert", "update", "find")
 	b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {

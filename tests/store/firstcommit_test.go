@@ -23,7 +23,7 @@ func exerciseFirstCommit(t *testing.T, h *harness) {
 // trace.
 func documentShape(t *testing.T, doc bson.Raw) string {
 	t.Helper()
-	keys := fields(t, doc)
+	keys := fieldNames(t, doc)
 	slices.Sort(keys)
 	lines := []string{}
 	for _, key := range keys {
@@ -32,9 +32,9 @@ func documentShape(t *testing.T, doc bson.Raw) string {
 		case "_id", "data", "commits", "trace", "trace_next":
 			value = ""
 		case "outbox", "spawns":
-			value = fmt.Sprint(len(values(t, doc, key)))
+			value = fmt.Sprint(len(arrayValues(t, doc, key)))
 		case "seq_hi":
-			value = fmt.Sprint(fields(t, doc.Lookup(key).Document()))
+			value = fmt.Sprint(fieldNames(t, doc.Lookup(key).Document()))
 		}
 		lines = append(lines, key+" "+value)
 	}
@@ -44,11 +44,11 @@ func documentShape(t *testing.T, doc bson.Raw) string {
 var firstCommitTests = tests{
 	"CreatesCompleteDocument": func(t *testing.T, b *bundle) {
 		o := newOrder("o-1")
-		res := b.commit(t, o, b.everything("ev-1"))
+		res := b.commit(t, o, b.allChanges("ev-1"))
 		require.Equal(t, mongostore.CommitResult{Version: 1, OutboxSeqs: []int64{1, 2, 3}, SpawnSeqs: []int64{1, 2}}, res)
 		b.requireAllChangesStored(t, "o-1", "ev-1", 0)
 		require.Equal(t, []string{"_id", "definition_id", "version", "data", "outbox", "spawns", "trace", "processed", "timers"},
-			fields(t, b.doc(t, "o-1"))[:9], "harel's fields come first, in harel's order")
+			fieldNames(t, b.doc(t, "o-1"))[:9], "harel's fields come first, in harel's order")
 	},
 
 	"StoresEmptyContainersInsteadOfNull": func(t *testing.T, b *bundle) {
@@ -85,25 +85,25 @@ var firstCommitTests = tests{
 				b.unset(t, id, containers...)
 			}
 			o := b.load(t, id)
-			ch := b.everything("ev-1")
+			ch := b.allChanges("ev-1")
 			ch.Emits, ch.Spawns, ch.Timers = ch.Emits[:1], ch.Spawns[:1], ch.Timers[:1]
 			if id == "null, acking" || id == "missing, acking" {
 				ch.Acks = []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: id, Seq: 1}, mongostore.SpawnEntry{ParentID: id, Seq: 1}}
 			}
 			b.commit(t, o, ch)
 			doc := b.doc(t, id)
-			require.Len(t, values(t, doc, "outbox"), 1, id)
-			require.Len(t, values(t, doc, "spawns"), 1, id)
+			require.Len(t, arrayValues(t, doc, "outbox"), 1, id)
+			require.Len(t, arrayValues(t, doc, "spawns"), 1, id)
 			require.Len(t, timersOf(t, doc), 1, id)
-			require.Equal(t, []string{"ev-1"}, texts(t, doc, "processed"), id)
-			require.Equal(t, []int64{0}, indexes(t, doc), id)
-			b.commit(t, o, b.everything("ev-2"))
+			require.Equal(t, []string{"ev-1"}, arrayStrings(t, doc, "processed"), id)
+			require.Equal(t, []int64{0}, traceIndexes(t, doc), id)
+			b.commit(t, o, b.allChanges("ev-2"))
 		}
 	},
 
 	"FillsTraceStubAndKeepsSteps": func(t *testing.T, b *bundle) {
 		for id, ch := range map[string]mongostore.Changes{
-			"plain": {}, "traced": {Trace: d("n", 2)}, "everything": b.everything("ev-1"),
+			"plain": {}, "traced": {Trace: d("n", 2)}, "everything": b.allChanges("ev-1"),
 		} {
 			for n := range 2 {
 				require.NoError(t, b.store.AppendTrace(t.Context(), id, d("n", n)))
@@ -114,10 +114,10 @@ var firstCommitTests = tests{
 			if ch.Trace != nil {
 				want = append(want, 2)
 			}
-			require.Equal(t, want, indexes(t, b.doc(t, id)), id)
+			require.Equal(t, want, traceIndexes(t, b.doc(t, id)), id)
 			b.commit(t, o, mongostore.Changes{Trace: bson.D{}})
-			require.Equal(t, append(want, want[len(want)-1]+1), indexes(t, b.doc(t, id)), id)
-			b.commit(t, b.load(t, id), b.everything("ev-9"))
+			require.Equal(t, append(want, want[len(want)-1]+1), traceIndexes(t, b.doc(t, id)), id)
+			b.commit(t, b.load(t, id), b.allChanges("ev-9"))
 		}
 	},
 
@@ -171,14 +171,14 @@ var firstCommitTests = tests{
 		b.insert(t, d("_id", "o-1", "trace", bson.A{d("index", 4)}))
 		o := newOrder("o-1")
 		b.commit(t, o, mongostore.Changes{Trace: bson.D{}})
-		require.Equal(t, []int64{4, 5}, indexes(t, b.doc(t, "o-1")))
+		require.Equal(t, []int64{4, 5}, traceIndexes(t, b.doc(t, "o-1")))
 		b.checkInvariants(t)
 	},
 
 	"UpdatesADocumentAtVersionZero": func(t *testing.T, b *bundle) {
 		b.insert(t, d("_id", "o-1", "version", 0, "data", `{"id":"o-1","status":"PENDING","version":0}`))
 		fresh := newOrder("o-1")
-		require.EqualValues(t, 1, b.commit(t, fresh, b.everything("ev-1")).Version)
+		require.EqualValues(t, 1, b.commit(t, fresh, b.allChanges("ev-1")).Version)
 		b.requireAllChangesStored(t, "o-1", "ev-1", 0)
 
 		b.insert(t, d("_id", "o-2", "version", 0, "data", `{"id":"o-2","status":"PENDING","version":0}`))
@@ -190,10 +190,10 @@ var firstCommitTests = tests{
 	},
 
 	"RecreatesDeletedExecution": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		require.NoError(t, b.store.Delete(t.Context(), "o-1", 1))
 		b.create(t, "o-1")
 		require.Empty(t, seqs(t, b.doc(t, "o-1"), "outbox"))
-		require.Empty(t, texts(t, b.doc(t, "o-1"), "processed"))
+		require.Empty(t, arrayStrings(t, b.doc(t, "o-1"), "processed"))
 	},
 }

@@ -22,7 +22,7 @@ var foreignTests = tests{
 			"int32": func(n int) any { return int32(n) }, "int64": func(n int) any { return int64(n) }, "double": func(n int) any { return float64(n) },
 		}
 		for id, number := range numbers {
-			b.store = b.with(t, func(*mongostore.Config) {}) // a new store has seen no higher sequence numbers
+			b.store = b.newStore(t, func(*mongostore.Config) {}) // a new store has seen no higher sequence numbers
 			_, err := b.counters.DeleteMany(t.Context(), d())
 			require.NoError(t, err)
 			_, err = b.counters.InsertOne(t.Context(), d("_id", "outbox", "n", number(41)))
@@ -35,7 +35,7 @@ var foreignTests = tests{
 
 			o := b.load(t, id)
 			require.EqualValues(t, 7, o.Version)
-			entries, spawns, timers := b.outbox(t, 0), b.spawns(t, 0), b.due(t, 1800000000, 0)
+			entries, spawns, timers := b.outbox(t, 0), b.spawns(t, 0), b.dueTimers(t, 1800000000, 0)
 			require.Equal(t, []int64{12}, outboxSeqs(entries))
 			require.EqualValues(t, 13, spawns[0].Seq)
 			require.Equal(t, "timeout:"+id+":Wait:1800000000.0", timers[0].EntryID())
@@ -48,7 +48,7 @@ var foreignTests = tests{
 			require.Equal(t, []int64{42}, seqs(t, doc, "outbox"))
 			require.Empty(t, seqs(t, doc, "spawns"))
 			require.Empty(t, timersOf(t, doc))
-			require.Equal(t, []int64{6, 7}, indexes(t, doc))
+			require.Equal(t, []int64{6, 7}, traceIndexes(t, doc))
 			require.NoError(t, b.store.Delete(t.Context(), id, 8))
 		}
 	},
@@ -76,13 +76,13 @@ var foreignTests = tests{
 	},
 
 	"WritesIntegersAsInt32WhenTheyFit": func(t *testing.T, b *bundle) {
-		o := b.create(t, "o-1", b.everything("ev-1"))
+		o := b.create(t, "o-1", b.allChanges("ev-1"))
 		_, err := b.counters.UpdateMany(t.Context(), d(), d("$set", d("n", int64(1)<<31)))
 		require.NoError(t, err)
-		b.commit(t, o, b.everything("ev-2"))
+		b.commit(t, o, b.allChanges("ev-2"))
 		doc := b.doc(t, "o-1")
 		require.Equal(t, bson.TypeInt32, doc.Lookup("version").Type)
-		for i, v := range values(t, doc, "outbox") {
+		for i, v := range arrayValues(t, doc, "outbox") {
 			require.Equal(t, map[bool]bson.Type{true: bson.TypeInt32, false: bson.TypeInt64}[i < 3], v.Document().Lookup("seq").Type)
 		}
 		require.Equal(t, bson.TypeDouble, doc.Lookup("timers", "Idle").Type)
@@ -97,17 +97,17 @@ var foreignTests = tests{
 			"processed", nil, "timers", nil, "trace", nil, "status", nil, "parent_id", nil, "outcome", nil, "active_path", nil,
 			"updated_at", nil, "finished_at", nil, "commits", nil, "trace_next", nil, "seq_hi", nil, "due_at", nil, "timer_at", nil, "lease", nil, "dead", nil))
 		require.Equal(t, &order{Header: mongostore.Header{ID: "o-1", Version: 1}}, exportedOnly(b.load(t, "o-1")))
-		require.False(t, b.seen(t, "o-1", "ev-1"))
+		require.False(t, b.isProcessed(t, "o-1", "ev-1"))
 		in := b.inspect(t, "o-1")
 		require.Equal(t, mongostore.Summary{ID: "o-1", Version: 1}, in.Summary)
 		require.Empty(t, b.outbox(t, 0))
-		require.Empty(t, b.due(t, 1e10, 0))
+		require.Empty(t, b.dueTimers(t, 1e10, 0))
 		require.NoError(t, b.store.AckOutbox(t.Context(), mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1}))
 		require.NoError(t, b.store.DeleteTimer(t.Context(), mongostore.Timer{ExecutionID: "o-1", Path: "x", FireAt: at(1)}))
 		b.appendTrace(t, "o-1", d("n", 0))
 		b.adopt(t)
 		require.Empty(t, b.damage.take())
-		b.commit(t, b.load(t, "o-1"), b.everything("ev-1"))
+		b.commit(t, b.load(t, "o-1"), b.allChanges("ev-1"))
 		b.checkInvariants(t)
 	},
 
@@ -123,8 +123,8 @@ var foreignTests = tests{
 	"FindsAndDeletesTimersOfAnyNumericType": func(t *testing.T, b *bundle) {
 		b.insert(t, d("_id", "o-1", "version", 1, "data", `{"version":1}`, "timer_at", int32(1), "timers", d(
 			"int32", int32(1800000000), "int64", int64(1800000001), "double", 1800000002.5, "finer", 1800000003.1234567)))
-		timers := b.due(t, 1800000100, 0)
-		require.Equal(t, []string{"o-1:int32@1.8e+09", "o-1:int64@1.800000001e+09", "o-1:double@1.8000000025e+09", "o-1:finer@1.800000003123456e+09"}, names(timers))
+		timers := b.dueTimers(t, 1800000100, 0)
+		require.Equal(t, []string{"o-1:int32@1.8e+09", "o-1:int64@1.800000001e+09", "o-1:double@1.8000000025e+09", "o-1:finer@1.800000003123456e+09"}, timerNames(timers))
 		require.Equal(t, "timeout:o-1:int32:1800000000.0", timers[0].EntryID())
 		require.Equal(t, "timeout:o-1:finer:1800000003.1234567", timers[3].EntryID(), "the ID matches harel's")
 		for _, tm := range timers {
@@ -146,14 +146,14 @@ var foreignTests = tests{
 			if i == 4 {
 				before = 1 << 52
 			}
-			fresh := b.with(t, func(*mongostore.Config) {}) // a new store has seen no higher sequence numbers
+			fresh := b.newStore(t, func(*mongostore.Config) {}) // a new store has seen no higher sequence numbers
 			outbox, spawned := commitEntries(t, fresh, o, 2, 1)
 			require.Equal(t, []int64{before + 1, before + 2}, outbox)
 			require.Equal(t, []int64{before + 1}, spawned)
 			require.Equal(t, outbox, seqs(t, b.doc(t, o.ID), "outbox"))
 			require.Equal(t, before+2, b.counter(t, "outbox"))
 		}
-		b.byHand = true // the counters were reset
+		b.skipInvariants = true // the counters were reset
 	},
 
 	"DeleteMatchesVersionOfAnyNumericType": func(t *testing.T, b *bundle) {

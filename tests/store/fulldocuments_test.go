@@ -32,7 +32,7 @@ var fullDocumentTests = tests{
 	"DrainAfterReceiverOutage": func(t *testing.T, b *bundle) {
 		b.create(t, "full", emit(make([]any, backlogSize)...))
 		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), time.Minute, errors.New("down")))
-		b.fillUp(t, "full", 0)
+		b.padDocument(t, "full", 0)
 		b.clock.Advance(time.Minute)
 		require.Equal(t, backlogSize, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{})))
 		b.requireDrained(t, "full")
@@ -45,10 +45,10 @@ var fullDocumentTests = tests{
 		ch := oneOfEach("e")
 		ch.Emits, ch.Spawns, ch.Timers = emit(make([]any, backlogSize)...).Emits, nil, []mongostore.TimerOp{arm("later", 4e9)}
 		b.commit(t, o, ch)
-		b.fillUp(t, "full", 0)
+		b.padDocument(t, "full", 0)
 		require.Equal(t, backlogSize, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{})))
 		b.requireDrained(t, "full")
-		require.Equal(t, []int64{0, 1}, indexes(t, b.doc(t, "full")))
+		require.Equal(t, []int64{0, 1}, traceIndexes(t, b.doc(t, "full")))
 	},
 
 	"DrainTimersAckedByCommit": func(t *testing.T, b *bundle) {
@@ -58,7 +58,7 @@ var fullDocumentTests = tests{
 		ch := oneOfEach("e")
 		ch.Emits, ch.Spawns, ch.Timers = nil, nil, []mongostore.TimerOp{arm("Pay.Late", 1), arm("Pay.Remind", 2)}
 		b.commit(t, o, ch)
-		b.fillUp(t, "full", 30)
+		b.padDocument(t, "full", 30)
 		r, err := b.store.NewRelay(handleAll(func(ctx context.Context, e mongostore.Entry) error {
 			return b.apply(ctx, "full", acks(e))
 		}), mongostore.RelayConfig{})
@@ -69,7 +69,7 @@ var fullDocumentTests = tests{
 	"ReportEntryThatCannotBeDeadLettered": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
 		b.create(t, "full", emit("x"))
-		b.fillUp(t, "full", 0)
+		b.padDocument(t, "full", 0)
 		got := deliveries{fail: func(mongostore.Entry, int) error { return mongostore.Permanent(errors.New("rejected")) }}
 		require.Zero(t, drain(t, b.relay(t, &got, mongostore.RelayConfig{})))
 		require.Equal(t, []string{"full dead"}, b.damage.take())
@@ -78,15 +78,15 @@ var fullDocumentTests = tests{
 	"BackOffDuringOutage": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
 		b.create(t, "full", emit(make([]any, backlogSize)...))
-		b.fillUp(t, "full", 20)
+		b.padDocument(t, "full", 20)
 		got := deliveries{fail: func(_ mongostore.Entry, _ int) error { return errors.New(filler(1000)) }}
 		r := b.relay(t, &got, mongostore.RelayConfig{})
 		for attempt := 1; attempt <= 2; attempt++ {
 			require.Zero(t, drain(t, r))
-			require.Equal(t, attempt, got.what("retried"))
+			require.Equal(t, attempt, got.countEvents("retried"))
 			b.clock.Advance(time.Minute)
 		}
-		require.Zero(t, got.what("lease_lost"))
+		require.Zero(t, got.countEvents("lease_lost"))
 		got.fail = nil
 		require.Equal(t, backlogSize, drain(t, r))
 		b.requireDrained(t, "full")
@@ -95,17 +95,17 @@ var fullDocumentTests = tests{
 	"RetryClaimsAllEntriesToFreeSpace": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
 		b.create(t, "full", emitN(3))
-		b.fillUp(t, "full", 1000)
+		b.padDocument(t, "full", 1000)
 		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), 0, errors.New("down")))
 		got := deliveries{fail: func(mongostore.Entry, int) error { return errors.New("down") }}
 		drain(t, b.relay(t, &got, mongostore.RelayConfig{Backoff: func(int) time.Duration { return time.Hour }}))
-		require.Equal(t, 3, got.what("claimed"))
+		require.Equal(t, 3, got.countEvents("claimed"))
 	},
 
 	"DrainPastAnEntryWithoutSpaceForItsDeadLetter": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
 		b.create(t, "full", emit(make([]any, backlogSize)...))
-		b.fillUp(t, "full", 0)
+		b.padDocument(t, "full", 0)
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
 			if e.EntryID() == "outbox:full:1" {
 				return mongostore.Permanent(errors.New("rejected"))

@@ -134,7 +134,7 @@ func (shapeCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(da
 
 var goTypeTests = tests{
 	"StrictJSONRejectsUndecodableValues": func(t *testing.T, b *bundle) {
-		b.store = b.with(t, strictJSON)
+		b.store = b.newStore(t, strictJSON)
 		header := func(id string) mongostore.Header { return mongostore.Header{ID: id, Status: "NEW"} }
 		stored := &drawing{Header: header("o-1")}
 		b.commit(t, stored, mongostore.Changes{})
@@ -148,7 +148,7 @@ var goTypeTests = tests{
 			for _, o := range []drawing{{Header: header("new")}, *stored} {
 				change(&o)
 				version := o.Version
-				_, err := b.store.Commit(t.Context(), &o, b.everything("ev-1"))
+				_, err := b.store.Commit(t.Context(), &o, b.allChanges("ev-1"))
 				requireInvalid(t, err, field)
 				require.ErrorContains(t, err, "*store_test.drawing")
 				require.Equal(t, version, o.Version)
@@ -162,7 +162,7 @@ var goTypeTests = tests{
 	},
 
 	"StrictJSONAcceptsDecodableValues": func(t *testing.T, b *bundle) {
-		b.store = b.with(t, strictJSON)
+		b.store = b.newStore(t, strictJSON)
 		header := mongostore.Header{ID: "o-1", Status: "NEW"}
 		o := &drawing{Header: header, Any: square{2}, Cache: square{3}, Pages: []map[string]*figure{{"front": nil}}}
 		b.commit(t, o, mongostore.Changes{})
@@ -185,7 +185,7 @@ var goTypeTests = tests{
 		require.NoError(t, b.store.Delete(t.Context(), "o-3", 1)) // the invariant check expects JSON objects
 
 		header.ID = "o-4"
-		other := b.with(t, func(c *mongostore.Config) { c.Codec, c.StrictJSON = shapeCodec{}, true })
+		other := b.newStore(t, func(c *mongostore.Config) { c.Codec, c.StrictJSON = shapeCodec{}, true })
 		_, err := other.Commit(t.Context(), &drawing{Header: header, Shape: square{2}}, mongostore.Changes{})
 		require.NoError(t, err, "StrictJSON does not check a custom codec")
 	},
@@ -203,9 +203,9 @@ var goTypeTests = tests{
 			Emits: []mongostore.Emit{{Event: event{Kind: "x"}}}, Spawns: []mongostore.Spawn{{ChildID: "c", Input: d("kind", "x")}}, Trace: d("kind", "x"),
 		})
 		for data, wantText := range map[string]string{
-			`{"lines":[{"price":1},{"price":"5.50"}]}`: `mongostore: execution "o-1": data: does not fit *store_test.invoice: lines.price is string in JSON, and int in Go`,
-			`{"lines":{}}`:       `mongostore: execution "o-1": data: does not fit *store_test.invoice: lines is object in JSON, and []store_test.line in Go`,
-			`{"due":"tomorrow"}`: `mongostore: execution "o-1": data: does not fit *store_test.invoice: parsing time`,
+			`{"lines":[{"price":1},{"price":"5.50"}]}`: `mongostore: execution "o-1": data: cannot be decoded into *store_test.invoice: lines.price is string in JSON, but int in Go`,
+			`{"lines":{}}`:       `mongostore: execution "o-1": data: cannot be decoded into *store_test.invoice: lines is object in JSON, but []store_test.line in Go`,
+			`{"due":"tomorrow"}`: `mongostore: execution "o-1": data: cannot be decoded into *store_test.invoice: parsing time`,
 		} {
 			b.set(t, "o-1", d("data", data))
 			err := b.store.Load(t.Context(), "o-1", &invoice{})
@@ -228,7 +228,7 @@ var goTypeTests = tests{
 			"trace.0": b.store.ReadTrace(t.Context(), "o-1", &[]struct{ Kind int }{}),
 		} {
 			requireDamaged(t, err, "o-1", field)
-			require.ErrorContains(t, err, "does not fit", field)
+			require.ErrorContains(t, err, "cannot be decoded into", field)
 			require.NotContains(t, err.Error(), "damaged")
 		}
 	},

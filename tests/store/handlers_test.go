@@ -38,7 +38,7 @@ var handlerTests = tests{
 			})
 			return err
 		}
-		for _, id := range numbered("o-", 4) {
+		for _, id := range numberedIDs("o-", 4) {
 			b.create(t, id, emit("x"))
 		}
 		var none deliveries
@@ -49,11 +49,11 @@ var handlerTests = tests{
 		delivered, err := r.Drain(ctx)
 		require.NoError(t, err)
 		require.Zero(t, delivered)
-		letters := b.letters(t, mongostore.DeadLetterOptions{})
+		letters := b.deadLetters(t, mongostore.DeadLetterOptions{})
 		require.Len(t, letters, 4)
 		for _, l := range letters {
 			require.Equal(t, 1, l.Attempts, "dead-lettered on the first attempt")
-			require.Contains(t, l.Cause, "exists already")
+			require.Contains(t, l.Cause, "already exists")
 		}
 	},
 
@@ -90,7 +90,7 @@ var handlerTests = tests{
 
 	"LongErrorIsTruncatedInLogAndStore": func(t *testing.T, b *bundle) {
 		var log lockedBuffer
-		b.store = b.with(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+		b.store = b.newStore(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 		long := strings.Repeat("long ", 100_000)
 		d := deliveries{fail: func(_ mongostore.Entry, attempt int) error {
 			if attempt == 3 {
@@ -106,7 +106,7 @@ var handlerTests = tests{
 		}
 		lines := log.String()
 		require.Less(t, len(lines), 50_000)
-		cause := b.letters(t, mongostore.DeadLetterOptions{})[0].Cause
+		cause := b.deadLetters(t, mongostore.DeadLetterOptions{})[0].Cause
 		require.Equal(t, long[:4096]+"...", cause)
 		require.Equal(t, 4, strings.Count(lines, cause), "logged for two failures, one panic and the dead letter")
 	},
@@ -123,7 +123,7 @@ var handlerTests = tests{
 		require.Zero(t, drain(t, r))
 		b.clock.Advance(time.Second)
 		require.Equal(t, 1, drain(t, r))
-		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
+		require.Empty(t, b.deadLetters(t, mongostore.DeadLetterOptions{}))
 	},
 
 	"LeaseLostOnOtherExecutionIsFailure": func(t *testing.T, b *bundle) {
@@ -136,7 +136,7 @@ var handlerTests = tests{
 		b.create(t, "o-1", emit("x"))
 		r := b.relay(t, &d, mongostore.RelayConfig{})
 		require.Zero(t, drain(t, r))
-		require.Equal(t, 1, d.what("retried"))
+		require.Equal(t, 1, d.countEvents("retried"))
 		b.clock.Advance(time.Second)
 		require.Equal(t, 1, drain(t, r))
 	},
@@ -160,8 +160,8 @@ var handlerTests = tests{
 			require.NoError(t, err)
 			b.clock.Advance(time.Second)
 		}
-		require.Equal(t, 2, d.what("retried")+d.what("buried"))
-		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), 1)
+		require.Equal(t, 2, d.countEvents("retried")+d.countEvents("buried"))
+		require.Len(t, b.deadLetters(t, mongostore.DeadLetterOptions{}), 1)
 	},
 
 	"FailingEntryBlocksOnlyItsExecution": func(t *testing.T, b *bundle) {
@@ -182,7 +182,7 @@ var handlerTests = tests{
 		b.clock.Advance(time.Second)
 		require.Equal(t, 2, drain(t, r))
 		require.Equal(t, []string{"outbox:bad:2", "outbox:bad:2", "outbox:bad:3"}, got.list()[4:])
-		require.Equal(t, 2, got.what("retried"))
+		require.Equal(t, 2, got.countEvents("retried"))
 	},
 
 	"DeadLetterDoesNotBlockLaterEntries": func(t *testing.T, b *bundle) {
@@ -206,13 +206,13 @@ var handlerTests = tests{
 		}
 		require.Equal(t, 1, delivered)
 		causes := map[string]string{}
-		for _, l := range b.letters(t, mongostore.DeadLetterOptions{}) {
+		for _, l := range b.deadLetters(t, mongostore.DeadLetterOptions{}) {
 			causes[l.Entry.EntryID()] = fmt.Sprintf("%s after %d", l.Cause, l.Attempts)
 		}
 		require.Equal(t, map[string]string{
 			"outbox:o-1:1": "wrapped: never after 1", "outbox:o-1:2": "always after 2", "outbox:o-1:3": "panic: boom after 2",
 		}, causes)
-		require.Equal(t, 3, got.what("buried"))
+		require.Equal(t, 3, got.countEvents("buried"))
 	},
 
 	"NegativeMaxAttemptsNeverBuries": func(t *testing.T, b *bundle) {
@@ -224,7 +224,7 @@ var handlerTests = tests{
 			b.clock.Advance(time.Second)
 		}
 		require.Len(t, got.list(), 15)
-		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
+		require.Empty(t, b.deadLetters(t, mongostore.DeadLetterOptions{}))
 	},
 
 	"RetryAfterSetsBackoff": func(t *testing.T, b *bundle) {
@@ -252,7 +252,7 @@ var handlerTests = tests{
 		}
 		require.Equal(t, 1, drain(t, b.relay(t, &got, mongostore.RelayConfig{MaxAttempts: 3})))
 		require.Equal(t, []string{"outbox:o-1:2"}, got.list())
-		require.Equal(t, "attempts exhausted", b.letters(t, mongostore.DeadLetterOptions{})[0].Cause)
+		require.Equal(t, "attempts exhausted", b.deadLetters(t, mongostore.DeadLetterOptions{})[0].Cause)
 	},
 
 	"PoisonMessageDoesNotDeadLetterEarlierEntries": func(t *testing.T, b *bundle) {
@@ -273,7 +273,7 @@ var handlerTests = tests{
 		b.clock.Advance(time.Minute)
 		require.Equal(t, 1, drain(t, b.relay(t, &got, mongostore.RelayConfig{MaxAttempts: 3})))
 		require.Equal(t, []string{"outbox:o-1:3"}, got.list())
-		require.Equal(t, "outbox:o-1:2", b.letters(t, mongostore.DeadLetterOptions{})[0].Entry.EntryID())
+		require.Equal(t, "outbox:o-1:2", b.deadLetters(t, mongostore.DeadLetterOptions{})[0].Entry.EntryID())
 	},
 
 	"LostLeaseCancelsHandlerContext": func(t *testing.T, b *bundle) {
@@ -297,7 +297,7 @@ var handlerTests = tests{
 		require.ErrorIs(t, <-ended, mongostore.ErrLeaseLost)
 		stop()
 		require.NoError(t, <-done)
-		require.Equal(t, 1, got.what("lease_lost"))
+		require.Equal(t, 1, got.countEvents("lease_lost"))
 		require.Equal(t, "somebody else's", b.doc(t, "o-1").Lookup("lease", "token").StringValue(), "the new holder's lease is unchanged")
 	},
 
@@ -323,7 +323,7 @@ var handlerTests = tests{
 		require.EqualValues(t, 4, b.load(t, "par-1/c1").Version, "the existing child is not reset")
 		require.EqualValues(t, 1, b.load(t, "par-1/c2").Version, "later spawns are delivered")
 		require.Equal(t, before, b.doc(t, "taken"))
-		dead := b.letters(t, mongostore.DeadLetterOptions{})
+		dead := b.deadLetters(t, mongostore.DeadLetterOptions{})
 		require.Len(t, dead, 1)
 		require.Equal(t, "spawn:par-1:2", dead[0].Entry.EntryID())
 		require.Contains(t, dead[0].Cause, "exists")
@@ -336,7 +336,7 @@ var handlerTests = tests{
 			}
 			return nil
 		}}
-		for _, id := range numbered("bad-", 100) {
+		for _, id := range numberedIDs("bad-", 100) {
 			b.create(t, id, emit("x"))
 		}
 		r := b.relay(t, &got, mongostore.RelayConfig{})

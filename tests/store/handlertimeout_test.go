@@ -47,9 +47,9 @@ var handlerTimeoutTests = tests{
 			<-ctx.Done()
 			return ctx.Err()
 		})))
-		require.Equal(t, 3, seen.what("retried"))
-		require.Zero(t, seen.what("lease_lost"))
-		letters := b.letters(t, mongostore.DeadLetterOptions{})
+		require.Equal(t, 3, seen.countEvents("retried"))
+		require.Zero(t, seen.countEvents("lease_lost"))
+		letters := b.deadLetters(t, mongostore.DeadLetterOptions{})
 		require.Len(t, letters, 3)
 		for _, letter := range letters {
 			require.Equal(t, 2, letter.Attempts, letter.Entry.EntryID())

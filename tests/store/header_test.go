@@ -87,16 +87,16 @@ var headerTests = tests{
 			require.NoError(t, err)
 			return b.doc(t, id).Lookup("finished_at").Type != 0
 		}
-		own := b.with(t, func(c *mongostore.Config) { c.FinishedStatuses = []string{"GONE"} })
+		own := b.newStore(t, func(c *mongostore.Config) { c.FinishedStatuses = []string{"GONE"} })
 		require.True(t, finishes(own, "o-1", "GONE"))
 		require.False(t, finishes(own, "o-2", "DONE"))
-		none := b.with(t, func(c *mongostore.Config) { c.FinishedStatuses = []string{} })
+		none := b.newStore(t, func(c *mongostore.Config) { c.FinishedStatuses = []string{} })
 		require.False(t, finishes(none, "o-3", "DONE"))
 		require.True(t, finishes(b.store, "o-4", "FAILED"))
 	},
 
 	"SurvivesCodecThatOmitsIt": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.Codec = totalOnly{} })
+		store := b.newStore(t, func(c *mongostore.Config) { c.Codec = totalOnly{} })
 		o := &order{Header: mongostore.Header{ID: "o-1", DefinitionID: "d", ParentID: "p", Status: "S", Outcome: "out", ActivePath: "a.b"}, Total: 7}
 		_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: []mongostore.Emit{{Event: &order{Total: 8}}, {Event: json.RawMessage(`{"n":9}`)}}})
 		require.NoError(t, err)
@@ -130,7 +130,7 @@ var headerTests = tests{
 		o := b.create(t, "o-1")
 		o.Total = 3
 		b.commit(t, o, mongostore.Changes{})
-		store := b.with(t, func(c *mongostore.Config) { c.Codec = totalOnly{} })
+		store := b.newStore(t, func(c *mongostore.Config) { c.Codec = totalOnly{} })
 		loaded := &order{}
 		require.NoError(t, store.Load(t.Context(), "o-1", loaded))
 		require.Equal(t, 3, loaded.Total)
@@ -140,16 +140,16 @@ var headerTests = tests{
 
 	"VersionIsRestoredAfterCodecPanic": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
-		store := b.with(t, func(c *mongostore.Config) { c.Codec = panickingCodec{} })
+		store := b.newStore(t, func(c *mongostore.Config) { c.Codec = panickingCodec{} })
 		require.PanicsWithValue(t, "codec", func() { _, _ = store.Commit(t.Context(), o, mongostore.Changes{}) })
 		require.EqualValues(t, 1, o.Version)
 		b.commit(t, o, mongostore.Changes{})
 	},
 
 	"IsComparableAndDoesNotPrintTheSnapshot": func(t *testing.T, b *bundle) {
-		committed := &wider{order: *newOrder("o-1"), Limit: 4711}
+		committed := &newerOrder{order: *newOrder("o-1"), Limit: 4711}
 		b.commit(t, committed, mongostore.Changes{})
-		loaded := &wider{}
+		loaded := &newerOrder{}
 		require.NoError(t, b.store.Load(t.Context(), "o-1", loaded))
 		require.Equal(t, committed, loaded, "the loaded value equals the committed value, including unexported fields")
 		copied := loaded.Header

@@ -49,10 +49,12 @@ func arm(path string, fireAt float64) mongostore.TimerOp {
 	return mongostore.TimerOp{Path: path, FireAt: at(fireAt)}
 }
 
-func arms(ops ...mongostore.TimerOp) mongostore.Changes { return mongostore.Changes{Timers: ops} }
+func timerChanges(ops ...mongostore.TimerOp) mongostore.Changes {
+	return mongostore.Changes{Timers: ops}
+}
 
 // allChanges returns three events, two spawns, two timers, a processed event ID and a trace step.
-func (b *bundle) everything(eventID string) mongostore.Changes {
+func (b *bundle) allChanges(eventID string) mongostore.Changes {
 	return mongostore.Changes{
 		Emits: []mongostore.Emit{
 			{TargetID: "bill-7", Event: event{"Billed", 1}}, {Event: event{"Logged", 2}}, {TargetID: "bill-8", Event: json.RawMessage(`{"as": "it is"}`)},
@@ -76,7 +78,7 @@ func oneOfEach(eventID string) mongostore.Changes {
 }
 
 // incrementAndEmit returns an Update callback that increments o.Total and emits an event.
-func add1(o *order) func(*mongostore.Changes) error {
+func incrementAndEmit(o *order) func(*mongostore.Changes) error {
 	return func(ch *mongostore.Changes) error {
 		o.Total++
 		ch.Emits = append(ch.Emits, mongostore.Emit{Event: event{"Added", o.Total}})
@@ -85,12 +87,12 @@ func add1(o *order) func(*mongostore.Changes) error {
 }
 
 // newChild returns a value to pass to CreateChild.
-func child() *order {
+func newChild() *order {
 	return &order{Header: mongostore.Header{DefinitionID: "children", Status: "PENDING"}, Total: 5}
 }
 
 // createParent creates an execution with one spawn and returns the spawn entry.
-func (b *bundle) spawned(t *testing.T, parent, child string) mongostore.SpawnEntry {
+func (b *bundle) createParent(t *testing.T, parent, child string) mongostore.SpawnEntry {
 	t.Helper()
 	b.create(t, parent, mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: child, RootPath: "Fork.A", Input: d("amount", 5)}}})
 	spawns := b.spawns(t, 0)
@@ -98,7 +100,7 @@ func (b *bundle) spawned(t *testing.T, parent, child string) mongostore.SpawnEnt
 }
 
 // harelDocument returns an execution document in the format that harel writes.
-func harel(id, data string, timers bson.D) bson.D {
+func harelDocument(id, data string, timers bson.D) bson.D {
 	return d("_id", id, "definition_id", "M", "version", 2, "data", data, "outbox", bson.A{}, "spawns", bson.A{}, "trace", bson.A{},
 		"processed", bson.A{}, "timers", timers)
 }
@@ -118,7 +120,7 @@ func d(pairs ...any) bson.D {
 }
 
 // numberedIDs returns n IDs with the given prefix, in ascending order.
-func numbered(prefix string, n int) []string {
+func numberedIDs(prefix string, n int) []string {
 	ids := make([]string, n)
 	for i := range ids {
 		ids[i] = fmt.Sprintf("%s%03d", prefix, i)
@@ -129,7 +131,7 @@ func numbered(prefix string, n int) []string {
 var nan = math.NaN()
 
 // timerNames formats timers as execution:path@time.
-func names(timers []mongostore.Timer) []string {
+func timerNames(timers []mongostore.Timer) []string {
 	list := []string{}
 	for _, tm := range timers {
 		list = append(list, fmt.Sprintf("%s:%s@%v", tm.ExecutionID, tm.Path, seconds(tm.FireAt)))
@@ -162,7 +164,7 @@ func leasedIDs(leases []*mongostore.Lease) []string {
 }
 
 // arrayValues returns the elements of an array field, or nil if the field is not an array.
-func values(t *testing.T, doc bson.Raw, field string) []bson.RawValue {
+func arrayValues(t *testing.T, doc bson.Raw, field string) []bson.RawValue {
 	t.Helper()
 	arr, ok := doc.Lookup(field).ArrayOK()
 	if !ok {
@@ -177,17 +179,17 @@ func values(t *testing.T, doc bson.Raw, field string) []bson.RawValue {
 func seqs(t *testing.T, doc bson.Raw, field string) []int64 {
 	t.Helper()
 	numbers := []int64{}
-	for _, v := range values(t, doc, field) {
+	for _, v := range arrayValues(t, doc, field) {
 		numbers = append(numbers, v.Document().Lookup("seq").AsInt64())
 	}
 	return numbers
 }
 
 // arrayStrings returns the strings in an array field.
-func texts(t *testing.T, doc bson.Raw, field string) []string {
+func arrayStrings(t *testing.T, doc bson.Raw, field string) []string {
 	t.Helper()
 	list := []string{}
-	for _, v := range values(t, doc, field) {
+	for _, v := range arrayValues(t, doc, field) {
 		list = append(list, v.StringValue())
 	}
 	return list
@@ -206,17 +208,17 @@ func timersOf(t *testing.T, doc bson.Raw) map[string]float64 {
 }
 
 // traceIndexes returns the index of each trace step in a document.
-func indexes(t *testing.T, doc bson.Raw) []int64 {
+func traceIndexes(t *testing.T, doc bson.Raw) []int64 {
 	t.Helper()
 	list := []int64{}
-	for _, v := range values(t, doc, "trace") {
+	for _, v := range arrayValues(t, doc, "trace") {
 		list = append(list, v.Document().Lookup("index").AsInt64())
 	}
 	return list
 }
 
 // fieldNames returns the keys of a document in order.
-func fields(t *testing.T, doc bson.Raw) []string {
+func fieldNames(t *testing.T, doc bson.Raw) []string {
 	t.Helper()
 	elements, err := doc.Elements()
 	require.NoError(t, err)
@@ -282,7 +284,7 @@ type fixedClock struct{ at time.Time }
 func (c fixedClock) Now() time.Time { return c.at }
 
 // runConcurrently starts n goroutines at the same moment and waits for them.
-func together(n int, work func(i int)) {
+func runConcurrently(n int, work func(i int)) {
 	var wg sync.WaitGroup
 	start := make(chan struct{})
 	for i := range n {
@@ -342,7 +344,7 @@ func requireConflict(t *testing.T, err error, want mongostore.ConflictError) {
 	}
 }
 
-func requireLost(t *testing.T, err error, ids ...string) {
+func requireLeaseLost(t *testing.T, err error, ids ...string) {
 	t.Helper()
 	var lost *mongostore.LeaseLostError
 	require.ErrorAs(t, err, &lost)
@@ -351,7 +353,7 @@ func requireLost(t *testing.T, err error, ids ...string) {
 }
 
 // envInt returns the integer in an environment variable, or fallback if the variable is empty.
-func setting(t *testing.T, name string, fallback int) int {
+func envInt(t *testing.T, name string, fallback int) int {
 	t.Helper()
 	text := strings.TrimSpace(os.Getenv(name))
 	if text == "" {
@@ -363,10 +365,10 @@ func setting(t *testing.T, name string, fallback int) int {
 }
 
 // randomSeed logs and returns a random seed. Set MONGOSTORE_TEST_SEED to replay a run.
-func seed(t *testing.T) uint64 {
+func randomSeed(t *testing.T) uint64 {
 	t.Helper()
 	const name = "MONGOSTORE_TEST_SEED"
-	n := setting(t, name, int(rand.Uint32()))
+	n := envInt(t, name, int(rand.Uint32()))
 	t.Logf("%s=%d", name, n)
 	return uint64(n)
 }

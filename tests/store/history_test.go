@@ -46,9 +46,9 @@ type history struct {
 }
 
 func newHistory(t *testing.T, b *bundle, block int) *history {
-	h := &history{b: b, seed: seed(t), commits: map[string]int{}, emitted: map[string]bool{}, acked: map[string]bool{}, steps: map[string]int{}, handled: map[string]map[string]bool{}}
+	h := &history{b: b, seed: randomSeed(t), commits: map[string]int{}, emitted: map[string]bool{}, acked: map[string]bool{}, steps: map[string]int{}, handled: map[string]map[string]bool{}}
 	for range 2 {
-		h.stores = append(h.stores, b.with(t, func(c *mongostore.Config) { c.SeqBlock, c.TraceMax, c.ProcessedMax = block, -1, -1 }))
+		h.stores = append(h.stores, b.newStore(t, func(c *mongostore.Config) { c.SeqBlock, c.TraceMax, c.ProcessedMax = block, -1, -1 }))
 	}
 	for i := range historyIDs {
 		h.handled[fmt.Sprint("o-", i)] = map[string]bool{}
@@ -57,7 +57,7 @@ func newHistory(t *testing.T, b *bundle, block int) *history {
 }
 
 func (h *history) run(t *testing.T) {
-	together(historyWorkers, func(worker int) {
+	runConcurrently(historyWorkers, func(worker int) {
 		rnd := rand.New(rand.NewPCG(h.seed, uint64(worker)))
 		store := h.stores[worker%len(h.stores)]
 		for range historyOpsPerWorker {
@@ -191,11 +191,11 @@ func (h *history) check(t *testing.T) {
 		require.Equal(t, commits, o.Total, "total of %s", id)
 		require.EqualValues(t, commits, o.Version, "version of %s", id)
 		doc := h.b.doc(t, id)
-		require.Len(t, values(t, doc, "trace"), h.steps[id], "steps of %s", id)
-		for i, index := range indexes(t, doc) {
+		require.Len(t, arrayValues(t, doc, "trace"), h.steps[id], "steps of %s", id)
+		for i, index := range traceIndexes(t, doc) {
 			require.EqualValues(t, i, index, "%s", id)
 		}
-		require.Len(t, values(t, doc, "processed"), len(h.handled[id]))
+		require.Len(t, arrayValues(t, doc, "processed"), len(h.handled[id]))
 		require.Contains(t, timersOf(t, doc), "a．b")
 	}
 }

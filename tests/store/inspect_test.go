@@ -18,7 +18,7 @@ var inspectTests = tests{
 	"ShowsEverythingInTheDocument": func(t *testing.T, b *bundle) {
 		o := newOrder("o-1")
 		o.ActivePath, o.Total = "Pay.Wait", 5
-		b.commit(t, o, b.everything("ev-1"))
+		b.commit(t, o, b.allChanges("ev-1"))
 		b.commit(t, o, mongostore.Changes{Processed: "ev-2", Trace: d("n", 1)})
 		in := b.inspect(t, "o-1")
 		page, err := b.store.List(t.Context(), mongostore.ListOptions{})
@@ -27,7 +27,7 @@ var inspectTests = tests{
 		require.JSONEq(t, `{"id":"o-1","definition_id":"orders","status":"RUNNING","active_path":"Pay.Wait","version":2,"total":5}`, string(in.Data))
 		require.Equal(t, b.outbox(t, 0), in.Outbox)
 		require.Equal(t, b.spawns(t, 0), in.Spawns)
-		require.Equal(t, b.due(t, 1e10, 0), in.Timers)
+		require.Equal(t, b.dueTimers(t, 1e10, 0), in.Timers)
 		require.Len(t, in.Trace, 2)
 		require.EqualValues(t, 1, in.Trace[1].Lookup("n").AsInt64())
 		require.Equal(t, 2, in.Processed)

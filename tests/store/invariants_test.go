@@ -50,11 +50,11 @@ func checkShape(t *testing.T, doc bson.Raw) {
 		require.NotEqual(t, bson.TypeNull, doc.Lookup(field).Type, "%s of %s", field, doc)
 	}
 	if held := doc.Lookup("labels"); held.Type != 0 {
-		require.NotEmpty(t, texts(t, doc, "labels"), "labels of %s", doc)
-		require.IsIncreasing(t, texts(t, doc, "labels"), "labels of %s", doc)
+		require.NotEmpty(t, arrayStrings(t, doc, "labels"), "labels of %s", doc)
+		require.IsIncreasing(t, arrayStrings(t, doc, "labels"), "labels of %s", doc)
 	}
 	ids := map[string]bool{}
-	for _, v := range values(t, doc, "processed") {
+	for _, v := range arrayValues(t, doc, "processed") {
 		require.False(t, ids[v.StringValue()], "duplicate processed event ID: %s", v)
 		ids[v.StringValue()] = true
 	}
@@ -82,7 +82,7 @@ func checkVersion(t *testing.T, doc bson.Raw) {
 
 func checkTrace(t *testing.T, doc bson.Raw) {
 	next := int64(0)
-	for _, v := range values(t, doc, "trace") {
+	for _, v := range arrayValues(t, doc, "trace") {
 		index := v.Document().Lookup("index").AsInt64()
 		require.GreaterOrEqual(t, index, next, "trace of %s", doc)
 		next = index + 1
@@ -95,7 +95,7 @@ func checkTrace(t *testing.T, doc bson.Raw) {
 func (b *bundle) checkDueTimes(t *testing.T, doc bson.Raw) {
 	elements, err := doc.Lookup("timers").Document().Elements()
 	require.NoError(t, err)
-	hasPending := len(values(t, doc, "outbox")) > 0 || len(values(t, doc, "spawns")) > 0
+	hasPending := len(arrayValues(t, doc, "outbox")) > 0 || len(arrayValues(t, doc, "spawns")) > 0
 	leasedUntil, _ := doc.Lookup("lease", "until").DoubleOK() // nothing is due before the lease or backoff ends
 	retry, _ := doc.Lookup("lease", "retry_at").DoubleOK()
 	timerRetry, _ := doc.Lookup("lease", "timer", "until").DoubleOK()
@@ -120,14 +120,14 @@ func checkLease(t *testing.T, doc bson.Raw) {
 		token := doc.Lookup("lease", "token")
 		require.True(t, token.Type == 0 || token.StringValue() != "", "lease of %s", doc)
 	}
-	dead := len(values(t, doc, "dead")) > 0
+	dead := len(arrayValues(t, doc, "dead")) > 0
 	require.Equal(t, dead, doc.Lookup("dead_at").Type == bson.TypeDouble, "dead_at of %s", doc)
 	require.Equal(t, dead, doc.Lookup("dead").Type == bson.TypeArray, "dead of %s", doc)
 }
 
 func checkSequenceNumbers(t *testing.T, doc bson.Raw, field string, seen map[int64]bool) {
 	last := int64(0)
-	for _, v := range values(t, doc, field) {
+	for _, v := range arrayValues(t, doc, field) {
 		seq := v.Document().Lookup("seq").AsInt64()
 		require.Greater(t, seq, last, "%s of %s", field, doc)
 		require.False(t, seen[seq], "duplicate sequence number in %s: %d", field, seq)

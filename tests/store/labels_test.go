@@ -57,11 +57,11 @@ func (s *commandTexts) take() (all []string) {
 }
 
 // recordingStore returns a store on the same database, and the commands that it sends.
-func (b *bundle) heard(t *testing.T) (*mongostore.Store, *commandTexts) {
+func (b *bundle) recordingStore(t *testing.T) (*mongostore.Store, *commandTexts) {
 	t.Helper()
 	var sent commandTexts
 	client := b.server.Client(t, append([]*options.ClientOptions{options.Client().SetMonitor(sent.Monitor())}, b.opts...)...)
-	return b.on(t, client, func(*mongostore.Config) {}), &sent
+	return b.newStoreOn(t, client, func(*mongostore.Config) {}), &sent
 }
 
 // valueLabeled implements Labeled with a value receiver.
@@ -84,9 +84,9 @@ type Tags struct {
 func (g *Tags) ExecutionLabels() map[string]string { return g.Of }
 
 // wrongSignature has an ExecutionLabels method but does not implement Labeled.
-type otherwise struct{ mongostore.Header }
+type wrongSignature struct{ mongostore.Header }
 
-func (*otherwise) ExecutionLabels(kind string) bool { return kind != "" }
+func (*wrongSignature) ExecutionLabels(kind string) bool { return kind != "" }
 
 var labelTests = tests{
 	"CombineWithOtherFilters": func(t *testing.T, b *bundle) {
@@ -121,7 +121,7 @@ var labelTests = tests{
 		} {
 			require.Equal(t, c.want, b.list(t, c.opts), "%+v", c.opts)
 			c.opts.Limit = 1
-			found := flat(b.walk(t, c.opts, nil))
+			found := flatten(b.listPages(t, c.opts, nil))
 			require.Equal(t, c.want, append([]string{}, found...), "page by page: %+v", c.opts)
 		}
 	},
@@ -158,7 +158,7 @@ var labelTests = tests{
 	},
 
 	"AreWrittenOnlyWhenTheyChange": func(t *testing.T, b *bundle) {
-		store, sent := b.heard(t)
+		store, sent := b.recordingStore(t)
 		o := newTicket("o-1", nil)
 		commit := func(has labels, ch mongostore.Changes) string {
 			t.Helper()
@@ -177,15 +177,15 @@ var labelTests = tests{
 		const field, array, gone = `"labels"`, `"labels": [`, `"labels": ""`
 		first := commit(nil, mongostore.Changes{})
 		require.NotContains(t, first, field)
-		require.NotContains(t, fields(t, b.doc(t, "o-1")), "labels")
+		require.NotContains(t, fieldNames(t, b.doc(t, "o-1")), "labels")
 		require.Contains(t, commit(labels{"a": "1", "b": "2"}, mongostore.Changes{}), array)
 		require.NotContains(t, commit(labels{"b": "2", "a": "1"}, mongostore.Changes{}), field)
 		load()
-		require.NotContains(t, commit(labels{"a": "1", "b": "2"}, b.everything("ev-1")), field)
+		require.NotContains(t, commit(labels{"a": "1", "b": "2"}, b.allChanges("ev-1")), field)
 		load()
 		require.Contains(t, commit(labels{"a": "1"}, mongostore.Changes{}), array)
 		require.Contains(t, commit(nil, mongostore.Changes{}), gone)
-		require.NotContains(t, fields(t, b.doc(t, "o-1")), "labels")
+		require.NotContains(t, fieldNames(t, b.doc(t, "o-1")), "labels")
 		require.NotContains(t, commit(nil, mongostore.Changes{}), field)
 		load()
 		require.NotContains(t, commit(nil, mongostore.Changes{}), field)
@@ -196,10 +196,10 @@ var labelTests = tests{
 	},
 
 	"CostNothingWhenUnused": func(t *testing.T, b *bundle) {
-		store, sent := b.heard(t)
+		store, sent := b.recordingStore(t)
 		o := newOrder("o-1")
 		for range 3 {
-			_, err := store.Commit(t.Context(), o, b.everything("ev-1"))
+			_, err := store.Commit(t.Context(), o, b.allChanges("ev-1"))
 			require.NoError(t, err)
 		}
 		for _, command := range sent.take() {
@@ -218,7 +218,7 @@ var labelTests = tests{
 	"SurviveACommitOfAnUnlabeledType": func(t *testing.T, b *bundle) {
 		b.commit(t, newTicket("o-1", labels{"a": "1"}), mongostore.Changes{})
 		plain := b.load(t, "o-1")
-		b.commit(t, plain, b.everything("ev-1"))
+		b.commit(t, plain, b.allChanges("ev-1"))
 		b.commit(t, plain, mongostore.Changes{})
 		require.Equal(t, labels{"a": "1"}, b.labelsOf(t, "o-1"))
 
@@ -228,7 +228,7 @@ var labelTests = tests{
 	},
 
 	"AreWrittenByAValueThatWasNotLoaded": func(t *testing.T, b *bundle) {
-		binary := b.with(t, func(c *mongostore.Config) { c.Codec = ticketCodec{} })
+		binary := b.newStore(t, func(c *mongostore.Config) { c.Codec = ticketCodec{} })
 		for name, store := range map[string]*mongostore.Store{"json": b.store, "binary": binary} {
 			_, err := store.Commit(t.Context(), newTicket(name, labels{"a": "1"}), mongostore.Changes{})
 			require.NoError(t, err)
@@ -248,7 +248,7 @@ var labelTests = tests{
 		b.commit(t, newTicket("traced", has("traced")), mongostore.Changes{})
 		require.Equal(t, has("traced"), b.labelsOf(t, "traced"))
 
-		_, err := b.store.CreateChild(t.Context(), b.spawned(t, "parent", "child"), newTicket("", has("a child")), mongostore.Changes{})
+		_, err := b.store.CreateChild(t.Context(), b.createParent(t, "parent", "child"), newTicket("", has("a child")), mongostore.Changes{})
 		require.NoError(t, err)
 		require.Equal(t, has("a child"), b.labelsOf(t, "child"))
 
@@ -264,7 +264,7 @@ var labelTests = tests{
 		require.NoError(t, update(t.Context(), "updated"))
 		require.Equal(t, has("updated"), b.labelsOf(t, "updated"))
 
-		b.commit(t, b.load(t, "updated"), arms(arm("Wait", seconds(b.clock.Now()))))
+		b.commit(t, b.load(t, "updated"), timerChanges(arm("Wait", seconds(b.clock.Now()))))
 		r, err := b.store.NewRelay(mongostore.Handlers{
 			Outbox: func(context.Context, mongostore.OutboxEntry) error { return nil },
 			Spawn:  func(context.Context, mongostore.SpawnEntry) error { return nil },
@@ -283,11 +283,11 @@ var labelTests = tests{
 	"ComeFromAnyLabeledType": func(t *testing.T, b *bundle) {
 		b.commit(t, &valueLabeled{mongostore.Header{ID: "value"}}, mongostore.Changes{})
 		b.commit(t, &embeddedLabeled{mongostore.Header{ID: "embedded"}, &Tags{labels{"by": "embedding"}}}, mongostore.Changes{})
-		b.commit(t, &otherwise{mongostore.Header{ID: "otherwise"}}, mongostore.Changes{})
+		b.commit(t, &wrongSignature{mongostore.Header{ID: "otherwise"}}, mongostore.Changes{})
 		require.Equal(t, labels{"by": "value"}, b.labelsOf(t, "value"))
 		require.Equal(t, labels{"by": "embedding"}, b.labelsOf(t, "embedded"))
 		require.Nil(t, b.labelsOf(t, "otherwise"))
-		var exe mongostore.Execution = &otherwise{}
+		var exe mongostore.Execution = &wrongSignature{}
 		_, is := exe.(mongostore.Labeled)
 		require.False(t, is)
 	},
@@ -325,9 +325,9 @@ var labelTests = tests{
 	},
 
 	"AreComparedWhenResolvingAnUnknownOutcome": func(t *testing.T, b *bundle) {
-		lossy := b.behind(t, quick)
+		lossy := b.withProxy(t, shortTimeouts)
 		o := &embeddedLabeled{mongostore.Header{ID: "o-1"}, &Tags{labels{"a": "1"}}}
-		lossy.unknown(t, o, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
+		lossy.commitWithUnknownOutcome(t, o, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
 		again := *o
 		_, err := lossy.store.Commit(longDeadline(t), &again, mongostore.Changes{})
 		require.NoError(t, err, "an identical commit resolves as applied")

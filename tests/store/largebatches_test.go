@@ -22,13 +22,13 @@ func exerciseLargeBatches(t *testing.T, h *harness) {
 
 // longIDs returns IDs that together exceed the command size limit.
 func longIDs() []string {
-	return numbered(filler(mebibyte/2), 36)
+	return numberedIDs(filler(mebibyte/2), 36)
 }
 
 var largeBatchTests = tests{
 	"LongIDsAreClaimedAndAcked": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "stores 36 MiB")
-		b.byHand = true
+		b.skipInvariants = true
 		for i, id := range longIDs() {
 			b.insert(t, d("_id", id, "outbox", []any{d("seq", i+1, "event", "1")}, "timers", d(), "due_at", 1.0))
 		}
@@ -42,7 +42,7 @@ var largeBatchTests = tests{
 		for _, id := range longIDs() {
 			b.insert(t, d("_id", id, "due_at", 1.0, "timer_at", 1.0))
 		}
-		require.Empty(t, b.due(t, 2, 100))
+		require.Empty(t, b.dueTimers(t, 2, 100))
 		stale, err := b.executions.CountDocuments(t.Context(), d("timer_at", 1.0))
 		require.NoError(t, err)
 		require.Zero(t, stale)
@@ -65,7 +65,7 @@ var largeBatchTests = tests{
 		mongotest.SkipIfShort(t, "stores more than 16 MiB")
 		long := strings.Repeat("x", 1<<20)
 		for _, family := range []string{"", "parent"} { // first long execution IDs (for trace counters), then long parent IDs
-			for _, id := range numbered(long, 17) {
+			for _, id := range numberedIDs(long, 17) {
 				doc := d("_id", id, "version", 1, "data", "{}", "status", "DONE", "finished_at", 1.0)
 				if family != "" {
 					doc = append(d("_id", id[len(long):], "parent_id", id), doc[1:]...)
@@ -80,11 +80,11 @@ var largeBatchTests = tests{
 	// A batch of 200 large documents would take gigabytes, and more than one OpTimeout to read.
 	"AdoptReadsOneReplyAtATime": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "stores more than 16 MiB")
-		for _, id := range numbered(strings.Repeat("x", 1<<20), 17) {
-			b.insert(t, harel(id, `{"status":"RUNNING"}`, d()))
+		for _, id := range numberedIDs(strings.Repeat("x", 1<<20), 17) {
+			b.insert(t, harelDocument(id, `{"status":"RUNNING"}`, d()))
 		}
 		var sent mongotest.Commands
-		b.store = b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(*mongostore.Config) {})
+		b.store = b.newStoreOn(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(*mongostore.Config) {})
 		require.EqualValues(t, 17, b.adopt(t))
 		require.NotContains(t, sent.Names(), "getMore")
 	},

@@ -20,7 +20,7 @@ func exerciseLeases(t *testing.T, h *harness) {
 	run(t, h.withIndexes, leaseTests)
 }
 
-func (b *bundle) emitted(t *testing.T, id string) *order {
+func (b *bundle) createWithTwoEvents(t *testing.T, id string) *order {
 	t.Helper()
 	return b.create(t, id, emit("a", "b"))
 }
@@ -53,7 +53,7 @@ var fencedCalls = map[string]func(ctx context.Context, b *bundle, l *mongostore.
 
 var leaseTests = tests{
 	"HoldPendingEntriesInDeliveryOrder": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		now := b.clock.Advance(time.Hour)
 		l := b.claimOnly(t)
 		require.Equal(t, "o-1", l.ExecutionID)
@@ -77,7 +77,7 @@ var leaseTests = tests{
 	},
 
 	"ExpireExactlyAtUntil": func(t *testing.T, b *bundle) {
-		b.emitted(t, "o-1")
+		b.createWithTwoEvents(t, "o-1")
 		first := b.claimOnly(t)
 		b.clock.Advance(30*time.Second - time.Microsecond)
 		require.Empty(t, b.claim(t, 0), "a microsecond before the lease expires")
@@ -92,13 +92,13 @@ var leaseTests = tests{
 	"CallsAfterTakeoverChangeNothing": func(t *testing.T, b *bundle) {
 		for name, call := range fencedCalls {
 			id := "e-" + name
-			b.emitted(t, id)
+			b.createWithTwoEvents(t, id)
 			late := b.claimOnly(t)
 			b.clock.Advance(31 * time.Second)
 			holder := b.claimOnly(t)
 			before := b.doc(t, id)
 			b.clock.Advance(time.Second)
-			requireLost(t, call(t.Context(), b, late), id)
+			requireLeaseLost(t, call(t.Context(), b, late), id)
 			require.Equal(t, before, b.doc(t, id), "%s must not change a byte", name)
 			require.NoError(t, b.store.Complete(t.Context(), holder), name)
 		}
@@ -106,7 +106,7 @@ var leaseTests = tests{
 
 	"ExpiredLeaseIsValidUntilTakenOver": func(t *testing.T, b *bundle) {
 		for name, call := range fencedCalls {
-			b.emitted(t, "e-"+name)
+			b.createWithTwoEvents(t, "e-"+name)
 			late := b.claimOnly(t)
 			b.clock.Advance(31 * time.Second)
 			require.NoError(t, call(t.Context(), b, late), name)
@@ -123,11 +123,11 @@ var leaseTests = tests{
 	"SlowHoldersOfShortLeasesCompleteOnce": func(t *testing.T, b *bundle) {
 		const items, claimers = 60, 4
 		for i := range items {
-			b.create(t, numbered("e-", items)[i], emit("x"))
+			b.create(t, numberedIDs("e-", items)[i], emit("x"))
 		}
 		var completed sync.Map
 		var twice atomic.Int64
-		store := b.with(t, func(cfg *mongostore.Config) { cfg.Clock = nil })
+		store := b.newStore(t, func(cfg *mongostore.Config) { cfg.Clock = nil })
 		ctx, stop := context.WithTimeout(t.Context(), 60*time.Second)
 		defer stop()
 		var wg sync.WaitGroup
@@ -165,8 +165,8 @@ var leaseTests = tests{
 
 	"ClockSkewCausesNoDoubleCompletion": func(t *testing.T, b *bundle) {
 		fast := &mongostoretest.Clock{}
-		b.emitted(t, "e-11")
-		ahead := b.with(t, func(cfg *mongostore.Config) { cfg.Clock = fast })
+		b.createWithTwoEvents(t, "e-11")
+		ahead := b.newStore(t, func(cfg *mongostore.Config) { cfg.Clock = fast })
 		fast.Advance(b.clock.Now().Sub(fast.Now()) + 25*time.Second)
 		slow, err := b.store.Claim(t.Context(), mongostore.ClaimOptions{LeaseFor: 20 * time.Second})
 		require.NoError(t, err)
@@ -174,10 +174,10 @@ var leaseTests = tests{
 		stolen, err := ahead.Claim(t.Context(), mongostore.ClaimOptions{LeaseFor: 20 * time.Second})
 		require.NoError(t, err)
 		require.Len(t, stolen, 1, "clock skew beyond the supported limit")
-		requireLost(t, b.store.Complete(t.Context(), slow[0]), "e-11")
+		requireLeaseLost(t, b.store.Complete(t.Context(), slow[0]), "e-11")
 		require.NoError(t, ahead.Complete(t.Context(), stolen[0]), "only the new holder completes")
 
-		b.emitted(t, "e-12")
+		b.createWithTwoEvents(t, "e-12")
 		l := b.claimOnly(t)
 		until := l.Until
 		b.clock.Advance(-10 * time.Second)
@@ -188,7 +188,7 @@ var leaseTests = tests{
 	},
 
 	"CompleteAcksOnlyTheLeasedEntries": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		b.clock.Advance(time.Hour)
 		l := b.claimOnly(t)
 		o := b.load(t, "o-1")
@@ -208,7 +208,7 @@ var leaseTests = tests{
 	},
 
 	"ReleaseCountsNoAttempt": func(t *testing.T, b *bundle) {
-		b.emitted(t, "o-1")
+		b.createWithTwoEvents(t, "o-1")
 		for range 3 {
 			l := b.claimOnly(t)
 			require.Equal(t, 1, l.Attempt)
@@ -224,7 +224,7 @@ var leaseTests = tests{
 	},
 
 	"RetryBackoffSurvivesCommits": func(t *testing.T, b *bundle) {
-		o := b.emitted(t, "o-1")
+		o := b.createWithTwoEvents(t, "o-1")
 		l := b.claimOnly(t)
 		require.NoError(t, b.store.Retry(t.Context(), l, time.Minute, errors.New("busy")))
 		require.Empty(t, b.claim(t, 0))
@@ -236,13 +236,13 @@ var leaseTests = tests{
 		again := b.claimOnly(t)
 		require.Equal(t, 2, again.Attempt)
 		require.Len(t, again.Outbox, 3)
-		requireLost(t, b.store.Complete(t.Context(), l), "o-1")
+		requireLeaseLost(t, b.store.Complete(t.Context(), l), "o-1")
 		require.NoError(t, b.store.Retry(t.Context(), again, -time.Hour, nil), "a negative delay retries immediately")
 		require.Equal(t, 3, b.claimOnly(t).Attempt)
 	},
 
 	"AttemptIsThatOfTheFirstEntry": func(t *testing.T, b *bundle) {
-		b.emitted(t, "o-1")
+		b.createWithTwoEvents(t, "o-1")
 		for want := 1; want <= 3; want++ {
 			l := b.claimOnly(t)
 			require.Equal(t, want, l.Attempt)
@@ -257,7 +257,7 @@ var leaseTests = tests{
 	},
 
 	"CommitAcksAnEntryInOneWrite": func(t *testing.T, b *bundle) {
-		b.emitted(t, "o-1")
+		b.createWithTwoEvents(t, "o-1")
 		l := b.claimOnly(t)
 		o := b.load(t, "o-1")
 		b.commit(t, o, mongostore.Changes{Processed: l.Outbox[0].EntryID(), Acks: []mongostore.Entry{l.Outbox[0]}})
@@ -268,7 +268,7 @@ var leaseTests = tests{
 
 	"HoldAtMost100PerKindAndSpawnsFirst": func(t *testing.T, b *bundle) {
 		var ch mongostore.Changes
-		for _, id := range numbered("c-", 150) {
+		for _, id := range numberedIDs("c-", 150) {
 			ch.Spawns = append(ch.Spawns, mongostore.Spawn{ChildID: id})
 			ch.Emits = append(ch.Emits, mongostore.Emit{Event: id})
 		}
@@ -285,13 +285,13 @@ var leaseTests = tests{
 
 	"RejectInvalidArgumentsBeforeWriting": func(t *testing.T, b *bundle) {
 		ctx := t.Context()
-		b.emitted(t, "o-1")
+		b.createWithTwoEvents(t, "o-1")
 		before := b.doc(t, "o-1")
 		_, err := b.store.Claim(ctx, mongostore.ClaimOptions{Limit: -1})
 		requireInvalid(t, err, "ClaimOptions.Limit")
 		_, err = b.store.Claim(ctx, mongostore.ClaimOptions{LeaseFor: -1})
 		requireInvalid(t, err, "ClaimOptions.LeaseFor")
-		_, err = b.with(t, func(cfg *mongostore.Config) { cfg.Clock = fixedClock{time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)} }).
+		_, err = b.newStore(t, func(cfg *mongostore.Config) { cfg.Clock = fixedClock{time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)} }).
 			Claim(ctx, mongostore.ClaimOptions{LeaseFor: 200 * 365 * 24 * time.Hour})
 		requireInvalid(t, err, "ClaimOptions.LeaseFor")
 		require.Equal(t, before, b.doc(t, "o-1"))
@@ -299,7 +299,7 @@ var leaseTests = tests{
 		l := b.claimOnly(t)
 		before = b.doc(t, "o-1")
 		requireInvalid(t, b.store.Extend(ctx, l, 0), "LeaseFor")
-		atTheEnd := b.with(t, func(cfg *mongostore.Config) { cfg.Clock = fixedClock{time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)} })
+		atTheEnd := b.newStore(t, func(cfg *mongostore.Config) { cfg.Clock = fixedClock{time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)} })
 		requireInvalid(t, atTheEnd.Extend(ctx, l, 48*time.Hour), "LeaseFor")
 		requireInvalid(t, atTheEnd.Retry(ctx, l, 48*time.Hour, nil), "after")
 		requireInvalid(t, b.store.Complete(ctx, nil), "Lease")
@@ -312,7 +312,7 @@ var leaseTests = tests{
 	},
 
 	"CausesAndTokensAreNotInterpretedAsExpressions": func(t *testing.T, b *bundle) {
-		b.emitted(t, "o-1")
+		b.createWithTwoEvents(t, "o-1")
 		l := b.claimOnly(t)
 		hostile := "$data" + strings.Repeat("é", 5000) + "\xff"
 		require.NoError(t, b.store.Retry(t.Context(), l, 0, errors.New(hostile)))
@@ -323,7 +323,7 @@ var leaseTests = tests{
 		require.NoError(t, b.store.Bury(t.Context(), l.Outbox[0], errors.New("$outbox")))
 		require.Equal(t, "$outbox", b.inspect(t, "o-1").Dead[0].Cause)
 		for _, token := range []string{"$lease.token", `{"$ne": null}`} {
-			requireLost(t, b.store.Complete(t.Context(), &mongostore.Lease{ExecutionID: "o-1", Token: token}), "o-1")
+			requireLeaseLost(t, b.store.Complete(t.Context(), &mongostore.Lease{ExecutionID: "o-1", Token: token}), "o-1")
 		}
 	},
 }

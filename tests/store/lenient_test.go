@@ -21,7 +21,7 @@ func strictJSON(c *mongostore.Config) { c.StrictJSON = true }
 func (b *bundle) loggingStore(t *testing.T) (*mongostore.Store, *lockedBuffer) {
 	t.Helper()
 	log := &lockedBuffer{}
-	return b.with(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) }), log
+	return b.newStore(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) }), log
 }
 
 // handle has no exported field, and no text until it is set.

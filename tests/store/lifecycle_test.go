@@ -30,7 +30,7 @@ var lifecycleTests = tests{
 	},
 
 	"CloseLeavesAnInjectedClientConnected": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		require.NoError(t, b.store.Close(t.Context()))
 		require.NoError(t, b.store.Close(t.Context()))
 		require.NoError(t, b.client.Ping(t.Context(), nil))
@@ -113,7 +113,7 @@ var lifecycleTests = tests{
 
 	"CloseWaitsForCallsInFlightUntilCtxEnds": func(t *testing.T, b *bundle) {
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
-		store := b.on(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
+		store := b.newStoreOn(t, mongotest.Connect(t, proxy.URI()), func(*mongostore.Config) {})
 		release := make(chan struct{})
 		held := holdOnce(proxy, "findAndModify", release)
 		ended := make(chan error)

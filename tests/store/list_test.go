@@ -103,9 +103,9 @@ var listTests = tests{
 	},
 
 	"AcceptsAnyLimit": func(t *testing.T, b *bundle) {
-		ids := numbered("o-", 12)
+		ids := numberedIDs("o-", 12)
 		for _, id := range ids {
-			b.create(t, id, b.everything("ev-1"))
+			b.create(t, id, b.allChanges("ev-1"))
 		}
 		for _, limit := range []int{0, 36, 1000, math.MaxInt32, math.MaxInt32 + 1, math.MaxInt} {
 			page, err := b.store.List(t.Context(), mongostore.ListOptions{Limit: limit})
@@ -114,7 +114,7 @@ var listTests = tests{
 			require.Empty(t, page.Next)
 			require.Len(t, b.outbox(t, limit), 36, "limit %d", limit)
 			require.Len(t, b.spawns(t, limit), 24)
-			require.Len(t, b.due(t, 1e10, limit), 24)
+			require.Len(t, b.dueTimers(t, 1e10, limit), 24)
 		}
 	},
 
@@ -140,12 +140,12 @@ var listTests = tests{
 	},
 
 	"ListsEachExecutionOnceDuringConcurrentWrites": func(t *testing.T, b *bundle) {
-		stay := numbered("s-", 40)
+		stay := numberedIDs("s-", 40)
 		for _, id := range stay {
 			b.create(t, id)
 		}
 		var done atomic.Bool
-		together(3, func(i int) {
+		runConcurrently(3, func(i int) {
 			if i > 0 {
 				for n := 0; !done.Load(); n++ {
 					o := newOrder(fmt.Sprintf("s-%03d-%d", n*7%40, i))
@@ -172,11 +172,11 @@ var listTests = tests{
 	},
 
 	"PagesNeitherSkipNorRepeatAfterInsertsAndDeletes": func(t *testing.T, b *bundle) {
-		ids := numbered("x-", 100)
+		ids := numberedIDs("x-", 100)
 		for _, id := range ids {
 			b.create(t, id)
 		}
-		pages := b.walk(t, mongostore.ListOptions{Limit: 10}, func(page int) {
+		pages := b.listPages(t, mongostore.ListOptions{Limit: 10}, func(page int) {
 			if page == 1 {
 				require.NoError(t, b.store.Delete(t.Context(), "x-003", 1))
 				require.NoError(t, b.store.Delete(t.Context(), "x-007", 1))
@@ -184,7 +184,7 @@ var listTests = tests{
 				b.create(t, "x-0005")
 			}
 		})
-		require.Equal(t, ids, flat(pages))
+		require.Equal(t, ids, flatten(pages))
 		require.Len(t, pages, 10, "no empty page follows the last full page")
 	},
 
@@ -205,15 +205,15 @@ var listTests = tests{
 			}
 		}
 		require.Len(t, matching, 20)
-		pages := b.walk(t, mongostore.ListOptions{Statuses: []string{"SEVENTEENTH"}, Limit: 10}, nil)
+		pages := b.listPages(t, mongostore.ListOptions{Statuses: []string{"SEVENTEENTH"}, Limit: 10}, nil)
 		require.Equal(t, [][]string{matching[:10], matching[10:]}, pages)
 		for _, limit := range []int{1, 7, 19, 20, 21} {
-			require.Equal(t, matching, flat(b.walk(t, mongostore.ListOptions{Statuses: []string{"SEVENTEENTH"}, Limit: limit}, nil)), "limit %d", limit)
+			require.Equal(t, matching, flatten(b.listPages(t, mongostore.ListOptions{Statuses: []string{"SEVENTEENTH"}, Limit: limit}, nil)), "limit %d", limit)
 		}
 	},
 
 	"RejectsMalformedAndMismatchedCursors": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("x-", 5) {
+		for _, id := range numberedIDs("x-", 5) {
 			b.create(t, id)
 		}
 		page, err := b.store.List(t.Context(), mongostore.ListOptions{Limit: 2})
@@ -240,7 +240,7 @@ var listTests = tests{
 	},
 
 	"AcceptsACursorOfAnEarlierRelease": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("x-", 4) {
+		for _, id := range numberedIDs("x-", 4) {
 			b.create(t, id)
 		}
 		require.Equal(t, []string{"x-002", "x-003"}, b.list(t, mongostore.ListOptions{Cursor: "eyJhIjoieC0wMDEiLCJmIjoidVp4ZnQrKzBpSzg9In0"}))
@@ -265,7 +265,7 @@ var listTests = tests{
 	},
 
 	"AllResumesFromACursor": func(t *testing.T, b *bundle) {
-		ids := numbered("x-", 25)
+		ids := numberedIDs("x-", 25)
 		for _, id := range ids {
 			b.create(t, id)
 		}
@@ -283,18 +283,18 @@ var listTests = tests{
 
 	"StaysWithinAPrefixOnEveryPage": func(t *testing.T, b *bundle) {
 		for _, prefix := range []string{"a", "b", "c"} {
-			for _, id := range numbered(prefix, 7) {
+			for _, id := range numberedIDs(prefix, 7) {
 				b.create(t, id)
 			}
 		}
 		for _, limit := range []int{1, 3, 7, 100} {
-			require.Equal(t, numbered("b", 7), flat(b.walk(t, mongostore.ListOptions{IDPrefix: "b", Limit: limit}, nil)))
+			require.Equal(t, numberedIDs("b", 7), flatten(b.listPages(t, mongostore.ListOptions{IDPrefix: "b", Limit: limit}, nil)))
 		}
 	},
 }
 
 // listPages returns the IDs on each page. If between is not nil, it is called after each page.
-func (b *bundle) walk(t *testing.T, opts mongostore.ListOptions, between func(page int)) (pages [][]string) {
+func (b *bundle) listPages(t *testing.T, opts mongostore.ListOptions, between func(page int)) (pages [][]string) {
 	t.Helper()
 	for {
 		page, err := b.store.List(t.Context(), opts)
@@ -310,7 +310,7 @@ func (b *bundle) walk(t *testing.T, opts mongostore.ListOptions, between func(pa
 	}
 }
 
-func flat(pages [][]string) (ids []string) {
+func flatten(pages [][]string) (ids []string) {
 	for _, page := range pages {
 		ids = append(ids, page...)
 	}

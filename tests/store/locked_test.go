@@ -36,7 +36,7 @@ var lockedTests = tests{
 		}
 		r, err := b.store.NewRelay(h, mongostore.RelayConfig{})
 		require.NoError(t, err)
-		defer running(t, r)()
+		defer runInBackground(t, r)()
 		<-begun
 		<-begun
 		tx := b.begin(t)
@@ -59,7 +59,7 @@ var lockedTests = tests{
 		direct := b.store
 		sent := b.recordCommands(t)
 		r := b.relay(t, &got, mongostore.RelayConfig{})
-		defer running(t, r)()
+		defer runInBackground(t, r)()
 		<-begun
 		<-begun
 		tx := b.begin(t)
@@ -94,8 +94,8 @@ var lockedTests = tests{
 	},
 
 	"LockedExecutionWithStaleDueAtDoesNotBlockClaims": func(t *testing.T, b *bundle) {
-		locked := b.create(t, "a-locked", arms(arm("a", 1)))
-		b.commit(t, locked, arms(arm("a", 4e9)))
+		locked := b.create(t, "a-locked", timerChanges(arm("a", 1)))
+		b.commit(t, locked, timerChanges(arm("a", 4e9)))
 		b.create(t, "b-free", emit("1"))
 		tx := b.begin(t)
 		_, err := b.store.Commit(tx, locked, mongostore.Changes{})
@@ -124,7 +124,7 @@ var lockedTests = tests{
 	},
 
 	"LockedExecutionDoesNotBlockOtherReleases": func(t *testing.T, b *bundle) {
-		b.enqueue(t, emit("1"), numbered("o-", 20)...)
+		b.enqueue(t, emit("1"), numberedIDs("o-", 20)...)
 		tx, slow := b.begin(t), newSlowdown()
 		var prefetched []string
 		slow.beforeBlocking = func() {
@@ -170,7 +170,7 @@ var lockedTests = tests{
 func (b *bundle) recordCommands(t *testing.T) *mongotest.Commands {
 	var sent mongotest.Commands
 	client := b.server.Client(t, append(slices.Clip(b.opts), options.Client().SetMonitor(sent.Monitor()))...)
-	b.store = b.on(t, client, func(*mongostore.Config) {})
+	b.store = b.newStoreOn(t, client, func(*mongostore.Config) {})
 	return &sent
 }
 

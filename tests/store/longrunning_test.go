@@ -26,7 +26,7 @@ func startHungRelay(t *testing.T, b *bundle, stuckAfter time.Duration) *hungRela
 	t.Helper()
 	entered, blocked := make(chan mongostore.OutboxEntry, 10), make(chan struct{})
 	h := &hungRelay{bundle: b, began: b.clock.Now(), unblock: sync.OnceFunc(func() { close(blocked) })}
-	b.store = b.with(t, func(c *mongostore.Config) {
+	b.store = b.newStore(t, func(c *mongostore.Config) {
 		c.Logger = slog.New(slog.NewTextHandler(&h.log, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	})
 	b.create(t, "o", emit("before", "hangs", "after"))
@@ -38,7 +38,7 @@ func startHungRelay(t *testing.T, b *bundle, stuckAfter time.Duration) *hungRela
 		return nil
 	}), mongostore.RelayConfig{Workers: 1, LeaseFor: time.Second, PollEvery: time.Hour, StuckAfter: stuckAfter})
 	require.NoError(t, err)
-	t.Cleanup(running(t, r))
+	t.Cleanup(runInBackground(t, r))
 	t.Cleanup(h.unblock)
 	select {
 	case h.entry = <-entered:

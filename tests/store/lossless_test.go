@@ -140,7 +140,7 @@ var losslessTests = tests{
 	},
 
 	"EveryKindOfCommitPreservesFields": func(t *testing.T, b *bundle) {
-		e := b.spawned(t, "p-1", "c-1")
+		e := b.createParent(t, "p-1", "c-1")
 		require.NoError(t, b.store.AckSpawn(t.Context(), e))
 		c := newClaim("c-1")
 		_, err := b.store.CreateChild(t.Context(), e, c, emit("x"))

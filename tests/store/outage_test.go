@@ -52,15 +52,15 @@ var outageTests = tests{
 		var log lockedBuffer
 		var sent mongotest.Commands
 		client := b.server.Client(t, append([]*options.ClientOptions{options.Client().SetMonitor(sent.Monitor())}, b.opts...)...)
-		b.store = b.on(t, client, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
-		executions := numbered("o-", b.rounds(1000))
+		b.store = b.newStoreOn(t, client, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+		executions := numberedIDs("o-", b.rounds(1000))
 		for _, id := range executions {
 			b.create(t, id, emit("1", "2", "3"))
 		}
 		got, r := b.failingRelay(t)
 		sent.Reset()
 		require.Zero(t, drain(t, r))
-		b.byHand = true
+		b.skipInvariants = true
 		_, err := b.executions.UpdateMany(t.Context(), d(), d("$set", d("lease.attempts", 587))) // one day's worth of attempts
 		require.NoError(t, err)
 		b.clock.Advance(24 * time.Hour)
@@ -86,7 +86,7 @@ var outageTests = tests{
 			}
 		}
 		require.Equal(t, 3*len(executions), delivered)
-		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
+		require.Empty(t, b.deadLetters(t, mongostore.DeadLetterOptions{}))
 	},
 
 	"OfAWeekDeadLettersTheEntry": func(t *testing.T, b *bundle) {
@@ -95,10 +95,10 @@ var outageTests = tests{
 		b.drainHourly(t, r, 20)
 		b.clock.Advance(7*24*time.Hour - 21*time.Hour)
 		b.drainHourly(t, r, 1)
-		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
+		require.Empty(t, b.deadLetters(t, mongostore.DeadLetterOptions{}))
 		require.Zero(t, drain(t, r))
 		require.Len(t, got.list(), 22)
-		letter := b.letters(t, mongostore.DeadLetterOptions{})[0]
+		letter := b.deadLetters(t, mongostore.DeadLetterOptions{})[0]
 		require.Equal(t, "the receiver is away", letter.Cause)
 		require.Equal(t, 22, letter.Attempts)
 	},
@@ -121,7 +121,7 @@ var outageTests = tests{
 		b.simulateCrashes(t, 10)
 		require.Zero(t, drain(t, r))
 		require.Len(t, got.list(), 20, "the handler is not called again")
-		require.Equal(t, "attempts exhausted", b.letters(t, mongostore.DeadLetterOptions{})[0].Cause)
+		require.Equal(t, "attempts exhausted", b.deadLetters(t, mongostore.DeadLetterOptions{})[0].Cause)
 	},
 
 	"LastAttemptAfterCrashesRunsAloneForOneLease": func(t *testing.T, b *bundle) {
@@ -191,12 +191,12 @@ var outageTests = tests{
 			require.Zero(t, drain(t, r))
 			require.Equal(t, seconds(b.clock.Now()), b.doc(t, "o-1").Lookup("lease", "since").Double())
 		}
-		require.Empty(t, b.letters(t, mongostore.DeadLetterOptions{}))
+		require.Empty(t, b.deadLetters(t, mongostore.DeadLetterOptions{}))
 	},
 
 	"TimersDueAtTheSameInstantAreCountedSeparately": func(t *testing.T, b *bundle) {
 		fires := b.clock.Now().Add(time.Second)
-		b.create(t, "o-1", arms(mongostore.TimerOp{Path: "Bad", FireAt: fires}, mongostore.TimerOp{Path: "Good", FireAt: fires}))
+		b.create(t, "o-1", timerChanges(mongostore.TimerOp{Path: "Bad", FireAt: fires}, mongostore.TimerOp{Path: "Good", FireAt: fires}))
 		b.clock.Advance(time.Second)
 		tried := 0
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
@@ -212,7 +212,7 @@ var outageTests = tests{
 			drain(t, r)
 			b.clock.Advance(time.Second)
 		}
-		letters := b.letters(t, mongostore.DeadLetterOptions{})
+		letters := b.deadLetters(t, mongostore.DeadLetterOptions{})
 		require.Equal(t, "Bad", letters[0].Entry.(mongostore.Timer).Path)
 		require.Len(t, letters, 1, "the other timer has failed only once")
 		require.Equal(t, 2, tried)

@@ -29,7 +29,7 @@ func exerciseOutcome(t *testing.T, h *harness) {
 var outcomeTests = serverTests{
 	// The replies to a first and a later commit are lost. Both are reported as applied.
 	"CommitWithLostReplySucceeds": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t)
+		b := h.bundle(t).withProxy(t)
 		o := newOrder("ord-1001")
 		for version, write := range []string{"insert", "update"} {
 			b.proxy.OnReply(mongotest.Once(mongotest.Cut, write))
@@ -52,8 +52,8 @@ var outcomeTests = serverTests{
 	"ContextEndsDuringACommit": func(t *testing.T, h *harness) {
 		t.Run("and the read-back finds the commit", func(t *testing.T) {
 			t.Parallel()
-			b := h.bundle(t).behind(t)
-			ctx := b.endsWithTheWrite(t, mongotest.Delay(100*time.Millisecond))
+			b := h.bundle(t).withProxy(t)
+			ctx := b.cancelOnInsertReply(t, mongotest.Delay(100*time.Millisecond))
 			o := newOrder("ord-1002")
 			res, err := b.store.Commit(ctx, o, mongostore.Changes{})
 			require.NoError(t, err)
@@ -62,8 +62,8 @@ var outcomeTests = serverTests{
 		})
 		t.Run("and no reply arrives in time", func(t *testing.T) {
 			t.Parallel()
-			b := h.bundle(t).behind(t, quick)
-			ctx := b.endsWithTheWrite(t, mongotest.Drop)
+			b := h.bundle(t).withProxy(t, shortTimeouts)
+			ctx := b.cancelOnInsertReply(t, mongotest.Drop)
 			o := newOrder("ord-1002")
 			_, err := b.store.Commit(ctx, o, mongostore.Changes{})
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
@@ -71,14 +71,14 @@ var outcomeTests = serverTests{
 			require.Zero(t, o.Version)
 			b.proxy.OnReply(nil)
 			b.awaitVersion(t, "ord-1002", 1)
-			b.commitOn(t, "ord-1002", 1)
+			b.commitAsOtherWriter(t, "ord-1002", 1)
 			stale := newOrder("ord-1002")
 			_, err = b.store.Commit(longDeadline(t), stale, mongostore.Changes{})
 			require.ErrorIs(t, err, mongostore.ErrExists)
 		})
 		t.Run("before it is sent", func(t *testing.T) {
 			t.Parallel()
-			b := h.bundle(t).behind(t)
+			b := h.bundle(t).withProxy(t)
 			ctx, cancel := context.WithCancel(t.Context())
 			cancel()
 			_, err := b.store.Commit(ctx, newOrder("o"), mongostore.Changes{})
@@ -119,7 +119,7 @@ var outcomeTests = serverTests{
 			opts := options.Client().SetRetryWrites(false).SetMaxPoolSize(1).SetPoolMonitor(pool).SetMonitor(&driver.CommandMonitor{Succeeded: refused})
 			proxy := mongotest.NewProxy(t, bundle.server.Addr(t))
 			client = bundle.server.Client(t, mongotest.Through(proxy), opts)
-			store := bundle.on(t, client, func(*mongostore.Config) {})
+			store := bundle.newStoreOn(t, client, func(*mongostore.Config) {})
 			proxy.OnRequest(mongotest.Always(mongotest.Twice, command))
 			proxy.OnReply(mongotest.Always(mongotest.Delay(200*time.Millisecond), "ping"))
 			_, err := store.Commit(ctx, o, mongostore.Changes{})
@@ -141,7 +141,7 @@ var outcomeTests = serverTests{
 			first := name[:5] == "first"
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				b := h.bundle(t).behind(t)
+				b := h.bundle(t).withProxy(t)
 				o := newOrder("o")
 				write, old := "insert", int64(0)
 				if !first {
@@ -179,27 +179,27 @@ var outcomeTests = serverTests{
 	// The request or reply of a third commit is lost, and other writers change or delete the execution before
 	// the store resolves the outcome.
 	"ConcurrentWritesBeforeResolution": func(t *testing.T, h *harness) {
-		commits := func(n int) func(*testing.T, *behind) {
-			return func(t *testing.T, b *behind) { b.commitOn(t, "o", n) }
+		commits := func(n int) func(*testing.T, *proxiedBundle) {
+			return func(t *testing.T, b *proxiedBundle) { b.commitAsOtherWriter(t, "o", n) }
 		}
-		foreign := func(t *testing.T, b *behind) { b.foreignCommit(t, "o") }
-		deleted := func(version int64) func(*testing.T, *behind) {
-			return func(t *testing.T, b *behind) {
+		foreign := func(t *testing.T, b *proxiedBundle) { b.commitAsHarel(t, "o") }
+		deleted := func(version int64) func(*testing.T, *proxiedBundle) {
+			return func(t *testing.T, b *proxiedBundle) {
 				assertNoError(t, b.direct.Delete(context.Background(), "o", version))
 			}
 		}
-		recreated := func(deletedAt int64, version int) func(*testing.T, *behind) { // delete, then recreate under the same ID
-			return func(t *testing.T, b *behind) {
+		recreated := func(deletedAt int64, version int) func(*testing.T, *proxiedBundle) { // delete, then recreate under the same ID
+			return func(t *testing.T, b *proxiedBundle) {
 				deleted(deletedAt)(t, b)
 				_, err := b.direct.Commit(context.Background(), newOrder("o"), mongostore.Changes{})
 				assertNoError(t, err)
-				b.commitOn(t, "o", version-1)
+				b.commitAsOtherWriter(t, "o", version-1)
 			}
 		}
 		applied, lost := mongotest.Cut, mongotest.Pass // the action on the reply; with Pass, the request is cut instead
 		for name, c := range map[string]struct {
 			reply     mongotest.Action
-			meanwhile func(t *testing.T, b *behind)
+			meanwhile func(t *testing.T, b *proxiedBundle)
 			want      error // nil for success
 		}{
 			"another commit on top":                             {applied, commits(1), nil},
@@ -216,7 +216,7 @@ var outcomeTests = serverTests{
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				b := h.bundle(t).behind(t)
+				b := h.bundle(t).withProxy(t)
 				o := newOrder("o")
 				for range 2 {
 					_, err := b.direct.Commit(t.Context(), o, mongostore.Changes{})
@@ -247,7 +247,7 @@ var outcomeTests = serverTests{
 					require.NotErrorIs(t, err, mongostore.ErrConflict)
 					return
 				}
-				b.commitOn(t, "o", 10)
+				b.commitAsOtherWriter(t, "o", 10)
 				_, err = b.store.Commit(t.Context(), o, mongostore.Changes{})
 				require.ErrorIs(t, err, mongostore.ErrConflict, "a resolved conflict remains a conflict")
 			})
@@ -257,7 +257,7 @@ var outcomeTests = serverTests{
 	// A commit to a document with a null outbox is lost. The resend fails on the null, so the store repairs
 	// the document and sends the commit a third time. That reply is lost too and must still be resolved.
 	"LostReplyAfterARepairIsResolved": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t)
+		b := h.bundle(t).withProxy(t)
 		o := b.create(t, "o")
 		b.set(t, "o", d("outbox", nil))
 		b.proxy.OnRequest(mongotest.Once(mongotest.Cut, "update"))
@@ -277,9 +277,9 @@ var outcomeTests = serverTests{
 	// The server applies the write but returns a write concern error.
 	"WriteConcernErrorIsResolved": func(t *testing.T, h *harness) {
 		b := h.bundle(t)
-		store := b.on(t, h.server.Client(t, options.Client().SetAppName(b.database)), func(*mongostore.Config) {})
+		store := b.newStoreOn(t, h.server.Client(t, options.Client().SetAppName(b.database)), func(*mongostore.Config) {})
 		o := b.create(t, "o")
-		clear := h.fail(t, mongotest.FailPoint{Commands: []string{"update"}, AppName: b.database, Times: 1,
+		clear := h.setFailPoint(t, mongotest.FailPoint{Commands: []string{"update"}, AppName: b.database, Times: 1,
 			WriteConcernError: d("code", 100, "errmsg", "made")})
 		defer clear()
 		res, err := store.Commit(t.Context(), o, oneOfEach("e"))
@@ -294,7 +294,7 @@ var outcomeTests = serverTests{
 		for name, after := range map[string]mongotest.Action{"while the store waits": mongotest.Pass, "and the connection too": mongotest.Cut} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				b := h.bundle(t).behind(t)
+				b := h.bundle(t).withProxy(t)
 				o := b.create(t, "o", oneOfEach("ev-1"))
 				before := b.doc(t, "o")
 				var updates atomic.Int64
@@ -304,7 +304,7 @@ var outcomeTests = serverTests{
 					if m.Command != "update" || updates.Add(1) != 2 { // the second update waits for the journal
 						return mongotest.Pass
 					}
-					lost.Store(b.lose(t, before))
+					lost.Store(b.rollBack(t, before))
 					return after
 				})
 
@@ -323,10 +323,10 @@ var outcomeTests = serverTests{
 	// The reply to a commit is lost, and the first read-back fails with a server error.
 	"FailedReadBackIsRetried": func(t *testing.T, h *harness) {
 		b := h.bundle(t)
-		lossy := b.through(t, options.Client().SetAppName(b.database).SetRetryReads(false).SetRetryWrites(false))
+		lossy := b.withProxyOptions(t, options.Client().SetAppName(b.database).SetRetryReads(false).SetRetryWrites(false))
 		o := b.create(t, "o")
 		const notAvailableYet = 134 // ReadConcernMajorityNotAvailableYet
-		h.fail(t, mongotest.FailPoint{Commands: []string{"find"}, AppName: b.database, Times: 1, ErrorCode: notAvailableYet})
+		h.setFailPoint(t, mongotest.FailPoint{Commands: []string{"find"}, AppName: b.database, Times: 1, ErrorCode: notAvailableYet})
 		lossy.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
 		res, err := lossy.store.Commit(t.Context(), o, mongostore.Changes{})
 		require.NoError(t, err)
@@ -336,10 +336,10 @@ var outcomeTests = serverTests{
 
 	// The reply is lost and all connections are cut. The server returns before the caller's deadline.
 	"CommitIsResolvedIfServerReturnsInTime": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t, quick)
+		b := h.bundle(t).withProxy(t, shortTimeouts)
 		o := newOrder("o")
 		for version, write := range []string{"insert", "update"} {
-			b.leaves(write, away)
+			b.disconnectAfter(write, outageDuration)
 			res, err := b.store.Commit(longDeadline(t), o, mongostore.Changes{})
 			require.NoError(t, err, write)
 			require.EqualValues(t, version+1, res.Version)
@@ -348,9 +348,9 @@ var outcomeTests = serverTests{
 	},
 
 	"UpdateIsAppliedOnceIfServerReturnsInTime": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t, quick)
+		b := h.bundle(t).withProxy(t, shortTimeouts)
 		b.create(t, "o")
-		b.leaves("update", away)
+		b.disconnectAfter("update", outageDuration)
 		runs := 0
 		var o order
 		res, err := b.store.Update(longDeadline(t), "o", &o, mongostore.UpdateOptions{}, func(*mongostore.Changes) error {
@@ -369,8 +369,8 @@ var outcomeTests = serverTests{
 		for _, path := range []string{"$pay", "$", "$[]", "$slice", "a.$.b"} {
 			t.Run(path, func(t *testing.T) {
 				t.Parallel()
-				b := h.bundle(t).behind(t)
-				armed := arms(arm(path, 5))
+				b := h.bundle(t).withProxy(t)
+				armed := timerChanges(arm(path, 5))
 				ack := mongostore.Changes{Acks: []mongostore.Entry{mongostore.Timer{ExecutionID: "o", Path: path, FireAt: at(5)}}}
 				o := b.create(t, "o", armed)
 				stale := *o
@@ -395,7 +395,7 @@ var outcomeTests = serverTests{
 
 	// The client's only connection is busy, so a commit waits for it until the context ends.
 	"CommitWithoutAConnectionHasAKnownOutcome": func(t *testing.T, h *harness) {
-		b := h.bundle(t).through(t, options.Client().SetMaxPoolSize(1))
+		b := h.bundle(t).withProxyOptions(t, options.Client().SetMaxPoolSize(1))
 		o := b.create(t, "o")
 		release := make(chan struct{})
 		busy := holdOnce(b.proxy, "find", release)
@@ -421,7 +421,7 @@ var replicaSetOutcomeTests = serverTests{
 	// The reply to a first commit is lost while another writer deletes the execution. The driver retries with
 	// the same transaction number, so the server recognises the duplicate.
 	"RetriedFirstCommitDoesNotRecreateADeletedExecution": func(t *testing.T, h *harness) {
-		b := h.bundle(t).through(t, options.Client())
+		b := h.bundle(t).withProxyOptions(t, options.Client())
 		cut := mongotest.Once(mongotest.Cut, "insert")
 		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 			action := cut(m)
@@ -444,7 +444,7 @@ var replicaSetOutcomeTests = serverTests{
 				t.Parallel()
 				b := h.bundle(t)
 				step := mongostore.Changes{Trace: d("a", 1)} // needs no sequence number, so the commit itself fails
-				store := b.with(t, func(c *mongostore.Config) { c.WriteConcern = &writeconcern.WriteConcern{W: w} })
+				store := b.newStore(t, func(c *mongostore.Config) { c.WriteConcern = &writeconcern.WriteConcern{W: w} })
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
 				o := newOrder("o")
@@ -459,7 +459,7 @@ var replicaSetOutcomeTests = serverTests{
 				require.ErrorContains(t, err, name, "allocating sequence numbers fails in the same way")
 				require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
 				require.NoError(t, ctx.Err())
-				require.Len(t, indexes(t, b.doc(t, "o")), 2, "each commit was applied once")
+				require.Len(t, traceIndexes(t, b.doc(t, "o")), 2, "each commit was applied once")
 				err = store.AppendTrace(ctx, "o", d("a", 2))
 				require.ErrorContains(t, err, name)
 				require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)

@@ -18,7 +18,7 @@ import (
 )
 
 // exerciseOutcomeLossyNetwork tests a network that loses every nth reply, whatever the command.
-func exerciseOutcomeOfMany(t *testing.T, h *harness) {
+func exerciseOutcomeLossyNetwork(t *testing.T, h *harness) {
 	h.run(t, lossyTests)
 }
 
@@ -29,14 +29,14 @@ var lossyTests = serverTests{
 		for _, retries := range []bool{false, true} {
 			t.Run(fmt.Sprintf("with the driver's retries %t", retries), func(t *testing.T) {
 				t.Parallel()
-				b := h.bundle(t).through(t, options.Client().SetRetryWrites(retries))
+				b := h.bundle(t).withProxyOptions(t, options.Client().SetRetryWrites(retries))
 				top := &rivalWriter{store: b.direct, commitsByID: map[string]int{}}
 				executions, commits, workers := mongotest.Scale(50, 15), 10, 5 // with more workers the driver's pool never recovers
 				b.proxy.OnReply(top.cutEveryNthReply(t, 7))
 
-				ids := numbered("x-", executions)
+				ids := numberedIDs("x-", executions)
 				var again atomic.Int64
-				together(workers, func(w int) {
+				runConcurrently(workers, func(w int) {
 					for e := w; e < executions; e += workers {
 						commitAll(t, b.store, ids[e], commits, &again)
 					}
@@ -57,8 +57,8 @@ var lossyTests = serverTests{
 	// deliveries must be in order, and each effect must be applied once.
 	"RelayDeliversEverythingDespiteLostReplies": func(t *testing.T, h *harness) {
 		executions, each := mongotest.Scale(60, 18), 5
-		b := h.withOwnIndexes(t).behind(t, func(c *mongostore.Config) { c.Clock = nil }) // use the real clock so that leases expire
-		for _, id := range numbered("x-", executions) {
+		b := h.withOwnIndexes(t).withProxy(t, func(c *mongostore.Config) { c.Clock = nil }) // use the real clock so that leases expire
+		for _, id := range numberedIDs("x-", executions) {
 			b.commit(t, &ledger{Header: mongostore.Header{ID: id, Status: "RUNNING"}}, mongostore.Changes{Emits: make([]mongostore.Emit, each)})
 		}
 		var mu sync.Mutex
@@ -78,7 +78,7 @@ var lossyTests = serverTests{
 		})
 		require.NoError(t, err)
 		b.proxy.OnReply(mongotest.EveryNth(5, mongotest.Cut))
-		stop := running(t, relay)
+		stop := runInBackground(t, relay)
 		require.Eventually(t, func() bool {
 			st, err := b.direct.Stats(t.Context())
 			return err == nil && st.Pending == 0
@@ -87,7 +87,7 @@ var lossyTests = serverTests{
 		stop()
 		t.Logf("%d replies lost", b.proxy.Replies().Cut)
 		require.Greater(t, b.proxy.Replies().Cut, executions*5/6)
-		for _, id := range numbered("x-", executions) {
+		for _, id := range numberedIDs("x-", executions) {
 			var o ledger
 			require.NoError(t, b.direct.Load(t.Context(), id, &o))
 			require.Len(t, o.Applied, each)

@@ -14,7 +14,7 @@ import (
 )
 
 // exerciseOutcomeOtherCalls tests lost replies to calls other than Commit.
-func exerciseOutcomeOfOthers(t *testing.T, h *harness) {
+func exerciseOutcomeOtherCalls(t *testing.T, h *harness) {
 	h.run(t, otherOutcomeTests)
 	if h.hasTransactions {
 		h.run(t, replicaSetOtherOutcomeTests)
@@ -22,7 +22,7 @@ func exerciseOutcomeOfOthers(t *testing.T, h *harness) {
 }
 
 // recreate deletes the execution "o", if it exists, and creates it again at version 1.
-func (b *behind) recreate(t *testing.T) {
+func (b *proxiedBundle) recreate(t *testing.T) {
 	_ = b.direct.Delete(context.Background(), "o", 1)
 	_, err := b.direct.Commit(context.Background(), newOrder("o"), emit("recreated"))
 	assertNoError(t, err)
@@ -39,7 +39,7 @@ var otherOutcomeTests = serverTests{
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				b := h.bundle(t).behind(t)
+				b := h.bundle(t).withProxy(t)
 				b.create(t, "o")
 				var again sync.Once
 				recreateOnce := func() { again.Do(func() { b.recreate(t) }) }
@@ -71,7 +71,7 @@ var otherOutcomeTests = serverTests{
 	// The reply to a delete is lost and the execution is recreated immediately. The store cannot distinguish
 	// it from the old one and deletes it, as Delete documents.
 	"DeleteRemovesAnExecutionRecreatedBeforeTheReadBack": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t)
+		b := h.bundle(t).withProxy(t)
 		b.create(t, "o")
 		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 			if m.Command == "delete" && m.N == 1 {
@@ -86,11 +86,11 @@ var otherOutcomeTests = serverTests{
 
 	// The delete request is lost, and a later commit proves that it was not applied.
 	"LostDeleteConflictsWithALaterCommit": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t)
+		b := h.bundle(t).withProxy(t)
 		b.create(t, "o")
 		b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 			if m.Command == "delete" && m.N == 1 {
-				b.commitOn(t, "o", 1)
+				b.commitAsOtherWriter(t, "o", 1)
 				return mongotest.Cut
 			}
 			return mongotest.Pass
@@ -102,7 +102,7 @@ var otherOutcomeTests = serverTests{
 	// The reply to the deletion of harel's trace counter is lost. The execution is already deleted, so Delete
 	// succeeds.
 	"ALostReplyForTheTraceCounterDoesNotFailADelete": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t)
+		b := h.bundle(t).withProxy(t)
 		b.create(t, "o")
 		_, err := b.counters.InsertOne(t.Context(), d("_id", "trace:o", "n", 3))
 		require.NoError(t, err)
@@ -119,14 +119,14 @@ var otherOutcomeTests = serverTests{
 
 	// The reply to a delete is lost and the server becomes unavailable, permanently or briefly.
 	"DeleteWhileTheServerBecomesUnavailable": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t, quick)
+		b := h.bundle(t).withProxy(t, shortTimeouts)
 		for id, c := range map[string]struct {
 			away time.Duration
 			want error
-		}{"permanently": {0, mongostore.ErrUnknownOutcome}, "briefly": {away, nil}} {
+		}{"permanently": {0, mongostore.ErrUnknownOutcome}, "briefly": {outageDuration, nil}} {
 			b.proxy.Refuse(false)
 			b.create(t, id)
-			b.leaves("delete", c.away)
+			b.disconnectAfter("delete", c.away)
 			ctx := t.Context()
 			if c.want == nil {
 				ctx = longDeadline(t)
@@ -139,13 +139,13 @@ var otherOutcomeTests = serverTests{
 	// A commit is rolled back after LoadForEvent has read its event ID, as on a standalone that is killed
 	// before it writes its journal. Reporting the event as processed would make the caller drop it.
 	"RolledBackEventIsNotReportedAsProcessed": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t)
+		b := h.bundle(t).withProxy(t)
 		o := b.create(t, "o", oneOfEach("ev-1"))
 		before := b.doc(t, "o")
 		b.commit(t, o, oneOfEach("ev-2"))
 		b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 			if m.Command == "update" {
-				b.lose(t, before)
+				b.rollBack(t, before)
 			}
 			return mongotest.Pass
 		})
@@ -161,7 +161,7 @@ var otherOutcomeTests = serverTests{
 	},
 
 	"DeleteDuringTheJournalWaitLeavesTheValueUnchanged": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t)
+		b := h.bundle(t).withProxy(t)
 		b.create(t, "o", oneOfEach("ev-1"))
 		b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 			if m.Command == "update" {
@@ -181,7 +181,7 @@ var otherOutcomeTests = serverTests{
 		for name, write := range leaseWrites {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				b := h.withOwnIndexes(t).behind(t)
+				b := h.withOwnIndexes(t).withProxy(t)
 				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update")) // the reply to the claim
 				l := b.claimWithDeadLetter(t)
 				b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
@@ -222,7 +222,7 @@ var leaseWrites = map[string]func(ctx context.Context, s *mongostore.Store, l *m
 
 // claimWithDeadLetter claims, through the proxy, an execution with pending entries of each kind, and
 // dead-letters the second of its two events.
-func (b *behind) claimWithDeadLetter(t *testing.T) *mongostore.Lease {
+func (b *proxiedBundle) claimWithDeadLetter(t *testing.T) *mongostore.Lease {
 	t.Helper()
 	ch := oneOfEach("e")
 	ch.Emits = append(ch.Emits, mongostore.Emit{Event: 2})

@@ -16,7 +16,7 @@ import (
 
 // exerciseOutcomeDriverRetries tests applied writes whose reply is lost and whose retry by the driver fails with
 // a server error. It needs retryable writes.
-func exerciseOutcomeOfRepeats(t *testing.T, h *harness) {
+func exerciseOutcomeDriverRetries(t *testing.T, h *harness) {
 	h.run(t, retriedWriteTests)
 }
 
@@ -29,15 +29,15 @@ var retryErrors = map[string]mongotest.FailPoint{
 }
 
 // retryingStore returns a proxied store with retryable writes, whose fail points affect no other test.
-func (h *harness) retryingStore(t *testing.T) *behind {
+func (h *harness) retryingStore(t *testing.T) *proxiedBundle {
 	t.Helper()
-	h.failsAlone(t)
+	h.lockFailPoint(t)
 	b := h.withOwnIndexes(t)
-	return b.through(t, options.Client().SetAppName(b.database))
+	return b.withProxyOptions(t, options.Client().SetAppName(b.database))
 }
 
 // failNextRetry drops the reply to the next command of that name, and makes the driver's retry fail.
-func (b *behind) failNextRetry(t *testing.T, command string, failPoint mongotest.FailPoint) {
+func (b *proxiedBundle) failNextRetry(t *testing.T, command string, failPoint mongotest.FailPoint) {
 	failPoint.Commands, failPoint.AppName = []string{command}, b.database
 	client := b.server.Client(t)
 	lost := b.proxy.Replies().Cut
@@ -55,36 +55,36 @@ var retriedWriteTests = serverTests{
 		for name, refusal := range retryErrors {
 			for _, c := range []struct {
 				name, command  string
-				write          func(b *behind, o *order) error
-				requireApplied func(t *testing.T, b *behind)
+				write          func(b *proxiedBundle, o *order) error
+				requireApplied func(t *testing.T, b *proxiedBundle)
 			}{
-				{"a commit", "update", func(b *behind, o *order) error {
+				{"a commit", "update", func(b *proxiedBundle, o *order) error {
 					_, err := b.store.Commit(t.Context(), o, oneOfEach("e2"))
 					return err
-				}, func(t *testing.T, b *behind) {
+				}, func(t *testing.T, b *proxiedBundle) {
 					in := b.inspect(t, "o")
 					require.EqualValues(t, 2, in.Summary.Version)
 					require.Len(t, in.Outbox, 1)
 				}},
-				{"a first commit", "insert", func(b *behind, _ *order) error {
+				{"a first commit", "insert", func(b *proxiedBundle, _ *order) error {
 					_, err := b.store.Commit(t.Context(), newOrder("p"), oneOfEach("e1"))
 					return err
-				}, func(t *testing.T, b *behind) {
+				}, func(t *testing.T, b *proxiedBundle) {
 					require.Len(t, b.inspect(t, "p").Outbox, 1)
 				}},
-				{"a delete", "delete", func(b *behind, o *order) error {
+				{"a delete", "delete", func(b *proxiedBundle, o *order) error {
 					return b.store.Delete(t.Context(), o.ID, o.Version)
-				}, func(t *testing.T, b *behind) {
+				}, func(t *testing.T, b *proxiedBundle) {
 					require.Zero(t, b.count(t))
 				}},
-				{"a trace step", "update", func(b *behind, _ *order) error {
+				{"a trace step", "update", func(b *proxiedBundle, _ *order) error {
 					err := b.store.AppendTrace(t.Context(), "o", d("a", 1))
 					if errors.Is(err, mongostore.ErrUnknownOutcome) { // the step may have been applied
 						return nil
 					}
 					return fmt.Errorf("not ErrUnknownOutcome: %w", err)
-				}, func(t *testing.T, b *behind) {
-					require.Equal(t, []int64{0}, indexes(t, b.doc(t, "o")))
+				}, func(t *testing.T, b *proxiedBundle) {
+					require.Equal(t, []int64{0}, traceIndexes(t, b.doc(t, "o")))
 				}},
 			} {
 				t.Run(c.name+", "+name, func(t *testing.T) {
@@ -136,11 +136,11 @@ var retriedWriteTests = serverTests{
 		handlers.Timer = func(_ context.Context, timer mongostore.Timer) error { got <- timer.Attempt; return nil }
 		relay, err := b.store.NewRelay(handlers, mongostore.RelayConfig{PollEvery: time.Hour, LeaseFor: time.Hour})
 		require.NoError(t, err)
-		stop := running(t, relay)
+		stop := runInBackground(t, relay)
 		b.failNextRetry(t, "findAndModify", retryErrors["overload protection"])
 		for n := 0; b.proxy.Replies().Cut == 0; n++ { // repeat if the relay polled instead, which claims by update
 			require.Less(t, n, 100)
-			_, err = b.store.Commit(t.Context(), newOrder(fmt.Sprint("o-", n)), arms(mongostore.TimerOp{Path: "late", FireAt: b.clock.Now()}))
+			_, err = b.store.Commit(t.Context(), newOrder(fmt.Sprint("o-", n)), timerChanges(mongostore.TimerOp{Path: "late", FireAt: b.clock.Now()}))
 			require.NoError(t, err)
 			select {
 			case attempt := <-got:

@@ -22,7 +22,7 @@ func exerciseOutcomeUnknown(t *testing.T, h *harness) {
 }
 
 // newerOrder is order with a field added by a later release of the program.
-type wider struct {
+type newerOrder struct {
 	order
 	Limit int `json:"limit"`
 }
@@ -40,13 +40,13 @@ var outcomeUnknownTests = serverTests{
 			for _, start := range []int64{0, 1} {
 				t.Run(name, func(t *testing.T) {
 					t.Parallel()
-					b := h.bundle(t).behind(t, quick)
+					b := h.bundle(t).withProxy(t, shortTimeouts)
 					o := newOrder("o")
 					if start == 1 {
 						b.commit(t, o, mongostore.Changes{})
 					}
 					o.Total = 10
-					b.unknown(t, o, oneOfEach("e"), lost.request, lost.reply)
+					b.commitWithUnknownOutcome(t, o, oneOfEach("e"), lost.request, lost.reply)
 
 					copied := *o
 					res, err := b.store.Commit(longDeadline(t), o, oneOfEach("e"))
@@ -71,10 +71,10 @@ var outcomeUnknownTests = serverTests{
 	// A different commit follows an unknown outcome. If the first was applied, the caller gets a conflict
 	// with Own set.
 	"DifferentCommitConflictsOnlyIfTheFirstWasApplied": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t, quick)
+		b := h.bundle(t).withProxy(t, shortTimeouts)
 		o := newOrder("landed")
 		o.Total = 10
-		b.unknown(t, o, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
+		b.commitWithUnknownOutcome(t, o, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
 		o.Total = 20
 		_, err := b.store.Commit(longDeadline(t), o, mongostore.Changes{})
 		var conflict *mongostore.ConflictError
@@ -85,7 +85,7 @@ var outcomeUnknownTests = serverTests{
 
 		o = newOrder("lost")
 		o.Total = 10
-		b.unknown(t, o, mongostore.Changes{}, mongotest.Cut, mongotest.Pass)
+		b.commitWithUnknownOutcome(t, o, mongostore.Changes{}, mongotest.Cut, mongotest.Pass)
 		o.Total = 20
 		_, err = b.store.Commit(longDeadline(t), o, mongostore.Changes{})
 		require.NoError(t, err)
@@ -98,12 +98,12 @@ var outcomeUnknownTests = serverTests{
 		for version, write := range []string{"insert", "update"} {
 			t.Run(write, func(t *testing.T) {
 				t.Parallel()
-				b := h.bundle(t).behind(t, quick)
+				b := h.bundle(t).withProxy(t, shortTimeouts)
 				o := newOrder("o")
 				for range version {
 					b.commit(t, o, mongostore.Changes{})
 				}
-				b.leaves(write, 0)
+				b.disconnectAfter(write, 0)
 				_, err := b.store.Commit(t.Context(), o, oneOfEach("e"))
 				require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 				require.EqualValues(t, version, o.Version, "in-memory version")
@@ -126,9 +126,9 @@ var outcomeUnknownTests = serverTests{
 	},
 
 	"AnUpdateWithARandomisedEncodingIsAppliedOnce": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t, quick)
+		b := h.bundle(t).withProxy(t, shortTimeouts)
 		b.create(t, "o")
-		b.leaves("update", 3*time.Second) // longer than the first commit waits
+		b.disconnectAfter("update", 3*time.Second) // longer than the first commit waits
 		var o struct {
 			mongostore.Header
 			Total int    `json:"total"`
@@ -144,9 +144,9 @@ var outcomeUnknownTests = serverTests{
 
 	// Update must not run fn again after an unknown outcome, because that could apply the event twice.
 	"UpdateReturnsErrUnknownOutcomeWhileServerIsUnavailable": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t, quick)
+		b := h.bundle(t).withProxy(t, shortTimeouts)
 		b.create(t, "o")
-		b.leaves("update", 0)
+		b.disconnectAfter("update", 0)
 		ctx, expire := context.WithCancel(t.Context())
 		go func() {
 			assert.Eventually(t, func() bool { return b.proxy.Replies().Cut > 0 }, mongotest.Timeout, time.Millisecond)
@@ -172,13 +172,13 @@ var outcomeUnknownTests = serverTests{
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				blocks := func(c *mongostore.Config) { c.SeqBlock = block }
-				b := h.bundle(t).behind(t, quick, blocks)
+				b := h.bundle(t).withProxy(t, shortTimeouts, blocks)
 				emits := func(event string) mongostore.Changes {
 					return mongostore.Changes{Processed: "e", Emits: emit(event).Emits}
 				}
 				_, err := b.store.Commit(longDeadline(t), newOrder("first, for its block"), emits("x"))
 				require.NoError(t, err)
-				_, err = b.with(t, blocks).Commit(t.Context(), newOrder("o"), emits("a"))
+				_, err = b.newStore(t, blocks).Commit(t.Context(), newOrder("o"), emits("a"))
 				require.NoError(t, err)
 				cached := newOrder("o")
 				cached.Version = 1
@@ -208,10 +208,10 @@ var outcomeUnknownTests = serverTests{
 	},
 
 	"CreateChildWithDifferentContentsIsDeduplicated": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t, quick)
+		b := h.bundle(t).withProxy(t, shortTimeouts)
 		child := newOrder("c")
 		child.ParentID = "p"
-		b.unknown(t, child, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
+		b.commitWithUnknownOutcome(t, child, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
 		child.Total = 5 // for example, a timestamp
 		res, err := b.store.CreateChild(longDeadline(t), mongostore.SpawnEntry{ParentID: "p", ChildID: "c"}, child, mongostore.Changes{})
 		require.NoError(t, err, "this parent's child already exists")
@@ -221,10 +221,10 @@ var outcomeUnknownTests = serverTests{
 
 	// An engine that fills timers and acks from maps repeats them in a different order.
 	"OrderOfTimersAndAcksIsIgnored": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t, quick)
-		o := b.create(t, "o", arms(arm("a", 5), arm("b", 5)))
+		b := h.bundle(t).withProxy(t, shortTimeouts)
+		o := b.create(t, "o", timerChanges(arm("a", 5), arm("b", 5)))
 		contents := func() mongostore.Changes {
-			ch := arms(arm("x", 5), arm("y", 5), mongostore.TimerOp{Path: "z", Cancel: true})
+			ch := timerChanges(arm("x", 5), arm("y", 5), mongostore.TimerOp{Path: "z", Cancel: true})
 			for _, path := range []string{"a", "b"} {
 				ch.Acks = append(ch.Acks, mongostore.Timer{ExecutionID: "o", Path: path, FireAt: at(5)})
 			}
@@ -233,7 +233,7 @@ var outcomeUnknownTests = serverTests{
 			}
 			return ch
 		}
-		b.unknown(t, o, contents(), mongotest.Pass, mongotest.Cut)
+		b.commitWithUnknownOutcome(t, o, contents(), mongotest.Pass, mongotest.Cut)
 		again := contents()
 		slices.Reverse(again.Timers)
 		slices.Reverse(again.Acks)
@@ -245,10 +245,10 @@ var outcomeUnknownTests = serverTests{
 	},
 
 	"DifferentTimersMakeADifferentCommit": func(t *testing.T, h *harness) {
-		b := h.bundle(t).behind(t, quick)
+		b := h.bundle(t).withProxy(t, shortTimeouts)
 		o := newOrder("o")
-		b.unknown(t, o, arms(arm("x", 5)), mongotest.Pass, mongotest.Cut)
-		_, err := b.store.Commit(longDeadline(t), o, arms(arm("y", 5)))
+		b.commitWithUnknownOutcome(t, o, timerChanges(arm("x", 5)), mongotest.Pass, mongotest.Cut)
+		_, err := b.store.Commit(longDeadline(t), o, timerChanges(arm("y", 5)))
 		var conflict *mongostore.ConflictError
 		require.ErrorAs(t, err, &conflict)
 		require.True(t, conflict.Own)
@@ -261,8 +261,8 @@ var outcomeUnknownTests = serverTests{
 			for _, from := range []string{"loaded", "elsewhere"} {
 				t.Run(name+" "+from, func(t *testing.T) {
 					t.Parallel()
-					b := h.bundle(t).behind(t, quick)
-					newer := &wider{order: *newOrder("o"), Limit: 7}
+					b := h.bundle(t).withProxy(t, shortTimeouts)
+					newer := &newerOrder{order: *newOrder("o"), Limit: 7}
 					b.commit(t, newer, mongostore.Changes{})
 					o := b.load(t, "o")
 					if from == "elsewhere" {
@@ -275,7 +275,7 @@ var outcomeUnknownTests = serverTests{
 						if reply == mongotest.Pass {
 							request = mongotest.Cut
 						}
-						b.unknown(t, o, mongostore.Changes{}, request, reply)
+						b.commitWithUnknownOutcome(t, o, mongostore.Changes{}, request, reply)
 						copied := *o
 						_, err := b.store.Commit(longDeadline(t), o, mongostore.Changes{})
 						require.NoError(t, err)
@@ -294,8 +294,8 @@ var outcomeUnknownTests = serverTests{
 	// IDs then show whether it was applied, so running fn again could apply it twice.
 	"UpdateDoesNotRerunIfItsEventIDMayBeEvicted": func(t *testing.T, h *harness) {
 		forgetful := func(c *mongostore.Config) { c.ProcessedMax = 1 }
-		b := h.bundle(t).behind(t, forgetful)
-		other := b.with(t, forgetful)
+		b := h.bundle(t).withProxy(t, forgetful)
+		other := b.newStore(t, forgetful)
 		b.create(t, "o")
 		var once sync.Once
 		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
@@ -303,7 +303,7 @@ var outcomeUnknownTests = serverTests{
 			if m.Command == "update" {
 				once.Do(func() {
 					action = mongotest.Cut
-					for _, event := range numbered("other-", 8) {
+					for _, event := range numberedIDs("other-", 8) {
 						_, err := other.Update(context.Background(), "o", &order{}, mongostore.UpdateOptions{EventID: event}, func(*mongostore.Changes) error { return nil })
 						assertNoError(t, err)
 					}

@@ -41,7 +41,7 @@ func armAll(paths []string) (ops []mongostore.TimerOp) {
 // requirePaths checks that the armed timers are exactly those of armAll(paths).
 func (b *bundle) requirePaths(t *testing.T, paths []string) []mongostore.Timer {
 	t.Helper()
-	timers := b.due(t, 1e6, len(paths)+10)
+	timers := b.dueTimers(t, 1e6, len(paths)+10)
 	require.Len(t, timers, len(paths))
 	for i, tm := range timers {
 		require.Equal(t, paths[i], tm.Path)
@@ -53,23 +53,23 @@ func (b *bundle) requirePaths(t *testing.T, paths []string) []mongostore.Timer {
 var pathTests = tests{
 	"LookAlikesAreDistinctAndRoundTrip": func(t *testing.T, b *bundle) {
 		typed := "Fork" + lookAlike + "A"
-		o := b.create(t, "o-1", arms(arm("Fork.A", 100.5), arm(typed, 200.5)))
-		require.Equal(t, []string{"o-1:Fork.A@100.5", "o-1:" + typed + "@200.5"}, names(b.due(t, 300, 0)))
-		b.commit(t, o, arms(mongostore.TimerOp{Path: "Fork.A", Cancel: true}))
-		require.Equal(t, []string{"o-1:" + typed + "@200.5"}, names(b.due(t, 300, 0)))
+		o := b.create(t, "o-1", timerChanges(arm("Fork.A", 100.5), arm(typed, 200.5)))
+		require.Equal(t, []string{"o-1:Fork.A@100.5", "o-1:" + typed + "@200.5"}, timerNames(b.dueTimers(t, 300, 0)))
+		b.commit(t, o, timerChanges(mongostore.TimerOp{Path: "Fork.A", Cancel: true}))
+		require.Equal(t, []string{"o-1:" + typed + "@200.5"}, timerNames(b.dueTimers(t, 300, 0)))
 		size := len(b.doc(t, "o-1"))
 		for n := range 50 {
 			o = b.load(t, "o-1")
-			path := b.due(t, 300, 0)[0].Path
-			b.commit(t, o, arms(arm(path, 200.5)))
+			path := b.dueTimers(t, 300, 0)[0].Path
+			b.commit(t, o, timerChanges(arm(path, 200.5)))
 			require.Len(t, timersOf(t, b.doc(t, "o-1")), 1, "round %d", n)
 		}
-		require.Equal(t, []string{"o-1:" + typed + "@200.5"}, names(b.due(t, 300, 0)))
+		require.Equal(t, []string{"o-1:" + typed + "@200.5"}, timerNames(b.dueTimers(t, 300, 0)))
 		require.Less(t, len(b.doc(t, "o-1")), size+300, "only the commit slots may have been added")
 	},
 
 	"OddPathsDoNotCollide": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", arms(armAll(oddPaths)...))
+		b.create(t, "o-1", timerChanges(armAll(oddPaths)...))
 		for _, tm := range b.requirePaths(t, oddPaths) {
 			require.NoError(t, b.store.DeleteTimer(t.Context(), tm))
 		}
@@ -82,11 +82,11 @@ var pathTests = tests{
 		for _, path := range oddPaths {
 			before = append(before, arm(path, 5))
 		}
-		b.commit(t, o, arms(before...))
-		b.commit(t, o, arms(armAll(oddPaths)...))
+		b.commit(t, o, timerChanges(before...))
+		b.commit(t, o, timerChanges(armAll(oddPaths)...))
 		b.requirePaths(t, oddPaths)
 		for i, path := range slices.Backward(oddPaths) {
-			b.commit(t, o, arms(mongostore.TimerOp{Path: path, Cancel: true}))
+			b.commit(t, o, timerChanges(mongostore.TimerOp{Path: path, Cancel: true}))
 			b.requirePaths(t, oddPaths[:i])
 		}
 	},
@@ -99,7 +99,7 @@ var pathTests = tests{
 			ch.Emits, ch.Acks = []mongostore.Emit{{Event: 1}}, append(ch.Acks, entries[0])
 			b.commit(t, o, ch)
 		}
-		pipeline(arms(armAll(oddPaths)...))
+		pipeline(timerChanges(armAll(oddPaths)...))
 		timers := b.requirePaths(t, oddPaths)
 		half := len(oddPaths) / 2
 		var acks mongostore.Changes
@@ -112,12 +112,12 @@ var pathTests = tests{
 		for _, path := range oddPaths[:half] {
 			cancels = append(cancels, mongostore.TimerOp{Path: path, Cancel: true})
 		}
-		pipeline(arms(cancels...))
+		pipeline(timerChanges(cancels...))
 		b.requirePaths(t, nil)
 	},
 
 	"RandomPathsRoundTrip": func(t *testing.T, b *bundle) {
-		rnd := rand.New(rand.NewPCG(seed(t), 0))
+		rnd := rand.New(rand.NewPCG(randomSeed(t), 0))
 		alphabet := []string{".", lookAlike, escape, "%2E", "%", `\`, "~", "$", "a", "d", "e", "s", "z", "[", "]"}
 		for round := range 5 {
 			unique := map[string]bool{}
@@ -132,8 +132,8 @@ var pathTests = tests{
 					paths = append(paths, path.String())
 				}
 			}
-			o := b.create(t, fmt.Sprint("o-", round), arms(armAll(paths)...))
-			b.commit(t, o, arms(armAll(paths)...))
+			o := b.create(t, fmt.Sprint("o-", round), timerChanges(armAll(paths)...))
+			b.commit(t, o, timerChanges(armAll(paths)...))
 			for _, tm := range b.requirePaths(t, paths) {
 				require.NoError(t, b.store.DeleteTimer(t.Context(), tm))
 			}
@@ -155,7 +155,7 @@ var pathTests = tests{
 		}
 		_, err := b.store.Adopt(t.Context())
 		require.NoError(t, err)
-		due := b.due(t, 200, 0)
+		due := b.dueTimers(t, 200, 0)
 		require.Len(t, due, 3*len(keys))
 		var cancel, again []mongostore.TimerOp
 		for _, tm := range due {
@@ -169,20 +169,20 @@ var pathTests = tests{
 				again = append(again, arm(tm.Path, 300))
 			}
 		}
-		b.commit(t, b.load(t, "cancelled"), arms(cancel...))
-		b.commit(t, b.load(t, "armed"), arms(again...))
+		b.commit(t, b.load(t, "cancelled"), timerChanges(cancel...))
+		b.commit(t, b.load(t, "armed"), timerChanges(again...))
 		require.Empty(t, timersOf(t, b.doc(t, "deleted")))
 		require.Empty(t, timersOf(t, b.doc(t, "cancelled")))
 		require.Len(t, timersOf(t, b.doc(t, "armed")), len(keys), "one timer per path")
-		require.Empty(t, b.due(t, 200, 0))
-		require.Len(t, b.due(t, 300, 0), len(keys))
+		require.Empty(t, b.dueTimers(t, 200, 0))
+		require.Len(t, b.dueTimers(t, 300, 0), len(keys))
 	},
 
 	"WithNULOrInvalidUTF8AreRejected": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		for _, path := range []string{"a\x00b", "\x00", "a\xff", "\xed\xa0\x80"} {
 			for _, op := range []mongostore.TimerOp{arm(path, 5), {Path: path, Cancel: true}} {
-				_, err := b.store.Commit(t.Context(), o, arms(arm("good", 1), op))
+				_, err := b.store.Commit(t.Context(), o, timerChanges(arm("good", 1), op))
 				requireInvalid(t, err, "Changes.Timers[1].Path")
 			}
 		}

@@ -15,7 +15,7 @@ func exercisePurge(t *testing.T, h *harness) {
 	run(t, h.withIndexes, purgeTests)
 }
 
-func (b *bundle) finished(t *testing.T, id string, ch mongostore.Changes) {
+func (b *bundle) createFinished(t *testing.T, id string, ch mongostore.Changes) {
 	t.Helper()
 	o := newOrder(id)
 	o.Status = "DONE"
@@ -38,13 +38,13 @@ func (b *bundle) createFailedChild(t *testing.T, id, parent string) {
 
 var purgeTests = tests{
 	"DeletesFinishedExecutionsWithoutPendingEntries": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("old-", 25) {
-			b.finished(t, id, mongostore.Changes{})
+		for _, id := range numberedIDs("old-", 25) {
+			b.createFinished(t, id, mongostore.Changes{})
 		}
-		b.finished(t, "owes-event", emit("x"))
-		b.finished(t, "owes-spawn", mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}})
-		b.finished(t, "owes-timer", arms(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now().Add(time.Hour)}))
-		b.finished(t, "owes-dead", emit("x"))
+		b.createFinished(t, "owes-event", emit("x"))
+		b.createFinished(t, "owes-spawn", mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}})
+		b.createFinished(t, "owes-timer", timerChanges(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now().Add(time.Hour)}))
+		b.createFinished(t, "owes-dead", emit("x"))
 		for _, e := range b.outbox(t, 0) {
 			if e.ExecutionID == "owes-dead" {
 				require.NoError(t, b.store.Bury(t.Context(), e, nil))
@@ -54,7 +54,7 @@ var purgeTests = tests{
 		_, err := b.counters.InsertOne(t.Context(), d("_id", "trace:old-003", "n", 5))
 		require.NoError(t, err)
 		limit := b.clock.Advance(time.Second)
-		b.finished(t, "at-the-limit", mongostore.Changes{})
+		b.createFinished(t, "at-the-limit", mongostore.Changes{})
 		b.clock.Advance(time.Second)
 		require.EqualValues(t, 25, b.purge(t, limit, 4))
 		require.Equal(t, []string{"at-the-limit", "owes-dead", "owes-event", "owes-spawn", "owes-timer", "running"}, b.list(t, mongostore.ListOptions{}))
@@ -70,7 +70,7 @@ var purgeTests = tests{
 	},
 
 	"DeletesTraceOnlyDocuments": func(t *testing.T, b *bundle) {
-		b.finished(t, "purged", mongostore.Changes{})
+		b.createFinished(t, "purged", mongostore.Changes{})
 		require.EqualValues(t, 1, b.purge(t, b.clock.Advance(time.Second), 0))
 		for _, id := range []string{"purged", "never made", "traced again", "committed", "committed by harel", "by an older version"} {
 			b.appendTrace(t, id, d("n", 0))
@@ -90,10 +90,10 @@ var purgeTests = tests{
 	},
 
 	"KeepsAChildWhoseSpawnIsNotAcked": func(t *testing.T, b *bundle) {
-		e := b.spawned(t, "p-1", "p-1/c1")
-		other := b.spawned(t, "p-2", "p-2/c1")
+		e := b.createParent(t, "p-1", "p-1/c1")
+		other := b.createParent(t, "p-2", "p-2/c1")
 		for _, e := range []mongostore.SpawnEntry{e, other} {
-			c := child()
+			c := newChild()
 			c.Status = "DONE"
 			_, err := b.store.CreateChild(t.Context(), e, c, mongostore.Changes{})
 			require.NoError(t, err)
@@ -103,7 +103,7 @@ var purgeTests = tests{
 		stays := func(n int64) {
 			t.Helper()
 			require.Equal(t, n, b.purge(t, limit, 1))
-			res, err := b.store.CreateChild(t.Context(), e, child(), mongostore.Changes{})
+			res, err := b.store.CreateChild(t.Context(), e, newChild(), mongostore.Changes{})
 			require.NoError(t, err)
 			require.True(t, res.Deduplicated, "the child was created again")
 		}
@@ -120,15 +120,15 @@ var purgeTests = tests{
 
 	"KeepsChildrenWhileTheirParentRuns": func(t *testing.T, b *bundle) {
 		running := b.create(t, "running")
-		b.finished(t, "done", mongostore.Changes{})
-		b.finished(t, "with-event", emit("x"))
-		b.finished(t, "with-timer", arms(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now().Add(time.Hour)}))
-		require.NoError(t, b.store.Bury(t.Context(), b.spawned(t, "with-dead", "other"), nil))
+		b.createFinished(t, "done", mongostore.Changes{})
+		b.createFinished(t, "with-event", emit("x"))
+		b.createFinished(t, "with-timer", timerChanges(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now().Add(time.Hour)}))
+		require.NoError(t, b.store.Bury(t.Context(), b.createParent(t, "with-dead", "other"), nil))
 		withDead := b.load(t, "with-dead")
 		withDead.Status = "DONE"
 		b.commit(t, withDead, mongostore.Changes{})
-		b.insert(t, harel("harel-running", `{"id":"harel-running","status":"RUNNING"}`, d()))
-		b.insert(t, harel("harel-done", `{"id":"harel-done","status":"DONE"}`, d()))
+		b.insert(t, harelDocument("harel-running", `{"id":"harel-running","status":"RUNNING"}`, d()))
+		b.insert(t, harelDocument("harel-done", `{"id":"harel-done","status":"DONE"}`, d()))
 		b.appendTrace(t, "only-steps", d("n", 0))
 		for _, parent := range []string{"running", "running/c", "done", "gone", "with-event", "with-timer", "with-dead", "harel-running", "harel-done", "only-steps"} {
 			b.createFailedChild(t, parent+"/c", parent)

@@ -30,7 +30,7 @@ func (b *bundle) apply(ctx context.Context, id string, changes mongostore.Change
 func acks(entries ...mongostore.Entry) mongostore.Changes { return mongostore.Changes{Acks: entries} }
 
 func armAgain(tm mongostore.Timer) mongostore.Changes {
-	return arms(mongostore.TimerOp{Path: tm.Path, FireAt: tm.FireAt})
+	return timerChanges(mongostore.TimerOp{Path: tm.Path, FireAt: tm.FireAt})
 }
 
 func ackAndArmAgain(tm mongostore.Timer) mongostore.Changes {
@@ -42,7 +42,7 @@ func ackAndArmAgain(tm mongostore.Timer) mongostore.Changes {
 // countFirings drains one due timer and returns how often it fired. The first firing calls first.
 func (b *bundle) countFirings(t *testing.T, first func(context.Context, mongostore.Timer) error) (firings int) {
 	t.Helper()
-	b.create(t, "o", arms(mongostore.TimerOp{Path: "Poll.$1", FireAt: b.clock.Now()}))
+	b.create(t, "o", timerChanges(mongostore.TimerOp{Path: "Poll.$1", FireAt: b.clock.Now()}))
 	h := (&deliveries{}).handlers()
 	h.Timer = func(ctx context.Context, tm mongostore.Timer) error {
 		if firings++; firings == 1 {
@@ -82,7 +82,7 @@ var rearmTests = tests{
 		b.create(t, "o", entryKinds["Timer"](b))
 		l := b.claimOnly(t)
 		require.NoError(t, b.apply(t.Context(), "o", ackAndArmAgain(l.Timers[0])))
-		lossy := b.behind(t)
+		lossy := b.withProxy(t)
 		lossy.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
 		require.NoError(t, lossy.store.Complete(t.Context(), l))
 		require.Len(t, b.inspect(t, "o").Timers, 1)
@@ -119,18 +119,18 @@ var rearmTests = tests{
 	},
 
 	"SurvivesComplete": func(t *testing.T, b *bundle) {
-		b.create(t, "o", arms(mongostore.TimerOp{Path: "a", FireAt: b.clock.Now()}, mongostore.TimerOp{Path: "b", FireAt: b.clock.Now()}))
+		b.create(t, "o", timerChanges(mongostore.TimerOp{Path: "a", FireAt: b.clock.Now()}, mongostore.TimerOp{Path: "b", FireAt: b.clock.Now()}))
 		l := b.claimOnly(t)
 		require.NoError(t, b.apply(t.Context(), "o", ackAndArmAgain(l.Timers[0])))
 		require.NoError(t, b.store.Complete(t.Context(), l))
 		next := b.claimOnly(t)
-		require.Equal(t, names(l.Timers[:1]), names(next.Timers))
+		require.Equal(t, timerNames(l.Timers[:1]), timerNames(next.Timers))
 		require.NoError(t, b.store.Complete(t.Context(), next))
 		require.Empty(t, b.inspect(t, "o").Timers)
 	},
 
 	"ByTheNextStepUnderTheSameLeaseFiresOnce": func(t *testing.T, b *bundle) {
-		b.create(t, "o", arms(mongostore.TimerOp{Path: "p", FireAt: b.clock.Now()}))
+		b.create(t, "o", timerChanges(mongostore.TimerOp{Path: "p", FireAt: b.clock.Now()}))
 		var fired []mongostore.Timer
 		h := (&deliveries{}).handlers()
 		h.Timer = func(ctx context.Context, tm mongostore.Timer) error {

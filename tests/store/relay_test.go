@@ -29,7 +29,7 @@ type deliveries struct {
 	fail   func(e mongostore.Entry, attempt int) error
 }
 
-func (d *deliveries) take(e mongostore.Entry, attempt int) error {
+func (d *deliveries) record(e mongostore.Entry, attempt int) error {
 	d.mu.Lock()
 	d.ids = append(d.ids, e.EntryID())
 	fail := d.fail
@@ -42,9 +42,9 @@ func (d *deliveries) take(e mongostore.Entry, attempt int) error {
 
 func (d *deliveries) handlers() mongostore.Handlers {
 	return mongostore.Handlers{
-		Outbox: func(_ context.Context, e mongostore.OutboxEntry) error { return d.take(e, e.Attempt) },
-		Spawn:  func(_ context.Context, e mongostore.SpawnEntry) error { return d.take(e, e.Attempt) },
-		Timer:  func(_ context.Context, e mongostore.Timer) error { return d.take(e, e.Attempt) },
+		Outbox: func(_ context.Context, e mongostore.OutboxEntry) error { return d.record(e, e.Attempt) },
+		Spawn:  func(_ context.Context, e mongostore.SpawnEntry) error { return d.record(e, e.Attempt) },
+		Timer:  func(_ context.Context, e mongostore.Timer) error { return d.record(e, e.Attempt) },
 	}
 }
 
@@ -61,7 +61,7 @@ func (d *deliveries) list() []string {
 }
 
 // countEvents returns the number of relay events of a kind.
-func (d *deliveries) what(kind string) (n int) {
+func (d *deliveries) countEvents(kind string) (n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, e := range d.events {
@@ -95,8 +95,8 @@ func drain(t *testing.T, r *mongostore.Relay) int {
 var relayTests = tests{
 	"DrainDeliversEverythingThatIsDueInOrder": func(t *testing.T, b *bundle) {
 		var got deliveries
-		for _, id := range numbered("o-", 30) {
-			b.create(t, id, b.everything("ev-1"))
+		for _, id := range numberedIDs("o-", 30) {
+			b.create(t, id, b.allChanges("ev-1"))
 		}
 		r := b.relay(t, &got, mongostore.RelayConfig{})
 		require.Equal(t, 30*5, drain(t, r))
@@ -106,7 +106,7 @@ var relayTests = tests{
 		byExecution := map[string][]string{}
 		for _, id := range got.list() {
 			kind, execution := "", ""
-			for _, o := range numbered("o-", 30) {
+			for _, o := range numberedIDs("o-", 30) {
 				for _, k := range []string{"spawn:", "outbox:", "timeout:"} {
 					if len(id) > len(k+o) && id[:len(k+o)+1] == k+o+":" {
 						kind, execution = k, o
@@ -121,7 +121,7 @@ var relayTests = tests{
 		st, err := b.store.Stats(t.Context())
 		require.NoError(t, err)
 		require.Zero(t, st)
-		require.Equal(t, 30*7, got.what("delivered"))
+		require.Equal(t, 30*7, got.countEvents("delivered"))
 		claimed := map[string]bool{} // a prefetched lease may be released, and claimed again
 		for _, e := range got.events {
 			if e.What == "claimed" {
@@ -155,7 +155,7 @@ var relayTests = tests{
 		ctx, stop := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() { ended <- r.Run(ctx) }()
-		other := b.with(t, func(*mongostore.Config) {})
+		other := b.newStore(t, func(*mongostore.Config) {})
 		_, err := other.Commit(t.Context(), newOrder("o-1"), emit("1"))
 		require.NoError(t, err)
 		require.Equal(t, "outbox:o-1:1", <-delivered)
@@ -168,7 +168,7 @@ var relayTests = tests{
 	"StopReleasesUnstartedLeasesAndWaitsForHandlers": func(t *testing.T, b *bundle) {
 		begun, resume := make(chan bool, 100), make(chan bool)
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error { begun <- true; <-resume; return nil }}
-		for _, id := range numbered("o-", 6) {
+		for _, id := range numberedIDs("o-", 6) {
 			b.create(t, id, emit("1"))
 		}
 		r := b.relay(t, &got, mongostore.RelayConfig{Workers: 2})
@@ -263,7 +263,7 @@ var relayTests = tests{
 			_, err := b.store.NewRelay(other, mongostore.RelayConfig{})
 			requireInvalid(t, err, field)
 		}
-		events := b.with(t, func(cfg *mongostore.Config) { cfg.RelayKinds = mongostore.KindOutbox })
+		events := b.newStore(t, func(cfg *mongostore.Config) { cfg.RelayKinds = mongostore.KindOutbox })
 		_, err := events.NewRelay(mongostore.Handlers{Outbox: h.Outbox}, mongostore.RelayConfig{})
 		require.NoError(t, err)
 	},
@@ -287,7 +287,7 @@ var relayTests = tests{
 		require.ErrorIs(t, err, context.Canceled)
 
 		client := b.server.Client(t)
-		gone, err := b.on(t, client, func(*mongostore.Config) {}).NewRelay(got.handlers(), mongostore.RelayConfig{})
+		gone, err := b.newStoreOn(t, client, func(*mongostore.Config) {}).NewRelay(got.handlers(), mongostore.RelayConfig{})
 		require.NoError(t, err)
 		require.NoError(t, client.Disconnect(t.Context()))
 		_, err = gone.Drain(t.Context())
@@ -297,9 +297,9 @@ var relayTests = tests{
 	"LocalCommitsDoNotStarveOtherProcesses": func(t *testing.T, b *bundle) {
 		got := make(chan string, 10_000)
 		d := deliveries{fail: func(e mongostore.Entry, _ int) error { got <- e.EntryID(); return nil }}
-		stop := running(t, b.relay(t, &d, mongostore.RelayConfig{}))
+		stop := runInBackground(t, b.relay(t, &d, mongostore.RelayConfig{}))
 		defer stop()
-		other := b.with(t, func(*mongostore.Config) {})
+		other := b.newStore(t, func(*mongostore.Config) {})
 		ctx, quiet := context.WithCancel(t.Context())
 		defer quiet()
 		busy := make(chan bool)
@@ -327,7 +327,7 @@ var relayTests = tests{
 	},
 
 	"RunEndsInTheMiddleOfABacklog": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("o-", 200) {
+		for _, id := range numberedIDs("o-", 200) {
 			b.create(t, id, emit("x"))
 		}
 		begun := make(chan bool, 1000)
@@ -355,7 +355,7 @@ var relayTests = tests{
 			<-resume
 			return nil
 		}}
-		stop := running(t, b.relay(t, &d, mongostore.RelayConfig{PollEvery: time.Hour}))
+		stop := runInBackground(t, b.relay(t, &d, mongostore.RelayConfig{PollEvery: time.Hour}))
 		defer stop()
 		o := b.create(t, "o-1", emit("x"))
 		<-begun
@@ -372,7 +372,7 @@ var relayTests = tests{
 		got := make(chan bool, 10)
 		d := deliveries{fail: func(mongostore.Entry, int) error { got <- true; return nil }}
 		r := b.relay(t, &d, mongostore.RelayConfig{PollEvery: time.Hour})
-		stop := running(t, r)
+		stop := runInBackground(t, r)
 		defer stop()
 		b.create(t, "o-1", emit("x"))
 		<-got
@@ -417,7 +417,7 @@ func (b *bundle) requireRenewed(t *testing.T, id string) {
 }
 
 // runInBackground runs r in a goroutine. stop cancels Run and waits for it to return.
-func running(t *testing.T, r *mongostore.Relay) (stop func()) {
+func runInBackground(t *testing.T, r *mongostore.Relay) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)

@@ -19,13 +19,13 @@ import (
 // discard and delete, timers are rearmed, and the counters are restored. No process crashes, so every entry
 // must succeed exactly once unless an operator has removed it.
 func testRelayModel(t *testing.T, b *bundle) {
-	m := &relayModel{bundle: b, t: t, rnd: rand.New(rand.NewPCG(seed(t), 2)), ledger: map[string]*account{}, actionCounts: map[string]int{}}
+	m := &relayModel{bundle: b, t: t, rnd: rand.New(rand.NewPCG(randomSeed(t), 2)), ledger: map[string]*account{}, actionCounts: map[string]int{}}
 	var proxy *mongotest.Proxy
-	m.relayStore, proxy = b.proxied(t, func(*mongostore.Config) {})
+	m.relayStore, proxy = b.newProxiedStore(t, func(*mongostore.Config) {})
 	proxy.OnRequest(mongotest.Always(mongotest.Delay(10*time.Millisecond), "update")) // lets acks share commands
 	r, err := m.relayStore.NewRelay(handleAll(m.handle), mongostore.RelayConfig{Workers: 1, MaxAttempts: -1})
 	require.NoError(t, err)
-	for range max(b.rounds(setting(t, "MONGOSTORE_TEST_STEPS", 400)), 150) / 10 {
+	for range max(b.rounds(envInt(t, "MONGOSTORE_TEST_STEPS", 400)), 150) / 10 {
 		for range 6 {
 			m.commit(m.anyID())
 		}
@@ -34,7 +34,7 @@ func testRelayModel(t *testing.T, b *bundle) {
 		b.clock.Advance(time.Minute)
 	}
 	m.alwaysSucceed = true
-	for _, letter := range b.letters(t, mongostore.DeadLetterOptions{}) {
+	for _, letter := range b.deadLetters(t, mongostore.DeadLetterOptions{}) {
 		_, err := b.store.Requeue(t.Context(), letter.Entry)
 		require.NoError(t, err)
 	}

@@ -165,15 +165,15 @@ var relayProcessTests = tests{
 	// MONGOSTORE_TEST_EXECUTIONS sets the number of executions; MONGOSTORE_TEST_SEED replays a run's kills
 	// and skews.
 	"LoseNothingWhenKilled": func(t *testing.T, b *bundle) {
-		executions := setting(t, "MONGOSTORE_TEST_EXECUTIONS", mongotest.Scale(80, 16))
+		executions := envInt(t, "MONGOSTORE_TEST_EXECUTIONS", mongotest.Scale(80, 16))
 		kills := max(8, executions/20)
-		store := b.with(t, func(c *mongostore.Config) { c.Clock, c.SeqBlock = nil, 1000 })
-		for _, id := range numbered("x-", executions) {
+		store := b.newStore(t, func(c *mongostore.Config) { c.Clock, c.SeqBlock = nil, 1000 })
+		for _, id := range numberedIDs("x-", executions) {
 			o := &ledger{Header: mongostore.Header{ID: id, Status: "RUNNING"}}
 			_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: make([]mongostore.Emit, entriesPerExecution)})
 			require.NoError(t, err)
 		}
-		f := &relayFleet{uri: b.server.URI(), database: b.database, rnd: rand.New(rand.NewPCG(seed(t), 0)), exitedAt: map[int]int64{}}
+		f := &relayFleet{uri: b.server.URI(), database: b.database, rnd: rand.New(rand.NewPCG(randomSeed(t), 0)), exitedAt: map[int]int64{}}
 		end := sync.OnceFunc(func() {
 			for slot := range f.slots {
 				if f.slots[slot] != nil {
@@ -208,8 +208,8 @@ var relayProcessTests = tests{
 	// One event always crashes its process. The events claimed in the same batch must not be dead-lettered.
 	"DeadLetterOnlyThePoisonMessage": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "waits for the leases of crashed processes")
-		store := b.with(t, func(c *mongostore.Config) { c.Clock = nil })
-		for _, id := range numbered("x-", 10) {
+		store := b.newStore(t, func(c *mongostore.Config) { c.Clock = nil })
+		for _, id := range numberedIDs("x-", 10) {
 			o := &ledger{Header: mongostore.Header{ID: id, Status: "RUNNING"}}
 			_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: make([]mongostore.Emit, 1)})
 			require.NoError(t, err)
@@ -236,7 +236,7 @@ var relayProcessTests = tests{
 			died = cmd.ProcessState.ExitCode() == poisonExitCode
 		}
 		buried := []string{}
-		for _, l := range b.letters(t, mongostore.DeadLetterOptions{}) {
+		for _, l := range b.deadLetters(t, mongostore.DeadLetterOptions{}) {
 			buried = append(buried, l.Entry.EntryID()+" "+l.Cause)
 		}
 		require.Equal(t, []string{"outbox:x-000:1 attempts exhausted"}, buried)

@@ -32,7 +32,7 @@ func emitN(n int) mongostore.Changes { return emit(make([]any, n)...) }
 // monitored returns another store on the same database, whose client reports to monitor.
 func (b *bundle) monitored(t *testing.T, monitor *driverevent.CommandMonitor) *mongostore.Store {
 	t.Helper()
-	return b.on(t, b.server.Client(t, options.Client().SetMonitor(monitor)), func(*mongostore.Config) {})
+	return b.newStoreOn(t, b.server.Client(t, options.Client().SetMonitor(monitor)), func(*mongostore.Config) {})
 }
 
 func newRelay(t *testing.T, store *mongostore.Store, cfg mongostore.RelayConfig, handle entryHandler) *mongostore.Relay {
@@ -181,7 +181,7 @@ type crashableStore struct {
 	crash   func()
 }
 
-func (b *bundle) mortal(t *testing.T) *crashableStore {
+func (b *bundle) newCrashableStore(t *testing.T) *crashableStore {
 	t.Helper()
 	var inFlight sync.RWMutex // a crash waits for commands in flight, so that none is applied after it
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
@@ -190,7 +190,7 @@ func (b *bundle) mortal(t *testing.T) *crashableStore {
 		Succeeded: func(context.Context, *driverevent.CommandSucceededEvent) { inFlight.RUnlock() },
 		Failed:    func(context.Context, *driverevent.CommandFailedEvent) { inFlight.RUnlock() },
 	}))
-	m := &crashableStore{Store: b.on(t, client, func(c *mongostore.Config) { c.Logger = discardLogger }), crashed: make(chan struct{})}
+	m := &crashableStore{Store: b.newStoreOn(t, client, func(c *mongostore.Config) { c.Logger = discardLogger }), crashed: make(chan struct{})}
 	m.crash = sync.OnceFunc(func() {
 		inFlight.Lock()
 		defer inFlight.Unlock()

@@ -27,18 +27,18 @@ func exerciseScheduling(t *testing.T, h *harness) {
 
 var schedulingTests = tests{
 	"ABusyRelayLeavesTheRestToAnother": func(t *testing.T, b *bundle) {
-		b.enqueue(t, emitN(1), numbered("o-", 20)...)
+		b.enqueue(t, emitN(1), numberedIDs("o-", 20)...)
 		var first deliveries
 		handle, started := blockingHandler(t)
 		startRelay(t, newRelay(t, b.store, mongostore.RelayConfig{Observe: first.observe}, handle))
 		for range 4 {
 			receive(t, started, "the first relay's jobs")
 		}
-		startRelay(t, newRelay(t, b.with(t, func(*mongostore.Config) {}), mongostore.RelayConfig{Workers: 16}, handle))
+		startRelay(t, newRelay(t, b.newStore(t, func(*mongostore.Config) {}), mongostore.RelayConfig{Workers: 16}, handle))
 		for range 16 {
 			require.Equal(t, 1, attemptOf(receive(t, started, "the second relay's jobs")))
 		}
-		require.Equal(t, 4, first.what("claimed"))
+		require.Equal(t, 4, first.countEvents("claimed"))
 	},
 
 	"PrefetchedLeasesAreReleasedInPlace": func(t *testing.T, b *bundle) {
@@ -46,7 +46,7 @@ var schedulingTests = tests{
 	},
 
 	"PrefetchedLeasesOfTimersAreReleasedInPlace": func(t *testing.T, b *bundle) {
-		requireReleasedInPlace(t, b, arms(arm("due", 1)), mongostore.RelayConfig{})
+		requireReleasedInPlace(t, b, timerChanges(arm("due", 1)), mongostore.RelayConfig{})
 	},
 
 	"PrefetchedLeasesOfManyEventsAreReleasedInPlace": func(t *testing.T, b *bundle) {
@@ -58,12 +58,12 @@ var schedulingTests = tests{
 	},
 
 	"AnIdleRelayIsWokenForReleasedLeases": func(t *testing.T, b *bundle) {
-		ids := numbered("o-", 20)
+		ids := numberedIDs("o-", 20)
 		b.enqueue(t, emitN(1), ids...)
 		// By its own clock nothing is due for the idle relay until the other one blocks.
 		lagging := mongostoretest.NewClock(b.clock.Now().Add(-2 * time.Hour))
 		sent := mongotest.Commands{Bells: true}
-		other := b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(c *mongostore.Config) { c.Clock = lagging })
+		other := b.newStoreOn(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(c *mongostore.Config) { c.Clock = lagging })
 		var idle callLog
 		startRelay(t, newRelay(t, other, mongostore.RelayConfig{PollEvery: time.Hour}, idle.accept))
 		require.Eventually(t, func() bool { return slices.Contains(sent.Names(), "getMore") }, mongotest.Timeout, 10*time.Millisecond, "the idle relay listens for notifications")
@@ -91,7 +91,7 @@ var schedulingTests = tests{
 
 	"ManyDueTimersDelayAnotherExecutionByOneLeaseScope": func(t *testing.T, b *bundle) {
 		var ch mongostore.Changes
-		for i, path := range numbered("t", 20) {
+		for i, path := range numberedIDs("t", 20) {
 			ch.Timers = append(ch.Timers, arm(path, float64(1+i)))
 		}
 		requireFairScheduling(t, b, ch)
@@ -134,7 +134,7 @@ var schedulingTests = tests{
 
 	"ACrashInADeferredTimerDoesNotCountAgainstANewEvent": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o", mongostore.Changes{Emits: emitN(1).Emits, Timers: []mongostore.TimerOp{arm("due", 1)}})
-		m, cfg := b.mortal(t), mongostore.RelayConfig{MaxAttempts: 1}
+		m, cfg := b.newCrashableStore(t), mongostore.RelayConfig{MaxAttempts: 1}
 		require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(ctx context.Context, e mongostore.Entry) (err error) {
 			if _, timer := e.(mongostore.Timer); timer {
 				m.crash()
@@ -156,19 +156,19 @@ var schedulingTests = tests{
 	},
 
 	"DamagedExecutionsDoNotEndADrain": func(t *testing.T, b *bundle) {
-		damaged := numbered("damaged-", 12)
+		damaged := numberedIDs("damaged-", 12)
 		b.enqueue(t, emitN(1), damaged...)
 		for _, id := range damaged {
 			b.set(t, id, d("outbox.0.event", "{no JSON"))
 		}
 		b.create(t, "valid", emitN(1))
 		require.Equal(t, 1, drain(t, b.relay(t, &deliveries{}, mongostore.RelayConfig{Workers: 1})))
-		require.Len(t, b.letters(t, mongostore.DeadLetterOptions{}), len(damaged))
+		require.Len(t, b.deadLetters(t, mongostore.DeadLetterOptions{}), len(damaged))
 	},
 
 	"RetriesDoNotCrowdOutAFirstAttempt": func(t *testing.T, b *bundle) {
 		const retries = 12
-		b.enqueue(t, emitN(1), numbered("failing-", retries)...)
+		b.enqueue(t, emitN(1), numberedIDs("failing-", retries)...)
 		for _, l := range b.claim(t, retries) {
 			require.NoError(t, b.store.Retry(t.Context(), l, 0, errors.New("down")))
 		}
@@ -193,7 +193,7 @@ var schedulingTests = tests{
 
 	"NoHandlerStartsAfterTheContextEnds": func(t *testing.T, b *bundle) {
 		const executions, events = 20, 3
-		b.enqueue(t, emitN(events), numbered("o-", executions)...)
+		b.enqueue(t, emitN(events), numberedIDs("o-", executions)...)
 		slow := newSlowdown()
 		cancel, ended := startRelay(t, slow.relay(t, b.store, mongostore.RelayConfig{StopTimeout: time.Hour}))
 		receive(t, slow.blocked, "a prefetch")
@@ -218,7 +218,7 @@ var schedulingTests = tests{
 // requireReleasedInPlace checks that leases prefetched behind a blocked handler return to their place in
 // the queue, without an attempt counted.
 func requireReleasedInPlace(t *testing.T, b *bundle, ch mongostore.Changes, cfg mongostore.RelayConfig) {
-	ids := numbered("o-", 24)
+	ids := numberedIDs("o-", 24)
 	b.enqueue(t, ch, ids...)
 	slow := newSlowdown()
 	cancel, ended := startRelay(t, slow.relay(t, b.store, cfg))
@@ -241,7 +241,7 @@ func requireReleasedInPlace(t *testing.T, b *bundle, ch mongostore.Changes, cfg 
 // largestClaim drains n executions and returns the largest limit of any claim query.
 func (b *bundle) largestClaim(t *testing.T, n int, cfg mongostore.RelayConfig) (largest int64) {
 	t.Helper()
-	b.enqueue(t, emitN(1), numbered("o-", n)...)
+	b.enqueue(t, emitN(1), numberedIDs("o-", n)...)
 	sent := b.recordCommands(t)
 	require.Equal(t, n, drain(t, b.relay(t, &deliveries{}, cfg)))
 	for _, c := range sent.Commands() {

@@ -40,7 +40,7 @@ func TestSetupOnMongoDB9(t *testing.T) {
 	require.NoError(t, client.Database(database).Collection("executions").Indexes().DropOne(t.Context(), "due_at_partial"))
 	relay, err := store.NewRelay((&deliveries{}).handlers(), mongostore.RelayConfig{})
 	require.NoError(t, err)
-	defer running(t, relay)()
+	defer runInBackground(t, relay)()
 	require.Eventually(t, func() bool { return strings.Contains(log.String(), "missing=[due_at_partial]") }, mongotest.Timeout, 10*time.Millisecond)
 }
 
@@ -55,7 +55,7 @@ func TestConnectReportsTheErrorOfAtlas(t *testing.T) {
 			}
 			_, err := mongostore.Connect(t.Context(), uri, mongostore.Config{Logger: discardLogger})
 			require.ErrorContains(t, err, message)
-			require.Equal(t, isLogin, strings.Contains(err.Error(), "refuses the login"), "%v", err)
+			require.Equal(t, isLogin, strings.Contains(err.Error(), "rejected the login"), "%v", err)
 		})
 	}
 }
@@ -98,7 +98,7 @@ func TestConnectReportsAWrongPasswordOfADistantServer(t *testing.T) {
 	node := startWithUser(t, "right")
 	uri := imitate.Distant(t, node.Addr())
 	_, err := mongostore.Connect(t.Context(), withLogin(uri, "root", "wr0ng"), mongostore.Config{Logger: discardLogger})
-	require.ErrorContains(t, err, "refuses the login")
+	require.ErrorContains(t, err, "rejected the login")
 	require.LessOrEqual(t, strings.Count(node.Log(), `"error":"AuthenticationFailed:`), 3)
 
 	store, err := mongostore.Connect(t.Context(), withLogin(uri, "root", "right"), mongostore.Config{Logger: discardLogger})
@@ -116,7 +116,7 @@ func TestMaintenanceOnADistantServer(t *testing.T) {
 		index := d("name", name, "key", d(field, 1), "sparse", true)
 		require.NoError(t, executions.Database().RunCommand(t.Context(), d("createIndexes", "executions", "indexes", []any{index})).Err())
 	}
-	_, err := executions.InsertOne(t.Context(), harel("o-1", `{"id":"o-1","status":"DONE","finished_at":1}`, d()))
+	_, err := executions.InsertOne(t.Context(), harelDocument("o-1", `{"id":"o-1","status":"DONE","finished_at":1}`, d()))
 	require.NoError(t, err)
 
 	var log bytes.Buffer

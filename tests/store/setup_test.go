@@ -35,7 +35,7 @@ func (b *bundle) indexNames(t *testing.T) map[string]string {
 	return names
 }
 
-func (b *bundle) index(t *testing.T, keys bson.D, opts *options.IndexOptionsBuilder) {
+func (b *bundle) createIndex(t *testing.T, keys bson.D, opts *options.IndexOptionsBuilder) {
 	t.Helper()
 	_, err := b.executions.Indexes().CreateOne(t.Context(), mongo.IndexModel{Keys: keys, Options: opts})
 	require.NoError(t, err)
@@ -53,13 +53,13 @@ var setupTests = tests{
 		names, err := b.db.ListCollectionNames(t.Context(), d())
 		require.NoError(t, err)
 		require.ElementsMatch(t, []string{"executions", "counters", "bell"}, names)
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		require.NoError(t, b.store.Setup(t.Context()))
 		require.Equal(t, first, b.indexNames(t))
 	},
 
 	"UsesThePrefix": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.Prefix = "harel_" })
+		store := b.newStore(t, func(c *mongostore.Config) { c.Prefix = "harel_" })
 		require.NoError(t, store.Setup(t.Context()))
 		_, err := store.Commit(t.Context(), newOrder("o-1"), emit(1))
 		require.NoError(t, err)
@@ -71,7 +71,7 @@ var setupTests = tests{
 	"IsSafeFromManyProcessesAtOnce": func(t *testing.T, b *bundle) {
 		var wg sync.WaitGroup
 		for range 8 {
-			store := b.with(t, func(*mongostore.Config) {})
+			store := b.newStore(t, func(*mongostore.Config) {})
 			wg.Go(func() { assertNoError(t, store.Setup(t.Context())) })
 		}
 		wg.Wait()
@@ -80,15 +80,15 @@ var setupTests = tests{
 
 	"SetsNoTimeoutOnIndexBuilds": func(t *testing.T, b *bundle) {
 		var sent mongotest.Commands
-		store := b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(*mongostore.Config) {})
+		store := b.newStoreOn(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(*mongostore.Config) {})
 		require.NoError(t, store.Setup(t.Context()))
 		require.Contains(t, sent.Names(), "listIndexes")
 		require.Equal(t, []string{"createIndexes"}, sent.Unlimited())
 	},
 
 	"AcceptsAnEquivalentIndexUnderAnotherName": func(t *testing.T, b *bundle) {
-		b.index(t, d("due_at", 1), options.Index().SetName("legacy_claim").SetPartialFilterExpression(d("due_at", d("$exists", true))))
-		b.index(t, d("status", int64(1), "_id", 1.0), options.Index().SetName("legacy_status"))
+		b.createIndex(t, d("due_at", 1), options.Index().SetName("legacy_claim").SetPartialFilterExpression(d("due_at", d("$exists", true))))
+		b.createIndex(t, d("status", int64(1), "_id", 1.0), options.Index().SetName("legacy_status"))
 		for range 2 {
 			require.NoError(t, b.store.Setup(t.Context()))
 			names := b.indexNames(t)
@@ -102,12 +102,12 @@ var setupTests = tests{
 	// Running processes of an earlier release may recreate the sparse indexes.
 	"ReplacesTheSparseIndexesOfEarlierReleases": func(t *testing.T, b *bundle) {
 		stable := options.Client().SetServerAPIOptions(options.ServerAPI(options.ServerAPIVersion1).SetStrict(true))
-		stores := []*mongostore.Store{b.store, b.on(t, b.server.Client(t, stable), func(*mongostore.Config) {})}
+		stores := []*mongostore.Store{b.store, b.newStoreOn(t, b.server.Client(t, stable), func(*mongostore.Config) {})}
 		require.NoError(t, b.store.Setup(t.Context()))
 		want := b.indexNames(t)
 		for range 3 {
 			for name, field := range map[string]string{"outbox_seq": "outbox.seq", "spawns_seq": "spawns.seq", "timer_at": "timer_at", "due_at": "due_at"} {
-				b.index(t, d(field, 1), options.Index().SetName(name).SetSparse(true))
+				b.createIndex(t, d(field, 1), options.Index().SetName(name).SetSparse(true))
 			}
 			require.Len(t, b.indexNames(t), len(want)+4)
 			var wg sync.WaitGroup
@@ -121,7 +121,7 @@ var setupTests = tests{
 
 	"RejectsADifferentIndexWithTheSameName": func(t *testing.T, b *bundle) {
 		for name, keys := range map[string]bson.D{"due_at_partial": d("due_at", 1, "_id", 1), "parent_id": d("parent_id", -1)} {
-			b.index(t, keys, options.Index().SetName(name))
+			b.createIndex(t, keys, options.Index().SetName(name))
 			b.requireSetupRejects(t, "executions."+name)
 		}
 	},
@@ -135,17 +135,17 @@ var setupTests = tests{
 			"ttl":            alike().SetExpireAfterSeconds(60),
 			"hidden":         alike().SetHidden(true),
 		} {
-			b.index(t, d("due_at", 1), opts.SetName(name))
+			b.createIndex(t, d("due_at", 1), opts.SetName(name))
 			b.requireSetupRejects(t, "executions."+name)
 		}
 	},
 
 	"KeepsUnrelatedIndexes": func(t *testing.T, b *bundle) {
-		b.index(t, d("team", 1), options.Index().SetName("team_idx").SetUnique(true).SetSparse(true))
-		b.index(t, d("due_at", 1), options.Index().SetName("due_soon").SetPartialFilterExpression(d("team", "blue")))
-		b.index(t, d("due_at", 1), options.Index().SetName("dense"))
-		b.index(t, d("due_at", 1), options.Index().SetName("foreign").SetCollation(&options.Collation{Locale: "de"}).SetSparse(true))
-		b.index(t, d("status", 1), options.Index().SetName("status"))
+		b.createIndex(t, d("team", 1), options.Index().SetName("team_idx").SetUnique(true).SetSparse(true))
+		b.createIndex(t, d("due_at", 1), options.Index().SetName("due_soon").SetPartialFilterExpression(d("team", "blue")))
+		b.createIndex(t, d("due_at", 1), options.Index().SetName("dense"))
+		b.createIndex(t, d("due_at", 1), options.Index().SetName("foreign").SetCollation(&options.Collation{Locale: "de"}).SetSparse(true))
+		b.createIndex(t, d("status", 1), options.Index().SetName("status"))
 		theirs := b.indexNames(t)
 		for range 2 {
 			require.NoError(t, b.store.Setup(t.Context()))
@@ -168,7 +168,7 @@ var setupTests = tests{
 	},
 
 	"WarnsOfAProcessWithDifferentSettings": func(t *testing.T, b *bundle) {
-		b.byHand = true // the timer is not reflected in due_at
+		b.skipInvariants = true // the timer is not reflected in due_at
 		var log lockedBuffer
 		countWarnings := func(what string) int {
 			t.Helper()
@@ -177,20 +177,20 @@ var setupTests = tests{
 			return strings.Count(log.String(), what)
 		}
 		logging := func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) }
-		b.store = b.with(t, logging)
-		narrow := b.with(t, func(c *mongostore.Config) { logging(c); c.RelayKinds = mongostore.KindOutbox })
+		b.store = b.newStore(t, logging)
+		narrow := b.newStore(t, func(c *mongostore.Config) { logging(c); c.RelayKinds = mongostore.KindOutbox })
 		require.NoError(t, narrow.Setup(t.Context()))
 		require.NoError(t, narrow.Setup(t.Context()))
 		require.Empty(t, log.String(), "no warning for the first Setup or for equal settings")
 
-		_, err := narrow.Commit(t.Context(), newOrder("o-1"), arms(arm("Wait", 1)))
+		_, err := narrow.Commit(t.Context(), newOrder("o-1"), timerChanges(arm("Wait", 1)))
 		require.NoError(t, err)
 		delivered := make(chan string, 10)
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error { delivered <- e.EntryID(); return nil }}
 		relay := b.relay(t, &got, mongostore.RelayConfig{})
 		runs := func(id string) {
 			b.create(t, id, emit("x"))
-			stop := running(t, relay)
+			stop := runInBackground(t, relay)
 			require.Contains(t, <-delivered, id, "the timer is not delivered")
 			stop()
 		}
@@ -218,18 +218,18 @@ var setupTests = tests{
 			},
 		} {
 			var log lockedBuffer
-			other := b.with(t, func(c *mongostore.Config) { change(c); c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+			other := b.newStore(t, func(c *mongostore.Config) { change(c); c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 			require.NoError(t, other.Setup(t.Context()))
 			require.NoError(t, b.store.Setup(t.Context()))
 			_, differs, warned := strings.Cut(log.String(), "differs=")
 			require.Equal(t, name != "", warned, name)
 			require.Contains(t, differs, name+map[bool]string{true: " is "}[warned])
-			require.Equal(t, warned, strings.Count(differs, " and was ") == 1, "%s", differs)
+			require.Equal(t, warned, strings.Count(differs, " here but stored as ") == 1, "%s", differs)
 		}
 	},
 
 	"AcceptsAHarelCollection": func(t *testing.T, b *bundle) {
-		b.insert(t, harel("o-1", `{"id":"o-1","status":"RUNNING"}`, d("Wait", 5)))
+		b.insert(t, harelDocument("o-1", `{"id":"o-1","status":"RUNNING"}`, d("Wait", 5)))
 		_, err := b.counters.InsertOne(t.Context(), d("_id", "outbox", "n", 5))
 		require.NoError(t, err)
 		require.NoError(t, b.store.Setup(t.Context()))

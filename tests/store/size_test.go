@@ -87,7 +87,7 @@ var sizeTests = tests{
 		b.commit(t, o, mongostore.Changes{Processed: "a smaller commit"})
 		require.NoError(t, b.store.AckOutbox(t.Context(), entries...))
 		b.commit(t, o, big)
-		require.Len(t, values(t, b.doc(t, o.ID), "outbox"), n-10+1)
+		require.Len(t, arrayValues(t, b.doc(t, o.ID), "outbox"), n-10+1)
 		require.Equal(t, n, b.inspect(t, o.ID).Bytes/500_000-mebibyte/500_000+9)
 	},
 
@@ -99,9 +99,9 @@ var sizeTests = tests{
 		}
 		b.set(t, "o-1", d("processed", old))
 		b.commit(t, o, mongostore.Changes{Processed: "ev-1"})
-		require.Len(t, values(t, b.doc(t, "o-1"), "processed"), 1000, "the list shrinks to ProcessedMax")
+		require.Len(t, arrayValues(t, b.doc(t, "o-1"), "processed"), 1000, "the list shrinks to ProcessedMax")
 
-		all := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = -1 })
+		all := b.newStore(t, func(c *mongostore.Config) { c.ProcessedMax = -1 })
 		for n := 0; ; n++ {
 			require.Less(t, n, 200, "the document never became full")
 			_, err := all.Commit(t.Context(), o, mongostore.Changes{Processed: fmt.Sprint(filler(mebibyte), n)})
@@ -111,7 +111,7 @@ var sizeTests = tests{
 			}
 		}
 		require.Equal(t, o.Version, b.load(t, "o-1").Version)
-		few := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = 10 })
+		few := b.newStore(t, func(c *mongostore.Config) { c.ProcessedMax = 10 })
 		_, err := few.Commit(t.Context(), o, mongostore.Changes{Processed: "a bound makes room"})
 		require.NoError(t, err)
 	},
@@ -162,7 +162,7 @@ var sizeTests = tests{
 		for _, id := range []string{"a", "z"} {
 			b.create(t, id, emit("x"))
 		}
-		b.fillUp(t, "full", 10)
+		b.padDocument(t, "full", 10)
 		require.Equal(t, []string{"a", "z"}, leasedIDs(b.claim(t, 10)))
 		require.Equal(t, []string{"full lease"}, b.damage.take())
 		require.Empty(t, b.claim(t, 10))
@@ -184,18 +184,18 @@ var sizeTests = tests{
 		for range 3 {
 			<-begun
 		}
-		b.fillUp(t, "full", 100)
+		b.padDocument(t, "full", 100)
 		close(resume)
 		require.NoError(t, <-done)
-		require.Equal(t, 3, got.what("retried"))
-		require.Zero(t, got.what("lease_lost"))
+		require.Equal(t, 3, got.countEvents("retried"))
+		require.Zero(t, got.countEvents("lease_lost"))
 		require.NotZero(t, b.doc(t, "o-1").Lookup("lease", "cause").Type)
 		require.NotZero(t, b.doc(t, "o-2").Lookup("lease", "cause").Type)
 	},
 
 	"LargeCommitLogsAWarning": func(t *testing.T, b *bundle) {
 		var log bytes.Buffer
-		store := b.with(t, func(c *mongostore.Config) {
+		store := b.newStore(t, func(c *mongostore.Config) {
 			c.WarnBytes, c.Logger = 1000, slog.New(slog.NewTextHandler(&log, nil))
 		})
 		o := newOrder("o-1")
@@ -211,9 +211,9 @@ var sizeTests = tests{
 }
 
 // padDocument pads a document until it is left bytes below the size limit.
-func (b *bundle) fillUp(t *testing.T, id string, left int) {
+func (b *bundle) padDocument(t *testing.T, id string, left int) {
 	t.Helper()
-	b.byHand = true
+	b.skipInvariants = true
 	pad := strings.Repeat("x", maxDocument-len(b.doc(t, id))-left-10) // the field's name, type and length take 10 bytes
 	require.Eventually(t, func() bool {                               // retry, because the test servers have a small cache
 		_, err := b.executions.UpdateByID(t.Context(), id, d("$set", d("pad", pad)))

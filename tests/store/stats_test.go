@@ -20,10 +20,10 @@ var statsTests = tests{
 		require.NoError(t, err)
 		require.Zero(t, st)
 		oldest := b.clock.Now()
-		for _, id := range numbered("o-", 5) {
+		for _, id := range numberedIDs("o-", 5) {
 			b.create(t, id, emit("1", "2"))
 		}
-		b.create(t, "later", arms(mongostore.TimerOp{Path: "A", FireAt: oldest.Add(time.Hour)}))
+		b.create(t, "later", timerChanges(mongostore.TimerOp{Path: "A", FireAt: oldest.Add(time.Hour)}))
 		b.create(t, "nothing")
 		b.clock.Advance(time.Second)
 		leases := b.claim(t, 3)
@@ -40,7 +40,7 @@ var statsTests = tests{
 	"OldestDueIsTheEndOfTheBackoff": func(t *testing.T, b *bundle) {
 		start := b.clock.Now()
 		b.create(t, "event", emit("1"))
-		b.create(t, "timer", arms(mongostore.TimerOp{Path: "A", FireAt: start}))
+		b.create(t, "timer", timerChanges(mongostore.TimerOp{Path: "A", FireAt: start}))
 		b.clock.Advance(time.Hour)
 		for _, l := range b.claim(t, 10) {
 			require.NoError(t, b.store.Retry(t.Context(), l, time.Minute, nil))
@@ -65,7 +65,7 @@ var statsTests = tests{
 		for id, timers := range map[string][]mongostore.TimerOp{
 			"cancelled": {in("A", time.Second)}, "far": {in("A", time.Second), in("B", time.Hour)}, "due": {in("A", time.Second), in("B", time.Minute)},
 		} {
-			b.commit(t, b.create(t, id, arms(timers...)), arms(mongostore.TimerOp{Path: "A", Cancel: true}))
+			b.commit(t, b.create(t, id, timerChanges(timers...)), timerChanges(mongostore.TimerOp{Path: "A", Cancel: true}))
 		}
 		b.clock.Advance(2 * time.Minute)
 		st, err := b.store.Stats(t.Context())

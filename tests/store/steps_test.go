@@ -41,7 +41,7 @@ func newWorkflow(b *bundle) *workflow {
 // run runs a relay until nothing is pending, and returns the final order.
 func (w *workflow) run(t *testing.T) *order {
 	t.Helper()
-	w.other = w.with(t, func(*mongostore.Config) {})
+	w.other = w.newStore(t, func(*mongostore.Config) {})
 	w.create(t, "o", emit("1"))
 	handlers := mongostore.Handlers{
 		Outbox: w.step,
@@ -63,7 +63,7 @@ func (b *bundle) runUntilIdle(t *testing.T, h mongostore.Handlers, cfg ...mongos
 	t.Helper()
 	r, err := b.store.NewRelay(h, append(cfg, mongostore.RelayConfig{})[0])
 	require.NoError(t, err)
-	defer running(t, r)()
+	defer runInBackground(t, r)()
 	require.Eventually(t, func() bool {
 		st, err := b.store.Stats(t.Context())
 		return err == nil && st.Pending == 0
@@ -155,7 +155,7 @@ var stepTests = tests{
 	"UpdateSeesACancellationDuringASlowCommit": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		var proxy *mongotest.Proxy
-		b.store, proxy = b.proxied(t, func(*mongostore.Config) {})
+		b.store, proxy = b.newProxiedStore(t, func(*mongostore.Config) {})
 		t.Cleanup(func() { assertNoError(t, b.store.Close(context.Background())) })
 		var seen []string
 		w.inUpdate = func(_ string, o *order) error {
@@ -231,7 +231,7 @@ var stepTests = tests{
 		w := newWorkflow(b)
 		w.afterCommit["3"] = func(ctx context.Context, e mongostore.OutboxEntry) {
 			o := w.load(t, "o")
-			_, err := w.store.Commit(ctx, o, arms(mongostore.TimerOp{Path: "late", FireAt: b.clock.Now().Add(-time.Second)}))
+			_, err := w.store.Commit(ctx, o, timerChanges(mongostore.TimerOp{Path: "late", FireAt: b.clock.Now().Add(-time.Second)}))
 			require.NoError(t, err)
 		}
 		w.run(t)
@@ -241,7 +241,7 @@ var stepTests = tests{
 	"ATimerThatIsDueWaitsForOneStep": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
 		w.afterCommit["1"] = func(ctx context.Context, e mongostore.OutboxEntry) {
-			_, err := w.store.Commit(ctx, w.load(t, "o"), arms(mongostore.TimerOp{Path: "soon", FireAt: b.clock.Now().Add(time.Second)}))
+			_, err := w.store.Commit(ctx, w.load(t, "o"), timerChanges(mongostore.TimerOp{Path: "soon", FireAt: b.clock.Now().Add(time.Second)}))
 			require.NoError(t, err)
 		}
 		w.afterCommit["2"] = func(context.Context, mongostore.OutboxEntry) { b.clock.Advance(time.Second) }
@@ -251,7 +251,7 @@ var stepTests = tests{
 
 	"RecreatedExecutionIsClaimedAgain": func(t *testing.T, b *bundle) {
 		w := newWorkflow(b)
-		b.create(t, "another", arms(mongostore.TimerOp{Path: "end", FireAt: b.clock.Now().Add(time.Second)})) // keeps an entry pending throughout
+		b.create(t, "another", timerChanges(mongostore.TimerOp{Path: "end", FireAt: b.clock.Now().Add(time.Second)})) // keeps an entry pending throughout
 		w.afterCommit["4"] = func(ctx context.Context, e mongostore.OutboxEntry) {
 			require.NoError(t, w.store.Delete(ctx, "o", w.load(t, "o").Version))
 			_, err := w.store.Update(ctx, "o", &order{}, mongostore.UpdateOptions{Create: true}, func(ch *mongostore.Changes) error {
@@ -297,7 +297,7 @@ var stepTests = tests{
 	},
 
 	"AnEventIsDeliveredAsItWasCommitted": func(t *testing.T, b *bundle) {
-		b.store = b.with(t, func(c *mongostore.Config) { c.Codec = zeroCopyCodec{} })
+		b.store = b.newStore(t, func(c *mongostore.Config) { c.Codec = zeroCopyCodec{} })
 		b.create(t, "o", emit([]byte("1")))
 		seen := make(chan string, 2)
 		h := (&deliveries{}).handlers()
@@ -314,7 +314,7 @@ var stepTests = tests{
 		}
 		r, err := b.store.NewRelay(h, mongostore.RelayConfig{})
 		require.NoError(t, err)
-		defer running(t, r)()
+		defer runInBackground(t, r)()
 		require.Equal(t, []string{"1", "2"}, []string{<-seen, <-seen})
 	},
 
@@ -351,7 +351,7 @@ var stepTests = tests{
 		b.create(t, "o", emit("1"))
 		r, err := b.store.NewRelay(h, mongostore.RelayConfig{Observe: got.observe})
 		require.NoError(t, err)
-		stop := running(t, r)
+		stop := runInBackground(t, r)
 		<-all
 		stop()
 		claimed := 0

@@ -59,7 +59,7 @@ func ownersOf(all []mongostore.Stuck) []string {
 }
 
 // retryAllDue claims every due execution and fails its lease with Retry.
-func (b *bundle) retry(t *testing.T, after time.Duration) {
+func (b *bundle) retryAllDue(t *testing.T, after time.Duration) {
 	t.Helper()
 	for _, l := range b.claim(t, 1000) {
 		require.NoError(t, b.store.Retry(t.Context(), l, after, errors.New("the receiver is away")))
@@ -80,7 +80,7 @@ var stuckTests = tests{
 		first := b.outbox(t, 1)[0]
 		require.Empty(t, b.stuck(t, 10), "the entry has not been attempted")
 		failed := b.clock.Now()
-		b.retry(t, time.Hour)
+		b.retryAllDue(t, time.Hour)
 		want := mongostore.Stuck{Entry: first, Attempts: 1, LastError: "the receiver is away", Since: failed, RetryAt: failed.Add(time.Hour)}
 		require.Equal(t, []mongostore.Stuck{want}, b.stuck(t, 10))
 
@@ -101,7 +101,7 @@ var stuckTests = tests{
 
 	"ExcludesFirstAttempts": func(t *testing.T, b *bundle) {
 		b.create(t, "event", emit("1"))
-		b.create(t, "timer", arms(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now()}))
+		b.create(t, "timer", timerChanges(mongostore.TimerOp{Path: "A", FireAt: b.clock.Now()}))
 		leases := b.claim(t, 10)
 		require.Len(t, leases, 2)
 		for _, l := range leases {
@@ -113,13 +113,13 @@ var stuckTests = tests{
 	},
 
 	"ReportsEachKindOfEntry": func(t *testing.T, b *bundle) {
-		b.create(t, "all", b.everything("ev-1"), mongostore.Changes{})
+		b.create(t, "all", b.allChanges("ev-1"), mongostore.Changes{})
 		b.create(t, "event", emit("1"))
 		for i, nanos := range []int{0, 1000, 123456000, 999999000} {
-			b.create(t, fmt.Sprint("timer-", i), arms(mongostore.TimerOp{Path: "Pay.Wait", FireAt: b.clock.Now().Add(time.Duration(nanos))}))
+			b.create(t, fmt.Sprint("timer-", i), timerChanges(mongostore.TimerOp{Path: "Pay.Wait", FireAt: b.clock.Now().Add(time.Duration(nanos))}))
 		}
 		b.clock.Advance(time.Minute)
-		b.retry(t, time.Minute)
+		b.retryAllDue(t, time.Minute)
 		kinds := map[string]int{}
 		for _, s := range b.stuck(t, 2) {
 			kinds[fmt.Sprintf("%T", s.Entry)]++
@@ -147,11 +147,11 @@ var stuckTests = tests{
 	"ListsOldestFirstAndEachOnce": func(t *testing.T, b *bundle) {
 		var want []string
 		for round := range 4 { // the executions of one round fail at the same time
-			ids := numbered(fmt.Sprint(9-round, "-"), 7)
+			ids := numberedIDs(fmt.Sprint(9-round, "-"), 7)
 			for _, id := range ids {
 				b.create(t, id, emit("x"))
 			}
-			b.retry(t, time.Duration(round+1)*time.Hour)
+			b.retryAllDue(t, time.Duration(round+1)*time.Hour)
 			want = append(want, ids...)
 			b.clock.Advance(time.Minute)
 		}
@@ -161,7 +161,7 @@ var stuckTests = tests{
 		page, err := b.store.Stuck(t.Context(), mongostore.StuckOptions{Limit: 10})
 		require.NoError(t, err)
 		b.clock.Advance(2 * time.Hour)
-		b.retry(t, time.Hour)
+		b.retryAllDue(t, time.Hour)
 		rest, err := b.store.Stuck(t.Context(), mongostore.StuckOptions{Cursor: page.Next})
 		require.NoError(t, err)
 		require.Equal(t, want[10:], ownersOf(rest.Items), "another failure does not change the order")
@@ -178,7 +178,7 @@ var stuckTests = tests{
 		} {
 			for _, events := range []int{1, 2} {
 				o := b.create(t, fmt.Sprint(name, events), emit(make([]any, events)...))
-				b.retry(t, time.Minute)
+				b.retryAllDue(t, time.Minute)
 				require.NoError(t, remove(o, b.stuck(t, 10)[0].Entry.(mongostore.OutboxEntry)))
 				require.Empty(t, b.stuck(t, 10), o.ID)
 				require.Nil(t, b.inspect(t, o.ID).Stuck, o.ID)
@@ -217,11 +217,11 @@ var stuckTests = tests{
 
 	// A relay of an earlier release neither clears stuck_at on success nor sets it on failure.
 	"WorksAlongsideRelaysOfEarlierReleases": func(t *testing.T, b *bundle) {
-		for _, id := range numbered("o-", 150) {
+		for _, id := range numberedIDs("o-", 150) {
 			b.create(t, id, emit("x"))
 		}
-		b.retry(t, time.Minute)
-		b.byHand = true
+		b.retryAllDue(t, time.Minute)
+		b.skipInvariants = true
 		_, err := b.executions.UpdateMany(t.Context(), d("_id", d("$lt", "o-149")), d("$unset", d("lease", "", "due_at", ""), "$set", d("outbox", bson.A{})))
 		require.NoError(t, err)
 		b.create(t, "older", emit("x"))
@@ -229,7 +229,7 @@ var stuckTests = tests{
 		require.Equal(t, []string{"o-149"}, ownersOf(b.stuck(t, 1)))
 		require.Equal(t, 3, b.inspect(t, "older").Stuck.Attempts)
 		b.clock.Advance(time.Hour)
-		b.retry(t, time.Minute)
+		b.retryAllDue(t, time.Minute)
 		require.Equal(t, []string{"o-149", "older"}, ownersOf(b.stuck(t, 1)))
 		require.True(t, b.hasStuckAt(t, "o-000"))
 		b.adopt(t)
@@ -238,11 +238,11 @@ var stuckTests = tests{
 	},
 
 	"SkipsDamagedDocuments": func(t *testing.T, b *bundle) {
-		ids := numbered("o-", 8)
+		ids := numberedIDs("o-", 8)
 		for _, id := range ids {
 			b.create(t, id, emit("x"))
 		}
-		b.retry(t, time.Minute)
+		b.retryAllDue(t, time.Minute)
 		for i, damage := range []bson.D{
 			d("stuck_at", "long ago"), d("stuck_at", nan), d("lease", 5), d("lease.head", bson.A{}), d("lease.attempts", "some"), d("outbox", "none"), d("outbox", bson.A{1}),
 		} {
@@ -252,7 +252,7 @@ var stuckTests = tests{
 		require.NoError(t, err)
 		require.Contains(t, ownersOf(page.Items), "o-007")
 		b.clock.Advance(time.Hour)
-		b.retry(t, time.Minute)
+		b.retryAllDue(t, time.Minute)
 		require.Contains(t, ownersOf(b.stuck(t, 2)), "o-000", "another attempt repairs stuck_at")
 	},
 
@@ -271,8 +271,8 @@ var stuckTests = tests{
 
 	"TakeoverAfterACrashIsLogged": func(t *testing.T, b *bundle) {
 		var log lockedBuffer
-		b.store = b.with(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
-		for _, id := range numbered("o-", 30) {
+		b.store = b.newStore(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+		for _, id := range numberedIDs("o-", 30) {
 			b.create(t, id, emit("x"))
 		}
 		until := b.claim(t, 30)[0].Until

@@ -21,7 +21,7 @@ func exerciseSweeps(t *testing.T, h *harness) {
 
 var sweepTests = tests{
 	"ReturnEntriesAsEmitted": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		entries := b.outbox(t, 0)
 		require.Len(t, entries, 3)
 		require.Equal(t, "outbox:o-1:1", entries[0].EntryID())
@@ -44,7 +44,7 @@ var sweepTests = tests{
 	},
 
 	"ReturnOldestFirstForAnyLimit": func(t *testing.T, b *bundle) {
-		rnd := rand.New(rand.NewPCG(seed(t), 0))
+		rnd := rand.New(rand.NewPCG(randomSeed(t), 0))
 		loaded := map[string]*order{}
 		total := 0
 		for range 40 {
@@ -82,7 +82,7 @@ var sweepTests = tests{
 		b.commit(t, o, ch)
 		require.Len(t, b.outbox(t, 0), 100)
 		require.Len(t, b.spawns(t, 0), 100)
-		require.Len(t, b.due(t, 5, 0), 100)
+		require.Len(t, b.dueTimers(t, 5, 0), 100)
 		require.Len(t, b.outbox(t, 1000), 101)
 	},
 
@@ -109,8 +109,8 @@ var sweepTests = tests{
 	},
 
 	"AcksRemoveOnlyTheirEntries": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
-		b.create(t, "o-2", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
+		b.create(t, "o-2", b.allChanges("ev-1"))
 		entries, spawns := b.outbox(t, 0), b.spawns(t, 0)
 		require.NoError(t, b.store.AckOutbox(t.Context(), entries[1]))
 		require.NoError(t, b.store.AckOutbox(t.Context(), entries[1]), "a repeated ack is not an error")
@@ -159,7 +159,7 @@ var sweepTests = tests{
 	},
 
 	"RejectInvalidArguments": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", b.everything("ev-1"))
+		b.create(t, "o-1", b.allChanges("ev-1"))
 		_, err := b.store.PendingOutbox(t.Context(), -1)
 		requireInvalid(t, err, "limit")
 		_, err = b.store.PendingSpawns(t.Context(), -1)
@@ -188,12 +188,12 @@ var sweepTests = tests{
 		writing.Store(writers)
 		var mu sync.Mutex
 		delivered := map[string]int{}
-		together(writers+3, func(i int) {
+		runConcurrently(writers+3, func(i int) {
 			if i < writers {
 				defer writing.Add(-1)
 				for range perWriter {
 					o := &order{}
-					_, err := b.store.Update(t.Context(), fmt.Sprint("o-", i%2), o, mongostore.UpdateOptions{Create: true}, add1(o))
+					_, err := b.store.Update(t.Context(), fmt.Sprint("o-", i%2), o, mongostore.UpdateOptions{Create: true}, incrementAndEmit(o))
 					assertNoError(t, err)
 				}
 				return

@@ -19,14 +19,14 @@ func exerciseTimers(t *testing.T, h *harness) {
 
 var timerTests = tests{
 	"AreReturnedWhenDueEarliestFirst": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", arms(arm("A.B", 100), arm("C", 300), arm("D", 900)))
-		b.create(t, "o-2", arms(arm("A", 200.5), arm("B", 50)))
+		b.create(t, "o-1", timerChanges(arm("A.B", 100), arm("C", 300), arm("D", 900)))
+		b.create(t, "o-2", timerChanges(arm("A", 200.5), arm("B", 50)))
 		b.create(t, "o-3")
-		require.Empty(t, b.due(t, 49.9, 0))
-		require.Equal(t, []string{"o-2:B@50"}, names(b.due(t, 50, 0)))
-		require.Equal(t, []string{"o-2:B@50", "o-1:A.B@100", "o-2:A@200.5", "o-1:C@300"}, names(b.due(t, 300, 0)))
-		require.Equal(t, []string{"o-2:B@50", "o-1:A.B@100", "o-2:A@200.5"}, names(b.due(t, 300, 3)))
-		require.Equal(t, []string{"o-2:B@50", "o-1:A.B@100", "o-2:A@200.5", "o-1:C@300"}, names(b.due(t, 300, 0)), "nothing is removed")
+		require.Empty(t, b.dueTimers(t, 49.9, 0))
+		require.Equal(t, []string{"o-2:B@50"}, timerNames(b.dueTimers(t, 50, 0)))
+		require.Equal(t, []string{"o-2:B@50", "o-1:A.B@100", "o-2:A@200.5", "o-1:C@300"}, timerNames(b.dueTimers(t, 300, 0)))
+		require.Equal(t, []string{"o-2:B@50", "o-1:A.B@100", "o-2:A@200.5"}, timerNames(b.dueTimers(t, 300, 3)))
+		require.Equal(t, []string{"o-2:B@50", "o-1:A.B@100", "o-2:A@200.5", "o-1:C@300"}, timerNames(b.dueTimers(t, 300, 0)), "nothing is removed")
 		far := time.Date(200_000, 1, 1, 0, 0, 0, 0, time.UTC)
 		all, err := b.store.DueTimers(t.Context(), far, 0)
 		require.NoError(t, err)
@@ -42,12 +42,12 @@ var timerTests = tests{
 				ops = append(ops, arm(fmt.Sprint("p", j), float64(rnd.IntN(50))))
 				total++
 			}
-			b.create(t, fmt.Sprint("o-", i), arms(ops...))
+			b.create(t, fmt.Sprint("o-", i), timerChanges(ops...))
 		}
-		all := b.due(t, 60, total+10)
+		all := b.dueTimers(t, 60, total+10)
 		require.Len(t, all, total)
 		for limit := 1; limit <= total; limit++ {
-			some := b.due(t, 60, limit)
+			some := b.dueTimers(t, 60, limit)
 			require.Len(t, some, limit)
 			for i := range some {
 				require.Equal(t, all[i].FireAt, some[i].FireAt, "limit %d, timer %d", limit, i)
@@ -65,8 +65,8 @@ var timerTests = tests{
 			ops = append(ops, mongostore.TimerOp{Path: path, FireAt: fireAt})
 			want[path] = fireAt.UTC()
 		}
-		b.create(t, "o-1", arms(ops...))
-		timers := b.due(t, 1<<35, 500)
+		b.create(t, "o-1", timerChanges(ops...))
+		timers := b.dueTimers(t, 1<<35, 500)
 		require.Len(t, timers, 200)
 		for _, tm := range timers {
 			require.Equal(t, want[tm.Path], tm.FireAt)
@@ -92,7 +92,7 @@ var timerTests = tests{
 		for i, fireAt := range times {
 			ops = append(ops, mongostore.TimerOp{Path: fmt.Sprint(i), FireAt: fireAt})
 		}
-		b.create(t, "o-1", arms(ops...))
+		b.create(t, "o-1", timerChanges(ops...))
 		timers, err := b.store.DueTimers(t.Context(), times[len(times)-1].Add(time.Hour), 0)
 		require.NoError(t, err)
 		require.Len(t, timers, len(times))
@@ -116,13 +116,13 @@ var timerTests = tests{
 			"cancel unarmed":   {[]mongostore.TimerOp{off}, map[string]float64{}},
 			"a time in cancel": {[]mongostore.TimerOp{arm("B", 1), {Path: "B", FireAt: at(5), Cancel: true}}, map[string]float64{}},
 		} {
-			b.create(t, "first "+name, arms(c.ops...))
+			b.create(t, "first "+name, timerChanges(c.ops...))
 			require.Equal(t, c.want, timersOf(t, b.doc(t, "first "+name)), name)
 			o := b.create(t, "later "+name)
-			b.commit(t, o, arms(c.ops...))
+			b.commit(t, o, timerChanges(c.ops...))
 			require.Equal(t, c.want, timersOf(t, b.doc(t, "later "+name)), name)
-			armed := b.create(t, "armed "+name, arms(arm("Wait.A", 4), arm("B", 4)))
-			b.commit(t, armed, arms(c.ops...))
+			armed := b.create(t, "armed "+name, timerChanges(arm("Wait.A", 4), arm("B", 4)))
+			b.commit(t, armed, timerChanges(c.ops...))
 			for key, want := range c.want {
 				require.Equal(t, want, timersOf(t, b.doc(t, "armed "+name))[key], name)
 			}
@@ -130,9 +130,9 @@ var timerTests = tests{
 	},
 
 	"HaveTheSameEntryIDAsInHarel": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", arms(arm("Pay.Wait", 1800000000), arm("B", 1796053409.038905), arm("C", 0), arm("D", 0.000025), arm("E", 1800000000.5)))
+		b.create(t, "o-1", timerChanges(arm("Pay.Wait", 1800000000), arm("B", 1796053409.038905), arm("C", 0), arm("D", 0.000025), arm("E", 1800000000.5)))
 		var ids []string
-		for _, tm := range b.due(t, 1<<35, 0) {
+		for _, tm := range b.dueTimers(t, 1<<35, 0) {
 			ids = append(ids, tm.EntryID())
 		}
 		require.Equal(t, []string{"timeout:o-1:C:0.0", "timeout:o-1:D:2.5e-05", "timeout:o-1:B:1796053409.038905",
@@ -141,20 +141,20 @@ var timerTests = tests{
 
 	"StaleTimerAtIsRepairedAfterCancelOrDelete": func(t *testing.T, b *bundle) {
 		for i := range 30 {
-			o := b.create(t, fmt.Sprintf("o-%02d", i), arms(arm("A", float64(i)), arm("B", 1000)))
-			b.commit(t, o, arms(mongostore.TimerOp{Path: "A", Cancel: true}))
+			o := b.create(t, fmt.Sprintf("o-%02d", i), timerChanges(arm("A", float64(i)), arm("B", 1000)))
+			b.commit(t, o, timerChanges(mongostore.TimerOp{Path: "A", Cancel: true}))
 		}
-		b.create(t, "late", arms(arm("A", 99)))
-		require.Equal(t, []string{"late:A@99"}, names(b.due(t, 100, 1)))
+		b.create(t, "late", timerChanges(arm("A", 99)))
+		require.Equal(t, []string{"late:A@99"}, timerNames(b.dueTimers(t, 100, 1)))
 		require.Equal(t, 1000.0, b.doc(t, "o-00").Lookup("timer_at").Double(), "DueTimers repairs a stale timer_at")
 		require.NoError(t, b.store.DeleteTimer(t.Context(), mongostore.Timer{ExecutionID: "late", Path: "A", FireAt: at(99)}))
-		require.Empty(t, b.due(t, 100, 1))
+		require.Empty(t, b.dueTimers(t, 100, 1))
 		require.Zero(t, b.doc(t, "late").Lookup("timer_at").Type, "timer_at is removed with the last timer")
-		require.Len(t, b.due(t, 1000, 0), 30)
+		require.Len(t, b.dueTimers(t, 1000, 0), 30)
 	},
 
 	"DeleteTimerMatchesPathAndTime": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", arms(arm("A", 100), arm("A.B", 100)))
+		b.create(t, "o-1", timerChanges(arm("A", 100), arm("A.B", 100)))
 		for _, tm := range []mongostore.Timer{
 			{ExecutionID: "o-1", Path: "A", FireAt: at(101)}, {ExecutionID: "o-1", Path: "C", FireAt: at(100)}, {ExecutionID: "unknown", Path: "A", FireAt: at(100)},
 		} {
@@ -167,7 +167,7 @@ var timerTests = tests{
 	},
 
 	"AreFencedByTheirToken": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", arms(arm("A", 100)))
+		b.create(t, "o-1", timerChanges(arm("A", 100)))
 		tm := mongostore.Timer{ExecutionID: "o-1", Path: "A", FireAt: at(100), Token: "mine"}
 		lost := func(tm mongostore.Timer) {
 			err := b.store.DeleteTimer(t.Context(), tm)
@@ -188,7 +188,7 @@ var timerTests = tests{
 	},
 
 	"RejectInvalidArguments": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", arms(arm("A", 100)))
+		b.create(t, "o-1", timerChanges(arm("A", 100)))
 		good := mongostore.Timer{ExecutionID: "o-1", Path: "A", FireAt: at(100)}
 		for field, change := range map[string]func(*mongostore.Timer){
 			"Timer.ExecutionID": func(tm *mongostore.Timer) { tm.ExecutionID = "" },
@@ -206,8 +206,8 @@ var timerTests = tests{
 
 	"RearmedTimerSurvivesAStaleDeleteTimer": func(t *testing.T, b *bundle) {
 		sweep := func(id string) (*order, mongostore.Timer) {
-			o := b.create(t, id, arms(arm("Wait", 100)))
-			for _, tm := range b.due(t, 120, 0) {
+			o := b.create(t, id, timerChanges(arm("Wait", 100)))
+			for _, tm := range b.dueTimers(t, 120, 0) {
 				if tm.ExecutionID == id {
 					return o, tm
 				}
@@ -216,48 +216,48 @@ var timerTests = tests{
 			return nil, mongostore.Timer{}
 		}
 		o, read := sweep("re-armed")
-		b.commit(t, o, arms(arm("Wait", 500)))
+		b.commit(t, o, timerChanges(arm("Wait", 500)))
 		require.NoError(t, b.store.DeleteTimer(t.Context(), read))
-		require.NotContains(t, names(b.due(t, 120, 0)), "re-armed:Wait@500")
-		require.Contains(t, names(b.due(t, 500, 0)), "re-armed:Wait@500")
+		require.NotContains(t, timerNames(b.dueTimers(t, 120, 0)), "re-armed:Wait@500")
+		require.Contains(t, timerNames(b.dueTimers(t, 500, 0)), "re-armed:Wait@500")
 
 		o, read = sweep("cancelled")
-		b.commit(t, o, arms(mongostore.TimerOp{Path: "Wait", Cancel: true}))
+		b.commit(t, o, timerChanges(mongostore.TimerOp{Path: "Wait", Cancel: true}))
 		require.NoError(t, b.store.DeleteTimer(t.Context(), read))
 		require.Empty(t, timersOf(t, b.doc(t, "cancelled")))
 
 		o, read = sweep("armed for the same time")
-		b.commit(t, o, arms(arm("Wait", 100)))
-		same := b.due(t, 120, 1)
+		b.commit(t, o, timerChanges(arm("Wait", 100)))
+		same := b.dueTimers(t, 120, 1)
 		require.Equal(t, read.EntryID(), same[0].EntryID(), "it is the same timer")
 		require.NoError(t, b.store.DeleteTimer(t.Context(), read))
 		require.Empty(t, timersOf(t, b.doc(t, "armed for the same time")))
 	},
 
 	"AreHandledOnceAfterACrashBeforeDeleteTimer": func(t *testing.T, b *bundle) {
-		b.create(t, "o-1", arms(arm("Wait", 100)))
+		b.create(t, "o-1", timerChanges(arm("Wait", 100)))
 		for range 3 { // the sweeper crashes twice after handling the timer
-			timers := b.due(t, 120, 0)
+			timers := b.dueTimers(t, 120, 0)
 			require.Len(t, timers, 1)
 			o := &order{}
-			_, err := b.store.Update(t.Context(), "o-1", o, mongostore.UpdateOptions{EventID: timers[0].EntryID()}, add1(o))
+			_, err := b.store.Update(t.Context(), "o-1", o, mongostore.UpdateOptions{EventID: timers[0].EntryID()}, incrementAndEmit(o))
 			require.NoError(t, err)
 		}
-		require.NoError(t, b.store.DeleteTimer(t.Context(), b.due(t, 120, 0)[0]))
-		require.Empty(t, b.due(t, 120, 0))
+		require.NoError(t, b.store.DeleteTimer(t.Context(), b.dueTimers(t, 120, 0)[0]))
+		require.Empty(t, b.dueTimers(t, 120, 0))
 		require.Equal(t, 1, b.load(t, "o-1").Total)
 	},
 
 	"RearmedTimerSurvivesConcurrentSweepers": func(t *testing.T, b *bundle) {
 		const rounds = 60
 		var done atomic.Bool
-		together(3, func(i int) {
+		runConcurrently(3, func(i int) {
 			if i == 0 {
 				defer done.Store(true)
 				for n := range rounds {
 					o := &order{}
 					_, err := b.store.Update(t.Context(), "o-1", o, mongostore.UpdateOptions{Create: true}, func(ch *mongostore.Changes) error {
-						*ch = arms(arm("Wait", float64(100+n)))
+						*ch = timerChanges(arm("Wait", float64(100+n)))
 						return nil
 					})
 					assertNoError(t, err)
@@ -272,19 +272,19 @@ var timerTests = tests{
 				}
 			}
 		})
-		require.Equal(t, []string{fmt.Sprintf("o-1:Wait@%d", 100+rounds-1)}, names(b.due(t, 1e6, 0)))
+		require.Equal(t, []string{fmt.Sprintf("o-1:Wait@%d", 100+rounds-1)}, timerNames(b.dueTimers(t, 1e6, 0)))
 	},
 
 	// Documents are read in timer_at order. Two have the stale timer_at of a cancelled timer, and must not
 	// displace the earliest timer from the result.
 	"AreReturnedEarliestFirstDespiteStaleTimerAt": func(t *testing.T, b *bundle) {
 		for id, later := range map[string]float64{"a": 9, "b": 8} {
-			o := b.create(t, id, arms(arm("p", 1), arm("q", later)))
-			b.commit(t, o, arms(mongostore.TimerOp{Path: "p", Cancel: true})) // timer_at stays at 1
+			o := b.create(t, id, timerChanges(arm("p", 1), arm("q", later)))
+			b.commit(t, o, timerChanges(mongostore.TimerOp{Path: "p", Cancel: true})) // timer_at stays at 1
 		}
-		b.create(t, "c", arms(arm("q", 5)))
+		b.create(t, "c", timerChanges(arm("q", 5)))
 		for _, want := range [][]string{{"c:q@5"}, {"c:q@5", "b:q@8"}, {"c:q@5", "b:q@8", "a:q@9"}} {
-			require.Equal(t, want, names(b.due(t, 10, len(want))))
+			require.Equal(t, want, timerNames(b.dueTimers(t, 10, len(want))))
 		}
 	},
 }

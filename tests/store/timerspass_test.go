@@ -88,7 +88,7 @@ func (c *checkout) record(name string, attempt int) {
 }
 
 func (c *checkout) timer(path string, at time.Duration) mongostore.Changes {
-	return arms(mongostore.TimerOp{Path: path, FireAt: c.began.Add(at)})
+	return timerChanges(mongostore.TimerOp{Path: path, FireAt: c.began.Add(at)})
 }
 
 // runUntil runs the relay until a time after the first commit, and compares the calls since the last run.
@@ -208,7 +208,7 @@ var timersPassTests = tests{
 		c := b.checkout(t, mongostore.RelayConfig{MaxAttempts: 5})
 		c.untilTimerIsDue()
 		b.unset(t, "o-1", "outcome", "active_path", "parent_id", "spawns", "trace", "processed", "trace_next")
-		b.fillUp(t, "o-1", 20)
+		b.padDocument(t, "o-1", 20)
 		drain(t, c.relay)
 		require.Len(t, c.calls, 1, "one early retry, and then the backoff")
 		require.Empty(t, b.inspect(t, "o-1").Dead)

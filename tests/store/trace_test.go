@@ -44,18 +44,18 @@ var traceTests = tests{
 	},
 
 	"KeepsTheNewestTraceMax": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.TraceMax = 3 })
+		store := b.newStore(t, func(c *mongostore.Config) { c.TraceMax = 3 })
 		o := newOrder("o-1")
 		for range 4 {
 			_, err := store.Commit(t.Context(), o, mongostore.Changes{Trace: d("by", "commit")})
 			require.NoError(t, err)
 			require.NoError(t, store.AppendTrace(t.Context(), "o-1", d("by", "append")))
 		}
-		require.Equal(t, []int64{5, 6, 7}, indexes(t, b.doc(t, "o-1")), "indexes keep increasing after old steps are dropped")
+		require.Equal(t, []int64{5, 6, 7}, traceIndexes(t, b.doc(t, "o-1")), "indexes keep increasing after old steps are dropped")
 	},
 
 	"KeepsTwoHundredByDefaultAndAllWhenNegative": func(t *testing.T, b *bundle) {
-		all := b.with(t, func(c *mongostore.Config) { c.TraceMax = -1 })
+		all := b.newStore(t, func(c *mongostore.Config) { c.TraceMax = -1 })
 		b.create(t, "o-1")
 		b.create(t, "o-2")
 		var steps bson.A
@@ -67,14 +67,14 @@ var traceTests = tests{
 		}
 		b.commit(t, b.load(t, "o-1"), mongostore.Changes{Trace: d("n", 1)})
 		b.appendTrace(t, "o-1", d("n", 2))
-		require.Equal(t, int64(2), indexes(t, b.doc(t, "o-1"))[0])
-		require.Len(t, values(t, b.doc(t, "o-1"), "trace"), 200)
+		require.Equal(t, int64(2), traceIndexes(t, b.doc(t, "o-1"))[0])
+		require.Len(t, arrayValues(t, b.doc(t, "o-1"), "trace"), 200)
 		require.NoError(t, all.AppendTrace(t.Context(), "o-2", d("n", 1)))
 		o := &order{}
 		require.NoError(t, all.Load(t.Context(), "o-2", o))
 		_, err := all.Commit(t.Context(), o, mongostore.Changes{Trace: d("n", 2)})
 		require.NoError(t, err)
-		require.Len(t, values(t, b.doc(t, "o-2"), "trace"), 202)
+		require.Len(t, arrayValues(t, b.doc(t, "o-2"), "trace"), 202)
 	},
 
 	"OnlyAppendTraceKeepsTheCallersIndex": func(t *testing.T, b *bundle) {
@@ -83,12 +83,12 @@ var traceTests = tests{
 		b.appendTrace(t, "o-1", d("index", "a text"))
 		b.appendTrace(t, "o-1", d("n", 2))
 		doc := b.doc(t, "o-1")
-		require.Equal(t, "a text", values(t, doc, "trace")[2].Document().Lookup("index").StringValue())
-		require.EqualValues(t, 9, values(t, doc, "trace")[3].Document().Lookup("index").AsInt64())
-		b.byHand = true // a string index violates the invariants
+		require.Equal(t, "a text", arrayValues(t, doc, "trace")[2].Document().Lookup("index").StringValue())
+		require.EqualValues(t, 9, arrayValues(t, doc, "trace")[3].Document().Lookup("index").AsInt64())
+		b.skipInvariants = true // a string index violates the invariants
 
 		b.create(t, "o-2", mongostore.Changes{Trace: d("index", 7, "n", 0)})
-		require.Equal(t, []int64{0}, indexes(t, b.doc(t, "o-2")), "Commit assigns the index itself")
+		require.Equal(t, []int64{0}, traceIndexes(t, b.doc(t, "o-2")), "Commit assigns the index itself")
 	},
 
 	"CorrectsTheIndexOfAStaleValue": func(t *testing.T, b *bundle) {
@@ -97,7 +97,7 @@ var traceTests = tests{
 			b.appendTrace(t, "o-1", d("by", "another"))
 		}
 		b.commit(t, o, mongostore.Changes{Trace: d("n", 1)})
-		require.Equal(t, []int64{0, 1, 2, 3, 4}, indexes(t, b.doc(t, "o-1")))
+		require.Equal(t, []int64{0, 1, 2, 3, 4}, traceIndexes(t, b.doc(t, "o-1")))
 	},
 
 	"ContinuesAHarelTrace": func(t *testing.T, b *bundle) {
@@ -107,7 +107,7 @@ var traceTests = tests{
 		b.commit(t, b.load(t, "by commit"), mongostore.Changes{Trace: d("n", 1)})
 		b.appendTrace(t, "by append", d("n", 1))
 		for _, id := range []string{"by commit", "by append"} {
-			require.Equal(t, []int64{3, 4, 5}, indexes(t, b.doc(t, id)), id)
+			require.Equal(t, []int64{3, 4, 5}, traceIndexes(t, b.doc(t, id)), id)
 			require.EqualValues(t, 6, b.doc(t, id).Lookup("trace_next").AsInt64())
 		}
 	},
@@ -132,7 +132,7 @@ var traceTests = tests{
 		}
 		var none *step
 		b.commit(t, o, mongostore.Changes{Trace: none})
-		require.Len(t, values(t, b.doc(t, "o-1"), "trace"), len(given), "a nil pointer adds no step")
+		require.Len(t, arrayValues(t, b.doc(t, "o-1"), "trace"), len(given), "a nil pointer adds no step")
 	},
 
 	"IsReadIntoAnySliceOfDocuments": func(t *testing.T, b *bundle) {
@@ -157,7 +157,7 @@ var traceTests = tests{
 		require.Equal(t, "event_kind", docs[0][0].Key)
 		var raws []bson.Raw
 		read(&raws)
-		require.Equal(t, values(t, b.doc(t, "o-1"), "trace")[0].Document(), raws[0])
+		require.Equal(t, arrayValues(t, b.doc(t, "o-1"), "trace")[0].Document(), raws[0])
 	},
 
 	"IsEmptyForAnUnknownExecution": func(t *testing.T, b *bundle) {
@@ -217,13 +217,13 @@ var traceTests = tests{
 			require.Error(t, err, "%v", index)
 			requireInvalid(t, err, "step.index")
 		}
-		require.Empty(t, indexes(t, b.doc(t, "o-1")), "nothing was written")
+		require.Empty(t, traceIndexes(t, b.doc(t, "o-1")), "nothing was written")
 
 		b.appendTrace(t, "o-1", d("index", int64(1)<<53-1)) // the largest accepted index
 		b.appendTrace(t, "o-1", d())
 		b.commit(t, o, mongostore.Changes{Trace: d()})                // with the in-memory value
 		b.commit(t, b.load(t, "o-1"), mongostore.Changes{Trace: d()}) // with a reloaded value
-		require.Equal(t, []int64{1<<53 - 1, 1 << 53, 1<<53 + 1, 1<<53 + 2}, indexes(t, b.doc(t, "o-1")))
+		require.Equal(t, []int64{1<<53 - 1, 1 << 53, 1<<53 + 1, 1<<53 + 2}, traceIndexes(t, b.doc(t, "o-1")))
 	},
 
 	// AppendTrace takes the index of the commit's step each time the commit is sent. That is not a conflict,
@@ -232,7 +232,7 @@ var traceTests = tests{
 		for name, old := range map[string]int64{"first": 0, "later": 1} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				b := b.harness.bundle(t).behind(t)
+				b := b.harness.bundle(t).withProxy(t)
 				o := newOrder("o")
 				for range old {
 					b.commit(t, o, mongostore.Changes{Trace: d()})
@@ -256,7 +256,7 @@ var traceTests = tests{
 				_, err := b.store.Commit(t.Context(), o, mongostore.Changes{Trace: d()})
 				require.NoError(t, err, "the next commit continues the indexes")
 				require.Equal(t, old+3, b.load(t, "o").Version)
-				all := indexes(t, b.doc(t, "o"))
+				all := traceIndexes(t, b.doc(t, "o"))
 				require.Len(t, all, int(old+raced.Load())+3)
 				for i, index := range all {
 					require.EqualValues(t, i, index)

@@ -70,11 +70,11 @@ func (b *bundle) runJoiningWrites(t *testing.T, ctx context.Context) {
 	o := &order{}
 	require.NoError(t, b.store.Load(ctx, "loaded", o))
 	o.Total = 7
-	ok(b.store.Commit(ctx, o, b.everything("ev-9")))
-	ok(b.store.Commit(ctx, newOrder("first"), b.everything("ev-1")))
-	ok(b.store.Update(ctx, "updated", o, mongostore.UpdateOptions{EventID: "ev-9"}, add1(o)))
-	ok(b.store.Update(ctx, "made", o, mongostore.UpdateOptions{Create: true}, add1(o)))
-	ok(b.store.CreateChild(ctx, mongostore.SpawnEntry{ParentID: "owing", ChildID: "child", Seq: 1}, child(), mongostore.Changes{}))
+	ok(b.store.Commit(ctx, o, b.allChanges("ev-9")))
+	ok(b.store.Commit(ctx, newOrder("first"), b.allChanges("ev-1")))
+	ok(b.store.Update(ctx, "updated", o, mongostore.UpdateOptions{EventID: "ev-9"}, incrementAndEmit(o)))
+	ok(b.store.Update(ctx, "made", o, mongostore.UpdateOptions{Create: true}, incrementAndEmit(o)))
+	ok(b.store.CreateChild(ctx, mongostore.SpawnEntry{ParentID: "owing", ChildID: "child", Seq: 1}, newChild(), mongostore.Changes{}))
 	ok(nil, b.store.Delete(ctx, "deleted", 1))
 	first := seqs(t, b.doc(t, "owing"), "outbox")[0]
 	ok(nil, b.store.AckOutbox(ctx, mongostore.OutboxEntry{ExecutionID: "owing", Seq: first}, mongostore.OutboxEntry{ExecutionID: "loaded", Seq: 999}))
@@ -87,7 +87,7 @@ func (b *bundle) createFixtures(t *testing.T) {
 	for _, id := range []string{"loaded", "updated", "deleted"} {
 		b.create(t, id)
 	}
-	b.create(t, "owing", b.everything("ev-1"))
+	b.create(t, "owing", b.allChanges("ev-1"))
 }
 
 var transactionTests = tests{
@@ -100,7 +100,7 @@ var transactionTests = tests{
 		require.True(t, b.hasBusinessDoc(t))
 		require.Equal(t, []string{"child", "first", "loaded", "made", "owing", "updated"}, b.list(t, mongostore.ListOptions{}))
 		require.Equal(t, 7, b.load(t, "loaded").Total)
-		require.True(t, b.seen(t, "updated", "ev-9"))
+		require.True(t, b.isProcessed(t, "updated", "ev-9"))
 		pending := b.inspect(t, "owing")
 		require.Len(t, pending.Outbox, 2)
 		require.Len(t, pending.Spawns, 1)
@@ -134,14 +134,14 @@ var transactionTests = tests{
 				if runs++; runs == 1 { // after the snapshot was taken
 					b.commit(t, b.load(t, "o-1"), mongostore.Changes{})
 				}
-				return add1(o)(ch)
+				return incrementAndEmit(o)(ch)
 			})
 		})
 		require.NoError(t, err)
 		require.Equal(t, 2, runs)
 		require.EqualValues(t, 3, b.load(t, "o-1").Version)
 		require.Equal(t, 1, b.load(t, "o-1").Total)
-		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), 1)
+		require.Len(t, arrayValues(t, b.doc(t, "o-1"), "outbox"), 1)
 	},
 
 	"ReturnsTheDriversErrorWithItsLabels": func(t *testing.T, b *bundle) {
@@ -196,7 +196,7 @@ var transactionTests = tests{
 		held := b.load(t, "o-1")
 		_, err := b.store.Commit(tx, held, mongostore.Changes{})
 		require.NoError(t, err)
-		store := b.with(t, func(c *mongostore.Config) { c.OutcomeTimeout = 100 * time.Millisecond })
+		store := b.newStore(t, func(c *mongostore.Config) { c.OutcomeTimeout = 100 * time.Millisecond })
 		start := time.Now()
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
@@ -247,9 +247,9 @@ var joiningTests = tests{
 		b.insert(t, d("_id", "zero", "version", 0, "data", "{}"))
 		tx := b.begin(t)
 		b.insertBusinessDoc(t, tx, "b-1")
-		_, err := b.store.Commit(tx, newOrder("o-1"), b.everything("ev-1"))
+		_, err := b.store.Commit(tx, newOrder("o-1"), b.allChanges("ev-1"))
 		requireConflict(t, err, mongostore.ConflictError{ExecutionID: "o-1", Actual: 1})
-		_, err = b.store.CreateChild(tx, mongostore.SpawnEntry{ParentID: "p-1", ChildID: "o-1"}, child(), mongostore.Changes{})
+		_, err = b.store.CreateChild(tx, mongostore.SpawnEntry{ParentID: "p-1", ChildID: "o-1"}, newChild(), mongostore.Changes{})
 		require.ErrorIs(t, err, mongostore.ErrExists)
 		for _, id := range []string{"stub", "zero", "new"} {
 			_, err = b.store.Commit(tx, newOrder(id), mongostore.Changes{Trace: d("n", 1)})
@@ -257,7 +257,7 @@ var joiningTests = tests{
 		}
 		tx.commit(t)
 		require.True(t, b.hasBusinessDoc(t))
-		require.Equal(t, []int64{0, 1}, indexes(t, b.doc(t, "stub")))
+		require.Equal(t, []int64{0, 1}, traceIndexes(t, b.doc(t, "stub")))
 		require.EqualValues(t, 1, b.load(t, "zero").Version)
 	},
 
@@ -308,13 +308,13 @@ var joiningTests = tests{
 		require.NoError(t, err)
 		require.True(t, res.Deduplicated)
 		tx.commit(t)
-		require.Equal(t, []int64{0, 1, 2}, indexes(t, b.doc(t, "o-1")))
+		require.Equal(t, []int64{0, 1, 2}, traceIndexes(t, b.doc(t, "o-1")))
 	},
 
 	"LoadsJoinAndOtherReadsDoNot": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		tx := b.begin(t)
-		_, err := b.store.Commit(tx, b.load(t, "o-1"), b.everything("ev-1"))
+		_, err := b.store.Commit(tx, b.load(t, "o-1"), b.allChanges("ev-1"))
 		require.NoError(t, err)
 		o := &order{}
 		require.NoError(t, b.store.Load(tx, "o-1", o))
@@ -349,7 +349,7 @@ var joiningTests = tests{
 	},
 
 	"LostLeaseIsReportedAndDoesNotAbort": func(t *testing.T, b *bundle) {
-		o := b.create(t, "o-1", b.everything("ev-1"))
+		o := b.create(t, "o-1", b.allChanges("ev-1"))
 		b.lease(t, "o-1", "another")
 		tx := b.begin(t)
 		b.insertBusinessDoc(t, tx, "b-1")
@@ -363,7 +363,7 @@ var joiningTests = tests{
 	},
 
 	"DamageIsReportedEvenIfTheServerAborts": func(t *testing.T, b *bundle) {
-		o := b.create(t, "o-1", b.everything("ev-1"))
+		o := b.create(t, "o-1", b.allChanges("ev-1"))
 		b.create(t, "o-2")
 		b.set(t, "o-1", d("outbox", "a text"))
 		tx := b.begin(t)
@@ -384,15 +384,15 @@ var joiningTests = tests{
 		o := b.create(t, "o-1")
 		b.set(t, "o-1", d("outbox", nil, "timers", nil))
 		tx := b.begin(t)
-		_, err := b.store.Commit(tx, o, b.everything("ev-1"))
+		_, err := b.store.Commit(tx, o, b.allChanges("ev-1"))
 		require.ErrorIs(t, err, mongostore.ErrDamaged, "an operator update fails on null and aborts the transaction")
 		tx.abort(t)
-		b.commit(t, o, b.everything("ev-1")) // outside a transaction the store repairs the nulls
+		b.commit(t, o, b.allChanges("ev-1")) // outside a transaction the store repairs the nulls
 	},
 
 	// A snapshot session never sees later writes, so LoadForEvent must not wait for it to catch up.
 	"SnapshotSessionSeesAnEventIDThatWasEvictedLater": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.ProcessedMax = 1 })
+		store := b.newStore(t, func(c *mongostore.Config) { c.ProcessedMax = 1 })
 		o := newOrder("o-1")
 		_, err := store.Commit(t.Context(), o, mongostore.Changes{Processed: "ev-1"})
 		require.NoError(t, err)
@@ -412,7 +412,7 @@ var joiningTests = tests{
 
 var rejectedSessionTests = tests{
 	"SessionWithoutAnOpenTransactionIsRejected": func(t *testing.T, b *bundle) {
-		o := b.create(t, "o-1", b.everything("ev-1"))
+		o := b.create(t, "o-1", b.allChanges("ev-1"))
 		before := b.doc(t, "o-1")
 		never, err := b.client.StartSession()
 		require.NoError(t, err)
@@ -425,7 +425,7 @@ var rejectedSessionTests = tests{
 			requireInvalid(t, err, "ctx")
 			_, err = b.store.Update(ctx, "o-1", &order{}, mongostore.UpdateOptions{}, func(*mongostore.Changes) error { return nil })
 			requireInvalid(t, err, "ctx")
-			_, err = b.store.CreateChild(ctx, mongostore.SpawnEntry{ParentID: "o-1", ChildID: "c1"}, child(), mongostore.Changes{})
+			_, err = b.store.CreateChild(ctx, mongostore.SpawnEntry{ParentID: "o-1", ChildID: "c1"}, newChild(), mongostore.Changes{})
 			requireInvalid(t, err, "ctx")
 			requireInvalid(t, b.store.Delete(ctx, "o-1", 1), "ctx")
 			requireInvalid(t, b.store.AckOutbox(ctx, mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 1}), "ctx")

@@ -19,12 +19,12 @@ func exerciseUpdate(t *testing.T, h *harness) {
 
 // unencodable is an execution or event whose MarshalJSON returns an error, as an encoder that calls a
 // store might.
-type failing struct {
+type unencodable struct {
 	mongostore.Header
-	encode error
+	err error
 }
 
-func (f *failing) MarshalJSON() ([]byte, error) { return nil, f.encode }
+func (f *unencodable) MarshalJSON() ([]byte, error) { return nil, f.err }
 
 // failingCodec is a codec whose Unmarshal returns reason.
 type failingCodec struct{ reason error }
@@ -36,7 +36,7 @@ var updateTests = tests{
 	"LoadsAppliesAndCommits": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1")
 		o := &order{Total: 99, Notes: []string{"of another execution"}}
-		res, err := b.store.Update(t.Context(), "o-1", o, mongostore.UpdateOptions{}, add1(o))
+		res, err := b.store.Update(t.Context(), "o-1", o, mongostore.UpdateOptions{}, incrementAndEmit(o))
 		require.NoError(t, err)
 		require.Equal(t, mongostore.CommitResult{Version: 2, OutboxSeqs: []int64{1}}, res)
 		require.Equal(t, 1, o.Total)
@@ -73,7 +73,7 @@ var updateTests = tests{
 			res, err := b.store.Update(t.Context(), "o-1", o, mongostore.UpdateOptions{EventID: "ev-1"}, func(ch *mongostore.Changes) error {
 				runs++
 				ch.Processed = "something else"
-				return add1(o)(ch)
+				return incrementAndEmit(o)(ch)
 			})
 			require.NoError(t, err)
 			require.Equal(t, n > 0, res.Deduplicated)
@@ -81,8 +81,8 @@ var updateTests = tests{
 			require.EqualValues(t, 2, res.Version)
 			require.Equal(t, 1, o.Total, "the execution is loaded even for a duplicate event")
 		}
-		require.Equal(t, []string{"ev-1"}, texts(t, b.doc(t, "o-1"), "processed"))
-		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), 1)
+		require.Equal(t, []string{"ev-1"}, arrayStrings(t, b.doc(t, "o-1"), "processed"))
+		require.Len(t, arrayValues(t, b.doc(t, "o-1"), "outbox"), 1)
 	},
 
 	"RunsAgainAfterAConflict": func(t *testing.T, b *bundle) {
@@ -94,13 +94,13 @@ var updateTests = tests{
 				other.Total += 10
 				b.commit(t, other, mongostore.Changes{})
 			}
-			return add1(o)(ch)
+			return incrementAndEmit(o)(ch)
 		})
 		require.NoError(t, err)
 		require.Equal(t, 3, runs)
 		require.EqualValues(t, 4, res.Version)
 		require.Equal(t, 21, b.load(t, "o-1").Total)
-		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), 1, "the conflicting runs wrote nothing")
+		require.Len(t, arrayValues(t, b.doc(t, "o-1"), "outbox"), 1, "the conflicting runs wrote nothing")
 	},
 
 	"LoadsAnExecutionCreatedConcurrently": func(t *testing.T, b *bundle) {
@@ -109,7 +109,7 @@ var updateTests = tests{
 			if runs++; runs == 1 {
 				b.create(t, "o-1")
 			}
-			return add1(o)(ch)
+			return incrementAndEmit(o)(ch)
 		})
 		require.NoError(t, err)
 		require.Equal(t, 2, runs)
@@ -121,7 +121,7 @@ var updateTests = tests{
 		mine := errors.New("mine")
 		o := &order{}
 		_, err := b.store.Update(t.Context(), "o-1", o, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
-			_ = add1(o)(ch)
+			_ = incrementAndEmit(o)(ch)
 			return mine
 		})
 		require.Equal(t, mine, err, "the error is not wrapped")
@@ -166,20 +166,20 @@ var updateTests = tests{
 				}
 				return nil
 			}
-			_, err := b.store.Update(ctx, "new", &failing{encode: mine}, mongostore.UpdateOptions{Create: true}, func(ch *mongostore.Changes) error {
-				ch.Emits = []mongostore.Emit{{Event: &failing{encode: mine}}}
+			_, err := b.store.Update(ctx, "new", &unencodable{err: mine}, mongostore.UpdateOptions{Create: true}, func(ch *mongostore.Changes) error {
+				ch.Emits = []mongostore.Emit{{Event: &unencodable{err: mine}}}
 				return fn(ch)
 			})
 			require.ErrorIs(t, err, mongostore.ErrInvalid)
 			require.ErrorIs(t, err, mine)
 			require.Equal(t, 1, runs, "%v", mine)
 
-			b.store = b.with(t, func(c *mongostore.Config) { c.Codec = failingCodec{mine} })
+			b.store = b.newStore(t, func(c *mongostore.Config) { c.Codec = failingCodec{mine} })
 			b.set(t, "o-1", d("data", bson.Binary{Data: []byte("x")}))
 			_, err = b.store.Update(ctx, "o-1", &order{}, mongostore.UpdateOptions{Create: true}, fn)
 			require.ErrorIs(t, err, mongostore.ErrDamaged)
 			require.Equal(t, 1, runs, "%v", mine)
-			b.store = b.with(t, func(*mongostore.Config) {})
+			b.store = b.newStore(t, func(*mongostore.Config) {})
 			cancel()
 		}
 	},
@@ -216,7 +216,7 @@ var updateTests = tests{
 			if runs++; runs == 1 {
 				require.NoError(t, b.store.Delete(t.Context(), "o-2", 1))
 			}
-			return add1(o)(ch)
+			return incrementAndEmit(o)(ch)
 		})
 		require.NoError(t, err)
 		require.EqualValues(t, 1, res.Version, "the execution was recreated")
@@ -244,18 +244,18 @@ var updateTests = tests{
 
 	"ConcurrentUpdatesApplyEachEventOnce": func(t *testing.T, b *bundle) {
 		const workers, events = 6, 30
-		together(workers, func(i int) {
+		runConcurrently(workers, func(i int) {
 			for n := range events { // every worker receives every event
 				o := &order{}
 				opts := mongostore.UpdateOptions{EventID: fmt.Sprint("ev-", (n+i*5)%events), Create: true}
-				_, err := b.store.Update(t.Context(), "o-1", o, opts, add1(o))
+				_, err := b.store.Update(t.Context(), "o-1", o, opts, incrementAndEmit(o))
 				assertNoError(t, err)
 			}
 		})
 		o := b.load(t, "o-1")
 		require.Equal(t, events, o.Total)
 		require.EqualValues(t, events, o.Version)
-		require.Len(t, values(t, b.doc(t, "o-1"), "outbox"), events)
+		require.Len(t, arrayValues(t, b.doc(t, "o-1"), "outbox"), events)
 	},
 
 	"RejectsFnThatChangesIDOrVersion": func(t *testing.T, b *bundle) {

@@ -106,7 +106,7 @@ var valueTests = tests{
 	},
 
 	"WithInvalidUnicodeAreRejected": func(t *testing.T, b *bundle) {
-		b.store = b.with(t, strictJSON)
+		b.store = b.newStore(t, strictJSON)
 		type state struct {
 			order
 			Any any `json:"any"`
@@ -134,7 +134,7 @@ var valueTests = tests{
 	},
 
 	"ReturnedBytesBelongToTheCaller": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.Codec = bytesCodec{} })
+		store := b.newStore(t, func(c *mongostore.Config) { c.Codec = bytesCodec{} })
 		o := newOrder("o-1")
 		ch := emit("one", "two")
 		ch.Spawns = []mongostore.Spawn{{ChildID: "c", Input: d("a", 1)}, {ChildID: "d"}, {ChildID: "e", Input: d("b", []byte("bytes"))}}
@@ -203,16 +203,16 @@ var valueTests = tests{
 
 	"KeysWithDotsAndDollarsRoundTrip": func(t *testing.T, b *bundle) {
 		headers := json.RawMessage(`{"kubernetes.io/app":1,"$set":{"a.b":2},"":3,"q":{"$ne":null}}`)
-		want := encoded(t, odd())
+		want := encoded(t, operatorLikeDoc())
 		o := newOrder("o-1")
 		ch := mongostore.Changes{
 			Emits:  []mongostore.Emit{{Event: headers}, {Event: map[string]any{"$set": map[string]any{"a.b": 2}}}},
-			Spawns: []mongostore.Spawn{{ChildID: "$child", RootPath: "$root.path", Input: odd()}},
-			Trace:  odd(), Processed: "$processed",
+			Spawns: []mongostore.Spawn{{ChildID: "$child", RootPath: "$root.path", Input: operatorLikeDoc()}},
+			Trace:  operatorLikeDoc(), Processed: "$processed",
 		}
-		b.commit(t, o, ch)             // insert
-		b.commit(t, o, ch)             // operator update
-		b.appendTrace(t, "o-1", odd()) // pipeline update
+		b.commit(t, o, ch)                         // insert
+		b.commit(t, o, ch)                         // operator update
+		b.appendTrace(t, "o-1", operatorLikeDoc()) // pipeline update
 		ch.Acks = []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: "o-1", Seq: 99}, mongostore.SpawnEntry{ParentID: "o-1", Seq: 99}}
 		b.commit(t, o, ch) // pipeline update
 		for _, e := range b.spawns(t, 0) {
@@ -231,10 +231,10 @@ var valueTests = tests{
 		require.NoError(t, b.store.ReadTrace(t.Context(), "o-1", &steps))
 		require.Len(t, steps, 4)
 		for i, step := range steps {
-			require.Equal(t, want, without(t, step, "index"))
+			require.Equal(t, want, withoutField(t, step, "index"))
 			require.EqualValues(t, i, step.Lookup("index").AsInt64())
 		}
-		require.Equal(t, []string{"$processed"}, texts(t, b.doc(t, "o-1"), "processed"))
+		require.Equal(t, []string{"$processed"}, arrayStrings(t, b.doc(t, "o-1"), "processed"))
 		require.EqualValues(t, 3, b.load(t, "o-1").Version, "no key was executed as an operator")
 	},
 
@@ -272,7 +272,7 @@ var valueTests = tests{
 				require.Equal(t, bson.Raw{5, 0, 0, 0, 0}, e.Input)
 				continue
 			}
-			require.Equal(t, []string{"by_json", "by_bson", "plain"}, fields(t, e.Input))
+			require.Equal(t, []string{"by_json", "by_bson", "plain"}, fieldNames(t, e.Input))
 			var back tagged
 			require.NoError(t, e.Decode(&back))
 			require.Equal(t, full, back)
@@ -366,7 +366,7 @@ func requireNoAliasing(t *testing.T, name string, read func() [][]byte) {
 }
 
 // operatorLikeDoc returns a document whose keys have a special meaning in MongoDB queries and updates.
-func odd() bson.D {
+func operatorLikeDoc() bson.D {
 	return d("kubernetes.io/app", int32(1), "$set", d("a.b", int32(2), "$inc", d("version", int32(9))), "", int32(3), "q", d("$ne", nil),
 		"$where", "1", "a", bson.A{d("$gt", ""), "$data", "$$ROOT"}, "_id", int32(5), "..", d(".", "$"), "$ref", "x", "$id", "y")
 }
@@ -388,7 +388,7 @@ func asMap(t *testing.T, doc bson.Raw) (m map[string]any) {
 }
 
 // withoutField returns a copy of doc without the named field.
-func without(t *testing.T, doc bson.Raw, field string) bson.Raw {
+func withoutField(t *testing.T, doc bson.Raw, field string) bson.Raw {
 	t.Helper()
 	var kept, all bson.D
 	require.NoError(t, bson.Unmarshal(doc, &all))

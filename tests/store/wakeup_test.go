@@ -36,8 +36,8 @@ type wakeupFixture struct {
 func startWakeupFixture(t *testing.T, b *bundle) *wakeupFixture {
 	t.Helper()
 	now := func(c *mongostore.Config) { c.Clock = nil }
-	a := &wakeupFixture{bundle: b, other: b.on(t, b.server.Client(t), now), delivered: make(chan string, 1000), fail: func(int) error { return nil }}
-	b.store = b.on(t, b.server.Client(t, b.opts...), now) // a separate client, because not all relays on a shared client would get notifications
+	a := &wakeupFixture{bundle: b, other: b.newStoreOn(t, b.server.Client(t), now), delivered: make(chan string, 1000), fail: func(int) error { return nil }}
+	b.store = b.newStoreOn(t, b.server.Client(t, b.opts...), now) // a separate client, because not all relays on a shared client would get notifications
 	got := deliveries{fail: func(e mongostore.Entry, attempt int) error {
 		if err := a.fail(attempt); err != nil {
 			return err
@@ -45,7 +45,7 @@ func startWakeupFixture(t *testing.T, b *bundle) *wakeupFixture {
 		a.delivered <- e.EntryID()
 		return nil
 	}}
-	t.Cleanup(running(t, b.relay(t, &got, mongostore.RelayConfig{PollEvery: time.Hour})))
+	t.Cleanup(runInBackground(t, b.relay(t, &got, mongostore.RelayConfig{PollEvery: time.Hour})))
 	return a
 }
 
@@ -70,7 +70,7 @@ func (a *wakeupFixture) awaitDelivery(t *testing.T) string {
 var wakeupTests = tests{
 	"RemoteCommitWakesRelay": func(t *testing.T, b *bundle) {
 		a := startWakeupFixture(t, b)
-		for _, id := range numbered("o-", 10) {
+		for _, id := range numberedIDs("o-", 10) {
 			a.createRemotely(t, id, emit("x"))
 			require.Contains(t, a.awaitDelivery(t), id)
 			<-time.After(time.Duration(len(id)*20) * time.Millisecond) // let the relay poll again and go idle
@@ -79,9 +79,9 @@ var wakeupTests = tests{
 
 	"RemoteTimerFiresOnTime": func(t *testing.T, b *bundle) {
 		a := startWakeupFixture(t, b)
-		for _, id := range numbered("o-", 5) {
+		for _, id := range numberedIDs("o-", 5) {
 			at := time.Now().Add(200 * time.Millisecond)
-			a.createRemotely(t, id, arms(mongostore.TimerOp{Path: "late", FireAt: at.Add(time.Hour)}, mongostore.TimerOp{Path: "soon", FireAt: at}))
+			a.createRemotely(t, id, timerChanges(mongostore.TimerOp{Path: "late", FireAt: at.Add(time.Hour)}, mongostore.TimerOp{Path: "soon", FireAt: at}))
 			require.Contains(t, a.awaitDelivery(t), id)
 			require.False(t, time.Now().Before(at))
 		}
@@ -89,8 +89,8 @@ var wakeupTests = tests{
 
 	"LocalTimerFiresOnTime": func(t *testing.T, b *bundle) {
 		a := startWakeupFixture(t, b)
-		for _, id := range numbered("o-", 5) {
-			b.create(t, id, arms(mongostore.TimerOp{Path: "soon", FireAt: time.Now().Add(200 * time.Millisecond)}))
+		for _, id := range numberedIDs("o-", 5) {
+			b.create(t, id, timerChanges(mongostore.TimerOp{Path: "soon", FireAt: time.Now().Add(200 * time.Millisecond)}))
 			require.Contains(t, a.awaitDelivery(t), id)
 		}
 	},
@@ -127,7 +127,7 @@ var wakeupTests = tests{
 	},
 
 	"StoppingRelayWakesAnotherRelay": func(t *testing.T, b *bundle) {
-		store := b.with(t, func(c *mongostore.Config) { c.Clock = nil })
+		store := b.newStore(t, func(c *mongostore.Config) { c.Clock = nil })
 		_, err := store.Commit(t.Context(), newOrder("o-1"), emit("first", "second"))
 		require.NoError(t, err)
 		begun, resume := make(chan bool, 10), make(chan bool)
@@ -147,7 +147,7 @@ var wakeupTests = tests{
 
 	"DroppedNotifierCollectionIsRecreated": func(t *testing.T, b *bundle) {
 		a := startWakeupFixture(t, b)
-		for _, id := range numbered("o-", 3) {
+		for _, id := range numberedIDs("o-", 3) {
 			a.createRemotely(t, id, emit("x"))
 			require.Contains(t, a.awaitDelivery(t), id)
 			require.NoError(t, b.db.Collection("bell").Drop(t.Context()))
@@ -156,10 +156,10 @@ var wakeupTests = tests{
 
 	"IdleRelaySendsFewCommands": func(t *testing.T, b *bundle) {
 		sent := mongotest.Commands{Bells: true}
-		store := b.on(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(c *mongostore.Config) { c.Clock = nil })
+		store := b.newStoreOn(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(c *mongostore.Config) { c.Clock = nil })
 		relay, err := store.NewRelay((&deliveries{}).handlers(), mongostore.RelayConfig{})
 		require.NoError(t, err)
-		defer running(t, relay)()
+		defer runInBackground(t, relay)()
 		// The count begins once the relay listens for notifications.
 		require.Eventually(t, func() bool { return slices.Contains(sent.Names(), "getMore") }, mongotest.Timeout, 10*time.Millisecond)
 		<-time.After(2 * time.Second)
@@ -171,10 +171,10 @@ var wakeupTests = tests{
 
 var wakeupInTransactionTests = tests{
 	"CommitInCallerTransactionWakesRelay": func(t *testing.T, b *bundle) {
-		b.byHand = true // the last entries may still be pending, and their due times use the real clock
+		b.skipInvariants = true // the last entries may still be pending, and their due times use the real clock
 		a := startWakeupFixture(t, b)
 		client := b.server.Client(t)
-		a.other = b.on(t, client, func(c *mongostore.Config) { c.Clock = nil })
+		a.other = b.newStoreOn(t, client, func(c *mongostore.Config) { c.Clock = nil })
 		session, err := client.StartSession()
 		require.NoError(t, err)
 		defer session.EndSession(context.Background())
