@@ -104,8 +104,8 @@ func TestInvalidExecutionTypes(t *testing.T) {
 		"a JSON key that hides":           {&hidesJSON{}, `hidesJSON.State hides Header.Status in JSON`},
 		"an ambiguous field":              {&ambiguousStatus{}, "hides Header.Status"},
 		"an embedded pointer to a header": {embedsHeaderPointer{&Header{}}, "is not a pointer to a struct"},
-		"an embedded time":                {&embedsTime{}, "gets its MarshalJSON from an embedded type"},
-		"an embedded raw message":         {&embedsRawMessage{}, "gets its MarshalJSON from an embedded type"},
+		"an embedded time":                {&embedsTime{}, "inherits MarshalJSON from an embedded type"},
+		"an embedded raw message":         {&embedsRawMessage{}, "inherits MarshalJSON from an embedded type"},
 		"a header in a named field":       {&headerInNamedField{}, "does not embed mongostore.Header by value"},
 		"a value":                         {nonPointerExecution{&Header{}}, "is not a pointer to a struct"},
 	} {

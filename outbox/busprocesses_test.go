@@ -170,7 +170,8 @@ func TestBusProcessesThatAreKilled(t *testing.T) {
 	go func() { published <- publishAll(t.Context(), store, keys) }()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
-	for killed := 0; ; {
+	killed := 0
+	for {
 		st, err := store.Stats(ctx)
 		require.NoError(t, err)
 		if st.Completed == int64(2*keys*eventsPerKey) {
@@ -186,6 +187,7 @@ func TestBusProcessesThatAreKilled(t *testing.T) {
 	}
 	require.NoError(t, receive(t, published))
 	end()
+	mongotest.ReportProcessKills(t, killed, 2*keys*eventsPerKey)
 	checkRuns(t, db, keys)
 }
 

@@ -32,7 +32,7 @@ func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
 func (s *Store) ExpectNoLocks() { s.takeoverTimeout = defaultOpTimeout }
 
 // FlushNotifications waits for the notifications that are sent in the background.
-func (s *Store) FlushNotifications(ctx context.Context) error { return s.notifier.Idle(ctx) }
+func (s *Store) FlushNotifications(ctx context.Context) error { return s.notifier.Flush(ctx) }
 
 // PurgeNow runs one scheduled purge for the handlers.
 func (b *Bus) PurgeNow(ctx context.Context, handlers ...string) (int64, error) {

@@ -37,7 +37,7 @@ var faultKinds = []faultKind{
 	{kindSmallPool, "small connection pool"},
 }
 
-// record is one line of a report file. Exactly one of Fault, History and Mutant is set.
+// record is one line of a report file. At most one of Fault, History, Mutant and ProcessKills is set.
 type record struct {
 	Fault   string `json:"fault"`
 	History string `json:"history"`
@@ -63,6 +63,10 @@ type record struct {
 	Stale      int64 `json:"stale"`
 	Unwritten  int64 `json:"unwritten"`
 	Violations int64 `json:"violations"`
+
+	ProcessKills int64 `json:"process_kills"`
+	Deliveries   int64 `json:"deliveries"`
+	Failed       bool  `json:"failed"`
 
 	Test    string  `json:"test"`
 	Caught  bool    `json:"caught"`
@@ -100,6 +104,7 @@ func sumRecords(records map[string]record) (sum record) {
 type report struct {
 	faults, histories map[string]record // sums by fault kind
 	mutants           map[string]record // the worst result of each mutant
+	kills             record            // the sum of the tests that kill relay and bus processes
 	durations         map[string]bool   // the DURATION settings of the runs
 }
 
@@ -131,8 +136,12 @@ func (r *report) addLine(line []byte) error {
 		if !seen || worst.Caught && (!rec.Caught || rec.Seconds > worst.Seconds) {
 			r.mutants[rec.Mutant] = rec
 		}
+	case rec.ProcessKills > 0:
+		r.kills.ProcessKills += rec.ProcessKills
+		r.kills.Deliveries += rec.Deliveries
+		r.kills.Failed = r.kills.Failed || rec.Failed
 	case rec.Fault == "" && rec.History == "":
-		return fmt.Errorf("record %s is not a fault, history or mutant", line)
+		return fmt.Errorf("record %s is not a fault, history, mutant or process kill", line)
 	case !slices.ContainsFunc(faultKinds, func(k faultKind) bool { return k.id == rec.Kind }):
 		return fmt.Errorf("scenario %q has unknown fault kind %q", rec.Fault+rec.History, rec.Kind)
 	case rec.History != "":
@@ -207,7 +216,20 @@ func (r *report) headline() string {
 	}
 	total := sumRecords(r.faults)
 	return text + fmt.Sprintf("Of the suite's %s acknowledged operations, %s were lost, %s applied twice and %s out of order; %s calls returned a wrong result.",
-		markdown.FormatInt(total.Acknowledged), markdown.FormatInt(total.Lost), markdown.FormatInt(total.Doubled), markdown.FormatInt(total.Reordered), markdown.FormatInt(total.Wrong))
+		markdown.FormatInt(total.Acknowledged), markdown.FormatInt(total.Lost), markdown.FormatInt(total.Doubled), markdown.FormatInt(total.Reordered), markdown.FormatInt(total.Wrong)) + r.processKills()
+}
+
+// processKills returns the headline's sentence about killed processes, or "" if those tests did not run.
+func (r *report) processKills() string {
+	if r.kills.ProcessKills == 0 {
+		return ""
+	}
+	result := "no event was lost or reordered"
+	if r.kills.Failed {
+		result = "**a test failed**"
+	}
+	return fmt.Sprintf(" Separate tests killed %s relay and bus processes during %s deliveries; %s.",
+		markdown.FormatInt(r.kills.ProcessKills), markdown.FormatInt(r.kills.Deliveries), result)
 }
 
 // summary returns the opening paragraph of the page, which starts with the headline.

@@ -65,6 +65,15 @@ func TestHeadlineOmitsFaultsThatWereNotCounted(t *testing.T) {
 	require.Contains(t, r.headline(), "injected 2 failovers and other faults.")
 }
 
+func TestProcessKillsAreReportedSeparately(t *testing.T) {
+	t.Parallel()
+	kills := `{"process_kills":8,"deliveries":1600}` + "\n" + `{"process_kills":3,"deliveries":40}` + "\n"
+	without, with := parseReport(t, sampleRecords), parseReport(t, sampleRecords+kills)
+	require.Equal(t, without.faultTable(), with.faultTable())
+	require.Equal(t, without.headline()+" Separate tests killed 11 relay and bus processes during 1,640 deliveries; no event was lost or reordered.", with.headline())
+	require.Contains(t, parseReport(t, `{"process_kills":1,"failed":true}`+"\n"+kills).headline(), "**a test failed**")
+}
+
 func TestMutantMissedInOneRunIsReportedAsMissed(t *testing.T) {
 	t.Parallel()
 	missed := `{"mutant":"w:1","test":"TestA","seconds":60}` + "\n"

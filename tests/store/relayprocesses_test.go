@@ -187,7 +187,8 @@ var relayProcessTests = tests{
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer cancel()
-		for killed := 0; ; {
+		killed := 0
+		for {
 			st, err := store.Stats(ctx)
 			require.NoError(t, err)
 			if st.Pending == 0 {
@@ -202,6 +203,7 @@ var relayProcessTests = tests{
 			}
 		}
 		end()
+		mongotest.ReportProcessKills(t, killed, executions*entriesPerExecution)
 		b.checkDeliveries(t, f.exitedAt, executions)
 	},
 
