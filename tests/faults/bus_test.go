@@ -17,12 +17,12 @@ type eventID string
 func (eventID) EventType() string { return "t" }
 
 // newBus returns a bus that delivers the workload's events to slow handlers.
-func (e *events) newBus(t *testing.T, store *outbox.Store, slow *slowHandlers, workers int) *outbox.Bus {
+func (e *outboxWorkload) newBus(t *testing.T, store *outbox.Store, slow *slowHandlers, workers int) *outbox.Bus {
 	t.Helper()
 	observe := func(event mongostore.RelayEvent) {
 		slow.observe(event.What, event.Handler+":"+event.Key, event.ID)
 		if event.What == "delivered" {
-			e.completedByBus(event.ID)
+			e.recordBusCompletion(event.ID)
 		}
 	}
 	bus, err := outbox.NewBus(store, outbox.BusConfig{LeaseFor: leaseTime, PollEvery: 100 * time.Millisecond, Observe: observe})
@@ -34,21 +34,21 @@ func (e *events) newBus(t *testing.T, store *outbox.Store, slow *slowHandlers, w
 	return bus
 }
 
-func (e *events) handler(name string, slow *slowHandlers) func(context.Context, outbox.Event[eventID]) error {
+func (e *outboxWorkload) handler(name string, slow *slowHandlers) func(context.Context, outbox.Event[eventID]) error {
 	return func(ctx context.Context, event outbox.Event[eventID]) error {
 		lane, id := name+":"+event.Key, name+":"+event.ID
 		defer slow.enter(ctx, lane, id)()
-		e.record(lane, deliveredOnce{id, event.Sequence})
-		if slow.random(lane).IntN(3) > 0 { // the fast keys raise the prefetch, which the slow ones then hold up
+		e.recordFirstDelivery(lane, firstDelivery{id, event.Sequence})
+		if slow.random(lane).IntN(3) > 0 { // fast keys raise the prefetch count; slow keys then delay the prefetched deliveries
 			return nil
 		}
 		return slow.delay(ctx, id)
 	}
 }
 
-func (e *events) completedByBus(id string) {
+func (e *outboxWorkload) recordBusCompletion(id string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.completed[id]++
-	e.row.Acknowledged++
+	e.record.Acknowledged++
 }

@@ -15,163 +15,164 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// moment is when, in the life of one command, ctx is cancelled.
-type moment int
+// cancelPoint is the point in a command's round trip at which ctx is cancelled.
+type cancelPoint int
 
 const (
-	beforeSend moment = iota
-	held              // by the network, which hands it on after the call has returned
-	answered          // by the server, and the reply is lost
-	afterReply        // is read
-	silence           // from this command on the network swallows all, until the call returns
-	moments
+	beforeSend   cancelPoint = iota
+	whileHeld                // the proxy holds the request and forwards it after the call has returned
+	replyDropped             // the server has replied, and the proxy drops the reply
+	afterReply               // the client has read the reply
+	duringOutage             // the proxy drops this and later requests until the call returns
+	numCancelPoints
 )
 
-func (m moment) String() string {
-	return [...]string{"before the send", "while it is held", "when it is answered", "after the reply", "and silence"}[m]
+func (m cancelPoint) String() string {
+	return [...]string{"before sending", "request held", "reply dropped", "after the reply", "during an outage"}[m]
 }
 
-// returnsWithin is how long a call may go on after its ctx was cancelled: to ask for two
-// seconds what became of a write, and a busy machine.
-const returnsWithin = 3500 * time.Millisecond
+// maxReturnDelay is how long a call may run after cancellation: two seconds to resolve the outcome of a
+// write, plus slack for a busy machine.
+const maxReturnDelay = 3500 * time.Millisecond
 
-// TestCancelledAtEachCommand cancels ctx at each command of each operation, at each
-// moment.
+// TestCancelledAtEachCommand cancels ctx at every cancelPoint of every command of every operation.
 func TestCancelledAtEachCommand(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	var sweeps sync.WaitGroup // most of the time is waiting
+	var sweeps sync.WaitGroup // the sweeps mostly wait, so they run concurrently
 	for _, topology := range topologies {
 		cluster := mongotest.Start(t, topology.opts)
-		swept := func(store string, lanes int, ops []operation) {
-			r := &row{Kind: "cancel", Fault: "ctx cancelled at each command", Topology: topology.name, Store: store}
-			sweeps.Go(func() { sweep(t, cluster, r, lanes, ops) })
+		startSweep := func(store string, workers int, ops []operation) {
+			r := &faultRecord{Kind: "cancel", Fault: "ctx cancelled at each command", Topology: topology.name, Store: store}
+			sweeps.Go(func() { cancelAllOperations(t, cluster, r, workers, ops) })
 		}
-		swept("executions", 8, executionOperations())
+		startSweep("executions", 8, executionOperations())
 		if topology.opts.ReplicaSet {
-			swept("outbox", 32, outboxOperations)
+			startSweep("outbox", 32, outboxOperations)
 		}
 	}
 	sweeps.Wait()
 }
 
-// sweep tries all operations, several at a time.
-func sweep(t *testing.T, cluster *mongotest.Cluster, r *row, n int, ops []operation) {
+// cancelAllOperations tests every operation at every cancelPoint, using n concurrent workers.
+func cancelAllOperations(t *testing.T, cluster *mongotest.Cluster, r *faultRecord, n int, ops []operation) {
 	t.Helper()
-	todo := make(chan func(s *scene), len(ops)*int(moments))
-	for m := moments - 1; m >= 0; m-- { // the slow ones first
+	todo := make(chan func(s *fixture), len(ops)*int(numCancelPoints))
+	for m := numCancelPoints - 1; m >= 0; m-- { // slowest cancel points first
 		for _, op := range ops {
-			todo <- func(s *scene) { (&cancelling{scene: s, op: op, row: r}).all(m) }
+			todo <- func(s *fixture) { (&cancelCase{fixture: s, op: op, record: r}).cancelEachCommand(m) }
 		}
 	}
 	close(todo)
-	var lanes sync.WaitGroup
+	var workers sync.WaitGroup
 	for i := range n {
-		lanes.Go(func() {
-			s := newScene(t, cluster, fmt.Sprintf("%s_%d", r.Store, i))
+		workers.Go(func() {
+			s := newFixture(t, cluster, fmt.Sprintf("%s_%d", r.Store, i))
 			for do := range todo {
 				do(s)
 			}
 			if r.Store == "outbox" && !s.eventually(15*time.Second, func() bool { return len(s.openTransactions()) == 0 }) {
-				t.Errorf("%s: the server has not ended a transaction", s.name)
+				t.Errorf("%s: a transaction is still open on the server", s.name)
 			}
 		})
 	}
-	lanes.Wait()
-	enter(t, r)
+	workers.Wait()
+	reportAndCheck(t, r)
 }
 
-// cancelling is the sweep of one operation at one moment.
-type cancelling struct {
-	*scene
-	op      operation
-	row     *row
-	success string // the state after one success
+// cancelCase tests one operation at one cancelPoint.
+type cancelCase struct {
+	*fixture
+	op           operation
+	record       *faultRecord
+	successState string // database state after one successful call
 }
 
-func (c *cancelling) all(m moment) {
-	commands := c.reference()
+func (c *cancelCase) cancelEachCommand(m cancelPoint) {
+	commands := c.runBaseline()
 	for i := range commands {
-		c.one(i, m)
+		c.cancelCommand(i, m)
 	}
 }
 
-// reference does the operation undisturbed, and counts its commands.
-func (c *cancelling) reference() (commands int64) {
-	do := c.fresh(c.op)
+// runBaseline runs the operation without faults, saves the resulting state and returns the number of commands
+// sent.
+func (c *cancelCase) runBaseline() (commands int64) {
+	do := c.reset(c.op)
 	before := c.proxy.Requests().Passed
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute) // a starved machine makes indexes for longer than OpTimeout
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute) // on an overloaded machine, index builds exceed OpTimeout
 	defer cancel()
 	c.must(do(ctx))
 	commands = int64(c.proxy.Requests().Passed - before)
-	c.op.settle(c.scene)
-	c.success = c.state(c.op)
+	c.op.runRepairs(c.fixture)
+	c.successState = c.state(c.op)
 	return commands
 }
 
-func (c *cancelling) errorf(i int64, m moment, format string, args ...any) {
+func (c *cancelCase) errorf(i int64, m cancelPoint, format string, args ...any) {
 	c.t.Errorf("%s, command %d, %s: %s", c.op.name, i, m, fmt.Sprintf(format, args...))
 }
 
-// one cancels at one command and moment, and calls again.
-func (c *cancelling) one(i int64, m moment) {
-	do := c.fresh(c.op)
+// cancelCommand cancels the operation at point m of its i-th command and checks the result.
+func (c *cancelCase) cancelCommand(i int64, m cancelPoint) {
+	do := c.reset(c.op)
 	before := c.state(c.op)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	var at atomic.Int64 // when ctx was cancelled
-	strike := func() { at.CompareAndSwap(0, time.Now().UnixNano()); cancel() }
-	landed := c.arm(i, m, strike)
+	cancelNow := func() { at.CompareAndSwap(0, time.Now().UnixNano()); cancel() }
+	removeHooks := c.installHooks(i, m, cancelNow)
 	err := do(ctx)
 	took := time.Since(time.Unix(0, at.Load()))
-	landed()
+	removeHooks()
 	switch {
 	case at.Load() == 0 && i > 0 && err == nil:
-		return // a busy machine had needed more commands the time before
+		return // the baseline run needed more commands because the machine was busy
 	case at.Load() == 0:
-		c.errorf(i, m, "not reached: %v", err)
+		c.errorf(i, m, "command was never reached: %v", err)
 		return
 	}
-	atomic.AddInt64(&c.row.Injected, 1)
-	if took > returnsWithin {
+	atomic.AddInt64(&c.record.Injected, 1)
+	if took > maxReturnDelay {
 		c.errorf(i, m, "returned %s after the cancellation: %v", took.Round(time.Millisecond), err)
 	}
-	if !c.eventually(soon, func() bool { return c.far.NumberSessionsInProgress() == 0 }) {
-		c.errorf(i, m, "%d sessions are left", c.far.NumberSessionsInProgress())
+	if !c.eventually(cleanupTimeout, func() bool { return c.proxied.NumberSessionsInProgress() == 0 }) {
+		c.errorf(i, m, "%d sessions leaked", c.proxied.NumberSessionsInProgress())
 	}
 	if len(c.op.collections) > 0 {
-		c.transactions(i, m)
+		c.checkTransactionsAborted(i, m)
 	}
-	c.judge(i, m, err, before, do)
+	c.checkOutcome(i, m, err, before, do)
 }
 
-// soon is far below the minute after which the server ends a transaction by itself.
-const soon = 10 * time.Second
+// cleanupTimeout is well below the minute after which the server aborts a transaction by default.
+const cleanupTimeout = 10 * time.Second
 
-// transactions checks that none is left open that was not aborted. One whose first command
-// comes to the server after its abort, by another connection, can only be ended by the
-// server; and so can one from which the network has cut off the client.
-func (c *cancelling) transactions(i int64, m moment) {
+// checkTransactionsAborted checks that the client sent an abort for every open transaction. Only the server
+// can end a transaction whose first command arrives after the abort on another connection, or whose client
+// was cut off.
+func (c *cancelCase) checkTransactionsAborted(i int64, m cancelPoint) {
 	none := func() bool {
 		return !slices.ContainsFunc(c.openTransactions(), func(id string) bool { _, sent := c.aborted.Load(id); return !sent })
 	}
-	within := soon
-	if m == silence {
-		within = time.Second // what is left is told below
+	within := cleanupTimeout
+	if m == duringOutage {
+		within = time.Second // open transactions are tolerated in this case
 	}
 	if c.eventually(within, none) {
 		return
 	}
-	if m != silence {
-		c.errorf(i, m, "a transaction is left open")
+	if m != duringOutage {
+		c.errorf(i, m, "an open transaction was not aborted")
 	}
 	for _, id := range c.openTransactions() {
-		c.aborted.Store(id, true) // told
+		c.aborted.Store(id, true) // do not report it again in later cases
 	}
 }
 
-// eventually asks again and again: a server gives no signal of what it has ended.
-func (s *scene) eventually(within time.Duration, done func() bool) bool {
+// eventually polls done until it returns true or the timeout passes. The server does not signal the end of a
+// session or transaction.
+func (s *fixture) eventually(within time.Duration, done func() bool) bool {
 	for end := time.Now().Add(within); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		if done() {
 			return true
@@ -180,83 +181,83 @@ func (s *scene) eventually(within time.Duration, done func() bool) bool {
 	return done()
 }
 
-// judge compares what was told with what is stored, and calls again after an error.
-func (c *cancelling) judge(i int64, m moment, err error, before string, do call) {
+// checkOutcome compares the call's result with the stored data, and retries the call if it failed.
+func (c *cancelCase) checkOutcome(i int64, m cancelPoint, err error, before string, do call) {
 	unknown := errors.Is(err, mongostore.ErrUnknownOutcome)
 	switch {
 	case err == nil:
-		atomic.AddInt64(&c.row.Acknowledged, 1)
-		c.op.settle(c.scene)
-		if got := c.state(c.op); got != c.success {
-			atomic.AddInt64(&c.row.Lost, 1)
-			c.errorf(i, m, "told to have succeeded:\n%s", difference(got, c.success))
+		atomic.AddInt64(&c.record.Acknowledged, 1)
+		c.op.runRepairs(c.fixture)
+		if got := c.state(c.op); got != c.successState {
+			atomic.AddInt64(&c.record.Lost, 1)
+			c.errorf(i, m, "call succeeded, but the stored state is wrong:\n%s", diffLines(got, c.successState))
 		}
 		return
 	case unknown:
-		atomic.AddInt64(&c.row.Unknown, 1)
+		atomic.AddInt64(&c.record.Unknown, 1)
 	case !errors.Is(err, context.Canceled):
-		c.errorf(i, m, "is not told by the error: %v", err)
-	case c.op.definite && !c.same(before):
-		atomic.AddInt64(&c.row.Wrong, 1)
-		c.errorf(i, m, "told to have failed by %v:\n%s", err, difference(c.state(c.op), before))
+		c.errorf(i, m, "error does not wrap context.Canceled: %v", err)
+	case c.op.definiteErrors && !c.hasState(before):
+		atomic.AddInt64(&c.record.Wrong, 1)
+		c.errorf(i, m, "call failed with %v, but changed the stored state:\n%s", err, diffLines(c.state(c.op), before))
 	}
-	if unknown && c.op.once {
-		atomic.AddInt64(&c.row.Resolved, 1)
-		if got := c.state(c.op); got != c.success && got != before {
-			atomic.AddInt64(&c.row.Doubled, 1)
-			c.errorf(i, m, "neither there nor not:\n%s", difference(got, before))
+	if unknown && c.op.noRetry {
+		atomic.AddInt64(&c.record.Resolved, 1)
+		if got := c.state(c.op); got != c.successState && got != before {
+			atomic.AddInt64(&c.record.Doubled, 1)
+			c.errorf(i, m, "state matches neither zero nor one application of the call:\n%s", diffLines(got, before))
 		}
 		return
 	}
-	again, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	retryCtx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	if err := do(again); err != nil {
-		c.errorf(i, m, "again: %v", err)
+	if err := do(retryCtx); err != nil {
+		c.errorf(i, m, "retry failed: %v", err)
 		return
 	}
-	atomic.AddInt64(&c.row.Acknowledged, 1)
+	atomic.AddInt64(&c.record.Acknowledged, 1)
 	if unknown {
-		atomic.AddInt64(&c.row.Resolved, 1)
+		atomic.AddInt64(&c.record.Resolved, 1)
 	}
-	c.op.settle(c.scene)
-	if got := c.state(c.op); got != c.success {
-		atomic.AddInt64(&c.row.Doubled, 1)
-		c.errorf(i, m, "after %v, and again:\n%s", err, difference(got, c.success))
+	c.op.runRepairs(c.fixture)
+	if got := c.state(c.op); got != c.successState {
+		atomic.AddInt64(&c.record.Doubled, 1)
+		c.errorf(i, m, "wrong state after error %v and a retry:\n%s", err, diffLines(got, c.successState))
 	}
 }
 
-func (c *cancelling) same(before string) bool { return c.state(c.op) == before }
+func (c *cancelCase) hasState(before string) bool { return c.state(c.op) == before }
 
-// arm lets strike happen at one command and moment. What it returns ends that, and waits
-// until a command that was held has come to the server.
-func (c *cancelling) arm(i int64, m moment, strike func()) (landed func()) {
+// installHooks arranges for cancel to be called at point m of the i-th command. The returned function waits
+// for a held command to reach the server and removes the hooks.
+func (c *cancelCase) installHooks(i int64, m cancelPoint, cancel func()) (removeHooks func()) {
 	var n atomic.Int64
 	hit := func() bool { return n.Add(1) == i+1 }
 	release, arrived := make(chan struct{}), make(chan struct{})
 	var late atomic.Pointer[mongotest.Message]
 	count := func() {
 		if hit() {
-			strike()
+			cancel()
 		}
 	}
 	switch m {
 	case beforeSend:
-		c.started.Store(&count)
+		c.onStart.Store(&count)
 	case afterReply:
-		c.ended.Store(&count)
-	case answered:
+		c.onEnd.Store(&count)
+	case replyDropped:
 		c.proxy.OnReply(func(*mongotest.Message) mongotest.Action {
 			if hit() {
-				strike()
+				cancel()
 				return mongotest.Drop
 			}
 			return mongotest.Pass
 		})
-	case held:
+	case whileHeld:
 		c.proxy.OnRequest(func(msg *mongotest.Message) mongotest.Action {
 			if hit() {
 				late.Store(msg)
-				strike()
+				cancel()
 				return mongotest.Hold(release)
 			}
 			return mongotest.Pass
@@ -271,7 +272,7 @@ func (c *cancelling) arm(i int64, m moment, strike func()) (landed func()) {
 		c.proxy.OnRequest(func(msg *mongotest.Message) mongotest.Action {
 			switch now := n.Add(1); {
 			case now == i+1:
-				strike()
+				cancel()
 			case now <= i, msg.Command == "abortTransaction":
 				return mongotest.Pass
 			}
@@ -280,7 +281,7 @@ func (c *cancelling) arm(i int64, m moment, strike func()) (landed func()) {
 	}
 	return func() {
 		close(release)
-		if m == held && late.Load() != nil {
+		if m == whileHeld && late.Load() != nil {
 			select {
 			case <-arrived:
 			case <-time.After(time.Second):
@@ -288,13 +289,13 @@ func (c *cancelling) arm(i int64, m moment, strike func()) (landed func()) {
 		}
 		c.proxy.OnRequest(nil)
 		c.proxy.OnReply(nil)
-		c.started.Store(nil)
-		c.ended.Store(nil)
+		c.onStart.Store(nil)
+		c.onEnd.Store(nil)
 	}
 }
 
-// difference shows the lines that only one of two states has.
-func difference(got, want string) string {
+// diffLines returns the lines that occur in only one of got and want.
+func diffLines(got, want string) string {
 	var out []string
 	only := func(a, b, mark string) {
 		there := map[string]bool{}

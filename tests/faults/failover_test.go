@@ -15,14 +15,13 @@ import (
 
 const setOfThree = "replica set of three"
 
-// TestThePrimaryIsTakenAway takes the primary of a set of three from its clients and from
-// the other members, one way each.
-func TestThePrimaryIsTakenAway(t *testing.T) {
+// TestPrimaryFailover kills, steps down or freezes the primary of a three-member replica set.
+func TestPrimaryFailover(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	for name, fault := range map[string]struct {
 		fault  string
-		strike func(t *testing.T, primary *mongotest.Node, rnd *rand.Rand) (restore func())
+		inject func(t *testing.T, primary *mongotest.Node, rnd *rand.Rand) (restore func())
 	}{
 		"Killed": {"SIGKILL of the primary", func(_ *testing.T, primary *mongotest.Node, _ *rand.Rand) func() {
 			primary.Kill()
@@ -31,85 +30,84 @@ func TestThePrimaryIsTakenAway(t *testing.T) {
 		"SteppedDown": {"step-down of the primary", func(t *testing.T, primary *mongotest.Node, rnd *rand.Rand) func() {
 			force := bson.D{{Key: "replSetStepDown", Value: 2 + rnd.IntN(3)}, {Key: "secondaryCatchUpPeriodSecs", Value: 0}, {Key: "force", Value: true}}
 			if err := primary.Client().Database("admin").RunCommand(t.Context(), force).Err(); err != nil {
-				t.Logf("step down: %v", err) // it may have lost the connection by it
+				t.Logf("step down: %v", err) // stepping down may close the connection
 			}
 			return func() {}
 		}},
-		"Frozen": {"SIGSTOP of the primary beyond an election", func(_ *testing.T, primary *mongotest.Node, _ *rand.Rand) func() {
+		"Frozen": {"SIGSTOP of the primary for longer than an election", func(_ *testing.T, primary *mongotest.Node, _ *rand.Rand) func() {
 			primary.Pause()
 			return primary.Resume
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			from := seed(t)
-			rnd := rand.New(rand.NewPCG(from, 1000))
+			seed := testSeed(t)
+			rnd := rand.New(rand.NewPCG(seed, 1000))
 			cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
-			w := crowd{
-				fault: fault.fault, kind: "failover", topology: setOfThree, seed: from, committers: 32, others: 4, transactions: true, requireSlowPaths: true,
-				sound: cluster.Client(patientSelection), client: among(cluster.Client(impatientSelection), cluster.Client(impatientSelection)),
+			w := workloadConfig{
+				fault: fault.fault, kind: "failover", topology: setOfThree, seed: seed, committers: 32, workersPerRole: 4, transactions: true, requireSlowPaths: true,
+				checkClient: cluster.Client(longSelectionTimeout), client: roundRobin(cluster.Client(shortSelectionTimeout), cluster.Client(shortSelectionTimeout)),
 			}.start(t)
-			for range times(t, 2) {
-				aWhile(rnd)
-				restore := fault.strike(t, cluster.Primary(), rnd)
-				w.struck(1)
+			for range faultCount(t, 2) {
+				randomPause(rnd)
+				restore := fault.inject(t, cluster.Primary(), rnd)
+				w.addFaults(1)
 				cluster.Primary()
-				aWhile(rnd)
+				randomPause(rnd)
 				restore()
-				allInStep(t, cluster)
+				waitAllHealthy(t, cluster)
 			}
 			w.finish(t)
 		})
 	}
 }
 
-// TestAStalePrimaryStillAnswers cuts the primary off from the other members, who elect
-// another one, while clients reach both: some follow the set, and some know only the
-// one that they talk to. What it acknowledges must not be lost, and what it does not
-// know is told to be unknown.
-func TestAStalePrimaryStillAnswers(t *testing.T) {
+// TestStalePrimary partitions the primary from the other members, which elect a new one. Some clients follow
+// the replica set; others stay connected to the old primary. Acknowledged writes must not be lost, and
+// unconfirmed writes must be reported as unknown.
+func TestStalePrimary(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	from := seed(t)
-	rnd := rand.New(rand.NewPCG(from, 1000))
-	m := startMembers(t)
-	p := &pinned{}
-	p.point(m.Primary())
-	w := crowd{
-		fault: "the primary cut off, and answering still", kind: "failover", topology: setOfThree, seed: from, committers: 32, others: 4, transactions: true,
-		sound: m.client(t, patientSelection), client: among(m.client(t, impatientSelection), p.client(t, impatientSelection)),
+	seed := testSeed(t)
+	rnd := rand.New(rand.NewPCG(seed, 1000))
+	m := startProxiedSet(t)
+	p := &pinnedDialer{}
+	p.pinTo(m.Primary())
+	w := workloadConfig{
+		fault: "partitioned primary that still answers clients", kind: "failover", topology: setOfThree, seed: seed, committers: 32, workersPerRole: 4, transactions: true,
+		checkClient: m.client(t, longSelectionTimeout), client: roundRobin(m.client(t, shortSelectionTimeout), p.client(t, shortSelectionTimeout)),
 	}.start(t)
-	for n := range times(t, 2) {
-		aWhile(rnd)
+	for n := range faultCount(t, 2) {
+		randomPause(rnd)
 		old := m.Primary()
-		p.point(old)
-		aWhile(rnd)
-		heal := m.cut(m.index(old))
+		p.pinTo(old)
+		randomPause(rnd)
+		heal := m.partition(m.index(old))
 		began := time.Now()
 		next := m.elect(t, old)
 		stale := time.Since(began)
-		require.True(t, mongod.IsWritable(t.Context(), old.URI()) || stale > cutElection, "the old primary has heard of the new one")
-		if stale < cutElection {
-			w.struck(1)
+		require.True(t, mongod.IsWritable(t.Context(), old.URI()) || stale > electionTimeout, "the old primary stepped down before the election timeout")
+		if stale < electionTimeout {
+			w.addFaults(1)
 		}
-		if n%2 == 0 { // it learns of the next one by itself, or when it is back
+		if n%2 == 0 { // in every other round, heal only after the old primary has stepped down
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			for mongod.IsWritable(ctx, old.URI()) {
-				time.Sleep(100 * time.Millisecond) // it hears of its successor by itself, and tells nobody
+				time.Sleep(100 * time.Millisecond) // poll, because the step-down is not announced
 			}
 			cancel()
 		} else {
-			aWhile(rnd)
+			randomPause(rnd)
 		}
-		p.point(next)
+		p.pinTo(next)
 		heal()
-		m.settled(t)
+		m.waitHealthy(t)
 	}
 	w.finish(t)
 }
 
-// elect makes another member the primary.
-func (m *members) elect(t *testing.T, old *mongotest.Node) (next *mongotest.Node) {
+// elect makes a member other than old the primary.
+func (m *proxiedSet) elect(t *testing.T, old *mongotest.Node) (next *mongotest.Node) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -121,9 +119,9 @@ func (m *members) elect(t *testing.T, old *mongotest.Node) (next *mongotest.Node
 			err := n.Client().Database("admin").RunCommand(ctx, bson.D{{Key: "replSetStepUp", Value: 1}}).Err()
 			if err == nil && mongod.WaitWritable(ctx, n.URI()) == nil {
 				return n
-			} // one that lags is not elected
+			} // a lagging member loses the election, so try the next
 		}
 	}
-	t.Fatal("nobody else is elected")
+	t.Fatal("no other member was elected")
 	return nil
 }

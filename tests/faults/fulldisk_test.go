@@ -26,51 +26,50 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// TestTheDiskIsFull fills the disk of a server, and makes room again. A server that gives
-// up is started again then.
-func TestTheDiskIsFull(t *testing.T) {
+// TestFullDisk fills the server's disk and then frees the space. If the server crashes, the test restarts it.
+func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	small := []string{"--wiredTigerEngineConfigString", "log=(file_max=4MB)"} // what is kept for the journal
+	small := []string{"--wiredTigerEngineConfigString", "log=(file_max=4MB)"} // limits the space preallocated for the journal
 	for _, topology := range topologies {
 		t.Run(topology.name, func(t *testing.T) {
 			t.Parallel()
-			from := seed(t)
-			rnd := rand.New(rand.NewPCG(from, 1000))
+			seed := testSeed(t)
+			rnd := rand.New(rand.NewPCG(seed, 1000))
 			opts := topology.opts
 			opts.Args = append(small[:2:2], opts.Args...)
 			cluster := mongotest.Start(t, opts)
-			disk := smallDisk(t, cluster.Node(0))
-			w := crowd{
-				fault: "a full disk", kind: "disk-full", topology: topology.name, seed: from, committers: 16, others: 2, transactions: opts.ReplicaSet,
-				sound: cluster.Client(patientSelection), client: among(cluster.Client(impatientSelection)),
+			disk := mountSmallDisk(t, cluster.Node(0))
+			w := workloadConfig{
+				fault: "a full disk", kind: "disk-full", topology: topology.name, seed: seed, committers: 16, workersPerRole: 2, transactions: opts.ReplicaSet,
+				checkClient: cluster.Client(longSelectionTimeout), client: roundRobin(cluster.Client(shortSelectionTimeout)),
 			}.start(t)
-			for range min(times(t, 1), 3) { // what is worked stays on the small disk
-				aWhile(rnd)
-				write := heavy(t, cluster.Node(0))
-				makeRoom := fill(t, disk)
+			for range min(faultCount(t, 1), 3) { // the workload's data accumulates on the small disk
+				randomPause(rnd)
+				write := newBallastWriter(t, cluster.Node(0))
+				freeSpace := fillDisk(t, disk)
 				write(w)
-				aWhile(rnd)
-				w.struck(1)
-				makeRoom()
+				randomPause(rnd)
+				w.addFaults(1)
+				freeSpace()
 				dropBallast(t, cluster.Node(0))
 			}
-			aWhile(rnd)
+			randomPause(rnd)
 			w.finish(t)
 		})
 	}
 }
 
-// dropBallast has a server that answers again: one that could not write may still be
-// about to die of it.
+// dropBallast drops the filler database, restarting the server if necessary. It retries because a server
+// whose writes failed may crash with a delay.
 func dropBallast(t *testing.T, n *mongotest.Node) {
 	t.Helper()
 	var err error
 	for range 3 {
-		if !answers(t, n) {
+		if !isWritable(t, n) {
 			n.Restart()
 		}
-		if err = n.Client(patientSelection).Database("ballast").Drop(t.Context()); err == nil {
+		if err = n.Client(longSelectionTimeout).Database("ballast").Drop(t.Context()); err == nil {
 			return
 		}
 	}
@@ -79,9 +78,9 @@ func dropBallast(t *testing.T, n *mongotest.Node) {
 
 const diskSize = "160m"
 
-// smallDisk puts the data of a server on a file system of its own, which goes when the
-// test or its process ends.
-func smallDisk(t *testing.T, n *mongotest.Node) (folder string) {
+// mountSmallDisk moves the server's data to a small tmpfs, which is unmounted when the test or its process
+// ends.
+func mountSmallDisk(t *testing.T, n *mongotest.Node) (folder string) {
 	t.Helper()
 	var opts struct {
 		Parsed struct {
@@ -97,34 +96,34 @@ func smallDisk(t *testing.T, n *mongotest.Node) (folder string) {
 	require.NoError(t, os.CopyFS(filepath.Join(kept, "data"), os.DirFS(folder)))
 	const script = `mount -t tmpfs -o size=$2 mongostore "$1" || exit 1; trap '' INT TERM HUP; echo mounted; cat >/dev/null; umount -l "$1"`
 	cmd := exec.Command("/bin/sh", "-c", script, "disk", folder, diskSize)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // the end of its input ends it, no signal
-	var complaint strings.Builder
-	cmd.Stderr = &complaint
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // the script must end on EOF, not on a signal
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
 	stdin, err := cmd.StdinPipe()
 	require.NoError(t, err)
 	stdout, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
-	said, _ := bufio.NewReader(stdout).ReadString('\n')
+	output, _ := bufio.NewReader(stdout).ReadString('\n')
 	t.Cleanup(func() {
 		n.Kill()
 		_ = stdin.Close()
 		_, _ = io.Copy(io.Discard, stdout)
 		_ = cmd.Wait()
 	})
-	if said != "mounted\n" {
+	if output != "mounted\n" {
 		_ = cmd.Wait()
-		t.Skipf("left out: a small file system for a server cannot be mounted here, that takes root and the right to mount: %s", strings.TrimSpace(complaint.String()))
+		t.Skipf("cannot mount a tmpfs for the server (requires root and permission to mount): %s", strings.TrimSpace(stderr.String()))
 	}
 	require.NoError(t, os.CopyFS(folder, os.DirFS(filepath.Join(kept, "data"))))
 	n.Restart()
-	// MongoDB 8 builds no index where less than 500 MB are free; 6 does not know the parameter.
+	// MongoDB 8 refuses index builds with less than 500 MB free; MongoDB 6 rejects this parameter.
 	_ = n.Client().Database("admin").RunCommand(t.Context(), bson.D{{Key: "setParameter", Value: 1}, {Key: "indexBuildMinAvailableDiskSpaceMB", Value: 0}})
 	return folder
 }
 
-// fill leaves no room on a disk.
-func fill(t *testing.T, disk string) (makeRoom func()) {
+// fillDisk writes a file that takes all free space, and returns a function that removes the file.
+func fillDisk(t *testing.T, disk string) (freeSpace func()) {
 	t.Helper()
 	name := filepath.Join(disk, "ballast")
 	f, err := os.Create(name)
@@ -139,31 +138,31 @@ func fill(t *testing.T, disk string) (makeRoom func()) {
 	}
 }
 
-// heavy writes until the server has no room left in the files that it has, and commits
-// fail.
-func heavy(t *testing.T, n *mongotest.Node) (write func(w *working)) {
+// newBallastWriter returns a function that inserts large documents until the server's preallocated files are
+// full and the workload's commits fail.
+func newBallastWriter(t *testing.T, n *mongotest.Node) (write func(w *workloads)) {
 	t.Helper()
-	client := n.Client(impatientSelection)
+	client := n.Client(shortSelectionTimeout)
 	weights := client.Database("ballast").Collection("weights", options.Collection().SetWriteConcern(writeconcern.Journaled()))
 	weight := make([]byte, 256<<10)
 	insert := func() {
-		_, _ = crand.Read(weight) // does not compress
+		_, _ = crand.Read(weight) // random data does not compress
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, _ = weights.InsertOne(ctx, bson.D{{Key: "weight", Value: weight}})
 	}
-	insert() // there is a file for them
-	return func(w *working) {
+	insert() // create the collection's file while there is space
+	return func(w *workloads) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		for before := w.failed(); w.failed() == before; insert() {
-			require.NoError(t, ctx.Err(), "the disk is full, and no commit fails")
+			require.NoError(t, ctx.Err(), "no commit failed although the disk is full")
 		}
 	}
 }
 
-// answers says whether a server is alive, some time after it may have died.
-func answers(t *testing.T, n *mongotest.Node) bool {
+// isWritable reports whether the server accepts writes within three seconds.
+func isWritable(t *testing.T, n *mongotest.Node) bool {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()

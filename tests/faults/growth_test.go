@@ -22,42 +22,42 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-const full = 16 << 20
+const maxDocumentSize = 16 << 20
 
-// grown is an execution whose array, or snapshot, takes all the room.
-type grown struct {
+// largeExecution is an execution whose document is nearly full.
+type largeExecution struct {
 	*counter
 
-	store  *mongostore.Store
-	coll   *mongo.Collection
-	damage *atomic.Int64 // leases that had no room
+	store       *mongostore.Store
+	coll        *mongo.Collection
+	leaseErrors *atomic.Int64 // number of times that a lease did not fit in the document
 }
 
-// place is where an execution grows: many is some of it that stands there from the
-// beginning, more is what one commit adds.
-type place struct {
-	many func() bson.E
-	more func(bytes int) mongostore.Changes
+// growingField describes a field that can fill a document: initial returns its starting value, and grow
+// returns a commit that adds the given bytes.
+type growingField struct {
+	initial func() bson.E
+	grow    func(bytes int) mongostore.Changes
 }
 
-func repeated(n int, one func(i int) any) bson.A {
+func buildArray(n int, element func(i int) any) bson.A {
 	all := make(bson.A, 0, n)
 	for i := range n {
-		all = append(all, one(i))
+		all = append(all, element(i))
 	}
 	return all
 }
 
-// pieces of a mebibyte, less what stands around them.
-const pieces = 15
+// initialMiB is the number of 1 MiB elements that a field starts with.
+const initialMiB = 15
 
 func filler(bytes int) string { return strings.Repeat("x", max(bytes, 0)) }
 
-func places() map[string]place {
-	return map[string]place{
+func growingFields() map[string]growingField {
+	return map[string]growingField{
 		"outbox": {
 			func() bson.E {
-				return bson.E{Key: "outbox", Value: repeated(pieces, func(i int) any {
+				return bson.E{Key: "outbox", Value: buildArray(initialMiB, func(i int) any {
 					return bson.D{{Key: "seq", Value: i + 1}, {Key: "target_id", Value: nil}, {Key: "event", Value: `"` + filler(1<<20) + `"`}}
 				})}
 			},
@@ -67,7 +67,7 @@ func places() map[string]place {
 		},
 		"spawns": {
 			func() bson.E {
-				return bson.E{Key: "spawns", Value: repeated(pieces, func(i int) any {
+				return bson.E{Key: "spawns", Value: buildArray(initialMiB, func(i int) any {
 					return bson.D{{Key: "seq", Value: i + 1}, {Key: "parent_id", Value: "x"}, {Key: "child_id", Value: "c"}, {Key: "root_path", Value: ""}, {Key: "context", Value: bson.D{{Key: "n", Value: filler(1 << 20)}}}}
 				})}
 			},
@@ -77,20 +77,20 @@ func places() map[string]place {
 		},
 		"processed": {
 			func() bson.E {
-				return bson.E{Key: "processed", Value: repeated(pieces, func(i int) any { return fmt.Sprint(i, filler(1<<20)) })}
+				return bson.E{Key: "processed", Value: buildArray(initialMiB, func(i int) any { return fmt.Sprint(i, filler(1<<20)) })}
 			},
 			func(n int) mongostore.Changes { return mongostore.Changes{Processed: filler(n)} },
 		},
 		"trace": {
 			func() bson.E {
-				return bson.E{Key: "trace", Value: repeated(pieces, func(i int) any { return bson.D{{Key: "index", Value: i}, {Key: "n", Value: filler(1 << 20)}} })}
+				return bson.E{Key: "trace", Value: buildArray(initialMiB, func(i int) any { return bson.D{{Key: "index", Value: i}, {Key: "n", Value: filler(1 << 20)}} })}
 			},
 			func(n int) mongostore.Changes { return mongostore.Changes{Trace: bson.D{{Key: "n", Value: filler(n)}}} },
 		},
 		"timers": {
 			func() bson.E {
 				timers := bson.D{}
-				for i := range pieces {
+				for i := range initialMiB {
 					timers = append(timers, bson.E{Key: fmt.Sprint(i, filler(1<<20)), Value: 4e9})
 				}
 				return bson.E{Key: "timers", Value: timers}
@@ -101,7 +101,7 @@ func places() map[string]place {
 		},
 		"dead": {
 			func() bson.E {
-				return bson.E{Key: "dead", Value: repeated(pieces, func(i int) any {
+				return bson.E{Key: "dead", Value: buildArray(initialMiB, func(i int) any {
 					entry := bson.D{{Key: "seq", Value: i + 1}, {Key: "target_id", Value: nil}, {Key: "event", Value: `"` + filler(1<<20) + `"`}}
 					return bson.D{{Key: "kind", Value: "outbox"}, {Key: "cause", Value: "c"}, {Key: "attempts", Value: 1}, {Key: "at", Value: 1.5}, {Key: "seq", Value: i + 1}, {Key: "entry", Value: entry}}
 				})}
@@ -112,66 +112,66 @@ func places() map[string]place {
 		},
 		"data": {
 			func() bson.E {
-				return bson.E{Key: "outcome", Value: filler(pieces << 20)} // beside the snapshot, and in it
+				return bson.E{Key: "outcome", Value: filler(initialMiB << 20)} // stored both in the snapshot and as a top-level field
 			},
 			func(int) mongostore.Changes { return mongostore.Changes{} },
 		},
 	}
 }
 
-// TestAnExecutionThatFillsItsDocument is driven to the edge in each of its parts, and is
-// no trap there.
-func TestAnExecutionThatFillsItsDocument(t *testing.T) {
+// TestExecutionAtDocumentSizeLimit grows each field up to the 16 MiB limit and checks that the execution
+// remains usable.
+func TestExecutionAtDocumentSizeLimit(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client, name := mongotest.Standalone(t).Database(t)
-	for part, p := range places() {
+	for part, p := range growingFields() {
 		t.Run(part, func(t *testing.T) {
-			g := newGrown(t, client, name, part, p)
+			g := newLargeExecution(t, client, name, part, p)
 			grow := func(bytes int) error {
 				if part == "data" {
 					g.Outcome = filler(bytes / 2)
 				}
-				_, err := g.store.Commit(t.Context(), g.counter, p.more(bytes))
+				_, err := g.store.Commit(t.Context(), g.counter, p.grow(bytes))
 				return err
 			}
-			before := g.bytes(t)
+			before := g.documentSize(t)
 			require.NoError(t, grow(64<<10))
-			around := g.bytes(t) - before - 64<<10 // what stands around a piece
+			overhead := g.documentSize(t) - before - 64<<10 // BSON overhead of one element
 			left := 2000
-			room := full - g.bytes(t) - around - left
+			space := maxDocumentSize - g.documentSize(t) - overhead - left
 			if part == "data" {
-				room = full - g.bytes(t) + 64<<10 - left
+				space = maxDocumentSize - g.documentSize(t) + 64<<10 - left
 			}
-			require.NoError(t, grow(room))
-			require.InDelta(t, left, full-g.bytes(t), 1000)
+			require.NoError(t, grow(space))
+			require.InDelta(t, left, maxDocumentSize-g.documentSize(t), 1000)
 
-			stands, version := g.hash(t), g.Version
+			hashBefore, version := g.hash(t), g.Version
 			tooMuch := 4000
 			if part == "data" {
-				tooMuch += room
+				tooMuch += space
 			}
 			outcome := g.Outcome
 			require.ErrorIs(t, grow(tooMuch), mongostore.ErrTooLarge)
 			g.Outcome = outcome
 			require.Equal(t, version, g.Version)
-			require.Equal(t, stands, g.hash(t), "half of a commit is there")
+			require.Equal(t, hashBefore, g.hash(t), "the rejected commit changed the document")
 			require.ErrorIs(t, g.store.AppendTrace(t.Context(), g.ID, bson.D{{Key: "n", Value: filler(4000)}}), mongostore.ErrTooLarge)
-			require.Equal(t, stands, g.hash(t))
-			g.goesOn(t, part)
+			require.Equal(t, hashBefore, g.hash(t))
+			g.checkStillUsable(t, part)
 		})
 	}
 }
 
-func newGrown(t *testing.T, client *mongo.Client, database, part string, p place) *grown {
+func newLargeExecution(t *testing.T, client *mongo.Client, database, part string, p growingField) *largeExecution {
 	t.Helper()
-	g := &grown{counter: &counter{}, damage: &atomic.Int64{}}
+	g := &largeExecution{counter: &counter{}, leaseErrors: &atomic.Int64{}}
 	var err error
 	g.store, err = mongostore.New(client, mongostore.Config{
 		Database: database, Prefix: part + "_", ProcessedMax: -1, TraceMax: -1,
 		OnDamaged: func(err *mongostore.DamagedError) {
 			if err.Field == "lease" {
-				g.damage.Add(1)
+				g.leaseErrors.Add(1)
 			}
 		},
 	})
@@ -183,15 +183,15 @@ func newGrown(t *testing.T, client *mongo.Client, database, part string, p place
 	_, err = client.Database(database).Collection(part+"_counters").InsertMany(t.Context(), bson.A{bson.D{{Key: "_id", Value: "outbox"}, {Key: "n", Value: 100}}, bson.D{{Key: "_id", Value: "spawn"}, {Key: "n", Value: 100}}})
 	require.NoError(t, err)
 	if part != "data" {
-		_, err = g.coll.UpdateOne(t.Context(), bson.D{{Key: "_id", Value: "x"}}, bson.D{{Key: "$set", Value: bson.D{p.many(), {Key: "due_at", Value: 1.5}, {Key: "dead_at", Value: 1.5}, {Key: "trace_next", Value: pieces}}}})
+		_, err = g.coll.UpdateOne(t.Context(), bson.D{{Key: "_id", Value: "x"}}, bson.D{{Key: "$set", Value: bson.D{p.initial(), {Key: "due_at", Value: 1.5}, {Key: "dead_at", Value: 1.5}, {Key: "trace_next", Value: initialMiB}}}})
 		require.NoError(t, err)
 	}
 	require.NoError(t, g.store.Load(t.Context(), "x", g.counter))
 	return g
 }
 
-// hash is the server's, of all that the collection holds: that is this document.
-func (g *grown) hash(t *testing.T) string {
+// hash returns the server's hash of the collection, which holds only this document.
+func (g *largeExecution) hash(t *testing.T) string {
 	t.Helper()
 	var hashes struct{ Collections map[string]string }
 	name := g.coll.Name()
@@ -200,7 +200,7 @@ func (g *grown) hash(t *testing.T) string {
 	return hashes.Collections[name]
 }
 
-func (g *grown) bytes(t *testing.T) int {
+func (g *largeExecution) documentSize(t *testing.T) int {
 	t.Helper()
 	cur, err := g.coll.Aggregate(t.Context(), bson.A{bson.D{{Key: "$project", Value: bson.D{{Key: "n", Value: bson.D{{Key: "$bsonSize", Value: "$$ROOT"}}}}}}})
 	require.NoError(t, err)
@@ -210,8 +210,8 @@ func (g *grown) bytes(t *testing.T) int {
 	return sizes[0].N
 }
 
-// goesOn reads, commits less, and acks.
-func (g *grown) goesOn(t *testing.T, part string) {
+// checkStillUsable checks that reads, a small commit and acks work on the full document.
+func (g *largeExecution) checkStillUsable(t *testing.T, part string) {
 	t.Helper()
 	ctx := t.Context()
 	loaded := &counter{}
@@ -221,23 +221,23 @@ func (g *grown) goesOn(t *testing.T, part string) {
 	require.NoError(t, err)
 	require.NoError(t, in.Summary.Err)
 	_, err = g.store.Commit(ctx, g.counter, mongostore.Changes{Processed: "small"})
-	require.NoError(t, err, "a smaller commit goes on")
+	require.NoError(t, err, "a small commit must still succeed")
 	if part != "outbox" && part != "spawns" {
 		return
 	}
-	_, err = g.coll.UpdateOne(ctx, bson.D{{Key: "_id", Value: "x"}}, bson.D{{Key: "$set", Value: bson.D{{Key: "pad", Value: filler(full - g.bytes(t) - 40)}}}})
+	_, err = g.coll.UpdateOne(ctx, bson.D{{Key: "_id", Value: "x"}}, bson.D{{Key: "$set", Value: bson.D{{Key: "pad", Value: filler(maxDocumentSize - g.documentSize(t) - 40)}}}})
 	require.NoError(t, err)
 	leases, err := g.store.Claim(ctx, mongostore.ClaimOptions{})
 	require.NoError(t, err)
-	require.Len(t, leases, 1, "a smaller lease fits")
-	require.Zero(t, g.damage.Load())
-	before := g.bytes(t)
+	require.Len(t, leases, 1, "a smaller lease must still fit")
+	require.Zero(t, g.leaseErrors.Load())
+	before := g.documentSize(t)
 	require.NoError(t, g.store.Complete(ctx, leases[0]))
-	require.Less(t, g.bytes(t), before, "acknowledging makes room")
+	require.Less(t, g.documentSize(t), before, "acknowledging must shrink the document")
 }
 
-// TestAnEventOlderThanTheWindowIsHandledAgain shows the limit that docs/limits.md states.
-func TestAnEventOlderThanTheWindowIsHandledAgain(t *testing.T) {
+// TestEventOutsideDedupeWindowIsHandledAgain demonstrates the limit that docs/limits.md states.
+func TestEventOutsideDedupeWindowIsHandledAgain(t *testing.T) {
 	t.Parallel()
 	const window = 10
 	client, name := mongotest.Standalone(t).Database(t)
@@ -255,18 +255,18 @@ func TestAnEventOlderThanTheWindowIsHandledAgain(t *testing.T) {
 		require.True(t, handle(fmt.Sprint("ev-", i)))
 	}
 	for i := range window {
-		require.False(t, handle(fmt.Sprint("ev-", i+1)), "one of the newest %d", window)
+		require.False(t, handle(fmt.Sprint("ev-", i+1)), "the newest %d events must be deduplicated", window)
 	}
-	require.True(t, handle("ev-0"), "the one before them")
+	require.True(t, handle("ev-0"), "an event outside the window must be handled again")
 	limits, err := os.ReadFile(filepath.Join("..", "..", "docs", "limits.md"))
 	require.NoError(t, err)
 	require.Contains(t, string(limits), "A duplicate of an older event is handled again.")
 }
 
-// size is how many a test of growth stores: a tenth, unless the suite runs for long.
-func size(t *testing.T, long int) int {
+// scaledCount returns long for a long run, and otherwise a tenth of it, at most 10,000.
+func scaledCount(t *testing.T, long int) int {
 	t.Helper()
-	if duration(t) > 10*time.Second {
+	if faultDuration(t) > 10*time.Second {
 		return long
 	}
 	return min(long/10, 10_000)
@@ -275,25 +275,25 @@ func size(t *testing.T, long int) int {
 func insertMany(t *testing.T, coll *mongo.Collection, n int, doc func(i int) any) {
 	t.Helper()
 	const batch = 5000
-	for from := 0; from < n; from += batch {
-		docs := repeated(min(batch, n-from), func(i int) any { return doc(from + i) })
+	for start := 0; start < n; start += batch {
+		docs := buildArray(min(batch, n-start), func(i int) any { return doc(start + i) })
 		_, err := coll.InsertMany(t.Context(), docs, options.InsertMany().SetOrdered(false))
 		require.NoError(t, err)
 	}
 }
 
-// TestAPurgeOfManyExecutionsBesideWork deletes what is finished, and nothing else, while
-// workers commit and a relay delivers.
-func TestAPurgeOfManyExecutionsBesideWork(t *testing.T) {
+// TestPurgeExecutionsUnderLoad checks that Purge deletes only finished executions while workers commit and a
+// relay delivers.
+func TestPurgeExecutionsUnderLoad(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client, name := mongotest.ReplicaSet(t).Database(t)
 	store, err := mongostore.New(client, mongostore.Config{Database: name})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
-	coll, n := client.Database(name).Collection("executions"), size(t, 100_000)
-	const owing = 50
-	insertMany(t, coll, n+owing, func(i int) any {
+	coll, n := client.Database(name).Collection("executions"), scaledCount(t, 100_000)
+	const withDeadLetters = 50
+	insertMany(t, coll, n+withDeadLetters, func(i int) any {
 		doc := bson.D{
 			{Key: "_id", Value: fmt.Sprintf("old-%06d", i)}, {Key: "version", Value: 1}, {Key: "data", Value: `{"status":"DONE"}`}, {Key: "outbox", Value: bson.A{}}, {Key: "spawns", Value: bson.A{}},
 			{Key: "timers", Value: bson.D{}}, {Key: "status", Value: "DONE"}, {Key: "finished_at", Value: 1000.5 + float64(i)/1000},
@@ -326,7 +326,7 @@ func TestAPurgeOfManyExecutionsBesideWork(t *testing.T) {
 					return nil
 				})
 				if err != nil {
-					t.Errorf("commit beside a purge: %v", err)
+					t.Errorf("commit during the purge: %v", err)
 					return
 				}
 				for _, seq := range res.OutboxSeqs {
@@ -346,7 +346,7 @@ func TestAPurgeOfManyExecutionsBesideWork(t *testing.T) {
 	committed.Range(func(id, _ any) bool {
 		count++
 		if _, there := delivered.Load(id); !there {
-			t.Errorf("%s was committed beside the purge, and not delivered", id)
+			t.Errorf("%s was committed during the purge but not delivered", id)
 		}
 		return true
 	})
@@ -354,18 +354,19 @@ func TestAPurgeOfManyExecutionsBesideWork(t *testing.T) {
 	require.Positive(t, count)
 	left, err := coll.CountDocuments(t.Context(), bson.D{{Key: "finished_at", Value: bson.D{{Key: "$exists", Value: true}}}})
 	require.NoError(t, err)
-	require.EqualValues(t, owing, left, "what owes something stays")
+	require.EqualValues(t, withDeadLetters, left, "executions with dead letters must not be purged")
 }
 
-// TestAPurgeOfManyDeliveriesBesideWork is the same for the outbox.
-func TestAPurgeOfManyDeliveriesBesideWork(t *testing.T) {
+// TestPurgeDeliveriesUnderLoad checks that the outbox's Purge deletes only old completed deliveries while
+// workers publish and consume.
+func TestPurgeDeliveriesUnderLoad(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client, name := mongotest.ReplicaSet(t).Database(t)
 	store, err := outbox.New(client, outbox.Config{Database: name})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
-	db, n := client.Database(name), size(t, 100_000)
+	db, n := client.Database(name), scaledCount(t, 100_000)
 	long := time.UnixMilli(1_000_000)
 	insertMany(t, db.Collection("outbox_events"), n/2, func(i int) any {
 		return bson.D{{Key: "_id", Value: fmt.Sprintf("old-%06d", i)}, {Key: "type", Value: "t"}, {Key: "payload", Value: "1"}, {Key: "created_at", Value: long}, {Key: "handlers", Value: eventHandlers}}
@@ -377,15 +378,15 @@ func TestAPurgeOfManyDeliveriesBesideWork(t *testing.T) {
 			{Key: "sequence", Value: int64(-i)}, {Key: "status", Value: "completed"}, {Key: "finished_at", Value: long.Add(time.Duration(i/3) * time.Millisecond)}, {Key: "available_at", Value: long},
 		}
 	})
-	r := &row{Fault: "a purge", Topology: "replica set of one", Injected: 1}
-	work := newEvents(8, r)
+	r := &faultRecord{Fault: "a purge", Topology: "replica set of one", Injected: 1}
+	work := newOutboxWorkload(8, r)
 	ctx, stop := context.WithCancel(t.Context())
-	from := seed(t)
+	seed := testSeed(t)
 	var all sync.WaitGroup
 	for w := range 2 {
-		rnd := rand.New(rand.NewPCG(from, uint64(w)))
+		rnd := rand.New(rand.NewPCG(seed, uint64(w)))
 		all.Go(func() { work.publish(ctx, t, store, db.Collection("orders"), w, rnd) })
-		all.Go(func() { work.consume(ctx, t, store, rand.New(rand.NewPCG(from, uint64(100+w)))) })
+		all.Go(func() { work.consume(ctx, t, store, rand.New(rand.NewPCG(seed, uint64(100+w)))) })
 	}
 	purged, err := store.Purge(t.Context(), outbox.PurgeOptions{CompletedBefore: long.Add(24 * time.Hour), Batch: 2000})
 	stop()
@@ -398,9 +399,9 @@ func TestAPurgeOfManyDeliveriesBesideWork(t *testing.T) {
 	t.Logf("%d purged, %d acknowledged meanwhile", purged, r.Acknowledged)
 }
 
-// TestWhatIsStoredCostsNothing explains every command of the sweeps, claims and listings
-// of a store with a million executions, of which few owe something.
-func TestWhatIsStoredCostsNothing(t *testing.T) {
+// TestQueryCostIsIndependentOfStoreSize explains the commands of sweeps, claims and listings on up to a
+// million executions, few of which have pending entries.
+func TestQueryCostIsIndependentOfStoreSize(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	server := mongotest.Standalone(t)
@@ -409,7 +410,7 @@ func TestWhatIsStoredCostsNothing(t *testing.T) {
 	store, err := mongostore.New(server.Client(t, options.Client().SetMonitor(sent.Monitor())), mongostore.Config{Database: name, OpTimeout: time.Minute})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
-	n := size(t, 1_000_000)
+	n := scaledCount(t, 1_000_000)
 	insertMany(t, plain.Database(name).Collection("executions"), n, func(i int) any {
 		doc := bson.D{
 			{Key: "_id", Value: fmt.Sprintf("x-%07d", i)}, {Key: "definition_id", Value: "d"}, {Key: "version", Value: 1}, {Key: "data", Value: "{}"}, {Key: "spawns", Value: bson.A{}},
@@ -434,7 +435,7 @@ func TestWhatIsStoredCostsNothing(t *testing.T) {
 			_, err := store.List(ctx, mongostore.ListOptions{Limit: limit, Statuses: []string{"WAITING"}})
 			return err
 		},
-		"List, far on": func() error {
+		"List, deep page": func() error {
 			_, err := store.List(ctx, mongostore.ListOptions{Limit: limit, IDPrefix: fmt.Sprintf("x-%04d", n/2000), Cursor: page.Next})
 			return err
 		},
@@ -458,5 +459,5 @@ func TestWhatIsStoredCostsNothing(t *testing.T) {
 	begin := time.Now()
 	stats, err := store.Stats(ctx)
 	require.NoError(t, err)
-	t.Logf("%d executions, of which %d owe something; Stats in %s", n, stats.Pending, time.Since(begin))
+	t.Logf("%d executions, %d with pending entries; Stats took %s", n, stats.Pending, time.Since(begin))
 }

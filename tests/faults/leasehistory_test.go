@@ -9,84 +9,84 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// leaseHistory is what relays were told about leases, for the rules of the model:
+// leaseHistory records the results of lease operations and checks these invariants:
 //
-//   - one holder at a time: a lease that was claimed is nobody else's until it ends;
-//   - fenced: once somebody else holds it, an earlier holder is told that it lost it;
-//   - a completion that was acknowledged stays: its entries are never claimed again;
-//   - in order: the first time that entries are claimed is in the order of their numbers.
+//   - Exclusion: an execution has at most one lease holder at a time.
+//   - Fencing: a holder cannot complete a lease after another holder has claimed the execution.
+//   - Durability: entries are never claimed after their completion was acknowledged.
+//   - Order: entries are first claimed in sequence order.
 type leaseHistory struct {
 	mu     sync.Mutex
-	holds  []*hold
-	events map[string][]int64 // numbers of acknowledged emits, by execution
-	row    *row
+	leases []*leaseRecord
+	events map[string][]int64 // sequence numbers of acknowledged events, by execution
+	record *faultRecord
 }
 
-// hold is one lease as its claimer knew it.
-type hold struct {
+// leaseRecord is one lease as its holder observed it.
+type leaseRecord struct {
 	*mongostore.Lease
-	claimed, got time.Time // call and return of the claim
-	until        []promise // by the claim, then by extensions
-	ending       time.Time // call of what ended it; zero: nothing did
-	ended        time.Time // its return
-	completed    bool      // acknowledged
+	claimStart, claimEnd time.Time     // start and end of the Claim call
+	expiries             []leaseExpiry // from the claim, then from each extension
+	finishStart          time.Time     // start of the call that finished the lease; zero if there was none
+	finishEnd            time.Time     // end of the call that finished the lease
+	completed            bool          // Complete returned success
 }
 
-// promise is an end of a lease that was acknowledged at a time.
-type promise struct{ told, until time.Time }
+// leaseExpiry is a lease's expiry time and the time at which the store acknowledged it.
+type leaseExpiry struct{ ackedAt, until time.Time }
 
-func (h *hold) seqs() (all []int64) {
+func (h *leaseRecord) seqs() (all []int64) {
 	for _, e := range h.Outbox {
 		all = append(all, e.Seq)
 	}
 	return all
 }
 
-// heldAt is whether the lease was surely held from its claim until at.
-func (h *hold) heldAt(at time.Time) bool {
-	if !h.ending.IsZero() && !h.ending.After(at) {
+// heldAt reports whether the lease was certainly held from its claim until the given time.
+func (h *leaseRecord) heldAt(at time.Time) bool {
+	if !h.finishStart.IsZero() && !h.finishStart.After(at) {
 		return false
 	}
-	for _, p := range h.until {
-		if !p.told.After(at) && p.until.After(at) {
+	for _, p := range h.expiries {
+		if !p.ackedAt.After(at) && p.until.After(at) {
 			return true
 		}
 	}
-	return h.got.After(at) && h.until[0].until.After(at) // told later, but not to be ended by then
+	return h.claimEnd.After(at) && h.expiries[0].until.After(at) // Claim returned later, but the lease cannot have expired yet
 }
 
-func (l *leaseHistory) claims(claimed time.Time, leases []*mongostore.Lease) (holds []*hold) {
+func (l *leaseHistory) recordClaims(claimed time.Time, leases []*mongostore.Lease) (holds []*leaseRecord) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
 	for _, lease := range leases {
-		h := &hold{Lease: lease, claimed: claimed, got: now, until: []promise{{now, lease.Until}}}
+		h := &leaseRecord{Lease: lease, claimStart: claimed, claimEnd: now, expiries: []leaseExpiry{{now, lease.Until}}}
 		holds = append(holds, h)
-		l.holds = append(l.holds, h)
+		l.leases = append(l.leases, h)
 	}
 	return holds
 }
 
-func (l *leaseHistory) emitted(execution string, seqs []int64) {
+func (l *leaseHistory) recordEmits(execution string, seqs []int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.events[execution] = append(l.events[execution], seqs...)
-	l.row.Acknowledged++
+	l.record.Acknowledged++
 }
 
-// change notes something about h.
-func (l *leaseHistory) change(note func()) {
+// withLock calls update with l.mu held.
+func (l *leaseHistory) withLock(update func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	note()
+	update()
 }
 
-// violations holds the history to the rules.
+// violations returns a description of each violated invariant and counts it in the report record.
 func (l *leaseHistory) violations() (found []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	by := map[string][]*hold{}
-	for _, h := range l.holds {
+	by := map[string][]*leaseRecord{}
+	for _, h := range l.leases {
 		by[h.ExecutionID] = append(by[h.ExecutionID], h)
 	}
 	violate := func(count *int64, format string, args ...any) {
@@ -94,34 +94,34 @@ func (l *leaseHistory) violations() (found []string) {
 		found = append(found, fmt.Sprintf(format, args...))
 	}
 	for id, holds := range by {
-		slices.SortStableFunc(holds, func(a, b *hold) int { return a.got.Compare(b.got) })
+		slices.SortStableFunc(holds, func(a, b *leaseRecord) int { return a.claimEnd.Compare(b.claimEnd) })
 		highest, seen := int64(0), map[int64]bool{}
 		done := map[int64]time.Time{} // when the completion was acknowledged
 		for i, h := range holds {
 			for _, seq := range h.seqs() {
-				if at, ok := done[seq]; ok && at.Before(h.claimed) {
-					violate(&l.row.Lost, "%s: %d was claimed %s after its completion had been acknowledged", id, seq, h.claimed.Sub(at))
+				if at, ok := done[seq]; ok && at.Before(h.claimStart) {
+					violate(&l.record.Lost, "%s: entry %d was claimed %s after its completion was acknowledged", id, seq, h.claimStart.Sub(at))
 				}
 				if !seen[seq] && seq < highest {
-					violate(&l.row.Reordered, "%s: %d was claimed for the first time after %d", id, seq, highest)
+					violate(&l.record.Reordered, "%s: entry %d was claimed for the first time after %d", id, seq, highest)
 				}
 				seen[seq], highest = true, max(seq, highest)
-				if h.completed && (done[seq].IsZero() || h.ended.Before(done[seq])) {
-					done[seq] = h.ended
+				if h.completed && (done[seq].IsZero() || h.finishEnd.Before(done[seq])) {
+					done[seq] = h.finishEnd
 				}
 			}
 			for _, other := range holds[i+1:] {
-				if h.heldAt(other.got) && other.heldAt(h.got) {
-					violate(&l.row.Doubled, "%s: claimed at %s and %s, while both leases last", id, h.got, other.got)
+				if h.heldAt(other.claimEnd) && other.heldAt(h.claimEnd) {
+					violate(&l.record.Doubled, "%s: overlapping leases, claimed at %s and %s", id, h.claimEnd, other.claimEnd)
 				}
-				if h.completed && other.claimed.After(h.got) && h.ending.After(other.got) && other.heldAt(h.ended) {
-					violate(&l.row.Wrong, "%s: its lease was completed by a holder that had lost it", id)
+				if h.completed && other.claimStart.After(h.claimEnd) && h.finishStart.After(other.claimEnd) && other.heldAt(h.finishEnd) {
+					violate(&l.record.Wrong, "%s: Complete succeeded for a lost lease", id)
 				}
 			}
 		}
 		for _, seq := range l.events[id] {
 			if !seen[seq] {
-				violate(&l.row.Lost, "%s: %d was never claimed", id, seq)
+				violate(&l.record.Lost, "%s: entry %d was never claimed", id, seq)
 			}
 		}
 	}

@@ -18,58 +18,57 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// holdTime is how long leases of this test last.
-const holdTime = 400 * time.Millisecond
+const shortLease = 400 * time.Millisecond
 
-// TestHistoriesOfLeases lets holders be slow, so that they lose their leases, while
-// replies are lost, and holds what they were told to the rules of leases.
-func TestHistoriesOfLeases(t *testing.T) {
+// TestLeaseInvariants checks the invariants of leaseHistory while slow holders lose their leases and the
+// network loses messages.
+func TestLeaseInvariants(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	from := seed(t)
+	seed := testSeed(t)
 	cluster := mongotest.Start(t, mongotest.Options{})
-	r := &row{Kind: "network", Fault: "slow holders, replies and requests lost, cut, late, twice", Topology: "standalone", Store: "relay"}
-	l := &leaseHistory{events: map[string][]int64{}, row: r}
+	r := &faultRecord{Kind: "network", Fault: "slow lease holders; messages dropped, cut off, delayed or duplicated", Topology: "standalone", Store: "relay"}
+	l := &leaseHistory{events: map[string][]int64{}, record: r}
 	cfg := mongostore.Config{Database: "leases"}
-	sound, err := mongostore.New(cluster.Client(), cfg)
+	direct, err := mongostore.New(cluster.Client(), cfg)
 	require.NoError(t, err)
-	require.NoError(t, sound.Setup(t.Context()))
-	clients, proxies := lossyClients(t, cluster, from, 3, options.Client().SetRetryWrites(false))
-	ctx, cancel := context.WithTimeout(t.Context(), duration(t))
+	require.NoError(t, direct.Setup(t.Context()))
+	clients, proxies := lossyClients(t, cluster, seed, 3, options.Client().SetRetryWrites(false))
+	ctx, cancel := context.WithTimeout(t.Context(), faultDuration(t))
 	defer cancel()
 	var workers sync.WaitGroup
 	for i, client := range clients {
 		store, err := mongostore.New(client, cfg)
 		require.NoError(t, err)
-		proxies[i].start(badWeather)
+		proxies[i].start(moderateFaults)
 		for n := range 3 {
 			n += 3 * i
-			workers.Go(func() { l.hold(ctx, store, rand.New(rand.NewPCG(from, uint64(n)))) })
+			workers.Go(func() { l.runHolder(ctx, store, rand.New(rand.NewPCG(seed, uint64(n)))) })
 		}
-		workers.Go(func() { l.emit(ctx, t, store, i, rand.New(rand.NewPCG(from, uint64(50+i)))) })
+		workers.Go(func() { l.emit(ctx, t, store, i, rand.New(rand.NewPCG(seed, uint64(50+i)))) })
 	}
 	workers.Wait()
 	for _, p := range proxies {
 		p.stop()
 		r.addNetworkFaults(p.proxy)
 	}
-	left, err := l.drain(t.Context(), sound, cluster)
+	left, err := l.drain(t.Context(), direct, cluster)
 	require.NoError(t, err)
 	if left > 0 {
 		r.Lost += left
-		t.Logf("%d executions owe something that no claim finds", left)
+		t.Logf("%d executions have pending entries that Claim does not find", left)
 	}
 	for i, v := range l.violations() {
 		if i < 5 {
 			t.Log(v)
 		}
 	}
-	t.Logf("%d leases", len(l.holds))
-	enter(t, r)
+	t.Logf("%d leases", len(l.leases))
+	reportAndCheck(t, r)
 }
 
-// hold claims, is slow, and ends what it holds in one way or another.
-func (l *leaseHistory) hold(ctx context.Context, store *mongostore.Store, rnd *rand.Rand) {
+// runHolder claims leases, pauses and finishes each lease in a random way, until ctx ends.
+func (l *leaseHistory) runHolder(ctx context.Context, store *mongostore.Store, rnd *rand.Rand) {
 	for ctx.Err() == nil {
 		leases := l.claim(ctx, store, 1+rnd.IntN(5))
 		if len(leases) == 0 {
@@ -78,40 +77,40 @@ func (l *leaseHistory) hold(ctx context.Context, store *mongostore.Store, rnd *r
 		for _, h := range leases {
 			time.Sleep(time.Duration(rnd.IntN(20)) * time.Millisecond)
 			if rnd.IntN(8) == 0 {
-				time.Sleep(holdTime) // too slow
+				time.Sleep(shortLease) // let the lease expire
 			}
 			if rnd.IntN(4) == 0 {
 				l.extend(ctx, store, h)
 			}
-			l.end(ctx, store, h, rnd.IntN(10))
+			l.finish(ctx, store, h, rnd.IntN(10))
 		}
 	}
 }
 
-func (l *leaseHistory) claim(ctx context.Context, store *mongostore.Store, limit int) []*hold {
+func (l *leaseHistory) claim(ctx context.Context, store *mongostore.Store, limit int) []*leaseRecord {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	claimed := time.Now()
-	leases, _ := store.Claim(ctx, mongostore.ClaimOptions{Limit: limit, LeaseFor: holdTime}) // after an error they run out
-	return l.claims(claimed, leases)
+	leases, _ := store.Claim(ctx, mongostore.ClaimOptions{Limit: limit, LeaseFor: shortLease}) // leases from a failed claim expire
+	return l.recordClaims(claimed, leases)
 }
 
-func (l *leaseHistory) extend(ctx context.Context, store *mongostore.Store, h *hold) {
+func (l *leaseHistory) extend(ctx context.Context, store *mongostore.Store, h *leaseRecord) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if err := store.Extend(ctx, h.Lease, holdTime); err == nil {
-		l.change(func() { h.until = append(h.until, promise{time.Now(), h.Until}) })
+	if err := store.Extend(ctx, h.Lease, shortLease); err == nil {
+		l.withLock(func() { h.expiries = append(h.expiries, leaseExpiry{time.Now(), h.Until}) })
 	}
 }
 
-func (l *leaseHistory) end(ctx context.Context, store *mongostore.Store, h *hold, way int) {
+func (l *leaseHistory) finish(ctx context.Context, store *mongostore.Store, h *leaseRecord, way int) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
-	l.change(func() { h.ending = time.Now() })
+	l.withLock(func() { h.finishStart = time.Now() })
 	var err error
 	switch way {
 	case 0:
-		return // died, as it were
+		return // simulate a crash
 	case 1:
 		err = store.Release(ctx, h.Lease)
 	case 2:
@@ -119,21 +118,20 @@ func (l *leaseHistory) end(ctx context.Context, store *mongostore.Store, h *hold
 	default:
 		err = store.Complete(ctx, h.Lease)
 	}
-	l.change(func() {
-		if h.ended = time.Now(); way > 2 && err == nil {
+	l.withLock(func() {
+		if h.finishEnd = time.Now(); way > 2 && err == nil {
 			h.completed = true
-			l.row.Acknowledged++
+			l.record.Acknowledged++
 		}
 	})
 }
 
-// leasedExecutions is how many owe something, one emitter each.
-const leasedExecutions = 3
+const executionsPerEmitter = 3
 
-// emit commits events to executions of its own, each until its outcome is known.
+// emit commits events to the emitter's own executions, retrying each commit until its outcome is known.
 func (l *leaseHistory) emit(ctx context.Context, t *testing.T, store *mongostore.Store, emitter int, rnd *rand.Rand) {
 	for n := 0; ctx.Err() == nil && !t.Failed(); n++ {
-		x := &counter{Header: mongostore.Header{ID: fmt.Sprintf("l-%d-%d", emitter, rnd.IntN(leasedExecutions)), Status: "RUNNING"}}
+		x := &counter{Header: mongostore.Header{ID: fmt.Sprintf("l-%d-%d", emitter, rnd.IntN(executionsPerEmitter)), Status: "RUNNING"}}
 		if err := store.Load(ctx, x.ID, x); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
 			continue
 		}
@@ -143,20 +141,20 @@ func (l *leaseHistory) emit(ctx context.Context, t *testing.T, store *mongostore
 		}
 		unknown := false
 		for {
-			one, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
-			res, err := store.Commit(one, x, ch)
+			callCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
+			res, err := store.Commit(callCtx, x, ch)
 			cancel()
 			if err == nil {
-				l.emitted(x.ID, res.OutboxSeqs)
+				l.recordEmits(x.ID, res.OutboxSeqs)
 			}
 			if !errors.Is(err, mongostore.ErrUnknownOutcome) {
 				if unknown {
-					atomic.AddInt64(&l.row.Resolved, 1)
+					atomic.AddInt64(&l.record.Resolved, 1)
 				}
 				break
 			}
 			if !unknown {
-				atomic.AddInt64(&l.row.Unknown, 1)
+				atomic.AddInt64(&l.record.Unknown, 1)
 			}
 			unknown = true
 		}
@@ -164,21 +162,21 @@ func (l *leaseHistory) emit(ctx context.Context, t *testing.T, store *mongostore
 	}
 }
 
-// drain completes what is left, leases that died included, and gives how many
-// executions still owe something when nothing comes any more.
+// drain completes all remaining entries, including those with abandoned leases. It returns the number of
+// executions that still have pending events once claims stop finding any.
 func (l *leaseHistory) drain(ctx context.Context, store *mongostore.Store, cluster *mongotest.Cluster) (left int64, err error) {
 	executions := cluster.Client().Database("leases").Collection("executions")
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, retryTimeout)
 	defer cancel()
 	for quiet, late := time.Now(), false; ; {
 		left, err = executions.CountDocuments(ctx, bson.D{{Key: "outbox.0", Value: bson.D{{Key: "$exists", Value: true}}}})
 		if err != nil || left == 0 || late {
 			return left, err
 		}
-		late = time.Since(quiet) > 10*holdTime // every lease has ended before this claim begins
+		late = time.Since(quiet) > 10*shortLease // every lease has ended before this claim begins
 		for _, h := range l.claim(ctx, store, 100) {
 			quiet, late = time.Now(), false
-			l.end(ctx, store, h, 3)
+			l.finish(ctx, store, h, 3)
 		}
 	}
 }

@@ -14,41 +14,43 @@ import (
 
 var outboxCollections = []string{"outbox_events", "outbox_deliveries", "outbox_keys", "orders"}
 
-// message is an event of a key, for both handlers.
-func message(id, key string) outbox.Message {
+// newMessage returns a message addressed to both handlers.
+func newMessage(id, key string) outbox.Message {
 	return outbox.Message{ID: id, Type: "t", Key: key, Payload: id, Handlers: eventHandlers}
 }
 
-// appended stores three events of a key and one without.
-func (s *scene) appended() *outbox.Store {
-	sound := s.outbox(s.near)
+// appendEvents stores three events with the same key and one without a key.
+func (s *fixture) appendEvents() *outbox.Store {
+	direct := s.outbox(s.direct)
 	for i, key := range []string{"k", "k", "k", ""} {
-		s.must(sound.Transaction(context.Background(), func(ctx context.Context) error {
-			return sound.Append(ctx, message(fmt.Sprintf("e-%d", i), key))
+		s.must(direct.Transaction(context.Background(), func(ctx context.Context) error {
+			return direct.Append(ctx, newMessage(fmt.Sprintf("e-%d", i), key))
 		}))
 	}
-	return sound
+	return direct
 }
 
-// held are the deliveries that can be claimed: two heads, and two without a key.
-func (s *scene) held() []*outbox.Delivery {
-	ds, err := s.appended().Claim(context.Background(), outbox.ClaimOptions{Handlers: eventHandlers, Limit: 10, LeaseFor: longLease})
-	s.must(all(len(ds), 4, err))
+// appendAndClaim returns four leased deliveries: for each handler, the head of the key and the event without
+// a key.
+func (s *fixture) appendAndClaim() []*outbox.Delivery {
+	ds, err := s.appendEvents().Claim(context.Background(), outbox.ClaimOptions{Handlers: eventHandlers, Limit: 10, LeaseFor: longLease})
+	s.must(checkCount(len(ds), 4, err))
 	return ds
 }
 
-// claimed is the claim of another process: one leaves expired leases alone for 2 s if taking them took long.
-func (s *scene) claimed(ctx context.Context) ([]*outbox.Delivery, error) {
-	return s.outbox(s.far).Claim(ctx, outbox.ClaimOptions{Handlers: eventHandlers, Limit: 10, LeaseFor: longLease})
+// claimWithNewStore claims as a new process would. A reused store skips expired leases for 2 s if reclaiming
+// them was slow.
+func (s *fixture) claimWithNewStore(ctx context.Context) ([]*outbox.Delivery, error) {
+	return s.outbox(s.proxied).Claim(ctx, outbox.ClaimOptions{Handlers: eventHandlers, Limit: 10, LeaseFor: longLease})
 }
 
-// claimedAgain waits for the end of each lease, also of those that a claim took and did not get to know of:
-// it has 250 ms for what was leased before, in which a starved machine takes some.
-func (s *scene) claimedAgain(ctx context.Context) error {
+// reclaimAll expires leases and claims until it has seen all four deliveries, including those that a failed
+// claim leased. One claim may not suffice: it spends at most 250 ms on expired leases.
+func (s *fixture) reclaimAll(ctx context.Context) error {
 	found := map[string]bool{}
 	for range 20 {
 		s.clock.Advance(2 * longLease)
-		ds, err := s.claimed(ctx)
+		ds, err := s.claimWithNewStore(ctx)
 		if err != nil {
 			return err
 		}
@@ -59,43 +61,43 @@ func (s *scene) claimedAgain(ctx context.Context) error {
 			return nil
 		}
 	}
-	return all(len(found), 4, nil)
+	return checkCount(len(found), 4, nil)
 }
 
-// buried are dead letters: those that could be claimed.
-func (s *scene) buried() (ids []string) {
-	sound := s.outbox(s.near)
-	for _, d := range s.held() {
-		s.must(sound.Bury(context.Background(), d, errFew))
+// createDeadLetters dead-letters all claimable deliveries and returns their IDs.
+func (s *fixture) createDeadLetters() (ids []string) {
+	direct := s.outbox(s.direct)
+	for _, d := range s.appendAndClaim() {
+		s.must(direct.Bury(context.Background(), d, errWrongCount))
 		ids = append(ids, d.ID)
 	}
 	return ids
 }
 
-// completed completes all.
-func (s *scene) completed() {
-	sound := s.appended()
+// appendAndComplete stores events and completes all their deliveries.
+func (s *fixture) appendAndComplete() {
+	direct := s.appendEvents()
 	for {
-		ds, err := sound.Claim(context.Background(), outbox.ClaimOptions{Handlers: eventHandlers, Limit: 10})
+		ds, err := direct.Claim(context.Background(), outbox.ClaimOptions{Handlers: eventHandlers, Limit: 10})
 		s.must(err)
 		if len(ds) == 0 {
 			return
 		}
-		s.must(sound.Complete(context.Background(), ds...))
+		s.must(direct.Complete(context.Background(), ds...))
 	}
 }
 
-// onHeld is an operation on deliveries that are held.
-func onHeld(name string, definite bool, do func(ctx context.Context, store *outbox.Store, ds []*outbox.Delivery) error) operation {
-	return operation{name: name, definite: definite, collections: outboxCollections, prepare: func(s *scene) call {
-		ds, store := s.held(), s.outbox(s.far)
+// deliveryOperation returns an operation on leased deliveries.
+func deliveryOperation(name string, definite bool, do func(ctx context.Context, store *outbox.Store, ds []*outbox.Delivery) error) operation {
+	return operation{name: name, definiteErrors: definite, collections: outboxCollections, prepare: func(s *fixture) call {
+		ds, store := s.appendAndClaim(), s.outbox(s.proxied)
 		return func(ctx context.Context) error { return do(ctx, store, ds) }
 	}}
 }
 
-// appending is a transaction with a document of the caller's own and some events.
-func appending(s *scene, msgs ...outbox.Message) call {
-	store, orders := s.outbox(s.far), s.far.Database(s.name).Collection("orders")
+// appendWithOrder returns a call that appends msgs and writes an application document in one transaction.
+func appendWithOrder(s *fixture, msgs ...outbox.Message) call {
+	store, orders := s.outbox(s.proxied), s.proxied.Database(s.name).Collection("orders")
 	return func(ctx context.Context) error {
 		return store.Transaction(ctx, func(ctx context.Context) error {
 			if err := store.Append(ctx, msgs...); err != nil {
@@ -108,92 +110,92 @@ func appending(s *scene, msgs ...outbox.Message) call {
 }
 
 var outboxOperations = []operation{
-	{name: "Append", definite: true, collections: outboxCollections, prepare: func(s *scene) call {
-		return appending(s, message("n-1", "k"), message("n-2", "k"), message("n-3", ""))
+	{name: "Append", definiteErrors: true, collections: outboxCollections, prepare: func(s *fixture) call {
+		return appendWithOrder(s, newMessage("n-1", "k"), newMessage("n-2", "k"), newMessage("n-3", ""))
 	}},
-	{name: "Append behind others", definite: true, collections: outboxCollections, prepare: func(s *scene) call {
-		s.appended()
-		return appending(s, message("n-1", "k"), message("n-2", "l"))
+	{name: "Append to a non-empty key", definiteErrors: true, collections: outboxCollections, prepare: func(s *fixture) call {
+		s.appendEvents()
+		return appendWithOrder(s, newMessage("n-1", "k"), newMessage("n-2", "l"))
 	}},
-	{name: "Claim", collections: outboxCollections, ignored: []string{"attempts", "due_at", "stuck_at", "suspect_since"}, prepare: func(s *scene) call {
-		s.appended()
+	{name: "Claim", collections: outboxCollections, ignored: []string{"attempts", "due_at", "stuck_at", "suspect_since"}, prepare: func(s *fixture) call {
+		s.appendEvents()
 		again := false
 		return func(ctx context.Context) error {
 			if again {
-				return s.claimedAgain(ctx)
+				return s.reclaimAll(ctx)
 			}
 			again = true
-			ds, err := s.claimed(ctx)
-			return all(len(ds), 4, err)
+			ds, err := s.claimWithNewStore(ctx)
+			return checkCount(len(ds), 4, err)
 		}
 	}},
-	onHeld("Complete", true, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error { return s.Complete(ctx, ds...) }),
-	onHeld("Complete by id and token", true, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error {
+	deliveryOperation("Complete", true, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error { return s.Complete(ctx, ds...) }),
+	deliveryOperation("Complete by id and token", true, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error {
 		var plain []*outbox.Delivery
 		for _, d := range ds {
 			plain = append(plain, &outbox.Delivery{ID: d.ID, Token: d.Token})
 		}
 		return s.Complete(ctx, plain...)
 	}),
-	{name: "Complete in a transaction", collections: outboxCollections, prepare: func(s *scene) call {
-		ds, store, mayBeCommitted := s.held(), s.outbox(s.far), false
+	{name: "Complete in a transaction", collections: outboxCollections, prepare: func(s *fixture) call {
+		ds, store, mayBeCommitted := s.appendAndClaim(), s.outbox(s.proxied), false
 		return func(ctx context.Context) error {
 			err := store.Transaction(ctx, func(ctx context.Context) error { return store.Complete(ctx, ds...) })
 			if mayBeCommitted && errors.Is(err, mongostore.ErrLeaseLost) {
-				return nil // the repetition is fenced out; the state shows whether that was right
+				return nil // the retry was fenced out; the state comparison shows whether that was correct
 			}
 			mayBeCommitted = mayBeCommitted || errors.Is(err, mongostore.ErrUnknownOutcome)
 			return err
 		}
 	}},
-	onHeld("Extend", false, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error {
+	deliveryOperation("Extend", false, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error {
 		return s.Extend(ctx, ds[0], 2*longLease)
 	}),
-	onHeld("Release", true, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error { return s.Release(ctx, ds[0]) }),
-	onHeld("Retry", true, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error {
-		return s.Retry(ctx, ds[0], time.Hour, errFew)
+	deliveryOperation("Release", true, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error { return s.Release(ctx, ds[0]) }),
+	deliveryOperation("Retry", true, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error {
+		return s.Retry(ctx, ds[0], time.Hour, errWrongCount)
 	}),
-	onHeld("Bury", true, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error {
-		return s.Bury(ctx, ds[0], errFew)
+	deliveryOperation("Bury", true, func(ctx context.Context, s *outbox.Store, ds []*outbox.Delivery) error {
+		return s.Bury(ctx, ds[0], errWrongCount)
 	}),
-	{name: "Requeue", collections: outboxCollections, ignored: []string{"suspect_since"}, prepare: func(s *scene) call {
-		ids, store := s.buried(), s.outbox(s.far)
+	{name: "Requeue", collections: outboxCollections, ignored: []string{"suspect_since"}, prepare: func(s *fixture) call {
+		ids, store := s.createDeadLetters(), s.outbox(s.proxied)
 		return func(ctx context.Context) error { _, err := store.Requeue(ctx, ids...); return err }
 	}},
-	{name: "Discard", collections: outboxCollections, ignored: []string{"suspect_since"}, prepare: func(s *scene) call {
-		ids, store := s.buried(), s.outbox(s.far)
+	{name: "Discard", collections: outboxCollections, ignored: []string{"suspect_since"}, prepare: func(s *fixture) call {
+		ids, store := s.createDeadLetters(), s.outbox(s.proxied)
 		return func(ctx context.Context) error { _, err := store.Discard(ctx, ids...); return err }
 	}},
-	// A purge that was cut off may leave the counter of a key, which does no harm.
-	{name: "Purge", collections: outboxCollections, ignored: []string{"outbox_keys"}, prepare: func(s *scene) call {
-		s.completed()
-		store := s.outbox(s.far)
+	// An interrupted purge may leave a key's counter behind, which is harmless.
+	{name: "Purge", collections: outboxCollections, ignored: []string{"outbox_keys"}, prepare: func(s *fixture) call {
+		s.appendAndComplete()
+		store := s.outbox(s.proxied)
 		return func(ctx context.Context) error {
 			_, err := store.Purge(ctx, outbox.PurgeOptions{CompletedBefore: s.clock.Now().Add(time.Second)})
 			return err
 		}
 	}},
-	{name: "List", definite: true, collections: outboxCollections, prepare: func(s *scene) call {
-		s.appended()
-		store := s.outbox(s.far)
+	{name: "List", definiteErrors: true, collections: outboxCollections, prepare: func(s *fixture) call {
+		s.appendEvents()
+		store := s.outbox(s.proxied)
 		return func(ctx context.Context) error {
 			page, err := store.List(ctx, outbox.ListOptions{})
 			if err != nil {
 				return err
 			}
-			return all(len(page.Items), 8, nil)
+			return checkCount(len(page.Items), 8, nil)
 		}
 	}},
-	{name: "Stats", definite: true, collections: outboxCollections, prepare: func(s *scene) call {
-		s.appended()
-		store := s.outbox(s.far)
+	{name: "Stats", definiteErrors: true, collections: outboxCollections, prepare: func(s *fixture) call {
+		s.appendEvents()
+		store := s.outbox(s.proxied)
 		return func(ctx context.Context) error {
 			st, err := store.Stats(ctx)
-			return all(int(st.Pending+st.Waiting), 8, err)
+			return checkCount(int(st.Pending+st.Waiting), 8, err)
 		}
 	}},
-	{name: "Setup", anew: true, prepare: func(s *scene) call {
-		store := s.outbox(s.far)
+	{name: "Setup", dropCollections: true, prepare: func(s *fixture) call {
+		store := s.outbox(s.proxied)
 		return func(ctx context.Context) error { return store.Setup(ctx) }
 	}},
 }

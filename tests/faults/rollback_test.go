@@ -15,16 +15,15 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// TestTheLastWritesAreRolledBack kills a primary whose last writes have reached no other
-// member: the set goes on without them. None of them may have been acknowledged, and
-// each has to be told to be unknown until the next primary has it.
-func TestTheLastWritesAreRolledBack(t *testing.T) {
+// TestUnreplicatedWritesAreRolledBack kills a primary whose latest writes have reached no other member. Those
+// writes must not be acknowledged: their outcome must stay unknown until the new primary has them.
+func TestUnreplicatedWritesAreRolledBack(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	from := seed(t)
+	seed := testSeed(t)
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
-	r := &row{Kind: "failover", Fault: "writes that no other member has, then SIGKILL of the primary", Topology: setOfThree}
-	work := newCommits(16, r)
+	r := &faultRecord{Kind: "failover", Fault: "unreplicated writes, then SIGKILL of the primary", Topology: setOfThree}
+	work := newCommitWorkload(16, r)
 	client := cluster.Client(options.Client().SetServerSelectionTimeout(2 * time.Second))
 	store, err := mongostore.New(client, mongostore.Config{Database: "rollback"})
 	require.NoError(t, err)
@@ -33,10 +32,10 @@ func TestTheLastWritesAreRolledBack(t *testing.T) {
 	defer stop()
 	var workers sync.WaitGroup
 	for w := range 16 {
-		workers.Go(func() { work.work(ctx, t, store, w, rand.New(rand.NewPCG(from, uint64(w)))) })
+		workers.Go(func() { work.runWorker(ctx, t, store, w, rand.New(rand.NewPCG(seed, uint64(w)))) })
 	}
-	for range times(t, 1) {
-		time.Sleep(500 * time.Millisecond) // of work, before the next fault
+	for range faultCount(t, 1) {
+		time.Sleep(500 * time.Millisecond) // let the workload run before the next fault
 		primary := cluster.Primary()
 		others := []*mongotest.Node{}
 		for _, n := range cluster.Nodes() {
@@ -44,24 +43,24 @@ func TestTheLastWritesAreRolledBack(t *testing.T) {
 				others = append(others, n)
 			}
 		}
-		replicate(t, others, false)
-		time.Sleep(time.Second) // of writes that stay where they are
+		setReplication(t, others, false)
+		time.Sleep(time.Second) // accumulate unreplicated writes
 		primary.Kill()
 		r.Injected++
-		replicate(t, others, true)
+		setReplication(t, others, true)
 		cluster.Primary()
-		time.Sleep(500 * time.Millisecond) // of work without it
+		time.Sleep(500 * time.Millisecond) // let the workload run without the old primary
 		primary.Restart()
 	}
 	time.Sleep(500 * time.Millisecond)
 	stop()
 	workers.Wait()
 	work.check(t, cluster.Client().Database("rollback"))
-	enter(t, r)
+	reportAndCheck(t, r)
 }
 
-// replicate says whether nodes take what the primary writes.
-func replicate(t *testing.T, nodes []*mongotest.Node, on bool) {
+// setReplication turns replication from the primary to the given nodes on or off.
+func setReplication(t *testing.T, nodes []*mongotest.Node, on bool) {
 	t.Helper()
 	mode := "alwaysOn"
 	if on {

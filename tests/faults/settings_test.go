@@ -14,8 +14,8 @@ import (
 
 var upsert = options.UpdateOne().SetUpsert(true)
 
-// duration is how long a random fault goes on.
-func duration(t *testing.T) time.Duration {
+// faultDuration returns how long a scenario injects random faults.
+func faultDuration(t *testing.T) time.Duration {
 	t.Helper()
 	text := os.Getenv("MONGOSTORE_TEST_DURATION")
 	if text == "" {
@@ -26,8 +26,8 @@ func duration(t *testing.T) time.Duration {
 	return d
 }
 
-// seed is printed; the same one makes the same choices.
-func seed(t *testing.T) uint64 {
+// testSeed returns and logs the seed for the test's random choices.
+func testSeed(t *testing.T) uint64 {
 	t.Helper()
 	n := rand.Uint64() >> 32
 	if text := os.Getenv("MONGOSTORE_TEST_SEED"); text != "" {
@@ -39,10 +39,10 @@ func seed(t *testing.T) uint64 {
 	return n
 }
 
-// times scales how often a fault strikes: long runs strike more often.
-func times(t *testing.T, short int) int {
+// faultCount scales the number of faults of a 10-second run to the configured duration.
+func faultCount(t *testing.T, short int) int {
 	t.Helper()
-	return max(short, int(duration(t).Seconds()/10)*short)
+	return max(short, int(faultDuration(t).Seconds()/10)*short)
 }
 
 // concurrentSubtests run at once within their parent's slot of -parallel. They are for work that mostly waits.

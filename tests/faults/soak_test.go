@@ -24,10 +24,10 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// usage is what a process holds at one moment, garbage left out.
+// usage is the process's resource usage after a garbage collection.
 type usage struct{ heap, goroutines, files float64 }
 
-func measure() usage {
+func measureUsage() usage {
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
@@ -46,10 +46,10 @@ func average(all []usage) (sum usage) {
 	return sum
 }
 
-// TestWhatIsHeldStaysFlat lets both stores work together, executions whose events a relay
-// forwards to a bus, and compares what the process holds in the first and the last third.
-// It is not parallel: that would count other tests too.
-func TestWhatIsHeldStaysFlat(t *testing.T) {
+// TestResourceUsageStaysFlat runs executions whose events a relay forwards to a bus, and compares resource
+// usage in the first and last third of the run. It is not parallel, because other tests would distort the
+// measurements.
+func TestResourceUsageStaysFlat(t *testing.T) {
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	client, err := mongo.Connect(options.Client().ApplyURI(cluster.URI()).SetMaxPoolSize(20))
@@ -60,32 +60,32 @@ func TestWhatIsHeldStaysFlat(t *testing.T) {
 	s.run(ctx, t, &all)
 
 	const samples = 33
-	pause := duration(t) / samples
+	pause := faultDuration(t) / samples
 	taken := make([]usage, 0, samples)
 	for range samples {
 		time.Sleep(pause)
-		taken = append(taken, measure())
+		taken = append(taken, measureUsage())
 	}
 	stop()
 	all.Wait()
-	taken = taken[samples/10:] // pools fill first
+	taken = taken[samples/10:] // skip the warm-up, in which pools fill
 	third := len(taken) / 3
 	first, last := average(taken[:third]), average(taken[len(taken)-third:])
 	t.Logf("%d commits, %d handled; heap %.1f and %.1f MiB, %.0f and %.0f goroutines, %.0f and %.0f files", s.commits, s.handled,
 		first.heap/(1<<20), last.heap/(1<<20), first.goroutines, last.goroutines, first.files, last.files)
 	require.Positive(t, s.commits)
 	require.Positive(t, s.handled)
-	require.Less(t, last.heap, 1.5*first.heap+1<<20, "the heap grows")
-	require.Less(t, last.goroutines, 1.3*first.goroutines+10, "goroutines are left behind")
-	require.Less(t, last.files, 1.3*first.files+10, "files are left open")
+	require.Less(t, last.heap, 1.5*first.heap+1<<20, "heap leak")
+	require.Less(t, last.goroutines, 1.3*first.goroutines+10, "goroutine leak")
+	require.Less(t, last.files, 1.3*first.files+10, "file descriptor leak")
 
 	disconnecting, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), 10*time.Second)
 	defer cancel()
 	require.NoError(t, client.Disconnect(disconnecting))
-	require.NoError(t, nothingOpen(disconnecting, cluster.URI(), true))
+	require.NoError(t, waitUntilIdle(disconnecting, cluster.URI(), true))
 }
 
-// soak is both stores at work.
+// soak is a workload that uses both stores, a relay and a bus.
 type soak struct {
 	db     *mongo.Database
 	store  *mongostore.Store
@@ -97,10 +97,10 @@ type soak struct {
 	commits, handled int
 }
 
-// soaked is what the relay forwards.
-type soaked struct{ N int }
+// soakEvent is the event that the relay forwards to the bus.
+type soakEvent struct{ N int }
 
-func (soaked) EventType() string { return "soaked" }
+func (soakEvent) EventType() string { return "soaked" }
 
 func newSoak(t *testing.T, client *mongo.Client) *soak {
 	t.Helper()
@@ -114,14 +114,14 @@ func newSoak(t *testing.T, client *mongo.Client) *soak {
 	require.NoError(t, s.events.Setup(t.Context()))
 	s.bus, err = outbox.NewBus(s.events, outbox.BusConfig{PurgeEvery: time.Second, KeepCompleted: time.Second})
 	require.NoError(t, err)
-	count := func(context.Context, outbox.Event[soaked]) error {
+	count := func(context.Context, outbox.Event[soakEvent]) error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.handled++
 		return nil
 	}
 	require.NoError(t, outbox.Subscribe(s.bus, "plain", count, outbox.SubscribeOptions{}))
-	require.NoError(t, outbox.Subscribe(s.bus, "inside", func(ctx context.Context, e outbox.Event[soaked]) error {
+	require.NoError(t, outbox.Subscribe(s.bus, "inside", func(ctx context.Context, e outbox.Event[soakEvent]) error {
 		_, err := s.db.Collection("effects").UpdateOne(ctx, bson.D{{Key: "_id", Value: e.Key}}, bson.D{{Key: "$inc", Value: bson.D{{Key: "n", Value: 1}}}}, upsert)
 		return err
 	}, outbox.SubscribeOptions{Transactional: true}))
@@ -149,12 +149,12 @@ func (s *soak) run(ctx context.Context, t *testing.T, all *sync.WaitGroup) {
 	}
 }
 
-// step commits, reads in all ways, and deletes what is old, so that the database stays
-// as it is.
+// step commits once. Every 20th step also runs the listings and deletes an old execution, so that the
+// database does not grow.
 func (s *soak) step(ctx context.Context, w, n int) error {
 	id := fmt.Sprintf("x-%d-%d", w, n/20)
 	_, err := s.store.Update(ctx, id, &counter{}, mongostore.UpdateOptions{Create: true, EventID: fmt.Sprint("ev-", n)}, func(ch *mongostore.Changes) error {
-		ch.Emits = []mongostore.Emit{{Event: soaked{n}}}
+		ch.Emits = []mongostore.Emit{{Event: soakEvent{n}}}
 		ch.Timers = []mongostore.TimerOp{{Path: "A", FireAt: time.Now()}}
 		ch.Trace = bson.D{{Key: "n", Value: n}}
 		return nil
@@ -181,42 +181,43 @@ func (s *soak) step(ctx context.Context, w, n int) error {
 	}
 	in, err := s.store.Inspect(ctx, fmt.Sprintf("x-%d-%d", w, n/20-3))
 	if err != nil || len(in.Outbox)+len(in.Timers) > 0 {
-		return nil // there is none yet, or it still owes something
+		return nil // the execution does not exist yet or still has pending entries
 	}
-	_ = s.store.Delete(ctx, in.Summary.ID, in.Summary.Version) // the relay may hold it
+	_ = s.store.Delete(ctx, in.Summary.ID, in.Summary.Version) // may fail while the relay holds a lease
 	return nil
 }
 
-// leftOpen is nothingOpen for the end of each suite, where the server can be asked: one
-// that is dead, or wants a password, can not. A bell that nobody could ring ends its wait by itself, after 20 s.
-func leftOpen(uri string) error {
+// checkServerLeaks runs at the end of the suite and returns an error if cursors or transactions stay open. It
+// ignores servers that are down or require a password. The timeout allows for a notifier's listener, which
+// waits up to 20 s.
+func checkServerLeaks(uri string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	var open *openError
-	if err := nothingOpen(ctx, uri, false); errors.As(err, &open) {
+	if err := waitUntilIdle(ctx, uri, false); errors.As(err, &open) {
 		return err
 	}
 	return nil
 }
 
-func init() { mongotest.AtEnd = leftOpen }
+func init() { mongotest.AtEnd = checkServerLeaks }
 
-// openError tells what is open on a server.
-type openError struct{ what string }
+// openError lists the resources that are still open on a server.
+type openError struct{ resources string }
 
-func (e *openError) Error() string { return "the server still has open " + e.what }
+func (e *openError) Error() string { return "the server still has open " + e.resources }
 
-// nothingOpen waits until the server has no open cursor and no open transaction, and, if
-// all clients have left, no session but the one that asks.
-func nothingOpen(ctx context.Context, uri string, left bool) error {
+// waitUntilIdle waits until the server has no open cursors or transactions and, if disconnected is true, no
+// sessions other than its own.
+func waitUntilIdle(ctx context.Context, uri string, disconnected bool) error {
 	client, err := mongo.Connect(options.Client().ApplyURI(uri).SetServerSelectionTimeout(2 * time.Second))
 	if err != nil {
 		return err
 	}
 	defer func() { _ = client.Disconnect(context.WithoutCancel(ctx)) }()
 	for {
-		asking, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second) // the end of ctx must not hide the answer
-		err := opened(asking, client, left)
+		callCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second) // ctx expiring must not hide the last result
+		err := checkNothingOpen(callCtx, client, disconnected)
 		cancel()
 		var open *openError
 		if !errors.As(err, &open) {
@@ -230,7 +231,7 @@ func nothingOpen(ctx context.Context, uri string, left bool) error {
 	}
 }
 
-func opened(ctx context.Context, client *mongo.Client, left bool) error {
+func checkNothingOpen(ctx context.Context, client *mongo.Client, disconnected bool) error {
 	admin := client.Database("admin")
 	if err := admin.RunCommand(ctx, bson.D{{Key: "refreshLogicalSessionCacheNow", Value: 1}}).Err(); err != nil {
 		return err
@@ -245,8 +246,8 @@ func opened(ctx context.Context, client *mongo.Client, left bool) error {
 	} {
 		n, _ := status.Lookup(path...).AsInt64OK()
 		if what == "sessions" {
-			n-- // this one
-			if !left {
+			n-- // exclude this client's session
+			if !disconnected {
 				n = 0
 			}
 		}
@@ -255,13 +256,13 @@ func opened(ctx context.Context, client *mongo.Client, left bool) error {
 		}
 	}
 	if len(open) > 0 {
-		return &openError{strings.Join(open, ", ") + cursorsOf(ctx, admin)}
+		return &openError{strings.Join(open, ", ") + describeCursors(ctx, admin)}
 	}
 	return nil
 }
 
-// cursorsOf gives a line for each open cursor, with the command that opened it.
-func cursorsOf(ctx context.Context, admin *mongo.Database) (lines string) {
+// describeCursors returns one line per open cursor, including the command that opened it.
+func describeCursors(ctx context.Context, admin *mongo.Database) (lines string) {
 	found, err := admin.Aggregate(ctx, mongo.Pipeline{
 		{{Key: "$currentOp", Value: bson.D{{Key: "allUsers", Value: true}, {Key: "idleCursors", Value: true}}}},
 		{{Key: "$match", Value: bson.D{{Key: "cursor", Value: bson.D{{Key: "$exists", Value: true}}}}}},
@@ -275,9 +276,9 @@ func cursorsOf(ctx context.Context, admin *mongo.Database) (lines string) {
 	return lines
 }
 
-// TestEveryPackageLooksForLeaks requires a goroutine leak check in each tested package that starts
+// TestEveryPackageChecksForLeaks requires a goroutine leak check in each tested package that starts
 // goroutines or connects to a server.
-func TestEveryPackageLooksForLeaks(t *testing.T) {
+func TestEveryPackageChecksForLeaks(t *testing.T) {
 	t.Parallel()
 	startsGoroutine := regexp.MustCompile(`(?m)^\s*go [\w.]+[(\[]|\.Go\(|AfterFunc\(|mongo\.Connect\(|/testenv/mongotest"`)
 	checksLeaks := regexp.MustCompile(`mongotest\.Main\w*\(m\b|goleak\.VerifyTestMain\(m\b|\bMain\(m\)`)

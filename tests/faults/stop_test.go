@@ -21,7 +21,7 @@ import (
 
 const (
 	stopTimeout = 200 * time.Millisecond
-	stopBound   = stopTimeout + 2*time.Second // what Run promises
+	stopBound   = stopTimeout + 2*time.Second // the documented limit for Run to return
 
 	// stopSlack is for a busy machine. With it the limit is still far below the 10 s that the outbox
 	// allows a command, which is the only timeout that this test cannot set to longTimeout.
@@ -29,9 +29,9 @@ const (
 	longTimeout = time.Hour
 )
 
-// TestRunStopsWithoutAServer cancels Run during an outage that began at each step of a delivery.
+// TestRunStopsDuringOutage cancels Run during an outage that began at each step of a delivery.
 // Run must return within StopTimeout plus two seconds.
-func TestRunStopsWithoutAServer(t *testing.T) {
+func TestRunStopsDuringOutage(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
@@ -39,7 +39,7 @@ func TestRunStopsWithoutAServer(t *testing.T) {
 	t.Run("Killed", func(t *testing.T) { stopAll(t, cluster, cluster.Node(0).Kill, cluster.Node(0).Restart) })
 }
 
-// stopCase says when the outage begins.
+// stopCase defines the step of a delivery at which the outage begins.
 type stopCase struct {
 	name          string
 	relay, bus    bool
@@ -98,7 +98,7 @@ func stopAll(t *testing.T, cluster *mongotest.Cluster, fault, repair func()) {
 		select {
 		case <-o.begun:
 		case <-time.After(mongotest.Timeout):
-			t.Fatalf("%s: the step was not reached", o.name)
+			t.Fatalf("%s: the step that starts the outage was not reached", o.name)
 		}
 	}
 	fault()
@@ -148,13 +148,13 @@ func afterScheduled(ctx context.Context, d time.Duration) <-chan struct{} {
 	return elapsed
 }
 
-// outage is a relay or a bus behind a proxy that swallows all traffic from some point on.
+// outage is a relay or bus behind a proxy that drops all traffic once begin is called.
 type outage struct {
 	stopCase
 	proxy  *mongotest.Proxy
 	client *mongo.Client
 	run    func(context.Context) error
-	write  func(context.Context) error // what a handler writes
+	write  func(context.Context) error // performs the handler's write
 
 	begin func()
 	begun chan struct{}
@@ -219,7 +219,7 @@ func (o *outage) handler(ctx context.Context) error {
 func (o *outage) withRelay(t *testing.T, direct *mongo.Client, database string) *outage {
 	for i := range 1 + o.backlog {
 		x := &counter{Header: mongostore.Header{ID: fmt.Sprint("x-", i)}}
-		_, err := executionsOn(t, direct, database).Commit(t.Context(), x, mongostore.Changes{Emits: []mongostore.Emit{{Event: i}}})
+		_, err := newExecutionStore(t, direct, database).Commit(t.Context(), x, mongostore.Changes{Emits: []mongostore.Emit{{Event: i}}})
 		require.NoError(t, err)
 	}
 	store, err := mongostore.New(o.client, mongostore.Config{Database: database, OpTimeout: longTimeout, OutcomeTimeout: longTimeout})
@@ -243,14 +243,14 @@ func (o *outage) withRelay(t *testing.T, direct *mongo.Client, database string) 
 }
 
 func (o *outage) withBus(t *testing.T, direct *mongo.Client, database string) *outage {
-	publisher := eventsOn(t, direct, database)
+	publisher := newOutboxStore(t, direct, database)
 	var messages []outbox.Message
 	for i := range 1 + o.backlog {
 		id := fmt.Sprint("e-", i)
 		messages = append(messages, outbox.Message{ID: id, Type: "t", Key: id, Payload: id, Handlers: []string{"handler"}})
 	}
 	require.NoError(t, publisher.Transaction(t.Context(), func(ctx context.Context) error { return publisher.Append(ctx, messages...) }))
-	bus, err := outbox.NewBus(eventsOn(t, o.client, database), outbox.BusConfig{StopTimeout: stopTimeout, LeaseFor: longTimeout})
+	bus, err := outbox.NewBus(newOutboxStore(t, o.client, database), outbox.BusConfig{StopTimeout: stopTimeout, LeaseFor: longTimeout})
 	require.NoError(t, err)
 	handle := func(ctx context.Context, _ outbox.Event[eventID]) error { return o.handler(ctx) }
 	require.NoError(t, outbox.Subscribe(bus, "handler", handle, outbox.SubscribeOptions{Transactional: o.transactional, Timeout: longTimeout / 2}))

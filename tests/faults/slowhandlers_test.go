@@ -27,13 +27,13 @@ type slowHandlers struct {
 }
 
 type slowCounts struct {
-	slow, verySlow int // handlers that started: of hundreds of milliseconds, and of over a second
+	slow, verySlow int // handlers started that take under and over a second
 	released       int // leases that were released before their first handler started
-	shortTurns     int // leases that were released between two successful handlers
+	releasedEarly  int // leases that were released between two successful handlers
 }
 
 func (c slowCounts) String() string {
-	return fmt.Sprintf("%d slow handlers, %d over a second, %d unstarted leases released, %d turns ended early", c.slow, c.verySlow, c.released, c.shortTurns)
+	return fmt.Sprintf("%d slow handlers, %d over a second, %d unstarted leases released, %d leases released early", c.slow, c.verySlow, c.released, c.releasedEarly)
 }
 
 type observedLease struct {
@@ -65,7 +65,7 @@ func (s *slowHandlers) random(text string) *rand.Rand {
 	return rand.New(rand.NewPCG(s.seed, hash.Sum64()))
 }
 
-// delay takes the time of one handler. It fails if the handler's ctx ends first.
+// delay sleeps for the handler's duration. It returns an error if ctx ends first.
 func (s *slowHandlers) delay(ctx context.Context, id string) error {
 	d := s.duration(id)
 	s.countHandler(d)
@@ -88,7 +88,8 @@ func (s *slowHandlers) countHandler(d time.Duration) {
 	}
 }
 
-// enter registers a running handler. One whose ctx has ended was told of its lost lease, and may overlap with the next.
+// enter registers a running handler. A handler whose ctx has ended knows that it lost its lease, and may
+// overlap with the next.
 func (s *slowHandlers) enter(ctx context.Context, key, id string) (leave func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,7 +119,7 @@ func (s *slowHandlers) check(t *testing.T) {
 	t.Helper()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	assert.Empty(t, s.overlaps, "two handlers at a time")
+	assert.Empty(t, s.overlaps, "handlers for the same key overlapped")
 }
 
 // observe follows the leases of a relay or a bus.
@@ -133,12 +134,12 @@ func (s *slowHandlers) observe(what, key, id string) {
 		}
 		s.leases[key].waiting[id] = true
 	case "retried", "lease_lost":
-		delete(s.leases, key) // it did not end by the scheduler's choice
+		delete(s.leases, key) // the scheduler did not choose to end this lease
 	}
 }
 
-// claimedByHand records a claim that no scheduler made.
-func (s *slowHandlers) claimedByHand(key, id string) {
+// recordManualClaim records a claim made without a relay or bus.
+func (s *slowHandlers) recordManualClaim(key, id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.countRelease(key, id)
@@ -152,7 +153,7 @@ func (s *slowHandlers) countRelease(key, id string) {
 		return
 	}
 	if lease.started {
-		s.counts.shortTurns++
+		s.counts.releasedEarly++
 	} else {
 		s.counts.released++
 	}
@@ -163,7 +164,7 @@ func (s *slowHandlers) countRelease(key, id string) {
 func (s *slowHandlers) await(t *testing.T, name string, done func(slowCounts) bool) {
 	t.Helper()
 	for began := time.Now(); !done(s.snapshot()) && !t.Failed(); time.Sleep(20 * time.Millisecond) {
-		if time.Since(began) > patience {
+		if time.Since(began) > retryTimeout {
 			t.Errorf("%s: a slow path was never taken: %s", name, s.snapshot())
 		}
 	}

@@ -14,33 +14,32 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-const leastKills = 20
+const minKills = 20
 
-// TestAStandaloneIsKilled kills the server under 32 committing goroutines, and starts it
-// again on its data.
-func TestAStandaloneIsKilled(t *testing.T) {
+// TestCommitsSurviveStandaloneKill repeatedly kills and restarts the server while 32 goroutines commit.
+func TestCommitsSurviveStandaloneKill(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{})
-	r := &row{Kind: "server-kill", Fault: "SIGKILL of the server", Topology: "standalone"}
-	work := newCommits(64, r)
+	r := &faultRecord{Kind: "server-kill", Fault: "SIGKILL of the server", Topology: "standalone"}
+	work := newCommitWorkload(64, r)
 	client := cluster.Client(options.Client().SetServerSelectionTimeout(2 * time.Second))
 	store, err := mongostore.New(client, mongostore.Config{Database: "faults"})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	from := seed(t)
+	seed := testSeed(t)
 	var workers sync.WaitGroup
 	for w := range 32 {
-		workers.Go(func() { work.work(ctx, t, store, w, rand.New(rand.NewPCG(from, uint64(w)))) })
+		workers.Go(func() { work.runWorker(ctx, t, store, w, rand.New(rand.NewPCG(seed, uint64(w)))) })
 	}
-	rnd := rand.New(rand.NewPCG(from, 1000))
+	rnd := rand.New(rand.NewPCG(seed, 1000))
 	began := time.Now()
-	for n := 0; n < leastKills || time.Since(began) < duration(t); n++ {
-		work := time.Duration(100+rnd.IntN(300)) * time.Millisecond // before the next fault
-		if n >= leastKills && n%2 == 0 {
-			work *= 20 // a killed server has little to lose so soon
+	for n := 0; n < minKills || time.Since(began) < faultDuration(t); n++ {
+		work := time.Duration(100+rnd.IntN(300)) * time.Millisecond // run time before the next fault
+		if n >= minKills && n%2 == 0 {
+			work *= 20 // a server that has just restarted has little to lose
 		}
 		time.Sleep(work)
 		cluster.Node(0).Kill()
@@ -51,5 +50,5 @@ func TestAStandaloneIsKilled(t *testing.T) {
 	stop()
 	workers.Wait()
 	work.check(t, client.Database("faults"))
-	enter(t, r)
+	reportAndCheck(t, r)
 }

@@ -22,8 +22,8 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// guarded is a replica set of one that asks who one is.
-type guarded struct {
+// authCluster is a single-member replica set that requires authentication.
+type authCluster struct {
 	cluster *mongotest.Cluster
 	admin   *mongo.Client
 }
@@ -34,16 +34,16 @@ const (
 )
 
 var (
-	actions     = []string{"find", "insert", "update", "remove"}
-	collections = []string{"executions", "counters", "outbox_events", "outbox_deliveries", "outbox_keys"}
+	privilegeActions = []string{"find", "insert", "update", "remove"}
+	storeCollections = []string{"executions", "counters", "outbox_events", "outbox_deliveries", "outbox_keys"}
 )
 
-func startGuarded(t *testing.T) *guarded {
+func startAuthCluster(t *testing.T) *authCluster {
 	t.Helper()
 	key := filepath.Join(t.TempDir(), "key")
 	require.NoError(t, os.WriteFile(key, []byte(strings.Repeat("key4", 64)), 0o400))
-	g := &guarded{cluster: mongotest.Start(t, mongotest.Options{ReplicaSet: true, Args: []string{"--keyFile", key}})}
-	first := g.cluster.Client() // nobody, on this machine: may make the first user
+	g := &authCluster{cluster: mongotest.Start(t, mongotest.Options{ReplicaSet: true, Args: []string{"--keyFile", key}})}
+	first := g.cluster.Client() // the localhost exception lets an unauthenticated client create the first user
 	require.NoError(t, first.Database("admin").RunCommand(t.Context(), bson.D{
 		{Key: "createUser", Value: "root"}, {Key: "pwd", Value: password}, {Key: "roles", Value: bson.A{"root"}},
 	}).Err())
@@ -51,24 +51,25 @@ func startGuarded(t *testing.T) *guarded {
 	return g
 }
 
-func (g *guarded) client(t *testing.T, user string) *mongo.Client {
+func (g *authCluster) client(t *testing.T, user string) *mongo.Client {
 	t.Helper()
 	return g.cluster.Client(options.Client().SetAuth(options.Credential{Username: user, Password: password, AuthSource: "admin"}))
 }
 
-// user makes one that has the documented rights, but for one action on one collection.
-func (g *guarded) user(t *testing.T, name, lackedCollection, lackedAction string) *mongo.Client {
+// userWithout creates a user with all documented privileges except one action on one collection, and returns
+// a client for that user.
+func (g *authCluster) userWithout(t *testing.T, name, lackedCollection, lackedAction string) *mongo.Client {
 	t.Helper()
 	privileges := bson.A{}
-	for _, coll := range collections {
-		granted := slices.DeleteFunc(slices.Clone(actions), func(a string) bool { return coll == lackedCollection && a == lackedAction })
+	for _, coll := range storeCollections {
+		granted := slices.DeleteFunc(slices.Clone(privilegeActions), func(a string) bool { return coll == lackedCollection && a == lackedAction })
 		privileges = append(privileges, bson.D{{Key: "resource", Value: bson.D{{Key: "db", Value: accessDB}, {Key: "collection", Value: coll}}}, {Key: "actions", Value: granted}})
 	}
-	g.make(t, name, privileges, nil)
+	g.createUser(t, name, privileges, nil)
 	return g.client(t, name)
 }
 
-func (g *guarded) make(t *testing.T, name string, privileges, roles any) {
+func (g *authCluster) createUser(t *testing.T, name string, privileges, roles any) {
 	t.Helper()
 	admin := g.admin.Database("admin")
 	if privileges != nil {
@@ -78,7 +79,7 @@ func (g *guarded) make(t *testing.T, name string, privileges, roles any) {
 	require.NoError(t, admin.RunCommand(t.Context(), bson.D{{Key: "createUser", Value: name}, {Key: "pwd", Value: password}, {Key: "roles", Value: roles}}).Err())
 }
 
-// stores are both, of one user.
+// stores holds both stores for one user.
 type stores struct {
 	executions *mongostore.Store
 	events     *outbox.Store
@@ -93,112 +94,112 @@ func newStores(t *testing.T, client *mongo.Client) stores {
 	return stores{executions, events}
 }
 
-// method is one call, and what is there before it.
-type method struct {
+// methodCase is one method call and the setup it needs.
+type methodCase struct {
 	name    string
 	prepare func(ctx context.Context, t *testing.T, owner stores) any
 	call    func(ctx context.Context, s stores, made any) error
 }
 
-// TestTheDocumentedRightsAreEnoughAndEachIsNeeded calls every method as users who lack
-// one of the rights each, and as one who has them all.
-func TestTheDocumentedRightsAreEnoughAndEachIsNeeded(t *testing.T) {
+// TestDocumentedPrivilegesAreSufficientAndNecessary calls every method with all privileges, and with each
+// privilege missing in turn.
+func TestDocumentedPrivilegesAreSufficientAndNecessary(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	g := startGuarded(t)
+	g := startAuthCluster(t)
 	owner := newStores(t, g.admin)
-	g.make(t, "setup", nil, bson.A{bson.D{{Key: "role", Value: "readWrite"}, {Key: "db", Value: accessDB}}})
+	g.createUser(t, "setup", nil, bson.A{bson.D{{Key: "role", Value: "readWrite"}, {Key: "db", Value: accessDB}}})
 	setup := newStores(t, g.client(t, "setup"))
-	all := newStores(t, g.user(t, "all", "", ""))
+	all := newStores(t, g.userWithout(t, "all", "", ""))
 	for name, call := range map[string]func(stores) error{
 		"executions": func(s stores) error { return s.executions.Setup(t.Context()) }, "outbox": func(s stores) error { return s.events.Setup(t.Context()) },
 	} {
-		require.True(t, isUnauthorized(call(all)), "Setup of %s needs more", name)
+		require.True(t, isUnauthorized(call(all)), "Setup of %s must require additional privileges", name)
 		require.NoError(t, call(setup))
 		require.NoError(t, call(setup))
 	}
 	lacking := map[string]stores{}
-	for _, coll := range collections {
-		for _, action := range actions {
-			right := coll + "." + action
-			lacking[right] = newStores(t, g.user(t, right, coll, action))
+	for _, coll := range storeCollections {
+		for _, action := range privilegeActions {
+			privilege := coll + "." + action
+			lacking[privilege] = newStores(t, g.userWithout(t, privilege, coll, action))
 		}
 	}
 	db := g.admin.Database(accessDB)
-	var rights []string              // in the order of the methods
-	methods := map[string][]string{} // by what they need
+	var privilegeSets []string       // privilege sets, in order of first use
+	methods := map[string][]string{} // method names by required privilege set
 	for _, m := range slices.Concat(executionMethods(), outboxMethods()) {
 		var needs []string
-		var made any
+		var prepared any
 		var before []string
-		stands := false // nothing has changed since it was prepared
-		for _, right := range append(slices.Sorted(maps.Keys(lacking)), "") {
-			s, lacks := lacking[right]
-			if lacks && strings.HasPrefix(right, "outbox_") != strings.HasPrefix(m.name, "outbox: ") {
-				continue // the collections of the other store
+		unchanged := false // the prepared data is still intact
+		for _, privilege := range append(slices.Sorted(maps.Keys(lacking)), "") {
+			s, lacks := lacking[privilege]
+			if lacks && strings.HasPrefix(privilege, "outbox_") != strings.HasPrefix(m.name, "outbox: ") {
+				continue // the privilege belongs to the other store
 			}
 			if !lacks {
 				s = all
 			}
-			if !stands {
+			if !unchanged {
 				clearAll(t, db)
-				made = m.prepare(t.Context(), t, owner)
-				before = dump(t, db)
+				prepared = m.prepare(t.Context(), t, owner)
+				before = dumpDocuments(t, db)
 			}
-			err := m.call(t.Context(), s, made)
-			stands = slices.Equal(before, dump(t, db))
+			err := m.call(t.Context(), s, prepared)
+			unchanged = slices.Equal(before, dumpDocuments(t, db))
 			if !lacks {
-				require.NoError(t, err, "%s with all rights", m.name)
+				require.NoError(t, err, "%s with all privileges", m.name)
 			}
 			if err == nil {
 				continue
 			}
-			needs = append(needs, right)
-			require.True(t, isUnauthorized(err), "%s without %s: %v", m.name, right, err)
-			if !stands && !leavesBehind[m.name+" without "+right] {
-				t.Errorf("%s without %s left something half-written:\n%s", m.name, right, before)
+			needs = append(needs, privilege)
+			require.True(t, isUnauthorized(err), "%s without %s: %v", m.name, privilege, err)
+			if !unchanged && !mayStopPartway[m.name+" without "+privilege] {
+				t.Errorf("%s without %s changed the data although it failed; data before the call:\n%s", m.name, privilege, before)
 			}
 		}
 		store, name := "", strings.TrimPrefix(m.name, "outbox: ")
 		if name != m.name {
 			store = "outbox, "
 		}
-		need := store + rightsText(needs)
+		need := store + formatPrivileges(needs)
 		if methods[need] == nil {
-			rights = append(rights, need)
+			privilegeSets = append(privilegeSets, need)
 		}
 		methods[need] = append(methods[need], name)
 	}
 	table := ""
-	for _, need := range rights {
+	for _, need := range privilegeSets {
 		table += fmt.Sprintf("| %s | %s |\n", need, strings.Join(methods[need], ", "))
 	}
 	docs, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference.md"))
 	require.NoError(t, err)
 	if !strings.Contains(string(docs), table) {
-		t.Errorf("docs/reference.md should have this table:\n%s", table)
+		t.Errorf("docs/reference.md must contain this table:\n%s", table)
 	}
 }
 
-// leavesBehind are the calls of several commands that end in their middle: nothing of it
-// is half a document, and the next call with all rights goes on.
-var leavesBehind = map[string]bool{
-	"Purge without counters.remove":                               true, // the executions are gone, counters of harel's are left
-	"outbox: Claim without outbox_events.find":                    true, // the lease runs out
-	"outbox: Bus.Drain without outbox_events.find":                true, // the same
-	"outbox: Extend without outbox_deliveries.find":               true, // it is extended, and nobody can tell
-	"outbox: Bury without a token without outbox_deliveries.find": true, // it is leased, and the lease runs out
-	"outbox: Requeue without outbox_deliveries.find":              true, // it waits, to be found by the repair
+// mayStopPartway lists multi-command calls that a missing privilege interrupts between two writes. No
+// document is left half-written, and a later call with all privileges recovers.
+var mayStopPartway = map[string]bool{
+	"Purge without counters.remove":                               true, // the executions are deleted, but harel's counters remain
+	"outbox: Claim without outbox_events.find":                    true, // the lease expires
+	"outbox: Bus.Drain without outbox_events.find":                true, // the lease expires
+	"outbox: Extend without outbox_deliveries.find":               true, // the lease is extended, but the call cannot confirm it
+	"outbox: Bury without a token without outbox_deliveries.find": true, // the delivery stays leased until the lease expires
+	"outbox: Requeue without outbox_deliveries.find":              true, // the delivery waits until the repair finds it
 }
 
-func rightsText(rights []string) string {
+func formatPrivileges(privileges []string) string {
 	byCollection := map[string][]string{}
-	for _, right := range rights {
-		coll, action, _ := strings.Cut(right, ".")
+	for _, privilege := range privileges {
+		coll, action, _ := strings.Cut(privilege, ".")
 		byCollection[coll] = append(byCollection[coll], action)
 	}
 	var parts []string
-	for _, coll := range collections {
+	for _, coll := range storeCollections {
 		if has := byCollection[coll]; len(has) > 0 {
 			parts = append(parts, fmt.Sprintf("`%s`: %s", strings.TrimPrefix(coll, "outbox_"), strings.Join(has, ", ")))
 		}
@@ -208,22 +209,22 @@ func rightsText(rights []string) string {
 
 func isUnauthorized(err error) bool {
 	const unauthorized = 13
-	var refused mongo.ServerError
-	return errors.As(err, &refused) && refused.HasErrorCode(unauthorized)
+	var serverErr mongo.ServerError
+	return errors.As(err, &serverErr) && serverErr.HasErrorCode(unauthorized)
 }
 
 func clearAll(t *testing.T, db *mongo.Database) {
 	t.Helper()
-	for _, coll := range collections {
+	for _, coll := range storeCollections {
 		_, err := db.Collection(coll).DeleteMany(t.Context(), bson.D{})
 		require.NoError(t, err)
 	}
 }
 
-// dump is all that both stores hold, but for the counters: their numbers may have gaps.
-func dump(t *testing.T, db *mongo.Database) (all []string) {
+// dumpDocuments returns the documents of both stores, except the counters, which may have gaps.
+func dumpDocuments(t *testing.T, db *mongo.Database) (all []string) {
 	t.Helper()
-	for _, coll := range collections {
+	for _, coll := range storeCollections {
 		if coll == "counters" {
 			continue
 		}
@@ -237,12 +238,12 @@ func dump(t *testing.T, db *mongo.Database) (all []string) {
 	return all
 }
 
-func executionMethods() []method {
+func executionMethods() []methodCase {
 	ch := mongostore.Changes{
 		Emits: []mongostore.Emit{{Event: 1}}, Spawns: []mongostore.Spawn{{ChildID: "c"}}, Timers: []mongostore.TimerOp{{Path: "A", FireAt: time.Unix(5, 0)}},
 		Processed: "ev", Trace: bson.D{{Key: "n", Value: 1}},
 	}
-	made := func(ctx context.Context, t *testing.T, s stores) any {
+	committed := func(ctx context.Context, t *testing.T, s stores) any {
 		x := &counter{Header: mongostore.Header{ID: "x", Status: "DONE"}}
 		_, err := s.executions.Commit(ctx, x, ch)
 		require.NoError(t, err)
@@ -250,7 +251,7 @@ func executionMethods() []method {
 	}
 	nothing := func(context.Context, *testing.T, stores) any { return nil }
 	leased := func(ctx context.Context, t *testing.T, s stores) any {
-		made(ctx, t, s)
+		committed(ctx, t, s)
 		leases, err := s.executions.Claim(ctx, mongostore.ClaimOptions{})
 		require.NoError(t, err)
 		return leases[0]
@@ -265,13 +266,13 @@ func executionMethods() []method {
 		Timer: func(context.Context, mongostore.Timer) error { return nil },
 	}
 	fresh := func() *counter { return &counter{Header: mongostore.Header{ID: "y"}} }
-	return []method{
-		{name: "Load", prepare: made, call: func(ctx context.Context, s stores, _ any) error { return s.executions.Load(ctx, "x", &counter{}) }},
-		{name: "LoadForEvent", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+	return []methodCase{
+		{name: "Load", prepare: committed, call: func(ctx context.Context, s stores, _ any) error { return s.executions.Load(ctx, "x", &counter{}) }},
+		{name: "LoadForEvent", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.LoadForEvent(ctx, "x", "new", &counter{})
 			return err
 		}},
-		{name: "IsProcessed", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "IsProcessed", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.IsProcessed(ctx, "x", "ev")
 			return err
 		}},
@@ -279,11 +280,11 @@ func executionMethods() []method {
 			_, err := s.executions.Commit(ctx, fresh(), mongostore.Changes{})
 			return err
 		}},
-		{name: "a later Commit", prepare: made, call: func(ctx context.Context, s stores, x any) error {
+		{name: "a later Commit", prepare: committed, call: func(ctx context.Context, s stores, x any) error {
 			_, err := s.executions.Commit(ctx, x.(*counter), mongostore.Changes{})
 			return err
 		}},
-		{name: "a Commit with emits or spawns", prepare: made, call: func(ctx context.Context, s stores, x any) error {
+		{name: "a Commit with emits or spawns", prepare: committed, call: func(ctx context.Context, s stores, x any) error {
 			_, err := s.executions.Commit(ctx, x.(*counter), mongostore.Changes{Emits: ch.Emits})
 			return err
 		}},
@@ -291,55 +292,55 @@ func executionMethods() []method {
 			_, err := s.executions.CreateChild(ctx, mongostore.SpawnEntry{ParentID: "x", ChildID: "c"}, &counter{}, mongostore.Changes{})
 			return err
 		}},
-		{name: "LoadForEvent of a handled event", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "LoadForEvent of a handled event", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.LoadForEvent(ctx, "x", "ev", &counter{})
 			return err
 		}},
-		{name: "Update", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "Update", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.Update(ctx, "x", &counter{}, mongostore.UpdateOptions{}, func(*mongostore.Changes) error { return nil })
 			return err
 		}},
-		{name: "Delete", prepare: made, call: func(ctx context.Context, s stores, _ any) error { return s.executions.Delete(ctx, "x", 1) }},
-		{name: "AppendTrace", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "Delete", prepare: committed, call: func(ctx context.Context, s stores, _ any) error { return s.executions.Delete(ctx, "x", 1) }},
+		{name: "AppendTrace", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			return s.executions.AppendTrace(ctx, "x", bson.D{{Key: "n", Value: 2}})
 		}},
-		{name: "ReadTrace", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "ReadTrace", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			return s.executions.ReadTrace(ctx, "x", &[]bson.Raw{})
 		}},
-		{name: "Inspect", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "Inspect", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.Inspect(ctx, "x")
 			return err
 		}},
-		{name: "List", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "List", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.List(ctx, mongostore.ListOptions{})
 			return err
 		}},
-		{name: "Stats", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "Stats", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.Stats(ctx)
 			return err
 		}},
-		{name: "PendingOutbox", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "PendingOutbox", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.PendingOutbox(ctx, 0)
 			return err
 		}},
-		{name: "PendingSpawns", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "PendingSpawns", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.PendingSpawns(ctx, 0)
 			return err
 		}},
-		{name: "AckOutbox", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "AckOutbox", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			return s.executions.AckOutbox(ctx, mongostore.OutboxEntry{ExecutionID: "x", Seq: 1})
 		}},
-		{name: "AckSpawn", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "AckSpawn", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			return s.executions.AckSpawn(ctx, mongostore.SpawnEntry{ParentID: "x", Seq: 1})
 		}},
-		{name: "DueTimers", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "DueTimers", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.DueTimers(ctx, time.Now(), 0)
 			return err
 		}},
-		{name: "DeleteTimer", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "DeleteTimer", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			return s.executions.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "x", Path: "A", FireAt: time.Unix(5, 0)})
 		}},
-		{name: "Claim", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "Claim", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.Claim(ctx, mongostore.ClaimOptions{})
 			return err
 		}},
@@ -374,7 +375,7 @@ func executionMethods() []method {
 			_, err := s.executions.Discard(ctx, l.(*mongostore.Lease).Outbox[0])
 			return err
 		}},
-		{name: "Adopt", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "Adopt", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.executions.Adopt(ctx)
 			return err
 		}},
@@ -386,7 +387,7 @@ func executionMethods() []method {
 			_, err := s.executions.Purge(ctx, mongostore.PurgeOptions{FinishedBefore: time.Now().Add(time.Hour)})
 			return err
 		}},
-		{name: "Relay.Drain", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "Relay.Drain", prepare: committed, call: func(ctx context.Context, s stores, _ any) error {
 			r, err := s.executions.NewRelay(handlers, mongostore.RelayConfig{})
 			if err != nil {
 				return err
@@ -397,18 +398,18 @@ func executionMethods() []method {
 	}
 }
 
-func outboxMethods() []method {
+func outboxMethods() []methodCase {
 	msg := outbox.Message{ID: "e", Type: "t", Key: "k", Payload: 1, Handlers: []string{"h"}}
 	appends := func(ctx context.Context, s stores, all ...outbox.Message) error {
 		return s.events.Transaction(ctx, func(ctx context.Context) error { return s.events.Append(ctx, all...) })
 	}
 	nothing := func(context.Context, *testing.T, stores) any { return nil }
-	made := func(ctx context.Context, t *testing.T, s stores) any {
+	appended := func(ctx context.Context, t *testing.T, s stores) any {
 		require.NoError(t, appends(ctx, s, msg))
 		return nil
 	}
 	leased := func(ctx context.Context, t *testing.T, s stores) any {
-		made(ctx, t, s)
+		appended(ctx, t, s)
 		ds, err := s.events.Claim(ctx, outbox.ClaimOptions{Handlers: msg.Handlers})
 		require.NoError(t, err)
 		require.Len(t, ds, 1)
@@ -421,15 +422,15 @@ func outboxMethods() []method {
 			return d
 		}
 	}
-	return []method{
+	return []methodCase{
 		{name: "outbox: Append", prepare: nothing, call: func(ctx context.Context, s stores, _ any) error { return appends(ctx, s, msg) }},
 		{name: "outbox: Append without a key", prepare: nothing, call: func(ctx context.Context, s stores, _ any) error {
 			m := msg
 			m.Key = ""
 			return appends(ctx, s, m)
 		}},
-		{name: "outbox: Append of a known event", prepare: made, call: func(ctx context.Context, s stores, _ any) error { return appends(ctx, s, msg) }},
-		{name: "outbox: Claim", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "outbox: Append of a known event", prepare: appended, call: func(ctx context.Context, s stores, _ any) error { return appends(ctx, s, msg) }},
+		{name: "outbox: Claim", prepare: appended, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.events.Claim(ctx, outbox.ClaimOptions{Handlers: msg.Handlers})
 			return err
 		}},
@@ -461,7 +462,7 @@ func outboxMethods() []method {
 				_, err := s.events.Discard(ctx, d.(*outbox.Delivery).ID)
 				return err
 			}},
-		{name: "outbox: List", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "outbox: List", prepare: appended, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.events.List(ctx, outbox.ListOptions{})
 			return err
 		}},
@@ -470,7 +471,7 @@ func outboxMethods() []method {
 				_, err := s.events.Stuck(ctx, outbox.StuckOptions{})
 				return err
 			}},
-		{name: "outbox: Stats", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "outbox: Stats", prepare: appended, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.events.Stats(ctx)
 			return err
 		}},
@@ -479,10 +480,10 @@ func outboxMethods() []method {
 				_, err := s.events.Purge(ctx, outbox.PurgeOptions{CompletedBefore: time.Now().Add(time.Hour)})
 				return err
 			}},
-		{name: "outbox: Bus.Drain", prepare: made, call: func(ctx context.Context, s stores, _ any) error {
+		{name: "outbox: Bus.Drain", prepare: appended, call: func(ctx context.Context, s stores, _ any) error {
 			bus, err := outbox.NewBus(s.events, outbox.BusConfig{})
 			if err == nil {
-				err = outbox.Subscribe(bus, "h", func(context.Context, outbox.Event[hello]) error { return nil }, outbox.SubscribeOptions{})
+				err = outbox.Subscribe(bus, "h", func(context.Context, outbox.Event[intEvent]) error { return nil }, outbox.SubscribeOptions{})
 			}
 			if err == nil {
 				_, err = bus.Drain(ctx)
@@ -492,7 +493,7 @@ func outboxMethods() []method {
 	}
 }
 
-// hello is a payload of type t.
-type hello int
+// intEvent is an event payload of type "t".
+type intEvent int
 
-func (hello) EventType() string { return "t" }
+func (intEvent) EventType() string { return "t" }

@@ -30,8 +30,9 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// certificate is one with its key, as PEM.
-func certificate(t *testing.T, name string, ca *x509.Certificate, caKey *ecdsa.PrivateKey) (cert *x509.Certificate, key *ecdsa.PrivateKey, certPEM, keyPEM []byte) {
+// newCertificate returns a certificate signed by ca and its key, both also as PEM. If ca is nil, the result
+// is a self-signed CA.
+func newCertificate(t *testing.T, name string, ca *x509.Certificate, caKey *ecdsa.PrivateKey) (cert *x509.Certificate, key *ecdsa.PrivateKey, certPEM, keyPEM []byte) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -52,9 +53,8 @@ func certificate(t *testing.T, name string, ca *x509.Certificate, caKey *ecdsa.P
 	return cert, key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
 }
 
-// TestAServerThatRequiresTLS is reached by a connection string that names its authority,
-// and by no other.
-func TestAServerThatRequiresTLS(t *testing.T) {
+// TestConnectWithRequiredTLS checks that Connect succeeds only with a URI that trusts the server's CA.
+func TestConnectWithRequiredTLS(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	dir := t.TempDir()
@@ -63,9 +63,9 @@ func TestAServerThatRequiresTLS(t *testing.T) {
 		require.NoError(t, os.WriteFile(path, bytes.Join(content, nil), 0o600))
 		return path
 	}
-	ca, caKey, caPEM, _ := certificate(t, "authority", nil, nil)
-	_, _, otherPEM, _ := certificate(t, "another authority", nil, nil)
-	_, _, certPEM, keyPEM := certificate(t, "server", ca, caKey)
+	ca, caKey, caPEM, _ := newCertificate(t, "authority", nil, nil)
+	_, _, otherPEM, _ := newCertificate(t, "another authority", nil, nil)
+	_, _, certPEM, keyPEM := newCertificate(t, "server", ca, caKey)
 	caFile, otherFile := file("ca.pem", caPEM), file("other.pem", otherPEM)
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Args: []string{
 		"--tlsMode", "preferTLS", "--tlsCertificateKeyFile", file("server.pem", certPEM, keyPEM), "--tlsCAFile", caFile, "--tlsAllowConnectionsWithoutCertificates",
@@ -86,7 +86,7 @@ func TestAServerThatRequiresTLS(t *testing.T) {
 	require.NoError(t, events.Setup(ctx))
 	require.NoError(t, appendTo(t, events, outbox.Message{ID: "e", Type: "t", Payload: 1, Handlers: []string{"h"}}))
 
-	for name, uri := range map[string]string{"no TLS": plain, "no authority": plain + "&tls=true", "another authority": plain + "&tls=true&tlsCAFile=" + url.QueryEscape(otherFile)} {
+	for name, uri := range map[string]string{"no TLS": plain, "no CA": plain + "&tls=true", "wrong CA": plain + "&tls=true&tlsCAFile=" + url.QueryEscape(otherFile)} {
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		_, err := mongostore.Connect(short, uri, mongostore.Config{Database: "tls"})
 		cancel()
@@ -97,103 +97,103 @@ func TestAServerThatRequiresTLS(t *testing.T) {
 	require.ErrorIs(t, err, mongostore.ErrInvalid)
 }
 
-// written keeps all that is logged, at every level.
-type written struct {
+// logBuffer captures log output at all levels.
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (w *written) Write(p []byte) (int, error) {
+func (w *logBuffer) Write(p []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.text.Write(p)
 }
 
-func (w *written) logger() *slog.Logger {
+func (w *logBuffer) logger() *slog.Logger {
 	return slog.New(slog.NewJSONHandler(w, &slog.HandlerOptions{Level: slog.LevelDebug, AddSource: true}))
 }
 
-// TestPasswordsAreInNoErrorAndNoLog connects where it cannot work, and looks for the
-// password, in whatever form, in all that was told.
-func TestPasswordsAreInNoErrorAndNoLog(t *testing.T) {
+// TestErrorsAndLogsOmitPasswords makes connections fail in many ways, and searches the errors and the log for
+// the password.
+func TestErrorsAndLogsOmitPasswords(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	const secret = "sEcr3t"
-	g := startGuarded(t)
+	g := startAuthCluster(t)
 	addr := g.cluster.Node(0).Addr()
-	var log written
-	told := map[string]string{}
+	var log logBuffer
+	outputs := map[string]string{}
 	for name, uri := range map[string]string{
-		"wrong password":        "mongodb://root:" + secret + "@" + addr + "/?directConnection=true",
-		"wrong user":            "mongodb://nobody:" + secret + "@" + addr + "/?directConnection=true",
-		"wrong server":          "mongodb://root:" + secret + "@127.0.0.1:1/?directConnection=true",
-		"no such host":          "mongodb://root:" + secret + "@no.such.host.invalid/?directConnection=true",
-		"unknown option":        "mongodb://root:" + secret + "@" + addr + "/?directConnection=maybe",
-		"bad option":            "mongodb://root:" + secret + "@" + addr + "/?maxPoolSize=" + secret,
-		"bad escape":            "mongodb://root:" + secret + "%zz@" + addr,
-		"slash in it":           "mongodb://root:" + secret + "/x@" + addr,
-		"colon in it":           "mongodb://root:a:" + secret + "@" + addr,
-		"bad port":              "mongodb://root:" + secret + "@127.0.0.1:port",
-		"forgotten host":        "mongodb://root:" + secret,
-		"forgotten host, slash": "mongodb://root:" + secret + "/",
-		"escaped at sign":       "mongodb://root:" + secret + "%40" + addr,
-		"no scheme":             "root:" + secret + "@" + addr,
-		"scheme of another":     "postgres://root:" + secret + "@" + addr,
-		"srv with a port":       "mongodb+srv://root:" + secret + "@" + addr,
-		"key file password":     "mongodb://" + addr + "/?tls=true&tlsCertificateKeyFile=/absent&tlsCertificateKeyFilePassword=" + secret,
-		"mechanism properties":  "mongodb://" + addr + "/?authMechanism=MONGODB-AWS&authMechanismProperties=AWS_SESSION_TOKEN" + secret,
-		"only the password":     secret,
+		"wrong password":       "mongodb://root:" + secret + "@" + addr + "/?directConnection=true",
+		"wrong user":           "mongodb://nobody:" + secret + "@" + addr + "/?directConnection=true",
+		"wrong server":         "mongodb://root:" + secret + "@127.0.0.1:1/?directConnection=true",
+		"no such host":         "mongodb://root:" + secret + "@no.such.host.invalid/?directConnection=true",
+		"unknown option":       "mongodb://root:" + secret + "@" + addr + "/?directConnection=maybe",
+		"bad option":           "mongodb://root:" + secret + "@" + addr + "/?maxPoolSize=" + secret,
+		"bad escape":           "mongodb://root:" + secret + "%zz@" + addr,
+		"slash in password":    "mongodb://root:" + secret + "/x@" + addr,
+		"colon in password":    "mongodb://root:a:" + secret + "@" + addr,
+		"bad port":             "mongodb://root:" + secret + "@127.0.0.1:port",
+		"missing host":         "mongodb://root:" + secret,
+		"missing host, slash":  "mongodb://root:" + secret + "/",
+		"escaped at sign":      "mongodb://root:" + secret + "%40" + addr,
+		"no scheme":            "root:" + secret + "@" + addr,
+		"wrong scheme":         "postgres://root:" + secret + "@" + addr,
+		"srv with a port":      "mongodb+srv://root:" + secret + "@" + addr,
+		"key file password":    "mongodb://" + addr + "/?tls=true&tlsCertificateKeyFile=/absent&tlsCertificateKeyFilePassword=" + secret,
+		"mechanism properties": "mongodb://" + addr + "/?authMechanism=MONGODB-AWS&authMechanismProperties=AWS_SESSION_TOKEN" + secret,
+		"only the password":    secret,
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		_, err := mongostore.Connect(ctx, uri, mongostore.Config{Database: accessDB, Logger: log.logger()})
 		require.Error(t, err, name)
-		told[name] = everything(err)
+		outputs[name] = errorChainText(err)
 		client, err := mongo.Connect(options.Client().ApplyURI(uri).SetServerSelectionTimeout(200 * time.Millisecond))
-		if err == nil { // else there is nothing to make a store on
-			told["outbox: "+name] = outboxTells(ctx, t, client, log.logger())
+		if err == nil { // an invalid URI yields no client for the outbox
+			outputs["outbox: "+name] = outboxErrorText(ctx, t, client, log.logger())
 			_ = client.Disconnect(t.Context())
 		}
 		cancel()
 	}
-	told["the log"] = log.text.String()
-	for name, text := range told {
+	outputs["the log"] = log.text.String()
+	for name, text := range outputs {
 		if strings.Contains(text, secret) {
-			t.Errorf("%s: the secret is in %s", name, text)
+			t.Errorf("%s: output contains the password: %s", name, text)
 		}
 	}
 }
 
-// everything is an error and all that it wraps.
-func everything(err error) string {
+// errorChainText returns the messages of err and of all errors that it wraps.
+func errorChainText(err error) string {
 	text := err.Error()
 	switch e := err.(type) {
 	case interface{ Unwrap() error }:
 		if inner := e.Unwrap(); inner != nil {
-			text += "\n" + everything(inner)
+			text += "\n" + errorChainText(inner)
 		}
 	case interface{ Unwrap() []error }:
 		for _, inner := range e.Unwrap() {
-			text += "\n" + everything(inner)
+			text += "\n" + errorChainText(inner)
 		}
 	}
 	return text
 }
 
-func outboxTells(ctx context.Context, t *testing.T, client *mongo.Client, logger *slog.Logger) string {
+func outboxErrorText(ctx context.Context, t *testing.T, client *mongo.Client, logger *slog.Logger) string {
 	t.Helper()
 	events, err := outbox.New(client, outbox.Config{Database: accessDB, Logger: logger})
 	require.NoError(t, err)
 	var all []string
-	_, claimed := events.Claim(ctx, outbox.ClaimOptions{Handlers: []string{"h"}})
-	for _, err := range []error{events.Setup(ctx), claimed, appendBefore(ctx, events), events.Complete(ctx, &outbox.Delivery{ID: "h:e", Token: "t"})} {
+	_, claimErr := events.Claim(ctx, outbox.ClaimOptions{Handlers: []string{"h"}})
+	for _, err := range []error{events.Setup(ctx), claimErr, appendOneEvent(ctx, events), events.Complete(ctx, &outbox.Delivery{ID: "h:e", Token: "t"})} {
 		if err != nil {
-			all = append(all, everything(err))
+			all = append(all, errorChainText(err))
 		}
 	}
 	return strings.Join(all, "\n")
 }
 
-func appendBefore(ctx context.Context, events *outbox.Store) error {
+func appendOneEvent(ctx context.Context, events *outbox.Store) error {
 	return events.Transaction(ctx, func(ctx context.Context) error {
 		return events.Append(ctx, outbox.Message{ID: "e", Type: "t", Payload: 1, Handlers: []string{"h"}})
 	})

@@ -20,18 +20,18 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// hostile are texts that would mean something else to a query, an update, a path or a
-// pipeline, and texts that BSON cannot hold.
-var hostile = []string{
+// hostileStrings have a special meaning in queries, updates, field paths or pipelines, or cannot be stored in
+// BSON.
+var hostileStrings = []string{
 	`{"$ne":null}`, `{"$gt":""}`, `{$where:"1"}`, "$where", "$set", "$", "$$ROOT", "$$REMOVE", "$data", "$[]", "a.b", "a..b", ".", "..", "victim.", "lease.token", "0",
 	"__proto__", "trace:victim", "＄ne", "a．b", "＼", "＼s", "\u2028", "\ufeff", "' || 1==1 //", "e\u0301", "victim ", "VICTIM", "\U0010ffff", strings.Repeat("long", 500),
 	"a\x00b", "\x00", "victim\x00", "\xff", "\xed\xa0\x80", "\xc0\x80", "victim\xff",
 }
 
-func storable(text string) bool { return utf8.ValidString(text) && !strings.Contains(text, "\x00") }
+func isStorable(text string) bool { return utf8.ValidString(text) && !strings.Contains(text, "\x00") }
 
-// untouched fails if a neighbour's documents are not what they were.
-func untouched(t *testing.T, coll *mongo.Collection, id string) (check func(after string)) {
+// watchDocument returns a function that fails the test if the document has changed.
+func watchDocument(t *testing.T, coll *mongo.Collection, id string) (check func(after string)) {
 	t.Helper()
 	read := func() string {
 		doc, err := coll.FindOne(t.Context(), bson.D{{Key: "_id", Value: id}}).Raw()
@@ -41,12 +41,12 @@ func untouched(t *testing.T, coll *mongo.Collection, id string) (check func(afte
 	before := read()
 	return func(after string) {
 		t.Helper()
-		require.Equal(t, before, read(), "%q has touched the document %s", after, id)
+		require.Equal(t, before, read(), "input %q modified document %s", after, id)
 	}
 }
 
-// refuses fails unless err names the field.
-func refuses(t *testing.T, err error, field, text string) {
+// requireInvalid requires a ValidationError that names the field.
+func requireInvalid(t *testing.T, err error, field, text string) {
 	t.Helper()
 	var invalid *mongostore.ValidationError
 	require.ErrorAs(t, err, &invalid, "%s = %q", field, text)
@@ -54,8 +54,8 @@ func refuses(t *testing.T, err error, field, text string) {
 	require.Contains(t, invalid.Field, field, "%q", text)
 }
 
-// gone is an answer to a call about something that is not there.
-func gone(t *testing.T, err error, text string) {
+// checkMissOrInvalid accepts only nil and the errors for a missing, outdated or invalid target.
+func checkMissOrInvalid(t *testing.T, err error, text string) {
 	t.Helper()
 	for _, sentinel := range []error{nil, mongostore.ErrNotFound, mongostore.ErrConflict, mongostore.ErrLeaseLost, mongostore.ErrInvalid} {
 		if errors.Is(err, sentinel) {
@@ -74,51 +74,51 @@ func hostileChanges(text string) mongostore.Changes {
 	}
 }
 
-func TestTextsThatLookLikeOperatorsAreTextsToTheStore(t *testing.T) {
+func TestStoreTreatsOperatorStringsAsData(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	var shares concurrentSubtests // each call waits for the journal
-	for texts := range slices.Chunk(hostile, len(hostile)/4+1) {
-		shares.run(t, "", func(t *testing.T) { textsToTheStore(t, texts) })
+	for texts := range slices.Chunk(hostileStrings, len(hostileStrings)/4+1) {
+		shares.run(t, "", func(t *testing.T) { checkStoreStrings(t, texts) })
 	}
 	shares.Wait()
 }
 
-func textsToTheStore(t *testing.T, texts []string) {
+func checkStoreStrings(t *testing.T, texts []string) {
 	client, name := mongotest.ReplicaSet(t).Database(t)
 	store, err := mongostore.New(client, mongostore.Config{Database: name})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
 	_, err = store.Commit(t.Context(), &counter{Header: mongostore.Header{ID: "victim", DefinitionID: "d", Status: "S", ParentID: "p"}}, hostileChanges("good"))
 	require.NoError(t, err)
-	require.NoError(t, makeForLater(t, client.Database(name).Collection("executions"), "victim"))
-	check := untouched(t, client.Database(name).Collection("executions"), "victim")
+	require.NoError(t, postponeDueAt(t, client.Database(name).Collection("executions"), "victim"))
+	check := watchDocument(t, client.Database(name).Collection("executions"), "victim")
 	for _, text := range texts {
-		if storable(text) {
-			comesBack(t, store, text, false)
-			comesBack(t, store, text, true)
+		if isStorable(text) {
+			checkRoundTrip(t, store, text, false)
+			checkRoundTrip(t, store, text, true)
 		} else {
-			isRefused(t, store, text)
+			checkRejected(t, store, text)
 		}
-		missesTheVictim(t, store, text)
+		checkVictimUnreachable(t, store, text)
 		check(text)
 	}
 }
 
-// makeForLater keeps a document out of what is claimed.
-func makeForLater(t *testing.T, coll *mongo.Collection, id string) error {
+// postponeDueAt keeps an execution from being claimed.
+func postponeDueAt(t *testing.T, coll *mongo.Collection, id string) error {
 	t.Helper()
 	_, err := coll.UpdateOne(t.Context(), bson.D{{Key: "_id", Value: id}}, bson.D{{Key: "$set", Value: bson.D{{Key: "due_at", Value: 4e9}}}})
 	return err
 }
 
-// comesBack commits text everywhere, reads it, and lets it go. Loaded: in an update, else
-// in a new document.
-func comesBack(t *testing.T, store *mongostore.Store, text string, loaded bool) {
+// checkRoundTrip commits text in every string field, reads it back and deletes the execution. If existing is
+// true, the commit is an update rather than an insert.
+func checkRoundTrip(t *testing.T, store *mongostore.Store, text string, existing bool) {
 	t.Helper()
 	ctx := t.Context()
 	x := &counter{Header: mongostore.Header{ID: text, DefinitionID: text, ParentID: text, Status: text, Outcome: text, ActivePath: text}}
-	if loaded {
+	if existing {
 		_, err := store.Commit(ctx, &counter{Header: mongostore.Header{ID: text}}, mongostore.Changes{})
 		require.NoError(t, err, "%q", text)
 		x.Version = 1
@@ -151,12 +151,12 @@ func comesBack(t *testing.T, store *mongostore.Store, text string, loaded bool) 
 		require.Equal(t, text, page.Items[0].ID)
 	}
 	require.NoError(t, store.AppendTrace(ctx, text, bson.D{{Key: text, Value: text}}))
-	isWorked(t, store, text)
+	checkDeliveryCycle(t, store, text)
 	require.NoError(t, store.Delete(ctx, text, x.Version))
 }
 
-// isWorked claims, fails, buries, requeues and completes what an execution owes.
-func isWorked(t *testing.T, store *mongostore.Store, text string) {
+// checkDeliveryCycle claims, retries, dead-letters, requeues and completes the execution's entries.
+func checkDeliveryCycle(t *testing.T, store *mongostore.Store, text string) {
 	t.Helper()
 	ctx := t.Context()
 	claim := func() *mongostore.Lease {
@@ -178,7 +178,7 @@ func isWorked(t *testing.T, store *mongostore.Store, text string) {
 	require.NoError(t, err)
 	require.Len(t, page.Items, 3, "%q", text)
 	for _, dead := range page.Items {
-		require.Equal(t, shortened(text, 4096), dead.Cause)
+		require.Equal(t, truncate(text, 4096), dead.Cause)
 		n, err := store.Requeue(ctx, dead.Entry)
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
@@ -189,30 +189,30 @@ func isWorked(t *testing.T, store *mongostore.Store, text string) {
 	require.Empty(t, len(in.Outbox)+len(in.Spawns)+len(in.Timers)+len(in.Dead), "%q", text)
 }
 
-// halfASurrogate is JSON in UTF-8 that stands for what no UTF-8 can hold.
-var halfASurrogate = json.RawMessage(`{"a":"\ud800"}`)
+// loneSurrogate is valid UTF-8 JSON whose escape denotes a code point that UTF-8 cannot encode.
+var loneSurrogate = json.RawMessage(`{"a":"\ud800"}`)
 
-func TestHalfASurrogateIsRefused(t *testing.T) {
+func TestLoneSurrogateIsRejected(t *testing.T) {
 	t.Parallel()
 	client, name := mongotest.ReplicaSet(t).Database(t)
 	store, err := mongostore.New(client, mongostore.Config{Database: name, StrictJSON: true})
 	require.NoError(t, err)
-	_, err = store.Commit(t.Context(), &counter{Header: mongostore.Header{ID: "x"}}, mongostore.Changes{Emits: []mongostore.Emit{{Event: halfASurrogate}}})
-	refuses(t, err, "Changes.Emits[0].Event", string(halfASurrogate))
+	_, err = store.Commit(t.Context(), &counter{Header: mongostore.Header{ID: "x"}}, mongostore.Changes{Emits: []mongostore.Emit{{Event: loneSurrogate}}})
+	requireInvalid(t, err, "Changes.Emits[0].Event", string(loneSurrogate))
 	events, err := outbox.New(client, outbox.Config{Database: name})
 	require.NoError(t, err)
-	refuses(t, appendTo(t, events, outbox.Message{ID: "e", Type: "t", Payload: halfASurrogate, Handlers: []string{"h"}}), "Message[0].Payload", string(halfASurrogate))
+	requireInvalid(t, appendTo(t, events, outbox.Message{ID: "e", Type: "t", Payload: loneSurrogate, Handlers: []string{"h"}}), "Message[0].Payload", string(loneSurrogate))
 }
 
-func shortened(text string, most int) string {
-	if len(text) > most {
-		return text[:most] + "..."
+func truncate(text string, maxLen int) string {
+	if len(text) > maxLen {
+		return text[:maxLen] + "..."
 	}
 	return text
 }
 
-// isRefused puts text into one place after the other.
-func isRefused(t *testing.T, store *mongostore.Store, text string) {
+// checkRejected checks that each string field and argument rejects text.
+func checkRejected(t *testing.T, store *mongostore.Store, text string) {
 	t.Helper()
 	ctx := t.Context()
 	for field, change := range map[string]func(*mongostore.Header){
@@ -223,7 +223,7 @@ func isRefused(t *testing.T, store *mongostore.Store, text string) {
 		x := &counter{Header: mongostore.Header{ID: "refused"}}
 		change(&x.Header)
 		_, err := store.Commit(ctx, x, mongostore.Changes{})
-		refuses(t, err, field, text)
+		requireInvalid(t, err, field, text)
 	}
 	changes := map[string]mongostore.Changes{
 		"Changes.Emits[0].TargetID": {Emits: []mongostore.Emit{{TargetID: text}}}, "Changes.Spawns[0].ChildID": {Spawns: []mongostore.Spawn{{ChildID: text}}},
@@ -233,35 +233,36 @@ func isRefused(t *testing.T, store *mongostore.Store, text string) {
 	}
 	for field, ch := range changes {
 		_, err := store.Commit(ctx, &counter{Header: mongostore.Header{ID: "refused"}}, ch)
-		refuses(t, err, field, text)
+		requireInvalid(t, err, field, text)
 	}
-	refuses(t, store.Load(ctx, text, &counter{}), "id", text)
+	requireInvalid(t, store.Load(ctx, text, &counter{}), "id", text)
 	_, err := store.IsProcessed(ctx, "victim", text)
-	refuses(t, err, "eventID", text)
-	refuses(t, store.AppendTrace(ctx, text, bson.D{}), "id", text)
-	refuses(t, store.AppendTrace(ctx, "victim", bson.D{{Key: text, Value: 1}}), "step", text)
-	refuses(t, store.Delete(ctx, text, 1), "id", text)
-	refuses(t, store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "victim", Path: text, FireAt: time.Unix(5, 0)}), "Timer.Path", text)
-	refuses(t, store.Bury(ctx, mongostore.OutboxEntry{ExecutionID: text}, nil), "entry.ExecutionID", text)
+	requireInvalid(t, err, "eventID", text)
+	requireInvalid(t, store.AppendTrace(ctx, text, bson.D{}), "id", text)
+	requireInvalid(t, store.AppendTrace(ctx, "victim", bson.D{{Key: text, Value: 1}}), "step", text)
+	requireInvalid(t, store.Delete(ctx, text, 1), "id", text)
+	requireInvalid(t, store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "victim", Path: text, FireAt: time.Unix(5, 0)}), "Timer.Path", text)
+	requireInvalid(t, store.Bury(ctx, mongostore.OutboxEntry{ExecutionID: text}, nil), "entry.ExecutionID", text)
 	for field, opts := range map[string]mongostore.ListOptions{
 		"ListOptions.DefinitionID": {DefinitionID: text}, "ListOptions.ParentID": {ParentID: text}, "ListOptions.IDPrefix": {IDPrefix: text}, "ListOptions.Statuses[0]": {Statuses: []string{text}},
 	} {
 		_, err := store.List(ctx, opts)
-		refuses(t, err, field, text)
+		requireInvalid(t, err, field, text)
 	}
 }
 
-// missesTheVictim names the neighbour with text in place of one part of what names it.
-func missesTheVictim(t *testing.T, store *mongostore.Store, text string) {
+// checkVictimUnreachable passes text as an ID, token, path or filter, and checks that no call matches the
+// execution "victim".
+func checkVictimUnreachable(t *testing.T, store *mongostore.Store, text string) {
 	t.Helper()
 	ctx := t.Context()
-	gone(t, store.Load(ctx, text, &counter{}), text)
-	gone(t, store.Delete(ctx, text, 1), text)
+	checkMissOrInvalid(t, store.Load(ctx, text, &counter{}), text)
+	checkMissOrInvalid(t, store.Delete(ctx, text, 1), text)
 	seen, err := store.LoadForEvent(ctx, "victim", text, &counter{})
-	gone(t, err, text)
+	checkMissOrInvalid(t, err, text)
 	require.False(t, seen, "%q", text)
 	seen, err = store.IsProcessed(ctx, text, "good")
-	gone(t, err, text)
+	checkMissOrInvalid(t, err, text)
 	require.False(t, seen, "%q", text)
 	lease := &mongostore.Lease{ExecutionID: "victim", Token: text, Outbox: []mongostore.OutboxEntry{{ExecutionID: "victim", Seq: 1, Token: text}}}
 	for _, err := range []error{
@@ -270,29 +271,29 @@ func missesTheVictim(t *testing.T, store *mongostore.Store, text string) {
 		store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "victim", Path: "good", FireAt: time.Unix(5, 0), Token: text}),
 	} {
 		require.Error(t, err, "%q", text)
-		gone(t, err, text)
+		checkMissOrInvalid(t, err, text)
 	}
-	gone(t, store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "victim", Path: text, FireAt: time.Unix(5, 0)}), text)
+	checkMissOrInvalid(t, store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "victim", Path: text, FireAt: time.Unix(5, 0)}), text)
 	_, err = store.Commit(ctx, &counter{Header: mongostore.Header{ID: "victim", Version: 1}}, mongostore.Changes{Acks: []mongostore.Entry{lease.Outbox[0]}})
 	require.ErrorIs(t, err, mongostore.ErrLeaseLost, "%q", text)
 	for _, opts := range []mongostore.ListOptions{{IDPrefix: text}, {ParentID: text}, {DefinitionID: text}, {Statuses: []string{text}}} {
 		page, err := store.List(ctx, opts)
-		gone(t, err, text)
+		checkMissOrInvalid(t, err, text)
 		if err == nil {
 			require.Empty(t, page.Items, "%+v", opts)
 		}
 	}
 	_, err = store.List(ctx, mongostore.ListOptions{Cursor: text})
-	refuses(t, err, "ListOptions.Cursor", text)
+	requireInvalid(t, err, "ListOptions.Cursor", text)
 	_, err = store.DeadLetters(ctx, mongostore.DeadLetterOptions{Cursor: text})
-	refuses(t, err, "DeadLetterOptions.Cursor", text)
+	requireInvalid(t, err, "DeadLetterOptions.Cursor", text)
 	_, err = store.Stuck(ctx, mongostore.StuckOptions{Cursor: text})
-	refuses(t, err, "StuckOptions.Cursor", text)
+	requireInvalid(t, err, "StuckOptions.Cursor", text)
 	_, err = store.Requeue(ctx, mongostore.Timer{ExecutionID: "victim", Path: text, FireAt: time.Unix(5, 0)})
-	gone(t, err, text)
+	checkMissOrInvalid(t, err, text)
 }
 
-func TestTextsThatLookLikeOperatorsAreTextsToTheOutbox(t *testing.T) {
+func TestOutboxTreatsOperatorStringsAsData(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client, name := mongotest.ReplicaSet(t).Database(t)
@@ -300,16 +301,16 @@ func TestTextsThatLookLikeOperatorsAreTextsToTheOutbox(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
 	appendMessages(t, store, outbox.Message{ID: "victim", Type: "t", Key: "k", Payload: 1, Handlers: []string{"h"}, NotBefore: time.Now().Add(time.Hour)})
-	checkEvent := untouched(t, client.Database(name).Collection("outbox_events"), "victim")
-	checkDelivery := untouched(t, client.Database(name).Collection("outbox_deliveries"), "h:victim")
-	for i, text := range hostile {
+	checkEvent := watchDocument(t, client.Database(name).Collection("outbox_events"), "victim")
+	checkDelivery := watchDocument(t, client.Database(name).Collection("outbox_deliveries"), "h:victim")
+	for i, text := range hostileStrings {
 		switch {
-		case !storable(text):
-			isRefusedByTheOutbox(t, store, text)
+		case !isStorable(text):
+			checkOutboxRejects(t, store, text)
 		default:
-			goesThroughTheOutbox(t, store, text, i%2 == 0)
+			checkOutboxRoundTrip(t, store, text, i%2 == 0)
 		}
-		missesTheVictimOfTheOutbox(t, store, text)
+		checkOutboxVictimUnreachable(t, store, text)
 		checkEvent(text)
 		checkDelivery(text)
 	}
@@ -320,13 +321,14 @@ func appendMessages(t *testing.T, store *outbox.Store, all ...outbox.Message) {
 	require.NoError(t, appendTo(t, store, all...))
 }
 
-// goesThroughTheOutbox stores text everywhere, alone or among many, and follows it.
-func goesThroughTheOutbox(t *testing.T, store *outbox.Store, text string, alone bool) {
+// checkOutboxRoundTrip appends a message with text in every field, alone or in a large batch, and follows it
+// through delivery.
+func checkOutboxRoundTrip(t *testing.T, store *outbox.Store, text string, alone bool) {
 	t.Helper()
 	ctx := t.Context()
 	handler := strings.ReplaceAll(text, ":", ";")
 	all := []outbox.Message{{ID: text, Type: text, Key: text, Payload: map[string]string{text: text}, Headers: map[string]any{text: text}, Handlers: []string{handler}}}
-	if !alone { // another path of Append
+	if !alone { // large batches take a different path through Append
 		for i := range 70 {
 			all = append(all, outbox.Message{ID: fmt.Sprint(text, i), Type: "x", Payload: 1, Handlers: []string{"others"}})
 		}
@@ -360,14 +362,14 @@ func goesThroughTheOutbox(t *testing.T, store *outbox.Store, text string, alone 
 	require.NoError(t, err)
 	require.Equal(t, 1, n)
 	require.NoError(t, store.Complete(ctx, claim()))
-	require.NoError(t, appendTo(t, store, all...), "once more changes nothing")
+	require.NoError(t, appendTo(t, store, all...), "appending again must be a no-op")
 	page, err := store.List(ctx, outbox.ListOptions{Key: text})
 	require.NoError(t, err)
 	require.Len(t, page.Items, 1)
 	require.Equal(t, "completed", page.Items[0].Status)
 }
 
-func isRefusedByTheOutbox(t *testing.T, store *outbox.Store, text string) {
+func checkOutboxRejects(t *testing.T, store *outbox.Store, text string) {
 	t.Helper()
 	ctx := t.Context()
 	good := outbox.Message{ID: "refused", Type: "t", Payload: 1, Handlers: []string{"h"}}
@@ -377,39 +379,39 @@ func isRefusedByTheOutbox(t *testing.T, store *outbox.Store, text string) {
 	} {
 		m := good
 		change(&m)
-		refuses(t, appendTo(t, store, m), "Message[0]."+field, text)
+		requireInvalid(t, appendTo(t, store, m), "Message[0]."+field, text)
 	}
 	if !utf8.ValidString(text) {
 		m := good
 		m.Payload = map[string]string{"a": text}
-		refuses(t, appendTo(t, store, m), "Message[0].Payload", text)
+		requireInvalid(t, appendTo(t, store, m), "Message[0].Payload", text)
 		m = good
 		m.Headers = map[string]any{text: 1}
-		refuses(t, appendTo(t, store, m), "Message[0].Headers", text)
+		requireInvalid(t, appendTo(t, store, m), "Message[0].Headers", text)
 	}
 	for field, opts := range map[string]outbox.ListOptions{"Handler": {Handler: text}, "Type": {Type: text}, "Key": {Key: text}} {
 		_, err := store.List(ctx, opts)
-		refuses(t, err, "ListOptions."+field, text)
+		requireInvalid(t, err, "ListOptions."+field, text)
 	}
 	_, err := store.Claim(ctx, outbox.ClaimOptions{Handlers: []string{text}})
-	refuses(t, err, "ClaimOptions.Handlers[0]", text)
+	requireInvalid(t, err, "ClaimOptions.Handlers[0]", text)
 	_, err = store.Requeue(ctx, text)
-	refuses(t, err, "deliveryIDs[0]", text)
-	refuses(t, store.Complete(ctx, &outbox.Delivery{ID: text, Token: "t"}), "Delivery[0].ID", text)
+	requireInvalid(t, err, "deliveryIDs[0]", text)
+	requireInvalid(t, store.Complete(ctx, &outbox.Delivery{ID: text, Token: "t"}), "Delivery[0].ID", text)
 }
 
-func missesTheVictimOfTheOutbox(t *testing.T, store *outbox.Store, text string) {
+func checkOutboxVictimUnreachable(t *testing.T, store *outbox.Store, text string) {
 	t.Helper()
 	ctx := t.Context()
 	for _, d := range []*outbox.Delivery{{ID: "h:victim", Token: text}, {ID: text, Token: "t"}} {
 		for _, err := range []error{store.Complete(ctx, d), store.Bury(ctx, d, nil), store.Release(ctx, d), store.Retry(ctx, d, 0, nil), store.Extend(ctx, d, time.Hour)} {
 			require.Error(t, err, "%q", text)
-			gone(t, err, text)
+			checkMissOrInvalid(t, err, text)
 		}
 	}
 	for _, opts := range []outbox.ListOptions{{Handler: text}, {Type: text}, {Key: text}} {
 		page, err := store.List(ctx, opts)
-		gone(t, err, text)
+		checkMissOrInvalid(t, err, text)
 		if err == nil {
 			for _, item := range page.Items {
 				require.NotEqual(t, "victim", item.Message.ID, "%+v", opts)
@@ -417,11 +419,11 @@ func missesTheVictimOfTheOutbox(t *testing.T, store *outbox.Store, text string) 
 		}
 	}
 	_, err := store.List(ctx, outbox.ListOptions{Status: text})
-	refuses(t, err, "ListOptions.Status", text)
+	requireInvalid(t, err, "ListOptions.Status", text)
 	_, err = store.List(ctx, outbox.ListOptions{Cursor: text})
-	refuses(t, err, "ListOptions.Cursor", text)
+	requireInvalid(t, err, "ListOptions.Cursor", text)
 	_, err = store.Requeue(ctx, text)
-	gone(t, err, text)
+	checkMissOrInvalid(t, err, text)
 }
 
 // appendTo stores messages in a transaction of their own.

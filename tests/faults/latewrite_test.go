@@ -14,25 +14,24 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// TestAWriteArrivesAfterItsClientHasGone lets writes reach the server only after their
-// connection is lost and the caller has its answer: what stands in the document by then
-// must be what the caller was told.
-func TestAWriteArrivesAfterItsClientHasGone(t *testing.T) {
+// TestWriteArrivesAfterDisconnect delays each write until its connection has closed and Commit has returned.
+// The stored document must still agree with Commit's result.
+func TestWriteArrivesAfterDisconnect(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{})
-	r := &row{Kind: "network", Fault: "a write arrives after its connection is lost", Topology: "standalone", Store: "executions"}
+	r := &faultRecord{Kind: "network", Fault: "a write arrives after its connection is lost", Topology: "standalone", Store: "executions"}
 	proxy := mongotest.NewProxy(t, cluster.Node(0).Addr())
 	store, err := mongostore.New(cluster.Client(mongotest.Through(proxy), options.Client().SetRetryWrites(false)), mongostore.Config{})
 	require.NoError(t, err)
-	sound, err := mongostore.New(cluster.Client(), mongostore.Config{})
+	direct, err := mongostore.New(cluster.Client(), mongostore.Config{})
 	require.NoError(t, err)
-	require.NoError(t, sound.Setup(t.Context()))
-	for i := range times(t, 20) {
+	require.NoError(t, direct.Setup(t.Context()))
+	for i := range faultCount(t, 20) {
 		id := fmt.Sprintf("late-%d", i)
-		x := &content{Header: mongostore.Header{ID: id}}
-		if i%2 == 0 { // else the late one is an insert
-			_, err := sound.Commit(t.Context(), x, mongostore.Changes{})
+		x := &contentExecution{Header: mongostore.Header{ID: id}}
+		if i%2 == 0 { // otherwise the delayed write is an insert
+			_, err := direct.Commit(t.Context(), x, mongostore.Changes{})
 			require.NoError(t, err)
 		}
 		before := x.register()
@@ -40,10 +39,10 @@ func TestAWriteArrivesAfterItsClientHasGone(t *testing.T) {
 		x.Content = "late"
 		_, err := store.Commit(t.Context(), x, mongostore.Changes{Processed: "late"})
 		r.Injected++
-		write.arrives(t)
+		write.deliver(t)
 
-		now := &content{}
-		if err := sound.Load(t.Context(), id, now); !errors.Is(err, mongostore.ErrNotFound) {
+		now := &contentExecution{}
+		if err := direct.Load(t.Context(), id, now); !errors.Is(err, mongostore.ErrNotFound) {
 			require.NoError(t, err)
 		}
 		switch {
@@ -52,26 +51,26 @@ func TestAWriteArrivesAfterItsClientHasGone(t *testing.T) {
 		case err == nil && now.register() == before:
 			r.Lost++
 		case err == nil:
-			r.Doubled++ // it is there, and the version says that something else is too
+			r.Doubled++ // the document matches neither zero nor one application of the commit
 		case now.register() != before && !errors.Is(err, mongostore.ErrUnknownOutcome):
 			r.Wrong++
-			t.Logf("%s was told to have failed (%v), and is there", id, err)
+			t.Logf("%s is stored although Commit failed: %v", id, err)
 		}
 	}
-	enter(t, r)
+	reportAndCheck(t, r)
 }
 
-// lateWrite cuts the client of the next write off, and hands the write on when let.
+// lateWrite closes the connection of the next write and holds the write until it is released.
 type lateWrite struct {
-	let, answered chan struct{}
-	conn          atomic.Int64
+	release, answered chan struct{}
+	conn              atomic.Int64
 }
 
 func newLateWrite(proxy *mongotest.Proxy) *lateWrite {
-	l := &lateWrite{let: make(chan struct{}), answered: make(chan struct{})}
+	l := &lateWrite{release: make(chan struct{}), answered: make(chan struct{})}
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		if (m.Command == "insert" || m.Command == "update") && l.conn.CompareAndSwap(0, int64(m.Conn)) {
-			return mongotest.Strand(l.let)
+			return mongotest.Strand(l.release)
 		}
 		return mongotest.Pass
 	})
@@ -84,13 +83,13 @@ func newLateWrite(proxy *mongotest.Proxy) *lateWrite {
 	return l
 }
 
-// arrives returns when the server has done it.
-func (l *lateWrite) arrives(t *testing.T) {
+// deliver releases the write and waits for the server's reply.
+func (l *lateWrite) deliver(t *testing.T) {
 	t.Helper()
-	close(l.let)
+	close(l.release)
 	select {
 	case <-l.answered:
-	case <-time.After(patience):
+	case <-time.After(retryTimeout):
 		t.Fatal("the write did not arrive")
 	}
 }
