@@ -55,7 +55,7 @@ func TestInvalidURLsReturnErrorPages(t *testing.T) {
 		"/?page=deliveries&after=x":                   {400, "ListOptions.Cursor"},
 		"/?page=deliveries&status=lost":               {400, "ListOptions.Status"},
 		"/?page=delivery&id=mailer:x":                 {404, "Delivery not found"},
-		"/?page=delivery":                             {400, "is empty"},
+		"/?page=delivery":                             {400, "must not be empty"},
 		"/?text=event&id=mailer:x":                    {404, "Delivery not found"},
 		"/?page=executions&label=" + oversizedLabel(): {400, "Labels"},
 	} {

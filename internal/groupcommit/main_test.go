@@ -6,4 +6,4 @@ import (
 	"go.uber.org/goleak"
 )
 
-func TestMain(req *testing.M) { goleak.VerifyTestMain(req) }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -3,13 +3,14 @@ package faults_test
 import (
 	"fmt"
 	"math"
-	"os"
 	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/anishathalye/porcupine"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // register is the model's state of an execution. Every commit writes unique content, so the content also
@@ -270,9 +271,7 @@ func (h *history) check(t *testing.T, stored map[string][]string, c *historyReco
 	}
 	t.Logf("history under %s, %s: %d loads, %d of them stale, %d unjournaled, %d commits, %d unresolved, in %d executions",
 		c.History, c.Topology, c.Loads, c.Stale, c.Unwritten, c.Commits, c.Open, len(stored))
-	if err := appendRecord(os.Getenv(envReport), c); err != nil {
-		t.Errorf("cannot write report: %v", err)
-	}
+	mongotest.Report(t, c)
 }
 
 // isStored reports whether r occurs in an execution's stored history.

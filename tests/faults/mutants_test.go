@@ -5,7 +5,6 @@ package faults_test
 import (
 	"context"
 	"errors"
-	"os"
 	"regexp"
 	"testing"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/tests/mutation"
 )
 
@@ -23,9 +23,9 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"commit does not compare the commit ID", "tests/faults", "TestStaleCommitMissesRecreatedExecution"},
 	{"ack does not check the lease token", "tests/faults", "TestLeaseInvariants"},
 	{"claim does not check which leases it won", "tests/faults", "TestLeaseInvariants"},
-	{"claim returns entries from a stale read", "tests/store", "TestContract/Standalone/Claims/WhatChangedSinceItWasReadIsReadAgain"},
+	{"claim returns entries from a stale read", "tests/store", "TestContract/Standalone/Claims/NeverReturnsEntriesFromStaleRead"},
 	{"concurrent commits share sequence numbers", "tests/faults", "TestLinearizableWithLostReplies/standalone"},
-	{"SeqBlock ignores other writers", ".", "TestAReserveServesWhileNobodyElseNumbers"},
+	{"reserved sequence numbers ignore other writers", ".", "TestSeqReserveIsUsedWithoutContention"},
 	{"group commit hides conflicts", "tests/faults", "TestCommitsSurviveStandaloneKill"},
 	{"writes use w:1 without the journal", "tests/faults", "TestUnreplicatedWritesAreRolledBack"},
 	{"outbox: waiting delivery is not marked for repair", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedAfterTheClaim"},
@@ -47,7 +47,7 @@ type mutantRecord struct {
 }
 
 // caught matches test failures that indicate a bug in a store rather than a problem with the machine.
-var caught = regexp.MustCompile(`\b[1-9]\d* (lost|applied twice|reordered|misreported)\b|history is not linearizable|which is not in the stored history|violated after|numbers rise for whoever comes later|delivered twice|the key is blocked`)
+var caught = regexp.MustCompile(`\b[1-9]\d* (lost|applied twice|reordered|misreported)\b|history is not linearizable|which is not in the stored history|violated after|a later commit gets higher sequence numbers|delivered twice|the key is blocked`)
 
 // TestMutants checks that each injected bug is caught in time, and that the same tests find no violation in
 // the unmodified code.
@@ -75,7 +75,7 @@ func TestMutants(t *testing.T) {
 			}
 			out, took, err := runMutant(t, m.pkg, m.test, m.rule, length)
 			b := mutantRecord{Mutant: m.rule, Test: m.test, Seconds: took.Seconds(), Caught: err != nil && caught.MatchString(out)}
-			require.NoError(t, appendRecord(os.Getenv(envReport), b))
+			mongotest.Report(t, b)
 			t.Logf("mutant %q: caught %t by %s in %.1f s", b.Mutant, b.Caught, b.Test, b.Seconds)
 			if assert.True(t, b.Caught, "%v: %s", err, out) {
 				t.Log(caught.FindString(out))
@@ -91,7 +91,7 @@ func runMutant(t *testing.T, pkg, test, rule, length string) (out string, took t
 	ctx, cancel := context.WithTimeout(t.Context(), mutantTimeout+30*time.Second)
 	defer cancel()
 	began := time.Now()
-	out, err = tests.Run(ctx, test, envReport+"=", "MONGOSTORE_TEST_DURATION="+length)
+	out, err = tests.Run(ctx, test, mongotest.EnvReport+"=", "MONGOSTORE_TEST_DURATION="+length)
 	if took = time.Since(began); took > mutantTimeout {
 		return "", took, errors.New("test took longer than a minute") // not caught in time
 	}

@@ -1,12 +1,7 @@
 package faults_test
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"sync"
 	"testing"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -44,9 +39,7 @@ func reportAndCheck(t *testing.T, r *faultRecord) {
 	t.Helper()
 	r.Duration = faultDuration(t).String()
 	t.Log(r)
-	if err := appendRecord(os.Getenv(envReport), r); err != nil {
-		t.Errorf("cannot write report: %v", err)
-	}
+	mongotest.Report(t, r)
 	if r.Lost+r.Doubled+r.Reordered+r.Wrong > 0 {
 		t.Errorf("%s", r)
 	}
@@ -56,29 +49,6 @@ func reportAndCheck(t *testing.T, r *faultRecord) {
 	if r.Acknowledged == 0 || r.Injected == 0 {
 		t.Errorf("no fault was injected or no operation succeeded: %s", r)
 	}
-}
-
-// envReport is the environment variable that names the report file (JSON Lines).
-const envReport = "MONGOSTORE_TEST_REPORT"
-
-var reportMu sync.Mutex
-
-func appendRecord(file string, r any) error {
-	if file == "" {
-		return nil
-	}
-	line, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
-	reportMu.Lock()
-	defer reportMu.Unlock()
-	f, err := os.OpenFile(filepath.Clean(file), os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(append(line, '\n'))
-	return errors.Join(err, f.Close())
 }
 
 func TestMain(m *testing.M) { mongotest.Main(m) }

@@ -80,7 +80,7 @@ var rootEdits = []Edit{
 		New: "t.batch.first[kind]",
 	},
 	{
-		Rule: "SeqBlock ignores other writers", File: "internal/sequence/reserve.go",
+		Rule: "reserved sequence numbers ignore other writers", File: "internal/sequence/reserve.go",
 		Old: "counters[kind] != r.reserved[kind].lastWritten",
 		New: "counters[kind].Last < 0",
 	},
