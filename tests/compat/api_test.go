@@ -16,18 +16,18 @@ import (
 func TestAPI(t *testing.T) {
 	t.Parallel()
 	var (
-		once       sync.Once // for all releases: loading a module takes seconds
+		once       sync.Once // shared by all releases, because loading a module takes seconds
 		current    map[string]string
 		currentDir = t.TempDir()
 	)
-	eachRelease(t, "executions.json", func(t *testing.T, folder string) {
-		source := sourceOf(t, filepath.Base(folder))
-		apidiff := runIn(t, filepath.Join(moduleRoot, "tools"), "go", "tool", "-n", "apidiff")
+	forEachRelease(t, "executions.json", func(t *testing.T, dir string) {
+		source := extractRelease(t, filepath.Base(dir))
+		apidiff := runInDir(t, filepath.Join(moduleRoot, "tools"), "go", "tool", "-n", "apidiff")
 		exported := exportAPI(t, apidiff, source, t.TempDir())
 		once.Do(func() { current = exportAPI(t, apidiff, moduleRoot, currentDir) })
 		for path, released := range exported {
 			require.Contains(t, current, path)
-			for change := range strings.Lines(runIn(t, moduleRoot, apidiff, "-m", "-incompatible", released, current[path])) {
+			for change := range strings.Lines(runInDir(t, moduleRoot, apidiff, "-m", "-incompatible", released, current[path])) {
 				if !notPublic.MatchString(change) {
 					t.Errorf("%s %s", path, change)
 				}
@@ -42,20 +42,20 @@ func exportAPI(t *testing.T, apidiff, root, dir string) map[string]string {
 	files := map[string]string{}
 	for _, module := range []string{".", "otelmongostore"} {
 		if _, err := os.Stat(filepath.Join(root, module)); os.IsNotExist(err) {
-			continue // added after this release
+			continue // the module was added after this release
 		}
 		path := filepath.Join("github.com/execstore/mongostore", module)
 		files[path] = filepath.Join(dir, filepath.Base(path))
-		runIn(t, filepath.Join(root, module), apidiff, "-m", "-w", files[path], path)
+		runInDir(t, filepath.Join(root, module), apidiff, "-m", "-w", files[path], path)
 	}
 	return files
 }
 
-// notPublic matches a change in a package that is outside internal/ but not for users to import.
+// notPublic matches an apidiff line about a package that is outside internal/ but is not public API.
 var notPublic = regexp.MustCompile(`^- (\./|package github.com/execstore/mongostore/)(cmd|docs|examples|scripts|tests)\b`)
 
-// runIn returns the standard output of a command that must succeed.
-func runIn(t *testing.T, dir, name string, args ...string) string {
+// runInDir runs a command in dir and returns its standard output. It fails the test if the command fails.
+func runInDir(t *testing.T, dir, name string, args ...string) string {
 	t.Helper()
 	var stderr strings.Builder
 	cmd := exec.CommandContext(t.Context(), name, args...)

@@ -18,26 +18,25 @@ import (
 	"github.com/execstore/mongostore/tests/compat/stored"
 )
 
-// TestStoredExecutions opens what earlier releases wrote, reads all of it, and goes on
-// with it until nothing is owed.
+// TestStoredExecutions reads the executions of each earlier release and delivers their pending entries.
 func TestStoredExecutions(t *testing.T) {
 	t.Parallel()
-	eachRelease(t, "executions.json", func(t *testing.T, folder string) {
+	forEachRelease(t, "executions.json", func(t *testing.T, dir string) {
 		for name, server := range map[string]func(testing.TB) *mongotest.Server{"Standalone": mongotest.Standalone, "ReplicaSet": mongotest.ReplicaSet} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				db, seen := restore(t, server(t), filepath.Join(folder, "executions"))
+				db, recorded := restoreDatabase(t, server(t), filepath.Join(dir, "executions"))
 				var held []*mongostore.Lease
-				require.NoError(t, json.Unmarshal(seen["held"], &held))
+				require.NoError(t, json.Unmarshal(recorded["held"], &held))
 				for i, prefix := range []string{"", stored.Binary} {
 					read, err := stored.ReadExecutions(t.Context(), db.Client(), db.Name(), prefix)
 					require.NoError(t, err)
-					requireSame(t, seen[prefix+"executions"], read)
+					requireSameJSON(t, recorded[prefix+"executions"], read)
 
 					clock := mongostoretest.NewClock(stored.Now)
 					store, err := mongostore.New(db.Client(), stored.Config(db.Name(), prefix, clock))
 					require.NoError(t, err)
-					require.NoError(t, store.Setup(t.Context()), "it replaces the sparse indexes")
+					require.NoError(t, store.Setup(t.Context()), "Setup must replace the sparse indexes")
 					requireSameIndexes(t, db, func() error { return store.Setup(t.Context()) })
 					indexes, err := db.Collection(prefix + "executions").Indexes().ListSpecifications(t.Context())
 					require.NoError(t, err)
@@ -45,62 +44,62 @@ func TestStoredExecutions(t *testing.T) {
 					for _, index := range indexes {
 						require.Nil(t, index.Sparse, index.Name)
 					}
-					(&successor{t: t, store: store, clock: clock, owed: owedBy(read)}).work(held[i])
+					(&upgradedApp{t: t, store: store, clock: clock, undelivered: undeliveredIDs(read)}).takeOver(held[i])
 				}
 			})
 		}
 	})
 }
 
-// owedBy are the ids of all entries that wait or are dead.
-func owedBy(read *stored.Executions) map[string]bool {
-	owed := map[string]bool{}
+// undeliveredIDs returns the IDs of all pending entries and dead letters.
+func undeliveredIDs(read *stored.Executions) map[string]bool {
+	ids := map[string]bool{}
 	for _, in := range read.Inspected {
-		for _, id := range in.Owes {
-			owed[id] = true
+		for _, id := range in.Pending {
+			ids[id] = true
 		}
 		for _, letter := range in.Dead {
-			owed[letter.ID] = true
+			ids[letter.ID] = true
 		}
 	}
-	return owed
+	return ids
 }
 
-// successor is a program of today that takes over.
-type successor struct {
-	t     *testing.T
-	store *mongostore.Store
-	clock *mongostoretest.Clock
-	owed  map[string]bool
+// upgradedApp is an application that uses the current code on an earlier release's database.
+type upgradedApp struct {
+	t           *testing.T
+	store       *mongostore.Store
+	clock       *mongostoretest.Clock
+	undelivered map[string]bool
 
 	mu        sync.Mutex
 	delivered []string
-	last      map[string]int64 // event that was delivered of each execution
+	lastSeq   map[string]int64 // sequence number of the last delivered event, by execution ID
 }
 
-func (s *successor) work(held *mongostore.Lease) {
+func (s *upgradedApp) takeOver(held *mongostore.Lease) {
 	ctx := s.t.Context()
-	s.commit()
-	require.NoError(s.t, s.store.Complete(ctx, held), "a lease is handed over by the token that an older process got")
+	s.updateAll()
+	require.NoError(s.t, s.store.Complete(ctx, held), "a lease token from an earlier release must be accepted")
 	for _, e := range held.Outbox {
-		delete(s.owed, e.EntryID())
+		delete(s.undelivered, e.EntryID())
 	}
-	s.requeue()
+	s.requeueDeadLetters()
 
-	s.clock.Advance(2 * 365 * 24 * time.Hour) // beyond every lease and every backoff
-	s.last = map[string]int64{}
-	relay, err := s.store.NewRelay(mongostore.Handlers{Outbox: s.event, Spawn: s.child, Timer: s.timer}, mongostore.RelayConfig{})
+	s.clock.Advance(2 * 365 * 24 * time.Hour) // past every lease and backoff
+	s.lastSeq = map[string]int64{}
+	relay, err := s.store.NewRelay(mongostore.Handlers{Outbox: s.handleEvent, Spawn: s.handleSpawn, Timer: s.handleTimer}, mongostore.RelayConfig{})
 	require.NoError(s.t, err)
 	_, err = relay.Drain(ctx)
 	require.NoError(s.t, err)
-	for id := range s.owed {
+	for id := range s.undelivered {
 		if strings.HasPrefix(id, "timeout:timers:very late") {
-			delete(s.owed, id) // in the year 9999
+			delete(s.undelivered, id) // not due until the year 9999
 		}
 	}
-	require.Len(s.t, s.delivered, len(s.owed), "each is delivered once")
+	require.Len(s.t, s.delivered, len(s.undelivered), "each entry must be delivered once")
 	for _, id := range s.delivered {
-		require.True(s.t, s.owed[id], id)
+		require.True(s.t, s.undelivered[id], id)
 	}
 	stats, err := s.store.Stats(ctx)
 	require.NoError(s.t, err)
@@ -110,8 +109,8 @@ func (s *successor) work(held *mongostore.Lease) {
 	require.EqualValues(s.t, 1, n)
 }
 
-// commit goes on with each execution, and begins one of which only the trace is there.
-func (s *successor) commit() {
+// updateAll commits to every stored execution, and creates "stub", which so far has only a trace.
+func (s *upgradedApp) updateAll() {
 	for _, id := range append(stored.IDs, "stub") {
 		var o stored.Order
 		res, err := s.store.Update(s.t.Context(), id, &o, mongostore.UpdateOptions{EventID: "new", Create: id == "stub"}, func(ch *mongostore.Changes) error {
@@ -122,20 +121,20 @@ func (s *successor) commit() {
 		})
 		require.NoError(s.t, err, id)
 		require.Equal(s.t, o.Version, res.Version)
-		s.owed[fmt.Sprintf("outbox:%s:%d", id, res.OutboxSeqs[0])] = true
+		s.undelivered[fmt.Sprintf("outbox:%s:%d", id, res.OutboxSeqs[0])] = true
 		var steps []struct{ Node string }
 		require.NoError(s.t, s.store.ReadTrace(s.t.Context(), id, &steps))
 		require.Equal(s.t, "new", steps[len(steps)-1].Node)
 	}
 	var o stored.Order
 	res, err := s.store.Update(s.t.Context(), "full", &o, mongostore.UpdateOptions{EventID: "event-0"}, func(*mongostore.Changes) error {
-		return fmt.Errorf("an event is handled a second time")
+		return fmt.Errorf("duplicate event was not deduplicated")
 	})
 	require.NoError(s.t, err)
 	require.True(s.t, res.Deduplicated)
 }
 
-func (s *successor) requeue() {
+func (s *upgradedApp) requeueDeadLetters() {
 	page, err := s.store.DeadLetters(s.t.Context(), mongostore.DeadLetterOptions{})
 	require.NoError(s.t, err)
 	for _, letter := range page.Items {
@@ -145,32 +144,32 @@ func (s *successor) requeue() {
 	}
 }
 
-func (s *successor) deliver(e mongostore.Entry) {
+func (s *upgradedApp) recordDelivery(e mongostore.Entry) {
 	s.delivered = append(s.delivered, e.EntryID())
 }
 
-func (s *successor) event(_ context.Context, e mongostore.OutboxEntry) error {
+func (s *upgradedApp) handleEvent(_ context.Context, e mongostore.OutboxEntry) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if e.Seq <= s.last[e.ExecutionID] {
-		return mongostore.Permanent(fmt.Errorf("%s comes after number %d", e.EntryID(), s.last[e.ExecutionID]))
+	if e.Seq <= s.lastSeq[e.ExecutionID] {
+		return mongostore.Permanent(fmt.Errorf("%s delivered after sequence number %d", e.EntryID(), s.lastSeq[e.ExecutionID]))
 	}
-	s.last[e.ExecutionID] = e.Seq
-	s.deliver(e)
+	s.lastSeq[e.ExecutionID] = e.Seq
+	s.recordDelivery(e)
 	return nil
 }
 
-func (s *successor) child(ctx context.Context, e mongostore.SpawnEntry) error {
+func (s *upgradedApp) handleSpawn(ctx context.Context, e mongostore.SpawnEntry) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.deliver(e)
+	s.recordDelivery(e)
 	_, err := s.store.CreateChild(ctx, e, &stored.Order{}, mongostore.Changes{})
 	return err
 }
 
-func (s *successor) timer(_ context.Context, t mongostore.Timer) error {
+func (s *upgradedApp) handleTimer(_ context.Context, t mongostore.Timer) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.deliver(t)
+	s.recordDelivery(t)
 	return nil
 }

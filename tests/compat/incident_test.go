@@ -17,12 +17,12 @@ import (
 // and then delivers the stuck entries.
 func TestStoredIncident(t *testing.T) {
 	t.Parallel()
-	eachRelease(t, "incident.json", func(t *testing.T, folder string) {
+	forEachRelease(t, "incident.json", func(t *testing.T, dir string) {
 		ctx := t.Context()
-		db, seen := restore(t, mongotest.ReplicaSet(t), filepath.Join(folder, "incident"))
+		db, recorded := restoreDatabase(t, mongotest.ReplicaSet(t), filepath.Join(dir, "incident"))
 		before, err := stored.ReadIncident(ctx, db)
 		require.NoError(t, err)
-		requireSame(t, seen["incident"], before)
+		requireSameJSON(t, recorded["incident"], before)
 
 		store, events, err := stored.OpenIncident(db, mongostoretest.NewClock(stored.Now.Add(stored.Century).AddDate(2, 0, 0)))
 		require.NoError(t, err)

@@ -16,8 +16,8 @@ type journal struct {
 	path string
 }
 
-type record struct {
-	peer, what, key string
+type journalRecord struct {
+	peer, kind, key string
 	number          int
 }
 
@@ -27,22 +27,23 @@ func newJournal(t *testing.T) journal {
 	return j
 }
 
-func (j journal) read() (records []record) {
+func (j journal) read() (records []journalRecord) {
 	text, err := os.ReadFile(j.path)
 	require.NoError(j.t, err)
 	for line := range strings.Lines(string(text)) {
 		if !strings.HasSuffix(line, "\n") {
-			break // it is being written
+			break // a peer is still writing this line
 		}
-		var r record
-		_, err := fmt.Sscan(line, &r.peer, &r.what, &r.key, &r.number)
+		var r journalRecord
+		_, err := fmt.Sscan(line, &r.peer, &r.kind, &r.key, &r.number)
 		require.NoError(j.t, err, line)
 		records = append(records, r)
 	}
 	return records
 }
 
-// markKilled comes before the kill, so that it precedes every takeover.
+// markKilled records the kill of a peer. Call it before the kill, so that the record precedes every lease
+// takeover.
 func (j journal) markKilled(peer string) {
 	f, err := os.OpenFile(j.path, os.O_WRONLY|os.O_APPEND, 0)
 	require.NoError(j.t, err)
@@ -51,42 +52,42 @@ func (j journal) markKilled(peer string) {
 	require.NoError(j.t, f.Close())
 }
 
-// delivered returns the highest delivered number of each key.
-func delivered(records []record) map[string]int {
+// highestDelivered returns the highest delivered event number of each key.
+func highestDelivered(records []journalRecord) map[string]int {
 	highest := map[string]int{}
 	for _, r := range records {
-		if r.what == "ok" {
+		if r.kind == "ok" {
 			highest[r.key] = max(highest[r.key], r.number)
 		}
 	}
 	return highest
 }
 
-// checkOrder allows repeats, but no call before its predecessor has succeeded.
-func checkOrder(records []record) error {
+// checkOrder returns an error if an event is handled before its predecessor has succeeded. Repeats pass.
+func checkOrder(records []journalRecord) error {
 	highest := map[string]int{}
 	for i, r := range records {
 		switch {
-		case r.what == "start" && r.number > highest[r.key]+1:
+		case r.kind == "start" && r.number > highest[r.key]+1:
 			return fmt.Errorf("line %d: %v is out of order", i+1, r)
-		case r.what == "ok":
+		case r.kind == "ok":
 			highest[r.key] = max(highest[r.key], r.number)
 		}
 	}
 	return nil
 }
 
-// checkExclusive fails if a call starts during another one for its key.
-func checkExclusive(records []record) error {
+// checkNoOverlap returns an error if two handler calls for the same key overlap.
+func checkNoOverlap(records []journalRecord) error {
 	killed := map[string]bool{}
 	for i, r := range records {
-		killed[r.peer] = killed[r.peer] || r.what == "killed"
-		if r.what != "start" || killed[r.peer] {
+		killed[r.peer] = killed[r.peer] || r.kind == "killed"
+		if r.kind != "start" || killed[r.peer] {
 			continue
 		}
-		during, end := untilEnd(r, records[i+1:])
+		during, end := recordsDuringCall(r, records[i+1:])
 		for _, other := range during {
-			if other.what == "start" && other.key == r.key && end != "stalled" {
+			if other.kind == "start" && other.key == r.key && end != "stalled" {
 				return fmt.Errorf("line %d: %v overlaps with %v", i+1, r, other)
 			}
 		}
@@ -94,12 +95,12 @@ func checkExclusive(records []record) error {
 	return nil
 }
 
-// untilEnd returns the records during a call, and how the call ended.
-func untilEnd(call record, later []record) (during []record, end string) {
+// recordsDuringCall returns the records logged while a handler call ran, and the call's outcome.
+func recordsDuringCall(call journalRecord, later []journalRecord) (during []journalRecord, end string) {
 	for i, r := range later {
-		returned := r.key == call.key && r.number == call.number && r.what != "start" && r.what != "hang"
-		if r.peer == call.peer && (returned || r.what == "killed") {
-			return later[:i], r.what
+		returned := r.key == call.key && r.number == call.number && r.kind != "start" && r.kind != "hang"
+		if r.peer == call.peer && (returned || r.kind == "killed") {
+			return later[:i], r.kind
 		}
 	}
 	return later, ""
@@ -107,9 +108,9 @@ func untilEnd(call record, later []record) (during []record, end string) {
 
 func TestJournalChecksFindViolations(t *testing.T) {
 	t.Parallel()
-	first, again := record{"old", "start", "k", 1}, record{"new", "start", "k", 1}
-	require.ErrorContains(t, checkOrder([]record{first, {"old", "failed", "k", 1}, {"new", "start", "k", 2}}), "out of order")
-	require.ErrorContains(t, checkExclusive([]record{first, again, {"old", "cancelled", "k", 1}}), "overlaps")
-	require.ErrorContains(t, checkExclusive([]record{first, {"old", "hang", "k", 1}, again, {"old", "killed", "-", 0}}), "overlaps")
-	require.NoError(t, checkExclusive([]record{first, {"old", "killed", "-", 0}, again}))
+	first, again := journalRecord{"old", "start", "k", 1}, journalRecord{"new", "start", "k", 1}
+	require.ErrorContains(t, checkOrder([]journalRecord{first, {"old", "failed", "k", 1}, {"new", "start", "k", 2}}), "out of order")
+	require.ErrorContains(t, checkNoOverlap([]journalRecord{first, again, {"old", "cancelled", "k", 1}}), "overlaps")
+	require.ErrorContains(t, checkNoOverlap([]journalRecord{first, {"old", "hang", "k", 1}, again, {"old", "killed", "-", 0}}), "overlaps")
+	require.NoError(t, checkNoOverlap([]journalRecord{first, {"old", "killed", "-", 0}, again}))
 }

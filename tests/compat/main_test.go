@@ -21,23 +21,23 @@ import (
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
 
-// eachRelease runs a test for every release whose folder in testdata has the file.
-func eachRelease(t *testing.T, file string, test func(t *testing.T, folder string)) {
+// forEachRelease runs test as a subtest for every release whose testdata directory contains file.
+func forEachRelease(t *testing.T, file string, test func(t *testing.T, dir string)) {
 	found, err := filepath.Glob(filepath.Join("testdata", "*", file))
 	require.NoError(t, err)
 	require.NotEmpty(t, found)
 	for _, file := range found {
-		folder := filepath.Dir(file)
-		t.Run(filepath.Base(folder), func(t *testing.T) {
+		dir := filepath.Dir(file)
+		t.Run(filepath.Base(dir), func(t *testing.T) {
 			t.Parallel()
-			test(t, folder)
+			test(t, dir)
 		})
 	}
 }
 
-// restore puts one of the databases of a release on a server, and gives what the release
-// read from it.
-func restore(t *testing.T, server *mongotest.Server, file string) (db *mongo.Database, seen map[string]json.RawMessage) {
+// restoreDatabase loads the dump file.jsonl into a new database. It also returns the contents of file.json:
+// the values that the release read from that database.
+func restoreDatabase(t *testing.T, server *mongotest.Server, file string) (db *mongo.Database, recorded map[string]json.RawMessage) {
 	t.Helper()
 	client, database := server.Database(t)
 	db = client.Database(database)
@@ -47,12 +47,12 @@ func restore(t *testing.T, server *mongotest.Server, file string) (db *mongo.Dat
 	require.NoError(t, stored.Restore(t.Context(), db, dump))
 	text, err := os.ReadFile(file + ".json")
 	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(text, &seen))
-	return db, seen
+	require.NoError(t, json.Unmarshal(text, &recorded))
+	return db, recorded
 }
 
-// requireSame compares what is read with what the release had read, to the last digit.
-func requireSame(t *testing.T, want json.RawMessage, got any) {
+// requireSameJSON checks that got encodes to exactly the JSON text that the release recorded.
+func requireSameJSON(t *testing.T, want json.RawMessage, got any) {
 	t.Helper()
 	var text, wanted bytes.Buffer
 	encoder := json.NewEncoder(&text)
@@ -63,7 +63,7 @@ func requireSame(t *testing.T, want json.RawMessage, got any) {
 	require.Equal(t, wanted.String()+"\n", text.String())
 }
 
-// requireSameIndexes runs a Setup, which must find all that it needs.
+// requireSameIndexes checks that setup neither adds nor removes an index.
 func requireSameIndexes(t *testing.T, db *mongo.Database, setup func() error) {
 	t.Helper()
 	indexes := func() (all []bson.M) {
@@ -85,8 +85,9 @@ func requireSameIndexes(t *testing.T, db *mongo.Database, setup func() error) {
 
 const moduleRoot = "../.."
 
-// sourceOf returns a folder with the source of a release, and today's version of the packages.
-func sourceOf(t *testing.T, commit string, packages ...string) string {
+// extractRelease returns a directory with the source of a release, in which the given packages are replaced
+// by their current versions.
+func extractRelease(t *testing.T, commit string, packages ...string) string {
 	t.Helper()
 	mongotest.SkipIfShort(t, "compiles an earlier release")
 	source := t.TempDir()

@@ -16,25 +16,24 @@ import (
 	"github.com/execstore/mongostore/tests/compat/stored"
 )
 
-// TestStoredOutbox opens what earlier releases published, reads all of it, and delivers it
-// in order.
+// TestStoredOutbox reads the outbox of each earlier release and delivers its events in order.
 func TestStoredOutbox(t *testing.T) {
 	t.Parallel()
-	eachRelease(t, "outbox.json", func(t *testing.T, folder string) {
+	forEachRelease(t, "outbox.json", func(t *testing.T, dir string) {
 		ctx := t.Context()
-		db, seen := restore(t, mongotest.ReplicaSet(t), filepath.Join(folder, "outbox"))
+		db, recorded := restoreDatabase(t, mongotest.ReplicaSet(t), filepath.Join(dir, "outbox"))
 		read, err := stored.ReadOutbox(ctx, db.Client(), db.Name())
 		require.NoError(t, err)
-		requireSame(t, seen["outbox"], read)
+		requireSameJSON(t, recorded["outbox"], read)
 
 		clock := mongostoretest.NewClock(stored.Now)
 		store, err := outbox.New(db.Client(), outbox.Config{Database: db.Name(), Clock: clock})
 		require.NoError(t, err)
-		require.NoError(t, store.Setup(ctx), "it adds one index")
+		require.NoError(t, store.Setup(ctx), "Setup must add the missing index")
 		requireSameIndexes(t, db, func() error { return store.Setup(ctx) })
 		var held outbox.Delivery
-		require.NoError(t, json.Unmarshal(seen["held"], &held))
-		require.NoError(t, store.Complete(ctx, &held), "by the token that an older process got")
+		require.NoError(t, json.Unmarshal(recorded["held"], &held))
+		require.NoError(t, store.Complete(ctx, &held), "a lease token from an earlier release must be accepted")
 		n, err := store.Requeue(ctx, "buried:event-1")
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
@@ -42,7 +41,7 @@ func TestStoredOutbox(t *testing.T) {
 			return store.Append(ctx, outbox.Message{ID: "event-5", Type: "t", Key: stored.Key, Payload: 5, Handlers: stored.Handlers})
 		}))
 
-		clock.Advance(2 * 365 * 24 * time.Hour) // beyond every lease and every backoff
+		clock.Advance(2 * 365 * 24 * time.Hour) // past every lease and backoff
 		want := map[string][]int64{"untouched:half": {1}, "untouched:": {0, 0}, "failing:customer-8": {1}}
 		for _, handler := range stored.Handlers {
 			want[handler+":"+stored.Key] = []int64{1, 2, 3, 4, 5}
@@ -61,7 +60,7 @@ func TestStoredOutbox(t *testing.T) {
 	})
 }
 
-// deliverAll gives the numbers that were delivered to each handler and key, in order.
+// deliverAll completes all due deliveries and returns their sequence numbers by handler and key.
 func deliverAll(t *testing.T, store *outbox.Store) map[string][]int64 {
 	delivered := map[string][]int64{}
 	for {

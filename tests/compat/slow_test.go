@@ -17,26 +17,26 @@ import (
 )
 
 const (
-	slowKeys  = 14 // more than two peers have workers
-	batchSize = 8  // events that are added to a key at a time
+	slowKeys  = 14 // more than the workers of two peers
+	batchSize = 8  // events added to a key at a time
 )
 
-// slowSideBySide runs relays, and buses, of both releases on one backlog with slow and failing handlers.
-// Both mostly sleep, so they share one slot of the parallel tests.
-func slowSideBySide(t *testing.T, programs map[string]string) {
+// testMixedSlowHandlers runs relays and buses of both versions on a shared backlog, with slow and failing
+// handlers. The two subtests mostly sleep, so they share one parallel test slot.
+func testMixedSlowHandlers(t *testing.T, programs map[string]string) {
 	var both sync.WaitGroup
-	for name, newBacklog := range map[string]func(*testing.T) *backlog{"Relay": relayBacklog, "Bus": busBacklog} {
+	for name, newBacklog := range map[string]func(*testing.T) *backlog{"Relay": newRelayBacklog, "Bus": newBusBacklog} {
 		both.Go(func() { t.Run(name, func(t *testing.T) { newBacklog(t).deliverWithCrashes(programs) }) })
 	}
 	both.Wait()
 }
 
-// backlog holds numbered events of slowKeys executions, or keys of the outbox.
+// backlog holds numbered events for slowKeys executions or outbox keys.
 type backlog struct {
 	t        *testing.T
 	server   *mongotest.Server
 	database string
-	store    string // its name in the peer's commands
+	store    string // the store's name in peer commands
 	journal  journal
 	written  map[string]int
 	write    func(key string, first int) // adds batchSize events
@@ -47,7 +47,7 @@ func newBacklog(t *testing.T, server *mongotest.Server, database, store string) 
 	return &backlog{t: t, server: server, database: database, store: store, journal: newJournal(t), written: map[string]int{}}
 }
 
-func relayBacklog(t *testing.T) *backlog {
+func newRelayBacklog(t *testing.T) *backlog {
 	server := mongotest.Standalone(t)
 	client, database := server.Database(t)
 	store, err := mongostore.New(client, mongostore.Config{Database: database})
@@ -72,7 +72,7 @@ func relayBacklog(t *testing.T) *backlog {
 	return b
 }
 
-func busBacklog(t *testing.T) *backlog {
+func newBusBacklog(t *testing.T) *backlog {
 	server := mongotest.ReplicaSet(t)
 	client, database := server.Database(t)
 	store, err := outbox.New(client, outbox.Config{Database: database})
@@ -94,49 +94,50 @@ func busBacklog(t *testing.T) *backlog {
 	return b
 }
 
-// deliverWithCrashes kills one peer of each release while only the other release runs beside it.
+// deliverWithCrashes kills one peer of each version while only a peer of the other version is running.
 func (b *backlog) deliverWithCrashes(programs map[string]string) {
-	old, current := b.serve(programs["old"], "old-1"), b.serve(programs["new"], "new-1")
-	b.crash(old, current)
-	old = b.serve(programs["old"], "old-2")
-	b.crash(current, old)
-	b.serve(programs["new"], "new-2")
-	b.await("the backlog is delivered", func([]record) bool {
+	old, current := b.startServingPeer(programs["old"], "old-1"), b.startServingPeer(programs["new"], "new-1")
+	b.crashPeer(old, current)
+	old = b.startServingPeer(programs["old"], "old-2")
+	b.crashPeer(current, old)
+	b.startServingPeer(programs["new"], "new-2")
+	b.await("the backlog is delivered", func([]journalRecord) bool {
 		pending, _ := b.stats()
 		return pending == 0
 	})
-	b.check()
+	b.requireAllDelivered()
 }
 
-func (b *backlog) serve(program, name string) *peer {
-	p := start(b.t, b.server, b.database, program, name, b.journal.path)
+func (b *backlog) startServingPeer(program, name string) *peer {
+	p := startPeer(b.t, b.server, b.database, program, name, b.journal.path)
 	p.do("serve " + b.store)
 	return p
 }
 
-// crash kills the victim inside a handler once both peers have worked, and waits for the takeover.
-func (b *backlog) crash(victim, survivor *peer) {
-	b.awaitWithWork("both releases deliver and fail", func(records []record) bool {
-		return min(count(records, victim.name, "ok"), count(records, survivor.name, "ok")) >= batchSize &&
-			min(count(records, "old", "failed"), count(records, "new", "failed")) > 0
+// crashPeer waits until both peers have delivered events, kills the victim inside a handler, and waits for
+// the survivor to take over the lease.
+func (b *backlog) crashPeer(victim, survivor *peer) {
+	b.awaitWithRefill("both releases deliver and fail", func(records []journalRecord) bool {
+		return min(countRecords(records, victim.name, "ok"), countRecords(records, survivor.name, "ok")) >= batchSize &&
+			min(countRecords(records, "old", "failed"), countRecords(records, "new", "failed")) > 0
 	})
 	victim.do("hang " + b.store)
-	b.awaitWithWork("a handler hangs", func(records []record) bool { return count(records, victim.name, "hang") > 0 })
+	b.awaitWithRefill("a handler hangs", func(records []journalRecord) bool { return countRecords(records, victim.name, "hang") > 0 })
 	b.journal.markKilled(victim.name)
 	require.NoError(b.t, victim.process.Kill())
-	b.await("the lease of the hanging handler is taken over", func(records []record) bool {
-		i := slices.IndexFunc(records, func(r record) bool { return r.peer == victim.name && r.what == "hang" })
-		return slices.Contains(records[i:], record{survivor.name, "start", records[i].key, records[i].number})
+	b.await("the lease of the hanging handler is taken over", func(records []journalRecord) bool {
+		i := slices.IndexFunc(records, func(r journalRecord) bool { return r.peer == victim.name && r.kind == "hang" })
+		return slices.Contains(records[i:], journalRecord{survivor.name, "start", records[i].key, records[i].number})
 	})
 }
 
-// awaitWithWork refills the backlog while it waits, so that every peer finds work at any speed.
-func (b *backlog) awaitWithWork(what string, done func([]record) bool) {
-	b.await(what, func(records []record) bool {
+// awaitWithRefill is like await, but keeps refilling the backlog so that even a slow peer finds work.
+func (b *backlog) awaitWithRefill(description string, done func([]journalRecord) bool) {
+	b.await(description, func(records []journalRecord) bool {
 		if done(records) {
 			return true
 		}
-		highest := delivered(records)
+		highest := highestDelivered(records)
 		for i := range slowKeys {
 			if key := fmt.Sprint("key-", i); highest[key] == b.written[key] {
 				b.write(key, b.written[key]+1)
@@ -147,17 +148,17 @@ func (b *backlog) awaitWithWork(what string, done func([]record) bool) {
 	})
 }
 
-func (b *backlog) await(what string, done func([]record) bool) {
+func (b *backlog) await(description string, done func([]journalRecord) bool) {
 	for began := time.Now(); !done(b.journal.read()); time.Sleep(50 * time.Millisecond) {
-		require.Less(b.t, time.Since(began), mongotest.Timeout, what)
+		require.Less(b.t, time.Since(began), mongotest.Timeout, description)
 	}
 }
 
-func (b *backlog) check() {
+func (b *backlog) requireAllDelivered() {
 	records := b.journal.read()
-	require.Equal(b.t, b.written, delivered(records), "nothing is lost")
+	require.Equal(b.t, b.written, highestDelivered(records), "every event must be delivered")
 	require.NoError(b.t, checkOrder(records))
-	require.NoError(b.t, checkExclusive(records))
+	require.NoError(b.t, checkNoOverlap(records))
 	_, dead := b.stats()
 	require.Zero(b.t, dead, "dead letters")
 	events := 0
@@ -165,13 +166,13 @@ func (b *backlog) check() {
 		events += n
 	}
 	b.t.Logf("%d events; %d delivered by the old release and %d by the new; %d failed, %d cancelled, %d stalled", events,
-		count(records, "old", "ok"), count(records, "new", "ok"), count(records, "", "failed"), count(records, "", "cancelled"), count(records, "", "stalled"))
+		countRecords(records, "old", "ok"), countRecords(records, "new", "ok"), countRecords(records, "", "failed"), countRecords(records, "", "cancelled"), countRecords(records, "", "stalled"))
 }
 
-// count counts the records of one kind from the peers whose names have the prefix.
-func count(records []record, prefix, what string) (n int) {
+// countRecords counts the records of one kind from peers whose names start with prefix.
+func countRecords(records []journalRecord, prefix, kind string) (n int) {
 	for _, r := range records {
-		if strings.HasPrefix(r.peer, prefix) && r.what == what {
+		if strings.HasPrefix(r.peer, prefix) && r.kind == kind {
 			n++
 		}
 	}

@@ -18,18 +18,18 @@ import (
 func TestCommand(t *testing.T) {
 	t.Parallel()
 	program := filepath.Join(t.TempDir(), "mongostore")
-	runIn(t, moduleRoot, "go", "build", "-o", program, "./cmd/mongostore")
+	runInDir(t, moduleRoot, "go", "build", "-o", program, "./cmd/mongostore")
 	requireEveryFlagIsUsed(t, program)
-	eachRelease(t, "command.txt", func(t *testing.T, folder string) {
+	forEachRelease(t, "command.txt", func(t *testing.T, dir string) {
 		server := mongotest.ReplicaSet(t)
-		db, _ := restore(t, server, filepath.Join(folder, "incident"))
+		db, _ := restoreDatabase(t, server, filepath.Join(dir, "incident"))
 		facts, err := surface.Command(t.Context(), program, server.URI(), db)
 		require.NoError(t, err)
-		checkFacts(t, filepath.Join(folder, "command.txt"), facts)
+		checkFacts(t, filepath.Join(dir, "command.txt"), facts)
 	})
 }
 
-// requireEveryFlagIsUsed keeps surface.CommandLines complete for the next release.
+// requireEveryFlagIsUsed checks that surface.CommandLines covers every flag, for recording releases.
 func requireEveryFlagIsUsed(t *testing.T, program string) {
 	used := map[string][]string{}
 	for _, line := range surface.CommandLines {
@@ -38,7 +38,7 @@ func requireEveryFlagIsUsed(t *testing.T, program string) {
 		}
 	}
 	for command, args := range used {
-		for _, flag := range regexp.MustCompile(`(?m)^  -[a-z-]+`).FindAllString(runIn(t, ".", program, "help", command), -1) {
+		for _, flag := range regexp.MustCompile(`(?m)^  -[a-z-]+`).FindAllString(runInDir(t, ".", program, "help", command), -1) {
 			require.Contains(t, args, strings.TrimSpace(flag), "add this flag of %s to surface.CommandLines", command)
 		}
 	}
@@ -47,15 +47,15 @@ func requireEveryFlagIsUsed(t *testing.T, program string) {
 // TestMonitor checks the routes and actions of each release's monitor.
 func TestMonitor(t *testing.T) {
 	t.Parallel()
-	eachRelease(t, "monitor.txt", func(t *testing.T, folder string) {
-		db, _ := restore(t, mongotest.ReplicaSet(t), filepath.Join(folder, "incident"))
+	forEachRelease(t, "monitor.txt", func(t *testing.T, dir string) {
+		db, _ := restoreDatabase(t, mongotest.ReplicaSet(t), filepath.Join(dir, "incident"))
 		facts, err := surface.Monitor(t.Context(), db)
 		require.NoError(t, err)
-		checkFacts(t, filepath.Join(folder, "monitor.txt"), facts)
+		checkFacts(t, filepath.Join(dir, "monitor.txt"), facts)
 	})
 }
 
-// checkFacts fails the test for each line of the file that is not among today's facts.
+// checkFacts fails the test for each line of the golden file that is missing from facts.
 func checkFacts(t *testing.T, file string, facts []string) {
 	t.Helper()
 	text, err := os.ReadFile(file)
@@ -63,12 +63,12 @@ func checkFacts(t *testing.T, file string, facts []string) {
 	released := strings.Split(strings.TrimSpace(string(text)), "\n")
 	for _, fact := range released {
 		if !slices.Contains(facts, fact) {
-			t.Errorf("no longer true: %s", fact)
+			t.Errorf("released behavior changed: %s", fact)
 		}
 	}
 	for _, fact := range facts {
 		if !slices.Contains(released, fact) {
-			t.Logf("new: %s", fact)
+			t.Logf("new behavior: %s", fact)
 		}
 	}
 }

@@ -1,6 +1,5 @@
-// Dump writes a database with the release that it is built with, and puts it into a folder:
-// documents and indexes as Extended JSON, and what the release reads from them. It is
-// called by package freeze.
+// Dump populates test databases using the release it is built with, and saves them to a directory: documents
+// and indexes as Extended JSON, and the values that the release reads from them. The freeze command runs it.
 package main
 
 import (
@@ -23,35 +22,35 @@ import (
 
 func main() {
 	if len(os.Args) != 3 {
-		fmt.Fprintln(os.Stderr, "usage: dump FOLDER COMMAND")
+		fmt.Fprintln(os.Stderr, "usage: dump DIR COMMAND")
 		os.Exit(2)
 	}
 	ctx, dir := context.Background(), os.Args[1]
 	err := errors.Join(
-		// A standalone: of a replica set the numbers of executions are not reserved.
-		on(ctx, mongostoretest.EnvURI, func(client *mongo.Client, database string) error {
+		// Use a standalone server: on a replica set, sequence numbers are not reserved in blocks.
+		withDatabase(ctx, mongostoretest.EnvURI, func(client *mongo.Client, database string) error {
 			held, err := stored.WriteExecutions(ctx, client, database)
 			if err != nil {
 				return err
 			}
-			seen := map[string]any{"held": held}
+			results := map[string]any{"held": held}
 			for _, prefix := range []string{"", stored.Binary} {
-				if seen[prefix+"executions"], err = stored.ReadExecutions(ctx, client, database, prefix); err != nil {
+				if results[prefix+"executions"], err = stored.ReadExecutions(ctx, client, database, prefix); err != nil {
 					return err
 				}
 			}
-			return write(ctx, client.Database(database), filepath.Join(dir, "executions"), seen)
+			return writeFixtures(ctx, client.Database(database), filepath.Join(dir, "executions"), results)
 		}),
-		on(ctx, mongostoretest.EnvRSURI, func(client *mongo.Client, database string) error {
+		withDatabase(ctx, mongostoretest.EnvRSURI, func(client *mongo.Client, database string) error {
 			held, err := stored.WriteOutbox(ctx, client, database)
 			if err != nil {
 				return err
 			}
-			seen, err := stored.ReadOutbox(ctx, client, database)
+			results, err := stored.ReadOutbox(ctx, client, database)
 			if err != nil {
 				return err
 			}
-			return write(ctx, client.Database(database), filepath.Join(dir, "outbox"), map[string]any{"held": held, "outbox": seen})
+			return writeFixtures(ctx, client.Database(database), filepath.Join(dir, "outbox"), map[string]any{"held": held, "outbox": results})
 		}),
 		recordIncident(ctx, dir, os.Args[2]),
 	)
@@ -61,10 +60,10 @@ func main() {
 	}
 }
 
-// recordIncident dumps the incident database, and records the command and the monitor on a copy each.
+// recordIncident dumps the incident database, and records the command and the monitor on fresh copies.
 func recordIncident(ctx context.Context, dir, command string) error {
 	withIncident := func(work func(db *mongo.Database) error) error {
-		return on(ctx, mongostoretest.EnvRSURI, func(client *mongo.Client, database string) error {
+		return withDatabase(ctx, mongostoretest.EnvRSURI, func(client *mongo.Client, database string) error {
 			if err := stored.WriteIncident(ctx, client.Database(database)); err != nil {
 				return err
 			}
@@ -76,8 +75,8 @@ func recordIncident(ctx context.Context, dir, command string) error {
 	}
 	return errors.Join(
 		withIncident(func(db *mongo.Database) error {
-			seen, err := stored.ReadIncident(ctx, db)
-			return errors.Join(err, write(ctx, db, filepath.Join(dir, "incident"), map[string]any{"incident": seen}))
+			results, err := stored.ReadIncident(ctx, db)
+			return errors.Join(err, writeFixtures(ctx, db, filepath.Join(dir, "incident"), map[string]any{"incident": results}))
 		}),
 		withIncident(func(db *mongo.Database) error {
 			facts, err := surface.Command(ctx, command, os.Getenv(mongostoretest.EnvRSURI), db)
@@ -90,23 +89,23 @@ func recordIncident(ctx context.Context, dir, command string) error {
 	)
 }
 
-// on works with a database of its own on the server that a variable names.
-func on(ctx context.Context, variable string, work func(*mongo.Client, string) error) error {
-	client, err := mongo.Connect(options.Client().ApplyURI(os.Getenv(variable)))
+// withDatabase calls work with a temporary database on the server whose URI is in $envVar.
+func withDatabase(ctx context.Context, envVar string, work func(*mongo.Client, string) error) error {
+	client, err := mongo.Connect(options.Client().ApplyURI(os.Getenv(envVar)))
 	if err != nil {
-		return fmt.Errorf("%s: %w", variable, err)
+		return fmt.Errorf("%s: %w", envVar, err)
 	}
 	database := fmt.Sprintf("dump_%d", os.Getpid())
 	return errors.Join(work(client, database), client.Database(database).Drop(ctx), client.Disconnect(ctx))
 }
 
-// write makes name.jsonl of the database and name.json of what was read from it.
-func write(ctx context.Context, db *mongo.Database, name string, seen any) error {
+// writeFixtures dumps db to name.jsonl, and writes the values read from db to name.json.
+func writeFixtures(ctx context.Context, db *mongo.Database, name string, results any) error {
 	var text, dump bytes.Buffer
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false)
 	encoder.SetIndent("", " ")
-	if err := errors.Join(encoder.Encode(seen), stored.Dump(ctx, db, &dump)); err != nil {
+	if err := errors.Join(encoder.Encode(results), stored.Dump(ctx, db, &dump)); err != nil {
 		return err
 	}
 	return errors.Join(os.WriteFile(name+".json", text.Bytes(), 0o644), os.WriteFile(name+".jsonl", dump.Bytes(), 0o644))

@@ -1,5 +1,5 @@
-// Freeze records a release in tests/compat/testdata/COMMIT: databases that it wrote, and the
-// responses of its command and its monitor.
+// Freeze records a release in tests/compat/testdata/COMMIT: dumps of databases that the release wrote, and
+// the responses of its command and monitor.
 //
 //	go run ./internal/testenv/withmongo -- go run ./tests/compat/freeze COMMIT
 package main
@@ -15,11 +15,11 @@ import (
 	"github.com/execstore/mongostore/tests/compat/release"
 )
 
-const here = "tests/compat"
+const compatDir = "tests/compat"
 
 func main() {
 	if len(os.Args) != 2 {
-		fmt.Fprintln(os.Stderr, "usage: freeze COMMIT, in the root of the module")
+		fmt.Fprintln(os.Stderr, "usage: freeze COMMIT (run from the module root)")
 		os.Exit(2)
 	}
 	if err := freeze(context.Background(), os.Args[1]); err != nil {
@@ -34,11 +34,11 @@ func freeze(ctx context.Context, commit string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	if err := release.Source(ctx, commit, dir, here+"/stored", here+"/surface", here+"/dump"); err != nil {
+	if err := release.Source(ctx, commit, dir, compatDir+"/stored", compatDir+"/surface", compatDir+"/dump"); err != nil {
 		return err
 	}
-	data, dump, command := filepath.Join(here, "testdata", commit), filepath.Join(dir, "dump"), filepath.Join(dir, "command")
-	if err := errors.Join(release.Build(ctx, dir, here+"/dump", dump), release.Build(ctx, dir, "cmd/mongostore", command)); err != nil {
+	data, dump, command := filepath.Join(compatDir, "testdata", commit), filepath.Join(dir, "dump"), filepath.Join(dir, "command")
+	if err := errors.Join(release.Build(ctx, dir, compatDir+"/dump", dump), release.Build(ctx, dir, "cmd/mongostore", command)); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(data, 0o755); err != nil {

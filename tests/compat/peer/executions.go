@@ -11,20 +11,20 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// Order emits numbered events, and spawns a child and arms a timer with each.
+// Order is an execution that emits a numbered event, spawns a child and schedules a timer on each write.
 type Order struct {
 	mongostore.Header
 	Sent  int `json:"sent"`
 	Fired int `json:"fired"`
 }
 
-// Ledger has what was delivered of one order.
+// Ledger records the delivered events of one order.
 type Ledger struct {
 	mongostore.Header
 	Entries []string `json:"entries"`
 }
 
-type executions struct {
+type executionWorker struct {
 	name     string
 	client   *mongo.Client
 	database string
@@ -32,34 +32,34 @@ type executions struct {
 	relay    *mongostore.Relay
 }
 
-func newExecutions(client *mongo.Client, database, name string) (*executions, error) {
+func newExecutionWorker(client *mongo.Client, database, name string) (*executionWorker, error) {
 	store, err := mongostore.New(client, mongostore.Config{Database: database})
 	if err != nil {
 		return nil, err
 	}
-	e := &executions{name: name, client: client, database: database, store: store}
-	e.relay, err = store.NewRelay(mongostore.Handlers{Outbox: e.event, Spawn: e.child, Timer: e.timer}, mongostore.RelayConfig{MaxAttempts: -1, LeaseFor: 2 * time.Second})
+	e := &executionWorker{name: name, client: client, database: database, store: store}
+	e.relay, err = store.NewRelay(mongostore.Handlers{Outbox: e.handleEvent, Spawn: e.handleSpawn, Timer: e.handleTimer}, mongostore.RelayConfig{MaxAttempts: -1, LeaseFor: 2 * time.Second})
 	return e, err
 }
 
-func (e *executions) setup(ctx context.Context) error { return e.store.Setup(ctx) }
+func (e *executionWorker) setup(ctx context.Context) error { return e.store.Setup(ctx) }
 
-func (e *executions) run(ctx context.Context) error { return e.relay.Run(ctx) }
+func (e *executionWorker) run(ctx context.Context) error { return e.relay.Run(ctx) }
 
-func (e *executions) drain(ctx context.Context) error {
+func (e *executionWorker) drain(ctx context.Context) error {
 	_, err := e.relay.Drain(ctx)
 	return err
 }
 
-func (e *executions) away(ctx context.Context, hours time.Duration) error {
-	store, err := mongostore.New(e.client, mongostore.Config{Database: e.database, Clock: mongostoretest.NewClock(time.Now().Add(hours))})
+func (e *executionWorker) drainFailing(ctx context.Context, offset time.Duration) error {
+	store, err := mongostore.New(e.client, mongostore.Config{Database: e.database, Clock: mongostoretest.NewClock(time.Now().Add(offset))})
 	if err != nil {
 		return err
 	}
 	relay, err := store.NewRelay(mongostore.Handlers{
-		Outbox: func(context.Context, mongostore.OutboxEntry) error { return errAway },
-		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return errAway },
-		Timer:  func(context.Context, mongostore.Timer) error { return errAway },
+		Outbox: func(context.Context, mongostore.OutboxEntry) error { return errUnavailable },
+		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return errUnavailable },
+		Timer:  func(context.Context, mongostore.Timer) error { return errUnavailable },
 	}, mongostore.RelayConfig{})
 	if err != nil {
 		return err
@@ -68,7 +68,7 @@ func (e *executions) away(ctx context.Context, hours time.Duration) error {
 	return err
 }
 
-func (e *executions) write(ctx context.Context) error {
+func (e *executionWorker) write(ctx context.Context) error {
 	for i := range 5 {
 		var o Order
 		id := fmt.Sprintf("order-%d", i)
@@ -88,7 +88,7 @@ func (e *executions) write(ctx context.Context) error {
 	return nil
 }
 
-func (e *executions) event(ctx context.Context, entry mongostore.OutboxEntry) error {
+func (e *executionWorker) handleEvent(ctx context.Context, entry mongostore.OutboxEntry) error {
 	var text string
 	if err := entry.Decode(&text); err != nil {
 		return err
@@ -102,12 +102,12 @@ func (e *executions) event(ctx context.Context, entry mongostore.OutboxEntry) er
 	return err
 }
 
-func (e *executions) child(ctx context.Context, entry mongostore.SpawnEntry) error {
+func (e *executionWorker) handleSpawn(ctx context.Context, entry mongostore.SpawnEntry) error {
 	_, err := e.store.CreateChild(ctx, entry, &Order{}, mongostore.Changes{})
 	return err
 }
 
-func (e *executions) timer(ctx context.Context, t mongostore.Timer) error {
+func (e *executionWorker) handleTimer(ctx context.Context, t mongostore.Timer) error {
 	var o Order
 	_, err := e.store.Update(ctx, t.ExecutionID, &o, mongostore.UpdateOptions{EventID: t.EntryID()}, func(ch *mongostore.Changes) error {
 		o.Fired++

@@ -1,9 +1,9 @@
-// Peer is a process that shares a database with others, which may be of another release:
+// Peer is a test process that shares a database with processes of other releases.
 //
 //	peer URI DATABASE NAME [JOURNAL]
 //
-// does what it reads, a command a line, and answers each with a line. It works by the API
-// alone, so that it compiles with every release.
+// It reads one command per line from stdin and replies with one line. It uses only the public API, so that it
+// compiles with every release.
 package main
 
 import (
@@ -26,62 +26,62 @@ func main() {
 	}
 	r := &receiver{name: os.Args[3]}
 	if len(os.Args) == 5 {
-		if err := r.open(os.Args[4]); err != nil {
-			exit(err)
+		if err := r.openJournal(os.Args[4]); err != nil {
+			fatal(err)
 		}
 	}
 	if err := run(context.Background(), os.Args[1], os.Args[2], os.Args[3], r); err != nil {
-		exit(err)
+		fatal(err)
 	}
 }
 
-func exit(err error) {
+func fatal(err error) {
 	fmt.Fprintln(os.Stderr, "peer:", err)
 	os.Exit(1)
 }
 
-// worker is one of the two stores in this process.
+// worker runs peer commands against either the execution store or the outbox.
 type worker interface {
-	// setup makes the collections and indexes.
+	// setup creates the collections and indexes.
 	setup(ctx context.Context) error
-	// write makes one entry of each execution, or key.
+	// write adds entries to each execution or outbox key.
 	write(ctx context.Context) error
-	// drain delivers what is due, whoever wrote it.
+	// drain delivers all due entries, including those of other peers.
 	drain(ctx context.Context) error
-	// run delivers until ctx ends.
+	// run delivers entries until ctx is done.
 	run(ctx context.Context) error
-	// serve starts to deliver to a slow receiver in the background.
+	// serve starts delivering to a slow receiver in the background.
 	serve(ctx context.Context, r *receiver) error
-	// away tries to deliver what is due some hours from now, with all defaults, to a receiver
-	// that is away.
-	away(ctx context.Context, hours time.Duration) error
+	// drainFailing advances the clock by offset and drains with the default retry policy and handlers that
+	// always fail.
+	drainFailing(ctx context.Context, offset time.Duration) error
 }
 
-var errAway = errors.New("the receiver is away")
+var errUnavailable = errors.New("receiver unavailable")
 
 func run(ctx context.Context, uri, database, name string, r *receiver) error {
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
 	if err != nil {
 		return err
 	}
-	defer func() { _ = client.Disconnect(ctx) }() // the process ends
+	defer func() { _ = client.Disconnect(ctx) }() // the process is exiting
 	serving, stop := context.WithCancel(ctx)
-	defer stop() // ends what serve has started
+	defer stop() // stops the goroutines started by serve
 	workers := map[string]worker{}
-	if workers["executions"], err = newExecutions(client, database, name); err != nil {
+	if workers["executions"], err = newExecutionWorker(client, database, name); err != nil {
 		return err
 	}
-	if workers["outbox"], err = newPublisher(client, database, name); err != nil {
+	if workers["outbox"], err = newOutboxWorker(client, database, name); err != nil {
 		return err
 	}
 	commands := bufio.NewScanner(os.Stdin)
 	for commands.Scan() {
-		var what, which string
+		var command, storeName string
 		var hours int
-		if _, err := fmt.Sscan(commands.Text()+" 0", &what, &which, &hours); err != nil {
+		if _, err := fmt.Sscan(commands.Text()+" 0", &command, &storeName, &hours); err != nil {
 			return err
 		}
-		if err := do(serving, what, workers[which], r, time.Duration(hours)*time.Hour); err != nil {
+		if err := runCommand(serving, command, workers[storeName], r, time.Duration(hours)*time.Hour); err != nil {
 			fmt.Printf("%q\n", err.Error())
 			continue
 		}
@@ -90,29 +90,29 @@ func run(ctx context.Context, uri, database, name string, r *receiver) error {
 	return commands.Err()
 }
 
-func do(ctx context.Context, what string, w worker, r *receiver, hours time.Duration) error {
-	switch what {
+func runCommand(ctx context.Context, command string, w worker, r *receiver, offset time.Duration) error {
+	switch command {
 	case "setup":
 		return w.setup(ctx)
 	case "write":
 		return w.write(ctx)
 	case "drain":
 		return w.drain(ctx)
-	case "both":
-		return both(ctx, w)
+	case "write-and-deliver":
+		return writeAndDeliver(ctx, w)
 	case "serve":
 		return w.serve(ctx, r)
 	case "hang":
 		r.hang.Store(true)
 		return nil
-	case "away":
-		return w.away(ctx, hours)
+	case "drain-failing":
+		return w.drainFailing(ctx, offset)
 	}
-	return fmt.Errorf("unknown command %q", what)
+	return fmt.Errorf("unknown command %q", command)
 }
 
-// both writes for a while and delivers all the time.
-func both(ctx context.Context, w worker) error {
+// writeAndDeliver writes 20 times while delivering in the background.
+func writeAndDeliver(ctx context.Context, w worker) error {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	var relay sync.WaitGroup

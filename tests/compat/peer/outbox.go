@@ -13,46 +13,46 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Placed says who published it.
+// Placed is an event that names the peer that published it.
 type Placed struct {
 	By string `json:"by"`
 }
 
-// EventType names it.
+// EventType returns the event's stored type name.
 func (Placed) EventType() string { return "placed" }
 
-type publisher struct {
+type outboxWorker struct {
 	name     string
 	client   *mongo.Client
 	database string
 	store    *outbox.Store
 	bus      *outbox.Bus
-	ledgers  *mongo.Collection // what was delivered of each key
+	ledgers  *mongo.Collection // delivered events, one document per key
 }
 
-func newPublisher(client *mongo.Client, database, name string) (*publisher, error) {
+func newOutboxWorker(client *mongo.Client, database, name string) (*outboxWorker, error) {
 	store, err := outbox.New(client, outbox.Config{Database: database})
 	if err != nil {
 		return nil, err
 	}
-	p := &publisher{name: name, client: client, database: database, store: store, ledgers: client.Database(database).Collection("ledgers")}
+	p := &outboxWorker{name: name, client: client, database: database, store: store, ledgers: client.Database(database).Collection("ledgers")}
 	if p.bus, err = outbox.NewBus(store, outbox.BusConfig{}); err != nil {
 		return nil, err
 	}
 	return p, outbox.Subscribe(p.bus, "ledger", p.deliver, outbox.SubscribeOptions{Transactional: true, MaxAttempts: -1})
 }
 
-func (p *publisher) setup(ctx context.Context) error { return p.store.Setup(ctx) }
+func (p *outboxWorker) setup(ctx context.Context) error { return p.store.Setup(ctx) }
 
-func (p *publisher) run(ctx context.Context) error { return p.bus.Run(ctx) }
+func (p *outboxWorker) run(ctx context.Context) error { return p.bus.Run(ctx) }
 
-func (p *publisher) drain(ctx context.Context) error {
+func (p *outboxWorker) drain(ctx context.Context) error {
 	_, err := p.bus.Drain(ctx)
 	return err
 }
 
-func (p *publisher) away(ctx context.Context, hours time.Duration) error {
-	store, err := outbox.New(p.client, outbox.Config{Database: p.database, Clock: mongostoretest.NewClock(time.Now().Add(hours))})
+func (p *outboxWorker) drainFailing(ctx context.Context, offset time.Duration) error {
+	store, err := outbox.New(p.client, outbox.Config{Database: p.database, Clock: mongostoretest.NewClock(time.Now().Add(offset))})
 	if err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func (p *publisher) away(ctx context.Context, hours time.Duration) error {
 	if err != nil {
 		return err
 	}
-	err = outbox.Subscribe(bus, "ledger", func(context.Context, outbox.Event[Placed]) error { return errAway }, outbox.SubscribeOptions{})
+	err = outbox.Subscribe(bus, "ledger", func(context.Context, outbox.Event[Placed]) error { return errUnavailable }, outbox.SubscribeOptions{})
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (p *publisher) away(ctx context.Context, hours time.Duration) error {
 	return err
 }
 
-func (p *publisher) write(ctx context.Context) error {
+func (p *outboxWorker) write(ctx context.Context) error {
 	for i := range 5 {
 		err := p.store.Transaction(ctx, func(ctx context.Context) error {
 			return p.bus.Publish(ctx, outbox.PublishOptions{Key: fmt.Sprintf("key-%d", i)}, Placed{By: p.name})
@@ -80,7 +80,7 @@ func (p *publisher) write(ctx context.Context) error {
 	return nil
 }
 
-func (p *publisher) deliver(ctx context.Context, e outbox.Event[Placed]) error {
+func (p *outboxWorker) deliver(ctx context.Context, e outbox.Event[Placed]) error {
 	entry := fmt.Sprintf("%d %s %s", e.Sequence, e.Payload.By, p.name)
 	_, err := p.ledgers.UpdateOne(ctx, bson.D{{Key: "_id", Value: e.Key}},
 		bson.D{{Key: "$push", Value: bson.D{{Key: "entries", Value: entry}}}}, options.UpdateOne().SetUpsert(true))

@@ -19,22 +19,22 @@ const (
 	slowPoll    = 100 * time.Millisecond
 )
 
-// receiver is a slow and unreliable handler. It logs each call to a journal that all peers append to,
-// which orders the calls without a clock. The lines are "PEER WHAT KEY NUMBER".
+// receiver is a slow and unreliable handler. It logs each call to a journal file shared by all peers, which
+// orders the calls without a clock. Each line is "PEER KIND KEY NUMBER".
 type receiver struct {
 	name    string
 	journal *os.File
 	hang    atomic.Bool // makes the next call block until the process is killed
 }
 
-func (r *receiver) open(path string) (err error) {
+func (r *receiver) openJournal(path string) (err error) {
 	r.journal, err = os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
 	return err
 }
 
-func (r *receiver) log(what, key string, number int) {
-	if _, err := fmt.Fprintln(r.journal, r.name, what, key, number); err != nil {
-		exit(err)
+func (r *receiver) log(kind, key string, number int) {
+	if _, err := fmt.Fprintln(r.journal, r.name, kind, key, number); err != nil {
+		fatal(err)
 	}
 }
 
@@ -44,7 +44,7 @@ func (r *receiver) handle(ctx context.Context, key string, number, attempt int) 
 		r.log("hang", key, number)
 		select {}
 	}
-	duration, fails := behaviour(key, number)
+	duration, fails := planCall(key, number)
 	began := time.Now()
 	select {
 	case <-ctx.Done():
@@ -53,7 +53,7 @@ func (r *receiver) handle(ctx context.Context, key string, number, attempt int) 
 	outcome := "ok"
 	switch {
 	case time.Since(began) > duration+slowLease/4:
-		outcome = "stalled" // the process got no CPU, and may have lost its lease unnoticed
+		outcome = "stalled" // the process was starved of CPU and may have lost its lease without noticing
 	case ctx.Err() != nil:
 		outcome = "cancelled"
 	case fails && attempt == 1:
@@ -66,8 +66,8 @@ func (r *receiver) handle(ctx context.Context, key string, number, attempt int) 
 	return nil
 }
 
-// behaviour is the same in every process.
-func behaviour(key string, number int) (duration time.Duration, fails bool) {
+// planCall returns a call's duration and whether its first attempt fails. All peers compute the same plan.
+func planCall(key string, number int) (duration time.Duration, fails bool) {
 	hash := fnv.New32a()
 	fmt.Fprint(hash, number, key)
 	n := hash.Sum32()
@@ -80,8 +80,8 @@ func behaviour(key string, number int) (duration time.Duration, fails bool) {
 	return duration, n/100%8 == 0
 }
 
-// serve starts a relay that delivers to the receiver until ctx ends.
-func (e *executions) serve(ctx context.Context, r *receiver) error {
+// serve starts a relay that delivers to r until ctx is done.
+func (e *executionWorker) serve(ctx context.Context, r *receiver) error {
 	relay, err := e.store.NewRelay(mongostore.Handlers{
 		Outbox: func(ctx context.Context, entry mongostore.OutboxEntry) error {
 			var number int
@@ -90,7 +90,7 @@ func (e *executions) serve(ctx context.Context, r *receiver) error {
 			}
 			return r.handle(ctx, entry.ExecutionID, number, entry.Attempt)
 		},
-		Spawn: e.child, Timer: e.timer,
+		Spawn: e.handleSpawn, Timer: e.handleTimer,
 	}, mongostore.RelayConfig{Workers: slowWorkers, Batch: slowWorkers, LeaseFor: slowLease, PollEvery: slowPoll})
 	if err != nil {
 		return err
@@ -99,8 +99,8 @@ func (e *executions) serve(ctx context.Context, r *receiver) error {
 	return nil
 }
 
-// serve starts a bus that delivers to the receiver until ctx ends.
-func (p *publisher) serve(ctx context.Context, r *receiver) error {
+// serve starts a bus that delivers to r until ctx is done.
+func (p *outboxWorker) serve(ctx context.Context, r *receiver) error {
 	bus, err := outbox.NewBus(p.store, outbox.BusConfig{LeaseFor: slowLease, PollEvery: slowPoll})
 	if err != nil {
 		return err
@@ -117,6 +117,6 @@ func (p *publisher) serve(ctx context.Context, r *receiver) error {
 
 func runOrExit(ctx context.Context, run func(context.Context) error) {
 	if err := run(ctx); err != nil {
-		exit(err)
+		fatal(err)
 	}
 }

@@ -1,5 +1,5 @@
-// Package release gets earlier releases out of the history, to see what programs were
-// written against and to run them beside today's code.
+// Package release extracts and builds earlier releases from the git history, so that tests can compare their
+// API with the current code and run both together.
 package release
 
 import (
@@ -12,40 +12,39 @@ import (
 	"strings"
 )
 
-// ErrNoHistory is returned where the clone does not have the commit: it is shallow, or no
-// clone at all.
-var ErrNoHistory = errors.New("the clone does not have the commit")
+// ErrNoHistory is returned if the commit is unavailable because the source tree is a shallow clone or not a
+// git repository.
+var ErrNoHistory = errors.New("commit not found in git history")
 
-// Source writes the module as it was at a commit into dir, which must exist. Packages
-// are folders of today's module that are put there too, in place of their own: programs
-// that work with the API of both.
+// Source extracts the module at commit into dir, which must exist. It then replaces the given package
+// directories with their current versions, which must compile against both APIs.
 func Source(ctx context.Context, commit, dir string, packages ...string) error {
-	root, err := output(ctx, "git", "rev-parse", "--show-toplevel")
+	root, err := commandOutput(ctx, "git", "rev-parse", "--show-toplevel")
 	if err != nil {
 		return errors.Join(ErrNoHistory, err)
 	}
 	root = strings.TrimSpace(root)
-	if _, err := output(ctx, "git", "-C", root, "cat-file", "-e", commit+"^{commit}"); err != nil {
+	if _, err := commandOutput(ctx, "git", "-C", root, "cat-file", "-e", commit+"^{commit}"); err != nil {
 		return errors.Join(ErrNoHistory, err)
 	}
 	archive := filepath.Join(dir, "source.tar")
-	if _, err := output(ctx, "git", "-C", root, "archive", "--output", archive, commit); err != nil {
+	if _, err := commandOutput(ctx, "git", "-C", root, "archive", "--output", archive, commit); err != nil {
 		return err
 	}
-	if _, err := output(ctx, "tar", "-xf", archive, "-C", dir); err != nil {
+	if _, err := commandOutput(ctx, "tar", "-xf", archive, "-C", dir); err != nil {
 		return err
 	}
 	for _, pkg := range packages {
-		there := filepath.Join(dir, pkg)
-		if err := errors.Join(os.RemoveAll(there), os.CopyFS(there, os.DirFS(filepath.Join(root, pkg)))); err != nil {
+		dst := filepath.Join(dir, pkg)
+		if err := errors.Join(os.RemoveAll(dst), os.CopyFS(dst, os.DirFS(filepath.Join(root, pkg)))); err != nil {
 			return err
 		}
 	}
 	return os.Remove(archive)
 }
 
-// Build compiles a main package of the module in dir, with what the module cache has. -trimpath lets
-// the build cache serve the same source in another folder.
+// Build compiles a main package of the module in dir, using only the module cache. -trimpath lets the build
+// cache be reused for the same source in another directory.
 func Build(ctx context.Context, dir, pkg, program string) error {
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", program, "./"+pkg)
 	cmd.Dir = dir
@@ -56,7 +55,7 @@ func Build(ctx context.Context, dir, pkg, program string) error {
 	return nil
 }
 
-func output(ctx context.Context, name string, args ...string) (string, error) {
+func commandOutput(ctx context.Context, name string, args ...string) (string, error) {
 	var stderr strings.Builder
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Stderr = &stderr

@@ -14,16 +14,16 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// line is one document, one index, or the options of one collection.
-type line struct {
-	In      string   `bson:"in"` // the collection
+// dumpLine is one line of a dump: a document, an index, or a collection's options.
+type dumpLine struct {
+	In      string   `bson:"in"` // collection name
 	Options bson.D   `bson:"options,omitempty"`
 	Index   bson.Raw `bson:"index,omitempty"`
 	Doc     bson.Raw `bson:"doc,omitempty"`
 }
 
-// Dump writes a whole database as canonical Extended JSON, a document a line: of each
-// collection first its indexes.
+// Dump writes db as canonical Extended JSON, one document per line. A collection's options and indexes
+// precede its documents.
 func Dump(ctx context.Context, db *mongo.Database, to io.Writer) error {
 	collections, err := db.ListCollectionSpecifications(ctx, bson.D{})
 	if err != nil {
@@ -39,7 +39,7 @@ func Dump(ctx context.Context, db *mongo.Database, to io.Writer) error {
 		if err != nil {
 			return err
 		}
-		err = write(ctx, to, indexes, func(doc bson.Raw) line { return line{In: name, Index: doc} })
+		err = writeCursor(ctx, to, indexes, func(doc bson.Raw) dumpLine { return dumpLine{In: name, Index: doc} })
 		if err != nil {
 			return err
 		}
@@ -47,20 +47,20 @@ func Dump(ctx context.Context, db *mongo.Database, to io.Writer) error {
 		if err != nil {
 			return err
 		}
-		if err := write(ctx, to, docs, func(doc bson.Raw) line { return line{In: name, Doc: doc} }); err != nil {
+		if err := writeCursor(ctx, to, docs, func(doc bson.Raw) dumpLine { return dumpLine{In: name, Doc: doc} }); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func write(ctx context.Context, to io.Writer, docs *mongo.Cursor, as func(bson.Raw) line) error {
+func writeCursor(ctx context.Context, to io.Writer, docs *mongo.Cursor, toLine func(bson.Raw) dumpLine) error {
 	var all []bson.Raw
 	if err := docs.All(ctx, &all); err != nil {
 		return err
 	}
 	for _, doc := range all {
-		if err := as(doc).writeTo(to); err != nil {
+		if err := toLine(doc).writeTo(to); err != nil {
 			return err
 		}
 	}
@@ -68,14 +68,14 @@ func write(ctx context.Context, to io.Writer, docs *mongo.Cursor, as func(bson.R
 }
 
 func writeOptions(to io.Writer, spec mongo.CollectionSpecification) error {
-	l := line{In: spec.Name}
+	l := dumpLine{In: spec.Name}
 	if err := bson.Unmarshal(spec.Options, &l.Options); err != nil || len(l.Options) == 0 {
 		return err
 	}
 	return l.writeTo(to)
 }
 
-func (l line) writeTo(to io.Writer) error {
+func (l dumpLine) writeTo(to io.Writer) error {
 	text, err := bson.MarshalExtJSON(l, true, false)
 	if err == nil {
 		_, err = to.Write(append(text, '\n'))
@@ -83,7 +83,7 @@ func (l line) writeTo(to io.Writer) error {
 	return err
 }
 
-// Restore puts a dump into an empty database.
+// Restore loads the output of Dump into an empty database.
 func Restore(ctx context.Context, db *mongo.Database, from io.Reader) error {
 	lines := bufio.NewReader(from)
 	for {
@@ -94,7 +94,7 @@ func Restore(ctx context.Context, db *mongo.Database, from io.Reader) error {
 			}
 			return err
 		}
-		var l line
+		var l dumpLine
 		if err := bson.UnmarshalExtJSON(text, true, &l); err != nil {
 			return err
 		}

@@ -1,6 +1,5 @@
-// Package stored writes a database that holds all that the stores can write, by their API
-// alone, and reads it back. It compiles with the latest release and with
-// today's code.
+// Package stored populates a database with every kind of data that the stores can write, and reads it back.
+// It uses only the public API, and compiles with both the latest release and the current code.
 package stored
 
 import (
@@ -17,7 +16,7 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// Order is what the executions are.
+// Order is the execution type of the fixtures.
 type Order struct {
 	mongostore.Header
 	Total int            `json:"total"`
@@ -25,33 +24,33 @@ type Order struct {
 	Any   map[string]any `json:"any,omitempty"`
 }
 
-// Now is when everything has been written; leases that are held then last for a year.
+// Now is a fixed time after all fixture writes. Leases held at that time last for a year.
 var Now = time.Date(2024, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// Binary is the prefix of the collections that are written with a binary codec and with
-// numbers that are reserved ahead.
+// Binary is the prefix of the collections written with a binary codec and with sequence numbers reserved in
+// blocks.
 const Binary = "binary_"
 
-// Config is that of the executions by prefix.
+// Config returns the store configuration for a collection prefix.
 func Config(database, prefix string, clock mongostore.Clock) mongostore.Config {
 	cfg := mongostore.Config{Database: database, Prefix: prefix, Clock: clock}
 	if prefix == Binary {
-		cfg.Codec, cfg.SeqBlock = flipped{}, 10
+		cfg.Codec, cfg.SeqBlock = invertedCodec{}, 10
 	}
 	return cfg
 }
 
-// flipped is a codec whose bytes are no text.
-type flipped struct{}
+// invertedCodec is JSON with every bit inverted, so that its output is not valid text.
+type invertedCodec struct{}
 
-func (flipped) Marshal(v any) ([]byte, error) {
+func (invertedCodec) Marshal(v any) ([]byte, error) {
 	data, err := json.Marshal(v)
-	return flip(data), err
+	return invertBits(data), err
 }
 
-func (flipped) Unmarshal(data []byte, v any) error { return json.Unmarshal(flip(data), v) }
+func (invertedCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(invertBits(data), v) }
 
-func flip(data []byte) []byte {
+func invertBits(data []byte) []byte {
 	other := make([]byte, len(data))
 	for i, b := range data {
 		other[i] = ^b
@@ -59,7 +58,7 @@ func flip(data []byte) []byte {
 	return other
 }
 
-// writer stops at the first error; what comes after it does nothing.
+// writer writes the execution fixtures and keeps the first error.
 type writer struct {
 	ctx   context.Context
 	store *mongostore.Store
@@ -67,7 +66,7 @@ type writer struct {
 	err   error
 }
 
-// WriteExecutions fills both sets of collections, and gives the leases that are held.
+// WriteExecutions populates the collections of both prefixes, and returns the leases that are still held.
 func WriteExecutions(ctx context.Context, client *mongo.Client, database string) (held []*mongostore.Lease, err error) {
 	for _, prefix := range []string{"", Binary} {
 		clock := mongostoretest.NewClock(Now.Add(-24 * time.Hour))
@@ -76,14 +75,14 @@ func WriteExecutions(ctx context.Context, client *mongo.Client, database string)
 			return nil, err
 		}
 		w := &writer{ctx: ctx, store: store, clock: clock}
-		w.do(store.Setup(ctx))
-		held = append(held, w.leases()...)
-		w.gone()
-		w.dead()
-		w.full()
-		w.owing()
-		w.timers()
-		w.traces()
+		w.keepFirstError(store.Setup(ctx))
+		held = append(held, w.writeLeases()...)
+		w.writeRemoved()
+		w.writeDeadLetters()
+		w.writeFullHeader()
+		w.writePending()
+		w.writeTimers()
+		w.writeTraces()
 		if w.err != nil {
 			return nil, fmt.Errorf("prefix %q: %w", prefix, w.err)
 		}
@@ -91,7 +90,7 @@ func WriteExecutions(ctx context.Context, client *mongo.Client, database string)
 	return held, nil
 }
 
-func (w *writer) do(err error) {
+func (w *writer) keepFirstError(err error) {
 	if w.err == nil {
 		w.err = err
 	}
@@ -100,42 +99,42 @@ func (w *writer) do(err error) {
 func (w *writer) commit(o mongostore.Execution, ch mongostore.Changes) mongostore.CommitResult {
 	w.clock.Advance(time.Second)
 	res, err := w.store.Commit(w.ctx, o, ch)
-	w.do(err)
+	w.keepFirstError(err)
 	return res
 }
 
-func order(id string) *Order {
+func newOrder(id string) *Order {
 	return &Order{Header: mongostore.Header{ID: id, DefinitionID: "orders", Status: "RUNNING"}}
 }
 
-// claim takes the one execution that is due.
+// claim claims the only due execution.
 func (w *writer) claim(lease time.Duration) *mongostore.Lease {
 	leases, err := w.store.Claim(w.ctx, mongostore.ClaimOptions{LeaseFor: lease})
-	w.do(err)
+	w.keepFirstError(err)
 	if len(leases) != 1 {
-		w.do(fmt.Errorf("%d executions were claimed, not 1", len(leases)))
+		w.keepFirstError(fmt.Errorf("claimed %d executions, want 1", len(leases)))
 		return &mongostore.Lease{}
 	}
 	return leases[0]
 }
 
-// leases leaves one that is held, one that backs off, and one that was given back after a
-// failure.
-func (w *writer) leases() []*mongostore.Lease {
+// writeLeases leaves three executions: one leased, one in backoff, and one released after a failure. It
+// returns the held lease.
+func (w *writer) writeLeases() []*mongostore.Lease {
 	emits := mongostore.Changes{Emits: []mongostore.Emit{{TargetID: "bill", Event: "one"}, {Event: "two"}}}
-	w.commit(order("leased"), emits)
+	w.commit(newOrder("leased"), emits)
 	held := w.claim(365 * 24 * time.Hour)
-	w.commit(order("retrying"), emits)
-	w.do(w.store.Retry(w.ctx, w.claim(time.Minute), 365*24*time.Hour, errors.New("the bill is closed")))
-	w.commit(order("released"), emits)
-	w.do(w.store.Retry(w.ctx, w.claim(time.Minute), 0, errors.New("the bill is closed")))
-	w.do(w.store.Release(w.ctx, w.claim(time.Minute)))
+	w.commit(newOrder("retrying"), emits)
+	w.keepFirstError(w.store.Retry(w.ctx, w.claim(time.Minute), 365*24*time.Hour, errors.New("the bill is closed")))
+	w.commit(newOrder("released"), emits)
+	w.keepFirstError(w.store.Retry(w.ctx, w.claim(time.Minute), 0, errors.New("the bill is closed")))
+	w.keepFirstError(w.store.Release(w.ctx, w.claim(time.Minute)))
 	return []*mongostore.Lease{held}
 }
 
-// dead leaves one dead letter of each kind, with an event behind it.
-func (w *writer) dead() {
-	o := order("dead")
+// writeDeadLetters leaves one dead letter of each entry kind, followed by a pending event.
+func (w *writer) writeDeadLetters() {
+	o := newOrder("dead")
 	res := w.commit(o, mongostore.Changes{
 		Emits:  []mongostore.Emit{{TargetID: "bill", Event: "buried"}, {TargetID: "bill", Event: "waits"}},
 		Spawns: []mongostore.Spawn{{ChildID: "dead-child", RootPath: "a.b", Input: bson.D{{Key: "n", Value: 1}}}},
@@ -149,12 +148,12 @@ func (w *writer) dead() {
 		mongostore.SpawnEntry{ParentID: "dead", ChildID: "dead-child", Seq: res.SpawnSeqs[0]},
 		mongostore.Timer{ExecutionID: "dead", Path: "a.b", FireAt: Now.Add(-time.Hour)},
 	} {
-		w.do(w.store.Bury(w.ctx, e, errors.New("nobody wants it")))
+		w.keepFirstError(w.store.Bury(w.ctx, e, errors.New("nobody wants it")))
 	}
 }
 
-// full sets every field of the Header, over more commits than the document remembers.
-func (w *writer) full() {
+// writeFullHeader sets every Header field, and makes more commits than the document keeps commit IDs for.
+func (w *writer) writeFullHeader() {
 	o := &Order{
 		Header: mongostore.Header{ID: "full", DefinitionID: "orders/v2", ParentID: "owing", Status: "RUNNING", ActivePath: "root.pay"},
 		Total:  42, Notes: []string{"<b>&amp;</b>", "zwölf 🦊", ""},
@@ -167,9 +166,9 @@ func (w *writer) full() {
 	w.commit(o, mongostore.Changes{Processed: "last"})
 }
 
-// owing has events and children that wait.
-func (w *writer) owing() {
-	o := order("owing")
+// writePending leaves an execution with pending events and spawns.
+func (w *writer) writePending() {
+	o := newOrder("owing")
 	w.commit(o, mongostore.Changes{Emits: []mongostore.Emit{
 		{TargetID: "bill", Event: map[string]any{"kind": "<paid>", "n": 1.5}},
 		{Event: json.RawMessage(`{"raw": [1, 2.50, 12345678901234567890]}`)},
@@ -177,7 +176,7 @@ func (w *writer) owing() {
 	}})
 	id, _ := bson.ObjectIDFromHex("65e1c1c0aabbccddeeff0011")
 	price, err := bson.ParseDecimal128("12.50")
-	w.do(err)
+	w.keepFirstError(err)
 	w.commit(o, mongostore.Changes{
 		Emits: []mongostore.Emit{{Event: "second commit"}},
 		Spawns: []mongostore.Spawn{
@@ -190,9 +189,9 @@ func (w *writer) owing() {
 	})
 }
 
-// timers stand under every kind of path, at times near and far.
-func (w *writer) timers() {
-	o := order("timers")
+// writeTimers schedules timers with unusual paths and with near and extreme times.
+func (w *writer) writeTimers() {
+	o := newOrder("timers")
 	var armed []mongostore.TimerOp
 	for i, path := range []string{"plain", "root.pay.timeout", "", "$set", "a$b", ".", "．", "＼", "＼z", "$．a.b", "zwölf 🦊", "__proto__"} {
 		armed = append(armed, mongostore.TimerOp{Path: path, FireAt: Now.Add(-time.Hour + time.Duration(i)*time.Minute + 123456*time.Microsecond)})
@@ -206,29 +205,29 @@ func (w *writer) timers() {
 	w.commit(o, mongostore.Changes{Timers: []mongostore.TimerOp{{Path: "cancelled", Cancel: true}}})
 }
 
-// traces are of a commit with an index given, and of an execution that has none yet.
-func (w *writer) traces() {
-	o := order("traced")
+// writeTraces writes a trace with an explicit step index, and one for an uncommitted execution.
+func (w *writer) writeTraces() {
+	o := newOrder("traced")
 	w.commit(o, mongostore.Changes{Trace: bson.D{{Key: "node", Value: "root"}, {Key: "at", Value: Now}}})
-	w.do(w.store.AppendTrace(w.ctx, "traced", bson.M{"node": "appended", "index": 41}))
-	w.commit(o, mongostore.Changes{}) // it conflicts with nothing: a step moves no version
-	w.do(w.store.AppendTrace(w.ctx, "traced", bson.M{"node": "next"}))
-	w.do(w.store.AppendTrace(w.ctx, "stub", bson.M{"node": "before any commit"}))
-	w.do(w.store.AppendTrace(w.ctx, "stub", bson.M{"node": "and another"}))
+	w.keepFirstError(w.store.AppendTrace(w.ctx, "traced", bson.M{"node": "appended", "index": 41}))
+	w.commit(o, mongostore.Changes{}) // no conflict: AppendTrace does not change the version
+	w.keepFirstError(w.store.AppendTrace(w.ctx, "traced", bson.M{"node": "next"}))
+	w.keepFirstError(w.store.AppendTrace(w.ctx, "stub", bson.M{"node": "before any commit"}))
+	w.keepFirstError(w.store.AppendTrace(w.ctx, "stub", bson.M{"node": "and another"}))
 }
 
-// gone is what was purged and deleted: what is left of it are the counters.
-func (w *writer) gone() {
-	o := order("purged")
+// writeRemoved purges one execution and deletes another, leaving only their counter increments.
+func (w *writer) writeRemoved() {
+	o := newOrder("purged")
 	o.Status = "FAILED"
 	w.commit(o, mongostore.Changes{})
 	w.clock.Advance(time.Second)
 	n, err := w.store.Purge(w.ctx, mongostore.PurgeOptions{FinishedBefore: w.clock.Now()})
-	w.do(err)
+	w.keepFirstError(err)
 	if n != 1 {
-		w.do(fmt.Errorf("%d executions were purged, not 1", n))
+		w.keepFirstError(fmt.Errorf("purged %d executions, want 1", n))
 	}
-	o = order("deleted")
+	o = newOrder("deleted")
 	w.commit(o, mongostore.Changes{Emits: []mongostore.Emit{{Event: "nobody will see it"}}})
-	w.do(w.store.Delete(w.ctx, "deleted", 1))
+	w.keepFirstError(w.store.Delete(w.ctx, "deleted", 1))
 }

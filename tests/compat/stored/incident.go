@@ -14,14 +14,14 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// The incident database holds both stores as an operator finds them during an outage, with
-// labels, carried metadata and stuck entries.
+// The incident database holds both stores as an operator would find them during an outage, with labels,
+// propagated metadata and stuck entries.
 
-// Century is how far ahead the incident's leases and backoffs are. The command reads the real clock,
-// and must find them still running.
+// Century is how far in the future the incident's leases and backoffs expire. The command uses the real clock
+// and must see them as unexpired.
 const Century = 100 * 365 * 24 * time.Hour
 
-// Carried is the metadata of every entry of the incident.
+// Carried is the propagated metadata of every entry in the incident database.
 var Carried = map[string]string{"traceparent": "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01", "a.$b": "zwölf"}
 
 var errUnavailable = errors.New("503 Service Unavailable")
@@ -48,7 +48,7 @@ func OpenIncident(db *mongo.Database, clock mongostore.Clock) (*mongostore.Store
 	return store, events, err
 }
 
-// WriteIncident fills an empty database on a replica set.
+// WriteIncident writes the incident fixtures to an empty database on a replica set.
 func WriteIncident(ctx context.Context, db *mongo.Database) error {
 	clock := mongostoretest.NewClock(Now.Add(-time.Hour))
 	store, events, err := OpenIncident(db, clock)
@@ -59,31 +59,31 @@ func WriteIncident(ctx context.Context, db *mongo.Database) error {
 		return err
 	}
 	w, p := &writer{ctx: ctx, store: store, clock: clock}, &publisher{ctx: ctx, store: events, clock: clock}
-	w.incident()
-	p.incident()
+	w.writeIncident()
+	p.writeIncident()
 	return errors.Join(w.err, p.err, store.Close(ctx))
 }
 
-func inACentury(clock *mongostoretest.Clock, do func()) {
+func runCenturyAhead(clock *mongostoretest.Clock, do func()) {
 	clock.Advance(Century)
 	do()
 	clock.Advance(-Century)
 }
 
-func (w *writer) incident() {
+func (w *writer) writeIncident() {
 	open := func(id, owner string) mongostore.CommitResult {
 		return w.commit(&Ticket{mongostore.Header{ID: id, DefinitionID: "ticket", Status: "RUNNING"}, owner}, mongostore.Changes{
 			Emits: []mongostore.Emit{{TargetID: "mailer", Event: "opened"}}, Processed: "open", Trace: bson.M{"step": "opened"},
 		})
 	}
 	open("stuck", "ada")
-	w.do(w.store.Retry(w.ctx, w.claim(time.Minute), 0, errUnavailable))
-	inACentury(w.clock, func() { w.do(w.store.Retry(w.ctx, w.claim(time.Minute), time.Minute, errUnavailable)) })
+	w.keepFirstError(w.store.Retry(w.ctx, w.claim(time.Minute), 0, errUnavailable))
+	runCenturyAhead(w.clock, func() { w.keepFirstError(w.store.Retry(w.ctx, w.claim(time.Minute), time.Minute, errUnavailable)) })
 	open("leased", "bob")
-	w.do(w.store.Retry(w.ctx, w.claim(time.Minute), 0, errUnavailable))
-	inACentury(w.clock, func() { w.claim(time.Minute) })
+	w.keepFirstError(w.store.Retry(w.ctx, w.claim(time.Minute), 0, errUnavailable))
+	runCenturyAhead(w.clock, func() { w.claim(time.Minute) })
 	for _, seq := range open("dead", "bob").OutboxSeqs {
-		w.do(w.store.Bury(w.ctx, mongostore.OutboxEntry{ExecutionID: "dead", Seq: seq}, errUnavailable))
+		w.keepFirstError(w.store.Bury(w.ctx, mongostore.OutboxEntry{ExecutionID: "dead", Seq: seq}, errUnavailable))
 	}
 	w.commit(&Ticket{mongostore.Header{ID: "due", DefinitionID: "ticket", Status: "RUNNING"}, "ada"}, mongostore.Changes{
 		Emits:  []mongostore.Emit{{TargetID: "mailer", Event: "opened"}},
@@ -94,7 +94,7 @@ func (w *writer) incident() {
 	w.commit(&Ticket{done, "bob"}, mongostore.Changes{})
 }
 
-func (p *publisher) incident() {
+func (p *publisher) writeIncident() {
 	p.append(
 		outbox.Message{
 			ID: "e1", Type: "opened", Key: "k1", Payload: 1, Headers: map[string]any{"trace": "abc"},
@@ -103,23 +103,23 @@ func (p *publisher) incident() {
 		outbox.Message{ID: "e2", Type: "closed", Key: "k1", Payload: 2, Handlers: []string{"stuck"}},
 		outbox.Message{ID: "e3", Type: "opened", Key: "k2", Payload: 3, Handlers: []string{"due"}},
 	)
-	p.do(p.store.Retry(p.ctx, p.claim("leased"), 0, errUnavailable))
-	inACentury(p.clock, func() {
-		p.do(p.store.Retry(p.ctx, p.claim("stuck"), time.Minute, errUnavailable))
+	p.keepFirstError(p.store.Retry(p.ctx, p.claim("leased"), 0, errUnavailable))
+	runCenturyAhead(p.clock, func() {
+		p.keepFirstError(p.store.Retry(p.ctx, p.claim("stuck"), time.Minute, errUnavailable))
 		p.claim("leased")
 	})
-	p.do(p.store.Bury(p.ctx, p.claim("dead"), errUnavailable))
-	p.do(p.store.Complete(p.ctx, p.claim("done")))
+	p.keepFirstError(p.store.Bury(p.ctx, p.claim("dead"), errUnavailable))
+	p.keepFirstError(p.store.Complete(p.ctx, p.claim("done")))
 }
 
-// Incident is the result of the reads on an incident database.
+// Incident holds the values that ReadIncident reads.
 type Incident struct {
-	Labels  map[string]map[string]string // of ada's executions, by ID
-	Carried map[string]map[string]string // by entry ID
+	Labels  map[string]map[string]string // labels of the executions owned by "ada", by ID
+	Carried map[string]map[string]string // propagated metadata by entry ID
 	Stuck   []string
 }
 
-// ReadIncident reads labels, carried metadata and stuck entries, as of Now.
+// ReadIncident reads labels, propagated metadata and stuck entries, as of Now.
 func ReadIncident(ctx context.Context, db *mongo.Database) (*Incident, error) {
 	store, events, err := OpenIncident(db, mongostoretest.NewClock(Now))
 	if err != nil {
@@ -132,24 +132,24 @@ func ReadIncident(ctx context.Context, db *mongo.Database) (*Incident, error) {
 	if err := errors.Join(listErr, inspectErr, stuckErr, outboxErr); err != nil {
 		return nil, err
 	}
-	seen := &Incident{Labels: map[string]map[string]string{}, Carried: map[string]map[string]string{}}
+	result := &Incident{Labels: map[string]map[string]string{}, Carried: map[string]map[string]string{}}
 	for _, row := range listed.Items {
-		seen.Labels[row.ID] = row.Labels()
+		result.Labels[row.ID] = row.Labels()
 	}
 	for _, e := range due.Outbox {
-		seen.Carried[e.EntryID()] = e.Carried()
+		result.Carried[e.EntryID()] = e.Carried()
 	}
 	for _, e := range due.Spawns {
-		seen.Carried[e.EntryID()] = e.Carried()
+		result.Carried[e.EntryID()] = e.Carried()
 	}
 	for _, e := range due.Timers {
-		seen.Carried[e.EntryID()] = e.Carried()
+		result.Carried[e.EntryID()] = e.Carried()
 	}
 	for _, s := range stuck.Items {
-		seen.Stuck = append(seen.Stuck, fmt.Sprint([]any{s.Entry.EntryID(), s.Attempts, s.LastError, s.Since, s.RetryAt, s.LeasedUntil}))
+		result.Stuck = append(result.Stuck, fmt.Sprint([]any{s.Entry.EntryID(), s.Attempts, s.LastError, s.Since, s.RetryAt, s.LeasedUntil}))
 	}
 	for _, d := range failing.Items {
-		seen.Stuck = append(seen.Stuck, fmt.Sprint([]any{d.ID, d.Status, d.Attempt, d.LastError, d.DueAt, d.Until}))
+		result.Stuck = append(result.Stuck, fmt.Sprint([]any{d.ID, d.Status, d.Attempt, d.LastError, d.DueAt, d.Until}))
 	}
-	return seen, nil
+	return result, nil
 }

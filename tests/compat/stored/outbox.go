@@ -14,21 +14,21 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Placed is an event with a type of its own.
+// Placed is a typed event for publishing through a Bus.
 type Placed struct {
 	Number int `json:"number"`
 }
 
-// EventType names it.
+// EventType returns the event's stored type name.
 func (Placed) EventType() string { return "order.placed.v1" }
 
-// Handlers are named for what has become of the first of their deliveries.
+// Handlers lists the fixture's handlers, each named after the state of its first delivery.
 var Handlers = []string{"completed", "buried", "requeued", "retried", "released", "held", "untouched"}
 
-// Key is what orders the deliveries of all of them.
+// Key is the ordering key of the events that all Handlers receive.
 const Key = "customer-7"
 
-// publisher stops at the first error, as writer does.
+// publisher writes the outbox fixtures and keeps the first error.
 type publisher struct {
 	ctx   context.Context
 	store *outbox.Store
@@ -36,7 +36,7 @@ type publisher struct {
 	err   error
 }
 
-// WriteOutbox leaves deliveries in every state, and gives the one that is held.
+// WriteOutbox writes deliveries in every state, and returns the delivery that is still leased.
 func WriteOutbox(ctx context.Context, client *mongo.Client, database string) (*outbox.Delivery, error) {
 	clock := mongostoretest.NewClock(Now.Add(-24 * time.Hour))
 	store, err := outbox.New(client, outbox.Config{Database: database, Clock: clock})
@@ -44,15 +44,15 @@ func WriteOutbox(ctx context.Context, client *mongo.Client, database string) (*o
 		return nil, err
 	}
 	p := &publisher{ctx: ctx, store: store, clock: clock}
-	p.do(store.Setup(ctx))
-	p.purged()
-	held := p.states()
-	p.unordered()
-	p.bus()
+	p.keepFirstError(store.Setup(ctx))
+	p.writePurged()
+	held := p.writeStates()
+	p.writeUnordered()
+	p.writeBusFailure()
 	return held, p.err
 }
 
-func (p *publisher) do(err error) {
+func (p *publisher) keepFirstError(err error) {
 	if p.err == nil {
 		p.err = err
 	}
@@ -60,36 +60,37 @@ func (p *publisher) do(err error) {
 
 func (p *publisher) append(msgs ...outbox.Message) {
 	p.clock.Advance(time.Second)
-	p.do(p.store.Transaction(p.ctx, func(ctx context.Context) error { return p.store.Append(ctx, msgs...) }))
+	p.keepFirstError(p.store.Transaction(p.ctx, func(ctx context.Context) error { return p.store.Append(ctx, msgs...) }))
 }
 
-// claim takes the first delivery of a handler.
+// claim claims the first due delivery of a handler.
 func (p *publisher) claim(handler string) *outbox.Delivery {
 	ds, err := p.store.Claim(p.ctx, outbox.ClaimOptions{Handlers: []string{handler}, Limit: 1, LeaseFor: 365 * 24 * time.Hour})
-	p.do(err)
+	p.keepFirstError(err)
 	if len(ds) != 1 {
-		p.do(fmt.Errorf("%s: %d deliveries were claimed, not 1", handler, len(ds)))
+		p.keepFirstError(fmt.Errorf("%s: claimed %d deliveries, want 1", handler, len(ds)))
 		return &outbox.Delivery{}
 	}
 	return ds[0]
 }
 
-// purged leaves an event of which one delivery is gone, and of a key nothing.
-func (p *publisher) purged() {
+// writePurged leaves one event with one of its two deliveries purged, and purges another key completely.
+func (p *publisher) writePurged() {
 	p.append(
 		outbox.Message{ID: "half", Type: "t", Key: "half", Payload: 1, Handlers: []string{"purged", "untouched"}},
 		outbox.Message{ID: "gone", Type: "t", Key: "gone", Payload: 1, Handlers: []string{"purged"}},
 	)
 	for range 2 {
-		p.do(p.store.Complete(p.ctx, p.claim("purged")))
+		p.keepFirstError(p.store.Complete(p.ctx, p.claim("purged")))
 	}
 	p.clock.Advance(time.Second)
 	_, err := p.store.Purge(p.ctx, outbox.PurgeOptions{CompletedBefore: p.clock.Now()})
-	p.do(err)
+	p.keepFirstError(err)
 }
 
-// states gives four events of one key to each handler.
-func (p *publisher) states() *outbox.Delivery {
+// writeStates appends four events with the same key for each handler, and puts each handler's first delivery
+// in a different state. It returns the leased delivery.
+func (p *publisher) writeStates() *outbox.Delivery {
 	for i := range 4 {
 		p.append(outbox.Message{
 			ID: fmt.Sprintf("event-%d", i+1), Type: "order.paid.v1", Key: Key, Handlers: Handlers,
@@ -98,50 +99,50 @@ func (p *publisher) states() *outbox.Delivery {
 		})
 	}
 	failure := errors.New("the mail server is away")
-	p.do(p.store.Complete(p.ctx, p.claim("completed")))
-	p.do(p.store.Bury(p.ctx, p.claim("buried"), failure))
+	p.keepFirstError(p.store.Complete(p.ctx, p.claim("completed")))
+	p.keepFirstError(p.store.Bury(p.ctx, p.claim("buried"), failure))
 	requeued := p.claim("requeued")
-	p.do(p.store.Bury(p.ctx, requeued, failure))
+	p.keepFirstError(p.store.Bury(p.ctx, requeued, failure))
 	_, err := p.store.Requeue(p.ctx, requeued.ID)
-	p.do(err)
-	p.do(p.store.Retry(p.ctx, p.claim("retried"), 365*24*time.Hour, failure))
-	p.do(p.store.Release(p.ctx, p.claim("released")))
+	p.keepFirstError(err)
+	p.keepFirstError(p.store.Retry(p.ctx, p.claim("retried"), 365*24*time.Hour, failure))
+	p.keepFirstError(p.store.Release(p.ctx, p.claim("released")))
 	return p.claim("held")
 }
 
-// unordered events have no key; one may be delivered later only.
-func (p *publisher) unordered() {
+// writeUnordered appends two events without a key, one of them delayed.
+func (p *publisher) writeUnordered() {
 	p.append(
 		outbox.Message{ID: "now", Type: "t", Payload: nil, Handlers: []string{"untouched"}},
 		outbox.Message{ID: "later", Type: "t", Payload: []int{1}, Handlers: []string{"untouched"}, NotBefore: Now.AddDate(1, 0, 0)},
 	)
 }
 
-// bus leaves what a handler failed on, with its runs counted.
-func (p *publisher) bus() {
+// writeBusFailure leaves a delivery with one failed attempt by a Bus handler.
+func (p *publisher) writeBusFailure() {
 	bus, err := outbox.NewBus(p.store, outbox.BusConfig{PurgeEvery: -1})
-	if p.do(err); err != nil {
+	if p.keepFirstError(err); err != nil {
 		return
 	}
 	fails := func(context.Context, outbox.Event[Placed]) error {
 		return mongostore.RetryAfter(365*24*time.Hour, errors.New("not today"))
 	}
-	p.do(outbox.Subscribe(bus, "failing", fails, outbox.SubscribeOptions{}))
-	p.do(p.store.Transaction(p.ctx, func(ctx context.Context) error {
+	p.keepFirstError(outbox.Subscribe(bus, "failing", fails, outbox.SubscribeOptions{}))
+	p.keepFirstError(p.store.Transaction(p.ctx, func(ctx context.Context) error {
 		return bus.Publish(ctx, outbox.PublishOptions{ID: "placed-1", Key: "customer-8"}, Placed{Number: 1})
 	}))
 	_, err = bus.Drain(p.ctx)
-	p.do(err)
+	p.keepFirstError(err)
 }
 
-// Outbox is what the reads of package outbox give, as Executions is.
+// Outbox holds the values that ReadOutbox reads, in a release-independent form.
 type Outbox struct {
 	Deliveries []delivery
-	Listed     map[string][]string // by filter
-	Stats      states
+	Listed     map[string][]string // delivery IDs by filter name
+	Stats      outboxStats
 }
 
-type states struct {
+type outboxStats struct {
 	Pending, Waiting, Processing, Completed, Dead int64
 	OldestDue                                     time.Time
 }
@@ -162,20 +163,20 @@ type message struct {
 	NotBefore     time.Time
 }
 
-// ReadOutbox calls every read of the store, as of Now.
+// ReadOutbox lists the deliveries and reads the statistics, as of Now.
 func ReadOutbox(ctx context.Context, client *mongo.Client, database string) (*Outbox, error) {
 	store, err := outbox.New(client, outbox.Config{Database: database, Clock: mongostoretest.NewClock(Now)})
 	if err != nil {
 		return nil, err
 	}
-	seen := &Outbox{Listed: map[string][]string{}}
+	result := &Outbox{Listed: map[string][]string{}}
 	page, err := store.List(ctx, outbox.ListOptions{})
 	if err != nil {
 		return nil, err
 	}
 	for _, d := range page.Items {
 		m := d.Message
-		seen.Deliveries = append(seen.Deliveries, delivery{
+		result.Deliveries = append(result.Deliveries, delivery{
 			ID: d.ID, Handler: d.Handler, Status: d.Status, LastError: d.LastError, Sequence: d.Sequence,
 			Attempt: d.Attempt, DueAt: d.DueAt, Until: d.Until,
 			Message: message{m.ID, m.Type, m.Key, m.Payload, m.Headers, m.Handlers, m.NotBefore},
@@ -191,10 +192,10 @@ func ReadOutbox(ctx context.Context, client *mongo.Client, database string) (*Ou
 			return nil, err
 		}
 		for _, d := range page.Items {
-			seen.Listed[name] = append(seen.Listed[name], d.ID)
+			result.Listed[name] = append(result.Listed[name], d.ID)
 		}
 	}
 	s, err := store.Stats(ctx)
-	seen.Stats = states{s.Pending, s.Waiting, s.Processing, s.Completed, s.Dead, s.OldestDue}
-	return seen, err
+	result.Stats = outboxStats{s.Pending, s.Waiting, s.Processing, s.Completed, s.Dead, s.OldestDue}
+	return result, err
 }

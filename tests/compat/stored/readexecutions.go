@@ -13,29 +13,29 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// Executions is what the reads of the API give, in a form that is the same in every
-// release: only the fields that are named here.
+// Executions holds the values that ReadExecutions reads. It copies selected fields, so that its JSON encoding
+// is the same in every release.
 type Executions struct {
 	Loaded      map[string]Order
-	Handled     map[string][]string // by execution, of the events that were asked for
-	Listed      map[string][]string // by filter
-	Rows        []row
+	Handled     map[string][]string // processed event IDs by execution ID
+	Listed      map[string][]string // execution IDs by filter name
+	Rows        []summaryRow
 	Traces      map[string][]string
 	Inspected   map[string]inspection
 	Outbox      []event
 	Spawns      []spawn
 	Timers      []timer
-	DeadLetters []letter
-	Stats       counts
+	DeadLetters []deadLetter
+	Stats       executionStats
 }
 
-type row struct {
+type summaryRow struct {
 	ID, DefinitionID, ParentID, Status, Outcome, ActivePath string
 	Version                                                 int64
 	UpdatedAt, FinishedAt                                   time.Time
 }
 
-type counts struct {
+type executionStats struct {
 	Pending, Due, Leased, Dead int64
 	OldestDue                  time.Time
 }
@@ -55,7 +55,7 @@ type timer struct {
 	FireAt   time.Time
 }
 
-type letter struct {
+type deadLetter struct {
 	ID, Cause string
 	Attempts  int
 	BuriedAt  time.Time
@@ -63,171 +63,171 @@ type letter struct {
 
 type inspection struct {
 	Data             []byte
-	Owes             []string
-	Dead             []letter
+	Pending          []string `json:"Owes"` // the key used in the recorded fixtures
+	Dead             []deadLetter
 	Trace            []string
 	Processed, Bytes int
 	LeasedUntil      time.Time
 }
 
-// IDs are the executions that were written; others were purged and deleted, or have only a trace.
+// IDs lists the fixture's executions, except those that were purged or deleted or have only a trace.
 var IDs = []string{"leased", "retrying", "released", "dead", "full", "owing", "timers", "traced"}
 
-// ReadExecutions calls every read of the store, as of Now.
+// ReadExecutions calls the store's read methods, as of Now.
 func ReadExecutions(ctx context.Context, client *mongo.Client, database, prefix string) (*Executions, error) {
 	store, err := mongostore.New(client, Config(database, prefix, mongostoretest.NewClock(Now)))
 	if err != nil {
 		return nil, err
 	}
-	r := &reader{ctx: ctx, store: store, seen: &Executions{
+	r := &reader{ctx: ctx, store: store, result: &Executions{
 		Loaded: map[string]Order{}, Handled: map[string][]string{}, Listed: map[string][]string{},
 		Traces: map[string][]string{}, Inspected: map[string]inspection{},
 	}}
 	for _, id := range IDs {
-		r.one(id)
+		r.readExecution(id)
 	}
-	r.lists()
-	r.sweeps()
-	r.dead()
-	return r.seen, r.err
+	r.readLists()
+	r.readPending()
+	r.readDeadLettersAndStats()
+	return r.result, r.err
 }
 
 type reader struct {
-	ctx   context.Context
-	store *mongostore.Store
-	seen  *Executions
-	err   error
+	ctx    context.Context
+	store  *mongostore.Store
+	result *Executions
+	err    error
 }
 
-func (r *reader) do(err error) {
+func (r *reader) keepFirstError(err error) {
 	if r.err == nil {
 		r.err = err
 	}
 }
 
-func (r *reader) one(id string) {
+func (r *reader) readExecution(id string) {
 	var o Order
-	r.do(r.store.Load(r.ctx, id, &o))
-	r.seen.Loaded[id] = o
+	r.keepFirstError(r.store.Load(r.ctx, id, &o))
+	r.result.Loaded[id] = o
 	for _, e := range []string{"event-0", "event-10", "last", "never"} {
 		handled, err := r.store.IsProcessed(r.ctx, id, e)
-		r.do(err)
+		r.keepFirstError(err)
 		var again Order
 		seen, err := r.store.LoadForEvent(r.ctx, id, e, &again)
-		r.do(err)
+		r.keepFirstError(err)
 		if handled != seen || again.Version != o.Version {
-			r.do(fmt.Errorf("%s, event %s: IsProcessed says %t, LoadForEvent %t", id, e, handled, seen))
+			r.keepFirstError(fmt.Errorf("%s, event %s: IsProcessed returned %t, LoadForEvent returned %t", id, e, handled, seen))
 		}
 		if handled {
-			r.seen.Handled[id] = append(r.seen.Handled[id], e)
+			r.result.Handled[id] = append(r.result.Handled[id], e)
 		}
 	}
-	r.trace(id)
+	r.readTrace(id)
 	r.inspect(id)
 }
 
-func (r *reader) trace(id string) {
+func (r *reader) readTrace(id string) {
 	var steps []bson.Raw
-	r.do(r.store.ReadTrace(r.ctx, id, &steps))
-	r.seen.Traces[id] = texts(steps)
+	r.keepFirstError(r.store.ReadTrace(r.ctx, id, &steps))
+	r.result.Traces[id] = extJSONList(steps)
 }
 
 func (r *reader) inspect(id string) {
 	in, err := r.store.Inspect(r.ctx, id)
-	if r.do(err); err != nil {
+	if r.keepFirstError(err); err != nil {
 		return
 	}
-	r.do(in.Summary.Err)
+	r.keepFirstError(in.Summary.Err)
 	seen := inspection{
-		Data: in.Data, Dead: letters(in.Dead), Trace: texts(in.Trace),
+		Data: in.Data, Dead: toDeadLetters(in.Dead), Trace: extJSONList(in.Trace),
 		Processed: in.Processed, Bytes: in.Bytes, LeasedUntil: in.LeasedUntil,
 	}
 	for _, e := range in.Spawns {
-		seen.Owes = append(seen.Owes, e.EntryID())
+		seen.Pending = append(seen.Pending, e.EntryID())
 	}
 	for _, e := range in.Outbox {
-		seen.Owes = append(seen.Owes, e.EntryID())
+		seen.Pending = append(seen.Pending, e.EntryID())
 	}
 	for _, e := range in.Timers {
-		seen.Owes = append(seen.Owes, e.EntryID())
+		seen.Pending = append(seen.Pending, e.EntryID())
 	}
-	r.seen.Inspected[id] = seen
+	r.result.Inspected[id] = seen
 }
 
-func (r *reader) lists() {
+func (r *reader) readLists() {
 	for name, opts := range map[string]mongostore.ListOptions{
 		"done": {Statuses: []string{"DONE"}}, "running orders": {DefinitionID: "orders", Statuses: []string{"RUNNING"}},
 		"children": {ParentID: "owing"}, "roots": {RootsOnly: true}, "prefix": {IDPrefix: "re"},
 		"updated before": {UpdatedBefore: Now.Add(-24*time.Hour + 10*time.Second)}, "finished": {FinishedBefore: Now},
 	} {
 		for row, err := range r.store.All(r.ctx, opts) {
-			r.do(err)
-			r.seen.Listed[name] = append(r.seen.Listed[name], row.ID)
+			r.keepFirstError(err)
+			r.result.Listed[name] = append(r.result.Listed[name], row.ID)
 		}
 	}
 	page, err := r.store.List(r.ctx, mongostore.ListOptions{})
-	if r.do(err); err != nil {
+	if r.keepFirstError(err); err != nil {
 		return
 	}
 	for _, s := range page.Items {
-		r.do(s.Err)
-		r.seen.Rows = append(r.seen.Rows, row{
+		r.keepFirstError(s.Err)
+		r.result.Rows = append(r.result.Rows, summaryRow{
 			ID: s.ID, DefinitionID: s.DefinitionID, ParentID: s.ParentID, Status: s.Status, Outcome: s.Outcome,
 			ActivePath: s.ActivePath, Version: s.Version, UpdatedAt: s.UpdatedAt, FinishedAt: s.FinishedAt,
 		})
 	}
 }
 
-func (r *reader) sweeps() {
+func (r *reader) readPending() {
 	events, err := r.store.PendingOutbox(r.ctx, 0)
-	r.do(err)
+	r.keepFirstError(err)
 	for _, e := range events {
-		var text json.RawMessage // exact, whatever numbers it has
-		r.do(e.Decode(&text))
-		r.seen.Outbox = append(r.seen.Outbox, event{ID: e.EntryID(), Target: e.TargetID, Seq: e.Seq, Event: string(text)})
+		var text json.RawMessage // preserves numbers exactly
+		r.keepFirstError(e.Decode(&text))
+		r.result.Outbox = append(r.result.Outbox, event{ID: e.EntryID(), Target: e.TargetID, Seq: e.Seq, Event: string(text)})
 	}
 	children, err := r.store.PendingSpawns(r.ctx, 0)
-	r.do(err)
+	r.keepFirstError(err)
 	for _, e := range children {
-		r.seen.Spawns = append(r.seen.Spawns, spawn{ID: e.EntryID(), Parent: e.ParentID, Child: e.ChildID, RootPath: e.RootPath, Seq: e.Seq, Input: text(e.Input)})
+		r.result.Spawns = append(r.result.Spawns, spawn{ID: e.EntryID(), Parent: e.ParentID, Child: e.ChildID, RootPath: e.RootPath, Seq: e.Seq, Input: extJSON(e.Input)})
 	}
 	timers, err := r.store.DueTimers(r.ctx, time.Date(9999, 12, 31, 23, 0, 0, 0, time.UTC), 0)
-	r.do(err)
+	r.keepFirstError(err)
 	for _, t := range timers {
-		r.seen.Timers = append(r.seen.Timers, timer{ID: t.EntryID(), Path: t.Path, FireAt: t.FireAt})
+		r.result.Timers = append(r.result.Timers, timer{ID: t.EntryID(), Path: t.Path, FireAt: t.FireAt})
 	}
 }
 
-func (r *reader) dead() {
+func (r *reader) readDeadLettersAndStats() {
 	page, err := r.store.DeadLetters(r.ctx, mongostore.DeadLetterOptions{})
-	if r.do(err); err == nil {
-		r.seen.DeadLetters = letters(page.Items)
+	if r.keepFirstError(err); err == nil {
+		r.result.DeadLetters = toDeadLetters(page.Items)
 	}
 	s, err := r.store.Stats(r.ctx)
-	r.do(err)
-	r.seen.Stats = counts{Pending: s.Pending, Due: s.Due, Leased: s.Leased, Dead: s.Dead, OldestDue: s.OldestDue}
-	r.trace("stub")
+	r.keepFirstError(err)
+	r.result.Stats = executionStats{Pending: s.Pending, Due: s.Due, Leased: s.Leased, Dead: s.Dead, OldestDue: s.OldestDue}
+	r.readTrace("stub")
 	r.inspect("stub")
 }
 
-func letters(dead []mongostore.DeadLetter) []letter {
-	var all []letter
+func toDeadLetters(dead []mongostore.DeadLetter) []deadLetter {
+	var all []deadLetter
 	for _, d := range dead {
-		all = append(all, letter{ID: d.Entry.EntryID(), Cause: d.Cause, Attempts: d.Attempts, BuriedAt: d.BuriedAt})
+		all = append(all, deadLetter{ID: d.Entry.EntryID(), Cause: d.Cause, Attempts: d.Attempts, BuriedAt: d.BuriedAt})
 	}
 	return all
 }
 
-func texts(docs []bson.Raw) []string {
+func extJSONList(docs []bson.Raw) []string {
 	var all []string
 	for _, doc := range docs {
-		all = append(all, text(doc))
+		all = append(all, extJSON(doc))
 	}
 	return all
 }
 
-// text is canonical Extended JSON, which keeps every type.
-func text(doc bson.Raw) string {
+// extJSON returns doc as canonical Extended JSON, which preserves BSON types.
+func extJSON(doc bson.Raw) string {
 	data, err := bson.MarshalExtJSON(doc, true, false)
 	if err != nil {
 		return err.Error()

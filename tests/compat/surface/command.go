@@ -1,6 +1,6 @@
-// Package surface observes the command and the monitor from outside, on the incident database of
-// package stored. It returns facts that scripts and bookmarks may rely on, one per line. A later
-// release may add facts, but must keep all of them. Wording is not among them.
+// Package surface records the observable behavior of the command and the monitor on the incident database of
+// package stored. The result is a list of one-line facts that scripts and bookmarks may rely on. A later
+// release may add facts but must not remove any. Message wording is not recorded.
 package surface
 
 import (
@@ -20,7 +20,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// CommandLines use every command and every flag. They run in order, and the later ones write.
+// CommandLines covers every subcommand and flag. The lines run in order, and the later ones modify the
+// database.
 var CommandLines = []string{
 	"help", "help list", "list -h", "nonsense", "list -nonsense", "show", "show missing", "list -handler due",
 	"doctor -json", "stats -json", "stats -json -outbox", "stats -uri $URI -db $DB", "stats -uri $SILENT",
@@ -42,14 +43,15 @@ var CommandLines = []string{
 	"purge -json -older 30d -keep-while-parent-runs",
 }
 
-// Command runs the program on db, which is at uri, and returns its exit codes and JSON fields.
+// Command runs CommandLines against db on the server at uri, and returns the program's exit codes and JSON
+// fields as facts.
 func Command(ctx context.Context, program, uri string, db *mongo.Database) ([]string, error) {
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // a server that never answers
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // a server that never responds
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = silent.Close() }()
-	r := &commandRun{program: program, variables: map[string]string{
+	r := &commandRecorder{program: program, variables: map[string]string{
 		"URI": uri, "DB": db.Name(), "SILENT": "mongodb://" + silent.Addr().String() + "/?serverSelectionTimeoutMS=100",
 	}}
 	if err := r.interruptWhileConnecting(ctx, silent); err != nil {
@@ -68,17 +70,17 @@ func Command(ctx context.Context, program, uri string, db *mongo.Database) ([]st
 	return slices.Compact(r.facts), err
 }
 
-type commandRun struct {
+type commandRecorder struct {
 	program   string
 	variables map[string]string
 	facts     []string
 }
 
-func (r *commandRun) add(format string, args ...any) {
+func (r *commandRecorder) addFact(format string, args ...any) {
 	r.facts = append(r.facts, fmt.Sprintf(format, args...))
 }
 
-func (r *commandRun) interruptWhileConnecting(ctx context.Context, silent net.Listener) error {
+func (r *commandRecorder) interruptWhileConnecting(ctx context.Context, silent net.Listener) error {
 	cmd := exec.CommandContext(ctx, r.program, "stats", "-uri", "mongodb://"+silent.Addr().String())
 	if err := cmd.Start(); err != nil {
 		return err
@@ -92,12 +94,12 @@ func (r *commandRun) interruptWhileConnecting(ctx context.Context, silent net.Li
 			_ = conn.Close()
 		}
 	}()
-	_ = cmd.Wait() // the exit code is the result
-	r.add("stats, interrupted: exit code %d", cmd.ProcessState.ExitCode())
+	_ = cmd.Wait() // only the exit code matters
+	r.addFact("stats, interrupted: exit code %d", cmd.ProcessState.ExitCode())
 	return nil
 }
 
-func (r *commandRun) run(ctx context.Context, line string) error {
+func (r *commandRecorder) run(ctx context.Context, line string) error {
 	args := strings.Fields(os.Expand(line, func(name string) string { return r.variables[name] }))
 	cmd := exec.CommandContext(ctx, r.program, args...)
 	cmd.Env = []string{"MONGOSTORE_URI=" + r.variables["URI"], "MONGOSTORE_DB=" + r.variables["DB"]}
@@ -119,14 +121,14 @@ func (r *commandRun) run(ctx context.Context, line string) error {
 			rows = append(rows, row)
 		}
 	}
-	_ = cmd.Wait() // the exit code is the result
-	r.add("%s: exit code %d", line, cmd.ProcessState.ExitCode())
+	_ = cmd.Wait() // only the exit code matters
+	r.addFact("%s: exit code %d", line, cmd.ProcessState.ExitCode())
 	r.addRows(line, args, rows)
 	return err
 }
 
-// addRows records the fields by command, and the selected rows by command line.
-func (r *commandRun) addRows(line string, args []string, rows []map[string]any) {
+// addRows records the JSON fields of each subcommand, and the row IDs that each command line selects.
+func (r *commandRecorder) addRows(line string, args []string, rows []map[string]any) {
 	command := args[0]
 	if slices.Contains(args, "-outbox") {
 		command += " -outbox"
@@ -138,18 +140,18 @@ func (r *commandRun) addRows(line string, args []string, rows []map[string]any) 
 		case row["id"] != nil:
 			ids = append(ids, row["id"])
 		case row["action"] != nil:
-			r.add("%s: %v, found %v, done %v", line, row["action"], row["found"], row["done"])
+			r.addFact("%s: %v, found %v, done %v", line, row["action"], row["found"], row["done"])
 		}
 	}
 	if ids != nil {
-		r.add("%s: rows %v", line, ids)
+		r.addFact("%s: rows %v", line, ids)
 	}
 }
 
-// enumerated matches the fields whose values scripts compare.
-var enumerated = regexp.MustCompile(`\.(level|check|kind|status)$`)
+// enumField matches JSON fields with enumerated values, which scripts may compare.
+var enumField = regexp.MustCompile(`\.(level|check|kind|status)$`)
 
-func (r *commandRun) addFields(path string, value any) {
+func (r *commandRecorder) addFields(path string, value any) {
 	switch value := value.(type) {
 	case map[string]any:
 		for name, field := range value {
@@ -160,9 +162,9 @@ func (r *commandRun) addFields(path string, value any) {
 			r.addFields(path+"[]", element)
 		}
 	default:
-		r.add("%s %T", path, value)
-		if enumerated.MatchString(path) {
-			r.add("%s = %v", path, value)
+		r.addFact("%s %T", path, value)
+		if enumField.MatchString(path) {
+			r.addFact("%s = %v", path, value)
 		}
 	}
 }

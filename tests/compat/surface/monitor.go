@@ -20,7 +20,8 @@ import (
 
 var stuckEntry = base64.RawURLEncoding.EncodeToString([]byte(`{"Kind":"event","ID":"stuck","Seq":1}`))
 
-// requests use every route, query parameter and action, in order: method, target and form.
+// requests covers every route, query parameter and action. Each line is "METHOD TARGET [FORM]"; they are sent
+// in order.
 var requests = []string{
 	"GET /", "HEAD /", "PUT /", "GET /any/path", "GET /?page=overview", "GET /?page=nonsense",
 	"GET /?file=style.css", "GET /?file=icon.svg", "GET /?file=nonsense",
@@ -40,8 +41,8 @@ var requests = []string{
 }
 
 var (
-	listing = regexp.MustCompile(`^GET .*page=(executions|stuck|dead|outbox|failing|deliveries)`)
-	rowLink = regexp.MustCompile(`href="\?(?:id=([^&"]*)|(handler=[^"]*)&amp;page=deliveries")`)
+	listingRequest = regexp.MustCompile(`^GET .*page=(executions|stuck|dead|outbox|failing|deliveries)`)
+	rowLink        = regexp.MustCompile(`href="\?(?:id=([^&"]*)|(handler=[^"]*)&amp;page=deliveries")`)
 )
 
 // Monitor sends requests to a monitor of db, and returns the status code, content type, redirect
@@ -59,7 +60,7 @@ func Monitor(ctx context.Context, db *mongo.Database) (facts []string, err error
 		response := httptest.NewRecorder()
 		handler.ServeHTTP(response, request)
 		facts = append(facts, fmt.Sprintf("%s: %d %s%s", line, response.Code, response.Header().Get("Content-Type"), response.Header().Get("Location")))
-		if response.Code == http.StatusOK && listing.MatchString(line) {
+		if response.Code == http.StatusOK && listingRequest.MatchString(line) {
 			facts = append(facts, fmt.Sprintf("%s: links to %v", line, linkedIDs(response.Body.String())))
 		}
 	}

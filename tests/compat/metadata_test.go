@@ -12,8 +12,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// carriedSideBySide lets an old process deliver entries with which something goes along.
-func carriedSideBySide(t *testing.T, server *mongotest.Server, program string) {
+// testOldReleaseDeliversMetadata checks that an old release delivers entries with propagated metadata.
+func testOldReleaseDeliversMetadata(t *testing.T, server *mongotest.Server, program string) {
 	client, database := server.Database(t)
 	store, err := mongostore.New(client, mongostore.Config{
 		Database: database, Carry: func(context.Context) map[string]string { return map[string]string{"traceparent": "00-1-2-01"} },
@@ -29,11 +29,11 @@ func carriedSideBySide(t *testing.T, server *mongotest.Server, program string) {
 		})
 		require.NoError(t, err)
 	}
-	start(t, server, database, program, "old").do("drain executions")
+	startPeer(t, server, database, program, "old").do("drain executions")
 
 	stats, err := store.Stats(t.Context())
 	require.NoError(t, err)
-	require.Zero(t, stats, "nothing is owed, and nothing was given up")
+	require.Zero(t, stats, "no entry may be pending or dead-lettered")
 	var ledger struct {
 		mongostore.Header
 		Entries []string
