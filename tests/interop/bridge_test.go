@@ -14,22 +14,22 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// contracts are harel's for foreign stores, as contracts.py names them.
-var contracts = []string{
+// contractNames lists harel's store contract tests, as named in contracts.py.
+var contractNames = []string{
 	"protocol", "listing", "outbox", "purge", "ids_with_prefix",
 	"async protocol", "async listing", "async outbox", "async purge",
 }
 
-// TestBridge uses mongostore as a store of harel's, through the bridge command.
+// TestBridge runs harel's contract tests and engine on mongostore, through the bridge command.
 func TestBridge(t *testing.T) {
-	python := needsPython(t)
+	python := requirePython(t)
 	bridge := filepath.Join(t.TempDir(), "bridge")
 	build := append([]string{"build", "-o", bridge}, append(raceFlag, "./bridge")...)
 	out, err := exec.Command("go", build...).CombinedOutput()
 	require.NoError(t, err, string(out))
 
-	for naming, prefix := range prefixes {
-		t.Run("contracts "+naming, func(t *testing.T) {
+	for layout, prefix := range prefixes {
+		t.Run("contracts "+layout, func(t *testing.T) {
 			t.Parallel()
 			server := mongotest.Standalone(t)
 			_, database := server.Database(t)
@@ -48,11 +48,11 @@ func TestBridge(t *testing.T) {
 func requireContracts(t *testing.T, out []byte) {
 	var failures map[string]*string
 	require.NoError(t, json.Unmarshal(out, &failures), string(out))
-	require.Len(t, failures, len(contracts))
-	for _, name := range contracts {
+	require.Len(t, failures, len(contractNames))
+	for _, name := range contractNames {
 		t.Run(name, func(t *testing.T) {
 			failure, ran := failures[name]
-			require.True(t, ran, "did not run")
+			require.True(t, ran, "contract did not run")
 			if failure != nil {
 				t.Error(*failure)
 			}
@@ -60,25 +60,25 @@ func requireContracts(t *testing.T, out []byte) {
 	}
 }
 
-// requireParity: harel's engine went over every kind of execution on its own store
-// and on mongostore, and found both to hold the same to the last digit.
+// requireParity checks the summary that parity.py prints after finding that harel's engine leaves identical
+// data in harel's store and in mongostore.
 func requireParity(t *testing.T, out []byte) {
 	var ended struct {
 		Executions int
 		Expired    []string
 	}
 	require.NoError(t, json.Unmarshal(out, &ended))
-	require.Equal(t, len(written)+len([]string{"fork-held:Both.A:0", "fork-held:Both.B:0", "caller-held:Run:0"}), ended.Executions)
-	require.Equal(t, []string{"session-armed", "session-expired"}, ended.Expired, "a ttl runs out through the bridge")
+	require.Equal(t, len(writtenStates)+len([]string{"fork-held:Both.A:0", "fork-held:Both.B:0", "caller-held:Run:0"}), ended.Executions)
+	require.Equal(t, []string{"session-armed", "session-expired"}, ended.Expired, "ttl timers must fire through the bridge")
 }
 
-// runPython gives what the program prints.
+// runPython runs a Python program and returns its standard output.
 func runPython(t *testing.T, python, program string, arguments ...string) []byte {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), pythonTimeout)
 	defer cancel()
 	cmd := pythonCommand(ctx, python, program, arguments...)
-	cmd.WaitDelay = time.Second // its bridge holds the pipes until it ends too
+	cmd.WaitDelay = time.Second // the program's bridge child keeps the pipes open until it exits
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := cmd.Run(); err != nil {

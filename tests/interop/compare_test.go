@@ -12,25 +12,25 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// defaults are what harel takes a field for that is left out. An empty string is
-// not among them: harel's parent_id "" is a child's.
-var defaults = []string{"null", "{}", "[]", "0"}
+// defaultValues are the JSON values that harel assumes for an omitted field. The empty string is not
+// included: harel treats an execution with parent_id "" as a child.
+var defaultValues = []string{"null", "{}", "[]", "0"}
 
-// fieldsOf gives the fields of a snapshot, or of an event, as their JSON texts.
-func fieldsOf(t *testing.T, snapshot string) map[string]string {
+// nonDefaultFields returns the JSON text of each non-default field of a snapshot or event.
+func nonDefaultFields(t *testing.T, snapshot string) map[string]string {
 	t.Helper()
 	var raw map[string]json.RawMessage
 	require.NoError(t, json.Unmarshal([]byte(snapshot), &raw), snapshot)
 	fields := map[string]string{}
 	for key, text := range raw {
-		if !slices.Contains(defaults, string(text)) {
+		if !slices.Contains(defaultValues, string(text)) {
 			fields[key] = canonicalText(t, text)
 		}
 	}
 	return fields
 }
 
-// canonicalText leaves everything as it is, but writes a string as Go does.
+// canonicalText re-encodes a JSON string with Go's escaping, and returns other values unchanged.
 func canonicalText(t *testing.T, text json.RawMessage) string {
 	t.Helper()
 	if text[0] != '"' {
@@ -43,20 +43,18 @@ func canonicalText(t *testing.T, text json.RawMessage) string {
 	return string(out)
 }
 
-// requireSameSnapshot compares two snapshots to the last digit, but for the named
-// fields.
-func requireSameSnapshot(t *testing.T, expected, found string, but ...string) {
+// requireSameSnapshot checks that two snapshots are exactly equal, except for the ignored fields.
+func requireSameSnapshot(t *testing.T, expected, found string, ignored ...string) {
 	t.Helper()
-	want, have := fieldsOf(t, expected), fieldsOf(t, found)
-	for _, key := range but {
+	want, have := nonDefaultFields(t, expected), nonDefaultFields(t, found)
+	for _, key := range ignored {
 		delete(want, key)
 		delete(have, key)
 	}
 	require.Equal(t, want, have)
 }
 
-// requireSameDocument compares a BSON document with the JSON of a Python dict:
-// values, types of numbers, and the order of keys.
+// requireSameDocument compares the values, number types and key order of a JSON object and a document.
 func requireSameDocument(t *testing.T, expected json.RawMessage, found bson.Raw) {
 	t.Helper()
 	want, err := DocumentFromJSON(expected)
@@ -68,15 +66,14 @@ func requireSameDocument(t *testing.T, expected json.RawMessage, found bson.Raw)
 	require.Equal(t, want, have)
 }
 
-// decoded reads a snapshot as the engine type.
-func decoded(t *testing.T, snapshot string) *Execution {
+func decodeSnapshot(t *testing.T, snapshot string) *Execution {
 	t.Helper()
 	var exe Execution
 	require.NoError(t, json.Unmarshal([]byte(snapshot), &exe))
 	return &exe
 }
 
-func encoded(t *testing.T, exe *Execution) string {
+func encodeSnapshot(t *testing.T, exe *Execution) string {
 	t.Helper()
 	var out bytes.Buffer
 	enc := json.NewEncoder(&out)
@@ -85,30 +82,30 @@ func encoded(t *testing.T, exe *Execution) string {
 	return out.String()
 }
 
-func (b *bundle) load(t *testing.T, id string) *Execution {
+func (b *fixture) load(t *testing.T, id string) *Execution {
 	t.Helper()
 	var exe Execution
 	require.NoError(t, b.store.Load(t.Context(), id, &exe))
 	return &exe
 }
 
-// toRow writes a Summary as harel's, but for the time.
+// toRow converts a Summary to harel's listing row, without finished_at.
 func toRow(s mongostore.Summary) harelRow {
 	return harelRow{
 		ID: s.ID, DefinitionID: s.DefinitionID, Status: s.Status, Version: s.Version,
-		Outcome: pointerTo(s.Outcome), ActivePath: pointerTo(s.ActivePath), ParentID: pointerTo(s.ParentID),
+		Outcome: nilIfEmpty(s.Outcome), ActivePath: nilIfEmpty(s.ActivePath), ParentID: nilIfEmpty(s.ParentID),
 	}
 }
 
-func pointerTo(s string) *string {
+func nilIfEmpty(s string) *string {
 	if s == "" {
 		return nil
 	}
 	return &s
 }
 
-// requireSameRows compares listings. Statuses that only mongostore calls finished
-// have no finished_at in harel.
+// requireSameRows compares harel's listing with mongostore's. harel has no finished_at for statuses that only
+// mongostore treats as finished.
 func requireSameRows(t *testing.T, expected []harelRow, found []mongostore.Summary) {
 	t.Helper()
 	require.Len(t, found, len(expected))
@@ -123,7 +120,7 @@ func requireSameRows(t *testing.T, expected []harelRow, found []mongostore.Summa
 	}
 }
 
-func (b *bundle) list(t *testing.T, opts mongostore.ListOptions) (rows []mongostore.Summary) {
+func (b *fixture) list(t *testing.T, opts mongostore.ListOptions) (rows []mongostore.Summary) {
 	t.Helper()
 	opts.Limit = 5
 	for row, err := range b.store.All(t.Context(), opts) {
@@ -133,14 +130,14 @@ func (b *bundle) list(t *testing.T, opts mongostore.ListOptions) (rows []mongost
 	return rows
 }
 
-// requireSamePending compares what both sides say is pending.
-func (b *bundle) requireSamePending(t *testing.T) (outbox []mongostore.OutboxEntry, spawns []mongostore.SpawnEntry) {
+// requireSamePending returns the pending events and spawns, which must be the same in harel.
+func (b *fixture) requireSamePending(t *testing.T) (outbox []mongostore.OutboxEntry, spawns []mongostore.SpawnEntry) {
 	t.Helper()
 	outbox, err := b.store.PendingOutbox(t.Context(), 0)
 	require.NoError(t, err)
 	found := []harelOutbox{}
 	for _, e := range outbox {
-		found = append(found, harelOutbox{Seq: e.Seq, TargetID: pointerTo(e.TargetID), Event: string(e.Event)})
+		found = append(found, harelOutbox{Seq: e.Seq, TargetID: nilIfEmpty(e.TargetID), Event: string(e.Event)})
 	}
 	expected := b.harel.pendingOutbox()
 	require.Len(t, found, len(expected))
@@ -162,11 +159,11 @@ func (b *bundle) requireSamePending(t *testing.T) (outbox []mongostore.OutboxEnt
 	return outbox, spawns
 }
 
-// forever is a time by which every timer of these tests is due.
-const forever = 1e10
+// farFuture is a Unix time by which every timer in these tests is due.
+const farFuture = 1e10
 
-// requireSameTimers compares what both sides say is due, each to its last digit.
-func (b *bundle) requireSameTimers(t *testing.T, now float64) []mongostore.Timer {
+// requireSameTimers checks that harel and mongostore report exactly the same due timers, and returns them.
+func (b *fixture) requireSameTimers(t *testing.T, now float64) []mongostore.Timer {
 	t.Helper()
 	due, err := b.store.DueTimers(t.Context(), TimeOf(now), 0)
 	require.NoError(t, err)
@@ -180,13 +177,13 @@ func (b *bundle) requireSameTimers(t *testing.T, now float64) []mongostore.Timer
 	}
 	require.ElementsMatch(t, expected, ids)
 	for i := 1; i < len(due); i++ {
-		require.False(t, due[i].FireAt.Before(due[i-1].FireAt), "timers come in the order of time")
+		require.False(t, due[i].FireAt.Before(due[i-1].FireAt), "timers must be sorted by FireAt")
 	}
 	return due
 }
 
-// requireSameTrace compares a whole timeline.
-func (b *bundle) requireSameTrace(t *testing.T, id string) []bson.Raw {
+// requireSameTrace checks that harel and mongostore read the same trace, and returns its steps.
+func (b *fixture) requireSameTrace(t *testing.T, id string) []bson.Raw {
 	t.Helper()
 	var steps []bson.Raw
 	require.NoError(t, b.store.ReadTrace(t.Context(), id, &steps))

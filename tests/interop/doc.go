@@ -1,13 +1,11 @@
-// Package interop holds mongostore against harel, the Python system whose
-// MongoDB documents it shares: same collections, same documents, both at once.
+// Package interop tests mongostore against harel, the Python library whose MongoDB document format it shares.
+// Both work on the same documents, also concurrently.
 //
-// [Execution] is an engine type that keeps every field of a harel execution
-// through a Go round trip. The command in folder bridge serves a mongostore by
-// JSON lines, and python/bridge_store.py makes an ExecutionStore of harel's out
-// of it, so that harel's contracts for foreign stores and its own engine run on
-// mongostore. python/harel_side.py serves harel's stores by the same lines.
+// [Execution] preserves every field of a harel execution through a Go round trip. The bridge command exposes
+// a Store over JSON lines, and python/bridge_store.py wraps it as a harel ExecutionStore, so that harel's
+// store contract tests and its engine can run on mongostore. python/harel_side.py exposes harel's own stores
+// over the same protocol.
 //
-// The tests need Python 3.11 or newer with venv and pip; scripts/interop-venv
-// installs harel from PyPI into the user's cache, once. They can be left out by
-// MONGOSTORE_TEST_WITHOUT=interop.
+// The tests need Python 3.11 or newer with venv and pip. On first use, scripts/interop-venv installs harel
+// from PyPI into the user's cache directory. Set MONGOSTORE_TEST_WITHOUT=interop to skip them.
 package interop

@@ -12,12 +12,12 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Spawn inputs and trace steps are BSON documents, and harel's are plain Python
-// values. Between the two is JSON in which 1 is an integer and 1.0 is not; no key
-// means anything, unlike in extended JSON.
+// Spawn inputs and trace steps are BSON documents in mongostore and plain Python values in harel. They are
+// exchanged as JSON in which 1 is an integer and 1.0 is a float. Unlike in Extended JSON, no key has a
+// special meaning.
 
-// DocumentFromJSON reads a JSON object as pymongo would store the Python dict that
-// json.loads makes of it. Keys keep their order.
+// DocumentFromJSON converts a JSON object to the document that pymongo would store for the result of
+// json.loads. It preserves key order.
 func DocumentFromJSON(text []byte) (bson.D, error) {
 	dec := json.NewDecoder(bytes.NewReader(text))
 	dec.UseNumber()
@@ -27,7 +27,7 @@ func DocumentFromJSON(text []byte) (bson.D, error) {
 	}
 	doc, ok := v.(bson.D)
 	if !ok {
-		return nil, fmt.Errorf("is a %T, not a JSON object", v)
+		return nil, fmt.Errorf("cannot convert %T to a document: not a JSON object", v)
 	}
 	return doc, nil
 }
@@ -79,7 +79,8 @@ func decodeArray(dec *json.Decoder) (any, error) {
 	return values, err
 }
 
-// decodeNumber gives a double only for what Python would write as a float.
+// decodeNumber returns a float64 if Python would parse text as a float, and otherwise the smallest BSON
+// integer type that fits.
 func decodeNumber(text string) (any, error) {
 	if strings.ContainsAny(text, ".eE") {
 		return strconv.ParseFloat(text, 64)
@@ -133,13 +134,13 @@ func encodeValue(out *bytes.Buffer, v bson.RawValue) error {
 	case bson.TypeInt32, bson.TypeInt64:
 		fmt.Fprint(out, v.AsInt64())
 	case bson.TypeDouble:
-		io.WriteString(out, floatText(v.Double()))
+		io.WriteString(out, formatFloat(v.Double()))
 	case bson.TypeBoolean:
 		fmt.Fprint(out, v.Boolean())
 	case bson.TypeNull:
 		out.WriteString("null")
 	default:
-		return fmt.Errorf("is a BSON %s, which JSON lines do not carry", v.Type)
+		return fmt.Errorf("cannot convert BSON %s to JSON", v.Type)
 	}
 	return nil
 }
@@ -149,8 +150,8 @@ func writeString(out *bytes.Buffer, s string) {
 	out.Write(text)
 }
 
-// floatText always tells a float from an integer.
-func floatText(f float64) string {
+// formatFloat formats f with a decimal point or exponent, so that it is not parsed as an integer.
+func formatFloat(f float64) string {
 	if math.IsNaN(f) || math.IsInf(f, 0) {
 		return "null"
 	}

@@ -6,13 +6,11 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// Execution has the 22 fields of a harel 0.9.0 execution. What Go need not look
-// into stays the JSON text that harel wrote, so that it comes back unchanged:
-// integers of any size, 1.0 and 1e+16, the order of keys.
+// Execution has the 22 fields of a harel 0.9.0 execution. Fields that Go does not need are kept as raw JSON,
+// which preserves big integers, float formats such as 1.0 and 1e+16, and key order.
 //
-// harel reads null in error and the like as its default, but refuses it for
-// history, context, deferred, children and invoke_seq, which are left out when
-// empty, as are the Header's parent_id, outcome and active_path.
+// harel accepts null for error and similar fields, but rejects it for history, context, deferred, children
+// and invoke_seq. Those are omitted when empty, as are the Header's parent_id, outcome and active_path.
 type Execution struct {
 	mongostore.Header
 
@@ -28,8 +26,8 @@ type Execution struct {
 	Children        json.RawMessage `json:"children,omitempty"`
 	InvokeSeq       json.RawMessage `json:"invoke_seq,omitempty"`
 
-	// Seconds since the epoch as harel wrote them, to the last digit; nil where
-	// it has not, or is older than 0.9.0.
+	// Seconds since the Unix epoch, exactly as harel wrote them; nil if unset or written by a harel older
+	// than 0.9.0.
 	CreatedAt  *json.Number `json:"created_at"`
 	UpdatedAt  *json.Number `json:"updated_at"`
 	FinishedAt *json.Number `json:"finished_at"`

@@ -14,45 +14,44 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// testGoWrites writes executions of every kind from Go. harel's store loads, lists
-// and sweeps them, commits on, acknowledges, deletes and purges.
-func testGoWrites(t *testing.T, b *bundle) {
+// testGoWrites checks that harel can read, update and purge executions written by Go.
+func testGoWrites(t *testing.T, b *fixture) {
 	stored := b.writeFromGo(t)
 	for _, doc := range b.documents(t) {
-		requireOwnDocument(t, doc)
+		requireMongostoreFormat(t, doc)
 	}
 	b.requireHarelWorksWith(t, stored)
 }
 
-// testGoWritesWhatGoesAlong is the same with entries that have a field of which harel knows nothing.
-func testGoWritesWhatGoesAlong(t *testing.T, b *bundle) {
-	b.store = b.carrying
+// testGoWritesWithMetadata is like testGoWrites, with propagated metadata, which harel does not know.
+func testGoWritesWithMetadata(t *testing.T, b *fixture) {
+	b.store = b.metadataStore
 	stored := b.writeFromGo(t)
 	full := b.documents(t)["go-full"].String()
-	require.Equal(t, 3+2+3, strings.Count(full, "traceparent"), "events, children and timers")
+	require.Equal(t, 3+2+3, strings.Count(full, "traceparent"), "every event, spawn and timer must have metadata")
 	b.requireHarelWorksWith(t, stored)
 }
 
-func (b *bundle) requireHarelWorksWith(t *testing.T, stored map[string]*Execution) {
+func (b *fixture) requireHarelWorksWith(t *testing.T, stored map[string]*Execution) {
 	b.requireHarelLoads(t, stored)
 	b.requireSamePending(t)
-	b.requireSameTimers(t, forever)
+	b.requireSameTimers(t, farFuture)
 	b.requireSameTimers(t, Seconds(dueAt)+1)
 	requireSameRows(t, b.harel.list(nil), b.list(t, mongostore.ListOptions{}))
 	b.requireHarelFilters(t)
 
-	b.harelCommitsOn(t)
-	b.harelAcknowledges(t)
-	b.harelDeletesTimers(t)
-	b.harelPurges(t)
+	b.checkHarelCommits(t)
+	b.checkHarelAcks(t)
+	b.checkHarelDeletesTimers(t)
+	b.checkHarelPurges(t)
 	b.damage.requireNone(t)
 }
 
-// dueAt has a fraction that no double holds exactly.
+// dueAt has a fractional second that a double cannot represent exactly.
 var dueAt = time.Date(2025, 4, 30, 12, 0, 0, 123_457_000, time.UTC)
 
-// everything is a commit with something in every field.
-func everything(name string) (*Execution, mongostore.Changes) {
+// newFullCommit returns an execution and changes with nearly every field set.
+func newFullCommit(name string) (*Execution, mongostore.Changes) {
 	fqn, failure, child := "pkg.Full", "ValueError: <a> & \u2028 b", "key"
 	created, expires := json.Number("1746053379.0389447"), json.Number("1e+16")
 	exe := &Execution{
@@ -70,8 +69,8 @@ func everything(name string) (*Execution, mongostore.Changes) {
 	input := bson.D{{Key: "a.b", Value: int32(1)}, {Key: "$set", Value: 1.0}, {Key: "", Value: bson.A{nil, true, "x"}}, {Key: "long", Value: int64(1) << 40}}
 	return exe, mongostore.Changes{
 		Emits: []mongostore.Emit{
-			{TargetID: "go-parent", Event: Event{ID: name + "-1", Kind: "Told", Data: json.RawMessage(`{"n":1.0,"s":"<&>"}`)}},
-			{Event: Event{ID: name + "-2", Kind: "Nobody", Data: json.RawMessage(`{}`)}},
+			{TargetID: "go-parent", Event: Event{ID: name + "-1", Kind: "Notified", Data: json.RawMessage(`{"n":1.0,"s":"<&>"}`)}},
+			{Event: Event{ID: name + "-2", Kind: "Untargeted", Data: json.RawMessage(`{}`)}},
 			{TargetID: name, Event: Event{ID: name + "-3", Kind: "Self"}},
 		},
 		Spawns: []mongostore.Spawn{{ChildID: name + ":c", RootPath: "Fork.A", Input: input}, {ChildID: name + ":d"}},
@@ -83,19 +82,19 @@ func everything(name string) (*Execution, mongostore.Changes) {
 	}
 }
 
-// writeFromGo gives what is stored, by id.
-func (b *bundle) writeFromGo(t *testing.T) map[string]*Execution {
+// writeFromGo commits executions of every status and returns them by ID.
+func (b *fixture) writeFromGo(t *testing.T) map[string]*Execution {
 	stored := map[string]*Execution{}
 	commit := func(exe *Execution, ch mongostore.Changes) {
 		_, err := b.store.Commit(t.Context(), exe, ch)
 		require.NoError(t, err)
 		stored[exe.ID] = exe
 	}
-	commit(everything("go-full"))
+	commit(newFullCommit("go-full"))
 	for _, status := range []string{"PENDING", "RUNNING", "DONE", "CANCELLED", "SUSPENDED", "CANCELLING", "FAILED"} {
 		commit(&Execution{Header: mongostore.Header{ID: "go-" + status, DefinitionID: "Bare", Status: status}}, mongostore.Changes{})
 	}
-	again, ch := everything("go-again")
+	again, ch := newFullCommit("go-again")
 	again.ParentID = ""
 	commit(again, ch)
 	again.Status, again.ActivePath, again.Context = "DONE", "", json.RawMessage(`{}`)
@@ -107,17 +106,17 @@ func (b *bundle) writeFromGo(t *testing.T) map[string]*Execution {
 	return stored
 }
 
-// unknownFields are those that the seed does not know and so does not tell.
-func (b *bundle) unknownFields() []string {
-	if b.naming == "seed" {
+// unknownFields returns the snapshot fields that legacy harel omits.
+func (b *fixture) unknownFields() []string {
+	if b.layout == "legacy" {
 		return []string{"created_at", "updated_at", "finished_at", "expires_at"}
 	}
 	return nil
 }
 
-func (b *bundle) requireHarelLoads(t *testing.T, stored map[string]*Execution) {
+func (b *fixture) requireHarelLoads(t *testing.T, stored map[string]*Execution) {
 	for id, exe := range stored {
-		requireSameSnapshot(t, encoded(t, exe), b.harel.load(id), b.unknownFields()...)
+		requireSameSnapshot(t, encodeSnapshot(t, exe), b.harel.load(id), b.unknownFields()...)
 		b.requireSameTrace(t, id)
 	}
 	require.Empty(t, b.harel.load("go-gone"))
@@ -125,7 +124,7 @@ func (b *bundle) requireHarelLoads(t *testing.T, stored map[string]*Execution) {
 		require.Equal(t, want, b.harel.isProcessed("go-again", eventID))
 		data, seen := b.harel.loadForEvent("go-again", eventID)
 		require.Equal(t, want, seen)
-		require.Equal(t, stored["go-again"].Version, decoded(t, data).Version)
+		require.Equal(t, stored["go-again"].Version, decodeSnapshot(t, data).Version)
 	}
 	steps := b.requireSameTrace(t, "go-again")
 	for i, kind := range []string{"Start", "End", "After"} {
@@ -134,7 +133,7 @@ func (b *bundle) requireHarelLoads(t *testing.T, stored map[string]*Execution) {
 	}
 }
 
-func (b *bundle) requireHarelFilters(t *testing.T) {
+func (b *fixture) requireHarelFilters(t *testing.T) {
 	ids := func(filter args) (ids []string) {
 		for _, row := range b.harel.list(filter) {
 			ids = append(ids, row.ID)
@@ -149,9 +148,9 @@ func (b *bundle) requireHarelFilters(t *testing.T) {
 	require.ElementsMatch(t, []string{"go-CANCELLED", "go-CANCELLING"}, prefixed)
 }
 
-// harelCommitsOn: harel's CAS holds on documents that Go wrote, and Go's on what
-// harel makes of them.
-func (b *bundle) harelCommitsOn(t *testing.T) {
+// checkHarelCommits checks that compare-and-swap works in both directions: for harel on documents written by
+// Go, and for Go on documents updated by harel.
+func (b *fixture) checkHarelCommits(t *testing.T) {
 	stale := b.load(t, "go-full")
 	snapshot := b.harel.load("go-full")
 	event := `{"id":"h-1","kind":"Back","created_time":null,"received_time":null,"data":{}}`
@@ -166,7 +165,7 @@ func (b *bundle) harelCommitsOn(t *testing.T) {
 	})
 	require.EqualValues(t, 2, done.Version)
 	require.Len(t, done.Seqs, 2)
-	require.Greater(t, done.Seqs[0], int64(6), "Go's numbers are not given again")
+	require.Greater(t, done.Seqs[0], int64(6), "harel must not reuse Go's sequence numbers")
 
 	_, err := b.store.Commit(t.Context(), stale, mongostore.Changes{})
 	var conflict *mongostore.ConflictError
@@ -182,7 +181,7 @@ func (b *bundle) harelCommitsOn(t *testing.T) {
 	require.EqualValues(t, 2, *remote.Found)
 
 	fresh := b.load(t, "go-full")
-	requireSameSnapshot(t, b.harel.load("go-full"), encoded(t, fresh))
+	requireSameSnapshot(t, b.harel.load("go-full"), encodeSnapshot(t, fresh))
 	seen, err := b.store.IsProcessed(t.Context(), "go-full", "h-event")
 	require.NoError(t, err)
 	require.True(t, seen)
@@ -195,12 +194,12 @@ func (b *bundle) harelCommitsOn(t *testing.T) {
 	}
 	_, err = b.store.Commit(t.Context(), fresh, mongostore.Changes{Trace: bson.D{{Key: "event_kind", Value: "Go"}}})
 	require.NoError(t, err)
-	require.EqualValues(t, 3, decoded(t, b.harel.load("go-full")).Version)
+	require.EqualValues(t, 3, decodeSnapshot(t, b.harel.load("go-full")).Version)
 	b.requireSameTrace(t, "go-full")
 }
 
-// harelAcknowledges empties the outbox and the spawns one by one.
-func (b *bundle) harelAcknowledges(t *testing.T) {
+// checkHarelAcks has harel acknowledge the pending events and spawns one at a time.
+func (b *fixture) checkHarelAcks(t *testing.T) {
 	outbox, spawns := b.requireSamePending(t)
 	require.Len(t, outbox, 8)
 	require.Len(t, spawns, 5)
@@ -208,7 +207,7 @@ func (b *bundle) harelAcknowledges(t *testing.T) {
 		b.harel.call("ack_outbox", args{"seq": e.Seq}, nil)
 		left, _ := b.requireSamePending(t)
 		require.NotContains(t, left, e)
-		require.NoError(t, b.store.AckOutbox(t.Context(), e), "what is gone is no error")
+		require.NoError(t, b.store.AckOutbox(t.Context(), e), "a repeated ack must succeed")
 	}
 	for _, e := range spawns {
 		b.harel.call("ack_spawn", args{"seq": e.Seq}, nil)
@@ -218,22 +217,23 @@ func (b *bundle) harelAcknowledges(t *testing.T) {
 	require.Empty(t, spawns)
 }
 
-// harelDeletesTimers: only at the very time that they fire.
-func (b *bundle) harelDeletesTimers(t *testing.T) {
-	due := b.harel.dueTimers(forever)
+// checkHarelDeletesTimers checks that harel deletes a timer only when given its exact fire time.
+func (b *fixture) checkHarelDeletesTimers(t *testing.T) {
+	due := b.harel.dueTimers(farFuture)
 	require.Len(t, due, 6)
 	for i, d := range due {
 		at, err := d.FireAt.Float64()
 		require.NoError(t, err)
 		b.harel.deleteTimer(d.ID, d.Path, math.Nextafter(at, 0))
-		require.Len(t, b.requireSameTimers(t, forever), len(due)-i)
+		require.Len(t, b.requireSameTimers(t, farFuture), len(due)-i)
 		b.harel.deleteTimer(d.ID, d.Path, d.FireAt)
-		require.Len(t, b.requireSameTimers(t, forever), len(due)-i-1)
+		require.Len(t, b.requireSameTimers(t, farFuture), len(due)-i-1)
 	}
 }
 
-// harelPurges: gone for Go too, and a stale value cannot bring it back.
-func (b *bundle) harelPurges(t *testing.T) {
+// checkHarelPurges checks that an execution purged by harel is not found by Go, and that a stale commit
+// cannot recreate it.
+func (b *fixture) checkHarelPurges(t *testing.T) {
 	stale := b.load(t, "go-again")
 	_, err := b.store.Commit(t.Context(), b.load(t, "go-DONE"), mongostore.Changes{
 		Emits: []mongostore.Emit{{TargetID: "go-again", Event: Event{ID: "late", Kind: "Late"}}},
@@ -243,15 +243,15 @@ func (b *bundle) harelPurges(t *testing.T) {
 	require.True(t, b.harel.purge("go-again", stale.Version))
 	require.ErrorIs(t, b.store.Load(t.Context(), "go-again", &Execution{}), mongostore.ErrNotFound)
 	outbox, _ := b.requireSamePending(t)
-	require.Empty(t, outbox, "what was addressed to it is gone")
+	require.Empty(t, outbox, "events for the purged execution must be removed")
 	_, err = b.store.Commit(t.Context(), stale, mongostore.Changes{})
 	require.ErrorIs(t, err, mongostore.ErrNotFound)
 	require.ErrorIs(t, err, mongostore.ErrConflict)
 	require.Empty(t, b.harel.load("go-again"))
 }
 
-// testGoDeletesWhatHarelWrote: the trace counter that harel made goes with it.
-func testGoDeletesWhatHarelWrote(t *testing.T, b *bundle) {
+// testGoDeletesHarelExecution checks that Delete also removes the trace counter that harel created.
+func testGoDeletesHarelExecution(t *testing.T, b *fixture) {
 	b.harel.commit(harelCommit{Data: `{"id":"h","definition_id":"D"}`, Trace: args{"event_kind": "Start"}})
 	require.Contains(t, b.counterDocuments(t), "trace:h")
 	require.ErrorIs(t, b.store.Delete(t.Context(), "h", 2), mongostore.ErrConflict)
@@ -261,9 +261,8 @@ func testGoDeletesWhatHarelWrote(t *testing.T, b *bundle) {
 	require.NotContains(t, b.counterDocuments(t), "trace:h")
 }
 
-// testHarelRunsWhatGoStarted: a Start that Go put into the outbox runs in harel's
-// engine.
-func testHarelRunsWhatGoStarted(t *testing.T, b *bundle) {
+// testHarelRunsGoExecution checks that harel's engine processes a Start event emitted by Go.
+func testHarelRunsGoExecution(t *testing.T, b *fixture) {
 	for i := range 3 {
 		id := fmt.Sprint("started-", i)
 		exe := &Execution{Header: mongostore.Header{ID: id, DefinitionID: "Plain", Status: "PENDING"}, Priority: i}
@@ -274,7 +273,7 @@ func testHarelRunsWhatGoStarted(t *testing.T, b *bundle) {
 	b.harel.call("recover", args{"definition": "Plain"}, nil)
 	for i := range 3 {
 		exe := b.load(t, fmt.Sprint("started-", i))
-		require.Equal(t, stand{"RUNNING", "Cart", ""}, stand{exe.Status, exe.ActivePath, exe.Outcome})
+		require.Equal(t, executionState{"RUNNING", "Cart", ""}, executionState{exe.Status, exe.ActivePath, exe.Outcome})
 		require.Equal(t, i, exe.Priority)
 		seen, err := b.store.IsProcessed(t.Context(), exe.ID, "start-"+exe.ID)
 		require.NoError(t, err)

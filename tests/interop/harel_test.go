@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// The operations of harel's store, as harel_side.py serves them.
+// This file wraps the harel store operations that harel_side.py serves.
 
 type args = map[string]any
 
-// load gives the snapshot's JSON text; empty: harel has none.
-func (h *harelSide) load(id string) string {
+// load returns the snapshot as JSON text, or "" if harel does not find the execution.
+func (h *harelClient) load(id string) string {
 	h.t.Helper()
 	var data *string
 	h.call("load", args{"id": id}, &data)
@@ -32,8 +32,8 @@ type harelRow struct {
 	FinishedAt   *float64 `json:"finished_at"`
 }
 
-// list reads all pages.
-func (h *harelSide) list(filter args) []harelRow {
+// list returns the rows of all pages that match filter.
+func (h *harelClient) list(filter args) []harelRow {
 	h.t.Helper()
 	query := args{"limit": 7}
 	for k, v := range filter {
@@ -69,12 +69,12 @@ type harelTimer struct {
 	FireAt float64 `json:"fire_at"`
 }
 
-type harelCommitted struct {
+type harelCommitResult struct {
 	Version int64
 	Seqs    []int64
 }
 
-func (h *harelSide) commit(c harelCommit) harelCommitted {
+func (h *harelClient) commit(c harelCommit) harelCommitResult {
 	h.t.Helper()
 	done, err := h.tryCommit(c)
 	if err != nil {
@@ -83,7 +83,7 @@ func (h *harelSide) commit(c harelCommit) harelCommitted {
 	return done
 }
 
-func (h *harelSide) tryCommit(c harelCommit) (done harelCommitted, err error) {
+func (h *harelClient) tryCommit(c harelCommit) (done harelCommitResult, err error) {
 	h.t.Helper()
 	if c.Emits == nil {
 		c.Emits = [][2]*string{}
@@ -94,7 +94,7 @@ func (h *harelSide) tryCommit(c harelCommit) (done harelCommitted, err error) {
 	if c.Spawns == nil {
 		c.Spawns = [][3]any{}
 	}
-	err = h.try("commit", c, &done)
+	err = h.tryCall("commit", c, &done)
 	return done, err
 }
 
@@ -104,7 +104,7 @@ type harelOutbox struct {
 	Event    string  `json:"event"`
 }
 
-func (h *harelSide) pendingOutbox() (entries []harelOutbox) {
+func (h *harelClient) pendingOutbox() (entries []harelOutbox) {
 	h.t.Helper()
 	h.call("pending_outbox", nil, &entries)
 	return entries
@@ -118,20 +118,20 @@ type harelSpawn struct {
 	Context  json.RawMessage `json:"context"`
 }
 
-func (h *harelSide) pendingSpawns() (entries []harelSpawn) {
+func (h *harelClient) pendingSpawns() (entries []harelSpawn) {
 	h.t.Helper()
 	h.call("pending_spawns", nil, &entries)
 	return entries
 }
 
-// dueTimer is what harel gives as a tuple, the number as Python writes it.
+// dueTimer is a tuple from harel's due_timers. FireAt keeps Python's number formatting.
 type dueTimer struct {
 	ID, Path string
 	FireAt   json.Number
 }
 
-// entryID is the id of the event that harel makes of the timer. Where the path holds
-// colons, ours goes on with their number.
+// entryID returns the expected Timer.EntryID: harel's timeout event ID, followed by the number of colons in
+// the path if there are any.
 func (d dueTimer) entryID() string {
 	id := "timeout:" + d.ID + ":" + d.Path + ":" + d.FireAt.String()
 	if colons := strings.Count(d.Path, ":"); colons > 0 {
@@ -144,24 +144,24 @@ func (d *dueTimer) UnmarshalJSON(text []byte) error {
 	return json.Unmarshal(text, &[]any{&d.ID, &d.Path, &d.FireAt})
 }
 
-func (h *harelSide) dueTimers(now float64) (due []dueTimer) {
+func (h *harelClient) dueTimers(now float64) (due []dueTimer) {
 	h.t.Helper()
 	h.call("due_timers", args{"now": now}, &due)
 	return due
 }
 
-func (h *harelSide) deleteTimer(id, path string, fireAt any) {
+func (h *harelClient) deleteTimer(id, path string, fireAt any) {
 	h.t.Helper()
 	h.call("delete_timer", args{"id": id, "path": path, "fire_at": fireAt}, nil)
 }
 
-func (h *harelSide) isProcessed(id, eventID string) (seen bool) {
+func (h *harelClient) isProcessed(id, eventID string) (seen bool) {
 	h.t.Helper()
 	h.call("is_processed", args{"id": id, "event_id": eventID}, &seen)
 	return seen
 }
 
-func (h *harelSide) loadForEvent(id, eventID string) (data string, seen bool) {
+func (h *harelClient) loadForEvent(id, eventID string) (data string, seen bool) {
 	h.t.Helper()
 	var found struct {
 		Data *string
@@ -174,13 +174,13 @@ func (h *harelSide) loadForEvent(id, eventID string) (data string, seen bool) {
 	return data, found.Seen
 }
 
-func (h *harelSide) readTrace(id string) (steps []json.RawMessage) {
+func (h *harelClient) readTrace(id string) (steps []json.RawMessage) {
 	h.t.Helper()
 	h.call("read_trace", args{"id": id}, &steps)
 	return steps
 }
 
-func (h *harelSide) purge(id string, version int64) (deleted bool) {
+func (h *harelClient) purge(id string, version int64) (deleted bool) {
 	h.t.Helper()
 	h.call("purge", args{"id": id, "version": version}, &deleted)
 	return deleted

@@ -12,11 +12,10 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// stand is where an execution stands.
-type stand struct{ Status, ActivePath, Outcome string }
+type executionState struct{ Status, ActivePath, Outcome string }
 
-// written is what harel's engine leaves behind in kinds.py, write.
-var written = map[string]stand{
+// writtenStates is the state of each execution after Engine.write in scenarios.py.
+var writtenStates = map[string]executionState{
 	"plain-running":          {"RUNNING", "Paid", ""},
 	"plain-huge":             {"RUNNING", "Cart", ""},
 	"plain-done":             {"DONE", "Shipped", "success"},
@@ -55,8 +54,8 @@ var written = map[string]stand{
 	"batch-running:Each:0:4": {"RUNNING", "Look", ""},
 }
 
-// ended is where the open ones stand after kinds.py, carry_on.
-var ended = map[string]stand{
+// finalStates is the state of each execution that Engine.finish in scenarios.py advances.
+var finalStates = map[string]executionState{
 	"plain-running":          {"DONE", "Shipped", "success"},
 	"plain-huge":             {"RUNNING", "Paid", ""},
 	"plain-suspended":        {"RUNNING", "Paid", ""},
@@ -83,51 +82,51 @@ var ended = map[string]stand{
 	"batch-running:Each:0:0": {"DONE", "Won", "success"},
 }
 
-// standing says where an execution is expected. The seed's 18 fields have no
-// expires_at, so there a ttl never ends.
-func (b *bundle) standing(id string, after map[string]stand) stand {
-	if b.naming == "seed" && strings.HasPrefix(id, "session-") {
-		return written["session-armed"]
+// expectedState returns the state of an execution in after, or else in writtenStates. Legacy snapshots have
+// no expires_at, so their sessions never expire.
+func (b *fixture) expectedState(id string, after map[string]executionState) executionState {
+	if b.layout == "legacy" && strings.HasPrefix(id, "session-") {
+		return writtenStates["session-armed"]
 	}
 	if where, moved := after[id]; moved {
 		return where
 	}
-	return written[id]
+	return writtenStates[id]
 }
 
-// testHarelWrites lets harel's engine write executions of every kind. Go reads them
-// all, commits on them, and harel's engine brings them to their end.
-func testHarelWrites(t *testing.T, b *bundle) {
-	b.harel.call("write_kinds", nil, nil)
-	b.requireHarelsDocuments(t)
+// testHarelWrites has harel's engine write executions of every kind. Go reads and updates them all, and
+// harel's engine then continues them.
+func testHarelWrites(t *testing.T, b *fixture) {
+	b.harel.call("write_scenarios", nil, nil)
+	b.requireHarelFormat(t)
 	b.requireLoads(t)
 	b.requireSameLists(t)
-	b.requireOwed(t)
-	b.requireChildrenKnown(t)
-	for id := range written {
+	b.requirePendingEntries(t)
+	b.requireChildDeduplicated(t)
+	for id := range writtenStates {
 		b.requireSameTrace(t, id)
 	}
 
 	b.requireAdopted(t)
 	b.requireSameLists(t)
-	require.Len(t, b.requireSameTimers(t, forever), 10)
+	require.Len(t, b.requireSameTimers(t, farFuture), 10)
 
-	b.commitOnAll(t)
+	b.commitToAll(t)
 	b.requireSameLists(t)
-	b.harel.call("carry_on", nil, nil)
-	b.requireEnded(t)
+	b.harel.call("finish", nil, nil)
+	b.requireFinalStates(t)
 	b.damage.requireNone(t)
 }
 
-// requireLoads reads every execution, whole and for events it has and has not seen.
-func (b *bundle) requireLoads(t *testing.T) {
-	require.Len(t, b.documents(t), len(written))
-	for id := range written {
-		where := b.standing(id, written)
+// requireLoads checks Load and Inspect on every execution, and deduplication of a processed and a new event.
+func (b *fixture) requireLoads(t *testing.T) {
+	require.Len(t, b.documents(t), len(writtenStates))
+	for id := range writtenStates {
+		where := b.expectedState(id, writtenStates)
 		exe := b.load(t, id)
 		snapshot := b.harel.load(id)
-		require.Equal(t, where, stand{exe.Status, exe.ActivePath, exe.Outcome}, id)
-		requireSameSnapshot(t, snapshot, encoded(t, exe))
+		require.Equal(t, where, executionState{exe.Status, exe.ActivePath, exe.Outcome}, id)
+		requireSameSnapshot(t, snapshot, encodeSnapshot(t, exe))
 
 		in, err := b.store.Inspect(t.Context(), id)
 		require.NoError(t, err)
@@ -149,8 +148,8 @@ func (b *bundle) requireLoads(t *testing.T) {
 	require.ErrorIs(t, b.store.Load(t.Context(), "plain-gone", &Execution{}), mongostore.ErrNotFound)
 }
 
-// requireSameLists compares pages under every filter that both sides know.
-func (b *bundle) requireSameLists(t *testing.T) {
+// requireSameLists compares the listings for every filter that harel and mongostore both support.
+func (b *fixture) requireSameLists(t *testing.T) {
 	t.Helper()
 	requireSameRows(t, b.harel.list(nil), b.list(t, mongostore.ListOptions{}))
 	for _, statuses := range [][]string{{"RUNNING"}, {"DONE", "FAILED"}, {"PENDING"}, {"SUSPENDED", "CANCELLED", "CANCELLING"}} {
@@ -169,8 +168,8 @@ func (b *bundle) requireSameLists(t *testing.T) {
 	require.Len(t, children, 2)
 }
 
-// requireOwed sweeps what is pending, without Adopt.
-func (b *bundle) requireOwed(t *testing.T) {
+// requirePendingEntries checks that harel's pending events and spawns are visible without Adopt.
+func (b *fixture) requirePendingEntries(t *testing.T) {
 	outbox, spawns := b.requireSamePending(t)
 	targets := []string{}
 	for _, e := range outbox {
@@ -186,9 +185,9 @@ func (b *bundle) requireOwed(t *testing.T) {
 	require.Equal(t, []string{"fork-held:Both.A:0 Both.A", "fork-held:Both.B:0 Both.B", "caller-held:Run:0 "}, children)
 }
 
-// requireChildrenKnown: a child that harel made is there for the relay of its
-// parent, and a foreign one for any other.
-func (b *bundle) requireChildrenKnown(t *testing.T) {
+// requireChildDeduplicated checks that CreateChild deduplicates a child created by harel for the same parent,
+// and returns ErrExists for another parent.
+func (b *fixture) requireChildDeduplicated(t *testing.T) {
 	spawn := mongostore.SpawnEntry{ParentID: "fork-running", ChildID: "fork-running:Both.A:0"}
 	res, err := b.store.CreateChild(t.Context(), spawn, &Execution{}, mongostore.Changes{})
 	require.NoError(t, err)
@@ -199,9 +198,8 @@ func (b *bundle) requireChildrenKnown(t *testing.T) {
 	require.ErrorIs(t, err, mongostore.ErrExists)
 }
 
-// requireAdopted gives all documents mongostore's fields; to do so again changes
-// nothing.
-func (b *bundle) requireAdopted(t *testing.T) {
+// requireAdopted checks that Adopt adds mongostore's fields to every document and is idempotent.
+func (b *fixture) requireAdopted(t *testing.T) {
 	changed, err := b.store.Adopt(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, len(b.documents(t)), changed)
@@ -213,11 +211,11 @@ func (b *bundle) requireAdopted(t *testing.T) {
 	}
 }
 
-// commitOnAll commits something of every sort on every execution, and sees that
-// harel finds it and everything else as it was.
-func (b *bundle) commitOnAll(t *testing.T) {
-	armed := b.harel.dueTimers(forever)
-	for id := range written {
+// commitToAll commits every kind of change to every execution, and checks that harel sees those changes and
+// no others.
+func (b *fixture) commitToAll(t *testing.T) {
+	armed := b.harel.dueTimers(farFuture)
+	for id := range writtenStates {
 		before := b.harel.load(id)
 		exe := b.load(t, id)
 		version := exe.Version
@@ -225,7 +223,7 @@ func (b *bundle) commitOnAll(t *testing.T) {
 		in, err := b.store.Inspect(t.Context(), id)
 		require.NoError(t, err)
 		ch := mongostore.Changes{
-			Emits:     []mongostore.Emit{{Event: Event{ID: "go-emit-" + id, Kind: "Told", Data: json.RawMessage(`{"n":1}`)}}},
+			Emits:     []mongostore.Emit{{Event: Event{ID: "go-emit-" + id, Kind: "Notified", Data: json.RawMessage(`{"n":1}`)}}},
 			Processed: "go-" + id,
 			Trace:     bson.D{{Key: "event_kind", Value: "Go"}, {Key: "context_out", Value: bson.D{{Key: "a.b", Value: 1.0}}}},
 		}
@@ -239,18 +237,18 @@ func (b *bundle) commitOnAll(t *testing.T) {
 
 		after := b.harel.load(id)
 		requireSameSnapshot(t, before, after, "version", "context")
-		require.Equal(t, res.Version, decoded(t, after).Version)
-		require.Equal(t, string(exe.Context), string(decoded(t, after).Context))
+		require.Equal(t, res.Version, decodeSnapshot(t, after).Version)
+		require.Equal(t, string(exe.Context), string(decodeSnapshot(t, after).Context))
 		require.True(t, b.harel.isProcessed(id, "go-"+id))
 		steps := b.requireSameTrace(t, id)
 		require.Equal(t, "Go", steps[len(steps)-1].Lookup("event_kind").StringValue())
 	}
 	b.requireSamePending(t)
-	b.requireSameTimers(t, forever)
-	require.ElementsMatch(t, armed, b.harel.dueTimers(forever), "armed anew for the very same times")
+	b.requireSameTimers(t, farFuture)
+	require.ElementsMatch(t, armed, b.harel.dueTimers(farFuture), "rescheduled timers must keep their exact times")
 }
 
-// withField adds a field to a JSON object and leaves the rest as it is.
+// withField appends a field to a JSON object without reformatting the rest.
 func withField(object json.RawMessage, key, value string) json.RawMessage {
 	added := `"` + key + `":` + value + "}"
 	if !bytes.Equal(object, []byte("{}")) {
@@ -259,25 +257,25 @@ func withField(object json.RawMessage, key, value string) json.RawMessage {
 	return json.RawMessage(strings.TrimSuffix(string(object), "}") + added)
 }
 
-// ttlPath is harel's timer of inactivity. It counts only while its time is the very
-// double that the snapshot has as expires_at.
+// ttlPath is the path of harel's inactivity timer. harel honors the timer only if its time exactly equals the
+// snapshot's expires_at.
 const ttlPath = "@ttl"
 
-// requireEnded: harel's engine went on as if Go had never been there.
-func (b *bundle) requireEnded(t *testing.T) {
+// requireFinalStates checks that Go's commits did not affect the results of harel's engine.
+func (b *fixture) requireFinalStates(t *testing.T) {
 	_, err := b.store.Adopt(t.Context())
 	require.NoError(t, err)
 	b.requireSameLists(t)
 	outbox, spawns := b.requireSamePending(t)
 	require.Empty(t, outbox)
 	require.Empty(t, spawns)
-	b.requireSameTimers(t, forever)
-	for id := range written {
-		want := b.standing(id, ended)
+	b.requireSameTimers(t, farFuture)
+	for id := range writtenStates {
+		want := b.expectedState(id, finalStates)
 		exe := b.load(t, id)
-		require.Equal(t, want, stand{exe.Status, exe.ActivePath, exe.Outcome}, id)
+		require.Equal(t, want, executionState{exe.Status, exe.ActivePath, exe.Outcome}, id)
 		require.Contains(t, string(exe.Context), `"go":1.0`, id)
-		requireSameSnapshot(t, b.harel.load(id), encoded(t, exe))
+		requireSameSnapshot(t, b.harel.load(id), encodeSnapshot(t, exe))
 		b.requireSameTrace(t, id)
 	}
 }

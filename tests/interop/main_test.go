@@ -14,41 +14,42 @@ import (
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
 
-// prefixes are the collection namings: the seed's and that of harel 0.9.0.
-var prefixes = map[string]string{"seed": "", "harel": "harel_"}
+// prefixes maps each storage layout to its collection prefix: "harel" is harel 0.9.0, and "legacy" is the
+// earlier layout, with 18-field snapshots.
+var prefixes = map[string]string{"legacy": "", "harel": "harel_"}
 
-// ringSize is how many trace steps both sides keep.
-const ringSize = 50
+// traceMax is the number of trace steps that harel and mongostore keep.
+const traceMax = 50
 
-// TestInterop runs harel and mongostore on the same documents, in both namings of
-// the collections and with both of harel's stores.
+// TestInterop runs harel and mongostore on the same documents, in both storage layouts and with harel's sync
+// and async stores.
 func TestInterop(t *testing.T) {
-	python := needsPython(t)
-	tests := map[string]func(t *testing.T, b *bundle){
+	python := requirePython(t)
+	tests := map[string]func(t *testing.T, b *fixture){
 		"HarelWrites":             testHarelWrites,
 		"GoWrites":                testGoWrites,
-		"GoWritesWhatGoesAlong":   testGoWritesWhatGoesAlong,
-		"GoDeletesWhatHarelWrote": testGoDeletesWhatHarelWrote,
-		"HarelRunsWhatGoStarted":  testHarelRunsWhatGoStarted,
-		"Paths":                   testPaths,
-		"TracedBeforeStored":      testTracedBeforeStored,
-		"Times":                   testTimes,
-		"GoArmsTTL":               testGoArmsTTL,
-		"LargeIndexes":            testLargeIndexes,
-		"Turns":                   testTurns,
-		"PartialTurns":            testPartialTurns,
-		"BothAtOnce":              testBothAtOnce,
+		"GoWritesWithMetadata":    testGoWritesWithMetadata,
+		"GoDeletesHarelExecution": testGoDeletesHarelExecution,
+		"HarelRunsGoExecution":    testHarelRunsGoExecution,
+		"TimerPaths":              testTimerPaths,
+		"TraceBeforeFirstCommit":  testTraceBeforeFirstCommit,
+		"TimerPrecision":          testTimerPrecision,
+		"GoReschedulesTTL":        testGoReschedulesTTL,
+		"LargeTraceIndexes":       testLargeTraceIndexes,
+		"AlternatingCommits":      testAlternatingCommits,
+		"PartialStruct":           testPartialStruct,
+		"ConcurrentCommits":       testConcurrentCommits,
 	}
-	for _, naming := range []string{"seed", "harel"} {
-		for _, twin := range []string{"sync", "async"} {
-			t.Run(naming+"/"+twin, func(t *testing.T) {
+	for _, layout := range []string{"legacy", "harel"} {
+		for _, mode := range []string{"sync", "async"} {
+			t.Run(layout+"/"+mode, func(t *testing.T) {
 				t.Parallel()
 				server := mongotest.Standalone(t)
-				process := startHarel(t, python, server.URI(), naming, twin)
+				process := startHarel(t, python, server.URI(), layout, mode)
 				for name, test := range tests {
 					t.Run(name, func(t *testing.T) {
 						t.Parallel()
-						test(t, setup(t, server, process, naming))
+						test(t, newFixture(t, server, process, layout))
 					})
 				}
 			})
@@ -56,35 +57,35 @@ func TestInterop(t *testing.T) {
 	}
 }
 
-// bundle is a database of a test's own with a mongostore and a harel on it.
-type bundle struct {
-	naming     string
-	store      *mongostore.Store
-	carrying   *mongostore.Store // lets something go along with entries
-	damage     *damageLog
-	harel      *harelSide
-	executions *mongo.Collection
-	counters   *mongo.Collection
+// fixture is a per-test database shared by a Store and a harel store.
+type fixture struct {
+	layout        string
+	store         *mongostore.Store
+	metadataStore *mongostore.Store // adds propagated metadata to entries
+	damage        *damageLog
+	harel         *harelClient
+	executions    *mongo.Collection
+	counters      *mongo.Collection
 }
 
-func setup(t *testing.T, server *mongotest.Server, process *harelProcess, naming string) *bundle {
+func newFixture(t *testing.T, server *mongotest.Server, process *harelProcess, layout string) *fixture {
 	client, name := server.Database(t)
-	b := &bundle{naming: naming, damage: &damageLog{}, harel: &harelSide{process: process, database: name, t: t}}
-	cfg := mongostore.Config{Database: name, Prefix: prefixes[naming], TraceMax: ringSize, OnDamaged: b.damage.add}
+	b := &fixture{layout: layout, damage: &damageLog{}, harel: &harelClient{process: process, database: name, t: t}}
+	cfg := mongostore.Config{Database: name, Prefix: prefixes[layout], TraceMax: traceMax, OnDamaged: b.damage.add}
 	var err error
 	b.store, err = mongostore.New(client, cfg)
 	require.NoError(t, err)
 	require.NoError(t, b.store.Setup(t.Context()))
 	cfg.Carry = func(context.Context) map[string]string { return map[string]string{"traceparent": "00-1-2-01"} }
-	b.carrying, err = mongostore.New(client, cfg)
+	b.metadataStore, err = mongostore.New(client, cfg)
 	require.NoError(t, err)
-	b.executions = client.Database(name).Collection(prefixes[naming] + "executions")
-	b.counters = client.Database(name).Collection(prefixes[naming] + "counters")
+	b.executions = client.Database(name).Collection(prefixes[layout] + "executions")
+	b.counters = client.Database(name).Collection(prefixes[layout] + "counters")
 	return b
 }
 
-// documents reads the whole collection, by id.
-func (b *bundle) documents(t *testing.T) map[string]bson.Raw {
+// documents returns all execution documents by ID.
+func (b *fixture) documents(t *testing.T) map[string]bson.Raw {
 	t.Helper()
 	cursor, err := b.executions.Find(t.Context(), bson.D{})
 	require.NoError(t, err)

@@ -2,5 +2,5 @@
 
 package interop
 
-// raceFlag builds the bridge as the tests are built.
+// raceFlag is empty because the tests are built without the race detector.
 var raceFlag []string

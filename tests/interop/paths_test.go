@@ -12,38 +12,38 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// testPaths: a timer that one side armed is the same timer to the other, whatever
-// its path. What mongostore has to escape, so that it comes back as it was, harel
-// takes for another name; no node of a machine is named like that.
-func testPaths(t *testing.T, b *bundle) {
-	const at = noMicrosecond
-	alike := []string{"A", "A.B", "A.B.C", "@ttl", "a state", ".a", "a..b", "ä.ö", "A:0", strings.Repeat("long.", 200)}
-	harels := append([]string{"$x", "$a.b", "\uFF3C", "\uFF3Cq.r"}, alike...)
+// testTimerPaths checks that harel and mongostore identify a timer by the same path. Paths that mongostore
+// must escape are scheduled only by harel, which would read the escaped form as a different path. Real state
+// machines have no such paths.
+func testTimerPaths(t *testing.T, b *fixture) {
+	const at = subMicrosecondTime
+	commonPaths := []string{"A", "A.B", "A.B.C", "@ttl", "a state", ".a", "a..b", "ä.ö", "A:0", strings.Repeat("long.", 200)}
+	harelPaths := append([]string{"$x", "$a.b", "\uFF3C", "\uFF3Cq.r"}, commonPaths...)
 	timers := []harelTimer{}
-	for _, path := range harels {
+	for _, path := range harelPaths {
 		timers = append(timers, harelTimer{"schedule", path, at})
 	}
-	b.harel.commit(harelCommit{Data: `{"id":"harels","definition_id":"D"}`, Timers: timers})
-	b.requireTimersBothWays(t, "harels", len(harels))
+	b.harel.commit(harelCommit{Data: `{"id":"from-harel","definition_id":"D"}`, Timers: timers})
+	b.requireTimersBothWays(t, "from-harel", len(harelPaths))
 
-	exe := &Execution{Header: mongostore.Header{ID: "goes", DefinitionID: "D", Status: "RUNNING"}}
+	exe := &Execution{Header: mongostore.Header{ID: "from-go", DefinitionID: "D", Status: "RUNNING"}}
 	var ops []mongostore.TimerOp
-	for _, path := range alike {
+	for _, path := range commonPaths {
 		ops = append(ops, mongostore.TimerOp{Path: path, FireAt: TimeOf(at)})
 	}
 	_, err := b.store.Commit(t.Context(), exe, mongostore.Changes{Timers: ops})
 	require.NoError(t, err)
-	b.requireTimersBothWays(t, "goes", len(alike))
+	b.requireTimersBothWays(t, "from-go", len(commonPaths))
 	b.damage.requireNone(t)
 }
 
-// requireTimersBothWays: each timer is seen, armed anew and cancelled by Go, and
-// deleted by harel, without a second one of its path coming to be.
-func (b *bundle) requireTimersBothWays(t *testing.T, id string, count int) {
+// requireTimersBothWays reschedules each timer from Go, checks that this creates no duplicate, and then
+// removes the timer with a commit, with DeleteTimer or through harel.
+func (b *fixture) requireTimersBothWays(t *testing.T, id string, count int) {
 	t.Helper()
 	_, err := b.store.Adopt(t.Context())
 	require.NoError(t, err)
-	due := b.requireSameTimers(t, forever)
+	due := b.requireSameTimers(t, farFuture)
 	require.Len(t, due, count)
 	exe := b.load(t, id)
 	for i, timer := range due {
@@ -53,12 +53,12 @@ func (b *bundle) requireTimersBothWays(t *testing.T, id string, count int) {
 		require.NoError(t, err)
 		in, err := b.store.Inspect(t.Context(), id)
 		require.NoError(t, err)
-		require.Len(t, in.Timers, count-i, "%q is one timer", timer.Path)
+		require.Len(t, in.Timers, count-i, "rescheduling %q must not duplicate the timer", timer.Path)
 		require.Equal(t, Seconds(later), Seconds(in.Timers[len(in.Timers)-1].FireAt))
-		barely := TimeOf(math.Nextafter(Seconds(later), forever))
+		barely := TimeOf(math.Nextafter(Seconds(later), farFuture))
 		for _, other := range []time.Time{timer.FireAt, barely, later.Add(time.Hour)} {
 			missed := mongostore.Timer{ExecutionID: id, Path: timer.Path, FireAt: other}
-			require.NoError(t, b.store.DeleteTimer(t.Context(), missed), "one that fires at another time is left alone")
+			require.NoError(t, b.store.DeleteTimer(t.Context(), missed), "DeleteTimer with another FireAt must be a no-op")
 		}
 
 		switch i % 3 {
@@ -68,7 +68,7 @@ func (b *bundle) requireTimersBothWays(t *testing.T, id string, count int) {
 		case 1:
 			require.NoError(t, b.store.DeleteTimer(t.Context(), in.Timers[len(in.Timers)-1]))
 		case 2:
-			b.harelDeletes(t, in.Timers[len(in.Timers)-1])
+			b.deleteTimerInHarel(t, in.Timers[len(in.Timers)-1])
 		}
 		in, err = b.store.Inspect(t.Context(), id)
 		require.NoError(t, err)
@@ -76,10 +76,10 @@ func (b *bundle) requireTimersBothWays(t *testing.T, id string, count int) {
 	}
 }
 
-// harelDeletes finds the timer as harel names it.
-func (b *bundle) harelDeletes(t *testing.T, timer mongostore.Timer) {
+// deleteTimerInHarel finds the timer by its fire time and deletes it under harel's name for its path.
+func (b *fixture) deleteTimerInHarel(t *testing.T, timer mongostore.Timer) {
 	t.Helper()
-	for _, d := range b.harel.dueTimers(forever) {
+	for _, d := range b.harel.dueTimers(farFuture) {
 		at, err := d.FireAt.Float64()
 		require.NoError(t, err)
 		if d.ID == timer.ExecutionID && at == Seconds(timer.FireAt) {
@@ -87,23 +87,23 @@ func (b *bundle) harelDeletes(t *testing.T, timer mongostore.Timer) {
 			return
 		}
 	}
-	t.Fatalf("harel does not see %s", timer.EntryID())
+	t.Fatalf("harel does not list timer %s", timer.EntryID())
 }
 
-// testTracedBeforeStored: a trace that either side appends before the first commit
-// makes a document that is no execution yet. harel cannot load such a one.
-func testTracedBeforeStored(t *testing.T, b *bundle) {
-	b.harel.call("append_trace", args{"id": "harels", "step": args{"event_kind": "early"}}, nil)
-	require.NoError(t, b.store.AppendTrace(t.Context(), "goes", bson.D{{Key: "event_kind", Value: "early"}}))
+// testTraceBeforeFirstCommit checks that a trace appended before the first commit, by harel or Go, creates a
+// document that neither can load as an execution yet.
+func testTraceBeforeFirstCommit(t *testing.T, b *fixture) {
+	b.harel.call("append_trace", args{"id": "from-harel", "step": args{"event_kind": "early"}}, nil)
+	require.NoError(t, b.store.AppendTrace(t.Context(), "from-go", bson.D{{Key: "event_kind", Value: "early"}}))
 	require.Empty(t, b.list(t, mongostore.ListOptions{}))
-	for _, id := range []string{"harels", "goes"} {
+	for _, id := range []string{"from-harel", "from-go"} {
 		require.ErrorIs(t, b.store.Load(t.Context(), id, &Execution{}), mongostore.ErrNotFound)
-		require.Error(t, b.harel.try("load", args{"id": id}, nil))
+		require.Error(t, b.harel.tryCall("load", args{"id": id}, nil))
 		exe := &Execution{Header: mongostore.Header{ID: id, DefinitionID: "D", Status: "RUNNING"}}
 		res, err := b.store.Commit(t.Context(), exe, mongostore.Changes{Trace: bson.D{{Key: "event_kind", Value: "first"}}})
 		require.NoError(t, err)
 		require.EqualValues(t, 1, res.Version)
-		requireSameSnapshot(t, encoded(t, exe), b.harel.load(id))
+		requireSameSnapshot(t, encodeSnapshot(t, exe), b.harel.load(id))
 		require.Len(t, b.requireSameTrace(t, id), 2)
 	}
 	requireSameRows(t, b.harel.list(nil), b.list(t, mongostore.ListOptions{}))

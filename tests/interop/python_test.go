@@ -22,31 +22,30 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// envWithout names parts of the tests to leave out, separated by commas.
+// envWithout is the environment variable with a comma-separated list of test groups to skip.
 const envWithout = "MONGOSTORE_TEST_WITHOUT"
 
-const partName = "interop"
+const testGroup = "interop"
 
-// needsPython gives the python of the environment that has harel, and makes it
-// first. It skips the test if it is left out by name, and fails it if there is no
-// Python to be had.
-func needsPython(t *testing.T) string {
+// requirePython returns the interpreter of a virtual environment with harel, creating it if necessary. It
+// skips the test if envWithout lists "interop", and fails it if Python is unavailable.
+func requirePython(t *testing.T) string {
 	t.Helper()
 	mongotest.SkipIfShort(t, "needs Python")
-	if slices.Contains(strings.Split(os.Getenv(envWithout), ","), partName) {
-		t.Skipf("%s=%s leaves out %s: harel and mongostore are not run against each other", envWithout, os.Getenv(envWithout), partName)
+	if slices.Contains(strings.Split(os.Getenv(envWithout), ","), testGroup) {
+		t.Skipf("%s=%s skips the %s tests with harel", envWithout, os.Getenv(envWithout), testGroup)
 	}
-	python, err := environment()
+	python, err := setUpVenv()
 	if err != nil {
 		t.Fatalf("the interop tests need harel: %v", err)
 	}
 	return python
 }
 
-var environment = sync.OnceValues(func() (string, error) {
+var setUpVenv = sync.OnceValues(func() (string, error) {
 	installer, err := exec.LookPath("python3")
 	if err != nil {
-		return "", fmt.Errorf("install python3, 3.11 or newer, with venv and pip (on Debian: apt-get install python3-venv), or set %s=%s to leave these tests out", envWithout, partName)
+		return "", fmt.Errorf("install python3, 3.11 or newer, with venv and pip (on Debian: apt-get install python3-venv), or set %s=%s to skip these tests", envWithout, testGroup)
 	}
 	cache, err := os.UserCacheDir()
 	if err != nil {
@@ -54,30 +53,30 @@ var environment = sync.OnceValues(func() (string, error) {
 	}
 	cmd := exec.Command(installer, filepath.Join("..", "..", "scripts", "interop-venv"), filepath.Join(cache, "mongostore"))
 	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, io.MultiWriter(&stderr, progress{})
+	cmd.Stdout, cmd.Stderr = &stdout, io.MultiWriter(&stderr, progressWriter{})
 	if err := cmd.Run(); err != nil {
 		return "", fmt.Errorf("scripts/interop-venv: %w: %s", err, strings.TrimSpace(stderr.String()))
 	}
 	return strings.TrimSpace(stdout.String()), nil
 })
 
-// progress shows what the installer says while it works.
-type progress struct{}
+// progressWriter forwards the installer's progress messages to stderr.
+type progressWriter struct{}
 
-func (progress) Write(p []byte) (int, error) {
+func (progressWriter) Write(p []byte) (int, error) {
 	if bytes.HasPrefix(p, []byte("mongostore: ")) {
 		return os.Stderr.Write(p)
 	}
 	return len(p), nil
 }
 
-// pythonCommand runs one of this folder's programs, leaving no compiled files behind.
+// pythonCommand returns a command that runs a program in the python directory without writing .pyc files.
 func pythonCommand(ctx context.Context, python, program string, args ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, python, append([]string{"-B", filepath.Join("python", program)}, args...)...)
 }
 
-// harelProcess answers by JSON lines, for one database at a time. It ends with the
-// test that started it, and with this process.
+// harelProcess is a running harel_side.py, which serves one JSON request at a time. It exits when the test
+// that started it ends, or when this process does.
 type harelProcess struct {
 	mu      sync.Mutex
 	in      io.WriteCloser
@@ -85,13 +84,13 @@ type harelProcess struct {
 	kill    func()
 }
 
-// patience is how long one request or program may take before it counts as hung.
-const patience = 2 * time.Minute
+// pythonTimeout is how long a request or Python program may run before it is killed.
+const pythonTimeout = 2 * time.Minute
 
-func startHarel(t *testing.T, python, uri, naming, twin string) *harelProcess {
+func startHarel(t *testing.T, python, uri, layout, mode string) *harelProcess {
 	t.Helper()
-	// not the test's context, which ends before its cleanup
-	cmd := pythonCommand(context.Background(), python, "harel_side.py", uri, naming, twin)
+	// Do not use t.Context(): it is canceled before the cleanup runs.
+	cmd := pythonCommand(context.Background(), python, "harel_side.py", uri, layout, mode)
 	in, err := cmd.StdinPipe()
 	require.NoError(t, err)
 	out, err := cmd.StdoutPipe()
@@ -100,25 +99,25 @@ func startHarel(t *testing.T, python, uri, naming, twin string) *harelProcess {
 	cmd.Stderr = &log
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
-		_ = in.Close() // it ends with its stdin
+		_ = in.Close() // the process exits when stdin is closed
 		kill := time.AfterFunc(10*time.Second, func() { _ = cmd.Process.Kill() })
 		defer kill.Stop()
 		err := cmd.Wait()
 		if t.Failed() || err != nil {
-			t.Errorf("harel ended with %v and said:\n%s", err, log.String())
+			t.Errorf("harel exited with error %v; stderr:\n%s", err, log.String())
 		}
 	})
 	return &harelProcess{in: in, replies: json.NewDecoder(bufio.NewReader(out)), kill: func() { _ = cmd.Process.Kill() }}
 }
 
-// harelSide is harel on one test's database.
-type harelSide struct {
+// harelClient calls harel's store on one test's database.
+type harelClient struct {
 	process  *harelProcess
 	database string
 	t        *testing.T
 }
 
-// remoteError is an exception on harel's side.
+// remoteError is a Python exception raised by harel.
 type remoteError struct {
 	Type, Message   string
 	Expected, Found *int64
@@ -126,8 +125,8 @@ type remoteError struct {
 
 func (e *remoteError) Error() string { return e.Type + ": " + e.Message }
 
-// try sends one request. An exception of the operation is a *remoteError.
-func (h *harelSide) try(op string, args, result any) error {
+// tryCall sends one request. It returns a *remoteError if the operation raises an exception.
+func (h *harelClient) tryCall(op string, args, result any) error {
 	line, err := json.Marshal(map[string]any{"database": h.database, "op": op, "args": args})
 	if err != nil {
 		return err
@@ -136,7 +135,7 @@ func (h *harelSide) try(op string, args, result any) error {
 		Result json.RawMessage
 		Error  *remoteError
 	}
-	if err := h.process.ask(line, &reply); err != nil {
+	if err := h.process.roundTrip(line, &reply); err != nil {
 		return fmt.Errorf("%s: %w", op, err)
 	}
 	if reply.Error != nil {
@@ -148,10 +147,10 @@ func (h *harelSide) try(op string, args, result any) error {
 	return json.Unmarshal(reply.Result, result)
 }
 
-func (p *harelProcess) ask(line []byte, reply any) error {
+func (p *harelProcess) roundTrip(line []byte, reply any) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	hung := time.AfterFunc(patience, p.kill)
+	hung := time.AfterFunc(pythonTimeout, p.kill)
 	defer hung.Stop()
 	if _, err := p.in.Write(append(line, '\n')); err != nil {
 		return err
@@ -159,13 +158,13 @@ func (p *harelProcess) ask(line []byte, reply any) error {
 	return p.replies.Decode(reply)
 }
 
-// call is try that fails the test.
-func (h *harelSide) call(op string, args, result any) {
+// call is like tryCall, but fails the test on error.
+func (h *harelClient) call(op string, args, result any) {
 	h.t.Helper()
-	require.NoError(h.t, h.try(op, args, result), op)
+	require.NoError(h.t, h.tryCall(op, args, result), op)
 }
 
-// damageLog keeps what the store could not read.
+// damageLog collects the errors passed to Config.OnDamaged.
 type damageLog struct {
 	mu  sync.Mutex
 	all []string

@@ -2,5 +2,5 @@
 
 package interop
 
-// raceFlag builds the bridge as the tests are built.
+// raceFlag builds the bridge with the race detector, like the tests.
 var raceFlag = []string{"-race"}

@@ -12,11 +12,10 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// noMicrosecond is a time as time.time() gives it: no whole number of microseconds
-// has its double.
-const noMicrosecond = 1746053379.0389447
+// subMicrosecondTime is a value from Python's time.time() that is not a whole number of microseconds.
+const subMicrosecondTime = 1746053379.0389447
 
-func TestSecondsAndTimesAreExact(t *testing.T) {
+func TestTimeConversionIsLossless(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 100_000 {
@@ -25,15 +24,15 @@ func TestSecondsAndTimesAreExact(t *testing.T) {
 		at := time.UnixMicro(int64(s * 1e6))
 		require.Equal(t, float64(at.UnixMicro())/1e6, Seconds(at))
 	}
-	require.NotEqual(t, noMicrosecond, Seconds(TimeOf(noMicrosecond).Round(time.Microsecond)))
+	require.NotEqual(t, subMicrosecondTime, Seconds(TimeOf(subMicrosecondTime).Round(time.Microsecond)))
 }
 
-// testTimes: a timer that harel armed is due to Go at the very time it says, not a
-// double before, and what Go arms at that time is harel's double to the last digit.
-func testTimes(t *testing.T, b *bundle) {
+// testTimerPrecision checks that a timer scheduled by harel is due in Go at exactly its time and no earlier,
+// and that rescheduling it from Go stores the same double.
+func testTimerPrecision(t *testing.T, b *fixture) {
 	const count = 40
 	random := rand.New(rand.NewPCG(3, 4))
-	timers := []harelTimer{{"schedule", "n.0", noMicrosecond}}
+	timers := []harelTimer{{"schedule", "n.0", subMicrosecondTime}}
 	for i := 1; i < count; i++ {
 		timers = append(timers, harelTimer{"schedule", fmt.Sprintf("n.%d", i), 1.8e9 + 1e8*random.Float64()})
 	}
@@ -45,31 +44,31 @@ func testTimes(t *testing.T, b *bundle) {
 		armed[timer.Path] = timer.FireAt
 	}
 
-	due := b.requireSameTimers(t, forever)
+	due := b.requireSameTimers(t, farFuture)
 	require.Len(t, due, count)
 	for i, timer := range due {
 		require.Equal(t, armed[timer.Path], Seconds(timer.FireAt), timer.Path)
 		found, err := b.store.DueTimers(t.Context(), timer.FireAt, 0)
 		require.NoError(t, err)
-		require.Equal(t, due[:i+1], found, "due at its own time")
+		require.Equal(t, due[:i+1], found, "a timer must be due at exactly its FireAt")
 		found, err = b.store.DueTimers(t.Context(), TimeOf(math.Nextafter(Seconds(timer.FireAt), 0)), 0)
 		require.NoError(t, err)
-		require.Len(t, found, i, "not due before")
+		require.Len(t, found, i, "a timer must not be due before its FireAt")
 	}
 
-	theirs := b.harel.dueTimers(forever)
-	b.armAnew(t, "timed", due)
-	require.ElementsMatch(t, theirs, b.harel.dueTimers(forever))
-	require.Equal(t, due, b.requireSameTimers(t, forever))
+	theirs := b.harel.dueTimers(farFuture)
+	b.rescheduleTimers(t, "timed", due)
+	require.ElementsMatch(t, theirs, b.harel.dueTimers(farFuture))
+	require.Equal(t, due, b.requireSameTimers(t, farFuture))
 	in, err := b.store.Inspect(t.Context(), "timed")
 	require.NoError(t, err)
 	require.ElementsMatch(t, due, in.Timers)
 	b.damage.requireNone(t)
 }
 
-// armAnew cancels the timers in one commit and arms them in the next, so that it is
-// Go that wrote them.
-func (b *bundle) armAnew(t *testing.T, id string, timers []mongostore.Timer) {
+// rescheduleTimers cancels the timers in one commit and schedules them again in the next, so that the stored
+// values are written by Go.
+func (b *fixture) rescheduleTimers(t *testing.T, id string, timers []mongostore.Timer) {
 	t.Helper()
 	exe := b.load(t, id)
 	var cancel, arm []mongostore.TimerOp
@@ -84,14 +83,14 @@ func (b *bundle) armAnew(t *testing.T, id string, timers []mongostore.Timer) {
 	require.Len(t, keysOf(t, b.documents(t)[id].Lookup("timers").Document()), len(timers))
 }
 
-// testGoArmsTTL: a ttl counts only while its timer's time is the snapshot's
-// expires_at; harel's engine ends an execution whose ttl Go armed anew at the time
-// that the store gave. The seed has no expires_at, so there it never ends.
-func testGoArmsTTL(t *testing.T, b *bundle) {
+// testGoReschedulesTTL checks that harel's engine still expires an execution after Go has rescheduled its ttl
+// timer, which requires the timer's time to equal expires_at exactly. Legacy snapshots have no expires_at and
+// never expire.
+func testGoReschedulesTTL(t *testing.T, b *fixture) {
 	b.harel.call("start_sessions", args{"times": 8}, nil)
 	_, err := b.store.Adopt(t.Context())
 	require.NoError(t, err)
-	due := b.requireSameTimers(t, forever)
+	due := b.requireSameTimers(t, farFuture)
 	require.Len(t, due, 8)
 	for i, timer := range due {
 		require.Equal(t, ttlPath, timer.Path)
@@ -100,9 +99,9 @@ func testGoArmsTTL(t *testing.T, b *bundle) {
 			require.NoError(t, err)
 			timer = in.Timers[0]
 		}
-		b.armAnew(t, timer.ExecutionID, []mongostore.Timer{timer})
+		b.rescheduleTimers(t, timer.ExecutionID, []mongostore.Timer{timer})
 		snapshot := b.load(t, timer.ExecutionID)
-		if b.naming == "harel" {
+		if b.layout == "harel" {
 			expires, err := snapshot.ExpiresAt.Float64()
 			require.NoError(t, err)
 			require.Equal(t, expires, b.documents(t)[timer.ExecutionID].Lookup("timers", ttlPath).Double())
@@ -111,7 +110,7 @@ func testGoArmsTTL(t *testing.T, b *bundle) {
 	b.harel.call("expire_sessions", nil, nil)
 	for _, timer := range due {
 		exe := b.load(t, timer.ExecutionID)
-		require.Equal(t, b.standing("session-expired", ended), stand{exe.Status, exe.ActivePath, exe.Outcome}, timer.ExecutionID)
+		require.Equal(t, b.expectedState("session-expired", finalStates), executionState{exe.Status, exe.ActivePath, exe.Outcome}, timer.ExecutionID)
 	}
 	b.damage.requireNone(t)
 }

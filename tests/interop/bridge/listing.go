@@ -9,7 +9,7 @@ import (
 	"github.com/execstore/mongostore/tests/interop"
 )
 
-type listing struct {
+type listArgs struct {
 	Status       []string
 	DefinitionID *string `json:"definition_id"`
 	RootsOnly    bool    `json:"roots_only"`
@@ -17,8 +17,8 @@ type listing struct {
 	Cursor       *string
 }
 
-// row is harel's ExecutionSummary.
-type row struct {
+// summaryRow is harel's ExecutionSummary.
+type summaryRow struct {
 	ID           string       `json:"id"`
 	DefinitionID string       `json:"definition_id"`
 	Status       string       `json:"status"`
@@ -30,11 +30,11 @@ type row struct {
 }
 
 type page struct {
-	Items []row   `json:"items"`
-	Next  *string `json:"next"`
+	Items []summaryRow `json:"items"`
+	Next  *string      `json:"next"`
 }
 
-func (b *bridge) list(ctx context.Context, args listing) (page, error) {
+func (b *bridge) list(ctx context.Context, args listArgs) (page, error) {
 	opts := mongostore.ListOptions{Statuses: args.Status, RootsOnly: args.RootsOnly, Limit: args.Limit}
 	if args.DefinitionID != nil {
 		opts.DefinitionID = *args.DefinitionID
@@ -46,9 +46,9 @@ func (b *bridge) list(ctx context.Context, args listing) (page, error) {
 	if err != nil {
 		return page{}, err
 	}
-	out := page{Items: []row{}, Next: orNull(found.Next)}
+	out := page{Items: []summaryRow{}, Next: orNull(found.Next)}
 	for _, item := range found.Items {
-		r, err := b.row(ctx, item)
+		r, err := b.toSummaryRow(ctx, item)
 		if err != nil {
 			return page{}, err
 		}
@@ -57,14 +57,14 @@ func (b *bridge) list(ctx context.Context, args listing) (page, error) {
 	return out, nil
 }
 
-// row takes finished_at from the snapshot: harel's runner sets it there, while the
-// store's own is by the store's clock, and is set for FAILED too.
-func (b *bridge) row(ctx context.Context, item mongostore.Summary) (row, error) {
+// toSummaryRow converts a Summary. It takes finished_at from the snapshot, where harel's runner sets it,
+// because Summary.FinishedAt uses the store's clock and is also set for FAILED.
+func (b *bridge) toSummaryRow(ctx context.Context, item mongostore.Summary) (summaryRow, error) {
 	var exe interop.Execution
 	if err := errors.Join(item.Err, b.store.Load(ctx, item.ID, &exe)); err != nil {
-		return row{}, err
+		return summaryRow{}, err
 	}
-	return row{
+	return summaryRow{
 		ID: item.ID, DefinitionID: item.DefinitionID, Status: item.Status, Version: item.Version,
 		Outcome: orNull(item.Outcome), ActivePath: orNull(item.ActivePath), ParentID: orNull(item.ParentID),
 		FinishedAt: exe.FinishedAt,
@@ -89,11 +89,10 @@ func (b *bridge) idsWithPrefix(ctx context.Context, args struct{ Prefix string }
 	return ids, nil
 }
 
-// purge deletes an execution that still stands at the version. Delete takes what
-// its own document holds and its trace counter; the events that others have
-// pending for it are for the caller of Delete to judge, so they go here. As harel
-// wants it, an execution that is gone already has them removed too.
-func (b *bridge) purge(ctx context.Context, args byID) (bool, error) {
+// purge deletes an execution if it is still at the given version. harel also expects events addressed to the
+// execution to be removed, even if it no longer exists. Delete removes only the execution's document and
+// trace counter, so purge acknowledges those events itself.
+func (b *bridge) purge(ctx context.Context, args idArgs) (bool, error) {
 	err := b.store.Delete(ctx, args.ID, args.Version)
 	if errors.Is(err, mongostore.ErrConflict) && !errors.Is(err, mongostore.ErrNotFound) {
 		return false, nil
@@ -102,7 +101,7 @@ func (b *bridge) purge(ctx context.Context, args byID) (bool, error) {
 		return false, err
 	}
 	deleted := err == nil
-	pending, err := b.store.PendingOutbox(ctx, everything)
+	pending, err := b.store.PendingOutbox(ctx, noLimit)
 	if err != nil {
 		return false, err
 	}

@@ -1,6 +1,6 @@
-// Command bridge serves a mongostore by JSON lines on stdin and stdout, one
-// request {"op", "args"} and one reply {"result"} or {"error"} a line, so that a
-// Python process can use it as one of harel's stores. It ends with its stdin.
+// Command bridge exposes a Store over JSON lines, so that a Python process can use it as a harel store. It
+// reads one request {"op", "args"} per line from stdin, writes one reply {"result"} or {"error"} per line to
+// stdout, and exits at EOF.
 //
 //	bridge -uri mongodb://... -database NAME [-prefix harel_]
 package main
@@ -19,9 +19,9 @@ import (
 )
 
 func main() {
-	uri := flag.String("uri", "", "the server")
-	database := flag.String("database", "", "the database")
-	prefix := flag.String("prefix", "", "before the collection names; harel 0.9.0's is harel_")
+	uri := flag.String("uri", "", "MongoDB connection string")
+	database := flag.String("database", "", "database name")
+	prefix := flag.String("prefix", "", "collection name prefix; harel 0.9.0 uses harel_")
 	flag.Parse()
 	if err := run(context.Background(), *uri, mongostore.Config{Database: *database, Prefix: *prefix}); err != nil {
 		fmt.Fprintln(os.Stderr, "bridge:", err)
@@ -41,7 +41,7 @@ func run(ctx context.Context, uri string, cfg mongostore.Config) error {
 	return errors.Join(err, store.Close(ctx))
 }
 
-// serve answers requests until in ends.
+// serve handles requests until in reaches EOF.
 func serve(ctx context.Context, b *bridge, in io.Reader, out io.Writer) error {
 	lines := json.NewDecoder(bufio.NewReader(in))
 	replies := json.NewEncoder(out)
@@ -56,27 +56,27 @@ func serve(ctx context.Context, b *bridge, in io.Reader, out io.Writer) error {
 		} else if err != nil {
 			return err
 		}
-		if err := replies.Encode(answer(ctx, b, request.Op, request.Args)); err != nil {
+		if err := replies.Encode(handleRequest(ctx, b, request.Op, request.Args)); err != nil {
 			return err
 		}
 	}
 }
 
-func answer(ctx context.Context, b *bridge, op string, args json.RawMessage) any {
+func handleRequest(ctx context.Context, b *bridge, op string, args json.RawMessage) any {
 	handle, known := operations[op]
 	if !known {
-		return failure(fmt.Errorf("unknown operation %q", op))
+		return errorReply(fmt.Errorf("unknown operation %q", op))
 	}
 	result, err := handle(b, ctx, args)
 	if err != nil {
-		return failure(err)
+		return errorReply(err)
 	}
 	return map[string]any{"result": result}
 }
 
-// failure tells a conflict as harel's StoreConflict wants it: found is null where
-// there is no execution.
-func failure(err error) any {
+// errorReply encodes err as a reply. A conflict has the fields of harel's StoreConflict, with found set to
+// null if the execution does not exist.
+func errorReply(err error) any {
 	body := map[string]any{"type": "error", "message": err.Error()}
 	var conflict *mongostore.ConflictError
 	if errors.As(err, &conflict) {

@@ -9,32 +9,32 @@ import (
 	"github.com/execstore/mongostore/tests/interop"
 )
 
-// bridge does what harel asks of a store with mongostore's public calls.
+// bridge implements harel's store operations with mongostore's public API.
 type bridge struct{ store *mongostore.Store }
 
-// everything is the limit where harel knows none.
-const everything = 1 << 20
+// noLimit is the limit used for harel operations that take none.
+const noLimit = 1 << 20
 
 var operations = map[string]func(*bridge, context.Context, json.RawMessage) (any, error){
-	"load":            operation((*bridge).load),
-	"load_for_event":  operation((*bridge).loadForEvent),
-	"commit":          operation((*bridge).commit),
-	"is_processed":    operation((*bridge).isProcessed),
-	"list":            operation((*bridge).list),
-	"ids_with_prefix": operation((*bridge).idsWithPrefix),
-	"purge":           operation((*bridge).purge),
-	"read_trace":      operation((*bridge).readTrace),
-	"append_trace":    operation((*bridge).appendTrace),
-	"pending_outbox":  operation((*bridge).pendingOutbox),
-	"ack_outbox":      operation((*bridge).ackOutbox),
-	"pending_spawns":  operation((*bridge).pendingSpawns),
-	"ack_spawn":       operation((*bridge).ackSpawn),
-	"due_timers":      operation((*bridge).dueTimers),
-	"delete_timer":    operation((*bridge).deleteTimer),
+	"load":            withJSONArgs((*bridge).load),
+	"load_for_event":  withJSONArgs((*bridge).loadForEvent),
+	"commit":          withJSONArgs((*bridge).commit),
+	"is_processed":    withJSONArgs((*bridge).isProcessed),
+	"list":            withJSONArgs((*bridge).list),
+	"ids_with_prefix": withJSONArgs((*bridge).idsWithPrefix),
+	"purge":           withJSONArgs((*bridge).purge),
+	"read_trace":      withJSONArgs((*bridge).readTrace),
+	"append_trace":    withJSONArgs((*bridge).appendTrace),
+	"pending_outbox":  withJSONArgs((*bridge).pendingOutbox),
+	"ack_outbox":      withJSONArgs((*bridge).ackOutbox),
+	"pending_spawns":  withJSONArgs((*bridge).pendingSpawns),
+	"ack_spawn":       withJSONArgs((*bridge).ackSpawn),
+	"due_timers":      withJSONArgs((*bridge).dueTimers),
+	"delete_timer":    withJSONArgs((*bridge).deleteTimer),
 }
 
-// operation decodes the arguments of one.
-func operation[A, R any](do func(*bridge, context.Context, A) (R, error)) func(*bridge, context.Context, json.RawMessage) (any, error) {
+// withJSONArgs adapts a bridge method to take its arguments as JSON.
+func withJSONArgs[A, R any](do func(*bridge, context.Context, A) (R, error)) func(*bridge, context.Context, json.RawMessage) (any, error) {
 	return func(b *bridge, ctx context.Context, raw json.RawMessage) (any, error) {
 		var args A
 		if len(raw) > 0 {
@@ -46,20 +46,20 @@ func operation[A, R any](do func(*bridge, context.Context, A) (R, error)) func(*
 	}
 }
 
-type byID struct {
+type idArgs struct {
 	ID      string
 	EventID string `json:"event_id"`
 	Version int64
 }
 
-// encode gives the snapshot as harel reads it.
-func encode(exe *interop.Execution) (*string, error) {
+// encodeSnapshot returns exe as the JSON text that harel reads.
+func encodeSnapshot(exe *interop.Execution) (*string, error) {
 	data, err := json.Marshal(exe)
 	text := string(data)
 	return &text, err
 }
 
-func (b *bridge) load(ctx context.Context, args byID) (*string, error) {
+func (b *bridge) load(ctx context.Context, args idArgs) (*string, error) {
 	var exe interop.Execution
 	err := b.store.Load(ctx, args.ID, &exe)
 	if errors.Is(err, mongostore.ErrNotFound) {
@@ -68,32 +68,32 @@ func (b *bridge) load(ctx context.Context, args byID) (*string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return encode(&exe)
+	return encodeSnapshot(&exe)
 }
 
-type loaded struct {
+type loadResult struct {
 	Data *string `json:"data"`
 	Seen bool    `json:"seen"`
 }
 
-func (b *bridge) loadForEvent(ctx context.Context, args byID) (loaded, error) {
+func (b *bridge) loadForEvent(ctx context.Context, args idArgs) (loadResult, error) {
 	var exe interop.Execution
 	seen, err := b.store.LoadForEvent(ctx, args.ID, args.EventID, &exe)
 	if errors.Is(err, mongostore.ErrNotFound) {
-		return loaded{}, nil
+		return loadResult{}, nil
 	}
 	if err != nil {
-		return loaded{}, err
+		return loadResult{}, err
 	}
-	data, err := encode(&exe)
-	return loaded{Data: data, Seen: seen}, err
+	data, err := encodeSnapshot(&exe)
+	return loadResult{Data: data, Seen: seen}, err
 }
 
-func (b *bridge) isProcessed(ctx context.Context, args byID) (bool, error) {
+func (b *bridge) isProcessed(ctx context.Context, args idArgs) (bool, error) {
 	return b.store.IsProcessed(ctx, args.ID, args.EventID)
 }
 
-type commit struct {
+type commitArgs struct {
 	Data      string
 	Emits     [][2]*string
 	Processed *string
@@ -105,28 +105,28 @@ type commit struct {
 	Trace  json.RawMessage
 }
 
-type committed struct {
+type commitResult struct {
 	Version int64   `json:"version"`
 	Seqs    []int64 `json:"seqs"`
 }
 
-func (b *bridge) commit(ctx context.Context, args commit) (committed, error) {
+func (b *bridge) commit(ctx context.Context, args commitArgs) (commitResult, error) {
 	var exe interop.Execution
 	if err := json.Unmarshal([]byte(args.Data), &exe); err != nil {
-		return committed{}, err
+		return commitResult{}, err
 	}
 	ch, err := args.changes()
 	if err != nil {
-		return committed{}, err
+		return commitResult{}, err
 	}
 	res, err := b.store.Commit(ctx, &exe, ch)
 	if res.OutboxSeqs == nil {
-		res.OutboxSeqs = []int64{} // harel wants an empty list, not null
+		res.OutboxSeqs = []int64{} // harel expects an empty list, not null
 	}
-	return committed{Version: res.Version, Seqs: res.OutboxSeqs}, err
+	return commitResult{Version: res.Version, Seqs: res.OutboxSeqs}, err
 }
 
-func (c commit) changes() (ch mongostore.Changes, err error) {
+func (c commitArgs) changes() (ch mongostore.Changes, err error) {
 	for _, e := range c.Emits {
 		emit := mongostore.Emit{Event: json.RawMessage(*e[1])}
 		if e[0] != nil {

@@ -1,4 +1,4 @@
-"""mongostore as an ExecutionStore of harel's, behind the Go command tests/interop/bridge."""
+"""Exposes mongostore as a harel ExecutionStore, through the Go command tests/interop/bridge."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ def parse(data):
 
 
 class BridgeStore:
-    """harel's ExecutionStore protocol, each method one request."""
+    """Implements harel's ExecutionStore protocol with one bridge request per method."""
 
     def __init__(self, command):
         self._peer = Peer(command)
@@ -89,23 +89,23 @@ class BridgeStore:
 
 
 class AsyncBridgeStore:
-    """harel's AsyncExecutionStore protocol: the same methods, awaited off the loop."""
+    """Implements harel's AsyncExecutionStore protocol by running BridgeStore methods in a thread."""
 
     def __init__(self, store):
         self._store = store
-        self._turn = asyncio.Lock()  # the bridge answers one request at a time
+        self._lock = asyncio.Lock()  # the bridge handles one request at a time
 
     async def _call(self, name, *args, **kwargs):
-        async with self._turn:
+        async with self._lock:
             return await asyncio.to_thread(getattr(self._store, name), *args, **kwargs)
 
     async def load_for_event(self, execution_id, event_id):
-        async with self._turn:
+        async with self._lock:
             found = await asyncio.to_thread(self._store._peer.call, "load_for_event", id=execution_id, event_id=event_id)
         return parse(found["data"]), found["seen"]
 
 
-def _awaited(name):
+def _async_method(name):
     async def method(self, *args, **kwargs):
         return await self._call(name, *args, **kwargs)
 
@@ -117,4 +117,4 @@ for _name in (
     "load list_executions save commit is_processed read_trace append_trace pending_outbox ack_outbox "
     "pending_spawns ack_spawn due_timers delete_timer ids_with_prefix purge close"
 ).split():
-    setattr(AsyncBridgeStore, _name, _awaited(_name))
+    setattr(AsyncBridgeStore, _name, _async_method(_name))

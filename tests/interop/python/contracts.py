@@ -1,8 +1,8 @@
-"""Runs harel's contracts for foreign stores on mongostore behind the bridge.
+"""Runs harel's store contract tests against mongostore, through the bridge.
 
     contracts.py BRIDGE...
 
-Prints one JSON object: what failed in each contract, null if nothing did.
+Prints a JSON object that maps each contract to its traceback, or to null if it passed.
 """
 
 import asyncio
@@ -18,22 +18,22 @@ from harel.testing import purge
 from bridge_store import AsyncBridgeStore, BridgeStore
 
 
-def is_a(store, protocol):
+def assert_implements(store, protocol):
     assert isinstance(store, protocol), "%r lacks methods of %r" % (store, protocol)
 
 
 def contracts(store):
-    twin = AsyncBridgeStore(store)
+    async_store = AsyncBridgeStore(store)
     return {
-        "protocol": lambda: is_a(store, ExecutionStore),
+        "protocol": lambda: assert_implements(store, ExecutionStore),
         "listing": lambda: testing.assert_listing_contract(store, ordered=True, ns="s-"),
         "outbox": lambda: testing.assert_outbox_contract(store, ns="s-"),
         "purge": lambda: testing.assert_purge_contract(store, ns="s-"),
         "ids_with_prefix": lambda: purge.assert_ids_with_prefix_contract(store, ns="p-"),
-        "async protocol": lambda: is_a(twin, AsyncExecutionStore),
-        "async listing": lambda: asyncio.run(testing.assert_async_listing_contract(twin, ordered=True, ns="a-")),
-        "async outbox": lambda: asyncio.run(testing.assert_async_outbox_contract(twin, ns="a-")),
-        "async purge": lambda: asyncio.run(testing.assert_async_purge_contract(twin, ns="a-")),
+        "async protocol": lambda: assert_implements(async_store, AsyncExecutionStore),
+        "async listing": lambda: asyncio.run(testing.assert_async_listing_contract(async_store, ordered=True, ns="a-")),
+        "async outbox": lambda: asyncio.run(testing.assert_async_outbox_contract(async_store, ns="a-")),
+        "async purge": lambda: asyncio.run(testing.assert_async_purge_contract(async_store, ns="a-")),
     }
 
 

@@ -1,6 +1,6 @@
-"""harel's side of the interop tests: its MongoDB stores and its engine, by JSON lines.
+"""Serves harel's MongoDB stores and engine over JSON lines, for the interop tests.
 
-    harel_side.py URI seed|harel sync|async
+    harel_side.py URI legacy|harel sync|async
 """
 
 import sys
@@ -9,17 +9,16 @@ from harel.engine.execution import Execution, Status
 from harel.engine.store import StoreConflict, TimerOp
 from harel.spec.states import Event
 
-from kinds import Clock, Engine
+from harel_stores import Stores, SyncAdapter
 from lines import serve
-from original import Plain, Stores
+from scenarios import Clock, Engine
 
 
-class Side:
-    """The operations on one database. Arguments and results are those of harel's
-    store, as JSON."""
+class Operations:
+    """The operations on one database, with the arguments and results of harel's store as JSON."""
 
     def __init__(self, store):
-        self._store = Plain(store)
+        self._store = SyncAdapter(store)
         self._engine = Engine(store, Clock())
 
     def load(self, id):
@@ -29,7 +28,7 @@ class Side:
     def load_for_event(self, id, event_id):
         if hasattr(self._store, "load_for_event"):
             exe, seen = self._store.load_for_event(id, event_id)
-        else:  # as a worker does it then
+        else:  # the fallback that harel's worker uses
             exe = self._store.load(id)
             seen = exe is not None and self._store.is_processed(id, event_id)
         return {"data": None if exe is None else exe.model_dump_json(), "seen": seen}
@@ -91,7 +90,7 @@ class Side:
         return self._store.purge(id, version)
 
     def add(self, id, times):
-        """Commits one event after the other, again after each conflict; tells how many it met."""
+        """Commits `times` events, retrying on conflict, and returns the number of conflicts."""
         conflicts, done = 0, 0
         while done < times:
             name = "harel-%d" % done
@@ -104,11 +103,11 @@ class Side:
                 conflicts += 1
         return conflicts
 
-    def write_kinds(self):
+    def write_scenarios(self):
         self._engine.write()
 
-    def carry_on(self):
-        self._engine.carry_on()
+    def finish(self):
+        self._engine.finish()
 
     def start_sessions(self, times):
         self._engine.start_sessions(times)
@@ -122,12 +121,12 @@ class Side:
 
 def main():
     stores = Stores(*sys.argv[1:])
-    sides = {}
+    by_database = {}
 
     def operate(database, op, args):
-        if database not in sides:
-            sides[database] = Side(stores.store(database))
-        return getattr(sides[database], op)(**args)
+        if database not in by_database:
+            by_database[database] = Operations(stores.store(database))
+        return getattr(by_database[database], op)(**args)
 
     serve(operate)
 

@@ -1,7 +1,7 @@
-"""JSON lines: one request {"database", "op", "args"} a line, one reply a line.
+"""The JSON lines protocol: one request {"database", "op", "args"} or one reply per line.
 
 A reply is {"result": ...} or {"error": {"type", "message", ...}}. Snapshots and
-events travel as their JSON text, so that nothing on the way reformats them.
+events are sent as JSON strings, so that they are not reformatted in transit.
 """
 
 import json
@@ -13,21 +13,21 @@ from harel.engine.store import StoreConflict
 
 
 def serve(operate):
-    """Answers requests from stdin until it ends, by operate(database, op, args)."""
+    """Handles requests from stdin until EOF by calling operate(database, op, args)."""
     for line in sys.stdin:
         request = json.loads(line)
         try:
             reply = {"result": operate(request["database"], request["op"], request["args"] or {})}
         except StoreConflict as e:
             reply = {"error": {"type": "conflict", "message": str(e), "expected": e.expected, "found": e.found}}
-        except Exception as e:  # the other side decides what to make of it
+        except Exception as e:  # report every exception to the client
             traceback.print_exc()
             reply = {"error": {"type": type(e).__name__, "message": str(e)}}
         print(json.dumps(reply), flush=True)
 
 
 class Peer:
-    """The other end: a command that serves JSON lines. One call at a time."""
+    """A client for a subprocess that serves JSON lines. Not safe for concurrent calls."""
 
     def __init__(self, command):
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
@@ -37,7 +37,7 @@ class Peer:
         self._process.stdin.flush()
         line = self._process.stdout.readline()
         if not line:
-            raise RuntimeError("%s: the bridge ended, exit %s" % (op, self._process.wait()))
+            raise RuntimeError("%s: the bridge exited with %s" % (op, self._process.wait()))
         reply = json.loads(line)
         if "error" not in reply:
             return reply["result"]

@@ -1,4 +1,4 @@
-"""Machines that between them bring an execution into every state that harel has."""
+"""State machines that together cover every harel execution state."""
 
 import functools
 
@@ -141,7 +141,7 @@ def explode(stm, event):
 
 @functools.cache
 def definitions():
-    """Parses each machine by itself: the parser's cost grows faster than its text."""
+    """Parses each machine separately, because parse time is superlinear in the input size."""
     events, *texts = SOURCE.split("machine ")
     actions = {"note": note, "explode": explode}
     built = [definition_from_dsl(events + "machine " + text, actions=actions) for text in texts]

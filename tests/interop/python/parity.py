@@ -1,9 +1,9 @@
-"""Runs harel's engine on its own store and on mongostore, and compares all that they hold.
+"""Runs harel's engine on harel's store and on mongostore, and compares their contents.
 
     parity.py URI DATABASE BRIDGE...
 
-harel's store gets the database, mongostore what the bridge is told. Exits with the
-first difference, else prints how many executions ended and whose ttl ran out.
+harel's store uses DATABASE; mongostore uses the database in the BRIDGE command. Fails at
+the first difference. Otherwise prints the number of executions and the IDs of expired sessions.
 """
 
 import json
@@ -12,12 +12,12 @@ import sys
 from harel.spec import states
 
 from bridge_store import BridgeStore
-from kinds import Clock, Engine
-from original import Stores
+from harel_stores import Stores
+from scenarios import Clock, Engine
 
 
-class Ids:
-    """Stands in for the uuid module: the same ids in the same order, run after run."""
+class FakeUUID:
+    """Replaces the uuid module with a deterministic sequence of IDs."""
 
     def __init__(self):
         self._count = 0
@@ -28,8 +28,8 @@ class Ids:
         return self
 
 
-def observe(store):
-    """All that a store tells of what it holds."""
+def read_all(store):
+    """Returns everything that can be read from a store."""
     rows = store.list_executions(limit=1000).items
     seen = {"rows": [row.model_dump(mode="json") for row in rows]}
     for row in rows:
@@ -42,17 +42,17 @@ def observe(store):
 
 
 def run_engine(store):
-    """Every kind of execution: as written, as ended, and with one family purged."""
-    states.uuid = Ids()
+    """Returns the store's contents after writing, after finishing, and after purging a parent and its children."""
+    states.uuid = FakeUUID()
     engine = Engine(store, Clock())
     engine.write()
-    written = observe(store)
-    engine.carry_on()
-    ended = observe(store)
-    # what another execution has pending for it goes with it
+    written = read_all(store)
+    engine.finish()
+    ended = read_all(store)
+    # Purging must also remove events that other executions have pending for the purged one.
     store.commit(store.load("plain-bare"), [("fork-done", states.Event(kind="Late")), (None, states.Event(kind="Stays"))])
     assert engine.runner.purge("fork-done")
-    return {"written": written, "ended": ended, "purged": observe(store)}
+    return {"written": written, "ended": ended, "purged": read_all(store)}
 
 
 def main():
@@ -60,12 +60,12 @@ def main():
     bridged = BridgeStore(bridge)
     expected, found = run_engine(Stores(uri, "harel", "sync").store(database)), run_engine(bridged)
     bridged.close()
-    for stage, things in expected.items():
-        for what, value in things.items():
-            # as JSON text, in which 1, 1.0 and true differ, and the order of keys counts
-            theirs, ours = json.dumps(value), json.dumps(found[stage].get(what))
+    for stage, contents in expected.items():
+        for key, value in contents.items():
+            # Compare as JSON text, which distinguishes 1, 1.0 and true, and preserves key order.
+            theirs, ours = json.dumps(value), json.dumps(found[stage].get(key))
             if theirs != ours:
-                sys.exit("%s, %s: harel's store has\n%s\nmongostore has\n%s" % (stage, what, theirs, ours))
+                sys.exit("%s, %s: harel's store has\n%s\nmongostore has\n%s" % (stage, key, theirs, ours))
     ended = found["ended"]["rows"]
     expired = [row["id"] for row in ended if row["definition_id"] == "Session" and row["outcome"] == "expired"]
     print(json.dumps({"executions": len(ended), "expired": expired}))

@@ -11,9 +11,9 @@ import (
 	"github.com/execstore/mongostore/tests/interop"
 )
 
-type nothing struct{}
+type empty struct{}
 
-func (b *bridge) readTrace(ctx context.Context, args byID) ([]json.RawMessage, error) {
+func (b *bridge) readTrace(ctx context.Context, args idArgs) ([]json.RawMessage, error) {
 	var steps []bson.Raw
 	if err := b.store.ReadTrace(ctx, args.ID, &steps); err != nil {
 		return nil, err
@@ -32,12 +32,12 @@ func (b *bridge) readTrace(ctx context.Context, args byID) ([]json.RawMessage, e
 func (b *bridge) appendTrace(ctx context.Context, args struct {
 	ID   string
 	Step json.RawMessage
-}) (nothing, error) {
+}) (empty, error) {
 	step, err := interop.DocumentFromJSON(args.Step)
 	if err != nil {
-		return nothing{}, err
+		return empty{}, err
 	}
-	return nothing{}, b.store.AppendTrace(ctx, args.ID, step)
+	return empty{}, b.store.AppendTrace(ctx, args.ID, step)
 }
 
 type outboxEntry struct {
@@ -46,8 +46,8 @@ type outboxEntry struct {
 	Event    string  `json:"event"`
 }
 
-func (b *bridge) pendingOutbox(ctx context.Context, _ nothing) ([]outboxEntry, error) {
-	entries, err := b.store.PendingOutbox(ctx, everything)
+func (b *bridge) pendingOutbox(ctx context.Context, _ empty) ([]outboxEntry, error) {
+	entries, err := b.store.PendingOutbox(ctx, noLimit)
 	out := []outboxEntry{}
 	for _, e := range entries {
 		out = append(out, outboxEntry{Seq: e.Seq, TargetID: orNull(e.TargetID), Event: string(e.Event)})
@@ -55,21 +55,21 @@ func (b *bridge) pendingOutbox(ctx context.Context, _ nothing) ([]outboxEntry, e
 	return out, err
 }
 
-type bySeq struct{ Seq int64 }
+type seqArgs struct{ Seq int64 }
 
-// ackOutbox looks for the entry first: mongostore acknowledges by execution and
-// number, harel by number alone.
-func (b *bridge) ackOutbox(ctx context.Context, args bySeq) (nothing, error) {
-	entries, err := b.store.PendingOutbox(ctx, everything)
+// ackOutbox looks up the entry first, because mongostore acknowledges by execution ID and sequence number,
+// and harel by sequence number alone.
+func (b *bridge) ackOutbox(ctx context.Context, args seqArgs) (empty, error) {
+	entries, err := b.store.PendingOutbox(ctx, noLimit)
 	if err != nil {
-		return nothing{}, err
+		return empty{}, err
 	}
 	for _, e := range entries {
 		if e.Seq == args.Seq {
-			return nothing{}, b.store.AckOutbox(ctx, e)
+			return empty{}, b.store.AckOutbox(ctx, e)
 		}
 	}
-	return nothing{}, nil
+	return empty{}, nil
 }
 
 type spawnEntry struct {
@@ -80,8 +80,8 @@ type spawnEntry struct {
 	Context  json.RawMessage `json:"context"`
 }
 
-func (b *bridge) pendingSpawns(ctx context.Context, _ nothing) ([]spawnEntry, error) {
-	entries, err := b.store.PendingSpawns(ctx, everything)
+func (b *bridge) pendingSpawns(ctx context.Context, _ empty) ([]spawnEntry, error) {
+	entries, err := b.store.PendingSpawns(ctx, noLimit)
 	if err != nil {
 		return nil, err
 	}
@@ -96,30 +96,31 @@ func (b *bridge) pendingSpawns(ctx context.Context, _ nothing) ([]spawnEntry, er
 	return out, nil
 }
 
-func (b *bridge) ackSpawn(ctx context.Context, args bySeq) (nothing, error) {
-	entries, err := b.store.PendingSpawns(ctx, everything)
+func (b *bridge) ackSpawn(ctx context.Context, args seqArgs) (empty, error) {
+	entries, err := b.store.PendingSpawns(ctx, noLimit)
 	if err != nil {
-		return nothing{}, err
+		return empty{}, err
 	}
 	for _, e := range entries {
 		if e.Seq == args.Seq {
-			return nothing{}, b.store.AckSpawn(ctx, e)
+			return empty{}, b.store.AckSpawn(ctx, e)
 		}
 	}
-	return nothing{}, nil
+	return empty{}, nil
 }
 
 func (b *bridge) dueTimers(ctx context.Context, args struct{ Now float64 }) ([][3]any, error) {
-	due, err := b.store.DueTimers(ctx, interop.TimeOf(args.Now), everything)
+	due, err := b.store.DueTimers(ctx, interop.TimeOf(args.Now), noLimit)
 	out := [][3]any{}
 	for _, t := range due {
-		out = append(out, [3]any{t.ExecutionID, t.Path, fireAt(t)})
+		out = append(out, [3]any{t.ExecutionID, t.Path, formatFireAt(t)})
 	}
 	return out, err
 }
 
-// fireAt is the stored number as Python writes it: it follows the path in EntryID.
-func fireAt(t mongostore.Timer) json.Number {
+// formatFireAt returns the timer's stored time as Python formats it, taken from the part of EntryID after the
+// path.
+func formatFireAt(t mongostore.Timer) json.Number {
 	rest := strings.TrimPrefix(t.EntryID(), "timeout:"+t.ExecutionID+":"+t.Path+":")
 	at, _, _ := strings.Cut(rest, ":")
 	return json.Number(at)
@@ -128,6 +129,6 @@ func fireAt(t mongostore.Timer) json.Number {
 func (b *bridge) deleteTimer(ctx context.Context, args struct {
 	ID, Path string
 	FireAt   float64 `json:"fire_at"`
-}) (nothing, error) {
-	return nothing{}, b.store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: args.ID, Path: args.Path, FireAt: interop.TimeOf(args.FireAt)})
+}) (empty, error) {
+	return empty{}, b.store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: args.ID, Path: args.Path, FireAt: interop.TimeOf(args.FireAt)})
 }

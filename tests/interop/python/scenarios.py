@@ -1,4 +1,4 @@
-"""Executions of every kind, written by harel's own engine through any store of its protocol."""
+"""Uses harel's engine to write executions of every kind to any ExecutionStore."""
 
 import inspect
 
@@ -6,9 +6,9 @@ from harel import DurableRunner, Event
 from harel.engine.distributed import DistributedRunner
 
 import machines
-from original import Held, HeldAsync
+from harel_stores import AsyncNoRelayStore, NoRelayStore
 
-START = 1746053379.0389447  # as time.time() gives it: finer than a microsecond
+START = 1746053379.0389447  # a time.time() value with sub-microsecond precision
 
 CONTEXT = {
     "order": "o-1",
@@ -24,7 +24,7 @@ CONTEXT = {
 
 
 class Clock:
-    """A clock to move by hand."""
+    """A fake clock that the caller advances."""
 
     def __init__(self):
         self.now = START
@@ -33,20 +33,20 @@ class Clock:
         return self.now
 
 
-class NoTransport:
-    """A transport that is down: a Start stays in the outbox."""
+class FailingTransport:
+    """A transport that always fails, so that Start events stay in the outbox."""
 
     def publish(self, group_id, event, priority=0):
         raise ConnectionError("the transport is down")
 
 
 class Engine:
-    """harel's runners over one store: with its relay, without it, and without a trace."""
+    """harel runners on one store: a normal one, one that does not relay, and one that does not trace."""
 
     def __init__(self, store, clock):
-        twin_async = inspect.iscoroutinefunction(store.load)
-        held = HeldAsync(store) if twin_async else Held(store)
-        model = "background" if twin_async else "inline"
+        is_async = inspect.iscoroutinefunction(store.load)
+        no_relay = AsyncNoRelayStore(store) if is_async else NoRelayStore(store)
+        model = "background" if is_async else "inline"
         definitions = machines.definitions()
         self.clock = clock
 
@@ -54,12 +54,12 @@ class Engine:
             return DurableRunner(s, definitions, clock=self.clock, trace=trace, execution=model)
 
         self.runner = runner(store)
-        self.held = runner(held)
+        self.no_relay = runner(no_relay)
         self.untraced = runner(store, trace=False)
-        self.sender = DistributedRunner(store, NoTransport(), definitions, clock=self.clock, execution=model)
+        self.sender = DistributedRunner(store, FailingTransport(), definitions, clock=self.clock, execution=model)
 
     def write(self):
-        """Writes every kind. What is relayed comes first: a relay delivers all that pends."""
+        """Writes all scenarios. Those with pending entries come last, or a relay would deliver them."""
         self._write_timed_out()
         self._write_relayed()
         self._write_pending()
@@ -68,7 +68,7 @@ class Engine:
         self._create("Timed", "timed-late")
         self._create("Session", "session-expired")
         self.clock.now += 100
-        assert self.runner.fire_due_timers() == 2  # Outer.Wait, which ends it, and then Outer
+        assert self.runner.fire_due_timers() == 2  # Outer.Wait, which ends the execution, and then Outer
         self.clock.now += 2000
         assert self.runner.fire_due_timers() >= 1
         self.clock.now += 0.0000007
@@ -107,16 +107,16 @@ class Engine:
 
     def _write_pending(self):
         self._create("Fork", "fork-half")
-        self.held.process("fork-half", Event(kind="GoA"))
-        self.held.create("Fork", dict(CONTEXT), execution_id="fork-held")
-        self.held.create("Caller", dict(CONTEXT), execution_id="caller-held")
-        self.held.create("Tidy", dict(CONTEXT), execution_id="tidy-cancelling")
-        self.held.cancel("tidy-cancelling", reason={"why": "tidy"})
+        self.no_relay.process("fork-half", Event(kind="GoA"))
+        self.no_relay.create("Fork", dict(CONTEXT), execution_id="fork-held")
+        self.no_relay.create("Caller", dict(CONTEXT), execution_id="caller-held")
+        self.no_relay.create("Tidy", dict(CONTEXT), execution_id="tidy-cancelling")
+        self.no_relay.cancel("tidy-cancelling", reason={"why": "tidy"})
         self.sender.create("Plain", dict(CONTEXT), execution_id="plain-queued")
         self.sender.create("Plain", dict(CONTEXT), execution_id="plain-bare", start_on_create=False)
 
-    def carry_on(self):
-        """Brings everything that `write` left open to its end."""
+    def finish(self):
+        """Advances the executions that `write` left unfinished."""
         self.runner.recover("Fork")
         for fork in ("fork-running", "fork-half", "fork-held"):
             self._process(fork, "GoA")
@@ -137,7 +137,7 @@ class Engine:
         self.runner.fire_due_timers()
 
     def start_sessions(self, times):
-        for n in range(times):  # at times with all sorts of fractions
+        for n in range(times):  # start times with varied fractional seconds
             self._create("Session", "session-%d" % n)
             self.clock.now += 0.0123457
 

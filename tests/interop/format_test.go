@@ -11,11 +11,11 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// The fields of a document, in their order.
-var harelsFields = []string{"_id", "definition_id", "version", "data", "outbox", "spawns", "trace", "processed", "timers"}
+// harelFields lists the fields of a document written by harel, in order.
+var harelFields = []string{"_id", "definition_id", "version", "data", "outbox", "spawns", "trace", "processed", "timers"}
 
-// ownFields are mongostore's, with the types that each may have.
-var ownFields = map[string][]bson.Type{
+// mongostoreFields maps the fields that mongostore adds to their allowed BSON types.
+var mongostoreFields = map[string][]bson.Type{
 	"status":      {bson.TypeString},
 	"parent_id":   {bson.TypeString, bson.TypeNull},
 	"outcome":     {bson.TypeString},
@@ -29,7 +29,7 @@ var ownFields = map[string][]bson.Type{
 	"timer_at":    {bson.TypeDouble},
 }
 
-// The shapes of what the arrays hold.
+// The fields and allowed BSON types of the elements of the outbox and spawns arrays.
 var (
 	outboxShape = map[string][]bson.Type{"seq": {bson.TypeInt32}, "target_id": {bson.TypeString, bson.TypeNull}, "event": {bson.TypeString}}
 	spawnShape  = map[string][]bson.Type{
@@ -38,54 +38,54 @@ var (
 	}
 )
 
-// requireHarelsDocuments: what harel stores is what the store's design took it for.
-func (b *bundle) requireHarelsDocuments(t *testing.T) {
+// requireHarelFormat checks that harel's documents and counters have the format that mongostore assumes.
+func (b *fixture) requireHarelFormat(t *testing.T) {
 	t.Helper()
 	traced := 0
 	for _, doc := range b.documents(t) {
-		require.Equal(t, harelsFields, keysOf(t, doc))
-		requireSeedFields(t, doc)
+		require.Equal(t, harelFields, keysOf(t, doc))
+		requireSharedFields(t, doc)
 		if len(elementsOf(t, doc, "trace")) > 0 {
 			traced++
 		}
 	}
 	counters := b.counterDocuments(t)
-	require.Equal(t, traced, len(counters)-2, "one counter for each traced execution, outbox and spawn")
+	require.Equal(t, traced, len(counters)-2, "want one counter per traced execution, plus outbox and spawn")
 	require.Contains(t, counters, "outbox")
 	require.Contains(t, counters, "spawn")
 	require.Contains(t, counters, "trace:plain-running")
 }
 
-// requireOwnDocument: harel's fields first and in harel's order, then only ours.
-func requireOwnDocument(t *testing.T, doc bson.Raw) {
+// requireMongostoreFormat checks that doc has harelFields in order, followed only by mongostoreFields.
+func requireMongostoreFormat(t *testing.T, doc bson.Raw) {
 	t.Helper()
 	keys := keysOf(t, doc)
-	require.Equal(t, harelsFields, keys[:len(harelsFields)])
-	requireSeedFields(t, doc)
-	for _, key := range keys[len(harelsFields):] {
-		require.Contains(t, ownFields, key)
-		require.Contains(t, ownFields[key], doc.Lookup(key).Type, key)
+	require.Equal(t, harelFields, keys[:len(harelFields)])
+	requireSharedFields(t, doc)
+	for _, key := range keys[len(harelFields):] {
+		require.Contains(t, mongostoreFields, key)
+		require.Contains(t, mongostoreFields[key], doc.Lookup(key).Type, key)
 	}
 	for _, key := range []string{"status", "parent_id", "outcome", "active_path", "updated_at", "commits", "trace_next"} {
 		require.Contains(t, keys, key)
 	}
 }
 
-// requireSeedFields checks the types of the fields that both sides read.
-func requireSeedFields(t *testing.T, doc bson.Raw) {
+// requireSharedFields checks the types of the fields that both harel and mongostore read.
+func requireSharedFields(t *testing.T, doc bson.Raw) {
 	t.Helper()
 	for _, key := range []string{"_id", "definition_id", "data"} {
 		require.Equal(t, bson.TypeString, doc.Lookup(key).Type, key)
 	}
 	require.Equal(t, bson.TypeInt32, doc.Lookup("version").Type)
 	data := doc.Lookup("data").StringValue()
-	require.NotContains(t, data, `\u003c`, "JSON escapes no HTML")
-	require.False(t, strings.ContainsAny(data, "\n\t"), "JSON is compact")
-	require.EqualValues(t, doc.Lookup("version").AsInt64(), decoded(t, data).Version)
+	require.NotContains(t, data, `\u003c`, "JSON must not be HTML-escaped")
+	require.False(t, strings.ContainsAny(data, "\n\t"), "JSON must be compact")
+	require.EqualValues(t, doc.Lookup("version").AsInt64(), decodeSnapshot(t, data).Version)
 	requireShape(t, doc, "outbox", outboxShape)
 	requireShape(t, doc, "spawns", spawnShape)
 	for _, step := range elementsOf(t, doc, "trace") {
-		require.Equal(t, bson.TypeInt32, step.Document().Lookup("index").Type, "also where the server counts it, in AppendTrace")
+		require.Equal(t, bson.TypeInt32, step.Document().Lookup("index").Type, "the index must be int32, even when AppendTrace computes it on the server")
 	}
 	for _, event := range elementsOf(t, doc, "processed") {
 		require.Equal(t, bson.TypeString, event.Type)
@@ -127,23 +127,22 @@ func elementsOf(t *testing.T, doc bson.Raw, field string) []bson.RawValue {
 	return values
 }
 
-func (b *bundle) counterDocuments(t *testing.T) map[string]int64 {
+func (b *fixture) counterDocuments(t *testing.T) map[string]int64 {
 	t.Helper()
-	cursor, err := b.counters.Find(t.Context(), bson.D{{Key: "n", Value: bson.D{{Key: "$exists", Value: true}}}}) // Setup leaves its settings beside them
+	cursor, err := b.counters.Find(t.Context(), bson.D{{Key: "n", Value: bson.D{{Key: "$exists", Value: true}}}}) // skips the settings document that Setup stores in this collection
 	require.NoError(t, err)
 	var docs []bson.Raw
 	require.NoError(t, cursor.All(t.Context(), &docs))
 	values := map[string]int64{}
 	for _, doc := range docs {
-		require.Equal(t, []string{"_id", "n"}, keysOf(t, doc)[:2], "a mark of ours may follow")
+		require.Equal(t, []string{"_id", "n"}, keysOf(t, doc)[:2], "mongostore's fields must come after harel's")
 		values[doc.Lookup("_id").StringValue()] = doc.Lookup("n").AsInt64()
 	}
 	return values
 }
 
-// testLargeIndexes: a trace's numbers are int32 up to the last that fits, then int64,
-// as harel's driver writes them.
-func testLargeIndexes(t *testing.T, b *bundle) {
+// testLargeTraceIndexes checks that trace indexes grow from int32 to int64, as with pymongo.
+func testLargeTraceIndexes(t *testing.T, b *fixture) {
 	for _, id := range []string{"appended", "committed"} {
 		exe := &Execution{Header: mongostore.Header{ID: id, DefinitionID: "D", Status: "RUNNING"}}
 		_, err := b.store.Commit(t.Context(), exe, mongostore.Changes{})
@@ -161,7 +160,7 @@ func testLargeIndexes(t *testing.T, b *bundle) {
 			steps := elementsOf(t, doc, "trace")
 			index := steps[len(steps)-1].Document().Lookup("index")
 			require.EqualValues(t, math.MaxInt32-1+i, index.AsInt64())
-			require.Equal(t, narrowest(index.AsInt64()), index.Type)
+			require.Equal(t, pymongoIntType(index.AsInt64()), index.Type)
 			require.Equal(t, next, doc.Lookup("trace_next").Type)
 			require.EqualValues(t, math.MaxInt32+i, doc.Lookup("trace_next").AsInt64())
 		}
@@ -169,8 +168,8 @@ func testLargeIndexes(t *testing.T, b *bundle) {
 	}
 }
 
-// narrowest is the type that harel's driver writes an integer as.
-func narrowest(n int64) bson.Type {
+// pymongoIntType returns the BSON type in which pymongo stores n.
+func pymongoIntType(n int64) bson.Type {
 	if n > math.MaxInt32 {
 		return bson.TypeInt64
 	}

@@ -1,4 +1,4 @@
-"""harel's own MongoDB stores, in both collection namings and both twins."""
+"""harel's sync and async MongoDB stores, in the legacy and 0.9.0 storage layouts."""
 
 import asyncio
 import functools
@@ -13,23 +13,23 @@ from harel.engine.store import MongoStore
 
 
 class Stores:
-    """harel's stores on one server, over one client, one for each database."""
+    """Creates a harel store per database, all sharing one client."""
 
-    def __init__(self, uri, naming, twin):
-        self._naming, self._twin = naming, twin
-        if twin == "sync":
+    def __init__(self, uri, layout, mode):
+        self._layout, self._mode = layout, mode
+        if mode == "sync":
             self._client = pymongo.MongoClient(uri)
         else:
-            # on the loop that harel's own facade will use the stores from
+            # Create the client on the event loop that harel's facade uses for store calls.
             self._client = facade.run(motor_client, uri)
-        if naming == "seed":
-            write_as_seed()
+        if layout == "legacy":
+            use_legacy_snapshots()
 
     def store(self, database):
-        twin = MongoStore if self._twin == "sync" else AsyncMongoStore
-        store = twin(self._client, database)
+        store_class = MongoStore if self._mode == "sync" else AsyncMongoStore
+        store = store_class(self._client, database)
         store.trace_max = 50
-        if self._naming == "seed":
+        if self._layout == "legacy":
             store._exes, store._counters = store._db["executions"], store._db["counters"]
         return store
 
@@ -38,14 +38,14 @@ async def motor_client(uri):
     return motor_asyncio.AsyncIOMotorClient(uri)
 
 
-def write_as_seed():
-    """Makes snapshots of the seed's 18 fields."""
-    later = {"created_at", "updated_at", "finished_at", "expires_at"}
-    Execution.model_dump_json = functools.partialmethod(Execution.model_dump_json, exclude=later)
+def use_legacy_snapshots():
+    """Limits snapshots to the 18 fields of the legacy layout."""
+    newer_fields = {"created_at", "updated_at", "finished_at", "expires_at"}
+    Execution.model_dump_json = functools.partialmethod(Execution.model_dump_json, exclude=newer_fields)
 
 
-class Plain:
-    """Either twin with methods that can be called plainly."""
+class SyncAdapter:
+    """Wraps a sync or async store so that its methods can be called synchronously."""
 
     def __init__(self, store):
         self._store = store
@@ -57,8 +57,8 @@ class Plain:
         return method
 
 
-class Held:
-    """A store as a process sees it that dies before its relay runs: nothing is pending."""
+class NoRelayStore:
+    """Hides a store's pending entries, to simulate a process that crashes before its relay runs."""
 
     def __init__(self, store):
         self._store = store
@@ -73,8 +73,8 @@ class Held:
         return []
 
 
-class HeldAsync(Held):
-    async def load(self, execution_id):  # a coroutine function: how harel tells the twins apart
+class AsyncNoRelayStore(NoRelayStore):
+    async def load(self, execution_id):  # harel detects an async store by load being a coroutine function
         return await self._store.load(execution_id)
 
     async def pending_outbox(self):
