@@ -1,4 +1,4 @@
-# Few linters, strict ones. What is switched off has its reason beside it.
+# A small set of strict linters. Each disabled check has a comment with the reason.
 version: "2"
 
 run:
@@ -33,7 +33,7 @@ linters:
   settings:
     depguard:
       rules:
-        # What users build: the driver, and nothing that only tests need.
+        # Packages that users build must not import test-only dependencies.
         shipped:
           files:
             - $all
@@ -45,40 +45,40 @@ linters:
             - "!**/tests/**"
           deny:
             - pkg: github.com/stretchr/testify
-              desc: tests only, users build this package
+              desc: test-only dependency in a package that users build
             - pkg: github.com/anishathalye/porcupine
-              desc: tests only, users build this package
+              desc: test-only dependency in a package that users build
             - pkg: github.com/execstore/mongostore/internal/testenv/mongotest
-              desc: it brings testify and testcontainers-go; internal/testenv/mongod does not
+              desc: imports testify and testcontainers-go; use internal/testenv/mongod instead
             - pkg: github.com/testcontainers
-              desc: tests only, users build this package
+              desc: test-only dependency in a package that users build
     errcheck:
-      exclude-functions: # a line on a terminal, or into a hash or a buffer, that fails is nothing to act on
+      exclude-functions: # errors from writing to a terminal, hash or buffer are not actionable
         - fmt.Fprint
         - fmt.Fprintf
         - fmt.Fprintln
         - io.WriteString
     errorlint:
-      asserts: false # a type assertion asks for that type here, not for what it wraps
-      allowed-errors: # the driver returns it as it is
+      asserts: false # type assertions deliberately match the error itself, not a wrapped one
+      allowed-errors: # the driver returns this error unwrapped
         - err: go.mongodb.org/mongo-driver/v2/mongo.ErrNoDocuments
           fun: (*go.mongodb.org/mongo-driver/v2/mongo.SingleResult).Raw
     gocritic:
       disabled-checks:
-        - appendAssign # a common beginning, and several ends to it
-        - exitAfterDefer # main calls what it deferred before it exits
+        - appendAssign # several slices are often built from a common prefix
+        - exitAfterDefer # main runs its cleanup explicitly before it exits
     staticcheck:
       checks: [all, -QF*] # quick fixes are a matter of taste
     testifylint:
       disable:
-        - encoded-compare # what is stored is compared byte by byte
-        - equal-values # numbers of any width are alike on the wire
-        - expected-actual # what is expected is often computed too
-        - float-compare # a stored time must come back exactly
-        - useless-assert # two calls of one function must not give the same
+        - encoded-compare # stored data is compared byte for byte
+        - equal-values # integer width is irrelevant in stored values
+        - expected-actual # expected values are often computed too
+        - float-compare # stored times must round-trip exactly
+        - useless-assert # tests assert that two calls of one function return different values
     funlen:
       lines: 60
-      statements: -1 # lines say it
+      statements: -1 # the line limit is sufficient
       ignore-comments: true
     nolintlint:
       require-explanation: true
@@ -108,9 +108,9 @@ linters:
 
   exclusions:
     rules:
-      - linters: [funlen] # a table of cases is one long function
+      - linters: [funlen] # table-driven tests are long functions
         path: _test\.go$
-      - linters: [unparam] # a helper of tests says what it is about, though all say the same
+      - linters: [unparam] # test helpers take explicit arguments for readability, even if all callers pass the same value
         path: _test\.go$
 
 issues:

@@ -1,5 +1,5 @@
-# Reads the events of go test -json. It names each test that was skipped for a reason other than
-# -short, and fails if no test ran or if the file in the variable skips does not list such a test.
+# Reads go test -json events and prints each test that was skipped for a reason other than -short.
+# Fails if no test ran, or if the variable skips names a file that does not list such a test.
 BEGIN {
 	while (skips != "" && (got = (getline < skips)) > 0) allowed[$1] = 1
 	if (got < 0) {
@@ -18,11 +18,11 @@ match($0, /"Output":" +[^ ]+\.go:[0-9]+: /) {
 	ran++
 	print "skipped: " test ": " reason[test]
 	if (skips != "" && !(test in allowed)) {
-		print "FAIL: " skips " does not allow that"
+		print "FAIL: " skips " does not allow skipping this test"
 		failed = 1
 	}
 }
 END {
-	if (!ran) print "FAIL: no test ran; make test/all runs those that -short skips"
+	if (!ran) print "FAIL: no test ran; use make test/all for tests that -short skips"
 	exit failed || !ran
 }

@@ -1,4 +1,4 @@
-// Package scripts_test checks that the scripts behind make test fail when they must, and say why.
+// Package scripts_test checks that the scripts behind make test detect and report failures.
 package scripts_test
 
 import (
@@ -30,7 +30,7 @@ func runSample(t *testing.T, allowedSkips string, args ...string) (output string
 	return string(out), err == nil
 }
 
-func TestVerdict(t *testing.T) {
+func TestScriptExitStatusAndOutput(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		run, allowed, prints string
@@ -52,7 +52,7 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
-func TestARaceShowsItsStack(t *testing.T) {
+func TestDataRacePrintsStack(t *testing.T) {
 	t.Parallel()
 	if info, _ := debug.ReadBuildInfo(); !testing.Short() && !slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		t.Skip("the test needs -race")
