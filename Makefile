@@ -100,19 +100,24 @@ test/faults: ## inject server, network and process faults for DURATION, and chec
 	@rm -f $(FAULTS)
 	@MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(FAULTS) $(TEST) faults $(if $(filter 10s,$(DURATION)),-parallel 4 -timeout 20m,-parallel 2 -timeout 8h) $(TESTFLAGS) ./tests/faults
 
+.PHONY: test/kills
+test/kills: ## run the tests of test/all that kill relay and bus processes, and record their results
+	@mkdir -p .bin
+	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -count 1 -timeout 30m -run 'TestContract/ReplicaSet$$/RelayProcesses/LoseNothingWhenKilled|TestBusProcessesThatAreKilled' ./tests/store ./outbox
+
 .PHONY: test/mutants
 test/mutants: ## inject bugs into the stores one at a time, and check that the fault suite detects each
 	@mkdir -p .bin
 	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -tags mutants -count 1 -v -timeout 30m -run '^TestMutants$$' ./tests/faults
 
 .PHONY: reliability
-reliability: ## regenerate the tables in docs/reliability.md from the results of test/faults and test/mutants
+reliability: ## regenerate the tables in docs/reliability.md from the results of test/faults, test/kills and test/mutants
 	@$(GO) run ./scripts/faultreport $(FAULTS)
 
 .PHONY: test/long
 test/long: ## run test/all, test/faults, test/mutants and fuzz at full length (takes hours)
 	@MONGOSTORE_TEST_WRITERS=64 MONGOSTORE_TEST_COMMITS=10000 MONGOSTORE_TEST_EXECUTIONS=2000 MONGOSTORE_TEST_STEPS=4000 MONGOSTORE_TEST_DURATION=5m $(MAKE) --no-print-directory test/all
-	@$(WITHMONGO) -only replicaset -- $(GO) test -count 1 -v $(RACE) -tags mutants -run TestThePropertyTestNotices ./outbox
+	@$(WITHMONGO) -only replicaset -- $(GO) test -count 1 -v $(RACE) -tags mutants -run TestPropertyTestDetectsMutants ./outbox
 	@$(MAKE) --no-print-directory test/faults DURATION=10m TESTFLAGS='$(TESTFLAGS) $(RACE)'
 	@$(MAKE) --no-print-directory test/mutants
 	@$(MAKE) --no-print-directory fuzz FUZZTIME=1m
