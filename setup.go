@@ -195,7 +195,7 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	}
 }
 
-// adoptBatchSize sets the missing or stale fields of docs, with one update per document.
+// adoptBatch sets the missing or stale fields of docs, with one update per document.
 func (s *Store) adoptBatch(ctx context.Context, docs []bson.Raw) (changed int64, err error) {
 	writes := make([]mongo.WriteModel, 0, len(docs))
 	for _, doc := range docs {
