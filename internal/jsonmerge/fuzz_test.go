@@ -9,49 +9,49 @@ import (
 	"testing"
 )
 
-// odd has members whose types do what encoders and decoders of users' own may do.
-type odd struct {
-	ID      string          `json:"id"`
-	Version int             `json:"version"`
-	Any     any             `json:"any"`
-	Raw     json.RawMessage `json:"raw,omitempty"`
-	ByN     map[int]inner   `json:"by_n,omitempty"`
-	Pair    [2]inner        `json:"pair"`
-	Ordered ordered         `json:"ordered,omitempty"`
-	Set     set             `json:"set,omitempty"`
-	State   state           `json:"state"`
-	Amount  amount          `json:"amount"`
-	Strict  *strict         `json:"strict,omitempty"`
-	First   first           `json:"first,omitempty"`
-	Old     versioned       `json:"old,omitzero"`
-	One     int             `json:"One,omitempty"`
-	Other   int             `json:"one,omitempty"`
-	Cards   []entry[sealed] `json:"cards,omitempty"`
-	Contact contact         `json:"contact,omitzero"`
-	Sorted  byRank          `json:"sorted,omitempty"`
-	Omitted *omitted        `json:"omitted,omitzero"`
-	Null    *nullable       `json:"null,omitempty"`
-	User    unwritten       `json:"user,omitzero"`
+// unusualFields has fields that cover the behaviours of custom encoders and decoders.
+type unusualFields struct {
+	ID      string                   `json:"id"`
+	Version int                      `json:"version"`
+	Any     any                      `json:"any"`
+	Raw     json.RawMessage          `json:"raw,omitempty"`
+	ByN     map[int]nestedObject     `json:"by_n,omitempty"`
+	Pair    [2]nestedObject          `json:"pair"`
+	Ordered orderedMap               `json:"ordered,omitempty"`
+	Set     sortedSet                `json:"set,omitempty"`
+	State   state                    `json:"state"`
+	Amount  amount                   `json:"amount"`
+	Strict  *strictObject            `json:"strict,omitempty"`
+	First   scaledList               `json:"first,omitempty"`
+	Old     versionedTotal           `json:"old,omitzero"`
+	One     int                      `json:"One,omitempty"`
+	Other   int                      `json:"one,omitempty"`
+	Cards   []ledgerEntry[encrypted] `json:"cards,omitempty"`
+	Contact contact                  `json:"contact,omitzero"`
+	Sorted  byRank                   `json:"sorted,omitempty"`
+	Omitted *omittedAddress          `json:"omitted,omitzero"`
+	Null    *nullableAddress         `json:"null,omitempty"`
+	User    cardOmitter              `json:"user,omitzero"`
 }
 
-// ordered is a map that keeps the order of its keys.
-type ordered []member
+// orderedMap is a JSON object that preserves the order of its keys.
+type orderedMap []member
 
-func (o ordered) MarshalJSON() ([]byte, error) { return encode(o), nil }
+func (o orderedMap) MarshalJSON() ([]byte, error) { return encodeObject(o), nil }
 
-func (o *ordered) UnmarshalJSON(text []byte) error {
+func (o *orderedMap) UnmarshalJSON(text []byte) error {
 	*o = nil
-	for _, m := range parse(text, nil).members {
-		m.key, m.part = bytes.Clone(m.key), bytes.Clone(m.value)
+	for _, m := range parseObject(text, nil).members {
+		m.key, m.checked = bytes.Clone(m.key), bytes.Clone(m.value)
 		*o = append(*o, m)
 	}
 	return nil
 }
 
-// set is written as a sorted list without duplicates.
-type set []string
+// sortedSet sorts its strings and removes duplicates when decoded.
+type sortedSet []string
 
-func (s *set) UnmarshalJSON(text []byte) error {
+func (s *sortedSet) UnmarshalJSON(text []byte) error {
 	var list []string
 	err := json.Unmarshal(text, &list)
 	slices.Sort(list)
@@ -59,23 +59,23 @@ func (s *set) UnmarshalJSON(text []byte) error {
 	return err
 }
 
-// strict refuses what it does not know, and has a default.
-type strict struct {
+// strictObject rejects unknown members, and defaults N to 7.
+type strictObject struct {
 	N int `json:"n"`
 }
 
-func (s *strict) UnmarshalJSON(text []byte) error {
-	type plain strict
+func (s *strictObject) UnmarshalJSON(text []byte) error {
+	type plain strictObject
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.DisallowUnknownFields()
-	*s = strict{N: 7}
+	*s = strictObject{N: 7}
 	return decoder.Decode((*plain)(s))
 }
 
-// first panics without a first item, and is read by it.
-type first []int
+// scaledList multiplies its other items by the first when decoded, and panics if the list is empty.
+type scaledList []int
 
-func (f *first) UnmarshalJSON(text []byte) error {
+func (f *scaledList) UnmarshalJSON(text []byte) error {
 	var list []int
 	if err := json.Unmarshal(text, &list); err != nil {
 		return err
@@ -90,8 +90,8 @@ func (f *first) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// FuzzMergedTextLoadsAsWhatWasCommitted merges the value of one text over another.
-func FuzzMergedTextLoadsAsWhatWasCommitted(f *testing.F) {
+// FuzzMergeDecodesToCommittedValue decodes text b and merges the result with text a as the stored snapshot.
+func FuzzMergeDecodesToCommittedValue(f *testing.F) {
 	texts := []string{
 		`{"id":"a","version":1,"any":616581622363398142,"raw":{"b":1.0,"a":2},"by_n":{"1":{"city":"x","h":1}},"pair":[{"far":1},{"far":2,"h":1}]}`,
 		`{"id":"a","version":2,"any":{"n":1.0},"raw":[1, 2],"by_n":{"01":{"city":"y"}},"pair":[{"far":1},{"far":3}],"hidden":{"x":[1.0]}}`,
@@ -109,41 +109,41 @@ func FuzzMergedTextLoadsAsWhatWasCommitted(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, a, b []byte) {
-		requireMerges(t, a, b, typeOf[odd](false))
-		requireMerges(t, a, b, typeOf[versioned](true))
-		requireMerges(t, a, b, typeOf[older](false))
-		requireMerges(t, a, b, typeOf[contact](true))
+		requireValidMerge(t, a, b, typeOf[unusualFields](false))
+		requireValidMerge(t, a, b, typeOf[versionedTotal](true))
+		requireValidMerge(t, a, b, typeOf[olderOrder](false))
+		requireValidMerge(t, a, b, typeOf[contact](true))
 	})
 }
 
-func requireMerges(t *testing.T, a, b []byte, typ Type) {
-	if _, ok := typ.again(a); !ok {
-		return // no program has loaded it
+func requireValidMerge(t *testing.T, a, b []byte, typ Type) {
+	if _, ok := typ.reencode(a); !ok {
+		return // a program could not have loaded this snapshot
 	}
-	committed, ok := typ.again(b)
+	committed, ok := typ.reencode(b)
 	if !ok {
 		return
 	}
-	want, ok := typ.again(committed)
+	want, ok := typ.reencode(committed)
 	if !ok {
-		return // the type does not read what it writes
+		return // the type cannot decode its own output
 	}
 	merged := Merge(a, committed, typ)
-	loaded, ok := typ.again(merged)
+	loaded, ok := typ.reencode(merged)
 	if !json.Valid(merged) || !ok || !bytes.Equal(loaded, want) && !bytes.Equal(loaded, committed) {
-		t.Fatalf("%s\nover %s\nis %s\nwhich loads as %s", committed, a, merged, loaded)
+		t.Fatalf("merging %s\ninto %s\nreturned %s\nwhich decodes to a different value: %s", committed, a, merged, loaded)
 	}
 	requireSameUnwrittenState(t, merged, committed, typ)
-	// No type here reads this member, so no conflict elsewhere may cost it.
+	// No test type reads this member, so the merge must keep it regardless of conflicts elsewhere.
 	const unknown = `"never read":[1.0]`
-	if len(parse(a, nil).members) > 0 && isObject(committed) {
+	if len(parseObject(a, nil).members) > 0 && isObject(committed) {
 		with := append([]byte("{"+unknown+","), bytes.TrimSpace(a)[1:]...)
-		if _, ok := typ.again(with); ok && !bytes.Contains(Merge(with, committed, typ), []byte(unknown)) {
-			t.Fatalf("%s\nover %s\nloses the unknown member", committed, with)
+		if _, ok := typ.reencode(with); ok && !bytes.Contains(Merge(with, committed, typ), []byte(unknown)) {
+			t.Fatalf("merging %s\ninto %s\nlost the unknown member", committed, with)
 		}
 	}
 	if again := Merge(a, committed, typ); !bytes.Equal(merged, again) {
-		t.Fatalf("%s, and the next time %s", merged, again)
+		t.Fatalf("Merge is not deterministic: returned %s, then %s", merged, again)
 	}
 }
 
@@ -151,9 +151,9 @@ func requireMerges(t *testing.T, a, b []byte, typ Type) {
 func requireSameUnwrittenState(t *testing.T, merged, committed []byte, typ Type) {
 	a, _ := typ.Load(merged)
 	b, _ := typ.Load(committed)
-	got, isOdd := a.(*odd)
-	want, _ := b.(*odd)
-	if isOdd && (got.User != want.User || !reflect.DeepEqual(got.Omitted, want.Omitted) || !reflect.DeepEqual(got.Null, want.Null)) {
-		t.Fatalf("%s loads as another value than %s", merged, committed)
+	got, ok := a.(*unusualFields)
+	want, _ := b.(*unusualFields)
+	if ok && (got.User != want.User || !reflect.DeepEqual(got.Omitted, want.Omitted) || !reflect.DeepEqual(got.Null, want.Null)) {
+		t.Fatalf("merged text %s decodes to a different value than committed text %s", merged, committed)
 	}
 }

@@ -10,37 +10,37 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// typeOf is T as a store describes it.
+// typeOf returns the Type that a store would pass to Merge for T.
 func typeOf[T any](whole bool) Type {
-	return Type{Of: reflect.TypeFor[T](), Codec: codec{}, Whole: whole, Plain: plainNames}
+	return Type{Of: reflect.TypeFor[T](), Codec: codec{}, Whole: whole, Plain: scalarKeys}
 }
 
-var plainNames = []string{"id", "version"}
+var scalarKeys = []string{"id", "version"}
 
 type codec struct{}
 
 func (codec) Marshal(v any) ([]byte, error)      { return json.Marshal(v) }
 func (codec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
 
-// recorder is a codec that records what it decodes.
-type recorder struct {
+// recordingCodec records every text that it decodes.
+type recordingCodec struct {
 	codec
-	asked []string
+	decoded []string
 }
 
-func (r *recorder) Unmarshal(data []byte, v any) error {
-	r.asked = append(r.asked, string(data))
+func (r *recordingCodec) Unmarshal(data []byte, v any) error {
+	r.decoded = append(r.decoded, string(data))
 	return json.Unmarshal(data, v)
 }
 
-// again decodes and encodes text.
-func (typ Type) again(text []byte) ([]byte, bool) {
-	r, ok := typ.read(text)
+// reencode decodes text and encodes the result.
+func (typ Type) reencode(text []byte) ([]byte, bool) {
+	r, ok := typ.roundTrip(text)
 	return r.encoded, ok
 }
 
-// commit loads text into a T, changes it, and merges.
-func commit[T any](t *testing.T, text string, change func(*T)) string {
+// mergeChange decodes text into a T, applies change, and returns the new encoding merged with text.
+func mergeChange[T any](t *testing.T, text string, change func(*T)) string {
 	t.Helper()
 	var v T
 	require.NoError(t, json.Unmarshal([]byte(text), &v))
@@ -78,7 +78,7 @@ type step struct {
 	N int `json:"n"`
 }
 
-// state is an enum of an older program: it reads the words that it does not know as one.
+// state is an enum in an older release, which decodes unknown values as "UNKNOWN".
 type state string
 
 func (s *state) UnmarshalText(text []byte) error {
@@ -88,7 +88,7 @@ func (s *state) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// amount takes an old name for its member, which wins.
+// amount also decodes the former member name "pennies", which takes precedence over "cents".
 type amount struct{ Cents int }
 
 func (a amount) MarshalJSON() ([]byte, error) { return json.Marshal(map[string]int{"cents": a.Cents}) }
@@ -111,44 +111,44 @@ func TestMerge(t *testing.T) {
 		want   string
 	}{
 		"nothing to keep": {`{"id":"a","version":1,"total":5}`, func(v *task) { v.Total = 6 }, `{"id":"a","version":1,"total":6}`},
-		"a hidden member": {`{"new":{"x":[1.0]},"id":"a","version":1}`, func(v *task) { v.Version = 2 }, `{"id":"a","version":2,"new":{"x":[1.0]}}`},
-		"a hidden member in a changed object": {`{"id":"a","version":1,"to":{"city":"Rome","zip":9}}`, func(v *task) { v.To.City = "Bari" },
+		"unknown member":  {`{"new":{"x":[1.0]},"id":"a","version":1}`, func(v *task) { v.Version = 2 }, `{"id":"a","version":2,"new":{"x":[1.0]}}`},
+		"unknown member in a changed object": {`{"id":"a","version":1,"to":{"city":"Rome","zip":9}}`, func(v *task) { v.To.City = "Bari" },
 			`{"id":"a","version":1,"to":{"city":"Bari","zip":9}}`},
-		"an object that the program sees as empty": {`{"id":"a","version":1,"addr":{"zip":9}}`, func(v *task) { v.Addr.City = "Bari" },
+		"object with only unknown members": {`{"id":"a","version":1,"addr":{"zip":9}}`, func(v *task) { v.Addr.City = "Bari" },
 			`{"id":"a","version":1,"addr":{"city":"Bari","zip":9}}`},
-		"a pointer set to nil takes all with it": {`{"id":"a","version":1,"to":{"city":"Rome","zip":9}}`, func(v *task) { v.To = nil }, `{"id":"a","version":1}`},
-		"a member that the text lacks is added":  {`{"id":"a"}`, func(v *task) { v.Note = "n" }, `{"id":"a","version":0,"note":"n"}`},
+		"nil pointer drops its unknown members": {`{"id":"a","version":1,"to":{"city":"Rome","zip":9}}`, func(v *task) { v.To = nil }, `{"id":"a","version":1}`},
+		"a member that the text lacks is added": {`{"id":"a"}`, func(v *task) { v.Note = "n" }, `{"id":"a","version":0,"note":"n"}`},
 		"a big number in a map": {`{"id":"a","version":1,"bag":{"n":616581622363398142,"f":1.0,"gone":1}}`, func(v *task) { v.Bag["x"] = 1; delete(v.Bag, "gone") },
 			`{"id":"a","version":1,"bag":{"f":1.0,"n":616581622363398142,"x":1}}`},
 		"spelling": {`{"id": "a", "version": 1, "w\u0065ight": 1.50, "note": "stra\u00dfe", "deadline": null, "total": 0}`, func(v *task) { v.Version = 2 },
 			`{"id":"a","version":2,"w\u0065ight":1.50,"note":"stra\u00dfe","deadline":null,"total":0}`},
-		"a word that it does not know":     {`{"id":"a","version":1,"state":"PAUSED"}`, func(v *task) { v.Total = 1 }, `{"id":"a","version":1,"total":1,"state":"PAUSED"}`},
-		"a word over one that it does not": {`{"id":"a","version":1,"state":"PAUSED"}`, func(v *task) { v.State = "DONE" }, `{"id":"a","version":1,"state":"DONE"}`},
-		"a name in other letters":          {`{"id":"a","version":1,"Total":1}`, func(v *task) { v.Total = 2 }, `{"id":"a","version":1,"Total":2}`},
-		"such a name cleared":              {`{"id":"a","version":1,"Total":1,"x":1}`, func(v *task) { v.Total = 0 }, `{"id":"a","version":1,"x":1}`},
-		"one name twice, cleared":          {`{"id":"a","version":1,"note":"a","note":"b","x":1}`, func(v *task) { v.Note = "" }, `{"id":"a","version":1,"x":1}`},
+		"unknown enum value kept":          {`{"id":"a","version":1,"state":"PAUSED"}`, func(v *task) { v.Total = 1 }, `{"id":"a","version":1,"total":1,"state":"PAUSED"}`},
+		"unknown enum value overwritten":   {`{"id":"a","version":1,"state":"PAUSED"}`, func(v *task) { v.State = "DONE" }, `{"id":"a","version":1,"state":"DONE"}`},
+		"name in another case":             {`{"id":"a","version":1,"Total":1}`, func(v *task) { v.Total = 2 }, `{"id":"a","version":1,"Total":2}`},
+		"name in another case, cleared":    {`{"id":"a","version":1,"Total":1,"x":1}`, func(v *task) { v.Total = 0 }, `{"id":"a","version":1,"x":1}`},
+		"duplicate name, cleared":          {`{"id":"a","version":1,"note":"a","note":"b","x":1}`, func(v *task) { v.Note = "" }, `{"id":"a","version":1,"x":1}`},
 		"two names read as one":            {`{"id":"a","version":1,"note":"a","Note":"b","x":1}`, func(v *task) { v.Note = "c" }, `{"id":"a","version":1,"note":"c","x":1}`},
 		"a raw value in another order":     {`{"id":"a","version":1,"x":1,"raw":{"a":1,"b":2.0}}`, func(v *task) { v.Raw = []byte(`{"b":2.0,"a":3}`) }, `{"id":"a","version":1,"raw":{"b":2.0,"a":3},"x":1}`},
-		"an array that did not change":     {`{"id":"a","version":1,"steps":[{"n":1,"x":1},{"n":2}]}`, func(v *task) { v.Total = 1 }, `{"id":"a","version":1,"total":1,"steps":[{"n":1,"x":1},{"n":2}]}`},
+		"unchanged array":                  {`{"id":"a","version":1,"steps":[{"n":1,"x":1},{"n":2}]}`, func(v *task) { v.Total = 1 }, `{"id":"a","version":1,"total":1,"steps":[{"n":1,"x":1},{"n":2}]}`},
 		"the spaces in an array":           {`{"id":"a","version":1,"x":1,"steps":[ {"n":1}]}`, func(v *task) { v.Total = 1 }, `{"id":"a","version":1,"total":1,"steps":[ {"n":1}],"x":1}`},
-		"an array that did":                {`{"id":"a","version":1,"steps":[{"n":1,"x":1},{"n":2}]}`, func(v *task) { v.Steps[1].N = 3 }, `{"id":"a","version":1,"steps":[{"n":1,"x":1},{"n":3}]}`},
+		"changed array":                    {`{"id":"a","version":1,"steps":[{"n":1,"x":1},{"n":2}]}`, func(v *task) { v.Steps[1].N = 3 }, `{"id":"a","version":1,"steps":[{"n":1,"x":1},{"n":3}]}`},
 		"an array of a fixed length":       {`{"id":"a","version":1,"pair":[{"n":1},{"n":2,"x":1}]}`, func(v *task) { v.Total = 1 }, `{"id":"a","version":1,"total":1,"pair":[{"n":1},{"n":2,"x":1}]}`},
-		"a decoder with a name of its own": {`{"id":"a","version":1,"x":1,"amount":{"pennies":5}}`, func(v *task) { v.Amount.Cents = 6 }, `{"id":"a","version":1,"amount":{"cents":6},"x":1}`},
-		"no object":                        {`null`, func(v *task) { v.ID = "a" }, `{"id":"a","version":0}`},
+		"decoder that reads a former name": {`{"id":"a","version":1,"x":1,"amount":{"pennies":5}}`, func(v *task) { v.Amount.Cents = 6 }, `{"id":"a","version":1,"amount":{"cents":6},"x":1}`},
+		"stored text is not an object":     {`null`, func(v *task) { v.ID = "a" }, `{"id":"a","version":0}`},
 		"text that is not UTF-8":           {"{\"id\":\"a\",\"version\":1,\"x\":\"\xff\"}", func(v *task) {}, `{"id":"a","version":1}`},
 	} {
-		assert.Equal(t, c.want, commit(t, c.text, c.change), name)
+		assert.Equal(t, c.want, mergeChange(t, c.text, c.change), name)
 	}
 }
 
-// versioned reads its members by one of them, and cannot do without it.
-type versioned struct{ Total int }
+// versionedTotal needs its "schema" member to decode "total", whose unit depends on the schema.
+type versionedTotal struct{ Total int }
 
-func (v versioned) MarshalJSON() ([]byte, error) {
+func (v versionedTotal) MarshalJSON() ([]byte, error) {
 	return json.Marshal(map[string]int{"schema": 2, "total": v.Total})
 }
 
-func (v *versioned) UnmarshalJSON(text []byte) error {
+func (v *versionedTotal) UnmarshalJSON(text []byte) error {
 	var read map[string]json.Number
 	if err := json.Unmarshal(text, &read); err != nil {
 		return err
@@ -158,39 +158,38 @@ func (v *versioned) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-func TestATypeWithADecoderOfItsOwnGetsTheWholeText(t *testing.T) {
+func TestCustomDecoderReceivesWholeText(t *testing.T) {
 	t.Parallel()
 	for total, want := range map[int]string{0: `{"schema":2,"total":0,"x":1}`, 5: `{"schema":2,"total":5,"x":1}`} {
-		require.Equal(t, want, commit(t, `{"schema":2,"total":5,"x":1}`, func(v *versioned) { v.Total = total }))
+		require.Equal(t, want, mergeChange(t, `{"schema":2,"total":5,"x":1}`, func(v *versionedTotal) { v.Total = total }))
 	}
-	require.Equal(t, `{"schema":2,"total":500,"x":1}`, commit(t, `{"schema":1,"total":5,"x":1}`, func(*versioned) {}))
+	require.Equal(t, `{"schema":2,"total":500,"x":1}`, mergeChange(t, `{"schema":1,"total":5,"x":1}`, func(*versionedTotal) {}))
 }
 
-// What the program changed outside of what it may have lost costs the type nothing.
-func TestWhatTheTypeIsAsked(t *testing.T) {
+func TestFastPathDecodesOnlyChangedParts(t *testing.T) {
 	t.Parallel()
 	long := `"steps":[` + strings.Repeat(`{"n":1},`, 100) + `{"n":2}]`
 	for name, c := range map[string]struct {
 		text, new string
 		want      []string
 	}{
-		"the plain members changed": {`{"id":"a","version":1,` + long + `}`, `{"id":"b","version":2,` + long + `}`, nil},
-		"one added":                 {`{"id":"a",` + long + `}`, `{"id":"a","total":5,` + long + `}`, nil},
-		"one changed":               {`{"total":5,` + long + `}`, `{"total":6,` + long + `}`, []string{`{"total":5}`}},
-		"an item added":             {`{"total":5,` + long + `}`, `{"total":5,` + strings.Replace(long, "[", `[{"n":7},`, 1) + `}`, nil},
-		"an item changed":           {`{"total":5,` + long + `}`, `{"total":5,` + strings.Replace(long, `{"n":2}`, `{"n":3}`, 1) + `}`, []string{`{"steps":[{"n":2}]}`}},
+		"scalar keys changed": {`{"id":"a","version":1,` + long + `}`, `{"id":"b","version":2,` + long + `}`, nil},
+		"a member added":      {`{"id":"a",` + long + `}`, `{"id":"a","total":5,` + long + `}`, nil},
+		"a member changed":    {`{"total":5,` + long + `}`, `{"total":6,` + long + `}`, []string{`{"total":5}`}},
+		"an item added":       {`{"total":5,` + long + `}`, `{"total":5,` + strings.Replace(long, "[", `[{"n":7},`, 1) + `}`, nil},
+		"an item changed":     {`{"total":5,` + long + `}`, `{"total":5,` + strings.Replace(long, `{"n":2}`, `{"n":3}`, 1) + `}`, []string{`{"steps":[{"n":2}]}`}},
 	} {
-		typ, r := typeOf[task](false), &recorder{}
+		typ, r := typeOf[task](false), &recordingCodec{}
 		typ.Codec = r
 		require.Equal(t, c.new, string(Merge([]byte(c.text), []byte(c.new), typ)), name)
-		require.Equal(t, c.want, r.asked, name)
+		require.Equal(t, c.want, r.decoded, name)
 	}
 }
 
-func TestFoldIsWhatEncodingJSONDoes(t *testing.T) {
+func TestFoldCaseMatchesEqualFold(t *testing.T) {
 	t.Parallel()
 	for _, names := range [][2]string{{"Total", "tOTAL"}, {"straße", "STRAẞE"}, {"kelvin", "\u212Aelvin"}, {"ſ", "S"}, {"a", "b"}, {"ı", "i"}, {"σ", "ς"}} {
-		require.Equal(t, strings.EqualFold(names[0], names[1]), fold(names[0]) == fold(names[1]), names)
+		require.Equal(t, strings.EqualFold(names[0], names[1]), foldCase(names[0]) == foldCase(names[1]), names)
 	}
-	require.True(t, reflect.DeepEqual(parse([]byte(`5`), nil), &object{}))
+	require.True(t, reflect.DeepEqual(parseObject([]byte(`5`), nil), &object{}))
 }

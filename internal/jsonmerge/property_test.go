@@ -14,81 +14,81 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// older is the type of the program that commits. The texts that it loads have members that
-// it lacks, at every level: their names begin with h.
-type older struct {
+// olderOrder is the type in an older release. The generated texts have unknown members at every level, whose
+// names begin with h.
+type olderOrder struct {
 	ID      string         `json:"id"`
 	Version int            `json:"version"`
 	Weight  float64        `json:"weight"`
 	Note    string         `json:"note,omitempty"`
-	Inner   inner          `json:"inner"`
-	To      *inner         `json:"to,omitempty"`
+	Inner   nestedObject   `json:"inner"`
+	To      *nestedObject  `json:"to,omitempty"`
 	Bag     map[string]any `json:"bag,omitempty"`
-	Steps   []inner        `json:"steps,omitempty"`
+	Steps   []nestedObject `json:"steps,omitempty"`
 }
 
-type inner struct {
-	City string  `json:"city,omitempty"`
-	Far  float64 `json:"far"`
-	Deep deepest `json:"deep,omitzero"`
+type nestedObject struct {
+	City string     `json:"city,omitempty"`
+	Far  float64    `json:"far"`
+	Deep leafObject `json:"deep,omitzero"`
 }
 
-type deepest struct {
+type leafObject struct {
 	N int `json:"n"`
 }
 
-// TestWhatIsNotChangedStays respells random texts, loads them into the older type, changes
-// some of it, and commits one to three times without loading.
-func TestWhatIsNotChangedStays(t *testing.T) {
+// TestUnchangedMembersArePreserved decodes randomly spelled texts into olderOrder, then changes and merges
+// the value one to three times without reloading it.
+func TestUnchangedMembersArePreserved(t *testing.T) {
 	t.Parallel()
-	g := newWriter(t)
+	g := newJSONGenerator(t)
 	for range 3_000 {
 		text := g.order()
-		var v older
+		var v olderOrder
 		require.NoError(t, json.Unmarshal([]byte(text), &v), text)
 		for range 1 + g.IntN(3) {
 			changed := g.change(&v)
 			v.Version++
 			data, err := json.Marshal(v)
 			require.NoError(t, err)
-			merged := string(Merge([]byte(text), data, typeOf[older](false)))
-			require.Equal(t, merged, string(Merge([]byte(text), data, typeOf[older](false))), "the same again")
-			requireKept(t, text, merged, changed)
-			requireNoItemHasAnothers(t, text, merged, data)
-			loaded, ok := typeOf[older](false).again([]byte(merged))
+			merged := string(Merge([]byte(text), data, typeOf[olderOrder](false)))
+			require.Equal(t, merged, string(Merge([]byte(text), data, typeOf[olderOrder](false))), "Merge must be deterministic")
+			requirePreserved(t, text, merged, changed)
+			requireNoMisattachedMembers(t, text, merged, data)
+			loaded, ok := typeOf[olderOrder](false).reencode([]byte(merged))
 			require.True(t, ok, merged)
-			want, _ := typeOf[older](false).again(data)
+			want, _ := typeOf[olderOrder](false).reencode(data)
 			require.Equal(t, string(want), string(loaded), "from %s to %s", text, merged)
 			text = merged
 		}
 	}
 }
 
-// requireKept: members that were not changed are the same, byte by byte; of changed objects
-// the hidden ones.
-func requireKept(t *testing.T, text, merged string, changed map[string]bool) {
+// requirePreserved checks that unchanged members are identical byte for byte, and that changed objects keep
+// their unknown members.
+func requirePreserved(t *testing.T, text, merged string, changed map[string]bool) {
 	t.Helper()
-	was, is := parse([]byte(text), nil), parse([]byte(merged), nil)
-	for _, m := range was.members {
+	before, after := parseObject([]byte(text), nil), parseObject([]byte(merged), nil)
+	for _, m := range before.members {
 		name := strings.ToLower(string(m.name))
-		now := is.find(m.name)
+		now := after.find(m.name)
 		switch {
 		case name == "version" || changed[name] && !isObject(m.value):
 		case !changed[name]:
-			require.NotNil(t, now, "%s is gone from %s to %s", name, text, merged)
+			require.NotNil(t, now, "member %s of %s is missing in %s", name, text, merged)
 			require.Equal(t, string(m.value), string(now.value), "%s from %s to %s", name, text, merged)
 		case now != nil && isObject(now.value):
-			requireHiddenKept(t, string(m.value), string(now.value))
+			requireUnknownMembersKept(t, string(m.value), string(now.value))
 		}
 	}
 }
 
-// requireNoItemHasAnothers: these items have no identifier, so one that has more than the program
-// wrote is an item that was loaded, with the same members.
-func requireNoItemHasAnothers(t *testing.T, text, merged string, data []byte) {
+// requireNoMisattachedMembers checks that each merged item that differs from the program's output equals a
+// stored item. The items have no identifier, so they can only be matched by value.
+func requireNoMisattachedMembers(t *testing.T, text, merged string, data []byte) {
 	t.Helper()
-	steps := func(text []byte) []*node { return newTree(text).findFolded([]byte("steps")).kids() }
-	withoutZeros := func(item *node) string { return strings.Join(facts(item), " ") }
+	steps := func(text []byte) []*node { return newTree(text).findFolded([]byte("steps")).elements() }
+	withoutZeros := func(item *node) string { return strings.Join(sortedLeaves(item), " ") }
 	written := steps(data)
 	for i, item := range steps([]byte(merged)) {
 		if !item.equals(written[i]) {
@@ -98,49 +98,49 @@ func requireNoItemHasAnothers(t *testing.T, text, merged string, data []byte) {
 	}
 }
 
-func requireHiddenKept(t *testing.T, text, merged string) {
+func requireUnknownMembersKept(t *testing.T, text, merged string) {
 	t.Helper()
-	is := parse([]byte(merged), nil)
-	for _, m := range parse([]byte(text), nil).members {
-		now := is.find(m.name)
+	after := parseObject([]byte(merged), nil)
+	for _, m := range parseObject([]byte(text), nil).members {
+		now := after.find(m.name)
 		switch {
 		case m.name[0] == 'h':
-			require.NotNil(t, now, "%s is gone from %s to %s", m.name, text, merged)
+			require.NotNil(t, now, "member %s of %s is missing in %s", m.name, text, merged)
 			require.Equal(t, string(m.value), string(now.value))
 		case isObject(m.value) && now != nil:
-			requireHiddenKept(t, string(m.value), string(now.value))
+			requireUnknownMembersKept(t, string(m.value), string(now.value))
 		case strings.EqualFold(string(m.name), "deep"):
-			requireHiddenKept(t, string(m.value), "{}")
+			requireUnknownMembersKept(t, string(m.value), "{}")
 		}
 	}
 }
 
-// writer writes texts as other programs might.
-type writer struct{ *rand.Rand }
+// jsonGenerator generates random JSON in the spellings that other programs might use.
+type jsonGenerator struct{ *rand.Rand }
 
-func newWriter(t *testing.T) *writer {
+func newJSONGenerator(t *testing.T) *jsonGenerator {
 	t.Helper()
 	seed, err := strconv.ParseUint(os.Getenv("MONGOSTORE_TEST_SEED"), 10, 64)
 	if err != nil {
 		seed = rand.Uint64()
 	}
 	t.Logf("MONGOSTORE_TEST_SEED=%d", seed)
-	return &writer{rand.New(rand.NewPCG(seed, 0))}
+	return &jsonGenerator{rand.New(rand.NewPCG(seed, 0))}
 }
 
-func (g *writer) order() string {
+func (g *jsonGenerator) order() string {
 	return g.object(true, "id", `"a"`, "version", "3", "weight", g.number(), "note", g.text(), "inner", g.inner(), "to", g.inner(),
 		"bag", g.object(false, "a", g.number(), "b", g.text(), "c", `{"n":616581622363398142}`, "A", "1.0"),
 		"steps", g.list(g.inner), "hidden", g.inner(), "hlist", g.list(g.number))
 }
 
-func (g *writer) inner() string {
+func (g *jsonGenerator) inner() string {
 	return g.object(true, "city", g.text(), "far", g.number(), "deep", g.object(true, "n", strconv.Itoa(g.IntN(3)), "hn", g.number()), "hi", g.text())
 }
 
-// object leaves members out, in any order, and spells names in any letters where the type
-// reads them so.
-func (g *writer) object(anyCase bool, pairs ...string) string {
+// object builds an object from name and value pairs, randomly omitting, reordering and escaping members. If
+// anyCase is true, it also changes the case of known names.
+func (g *jsonGenerator) object(anyCase bool, pairs ...string) string {
 	var members []string
 	for _, i := range g.Perm(len(pairs) / 2) {
 		name := pairs[2*i]
@@ -161,7 +161,7 @@ func (g *writer) object(anyCase bool, pairs ...string) string {
 	return "{" + strings.Join(members, ",") + "}"
 }
 
-func (g *writer) list(item func() string) string {
+func (g *jsonGenerator) list(item func() string) string {
 	items := make([]string, g.IntN(4))
 	for i := range items {
 		items[i] = g.space() + item()
@@ -169,20 +169,20 @@ func (g *writer) list(item func() string) string {
 	return "[" + strings.Join(items, ",") + "]"
 }
 
-func (g *writer) space() string { return g.one("", "", "", "", " ") }
+func (g *jsonGenerator) space() string { return g.pick("", "", "", "", " ") }
 
-func (g *writer) number() string {
-	return g.one("0", "1", "1.0", "1e0", "-0", "616581622363398142", "0.10", "2")
+func (g *jsonGenerator) number() string {
+	return g.pick("0", "1", "1.0", "1e0", "-0", "616581622363398142", "0.10", "2")
 }
 
-func (g *writer) text() string {
-	return g.one(`""`, `"a"`, `"\u0061"`, `"stra\u00dfe"`, `"<\/>\\"`, `"ß"`)
+func (g *jsonGenerator) text() string {
+	return g.pick(`""`, `"a"`, `"\u0061"`, `"stra\u00dfe"`, `"<\/>\\"`, `"ß"`)
 }
 
-func (g *writer) one(of ...string) string { return of[g.IntN(len(of))] }
+func (g *jsonGenerator) pick(choices ...string) string { return choices[g.IntN(len(choices))] }
 
-// change edits some members and tells which.
-func (g *writer) change(v *older) map[string]bool {
+// change edits random fields of v and returns their JSON names.
+func (g *jsonGenerator) change(v *olderOrder) map[string]bool {
 	all := []struct {
 		name   string
 		change func()
@@ -194,18 +194,20 @@ func (g *writer) change(v *older) map[string]bool {
 		{"inner", func() { v.Inner.Deep.N++ }},
 		{"inner", func() { v.Inner.Deep.N = 0 }},
 		{"to", func() { v.To = nil }},
-		{"to", func() { v.To = &inner{City: "new"} }},
+		{"to", func() { v.To = &nestedObject{City: "new"} }},
 		{"bag", func() { delete(v.Bag, "a") }},
 		{"bag", func() { v.Bag = map[string]any{"new": 1} }},
-		{"steps", func() { v.Steps = append(v.Steps, inner{City: "new"}) }},
+		{"steps", func() { v.Steps = append(v.Steps, nestedObject{City: "new"}) }},
 		{"steps", func() { v.Steps = v.Steps[:len(v.Steps)/2] }},
-		{"steps", func() { v.Steps = slices.Insert(v.Steps, 0, inner{City: "new"}) }},
+		{"steps", func() { v.Steps = slices.Insert(v.Steps, 0, nestedObject{City: "new"}) }},
 		{"steps", func() { v.Steps = append(v.Steps, v.Steps...) }},
 		{"steps", func() { v.Steps = v.Steps[min(1, len(v.Steps)):] }},
-		{"steps", func() { slices.SortStableFunc(v.Steps, func(a, b inner) int { return cmp.Compare(a.Far, b.Far) }) }},
+		{"steps", func() {
+			slices.SortStableFunc(v.Steps, func(a, b nestedObject) int { return cmp.Compare(a.Far, b.Far) })
+		}},
 		{"steps", func() {
 			if len(v.Steps) > 0 {
-				v.Steps[g.IntN(len(v.Steps))] = inner{City: "other"}
+				v.Steps[g.IntN(len(v.Steps))] = nestedObject{City: "other"}
 			}
 		}},
 		{"steps", func() {
@@ -216,9 +218,9 @@ func (g *writer) change(v *older) map[string]bool {
 	}
 	changed := map[string]bool{}
 	for range g.IntN(4) {
-		one := all[g.IntN(len(all))]
-		one.change()
-		changed[one.name] = true
+		edit := all[g.IntN(len(all))]
+		edit.change()
+		changed[edit.name] = true
 	}
 	return changed
 }

@@ -8,217 +8,215 @@ import (
 	"unicode"
 )
 
-// scanner reads the members of an object, or the items of an array. It relies on valid
-// JSON, and copies nothing.
+// scanner iterates over the members or items of a valid JSON object or array without copying.
 type scanner struct {
 	text []byte
-	at   int
+	pos  int
 }
 
-// open begins behind the bracket; false: text is something else.
-func open(text []byte, bracket byte) (scanner, bool) {
+// newScanner returns a scanner positioned after the opening bracket, or false if text lacks it.
+func newScanner(text []byte, bracket byte) (scanner, bool) {
 	s := scanner{text: text}
-	s.space()
-	is := s.at < len(text) && text[s.at] == bracket
-	s.at++
-	return s, is
+	s.skipSpace()
+	ok := s.pos < len(text) && text[s.pos] == bracket
+	s.pos++
+	return s, ok
 }
 
-// member is one of an object's, or an item without a key.
+// member is a name and value in a JSON object. Array items use the same type, without a name or key.
 type member struct {
-	name  []byte // unescaped
-	key   []byte // as it stands, with quotes
-	value []byte
-	part  []byte // of the value, that is compared with what the program makes of it
+	name    []byte // unescaped
+	key     []byte // raw JSON of the name, including quotes
+	value   []byte
+	checked []byte // the part of value that the fast path round-trips: all of it, or the changed items of an array
 }
 
-// next gives the next member; false: there is none. One that like has in the same bytes is
-// not read again; like may be nil.
-func (s *scanner) next(keyed bool, like *object) (m member, ok bool) {
-	s.space()
-	if s.text[s.at] == ',' {
-		s.at++
-		s.space()
+// next returns the next member, or false at the end. If hint, which may be nil, has a member with the same
+// name and bytes, the value is skipped without scanning.
+func (s *scanner) next(keyed bool, hint *object) (m member, ok bool) {
+	s.skipSpace()
+	if s.text[s.pos] == ',' {
+		s.pos++
+		s.skipSpace()
 	}
-	if c := s.text[s.at]; c == '}' || c == ']' {
+	if c := s.text[s.pos]; c == '}' || c == ']' {
 		return member{}, false
 	}
 	if keyed {
-		m.key = s.value()
-		m.name = unescaped(m.key)
-		s.space()
-		s.at++ // the colon
-		s.space()
+		m.key = s.scanValue()
+		m.name = unquote(m.key)
+		s.skipSpace()
+		s.pos++ // the colon
+		s.skipSpace()
 	}
-	if same := like.find(m.name); same != nil && s.begins(same.value) {
-		m.value = s.text[s.at : s.at+len(same.value)]
-		s.at += len(same.value)
+	if same := hint.find(m.name); same != nil && s.nextValueIs(same.value) {
+		m.value = s.text[s.pos : s.pos+len(same.value)]
+		s.pos += len(same.value)
 	} else {
-		m.value = s.value()
+		m.value = s.scanValue()
 	}
-	m.part = m.value
+	m.checked = m.value
 	return m, true
 }
 
-// begins is whether the next value is this one.
-func (s *scanner) begins(value []byte) bool {
-	rest := s.rest()
-	return bytes.HasPrefix(rest, value) && len(rest) > len(value) && endsPlain(rest[len(value)])
+func (s *scanner) nextValueIs(value []byte) bool {
+	rest := s.remaining()
+	return bytes.HasPrefix(rest, value) && len(rest) > len(value) && isDelimiter(rest[len(value)])
 }
 
-// rest is what next has not read.
-func (s *scanner) rest() []byte { return s.text[s.at:] }
+func (s *scanner) remaining() []byte { return s.text[s.pos:] }
 
-func (s *scanner) space() {
-	for s.at < len(s.text) && s.text[s.at] <= ' ' {
-		s.at++
+func (s *scanner) skipSpace() {
+	for s.pos < len(s.text) && s.text[s.pos] <= ' ' {
+		s.pos++
 	}
 }
 
-func (s *scanner) value() []byte {
-	start := s.at
-	switch s.text[s.at] {
+func (s *scanner) scanValue() []byte {
+	start := s.pos
+	switch s.text[s.pos] {
 	case '"':
-		s.quoted()
+		s.skipString()
 	case '{', '[':
-		s.nested()
+		s.skipContainer()
 	default:
-		for s.at < len(s.text) && !endsPlain(s.text[s.at]) {
-			s.at++
+		for s.pos < len(s.text) && !isDelimiter(s.text[s.pos]) {
+			s.pos++
 		}
 	}
-	return s.text[start:s.at:s.at]
+	return s.text[start:s.pos:s.pos]
 }
 
-func endsPlain(c byte) bool { return c <= ' ' || c == ',' || c == '}' || c == ']' }
+func isDelimiter(c byte) bool { return c <= ' ' || c == ',' || c == '}' || c == ']' }
 
-func (s *scanner) nested() {
+func (s *scanner) skipContainer() {
 	for depth := 0; ; {
-		switch s.text[s.at] {
+		switch s.text[s.pos] {
 		case '"':
-			s.quoted()
+			s.skipString()
 			continue
 		case '{', '[':
 			depth++
 		case '}', ']':
 			depth--
 		}
-		s.at++
+		s.pos++
 		if depth == 0 {
 			return
 		}
 	}
 }
 
-func (s *scanner) quoted() {
+func (s *scanner) skipString() {
 	for {
-		s.at += 1 + bytes.IndexByte(s.text[s.at+1:], '"')
+		s.pos += 1 + bytes.IndexByte(s.text[s.pos+1:], '"')
 		escapes := 0
-		for s.text[s.at-1-escapes] == '\\' {
+		for s.text[s.pos-1-escapes] == '\\' {
 			escapes++
 		}
 		if escapes%2 == 0 {
-			s.at++
+			s.pos++
 			return
 		}
 	}
 }
 
-// object has the members of a JSON object, in order.
+// object holds the members of a JSON object, in order.
 type object struct {
 	members       []member
-	next          int            // the member behind the last one found: mostly the one to be found next
-	exact, folded map[string]int // made once they are needed
+	cursor        int            // index after the last member found; lookups usually come in order
+	exact, folded map[string]int // member indexes by exact and case-folded name, built lazily
 }
 
-// parse gives an empty object for what is none. It is quick where like has the same.
-func parse(text []byte, like *object) *object {
+// parseObject returns the members of text, or an empty object if text is not a JSON object. Members that are
+// identical in hint, which may be nil, are parsed faster.
+func parseObject(text []byte, hint *object) *object {
 	o := &object{}
-	s, ok := open(text, '{')
+	s, ok := newScanner(text, '{')
 	if ok {
-		o.members = make([]member, 0, few)
+		o.members = make([]member, 0, smallCount)
 	}
 	for ok {
 		var m member
-		if m, ok = s.next(true, like); ok {
+		if m, ok = s.next(true, hint); ok {
 			o.members = append(o.members, m)
 		}
 	}
 	return o
 }
 
-func isObject(text []byte) bool { _, is := open(text, '{'); return is }
+func isObject(text []byte) bool { _, ok := newScanner(text, '{'); return ok }
 
-func unescaped(key []byte) []byte {
+func unquote(key []byte) []byte {
 	if bytes.IndexByte(key, '\\') < 0 {
 		return key[1 : len(key)-1]
 	}
 	var name string
-	_ = json.Unmarshal(key, &name) // a key of valid JSON is a text
+	_ = json.Unmarshal(key, &name) // a key in valid JSON is always a valid string
 	return []byte(name)
 }
 
-// few members are found without an index.
-const few = 16
+// smallCount is the number of members or patches up to which a simple linear method is cheap enough.
+const smallCount = 16
 
-// find gives the member of that name; nil: there is none.
+// find returns the member with the given name, or nil.
 func (o *object) find(name []byte) *member {
-	if at := o.position(name); at >= 0 {
+	if at := o.indexOf(name); at >= 0 {
 		return &o.members[at]
 	}
 	return nil
 }
 
-// position returns the index of the member of that name, or -1.
-func (o *object) position(name []byte) int {
+// indexOf returns the index of the member with the given name, or -1.
+func (o *object) indexOf(name []byte) int {
 	if o == nil {
 		return -1
 	}
-	if o.next < len(o.members) && bytes.Equal(o.members[o.next].name, name) {
-		return o.found(o.next, true)
+	if o.cursor < len(o.members) && bytes.Equal(o.members[o.cursor].name, name) {
+		return o.recordLookup(o.cursor, true)
 	}
-	if len(o.members) <= few {
+	if len(o.members) <= smallCount {
 		at := slices.IndexFunc(o.members, func(m member) bool { return bytes.Equal(m.name, name) })
-		return o.found(at, at >= 0)
+		return o.recordLookup(at, at >= 0)
 	}
 	if o.exact == nil {
-		o.exact = o.index(func(name string) string { return name })
+		o.exact = o.buildIndex(func(name string) string { return name })
 	}
 	at, ok := o.exact[string(name)]
-	return o.found(at, ok)
+	return o.recordLookup(at, ok)
 }
 
-// foldedPosition is position ignoring case, as encoding/json does where no name matches exactly.
-func (o *object) foldedPosition(name []byte) int {
+// foldedIndexOf is like indexOf but ignores case, as encoding/json does if no name matches exactly.
+func (o *object) foldedIndexOf(name []byte) int {
 	if o.folded == nil {
-		o.folded = o.index(fold)
+		o.folded = o.buildIndex(foldCase)
 	}
-	at, ok := o.folded[fold(string(name))]
-	return o.found(at, ok)
+	at, ok := o.folded[foldCase(string(name))]
+	return o.recordLookup(at, ok)
 }
 
-func (o *object) found(at int, ok bool) int {
+func (o *object) recordLookup(at int, ok bool) int {
 	if !ok {
 		return -1
 	}
-	o.next = at + 1
+	o.cursor = at + 1
 	return at
 }
 
-func (o *object) index(by func(string) string) map[string]int {
+func (o *object) buildIndex(normalize func(string) string) map[string]int {
 	index := make(map[string]int, len(o.members))
 	for i, m := range o.members {
-		index[by(string(m.name))] = i
+		index[normalize(string(m.name))] = i
 	}
 	return index
 }
 
-// fold makes equal what strings.EqualFold calls equal.
-func fold(name string) string {
+// foldCase returns a key that is the same for two names exactly if strings.EqualFold reports them equal.
+func foldCase(name string) string {
 	return strings.Map(func(r rune) rune {
 		for {
 			next := unicode.SimpleFold(r)
-			if next <= r { // the orbit is closed: next is its smallest
+			if next <= r { // SimpleFold wrapped around, so next is the smallest equivalent rune
 				return next
 			}
 			r = next

@@ -7,52 +7,54 @@ import (
 
 // node is a value in a JSON text. Its children are parsed on first use. A nil node has no children.
 type node struct {
-	member // key and name are nil for the root and for items; value is nil for a placeholder
-	parent *node
-	place  int // among the children of parent
+	member   // key and name are nil for the root and for array items; value is nil for a placeholder
+	parent   *node
+	position int // index in parent.children
 
 	index        *object
 	children     []*node
 	placeholders []*node // members that the object lacks, and that a patch may fill
 
-	skipped   bool // a top-level member that is left out of the texts given to the type
+	skipped   bool // a top-level member that is omitted from the texts passed to the decoder
 	rewritten bool // a stored value that cannot be kept byte for byte
 }
 
 func newTree(text []byte) *node { return &node{member: member{value: bytes.TrimSpace(text)}} }
 
-func (n *node) is(bracket byte) bool { return n != nil && len(n.value) > 0 && n.value[0] == bracket }
-func (n *node) isNull() bool         { return n.is('n') }
-func (n *node) isContainer() bool    { return n.is('{') || n.is('[') }
+func (n *node) startsWith(bracket byte) bool {
+	return n != nil && len(n.value) > 0 && n.value[0] == bracket
+}
+func (n *node) isNull() bool      { return n.startsWith('n') }
+func (n *node) isContainer() bool { return n.startsWith('{') || n.startsWith('[') }
 
 func (n *node) equals(other *node) bool {
 	return n != nil && other != nil && bytes.Equal(n.value, other.value)
 }
 
-// kids returns the members of an object or the items of an array.
-func (n *node) kids() []*node {
+// elements returns the members of an object or the items of an array, parsing them on first use.
+func (n *node) elements() []*node {
 	if !n.isContainer() {
 		return nil
 	}
 	if n.index == nil {
 		n.index = &object{}
-		s, _ := open(n.value, n.value[0])
-		for m, ok := s.next(n.is('{'), nil); ok; m, ok = s.next(n.is('{'), nil) {
+		s, _ := newScanner(n.value, n.value[0])
+		for m, ok := s.next(n.startsWith('{'), nil); ok; m, ok = s.next(n.startsWith('{'), nil) {
 			n.index.members = append(n.index.members, m)
-			n.children = append(n.children, &node{member: m, parent: n, place: len(n.children)})
+			n.children = append(n.children, &node{member: m, parent: n, position: len(n.children)})
 		}
 	}
 	return n.children
 }
 
-// find returns the member of that name, or nil.
-func (n *node) find(name []byte) *node { return n.lookup((*object).position, name) }
+// find returns the member with the given name, or nil.
+func (n *node) find(name []byte) *node { return n.lookup((*object).indexOf, name) }
 
-// findFolded is find ignoring case.
-func (n *node) findFolded(name []byte) *node { return n.lookup((*object).foldedPosition, name) }
+// findFolded is like find but ignores case.
+func (n *node) findFolded(name []byte) *node { return n.lookup((*object).foldedIndexOf, name) }
 
 func (n *node) lookup(position func(*object, []byte) int, name []byte) *node {
-	if !n.is('{') || len(n.kids()) == 0 {
+	if !n.startsWith('{') || len(n.elements()) == 0 {
 		return nil
 	}
 	if at := position(n.index, name); at >= 0 {
@@ -61,24 +63,25 @@ func (n *node) lookup(position func(*object, []byte) int, name []byte) *node {
 	return nil
 }
 
-// placeholder adds a member that is rendered only if it, or a placeholder in it, is patched.
-func (n *node) placeholder(key []byte) *node {
-	p := &node{member: member{key: key, name: unescaped(key)}, parent: n}
+// addPlaceholder adds a member that is rendered only if a patch sets its value or that of a nested
+// placeholder.
+func (n *node) addPlaceholder(key []byte) *node {
+	p := &node{member: member{key: key, name: unquote(key)}, parent: n}
 	n.placeholders = append(n.placeholders, p)
 	return p
 }
 
-// in returns the node that has the path of n in another tree, or nil.
-func (n *node) in(root *node) *node {
+// counterpartIn returns the node at the same path as n in another tree, or nil.
+func (n *node) counterpartIn(root *node) *node {
 	if n.parent == nil {
 		return root
 	}
-	parent := n.parent.in(root)
+	parent := n.parent.counterpartIn(root)
 	switch {
 	case n.key != nil:
 		return cmp.Or(parent.find(n.name), parent.findFolded(n.name))
-	case parent.is('[') && n.place < len(parent.kids()):
-		return parent.kids()[n.place]
+	case parent.startsWith('[') && n.position < len(parent.elements()):
+		return parent.elements()[n.position]
 	}
 	return nil
 }
@@ -96,40 +99,43 @@ func (n *node) markRewritten() {
 	}
 }
 
-func (n *node) skipAll(skipped bool) {
-	for _, kid := range n.kids() {
-		kid.skipped = skipped
+func (n *node) setChildrenSkipped(skipped bool) {
+	for _, child := range n.elements() {
+		child.skipped = skipped
 	}
 }
 
-func (n *node) withinSkipped() bool { return n != nil && (n.skipped || n.parent.withinSkipped()) }
+func (n *node) isInSkippedMember() bool {
+	return n != nil && (n.skipped || n.parent.isInSkippedMember())
+}
 
 // patch changes the key of a node if key is set, and otherwise its value. A nil value removes the node.
 type patch struct {
-	at         *node
+	target     *node
 	key, value []byte
 }
 
-// renderer writes a tree with patches.
+// renderer serialises a tree with patches applied.
 type renderer struct {
-	keys, values map[*node][]byte
-	dirty        map[*node]bool // nodes with a patched descendant
-	all          bool           // include skipped members
+	keys, values   map[*node][]byte
+	dirty          map[*node]bool // nodes with a patched descendant
+	includeSkipped bool
 }
 
-// render returns the text of root with the patches applied. A patched value hides the patches within it.
+// render returns the text of root with the patches applied. A patch of a value overrides patches of its
+// descendants.
 func render(root *node, patches []*patch, withSkipped bool) []byte {
-	r := renderer{keys: map[*node][]byte{}, values: map[*node][]byte{}, dirty: map[*node]bool{}, all: withSkipped}
-	for _, kid := range root.kids() {
-		r.dirty[root] = r.dirty[root] || kid.skipped && !withSkipped
+	r := renderer{keys: map[*node][]byte{}, values: map[*node][]byte{}, dirty: map[*node]bool{}, includeSkipped: withSkipped}
+	for _, child := range root.elements() {
+		r.dirty[root] = r.dirty[root] || child.skipped && !withSkipped
 	}
 	for _, p := range patches {
 		if p.key != nil {
-			r.keys[p.at] = p.key
+			r.keys[p.target] = p.key
 		} else {
-			r.values[p.at] = p.value
+			r.values[p.target] = p.value
 		}
-		for n := p.at.parent; n != nil && !r.dirty[n]; n = n.parent {
+		for n := p.target.parent; n != nil && !r.dirty[n]; n = n.parent {
 			r.dirty[n] = true
 		}
 	}
@@ -142,17 +148,17 @@ func render(root *node, patches []*patch, withSkipped bool) []byte {
 func (r *renderer) appendContainer(dst []byte, n *node) []byte {
 	opening, closing := n.brackets()
 	dst = append(dst, opening)
-	for _, kids := range [][]*node{n.kids(), n.placeholders} {
-		for _, kid := range kids {
-			if r.all || !kid.skipped {
-				dst = r.appendKid(dst, kid)
+	for _, children := range [][]*node{n.elements(), n.placeholders} {
+		for _, child := range children {
+			if r.includeSkipped || !child.skipped {
+				dst = r.appendChild(dst, child)
 			}
 		}
 	}
 	return append(dst, closing)
 }
 
-func (r *renderer) appendKid(dst []byte, n *node) []byte {
+func (r *renderer) appendChild(dst []byte, n *node) []byte {
 	key, renamed := r.keys[n]
 	if !renamed {
 		key = n.key
@@ -169,7 +175,7 @@ func (r *renderer) appendKid(dst []byte, n *node) []byte {
 
 // brackets treats null and placeholders as objects, which they become when a patch adds a member.
 func (n *node) brackets() (opening, closing byte) {
-	if n.is('[') {
+	if n.startsWith('[') {
 		return '[', ']'
 	}
 	return '{', '}'

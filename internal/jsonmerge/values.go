@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// valueComparer compares Go values where they depend on the content of the text. Unlike
-// reflect.DeepEqual it treats nil and empty collections as equal, and any two functions.
-type valueComparer struct{ seen map[reference]bool }
+// valueComparer compares decoded Go values. Unlike reflect.DeepEqual, it treats nil and empty collections as
+// equal, and also any two non-nil functions.
+type valueComparer struct{ seen map[visit]bool }
 
-// reference identifies a pointer, map or slice, so that a cycle is followed once.
-type reference struct {
-	typ   reflect.Type
-	a, b  uintptr
-	items int
+// visit identifies a compared pair of pointers, maps or slices, so that cycles terminate.
+type visit struct {
+	typ    reflect.Type
+	a, b   uintptr
+	length int
 }
 
-// equalContent compares a with b, except where a differs from control, which was decoded from the same
-// content. That leaves out retained input and clock readings, and nothing beside them.
+// equalContent reports whether a equals b, ignoring the parts in which a differs from control, a second
+// decoding of the same content. This ignores only retained raw input and clock readings.
 func equalContent(a, control, b any) bool {
-	return valueComparer{seen: map[reference]bool{}}.equal(reflect.ValueOf(a), reflect.ValueOf(control), reflect.ValueOf(b))
+	return valueComparer{seen: map[visit]bool{}}.equal(reflect.ValueOf(a), reflect.ValueOf(control), reflect.ValueOf(b))
 }
 
 func (c valueComparer) equal(a, control, b reflect.Value) bool {
@@ -28,7 +28,7 @@ func (c valueComparer) equal(a, control, b reflect.Value) bool {
 		return true
 	case !shallowEqual(a, b):
 		return false
-	case !a.IsValid() || c.done(a, b):
+	case !a.IsValid() || c.skipVisited(a, b):
 		return true
 	}
 	equal := true
@@ -37,7 +37,7 @@ func (c valueComparer) equal(a, control, b reflect.Value) bool {
 		equal = c.equal(a.Elem(), control.Elem(), b.Elem())
 	case reflect.Struct:
 		for i := 0; equal && i < a.NumField(); i++ {
-			equal = isZoneOfTime(a, i) || c.equal(a.Field(i), control.Field(i), b.Field(i))
+			equal = isTimeLocationField(a, i) || c.equal(a.Field(i), control.Field(i), b.Field(i))
 		}
 	case reflect.Slice, reflect.Array:
 		for i := 0; equal && i < a.Len(); i++ {
@@ -52,23 +52,23 @@ func (c valueComparer) equal(a, control, b reflect.Value) bool {
 	return equal
 }
 
-// done reports whether a and b were compared before, or refer to the same memory. Such memory is not
-// read, because other goroutines may be writing it.
-func (c valueComparer) done(a, b reflect.Value) bool {
+// skipVisited records the pair a, b and reports whether it was already compared or refers to the same memory.
+// Shared memory is not read, because other goroutines may be writing to it.
+func (c valueComparer) skipVisited(a, b reflect.Value) bool {
 	if kind := a.Kind(); kind != reflect.Pointer && kind != reflect.Map && kind != reflect.Slice {
 		return false
 	}
-	ref := reference{typ: a.Type(), a: a.Pointer(), b: b.Pointer()}
+	ref := visit{typ: a.Type(), a: a.Pointer(), b: b.Pointer()}
 	if a.Kind() == reflect.Slice {
-		ref.items = a.Len()
+		ref.length = a.Len()
 	}
 	seen := c.seen[ref]
 	c.seen[ref] = true
 	return seen || ref.a == ref.b
 }
 
-// isZoneOfTime reports whether field i is the location of a time.Time, which differs for "Z" and "+00:00".
-func isZoneOfTime(v reflect.Value, i int) bool {
+// isTimeLocationField reports whether field i is the location of a time.Time, which differs for "Z" and "+00:00".
+func isTimeLocationField(v reflect.Value, i int) bool {
 	return v.Type() == reflect.TypeFor[time.Time]() && v.Field(i).Kind() == reflect.Pointer
 }
 

@@ -6,40 +6,38 @@ import (
 	"slices"
 )
 
-// In this file n is the new text.
-
-// harmless returns the patches with which the new text still loads as the committed value.
-func (m *merger) harmless(n *node, byKind *[kinds][]*patch) []*patch {
-	typ, content := m.stored.typ, slices.Concat(byKind[hidden], byKind[otherForm])
-	all := slices.Concat(content, byKind[spelling], byKind[verbatim])
-	if len(all) == 0 || m.loadsEqual(n, all) {
+// safePatches returns the patches with which the new text, n, still decodes to the committed value.
+func (m *merger) safePatches(n *node, byKind *[numKinds][]*patch) []*patch {
+	typ, content := m.stored.typ, slices.Concat(byKind[kindUnwritten], byKind[kindOtherForm])
+	all := slices.Concat(content, byKind[kindSpelling], byKind[kindVerbatim])
+	if len(all) == 0 || m.patchesKeepValue(n, all) {
 		return all
 	}
-	want, ok := typ.readTree(n)
-	if !bytes.Equal(want.encoded, n.value) && typ.encodesAs(render(n, all, true), n.value) {
-		return all // the type does not read back what it writes, except with the patches
+	want, ok := typ.roundTripTree(n)
+	if !bytes.Equal(want.encoded, n.value) && typ.roundTripsTo(render(n, all, true), n.value) {
+		return all // the type's output round-trips only with the patches applied
 	}
 	if !ok {
 		return nil
 	}
 	verifiable := func(patches []*patch) []*patch {
-		return slices.DeleteFunc(patches, func(p *patch) bool { return p.at.withinSkipped() })
+		return slices.DeleteFunc(patches, func(p *patch) bool { return p.target.isInSkippedMember() })
 	}
-	accepted := want.unnoticed(n, nil, verifiable(content), sameValue)
+	accepted := want.acceptNeutral(n, nil, verifiable(content), sameValue)
 	// A type may hold a spelling that it does not write, such as the scale of a decimal.
-	accepted = want.unnoticed(n, accepted, verifiable(byKind[spelling]), sameEncoding)
-	// These only restore order and spaces, unless they contain a patch that was rejected.
-	return want.unnoticed(n, accepted, verifiable(byKind[verbatim]), sameValue)
+	accepted = want.acceptNeutral(n, accepted, verifiable(byKind[kindSpelling]), sameEncoding)
+	// Verbatim patches only restore order and whitespace, unless they contain a rejected patch.
+	return want.acceptNeutral(n, accepted, verifiable(byKind[kindVerbatim]), sameValue)
 }
 
-// loadsEqual is the quick test that the patches leave the Go value as it is. Unless the type needs
-// the whole text, it decodes only the patched members.
-func (m *merger) loadsEqual(n *node, patches []*patch) bool {
+// patchesKeepValue is a fast check that the patches do not change the decoded value of n. Unless the type has
+// custom JSON methods, it decodes only the patched members.
+func (m *merger) patchesKeepValue(n *node, patches []*patch) bool {
 	typ := m.stored.typ
-	n.skipAll(!typ.Whole)
-	defer n.skipAll(false)
+	n.setChildrenSkipped(!typ.Whole)
+	defer n.setChildrenSkipped(false)
 	for _, p := range patches {
-		for at := p.at; at != nil; at = at.parent {
+		for at := p.target; at != nil; at = at.parent {
 			at.skipped = false
 		}
 	}
@@ -54,32 +52,32 @@ func (m *merger) loadsEqual(n *node, patches []*patch) bool {
 	return ok && reflect.DeepEqual(want, got)
 }
 
-// withZeros renders the new text with the patches, and with the zeros in whose absence the decoder
-// would use a default.
-func (typ Type) withZeros(n *node, patches, zeros []*patch) []byte {
+// renderWithZeros renders the new text, n, with the patches and with those zero values that the decoder would
+// otherwise replace by a default.
+func (typ Type) renderWithZeros(n *node, patches, zeros []*patch) []byte {
 	merged := render(n, patches, true)
 	if len(zeros) == 0 {
 		return merged
 	}
-	r, ok := typ.read(merged)
+	r, ok := typ.roundTrip(merged)
 	if !ok || bytes.Equal(r.encoded, n.value) {
 		return merged
 	}
-	// A default shows as a member that n lacks, even if the encoding is randomised elsewhere.
-	again := newTree(r.encoded)
-	defaults := slices.DeleteFunc(slices.Clone(zeros), func(p *patch) bool { return p.at.in(again) == nil })
-	some := render(n, slices.Concat(patches, defaults), true)
-	if r, ok = typ.read(some); ok {
-		merged = some
+	// An applied default appears as a member that n lacks, even if the encoding is randomised elsewhere.
+	reencoded := newTree(r.encoded)
+	defaults := slices.DeleteFunc(slices.Clone(zeros), func(p *patch) bool { return p.target.counterpartIn(reencoded) == nil })
+	withOverrides := render(n, slices.Concat(patches, defaults), true)
+	if r, ok = typ.roundTrip(withOverrides); ok {
+		merged = withOverrides
 	}
-	// A zero may also override a default from under another name.
-	if all := render(n, slices.Concat(patches, zeros), true); !bytes.Equal(r.encoded, n.value) && typ.encodesAs(all, n.value) {
+	// A zero value may also override the default of a member with another name.
+	if all := render(n, slices.Concat(patches, zeros), true); !bytes.Equal(r.encoded, n.value) && typ.roundTripsTo(all, n.value) {
 		return all
 	}
 	return merged
 }
 
-func (typ Type) encodesAs(text, want []byte) bool {
-	r, ok := typ.read(text)
+func (typ Type) roundTripsTo(text, want []byte) bool {
+	r, ok := typ.roundTrip(text)
 	return ok && bytes.Equal(r.encoded, want)
 }

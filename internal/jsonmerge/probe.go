@@ -9,66 +9,67 @@ import (
 	"unicode/utf8"
 )
 
-// markRepresented marks the candidates that the Go value represents, such as plain text that the type
-// now encrypts, or a member that it reads under a former name. The tree t is the stored text.
+// markRepresented marks the candidates that the Go value represents, such as plaintext that the type now
+// encrypts, or a member that the type reads under a former name. The tree t is the stored text.
 func (m *merger) markRepresented(t *node) {
-	for _, c := range slices.Concat(m.readMembers(t), m.readValues(t)) {
+	for _, c := range slices.Concat(m.findReadMembers(t), m.findLosslessValues(t)) {
 		c.stored.markRewritten()
-		if c.kind == hidden && isEmpty(c.stored) {
-			c.kind = zero
+		if c.kind == kindUnwritten && isZeroJSON(c.stored) {
+			c.kind = kindZero
 		} else {
-			c.kind = represented
+			c.kind = kindRepresented
 		}
 	}
 }
 
-func (m *merger) ofKind(k kind) []*candidate {
+func (m *merger) candidatesOfKind(k candidateKind) []*candidate {
 	return slices.DeleteFunc(slices.Clone(m.candidates), func(c *candidate) bool { return c.kind != k })
 }
 
-// readMembers returns the hidden members whose removal the type notices. They go even if the type reads
-// only a part of them: the rest is not worth a stale copy of that part.
-func (m *merger) readMembers(t *node) []*candidate {
-	members := m.ofKind(hidden)
+// findReadMembers returns the unwritten members whose removal changes the decoded value. A member is dropped
+// even if the type reads only part of it, because keeping it would leave a stale copy of that part.
+func (m *merger) findReadMembers(t *node) []*candidate {
+	members := m.candidatesOfKind(kindUnwritten)
 	removals := make([]*patch, len(members))
 	for i, c := range members {
-		removals[i] = &patch{at: c.stored}
+		removals[i] = &patch{target: c.stored}
 	}
 	unread := map[*node]bool{}
-	for _, p := range m.stored.unnoticed(t, nil, removals, sameValue) {
-		unread[p.at] = true
+	for _, p := range m.stored.acceptNeutral(t, nil, removals, sameValue) {
+		unread[p.target] = true
 	}
 	return slices.DeleteFunc(members, func(c *candidate) bool { return unread[c.stored] })
 }
 
-// readValues returns the values in another form of which the type loses nothing.
-func (m *merger) readValues(t *node) []*candidate {
-	suspects := m.ofKind(otherForm)
+// findLosslessValues returns the values that the type writes in another form without losing information.
+func (m *merger) findLosslessValues(t *node) []*candidate {
+	suspects := m.candidatesOfKind(kindOtherForm)
 	for round := range maxNeighbours {
-		suspects = m.fullyRead(t, suspects, round)
+		suspects = m.filterFullyRead(t, suspects, round)
 	}
-	// Each is tested alone: a schema version and a value in its unit go unnoticed when both are replaced.
+	// Probe each value alone: replacing both a schema version and a value whose unit depends on it would
+	// cancel out.
 	return slices.DeleteFunc(suspects, func(c *candidate) bool {
-		written := c.patch.at
-		return narrows(c.stored, written) && !m.stored.typ.noticesAlone(&patch{at: c.stored, value: written.value}, sameValue, m.retries)
+		written := c.patch.target
+		return isNarrowing(c.stored, written) && !m.stored.typ.hasEffectInIsolation(&patch{target: c.stored, value: written.value}, sameValue, m.retryBudget)
 	})
 }
 
-// fullyRead replaces each scalar of the suspects by its neighbour of that index, and returns the
-// suspects in which the type notices every replacement.
-func (m *merger) fullyRead(t *node, suspects []*candidate, neighbour int) []*candidate {
+// filterFullyRead replaces each scalar of the suspects by its neighbour with the given index, and returns the
+// suspects for which every replacement changes the decoded value.
+func (m *merger) filterFullyRead(t *node, suspects []*candidate, neighbour int) []*candidate {
 	var patches []*patch
 	owners := map[*patch]*candidate{}
 	for _, c := range suspects {
 		for _, scalar := range appendScalars(nil, c.stored) {
-			if others := neighbours(scalar.value); neighbour < len(others) && (scalar == c.stored || !isEmpty(scalar)) {
-				p := &patch{at: scalar, value: others[neighbour]}
+			if others := neighbours(scalar.value); neighbour < len(others) && (scalar == c.stored || !isZeroJSON(scalar)) {
+				p := &patch{target: scalar, value: others[neighbour]}
 				patches, owners[p] = append(patches, p), c
 			}
 		}
 	}
 	partlyRead := map[*candidate]bool{}
-	for _, p := range m.stored.unnoticed(t, nil, patches, sameValue) {
+	for _, p := range m.stored.acceptNeutral(t, nil, patches, sameValue) {
 		partlyRead[owners[p]] = true
 	}
 	return slices.DeleteFunc(suspects, func(c *candidate) bool { return partlyRead[c] })
@@ -78,16 +79,16 @@ func appendScalars(dst []*node, n *node) []*node {
 	if !n.isContainer() {
 		return append(dst, n)
 	}
-	for _, kid := range n.kids() {
-		dst = appendScalars(dst, kid)
+	for _, child := range n.elements() {
+		dst = appendScalars(dst, child)
 	}
 	return dst
 }
 
 const maxNeighbours = 2
 
-// neighbours returns values that differ from a scalar in its last place, where a type that rounds,
-// truncates or maps unknown values to a default does not look.
+// neighbours returns values that differ from scalar only in its last position. A type that rounds, truncates
+// or maps unknown values to a default decodes such a neighbour to the same value as scalar.
 func neighbours(scalar []byte) [][]byte {
 	switch scalar[0] {
 	case 'n':
@@ -100,7 +101,7 @@ func neighbours(scalar []byte) [][]byte {
 		if inner := scalar[1 : len(scalar)-1]; bytes.Contains(inner, []byte{'.'}) && isNumber(inner) {
 			return numberNeighbours(scalar)
 		}
-		return stringNeighbours(string(unescaped(scalar)))
+		return stringNeighbours(string(unquote(scalar)))
 	}
 	return numberNeighbours(scalar)
 }
@@ -109,7 +110,7 @@ func isNumber(text []byte) bool {
 	return (text[0] == '-' || text[0] >= '0' && text[0] <= '9') && json.Valid(text)
 }
 
-// numberNeighbours moves the last significant digit up and down: one of the two rounds as the number does.
+// numberNeighbours moves the last significant digit up and down. One result rounds like the original.
 func numberNeighbours(number []byte) (others [][]byte) {
 	digits := bytes.TrimSuffix(number, []byte{'"'})
 	if exponent := bytes.IndexAny(digits, "eE"); exponent >= 0 {
@@ -127,8 +128,8 @@ func numberNeighbours(number []byte) (others [][]byte) {
 	return others
 }
 
-// stringNeighbours changes the last digit, and the last letter. Both move far enough to change more than
-// the padding bits of base64.
+// stringNeighbours returns s with its last digit changed and s with its last letter changed. Each change is
+// large enough to affect more than the padding bits of base64.
 func stringNeighbours(s string) (others [][]byte) {
 	add := func(other string) {
 		text, _ := json.Marshal(other) // a string always encodes
@@ -139,7 +140,7 @@ func stringNeighbours(s string) (others [][]byte) {
 	}
 	if at := strings.LastIndexFunc(s, unicode.IsLetter); at >= 0 {
 		letter, size := utf8.DecodeRuneInString(s[at:])
-		add(s[:at] + string(otherLetter(letter)) + s[at+size:])
+		add(s[:at] + string(nextLetter(letter)) + s[at+size:])
 	}
 	if len(others) == 0 {
 		add(s + "x")
@@ -147,8 +148,8 @@ func stringNeighbours(s string) (others [][]byte) {
 	return others
 }
 
-// otherLetter returns the next letter, and in ASCII also changes the case.
-func otherLetter(r rune) rune {
+// nextLetter returns the next letter, and in ASCII also changes the case.
+func nextLetter(r rune) rune {
 	switch {
 	case r >= 'a' && r <= 'z':
 		return 'A' + (r-'a'+1)%26

@@ -1,0 +1,113 @@
+package jsonmerge
+
+import "bytes"
+
+// Most commits have nothing to preserve, because the same type wrote the stored text. The fast path in this
+// file detects that case while decoding as little as possible.
+
+// differsOnlyInScalarKeys reports whether the texts are identical except for the values of typ.ScalarKeys.
+func (typ Type) differsOnlyInScalarKeys(text, new []byte) bool {
+	storedScan, _ := newScanner(text, '{')
+	newScan, _ := newScanner(new, '{')
+	for {
+		t, more := storedScan.next(true, nil)
+		n, moreNew := newScan.next(true, nil)
+		switch {
+		case !more || !moreNew || !bytes.Equal(t.key, n.key):
+			return more == moreNew && !more
+		case bytes.Equal(t.value, n.value):
+		case !typ.isExactScalar(t.key[1:len(t.key)-1], t, n):
+			return false
+		case bytes.Equal(storedScan.remaining(), newScan.remaining()):
+			return true
+		}
+	}
+}
+
+// isExactScalar reports whether the member is in typ.ScalarKeys and a scalar in both texts, so that
+// overwriting it loses nothing.
+func (typ Type) isExactScalar(name []byte, t, n member) bool {
+	for _, key := range typ.Plain {
+		if key == string(name) {
+			return !isObjectOrArray(t.value) && !isObjectOrArray(n.value)
+		}
+	}
+	return false
+}
+
+func isObjectOrArray(value []byte) bool { return value[0] == '{' || value[0] == '[' }
+
+// changedMembers returns the members of text that differ or are missing in new. Unless the type has custom
+// JSON methods, an array is reduced to the items between its unchanged prefix and suffix.
+func (typ Type) changedMembers(text, new *object) (members []member) {
+	for i := range text.members {
+		t := &text.members[i]
+		n := new.find(t.name)
+		if n != nil {
+			if bytes.Equal(t.value, n.value) || typ.isExactScalar(t.name, *t, *n) {
+				continue
+			}
+			if !typ.Whole && t.value[0] == '[' && n.value[0] == '[' {
+				if t.checked = trimCommonItems(t.value, n.value); string(t.checked) == "[]" {
+					continue // items were only added
+				}
+			}
+		}
+		members = append(members, *t)
+	}
+	return members
+}
+
+// trimCommonItems returns array a without the items that it shares with b at either end.
+func trimCommonItems(a, b []byte) []byte {
+	as, bs := splitArray(a), splitArray(b)
+	for len(as) > 0 && len(bs) > 0 && bytes.Equal(as[0], bs[0]) {
+		as, bs = as[1:], bs[1:]
+	}
+	for len(as) > 0 && len(bs) > 0 && bytes.Equal(as[len(as)-1], bs[len(bs)-1]) {
+		as, bs = as[:len(as)-1], bs[:len(bs)-1]
+	}
+	return joinArray(as)
+}
+
+func splitArray(text []byte) (items [][]byte) {
+	s, ok := newScanner(text, '[')
+	for ok {
+		var m member
+		if m, ok = s.next(false, nil); ok {
+			items = append(items, m.value)
+		}
+	}
+	return items
+}
+
+func joinArray(items [][]byte) []byte {
+	return append(append([]byte{'['}, bytes.Join(items, []byte{','})...), ']')
+}
+
+func encodeObject(members []member) []byte {
+	dst := append(make([]byte, 0, 128), '{')
+	for _, m := range members {
+		dst = appendMember(dst, m.key, m.checked)
+	}
+	return append(dst, '}')
+}
+
+// appendMember appends key and value to the unclosed object in dst, after a comma if needed.
+func appendMember(dst, key, value []byte) []byte {
+	if dst[len(dst)-1] != '{' {
+		dst = append(dst, ',')
+	}
+	return append(append(append(dst, key...), ':'), value...)
+}
+
+// hasAll reports whether o contains all the members byte for byte. If o is their round trip, they hold no
+// unknown data.
+func (o *object) hasAll(members []member) bool {
+	for _, m := range members {
+		if same := o.find(m.name); same == nil || !bytes.Equal(same.key, m.key) || !bytes.Equal(same.value, m.checked) {
+			return false
+		}
+	}
+	return true
+}
