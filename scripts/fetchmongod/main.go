@@ -16,7 +16,7 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	_ = os.Unsetenv(mongod.EnvServer) // it chooses among servers, and this program starts none
+	_ = os.Unsetenv(mongod.EnvServer) // the variable must not restrict the sources listed below
 	path, err := mongod.Sources{mongod.FromConda, mongod.FromDownload}.Binary(ctx)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "fetchmongod:", err)

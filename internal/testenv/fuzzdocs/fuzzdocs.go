@@ -1,5 +1,5 @@
-// Package fuzzdocs makes documents to begin fuzzing with: a valid one, with each of its
-// fields of each wrong type, left out, and with its bytes broken.
+// Package fuzzdocs derives fuzzing seeds from a valid BSON document by replacing its fields with values of
+// other types, omitting fields, and corrupting its bytes.
 package fuzzdocs
 
 import (
@@ -10,7 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Values has one of each BSON type, and those at the edges of some.
+// Values returns a value of each BSON type, plus edge cases of some types.
 func Values() bson.A {
 	return bson.A{
 		math.NaN(), math.Inf(1), 1e300, -1.5, 4.0, "", "x", "a.b", "$where", "\xff", strings.Repeat("long", 1000),
@@ -24,7 +24,7 @@ func Values() bson.A {
 	}
 }
 
-// Nested is a document of so many levels.
+// Nested returns a document with the given nesting depth.
 func Nested(levels int) bson.D {
 	doc := bson.D{}
 	for range levels {
@@ -33,81 +33,81 @@ func Nested(levels int) bson.D {
 	return doc
 }
 
-// Variants are doc, and doc with each field at each depth left out, and of each of
+// Variants returns doc, followed by copies in which one field, at any depth, is omitted or replaced by one of
 // [Values].
 func Variants(doc bson.D) []bson.Raw {
-	all := []bson.Raw{encode(doc)}
-	change(doc, func(changed any) { all = append(all, encode(changed.(bson.D))) })
+	all := []bson.Raw{mustMarshal(doc)}
+	forEachMutation(doc, func(changed any) { all = append(all, mustMarshal(changed.(bson.D))) })
 	return all
 }
 
-// Variant is doc with a change of one part: the n-th, counted around, of all that
-// [Variants] makes. 0 is doc itself.
+// Variant returns the document at index n, modulo their number, among the [Variants] of doc. Index 0 is doc
+// itself.
 func Variant(doc bson.D, n uint16) bson.D {
 	var all []bson.D
-	change(doc, func(changed any) { all = append(all, changed.(bson.D)) })
+	forEachMutation(doc, func(changed any) { all = append(all, changed.(bson.D)) })
 	if i := int(n) % (len(all) + 1); i > 0 {
 		return all[i-1]
 	}
 	return doc
 }
 
-// Encode gives the bytes of what this package made.
-func Encode(doc bson.D) bson.Raw { return encode(doc) }
+// Encode marshals doc and panics on error.
+func Encode(doc bson.D) bson.Raw { return mustMarshal(doc) }
 
-// change gives a copy of v for each change of a part of it.
-func change(v any, give func(any)) {
+// forEachMutation calls yield with a copy of v for each single change to one of its fields or items.
+func forEachMutation(v any, yield func(any)) {
 	switch v := v.(type) {
 	case bson.D:
 		for i, e := range v {
 			with := func(value any) {
 				changed := append(bson.D(nil), v...)
 				changed[i].Value = value
-				give(changed)
+				yield(changed)
 			}
 			for _, value := range Values() {
 				with(value)
 			}
-			give(append(append(bson.D(nil), v[:i]...), v[i+1:]...))
-			change(e.Value, with)
+			yield(append(append(bson.D(nil), v[:i]...), v[i+1:]...))
+			forEachMutation(e.Value, with)
 		}
 	case bson.A:
 		for i, e := range v {
 			with := func(value any) {
 				changed := append(bson.A(nil), v...)
 				changed[i] = value
-				give(changed)
+				yield(changed)
 			}
 			with("x")
 			with(nil)
-			change(e, with)
+			forEachMutation(e, with)
 		}
 	}
 }
 
-// Broken are the bytes of doc cut short, and with lengths that are not true.
+// Broken returns corrupt encodings of doc: truncated, or with wrong length prefixes.
 func Broken(doc bson.D) []bson.Raw {
-	raw := encode(doc)
+	raw := mustMarshal(doc)
 	all := []bson.Raw{nil, {}, raw[:4], raw[:5], raw[:len(raw)/2], raw[:len(raw)-1], append(append(bson.Raw(nil), raw...), 0)}
 	for _, length := range []uint32{0, 4, 5, uint32(len(raw)) - 1, uint32(len(raw)) + 1, math.MaxInt32, math.MaxUint32} {
-		all = append(all, patched(raw, 0, length))
+		all = append(all, withUint32At(raw, 0, length))
 	}
-	for at := 4; at+4 <= len(raw); at += 7 { // some of these are lengths of strings and documents
-		all = append(all, patched(raw, at, math.MaxInt32), patched(raw, at, math.MaxUint32))
+	for at := 4; at+4 <= len(raw); at += 7 { // some of these offsets hit the length prefix of a string or document
+		all = append(all, withUint32At(raw, at, math.MaxInt32), withUint32At(raw, at, math.MaxUint32))
 	}
 	return all
 }
 
-func patched(raw bson.Raw, at int, value uint32) bson.Raw {
+func withUint32At(raw bson.Raw, at int, value uint32) bson.Raw {
 	out := append(bson.Raw(nil), raw...)
 	binary.LittleEndian.PutUint32(out[at:], value)
 	return out
 }
 
-func encode(doc bson.D) bson.Raw {
+func mustMarshal(doc bson.D) bson.Raw {
 	raw, err := bson.Marshal(doc)
 	if err != nil {
-		panic(err) // all of it is made here, of what encodes
+		panic(err) // seed documents contain only encodable values
 	}
 	return raw
 }

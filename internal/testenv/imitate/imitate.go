@@ -1,6 +1,6 @@
-// Package imitate makes a real mongod look like a server that tests cannot start: MongoDB 9, Atlas, or a
-// distant one. Each function takes the host:port of the mongod and returns a connection string that is
-// valid until the test ends.
+// Package imitate makes a real mongod behave like a server that tests cannot start: MongoDB 9, Atlas, or a
+// server with high latency. Each function takes the host:port of the mongod and returns a connection string
+// that is valid until the test ends.
 package imitate
 
 import (
@@ -21,7 +21,7 @@ const (
 	NotAllowed = "user is not allowed to do action [find] on [shop.executions]"
 )
 
-// Atlas fails the named commands with code 8000 and the message.
+// Atlas imitates an Atlas server that fails the named commands with code 8000 and the given message.
 func Atlas(tb testing.TB, addr, message string, commands ...string) string {
 	tb.Helper()
 	return intercept(tb, addr, func(command string, forward func() bson.Raw) any {
@@ -32,7 +32,8 @@ func Atlas(tb testing.TB, addr, message string, commands ...string) string {
 	})
 }
 
-// MongoDB9 lists the simple collation explicitly, for indexes (SERVER-89953) and for collections.
+// MongoDB9 imitates MongoDB 9, which lists the simple collation explicitly for indexes (SERVER-89953) and
+// collections.
 func MongoDB9(tb testing.TB, addr string) string {
 	tb.Helper()
 	return intercept(tb, addr, func(command string, forward func() bson.Raw) any {
@@ -41,14 +42,14 @@ func MongoDB9(tb testing.TB, addr string) string {
 		if command != "listIndexes" && command != "listCollections" || bson.Unmarshal(raw, &reply) != nil {
 			return raw
 		}
-		cursor, _ := (*field(&reply, "cursor")).(bson.D)
-		items, _ := (*field(&cursor, "firstBatch")).(bson.A)
+		cursor, _ := (*ensureField(&reply, "cursor")).(bson.D)
+		items, _ := (*ensureField(&cursor, "firstBatch")).(bson.A)
 		for i := range items {
 			item := items[i].(bson.D)
 			if command == "listIndexes" {
 				items[i] = withCollation(item)
-			} else if options, ok := (*field(&item, "options")).(bson.D); ok {
-				*field(&item, "options") = withCollation(options)
+			} else if options, ok := (*ensureField(&item, "options")).(bson.D); ok {
+				*ensureField(&item, "options") = withCollation(options)
 			}
 		}
 		if items == nil {
@@ -59,14 +60,14 @@ func MongoDB9(tb testing.TB, addr string) string {
 }
 
 func withCollation(options bson.D) bson.D {
-	if collation := field(&options, "collation"); *collation == nil {
+	if collation := ensureField(&options, "collation"); *collation == nil {
 		*collation = bson.D{{Key: "locale", Value: "simple"}}
 	}
 	return options
 }
 
-// field returns a pointer to a field's value, and appends the field if it is absent.
-func field(doc *bson.D, key string) *any {
+// ensureField returns a pointer to a field's value, and appends the field if it is absent.
+func ensureField(doc *bson.D, key string) *any {
 	i := slices.IndexFunc(*doc, func(e bson.E) bool { return e.Key == key })
 	if i < 0 {
 		i, *doc = len(*doc), append(*doc, bson.E{Key: key})
@@ -74,8 +75,8 @@ func field(doc *bson.D, key string) *any {
 	return &(*doc)[i].Value
 }
 
-// Distant has a round trip of 300 ms and needs another 2 s for each write. A new connection takes six more
-// round trips, as TCP, TLS and a login do.
+// Distant imitates a server with a 300 ms round trip that needs another 2 s for each write. A new connection
+// takes six more round trips, for the TCP, TLS and authentication handshakes.
 func Distant(tb testing.TB, addr string) string {
 	tb.Helper()
 	const roundTrip, write = 300 * time.Millisecond, 2 * time.Second
@@ -100,5 +101,5 @@ func isWrite(m *proxy.Message) bool {
 	case "insert", "update", "delete", "findAndModify", "create", "createIndexes", "dropIndexes", "commitTransaction":
 		return true
 	}
-	return m.Command == "aggregate" && proxy.OnBell(m.Request) // a notification
+	return m.Command == "aggregate" && proxy.OnBell(m.Request) // the notifier publishes with an aggregate command
 }

@@ -57,20 +57,20 @@ func serve(ctx context.Context, client net.Conn, addr string, respond responder)
 	defer closeBoth()
 	defer context.AfterFunc(ctx, closeBoth)()
 	for request := readMessage(client); request != nil; request = readMessage(client) {
-		reply := answer(request, server, respond)
+		reply := buildReply(request, server, respond)
 		if _, err := client.Write(reply); err != nil || reply == nil {
 			return
 		}
 	}
 }
 
-// answer returns the reply to a request, or nil if the server's connection is closed.
-func answer(request []byte, server net.Conn, respond responder) []byte {
+// buildReply returns the reply to a request, or nil if the server connection is closed.
+func buildReply(request []byte, server net.Conn, respond responder) []byte {
 	exchange := func() []byte {
-		_, _ = server.Write(request) // the read fails too
+		_, _ = server.Write(request) // if the write fails, the following read fails too
 		return readMessage(server)
 	}
-	if binary.LittleEndian.Uint32(request[12:]) != opMsg { // the handshake
+	if binary.LittleEndian.Uint32(request[12:]) != opMsg { // the handshake uses OP_QUERY
 		return exchange()
 	}
 	body, err := bson.Marshal(respond(bson.Raw(request[bodyOffset:]).Index(0).Key(), func() bson.Raw {

@@ -13,86 +13,87 @@ import (
 	"time"
 )
 
-// EnvVersion is the version of MongoDB to install into the cache, as in 7.0.34.
+// EnvVersion is the environment variable that selects the MongoDB version to install, such as 7.0.34.
 const EnvVersion = "MONGOSTORE_TEST_VERSION"
 
-// defaultVersion is the newest that conda-forge has built for production: its MongoDB 8 is a debug build.
+// defaultVersion is the newest MongoDB with a release build on conda-forge, whose MongoDB 8 is a debug build.
 const defaultVersion = "7.0.34"
 
-func version() string { return cmp.Or(os.Getenv(EnvVersion), defaultVersion) }
+func mongoVersion() string { return cmp.Or(os.Getenv(EnvVersion), defaultVersion) }
 
-// ErrNotFound is returned when no mongod is installed here.
+// ErrNotFound is returned by [Find] if no mongod is installed.
 var ErrNotFound = errors.New("no mongod on PATH or in the project's cache")
 
-// Find returns the path of a mongod: the one on PATH, or else the one in the cache.
+// Find returns the path of the mongod on PATH, or else of the cached mongod.
 func Find() (string, error) {
 	if path, err := exec.LookPath("mongod"); err == nil {
 		return filepath.Abs(path)
 	}
-	folder, err := cacheFolder()
+	dir, err := cacheDir()
 	if err != nil {
 		return "", ErrNotFound
 	}
-	if _, err := os.Stat(filepath.Join(folder, complete)); err != nil {
+	if _, err := os.Stat(filepath.Join(dir, installedMarker)); err != nil {
 		return "", ErrNotFound
 	}
-	return filepath.Join(folder, "bin", "mongod"), nil
+	return filepath.Join(dir, "bin", "mongod"), nil
 }
 
-// complete names the file that marks a finished installation.
-const complete = "complete"
+// installedMarker is the name of the file that marks a finished installation.
+const installedMarker = "complete"
 
-// cacheFolder is where the chosen version is installed.
-func cacheFolder() (string, error) {
-	if strings.ContainsAny(version(), `/\`) { // the folder is removed before an installation
-		return "", fmt.Errorf("%s=%q is not a version such as %s", EnvVersion, version(), defaultVersion)
+// cacheDir returns the directory in which the selected MongoDB version is installed.
+func cacheDir() (string, error) {
+	if strings.ContainsAny(mongoVersion(), `/\`) { // installOnce deletes this directory, so it must stay inside the cache
+		return "", fmt.Errorf("%s=%q is not a version such as %s", EnvVersion, mongoVersion(), defaultVersion)
 	}
 	cache, err := os.UserCacheDir()
-	return filepath.Join(cache, "mongostore", "mongodb-"+version()), err
+	return filepath.Join(cache, "mongostore", "mongodb-"+mongoVersion()), err
 }
 
-// installTimeout bounds an installation, including the wait for another process's.
+// installTimeout limits an installation, including the wait for another process that is installing.
 const installTimeout = 30 * time.Minute
 
-// installOnce returns the path of the cached mongod. If there is none, it calls install, which must
-// create bin/mongod in the folder. Of several processes one installs and the others wait.
-func installOnce(ctx context.Context, install func(ctx context.Context, folder string) error) (string, error) {
-	folder, err := cacheFolder()
+// installOnce returns the path of the cached mongod. If there is none, it calls install, which must create
+// bin/mongod in the directory. A file lock lets one process install while the others wait.
+func installOnce(ctx context.Context, install func(ctx context.Context, dir string) error) (string, error) {
+	dir, err := cacheDir()
 	if err != nil {
 		return "", err
 	}
-	if err := os.MkdirAll(filepath.Dir(folder), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return "", err
 	}
 	ctx, cancel := context.WithTimeout(ctx, installTimeout)
 	defer cancel()
-	unlock, err := lock(ctx, folder+".lock")
+	unlock, err := lockFile(ctx, dir+".lock")
 	if err != nil {
 		return "", err
 	}
 	defer unlock()
-	binary, marker := filepath.Join(folder, "bin", "mongod"), filepath.Join(folder, complete)
+	binary, marker := filepath.Join(dir, "bin", "mongod"), filepath.Join(dir, installedMarker)
 	if _, err := os.Stat(marker); err == nil {
 		return binary, nil
 	}
-	if err := os.RemoveAll(folder); err != nil { // left by a process that was killed
+	if err := os.RemoveAll(dir); err != nil { // a killed process may have left a partial installation
 		return "", err
 	}
-	if err = install(ctx, folder); err == nil {
-		err = checkRuns(ctx, binary)
+	if err = install(ctx, dir); err == nil {
+		err = checkExecutable(ctx, binary)
 	}
 	if err != nil {
-		_ = os.RemoveAll(folder) // otherwise the next attempt does
+		_ = os.RemoveAll(dir) // if this fails, the next attempt removes the directory
 		return "", err
 	}
 	return binary, os.WriteFile(marker, nil, 0o644)
 }
 
-// checkRuns reports a missing shared library or an unsupported processor.
-func checkRuns(ctx context.Context, binary string) error {
+// checkExecutable runs mongod --version to detect a missing shared library or an unsupported processor.
+func checkExecutable(ctx context.Context, binary string) error {
 	for {
-		_, err := output(ctx, binary, "--version")
-		// A child that was forked while the file was being written keeps it open until its exec.
+		_, err := runCommand(ctx, binary, "--version")
+		// Retry on ETXTBSY: a child forked while the file was being written keeps it open until the child's
+		// exec.
 		if !errors.Is(err, syscall.ETXTBSY) {
 			return err
 		}

@@ -10,19 +10,20 @@ import (
 	"time"
 )
 
-// output runs a command and returns what it prints. The error is one line of what it says.
-func output(ctx context.Context, name string, args ...string) (string, error) {
+// runCommand runs a command and returns its trimmed stdout. On failure, the error contains its stderr on one
+// line.
+func runCommand(ctx context.Context, name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) } // it removes what it has begun
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) } // SIGINT lets the command clean up
 	cmd.WaitDelay = 5 * time.Second
-	var said strings.Builder
-	cmd.Stderr = &said
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if ctx.Err() != nil {
 		return "", fmt.Errorf("%s %s: %w", filepath.Base(name), args[0], ctx.Err())
 	}
-	if words := oneLine(said.String()); err != nil && words != "" {
-		return "", fmt.Errorf("%s %s: %.300s", filepath.Base(name), args[0], words)
+	if message := oneLine(stderr.String()); err != nil && message != "" {
+		return "", fmt.Errorf("%s %s: %.300s", filepath.Base(name), args[0], message)
 	}
 	if err != nil {
 		return "", fmt.Errorf("%s %s: %w", filepath.Base(name), args[0], err)

@@ -8,25 +8,25 @@ import (
 	"strings"
 )
 
-// installers install packages from conda-forge, and take the same arguments.
-var installers = []string{"micromamba", "mamba", "conda"}
+// condaInstallers are the commands that can install from conda-forge. They accept the same arguments.
+var condaInstallers = []string{"micromamba", "mamba", "conda"}
 
 // installFromConda installs MongoDB from conda-forge, with the libraries that it needs.
-func installFromConda(ctx context.Context, folder string) error {
+func installFromConda(ctx context.Context, dir string) error {
 	installer, err := findInstaller()
 	if err != nil {
 		return err
 	}
-	say("installing MongoDB %s from conda-forge by %s (about 100 MB)", version(), filepath.Base(installer))
-	_, err = output(ctx, installer, "create", "--yes", "--prefix", folder, "--override-channels", "--channel", "conda-forge", "mongodb="+version())
+	logf("installing MongoDB %s from conda-forge with %s (about 100 MB)", mongoVersion(), filepath.Base(installer))
+	_, err = runCommand(ctx, installer, "create", "--yes", "--prefix", dir, "--override-channels", "--channel", "conda-forge", "mongodb="+mongoVersion())
 	return err
 }
 
 func findInstaller() (string, error) {
-	for _, name := range installers {
+	for _, name := range condaInstallers {
 		if path, err := exec.LookPath(name); err == nil {
 			return path, nil
 		}
 	}
-	return "", fmt.Errorf("no %s on PATH", strings.Join(installers, " or "))
+	return "", fmt.Errorf("no %s on PATH", strings.Join(condaInstallers, " or "))
 }

@@ -13,15 +13,15 @@ const (
 	defaultImage = "mongo:8.0"
 	// ContainerPort is the port of mongod inside its container.
 	ContainerPort = "27017/tcp"
-	// pullTimeout bounds the pull of the image and the start of a container.
+	// pullTimeout limits the time to pull the image and start the container.
 	pullTimeout = 15 * time.Minute
 )
 
-// Container describes the container of one server.
+// Container describes a Docker container that runs one mongod.
 type Container struct {
 	Name, Image string
-	Args        []string // for mongod
-	Memory      bool     // the data should be kept in memory
+	Args        []string // mongod arguments
+	Memory      bool     // keep the data in a tmpfs
 }
 
 // Launcher starts a container. It returns the address of ContainerPort and, even with an error,
@@ -35,15 +35,15 @@ func OpenContainer(ctx context.Context, launch Launcher, topology Topology, opts
 		Name:   fmt.Sprintf("mongostore-mongod-%d-%016x", os.Getpid(), rand.Uint64()),
 		Image:  cmp.Or(os.Getenv(EnvImage), defaultImage),
 		Args:   append([]string{"--bind_ip_all", "--quiet"}, TestArgs(opts.CacheGB)...),
-		Memory: opts.Memory && memoryFolder() != "",
+		Memory: opts.Memory && tmpfsDir() != "",
 	}
 	if topology == ReplicaSetOfOne {
 		c.Args = append(c.Args, "--replSet", SetName)
 	}
-	say("%s: starting %s in Docker", topology, c.Image)
+	logf("%s: starting %s in Docker", topology, c.Image)
 	server, err := runContainer(ctx, launch, c, topology)
 	if err != nil {
-		return nil, &UnavailableError{Reason: fmt.Sprintf("%s cannot be run in Docker (%v)", c.Image, err), Warn: true}
+		return nil, &UnavailableError{Reason: fmt.Sprintf("cannot run %s in Docker (%v)", c.Image, err), Warn: true}
 	}
 	return server, nil
 }
@@ -56,8 +56,8 @@ func runContainer(ctx context.Context, launch Launcher, c Container, topology To
 		return nil, err
 	}
 	addr, remove, err := launch(ctx, c)
-	// A direct connection: the member's own host name means nothing outside the container.
-	server := &Server{URI: "mongodb://" + addr + "/?directConnection=true&" + heartbeat, From: c.Image + " in Docker", Stop: func() {
+	// Connect directly, because the replica set member's host name is not valid outside the container.
+	server := &Server{URI: "mongodb://" + addr + "/?directConnection=true&" + heartbeatOption, From: c.Image + " in Docker", Stop: func() {
 		if remove() == nil { // otherwise the removal is retried when this process ends
 			release()
 		}
@@ -75,7 +75,7 @@ func runContainer(ctx context.Context, launch Launcher, c Container, topology To
 func waitContainer(ctx context.Context, uri string, topology Topology) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	if err := waitHello(ctx, uri, "it does not answer", func(Hello) bool { return true }); err != nil {
+	if err := waitHello(ctx, uri, "server did not respond to hello", func(Hello) bool { return true }); err != nil {
 		return err
 	}
 	if topology == ReplicaSetOfOne {

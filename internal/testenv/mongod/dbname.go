@@ -6,9 +6,8 @@ import (
 	"strings"
 )
 
-// DatabaseName makes a database name out of a test's that no other test or
-// process uses: at most 63 bytes, lower case because the server tells no case
-// apart.
+// DatabaseName returns a unique database name derived from a test name. The name has at most 63 bytes and is
+// lower case, because MongoDB rejects names that differ only in case.
 func DatabaseName(test string) string {
 	clean := strings.Map(func(r rune) rune {
 		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {

@@ -7,42 +7,42 @@ import (
 	"time"
 )
 
-// askTimeout bounds a docker command that pulls and starts nothing.
-const askTimeout = 10 * time.Second
+// dockerCommandTimeout limits docker commands other than those that pull an image or start a container.
+const dockerCommandTimeout = 10 * time.Second
 
-func docker(ctx context.Context, args ...string) (string, error) {
-	return output(ctx, "docker", args...)
+func runDocker(ctx context.Context, args ...string) (string, error) {
+	return runCommand(ctx, "docker", args...)
 }
 
-// dockerAnswers says why there is no engine to talk to; nil: there is one.
-func dockerAnswers(ctx context.Context) error {
+// checkDocker returns an error if the docker command is missing or cannot reach an engine.
+func checkDocker(ctx context.Context) error {
 	if _, err := exec.LookPath("docker"); err != nil {
 		return errors.New("no docker on PATH")
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, dockerCommandTimeout)
 	defer cancel()
-	_, err := docker(ctx, "version", "--format", "{{.Server.Version}}")
+	_, err := runDocker(ctx, "version", "--format", "{{.Server.Version}}")
 	return err
 }
 
 // openDocker starts a container with the docker command, so that users' tests need no library for it.
 func openDocker(ctx context.Context, topology Topology, opts OpenOptions) (*Server, error) {
-	if err := dockerAnswers(ctx); err != nil {
+	if err := checkDocker(ctx); err != nil {
 		return nil, &UnavailableError{Reason: err.Error()}
 	}
-	return OpenContainer(ctx, dockerRun, topology, opts)
+	return OpenContainer(ctx, launchWithDockerCLI, topology, opts)
 }
 
-func dockerRun(ctx context.Context, c Container) (addr string, remove func() error, err error) {
+func launchWithDockerCLI(ctx context.Context, c Container) (addr string, remove func() error, err error) {
 	remove = func() error {
-		ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), dockerCommandTimeout)
 		defer cancel()
-		_, err := docker(ctx, "rm", "--force", "--volumes", c.Name)
+		_, err := runDocker(ctx, "rm", "--force", "--volumes", c.Name)
 		return err
 	}
-	_, err = docker(ctx, append([]string{"run", "--detach", "--name", c.Name, "--publish", "127.0.0.1::" + ContainerPort, c.Image}, c.Args...)...)
+	_, err = runDocker(ctx, append([]string{"run", "--detach", "--name", c.Name, "--publish", "127.0.0.1::" + ContainerPort, c.Image}, c.Args...)...)
 	if err == nil {
-		addr, err = docker(ctx, "port", c.Name, ContainerPort)
+		addr, err = runDocker(ctx, "port", c.Name, ContainerPort)
 	}
 	return addr, remove, err
 }

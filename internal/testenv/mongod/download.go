@@ -25,29 +25,29 @@ const EnvMirror = "MONGOSTORE_TEST_MIRROR"
 
 const (
 	downloadSite = "https://fastdl.mongodb.org"
-	// stallTimeout ends a download that receives nothing for this long.
+	// stallTimeout is how long a download may receive no data before it is aborted.
 	stallTimeout = time.Minute
 )
 
 // installFromArchive downloads MongoDB's official archive, verifies its published checksum and
 // extracts mongod.
-func installFromArchive(ctx context.Context, folder string) error {
+func installFromArchive(ctx context.Context, dir string) error {
 	address, err := archiveURL()
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Join(folder, "bin"), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Join(dir, "bin"), 0o755); err != nil {
 		return err
 	}
-	archive, err := os.Create(filepath.Join(folder, "archive.tgz"))
+	archive, err := os.Create(filepath.Join(dir, "archive.tgz"))
 	if err != nil {
 		return err
 	}
 	if err = downloadVerified(ctx, address, archive); err == nil {
-		err = extractMongod(archive, filepath.Join(folder, "bin", "mongod"))
+		err = extractMongod(archive, filepath.Join(dir, "bin", "mongod"))
 	}
 	if err := errors.Join(err, archive.Close(), os.Remove(archive.Name())); err != nil {
-		return fmt.Errorf("download %s: %w, so retry or set %s", address.Redacted(), err, EnvMirror)
+		return fmt.Errorf("cannot download %s: %w; retry or set %s", address.Redacted(), err, EnvMirror)
 	}
 	return nil
 }
@@ -55,49 +55,49 @@ func installFromArchive(ctx context.Context, folder string) error {
 func archiveURL() (*url.URL, error) {
 	site, err := url.Parse(cmp.Or(os.Getenv(EnvMirror), downloadSite))
 	if err != nil || site.Host == "" || site.Scheme != "http" && site.Scheme != "https" {
-		return nil, fmt.Errorf("%s is not an http or https URL", EnvMirror) // the value may hold a password
+		return nil, fmt.Errorf("%s is not an http or https URL", EnvMirror) // omit the value, which may contain a password
 	}
-	osRelease, _ := os.ReadFile("/etc/os-release") // without it, the most common build is tried
-	path, err := archivePath(runtime.GOOS, runtime.GOARCH, string(osRelease), version())
+	osRelease, _ := os.ReadFile("/etc/os-release") // if the file is missing, the default build is used
+	path, err := archivePath(runtime.GOOS, runtime.GOARCH, string(osRelease), mongoVersion())
 	return site.JoinPath(path), err
 }
 
 func downloadVerified(ctx context.Context, address *url.URL, to io.Writer) error {
-	want, err := publishedChecksum(ctx, *address)
+	want, err := fetchChecksum(ctx, *address)
 	if err != nil {
 		return fmt.Errorf("checksum file: %w", err)
 	}
-	say("downloading %s", address.Redacted())
+	logf("downloading %s", address.Redacted())
 	hash := sha256.New()
-	err = get(ctx, address, stallTimeout, func(body io.Reader, size int64) error {
-		_, err := io.Copy(io.MultiWriter(to, hash, &progress{total: size}), body)
+	err = httpGet(ctx, address, stallTimeout, func(body io.Reader, size int64) error {
+		_, err := io.Copy(io.MultiWriter(to, hash, &progressWriter{total: size}), body)
 		return err
 	})
 	if got := hash.Sum(nil); err == nil && !bytes.Equal(got, want) {
-		return fmt.Errorf("its SHA-256 checksum is %x, but the published one is %x", got, want)
+		return fmt.Errorf("archive has SHA-256 checksum %x, but the published checksum is %x", got, want)
 	}
 	return err
 }
 
-// publishedChecksum reads the file beside the archive, which is in the format of shasum.
-func publishedChecksum(ctx context.Context, address url.URL) (sum []byte, err error) {
+// fetchChecksum downloads the archive's .sha256 file, which is in shasum format, and returns the checksum.
+func fetchChecksum(ctx context.Context, address url.URL) (sum []byte, err error) {
 	address.Path += ".sha256"
-	err = get(ctx, &address, stallTimeout, func(body io.Reader, _ int64) error {
+	err = httpGet(ctx, &address, stallTimeout, func(body io.Reader, _ int64) error {
 		text, err := io.ReadAll(io.LimitReader(body, 2*sha256.Size))
 		if err != nil {
 			return err
 		}
 		if sum, err = hex.DecodeString(string(text)); err != nil || len(sum) != sha256.Size {
-			return errors.New("it does not begin with a SHA-256 checksum")
+			return errors.New("content does not begin with a SHA-256 checksum")
 		}
 		return nil
 	})
 	return sum, err
 }
 
-// get passes the body of a URL and its size (-1 if unknown) to read. It fails if no data arrives
-// for the duration stall.
-func get(ctx context.Context, address *url.URL, stall time.Duration, read func(body io.Reader, size int64) error) error {
+// httpGet passes the response body and its size (-1 if unknown) to read. It fails if no data arrives for the
+// duration stall.
+func httpGet(ctx context.Context, address *url.URL, stall time.Duration, read func(body io.Reader, size int64) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	timer := time.AfterFunc(stall, func() { cancel(fmt.Errorf("no data for %s", stall)) })
@@ -106,11 +106,11 @@ func get(ctx context.Context, address *url.URL, stall time.Duration, read func(b
 	if err != nil {
 		return err
 	}
-	// An idle connection would be a leaked goroutine to a test, and decompression would change the checksum.
+	// Keep-alives would look like leaked goroutines to a test, and decompression would change the checksum.
 	client := http.Client{Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, DisableCompression: true}}
 	response, err := client.Do(request)
 	if err != nil {
-		return cmp.Or(context.Cause(ctx), errors.Unwrap(err)) // the caller names the URL
+		return cmp.Or(context.Cause(ctx), errors.Unwrap(err)) // unwrap because the caller adds the URL
 	}
 	defer func() { _ = response.Body.Close() }()
 	if response.StatusCode != http.StatusOK {
@@ -133,24 +133,24 @@ func (w watchdog) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// progress prints a line for every 10 MB written to it, and one at the end.
-type progress struct{ done, total int64 }
+// progressWriter prints a line for every 10 MB written to it, and one at the end.
+type progressWriter struct{ done, total int64 }
 
-func (p *progress) Write(data []byte) (int, error) {
+func (p *progressWriter) Write(data []byte) (int, error) {
 	const megabyte, step = 1_000_000, 10_000_000
 	before := p.done
 	p.done += int64(len(data))
 	switch {
 	case before/step == p.done/step && p.done != p.total:
 	case p.total > 0:
-		say("downloaded %d of %d MB (%d%%)", p.done/megabyte, p.total/megabyte, 100*p.done/p.total)
+		logf("downloaded %d of %d MB (%d%%)", p.done/megabyte, p.total/megabyte, 100*p.done/p.total)
 	default:
-		say("downloaded %d MB", p.done/megabyte)
+		logf("downloaded %d MB", p.done/megabyte)
 	}
 	return len(data), nil
 }
 
-// extractMongod writes the archive's bin/mongod to path. No name in the archive becomes a path.
+// extractMongod writes the archive's bin/mongod to path. Names from the archive are never used as file paths.
 func extractMongod(archive io.ReadSeeker, path string) error {
 	if _, err := archive.Seek(0, io.SeekStart); err != nil {
 		return err

@@ -28,8 +28,8 @@ import (
 
 const fakeMongod = "#!/bin/sh\necho db version\n"
 
-// archiveOf returns a .tgz with one program beside a file that must not be extracted.
-func archiveOf(t *testing.T, name, program string) []byte {
+// buildArchive returns a .tgz that contains one program and a file that must not be extracted.
+func buildArchive(t *testing.T, name, program string) []byte {
 	t.Helper()
 	var archive bytes.Buffer
 	zipped := gzip.NewWriter(&archive)
@@ -44,8 +44,8 @@ func archiveOf(t *testing.T, name, program string) []byte {
 	return archive.Bytes()
 }
 
-// mirror serves the checksum of published, and the archive through send.
-func mirror(published []byte, send http.HandlerFunc) http.HandlerFunc {
+// mirrorHandler serves the checksum of published, and delegates requests for the archive to send.
+func mirrorHandler(published []byte, send http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case !strings.HasPrefix(r.URL.Path, "/mirror/"):
@@ -58,18 +58,19 @@ func mirror(published []byte, send http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-func sending(data []byte, announced int) http.HandlerFunc {
+func serveBytes(data []byte, contentLength int) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Length", strconv.Itoa(announced))
+		w.Header().Set("Content-Length", strconv.Itoa(contentLength))
 		_, _ = w.Write(data)
 	}
 }
 
-func mirrorOf(archive []byte) http.HandlerFunc {
-	return mirror(archive, sending(archive, len(archive)))
+func validMirrorHandler(archive []byte) http.HandlerFunc {
+	return mirrorHandler(archive, serveBytes(archive, len(archive)))
 }
 
-// useMirror directs downloads to a local server, with a password that no message may show.
+// useMirror directs downloads to a local server. The URL contains a password, which must not appear in any
+// message.
 func useMirror(t *testing.T, handler http.Handler) *httptest.Server {
 	t.Helper()
 	server := httptest.NewServer(handler)
@@ -89,39 +90,39 @@ func requireInstalled(t *testing.T) {
 	program, err := os.ReadFile(binary)
 	require.NoError(t, err)
 	require.Equal(t, fakeMongod, string(program))
-	folder := filepath.Dir(filepath.Dir(binary))
-	files, err := filepath.Glob(filepath.Join(folder, "*"))
+	dir := filepath.Dir(filepath.Dir(binary))
+	files, err := filepath.Glob(filepath.Join(dir, "*"))
 	require.NoError(t, err)
-	require.Equal(t, []string{filepath.Join(folder, "bin"), filepath.Join(folder, complete)}, files)
+	require.Equal(t, []string{filepath.Join(dir, "bin"), filepath.Join(dir, installedMarker)}, files)
 }
 
 func TestDownloadIsCached(t *testing.T) {
-	emptyMachine(t, "")
-	server := useMirror(t, mirrorOf(archiveOf(t, "mongod", fakeMongod)))
+	useEmptyMachine(t, "")
+	server := useMirror(t, validMirrorHandler(buildArchive(t, "mongod", fakeMongod)))
 	requireInstalled(t)
 	server.Close()
 	requireInstalled(t)
 }
 
-func TestFailedDownloadIsOneSentenceAndCachesNothing(t *testing.T) {
-	good := archiveOf(t, "mongod", fakeMongod)
+func TestFailedDownloadReportsOneLineAndCachesNothing(t *testing.T) {
+	good := buildArchive(t, "mongod", fakeMongod)
 	half := good[:len(good)/2]
 	for name, c := range map[string]struct {
-		handler http.HandlerFunc // nil: the mirror is down
+		handler http.HandlerFunc // nil if the mirror is down
 		reason  string
 	}{
 		"Offline":           {nil, "connection refused"},
 		"NotFound":          {http.NotFound, "checksum file: HTTP status 404"},
-		"ArchiveNotFound":   {mirror(good, http.NotFound), ".tgz: HTTP status 404"},
-		"LoginPage":         {sending([]byte("<html>"), 6), "does not begin with a SHA-256 checksum"},
-		"TruncatedTransfer": {mirror(good, sending(half, len(good))), "unexpected EOF"},
-		"TruncatedFile":     {mirror(good, sending(half, len(half))), "but the published one is"},
-		"WrongChecksum":     {mirror(half, sending(good, len(good))), "but the published one is"},
-		"NoMongod":          {mirrorOf(archiveOf(t, "mongos", fakeMongod)), "has no bin/mongod"},
-		"MissingLibrary":    {mirrorOf(archiveOf(t, "mongod", "#!/bin/sh\necho no libcurl.so.4 >&2; exit 127")), "no libcurl.so.4"},
+		"ArchiveNotFound":   {mirrorHandler(good, http.NotFound), ".tgz: HTTP status 404"},
+		"LoginPage":         {serveBytes([]byte("<html>"), 6), "does not begin with a SHA-256 checksum"},
+		"TruncatedTransfer": {mirrorHandler(good, serveBytes(half, len(good))), "unexpected EOF"},
+		"TruncatedFile":     {mirrorHandler(good, serveBytes(half, len(half))), "but the published checksum is"},
+		"WrongChecksum":     {mirrorHandler(half, serveBytes(good, len(good))), "but the published checksum is"},
+		"NoMongod":          {validMirrorHandler(buildArchive(t, "mongos", fakeMongod)), "has no bin/mongod"},
+		"MissingLibrary":    {validMirrorHandler(buildArchive(t, "mongod", "#!/bin/sh\necho no libcurl.so.4 >&2; exit 127")), "no libcurl.so.4"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			emptyMachine(t, "")
+			useEmptyMachine(t, "")
 			if server := useMirror(t, c.handler); c.handler == nil {
 				server.Close()
 			}
@@ -129,20 +130,20 @@ func TestFailedDownloadIsOneSentenceAndCachesNothing(t *testing.T) {
 			require.ErrorContains(t, err, "install Docker, a local mongod, or micromamba")
 			require.ErrorContains(t, err, c.reason)
 			require.NotRegexp(t, "\n|secret", err.Error())
-			folder, err := cacheFolder()
+			dir, err := cacheDir()
 			require.NoError(t, err)
-			require.NoDirExists(t, folder)
+			require.NoDirExists(t, dir)
 
-			useMirror(t, mirrorOf(good))
+			useMirror(t, validMirrorHandler(good))
 			requireInstalled(t)
 		})
 	}
 }
 
-func TestDownloadNamesAnInvalidSetting(t *testing.T) {
+func TestDownloadReportsInvalidSetting(t *testing.T) {
 	for name, value := range map[string]string{EnvMirror: "mirror/mongodb", EnvVersion: "7/../other"} {
 		t.Run(name, func(t *testing.T) {
-			emptyMachine(t, "")
+			useEmptyMachine(t, "")
 			useMirror(t, http.NotFoundHandler())
 			t.Setenv(name, value)
 			_, err := allSources.Binary(t.Context())
@@ -151,7 +152,7 @@ func TestDownloadNamesAnInvalidSetting(t *testing.T) {
 	}
 }
 
-func TestStalledDownloadEnds(t *testing.T) {
+func TestStalledDownloadTimesOut(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.(http.Flusher).Flush()
@@ -160,7 +161,7 @@ func TestStalledDownloadEnds(t *testing.T) {
 	defer server.Close()
 	address, err := url.Parse(server.URL)
 	require.NoError(t, err)
-	err = get(t.Context(), address, 50*time.Millisecond, func(body io.Reader, _ int64) error {
+	err = httpGet(t.Context(), address, 50*time.Millisecond, func(body io.Reader, _ int64) error {
 		_, err := io.ReadAll(body)
 		return err
 	})
@@ -172,13 +173,14 @@ const downloaderEnv = "MONGOD_TEST_DOWNLOADER"
 
 func runDownloader() {
 	if _, err := FromDownload.binary(context.Background()); err != nil {
-		say("%v", err)
+		logf("%v", err)
 		os.Exit(1)
 	}
 	os.Exit(0)
 }
 
-// startDownloader returns when the process has printed its first line, which must contain want.
+// startDownloader starts a downloading process and waits for its first line of output, which must contain
+// want.
 func startDownloader(t *testing.T, want string) (*exec.Cmd, io.Reader) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0])
@@ -194,18 +196,18 @@ func startDownloader(t *testing.T, want string) (*exec.Cmd, io.Reader) {
 	return cmd, lines
 }
 
-func TestTwoProcessesDownloadAtOnce(t *testing.T) {
-	archive := archiveOf(t, "mongod", fakeMongod)
-	for name, killFirst := range map[string]bool{"OneDownloads": false, "TheFirstIsKilled": true} {
+func TestTwoProcessesDownloadConcurrently(t *testing.T) {
+	archive := buildArchive(t, "mongod", fakeMongod)
+	for name, killFirst := range map[string]bool{"OneDownloads": false, "FirstIsKilled": true} {
 		t.Run(name, func(t *testing.T) {
-			emptyMachine(t, "")
+			useEmptyMachine(t, "")
 			var downloads atomic.Int32
 			held, release := context.WithCancel(t.Context())
 			defer release()
-			useMirror(t, mirror(archive, func(w http.ResponseWriter, r *http.Request) {
+			useMirror(t, mirrorHandler(archive, func(w http.ResponseWriter, r *http.Request) {
 				downloads.Add(1)
 				<-held.Done()
-				sending(archive, len(archive))(w, r)
+				serveBytes(archive, len(archive))(w, r)
 			}))
 			first, firstOutput := startDownloader(t, "downloading http://")
 			second, secondOutput := startDownloader(t, "waiting for another process")

@@ -2,6 +2,6 @@ package mongod
 
 // For tests in package mongod_test.
 var (
-	StartOn      = startOn
+	StartOnPort  = startOnPort
 	ErrPortTaken = errPortTaken
 )

@@ -4,4 +4,4 @@ package mongod
 
 import "context"
 
-func lock(context.Context, string) (func(), error) { return nil, errUnsupported }
+func lockFile(context.Context, string) (func(), error) { return nil, errUnsupported }

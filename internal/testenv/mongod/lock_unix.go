@@ -11,8 +11,9 @@ import (
 	"time"
 )
 
-// lock waits until no other process has locked the file. The lock goes with this process.
-func lock(ctx context.Context, path string) (unlock func(), err error) {
+// lockFile waits for an exclusive lock on the file at path. The lock is also released when this process
+// exits.
+func lockFile(ctx context.Context, path string) (unlock func(), err error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
 		return nil, err
@@ -23,10 +24,10 @@ func lock(ctx context.Context, path string) (unlock func(), err error) {
 			return func() { _ = f.Close() }, nil
 		}
 		if !errors.Is(err, syscall.EWOULDBLOCK) {
-			return nil, errors.Join(fmt.Errorf("lock %s: %w", path, err), f.Close())
+			return nil, errors.Join(fmt.Errorf("cannot lock %s: %w", path, err), f.Close())
 		}
 		if first {
-			say("waiting for another process that is installing MongoDB")
+			logf("waiting for another process that is installing MongoDB")
 		}
 		select {
 		case <-ctx.Done():

@@ -8,27 +8,27 @@ import (
 )
 
 const (
-	sharedMemory = "/dev/shm"
-	memoryNeeded = 8 << 30 // for the data of two servers, and for all else that runs
-	writable     = 2       // W_OK of access(2)
+	sharedMemoryDir = "/dev/shm"
+	minFreeMemory   = 8 << 30 // bytes for the data of two servers, with headroom for other processes
+	accessWritable  = 2       // W_OK in access(2)
 )
 
-// memoryFolder is a folder whose files are in memory, "" if there is none with room.
-func memoryFolder() string {
+// tmpfsDir returns a writable in-memory directory with enough free space, or "" if there is none.
+func tmpfsDir() string {
 	var files syscall.Statfs_t
-	if syscall.Statfs(sharedMemory, &files) != nil || syscall.Access(sharedMemory, writable) != nil {
+	if syscall.Statfs(sharedMemoryDir, &files) != nil || syscall.Access(sharedMemoryDir, accessWritable) != nil {
 		return ""
 	}
 	free := files.Bavail * uint64(files.Bsize)
-	if min(free, memoryAvailable()) < memoryNeeded {
+	if min(free, availableMemory()) < minFreeMemory {
 		return ""
 	}
-	return sharedMemory
+	return sharedMemoryDir
 }
 
-// memoryAvailable counts what holds copies of files too, which is most of the memory on a
-// machine that has worked for some hours: it is given up when it is needed.
-func memoryAvailable() uint64 {
+// availableMemory returns MemAvailable in bytes, or 0 if unknown. Unlike free memory, it includes the
+// reclaimable page cache, which fills most of the RAM on a busy machine.
+func availableMemory() uint64 {
 	info, err := os.ReadFile("/proc/meminfo")
 	if err != nil {
 		return 0

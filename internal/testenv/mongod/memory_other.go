@@ -2,4 +2,4 @@
 
 package mongod
 
-func memoryFolder() string { return "" }
+func tmpfsDir() string { return "" }

@@ -9,69 +9,69 @@ import (
 	"time"
 )
 
-// The environment variables that choose the server.
+// Environment variables that select the test server.
 const (
-	EnvURI    = "MONGOSTORE_TEST_URI"    // a running server, or a set
-	EnvRSURI  = "MONGOSTORE_TEST_RS_URI" // a running replica set
-	EnvImage  = "MONGOSTORE_TEST_IMAGE"  // the image for Docker
-	EnvServer = "MONGOSTORE_TEST_SERVER" // the names of the allowed sources, separated by commas
+	EnvURI    = "MONGOSTORE_TEST_URI"    // URI of a running standalone server or replica set
+	EnvRSURI  = "MONGOSTORE_TEST_RS_URI" // URI of a running replica set
+	EnvImage  = "MONGOSTORE_TEST_IMAGE"  // Docker image
+	EnvServer = "MONGOSTORE_TEST_SERVER" // comma-separated names of the allowed sources
 )
 
-// Topology is what kind of server is asked for.
+// Topology is the kind of MongoDB deployment that a test needs.
 type Topology string
 
-// The topologies that are shared.
+// The topologies that [Sources.Open] supports.
 const (
 	StandaloneServer Topology = "standalone"
 	ReplicaSetOfOne  Topology = "replica set of one"
 )
 
-// OpenOptions says how to start a server.
+// OpenOptions configures a server that is started for tests.
 type OpenOptions struct {
-	CacheGB float64 // WiredTiger cache; 0: 0.25
-	Memory  bool    // a process keeps its data in memory if there is room: tests mostly wait for the journal
+	CacheGB float64 // WiredTiger cache size; defaults to 0.25
+	Memory  bool    // keep the data in memory if there is space, because tests mostly wait for journal writes
 }
 
-// startTimeout bounds the start of a server, a download left out.
+// startTimeout limits the time to start a server, excluding any download.
 const startTimeout = 60 * time.Second
 
-// Server is one that [Sources.Open] has found or started.
+// Server is a MongoDB server that [Sources.Open] found or started.
 type Server struct {
 	URI  string
-	From string // where it came from, for the user
-	Stop func() // nil: it is not ours
+	From string // describes the server's source in log messages
+	Stop func() // nil if this process did not start the server
 }
 
-func say(format string, args ...any) {
+func logf(format string, args ...any) {
 	fmt.Fprintf(os.Stderr, "mongostore: "+format+"\n", args...)
 }
 
-// openURI takes the server that the environment names, if it is of the kind.
+// openURI returns the server whose URI is set in the environment, if it has the requested topology.
 func openURI(ctx context.Context, topology Topology, _ OpenOptions) (*Server, error) {
 	names := []string{EnvURI}
 	if topology == ReplicaSetOfOne {
 		names = []string{EnvRSURI, EnvURI}
 	}
-	var unfit []string
+	var mismatched []string
 	for _, name := range names {
 		uri := os.Getenv(name)
 		if uri == "" {
 			continue
 		}
-		hello, err := AskHello(ctx, uri)
+		hello, err := RunHello(ctx, uri)
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", name, err)
+			return nil, fmt.Errorf("cannot query the server at %s: %w", name, err)
 		}
 		isSet := hello.SetName != ""
 		if hello.Msg != "isdbgrid" && isSet == (topology == ReplicaSetOfOne) {
-			return &Server{URI: uri, From: "the server of " + name}, nil
+			return &Server{URI: uri, From: "using the server at " + name}, nil
 		}
-		unfit = append(unfit, name)
+		mismatched = append(mismatched, name)
 	}
-	if len(unfit) == 0 {
-		return nil, &UnavailableError{Reason: "no URI is set"}
+	if len(mismatched) == 0 {
+		return nil, &UnavailableError{Reason: "no server URI is set"}
 	}
-	return nil, &UnavailableError{Reason: "the server of " + strings.Join(unfit, " and ") + " is no " + string(topology), Warn: true}
+	return nil, &UnavailableError{Reason: "the server at " + strings.Join(mismatched, " and ") + " is not a " + string(topology), Warn: true}
 }
 
 func openProcess(ctx context.Context, binary string, topology Topology, opts OpenOptions) (*Server, error) {
@@ -79,7 +79,7 @@ func openProcess(ctx context.Context, binary string, topology Topology, opts Ope
 	defer cancel()
 	cfg := Config{Binary: binary, CacheGB: opts.CacheGB}
 	if opts.Memory {
-		cfg.Folder = memoryFolder()
+		cfg.ParentDir = tmpfsDir()
 	}
 	if topology == ReplicaSetOfOne {
 		cfg.ReplicaSet = SetName
@@ -88,9 +88,9 @@ func openProcess(ctx context.Context, binary string, topology Topology, opts Ope
 	if err != nil {
 		return nil, err
 	}
-	server := &Server{URI: p.URI(), Stop: p.Stop, From: shorten(binary) + " on " + p.Addr()}
-	if cfg.Folder != "" {
-		server.From += ", its data in memory"
+	server := &Server{URI: p.URI(), Stop: p.Stop, From: abbreviateHome(binary) + " on " + p.Addr()}
+	if cfg.ParentDir != "" {
+		server.From += ", data in memory"
 	}
 	if topology == ReplicaSetOfOne {
 		if err := Initiate(ctx, p); err != nil {
@@ -102,8 +102,8 @@ func openProcess(ctx context.Context, binary string, topology Topology, opts Ope
 	return server, nil
 }
 
-// shorten writes a path below the home folder as ~/...
-func shorten(path string) string {
+// abbreviateHome replaces the home directory at the start of path with "~".
+func abbreviateHome(path string) string {
 	home, err := os.UserHomeDir()
 	if err != nil {
 		return path

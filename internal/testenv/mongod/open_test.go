@@ -16,8 +16,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// open gives a server that ends with the test.
-func open(t *testing.T, topology Topology, opts OpenOptions) *Server {
+// openServer returns a server that is stopped when the test ends.
+func openServer(t *testing.T, topology Topology, opts OpenOptions) *Server {
 	t.Helper()
 	server, err := allSources.Open(t.Context(), topology, opts)
 	require.NoError(t, err)
@@ -27,10 +27,10 @@ func open(t *testing.T, topology Topology, opts OpenOptions) *Server {
 	return server
 }
 
-// allSources are those of users, and the download without asking.
+// allSources is ForUsers with the download enabled by default.
 var allSources = Sources{FromURI, FromPath, fromDockerCommand, FromConda, FromDownload}
 
-func TestAllowedRungs(t *testing.T) {
+func TestAllowedSources(t *testing.T) {
 	for value, want := range map[string][]string{
 		"":                {"uri", "path", "docker", "conda"},
 		"download":        {"download"},
@@ -40,29 +40,29 @@ func TestAllowedRungs(t *testing.T) {
 		AllowURI("uri"):   {"uri"},
 	} {
 		t.Setenv(EnvServer, value)
-		rungs, err := ForUsers().allowed()
+		sources, err := ForUsers().allowed()
 		require.NoError(t, err)
-		require.Equal(t, want, rungs.names(), value)
+		require.Equal(t, want, sources.names(), value)
 	}
 	t.Setenv(EnvServer, "docker,podman")
 	_, err := ForUsers().allowed()
 	require.ErrorContains(t, err, `"podman"`)
 }
 
-func TestURIRungTakesTheServerThatFits(t *testing.T) {
-	standalone, set := open(t, StandaloneServer, OpenOptions{}), open(t, ReplicaSetOfOne, OpenOptions{})
+func TestURISourceRequiresMatchingTopology(t *testing.T) {
+	standalone, set := openServer(t, StandaloneServer, OpenOptions{}), openServer(t, ReplicaSetOfOne, OpenOptions{})
 	for name, tc := range map[string]struct {
 		uri, rsURI string
 		topology   Topology
-		want       string // "": the next source is tried
+		want       string // empty if the source is unavailable
 	}{
-		"Standalone":            {standalone.URI, "", StandaloneServer, standalone.URI},
-		"Set":                   {set.URI, "", ReplicaSetOfOne, set.URI},
-		"SetByItsOwnName":       {standalone.URI, set.URI, ReplicaSetOfOne, set.URI},
-		"SetIsNoStandalone":     {set.URI, set.URI, StandaloneServer, ""},
-		"StandaloneIsNoSet":     {standalone.URI, standalone.URI, ReplicaSetOfOne, ""},
-		"NotSet":                {"", "", StandaloneServer, ""},
-		"SetNameIsForSetsAlone": {"", set.URI, StandaloneServer, ""},
+		"Standalone":                {standalone.URI, "", StandaloneServer, standalone.URI},
+		"Set":                       {set.URI, "", ReplicaSetOfOne, set.URI},
+		"SetFromRSURI":              {standalone.URI, set.URI, ReplicaSetOfOne, set.URI},
+		"SetIsNotStandalone":        {set.URI, set.URI, StandaloneServer, ""},
+		"StandaloneIsNotSet":        {standalone.URI, standalone.URI, ReplicaSetOfOne, ""},
+		"NotSet":                    {"", "", StandaloneServer, ""},
+		"RSURIIgnoredForStandalone": {"", set.URI, StandaloneServer, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv(EnvURI, tc.uri)
@@ -76,12 +76,12 @@ func TestURIRungTakesTheServerThatFits(t *testing.T) {
 			}
 			require.NoError(t, err)
 			require.Equal(t, tc.want, server.URI)
-			require.Nil(t, server.Stop, "it is not ours")
+			require.Nil(t, server.Stop, "an external server must not be stopped")
 		})
 	}
 }
 
-func TestURIRungFailsWhereNothingAnswers(t *testing.T) {
+func TestURISourceFailsIfServerDoesNotRespond(t *testing.T) {
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer func() { require.NoError(t, silent.Close()) }()
@@ -91,8 +91,9 @@ func TestURIRungFailsWhereNothingAnswers(t *testing.T) {
 	require.ErrorContains(t, err, EnvURI)
 }
 
-// emptyMachine has no Docker, no mongod, nothing cached, and on its PATH this micromamba alone; "": none.
-func emptyMachine(t *testing.T, micromamba string) {
+// useEmptyMachine simulates a machine without Docker, mongod or a cache. If micromamba is not empty, it
+// becomes a shell script of that name, the only program on PATH.
+func useEmptyMachine(t *testing.T, micromamba string) {
 	t.Helper()
 	for _, name := range []string{EnvURI, EnvRSURI, "XDG_CACHE_HOME"} {
 		t.Setenv(name, "")
@@ -106,10 +107,10 @@ func emptyMachine(t *testing.T, micromamba string) {
 	}
 }
 
-func TestNoServerIsOneSentenceThatSaysWhatToInstall(t *testing.T) {
+func TestNoServerErrorSaysWhatToInstall(t *testing.T) {
 	for name, micromamba := range map[string]string{"NoMicromamba": "", "NoDownload": "echo 'not\nfound' >&2; exit 1"} {
 		t.Run(name, func(t *testing.T) {
-			emptyMachine(t, micromamba)
+			useEmptyMachine(t, micromamba)
 			_, err := ForUsers().Open(t.Context(), StandaloneServer, OpenOptions{})
 			require.ErrorContains(t, err, "install Docker, a local mongod, or micromamba, or set "+EnvURI)
 			require.NotContains(t, err.Error(), "\n")
@@ -117,15 +118,14 @@ func TestNoServerIsOneSentenceThatSaysWhatToInstall(t *testing.T) {
 	}
 }
 
-// TestFetch: one installs, whoever comes meanwhile waits for it, and what was cut off is done again.
-func TestFetch(t *testing.T) {
-	emptyMachine(t, `echo "$@" >>"$HOME/calls"
+func TestConcurrentInstallsRunOnceAndReplacePartialInstall(t *testing.T) {
+	useEmptyMachine(t, `echo "$@" >>"$HOME/calls"
 /bin/mkdir -p "$4/bin" && echo '#!/bin/sh' >"$4/bin/mongod" && /bin/chmod +x "$4/bin/mongod"`)
 	t.Setenv(EnvVersion, "7.0.1")
-	folder, err := cacheFolder()
+	dir, err := cacheDir()
 	require.NoError(t, err)
-	require.NoError(t, os.MkdirAll(filepath.Join(folder, "bin"), 0o755))
-	require.NoError(t, os.WriteFile(filepath.Join(folder, "bin", "mongod"), []byte("#!/bin/sh\n"), 0o755)) // cut off
+	require.NoError(t, os.MkdirAll(filepath.Join(dir, "bin"), 0o755))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "bin", "mongod"), []byte("#!/bin/sh\n"), 0o755)) // an interrupted installation
 	_, err = Find()
 	require.ErrorIs(t, err, ErrNotFound)
 	var all sync.WaitGroup
@@ -139,43 +139,43 @@ func TestFetch(t *testing.T) {
 	require.NoError(t, err)
 	_, err = Find()
 	require.NoError(t, err)
-	require.Equal(t, "create --yes --prefix "+folder+" --override-channels --channel conda-forge mongodb=7.0.1\n", string(calls))
+	require.Equal(t, "create --yes --prefix "+dir+" --override-channels --channel conda-forge mongodb=7.0.1\n", string(calls))
 }
 
-func TestFetchFailsCleanly(t *testing.T) {
-	emptyMachine(t, `/bin/mkdir -p "$4/bin"; echo 'mongodb=1
+func TestFailedInstallLeavesNoFiles(t *testing.T) {
+	useEmptyMachine(t, `/bin/mkdir -p "$4/bin"; echo 'mongodb=1
   does not exist' >&2; exit 3`)
 	_, err := FromConda.Open(t.Context(), StandaloneServer, OpenOptions{})
 	var missing *UnavailableError
 	require.ErrorAs(t, err, &missing)
 	require.ErrorContains(t, err, "micromamba create: mongodb=1 does not exist")
-	folder, err := cacheFolder()
+	dir, err := cacheDir()
 	require.NoError(t, err)
-	require.NoDirExists(t, folder)
+	require.NoDirExists(t, dir)
 }
 
-// installed gives a mongod, and skips the test where the servers come from elsewhere.
-func installed(t *testing.T) string {
+// requireBinary returns the path of a mongod, and skips the test if servers come only from Docker or a URI.
+func requireBinary(t *testing.T) string {
 	t.Helper()
 	binary, err := allSources.Binary(t.Context())
 	if err != nil {
-		open(t, StandaloneServer, OpenOptions{}) // fails the test if there is no server at all
+		openServer(t, StandaloneServer, OpenOptions{}) // fails the test if there is no server at all
 		t.Skip(err)
 	}
 	return binary
 }
 
-func TestOpenEndsWithItsContext(t *testing.T) {
+func TestOpenStopsOnContextCancel(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, err := openProcess(ctx, installed(t), StandaloneServer, OpenOptions{})
+	_, err := openProcess(ctx, requireBinary(t), StandaloneServer, OpenOptions{})
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-func TestDataIsKeptInMemoryWhereThereIsRoom(t *testing.T) {
+func TestMemoryOptionUsesTmpfsIfAvailable(t *testing.T) {
 	t.Parallel()
-	server, err := openProcess(t.Context(), installed(t), StandaloneServer, OpenOptions{Memory: true})
+	server, err := openProcess(t.Context(), requireBinary(t), StandaloneServer, OpenOptions{Memory: true})
 	require.NoError(t, err)
 	defer server.Stop()
 	var reply bson.Raw
@@ -184,7 +184,7 @@ func TestDataIsKeptInMemoryWhereThereIsRoom(t *testing.T) {
 		return err
 	}))
 	path := reply.Lookup("parsed", "storage", "dbPath").StringValue()
-	require.True(t, strings.HasPrefix(path, cmp.Or(memoryFolder(), os.TempDir())), path)
+	require.True(t, strings.HasPrefix(path, cmp.Or(tmpfsDir(), os.TempDir())), path)
 	server.Stop()
 	require.NoDirExists(t, path)
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// archivePath returns the path of MongoDB's official archive below the download site, as in
+// archivePath returns the path of MongoDB's official archive on the download site, as described in
 // https://www.mongodb.com/docs/v7.0/tutorial/verify-mongodb-packages/.
 // osRelease is the text of /etc/os-release.
 func archivePath(goos, goarch, osRelease, version string) (string, error) {
@@ -20,16 +20,16 @@ func archivePath(goos, goarch, osRelease, version string) (string, error) {
 	if goos == "darwin" {
 		return fmt.Sprintf("osx/mongodb-macos-%s-%s.tgz", arch, version), nil
 	}
-	build, err := linuxBuild(parseOSRelease(osRelease), majorVersion(version))
+	build, err := selectLinuxBuild(parseOSRelease(osRelease), majorVersion(version))
 	if err != nil {
 		return "", err
 	}
 	return fmt.Sprintf("linux/mongodb-linux-%s-%s-%s.tgz", arch, build, version), nil
 }
 
-// linuxBuild chooses a build whose glibc, OpenSSL and libcurl the distribution has. It uses only
-// builds that exist for both architectures, so Debian gets Ubuntu's.
-func linuxBuild(release map[string]string, mongoMajor int) (string, error) {
+// selectLinuxBuild chooses a MongoDB build that matches the distribution's glibc, OpenSSL and libcurl. It
+// uses only builds that exist for both architectures, so Debian gets the Ubuntu build.
+func selectLinuxBuild(release map[string]string, mongoMajor int) (string, error) {
 	id, major := release["ID"], majorVersion(release["VERSION_ID"])
 	family := append(strings.Fields(release["ID_LIKE"]), id)
 	redHat := slices.Contains(family, "rhel") || slices.Contains(family, "fedora")

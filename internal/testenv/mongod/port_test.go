@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-func TestAServerThatHasThePortIsNotTakenForOurs(t *testing.T) {
+func TestStartDetectsOtherServerOnPort(t *testing.T) {
 	t.Parallel()
 	binary := mongotest.HaveMongod(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -27,6 +27,6 @@ func TestAServerThatHasThePortIsNotTakenForOurs(t *testing.T) {
 	require.NoError(t, err)
 	port, err := strconv.Atoi(number)
 	require.NoError(t, err)
-	_, err = mongod.StartOn(ctx, mongod.Config{Binary: binary}, port)
+	_, err = mongod.StartOnPort(ctx, mongod.Config{Binary: binary}, port)
 	require.ErrorIs(t, err, mongod.ErrPortTaken)
 }

@@ -1,14 +1,12 @@
-// Package mongod gets real MongoDB servers for tests and demos. [Sources.Open] takes
-// what the machine has. [Start] runs a mongod of one's own on a free port of
-// 127.0.0.1, which can be killed, started again on the same data, paused, and
-// made a replica set with others.
+// Package mongod provides real MongoDB servers for tests and demos. [Sources.Open] uses the first source
+// available on the machine. [Start] runs a private mongod on a free port of 127.0.0.1, which can be killed,
+// restarted on the same data, paused, and joined with others in a replica set.
 //
-// A process and its data folder never outlive the one that started them, not
-// even when that one is killed with SIGKILL: a shell in a session of its own
-// holds the other end of a pipe and cleans up when it closes (supervisor.sh).
+// A mongod and its data directory never outlive the process that started them, even after SIGKILL: a shell in
+// a separate session reads a pipe from that process and cleans up when the pipe closes (supervisor.sh).
 //
-// The package depends on the standard library and the driver only, because
-// users' tests build it through mongostoretest.
+// The package depends only on the standard library and the driver, because users' tests import it through
+// mongostoretest.
 package mongod
 
 import (
@@ -32,33 +30,31 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// Config says what to start.
+// Config configures a mongod process for [Start].
 type Config struct {
-	Binary     string   // path of the mongod; "": Find
-	ReplicaSet string   // name of its set; "": a standalone
-	CacheGB    float64  // WiredTiger cache; 0: 0.25
-	Args       []string // more arguments for mongod
-	Folder     string   // where its data folder is made; "": os.TempDir
+	Binary     string   // path of mongod; defaults to the result of Find
+	ReplicaSet string   // replica set name; empty for a standalone
+	CacheGB    float64  // WiredTiger cache size; defaults to 0.25
+	Args       []string // additional mongod arguments
+	ParentDir  string   // parent of the data directory; defaults to os.TempDir
 }
 
-// Process is one mongod with its port and data folder. Its methods may be
-// called from several goroutines, those that start and stop it one at a time.
+// Process is a mongod with its port and data directory. It is safe for concurrent use, except that calls that
+// start or stop it must not overlap.
 type Process struct {
 	addr  string
 	dir   string
 	shell supervisorShell
 
 	mu      sync.Mutex
-	pid     int // 0: not running
+	pid     int // 0 if not running
 	stopped bool
 }
 
-// startTries bounds how many ports Start tries: another process may take a
-// free one before mongod does.
-const startTries = 5
+// maxStartAttempts limits the retries when another process binds the chosen port before mongod does.
+const maxStartAttempts = 5
 
-// Start starts a mongod with an empty data folder and waits until it answers,
-// or until ctx ends.
+// Start starts a mongod with an empty data directory and waits until it accepts commands or ctx ends.
 func Start(ctx context.Context, cfg Config) (*Process, error) {
 	if cfg.Binary == "" {
 		binary, err := Find()
@@ -68,9 +64,9 @@ func Start(ctx context.Context, cfg Config) (*Process, error) {
 		cfg.Binary = binary
 	}
 	var err error
-	for range startTries {
+	for range maxStartAttempts {
 		var p *Process
-		p, err = start(ctx, cfg)
+		p, err = startOnFreePort(ctx, cfg)
 		if err == nil {
 			return p, nil
 		}
@@ -78,20 +74,20 @@ func Start(ctx context.Context, cfg Config) (*Process, error) {
 			break
 		}
 	}
-	return nil, fmt.Errorf("start %s: %w", cfg.Binary, err)
+	return nil, fmt.Errorf("cannot start %s: %w", cfg.Binary, err)
 }
 
-func start(ctx context.Context, cfg Config) (*Process, error) {
+func startOnFreePort(ctx context.Context, cfg Config) (*Process, error) {
 	port, err := freePort()
 	if err != nil {
 		return nil, err
 	}
-	return startOn(ctx, cfg, port)
+	return startOnPort(ctx, cfg, port)
 }
 
-func startOn(ctx context.Context, cfg Config, port int) (*Process, error) {
-	p := newProcess(port, cfg.Folder)
-	if err := p.shell.start(p.dir, p.command(cfg, port)); err != nil {
+func startOnPort(ctx context.Context, cfg Config, port int) (*Process, error) {
+	p := newProcess(port, cfg.ParentDir)
+	if err := p.shell.start(p.dir, p.commandLine(cfg, port)); err != nil {
 		return nil, err
 	}
 	if err := p.launch(ctx); err != nil {
@@ -101,15 +97,14 @@ func startOn(ctx context.Context, cfg Config, port int) (*Process, error) {
 	return p, nil
 }
 
-func newProcess(port int, folder string) *Process {
+func newProcess(port int, dir string) *Process {
 	return &Process{
 		addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(port)),
-		dir:  filepath.Join(cmp.Or(folder, os.TempDir()), fmt.Sprintf("mongostore-mongod-%d-%016x", os.Getpid(), rand.Uint64())),
+		dir:  filepath.Join(cmp.Or(dir, os.TempDir()), fmt.Sprintf("mongostore-mongod-%d-%016x", os.Getpid(), rand.Uint64())),
 	}
 }
 
-// command returns the command line of mongod.
-func (p *Process) command(cfg Config, port int) []string {
+func (p *Process) commandLine(cfg Config, port int) []string {
 	command := []string{
 		cfg.Binary,
 		"--dbpath", p.dataPath(),
@@ -127,9 +122,9 @@ func (p *Process) command(cfg Config, port int) []string {
 	return append(command, cfg.Args...)
 }
 
-// TestArgs are the arguments that make a mongod a small one for tests, with
-// fail points. CacheGB 0 is 0.25, the least: of that an update of 16 MiB and its oplog
-// entry alone can take more than may be dirty, and are refused.
+// TestArgs returns the arguments for a small mongod with fail points enabled. A cacheGB of 0 means 0.25, the
+// minimum. With that cache, the server may reject a 16 MiB update because the update and its oplog entry
+// exceed the limit for dirty data.
 func TestArgs(cacheGB float64) []string {
 	if cacheGB == 0 {
 		cacheGB = 0.25
@@ -141,19 +136,19 @@ func TestArgs(cacheGB float64) []string {
 	}
 }
 
-// launch has mongod started and waits until it answers.
+// launch starts mongod and waits until it accepts commands.
 func (p *Process) launch(ctx context.Context) error {
 	if err := p.spawn(); err != nil {
 		return err
 	}
-	return p.waitAnswer(ctx)
+	return p.waitReady(ctx)
 }
 
-// spawn has the supervisor start its command.
+// spawn asks the supervisor to start mongod and records its PID.
 func (p *Process) spawn() error {
 	pid, err := p.shell.spawn()
 	if err != nil {
-		return fmt.Errorf("the supervisor of %s did not start it: %w", p.addr, err)
+		return fmt.Errorf("supervisor failed to start mongod on %s: %w", p.addr, err)
 	}
 	p.setPID(pid)
 	return nil
@@ -165,33 +160,33 @@ func (p *Process) setPID(pid int) {
 	p.pid = pid
 }
 
-// waitAnswer returns when the server accepts commands. It dials by hand first:
-// the driver would pause half a second after the first refusal.
-func (p *Process) waitAnswer(ctx context.Context) error {
+// waitReady waits until the server accepts commands. It polls with plain TCP dials first, because the driver
+// would pause for half a second after a refused connection.
+func (p *Process) waitReady(ctx context.Context) error {
 	var last error
 	for {
-		if p.shell.exited(10 * time.Millisecond) {
+		if p.shell.hasExited(10 * time.Millisecond) {
 			p.setPID(0)
 			return p.startError()
 		}
 		if err := ctx.Err(); err != nil {
-			return fmt.Errorf("mongod on %s does not answer: %w, %w", p.addr, err, last)
+			return fmt.Errorf("mongod on %s did not become ready: %w; last error: %w", p.addr, err, last)
 		}
 		var conn net.Conn
 		if conn, last = net.DialTimeout("tcp", p.addr, time.Second); last != nil {
 			continue
 		}
 		_ = conn.Close()
-		// A member that rolls back closes its connections once more.
-		if last = p.checkOurs(ctx); last == nil || errors.Is(last, errPortTaken) {
+		// Retry on other errors: a replica set member closes its connections again during a rollback.
+		if last = p.checkDataPath(ctx); last == nil || errors.Is(last, errPortTaken) {
 			return last
 		}
 	}
 }
 
-// checkOurs asks the server that answers for its data folder: another process
-// may have started one on the same port at the same moment.
-func (p *Process) checkOurs(ctx context.Context) error {
+// checkDataPath returns errPortTaken if the server on the port uses another data directory, which happens if
+// another process started a mongod on the same port concurrently.
+func (p *Process) checkDataPath(ctx context.Context) error {
 	var opts struct {
 		Parsed struct {
 			Storage struct {
@@ -203,7 +198,7 @@ func (p *Process) checkOurs(ctx context.Context) error {
 		return client.Database("admin").RunCommand(ctx, bson.D{{Key: "getCmdLineOpts", Value: 1}}).Decode(&opts)
 	})
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return nil // ours wants to know who asks; another one would hardly
+		return nil // assume that a server that requires authentication is ours
 	}
 	if err != nil {
 		return err
@@ -214,9 +209,9 @@ func (p *Process) checkOurs(ctx context.Context) error {
 	return nil
 }
 
-var errPortTaken = errors.New("its port was taken meanwhile")
+var errPortTaken = errors.New("port is in use by another process")
 
-// startError says why mongod ended during its start, by its own words.
+// startError returns the reason why mongod exited during startup, taken from its log and output.
 func (p *Process) startError() error {
 	log, _ := os.ReadFile(p.logPath())
 	if strings.Contains(string(log), "Address already in use") {
@@ -224,57 +219,59 @@ func (p *Process) startError() error {
 	}
 	out, _ := os.ReadFile(filepath.Join(p.dir, "out"))
 	lines := strings.Split(strings.TrimSpace(string(log)+string(out)), "\n")
-	return fmt.Errorf("mongod ended at once: %s", strings.Join(lines[max(0, len(lines)-3):], " | "))
+	return fmt.Errorf("mongod exited during startup: %s", strings.Join(lines[max(0, len(lines)-3):], " | "))
 }
 
-// Addr returns host:port. It stays the same over Kill and Restart.
+// Addr returns the server's host:port, which does not change across Kill and Restart.
 func (p *Process) Addr() string { return p.addr }
 
 // URI returns a connection string for a direct connection to this process.
-func (p *Process) URI() string { return "mongodb://" + p.addr + "/?directConnection=true&" + heartbeat }
+func (p *Process) URI() string {
+	return "mongodb://" + p.addr + "/?directConnection=true&" + heartbeatOption
+}
 
-// heartbeat is an option of every URI that this package makes. The driver's server selection can miss
+// heartbeatOption is added to every URI that this package builds. The driver's server selection can miss
 // a topology update (Topology.Subscribe reads before it registers) and then waits for the next
 // heartbeat, by default 10 s.
-const heartbeat = "heartbeatFrequencyMS=1000"
+const heartbeatOption = "heartbeatFrequencyMS=1000"
 
 func (p *Process) dataPath() string { return filepath.Join(p.dir, "data") }
 
 func (p *Process) logPath() string { return filepath.Join(p.dir, "mongod.log") }
 
-// Log returns what the server has written to its log.
+// Log returns the contents of the server's log file.
 func (p *Process) Log() (string, error) {
 	log, err := os.ReadFile(p.logPath())
 	return string(log), err
 }
 
-// Kill ends the process with SIGKILL and returns when it is gone. Its data
-// stays for Restart. A process that is not running stays so.
+// Kill sends SIGKILL and waits for the process to exit. The data is kept for Restart. Kill does nothing if
+// the process is not running.
 func (p *Process) Kill() error {
 	p.mu.Lock()
 	pid := p.pid
 	p.pid = 0
 	p.mu.Unlock()
-	if pid == 0 || p.shell.exited(0) { // the pid of one that ended by itself may be another's by now
+	if pid == 0 || p.shell.hasExited(0) { // the PID of an exited process may have been reused
 		return nil
 	}
-	if err := kill(pid); err != nil {
-		return fmt.Errorf("kill mongod on %s: %w", p.addr, err)
+	if err := killProcess(pid); err != nil {
+		return fmt.Errorf("cannot kill mongod on %s: %w", p.addr, err)
 	}
-	if !p.shell.exited(killTimeout) {
-		return fmt.Errorf("mongod on %s does not die", p.addr)
+	if !p.shell.hasExited(killTimeout) {
+		return fmt.Errorf("mongod on %s did not exit after SIGKILL", p.addr)
 	}
 	return nil
 }
 
-// killTimeout bounds the death of a killed process: it may hang in a write.
+// killTimeout limits the wait for a killed process to exit; it may be blocked in a disk write.
 const killTimeout = 30 * time.Second
 
-// Restart starts a killed process again on its port and data and waits until
-// it answers, or until ctx ends.
+// Restart kills the process if it is running, starts it on the same port and data, and waits until it accepts
+// commands or ctx ends.
 func (p *Process) Restart(ctx context.Context) error {
 	var err error
-	for range startTries {
+	for range maxStartAttempts {
 		if err = p.Kill(); err != nil {
 			break
 		}
@@ -285,12 +282,11 @@ func (p *Process) Restart(ctx context.Context) error {
 	return err
 }
 
-// Pause stops the process with SIGSTOP: its connections stay open, nothing
-// answers.
-func (p *Process) Pause() error { return p.signal(pause) }
+// Pause suspends the process with SIGSTOP. Its connections stay open but get no replies.
+func (p *Process) Pause() error { return p.signal(pauseProcess) }
 
-// Resume lets a paused process go on.
-func (p *Process) Resume() error { return p.signal(resume) }
+// Resume continues a paused process with SIGCONT.
+func (p *Process) Resume() error { return p.signal(resumeProcess) }
 
 func (p *Process) signal(send func(pid int) error) error {
 	p.mu.Lock()
@@ -301,8 +297,7 @@ func (p *Process) signal(send func(pid int) error) error {
 	return send(p.pid)
 }
 
-// Stop kills the process, removes its folder, and returns when both are gone.
-// It may be called again.
+// Stop kills the process, removes its directory, and waits for both to finish. It is idempotent.
 func (p *Process) Stop() {
 	p.mu.Lock()
 	stopped := p.stopped
@@ -312,10 +307,9 @@ func (p *Process) Stop() {
 	if stopped {
 		return
 	}
-	p.shell.end()
+	p.shell.shutdown()
 }
 
-// withClient runs fn with a client for uri.
 func withClient(ctx context.Context, uri string, fn func(*mongo.Client) error) error {
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
 	if err != nil {

@@ -20,18 +20,16 @@ import (
 	"go.uber.org/goleak"
 )
 
-// Most of this package is tested through mongotest, which puts a mongod into
-// the cache where there is none. Here is what becomes of mongod when its owner
-// dies, shown with a stand-in for it: a sleep.
+// Most of this package is tested through mongotest. These tests cover cleanup after the parent process exits,
+// with sleep in place of mongod.
 
-// ownerEnv makes the test binary an owner: it starts a stand-in,
-// says the folder and the pid, leaves word to touch the file that the variable
-// names, and waits to be killed.
-const ownerEnv = "MONGOD_TEST_OWNER"
+// parentEnv makes the test binary start a fake mongod, register a RunOnExit command that creates the file
+// named by the variable, print the directory and PID, and wait to be killed.
+const parentEnv = "MONGOD_TEST_OWNER"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(ownerEnv) != "" {
-		own()
+	if os.Getenv(parentEnv) != "" {
+		runParent()
 	}
 	if os.Getenv(downloaderEnv) != "" {
 		runDownloader()
@@ -39,8 +37,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// standIn starts a supervised sleep instead of a mongod.
-func standIn() (*Process, error) {
+// startFakeMongod starts a supervised sleep instead of a mongod.
+func startFakeMongod() (*Process, error) {
 	p := newProcess(0, "")
 	if err := p.shell.start(p.dir, []string{"sleep", "600"}); err != nil {
 		return nil, err
@@ -48,13 +46,13 @@ func standIn() (*Process, error) {
 	return p, p.spawn()
 }
 
-func own() {
-	p, err := standIn()
+func runParent() {
+	p, err := startFakeMongod()
 	if err != nil {
 		fmt.Println(err)
 		os.Exit(1)
 	}
-	if _, err := OnDeath("touch", os.Getenv(ownerEnv)); err != nil {
+	if _, err := OnDeath("touch", os.Getenv(parentEnv)); err != nil {
 		fmt.Println(err)
 		os.Exit(1)
 	}
@@ -62,88 +60,88 @@ func own() {
 	select {}
 }
 
-func TestNothingOutlivesItsOwner(t *testing.T) {
+func TestCleanupRunsWhenParentIsKilled(t *testing.T) {
 	t.Parallel()
 	for _, signal := range []os.Signal{os.Interrupt, syscall.SIGTERM, syscall.SIGKILL} {
 		t.Run(signal.String(), func(t *testing.T) {
 			t.Parallel()
-			mark := filepath.Join(t.TempDir(), "mark")
-			owner := exec.Command(os.Args[0])
-			owner.Env = append(os.Environ(), ownerEnv+"="+mark)
-			out, err := owner.StdoutPipe()
+			marker := filepath.Join(t.TempDir(), "mark")
+			parent := exec.Command(os.Args[0])
+			parent.Env = append(os.Environ(), parentEnv+"="+marker)
+			out, err := parent.StdoutPipe()
 			require.NoError(t, err)
-			require.NoError(t, owner.Start())
+			require.NoError(t, parent.Start())
 			line, err := bufio.NewReader(out).ReadString('\n')
 			require.NoError(t, err)
 			var dir string
 			var pid int
 			_, err = fmt.Sscan(line, &dir, &pid)
 			require.NoError(t, err, line)
-			require.True(t, alive(pid))
+			require.True(t, isAlive(pid))
 			require.DirExists(t, dir)
-			require.NoFileExists(t, mark)
+			require.NoFileExists(t, marker)
 
-			require.NoError(t, owner.Process.Signal(signal))
-			require.Error(t, owner.Wait())
+			require.NoError(t, parent.Process.Signal(signal))
+			require.Error(t, parent.Wait())
 			require.Eventually(t, func() bool {
 				_, noDir := os.Stat(dir)
-				_, noMark := os.Stat(mark)
-				return !alive(pid) && errors.Is(noDir, os.ErrNotExist) && noMark == nil
+				_, noMark := os.Stat(marker)
+				return !isAlive(pid) && errors.Is(noDir, os.ErrNotExist) && noMark == nil
 			}, 2*time.Minute, 5*time.Millisecond)
 		})
 	}
 }
 
-func alive(pid int) bool { return syscall.Kill(pid, 0) == nil }
+func isAlive(pid int) bool { return syscall.Kill(pid, 0) == nil }
 
-func TestStopLeavesNothing(t *testing.T) {
+func TestStopRemovesProcessAndDirectory(t *testing.T) {
 	t.Parallel()
-	p, err := standIn()
+	p, err := startFakeMongod()
 	require.NoError(t, err)
 	pid := p.pid
 	require.DirExists(t, p.dir)
 	p.Stop()
-	require.False(t, alive(pid))
+	require.False(t, isAlive(pid))
 	require.NoDirExists(t, p.dir)
 	p.Stop()
 }
 
-func TestAProcessThatNobodyRefersToGoesOn(t *testing.T) {
+func TestUnreferencedProcessSurvivesGC(t *testing.T) {
 	t.Parallel()
-	mark := filepath.Join(t.TempDir(), "mark")
+	marker := filepath.Join(t.TempDir(), "mark")
 	pid := func() int {
-		p, err := standIn()
+		p, err := startFakeMongod()
 		require.NoError(t, err)
-		_, err = OnDeath("touch", mark)
+		_, err = OnDeath("touch", marker)
 		require.NoError(t, err)
 		return p.pid
 	}()
 	for range 3 {
 		runtime.GC()
-		time.Sleep(20 * time.Millisecond) // what must not happen has no signal
+		time.Sleep(20 * time.Millisecond) // there is no event to wait for, because the process must keep running
 	}
-	require.True(t, alive(pid))
-	require.NoFileExists(t, mark)
+	require.True(t, isAlive(pid))
+	require.NoFileExists(t, marker)
 }
 
 func TestKillAndSpawnAgain(t *testing.T) {
 	t.Parallel()
-	p, err := standIn()
+	p, err := startFakeMongod()
 	require.NoError(t, err)
 	defer p.Stop()
 	first := p.pid
 	require.NoError(t, p.Kill())
-	require.False(t, alive(first))
-	require.DirExists(t, p.dir, "the data stays")
-	require.Error(t, p.Pause(), "nothing runs")
+	require.False(t, isAlive(first))
+	require.DirExists(t, p.dir, "Kill must keep the data")
+	require.Error(t, p.Pause(), "Pause must fail after Kill")
 	require.NoError(t, p.spawn())
 	require.NotEqual(t, first, p.pid)
 	require.NoError(t, p.Pause())
-	p.Stop() // a paused process too
-	require.False(t, alive(first))
+	p.Stop() // Stop must also kill a paused process
+	require.False(t, isAlive(first))
 }
 
-func TestStartSaysWhyMongodEnded(t *testing.T) {
+func TestStartReportsWhyMongodExited(t *testing.T) {
 	t.Parallel()
 	script := filepath.Join(t.TempDir(), "mongod")
 	require.NoError(t, os.WriteFile(script, []byte("#!/bin/sh\necho 'no such option'; exit 2\n"), 0o755))
@@ -168,26 +166,26 @@ func TestFindPrefersPathToTheCache(t *testing.T) {
 	_, err := Find()
 	require.ErrorIs(t, err, ErrNotFound)
 
-	cache, err := cacheFolder()
+	cache, err := cacheDir()
 	require.NoError(t, err)
 	require.True(t, strings.HasPrefix(cache, home))
 	fake(filepath.Join(cache, "bin"))
-	require.NoError(t, os.WriteFile(filepath.Join(cache, complete), nil, 0o644))
-	for _, folder := range []string{filepath.Join(cache, "bin"), path} {
-		want := fake(folder)
+	require.NoError(t, os.WriteFile(filepath.Join(cache, installedMarker), nil, 0o644))
+	for _, dir := range []string{filepath.Join(cache, "bin"), path} {
+		want := fake(dir)
 		found, err := Find()
 		require.NoError(t, err)
 		require.Equal(t, want, found)
 	}
 }
 
-func TestOnDeathIsTakenBack(t *testing.T) {
+func TestReleaseCancelsRunOnExit(t *testing.T) {
 	t.Parallel()
-	mark := filepath.Join(t.TempDir(), "mark")
-	release, err := OnDeath("touch", mark)
+	marker := filepath.Join(t.TempDir(), "mark")
+	release, err := OnDeath("touch", marker)
 	require.NoError(t, err)
 	release()
-	require.NoFileExists(t, mark)
+	require.NoFileExists(t, marker)
 }
 
 func TestDatabaseName(t *testing.T) {

@@ -10,13 +10,12 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// SetName is the name of the replica sets that this package makes.
+// SetName is the name of the replica sets that this package creates.
 const SetName = "rs0"
 
-// Initiate makes processes, each started with Config.ReplicaSet SetName, one
-// replica set, and waits until it has a primary and all others are in step
-// with it, or until ctx ends. An election follows within about three seconds
-// after a primary is gone.
+// Initiate forms a replica set from processes, which must have been started with Config.ReplicaSet set to
+// SetName. It waits until there is a primary and all other members are secondaries, or until ctx ends. The
+// set elects a new primary within about three seconds of losing one.
 func Initiate(ctx context.Context, processes ...*Process) error {
 	hosts := make([]string, len(processes))
 	for i, p := range processes {
@@ -29,7 +28,7 @@ func Initiate(ctx context.Context, processes ...*Process) error {
 		return err
 	}
 	for _, p := range processes {
-		// one that still copies the data counts for no majority
+		// A member in initial sync does not count towards a majority.
 		if err := WaitMember(ctx, p.URI()); err != nil {
 			return err
 		}
@@ -37,8 +36,8 @@ func Initiate(ctx context.Context, processes ...*Process) error {
 	return nil
 }
 
-// InitiateAt makes hosts a replica set through the server at uri. The hosts
-// are named as the members reach one another.
+// InitiateAt runs replSetInitiate on the server at uri. The hosts are the addresses at which the members
+// reach each other.
 func InitiateAt(ctx context.Context, uri string, hosts ...string) error {
 	members := bson.A{}
 	for i, host := range hosts {
@@ -56,13 +55,12 @@ func InitiateAt(ctx context.Context, uri string, hosts ...string) error {
 		return client.Database("admin").RunCommand(ctx, initiate).Err()
 	})
 	if err != nil {
-		return fmt.Errorf("initiate the replica set: %w", err)
+		return fmt.Errorf("cannot initiate replica set: %w", err)
 	}
 	return nil
 }
 
-// WaitPrimary returns the index of the process that is the primary, once there
-// is one that says so.
+// WaitPrimary waits until one of the processes is primary and returns its index.
 func WaitPrimary(ctx context.Context, processes ...*Process) (int, error) {
 	for {
 		for i, p := range processes {
@@ -75,28 +73,27 @@ func WaitPrimary(ctx context.Context, processes ...*Process) (int, error) {
 		}
 		select {
 		case <-ctx.Done():
-			return 0, fmt.Errorf("no primary: %w", ctx.Err())
+			return 0, fmt.Errorf("no replica set member became primary: %w", ctx.Err())
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }
 
-// WaitWritable returns when the server at uri, a direct connection, takes
-// writes, or when ctx ends.
+// WaitWritable waits until the server at uri, a direct connection, accepts writes or ctx ends.
 func WaitWritable(ctx context.Context, uri string) error {
-	return waitHello(ctx, uri, "no primary", func(h Hello) bool { return h.Writable })
+	return waitHello(ctx, uri, "server did not become writable", func(h Hello) bool { return h.Writable })
 }
 
-// WaitMember returns when the server at uri, a direct connection, is a primary
-// or a secondary of its set, or when ctx ends.
+// WaitMember waits until the server at uri, a direct connection, is a primary or secondary, or until ctx
+// ends.
 func WaitMember(ctx context.Context, uri string) error {
-	return waitHello(ctx, uri, "not in step with its set", func(h Hello) bool { return h.Writable || h.Secondary })
+	return waitHello(ctx, uri, "server did not become primary or secondary", func(h Hello) bool { return h.Writable || h.Secondary })
 }
 
-func waitHello(ctx context.Context, uri, failure string, is func(Hello) bool) error {
+func waitHello(ctx context.Context, uri, failure string, isReady func(Hello) bool) error {
 	for {
-		hello, err := askSoon(ctx, uri)
-		if err == nil && is(hello) {
+		hello, err := runHelloWithTimeout(ctx, uri)
+		if err == nil && isReady(hello) {
 			return nil
 		}
 		select {
@@ -107,30 +104,29 @@ func waitHello(ctx context.Context, uri, failure string, is func(Hello) bool) er
 	}
 }
 
-// IsWritable says whether the server at uri, a direct connection, answers and
-// takes writes: a standalone or a primary.
+// IsWritable reports whether the server at uri, a direct connection, is a reachable standalone or primary.
 func IsWritable(ctx context.Context, uri string) bool {
-	hello, err := askSoon(ctx, uri)
+	hello, err := runHelloWithTimeout(ctx, uri)
 	return err == nil && hello.Writable
 }
 
-// askSoon asks a server that may be down or paused.
-func askSoon(ctx context.Context, uri string) (Hello, error) {
+// runHelloWithTimeout is RunHello with a short timeout, for a server that may be down or paused.
+func runHelloWithTimeout(ctx context.Context, uri string) (Hello, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	return AskHello(ctx, uri)
+	return RunHello(ctx, uri)
 }
 
-// Hello is the part of a server's answer to hello that tells its kind.
+// Hello holds the fields of a hello reply that identify the server's role.
 type Hello struct {
 	Writable  bool   `bson:"isWritablePrimary"`
 	Secondary bool   `bson:"secondary"`
 	SetName   string `bson:"setName"`
-	Msg       string `bson:"msg"` // "isdbgrid": a mongos
+	Msg       string `bson:"msg"` // "isdbgrid" for a mongos
 }
 
-// AskHello asks the server at uri what it is.
-func AskHello(ctx context.Context, uri string) (Hello, error) {
+// RunHello runs the hello command on the server at uri.
+func RunHello(ctx context.Context, uri string) (Hello, error) {
 	var hello Hello
 	err := withClient(ctx, uri, func(client *mongo.Client) error {
 		return client.Database("admin").RunCommand(ctx, bson.D{{Key: "hello", Value: 1}}).Decode(&hello)
@@ -144,5 +140,5 @@ func SetURI(processes ...*Process) string {
 	for i, p := range processes {
 		hosts[i] = p.addr
 	}
-	return "mongodb://" + strings.Join(hosts, ",") + "/?replicaSet=" + SetName + "&" + heartbeat
+	return "mongodb://" + strings.Join(hosts, ",") + "/?replicaSet=" + SetName + "&" + heartbeatOption
 }

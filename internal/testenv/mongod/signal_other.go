@@ -7,13 +7,13 @@ import (
 	"os/exec"
 )
 
-// Supported says whether this system can run a supervised mongod.
+// Supported reports whether this platform can run a supervised mongod.
 const Supported = false
 
-var errUnsupported = errors.New("mongod processes are run on unix systems only")
+var errUnsupported = errors.New("running a local mongod is supported only on Unix")
 
 func detach(*exec.Cmd) {}
 
-func kill(int) error   { return errUnsupported }
-func pause(int) error  { return errUnsupported }
-func resume(int) error { return errUnsupported }
+func killProcess(int) error   { return errUnsupported }
+func pauseProcess(int) error  { return errUnsupported }
+func resumeProcess(int) error { return errUnsupported }

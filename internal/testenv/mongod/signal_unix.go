@@ -14,17 +14,17 @@ import (
 	"time"
 )
 
-// Supported says whether this system can run a supervised mongod.
+// Supported reports whether this platform can run a supervised mongod.
 const Supported = true
 
 func detach(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} }
 
-func kill(pid int) error   { return syscall.Kill(pid, syscall.SIGKILL) }
-func resume(pid int) error { return syscall.Kill(pid, syscall.SIGCONT) }
+func killProcess(pid int) error   { return syscall.Kill(pid, syscall.SIGKILL) }
+func resumeProcess(pid int) error { return syscall.Kill(pid, syscall.SIGCONT) }
 
-// pause returns when all threads have stopped: the signal alone leaves them a
-// moment, enough for one more command.
-func pause(pid int) error {
+// pauseProcess sends SIGSTOP and waits until all threads have stopped. The signal is asynchronous, so the
+// server could otherwise still run one more command.
+func pauseProcess(pid int) error {
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 		return err
 	}
@@ -34,19 +34,19 @@ func pause(pid int) error {
 			return err
 		}
 	}
-	return errors.New("it does not stop")
+	return errors.New("process did not stop after SIGSTOP")
 }
 
-// isStopped asks /proc about each thread or, where there is none, ps about the
-// process.
+// isStopped reports whether all threads of the process are stopped. It reads /proc, or runs ps if there is no
+// /proc.
 func isStopped(pid int) (bool, error) {
 	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
 	for _, thread := range threads {
 		stat, err := os.ReadFile(thread)
 		if err != nil {
-			continue // the thread has ended meanwhile
+			continue // the thread has exited
 		}
-		state := stat[bytes.LastIndexByte(stat, ')')+1:] // the name before it may hold anything
+		state := stat[bytes.LastIndexByte(stat, ')')+1:] // the state follows the command name, which may contain ')'
 		if !bytes.HasPrefix(state, []byte(" T")) {
 			return false, nil
 		}

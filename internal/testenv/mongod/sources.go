@@ -10,9 +10,9 @@ import (
 	"strings"
 )
 
-// Source is one way to get a server.
+// Source is a way to obtain a test server, such as Docker or a local binary.
 type Source struct {
-	Name string // in EnvServer
+	Name string // selects the source in EnvServer
 	// Open returns an *UnavailableError if the next source should be tried.
 	Open func(ctx context.Context, topology Topology, opts OpenOptions) (*Server, error)
 
@@ -20,7 +20,7 @@ type Source struct {
 	optIn  bool                                      // used only if EnvServer names it
 }
 
-// The sources that need no library.
+// The sources that need no third-party library.
 var (
 	FromURI      = Source{Name: "uri", Open: openURI}
 	FromPath     = processSource("path", func(context.Context) (string, error) { return Find() })
@@ -30,7 +30,7 @@ var (
 	fromDockerCommand = Source{Name: "docker", Open: openDocker}
 )
 
-// Sources are tried in order. EnvServer restricts them.
+// Sources is a list of sources that are tried in order. EnvServer restricts the list.
 type Sources []Source
 
 // ForUsers returns the sources of package mongostoretest, in its documented order.
@@ -40,7 +40,7 @@ func ForUsers() Sources {
 	return Sources{FromURI, FromPath, fromDockerCommand, FromConda, download}
 }
 
-// UnavailableError says why a source does not work on this machine.
+// UnavailableError reports why a source cannot be used on this machine.
 type UnavailableError struct {
 	Reason string
 	Warn   bool // print Reason even if a later source works
@@ -59,7 +59,7 @@ func (s Sources) Open(ctx context.Context, topology Topology, opts OpenOptions) 
 	for i, source := range sources {
 		server, err := source.Open(ctx, topology, opts)
 		if err == nil {
-			say("%s: %s", topology, server.From)
+			logf("%s: %s", topology, server.From)
 			return server, nil
 		}
 		var unavailable *UnavailableError
@@ -67,11 +67,11 @@ func (s Sources) Open(ctx context.Context, topology Topology, opts OpenOptions) 
 			return nil, fmt.Errorf("%s: %w", topology, err)
 		}
 		if unavailable.Warn && i < len(sources)-1 {
-			say("%s: %s, trying %s", topology, unavailable.Reason, sources[i+1].Name)
+			logf("%s: %s, trying %s", topology, unavailable.Reason, sources[i+1].Name)
 		}
 		reasons = append(reasons, unavailable.Reason)
 	}
-	return nil, noServer(reasons)
+	return nil, noServerError(reasons)
 }
 
 // Binary returns the path of a mongod executable, and installs one if necessary.
@@ -92,7 +92,7 @@ func (s Sources) Binary(ctx context.Context) (string, error) {
 		reasons = append(reasons, err.Error())
 	}
 	if len(reasons) == 0 {
-		return "", fmt.Errorf("%s allows no local mongod", EnvServer)
+		return "", fmt.Errorf("%s excludes every source of a local mongod", EnvServer)
 	}
 	return "", fmt.Errorf("no mongod executable: install mongod or micromamba (%s)", oneLine(strings.Join(reasons, "; ")))
 }
@@ -106,7 +106,7 @@ func (s Sources) allowed() (Sources, error) {
 	names := strings.Split(value, ",")
 	for _, name := range names {
 		if !slices.Contains(s.names(), name) {
-			return nil, fmt.Errorf("%s=%s: %q is none of %s", EnvServer, value, name, strings.Join(s.names(), ", "))
+			return nil, fmt.Errorf("%s=%s: %q must be one of %s", EnvServer, value, name, strings.Join(s.names(), ", "))
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(s), func(source Source) bool { return !slices.Contains(names, source.Name) }), nil
@@ -119,7 +119,7 @@ func (s Sources) names() (names []string) {
 	return names
 }
 
-// AllowURI adds the source uri to a value of EnvServer.
+// AllowURI returns value, a setting of EnvServer, with the "uri" source added.
 func AllowURI(value string) string {
 	if slices.Contains(strings.Split(value, ","), FromURI.Name) {
 		return value
@@ -127,16 +127,16 @@ func AllowURI(value string) string {
 	return FromURI.Name + "," + value
 }
 
-func noServer(reasons []string) error {
-	slices.Reverse(reasons) // the last source says most, such as why a download failed
+func noServerError(reasons []string) error {
+	slices.Reverse(reasons) // the last reason, such as a failed download, is the most useful
 	return fmt.Errorf("no MongoDB server: install Docker, a local mongod, or micromamba, or set %s (%s)", EnvURI, oneLine(strings.Join(reasons, "; ")))
 }
 
-// processSource returns a source that runs the executable that find returns.
+// processSource returns a source that runs the mongod executable located by find.
 func processSource(name string, find func(context.Context) (string, error)) Source {
 	binary := func(ctx context.Context) (string, error) {
 		if !Supported {
-			return "", errors.New("mongod processes are not run on " + runtime.GOOS)
+			return "", errors.New("running a local mongod is not supported on " + runtime.GOOS)
 		}
 		return find(ctx)
 	}

@@ -1,11 +1,11 @@
-# Runs one mongod for an owner that holds the other end of this shell's stdin.
-# A line starts the mongod (again); the end of the input, which also comes when
-# the owner is killed, kills it and removes its folder.
-#   sh -c SCRIPT mongostore-mongod FOLDER COMMAND...
-# Says "up PID" and "exit CODE" on stdout.
+# Supervises one mongod for the parent process, which holds this shell's stdin open.
+# Each input line starts the mongod. On EOF, which also occurs when the parent
+# is killed, the shell kills the mongod and removes its directory.
+#   sh -c SCRIPT mongostore-mongod DIR COMMAND...
+# Prints "up PID" and "exit CODE" on stdout.
 dir=$1
 shift
-trap '' PIPE # the owner may be gone before the last word
+trap '' PIPE # the parent may exit before the last line is printed
 # mongod opens a file for each index, and the default limit is as low as 256.
 if [ "$(ulimit -S -n)" -lt 10240 ]; then
 	ulimit -S -n 64000 || ulimit -S -n "$(ulimit -H -n)" || ulimit -S -n 10240
@@ -24,7 +24,7 @@ run() {
 while read -r _; do
 	rm -f "$dir/started"
 	run "$@" </dev/null &
-	# the pid must be on file before the end of the input can be seen
+	# Wait for the pid file, so that the cleanup after EOF can find the process.
 	until [ -e "$dir/started" ]; do sleep 0.01; done
 done
 if pid=$(cat "$dir/pid" 2>/dev/null) && [ -n "$pid" ]; then

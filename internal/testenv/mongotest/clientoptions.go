@@ -7,9 +7,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// EveryClientOption sets every option of encoding and decoding at once. The concerns
-// are left alone: they rule the user's own transactions, and a majority read does not
-// see at once what one with w:1 has committed.
+// EveryClientOption returns client options with every BSON option enabled and [ForeignRegistry] set. It
+// leaves the read and write concerns unset: they apply to the user's own transactions, and a majority read
+// does not immediately see a w:1 commit.
 func EveryClientOption() *options.ClientOptions {
 	bsonOpts := &options.BSONOptions{}
 	flags := reflect.ValueOf(bsonOpts).Elem()
@@ -21,7 +21,8 @@ func EveryClientOption() *options.ClientOptions {
 	return options.Client().SetBSONOptions(bsonOpts).SetRegistry(ForeignRegistry())
 }
 
-// ForeignRegistry makes embedded documents, and times, what others do not expect.
+// ForeignRegistry returns a BSON registry that decodes documents, arrays and int32 values to unusual types
+// and alters every encoded string, to expose code that depends on the client's registry.
 func ForeignRegistry() *bson.Registry {
 	r := bson.NewRegistry()
 	r.RegisterTypeMapEntry(bson.TypeEmbeddedDocument, reflect.TypeFor[map[string]any]())

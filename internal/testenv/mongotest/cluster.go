@@ -14,39 +14,37 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
-// Options says what private cluster [Start] makes.
+// Options configures the private cluster that [Start] creates.
 type Options struct {
 	ReplicaSet bool
-	Nodes      int      // 0: 1; more only in a replica set
-	CacheGB    float64  // WiredTiger cache of each; 0: 0.25
-	Args       []string // more arguments for each mongod
+	Nodes      int      // defaults to 1; more require ReplicaSet
+	CacheGB    float64  // WiredTiger cache size per node; defaults to 0.25
+	Args       []string // additional arguments for each mongod
 }
 
-// Cluster is a standalone or a replica set of mongod processes that one test
-// has to itself: its nodes may be killed, restarted and paused. It ends with
-// the test.
+// Cluster is a standalone or replica set that is private to one test, which may kill, restart and pause its
+// nodes. It is stopped when the test ends.
 type Cluster struct {
 	tb    testing.TB
 	opts  Options
 	nodes []*Node
 }
 
-// Node is one mongod of a [Cluster]. What cannot be done fails the test.
+// Node is one mongod of a [Cluster]. Its methods fail the test on error.
 type Node struct {
 	c *Cluster
 	p *mongod.Process
 }
 
-// Start starts a private cluster and waits until it takes writes. A machine
-// whose servers come from Docker or a URI alone has no mongod to kill: there
-// the test is skipped, saying so.
+// Start starts a private cluster and waits until it accepts writes. It skips the test if servers come only
+// from Docker or a URI, because there is then no local mongod to kill.
 func Start(tb testing.TB, opts Options) *Cluster {
 	tb.Helper()
 	binary := HaveMongod(tb)
 	if opts.Nodes == 0 {
 		opts.Nodes = 1
 	}
-	require.True(tb, opts.ReplicaSet || opts.Nodes == 1, "more than one node makes a replica set")
+	require.True(tb, opts.ReplicaSet || opts.Nodes == 1, "Options.Nodes above 1 requires Options.ReplicaSet")
 	cfg := mongod.Config{Binary: binary, CacheGB: opts.CacheGB, Args: opts.Args}
 	if opts.ReplicaSet {
 		cfg.ReplicaSet = mongod.SetName
@@ -72,14 +70,14 @@ func Start(tb testing.TB, opts Options) *Cluster {
 	return c
 }
 
-// HaveMongod returns the path of a mongod that can be run here, fetched if need
-// be. It skips the test, saying so, where [Start] does.
+// RequireMongod returns the path of a local mongod, installing one if necessary. It skips the test if servers
+// come only from Docker or a URI.
 func HaveMongod(tb testing.TB) string {
 	tb.Helper()
 	binary, err := findBinary()
 	if err != nil {
 		Standalone(tb) // fails the test if there is no server at all
-		tb.Skipf("this test needs mongod processes of its own: %v", err)
+		tb.Skipf("this test needs a local mongod executable: %v", err)
 	}
 	return binary
 }
@@ -94,15 +92,15 @@ func (c *Cluster) processes() []*mongod.Process {
 	return processes
 }
 
-// AtEnd looks at every server that this process has started, before it is stopped; its
-// error fails the test, or the run. Nil: nobody looks.
+// CheckBeforeStop, if not nil, is called before a shared server or single-node cluster started by this
+// process is stopped. An error fails the test or the test run.
 var AtEnd func(uri string) error
 
 func (c *Cluster) stop() {
-	alone := len(c.nodes) == 1 // else the members keep cursors open on one another
-	if AtEnd != nil && alone && !slices.ContainsFunc(c.nodes, func(n *Node) bool { return n == nil || n.p == nil }) {
+	singleNode := len(c.nodes) == 1 // members of a larger set keep cursors open on each other
+	if AtEnd != nil && singleNode && !slices.ContainsFunc(c.nodes, func(n *Node) bool { return n == nil || n.p == nil }) {
 		if err := AtEnd(c.URI()); err != nil {
-			c.tb.Errorf("at the end of the test: %v", err)
+			c.tb.Errorf("server check at the end of the test failed: %v", err)
 		}
 	}
 	var wg sync.WaitGroup
@@ -122,21 +120,20 @@ func (c *Cluster) URI() string {
 	return c.nodes[0].URI()
 }
 
-// Client returns a client for the whole cluster, opts applied over its URI in
-// order. It is disconnected when the test ends.
+// Client returns a client for the whole cluster, with opts applied in order after the URI. The client is
+// disconnected when the test ends.
 func (c *Cluster) Client(opts ...*options.ClientOptions) *mongo.Client {
 	c.tb.Helper()
 	return Connect(c.tb, c.URI(), opts...)
 }
 
-// Node returns the node of index i.
+// Node returns the node with index i.
 func (c *Cluster) Node(i int) *Node { return c.nodes[i] }
 
 // Nodes returns all nodes.
 func (c *Cluster) Nodes() []*Node { return append([]*Node(nil), c.nodes...) }
 
-// Primary returns the node that says it is the primary, once there is one; of a
-// standalone, the node.
+// Primary waits until a node is primary and returns that node. For a standalone, it returns the only node.
 func (c *Cluster) Primary() *Node {
 	c.tb.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
@@ -146,28 +143,27 @@ func (c *Cluster) Primary() *Node {
 	return c.nodes[i]
 }
 
-// Addr returns host:port. It stays the same over Kill and Restart.
+// Addr returns the node's host:port, which does not change across Kill and Restart.
 func (n *Node) Addr() string { return n.p.Addr() }
 
 // URI returns a connection string for a direct connection to this node.
 func (n *Node) URI() string { return n.p.URI() }
 
-// Client returns a client on a direct connection to this node, opts applied
-// over its URI in order. It is disconnected when the test ends.
+// Client returns a client connected directly to this node, with opts applied in order after the URI. The
+// client is disconnected when the test ends.
 func (n *Node) Client(opts ...*options.ClientOptions) *mongo.Client {
 	n.c.tb.Helper()
 	return Connect(n.c.tb, n.URI(), opts...)
 }
 
-// Kill ends the node with SIGKILL and returns when it is gone.
+// Kill sends SIGKILL and waits for the node to exit.
 func (n *Node) Kill() {
 	n.c.tb.Helper()
 	require.NoError(n.c.tb, n.p.Kill())
 }
 
-// Restart starts the node again, killed before or not, on its port and data,
-// and returns when it answers; one that is its whole cluster, when it takes
-// writes.
+// Restart kills the node if it is running, starts it on the same port and data, and waits until it accepts
+// commands. In a single-node cluster, it also waits until the node accepts writes.
 func (n *Node) Restart() {
 	n.c.tb.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
@@ -178,20 +174,19 @@ func (n *Node) Restart() {
 	}
 }
 
-// Pause stops the node with SIGSTOP: its connections stay open, nothing
-// answers.
+// Pause suspends the node with SIGSTOP. Its connections stay open but get no replies.
 func (n *Node) Pause() {
 	n.c.tb.Helper()
 	require.NoError(n.c.tb, n.p.Pause())
 }
 
-// Resume lets a paused node go on, with SIGCONT.
+// Resume continues a paused node with SIGCONT.
 func (n *Node) Resume() {
 	n.c.tb.Helper()
 	require.NoError(n.c.tb, n.p.Resume())
 }
 
-// Log returns what the node has written to its log.
+// Log returns the contents of the node's log file.
 func (n *Node) Log() string {
 	n.c.tb.Helper()
 	log, err := n.p.Log()

@@ -13,31 +13,31 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 )
 
-func journaled(client *mongo.Client) *mongo.Collection {
+func journaledCollection(client *mongo.Client) *mongo.Collection {
 	return client.Database("d", options.Database().SetWriteConcern(writeconcern.Journaled())).Collection("c")
 }
 
-// soon bounds what could otherwise wait for ever for a server that is gone.
-func soon(t *testing.T) context.Context {
+// timeoutContext returns a context with a timeout, so that a call to a killed server cannot block forever.
+func timeoutContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-func TestKilledNodeComesBackWithItsData(t *testing.T) {
+func TestKilledNodeRestartsWithItsData(t *testing.T) {
 	t.Parallel()
 	for name, opts := range map[string]Options{"Standalone": {}, "SetOfOne": {ReplicaSet: true}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			cluster := Start(t, opts)
 			node := cluster.Node(0)
-			c := journaled(cluster.Client())
+			c := journaledCollection(cluster.Client())
 			_, err := c.InsertOne(t.Context(), bson.D{{Key: "_id", Value: 1}})
 			require.NoError(t, err)
 			addr := node.Addr()
 			node.Kill()
-			node.Kill() // once more does no harm
+			node.Kill() // Kill is idempotent
 			node.Restart()
 			require.Equal(t, addr, node.Addr())
 			require.Same(t, node, cluster.Primary())
@@ -49,12 +49,12 @@ func TestKilledNodeComesBackWithItsData(t *testing.T) {
 	}
 }
 
-func TestSetOfThreeElectsAnotherPrimary(t *testing.T) {
+func TestThreeNodeSetElectsNewPrimary(t *testing.T) {
 	t.Parallel()
 	SkipIfShort(t, "waits for elections")
 	cluster := Start(t, Options{ReplicaSet: true, Nodes: 3})
 	require.Len(t, cluster.Nodes(), 3)
-	ctx := soon(t)
+	ctx := timeoutContext(t)
 	c := cluster.Client().Database("d", options.Database().SetWriteConcern(writeconcern.Majority())).Collection("c")
 	_, err := c.InsertOne(ctx, bson.D{{Key: "_id", Value: 1}})
 	require.NoError(t, err)
@@ -73,10 +73,10 @@ func TestSetOfThreeElectsAnotherPrimary(t *testing.T) {
 	require.EqualValues(t, 3, n)
 }
 
-func TestPausedNodeKeepsItsConnectionsAndAnswersLater(t *testing.T) {
+func TestPausedNodeRespondsAfterResume(t *testing.T) {
 	t.Parallel()
 	cluster := Start(t, Options{})
-	c := journaled(cluster.Client())
+	c := journaledCollection(cluster.Client())
 	_, err := c.InsertOne(t.Context(), bson.D{})
 	require.NoError(t, err)
 	cluster.Node(0).Pause()
@@ -92,7 +92,7 @@ func TestPausedNodeKeepsItsConnectionsAndAnswersLater(t *testing.T) {
 func TestFailCommand(t *testing.T) {
 	t.Parallel()
 	client := Start(t, Options{ReplicaSet: true}).Client(options.Client().SetRetryWrites(false))
-	c := journaled(client)
+	c := journaledCollection(client)
 	insert := func(id int) error {
 		_, err := c.InsertOne(t.Context(), bson.D{{Key: "_id", Value: id}})
 		return err

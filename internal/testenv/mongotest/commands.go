@@ -13,15 +13,14 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
 
-// Commands records the commands that a client sends, to count round trips and
-// to hand a captured one to [Explain]. The zero value is ready; safe for
-// concurrent use.
+// Commands records the commands that a client sends, to count round trips or to pass a command to [Explain].
+// The zero value is ready to use. It is safe for concurrent use.
 //
 //	var rec mongotest.Commands
 //	client := server.Client(t, options.Client().SetMonitor(rec.Monitor()))
 type Commands struct {
-	// Bells records the commands on collections named bell too. They come by themselves, beside
-	// the calls that are counted, and else are left out.
+	// IncludeNotifier also records commands on the notifier's bell collection. They are omitted by default,
+	// because they run in the background and would distort the counts.
 	Bells bool
 
 	mu       sync.Mutex
@@ -29,24 +28,24 @@ type Commands struct {
 	timedOut time.Duration
 }
 
-// Command is one command as it was sent.
+// Command is a recorded command.
 type Command struct {
 	Name     string
 	Database string
 	Body     bson.Raw
-	// TimeLeft is the time to the deadline of its context when it was sent; NoDeadline if there was none.
-	// A slow machine only lowers it, so tests check timeouts with it and not with a stopwatch.
+	// TimeLeft is the time until the context's deadline when the command was sent, or NoDeadline. A slow
+	// machine can only lower it, so tests check timeouts with TimeLeft instead of measuring elapsed time.
 	TimeLeft time.Duration
 }
 
-// NoDeadline is the TimeLeft of a command that may take for ever.
+// NoDeadline is the TimeLeft of a command whose context has no deadline.
 const NoDeadline = 365 * 24 * time.Hour
 
-// Monitor returns the monitor to put into the client's options. Commands of
-// the driver's own housekeeping (hello, endSessions) are left out.
+// Monitor returns the command monitor to set in the client's options. It ignores the driver's housekeeping
+// commands, such as hello and endSessions.
 func (c *Commands) Monitor() *event.CommandMonitor {
 	return &event.CommandMonitor{Failed: c.recordFailure, Started: func(ctx context.Context, e *event.CommandStartedEvent) {
-		if proxy.IsHousekeeping(e.CommandName) && e.CommandName != "ping" { // a ping was asked for
+		if proxy.IsHousekeeping(e.CommandName) && e.CommandName != "ping" { // only the application sends pings
 			return
 		}
 		if proxy.OnBell(e.Command) && !c.Bells {
@@ -62,7 +61,7 @@ func (c *Commands) Monitor() *event.CommandMonitor {
 	}}
 }
 
-// Reset forgets what was recorded.
+// Reset discards the recorded commands and timeouts.
 func (c *Commands) Reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -86,8 +85,8 @@ func (c *Commands) Names() []string {
 	return names
 }
 
-// Unlimited returns the names of the recorded commands that the server may take any time
-// for: the driver gives it the deadline of ctx, where there is one.
+// NamesWithoutMaxTime returns the names of the recorded commands that have no maxTimeMS, which the driver
+// derives from the context's deadline.
 func (c *Commands) Unlimited() []string {
 	names := []string{}
 	for _, command := range c.Commands() {
@@ -98,8 +97,8 @@ func (c *Commands) Unlimited() []string {
 	return names
 }
 
-// TimedOut adds up the timeouts of the commands that have run into them since the last Reset. That is
-// how long the client chose to wait, without the delays of the machine.
+// TotalTimeouts returns the sum of the timeouts of the commands that timed out since the last Reset. That is
+// how long the client chose to wait, excluding delays caused by a slow machine.
 func (c *Commands) TimedOut() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// ManualDeadline returns a context that ends with context.DeadlineExceeded when expire is called,
-// so that a test can time a call out at a chosen step. It does not interrupt a read of the driver,
-// which relies on socket deadlines for that: the deadline that it reports is an hour ahead.
+// ManualDeadline returns a context that ends with context.DeadlineExceeded when expire is called, so that a
+// test can time out a call at a chosen step. Expiry does not interrupt a socket read in the driver, which
+// uses the context's reported deadline, an hour ahead.
 func ManualDeadline(tb testing.TB) (ctx context.Context, expire func()) {
 	done := make(chan struct{})
 	expire = sync.OnceFunc(func() { close(done) })

@@ -1,23 +1,19 @@
-// Package mongotest gives this project's tests and demos a real MongoDB,
-// whatever the machine has.
+// Package mongotest provides real MongoDB servers for this project's tests and demos.
 //
-// # Which server
+// # Server selection
 //
-// In order: a given URI, a container started by testcontainers-go, a local mongod, one from
+// The sources are, in order: a given URI, a container started by testcontainers-go, a local mongod,
 // conda-forge, or MongoDB's official archive. CONTRIBUTING.md has the settings. If there is no
 // server, the tests fail and say what to install; they are never skipped.
 //
-// # What a test gets
+// # Test helpers
 //
-// [Standalone] and [ReplicaSet] are shared by all tests of a process and give
-// each a database of its own ([Server.Database], [Server.IndexedDatabase]).
-// [Start] makes a private
-// cluster of mongod processes whose nodes can be killed, restarted and paused;
-// where no mongod is to be had because the servers come from Docker or a URI,
-// it skips the test by name. [NewProxy] puts a TCP proxy before a server that
-// loses, delays and holds single commands and replies. [Commands] counts round
-// trips, [Explain] reads what a captured command costs.
+// [Standalone] and [ReplicaSet] are shared by all tests of a process, and each test gets its own database
+// ([Server.Database], [Server.IndexedDatabase]). [Start] creates a private cluster whose nodes can be killed,
+// restarted and paused; it skips the test if there is no local mongod. [NewProxy] starts a TCP proxy that
+// drops, delays or holds individual commands and replies. [Commands] counts round trips, and [Explain]
+// reports the cost of a captured command.
 //
-// Each package's TestMain calls [Main], which stops what was started and then
-// looks for leaked goroutines. Nothing outlives the process, SIGKILL included.
+// Each package's TestMain calls [Main], which stops the servers and checks for leaked goroutines. No server
+// outlives the test process, even after SIGKILL.
 package mongotest

@@ -12,40 +12,39 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// ExplainTotals is what a command cost: the totals of executionStats, summed
-// where a pipeline has several, and the names of the stages in it.
+// ExplainTotals holds the cost of a command: its executionStats totals, summed over a pipeline, and its stage
+// names.
 type ExplainTotals struct {
 	KeysExamined int64
 	DocsExamined int64
-	Returned     int64 // by the last stage; 0 for an update or a delete
+	Returned     int64 // documents returned by the last stage; 0 for an update or a delete
 	Stages       map[string]bool
 }
 
-// CollectionScan says whether a whole collection was read, by either of the
-// server's two engines.
+// CollectionScan reports whether the plan scans a collection, in either the classic or the slot-based query
+// engine.
 func (t ExplainTotals) CollectionScan() bool { return t.Stages["COLLSCAN"] || t.Stages["scan"] }
 
-// Explain runs the command again under explain, with verbosity executionStats:
-// a find, aggregate, count, distinct, findAndModify, or an update or delete of
-// one statement, as [Commands] captured it. Explain never writes. Only totals
-// and stage names are read, nothing else of explain's output is stable.
+// Explain explains a command captured by [Commands], with verbosity executionStats. The command must be a
+// find, aggregate, count, distinct, findAndModify, or a single-statement update or delete. Explain never
+// writes. It reads only totals and stage names, because the rest of the output is not stable.
 func Explain(tb testing.TB, db *mongo.Database, command bson.Raw) ExplainTotals {
 	tb.Helper()
 	require.False(tb, strings.HasPrefix(db.Name(), pooledPrefix), "earlier tests influence the plans of an IndexedDatabase")
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	result, err := db.RunCommand(ctx, bson.D{
-		{Key: "explain", Value: explainable(command)},
+		{Key: "explain", Value: stripDriverFields(command)},
 		{Key: "verbosity", Value: "executionStats"},
 	}).Raw()
 	require.NoError(tb, err, "explain %s", command)
 	totals := ExplainTotals{Stages: map[string]bool{}}
-	require.NoError(tb, totals.add(result), "explain %s", command)
+	require.NoError(tb, totals.addResult(result), "explain %s", command)
 	return totals
 }
 
-// explainable strips what the driver adds to each command and explain refuses.
-func explainable(command bson.Raw) bson.D {
+// stripDriverFields removes the fields that the driver adds to a command and that explain rejects.
+func stripDriverFields(command bson.Raw) bson.D {
 	var all, kept bson.D
 	if err := bson.Unmarshal(command, &all); err != nil {
 		return bson.D{{Key: "unreadable", Value: err.Error()}}
@@ -61,17 +60,16 @@ func explainable(command bson.Raw) bson.D {
 	return kept
 }
 
-// add sums up an explain result: one executionStats at the top or, where a
-// pipeline runs in parts, one in the $cursor of a stage and more in the stages
-// after it.
-func (t *ExplainTotals) add(result bson.Raw) error {
+// addResult adds the totals of an explain result. They are in the top-level executionStats or, if the
+// pipeline is not fully pushed down, in the $cursor stage and the stages after it.
+func (t *ExplainTotals) addResult(result bson.Raw) error {
 	if stats, ok := result.Lookup("executionStats").DocumentOK(); ok {
 		t.addStats(stats)
 		return nil
 	}
 	stages, ok := result.Lookup("stages").ArrayOK()
 	if !ok {
-		return fmt.Errorf("explain gave neither executionStats nor stages: %s", result)
+		return fmt.Errorf("explain result has neither executionStats nor stages: %s", result)
 	}
 	return t.addPipeline(stages)
 }
@@ -96,7 +94,7 @@ func (t *ExplainTotals) addPipeline(stages bson.RawArray) error {
 		if stats, ok := stage.Lookup(first.Key(), "executionStats").DocumentOK(); ok { // $cursor
 			t.addStats(stats)
 		} else {
-			t.addTotals(stage) // $lookup has its own, beside its name
+			t.addTotals(stage) // $lookup reports its totals at the top level of the stage
 		}
 		t.setReturned(stage)
 	}
@@ -107,11 +105,11 @@ func (t *ExplainTotals) addStats(stats bson.Raw) {
 	t.addTotals(stats)
 	t.setReturned(stats)
 	if tree, ok := stats.Lookup("executionStages").DocumentOK(); ok {
-		t.addNames(tree)
+		t.addStageNames(tree)
 	}
 }
 
-// setReturned takes the number of a stage; the last one's stays.
+// setReturned records the nReturned of a stage, overwriting that of earlier stages.
 func (t *ExplainTotals) setReturned(doc bson.Raw) {
 	if n, ok := doc.Lookup("nReturned").AsInt64OK(); ok {
 		t.Returned = n
@@ -127,8 +125,8 @@ func (t *ExplainTotals) addTotals(doc bson.Raw) {
 	}
 }
 
-// addNames collects the names of a tree of stages.
-func (t *ExplainTotals) addNames(tree bson.Raw) {
+// addStageNames records the name of every stage in a plan tree.
+func (t *ExplainTotals) addStageNames(tree bson.Raw) {
 	if name, ok := tree.Lookup("stage").StringValueOK(); ok {
 		t.Stages[name] = true
 	}
@@ -137,13 +135,13 @@ func (t *ExplainTotals) addNames(tree bson.Raw) {
 		switch e.Key() {
 		case "inputStage", "outerStage", "innerStage", "thenStage", "elseStage":
 			if inner, ok := e.Value().DocumentOK(); ok {
-				t.addNames(inner)
+				t.addStageNames(inner)
 			}
 		case "inputStages":
 			if list, ok := e.Value().ArrayOK(); ok {
 				values, _ := list.Values()
 				for _, v := range values {
-					t.addNames(v.Document())
+					t.addStageNames(v.Document())
 				}
 			}
 		}

@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// explainCollection has 300 documents, 30 for each value of the indexed field a.
-func explainCollection(t *testing.T, server *Server) (*mongo.Collection, *Commands) {
+// newExplainCollection creates a collection with 300 documents, 30 for each value of the indexed field a.
+func newExplainCollection(t *testing.T, server *Server) (*mongo.Collection, *Commands) {
 	t.Helper()
 	rec := &Commands{}
 	_, name := server.Database(t)
@@ -78,7 +78,7 @@ func TestExplain(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			c, rec := explainCollection(t, Standalone(t))
+			c, rec := newExplainCollection(t, Standalone(t))
 			require.NoError(t, tc.run(t.Context(), c))
 			got := Explain(t, c.Database(), rec.Commands()[0].Body)
 			require.Equal(t, []int64{tc.keys, tc.docs, tc.returned}, []int64{got.KeysExamined, got.DocsExamined, got.Returned})
@@ -88,9 +88,9 @@ func TestExplain(t *testing.T) {
 	}
 }
 
-func TestExplainTakesWhatAReplicaSetClientSends(t *testing.T) {
+func TestExplainAcceptsReplicaSetCommand(t *testing.T) {
 	t.Parallel()
-	c, rec := explainCollection(t, ReplicaSet(t))
+	c, rec := newExplainCollection(t, ReplicaSet(t))
 	_, err := c.UpdateOne(t.Context(), bson.D{{Key: "_id", Value: 1}}, bson.D{{Key: "$set", Value: bson.D{{Key: "b", Value: 1}}}})
 	require.NoError(t, err)
 	got := Explain(t, c.Database(), rec.Commands()[0].Body)

@@ -10,25 +10,22 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// FailPoint is a failCommand fail point: what the server does to the next
-// commands of these names.
+// FailPoint configures MongoDB's failCommand fail point, which injects a failure into the named commands.
 type FailPoint struct {
 	Commands []string
-	Times    int    // how many; 0: all, until it is cleared
-	AppName  string // of this client only; "": of all, other tests' included
+	Times    int    // number of commands to affect; 0 means all until the fail point is cleared
+	AppName  string // affect only clients with this name; empty means all, including those of other tests
 
-	ErrorCode         int           // fails the command, which is not run
-	ErrorLabels       []string      // on the error; nil: the server's own
-	WriteConcernError bson.D        // runs the command and adds this to its reply
-	CloseConnection   bool          // closes the connection, the command is not run
-	Block             time.Duration // waits before the command is run
+	ErrorCode         int           // fails the command without running it
+	ErrorLabels       []string      // labels of the error; nil means the server's default labels
+	WriteConcernError bson.D        // added to the reply after the command has run
+	CloseConnection   bool          // closes the connection without running the command
+	Block             time.Duration // delay before the command runs
 }
 
-// FailCommand sets the fail point on the server that client reaches (of a
-// replica set, the primary) and returns what clears it; the end of the test
-// clears it too. A server has one failCommand at a time: on a shared server
-// give AppName, and set it in one test only; [Start] gives a server without
-// neighbours.
+// FailCommand sets the fail point on client's server (the primary of a replica set) and returns a function
+// that clears it. It is also cleared when the test ends. A server has only one failCommand fail point, so on
+// a shared server set AppName and use it in one test only, or get a private server from [Start].
 func FailCommand(tb testing.TB, client *mongo.Client, fp FailPoint) (clear func()) {
 	tb.Helper()
 	set := func(mode any, data bson.D) error {
@@ -47,7 +44,7 @@ func FailCommand(tb testing.TB, client *mongo.Client, fp FailPoint) (clear func(
 	require.NoError(tb, set(mode, fp.data()))
 	clear = func() {
 		if err := set("off", bson.D{}); err != nil {
-			tb.Errorf("clear the fail point: %v", err)
+			tb.Errorf("cannot clear fail point: %v", err)
 		}
 	}
 	tb.Cleanup(clear)

@@ -13,20 +13,20 @@ import (
 // reaperConnection is a goroutine of testcontainers-go that may last as long as the process.
 const reaperConnection = "github.com/testcontainers/testcontainers-go.(*Reaper).connect.func1"
 
-// Main runs a package's tests, stops the servers that they started, looks for
-// leaked goroutines, and exits. It is the whole TestMain of a package:
+// Main runs a package's tests, stops the servers that they started, checks for leaked goroutines, and exits.
+// Use it as the package's TestMain:
 //
 //	func TestMain(m *testing.M) { mongotest.Main(m) }
 func Main(m *testing.M) {
 	code := m.Run()
-	if err := lookAtEnd(); err != nil {
-		fmt.Fprintln(os.Stderr, "mongostore: at the end of the tests:", err)
+	if err := checkSharedServers(); err != nil {
+		fmt.Fprintln(os.Stderr, "mongostore: server check after the tests failed:", err)
 		code = 1
 	}
 	stopShared()
 	if code == 0 {
 		if err := goleak.Find(goleak.IgnoreAnyFunction(reaperConnection)); err != nil {
-			fmt.Fprintln(os.Stderr, "mongostore: goroutines are left after the tests:", err)
+			fmt.Fprintln(os.Stderr, "mongostore: tests leaked goroutines:", err)
 			code = 1
 		}
 	}

@@ -7,16 +7,15 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
-// startTimeout bounds the start of a cluster.
+// startTimeout limits the time to start a cluster, restart a node or elect a primary.
 const startTimeout = 60 * time.Second
 
-// sources are tried in this order. CONTRIBUTING.md describes them.
+// sources lists the ways to obtain a server, in the order they are tried. CONTRIBUTING.md describes them.
 var sources = mongod.Sources{
 	mongod.FromURI, {Name: "docker", Open: openTestcontainer}, mongod.FromPath, mongod.FromConda, mongod.FromDownload,
 }
 
-// Open gets a server of the topology from the first available source.
-// The caller stops it.
+// Open returns a server with the given topology from the first available source. The caller must stop it.
 func Open(ctx context.Context, topology mongod.Topology, opts mongod.OpenOptions) (*Server, error) {
 	server, err := sources.Open(ctx, topology, opts)
 	if err != nil {

@@ -14,13 +14,13 @@ import (
 
 const pooledPrefix = "pool_"
 
-// IndexedDatabase is [Server.Database] in the state that setup leaves. Creating indexes costs more
-// than most tests do, so the database is reset when the test ends and passed to a later test with
-// the same schema name, without another call of setup. It is dropped instead if the test failed or
-// changed an index or a collection's options.
+// IndexedDatabase is like [Server.Database] but returns a database prepared by setup. Creating indexes costs
+// more than most tests, so the database is reset when the test ends and reused, without calling setup, by a
+// later test with the same schema name. It is dropped instead if the test failed or changed an index or a
+// collection's options.
 //
-// A test whose writes may reach the server after its end must use [Server.Database]. So must a
-// test of query plans: an index that has once held an array stays multikey, which changes plans.
+// A test whose writes may reach the server after the test ends must use [Server.Database]. So must a test of
+// query plans: an index that has ever held an array stays multikey, which changes plans.
 func (s *Server) IndexedDatabase(tb testing.TB, schema string, setup func(client *mongo.Client, database string)) (*mongo.Client, string) {
 	tb.Helper()
 	client, err := s.sharedClient()
@@ -40,7 +40,7 @@ func (s *Server) IndexedDatabase(tb testing.TB, schema string, setup func(client
 	})
 	if !reused {
 		setup(client, pooled.db.Name())
-		pooled.record(tb.Context(), tb)
+		pooled.recordState(tb.Context(), tb)
 	}
 	return client, pooled.db.Name()
 }
@@ -65,14 +65,14 @@ func (s *Server) putIdle(schema string, pooled *pooledDatabase) {
 	s.idle[schema] = append(s.idle[schema], pooled)
 }
 
-// pooledDatabase is a database and its state after setup, by collection.
+// pooledDatabase is a reusable database with a record of each collection's state after setup.
 type pooledDatabase struct {
 	db        *mongo.Database
 	catalog   map[string]string
 	documents map[string][]bson.Raw
 }
 
-func (p *pooledDatabase) record(ctx context.Context, tb testing.TB) {
+func (p *pooledDatabase) recordState(ctx context.Context, tb testing.TB) {
 	p.catalog, p.documents = readCatalog(ctx, tb, p.db), map[string][]bson.Raw{}
 	for name := range p.catalog {
 		cursor, err := p.db.Collection(name).Find(ctx, bson.D{})
@@ -86,7 +86,7 @@ func (p *pooledDatabase) record(ctx context.Context, tb testing.TB) {
 // maxResetDocuments is the size above which dropping a collection is cheaper than emptying it.
 const maxResetDocuments = 1000
 
-// reset restores the recorded state, and reports whether it did.
+// reset restores the state recorded after setup and reports whether that was possible.
 func (p *pooledDatabase) reset(ctx context.Context, tb testing.TB) bool {
 	catalog := readCatalog(ctx, tb, p.db)
 	for name := range catalog {

@@ -9,8 +9,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
 
-// What package proxy offers has the same names here, for tests that have their server from this
-// package.
+// This file re-exports package proxy, so that tests need only one import.
 
 // Proxy is [proxy.Proxy].
 type Proxy = proxy.Proxy
@@ -27,7 +26,7 @@ type Action = proxy.Action
 // Counts is [proxy.Counts].
 type Counts = proxy.Counts
 
-// What a [Proxy] can do with a message.
+// Actions that a [Proxy] can apply to a message.
 var (
 	Pass  = proxy.Pass
 	Cut   = proxy.Cut

@@ -13,41 +13,41 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// proxied is a proxy before the shared standalone, a collection behind it, and
-// the same collection reached without it.
-type proxied struct {
+// proxyFixture is a proxy to the shared standalone, with handles to one collection through the proxy and
+// directly.
+type proxyFixture struct {
 	*Proxy
-	far, near *mongo.Collection
+	viaProxy, direct *mongo.Collection
 }
 
-func newProxied(t *testing.T) proxied {
+func newProxyFixture(t *testing.T) proxyFixture {
 	t.Helper()
 	server := Standalone(t)
 	direct, db := server.Database(t)
 	p := NewProxy(t, server.Addr(t))
-	far := Connect(t, p.URI(), options.Client().SetRetryReads(false))
-	return proxied{p, far.Database(db).Collection("c"), direct.Database(db).Collection("c")}
+	proxyClient := Connect(t, p.URI(), options.Client().SetRetryReads(false))
+	return proxyFixture{p, proxyClient.Database(db).Collection("c"), direct.Database(db).Collection("c")}
 }
 
-func (p proxied) insert(ctx context.Context, id any) error {
-	_, err := p.far.InsertOne(ctx, bson.D{{Key: "_id", Value: id}})
+func (p proxyFixture) insert(ctx context.Context, id any) error {
+	_, err := p.viaProxy.InsertOne(ctx, bson.D{{Key: "_id", Value: id}})
 	return err
 }
 
-func (p proxied) stored(t *testing.T, id any) bool {
+func (p proxyFixture) isStored(t *testing.T, id any) bool {
 	t.Helper()
-	n, err := p.near.CountDocuments(t.Context(), bson.D{{Key: "_id", Value: id}})
+	n, err := p.direct.CountDocuments(t.Context(), bson.D{{Key: "_id", Value: id}})
 	require.NoError(t, err)
 	return n == 1
 }
 
-func TestProxyCutReplyLosesTheReplyOfAWriteThatLanded(t *testing.T) {
+func TestProxyCutReplyStillAppliesWrite(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
+	p := newProxyFixture(t)
 	p.OnReply(Once(Cut, "insert"))
 	err := p.insert(t.Context(), 1)
 	require.True(t, mongo.IsNetworkError(err), "%v", err)
-	require.True(t, p.stored(t, 1))
+	require.True(t, p.isStored(t, 1))
 	require.Equal(t, Counts{Cut: 1}, p.Replies())
 	require.NoError(t, p.insert(t.Context(), 2))
 	require.Equal(t, 2, p.Seen("insert"))
@@ -55,16 +55,16 @@ func TestProxyCutReplyLosesTheReplyOfAWriteThatLanded(t *testing.T) {
 
 func TestProxyCutRequestLosesTheWrite(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
+	p := newProxyFixture(t)
 	p.OnRequest(Once(Cut, "insert"))
 	err := p.insert(t.Context(), 1)
 	require.True(t, mongo.IsNetworkError(err), "%v", err)
-	require.False(t, p.stored(t, 1))
+	require.False(t, p.isStored(t, 1))
 	require.Equal(t, Counts{Cut: 1}, p.Requests())
 }
 
-// until is a context that ends when the hook has been asked about an insert.
-func until(t *testing.T, hook Hook) (context.Context, Hook) {
+// cancelOnInsert wraps hook and returns a context that is cancelled after the hook has handled an insert.
+func cancelOnInsert(t *testing.T, hook Hook) (context.Context, Hook) {
 	ctx, cancel := context.WithCancel(t.Context())
 	return ctx, func(m *Message) Action {
 		if m.Command == "insert" {
@@ -74,8 +74,9 @@ func until(t *testing.T, hook Hook) (context.Context, Hook) {
 	}
 }
 
-// mark closes the channel at the next insert, and lets all pass.
-func mark() (<-chan struct{}, Hook) {
+// signalOnInsert returns a hook that forwards every message, and a channel that the hook closes on the first
+// insert.
+func signalOnInsert() (<-chan struct{}, Hook) {
 	seen := make(chan struct{})
 	var once sync.Once
 	return seen, func(m *Message) Action {
@@ -86,41 +87,41 @@ func mark() (<-chan struct{}, Hook) {
 	}
 }
 
-// await fails the test if nothing comes.
-func await[T any](t *testing.T, from <-chan T) T {
+// receive returns the next value from the channel, and fails the test after a timeout.
+func receive[T any](t *testing.T, from <-chan T) T {
 	t.Helper()
 	select {
 	case v := <-from:
 		return v
 	case <-time.After(30 * time.Second):
-		require.FailNow(t, "nothing comes")
+		require.FailNow(t, "timed out waiting to receive from channel")
 	}
 	panic("unreachable")
 }
 
 func TestProxyDroppedReplyLeavesTheClientWaiting(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
-	ctx, hook := until(t, Always(Drop, "insert"))
+	p := newProxyFixture(t)
+	ctx, hook := cancelOnInsert(t, Always(Drop, "insert"))
 	p.OnReply(hook)
 	require.ErrorIs(t, p.insert(ctx, 1), context.Canceled)
-	require.True(t, p.stored(t, 1))
+	require.True(t, p.isStored(t, 1))
 	require.Equal(t, 1, p.Replies().Dropped)
 }
 
 func TestProxyDroppedRequestNeverArrives(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
-	ctx, hook := until(t, Always(Drop, "insert"))
+	p := newProxyFixture(t)
+	ctx, hook := cancelOnInsert(t, Always(Drop, "insert"))
 	p.OnRequest(hook)
 	require.ErrorIs(t, p.insert(ctx, 1), context.Canceled)
-	require.False(t, p.stored(t, 1))
+	require.False(t, p.isStored(t, 1))
 	require.Equal(t, 1, p.Requests().Dropped)
 }
 
 func TestProxyDelay(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
+	p := newProxyFixture(t)
 	p.OnRequest(Always(Delay(60*time.Millisecond), "insert"))
 	p.OnReply(Always(Delay(60*time.Millisecond), "insert"))
 	start := time.Now()
@@ -129,72 +130,72 @@ func TestProxyDelay(t *testing.T) {
 	require.Equal(t, [2]int{1, 1}, [2]int{p.Requests().Delayed, p.Replies().Delayed})
 }
 
-func TestProxyHeldWriteLandsAfterItsClientGaveUp(t *testing.T) {
+func TestProxyHeldWriteIsAppliedAfterClientCancels(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
+	p := newProxyFixture(t)
 	release := make(chan struct{})
-	ctx, hook := until(t, Once(Hold(release), "insert"))
-	landed, onReply := mark()
+	ctx, hook := cancelOnInsert(t, Once(Hold(release), "insert"))
+	applied, onReply := signalOnInsert()
 	p.OnRequest(hook)
 	p.OnReply(onReply)
 	require.ErrorIs(t, p.insert(ctx, 1), context.Canceled)
-	require.False(t, p.stored(t, 1))
+	require.False(t, p.isStored(t, 1))
 	close(release)
-	await(t, landed)
-	require.True(t, p.stored(t, 1))
+	receive(t, applied)
+	require.True(t, p.isStored(t, 1))
 	require.Equal(t, 1, p.Requests().Held)
 }
 
-func TestProxyStrandedWriteLandsAfterItsClientLostTheConnection(t *testing.T) {
+func TestProxyStrandedWriteIsAppliedAfterDisconnect(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
+	p := newProxyFixture(t)
 	release := make(chan struct{})
-	landed, onReply := mark()
+	applied, onReply := signalOnInsert()
 	p.OnRequest(Once(Strand(release), "insert"))
 	p.OnReply(onReply)
 	err := p.insert(t.Context(), 1)
 	require.True(t, mongo.IsNetworkError(err), "%v", err)
-	require.False(t, p.stored(t, 1))
+	require.False(t, p.isStored(t, 1))
 	close(release)
-	await(t, landed)
-	require.True(t, p.stored(t, 1))
+	receive(t, applied)
+	require.True(t, p.isStored(t, 1))
 	require.Equal(t, 1, p.Requests().Stranded)
 }
 
-func TestProxyRequestTwiceShowsTheSecondAnswer(t *testing.T) {
+func TestProxyDuplicatedRequestReturnsSecondReply(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
+	p := newProxyFixture(t)
 	p.OnRequest(Once(Twice, "insert"))
-	require.True(t, mongo.IsDuplicateKeyError(p.insert(t.Context(), 1)), "the first one was faster")
-	require.True(t, p.stored(t, 1))
+	require.True(t, mongo.IsDuplicateKeyError(p.insert(t.Context(), 1)), "the first copy must have inserted the document")
+	require.True(t, p.isStored(t, 1))
 	require.Equal(t, 1, p.Requests().Doubled)
-	require.NoError(t, p.insert(t.Context(), 2), "the answers are in step")
-	require.True(t, p.stored(t, 2))
+	require.NoError(t, p.insert(t.Context(), 2), "later replies must match their requests")
+	require.True(t, p.isStored(t, 2))
 }
 
-// What a second copy of a reply does is the driver's: TCP never makes one, and no store
-// could tell.
-func TestProxyReplyTwiceAnswersTheNextCommand(t *testing.T) {
+// This test documents the driver's handling of a duplicated reply. TCP never duplicates data, and a store
+// could not detect it.
+func TestProxyDuplicatedReplyAnswersNextCommand(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
+	p := newProxyFixture(t)
 	client := Connect(t, p.URI(), options.Client().SetMaxPoolSize(1).SetRetryReads(false).SetRetryWrites(false))
-	p.far = client.Database(p.far.Database().Name()).Collection("c")
+	p.viaProxy = client.Database(p.viaProxy.Database().Name()).Collection("c")
 	p.OnReply(Once(Twice, "insert"))
 	require.NoError(t, p.insert(t.Context(), 1))
-	require.NoError(t, p.insert(t.Context(), 1), "the copy is taken for the refusal, which comes behind it")
+	require.NoError(t, p.insert(t.Context(), 1), "the duplicated reply must be read instead of the duplicate key error")
 	require.True(t, mongo.IsDuplicateKeyError(p.insert(t.Context(), 2)))
-	require.Eventually(t, func() bool { return p.stored(t, 2) }, Timeout, 5*time.Millisecond, "its caller was answered before it was done")
+	require.Eventually(t, func() bool { return p.isStored(t, 2) }, Timeout, 5*time.Millisecond, "the last insert must be applied despite its stale reply")
 	require.Equal(t, 1, p.Replies().Doubled)
 }
 
-func TestProxyShowsCommandsAndRepliesWhole(t *testing.T) {
+func TestProxyHooksSeeCompleteMessages(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
+	p := newProxyFixture(t)
 	var requests, replies []Message
 	p.OnRequest(func(m *Message) Action { requests = append(requests, *m); return Pass })
 	p.OnReply(func(m *Message) Action { replies = append(replies, *m); return Pass })
 	for i := range 2 {
-		_, err := p.far.InsertMany(t.Context(), []any{bson.D{{Key: "x", Value: i}}, bson.D{{Key: "x", Value: 7}}})
+		_, err := p.viaProxy.InsertMany(t.Context(), []any{bson.D{{Key: "x", Value: i}}, bson.D{{Key: "x", Value: 7}}})
 		require.NoError(t, err)
 	}
 	p.OnRequest(nil)
@@ -212,33 +213,33 @@ func TestProxyShowsCommandsAndRepliesWhole(t *testing.T) {
 	}
 }
 
-func TestProxyShowsHousekeepingWhenAskedTo(t *testing.T) {
+func TestProxyShowHousekeeping(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
+	p := newProxyFixture(t)
 	seen := make(chan string, 100)
 	p.OnRequest(func(m *Message) Action { seen <- m.Command; return Pass })
 	require.NoError(t, p.insert(t.Context(), 1))
-	require.Equal(t, "insert", await(t, seen))
+	require.Equal(t, "insert", receive(t, seen))
 	p.ShowHousekeeping(true)
-	require.NoError(t, p.far.Database().Client().Ping(t.Context(), nil))
-	for await(t, seen) != "ping" { // a hello of the monitor may come between
+	require.NoError(t, p.viaProxy.Database().Client().Ping(t.Context(), nil))
+	for receive(t, seen) != "ping" { // skip the driver's heartbeats
 	}
 }
 
 func TestProxyCutAllAndRefuse(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
-	arrived, onRequest := mark()
+	p := newProxyFixture(t)
+	arrived, onRequest := signalOnInsert()
 	p.OnRequest(func(m *Message) Action {
 		onRequest(m)
 		return Always(Hold(nil), "insert")(m)
 	})
 	failed := make(chan error)
 	go func() { failed <- p.insert(t.Context(), 1) }()
-	await(t, arrived)
+	receive(t, arrived)
 	p.Refuse(true)
 	p.CutAll()
-	err := await(t, failed)
+	err := receive(t, failed)
 	require.True(t, mongo.IsNetworkError(err), "%v", err)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
@@ -246,14 +247,14 @@ func TestProxyCutAllAndRefuse(t *testing.T) {
 	p.Refuse(false)
 	p.OnRequest(nil)
 	require.NoError(t, p.insert(t.Context(), 3))
-	require.False(t, p.stored(t, 1))
-	require.False(t, p.stored(t, 2))
-	require.True(t, p.stored(t, 3))
+	require.False(t, p.isStored(t, 1))
+	require.False(t, p.isStored(t, 2))
+	require.True(t, p.isStored(t, 3))
 }
 
 func TestProxyEveryNthUnderLoad(t *testing.T) {
 	t.Parallel()
-	p := newProxied(t)
+	p := newProxyFixture(t)
 	p.OnReply(EveryNth(7, Cut, "insert"))
 	failed := make(chan int)
 	for g := range 4 {
@@ -269,25 +270,25 @@ func TestProxyEveryNthUnderLoad(t *testing.T) {
 	}
 	total := 0
 	for range 4 {
-		total += await(t, failed)
+		total += receive(t, failed)
 	}
-	// every reply that was cut failed an insert; a cut may also clear the pool under another
+	// Every cut reply fails an insert. A cut also clears the connection pool, which may fail other inserts.
 	require.Equal(t, p.Seen("insert")/7, p.Replies().Cut)
 	require.GreaterOrEqual(t, total, p.Replies().Cut)
-	n, err := p.near.CountDocuments(t.Context(), bson.D{})
+	n, err := p.direct.CountDocuments(t.Context(), bson.D{})
 	require.NoError(t, err)
 	require.EqualValues(t, p.Seen("insert"), n, "a lost reply is not a lost write")
 }
 
-func TestThroughKeepsAReplicaSetClientBehindItsProxy(t *testing.T) {
+func TestThroughRoutesReplicaSetClientViaProxy(t *testing.T) {
 	t.Parallel()
 	server := ReplicaSet(t)
 	direct, db := server.Database(t)
 	p := NewProxy(t, server.Addr(t))
-	far := server.Client(t, Through(p)).Database(db).Collection("c")
+	viaProxy := server.Client(t, Through(p)).Database(db).Collection("c")
 	p.OnReply(Once(Cut, "insert"))
-	_, err := far.InsertOne(t.Context(), bson.D{{Key: "_id", Value: 1}})
-	require.NoError(t, err, "the driver sends it again by itself")
+	_, err := viaProxy.InsertOne(t.Context(), bson.D{{Key: "_id", Value: 1}})
+	require.NoError(t, err, "the driver must retry the write")
 	require.Equal(t, 1, p.Replies().Cut)
 	require.Equal(t, 2, p.Seen("insert"))
 	n, err := direct.Database(db).Collection("c").CountDocuments(t.Context(), bson.D{})
@@ -295,30 +296,30 @@ func TestThroughKeepsAReplicaSetClientBehindItsProxy(t *testing.T) {
 	require.EqualValues(t, 1, n)
 }
 
-// complaints takes what a proxy tells its test.
-type complaints struct {
+// errorRecorder is a testing.TB that records Error calls instead of failing the test.
+type errorRecorder struct {
 	testing.TB
-	mu   sync.Mutex
-	said []string
+	mu       sync.Mutex
+	messages []string
 }
 
-func (c *complaints) Error(args ...any) {
+func (c *errorRecorder) Error(args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.said = append(c.said, fmt.Sprint(args...))
+	c.messages = append(c.messages, fmt.Sprint(args...))
 }
 
-func TestProxySaysThatItReadsNoCompressedMessages(t *testing.T) {
+func TestProxyRejectsCompressedMessages(t *testing.T) {
 	t.Parallel()
 	server := Standalone(t)
 	_, db := server.Database(t)
-	tb := &complaints{TB: t}
+	tb := &errorRecorder{TB: t}
 	p := NewProxy(tb, server.Addr(t))
 	client := Connect(t, p.URI(), options.Client().SetCompressors([]string{"zlib"}))
 	_, err := client.Database(db).Collection("c").InsertOne(t.Context(), bson.D{})
 	require.Error(t, err)
 	tb.mu.Lock()
 	defer tb.mu.Unlock()
-	require.NotEmpty(t, tb.said)
-	require.Contains(t, tb.said[0], "compressors")
+	require.NotEmpty(t, tb.messages)
+	require.Contains(t, tb.messages[0], "compressors")
 }

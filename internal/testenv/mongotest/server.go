@@ -15,34 +15,34 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
 
-// Server is a running server that tests share. Safe for concurrent use.
+// Server is a running MongoDB server that tests share. It is safe for concurrent use.
 type Server struct {
 	uri  string
-	stop func() // nil: not ours
+	stop func() // nil if this process did not start the server
 
 	mu     sync.Mutex
-	client *mongo.Client                // for Database
-	idle   map[string][]*pooledDatabase // by schema, for IndexedDatabase
+	client *mongo.Client                // shared client that Database returns
+	idle   map[string][]*pooledDatabase // unused databases by schema name, for IndexedDatabase
 }
 
-// shared holds the servers of this process, each started at its first use.
-var shared = map[mongod.Topology]*slot{mongod.StandaloneServer: {}, mongod.ReplicaSetOfOne: {}}
+// sharedServers holds the shared server of each topology, which is started on first use.
+var sharedServers = map[mongod.Topology]*lazyServer{mongod.StandaloneServer: {}, mongod.ReplicaSetOfOne: {}}
 
-type slot struct {
+type lazyServer struct {
 	mu     sync.Mutex
 	server *Server
 	err    error
 }
 
-// Standalone returns the standalone server that all tests of this process
-// share. It fails the test if none is to be had.
+// Standalone returns the standalone server that all tests of this process share. It fails the test if no
+// server is available.
 func Standalone(tb testing.TB) *Server {
 	tb.Helper()
 	return sharedServer(tb, mongod.StandaloneServer)
 }
 
-// ReplicaSet returns the replica set of one that all tests of this process
-// share. It fails the test if none is to be had.
+// ReplicaSet returns the single-node replica set that all tests of this process share. It fails the test if
+// no server is available.
 func ReplicaSet(tb testing.TB) *Server {
 	tb.Helper()
 	return sharedServer(tb, mongod.ReplicaSetOfOne)
@@ -57,23 +57,23 @@ func sharedServer(tb testing.TB, topology mongod.Topology) *Server {
 	return server
 }
 
-// Shared returns what [Standalone] and [ReplicaSet] do, for a runnable example,
-// which has no test to fail.
+// Shared is like [Standalone] and [ReplicaSet] but returns an error, for runnable examples, which have no
+// testing.TB.
 func Shared(topology mongod.Topology) (*Server, error) {
-	s := shared[topology]
+	s := sharedServers[topology]
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.server == nil && s.err == nil {
-		// no test's context: the server outlives them
+		// Do not use a test's context, because the server outlives the test.
 		s.server, s.err = Open(context.Background(), topology, mongod.OpenOptions{CacheGB: 1, Memory: true})
 	}
 	return s.server, s.err
 }
 
-// lookAtEnd is AtEnd of the shared servers that are this process's own.
-func lookAtEnd() error {
+// checkSharedServers calls CheckBeforeStop for each shared server that this process started.
+func checkSharedServers() error {
 	var errs []error
-	for _, s := range shared {
+	for _, s := range sharedServers {
 		s.mu.Lock()
 		if AtEnd != nil && s.server != nil && s.server.stop != nil {
 			errs = append(errs, AtEnd(s.server.uri))
@@ -85,7 +85,7 @@ func lookAtEnd() error {
 
 // stopShared stops the shared servers. The next use starts them again.
 func stopShared() {
-	for _, s := range shared {
+	for _, s := range sharedServers {
 		s.mu.Lock()
 		if s.server != nil {
 			s.server.Stop()
@@ -95,7 +95,7 @@ func stopShared() {
 	}
 }
 
-// Stop ends the server, if it was started by this process, and its clients.
+// Stop disconnects the shared client, and stops the server if this process started it.
 func (s *Server) Stop() {
 	s.mu.Lock()
 	client, idle := s.client, s.idle
@@ -109,7 +109,7 @@ func (s *Server) Stop() {
 				_ = pooled.db.Drop(ctx) // the server may outlive this process
 			}
 		}
-		_ = client.Disconnect(ctx) // nothing to be done about it any more
+		_ = client.Disconnect(ctx) // best effort during shutdown
 	}
 	if s.stop != nil {
 		s.stop()
@@ -119,8 +119,7 @@ func (s *Server) Stop() {
 // URI returns the connection string.
 func (s *Server) URI() string { return s.uri }
 
-// Addr returns host:port of the server, for a [Proxy] before it; of a replica
-// set, of its primary.
+// Addr returns the host:port of the server, or of the primary of a replica set, for use with [NewProxy].
 func (s *Server) Addr(tb testing.TB) string {
 	tb.Helper()
 	addr, err := proxy.AddrOf(tb.Context(), s.uri)
@@ -128,31 +127,31 @@ func (s *Server) Addr(tb testing.TB) string {
 	return addr
 }
 
-// Client returns a client of the test's own, opts applied over the server's
-// URI in order. It is disconnected when the test ends.
+// Client returns a new client, with opts applied in order after the server's URI. The client is disconnected
+// when the test ends.
 func (s *Server) Client(tb testing.TB, opts ...*options.ClientOptions) *mongo.Client {
 	tb.Helper()
 	return Connect(tb, s.uri, opts...)
 }
 
-// Connect returns a client for uri with opts applied over it in order. It is
-// disconnected when the test ends.
+// Connect returns a client for uri, with opts applied in order after it. The client is disconnected when the
+// test ends.
 func Connect(tb testing.TB, uri string, opts ...*options.ClientOptions) *mongo.Client {
 	tb.Helper()
-	// The driver now and then finds a server only at its second look, by default 10 s after the first.
+	// The driver sometimes discovers a server only on the second heartbeat, by default after 10 s.
 	base := options.Client().ApplyURI(uri).SetHeartbeatInterval(time.Second)
 	client, err := mongo.Connect(append([]*options.ClientOptions{base}, opts...)...)
 	require.NoError(tb, err)
 	tb.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
-		_ = client.Disconnect(ctx) // its server may be dead by then
+		_ = client.Disconnect(ctx) // the test may have killed the server
 	})
 	return client
 }
 
-// Database returns a client, shared with other tests, and the name of a
-// database that is the test's own and is dropped when it ends.
+// Database returns a shared client and the name of a database that is private to the test and dropped when
+// the test ends.
 func (s *Server) Database(tb testing.TB) (*mongo.Client, string) {
 	tb.Helper()
 	client, err := s.sharedClient()
@@ -162,7 +161,7 @@ func (s *Server) Database(tb testing.TB) (*mongo.Client, string) {
 		ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 		defer cancel()
 		if err := client.Database(name).Drop(ctx); err != nil {
-			tb.Errorf("drop the test's database: %v", err)
+			tb.Errorf("cannot drop test database: %v", err)
 		}
 	})
 	return client, name

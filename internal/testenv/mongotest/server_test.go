@@ -11,7 +11,7 @@ import (
 
 func TestMain(m *testing.M) { Main(m) }
 
-func TestDatabaseIsTheTestsOwnAndDropped(t *testing.T) {
+func TestDatabaseIsUniqueAndDropped(t *testing.T) {
 	t.Parallel()
 	for name, server := range map[string]func(testing.TB) *Server{"Standalone": Standalone, "ReplicaSet": ReplicaSet} {
 		t.Run(name, func(t *testing.T) {
@@ -49,7 +49,7 @@ func TestReplicaSetHasTransactions(t *testing.T) {
 	require.NoError(t, session.CommitTransaction(ctx))
 }
 
-func TestCommandsLeaveHousekeepingOut(t *testing.T) {
+func TestCommandsOmitsHousekeeping(t *testing.T) {
 	t.Parallel()
 	var rec Commands
 	server := Standalone(t)

@@ -16,15 +16,15 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
-func init() { log.SetDefault(log.NewNoopLogger()) } // package mongod prints one line for each server
+func init() { log.SetDefault(log.NewNoopLogger()) } // package mongod already logs each server
 
-// openTestcontainer starts a server with testcontainers-go, if a Docker engine answers.
+// openTestcontainer starts a server with testcontainers-go, if a Docker engine is reachable.
 func openTestcontainer(ctx context.Context, topology mongod.Topology, opts mongod.OpenOptions) (*mongod.Server, error) {
 	host, err := dockerHost(ctx)
 	if err != nil {
-		return nil, &mongod.UnavailableError{Reason: "no Docker engine answers"}
+		return nil, &mongod.UnavailableError{Reason: "no Docker engine is reachable"}
 	}
-	server, err := mongod.OpenContainer(ctx, launcherOn(host), topology, opts)
+	server, err := mongod.OpenContainer(ctx, newLauncher(host), topology, opts)
 	if err != nil {
 		return nil, err
 	}
@@ -32,18 +32,18 @@ func openTestcontainer(ctx context.Context, topology mongod.Topology, opts mongo
 	return server, nil
 }
 
-// engineTimeout bounds the wait for a Docker engine that accepts connections and does not answer.
-const engineTimeout = 20 * time.Second
+// dockerEngineTimeout limits the wait for a Docker engine that accepts connections but does not respond.
+const dockerEngineTimeout = 20 * time.Second
 
 // dockerHost returns the host on which the engine publishes ports.
 func dockerHost(ctx context.Context) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, engineTimeout)
+	ctx, cancel := context.WithTimeout(ctx, dockerEngineTimeout)
 	defer cancel()
 	var host string
 	done := make(chan error, 1)
-	go func() { // the library's first request takes no context
+	go func() { // the first request of testcontainers-go cannot be cancelled
 		var err error
-		host, err = askEngine(ctx)
+		host, err = queryDaemonHost(ctx)
 		done <- err
 	}()
 	select {
@@ -54,9 +54,9 @@ func dockerHost(ctx context.Context) (string, error) {
 	}
 }
 
-func askEngine(ctx context.Context) (host string, err error) {
+func queryDaemonHost(ctx context.Context) (host string, err error) {
 	defer func() {
-		if r := recover(); r != nil { // the library panics on some broken Docker settings
+		if r := recover(); r != nil { // testcontainers-go panics on some invalid Docker settings
 			err = fmt.Errorf("%v", r)
 		}
 	}()
@@ -71,7 +71,7 @@ func askEngine(ctx context.Context) (host string, err error) {
 	return host, err
 }
 
-func launcherOn(host string) mongod.Launcher {
+func newLauncher(host string) mongod.Launcher {
 	return func(ctx context.Context, c mongod.Container) (string, func() error, error) {
 		started, err := testcontainers.Run(ctx, c.Image,
 			testcontainers.WithName(c.Name),

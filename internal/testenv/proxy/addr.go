@@ -13,16 +13,16 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// AddrOf returns host:port of the server at uri that takes the writes, for [New].
+// AddrOf returns the host:port of the server at uri that accepts writes, for use with [New].
 func AddrOf(ctx context.Context, uri string) (string, error) {
 	opts := options.Client().ApplyURI(uri)
 	if err := opts.Validate(); err != nil {
-		return "", errors.New("the URI of the server " + mongox.InvalidURIReason(uri, err))
+		return "", errors.New("the server URI " + mongox.InvalidURIReason(uri, err))
 	}
 	if opts.TLSConfig != nil {
-		return "", errors.New("the proxy reads what goes over the connection, which TLS hides: take a server without TLS")
+		return "", errors.New("the proxy cannot parse encrypted traffic: use a server without TLS")
 	}
-	first := withPort(opts.Hosts[0])
+	first := withDefaultPort(opts.Hosts[0])
 	if len(opts.Hosts) == 1 {
 		return first, nil
 	}
@@ -35,13 +35,13 @@ func AddrOf(ctx context.Context, uri string) (string, error) {
 	if err := client.Database("admin").RunCommand(ctx, bson.D{{Key: "hello", Value: 1}}).Decode(&hello); err != nil {
 		return "", err
 	}
-	if hello.Primary == "" { // of several mongos each will do
+	if hello.Primary == "" { // a mongos reports no primary, and any mongos accepts writes
 		return first, nil
 	}
 	return hello.Primary, nil
 }
 
-func withPort(host string) string {
+func withDefaultPort(host string) string {
 	if _, _, err := net.SplitHostPort(host); err == nil {
 		return host
 	}

@@ -6,23 +6,23 @@ import (
 	"time"
 )
 
-// proxyConn is one client's connection through a proxy. Requests and replies
-// have a goroutine each.
+// proxyConn is one client connection through the proxy. One goroutine forwards requests and another forwards
+// replies.
 type proxyConn struct {
 	p      *Proxy
 	number int
 	client net.Conn
 	server net.Conn
-	done   chan struct{} // closed when both sides are
+	done   chan struct{} // closed when both sockets are closed
 	once   sync.Once
 
-	mu         sync.Mutex
-	pending    map[int32]*Message // unanswered, by the id their reply names
-	repeated   map[int32]bool     // sent twice, the first answer is due
-	clientGone bool
+	mu           sync.Mutex
+	pending      map[int32]*Message // requests awaiting a reply, keyed by the reply's responseTo
+	duplicated   map[int32]bool     // IDs of requests sent twice whose first reply has not arrived
+	clientClosed bool
 }
 
-// close ends both sides.
+// close closes the client and server sockets.
 func (c *proxyConn) close() {
 	c.once.Do(func() {
 		_ = c.client.Close()
@@ -31,22 +31,21 @@ func (c *proxyConn) close() {
 	})
 }
 
-// leaveClient ends the client's side. The server's follows when nothing that
-// was asked is unanswered: a server may give up on the command of a client
-// that has gone.
-func (c *proxyConn) leaveClient() {
+// closeClient closes the client socket. The server socket stays open until all pending requests are answered,
+// because the server may abort the command of a disconnected client.
+func (c *proxyConn) closeClient() {
 	_ = c.client.Close()
 	c.mu.Lock()
-	c.clientGone = true
+	c.clientClosed = true
 	c.mu.Unlock()
 	c.closeIfIdle()
 }
 
 func (c *proxyConn) closeIfIdle() {
 	c.mu.Lock()
-	idle := c.clientGone
+	idle := c.clientClosed
 	for _, m := range c.pending {
-		idle = idle && m.comesByItself()
+		idle = idle && m.isBackground()
 	}
 	c.mu.Unlock()
 	if idle {
@@ -54,36 +53,35 @@ func (c *proxyConn) closeIfIdle() {
 	}
 }
 
-// forwardRequests runs the way from the client to the server.
 func (c *proxyConn) forwardRequests() {
 	for {
 		f, err := readFrame(c.client)
 		if err != nil {
-			c.leaveClient()
+			c.closeClient()
 			return
 		}
-		m, ok := c.request(f)
+		m, ok := c.trackRequest(f)
 		if !ok {
 			c.close()
 			return
 		}
-		action := c.p.decide(&c.p.onRequest, &c.p.requests, m)
+		action := c.p.applyHook(&c.p.onRequest, &c.p.requests, m)
 		switch action.kind {
-		case cut:
+		case actionCut:
 			c.close()
 			return
-		case dropped:
-			c.answered(f.requestID)
+		case actionDrop:
+			c.forgetRequest(f.requestID)
 			continue
-		case stranded:
+		case actionStrand:
 			_ = c.client.Close()
 		}
-		if !c.wait(action) {
+		if !c.waitForAction(action) {
 			return
 		}
-		if action.kind == doubled {
+		if action.kind == actionTwice {
 			c.mu.Lock()
-			c.repeated[f.requestID] = true
+			c.duplicated[f.requestID] = true
 			c.mu.Unlock()
 			f.raw = append(f.raw, f.raw...)
 		}
@@ -94,9 +92,9 @@ func (c *proxyConn) forwardRequests() {
 	}
 }
 
-// request reads a frame from the client as a message and notes that its reply
-// is due. It reports false for one that cannot be read.
-func (c *proxyConn) request(f frame) (*Message, bool) {
+// trackRequest parses a client frame and records that a reply is expected. It returns false if the frame
+// cannot be parsed.
+func (c *proxyConn) trackRequest(f frame) (*Message, bool) {
 	m := &Message{Conn: c.number}
 	switch f.opCode {
 	case opMsg:
@@ -107,21 +105,21 @@ func (c *proxyConn) request(f frame) (*Message, bool) {
 		}
 		m.Request, m.Command = body, commandName(body)
 	case opQuery:
-		m.Command = "hello" // nothing else is asked this way today
+		m.Command = "hello" // the driver uses OP_QUERY only for the handshake
 	case opCompressed:
 		c.p.tb.Error(errCompressed)
 		return nil, false
 	default:
-		c.p.tb.Errorf("proxy: a message with opcode %d", f.opCode)
+		c.p.tb.Errorf("proxy: unsupported opcode %d in request", f.opCode)
 		return nil, false
 	}
 	if !OnBell(m.Request) {
 		c.p.mu.Lock()
-		c.p.seen[m.Command]++
-		m.N = c.p.seen[m.Command]
+		c.p.commandCounts[m.Command]++
+		m.N = c.p.commandCounts[m.Command]
 		c.p.mu.Unlock()
 	}
-	if f.flags()&moreToCome == 0 { // else nothing answers it
+	if f.flags()&moreToCome == 0 { // a request with moreToCome gets no reply
 		c.mu.Lock()
 		c.pending[f.requestID] = m
 		c.mu.Unlock()
@@ -129,14 +127,13 @@ func (c *proxyConn) request(f frame) (*Message, bool) {
 	return m, true
 }
 
-// answered forgets a request whose reply has come, or will not.
-func (c *proxyConn) answered(requestID int32) {
+// forgetRequest removes a request from the pending requests.
+func (c *proxyConn) forgetRequest(requestID int32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.pending, requestID)
 }
 
-// forwardReplies runs the way from the server to the client.
 func (c *proxyConn) forwardReplies() {
 	defer c.close()
 	for {
@@ -144,48 +141,49 @@ func (c *proxyConn) forwardReplies() {
 		if err != nil {
 			return
 		}
-		if c.isFirstOfTwo(f) {
+		if c.isFirstOfTwoReplies(f) {
 			continue
 		}
-		m := c.reply(f)
-		action := c.p.decide(&c.p.onReply, &c.p.replies, m)
+		m := c.matchReply(f)
+		action := c.p.applyHook(&c.p.onReply, &c.p.replies, m)
 		switch action.kind {
-		case cut, stranded:
+		case actionCut, actionStrand:
 			return
-		case dropped:
+		case actionDrop:
 			c.closeIfIdle()
 			continue
 		}
-		if !c.wait(action) {
+		if !c.waitForAction(action) {
 			return
 		}
-		if action.kind == doubled {
+		if action.kind == actionTwice {
 			f.raw = append(f.raw, f.raw...)
 		}
 		if _, err := c.client.Write(f.raw); err != nil {
-			c.leaveClient()
+			c.closeClient()
 			continue
 		}
 		c.closeIfIdle()
 	}
 }
 
-// isFirstOfTwo is whether another answer to the same request follows.
-func (c *proxyConn) isFirstOfTwo(f frame) bool {
+// isFirstOfTwoReplies reports whether f is the first reply to a request that was sent twice, and clears that
+// record.
+func (c *proxyConn) isFirstOfTwoReplies(f frame) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	first := c.repeated[f.responseTo]
-	delete(c.repeated, f.responseTo)
+	first := c.duplicated[f.responseTo]
+	delete(c.duplicated, f.responseTo)
 	return first
 }
 
-// reply finds the request that a frame from the server answers.
-func (c *proxyConn) reply(f frame) *Message {
+// matchReply returns the message for a server frame, paired with the request that the frame answers.
+func (c *proxyConn) matchReply(f frame) *Message {
 	c.mu.Lock()
 	request := c.pending[f.responseTo]
 	delete(c.pending, f.responseTo)
 	if request != nil && f.flags()&moreToCome != 0 {
-		c.pending[f.requestID] = request // the next reply of the stream names this one
+		c.pending[f.requestID] = request // the next streamed reply has this reply's ID as responseTo
 	}
 	c.mu.Unlock()
 	if request == nil || f.opCode != opMsg {
@@ -194,17 +192,17 @@ func (c *proxyConn) reply(f frame) *Message {
 	m := *request
 	body, err := f.body()
 	if err != nil {
-		c.p.tb.Errorf("proxy: reply to %s: %v", m.Command, err)
+		c.p.tb.Errorf("proxy: cannot parse reply to %s: %v", m.Command, err)
 	}
 	m.Reply = body
 	return &m
 }
 
-// wait lets a message wait as its action says. It reports false if the
-// connection has ended meanwhile.
-func (c *proxyConn) wait(action Action) bool {
+// waitForAction blocks for the action's delay or until its release. It returns false if the connection closes
+// first.
+func (c *proxyConn) waitForAction(action Action) bool {
 	switch action.kind {
-	case delayed:
+	case actionDelay:
 		timer := time.NewTimer(action.delay)
 		defer timer.Stop()
 		select {
@@ -212,7 +210,7 @@ func (c *proxyConn) wait(action Action) bool {
 		case <-c.done:
 			return false
 		}
-	case held, stranded:
+	case actionHold, actionStrand:
 		select {
 		case <-action.release:
 		case <-c.done:

@@ -8,23 +8,22 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Message is a command on its way to the server, or the reply to one, as a
-// [Proxy] shows it to its hooks.
+// Message is a command or a reply that a [Proxy] passes to its hooks.
 type Message struct {
-	Command string   // name of the command; for a reply, of the one it answers
-	N       int      // the how manieth of that name through this proxy; first is 1
-	Conn    int      // number of the client's connection; first is 1
-	Request bson.Raw // the command
-	Reply   bson.Raw // the reply; nil in a request hook
+	Command string   // command name; for a reply, the name of the request's command
+	N       int      // position among this proxy's commands with that name, from 1
+	Conn    int      // number of the client connection, from 1
+	Request bson.Raw // command document
+	Reply   bson.Raw // reply document; nil in a request hook
 }
 
-func (m *Message) comesByItself() bool { return IsHousekeeping(m.Command) || OnBell(m.Request) }
+func (m *Message) isBackground() bool { return IsHousekeeping(m.Command) || OnBell(m.Request) }
 
-// Hook decides what becomes of a message. It is called on the connection's own
-// goroutine, for several connections at once.
+// Hook chooses the action for a message. It runs on the connection's goroutine, so it is called concurrently
+// for different connections.
 type Hook func(m *Message) Action
 
-// Action is what a [Proxy] does with a message.
+// Action tells a [Proxy] how to handle a message.
 type Action struct {
 	kind    actionKind
 	delay   time.Duration
@@ -34,51 +33,48 @@ type Action struct {
 type actionKind int
 
 const (
-	passed actionKind = iota
-	cut
-	dropped
-	delayed
-	held
-	stranded
-	doubled
+	actionPass actionKind = iota
+	actionCut
+	actionDrop
+	actionDelay
+	actionHold
+	actionStrand
+	actionTwice
 )
 
-// Pass hands the message on. It is the zero Action.
+// Pass forwards the message. It is the zero Action.
 var Pass = Action{}
 
-// Cut closes the connection on both sides and does not hand the message on. Cut
-// on a reply: the write has landed and the client sees EOF at once. Cut on a
-// request: the server never sees it.
-var Cut = Action{kind: cut}
+// Cut closes both sides of the connection without forwarding the message. If a reply is cut, the write was
+// applied and the client sees EOF immediately. If a request is cut, the server never receives it.
+var Cut = Action{kind: actionCut}
 
-// Drop swallows the message and leaves the connection open.
-var Drop = Action{kind: dropped}
+// Drop discards the message and leaves the connection open.
+var Drop = Action{kind: actionDrop}
 
-// Delay hands the message on after d.
-func Delay(d time.Duration) Action { return Action{kind: delayed, delay: d} }
+// Delay forwards the message after d.
+func Delay(d time.Duration) Action { return Action{kind: actionDelay, delay: d} }
 
-// Hold hands the message on when release is closed. A request is handed on
-// even if its client has given up meanwhile.
-func Hold(release <-chan struct{}) Action { return Action{kind: held, release: release} }
+// Hold forwards the message when release is closed. A request is forwarded even if its client has
+// disconnected.
+func Hold(release <-chan struct{}) Action { return Action{kind: actionHold, release: release} }
 
-// Strand closes the client's side at once, and hands a request on when release
-// is closed: a write that lands after its client has lost the connection. On a
-// reply it is Cut.
-func Strand(release <-chan struct{}) Action { return Action{kind: stranded, release: release} }
+// Strand closes the client socket immediately and forwards the request when release is closed, so that a
+// write is applied after its client lost the connection. On a reply, Strand acts like Cut.
+func Strand(release <-chan struct{}) Action { return Action{kind: actionStrand, release: release} }
 
-// Twice on a request: the server gets it twice, and the client the answer to the second
-// one only, as when what was sent again arrives beside the first. On a reply: it is
-// handed on twice. The driver does not compare what a reply answers, and takes the second
-// copy for the answer to its next command on the connection.
-var Twice = Action{kind: doubled}
+// Twice forwards the message twice. For a request, the client receives only the second reply, as if a retry
+// had arrived along with the original. For a reply, the driver treats the second copy as the reply to its
+// next command on the connection, because it does not check responseTo.
+var Twice = Action{kind: actionTwice}
 
-// Always applies action to every one of the commands; none named: to all.
+// Always applies action to every message of the named commands, or of all commands if none is named.
 func Always(action Action, commands ...string) Hook {
 	return EveryNth(1, action, commands...)
 }
 
-// EveryNth applies action to every n-th message of the commands, counted
-// together from the moment of this call; none named: of all commands.
+// EveryNth applies action to every nth message of the named commands, or of all commands if none is named.
+// The commands share one counter, which starts with this call.
 func EveryNth(n int64, action Action, commands ...string) Hook {
 	var seen atomic.Int64
 	return func(m *Message) Action {
@@ -92,8 +88,7 @@ func EveryNth(n int64, action Action, commands ...string) Hook {
 	}
 }
 
-// Once applies action to the next message of the commands only; none named: to
-// the next of all.
+// Once applies action to the next message of the named commands, or of any command if none is named.
 func Once(action Action, commands ...string) Hook {
 	var done atomic.Bool
 	return func(m *Message) Action {
@@ -107,27 +102,26 @@ func Once(action Action, commands ...string) Hook {
 	}
 }
 
-// Counts says how often a [Proxy] applied each action to the messages that its
-// hooks saw.
+// Counts holds the number of times that a [Proxy] applied each action to the messages visible to its hooks.
 type Counts struct {
 	Passed, Cut, Dropped, Delayed, Held, Stranded, Doubled int
 }
 
 func (c *Counts) add(kind actionKind) {
 	switch kind {
-	case passed:
+	case actionPass:
 		c.Passed++
-	case cut:
+	case actionCut:
 		c.Cut++
-	case dropped:
+	case actionDrop:
 		c.Dropped++
-	case delayed:
+	case actionDelay:
 		c.Delayed++
-	case held:
+	case actionHold:
 		c.Held++
-	case stranded:
+	case actionStrand:
 		c.Stranded++
-	case doubled:
+	case actionTwice:
 		c.Doubled++
 	}
 }

@@ -1,8 +1,8 @@
-// Package proxy puts a TCP proxy before a MongoDB server that reads the wire protocol, so that
-// single commands and replies can be lost, delayed and held.
+// Package proxy provides a TCP proxy that parses the MongoDB wire protocol, so that tests can drop, delay and
+// hold individual commands and replies.
 //
-// The package depends on the standard library and the driver only, because users' tests build it
-// through mongostoretest.
+// The package depends only on the standard library and the driver, because users' tests import it through
+// mongostoretest.
 package proxy
 
 import (
@@ -17,40 +17,38 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// Proxy is a TCP proxy before one server that understands the framing of the
-// wire protocol, so that single commands and replies can be lost, delayed and
-// held. Its settings may be changed at any time, from any goroutine. It ends
-// with its test.
+// Proxy is a fault-injecting TCP proxy for one MongoDB server. Its settings may be changed at any time, from
+// any goroutine. It stops when its test ends.
 type Proxy struct {
 	tb       testing.TB
 	target   string
 	listener net.Listener
-	done     chan struct{} // closed at the end
+	done     chan struct{} // closed when the test ends
 	wg       sync.WaitGroup
 
-	onRequest    atomic.Pointer[Hook]
-	onReply      atomic.Pointer[Hook]
-	housekeeping atomic.Bool
-	refuse       atomic.Bool
+	onRequest        atomic.Pointer[Hook]
+	onReply          atomic.Pointer[Hook]
+	showHousekeeping atomic.Bool
+	refuse           atomic.Bool
 
-	mu       sync.Mutex
-	conns    map[*proxyConn]struct{}
-	accepted int
-	seen     map[string]int // commands by name
-	requests Counts
-	replies  Counts
+	mu            sync.Mutex
+	conns         map[*proxyConn]struct{}
+	accepted      int
+	commandCounts map[string]int // number of commands received, by name
+	requests      Counts
+	replies       Counts
 }
 
-// New starts a proxy before the server at addr, host:port.
+// New starts a proxy for the server at addr, a host:port.
 func New(tb testing.TB, addr string) *Proxy {
 	tb.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		tb.Fatalf("proxy: %v", err)
+		tb.Fatalf("proxy: cannot listen: %v", err)
 	}
 	p := &Proxy{
 		tb: tb, target: addr, listener: listener, done: make(chan struct{}),
-		conns: map[*proxyConn]struct{}{}, seen: map[string]int{},
+		conns: map[*proxyConn]struct{}{}, commandCounts: map[string]int{},
 	}
 	p.wg.Go(p.accept)
 	tb.Cleanup(func() {
@@ -62,17 +60,16 @@ func New(tb testing.TB, addr string) *Proxy {
 	return p
 }
 
-// Addr returns host:port of the proxy.
+// Addr returns the proxy's host:port.
 func (p *Proxy) Addr() string { return p.listener.Addr().String() }
 
 // URI returns a connection string for a direct connection through the proxy.
 // For a replica set as a whole see [Through].
 func (p *Proxy) URI() string { return "mongodb://" + p.Addr() + "/?directConnection=true" }
 
-// Through returns client options that reach the servers of these proxies
-// through them, under the servers' own addresses: a driver that follows a
-// replica set's member list stays behind the proxies. The driver looks for a server whose
-// connection was lost, now and then, for as long as the time between two heartbeats: 10 s.
+// Through returns client options that route connections to each proxy's server through that proxy, so a
+// driver that discovers replica set members still uses the proxies. The options also shorten the heartbeat
+// interval, because after a lost connection the driver sometimes waits a full interval, by default 10 s.
 func Through(proxies ...*Proxy) *options.ClientOptions {
 	return options.Client().SetDialer(proxyDialer(proxies)).SetHeartbeatInterval(time.Second)
 }
@@ -90,11 +87,10 @@ func (d proxyDialer) DialContext(ctx context.Context, network, addr string) (net
 	return dialer.DialContext(ctx, network, addr)
 }
 
-// OnRequest sets the hook for commands on their way to the server; nil: all
-// pass.
+// OnRequest sets the hook for commands sent to the server. A nil hook forwards all commands.
 func (p *Proxy) OnRequest(hook Hook) { setHook(&p.onRequest, hook) }
 
-// OnReply sets the hook for replies on their way to the client; nil: all pass.
+// OnReply sets the hook for replies sent to the client. A nil hook forwards all replies.
 func (p *Proxy) OnReply(hook Hook) { setHook(&p.onReply, hook) }
 
 func setHook(to *atomic.Pointer[Hook], hook Hook) {
@@ -105,14 +101,14 @@ func setHook(to *atomic.Pointer[Hook], hook Hook) {
 	to.Store(&hook)
 }
 
-// ShowHousekeeping says whether the hooks see the driver's own commands too
-// (hello, ping, endSessions), and those on collections named bell; else these pass.
-func (p *Proxy) ShowHousekeeping(show bool) { p.housekeeping.Store(show) }
+// ShowHousekeeping sets whether hooks also see the driver's own commands (hello, ping, endSessions) and the
+// notifier's commands. By default these are forwarded without calling a hook.
+func (p *Proxy) ShowHousekeeping(show bool) { p.showHousekeeping.Store(show) }
 
-// Refuse says whether new connections are closed at once.
+// Refuse sets whether the proxy closes new connections immediately.
 func (p *Proxy) Refuse(refuse bool) { p.refuse.Store(refuse) }
 
-// CutAll closes all open connections on both sides. What they held is lost.
+// CutAll closes both sides of all open connections. Held and delayed messages are lost.
 func (p *Proxy) CutAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -121,38 +117,38 @@ func (p *Proxy) CutAll() {
 	}
 }
 
-// Requests says what was done with commands.
+// Requests returns the counts of the actions applied to commands.
 func (p *Proxy) Requests() Counts {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.requests
 }
 
-// Replies says what was done with replies.
+// Replies returns the counts of the actions applied to replies.
 func (p *Proxy) Replies() Counts {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.replies
 }
 
-// Seen returns how many commands of the name have come.
+// Seen returns the number of commands with the given name that the proxy has received.
 func (p *Proxy) Seen(command string) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.seen[command]
+	return p.commandCounts[command]
 }
 
 func (p *Proxy) accept() {
 	for {
 		client, err := p.listener.Accept()
 		if err != nil {
-			return // closed by the cleanup
+			return // the test's cleanup closed the listener
 		}
 		p.wg.Go(func() { p.serve(client) })
 	}
 }
 
-// serve runs one client's connection until it ends.
+// serve proxies one client connection until it closes.
 func (p *Proxy) serve(client net.Conn) {
 	defer func() { _ = client.Close() }()
 	if p.refuse.Load() {
@@ -160,23 +156,23 @@ func (p *Proxy) serve(client net.Conn) {
 	}
 	server, err := net.Dial("tcp", p.target)
 	if err != nil {
-		return // the server is down: the client sees it as a closed connection
+		return // the server is down, so the client sees a closed connection
 	}
-	c := &proxyConn{p: p, client: client, server: server, done: make(chan struct{}), pending: map[int32]*Message{}, repeated: map[int32]bool{}}
+	c := &proxyConn{p: p, client: client, server: server, done: make(chan struct{}), pending: map[int32]*Message{}, duplicated: map[int32]bool{}}
 	defer c.close()
 	if !p.register(c) {
 		return
 	}
 	p.wg.Go(c.forwardReplies)
 	c.forwardRequests()
-	<-c.done // stays until the last reply that is still due
+	<-c.done // keep the connection registered until pending replies have arrived
 	p.mu.Lock()
 	delete(p.conns, c)
 	p.mu.Unlock()
 }
 
-// register adds c to those that CutAll closes. It reports false if the proxy
-// has ended, or refuses connections since c was accepted.
+// register adds c to the open connections. It returns false if the proxy has stopped or is now refusing
+// connections.
 func (p *Proxy) register(c *proxyConn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -194,9 +190,9 @@ func (p *Proxy) register(c *proxyConn) bool {
 	return true
 }
 
-// decide asks the hook about m and counts its answer.
-func (p *Proxy) decide(hook *atomic.Pointer[Hook], counts *Counts, m *Message) Action {
-	if m.comesByItself() && !p.housekeeping.Load() {
+// applyHook returns the hook's action for m and counts that action.
+func (p *Proxy) applyHook(hook *atomic.Pointer[Hook], counts *Counts, m *Message) Action {
+	if m.isBackground() && !p.showHousekeeping.Load() {
 		return Pass
 	}
 	action := Pass
@@ -209,5 +205,4 @@ func (p *Proxy) decide(hook *atomic.Pointer[Hook], counts *Counts, m *Message) A
 	return action
 }
 
-// errCompressed tells a test that its URI asks for what a proxy cannot read.
-var errCompressed = errors.New("proxy: a compressed message; the proxy reads plain ones only, take the compressors out of the URI")
+var errCompressed = errors.New("proxy: compressed messages are not supported: remove the compressors option from the URI")

@@ -11,10 +11,10 @@ import (
 	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
 )
 
-// Opcodes of the wire protocol that a driver and a server of today exchange.
+// Wire protocol opcodes that current drivers and servers use.
 const (
-	opReply      = 1    // answers the first hello
-	opQuery      = 2004 // the first hello
+	opReply      = 1    // reply to the handshake
+	opQuery      = 2004 // handshake request
 	opCompressed = 2012
 	opMsg        = 2013
 )
@@ -22,10 +22,10 @@ const (
 const (
 	headerSize   = 16
 	maxFrameSize = 48_000_000
-	moreToCome   = 1 << 1 // OP_MSG flag: no reply to this, or another reply follows
+	moreToCome   = 1 << 1 // OP_MSG flag: a request expects no reply, or a reply is followed by another
 )
 
-// frame is one message of the wire protocol.
+// frame is one wire protocol message.
 type frame struct {
 	raw        []byte
 	requestID  int32
@@ -33,7 +33,6 @@ type frame struct {
 	opCode     int32
 }
 
-// readFrame reads one whole message.
 func readFrame(r io.Reader) (frame, error) {
 	header := make([]byte, headerSize)
 	if _, err := io.ReadFull(r, header); err != nil {
@@ -41,7 +40,7 @@ func readFrame(r io.Reader) (frame, error) {
 	}
 	size := int32(binary.LittleEndian.Uint32(header))
 	if size < headerSize || size > maxFrameSize {
-		return frame{}, fmt.Errorf("a message of %d bytes", size)
+		return frame{}, fmt.Errorf("invalid message size of %d bytes", size)
 	}
 	raw := append(make([]byte, 0, size), header...)[:size]
 	if _, err := io.ReadFull(r, raw[headerSize:]); err != nil {
@@ -55,7 +54,7 @@ func readFrame(r io.Reader) (frame, error) {
 	}, nil
 }
 
-// flags returns the flags of an OP_MSG, 0 for others.
+// flags returns the flag bits of an OP_MSG, or 0 for other opcodes.
 func (f frame) flags() uint32 {
 	if f.opCode != opMsg || len(f.raw) < headerSize+4 {
 		return 0
@@ -63,8 +62,8 @@ func (f frame) flags() uint32 {
 	return binary.LittleEndian.Uint32(f.raw[headerSize:])
 }
 
-// body returns the command or reply of an OP_MSG as one document: what came as
-// a sequence of documents beside it becomes an array in it.
+// body returns the command or reply of an OP_MSG as one document, with each document sequence added as an
+// array field.
 func (f frame) body() (bson.Raw, error) {
 	const checksumPresent = 1 << 0
 	rest := f.raw[headerSize+4:]
@@ -72,12 +71,12 @@ func (f frame) body() (bson.Raw, error) {
 		rest = rest[:max(0, len(rest)-4)]
 	}
 	var main bsoncore.Document
-	var sequences []byte // elements
+	var sequences []byte // the document sequences, encoded as BSON array elements
 	for len(rest) > 0 {
 		kind := rest[0]
 		size, _, ok := bsoncore.ReadLength(rest[1:])
 		if !ok || size < 5 || int(size) > len(rest)-1 {
-			return nil, fmt.Errorf("a section of kind %d that does not fit its message", kind)
+			return nil, fmt.Errorf("OP_MSG section of kind %d has an invalid size", kind)
 		}
 		section := rest[1 : 1+size]
 		rest = rest[1+size:]
@@ -87,7 +86,7 @@ func (f frame) body() (bson.Raw, error) {
 		case 1:
 			name, documents, found := bytes.Cut(section[4:], []byte{0})
 			if !found {
-				return nil, fmt.Errorf("a document sequence without a name")
+				return nil, fmt.Errorf("OP_MSG document sequence has no identifier")
 			}
 			array, err := sequenceArray(documents)
 			if err != nil {
@@ -95,11 +94,11 @@ func (f frame) body() (bson.Raw, error) {
 			}
 			sequences = bsoncore.AppendArrayElement(sequences, string(name), array)
 		default:
-			return nil, fmt.Errorf("a section of unknown kind %d", kind)
+			return nil, fmt.Errorf("OP_MSG section has unknown kind %d", kind)
 		}
 	}
 	if len(main) < 5 {
-		return nil, fmt.Errorf("a message without a body")
+		return nil, fmt.Errorf("OP_MSG has no body section")
 	}
 	if sequences == nil {
 		return bson.Raw(main), nil
@@ -113,7 +112,7 @@ func sequenceArray(documents []byte) (bsoncore.Array, error) {
 	for i := 0; len(documents) > 0; i++ {
 		doc, rest, ok := bsoncore.ReadDocument(documents)
 		if !ok {
-			return nil, fmt.Errorf("a document sequence that ends early")
+			return nil, fmt.Errorf("OP_MSG document sequence is truncated")
 		}
 		array = bsoncore.AppendDocumentElement(array, strconv.Itoa(i), doc)
 		documents = rest

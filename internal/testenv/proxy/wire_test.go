@@ -10,15 +10,14 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-func doc(t *testing.T, d bson.D) []byte {
+func marshalDoc(t *testing.T, d bson.D) []byte {
 	t.Helper()
 	raw, err := bson.Marshal(d)
 	require.NoError(t, err)
 	return raw
 }
 
-// message builds an OP_MSG of the flags and sections.
-func message(flags uint32, sections ...[]byte) []byte {
+func buildOpMsg(flags uint32, sections ...[]byte) []byte {
 	payload := binary.LittleEndian.AppendUint32(nil, flags)
 	payload = append(payload, bytes.Join(sections, nil)...)
 	raw := make([]byte, headerSize, headerSize+len(payload))
@@ -29,8 +28,8 @@ func message(flags uint32, sections ...[]byte) []byte {
 	return append(raw, payload...)
 }
 
-// sequence builds a section of kind 1.
-func sequence(name string, docs ...[]byte) []byte {
+// buildSequence builds an OP_MSG document sequence (a section of kind 1).
+func buildSequence(name string, docs ...[]byte) []byte {
 	content := append([]byte(name), 0)
 	content = append(content, bytes.Join(docs, nil)...)
 	section := binary.LittleEndian.AppendUint32([]byte{1}, uint32(len(content)+4))
@@ -39,14 +38,14 @@ func sequence(name string, docs ...[]byte) []byte {
 
 func TestFrame(t *testing.T) {
 	t.Parallel()
-	main := append([]byte{0}, doc(t, bson.D{{Key: "insert", Value: "c"}})...)
-	one, two := doc(t, bson.D{{Key: "a", Value: int32(1)}}), doc(t, bson.D{{Key: "a", Value: int32(2)}})
+	main := append([]byte{0}, marshalDoc(t, bson.D{{Key: "insert", Value: "c"}})...)
+	one, two := marshalDoc(t, bson.D{{Key: "a", Value: int32(1)}}), marshalDoc(t, bson.D{{Key: "a", Value: int32(2)}})
 	for name, raw := range map[string][]byte{
-		"BodyFirst":    message(0, main, sequence("documents", one, two)),
-		"BodyLast":     message(0, sequence("documents", one, two), main),
-		"WithChecksum": message(1, main, sequence("documents", one, two), []byte{1, 2, 3, 4}),
+		"BodyFirst":    buildOpMsg(0, main, buildSequence("documents", one, two)),
+		"BodyLast":     buildOpMsg(0, buildSequence("documents", one, two), main),
+		"WithChecksum": buildOpMsg(1, main, buildSequence("documents", one, two), []byte{1, 2, 3, 4}),
 	} {
-		stream := bytes.NewReader(append(raw, message(0, main)...))
+		stream := bytes.NewReader(append(raw, buildOpMsg(0, main)...))
 		f, err := readFrame(stream)
 		require.NoError(t, err, name)
 		require.Equal(t, raw, f.raw)
@@ -64,17 +63,17 @@ func TestFrame(t *testing.T) {
 	}
 }
 
-func TestFrameRefusesWhatIsBroken(t *testing.T) {
+func TestFrameRejectsMalformedMessages(t *testing.T) {
 	t.Parallel()
-	main := append([]byte{0}, doc(t, bson.D{{Key: "ping", Value: 1}})...)
+	main := append([]byte{0}, marshalDoc(t, bson.D{{Key: "ping", Value: 1}})...)
 	for name, raw := range map[string][]byte{
-		"NoBody":       message(0),
-		"UnknownKind":  message(0, append([]byte{9}, main[1:]...)),
-		"TooLong":      message(0, []byte{0, 200, 0, 0, 0, 1}),
-		"NegativeSize": message(0, []byte{0, 255, 255, 255, 255, 1}),
-		"NoName":       message(0, []byte{1, 6, 0, 0, 0, 'a', 'b'}),
-		"CutSequence":  message(0, main, sequence("documents", []byte{9, 0, 0, 0, 1})),
-		"NoChecksum":   message(1),
+		"NoBody":       buildOpMsg(0),
+		"UnknownKind":  buildOpMsg(0, append([]byte{9}, main[1:]...)),
+		"TooLong":      buildOpMsg(0, []byte{0, 200, 0, 0, 0, 1}),
+		"NegativeSize": buildOpMsg(0, []byte{0, 255, 255, 255, 255, 1}),
+		"NoName":       buildOpMsg(0, []byte{1, 6, 0, 0, 0, 'a', 'b'}),
+		"CutSequence":  buildOpMsg(0, main, buildSequence("documents", []byte{9, 0, 0, 0, 1})),
+		"NoChecksum":   buildOpMsg(1),
 	} {
 		f, err := readFrame(bytes.NewReader(raw))
 		require.NoError(t, err, name)
@@ -83,8 +82,8 @@ func TestFrameRefusesWhatIsBroken(t *testing.T) {
 	}
 	for name, raw := range map[string][]byte{
 		"Empty":     nil,
-		"CutHeader": message(0, main)[:9],
-		"CutBody":   message(0, main)[:30],
+		"CutHeader": buildOpMsg(0, main)[:9],
+		"CutBody":   buildOpMsg(0, main)[:30],
 		"TooSmall":  {3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0},
 		"TooLarge":  {0, 0, 0, 127, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0},
 	} {

@@ -9,14 +9,14 @@ import (
 
 var stopSignals = []os.Signal{os.Interrupt}
 
-type group struct{ release func() }
+type processGroup struct{ release func() }
 
-func startGroup(cmd *exec.Cmd) (*group, error) {
-	return &group{release: func() {}}, cmd.Start()
+func startGroup(cmd *exec.Cmd) (*processGroup, error) {
+	return &processGroup{release: func() {}}, cmd.Start()
 }
 
-// signal does nothing: the console tells the command of a Ctrl-C too.
-func (g *group) signal(os.Signal) {}
+// signal does nothing, because the console also delivers Ctrl-C to the command.
+func (g *processGroup) signal(os.Signal) {}
 
 func signalCode(os.Signal) int { return 1 }
 

@@ -13,48 +13,49 @@ import (
 
 var stopSignals = []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT}
 
-// group is the command with all that it starts. It is a process group of its
-// own, so that a Ctrl-C reaches each of them once, through withmongo.
-type group struct {
+// processGroup is the command and its descendants. They run in a separate process group, so that each
+// receives a Ctrl-C exactly once, forwarded by withmongo.
+type processGroup struct {
 	pid     int
-	release func() // takes back that it dies with withmongo
+	release func() // cancels the kill of the group on withmongo's exit
 }
 
-// gate holds the command back until its end with withmongo is seen to.
-const gate = `read -r _ <&3 || exit; exec "$@" 3<&-`
+// startGateScript delays the command until withmongo has arranged to kill it on exit.
+const startGateScript = `read -r _ <&3 || exit; exec "$@" 3<&-`
 
-func startGroup(cmd *exec.Cmd) (*group, error) {
-	cmd.Args = append([]string{"/bin/sh", "-c", gate, "withmongo"}, cmd.Args...)
+func startGroup(cmd *exec.Cmd) (*processGroup, error) {
+	cmd.Args = append([]string{"/bin/sh", "-c", startGateScript, "withmongo"}, cmd.Args...)
 	cmd.Path = "/bin/sh"
-	cmd.Err = nil // a command that is not there: the shell says so
+	cmd.Err = nil // the shell reports a missing command
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	held, open, err := os.Pipe()
+	gateReader, gateWriter, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _, _ = held.Close(), open.Close() }()
-	cmd.ExtraFiles = []*os.File{held}
+	defer func() { _, _ = gateReader.Close(), gateWriter.Close() }()
+	cmd.ExtraFiles = []*os.File{gateReader}
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	g := &group{pid: cmd.Process.Pid}
+	g := &processGroup{pid: cmd.Process.Pid}
 	g.release, err = mongod.OnDeath("/bin/sh", "-c", `kill -s KILL -- "-$1"`, "sh", strconv.Itoa(g.pid))
 	if err != nil {
-		_ = open.Close() // the command ends without having begun
+		_ = gateWriter.Close() // closing the pipe makes the shell exit without running the command
 		_ = cmd.Wait()
 		return nil, err
 	}
-	_, err = open.WriteString("go\n")
+	_, err = gateWriter.WriteString("go\n")
 	return g, err
 }
 
-func (g *group) signal(sig os.Signal) {
-	_ = syscall.Kill(-g.pid, sig.(syscall.Signal)) // gone already: nothing to tell
+func (g *processGroup) signal(sig os.Signal) {
+	_ = syscall.Kill(-g.pid, sig.(syscall.Signal)) // fails if the group has already exited
 }
 
 func signalCode(sig os.Signal) int { return 128 + int(sig.(syscall.Signal)) }
 
-// statusCode is the exit code, written as a shell does for a signal.
+// statusCode returns the command's exit code or, like a shell, 128 plus the number of the signal that killed
+// it.
 func statusCode(exit *exec.ExitError) int {
 	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		return signalCode(status.Signal())

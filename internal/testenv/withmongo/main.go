@@ -1,13 +1,11 @@
-// Withmongo runs a command with MongoDB servers behind it.
+// Withmongo runs a command with temporary MongoDB servers.
 //
 //	go run ./internal/testenv/withmongo [-only standalone|replicaset] [-cache GB] [-memory] [--] command [argument...]
 //
-// It starts a standalone and a replica set of one, whatever way package
-// mongotest finds here, tells the command where they are in
-// MONGOSTORE_TEST_URI and MONGOSTORE_TEST_RS_URI, and stops them when the
-// command ends. It exits as the command does. A signal goes to the command and
-// all that it started; if withmongo itself is killed, servers and command go
-// with it.
+// It starts a standalone and a single-node replica set from the first source that package mongotest finds,
+// passes their URIs in MONGOSTORE_TEST_URI and MONGOSTORE_TEST_RS_URI, and stops them when the command exits.
+// It exits with the command's exit code. Signals are forwarded to the command and its descendants. If
+// withmongo is killed, the servers and the command are killed too.
 package main
 
 import (
@@ -26,18 +24,18 @@ import (
 
 func main() { os.Exit(run()) }
 
-// server is one that is started for the command.
+// server is a MongoDB server that is started for the command.
 type server struct {
 	topology mongod.Topology
-	env      string // the variable that tells its URI
+	env      string // environment variable that receives the server's URI
 	*mongotest.Server
 	err error
 }
 
 func run() int {
 	only := flag.String("only", "", "start one server only: standalone or replicaset")
-	cacheGB := flag.Float64("cache", 1, "WiredTiger cache of each server in GB; the tests write documents of 16 MiB")
-	memory := flag.Bool("memory", false, "keep the data in memory if there is room, which is faster; it outlives a server that is killed, not the machine")
+	cacheGB := flag.Float64("cache", 1, "WiredTiger cache size of each server in GB; must be large enough for the tests' 16 MiB documents")
+	memory := flag.Bool("memory", false, "keep the data in memory if there is space, which is faster; the data survives a server crash but not a reboot")
 	flag.Usage = usage
 	flag.Parse()
 	servers := map[string][]*server{
@@ -52,11 +50,11 @@ func run() int {
 	}
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, stopSignals...)
-	defer stop(wanted)
-	if code := start(wanted, mongod.OpenOptions{CacheGB: *cacheGB, Memory: *memory}, signals); code != 0 {
+	defer stopServers(wanted)
+	if code := startServers(wanted, mongod.OpenOptions{CacheGB: *cacheGB, Memory: *memory}, signals); code != 0 {
 		return code
 	}
-	return command(flag.Args(), environment(wanted), signals)
+	return runCommand(flag.Args(), commandEnv(wanted), signals)
 }
 
 func usage() {
@@ -64,9 +62,9 @@ func usage() {
 	flag.PrintDefaults()
 }
 
-// start starts the servers in turn, so that a failed download is not repeated. It returns the
-// exit code if that fails or a signal comes meanwhile.
-func start(servers []*server, opts mongod.OpenOptions, signals <-chan os.Signal) int {
+// startServers starts the servers sequentially, so that a failed download is not repeated. It returns a
+// non-zero exit code if a server fails to start or a signal arrives.
+func startServers(servers []*server, opts mongod.OpenOptions, signals <-chan os.Signal) int {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	started := make(chan struct{})
@@ -94,7 +92,7 @@ func start(servers []*server, opts mongod.OpenOptions, signals <-chan os.Signal)
 	return 0
 }
 
-func stop(servers []*server) {
+func stopServers(servers []*server) {
 	var wg sync.WaitGroup
 	for _, s := range servers {
 		if s.Server != nil {
@@ -104,21 +102,21 @@ func stop(servers []*server) {
 	wg.Wait()
 }
 
-// environment is that of the command.
-func environment(servers []*server) []string {
+// commandEnv returns the current environment with the servers' URIs added.
+func commandEnv(servers []*server) []string {
 	env := os.Environ()
 	for _, s := range servers {
 		env = append(env, s.env+"="+s.URI())
 	}
 	if allowed := os.Getenv(mongod.EnvServer); allowed != "" {
-		// what was allowed for these servers goes on holding for the command's own
+		// Keep the restriction for servers that the command starts, but allow the URIs set above.
 		env = append(env, mongod.EnvServer+"="+mongod.AllowURI(allowed))
 	}
 	return env
 }
 
-// command runs the command, passes signals on, and returns its exit code.
-func command(args, env []string, signals <-chan os.Signal) int {
+// runCommand runs the command, forwards signals to it, and returns its exit code.
+func runCommand(args, env []string, signals <-chan os.Signal) int {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = env
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr

@@ -22,29 +22,28 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// wrapperEnv makes the test binary withmongo itself.
-const wrapperEnv = "WITHMONGO_TEST"
+// runMainEnv makes the test binary run withmongo's main.
+const runMainEnv = "WITHMONGO_TEST"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(wrapperEnv) != "" {
+	if os.Getenv(runMainEnv) != "" {
 		main()
 	}
 	goleak.VerifyTestMain(m)
 }
 
-// wrapper is withmongo with servers of its own, and with a folder for
-// temporary files of its own.
-func wrapper(t *testing.T, args ...string) (cmd *exec.Cmd, tmp string) {
+// withmongoCommand returns a withmongo command that starts its own servers and uses its own temporary
+// directory.
+func withmongoCommand(t *testing.T, args ...string) (cmd *exec.Cmd, tmp string) {
 	t.Helper()
 	tmp = t.TempDir()
 	cmd = exec.Command(os.Args[0], args...)
-	cmd.Env = append(os.Environ(), wrapperEnv+"=1", "TMPDIR="+tmp, mongod.EnvURI+"=", mongod.EnvRSURI+"=")
+	cmd.Env = append(os.Environ(), runMainEnv+"=1", "TMPDIR="+tmp, mongod.EnvURI+"=", mongod.EnvRSURI+"=")
 	return cmd, tmp
 }
 
-// requireGone waits until the server does not listen any more and no file is
-// left.
-func requireGone(t *testing.T, uri, tmp string) {
+// requireCleanedUp waits until the server has stopped listening and the temporary directory is empty.
+func requireCleanedUp(t *testing.T, uri, tmp string) {
 	t.Helper()
 	cs, err := connstring.Parse(uri)
 	require.NoError(t, err)
@@ -59,9 +58,9 @@ func requireGone(t *testing.T, uri, tmp string) {
 	}, mongotest.Timeout, 10*time.Millisecond)
 }
 
-func TestTellsTheServersAndExitsAsTheCommandDoes(t *testing.T) {
+func TestPassesURIsAndReturnsExitCode(t *testing.T) {
 	t.Parallel()
-	cmd, tmp := wrapper(t, "--", "sh", "-c", `echo "$MONGOSTORE_TEST_URI $MONGOSTORE_TEST_RS_URI"; exit 7`)
+	cmd, tmp := withmongoCommand(t, "--", "sh", "-c", `echo "$MONGOSTORE_TEST_URI $MONGOSTORE_TEST_RS_URI"; exit 7`)
 	out, err := cmd.Output()
 	var exit *exec.ExitError
 	require.ErrorAs(t, err, &exit)
@@ -69,13 +68,13 @@ func TestTellsTheServersAndExitsAsTheCommandDoes(t *testing.T) {
 	uris := strings.Fields(string(out))
 	require.Len(t, uris, 2)
 	require.NotEqual(t, uris[0], uris[1])
-	requireGone(t, uris[0], tmp)
-	requireGone(t, uris[1], tmp)
+	requireCleanedUp(t, uris[0], tmp)
+	requireCleanedUp(t, uris[1], tmp)
 }
 
 func TestStartsOneServerOnly(t *testing.T) {
 	t.Parallel()
-	cmd, _ := wrapper(t, "-only", "replicaset", "sh", "-c", `echo "$MONGOSTORE_TEST_URI,$MONGOSTORE_TEST_RS_URI"`)
+	cmd, _ := withmongoCommand(t, "-only", "replicaset", "sh", "-c", `echo "$MONGOSTORE_TEST_URI,$MONGOSTORE_TEST_RS_URI"`)
 	out, err := cmd.Output()
 	require.NoError(t, err)
 	require.True(t, bytes.HasPrefix(out, []byte(",mongodb://")), "%s", out)
@@ -86,7 +85,7 @@ func TestSignalsEndCommandAndServers(t *testing.T) {
 	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGKILL} {
 		t.Run(sig.String(), func(t *testing.T) {
 			t.Parallel()
-			cmd, tmp := wrapper(t, "-only", "standalone", "sh", "-c", `echo "$MONGOSTORE_TEST_URI $$"; exec sleep 600`)
+			cmd, tmp := withmongoCommand(t, "-only", "standalone", "sh", "-c", `echo "$MONGOSTORE_TEST_URI $$"; exec sleep 600`)
 			stdout, err := cmd.StdoutPipe()
 			require.NoError(t, err)
 			require.NoError(t, cmd.Start())
@@ -97,17 +96,17 @@ func TestSignalsEndCommandAndServers(t *testing.T) {
 			require.NoError(t, err)
 
 			require.NoError(t, cmd.Process.Signal(sig))
-			_ = cmd.Wait() // an error: it was killed
+			_ = cmd.Wait() // returns an error because of the signal
 			if sig != syscall.SIGKILL {
 				require.Equal(t, 128+int(sig), cmd.ProcessState.ExitCode())
 			}
 			require.Eventually(t, func() bool { return syscall.Kill(pid, 0) != nil }, mongotest.Timeout, 5*time.Millisecond)
-			requireGone(t, uri, tmp)
+			requireCleanedUp(t, uri, tmp)
 		})
 	}
 }
 
-func TestSaysWhatIsWrong(t *testing.T) {
+func TestReportsUsageAndStartupErrors(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		args []string
@@ -120,11 +119,11 @@ func TestSaysWhatIsWrong(t *testing.T) {
 		"UnknownCommand": {[]string{"-only", "standalone", "no-such-command"}, nil, 127, "no-such-command"},
 		"NoServer": {[]string{"true"}, []string{"PATH=", "HOME=" + t.TempDir(), "XDG_CACHE_HOME=", mongod.EnvServer + "=path"}, 1,
 			"no MongoDB server: install Docker"},
-		"UnknownRung": {[]string{"true"}, []string{mongod.EnvServer + "=cloud"}, 1, `"cloud" is none of uri, docker, path, conda`},
+		"UnknownSource": {[]string{"true"}, []string{mongod.EnvServer + "=cloud"}, 1, `"cloud" must be one of uri, docker, path, conda`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			cmd, _ := wrapper(t, tc.args...)
+			cmd, _ := withmongoCommand(t, tc.args...)
 			cmd.Env = append(cmd.Env, tc.env...)
 			out, err := cmd.CombinedOutput()
 			require.Error(t, err)
@@ -134,13 +133,13 @@ func TestSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-func TestASignalEndsTheWaitForAHungDockerEngine(t *testing.T) {
+func TestSignalInterruptsWaitForHungDockerEngine(t *testing.T) {
 	t.Parallel()
 	engine, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	require.NoError(t, err)
 	defer func() { _ = engine.Close() }()
 	require.NoError(t, engine.SetDeadline(time.Now().Add(mongotest.Timeout)))
-	cmd, tmp := wrapper(t, "true")
+	cmd, tmp := withmongoCommand(t, "true")
 	cmd.Env = append(cmd.Env, "HOME="+tmp, "DOCKER_HOST=tcp://"+engine.Addr().String(), mongod.EnvServer+"=docker")
 	require.NoError(t, cmd.Start())
 	conn, err := engine.Accept()

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Timeout bounds a wait for something that must happen. It turns a hang into a failure; no
-// passing test comes near it.
+// Timeout limits a test's wait for an expected event. It turns a hang into a failure; passing tests finish
+// much sooner.
 const Timeout = 2 * time.Minute
 
 // Scale returns the size of a fixture or a loop: short under -short, otherwise full.
@@ -17,7 +17,7 @@ func Scale[T any](full, short T) T {
 	return full
 }
 
-// SkipIfShort leaves a test out of the quick suite. The reason completes "the test ...".
+// SkipIfShort skips the test under -short. The reason completes the sentence "the test ...".
 func SkipIfShort(tb testing.TB, reason string) {
 	tb.Helper()
 	if testing.Short() {

@@ -5,8 +5,8 @@ import (
 	"os/exec"
 )
 
-// OnDeath has a command run once this process has ended, however it ended.
-// Release takes that back.
+// RunOnExit arranges for command to run after this process exits, even if it is killed. Calling release
+// cancels the command.
 func OnDeath(command ...string) (release func(), err error) {
 	const script = `read -r word; [ "$word" = release ] || exec "$@"`
 	cmd := exec.Command("/bin/sh", append([]string{"-c", script, "mongostore-on-death"}, command...)...)
@@ -18,9 +18,9 @@ func OnDeath(command ...string) (release func(), err error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	kept.Store(stdin, nil)
+	livePipes.Store(stdin, nil)
 	return func() {
-		kept.Delete(stdin)
+		livePipes.Delete(stdin)
 		_, _ = io.WriteString(stdin, "release\n")
 		_ = cmd.Wait()
 	}, nil
