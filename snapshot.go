@@ -136,7 +136,7 @@ func (s *Store) keepUnknownMembers(ctx context.Context, c *document.Contents, h 
 func mergeType(exe Execution) jsonmerge.Type {
 	_, encodes := exe.(json.Marshaler)
 	_, decodes := exe.(json.Unmarshaler)
-	return jsonmerge.Type{Of: reflect.TypeOf(exe).Elem(), Codec: jsonCodec{}, Whole: encodes || decodes, Plain: headerKeys}
+	return jsonmerge.Type{Struct: reflect.TypeOf(exe).Elem(), Codec: jsonCodec{}, CustomJSON: encodes || decodes, ScalarKeys: headerKeys}
 }
 
 // decodeSnapshot decodes data into the zeroed exe. Text is always decoded as JSON, regardless of the

@@ -296,7 +296,7 @@ func relayIdleBenchmark() benchmark {
 	return benchmark{rows: []rowSpec{r}, topologies: []string{standalone}, run: func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error {
 		db := t.database("idle")
 		defer t.drop(db)
-		sent := mongotest.Commands{Bells: true}
+		sent := mongotest.Commands{IncludeNotifier: true}
 		monitored, err := newTestbed(t.topology, t.uri, options.Client().SetMonitor(sent.Monitor()))
 		if err != nil {
 			return err

@@ -42,7 +42,7 @@ func TestDatabaseStartsReplicaSetByDefault(t *testing.T) {
 	t.Parallel()
 	if os.Getenv(envSubprocess) == "" {
 		if _, err := exec.LookPath("docker"); err != nil {
-			mongotest.HaveMongod(t) // installs a mongod, because Database does not download one by default
+			mongotest.RequireMongod(t) // installs a mongod, because Database does not download one by default
 		}
 		out, err := runInSubprocess(t)
 		require.NoError(t, err, out)

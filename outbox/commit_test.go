@@ -64,7 +64,7 @@ func (u *txnFixture) isCommitted(t *testing.T) bool {
 // context.Canceled and leave nothing on the server.
 func (u *txnFixture) requireCleanAbort(t *testing.T, err error) {
 	t.Helper()
-	require.Less(t, u.sent.TimedOut(), time.Second)
+	require.Less(t, u.sent.TotalTimeouts(), time.Second)
 	require.ErrorIs(t, err, context.Canceled)
 	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
 	require.Equal(t, 1, u.runs, "the callback is not retried after cancellation")
@@ -166,7 +166,7 @@ func TestContextEndsDuringCommit(t *testing.T) {
 				u.proxy.OnReply(nil)
 				u.proxy.OnRequest(nil)
 				require.Equal(t, 1, u.runs)
-				require.Less(t, u.sent.TimedOut(), 4*time.Second)
+				require.Less(t, u.sent.TotalTimeouts(), 4*time.Second)
 				u.requireTxnEnds(t, u.session)
 				require.Equal(t, c.applied, u.isCommitted(t))
 				if c.known {
@@ -338,7 +338,7 @@ func TestCancelDuringSlowCommit(t *testing.T) {
 			})
 			u.proxy.OnReply(mongotest.Always(mongotest.Drop, "commitTransaction"))
 			err := u.write(ctx, nil)
-			require.Less(t, u.sent.TimedOut(), 3*time.Second, "the 4 s attempt was canceled")
+			require.Less(t, u.sent.TotalTimeouts(), 3*time.Second, "the 4 s attempt was canceled")
 			require.LessOrEqual(t, u.proxy.Seen("commitTransaction"), 4, "at most one more attempt")
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 			require.ErrorIs(t, err, context.Canceled)

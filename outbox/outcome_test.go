@@ -185,7 +185,7 @@ func requireBoundedCleanup(t *testing.T, b *bundle, after string, do func(ctx co
 	})
 	require.NoError(t, do(ctx, store), "the write was applied")
 	require.Error(t, ctx.Err(), "the call made no follow-up read")
-	require.Less(t, sent.TimedOut(), 4*time.Second, "a read with a long timeout was not cancelled")
+	require.Less(t, sent.TotalTimeouts(), 4*time.Second, "a read with a long timeout was not cancelled")
 }
 
 // A purge deletes unused key counters even if ctx ends right after the deliveries are deleted.

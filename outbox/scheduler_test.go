@@ -208,7 +208,7 @@ var schedulingTests = tests{
 		b.enqueue(t, "h", "", ids...)
 		// By the idle bus's lagging clock, nothing is due until the other bus blocks.
 		lagging := mongostoretest.NewClock(b.clock.Now().Add(-2 * time.Hour))
-		sent := mongotest.Commands{Bells: true}
+		sent := mongotest.Commands{IncludeNotifier: true}
 		other, err := outbox.New(b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), outbox.Config{Database: b.db.Name(), Clock: lagging})
 		require.NoError(t, err)
 		var idle recorder

@@ -78,7 +78,7 @@ var setupTests = tests{
 		store, sent := b.monitoredStore(t)
 		require.NoError(t, store.Setup(t.Context()))
 		require.Contains(t, sent.Names(), "listIndexes")
-		require.Equal(t, []string{"createIndexes"}, sent.Unlimited())
+		require.Equal(t, []string{"createIndexes"}, sent.NamesWithoutMaxTime())
 	},
 
 	"AcceptsAnEquivalentIndexAndKeepsOtherIndexes": func(t *testing.T, b *bundle) {

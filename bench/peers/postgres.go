@@ -99,7 +99,7 @@ func (p *postgresServer) start(ctx context.Context, binaries string, owner *sysc
 	if err := p.cmd.Start(); err != nil {
 		return err
 	}
-	p.cancelCleanup, err = mongod.OnDeath("/bin/sh", "-c", `kill -QUIT "$1"; sleep 1; rm -rf "$2"`, "sh", strconv.Itoa(p.cmd.Process.Pid), p.dir)
+	p.cancelCleanup, err = mongod.RunOnExit("/bin/sh", "-c", `kill -QUIT "$1"; sleep 1; rm -rf "$2"`, "sh", strconv.Itoa(p.cmd.Process.Pid), p.dir)
 	if err != nil {
 		return err
 	}

@@ -27,7 +27,7 @@ func (typ Type) differsOnlyInScalarKeys(text, new []byte) bool {
 // isExactScalar reports whether the member is in typ.ScalarKeys and a scalar in both texts, so that
 // overwriting it loses nothing.
 func (typ Type) isExactScalar(name []byte, t, n member) bool {
-	for _, key := range typ.Plain {
+	for _, key := range typ.ScalarKeys {
 		if key == string(name) {
 			return !isObjectOrArray(t.value) && !isObjectOrArray(n.value)
 		}
@@ -47,7 +47,7 @@ func (typ Type) changedMembers(text, new *object) (members []member) {
 			if bytes.Equal(t.value, n.value) || typ.isExactScalar(t.name, *t, *n) {
 				continue
 			}
-			if !typ.Whole && t.value[0] == '[' && n.value[0] == '[' {
+			if !typ.CustomJSON && t.value[0] == '[' && n.value[0] == '[' {
 				if t.checked = trimCommonItems(t.value, n.value); string(t.checked) == "[]" {
 					continue // items were only added
 				}

@@ -24,13 +24,13 @@ type Codec interface {
 // Type describes the Go type that the program commits.
 type Type struct {
 	// Struct is the struct type, not a pointer to it.
-	Of reflect.Type
+	Struct reflect.Type
 	// Codec encodes and decodes pointers to the struct.
 	Codec Codec
 	// CustomJSON is true if the type has UnmarshalJSON or MarshalJSON, and so needs all members at once.
-	Whole bool
+	CustomJSON bool
 	// ScalarKeys names the top-level strings and numbers that the type always represents exactly.
-	Plain []string
+	ScalarKeys []string
 }
 
 // Merge returns new, the encoding of a value of typ, with the parts of the stored text that typ cannot
@@ -50,7 +50,7 @@ func Merge(text, new []byte, typ Type) []byte {
 		return new
 	}
 	part := text
-	if !typ.Whole {
+	if !typ.CustomJSON {
 		part = encodeObject(changed)
 	}
 	first, ok := typ.roundTrip(part)
@@ -64,7 +64,7 @@ func Merge(text, new []byte, typ Type) []byte {
 // snapshot; Load recovers and returns false.
 func (typ Type) Load(text []byte) (v any, ok bool) {
 	defer func() { ok = recover() == nil && ok }()
-	v = reflect.New(typ.Of).Interface()
+	v = reflect.New(typ.Struct).Interface()
 	return v, typ.Codec.Unmarshal(text, v) == nil
 }
 

@@ -12,7 +12,7 @@ import (
 
 // typeOf returns the Type that a store would pass to Merge for T.
 func typeOf[T any](whole bool) Type {
-	return Type{Of: reflect.TypeFor[T](), Codec: codec{}, Whole: whole, Plain: scalarKeys}
+	return Type{Struct: reflect.TypeFor[T](), Codec: codec{}, CustomJSON: whole, ScalarKeys: scalarKeys}
 }
 
 var scalarKeys = []string{"id", "version"}

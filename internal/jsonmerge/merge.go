@@ -57,7 +57,7 @@ func (typ Type) merge(text, new []byte, first roundTrip) []byte {
 func (typ Type) roundTripChanged(t, n *node, first roundTrip) (roundTrip, bool) {
 	for _, child := range t.elements() {
 		same := n.find(child.name)
-		child.skipped = !typ.Whole && same != nil && (child.equals(same) || typ.isExactScalar(child.name, child.member, same.member))
+		child.skipped = !typ.CustomJSON && same != nil && (child.equals(same) || typ.isExactScalar(child.name, child.member, same.member))
 	}
 	changed := render(t, nil, false)
 	if bytes.Equal(changed, first.text) {

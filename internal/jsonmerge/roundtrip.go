@@ -27,7 +27,7 @@ func (typ Type) roundTrip(text []byte) (r roundTrip, ok bool) {
 
 // roundTripTree round-trips root. On failure it retries without the undecodable top-level members.
 func (typ Type) roundTripTree(root *node) (roundTrip, bool) {
-	if r, ok := typ.roundTrip(root.value); ok || typ.Whole {
+	if r, ok := typ.roundTrip(root.value); ok || typ.CustomJSON {
 		return r, ok
 	}
 	for _, child := range root.elements() {

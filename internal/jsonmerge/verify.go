@@ -34,7 +34,7 @@ func (m *merger) safePatches(n *node, byKind *[numKinds][]*patch) []*patch {
 // custom JSON methods, it decodes only the patched members.
 func (m *merger) patchesKeepValue(n *node, patches []*patch) bool {
 	typ := m.stored.typ
-	n.setChildrenSkipped(!typ.Whole)
+	n.setChildrenSkipped(!typ.CustomJSON)
 	defer n.setChildrenSkipped(false)
 	for _, p := range patches {
 		for at := p.target; at != nil; at = at.parent {

@@ -142,7 +142,7 @@ func TestNotifyWritesOnlyToItsOwnCollection(t *testing.T) {
 func TestNotificationsAreCoalesced(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
-	sent := mongotest.Commands{Bells: true}
+	sent := mongotest.Commands{IncludeNotifier: true}
 	notifier := notify.New(s.server.Client(t, options.Client().SetMonitor(sent.Monitor())).Database(s.db.Name()), "", discardLogger)
 	require.NoError(t, notifier.CreateCollection(t.Context()))
 	sent.Reset()
@@ -218,7 +218,7 @@ func TestSingleConnectionClientFallsBackToPolling(t *testing.T) {
 	s := newFixture(t, mongotest.Standalone(t))
 	require.NoError(t, s.sender.CreateCollection(t.Context()))
 	var logs logBuffer
-	sent := mongotest.Commands{Bells: true}
+	sent := mongotest.Commands{IncludeNotifier: true}
 	client := s.server.Client(t, options.Client().SetMaxPoolSize(1).SetMonitor(sent.Monitor()))
 	notifier := notify.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&logs, nil)))
 	defer notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()

@@ -35,7 +35,7 @@ func TestListenerNeverHoldsOnlyConnection(t *testing.T) {
 			t.Parallel()
 			s := newFixture(t, mongotest.Standalone(t))
 			require.NoError(t, s.sender.CreateCollection(t.Context()))
-			sent := mongotest.Commands{Bells: true}
+			sent := mongotest.Commands{IncludeNotifier: true}
 			db := s.server.Client(t, options.Client().SetMaxPoolSize(1).SetMonitor(sent.Monitor())).Database(s.db.Name())
 			notifier, leave := startListening(t, db, "")
 			defer leave()

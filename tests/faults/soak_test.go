@@ -200,7 +200,7 @@ func checkServerLeaks(uri string) error {
 	return nil
 }
 
-func init() { mongotest.AtEnd = checkServerLeaks }
+func init() { mongotest.CheckBeforeStop = checkServerLeaks }
 
 // openError lists the resources that are still open on a server.
 type openError struct{ resources string }

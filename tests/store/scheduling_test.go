@@ -62,7 +62,7 @@ var schedulingTests = tests{
 		b.enqueue(t, emitN(1), ids...)
 		// By its own clock nothing is due for the idle relay until the other one blocks.
 		lagging := mongostoretest.NewClock(b.clock.Now().Add(-2 * time.Hour))
-		sent := mongotest.Commands{Bells: true}
+		sent := mongotest.Commands{IncludeNotifier: true}
 		other := b.newStoreOn(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(c *mongostore.Config) { c.Clock = lagging })
 		var idle callLog
 		startRelay(t, newRelay(t, other, mongostore.RelayConfig{PollEvery: time.Hour}, idle.accept))

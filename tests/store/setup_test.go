@@ -83,7 +83,7 @@ var setupTests = tests{
 		store := b.newStoreOn(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(*mongostore.Config) {})
 		require.NoError(t, store.Setup(t.Context()))
 		require.Contains(t, sent.Names(), "listIndexes")
-		require.Equal(t, []string{"createIndexes"}, sent.Unlimited())
+		require.Equal(t, []string{"createIndexes"}, sent.NamesWithoutMaxTime())
 	},
 
 	"AcceptsAnEquivalentIndexUnderAnotherName": func(t *testing.T, b *bundle) {

@@ -155,7 +155,7 @@ var wakeupTests = tests{
 	},
 
 	"IdleRelaySendsFewCommands": func(t *testing.T, b *bundle) {
-		sent := mongotest.Commands{Bells: true}
+		sent := mongotest.Commands{IncludeNotifier: true}
 		store := b.newStoreOn(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(c *mongostore.Config) { c.Clock = nil })
 		relay, err := store.NewRelay((&deliveries{}).handlers(), mongostore.RelayConfig{})
 		require.NoError(t, err)

@@ -101,5 +101,5 @@ func isWrite(m *proxy.Message) bool {
 	case "insert", "update", "delete", "findAndModify", "create", "createIndexes", "dropIndexes", "commitTransaction":
 		return true
 	}
-	return m.Command == "aggregate" && proxy.OnBell(m.Request) // the notifier publishes with an aggregate command
+	return m.Command == "aggregate" && proxy.IsNotifierCommand(m.Request) // the notifier publishes with an aggregate command
 }

@@ -51,7 +51,7 @@ func OpenContainer(ctx context.Context, launch Launcher, topology Topology, opts
 func runContainer(ctx context.Context, launch Launcher, c Container, topology Topology) (*Server, error) {
 	ctx, cancel := context.WithTimeout(ctx, pullTimeout)
 	defer cancel()
-	release, err := OnDeath("docker", "rm", "--force", "--volumes", c.Name)
+	release, err := RunOnExit("docker", "rm", "--force", "--volumes", c.Name)
 	if err != nil {
 		return nil, err
 	}

@@ -7,7 +7,7 @@ import (
 
 // RunOnExit arranges for command to run after this process exits, even if it is killed. Calling release
 // cancels the command.
-func OnDeath(command ...string) (release func(), err error) {
+func RunOnExit(command ...string) (release func(), err error) {
 	const script = `read -r word; [ "$word" = release ] || exec "$@"`
 	cmd := exec.Command("/bin/sh", append([]string{"-c", script, "mongostore-on-death"}, command...)...)
 	detach(cmd)

@@ -17,7 +17,7 @@ import (
 
 func TestStartDetectsOtherServerOnPort(t *testing.T) {
 	t.Parallel()
-	binary := mongotest.HaveMongod(t)
+	binary := mongotest.RequireMongod(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	other, err := mongod.Start(ctx, mongod.Config{Binary: binary})

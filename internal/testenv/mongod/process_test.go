@@ -52,7 +52,7 @@ func runParent() {
 		fmt.Println(err)
 		os.Exit(1)
 	}
-	if _, err := OnDeath("touch", os.Getenv(parentEnv)); err != nil {
+	if _, err := RunOnExit("touch", os.Getenv(parentEnv)); err != nil {
 		fmt.Println(err)
 		os.Exit(1)
 	}
@@ -112,7 +112,7 @@ func TestUnreferencedProcessSurvivesGC(t *testing.T) {
 	pid := func() int {
 		p, err := startFakeMongod()
 		require.NoError(t, err)
-		_, err = OnDeath("touch", marker)
+		_, err = RunOnExit("touch", marker)
 		require.NoError(t, err)
 		return p.pid
 	}()
@@ -182,7 +182,7 @@ func TestFindPrefersPathToTheCache(t *testing.T) {
 func TestReleaseCancelsRunOnExit(t *testing.T) {
 	t.Parallel()
 	marker := filepath.Join(t.TempDir(), "mark")
-	release, err := OnDeath("touch", marker)
+	release, err := RunOnExit("touch", marker)
 	require.NoError(t, err)
 	release()
 	require.NoFileExists(t, marker)

@@ -40,7 +40,7 @@ type Node struct {
 // from Docker or a URI, because there is then no local mongod to kill.
 func Start(tb testing.TB, opts Options) *Cluster {
 	tb.Helper()
-	binary := HaveMongod(tb)
+	binary := RequireMongod(tb)
 	if opts.Nodes == 0 {
 		opts.Nodes = 1
 	}
@@ -72,7 +72,7 @@ func Start(tb testing.TB, opts Options) *Cluster {
 
 // RequireMongod returns the path of a local mongod, installing one if necessary. It skips the test if servers
 // come only from Docker or a URI.
-func HaveMongod(tb testing.TB) string {
+func RequireMongod(tb testing.TB) string {
 	tb.Helper()
 	binary, err := findBinary()
 	if err != nil {
@@ -94,12 +94,12 @@ func (c *Cluster) processes() []*mongod.Process {
 
 // CheckBeforeStop, if not nil, is called before a shared server or single-node cluster started by this
 // process is stopped. An error fails the test or the test run.
-var AtEnd func(uri string) error
+var CheckBeforeStop func(uri string) error
 
 func (c *Cluster) stop() {
 	singleNode := len(c.nodes) == 1 // members of a larger set keep cursors open on each other
-	if AtEnd != nil && singleNode && !slices.ContainsFunc(c.nodes, func(n *Node) bool { return n == nil || n.p == nil }) {
-		if err := AtEnd(c.URI()); err != nil {
+	if CheckBeforeStop != nil && singleNode && !slices.ContainsFunc(c.nodes, func(n *Node) bool { return n == nil || n.p == nil }) {
+		if err := CheckBeforeStop(c.URI()); err != nil {
 			c.tb.Errorf("server check at the end of the test failed: %v", err)
 		}
 	}

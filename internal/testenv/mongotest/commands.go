@@ -21,7 +21,7 @@ import (
 type Commands struct {
 	// IncludeNotifier also records commands on the notifier's bell collection. They are omitted by default,
 	// because they run in the background and would distort the counts.
-	Bells bool
+	IncludeNotifier bool
 
 	mu       sync.Mutex
 	list     []Command
@@ -48,7 +48,7 @@ func (c *Commands) Monitor() *event.CommandMonitor {
 		if proxy.IsHousekeeping(e.CommandName) && e.CommandName != "ping" { // only the application sends pings
 			return
 		}
-		if proxy.OnBell(e.Command) && !c.Bells {
+		if proxy.IsNotifierCommand(e.Command) && !c.IncludeNotifier {
 			return
 		}
 		left := NoDeadline
@@ -87,7 +87,7 @@ func (c *Commands) Names() []string {
 
 // NamesWithoutMaxTime returns the names of the recorded commands that have no maxTimeMS, which the driver
 // derives from the context's deadline.
-func (c *Commands) Unlimited() []string {
+func (c *Commands) NamesWithoutMaxTime() []string {
 	names := []string{}
 	for _, command := range c.Commands() {
 		if _, err := command.Body.LookupErr("maxTimeMS"); err != nil {
@@ -99,7 +99,7 @@ func (c *Commands) Unlimited() []string {
 
 // TotalTimeouts returns the sum of the timeouts of the commands that timed out since the last Reset. That is
 // how long the client chose to wait, excluding delays caused by a slow machine.
-func (c *Commands) TimedOut() time.Duration {
+func (c *Commands) TotalTimeouts() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.timedOut

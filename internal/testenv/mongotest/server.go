@@ -75,8 +75,8 @@ func checkSharedServers() error {
 	var errs []error
 	for _, s := range sharedServers {
 		s.mu.Lock()
-		if AtEnd != nil && s.server != nil && s.server.stop != nil {
-			errs = append(errs, AtEnd(s.server.uri))
+		if CheckBeforeStop != nil && s.server != nil && s.server.stop != nil {
+			errs = append(errs, CheckBeforeStop(s.server.uri))
 		}
 		s.mu.Unlock()
 	}

@@ -8,7 +8,7 @@ import (
 
 // IsNotifierCommand reports whether command targets a notifier's bell collection, through which processes
 // wake each other.
-func OnBell(command bson.Raw) bool {
+func IsNotifierCommand(command bson.Raw) bool {
 	collection, ok := command.Lookup("collection").StringValueOK() // getMore names its collection in this field
 	if first, err := command.IndexErr(0); err == nil && !ok {
 		collection, _ = first.Value().StringValueOK()

@@ -113,7 +113,7 @@ func (c *proxyConn) trackRequest(f frame) (*Message, bool) {
 		c.p.tb.Errorf("proxy: unsupported opcode %d in request", f.opCode)
 		return nil, false
 	}
-	if !OnBell(m.Request) {
+	if !IsNotifierCommand(m.Request) {
 		c.p.mu.Lock()
 		c.p.commandCounts[m.Command]++
 		m.N = c.p.commandCounts[m.Command]

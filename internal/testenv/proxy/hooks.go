@@ -17,7 +17,9 @@ type Message struct {
 	Reply   bson.Raw // reply document; nil in a request hook
 }
 
-func (m *Message) isBackground() bool { return IsHousekeeping(m.Command) || OnBell(m.Request) }
+func (m *Message) isBackground() bool {
+	return IsHousekeeping(m.Command) || IsNotifierCommand(m.Request)
+}
 
 // Hook chooses the action for a message. It runs on the connection's goroutine, so it is called concurrently
 // for different connections.

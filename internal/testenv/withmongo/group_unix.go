@@ -38,7 +38,7 @@ func startGroup(cmd *exec.Cmd) (*processGroup, error) {
 		return nil, err
 	}
 	g := &processGroup{pid: cmd.Process.Pid}
-	g.release, err = mongod.OnDeath("/bin/sh", "-c", `kill -s KILL -- "-$1"`, "sh", strconv.Itoa(g.pid))
+	g.release, err = mongod.RunOnExit("/bin/sh", "-c", `kill -s KILL -- "-$1"`, "sh", strconv.Itoa(g.pid))
 	if err != nil {
 		_ = gateWriter.Close() // closing the pipe makes the shell exit without running the command
 		_ = cmd.Wait()
