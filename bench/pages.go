@@ -154,8 +154,8 @@ func headlineTable(root string, results []Result) (string, error) {
 				fmt.Sprintf("%.2f s", r.Engines["mongostore"].Seconds), fmt.Sprintf("%.2f s: river, tuned", r.Engines["river"].Seconds))
 		}
 	}
-	return t.String() + "\nMedians on one machine, with a standalone MongoDB unless noted. " +
-		"[Performance](docs/performance.md) names the hardware, versions and commits that were measured.\n", nil
+	return t.String() + "\nMedians, with client and server sharing two cores, and a standalone MongoDB unless noted. " +
+		"[Performance](docs/performance.md) names the versions and commits that were measured.\n", nil
 }
 
 // findResult returns the named result for the first topology that has it.
