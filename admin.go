@@ -40,8 +40,8 @@ func (q adminQueries) Database() *mongo.Database {
 	return q.client.Database(q.cfg.Database, options.Database().SetReadPreference(readpref.Primary()).SetReadConcern(readconcern.Local()))
 }
 
-// Pending returns all executions with pending entries, ordered by when they can next be claimed. A claim may
-// leave due_at unchanged, so that time is the later of due_at and the end of the lease.
+// Pending returns all executions with pending entries, ordered by when each can next be claimed. That time is
+// the later of due_at and the end of the lease, because a claim may leave due_at unchanged.
 func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 	docs, err := q.find(withoutSession(ctx), document.Query{
 		Filter: rawbson.Op("due_at", rawbson.Op("$exists", true)), Fields: bson.D{{Key: "due_at", Value: 1}, {Key: "lease", Value: 1}},
@@ -80,7 +80,7 @@ func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, comp
 	if err != nil {
 		return st, false, err
 	}
-	anyTime := rawbson.Op("$gte", math.Inf(-1)) // unlike $exists, a range is counted from the index alone
+	anyTime := rawbson.Op("$gte", math.Inf(-1)) // MongoDB counts a range, unlike $exists, from the index alone
 	pending, err := q.countUpTo(ctx, rawbson.Op("due_at", anyTime), limit+1)
 	if err != nil {
 		return st, false, wrapErr("count pending executions", "", err)
@@ -90,7 +90,7 @@ func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, comp
 	return st, pending <= limit, wrapErr("count dead letters", "", err)
 }
 
-// limitToFirstDue makes a pipeline read only the first n matches of its first stage, in due_at order.
+// limitToFirstDue makes a pipeline read only the first n matches of its first stage, by due_at.
 func limitToFirstDue(n int, stages []bson.D) []bson.D {
 	limited := []bson.D{stages[0], {{Key: "$sort", Value: indexes.Ascending("due_at")}}, {{Key: "$limit", Value: n}}}
 	return append(limited, stages[1:]...)
@@ -107,7 +107,7 @@ func (q adminQueries) Definitions(ctx context.Context, maxNames int) ([]hook.Nam
 	return q.countByValue(ctx, "definition_id", maxNames, 0)
 }
 
-// countByValue lists and counts the distinct values of an indexed field without reading any document.
+// countByValue lists and counts the distinct values of an indexed field, reading only the index.
 func (q adminQueries) countByValue(ctx context.Context, field string, maxNames, maxCount int) (all []hook.NameCount, err error) {
 	ctx = withoutSession(ctx)
 	for last := ""; len(all) < maxNames; {

@@ -44,13 +44,13 @@ type Changes struct {
 	// along with their dead letters. If an entry has a Token whose lease is no longer held, the commit fails
 	// with ErrLeaseLost. A timer is removed only if it is still set for its FireAt. A timer re-armed by this
 	// commit, or by a later one under the same lease, is a new timer even if its time is the same. A timer's
-	// handler can withdraw a pending event by acking it; see PassedEntries.
+	// handler can cancel the delivery of a pending event by acking the event; see PassedEntries.
 	Acks []Entry
-	// ReplaceSnapshot stores exactly the encoding of the value, and exactly its labels if it is
-	// Labeled. By default a commit keeps the stored members that the value's type does not have.
-	// Set it to erase those, such as a field that was removed or is now tagged json:"-"; it also
-	// erases those that a newer release of the program wrote. It needs no read, and has no effect
-	// on a new execution or with another Config.Codec.
+	// ReplaceSnapshot overwrites the stored snapshot, and the labels of a Labeled value, instead of merging.
+	// By default a commit keeps stored JSON members that the value's type lacks. ReplaceSnapshot erases them,
+	// whether they belong to a field that was removed or is now tagged json:"-", or were written by a newer
+	// release of the program. It needs no read, and has no effect on a new execution or with another
+	// Config.Codec.
 	ReplaceSnapshot bool
 }
 
@@ -67,7 +67,7 @@ type Emit struct {
 type Spawn struct {
 	// ChildID is the child's ID. It must not be empty.
 	ChildID string
-	// RootPath is the node that the child starts from; may be empty.
+	// RootPath is the path of the workflow node at which the child starts; may be empty.
 	RootPath string
 	// Input is any value that encodes as a BSON document; nil means an empty document. It is stored in the
 	// context field. A nested type without exported fields, such as a decimal, big.Int or netip.Addr, is
@@ -77,7 +77,7 @@ type Spawn struct {
 	Input any
 }
 
-// TimerOp arms or cancels the timer of one node path.
+// TimerOp arms or cancels one timer of an execution.
 type TimerOp struct {
 	// Path identifies the timer within the execution. It is any text without NUL.
 	Path string
@@ -101,8 +101,8 @@ type CommitResult struct {
 	Deduplicated bool
 }
 
-// encodeContents validates and encodes the arguments of Commit, before anything is allocated or written. It
-// increments h.Version while the codec runs, and restores it.
+// encodeContents validates and encodes the arguments of Commit, before anything is allocated or written.
+// h.Version is temporarily incremented while the codec runs.
 func (s *Store) encodeContents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
 	now, err := s.validNow()
 	if err != nil {
@@ -213,7 +213,7 @@ func addTrace(c *document.Contents, step any) (err error) {
 	return err
 }
 
-// encodeDocument encodes a caller's value as a BSON document. Errors name field.
+// encodeDocument encodes a caller's value as a BSON document. field names the value in validation errors.
 func encodeDocument(field string, v any) (bson.Raw, error) {
 	doc, err := codec.EncodeDocument(v)
 	var encodeErr *codec.EncodeError
@@ -223,7 +223,7 @@ func encodeDocument(field string, v any) (bson.Raw, error) {
 	return doc, nil
 }
 
-// addTimers adds the last operation on each path to c, ordered by the path's first occurrence.
+// addTimers adds the timer operations to c. If a path occurs more than once, the last operation wins.
 func addTimers(c *document.Contents, ops []TimerOp) error {
 	for i, op := range ops {
 		if err := validateTimerOp(op); err != nil {
@@ -284,8 +284,9 @@ func contentsDigest(c *document.Contents) [32]byte {
 	return [32]byte(h.Sum(nil))
 }
 
-// The metadata from Config.Carry is stored as JSON text with each entry of a commit. It is not part of the
-// commit's contents: it never makes a commit fail, and a repeated commit may carry other metadata.
+// The metadata from Config.Carry is stored as JSON text with each event, spawn and timer of a commit.
+// Metadata never makes a commit fail, and a commit that is repeated with other metadata is still the same
+// commit.
 
 // Limits on the propagated metadata of one entry.
 const (
@@ -314,8 +315,8 @@ func decodeMetadata(text string) (carried map[string]string) {
 	return carried
 }
 
-// encodeMetadata returns the result of Config.Carry as JSON, or "" if there is no metadata or the commit has
-// no entries.
+// encodeMetadata returns the result of Config.Carry as JSON, or "" if there is no metadata or the commit adds
+// no event, spawn or timer.
 func (s *Store) encodeMetadata(ctx context.Context, c *document.Contents) string {
 	if !c.CarryEnabled || c.NumEntries() == 0 {
 		return ""
@@ -332,8 +333,8 @@ func (s *Store) encodeMetadata(ctx context.Context, c *document.Contents) string
 	return string(text)
 }
 
-// limitMetadata returns the valid pairs that fit the limits, and the keys of the rest. It prefers short
-// pairs, because a trace ID is short and user baggage may be long.
+// limitMetadata returns the valid key-value pairs that fit the limits, and the keys of the rest. Short pairs
+// are kept first, because a trace ID is short and user baggage may be long.
 func limitMetadata(metadata map[string]string) (kept map[string]string, dropped []string) {
 	size := func(name string) int { return len(name) + len(metadata[name]) }
 	kept = make(map[string]string, len(metadata))
@@ -349,8 +350,8 @@ func limitMetadata(metadata map[string]string) (kept map[string]string, dropped 
 	return kept, dropped
 }
 
-// dropRejectedMetadata removes the propagated metadata from a commit if it may have caused writeErr, because
-// the document is full or the metadata field has the wrong type. It reports whether it did.
+// dropRejectedMetadata removes the propagated metadata from a commit, and returns true, if the metadata may
+// have caused writeErr: the document is full, or the metadata field has the wrong type.
 func (s *Store) dropRejectedMetadata(a *attempt, writeErr error) bool {
 	if a == nil || a.Carried == "" || !errors.Is(writeErr, ErrTooLarge) && !mongox.HasCode(writeErr, damageCodes...) {
 		return false

@@ -31,7 +31,7 @@ type ClaimOptions struct {
 const (
 	defaultClaimLimit = 10
 	defaultLeaseFor   = 30 * time.Second
-	maxClaimWindow    = 1000 // maximum executions per query, and maximum re-reads after repairs
+	maxClaimWindow    = 1000 // maximum executions per query; also limits how often a claim repeats a query after repairs
 	maxClaimAttempts  = 4    // attempts to get a lease while other claimers compete for the same executions
 )
 
@@ -72,16 +72,16 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 type claimRequest struct {
 	terms          document.ClaimParams
 	limit          int
-	idleWorkers    int // relay only: how many of the leases can start immediately
-	limitAfterLock int // relay only: a higher limit for use after hitting a lock, when each page takes seconds
+	idleWorkers    int // for a relay's claim: how many of the leases can start immediately
+	limitAfterLock int // for a relay's claim: a higher limit, because each query takes seconds once a write has hit a lock
 	skipRetries    bool
 	position       *queuePosition
 
-	moreDue bool // output: another claim would probably find due executions too
+	moreDue bool // set by the claim: another claim would probably find due executions too
 }
 
-// claimWithRetry calls claimDue, and repeats it with a longer timeout if the server may be slow. Executions
-// that were locked recently are tried only if no others are due.
+// claimWithRetry claims due executions, and retries with a longer timeout if the server may be slow.
+// Executions that a transaction had locked recently are tried only if no others are due.
 func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*Lease, err error) {
 	for range maxClaimAttempts {
 		locked := s.locked.currentIDs()
@@ -107,9 +107,9 @@ func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*
 	return nil, err
 }
 
-// claimDue leases due executions other than those in except, starting at the request's queue position. If a
-// page has only stale due_at values, claimDue recomputes them and reads larger pages, alternating between the
-// ends of the queue, so that many stale executions cannot hide a due one.
+// claimDue leases due executions, skipping the IDs in except. An execution can look due only because its
+// due_at is stale. If a whole page is stale, claimDue recomputes due_at and reads larger pages, alternating
+// between both ends of the queue, so that stale executions cannot hide a due one.
 func (s *Store) claimDue(ctx context.Context, c *claimRequest, except []string) ([]*Lease, error) {
 	var unclaimed error
 	query := c.position.nextPage(s.now(), c.limit)
@@ -147,7 +147,7 @@ func (s *Store) claimDue(ctx context.Context, c *claimRequest, except []string) 
 	return nil, unclaimed
 }
 
-// minShallowPageSize is the smallest page after which the next page is read with the cheaper projection.
+// After a page of at least this many executions with one entry each, the next query fetches fewer entries.
 const minShallowPageSize = 100
 
 // duePage is the result of one query for due executions, and of the write that claims them.
@@ -155,18 +155,18 @@ type duePage struct {
 	leases                []*Lease
 	found                 int     // number of executions that the query returned
 	attempted             int     // number of executions that the write tried to lease
-	repaired              bool    // an execution was repaired, which may have made more of its entries due
+	repaired              bool    // an execution's document was repaired, so more of its entries may now be due
 	firstDueAt, lastDueAt float64 // due_at of the first and the last execution found
 	moreDue               bool    // more executions may be due, before or after this page
 	isLast                bool    // no execution is due after this page
 
-	shallow bool // the page was large and each execution had one entry, so the next query can fetch less
+	shallow bool // the page was large and each execution had one entry, so the next query can fetch fewer entries
 
-	timedOut bool     // a write timed out
+	timedOut bool
 	locked   []string // IDs of the executions that a timed-out write failed to update
 }
 
-// claimPage reads one page of the queue, and claims the executions on it that have pending entries.
+// claimPage reads one page of due executions, and claims those that have pending entries.
 func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.DueRange) (p duePage, err error) {
 	docs, err := s.find(ctx, document.DueQuery(s.now(), c.terms.Definitions, query))
 	if query.Backwards {
@@ -191,7 +191,7 @@ func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.D
 	for i, cand := range pending {
 		targets[i] = cand.Lease
 		if query.Shallow && cand.fillsShallowLimit() {
-			pending[i].fullyRead = false // the shallow projection may have left out entries
+			pending[i].fullyRead = false // the query's projection may have left out entries
 		}
 	}
 	if err == nil {
@@ -205,27 +205,27 @@ func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.D
 	return p, err
 }
 
-// candidate is an execution that the query for due work returned, with the entries that are due.
+// candidate is an execution that a claim has found due but not leased yet, with its due entries.
 type candidate struct {
 	*Lease
-	fullyRead bool // all pending entries were read, so the cheaper claim update applies
-	damaged   bool // the execution has a malformed entry
+	fullyRead bool // the query returned all pending entries, so the execution can be leased without a second read
+	damaged   bool
 }
 
 func (c candidate) isDamaged() bool { return c.damaged }
 
-// fillsShallowLimit reports whether c has as many events or spawns as the shallow projection returns.
+// fillsShallowLimit reports whether a query that fetches few entries may have left out some of c's.
 func (c candidate) fillsShallowLimit() bool {
 	return max(len(c.Outbox), len(c.Spawns)) >= document.ShallowEntries
 }
 
-// followsCrash reports whether the previous holder may have crashed. The runner may isolate such an
-// execution, which delays the start of the leases claimed with it.
+// followsCrash reports whether the previous lease holder may have crashed. The relay may run such an
+// execution alone, which delays the other leases of the same claim.
 func (c candidate) followsCrash() bool { return c.Token != "" || c.afterCrash }
 
-// selectClaimable returns the executions in docs that have due entries, and moves the others off the head of
-// the queue. It recomputes due_at for executions with nothing due or with a long lease, and permanently
-// removes documents with an invalid _id from the queue. locked lists the executions whose update timed out.
+// selectClaimable returns the executions in docs that have due entries. The other documents must not block
+// the queue: those with nothing due or with an unexpired lease get a new due_at, and those with an invalid
+// _id leave the queue for good. locked lists the executions whose due_at update timed out.
 func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable []candidate, locked []string, err error) {
 	now := s.now()
 	var notDue []string
@@ -253,7 +253,7 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 		return claimable, nil, nil
 	}
 	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && mayHaveApplied(err) {
-		if err := s.awaitWrites(ctx); err != nil { // measures the latency, so a slow server gets a longer timeout
+		if err := s.awaitWrites(ctx); err != nil { // this wait measures the write latency, so a slow server gets a longer timeout
 			return nil, nil, err
 		}
 		err = s.recomputeDueAt(ctx, notDue, now)
@@ -262,7 +262,7 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 		locked, err = notDue, unclaimedError{err}
 	}
 	if len(claimable) > 0 {
-		err = nil // the next query returns the executions that were not updated
+		err = nil // not fatal: the next query finds the executions with a stale due_at again
 	}
 	return claimable, locked, err
 }
@@ -276,7 +276,7 @@ func (s *Store) recomputeDueAt(ctx context.Context, ids []string, now float64) e
 	return nil
 }
 
-// buryInvalidID reports a document whose _id is not a non-empty string, and removes it from the queue.
+// buryInvalidID reports a document whose _id is not a non-empty string, and stops claims finding it.
 func (s *Store) buryInvalidID(ctx context.Context, id bson.RawValue) error {
 	damage := &DamagedError{ExecutionID: id.String(), Field: "_id", Reason: "is " + rawbson.TypeName(id) + ", not a string"}
 	s.reportDamage(damage)
@@ -286,8 +286,8 @@ func (s *Store) buryInvalidID(ctx context.Context, id bson.RawValue) error {
 }
 
 const (
-	maxSpreadPages    = 64  // competing claimers spread over this many pages from the head of the queue
-	maxSecondsOffHead = 5.0 // a claimer then returns to the head, so that the oldest work does not starve
+	maxSpreadPages    = 64  // competing claimers spread over this many pages of the queue of due executions
+	maxSecondsOffHead = 5.0 // after this time a claimer reads the head of the queue again, so that the oldest work does not starve
 )
 
 // queuePosition is where a claimer reads next in the queue of due executions. The claimer stays at the head
@@ -296,11 +296,11 @@ const (
 type queuePosition struct {
 	mu             sync.Mutex
 	page           document.DueRange
-	leftHeadAt     float64 // when the claimer last read the head, in seconds of the store's clock
+	leftHeadAt     float64 // when the claimer last read the head of the queue, in Unix seconds by Config.Clock
 	estimatedPages int     // estimated length of the queue, up to maxSpreadPages; 0 if unknown
 }
 
-// nextPage returns the range to query next, going back to the head after maxSecondsOffHead.
+// nextPage returns the queue range to read next. A claimer that left the head too long ago returns to it.
 func (q *queuePosition) nextPage(now float64, limit int) document.DueRange {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -332,13 +332,13 @@ func (q *queuePosition) choosePageAfter(read document.DueRange, page duePage, li
 			q.estimatedPages = max(pages, 1)
 		}
 		return document.DueRange{Skip: pages * limit}
-	case page.isLast || read.Backwards || len(page.locked) > 0: // the next query leaves out locked executions
+	case page.isLast || read.Backwards || len(page.locked) > 0: // restart at the head; the next query skips locked executions
 		return document.DueRange{}
 	case len(page.leases) < page.attempted:
 		pages := cmp.Or(q.estimatedPages, maxSpreadPages)
 		q.estimatedPages = min(pages+1+pages/4, maxSpreadPages)
 		return document.DueRange{Skip: limit * (1 + rand.IntN(pages))}
-	case read.From == 0 && read.Skip == 0, page.firstDueAt == page.lastDueAt: // if all due_at values are equal, they cannot mark a position
+	case read.From == 0 && read.Skip == 0, page.firstDueAt == page.lastDueAt: // stay at the head; also stay if the whole page has one due_at, which cannot serve as a cursor
 		return document.DueRange{From: read.From, Skip: read.Skip}
 	}
 	return document.DueRange{From: page.lastDueAt}

@@ -132,7 +132,7 @@ func TestStaleDueAtDoesNotHideDueExecutions(t *testing.T) {
 	require.EqualValues(t, 1, left, "only the leased execution should have a due_at")
 }
 
-// After a large page of single events a claim uses the shallow projection, which must not truncate a lease.
+// After a large page of single events a claim fetches fewer entries, which must not truncate a lease.
 func TestClaimAfterShallowPageCarriesAllEntries(t *testing.T) {
 	t.Parallel()
 	const page, events = 100, 5

@@ -19,7 +19,7 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// This file has the writes of a claim, which lease the executions that claim.go has selected.
+// This file contains the writes that lease the due executions selected in claim.go.
 
 // unclaimedError wraps the error of a claim's write that timed out or lost its connection without taking a
 // lease. The execution may still be due.
@@ -76,7 +76,7 @@ func executionIDs(leases []*Lease) []string {
 }
 
 // leaseIfUnchanged leases executions whose pending entries were all read, provided those entries have not
-// changed since. If it gets every lease, no second read is needed.
+// changed since. If every execution is leased, no second read is needed.
 func (s *Store) leaseIfUnchanged(ctx context.Context, read []*Lease, terms document.ClaimParams) ([]*Lease, error) {
 	var entries document.EntrySet
 	for _, l := range read {
@@ -102,7 +102,7 @@ func (s *Store) leaseIfUnchanged(ctx context.Context, read []*Lease, terms docum
 	return read, nil
 }
 
-// leaseIfFree leases the candidates that are still due and free, and then reads their entries.
+// leaseIfFree leases the candidates that are still due and unleased, and then reads their entries.
 func (s *Store) leaseIfFree(ctx context.Context, candidates []*Lease, terms document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
 	filter := append(document.AnyID(executionIDs(candidates)), terms.ClaimableFilter(now)...)
@@ -113,7 +113,8 @@ func (s *Store) leaseIfFree(ctx context.Context, candidates []*Lease, terms docu
 	return s.readBackLeases(ctx, candidates, token, terms, err)
 }
 
-// updateUnlessLocked runs UpdateMany under the short lock timeout. The filter must select by _id.
+// updateUnlessLocked runs UpdateMany, but gives up soon if a transaction has locked a document. The filter
+// must select by _id.
 func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update any) (modified int, err error) {
 	err = s.withLockTimeout(ctx, func(ctx context.Context) error {
 		res, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID))
@@ -125,9 +126,9 @@ func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update an
 	return modified, err
 }
 
-// readBackLeases reads which candidates a batched claim has leased, since only the documents show who holds
-// them. cause is the error of the claim's write, or nil. If a single document may have failed the whole
-// batch, the remaining candidates are claimed again.
+// readBackLeases reads which candidates a batched claim has leased, because the write's reply does not say.
+// cause is the write's error, or nil. If one locked or full document may have failed the whole batch, the
+// remaining candidates are claimed again.
 func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, terms document.ClaimParams, cause error) ([]*Lease, error) {
 	timeout := s.lockTimeout()
 	switch {
@@ -153,7 +154,7 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	}
 	switch {
 	case len(rest) == 0:
-	case mongo.IsTimeout(cause) && s.lockTimeout() >= 2*timeout: // the server is slow for all writes
+	case mongo.IsTimeout(cause) && s.lockTimeout() >= 2*timeout: // the write latency has risen, so the cause was a slow server and not a lock
 		more, err = s.leaseIfFree(ctx, rest, terms)
 	case mongo.IsTimeout(cause) || isDocumentFull(cause):
 		more, err = s.claimEach(ctx, rest, terms)
@@ -172,7 +173,7 @@ func notTaken(candidates, taken []*Lease) []*Lease {
 }
 
 // readDurable reads leased executions and waits until the result is durable, because a standalone server
-// shows a commit before journaling it. The versions in known are already durable and need no wait.
+// shows a commit before journaling it. An execution whose version matches a lease in known needs no wait.
 func (s *Store) readDurable(ctx context.Context, leased document.Query, known ...*Lease) ([]bson.Raw, error) {
 	docs, err := s.find(ctx, leased)
 	if err != nil {
@@ -212,8 +213,8 @@ func (s *Store) claimEach(ctx context.Context, candidates []*Lease, terms docume
 	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), firstFatalError(errs...)
 }
 
-// claimOne claims one execution, or returns nil if it is not due or not free. A full document gets a smaller
-// lease. If even the smallest lease does not fit, the execution is postponed.
+// claimOne claims one execution, or returns nil if the execution is not due or already leased. A document
+// near the 16 MiB limit gets a lease with fewer fields; if none fits, the execution is postponed.
 func (s *Store) claimOne(ctx context.Context, id string, terms document.ClaimParams) (*Lease, error) {
 	const shortTokenLen, postponeSeconds = 8, 60
 	l, err := s.leaseOne(ctx, id, rand.Text(), terms, document.FullLease)
@@ -260,8 +261,8 @@ func (s *Store) leaseOne(ctx context.Context, id, token string, terms document.C
 	return nil, nil
 }
 
-// readBackOne checks whether a claim of one execution was applied although it failed with cause. It returns
-// the leased document if so, and cause otherwise.
+// readBackOne returns the leased document if the claim of one execution was applied despite the error cause.
+// Otherwise it returns an error.
 func (s *Store) readBackOne(ctx context.Context, id, token string, cause error) (bson.Raw, error) {
 	if err := s.awaitWrites(ctx); err != nil {
 		return nil, err
@@ -299,8 +300,8 @@ func (s *Store) readLeases(ctx context.Context, docs []bson.Raw, ids []string, n
 	return leases
 }
 
-// dropMalformed dead-letters the malformed entries of l and reports whether l still has entries to deliver.
-// If not, it finishes the lease. Errors are only logged, so that one document cannot fail the whole batch.
+// dropMalformed dead-letters the malformed entries of l. It returns true if l still has entries to deliver,
+// and otherwise ends the lease. Errors are only logged, so that one document cannot fail a whole batch.
 func (s *Store) dropMalformed(ctx context.Context, l *Lease, malformed []document.MalformedEntry) bool {
 	err := s.buryMalformed(ctx, l, malformed)
 	switch {
@@ -338,7 +339,6 @@ func (l *lockedExecutions) currentIDs() []string {
 	return mongox.SplitBatches(slices.Collect(maps.Keys(l.skipUntil)), idSize)[0]
 }
 
-// update adds the executions that a claim found locked, and removes the executions that it leased.
 func (l *lockedExecutions) update(locked []string, claimed []*Lease) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -353,9 +353,9 @@ func (l *lockedExecutions) update(locked []string, claimed []*Lease) {
 	}
 }
 
-// A user's open transaction blocks every write to its execution, and with it the other executions
-// in the same command. A relay's batched writes therefore time out early, and the executions are
-// then written one by one. What is early depends on how long the server takes for any write.
+// A user's open transaction blocks every write to its execution, and so the other updates in the same
+// command. A relay's batched writes therefore have a short timeout, which grows with the server's write
+// latency. After a timeout, the executions are written one by one.
 
 // lockWait is how long a claim's write waits for a transaction's lock, on top of the server's write latency.
 const lockWait = time.Second
@@ -365,7 +365,7 @@ func (s *Store) lockTimeout() time.Duration {
 	return min(s.cfg.OpTimeout, lockWait+2*time.Duration(s.writeLatency.Load()))
 }
 
-// assumeSlow raises the next write's timeout to about half of Config.OpTimeout, or all of it if knownSlow.
+// assumeSlow raises the next write's timeout to about half of Config.OpTimeout (all if knownSlow).
 func (s *Store) assumeSlow(knownSlow bool) {
 	latency := s.cfg.OpTimeout / 5
 	if knownSlow {
@@ -374,15 +374,14 @@ func (s *Store) assumeSlow(knownSlow bool) {
 	s.writeLatency.Store(int64(latency))
 }
 
-// allowLongerTimeout reports whether a timed-out claim may be retried with a longer timeout, which is allowed
-// once a minute. A server that is slow only for writes that modify a document looks like a lock, and waiting
-// for a real lock delays all other claims.
+// allowLongerTimeout reports whether a timed-out claim may be retried with a longer timeout. A timeout can
+// mean a slow server or a lock, and waiting longer for a lock delays all other claims. So the retry is
+// allowed only once a minute.
 func (s *Store) allowLongerTimeout() bool {
 	last, now := s.longerTimeoutAt.Load(), time.Now()
 	return (last == nil || now.Sub(*last) > time.Minute) && s.longerTimeoutAt.CompareAndSwap(last, &now)
 }
 
-// withLockTimeout runs write with a deadline of lockTimeout, and records its latency.
 func (s *Store) withLockTimeout(ctx context.Context, write func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, s.lockTimeout())
 	defer cancel()
@@ -390,7 +389,7 @@ func (s *Store) withLockTimeout(ctx context.Context, write func(context.Context)
 }
 
 // awaitWrites waits until all earlier writes are as durable as Config.WriteConcern requires. No transaction
-// can block this wait, so it also measures the server's write latency.
+// can block this wait, so its duration is recorded as the server's write latency.
 func (s *Store) awaitWrites(ctx context.Context) error {
 	return s.recordWriteLatency(ctx, func(ctx context.Context) error {
 		_, err := s.awaitDurable(ctx, document.ByID(""), "") // a no-op write: no execution has an empty ID
@@ -423,7 +422,7 @@ func (l *lateLeases) unexpired() map[lateLease]time.Time {
 	return maps.Clone(l.expires)
 }
 
-// expectLateLeases records that a claim with an unknown outcome may still lease the given executions.
+// expectLateLeases records that a timed-out claim may still lease the given executions.
 func (s *Store) expectLateLeases(token string, ids ...string) {
 	s.late.mu.Lock()
 	defer s.late.mu.Unlock()
@@ -435,7 +434,7 @@ func (s *Store) expectLateLeases(token string, ids ...string) {
 	}
 }
 
-// releaseLateLeases releases leases granted after their claim timed out, and reports whether it found any.
+// releaseLateLeases releases leases granted after their claim timed out; found is true if any were.
 func (s *Store) releaseLateLeases(ctx context.Context) (found bool, err error) {
 	expected := s.late.unexpired()
 	var ids []string
@@ -452,7 +451,7 @@ func (s *Store) releaseLateLeases(ctx context.Context) (found bool, err error) {
 		}
 	}
 	if len(leases) > 0 {
-		now := s.now() // these leases were never read, so use the rules that also handle split leases
+		now := s.now() // these leases were never read, so assume that they also store the backoff of an event that timers overtook
 		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseOutcome{releaseOutcome(s.rules.WithSplitLeases(), now, nil)}, len(leases)), now)
 	}
 	return len(leases) > 0, err

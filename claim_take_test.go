@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// Locked executions are claimed only if nothing else is due. An empty result for first attempts does not
-// prove that, because retries may be due.
+// Locked executions are claimed only if nothing else is due. A claim that skips retries cannot know that,
+// because retries may be due.
 func TestClaimOfFirstAttemptsSkipsLockedExecutions(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)

@@ -27,8 +27,8 @@ func TestCommandsSent(t *testing.T) {
 	})
 }
 
-// checkCommandsSent takes the commands expected of a sweep, and those expected for allocating the sequence
-// numbers of events and of spawns.
+// checkCommandsSent checks the commands of every method. sweep lists those expected of a query for pending
+// entries, and allocation those that allocate the sequence numbers of events and spawns.
 func checkCommandsSent(t *testing.T, server *mongotest.Server, sweep []string, allocation ...string) {
 	_, database := server.Database(t)
 	var sent mongotest.Commands
@@ -133,7 +133,7 @@ func checkCommandsSent(t *testing.T, server *mongotest.Server, sweep []string, a
 	}
 	sent.Reset()
 	require.NoError(t, store.Setup(ctx), "again")
-	names := slices.DeleteFunc(sent.Names(), func(name string) bool { return name == "listCollections" }) // MongoDB 6 needs two
+	names := slices.DeleteFunc(sent.Names(), func(name string) bool { return name == "listCollections" }) // Setup sends listCollections twice on MongoDB 6
 	require.ElementsMatch(t, []string{"create", "create", "listIndexes", "findAndModify"}, names)
 	expectCommands("Stats", func() error { _, err := store.Stats(ctx); return err }, "aggregate", "aggregate")
 	purge := func() error {

@@ -87,7 +87,7 @@ func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, erro
 	}
 	h.recordApplied(a)
 	woke := s.wakeForCommit(a, inTransaction)
-	if !inTransaction { // a commit in a transaction is not visible yet
+	if !inTransaction { // a commit in a transaction is not cached, because the transaction may still abort
 		scope.recordCommit(h, a, woke, time.Since(start))
 	}
 	return CommitResult{
@@ -98,7 +98,6 @@ func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, erro
 	}, nil
 }
 
-// writeContents prepares an attempt for contents and applies it.
 func (s *Store) writeContents(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*attempt, error) {
 	a, err := s.prepareAttempt(ctx, h, contents, inTransaction)
 	switch {
@@ -111,15 +110,15 @@ func (s *Store) writeContents(ctx context.Context, h *Header, contents *document
 	return a, wrapErr("commit", h.ID, err)
 }
 
-// attempt is a commit in flight, with its commit ID and sequence numbers.
+// attempt is one commit being sent to the server, with its commit ID and sequence numbers.
 type attempt struct {
 	document.Commit
-	ungrouped     bool // the attempt was sent before, so it bypasses group commit
-	resendUnknown bool // a resend outside group commit ended with an unknown outcome
+	ungrouped     bool // the commit was sent before, so it is not batched with other commits
+	resendUnknown bool // the commit was resent on its own, and the outcome of that resend is unknown
 }
 
-// prepareAttempt returns the unresolved attempt with the same contents if there is one, and otherwise a new
-// attempt with fresh sequence numbers.
+// prepareAttempt returns a new attempt with fresh sequence numbers. If an earlier commit with the same
+// contents has an unknown outcome, that commit's attempt is reused, so that it is applied at most once.
 func (s *Store) prepareAttempt(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*attempt, error) {
 	if unresolved := h.unresolvedCommits(); unresolved != nil && !inTransaction {
 		if same := unresolved.find(contentsDigest(contents)); same != nil {
@@ -129,7 +128,7 @@ func (s *Store) prepareAttempt(ctx context.Context, h *Header, contents *documen
 	}
 	a := &attempt{Commit: document.NewCommit(contents, h.baseState())}
 	switch {
-	case inTransaction && a.OldVersion == 0: // a duplicate-key error would abort the caller's transaction
+	case inTransaction && a.OldVersion == 0: // check first whether the execution exists, because a duplicate-key error would abort the caller's transaction
 		if _, err := s.reconcile(ctx, h, a, nil); err != nil {
 			return nil, err
 		}
@@ -138,13 +137,13 @@ func (s *Store) prepareAttempt(ctx context.Context, h *Header, contents *documen
 		if err != nil {
 			return nil, err
 		}
-		a.RefreshTraceIndex(doc) // a missing document is detected by the update
+		a.RefreshTraceIndex(doc) // doc may be nil; the update then detects that the document is missing
 		a.RefreshAckedTimers(doc)
 	}
 	return a, s.allocateSeqs(ctx, a)
 }
 
-// allocateSeqs allocates the sequence numbers of the attempt's events and spawns in one call.
+// allocateSeqs allocates the sequence numbers of the commit's events and spawns in one call.
 func (s *Store) allocateSeqs(ctx context.Context, a *attempt) (err error) {
 	count := sequence.Counts{a.Count(document.Outbox), a.Count(document.Spawns)}
 	if count == (sequence.Counts{}) {
@@ -154,13 +153,14 @@ func (s *Store) allocateSeqs(ctx context.Context, a *attempt) (err error) {
 	return err
 }
 
-// apply sends the attempt, refreshing it after each miss, until it is applied or fails.
+// apply sends the commit. If the update matches no document, apply reads the document to find out why, and
+// then either adjusts and resends the commit or returns an error.
 func (s *Store) apply(ctx context.Context, h *Header, a *attempt) error {
 	const maxSends = 4
 	var sendErr error
 	for try := range maxSends {
-		a.ServerTraceIndex = a.Trace != nil && try == maxSends-1 && a.Mode != document.ModeInsert // concurrent AppendTrace calls took the index each time
-		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0                                  // after a miss the document may hold unacked events
+		a.ServerTraceIndex = a.Trace != nil && try == maxSends-1 && a.Mode != document.ModeInsert // on the last try the server picks the trace index, which concurrent AppendTrace calls kept taking
+		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0                                  // if the first try matched nothing, the document may hold new events, which must not be overwritten
 		var matched bool
 		matched, sendErr = s.send(ctx, a)
 		if matched {
@@ -174,8 +174,8 @@ func (s *Store) apply(ctx context.Context, h *Header, a *attempt) error {
 			writeErr = nil // treat an existing document like a version mismatch
 		}
 		status, err := s.reconcile(ctx, h, a, writeErr)
-		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)                     // a retried write may have collided with itself
-		if s.mustResolve(h, err) || readNotSent || status == writeApplied && writeErr != nil { // a rejected write has not waited for the journal
+		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)                     // the document could not be read, and the driver's retry of the write may have hidden a success
+		if s.mustResolve(h, err) || readNotSent || status == writeApplied && writeErr != nil { // a write that was applied but returned an error may not be journaled yet
 			return s.resolveOutcome(ctx, h, a, cmp.Or(err, sendErr))
 		}
 		if status != writeResend {
@@ -188,14 +188,14 @@ func (s *Store) apply(ctx context.Context, h *Header, a *attempt) error {
 	return s.diagnoseMisses(ctx, a)
 }
 
-// mustResolve reports whether the write may have been applied, or an earlier attempt may have been and the
-// server is unreachable now.
+// mustResolve reports whether a commit's outcome is uncertain after err: either this write may have been
+// applied, or an earlier one may have been and the server is now unreachable.
 func (s *Store) mustResolve(h *Header, err error) bool {
 	return isOutcomeUnknown(err) || h.unresolvedCommits() != nil && mongox.IsNotSent(err)
 }
 
-// applyInTransaction sends the attempt, and resends it once if a refresh can fix a miss. Other errors keep
-// their labels, so that the caller's transaction can retry.
+// applyInTransaction sends the commit, and resends it once if it matched no document and can be adjusted.
+// Driver errors keep their labels, so that the caller's transaction can retry.
 func (s *Store) applyInTransaction(ctx context.Context, h *Header, a *attempt) error {
 	for range 2 {
 		matched, err := s.send(ctx, a)
@@ -212,11 +212,11 @@ func (s *Store) applyInTransaction(ctx context.Context, h *Header, a *attempt) e
 	return s.diagnoseMisses(ctx, a)
 }
 
-// maxGroupedUpdateBytes is the size limit for an update in a group commit, where a large update would delay
-// the others.
+// maxGroupedUpdateBytes limits an update that is batched with other commits, because a large update would
+// delay the whole batch.
 const maxGroupedUpdateBytes = 64 << 10
 
-// send performs one write and reports whether it matched the expected version.
+// send writes the commit once and reports whether the document was at the expected version.
 func (s *Store) send(ctx context.Context, a *attempt) (matched bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -225,8 +225,8 @@ func (s *Store) send(ctx context.Context, a *attempt) (matched bool, err error) 
 		return err == nil, err
 	}
 	filter, update := s.rules.CommitFilter(&a.Commit), s.rules.CommitUpdate(&a.Commit)
-	// A grouped update can be in flight twice. Without a commit ID in its filter, it could also be applied to
-	// an execution that was recreated under the same ID.
+	// A batched update may be resent while the first copy is still in flight. So batch only updates that
+	// filter on the previous commit ID: others could also apply to an execution recreated under the same ID.
 	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxGroupedUpdateBytes && !a.ungrouped && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
 		return s.updates.Update(ctx, filter, raw)
 	}

@@ -20,17 +20,17 @@ import (
 // A commit whose reply was lost may be applied, not applied, or still in flight. The store resolves the
 // outcome by resending the same update with the same commit ID, which is applied at most once.
 
-// resolveOutcome reads and resends until the outcome of the attempt is known or outcomeContext expires, even
-// while the server is unreachable. An unchanged version does not prove that the write failed, because the
-// write may still arrive.
+// resolveOutcome finds out whether a commit with a lost reply was applied. It reads the document and resends
+// the commit until the outcome is known or time runs out, even while the server is unreachable. An unchanged
+// version does not prove that the write failed, because the write may still arrive.
 func (s *Store) resolveOutcome(ctx context.Context, h *Header, a *attempt, cause error) error {
-	var grouped *groupcommit.PendingError // the group commit that carried the attempt, whose reply may still arrive
+	var grouped *groupcommit.PendingError // the batch in which the commit was first sent; its reply may still arrive
 	errors.As(cause, &grouped)
-	a.ungrouped, a.MayReplaceEvents = true, false // a resend must apply even if events were added meanwhile
+	a.ungrouped, a.MayReplaceEvents = true, false // a resend is not batched, and must not overwrite events that were added meanwhile
 	h.addUnresolved(a)
 	resolveCtx, cancel := s.outcomeContext(ctx)
 	defer cancel()
-	seen := false                                            // a read showed the commit, which a server crash could still lose
+	seen := false                                            // true once a read has shown the commit, which a server crash could still lose
 	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // one delayed reply must not use up all the time
 	for pause := 5 * time.Millisecond; !grouped.Matched(); pause = min(2*pause, 100*time.Millisecond) {
 		round, cancel := context.WithTimeout(resolveCtx, timeout)
@@ -55,8 +55,8 @@ func (s *Store) resolveOutcome(ctx context.Context, h *Header, a *attempt, cause
 	return nil
 }
 
-// concludeOutcome returns the final result of an attempt. If a group commit is still awaiting its reply, that
-// reply can decide the outcome even after later commits have overwritten the commit ID.
+// concludeOutcome returns the final result of a commit. If the commit was first sent in a batch, the batch's
+// late reply can decide the outcome, even after later commits have overwritten the commit ID.
 func (s *Store) concludeOutcome(ctx context.Context, h *Header, a *attempt, grouped *groupcommit.PendingError, finalErr error) error {
 	if grouped == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // a conflict proves that the attempt was not applied
 		return finalErr
@@ -82,8 +82,8 @@ func (s *Store) concludeOutcome(ctx context.Context, h *Header, a *attempt, grou
 	return finalErr
 }
 
-// resolveOnce reads the document and resends the attempt if it is not applied yet. finalErr ends the
-// resolution; err is transient. If all results are zero, the caller tries again.
+// resolveOnce reads the document and resends the commit if it is not applied yet. finalErr is a definite
+// failure; err is a transient one. If all results are zero, the caller must try again.
 func (s *Store) resolveOnce(ctx context.Context, h *Header, a *attempt, seen *bool) (applied bool, finalErr, err error) {
 	var status writeStatus
 	if !*seen {
@@ -100,9 +100,9 @@ func (s *Store) resolveOnce(ctx context.Context, h *Header, a *attempt, seen *bo
 	case err != nil:
 		return false, nil, err
 	}
-	h.addUnresolved(a) // record the refreshed attempt, with its sequence numbers
+	h.addUnresolved(a) // store the attempt again, because its sequence numbers may have changed
 	matched, err := s.send(ctx, a)
-	a.resendUnknown = a.resendUnknown || err != nil && !mongox.IsNotSent(err) // even a rejection may be that of the driver's retry
+	a.resendUnknown = a.resendUnknown || err != nil && !mongox.IsNotSent(err) // even a server error leaves the outcome unknown: the driver may have retried a write that succeeded
 	switch {
 	case err == nil || a.Mode == document.ModeInsert && mongo.IsDuplicateKeyError(err):
 		return matched, nil, nil
@@ -114,17 +114,17 @@ func (s *Store) resolveOnce(ctx context.Context, h *Header, a *attempt, seen *bo
 	if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 		return false, nil, err
 	}
-	return false, err, nil // err is nil if the commit was seen or is ready to be resent
+	return false, err, nil // err is nil if the read showed the commit, or the commit is ready to be resent
 }
 
-// awaitJournal waits until a commit that a read showed is as durable as an acknowledged one. A standalone can
-// show a write before journaling it. found is false if a server crash lost the write.
+// awaitJournal waits until a commit that a read has shown is durable, because a standalone server can show a
+// write before journaling it. found is false if a server crash lost the write.
 func (s *Store) awaitJournal(ctx context.Context, a *attempt) (found bool, err error) {
 	return s.awaitDurable(ctx, a.AppliedFilter(), a.ID)
 }
 
-// awaitDurable runs a no-op update on the document that matches filter and reports whether there is one. If
-// so, all earlier writes to it are as durable as Config.WriteConcern requires.
+// awaitDurable runs a no-op update on the document that matches filter. If found is true, all earlier writes
+// to that document are as durable as Config.WriteConcern requires.
 func (s *Store) awaitDurable(ctx context.Context, filter bson.D, id string) (found bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -132,8 +132,8 @@ func (s *Store) awaitDurable(ctx context.Context, filter bson.D, id string) (fou
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// outcomeContext returns a context that ends with ctx or Config.OutcomeTimeout from now, whichever is later.
-// If ctx has no deadline, Config.OpTimeout is used instead. A stopping relay ends it earlier.
+// outcomeContext returns a context that lasts until ctx ends, but at least Config.OutcomeTimeout. If ctx has
+// no deadline, Config.OpTimeout serves as one. A relay that is stopping cancels it earlier.
 func (s *Store) outcomeContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	minDeadline := time.Now().Add(s.cfg.OutcomeTimeout)
 	deadline, hasDeadline := ctx.Deadline()
@@ -153,8 +153,7 @@ func (s *Store) outcomeContext(ctx context.Context) (context.Context, context.Ca
 	return detached, func() { stop(); cancel(); release() }
 }
 
-// readCommitState reads the fields that classify and refresh need. It returns nil if the document does not
-// exist.
+// readCommitState reads the fields that show why a commit was not applied; nil if the document is missing.
 func (s *Store) readCommitState(ctx context.Context, a *attempt) (bson.Raw, error) {
 	doc, err := s.findOne(ctx, document.ByID(a.ID), a.DiagnosticFields())
 	if errors.Is(err, mongo.ErrNoDocuments) {
@@ -167,23 +166,23 @@ func (s *Store) readCommitState(ctx context.Context, a *attempt) (bson.Raw, erro
 type writeStatus int
 
 const (
-	writeFailed  writeStatus = iota // an error prevents a resend, or the document could not be read
-	writeApplied                    // the document holds the attempt's commit ID
-	writeResend                     // not applied, and the document is still at the expected version
+	writeFailed  writeStatus = iota // the write cannot be resent, or the document could not be read
+	writeApplied                    // the document holds the commit's ID
+	writeResend                     // the write was not applied, and the document is still at the expected version
 )
 
-// classification is the result of classify.
+// classification says whether a write that did not succeed was applied anyway, failed, or can be resent.
 type classification struct {
 	status writeStatus
-	err    error         // for writeFailed: the cause
-	mode   document.Mode // for writeResend: how to write the document
-	doc    bson.Raw      // for writeResend: the document as read, or nil if there is none
+	err    error         // the cause, if the status is writeFailed
+	mode   document.Mode // whether a resend must insert or update the document
+	doc    bson.Raw      // the document that a resend must match, or nil if there is none
 }
 
 func classifyAsFailed(err error) classification { return classification{status: writeFailed, err: err} }
 
-// reconcile classifies a write and, if it is to be resent, refreshes the attempt. The error is
-// non-nil exactly if the status is writeFailed.
+// reconcile determines the status of a write and, if the write is to be resent, updates the attempt to match
+// the document. The error is non-nil exactly if the status is writeFailed.
 func (s *Store) reconcile(ctx context.Context, h *Header, a *attempt, writeErr error) (writeStatus, error) {
 	c := s.classify(ctx, h, a, writeErr)
 	if c.status != writeResend {
@@ -225,13 +224,13 @@ func (s *Store) classify(ctx context.Context, h *Header, a *attempt, writeErr er
 	}
 	c := a.classifyVersion(h, doc)
 	if errors.Is(c.err, ErrConflict) && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
-		h.cache.unresolved = nil // no unresolved commit was applied, and none can be: their filters name a superseded commit
+		h.cache.unresolved = nil // no earlier commit with an unknown outcome can still apply, because another writer has moved the version on
 	}
 	return c
 }
 
-// classifyMissing classifies a write whose document does not exist. A first commit is sent as an
-// insert. A loaded execution was deleted, possibly after an unresolved commit was applied.
+// classifyMissing classifies a write whose document does not exist. A first commit must be resent as an
+// insert. Any other commit fails, because its execution was deleted.
 func (a *attempt) classifyMissing(h *Header) classification {
 	switch {
 	case a.OldVersion == 0:
@@ -242,7 +241,7 @@ func (a *attempt) classifyMissing(h *Header) classification {
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion})
 }
 
-// classifyVersion classifies a write by the stored version, when doc does not hold its commit ID.
+// classifyVersion classifies a write whose commit ID is not in doc, by doc's version.
 func (a *attempt) classifyVersion(h *Header, doc bson.Raw) classification {
 	field := doc.Lookup("version")
 	version, ok := rawbson.WholeNumber(field)
@@ -256,8 +255,8 @@ func (a *attempt) classifyVersion(h *Header, doc bson.Raw) classification {
 	case version == a.OldVersion && a.isSameIncarnation(doc):
 		return classification{status: writeResend, mode: document.ModeUpdate, doc: doc}
 	}
-	// A document keeps only its last document.CommitSlots commit IDs. After that many commits it no longer
-	// shows even whether it is the document that was loaded.
+	// A document keeps only its last document.CommitSlots commit IDs. After that many further commits,
+	// neither this commit nor a deletion and re-creation of the document can be detected.
 	if h.unresolvedCommits() != nil && (version <= a.OldVersion || version >= a.OldVersion+document.CommitSlots || !a.isSameIncarnation(doc)) {
 		cause := fmt.Errorf("cannot confirm commit of version %d: document is at version %d", a.OldVersion+1, version)
 		return classifyAsFailed(&unknownOutcomeError{id: a.ID, final: true, cause: cause})
@@ -265,9 +264,9 @@ func (a *attempt) classifyVersion(h *Header, doc bson.Raw) classification {
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version})
 }
 
-// refresh prepares an attempt that was classified as writeResend for its next send. After a
-// rejected write it repairs null fields, or returns an error if that cannot help. Otherwise it adapts
-// the attempt to the document, with new sequence numbers if needed, and fails if the lease was lost.
+// refresh prepares a commit for resending. If the server rejected the write, refresh repairs null fields, or
+// returns an error if that cannot help. Otherwise it adapts the commit to the stored document, with new
+// sequence numbers if needed, and fails if the lease was lost.
 func (s *Store) refresh(ctx context.Context, a *attempt, c classification, writeErr error) error {
 	a.Mode = c.mode
 	switch {
@@ -294,8 +293,8 @@ func (a *attempt) isSameIncarnation(doc bson.Raw) bool {
 // damageCodes are the server's error codes for an update of a field that has the wrong type.
 var damageCodes = []int{mongox.CodeBadValue, mongox.CodeTypeMismatch, mongox.CodePathNotViable}
 
-// repairNulls replaces the nulls that another writer left in container fields with empty values, so that the
-// update can apply. It returns writeErr if no field is null.
+// repairNulls replaces null with an empty value in fields that must be arrays or subdocuments, so that the
+// update can apply. Another writer may have stored the nulls. It returns writeErr if no field is null.
 func (s *Store) repairNulls(ctx context.Context, a *attempt, doc bson.Raw, writeErr error) error {
 	if !mongox.HasCode(writeErr, damageCodes...) {
 		return writeErr

@@ -35,8 +35,8 @@ const (
 type Config struct {
 	// Database is the name of the database. Defaults to "harel".
 	Database string
-	// Prefix is prepended to the collection names, such as executions and counters. Defaults to none; harel
-	// 0.9.0 uses "harel_".
+	// Prefix is prepended to the collection names, such as executions and counters. Defaults to none; version
+	// 0.9.0 of the Python library harel uses "harel_".
 	Prefix string
 	// Codec encodes and decodes snapshots and events. Nil means JSON, stored as text; the output of any other
 	// codec is stored as BSON binary. Encoding should be deterministic, so that the store recognises a
@@ -58,8 +58,8 @@ type Config struct {
 	// keys and values; beyond it the longest pairs are dropped and logged. Metadata never makes a commit
 	// fail.
 	Carry func(ctx context.Context) map[string]string
-	// OnDamaged is called for each unreadable document that a sweep, a listing or Adopt skips. It must not
-	// block. Nil ignores such documents.
+	// OnDamaged is called for each unreadable document that is skipped by a listing, a query for pending
+	// entries or Adopt. It must not block. Nil ignores such documents.
 	OnDamaged func(*DamagedError)
 	// FinishedStatuses are the statuses that mark an execution as finished and set finished_at. Nil means
 	// DONE, CANCELLED and FAILED; an empty non-nil slice means none.
@@ -71,7 +71,7 @@ type Config struct {
 	TraceMax int
 	// SeqBlock is how many sequence numbers for events and spawns are reserved at a time and then assigned
 	// without a round trip. With 0 or 1, a commit that needs numbers takes one more round trip, and numbers
-	// increase across executions in allocation order. It must not be negative.
+	// increase across executions in allocation order. It must be from 0 to 1,000,000.
 	SeqBlock int
 	// WarnBytes is the encoded size of one commit above which a warning is logged. 0 means 4 MiB; a negative
 	// value disables the warning. Inspect reports the size of a whole document.
@@ -103,7 +103,7 @@ type systemClock struct{}
 func (systemClock) Now() time.Time { return time.Now() }
 
 // Kind is a bit set of the kinds of entries that a relay delivers.
-type Kind uint8 // same bits as document.Kinds
+type Kind uint8 // uses the same bit values as document.Kinds
 
 // The kinds of entries: events, spawns and timers.
 const (
@@ -143,8 +143,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// documentRules returns the settings that determine how documents are written. c must have its defaults
-// applied.
+// documentRules returns the settings that determine how documents are written. Apply the defaults first.
 func (c Config) documentRules() document.Rules {
 	finished := make(map[string]bool, len(c.FinishedStatuses))
 	for _, status := range c.FinishedStatuses {

@@ -16,8 +16,8 @@ import (
 	"github.com/execstore/mongostore/internal/sequence"
 )
 
-// counters implements sequence.Source with two documents in the counters collection: one for the sequence
-// numbers of events and one for those of spawns.
+// counters implements sequence.Source with two documents in the counters collection. One holds the last
+// sequence number of events, the other that of spawns.
 type counters struct {
 	store        *Store
 	findCommands [4]bson.Raw // prebuilt find commands, indexed by the bit set of kinds to read
@@ -37,9 +37,9 @@ func newCounters(s *Store) *counters {
 	return c
 }
 
-// Increment implements sequence.Source. A counter may be lost, or restored from a backup older than the
-// executions. Sequence numbers must never be reused, because receivers identify entries by them. Delivered
-// numbers are not stored anywhere, so such a counter restarts above any number it can have reached.
+// Increment implements sequence.Source. Sequence numbers must never be reused, because receivers identify
+// entries by them. A counter that was lost, or restored from an old backup, therefore restarts above any
+// value that it can have reached; the numbers of delivered entries are not stored anywhere.
 func (c *counters) Increment(ctx context.Context, kind int, n, above int64, reservationID bson.ObjectID) (int64, error) {
 	counterKind := document.Kind(kind)
 	change := rawbson.Op("$inc", rawbson.Op("n", n))
@@ -142,9 +142,9 @@ func (c *counters) upsert(ctx context.Context, kind document.Kind, operator stri
 	return err
 }
 
-// safeRestartValue returns a value that is at least above and exceeds any value a counter can have reached:
-// Unix microseconds advance faster than numbers are allocated. It uses the system clock, because Config.Clock
-// may be frozen.
+// safeRestartValue returns the current Unix microseconds, or above if that is larger. No counter can have
+// reached that value, because numbers are allocated more slowly. It uses the system clock, because
+// Config.Clock may be frozen.
 func safeRestartValue(above int64) int64 { return max(above, time.Now().UnixMicro()) }
 
 // mayHaveAllocated reports whether sequence numbers of a kind may have been allocated before. It checks only
@@ -152,7 +152,7 @@ func safeRestartValue(above int64) int64 { return max(above, time.Now().UnixMicr
 func (c *counters) mayHaveAllocated(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.find(ctx, document.LowestIDsQuery(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return true, nil // assume so, to spare a write-only user the find privilege
+		return true, nil // assume that numbers were allocated, so that a write-only user needs no find privilege
 	}
 	return slices.ContainsFunc(docs, func(doc bson.Raw) bool { return document.MayHaveSeqs(doc, kind) }), err
 }

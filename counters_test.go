@@ -244,7 +244,8 @@ func TestSeqReserveChecksReservationID(t *testing.T) {
 	require.Greater(t, after, before+reserveSize/2)
 }
 
-// A deposed primary would still report the counter as unchanged, so a replica set cannot use a reserve.
+// A deposed primary would still report the counter as unchanged, so a store on a replica set cannot reserve
+// sequence numbers ahead.
 func TestReplicaSetUsesNoSeqReserve(t *testing.T) {
 	t.Parallel()
 	n := newWarmSeqFixture(t, mongotest.ReplicaSet)

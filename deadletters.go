@@ -91,7 +91,7 @@ func (s *Store) buryMalformed(ctx context.Context, l *Lease, malformed []documen
 			return err
 		}
 		if matched == 0 {
-			return nil // the lease was lost; the new holder will find the same entries
+			return nil // the lease was lost; the new holder will dead-letter the remaining entries
 		}
 		s.reportDamage(damage)
 		s.cfg.Logger.Warn("mongostore: malformed entry dead-lettered", "execution", l.ExecutionID, "field", m.Field, "reason", m.Reason)
@@ -119,7 +119,8 @@ func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
 	})
 }
 
-// changeEach validates all entries, calls change for each until one fails, and counts those changed.
+// changeEach validates all entries, calls change for each until a call fails, and returns how many calls
+// reported a change.
 func changeEach(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
 	keys, err := validKeys(entries)
 	if err != nil {
@@ -228,7 +229,7 @@ type deadLetterCursor struct {
 	At   float64 `json:"t"`
 	Key  string  `json:"k"`
 	Only string  `json:"o"` // the listing's DeadLetterOptions.ExecutionID
-	Done bool    `json:"d"` // the execution has no more dead letters
+	Done bool    `json:"d"` // the page included the last dead letter of this execution
 }
 
 func (c deadLetterCursor) isAfter(other deadLetterCursor) bool {
@@ -240,7 +241,7 @@ func (c deadLetterCursor) encode(opts DeadLetterOptions) string {
 	if !utf8.ValidString(c.ID) {
 		c.ID, c.Raw = "", []byte(c.ID)
 	}
-	text, _ := json.Marshal(c) // always encodes
+	text, _ := json.Marshal(c) // encoding this struct cannot fail
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
@@ -261,7 +262,7 @@ func decodeDeadLetterCursor(opts DeadLetterOptions) (c deadLetterCursor, err err
 	case c.Only != opts.ExecutionID:
 		return c, invalid("DeadLetterOptions.Cursor", "belongs to a listing with a different ExecutionID")
 	}
-	return c, nil // the ID needs no validation, because it is only compared
+	return c, nil // the ID needs no validation, because it only marks a position in the listing
 }
 
 type letterWithCursor struct {
@@ -277,7 +278,7 @@ func (s *Store) readDeadLetters(doc bson.Raw) []letterWithCursor {
 	for _, raw := range r.Documents("dead") {
 		l := s.readDeadLetter(r.ID, raw)
 		at, _ := document.ReadSeconds(raw.Lookup("at"))
-		key := strings.ToValidUTF8(l.Entry.EntryID(), "\uFFFD") + contentHash(raw) // the key must survive JSON encoding
+		key := strings.ToValidUTF8(l.Entry.EntryID(), "\uFFFD") + contentHash(raw) // the key goes into a JSON cursor, so it must be valid UTF-8
 		out = append(out, letterWithCursor{l, deadLetterCursor{ID: r.ID, At: at, Key: fmt.Sprintf("%s%06d", key, duplicates[key])}})
 		duplicates[key]++
 	}

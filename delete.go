@@ -18,9 +18,9 @@ import (
 )
 
 // Delete removes an execution if it is still at the given version, including its entries and any trace
-// counter that harel created for it. Version 0 removes the steps that AppendTrace stored before a first
-// commit. Entries in other executions that target it are kept. Delete sends two commands, one of them for the
-// counter, and joins an open transaction in ctx.
+// counter that the Python library harel created for it. Version 0 removes the steps that AppendTrace stored
+// before a first commit. Entries in other executions that target it are kept. Delete sends two commands, one
+// of them for the counter, and joins an open transaction in ctx.
 //
 // Returns ErrConflict if the version differs, with ErrNotFound if the execution does not exist.
 // Returns ErrDamaged if the stored version cannot be read.
@@ -42,7 +42,7 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 	if err != nil {
 		return err
 	}
-	s.leaseScopeFor(ctx, id).invalidateCache() // drop the lease scope's cache, including the events that the handler emitted
+	s.leaseScopeFor(ctx, id).invalidateCache() // a relay must not deliver cached events of the deleted execution
 	deleted, err := s.deleteVersion(ctx, id, version)
 	switch {
 	case err == nil:
@@ -66,7 +66,7 @@ func (s *Store) deleteVersion(ctx context.Context, id string, version int64, mor
 	return err == nil && res.DeletedCount == 1, err
 }
 
-// resolveDelete resolves a delete whose reply was lost; a missing document counts as success. It deletes only
+// resolveDelete finishes a delete whose reply was lost; a missing document counts as success. It deletes only
 // the document that its first read finds, never one that is recreated later.
 func (s *Store) resolveDelete(ctx context.Context, id string, version int64, cause error) error {
 	detached, cancel := s.outcomeContext(ctx)
@@ -105,8 +105,8 @@ func (s *Store) isDeleted(ctx context.Context, id string, version int64) bool {
 	return errors.Is(err, ErrNotFound)
 }
 
-// readIncarnation returns a filter condition that matches the document now at version, but not one recreated
-// under its ID. It returns a *ConflictError if no document is at that version.
+// readIncarnation returns a filter condition that matches the execution's current document, but not one
+// recreated later under the same ID. It returns a *ConflictError if the document is not at version.
 func (s *Store) readIncarnation(ctx context.Context, id string, version int64) (condition bson.E, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
@@ -135,8 +135,8 @@ func (s *Store) deleteConflict(ctx context.Context, id string, version int64) er
 	return cmp.Or(damageOf(r), error(&ConflictError{ExecutionID: id, Expected: version, Actual: actual}))
 }
 
-// deleteTraceCounter removes harel's trace counter for a deleted execution. Outside a transaction a failure
-// is only logged, because the execution is already deleted.
+// deleteTraceCounter removes the trace step counter that the Python library harel keeps per execution.
+// Outside a transaction a failure is only logged, because the execution is already deleted.
 func (s *Store) deleteTraceCounter(ctx context.Context, id string) error {
 	inTransaction := mongo.SessionFromContext(ctx) != nil
 	ctx, cancel := s.withOpTimeout(ctx)
@@ -149,7 +149,7 @@ func (s *Store) deleteTraceCounter(ctx context.Context, id string) error {
 	return nil
 }
 
-// traceCounterID returns the ID of the counter that harel keeps for an execution's timeline.
+// traceCounterID returns the ID of the Python library harel's counter of an execution's trace steps.
 func traceCounterID(id string) string { return "trace:" + id }
 
 // PurgeOptions selects the executions that Purge deletes.
@@ -161,8 +161,8 @@ type PurgeOptions struct {
 	Batch int
 	// KeepWhileParentRuns keeps a child, however long ago it finished, while its parent may still read its
 	// result: until the parent has finished and has no entries, timers, dead letters or lease. Only the
-	// direct parent counts, and a deleted parent keeps no child. A parent that harel finished counts as
-	// running until Adopt has processed it. The option costs no additional round trip.
+	// direct parent counts, and a deleted parent keeps no child. A parent finished by the Python library
+	// harel counts as running until Adopt has processed it. The option costs no additional round trip.
 	KeepWhileParentRuns bool
 }
 
@@ -172,8 +172,8 @@ const (
 	deleteOverheadBytes = 2 << 10
 )
 
-// Purge deletes executions that finished before opts.FinishedBefore, with any trace counters that harel
-// created for them, and returns the number deleted.
+// Purge deletes executions that finished before opts.FinishedBefore, with any trace counters that the Python
+// library harel created for them, and returns the number deleted.
 //
 // It keeps executions that have pending entries, timers, dead letters or a held lease. It also keeps a child
 // whose parent still has a spawn entry or dead letter for it, because a relay would recreate it. Other
@@ -208,8 +208,8 @@ func (o PurgeOptions) validate() error {
 	return nil
 }
 
-// walkPurgeable passes the executions that opts select to visit, in batches that fit into one command, and
-// sums its results.
+// walkPurgeable calls visit with each batch of executions that Purge may delete, and sums the results. Each
+// batch fits into one command.
 func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func(context.Context, []bson.Raw) (int64, error)) (total int64, err error) {
 	if err := opts.validate(); err != nil {
 		return 0, err
@@ -244,8 +244,9 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 	}
 }
 
-// selectPurgeable returns the finished executions that have no pending work and that no parent needs. A
-// purgeable parent needs no child, so the order of deletion does not change the result.
+// selectPurgeable returns the finished executions that have no pending work and that their parent does not
+// need. A parent that can itself be purged needs none of its children, so the order of deletion is
+// irrelevant.
 func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
 	docs := slices.DeleteFunc(slices.Clone(finished), document.HasPendingWork)
 	query, hasParents := document.ActiveParentsQuery(docs, s.now())
@@ -256,7 +257,7 @@ func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWh
 	if err != nil {
 		return nil, err
 	}
-	spawning := map[string]map[string]bool{} // for each running parent, the children that it has entries for
+	spawning := map[string]map[string]bool{} // maps each running parent's ID to the child IDs in its pending or dead-lettered spawns
 	for _, parent := range parents {
 		children := map[string]bool{}
 		for _, child := range document.ChildIDs(parent) {
@@ -285,7 +286,7 @@ func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, before flo
 		deleted = res.DeletedCount
 	}
 	if err != nil || deleted < int64(len(writes)) {
-		return deleted, err // it is unknown which executions were deleted, so their small counters stay
+		return deleted, err // which executions were deleted is unknown, so keep all their trace counters, which are small
 	}
 	second, cancelSecond := s.withOpTimeout(ctx)
 	defer cancelSecond()

@@ -98,8 +98,8 @@
 //
 // The callback may run twice, so load inside it, and discard the value after an abort. Name its
 // context ctx, to shadow the outer one. In a transaction the store neither retries nor resolves
-// unknown outcomes; it returns the driver's error with its labels. Commit the transaction with
-// write concern majority, or the store's majority reads will not see it at once.
+// unknown outcomes; it returns the driver's error with its labels. Commit the transaction with write concern
+// majority (the driver's default), or the store's majority reads will not see it at once.
 //
 // # Listing
 //
@@ -110,9 +110,10 @@
 //
 // # Limits
 //
-// A document, including its pending entries, cannot exceed 16 MiB ([ErrTooLarge]). Deduplication
-// covers the latest Config.ProcessedMax events (1000 by default). Times come from Config.Clock,
-// never from the server, and have at least microsecond precision.
+// A document, including its pending entries, cannot exceed 16 MiB ([ErrTooLarge]); Config.WarnBytes warns of
+// large commits. Deduplication covers the latest Config.ProcessedMax events (1000 by default); an older event
+// is handled again. Times come from Config.Clock, never from the server, and have at least microsecond
+// precision.
 //
 // A commit keeps snapshot members that its type lacks, because a newer program may have written
 // them. Changes.ReplaceSnapshot erases them.

@@ -42,8 +42,8 @@ type OutboxEntry struct {
 	// Attempt is the number of this delivery attempt, starting at 1, or 0 if read without a lease.
 	Attempt int
 
-	codec   Codec  // nil if Event is JSON text
-	carried string // metadata propagated by Config.Carry, as JSON
+	codec   Codec  // decodes Event; nil if Event is JSON text
+	carried string // the metadata from Config.Carry, as JSON
 }
 
 // SpawnEntry is a request to create a child execution.
@@ -60,7 +60,7 @@ type SpawnEntry struct {
 	// Attempt is the number of this delivery attempt, starting at 1, or 0 if read without a lease.
 	Attempt int
 
-	carried string // metadata propagated by Config.Carry, as JSON
+	carried string // the metadata from Config.Carry, as JSON
 }
 
 // Timer is an armed timer.
@@ -68,7 +68,7 @@ type Timer struct {
 	// ExecutionID is the execution that armed the timer, and Path is the timer's name within it.
 	ExecutionID, Path string
 	// FireAt is when the timer is due, in UTC. Times with microsecond precision round-trip exactly until
-	// March 2242 (see TimerOp.FireAt). Finer times that harel stored are preserved too.
+	// March 2242 (see TimerOp.FireAt). Finer times stored by the Python library harel are preserved too.
 	FireAt time.Time
 	// Token is the token of the lease that the timer was claimed under. It is empty if the timer was read
 	// without a lease, as by DueTimers.
@@ -76,7 +76,7 @@ type Timer struct {
 	// Attempt is the number of this delivery attempt, starting at 1, or 0 if read without a lease.
 	Attempt int
 
-	carried string // metadata propagated by Config.Carry, as JSON
+	carried string // the metadata from Config.Carry, as JSON
 }
 
 // Decode decodes the event into v, with JSON or Config.Codec, whichever encoded it. Returns ErrDamaged if the
@@ -111,13 +111,13 @@ func (e SpawnEntry) EntryID() string {
 	return "spawn:" + e.ParentID + ":" + strconv.FormatInt(e.Seq, 10)
 }
 
-// EntryID returns "timeout:<execution>:<path>:<fire_at>", as harel does. A path that is armed again for the
-// same time has the same ID. If the path contains colons, their count is appended, because the boundary
-// between execution ID and path would otherwise be ambiguous.
+// EntryID returns "timeout:<execution>:<path>:<fire_at>", as the Python library harel does. A path that is
+// armed again for the same time has the same ID. If the path contains colons, their count is appended,
+// because the boundary between execution ID and path would otherwise be ambiguous.
 func (t Timer) EntryID() string {
 	id := "timeout:" + t.ExecutionID + ":" + t.Path + ":" + pythonFloat(document.Seconds(t.FireAt))
 	if colons := strings.Count(t.Path, ":"); colons > 0 {
-		id += ":" + strconv.Itoa(colons) // unlike fire_at, the count is always a plain integer
+		id += ":" + strconv.Itoa(colons) // fire_at is never formatted as a plain integer, so the count cannot be mistaken for it
 	}
 	return id
 }
@@ -126,7 +126,7 @@ func (OutboxEntry) entry() {}
 func (SpawnEntry) entry()  {}
 func (Timer) entry()       {}
 
-// pythonFloat formats f like Python's repr, which harel uses in timer IDs.
+// pythonFloat formats f like Python's repr, so that timer IDs match those of the Python library harel.
 func pythonFloat(f float64) string {
 	if abs := math.Abs(f); abs != 0 && (abs < 1e-4 || abs >= 1e16) {
 		return strconv.FormatFloat(f, 'e', -1, 64)
@@ -145,7 +145,7 @@ type entryKey struct {
 	attempt          int
 }
 
-// keyOf validates e and returns its key. The Field of a validation error is relative to the entry.
+// keyOf validates e and returns its key. The caller must prefix the Field of a validation error.
 func keyOf(e Entry) (key entryKey, err error) {
 	idField := ".ExecutionID"
 	switch e := e.(type) {
@@ -177,7 +177,7 @@ func validKeys[E Entry](entries []E) ([]entryKey, error) {
 	return keys, nil
 }
 
-// executionFilter matches the entry's execution and, if the entry has a token, requires that lease.
+// executionFilter matches the entry's execution, but only while the entry's lease, if any, is held.
 func (k entryKey) executionFilter() bson.D {
 	if k.token == "" {
 		return document.ByID(k.execution)

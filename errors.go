@@ -153,7 +153,7 @@ func newDamagedError(id string, d *document.Damage, cause error) *DamagedError {
 	return &DamagedError{ExecutionID: id, Field: d.Field, Reason: d.Reason, cause: cause}
 }
 
-// damageOf returns the damage that r encountered as a *DamagedError, or nil.
+// damageOf returns a *DamagedError for the unreadable field that r found, or nil if there was none.
 func damageOf(r *document.Reader) error {
 	if r.Damage == nil {
 		return nil
@@ -164,7 +164,7 @@ func damageOf(r *document.Reader) error {
 // unknownOutcomeError is an ErrUnknownOutcome with its causes.
 type unknownOutcomeError struct {
 	id     string
-	final  bool // retrying cannot resolve it, for example because the commit ID was overwritten
+	final  bool // retrying cannot determine the outcome, for example because later commits overwrote the commit ID
 	cause  error
 	ctxErr error
 }
@@ -280,8 +280,8 @@ func newTooLargeError(op, id string, bytes int) error {
 // isOutcomeUnknown reports whether a write that failed with err may have been applied, or may still be.
 func isOutcomeUnknown(err error) bool { return !isFinal(err) && mongox.IsOutcomeUnknown(err) }
 
-// mayHaveApplied reports whether a write may have been applied despite err: its outcome is unknown, or the
-// whole command was rejected. The driver retries after a lost reply and reports only the last result.
+// mayHaveApplied reports whether a write may have been applied despite err. That includes a rejected command,
+// because the driver retries after a lost reply and reports only the last result.
 func mayHaveApplied(err error) bool {
 	return isOutcomeUnknown(err) || !isFinal(err) && mongox.IsCommandError(err)
 }

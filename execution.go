@@ -53,7 +53,7 @@ type Execution interface{ ExecutionHeader() *Header }
 
 var (
 	headerType   = reflect.TypeFor[Header]()
-	checkedTypes sync.Map // reflect.Type -> why the type is no valid Execution, or ""
+	checkedTypes sync.Map // maps each checked reflect.Type to the reason why it is not a valid Execution, or to ""
 )
 
 // headerOf returns the Header of exe, or ErrInvalid if exe is not a valid Execution.
@@ -89,8 +89,8 @@ type documentCache struct {
 	snapshot   *snapshotText     // the stored snapshot, or nil if unknown
 }
 
-// baseState returns the cached document state on which the next commit builds. A value decoded from another
-// source has none, not even a version.
+// baseState returns the cached document state on which the next commit builds. The state is unknown for a
+// value that was neither loaded from the store nor committed to it.
 func (h *Header) baseState() document.KnownState {
 	switch {
 	case h.Version == 0:
@@ -126,18 +126,17 @@ func (h *Header) unresolvedCommits() *unresolvedCommit {
 	return h.cache.unresolved
 }
 
-// addUnresolved puts a copy of the attempt at the head of h's unresolved commits, replacing any earlier copy.
+// addUnresolved records in h that the commit's outcome is unknown, replacing any earlier record of it.
 func (h *Header) addUnresolved(a *attempt) {
 	older := h.unresolvedCommits().without(a.CommitID)
 	h.cache.unresolved = &unresolvedCommit{attempt: *a, digest: contentsDigest(a.Contents), older: older}
 }
 
-// removeUnresolved removes an attempt that is known not to have been applied.
+// removeUnresolved removes h's record of a commit that is now known not to have been applied.
 func (h *Header) removeUnresolved(a *attempt) {
 	h.cache.unresolved = h.unresolvedCommits().without(a.CommitID)
 }
 
-// without returns the list without the commit that has the given ID.
 func (o *unresolvedCommit) without(id document.CommitID) *unresolvedCommit {
 	switch {
 	case o == nil:
@@ -148,7 +147,6 @@ func (o *unresolvedCommit) without(id document.CommitID) *unresolvedCommit {
 	return &unresolvedCommit{attempt: o.attempt, digest: o.digest, older: o.older.without(id)}
 }
 
-// has reports whether the list contains the commit ID.
 func (o *unresolvedCommit) has(id document.CommitID) bool {
 	for ; o != nil; o = o.older {
 		if o.attempt.CommitID == id {
@@ -158,7 +156,6 @@ func (o *unresolvedCommit) has(id document.CommitID) bool {
 	return false
 }
 
-// find returns the unresolved commit whose contents have the given digest, or nil.
 func (o *unresolvedCommit) find(digest [32]byte) *unresolvedCommit {
 	for ; o != nil; o = o.older {
 		if o.digest == digest {
@@ -191,7 +188,8 @@ func (o *unresolvedCommit) find(digest [32]byte) *unresolvedCommit {
 // Otherwise Commit returns ErrInvalid.
 //
 // An execution stored before its type had the method gets its labels on its next commit. A commit by a type
-// without the method, by an earlier release or by harel leaves the labels unchanged, even if stale.
+// without the method, by an earlier release or by the Python library harel leaves the labels unchanged, even
+// if stale.
 type Labeled interface {
 	Execution
 	// ExecutionLabels returns the execution's labels by key.
@@ -223,8 +221,8 @@ func addLabels(c *document.Contents, exe Execution) error {
 	return nil
 }
 
-// keepUnknownLabels adds to c the stored labels that describe the unknown members in c.Data; own is the snapshot
-// without them. A label that is merely missing from the type's map may have been removed on purpose.
+// keepUnknownLabels adds to c the stored labels that describe JSON members unknown to exe's type. own is the
+// encoding of exe alone. Other labels that exe does not return are dropped, as its type may intend.
 func keepUnknownLabels(c *document.Contents, h *Header, exe Execution, own []byte) {
 	stored := h.cache.Labels
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {
@@ -282,8 +280,8 @@ func validateLabels(field string, labels map[string]string) error {
 	return nil
 }
 
-// validateLabel checks one label. The reason says whether the key or the value is invalid, because both have
-// the same field name.
+// validateLabel checks one label. The error's Reason starts with "key" or "value", because its Field is the
+// same for both.
 func validateLabel(key, value string) error {
 	for _, part := range []struct {
 		name, text         string

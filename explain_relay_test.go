@@ -21,8 +21,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// insertBacklogs inserts due executions: first others of the definition "other", then own that alternate
-// between "billing" and "mail". The first retries of the latter have a failed attempt.
+// insertBacklogs inserts due executions: others of the definition "other", followed by own that alternate
+// between "billing" and "mail". retries is how many of the own executions have a failed attempt.
 func insertBacklogs(t *testing.T, executions *mongo.Collection, others, own, retries int) {
 	t.Helper()
 	var docs []any

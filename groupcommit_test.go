@@ -39,7 +39,7 @@ type commitReturn struct {
 // noTimeouts makes commits wait for the first one indefinitely.
 var noTimeouts = groupcommit.Config{SlotTimeout: time.Hour, MinBatchTimeout: time.Hour}
 
-// newGroupFixture holds back a commit in the only in-flight slot. Later commits are grouped according to cfg.
+// newGroupFixture blocks the store with one commit in flight, so that later commits are grouped per cfg.
 func newGroupFixture(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *groupFixture {
 	t.Helper()
 	client, database := server.Database(t)
@@ -90,7 +90,6 @@ func (c *groupFixture) timeOut(n int, id string) {
 	require.Eventually(c.t, read.Load, mongotest.Timeout, time.Millisecond)
 }
 
-// create commits a new execution and returns it.
 func (c *groupFixture) create(id string) *plainExecution {
 	c.t.Helper()
 	run := &plainExecution{Header{ID: id}}
@@ -99,7 +98,6 @@ func (c *groupFixture) create(id string) *plainExecution {
 	return run
 }
 
-// load reads an execution from the store.
 func (c *groupFixture) load(id string) *plainExecution {
 	c.t.Helper()
 	var run plainExecution
@@ -165,8 +163,8 @@ func TestQueuedCommitsShareOneCommand(t *testing.T) {
 		n, err := c.direct.executions.CountDocuments(t.Context(), bson.D{{Key: "_id", Value: "gone"}})
 		require.NoError(t, err)
 		require.Zero(t, n, "a deleted execution is not recreated")
-		// One shared update; a resend of "seen"; both rejected updates alone; the repair and resend of
-		// "null".
+		// Expect one shared update, a resend of "seen", both rejected updates sent alone, and the repair and
+		// resend of "null".
 		require.Equal(t, 1+1+2+2, c.proxy.Seen("update")-before)
 	})
 }

@@ -153,8 +153,8 @@ func (s *Store) aggregateOne(ctx context.Context, stages mongo.Pipeline) (bson.R
 // or the current attempt is long-running.
 type Stuck struct {
 	// Entry is the execution's first pending entry, which blocks the entries behind it. It has no Token, so
-	// Bury accepts it regardless of who holds the lease. With RelayConfig.TimersPassBackoff it is still the
-	// event or spawn that timers pass, except while the handler of such a timer is long-running.
+	// Bury accepts it regardless of who holds the lease. With RelayConfig.TimersPassBackoff, Entry is the
+	// failing event or spawn even while timers overtake it, unless such a timer's handler is long-running.
 	Entry Entry
 	// Attempts is the number of delivery attempts, including any attempt in progress.
 	Attempts int
@@ -210,7 +210,7 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 		return nil, invalid("StuckOptions.Cursor", reason)
 	}
 	page := &StuckPage{}
-	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultLimit) { // after false matches in the index, read larger batches
+	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultLimit) { // if some results were not stuck after all, read a full batch instead of many small ones
 		docs, err := s.find(withoutSession(ctx), document.StuckQuery(last.since, last.id, want))
 		if err != nil {
 			return nil, wrapErr("list stuck executions", "", err)
@@ -287,13 +287,13 @@ func (s *Store) firstEntry(id string, doc bson.Raw, work document.Work) Entry {
 	return nil
 }
 
-// stuckCursor is the position of the last execution on a page of Stuck. An empty id means the start.
+// stuckCursor is the position of the last execution on a page of Store.Stuck; zero means the start.
 type stuckCursor struct {
 	since float64
 	id    string
 }
 
-// stuckCursorDigest distinguishes the cursors of Stuck from the cursors of List.
+// stuckCursorDigest distinguishes the cursors of Store.Stuck from those of Store.List.
 var stuckCursorDigest = cursor.Digest("stuck")
 
 func (p stuckCursor) encode() string {

@@ -38,19 +38,19 @@ type Lease struct {
 
 	hasMore     bool  // the execution has more due entries than the lease carries
 	noTimers    bool  // at claim time the execution had no timer that a relay would deliver
-	compact     bool  // the document had no space for a full-size lease
-	uniqueToken bool  // the execution was claimed on its own, so no other document has this token
+	compact     bool  // the document was too close to 16 MiB for a lease with all fields
+	uniqueToken bool  // the execution was claimed on its own, so no other document has this lease token
 	version     int64 // version of the execution when it was read
 
 	failingSince time.Time // when the first entry's handler began returning errors; zero if it has not
 	stuckSince   time.Time // when the first entry's first attempt failed or expired; zero if unknown
-	crashes      int       // consecutive earlier holders that crashed or lost the lease
-	afterCrash   bool      // an earlier lease expired, whether or not that counted as a crash
-	queued       bool      // the lease is not marked as started, so a crash does not count against it
-	uncounted    int       // earlier attempts that ended before they started, and so do not count
+	crashes      int       // how many consecutive earlier holders crashed or lost the lease
+	afterCrash   bool      // an earlier lease on the execution expired, whether or not that counted as a crash
+	queued       bool      // the lease is not yet marked as started in the document, so a crash does not count as an attempt
+	uncounted    int       // earlier claims that ended before the handler started, and so do not count as attempts
 
-	split  bool   // split lease: the document also tracks the attempts of an entry that this lease does not carry
-	passed *Lease // the spawns and events that this lease's timer passes; nil if there are none
+	split  bool   // the document also stores the attempts of an entry outside this lease; see RelayConfig.TimersPassBackoff
+	passed *Lease // the backing-off spawns and events that this lease's timer overtakes; nil if there are none
 }
 
 // readLease builds a Lease from a document, and returns its malformed entries separately.
@@ -60,7 +60,7 @@ func (s *Store) readLease(id string, doc bson.Raw, now float64) (l *Lease, malfo
 	if work.Passed != nil {
 		state, _ := document.PassedLease(doc)
 		state.Token = l.Token
-		l.passed, _ = s.newLease(id, doc, state, *work.Passed) // malformed events are dead-lettered when they are claimed
+		l.passed, _ = s.newLease(id, doc, state, *work.Passed) // ignore malformed entries here: the claim that leases them dead-letters them
 	}
 	return l, malformed
 }
@@ -107,7 +107,7 @@ func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work do
 	return l, malformed
 }
 
-// decodeEntries decodes stored entries of one kind, and appends those that fail to malformed.
+// decodeEntries decodes stored entries of one kind, and appends the unreadable ones to malformed.
 func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue, malformed *[]document.MalformedEntry, read func(*document.Reader, bson.Raw) E) (entries []E) {
 	for _, v := range values {
 		r := document.Read(id, nil)
@@ -124,7 +124,7 @@ func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue,
 	return entries
 }
 
-// stampEntries sets Token and Attempt on every entry. Only the first entry can have earlier attempts.
+// stampEntries sets Token and Attempt on every entry. Only the first can have earlier attempts.
 func (l *Lease) stampEntries() {
 	attempt := l.Attempt
 	for i := range l.Spawns {
@@ -154,12 +154,13 @@ func (l *Lease) entries() []Entry {
 	return all
 }
 
-// countedAttempts returns how many earlier attempts may count against the first entry.
+// countedAttempts returns how many earlier attempts of the first entry count towards MaxAttempts.
 func (l *Lease) countedAttempts() int { return max(l.Attempt-1-l.uncounted, 0) }
 
 func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
 
-// hasOnlyFewEvents reports whether a few events were the execution's only due entries when it was claimed.
+// hasOnlyFewEvents reports whether the execution's only due entries at claim time were at most
+// document.MaxFastPathEntries events.
 func (l *Lease) hasOnlyFewEvents() bool {
 	return !l.hasMore && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.MaxFastPathEntries
 }
@@ -211,12 +212,12 @@ func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause 
 	})
 }
 
-// releaseOutcome acks the given entries and leaves the others as if they had never been claimed.
+// releaseOutcome describes an update that acks some entries and leaves the rest as if never claimed.
 func releaseOutcome(rules *document.Rules, now float64, acked []document.Key) leaseOutcome {
 	return leaseOutcome{acked: acked, lease: rules.ReleasedLease(now), released: true}
 }
 
-// retryOutcome acks the given entries and starts a backoff for the entries that may have failed.
+// retryOutcome describes an update that acks some entries and starts a backoff for the failed ones.
 func retryOutcome(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseOutcome {
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseOutcome{
@@ -225,7 +226,7 @@ func retryOutcome(rules *document.Rules, now float64, after time.Duration, cause
 	}
 }
 
-// passableRetryOutcome is retryOutcome for an event or spawn whose backoff does not block timers.
+// passableRetryOutcome is like retryOutcome, but timers may fire during the backoff.
 func passableRetryOutcome(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseOutcome {
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseOutcome{

@@ -18,11 +18,11 @@ import (
 type leaseOutcome struct {
 	acked        []document.Key
 	lease        any  // aggregation expression for the new lease field
-	compactLease any  // smaller alternative to lease for a full document; nil if none is needed
-	acksAll      bool // acked covers every entry that was pending at claim time
+	compactLease any  // a smaller lease expression for a document near 16 MiB; nil if none is needed
+	acksAll      bool // the update acks every entry that was pending at claim time
 
 	released    bool // the attempt does not count, and the execution keeps its position in the queue
-	splitsLease bool // the new lease field starts a backoff that timers may pass
+	splitsLease bool // the new lease field starts a backoff during which timers may still fire
 }
 
 func keysOf(entries []Entry) (keys []document.Key) {
@@ -33,7 +33,7 @@ func keysOf(entries []Entry) (keys []document.Key) {
 	return keys
 }
 
-// finishLeases applies each lease's outcome, usually in one command, and returns the leases that were lost.
+// finishLeases applies each lease's final update, usually in one command, and returns the lost leases.
 func (s *Store) finishLeases(ctx context.Context, leases []*Lease, outcomes []leaseOutcome, now float64) (lost []*Lease, err error) {
 	matched, err := s.sendOutcomes(ctx, leases, outcomes, now)
 	single := len(leases) == 1
@@ -75,8 +75,8 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, outcomes []le
 	return lost, nil
 }
 
-// finishStillHeld finishes the leases that a batch missed because their executions gained entries after the
-// claim, as when each handler arms a timer. It reports whether one command finished them all.
+// finishStillHeld retries the leases that a batch update missed because their executions gained entries after
+// the claim, such as a timer that the handler armed. It reports whether one command finished them all.
 func (s *Store) finishStillHeld(ctx context.Context, leases []*Lease, outcomes []leaseOutcome, docs map[string]bson.Raw, now float64) bool {
 	var held []*Lease
 	var heldOutcomes []leaseOutcome
@@ -94,8 +94,8 @@ func (s *Store) finishStillHeld(ctx context.Context, leases []*Lease, outcomes [
 	return err == nil && matched == len(held)
 }
 
-// finishOne finishes a single lease after a batch failed to, and reports whether the outcome is applied. The
-// batch may still be in flight, so if nothing matches, finishOne checks whether the batch arrived first.
+// finishOne finishes a single lease after its batch failed, and reports whether the update is applied. The
+// batch may still be in flight, so if nothing matches, the document is read to see if the batch applied it.
 func (s *Store) finishOne(ctx context.Context, l *Lease, outcome leaseOutcome, now float64) (done bool, err error) {
 	outcome.acksAll = false
 	matched, err := s.sendOutcomes(ctx, []*Lease{l}, []leaseOutcome{outcome}, now)
@@ -126,9 +126,9 @@ func (s *Store) readPendingState(ctx context.Context, ids ...string) (map[string
 	return byID, nil
 }
 
-// wasApplied reports whether doc, which no longer has the lease, shows that this outcome was applied: the
-// acked entries are gone or, if there were none, the execution is unleased. After a lost reply, acked timers
-// are ignored, because they may have been armed again.
+// wasApplied infers from doc, which no longer has the lease, whether this update was applied. It was if the
+// acked entries are gone or, without acks, if the execution is unleased. After a lost reply, acked timers are
+// ignored, because they may have been armed again.
 func (o leaseOutcome) wasApplied(doc bson.Raw, replyLost bool) bool {
 	free := document.LeaseOf(doc).Token == ""
 	acked := o.acked
@@ -141,7 +141,7 @@ func (o leaseOutcome) wasApplied(doc bson.Raw, replyLost bool) bool {
 	return !document.HasAnyPending(doc, acked)
 }
 
-// sendOutcomes sends one bulk write, with one update for each group of compatible outcomes.
+// sendOutcomes finishes the leases in one bulk write, with one update per group of similar leases.
 func (s *Store) sendOutcomes(ctx context.Context, leases []*Lease, outcomes []leaseOutcome, now float64) (matched int, err error) {
 	var writes []mongo.WriteModel
 	for _, group := range groupOutcomes(leases, outcomes) {
@@ -173,15 +173,15 @@ func (s *Store) sendOutcomes(ctx context.Context, leases []*Lease, outcomes []le
 	return int(res.MatchedCount), nil
 }
 
-// groupOutcomes groups the indexes of outcomes that can share one update. Outcomes are compatible if all
-// leave nothing pending, all ack only events and spawns, or all only release. Their leases must also come
-// from the same batch claim, or all have been claimed individually.
+// groupOutcomes groups the indexes of leases that one update can finish. Such leases all ack every pending
+// entry, all ack only events and spawns, or all are only released. They must also come from the same batch
+// claim, or all have been claimed individually.
 func groupOutcomes(leases []*Lease, outcomes []leaseOutcome) (groups [][]int) {
 	type groupKey struct {
 		acksAll, released bool
 		split             bool
-		unique            int    // nonzero for an outcome that needs its own update
-		token             string // separates batch claims: a token must not match an execution that was lost and then claimed again under it
+		unique            int    // nonzero for a lease that needs its own update
+		token             string // keeps batch claims apart: otherwise an update could match an execution that was lost and then leased again by the other claim
 	}
 	var keys []groupKey
 	byKey := map[groupKey][]int{}
@@ -214,8 +214,8 @@ func groupOutcomes(leases []*Lease, outcomes []leaseOutcome) (groups [][]int) {
 	return groups
 }
 
-// canAckAll reports whether a cheap update without a pipeline can complete l, provided that no entry has been
-// added to the document since the claim.
+// canAckAll reports whether a plain update, which is cheaper than a pipeline, can complete l. That update
+// matches only if no entry has been added to the document since the claim.
 func canAckAll(l *Lease) bool {
 	return l.noTimers && !l.hasMore && len(l.Outbox)+len(l.Spawns) <= document.MaxFastPathEntries
 }
@@ -227,7 +227,7 @@ type leaseFinisher struct {
 }
 
 type finishRequest struct {
-	ctx     context.Context // done when a stopping relay must return
+	ctx     context.Context // cancelled when the relay is stopping and cannot wait any longer
 	lease   *Lease
 	outcome leaseOutcome
 	done    func(err error)
@@ -237,7 +237,7 @@ const maxFinishBatch = 200
 
 func (f *leaseFinisher) init(s *Store) { f.store, f.Send, f.MaxBatch = s, f.send, maxFinishBatch }
 
-// finish queues the outcome of l, and later calls done with the result: a *LeaseLostError if l was lost.
+// finish queues the update that finishes l. done later gets the result: a *LeaseLostError if l was lost.
 func (f *leaseFinisher) finish(ctx context.Context, l *Lease, outcome leaseOutcome, done func(err error)) {
 	f.Add(finishRequest{ctx, l, outcome, done})
 }

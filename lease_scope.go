@@ -24,26 +24,26 @@ type leaseScope struct {
 	job           *runner.Job
 	lease         *Lease
 	continuations int     // how many times the relay has continued with new entries under this lease
-	startedAt     float64 // when a worker started on the lease, in seconds of the store's clock
+	startedAt     float64 // when a worker started on the lease, in Unix seconds by Config.Clock
 
 	mu         sync.Mutex
 	cached     *cachedExecution // the execution after the last commit; nil if unknown
 	nextEvents []OutboxEntry    // all pending entries after the last commit; nil if unknown or a timer is armed
-	version    int64            // version of the last commit; 0 if there was none
+	version    int64            // version of the last commit under this lease; 0 if there was none
 	definition string           // definition ID after the last commit
-	wakeups    int              // number of commits in this scope that woke the relay
-	armedTimer bool             // a commit in this scope has armed a timer
+	wakeups    int              // number of commits under this lease that woke the relay
+	armedTimer bool             // a commit under this lease has armed a timer
 	removed    []document.Key   // entries that handlers have dead-lettered, and timers that they have acked
 }
 
 const (
-	commitCacheTTL         = 5 * time.Millisecond  // how long after a commit Update may use its result instead of a read
+	commitCacheTTL         = 5 * time.Millisecond  // for this long after a commit, Update may use the commit's result instead of reading the document
 	maxCachedCommitLatency = 50 * time.Millisecond // the result of a slower commit is too stale to cache
 )
 
 type cachedExecution struct {
 	header                Header
-	systemTime, clockTime time.Time // by the system clock, and by Config.Clock, which a test may move or stop
+	systemTime, clockTime time.Time // when the commit returned, by the system clock and by Config.Clock, which a test may move or stop
 }
 
 func (c *cachedExecution) isFresh(clock Clock) bool {
@@ -52,7 +52,8 @@ func (c *cachedExecution) isFresh(clock Clock) bool {
 
 type leaseScopeKey struct{}
 
-// leaseScopeFor returns the lease scope in ctx if it belongs to this store and execution id, or else nil.
+// leaseScopeFor returns the relay's delivery state from a handler's ctx, or nil if ctx belongs to no lease on
+// execution id in this store.
 func (s *Store) leaseScopeFor(ctx context.Context, id string) *leaseScope {
 	sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope)
 	if sc == nil || sc.store != s || sc.lease.ExecutionID != id {
@@ -65,7 +66,7 @@ func (s *Store) leaseScopeFor(ctx context.Context, id string) *leaseScope {
 	return sc
 }
 
-// invalidateCache forces the relay and the next step to read the document. The receiver may be nil.
+// invalidateCache makes the relay and the next Update read the document. sc may be nil.
 func (sc *leaseScope) invalidateCache() {
 	if sc == nil {
 		return
@@ -93,14 +94,14 @@ func (sc *leaseScope) withoutRemoved(keys []document.Key) []document.Key {
 	return slices.DeleteFunc(keys, func(k document.Key) bool { return slices.ContainsFunc(sc.removed, k.Is) })
 }
 
-// durableVersion returns a stub lease with the newest version of the execution that is known to be durable.
+// durableVersion returns a Lease that holds only the execution's ID and its newest durable version.
 func (sc *leaseScope) durableVersion() *Lease {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	return &Lease{ExecutionID: sc.lease.ExecutionID, version: max(sc.lease.version, sc.version)}
 }
 
-// latestDefinition returns the execution's definition ID after the commits made in this scope.
+// latestDefinition returns the execution's definition ID after the commits under this lease.
 func (sc *leaseScope) latestDefinition() string {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
@@ -110,7 +111,7 @@ func (sc *leaseScope) latestDefinition() string {
 	return sc.definition
 }
 
-// acksAllEvents reports whether the lease carries only a few events, and acks covers all of them.
+// acksAllEvents reports whether acks covers the whole lease, and the lease holds only a few events.
 func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.hasOnlyFewEvents() {
 		return false
@@ -118,7 +119,7 @@ func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 	return !slices.ContainsFunc(sc.lease.Outbox, func(e OutboxEntry) bool { return !slices.Contains(acks.Seqs[document.Outbox], e.Seq) })
 }
 
-// recordCommit caches the result of an applied commit for the next step and for the relay.
+// recordCommit caches a handler's commit, so that the next Update and the relay can skip a read.
 func (sc *leaseScope) recordCommit(h *Header, a *attempt, wokeRelay bool, took time.Duration) {
 	if sc == nil {
 		return
@@ -153,8 +154,8 @@ func (sc *leaseScope) recordCommit(h *Header, a *attempt, wokeRelay bool, took t
 }
 
 // loadCached fills exe from the previous commit under this lease, which saves a read, and clears the cache.
-// It reports false if there is no result newer than commitCacheTTL. If another writer has committed since,
-// the next commit conflicts.
+// It returns false if no commit is cached or commitCacheTTL has passed. If another writer has committed
+// since, the next commit conflicts.
 func (sc *leaseScope) loadCached(exe Execution) bool {
 	h, err := headerOf(exe)
 	if sc == nil || err != nil {
@@ -174,9 +175,9 @@ func (sc *leaseScope) loadCached(exe Execution) bool {
 	return true
 }
 
-// nextLease returns a copy of the lease with the events that the last commit emitted, and the cached
-// execution. next is nil if the pending entries are unknown, or if the relay's wakeups for this execution did
-// not all come from commits in this scope.
+// nextLease returns a copy of the lease that holds the events of the last commit, and the cached execution.
+// wakeups is how often the relay was woken for this execution. next is nil if the pending entries are
+// unknown, or if a wakeup came from outside this lease, which means that there may be other entries.
 func (sc *leaseScope) nextLease(wakeups int) (next *Lease, cached *cachedExecution) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()

@@ -64,8 +64,8 @@ const (
 // once, regardless of concurrent inserts and deletes. The cost of a page depends on its size, not on its
 // position. A damaged document is returned as a row with Err set.
 //
-// Rows for documents that harel wrote are filled from the snapshot. If harel wrote last, run Adopt before
-// filtering by anything but DefinitionID and IDPrefix.
+// Rows for documents that the Python library harel wrote are filled from the snapshot. If harel wrote last,
+// run Adopt before filtering by anything but DefinitionID and IDPrefix.
 //
 // Returns ErrInvalid if opts is invalid, or the cursor is malformed or belongs to another filter.
 func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
@@ -153,8 +153,8 @@ func (o ListOptions) digest() []byte {
 		o.UpdatedBefore.UnixMicro(), o.FinishedBefore.UnixMicro(), labels)
 }
 
-// readRows reads until it has want rows or the listing ends. One query may not suffice, because rows that
-// harel wrote are filtered on the client.
+// readRows reads until it has want rows or the listing ends. One query may not suffice, because documents
+// written by the Python library harel are filtered on the client.
 func (s *Store) readRows(ctx context.Context, opts ListOptions, after string, want int) ([]Summary, error) {
 	if opts.Statuses != nil && len(opts.Statuses) == 0 {
 		return nil, nil
@@ -184,7 +184,8 @@ func (s *Store) readRows(ctx context.Context, opts ListOptions, after string, wa
 	}
 }
 
-// summarize returns the listing row of a document, using the snapshot if harel wrote the document.
+// summarize returns a document's listing row. If the Python library harel wrote the document, the row's
+// fields come from the snapshot.
 func summarize(r *document.Reader) Summary {
 	version, row, labels := r.Version(), r.Row(), r.Labels()
 	if err := damageOf(r); err != nil {

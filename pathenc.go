@@ -3,8 +3,8 @@ package mongostore
 import "strings"
 
 // Timer paths become field names in the timers subdocument. MongoDB treats a dot as a path separator, so a
-// dot is stored as U+FF0E, as in harel. Other problematic characters are escaped with U+FF3C and a letter, so
-// that decodePath(encodePath(p)) == p for every path:
+// dot is stored as U+FF0E, as the Python library harel does. Other problematic characters are escaped with
+// U+FF3C and a letter, so that decodePath(encodePath(p)) == p for every path:
 //
 //	.            U+FF0E
 //	U+FF0E       U+FF3C d
@@ -32,7 +32,7 @@ func encodePath(path string) string {
 	return pathEncoder.Replace(path)
 }
 
-// isPlainPath reports whether path has nothing to escape, so that harel uses the same field name.
+// isPlainPath reports whether a timer path needs no escaping other than of its dots.
 func isPlainPath(path string) bool {
 	return path != "" && path[0] != '$' && !strings.Contains(path, fullwidthDot) && !strings.Contains(path, escapeChar)
 }
@@ -56,8 +56,8 @@ var (
 	pathDecoder = strings.NewReplacer(escapeChar+"e", escapeChar, escapeChar+"d", fullwidthDot, fullwidthDot, ".")
 )
 
-// timerFieldNames returns the field names under which a timer may be stored: the store's own, then harel's if
-// it differs.
+// timerFieldNames returns the field names under which a timer may be stored: the store's own, then that of
+// the Python library harel if it differs.
 func timerFieldNames(path string) []string {
 	names := []string{encodePath(path)}
 	if other := harelFieldName(path); other != "" {
@@ -66,8 +66,8 @@ func timerFieldNames(path string) []string {
 	return names
 }
 
-// harelFieldName returns harel's field name for path if it differs from the store's and decodes to the same
-// path, and "" otherwise. It lets the store find, re-arm and cancel timers that harel wrote.
+// harelFieldName returns the field name that the Python library harel uses for a timer path, so that the
+// store can find its timers. It returns "" if that name equals the store's or decodes to another path.
 func harelFieldName(path string) string {
 	if isPlainPath(path) {
 		return ""

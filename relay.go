@@ -89,8 +89,9 @@ type RelayConfig struct {
 	// 1. The default is a random delay (full jitter) whose limit starts at 200 ms and doubles up to 5
 	// minutes, or up to 1 minute if MaxAttempts alone decides when to dead-letter.
 	Backoff func(attempt int) time.Duration
-	// TimersPassBackoff lets due timers pass an event or spawn that is backing off, so that timeouts fire
-	// while a receiver is down. By default, timers wait until that entry is delivered or dead-lettered.
+	// TimersPassBackoff lets due timers pass (overtake) an event or spawn that is backing off, so that
+	// timeouts fire while a receiver is down. By default, timers wait until that entry is delivered or
+	// dead-lettered.
 	//
 	// Events and spawns keep their order, and an execution still runs one handler at a time: a timer waits
 	// for a running attempt, which HandlerTimeout can bound. The timer's handler can withdraw the entries
@@ -124,12 +125,12 @@ type Relay struct {
 	handlers     Handlers
 	cfg          RelayConfig
 	retryPolicy  runner.RetryPolicy
-	log          *slog.Logger // rate-limited, for messages that can occur on every attempt
+	log          *slog.Logger // for messages that can occur on every delivery attempt
 	runner       *runner.Runner[*Lease]
 	finisher     leaseFinisher
 	positions    struct{ all, firstAttempts queuePosition }
-	delivered    atomic.Int64  // number of entries delivered so far
-	notifiedPoll time.Duration // poll interval while notifications from other processes are received
+	delivered    atomic.Int64
+	notifiedPoll time.Duration // poll interval while the relay is listening for notifications from other processes
 }
 
 // NewRelay creates a Relay. Call Run or Drain to start it.
@@ -241,7 +242,8 @@ func (r *Relay) Drain(ctx context.Context) (int, error) {
 	return int(r.delivered.Load() - before), wrapErr("drain", "", err)
 }
 
-// drainPastLocks drains again after lock timeouts, until Config.OpTimeout passes without a delivery.
+// drainPastLocks delivers all due entries. It starts again if a claim times out on a transaction's lock,
+// until Config.OpTimeout has passed without a delivery.
 func (r *Relay) drainPastLocks(ctx context.Context) error {
 	progressed := time.Now()
 	for {
@@ -263,7 +265,7 @@ func translateRunningError(err error) error {
 	return err
 }
 
-// warnMissingIndexes logs a warning if Setup's indexes are missing. The relay works without them, but slowly.
+// warnMissingIndexes logs a warning if Setup's indexes are missing, which makes the relay slow.
 func (r *Relay) warnMissingIndexes(ctx context.Context) {
 	opCtx, cancel := r.store.withOpTimeout(withoutSession(ctx))
 	defer cancel()
@@ -309,9 +311,9 @@ func (rs *relaySet) remove(r *Relay) {
 // it, and when the next known entry becomes due. It also polls, and correctness depends only on the polling.
 
 const (
-	defaultNotifiedPoll     = 5 * time.Second // default poll interval while notifications are received
+	defaultNotifiedPoll     = 5 * time.Second // default poll interval while a relay is listening for notifications
 	minIdleSleep            = time.Millisecond
-	notifyHorizonSeconds    = 60.0 // timers due later than this cause no notification; polling finds them
+	notifyHorizonSeconds    = 60.0 // other processes are not notified of timers due later than this; polling finds those timers
 	transactionDelaySeconds = 0.1  // a caller's transaction has usually committed after this delay
 )
 
@@ -326,8 +328,8 @@ func (s *Store) wakeForCommit(a *attempt, inTransaction bool) (immediate bool) {
 	return hasEntries && s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due)
 }
 
-// wakeRelays wakes a relay in this process when execution id is due, and reports whether that is immediately.
-// It notifies other processes if no suitable relay runs here or the chosen relay has no idle worker. If
+// wakeRelays schedules a relay in this process to wake at due, for execution id. immediate is true if due has
+// already passed. Other processes are notified if no suitable relay runs here or it has no idle worker. If
 // definition is nil (unknown), all relays with a definition filter are woken too.
 func (s *Store) wakeRelays(id string, definition *string, due float64) (immediate bool) {
 	var eligible []*Relay
@@ -343,7 +345,7 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 	if len(eligible) > 0 {
 		r := pickRelay(id, eligible)
 		held, free := r.runner.Holds(id), !r.runner.Busy()
-		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) { // for a leased execution that is already due, finishing the lease does this
+		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) { // notify other processes if this relay is late; for leased work that is already due, that happens when the lease ends
 			r.runner.NotifyIfDelayed(time.Now().Add(ceilDuration(ahead)))
 		}
 		if immediate = r.wakeAt(id, due); held || free {
@@ -364,7 +366,7 @@ func pickRelay(id string, relays []*Relay) *Relay {
 	return relays[rand.IntN(len(relays))]
 }
 
-// wakeAt wakes the relay at due for execution id ("" if unknown), and reports whether that is immediately.
+// wakeAt wakes the relay at due, for execution id ("" if unknown). immediate is true if due has passed.
 func (r *Relay) wakeAt(id string, due float64) (immediate bool) {
 	if ahead := due - r.store.now(); ahead > 0 {
 		r.runner.WakeAt(time.Now().Add(ceilDuration(ahead)))
@@ -374,8 +376,8 @@ func (r *Relay) wakeAt(id string, due float64) (immediate bool) {
 	return true
 }
 
-// onNotification receives the due time of work that another process has announced. A due of 0 means that the
-// listener's state has changed, so the relay must recompute its poll interval.
+// onNotification receives the due time of work that another process has announced. A due of 0 means that
+// listening for notifications has started or stopped, so the relay must recompute its poll interval.
 func (r *Relay) onNotification(due float64) {
 	if due == 0 {
 		r.runner.WakeAt(time.Now())
@@ -384,9 +386,9 @@ func (r *Relay) onNotification(due float64) {
 	r.wakeAt("", due)
 }
 
-// idleSleepDuration returns how long an idle relay sleeps: until the next execution is due, but at most the poll
-// interval. The longer interval applies only if notifications are received and no execution is past its
-// due_at. Such an execution may be leased by a crashed process, and no notification reports that.
+// idleSleepDuration returns how long an idle relay sleeps: until the next execution is due, but at most the
+// poll interval. A relay that listens for notifications polls less often, unless an execution is past its
+// due_at: a crashed process may hold its lease, and no notification reports that.
 func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) time.Duration {
 	now := r.store.now()
 	first, err := r.nextDueAt(ctx, math.Inf(-1))

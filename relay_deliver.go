@@ -36,7 +36,7 @@ type delivery struct {
 type leaseProgress struct {
 	handled   []document.Key // entries that were delivered but not yet acked
 	delivered int
-	unburied  *failedAttempt // the first entry whose dead letter did not fit in the document
+	unburied  *failedAttempt // the first entry that could not be dead-lettered, because the document is at its size limit
 }
 
 type failedAttempt struct {
@@ -45,14 +45,14 @@ type failedAttempt struct {
 	took time.Duration
 }
 
-// These limit how often and how long a relay continues under one lease. Finishing the lease saves the
-// progress and lets other executions run.
+// A relay keeps a lease to deliver entries that its handlers have just committed, within these limits.
+// Finishing the lease saves the progress and lets other executions run.
 const (
 	maxContinuations     = 20
-	maxLeaseScopeSeconds = 1.0 // by the store's clock, because the lease may have expired if that clock jumped
+	maxLeaseScopeSeconds = 1.0 // measured by Config.Clock, because the lease may have expired if that clock jumped
 )
 
-// deliverLease delivers the entries of the scope's lease, and then completes, retries or releases the lease.
+// deliverLease delivers the entries of sc's lease, and then completes, retries or releases the lease.
 func (r *Relay) deliverLease(sc *leaseScope) {
 	l, ctx := sc.lease, context.WithValue(sc.job.Context(), leaseScopeKey{}, sc)
 	var p leaseProgress
@@ -65,7 +65,7 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 			return
 		}
 	}
-	if p.unburied != nil { // retry, because the acks free space for the next attempt's dead letter
+	if p.unburied != nil { // retry the entry later: acking the delivered entries frees space for its dead letter
 		if p.delivered == 0 {
 			r.store.reportDamage(&DamagedError{ExecutionID: l.ExecutionID, Field: "dead", Reason: "has no space for a dead letter within the 16 MiB document limit; acknowledge the entry or commit a smaller snapshot"})
 		}
@@ -79,15 +79,15 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 	r.complete(sc, p.handled)
 }
 
-// isOutOfTime reports whether the relay must finish the lease instead of starting another entry. That
-// includes a lease that may have been marked as long-running, because the marker lasts as long as the lease.
+// isOutOfTime reports whether the relay must finish the lease instead of starting another entry. That is also
+// so after StuckAfter, because the document's long-running marker is cleared only when the lease ends.
 func (r *Relay) isOutOfTime(sc *leaseScope) bool {
 	took := r.store.now() - sc.startedAt
 	return took >= maxLeaseScopeSeconds || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
 }
 
-// deliverEntry attempts the entry at the given index of the lease. If delivery must not continue with the
-// next entry, it finishes the lease and returns false.
+// deliverEntry calls the handler of e, the lease's entry at index. It returns true to continue with the next
+// entry; otherwise it has already finished the lease.
 func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e Entry, p *leaseProgress) (more bool) {
 	key, _ := keyOf(e) // an entry read from a document is always valid
 	l, d := sc.lease, delivery{key, e}
@@ -128,8 +128,8 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 	return false
 }
 
-// prepareAttempt reports whether a handler may be called, and ends the work on the lease if not. After a
-// crash it first marks the lease as started, so that another crash counts against the entry.
+// prepareAttempt reports whether a handler may be called, and gives up the lease if not. If an earlier holder
+// crashed, it first marks the lease as started, so that another crash counts as an attempt.
 func (r *Relay) prepareAttempt(sc *leaseScope, p *leaseProgress) bool {
 	if l := sc.lease; l.afterCrash && l.queued && sc.job.MayStart() {
 		l.queued = false
@@ -152,8 +152,8 @@ func (s *Store) markStarted(ctx context.Context, l *Lease) error {
 	return wrapErr("record the start of an attempt of", l.ExecutionID, err)
 }
 
-// runAttempt calls the handler of e with HandlerTimeout, and watches for a long-running call. handled lists
-// the earlier entries of the lease that are not acked yet.
+// runAttempt calls the handler of e with HandlerTimeout, and marks the call in the document if it runs too
+// long. handled lists the lease's earlier entries that are delivered but not acked yet.
 func (r *Relay) runAttempt(ctx context.Context, sc *leaseScope, e Entry, handled []document.Key) error {
 	if r.cfg.HandlerTimeout > 0 {
 		var cancel context.CancelFunc
@@ -167,9 +167,9 @@ func (r *Relay) runAttempt(ctx context.Context, sc *leaseScope, e Entry, handled
 	return runner.CallHandler(r.log, id, func() error { return r.callHandler(ctx, e) })
 }
 
-// continueLease returns a scope for the entries that handlers have committed to the leased execution,
-// provided that they acked everything the lease carried. A workflow with an event between its steps thus
-// needs no claim per step. It returns nil if the caller must finish the lease instead.
+// continueLease keeps the lease to deliver the entries that handlers have just committed to the leased
+// execution, which saves a claim per workflow step. The handlers must have acked all earlier entries. It
+// returns nil if the caller must finish the lease instead.
 func (r *Relay) continueLease(sc *leaseScope, handled []document.Key) *leaseScope {
 	l := sc.lease
 	if sc.continuations == maxContinuations || r.isOutOfTime(sc) || l.Attempt > 1 || l.afterCrash || l.split || !sc.job.MayStart() {
@@ -233,8 +233,9 @@ func isPermanent(e Entry, err error) bool {
 	return runner.IsPermanent(err) || isSpawn && errors.Is(err, ErrExists) && !runner.HasRetryAfter(err)
 }
 
-// ackEarly acks one entry and keeps the lease, if there was a crash or attempts count against the first
-// entry, so that a later entry's crash cannot count against this one. It reports whether to continue.
+// ackEarly acks a delivered entry at once, without finishing the lease, if there were earlier crashes or
+// failed attempts. A crash in a later entry then cannot count against this entry. ok is false if the ack
+// failed.
 func (r *Relay) ackEarly(sc *leaseScope, d delivery, p *leaseProgress) (ok bool) {
 	l := sc.lease
 	if !l.afterCrash && r.retryPolicy.CountedAttempts(l.countedAttempts(), l.crashes) == 0 || len(p.handled) == 0 || !sc.job.MayStart() {
@@ -250,7 +251,7 @@ func (r *Relay) ackEarly(sc *leaseScope, d delivery, p *leaseProgress) (ok bool)
 	return ok
 }
 
-// bury dead-letters one entry and keeps the lease. It reports whether to continue with the next entry.
+// bury dead-letters one entry and keeps the lease. ok is false if the write failed.
 func (r *Relay) bury(sc *leaseScope, f failedAttempt, p *leaseProgress) (ok bool) {
 	return r.writeOrAbandon(sc, func(ctx context.Context) error {
 		err := r.store.bury(ctx, f.entryKey, f.err, true)
@@ -266,7 +267,7 @@ func (r *Relay) bury(sc *leaseScope, f failedAttempt, p *leaseProgress) (ok bool
 	})
 }
 
-// writeOrAbandon runs a write between two deliveries. On failure it abandons the lease and returns false.
+// writeOrAbandon runs a write between two deliveries. On failure it abandons the lease.
 func (r *Relay) writeOrAbandon(sc *leaseScope, write func(context.Context) error) (ok bool) {
 	ctx, release := wait.Detach(sc.job.Context())
 	defer release()
@@ -301,7 +302,7 @@ func (r *Relay) yield(sc *leaseScope, handled []document.Key, next int) {
 func (r *Relay) retry(sc *leaseScope, f failedAttempt, handled []document.Key) {
 	after := r.retryPolicy.Delay(r.log, f.attempt, f.err)
 	makeOutcome := retryOutcome
-	if r.timersPassBackoff() && f.Kind != document.Timers && !sc.lease.compact { // a compact lease cannot be split, so the event would be retried at once
+	if r.timersPassBackoff() && f.Kind != document.Timers && !sc.lease.compact { // a lease on a nearly full document cannot track timers separately, so the event would be retried at once
 		makeOutcome = passableRetryOutcome
 	}
 	r.finishAsync(sc, makeOutcome(r.store.rulesFor(sc.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
@@ -332,13 +333,13 @@ func (r *Relay) finishAsync(sc *leaseScope, outcome leaseOutcome, onSuccess func
 		if definition := sc.latestDefinition(); !r.servesDefinition(definition) {
 			r.store.wakeRelays(sc.lease.ExecutionID, &definition, r.store.now())
 		}
-		if sc.lease.split || outcome.splitsLease && !sc.lease.noTimers { // only a query can show which entry is due next, and when
+		if sc.lease.split || outcome.splitsLease && !sc.lease.noTimers { // timers may overtake a backoff here, so only a query can show which entry is due next, and when
 			r.runner.WakeAt(time.Now())
 		}
 	})
 }
 
-// reportLeaseLost logs and observes a lease that was lost or could not be finished, and is left to expire.
+// reportLeaseLost reports a lost or abandoned lease to the log and to RelayConfig.Observe.
 func (r *Relay) reportLeaseLost(l *Lease, err error) {
 	r.store.cfg.Logger.Warn("mongostore: abandoning lease that was lost or could not be updated", "execution", l.ExecutionID, "error", err)
 	r.callObserver(RelayEvent{What: "lease_lost", Key: l.ExecutionID, Attempt: l.Attempt, Err: err})

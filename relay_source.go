@@ -62,7 +62,7 @@ func (r relaySource) Work(job *runner.Job, l *Lease) {
 	r.deliverLease(&leaseScope{store: r.store, job: job, lease: l, startedAt: r.store.now()})
 }
 
-// Release uses the finisher, which does not let one locked execution delay the others.
+// Release frees the leases asynchronously, so that one locked execution does not delay the others.
 func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Lease)) {
 	now := r.store.now()
 	plain := releaseOutcome(&r.store.rules, now, nil)
@@ -82,11 +82,11 @@ func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Le
 
 func (r relaySource) Describe(l *Lease) runner.Item {
 	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.retryPolicy.Exhausted(l.countedAttempts()+1, l.crashes+1)}
-	if l.afterCrash && !r.retryPolicy.Exhausted(l.countedAttempts(), l.crashes) { // an exhausted entry is dead-lettered without calling its handler
+	if l.afterCrash && !r.retryPolicy.Exhausted(l.countedAttempts(), l.crashes) { // an entry with no attempts left is dead-lettered without a handler call, so it cannot crash again
 		item.Crashes = max(l.crashes, 1)
 	}
 	if l.passed != nil {
-		l = l.passed // a timer has no payload, so count the entries that it passes
+		l = l.passed // a timer has no payload, so count the bytes of the spawns and events that it overtakes
 	}
 	for _, e := range l.Outbox {
 		item.Bytes += len(e.Event)
@@ -99,10 +99,10 @@ func (r relaySource) Describe(l *Lease) runner.Item {
 
 func (r relaySource) Notify() { r.store.notifier.Notify(r.store.now()) }
 
-// PassedEntries returns the pending spawns and events that a timer has passed, given the ctx of the timer's
-// handler; see RelayConfig.TimersPassBackoff. They are in delivery order, at most 100 of each kind: the first
-// is backing off, and the others wait behind it. The result is empty if the timer has passed nothing, and for
-// any other ctx. PassedEntries does not contact the server.
+// PassedEntries returns the pending spawns and events that a timer has passed (overtaken), given the ctx of
+// the timer's handler; see RelayConfig.TimersPassBackoff. They are in delivery order, at most 100 of each
+// kind: the first is backing off, and the others wait behind it. The result is empty if the timer has passed
+// nothing, and for any other ctx. PassedEntries does not contact the server.
 //
 // To withdraw an entry, put it in Changes.Acks of the commit that handles the timer. The entries carry the
 // timer's Token, so that commit is applied only while no other handler can have been called for them, and
@@ -115,11 +115,11 @@ func PassedEntries(ctx context.Context) []Entry {
 	return nil
 }
 
-// mayBeSplit reports whether the stored lease may track an event's backoff separately from the timers. A
-// Lease without entries may never have been read from its document, so it is assumed to.
+// mayBeSplit reports whether the stored lease may track an event's backoff separately from the timers. It is
+// true for a Lease without entries, which may never have been read from its document.
 func (l *Lease) mayBeSplit() bool { return l.split || l.numEntries() == 0 }
 
-// rulesFor returns the document rules that build the update to finish l.
+// rulesFor returns the rules for building the update that completes, retries or releases l.
 func (s *Store) rulesFor(l *Lease) *document.Rules {
 	if l.mayBeSplit() {
 		return s.rules.WithSplitLeases()

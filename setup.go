@@ -68,8 +68,8 @@ func (s *Store) createCollection(ctx context.Context, coll *mongo.Collection) er
 	return indexes.CreateCollection(ctx, coll)
 }
 
-// createNotifierCollection creates the bell collection. A failure is only logged, because relays can poll
-// instead.
+// createNotifierCollection creates the collection through which processes wake each other's relays. A failure
+// is only logged, because relays can poll instead.
 func (s *Store) createNotifierCollection(ctx context.Context) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -140,8 +140,8 @@ func (s *Store) checkSettings(ctx context.Context) {
 	}
 }
 
-// compareSettings logs a warning if a stored setting differs. It ignores settings that another release did
-// not store.
+// compareSettings logs a warning if a stored setting differs from this store's. Settings that are not stored,
+// as by another release, are ignored.
 func (s *Store) compareSettings(stored bson.Raw) {
 	own := rawbson.MustMarshal(s.sharedSettings())
 	var differs []string
@@ -160,11 +160,11 @@ func (s *Store) compareSettings(stored bson.Raw) {
 // adoptBatchSize is the maximum number of documents that Adopt reads and writes at a time.
 const adoptBatchSize = 200
 
-// Adopt adds the store's own fields to documents that harel created or wrote last, and returns the number of
-// documents changed. These are the fields that List filters by, taken from the snapshot, and the times by
-// which timer sweeps, relays and Purge find a document. Adopt also repairs these fields if they are damaged,
-// and reports each unreadable document to Config.OnDamaged. Labels are not changed, because they cannot be
-// derived from a snapshot.
+// Adopt adds the store's own fields to documents that the Python library harel created or wrote last, and
+// returns the number of documents changed. These are the fields that List filters by, taken from the
+// snapshot, and the times by which DueTimers, relays and Purge find a document. Adopt also repairs these
+// fields if they are damaged, and reports each unreadable document to Config.OnDamaged. Labels are not
+// changed, because they cannot be derived from a snapshot.
 //
 // Adopt scans the whole collection in batches, is safe while writers run, and may be repeated at any time.
 // Call it periodically while harel writes to the database, and once after it has stopped.
@@ -174,7 +174,7 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	if _, err := s.validNow(); err != nil { // the current time is stored in documents
+	if _, err := s.validNow(); err != nil { // Adopt stores the current time, so the clock must be in range
 		return 0, err
 	}
 	var changed int64
@@ -212,7 +212,7 @@ func (s *Store) adoptBatch(ctx context.Context, docs []bson.Raw) (changed int64,
 	return changed, err
 }
 
-// reportUnreadable calls Config.OnDamaged if a sweep or listing would skip doc.
+// reportUnreadable calls Config.OnDamaged if doc has an unreadable version, entry or snapshot.
 func (s *Store) reportUnreadable(doc bson.Raw) {
 	r := document.ReadFound(doc)
 	if r.IsStub() && doc.Lookup("outbox").Type == 0 {

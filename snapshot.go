@@ -25,7 +25,7 @@ type Codec interface {
 	Unmarshal(data []byte, v any) error
 }
 
-// jsonCodec writes JSON as harel does: compact, and without escaping <, > and &.
+// jsonCodec writes JSON as the Python library harel does: compact, and without escaping <, > and &.
 type jsonCodec struct{}
 
 func (jsonCodec) Marshal(v any) ([]byte, error) {
@@ -63,19 +63,19 @@ func (w *jsonWriter) release() {
 	jsonWriters.Put(w)
 }
 
-// encode encodes the snapshot or an event of execution id. Only the default codec's output is checked.
+// encode encodes the snapshot or an event of execution id, and validates the result if it is JSON.
 func (s *Store) encode(id, field string, v any) ([]byte, error) {
 	data, err := s.cfg.Codec.Marshal(v)
 	if err != nil {
 		return nil, &ValidationError{Field: field, Reason: "cannot be encoded: " + err.Error(), cause: err}
 	}
 	if !s.usesJSON {
-		return bytes.Clone(data), nil // the codec may reuse its buffer, and an unresolved commit retains the bytes
+		return bytes.Clone(data), nil // the codec may reuse its buffer, but a commit with an unknown outcome keeps the bytes for a resend
 	}
 	return data, s.checkJSON(id, field, data, v)
 }
 
-// checkJSON rejects text, the JSON of v, if encoding has altered v or no decoder could read it.
+// checkJSON returns an error if text, the JSON of v, misrepresents v or cannot be decoded.
 func (s *Store) checkJSON(id, field string, text []byte, v any) error {
 	switch reason := codec.JSONTextProblem(text, v); reason {
 	case "":
@@ -113,8 +113,8 @@ func (s *Store) encodeSnapshot(h *Header, exe Execution) ([]byte, error) {
 	return data, nil
 }
 
-// keepUnknownMembers adds to c the parts of the stored snapshot that exe's type cannot represent, and their
-// labels.
+// keepUnknownMembers adds to c the JSON members of the stored snapshot that exe's type cannot represent, and
+// the labels that describe them.
 func (s *Store) keepUnknownMembers(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
 	if h.cachedSnapshot() == nil && h.Version > 0 {
 		if err := s.loadCache(ctx, h); err != nil {
@@ -139,8 +139,8 @@ func mergeType(exe Execution) jsonmerge.Type {
 	return jsonmerge.Type{Struct: reflect.TypeOf(exe).Elem(), Codec: jsonCodec{}, CustomJSON: encodes || decodes, ScalarKeys: headerKeys}
 }
 
-// decodeSnapshot decodes data into the zeroed exe. Text is always decoded as JSON, regardless of the
-// configured codec.
+// decodeSnapshot decodes data into the zeroed exe. A snapshot stored as text is always decoded as JSON,
+// regardless of Config.Codec.
 func (s *Store) decodeSnapshot(data []byte, text bool, exe Execution) error {
 	if text {
 		return decodeText(data, exe)
@@ -149,11 +149,11 @@ func (s *Store) decodeSnapshot(data []byte, text bool, exe Execution) error {
 }
 
 // snapshotText is the JSON of a stored snapshot. A Header holds it by pointer, so that Headers stay
-// comparable and do not print it. It is immutable, because copies of a value share it.
+// comparable and printing one omits the JSON. It is immutable, because copies of a Header share it.
 type snapshotText struct{ text []byte }
 
-// cachedSnapshot returns the stored snapshot of h's current version, or nil if it is not cached. That version
-// may be 0, at which another writer may have stored an execution.
+// cachedSnapshot returns the stored snapshot of h's current version, or nil if it is not cached. Even version
+// 0 can have a snapshot, if another writer stored one with that version.
 func (h *Header) cachedSnapshot() *snapshotText {
 	if h.cache.Version != h.Version || h.cache.id != h.ID {
 		return nil
@@ -161,9 +161,9 @@ func (h *Header) cachedSnapshot() *snapshotText {
 	return h.cache.snapshot
 }
 
-// loadCache reads the document state for a value that was not loaded from the store. The state is cached
-// before the write, so that a repeated commit is not merged with its own result. A missing or damaged
-// document, or another version, is left for the update to detect.
+// loadCache reads the stored snapshot and state into h, for a value that was not loaded from the store.
+// Caching them before the write keeps a repeated commit from being merged with its own result. If the
+// document is missing, damaged or at another version, nothing is cached, and the update reports that.
 func (s *Store) loadCache(ctx context.Context, h *Header) error {
 	doc, err := s.readFields(ctx, "commit", h.ID, document.LoadFields)
 	if errors.Is(err, ErrNotFound) {

@@ -42,13 +42,13 @@ type Store struct {
 	seqAllocator   *sequence.Allocator // allocates sequence numbers for events and spawns
 	relays         relaySet            // the relays running on this store
 	notifier       *notify.Notifier    // wakes relays in other processes
-	sweeps         [3]sweepEstimate    // sweep state, indexed by document.Kind
-	claimPosition  queuePosition       // queue position of Claim calls without a definition filter
-	suspects       runner.Suspects     // suspected poison messages, shared by the relays
+	sweeps         [3]sweepEstimate    // one estimate each for PendingOutbox, PendingSpawns and DueTimers, indexed by document.Kind
+	claimPosition  queuePosition       // where in the queue of due executions Claim reads next, if it has no definition filter
+	suspects       runner.Suspects     // executions whose handler may have crashed a process; shared by the store's relays
 	rateLimitedLog *slog.Logger        // for warnings that could occur on every commit
 
-	writeLatency    atomic.Int64              // duration of the latest claim write, in nanoseconds
-	longerTimeoutAt atomic.Pointer[time.Time] // when a claim last tried a longer timeout
+	writeLatency    atomic.Int64              // duration of the latest write by a claim
+	longerTimeoutAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
 	late            lateLeases
 	locked          lockedExecutions
 }
@@ -173,7 +173,6 @@ func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, erro
 	return s.executions.FindOne(ctx, filter, options.FindOne().SetProjection(fields)).Raw()
 }
 
-// exists reports whether any document matches filter.
 func (s *Store) exists(ctx context.Context, filter bson.D) (bool, error) {
 	_, err := s.findOne(ctx, filter, document.OnlyID)
 	if errors.Is(err, mongo.ErrNoDocuments) {
@@ -199,8 +198,8 @@ func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) 
 	return 0, err
 }
 
-// joinsTransaction reports whether ctx carries an open transaction. It rejects a session without one, because
-// its writes would look atomic without being so.
+// joinsTransaction reports whether ctx carries an open transaction. A session without a transaction is an
+// error, because its writes would look atomic without being so.
 func joinsTransaction(ctx context.Context) (bool, error) {
 	sess := mongo.SessionFromContext(ctx)
 	if sess == nil {
@@ -271,8 +270,8 @@ const (
 	pingTimeout      = 10 * time.Second // enough for TLS and a login on a distant server
 )
 
-// awaitServer pings until the server answers. It retries a rejected login a few times, because users may
-// still be being created while a server starts.
+// awaitServer pings until the server answers. It retries a rejected login a few times, because a server that
+// is starting may not have created its users yet.
 func (s *Store) awaitServer(ctx context.Context) error {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc

@@ -84,7 +84,7 @@ func requireDocumentedError(t *testing.T, method string, err error) {
 	t.Fatalf("%s returned an undocumented error: %v (server error: %t)", method, err, errors.As(err, &serverErr))
 }
 
-// callAllMethods calls every Store method. Listings and sweeps must return the valid document.
+// callAllMethods calls every Store method. All listings must still return the valid document.
 func (s *Store) callAllMethods(ctx context.Context, t *testing.T, id string) {
 	shows := func(what string, err error, ids ...string) {
 		t.Helper()

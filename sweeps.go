@@ -41,8 +41,8 @@ func (s *Store) PendingSpawns(ctx context.Context, limit int) ([]SpawnEntry, err
 	return sweepPending(ctx, s, document.Spawns, limit, readSpawnEntry, func(e SpawnEntry) int64 { return e.Seq })
 }
 
-// sweepEstimate remembers the average number of entries per document in the last sweep, so that the next
-// sweep reads about as many documents as it needs.
+// sweepEstimate remembers the average number of entries per document in the last query for pending entries,
+// so that the next query reads about as many documents as it needs.
 type sweepEstimate struct{ entriesPerDocument atomic.Uint64 }
 
 func (sw *sweepEstimate) documentsNeeded(entries int) int {
@@ -56,8 +56,8 @@ func (sw *sweepEstimate) record(entries, documents int) {
 	}
 }
 
-// sweepPending reads documents by lowest sequence number until no unread document can hold one of the first
-// limit entries. A malformed entry hides neither the rest of its document nor later documents.
+// sweepPending returns the limit pending entries with the lowest sequence numbers, reading more documents
+// until no unread one can hold such an entry. A malformed entry is skipped and hides no other entry.
 func sweepPending[E any](ctx context.Context, s *Store, kind document.Kind, limit int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) ([]E, error) {
 	limit, err := resolveLimit("limit", limit)
 	if err != nil {
@@ -87,8 +87,8 @@ func sweepPending[E any](ctx context.Context, s *Store, kind document.Kind, limi
 	}
 }
 
-// durableEntries returns entries once a server crash can no longer undo them. It skips the wait for a
-// read-only user, who lacks the privilege for it and cannot ack a delivery anyway.
+// durableEntries waits until a server crash can no longer undo the entries, and returns them. It skips the
+// wait for a read-only user, who lacks the privilege for it and cannot ack a delivery anyway.
 func durableEntries[E any](ctx context.Context, s *Store, entries []E) ([]E, error) {
 	if len(entries) == 0 {
 		return entries, nil
@@ -111,8 +111,8 @@ type foundEntries[E any] struct {
 	bound      int64   // no later document has an entry with a lower sequence number
 	unreadable int     // number of documents without a readable entry
 	undamaged  int     // number of documents without damage
-	truncated  bool    // more entries per document must be fetched to get past malformed ones
-	damage     []error // errors for the damage that was skipped
+	truncated  bool    // a document with malformed entries may have valid ones beyond those fetched
+	damage     []error // errors for the malformed entries and damaged documents that were skipped
 }
 
 func readEntries[E any](kind document.Kind, docs []bson.Raw, depth int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) (f foundEntries[E]) {
@@ -136,7 +136,7 @@ func readEntries[E any](kind document.Kind, docs []bson.Raw, depth int, read fun
 		switch {
 		case len(f.entries) == before:
 			f.unreadable++
-		case !damaged: // a damaged document may be sorted by a malformed entry, so it sets no bound
+		case !damaged: // a damaged document's sort position may come from a malformed entry, so it says nothing about later documents
 			f.bound = max(f.bound, lowest)
 			f.undamaged++
 		}
@@ -195,7 +195,7 @@ func (s *Store) ack(ctx context.Context, kind document.Kind, keys ...entryKey) e
 
 // ackGroup holds entries to ack that share an execution and a lease token.
 type ackGroup struct {
-	first entryKey // supplies the execution ID and the token
+	first entryKey // any entry of the group; supplies the execution ID and the lease token
 	keys  []document.Key
 }
 
@@ -213,8 +213,8 @@ func groupAcks(keys []entryKey) (all []*ackGroup) {
 	return all
 }
 
-// ackOnce sends the acks, and returns the executions whose lease was lost. It ignores the error for a field
-// that is not an array, since such a field holds no entry, except in a transaction, which that error aborts.
+// ackOnce sends the acks, and returns the executions whose lease was lost. If the stored list of entries is
+// not an array, there is nothing to remove and the error is ignored, unless it has aborted a transaction.
 func (s *Store) ackOnce(ctx context.Context, groups []*ackGroup, inTransaction bool) (lost []string, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -294,8 +294,8 @@ func addTimerAck(c *document.Contents, key entryKey) {
 }
 
 // DueTimers returns up to limit timers that fire at or before now, earliest first. A limit of 0 means 100.
-// Damaged documents are skipped and reported to Config.OnDamaged. Timers that harel armed are found only
-// after Adopt. Round trips are as in PendingOutbox.
+// Damaged documents are skipped and reported to Config.OnDamaged. Timers armed by the Python library harel
+// are found only after Adopt. Round trips are as in PendingOutbox.
 //
 // DueTimers removes nothing. After delivering a timer, either call DeleteTimer or ack the timer in a commit.
 // Do not do both: DeleteTimer would remove a timer that the commit has armed for the same time.
@@ -325,10 +325,10 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 			s.sweeps[document.Timers].record(len(found.due), valid)
 			return durableEntries(ctx, s, due)
 		}
-		if !canRepair { // a read-only user cannot repair stale documents, and must read past them each time
+		if !canRepair { // a read-only user cannot correct a stale timer_at, and must read past such documents each time
 			found.unreadable += len(found.stale)
 		}
-		from, documents = found.bound, limit+1+2*found.unreadable // documents exactly at the bound are read again
+		from, documents = found.bound, limit+1+2*found.unreadable // the next query starts at the last timer_at seen, so documents with exactly that time are read again
 	}
 }
 
@@ -374,8 +374,8 @@ func earliestTimers(timers []Timer, limit int) []Timer {
 	return timers[:min(limit, len(timers))]
 }
 
-// recomputeTimerAt corrects timer_at values that a cancelled or deleted timer has left too low. Without the
-// hint the server may choose the index on timer_at, and scan every due document for each batch.
+// recomputeTimerAt corrects timer_at, a document's earliest fire time, after a timer was removed. Without the
+// index hint the server may choose the index on timer_at, and scan every due document for each batch.
 func (s *Store) recomputeTimerAt(ctx context.Context, ids []bson.RawValue, now float64) error {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()

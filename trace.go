@@ -65,7 +65,7 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 		res, err = s.appendTrace(ctx, id, doc, now)
 	}
 	switch {
-	case mongox.IsWriteConcernUnsatisfiable(err): // the step is stored but the write concern is unsatisfiable: return the server's error
+	case mongox.IsWriteConcernUnsatisfiable(err): // the step is stored, but the write concern cannot be met: return the server's error
 	case isOutcomeUnknown(err) || err != nil && s.mayHaveAppended(ctx, id, doc):
 		return &unknownOutcomeError{id: id, final: true, cause: err}
 	case err == nil && res.ModifiedCount+res.UpsertedCount == 0:
@@ -74,8 +74,8 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	return wrapErr("append trace to", id, err)
 }
 
-// mayHaveAppended reports whether the timeline contains an equal step. An append can succeed despite an
-// error, because the driver retries after a lost reply and reports only the last result.
+// mayHaveAppended reports whether the execution's trace contains a step equal to step. An append can succeed
+// despite an error, because the driver retries after a lost reply and reports only the last result.
 func (s *Store) mayHaveAppended(ctx context.Context, id string, step bson.Raw) bool {
 	var steps []bson.Raw
 	if err := s.ReadTrace(ctx, id, &steps); err != nil {

@@ -61,8 +61,8 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 	}
 }
 
-// updateOnce loads, runs fn and commits. again reports whether Update should retry, which only a commit error
-// can cause.
+// updateOnce loads the execution, runs fn and commits. again is true if the commit failed and Update should
+// start over.
 func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (res CommitResult, again bool, err error) {
 	cached := opts.EventID == "" && s.leaseScopeFor(ctx, id).loadCached(exe)
 	if !cached {
@@ -152,9 +152,9 @@ func isResolvable(err error) bool {
 	return ok && !unknown.final
 }
 
-// canDeduplicate reports whether the processed event IDs would still show the event if its commit was
-// applied. After a final unknown outcome, many commits may have followed and evicted the ID from a small
-// window.
+// canDeduplicate reports whether Update can rerun safely after an unknown outcome, because the event's ID
+// would still be recorded if the commit was applied. If the outcome can no longer be determined, many commits
+// may have followed and evicted the ID, unless Config.ProcessedMax is large.
 func (s *Store) canDeduplicate(unknown *unknownOutcomeError) bool {
 	return !unknown.final || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
@@ -201,8 +201,8 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 	return CommitResult{Version: version, Deduplicated: true}, nil
 }
 
-// readParent returns the parent ID and version of an execution. For a document that harel wrote, the parent
-// ID comes from the snapshot.
+// readParent returns the parent ID and version of an execution. For a document written by the Python library
+// harel, the parent ID comes from the snapshot.
 func (s *Store) readParent(ctx context.Context, id string) (parent string, version int64, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.RowFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
