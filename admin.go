@@ -76,22 +76,22 @@ func (q adminQueries) MissingIndexes(ctx context.Context) []string {
 // no other execution has pending entries. st.Dead counts executions with dead letters, up to limit+1.
 func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error) {
 	ctx = withoutSession(ctx)
-	st, err = q.countPending(ctx, limitToFirstDue(limit, q.rules.CountPending(q.now())))
+	st, err = q.countPending(ctx, limitPipelineToFirstDue(limit, q.documentRules.CountPending(q.now())))
 	if err != nil {
 		return st, false, err
 	}
 	anyTime := rawbson.Op("$gte", math.Inf(-1)) // MongoDB counts a range, unlike $exists, from the index alone
-	pending, err := q.countUpTo(ctx, rawbson.Op("due_at", anyTime), limit+1)
+	pending, err := q.countExecutionsUpTo(ctx, rawbson.Op("due_at", anyTime), limit+1)
 	if err != nil {
 		return st, false, wrapErr("count pending executions", "", err)
 	}
-	dead, err := q.countUpTo(ctx, bson.D{{Key: "_id", Value: rawbson.Op("$gt", "")}, {Key: "dead_at", Value: anyTime}}, limit+1)
+	dead, err := q.countExecutionsUpTo(ctx, bson.D{{Key: "_id", Value: rawbson.Op("$gt", "")}, {Key: "dead_at", Value: anyTime}}, limit+1)
 	st.Dead = int64(dead)
 	return st, pending <= limit, wrapErr("count dead letters", "", err)
 }
 
-// limitToFirstDue makes a pipeline read only the first n matches of its first stage, by due_at.
-func limitToFirstDue(n int, stages []bson.D) []bson.D {
+// limitPipelineToFirstDue makes a pipeline read only the first n matches of its first stage, by due_at.
+func limitPipelineToFirstDue(n int, stages []bson.D) []bson.D {
 	limited := []bson.D{stages[0], {{Key: "$sort", Value: indexes.Ascending("due_at")}}, {{Key: "$limit", Value: n}}}
 	return append(limited, stages[1:]...)
 }
@@ -99,16 +99,16 @@ func limitToFirstDue(n int, stages []bson.D) []bson.D {
 // Statuses returns the first maxNames statuses in use, sorted by name, and counts the executions of each up
 // to maxCount. A maxCount of 0 skips the counting.
 func (q adminQueries) Statuses(ctx context.Context, maxNames, maxCount int) ([]hook.NameCount, error) {
-	return q.countByValue(ctx, "status", maxNames, maxCount)
+	return q.countByFieldValue(ctx, "status", maxNames, maxCount)
 }
 
 // Definitions returns the first maxNames definition IDs in use, sorted by name.
 func (q adminQueries) Definitions(ctx context.Context, maxNames int) ([]hook.NameCount, error) {
-	return q.countByValue(ctx, "definition_id", maxNames, 0)
+	return q.countByFieldValue(ctx, "definition_id", maxNames, 0)
 }
 
-// countByValue lists and counts the distinct values of an indexed field, reading only the index.
-func (q adminQueries) countByValue(ctx context.Context, field string, maxNames, maxCount int) (all []hook.NameCount, err error) {
+// countByFieldValue lists and counts the distinct values of an indexed field, reading only the index.
+func (q adminQueries) countByFieldValue(ctx context.Context, field string, maxNames, maxCount int) (all []hook.NameCount, err error) {
 	ctx = withoutSession(ctx)
 	for last := ""; len(all) < maxNames; {
 		next, err := q.nextIndexedValue(ctx, field, last)
@@ -117,7 +117,7 @@ func (q adminQueries) countByValue(ctx context.Context, field string, maxNames, 
 		}
 		n := 0
 		if maxCount > 0 {
-			if n, err = q.countUpTo(ctx, rawbson.Op(field, next), maxCount); err != nil {
+			if n, err = q.countExecutionsUpTo(ctx, rawbson.Op(field, next), maxCount); err != nil {
 				return nil, wrapErr("count by "+field, "", err)
 			}
 		}
@@ -140,7 +140,7 @@ func (q adminQueries) nextIndexedValue(ctx context.Context, field, last string) 
 	return value, err
 }
 
-func (q adminQueries) countUpTo(ctx context.Context, filter bson.D, limit int) (int, error) {
+func (q adminQueries) countExecutionsUpTo(ctx context.Context, filter bson.D, limit int) (int, error) {
 	ctx, cancel := q.withOpTimeout(ctx)
 	defer cancel()
 	n, err := q.executions.CountDocuments(ctx, filter, options.Count().SetLimit(int64(limit)))

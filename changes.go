@@ -101,18 +101,18 @@ type CommitResult struct {
 	Deduplicated bool
 }
 
-// encodeContents validates and encodes the arguments of Commit, before anything is allocated or written.
+// encodeCommitContents validates and encodes the arguments of Commit, before anything is allocated or written.
 // h.Version is temporarily incremented while the codec runs.
-func (s *Store) encodeContents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
-	now, err := s.validNow()
+func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
+	now, err := s.nowOrRangeError()
 	if err != nil {
 		return nil, err
 	}
-	c := &document.Contents{ID: h.ID, OldVersion: h.Version, Now: now, Promoted: promotedFields(h), IsJSON: s.usesJSON, Processed: ch.Processed, CarryEnabled: s.cfg.Carry != nil}
+	c := &document.Contents{ID: h.ID, OldVersion: h.Version, Now: now, Promoted: queryableHeaderFields(h), IsJSON: s.usesJSON, Processed: ch.Processed, CarryEnabled: s.cfg.Carry != nil}
 	if err := cmp.Or(validateHeader(h), validateOptionalText("Changes.Processed", ch.Processed)); err != nil {
 		return nil, err
 	}
-	err = cmp.Or(addLabels(c, exe), addTimers(c, ch.Timers), addAcks(c, ch.Acks), addSpawns(c, ch.Spawns), addTrace(c, ch.Trace), s.addEmits(c, ch.Emits))
+	err = cmp.Or(addLabelsToCommit(c, exe), addTimersToCommit(c, ch.Timers), addAcksToCommit(c, ch.Acks), addSpawnsToCommit(c, ch.Spawns), addTraceToCommit(c, ch.Trace), s.addEmitsToCommit(c, ch.Emits))
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +120,7 @@ func (s *Store) encodeContents(ctx context.Context, h *Header, exe Execution, ch
 		return nil, err
 	}
 	if s.usesJSON && !ch.ReplaceSnapshot {
-		if err := s.keepUnknownMembers(ctx, c, h, exe); err != nil {
+		if err := s.keepUnknownJSONMembers(ctx, c, h, exe); err != nil {
 			return nil, err
 		}
 	}
@@ -140,7 +140,7 @@ func (s *Store) encodeContents(ctx context.Context, h *Header, exe Execution, ch
 	return c, nil
 }
 
-func promotedFields(h *Header) document.Promoted {
+func queryableHeaderFields(h *Header) document.Promoted {
 	return document.Promoted{DefinitionID: h.DefinitionID, ParentID: h.ParentID, Status: h.Status, Outcome: h.Outcome, ActivePath: h.ActivePath}
 }
 
@@ -157,12 +157,12 @@ func validateHeader(h *Header) error {
 		}
 	}
 	if h.Version < 0 || h.Version == math.MaxInt64 {
-		return invalid("Header.Version", "must be from 0 to 2^63-2")
+		return newValidationError("Header.Version", "must be from 0 to 2^63-2")
 	}
 	return nil
 }
 
-func (s *Store) addEmits(c *document.Contents, emits []Emit) error {
+func (s *Store) addEmitsToCommit(c *document.Contents, emits []Emit) error {
 	if len(emits) > 0 {
 		c.Emits = make([]document.Emit, 0, len(emits))
 	}
@@ -183,20 +183,20 @@ func (s *Store) addEmits(c *document.Contents, emits []Emit) error {
 func (s *Store) encodeEvent(id string, event any) (document.Emit, error) {
 	if raw, ok := event.(json.RawMessage); ok {
 		if !json.Valid(raw) {
-			return document.Emit{}, invalid(".Event", "is a json.RawMessage with invalid JSON")
+			return document.Emit{}, newValidationError(".Event", "is a json.RawMessage with invalid JSON")
 		}
 		return document.Emit{Event: bytes.Clone(raw), IsJSON: true}, s.checkJSON(id, ".Event", raw, raw)
 	}
-	data, err := s.encode(id, ".Event", event)
+	data, err := s.encodeWithCodec(id, ".Event", event)
 	return document.Emit{Event: data, IsJSON: s.usesJSON}, err
 }
 
-func addSpawns(c *document.Contents, spawns []Spawn) error {
+func addSpawnsToCommit(c *document.Contents, spawns []Spawn) error {
 	if len(spawns) > 0 {
 		c.Spawns = make([]document.Spawn, 0, len(spawns))
 	}
 	for i, spawn := range spawns {
-		input, err := encodeDocument(".Input", spawn.Input)
+		input, err := encodeAsBSON(".Input", spawn.Input)
 		if err := cmp.Or(validateText(".ChildID", spawn.ChildID), validateOptionalText(".RootPath", spawn.RootPath), err); err != nil {
 			return prefixFieldIndex("Changes.Spawns", i, err)
 		}
@@ -205,16 +205,16 @@ func addSpawns(c *document.Contents, spawns []Spawn) error {
 	return nil
 }
 
-func addTrace(c *document.Contents, step any) (err error) {
+func addTraceToCommit(c *document.Contents, step any) (err error) {
 	if codec.IsNil(step) {
 		return nil
 	}
-	c.Trace, err = encodeDocument("Changes.Trace", step)
+	c.Trace, err = encodeAsBSON("Changes.Trace", step)
 	return err
 }
 
-// encodeDocument encodes a caller's value as a BSON document. field names the value in validation errors.
-func encodeDocument(field string, v any) (bson.Raw, error) {
+// encodeAsBSON encodes a caller's value as a BSON document. field names the value in validation errors.
+func encodeAsBSON(field string, v any) (bson.Raw, error) {
 	doc, err := codec.EncodeDocument(v)
 	var encodeErr *codec.EncodeError
 	if errors.As(err, &encodeErr) {
@@ -223,13 +223,13 @@ func encodeDocument(field string, v any) (bson.Raw, error) {
 	return doc, nil
 }
 
-// addTimers adds the timer operations to c. If a path occurs more than once, the last operation wins.
-func addTimers(c *document.Contents, ops []TimerOp) error {
+// addTimersToCommit adds the timer operations to c. If a path occurs more than once, the last operation wins.
+func addTimersToCommit(c *document.Contents, ops []TimerOp) error {
 	for i, op := range ops {
 		if err := validateTimerOp(op); err != nil {
 			return prefixFieldIndex("Changes.Timers", i, err)
 		}
-		t := document.Timer{Field: encodePath(op.Path), HarelField: harelFieldName(op.Path), At: document.Seconds(op.FireAt), Cancel: op.Cancel}
+		t := document.Timer{Field: encodeTimerPath(op.Path), HarelField: pythonTimerFieldName(op.Path), At: document.Seconds(op.FireAt), Cancel: op.Cancel}
 		if at := slices.IndexFunc(c.Timers, func(have document.Timer) bool { return have.Field == t.Field }); at >= 0 {
 			c.Timers[at] = t
 		} else {
@@ -243,16 +243,16 @@ func validateTimerOp(op TimerOp) error {
 	switch {
 	case op.Cancel:
 	case op.FireAt.IsZero():
-		return invalid(".FireAt", "must not be zero unless Cancel is set")
+		return newValidationError(".FireAt", "must not be zero unless Cancel is set")
 	case !document.FitsTime(op.FireAt):
-		return invalid(".FireAt", "must be in the years 1 to 9999")
+		return newValidationError(".FireAt", "must be in the years 1 to 9999")
 	}
 	return validateOptionalText(".Path", op.Path)
 }
 
-// contentsDigest hashes a commit's contents, to recognise a repeat of a commit with an unknown outcome. It
+// hashCommitContents hashes a commit's contents, to recognise a repeat of a commit with an unknown outcome. It
 // ignores the order of document fields, timers and acks, because callers often build them from Go maps.
-func contentsDigest(c *document.Contents) [32]byte {
+func hashCommitContents(c *document.Contents) [32]byte {
 	h := sha256.New()
 	part := func(b []byte) { fmt.Fprintf(h, "%d:", len(b)); h.Write(b) }
 	text := func(format string, args ...any) { part(fmt.Appendf(nil, format, args...)) }
@@ -296,23 +296,23 @@ const (
 
 // Carried returns the metadata that Config.Carry returned for the commit that emitted the event, or nil.
 // Encoding the entry, for example with encoding/json, omits the metadata.
-func (e OutboxEntry) Carried() map[string]string { return decodeMetadata(e.carried) }
+func (e OutboxEntry) Carried() map[string]string { return decodeMetadata(e.metadataJSON) }
 
 // Carried returns the metadata that Config.Carry returned for the commit that requested the child, or nil.
 // Encoding the entry, for example with encoding/json, omits the metadata.
-func (e SpawnEntry) Carried() map[string]string { return decodeMetadata(e.carried) }
+func (e SpawnEntry) Carried() map[string]string { return decodeMetadata(e.metadataJSON) }
 
 // Carried returns the metadata that Config.Carry returned for the commit that armed the timer, or nil.
 // Encoding the timer, for example with encoding/json, omits the metadata.
-func (t Timer) Carried() map[string]string { return decodeMetadata(t.carried) }
+func (t Timer) Carried() map[string]string { return decodeMetadata(t.metadataJSON) }
 
 // decodeMetadata parses an entry's propagated metadata. Malformed metadata yields nil and does not make the
 // entry malformed.
-func decodeMetadata(text string) (carried map[string]string) {
-	if text == "" || json.Unmarshal([]byte(text), &carried) != nil || len(carried) == 0 {
+func decodeMetadata(text string) (metadata map[string]string) {
+	if text == "" || json.Unmarshal([]byte(text), &metadata) != nil || len(metadata) == 0 {
 		return nil
 	}
-	return carried
+	return metadata
 }
 
 // encodeMetadata returns the result of Config.Carry as JSON, or "" if there is no metadata or the commit adds
@@ -322,7 +322,7 @@ func (s *Store) encodeMetadata(ctx context.Context, c *document.Contents) string
 		return ""
 	}
 	metadata := s.cfg.Carry(ctx)
-	kept, dropped := limitMetadata(metadata)
+	kept, dropped := trimMetadataToLimits(metadata)
 	if len(dropped) > 0 {
 		s.rateLimitedLog.Warn("mongostore: dropped metadata from Config.Carry that exceeds the limits or is not valid UTF-8", "execution", c.ID, "left_out", strings.Join(dropped, ", "))
 	}
@@ -333,9 +333,9 @@ func (s *Store) encodeMetadata(ctx context.Context, c *document.Contents) string
 	return string(text)
 }
 
-// limitMetadata returns the valid key-value pairs that fit the limits, and the keys of the rest. Short pairs
+// trimMetadataToLimits returns the valid key-value pairs that fit the limits, and the keys of the rest. Short pairs
 // are kept first, because a trace ID is short and user baggage may be long.
-func limitMetadata(metadata map[string]string) (kept map[string]string, dropped []string) {
+func trimMetadataToLimits(metadata map[string]string) (kept map[string]string, dropped []string) {
 	size := func(name string) int { return len(name) + len(metadata[name]) }
 	kept = make(map[string]string, len(metadata))
 	bytes := 0
@@ -352,8 +352,8 @@ func limitMetadata(metadata map[string]string) (kept map[string]string, dropped 
 
 // dropRejectedMetadata removes the propagated metadata from a commit, and returns true, if the metadata may
 // have caused writeErr: the document is full, or the metadata field has the wrong type.
-func (s *Store) dropRejectedMetadata(a *attempt, writeErr error) bool {
-	if a == nil || a.Carried == "" || !errors.Is(writeErr, ErrTooLarge) && !mongox.HasCode(writeErr, damageCodes...) {
+func (s *Store) dropRejectedMetadata(a *commitAttempt, writeErr error) bool {
+	if a == nil || a.Carried == "" || !errors.Is(writeErr, ErrTooLarge) && !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...) {
 		return false
 	}
 	s.rateLimitedLog.Warn("mongostore: write was rejected; retrying the commit without the metadata from Config.Carry", "execution", a.ID, "error", writeErr)

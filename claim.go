@@ -29,10 +29,10 @@ type ClaimOptions struct {
 }
 
 const (
-	defaultClaimLimit = 10
-	defaultLeaseFor   = 30 * time.Second
-	maxClaimWindow    = 1000 // maximum executions per query; also limits how often a claim repeats a query after repairs
-	maxClaimAttempts  = 4    // attempts to get a lease while other claimers compete for the same executions
+	defaultClaimLimit    = 10
+	defaultLeaseDuration = 30 * time.Second
+	maxClaimPageSize     = 1000 // maximum executions per query; also limits how often a claim repeats a query after repairs
+	maxClaimAttempts     = 4    // attempts to get a lease while other claimers compete for the same executions
 )
 
 // Claim leases up to opts.Limit due executions, longest due first unless another claimer takes them first. If
@@ -47,9 +47,9 @@ const (
 // executions are due but none could be claimed in time, as when open transactions have locked them all.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) {
 	if opts.Limit < 0 {
-		return nil, invalid("ClaimOptions.Limit", "must not be negative")
+		return nil, newValidationError("ClaimOptions.Limit", "must not be negative")
 	}
-	until, err := s.leaseEnd("ClaimOptions.LeaseFor", cmp.Or(opts.LeaseFor, defaultLeaseFor))
+	until, err := s.computeLeaseExpiry("ClaimOptions.LeaseFor", cmp.Or(opts.LeaseFor, defaultLeaseDuration))
 	if err != nil {
 		return nil, err
 	}
@@ -60,9 +60,9 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	if err != nil {
 		return nil, err
 	}
-	c := &claimRequest{terms: document.ClaimParams{Until: until}, limit: min(cmp.Or(opts.Limit, defaultClaimLimit), maxLimit/maxSpreadPages), position: &s.claimPosition}
+	c := &claimRequest{params: document.ClaimParams{Until: until}, maxLeases: min(cmp.Or(opts.Limit, defaultClaimLimit), maxQueryLimit/maxQueuePagesToSkip), position: &s.claimPosition}
 	if opts.DefinitionID != "" {
-		c.terms.Definitions, c.position = []string{opts.DefinitionID}, new(queuePosition) // each definition has its own queue
+		c.params.Definitions, c.position = []string{opts.DefinitionID}, new(claimQueuePosition) // each definition has its own queue
 	}
 	leases, err := s.claimWithRetry(ctx, c)
 	return leases, wrapErr("claim", "", err)
@@ -70,196 +70,198 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 
 // claimRequest holds the parameters of one claim, from Store.Claim or from a relay.
 type claimRequest struct {
-	terms          document.ClaimParams
-	limit          int
-	idleWorkers    int // for a relay's claim: how many of the leases can start immediately
-	limitAfterLock int // for a relay's claim: a higher limit, because each query takes seconds once a write has hit a lock
-	skipRetries    bool
-	position       *queuePosition
+	params                    document.ClaimParams
+	maxLeases                 int
+	idleWorkers               int // for a relay's claim: how many of the leases can start immediately
+	maxLeasesAfterLockTimeout int // for a relay's claim: a higher limit, because each query takes seconds once a write has hit a lock
+	firstAttemptsOnly         bool
+	position                  *claimQueuePosition
 
-	moreDue bool // set by the claim: another claim would probably find due executions too
+	moreExecutionsDue bool // set by the claim: another claim would probably find due executions too
 }
 
 // claimWithRetry claims due executions, and retries with a longer timeout if the server may be slow.
 // Executions that a transaction had locked recently are tried only if no others are due.
 func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*Lease, err error) {
 	for range maxClaimAttempts {
-		locked := s.locked.currentIDs()
-		if leases, err = s.claimDue(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 && !c.skipRetries {
-			leases, err = s.claimDue(ctx, c, nil)
+		locked := s.lockedExecutions.recentlyLockedIDs()
+		if leases, err = s.claimDueExecutions(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 && !c.firstAttemptsOnly {
+			leases, err = s.claimDueExecutions(ctx, c, nil)
 		}
-		if err != nil && !isUnclaimed(err) {
+		if err != nil && !isClaimInterrupted(err) {
 			return leases, err
 		}
-		late, releaseErr := s.releaseLateLeases(ctx)
+		late, releaseErr := s.releaseLeasesOfTimedOutClaims(ctx)
 		switch {
 		case len(leases) > 0:
 			return leases, nil
 		case releaseErr != nil:
 			return nil, releaseErr
 		case late:
-			err = unclaimedError{context.DeadlineExceeded}
-		case !mongo.IsTimeout(err) || !s.allowLongerTimeout():
+			err = claimInterruptedError{context.DeadlineExceeded}
+		case !mongo.IsTimeout(err) || !s.mayRetryWithLongerTimeout():
 			return nil, err
 		}
-		s.assumeSlow(late)
+		s.assumeSlowServer(late)
 	}
 	return nil, err
 }
 
-// claimDue leases due executions, skipping the IDs in except. An execution can look due only because its
-// due_at is stale. If a whole page is stale, claimDue recomputes due_at and reads larger pages, alternating
+// claimDueExecutions leases due executions, skipping the IDs in except. An execution can look due only because its
+// due_at is stale. If a whole page is stale, claimDueExecutions recomputes due_at and reads larger pages, alternating
 // between both ends of the queue, so that stale executions cannot hide a due one.
-func (s *Store) claimDue(ctx context.Context, c *claimRequest, except []string) ([]*Lease, error) {
+func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except []string) ([]*Lease, error) {
 	var unclaimed error
-	query := c.position.nextPage(s.now(), c.limit)
+	query := c.position.nextPage(s.now(), c.maxLeases)
 	for attempts, stalePages, rereads := 0, 0, 0; attempts < maxClaimAttempts; {
-		query.FirstAttempts, query.Except = c.skipRetries, except
+		query.FirstAttempts, query.Except = c.firstAttemptsOnly, except
 		page, err := s.claimPage(ctx, c, query)
-		if isUnclaimed(err) {
+		if isClaimInterrupted(err) {
 			unclaimed, err = err, nil
 		}
-		if s.locked.update(page.locked, page.leases); len(page.locked) > 0 {
-			except, c.limit = mongox.SplitBatches(slices.Concat(page.locked, except), idSize)[0], max(c.limit, c.limitAfterLock)
+		if s.lockedExecutions.recordClaimResult(page.lockedExecutionIDs, page.leases); len(page.lockedExecutionIDs) > 0 {
+			except, c.maxLeases = mongox.SplitBatches(slices.Concat(page.lockedExecutionIDs, except), estimateIDBytes)[0], max(c.maxLeases, c.maxLeasesAfterLockTimeout)
 		}
 		next := query
-		if !page.repaired {
-			next = c.position.advance(s.now(), query, page, c.limit)
+		if !page.repairedDocument {
+			next = c.position.advancePastPage(s.now(), query, page, c.maxLeases)
 		}
 		switch {
 		case err != nil || len(page.leases) > 0:
-			c.moreDue = page.moreDue
+			c.moreExecutionsDue = page.moreExecutionsDue
 			return page.leases, err
-		case page.repaired && !page.timedOut && rereads < maxClaimWindow:
+		case page.repairedDocument && !page.writeTimedOut && rereads < maxClaimPageSize:
 			rereads++
-			query.Limit = c.limit
-		case !page.moreDue && (page.attempted == 0 || page.timedOut):
+			query.Limit = c.maxLeases
+		case !page.moreExecutionsDue && (page.triedToLeaseCount == 0 || page.writeTimedOut):
 			return nil, unclaimed
-		case page.attempted > 0 || page.timedOut: // other claimers won the race, or the executions are locked
+		case page.triedToLeaseCount > 0 || page.writeTimedOut: // other claimers won the race, or the executions are locked
 			attempts, query = attempts+1, next
-		case page.found == 0:
+		case page.foundCount == 0:
 			query = next
 		default:
 			stalePages++
-			query = document.DueRange{Backwards: stalePages%2 == 0, Limit: min(4*query.Limit, max(c.limit, maxClaimWindow))}
+			query = document.DueRange{Backwards: stalePages%2 == 0, Limit: min(4*query.Limit, max(c.maxLeases, maxClaimPageSize))}
 		}
 	}
 	return nil, unclaimed
 }
 
 // After a page of at least this many executions with one entry each, the next query fetches fewer entries.
-const minShallowPageSize = 100
+const minPageSizeToFetchFewerEntries = 100
 
-// duePage is the result of one query for due executions, and of the write that claims them.
-type duePage struct {
+// claimPageResult is the result of one query for due executions, and of the write that claims them.
+type claimPageResult struct {
 	leases                []*Lease
-	found                 int     // number of executions that the query returned
-	attempted             int     // number of executions that the write tried to lease
-	repaired              bool    // an execution's document was repaired, so more of its entries may now be due
+	foundCount            int     // number of executions that the query returned
+	triedToLeaseCount     int     // number of executions that the write tried to lease
+	repairedDocument      bool    // an execution's document was repaired, so more of its entries may now be due
 	firstDueAt, lastDueAt float64 // due_at of the first and the last execution found
-	moreDue               bool    // more executions may be due, before or after this page
-	isLast                bool    // no execution is due after this page
+	moreExecutionsDue     bool    // more executions may be due, before or after this page
+	isLastPage            bool    // no execution is due after this page
 
-	shallow bool // the page was large and each execution had one entry, so the next query can fetch fewer entries
+	fetchFewerEntriesNext bool // the page was large and each execution had one entry, so the next query can fetch fewer entries
 
-	timedOut bool
-	locked   []string // IDs of the executions that a timed-out write failed to update
+	writeTimedOut      bool
+	lockedExecutionIDs []string // IDs of the executions that a timed-out write failed to update
 }
 
 // claimPage reads one page of due executions, and claims those that have pending entries.
-func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.DueRange) (p duePage, err error) {
-	docs, err := s.find(ctx, document.DueQuery(s.now(), c.terms.Definitions, query))
+func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.DueRange) (p claimPageResult, err error) {
+	docs, err := s.find(ctx, document.DueQuery(s.now(), c.params.Definitions, query))
 	if query.Backwards {
 		slices.Reverse(docs)
 	}
-	if p.found = len(docs); p.found > 0 {
+	if p.foundCount = len(docs); p.foundCount > 0 {
 		p.firstDueAt, _ = document.ReadSeconds(docs[0].Lookup("due_at"))
-		p.lastDueAt, _ = document.ReadSeconds(docs[p.found-1].Lookup("due_at"))
+		p.lastDueAt, _ = document.ReadSeconds(docs[p.foundCount-1].Lookup("due_at"))
 	}
-	var pending []candidate
+	var pending []claimCandidate
 	if err == nil {
-		pending, p.locked, err = s.selectClaimable(ctx, docs)
+		pending, p.lockedExecutionIDs, err = s.selectClaimable(ctx, docs)
 	}
-	p.shallow = len(pending) >= minShallowPageSize && !slices.ContainsFunc(pending, candidate.fillsShallowLimit)
-	p.isLast = p.found < query.Limit && len(pending) <= c.limit
-	p.moreDue = !p.isLast || query.From > 0 || query.Skip > 0
-	pending = pending[:min(len(pending), c.limit)]
-	p.attempted = len(pending)
-	p.repaired = slices.ContainsFunc(pending, candidate.isDamaged) || p.attempted == 0 && slices.ContainsFunc(docs, document.IsSplit)
+	p.fetchFewerEntriesNext = len(pending) >= minPageSizeToFetchFewerEntries && !slices.ContainsFunc(pending, claimCandidate.mayHaveUnfetchedEntries)
+	p.isLastPage = p.foundCount < query.Limit && len(pending) <= c.maxLeases
+	p.moreExecutionsDue = !p.isLastPage || query.From > 0 || query.Skip > 0
+	pending = pending[:min(len(pending), c.maxLeases)]
+	p.triedToLeaseCount = len(pending)
+	p.repairedDocument = slices.ContainsFunc(pending, claimCandidate.isDamaged) || p.triedToLeaseCount == 0 && slices.ContainsFunc(docs, document.IsSplit)
 
 	targets := make([]*Lease, len(pending))
 	for i, cand := range pending {
 		targets[i] = cand.Lease
-		if query.Shallow && cand.fillsShallowLimit() {
-			pending[i].fullyRead = false // the query's projection may have left out entries
+		if query.Shallow && cand.mayHaveUnfetchedEntries() {
+			pending[i].allEntriesRead = false // the query's projection may have left out entries
 		}
 	}
 	if err == nil {
-		terms := c.terms
-		terms.Queued = terms.Relay && (len(pending) > c.idleWorkers || slices.ContainsFunc(pending, candidate.followsCrash))
-		p.leases, err = s.leaseCandidates(ctx, pending, terms)
+		params := c.params
+		params.Queued = params.Relay && (len(pending) > c.idleWorkers || slices.ContainsFunc(pending, claimCandidate.previousHolderMayHaveCrashed))
+		p.leases, err = s.leaseCandidates(ctx, pending, params)
 	}
-	if p.timedOut = isUnclaimed(err) && mongo.IsTimeout(err); p.timedOut {
-		p.locked = append(p.locked, executionIDs(notTaken(targets, p.leases))...)
+	if p.writeTimedOut = isClaimInterrupted(err) && mongo.IsTimeout(err); p.writeTimedOut {
+		p.lockedExecutionIDs = append(p.lockedExecutionIDs, executionIDs(candidatesNotLeased(targets, p.leases))...)
 	}
 	return p, err
 }
 
-// candidate is an execution that a claim has found due but not leased yet, with its due entries.
-type candidate struct {
+// claimCandidate is an execution that a claim has found due but not leased yet, with its due entries.
+type claimCandidate struct {
 	*Lease
-	fullyRead bool // the query returned all pending entries, so the execution can be leased without a second read
-	damaged   bool
+	allEntriesRead    bool // the query returned all pending entries, so the execution can be leased without a second read
+	hasMalformedEntry bool
 }
 
-func (c candidate) isDamaged() bool { return c.damaged }
+func (c claimCandidate) isDamaged() bool { return c.hasMalformedEntry }
 
-// fillsShallowLimit reports whether a query that fetches few entries may have left out some of c's.
-func (c candidate) fillsShallowLimit() bool {
+// mayHaveUnfetchedEntries reports whether a query that fetches few entries may have left out some of c's.
+func (c claimCandidate) mayHaveUnfetchedEntries() bool {
 	return max(len(c.Outbox), len(c.Spawns)) >= document.ShallowEntries
 }
 
-// followsCrash reports whether the previous lease holder may have crashed. The relay may run such an
+// previousHolderMayHaveCrashed reports whether the previous lease holder may have crashed. The relay may run such an
 // execution alone, which delays the other leases of the same claim.
-func (c candidate) followsCrash() bool { return c.Token != "" || c.afterCrash }
+func (c claimCandidate) previousHolderMayHaveCrashed() bool {
+	return c.Token != "" || c.previousLeaseExpired
+}
 
 // selectClaimable returns the executions in docs that have due entries. The other documents must not block
 // the queue: those with nothing due or with an unexpired lease get a new due_at, and those with an invalid
 // _id leave the queue for good. locked lists the executions whose due_at update timed out.
-func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable []candidate, locked []string, err error) {
+func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable []claimCandidate, locked []string, err error) {
 	now := s.now()
 	var notDue []string
 	for _, doc := range docs {
 		id, ok := doc.Lookup("_id").StringValueOK()
 		if !ok || id == "" {
-			if err := s.buryInvalidID(ctx, doc.Lookup("_id")); err != nil {
+			if err := s.deadLetterInvalidID(ctx, doc.Lookup("_id")); err != nil {
 				return nil, nil, err
 			}
 			continue
 		}
 		stored := document.LeaseOf(doc)
-		l, malformed := s.readLease(id, doc, now)
+		l, malformed := s.decodeLease(id, doc, now)
 		n := len(l.Outbox) + len(l.Spawns)
 		switch {
 		case stored.HasUntil && stored.Until > now, n+len(l.Timers)+len(malformed) == 0:
 			notDue = append(notDue, id)
 		default:
-			simple, lease := len(malformed)+len(l.Timers) == 0 && !l.hasMore && n <= document.MaxFastPathEntries, doc.Lookup("lease")
+			simple, lease := len(malformed)+len(l.Timers) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries, doc.Lookup("lease")
 			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // MongoDB 8 does not match undefined as null
-			claimable = append(claimable, candidate{l, simple && free, len(malformed) > 0})
+			claimable = append(claimable, claimCandidate{l, simple && free, len(malformed) > 0})
 		}
 	}
 	if len(notDue) == 0 {
 		return claimable, nil, nil
 	}
-	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && mayHaveApplied(err) {
-		if err := s.awaitWrites(ctx); err != nil { // this wait measures the write latency, so a slow server gets a longer timeout
+	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && writeMayHaveApplied(err) {
+		if err := s.awaitWritesDurable(ctx); err != nil { // this wait measures the write latency, so a slow server gets a longer timeout
 			return nil, nil, err
 		}
 		err = s.recomputeDueAt(ctx, notDue, now)
 	}
 	if mongo.IsTimeout(err) {
-		locked, err = notDue, unclaimedError{err}
+		locked, err = notDue, claimInterruptedError{err}
 	}
 	if len(claimable) > 0 {
 		err = nil // not fatal: the next query finds the executions with a stale due_at again
@@ -268,16 +270,16 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 }
 
 func (s *Store) recomputeDueAt(ctx context.Context, ids []string, now float64) error {
-	for _, batch := range mongox.SplitBatches(ids, idSize) {
-		if _, err := s.updateUnlessLocked(ctx, document.AnyID(batch), s.rules.RecomputeDueAt(now)); err != nil {
+	for _, batch := range mongox.SplitBatches(ids, estimateIDBytes) {
+		if _, err := s.updateUnlessLocked(ctx, document.AnyID(batch), s.documentRules.RecomputeDueAt(now)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// buryInvalidID reports a document whose _id is not a non-empty string, and stops claims finding it.
-func (s *Store) buryInvalidID(ctx context.Context, id bson.RawValue) error {
+// deadLetterInvalidID reports a document whose _id is not a non-empty string, and stops claims finding it.
+func (s *Store) deadLetterInvalidID(ctx context.Context, id bson.RawValue) error {
 	damage := &DamagedError{ExecutionID: id.String(), Field: "_id", Reason: "is " + rawbson.TypeName(id) + ", not a string"}
 	s.reportDamage(damage)
 	filter, update := document.BuryInvalidID(id, texts.ErrorText(damage), s.now())
@@ -286,57 +288,57 @@ func (s *Store) buryInvalidID(ctx context.Context, id bson.RawValue) error {
 }
 
 const (
-	maxSpreadPages    = 64  // competing claimers spread over this many pages of the queue of due executions
-	maxSecondsOffHead = 5.0 // after this time a claimer reads the head of the queue again, so that the oldest work does not starve
+	maxQueuePagesToSkip         = 64  // competing claimers spread over this many pages of the queue of due executions
+	maxSecondsAwayFromQueueHead = 5.0 // after this time a claimer reads the head of the queue again, so that the oldest work does not starve
 )
 
-// queuePosition is where a claimer reads next in the queue of due executions. The claimer stays at the head
+// claimQueuePosition is where a claimer reads next in the queue of due executions. The claimer stays at the head
 // until another claimer takes part of its page. It then skips a random number of pages and continues from
 // there, so competing claimers rarely want the same executions. The zero value is the head.
-type queuePosition struct {
-	mu             sync.Mutex
-	page           document.DueRange
-	leftHeadAt     float64 // when the claimer last read the head of the queue, in Unix seconds by Config.Clock
-	estimatedPages int     // estimated length of the queue, up to maxSpreadPages; 0 if unknown
+type claimQueuePosition struct {
+	mu                  sync.Mutex
+	nextRange           document.DueRange
+	lastHeadReadAt      float64 // when the claimer last read the head of the queue, in Unix seconds by Config.Clock
+	estimatedQueuePages int     // estimated length of the queue, up to maxQueuePagesToSkip; 0 if unknown
 }
 
 // nextPage returns the queue range to read next. A claimer that left the head too long ago returns to it.
-func (q *queuePosition) nextPage(now float64, limit int) document.DueRange {
+func (q *claimQueuePosition) nextPage(now float64, limit int) document.DueRange {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if now-q.leftHeadAt > maxSecondsOffHead {
-		q.page = document.DueRange{Shallow: q.page.Shallow}
+	if now-q.lastHeadReadAt > maxSecondsAwayFromQueueHead {
+		q.nextRange = document.DueRange{Shallow: q.nextRange.Shallow}
 	}
-	q.page.Limit = limit
-	return q.page
+	q.nextRange.Limit = limit
+	return q.nextRange
 }
 
-// advance records the result of claiming a page, and returns the range to query next.
-func (q *queuePosition) advance(now float64, read document.DueRange, page duePage, limit int) document.DueRange {
+// advancePastPage records the result of claiming a page, and returns the range to query next.
+func (q *claimQueuePosition) advancePastPage(now float64, read document.DueRange, page claimPageResult, limit int) document.DueRange {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.page = q.choosePageAfter(read, page, limit)
-	q.page.Shallow = page.shallow
+	q.nextRange = q.choosePageAfter(read, page, limit)
+	q.nextRange.Shallow = page.fetchFewerEntriesNext
 	if read.From == 0 && read.Skip == 0 {
-		q.leftHeadAt = now
+		q.lastHeadReadAt = now
 	}
-	q.page.Limit = limit
-	return q.page
+	q.nextRange.Limit = limit
+	return q.nextRange
 }
 
-func (q *queuePosition) choosePageAfter(read document.DueRange, page duePage, limit int) document.DueRange {
+func (q *claimQueuePosition) choosePageAfter(read document.DueRange, page claimPageResult, limit int) document.DueRange {
 	switch {
-	case page.found == 0 && read.From == 0: // the query skipped past the end of the queue
+	case page.foundCount == 0 && read.From == 0: // the query skipped past the end of the queue
 		pages := read.Skip / limit / 2
 		if read.Skip > 0 {
-			q.estimatedPages = max(pages, 1)
+			q.estimatedQueuePages = max(pages, 1)
 		}
 		return document.DueRange{Skip: pages * limit}
-	case page.isLast || read.Backwards || len(page.locked) > 0: // restart at the head; the next query skips locked executions
+	case page.isLastPage || read.Backwards || len(page.lockedExecutionIDs) > 0: // restart at the head; the next query skips locked executions
 		return document.DueRange{}
-	case len(page.leases) < page.attempted:
-		pages := cmp.Or(q.estimatedPages, maxSpreadPages)
-		q.estimatedPages = min(pages+1+pages/4, maxSpreadPages)
+	case len(page.leases) < page.triedToLeaseCount:
+		pages := cmp.Or(q.estimatedQueuePages, maxQueuePagesToSkip)
+		q.estimatedQueuePages = min(pages+1+pages/4, maxQueuePagesToSkip)
 		return document.DueRange{Skip: limit * (1 + rand.IntN(pages))}
 	case read.From == 0 && read.Skip == 0, page.firstDueAt == page.lastDueAt: // stay at the head; also stay if the whole page has one due_at, which cannot serve as a cursor
 		return document.DueRange{From: read.From, Skip: read.Skip}

@@ -133,7 +133,7 @@ func TestStaleDueAtDoesNotHideDueExecutions(t *testing.T) {
 }
 
 // After a large page of single events a claim fetches fewer entries, which must not truncate a lease.
-func TestClaimAfterShallowPageCarriesAllEntries(t *testing.T) {
+func TestClaimAfterPageOfSingleEventsCarriesAllEntries(t *testing.T) {
 	t.Parallel()
 	const page, events = 100, 5
 	client, database := mongotest.Standalone(t).Database(t)

@@ -21,51 +21,53 @@ import (
 
 // This file contains the writes that lease the due executions selected in claim.go.
 
-// unclaimedError wraps the error of a claim's write that timed out or lost its connection without taking a
+// claimInterruptedError wraps the error of a claim's write that timed out or lost its connection without taking a
 // lease. The execution may still be due.
-type unclaimedError struct{ error }
+type claimInterruptedError struct{ error }
 
-func (e unclaimedError) Unwrap() error { return e.error }
+func (e claimInterruptedError) Unwrap() error { return e.error }
 
-func isUnclaimed(err error) bool { return errors.As(err, new(unclaimedError)) }
+func isClaimInterrupted(err error) bool { return errors.As(err, new(claimInterruptedError)) }
 
-// firstFatalError returns the first error that is not an unclaimedError, or else the first unclaimedError.
+// firstFatalError returns the first error that is not an claimInterruptedError, or else the first claimInterruptedError.
 func firstFatalError(errs ...error) error {
-	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil && !isUnclaimed(err) }); i >= 0 {
+	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil && !isClaimInterrupted(err) }); i >= 0 {
 		return errs[i]
 	}
 	return cmp.Or(errs...)
 }
 
 // leaseCandidates leases as many candidates as fit in one command, and returns the leases in candidate order.
-func (s *Store) leaseCandidates(ctx context.Context, candidates []candidate, terms document.ClaimParams) (leases []*Lease, err error) {
+func (s *Store) leaseCandidates(ctx context.Context, candidates []claimCandidate, params document.ClaimParams) (leases []*Lease, err error) {
 	if len(candidates) == 0 {
 		return nil, nil
 	}
 	var fullyRead, rest []*Lease
 	order := make(map[string]int, len(candidates))
-	size := func(c candidate) int { return idSize(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize }
+	size := func(c claimCandidate) int {
+		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize
+	}
 	for i, c := range mongox.SplitBatches(candidates, size)[0] {
 		order[c.ExecutionID] = i
-		if c.fullyRead && !document.IsLongLease(s.now(), terms.Until) {
+		if c.allEntriesRead && !document.IsLongLease(s.now(), params.Until) {
 			fullyRead = append(fullyRead, c.Lease)
 		} else {
 			rest = append(rest, c.Lease)
 		}
 	}
 	if len(fullyRead) > 0 {
-		leases, err = s.leaseIfUnchanged(ctx, fullyRead, terms)
+		leases, err = s.leaseIfUnchanged(ctx, fullyRead, params)
 	}
-	if (err == nil || isUnclaimed(err)) && len(rest) > 0 {
-		more, restErr := s.leaseIfFree(ctx, rest, terms)
+	if (err == nil || isClaimInterrupted(err)) && len(rest) > 0 {
+		more, restErr := s.leaseIfAvailable(ctx, rest, params)
 		leases, err = append(leases, more...), firstFatalError(err, restErr)
 	}
 	slices.SortFunc(leases, func(a, b *Lease) int { return order[a.ExecutionID] - order[b.ExecutionID] })
 	return leases, err
 }
 
-// idSize estimates the bytes that an execution ID and a lease token take in a BSON array.
-func idSize(id string) int { return len(id) + 64 }
+// estimateIDBytes estimates the bytes that an execution ID and a lease token take in a BSON array.
+func estimateIDBytes(id string) int { return len(id) + 64 }
 
 func executionIDs(leases []*Lease) []string {
 	ids := make([]string, len(leases))
@@ -77,40 +79,40 @@ func executionIDs(leases []*Lease) []string {
 
 // leaseIfUnchanged leases executions whose pending entries were all read, provided those entries have not
 // changed since. If every execution is leased, no second read is needed.
-func (s *Store) leaseIfUnchanged(ctx context.Context, read []*Lease, terms document.ClaimParams) ([]*Lease, error) {
+func (s *Store) leaseIfUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	var entries document.EntrySet
 	for _, l := range read {
 		entries.Add(l.ExecutionID, keysOf(l.entries()))
 	}
 	token := rand.Text()
-	filter, update := s.rules.FastClaim(&entries, s.now(), terms, token)
+	filter, update := s.documentRules.FastClaim(&entries, s.now(), params, token)
 	taken, err := s.updateUnlessLocked(ctx, filter, update)
 	if err != nil {
-		return s.readBackLeases(ctx, read, token, terms, err)
+		return s.readBackLeases(ctx, read, token, params, err)
 	}
 	if taken == 0 {
 		return nil, nil
 	}
 	if taken < len(read) {
-		return s.readBackLeases(ctx, read, token, terms, nil)
+		return s.readBackLeases(ctx, read, token, params, nil)
 	}
 	for _, l := range read {
-		l.Token, l.Until, l.Attempt = token, document.Time(terms.Until), 1
-		l.queued = terms.Queued
-		l.stampEntries()
+		l.Token, l.Until, l.Attempt = token, document.Time(params.Until), 1
+		l.notYetStarted = params.Queued
+		l.setEntryTokensAndAttempts()
 	}
 	return read, nil
 }
 
-// leaseIfFree leases the candidates that are still due and unleased, and then reads their entries.
-func (s *Store) leaseIfFree(ctx context.Context, candidates []*Lease, terms document.ClaimParams) ([]*Lease, error) {
+// leaseIfAvailable leases the candidates that are still due and unleased, and then reads their entries.
+func (s *Store) leaseIfAvailable(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
-	filter := append(document.AnyID(executionIDs(candidates)), terms.ClaimableFilter(now)...)
-	taken, err := s.updateUnlessLocked(ctx, filter, s.rules.ClaimUpdate(now, terms, token, document.FullLease))
+	filter := append(document.AnyID(executionIDs(candidates)), params.ClaimableFilter(now)...)
+	taken, err := s.updateUnlessLocked(ctx, filter, s.documentRules.ClaimUpdate(now, params, token, document.FullLease))
 	if err == nil && taken == 0 {
 		return nil, nil
 	}
-	return s.readBackLeases(ctx, candidates, token, terms, err)
+	return s.readBackLeases(ctx, candidates, token, params, err)
 }
 
 // updateUnlessLocked runs UpdateMany, but gives up soon if a transaction has locked a document. The filter
@@ -129,42 +131,42 @@ func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update an
 // readBackLeases reads which candidates a batched claim has leased, because the write's reply does not say.
 // cause is the write's error, or nil. If one locked or full document may have failed the whole batch, the
 // remaining candidates are claimed again.
-func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, terms document.ClaimParams, cause error) ([]*Lease, error) {
+func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, params document.ClaimParams, cause error) ([]*Lease, error) {
 	timeout := s.lockTimeout()
 	switch {
 	case cause != nil && !isOutcomeUnknown(cause) && !isDocumentFull(cause):
 		return nil, cause
 	case isOutcomeUnknown(cause):
-		if err := s.awaitWrites(ctx); err != nil { // otherwise the read could miss a lease that was granted
+		if err := s.awaitWritesDurable(ctx); err != nil { // otherwise the read could miss a lease that was granted
 			return nil, err
 		}
 	}
-	docs, err := s.readDurable(ctx, document.LeasedQuery(executionIDs(candidates), token), candidates...)
+	docs, err := s.readLeasedDocsDurably(ctx, document.LeasedQuery(executionIDs(candidates), token), candidates...)
 	if err != nil {
 		return nil, err
 	}
-	leases := s.readLeases(ctx, docs, executionIDs(candidates), s.now())
+	leases := s.decodeLeases(ctx, docs, executionIDs(candidates), s.now())
 	if cause == nil {
 		return leases, nil
 	}
 	var more []*Lease
-	rest := notTaken(candidates, leases)
+	rest := candidatesNotLeased(candidates, leases)
 	if isOutcomeUnknown(cause) {
-		s.expectLateLeases(token, executionIDs(rest)...)
+		s.trackTimedOutClaim(token, executionIDs(rest)...)
 	}
 	switch {
 	case len(rest) == 0:
 	case mongo.IsTimeout(cause) && s.lockTimeout() >= 2*timeout: // the write latency has risen, so the cause was a slow server and not a lock
-		more, err = s.leaseIfFree(ctx, rest, terms)
+		more, err = s.leaseIfAvailable(ctx, rest, params)
 	case mongo.IsTimeout(cause) || isDocumentFull(cause):
-		more, err = s.claimEach(ctx, rest, terms)
+		more, err = s.claimIndividually(ctx, rest, params)
 	default:
-		err = unclaimedError{cause}
+		err = claimInterruptedError{cause}
 	}
 	return append(leases, more...), err
 }
 
-func notTaken(candidates, taken []*Lease) []*Lease {
+func candidatesNotLeased(candidates, taken []*Lease) []*Lease {
 	ids := make(map[string]bool, len(taken))
 	for _, l := range taken {
 		ids[l.ExecutionID] = true
@@ -172,16 +174,16 @@ func notTaken(candidates, taken []*Lease) []*Lease {
 	return slices.DeleteFunc(slices.Clone(candidates), func(l *Lease) bool { return ids[l.ExecutionID] })
 }
 
-// readDurable reads leased executions and waits until the result is durable, because a standalone server
+// readLeasedDocsDurably reads leased executions and waits until the result is durable, because a standalone server
 // shows a commit before journaling it. An execution whose version matches a lease in known needs no wait.
-func (s *Store) readDurable(ctx context.Context, leased document.Query, known ...*Lease) ([]bson.Raw, error) {
+func (s *Store) readLeasedDocsDurably(ctx context.Context, leased document.Query, known ...*Lease) ([]bson.Raw, error) {
 	docs, err := s.find(ctx, leased)
 	if err != nil {
 		return nil, err
 	}
 	durable := make(map[string]int64, len(known))
 	for _, l := range known {
-		durable[l.ExecutionID] = l.version
+		durable[l.ExecutionID] = l.executionVersion
 	}
 	var newer []int
 	for i, doc := range docs {
@@ -193,7 +195,7 @@ func (s *Store) readDurable(ctx context.Context, leased document.Query, known ..
 	runner.RunConcurrently(len(newer), func(i int) {
 		doc := docs[newer[i]]
 		var stillCommitted bool
-		if stillCommitted, errs[i] = s.awaitDurable(ctx, document.StillCommittedFilter(doc), document.ReadFound(doc).ID); !stillCommitted {
+		if stillCommitted, errs[i] = s.awaitDocumentDurable(ctx, document.StillCommittedFilter(doc), document.ReadFound(doc).ID); !stillCommitted {
 			docs[newer[i]] = nil
 		}
 	})
@@ -205,24 +207,24 @@ func isDocumentFull(err error) bool {
 	return mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge)
 }
 
-// claimEach claims the candidates individually and concurrently. It is the fallback for a batch in which one
+// claimIndividually claims the candidates individually and concurrently. It is the fallback for a batch in which one
 // document has no space for a lease or is locked by a user's transaction.
-func (s *Store) claimEach(ctx context.Context, candidates []*Lease, terms document.ClaimParams) ([]*Lease, error) {
+func (s *Store) claimIndividually(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	leases, errs := make([]*Lease, len(candidates)), make([]error, len(candidates))
-	runner.RunConcurrently(len(candidates), func(i int) { leases[i], errs[i] = s.claimOne(ctx, candidates[i].ExecutionID, terms) })
+	runner.RunConcurrently(len(candidates), func(i int) { leases[i], errs[i] = s.claimExecution(ctx, candidates[i].ExecutionID, params) })
 	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), firstFatalError(errs...)
 }
 
-// claimOne claims one execution, or returns nil if the execution is not due or already leased. A document
+// claimExecution claims one execution, or returns nil if the execution is not due or already leased. A document
 // near the 16 MiB limit gets a lease with fewer fields; if none fits, the execution is postponed.
-func (s *Store) claimOne(ctx context.Context, id string, terms document.ClaimParams) (*Lease, error) {
+func (s *Store) claimExecution(ctx context.Context, id string, params document.ClaimParams) (*Lease, error) {
 	const shortTokenLen, postponeSeconds = 8, 60
-	l, err := s.leaseOne(ctx, id, rand.Text(), terms, document.FullLease)
+	l, err := s.writeSingleLease(ctx, id, rand.Text(), params, document.FullLease)
 	for size := document.CompactLease; isDocumentFull(err) && size <= document.MinimalLease; size++ {
 		s.rateLimitedLog.Warn("mongostore: document has no space for a full-size lease, trying a smaller lease", "execution", id)
-		l, err = s.leaseOne(ctx, id, rand.Text()[:shortTokenLen], terms, size)
+		l, err = s.writeSingleLease(ctx, id, rand.Text()[:shortTokenLen], params, size)
 		if l != nil {
-			l.compact = true
+			l.usesCompactFormat = true
 		}
 	}
 	if isDocumentFull(err) {
@@ -232,20 +234,20 @@ func (s *Store) claimOne(ctx context.Context, id string, terms document.ClaimPar
 	return l, err
 }
 
-// leaseOne leases one execution and reads its entries in a single round trip.
-func (s *Store) leaseOne(ctx context.Context, id, token string, terms document.ClaimParams, size document.LeaseSize) (*Lease, error) {
+// writeSingleLease leases one execution and reads its entries in a single round trip.
+func (s *Store) writeSingleLease(ctx context.Context, id, token string, params document.ClaimParams, size document.LeaseSize) (*Lease, error) {
 	now := s.now()
 	var doc bson.Raw
 	err := s.withLockTimeout(ctx, func(ctx context.Context) (err error) {
-		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), terms.ClaimableFilter(now)...), s.rules.ClaimUpdate(now, terms, token, size),
+		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), params.ClaimableFilter(now)...), s.documentRules.ClaimUpdate(now, params, token, size),
 			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields)).Raw()
 		return err
 	})
 	switch {
 	case errors.Is(err, mongo.ErrNoDocuments):
 		return nil, nil
-	case mayHaveApplied(err) && !isDocumentFull(err):
-		if doc, err = s.readBackOne(ctx, id, token, err); err != nil {
+	case writeMayHaveApplied(err) && !isDocumentFull(err):
+		if doc, err = s.readBackLeasedDocument(ctx, id, token, err); err != nil {
 			return nil, err
 		}
 	case err != nil:
@@ -254,34 +256,34 @@ func (s *Store) leaseOne(ctx context.Context, id, token string, terms document.C
 	if document.LeaseOf(doc).Token != token {
 		return nil, nil // the execution had no due entries
 	}
-	if leases := s.readLeases(ctx, []bson.Raw{doc}, []string{id}, now); len(leases) > 0 {
-		leases[0].uniqueToken = true
+	if leases := s.decodeLeases(ctx, []bson.Raw{doc}, []string{id}, now); len(leases) > 0 {
+		leases[0].hasUniqueToken = true
 		return leases[0], nil
 	}
 	return nil, nil
 }
 
-// readBackOne returns the leased document if the claim of one execution was applied despite the error cause.
+// readBackLeasedDocument returns the leased document if the claim of one execution was applied despite the error cause.
 // Otherwise it returns an error.
-func (s *Store) readBackOne(ctx context.Context, id, token string, cause error) (bson.Raw, error) {
-	if err := s.awaitWrites(ctx); err != nil {
+func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, cause error) (bson.Raw, error) {
+	if err := s.awaitWritesDurable(ctx); err != nil {
 		return nil, err
 	}
-	docs, err := s.readDurable(ctx, document.LeasedQuery([]string{id}, token))
+	docs, err := s.readLeasedDocsDurably(ctx, document.LeasedQuery([]string{id}, token))
 	switch {
 	case err != nil:
 		return nil, err
 	case len(docs) > 0:
 		return docs[0], nil
 	case isOutcomeUnknown(cause):
-		s.expectLateLeases(token, id)
-		return nil, unclaimedError{cause}
+		s.trackTimedOutClaim(token, id)
+		return nil, claimInterruptedError{cause}
 	}
 	return nil, cause
 }
 
-// readLeases builds the leases of claimed documents in the order of ids, and dead-letters malformed entries.
-func (s *Store) readLeases(ctx context.Context, docs []bson.Raw, ids []string, now float64) (leases []*Lease) {
+// decodeLeases builds the leases of claimed documents in the order of ids, and dead-letters malformed entries.
+func (s *Store) decodeLeases(ctx context.Context, docs []bson.Raw, ids []string, now float64) (leases []*Lease) {
 	byID := make(map[string]bson.Raw, len(docs))
 	for _, doc := range docs {
 		id, _ := doc.Lookup("_id").StringValueOK()
@@ -292,18 +294,18 @@ func (s *Store) readLeases(ctx context.Context, docs []bson.Raw, ids []string, n
 		if !ok {
 			continue
 		}
-		l, malformed := s.readLease(id, doc, now)
-		if len(malformed) == 0 || s.dropMalformed(ctx, l, malformed) {
+		l, malformed := s.decodeLease(id, doc, now)
+		if len(malformed) == 0 || s.dropMalformedEntries(ctx, l, malformed) {
 			leases = append(leases, l)
 		}
 	}
 	return leases
 }
 
-// dropMalformed dead-letters the malformed entries of l. It returns true if l still has entries to deliver,
+// dropMalformedEntries dead-letters the malformed entries of l. It returns true if l still has entries to deliver,
 // and otherwise ends the lease. Errors are only logged, so that one document cannot fail a whole batch.
-func (s *Store) dropMalformed(ctx context.Context, l *Lease, malformed []document.MalformedEntry) bool {
-	err := s.buryMalformed(ctx, l, malformed)
+func (s *Store) dropMalformedEntries(ctx context.Context, l *Lease, malformed []document.MalformedEntry) bool {
+	err := s.deadLetterMalformedEntries(ctx, l, malformed)
 	switch {
 	case err != nil:
 		s.cfg.Logger.Warn("mongostore: failed to dead-letter malformed entries", "execution", l.ExecutionID, "error", err)
@@ -317,8 +319,8 @@ func (s *Store) dropMalformed(ctx context.Context, l *Lease, malformed []documen
 }
 
 const (
-	skipLockedFor       = 30 * time.Second
-	maxLockedExecutions = 1000
+	lockedExecutionSkipDuration = 30 * time.Second
+	maxTrackedLockedExecutions  = 1000
 )
 
 // lockedExecutions tracks executions whose claim recently timed out, probably on a lock held by a user's
@@ -328,18 +330,18 @@ type lockedExecutions struct {
 	skipUntil map[string]time.Time
 }
 
-// currentIDs returns the IDs of recently locked executions, as many as fit in one command.
-func (l *lockedExecutions) currentIDs() []string {
+// recentlyLockedIDs returns the IDs of recently locked executions, as many as fit in one command.
+func (l *lockedExecutions) recentlyLockedIDs() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	maps.DeleteFunc(l.skipUntil, func(_ string, at time.Time) bool { return time.Now().After(at) })
 	if len(l.skipUntil) == 0 {
 		return nil
 	}
-	return mongox.SplitBatches(slices.Collect(maps.Keys(l.skipUntil)), idSize)[0]
+	return mongox.SplitBatches(slices.Collect(maps.Keys(l.skipUntil)), estimateIDBytes)[0]
 }
 
-func (l *lockedExecutions) update(locked []string, claimed []*Lease) {
+func (l *lockedExecutions) recordClaimResult(locked []string, claimed []*Lease) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.skipUntil == nil {
@@ -348,8 +350,8 @@ func (l *lockedExecutions) update(locked []string, claimed []*Lease) {
 	for _, lease := range claimed {
 		delete(l.skipUntil, lease.ExecutionID)
 	}
-	for _, id := range locked[:min(len(locked), maxLockedExecutions-len(l.skipUntil))] {
-		l.skipUntil[id] = time.Now().Add(skipLockedFor)
+	for _, id := range locked[:min(len(locked), maxTrackedLockedExecutions-len(l.skipUntil))] {
+		l.skipUntil[id] = time.Now().Add(lockedExecutionSkipDuration)
 	}
 }
 
@@ -357,29 +359,29 @@ func (l *lockedExecutions) update(locked []string, claimed []*Lease) {
 // command. A relay's batched writes therefore have a short timeout, which grows with the server's write
 // latency. After a timeout, the executions are written one by one.
 
-// lockWait is how long a claim's write waits for a transaction's lock, on top of the server's write latency.
-const lockWait = time.Second
+// maxTransactionLockWait is how long a claim's write waits for a transaction's lock, on top of the server's write latency.
+const maxTransactionLockWait = time.Second
 
 // lockTimeout is the timeout of a write that a transaction may block.
 func (s *Store) lockTimeout() time.Duration {
-	return min(s.cfg.OpTimeout, lockWait+2*time.Duration(s.writeLatency.Load()))
+	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
 }
 
-// assumeSlow raises the next write's timeout to about half of Config.OpTimeout (all if knownSlow).
-func (s *Store) assumeSlow(knownSlow bool) {
+// assumeSlowServer raises the next write's timeout to about half of Config.OpTimeout (all if knownSlow).
+func (s *Store) assumeSlowServer(knownSlow bool) {
 	latency := s.cfg.OpTimeout / 5
 	if knownSlow {
 		latency = s.cfg.OpTimeout
 	}
-	s.writeLatency.Store(int64(latency))
+	s.writeLatencyNanos.Store(int64(latency))
 }
 
-// allowLongerTimeout reports whether a timed-out claim may be retried with a longer timeout. A timeout can
+// mayRetryWithLongerTimeout reports whether a timed-out claim may be retried with a longer timeout. A timeout can
 // mean a slow server or a lock, and waiting longer for a lock delays all other claims. So the retry is
 // allowed only once a minute.
-func (s *Store) allowLongerTimeout() bool {
-	last, now := s.longerTimeoutAt.Load(), time.Now()
-	return (last == nil || now.Sub(*last) > time.Minute) && s.longerTimeoutAt.CompareAndSwap(last, &now)
+func (s *Store) mayRetryWithLongerTimeout() bool {
+	last, now := s.lastLongerTimeoutRetryAt.Load(), time.Now()
+	return (last == nil || now.Sub(*last) > time.Minute) && s.lastLongerTimeoutRetryAt.CompareAndSwap(last, &now)
 }
 
 func (s *Store) withLockTimeout(ctx context.Context, write func(context.Context) error) error {
@@ -388,11 +390,11 @@ func (s *Store) withLockTimeout(ctx context.Context, write func(context.Context)
 	return s.recordWriteLatency(ctx, write)
 }
 
-// awaitWrites waits until all earlier writes are as durable as Config.WriteConcern requires. No transaction
+// awaitWritesDurable waits until all earlier writes are as durable as Config.WriteConcern requires. No transaction
 // can block this wait, so its duration is recorded as the server's write latency.
-func (s *Store) awaitWrites(ctx context.Context) error {
+func (s *Store) awaitWritesDurable(ctx context.Context) error {
 	return s.recordWriteLatency(ctx, func(ctx context.Context) error {
-		_, err := s.awaitDurable(ctx, document.ByID(""), "") // a no-op write: no execution has an empty ID
+		_, err := s.awaitDocumentDurable(ctx, document.ByID(""), "") // a no-op write: no execution has an empty ID
 		return err
 	})
 }
@@ -401,58 +403,58 @@ func (s *Store) recordWriteLatency(ctx context.Context, write func(context.Conte
 	start := time.Now()
 	err := write(ctx)
 	if err == nil {
-		s.writeLatency.Store(int64(time.Since(start)))
+		s.writeLatencyNanos.Store(int64(time.Since(start)))
 	}
 	return err
 }
 
-// lateLeases tracks leases that the server may still grant although their claim has timed out. Such a lease
+// timedOutClaims tracks leases that the server may still grant although their claim has timed out. Such a lease
 // would have no holder: it would hide due work until it expires, and then count as a crash.
-type lateLeases struct {
-	mu      sync.Mutex
-	expires map[lateLease]time.Time
+type timedOutClaims struct {
+	mu           sync.Mutex
+	trackedUntil map[timedOutClaim]time.Time
 }
 
-type lateLease struct{ execution, token string }
+type timedOutClaim struct{ executionID, leaseToken string }
 
-func (l *lateLeases) unexpired() map[lateLease]time.Time {
+func (l *timedOutClaims) unexpiredClaims() map[timedOutClaim]time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.expires, func(_ lateLease, at time.Time) bool { return time.Now().After(at) })
-	return maps.Clone(l.expires)
+	maps.DeleteFunc(l.trackedUntil, func(_ timedOutClaim, at time.Time) bool { return time.Now().After(at) })
+	return maps.Clone(l.trackedUntil)
 }
 
-// expectLateLeases records that a timed-out claim may still lease the given executions.
-func (s *Store) expectLateLeases(token string, ids ...string) {
-	s.late.mu.Lock()
-	defer s.late.mu.Unlock()
-	if s.late.expires == nil {
-		s.late.expires = map[lateLease]time.Time{}
+// trackTimedOutClaim records that a timed-out claim may still lease the given executions.
+func (s *Store) trackTimedOutClaim(token string, ids ...string) {
+	s.timedOutClaims.mu.Lock()
+	defer s.timedOutClaims.mu.Unlock()
+	if s.timedOutClaims.trackedUntil == nil {
+		s.timedOutClaims.trackedUntil = map[timedOutClaim]time.Time{}
 	}
 	for _, id := range ids {
-		s.late.expires[lateLease{id, token}] = time.Now().Add(2 * s.cfg.OpTimeout)
+		s.timedOutClaims.trackedUntil[timedOutClaim{id, token}] = time.Now().Add(2 * s.cfg.OpTimeout)
 	}
 }
 
-// releaseLateLeases releases leases granted after their claim timed out; found is true if any were.
-func (s *Store) releaseLateLeases(ctx context.Context) (found bool, err error) {
-	expected := s.late.unexpired()
+// releaseLeasesOfTimedOutClaims releases leases granted after their claim timed out; found is true if any were.
+func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, err error) {
+	expected := s.timedOutClaims.unexpiredClaims()
 	var ids []string
 	for l := range expected {
-		ids = append(ids, l.execution)
+		ids = append(ids, l.executionID)
 	}
 	slices.Sort(ids)
-	docs, err := s.readPendingState(ctx, slices.Compact(ids)...) // sends no command if ids is empty
+	docs, err := s.readLeaseAndEntryKeys(ctx, slices.Compact(ids)...) // sends no command if ids is empty
 	var leases []*Lease
 	for id, doc := range docs {
 		token := document.LeaseOf(doc).Token
-		if _, late := expected[lateLease{id, token}]; late {
+		if _, late := expected[timedOutClaim{id, token}]; late {
 			leases = append(leases, &Lease{ExecutionID: id, Token: token})
 		}
 	}
 	if len(leases) > 0 {
 		now := s.now() // these leases were never read, so assume that they also store the backoff of an event that timers overtook
-		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseOutcome{releaseOutcome(s.rules.WithSplitLeases(), now, nil)}, len(leases)), now)
+		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)}, len(leases)), now)
 	}
 	return len(leases) > 0, err
 }

@@ -21,7 +21,7 @@ func TestClaimOfFirstAttemptsSkipsLockedExecutions(t *testing.T) {
 	require.NoError(t, err)
 	_, err = s.Commit(t.Context(), &struct{ Header }{Header{ID: "o"}}, Changes{Emits: []Emit{{Event: 1}}})
 	require.NoError(t, err)
-	s.locked.update([]string{"o"}, nil)
+	s.lockedExecutions.recordClaimResult([]string{"o"}, nil)
 
 	leases, _, err := relaySource{r}.Claim(t.Context(), runner.Demand{Limit: 1, FirstAttempts: true})
 	require.NoError(t, err)

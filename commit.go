@@ -44,7 +44,7 @@ func (s *Store) Commit(ctx context.Context, exe Execution, ch Changes) (CommitRe
 	if err != nil {
 		return CommitResult{}, err
 	}
-	return s.commit(ctx, c)
+	return s.commitEncoded(ctx, c)
 }
 
 // encodedCommit is a validated, encoded commit. Its bytes are the same on every send, even if the value's
@@ -65,28 +65,28 @@ func (s *Store) encodeCommit(ctx context.Context, exe Execution, ch *Changes) (c
 	if c.inTransaction, err = joinsTransaction(ctx); err != nil {
 		return c, err
 	}
-	c.contents, err = s.encodeContents(ctx, c.header, exe, ch)
+	c.contents, err = s.encodeCommitContents(ctx, c.header, exe, ch)
 	return c, err
 }
 
-func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, error) {
+func (s *Store) commitEncoded(ctx context.Context, c encodedCommit) (CommitResult, error) {
 	h, contents, inTransaction := c.header, c.contents, c.inTransaction
 	scope := s.leaseScopeFor(ctx, h.ID)
 	contents.Acks.CoversAllPending = scope.acksAllEvents(contents.Acks)
 	start := time.Now()
-	a, err := s.writeContents(ctx, h, contents, inTransaction)
+	a, err := s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
 	if err != nil && !inTransaction && s.dropRejectedMetadata(a, err) {
-		a, err = s.writeContents(ctx, h, contents, inTransaction)
+		a, err = s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
 	}
 	if isDocumentFull(err) && !inTransaction && contents.Acks.Token != "" && len(contents.Timers) == 0 {
 		contents.Acks.Unrecorded = true
-		a, err = s.writeContents(ctx, h, contents, inTransaction)
+		a, err = s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
 	}
 	if err != nil {
 		return CommitResult{}, err
 	}
-	h.recordApplied(a)
-	woke := s.wakeForCommit(a, inTransaction)
+	h.recordAppliedCommit(a)
+	woke := s.wakeRelaysAfterCommit(a, inTransaction)
 	if !inTransaction { // a commit in a transaction is not cached, because the transaction may still abort
 		scope.recordCommit(h, a, woke, time.Since(start))
 	}
@@ -98,38 +98,38 @@ func (s *Store) commit(ctx context.Context, c encodedCommit) (CommitResult, erro
 	}, nil
 }
 
-func (s *Store) writeContents(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*attempt, error) {
-	a, err := s.prepareAttempt(ctx, h, contents, inTransaction)
+func (s *Store) prepareAndApplyCommit(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*commitAttempt, error) {
+	a, err := s.prepareCommitAttempt(ctx, h, contents, inTransaction)
 	switch {
 	case err != nil:
 	case inTransaction:
 		err = s.applyInTransaction(ctx, h, a)
 	default:
-		err = s.apply(ctx, h, a)
+		err = s.applyCommit(ctx, h, a)
 	}
 	return a, wrapErr("commit", h.ID, err)
 }
 
-// attempt is one commit being sent to the server, with its commit ID and sequence numbers.
-type attempt struct {
+// commitAttempt is one commit being sent to the server, with its commit ID and sequence numbers.
+type commitAttempt struct {
 	document.Commit
-	ungrouped     bool // the commit was sent before, so it is not batched with other commits
-	resendUnknown bool // the commit was resent on its own, and the outcome of that resend is unknown
+	bypassGroupCommit    bool // the commit was sent before, so it is not batched with other commits
+	resendOutcomeUnknown bool // the commit was resent on its own, and the outcome of that resend is unknown
 }
 
-// prepareAttempt returns a new attempt with fresh sequence numbers. If an earlier commit with the same
+// prepareCommitAttempt returns a new attempt with fresh sequence numbers. If an earlier commit with the same
 // contents has an unknown outcome, that commit's attempt is reused, so that it is applied at most once.
-func (s *Store) prepareAttempt(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*attempt, error) {
-	if unresolved := h.unresolvedCommits(); unresolved != nil && !inTransaction {
-		if same := unresolved.find(contentsDigest(contents)); same != nil {
+func (s *Store) prepareCommitAttempt(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*commitAttempt, error) {
+	if unresolved := h.commitsWithUnknownOutcome(); unresolved != nil && !inTransaction {
+		if same := unresolved.findByContentsHash(hashCommitContents(contents)); same != nil {
 			again := same.attempt
 			return &again, nil
 		}
 	}
-	a := &attempt{Commit: document.NewCommit(contents, h.baseState())}
+	a := &commitAttempt{Commit: document.NewCommit(contents, h.cachedDocumentState())}
 	switch {
 	case inTransaction && a.OldVersion == 0: // check first whether the execution exists, because a duplicate-key error would abort the caller's transaction
-		if _, err := s.reconcile(ctx, h, a, nil); err != nil {
+		if _, err := s.classifyAndPrepareResend(ctx, h, a, nil); err != nil {
 			return nil, err
 		}
 	case a.Trace != nil && a.TraceIndex < 0 || a.Acks.Ambiguous:
@@ -144,7 +144,7 @@ func (s *Store) prepareAttempt(ctx context.Context, h *Header, contents *documen
 }
 
 // allocateSeqs allocates the sequence numbers of the commit's events and spawns in one call.
-func (s *Store) allocateSeqs(ctx context.Context, a *attempt) (err error) {
+func (s *Store) allocateSeqs(ctx context.Context, a *commitAttempt) (err error) {
 	count := sequence.Counts{a.Count(document.Outbox), a.Count(document.Spawns)}
 	if count == (sequence.Counts{}) {
 		return nil
@@ -153,89 +153,89 @@ func (s *Store) allocateSeqs(ctx context.Context, a *attempt) (err error) {
 	return err
 }
 
-// apply sends the commit. If the update matches no document, apply reads the document to find out why, and
+// applyCommit sends the commit. If the update matches no document, apply reads the document to find out why, and
 // then either adjusts and resends the commit or returns an error.
-func (s *Store) apply(ctx context.Context, h *Header, a *attempt) error {
+func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) error {
 	const maxSends = 4
 	var sendErr error
 	for try := range maxSends {
 		a.ServerTraceIndex = a.Trace != nil && try == maxSends-1 && a.Mode != document.ModeInsert // on the last try the server picks the trace index, which concurrent AppendTrace calls kept taking
 		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0                                  // if the first try matched nothing, the document may hold new events, which must not be overwritten
 		var matched bool
-		matched, sendErr = s.send(ctx, a)
+		matched, sendErr = s.sendCommit(ctx, a)
 		if matched {
 			return nil
 		}
-		if s.mustResolve(h, sendErr) {
-			return s.resolveOutcome(ctx, h, a, sendErr)
+		if s.isCommitOutcomeUncertain(h, sendErr) {
+			return s.resolveUnknownOutcome(ctx, h, a, sendErr)
 		}
 		writeErr := sendErr
 		if a.Mode == document.ModeInsert && mongo.IsDuplicateKeyError(sendErr) {
 			writeErr = nil // treat an existing document like a version mismatch
 		}
-		status, err := s.reconcile(ctx, h, a, writeErr)
-		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)                     // the document could not be read, and the driver's retry of the write may have hidden a success
-		if s.mustResolve(h, err) || readNotSent || status == writeApplied && writeErr != nil { // a write that was applied but returned an error may not be journaled yet
-			return s.resolveOutcome(ctx, h, a, cmp.Or(err, sendErr))
+		status, err := s.classifyAndPrepareResend(ctx, h, a, writeErr)
+		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)                                  // the document could not be read, and the driver's retry of the write may have hidden a success
+		if s.isCommitOutcomeUncertain(h, err) || readNotSent || status == writeApplied && writeErr != nil { // a write that was applied but returned an error may not be journaled yet
+			return s.resolveUnknownOutcome(ctx, h, a, cmp.Or(err, sendErr))
 		}
-		if status != writeResend {
+		if status != writeNeedsResend {
 			return err
 		}
 	}
 	if sendErr != nil {
 		return sendErr // for example a duplicate key in a user-defined unique index
 	}
-	return s.diagnoseMisses(ctx, a)
+	return s.diagnoseUnmatchedCommit(ctx, a)
 }
 
-// mustResolve reports whether a commit's outcome is uncertain after err: either this write may have been
+// isCommitOutcomeUncertain reports whether a commit's outcome is uncertain after err: either this write may have been
 // applied, or an earlier one may have been and the server is now unreachable.
-func (s *Store) mustResolve(h *Header, err error) bool {
-	return isOutcomeUnknown(err) || h.unresolvedCommits() != nil && mongox.IsNotSent(err)
+func (s *Store) isCommitOutcomeUncertain(h *Header, err error) bool {
+	return isOutcomeUnknown(err) || h.commitsWithUnknownOutcome() != nil && mongox.IsNotSent(err)
 }
 
 // applyInTransaction sends the commit, and resends it once if it matched no document and can be adjusted.
 // Driver errors keep their labels, so that the caller's transaction can retry.
-func (s *Store) applyInTransaction(ctx context.Context, h *Header, a *attempt) error {
+func (s *Store) applyInTransaction(ctx context.Context, h *Header, a *commitAttempt) error {
 	for range 2 {
-		matched, err := s.send(ctx, a)
+		matched, err := s.sendCommit(ctx, a)
 		if err != nil {
-			return s.diagnoseDamage(ctx, a, err)
+			return s.diagnoseDamagedField(ctx, a, err)
 		}
 		if matched {
 			return nil
 		}
-		if _, err = s.reconcile(ctx, h, a, nil); err != nil {
+		if _, err = s.classifyAndPrepareResend(ctx, h, a, nil); err != nil {
 			return err
 		}
 	}
-	return s.diagnoseMisses(ctx, a)
+	return s.diagnoseUnmatchedCommit(ctx, a)
 }
 
-// maxGroupedUpdateBytes limits an update that is batched with other commits, because a large update would
+// maxGroupCommitUpdateBytes limits an update that is batched with other commits, because a large update would
 // delay the whole batch.
-const maxGroupedUpdateBytes = 64 << 10
+const maxGroupCommitUpdateBytes = 64 << 10
 
-// send writes the commit once and reports whether the document was at the expected version.
-func (s *Store) send(ctx context.Context, a *attempt) (matched bool, err error) {
+// sendCommit writes the commit once and reports whether the document was at the expected version.
+func (s *Store) sendCommit(ctx context.Context, a *commitAttempt) (matched bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	if a.Mode == document.ModeInsert {
-		err = s.insert(ctx, a)
+		err = s.insertExecution(ctx, a)
 		return err == nil, err
 	}
-	filter, update := s.rules.CommitFilter(&a.Commit), s.rules.CommitUpdate(&a.Commit)
+	filter, update := s.documentRules.CommitFilter(&a.Commit), s.documentRules.CommitUpdate(&a.Commit)
 	// A batched update may be resent while the first copy is still in flight. So batch only updates that
 	// filter on the previous commit ID: others could also apply to an execution recreated under the same ID.
-	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxGroupedUpdateBytes && !a.ungrouped && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
-		return s.updates.Update(ctx, filter, raw)
+	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxGroupCommitUpdateBytes && !a.bypassGroupCommit && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
+		return s.commitBatcher.Update(ctx, filter, raw)
 	}
 	res, err := s.executions.UpdateOne(ctx, filter, update)
 	return err == nil && res.MatchedCount == 1, err
 }
 
-func (s *Store) insert(ctx context.Context, a *attempt) error {
-	doc := s.rules.NewDocument(&a.Commit)
+func (s *Store) insertExecution(ctx context.Context, a *commitAttempt) error {
+	doc := s.documentRules.NewDocument(&a.Commit)
 	if len(doc) > maxDocumentBytes { // the server has no distinct error code for an oversized insert
 		return newTooLargeError("commit", a.ID, len(doc))
 	}

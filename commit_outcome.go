@@ -20,27 +20,27 @@ import (
 // A commit whose reply was lost may be applied, not applied, or still in flight. The store resolves the
 // outcome by resending the same update with the same commit ID, which is applied at most once.
 
-// resolveOutcome finds out whether a commit with a lost reply was applied. It reads the document and resends
+// resolveUnknownOutcome finds out whether a commit with a lost reply was applied. It reads the document and resends
 // the commit until the outcome is known or time runs out, even while the server is unreachable. An unchanged
 // version does not prove that the write failed, because the write may still arrive.
-func (s *Store) resolveOutcome(ctx context.Context, h *Header, a *attempt, cause error) error {
+func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitAttempt, cause error) error {
 	var grouped *groupcommit.PendingError // the batch in which the commit was first sent; its reply may still arrive
 	errors.As(cause, &grouped)
-	a.ungrouped, a.MayReplaceEvents = true, false // a resend is not batched, and must not overwrite events that were added meanwhile
-	h.addUnresolved(a)
-	resolveCtx, cancel := s.outcomeContext(ctx)
+	a.bypassGroupCommit, a.MayReplaceEvents = true, false // a resend is not batched, and must not overwrite events that were added meanwhile
+	h.addUnknownOutcome(a)
+	resolveCtx, cancel := s.withOutcomeTimeout(ctx)
 	defer cancel()
 	seen := false                                            // true once a read has shown the commit, which a server crash could still lose
 	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // one delayed reply must not use up all the time
 	for pause := 5 * time.Millisecond; !grouped.Matched(); pause = min(2*pause, 100*time.Millisecond) {
 		round, cancel := context.WithTimeout(resolveCtx, timeout)
-		applied, finalErr, err := s.resolveOnce(round, h, a, &seen)
+		applied, finalErr, err := s.tryResolveOutcome(round, h, a, &seen)
 		cancel()
 		if mongo.IsTimeout(err) && !mongox.IsNotSent(err) { // the server may be slow
 			timeout = min(2*timeout, max(timeout, s.cfg.OpTimeout))
 		}
 		if applied || finalErr != nil {
-			return s.concludeOutcome(resolveCtx, h, a, grouped, finalErr)
+			return s.decideCommitOutcome(resolveCtx, h, a, grouped, finalErr)
 		}
 		if mongox.IsWriteConcernUnsatisfiable(err) {
 			return err // retrying cannot satisfy the write concern
@@ -49,15 +49,15 @@ func (s *Store) resolveOutcome(ctx context.Context, h *Header, a *attempt, cause
 			cause = err
 		}
 		if !wait.For(resolveCtx, pause) {
-			return s.concludeOutcome(resolveCtx, h, a, grouped, &unknownOutcomeError{id: a.ID, cause: cause, ctxErr: ctx.Err()})
+			return s.decideCommitOutcome(resolveCtx, h, a, grouped, &unknownOutcomeError{executionID: a.ID, cause: cause, ctxErr: ctx.Err()})
 		}
 	}
 	return nil
 }
 
-// concludeOutcome returns the final result of a commit. If the commit was first sent in a batch, the batch's
+// decideCommitOutcome returns the final result of a commit. If the commit was first sent in a batch, the batch's
 // late reply can decide the outcome, even after later commits have overwritten the commit ID.
-func (s *Store) concludeOutcome(ctx context.Context, h *Header, a *attempt, grouped *groupcommit.PendingError, finalErr error) error {
+func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAttempt, grouped *groupcommit.PendingError, finalErr error) error {
 	if grouped == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // a conflict proves that the attempt was not applied
 		return finalErr
 	}
@@ -67,49 +67,49 @@ func (s *Store) concludeOutcome(ctx context.Context, h *Header, a *attempt, grou
 	case reply.Matched:
 		return nil
 	case reply.Err != nil && !unknown:
-		return &unknownOutcomeError{id: a.ID, cause: finalErr}
-	case reply.Err != nil || !unknown || a.resendUnknown:
+		return &unknownOutcomeError{executionID: a.ID, cause: finalErr}
+	case reply.Err != nil || !unknown || a.resendOutcomeUnknown:
 		return finalErr
 	case reply.Rejected: // inconclusive: the driver may have retried, and only the retry was rejected
 		return finalErr
 	}
 	pruned := *h // the late reply proves that the attempt was not applied
-	pruned.removeUnresolved(a)
-	if _, err := s.reconcile(ctx, &pruned, a, nil); isFinal(err) {
+	pruned.removeUnknownOutcome(a)
+	if _, err := s.classifyAndPrepareResend(ctx, &pruned, a, nil); isFinalStoreError(err) {
 		*h = pruned
 		return err
 	}
 	return finalErr
 }
 
-// resolveOnce reads the document and resends the commit if it is not applied yet. finalErr is a definite
+// tryResolveOutcome reads the document and resends the commit if it is not applied yet. finalErr is a definite
 // failure; err is a transient one. If all results are zero, the caller must try again.
-func (s *Store) resolveOnce(ctx context.Context, h *Header, a *attempt, seen *bool) (applied bool, finalErr, err error) {
+func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttempt, seen *bool) (applied bool, finalErr, err error) {
 	var status writeStatus
 	if !*seen {
-		status, err = s.reconcile(ctx, h, a, nil)
+		status, err = s.classifyAndPrepareResend(ctx, h, a, nil)
 		*seen = status == writeApplied
 	}
 	switch {
 	case *seen:
-		applied, err = s.awaitJournal(ctx, a)
+		applied, err = s.awaitCommitJournaled(ctx, a)
 		*seen = applied || err != nil
 		return applied, nil, err
-	case isFinal(err):
+	case isFinalStoreError(err):
 		return false, err, nil
 	case err != nil:
 		return false, nil, err
 	}
-	h.addUnresolved(a) // store the attempt again, because its sequence numbers may have changed
-	matched, err := s.send(ctx, a)
-	a.resendUnknown = a.resendUnknown || err != nil && !mongox.IsNotSent(err) // even a server error leaves the outcome unknown: the driver may have retried a write that succeeded
+	h.addUnknownOutcome(a) // store the attempt again, because its sequence numbers may have changed
+	matched, err := s.sendCommit(ctx, a)
+	a.resendOutcomeUnknown = a.resendOutcomeUnknown || err != nil && !mongox.IsNotSent(err) // even a server error leaves the outcome unknown: the driver may have retried a write that succeeded
 	switch {
 	case err == nil || a.Mode == document.ModeInsert && mongo.IsDuplicateKeyError(err):
 		return matched, nil, nil
 	case isOutcomeUnknown(err) || mongox.IsNotSent(err):
 		return false, nil, err
 	}
-	status, err = s.reconcile(ctx, h, a, err)
+	status, err = s.classifyAndPrepareResend(ctx, h, a, err)
 	*seen = status == writeApplied
 	if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 		return false, nil, err
@@ -117,24 +117,24 @@ func (s *Store) resolveOnce(ctx context.Context, h *Header, a *attempt, seen *bo
 	return false, err, nil // err is nil if the read showed the commit, or the commit is ready to be resent
 }
 
-// awaitJournal waits until a commit that a read has shown is durable, because a standalone server can show a
+// awaitCommitJournaled waits until a commit that a read has shown is durable, because a standalone server can show a
 // write before journaling it. found is false if a server crash lost the write.
-func (s *Store) awaitJournal(ctx context.Context, a *attempt) (found bool, err error) {
-	return s.awaitDurable(ctx, a.AppliedFilter(), a.ID)
+func (s *Store) awaitCommitJournaled(ctx context.Context, a *commitAttempt) (found bool, err error) {
+	return s.awaitDocumentDurable(ctx, a.AppliedFilter(), a.ID)
 }
 
-// awaitDurable runs a no-op update on the document that matches filter. If found is true, all earlier writes
+// awaitDocumentDurable runs a no-op update on the document that matches filter. If found is true, all earlier writes
 // to that document are as durable as Config.WriteConcern requires.
-func (s *Store) awaitDurable(ctx context.Context, filter bson.D, id string) (found bool, err error) {
+func (s *Store) awaitDocumentDurable(ctx context.Context, filter bson.D, id string) (found bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	res, err := s.executions.UpdateOne(ctx, filter, bson.D{{Key: "$set", Value: document.ByID(id)}})
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// outcomeContext returns a context that lasts until ctx ends, but at least Config.OutcomeTimeout. If ctx has
+// withOutcomeTimeout returns a context that lasts until ctx ends, but at least Config.OutcomeTimeout. If ctx has
 // no deadline, Config.OpTimeout serves as one. A relay that is stopping cancels it earlier.
-func (s *Store) outcomeContext(ctx context.Context) (context.Context, context.CancelFunc) {
+func (s *Store) withOutcomeTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	minDeadline := time.Now().Add(s.cfg.OutcomeTimeout)
 	deadline, hasDeadline := ctx.Deadline()
 	if !hasDeadline {
@@ -154,7 +154,7 @@ func (s *Store) outcomeContext(ctx context.Context) (context.Context, context.Ca
 }
 
 // readCommitState reads the fields that show why a commit was not applied; nil if the document is missing.
-func (s *Store) readCommitState(ctx context.Context, a *attempt) (bson.Raw, error) {
+func (s *Store) readCommitState(ctx context.Context, a *commitAttempt) (bson.Raw, error) {
 	doc, err := s.findOne(ctx, document.ByID(a.ID), a.DiagnosticFields())
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, nil
@@ -166,45 +166,47 @@ func (s *Store) readCommitState(ctx context.Context, a *attempt) (bson.Raw, erro
 type writeStatus int
 
 const (
-	writeFailed  writeStatus = iota // the write cannot be resent, or the document could not be read
-	writeApplied                    // the document holds the commit's ID
-	writeResend                     // the write was not applied, and the document is still at the expected version
+	writeFailed      writeStatus = iota // the write cannot be resent, or the document could not be read
+	writeApplied                        // the document holds the commit's ID
+	writeNeedsResend                    // the write was not applied, and the document is still at the expected version
 )
 
-// classification says whether a write that did not succeed was applied anyway, failed, or can be resent.
-type classification struct {
-	status writeStatus
-	err    error         // the cause, if the status is writeFailed
-	mode   document.Mode // whether a resend must insert or update the document
-	doc    bson.Raw      // the document that a resend must match, or nil if there is none
+// writeClassification says whether a write that did not succeed was applied anyway, failed, or can be resent.
+type writeClassification struct {
+	status     writeStatus
+	err        error         // the cause, if the status is writeFailed
+	resendMode document.Mode // whether a resend must insert or update the document
+	storedDoc  bson.Raw      // the document that a resend must match, or nil if there is none
 }
 
-func classifyAsFailed(err error) classification { return classification{status: writeFailed, err: err} }
+func classifyAsFailed(err error) writeClassification {
+	return writeClassification{status: writeFailed, err: err}
+}
 
-// reconcile determines the status of a write and, if the write is to be resent, updates the attempt to match
+// classifyAndPrepareResend determines the status of a write and, if the write is to be resent, updates the attempt to match
 // the document. The error is non-nil exactly if the status is writeFailed.
-func (s *Store) reconcile(ctx context.Context, h *Header, a *attempt, writeErr error) (writeStatus, error) {
-	c := s.classify(ctx, h, a, writeErr)
-	if c.status != writeResend {
+func (s *Store) classifyAndPrepareResend(ctx context.Context, h *Header, a *commitAttempt, writeErr error) (writeStatus, error) {
+	c := s.classifyWrite(ctx, h, a, writeErr)
+	if c.status != writeNeedsResend {
 		return c.status, c.err
 	}
-	if err := s.refresh(ctx, a, c, writeErr); err != nil {
+	if err := s.prepareResend(ctx, a, c, writeErr); err != nil {
 		return writeFailed, err
 	}
-	return writeResend, nil
+	return writeNeedsResend, nil
 }
 
-// classify reads the document to determine the status of a write. writeErr is the write's error,
+// classifyWrite reads the document to determine the status of a write. writeErr is the write's error,
 // or nil if it matched no document. classify never changes the attempt, but it keeps h's list of
 // unresolved commits up to date.
-func (s *Store) classify(ctx context.Context, h *Header, a *attempt, writeErr error) classification {
+func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, writeErr error) writeClassification {
 	switch {
 	case writeErr == nil:
 	case mongox.IsCommandError(writeErr):
 		if !s.isStandalone(ctx) { // the driver may have retried the write, and reports only the last error
-			h.addUnresolved(a)
+			h.addUnknownOutcome(a)
 		}
-	case !mongox.HasCode(writeErr, damageCodes...):
+	case !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...):
 		return classifyAsFailed(writeErr)
 	}
 	doc, err := s.readCommitState(ctx, a)
@@ -214,35 +216,35 @@ func (s *Store) classify(ctx context.Context, h *Header, a *attempt, writeErr er
 	case err != nil:
 		return classifyAsFailed(err)
 	case doc == nil:
-		return a.classifyMissing(h)
+		return a.classifyMissingDocument(h)
 	}
 	if slot := document.SlotOf(doc, a.OldVersion+1); slot == a.CommitID {
-		return classification{status: writeApplied}
-	} else if h.unresolvedCommits().has(slot) {
+		return writeClassification{status: writeApplied}
+	} else if h.commitsWithUnknownOutcome().containsCommit(slot) {
 		version, _ := rawbson.WholeNumber(doc.Lookup("version"))
 		return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version, Own: true})
 	}
-	c := a.classifyVersion(h, doc)
+	c := a.classifyByStoredVersion(h, doc)
 	if errors.Is(c.err, ErrConflict) && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
-		h.cache.unresolved = nil // no earlier commit with an unknown outcome can still apply, because another writer has moved the version on
+		h.cache.unknownOutcomes = nil // no earlier commit with an unknown outcome can still apply, because another writer has moved the version on
 	}
 	return c
 }
 
-// classifyMissing classifies a write whose document does not exist. A first commit must be resent as an
+// classifyMissingDocument classifies a write whose document does not exist. A first commit must be resent as an
 // insert. Any other commit fails, because its execution was deleted.
-func (a *attempt) classifyMissing(h *Header) classification {
+func (a *commitAttempt) classifyMissingDocument(h *Header) writeClassification {
 	switch {
 	case a.OldVersion == 0:
-		return classification{status: writeResend, mode: document.ModeInsert}
-	case h.unresolvedCommits() != nil:
-		return classifyAsFailed(&unknownOutcomeError{id: a.ID, final: true, cause: errors.New("cannot confirm commit: execution was deleted")})
+		return writeClassification{status: writeNeedsResend, resendMode: document.ModeInsert}
+	case h.commitsWithUnknownOutcome() != nil:
+		return classifyAsFailed(&unknownOutcomeError{executionID: a.ID, unresolvable: true, cause: errors.New("cannot confirm commit: execution was deleted")})
 	}
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion})
 }
 
-// classifyVersion classifies a write whose commit ID is not in doc, by doc's version.
-func (a *attempt) classifyVersion(h *Header, doc bson.Raw) classification {
+// classifyByStoredVersion classifies a write whose commit ID is not in doc, by doc's version.
+func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeClassification {
 	field := doc.Lookup("version")
 	version, ok := rawbson.WholeNumber(field)
 	ok = ok && version >= 0
@@ -251,31 +253,31 @@ func (a *attempt) classifyVersion(h *Header, doc bson.Raw) classification {
 	case !ok && !stub:
 		return classifyAsFailed(&DamagedError{ExecutionID: a.ID, Field: "version", Reason: "is " + rawbson.TypeName(field) + ", not an integer"})
 	case stub && a.OldVersion == 0:
-		return classification{status: writeResend, mode: document.ModeFillStub, doc: doc}
-	case version == a.OldVersion && a.isSameIncarnation(doc):
-		return classification{status: writeResend, mode: document.ModeUpdate, doc: doc}
+		return writeClassification{status: writeNeedsResend, resendMode: document.ModeFillStub, storedDoc: doc}
+	case version == a.OldVersion && a.isOriginallyLoadedDocument(doc):
+		return writeClassification{status: writeNeedsResend, resendMode: document.ModeUpdate, storedDoc: doc}
 	}
 	// A document keeps only its last document.CommitSlots commit IDs. After that many further commits,
 	// neither this commit nor a deletion and re-creation of the document can be detected.
-	if h.unresolvedCommits() != nil && (version <= a.OldVersion || version >= a.OldVersion+document.CommitSlots || !a.isSameIncarnation(doc)) {
+	if h.commitsWithUnknownOutcome() != nil && (version <= a.OldVersion || version >= a.OldVersion+document.CommitSlots || !a.isOriginallyLoadedDocument(doc)) {
 		cause := fmt.Errorf("cannot confirm commit of version %d: document is at version %d", a.OldVersion+1, version)
-		return classifyAsFailed(&unknownOutcomeError{id: a.ID, final: true, cause: cause})
+		return classifyAsFailed(&unknownOutcomeError{executionID: a.ID, unresolvable: true, cause: cause})
 	}
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version})
 }
 
-// refresh prepares a commit for resending. If the server rejected the write, refresh repairs null fields, or
+// prepareResend prepares a commit for resending. If the server rejected the write, refresh repairs null fields, or
 // returns an error if that cannot help. Otherwise it adapts the commit to the stored document, with new
 // sequence numbers if needed, and fails if the lease was lost.
-func (s *Store) refresh(ctx context.Context, a *attempt, c classification, writeErr error) error {
-	a.Mode = c.mode
+func (s *Store) prepareResend(ctx context.Context, a *commitAttempt, c writeClassification, writeErr error) error {
+	a.Mode = c.resendMode
 	switch {
-	case c.doc == nil:
+	case c.storedDoc == nil:
 		return writeErr
 	case writeErr != nil:
-		return s.repairNulls(ctx, a, c.doc, writeErr)
+		return s.repairNullFields(ctx, a, c.storedDoc, writeErr)
 	}
-	switch leaseLost, behind := a.Refresh(c.doc); {
+	switch leaseLost, behind := a.Refresh(c.storedDoc); {
 	case leaseLost:
 		return &LeaseLostError{IDs: []string{a.ID}}
 	case behind:
@@ -284,19 +286,19 @@ func (s *Store) refresh(ctx context.Context, a *attempt, c classification, write
 	return nil
 }
 
-// isSameIncarnation reports whether doc is the document that was loaded, and not one that was recreated under
+// isOriginallyLoadedDocument reports whether doc is the document that was loaded, and not one that was recreated under
 // the same ID and has reached the same version.
-func (a *attempt) isSameIncarnation(doc bson.Raw) bool {
+func (a *commitAttempt) isOriginallyLoadedDocument(doc bson.Raw) bool {
 	return a.Base.Version == 0 || document.SlotOf(doc, a.OldVersion) == a.Base.CommitID
 }
 
-// damageCodes are the server's error codes for an update of a field that has the wrong type.
-var damageCodes = []int{mongox.CodeBadValue, mongox.CodeTypeMismatch, mongox.CodePathNotViable}
+// wrongFieldTypeErrorCodes are the server's error codes for an update of a field that has the wrong type.
+var wrongFieldTypeErrorCodes = []int{mongox.CodeBadValue, mongox.CodeTypeMismatch, mongox.CodePathNotViable}
 
-// repairNulls replaces null with an empty value in fields that must be arrays or subdocuments, so that the
+// repairNullFields replaces null with an empty value in fields that must be arrays or subdocuments, so that the
 // update can apply. Another writer may have stored the nulls. It returns writeErr if no field is null.
-func (s *Store) repairNulls(ctx context.Context, a *attempt, doc bson.Raw, writeErr error) error {
-	if !mongox.HasCode(writeErr, damageCodes...) {
+func (s *Store) repairNullFields(ctx context.Context, a *commitAttempt, doc bson.Raw, writeErr error) error {
+	if !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...) {
 		return writeErr
 	}
 	nulls, damage := document.CheckContainers(doc)
@@ -317,11 +319,11 @@ func (s *Store) repairNulls(ctx context.Context, a *attempt, doc bson.Raw, write
 	return nil
 }
 
-// diagnoseDamage returns a *DamagedError if a damaged field made the server reject an update in a
+// diagnoseDamagedField returns a *DamagedError if a damaged field made the server reject an update in a
 // transaction, and writeErr otherwise. Null counts as damage here: the error has aborted the transaction, so
 // the field cannot be repaired in it.
-func (s *Store) diagnoseDamage(ctx context.Context, a *attempt, writeErr error) error {
-	if !mongox.HasCode(writeErr, damageCodes...) {
+func (s *Store) diagnoseDamagedField(ctx context.Context, a *commitAttempt, writeErr error) error {
+	if !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...) {
 		return writeErr
 	}
 	doc, err := s.readCommitState(withoutSession(ctx), a)
@@ -338,9 +340,9 @@ func (s *Store) diagnoseDamage(ctx context.Context, a *attempt, writeErr error) 
 	return newDamagedError(a.ID, damage, writeErr)
 }
 
-// diagnoseMisses returns the error for a commit that repeatedly failed to match a document at the expected
+// diagnoseUnmatchedCommit returns the error for a commit that repeatedly failed to match a document at the expected
 // version: either a field in the filter is damaged, or other writers keep changing it.
-func (s *Store) diagnoseMisses(ctx context.Context, a *attempt) error {
+func (s *Store) diagnoseUnmatchedCommit(ctx context.Context, a *commitAttempt) error {
 	doc, err := s.readCommitState(ctx, a)
 	if err == nil && doc != nil {
 		_, damage := document.CheckContainers(doc)

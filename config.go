@@ -17,12 +17,12 @@ import (
 
 // Defaults for zero fields of Config.
 const (
-	defaultDatabase       = "harel"
-	defaultProcessedMax   = 1000
-	defaultTraceMax       = 200
-	defaultWarnBytes      = 4 << 20
-	defaultOpTimeout      = 10 * time.Second
-	defaultOutcomeTimeout = 2 * time.Second
+	defaultDatabase             = "harel"
+	defaultMaxProcessedEventIDs = 1000
+	defaultMaxTraceSteps        = 200
+	defaultCommitWarnBytes      = 4 << 20
+	defaultOpTimeout            = 10 * time.Second
+	defaultOutcomeTimeout       = 2 * time.Second
 )
 
 // Config configures a Store. The zero value is valid: every field has a default. New rejects an invalid field
@@ -111,7 +111,7 @@ const (
 	KindSpawn
 	KindTimer
 
-	kindAll = KindOutbox | KindSpawn | KindTimer
+	allEntryKinds = KindOutbox | KindSpawn | KindTimer
 )
 
 func (c Config) withDefaults() Config {
@@ -129,15 +129,15 @@ func (c Config) withDefaults() Config {
 	if c.FinishedStatuses == nil {
 		c.FinishedStatuses = []string{"DONE", "CANCELLED", "FAILED"}
 	}
-	c.ProcessedMax = cmp.Or(c.ProcessedMax, defaultProcessedMax)
-	c.TraceMax = cmp.Or(c.TraceMax, defaultTraceMax)
+	c.ProcessedMax = cmp.Or(c.ProcessedMax, defaultMaxProcessedEventIDs)
+	c.TraceMax = cmp.Or(c.TraceMax, defaultMaxTraceSteps)
 	c.SeqBlock = cmp.Or(c.SeqBlock, 1)
-	c.WarnBytes = cmp.Or(c.WarnBytes, defaultWarnBytes)
+	c.WarnBytes = cmp.Or(c.WarnBytes, defaultCommitWarnBytes)
 	if c.WriteConcern == nil {
 		journal := true
 		c.WriteConcern = &writeconcern.WriteConcern{W: writeconcern.WCMajority, Journal: &journal}
 	}
-	c.RelayKinds = cmp.Or(c.RelayKinds, kindAll)
+	c.RelayKinds = cmp.Or(c.RelayKinds, allEntryKinds)
 	c.OpTimeout = cmp.Or(c.OpTimeout, defaultOpTimeout)
 	c.OutcomeTimeout = cmp.Or(c.OutcomeTimeout, defaultOutcomeTimeout)
 	return c
@@ -155,16 +155,16 @@ func (c Config) documentRules() document.Rules {
 // validate checks a Config after its defaults have been applied.
 func (c Config) validate() error {
 	if reason := mongox.DatabaseNameProblem(c.Database); reason != "" {
-		return invalid("Config.Database", reason)
+		return newValidationError("Config.Database", reason)
 	}
 	if reason := mongox.PrefixProblem(c.Database, c.Prefix, "executions"); reason != "" {
-		return invalid("Config.Prefix", reason)
+		return newValidationError("Config.Prefix", reason)
 	}
 	if reason := writeConcernProblem(c.WriteConcern); reason != "" {
-		return invalid("Config.WriteConcern", reason)
+		return newValidationError("Config.WriteConcern", reason)
 	}
-	if c.RelayKinds&^kindAll != 0 {
-		return invalid("Config.RelayKinds", fmt.Sprintf("has unknown kinds %#x", uint8(c.RelayKinds&^kindAll)))
+	if c.RelayKinds&^allEntryKinds != 0 {
+		return newValidationError("Config.RelayKinds", fmt.Sprintf("has unknown kinds %#x", uint8(c.RelayKinds&^allEntryKinds)))
 	}
 	for _, f := range []struct {
 		name string
@@ -175,7 +175,7 @@ func (c Config) validate() error {
 		{"Config.OutcomeTimeout", c.OutcomeTimeout < 0},
 	} {
 		if f.bad {
-			return invalid(f.name, "must not be negative")
+			return newValidationError(f.name, "must not be negative")
 		}
 	}
 	for _, f := range []struct {
@@ -183,12 +183,12 @@ func (c Config) validate() error {
 		limit int
 	}{{"Config.ProcessedMax", c.ProcessedMax}, {"Config.TraceMax", c.TraceMax}} {
 		if f.limit > math.MaxInt32 {
-			return invalid(f.name, "must fit in a 32-bit integer")
+			return newValidationError(f.name, "must fit in a 32-bit integer")
 		}
 	}
 	const maxSeqBlock = 1_000_000
 	if c.SeqBlock > maxSeqBlock {
-		return invalid("Config.SeqBlock", "must not exceed 1,000,000")
+		return newValidationError("Config.SeqBlock", "must not exceed 1,000,000")
 	}
 	for i, s := range c.FinishedStatuses {
 		if err := validateText(fmt.Sprintf("Config.FinishedStatuses[%d]", i), s); err != nil {

@@ -16,15 +16,15 @@ import (
 	"github.com/execstore/mongostore/internal/sequence"
 )
 
-// counters implements sequence.Source with two documents in the counters collection. One holds the last
+// sequenceCounters implements sequence.Source with two documents in the counters collection. One holds the last
 // sequence number of events, the other that of spawns.
-type counters struct {
+type sequenceCounters struct {
 	store        *Store
 	findCommands [4]bson.Raw // prebuilt find commands, indexed by the bit set of kinds to read
 }
 
-func newCounters(s *Store) *counters {
-	c := &counters{store: s}
+func newSequenceCounters(s *Store) *sequenceCounters {
+	c := &sequenceCounters{store: s}
 	for set := range c.findCommands {
 		wanted := []string{}
 		for _, kind := range document.SequencedKinds {
@@ -40,30 +40,30 @@ func newCounters(s *Store) *counters {
 // Increment implements sequence.Source. Sequence numbers must never be reused, because receivers identify
 // entries by them. A counter that was lost, or restored from an old backup, therefore restarts above any
 // value that it can have reached; the numbers of delivered entries are not stored anywhere.
-func (c *counters) Increment(ctx context.Context, kind int, n, above int64, reservationID bson.ObjectID) (int64, error) {
+func (c *sequenceCounters) Increment(ctx context.Context, kind int, n, above int64, reservationID bson.ObjectID) (int64, error) {
 	counterKind := document.Kind(kind)
 	change := rawbson.Op("$inc", rawbson.Op("n", n))
 	if !reservationID.IsZero() {
 		change = append(change, bson.E{Key: "$set", Value: rawbson.Op("by", reservationID)})
 	}
 	for {
-		last, err := c.update(ctx, counterKind, change)
+		last, err := c.updateCounter(ctx, counterKind, change)
 		switch {
 		case errors.Is(err, mongo.ErrNoDocuments):
-			err = c.create(ctx, counterKind, above)
+			err = c.createCounter(ctx, counterKind, above)
 		case err != nil || last-n >= above:
 			return last, err
 		default:
-			err = c.upsert(ctx, counterKind, "$max", safeRestartValue(above))
+			err = c.upsertCounter(ctx, counterKind, "$max", safeCounterRestartValue(above))
 		}
 		if err != nil {
-			return 0, counterError(counterKind, err)
+			return 0, wrapCounterErr(counterKind, err)
 		}
 	}
 }
 
 // Read implements sequence.Source.
-func (c *counters) Read(ctx context.Context, wanted sequence.Counts) (*[2]sequence.Counter, error) {
+func (c *sequenceCounters) Read(ctx context.Context, wanted sequence.Counts) (*[2]sequence.Counter, error) {
 	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
 	set := 0
@@ -94,14 +94,14 @@ func (c *counters) Read(ctx context.Context, wanted sequence.Counts) (*[2]sequen
 }
 
 // IsOutcomeUnknown implements sequence.Source.
-func (*counters) IsOutcomeUnknown(err error) bool { return isOutcomeUnknown(err) }
+func (*sequenceCounters) IsOutcomeUnknown(err error) bool { return isOutcomeUnknown(err) }
 
 // Standalone implements sequence.Source.
-func (c *counters) Standalone(ctx context.Context) bool { return c.store.isStandalone(ctx) }
+func (c *sequenceCounters) Standalone(ctx context.Context) bool { return c.store.isStandalone(ctx) }
 
-// update applies change to a counter and returns its new value, or mongo.ErrNoDocuments if the counter does
+// updateCounter applies change to a counter and returns its new value, or mongo.ErrNoDocuments if the counter does
 // not exist.
-func (c *counters) update(ctx context.Context, kind document.Kind, change bson.D) (int64, error) {
+func (c *sequenceCounters) updateCounter(ctx context.Context, kind document.Kind, change bson.D) (int64, error) {
 	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
 	doc, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), change, options.FindOneAndUpdate().SetReturnDocument(options.After)).Raw()
@@ -109,7 +109,7 @@ func (c *counters) update(ctx context.Context, kind document.Kind, change bson.D
 		return 0, err
 	}
 	if err != nil {
-		return 0, counterError(kind, err)
+		return 0, wrapCounterErr(kind, err)
 	}
 	n, ok := rawbson.WholeNumber(doc.Lookup("n"))
 	if !ok {
@@ -118,20 +118,20 @@ func (c *counters) update(ctx context.Context, kind document.Kind, change bson.D
 	return n, nil
 }
 
-// create creates a missing counter, unless another process has just created it.
-func (c *counters) create(ctx context.Context, kind document.Kind, above int64) error {
-	allocated, err := c.mayHaveAllocated(ctx, kind)
+// createCounter creates a missing counter, unless another process has just created it.
+func (c *sequenceCounters) createCounter(ctx context.Context, kind document.Kind, above int64) error {
+	allocated, err := c.mayHaveAllocatedSeqs(ctx, kind)
 	if err != nil {
 		return err
 	}
 	start := int64(0)
 	if allocated || above > 0 {
-		start = safeRestartValue(above)
+		start = safeCounterRestartValue(above)
 	}
-	return c.upsert(ctx, kind, "$setOnInsert", start)
+	return c.upsertCounter(ctx, kind, "$setOnInsert", start)
 }
 
-func (c *counters) upsert(ctx context.Context, kind document.Kind, operator string, n int64) error {
+func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind, operator string, n int64) error {
 	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
 	update := rawbson.Op(operator, rawbson.Op("n", n))
@@ -142,14 +142,14 @@ func (c *counters) upsert(ctx context.Context, kind document.Kind, operator stri
 	return err
 }
 
-// safeRestartValue returns the current Unix microseconds, or above if that is larger. No counter can have
+// safeCounterRestartValue returns the current Unix microseconds, or above if that is larger. No counter can have
 // reached that value, because numbers are allocated more slowly. It uses the system clock, because
 // Config.Clock may be frozen.
-func safeRestartValue(above int64) int64 { return max(above, time.Now().UnixMicro()) }
+func safeCounterRestartValue(above int64) int64 { return max(above, time.Now().UnixMicro()) }
 
-// mayHaveAllocated reports whether sequence numbers of a kind may have been allocated before. It checks only
+// mayHaveAllocatedSeqs reports whether sequence numbers of a kind may have been allocated before. It checks only
 // the first 1,000 executions: the oldest if IDs increase, and a sample otherwise.
-func (c *counters) mayHaveAllocated(ctx context.Context, kind document.Kind) (bool, error) {
+func (c *sequenceCounters) mayHaveAllocatedSeqs(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.find(ctx, document.LowestIDsQuery(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return true, nil // assume that numbers were allocated, so that a write-only user needs no find privilege
@@ -157,7 +157,7 @@ func (c *counters) mayHaveAllocated(ctx context.Context, kind document.Kind) (bo
 	return slices.ContainsFunc(docs, func(doc bson.Raw) bool { return document.MayHaveSeqs(doc, kind) }), err
 }
 
-func counterError(kind document.Kind, err error) error {
+func wrapCounterErr(kind document.Kind, err error) error {
 	if mongox.HasCode(err, mongox.CodeTypeMismatch) {
 		return &DamagedError{ExecutionID: kind.Name(), Field: "counters.n", Reason: "is not a number", cause: err}
 	}

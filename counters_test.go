@@ -147,7 +147,7 @@ func newSeqFixture(t *testing.T, server *mongotest.Server, database string) *seq
 	n.store, err = New(server.Client(t, options.Client().SetMonitor(n.sent.Monitor())), Config{Database: database})
 	require.NoError(t, err)
 	for _, kind := range document.SequencedKinds { // create the counters up front, which takes extra commands
-		require.NoError(t, newCounters(n.store).create(t.Context(), kind, 0))
+		require.NoError(t, newSequenceCounters(n.store).createCounter(t.Context(), kind, 0))
 	}
 	_, err = n.store.Commit(t.Context(), n.exe, Changes{})
 	require.NoError(t, err)

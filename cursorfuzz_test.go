@@ -90,7 +90,7 @@ func FuzzCursorsOfList(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, form uint8, text string) {
 		opts := opts
-		opts.Cursor = makeCursor(form, text, opts.digest())
+		opts.Cursor = makeCursor(form, text, opts.filterDigest())
 		page, err := s.List(t.Context(), opts)
 		switch {
 		case err != nil && !errors.Is(err, ErrInvalid):

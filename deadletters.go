@@ -44,7 +44,7 @@ type DeadLetter struct {
 // Returns ErrLeaseLost, and changes nothing, if the entry's Token no longer holds the lease. Returns
 // ErrInvalid if e is not an entry or has no execution ID, or if ctx has an open transaction.
 func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
-	key, err := keyOf(e)
+	key, err := entryKeyOf(e)
 	if err != nil {
 		return prefixField("entry", err)
 	}
@@ -52,38 +52,38 @@ func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 	if err != nil {
 		return err
 	}
-	scope := s.leaseScopeFor(ctx, key.execution)
+	scope := s.leaseScopeFor(ctx, key.executionID)
 	scope.invalidateCache()
-	if err = s.bury(ctx, key, cause, key.Leased || scope != nil); err == nil {
-		scope.markRemoved(key.Key)
+	if err = s.deadLetterEntry(ctx, key, cause, key.Leased || scope != nil); err == nil {
+		scope.markEntryRemoved(key.Key)
 	}
-	if key.token == "" { // with a token, the lease holder delivers the next entries itself
-		s.wakeRelays(key.execution, nil, s.now())
+	if key.leaseToken == "" { // with a token, the lease holder delivers the next entries itself
+		s.wakeRelays(key.executionID, nil, s.now())
 	}
 	return err
 }
 
-func (s *Store) bury(ctx context.Context, key entryKey, cause error, byHolder bool) error {
-	now, err := s.validNow()
+func (s *Store) deadLetterEntry(ctx context.Context, key entryKey, cause error, byLeaseHolder bool) error {
+	now, err := s.nowOrRangeError()
 	if err != nil {
 		return err
 	}
 	buryWithCause := func(cause string) (int64, error) {
-		return s.updateWithRetry(ctx, key.executionFilter(), s.rules.Bury(key.Key, document.BuryParams{Cause: cause, Attempts: key.attempt, ByHolder: byHolder}, now))
+		return s.updateWithRetry(ctx, key.executionFilter(), s.documentRules.Bury(key.Key, document.BuryParams{Cause: cause, Attempts: key.attemptNumber, ByHolder: byLeaseHolder}, now))
 	}
 	matched, err := buryWithCause(texts.ErrorText(cause))
 	if isDocumentFull(err) {
 		matched, err = buryWithCause("") // the document has no space for the reason
 	}
-	if err == nil && matched == 0 && key.token != "" {
-		err = &LeaseLostError{IDs: []string{key.execution}}
+	if err == nil && matched == 0 && key.leaseToken != "" {
+		err = &LeaseLostError{IDs: []string{key.executionID}}
 	}
-	return wrapErr("dead-letter an entry of", key.execution, err)
+	return wrapErr("dead-letter an entry of", key.executionID, err)
 }
 
-// buryMalformed moves malformed entries, unchanged, to the dead letters. It sends one update per entry,
+// deadLetterMalformedEntries moves malformed entries, unchanged, to the dead letters. It sends one update per entry,
 // because together they may exceed the size limit of a command.
-func (s *Store) buryMalformed(ctx context.Context, l *Lease, malformed []document.MalformedEntry) error {
+func (s *Store) deadLetterMalformedEntries(ctx context.Context, l *Lease, malformed []document.MalformedEntry) error {
 	for _, m := range malformed {
 		damage := newDamagedError(l.ExecutionID, &m.Damage, nil)
 		matched, err := s.updateWithRetry(ctx, document.HeldBy(l.ExecutionID, l.Token), document.BuryMalformed(m, texts.ErrorText(damage), s.now()))
@@ -110,19 +110,19 @@ func (s *Store) buryMalformed(ctx context.Context, l *Lease, malformed []documen
 // Returns ErrInvalid, before writing anything, if an argument is not an entry or has no execution ID, or if
 // ctx has an open transaction.
 func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
-	return changeEach(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
-		moved, err := s.requeue(ctx, key)
+	return changeEachEntry(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
+		moved, err := s.requeueDeadLetter(ctx, key)
 		if moved {
-			s.wakeRelays(key.execution, nil, s.now())
+			s.wakeRelays(key.executionID, nil, s.now())
 		}
-		return moved, wrapErr("requeue an entry of", key.execution, err)
+		return moved, wrapErr("requeue an entry of", key.executionID, err)
 	})
 }
 
-// changeEach validates all entries, calls change for each until a call fails, and returns how many calls
+// changeEachEntry validates all entries, calls change for each until a call fails, and returns how many calls
 // reported a change.
-func changeEach(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
-	keys, err := validKeys(entries)
+func changeEachEntry(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
+	keys, err := validateEntryKeys(entries)
 	if err != nil {
 		return 0, err
 	}
@@ -141,22 +141,22 @@ func changeEach(ctx context.Context, entries []Entry, change func(context.Contex
 	return count, nil
 }
 
-func (s *Store) requeue(ctx context.Context, k entryKey) (moved bool, err error) {
-	now, err := s.validNow()
+func (s *Store) requeueDeadLetter(ctx context.Context, k entryKey) (moved bool, err error) {
+	now, err := s.nowOrRangeError()
 	if err != nil {
 		return false, err
 	}
-	dead, update := s.rules.Requeue(k.Key, now)
+	dead, update := s.documentRules.Requeue(k.Key, now)
 	for resent := false; ; resent = true {
 		opCtx, cancel := s.withOpTimeout(ctx)
-		res, err := s.executions.UpdateOne(opCtx, append(document.ByID(k.execution), dead...), update)
+		res, err := s.executions.UpdateOne(opCtx, append(document.ByID(k.executionID), dead...), update)
 		cancel()
 		switch {
 		case err == nil && resent && res.MatchedCount == 0:
-			return s.exists(ctx, append(document.ByID(k.execution), k.RequeuedCondition()))
+			return s.exists(ctx, append(document.ByID(k.executionID), k.RequeuedCondition()))
 		case err == nil:
 			return res.MatchedCount == 1, nil
-		case !mayHaveApplied(err) || resent || ctx.Err() != nil:
+		case !writeMayHaveApplied(err) || resent || ctx.Err() != nil:
 			return false, err
 		}
 	}
@@ -184,7 +184,7 @@ type DeadLetterPage struct {
 //
 // Returns ErrInvalid if opts is invalid or the cursor did not come from DeadLetters.
 func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadLetterPage, error) {
-	limit, err := resolveLimit("DeadLetterOptions.Limit", opts.Limit)
+	limit, err := validateAndDefaultLimit("DeadLetterOptions.Limit", opts.Limit)
 	if err != nil {
 		return nil, err
 	}
@@ -258,32 +258,32 @@ func decodeDeadLetterCursor(opts DeadLetterOptions) (c deadLetterCursor, err err
 	}
 	switch {
 	case err != nil || c.ID == "":
-		return c, invalid("DeadLetterOptions.Cursor", "must be a cursor returned by DeadLetters")
+		return c, newValidationError("DeadLetterOptions.Cursor", "must be a cursor returned by DeadLetters")
 	case c.Only != opts.ExecutionID:
-		return c, invalid("DeadLetterOptions.Cursor", "belongs to a listing with a different ExecutionID")
+		return c, newValidationError("DeadLetterOptions.Cursor", "belongs to a listing with a different ExecutionID")
 	}
 	return c, nil // the ID needs no validation, because it only marks a position in the listing
 }
 
-type letterWithCursor struct {
+type deadLetterWithCursor struct {
 	letter DeadLetter
 	cursor deadLetterCursor
 }
 
 // readDeadLetters returns the dead letters of a document, oldest first.
-func (s *Store) readDeadLetters(doc bson.Raw) []letterWithCursor {
+func (s *Store) readDeadLetters(doc bson.Raw) []deadLetterWithCursor {
 	r := document.ReadFound(doc)
-	var out []letterWithCursor
+	var out []deadLetterWithCursor
 	duplicates := map[string]int{}
 	for _, raw := range r.Documents("dead") {
 		l := s.readDeadLetter(r.ID, raw)
 		at, _ := document.ReadSeconds(raw.Lookup("at"))
 		key := strings.ToValidUTF8(l.Entry.EntryID(), "\uFFFD") + contentHash(raw) // the key goes into a JSON cursor, so it must be valid UTF-8
-		out = append(out, letterWithCursor{l, deadLetterCursor{ID: r.ID, At: at, Key: fmt.Sprintf("%s%06d", key, duplicates[key])}})
+		out = append(out, deadLetterWithCursor{l, deadLetterCursor{ID: r.ID, At: at, Key: fmt.Sprintf("%s%06d", key, duplicates[key])}})
 		duplicates[key]++
 	}
-	s.reportDamage(damageOf(r))
-	slices.SortStableFunc(out, func(a, b letterWithCursor) int {
+	s.reportDamage(damagedErrorOf(r))
+	slices.SortStableFunc(out, func(a, b deadLetterWithCursor) int {
 		return cmp.Or(cmp.Compare(a.cursor.At, b.cursor.At), cmp.Compare(a.cursor.Key, b.cursor.Key))
 	})
 	return out
@@ -317,7 +317,7 @@ func (s *Store) readDeadLetter(id string, raw bson.Raw) DeadLetter {
 		e.ParentID = id // a malformed entry may name the wrong parent
 		l.Entry = e
 	case document.Timers.Name():
-		t := Timer{ExecutionID: id, carried: document.ReadCarried(raw)}
+		t := Timer{ExecutionID: id, metadataJSON: document.ReadCarried(raw)}
 		path, _ := rawbson.OptionalString(raw.Lookup("path"))
 		t.Path = strings.ToValidUTF8(path, "\uFFFD") // an invalid path would make Requeue reject all its arguments
 		if at, ok := document.ReadSeconds(raw.Lookup("fire_at")); ok {
@@ -340,22 +340,22 @@ func (s *Store) readDeadLetter(id string, raw bson.Raw) DeadLetter {
 // Returns ErrInvalid, before writing anything, if an argument is not an entry or has no execution ID, or if
 // ctx has an open transaction.
 func (s *Store) Discard(ctx context.Context, entries ...Entry) (int, error) {
-	return changeEach(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
-		removed, err := s.discard(ctx, key)
-		return removed, wrapErr("discard a dead letter of", key.execution, err)
+	return changeEachEntry(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
+		removed, err := s.discardDeadLetter(ctx, key)
+		return removed, wrapErr("discard a dead letter of", key.executionID, err)
 	})
 }
 
-func (s *Store) discard(ctx context.Context, key entryKey) (removed bool, err error) {
+func (s *Store) discardDeadLetter(ctx context.Context, key entryKey) (removed bool, err error) {
 	dead, update := document.Discard(key.Key)
 	for resent := false; ; resent = true {
 		opCtx, cancel := s.withOpTimeout(ctx)
-		res, err := s.executions.UpdateOne(opCtx, append(document.ByID(key.execution), dead), update)
+		res, err := s.executions.UpdateOne(opCtx, append(document.ByID(key.executionID), dead), update)
 		cancel()
 		if err == nil {
 			return resent || res.MatchedCount == 1, nil
 		}
-		if resent || !mayHaveApplied(err) || ctx.Err() != nil {
+		if resent || !writeMayHaveApplied(err) || ctx.Err() != nil {
 			return false, err
 		}
 	}

@@ -43,7 +43,7 @@ func validDocument(id any) bson.D {
 // newOfflineStore returns a store without a client, for testing decoders.
 func newOfflineStore() *Store {
 	cfg := Config{Clock: fixedClock{}}.withDefaults()
-	return &Store{cfg: cfg, rules: cfg.documentRules(), usesJSON: true}
+	return &Store{cfg: cfg, documentRules: cfg.documentRules(), usesJSON: true}
 }
 
 type fixedClock struct{}
@@ -87,7 +87,7 @@ func runAllDecoders(t *testing.T, s *Store, doc bson.Raw) {
 	wellFormed := doc.Validate() == nil && doc.Lookup("_id").Type != 0 // true of every document that a server sends
 	readExecution(t, s, doc)
 	readSweeps(s, doc)
-	l, malformed := s.readLease("x", doc, 7)
+	l, malformed := s.decodeLease("x", doc, 7)
 	for _, e := range l.entries() {
 		if e.EntryID() == "" {
 			t.Fatalf("%T has an empty EntryID", e)
@@ -98,10 +98,10 @@ func runAllDecoders(t *testing.T, s *Store, doc bson.Raw) {
 	}
 	acked := new(document.EntrySet)
 	acked.Add("x", keysOf(l.entries()))
-	filter, update := s.rules.AckAll(acked, []string{"t"})
-	requireEncodes(t, wellFormed, filter, update, s.rules.FinishLease(acked, document.NoLease, 7, false))
+	filter, update := s.documentRules.AckAll(acked, []string{"t"})
+	requireEncodes(t, wellFormed, filter, update, s.documentRules.FinishLease(acked, document.NoLease, 7, false))
 	s.reportUnreadable(doc)
-	filter, adopt := s.rules.Adopt(doc, 7)
+	filter, adopt := s.documentRules.Adopt(doc, 7)
 	requireEncodes(t, wellFormed, filter, adopt)
 }
 
@@ -121,7 +121,7 @@ func readExecution(t *testing.T, s *Store, doc bson.Raw) {
 		_ = e.Decode(&map[string]any{})
 	}
 	for _, steps := range []any{&[]bson.Raw{}, &[]map[string]any{}, &[]struct{ Index int }{}} {
-		if err := decodeSteps("x", doc, reflect.ValueOf(steps).Elem()); err != nil && !errors.Is(err, ErrDamaged) {
+		if err := decodeTraceSteps("x", doc, reflect.ValueOf(steps).Elem()); err != nil && !errors.Is(err, ErrDamaged) {
 			t.Fatal(err)
 		}
 	}

@@ -33,7 +33,7 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 		return err
 	}
 	if version < 0 {
-		return invalid("version", "must not be negative")
+		return newValidationError("version", "must not be negative")
 	}
 	if err := ctx.Err(); err != nil {
 		return wrapErr("delete", id, err)
@@ -43,49 +43,49 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 		return err
 	}
 	s.leaseScopeFor(ctx, id).invalidateCache() // a relay must not deliver cached events of the deleted execution
-	deleted, err := s.deleteVersion(ctx, id, version)
+	deleted, err := s.deleteAtVersion(ctx, id, version)
 	switch {
 	case err == nil:
 	case isOutcomeUnknown(err) && !inTransaction:
-		return s.resolveDelete(ctx, id, version, err)
+		return s.resolveUnknownDeleteOutcome(ctx, id, version, err)
 	case inTransaction || !s.isDeleted(ctx, id, version):
 		return wrapErr("delete", id, err)
 	default:
 		return s.deleteTraceCounter(ctx, id)
 	}
 	if !deleted {
-		return s.deleteConflict(ctx, id, version)
+		return s.diagnoseUnmatchedDelete(ctx, id, version)
 	}
 	return s.deleteTraceCounter(ctx, id)
 }
 
-func (s *Store) deleteVersion(ctx context.Context, id string, version int64, more ...bson.E) (bool, error) {
+func (s *Store) deleteAtVersion(ctx context.Context, id string, version int64, more ...bson.E) (bool, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	res, err := s.executions.DeleteOne(ctx, append(document.AtVersion(id, version), more...))
 	return err == nil && res.DeletedCount == 1, err
 }
 
-// resolveDelete finishes a delete whose reply was lost; a missing document counts as success. It deletes only
+// resolveUnknownDeleteOutcome finishes a delete whose reply was lost; a missing document counts as success. It deletes only
 // the document that its first read finds, never one that is recreated later.
-func (s *Store) resolveDelete(ctx context.Context, id string, version int64, cause error) error {
-	detached, cancel := s.outcomeContext(ctx)
+func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, version int64, cause error) error {
+	detached, cancel := s.withOutcomeTimeout(ctx)
 	defer cancel()
 	var first *bson.E
 	for {
-		slot, err := s.readIncarnation(detached, id, version)
+		sameDocument, err := s.readSameDocumentCondition(detached, id, version)
 		switch {
 		case errors.Is(err, ErrNotFound):
 			return s.deleteTraceCounter(detached, id)
-		case isFinal(err):
+		case isFinalStoreError(err):
 			return err
 		case err == nil && first == nil:
-			first = &slot
-		case err == nil && slot != *first:
+			first = &sameDocument
+		case err == nil && sameDocument != *first:
 			return nil // the execution was deleted and recreated
 		}
 		if err == nil {
-			deleted, deleteErr := s.deleteVersion(detached, id, version, *first)
+			deleted, deleteErr := s.deleteAtVersion(detached, id, version, *first)
 			if deleted {
 				return s.deleteTraceCounter(detached, id)
 			}
@@ -93,7 +93,7 @@ func (s *Store) resolveDelete(ctx context.Context, id string, version int64, cau
 		}
 		cause = cmp.Or(err, cause)
 		if !wait.For(detached, 20*time.Millisecond) {
-			return &unknownOutcomeError{id: id, cause: cause, ctxErr: ctx.Err()}
+			return &unknownOutcomeError{executionID: id, cause: cause, ctxErr: ctx.Err()}
 		}
 	}
 }
@@ -101,13 +101,13 @@ func (s *Store) resolveDelete(ctx context.Context, id string, version int64, cau
 // isDeleted reports whether the execution no longer exists. A delete can succeed despite an error, because
 // the driver retries after a lost reply and reports only the last result.
 func (s *Store) isDeleted(ctx context.Context, id string, version int64) bool {
-	_, err := s.readIncarnation(ctx, id, version)
+	_, err := s.readSameDocumentCondition(ctx, id, version)
 	return errors.Is(err, ErrNotFound)
 }
 
-// readIncarnation returns a filter condition that matches the execution's current document, but not one
+// readSameDocumentCondition returns a filter condition that matches the execution's current document, but not one
 // recreated later under the same ID. It returns a *ConflictError if the document is not at version.
-func (s *Store) readIncarnation(ctx context.Context, id string, version int64) (condition bson.E, err error) {
+func (s *Store) readSameDocumentCondition(ctx context.Context, id string, version int64) (condition bson.E, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return condition, &ConflictError{ExecutionID: id, Expected: version}
@@ -121,8 +121,8 @@ func (s *Store) readIncarnation(ctx context.Context, id string, version int64) (
 	return document.SameIncarnation(doc, version), nil
 }
 
-// deleteConflict reads the document and returns the error for a delete that matched nothing.
-func (s *Store) deleteConflict(ctx context.Context, id string, version int64) error {
+// diagnoseUnmatchedDelete reads the document and returns the error for a delete that matched nothing.
+func (s *Store) diagnoseUnmatchedDelete(ctx context.Context, id string, version int64) error {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
 		return wrapErr("delete", id, err)
@@ -132,7 +132,7 @@ func (s *Store) deleteConflict(ctx context.Context, id string, version int64) er
 		return &ConflictError{ExecutionID: id, Expected: version}
 	}
 	actual := r.Version()
-	return cmp.Or(damageOf(r), error(&ConflictError{ExecutionID: id, Expected: version, Actual: actual}))
+	return cmp.Or(damagedErrorOf(r), error(&ConflictError{ExecutionID: id, Expected: version, Actual: actual}))
 }
 
 // deleteTraceCounter removes the trace step counter that the Python library harel keeps per execution.
@@ -167,9 +167,9 @@ type PurgeOptions struct {
 }
 
 const (
-	defaultPurgeBatch = 500
-	// deleteOverheadBytes is an upper bound on the size of a delete statement, excluding its ID.
-	deleteOverheadBytes = 2 << 10
+	defaultPurgeBatchSize = 500
+	// deleteStatementOverheadBytes is an upper bound on the size of a delete statement, excluding its ID.
+	deleteStatementOverheadBytes = 2 << 10
 )
 
 // Purge deletes executions that finished before opts.FinishedBefore, with any trace counters that the Python
@@ -199,11 +199,11 @@ func (g adminQueries) CountPurgeable(ctx context.Context, opts PurgeOptions) (in
 func (o PurgeOptions) validate() error {
 	switch {
 	case o.FinishedBefore.IsZero():
-		return invalid("PurgeOptions.FinishedBefore", "must not be zero")
+		return newValidationError("PurgeOptions.FinishedBefore", "must not be zero")
 	case !document.FitsTime(o.FinishedBefore):
-		return invalid("PurgeOptions.FinishedBefore", "must be in the years 1 to 9999")
+		return newValidationError("PurgeOptions.FinishedBefore", "must be in the years 1 to 9999")
 	case o.Batch < 0:
-		return invalid("PurgeOptions.Batch", "must not be negative")
+		return newValidationError("PurgeOptions.Batch", "must not be negative")
 	}
 	return nil
 }
@@ -214,19 +214,19 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 	if err := opts.validate(); err != nil {
 		return 0, err
 	}
-	if _, err := s.validNow(); err != nil { // the clock determines which leases are held
+	if _, err := s.nowOrRangeError(); err != nil { // the clock determines which leases are held
 		return 0, err
 	}
 	if ctx, err = rejectTransaction(ctx); err != nil {
 		return 0, err
 	}
-	before, limit := document.Seconds(opts.FinishedBefore), min(cmp.Or(opts.Batch, defaultPurgeBatch), maxLimit)
+	before, limit := document.Seconds(opts.FinishedBefore), min(cmp.Or(opts.Batch, defaultPurgeBatchSize), maxQueryLimit)
 	for after := (bson.Raw)(nil); ; {
 		page, more, err := s.findPage(ctx, document.FinishedQuery(before, s.now(), after, limit))
 		if err != nil {
 			return total, wrapErr("purge", "", err)
 		}
-		for _, docs := range mongox.SplitBatches(page, func(doc bson.Raw) int { return len(doc) + deleteOverheadBytes }) {
+		for _, docs := range mongox.SplitBatches(page, func(doc bson.Raw) int { return len(doc) + deleteStatementOverheadBytes }) {
 			docs, err := s.selectPurgeable(ctx, docs, opts.KeepWhileParentRuns)
 			if len(docs) > 0 {
 				var n int64
@@ -263,11 +263,11 @@ func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWh
 		for _, child := range document.ChildIDs(parent) {
 			children[child] = true
 		}
-		spawning[textField(parent, "_id")] = children
+		spawning[lookupString(parent, "_id")] = children
 	}
 	return slices.DeleteFunc(docs, func(doc bson.Raw) bool {
-		children, running := spawning[textField(doc, "parent_id")]
-		return running && (keepWhileParentRuns || children[textField(doc, "_id")])
+		children, running := spawning[lookupString(doc, "parent_id")]
+		return running && (keepWhileParentRuns || children[lookupString(doc, "_id")])
 	}), nil
 }
 
@@ -277,7 +277,7 @@ func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, before flo
 	var traces []string
 	for _, doc := range docs {
 		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(document.PurgeFilter(doc, before, s.now())))
-		traces = append(traces, traceCounterID(textField(doc, "_id")))
+		traces = append(traces, traceCounterID(lookupString(doc, "_id")))
 	}
 	first, cancelFirst := s.withOpTimeout(ctx)
 	defer cancelFirst()
@@ -294,7 +294,7 @@ func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, before flo
 	return deleted, err
 }
 
-func textField(doc bson.Raw, field string) string {
+func lookupString(doc bson.Raw, field string) string {
 	text, _ := rawbson.OptionalString(doc.Lookup(field))
 	return text
 }

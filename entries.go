@@ -23,7 +23,7 @@ import (
 type Entry interface {
 	// EntryID returns a unique, stable ID. Use it to deduplicate deliveries.
 	EntryID() string
-	entry()
+	isEntry()
 }
 
 // OutboxEntry is an emitted event awaiting delivery.
@@ -42,8 +42,8 @@ type OutboxEntry struct {
 	// Attempt is the number of this delivery attempt, starting at 1, or 0 if read without a lease.
 	Attempt int
 
-	codec   Codec  // decodes Event; nil if Event is JSON text
-	carried string // the metadata from Config.Carry, as JSON
+	codec        Codec  // decodes Event; nil if Event is JSON text
+	metadataJSON string // the metadata from Config.Carry, as JSON
 }
 
 // SpawnEntry is a request to create a child execution.
@@ -60,7 +60,7 @@ type SpawnEntry struct {
 	// Attempt is the number of this delivery attempt, starting at 1, or 0 if read without a lease.
 	Attempt int
 
-	carried string // the metadata from Config.Carry, as JSON
+	metadataJSON string // the metadata from Config.Carry, as JSON
 }
 
 // Timer is an armed timer.
@@ -76,7 +76,7 @@ type Timer struct {
 	// Attempt is the number of this delivery attempt, starting at 1, or 0 if read without a lease.
 	Attempt int
 
-	carried string // the metadata from Config.Carry, as JSON
+	metadataJSON string // the metadata from Config.Carry, as JSON
 }
 
 // Decode decodes the event into v, with JSON or Config.Codec, whichever encoded it. Returns ErrDamaged if the
@@ -115,19 +115,19 @@ func (e SpawnEntry) EntryID() string {
 // armed again for the same time has the same ID. If the path contains colons, their count is appended,
 // because the boundary between execution ID and path would otherwise be ambiguous.
 func (t Timer) EntryID() string {
-	id := "timeout:" + t.ExecutionID + ":" + t.Path + ":" + pythonFloat(document.Seconds(t.FireAt))
+	id := "timeout:" + t.ExecutionID + ":" + t.Path + ":" + formatFloatLikePython(document.Seconds(t.FireAt))
 	if colons := strings.Count(t.Path, ":"); colons > 0 {
 		id += ":" + strconv.Itoa(colons) // fire_at is never formatted as a plain integer, so the count cannot be mistaken for it
 	}
 	return id
 }
 
-func (OutboxEntry) entry() {}
-func (SpawnEntry) entry()  {}
-func (Timer) entry()       {}
+func (OutboxEntry) isEntry() {}
+func (SpawnEntry) isEntry()  {}
+func (Timer) isEntry()       {}
 
-// pythonFloat formats f like Python's repr, so that timer IDs match those of the Python library harel.
-func pythonFloat(f float64) string {
+// formatFloatLikePython formats f like Python's repr, so that timer IDs match those of the Python library harel.
+func formatFloatLikePython(f float64) string {
 	if abs := math.Abs(f); abs != 0 && (abs < 1e-4 || abs >= 1e16) {
 		return strconv.FormatFloat(f, 'e', -1, 64)
 	}
@@ -141,12 +141,12 @@ func pythonFloat(f float64) string {
 // entryKey identifies a stored entry and the lease that it was claimed under.
 type entryKey struct {
 	document.Key
-	execution, token string
-	attempt          int
+	executionID, leaseToken string
+	attemptNumber           int
 }
 
-// keyOf validates e and returns its key. The caller must prefix the Field of a validation error.
-func keyOf(e Entry) (key entryKey, err error) {
+// entryKeyOf validates e and returns its key. The caller must prefix the Field of a validation error.
+func entryKeyOf(e Entry) (key entryKey, err error) {
 	idField := ".ExecutionID"
 	switch e := e.(type) {
 	case OutboxEntry:
@@ -156,21 +156,21 @@ func keyOf(e Entry) (key entryKey, err error) {
 		idField = ".ParentID"
 	case Timer:
 		at := document.Seconds(e.FireAt)
-		timer := document.Key{Kind: document.Timers, Path: e.Path, Names: timerFieldNames(e.Path), At: at, Carried: e.carried != ""}
+		timer := document.Key{Kind: document.Timers, Path: e.Path, Names: timerFieldNames(e.Path), At: at, Carried: e.metadataJSON != ""}
 		key = entryKey{timer, e.ExecutionID, e.Token, e.Attempt}
 		err = validateOptionalText(".Path", e.Path)
 	default:
-		return key, invalid("", fmt.Sprintf("must be an OutboxEntry, SpawnEntry or Timer, not %T", e))
+		return key, newValidationError("", fmt.Sprintf("must be an OutboxEntry, SpawnEntry or Timer, not %T", e))
 	}
-	key.Leased = key.token != ""
-	return key, cmp.Or(err, validateText(idField, key.execution))
+	key.Leased = key.leaseToken != ""
+	return key, cmp.Or(err, validateText(idField, key.executionID))
 }
 
-func validKeys[E Entry](entries []E) ([]entryKey, error) {
+func validateEntryKeys[E Entry](entries []E) ([]entryKey, error) {
 	keys := make([]entryKey, len(entries))
 	for i, e := range entries {
 		var err error
-		if keys[i], err = keyOf(e); err != nil {
+		if keys[i], err = entryKeyOf(e); err != nil {
 			return nil, prefixFieldIndex("entries", i, err)
 		}
 	}
@@ -179,14 +179,14 @@ func validKeys[E Entry](entries []E) ([]entryKey, error) {
 
 // executionFilter matches the entry's execution, but only while the entry's lease, if any, is held.
 func (k entryKey) executionFilter() bson.D {
-	if k.token == "" {
-		return document.ByID(k.execution)
+	if k.leaseToken == "" {
+		return document.ByID(k.executionID)
 	}
-	return document.HeldBy(k.execution, k.token)
+	return document.HeldBy(k.executionID, k.leaseToken)
 }
 
 func (s *Store) readOutboxEntry(r *document.Reader, entry bson.Raw) OutboxEntry {
-	e := OutboxEntry{ExecutionID: r.ID, Seq: r.Seq(document.Outbox, entry), TargetID: r.TextIn(entry, "outbox", "target_id"), carried: document.ReadCarried(entry)}
+	e := OutboxEntry{ExecutionID: r.ID, Seq: r.Seq(document.Outbox, entry), TargetID: r.TextIn(entry, "outbox", "target_id"), metadataJSON: document.ReadCarried(entry)}
 	data, text := r.Encoded("outbox.event", entry.Lookup("event"))
 	e.Event = data
 	if !text {
@@ -197,12 +197,12 @@ func (s *Store) readOutboxEntry(r *document.Reader, entry bson.Raw) OutboxEntry 
 
 func readSpawnEntry(r *document.Reader, entry bson.Raw) SpawnEntry {
 	e := SpawnEntry{
-		ParentID: cmp.Or(r.TextIn(entry, "spawns", "parent_id"), r.ID),
-		ChildID:  r.TextIn(entry, "spawns", "child_id"),
-		RootPath: r.TextIn(entry, "spawns", "root_path"),
-		Seq:      r.Seq(document.Spawns, entry),
-		Input:    slices.Clone(rawbson.Empty),
-		carried:  document.ReadCarried(entry),
+		ParentID:     cmp.Or(r.TextIn(entry, "spawns", "parent_id"), r.ID),
+		ChildID:      r.TextIn(entry, "spawns", "child_id"),
+		RootPath:     r.TextIn(entry, "spawns", "root_path"),
+		Seq:          r.Seq(document.Spawns, entry),
+		Input:        slices.Clone(rawbson.Empty),
+		metadataJSON: document.ReadCarried(entry),
 	}
 	if v := entry.Lookup("context"); !rawbson.IsMissing(v) {
 		doc, ok := v.DocumentOK()
@@ -217,11 +217,11 @@ func readSpawnEntry(r *document.Reader, entry bson.Raw) SpawnEntry {
 	return e
 }
 
-// timersOf converts the stored timers of an execution to Timers, earliest first.
-func timersOf(id string, armed []document.StoredTimer) []Timer {
+// decodeTimers converts the stored timers of an execution to Timers, earliest first.
+func decodeTimers(id string, armed []document.StoredTimer) []Timer {
 	var timers []Timer
 	for _, t := range armed {
-		timers = append(timers, Timer{ExecutionID: id, Path: decodePath(t.Field), FireAt: document.Time(t.At), carried: t.Carried})
+		timers = append(timers, Timer{ExecutionID: id, Path: decodeTimerPath(t.Field), FireAt: document.Time(t.At), metadataJSON: t.Carried})
 	}
 	slices.SortStableFunc(timers, func(a, b Timer) int { return a.FireAt.Compare(b.FireAt) })
 	return timers

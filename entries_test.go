@@ -56,7 +56,7 @@ func TestEntryIDsAreUnique(t *testing.T) {
 }
 
 func sameEntry(a, b Entry) bool {
-	x, _ := keyOf(a)
-	y, _ := keyOf(b)
+	x, _ := entryKeyOf(a)
+	y, _ := entryKeyOf(b)
 	return reflect.DeepEqual(x, y)
 }

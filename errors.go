@@ -153,8 +153,8 @@ func newDamagedError(id string, d *document.Damage, cause error) *DamagedError {
 	return &DamagedError{ExecutionID: id, Field: d.Field, Reason: d.Reason, cause: cause}
 }
 
-// damageOf returns a *DamagedError for the unreadable field that r found, or nil if there was none.
-func damageOf(r *document.Reader) error {
+// damagedErrorOf returns a *DamagedError for the unreadable field that r found, or nil if there was none.
+func damagedErrorOf(r *document.Reader) error {
 	if r.Damage == nil {
 		return nil
 	}
@@ -163,14 +163,14 @@ func damageOf(r *document.Reader) error {
 
 // unknownOutcomeError is an ErrUnknownOutcome with its causes.
 type unknownOutcomeError struct {
-	id     string
-	final  bool // retrying cannot determine the outcome, for example because later commits overwrote the commit ID
-	cause  error
-	ctxErr error
+	executionID  string
+	unresolvable bool // retrying cannot determine the outcome, for example because later commits overwrote the commit ID
+	cause        error
+	ctxErr       error
 }
 
 func (e *unknownOutcomeError) Error() string {
-	msg := fmt.Sprintf("mongostore: unknown outcome of a write to execution %s", quoteID(e.id))
+	msg := fmt.Sprintf("mongostore: unknown outcome of a write to execution %s", quoteID(e.executionID))
 	if e.cause != nil {
 		msg += ": " + e.cause.Error()
 	}
@@ -198,12 +198,14 @@ func quoteID(id string) string {
 	return strconv.Quote(id)
 }
 
-func invalid(field, reason string) error { return &ValidationError{Field: field, Reason: reason} }
+func newValidationError(field, reason string) error {
+	return &ValidationError{Field: field, Reason: reason}
+}
 
 // validateText checks an ID or other text that must not be empty.
 func validateText(field, s string) error {
 	if s == "" {
-		return invalid(field, "must not be empty")
+		return newValidationError(field, "must not be empty")
 	}
 	return validateOptionalText(field, s)
 }
@@ -211,7 +213,7 @@ func validateText(field, s string) error {
 // validateOptionalText checks text that may be empty.
 func validateOptionalText(field, s string) error {
 	if reason := mongox.TextProblem(s); reason != "" {
-		return invalid(field, reason)
+		return newValidationError(field, reason)
 	}
 	return nil
 }
@@ -231,15 +233,15 @@ func prefixField(prefix string, err error) error {
 
 // opError wraps a driver error with the operation, the execution ID and an optional sentinel.
 type opError struct {
-	op, id   string
-	sentinel error
-	cause    error
+	op, executionID string
+	sentinel        error
+	cause           error
 }
 
 func (e *opError) Error() string {
 	msg := "mongostore: " + e.op
-	if e.id != "" {
-		msg += " " + quoteID(e.id)
+	if e.executionID != "" {
+		msg += " " + quoteID(e.executionID)
 	}
 	if e.sentinel != nil {
 		msg += ": " + strings.TrimPrefix(e.sentinel.Error(), "mongostore: ")
@@ -259,10 +261,10 @@ func wrapErr(op, id string, err error) error {
 	if err == nil {
 		return nil
 	}
-	if isFinal(err) || errors.As(err, new(*opError)) {
+	if isFinalStoreError(err) || errors.As(err, new(*opError)) {
 		return err
 	}
-	wrapped := &opError{op: op, id: id, cause: err}
+	wrapped := &opError{op: op, executionID: id, cause: err}
 	if mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge) {
 		wrapped.sentinel = ErrTooLarge
 	}
@@ -274,20 +276,20 @@ const maxDocumentBytes = 16 << 20
 
 func newTooLargeError(op, id string, bytes int) error {
 	cause := fmt.Errorf("%d bytes exceed the document limit of %d; use Inspect to see the stored contents", bytes, maxDocumentBytes)
-	return &opError{op: op, id: id, sentinel: ErrTooLarge, cause: cause}
+	return &opError{op: op, executionID: id, sentinel: ErrTooLarge, cause: cause}
 }
 
 // isOutcomeUnknown reports whether a write that failed with err may have been applied, or may still be.
-func isOutcomeUnknown(err error) bool { return !isFinal(err) && mongox.IsOutcomeUnknown(err) }
+func isOutcomeUnknown(err error) bool { return !isFinalStoreError(err) && mongox.IsOutcomeUnknown(err) }
 
-// mayHaveApplied reports whether a write may have been applied despite err. That includes a rejected command,
+// writeMayHaveApplied reports whether a write may have been applied despite err. That includes a rejected command,
 // because the driver retries after a lost reply and reports only the last result.
-func mayHaveApplied(err error) bool {
-	return isOutcomeUnknown(err) || !isFinal(err) && mongox.IsCommandError(err)
+func writeMayHaveApplied(err error) bool {
+	return isOutcomeUnknown(err) || !isFinalStoreError(err) && mongox.IsCommandError(err)
 }
 
-// isFinal reports whether err is one of the store's own errors, which resending cannot change.
-func isFinal(err error) bool {
+// isFinalStoreError reports whether err is one of the store's own errors, which resending cannot change.
+func isFinalStoreError(err error) bool {
 	for _, sentinel := range []error{ErrConflict, ErrUnknownOutcome, ErrTooLarge, ErrLeaseLost, ErrInvalid, ErrDamaged} {
 		if errors.Is(err, sentinel) {
 			return true

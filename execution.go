@@ -52,30 +52,30 @@ func (h *Header) ExecutionHeader() *Header { return h }
 type Execution interface{ ExecutionHeader() *Header }
 
 var (
-	headerType   = reflect.TypeFor[Header]()
-	checkedTypes sync.Map // maps each checked reflect.Type to the reason why it is not a valid Execution, or to ""
+	headerType            = reflect.TypeFor[Header]()
+	executionTypeProblems sync.Map // maps each checked reflect.Type to the reason why it is not a valid Execution, or to ""
 )
 
 // headerOf returns the Header of exe, or ErrInvalid if exe is not a valid Execution.
 func headerOf(exe Execution) (*Header, error) {
 	if exe == nil {
-		return nil, invalid("Execution", "must not be nil")
+		return nil, newValidationError("Execution", "must not be nil")
 	}
 	v := reflect.ValueOf(exe)
 	t := v.Type()
-	result, cached := checkedTypes.Load(t)
+	result, cached := executionTypeProblems.Load(t)
 	if !cached {
-		result, _ = checkedTypes.LoadOrStore(t, codec.EmbeddingProblem(t, headerType))
+		result, _ = executionTypeProblems.LoadOrStore(t, codec.EmbeddingProblem(t, headerType))
 	}
 	if problem := result.(string); problem != "" {
-		return nil, invalid("Execution", problem)
+		return nil, newValidationError("Execution", problem)
 	}
 	if v.IsNil() {
-		return nil, invalid("Execution", "must not be a nil "+t.String())
+		return nil, newValidationError("Execution", "must not be a nil "+t.String())
 	}
 	h := exe.ExecutionHeader()
 	if h == nil {
-		return nil, invalid("Execution", t.String()+" overrides ExecutionHeader and returns nil")
+		return nil, newValidationError("Execution", t.String()+" overrides ExecutionHeader and returns nil")
 	}
 	return h, nil
 }
@@ -84,70 +84,70 @@ func headerOf(exe Execution) (*Header, error) {
 // Header share only immutable data. The cache is valid only while its ID and version match the Header's.
 type documentCache struct {
 	document.KnownState
-	id         string
-	unresolved *unresolvedCommit // commits with an unknown outcome, newest first
-	snapshot   *snapshotText     // the stored snapshot, or nil if unknown
+	executionID     string
+	unknownOutcomes *unknownOutcomeCommit // commits with an unknown outcome, newest first
+	snapshot        *snapshotText         // the stored snapshot, or nil if unknown
 }
 
-// baseState returns the cached document state on which the next commit builds. The state is unknown for a
+// cachedDocumentState returns the cached document state on which the next commit builds. The state is unknown for a
 // value that was neither loaded from the store nor committed to it.
-func (h *Header) baseState() document.KnownState {
+func (h *Header) cachedDocumentState() document.KnownState {
 	switch {
 	case h.Version == 0:
 		return document.KnownState{}
-	case h.cache.Version != h.Version || h.cache.id != h.ID:
+	case h.cache.Version != h.Version || h.cache.executionID != h.ID:
 		return document.KnownState{Labels: document.UnknownLabels, TraceNext: document.UnknownTrace}
 	}
 	return h.cache.KnownState
 }
 
-// recordApplied increments the version in memory and caches the document state after the commit.
-func (h *Header) recordApplied(a *attempt) {
+// recordAppliedCommit increments the version in memory and caches the document state after the commit.
+func (h *Header) recordAppliedCommit(a *commitAttempt) {
 	h.Version = a.OldVersion + 1
-	h.cache = documentCache{KnownState: a.StateAfter(), id: h.ID}
+	h.cache = documentCache{KnownState: a.StateAfter(), executionID: h.ID}
 	if a.IsJSON {
 		h.cache.snapshot = &snapshotText{a.Data}
 	}
 }
 
-// unresolvedCommit is a node in a list of commits with an unknown outcome. The list is immutable, so that
+// unknownOutcomeCommit is a node in a list of commits with an unknown outcome. The list is immutable, so that
 // copies of a Header can share it.
-type unresolvedCommit struct {
-	attempt attempt
-	digest  [32]byte
-	older   *unresolvedCommit
+type unknownOutcomeCommit struct {
+	attempt      commitAttempt
+	contentsHash [32]byte
+	older        *unknownOutcomeCommit
 }
 
-// unresolvedCommits returns the commits with an unknown outcome that start from h's current version.
-func (h *Header) unresolvedCommits() *unresolvedCommit {
-	if h.cache.unresolved == nil || h.cache.unresolved.attempt.OldVersion != h.Version || h.cache.unresolved.attempt.ID != h.ID {
+// commitsWithUnknownOutcome returns the commits with an unknown outcome that start from h's current version.
+func (h *Header) commitsWithUnknownOutcome() *unknownOutcomeCommit {
+	if h.cache.unknownOutcomes == nil || h.cache.unknownOutcomes.attempt.OldVersion != h.Version || h.cache.unknownOutcomes.attempt.ID != h.ID {
 		return nil
 	}
-	return h.cache.unresolved
+	return h.cache.unknownOutcomes
 }
 
-// addUnresolved records in h that the commit's outcome is unknown, replacing any earlier record of it.
-func (h *Header) addUnresolved(a *attempt) {
-	older := h.unresolvedCommits().without(a.CommitID)
-	h.cache.unresolved = &unresolvedCommit{attempt: *a, digest: contentsDigest(a.Contents), older: older}
+// addUnknownOutcome records in h that the commit's outcome is unknown, replacing any earlier record of it.
+func (h *Header) addUnknownOutcome(a *commitAttempt) {
+	older := h.commitsWithUnknownOutcome().withoutCommit(a.CommitID)
+	h.cache.unknownOutcomes = &unknownOutcomeCommit{attempt: *a, contentsHash: hashCommitContents(a.Contents), older: older}
 }
 
-// removeUnresolved removes h's record of a commit that is now known not to have been applied.
-func (h *Header) removeUnresolved(a *attempt) {
-	h.cache.unresolved = h.unresolvedCommits().without(a.CommitID)
+// removeUnknownOutcome removes h's record of a commit that is now known not to have been applied.
+func (h *Header) removeUnknownOutcome(a *commitAttempt) {
+	h.cache.unknownOutcomes = h.commitsWithUnknownOutcome().withoutCommit(a.CommitID)
 }
 
-func (o *unresolvedCommit) without(id document.CommitID) *unresolvedCommit {
+func (o *unknownOutcomeCommit) withoutCommit(id document.CommitID) *unknownOutcomeCommit {
 	switch {
 	case o == nil:
 		return nil
 	case o.attempt.CommitID == id:
 		return o.older
 	}
-	return &unresolvedCommit{attempt: o.attempt, digest: o.digest, older: o.older.without(id)}
+	return &unknownOutcomeCommit{attempt: o.attempt, contentsHash: o.contentsHash, older: o.older.withoutCommit(id)}
 }
 
-func (o *unresolvedCommit) has(id document.CommitID) bool {
+func (o *unknownOutcomeCommit) containsCommit(id document.CommitID) bool {
 	for ; o != nil; o = o.older {
 		if o.attempt.CommitID == id {
 			return true
@@ -156,9 +156,9 @@ func (o *unresolvedCommit) has(id document.CommitID) bool {
 	return false
 }
 
-func (o *unresolvedCommit) find(digest [32]byte) *unresolvedCommit {
+func (o *unknownOutcomeCommit) findByContentsHash(digest [32]byte) *unknownOutcomeCommit {
 	for ; o != nil; o = o.older {
-		if o.digest == digest {
+		if o.contentsHash == digest {
 			return o
 		}
 	}
@@ -206,8 +206,8 @@ const (
 	maxLabelValueBytes = 1024
 )
 
-// addLabels validates exe's labels and adds them to c. If exe is not Labeled, the stored labels are kept.
-func addLabels(c *document.Contents, exe Execution) error {
+// addLabelsToCommit validates exe's labels and adds them to c. If exe is not Labeled, the stored labels are kept.
+func addLabelsToCommit(c *document.Contents, exe Execution) error {
 	labeled, ok := exe.(Labeled)
 	if !ok {
 		c.Labels = document.UnknownLabels
@@ -221,9 +221,9 @@ func addLabels(c *document.Contents, exe Execution) error {
 	return nil
 }
 
-// keepUnknownLabels adds to c the stored labels that describe JSON members unknown to exe's type. own is the
+// keepLabelsOfUnknownMembers adds to c the stored labels that describe JSON members unknown to exe's type. own is the
 // encoding of exe alone. Other labels that exe does not return are dropped, as its type may intend.
-func keepUnknownLabels(c *document.Contents, h *Header, exe Execution, own []byte) {
+func keepLabelsOfUnknownMembers(c *document.Contents, h *Header, exe Execution, own []byte) {
 	stored := h.cache.Labels
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {
 		return
@@ -261,7 +261,7 @@ func deleteKeys(from, keys map[string]string) {
 // ExecutionLabels, because a decoded value lacks the fields that the program sets after a load.
 func labelsOfSnapshot(exe Execution, text []byte) (labels map[string]string, ok bool) {
 	defer func() { ok = recover() == nil && ok }()
-	v, ok := mergeType(exe).Load(text)
+	v, ok := jsonMergeTypeOf(exe).Load(text)
 	if !ok {
 		return nil, false
 	}
@@ -270,7 +270,7 @@ func labelsOfSnapshot(exe Execution, text []byte) (labels map[string]string, ok 
 
 func validateLabels(field string, labels map[string]string) error {
 	if len(labels) > maxLabels {
-		return invalid(field, fmt.Sprintf("must have at most %d labels, got %d", maxLabels, len(labels)))
+		return newValidationError(field, fmt.Sprintf("must have at most %d labels, got %d", maxLabels, len(labels)))
 	}
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		if err := validateLabel(key, labels[key]); err != nil {
@@ -288,10 +288,10 @@ func validateLabel(key, value string) error {
 		minBytes, maxBytes int
 	}{{"key", key, 1, maxLabelKeyBytes}, {"value", value, 0, maxLabelValueBytes}} {
 		if len(part.text) < part.minBytes || len(part.text) > part.maxBytes {
-			return invalid("", fmt.Sprintf("%s must have %d to %d bytes, got %d", part.name, part.minBytes, part.maxBytes, len(part.text)))
+			return newValidationError("", fmt.Sprintf("%s must have %d to %d bytes, got %d", part.name, part.minBytes, part.maxBytes, len(part.text)))
 		}
 		if reason := mongox.TextProblem(part.text); reason != "" {
-			return invalid("", part.name+" "+reason)
+			return newValidationError("", part.name+" "+reason)
 		}
 	}
 	return nil

@@ -19,9 +19,9 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// groupFixture is a store whose commits queue behind one that the proxy holds back, and then share one
+// groupCommitFixture is a store whose commits queue behind one that the proxy holds back, and then share one
 // command.
-type groupFixture struct {
+type groupCommitFixture struct {
 	t      *testing.T
 	store  *Store
 	direct *Store // bypasses the proxy, to act as another writer
@@ -39,11 +39,11 @@ type commitReturn struct {
 // noTimeouts makes commits wait for the first one indefinitely.
 var noTimeouts = groupcommit.Config{SlotTimeout: time.Hour, MinBatchTimeout: time.Hour}
 
-// newGroupFixture blocks the store with one commit in flight, so that later commits are grouped per cfg.
-func newGroupFixture(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *groupFixture {
+// newGroupCommitFixture blocks the store with one commit in flight, so that later commits are grouped per cfg.
+func newGroupCommitFixture(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *groupCommitFixture {
 	t.Helper()
 	client, database := server.Database(t)
-	c := &groupFixture{t: t, proxy: mongotest.NewProxy(t, server.Addr(t)), held: make(chan struct{})}
+	c := &groupCommitFixture{t: t, proxy: mongotest.NewProxy(t, server.Addr(t)), held: make(chan struct{})}
 	var err error
 	c.direct, err = New(client, Config{Database: database})
 	require.NoError(t, err)
@@ -57,7 +57,7 @@ func newGroupFixture(t *testing.T, server *mongotest.Server, cfg groupcommit.Con
 		c.timers <- timer
 		return timer
 	}
-	c.store.updates = groupcommit.New(cfg)
+	c.store.commitBatcher = groupcommit.New(cfg)
 	first, seen := c.create("first"), make(chan struct{})
 	hold := mongotest.Once(mongotest.Hold(c.held), "update")
 	c.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -67,14 +67,14 @@ func newGroupFixture(t *testing.T, server *mongotest.Server, cfg groupcommit.Con
 		}
 		return action
 	})
-	c.first = c.commit(t.Context(), first, Changes{}, 0)
+	c.first = c.startCommit(t.Context(), first, Changes{}, 0)
 	<-seen
 	return c
 }
 
-// timeOut waits until the shared command is in flight, makes its n commits stop waiting for the
+// timeOutSharedCommand waits until the shared command is in flight, makes its n commits stop waiting for the
 // reply, and returns when the commit of id has read its document.
-func (c *groupFixture) timeOut(n int, id string) {
+func (c *groupCommitFixture) timeOutSharedCommand(n int, id string) {
 	c.t.Helper()
 	require.NoError(c.t, (<-c.first).err)
 	var read atomic.Bool
@@ -90,7 +90,7 @@ func (c *groupFixture) timeOut(n int, id string) {
 	require.Eventually(c.t, read.Load, mongotest.Timeout, time.Millisecond)
 }
 
-func (c *groupFixture) create(id string) *plainExecution {
+func (c *groupCommitFixture) create(id string) *plainExecution {
 	c.t.Helper()
 	run := &plainExecution{Header{ID: id}}
 	_, err := c.direct.Commit(c.t.Context(), run, Changes{Processed: "before"})
@@ -98,22 +98,22 @@ func (c *groupFixture) create(id string) *plainExecution {
 	return run
 }
 
-func (c *groupFixture) load(id string) *plainExecution {
+func (c *groupCommitFixture) load(id string) *plainExecution {
 	c.t.Helper()
 	var run plainExecution
 	require.NoError(c.t, c.store.Load(c.t.Context(), id, &run))
 	return &run
 }
 
-// commit starts a commit in a goroutine, and returns once at least waiting commits are queued.
-func (c *groupFixture) commit(ctx context.Context, run *plainExecution, ch Changes, waiting int) <-chan commitReturn {
+// startCommit starts a commit in a goroutine, and returns once at least waiting commits are queued.
+func (c *groupCommitFixture) startCommit(ctx context.Context, run *plainExecution, ch Changes, waiting int) <-chan commitReturn {
 	c.t.Helper()
 	got := make(chan commitReturn, 1)
 	go func() {
 		res, err := c.store.Commit(ctx, run, ch)
 		got <- commitReturn{res, err}
 	}()
-	require.Eventually(c.t, func() bool { return c.store.updates.QueueLen() >= waiting }, mongotest.Timeout, time.Millisecond)
+	require.Eventually(c.t, func() bool { return c.store.commitBatcher.QueueLen() >= waiting }, mongotest.Timeout, time.Millisecond)
 	return got
 }
 
@@ -127,7 +127,7 @@ func onBothTopologies(t *testing.T, test func(t *testing.T, server *mongotest.Se
 // Each commit in a shared command gets its own result.
 func TestQueuedCommitsShareOneCommand(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupFixture(t, server, noTimeouts)
+		c := newGroupCommitFixture(t, server, noTimeouts)
 		spawn := Changes{Spawns: []Spawn{{ChildID: "c"}}}
 		stale, gone, null, damaged := c.create("stale"), c.create("gone"), c.create("null"), c.create("damaged")
 		ahead := *stale
@@ -143,7 +143,7 @@ func TestQueuedCommitsShareOneCommand(t *testing.T) {
 			run *plainExecution
 			ch  Changes
 		}{{c.create("a"), Changes{}}, {stale, Changes{}}, {gone, Changes{}}, {c.create("seen"), Changes{Processed: "before"}}, {null, spawn}, {damaged, spawn}, {c.create("z"), spawn}} {
-			waiting[one.run.ID] = c.commit(t.Context(), one.run, one.ch, i+1)
+			waiting[one.run.ID] = c.startCommit(t.Context(), one.run, one.ch, i+1)
 		}
 		before := c.proxy.Seen("update")
 		close(c.held)
@@ -171,10 +171,10 @@ func TestQueuedCommitsShareOneCommand(t *testing.T) {
 
 func TestGroupCommitResolvesLostReply(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupFixture(t, server, noTimeouts)
+		c := newGroupCommitFixture(t, server, noTimeouts)
 		var all []<-chan commitReturn
 		for i := range 5 {
-			all = append(all, c.commit(t.Context(), c.create(fmt.Sprint("o-", i)), Changes{Emits: []Emit{{}}}, i+1))
+			all = append(all, c.startCommit(t.Context(), c.create(fmt.Sprint("o-", i)), Changes{Emits: []Emit{{}}}, i+1))
 		}
 		c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 			if updates, _ := m.Request.Lookup("updates").ArrayOK(); m.Command == "update" && len(updates) > 0 {
@@ -199,7 +199,7 @@ func TestGroupCommitResolvesLostReply(t *testing.T) {
 }
 
 // createLocked creates an execution that a transaction locks until unlock is called.
-func (c *groupFixture) createLocked(id string) (run *plainExecution, unlock func()) {
+func (c *groupCommitFixture) createLocked(id string) (run *plainExecution, unlock func()) {
 	c.t.Helper()
 	run = c.create(id)
 	session, err := c.direct.client.StartSession()
@@ -214,7 +214,7 @@ func (c *groupFixture) createLocked(id string) (run *plainExecution, unlock func
 }
 
 // awaitApplied waits until an execution is at version 2.
-func (c *groupFixture) awaitApplied(id string) *plainExecution {
+func (c *groupCommitFixture) awaitApplied(id string) *plainExecution {
 	c.t.Helper()
 	var run plainExecution
 	require.Eventually(c.t, func() bool { return c.direct.Load(c.t.Context(), id, &run) == nil && run.Version == 2 }, mongotest.Timeout, time.Millisecond)
@@ -223,7 +223,7 @@ func (c *groupFixture) awaitApplied(id string) *plainExecution {
 
 // overwriteCommitID waits for version 2, then commits until the document no longer holds that version's
 // commit ID.
-func (c *groupFixture) overwriteCommitID(id string) {
+func (c *groupCommitFixture) overwriteCommitID(id string) {
 	c.t.Helper()
 	run := c.awaitApplied(id)
 	for range document.CommitSlots + 1 {
@@ -235,7 +235,7 @@ func (c *groupFixture) overwriteCommitID(id string) {
 // A document locked by a transaction blocks the whole shared command.
 func TestBlockedGroupCommitIsResentIndividually(t *testing.T) {
 	t.Parallel()
-	c := newGroupFixture(t, mongotest.ReplicaSet(t), noTimeouts)
+	c := newGroupCommitFixture(t, mongotest.ReplicaSet(t), noTimeouts)
 	locked, unlock := c.createLocked("locked")
 	emit := Changes{Emits: []Emit{{}}}
 	for id, container := range map[string]any{"o-0": nil, "damaged": 5} {
@@ -244,14 +244,14 @@ func TestBlockedGroupCommitIsResentIndividually(t *testing.T) {
 		require.NoError(t, err)
 	}
 	sharing := []*plainExecution{c.load("o-0"), c.create("o-1"), c.create("o-2"), c.load("damaged")}
-	waits := c.commit(t.Context(), locked, emit, 1)
+	waits := c.startCommit(t.Context(), locked, emit, 1)
 	var others []<-chan commitReturn
 	for i, run := range sharing {
-		others = append(others, c.commit(t.Context(), run, emit, 2+i))
+		others = append(others, c.startCommit(t.Context(), run, emit, 2+i))
 	}
 	damaged := others[3]
 	close(c.held)
-	c.timeOut(5, "o-1")
+	c.timeOutSharedCommand(5, "o-1")
 	for _, one := range others[:3] {
 		require.NoError(t, (<-one).err, "while the lock is held")
 	}
@@ -273,13 +273,13 @@ func TestBlockedGroupCommitIsResentIndividually(t *testing.T) {
 // The late reply of a blocked command confirms a commit that the document no longer shows.
 func TestLateReplyConfirmsCommit(t *testing.T) {
 	t.Parallel()
-	for name, meanwhile := range map[string]func(t *testing.T, c *groupFixture, id string){
-		"other writers committed later": func(_ *testing.T, c *groupFixture, id string) { c.overwriteCommitID(id) },
-		"it was deleted": func(t *testing.T, c *groupFixture, id string) {
+	for name, meanwhile := range map[string]func(t *testing.T, c *groupCommitFixture, id string){
+		"other writers committed later": func(_ *testing.T, c *groupCommitFixture, id string) { c.overwriteCommitID(id) },
+		"it was deleted": func(t *testing.T, c *groupCommitFixture, id string) {
 			c.overwriteCommitID(id)
 			require.NoError(t, c.direct.Delete(t.Context(), id, 3+document.CommitSlots))
 		},
-		"it was recreated": func(t *testing.T, c *groupFixture, id string) {
+		"it was recreated": func(t *testing.T, c *groupCommitFixture, id string) {
 			c.awaitApplied(id)
 			require.NoError(t, c.direct.Delete(t.Context(), id, 2))
 			_, err := c.direct.Commit(t.Context(), c.create(id), Changes{})
@@ -288,13 +288,13 @@ func TestLateReplyConfirmsCommit(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := newGroupFixture(t, mongotest.ReplicaSet(t), noTimeouts)
+			c := newGroupCommitFixture(t, mongotest.ReplicaSet(t), noTimeouts)
 			locked, unlock := c.createLocked("locked")
-			ours := c.commit(t.Context(), c.create("ours"), Changes{}, 1)
-			waits := c.commit(t.Context(), locked, Changes{}, 2)
+			ours := c.startCommit(t.Context(), c.create("ours"), Changes{}, 1)
+			waits := c.startCommit(t.Context(), locked, Changes{}, 2)
 			close(c.held)
 			meanwhile(t, c, "ours")
-			c.timeOut(2, "ours")
+			c.timeOutSharedCommand(2, "ours")
 			unlock()
 			got := <-ours
 			require.NoError(t, got.err)
@@ -308,30 +308,30 @@ func TestLateReplyConfirmsCommit(t *testing.T) {
 func TestLateReplyProvesConflict(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		meanwhile func(t *testing.T, c *groupFixture, id string)
+		meanwhile func(t *testing.T, c *groupCommitFixture, id string)
 		actual    int64
 	}{
-		"others have committed": {func(t *testing.T, c *groupFixture, id string) {
+		"others have committed": {func(t *testing.T, c *groupCommitFixture, id string) {
 			run := c.load(id)
 			for range document.CommitSlots + 1 {
 				_, err := c.direct.Commit(t.Context(), run, Changes{})
 				require.NoError(t, err)
 			}
 		}, 2 + document.CommitSlots},
-		"it was deleted": {func(t *testing.T, c *groupFixture, id string) {
+		"it was deleted": {func(t *testing.T, c *groupCommitFixture, id string) {
 			require.NoError(t, c.direct.Delete(t.Context(), id, 1))
 		}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			group := newGroupFixture(t, mongotest.ReplicaSet(t), noTimeouts)
+			group := newGroupCommitFixture(t, mongotest.ReplicaSet(t), noTimeouts)
 			locked, unlock := group.createLocked("locked")
 			run := group.create("ours")
-			waits := group.commit(t.Context(), locked, Changes{}, 1)
-			ours := group.commit(t.Context(), run, Changes{}, 2)
+			waits := group.startCommit(t.Context(), locked, Changes{}, 1)
+			ours := group.startCommit(t.Context(), run, Changes{}, 2)
 			c.meanwhile(t, group, "ours")
 			close(group.held)
-			group.timeOut(2, "ours")
+			group.timeOutSharedCommand(2, "ours")
 			unlock()
 			want := &ConflictError{ExecutionID: "ours", Expected: 1, Actual: c.actual}
 			require.Equal(t, want, (<-ours).err)
@@ -346,7 +346,7 @@ func TestLateReplyProvesConflict(t *testing.T) {
 // recreated under its ID.
 func TestUpdateWithoutCommitIDIsNotGrouped(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupFixture(t, server, noTimeouts)
+		c := newGroupCommitFixture(t, server, noTimeouts)
 		c.create("o")
 		_, err := c.direct.executions.UpdateByID(t.Context(), "o", rawbson.Op("$unset", rawbson.Op("commits", "")))
 		require.NoError(t, err, "remove the commit IDs, as in a harel document")
@@ -362,7 +362,7 @@ func TestUpdateWithoutCommitIDIsNotGrouped(t *testing.T) {
 // A hanging commit must not block the process's later commits.
 func TestSlowCommandFreesItsSlot(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupFixture(t, server, groupcommit.Config{SlotTimeout: time.Nanosecond, MinBatchTimeout: time.Minute})
+		c := newGroupCommitFixture(t, server, groupcommit.Config{SlotTimeout: time.Nanosecond, MinBatchTimeout: time.Minute})
 		run := c.create("o")
 		for range 3 {
 			_, err := c.store.Commit(t.Context(), run, Changes{})
@@ -370,15 +370,15 @@ func TestSlowCommandFreesItsSlot(t *testing.T) {
 		}
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
-		require.Zero(t, c.store.updates.QueueLen())
+		require.Zero(t, c.store.commitBatcher.QueueLen())
 	})
 }
 
 // A hanging commit must not block commits that are already queued.
 func TestQueuedCommitProceedsAfterTimeout(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupFixture(t, server, groupcommit.Config{SlotTimeout: time.Minute, MinBatchTimeout: 100 * time.Millisecond})
-		require.NoError(t, (<-c.commit(t.Context(), c.create("o"), Changes{}, 0)).err, "while the first commit is in flight")
+		c := newGroupCommitFixture(t, server, groupcommit.Config{SlotTimeout: time.Minute, MinBatchTimeout: 100 * time.Millisecond})
+		require.NoError(t, (<-c.startCommit(t.Context(), c.create("o"), Changes{}, 0)).err, "while the first commit is in flight")
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
 	})
@@ -386,8 +386,8 @@ func TestQueuedCommitProceedsAfterTimeout(t *testing.T) {
 
 func TestCloseWaitsForQueuedCommits(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupFixture(t, server, noTimeouts)
-		waits := c.commit(t.Context(), c.create("o"), Changes{}, 1)
+		c := newGroupCommitFixture(t, server, noTimeouts)
+		waits := c.startCommit(t.Context(), c.create("o"), Changes{}, 1)
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		require.ErrorIs(t, c.store.Close(ctx), context.DeadlineExceeded)
@@ -400,10 +400,10 @@ func TestCloseWaitsForQueuedCommits(t *testing.T) {
 
 func TestCancelledQueuedCommitIsNotSent(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupFixture(t, server, noTimeouts)
+		c := newGroupCommitFixture(t, server, noTimeouts)
 		ctx, cancel := context.WithCancel(t.Context())
 		run := c.create("cancelled")
-		got := c.commit(ctx, run, Changes{}, 1)
+		got := c.startCommit(ctx, run, Changes{}, 1)
 		cancel()
 		err := (<-got).err
 		require.ErrorIs(t, err, context.Canceled)

@@ -54,7 +54,7 @@ func (s *Store) newInspection(id string, doc bson.Raw) *Inspection {
 	r := document.Read(id, doc)
 	in := &Inspection{Summary: Summary{ID: id}, Bytes: len(doc)}
 	if !r.IsStub() {
-		in.Summary = summarize(r)
+		in.Summary = decodeSummary(r)
 		in.Data, _ = r.Snapshot()
 	}
 	for _, entry := range r.Documents("outbox") {
@@ -63,7 +63,7 @@ func (s *Store) newInspection(id string, doc bson.Raw) *Inspection {
 	for _, entry := range r.Documents("spawns") {
 		in.Spawns = append(in.Spawns, readSpawnEntry(r, entry))
 	}
-	in.Timers = timersOf(id, r.Timers())
+	in.Timers = decodeTimers(id, r.Timers())
 	for _, step := range r.Documents("trace") {
 		in.Trace = append(in.Trace, bytes.Clone(step))
 	}
@@ -74,9 +74,9 @@ func (s *Store) newInspection(id string, doc bson.Raw) *Inspection {
 	if lease := document.LeaseOf(doc); lease.HasUntil && lease.Token != "" {
 		in.LeasedUntil = document.Time(lease.Until)
 	}
-	in.Stuck = s.describeStuck(id, doc)
+	in.Stuck = s.describeStuckEntry(id, doc)
 	if in.Summary.Err == nil {
-		in.Summary.Err = damageOf(r)
+		in.Summary.Err = damagedErrorOf(r)
 	}
 	return in
 }
@@ -105,7 +105,7 @@ type Stats struct {
 // either, not the whole collection. It takes two round trips, so the counts are not an atomic snapshot.
 func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	ctx = withoutSession(ctx)
-	st, err := s.countPending(ctx, s.rules.CountPending(s.now()))
+	st, err := s.countPending(ctx, s.documentRules.CountPending(s.now()))
 	if err != nil {
 		return st, err
 	}
@@ -201,31 +201,31 @@ type StuckPage struct {
 //
 // Returns ErrInvalid if Limit is negative or the cursor did not come from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error) {
-	limit, err := resolveLimit("StuckOptions.Limit", opts.Limit)
+	limit, err := validateAndDefaultLimit("StuckOptions.Limit", opts.Limit)
 	if err != nil {
 		return nil, err
 	}
 	last, reason := decodeStuckCursor(opts.Cursor)
 	if reason != "" {
-		return nil, invalid("StuckOptions.Cursor", reason)
+		return nil, newValidationError("StuckOptions.Cursor", reason)
 	}
 	page := &StuckPage{}
-	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultLimit) { // if some results were not stuck after all, read a full batch instead of many small ones
-		docs, err := s.find(withoutSession(ctx), document.StuckQuery(last.since, last.id, want))
+	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultPageSize) { // if some results were not stuck after all, read a full batch instead of many small ones
+		docs, err := s.find(withoutSession(ctx), document.StuckQuery(last.stuckSince, last.executionID, want))
 		if err != nil {
 			return nil, wrapErr("list stuck executions", "", err)
 		}
 		for _, doc := range docs {
 			r := document.ReadFound(doc)
-			if found := s.describeStuck(r.ID, doc); found != nil {
+			if found := s.describeStuckEntry(r.ID, doc); found != nil {
 				if len(page.Items) == limit {
 					page.Next = last.encode()
 					return page, nil
 				}
 				page.Items = append(page.Items, *found)
 			}
-			last.id = r.ID
-			last.since, _ = r.Seconds("stuck_at")
+			last.executionID = r.ID
+			last.stuckSince, _ = r.Seconds("stuck_at")
 		}
 		if len(docs) < want {
 			return page, nil
@@ -233,21 +233,21 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 	}
 }
 
-// describeStuck describes the failing or long-running entry of an execution, or returns nil if it has none.
-func (s *Store) describeStuck(id string, doc bson.Raw) *Stuck {
+// describeStuckEntry describes the failing or long-running entry of an execution, or returns nil if it has none.
+func (s *Store) describeStuckEntry(id string, doc bson.Raw) *Stuck {
 	lease, now := document.LeaseOf(doc), s.now()
 	began, running := document.RunningSince(doc, now)
 	if lease.Attempts == 0 && !running {
 		return nil
 	}
-	rules := &s.rules
+	rules := &s.documentRules
 	if passed, ok := document.PassedLease(doc); ok && running {
 		rules = rules.OnlyTimers()
 	} else if ok {
 		lease = passed
 	}
-	first := s.firstEntry(id, doc, rules.ReadPending(doc, now))
-	key, err := keyOf(first) // fails if first is nil
+	first := s.firstDueEntry(id, doc, rules.ReadPending(doc, now))
+	key, err := entryKeyOf(first) // fails if first is nil
 	var found *Stuck
 	switch {
 	case err == nil && lease.IsStuckOn(key.Key, now):
@@ -276,11 +276,11 @@ func (s *Store) describeStuck(id string, doc bson.Raw) *Stuck {
 	return found
 }
 
-// firstEntry returns the first due entry of a document, without a token, or nil if there is none.
-func (s *Store) firstEntry(id string, doc bson.Raw, work document.Work) Entry {
+// firstDueEntry returns the first due entry of a document, without a token, or nil if there is none.
+func (s *Store) firstDueEntry(id string, doc bson.Raw, work document.Work) Entry {
 	l, _ := s.newLease(id, doc, document.Lease{}, work)
 	l.Attempt = 0
-	l.stampEntries()
+	l.setEntryTokensAndAttempts()
 	if entries := l.entries(); len(entries) > 0 {
 		return entries[0]
 	}
@@ -289,15 +289,15 @@ func (s *Store) firstEntry(id string, doc bson.Raw, work document.Work) Entry {
 
 // stuckCursor is the position of the last execution on a page of Store.Stuck; zero means the start.
 type stuckCursor struct {
-	since float64
-	id    string
+	stuckSince  float64
+	executionID string
 }
 
 // stuckCursorDigest distinguishes the cursors of Store.Stuck from those of Store.List.
 var stuckCursorDigest = cursor.Digest("stuck")
 
 func (p stuckCursor) encode() string {
-	return cursor.Encode(strconv.FormatFloat(p.since, 'g', -1, 64)+" "+p.id, stuckCursorDigest)
+	return cursor.Encode(strconv.FormatFloat(p.stuckSince, 'g', -1, 64)+" "+p.executionID, stuckCursorDigest)
 }
 
 func decodeStuckCursor(text string) (p stuckCursor, reason string) {

@@ -36,31 +36,31 @@ type Lease struct {
 	Spawns []SpawnEntry
 	Timers []Timer
 
-	hasMore     bool  // the execution has more due entries than the lease carries
-	noTimers    bool  // at claim time the execution had no timer that a relay would deliver
-	compact     bool  // the document was too close to 16 MiB for a lease with all fields
-	uniqueToken bool  // the execution was claimed on its own, so no other document has this lease token
-	version     int64 // version of the execution when it was read
+	hasMoreDueEntries  bool  // the execution has more due entries than the lease carries
+	hadNoTimersAtClaim bool  // at claim time the execution had no timer that a relay would deliver
+	usesCompactFormat  bool  // the document was too close to 16 MiB for a lease with all fields
+	hasUniqueToken     bool  // the execution was claimed on its own, so no other document has this lease token
+	executionVersion   int64 // version of the execution when it was read
 
-	failingSince time.Time // when the first entry's handler began returning errors; zero if it has not
-	stuckSince   time.Time // when the first entry's first attempt failed or expired; zero if unknown
-	crashes      int       // how many consecutive earlier holders crashed or lost the lease
-	afterCrash   bool      // an earlier lease on the execution expired, whether or not that counted as a crash
-	queued       bool      // the lease is not yet marked as started in the document, so a crash does not count as an attempt
-	uncounted    int       // earlier claims that ended before the handler started, and so do not count as attempts
+	failingSince          time.Time // when the first entry's handler began returning errors; zero if it has not
+	stuckSince            time.Time // when the first entry's first attempt failed or expired; zero if unknown
+	consecutiveCrashes    int       // how many consecutive earlier holders crashed or lost the lease
+	previousLeaseExpired  bool      // an earlier lease on the execution expired, whether or not that counted as a crash
+	notYetStarted         bool      // the lease is not yet marked as started in the document, so a crash does not count as an attempt
+	unstartedAttemptCount int       // earlier claims that ended before the handler started, and so do not count as attempts
 
-	split  bool   // the document also stores the attempts of an entry outside this lease; see RelayConfig.TimersPassBackoff
-	passed *Lease // the backing-off spawns and events that this lease's timer overtakes; nil if there are none
+	tracksTimersSeparately bool   // the document also stores the attempts of an entry outside this lease; see RelayConfig.TimersPassBackoff
+	overtakenByTimer       *Lease // the backing-off spawns and events that this lease's timer overtakes; nil if there are none
 }
 
-// readLease builds a Lease from a document, and returns its malformed entries separately.
-func (s *Store) readLease(id string, doc bson.Raw, now float64) (l *Lease, malformed []document.MalformedEntry) {
-	work := s.rules.ReadWork(doc, now)
+// decodeLease builds a Lease from a document, and returns its malformed entries separately.
+func (s *Store) decodeLease(id string, doc bson.Raw, now float64) (l *Lease, malformed []document.MalformedEntry) {
+	work := s.documentRules.ReadWork(doc, now)
 	l, malformed = s.newLease(id, doc, document.LeaseOf(doc), work)
 	if work.Passed != nil {
 		state, _ := document.PassedLease(doc)
 		state.Token = l.Token
-		l.passed, _ = s.newLease(id, doc, state, *work.Passed) // ignore malformed entries here: the claim that leases them dead-letters them
+		l.overtakenByTimer, _ = s.newLease(id, doc, state, *work.Passed) // ignore malformed entries here: the claim that leases them dead-letters them
 	}
 	return l, malformed
 }
@@ -68,11 +68,11 @@ func (s *Store) readLease(id string, doc bson.Raw, now float64) (l *Lease, malfo
 func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work document.Work) (l *Lease, malformed []document.MalformedEntry) {
 	l = &Lease{
 		ExecutionID: id, Token: stored.Token, Until: document.Time(stored.Until), Attempt: max(stored.Attempts, 1),
-		hasMore: work.More, split: work.Split, noTimers: work.NoTimers || !s.rules.Relayed.Has(document.Timers),
-		crashes: stored.Crashes, afterCrash: stored.Crashed, queued: stored.Queued, uncounted: stored.Excused,
+		hasMoreDueEntries: work.More, tracksTimersSeparately: work.Split, hadNoTimersAtClaim: work.NoTimers || !s.documentRules.Relayed.Has(document.Timers),
+		consecutiveCrashes: stored.Crashes, previousLeaseExpired: stored.Crashed, notYetStarted: stored.Queued, unstartedAttemptCount: stored.Excused,
 	}
 	l.DefinitionID, _ = rawbson.OptionalString(doc.Lookup("definition_id"))
-	l.version, _ = rawbson.WholeNumber(doc.Lookup("version"))
+	l.executionVersion, _ = rawbson.WholeNumber(doc.Lookup("version"))
 	if stored.HasFailed {
 		l.failingSince = document.Time(stored.FailingSince)
 	}
@@ -95,15 +95,15 @@ func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work do
 		return e
 	})
 	for _, t := range work.Timers {
-		path := decodePath(t.Field)
+		path := decodeTimerPath(t.Field)
 		if !slices.Contains(timerFieldNames(path), t.Field) {
 			damage := document.Damage{Field: "timers." + t.Field, Reason: "is a key that no path encodes to"}
 			malformed = append(malformed, document.MalformedEntry{Damage: damage, Kind: document.Timers, Name: t.Field})
 			continue
 		}
-		l.Timers = append(l.Timers, Timer{ExecutionID: id, Path: path, FireAt: document.Time(t.At), carried: t.Carried})
+		l.Timers = append(l.Timers, Timer{ExecutionID: id, Path: path, FireAt: document.Time(t.At), metadataJSON: t.Carried})
 	}
-	l.stampEntries()
+	l.setEntryTokensAndAttempts()
 	return l, malformed
 }
 
@@ -124,8 +124,8 @@ func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue,
 	return entries
 }
 
-// stampEntries sets Token and Attempt on every entry. Only the first can have earlier attempts.
-func (l *Lease) stampEntries() {
+// setEntryTokensAndAttempts sets Token and Attempt on every entry. Only the first can have earlier attempts.
+func (l *Lease) setEntryTokensAndAttempts() {
 	attempt := l.Attempt
 	for i := range l.Spawns {
 		l.Spawns[i].Token, l.Spawns[i].Attempt, attempt = l.Token, attempt, 1
@@ -154,20 +154,20 @@ func (l *Lease) entries() []Entry {
 	return all
 }
 
-// countedAttempts returns how many earlier attempts of the first entry count towards MaxAttempts.
-func (l *Lease) countedAttempts() int { return max(l.Attempt-1-l.uncounted, 0) }
+// attemptsTowardLimit returns how many earlier attempts of the first entry count towards MaxAttempts.
+func (l *Lease) attemptsTowardLimit() int { return max(l.Attempt-1-l.unstartedAttemptCount, 0) }
 
 func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
 
-// hasOnlyFewEvents reports whether the execution's only due entries at claim time were at most
+// holdsOnlySmallEventBatch reports whether the execution's only due entries at claim time were at most
 // document.MaxFastPathEntries events.
-func (l *Lease) hasOnlyFewEvents() bool {
-	return !l.hasMore && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.MaxFastPathEntries
+func (l *Lease) holdsOnlySmallEventBatch() bool {
+	return !l.hasMoreDueEntries && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.MaxFastPathEntries
 }
 
 func (l *Lease) validate() error {
 	if l == nil {
-		return invalid("Lease", "must not be nil")
+		return newValidationError("Lease", "must not be nil")
 	}
 	if err := validateText("Lease.ExecutionID", l.ExecutionID); err != nil {
 		return err
@@ -186,7 +186,9 @@ func (l *Lease) validate() error {
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
 // has no ExecutionID or Token, or if ctx has an open transaction.
 func (s *Store) Complete(ctx context.Context, l *Lease) error {
-	return s.finishLease(ctx, "complete", l, func(float64) leaseOutcome { return leaseOutcome{acked: keysOf(l.entries()), lease: document.NoLease} })
+	return s.finishLease(ctx, "complete", l, func(float64) leaseFinishUpdate {
+		return leaseFinishUpdate{ackedKeys: keysOf(l.entries()), newLeaseExpr: document.NoLease}
+	})
 }
 
 // Release frees l as if it had never been claimed: the attempt does not count.
@@ -194,7 +196,7 @@ func (s *Store) Complete(ctx context.Context, l *Lease) error {
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
 // has no ExecutionID or Token, or if ctx has an open transaction.
 func (s *Store) Release(ctx context.Context, l *Lease) error {
-	return s.finishLease(ctx, "release", l, func(now float64) leaseOutcome { return releaseOutcome(s.rulesFor(l), now, nil) })
+	return s.finishLease(ctx, "release", l, func(now float64) leaseFinishUpdate { return newReleaseUpdate(s.updateRulesForLease(l), now, nil) })
 }
 
 // Retry frees l and delays the execution's next claim by after, rounded to the microsecond. If after is zero
@@ -204,39 +206,39 @@ func (s *Store) Release(ctx context.Context, l *Lease) error {
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
 // has no ExecutionID or Token, the delay ends after the year 9999, or ctx has an open transaction.
 func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause error) error {
-	if now, err := s.validNow(); err == nil && !document.FitsSeconds(now+after.Seconds()) {
-		return invalid("after", "must not extend beyond the year 9999")
+	if now, err := s.nowOrRangeError(); err == nil && !document.FitsSeconds(now+after.Seconds()) {
+		return newValidationError("after", "must not extend beyond the year 9999")
 	}
-	return s.finishLease(ctx, "retry", l, func(now float64) leaseOutcome {
-		return retryOutcome(s.rulesFor(l), now, after, cause, nil, keysOf(l.entries()))
+	return s.finishLease(ctx, "retry", l, func(now float64) leaseFinishUpdate {
+		return newRetryUpdate(s.updateRulesForLease(l), now, after, cause, nil, keysOf(l.entries()))
 	})
 }
 
-// releaseOutcome describes an update that acks some entries and leaves the rest as if never claimed.
-func releaseOutcome(rules *document.Rules, now float64, acked []document.Key) leaseOutcome {
-	return leaseOutcome{acked: acked, lease: rules.ReleasedLease(now), released: true}
+// newReleaseUpdate describes an update that acks some entries and leaves the rest as if never claimed.
+func newReleaseUpdate(rules *document.Rules, now float64, acked []document.Key) leaseFinishUpdate {
+	return leaseFinishUpdate{ackedKeys: acked, newLeaseExpr: rules.ReleasedLease(now), isRelease: true}
 }
 
-// retryOutcome describes an update that acks some entries and starts a backoff for the failed ones.
-func retryOutcome(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseOutcome {
+// newRetryUpdate describes an update that acks some entries and starts a backoff for the failed ones.
+func newRetryUpdate(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseFinishUpdate {
 	until := now + math.Max(after.Seconds(), 0)
-	return leaseOutcome{
-		acked: acked, lease: rules.RetryLease(now, until, texts.ErrorText(cause), failed),
-		compactLease: document.CompactRetryLease(now, until, len(acked) > 0),
+	return leaseFinishUpdate{
+		ackedKeys: acked, newLeaseExpr: rules.RetryLease(now, until, texts.ErrorText(cause), failed),
+		compactLeaseExpr: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 
-// passableRetryOutcome is like retryOutcome, but timers may fire during the backoff.
-func passableRetryOutcome(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseOutcome {
+// newRetryUpdateAllowingTimers is like newRetryUpdate, but timers may fire during the backoff.
+func newRetryUpdateAllowingTimers(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseFinishUpdate {
 	until := now + math.Max(after.Seconds(), 0)
-	return leaseOutcome{
-		acked: acked, lease: rules.PassableRetryLease(now, until, texts.ErrorText(cause), failed), splitsLease: true,
-		compactLease: document.CompactRetryLease(now, until, len(acked) > 0),
+	return leaseFinishUpdate{
+		ackedKeys: acked, newLeaseExpr: rules.PassableRetryLease(now, until, texts.ErrorText(cause), failed), allowsTimersDuringBackoff: true,
+		compactLeaseExpr: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 
 // finishLease implements Complete, Release and Retry. op names the operation in errors.
-func (s *Store) finishLease(ctx context.Context, op string, l *Lease, makeOutcome func(now float64) leaseOutcome) error {
+func (s *Store) finishLease(ctx context.Context, op string, l *Lease, makeUpdate func(now float64) leaseFinishUpdate) error {
 	if err := l.validate(); err != nil {
 		return err
 	}
@@ -244,11 +246,11 @@ func (s *Store) finishLease(ctx context.Context, op string, l *Lease, makeOutcom
 	if err != nil {
 		return err
 	}
-	now, err := s.validNow()
+	now, err := s.nowOrRangeError()
 	if err != nil {
 		return err
 	}
-	lost, err := s.finishLeases(ctx, []*Lease{l}, []leaseOutcome{makeOutcome(now)}, now)
+	lost, err := s.finishLeases(ctx, []*Lease{l}, []leaseFinishUpdate{makeUpdate(now)}, now)
 	if err == nil && len(lost) > 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
 	}
@@ -265,7 +267,7 @@ func (s *Store) Extend(ctx context.Context, l *Lease, d time.Duration) error {
 	if err := l.validate(); err != nil {
 		return err
 	}
-	until, err := s.leaseEnd("LeaseFor", d)
+	until, err := s.computeLeaseExpiry("LeaseFor", d)
 	if err != nil {
 		return err
 	}
@@ -283,24 +285,24 @@ func (s *Store) Extend(ctx context.Context, l *Lease, d time.Duration) error {
 	return wrapErr("extend the lease of", l.ExecutionID, err)
 }
 
-// leaseEnd validates d and returns the time d from now, in seconds. field names d in validation errors.
-func (s *Store) leaseEnd(field string, d time.Duration) (float64, error) {
-	now, err := s.validNow()
+// computeLeaseExpiry validates d and returns the time d from now, in seconds. field names d in validation errors.
+func (s *Store) computeLeaseExpiry(field string, d time.Duration) (float64, error) {
+	now, err := s.nowOrRangeError()
 	switch {
 	case err != nil:
 		return 0, err
 	case d <= 0:
-		return 0, invalid(field, "must be positive")
+		return 0, newValidationError(field, "must be positive")
 	case !document.FitsSeconds(now + d.Seconds()):
-		return 0, invalid(field, "must not extend beyond the year 9999")
+		return 0, newValidationError(field, "must not extend beyond the year 9999")
 	}
 	return now + d.Seconds(), nil
 }
 
 // extendLeases extends many leases, usually in one update, and returns the leases that were lost.
 func (s *Store) extendLeases(ctx context.Context, leases []*Lease, until float64) (lost []*Lease, err error) {
-	for _, batch := range mongox.SplitBatches(leases, func(l *Lease) int { return idSize(l.ExecutionID) }) {
-		batchLost, err := s.extendBatch(ctx, batch, until)
+	for _, batch := range mongox.SplitBatches(leases, func(l *Lease) int { return estimateIDBytes(l.ExecutionID) }) {
+		batchLost, err := s.extendLeaseBatch(ctx, batch, until)
 		if err != nil {
 			return nil, err
 		}
@@ -309,7 +311,7 @@ func (s *Store) extendLeases(ctx context.Context, leases []*Lease, until float64
 	return lost, nil
 }
 
-func (s *Store) extendBatch(ctx context.Context, leases []*Lease, until float64) (lost []*Lease, err error) {
+func (s *Store) extendLeaseBatch(ctx context.Context, leases []*Lease, until float64) (lost []*Lease, err error) {
 	ids, tokens := make([]string, len(leases)), make([]string, len(leases))
 	for i, l := range leases {
 		ids[i], tokens[i] = l.ExecutionID, l.Token

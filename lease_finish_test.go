@@ -35,12 +35,12 @@ func TestFinishLeasesBatchesExecutionsWithNewEntries(t *testing.T) {
 		_, err := s.Commit(t.Context(), all[i], Changes{Timers: []TimerOp{{Path: "Wait", FireAt: time.Now().Add(time.Hour)}}})
 		require.NoError(t, err)
 	}
-	var outcomes []leaseOutcome
+	var finishUpdates []leaseFinishUpdate
 	for _, l := range leases {
-		outcomes = append(outcomes, leaseOutcome{acked: keysOf(l.entries()), lease: document.NoLease, acksAll: canAckAll(l)})
+		finishUpdates = append(finishUpdates, leaseFinishUpdate{ackedKeys: keysOf(l.entries()), newLeaseExpr: document.NoLease, acksAllEntries: canCompleteWithoutPipeline(l)})
 	}
 	sent.Reset()
-	lost, err := s.finishLeases(t.Context(), leases, outcomes, s.now())
+	lost, err := s.finishLeases(t.Context(), leases, finishUpdates, s.now())
 	require.NoError(t, err)
 	require.Empty(t, lost)
 	require.Equal(t, []string{"update", "find", "update"}, sent.Names())

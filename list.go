@@ -56,8 +56,8 @@ type Summary struct {
 }
 
 const (
-	defaultLimit = 100
-	maxLimit     = 1 << 30 // the server takes 32-bit limits
+	defaultPageSize = 100
+	maxQueryLimit   = 1 << 30 // the server takes 32-bit limits
 )
 
 // List returns one page of executions. An execution that exists during the whole listing appears exactly
@@ -69,25 +69,25 @@ const (
 //
 // Returns ErrInvalid if opts is invalid, or the cursor is malformed or belongs to another filter.
 func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
-	limit, err := resolveLimit("ListOptions.Limit", opts.Limit)
+	limit, err := validateAndDefaultLimit("ListOptions.Limit", opts.Limit)
 	if err != nil {
 		return nil, err
 	}
 	if err := opts.validate(); err != nil {
 		return nil, err
 	}
-	after, reason := cursor.Decode(opts.Cursor, opts.digest())
+	after, reason := cursor.Decode(opts.Cursor, opts.filterDigest())
 	if reason != "" {
-		return nil, invalid("ListOptions.Cursor", reason)
+		return nil, newValidationError("ListOptions.Cursor", reason)
 	}
-	items, err := s.readRows(withoutSession(ctx), opts, after, limit+1)
+	items, err := s.readSummaries(withoutSession(ctx), opts, after, limit+1)
 	if err != nil {
 		return nil, wrapErr("list", "", err)
 	}
 	page := &Page{Items: items}
 	if len(items) > limit {
 		page.Items = items[:limit]
-		page.Next = cursor.Encode(items[limit-1].ID, opts.digest())
+		page.Next = cursor.Encode(items[limit-1].ID, opts.filterDigest())
 	}
 	return page, nil
 }
@@ -114,11 +114,11 @@ func (s *Store) All(ctx context.Context, opts ListOptions) iter.Seq2[Summary, er
 	}
 }
 
-func resolveLimit(field string, limit int) (int, error) {
+func validateAndDefaultLimit(field string, limit int) (int, error) {
 	if limit < 0 {
-		return 0, invalid(field, "must not be negative")
+		return 0, newValidationError(field, "must not be negative")
 	}
-	return min(cmp.Or(limit, defaultLimit), maxLimit), nil
+	return min(cmp.Or(limit, defaultPageSize), maxQueryLimit), nil
 }
 
 func (o ListOptions) validate() error {
@@ -138,13 +138,13 @@ func (o ListOptions) validate() error {
 		return err
 	}
 	if o.RootsOnly && o.ParentID != "" {
-		return invalid("ListOptions.RootsOnly", "must not be combined with ParentID")
+		return newValidationError("ListOptions.RootsOnly", "must not be combined with ParentID")
 	}
 	return nil
 }
 
-// digest hashes the filter, so that a cursor from another filter can be rejected.
-func (o ListOptions) digest() []byte {
+// filterDigest hashes the filter, so that a cursor from another filter can be rejected.
+func (o ListOptions) filterDigest() []byte {
 	labels := "" // omitted when empty, so that cursors from earlier releases stay valid
 	if len(o.Labels) > 0 {
 		labels = fmt.Sprintf(" %q", o.Labels)
@@ -153,9 +153,9 @@ func (o ListOptions) digest() []byte {
 		o.UpdatedBefore.UnixMicro(), o.FinishedBefore.UnixMicro(), labels)
 }
 
-// readRows reads until it has want rows or the listing ends. One query may not suffice, because documents
+// readSummaries reads until it has want rows or the listing ends. One query may not suffice, because documents
 // written by the Python library harel are filtered on the client.
-func (s *Store) readRows(ctx context.Context, opts ListOptions, after string, want int) ([]Summary, error) {
+func (s *Store) readSummaries(ctx context.Context, opts ListOptions, after string, want int) ([]Summary, error) {
 	if opts.Statuses != nil && len(opts.Statuses) == 0 {
 		return nil, nil
 	}
@@ -164,7 +164,7 @@ func (s *Store) readRows(ctx context.Context, opts ListOptions, after string, wa
 		Labels: opts.Labels, RootsOnly: opts.RootsOnly, UpdatedBefore: opts.UpdatedBefore, FinishedBefore: opts.FinishedBefore,
 	}
 	var items []Summary
-	for missing := want; ; missing = max(want-len(items), defaultLimit) { // after rows were filtered out, avoid many small queries
+	for missing := want; ; missing = max(want-len(items), defaultPageSize) { // after rows were filtered out, avoid many small queries
 		docs, err := s.find(ctx, listing.Query(after, missing))
 		if err != nil {
 			return nil, err
@@ -173,7 +173,7 @@ func (s *Store) readRows(ctx context.Context, opts ListOptions, after string, wa
 			id, _ := doc.Lookup("_id").StringValueOK()
 			r := document.Read(id, doc)
 			after = id
-			if row := summarize(r); row.Err != nil || listing.Matches(r.Row()) {
+			if row := decodeSummary(r); row.Err != nil || listing.Matches(r.Row()) {
 				items = append(items, row)
 				s.reportDamage(row.Err)
 			}
@@ -184,11 +184,11 @@ func (s *Store) readRows(ctx context.Context, opts ListOptions, after string, wa
 	}
 }
 
-// summarize returns a document's listing row. If the Python library harel wrote the document, the row's
+// decodeSummary returns a document's listing row. If the Python library harel wrote the document, the row's
 // fields come from the snapshot.
-func summarize(r *document.Reader) Summary {
+func decodeSummary(r *document.Reader) Summary {
 	version, row, labels := r.Version(), r.Row(), r.Labels()
-	if err := damageOf(r); err != nil {
+	if err := damagedErrorOf(r); err != nil {
 		return Summary{ID: r.ID, Err: err}
 	}
 	return Summary{

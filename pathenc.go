@@ -4,7 +4,7 @@ import "strings"
 
 // Timer paths become field names in the timers subdocument. MongoDB treats a dot as a path separator, so a
 // dot is stored as U+FF0E, as the Python library harel does. Other problematic characters are escaped with
-// U+FF3C and a letter, so that decodePath(encodePath(p)) == p for every path:
+// U+FF3C and a letter, so that decodeTimerPath(encodeTimerPath(p)) == p for every path:
 //
 //	.            U+FF0E
 //	U+FF0E       U+FF3C d
@@ -18,27 +18,27 @@ const (
 	escapeChar   = "\uFF3C"
 )
 
-// encodePath returns the field name under which a timer is stored.
-func encodePath(path string) string {
+// encodeTimerPath returns the field name under which a timer is stored.
+func encodeTimerPath(path string) string {
 	if path == "" {
 		return escapeChar + "z"
 	}
-	if isPlainPath(path) {
+	if needsOnlyDotEscaping(path) {
 		return strings.ReplaceAll(path, ".", fullwidthDot)
 	}
 	if path[0] == '$' {
-		return escapeChar + "s" + pathEncoder.Replace(path[1:])
+		return escapeChar + "s" + timerPathEncoder.Replace(path[1:])
 	}
-	return pathEncoder.Replace(path)
+	return timerPathEncoder.Replace(path)
 }
 
-// isPlainPath reports whether a timer path needs no escaping other than of its dots.
-func isPlainPath(path string) bool {
+// needsOnlyDotEscaping reports whether a timer path needs no escaping other than of its dots.
+func needsOnlyDotEscaping(path string) bool {
 	return path != "" && path[0] != '$' && !strings.Contains(path, fullwidthDot) && !strings.Contains(path, escapeChar)
 }
 
-// decodePath returns the path of the timer stored under the field name key.
-func decodePath(key string) string {
+// decodeTimerPath returns the path of the timer stored under the field name key.
+func decodeTimerPath(key string) string {
 	if !strings.Contains(key, fullwidthDot) && !strings.Contains(key, escapeChar) {
 		return key
 	}
@@ -46,35 +46,35 @@ func decodePath(key string) string {
 		return ""
 	}
 	if rest, ok := strings.CutPrefix(key, escapeChar+"s"); ok {
-		return "$" + pathDecoder.Replace(rest)
+		return "$" + timerPathDecoder.Replace(rest)
 	}
-	return pathDecoder.Replace(key)
+	return timerPathDecoder.Replace(key)
 }
 
 var (
-	pathEncoder = strings.NewReplacer(escapeChar, escapeChar+"e", fullwidthDot, escapeChar+"d", ".", fullwidthDot)
-	pathDecoder = strings.NewReplacer(escapeChar+"e", escapeChar, escapeChar+"d", fullwidthDot, fullwidthDot, ".")
+	timerPathEncoder = strings.NewReplacer(escapeChar, escapeChar+"e", fullwidthDot, escapeChar+"d", ".", fullwidthDot)
+	timerPathDecoder = strings.NewReplacer(escapeChar+"e", escapeChar, escapeChar+"d", fullwidthDot, fullwidthDot, ".")
 )
 
 // timerFieldNames returns the field names under which a timer may be stored: the store's own, then that of
 // the Python library harel if it differs.
 func timerFieldNames(path string) []string {
-	names := []string{encodePath(path)}
-	if other := harelFieldName(path); other != "" {
+	names := []string{encodeTimerPath(path)}
+	if other := pythonTimerFieldName(path); other != "" {
 		names = append(names, other)
 	}
 	return names
 }
 
-// harelFieldName returns the field name that the Python library harel uses for a timer path, so that the
+// pythonTimerFieldName returns the field name that the Python library harel uses for a timer path, so that the
 // store can find its timers. It returns "" if that name equals the store's or decodes to another path.
-func harelFieldName(path string) string {
-	if isPlainPath(path) {
+func pythonTimerFieldName(path string) string {
+	if needsOnlyDotEscaping(path) {
 		return ""
 	}
 	name := strings.ReplaceAll(path, ".", fullwidthDot)
 	positional := name == "$" || strings.HasPrefix(name, "$[") // the server rejects positional operators as field names
-	if positional || name == encodePath(path) || decodePath(name) != path {
+	if positional || name == encodeTimerPath(path) || decodeTimerPath(name) != path {
 		return ""
 	}
 	return name

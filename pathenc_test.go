@@ -22,19 +22,19 @@ func TestPlainPathsEncodeLikeHarel(t *testing.T) {
 	for path, key := range map[string]string{
 		"A": "A", "Fork.A": "Fork．A", "a..b": "a．．b", ".a": "．a", "a b": "a b", "@ttl": "@ttl", "%2E": "%2E", `\`: `\`, "a$b": "a$b",
 	} {
-		require.Equal(t, key, encodePath(path))
-		require.Equal(t, path, decodePath(key))
+		require.Equal(t, key, encodeTimerPath(path))
+		require.Equal(t, path, decodeTimerPath(key))
 	}
 }
 
 func TestHarelFieldNamesDecode(t *testing.T) {
 	t.Parallel()
 	for key, path := range map[string]string{"$x": "$x", "a＼b": "a＼b", "＼": "＼", "$x．y": "$x.y"} {
-		require.Equal(t, path, decodePath(key))
-		require.Equal(t, key, harelFieldName(path), "harel's field name differs from the store's")
+		require.Equal(t, path, decodeTimerPath(key))
+		require.Equal(t, key, pythonTimerFieldName(path), "harel's field name differs from the store's")
 	}
 	for _, path := range []string{"A", "Fork.A", "a．b", "$", "$[]", ""} {
-		require.Empty(t, harelFieldName(path), "harel has no separate field name for %q", path)
+		require.Empty(t, pythonTimerFieldName(path), "harel has no separate field name for %q", path)
 	}
 }
 
@@ -42,7 +42,7 @@ func TestEncodedPathsAreDistinct(t *testing.T) {
 	t.Parallel()
 	seen := map[string]string{}
 	for _, path := range edgeCasePaths {
-		key := encodePath(path)
+		key := encodeTimerPath(path)
 		require.NotContains(t, seen, key, "%q and %q", path, seen[key])
 		seen[key] = path
 	}
@@ -53,14 +53,14 @@ func FuzzPathRoundTrip(f *testing.F) {
 		f.Add(path)
 	}
 	f.Fuzz(func(t *testing.T, path string) {
-		key := encodePath(path)
-		if got := decodePath(key); got != path {
+		key := encodeTimerPath(path)
+		if got := decodeTimerPath(key); got != path {
 			t.Fatalf("%q encodes to %q, which decodes to %q", path, key, got)
 		}
 		if key == "" || strings.Contains(key, ".") || strings.HasPrefix(key, "$") {
 			t.Fatalf("%q encodes to %q, which is not a valid field name", path, key)
 		}
-		if other := harelFieldName(path); other != "" && (decodePath(other) != path || other == key) {
+		if other := pythonTimerFieldName(path); other != "" && (decodeTimerPath(other) != path || other == key) {
 			t.Fatalf("%q is not a separate harel field name for %q", other, path)
 		}
 	})

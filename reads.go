@@ -64,7 +64,7 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 			return false, err
 		}
 		if seen = document.HasHandled(doc); seen && !inSession {
-			found, err := s.awaitDurable(withoutSession(ctx), document.HandledFilter(id, eventID), id)
+			found, err := s.awaitDocumentDurable(withoutSession(ctx), document.HandledFilter(id, eventID), id)
 			if err != nil {
 				return false, wrapErr("confirm processed event of", id, err)
 			}
@@ -97,7 +97,7 @@ func (s *Store) readFields(ctx context.Context, op, id string, fields any) (bson
 	}
 	doc, err := s.findOne(ctx, document.ByID(id), fields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
-		return nil, &opError{op: op, id: id, sentinel: ErrNotFound}
+		return nil, &opError{op: op, executionID: id, sentinel: ErrNotFound}
 	}
 	return doc, wrapErr(op, id, err)
 }
@@ -106,11 +106,11 @@ func (s *Store) readFields(ctx context.Context, op, id string, fields any) (bson
 func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Raw) error {
 	r := document.Read(id, doc)
 	if r.IsStub() {
-		return &opError{op: "load", id: id, sentinel: ErrNotFound}
+		return &opError{op: "load", executionID: id, sentinel: ErrNotFound}
 	}
 	version := r.Version()
 	data, text := r.Snapshot()
-	if err := damageOf(r); err != nil {
+	if err := damagedErrorOf(r); err != nil {
 		return err
 	}
 	target := reflect.ValueOf(exe).Elem()
@@ -119,7 +119,7 @@ func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Ra
 		codec.ZeroExceptLocks(target) // a partly decoded execution must not be committed
 		return newDecodeError(id, "data", exe, text && json.Valid(data), err)
 	}
-	k := documentCache{KnownState: r.KnownState(version), id: id}
+	k := documentCache{KnownState: r.KnownState(version), executionID: id}
 	if p := k.Stored; k.StoredIsCurrent {
 		h.DefinitionID, h.ParentID, h.Status, h.Outcome, h.ActivePath = p.DefinitionID, p.ParentID, p.Status, p.Outcome, p.ActivePath
 	}
@@ -133,5 +133,5 @@ func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Ra
 	if r.Damage != nil {
 		codec.ZeroExceptLocks(target)
 	}
-	return damageOf(r)
+	return damagedErrorOf(r)
 }

@@ -121,16 +121,16 @@ type RelayEvent struct {
 // Relay delivers the pending entries of a store's executions, in order within each execution. Any number of
 // relays in any number of processes can share the work. Create one with Store.NewRelay.
 type Relay struct {
-	store        *Store
-	handlers     Handlers
-	cfg          RelayConfig
-	retryPolicy  runner.RetryPolicy
-	log          *slog.Logger // for messages that can occur on every delivery attempt
-	runner       *runner.Runner[*Lease]
-	finisher     leaseFinisher
-	positions    struct{ all, firstAttempts queuePosition }
-	delivered    atomic.Int64
-	notifiedPoll time.Duration // poll interval while the relay is listening for notifications from other processes
+	store                      *Store
+	handlers                   Handlers
+	cfg                        RelayConfig
+	retryPolicy                runner.RetryPolicy
+	rateLimitedLog             *slog.Logger // for messages that can occur on every delivery attempt
+	runner                     *runner.Runner[*Lease]
+	finisher                   leaseFinisher
+	queuePositions             struct{ all, firstAttempts claimQueuePosition }
+	deliveredCount             atomic.Int64
+	pollIntervalWhileListening time.Duration // poll interval while the relay is listening for notifications from other processes
 }
 
 // NewRelay creates a Relay. Call Run or Drain to start it.
@@ -143,10 +143,10 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 		set  bool
 	}{{KindOutbox, "Outbox", h.Outbox != nil}, {KindSpawn, "Spawn", h.Spawn != nil}, {KindTimer, "Timer", h.Timer != nil}} {
 		if s.cfg.RelayKinds&k.kind != 0 && !k.set {
-			return nil, invalid("Handlers."+k.name, "must not be nil while Config.RelayKinds includes its kind: set the handler, or remove the kind")
+			return nil, newValidationError("Handlers."+k.name, "must not be nil while Config.RelayKinds includes its kind: set the handler, or remove the kind")
 		}
 	}
-	notifiedPoll := cmp.Or(cfg.PollEvery, defaultNotifiedPoll)
+	notifiedPoll := cmp.Or(cfg.PollEvery, defaultPollIntervalWhileListening)
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
@@ -155,13 +155,13 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 		return nil, err
 	}
 	r := &Relay{
-		store: s, handlers: h, cfg: cfg, notifiedPoll: notifiedPoll,
-		retryPolicy: runner.NewRetryPolicy(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), log: texts.RateLimited(s.cfg.Logger),
+		store: s, handlers: h, cfg: cfg, pollIntervalWhileListening: notifiedPoll,
+		retryPolicy: runner.NewRetryPolicy(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), rateLimitedLog: texts.RateLimited(s.cfg.Logger),
 	}
 	r.finisher.init(s)
 	r.runner = runner.New[*Lease](relaySource{r}, runner.Config{
 		Workers: cfg.Workers, Batch: cfg.Batch, PollEvery: cfg.PollEvery, LeaseFor: cfg.LeaseFor, StopTimeout: cfg.StopTimeout,
-		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.suspects, ErrLost: ErrLeaseLost, Logger: s.cfg.Logger, IdleDelay: r.idleSleepDuration,
+		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.crashSuspects, ErrLost: ErrLeaseLost, Logger: s.cfg.Logger, IdleDelay: r.idleSleepDuration,
 	})
 	return r, nil
 }
@@ -175,27 +175,27 @@ func (c RelayConfig) withDefaults() (RelayConfig, error) {
 		{"PollEvery", c.PollEvery < 0}, {"StopTimeout", c.StopTimeout < 0}, {"HandlerTimeout", c.HandlerTimeout < 0},
 	} {
 		if f.negative {
-			return c, invalid("RelayConfig."+f.name, "must not be negative")
+			return c, newValidationError("RelayConfig."+f.name, "must not be negative")
 		}
 	}
 	c.Workers, c.StuckAfter = cmp.Or(c.Workers, 4), cmp.Or(c.StuckAfter, runner.DefaultStuckAfter)
-	c.LeaseFor, c.PollEvery = cmp.Or(c.LeaseFor, defaultLeaseFor), cmp.Or(c.PollEvery, time.Second)
+	c.LeaseFor, c.PollEvery = cmp.Or(c.LeaseFor, defaultLeaseDuration), cmp.Or(c.PollEvery, time.Second)
 	c.StopTimeout = cmp.Or(c.StopTimeout, 10*time.Second)
 	switch {
-	case c.LeaseFor > maxLeaseFor:
-		return c, invalid("RelayConfig.LeaseFor", "must be at most one year")
-	case c.LeaseFor < minLeaseFor:
-		return c, invalid("RelayConfig.LeaseFor", "must be at least 100 ms, to leave time for renewal")
-	case c.Workers > maxRelayLeases || c.Batch > maxRelayLeases:
-		return c, invalid("RelayConfig.Workers and Batch", fmt.Sprintf("must be at most %d", maxRelayLeases))
+	case c.LeaseFor > maxLeaseDuration:
+		return c, newValidationError("RelayConfig.LeaseFor", "must be at most one year")
+	case c.LeaseFor < minLeaseDuration:
+		return c, newValidationError("RelayConfig.LeaseFor", "must be at least 100 ms, to leave time for renewal")
+	case c.Workers > maxWorkersOrBatchSize || c.Batch > maxWorkersOrBatchSize:
+		return c, newValidationError("RelayConfig.Workers and Batch", fmt.Sprintf("must be at most %d", maxWorkersOrBatchSize))
 	}
 	return c, nil
 }
 
 const (
-	minLeaseFor    = 100 * time.Millisecond
-	maxLeaseFor    = 365 * 24 * time.Hour
-	maxRelayLeases = 10_000
+	minLeaseDuration      = 100 * time.Millisecond
+	maxLeaseDuration      = 365 * 24 * time.Hour
+	maxWorkersOrBatchSize = 10_000
 )
 
 // Run delivers entries until ctx is done, and then returns nil. Once ctx is done, no more handlers start, and
@@ -213,16 +213,16 @@ func (r *Relay) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := r.store.validNow(); err != nil { // an out-of-range clock would fail every claim
+	if _, err := r.store.nowOrRangeError(); err != nil { // an out-of-range clock would fail every claim
 		return err
 	}
 	r.warnMissingIndexes(ctx)
-	r.store.checkSettings(withoutSession(ctx))
+	r.store.warnIfSettingsDiffer(withoutSession(ctx))
 	unregister := r.store.relays.add(r)
 	defer unregister()
 	defer context.AfterFunc(ctx, unregister)() // commits must not wake a relay that is stopping
 	defer r.store.notifier.Listen(ctx, runner.StopLimit(r.cfg.StopTimeout), r.onNotification)()
-	return translateRunningError(r.runner.Run(ctx))
+	return translateAlreadyRunningError(r.runner.Run(ctx))
 }
 
 // Drain delivers entries until none is due by Config.Clock, and returns the number delivered. It is meant for
@@ -237,30 +237,30 @@ func (r *Relay) Drain(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	before := r.delivered.Load()
-	err = translateRunningError(r.drainPastLocks(ctx))
-	return int(r.delivered.Load() - before), wrapErr("drain", "", err)
+	before := r.deliveredCount.Load()
+	err = translateAlreadyRunningError(r.drainRetryingLockTimeouts(ctx))
+	return int(r.deliveredCount.Load() - before), wrapErr("drain", "", err)
 }
 
-// drainPastLocks delivers all due entries. It starts again if a claim times out on a transaction's lock,
+// drainRetryingLockTimeouts delivers all due entries. It starts again if a claim times out on a transaction's lock,
 // until Config.OpTimeout has passed without a delivery.
-func (r *Relay) drainPastLocks(ctx context.Context) error {
+func (r *Relay) drainRetryingLockTimeouts(ctx context.Context) error {
 	progressed := time.Now()
 	for {
-		before := r.delivered.Load()
+		before := r.deliveredCount.Load()
 		err := r.runner.Drain(ctx)
-		if r.delivered.Load() > before {
+		if r.deliveredCount.Load() > before {
 			progressed = time.Now()
 		}
-		if !isUnclaimed(err) || !mongo.IsTimeout(err) || time.Since(progressed) >= r.store.cfg.OpTimeout {
+		if !isClaimInterrupted(err) || !mongo.IsTimeout(err) || time.Since(progressed) >= r.store.cfg.OpTimeout {
 			return err
 		}
 	}
 }
 
-func translateRunningError(err error) error {
+func translateAlreadyRunningError(err error) error {
 	if errors.Is(err, runner.ErrRunning) {
-		return invalid("Relay", "is already running")
+		return newValidationError("Relay", "is already running")
 	}
 	return err
 }
@@ -311,19 +311,19 @@ func (rs *relaySet) remove(r *Relay) {
 // it, and when the next known entry becomes due. It also polls, and correctness depends only on the polling.
 
 const (
-	defaultNotifiedPoll     = 5 * time.Second // default poll interval while a relay is listening for notifications
-	minIdleSleep            = time.Millisecond
-	notifyHorizonSeconds    = 60.0 // other processes are not notified of timers due later than this; polling finds those timers
-	transactionDelaySeconds = 0.1  // a caller's transaction has usually committed after this delay
+	defaultPollIntervalWhileListening = 5 * time.Second // default poll interval while a relay is listening for notifications
+	minIdleSleep                      = time.Millisecond
+	maxNotifyAheadSeconds             = 60.0 // other processes are not notified of timers due later than this; polling finds those timers
+	wakeDelayInTransactionSeconds     = 0.1  // a caller's transaction has usually committed after this delay
 )
 
-// wakeForCommit schedules a relay wakeup for when the commit's entries are due, and reports whether a relay
+// wakeRelaysAfterCommit schedules a relay wakeup for when the commit's entries are due, and reports whether a relay
 // in this process was woken immediately. In a caller's transaction the wakeup is delayed, because the entries
 // are not visible yet and the store cannot know when they will be.
-func (s *Store) wakeForCommit(a *attempt, inTransaction bool) (immediate bool) {
-	due, hasEntries := s.rules.DueAt(&a.Commit)
+func (s *Store) wakeRelaysAfterCommit(a *commitAttempt, inTransaction bool) (immediate bool) {
+	due, hasEntries := s.documentRules.DueAt(&a.Commit)
 	if inTransaction {
-		due = max(due, s.now()+transactionDelaySeconds)
+		due = max(due, s.now()+wakeDelayInTransactionSeconds)
 	}
 	return hasEntries && s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due)
 }
@@ -341,7 +341,7 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 			r.wakeAt(id, due)
 		}
 	}
-	soon := due < s.now()+notifyHorizonSeconds
+	soon := due < s.now()+maxNotifyAheadSeconds
 	if len(eligible) > 0 {
 		r := pickRelay(id, eligible)
 		held, free := r.runner.Holds(id), !r.runner.Busy()
@@ -393,7 +393,7 @@ func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) t
 	now := r.store.now()
 	first, err := r.nextDueAt(ctx, math.Inf(-1))
 	if err == nil && first > now && r.store.notifier.IsListening() {
-		interval = r.notifiedPoll
+		interval = r.pollIntervalWhileListening
 	}
 	if err == nil && first <= now {
 		first, err = r.nextDueAt(ctx, now)

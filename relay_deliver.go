@@ -27,29 +27,29 @@ func RetryAfter(d time.Duration, err error) error { return runner.RetryAfter(d, 
 
 var errAttemptsExhausted = errors.New("attempts exhausted")
 
-type delivery struct {
+type entryDelivery struct {
 	entryKey
 	entry Entry
 }
 
 // leaseProgress tracks the results of delivering the entries of one lease.
 type leaseProgress struct {
-	handled   []document.Key // entries that were delivered but not yet acked
-	delivered int
-	unburied  *failedAttempt // the first entry that could not be dead-lettered, because the document is at its size limit
+	deliveredUnackedKeys    []document.Key // entries that were delivered but not yet acked
+	deliveredCount          int
+	deadLetterThatDidNotFit *failedAttempt // the first entry that could not be dead-lettered, because the document is at its size limit
 }
 
 type failedAttempt struct {
-	delivery
-	err  error
-	took time.Duration
+	entryDelivery
+	err             error
+	handlerDuration time.Duration
 }
 
 // A relay keeps a lease to deliver entries that its handlers have just committed, within these limits.
 // Finishing the lease saves the progress and lets other executions run.
 const (
-	maxContinuations     = 20
-	maxLeaseScopeSeconds = 1.0 // measured by Config.Clock, because the lease may have expired if that clock jumped
+	maxLeaseReuses             = 20
+	maxDeliverySecondsPerLease = 1.0 // measured by Config.Clock, because the lease may have expired if that clock jumped
 )
 
 // deliverLease delivers the entries of sc's lease, and then completes, retries or releases the lease.
@@ -57,94 +57,94 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 	l, ctx := sc.lease, context.WithValue(sc.job.Context(), leaseScopeKey{}, sc)
 	var p leaseProgress
 	for i, e := range l.entries() {
-		if i > 0 && r.isOutOfTime(sc) && p.unburied == nil {
-			r.yield(sc, p.handled, i)
+		if i > 0 && r.isLeaseTimeLimitReached(sc) && p.deadLetterThatDidNotFit == nil {
+			r.yieldLease(sc, p.deliveredUnackedKeys, i)
 			return
 		}
 		if !r.deliverEntry(ctx, sc, i, e, &p) {
 			return
 		}
 	}
-	if p.unburied != nil { // retry the entry later: acking the delivered entries frees space for its dead letter
-		if p.delivered == 0 {
+	if p.deadLetterThatDidNotFit != nil { // retry the entry later: acking the delivered entries frees space for its dead letter
+		if p.deliveredCount == 0 {
 			r.store.reportDamage(&DamagedError{ExecutionID: l.ExecutionID, Field: "dead", Reason: "has no space for a dead letter within the 16 MiB document limit; acknowledge the entry or commit a smaller snapshot"})
 		}
-		r.retry(sc, *p.unburied, p.handled)
+		r.scheduleRetry(sc, *p.deadLetterThatDidNotFit, p.deliveredUnackedKeys)
 		return
 	}
-	if next := r.continueLease(sc, p.handled); next != nil {
+	if next := r.reuseLeaseForNewEntries(sc, p.deliveredUnackedKeys); next != nil {
 		r.deliverLease(next)
 		return
 	}
-	r.complete(sc, p.handled)
+	r.completeLease(sc, p.deliveredUnackedKeys)
 }
 
-// isOutOfTime reports whether the relay must finish the lease instead of starting another entry. That is also
+// isLeaseTimeLimitReached reports whether the relay must finish the lease instead of starting another entry. That is also
 // so after StuckAfter, because the document's long-running marker is cleared only when the lease ends.
-func (r *Relay) isOutOfTime(sc *leaseScope) bool {
+func (r *Relay) isLeaseTimeLimitReached(sc *leaseScope) bool {
 	took := r.store.now() - sc.startedAt
-	return took >= maxLeaseScopeSeconds || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
+	return took >= maxDeliverySecondsPerLease || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
 }
 
 // deliverEntry calls the handler of e, the lease's entry at index. It returns true to continue with the next
 // entry; otherwise it has already finished the lease.
 func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e Entry, p *leaseProgress) (more bool) {
-	key, _ := keyOf(e) // an entry read from a document is always valid
-	l, d := sc.lease, delivery{key, e}
-	if len(sc.withoutRemoved([]document.Key{key.Key})) == 0 {
+	key, _ := entryKeyOf(e) // an entry read from a document is always valid
+	l, d := sc.lease, entryDelivery{key, e}
+	if len(sc.withoutRemovedEntries([]document.Key{key.Key})) == 0 {
 		return true // an earlier handler has dead-lettered or acked this entry
 	}
-	if index == 0 && r.retryPolicy.Exhausted(l.countedAttempts(), l.crashes) {
-		d.attempt-- // this claim does not call the handler, so it is not an attempt
-		return r.bury(sc, failedAttempt{d, errAttemptsExhausted, 0}, p)
+	if index == 0 && r.retryPolicy.Exhausted(l.attemptsTowardLimit(), l.consecutiveCrashes) {
+		d.attemptNumber-- // this claim does not call the handler, so it is not an attempt
+		return r.deadLetterEntry(sc, failedAttempt{d, errAttemptsExhausted, 0}, p)
 	}
-	if !r.prepareAttempt(sc, p) {
+	if !r.prepareHandlerCall(sc, p) {
 		return false
 	}
 	start := time.Now()
-	err := r.runAttempt(ctx, sc, e, p.handled)
+	err := r.runDeliveryAttempt(ctx, sc, e, p.deliveredUnackedKeys)
 	took := time.Since(start)
 	if err == nil {
-		p.handled = append(p.handled, d.Key)
+		p.deliveredUnackedKeys = append(p.deliveredUnackedKeys, d.Key)
 	}
-	p.handled = sc.withoutRemoved(p.handled)
+	p.deliveredUnackedKeys = sc.withoutRemovedEntries(p.deliveredUnackedKeys)
 	attempts := 1
 	if index == 0 {
-		attempts += l.countedAttempts()
+		attempts += l.attemptsTowardLimit()
 	}
 	switch {
 	case err == nil:
-		p.delivered++
-		r.delivered.Add(1)
+		p.deliveredCount++
+		r.deliveredCount.Add(1)
 		r.observeDelivery("delivered", d, took, nil)
-		return index == l.numEntries()-1 || r.ackEarly(sc, d, p)
+		return index == l.numEntries()-1 || r.ackBeforeNextEntry(sc, d, p)
 	case ctx.Err() != nil:
-		r.releaseInterrupted(sc, p.handled)
-	case isPermanent(e, err) || r.retryPolicy.ShouldDeadLetter(attempts, r.failingFor(l, index)):
-		return r.bury(sc, failedAttempt{d, err, took}, p)
+		r.releaseInterruptedLease(sc, p.deliveredUnackedKeys)
+	case isPermanentFailure(e, err) || r.retryPolicy.ShouldDeadLetter(attempts, r.entryFailingDuration(l, index)):
+		return r.deadLetterEntry(sc, failedAttempt{d, err, took}, p)
 	default:
-		r.retry(sc, failedAttempt{d, err, took}, p.handled)
+		r.scheduleRetry(sc, failedAttempt{d, err, took}, p.deliveredUnackedKeys)
 	}
 	return false
 }
 
-// prepareAttempt reports whether a handler may be called, and gives up the lease if not. If an earlier holder
+// prepareHandlerCall reports whether a handler may be called, and gives up the lease if not. If an earlier holder
 // crashed, it first marks the lease as started, so that another crash counts as an attempt.
-func (r *Relay) prepareAttempt(sc *leaseScope, p *leaseProgress) bool {
-	if l := sc.lease; l.afterCrash && l.queued && sc.job.MayStart() {
-		l.queued = false
-		if !r.writeOrAbandon(sc, func(ctx context.Context) error { return r.store.markStarted(ctx, l) }) {
+func (r *Relay) prepareHandlerCall(sc *leaseScope, p *leaseProgress) bool {
+	if l := sc.lease; l.previousLeaseExpired && l.notYetStarted && sc.job.MayStart() {
+		l.notYetStarted = false
+		if !r.writeOrAbandonLease(sc, func(ctx context.Context) error { return r.store.markLeaseStarted(ctx, l) }) {
 			return false
 		}
 	}
 	if !sc.job.MayStart() {
-		r.releaseInterrupted(sc, p.handled)
+		r.releaseInterruptedLease(sc, p.deliveredUnackedKeys)
 		return false
 	}
 	return true
 }
 
-func (s *Store) markStarted(ctx context.Context, l *Lease) error {
+func (s *Store) markLeaseStarted(ctx context.Context, l *Lease) error {
 	matched, err := s.updateWithRetry(ctx, document.HeldBy(l.ExecutionID, l.Token), document.MarkStartedUpdate)
 	if err == nil && matched == 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
@@ -152,9 +152,9 @@ func (s *Store) markStarted(ctx context.Context, l *Lease) error {
 	return wrapErr("record the start of an attempt of", l.ExecutionID, err)
 }
 
-// runAttempt calls the handler of e with HandlerTimeout, and marks the call in the document if it runs too
+// runDeliveryAttempt calls the handler of e with HandlerTimeout, and marks the call in the document if it runs too
 // long. handled lists the lease's earlier entries that are delivered but not acked yet.
-func (r *Relay) runAttempt(ctx context.Context, sc *leaseScope, e Entry, handled []document.Key) error {
+func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry, handled []document.Key) error {
 	if r.cfg.HandlerTimeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, r.cfg.HandlerTimeout)
@@ -162,54 +162,54 @@ func (r *Relay) runAttempt(ctx context.Context, sc *leaseScope, e Entry, handled
 	}
 	id, handled := e.EntryID(), slices.Clone(handled)
 	defer sc.job.BeginAttempt(id, func(ctx context.Context, since time.Time) error {
-		return r.store.markLongRunning(ctx, sc.lease, sc.withoutRemoved(handled), since)
+		return r.store.markLongRunning(ctx, sc.lease, sc.withoutRemovedEntries(handled), since)
 	})()
-	return runner.CallHandler(r.log, id, func() error { return r.callHandler(ctx, e) })
+	return runner.CallHandler(r.rateLimitedLog, id, func() error { return r.callHandler(ctx, e) })
 }
 
-// continueLease keeps the lease to deliver the entries that handlers have just committed to the leased
+// reuseLeaseForNewEntries keeps the lease to deliver the entries that handlers have just committed to the leased
 // execution, which saves a claim per workflow step. The handlers must have acked all earlier entries. It
 // returns nil if the caller must finish the lease instead.
-func (r *Relay) continueLease(sc *leaseScope, handled []document.Key) *leaseScope {
+func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) *leaseScope {
 	l := sc.lease
-	if sc.continuations == maxContinuations || r.isOutOfTime(sc) || l.Attempt > 1 || l.afterCrash || l.split || !sc.job.MayStart() {
+	if sc.leaseReuseCount == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.Attempt > 1 || l.previousLeaseExpired || l.tracksTimersSeparately || !sc.job.MayStart() {
 		return nil
 	}
 	wakeups := r.runner.TakeWakeCount(l.ExecutionID)
 	if wakeups == 0 {
 		return nil
 	}
-	next, cached := sc.nextLease(wakeups)
+	next, cached := sc.leaseWithCommittedEvents(wakeups)
 	if next == nil {
-		next = r.readNextLease(sc.job.Context(), sc, handled)
+		next = r.readNewEntriesUnderLease(sc.job.Context(), sc, handled)
 	}
 	if next == nil || !r.servesDefinition(next.DefinitionID) {
 		r.runner.Wake(l.ExecutionID) // claim the execution again once this lease is finished
 		return nil
 	}
-	next.uniqueToken = l.uniqueToken
+	next.hasUniqueToken = l.hasUniqueToken
 	r.reportClaimed(next)
-	return &leaseScope{store: r.store, job: sc.job, lease: next, continuations: sc.continuations + 1, startedAt: sc.startedAt, cached: cached}
+	return &leaseScope{store: r.store, job: sc.job, lease: next, leaseReuseCount: sc.leaseReuseCount + 1, startedAt: sc.startedAt, lastCommitted: cached}
 }
 
-// readNextLease reads the execution's due entries under the current lease. It returns nil if the lease cannot
+// readNewEntriesUnderLease reads the execution's due entries under the current lease. It returns nil if the lease cannot
 // continue, for example because a handled entry is still pending.
-func (r *Relay) readNextLease(ctx context.Context, sc *leaseScope, handled []document.Key) *Lease {
+func (r *Relay) readNewEntriesUnderLease(ctx context.Context, sc *leaseScope, handled []document.Key) *Lease {
 	now := r.store.now()
-	docs, err := r.store.readDurable(ctx, document.IntactLeaseQuery(sc.lease.ExecutionID, sc.lease.Token), sc.durableVersion())
+	docs, err := r.store.readLeasedDocsDurably(ctx, document.IntactLeaseQuery(sc.lease.ExecutionID, sc.lease.Token), sc.leaseAtDurableVersion())
 	if err != nil || len(docs) != 1 || document.HasAnyPending(docs[0], handled) {
 		return nil
 	}
-	next, malformed := r.store.readLease(sc.lease.ExecutionID, docs[0], now)
+	next, malformed := r.store.decodeLease(sc.lease.ExecutionID, docs[0], now)
 	if len(malformed) > 0 || next.numEntries() == 0 || document.HasAckedTimerPath(docs[0], keysOf(next.entries())) {
 		return nil // a timer that was re-armed after its ack can be acked only under a new lease
 	}
 	return next
 }
 
-// failingFor returns how long the handler of the entry at index has been returning errors. It returns 0 for
+// entryFailingDuration returns how long the handler of the entry at index has been returning errors. It returns 0 for
 // all but the first entry, because a lease stores only the first entry's history.
-func (r *Relay) failingFor(l *Lease, index int) time.Duration {
+func (r *Relay) entryFailingDuration(l *Lease, index int) time.Duration {
 	if index > 0 || l.failingSince.IsZero() {
 		return 0
 	}
@@ -228,47 +228,47 @@ func (r *Relay) callHandler(ctx context.Context, e Entry) error {
 	return Permanent(fmt.Errorf("no handler for a %T", e))
 }
 
-func isPermanent(e Entry, err error) bool {
+func isPermanentFailure(e Entry, err error) bool {
 	_, isSpawn := e.(SpawnEntry)
 	return runner.IsPermanent(err) || isSpawn && errors.Is(err, ErrExists) && !runner.HasRetryAfter(err)
 }
 
-// ackEarly acks a delivered entry at once, without finishing the lease, if there were earlier crashes or
+// ackBeforeNextEntry acks a delivered entry at once, without finishing the lease, if there were earlier crashes or
 // failed attempts. A crash in a later entry then cannot count against this entry. ok is false if the ack
 // failed.
-func (r *Relay) ackEarly(sc *leaseScope, d delivery, p *leaseProgress) (ok bool) {
+func (r *Relay) ackBeforeNextEntry(sc *leaseScope, d entryDelivery, p *leaseProgress) (ok bool) {
 	l := sc.lease
-	if !l.afterCrash && r.retryPolicy.CountedAttempts(l.countedAttempts(), l.crashes) == 0 || len(p.handled) == 0 || !sc.job.MayStart() {
+	if !l.previousLeaseExpired && r.retryPolicy.CountedAttempts(l.attemptsTowardLimit(), l.consecutiveCrashes) == 0 || len(p.deliveredUnackedKeys) == 0 || !sc.job.MayStart() {
 		return true
 	}
-	ok = r.writeOrAbandon(sc, func(ctx context.Context) error {
+	ok = r.writeOrAbandonLease(sc, func(ctx context.Context) error {
 		if d.Kind == document.Timers {
 			return r.store.deleteTimer(ctx, d.entryKey)
 		}
-		return r.store.ack(ctx, d.Kind, d.entryKey)
+		return r.store.ackEntries(ctx, d.Kind, d.entryKey)
 	})
-	p.handled = nil
+	p.deliveredUnackedKeys = nil
 	return ok
 }
 
-// bury dead-letters one entry and keeps the lease. ok is false if the write failed.
-func (r *Relay) bury(sc *leaseScope, f failedAttempt, p *leaseProgress) (ok bool) {
-	return r.writeOrAbandon(sc, func(ctx context.Context) error {
-		err := r.store.bury(ctx, f.entryKey, f.err, true)
+// deadLetterEntry dead-letters one entry and keeps the lease. ok is false if the write failed.
+func (r *Relay) deadLetterEntry(sc *leaseScope, f failedAttempt, p *leaseProgress) (ok bool) {
+	return r.writeOrAbandonLease(sc, func(ctx context.Context) error {
+		err := r.store.deadLetterEntry(ctx, f.entryKey, f.err, true)
 		if isDocumentFull(err) {
-			p.unburied = cmp.Or(p.unburied, &f)
+			p.deadLetterThatDidNotFit = cmp.Or(p.deadLetterThatDidNotFit, &f)
 			return nil
 		}
 		if err == nil {
-			r.store.cfg.Logger.Warn("mongostore: entry dead-lettered", "entry", f.entry.EntryID(), "attempt", f.attempt, "error", f.err)
-			r.observeDelivery("buried", f.delivery, f.took, f.err)
+			r.store.cfg.Logger.Warn("mongostore: entry dead-lettered", "entry", f.entry.EntryID(), "attempt", f.attemptNumber, "error", f.err)
+			r.observeDelivery("buried", f.entryDelivery, f.handlerDuration, f.err)
 		}
 		return err
 	})
 }
 
-// writeOrAbandon runs a write between two deliveries. On failure it abandons the lease.
-func (r *Relay) writeOrAbandon(sc *leaseScope, write func(context.Context) error) (ok bool) {
+// writeOrAbandonLease runs a write between two deliveries. On failure it abandons the lease.
+func (r *Relay) writeOrAbandonLease(sc *leaseScope, write func(context.Context) error) (ok bool) {
 	ctx, release := wait.Detach(sc.job.Context())
 	defer release()
 	err := write(ctx)
@@ -279,61 +279,61 @@ func (r *Relay) writeOrAbandon(sc *leaseScope, write func(context.Context) error
 	return err == nil
 }
 
-// complete finishes a lease whose entries have all been delivered or dead-lettered.
-func (r *Relay) complete(sc *leaseScope, handled []document.Key) {
+// completeLease finishes a lease whose entries have all been delivered or dead-lettered.
+func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 	l := sc.lease
 	allHandled := len(handled) == l.numEntries()
-	r.finishAsync(sc, leaseOutcome{acked: handled, lease: document.NoLease, acksAll: allHandled && canAckAll(l)}, func() {
-		if l.hasMore {
+	r.finishLeaseAsync(sc, leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.NoLease, acksAllEntries: allHandled && canCompleteWithoutPipeline(l)}, func() {
+		if l.hasMoreDueEntries {
 			r.runner.Wake(l.ExecutionID)
 		}
 	})
 }
 
-// yield finishes a lease that ran out of time, and moves its execution to the end of the queue. next is the
+// yieldLease finishes a lease that ran out of time, and moves its execution to the end of the queue. next is the
 // index of the first entry that was not attempted.
-func (r *Relay) yield(sc *leaseScope, handled []document.Key, next int) {
+func (r *Relay) yieldLease(sc *leaseScope, handled []document.Key, next int) {
 	rest := keysOf(sc.lease.entries()[next:])
-	outcome := leaseOutcome{acked: handled, lease: document.YieldedLease(r.store.now(), next, rest), compactLease: document.NoLease}
-	r.finishAsync(sc, outcome, func() { r.runner.Wake(sc.lease.ExecutionID) })
+	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), compactLeaseExpr: document.NoLease}
+	r.finishLeaseAsync(sc, finishUpdate, func() { r.runner.Wake(sc.lease.ExecutionID) })
 }
 
-// retry finishes the lease with a backoff, which delays the failed entry and the entries behind it.
-func (r *Relay) retry(sc *leaseScope, f failedAttempt, handled []document.Key) {
-	after := r.retryPolicy.Delay(r.log, f.attempt, f.err)
-	makeOutcome := retryOutcome
-	if r.timersPassBackoff() && f.Kind != document.Timers && !sc.lease.compact { // a lease on a nearly full document cannot track timers separately, so the event would be retried at once
-		makeOutcome = passableRetryOutcome
+// scheduleRetry finishes the lease with a backoff, which delays the failed entry and the entries behind it.
+func (r *Relay) scheduleRetry(sc *leaseScope, f failedAttempt, handled []document.Key) {
+	after := r.retryPolicy.Delay(r.rateLimitedLog, f.attemptNumber, f.err)
+	makeUpdate := newRetryUpdate
+	if r.deliversTimersDuringBackoff() && f.Kind != document.Timers && !sc.lease.usesCompactFormat { // a lease on a nearly full document cannot track timers separately, so the event would be retried at once
+		makeUpdate = newRetryUpdateAllowingTimers
 	}
-	r.finishAsync(sc, makeOutcome(r.store.rulesFor(sc.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
-		r.log.Info("mongostore: delivery failed and will be retried", "entry", f.entry.EntryID(), "attempt", f.attempt, "again_in", after, "error", f.err)
-		r.observeDelivery("retried", f.delivery, f.took, f.err)
+	r.finishLeaseAsync(sc, makeUpdate(r.store.updateRulesForLease(sc.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
+		r.rateLimitedLog.Info("mongostore: delivery failed and will be retried", "entry", f.entry.EntryID(), "attempt", f.attemptNumber, "again_in", after, "error", f.err)
+		r.observeDelivery("retried", f.entryDelivery, f.handlerDuration, f.err)
 		r.wakeAt("", r.store.now()+after.Seconds())
 	})
 }
 
-// releaseInterrupted releases a lease because the relay is stopping or the lease may have been lost. If the
+// releaseInterruptedLease releases a lease because the relay is stopping or the lease may have been lost. If the
 // token is still valid, handled entries are acked and the others become due without waiting for the expiry.
-func (r *Relay) releaseInterrupted(sc *leaseScope, handled []document.Key) {
+func (r *Relay) releaseInterruptedLease(sc *leaseScope, handled []document.Key) {
 	if sc.job.Lost() {
 		r.reportLeaseLost(sc.lease, ErrLeaseLost)
 	}
-	r.finisher.finish(sc.job.CleanupContext(), sc.lease, releaseOutcome(r.store.rulesFor(sc.lease), r.store.now(), handled), func(error) { sc.job.DoneButDue() })
+	r.finisher.enqueueFinish(sc.job.CleanupContext(), sc.lease, newReleaseUpdate(r.store.updateRulesForLease(sc.lease), r.store.now(), handled), func(error) { sc.job.DoneButDue() })
 }
 
-// finishAsync finishes the lease in the background, and calls onSuccess if that succeeds.
-func (r *Relay) finishAsync(sc *leaseScope, outcome leaseOutcome, onSuccess func()) {
-	r.finisher.finish(sc.job.CleanupContext(), sc.lease, outcome, func(err error) {
+// finishLeaseAsync finishes the lease in the background, and calls onSuccess if that succeeds.
+func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate, onSuccess func()) {
+	r.finisher.enqueueFinish(sc.job.CleanupContext(), sc.lease, finishUpdate, func(err error) {
 		defer sc.job.Done()
 		if err != nil {
 			r.reportLeaseLost(sc.lease, err)
 			return
 		}
 		onSuccess()
-		if definition := sc.latestDefinition(); !r.servesDefinition(definition) {
+		if definition := sc.latestDefinitionID(); !r.servesDefinition(definition) {
 			r.store.wakeRelays(sc.lease.ExecutionID, &definition, r.store.now())
 		}
-		if sc.lease.split || outcome.splitsLease && !sc.lease.noTimers { // timers may overtake a backoff here, so only a query can show which entry is due next, and when
+		if sc.lease.tracksTimersSeparately || finishUpdate.allowsTimersDuringBackoff && !sc.lease.hadNoTimersAtClaim { // timers may overtake a backoff here, so only a query can show which entry is due next, and when
 			r.runner.WakeAt(time.Now())
 		}
 	})
@@ -346,26 +346,26 @@ func (r *Relay) reportLeaseLost(l *Lease, err error) {
 }
 
 func (r *Relay) reportClaimed(l *Lease) {
-	if l.afterCrash {
-		r.log.Info("mongostore: took over expired lease from a crashed or hung process", "execution", l.ExecutionID, "attempt", l.Attempt, "since", l.stuckSince)
+	if l.previousLeaseExpired {
+		r.rateLimitedLog.Info("mongostore: took over expired lease from a crashed or hung process", "execution", l.ExecutionID, "attempt", l.Attempt, "since", l.stuckSince)
 	}
 	if r.cfg.Observe == nil {
 		return
 	}
 	for _, e := range l.entries() {
-		key, _ := keyOf(e)
-		r.observeDelivery("claimed", delivery{key, e}, 0, nil)
+		key, _ := entryKeyOf(e)
+		r.observeDelivery("claimed", entryDelivery{key, e}, 0, nil)
 	}
 }
 
-func (r *Relay) observeDelivery(what string, d delivery, took time.Duration, err error) {
-	r.callObserver(RelayEvent{What: what, ID: d.entry.EntryID(), Handler: d.Kind.Name(), Key: d.execution, Attempt: d.attempt, Duration: took, Err: err})
+func (r *Relay) observeDelivery(what string, d entryDelivery, took time.Duration, err error) {
+	r.callObserver(RelayEvent{What: what, ID: d.entry.EntryID(), Handler: d.Kind.Name(), Key: d.executionID, Attempt: d.attemptNumber, Duration: took, Err: err})
 }
 
 // callObserver passes event to RelayConfig.Observe, and logs a panic in that user code instead of crashing.
 func (r *Relay) callObserver(event RelayEvent) {
 	if r.cfg.Observe != nil {
-		runner.CallGuarded(r.log, "RelayConfig.Observe", func() { r.cfg.Observe(event) })
+		runner.CallGuarded(r.rateLimitedLog, "RelayConfig.Observe", func() { r.cfg.Observe(event) })
 	}
 }
 

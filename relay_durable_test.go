@@ -18,8 +18,8 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// journalTest is a fixture: a standalone server with the execution "o", which has one event.
-type journalTest struct {
+// journalFixture is a fixture: a standalone server with the execution "o", which has one event.
+type journalFixture struct {
 	admin       *mongo.Database
 	unjournaled *mongostore.Store // commits without waiting for the journal
 	cfg         mongostore.Config
@@ -27,8 +27,8 @@ type journalTest struct {
 	resumed     sync.WaitGroup
 }
 
-func newJournalTest(t *testing.T, node *mongotest.Node, database string) *journalTest {
-	j := &journalTest{admin: node.Client().Database("admin"), cfg: mongostore.Config{Database: database, Clock: &mongostoretest.Clock{}}}
+func newJournalFixture(t *testing.T, node *mongotest.Node, database string) *journalFixture {
+	j := &journalFixture{admin: node.Client().Database("admin"), cfg: mongostore.Config{Database: database, Clock: &mongostoretest.Clock{}}}
 	j.unjournaled = newStore(t, node.Client(), database, mongostore.Config{Clock: j.cfg.Clock, WriteConcern: writeconcern.W1()})
 	_, err := newStore(t, node.Client(), database, j.cfg).Commit(t.Context(), newOrder("o"), mongostore.Changes{
 		Emits: []mongostore.Emit{{Event: "first"}}, Timers: []mongostore.TimerOp{{Path: "later", FireAt: time.Unix(4e9, 0)}},
@@ -39,7 +39,7 @@ func newJournalTest(t *testing.T, node *mongotest.Node, database string) *journa
 }
 
 // emitUnjournaled pauses journal flushing for 500 ms, and commits an event during the pause.
-func (j *journalTest) emitUnjournaled(t *testing.T) {
+func (j *journalFixture) emitUnjournaled(t *testing.T) {
 	pause := func(mode string) {
 		command := bson.D{{Key: "configureFailPoint", Value: "pauseJournalFlusherBeforeFlush"}, {Key: "mode", Value: mode}}
 		assert.NoError(t, j.admin.RunCommand(context.Background(), command).Err())
@@ -63,7 +63,7 @@ func TestOnlyDurableEventsAreDelivered(t *testing.T) {
 	node := mongotest.Start(t, mongotest.Options{}).Node(0)
 
 	t.Run("ByRelayContinuingUnderLease", func(t *testing.T) {
-		j := newJournalTest(t, node, "continues")
+		j := newJournalFixture(t, node, "continues")
 		store, err := mongostore.New(node.Client(), j.cfg)
 		require.NoError(t, err)
 		durable := make(chan bool, 1)
@@ -91,7 +91,7 @@ func TestOnlyDurableEventsAreDelivered(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			j := newJournalTest(t, node, name)
+			j := newJournalFixture(t, node, name)
 			store := newStore(t, node.Client(), name, j.cfg)
 			j.emitUnjournaled(t)
 			entries, err := sweep(t.Context(), store)
@@ -102,7 +102,7 @@ func TestOnlyDurableEventsAreDelivered(t *testing.T) {
 	}
 
 	t.Run("ByClaimReadBack", func(t *testing.T) {
-		j := newJournalTest(t, node, "claims")
+		j := newJournalFixture(t, node, "claims")
 		proxy := mongotest.NewProxy(t, node.Addr())
 		var once sync.Once
 		proxy.OnReply(func(m *mongotest.Message) mongotest.Action {

@@ -47,8 +47,8 @@ func (h *leasedExecution) claim(t *testing.T) {
 	h.lease = leases[0]
 }
 
-// mark marks as long-running the attempt that follows the given number of handled entries.
-func (h *leasedExecution) mark(t *testing.T, handled int) error {
+// markLongRunning marks as long-running the attempt that follows the given number of handled entries.
+func (h *leasedExecution) markLongRunning(t *testing.T, handled int) error {
 	return h.store.markLongRunning(t.Context(), h.lease, keysOf(h.lease.entries()[:handled]), h.began)
 }
 
@@ -66,8 +66,8 @@ func (h *leasedExecution) requireMarked(t *testing.T) {
 	require.Equal(t, document.Seconds(h.began), doc.Lookup("stuck_at").Double())
 }
 
-// reported returns the execution as Stuck lists it, or nil, and checks that Inspect and Stats agree.
-func (h *leasedExecution) reported(t *testing.T) (found *Stuck) {
+// reportedStuck returns the execution as Stuck lists it, or nil, and checks that Inspect and Stats agree.
+func (h *leasedExecution) reportedStuck(t *testing.T) (found *Stuck) {
 	t.Helper()
 	page, err := h.store.Stuck(t.Context(), StuckOptions{})
 	require.NoError(t, err)
@@ -83,8 +83,8 @@ func (h *leasedExecution) reported(t *testing.T) (found *Stuck) {
 	return found
 }
 
-// entry returns the lease's i-th event as Stuck reports it, without token and attempt.
-func (h *leasedExecution) entry(i int) OutboxEntry {
+// eventWithoutToken returns the lease's i-th event as Stuck reports it, without token and attempt.
+func (h *leasedExecution) eventWithoutToken(i int) OutboxEntry {
 	e := h.lease.Outbox[i]
 	e.Token, e.Attempt = "", 0
 	return e
@@ -101,11 +101,11 @@ func (h *leasedExecution) failOnce(t *testing.T) {
 func TestLongRunningAttemptIsReportedWhileItsLeaseLasts(t *testing.T) {
 	t.Parallel()
 	h := newLeasedExecution(t, 2)
-	require.Nil(t, h.reported(t))
-	require.NoError(t, h.mark(t, 0))
-	require.Equal(t, &Stuck{Entry: h.entry(0), Attempts: 1, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reported(t))
+	require.Nil(t, h.reportedStuck(t))
+	require.NoError(t, h.markLongRunning(t, 0))
+	require.Equal(t, &Stuck{Entry: h.eventWithoutToken(0), Attempts: 1, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reportedStuck(t))
 	h.elapsed.Add(int64(time.Hour))
-	require.Equal(t, &Stuck{Entry: h.entry(0), Attempts: 1}, h.reported(t), "an expired lease is not long-running")
+	require.Equal(t, &Stuck{Entry: h.eventWithoutToken(0), Attempts: 1}, h.reportedStuck(t), "an expired lease is not long-running")
 }
 
 func TestLongRunningRetryKeepsTheFailuresOfItsOwnEntryOnly(t *testing.T) {
@@ -113,11 +113,11 @@ func TestLongRunningRetryKeepsTheFailuresOfItsOwnEntryOnly(t *testing.T) {
 	h := newLeasedExecution(t, 2)
 	failed := h.began
 	h.failOnce(t)
-	require.NoError(t, h.mark(t, 0))
-	require.Equal(t, &Stuck{Entry: h.entry(0), Attempts: 2, LastError: "down", Since: failed, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reported(t))
+	require.NoError(t, h.markLongRunning(t, 0))
+	require.Equal(t, &Stuck{Entry: h.eventWithoutToken(0), Attempts: 2, LastError: "down", Since: failed, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reportedStuck(t))
 	require.Equal(t, document.Seconds(failed), h.doc(t).Lookup("stuck_at").Double(), "the execution should keep its position in the listing")
-	require.NoError(t, h.mark(t, 1))
-	require.Equal(t, &Stuck{Entry: h.entry(1), Attempts: 1, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reported(t))
+	require.NoError(t, h.markLongRunning(t, 1))
+	require.Equal(t, &Stuck{Entry: h.eventWithoutToken(1), Attempts: 1, LeasedUntil: h.lease.Until, RunningSince: h.began}, h.reportedStuck(t))
 }
 
 func TestLongRunningHandlerIsReportedWithoutItsEntry(t *testing.T) {
@@ -127,9 +127,9 @@ func TestLongRunningHandlerIsReportedWithoutItsEntry(t *testing.T) {
 		require.NoError(t, err)
 	}
 	bury := func(t *testing.T, h *leasedExecution) {
-		require.NoError(t, h.store.Bury(t.Context(), h.entry(0), errors.New("it hangs")))
+		require.NoError(t, h.store.Bury(t.Context(), h.eventWithoutToken(0), errors.New("it hangs")))
 	}
-	mark := func(t *testing.T, h *leasedExecution) { require.NoError(t, h.mark(t, 0)) }
+	mark := func(t *testing.T, h *leasedExecution) { require.NoError(t, h.markLongRunning(t, 0)) }
 	renew := func(t *testing.T, h *leasedExecution) {
 		require.NoError(t, h.store.Extend(t.Context(), h.lease, time.Hour))
 	}
@@ -144,12 +144,12 @@ func TestLongRunningHandlerIsReportedWithoutItsEntry(t *testing.T) {
 				step(t, h)
 			}
 			want := &Stuck{Entry: OutboxEntry{ExecutionID: "x"}, EntryGone: true, Attempts: 1, LeasedUntil: h.lease.Until, RunningSince: h.began}
-			require.Equal(t, want, h.reported(t))
+			require.Equal(t, want, h.reportedStuck(t))
 			require.NoError(t, h.store.Bury(t.Context(), want.Entry, nil), "burying the placeholder entry should succeed")
 			renew(t, h) // restores due_at, which Bury removed and Stats needs to find the lease
-			require.Equal(t, want, h.reported(t))
+			require.Equal(t, want, h.reportedStuck(t))
 			require.NoError(t, h.store.Complete(t.Context(), h.lease))
-			require.Nil(t, h.reported(t))
+			require.Nil(t, h.reportedStuck(t))
 			require.Zero(t, h.doc(t).Lookup("stuck_at").Type)
 		})
 	}
@@ -159,7 +159,7 @@ func TestMarkLongRunningAcksHandledEntries(t *testing.T) {
 	t.Parallel()
 	h := newLeasedExecution(t, 3)
 	for range 2 {
-		require.NoError(t, h.mark(t, 1))
+		require.NoError(t, h.markLongRunning(t, 1))
 		h.requireMarked(t)
 		in, err := h.store.Inspect(t.Context(), "x")
 		require.NoError(t, err)
@@ -184,7 +184,7 @@ func TestLongRunningMarkerEndsWithTheLease(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			h := newLeasedExecution(t, 1)
-			require.NoError(t, h.mark(t, 0))
+			require.NoError(t, h.markLongRunning(t, 0))
 			h.elapsed.Add(int64(time.Minute))
 			ended := h.lease
 			end(t, h)
@@ -192,7 +192,7 @@ func TestLongRunningMarkerEndsWithTheLease(t *testing.T) {
 			doc := h.doc(t)
 			require.Zero(t, doc.Lookup("lease", "running_since").Type)
 			require.Equal(t, doc.Lookup("lease", "stuck"), doc.Lookup("stuck_at"))
-			if stuck := h.reported(t); stuck != nil {
+			if stuck := h.reportedStuck(t); stuck != nil {
 				require.Zero(t, stuck.RunningSince)
 			}
 		})
@@ -206,6 +206,6 @@ func TestMarkLongRunningMakesSpaceInAFullDocument(t *testing.T) {
 	pad := strings.Repeat("x", 16<<20-len(h.doc(t))-len("\x02pad\x00size\x00"))
 	_, err := h.store.executions.UpdateOne(t.Context(), document.ByID("x"), rawbson.Op("$set", rawbson.Op("pad", pad)))
 	require.NoError(t, err)
-	require.NoError(t, h.mark(t, 0))
+	require.NoError(t, h.markLongRunning(t, 0))
 	h.requireMarked(t)
 }

@@ -14,34 +14,34 @@ import (
 // relaySource adapts a Relay to the runner.Source interface.
 type relaySource struct{ *Relay }
 
-func (r relaySource) claimTerms() (document.ClaimParams, error) {
-	until, err := r.store.leaseEnd("RelayConfig.LeaseFor", r.cfg.LeaseFor)
-	return document.ClaimParams{Until: until, Definitions: r.cfg.Definitions, Relay: true, TimersPass: r.timersPassBackoff()}, err
+func (r relaySource) claimParams() (document.ClaimParams, error) {
+	until, err := r.store.computeLeaseExpiry("RelayConfig.LeaseFor", r.cfg.LeaseFor)
+	return document.ClaimParams{Until: until, Definitions: r.cfg.Definitions, Relay: true, TimersPass: r.deliversTimersDuringBackoff()}, err
 }
 
 func (r relaySource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
-	c := &claimRequest{limit: d.Limit, idleWorkers: d.Idle, skipRetries: d.FirstAttempts, position: &r.positions.all}
-	c.limitAfterLock = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaimLimit), defaultClaimLimit))
+	c := &claimRequest{maxLeases: d.Limit, idleWorkers: d.Idle, firstAttemptsOnly: d.FirstAttempts, position: &r.queuePositions.all}
+	c.maxLeasesAfterLockTimeout = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaimLimit), defaultClaimLimit))
 	if d.FirstAttempts {
-		c.position = &r.positions.firstAttempts
+		c.position = &r.queuePositions.firstAttempts
 	}
-	if c.terms, err = r.claimTerms(); err != nil {
+	if c.params, err = r.claimParams(); err != nil {
 		return nil, false, err
 	}
 	leases, err = r.store.claimWithRetry(withoutSession(ctx), c)
 	for _, l := range leases {
 		r.reportClaimed(l)
 	}
-	return leases, c.moreDue, wrapErr("claim", "", err)
+	return leases, c.moreExecutionsDue, wrapErr("claim", "", err)
 }
 
 func (r relaySource) ClaimOne(ctx context.Context, id string, d runner.Demand) ([]*Lease, error) {
-	terms, err := r.claimTerms()
+	params, err := r.claimParams()
 	if err != nil {
 		return nil, err
 	}
-	terms.Queued = d.Idle == 0
-	l, err := r.store.claimOne(withoutSession(ctx), id, terms)
+	params.Queued = d.Idle == 0
+	l, err := r.store.claimExecution(withoutSession(ctx), id, params)
 	if err != nil || l == nil {
 		return nil, wrapErr("claim", id, err)
 	}
@@ -50,11 +50,11 @@ func (r relaySource) ClaimOne(ctx context.Context, id string, d runner.Demand) (
 }
 
 func (r relaySource) Extend(ctx context.Context, held []*Lease) (lost []*Lease, err error) {
-	terms, err := r.claimTerms()
+	params, err := r.claimParams()
 	if err != nil {
 		return nil, err
 	}
-	lost, err = r.store.extendLeases(ctx, held, terms.Until)
+	lost, err = r.store.extendLeases(ctx, held, params.Until)
 	return lost, wrapErr("extend leases", "", err)
 }
 
@@ -65,13 +65,13 @@ func (r relaySource) Work(job *runner.Job, l *Lease) {
 // Release frees the leases asynchronously, so that one locked execution does not delay the others.
 func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Lease)) {
 	now := r.store.now()
-	plain := releaseOutcome(&r.store.rules, now, nil)
+	plain := newReleaseUpdate(&r.store.documentRules, now, nil)
 	for _, l := range leases {
-		outcome := plain
-		if l.mayBeSplit() {
-			outcome = releaseOutcome(r.store.rulesFor(l), now, nil)
+		finishUpdate := plain
+		if l.mayTrackTimersSeparately() {
+			finishUpdate = newReleaseUpdate(r.store.updateRulesForLease(l), now, nil)
 		}
-		r.finisher.finish(ctx, l, outcome, func(err error) {
+		r.finisher.enqueueFinish(ctx, l, finishUpdate, func(err error) {
 			if err != nil {
 				r.reportLeaseLost(l, err)
 			}
@@ -81,12 +81,12 @@ func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Le
 }
 
 func (r relaySource) Describe(l *Lease) runner.Item {
-	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.retryPolicy.Exhausted(l.countedAttempts()+1, l.crashes+1)}
-	if l.afterCrash && !r.retryPolicy.Exhausted(l.countedAttempts(), l.crashes) { // an entry with no attempts left is dead-lettered without a handler call, so it cannot crash again
-		item.Crashes = max(l.crashes, 1)
+	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.retryPolicy.Exhausted(l.attemptsTowardLimit()+1, l.consecutiveCrashes+1)}
+	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.attemptsTowardLimit(), l.consecutiveCrashes) { // an entry with no attempts left is dead-lettered without a handler call, so it cannot crash again
+		item.Crashes = max(l.consecutiveCrashes, 1)
 	}
-	if l.passed != nil {
-		l = l.passed // a timer has no payload, so count the bytes of the spawns and events that it overtakes
+	if l.overtakenByTimer != nil {
+		l = l.overtakenByTimer // a timer has no payload, so count the bytes of the spawns and events that it overtakes
 	}
 	for _, e := range l.Outbox {
 		item.Bytes += len(e.Event)
@@ -109,38 +109,40 @@ func (r relaySource) Notify() { r.store.notifier.Notify(r.store.now()) }
 // fails with ErrLeaseLost otherwise. No relay delivers a withdrawn entry afterwards. Its earlier attempts may
 // have reached the receiver even though they failed, for example with a timeout.
 func PassedEntries(ctx context.Context) []Entry {
-	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.passed != nil {
-		return sc.lease.passed.entries()
+	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.overtakenByTimer != nil {
+		return sc.lease.overtakenByTimer.entries()
 	}
 	return nil
 }
 
-// mayBeSplit reports whether the stored lease may track an event's backoff separately from the timers. It is
+// mayTrackTimersSeparately reports whether the stored lease may track an event's backoff separately from the timers. It is
 // true for a Lease without entries, which may never have been read from its document.
-func (l *Lease) mayBeSplit() bool { return l.split || l.numEntries() == 0 }
+func (l *Lease) mayTrackTimersSeparately() bool {
+	return l.tracksTimersSeparately || l.numEntries() == 0
+}
 
-// rulesFor returns the rules for building the update that completes, retries or releases l.
-func (s *Store) rulesFor(l *Lease) *document.Rules {
-	if l.mayBeSplit() {
-		return s.rules.WithSplitLeases()
+// updateRulesForLease returns the rules for building the update that completes, retries or releases l.
+func (s *Store) updateRulesForLease(l *Lease) *document.Rules {
+	if l.mayTrackTimersSeparately() {
+		return s.documentRules.WithSplitLeases()
 	}
-	return &s.rules
+	return &s.documentRules
 }
 
-// timersPassBackoff reports whether TimersPassBackoff is set and the relay delivers timers at all.
-func (r *Relay) timersPassBackoff() bool {
-	return r.cfg.TimersPassBackoff && r.store.rules.Relayed.Has(document.Timers)
+// deliversTimersDuringBackoff reports whether TimersPassBackoff is set and the relay delivers timers at all.
+func (r *Relay) deliversTimersDuringBackoff() bool {
+	return r.cfg.TimersPassBackoff && r.store.documentRules.Relayed.Has(document.Timers)
 }
 
-// maxDefinitions keeps a claim within the number of index scans that the server merges without sorting.
-const maxDefinitions = 100
+// maxDefinitionsPerRelay keeps a claim within the number of index scans that the server merges without sorting.
+const maxDefinitionsPerRelay = 100
 
 const reasonNeedsDefinitionIndex = "requires Config.ClaimByDefinition, which makes Setup create the necessary index"
 
 // validateDefinition validates a filter on one definition ID. An empty id means no filter.
 func (s *Store) validateDefinition(field, id string) error {
 	if id != "" && !s.cfg.ClaimByDefinition {
-		return invalid(field, reasonNeedsDefinitionIndex)
+		return newValidationError(field, reasonNeedsDefinitionIndex)
 	}
 	return validateOptionalText(field, id)
 }
@@ -151,9 +153,9 @@ func (s *Store) validateDefinitions(field string, definitions []string) ([]strin
 	case len(definitions) == 0:
 		return nil, nil
 	case !s.cfg.ClaimByDefinition:
-		return nil, invalid(field, reasonNeedsDefinitionIndex)
-	case len(definitions) > maxDefinitions:
-		return nil, invalid(field, fmt.Sprintf("must have at most %d definitions", maxDefinitions))
+		return nil, newValidationError(field, reasonNeedsDefinitionIndex)
+	case len(definitions) > maxDefinitionsPerRelay:
+		return nil, newValidationError(field, fmt.Sprintf("must have at most %d definitions", maxDefinitionsPerRelay))
 	}
 	for i, id := range definitions {
 		if err := validateOptionalText("", id); err != nil {

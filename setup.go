@@ -82,14 +82,14 @@ func (s *Store) createNotifierCollection(ctx context.Context) {
 // collection, and a process that finds different ones logs a warning. The check is advisory: a process
 // without the privileges for it still works.
 
-// settingsID is the _id of the settings document in the counters collection.
-const settingsID = "settings"
+// settingsDocumentID is the _id of the settings document in the counters collection.
+const settingsDocumentID = "settings"
 
 // sharedSettings returns the settings that processes must agree on, in their stored form.
 func (s *Store) sharedSettings() bson.D {
 	kinds := bson.A{}
 	for _, kind := range []document.Kind{document.Outbox, document.Spawns, document.Timers} {
-		if s.rules.Relayed.Has(kind) {
+		if s.documentRules.Relayed.Has(kind) {
 			kinds = append(kinds, kind.Field())
 		}
 	}
@@ -125,17 +125,17 @@ func (s *Store) recordSettings(ctx context.Context) {
 	own := s.sharedSettings()
 	last := bson.D{{Key: "$each", Value: bson.A{append(own[:len(own):len(own)], bson.E{Key: "at", Value: s.now()})}}, {Key: "$slice", Value: -10}}
 	update := bson.D{{Key: "$set", Value: own}, {Key: "$push", Value: rawbson.Op("set_up", last)}}
-	before, err := s.counters.FindOneAndUpdate(ctx, document.ByID(settingsID), update, options.FindOneAndUpdate().SetUpsert(true)).Raw()
+	before, err := s.counters.FindOneAndUpdate(ctx, document.ByID(settingsDocumentID), update, options.FindOneAndUpdate().SetUpsert(true)).Raw()
 	if err == nil { // otherwise there were no previous settings, or they are inaccessible
 		s.compareSettings(before)
 	}
 }
 
-// checkSettings compares the store's settings with those that Setup recorded.
-func (s *Store) checkSettings(ctx context.Context) {
+// warnIfSettingsDiffer compares the store's settings with those that Setup recorded.
+func (s *Store) warnIfSettingsDiffer(ctx context.Context) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	if stored, err := s.counters.FindOne(ctx, document.ByID(settingsID)).Raw(); err == nil {
+	if stored, err := s.counters.FindOne(ctx, document.ByID(settingsDocumentID)).Raw(); err == nil {
 		s.compareSettings(stored)
 	}
 }
@@ -157,8 +157,8 @@ func (s *Store) compareSettings(stored bson.Raw) {
 	}
 }
 
-// adoptBatchSize is the maximum number of documents that Adopt reads and writes at a time.
-const adoptBatchSize = 200
+// backfillBatchSize is the maximum number of documents that Adopt reads and writes at a time.
+const backfillBatchSize = 200
 
 // Adopt adds the store's own fields to documents that the Python library harel created or wrote last, and
 // returns the number of documents changed. These are the fields that List filters by, taken from the
@@ -174,19 +174,19 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	if _, err := s.validNow(); err != nil { // Adopt stores the current time, so the clock must be in range
+	if _, err := s.nowOrRangeError(); err != nil { // Adopt stores the current time, so the clock must be in range
 		return 0, err
 	}
 	var changed int64
 	for after := ""; ; {
-		docs, _, err := s.findPage(ctx, document.AdoptQuery(after, adoptBatchSize))
+		docs, _, err := s.findPage(ctx, document.AdoptQuery(after, backfillBatchSize))
 		if err != nil {
 			return changed, wrapErr("adopt", "", err)
 		}
 		if len(docs) == 0 {
 			return changed, nil
 		}
-		n, err := s.adoptBatch(ctx, docs)
+		n, err := s.backfillStoreFields(ctx, docs)
 		changed += n
 		if err != nil {
 			return changed, wrapErr("adopt", "", err)
@@ -195,12 +195,12 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	}
 }
 
-// adoptBatch sets the missing or stale fields of docs, with one update per document.
-func (s *Store) adoptBatch(ctx context.Context, docs []bson.Raw) (changed int64, err error) {
+// backfillStoreFields sets the missing or stale fields of docs, with one update per document.
+func (s *Store) backfillStoreFields(ctx context.Context, docs []bson.Raw) (changed int64, err error) {
 	writes := make([]mongo.WriteModel, 0, len(docs))
 	for _, doc := range docs {
 		s.reportUnreadable(doc)
-		filter, update := s.rules.Adopt(doc, s.now())
+		filter, update := s.documentRules.Adopt(doc, s.now())
 		writes = append(writes, mongo.NewUpdateOneModel().SetFilter(filter).SetUpdate(update))
 	}
 	ctx, cancel := s.withOpTimeout(ctx)
@@ -233,5 +233,5 @@ func (s *Store) reportUnreadable(doc bson.Raw) {
 			}
 		}
 	}
-	s.reportDamage(damageOf(r))
+	s.reportDamage(damagedErrorOf(r))
 }

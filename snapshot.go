@@ -63,8 +63,8 @@ func (w *jsonWriter) release() {
 	jsonWriters.Put(w)
 }
 
-// encode encodes the snapshot or an event of execution id, and validates the result if it is JSON.
-func (s *Store) encode(id, field string, v any) ([]byte, error) {
+// encodeWithCodec encodes the snapshot or an event of execution id, and validates the result if it is JSON.
+func (s *Store) encodeWithCodec(id, field string, v any) ([]byte, error) {
 	data, err := s.cfg.Codec.Marshal(v)
 	if err != nil {
 		return nil, &ValidationError{Field: field, Reason: "cannot be encoded: " + err.Error(), cause: err}
@@ -81,14 +81,14 @@ func (s *Store) checkJSON(id, field string, text []byte, v any) error {
 	case "":
 		return nil
 	case codec.LoneSurrogateReason:
-		return s.rejectIfStrict(id, &ValidationError{Field: field, Reason: reason})
+		return s.rejectIfStrictJSON(id, &ValidationError{Field: field, Reason: reason})
 	default:
-		return invalid(field, reason)
+		return newValidationError(field, reason)
 	}
 }
 
-// rejectIfStrict returns problem if Config.StrictJSON is set, and otherwise logs it.
-func (s *Store) rejectIfStrict(id string, problem *ValidationError) error {
+// rejectIfStrictJSON returns problem if Config.StrictJSON is set, and otherwise logs it.
+func (s *Store) rejectIfStrictJSON(id string, problem *ValidationError) error {
 	if s.cfg.StrictJSON {
 		return problem
 	}
@@ -102,22 +102,22 @@ func (s *Store) encodeSnapshot(h *Header, exe Execution) ([]byte, error) {
 	data, err := func() ([]byte, error) {
 		h.Version++
 		defer func() { h.Version-- }() // deferred in case the codec panics
-		return s.encode(h.ID, "Execution", exe)
+		return s.encodeWithCodec(h.ID, "Execution", exe)
 	}()
 	if err != nil || !s.usesJSON {
 		return data, err
 	}
-	if problem := checkLoadable(exe, data); problem != nil {
-		return data, s.rejectIfStrict(h.ID, problem)
+	if problem := checkSnapshotDecodable(exe, data); problem != nil {
+		return data, s.rejectIfStrictJSON(h.ID, problem)
 	}
 	return data, nil
 }
 
-// keepUnknownMembers adds to c the JSON members of the stored snapshot that exe's type cannot represent, and
+// keepUnknownJSONMembers adds to c the JSON members of the stored snapshot that exe's type cannot represent, and
 // the labels that describe them.
-func (s *Store) keepUnknownMembers(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
+func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
 	if h.cachedSnapshot() == nil && h.Version > 0 {
-		if err := s.loadCache(ctx, h); err != nil {
+		if err := s.loadDocumentCache(ctx, h); err != nil {
 			return wrapErr("commit", h.ID, err)
 		}
 	}
@@ -126,24 +126,24 @@ func (s *Store) keepUnknownMembers(ctx context.Context, c *document.Contents, h 
 		return nil
 	}
 	own := c.Data
-	c.Data = jsonmerge.Merge(stored.text, own, mergeType(exe))
+	c.Data = jsonmerge.Merge(stored.text, own, jsonMergeTypeOf(exe))
 	if !bytes.Equal(c.Data, own) {
-		keepUnknownLabels(c, h, exe, own)
+		keepLabelsOfUnknownMembers(c, h, exe, own)
 	}
 	return nil
 }
 
-func mergeType(exe Execution) jsonmerge.Type {
+func jsonMergeTypeOf(exe Execution) jsonmerge.Type {
 	_, encodes := exe.(json.Marshaler)
 	_, decodes := exe.(json.Unmarshaler)
-	return jsonmerge.Type{Struct: reflect.TypeOf(exe).Elem(), Codec: jsonCodec{}, CustomJSON: encodes || decodes, ScalarKeys: headerKeys}
+	return jsonmerge.Type{Struct: reflect.TypeOf(exe).Elem(), Codec: jsonCodec{}, CustomJSON: encodes || decodes, ScalarKeys: headerJSONKeys}
 }
 
 // decodeSnapshot decodes data into the zeroed exe. A snapshot stored as text is always decoded as JSON,
 // regardless of Config.Codec.
 func (s *Store) decodeSnapshot(data []byte, text bool, exe Execution) error {
 	if text {
-		return decodeText(data, exe)
+		return decodeJSONSnapshot(data, exe)
 	}
 	return s.cfg.Codec.Unmarshal(data, exe)
 }
@@ -155,16 +155,16 @@ type snapshotText struct{ text []byte }
 // cachedSnapshot returns the stored snapshot of h's current version, or nil if it is not cached. Even version
 // 0 can have a snapshot, if another writer stored one with that version.
 func (h *Header) cachedSnapshot() *snapshotText {
-	if h.cache.Version != h.Version || h.cache.id != h.ID {
+	if h.cache.Version != h.Version || h.cache.executionID != h.ID {
 		return nil
 	}
 	return h.cache.snapshot
 }
 
-// loadCache reads the stored snapshot and state into h, for a value that was not loaded from the store.
+// loadDocumentCache reads the stored snapshot and state into h, for a value that was not loaded from the store.
 // Caching them before the write keeps a repeated commit from being merged with its own result. If the
 // document is missing, damaged or at another version, nothing is cached, and the update reports that.
-func (s *Store) loadCache(ctx context.Context, h *Header) error {
+func (s *Store) loadDocumentCache(ctx context.Context, h *Header) error {
 	doc, err := s.readFields(ctx, "commit", h.ID, document.LoadFields)
 	if errors.Is(err, ErrNotFound) {
 		return nil
@@ -179,12 +179,12 @@ func (s *Store) loadCache(ctx context.Context, h *Header) error {
 	if r.Damage != nil || version != h.Version || !json.Valid(data) {
 		return nil
 	}
-	h.cache = documentCache{KnownState: k, id: h.ID, unresolved: h.cache.unresolved, snapshot: &snapshotText{data}}
+	h.cache = documentCache{KnownState: k, executionID: h.ID, unknownOutcomes: h.cache.unknownOutcomes, snapshot: &snapshotText{data}}
 	return nil
 }
 
-// headerKeys are the JSON keys of the Header's fields in a snapshot.
-var headerKeys = func() (keys []string) {
+// headerJSONKeys are the JSON keys of the Header's fields in a snapshot.
+var headerJSONKeys = func() (keys []string) {
 	for i := range headerType.NumField() {
 		if f := headerType.Field(i); f.IsExported() {
 			keys = append(keys, codec.JSONKey(f))
@@ -193,14 +193,14 @@ var headerKeys = func() (keys []string) {
 	return keys
 }()
 
-// checkLoadable returns an error if text, the JSON of exe, cannot be decoded back into exe's type.
-func checkLoadable(exe Execution, text []byte) *ValidationError {
+// checkSnapshotDecodable returns an error if text, the JSON of exe, cannot be decoded back into exe's type.
+func checkSnapshotDecodable(exe Execution, text []byte) *ValidationError {
 	v := reflect.ValueOf(exe).Elem()
-	if canHoldExecution(exe, text) && !codec.MayFailToDecode(v) {
+	if isJSONObjectOrHasUnmarshaler(exe, text) && !codec.MayFailToDecode(v) {
 		return nil
 	}
 	decoded := reflect.New(v.Type()).Interface().(Execution)
-	err := decodeText(text, decoded)
+	err := decodeJSONSnapshot(text, decoded)
 	if err == nil {
 		return nil
 	}
@@ -214,9 +214,9 @@ func checkLoadable(exe Execution, text []byte) *ValidationError {
 	), cause: err}
 }
 
-// decodeText decodes the JSON of a snapshot into the zeroed exe.
-func decodeText(text []byte, exe Execution) error {
-	if !canHoldExecution(exe, text) {
+// decodeJSONSnapshot decodes the JSON of a snapshot into the zeroed exe.
+func decodeJSONSnapshot(text []byte, exe Execution) error {
+	if !isJSONObjectOrHasUnmarshaler(exe, text) {
 		return errNotJSONObject
 	}
 	return jsonCodec{}.Unmarshal(text, exe)
@@ -224,9 +224,9 @@ func decodeText(text []byte, exe Execution) error {
 
 var errNotJSONObject = errors.New("is not a JSON object")
 
-// canHoldExecution reports whether text is a JSON object, or exe has its own UnmarshalJSON. Without this
+// isJSONObjectOrHasUnmarshaler reports whether text is a JSON object, or exe has its own UnmarshalJSON. Without this
 // check, JSON null would silently decode to a zero value.
-func canHoldExecution(exe Execution, text []byte) bool {
+func isJSONObjectOrHasUnmarshaler(exe Execution, text []byte) bool {
 	_, hasUnmarshaler := exe.(json.Unmarshaler)
 	return hasUnmarshaler || bytes.HasPrefix(bytes.TrimLeft(text, " \t\r\n"), []byte{'{'})
 }

@@ -36,21 +36,21 @@ type Store struct {
 	executions *mongox.DurableCollection
 	counters   *mongox.DurableCollection
 
-	rules          document.Rules
-	usesJSON       bool                // true if snapshots and events are stored as JSON text
-	updates        *groupcommit.Group  // batches concurrent commits into one command
-	seqAllocator   *sequence.Allocator // allocates sequence numbers for events and spawns
-	relays         relaySet            // the relays running on this store
-	notifier       *notify.Notifier    // wakes relays in other processes
-	sweeps         [3]sweepEstimate    // one estimate each for PendingOutbox, PendingSpawns and DueTimers, indexed by document.Kind
-	claimPosition  queuePosition       // where in the queue of due executions Claim reads next, if it has no definition filter
-	suspects       runner.Suspects     // executions whose handler may have crashed a process; shared by the store's relays
-	rateLimitedLog *slog.Logger        // for warnings that could occur on every commit
+	documentRules       document.Rules
+	usesJSON            bool                     // true if snapshots and events are stored as JSON text
+	commitBatcher       *groupcommit.Group       // batches concurrent commits into one command
+	seqAllocator        *sequence.Allocator      // allocates sequence numbers for events and spawns
+	relays              relaySet                 // the relays running on this store
+	notifier            *notify.Notifier         // wakes relays in other processes
+	entriesPerDocByKind [3]entriesPerDocEstimate // one estimate each for PendingOutbox, PendingSpawns and DueTimers, indexed by document.Kind
+	claimPosition       claimQueuePosition       // where in the queue of due executions Claim reads next, if it has no definition filter
+	crashSuspects       runner.Suspects          // executions whose handler may have crashed a process; shared by the store's relays
+	rateLimitedLog      *slog.Logger             // for warnings that could occur on every commit
 
-	writeLatency    atomic.Int64              // duration of the latest write by a claim
-	longerTimeoutAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
-	late            lateLeases
-	locked          lockedExecutions
+	writeLatencyNanos        atomic.Int64              // duration of the latest write by a claim
+	lastLongerTimeoutRetryAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
+	timedOutClaims           timedOutClaims
+	lockedExecutions         lockedExecutions
 }
 
 // New returns a Store that uses client. It does no network I/O, and the zero Config is valid. The store
@@ -59,7 +59,7 @@ type Store struct {
 // Returns ErrInvalid if client is nil or a field of cfg is invalid.
 func New(client *mongo.Client, cfg Config) (*Store, error) {
 	if client == nil {
-		return nil, invalid("client", "must not be nil")
+		return nil, newValidationError("client", "must not be nil")
 	}
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -72,11 +72,11 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	journaled := mongox.NewDurableDatabase(db, cfg.WriteConcern)
 	s := &Store{
 		cfg: cfg, client: client, executions: journaled.Collection(cfg.Prefix + "executions"), counters: journaled.Collection(cfg.Prefix + "counters"),
-		rules: cfg.documentRules(), rateLimitedLog: texts.RateLimited(cfg.Logger),
+		documentRules: cfg.documentRules(), rateLimitedLog: texts.RateLimited(cfg.Logger),
 	}
 	_, s.usesJSON = cfg.Codec.(jsonCodec)
-	s.updates = groupcommit.New(groupcommit.Config{Coll: s.executions, WithTimeout: s.withOpTimeout, IsStandalone: s.isStandalone})
-	s.seqAllocator = sequence.New(newCounters(s), cfg.SeqBlock)
+	s.commitBatcher = groupcommit.New(groupcommit.Config{Coll: s.executions, WithTimeout: s.withOpTimeout, IsStandalone: s.isStandalone})
+	s.seqAllocator = sequence.New(newSequenceCounters(s), cfg.SeqBlock)
 	s.notifier = notify.New(db, cfg.Prefix, cfg.Logger)
 	return s, nil
 }
@@ -104,7 +104,7 @@ func databaseOptions(cfg Config) *options.DatabaseOptionsBuilder {
 // passed to New stays connected.
 // Returns ctx's error if ctx ends first.
 func (s *Store) Close(ctx context.Context) error {
-	for _, idle := range []func(context.Context) error{s.seqAllocator.Idle, s.updates.WaitIdle, s.notifier.Flush} {
+	for _, idle := range []func(context.Context) error{s.seqAllocator.Idle, s.commitBatcher.WaitIdle, s.notifier.Flush} {
 		if err := idle(ctx); err != nil {
 			return wrapErr("close", "", err)
 		}
@@ -126,11 +126,11 @@ func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.Can
 // now returns the time of Config.Clock in Unix seconds, as documents store it.
 func (s *Store) now() float64 { return document.Seconds(s.cfg.Clock.Now()) }
 
-// validNow is like now, but returns ErrInvalid if a document cannot store the time.
-func (s *Store) validNow() (float64, error) {
+// nowOrRangeError is like now, but returns ErrInvalid if a document cannot store the time.
+func (s *Store) nowOrRangeError() (float64, error) {
 	now := s.now()
 	if !document.FitsSeconds(now) {
-		return 0, invalid("Config.Clock", "must return a time in the years 1 to 9999")
+		return 0, newValidationError("Config.Clock", "must return a time in the years 1 to 9999")
 	}
 	return now, nil
 }
@@ -191,7 +191,7 @@ func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) 
 		if updateErr == nil {
 			return res.MatchedCount, nil
 		}
-		if err = updateErr; !mayHaveApplied(err) || ctx.Err() != nil {
+		if err = updateErr; !writeMayHaveApplied(err) || ctx.Err() != nil {
 			break
 		}
 	}
@@ -206,7 +206,7 @@ func joinsTransaction(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 	if !sess.TransactionRunning() {
-		return false, invalid("ctx", "must not carry a session without an open transaction")
+		return false, newValidationError("ctx", "must not carry a session without an open transaction")
 	}
 	return true, nil
 }
@@ -219,7 +219,7 @@ func withoutSession(ctx context.Context) context.Context { return mongox.Without
 func rejectTransaction(ctx context.Context) (context.Context, error) {
 	ctx, reason := mongox.RejectTransaction(ctx)
 	if reason != "" {
-		return nil, invalid("ctx", reason)
+		return nil, newValidationError("ctx", reason)
 	}
 	return ctx, nil
 }
@@ -236,7 +236,7 @@ func rejectTransaction(ctx context.Context) (context.Context, error) {
 func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
 	if err != nil {
-		return nil, invalid("uri", mongox.InvalidURIReason(uri, err))
+		return nil, newValidationError("uri", mongox.InvalidURIReason(uri, err))
 	}
 	s, err := New(client, cfg)
 	if err == nil {
@@ -263,8 +263,8 @@ func (s *Store) warnIfURIDatabaseIgnored(uri string, cfg Config) {
 }
 
 const (
-	maxLoginAttempts = 3 // more failed logins could lock the account
-	waitLogInterval  = time.Minute
+	maxLoginAttempts      = 3 // more failed logins could lock the account
+	serverWaitLogInterval = time.Minute
 
 	firstPingTimeout = 2 * time.Second  // short, so that the log soon shows why the server is unavailable
 	pingTimeout      = 10 * time.Second // enough for TLS and a login on a distant server
@@ -298,7 +298,7 @@ func (s *Store) awaitServer(ctx context.Context) error {
 		} else if serverErr != nil {
 			err = fmt.Errorf("%w; earlier error: %w", err, serverErr)
 		}
-		if time.Since(loggedAt) > waitLogInterval {
+		if time.Since(loggedAt) > serverWaitLogInterval {
 			s.cfg.Logger.Warn("mongostore: waiting for the server", "error", err)
 			loggedAt = time.Now()
 		}

@@ -19,7 +19,7 @@ import (
 
 // The fuzzer stores an arbitrary document next to a valid one and calls every method. Each call must return
 // only documented errors, and the valid document must still be served.
-func FuzzTheStoreLivesWithWhateverIsStored(f *testing.F) {
+func FuzzStoreToleratesAnyStoredDocument(f *testing.F) {
 	client, database := mongotest.Standalone(f).Database(f)
 	s, err := New(client, Config{Database: database, Clock: fixedClock{}})
 	require.NoError(f, err)
@@ -157,8 +157,8 @@ func (s *Store) callSweeps(ctx context.Context, t *testing.T, shows func(what st
 		page, err := s.DeadLetters(ctx, opts)
 		requireDocumentedError(t, "DeadLetters", err)
 		for _, l := range page.Items {
-			key, _ := keyOf(l.Entry)
-			ids = append(ids, key.execution)
+			key, _ := entryKeyOf(l.Entry)
+			ids = append(ids, key.executionID)
 		}
 		if opts.Cursor = page.Next; page.Next == "" {
 			break
@@ -170,8 +170,8 @@ func (s *Store) callSweeps(ctx context.Context, t *testing.T, shows func(what st
 		page, err := s.Stuck(ctx, opts)
 		requireDocumentedError(t, "Stuck", err)
 		for _, found := range page.Items {
-			key, _ := keyOf(found.Entry)
-			ids = append(ids, key.execution)
+			key, _ := entryKeyOf(found.Entry)
+			ids = append(ids, key.executionID)
 		}
 		if opts.Cursor = page.Next; page.Next == "" {
 			break

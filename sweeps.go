@@ -30,7 +30,7 @@ import (
 //
 // Returns ErrInvalid if limit is negative.
 func (s *Store) PendingOutbox(ctx context.Context, limit int) ([]OutboxEntry, error) {
-	return sweepPending(ctx, s, document.Outbox, limit, s.readOutboxEntry, func(e OutboxEntry) int64 { return e.Seq })
+	return readOldestPendingEntries(ctx, s, document.Outbox, limit, s.readOutboxEntry, func(e OutboxEntry) int64 { return e.Seq })
 }
 
 // PendingSpawns returns up to limit spawns awaiting creation, lowest sequence numbers first. A limit of 0
@@ -38,58 +38,58 @@ func (s *Store) PendingOutbox(ctx context.Context, limit int) ([]OutboxEntry, er
 //
 // Returns ErrInvalid if limit is negative.
 func (s *Store) PendingSpawns(ctx context.Context, limit int) ([]SpawnEntry, error) {
-	return sweepPending(ctx, s, document.Spawns, limit, readSpawnEntry, func(e SpawnEntry) int64 { return e.Seq })
+	return readOldestPendingEntries(ctx, s, document.Spawns, limit, readSpawnEntry, func(e SpawnEntry) int64 { return e.Seq })
 }
 
-// sweepEstimate remembers the average number of entries per document in the last query for pending entries,
+// entriesPerDocEstimate remembers the average number of entries per document in the last query for pending entries,
 // so that the next query reads about as many documents as it needs.
-type sweepEstimate struct{ entriesPerDocument atomic.Uint64 }
+type entriesPerDocEstimate struct{ entriesPerDocument atomic.Uint64 }
 
-func (sw *sweepEstimate) documentsNeeded(entries int) int {
+func (sw *entriesPerDocEstimate) documentsNeeded(entries int) int {
 	average := max(math.Float64frombits(sw.entriesPerDocument.Load()), 1)
 	return min(int(math.Ceil(float64(entries)/average)), entries) + 1
 }
 
-func (sw *sweepEstimate) record(entries, documents int) {
+func (sw *entriesPerDocEstimate) updateAverage(entries, documents int) {
 	if documents > 0 {
 		sw.entriesPerDocument.Store(math.Float64bits(float64(entries) / float64(documents)))
 	}
 }
 
-// sweepPending returns the limit pending entries with the lowest sequence numbers, reading more documents
+// readOldestPendingEntries returns the limit pending entries with the lowest sequence numbers, reading more documents
 // until no unread one can hold such an entry. A malformed entry is skipped and hides no other entry.
-func sweepPending[E any](ctx context.Context, s *Store, kind document.Kind, limit int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) ([]E, error) {
-	limit, err := resolveLimit("limit", limit)
+func readOldestPendingEntries[E any](ctx context.Context, s *Store, kind document.Kind, limit int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) ([]E, error) {
+	limit, err := validateAndDefaultLimit("limit", limit)
 	if err != nil {
 		return nil, err
 	}
 	depth := limit // maximum number of entries fetched per document
-	for documents := s.sweeps[kind].documentsNeeded(limit); ; {
+	for documents := s.entriesPerDocByKind[kind].documentsNeeded(limit); ; {
 		docs, err := s.find(withoutSession(ctx), document.PendingQuery(kind, depth, documents))
 		if err != nil {
 			return nil, wrapErr("read pending "+kind.Field(), "", err)
 		}
 		found := readEntries(kind, docs, depth, read, seq)
 		slices.SortFunc(found.entries, func(a, b E) int { return cmp.Compare(seq(a), seq(b)) })
-		complete := len(docs) < documents || found.undamaged > limit
+		complete := len(docs) < documents || found.undamagedDocCount > limit
 		switch {
-		case found.truncated && depth < maxLimit:
+		case found.needsMoreEntriesPerDoc && depth < maxQueryLimit:
 			depth *= 2
-		case complete || len(found.entries) >= limit && seq(found.entries[limit-1]) <= found.bound:
-			s.sweeps[kind].record(len(found.entries), len(docs)-found.unreadable)
-			for _, damage := range found.damage {
+		case complete || len(found.entries) >= limit && seq(found.entries[limit-1]) <= found.minSeqOfLaterDocs:
+			s.entriesPerDocByKind[kind].updateAverage(len(found.entries), len(docs)-found.unreadableDocCount)
+			for _, damage := range found.damageErrors {
 				s.reportDamage(damage)
 			}
-			return durableEntries(ctx, s, found.entries[:min(limit, len(found.entries))])
+			return awaitEntriesDurable(ctx, s, found.entries[:min(limit, len(found.entries))])
 		default:
-			documents = min(2*documents, limit+1+len(docs)-found.undamaged)
+			documents = min(2*documents, limit+1+len(docs)-found.undamagedDocCount)
 		}
 	}
 }
 
-// durableEntries waits until a server crash can no longer undo the entries, and returns them. It skips the
+// awaitEntriesDurable waits until a server crash can no longer undo the entries, and returns them. It skips the
 // wait for a read-only user, who lacks the privilege for it and cannot ack a delivery anyway.
-func durableEntries[E any](ctx context.Context, s *Store, entries []E) ([]E, error) {
+func awaitEntriesDurable[E any](ctx context.Context, s *Store, entries []E) ([]E, error) {
 	if len(entries) == 0 {
 		return entries, nil
 	}
@@ -97,7 +97,7 @@ func durableEntries[E any](ctx context.Context, s *Store, entries []E) ([]E, err
 	defer cancel()
 	ahead, err := s.executions.MayReadUnjournaled(ctx)
 	if ahead {
-		err = s.awaitWrites(ctx)
+		err = s.awaitWritesDurable(ctx)
 	}
 	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return nil, wrapErr("wait for the journal", "", err)
@@ -107,12 +107,12 @@ func durableEntries[E any](ctx context.Context, s *Store, entries []E) ([]E, err
 
 // foundEntries is the result of decoding a batch of documents sorted by their lowest sequence number.
 type foundEntries[E any] struct {
-	entries    []E
-	bound      int64   // no later document has an entry with a lower sequence number
-	unreadable int     // number of documents without a readable entry
-	undamaged  int     // number of documents without damage
-	truncated  bool    // a document with malformed entries may have valid ones beyond those fetched
-	damage     []error // errors for the malformed entries and damaged documents that were skipped
+	entries                []E
+	minSeqOfLaterDocs      int64   // no later document has an entry with a lower sequence number
+	unreadableDocCount     int     // number of documents without a readable entry
+	undamagedDocCount      int     // number of documents without damage
+	needsMoreEntriesPerDoc bool    // a document with malformed entries may have valid ones beyond those fetched
+	damageErrors           []error // errors for the malformed entries and damaged documents that were skipped
 }
 
 func readEntries[E any](kind document.Kind, docs []bson.Raw, depth int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) (f foundEntries[E]) {
@@ -122,23 +122,23 @@ func readEntries[E any](kind document.Kind, docs []bson.Raw, depth int, read fun
 		for _, raw := range docReader.Documents(kind.Field()) {
 			r := document.ReadFound(doc)
 			e := read(r, raw)
-			if err := damageOf(r); err != nil {
-				f.damage = append(f.damage, err)
+			if err := damagedErrorOf(r); err != nil {
+				f.damageErrors = append(f.damageErrors, err)
 				damaged = true
 				continue
 			}
 			f.entries = append(f.entries, e)
 			lowest = min(lowest, seq(e))
 		}
-		f.damage = append(f.damage, damageOf(docReader))
+		f.damageErrors = append(f.damageErrors, damagedErrorOf(docReader))
 		damaged = damaged || docReader.Damage != nil
-		f.truncated = f.truncated || damaged && len(docReader.Values(kind.Field())) >= depth
+		f.needsMoreEntriesPerDoc = f.needsMoreEntriesPerDoc || damaged && len(docReader.Values(kind.Field())) >= depth
 		switch {
 		case len(f.entries) == before:
-			f.unreadable++
+			f.unreadableDocCount++
 		case !damaged: // a damaged document's sort position may come from a malformed entry, so it says nothing about later documents
-			f.bound = max(f.bound, lowest)
-			f.undamaged++
+			f.minSeqOfLaterDocs = max(f.minSeqOfLaterDocs, lowest)
+			f.undamagedDocCount++
 		}
 	}
 	return f
@@ -152,26 +152,26 @@ func readEntries[E any](kind document.Kind, docs []bson.Raw, depth int, read fun
 //
 // Returns ErrLeaseLost with the affected executions, or ErrInvalid if an entry has no ExecutionID.
 func (s *Store) AckOutbox(ctx context.Context, entries ...OutboxEntry) error {
-	return ackAll(ctx, s, document.Outbox, entries)
+	return validateAndAckEntries(ctx, s, document.Outbox, entries)
 }
 
 // AckSpawn is like AckOutbox, for spawn entries whose child has been created.
 //
 // Returns ErrLeaseLost with the affected executions, or ErrInvalid if an entry has no ParentID.
 func (s *Store) AckSpawn(ctx context.Context, entries ...SpawnEntry) error {
-	return ackAll(ctx, s, document.Spawns, entries)
+	return validateAndAckEntries(ctx, s, document.Spawns, entries)
 }
 
-func ackAll[E Entry](ctx context.Context, s *Store, kind document.Kind, entries []E) error {
-	keys, err := validKeys(entries)
+func validateAndAckEntries[E Entry](ctx context.Context, s *Store, kind document.Kind, entries []E) error {
+	keys, err := validateEntryKeys(entries)
 	if err != nil {
 		return err
 	}
-	return s.ack(ctx, kind, keys...)
+	return s.ackEntries(ctx, kind, keys...)
 }
 
-// ack removes events or spawns. The update is idempotent, so it is resent once after a lost reply.
-func (s *Store) ack(ctx context.Context, kind document.Kind, keys ...entryKey) error {
+// ackEntries removes events or spawns. The update is idempotent, so it is resent once after a lost reply.
+func (s *Store) ackEntries(ctx context.Context, kind document.Kind, keys ...entryKey) error {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -180,32 +180,32 @@ func (s *Store) ack(ctx context.Context, kind document.Kind, keys ...entryKey) e
 		return err
 	}
 	for _, key := range keys {
-		s.leaseScopeFor(ctx, key.execution).invalidateCache()
+		s.leaseScopeFor(ctx, key.executionID).invalidateCache()
 	}
 	acks := groupAcks(keys)
-	lost, err := s.ackOnce(ctx, acks, inTransaction)
-	if mayHaveApplied(err) && !inTransaction && ctx.Err() == nil {
-		lost, err = s.ackOnce(ctx, acks, inTransaction)
+	lost, err := s.sendAcks(ctx, acks, inTransaction)
+	if writeMayHaveApplied(err) && !inTransaction && ctx.Err() == nil {
+		lost, err = s.sendAcks(ctx, acks, inTransaction)
 	}
 	if err == nil && len(lost) > 0 {
 		err = &LeaseLostError{IDs: lost}
 	}
-	return wrapErr("ack "+kind.Field(), keys[0].execution, err)
+	return wrapErr("ack "+kind.Field(), keys[0].executionID, err)
 }
 
 // ackGroup holds entries to ack that share an execution and a lease token.
 type ackGroup struct {
-	first entryKey // any entry of the group; supplies the execution ID and the lease token
-	keys  []document.Key
+	firstEntryKey entryKey // any entry of the group; supplies the execution ID and the lease token
+	keys          []document.Key
 }
 
 func groupAcks(keys []entryKey) (all []*ackGroup) {
 	type target struct{ execution, token string }
 	groups := map[target]*ackGroup{}
 	for _, key := range keys {
-		t := target{key.execution, key.token}
+		t := target{key.executionID, key.leaseToken}
 		if groups[t] == nil {
-			groups[t] = &ackGroup{first: key}
+			groups[t] = &ackGroup{firstEntryKey: key}
 			all = append(all, groups[t])
 		}
 		groups[t].keys = append(groups[t].keys, key.Key)
@@ -213,9 +213,9 @@ func groupAcks(keys []entryKey) (all []*ackGroup) {
 	return all
 }
 
-// ackOnce sends the acks, and returns the executions whose lease was lost. If the stored list of entries is
+// sendAcks sends the acks, and returns the executions whose lease was lost. If the stored list of entries is
 // not an array, there is nothing to remove and the error is ignored, unless it has aborted a transaction.
-func (s *Store) ackOnce(ctx context.Context, groups []*ackGroup, inTransaction bool) (lost []string, err error) {
+func (s *Store) sendAcks(ctx context.Context, groups []*ackGroup, inTransaction bool) (lost []string, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	isIgnorable := func(err error) bool {
@@ -223,8 +223,8 @@ func (s *Store) ackOnce(ctx context.Context, groups []*ackGroup, inTransaction b
 	}
 	var plain []mongo.WriteModel // acks without a token need no match count, so they share one bulk write
 	for _, a := range groups {
-		filter, update := a.first.executionFilter(), any(document.PullUpdate(a.keys))
-		if a.first.token != "" {
+		filter, update := a.firstEntryKey.executionFilter(), any(document.PullUpdate(a.keys))
+		if a.firstEntryKey.leaseToken != "" {
 			update = document.AckUpdate(a.keys, false)
 		} else if len(groups) > 1 {
 			plain = append(plain, mongo.NewUpdateOneModel().SetFilter(filter).SetUpdate(update))
@@ -235,8 +235,8 @@ func (s *Store) ackOnce(ctx context.Context, groups []*ackGroup, inTransaction b
 		case isIgnorable(err):
 		case err != nil:
 			return nil, err
-		case a.first.token != "" && res.MatchedCount == 0:
-			lost = append(lost, a.first.execution)
+		case a.firstEntryKey.leaseToken != "" && res.MatchedCount == 0:
+			lost = append(lost, a.firstEntryKey.executionID)
 		}
 	}
 	if len(plain) > 0 {
@@ -248,20 +248,20 @@ func (s *Store) ackOnce(ctx context.Context, groups []*ackGroup, inTransaction b
 	return lost, err
 }
 
-func addAcks(c *document.Contents, acks []Entry) error {
+func addAcksToCommit(c *document.Contents, acks []Entry) error {
 	for i, entry := range acks {
-		key, err := keyOf(entry)
+		key, err := entryKeyOf(entry)
 		switch {
 		case err != nil:
-		case key.execution != c.ID:
-			err = invalid("", fmt.Sprintf("belongs to execution %q, not to %q", key.execution, c.ID))
-		case key.token != "" && c.Acks.Token != "" && key.token != c.Acks.Token:
-			err = invalid(".Token", "must be the same in all entries that have one")
+		case key.executionID != c.ID:
+			err = newValidationError("", fmt.Sprintf("belongs to execution %q, not to %q", key.executionID, c.ID))
+		case key.leaseToken != "" && c.Acks.Token != "" && key.leaseToken != c.Acks.Token:
+			err = newValidationError(".Token", "must be the same in all entries that have one")
 		}
 		if err != nil {
 			return prefixFieldIndex("Changes.Acks", i, err)
 		}
-		c.Acks.Token = cmp.Or(key.token, c.Acks.Token)
+		c.Acks.Token = cmp.Or(key.leaseToken, c.Acks.Token)
 		c.Acks.Keys = append(c.Acks.Keys, key.Key)
 		if key.Kind == document.Timers {
 			addTimerAck(c, key)
@@ -302,64 +302,64 @@ func addTimerAck(c *document.Contents, key entryKey) {
 //
 // Returns ErrInvalid if limit is negative.
 func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Timer, error) {
-	limit, err := resolveLimit("limit", limit)
+	limit, err := validateAndDefaultLimit("limit", limit)
 	if err != nil {
 		return nil, err
 	}
 	ctx = withoutSession(ctx)
 	at, canRepair := document.Seconds(now), true
 	var due []Timer
-	for from, documents := math.Inf(-1), s.sweeps[document.Timers].documentsNeeded(limit); ; {
+	for from, documents := math.Inf(-1), s.entriesPerDocByKind[document.Timers].documentsNeeded(limit); ; {
 		docs, err := s.find(ctx, document.DueTimersQuery(from, at, limit, documents))
 		if err != nil {
 			return nil, wrapErr("read due timers", "", err)
 		}
 		found := s.readDueTimers(docs, from)
-		valid := len(docs) - found.unreadable - len(found.stale)
-		if len(found.stale) > 0 {
-			canRepair = canRepair && s.recomputeTimerAt(ctx, found.stale, at) == nil
+		valid := len(docs) - found.unreadableDocCount - len(found.staleDocIDs)
+		if len(found.staleDocIDs) > 0 {
+			canRepair = canRepair && s.recomputeTimerAt(ctx, found.staleDocIDs, at) == nil
 		}
 		due = earliestTimers(append(due, found.due...), limit)
 		complete := len(docs) < documents || valid > limit
-		if complete || len(due) == limit && document.Seconds(due[limit-1].FireAt) <= found.bound {
-			s.sweeps[document.Timers].record(len(found.due), valid)
-			return durableEntries(ctx, s, due)
+		if complete || len(due) == limit && document.Seconds(due[limit-1].FireAt) <= found.minFireTimeOfLaterDocs {
+			s.entriesPerDocByKind[document.Timers].updateAverage(len(found.due), valid)
+			return awaitEntriesDurable(ctx, s, due)
 		}
 		if !canRepair { // a read-only user cannot correct a stale timer_at, and must read past such documents each time
-			found.unreadable += len(found.stale)
+			found.unreadableDocCount += len(found.staleDocIDs)
 		}
-		from, documents = found.bound, limit+1+2*found.unreadable // the next query starts at the last timer_at seen, so documents with exactly that time are read again
+		from, documents = found.minFireTimeOfLaterDocs, limit+1+2*found.unreadableDocCount // the next query starts at the last timer_at seen, so documents with exactly that time are read again
 	}
 }
 
 // foundTimers is the result of decoding a batch of documents sorted by their earliest timer.
 type foundTimers struct {
-	due        []Timer
-	bound      float64         // no later document has a timer that fires earlier
-	stale      []bson.RawValue // IDs of documents whose timer_at refers to a removed timer
-	unreadable int             // number of documents with an invalid _id
+	due                    []Timer
+	minFireTimeOfLaterDocs float64         // no later document has a timer that fires earlier
+	staleDocIDs            []bson.RawValue // IDs of documents whose timer_at refers to a removed timer
+	unreadableDocCount     int             // number of documents with an invalid _id
 }
 
 func (s *Store) readDueTimers(docs []bson.Raw, from float64) foundTimers {
-	found := foundTimers{bound: from}
+	found := foundTimers{minFireTimeOfLaterDocs: from}
 	for _, doc := range docs {
 		r := document.ReadFound(doc)
 		if r.Damage != nil {
-			found.unreadable++
-			s.reportDamage(damageOf(r))
+			found.unreadableDocCount++
+			s.reportDamage(damagedErrorOf(r))
 			continue
 		}
 		at, ok := document.ReadSeconds(doc.Lookup("timer_at"))
 		if !ok {
 			at = from
 		}
-		found.bound = max(found.bound, at)
-		due := timersOf(r.ID, r.DueTimers())
+		found.minFireTimeOfLaterDocs = max(found.minFireTimeOfLaterDocs, at)
+		due := decodeTimers(r.ID, r.DueTimers())
 		if len(due) == 0 || document.Seconds(due[0].FireAt) > at+document.TimeTolerance {
-			found.stale = append(found.stale, doc.Lookup("_id"))
+			found.staleDocIDs = append(found.staleDocIDs, doc.Lookup("_id"))
 		}
 		found.due = append(found.due, due...)
-		s.reportDamage(damageOf(r))
+		s.reportDamage(damagedErrorOf(r))
 	}
 	return found
 }
@@ -379,7 +379,7 @@ func earliestTimers(timers []Timer, limit int) []Timer {
 func (s *Store) recomputeTimerAt(ctx context.Context, ids []bson.RawValue, now float64) error {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	for _, batch := range mongox.SplitBatches(ids, func(id bson.RawValue) int { return idSize("") + len(id.Value) }) {
+	for _, batch := range mongox.SplitBatches(ids, func(id bson.RawValue) int { return estimateIDBytes("") + len(id.Value) }) {
 		filter, update := document.RecomputeTimerAt(batch, now)
 		if _, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID)); err != nil {
 			return err
@@ -395,15 +395,15 @@ func (s *Store) recomputeTimerAt(ctx context.Context, ids []bson.RawValue, now f
 // Returns ErrLeaseLost if t has a Token and its lease was lost. Returns ErrInvalid if t has no ExecutionID or
 // its time is out of range.
 func (s *Store) DeleteTimer(ctx context.Context, t Timer) error {
-	key, err := keyOf(t)
+	key, err := entryKeyOf(t)
 	if err != nil {
 		return prefixField("Timer", err)
 	}
 	if !document.FitsTime(t.FireAt) {
-		return invalid("Timer.FireAt", "must be between the years 1 and 9999")
+		return newValidationError("Timer.FireAt", "must be between the years 1 and 9999")
 	}
 	if err = s.deleteTimer(ctx, key); err == nil {
-		s.leaseScopeFor(ctx, key.execution).markRemoved(key.Key)
+		s.leaseScopeFor(ctx, key.executionID).markEntryRemoved(key.Key)
 	}
 	return err
 }
@@ -414,10 +414,10 @@ func (s *Store) deleteTimer(ctx context.Context, key entryKey) error {
 		return err
 	}
 	err = s.deleteTimerOnce(ctx, key)
-	if mayHaveApplied(err) && !inTransaction && ctx.Err() == nil {
+	if writeMayHaveApplied(err) && !inTransaction && ctx.Err() == nil {
 		err = s.deleteTimerOnce(ctx, key) // the update is idempotent, so it is safe to resend
 	}
-	return wrapErr("delete a timer of", key.execution, err)
+	return wrapErr("delete a timer of", key.executionID, err)
 }
 
 func (s *Store) deleteTimerOnce(ctx context.Context, key entryKey) error {
@@ -443,7 +443,7 @@ func (s *Store) ackLeasedTimer(ctx context.Context, key entryKey) error {
 		res, err = s.executions.UpdateOne(ctx, key.executionFilter(), document.AckUpdate(keys, false))
 	}
 	if err == nil && res.MatchedCount == 0 {
-		return &LeaseLostError{IDs: []string{key.execution}}
+		return &LeaseLostError{IDs: []string{key.executionID}}
 	}
 	return err
 }

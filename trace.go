@@ -39,16 +39,16 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 		return err
 	}
 	if codec.IsNil(step) {
-		return invalid("step", "must not be nil")
+		return newValidationError("step", "must not be nil")
 	}
-	doc, err := encodeDocument("step", step)
+	doc, err := encodeAsBSON("step", step)
 	if err != nil {
 		return err
 	}
 	if given, err := doc.LookupErr("index"); err == nil && !isValidStepIndex(given) {
-		return invalid("step.index", "must be an integer from 0 to 2^53-1")
+		return newValidationError("step.index", "must be an integer from 0 to 2^53-1")
 	}
-	now, err := s.validNow()
+	now, err := s.nowOrRangeError()
 	if err != nil {
 		return err
 	}
@@ -66,17 +66,17 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	}
 	switch {
 	case mongox.IsWriteConcernUnsatisfiable(err): // the step is stored, but the write concern cannot be met: return the server's error
-	case isOutcomeUnknown(err) || err != nil && s.mayHaveAppended(ctx, id, doc):
-		return &unknownOutcomeError{id: id, final: true, cause: err}
+	case isOutcomeUnknown(err) || err != nil && s.mayHaveAppendedStep(ctx, id, doc):
+		return &unknownOutcomeError{executionID: id, unresolvable: true, cause: err}
 	case err == nil && res.ModifiedCount+res.UpsertedCount == 0:
 		return &DamagedError{ExecutionID: id, Field: "trace", Reason: "is not an array"}
 	}
 	return wrapErr("append trace to", id, err)
 }
 
-// mayHaveAppended reports whether the execution's trace contains a step equal to step. An append can succeed
+// mayHaveAppendedStep reports whether the execution's trace contains a step equal to step. An append can succeed
 // despite an error, because the driver retries after a lost reply and reports only the last result.
-func (s *Store) mayHaveAppended(ctx context.Context, id string, step bson.Raw) bool {
+func (s *Store) mayHaveAppendedStep(ctx context.Context, id string, step bson.Raw) bool {
 	var steps []bson.Raw
 	if err := s.ReadTrace(ctx, id, &steps); err != nil {
 		return false
@@ -87,7 +87,7 @@ func (s *Store) mayHaveAppended(ctx context.Context, id string, step bson.Raw) b
 }
 
 func (s *Store) appendTrace(ctx context.Context, id string, step bson.Raw, now float64) (*mongo.UpdateResult, error) {
-	return s.executions.UpdateOne(ctx, document.ByID(id), s.rules.AppendStep(step, now), options.UpdateOne().SetUpsert(true))
+	return s.executions.UpdateOne(ctx, document.ByID(id), s.documentRules.AppendStep(step, now), options.UpdateOne().SetUpsert(true))
 }
 
 // isValidStepIndex reports whether v is allowed as a step's index. A number must leave room for later
@@ -109,7 +109,7 @@ func isValidStepIndex(v bson.RawValue) bool {
 func (s *Store) ReadTrace(ctx context.Context, id string, steps any) error {
 	target := reflect.ValueOf(steps)
 	if target.Kind() != reflect.Pointer || target.IsNil() || target.Elem().Kind() != reflect.Slice {
-		return invalid("steps", fmt.Sprintf("must be a pointer to a slice, got %T", steps))
+		return newValidationError("steps", fmt.Sprintf("must be a pointer to a slice, got %T", steps))
 	}
 	doc, err := s.readFields(withoutSession(ctx), "read trace of", id, document.TraceOnly)
 	if errors.Is(err, ErrNotFound) {
@@ -118,13 +118,13 @@ func (s *Store) ReadTrace(ctx context.Context, id string, steps any) error {
 	if err != nil {
 		return err
 	}
-	return decodeSteps(id, doc, target.Elem())
+	return decodeTraceSteps(id, doc, target.Elem())
 }
 
-func decodeSteps(id string, doc bson.Raw, target reflect.Value) error {
+func decodeTraceSteps(id string, doc bson.Raw, target reflect.Value) error {
 	r := document.Read(id, doc)
 	stored := r.Documents("trace")
-	if err := damageOf(r); err != nil {
+	if err := damagedErrorOf(r); err != nil {
 		return err
 	}
 	slice := reflect.MakeSlice(target.Type(), len(stored), len(stored))

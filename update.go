@@ -44,7 +44,7 @@ type UpdateOptions struct {
 // Other errors are as for Load and Commit.
 func (s *Store) Update(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (CommitResult, error) {
 	if fn == nil {
-		return CommitResult{}, invalid("fn", "must not be nil")
+		return CommitResult{}, newValidationError("fn", "must not be nil")
 	}
 	if err := validateOptionalText("UpdateOptions.EventID", opts.EventID); err != nil {
 		return CommitResult{}, err
@@ -64,7 +64,7 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 // updateOnce loads the execution, runs fn and commits. again is true if the commit failed and Update should
 // start over.
 func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (res CommitResult, again bool, err error) {
-	cached := opts.EventID == "" && s.leaseScopeFor(ctx, id).loadCached(exe)
+	cached := opts.EventID == "" && s.leaseScopeFor(ctx, id).loadCachedExecution(exe)
 	if !cached {
 		seen, err := s.loadOrCreate(ctx, id, exe, opts)
 		if err != nil {
@@ -85,40 +85,40 @@ func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts U
 		return CommitResult{}, false, err
 	}
 	if h.ID != id || h.Version != version {
-		return CommitResult{}, false, invalid("fn", "must not change Header.ID or Header.Version")
+		return CommitResult{}, false, newValidationError("fn", "must not change Header.ID or Header.Version")
 	}
 	if opts.EventID != "" {
 		ch.Processed = opts.EventID
 	}
-	res, err = s.commitUntilKnown(ctx, exe, &ch)
-	again = s.shouldRerun(err, opts)
+	res, err = s.commitUntilOutcomeKnown(ctx, exe, &ch)
+	again = s.shouldRerunUpdate(err, opts)
 	if again && cached {
 		return s.updateOnce(ctx, id, exe, opts, fn)
 	}
 	return res, again, err
 }
 
-// commitUntilKnown commits, and repeats the same commit while its outcome is unknown.
-func (s *Store) commitUntilKnown(ctx context.Context, exe Execution, ch *Changes) (CommitResult, error) {
+// commitUntilOutcomeKnown commits, and repeats the same commit while its outcome is unknown.
+func (s *Store) commitUntilOutcomeKnown(ctx context.Context, exe Execution, ch *Changes) (CommitResult, error) {
 	c, err := s.encodeCommit(ctx, exe, ch)
 	if err != nil {
 		return CommitResult{}, err
 	}
-	res, err := s.commit(ctx, c)
-	for isResolvable(err) && ctx.Err() == nil && wait.For(ctx, randomRetryDelay()) {
-		res, err = s.commit(ctx, c)
+	res, err := s.commitEncoded(ctx, c)
+	for isResolvableUnknownOutcome(err) && ctx.Err() == nil && wait.For(ctx, randomRetryDelay()) {
+		res, err = s.commitEncoded(ctx, c)
 	}
 	return res, err
 }
 
-// shouldRerun reports whether Update should run fn again after a commit failed with err. It does not unwrap
+// shouldRerunUpdate reports whether Update should run fn again after a commit failed with err. It does not unwrap
 // err, because a codec's error may wrap an unrelated conflict.
-func (s *Store) shouldRerun(err error, opts UpdateOptions) bool {
+func (s *Store) shouldRerunUpdate(err error, opts UpdateOptions) bool {
 	switch e := err.(type) {
 	case *ConflictError:
 		return e.Actual != 0 || opts.Create // Actual is 0 if the execution was deleted
 	case *unknownOutcomeError:
-		return opts.EventID != "" && s.canDeduplicate(e)
+		return opts.EventID != "" && s.canDeduplicateRerun(e)
 	}
 	return false
 }
@@ -146,17 +146,17 @@ func resetExecution(exe Execution, id string) error {
 	return nil
 }
 
-// isResolvable reports whether err is an unknown outcome that repeating the commit can still resolve.
-func isResolvable(err error) bool {
+// isResolvableUnknownOutcome reports whether err is an unknown outcome that repeating the commit can still resolve.
+func isResolvableUnknownOutcome(err error) bool {
 	unknown, ok := err.(*unknownOutcomeError)
-	return ok && !unknown.final
+	return ok && !unknown.unresolvable
 }
 
-// canDeduplicate reports whether Update can rerun safely after an unknown outcome, because the event's ID
+// canDeduplicateRerun reports whether Update can rerun safely after an unknown outcome, because the event's ID
 // would still be recorded if the commit was applied. If the outcome can no longer be determined, many commits
 // may have followed and evicted the ID, unless Config.ProcessedMax is large.
-func (s *Store) canDeduplicate(unknown *unknownOutcomeError) bool {
-	return !unknown.final || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
+func (s *Store) canDeduplicateRerun(unknown *unknownOutcomeError) bool {
+	return !unknown.unresolvable || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
 
 func randomRetryDelay() time.Duration { return time.Duration(1+rand.IntN(100)) * time.Millisecond }
@@ -184,7 +184,7 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 		return CommitResult{}, err
 	}
 	if h.Version != 0 {
-		return CommitResult{}, invalid("child", "must be a new execution with Version 0")
+		return CommitResult{}, newValidationError("child", "must be a new execution with Version 0")
 	}
 	h.ID, h.ParentID = e.ChildID, e.ParentID
 	res, err := s.Commit(ctx, child, ch)
@@ -211,6 +211,6 @@ func (s *Store) readParent(ctx context.Context, id string) (parent string, versi
 	if err != nil {
 		return "", 0, wrapErr("read the parent of", id, err)
 	}
-	row := summarize(document.Read(id, doc))
+	row := decodeSummary(document.Read(id, doc))
 	return row.ParentID, row.Version, row.Err
 }
