@@ -157,7 +157,7 @@ func validateHeader(h *Header) error {
 		}
 	}
 	if h.Version < 0 || h.Version == math.MaxInt64 {
-		return newValidationError("Header.Version", "must be from 0 to 2^63-2")
+		return invalidFieldError("Header.Version", "must be from 0 to 2^63-2")
 	}
 	return nil
 }
@@ -172,7 +172,7 @@ func (s *Store) addEmitsToCommit(c *document.Contents, emits []Emit) error {
 			err = validateOptionalText(".TargetID", emit.TargetID)
 		}
 		if err != nil {
-			return prefixFieldIndex("Changes.Emits", i, err)
+			return prefixErrorFieldWithIndex("Changes.Emits", i, err)
 		}
 		e.Target = emit.TargetID
 		c.Emits = append(c.Emits, e)
@@ -183,7 +183,7 @@ func (s *Store) addEmitsToCommit(c *document.Contents, emits []Emit) error {
 func (s *Store) encodeEvent(id string, event any) (document.Emit, error) {
 	if raw, ok := event.(json.RawMessage); ok {
 		if !json.Valid(raw) {
-			return document.Emit{}, newValidationError(".Event", "is a json.RawMessage with invalid JSON")
+			return document.Emit{}, invalidFieldError(".Event", "is a json.RawMessage with invalid JSON")
 		}
 		return document.Emit{Event: bytes.Clone(raw), IsJSON: true}, s.checkJSON(id, ".Event", raw, raw)
 	}
@@ -198,7 +198,7 @@ func addSpawnsToCommit(c *document.Contents, spawns []Spawn) error {
 	for i, spawn := range spawns {
 		input, err := encodeAsBSON(".Input", spawn.Input)
 		if err := cmp.Or(validateText(".ChildID", spawn.ChildID), validateOptionalText(".RootPath", spawn.RootPath), err); err != nil {
-			return prefixFieldIndex("Changes.Spawns", i, err)
+			return prefixErrorFieldWithIndex("Changes.Spawns", i, err)
 		}
 		c.Spawns = append(c.Spawns, document.Spawn{Child: spawn.ChildID, Path: spawn.RootPath, Input: input})
 	}
@@ -227,7 +227,7 @@ func encodeAsBSON(field string, v any) (bson.Raw, error) {
 func addTimersToCommit(c *document.Contents, ops []TimerOp) error {
 	for i, op := range ops {
 		if err := validateTimerOp(op); err != nil {
-			return prefixFieldIndex("Changes.Timers", i, err)
+			return prefixErrorFieldWithIndex("Changes.Timers", i, err)
 		}
 		t := document.Timer{Field: encodeTimerPath(op.Path), HarelField: pythonTimerFieldName(op.Path), At: document.Seconds(op.FireAt), Cancel: op.Cancel}
 		if at := slices.IndexFunc(c.Timers, func(have document.Timer) bool { return have.Field == t.Field }); at >= 0 {
@@ -243,9 +243,9 @@ func validateTimerOp(op TimerOp) error {
 	switch {
 	case op.Cancel:
 	case op.FireAt.IsZero():
-		return newValidationError(".FireAt", "must not be zero unless Cancel is set")
+		return invalidFieldError(".FireAt", "must not be zero unless Cancel is set")
 	case !document.FitsTime(op.FireAt):
-		return newValidationError(".FireAt", "must be in the years 1 to 9999")
+		return invalidFieldError(".FireAt", "must be in the years 1 to 9999")
 	}
 	return validateOptionalText(".Path", op.Path)
 }
@@ -333,8 +333,8 @@ func (s *Store) encodeMetadata(ctx context.Context, c *document.Contents) string
 	return string(text)
 }
 
-// trimMetadataToLimits returns the valid key-value pairs that fit the limits, and the keys of the rest. Short pairs
-// are kept first, because a trace ID is short and user baggage may be long.
+// trimMetadataToLimits returns the valid key-value pairs that fit the limits, and the keys of the rest. Short
+// pairs are kept first, because a trace ID is short and user baggage may be long.
 func trimMetadataToLimits(metadata map[string]string) (kept map[string]string, dropped []string) {
 	size := func(name string) int { return len(name) + len(metadata[name]) }
 	kept = make(map[string]string, len(metadata))

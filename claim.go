@@ -47,7 +47,7 @@ const (
 // executions are due but none could be claimed in time, as when open transactions have locked them all.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) {
 	if opts.Limit < 0 {
-		return nil, newValidationError("ClaimOptions.Limit", "must not be negative")
+		return nil, invalidFieldError("ClaimOptions.Limit", "must not be negative")
 	}
 	until, err := s.computeLeaseExpiry("ClaimOptions.LeaseFor", cmp.Or(opts.LeaseFor, defaultLeaseDuration))
 	if err != nil {
@@ -107,9 +107,9 @@ func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*
 	return nil, err
 }
 
-// claimDueExecutions leases due executions, skipping the IDs in except. An execution can look due only because its
-// due_at is stale. If a whole page is stale, claimDueExecutions recomputes due_at and reads larger pages, alternating
-// between both ends of the queue, so that stale executions cannot hide a due one.
+// claimDueExecutions leases due executions, skipping the IDs in except. An execution can look due only
+// because its due_at is stale. If a whole page is stale, claimDueExecutions recomputes due_at and reads
+// larger pages, alternating between both ends of the queue, so that stale executions cannot hide a due one.
 func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except []string) ([]*Lease, error) {
 	var unclaimed error
 	query := c.position.nextPage(s.now(), c.maxLeases)
@@ -214,13 +214,13 @@ type claimCandidate struct {
 
 func (c claimCandidate) isDamaged() bool { return c.hasMalformedEntry }
 
-// mayHaveUnfetchedEntries reports whether a query that fetches few entries may have left out some of c's.
+// mayHaveUnfetchedEntries reports whether the query's limit on entries may have cut off some of c's.
 func (c claimCandidate) mayHaveUnfetchedEntries() bool {
 	return max(len(c.Outbox), len(c.Spawns)) >= document.ShallowEntries
 }
 
-// previousHolderMayHaveCrashed reports whether the previous lease holder may have crashed. The relay may run such an
-// execution alone, which delays the other leases of the same claim.
+// previousHolderMayHaveCrashed reports whether the previous lease holder may have crashed. The relay may run
+// such an execution alone, which delays the other leases of the same claim.
 func (c claimCandidate) previousHolderMayHaveCrashed() bool {
 	return c.Token != "" || c.previousLeaseExpired
 }
@@ -278,7 +278,7 @@ func (s *Store) recomputeDueAt(ctx context.Context, ids []string, now float64) e
 	return nil
 }
 
-// deadLetterInvalidID reports a document whose _id is not a non-empty string, and stops claims finding it.
+// deadLetterInvalidID reports a document whose _id is not a non-empty string, and hides it from claims.
 func (s *Store) deadLetterInvalidID(ctx context.Context, id bson.RawValue) error {
 	damage := &DamagedError{ExecutionID: id.String(), Field: "_id", Reason: "is " + rawbson.TypeName(id) + ", not a string"}
 	s.reportDamage(damage)
@@ -292,9 +292,9 @@ const (
 	maxSecondsAwayFromQueueHead = 5.0 // after this time a claimer reads the head of the queue again, so that the oldest work does not starve
 )
 
-// claimQueuePosition is where a claimer reads next in the queue of due executions. The claimer stays at the head
-// until another claimer takes part of its page. It then skips a random number of pages and continues from
-// there, so competing claimers rarely want the same executions. The zero value is the head.
+// claimQueuePosition is where a claimer reads next in the queue of due executions. The claimer stays at the
+// head until another claimer takes part of its page. It then skips a random number of pages and continues
+// from there, so competing claimers rarely want the same executions. The zero value is the head.
 type claimQueuePosition struct {
 	mu                  sync.Mutex
 	nextRange           document.DueRange

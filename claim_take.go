@@ -21,15 +21,15 @@ import (
 
 // This file contains the writes that lease the due executions selected in claim.go.
 
-// claimInterruptedError wraps the error of a claim's write that timed out or lost its connection without taking a
-// lease. The execution may still be due.
+// claimInterruptedError wraps the error of a claim's write that timed out or lost its connection without
+// taking a lease. The execution may still be due.
 type claimInterruptedError struct{ error }
 
 func (e claimInterruptedError) Unwrap() error { return e.error }
 
 func isClaimInterrupted(err error) bool { return errors.As(err, new(claimInterruptedError)) }
 
-// firstFatalError returns the first error that is not an claimInterruptedError, or else the first claimInterruptedError.
+// firstFatalError returns the first error other than a claimInterruptedError, or else the first error.
 func firstFatalError(errs ...error) error {
 	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil && !isClaimInterrupted(err) }); i >= 0 {
 		return errs[i]
@@ -104,7 +104,6 @@ func (s *Store) leaseIfUnchanged(ctx context.Context, read []*Lease, params docu
 	return read, nil
 }
 
-// leaseIfAvailable leases the candidates that are still due and unleased, and then reads their entries.
 func (s *Store) leaseIfAvailable(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
 	filter := append(document.AnyID(executionIDs(candidates)), params.ClaimableFilter(now)...)
@@ -118,7 +117,7 @@ func (s *Store) leaseIfAvailable(ctx context.Context, candidates []*Lease, param
 // updateUnlessLocked runs UpdateMany, but gives up soon if a transaction has locked a document. The filter
 // must select by _id.
 func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update any) (modified int, err error) {
-	err = s.withLockTimeout(ctx, func(ctx context.Context) error {
+	err = s.withLockAwareTimeout(ctx, func(ctx context.Context) error {
 		res, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID))
 		if err == nil {
 			modified = int(res.ModifiedCount)
@@ -132,7 +131,7 @@ func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update an
 // cause is the write's error, or nil. If one locked or full document may have failed the whole batch, the
 // remaining candidates are claimed again.
 func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, params document.ClaimParams, cause error) ([]*Lease, error) {
-	timeout := s.lockTimeout()
+	timeout := s.lockAwareWriteTimeout()
 	switch {
 	case cause != nil && !isOutcomeUnknown(cause) && !isDocumentFull(cause):
 		return nil, cause
@@ -156,7 +155,7 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	}
 	switch {
 	case len(rest) == 0:
-	case mongo.IsTimeout(cause) && s.lockTimeout() >= 2*timeout: // the write latency has risen, so the cause was a slow server and not a lock
+	case mongo.IsTimeout(cause) && s.lockAwareWriteTimeout() >= 2*timeout: // the write latency has risen, so the cause was a slow server and not a lock
 		more, err = s.leaseIfAvailable(ctx, rest, params)
 	case mongo.IsTimeout(cause) || isDocumentFull(cause):
 		more, err = s.claimIndividually(ctx, rest, params)
@@ -207,16 +206,16 @@ func isDocumentFull(err error) bool {
 	return mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge)
 }
 
-// claimIndividually claims the candidates individually and concurrently. It is the fallback for a batch in which one
-// document has no space for a lease or is locked by a user's transaction.
+// claimIndividually claims the candidates individually and concurrently. It is the fallback for a batch in
+// which one document has no space for a lease or is locked by a user's transaction.
 func (s *Store) claimIndividually(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	leases, errs := make([]*Lease, len(candidates)), make([]error, len(candidates))
 	runner.RunConcurrently(len(candidates), func(i int) { leases[i], errs[i] = s.claimExecution(ctx, candidates[i].ExecutionID, params) })
 	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), firstFatalError(errs...)
 }
 
-// claimExecution claims one execution, or returns nil if the execution is not due or already leased. A document
-// near the 16 MiB limit gets a lease with fewer fields; if none fits, the execution is postponed.
+// claimExecution claims one execution, or returns nil if the execution is not due or already leased. A
+// document near the 16 MiB limit gets a lease with fewer fields; if none fits, the execution is postponed.
 func (s *Store) claimExecution(ctx context.Context, id string, params document.ClaimParams) (*Lease, error) {
 	const shortTokenLen, postponeSeconds = 8, 60
 	l, err := s.writeSingleLease(ctx, id, rand.Text(), params, document.FullLease)
@@ -238,7 +237,7 @@ func (s *Store) claimExecution(ctx context.Context, id string, params document.C
 func (s *Store) writeSingleLease(ctx context.Context, id, token string, params document.ClaimParams, size document.LeaseSize) (*Lease, error) {
 	now := s.now()
 	var doc bson.Raw
-	err := s.withLockTimeout(ctx, func(ctx context.Context) (err error) {
+	err := s.withLockAwareTimeout(ctx, func(ctx context.Context) (err error) {
 		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), params.ClaimableFilter(now)...), s.documentRules.ClaimUpdate(now, params, token, size),
 			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields)).Raw()
 		return err
@@ -263,8 +262,8 @@ func (s *Store) writeSingleLease(ctx context.Context, id, token string, params d
 	return nil, nil
 }
 
-// readBackLeasedDocument returns the leased document if the claim of one execution was applied despite the error cause.
-// Otherwise it returns an error.
+// readBackLeasedDocument returns the leased document if the claim of one execution was applied despite the
+// error cause. Otherwise it returns an error.
 func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, cause error) (bson.Raw, error) {
 	if err := s.awaitWritesDurable(ctx); err != nil {
 		return nil, err
@@ -359,11 +358,12 @@ func (l *lockedExecutions) recordClaimResult(locked []string, claimed []*Lease) 
 // command. A relay's batched writes therefore have a short timeout, which grows with the server's write
 // latency. After a timeout, the executions are written one by one.
 
-// maxTransactionLockWait is how long a claim's write waits for a transaction's lock, on top of the server's write latency.
+// maxTransactionLockWait is how long a claim's write waits for a transaction's lock, on top of the server's
+// write latency.
 const maxTransactionLockWait = time.Second
 
-// lockTimeout is the timeout of a write that a transaction may block.
-func (s *Store) lockTimeout() time.Duration {
+// lockAwareWriteTimeout is the timeout of a write that a transaction may block.
+func (s *Store) lockAwareWriteTimeout() time.Duration {
 	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
 }
 
@@ -376,22 +376,22 @@ func (s *Store) assumeSlowServer(knownSlow bool) {
 	s.writeLatencyNanos.Store(int64(latency))
 }
 
-// mayRetryWithLongerTimeout reports whether a timed-out claim may be retried with a longer timeout. A timeout can
-// mean a slow server or a lock, and waiting longer for a lock delays all other claims. So the retry is
+// mayRetryWithLongerTimeout reports whether a timed-out claim may be retried with a longer timeout. A timeout
+// can mean a slow server or a lock, and waiting longer for a lock delays all other claims. So the retry is
 // allowed only once a minute.
 func (s *Store) mayRetryWithLongerTimeout() bool {
 	last, now := s.lastLongerTimeoutRetryAt.Load(), time.Now()
 	return (last == nil || now.Sub(*last) > time.Minute) && s.lastLongerTimeoutRetryAt.CompareAndSwap(last, &now)
 }
 
-func (s *Store) withLockTimeout(ctx context.Context, write func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, s.lockTimeout())
+func (s *Store) withLockAwareTimeout(ctx context.Context, write func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, s.lockAwareWriteTimeout())
 	defer cancel()
 	return s.recordWriteLatency(ctx, write)
 }
 
-// awaitWritesDurable waits until all earlier writes are as durable as Config.WriteConcern requires. No transaction
-// can block this wait, so its duration is recorded as the server's write latency.
+// awaitWritesDurable waits until all earlier writes are as durable as Config.WriteConcern requires. No
+// transaction can block this wait, so its duration is recorded as the server's write latency.
 func (s *Store) awaitWritesDurable(ctx context.Context) error {
 	return s.recordWriteLatency(ctx, func(ctx context.Context) error {
 		_, err := s.awaitDocumentDurable(ctx, document.ByID(""), "") // a no-op write: no execution has an empty ID
@@ -408,8 +408,8 @@ func (s *Store) recordWriteLatency(ctx context.Context, write func(context.Conte
 	return err
 }
 
-// timedOutClaims tracks leases that the server may still grant although their claim has timed out. Such a lease
-// would have no holder: it would hide due work until it expires, and then count as a crash.
+// timedOutClaims tracks leases that the server may still grant although their claim has timed out. Such a
+// lease would have no holder: it would hide due work until it expires, and then count as a crash.
 type timedOutClaims struct {
 	mu           sync.Mutex
 	trackedUntil map[timedOutClaim]time.Time
@@ -424,7 +424,6 @@ func (l *timedOutClaims) unexpiredClaims() map[timedOutClaim]time.Time {
 	return maps.Clone(l.trackedUntil)
 }
 
-// trackTimedOutClaim records that a timed-out claim may still lease the given executions.
 func (s *Store) trackTimedOutClaim(token string, ids ...string) {
 	s.timedOutClaims.mu.Lock()
 	defer s.timedOutClaims.mu.Unlock()
@@ -436,7 +435,6 @@ func (s *Store) trackTimedOutClaim(token string, ids ...string) {
 	}
 }
 
-// releaseLeasesOfTimedOutClaims releases leases granted after their claim timed out; found is true if any were.
 func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, err error) {
 	expected := s.timedOutClaims.unexpiredClaims()
 	var ids []string

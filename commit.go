@@ -143,7 +143,6 @@ func (s *Store) prepareCommitAttempt(ctx context.Context, h *Header, contents *d
 	return a, s.allocateSeqs(ctx, a)
 }
 
-// allocateSeqs allocates the sequence numbers of the commit's events and spawns in one call.
 func (s *Store) allocateSeqs(ctx context.Context, a *commitAttempt) (err error) {
 	count := sequence.Counts{a.Count(document.Outbox), a.Count(document.Spawns)}
 	if count == (sequence.Counts{}) {
@@ -153,7 +152,7 @@ func (s *Store) allocateSeqs(ctx context.Context, a *commitAttempt) (err error) 
 	return err
 }
 
-// applyCommit sends the commit. If the update matches no document, apply reads the document to find out why, and
+// applyCommit sends the commit. If the update matches no document, it reads the document to find out why, and
 // then either adjusts and resends the commit or returns an error.
 func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) error {
 	const maxSends = 4
@@ -188,8 +187,8 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 	return s.diagnoseUnmatchedCommit(ctx, a)
 }
 
-// isCommitOutcomeUncertain reports whether a commit's outcome is uncertain after err: either this write may have been
-// applied, or an earlier one may have been and the server is now unreachable.
+// isCommitOutcomeUncertain reports whether a commit's outcome is uncertain after err: either this write may
+// have been applied, or an earlier one may have been and the server is now unreachable.
 func (s *Store) isCommitOutcomeUncertain(h *Header, err error) bool {
 	return isOutcomeUnknown(err) || h.commitsWithUnknownOutcome() != nil && mongox.IsNotSent(err)
 }

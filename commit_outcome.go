@@ -20,9 +20,9 @@ import (
 // A commit whose reply was lost may be applied, not applied, or still in flight. The store resolves the
 // outcome by resending the same update with the same commit ID, which is applied at most once.
 
-// resolveUnknownOutcome finds out whether a commit with a lost reply was applied. It reads the document and resends
-// the commit until the outcome is known or time runs out, even while the server is unreachable. An unchanged
-// version does not prove that the write failed, because the write may still arrive.
+// resolveUnknownOutcome finds out whether a commit with a lost reply was applied. It reads the document and
+// resends the commit until the outcome is known or time runs out, even while the server is unreachable. An
+// unchanged version does not prove that the write failed, because the write may still arrive.
 func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitAttempt, cause error) error {
 	var grouped *groupcommit.PendingError // the batch in which the commit was first sent; its reply may still arrive
 	errors.As(cause, &grouped)
@@ -55,8 +55,8 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 	return nil
 }
 
-// decideCommitOutcome returns the final result of a commit. If the commit was first sent in a batch, the batch's
-// late reply can decide the outcome, even after later commits have overwritten the commit ID.
+// decideCommitOutcome returns the final result of a commit. If the commit was first sent in a batch, the
+// batch's late reply can decide the outcome, even after later commits have overwritten the commit ID.
 func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAttempt, grouped *groupcommit.PendingError, finalErr error) error {
 	if grouped == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // a conflict proves that the attempt was not applied
 		return finalErr
@@ -117,14 +117,14 @@ func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttem
 	return false, err, nil // err is nil if the read showed the commit, or the commit is ready to be resent
 }
 
-// awaitCommitJournaled waits until a commit that a read has shown is durable, because a standalone server can show a
-// write before journaling it. found is false if a server crash lost the write.
+// awaitCommitJournaled waits until a commit that a read has shown is durable, because a standalone server can
+// show a write before journaling it. found is false if a server crash lost the write.
 func (s *Store) awaitCommitJournaled(ctx context.Context, a *commitAttempt) (found bool, err error) {
 	return s.awaitDocumentDurable(ctx, a.AppliedFilter(), a.ID)
 }
 
-// awaitDocumentDurable runs a no-op update on the document that matches filter. If found is true, all earlier writes
-// to that document are as durable as Config.WriteConcern requires.
+// awaitDocumentDurable runs a no-op update on the document that matches filter. If found is true, all earlier
+// writes to that document are as durable as Config.WriteConcern requires.
 func (s *Store) awaitDocumentDurable(ctx context.Context, filter bson.D, id string) (found bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -132,8 +132,8 @@ func (s *Store) awaitDocumentDurable(ctx context.Context, filter bson.D, id stri
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// withOutcomeTimeout returns a context that lasts until ctx ends, but at least Config.OutcomeTimeout. If ctx has
-// no deadline, Config.OpTimeout serves as one. A relay that is stopping cancels it earlier.
+// withOutcomeTimeout returns a context that lasts until ctx ends, but at least Config.OutcomeTimeout. If ctx
+// has no deadline, Config.OpTimeout serves as one. A relay that is stopping cancels it earlier.
 func (s *Store) withOutcomeTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	minDeadline := time.Now().Add(s.cfg.OutcomeTimeout)
 	deadline, hasDeadline := ctx.Deadline()
@@ -183,8 +183,8 @@ func classifyAsFailed(err error) writeClassification {
 	return writeClassification{status: writeFailed, err: err}
 }
 
-// classifyAndPrepareResend determines the status of a write and, if the write is to be resent, updates the attempt to match
-// the document. The error is non-nil exactly if the status is writeFailed.
+// classifyAndPrepareResend determines the status of a write and, if the write is to be resent, updates the
+// attempt to match the document. The error is non-nil exactly if the status is writeFailed.
 func (s *Store) classifyAndPrepareResend(ctx context.Context, h *Header, a *commitAttempt, writeErr error) (writeStatus, error) {
 	c := s.classifyWrite(ctx, h, a, writeErr)
 	if c.status != writeNeedsResend {
@@ -196,9 +196,8 @@ func (s *Store) classifyAndPrepareResend(ctx context.Context, h *Header, a *comm
 	return writeNeedsResend, nil
 }
 
-// classifyWrite reads the document to determine the status of a write. writeErr is the write's error,
-// or nil if it matched no document. classify never changes the attempt, but it keeps h's list of
-// unresolved commits up to date.
+// classifyWrite reads the document to determine the status of a write. writeErr is the write's error, or nil
+// if it matched no document. a is not changed, but h's list of commits with an unknown outcome is updated.
 func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, writeErr error) writeClassification {
 	switch {
 	case writeErr == nil:
@@ -231,8 +230,8 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	return c
 }
 
-// classifyMissingDocument classifies a write whose document does not exist. A first commit must be resent as an
-// insert. Any other commit fails, because its execution was deleted.
+// classifyMissingDocument classifies a write whose document does not exist. A first commit must be resent as
+// an insert. Any other commit fails, because its execution was deleted.
 func (a *commitAttempt) classifyMissingDocument(h *Header) writeClassification {
 	switch {
 	case a.OldVersion == 0:
@@ -243,7 +242,6 @@ func (a *commitAttempt) classifyMissingDocument(h *Header) writeClassification {
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion})
 }
 
-// classifyByStoredVersion classifies a write whose commit ID is not in doc, by doc's version.
 func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeClassification {
 	field := doc.Lookup("version")
 	version, ok := rawbson.WholeNumber(field)
@@ -266,9 +264,9 @@ func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeCl
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version})
 }
 
-// prepareResend prepares a commit for resending. If the server rejected the write, refresh repairs null fields, or
-// returns an error if that cannot help. Otherwise it adapts the commit to the stored document, with new
-// sequence numbers if needed, and fails if the lease was lost.
+// prepareResend repairs null fields if the server rejected the write, or returns an error if that cannot
+// help. Otherwise it adapts the commit to the stored document, with new sequence numbers if needed, and fails
+// if the lease was lost.
 func (s *Store) prepareResend(ctx context.Context, a *commitAttempt, c writeClassification, writeErr error) error {
 	a.Mode = c.resendMode
 	switch {
@@ -286,8 +284,8 @@ func (s *Store) prepareResend(ctx context.Context, a *commitAttempt, c writeClas
 	return nil
 }
 
-// isOriginallyLoadedDocument reports whether doc is the document that was loaded, and not one that was recreated under
-// the same ID and has reached the same version.
+// isOriginallyLoadedDocument reports whether doc is the document that was loaded, and not one that was
+// recreated under the same ID and has reached the same version.
 func (a *commitAttempt) isOriginallyLoadedDocument(doc bson.Raw) bool {
 	return a.Base.Version == 0 || document.SlotOf(doc, a.OldVersion) == a.Base.CommitID
 }
@@ -295,8 +293,8 @@ func (a *commitAttempt) isOriginallyLoadedDocument(doc bson.Raw) bool {
 // wrongFieldTypeErrorCodes are the server's error codes for an update of a field that has the wrong type.
 var wrongFieldTypeErrorCodes = []int{mongox.CodeBadValue, mongox.CodeTypeMismatch, mongox.CodePathNotViable}
 
-// repairNullFields replaces null with an empty value in fields that must be arrays or subdocuments, so that the
-// update can apply. Another writer may have stored the nulls. It returns writeErr if no field is null.
+// repairNullFields replaces null with an empty value in fields that must be arrays or subdocuments, so that
+// the update can apply. Another writer may have stored the nulls. It returns writeErr if no field is null.
 func (s *Store) repairNullFields(ctx context.Context, a *commitAttempt, doc bson.Raw, writeErr error) error {
 	if !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...) {
 		return writeErr
@@ -340,8 +338,8 @@ func (s *Store) diagnoseDamagedField(ctx context.Context, a *commitAttempt, writ
 	return newDamagedError(a.ID, damage, writeErr)
 }
 
-// diagnoseUnmatchedCommit returns the error for a commit that repeatedly failed to match a document at the expected
-// version: either a field in the filter is damaged, or other writers keep changing it.
+// diagnoseUnmatchedCommit returns the error for a commit that repeatedly failed to match a document at the
+// expected version: either a field in the filter is damaged, or other writers keep changing it.
 func (s *Store) diagnoseUnmatchedCommit(ctx context.Context, a *commitAttempt) error {
 	doc, err := s.readCommitState(ctx, a)
 	if err == nil && doc != nil {

@@ -155,16 +155,16 @@ func (c Config) documentRules() document.Rules {
 // validate checks a Config after its defaults have been applied.
 func (c Config) validate() error {
 	if reason := mongox.DatabaseNameProblem(c.Database); reason != "" {
-		return newValidationError("Config.Database", reason)
+		return invalidFieldError("Config.Database", reason)
 	}
 	if reason := mongox.PrefixProblem(c.Database, c.Prefix, "executions"); reason != "" {
-		return newValidationError("Config.Prefix", reason)
+		return invalidFieldError("Config.Prefix", reason)
 	}
 	if reason := writeConcernProblem(c.WriteConcern); reason != "" {
-		return newValidationError("Config.WriteConcern", reason)
+		return invalidFieldError("Config.WriteConcern", reason)
 	}
 	if c.RelayKinds&^allEntryKinds != 0 {
-		return newValidationError("Config.RelayKinds", fmt.Sprintf("has unknown kinds %#x", uint8(c.RelayKinds&^allEntryKinds)))
+		return invalidFieldError("Config.RelayKinds", fmt.Sprintf("must combine only KindOutbox, KindSpawn and KindTimer, got unknown bits %#x", uint8(c.RelayKinds&^allEntryKinds)))
 	}
 	for _, f := range []struct {
 		name string
@@ -175,7 +175,7 @@ func (c Config) validate() error {
 		{"Config.OutcomeTimeout", c.OutcomeTimeout < 0},
 	} {
 		if f.bad {
-			return newValidationError(f.name, "must not be negative")
+			return invalidFieldError(f.name, "must not be negative")
 		}
 	}
 	for _, f := range []struct {
@@ -183,12 +183,12 @@ func (c Config) validate() error {
 		limit int
 	}{{"Config.ProcessedMax", c.ProcessedMax}, {"Config.TraceMax", c.TraceMax}} {
 		if f.limit > math.MaxInt32 {
-			return newValidationError(f.name, "must fit in a 32-bit integer")
+			return invalidFieldError(f.name, "must fit in a 32-bit integer")
 		}
 	}
 	const maxSeqBlock = 1_000_000
 	if c.SeqBlock > maxSeqBlock {
-		return newValidationError("Config.SeqBlock", "must not exceed 1,000,000")
+		return invalidFieldError("Config.SeqBlock", "must not exceed 1,000,000")
 	}
 	for i, s := range c.FinishedStatuses {
 		if err := validateText(fmt.Sprintf("Config.FinishedStatuses[%d]", i), s); err != nil {

@@ -16,8 +16,8 @@ import (
 	"github.com/execstore/mongostore/internal/sequence"
 )
 
-// sequenceCounters implements sequence.Source with two documents in the counters collection. One holds the last
-// sequence number of events, the other that of spawns.
+// sequenceCounters implements sequence.Source with two documents in the counters collection. One holds the
+// last sequence number of events, the other that of spawns.
 type sequenceCounters struct {
 	store        *Store
 	findCommands [4]bson.Raw // prebuilt find commands, indexed by the bit set of kinds to read
@@ -99,8 +99,8 @@ func (*sequenceCounters) IsOutcomeUnknown(err error) bool { return isOutcomeUnkn
 // Standalone implements sequence.Source.
 func (c *sequenceCounters) Standalone(ctx context.Context) bool { return c.store.isStandalone(ctx) }
 
-// updateCounter applies change to a counter and returns its new value, or mongo.ErrNoDocuments if the counter does
-// not exist.
+// updateCounter applies change to a counter and returns its new value, or mongo.ErrNoDocuments if the counter
+// does not exist.
 func (c *sequenceCounters) updateCounter(ctx context.Context, kind document.Kind, change bson.D) (int64, error) {
 	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
@@ -118,7 +118,6 @@ func (c *sequenceCounters) updateCounter(ctx context.Context, kind document.Kind
 	return n, nil
 }
 
-// createCounter creates a missing counter, unless another process has just created it.
 func (c *sequenceCounters) createCounter(ctx context.Context, kind document.Kind, above int64) error {
 	allocated, err := c.mayHaveAllocatedSeqs(ctx, kind)
 	if err != nil {
@@ -142,13 +141,13 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 	return err
 }
 
-// safeCounterRestartValue returns the current Unix microseconds, or above if that is larger. No counter can have
-// reached that value, because numbers are allocated more slowly. It uses the system clock, because
+// safeCounterRestartValue returns the current Unix microseconds, or above if that is larger. No counter can
+// have reached that value, because numbers are allocated more slowly. It uses the system clock, because
 // Config.Clock may be frozen.
 func safeCounterRestartValue(above int64) int64 { return max(above, time.Now().UnixMicro()) }
 
-// mayHaveAllocatedSeqs reports whether sequence numbers of a kind may have been allocated before. It checks only
-// the first 1,000 executions: the oldest if IDs increase, and a sample otherwise.
+// mayHaveAllocatedSeqs reports whether sequence numbers of a kind may have been allocated before. It checks
+// only the first 1,000 executions: the oldest if IDs increase, and a sample otherwise.
 func (c *sequenceCounters) mayHaveAllocatedSeqs(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.find(ctx, document.LowestIDsQuery(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {

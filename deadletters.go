@@ -46,7 +46,7 @@ type DeadLetter struct {
 func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 	key, err := entryKeyOf(e)
 	if err != nil {
-		return prefixField("entry", err)
+		return prefixErrorField("entry", err)
 	}
 	ctx, err = rejectTransaction(ctx)
 	if err != nil {
@@ -81,8 +81,8 @@ func (s *Store) deadLetterEntry(ctx context.Context, key entryKey, cause error, 
 	return wrapErr("dead-letter an entry of", key.executionID, err)
 }
 
-// deadLetterMalformedEntries moves malformed entries, unchanged, to the dead letters. It sends one update per entry,
-// because together they may exceed the size limit of a command.
+// deadLetterMalformedEntries moves malformed entries, unchanged, to the dead letters. It sends one update per
+// entry, because together they may exceed the size limit of a command.
 func (s *Store) deadLetterMalformedEntries(ctx context.Context, l *Lease, malformed []document.MalformedEntry) error {
 	for _, m := range malformed {
 		damage := newDamagedError(l.ExecutionID, &m.Damage, nil)
@@ -258,9 +258,9 @@ func decodeDeadLetterCursor(opts DeadLetterOptions) (c deadLetterCursor, err err
 	}
 	switch {
 	case err != nil || c.ID == "":
-		return c, newValidationError("DeadLetterOptions.Cursor", "must be a cursor returned by DeadLetters")
+		return c, invalidFieldError("DeadLetterOptions.Cursor", "must be a cursor returned by DeadLetters")
 	case c.Only != opts.ExecutionID:
-		return c, newValidationError("DeadLetterOptions.Cursor", "belongs to a listing with a different ExecutionID")
+		return c, invalidFieldError("DeadLetterOptions.Cursor", "belongs to a listing with a different ExecutionID")
 	}
 	return c, nil // the ID needs no validation, because it only marks a position in the listing
 }

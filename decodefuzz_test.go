@@ -100,7 +100,7 @@ func runAllDecoders(t *testing.T, s *Store, doc bson.Raw) {
 	acked.Add("x", keysOf(l.entries()))
 	filter, update := s.documentRules.AckAll(acked, []string{"t"})
 	requireEncodes(t, wellFormed, filter, update, s.documentRules.FinishLease(acked, document.NoLease, 7, false))
-	s.reportUnreadable(doc)
+	s.reportIfUnreadable(doc)
 	filter, adopt := s.documentRules.Adopt(doc, 7)
 	requireEncodes(t, wellFormed, filter, adopt)
 }

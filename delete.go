@@ -33,7 +33,7 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 		return err
 	}
 	if version < 0 {
-		return newValidationError("version", "must not be negative")
+		return invalidFieldError("version", "must not be negative")
 	}
 	if err := ctx.Err(); err != nil {
 		return wrapErr("delete", id, err)
@@ -66,8 +66,8 @@ func (s *Store) deleteAtVersion(ctx context.Context, id string, version int64, m
 	return err == nil && res.DeletedCount == 1, err
 }
 
-// resolveUnknownDeleteOutcome finishes a delete whose reply was lost; a missing document counts as success. It deletes only
-// the document that its first read finds, never one that is recreated later.
+// resolveUnknownDeleteOutcome finishes a delete whose reply was lost; a missing document counts as success.
+// It deletes only the document that its first read finds, never one that is recreated later.
 func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, version int64, cause error) error {
 	detached, cancel := s.withOutcomeTimeout(ctx)
 	defer cancel()
@@ -105,8 +105,8 @@ func (s *Store) isDeleted(ctx context.Context, id string, version int64) bool {
 	return errors.Is(err, ErrNotFound)
 }
 
-// readSameDocumentCondition returns a filter condition that matches the execution's current document, but not one
-// recreated later under the same ID. It returns a *ConflictError if the document is not at version.
+// readSameDocumentCondition returns a filter condition that matches the execution's current document, but not
+// one recreated later under the same ID. It returns a *ConflictError if the document is not at version.
 func (s *Store) readSameDocumentCondition(ctx context.Context, id string, version int64) (condition bson.E, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
@@ -121,7 +121,6 @@ func (s *Store) readSameDocumentCondition(ctx context.Context, id string, versio
 	return document.SameIncarnation(doc, version), nil
 }
 
-// diagnoseUnmatchedDelete reads the document and returns the error for a delete that matched nothing.
 func (s *Store) diagnoseUnmatchedDelete(ctx context.Context, id string, version int64) error {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
@@ -192,18 +191,18 @@ func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 }
 
 // CountPurgeable returns how many executions Purge would delete now.
-func (g adminQueries) CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error) {
-	return g.walkPurgeable(ctx, opts, func(_ context.Context, docs []bson.Raw) (int64, error) { return int64(len(docs)), nil })
+func (q adminQueries) CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error) {
+	return q.walkPurgeable(ctx, opts, func(_ context.Context, docs []bson.Raw) (int64, error) { return int64(len(docs)), nil })
 }
 
 func (o PurgeOptions) validate() error {
 	switch {
 	case o.FinishedBefore.IsZero():
-		return newValidationError("PurgeOptions.FinishedBefore", "must not be zero")
+		return invalidFieldError("PurgeOptions.FinishedBefore", "must not be zero")
 	case !document.FitsTime(o.FinishedBefore):
-		return newValidationError("PurgeOptions.FinishedBefore", "must be in the years 1 to 9999")
+		return invalidFieldError("PurgeOptions.FinishedBefore", "must be in the years 1 to 9999")
 	case o.Batch < 0:
-		return newValidationError("PurgeOptions.Batch", "must not be negative")
+		return invalidFieldError("PurgeOptions.Batch", "must not be negative")
 	}
 	return nil
 }

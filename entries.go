@@ -160,7 +160,7 @@ func entryKeyOf(e Entry) (key entryKey, err error) {
 		key = entryKey{timer, e.ExecutionID, e.Token, e.Attempt}
 		err = validateOptionalText(".Path", e.Path)
 	default:
-		return key, newValidationError("", fmt.Sprintf("must be an OutboxEntry, SpawnEntry or Timer, not %T", e))
+		return key, invalidFieldError("", fmt.Sprintf("must be an OutboxEntry, SpawnEntry or Timer, not %T", e))
 	}
 	key.Leased = key.leaseToken != ""
 	return key, cmp.Or(err, validateText(idField, key.executionID))
@@ -171,7 +171,7 @@ func validateEntryKeys[E Entry](entries []E) ([]entryKey, error) {
 	for i, e := range entries {
 		var err error
 		if keys[i], err = entryKeyOf(e); err != nil {
-			return nil, prefixFieldIndex("entries", i, err)
+			return nil, prefixErrorFieldWithIndex("entries", i, err)
 		}
 	}
 	return keys, nil

@@ -148,7 +148,6 @@ func (e *DamagedError) Is(target error) bool { return target == ErrDamaged }
 // Unwrap returns the underlying error, such as the decoder's, if any.
 func (e *DamagedError) Unwrap() error { return e.cause }
 
-// newDamagedError returns the error for an unreadable field. cause may be nil.
 func newDamagedError(id string, d *document.Damage, cause error) *DamagedError {
 	return &DamagedError{ExecutionID: id, Field: d.Field, Reason: d.Reason, cause: cause}
 }
@@ -198,33 +197,32 @@ func quoteID(id string) string {
 	return strconv.Quote(id)
 }
 
-func newValidationError(field, reason string) error {
+func invalidFieldError(field, reason string) error {
 	return &ValidationError{Field: field, Reason: reason}
 }
 
 // validateText checks an ID or other text that must not be empty.
 func validateText(field, s string) error {
 	if s == "" {
-		return newValidationError(field, "must not be empty")
+		return invalidFieldError(field, "must not be empty")
 	}
 	return validateOptionalText(field, s)
 }
 
-// validateOptionalText checks text that may be empty.
 func validateOptionalText(field, s string) error {
 	if reason := mongox.TextProblem(s); reason != "" {
-		return newValidationError(field, reason)
+		return invalidFieldError(field, reason)
 	}
 	return nil
 }
 
-// prefixFieldIndex prepends list[i] to the Field of a *ValidationError.
-func prefixFieldIndex(list string, i int, err error) error {
-	return prefixField(list+"["+strconv.Itoa(i)+"]", err)
+// prefixErrorFieldWithIndex prepends list[i] to the Field of a *ValidationError.
+func prefixErrorFieldWithIndex(list string, i int, err error) error {
+	return prefixErrorField(list+"["+strconv.Itoa(i)+"]", err)
 }
 
-// prefixField prepends prefix to the Field of a *ValidationError. Other errors are returned unchanged.
-func prefixField(prefix string, err error) error {
+// prefixErrorField prepends prefix to the Field of a *ValidationError. Other errors are returned unchanged.
+func prefixErrorField(prefix string, err error) error {
 	if v, ok := err.(*ValidationError); ok {
 		v.Field = prefix + v.Field
 	}
@@ -233,15 +231,15 @@ func prefixField(prefix string, err error) error {
 
 // opError wraps a driver error with the operation, the execution ID and an optional sentinel.
 type opError struct {
-	op, executionID string
-	sentinel        error
-	cause           error
+	op, id   string
+	sentinel error
+	cause    error
 }
 
 func (e *opError) Error() string {
 	msg := "mongostore: " + e.op
-	if e.executionID != "" {
-		msg += " " + quoteID(e.executionID)
+	if e.id != "" {
+		msg += " " + quoteID(e.id)
 	}
 	if e.sentinel != nil {
 		msg += ": " + strings.TrimPrefix(e.sentinel.Error(), "mongostore: ")
@@ -264,7 +262,7 @@ func wrapErr(op, id string, err error) error {
 	if isFinalStoreError(err) || errors.As(err, new(*opError)) {
 		return err
 	}
-	wrapped := &opError{op: op, executionID: id, cause: err}
+	wrapped := &opError{op: op, id: id, cause: err}
 	if mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge) {
 		wrapped.sentinel = ErrTooLarge
 	}
@@ -276,14 +274,14 @@ const maxDocumentBytes = 16 << 20
 
 func newTooLargeError(op, id string, bytes int) error {
 	cause := fmt.Errorf("%d bytes exceed the document limit of %d; use Inspect to see the stored contents", bytes, maxDocumentBytes)
-	return &opError{op: op, executionID: id, sentinel: ErrTooLarge, cause: cause}
+	return &opError{op: op, id: id, sentinel: ErrTooLarge, cause: cause}
 }
 
 // isOutcomeUnknown reports whether a write that failed with err may have been applied, or may still be.
 func isOutcomeUnknown(err error) bool { return !isFinalStoreError(err) && mongox.IsOutcomeUnknown(err) }
 
-// writeMayHaveApplied reports whether a write may have been applied despite err. That includes a rejected command,
-// because the driver retries after a lost reply and reports only the last result.
+// writeMayHaveApplied reports whether a write may have been applied despite err. That includes a rejected
+// command, because the driver retries after a lost reply and reports only the last result.
 func writeMayHaveApplied(err error) bool {
 	return isOutcomeUnknown(err) || !isFinalStoreError(err) && mongox.IsCommandError(err)
 }

@@ -59,7 +59,7 @@ var (
 // headerOf returns the Header of exe, or ErrInvalid if exe is not a valid Execution.
 func headerOf(exe Execution) (*Header, error) {
 	if exe == nil {
-		return nil, newValidationError("Execution", "must not be nil")
+		return nil, invalidFieldError("Execution", "must not be nil")
 	}
 	v := reflect.ValueOf(exe)
 	t := v.Type()
@@ -68,14 +68,14 @@ func headerOf(exe Execution) (*Header, error) {
 		result, _ = executionTypeProblems.LoadOrStore(t, codec.EmbeddingProblem(t, headerType))
 	}
 	if problem := result.(string); problem != "" {
-		return nil, newValidationError("Execution", problem)
+		return nil, invalidFieldError("Execution", problem)
 	}
 	if v.IsNil() {
-		return nil, newValidationError("Execution", "must not be a nil "+t.String())
+		return nil, invalidFieldError("Execution", "must not be a nil "+t.String())
 	}
 	h := exe.ExecutionHeader()
 	if h == nil {
-		return nil, newValidationError("Execution", t.String()+" overrides ExecutionHeader and returns nil")
+		return nil, invalidFieldError("Execution", t.String()+" overrides ExecutionHeader and returns nil")
 	}
 	return h, nil
 }
@@ -89,8 +89,8 @@ type documentCache struct {
 	snapshot        *snapshotText         // the stored snapshot, or nil if unknown
 }
 
-// cachedDocumentState returns the cached document state on which the next commit builds. The state is unknown for a
-// value that was neither loaded from the store nor committed to it.
+// cachedDocumentState returns the cached document state on which the next commit builds. The state is unknown
+// for a value that was neither loaded from the store nor committed to it.
 func (h *Header) cachedDocumentState() document.KnownState {
 	switch {
 	case h.Version == 0:
@@ -132,7 +132,6 @@ func (h *Header) addUnknownOutcome(a *commitAttempt) {
 	h.cache.unknownOutcomes = &unknownOutcomeCommit{attempt: *a, contentsHash: hashCommitContents(a.Contents), older: older}
 }
 
-// removeUnknownOutcome removes h's record of a commit that is now known not to have been applied.
 func (h *Header) removeUnknownOutcome(a *commitAttempt) {
 	h.cache.unknownOutcomes = h.commitsWithUnknownOutcome().withoutCommit(a.CommitID)
 }
@@ -221,8 +220,9 @@ func addLabelsToCommit(c *document.Contents, exe Execution) error {
 	return nil
 }
 
-// keepLabelsOfUnknownMembers adds to c the stored labels that describe JSON members unknown to exe's type. own is the
-// encoding of exe alone. Other labels that exe does not return are dropped, as its type may intend.
+// keepLabelsOfUnknownMembers adds to c the stored labels that describe JSON members unknown to exe's type.
+// own is the encoding of exe alone. Other labels that exe does not return are dropped, as its type may
+// intend.
 func keepLabelsOfUnknownMembers(c *document.Contents, h *Header, exe Execution, own []byte) {
 	stored := h.cache.Labels
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {
@@ -270,11 +270,11 @@ func labelsOfSnapshot(exe Execution, text []byte) (labels map[string]string, ok 
 
 func validateLabels(field string, labels map[string]string) error {
 	if len(labels) > maxLabels {
-		return newValidationError(field, fmt.Sprintf("must have at most %d labels, got %d", maxLabels, len(labels)))
+		return invalidFieldError(field, fmt.Sprintf("must have at most %d labels, got %d", maxLabels, len(labels)))
 	}
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		if err := validateLabel(key, labels[key]); err != nil {
-			return prefixField(field+"["+quoteID(key)+"]", err)
+			return prefixErrorField(field+"["+quoteID(key)+"]", err)
 		}
 	}
 	return nil
@@ -288,10 +288,10 @@ func validateLabel(key, value string) error {
 		minBytes, maxBytes int
 	}{{"key", key, 1, maxLabelKeyBytes}, {"value", value, 0, maxLabelValueBytes}} {
 		if len(part.text) < part.minBytes || len(part.text) > part.maxBytes {
-			return newValidationError("", fmt.Sprintf("%s must have %d to %d bytes, got %d", part.name, part.minBytes, part.maxBytes, len(part.text)))
+			return invalidFieldError("", fmt.Sprintf("%s must have %d to %d bytes, got %d", part.name, part.minBytes, part.maxBytes, len(part.text)))
 		}
 		if reason := mongox.TextProblem(part.text); reason != "" {
-			return newValidationError("", part.name+" "+reason)
+			return invalidFieldError("", part.name+" "+reason)
 		}
 	}
 	return nil

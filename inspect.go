@@ -207,7 +207,7 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 	}
 	last, reason := decodeStuckCursor(opts.Cursor)
 	if reason != "" {
-		return nil, newValidationError("StuckOptions.Cursor", reason)
+		return nil, invalidFieldError("StuckOptions.Cursor", reason)
 	}
 	page := &StuckPage{}
 	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultPageSize) { // if some results were not stuck after all, read a full batch instead of many small ones
@@ -287,8 +287,8 @@ func (s *Store) firstDueEntry(id string, doc bson.Raw, work document.Work) Entry
 	return nil
 }
 
-// stuckCursor is the position of the last execution on a page of Store.Stuck; zero means the start.
-type stuckCursor struct {
+// stuckListCursor is the position of the last execution on a page of Store.Stuck; zero means the start.
+type stuckListCursor struct {
 	stuckSince  float64
 	executionID string
 }
@@ -296,11 +296,11 @@ type stuckCursor struct {
 // stuckCursorDigest distinguishes the cursors of Store.Stuck from those of Store.List.
 var stuckCursorDigest = cursor.Digest("stuck")
 
-func (p stuckCursor) encode() string {
+func (p stuckListCursor) encode() string {
 	return cursor.Encode(strconv.FormatFloat(p.stuckSince, 'g', -1, 64)+" "+p.executionID, stuckCursorDigest)
 }
 
-func decodeStuckCursor(text string) (p stuckCursor, reason string) {
+func decodeStuckCursor(text string) (p stuckListCursor, reason string) {
 	after, reason := cursor.Decode(text, stuckCursorDigest)
 	if reason != "" || after == "" {
 		return p, reason
@@ -310,5 +310,5 @@ func decodeStuckCursor(text string) (p stuckCursor, reason string) {
 	if err != nil || !document.FitsSeconds(at) || id == "" {
 		return p, "must be a cursor returned by Stuck"
 	}
-	return stuckCursor{at, id}, ""
+	return stuckListCursor{at, id}, ""
 }

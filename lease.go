@@ -167,7 +167,7 @@ func (l *Lease) holdsOnlySmallEventBatch() bool {
 
 func (l *Lease) validate() error {
 	if l == nil {
-		return newValidationError("Lease", "must not be nil")
+		return invalidFieldError("Lease", "must not be nil")
 	}
 	if err := validateText("Lease.ExecutionID", l.ExecutionID); err != nil {
 		return err
@@ -207,7 +207,7 @@ func (s *Store) Release(ctx context.Context, l *Lease) error {
 // has no ExecutionID or Token, the delay ends after the year 9999, or ctx has an open transaction.
 func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause error) error {
 	if now, err := s.nowOrRangeError(); err == nil && !document.FitsSeconds(now+after.Seconds()) {
-		return newValidationError("after", "must not extend beyond the year 9999")
+		return invalidFieldError("after", "must not extend beyond the year 9999")
 	}
 	return s.finishLease(ctx, "retry", l, func(now float64) leaseFinishUpdate {
 		return newRetryUpdate(s.updateRulesForLease(l), now, after, cause, nil, keysOf(l.entries()))
@@ -224,7 +224,7 @@ func newRetryUpdate(rules *document.Rules, now float64, after time.Duration, cau
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseFinishUpdate{
 		ackedKeys: acked, newLeaseExpr: rules.RetryLease(now, until, texts.ErrorText(cause), failed),
-		compactLeaseExpr: document.CompactRetryLease(now, until, len(acked) > 0),
+		leaseExprForFullDocument: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 
@@ -233,7 +233,7 @@ func newRetryUpdateAllowingTimers(rules *document.Rules, now float64, after time
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseFinishUpdate{
 		ackedKeys: acked, newLeaseExpr: rules.PassableRetryLease(now, until, texts.ErrorText(cause), failed), allowsTimersDuringBackoff: true,
-		compactLeaseExpr: document.CompactRetryLease(now, until, len(acked) > 0),
+		leaseExprForFullDocument: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 
@@ -292,9 +292,9 @@ func (s *Store) computeLeaseExpiry(field string, d time.Duration) (float64, erro
 	case err != nil:
 		return 0, err
 	case d <= 0:
-		return 0, newValidationError(field, "must be positive")
+		return 0, invalidFieldError(field, "must be positive")
 	case !document.FitsSeconds(now + d.Seconds()):
-		return 0, newValidationError(field, "must not extend beyond the year 9999")
+		return 0, invalidFieldError(field, "must not extend beyond the year 9999")
 	}
 	return now + d.Seconds(), nil
 }

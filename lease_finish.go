@@ -16,10 +16,10 @@ import (
 
 // leaseFinishUpdate describes the update that finishes a lease: the entries to ack and the new lease field.
 type leaseFinishUpdate struct {
-	ackedKeys        []document.Key
-	newLeaseExpr     any  // aggregation expression for the new lease field
-	compactLeaseExpr any  // a smaller lease expression for a document near 16 MiB; nil if none is needed
-	acksAllEntries   bool // the update acks every entry that was pending at claim time
+	ackedKeys                []document.Key
+	newLeaseExpr             any  // aggregation expression for the new lease field
+	leaseExprForFullDocument any  // a smaller lease expression for a document near 16 MiB; nil if none is needed
+	acksAllEntries           bool // the update acks every entry that was pending at claim time
 
 	isRelease                 bool // the attempt does not count, and the execution keeps its position in the queue
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
@@ -70,13 +70,13 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 		return lost, lastErr
 	}
 	if lastErr != nil {
-		s.cfg.Logger.Warn("mongostore: failed to finish some leases of a batch", "error", lastErr)
+		s.cfg.Logger.Warn("mongostore: failed to complete, retry or release some leases of a batch", "error", lastErr)
 	}
 	return lost, nil
 }
 
-// finishStillHeldLeases retries the leases that a batch update missed because their executions gained entries after
-// the claim, such as a timer that the handler armed. It reports whether one command finished them all.
+// finishStillHeldLeases retries the leases that a batch update missed because their executions gained entries
+// after the claim, such as a timer that the handler armed. It reports whether one command finished them all.
 func (s *Store) finishStillHeldLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, docs map[string]bson.Raw, now float64) bool {
 	var held []*Lease
 	var heldUpdates []leaseFinishUpdate
@@ -99,8 +99,8 @@ func (s *Store) finishStillHeldLeases(ctx context.Context, leases []*Lease, fini
 func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate leaseFinishUpdate, now float64) (done bool, err error) {
 	finishUpdate.acksAllEntries = false
 	matched, err := s.sendFinishUpdates(ctx, []*Lease{l}, []leaseFinishUpdate{finishUpdate}, now)
-	if isDocumentFull(err) && finishUpdate.compactLeaseExpr != nil {
-		finishUpdate.newLeaseExpr = finishUpdate.compactLeaseExpr
+	if isDocumentFull(err) && finishUpdate.leaseExprForFullDocument != nil {
+		finishUpdate.newLeaseExpr = finishUpdate.leaseExprForFullDocument
 		matched, err = s.sendFinishUpdates(ctx, []*Lease{l}, []leaseFinishUpdate{finishUpdate}, now)
 	}
 	if err != nil || matched == 1 {
@@ -110,7 +110,6 @@ func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate le
 	return err == nil && finishUpdate.wasApplied(docs[l.ExecutionID], false), err
 }
 
-// readLeaseAndEntryKeys reads the lease token and the keys of the pending entries of each execution.
 func (s *Store) readLeaseAndEntryKeys(ctx context.Context, ids ...string) (map[string]bson.Raw, error) {
 	byID := make(map[string]bson.Raw, len(ids))
 	for _, batch := range mongox.SplitBatches(ids, estimateIDBytes) {
@@ -173,9 +172,9 @@ func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUp
 	return int(res.MatchedCount), nil
 }
 
-// groupCompatibleUpdates groups the indexes of leases that one update can finish. Such leases all ack every pending
-// entry, all ack only events and spawns, or all are only released. They must also come from the same batch
-// claim, or all have been claimed individually.
+// groupCompatibleUpdates groups the indexes of leases that one update can finish. Such leases all ack every
+// pending entry, all ack only events and spawns, or all are only released. They must also come from the same
+// batch claim, or all have been claimed individually.
 func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) (groups [][]int) {
 	type groupKey struct {
 		acksAll, released bool
@@ -214,8 +213,8 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 	return groups
 }
 
-// canCompleteWithoutPipeline reports whether a plain update, which is cheaper than a pipeline, can complete l. That update
-// matches only if no entry has been added to the document since the claim.
+// canCompleteWithoutPipeline reports whether a plain update, which is cheaper than a pipeline, can complete
+// l. That update matches only if no entry has been added to the document since the claim.
 func canCompleteWithoutPipeline(l *Lease) bool {
 	return l.hadNoTimersAtClaim && !l.hasMoreDueEntries && len(l.Outbox)+len(l.Spawns) <= document.MaxFastPathEntries
 }
@@ -239,7 +238,7 @@ func (f *leaseFinisher) init(s *Store) {
 	f.store, f.Send, f.MaxBatch = s, f.sendBatch, maxLeasesPerFinishBatch
 }
 
-// enqueueFinish queues the update that finishes l. done later gets the result: a *LeaseLostError if l was lost.
+// enqueueFinish queues the update that finishes l, and later calls done with its error, if any.
 func (f *leaseFinisher) enqueueFinish(ctx context.Context, l *Lease, finishUpdate leaseFinishUpdate, done func(err error)) {
 	f.Add(leaseFinishRequest{ctx, l, finishUpdate, done})
 }
@@ -249,7 +248,7 @@ func (f *leaseFinisher) sendBatch(batch []leaseFinishRequest) {
 	for _, req := range batch {
 		leases, finishUpdates = append(leases, req.lease), append(finishUpdates, req.update)
 	}
-	ctx, cancel := context.WithTimeout(withoutSession(batch[len(batch)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.lockTimeout()))
+	ctx, cancel := context.WithTimeout(withoutSession(batch[len(batch)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.lockAwareWriteTimeout()))
 	lost, err := f.store.finishLeases(ctx, leases, finishUpdates, f.store.now())
 	cancel()
 	if mongo.IsTimeout(err) {
@@ -269,8 +268,8 @@ func (f *leaseFinisher) sendBatch(batch []leaseFinishRequest) {
 	}
 }
 
-// sendIndividually finishes the leases of a timed-out batch individually, because a user's transaction may have
-// locked one of the executions. It runs in its own goroutine, so that the next batch is not delayed.
+// sendIndividually finishes the leases of a timed-out batch individually, because a user's transaction may
+// have locked one of the executions. It runs in its own goroutine, so that the next batch is not delayed.
 func (f *leaseFinisher) sendIndividually(batch []leaseFinishRequest) {
 	ctx, cancel := f.store.withOpTimeout(withoutSession(batch[len(batch)-1].ctx))
 	defer cancel()

@@ -101,7 +101,6 @@ func (sc *leaseScope) leaseAtDurableVersion() *Lease {
 	return &Lease{ExecutionID: sc.lease.ExecutionID, executionVersion: max(sc.lease.executionVersion, sc.lastCommitVersion)}
 }
 
-// latestDefinitionID returns the execution's definition ID after the commits under this lease.
 func (sc *leaseScope) latestDefinitionID() string {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
@@ -153,9 +152,9 @@ func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, 
 	}
 }
 
-// loadCachedExecution fills exe from the previous commit under this lease, which saves a read, and clears the cache.
-// It returns false if no commit is cached or commitCacheTTL has passed. If another writer has committed
-// since, the next commit conflicts.
+// loadCachedExecution fills exe from the previous commit under this lease, which saves a read, and clears the
+// cache. It returns false if no commit is cached or commitCacheTTL has passed. If another writer has
+// committed since, the next commit conflicts.
 func (sc *leaseScope) loadCachedExecution(exe Execution) bool {
 	h, err := headerOf(exe)
 	if sc == nil || err != nil {
@@ -175,9 +174,10 @@ func (sc *leaseScope) loadCachedExecution(exe Execution) bool {
 	return true
 }
 
-// leaseWithCommittedEvents returns a copy of the lease that holds the events of the last commit, and the cached execution.
-// wakeups is how often the relay was woken for this execution. next is nil if the pending entries are
-// unknown, or if a wakeup came from outside this lease, which means that there may be other entries.
+// leaseWithCommittedEvents returns a copy of the lease that holds the events of the last commit, and the
+// cached execution. wakeups is how often the relay was woken for this execution. next is nil if the pending
+// entries are unknown, or if a wakeup came from outside this lease, which means that there may be other
+// entries.
 func (sc *leaseScope) leaseWithCommittedEvents(wakeups int) (next *Lease, cached *cachedExecution) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()

@@ -78,7 +78,7 @@ func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 	}
 	after, reason := cursor.Decode(opts.Cursor, opts.filterDigest())
 	if reason != "" {
-		return nil, newValidationError("ListOptions.Cursor", reason)
+		return nil, invalidFieldError("ListOptions.Cursor", reason)
 	}
 	items, err := s.readSummaries(withoutSession(ctx), opts, after, limit+1)
 	if err != nil {
@@ -116,7 +116,7 @@ func (s *Store) All(ctx context.Context, opts ListOptions) iter.Seq2[Summary, er
 
 func validateAndDefaultLimit(field string, limit int) (int, error) {
 	if limit < 0 {
-		return 0, newValidationError(field, "must not be negative")
+		return 0, invalidFieldError(field, "must not be negative")
 	}
 	return min(cmp.Or(limit, defaultPageSize), maxQueryLimit), nil
 }
@@ -138,7 +138,7 @@ func (o ListOptions) validate() error {
 		return err
 	}
 	if o.RootsOnly && o.ParentID != "" {
-		return newValidationError("ListOptions.RootsOnly", "must not be combined with ParentID")
+		return invalidFieldError("ListOptions.RootsOnly", "must not be combined with ParentID")
 	}
 	return nil
 }

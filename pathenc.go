@@ -18,7 +18,6 @@ const (
 	escapeChar   = "\uFF3C"
 )
 
-// encodeTimerPath returns the field name under which a timer is stored.
 func encodeTimerPath(path string) string {
 	if path == "" {
 		return escapeChar + "z"
@@ -32,12 +31,10 @@ func encodeTimerPath(path string) string {
 	return timerPathEncoder.Replace(path)
 }
 
-// needsOnlyDotEscaping reports whether a timer path needs no escaping other than of its dots.
 func needsOnlyDotEscaping(path string) bool {
 	return path != "" && path[0] != '$' && !strings.Contains(path, fullwidthDot) && !strings.Contains(path, escapeChar)
 }
 
-// decodeTimerPath returns the path of the timer stored under the field name key.
 func decodeTimerPath(key string) string {
 	if !strings.Contains(key, fullwidthDot) && !strings.Contains(key, escapeChar) {
 		return key

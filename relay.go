@@ -143,10 +143,10 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 		set  bool
 	}{{KindOutbox, "Outbox", h.Outbox != nil}, {KindSpawn, "Spawn", h.Spawn != nil}, {KindTimer, "Timer", h.Timer != nil}} {
 		if s.cfg.RelayKinds&k.kind != 0 && !k.set {
-			return nil, newValidationError("Handlers."+k.name, "must not be nil while Config.RelayKinds includes its kind: set the handler, or remove the kind")
+			return nil, invalidFieldError("Handlers."+k.name, "must not be nil while Config.RelayKinds includes its kind: set the handler, or remove the kind")
 		}
 	}
-	notifiedPoll := cmp.Or(cfg.PollEvery, defaultPollIntervalWhileListening)
+	listeningPollInterval := cmp.Or(cfg.PollEvery, defaultPollIntervalWhileListening)
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
@@ -155,7 +155,7 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 		return nil, err
 	}
 	r := &Relay{
-		store: s, handlers: h, cfg: cfg, pollIntervalWhileListening: notifiedPoll,
+		store: s, handlers: h, cfg: cfg, pollIntervalWhileListening: listeningPollInterval,
 		retryPolicy: runner.NewRetryPolicy(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), rateLimitedLog: texts.RateLimited(s.cfg.Logger),
 	}
 	r.finisher.init(s)
@@ -175,7 +175,7 @@ func (c RelayConfig) withDefaults() (RelayConfig, error) {
 		{"PollEvery", c.PollEvery < 0}, {"StopTimeout", c.StopTimeout < 0}, {"HandlerTimeout", c.HandlerTimeout < 0},
 	} {
 		if f.negative {
-			return c, newValidationError("RelayConfig."+f.name, "must not be negative")
+			return c, invalidFieldError("RelayConfig."+f.name, "must not be negative")
 		}
 	}
 	c.Workers, c.StuckAfter = cmp.Or(c.Workers, 4), cmp.Or(c.StuckAfter, runner.DefaultStuckAfter)
@@ -183,11 +183,11 @@ func (c RelayConfig) withDefaults() (RelayConfig, error) {
 	c.StopTimeout = cmp.Or(c.StopTimeout, 10*time.Second)
 	switch {
 	case c.LeaseFor > maxLeaseDuration:
-		return c, newValidationError("RelayConfig.LeaseFor", "must be at most one year")
+		return c, invalidFieldError("RelayConfig.LeaseFor", "must be at most one year")
 	case c.LeaseFor < minLeaseDuration:
-		return c, newValidationError("RelayConfig.LeaseFor", "must be at least 100 ms, to leave time for renewal")
+		return c, invalidFieldError("RelayConfig.LeaseFor", "must be at least 100 ms, to leave time for renewal")
 	case c.Workers > maxWorkersOrBatchSize || c.Batch > maxWorkersOrBatchSize:
-		return c, newValidationError("RelayConfig.Workers and Batch", fmt.Sprintf("must be at most %d", maxWorkersOrBatchSize))
+		return c, invalidFieldError("RelayConfig.Workers and Batch", fmt.Sprintf("must be at most %d", maxWorkersOrBatchSize))
 	}
 	return c, nil
 }
@@ -242,8 +242,8 @@ func (r *Relay) Drain(ctx context.Context) (int, error) {
 	return int(r.deliveredCount.Load() - before), wrapErr("drain", "", err)
 }
 
-// drainRetryingLockTimeouts delivers all due entries. It starts again if a claim times out on a transaction's lock,
-// until Config.OpTimeout has passed without a delivery.
+// drainRetryingLockTimeouts delivers all due entries. It starts again if a claim times out on a transaction's
+// lock, until Config.OpTimeout has passed without a delivery.
 func (r *Relay) drainRetryingLockTimeouts(ctx context.Context) error {
 	progressed := time.Now()
 	for {
@@ -260,12 +260,11 @@ func (r *Relay) drainRetryingLockTimeouts(ctx context.Context) error {
 
 func translateAlreadyRunningError(err error) error {
 	if errors.Is(err, runner.ErrRunning) {
-		return newValidationError("Relay", "is already running")
+		return invalidFieldError("Relay", "is already running")
 	}
 	return err
 }
 
-// warnMissingIndexes logs a warning if Setup's indexes are missing, which makes the relay slow.
 func (r *Relay) warnMissingIndexes(ctx context.Context) {
 	opCtx, cancel := r.store.withOpTimeout(withoutSession(ctx))
 	defer cancel()
@@ -317,9 +316,9 @@ const (
 	wakeDelayInTransactionSeconds     = 0.1  // a caller's transaction has usually committed after this delay
 )
 
-// wakeRelaysAfterCommit schedules a relay wakeup for when the commit's entries are due, and reports whether a relay
-// in this process was woken immediately. In a caller's transaction the wakeup is delayed, because the entries
-// are not visible yet and the store cannot know when they will be.
+// wakeRelaysAfterCommit schedules a relay wakeup for when the commit's entries are due, and reports whether a
+// relay in this process was woken immediately. In a caller's transaction the wakeup is delayed, because the
+// entries are not visible yet and the store cannot know when they will be.
 func (s *Store) wakeRelaysAfterCommit(a *commitAttempt, inTransaction bool) (immediate bool) {
 	due, hasEntries := s.documentRules.DueAt(&a.Commit)
 	if inTransaction {

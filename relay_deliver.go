@@ -32,7 +32,6 @@ type entryDelivery struct {
 	entry Entry
 }
 
-// leaseProgress tracks the results of delivering the entries of one lease.
 type leaseProgress struct {
 	deliveredUnackedKeys    []document.Key // entries that were delivered but not yet acked
 	deliveredCount          int
@@ -79,8 +78,9 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 	r.completeLease(sc, p.deliveredUnackedKeys)
 }
 
-// isLeaseTimeLimitReached reports whether the relay must finish the lease instead of starting another entry. That is also
-// so after StuckAfter, because the document's long-running marker is cleared only when the lease ends.
+// isLeaseTimeLimitReached reports whether the relay must finish the lease instead of starting another entry.
+// That is also so after StuckAfter, because the document's long-running marker is cleared only when the lease
+// ends.
 func (r *Relay) isLeaseTimeLimitReached(sc *leaseScope) bool {
 	took := r.store.now() - sc.startedAt
 	return took >= maxDeliverySecondsPerLease || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
@@ -128,8 +128,8 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 	return false
 }
 
-// prepareHandlerCall reports whether a handler may be called, and gives up the lease if not. If an earlier holder
-// crashed, it first marks the lease as started, so that another crash counts as an attempt.
+// prepareHandlerCall reports whether a handler may be called, and gives up the lease if not. If an earlier
+// holder crashed, it first marks the lease as started, so that another crash counts as an attempt.
 func (r *Relay) prepareHandlerCall(sc *leaseScope, p *leaseProgress) bool {
 	if l := sc.lease; l.previousLeaseExpired && l.notYetStarted && sc.job.MayStart() {
 		l.notYetStarted = false
@@ -152,8 +152,8 @@ func (s *Store) markLeaseStarted(ctx context.Context, l *Lease) error {
 	return wrapErr("record the start of an attempt of", l.ExecutionID, err)
 }
 
-// runDeliveryAttempt calls the handler of e with HandlerTimeout, and marks the call in the document if it runs too
-// long. handled lists the lease's earlier entries that are delivered but not acked yet.
+// runDeliveryAttempt calls the handler of e with HandlerTimeout, and marks the call in the document if it
+// runs too long. handled lists the lease's earlier entries that are delivered but not acked yet.
 func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry, handled []document.Key) error {
 	if r.cfg.HandlerTimeout > 0 {
 		var cancel context.CancelFunc
@@ -167,9 +167,9 @@ func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry,
 	return runner.CallHandler(r.rateLimitedLog, id, func() error { return r.callHandler(ctx, e) })
 }
 
-// reuseLeaseForNewEntries keeps the lease to deliver the entries that handlers have just committed to the leased
-// execution, which saves a claim per workflow step. The handlers must have acked all earlier entries. It
-// returns nil if the caller must finish the lease instead.
+// reuseLeaseForNewEntries keeps the lease to deliver the entries that handlers have just committed to the
+// leased execution, which saves a claim per workflow step. The handlers must have acked all earlier entries.
+// It returns nil if the caller must finish the lease instead.
 func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) *leaseScope {
 	l := sc.lease
 	if sc.leaseReuseCount == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.Attempt > 1 || l.previousLeaseExpired || l.tracksTimersSeparately || !sc.job.MayStart() {
@@ -192,8 +192,8 @@ func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) 
 	return &leaseScope{store: r.store, job: sc.job, lease: next, leaseReuseCount: sc.leaseReuseCount + 1, startedAt: sc.startedAt, lastCommitted: cached}
 }
 
-// readNewEntriesUnderLease reads the execution's due entries under the current lease. It returns nil if the lease cannot
-// continue, for example because a handled entry is still pending.
+// readNewEntriesUnderLease reads the execution's due entries under the current lease. It returns nil if the
+// lease cannot continue, for example because a handled entry is still pending.
 func (r *Relay) readNewEntriesUnderLease(ctx context.Context, sc *leaseScope, handled []document.Key) *Lease {
 	now := r.store.now()
 	docs, err := r.store.readLeasedDocsDurably(ctx, document.IntactLeaseQuery(sc.lease.ExecutionID, sc.lease.Token), sc.leaseAtDurableVersion())
@@ -207,8 +207,8 @@ func (r *Relay) readNewEntriesUnderLease(ctx context.Context, sc *leaseScope, ha
 	return next
 }
 
-// entryFailingDuration returns how long the handler of the entry at index has been returning errors. It returns 0 for
-// all but the first entry, because a lease stores only the first entry's history.
+// entryFailingDuration returns how long the handler of the entry at index has been returning errors. It
+// returns 0 for all but the first entry, because a lease stores only the first entry's history.
 func (r *Relay) entryFailingDuration(l *Lease, index int) time.Duration {
 	if index > 0 || l.failingSince.IsZero() {
 		return 0
@@ -225,7 +225,7 @@ func (r *Relay) callHandler(ctx context.Context, e Entry) error {
 	case Timer:
 		return r.handlers.Timer(ctx, e)
 	}
-	return Permanent(fmt.Errorf("no handler for a %T", e))
+	return Permanent(fmt.Errorf("cannot deliver entry: no handler for type %T", e))
 }
 
 func isPermanentFailure(e Entry, err error) bool {
@@ -233,9 +233,9 @@ func isPermanentFailure(e Entry, err error) bool {
 	return runner.IsPermanent(err) || isSpawn && errors.Is(err, ErrExists) && !runner.HasRetryAfter(err)
 }
 
-// ackBeforeNextEntry acks a delivered entry at once, without finishing the lease, if there were earlier crashes or
-// failed attempts. A crash in a later entry then cannot count against this entry. ok is false if the ack
-// failed.
+// ackBeforeNextEntry acks a delivered entry at once, without finishing the lease, if there were earlier
+// crashes or failed attempts. A crash in a later entry then cannot count against this entry. ok is false if
+// the ack failed.
 func (r *Relay) ackBeforeNextEntry(sc *leaseScope, d entryDelivery, p *leaseProgress) (ok bool) {
 	l := sc.lease
 	if !l.previousLeaseExpired && r.retryPolicy.CountedAttempts(l.attemptsTowardLimit(), l.consecutiveCrashes) == 0 || len(p.deliveredUnackedKeys) == 0 || !sc.job.MayStart() {
@@ -267,7 +267,6 @@ func (r *Relay) deadLetterEntry(sc *leaseScope, f failedAttempt, p *leaseProgres
 	})
 }
 
-// writeOrAbandonLease runs a write between two deliveries. On failure it abandons the lease.
 func (r *Relay) writeOrAbandonLease(sc *leaseScope, write func(context.Context) error) (ok bool) {
 	ctx, release := wait.Detach(sc.job.Context())
 	defer release()
@@ -290,11 +289,11 @@ func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 	})
 }
 
-// yieldLease finishes a lease that ran out of time, and moves its execution to the end of the queue. next is the
-// index of the first entry that was not attempted.
+// yieldLease finishes a lease that ran out of time, and moves its execution to the end of the queue. next is
+// the index of the first entry that was not attempted.
 func (r *Relay) yieldLease(sc *leaseScope, handled []document.Key, next int) {
 	rest := keysOf(sc.lease.entries()[next:])
-	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), compactLeaseExpr: document.NoLease}
+	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), leaseExprForFullDocument: document.NoLease}
 	r.finishLeaseAsync(sc, finishUpdate, func() { r.runner.Wake(sc.lease.ExecutionID) })
 }
 
@@ -321,7 +320,6 @@ func (r *Relay) releaseInterruptedLease(sc *leaseScope, handled []document.Key) 
 	r.finisher.enqueueFinish(sc.job.CleanupContext(), sc.lease, newReleaseUpdate(r.store.updateRulesForLease(sc.lease), r.store.now(), handled), func(error) { sc.job.DoneButDue() })
 }
 
-// finishLeaseAsync finishes the lease in the background, and calls onSuccess if that succeeds.
 func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate, onSuccess func()) {
 	r.finisher.enqueueFinish(sc.job.CleanupContext(), sc.lease, finishUpdate, func(err error) {
 		defer sc.job.Done()
@@ -339,7 +337,6 @@ func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate,
 	})
 }
 
-// reportLeaseLost reports a lost or abandoned lease to the log and to RelayConfig.Observe.
 func (r *Relay) reportLeaseLost(l *Lease, err error) {
 	r.store.cfg.Logger.Warn("mongostore: abandoning lease that was lost or could not be updated", "execution", l.ExecutionID, "error", err)
 	r.callObserver(RelayEvent{What: "lease_lost", Key: l.ExecutionID, Attempt: l.Attempt, Err: err})

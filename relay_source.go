@@ -115,8 +115,8 @@ func PassedEntries(ctx context.Context) []Entry {
 	return nil
 }
 
-// mayTrackTimersSeparately reports whether the stored lease may track an event's backoff separately from the timers. It is
-// true for a Lease without entries, which may never have been read from its document.
+// mayTrackTimersSeparately reports whether the stored lease may track an event's backoff separately from the
+// timers. It is true for a Lease without entries, which may never have been read from its document.
 func (l *Lease) mayTrackTimersSeparately() bool {
 	return l.tracksTimersSeparately || l.numEntries() == 0
 }
@@ -129,7 +129,6 @@ func (s *Store) updateRulesForLease(l *Lease) *document.Rules {
 	return &s.documentRules
 }
 
-// deliversTimersDuringBackoff reports whether TimersPassBackoff is set and the relay delivers timers at all.
 func (r *Relay) deliversTimersDuringBackoff() bool {
 	return r.cfg.TimersPassBackoff && r.store.documentRules.Relayed.Has(document.Timers)
 }
@@ -142,7 +141,7 @@ const reasonNeedsDefinitionIndex = "requires Config.ClaimByDefinition, which mak
 // validateDefinition validates a filter on one definition ID. An empty id means no filter.
 func (s *Store) validateDefinition(field, id string) error {
 	if id != "" && !s.cfg.ClaimByDefinition {
-		return newValidationError(field, reasonNeedsDefinitionIndex)
+		return invalidFieldError(field, reasonNeedsDefinitionIndex)
 	}
 	return validateOptionalText(field, id)
 }
@@ -153,13 +152,13 @@ func (s *Store) validateDefinitions(field string, definitions []string) ([]strin
 	case len(definitions) == 0:
 		return nil, nil
 	case !s.cfg.ClaimByDefinition:
-		return nil, newValidationError(field, reasonNeedsDefinitionIndex)
+		return nil, invalidFieldError(field, reasonNeedsDefinitionIndex)
 	case len(definitions) > maxDefinitionsPerRelay:
-		return nil, newValidationError(field, fmt.Sprintf("must have at most %d definitions", maxDefinitionsPerRelay))
+		return nil, invalidFieldError(field, fmt.Sprintf("must have at most %d definitions", maxDefinitionsPerRelay))
 	}
 	for i, id := range definitions {
 		if err := validateOptionalText("", id); err != nil {
-			return nil, prefixFieldIndex(field, i, err)
+			return nil, prefixErrorFieldWithIndex(field, i, err)
 		}
 	}
 	return slices.Clone(definitions), nil

@@ -82,10 +82,8 @@ func (s *Store) createNotifierCollection(ctx context.Context) {
 // collection, and a process that finds different ones logs a warning. The check is advisory: a process
 // without the privileges for it still works.
 
-// settingsDocumentID is the _id of the settings document in the counters collection.
 const settingsDocumentID = "settings"
 
-// sharedSettings returns the settings that processes must agree on, in their stored form.
 func (s *Store) sharedSettings() bson.D {
 	kinds := bson.A{}
 	for _, kind := range []document.Kind{document.Outbox, document.Spawns, document.Timers} {
@@ -131,7 +129,6 @@ func (s *Store) recordSettings(ctx context.Context) {
 	}
 }
 
-// warnIfSettingsDiffer compares the store's settings with those that Setup recorded.
 func (s *Store) warnIfSettingsDiffer(ctx context.Context) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -157,7 +154,6 @@ func (s *Store) compareSettings(stored bson.Raw) {
 	}
 }
 
-// backfillBatchSize is the maximum number of documents that Adopt reads and writes at a time.
 const backfillBatchSize = 200
 
 // Adopt adds the store's own fields to documents that the Python library harel created or wrote last, and
@@ -199,7 +195,7 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 func (s *Store) backfillStoreFields(ctx context.Context, docs []bson.Raw) (changed int64, err error) {
 	writes := make([]mongo.WriteModel, 0, len(docs))
 	for _, doc := range docs {
-		s.reportUnreadable(doc)
+		s.reportIfUnreadable(doc)
 		filter, update := s.documentRules.Adopt(doc, s.now())
 		writes = append(writes, mongo.NewUpdateOneModel().SetFilter(filter).SetUpdate(update))
 	}
@@ -212,8 +208,8 @@ func (s *Store) backfillStoreFields(ctx context.Context, docs []bson.Raw) (chang
 	return changed, err
 }
 
-// reportUnreadable calls Config.OnDamaged if doc has an unreadable version, entry or snapshot.
-func (s *Store) reportUnreadable(doc bson.Raw) {
+// reportIfUnreadable calls Config.OnDamaged if doc has an unreadable version, entry or snapshot.
+func (s *Store) reportIfUnreadable(doc bson.Raw) {
 	r := document.ReadFound(doc)
 	if r.IsStub() && doc.Lookup("outbox").Type == 0 {
 		return

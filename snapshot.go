@@ -39,7 +39,6 @@ func (jsonCodec) Marshal(v any) ([]byte, error) {
 
 func (jsonCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
 
-// jsonWriter is a pooled JSON encoder with its buffer.
 type jsonWriter struct {
 	buf bytes.Buffer
 	enc *json.Encoder
@@ -52,7 +51,6 @@ var jsonWriters = sync.Pool{New: func() any {
 	return w
 }}
 
-// maxPooledBufferBytes is the capacity above which a buffer is not returned to the pool.
 const maxPooledBufferBytes = 1 << 20
 
 func (w *jsonWriter) release() {
@@ -83,11 +81,10 @@ func (s *Store) checkJSON(id, field string, text []byte, v any) error {
 	case codec.LoneSurrogateReason:
 		return s.rejectIfStrictJSON(id, &ValidationError{Field: field, Reason: reason})
 	default:
-		return newValidationError(field, reason)
+		return invalidFieldError(field, reason)
 	}
 }
 
-// rejectIfStrictJSON returns problem if Config.StrictJSON is set, and otherwise logs it.
 func (s *Store) rejectIfStrictJSON(id string, problem *ValidationError) error {
 	if s.cfg.StrictJSON {
 		return problem
@@ -113,8 +110,8 @@ func (s *Store) encodeSnapshot(h *Header, exe Execution) ([]byte, error) {
 	return data, nil
 }
 
-// keepUnknownJSONMembers adds to c the JSON members of the stored snapshot that exe's type cannot represent, and
-// the labels that describe them.
+// keepUnknownJSONMembers adds to c the JSON members of the stored snapshot that exe's type cannot represent,
+// and the labels that describe them.
 func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
 	if h.cachedSnapshot() == nil && h.Version > 0 {
 		if err := s.loadDocumentCache(ctx, h); err != nil {
@@ -161,8 +158,8 @@ func (h *Header) cachedSnapshot() *snapshotText {
 	return h.cache.snapshot
 }
 
-// loadDocumentCache reads the stored snapshot and state into h, for a value that was not loaded from the store.
-// Caching them before the write keeps a repeated commit from being merged with its own result. If the
+// loadDocumentCache reads the stored snapshot and state into h, for a value that was not loaded from the
+// store. Caching them before the write keeps a repeated commit from being merged with its own result. If the
 // document is missing, damaged or at another version, nothing is cached, and the update reports that.
 func (s *Store) loadDocumentCache(ctx context.Context, h *Header) error {
 	doc, err := s.readFields(ctx, "commit", h.ID, document.LoadFields)
@@ -183,7 +180,6 @@ func (s *Store) loadDocumentCache(ctx context.Context, h *Header) error {
 	return nil
 }
 
-// headerJSONKeys are the JSON keys of the Header's fields in a snapshot.
 var headerJSONKeys = func() (keys []string) {
 	for i := range headerType.NumField() {
 		if f := headerType.Field(i); f.IsExported() {
@@ -193,7 +189,6 @@ var headerJSONKeys = func() (keys []string) {
 	return keys
 }()
 
-// checkSnapshotDecodable returns an error if text, the JSON of exe, cannot be decoded back into exe's type.
 func checkSnapshotDecodable(exe Execution, text []byte) *ValidationError {
 	v := reflect.ValueOf(exe).Elem()
 	if isJSONObjectOrHasUnmarshaler(exe, text) && !codec.MayFailToDecode(v) {
@@ -214,7 +209,6 @@ func checkSnapshotDecodable(exe Execution, text []byte) *ValidationError {
 	), cause: err}
 }
 
-// decodeJSONSnapshot decodes the JSON of a snapshot into the zeroed exe.
 func decodeJSONSnapshot(text []byte, exe Execution) error {
 	if !isJSONObjectOrHasUnmarshaler(exe, text) {
 		return errNotJSONObject
@@ -224,8 +218,8 @@ func decodeJSONSnapshot(text []byte, exe Execution) error {
 
 var errNotJSONObject = errors.New("is not a JSON object")
 
-// isJSONObjectOrHasUnmarshaler reports whether text is a JSON object, or exe has its own UnmarshalJSON. Without this
-// check, JSON null would silently decode to a zero value.
+// isJSONObjectOrHasUnmarshaler reports whether text is a JSON object, or exe has its own UnmarshalJSON.
+// Without this check, JSON null would silently decode to a zero value.
 func isJSONObjectOrHasUnmarshaler(exe Execution, text []byte) bool {
 	_, hasUnmarshaler := exe.(json.Unmarshaler)
 	return hasUnmarshaler || bytes.HasPrefix(bytes.TrimLeft(text, " \t\r\n"), []byte{'{'})
@@ -243,13 +237,11 @@ func newDecodeError(id, field string, v any, wellFormed bool, err error) *Damage
 	return e
 }
 
-// withSeq prefixes the reason with the sequence number of the affected entry.
 func (e *DamagedError) withSeq(seq int64) *DamagedError {
 	e.Reason = "seq " + strconv.FormatInt(seq, 10) + ": " + e.Reason
 	return e
 }
 
-// describeTypeMismatch describes where the JSON and the Go type differ.
 func describeTypeMismatch(err error) string {
 	var typeErr *json.UnmarshalTypeError
 	if !errors.As(err, &typeErr) {

@@ -59,7 +59,7 @@ type Store struct {
 // Returns ErrInvalid if client is nil or a field of cfg is invalid.
 func New(client *mongo.Client, cfg Config) (*Store, error) {
 	if client == nil {
-		return nil, newValidationError("client", "must not be nil")
+		return nil, invalidFieldError("client", "must not be nil")
 	}
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -130,7 +130,7 @@ func (s *Store) now() float64 { return document.Seconds(s.cfg.Clock.Now()) }
 func (s *Store) nowOrRangeError() (float64, error) {
 	now := s.now()
 	if !document.FitsSeconds(now) {
-		return 0, newValidationError("Config.Clock", "must return a time in the years 1 to 9999")
+		return 0, invalidFieldError("Config.Clock", "must return a time in the years 1 to 9999")
 	}
 	return now, nil
 }
@@ -206,7 +206,7 @@ func joinsTransaction(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 	if !sess.TransactionRunning() {
-		return false, newValidationError("ctx", "must not carry a session without an open transaction")
+		return false, invalidFieldError("ctx", "must not carry a session without an open transaction")
 	}
 	return true, nil
 }
@@ -219,7 +219,7 @@ func withoutSession(ctx context.Context) context.Context { return mongox.Without
 func rejectTransaction(ctx context.Context) (context.Context, error) {
 	ctx, reason := mongox.RejectTransaction(ctx)
 	if reason != "" {
-		return nil, newValidationError("ctx", reason)
+		return nil, invalidFieldError("ctx", reason)
 	}
 	return ctx, nil
 }
@@ -236,7 +236,7 @@ func rejectTransaction(ctx context.Context) (context.Context, error) {
 func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
 	if err != nil {
-		return nil, newValidationError("uri", mongox.InvalidURIReason(uri, err))
+		return nil, invalidFieldError("uri", mongox.InvalidURIReason(uri, err))
 	}
 	s, err := New(client, cfg)
 	if err == nil {
@@ -296,7 +296,7 @@ func (s *Store) awaitServer(ctx context.Context) error {
 		if mongox.IsCommandError(err) {
 			serverErr = err
 		} else if serverErr != nil {
-			err = fmt.Errorf("%w; earlier error: %w", err, serverErr)
+			err = fmt.Errorf("%w; earlier server error: %w", err, serverErr)
 		}
 		if time.Since(loggedAt) > serverWaitLogInterval {
 			s.cfg.Logger.Warn("mongostore: waiting for the server", "error", err)

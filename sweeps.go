@@ -41,8 +41,8 @@ func (s *Store) PendingSpawns(ctx context.Context, limit int) ([]SpawnEntry, err
 	return readOldestPendingEntries(ctx, s, document.Spawns, limit, readSpawnEntry, func(e SpawnEntry) int64 { return e.Seq })
 }
 
-// entriesPerDocEstimate remembers the average number of entries per document in the last query for pending entries,
-// so that the next query reads about as many documents as it needs.
+// entriesPerDocEstimate remembers the average number of entries per document in the last query for pending
+// entries, so that the next query reads about as many documents as it needs.
 type entriesPerDocEstimate struct{ entriesPerDocument atomic.Uint64 }
 
 func (sw *entriesPerDocEstimate) documentsNeeded(entries int) int {
@@ -56,8 +56,9 @@ func (sw *entriesPerDocEstimate) updateAverage(entries, documents int) {
 	}
 }
 
-// readOldestPendingEntries returns the limit pending entries with the lowest sequence numbers, reading more documents
-// until no unread one can hold such an entry. A malformed entry is skipped and hides no other entry.
+// readOldestPendingEntries returns the limit pending entries with the lowest sequence numbers, reading more
+// documents until no unread one can hold such an entry. A malformed entry is skipped and hides no other
+// entry.
 func readOldestPendingEntries[E any](ctx context.Context, s *Store, kind document.Kind, limit int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) ([]E, error) {
 	limit, err := validateAndDefaultLimit("limit", limit)
 	if err != nil {
@@ -87,8 +88,8 @@ func readOldestPendingEntries[E any](ctx context.Context, s *Store, kind documen
 	}
 }
 
-// awaitEntriesDurable waits until a server crash can no longer undo the entries, and returns them. It skips the
-// wait for a read-only user, who lacks the privilege for it and cannot ack a delivery anyway.
+// awaitEntriesDurable waits until a server crash can no longer undo the entries, and returns them. It skips
+// the wait for a read-only user, who lacks the privilege for it and cannot ack a delivery anyway.
 func awaitEntriesDurable[E any](ctx context.Context, s *Store, entries []E) ([]E, error) {
 	if len(entries) == 0 {
 		return entries, nil
@@ -193,7 +194,6 @@ func (s *Store) ackEntries(ctx context.Context, kind document.Kind, keys ...entr
 	return wrapErr("ack "+kind.Field(), keys[0].executionID, err)
 }
 
-// ackGroup holds entries to ack that share an execution and a lease token.
 type ackGroup struct {
 	firstEntryKey entryKey // any entry of the group; supplies the execution ID and the lease token
 	keys          []document.Key
@@ -254,12 +254,12 @@ func addAcksToCommit(c *document.Contents, acks []Entry) error {
 		switch {
 		case err != nil:
 		case key.executionID != c.ID:
-			err = newValidationError("", fmt.Sprintf("belongs to execution %q, not to %q", key.executionID, c.ID))
+			err = invalidFieldError("", fmt.Sprintf("acked entry belongs to execution %q, not to the committed execution %q", key.executionID, c.ID))
 		case key.leaseToken != "" && c.Acks.Token != "" && key.leaseToken != c.Acks.Token:
-			err = newValidationError(".Token", "must be the same in all entries that have one")
+			err = invalidFieldError(".Token", "must be the same in all acked entries that have a token")
 		}
 		if err != nil {
-			return prefixFieldIndex("Changes.Acks", i, err)
+			return prefixErrorFieldWithIndex("Changes.Acks", i, err)
 		}
 		c.Acks.Token = cmp.Or(key.leaseToken, c.Acks.Token)
 		c.Acks.Keys = append(c.Acks.Keys, key.Key)
@@ -397,10 +397,10 @@ func (s *Store) recomputeTimerAt(ctx context.Context, ids []bson.RawValue, now f
 func (s *Store) DeleteTimer(ctx context.Context, t Timer) error {
 	key, err := entryKeyOf(t)
 	if err != nil {
-		return prefixField("Timer", err)
+		return prefixErrorField("Timer", err)
 	}
 	if !document.FitsTime(t.FireAt) {
-		return newValidationError("Timer.FireAt", "must be between the years 1 and 9999")
+		return invalidFieldError("Timer.FireAt", "must be in the years 1 to 9999")
 	}
 	if err = s.deleteTimer(ctx, key); err == nil {
 		s.leaseScopeFor(ctx, key.executionID).markEntryRemoved(key.Key)

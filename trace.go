@@ -39,14 +39,14 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 		return err
 	}
 	if codec.IsNil(step) {
-		return newValidationError("step", "must not be nil")
+		return invalidFieldError("step", "must not be nil")
 	}
 	doc, err := encodeAsBSON("step", step)
 	if err != nil {
 		return err
 	}
 	if given, err := doc.LookupErr("index"); err == nil && !isValidStepIndex(given) {
-		return newValidationError("step.index", "must be an integer from 0 to 2^53-1")
+		return invalidFieldError("step.index", "must be an integer from 0 to 2^53-1")
 	}
 	now, err := s.nowOrRangeError()
 	if err != nil {
@@ -74,8 +74,8 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	return wrapErr("append trace to", id, err)
 }
 
-// mayHaveAppendedStep reports whether the execution's trace contains a step equal to step. An append can succeed
-// despite an error, because the driver retries after a lost reply and reports only the last result.
+// mayHaveAppendedStep reports whether the execution's trace contains a step equal to step. An append can
+// succeed despite an error, because the driver retries after a lost reply and reports only the last result.
 func (s *Store) mayHaveAppendedStep(ctx context.Context, id string, step bson.Raw) bool {
 	var steps []bson.Raw
 	if err := s.ReadTrace(ctx, id, &steps); err != nil {
@@ -109,7 +109,7 @@ func isValidStepIndex(v bson.RawValue) bool {
 func (s *Store) ReadTrace(ctx context.Context, id string, steps any) error {
 	target := reflect.ValueOf(steps)
 	if target.Kind() != reflect.Pointer || target.IsNil() || target.Elem().Kind() != reflect.Slice {
-		return newValidationError("steps", fmt.Sprintf("must be a pointer to a slice, got %T", steps))
+		return invalidFieldError("steps", fmt.Sprintf("must be a pointer to a slice, got %T", steps))
 	}
 	doc, err := s.readFields(withoutSession(ctx), "read trace of", id, document.TraceOnly)
 	if errors.Is(err, ErrNotFound) {

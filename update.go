@@ -44,7 +44,7 @@ type UpdateOptions struct {
 // Other errors are as for Load and Commit.
 func (s *Store) Update(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (CommitResult, error) {
 	if fn == nil {
-		return CommitResult{}, newValidationError("fn", "must not be nil")
+		return CommitResult{}, invalidFieldError("fn", "must not be nil")
 	}
 	if err := validateOptionalText("UpdateOptions.EventID", opts.EventID); err != nil {
 		return CommitResult{}, err
@@ -85,7 +85,7 @@ func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts U
 		return CommitResult{}, false, err
 	}
 	if h.ID != id || h.Version != version {
-		return CommitResult{}, false, newValidationError("fn", "must not change Header.ID or Header.Version")
+		return CommitResult{}, false, invalidFieldError("fn", "must not change Header.ID or Header.Version")
 	}
 	if opts.EventID != "" {
 		ch.Processed = opts.EventID
@@ -111,8 +111,8 @@ func (s *Store) commitUntilOutcomeKnown(ctx context.Context, exe Execution, ch *
 	return res, err
 }
 
-// shouldRerunUpdate reports whether Update should run fn again after a commit failed with err. It does not unwrap
-// err, because a codec's error may wrap an unrelated conflict.
+// shouldRerunUpdate reports whether Update should run fn again after a commit failed with err. It does not
+// unwrap err, because a codec's error may wrap an unrelated conflict.
 func (s *Store) shouldRerunUpdate(err error, opts UpdateOptions) bool {
 	switch e := err.(type) {
 	case *ConflictError:
@@ -184,7 +184,7 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 		return CommitResult{}, err
 	}
 	if h.Version != 0 {
-		return CommitResult{}, newValidationError("child", "must be a new execution with Version 0")
+		return CommitResult{}, invalidFieldError("child", "must be a new execution with Version 0")
 	}
 	h.ID, h.ParentID = e.ChildID, e.ParentID
 	res, err := s.Commit(ctx, child, ch)
