@@ -17,8 +17,8 @@ import (
 	"github.com/execstore/mongostore/internal/indexes"
 )
 
-// adminQueries implements the internal queries that the monitor, the command and the test helpers run on a
-// Store. Each query reads only the documents that it reports on. bus may be nil.
+// adminQueries implements the queries that the monitor UI, the mongostore command and the test helpers run on
+// a Store. Each query reads only the documents that it reports on. The bus field may be nil.
 type adminQueries struct {
 	*Store
 	bus *Bus
@@ -43,7 +43,7 @@ func (q adminQueries) Database() *mongo.Database {
 // Pending returns the pending and leased deliveries of the handlers that the bus runs, earliest due first.
 // Deliveries that wait behind another with the same key are not included.
 func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
-	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("handler", in(q.localHandlers()), "due_at", kv("$exists", true)),
+	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("handler", inCondition(q.localHandlerIDs()), "due_at", kv("$exists", true)),
 		options.Find().SetSort(indexes.Ascending("due_at", "_id")).SetProjection(kv("due_at", 1)))
 	if err != nil {
 		return nil, wrapErr("list pending deliveries", err)
@@ -56,7 +56,7 @@ func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 // Drain is like Bus.Drain but runs the handlers sequentially, so that a test that compares stored documents
 // can attribute each change to one handler.
 func (q adminQueries) Drain(ctx context.Context) (int, error) {
-	return q.bus.drainWith(ctx, func(ctx context.Context, subs []*subscription) error {
+	return q.bus.drainUsingFunc(ctx, func(ctx context.Context, subs []*subscription) error {
 		for _, sub := range subs {
 			if err := q.bus.drainSubscriptions(ctx, []*subscription{sub}); err != nil {
 				return err
@@ -66,16 +66,15 @@ func (q adminQueries) Drain(ctx context.Context) (int, error) {
 	})
 }
 
-// localHandlers returns the IDs of the handlers that the bus runs in this process.
-func (q adminQueries) localHandlers() []string {
+func (q adminQueries) localHandlerIDs() []string {
 	ids := []string{}
 	if q.bus == nil {
 		return ids
 	}
 	q.bus.mu.Lock()
 	defer q.bus.mu.Unlock()
-	for id, sub := range q.bus.subs {
-		if sub.handle != nil {
+	for id, sub := range q.bus.subsByHandlerID {
+		if sub.handlerFunc != nil {
 			ids = append(ids, id)
 		}
 	}
@@ -115,17 +114,17 @@ func (q adminQueries) Delivery(ctx context.Context, id string) (*Delivery, error
 	if err != nil || len(docs) == 0 {
 		return nil, wrapErr("read delivery", err)
 	}
-	items, err := q.withEvents(ctx, docs)
+	items, err := q.decodeDeliveriesWithEvents(ctx, docs)
 	if err != nil {
 		return nil, wrapErr("read delivery", err)
 	}
 	return &items[0], nil
 }
 
-// Named looks up id as both a delivery ID and an event ID, and returns all matching deliveries.
+// Named returns the delivery with the given ID, and all deliveries of the event with that ID.
 func (q adminQueries) Named(ctx context.Context, id string) ([]Delivery, error) {
 	ctx = withoutSession(ctx)
-	events, err := q.readEvents(ctx, []string{id})
+	events, err := q.readEventsByID(ctx, []string{id})
 	if err != nil {
 		return nil, wrapErr("read event", err)
 	}
@@ -133,19 +132,19 @@ func (q adminQueries) Named(ctx context.Context, id string) ([]Delivery, error) 
 	for _, handler := range asStrings(events[id].Lookup("handlers")) {
 		ids = append(ids, handler+":"+id)
 	}
-	docs, err := q.findIn(ctx, q.deliveries, "_id", ids)
+	docs, err := q.findByFieldValues(ctx, q.deliveries, "_id", ids)
 	if err != nil {
 		return nil, wrapErr("read event", err)
 	}
-	found, err := q.withEvents(ctx, docs)
+	found, err := q.decodeDeliveriesWithEvents(ctx, docs)
 	return found, wrapErr("read event", err)
 }
 
 // Handlers returns up to limit IDs of handlers that have deliveries, starting after the given ID.
 func (q adminQueries) Handlers(ctx context.Context, after string, limit int) (names []string, err error) {
 	ctx = withoutSession(ctx)
-	for from := handlerUpperBound(after); len(names) < limit; from = handlerUpperBound(after) {
-		id, err := q.minValue(ctx, "_id", kv("$gte", from))
+	for from := handlerPrefixUpperBound(after); len(names) < limit; from = handlerPrefixUpperBound(after) {
+		id, err := q.minDeliveryFieldValue(ctx, "_id", kv("$gte", from))
 		if err != nil || id == "" {
 			return names, wrapErr("list handlers", err)
 		}
@@ -155,16 +154,17 @@ func (q adminQueries) Handlers(ctx context.Context, after string, limit int) (na
 	return names, nil
 }
 
-// handlerUpperBound returns a string that sorts just after all delivery IDs and lane names of handler. These
-// start with "handler:", and ';' is the byte after ':'.
-func handlerUpperBound(handler string) string {
+// handlerPrefixUpperBound returns a string that sorts just after all strings that start with "handler:", such
+// as the handler's delivery IDs. The byte after ':' is ';'.
+func handlerPrefixUpperBound(handler string) string {
 	if handler == "" {
 		return ""
 	}
 	return handler + ";"
 }
 
-// Lanes returns the first waiting delivery of up to limit lanes (handler and key) after the given lane.
+// Lanes returns the first waiting delivery of each lane (the queue of one handler and key), for up to limit
+// lanes whose names sort after the given name.
 func (q adminQueries) Lanes(ctx context.Context, after string, limit int) (firstWaiting []Delivery, err error) {
 	ctx = withoutSession(ctx)
 	for len(firstWaiting) < limit {
@@ -185,7 +185,7 @@ func (q adminQueries) Head(ctx context.Context, handler, key string) (*Delivery,
 	if err != nil || len(docs) == 0 {
 		return nil, wrapErr("read first delivery of key", err)
 	}
-	return q.listedDelivery(docs[0]), nil
+	return q.decodeDeliveryForListing(docs[0]), nil
 }
 
 // Active counts a handler's deliveries that are due, leased or due later. It examines at most limit
@@ -199,7 +199,7 @@ func (q adminQueries) Active(ctx context.Context, handler string, limit int) (n 
 		switch at := asTime(doc.Lookup("due_at")); {
 		case at.After(now) && asString(doc.Lookup("status")) == statusProcessing:
 			n.Claimed++
-			if !runningSince(doc, now).IsZero() {
+			if !longRunningAttemptStart(doc, now).IsZero() {
 				n.LongRunning++
 			}
 		case at.After(now):
@@ -215,11 +215,11 @@ func (q adminQueries) Active(ctx context.Context, handler string, limit int) (n 
 
 // Waiting counts up to limit waiting deliveries of a handler, restricted to key unless key is empty.
 func (q adminQueries) Waiting(ctx context.Context, handler, key string, limit int) (int, error) {
-	lane := kv("$gte", handler+":", "$lt", handlerUpperBound(handler))
+	lane := kv("$gte", handler+":", "$lt", handlerPrefixUpperBound(handler))
 	if key != "" {
 		lane = kv("$eq", laneName(handler, key))
 	}
-	return q.countUpTo(ctx, kv("waiting_lane", lane), limit)
+	return q.countDeliveriesUpTo(ctx, kv("waiting_lane", lane), limit)
 }
 
 // Dead counts dead letters by handler. It examines at most limit dead letters, oldest first.
@@ -228,15 +228,15 @@ func (q adminQueries) Dead(ctx context.Context, limit int) (byHandler map[string
 	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("status", statusDead, "finished_at", kv("$gte", time.Time{})), options.Find().
 		SetSort(indexes.Ascending("status", "finished_at", "_id")).SetLimit(int64(limit)).SetProjection(kv("_id", 1)))
 	byHandler = map[string]int{}
-	for _, id := range fieldValues(docs, "_id") {
+	for _, id := range stringFieldValues(docs, "_id") {
 		handler, _, _ := strings.Cut(id, ":")
 		byHandler[handler]++
 	}
 	return byHandler, len(docs), wrapErr("count dead letters", err)
 }
 
-// minValue returns the smallest value of an indexed string field that matches cond, or "" if none does.
-func (q adminQueries) minValue(ctx context.Context, field string, cond bson.D) (string, error) {
+// minDeliveryFieldValue returns the smallest value of an indexed string field that matches cond, or "".
+func (q adminQueries) minDeliveryFieldValue(ctx context.Context, field string, cond bson.D) (string, error) {
 	ctx, cancel := q.withOpTimeout(ctx)
 	defer cancel()
 	doc, err := q.deliveries.FindOne(ctx, kv(field, cond), options.FindOne().SetSort(kv(field, 1)).SetProjection(kv(field, 1))).Raw()
@@ -246,7 +246,7 @@ func (q adminQueries) minValue(ctx context.Context, field string, cond bson.D) (
 	return asString(doc.Lookup(field)), err
 }
 
-func (q adminQueries) countUpTo(ctx context.Context, filter bson.D, limit int) (int, error) {
+func (q adminQueries) countDeliveriesUpTo(ctx context.Context, filter bson.D, limit int) (int, error) {
 	ctx, cancel := q.withOpTimeout(withoutSession(ctx))
 	defer cancel()
 	n, err := q.deliveries.CountDocuments(ctx, filter, options.Count().SetLimit(int64(limit)))

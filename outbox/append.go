@@ -15,9 +15,9 @@ import (
 
 // Limits for one batch of appended events, which keep each command within the server's size limit.
 const (
-	maxAppendEvents    = 20_000
-	maxAppendLanes     = 100_000
-	maxAppendNameBytes = 8 << 20 // applies separately to event IDs and to lane names
+	maxEventsPerAppendBatch          = 20_000
+	maxKeyedDeliveriesPerAppendBatch = 100_000
+	maxIdentifierBytesPerAppendBatch = 8 << 20 // applies separately to the event IDs and to the "handler:key" strings
 )
 
 // Append stores events and their deliveries in the transaction that ctx carries, which may have been started
@@ -62,26 +62,26 @@ func (s *Store) appendMessages(ctx context.Context, msgs []Message, strict bool)
 	if err != nil {
 		return err
 	}
-	known, err := s.prefetchKnownEvents(ctx, entries)
+	known, err := s.prefetchStoredEvents(ctx, entries)
 	for err == nil && len(entries) > 0 {
-		n := appendBatchLen(entries)
+		n := countFittingInAppendBatch(entries)
 		err = s.appendBatch(ctx, entries[:n], known, now)
 		entries = entries[n:]
 	}
 	return wrapErr("append", err)
 }
 
-// appendBatchLen returns how many leading entries fit in one command, and at least 1 if there are any.
-func appendBatchLen(entries []encodedMessage) int {
+// countFittingInAppendBatch returns how many leading messages fit in one command; at least 1 unless empty.
+func countFittingInAppendBatch(entries []encodedMessage) int {
 	ids, lanes, names := 0, 0, 0
 	for i, e := range entries {
-		ids += len(e.id) + nameOverheadBytes
+		ids += len(e.id) + bsonStringOverheadBytes
 		for _, h := range e.handlers {
-			if e.key != "" {
-				lanes, names = lanes+1, names+len(h)+len(e.key)+nameOverheadBytes
+			if e.orderingKey != "" {
+				lanes, names = lanes+1, names+len(h)+len(e.orderingKey)+bsonStringOverheadBytes
 			}
 		}
-		if i > 0 && (i == maxAppendEvents || lanes > maxAppendLanes || max(ids, names) > maxAppendNameBytes) {
+		if i > 0 && (i == maxEventsPerAppendBatch || lanes > maxKeyedDeliveriesPerAppendBatch || max(ids, names) > maxIdentifierBytesPerAppendBatch) {
 			return i
 		}
 	}
@@ -89,32 +89,34 @@ func appendBatchLen(entries []encodedMessage) int {
 }
 
 // appendBatch stores the events, allocates their sequence numbers and inserts their deliveries, all in the
-// transaction. During the first two steps it reads the state of the lanes, outside the transaction.
-func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known knownEvents, now time.Time) error {
-	txn := txnAttemptFrom(ctx, s)
-	awaitHint := startAsync(func() (laneHint, error) { return s.readLaneHint(withoutSession(ctx), entries, txn == nil) })
+// transaction. Meanwhile it checks, outside the transaction, which keys have unfinished deliveries.
+func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known handlersByStoredEvent, now time.Time) error {
+	txn := txnAttemptFromContext(ctx, s)
+	awaitLaneState := startAsync(func() (preAppendLaneState, error) {
+		return s.readPreAppendLaneState(withoutSession(ctx), entries, txn == nil)
+	})
 	fresh, err := s.writeEvents(ctx, entries, known)
 	counts := make(map[string]int64)
 	for _, e := range fresh {
-		if e.key != "" {
-			counts[e.key]++
+		if e.orderingKey != "" {
+			counts[e.orderingKey]++
 		}
 	}
 	var last map[string]int64
 	if err == nil {
 		last, err = s.allocateSequences(ctx, counts)
 	}
-	hint, hintErr := awaitHint()
-	if err := cmp.Or(err, hintErr); err != nil || len(fresh) == 0 {
+	laneState, laneStateErr := awaitLaneState()
+	if err := cmp.Or(err, laneStateErr); err != nil || len(fresh) == 0 {
 		return err
 	}
-	if err := s.repairCounters(ctx, last, counts, hint.maxSequences); err != nil {
+	if err := s.advanceLaggingCounters(ctx, last, counts, laneState.maxSequenceByKey); err != nil {
 		return err
 	}
 	for key, n := range counts {
 		last[key] -= n // now the sequence number just before the first new event
 	}
-	_, err = s.deliveries.InsertMany(ctx, buildDeliveryDocs(fresh, last, hint, txn, now))
+	_, err = s.deliveries.InsertMany(ctx, buildDeliveryDocs(fresh, last, laneState, txn, now))
 	return err
 }
 
@@ -133,22 +135,22 @@ func startAsync[T any](f func() (T, error)) (wait func() (T, error)) {
 	}
 }
 
-// laneHint is the state of the lanes (handler and key) that an append writes to, read outside the
-// transaction. It only saves work: a stale hint does not affect correctness.
-type laneHint struct {
-	busyLanes    map[string]bool  // lanes that have a pending or processing delivery
-	maxSequences map[string]int64 // highest stored sequence number of each key
-	counters     map[string]int64 // committed counter of each key; read only if the caller started the transaction
+// preAppendLaneState describes the lanes (queues of one handler and key) that an append adds to. It is read
+// outside the transaction and only saves work, so stale values do not affect correctness.
+type preAppendLaneState struct {
+	lanesWithActiveDelivery map[string]bool  // "handler:key" pairs that have a pending or processing delivery
+	maxSequenceByKey        map[string]int64 // highest sequence number among the stored deliveries of each key
+	committedCounterByKey   map[string]int64 // sequence counter of each key; read only if the caller started the transaction
 }
 
-// readLaneHint reads the state of the entries' lanes. external means that the caller started the transaction,
-// so the Store does not know about earlier appends in it.
-func (s *Store) readLaneHint(ctx context.Context, entries []encodedMessage, external bool) (h laneHint, err error) {
+// readPreAppendLaneState reads the state of the lanes (handler and key) that the messages will join.
+// callerTxn means that the caller started the transaction, so the Store cannot know of earlier appends in it.
+func (s *Store) readPreAppendLaneState(ctx context.Context, entries []encodedMessage, callerTxn bool) (h preAppendLaneState, err error) {
 	keySet, laneSet := map[string]bool{}, map[string]bool{}
 	for _, e := range entries {
 		for _, handler := range e.handlers {
-			if e.key != "" {
-				keySet[e.key], laneSet[laneName(handler, e.key)] = true, true
+			if e.orderingKey != "" {
+				keySet[e.orderingKey], laneSet[laneName(handler, e.orderingKey)] = true, true
 			}
 		}
 	}
@@ -156,45 +158,44 @@ func (s *Store) readLaneHint(ctx context.Context, entries []encodedMessage, exte
 	switch {
 	case len(keys) == 0:
 		return h, nil
-	case len(keys) == 1 && !external:
-		h.busyLanes, h.maxSequences, err = s.readKeyHint(ctx, keys[0], lanes)
+	case len(keys) == 1 && !callerTxn:
+		h.lanesWithActiveDelivery, h.maxSequenceByKey, err = s.readSingleKeyLaneState(ctx, keys[0], lanes)
 		return h, err
 	}
 	var errs [3]error
-	h.busyLanes, errs[0] = s.findBusyLanes(ctx, lanes)
-	h.maxSequences, errs[1] = s.readMaxSequences(ctx, keys)
-	if external {
-		h.counters, errs[2] = s.readCounters(ctx, keys)
+	h.lanesWithActiveDelivery, errs[0] = s.findLanesWithActiveDelivery(ctx, lanes)
+	h.maxSequenceByKey, errs[1] = s.readMaxSequenceByKey(ctx, keys)
+	if callerTxn {
+		h.committedCounterByKey, errs[2] = s.readSequenceCounters(ctx, keys)
 	}
 	return h, errors.Join(errs[:]...)
 }
 
-// findBusyLanes returns the given lanes that have a pending or processing delivery.
-func (s *Store) findBusyLanes(ctx context.Context, lanes []string) (map[string]bool, error) {
-	docs, err := s.findIn(ctx, s.deliveries, "active_lane", lanes, options.Find().SetProjection(kv("_id", 0, "active_lane", 1)))
-	return setOf(fieldValues(docs, "active_lane")), err
+func (s *Store) findLanesWithActiveDelivery(ctx context.Context, lanes []string) (map[string]bool, error) {
+	docs, err := s.findByFieldValues(ctx, s.deliveries, "active_lane", lanes, options.Find().SetProjection(kv("_id", 0, "active_lane", 1)))
+	return setOf(stringFieldValues(docs, "active_lane")), err
 }
 
-func (s *Store) readMaxSequences(ctx context.Context, keys []string) (map[string]int64, error) {
-	docs, err := s.aggregate(ctx, bson.A{
-		kv("$match", kv("key", in(keys))),
+func (s *Store) readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error) {
+	docs, err := s.aggregateDeliveries(ctx, bson.A{
+		kv("$match", kv("key", inCondition(keys))),
 		kv("$sort", kv("key", -1, "sequence", -1)),
 		kv("$group", kv("_id", "$key", "n", kv("$first", "$sequence"))),
 	})
-	return sequencesByKey(docs), err
+	return decodeSequencesByKey(docs), err
 }
 
-// readKeyHint reads the busy lanes and highest sequence number of a single key in one command instead of two.
-// It fetches the key's last len(lanes) deliveries. A lane counts as busy if its last delivery is unfinished,
-// or if the limit was reached without seeing the lane.
-func (s *Store) readKeyHint(ctx context.Context, key string, lanes []string) (busy map[string]bool, highest map[string]int64, err error) {
+// readSingleKeyLaneState reads the busy lanes (handler and key) and the highest sequence number of one key in
+// a single command, by fetching the key's last len(lanes) deliveries. A lane counts as busy if its last
+// delivery is unfinished, or if the fetch reached its limit without finding a delivery of the lane.
+func (s *Store) readSingleKeyLaneState(ctx context.Context, key string, lanes []string) (busy map[string]bool, highest map[string]int64, err error) {
 	docs, err := s.find(ctx, s.deliveries, kv("key", key), options.Find().SetLimit(int64(len(lanes))).
 		SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("handler", 1, "sequence", 1, "finished_at", 1)))
 	busy, highest = make(map[string]bool, len(lanes)), make(map[string]int64, 1)
 	if len(docs) == len(lanes) {
 		busy = setOf(lanes)
 	}
-	for _, doc := range slices.Backward(docs) { // ascending, so that each lane's last delivery wins
+	for _, doc := range slices.Backward(docs) { // oldest first, so that each handler's newest delivery sets the final value
 		sequence, _ := doc.Lookup("sequence").AsInt64OK()
 		highest[key] = max(highest[key], sequence)
 		busy[laneName(asString(doc.Lookup("handler")), key)] = doc.Lookup("finished_at").Type == 0
@@ -202,13 +203,13 @@ func (s *Store) readKeyHint(ctx context.Context, key string, lanes []string) (bu
 	return busy, highest, err
 }
 
-func (s *Store) readCounters(ctx context.Context, keys []string) (map[string]int64, error) {
-	docs, err := s.find(ctx, s.keys, kv("_id", in(keys)))
-	return sequencesByKey(docs), err
+func (s *Store) readSequenceCounters(ctx context.Context, keys []string) (map[string]int64, error) {
+	docs, err := s.find(ctx, s.sequenceCounters, kv("_id", inCondition(keys)))
+	return decodeSequencesByKey(docs), err
 }
 
-// sequencesByKey maps the _id (an event key) of each document to its field n (a sequence number).
-func sequencesByKey(docs []bson.Raw) map[string]int64 {
+// decodeSequencesByKey maps the _id (an event key) of each document to its field n (a sequence number).
+func decodeSequencesByKey(docs []bson.Raw) map[string]int64 {
 	all := make(map[string]int64, len(docs))
 	for _, doc := range docs {
 		all[asString(doc.Lookup("_id"))], _ = doc.Lookup("n").AsInt64OK()
@@ -216,93 +217,94 @@ func sequencesByKey(docs []bson.Raw) map[string]int64 {
 	return all
 }
 
-// allocateSequences adds counts to the keys' counters and returns the last sequence number of each key.
+// allocateSequences reserves counts[key] sequence numbers per event key, and returns each key's last number.
 func (s *Store) allocateSequences(ctx context.Context, counts map[string]int64) (map[string]int64, error) {
 	keys := slices.Sorted(maps.Keys(counts)) // a fixed order keeps two appenders from aborting each other
 	if len(keys) == 1 {
-		doc, err := s.keys.FindOneAndUpdate(ctx, kv("_id", keys[0]), counterIncrement(counts[keys[0]]),
+		doc, err := s.sequenceCounters.FindOneAndUpdate(ctx, kv("_id", keys[0]), incrementCounterUpdate(counts[keys[0]]),
 			options.FindOneAndUpdate().SetUpsert(true).SetReturnDocument(options.After)).Raw()
-		return sequencesByKey([]bson.Raw{doc}), err
+		return decodeSequencesByKey([]bson.Raw{doc}), err
 	}
 	if len(keys) == 0 {
 		return nil, nil
 	}
 	models := mapSlice(keys, func(key string) mongo.WriteModel {
-		return mongo.NewUpdateOneModel().SetUpsert(true).SetFilter(kv("_id", key)).SetUpdate(counterIncrement(counts[key]))
+		return mongo.NewUpdateOneModel().SetUpsert(true).SetFilter(kv("_id", key)).SetUpdate(incrementCounterUpdate(counts[key]))
 	})
-	if _, err := s.keys.BulkWrite(ctx, models); err != nil {
+	if _, err := s.sequenceCounters.BulkWrite(ctx, models); err != nil {
 		return nil, err
 	}
-	return s.readCounters(ctx, keys)
+	return s.readSequenceCounters(ctx, keys)
 }
 
-// counterIncrement returns an update pipeline that increments a key's counter. A damaged counter restarts at
-// 0, and repairCounters then corrects it.
-func counterIncrement(by int64) bson.A {
+// incrementCounterUpdate returns an update pipeline that increments an event key's sequence counter. A
+// counter with an invalid value restarts at 0, and advanceLaggingCounters then corrects it.
+func incrementCounterUpdate(by int64) bson.A {
 	isValid := kv("$and", bson.A{kv("$isNumber", "$n"), kv("$gte", bson.A{"$n", int64(0)}), kv("$lt", bson.A{"$n", int64(1) << 53})})
 	from := kv("$cond", bson.A{isValid, kv("$toLong", "$n"), int64(0)})
 	return bson.A{kv("$set", kv("n", kv("$add", bson.A{from, by})))}
 }
 
-// repairCounters advances any counter that is behind the key's highest stored sequence number, and updates
-// last to match. That happens only if the counter was deleted or damaged by hand.
-func (s *Store) repairCounters(ctx context.Context, last, counts, highest map[string]int64) error {
+// advanceLaggingCounters raises each sequence counter that is below its key's highest stored sequence number,
+// and updates the map last to match. A counter lags only if it was deleted or damaged by hand.
+func (s *Store) advanceLaggingCounters(ctx context.Context, last, counts, highest map[string]int64) error {
 	for _, key := range slices.Sorted(maps.Keys(last)) {
 		if last[key]-counts[key] >= highest[key] {
 			continue
 		}
 		last[key] = highest[key] + counts[key]
-		if _, err := s.keys.UpdateOne(ctx, kv("_id", key), kv("$set", kv("n", last[key]))); err != nil {
+		if _, err := s.sequenceCounters.UpdateOne(ctx, kv("_id", key), kv("$set", kv("n", last[key]))); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// buildDeliveryDocs returns the delivery documents for entries: pending if the lane appears idle, otherwise
-// waiting. last holds each key's previous sequence number. Post-commit work is recorded in st.
+// buildDeliveryDocs returns one delivery document per message and handler. A delivery is waiting if its
+// handler appears to have an unfinished delivery with the same key, and pending otherwise. last holds each
+// key's previous sequence number. The work to do after the commit is recorded in txn.
 //
-// The first waiting delivery of each lane gets suspect_since, so that a repair finds it if the lane was in
-// fact idle and this process crashes before promoting it.
-func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, hint laneHint, txn *txnAttempt, now time.Time) (docs []any) {
-	external := txn == nil
-	if external {
+// The first waiting delivery of each handler and key is flagged for the periodic repair (suspect_since), in
+// case nothing was in fact ahead of it and this process crashes before making it pending.
+func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, laneState preAppendLaneState, txn *txnAttempt, now time.Time) (docs []any) {
+	callerTxn := txn == nil
+	if callerTxn {
 		txn = newTxnAttempt(nil)
 	}
 	next := maps.Clone(last)
 	for _, e := range entries {
-		if e.key != "" {
-			next[e.key]++
+		if e.orderingKey != "" {
+			next[e.orderingKey]++
 		}
-		appendedBefore := external && last[e.key] != hint.counters[e.key] // this transaction has already appended to the key
+		appendedBefore := callerTxn && last[e.orderingKey] != laneState.committedCounterByKey[e.orderingKey] // this transaction has already appended to the key
 		for _, h := range e.handlers {
-			lane := laneName(h, e.key)
-			_, seen := txn.appendedLanes[lane]
-			wait := lane != "" && (hint.busyLanes[lane] || appendedBefore || seen)
-			docs = append(docs, buildDeliveryDoc(e, h, lane, next[e.key], wait, wait && !txn.appendedLanes[lane], now))
-			txn.handlersToWake[h] = true
+			lane := laneName(h, e.orderingKey)
+			_, seen := txn.hasWaitingByAppendedLane[lane]
+			wait := lane != "" && (laneState.lanesWithActiveDelivery[lane] || appendedBefore || seen)
+			docs = append(docs, buildDeliveryDoc(e, h, lane, next[e.orderingKey], wait, wait && !txn.hasWaitingByAppendedLane[lane], now))
+			txn.handlersToWakeAfterCommit[h] = true
 			if lane != "" {
-				txn.appendedLanes[lane] = txn.appendedLanes[lane] || wait
+				txn.hasWaitingByAppendedLane[lane] = txn.hasWaitingByAppendedLane[lane] || wait
 			}
-			if !wait && (txn.earliestDue.IsZero() || e.dueAt.Before(txn.earliestDue)) {
-				txn.earliestDue = e.dueAt
+			if !wait && (txn.earliestAppendedDueAt.IsZero() || e.dueAt.Before(txn.earliestAppendedDueAt)) {
+				txn.earliestAppendedDueAt = e.dueAt
 			}
 		}
 	}
 	return docs
 }
 
-func buildDeliveryDoc(e encodedMessage, handler, lane string, sequence int64, wait, suspect bool, now time.Time) bson.D {
+func buildDeliveryDoc(e encodedMessage, handler, lane string, sequence int64, wait, flagForRepair bool, now time.Time) bson.D {
 	doc, status := kv("_id", handler+":"+e.id, "event_id", e.id, "type", e.eventType, "handler", handler), statusPending
 	if lane != "" {
-		doc = append(doc, kv("key", e.key, "sequence", sequence)...)
+		doc = append(doc, kv("key", e.orderingKey, "sequence", sequence)...)
 	}
 	if wait {
 		status = statusWaiting
 	}
 	doc = append(doc, kv("status", status, "available_at", e.dueAt, "attempts", int64(0), "requeues", int64(0))...)
 	switch {
-	case suspect:
+	case flagForRepair:
 		return append(doc, kv("waiting_lane", lane, "suspect_since", now)...)
 	case wait:
 		return append(doc, kv("waiting_lane", lane)...)

@@ -10,17 +10,17 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-const nameOverheadBytes = 16 // BSON framing of one string in an array
+const bsonStringOverheadBytes = 16 // BSON framing of one string in an array
 
-// splitNames splits IDs, keys, lane names or handler IDs into batches that each fit in one command.
-func splitNames(names []string) [][]string {
-	return mongox.SplitBatches(names, func(name string) int { return len(name) + nameOverheadBytes })
+// splitIntoCommandBatches splits IDs or keys into batches that each fit in one MongoDB command.
+func splitIntoCommandBatches(names []string) [][]string {
+	return mongox.SplitBatches(names, func(name string) int { return len(name) + bsonStringOverheadBytes })
 }
 
-// findIn returns the documents whose field equals any of values, using several commands if necessary.
-func (s *Store) findIn(ctx context.Context, coll *mongo.Collection, field string, values []string, opts ...options.Lister[options.FindOptions]) (all []bson.Raw, err error) {
-	for _, chunk := range splitNames(values) {
-		docs, err := s.find(ctx, coll, kv(field, in(chunk)), opts...)
+// findByFieldValues returns the documents whose field equals any of values, using several commands if necessary.
+func (s *Store) findByFieldValues(ctx context.Context, coll *mongo.Collection, field string, values []string, opts ...options.Lister[options.FindOptions]) (all []bson.Raw, err error) {
+	for _, chunk := range splitIntoCommandBatches(values) {
+		docs, err := s.find(ctx, coll, kv(field, inCondition(chunk)), opts...)
 		if err != nil {
 			return nil, err
 		}

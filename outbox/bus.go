@@ -43,21 +43,21 @@ type BusConfig struct {
 // Bus publishes events to subscribers and runs their handlers. Any number of processes can share the work.
 // Create a Bus with NewBus, and call Subscribe before Run. Its methods are safe for concurrent use.
 type Bus struct {
-	store      *Store
-	cfg        BusConfig
-	limitedLog *slog.Logger // rate-limited, for messages that can occur on every attempt
+	store          *Store
+	cfg            BusConfig
+	rateLimitedLog *slog.Logger // rate-limited, for messages that can occur on every attempt
 
-	mu             sync.Mutex
-	subs           map[string]*subscription // by handler ID
-	handlersByType map[string][]string      // handler IDs by event type
-	running        bool
+	mu                    sync.Mutex
+	subsByHandlerID       map[string]*subscription
+	handlerIDsByEventType map[string][]string
+	running               bool
 
-	minIdlePollInterval time.Duration // minimum interval after an empty poll; tests raise it to disable polling
+	minIdlePollInterval time.Duration // minimum wait after a poll that finds nothing; tests raise it to disable polling
 
-	pollNow        chan struct{} // a send makes the poll loop run immediately
-	finishBatcher  runner.Batcher[queuedFinish]
-	crashSuspects  runner.Suspects // possible poison messages; shared because a crash kills all handlers
-	completedCount atomic.Int64    // deliveries completed by this bus
+	pollRequests            chan struct{} // a send makes the poll loop run immediately
+	finishBatcher           runner.Batcher[queuedFinishRequest]
+	suspectedPoisonMessages runner.Suspects // deliveries that may have crashed a process; shared, because a crash kills all handlers
+	completedDeliveryCount  atomic.Int64
 }
 
 // NewBus returns a Bus that uses store. It does not contact the server. Returns ErrInvalid if store is nil or
@@ -66,7 +66,7 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 	if store == nil {
 		return nil, invalid("store", "must not be nil")
 	}
-	cfg.LeaseFor = cmp.Or(cfg.LeaseFor, defaultLeaseFor)
+	cfg.LeaseFor = cmp.Or(cfg.LeaseFor, defaultLeaseDuration)
 	cfg.PollEvery = cmp.Or(cfg.PollEvery, time.Second)
 	cfg.StopTimeout = cmp.Or(cfg.StopTimeout, 10*time.Second)
 	cfg.PurgeEvery = cmp.Or(cfg.PurgeEvery, time.Hour)
@@ -76,14 +76,14 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 		return nil, invalid("BusConfig.PollEvery", "must not be negative")
 	case cfg.StopTimeout < 0:
 		return nil, invalid("BusConfig.StopTimeout", "must not be negative")
-	case cfg.LeaseFor < minLeaseFor || cfg.LeaseFor > maxLeaseFor:
+	case cfg.LeaseFor < minLeaseDuration || cfg.LeaseFor > maxLeaseDuration:
 		return nil, invalid("BusConfig.LeaseFor", "must be between 100 ms and one year")
 	}
 	b := &Bus{
-		store: store, cfg: cfg, limitedLog: texts.RateLimited(store.cfg.Logger),
-		subs: map[string]*subscription{}, handlersByType: map[string][]string{}, pollNow: make(chan struct{}, 1),
+		store: store, cfg: cfg, rateLimitedLog: texts.RateLimited(store.cfg.Logger),
+		subsByHandlerID: map[string]*subscription{}, handlerIDsByEventType: map[string][]string{}, pollRequests: make(chan struct{}, 1),
 	}
-	b.finishBatcher.Send, b.finishBatcher.MaxBatch = b.finishBatch, maxFinishBatchSize
+	b.finishBatcher.Send, b.finishBatcher.MaxBatch = b.sendFinishBatch, maxFinishBatchSize
 	return b, nil
 }
 
@@ -96,22 +96,22 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 // Run or Drain may be active at a time. Returns ErrInvalid if the bus is already running or ctx has an open
 // transaction, and ErrNoTransactions on a standalone server.
 func (b *Bus) Run(ctx context.Context) error {
-	ctx, subs, err := b.beginRun(ctx)
+	ctx, subs, err := b.markRunning(ctx)
 	if err != nil {
 		return err
 	}
-	defer b.endRun()
+	defer b.markStopped()
 	if err := b.store.checkSetup(ctx); errors.Is(err, ErrNoTransactions) {
 		return wrapErr("run bus", err)
 	}
 	var wg sync.WaitGroup
 	for _, sub := range subs {
-		b.store.runningSubs.Store(sub, nil)
-		defer b.store.runningSubs.Delete(sub)
-		wg.Go(func() { _ = sub.runner.Run(ctx) }) // fails only if already running, which beginRun rules out
+		b.store.runningSubscriptions.Store(sub, nil)
+		defer b.store.runningSubscriptions.Delete(sub)
+		wg.Go(func() { _ = sub.runner.Run(ctx) }) // fails only if already running, which markRunning rules out
 	}
 	defer b.store.notifier.Listen(ctx, runner.StopLimit(b.cfg.StopTimeout), b.schedulePoll)()
-	wg.Go(func() { b.poll(ctx, handlerIDs(subs)) })
+	wg.Go(func() { b.runPollLoop(ctx, handlerIDs(subs)) })
 	wg.Go(func() { b.purgeOnSchedule(ctx, handlerIDs(subs)) })
 	<-ctx.Done() // block even if no handler runs in this process
 	wg.Wait()
@@ -125,22 +125,24 @@ func (b *Bus) Run(ctx context.Context) error {
 //
 // Returns ErrInvalid if the bus is already running or ctx has an open transaction, and ErrNoTransactions on a
 // standalone server. Any other error comes from ctx or from a failed claim.
-func (b *Bus) Drain(ctx context.Context) (int, error) { return b.drainWith(ctx, b.drainSubscriptions) }
+func (b *Bus) Drain(ctx context.Context) (int, error) {
+	return b.drainUsingFunc(ctx, b.drainSubscriptions)
+}
 
-func (b *Bus) drainWith(ctx context.Context, drain func(context.Context, []*subscription) error) (int, error) {
-	ctx, subs, err := b.beginRun(ctx)
+func (b *Bus) drainUsingFunc(ctx context.Context, drain func(context.Context, []*subscription) error) (int, error) {
+	ctx, subs, err := b.markRunning(ctx)
 	if err != nil {
 		return 0, err
 	}
-	defer b.endRun()
+	defer b.markStopped()
 	if err := b.store.checkSetup(ctx); err != nil {
 		return 0, wrapErr("drain", err)
 	}
-	before := b.completedCount.Load()
-	if err = b.store.repairSuspects(ctx); err == nil { // ignore repairInterval, so that tests do not depend on timing
+	before := b.completedDeliveryCount.Load()
+	if err = b.store.repairFlaggedLanes(ctx); err == nil { // not rate-limited here, so that tests do not depend on timing
 		err = drain(ctx, subs)
 	}
-	return int(b.completedCount.Load() - before), wrapErr("drain", err)
+	return int(b.completedDeliveryCount.Load() - before), wrapErr("drain", err)
 }
 
 func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) error {
@@ -156,12 +158,12 @@ func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) erro
 		}
 		claimedAny := false
 		for _, sub := range subs {
-			claimedAny = sub.claimedCount.Swap(0) > 0 || claimedAny
+			claimedAny = sub.claimedDeliveryCount.Swap(0) > 0 || claimedAny
 		}
 		if !claimedAny { // any remaining due deliveries are blocked by other workers
 			return nil
 		}
-		if err := b.store.repairSuspects(ctx); err != nil { // a waiting delivery may have missed its promotion to pending
+		if err := b.store.repairFlaggedLanes(ctx); err != nil { // a delivery may still be waiting although its predecessor has finished
 			return err
 		}
 		if due, _, err := b.store.findDueHandlers(ctx, handlerIDs(subs), 0); err != nil || len(due) == 0 {
@@ -170,9 +172,9 @@ func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) erro
 	}
 }
 
-// beginRun marks the bus as running until endRun, and returns the subscriptions that run in this process.
-func (b *Bus) beginRun(ctx context.Context) (context.Context, []*subscription, error) {
-	ctx, err := b.store.prepareWrite(ctx)
+// markRunning marks the bus as running until markStopped, and returns the subscriptions that run in this process.
+func (b *Bus) markRunning(ctx context.Context) (context.Context, []*subscription, error) {
+	ctx, err := b.store.prepareNonTxnWrite(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -183,20 +185,20 @@ func (b *Bus) beginRun(ctx context.Context) (context.Context, []*subscription, e
 	}
 	b.running = true
 	var subs []*subscription
-	for _, id := range slices.Sorted(maps.Keys(b.subs)) {
-		if sub := b.subs[id]; sub.handle != nil {
+	for _, id := range slices.Sorted(maps.Keys(b.subsByHandlerID)) {
+		if sub := b.subsByHandlerID[id]; sub.handlerFunc != nil {
 			subs = append(subs, sub)
 		}
 	}
 	return ctx, subs, nil
 }
 
-func (b *Bus) endRun() {
+func (b *Bus) markStopped() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.running = false
 }
 
 func handlerIDs(subs []*subscription) []string {
-	return mapSlice(subs, func(sub *subscription) string { return sub.id })
+	return mapSlice(subs, func(sub *subscription) string { return sub.handlerID })
 }

@@ -38,21 +38,21 @@ type Delivery struct {
 	// StuckSince is when the first attempt failed, or when the lease of a worker that crashed while holding
 	// the delivery expired. It is zero if no attempt has failed or the delivery is finished.
 	StuckSince time.Time
-	// RunningSince is when the current handler call began, by Config.Clock, once it has run for
-	// SubscribeOptions.StuckAfter; otherwise it is zero. The handler may hang. It is set only in
-	// listings, and never for a transactional handler.
+	// RunningSince is when the current handler call began, by Config.Clock, if the call has run for
+	// SubscribeOptions.StuckAfter and so may be hung; otherwise it is zero. It is set only in listings, and
+	// never for a transactional handler.
 	RunningSince time.Time
 
-	takenOver   bool      // claimed after another worker's lease expired
-	laneLoaded  bool      // lane, nextID and nextDue are set; false if the caller built the Delivery
-	lane        string    // "handler:key", or empty if the event has no key
-	nextID      string    // first delivery waiting behind this one, or empty if none was seen
-	nextDue     time.Time // when the delivery nextID becomes due
-	publishedAt time.Time
+	claimedFromExpiredLease bool      // claimed after another worker's lease expired
+	successorLoaded         bool      // orderingLane and the successor fields are set; false if the caller built the Delivery
+	orderingLane            string    // "handler:key", or empty if the event has no key
+	successorID             string    // next waiting delivery with the same handler and key, or empty if none was seen
+	successorDueAt          time.Time // when the delivery successorID becomes due
+	publishedAt             time.Time
 
-	handlerCalls int       // handler calls started by the bus
-	crashes      int       // consecutive most recent handler calls that recorded no result; stored as "deaths"
-	failingSince time.Time // when the handler first returned an error; zero if it never has
+	handlerCallCount   int       // handler calls started by the bus
+	consecutiveCrashes int       // latest handler calls in a row that ended without a result; stored as "deaths"
+	failingSince       time.Time // when the handler first returned an error; zero if it never has
 }
 
 func deliveryID(d *Delivery) string { return d.ID }
@@ -79,48 +79,48 @@ const (
 
 // storedDelivery is a decoded delivery document. Fields that are missing or have the wrong type are zero.
 type storedDelivery struct {
-	id, handler, eventID, eventType, key, status, token, lastError, lane string
+	id, handlerID, eventID, eventType, orderingKey, status, leaseToken, lastError, orderingLane string
 
-	sequence                                  int64
-	attempts, requeues, handlerCalls, crashes int64
-	failingSince, stuckSince                  time.Time
-	availableAt, dueAt                        time.Time
-	rawID                                     bson.RawValue // raw _id, which may not be a string in a damaged document
-	damageReason                              string        // why the document is unusable; empty if it is valid
+	sequence                                                     int64
+	attempts, requeueCount, handlerCallCount, consecutiveCrashes int64
+	failingSince, stuckSince                                     time.Time
+	availableAt, dueAt                                           time.Time
+	rawID                                                        bson.RawValue // raw _id, which may not be a string in a damaged document
+	malformedReason                                              string        // why the document is unusable; empty if it is valid
 }
 
 func decodeDelivery(doc bson.Raw) storedDelivery {
 	d := storedDelivery{
-		id: asString(doc.Lookup("_id")), handler: asString(doc.Lookup("handler")), eventID: asString(doc.Lookup("event_id")),
-		eventType: asString(doc.Lookup("type")), key: asString(doc.Lookup("key")), status: asString(doc.Lookup("status")),
-		token: asString(doc.Lookup("token")), lastError: asString(doc.Lookup("last_error")), lane: asString(doc.Lookup("active_lane")),
+		id: asString(doc.Lookup("_id")), handlerID: asString(doc.Lookup("handler")), eventID: asString(doc.Lookup("event_id")),
+		eventType: asString(doc.Lookup("type")), orderingKey: asString(doc.Lookup("key")), status: asString(doc.Lookup("status")),
+		leaseToken: asString(doc.Lookup("token")), lastError: asString(doc.Lookup("last_error")), orderingLane: asString(doc.Lookup("active_lane")),
 		availableAt: asTime(doc.Lookup("available_at")), dueAt: asTime(doc.Lookup("due_at")), rawID: doc.Lookup("_id"),
 	}
 	var hasSequence, hasAttempts bool
 	d.sequence, hasSequence = doc.Lookup("sequence").AsInt64OK()
 	d.attempts, hasAttempts = doc.Lookup("attempts").AsInt64OK()
-	d.requeues, _ = doc.Lookup("requeues").AsInt64OK()
-	d.handlerCalls, _ = doc.Lookup("runs").AsInt64OK()
-	if d.attempts > 1 { // otherwise these fields are stale: earlier releases do not clear them on requeue
-		d.crashes, _ = doc.Lookup("deaths").AsInt64OK()
+	d.requeueCount, _ = doc.Lookup("requeues").AsInt64OK()
+	d.handlerCallCount, _ = doc.Lookup("runs").AsInt64OK()
+	if d.attempts > 1 { // on a first attempt these fields are stale: earlier releases do not clear them on requeue
+		d.consecutiveCrashes, _ = doc.Lookup("deaths").AsInt64OK()
 		d.failingSince = asTime(doc.Lookup("failing_since"))
 	}
-	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 { // otherwise stuck_at may predate a requeue
+	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 { // if no attempt has failed, stuck_at may be left over from before a requeue
 		d.stuckSince = asTime(doc.Lookup("stuck_at"))
 	}
 	active := doc.Lookup("active_lane").Type != 0
 	keyed := active || doc.Lookup("key").Type != 0
 	switch {
 	case d.id == "":
-		d.damageReason = "_id is no string"
-	case d.id != d.handler+":"+d.eventID:
-		d.damageReason = "_id is not made of handler and event_id"
-	case keyed && (d.key == "" || !hasSequence):
-		d.damageReason = "key or sequence cannot be read"
-	case active && d.lane != laneName(d.handler, d.key):
-		d.damageReason = "active_lane is not made of handler and key"
+		d.malformedReason = "_id is no string"
+	case d.id != d.handlerID+":"+d.eventID:
+		d.malformedReason = "_id is not made of handler and event_id"
+	case keyed && (d.orderingKey == "" || !hasSequence):
+		d.malformedReason = "key or sequence cannot be read"
+	case active && d.orderingLane != laneName(d.handlerID, d.orderingKey):
+		d.malformedReason = "active_lane is not made of handler and key"
 	case doc.Lookup("attempts").Type != 0 && (!hasAttempts || d.attempts < 0 || d.attempts > math.MaxInt32):
-		d.damageReason = "attempts is no number of attempts"
+		d.malformedReason = "attempts is no number of attempts"
 	}
 	return d
 }
@@ -128,10 +128,10 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 // toDelivery converts d to a Delivery without the payload or the lease token, which only Claim exposes.
 func (d storedDelivery) toDelivery() *Delivery {
 	out := &Delivery{
-		ID: d.id, Handler: d.handler, Status: d.status, LastError: d.lastError,
-		Message:  Message{ID: d.eventID, Type: d.eventType, Key: d.key, NotBefore: d.availableAt},
-		Sequence: d.sequence, Attempt: int(d.attempts), DueAt: d.dueAt, StuckSince: d.stuckSince, lane: laneName(d.handler, d.key),
-		handlerCalls: int(d.handlerCalls), crashes: int(d.crashes), failingSince: d.failingSince,
+		ID: d.id, Handler: d.handlerID, Status: d.status, LastError: d.lastError,
+		Message:  Message{ID: d.eventID, Type: d.eventType, Key: d.orderingKey, NotBefore: d.availableAt},
+		Sequence: d.sequence, Attempt: int(d.attempts), DueAt: d.dueAt, StuckSince: d.stuckSince, orderingLane: laneName(d.handlerID, d.orderingKey),
+		handlerCallCount: int(d.handlerCallCount), consecutiveCrashes: int(d.consecutiveCrashes), failingSince: d.failingSince,
 	}
 	if d.status == statusProcessing {
 		out.Until = d.dueAt
@@ -139,16 +139,14 @@ func (d storedDelivery) toDelivery() *Delivery {
 	return out
 }
 
-// listedDelivery decodes a delivery document for a listing, without loading its event.
-func (s *Store) listedDelivery(doc bson.Raw) *Delivery {
+func (s *Store) decodeDeliveryForListing(doc bson.Raw) *Delivery {
 	d := decodeDelivery(doc).toDelivery()
-	d.RunningSince = runningSince(doc, s.now())
+	d.RunningSince = longRunningAttemptStart(doc, s.now())
 	return d
 }
 
-// readEvents returns the event documents with the given IDs, keyed by ID.
-func (s *Store) readEvents(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
-	docs, err := s.findIn(ctx, s.events, "_id", ids)
+func (s *Store) readEventsByID(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
+	docs, err := s.findByFieldValues(ctx, s.events, "_id", ids)
 	return indexDocsByID(docs), err
 }
 
@@ -160,8 +158,7 @@ func indexDocsByID(docs []bson.Raw) map[string]bson.Raw {
 	return all
 }
 
-// attachEvent fills in d.Message from the event document. It returns the reason if the event is missing or
-// malformed, and "" otherwise.
+// attachEvent fills in d.Message from the event document. It returns why the event is unusable, or "".
 func (d *Delivery) attachEvent(doc bson.Raw) (damage string) {
 	if doc == nil {
 		return "its event is not stored"

@@ -17,14 +17,14 @@ import (
 // Returns ErrUnknownOutcome if the reply was lost; call Discard again with the same IDs, which does not count
 // the deliveries that were already discarded.
 func (s *Store) Discard(ctx context.Context, deliveryIDs ...string) (int, error) {
-	return s.applyInBatches(ctx, "discard", deliveryIDs, s.discard)
+	return s.applyInBatches(ctx, "discard", deliveryIDs, s.discardBatch)
 }
 
-// discard marks dead letters as completed. It removes the token so that a late Complete by the former lease
-// holder does not mistake the status for its own write. Dead letters have no successor to promote.
-func (s *Store) discard(ctx context.Context, ids []string) (int, error) {
+// discardBatch marks dead letters as completed. It removes the lease token, so that a late Complete by the
+// former lease holder does not mistake the status for its own write. No later delivery needs to be unblocked.
+func (s *Store) discardBatch(ctx context.Context, ids []string) (int, error) {
 	reason := kv("$cond", bson.A{isStringExpr("$last_error"), kv("$concat", bson.A{"discarded: ", "$last_error"}), "discarded"})
-	return s.updateDead(ctx, "discard", ids, bson.A{
+	return s.updateDeadLetters(ctx, "discard", ids, bson.A{
 		kv("$set", kv("status", statusCompleted, "finished_at", s.now(), "last_error", reason)),
 		kv("$unset", "token"),
 	})

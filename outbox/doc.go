@@ -46,8 +46,8 @@
 // dead letters, and [Store.Discard] drops them permanently.
 //
 // A handler may receive an event more than once, after a crash or a lost lease. Either deduplicate by event
-// ID, or set [SubscribeOptions].Transactional, which commits the handler's writes and the completion of the
-// delivery in one transaction.
+// ID, or set [SubscribeOptions].Transactional, which commits the completion of the delivery and the writes
+// that the handler makes with its ctx in one transaction.
 //
 // Each handler receives the events of a key one at a time and in commit order, across all processes. A
 // failing event blocks later events with the same key; a dead letter does not. Events without a key are

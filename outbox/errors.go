@@ -32,8 +32,8 @@ func invalid(field, reason string) error {
 	return &mongostore.ValidationError{Field: field, Reason: reason}
 }
 
-// prefixField prepends prefix to the Field of err if err is a ValidationError, and returns err.
-func prefixField(prefix string, err error) error {
+// prefixValidationField prepends prefix to the Field of err if err is a ValidationError, and returns err.
+func prefixValidationField(prefix string, err error) error {
 	var v *mongostore.ValidationError
 	if errors.As(err, &v) {
 		v.Field = prefix + v.Field
@@ -63,8 +63,8 @@ func leaseLostError(ids ...string) error {
 	return &mongostore.LeaseLostError{IDs: ids}
 }
 
-// wrapErr converts a driver error to an error of this package, and is the only function that classifies them.
-// It uses error codes, never message text, and wraps the driver's error so that its labels are preserved.
+// wrapErr converts a driver error to an error of this package; no other function does. It classifies by error
+// code, never by message text, and wraps the driver's error so that its labels are preserved.
 func wrapErr(op string, err error) error {
 	var mismatch *indexes.MismatchError
 	switch {
@@ -72,7 +72,7 @@ func wrapErr(op string, err error) error {
 		return nil
 	case errors.As(err, &mismatch):
 		return invalid(mismatch.Name, mismatch.Reason)
-	case isClassified(err), errors.As(err, new(*opError)):
+	case matchesSentinelError(err), errors.As(err, new(*opError)):
 		return err
 	case mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge):
 		return fmt.Errorf("outbox: %s: %w: %w", op, mongostore.ErrTooLarge, err)
@@ -92,8 +92,8 @@ func (e *opError) Error() string { return "outbox: " + e.op + ": " + e.cause.Err
 
 func (e *opError) Unwrap() error { return e.cause }
 
-// isClassified reports whether err already matches a sentinel error of this package or of mongostore.
-func isClassified(err error) bool {
+// matchesSentinelError reports whether err matches an exported error of this package or of mongostore.
+func matchesSentinelError(err error) bool {
 	for _, sentinel := range []error{
 		ErrNoTransactions, ErrOutsideTransaction,
 		mongostore.ErrInvalid, mongostore.ErrLeaseLost, mongostore.ErrUnknownOutcome, mongostore.ErrTooLarge,

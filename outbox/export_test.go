@@ -12,11 +12,11 @@ import (
 func (s *Store) SetWallClock(now func() time.Time) { s.wallClock = now }
 
 // WasAborted reports whether a commit error proves that the transaction was aborted.
-var WasAborted = wasAborted
+var WasAborted = isConfirmedAbort
 
 // AssumeMongos makes the Store treat its server as a mongos.
 func (s *Store) AssumeMongos() {
-	s.server.Store(&mongox.ServerInfo{Router: true, SupportsSessions: true})
+	s.serverInfo.Store(&mongox.ServerInfo{Router: true, SupportsSessions: true})
 }
 
 // StopPollingWhenIdle leaves only notifications to wake an idle Bus. Call it before Run.
@@ -24,33 +24,33 @@ func (b *Bus) StopPollingWhenIdle() { b.minIdlePollInterval = time.Hour }
 
 // SwapCommitGrace sets how long a commit continues after its ctx has ended, and returns the former value.
 func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
-	s.commitGrace, d = d, s.commitGrace
+	s.commitGracePeriod, d = d, s.commitGracePeriod
 	return d
 }
 
 // ExpectNoLocks keeps a Store from probing for locks when a claim of expired leases is slow.
-func (s *Store) ExpectNoLocks() { s.takeoverTimeout = defaultOpTimeout }
+func (s *Store) ExpectNoLocks() { s.leaseTakeoverTimeout = defaultOpTimeout }
 
 // FlushNotifications waits for the notifications that are sent in the background.
 func (s *Store) FlushNotifications(ctx context.Context) error { return s.notifier.Flush(ctx) }
 
 // PurgeNow runs one scheduled purge for the handlers.
 func (b *Bus) PurgeNow(ctx context.Context, handlers ...string) (int64, error) {
-	return b.purge(ctx, handlers)
+	return b.purgePastRetention(ctx, handlers)
 }
 
 // Renew renews a lease as the heartbeat of its handler does.
 func (b *Bus) Renew(ctx context.Context, d *Delivery) error {
-	_, err := b.subs[d.Handler].Extend(ctx, []*Delivery{d})
+	_, err := b.subsByHandlerID[d.Handler].Extend(ctx, []*Delivery{d})
 	return err
 }
 
 // SuspendRenewal stops renewing a lease, as the bus does before a transactional handler runs.
 func (b *Bus) SuspendRenewal(ctx context.Context, d *Delivery) error {
-	return b.subs[d.Handler].suspendRenewal(ctx, d)
+	return b.subsByHandlerID[d.Handler].suspendLeaseRenewal(ctx, d)
 }
 
 // EndLockPause ends the period during which claims for the handler skip locked deliveries.
 func (s *Store) EndLockPause(handler string) {
-	s.scans.stateFor([]string{handler}).locks.skipUntil = time.Time{}
+	s.claimScans.stateForHandlers([]string{handler}).lockedDeliveries.skipUntil = time.Time{}
 }

@@ -31,12 +31,12 @@ import (
 // has no ID or token, and ErrOutsideTransaction if ctx has a session without an open transaction. Returns
 // ErrUnknownOutcome if the write could not be confirmed; call Complete again with the same deliveries.
 func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
-	fs := make([]finishOp, 0, len(ds))
+	fs := make([]finishRequest, 0, len(ds))
 	for i, d := range ds {
 		if err := d.validate(); err != nil {
-			return prefixField(fmt.Sprintf("Delivery[%d].", i), err)
+			return prefixValidationField(fmt.Sprintf("Delivery[%d].", i), err)
 		}
-		fs = append(fs, finishOp{delivery: d, status: statusCompleted})
+		fs = append(fs, finishRequest{delivery: d, finalStatus: statusCompleted})
 	}
 	if err := s.requireValidClock(); err != nil {
 		return err
@@ -52,7 +52,7 @@ func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
 	var lost []string
 	for chunk := range slices.Chunk(fs, maxDeliveriesPerCommand) {
 		var lostErr *mongostore.LeaseLostError
-		if err := s.finish(ctx, chunk); errors.As(err, &lostErr) {
+		if err := s.finishDeliveries(ctx, chunk); errors.As(err, &lostErr) {
 			lost = append(lost, lostErr.IDs...)
 		} else if err != nil {
 			return wrapErr("complete", err)
@@ -70,17 +70,17 @@ func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
 // ErrUnknownOutcome as Complete does.
 func (s *Store) Bury(ctx context.Context, d *Delivery, cause error) error {
 	if d != nil && d.Token == "" {
-		return s.buryUnleased(ctx, d.ID, cause)
+		return s.deadLetterUnleased(ctx, d.ID, cause)
 	}
 	ctx, err := s.prepareLeaseWrite(ctx, d)
 	if err != nil {
 		return err
 	}
-	return wrapErr("bury", s.finish(ctx, []finishOp{{delivery: d, status: statusDead, cause: texts.ErrorText(cause)}}))
+	return wrapErr("bury", s.finishDeliveries(ctx, []finishRequest{{delivery: d, finalStatus: statusDead, errorText: texts.ErrorText(cause)}}))
 }
 
-// buryUnleased leases and dead-letters a delivery that no worker holds, then wakes its handler.
-func (s *Store) buryUnleased(ctx context.Context, id string, cause error) error {
+// deadLetterUnleased leases and dead-letters a delivery that no worker holds, then wakes its handler.
+func (s *Store) deadLetterUnleased(ctx context.Context, id string, cause error) error {
 	d, err := s.leaseByID(ctx, id)
 	if err != nil {
 		return wrapErr("bury", err)
@@ -91,30 +91,30 @@ func (s *Store) buryUnleased(ctx context.Context, id string, cause error) error 
 	return err
 }
 
-// finishOp is a request to complete or dead-letter one delivery.
-type finishOp struct {
-	delivery *Delivery
-	status   string // completed or dead
-	cause    string
+// finishRequest is a request to complete or dead-letter one delivery.
+type finishRequest struct {
+	delivery    *Delivery
+	finalStatus string // statusCompleted or statusDead
+	errorText   string
 }
 
 const (
-	resolveTimeout          = 2 * time.Second // how long a call resends a write, and keeps resolving its outcome after ctx is done
+	resolveOutcomeTimeout   = 2 * time.Second // how long a write is resent, and how long its outcome is still checked after ctx is done
 	maxDeliveriesPerCommand = 1000
 )
 
-// finish completes or dead-letters deliveries and promotes their successors, in one command. The promotions
-// come first in case the server crashes in between: an early promotion is harmless, whereas a missed one
-// stalls the key until a repair.
-func (s *Store) finish(ctx context.Context, fs []finishOp) error {
+// finishDeliveries completes or dead-letters deliveries, and makes the next delivery of each key pending, in
+// one command. The next deliveries are updated first in case the server crashes in between: making one
+// pending too early is harmless, whereas leaving it waiting stalls its key until the periodic repair.
+func (s *Store) finishDeliveries(ctx context.Context, fs []finishRequest) error {
 	if err := s.loadSuccessors(ctx, fs); err != nil {
 		return err
 	}
-	defer s.lowerMarksForSuccessors(fs) // even after an error, because the write may have been applied
+	defer s.rewindScansForSuccessors(fs) // even after an error, because the write may have been applied
 	remaining, lost := fs, []string(nil)
 	for try, began := 0, time.Now(); len(remaining) > 0; try++ {
 		next := successorIDs(remaining)
-		matched, err := s.updateDeliveries(ctx, append(promoteUpdates(next), s.finishUpdates(remaining)...)...)
+		matched, err := s.updateDeliveries(ctx, append(waitingToPendingUpdates(next), s.buildFinishUpdates(remaining)...)...)
 		switch {
 		case try > 0 && mongox.IsNotSent(err): // an earlier try was sent, and its outcome is still unknown
 			return unknownOutcomeError("finish deliveries", err, ctx.Err())
@@ -124,28 +124,28 @@ func (s *Store) finish(ctx context.Context, fs []finishOp) error {
 			remaining = nil
 			continue
 		}
-		resolveCtx, cancel := withGrace(ctx, s.opTimeout, resolveTimeout)
-		stillLeased, newlyLost, readErr := s.resolveFinish(resolveCtx, remaining, err)
+		resolveCtx, cancel := withGracePeriod(ctx, s.opTimeout, resolveOutcomeTimeout)
+		stillLeased, newlyLost, readErr := s.resolveFinishOutcome(resolveCtx, remaining, err)
 		cancel()
 		if readErr != nil {
 			return unknownOutcomeError("finish deliveries", errors.Join(err, readErr), ctx.Err())
 		}
 		remaining, lost = stillLeased, append(lost, newlyLost...)
-		if len(remaining) > 0 && (try > 0 && time.Since(began) > resolveTimeout || !wait.For(ctx, conflictBackoff(try))) {
+		if len(remaining) > 0 && (try > 0 && time.Since(began) > resolveOutcomeTimeout || !wait.For(ctx, conflictBackoff(try))) {
 			return unknownOutcomeError("finish deliveries", cmp.Or(err, errors.New("update did not match deliveries that are still leased")), ctx.Err())
 		}
 	}
-	s.promoteLateArrivals(ctx, fs)
+	s.promoteSuccessorsAddedSinceClaim(ctx, fs)
 	return leaseLostError(lost...)
 }
 
-// loadSuccessors looks up the lane and next waiting delivery of each Delivery that did not come from Claim.
-func (s *Store) loadSuccessors(ctx context.Context, fs []finishOp) error {
-	unknown := slices.DeleteFunc(slices.Clone(fs), func(f finishOp) bool { return f.delivery.laneLoaded })
+// loadSuccessors finds the next waiting delivery of the same key for each Delivery not obtained from Claim.
+func (s *Store) loadSuccessors(ctx context.Context, fs []finishRequest) error {
+	unknown := slices.DeleteFunc(slices.Clone(fs), func(f finishRequest) bool { return f.delivery.successorLoaded })
 	if len(unknown) == 0 {
 		return nil
 	}
-	docs, err := s.findIn(ctx, s.deliveries, "_id", mapSlice(unknown, finishOp.id), options.Find().SetProjection(kv("active_lane", 1)))
+	docs, err := s.findByFieldValues(ctx, s.deliveries, "_id", mapSlice(unknown, finishRequest.deliveryID), options.Find().SetProjection(kv("active_lane", 1)))
 	if err != nil {
 		return err
 	}
@@ -160,40 +160,40 @@ func (s *Store) loadSuccessors(ctx context.Context, fs []finishOp) error {
 		return err
 	}
 	for _, f := range unknown {
-		f.delivery.laneLoaded, f.delivery.lane = true, lanes[f.delivery.ID]
-		if v := views[f.delivery.lane]; v != nil {
-			f.delivery.nextID, f.delivery.nextDue = v.nextID, v.nextDue
+		f.delivery.successorLoaded, f.delivery.orderingLane = true, lanes[f.delivery.ID]
+		if v := views[f.delivery.orderingLane]; v != nil {
+			f.delivery.successorID, f.delivery.successorDueAt = v.firstWaitingID, v.firstWaitingDueAt
 		}
 	}
 	return nil
 }
 
-func (f finishOp) id() string { return f.delivery.ID }
+func (f finishRequest) deliveryID() string { return f.delivery.ID }
 
-func successorIDs(fs []finishOp) (ids []string) {
+func successorIDs(fs []finishRequest) (ids []string) {
 	for _, f := range fs {
-		if f.delivery.nextID != "" {
-			ids = append(ids, f.delivery.nextID)
+		if f.delivery.successorID != "" {
+			ids = append(ids, f.delivery.successorID)
 		}
 	}
 	return ids
 }
 
-// lowerMarksForSuccessors makes claims scan far enough back to see the successors that fs promoted.
-func (s *Store) lowerMarksForSuccessors(fs []finishOp) {
+// rewindScansForSuccessors makes claims scan far enough back to find the deliveries that fs unblocks.
+func (s *Store) rewindScansForSuccessors(fs []finishRequest) {
 	for _, f := range fs {
-		if f.delivery.nextID != "" {
-			s.scans.lowerMarks(f.delivery.nextDue)
+		if f.delivery.successorID != "" {
+			s.claimScans.rewindScanStarts(f.delivery.successorDueAt)
 		}
 	}
 }
 
-// finishUpdates returns the updates that finish fs, grouped by lease token, status and cause.
-func (s *Store) finishUpdates(fs []finishOp) (models []mongo.WriteModel) {
+// buildFinishUpdates returns the updates that complete or dead-letter fs, grouped by token, status and cause.
+func (s *Store) buildFinishUpdates(fs []finishRequest) (models []mongo.WriteModel) {
 	type kind struct{ token, status, cause string }
 	groups := make(map[kind][]string)
 	for _, f := range fs {
-		k := kind{f.delivery.Token, f.status, f.cause}
+		k := kind{f.delivery.Token, f.finalStatus, f.errorText}
 		groups[k] = append(groups[k], f.delivery.ID)
 	}
 	for k, ids := range groups {
@@ -201,22 +201,22 @@ func (s *Store) finishUpdates(fs []finishOp) (models []mongo.WriteModel) {
 		if k.cause != "" {
 			set = append(set, kv("last_error", k.cause)...)
 		}
-		for _, chunk := range splitNames(ids) {
-			models = append(models, mongo.NewUpdateManyModel().SetFilter(leasedByFilter(chunk, k.token)).
+		for _, chunk := range splitIntoCommandBatches(ids) {
+			models = append(models, mongo.NewUpdateManyModel().SetFilter(leasedWithTokenFilter(chunk, k.token)).
 				SetUpdate(kv("$set", set, "$unset", kv("due_at", "", "active_lane", "", "stuck_at", ""))))
 		}
 	}
 	return models
 }
 
-// resolveFinish reads deliveries back after a finishing write that returned writeErr. It returns those that
-// are still leased and need the write again, and the IDs of those lost to another worker.
-func (s *Store) resolveFinish(ctx context.Context, fs []finishOp, writeErr error) (stillLeased []finishOp, lost []string, err error) {
-	current, err := s.readBack(ctx, mapSlice(fs, finishOp.id), writeErr)
+// resolveFinishOutcome rereads deliveries after the write to finish them returned writeErr. It returns those
+// that are still leased and need the write again, and the IDs of those lost to another worker.
+func (s *Store) resolveFinishOutcome(ctx context.Context, fs []finishRequest, writeErr error) (stillLeased []finishRequest, lost []string, err error) {
+	current, err := s.rereadDeliveries(ctx, mapSlice(fs, finishRequest.deliveryID), writeErr)
 	for _, f := range fs {
 		switch doc := current[f.delivery.ID]; {
-		case doc.token == f.delivery.Token && doc.status == f.status:
-		case doc.token == f.delivery.Token && doc.status == statusProcessing:
+		case doc.leaseToken == f.delivery.Token && doc.status == f.finalStatus:
+		case doc.leaseToken == f.delivery.Token && doc.status == statusProcessing:
 			stillLeased = append(stillLeased, f)
 		default:
 			lost = append(lost, f.delivery.ID)
@@ -225,33 +225,33 @@ func (s *Store) resolveFinish(ctx context.Context, fs []finishOp, writeErr error
 	return stillLeased, lost, err
 }
 
-// promoteLateArrivals rechecks lanes with no known successor, in case one was appended since the claim.
-func (s *Store) promoteLateArrivals(ctx context.Context, fs []finishOp) {
+// promoteSuccessorsAddedSinceClaim unblocks deliveries that were queued behind fs after fs was claimed.
+func (s *Store) promoteSuccessorsAddedSinceClaim(ctx context.Context, fs []finishRequest) {
 	lanes := make(map[string]bool)
 	for _, f := range fs {
-		if f.delivery.lane != "" && f.delivery.nextID == "" {
-			lanes[f.delivery.lane] = true
+		if f.delivery.orderingLane != "" && f.delivery.successorID == "" {
+			lanes[f.delivery.orderingLane] = true
 		}
 	}
-	ctx, cancel := withCleanupGrace(ctx) // the deliveries are finished, so a cancellation must not stall their successors
+	ctx, cancel := withCleanupGracePeriod(ctx) // the deliveries are finished, so a cancellation must not leave the next ones waiting
 	defer cancel()
-	if err := s.promoteHeads(ctx, mapKeys(lanes)); err != nil {
+	if err := s.unblockStalledLanes(ctx, mapKeys(lanes)); err != nil {
 		s.cfg.Logger.Warn("outbox: failed to schedule the next deliveries after finishing; the periodic repair will retry", "lanes", len(lanes), "error", err)
 	}
 }
 
-// completeInTxn completes deliveries in the caller's transaction. It first promotes their successors outside
-// the transaction; if the transaction aborts, a claim demotes them again.
-func (s *Store) completeInTxn(ctx context.Context, fs []finishOp) error {
+// completeInTxn completes deliveries in the caller's transaction. It first makes the next delivery of each
+// key pending, outside the transaction. If the transaction aborts, a claim moves those back to waiting.
+func (s *Store) completeInTxn(ctx context.Context, fs []finishRequest) error {
 	if err := s.loadSuccessors(withoutSession(ctx), fs); err != nil {
 		return err
 	}
-	_, err := s.updateDeliveries(withoutSession(ctx), promoteUpdates(successorIDs(fs))...)
-	s.lowerMarksForSuccessors(fs)
+	_, err := s.updateDeliveries(withoutSession(ctx), waitingToPendingUpdates(successorIDs(fs))...)
+	s.rewindScansForSuccessors(fs)
 	if err != nil {
 		return err
 	}
-	matched, err := s.updateDeliveries(ctx, s.finishUpdates(fs)...)
+	matched, err := s.updateDeliveries(ctx, s.buildFinishUpdates(fs)...)
 	if err != nil {
 		return err
 	}
@@ -260,11 +260,11 @@ func (s *Store) completeInTxn(ctx context.Context, fs []finishOp) error {
 			return err
 		}
 	}
-	if txn := txnAttemptFrom(ctx, s); txn != nil {
+	if txn := txnAttemptFromContext(ctx, s); txn != nil {
 		for _, f := range fs {
-			txn.handlersToWake[f.delivery.Handler] = true
-			if f.delivery.lane != "" { // even if the successor was promoted: a claim may demote it before the commit
-				txn.completedLanes[f.delivery.lane] = true
+			txn.handlersToWakeAfterCommit[f.delivery.Handler] = true
+			if f.delivery.orderingLane != "" { // recheck the key after the commit, because a claim may move its next delivery back to waiting before then
+				txn.lanesWithCompletedDelivery[f.delivery.orderingLane] = true
 			}
 		}
 	}
@@ -272,38 +272,38 @@ func (s *Store) completeInTxn(ctx context.Context, fs []finishOp) error {
 }
 
 // requireCompletedInTxn returns a *LeaseLostError listing the deliveries that the transaction in ctx did not
-// complete. That includes any that an earlier transaction completed with the same token, because this one
-// would commit the handler's writes a second time.
-func (s *Store) requireCompletedInTxn(ctx context.Context, fs []finishOp) error {
-	ids := mapSlice(fs, finishOp.id)
-	inside, err := s.readBack(ctx, ids, nil)
+// complete. A delivery that an earlier transaction completed with the same token counts as lost, so that the
+// handler's writes are not committed twice.
+func (s *Store) requireCompletedInTxn(ctx context.Context, fs []finishRequest) error {
+	ids := mapSlice(fs, finishRequest.deliveryID)
+	inside, err := s.rereadDeliveries(ctx, ids, nil)
 	if err != nil {
 		return err
 	}
-	committed, err := s.readBack(withoutSession(ctx), ids, nil)
+	committed, err := s.rereadDeliveries(withoutSession(ctx), ids, nil)
 	if err != nil {
 		return err
 	}
 	var lost []string
 	for _, f := range fs {
-		if own := inside[f.delivery.ID]; own.token != f.delivery.Token || own.status != statusCompleted || committed[f.delivery.ID].status == statusCompleted {
+		if own := inside[f.delivery.ID]; own.leaseToken != f.delivery.Token || own.status != statusCompleted || committed[f.delivery.ID].status == statusCompleted {
 			lost = append(lost, f.delivery.ID)
 		}
 	}
 	return leaseLostError(lost...)
 }
 
-// buryDamaged dead-letters a delivery whose document is damaged, without leasing it.
-func (s *Store) buryDamaged(ctx context.Context, d storedDelivery) error {
-	s.cfg.Logger.Error("outbox: dead-lettering malformed delivery", "delivery", d.rawID.String(), "reason", d.damageReason)
+// deadLetterMalformed dead-letters a delivery whose document is damaged, without leasing it.
+func (s *Store) deadLetterMalformed(ctx context.Context, d storedDelivery) error {
+	s.cfg.Logger.Error("outbox: dead-lettering malformed delivery", "delivery", d.rawID.String(), "reason", d.malformedReason)
 	_, err := s.updateDeliveries(ctx, mongo.NewUpdateOneModel().
 		SetFilter(kv("_id", d.rawID, "due_at", kv("$lte", s.now()))).
 		SetUpdate(kv(
-			"$set", kv("status", statusDead, "finished_at", s.now(), "last_error", "damaged: "+d.damageReason),
+			"$set", kv("status", statusDead, "finished_at", s.now(), "last_error", "damaged: "+d.malformedReason),
 			"$unset", kv("due_at", "", "active_lane", "", "waiting_lane", "", "suspect_since", "", "stuck_at", ""),
 		)))
 	if err != nil {
 		return err
 	}
-	return s.promoteHeads(ctx, []string{d.lane, laneName(d.handler, d.key)}) // either active_lane or handler and key may be the damaged part
+	return s.unblockStalledLanes(ctx, []string{d.orderingLane, laneName(d.handlerID, d.orderingKey)}) // try both sources of the queue's name, because either may be the damaged field
 }

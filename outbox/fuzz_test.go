@@ -56,26 +56,26 @@ func readDelivery(t *testing.T, delivery, event bson.Raw) {
 	d := decodeDelivery(delivery)
 	out := d.toDelivery()
 	damage := out.attachEvent(event)
-	if d.damageReason == "" && (d.id == "" || d.id != d.handler+":"+d.eventID || d.lane != "" && d.lane != laneName(d.handler, d.key)) {
+	if d.malformedReason == "" && (d.id == "" || d.id != d.handlerID+":"+d.eventID || d.orderingLane != "" && d.orderingLane != laneName(d.handlerID, d.orderingKey)) {
 		t.Fatalf("read without damage: %+v", d)
 	}
 	if _, isRaw := out.Message.Payload.(interface{ MarshalJSON() ([]byte, error) }); damage == "" && !isRaw {
 		t.Fatalf("no damage and no payload: %+v", out)
 	}
 	other := decodeDelivery(event)
-	v := laneView{nextID: d.id, nextSequence: d.sequence, active: []storedDelivery{d, other}}
+	v := laneSnapshot{firstWaitingID: d.id, firstWaitingSequence: d.sequence, pendingOrLeased: []storedDelivery{d, other}}
 	v.blockReasonFor(other, fuzzTime)
 	v.blockReasonFor(d, fuzzTime)
-	v.isLeasedByOther(d, fuzzTime)
+	v.hasCompetingLease(d, fuzzTime)
 	v.isStalled()
-	v.hasLease()
-	sequencesByKey([]bson.Raw{delivery, event})
+	v.hasLeasedDelivery()
+	decodeSequencesByKey([]bson.Raw{delivery, event})
 	asStrings(event.Lookup("handlers"))
-	encodePosition(delivery, []string{"sequence", "_id"})
+	encodeCursorPosition(delivery, []string{"sequence", "_id"})
 	if delivery.Validate() != nil || d.rawID.Type == 0 || delivery.Lookup("suspect_since").Type == 0 {
 		return
 	}
-	for _, model := range clearSuspectUpdates([]bson.Raw{delivery}, map[string]*laneView{}) {
+	for _, model := range clearRepairFlagUpdates([]bson.Raw{delivery}, map[string]*laneSnapshot{}) {
 		if _, err := bson.Marshal(model.(*mongo.UpdateManyModel).Filter); err != nil {
 			t.Fatal(err)
 		}
@@ -268,9 +268,9 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 	}
 	_, err := s.Stats(ctx)
 	requireExpectedError(t, "Stats", err)
-	requireExpectedError(t, "repair", s.repairSuspects(ctx))
-	s.repairs.lastSweep, s.repairs.sweepCursor = time.Time{}, ""
-	requireExpectedError(t, "sweep", s.sweepLanes(ctx, time.Now()))
+	requireExpectedError(t, "repair", s.repairFlaggedLanes(ctx))
+	s.stallRepair.lastFullCheckAt, s.stallRepair.fullCheckResumeAfter = time.Time{}, ""
+	requireExpectedError(t, "sweep", s.repairNextPageOfLanes(ctx, time.Now()))
 	taken := false
 	for range 3 {
 		ds, err := s.Claim(ctx, ClaimOptions{Handlers: []string{"h", "x"}})

@@ -15,13 +15,13 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// A subscription is the source through which internal/runner claims, renews and releases deliveries.
+// The methods in this file let package runner claim, renew, release and process a subscription's deliveries.
 
 const (
-	maxFinishBatchSize = 100                     // deliveries that the bus finishes per command
-	txnLeaseMargin     = 2500 * time.Millisecond // how long a lease must outlast a transactional handler's timeout
+	maxFinishBatchSize        = 100                     // deliveries that the bus completes or dead-letters per command
+	leaseMarginOverTxnTimeout = 2500 * time.Millisecond // how long a lease must outlast a transactional handler's timeout
 
-	releaseTimeout = 4 * time.Second // for releasing a delivery whose handler was canceled
+	leaseReleaseTimeout = 4 * time.Second // limits the write that releases a delivery whose handler was canceled
 )
 
 var (
@@ -31,14 +31,14 @@ var (
 
 // Claim leases due deliveries of this subscription for the runner.
 func (sub *subscription) Claim(ctx context.Context, demand runner.Demand) (ds []*Delivery, more bool, err error) {
-	opts := ClaimOptions{Handlers: []string{sub.id}, Limit: demand.Limit, LeaseFor: sub.bus.cfg.LeaseFor}
+	opts := ClaimOptions{Handlers: []string{sub.handlerID}, Limit: demand.Limit, LeaseFor: sub.bus.cfg.LeaseFor}
 	ds, more, err = sub.bus.store.claim(ctx, opts, demand.FirstAttempts)
-	sub.claimedCount.Add(int64(len(ds)))
+	sub.claimedDeliveryCount.Add(int64(len(ds)))
 	for _, d := range ds {
-		if d.takenOver {
-			sub.bus.limitedLog.Info("outbox: took over expired lease from a crashed or hung process", "delivery", d.ID, "attempt", d.Attempt, "since", d.StuckSince)
+		if d.claimedFromExpiredLease {
+			sub.bus.rateLimitedLog.Info("outbox: took over expired lease from a crashed or hung process", "delivery", d.ID, "attempt", d.Attempt, "since", d.StuckSince)
 		}
-		sub.bus.observe("claimed", d, 0, nil)
+		sub.bus.notifyObserver("claimed", d, 0, nil)
 	}
 	return ds, more, err
 }
@@ -50,8 +50,7 @@ func (sub *subscription) ClaimOne(ctx context.Context, _ string, demand runner.D
 }
 
 // Extend renews the given leases and returns those that were lost. It skips deliveries whose transactional
-// handler is running: a renewal would conflict with the transaction, and suspendRenewal has already extended
-// them.
+// handler is running: a renewal would conflict with the transaction, so they were extended beforehand.
 func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*Delivery, err error) {
 	done := make(chan struct{})
 	defer close(done)
@@ -59,9 +58,9 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	var copies []*Delivery // a worker may be using the originals concurrently
 	original := make(map[*Delivery]*Delivery)
 	for _, d := range held {
-		if !sub.inTxn[d] {
+		if !sub.deliveriesInTxn[d] {
 			c := &Delivery{ID: d.ID, Token: d.Token, Until: d.Until}
-			copies, original[c], sub.renewing[d] = append(copies, c), d, done
+			copies, original[c], sub.leaseRenewalsInFlight[d] = append(copies, c), d, done
 		}
 	}
 	sub.mu.Unlock()
@@ -73,14 +72,14 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	defer sub.mu.Unlock()
 	for c, d := range original {
 		d.Until = c.Until
-		delete(sub.renewing, d)
+		delete(sub.leaseRenewalsInFlight, d)
 	}
 	return mapSlice(lostCopies, func(c *Delivery) *Delivery { return original[c] }), wrapErr("extend leases", err)
 }
 
-// Release returns claimed deliveries that were never started to pending, and calls done for each.
+// Release makes claimed deliveries whose handler never started pending again, and calls done for each.
 func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(*Delivery)) {
-	lost, err := sub.bus.store.returnAllToPending(ctx, ds, releaseFields())
+	lost, err := sub.bus.store.returnAllToPending(ctx, ds, undoClaimFields())
 	if err != nil {
 		lost = ds
 	}
@@ -96,9 +95,9 @@ func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(
 func (sub *subscription) Describe(d *Delivery) runner.Item {
 	payload, _ := d.Message.Payload.(json.RawMessage)
 	item := runner.Item{
-		ID: d.ID, Retry: d.Attempt > 1, Crashes: d.crashes, LastAttempt: sub.retryPolicy.Exhausted(d.handlerCalls+1, d.crashes+1), Bytes: len(payload),
+		ID: d.ID, Retry: d.Attempt > 1, Crashes: d.consecutiveCrashes, LastAttempt: sub.retryPolicy.Exhausted(d.handlerCallCount+1, d.consecutiveCrashes+1), Bytes: len(payload),
 	}
-	if item.Retry && d.handlerCalls == 0 {
+	if item.Retry && d.handlerCallCount == 0 {
 		item.Crashes = 1 // a crash on the first attempt is not recorded, so infer it
 	}
 	return item
@@ -109,12 +108,12 @@ func (sub *subscription) Notify() { sub.bus.store.notifier.Notify(unixSeconds(su
 
 // Work runs the handler, then completes the delivery, schedules a retry, or dead-letters it.
 func (sub *subscription) Work(job *runner.Job, d *Delivery) {
-	if sub.retryPolicy.Exhausted(d.handlerCalls, d.crashes) {
+	if sub.retryPolicy.Exhausted(d.handlerCallCount, d.consecutiveCrashes) {
 		d.Attempt-- // the handler does not run, so this claim is not an attempt
-		sub.queueFinish(job, d, statusDead, errAttemptsExhausted, 0)
+		sub.enqueueFinishRequest(job, d, statusDead, errAttemptsExhausted, 0)
 		return
 	}
-	if err := sub.recordRunStart(job.Context(), d); err != nil {
+	if err := sub.recordHandlerCallStart(job.Context(), d); err != nil {
 		sub.bus.reportLeaseLost(d, err)
 		job.Done()
 		return
@@ -127,31 +126,31 @@ func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 		sub.bus.reportDelivered(d, took)
 		job.Done()
 	case err == nil:
-		sub.queueFinish(job, d, statusCompleted, nil, took)
+		sub.enqueueFinishRequest(job, d, statusCompleted, nil, took)
 	case !fromHandler && (errors.Is(err, mongostore.ErrLeaseLost) || errors.Is(err, mongostore.ErrUnknownOutcome)):
 		sub.bus.reportLeaseLost(d, err)
 		job.Done()
 	case job.Context().Err() != nil, errors.Is(err, errHandlerNotStarted):
-		sub.releaseCanceled(job, d)
+		sub.releaseCanceledDelivery(job, d)
 	case runner.IsPermanent(err):
-		sub.queueFinish(job, d, statusDead, err, took)
+		sub.enqueueFinishRequest(job, d, statusDead, err, took)
 	default:
-		sub.retryOrBury(job, d, err, took)
+		sub.retryOrDeadLetter(job, d, err, took)
 	}
 }
 
-// recordRunStart counts a handler call as a crash before it starts, so that a poison message is eventually
-// dead-lettered. Claims cannot be counted instead, because another delivery may have crashed the process
-// while this one was queued. To save a write, a first attempt is recorded only if it fails.
-func (sub *subscription) recordRunStart(ctx context.Context, d *Delivery) error {
-	d.handlerCalls, d.crashes = d.handlerCalls+1, d.crashes+1
+// recordHandlerCallStart counts a handler call as a crash until its result is stored, so that a poison
+// message is eventually dead-lettered. Counting claims would be wrong, because another delivery may crash the
+// process while this one is queued. To save a write, a first attempt is recorded only if it fails.
+func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery) error {
+	d.handlerCallCount, d.consecutiveCrashes = d.handlerCallCount+1, d.consecutiveCrashes+1
 	if d.Attempt <= 1 || sub.opts.MaxAttempts < 0 {
 		return nil
 	}
 	ctx, release := wait.Detach(ctx)
 	defer release()
 	matched, err := sub.bus.store.updateDeliveries(ctx, mongo.NewUpdateOneModel().
-		SetFilter(leasedByFilter([]string{d.ID}, d.Token)).SetUpdate(kv("$set", kv("runs", int64(d.handlerCalls), "deaths", int64(d.crashes)))))
+		SetFilter(leasedWithTokenFilter([]string{d.ID}, d.Token)).SetUpdate(kv("$set", kv("runs", int64(d.handlerCallCount), "deaths", int64(d.consecutiveCrashes)))))
 	if err == nil && matched == 0 {
 		err = leaseLostError(d.ID)
 	}
@@ -159,15 +158,15 @@ func (sub *subscription) recordRunStart(ctx context.Context, d *Delivery) error 
 }
 
 // callHandler calls the handler; a transactional handler runs in a transaction that also completes d.
-// fromHandler reports whether the handler returned err, in which case an ErrLeaseLost or ErrUnknownOutcome in
-// it does not refer to d.
+// fromHandler reports whether err came from the handler. An ErrLeaseLost or ErrUnknownOutcome from the
+// handler concerns the handler's own work, not d.
 func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler bool, err error) {
 	ctx := job.Context()
 	markLongRunning := func(ctx context.Context, since time.Time) error { return sub.bus.store.markLongRunning(ctx, d, since) }
 	if sub.opts.Transactional {
 		markLongRunning = nil // recording a long-running attempt would conflict with the transaction
-		defer sub.resumeRenewal(d)
-		if err := sub.suspendRenewal(ctx, d); err != nil {
+		defer sub.resumeLeaseRenewal(d)
+		if err := sub.suspendLeaseRenewal(ctx, d); err != nil {
 			return false, err
 		}
 	}
@@ -181,7 +180,7 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 		if !job.MayStart() {
 			return errHandlerNotStarted
 		}
-		return runner.CallHandler(sub.bus.limitedLog, d.ID, func() error { return sub.handle(ctx, d) })
+		return runner.CallHandler(sub.bus.rateLimitedLog, d.ID, func() error { return sub.handlerFunc(ctx, d) })
 	}
 	if !sub.opts.Transactional {
 		return true, handler(ctx)
@@ -196,12 +195,12 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 	return fromHandler, err
 }
 
-// suspendRenewal stops renewing d's lease until resumeRenewal, and extends it once if the handler could
+// suspendLeaseRenewal stops renewing d's lease until resumeLeaseRenewal, and extends it once if the handler could
 // outlast it. It waits for any renewal in flight, which would conflict with the handler's transaction.
-func (sub *subscription) suspendRenewal(ctx context.Context, d *Delivery) error {
+func (sub *subscription) suspendLeaseRenewal(ctx context.Context, d *Delivery) error {
 	sub.mu.Lock()
-	sub.inTxn[d] = true
-	inFlight := sub.renewing[d]
+	sub.deliveriesInTxn[d] = true
+	inFlight := sub.leaseRenewalsInFlight[d]
 	sub.mu.Unlock()
 	if inFlight != nil {
 		select {
@@ -210,22 +209,22 @@ func (sub *subscription) suspendRenewal(ctx context.Context, d *Delivery) error 
 			return ctx.Err()
 		}
 	}
-	if need := sub.opts.Timeout + txnLeaseMargin; d.Until.Sub(sub.bus.store.now()) < need {
+	if need := sub.opts.Timeout + leaseMarginOverTxnTimeout; d.Until.Sub(sub.bus.store.now()) < need {
 		return sub.bus.store.Extend(ctx, d, max(need, sub.bus.cfg.LeaseFor))
 	}
 	return nil
 }
 
-func (sub *subscription) resumeRenewal(d *Delivery) {
+func (sub *subscription) resumeLeaseRenewal(d *Delivery) {
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
-	delete(sub.inTxn, d)
+	delete(sub.deliveriesInTxn, d)
 }
 
-// queueFinish queues d to be completed or dead-lettered in a background batch.
-func (sub *subscription) queueFinish(job *runner.Job, d *Delivery, status string, cause error, took time.Duration) {
-	f := finishOp{delivery: d, status: status, cause: texts.ErrorText(cause)}
-	sub.bus.finishBatcher.Add(queuedFinish{finishOp: f, ctx: job.CleanupContext(), sub: sub, done: func(err error) {
+// enqueueFinishRequest queues d to be completed or dead-lettered in a background batch.
+func (sub *subscription) enqueueFinishRequest(job *runner.Job, d *Delivery, status string, cause error, took time.Duration) {
+	f := finishRequest{delivery: d, finalStatus: status, errorText: texts.ErrorText(cause)}
+	sub.bus.finishBatcher.Add(queuedFinishRequest{finishRequest: f, shutdownCtx: job.CleanupContext(), sub: sub, onResult: func(err error) {
 		defer job.Done()
 		switch {
 		case err != nil:
@@ -234,61 +233,61 @@ func (sub *subscription) queueFinish(job *runner.Job, d *Delivery, status string
 			sub.bus.reportDelivered(d, took)
 		default:
 			sub.bus.store.cfg.Logger.Warn("outbox: delivery dead-lettered", "delivery", d.ID, "attempt", d.Attempt, "error", cause)
-			sub.bus.observe("buried", d, took, cause)
+			sub.bus.notifyObserver("buried", d, took, cause)
 		}
 	}})
 }
 
-// retryOrBury schedules a retry of a failed delivery, or dead-letters it if the retry policy is exhausted.
-func (sub *subscription) retryOrBury(job *runner.Job, d *Delivery, cause error, took time.Duration) {
+// retryOrDeadLetter schedules a retry of a failed delivery, or dead-letters it if the retry policy is exhausted.
+func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause error, took time.Duration) {
 	now := sub.bus.store.now()
 	if d.failingSince.IsZero() {
 		d.failingSince = now
 	}
-	if sub.retryPolicy.ShouldDeadLetter(d.handlerCalls, now.Sub(d.failingSince)) {
-		sub.queueFinish(job, d, statusDead, cause, took)
+	if sub.retryPolicy.ShouldDeadLetter(d.handlerCallCount, now.Sub(d.failingSince)) {
+		sub.enqueueFinishRequest(job, d, statusDead, cause, took)
 		return
 	}
 	defer job.Done()
-	after := sub.retryPolicy.Delay(sub.bus.limitedLog, d.Attempt, cause)
+	after := sub.retryPolicy.Delay(sub.bus.rateLimitedLog, d.Attempt, cause)
 	ctx, cancel := context.WithTimeout(job.CleanupContext(), defaultOpTimeout)
 	defer cancel()
-	failing := kv("runs", int64(d.handlerCalls), "deaths", int64(0), "failing_since", d.failingSince)
+	failing := kv("runs", int64(d.handlerCallCount), "deaths", int64(0), "failing_since", d.failingSince)
 	if err := sub.bus.store.scheduleRetry(ctx, d, after, cause, failing...); err != nil {
 		sub.bus.reportLeaseLost(d, err)
 		return
 	}
 	sub.bus.schedulePoll(unixSeconds(sub.bus.store.now().Add(after)))
-	sub.bus.limitedLog.Info("outbox: delivery failed and will be retried", "delivery", d.ID, "attempt", d.Attempt, "again_in", after, "error", cause)
-	sub.bus.observe("retried", d, took, cause)
+	sub.bus.rateLimitedLog.Info("outbox: delivery failed and will be retried", "delivery", d.ID, "attempt", d.Attempt, "again_in", after, "error", cause)
+	sub.bus.notifyObserver("retried", d, took, cause)
 }
 
-// releaseCanceled releases a delivery whose handler was canceled because the bus is stopping or the lease may
+// releaseCanceledDelivery releases a delivery whose handler was canceled because the bus is stopping or the lease may
 // be lost. If the token still holds the lease, the attempt does not count.
-func (sub *subscription) releaseCanceled(job *runner.Job, d *Delivery) {
+func (sub *subscription) releaseCanceledDelivery(job *runner.Job, d *Delivery) {
 	defer job.DoneButDue()
 	if job.Lost() {
 		sub.bus.reportLeaseLost(d, mongostore.ErrLeaseLost)
 	}
-	ctx, cancel := context.WithTimeout(job.CleanupContext(), releaseTimeout)
+	ctx, cancel := context.WithTimeout(job.CleanupContext(), leaseReleaseTimeout)
 	defer cancel()
-	restore := append(releaseFields(), kv("runs", int64(d.handlerCalls-1), "deaths", int64(d.crashes-1))...)
-	_, _ = sub.bus.store.writePending(ctx, []*Delivery{d}, restore) // best effort: if the write fails, the lease expires
+	restore := append(undoClaimFields(), kv("runs", int64(d.handlerCallCount-1), "deaths", int64(d.consecutiveCrashes-1))...)
+	_, _ = sub.bus.store.writePendingStatus(ctx, []*Delivery{d}, restore) // best effort: if the write fails, the lease expires
 }
 
-// queuedFinish is a delivery that the bus will complete or dead-letter in its next batch.
-type queuedFinish struct {
-	finishOp
-	ctx  context.Context // done when the bus's shutdown deadline passes
-	sub  *subscription
-	done func(err error)
+// queuedFinishRequest is a delivery that the bus will complete or dead-letter in its next batch.
+type queuedFinishRequest struct {
+	finishRequest
+	shutdownCtx context.Context // done when the bus's shutdown deadline passes
+	sub         *subscription
+	onResult    func(err error)
 }
 
-// finishBatch finishes deliveries in one command and wakes the handlers whose next delivery it promoted.
-func (b *Bus) finishBatch(batch []queuedFinish) {
-	ctx, cancel := context.WithTimeout(batch[len(batch)-1].ctx, defaultOpTimeout)
+// sendFinishBatch completes or dead-letters deliveries in one command, and wakes handlers that this unblocks.
+func (b *Bus) sendFinishBatch(batch []queuedFinishRequest) {
+	ctx, cancel := context.WithTimeout(batch[len(batch)-1].shutdownCtx, defaultOpTimeout)
 	defer cancel()
-	err := b.store.finish(ctx, mapSlice(batch, func(item queuedFinish) finishOp { return item.finishOp }))
+	err := b.store.finishDeliveries(ctx, mapSlice(batch, func(item queuedFinishRequest) finishRequest { return item.finishRequest }))
 	var lost *mongostore.LeaseLostError
 	lostIDs := map[string]bool{}
 	if errors.As(err, &lost) {
@@ -297,34 +296,34 @@ func (b *Bus) finishBatch(batch []queuedFinish) {
 	for _, item := range batch {
 		switch {
 		case err != nil:
-			item.done(wrapErr("finish deliveries", err))
+			item.onResult(wrapErr("finish deliveries", err))
 		case lostIDs[item.delivery.ID]:
-			item.done(leaseLostError(item.delivery.ID))
+			item.onResult(leaseLostError(item.delivery.ID))
 		default:
-			item.done(nil)
+			item.onResult(nil)
 		}
-		if item.delivery.nextID != "" {
+		if item.delivery.successorID != "" {
 			item.sub.runner.Wake("")
 		}
 	}
 }
 
 func (b *Bus) reportDelivered(d *Delivery, took time.Duration) {
-	b.completedCount.Add(1)
-	b.observe("delivered", d, took, nil)
+	b.completedDeliveryCount.Add(1)
+	b.notifyObserver("delivered", d, took, nil)
 }
 
-// reportLeaseLost logs and observes a lease that was lost or could not be finished, and is left to expire.
+// reportLeaseLost reports to the log and to Observe a lease that was lost or could not be updated.
 func (b *Bus) reportLeaseLost(d *Delivery, err error) {
 	b.store.cfg.Logger.Warn("outbox: abandoning lease that was lost or could not be updated", "delivery", d.ID, "error", err)
-	b.observe("lease_lost", d, 0, err)
+	b.notifyObserver("lease_lost", d, 0, err)
 }
 
-// observe calls BusConfig.Observe, if set, and recovers from a panic in it.
-func (b *Bus) observe(kind string, d *Delivery, took time.Duration, err error) {
+// notifyObserver calls BusConfig.Observe, if set, and recovers from a panic in it.
+func (b *Bus) notifyObserver(kind string, d *Delivery, took time.Duration, err error) {
 	if b.cfg.Observe == nil {
 		return
 	}
 	event := mongostore.RelayEvent{What: kind, ID: d.ID, Handler: d.Handler, Key: d.Message.Key, Attempt: d.Attempt, Duration: took, Err: err}
-	runner.CallGuarded(b.limitedLog, "BusConfig.Observe", func() { b.cfg.Observe(event) })
+	runner.CallGuarded(b.rateLimitedLog, "BusConfig.Observe", func() { b.cfg.Observe(event) })
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// Extend renews d's lease so that it lasts for the duration by from now, and updates d.Until. It never
-// shortens a lease. An expired lease is also renewed, unless another worker has since claimed the delivery or
-// another one with the same handler and key.
+// Extend renews d's lease until the current time plus by, and updates d.Until. It never shortens a lease. An
+// expired lease is also renewed, unless another worker has since claimed the delivery or another one with the
+// same handler and key.
 //
 // Returns ErrLeaseLost if the token does not hold the lease. Returns ErrInvalid if d has no ID or token, by
 // is not positive or exceeds one year, or ctx has an open transaction.
@@ -24,7 +24,7 @@ func (s *Store) Extend(ctx context.Context, d *Delivery, by time.Duration) error
 	if err != nil {
 		return err
 	}
-	if by <= 0 || by > maxLeaseFor {
+	if by <= 0 || by > maxLeaseDuration {
 		return invalid("by", "must be positive and at most one year")
 	}
 	lost, err := s.extendLeases(ctx, []*Delivery{d}, by)
@@ -36,7 +36,7 @@ func (s *Store) Extend(ctx context.Context, d *Delivery, by time.Duration) error
 // Returns ErrLeaseLost, and changes nothing, if the token does not hold the lease. Returns ErrInvalid if d
 // has no ID or token, or ctx has an open transaction.
 func (s *Store) Release(ctx context.Context, d *Delivery) error {
-	return s.returnToPending(ctx, "release", d, releaseFields())
+	return s.returnToPending(ctx, "release", d, undoClaimFields())
 }
 
 // Retry ends d's lease and reschedules the delivery to be due after the given delay, or immediately if it is
@@ -49,17 +49,17 @@ func (s *Store) Retry(ctx context.Context, d *Delivery, after time.Duration, cau
 	return s.scheduleRetry(ctx, d, after, cause)
 }
 
-// leasedByFilter matches the given deliveries that are leased with token, even if the lease has expired.
-func leasedByFilter(ids []string, token string) bson.D {
-	return kv("_id", in(ids), "status", statusProcessing, "token", token)
+// leasedWithTokenFilter matches the given deliveries that are leased with token, even if the lease has expired.
+func leasedWithTokenFilter(ids []string, token string) bson.D {
+	return kv("_id", inCondition(ids), "status", statusProcessing, "token", token)
 }
 
-// prepareLeaseWrite validates d, then checks ctx and removes its session as prepareWrite does.
+// prepareLeaseWrite validates d and the clock, rejects an open transaction, and removes ctx's session.
 func (s *Store) prepareLeaseWrite(ctx context.Context, d *Delivery) (context.Context, error) {
 	if err := d.validate(); err != nil {
-		return nil, prefixField("Delivery.", err)
+		return nil, prefixValidationField("Delivery.", err)
 	}
-	return s.prepareWrite(ctx)
+	return s.prepareNonTxnWrite(ctx)
 }
 
 // leaseByID leases a delivery that is pending, due or not, or whose lease has expired. It uses the default
@@ -68,23 +68,23 @@ func (s *Store) leaseByID(ctx context.Context, id string) (*Delivery, error) {
 	if err := validateDeliveryID("Delivery.ID", id); err != nil {
 		return nil, err
 	}
-	ctx, err := s.prepareWrite(ctx)
+	ctx, err := s.prepareNonTxnWrite(ctx)
 	if err != nil {
 		return nil, err
 	}
 	now, token := s.now(), rand.Text()
 	unleased := kv("_id", id, "$or", bson.A{kv("status", statusPending), kv("status", statusProcessing, "due_at", kv("$lte", now))})
 	matched, err := s.updateDeliveries(ctx, mongo.NewUpdateOneModel().SetFilter(unleased).
-		SetUpdate(kv("$set", kv("status", statusProcessing, "token", token, "due_at", now.Add(defaultLeaseFor)))))
+		SetUpdate(kv("$set", kv("status", statusProcessing, "token", token, "due_at", now.Add(defaultLeaseDuration)))))
 	if err == nil && matched == 0 {
 		err = leaseLostError(id)
 	}
 	return &Delivery{ID: id, Token: token}, err
 }
 
-// extendLeases renews leases and returns those that were lost. If a lease had expired, or may have by another
-// process's clock, it also checks the lane, because a claim may have leased another delivery with the same
-// handler and key. That cannot happen while a lease is unexpired.
+// extendLeases renews leases and returns those that were lost. A lease that had expired, possibly only by
+// another process's clock, also counts as lost if another delivery with the same handler and key was leased
+// meanwhile. That cannot happen while a lease is unexpired.
 func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Duration) (lost []*Delivery, err error) {
 	now := s.now()
 	until := now.Add(by).Truncate(time.Millisecond)
@@ -94,19 +94,19 @@ func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Durati
 	}
 	var models []mongo.WriteModel
 	for token, ids := range byToken {
-		models = append(models, mongo.NewUpdateManyModel().SetFilter(leasedByFilter(ids, token)).SetUpdate(kv("$max", kv("due_at", until))))
+		models = append(models, mongo.NewUpdateManyModel().SetFilter(leasedWithTokenFilter(ids, token)).SetUpdate(kv("$max", kv("due_at", until))))
 	}
 	_, writeErr := s.updateDeliveries(ctx, models...)
 	if writeErr != nil && !isOutcomeUnknown(writeErr) {
 		return nil, writeErr
 	}
-	current, err := s.readBack(ctx, mapSlice(ds, deliveryID), writeErr)
+	current, err := s.rereadDeliveries(ctx, mapSlice(ds, deliveryID), writeErr)
 	if err != nil {
 		return nil, err
 	}
 	var lanesToCheck []string
 	for _, d := range ds {
-		if lane := current[d.ID].lane; lane != "" && d.Until.Before(s.now().Add(by/4)) {
+		if lane := current[d.ID].orderingLane; lane != "" && d.Until.Before(s.now().Add(by/4)) {
 			lanesToCheck = append(lanesToCheck, lane)
 		}
 	}
@@ -117,16 +117,16 @@ func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Durati
 	var revocations []mongo.WriteModel
 	for _, d := range ds {
 		doc := current[d.ID]
-		switch v := views[doc.lane]; {
-		case doc.token != d.Token || doc.status != statusProcessing:
+		switch v := views[doc.orderingLane]; {
+		case doc.leaseToken != d.Token || doc.status != statusProcessing:
 			lost = append(lost, d)
 		case doc.dueAt.Before(until) && writeErr != nil:
 			err = writeErr // the lease is still held but was not extended
 		case doc.dueAt.Before(until):
 			lost = append(lost, d)
-		case v != nil && v.isLeasedByOther(doc, now):
+		case v != nil && v.hasCompetingLease(doc, now):
 			lost = append(lost, d)
-			revocations = append(revocations, mongo.NewUpdateOneModel().SetFilter(leasedByFilter([]string{d.ID}, d.Token)).
+			revocations = append(revocations, mongo.NewUpdateOneModel().SetFilter(leasedWithTokenFilter([]string{d.ID}, d.Token)).
 				SetUpdate(kv("$set", kv("due_at", now), "$unset", kv("token", ""))))
 		default:
 			d.Until, d.DueAt = doc.dueAt, doc.dueAt
@@ -138,13 +138,13 @@ func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Durati
 	return lost, err
 }
 
-// releaseFields returns the $set fields that restore the due time and attempt count from before the claim.
-func releaseFields() bson.D {
+// undoClaimFields returns the $set fields that restore the due time and attempt count from before the claim.
+func undoClaimFields() bson.D {
 	return kv("due_at", availableAtExpr(), "attempts", kv("$max", bson.A{int64(0), kv("$subtract", bson.A{"$attempts", int64(1)})}))
 }
 
 func (s *Store) scheduleRetry(ctx context.Context, d *Delivery, after time.Duration, cause error, extraFields ...bson.E) error {
-	if after < 0 || after > maxLeaseFor {
+	if after < 0 || after > maxLeaseDuration {
 		return invalid("after", "must be between 0 and one year")
 	}
 	now := s.now()
@@ -166,17 +166,17 @@ func (s *Store) returnToPending(ctx context.Context, op string, d *Delivery, set
 }
 
 // returnAllToPending makes leased deliveries pending again, in one command, and returns those whose leases
-// were lost. They keep their token until the next claim, which shows whether the write was applied if the
-// reply is lost. A command-level error proves nothing: the driver may have retried a write that was applied.
+// were lost. Deliveries keep their token until the next claim, so after a lost reply a read shows whether the
+// write was applied. A command error needs that read too, because the driver may have sent the write twice.
 func (s *Store) returnAllToPending(ctx context.Context, ds []*Delivery, set bson.D) (lost []*Delivery, err error) {
-	matched, err := s.writePending(ctx, ds, set)
+	matched, err := s.writePendingStatus(ctx, ds, set)
 	rejected := err != nil && !isOutcomeUnknown(err)
 	if err == nil && matched == int64(len(ds)) || rejected && !mongox.IsCommandError(err) {
 		return nil, err
 	}
-	resolveCtx, cancel := withGrace(ctx, s.opTimeout, resolveTimeout)
+	resolveCtx, cancel := withGracePeriod(ctx, s.opTimeout, resolveOutcomeTimeout)
 	defer cancel()
-	current, readErr := s.readBack(resolveCtx, mapSlice(ds, deliveryID), err)
+	current, readErr := s.rereadDeliveries(resolveCtx, mapSlice(ds, deliveryID), err)
 	switch {
 	case readErr != nil && rejected && mongox.IsCommandError(readErr):
 		return nil, err // the server rejects the read too, so report the write's error
@@ -185,9 +185,9 @@ func (s *Store) returnAllToPending(ctx context.Context, ds []*Delivery, set bson
 	}
 	for _, d := range ds {
 		doc := current[d.ID]
-		held := doc.token == d.Token && doc.status == statusProcessing
+		held := doc.leaseToken == d.Token && doc.status == statusProcessing
 		switch {
-		case doc.token == d.Token && doc.status == statusPending: // the write was applied, and the delivery has not been claimed since
+		case doc.leaseToken == d.Token && doc.status == statusPending: // the write was applied, and the delivery has not been claimed since
 		case held && rejected:
 			return nil, err
 		case held && err != nil:
@@ -199,12 +199,13 @@ func (s *Store) returnAllToPending(ctx context.Context, ds []*Delivery, set bson
 	return lost, nil
 }
 
-// writePending makes leased deliveries pending and sets fields, without resolving an unknown outcome.
-func (s *Store) writePending(ctx context.Context, ds []*Delivery, set bson.D) (matched int64, err error) {
+// writePendingStatus makes leased deliveries pending and writes the fields in set. After an error, it does
+// not check whether the write was applied.
+func (s *Store) writePendingStatus(ctx context.Context, ds []*Delivery, set bson.D) (matched int64, err error) {
 	update := bson.A{kv("$set", append(kv("status", statusPending), set...))}
 	matched, err = s.updateDeliveries(ctx, mapSlice(ds, func(d *Delivery) mongo.WriteModel {
-		return mongo.NewUpdateOneModel().SetFilter(leasedByFilter([]string{d.ID}, d.Token)).SetUpdate(update)
+		return mongo.NewUpdateOneModel().SetFilter(leasedWithTokenFilter([]string{d.ID}, d.Token)).SetUpdate(update)
 	})...)
-	s.scans.lowerMarks(mapSlice(ds, func(d *Delivery) time.Time { return d.Message.NotBefore })...)
+	s.claimScans.rewindScanStarts(mapSlice(ds, func(d *Delivery) time.Time { return d.Message.NotBefore })...)
 	return matched, err
 }

@@ -58,21 +58,21 @@ func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 
 // pageQuery describes one page to read for List or Stuck.
 type pageQuery struct {
-	optionsName  string // name of the caller's options type, for validation errors
-	filter       bson.D
-	sortFields   []string
-	filterDigest []byte // hash of the filter, which ties a cursor to its query
-	limit        int
-	cursor       string
-	omitEvents   bool // do not load event payloads and headers
+	optionsTypeName string // name of the caller's options type, for validation errors
+	filter          bson.D
+	sortFields      []string
+	filterDigest    []byte // hash of the filter, which ties a cursor to its query
+	limit           int
+	cursor          string
+	omitEvents      bool // do not load event payloads and headers
 }
 
 func (s *Store) readPage(ctx context.Context, l pageQuery) (*Page, error) {
 	switch {
 	case l.limit < 0:
-		return nil, invalid(l.optionsName+".Limit", "must not be negative")
+		return nil, invalid(l.optionsTypeName+".Limit", "must not be negative")
 	case l.limit > maxListLimit:
-		return nil, invalid(l.optionsName+".Limit", fmt.Sprintf("must be at most %d", maxListLimit))
+		return nil, invalid(l.optionsTypeName+".Limit", fmt.Sprintf("must be at most %d", maxListLimit))
 	}
 	filter := l.filter
 	after, reason := cursor.Decode(l.cursor, l.filterDigest)
@@ -80,7 +80,7 @@ func (s *Store) readPage(ctx context.Context, l pageQuery) (*Page, error) {
 		filter, reason = filterAfterPosition(filter, l.sortFields, after)
 	}
 	if reason != "" {
-		return nil, invalid(l.optionsName+".Cursor", reason)
+		return nil, invalid(l.optionsTypeName+".Cursor", reason)
 	}
 	limit := cmp.Or(l.limit, defaultListLimit)
 	docs, err := s.find(ctx, s.deliveries, filter, options.Find().SetLimit(int64(limit)+1).
@@ -91,19 +91,19 @@ func (s *Store) readPage(ctx context.Context, l pageQuery) (*Page, error) {
 	page := &Page{}
 	if len(docs) > limit {
 		docs = docs[:limit]
-		page.Next = cursor.Encode(encodePosition(docs[limit-1], l.sortFields), l.filterDigest)
+		page.Next = cursor.Encode(encodeCursorPosition(docs[limit-1], l.sortFields), l.filterDigest)
 	}
 	if l.omitEvents {
-		page.Items = mapSlice(docs, func(doc bson.Raw) Delivery { return *s.listedDelivery(doc) })
+		page.Items = mapSlice(docs, func(doc bson.Raw) Delivery { return *s.decodeDeliveryForListing(doc) })
 		return page, nil
 	}
-	page.Items, err = s.withEvents(ctx, docs)
+	page.Items, err = s.decodeDeliveriesWithEvents(ctx, docs)
 	return page, err
 }
 
 func (o ListOptions) validate() error {
-	if err := cmp.Or(validateOptionalName("Handler", o.Handler), validateOptionalName("Type", o.Type), validateOptionalName("Key", o.Key)); err != nil {
-		return prefixField("ListOptions.", err)
+	if err := cmp.Or(validateOptionalIdentifier("Handler", o.Handler), validateOptionalIdentifier("Type", o.Type), validateOptionalIdentifier("Key", o.Key)); err != nil {
+		return prefixValidationField("ListOptions.", err)
 	}
 	if o.Status != "" && !slices.Contains([]string{statusWaiting, statusPending, statusProcessing, statusCompleted, statusDead}, o.Status) {
 		return invalid("ListOptions.Status", "must be waiting, pending, processing, completed or dead")
@@ -140,15 +140,15 @@ func (o ListOptions) filter() bson.D {
 		if i == 0 {
 			handler = o.Handler
 		}
-		filter = append(filter, bson.E{Key: field, Value: sortableCondition(field, handler)})
+		filter = append(filter, bson.E{Key: field, Value: sortableValueCondition(field, handler)})
 	}
 	return filter
 }
 
-// sortableCondition returns a condition that restricts a sort field to its expected BSON type, and to
-// handler's prefix if given. MongoDB compares only values of the same type, so a page that ended on a damaged
-// value would make the next page skip the remaining deliveries.
-func sortableCondition(field, handler string) bson.D {
+// sortableValueCondition returns a condition that restricts a sort field to its expected BSON type and, if
+// handler is set, to the prefix "handler:". MongoDB compares only values of the same type, so a page that
+// ended on a damaged value would make the next page skip the remaining deliveries.
+func sortableValueCondition(field, handler string) bson.D {
 	switch field {
 	case "sequence":
 		return kv("$gte", math.Inf(-1), "$not", kv("$type", "array"))
@@ -158,11 +158,11 @@ func sortableCondition(field, handler string) bson.D {
 	if handler == "" {
 		return kv("$gte", "", "$type", "string") // $type excludes BSON symbols, which compare as strings
 	}
-	return kv("$gte", handler+":", "$lt", handler+";", "$type", "string") // IDs and lane names start with "handler:", and ';' follows ':'
+	return kv("$gte", handler+":", "$lt", handler+";", "$type", "string") // the values start with "handler:", and ';' is the byte after ':'
 }
 
-// encodePosition encodes a document's sort fields for a cursor, as BSON because JSON alters invalid UTF-8.
-func encodePosition(doc bson.Raw, order []string) string {
+// encodeCursorPosition encodes a document's sort fields as BSON, because JSON would alter invalid UTF-8.
+func encodeCursorPosition(doc bson.Raw, order []string) string {
 	raw, err := bson.Marshal(bson.D(mapSlice(order, func(field string) bson.E { return bson.E{Key: field, Value: doc.Lookup(field)} })))
 	if err != nil {
 		return "" // cannot happen: the values are valid BSON from the server
@@ -208,15 +208,15 @@ func isValidSortValue(field string, v any) bool {
 	return false
 }
 
-// withEvents decodes delivery documents and attaches their events. A missing or malformed event is reported
-// in LastError if that is empty.
-func (s *Store) withEvents(ctx context.Context, docs []bson.Raw) ([]Delivery, error) {
-	events, err := s.readEvents(ctx, fieldValues(docs, "event_id"))
+// decodeDeliveriesWithEvents decodes delivery documents and attaches their events. A missing or malformed
+// event is reported in the delivery's LastError, unless LastError is already set.
+func (s *Store) decodeDeliveriesWithEvents(ctx context.Context, docs []bson.Raw) ([]Delivery, error) {
+	events, err := s.readEventsByID(ctx, stringFieldValues(docs, "event_id"))
 	if err != nil {
 		return nil, err
 	}
 	return mapSlice(docs, func(doc bson.Raw) Delivery {
-		item := s.listedDelivery(doc)
+		item := s.decodeDeliveryForListing(doc)
 		if damage := item.attachEvent(events[item.Message.ID]); damage != "" && item.LastError == "" {
 			item.LastError = "damaged: " + damage
 		}

@@ -7,20 +7,20 @@ import (
 )
 
 const (
-	lockRetryDelay = 2 * time.Second // minimum time before a claim retries a locked delivery
-	maxLockRounds  = 3               // after this many takeovers find locks, claims skip all expired leases
+	lockedDeliveryRetryDelay = 2 * time.Second // minimum time before a claim retries a locked delivery
+	maxLockEncounters        = 3               // once this many attempts to claim expired leases have found locks, claims skip all expired leases for a while
 )
 
-// lockTracker remembers which expired leases are locked by an open transaction, so that claims for one set of
-// handlers can skip them for a while. It is safe for concurrent use.
-type lockTracker struct {
-	mu        sync.Mutex
-	lockedIDs map[string]bool
-	rounds    int       // takeovers that have found locks since the last pause ended
-	skipUntil time.Time // when claims may retry the locked deliveries
+// lockedDeliveryTracker remembers which deliveries with expired leases are locked by an open transaction, so
+// that claims for one set of handlers can skip them for a while. It is safe for concurrent use.
+type lockedDeliveryTracker struct {
+	mu                 sync.Mutex
+	lockedIDs          map[string]bool
+	lockEncounterCount int       // attempts to claim expired leases that have found locks since skipUntil last passed
+	skipUntil          time.Time // when claims may retry the locked deliveries
 }
 
-func (l *lockTracker) add(ids []string, pause time.Duration) {
+func (l *lockedDeliveryTracker) recordLocked(ids []string, pause time.Duration) {
 	if len(ids) == 0 {
 		return
 	}
@@ -30,27 +30,27 @@ func (l *lockTracker) add(ids []string, pause time.Duration) {
 		l.lockedIDs = map[string]bool{}
 	}
 	maps.Copy(l.lockedIDs, setOf(ids))
-	l.rounds, l.skipUntil = l.rounds+1, time.Now().Add(pause)
+	l.lockEncounterCount, l.skipUntil = l.lockEncounterCount+1, time.Now().Add(pause)
 }
 
-// expire forgets the known locks once the pause has elapsed; each claim calls it first. If takeovers reached
-// maxLockRounds, it keeps the locks for another pause instead, so that the next takeovers get past them.
-func (l *lockTracker) expire() {
+// forgetIfSkipEnded forgets the locked deliveries once skipUntil has passed; each claim calls it first. If
+// maxLockEncounters was reached, it remembers them for one more period, so that claims reach the ones behind.
+func (l *lockedDeliveryTracker) forgetIfSkipEnded() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch now := time.Now(); {
 	case now.Before(l.skipUntil):
-	case l.rounds >= maxLockRounds:
-		l.rounds, l.skipUntil = 0, now.Add(lockRetryDelay)
+	case l.lockEncounterCount >= maxLockEncounters:
+		l.lockEncounterCount, l.skipUntil = 0, now.Add(lockedDeliveryRetryDelay)
 	default:
-		l.rounds, l.lockedIDs = 0, nil
+		l.lockEncounterCount, l.lockedIDs = 0, nil
 	}
 }
 
-// shouldSkip reports whether claims should skip the expired lease of a delivery for now. If many are locked
-// it skips them all, because probing them would delay the pending deliveries.
-func (l *lockTracker) shouldSkip(id string) bool {
+// shouldSkip reports whether claims should skip a delivery with an expired lease for now. If many of them are
+// locked, all are skipped, because checking each for a lock would delay the pending deliveries.
+func (l *lockedDeliveryTracker) shouldSkip(id string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.lockedIDs[id] || l.rounds >= maxLockRounds
+	return l.lockedIDs[id] || l.lockEncounterCount >= maxLockEncounters
 }

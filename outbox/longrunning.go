@@ -8,16 +8,16 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// A long-running attempt is stored as running_since, with its lease token in running_token. Claims do not
-// clear these fields, so they are valid only while that lease lasts.
+// A handler call that exceeds StuckAfter is recorded in the delivery's running_since field, with its lease
+// token in running_token. Claims do not clear these fields, so they are valid only while that lease lasts.
 
-// markLongRunning records that the attempt running under d's lease began at since, for Stuck and Stats.
-// It is idempotent, and reads only d.ID and d.Token, so it may run concurrently with the handler.
-// Returns ErrLeaseLost, and nothing is changed, if the token does not hold the lease.
+// markLongRunning records the start time of a handler call that has exceeded StuckAfter, for Stuck and Stats.
+// It is idempotent, and reads only d.ID and d.Token, so it may run concurrently with the handler. Returns
+// ErrLeaseLost, and changes nothing, if the token does not hold the lease.
 func (s *Store) markLongRunning(ctx context.Context, d *Delivery, since time.Time) error {
 	set := kv("running_since", since, "running_token", "$token", "stuck_at", stuckAtExpr(since))
 	matched, err := s.updateDeliveries(withoutSession(ctx),
-		mongo.NewUpdateOneModel().SetFilter(leasedByFilter([]string{d.ID}, d.Token)).SetUpdate(bson.A{kv("$set", set)}))
+		mongo.NewUpdateOneModel().SetFilter(leasedWithTokenFilter([]string{d.ID}, d.Token)).SetUpdate(bson.A{kv("$set", set)}))
 	if err == nil && matched == 0 {
 		err = leaseLostError(d.ID)
 	}
@@ -32,8 +32,8 @@ func isLongRunningExpr(now time.Time) bson.D {
 	})
 }
 
-// runningSince returns when the delivery's long-running attempt began, or zero if it has none.
-func runningSince(doc bson.Raw, now time.Time) time.Time {
+// longRunningAttemptStart returns when the delivery's long-running attempt began, or zero if it has none.
+func longRunningAttemptStart(doc bson.Raw, now time.Time) time.Time {
 	leased := asString(doc.Lookup("status")) == statusProcessing && asTime(doc.Lookup("due_at")).After(now)
 	if !leased || !doc.Lookup("running_token").Equal(doc.Lookup("token")) {
 		return time.Time{}
@@ -41,6 +41,6 @@ func runningSince(doc bson.Raw, now time.Time) time.Time {
 	return asTime(doc.Lookup("running_since"))
 }
 
-// stuckByLongRunExpr returns an expression that is true if a long-running attempt, not a failure, set
-// stuck_at.
-func stuckByLongRunExpr() bson.D { return kv("$eq", bson.A{"$stuck_at", "$running_since"}) }
+// isStuckAtFromLongRunExpr returns an expression that is true if the delivery's stuck_at field was set by a
+// slow handler call rather than by a failure.
+func isStuckAtFromLongRunExpr() bson.D { return kv("$eq", bson.A{"$stuck_at", "$running_since"}) }

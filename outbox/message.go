@@ -41,21 +41,21 @@ type Message struct {
 }
 
 const (
-	maxDocumentBytes   = 16 << 20
-	maxEventBytes      = maxDocumentBytes - 64<<10 // leaves space for handlers added later and for the purges counter
-	maxGrownEventBytes = maxDocumentBytes - 64     // including handlers added later; leaves space for the purges counter
-	maxNameBytes       = 2048                      // for an ID, key, type or handler, because one command lists many of them
+	maxDocumentBytes               = 16 << 20
+	maxEventBytes                  = maxDocumentBytes - 64<<10 // leaves space for fields that grow later: the handler list and a counter that Purge writes
+	maxEventBytesWithAddedHandlers = maxDocumentBytes - 64     // limit after later appends add handlers; leaves space for a counter that Purge writes
+	maxIdentifierBytes             = 2048                      // limits an ID, key, type or handler ID, because one command lists many of them
 )
 
 // encodedMessage is a validated Message with its encoded event document.
 type encodedMessage struct {
-	argIndex           int // position of the message in the Append call
-	id, eventType, key string
-	handlers           []string
-	dueAt              time.Time
-	doc                bson.Raw         // the event document
-	parts              []encodedMessage // the individual messages, if several in the call share this ID
-	strict             bool             // reject a duplicate with a different payload even if it adds no handler
+	indexInAppendCall          int // position of the message in the Append call
+	id, eventType, orderingKey string
+	handlers                   []string
+	dueAt                      time.Time
+	eventDoc                   bson.Raw         // the event document
+	mergedDuplicates           []encodedMessage // the individual messages, if several in the call share this ID
+	rejectPayloadMismatch      bool             // reject a duplicate with a different payload even if it adds no handler
 }
 
 // encodeMessages validates and encodes messages. Messages that share an ID are merged into the first, which
@@ -64,13 +64,13 @@ func encodeMessages(msgs []Message, now time.Time, strict bool) ([]encodedMessag
 	entries, indexByID := make([]encodedMessage, 0, len(msgs)), make(map[string]int, len(msgs))
 	for i, m := range msgs {
 		e, err := m.encode(now)
-		e.argIndex, e.strict = i, strict
+		e.indexInAppendCall, e.rejectPayloadMismatch = i, strict
 		index, duplicate := indexByID[m.ID]
 		if err == nil && duplicate {
-			err = entries[index].merge(e)
+			err = entries[index].mergeDuplicate(e)
 		}
 		if err != nil {
-			return nil, prefixField(fmt.Sprintf("Message[%d].", i), err)
+			return nil, prefixValidationField(fmt.Sprintf("Message[%d].", i), err)
 		}
 		if !duplicate {
 			indexByID[m.ID] = len(entries)
@@ -115,54 +115,54 @@ func (m Message) encode(now time.Time) (encodedMessage, error) {
 	if !m.NotBefore.IsZero() {
 		due = m.NotBefore.UTC().Truncate(time.Millisecond)
 	}
-	return encodedMessage{id: m.ID, eventType: m.Type, key: m.Key, handlers: m.Handlers, dueAt: due, doc: raw}, nil
+	return encodedMessage{id: m.ID, eventType: m.Type, orderingKey: m.Key, handlers: m.Handlers, dueAt: due, eventDoc: raw}, nil
 }
 
-// merge adds the handlers of another message with the same event ID.
-func (e *encodedMessage) merge(other encodedMessage) error {
-	e.parts = append(e.messages(), other)
-	e.handlers = slices.Concat(e.handlers, without(other.handlers, setOf(e.handlers)))
+// mergeDuplicate adds the handlers of another message with the same event ID.
+func (e *encodedMessage) mergeDuplicate(other encodedMessage) error {
+	e.mergedDuplicates = append(e.originalMessages(), other)
+	e.handlers = slices.Concat(e.handlers, itemsNotInSet(other.handlers, setOf(e.handlers)))
 	var doc bson.D
-	if err := bson.Unmarshal(e.doc, &doc); err != nil {
+	if err := bson.Unmarshal(e.eventDoc, &doc); err != nil {
 		return err
 	}
 	doc[len(doc)-1].Value = e.handlers // handlers is the last field of the event document
 	raw, err := bson.Marshal(doc)
-	if e.doc = raw; len(raw) > maxEventBytes {
+	if e.eventDoc = raw; len(raw) > maxEventBytes {
 		return newTooLargeError("Handlers", len(raw), maxEventBytes)
 	}
 	return err
 }
 
-// messages returns the individual messages that were merged into e, or just e if there was only one.
-func (e encodedMessage) messages() []encodedMessage {
-	if e.parts == nil {
+// originalMessages returns the individual messages that were merged into e, or just e if there was only one.
+func (e encodedMessage) originalMessages() []encodedMessage {
+	if e.mergedDuplicates == nil {
 		return []encodedMessage{e}
 	}
-	return e.parts
+	return e.mergedDuplicates
 }
 
-// differingField returns the name of the first Message field in which e differs from the event document, or
-// "" if none does. Headers are transport metadata and may differ.
-func (e encodedMessage) differingField(event bson.Raw) (field string) {
+// firstDifferingField returns the name of the first Message field in which e differs from the event document,
+// or "" if none does. Headers are transport metadata and may differ.
+func (e encodedMessage) firstDifferingField(event bson.Raw) (field string) {
 	switch {
 	case asString(event.Lookup("type")) != e.eventType:
 		return "Type"
-	case asString(event.Lookup("key")) != e.key:
+	case asString(event.Lookup("key")) != e.orderingKey:
 		return "Key"
-	case !equalJSON(asString(event.Lookup("payload")), asString(e.doc.Lookup("payload"))):
+	case !equalJSON(asString(event.Lookup("payload")), asString(e.eventDoc.Lookup("payload"))):
 		return "Payload"
 	}
 	return ""
 }
 
-// hasConflictingParts reports whether the messages merged into e differ in type, key or payload.
-func (e encodedMessage) hasConflictingParts() bool {
-	return slices.ContainsFunc(e.parts, func(m encodedMessage) bool { return m.differingField(e.doc) != "" })
+// hasConflictingDuplicates reports whether the messages merged into e differ in type, key or payload.
+func (e encodedMessage) hasConflictingDuplicates() bool {
+	return slices.ContainsFunc(e.mergedDuplicates, func(m encodedMessage) bool { return m.firstDifferingField(e.eventDoc) != "" })
 }
 
 func (m Message) validate() error {
-	if err := cmp.Or(validateName("ID", m.ID), validateName("Type", m.Type), validateOptionalName("Key", m.Key)); err != nil {
+	if err := cmp.Or(validateIdentifier("ID", m.ID), validateIdentifier("Type", m.Type), validateOptionalIdentifier("Key", m.Key)); err != nil {
 		return err
 	}
 	if !m.NotBefore.IsZero() && !inYearRange(m.NotBefore, 1970) {
@@ -189,20 +189,24 @@ func validateHandlerIDs(field string, handlers []string) error {
 	return nil
 }
 
-// validateHandlerID also rejects colons, because a colon ends the handler ID in delivery IDs and lane names.
+// validateHandlerID checks a handler ID. It rejects colons, because a delivery ID is "handler:event".
 func validateHandlerID(field, id string) error {
 	if strings.Contains(id, ":") {
 		return invalid(field, "must not contain a colon")
 	}
-	return validateName(field, id)
+	return validateIdentifier(field, id)
 }
 
 // validateDeliveryID allows enough bytes for a handler ID, a colon and an event ID.
-func validateDeliveryID(field, id string) error { return validateText(field, id, 1, 2*maxNameBytes+1) }
+func validateDeliveryID(field, id string) error {
+	return validateText(field, id, 1, 2*maxIdentifierBytes+1)
+}
 
-func validateName(field, s string) error { return validateText(field, s, 1, maxNameBytes) }
+func validateIdentifier(field, s string) error { return validateText(field, s, 1, maxIdentifierBytes) }
 
-func validateOptionalName(field, s string) error { return validateText(field, s, 0, maxNameBytes) }
+func validateOptionalIdentifier(field, s string) error {
+	return validateText(field, s, 0, maxIdentifierBytes)
+}
 
 func validateText(field, s string, minLen, maxLen int) error {
 	switch reason := mongox.TextProblem(s); {

@@ -16,13 +16,13 @@ import (
 //   - Append increments the key's counter in the publisher's transaction and stores the result as the
 //     delivery's sequence number. Two open transactions on one key conflict and the second restarts, so
 //     sequence numbers increase in commit order.
-//   - The deliveries of one handler and key form a lane. Only the head, its first unfinished delivery, is
-//     claimable: it is pending and has due_at, which puts it in the claim index, and active_lane. The others
-//     are waiting and have waiting_lane.
-//   - The command that finishes a delivery also promotes its successor from waiting to pending.
+//   - The deliveries of one handler and key form a queue called a lane. Only its first unfinished delivery is
+//     claimable: that delivery is pending and has the fields due_at, which claims query, and active_lane. The
+//     others are waiting and have the field waiting_lane.
+//   - The command that finishes a delivery also promotes the next one from waiting to pending.
 //   - A claim reads the lane after leasing a delivery, and releases the delivery if an earlier one is
 //     unfinished or another one has an unexpired lease. An early promotion is therefore harmless. A missed
-//     promotion stalls the lane until a repair (repair.go).
+//     promotion stalls the lane until the periodic repair (repair.go).
 
 // laneName returns the name of the ordered queue for a handler and key, or "" if key is empty.
 func laneName(handler, key string) string {
@@ -32,111 +32,111 @@ func laneName(handler, key string) string {
 	return handler + ":" + key
 }
 
-// laneView is a snapshot of a lane, the ordered queue of one handler and key.
-type laneView struct {
-	nextID       string           // first waiting delivery; empty if none is waiting
-	nextSequence int64            // sequence number of the delivery nextID
-	nextDue      time.Time        // when the delivery nextID becomes due
-	active       []storedDelivery // pending and processing deliveries
+// laneSnapshot is the state of a lane, the ordered queue of deliveries for one handler and key.
+type laneSnapshot struct {
+	firstWaitingID       string // empty if no delivery is waiting
+	firstWaitingSequence int64
+	firstWaitingDueAt    time.Time
+	pendingOrLeased      []storedDelivery // pending and processing deliveries
 }
 
-// blockReason is the reason why a delivery may not run yet.
-type blockReason int
+// deliveryBlockReason is the reason why a delivery may not run yet.
+type deliveryBlockReason int
 
 const (
-	notBlocked           blockReason = iota
-	blockedByPredecessor             // an earlier delivery with the same handler and key is unfinished
-	blockedByLease                   // a later delivery with the same handler and key has an unexpired lease
+	notBlocked              deliveryBlockReason = iota
+	blockedByPredecessor                        // an earlier delivery with the same handler and key is unfinished
+	blockedBySuccessorLease                     // a later delivery with the same handler and key has an unexpired lease
 )
 
 // blockReasonFor returns why d may not run, or notBlocked if it may.
-func (v *laneView) blockReasonFor(d storedDelivery, now time.Time) blockReason {
+func (v *laneSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliveryBlockReason {
 	reason := notBlocked
-	for _, other := range v.active {
+	for _, other := range v.pendingOrLeased {
 		switch {
 		case other.id == d.id:
 		case other.sequence < d.sequence:
 			return blockedByPredecessor
 		case other.status == statusProcessing && other.dueAt.After(now):
-			reason = blockedByLease
+			reason = blockedBySuccessorLease
 		}
 	}
-	if v.nextID != "" && v.nextSequence < d.sequence {
+	if v.firstWaitingID != "" && v.firstWaitingSequence < d.sequence {
 		return blockedByPredecessor
 	}
 	return reason
 }
 
-// isLeasedByOther reports whether another delivery in the lane has an unexpired lease that takes precedence
-// over own. A later delivery normally does not, because its claim sees the unfinished own and releases it.
-// The exception is a requeued own, which was dead when the later delivery may have been claimed.
-func (v *laneView) isLeasedByOther(own storedDelivery, now time.Time) bool {
-	return slices.ContainsFunc(v.active, func(d storedDelivery) bool {
-		return d.id != own.id && d.status == statusProcessing && d.dueAt.After(now) && (d.sequence < own.sequence || own.requeues > 0)
+// hasCompetingLease reports whether another delivery with the same handler and key has an unexpired lease
+// that takes precedence over the delivery own. An earlier delivery always takes precedence. A later one does
+// so only if own was requeued, because the later one may have been claimed while own was a dead letter.
+func (v *laneSnapshot) hasCompetingLease(own storedDelivery, now time.Time) bool {
+	return slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool {
+		return d.id != own.id && d.status == statusProcessing && d.dueAt.After(now) && (d.sequence < own.sequence || own.requeueCount > 0)
 	})
 }
 
-// isStalled reports whether the lane's first unfinished delivery is waiting, with no worker to promote it.
-func (v *laneView) isStalled() bool {
-	return v.nextID != "" && !slices.ContainsFunc(v.active, func(d storedDelivery) bool { return d.sequence <= v.nextSequence })
+// isStalled reports whether the first unfinished delivery is still waiting, so that no worker can claim it.
+func (v *laneSnapshot) isStalled() bool {
+	return v.firstWaitingID != "" && !slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool { return d.sequence <= v.firstWaitingSequence })
 }
 
-// hasLease reports whether any delivery in the lane is leased, even if the lease has expired.
-func (v *laneView) hasLease() bool {
-	return slices.ContainsFunc(v.active, func(d storedDelivery) bool { return d.status == statusProcessing })
+// hasLeasedDelivery reports whether a delivery of this handler and key has a lease, expired or not.
+func (v *laneSnapshot) hasLeasedDelivery() bool {
+	return slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool { return d.status == statusProcessing })
 }
 
-// readLanes returns a view of each lane, each read in a single command whose cost does not depend on the
-// number of waiting deliveries. Deliveries without a key that match an unkeyed filter are returned in the
-// view named "".
-func (s *Store) readLanes(ctx context.Context, lanes []string, unkeyed ...bson.D) (map[string]*laneView, error) {
-	views := make(map[string]*laneView, len(lanes)+1)
+// readLanes returns a snapshot of each lane (the queue of one handler and key). Each lane is read in a single
+// command whose cost does not depend on the number of waiting deliveries. Deliveries without a key that match
+// one of the unkeyed filters are returned under the name "".
+func (s *Store) readLanes(ctx context.Context, lanes []string, unkeyed ...bson.D) (map[string]*laneSnapshot, error) {
+	views := make(map[string]*laneSnapshot, len(lanes)+1)
 	var distinct []string
 	for _, lane := range lanes {
 		if views[lane] == nil {
-			distinct, views[lane] = append(distinct, lane), &laneView{}
+			distinct, views[lane] = append(distinct, lane), &laneSnapshot{}
 		}
 	}
 	var commands [][]bson.A
-	for _, chunk := range splitNames(distinct) {
-		commands = append(commands, []bson.A{firstWaitingPipeline(in(chunk)), {kv("$match", kv("active_lane", in(chunk)))}})
+	for _, chunk := range splitIntoCommandBatches(distinct) {
+		commands = append(commands, []bson.A{firstWaitingDeliveryPipeline(inCondition(chunk)), {kv("$match", kv("active_lane", inCondition(chunk)))}})
 	}
 	for _, filter := range unkeyed {
 		if commands == nil {
 			commands = [][]bson.A{nil}
 		}
-		commands[0], views[""] = append(commands[0], bson.A{kv("$match", filter)}), &laneView{}
+		commands[0], views[""] = append(commands[0], bson.A{kv("$match", filter)}), &laneSnapshot{}
 	}
 	for _, pipelines := range commands {
-		docs, err := s.aggregate(ctx, pipelines...)
+		docs, err := s.aggregateDeliveries(ctx, pipelines...)
 		if err != nil {
 			return views, err
 		}
-		fillViews(views, docs)
+		fillLaneSnapshots(views, docs)
 	}
 	return views, nil
 }
 
-// fillViews distributes the documents that readLanes fetched to the views of their lanes.
-func fillViews(views map[string]*laneView, docs []bson.Raw) {
+// fillLaneSnapshots adds each fetched document to the snapshot for its handler and key.
+func fillLaneSnapshots(views map[string]*laneSnapshot, docs []bson.Raw) {
 	for _, doc := range docs {
 		if first := doc.Lookup("first"); first.Type == 0 {
 			if v := views[asString(doc.Lookup("active_lane"))]; v != nil {
-				v.active = append(v.active, decodeDelivery(doc))
+				v.pendingOrLeased = append(v.pendingOrLeased, decodeDelivery(doc))
 			}
 		} else if v := views[asString(doc.Lookup("_id"))]; v != nil {
-			v.nextID, v.nextDue = asString(first), asTime(doc.Lookup("due"))
+			v.firstWaitingID, v.firstWaitingDueAt = asString(first), asTime(doc.Lookup("due"))
 			var hasSequence bool
-			if v.nextSequence, hasSequence = doc.Lookup("sequence").AsInt64OK(); !hasSequence {
-				v.nextSequence = math.MaxInt64 // a damaged sequence number must not block valid deliveries
+			if v.firstWaitingSequence, hasSequence = doc.Lookup("sequence").AsInt64OK(); !hasSequence {
+				v.firstWaitingSequence = math.MaxInt64 // a damaged sequence number must not block valid deliveries
 			}
 		}
 	}
 }
 
-// firstWaitingPipeline returns a pipeline that finds the first waiting delivery of each matching lane,
-// reading one index key per lane.
-func firstWaitingPipeline(lanes bson.D) bson.A {
+// firstWaitingDeliveryPipeline returns a pipeline that finds the first waiting delivery of each matching lane
+// (handler and key), reading one index key per lane.
+func firstWaitingDeliveryPipeline(lanes bson.D) bson.A {
 	return bson.A{
 		kv("$match", kv("waiting_lane", lanes)),
 		kv("$sort", kv("waiting_lane", 1, "sequence", 1)),
@@ -145,39 +145,39 @@ func firstWaitingPipeline(lanes bson.D) bson.A {
 	}
 }
 
-// promoteHeads reads the lanes and makes each lane's first unfinished delivery pending if it is waiting.
-func (s *Store) promoteHeads(ctx context.Context, lanes []string) error {
+// unblockStalledLanes ensures that the first unfinished delivery of each handler and key is not waiting.
+func (s *Store) unblockStalledLanes(ctx context.Context, lanes []string) error {
 	views, err := s.readLanes(ctx, lanes)
 	if err != nil {
 		return err
 	}
-	return s.promoteStalled(ctx, views)
+	return s.promoteStalledDeliveries(ctx, views)
 }
 
-// promoteStalled makes the first waiting delivery of each stalled lane pending, and wakes its handler.
-func (s *Store) promoteStalled(ctx context.Context, views map[string]*laneView) error {
+// promoteStalledDeliveries makes waiting deliveries pending if no unfinished delivery with the same handler
+// and key precedes them, and wakes their handlers.
+func (s *Store) promoteStalledDeliveries(ctx context.Context, views map[string]*laneSnapshot) error {
 	var heads []string
 	var dues []time.Time
 	handlers := make(map[string]bool)
 	for _, v := range views {
 		if v.isStalled() {
-			handler, _, _ := strings.Cut(v.nextID, ":")
-			heads, dues, handlers[handler] = append(heads, v.nextID), append(dues, v.nextDue), true
+			handler, _, _ := strings.Cut(v.firstWaitingID, ":")
+			heads, dues, handlers[handler] = append(heads, v.firstWaitingID), append(dues, v.firstWaitingDueAt), true
 		}
 	}
-	_, err := s.updateDeliveries(ctx, promoteUpdates(heads)...)
-	s.scans.lowerMarks(dues...) // even after an error, because the write may have been applied
+	_, err := s.updateDeliveries(ctx, waitingToPendingUpdates(heads)...)
+	s.claimScans.rewindScanStarts(dues...) // even after an error, because the write may have been applied
 	if err == nil {
-		s.wakeLocal(handlers, false)
+		s.wakeLocalHandlers(handlers, false)
 	}
 	return err
 }
 
-// promoteUpdates returns the updates that move deliveries from waiting to pending.
-func promoteUpdates(ids []string) []mongo.WriteModel {
-	return mapSlice(splitNames(ids), func(chunk []string) mongo.WriteModel {
+func waitingToPendingUpdates(ids []string) []mongo.WriteModel {
+	return mapSlice(splitIntoCommandBatches(ids), func(chunk []string) mongo.WriteModel {
 		return mongo.NewUpdateManyModel().
-			SetFilter(kv("_id", in(chunk), "status", statusWaiting)).
+			SetFilter(kv("_id", inCondition(chunk), "status", statusWaiting)).
 			SetUpdate(bson.A{
 				kv("$set", kv("status", statusPending, "due_at", availableAtExpr(), "active_lane", "$waiting_lane")),
 				kv("$unset", bson.A{"waiting_lane", "suspect_since"}),
@@ -185,9 +185,9 @@ func promoteUpdates(ids []string) []mongo.WriteModel {
 	})
 }
 
-// demoteUpdate returns the update that moves a pending delivery back to waiting. It sets suspect_since,
-// because the worker that finished the predecessor may already have checked the lane for waiting deliveries.
-func demoteUpdate(id string, now time.Time) mongo.WriteModel {
+// pendingToWaitingUpdate returns the update that moves a delivery back to waiting. It flags the delivery for
+// the periodic repair (suspect_since), because the preceding delivery may already have finished.
+func pendingToWaitingUpdate(id string, now time.Time) mongo.WriteModel {
 	return mongo.NewUpdateOneModel().
 		SetFilter(kv("_id", id, "status", statusPending, "active_lane", kv("$exists", true))).
 		SetUpdate(bson.A{

@@ -26,18 +26,18 @@ import (
 //   - Transaction resends the commit, which is idempotent, until the server reports the result.
 //   - If the server does not answer in time, the call returns ErrUnknownOutcome and is safe to repeat.
 
-// readBack returns deliveries by ID after a write that returned writeErr. After an error it uses majority
-// read concern, because a partitioned primary may show writes that will be rolled back. The majority snapshot
-// can lag, so it first sends a no-op majority write, whose acknowledgment covers all earlier writes.
-func (s *Store) readBack(ctx context.Context, ids []string, writeErr error) (map[string]storedDelivery, error) {
+// rereadDeliveries returns deliveries by ID after a write that returned writeErr. After an error it uses
+// majority read concern, because a partitioned primary may show writes that will be rolled back. Majority
+// reads can lag, so it first sends a no-op majority write, whose acknowledgment covers all earlier writes.
+func (s *Store) rereadDeliveries(ctx context.Context, ids []string, writeErr error) (map[string]storedDelivery, error) {
 	from := s.deliveries
 	if writeErr != nil {
-		from = s.majorityDeliveries
+		from = s.deliveriesWithMajorityRead
 		if _, err := s.updateDeliveries(ctx, mongo.NewUpdateOneModel().SetFilter(kv("_id", "")).SetUpdate(kv("$set", kv("status", "")))); err != nil {
 			return nil, err
 		}
 	}
-	docs, err := s.findIn(ctx, from, "_id", ids)
+	docs, err := s.findByFieldValues(ctx, from, "_id", ids)
 	byID := make(map[string]storedDelivery, len(docs))
 	for _, d := range mapSlice(docs, decodeDelivery) {
 		byID[d.id] = d
@@ -66,9 +66,9 @@ func detachWithTimeout(ctx context.Context, d time.Duration) (context.Context, c
 	return ctx, func() { cancel(); release() }
 }
 
-// withGrace returns a context for commands that resolve or undo a write. It lasts for limit, to allow for a
-// slow server, but ends at most grace after ctx is done, so that the caller is not held up.
-func withGrace(ctx context.Context, limit, grace time.Duration) (context.Context, context.CancelFunc) {
+// withGracePeriod returns a context for commands that check or undo a write. The context lasts for limit, to
+// allow for a slow server, but ends at most grace after ctx is done, so that the caller is not held up.
+func withGracePeriod(ctx context.Context, limit, grace time.Duration) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
 		return detachWithTimeout(ctx, grace)
 	}
@@ -81,99 +81,99 @@ func withGrace(ctx context.Context, limit, grace time.Duration) (context.Context
 	return out, func() { stop(); cancel() }
 }
 
-// withCleanupGrace returns a context for optional cleanup that outlasts ctx by resolveTimeout, or by
-// abortGrace if ctx is already done.
-func withCleanupGrace(ctx context.Context) (context.Context, context.CancelFunc) {
+// withCleanupGracePeriod returns a context for optional cleanup. The context outlasts ctx by
+// resolveOutcomeTimeout, or by abortGracePeriod if ctx is already done.
+func withCleanupGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
-		return detachWithTimeout(ctx, abortGrace)
+		return detachWithTimeout(ctx, abortGracePeriod)
 	}
-	return withGrace(ctx, defaultOpTimeout, resolveTimeout)
+	return withGracePeriod(ctx, defaultOpTimeout, resolveOutcomeTimeout)
 }
 
 // commit resends the commit until the server reports its outcome. A commit in flight cannot be canceled, so
 // when ctx is done it gets 1 s to finish, and then 1 s for a final retry.
 func (txn *txnAttempt) commit(ctx context.Context) error {
 	txn.commitSent = true
-	detached, release := wait.Detach(ctx)
+	detachedCtx, release := wait.Detach(ctx)
 	defer release()
-	sending, cancel := context.WithCancel(detached)
+	interruptCtx, cancel := context.WithCancel(detachedCtx)
 	defer cancel()
-	grace := txn.store.commitGrace
-	if txn.singleAttempt {
+	grace := txn.store.commitGracePeriod
+	if txn.retriesDisabled {
 		grace = 0
 	}
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
 	defer stop()
 	for try := 0; ; try++ {
-		last := sending.Err() != nil
-		interrupted, err := txn.sendCommit(detached, sending)
+		last := interruptCtx.Err() != nil
+		interrupted, err := txn.sendCommit(detachedCtx, interruptCtx)
 		switch {
 		case err == nil:
 			return nil
-		case wasAborted(err):
+		case isConfirmedAbort(err):
 			return err
 		case try == 0 && mongox.IsNotSent(err):
 			return wrapErr("commit", err)
 		case !isCommitOutcomeUnknown(err):
 			return txn.resolveRejectedCommit(ctx, err)
-		case interrupted && !last && !txn.singleAttempt: // ctx interrupted the commit, so retry once to learn its outcome
-		case sending.Err() != nil, !wait.For(sending, conflictBackoff(try)):
+		case interrupted && !last && !txn.retriesDisabled: // ctx interrupted the commit, so retry once to learn its outcome
+		case interruptCtx.Err() != nil, !wait.For(interruptCtx, conflictBackoff(try)):
 			return txn.failWithUnknownOutcome(ctx, err)
 		}
 	}
 }
 
 // sendCommit makes one commit attempt. The server aborts a transaction whose commit times out, so each
-// timeout doubles the time for the next attempt. The end of sending interrupts an attempt, unless it is the
-// final one or has only minCommitTimeout.
-func (txn *txnAttempt) sendCommit(detached, sending context.Context) (interrupted bool, err error) {
+// timeout doubles the time for the next attempt. interrupted reports whether interruptCtx cut the attempt
+// short, which it cannot do if it was already done or the attempt has only minCommitTimeout.
+func (txn *txnAttempt) sendCommit(detachedCtx, interruptCtx context.Context) (interrupted bool, err error) {
 	timeout := txn.commitTimeout
-	if timeout == minCommitTimeout || sending.Err() != nil {
-		timeout, sending = minCommitTimeout, detached
+	if timeout == minCommitTimeout || interruptCtx.Err() != nil {
+		timeout, interruptCtx = minCommitTimeout, detachedCtx
 	}
-	try, cancel := context.WithTimeout(sending, timeout)
+	try, cancel := context.WithTimeout(interruptCtx, timeout)
 	defer cancel()
 	err = txn.session.CommitTransaction(try)
 	if mongo.IsTimeout(err) {
 		txn.commitTimeout *= 2
 	}
-	return sending.Err() != nil, err
+	return interruptCtx.Err() != nil, err
 }
 
 // isCommitOutcomeUnknown reports whether a commit may have been applied, or may still be. NoSuchTransaction
 // counts as unknown, because the server may have forgotten a transaction that an earlier attempt committed.
-// Only with the transient label, which wasAborted checks first, does it prove a majority-acknowledged abort.
+// That error proves an abort only if it is labeled transient, so callers check isConfirmedAbort first.
 func isCommitOutcomeUnknown(err error) bool {
 	var labeled mongo.LabeledError
-	return errors.As(err, &labeled) && labeled.HasErrorLabel(labelUnknownCommit) ||
+	return errors.As(err, &labeled) && labeled.HasErrorLabel(labelUnknownCommitResult) ||
 		isOutcomeUnknown(err) || mongox.IsNotSent(err) || mongox.HasCode(err, codeNoSuchTransaction)
 }
 
-// wasAborted reports whether the server confirmed that the transaction was aborted. An error without a code
-// comes from the driver, which uses the same label when it cannot resend a commit whose reply was lost.
-func wasAborted(err error) bool {
+// isConfirmedAbort reports whether the server confirmed that the transaction was aborted. An error without a
+// code does not count: the driver uses the same transient label when it cannot resend an unanswered commit.
+func isConfirmedAbort(err error) bool {
 	var cmdErr mongo.CommandError
-	return errors.As(err, &cmdErr) && cmdErr.Code != 0 && cmdErr.HasErrorLabel(labelTransient)
+	return errors.As(err, &cmdErr) && cmdErr.Code != 0 && cmdErr.HasErrorLabel(labelTransientTxnError)
 }
 
-// resolveRejectedCommit determines the outcome of a commit that returned a server error. The driver may have
-// sent an earlier commit that was applied, in which case an abort fails. On a mongos the abort proves
-// nothing, because it may reach a different mongos.
+// resolveRejectedCommit determines the outcome of a commit that returned a server error, by trying to abort.
+// The abort fails if an earlier commit that the driver sent was applied. On a mongos the outcome stays
+// unknown, because the abort may reach a different mongos.
 func (txn *txnAttempt) resolveRejectedCommit(ctx context.Context, err error) error {
 	if txn.store.isMongos() {
 		return txn.failWithUnknownOutcome(ctx, err)
 	}
-	if abortErr := txn.abortAfterCommit(ctx); abortErr != nil && !mongox.HasCode(abortErr, codeNoSuchTransaction) {
+	if abortErr := txn.abortAfterCommitSent(ctx); abortErr != nil && !mongox.HasCode(abortErr, codeNoSuchTransaction) {
 		return txn.failWithUnknownOutcome(ctx, err)
 	}
 	return wrapErr("commit", err)
 }
 
-// abortAfterCommit aborts a transaction whose commit was already sent, which the driver refuses to do. The
-// driver attaches the transaction ID to other commands only after a second commit, so this first commits with
-// an expired context, which sends nothing.
-func (txn *txnAttempt) abortAfterCommit(ctx context.Context) error {
-	ctx, cancel := withGrace(ctx, txn.store.opTimeout, abortAfterCommitGrace)
+// abortAfterCommitSent aborts a transaction whose commit was already sent, which the driver refuses to do.
+// The driver attaches the transaction ID to a manual abort command only after a second commit call, so this
+// method first calls commit with an expired context, which sends nothing.
+func (txn *txnAttempt) abortAfterCommitSent(ctx context.Context) error {
+	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, abortAfterCommitGracePeriod)
 	defer cancel()
 	expired, cancelExpired := context.WithDeadline(ctx, time.Now())
 	defer cancelExpired()
@@ -194,7 +194,7 @@ func (txn *txnAttempt) failWithUnknownOutcome(ctx context.Context, err error) er
 // transaction. A network error on either client leaves the transaction open, so it counts as this
 // transaction's own, for up to maxNetworkRetries consecutive attempts. On a mongos the label alone decides.
 func (txn *txnAttempt) abortAndCheckRetry(ctx context.Context, err error) bool {
-	transient, fromServer := classifyTransient(err)
+	transient, fromServer := classifyTransientError(err)
 	switch {
 	case !transient, errors.Is(err, mongostore.ErrUnknownOutcome):
 		return false
@@ -203,18 +203,18 @@ func (txn *txnAttempt) abortAndCheckRetry(ctx context.Context, err error) bool {
 	case txn.store.isMongos(), ctx.Err() != nil:
 		return true
 	}
-	ctx, cancel := withGrace(ctx, txn.store.opTimeout, abortGrace)
+	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, abortGracePeriod)
 	defer cancel()
 	abortErr := txn.sendAbort(ctx)
 	if abortErr != nil && !mongox.HasCode(abortErr, codeTransactionNotStarted) {
-		if txn.networkErrors = 0; mongox.HasCode(abortErr, codeNoSuchTransaction) {
-			txn.abortLocally(ctx)
+		if txn.consecutiveNetworkErrors = 0; mongox.HasCode(abortErr, codeNoSuchTransaction) {
+			txn.abortInDriverOnly(ctx)
 		}
 		return true
 	}
-	txn.abortLocally(ctx)
-	txn.networkErrors++
-	return !fromServer && txn.networkErrors < maxNetworkRetries
+	txn.abortInDriverOnly(ctx)
+	txn.consecutiveNetworkErrors++
+	return !fromServer && txn.consecutiveNetworkErrors < maxNetworkRetries
 }
 
 // sendAbort runs the abortTransaction command directly, because Session.AbortTransaction discards the reply.
@@ -222,41 +222,40 @@ func (txn *txnAttempt) sendAbort(ctx context.Context) error {
 	return txn.store.client.Database("admin").RunCommand(mongo.NewSessionContext(ctx, txn.session), kv("abortTransaction", 1)).Err()
 }
 
-// isRetryable reports whether err is a transient or network error, after which a read can be retried.
-func isRetryable(err error) bool {
-	transient, _ := classifyTransient(err)
+// isRetryableReadError reports whether err is a transient or network error, after which a read can be retried.
+func isRetryableReadError(err error) bool {
+	transient, _ := classifyTransientError(err)
 	return transient || mongo.IsNetworkError(err)
 }
 
-// classifyTransient examines err and all errors that it wraps. transient reports whether any of them allows
-// retrying the transaction. fromServer reports whether all of those are definite server replies, not network
-// errors.
-func classifyTransient(err error) (transient, fromServer bool) {
+// classifyTransientError examines err and all errors that it wraps. transient reports whether any of them
+// allows retrying the transaction, and fromServer whether all such errors are definite server replies.
+func classifyTransientError(err error) (transient, fromServer bool) {
 	fromServer = true
 	walkErrors(err, func(err error) {
-		if isTransient(err) {
+		if isTransientError(err) {
 			transient = true
-			// NoSuchTransaction is not definite: the command may have overtaken the transaction's first one.
+			// NoSuchTransaction is not definite: the command may have arrived before the transaction began.
 			fromServer = fromServer && !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err) && !mongox.HasCode(err, codeNoSuchTransaction)
 		}
 	})
 	return transient, fromServer
 }
 
-// isTransient reports whether err itself, ignoring wrapped errors, allows retrying the transaction. A
-// connection pool error may lack the label if another call cleared the pool. It has a Retryable method
-// instead, but so do errors of unrelated libraries, so its package is checked too.
-func isTransient(err error) bool {
+// isTransientError reports whether err itself, ignoring wrapped errors, allows retrying the transaction. A
+// connection pool error may lack the transient label if another call cleared the pool, so its Retryable
+// method decides. Other libraries' errors have that method too, so the error's package is also checked.
+func isTransientError(err error) bool {
 	switch err := err.(type) {
 	case mongo.ServerError:
-		return err.HasErrorLabel(labelTransient)
+		return err.HasErrorLabel(labelTransientTxnError)
 	case driver.RetryablePoolError:
-		return reflect.TypeOf(err).PkgPath() == driverPoolPkgPath && err.Retryable()
+		return reflect.TypeOf(err).PkgPath() == driverPoolErrorPkgPath && err.Retryable()
 	}
 	return false
 }
 
-var driverPoolPkgPath = reflect.TypeFor[topology.ConnectionError]().PkgPath()
+var driverPoolErrorPkgPath = reflect.TypeFor[topology.ConnectionError]().PkgPath()
 
 // walkErrors calls f for err and for every error that it wraps.
 func walkErrors(err error, f func(error)) {

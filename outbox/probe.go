@@ -17,68 +17,68 @@ import (
 // fails at once with a write conflict. A probe is such a write, in a transaction that is aborted.
 
 const (
-	maxLockProbes        = 32              // deliveries that one takeover probes individually
-	concurrentLockProbes = 2               // more would time out while they wait for a small pool's connections
-	probeBudget          = 2 * time.Second // total time for starting probes; the claim's other leases are already running
-	probeAbortTimeout    = time.Minute     // the server's default transaction lifetime
+	maxIndividualLockProbes = 32              // maximum number of deliveries that are checked for locks one by one
+	maxConcurrentLockProbes = 2               // more concurrent lock checks would time out waiting for connections from a small pool
+	lockProbingTimeLimit    = 2 * time.Second // no lock check starts after this time, because the claim's other leases are already running down
+	lockProbeAbortTimeout   = time.Minute     // the server's default transaction lifetime
 )
 
 var (
-	errNotLocked     = errors.New("delivery is not locked")
-	errAbortInFlight = errors.New("timed out aborting the transaction that checks for locked deliveries")
+	errNotLocked              = errors.New("delivery is not locked")
+	errLockProbeAbortTimedOut = errors.New("timed out aborting the transaction that checks for locked deliveries")
 )
 
-// probeResult lists unlocked and locked deliveries. It omits those whose probe failed or was not sent.
-type probeResult struct {
-	unlocked map[string]bool
-	locked   []string
+// lockProbeResult lists unlocked and locked deliveries. It omits those whose check failed or was not sent.
+type lockProbeResult struct {
+	unlockedIDs map[string]bool
+	lockedIDs   []string
 }
 
-// findLocked determines which deliveries are locked by an open transaction. It returns the first probe error,
-// if any, but the result is valid either way.
-func (s *Store) findLocked(ctx context.Context, ids []string) (probeResult, error) {
-	if len(ids) > 1 { // if the server was merely slow, a single probe clears all deliveries
-		switch locked, err := s.probeLocks(ctx, ids); {
+// findLockedDeliveries determines which deliveries are locked by an open transaction. It returns the error of
+// the first check that failed, if any, but the result is valid either way.
+func (s *Store) findLockedDeliveries(ctx context.Context, ids []string) (lockProbeResult, error) {
+	if len(ids) > 1 { // if the server was merely slow, one check shows that none of the deliveries is locked
+		switch locked, err := s.isAnyDeliveryLocked(ctx, ids); {
 		case err != nil:
-			return probeResult{}, err
+			return lockProbeResult{}, err
 		case !locked:
-			return probeResult{unlocked: setOf(ids)}, nil
+			return lockProbeResult{unlockedIDs: setOf(ids)}, nil
 		}
 	}
-	return s.probeEach(ctx, ids[:min(len(ids), maxLockProbes)])
+	return s.probeLocksIndividually(ctx, ids[:min(len(ids), maxIndividualLockProbes)])
 }
 
-// probeEach probes deliveries for locks individually, in order, until probeBudget is used up.
-func (s *Store) probeEach(ctx context.Context, ids []string) (found probeResult, err error) {
-	found.unlocked = make(map[string]bool, len(ids))
+// probeLocksIndividually checks deliveries for locks one by one, in order, for up to lockProbingTimeLimit.
+func (s *Store) probeLocksIndividually(ctx context.Context, ids []string) (found lockProbeResult, err error) {
+	found.unlockedIDs = make(map[string]bool, len(ids))
 	began := s.wallClock()
-	for chunk := range slices.Chunk(ids, concurrentLockProbes) {
+	for chunk := range slices.Chunk(ids, maxConcurrentLockProbes) {
 		locked, errs := make([]bool, len(chunk)), make([]error, len(chunk))
-		runner.RunConcurrently(len(chunk), func(i int) { locked[i], errs[i] = s.probeLocks(ctx, chunk[i:i+1]) })
+		runner.RunConcurrently(len(chunk), func(i int) { locked[i], errs[i] = s.isAnyDeliveryLocked(ctx, chunk[i:i+1]) })
 		for i, id := range chunk {
 			switch {
 			case errs[i] != nil:
 				err = cmp.Or(err, errs[i])
 			case locked[i]:
-				found.locked = append(found.locked, id)
+				found.lockedIDs = append(found.lockedIDs, id)
 			default:
-				found.unlocked[id] = true
+				found.unlockedIDs[id] = true
 			}
 		}
-		if ctx.Err() != nil || s.wallClock().Sub(began) >= probeBudget {
+		if ctx.Err() != nil || s.wallClock().Sub(began) >= lockProbingTimeLimit {
 			break
 		}
 	}
 	return found, err
 }
 
-// probeLocks reports whether any of the deliveries is locked. The probe holds their locks until it is
-// aborted, so a slow abort continues in the background for as long as the server would keep those locks.
-func (s *Store) probeLocks(ctx context.Context, ids []string) (locked bool, err error) {
+// isAnyDeliveryLocked tests for locks by writing to the deliveries in a transaction that it then aborts. The
+// write itself locks them, so a slow abort continues in the background for as long as those locks could last.
+func (s *Store) isAnyDeliveryLocked(ctx context.Context, ids []string) (locked bool, err error) {
 	var txn *txnAttempt
-	err = s.transactOnce(ctx, func(ctx context.Context) error {
-		txn = txnAttemptFrom(ctx, s)
-		txn.abortTimeout = probeAbortTimeout
+	err = s.transactWithoutRetry(ctx, func(ctx context.Context) error {
+		txn = txnAttemptFromContext(ctx, s)
+		txn.abortTimeout = lockProbeAbortTimeout
 		return cmp.Or(s.writeLockProbe(ctx, ids), errNotLocked)
 	})
 	switch {
@@ -86,8 +86,8 @@ func (s *Store) probeLocks(ctx context.Context, ids []string) (locked bool, err 
 		return true, nil
 	case !errors.Is(err, errNotLocked) && !errors.Is(err, mongo.ErrNoDocuments):
 		return false, err
-	case txn.abortDone != nil:
-		return false, errAbortInFlight
+	case txn.backgroundAbortDone != nil:
+		return false, errLockProbeAbortTimedOut
 	}
 	return false, nil
 }
@@ -97,6 +97,6 @@ func (s *Store) writeLockProbe(ctx context.Context, ids []string) error {
 	if len(ids) == 1 {
 		return s.deliveries.FindOneAndUpdate(ctx, kv("_id", ids[0]), change).Err()
 	}
-	_, err := s.deliveries.UpdateMany(ctx, kv("_id", in(ids)), change)
+	_, err := s.deliveries.UpdateMany(ctx, kv("_id", inCondition(ids)), change)
 	return err
 }

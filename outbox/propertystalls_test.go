@@ -129,8 +129,8 @@ func waitingHeads(docs []bson.Raw) map[waitingHead]bool {
 }
 
 // checkStalls reports a head that is still waiting although a repair must have found it: a claim has returned
-// that began at least repairInterval after the head was first seen. This holds even on a slow machine. A head
-// is exempt if the oplog shows a write to it or a predecessor in the meantime.
+// that began at least stallRepairInterval after the head was first seen. This holds even on a slow machine. A
+// head is exempt if the oplog shows a write to it or a predecessor in the meantime.
 func (w *stallWatcher) checkStalls(ctx context.Context, waiting map[waitingHead]bool, claimed, began time.Duration, now sighting) error {
 	since := make(map[waitingHead]sighting, len(waiting))
 	for head := range waiting {

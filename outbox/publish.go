@@ -42,7 +42,7 @@ func (b *Bus) Publish(ctx context.Context, opts PublishOptions, ps ...Payload) e
 	for i, p := range ps {
 		typ, err := eventTypeOf(p)
 		if err != nil {
-			return prefixField(fmt.Sprintf("Payload[%d].", i), err)
+			return prefixValidationField(fmt.Sprintf("Payload[%d].", i), err)
 		}
 		handlers := b.subscribersOf(typ)
 		if len(handlers) == 0 {
@@ -59,13 +59,13 @@ func (b *Bus) Publish(ctx context.Context, opts PublishOptions, ps ...Payload) e
 func (b *Bus) subscribersOf(typ string) []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.handlersByType[typ]
+	return b.handlerIDsByEventType[typ]
 }
 
-// Forward returns an Outbox handler for a mongostore.Relay that publishes the events of executions on this
-// bus. The event ID is the entry's ID, so a redelivered entry is stored only once. The key is the execution
-// ID, so handlers receive an execution's events in commit order. The headers are the entry's propagated
-// metadata (see mongostore.Config.Carry).
+// Forward returns an Outbox handler for a mongostore.Relay. The handler publishes on this bus each event that
+// an execution emitted (an OutboxEntry). The event ID is the entry's ID, so a redelivered entry is stored
+// only once. The key is the execution ID, so handlers receive an execution's events in commit order. The
+// headers are the entry's propagated metadata (see mongostore.Config.Carry).
 //
 // typ returns the event type for an entry. If it returns "", the entry is acknowledged without being
 // published. To deliver entries that target another execution, wrap the handler in your own.

@@ -53,16 +53,16 @@ func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	return s.purge(ctx, opts, nil)
+	return s.purgeDeliveries(ctx, opts, nil)
 }
 
-// purge deletes the deliveries that match both opts and the filter scope.
-func (s *Store) purge(ctx context.Context, opts PurgeOptions, scope bson.D) (total int64, err error) {
+// purgeDeliveries deletes the deliveries that match both opts and extraFilter.
+func (s *Store) purgeDeliveries(ctx context.Context, opts PurgeOptions, extraFilter bson.D) (total int64, err error) {
 	for status, before := range map[string]time.Time{statusCompleted: opts.CompletedBefore, statusDead: opts.DeadBefore} {
 		if before.IsZero() {
 			continue
 		}
-		finished := slices.Concat(scope, kv("status", status, "finished_at", kv("$lt", before)))
+		finished := slices.Concat(extraFilter, kv("status", status, "finished_at", kv("$lt", before)))
 		n, err := s.purgeMatching(ctx, finished, cmp.Or(opts.Batch, defaultPurgeBatchSize))
 		if total += n; err != nil {
 			return total, wrapErr("purge", err)
@@ -71,10 +71,10 @@ func (s *Store) purge(ctx context.Context, opts PurgeOptions, scope bson.D) (tot
 	return total, nil
 }
 
-// purgeMatching deletes the deliveries that match the filter finished, in batches, oldest first.
-func (s *Store) purgeMatching(ctx context.Context, finished bson.D, batch int) (total int64, err error) {
+// purgeMatching deletes the deliveries that match finishedFilter, in batches, oldest first.
+func (s *Store) purgeMatching(ctx context.Context, finishedFilter bson.D, batch int) (total int64, err error) {
 	for {
-		docs, err := s.find(ctx, s.deliveries, finished, options.Find().SetLimit(int64(batch)).
+		docs, err := s.find(ctx, s.deliveries, finishedFilter, options.Find().SetLimit(int64(batch)).
 			SetSort(kv("finished_at", 1, "_id", 1)).SetProjection(kv("event_id", 1, "key", 1)))
 		if err != nil || len(docs) == 0 {
 			return total, err
@@ -86,13 +86,13 @@ func (s *Store) purgeMatching(ctx context.Context, finished bson.D, batch int) (
 		ids := mapSlice(chunk, func(doc bson.Raw) bson.RawValue { return doc.Lookup("_id") })
 		var n int64
 		err = s.Transaction(ctx, func(ctx context.Context) (err error) {
-			n, err = s.purgeBatch(ctx, append(kv("_id", in(ids)), finished...), setOf(fieldValues(chunk, "event_id")))
+			n, err = s.purgeBatch(ctx, append(kv("_id", inCondition(ids)), finishedFilter...), setOf(stringFieldValues(chunk, "event_id")))
 			return err
 		})
 		if total += n; err != nil {
 			return total, err
 		}
-		s.deleteUnusedCounters(ctx, setOf(fieldValues(chunk, "key")))
+		s.deleteUnusedSequenceCounters(ctx, setOf(stringFieldValues(chunk, "key")))
 		if len(docs) < batch && len(chunk) == len(docs) {
 			return total, nil
 		}
@@ -100,15 +100,15 @@ func (s *Store) purgeMatching(ctx context.Context, finished bson.D, batch int) (
 }
 
 // purgeBatch deletes deliveries, and then the events that have none left. It also writes to the surviving
-// events, so that two purges that each delete some deliveries of an event conflict, and the retried one
-// deletes it.
+// events, so that concurrent purges of one event's deliveries conflict. Otherwise each purge could see the
+// other's deliveries as remaining, and neither would delete the event.
 func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[string]bool) (int64, error) {
 	byID := options.DeleteMany().SetHint(kv("_id", 1)) // without the hint the server may scan all finished deliveries
 	res, err := s.deliveries.DeleteMany(ctx, deliveries, byID)
 	if err != nil {
 		return 0, err
 	}
-	docs, err := s.find(ctx, s.events, kv("_id", in(mapKeys(events))), options.Find().SetProjection(kv("handlers", 1)))
+	docs, err := s.find(ctx, s.events, kv("_id", inCondition(mapKeys(events))), options.Find().SetProjection(kv("handlers", 1)))
 	if err != nil {
 		return 0, err
 	}
@@ -122,53 +122,53 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 			deliveryIDs = append(deliveryIDs, h+":"+id)
 		}
 	}
-	left, err := s.findIn(ctx, s.deliveries, "_id", deliveryIDs, options.Find().SetProjection(kv("event_id", 1)))
+	left, err := s.findByFieldValues(ctx, s.deliveries, "_id", deliveryIDs, options.Find().SetProjection(kv("event_id", 1)))
 	if err != nil {
 		return 0, err
 	}
-	maps.Copy(surviving, setOf(fieldValues(left, "event_id")))
+	maps.Copy(surviving, setOf(stringFieldValues(left, "event_id")))
 	if len(surviving) > 0 {
-		if _, err := s.events.UpdateMany(ctx, kv("_id", in(mapKeys(surviving))), kv("$inc", kv("purges", 1))); err != nil {
+		if _, err := s.events.UpdateMany(ctx, kv("_id", inCondition(mapKeys(surviving))), kv("$inc", kv("purges", 1))); err != nil {
 			return 0, err
 		}
 	}
-	if orphaned := without(mapKeys(events), surviving); len(orphaned) > 0 {
-		if _, err := s.events.DeleteMany(ctx, kv("_id", in(orphaned))); err != nil {
+	if orphaned := itemsNotInSet(mapKeys(events), surviving); len(orphaned) > 0 {
+		if _, err := s.events.DeleteMany(ctx, kv("_id", inCondition(orphaned))); err != nil {
 			return 0, err
 		}
 	}
 	return res.DeletedCount, nil
 }
 
-// deleteUnusedCounters deletes the sequence counters of keys that have no deliveries left. Its transaction is
+// deleteUnusedSequenceCounters deletes the sequence counters of keys that have no deliveries left. Its transaction is
 // not retried, because a conflict means that a publisher is appending to one of the keys.
-func (s *Store) deleteUnusedCounters(ctx context.Context, keys map[string]bool) {
+func (s *Store) deleteUnusedSequenceCounters(ctx context.Context, keys map[string]bool) {
 	delete(keys, "")
 	if len(keys) == 0 {
 		return
 	}
-	err := s.transactOnce(ctx, func(ctx context.Context) error {
-		inUse, err := s.readMaxSequences(ctx, mapKeys(keys))
-		if unused := without(mapKeys(keys), inUse); err == nil && len(unused) > 0 {
-			_, err = s.keys.DeleteMany(ctx, kv("_id", in(unused)))
+	err := s.transactWithoutRetry(ctx, func(ctx context.Context) error {
+		inUse, err := s.readMaxSequenceByKey(ctx, mapKeys(keys))
+		if unused := itemsNotInSet(mapKeys(keys), inUse); err == nil && len(unused) > 0 {
+			_, err = s.sequenceCounters.DeleteMany(ctx, kv("_id", inCondition(unused)))
 		}
 		return err
 	})
-	if conflict, _ := classifyTransient(err); err != nil && !conflict {
+	if conflict, _ := classifyTransientError(err); err != nil && !conflict {
 		s.cfg.Logger.Warn("outbox: failed to delete the sequence counters of purged keys", "error", err)
 	}
 }
 
-// transactOnce runs fn in a transaction without retrying it.
-func (s *Store) transactOnce(ctx context.Context, fn func(ctx context.Context) error) error {
+// transactWithoutRetry runs fn in a transaction without retrying it.
+func (s *Store) transactWithoutRetry(ctx context.Context, fn func(ctx context.Context) error) error {
 	sess, err := s.client.StartSession()
 	if err != nil {
 		return err
 	}
-	shared := &txnSession{store: s, session: sess, singleAttempt: true}
+	shared := &txnSession{store: s, session: sess, retriesDisabled: true}
 	defer shared.endSession(ctx)
-	ctx, cancel := withCleanupGrace(ctx)
+	ctx, cancel := withCleanupGracePeriod(ctx)
 	defer cancel()
-	_, err = newTxnAttempt(shared).run(ctx, fn)
+	_, err = newTxnAttempt(shared).runAndCommit(ctx, fn)
 	return err
 }

@@ -10,64 +10,65 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// A lane (handler and key) is stalled when its first unfinished delivery is waiting instead of pending. That
-// can happen if a process crashes between two commands, or after a transaction that the caller started, for
-// which the Store runs no post-commit step. Every write that could stall a lane marks the delivery as a
-// suspect by setting suspect_since. Claims and the bus check the suspects once a second.
+// A lane (the queue of one handler and key) is stalled when its first unfinished delivery is waiting instead
+// of pending. Causes are a crash between two commands, and a transaction that the caller started, for which
+// the Store runs no post-commit step. Every write that could stall a lane flags the delivery for repair by
+// setting suspect_since. Claims and the bus check the flagged deliveries once a second.
 
 const (
-	repairInterval = time.Second
-	repairPageSize = 1000
-	sweepInterval  = 5 * time.Minute // finds lanes stalled by manual edits, which set no suspect_since
+	stallRepairInterval    = time.Second
+	stallRepairPageSize    = 1000
+	fullStallCheckInterval = 5 * time.Minute // a check of all keys finds those stalled by manual edits, which flag no delivery for repair
 )
 
-// repairState records when the Store last checked for stalled lanes, in real time.
-type repairState struct {
-	mu          sync.Mutex
-	lastRepair  time.Time
-	lastSweep   time.Time
-	sweepCursor string // lane after which the sweep resumes; empty between sweeps
+// stallRepairState records when, by the wall clock, the Store last checked for stalled deliveries.
+type stallRepairState struct {
+	mu                   sync.Mutex
+	lastRepairAt         time.Time
+	lastFullCheckAt      time.Time
+	fullCheckResumeAfter string // "handler:key" after which the check of all keys resumes; empty if none is in progress
 }
 
-// repairIfDue repairs stalled lanes at most once per repairInterval, and only logs errors.
-func (s *Store) repairIfDue(ctx context.Context) {
-	if !s.repairs.mu.TryLock() {
+// repairStalledLanesIfDue makes waiting deliveries pending if no unfinished delivery with the same handler
+// and key precedes them. It runs at most once per stallRepairInterval, and only logs errors.
+func (s *Store) repairStalledLanesIfDue(ctx context.Context) {
+	if !s.stallRepair.mu.TryLock() {
 		return // another goroutine is already repairing
 	}
-	defer s.repairs.mu.Unlock()
+	defer s.stallRepair.mu.Unlock()
 	now := s.wallClock()
-	if now.Sub(s.repairs.lastRepair) < repairInterval {
+	if now.Sub(s.stallRepair.lastRepairAt) < stallRepairInterval {
 		return
 	}
-	s.repairs.lastRepair = now
-	err := s.repairSuspects(ctx)
+	s.stallRepair.lastRepairAt = now
+	err := s.repairFlaggedLanes(ctx)
 	if err == nil {
-		err = s.sweepLanes(ctx, now)
+		err = s.repairNextPageOfLanes(ctx, now)
 	}
 	if err != nil && ctx.Err() == nil {
 		s.cfg.Logger.Warn("outbox: failed to repair stalled keys; a later claim will retry", "error", err)
 	}
 }
 
-// repairSuspects checks the lane of every delivery with suspect_since, and promotes stalled heads.
-func (s *Store) repairSuspects(ctx context.Context) error {
+// repairFlaggedLanes unblocks the key of each delivery that is flagged as possibly stalled (suspect_since).
+func (s *Store) repairFlaggedLanes(ctx context.Context) error {
 	filter := kv("suspect_since", kv("$exists", true))
 	for {
-		docs, err := s.find(ctx, s.deliveries, filter, options.Find().SetLimit(repairPageSize).
+		docs, err := s.find(ctx, s.deliveries, filter, options.Find().SetLimit(stallRepairPageSize).
 			SetSort(kv("suspect_since", 1, "_id", 1)).SetProjection(kv("waiting_lane", 1, "suspect_since", 1)))
 		if err != nil || len(docs) == 0 {
 			return err
 		}
-		lanes := setOf(fieldValues(docs, "waiting_lane"))
+		lanes := setOf(stringFieldValues(docs, "waiting_lane"))
 		delete(lanes, "")
 		views, err := s.readLanes(ctx, mapKeys(lanes))
 		if err != nil {
 			return err
 		}
-		if err := s.promoteStalled(ctx, views); err != nil {
+		if err := s.promoteStalledDeliveries(ctx, views); err != nil {
 			return err
 		}
-		if _, err := s.updateDeliveries(ctx, clearSuspectUpdates(docs, views)...); err != nil || len(docs) < repairPageSize {
+		if _, err := s.updateDeliveries(ctx, clearRepairFlagUpdates(docs, views)...); err != nil || len(docs) < stallRepairPageSize {
 			return err
 		}
 		last := docs[len(docs)-1]
@@ -78,13 +79,13 @@ func (s *Store) repairSuspects(ctx context.Context) error {
 	}
 }
 
-// clearSuspectUpdates returns updates that unset suspect_since in lanes that will progress unaided: the lane
-// is not stalled, and no worker holds a lease that it could finish without having seen the suspect. Each
-// update matches only the timestamp that was read, because a newer one needs its own check.
-func clearSuspectUpdates(suspects []bson.Raw, views map[string]*laneView) (models []mongo.WriteModel) {
+// clearRepairFlagUpdates returns updates that remove the repair flag (suspect_since) from deliveries whose
+// key is neither stalled nor leased. A lease holder could still finish without seeing the flagged delivery.
+// Each update matches only the timestamp that was read, because a newer flag needs its own check.
+func clearRepairFlagUpdates(flagged []bson.Raw, views map[string]*laneSnapshot) (models []mongo.WriteModel) {
 	marks, ids := make(map[string]bson.RawValue), make(map[string]bson.A) // keyed by the raw bytes of suspect_since
-	for _, doc := range suspects {
-		if v := views[asString(doc.Lookup("waiting_lane"))]; v == nil || !v.isStalled() && !v.hasLease() {
+	for _, doc := range flagged {
+		if v := views[asString(doc.Lookup("waiting_lane"))]; v == nil || !v.isStalled() && !v.hasLeasedDelivery() {
 			mark := doc.Lookup("suspect_since")
 			bytes := string(mark.Value)
 			marks[bytes], ids[bytes] = mark, append(ids[bytes], doc.Lookup("_id"))
@@ -92,29 +93,29 @@ func clearSuspectUpdates(suspects []bson.Raw, views map[string]*laneView) (model
 	}
 	for bytes, mark := range marks {
 		models = append(models, mongo.NewUpdateManyModel().
-			SetFilter(kv("_id", in(ids[bytes]), "suspect_since", mark)).SetUpdate(kv("$unset", kv("suspect_since", ""))))
+			SetFilter(kv("_id", inCondition(ids[bytes]), "suspect_since", mark)).SetUpdate(kv("$unset", kv("suspect_since", ""))))
 	}
 	return models
 }
 
-// sweepLanes checks one page of the lanes that have waiting deliveries, suspect or not. After the last page
-// it pauses for sweepInterval.
-func (s *Store) sweepLanes(ctx context.Context, now time.Time) error {
-	r := &s.repairs
-	if r.sweepCursor == "" && now.Sub(r.lastSweep) < sweepInterval {
+// repairNextPageOfLanes unblocks stalled deliveries in the next page of all lanes (handler and key), whether
+// or not they are flagged for repair. After the last page it pauses for fullStallCheckInterval.
+func (s *Store) repairNextPageOfLanes(ctx context.Context, now time.Time) error {
+	r := &s.stallRepair
+	if r.fullCheckResumeAfter == "" && now.Sub(r.lastFullCheckAt) < fullStallCheckInterval {
 		return nil
 	}
-	r.lastSweep = now
-	docs, err := s.aggregate(ctx, append(firstWaitingPipeline(kv("$gt", r.sweepCursor)), kv("$limit", repairPageSize)))
+	r.lastFullCheckAt = now
+	docs, err := s.aggregateDeliveries(ctx, append(firstWaitingDeliveryPipeline(kv("$gt", r.fullCheckResumeAfter)), kv("$limit", stallRepairPageSize)))
 	if err != nil {
 		return err
 	}
-	lanes := fieldValues(docs, "_id")
-	if err := s.promoteHeads(ctx, lanes); err != nil {
+	lanes := stringFieldValues(docs, "_id")
+	if err := s.unblockStalledLanes(ctx, lanes); err != nil {
 		return err
 	}
-	if r.sweepCursor = ""; len(lanes) == repairPageSize {
-		r.sweepCursor = lanes[len(lanes)-1]
+	if r.fullCheckResumeAfter = ""; len(lanes) == stallRepairPageSize {
+		r.fullCheckResumeAfter = lanes[len(lanes)-1]
 	}
 	return nil
 }

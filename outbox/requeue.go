@@ -18,7 +18,7 @@ import (
 // Returns ErrUnknownOutcome if the reply was lost; call Requeue again with the same IDs, which does not count
 // the deliveries that were already requeued.
 func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error) {
-	return s.applyInBatches(ctx, "requeue", deliveryIDs, s.requeue)
+	return s.applyInBatches(ctx, "requeue", deliveryIDs, s.requeueBatch)
 }
 
 // applyInBatches validates all IDs, calls do for each batch that fits in a command, and sums the results.
@@ -28,7 +28,7 @@ func (s *Store) applyInBatches(ctx context.Context, op string, deliveryIDs []str
 			return 0, err
 		}
 	}
-	ctx, err := s.prepareWrite(ctx)
+	ctx, err := s.prepareNonTxnWrite(ctx)
 	if err != nil || len(deliveryIDs) == 0 {
 		return 0, err
 	}
@@ -42,14 +42,14 @@ func (s *Store) applyInBatches(ctx context.Context, op string, deliveryIDs []str
 	return total, nil
 }
 
-// requeue moves dead letters back to waiting, then promotes those at the head of their lane. Deliveries
-// without a key become pending directly.
-func (s *Store) requeue(ctx context.Context, ids []string) (int, error) {
+// requeueBatch moves dead letters back to waiting, then makes pending those that are first for their handler
+// and key. Deliveries without a key become pending directly.
+func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
 	now := s.now()
-	keyed := kv("$and", bson.A{isStringExpr("$handler"), isStringExpr("$key"), kv("$gt", bson.A{"$key", ""})}) // with a damaged handler or key, the delivery would wait in a lane that is never read
+	keyed := kv("$and", bson.A{isStringExpr("$handler"), isStringExpr("$key"), kv("$gt", bson.A{"$key", ""})}) // with a damaged handler or key, the delivery would wait in a queue that is never read
 	either := func(ifKeyed, otherwise any) bson.D { return kv("$cond", bson.A{keyed, ifKeyed, otherwise}) }
 	const remove = "$$REMOVE"
-	matched, err := s.updateDead(ctx, "requeue", ids, bson.A{
+	matched, err := s.updateDeadLetters(ctx, "requeue", ids, bson.A{
 		kv("$set", kv(
 			"status", either(statusWaiting, statusPending),
 			"available_at", now,
@@ -64,24 +64,24 @@ func (s *Store) requeue(ctx context.Context, ids []string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	docs, err := s.find(ctx, s.deliveries, kv("_id", in(ids)))
+	docs, err := s.find(ctx, s.deliveries, kv("_id", inCondition(ids)))
 	lanes, handlers := map[string]bool{}, map[string]bool{}
 	for _, d := range mapSlice(docs, decodeDelivery) {
-		handlers[d.handler] = true
-		if lane := laneName(d.handler, d.key); lane != "" {
+		handlers[d.handlerID] = true
+		if lane := laneName(d.handlerID, d.orderingKey); lane != "" {
 			lanes[lane] = true
 		}
 	}
 	if err == nil {
-		err = s.promoteHeads(ctx, mapKeys(lanes))
+		err = s.unblockStalledLanes(ctx, mapKeys(lanes))
 	}
 	s.wakeHandlers(handlers, now)
 	return matched, err
 }
 
-// updateDead applies an update pipeline to the dead letters among ids, and returns how many matched.
-func (s *Store) updateDead(ctx context.Context, op string, ids []string, pipeline bson.A) (int, error) {
-	matched, err := s.updateDeliveries(ctx, mongo.NewUpdateManyModel().SetFilter(kv("_id", in(ids), "status", statusDead)).SetUpdate(pipeline))
+// updateDeadLetters applies an update pipeline to the dead letters among ids, and returns how many matched.
+func (s *Store) updateDeadLetters(ctx context.Context, op string, ids []string, pipeline bson.A) (int, error) {
+	matched, err := s.updateDeliveries(ctx, mongo.NewUpdateManyModel().SetFilter(kv("_id", inCondition(ids), "status", statusDead)).SetUpdate(pipeline))
 	if isOutcomeUnknown(err) {
 		return 0, unknownOutcomeError(op, err, ctx.Err())
 	}

@@ -14,22 +14,22 @@ func (b *Bus) purgeOnSchedule(ctx context.Context, handlers []string) {
 		return
 	}
 	for pause := rand.N(b.cfg.PurgeEvery) + 1; wait.For(ctx, pause); pause = b.cfg.PurgeEvery {
-		n, err := b.purge(ctx, handlers)
+		n, err := b.purgePastRetention(ctx, handlers)
 		if err != nil && ctx.Err() == nil {
 			b.store.cfg.Logger.Warn("outbox: scheduled purge failed", "deleted", n, "error", err)
 		}
 	}
 }
 
-// purge applies the bus's retention to the given handlers only, because other services on the
-// same collections have retention periods of their own.
-func (b *Bus) purge(ctx context.Context, handlers []string) (total int64, err error) {
+// purgePastRetention deletes old deliveries of the given handlers only, because other services on the same
+// collections have retention periods of their own.
+func (b *Bus) purgePastRetention(ctx context.Context, handlers []string) (total int64, err error) {
 	if err := b.store.requireValidClock(); err != nil {
 		return 0, err
 	}
 	opts := b.purgeOptions()
 	for _, handler := range handlers {
-		n, err := b.store.purge(ctx, opts, kv("handler", handler))
+		n, err := b.store.purgeDeliveries(ctx, opts, kv("handler", handler))
 		if total += n; err != nil {
 			return total, err
 		}

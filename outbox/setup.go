@@ -38,7 +38,7 @@ func (s *Store) createCollections(ctx context.Context) error {
 	if err := s.requireTransactions(ctx); err != nil {
 		return err
 	}
-	for _, coll := range []*mongo.Collection{s.events, s.deliveries, s.keys} {
+	for _, coll := range []*mongo.Collection{s.events, s.deliveries, s.sequenceCounters} {
 		ctx, cancel := s.withOpTimeout(ctx)
 		err := indexes.CreateCollection(ctx, coll)
 		cancel()

@@ -32,9 +32,9 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	count := func(when bson.D) bson.D { return kv("$sum", kv("$cond", bson.A{when, 1, 0})) }
 	now := s.now()
 	isDue := kv("$lte", bson.A{"$due_at", now})
-	docs, err := s.aggregate(withoutSession(ctx),
+	docs, err := s.aggregateDeliveries(withoutSession(ctx),
 		bson.A{
-			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))), // matches any handler, so that the claim index is used
+			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))), // matches any handler, so that the index on handler and due_at is used
 			kv("$group", kv("_id", "$status", "n", kv("$sum", 1), "oldest", kv("$min", "$due_at"), "long_running", count(isLongRunningExpr(now)),
 				"due", count(isDue), "kept_back", count(kv("$and", bson.A{kv("$gt", bson.A{"$attempts", 0}), kv("$not", bson.A{isDue})})))),
 		},

@@ -26,9 +26,9 @@ import (
 
 // Config configures a Store. The zero value is valid.
 type Config struct {
-	// Database is the name of the database. The default is "harel", as in package mongostore.
+	// Database is the name of the database. The default is "harel", which is also package mongostore's.
 	Database string
-	// Prefix is prepended to the name of each collection. The default is "outbox_".
+	// Prefix is prepended to the collection names (events, deliveries, keys). The default is "outbox_".
 	Prefix string
 	// Clock supplies the time that is stored and compared with stored times; the server's clock is never
 	// used. While Clock is outside the years 1 to 9999, calls that write return ErrInvalid and write nothing.
@@ -50,24 +50,24 @@ const defaultOpTimeout = 10 * time.Second
 // while a slow server aborts a transaction whose ctx is done, for up to 10 s (a minute if a claim started the
 // transaction).
 type Store struct {
-	cfg                Config
-	limitedLog         *slog.Logger // rate-limited, for messages that can occur on every call
-	client             *mongo.Client
-	events             *mongo.Collection // one document per event, with its payload
-	deliveries         *mongo.Collection // one document per event and handler
-	majorityDeliveries *mongo.Collection // the deliveries collection with majority read concern
-	keys               *mongo.Collection // one sequence counter per event key
+	cfg                        Config
+	rateLimitedLog             *slog.Logger // rate-limited, for messages that can occur on every call
+	client                     *mongo.Client
+	events                     *mongo.Collection // one document per event, with its payload
+	deliveries                 *mongo.Collection // one document per event and handler
+	deliveriesWithMajorityRead *mongo.Collection // the deliveries collection with majority read concern
+	sequenceCounters           *mongo.Collection // one sequence counter per event key
 
-	opTimeout          time.Duration                     // limits a single command if ctx has no deadline
-	commitGrace        time.Duration                     // how long a commit in flight continues after its ctx is done
-	takeoverTimeout    time.Duration                     // limits the first write that claims expired leases
-	wallClock          func() time.Time                  // schedules periodic work, independently of Config.Clock
-	server             atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
-	scans              claimScans
-	lastClaimContended atomic.Bool // the last claim lost candidates to another process
-	repairs            repairState
-	runningSubs        sync.Map // set of *subscription whose handlers are running in this process
-	notifier           *notify.Notifier
+	opTimeout            time.Duration                     // limits a single command if ctx has no deadline
+	commitGracePeriod    time.Duration                     // how long a commit in flight continues after its ctx is done
+	leaseTakeoverTimeout time.Duration                     // limits the first write that claims expired leases
+	wallClock            func() time.Time                  // schedules periodic work, independently of Config.Clock
+	serverInfo           atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
+	claimScans           claimScanRegistry
+	lastClaimContended   atomic.Bool // another process leased deliveries that the last claim had selected
+	stallRepair          stallRepairState
+	runningSubscriptions sync.Map // set of *subscription whose handlers are running in this process
+	notifier             *notify.Notifier
 }
 
 // New returns a Store that uses client. It does not contact the server. Regardless of the client's defaults,
@@ -88,17 +88,17 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	db := client.Database(cfg.Database, options.Database().
 		SetWriteConcern(majorityWriteConcern()).
 		SetReadPreference(readpref.Primary()).
-		SetReadConcern(readconcern.Local()). // safe because any action on a read is a majority write, later in the same oplog
+		SetReadConcern(readconcern.Local()). // safe: any write based on such a read is majority-acknowledged, which also makes the data that was read durable
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(bson.NewRegistry()))
 	return &Store{
-		cfg: cfg, limitedLog: texts.RateLimited(cfg.Logger), client: client, wallClock: time.Now,
-		opTimeout: limit, commitGrace: totalCommitGrace - minCommitTimeout, takeoverTimeout: takeoverTimeout,
-		events:             db.Collection(cfg.Prefix + "events"),
-		deliveries:         db.Collection(cfg.Prefix + "deliveries"),
-		majorityDeliveries: db.Collection(cfg.Prefix+"deliveries", options.Collection().SetReadConcern(readconcern.Majority())),
-		keys:               db.Collection(cfg.Prefix + "keys"),
-		notifier:           notify.New(db, cfg.Prefix, cfg.Logger),
+		cfg: cfg, rateLimitedLog: texts.RateLimited(cfg.Logger), client: client, wallClock: time.Now,
+		opTimeout: limit, commitGracePeriod: totalCommitGracePeriod - minCommitTimeout, leaseTakeoverTimeout: defaultLeaseTakeoverTimeout,
+		events:                     db.Collection(cfg.Prefix + "events"),
+		deliveries:                 db.Collection(cfg.Prefix + "deliveries"),
+		deliveriesWithMajorityRead: db.Collection(cfg.Prefix+"deliveries", options.Collection().SetReadConcern(readconcern.Majority())),
+		sequenceCounters:           db.Collection(cfg.Prefix + "keys"),
+		notifier:                   notify.New(db, cfg.Prefix, cfg.Logger),
 	}, nil
 }
 
@@ -129,8 +129,8 @@ func (systemClock) Now() time.Time { return time.Now() }
 // now returns the store's time in UTC, truncated to BSON's millisecond precision.
 func (s *Store) now() time.Time { return s.cfg.Clock.Now().UTC().Truncate(time.Millisecond) }
 
-// requireValidClock rejects writes while Config.Clock is out of range. No other clock would reach the stored
-// times, so the deliveries would never become due.
+// requireValidClock rejects writes while Config.Clock is out of range. Deliveries stored with such a time
+// would never become due for a process with a correct clock.
 func (s *Store) requireValidClock() error {
 	if !inYearRange(s.cfg.Clock.Now(), 1) {
 		return invalid("Config.Clock", "must return a time between the years 1 and 9999")
@@ -168,8 +168,8 @@ func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D,
 	return docs, err
 }
 
-// aggregate runs pipelines on the deliveries collection in one command and concatenates their results.
-func (s *Store) aggregate(ctx context.Context, pipelines ...bson.A) (docs []bson.Raw, err error) {
+// aggregateDeliveries runs pipelines on the deliveries collection in one command and concatenates their results.
+func (s *Store) aggregateDeliveries(ctx context.Context, pipelines ...bson.A) (docs []bson.Raw, err error) {
 	combined := slices.Clone(pipelines[0])
 	for _, p := range pipelines[1:] {
 		combined = append(combined, kv("$unionWith", kv("coll", s.deliveries.Name(), "pipeline", p)))
@@ -206,8 +206,7 @@ func kv(pairs ...any) bson.D {
 	return doc
 }
 
-// in returns the query condition {$in: values}.
-func in[T any](values []T) bson.D { return kv("$in", values) }
+func inCondition[T any](values []T) bson.D { return kv("$in", values) }
 
 // asString returns the string in v, or "" if v has another type.
 func asString(v bson.RawValue) string {
@@ -230,8 +229,8 @@ func asStrings(v bson.RawValue) []string {
 	return mapSlice(values, asString)
 }
 
-// fieldValues returns the value of a string field from each document.
-func fieldValues(docs []bson.Raw, field string) []string {
+// stringFieldValues returns the value of a string field from each document.
+func stringFieldValues(docs []bson.Raw, field string) []string {
 	return mapSlice(docs, func(doc bson.Raw) string { return asString(doc.Lookup(field)) })
 }
 
@@ -258,8 +257,7 @@ func mapKeys[V any](set map[string]V) []string {
 	return slices.AppendSeq(make([]string, 0, len(set)), maps.Keys(set))
 }
 
-// without returns the items that are not keys of set.
-func without[V any](items []string, set map[string]V) []string {
+func itemsNotInSet[V any](items []string, set map[string]V) []string {
 	return slices.DeleteFunc(slices.Clone(items), func(item string) bool {
 		_, found := set[item]
 		return found

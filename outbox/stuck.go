@@ -10,9 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/cursor"
 )
 
-// A delivery is stuck if it is unfinished and an attempt has failed or is long-running; stuck_at records
-// since when. Earlier releases do not clear stuck_at on finish or requeue, so readers must also check status
-// and attempts.
+// A delivery is stuck if it is unfinished and an attempt has failed or is long-running; stuck_at holds the
+// start time. Earlier releases keep stuck_at on finish and requeue, so also check status and attempts.
 
 // StuckOptions paginates Store.Stuck.
 type StuckOptions struct {
@@ -33,20 +32,19 @@ type StuckOptions struct {
 // if Limit is out of range or Cursor did not come from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	order := []string{"stuck_at", "_id"}
-	filter := kv("status", in([]string{statusPending, statusProcessing}), "attempts", kv("$gt", 0), order[0], sortableCondition(order[0], ""), order[1], sortableCondition(order[1], ""))
+	filter := kv("status", inCondition([]string{statusPending, statusProcessing}), "attempts", kv("$gt", 0), order[0], sortableValueCondition(order[0], ""), order[1], sortableValueCondition(order[1], ""))
 	// Ignore a stale stuck_at left by a long-running first attempt that was released or whose lease expired.
-	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{stuckByLongRunExpr()}), hasFailedExpr(), isLongRunningExpr(s.now())}))...)
+	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{isStuckAtFromLongRunExpr()}), hasFailedAttemptExpr(), isLongRunningExpr(s.now())}))...)
 	page, err := s.readPage(withoutSession(ctx), pageQuery{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.omitEvents})
 	return page, wrapErr("list stuck deliveries", err)
 }
 
-// hasFailedExpr returns an expression that is true if a delivery with attempts has failed at least once.
-func hasFailedExpr() bson.D {
+// hasFailedAttemptExpr returns an expression that is true if an already attempted delivery has failed before.
+func hasFailedAttemptExpr() bson.D {
 	return kv("$or", bson.A{kv("$eq", bson.A{"$status", statusPending}), kv("$gt", bson.A{"$attempts", 1})})
 }
 
-// stuckAtExpr returns an aggregation expression for stuck_at after a failure: the time of the first failure,
-// or now if this is the first.
+// stuckAtExpr returns an expression for a failed delivery's stuck_at: its first failure's time, or now.
 func stuckAtExpr(now time.Time) bson.D {
 	return kv("$min", bson.A{kv("$cond", bson.A{kv("$gt", bson.A{"$attempts", 1}), "$stuck_at", nil}), now})
 }
@@ -54,7 +52,7 @@ func stuckAtExpr(now time.Time) bson.D {
 // markStuckUpdates returns the update that sets stuck_at on deliveries with expired leases, to the expiry
 // time unless an earlier failure has set it.
 func markStuckUpdates(ids []string, now time.Time) []mongo.WriteModel {
-	failedAt := kv("$cond", bson.A{stuckByLongRunExpr(), nil, "$stuck_at"})
-	return []mongo.WriteModel{mongo.NewUpdateManyModel().SetFilter(kv("_id", in(ids), "status", statusProcessing, "due_at", kv("$lte", now))).
+	failedAt := kv("$cond", bson.A{isStuckAtFromLongRunExpr(), nil, "$stuck_at"})
+	return []mongo.WriteModel{mongo.NewUpdateManyModel().SetFilter(kv("_id", inCondition(ids), "status", statusProcessing, "due_at", kv("$lte", now))).
 		SetUpdate(bson.A{kv("$set", kv("stuck_at", kv("$min", bson.A{failedAt, "$due_at"})))})}
 }

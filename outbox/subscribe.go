@@ -71,24 +71,24 @@ type SubscribeOptions struct {
 }
 
 const (
-	maxConcurrency              = 1000
-	defaultTransactionalTimeout = 20 * time.Second
+	maxHandlerConcurrency    = 1000
+	defaultTxnHandlerTimeout = 20 * time.Second
 )
 
 // subscription is a subscribed handler with its options and runtime state. See handler.go.
 type subscription struct {
-	bus          *Bus
-	id           string
-	opts         SubscribeOptions
-	handle       func(ctx context.Context, d *Delivery) error // nil if the handler runs in another process
-	runner       *runner.Runner[*Delivery]
-	claimedCount atomic.Int64 // deliveries claimed since Drain last reset the count
+	bus                  *Bus
+	handlerID            string
+	opts                 SubscribeOptions
+	handlerFunc          func(ctx context.Context, d *Delivery) error // nil if the handler runs in another process
+	runner               *runner.Runner[*Delivery]
+	claimedDeliveryCount atomic.Int64 // deliveries claimed since Drain last reset the count
 
 	retryPolicy runner.RetryPolicy
 
-	mu       sync.Mutex
-	inTxn    map[*Delivery]bool          // deliveries whose handler transaction is open; their leases must not be renewed
-	renewing map[*Delivery]chan struct{} // deliveries with a lease renewal in flight; the channel is closed when it ends
+	mu                    sync.Mutex
+	deliveriesInTxn       map[*Delivery]bool          // deliveries whose handler transaction is open; their leases must not be renewed
+	leaseRenewalsInFlight map[*Delivery]chan struct{} // deliveries with a lease renewal in flight; the channel is closed when it ends
 }
 
 // Subscribe registers h under the handler ID id for events of T's type. Every such event published from then
@@ -115,9 +115,9 @@ func Subscribe[T Payload](b *Bus, id string, h func(context.Context, Event[T]) e
 	if err != nil {
 		return err
 	}
-	sub := &subscription{bus: b, id: id, opts: opts, inTxn: map[*Delivery]bool{}, renewing: map[*Delivery]chan struct{}{}}
+	sub := &subscription{bus: b, handlerID: id, opts: opts, deliveriesInTxn: map[*Delivery]bool{}, leaseRenewalsInFlight: map[*Delivery]chan struct{}{}}
 	if h != nil {
-		sub.handle = func(ctx context.Context, d *Delivery) error {
+		sub.handlerFunc = func(ctx context.Context, d *Delivery) error {
 			if d.Message.Type != typ { // the handler ID was subscribed to another type when the event was published
 				return mongostore.Permanent(fmt.Errorf("the event is a %q, and the handler is subscribed to %q", d.Message.Type, typ))
 			}
@@ -146,7 +146,7 @@ func eventTypeOf(p Payload) (typ string, err error) {
 		return "", invalid("Payload", "must not be nil")
 	}
 	typ = p.EventType()
-	return typ, validateName("EventType", typ)
+	return typ, validateIdentifier("EventType", typ)
 }
 
 func decodeAndHandle[T Payload](ctx context.Context, d *Delivery, h func(context.Context, Event[T]) error) error {
@@ -162,7 +162,7 @@ func decodeAndHandle[T Payload](ctx context.Context, d *Delivery, h func(context
 }
 
 func (b *Bus) subscribe(sub *subscription, typ string) error {
-	if err := validateHandlerID("id", sub.id); err != nil {
+	if err := validateHandlerID("id", sub.handlerID); err != nil {
 		return err
 	}
 	if err := sub.opts.validateAndSetDefaults(); err != nil {
@@ -170,7 +170,7 @@ func (b *Bus) subscribe(sub *subscription, typ string) error {
 	}
 	sub.retryPolicy = runner.NewRetryPolicy(sub.opts.MaxAttempts, sub.opts.GiveUpAfter, sub.opts.Backoff)
 	sub.runner = runner.New[*Delivery](sub, runner.Config{
-		Workers: sub.opts.Concurrency, StuckAfter: sub.opts.StuckAfter, Now: b.store.now, Suspects: &b.crashSuspects,
+		Workers: sub.opts.Concurrency, StuckAfter: sub.opts.StuckAfter, Now: b.store.now, Suspects: &b.suspectedPoisonMessages,
 		PollEvery: time.Hour, // the bus polls on behalf of all subscriptions
 		IdleDelay: func(_ context.Context, usual time.Duration) time.Duration { return max(usual, b.minIdlePollInterval) },
 		LeaseFor:  b.cfg.LeaseFor, StopTimeout: b.cfg.StopTimeout, ErrLost: mongostore.ErrLeaseLost, Logger: b.store.cfg.Logger,
@@ -180,11 +180,11 @@ func (b *Bus) subscribe(sub *subscription, typ string) error {
 	switch {
 	case b.running:
 		return invalid("Bus", "is already running")
-	case b.subs[sub.id] != nil:
-		return invalid("id", fmt.Sprintf("handler %q is already subscribed", sub.id))
+	case b.subsByHandlerID[sub.handlerID] != nil:
+		return invalid("id", fmt.Sprintf("handler %q is already subscribed", sub.handlerID))
 	}
-	b.subs[sub.id] = sub
-	b.handlersByType[typ] = append(b.handlersByType[typ], sub.id)
+	b.subsByHandlerID[sub.handlerID] = sub
+	b.handlerIDsByEventType[typ] = append(b.handlerIDsByEventType[typ], sub.handlerID)
 	return nil
 }
 
@@ -193,16 +193,16 @@ func (o *SubscribeOptions) validateAndSetDefaults() error {
 	switch {
 	case o.Concurrency < 0:
 		return invalid("SubscribeOptions.Concurrency", "must not be negative")
-	case o.Concurrency > maxConcurrency:
-		return invalid("SubscribeOptions.Concurrency", fmt.Sprintf("must be at most %d", maxConcurrency))
+	case o.Concurrency > maxHandlerConcurrency:
+		return invalid("SubscribeOptions.Concurrency", fmt.Sprintf("must be at most %d", maxHandlerConcurrency))
 	case o.Timeout < 0:
 		return invalid("SubscribeOptions.Timeout", "must not be negative")
-	case o.Timeout > maxLeaseFor/2:
+	case o.Timeout > maxLeaseDuration/2:
 		return invalid("SubscribeOptions.Timeout", "must be at most half a year")
 	}
 	o.Concurrency, o.StuckAfter = cmp.Or(o.Concurrency, 4), cmp.Or(o.StuckAfter, runner.DefaultStuckAfter)
 	if o.Transactional {
-		o.Timeout = cmp.Or(o.Timeout, defaultTransactionalTimeout)
+		o.Timeout = cmp.Or(o.Timeout, defaultTxnHandlerTimeout)
 	}
 	return nil
 }

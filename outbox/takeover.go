@@ -11,30 +11,30 @@ import (
 )
 
 // A worker that crashes inside its transaction leaves its delivery locked until the server aborts the
-// transaction, which happens after the lease expires. A plain write would wait for that lock, so a takeover
-// uses a short timeout and then probes for locks.
+// transaction, which happens after the lease expires. A plain write would wait for that lock, so a claim of
+// expired leases uses a short timeout and then checks which deliveries are locked.
 
-const takeoverTimeout = 250 * time.Millisecond // for the first write to expired leases, before probing for locks
+const defaultLeaseTakeoverTimeout = 250 * time.Millisecond // limits the first write to deliveries with expired leases; after it the claim checks for locks
 
-var errPartialTakeover = errors.New("some expired leases were skipped because their deliveries are or may be locked")
+var errExpiredLeasesSkipped = errors.New("some expired leases were skipped because their deliveries are or may be locked")
 
-// takeOverExpired leases deliveries whose leases have expired. It returns errPartialTakeover if it left some
-// for a later page or claim. Even after an error it may have leased some.
-func (c *claimCall) takeOverExpired(ctx context.Context, ids []string, now time.Time, token string) error {
+// takeOverExpiredLeases leases deliveries whose leases have expired. It returns errExpiredLeasesSkipped if it
+// left some for a later page or claim. Even after an error it may have leased some.
+func (c *claimCall) takeOverExpiredLeases(ctx context.Context, ids []string, now time.Time, token string) error {
 	began := time.Now()
-	short, cancel := context.WithTimeout(ctx, c.takeoverTimeout)
+	short, cancel := context.WithTimeout(ctx, c.leaseTakeoverTimeout)
 	defer cancel()
 	err := c.leaseIfDue(short, ids, now, token, markStuckUpdates(ids, now)...)
 	if ctx.Err() != nil || !isOutcomeUnknown(err) && !mongox.IsNotSent(err) {
 		return err
 	}
-	// Also probe the expired leases beyond the limit, so that a small claim can get past many locks.
-	found, probeErr := c.findLocked(ctx, slices.Concat(ids, c.surplusExpiredIDs))
-	unlocked := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !found.unlocked[id] })
+	// Also check expired leases beyond the claim's limit, so that a small claim can get past many locks.
+	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(ids, c.expiredLeaseIDsOverLimit))
+	unlocked := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !found.unlockedIDs[id] })
 	err = c.leaseIfDue(ctx, unlocked, now, token, markStuckUpdates(unlocked, now)...)
-	c.locks.add(found.locked, max(lockRetryDelay, 2*time.Since(began))) // scale the pause so that a slow server is not probed constantly
+	c.lockedDeliveries.recordLocked(found.lockedIDs, max(lockedDeliveryRetryDelay, 2*time.Since(began))) // skip locked deliveries longer on a slow server, so that it is not checked constantly
 	if err == nil && len(unlocked) < len(ids) {
-		return cmp.Or(probeErr, errPartialTakeover)
+		return cmp.Or(probeErr, errExpiredLeasesSkipped)
 	}
 	return err
 }

@@ -17,17 +17,17 @@ import (
 )
 
 const (
-	defaultTxnTimeout     = 120 * time.Second // covers all attempts, if ctx has no deadline
-	maxFirstCommitTimeout = 10 * time.Second  // caps the first commit's timeout, which grows with the transaction's duration
-	minCommitTimeout      = time.Second
-	totalCommitGrace      = 2 * time.Second         // extra time for a commit in flight when ctx is done
-	abortGrace            = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
-	abortAfterCommitGrace = 1500 * time.Millisecond // longer, because after a network error the driver checks the server only every 500 ms
+	defaultTxnTimeout           = 120 * time.Second // covers all attempts, if ctx has no deadline
+	maxFirstCommitTimeout       = 10 * time.Second  // caps the first commit's timeout, which grows with the transaction's duration
+	minCommitTimeout            = time.Second
+	totalCommitGracePeriod      = 2 * time.Second         // extra time for a commit in flight when ctx is done
+	abortGracePeriod            = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
+	abortAfterCommitGracePeriod = 1500 * time.Millisecond // longer than abortGracePeriod, because after a network error the driver checks the server only every 500 ms
 
-	maxNetworkRetries = 10 // consecutive attempts that may fail with a network error of unknown origin
+	maxNetworkRetries = 10 // consecutive transaction attempts that may fail with a network error, which could be another client's
 
-	labelTransient     = "TransientTransactionError"
-	labelUnknownCommit = "UnknownTransactionCommitResult"
+	labelTransientTxnError   = "TransientTransactionError"
+	labelUnknownCommitResult = "UnknownTransactionCommitResult"
 )
 
 // Transaction runs fn in a transaction and commits it if fn returns nil. The transaction uses snapshot read
@@ -68,7 +68,7 @@ func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) er
 	defer cancel()
 	txn, err := s.transactWithRetry(ctx, fn)
 	if err == nil {
-		s.afterCommit(ctx, txn)
+		s.unblockAndWakeAfterCommit(ctx, txn)
 	}
 	return err
 }
@@ -91,7 +91,7 @@ func (s *Store) transactWithRetry(ctx context.Context, fn func(ctx context.Conte
 			return nil, wrapErr("transaction", err)
 		}
 		txn := newTxnAttempt(shared)
-		retry, err := txn.run(ctx, fn)
+		retry, err := txn.runAndCommit(ctx, fn)
 		if !retry {
 			return txn, err
 		}
@@ -109,12 +109,12 @@ func conflictBackoff(try int) time.Duration {
 
 // txnSession is the state shared by all attempts of one transaction.
 type txnSession struct {
-	store         *Store
-	session       *mongo.Session
-	singleAttempt bool          // best-effort transaction: it is not retried, and its commit gets no grace period after ctx
-	commitTimeout time.Duration // for the next commit attempt
-	networkErrors int           // consecutive attempts that failed with a network error, possibly from another client
-	abortDone     chan struct{} // closed when a background abort finishes; nil if there is none
+	store                    *Store
+	session                  *mongo.Session
+	retriesDisabled          bool          // the transaction is best effort: it is not retried, and its commit is canceled as soon as ctx is done
+	commitTimeout            time.Duration // limits the next commit attempt
+	consecutiveNetworkErrors int           // consecutive attempts that failed with a network error, possibly from another client
+	backgroundAbortDone      chan struct{} // closed when a background abort finishes; nil if there is none
 
 	abortTimeout time.Duration // if longer than the usual command timeout, replaces it for the abort
 }
@@ -122,12 +122,12 @@ type txnSession struct {
 // endSession ends the session, after any background abort has finished.
 func (r *txnSession) endSession(ctx context.Context) {
 	ctx = context.WithoutCancel(ctx)
-	if r.abortDone == nil {
+	if r.backgroundAbortDone == nil {
 		r.session.EndSession(ctx)
 		return
 	}
 	go func() {
-		<-r.abortDone
+		<-r.backgroundAbortDone
 		r.session.EndSession(ctx)
 	}()
 }
@@ -139,29 +139,29 @@ type txnAttempt struct {
 	commitSent     bool       // a commit may have been sent
 	outcomeUnknown bool       // the outcome of the commit could not be determined
 
-	appendedLanes  map[string]bool // lanes (handler and key) appended to; true if a new delivery is waiting
-	completedLanes map[string]bool // lanes in which this attempt completed a delivery
-	handlersToWake map[string]bool // handlers to wake after the commit
-	earliestDue    time.Time       // earliest due time of the pending deliveries appended; zero if there are none
+	hasWaitingByAppendedLane   map[string]bool // "handler:key" pairs that this attempt appended to; true if a new delivery is waiting
+	lanesWithCompletedDelivery map[string]bool // "handler:key" pairs for which this attempt completed a delivery
+	handlersToWakeAfterCommit  map[string]bool
+	earliestAppendedDueAt      time.Time // earliest due time of the pending deliveries appended; zero if there are none
 }
 
 func newTxnAttempt(shared *txnSession) *txnAttempt {
-	return &txnAttempt{txnSession: shared, appendedLanes: map[string]bool{}, completedLanes: map[string]bool{}, handlersToWake: map[string]bool{}}
+	return &txnAttempt{txnSession: shared, hasWaitingByAppendedLane: map[string]bool{}, lanesWithCompletedDelivery: map[string]bool{}, handlersToWakeAfterCommit: map[string]bool{}}
 }
 
-type txnAttemptKey struct{}
+type txnAttemptContextKey struct{}
 
-// txnAttemptFrom returns the transaction attempt in ctx, or nil if s did not start the transaction.
-func txnAttemptFrom(ctx context.Context, s *Store) *txnAttempt {
-	txn, _ := ctx.Value(txnAttemptKey{}).(*txnAttempt)
+// txnAttemptFromContext returns the transaction attempt in ctx, or nil if s did not start the transaction.
+func txnAttemptFromContext(ctx context.Context, s *Store) *txnAttempt {
+	txn, _ := ctx.Value(txnAttemptContextKey{}).(*txnAttempt)
 	if txn == nil || txn.store != s || txn.session != mongo.SessionFromContext(ctx) {
 		return nil
 	}
 	return txn
 }
 
-// run calls fn and commits. retry reports whether another attempt may succeed.
-func (txn *txnAttempt) run(ctx context.Context, fn func(ctx context.Context) error) (retry bool, err error) {
+// runAndCommit calls fn and commits the transaction. retry reports whether another attempt may succeed.
+func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Context) error) (retry bool, err error) {
 	began := time.Now()
 	err = txn.session.StartTransaction(options.Transaction().
 		SetReadConcern(readconcern.Snapshot()).SetReadPreference(readpref.Primary()).
@@ -170,7 +170,7 @@ func (txn *txnAttempt) run(ctx context.Context, fn func(ctx context.Context) err
 		return false, wrapErr("start transaction", err)
 	}
 	defer txn.abort(ctx) // no-op after a commit; also runs if fn panics
-	if err := fn(mongo.NewSessionContext(context.WithValue(ctx, txnAttemptKey{}, txn), txn.session)); err != nil {
+	if err := fn(mongo.NewSessionContext(context.WithValue(ctx, txnAttemptContextKey{}, txn), txn.session)); err != nil {
 		return txn.abortAndCheckRetry(ctx, err), err
 	}
 	if !txn.session.TransactionRunning() {
@@ -181,7 +181,7 @@ func (txn *txnAttempt) run(ctx context.Context, fn func(ctx context.Context) err
 	}
 	txn.commitTimeout = max(txn.commitTimeout, minCommitTimeout, min(time.Since(began), maxFirstCommitTimeout)) // a long transaction needs longer to commit
 	err = txn.commit(ctx)
-	return wasAborted(err), err
+	return isConfirmedAbort(err), err
 }
 
 // abort aborts the transaction if it is still open, even if ctx is done, because the server would otherwise
@@ -189,21 +189,21 @@ func (txn *txnAttempt) run(ctx context.Context, fn func(ctx context.Context) err
 func (txn *txnAttempt) abort(ctx context.Context) {
 	switch {
 	case txn.commitSent && txn.store.isMongos(): // an abort could reach a different mongos and race with the commit
-		txn.abortLocally(ctx)
+		txn.abortInDriverOnly(ctx)
 	case txn.session.TransactionRunning():
-		txn.abortRunning(ctx)
+		txn.abortRunningTxn(ctx)
 	case txn.outcomeUnknown:
-		_ = txn.abortAfterCommit(ctx)
+		_ = txn.abortAfterCommitSent(ctx)
 	}
 }
 
-// abortRunning sends an abort and waits for it until abortGrace after ctx is done; then the abort continues
-// in the background. After a timeout the abort needs a new connection, which can take longer than that.
-func (txn *txnAttempt) abortRunning(ctx context.Context) {
+// abortRunningTxn sends an abort, and stops waiting for it abortGracePeriod after ctx is done. The abort then
+// continues in the background, because after a timeout it needs a new connection, which can take longer.
+func (txn *txnAttempt) abortRunningTxn(ctx context.Context) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		ctx, cancel := detachWithTimeout(ctx, max(txn.store.opTimeout, abortGrace, txn.abortTimeout))
+		ctx, cancel := detachWithTimeout(ctx, max(txn.store.opTimeout, abortGracePeriod, txn.abortTimeout))
 		defer cancel()
 		_ = txn.session.AbortTransaction(ctx)
 	}()
@@ -214,46 +214,46 @@ func (txn *txnAttempt) abortRunning(ctx context.Context) {
 	}
 	select {
 	case <-done:
-	case <-time.After(abortGrace):
-		txn.abortDone = done
+	case <-time.After(abortGracePeriod):
+		txn.backgroundAbortDone = done
 	}
 }
 
-// abortLocally aborts the transaction in the driver only: with an expired context, no command is sent.
-func (txn *txnAttempt) abortLocally(ctx context.Context) {
+// abortInDriverOnly aborts the transaction in the driver only: with an expired context, no command is sent.
+func (txn *txnAttempt) abortInDriverOnly(ctx context.Context) {
 	expired, cancel := context.WithDeadline(ctx, time.Now())
 	defer cancel()
 	_ = txn.session.AbortTransaction(expired)
 }
 
-// afterCommit promotes deliveries that the transaction left waiting in idle lanes, and wakes their handlers.
-// It only logs errors: the transaction has committed, and a repair does the same work within a second.
-func (s *Store) afterCommit(ctx context.Context, txn *txnAttempt) {
-	if !txn.earliestDue.IsZero() {
-		s.scans.lowerMarks(txn.earliestDue)
+// unblockAndWakeAfterCommit makes waiting deliveries pending if they are now first for their key, and wakes
+// their handlers. It only logs errors, because the periodic repair does the same work within a second.
+func (s *Store) unblockAndWakeAfterCommit(ctx context.Context, txn *txnAttempt) {
+	if !txn.earliestAppendedDueAt.IsZero() {
+		s.claimScans.rewindScanStarts(txn.earliestAppendedDueAt)
 	}
 	var appended []string
-	for lane, waits := range txn.appendedLanes {
-		if waits && !txn.completedLanes[lane] {
+	for lane, waits := range txn.hasWaitingByAppendedLane {
+		if waits && !txn.lanesWithCompletedDelivery[lane] {
 			appended = append(appended, lane)
 		}
 	}
-	ctx, cancel := withCleanupGrace(withoutSession(ctx))
+	ctx, cancel := withCleanupGracePeriod(withoutSession(ctx))
 	defer cancel()
-	if len(appended) > 0 { // skip busy lanes: the worker that finishes the active delivery promotes the next
-		busy, _ := s.findBusyLanes(ctx, appended) // on an error, all lanes are checked
-		appended = without(appended, busy)
+	if len(appended) > 0 { // skip keys with an active delivery: the worker that finishes it unblocks the next one
+		busy, _ := s.findLanesWithActiveDelivery(ctx, appended) // on an error, no key is skipped
+		appended = itemsNotInSet(appended, busy)
 	}
-	if err := s.promoteHeads(ctx, append(appended, mapKeys(txn.completedLanes)...)); err != nil {
+	if err := s.unblockStalledLanes(ctx, append(appended, mapKeys(txn.lanesWithCompletedDelivery)...)); err != nil {
 		s.cfg.Logger.Warn("outbox: failed to schedule waiting deliveries after commit; the periodic repair will retry", "error", err)
 	}
-	s.wakeHandlers(txn.handlersToWake, txn.earliestDue)
+	s.wakeHandlers(txn.handlersToWakeAfterCommit, txn.earliestAppendedDueAt)
 }
 
 // lockSession serializes use of the session in ctx, because a session runs one command at a time. It does
 // nothing if the caller started the transaction.
 func (s *Store) lockSession(ctx context.Context) (unlock func()) {
-	txn := txnAttemptFrom(ctx, s)
+	txn := txnAttemptFromContext(ctx, s)
 	if txn == nil {
 		return func() {}
 	}
@@ -279,9 +279,9 @@ func (s *Store) inTransaction(ctx context.Context) (bool, error) {
 // withoutSession returns ctx without its session, for commands that must run outside any transaction.
 func withoutSession(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
-// prepareWrite checks the clock and returns ctx without its session. It rejects an open transaction, because
+// prepareNonTxnWrite checks the clock and returns ctx without its session. It rejects an open transaction, because
 // the write would commit independently of it or wait for its locks.
-func (s *Store) prepareWrite(ctx context.Context) (context.Context, error) {
+func (s *Store) prepareNonTxnWrite(ctx context.Context) (context.Context, error) {
 	if err := s.requireValidClock(); err != nil {
 		return nil, err
 	}
@@ -301,13 +301,13 @@ func rejectTransaction(ctx context.Context) (context.Context, error) {
 // positive answer. The check must precede the first transaction, because a MongoDB-compatible server might
 // apply its writes individually and keep some of them.
 func (s *Store) requireTransactions(ctx context.Context) error {
-	if s.server.Load() != nil {
+	if s.serverInfo.Load() != nil {
 		return nil
 	}
 	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
 	server, err := mongox.Hello(ctx, s.client)
-	for try := 0; isRetryable(err) && wait.For(ctx, conflictBackoff(try)); try++ { // the driver does not retry this command
+	for try := 0; isRetryableReadError(err) && wait.For(ctx, conflictBackoff(try)); try++ { // the driver does not retry this command
 		server, err = mongox.Hello(ctx, s.client)
 	}
 	switch {
@@ -316,12 +316,11 @@ func (s *Store) requireTransactions(ctx context.Context) error {
 	case server.Standalone, !server.SupportsSessions:
 		return ErrNoTransactions
 	}
-	s.server.Store(&server)
+	s.serverInfo.Store(&server)
 	return nil
 }
 
-// isMongos reports whether the store is connected to a mongos.
 func (s *Store) isMongos() bool {
-	server := s.server.Load()
+	server := s.serverInfo.Load()
 	return server != nil && server.Router
 }

@@ -9,26 +9,25 @@ import (
 // delivery becomes due, and on each poll. Only polling is required for correctness.
 
 const (
-	minPollInterval = 50 * time.Millisecond // used after a poll finds due deliveries; doubles while idle
-	notifyHorizon   = time.Minute           // deliveries due later than this are left to polling
+	minPollInterval   = 50 * time.Millisecond // used after a poll finds due deliveries; doubles while idle
+	maxNotifyLeadTime = time.Minute           // other processes are not notified of deliveries due further ahead; polling finds them
 )
 
-// poll checks for due deliveries until ctx is done. One query covers all handlers, so the idle cost does not
-// grow with their number.
-func (b *Bus) poll(ctx context.Context, handlers []string) {
+// runPollLoop checks for due deliveries until ctx is done, with one query however many handlers there are.
+func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 	if len(handlers) == 0 {
 		return
 	}
 	interval, delay := minPollInterval, minPollInterval
 	for b.waitForPoll(ctx, delay) {
-		b.store.repairIfDue(ctx)
+		b.store.repairStalledLanesIfDue(ctx)
 		interval = max(min(2*interval, b.cfg.PollEvery), b.minIdlePollInterval)
 		due, next, err := b.store.findDueHandlers(ctx, handlers, interval)
 		if err != nil && ctx.Err() == nil {
 			b.store.cfg.Logger.Warn("outbox: failed to poll for due deliveries", "error", err)
 		}
 		delay = max(next.Sub(b.store.now()), time.Millisecond)
-		if b.store.wakeLocal(setOf(due), false); len(due) > 0 {
+		if b.store.wakeLocalHandlers(setOf(due), false); len(due) > 0 {
 			interval = min(minPollInterval, b.cfg.PollEvery)
 			delay = min(delay, interval)
 		}
@@ -42,34 +41,34 @@ func (b *Bus) waitForPoll(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
 		return false
-	case <-b.pollNow:
+	case <-b.pollRequests:
 	case <-t.C:
 	}
 	return ctx.Err() == nil
 }
 
-// schedulePoll requests a poll at the time due, in Unix seconds, or after notifyHorizon if that is sooner.
+// schedulePoll requests a poll at the time due (Unix seconds), or after maxNotifyLeadTime if that is sooner.
 func (b *Bus) schedulePoll(due float64) {
 	requestPoll := func() {
 		select {
-		case b.pollNow <- struct{}{}:
+		case b.pollRequests <- struct{}{}:
 		default:
 		}
 	}
 	if ahead := due - unixSeconds(b.store.now()); ahead > 0 {
-		time.AfterFunc(time.Duration(min(ahead, notifyHorizon.Seconds())*float64(time.Second)), requestPoll)
+		time.AfterFunc(time.Duration(min(ahead, maxNotifyLeadTime.Seconds())*float64(time.Second)), requestPoll)
 		return
 	}
 	requestPoll()
 }
 
-// wakeLocal wakes the given handlers that run in this process, and reports whether all of them run here and
-// have an idle worker. With notifyIfDelayed, those handlers notify other processes if they cannot start the
-// work promptly.
-func (s *Store) wakeLocal(handlers map[string]bool, notifyIfDelayed bool) (all bool) {
+// wakeLocalHandlers wakes the given handlers that run in this process, and reports whether all of them run
+// here and have an idle worker. If notifyIfDelayed is set, a woken handler that cannot start the work
+// promptly notifies other processes.
+func (s *Store) wakeLocalHandlers(handlers map[string]bool, notifyIfDelayed bool) (all bool) {
 	awake := 0
-	for sub := range s.runningSubs.Range {
-		if sub := sub.(*subscription); handlers[sub.id] {
+	for sub := range s.runningSubscriptions.Range {
+		if sub := sub.(*subscription); handlers[sub.handlerID] {
 			if !sub.runner.Busy() {
 				if awake++; notifyIfDelayed {
 					sub.runner.NotifyIfDelayed(time.Now())
@@ -88,7 +87,7 @@ func (s *Store) wakeHandlers(handlers map[string]bool, due time.Time) {
 	if due.IsZero() {
 		due = now
 	}
-	if !s.wakeLocal(handlers, true) && due.Before(now.Add(notifyHorizon)) {
+	if !s.wakeLocalHandlers(handlers, true) && due.Before(now.Add(maxNotifyLeadTime)) {
 		s.notifier.Notify(unixSeconds(due))
 	}
 }
