@@ -2,61 +2,61 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// adoptFields projects the fields needed to validate a document. It includes the snapshot only if another
-// writer made the last commit, or if a header field is damaged.
-var adoptFields = bson.D{
+// adoptProjection selects the fields that Adopt needs to validate a document. It includes the snapshot only
+// if another library made the last commit, or if a field copied from the snapshot is damaged.
+var adoptProjection = bson.D{
 	e("version", 1), e("commits", 1), e("outbox", 1), e("spawns", 1), e("timers", 1),
 	e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
 	e("updated_at", 1), e("finished_at", 1), e("due_at", 1), e("timer_at", 1),
-	e("data", cond(and(lastCommitIsOurs, hasValidHeader), remove, orElse("$data", nil))),
+	e("data", cond(and(lastCommitByThisLibraryExpr, hasValidFieldTypesExpr), removeField, ifNull("$data", nil))),
 }
 
-// hasValidHeader is an expression that checks the BSON types of the snapshot and the header fields.
-var hasValidHeader = and(
+// hasValidFieldTypesExpr checks the BSON types of the snapshot and of the top-level fields copied from it.
+var hasValidFieldTypesExpr = and(
 	hasType("$definition_id", "string"), hasType("$status", "string"), hasType("$outcome", "string"), hasType("$active_path", "string"),
-	hasType("$parent_id", "string", "null"), hasType("$data", "string", "binData"), isTime("$updated_at"),
-	or(hasType("$finished_at", "missing"), isTime("$finished_at")),
+	hasType("$parent_id", "string", "null"), hasType("$data", "string", "binData"), isTimeExpr("$updated_at"),
+	or(hasType("$finished_at", "missing"), isTimeExpr("$finished_at")),
 )
 
-// validLabels is an expression that drops malformed labels, which cannot be rebuilt from the snapshot.
-var validLabels = cond(op("$isArray", "$labels"), filtered("$labels", hasType("$$this", "string")), remove)
+// validLabelsExpr is the labels array without malformed elements, which the snapshot cannot restore.
+var validLabelsExpr = cond(op("$isArray", "$labels"), filterExpr("$labels", hasType("$$this", "string")), removeField)
 
-// lastCommitIsOurs is an expression that tests whether this library, rather than harel, wrote the current
-// version: one of the stored commit IDs then begins with that version.
-var lastCommitIsOurs = func() bson.D {
+// lastCommitByThisLibraryExpr tests whether mongostore, and not the Python library harel, wrote the current
+// version. If so, one of the stored commit IDs begins with that version.
+var lastCommitByThisLibraryExpr = func() bson.D {
 	slots := cond(isDocument("$commits"), op("$objectToArray", "$commits"), bson.A{})
 	version := op("$divide", bson.A{op("$toLong", op("$toDate", "$$this.v")), 1000}) // a commit ID's version occupies the ObjectID's timestamp bytes
 	matches := and(compare(op("$type", "$$this.v"), "$eq", "objectId"), compare(version, "$eq", "$version"))
-	return op("$anyElementTrue", mapped(slots, matches))
+	return op("$anyElementTrue", mapExpr(slots, matches))
 }()
 
-// AdoptQuery returns a query for the next page of documents to adopt, in ID order.
+// AdoptQuery returns a query for the next page of documents to validate and repair, in ID order.
 func AdoptQuery(after string, limit int) Query {
-	return Query{Filter: op("_id", Listing{}.idRange(after)), Fields: adoptFields, Sort: ascending("_id"), Limit: limit}
+	return Query{Filter: op("_id", Listing{}.idRangeFilter(after)), Fields: adoptProjection, Sort: ascendingSort("_id"), Limit: limit}
 }
 
-// Adopt returns the filter and update that recompute this library's fields in a document found by AdoptQuery.
-// The server derives the times from the current document. Header fields are copied from harel's snapshot, and
-// only if the version is unchanged.
+// Adopt returns the filter and update that recompute the derived fields of a document found by AdoptQuery.
+// The server derives the times from the current document. Fields such as status are copied from a snapshot
+// that the Python library harel wrote, and only if the version is unchanged.
 func (r *Rules) Adopt(doc bson.Raw, now float64) (filter bson.D, update any) {
 	filter = bson.D{e("_id", doc.Lookup("_id"))}
-	if Read("", doc).IsStub() && doc.Lookup("outbox").Type == 0 { // only AppendTrace has written this document
+	if Read("", doc).IsStub() && doc.Lookup("outbox").Type == 0 { // the document holds only trace steps and was never committed
 		return append(filter, e("version", nil), e("data", nil), e("finished_at", nil)), op("$set", op("finished_at", now))
 	}
-	set := r.dueFields(now, op("$min", bson.A{timeOrNull("$due_at"), "$$next"})) // overdue work keeps its queue position
-	set = append(set, e("labels", validLabels))
+	set := r.setDueTimeFields(now, op("$min", bson.A{timeOrNullExpr("$due_at"), "$$next"})) // overdue work keeps its queue position
+	set = append(set, e("labels", validLabelsExpr))
 	if text, ok := doc.Lookup("data").StringValueOK(); ok && IsCount(doc.Lookup("version")) {
 		if row, err := RowOf([]byte(text)); err == nil {
 			filter = append(filter, e("version", doc.Lookup("version")))
-			set = append(set, r.headerFromSnapshot(row, now)...)
+			set = append(set, r.copyFieldsFromSnapshot(row, now)...)
 		}
 	}
-	return filter, bson.A{op("$set", set), recomputeStuckAt}
+	return filter, bson.A{op("$set", set), recomputeStuckAtStage}
 }
 
-// headerFromSnapshot returns $set fields that copy the header from a snapshot written by harel. A time
-// missing from the snapshot falls back to the stored value, and then to now.
-func (r *Rules) headerFromSnapshot(row Row, now float64) bson.D {
+// copyFieldsFromSnapshot returns $set fields that copy the status, parent and other values of a snapshot to
+// the top level. A time missing from the snapshot falls back to the stored value, and then to now.
+func (r *Rules) copyFieldsFromSnapshot(row Row, now float64) bson.D {
 	parent := any(nil)
 	if row.ParentID != "" {
 		parent = row.ParentID
@@ -65,9 +65,9 @@ func (r *Rules) headerFromSnapshot(row Row, now float64) bson.D {
 		if at != nil {
 			return *at
 		}
-		return cond(isTime(path), path, now)
+		return cond(isTimeExpr(path), path, now)
 	}
-	finished := any(remove)
+	finished := any(removeField)
 	if r.FinalStatuses[row.Status] {
 		finished = timeOrStored("$finished_at", row.Finished)
 	}

@@ -7,23 +7,20 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Propagated metadata is stored as the string "carried" in each event and spawn. A timer is a plain number,
-// so its metadata is stored in timers_carried, under the same name and with a copy of the timer's time. harel
-// and earlier releases change timers without updating timers_carried, so metadata whose time does not match
-// is ignored.
+// Each event and spawn stores its propagated metadata in the string "carried". A timer is a plain number, so
+// its metadata is stored in timers_carried, with the timer's name and time. Metadata with a different time is
+// stale and ignored: the Python library harel and earlier releases do not update timers_carried.
 
-// appendCarried appends the commit's propagated metadata, if any.
-func (c *Commit) appendCarried(dst []byte) []byte {
+func (c *Commit) appendPropagatedMetadata(dst []byte) []byte {
 	if c.Carried == "" {
 		return dst
 	}
 	return bsoncore.AppendStringElement(dst, "carried", c.Carried)
 }
 
-// appendTimerCarried appends the timers_carried element for timer t.
-func (c *Commit) appendTimerCarried(dst []byte, key string, t Timer) []byte {
+func (c *Commit) appendTimerMetadata(dst []byte, key string, t Timer) []byte {
 	return rawbson.AppendDocument(dst, key, func(dst []byte) []byte {
-		return c.appendCarried(bsoncore.AppendDoubleElement(dst, "at", t.At))
+		return c.appendPropagatedMetadata(bsoncore.AppendDoubleElement(dst, "at", t.At))
 	})
 }
 
@@ -33,35 +30,33 @@ func ReadCarried(entry bson.Raw) string {
 	return text
 }
 
-// readTimerCarried returns a timer's metadata from the timers_carried value, or "" if it is missing or stale.
-func readTimerCarried(timersCarried bson.RawValue, name string, at float64) string {
-	metadata, found := rawbson.Field(timersCarried, name).DocumentOK()
+// readTimerMetadata returns a timer's propagated metadata, or "" if it is missing or stored for another time.
+func readTimerMetadata(metadataByTimer bson.RawValue, name string, at float64) string {
+	metadata, found := rawbson.Field(metadataByTimer, name).DocumentOK()
 	if storedAt, ok := ReadSeconds(metadata.Lookup("at")); !found || !ok || storedAt != at {
 		return ""
 	}
 	return ReadCarried(metadata)
 }
 
-// timersCarriedArray is an expression for timers_carried as {k, v} pairs; v.at is the timer's time.
-var timersCarriedArray = cond(isDocument("$timers_carried"), op("$objectToArray", "$timers_carried"), bson.A{})
+// timerMetadataArrayExpr is the timers' propagated metadata as {k, v} pairs; v.at is the timer's time.
+var timerMetadataArrayExpr = cond(isDocument("$timers_carried"), op("$objectToArray", "$timers_carried"), bson.A{})
 
-// dueTimersCarried returns a projection of timers_carried that is limited to due timers.
-func dueTimersCarried(now float64) bson.D {
-	due := filtered(timersCarriedArray, compare("$$this.v.at", "$lte", now))
-	return cond(isDocument("$timers_carried"), op("$arrayToObject", due), remove)
+func dueTimerMetadataExpr(now float64) bson.D {
+	due := filterExpr(timerMetadataArrayExpr, compare("$$this.v.at", "$lte", now))
+	return cond(isDocument("$timers_carried"), op("$arrayToObject", due), removeField)
 }
 
-// carriedExpr returns an expression for the propagated metadata of timer k.
-func (k Key) carriedExpr() bson.D {
+func (k Key) timerMetadataExpr() bson.D {
 	path := "$timers_carried." + k.Names[0]
-	return cond(compare(path+".at", "$eq", "$timers."+k.Names[0]), path+".carried", remove)
+	return cond(compare(path+".at", "$eq", "$timers."+k.Names[0]), path+".carried", removeField)
 }
 
-// restoreCarried returns a $set field that copies the metadata of timer k from its dead letters back to
-// timers_carried, unless a new timer has been set under the same path.
-func (k Key) restoreCarried(letters, pathInUse bson.D) bson.E {
-	kept := filtered(letters, hasType("$$this.carried", "string"))
-	restored := mapped(kept, bson.D{e("k", literal(k.Names[0])), e("v", bson.D{e("at", k.At), e("carried", "$$this.carried")})})
+// restoreTimerMetadata returns a $set field that copies the propagated metadata of timer k from its dead
+// letters back to timers_carried, unless a new timer has been set under the same path.
+func (k Key) restoreTimerMetadata(letters, pathInUse bson.D) bson.E {
+	kept := filterExpr(letters, hasType("$$this.carried", "string"))
+	restored := mapExpr(kept, bson.D{e("k", literal(k.Names[0])), e("v", bson.D{e("at", k.At), e("carried", "$$this.carried")})})
 	unchanged := or(pathInUse, compare(kept, "$eq", bson.A{}))
-	return e("timers_carried", cond(unchanged, "$timers_carried", op("$arrayToObject", concat(timersCarriedArray, restored))))
+	return e("timers_carried", cond(unchanged, "$timers_carried", op("$arrayToObject", concatArrays(timerMetadataArrayExpr, restored))))
 }

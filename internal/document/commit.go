@@ -21,7 +21,7 @@ type Contents struct {
 	IsJSON       bool   // Data is JSON and is stored as a string
 	Emits        []Emit
 	Spawns       []Spawn
-	Timers       []Timer // at most one per path
+	Timers       []Timer // timers to set or cancel; at most one per timer path
 	Processed    string
 	Trace        bson.Raw // trace step to append, or nil
 	Acks         Acks
@@ -44,7 +44,7 @@ type Spawn struct {
 
 // Timer is a timer that a commit sets or cancels.
 type Timer struct {
-	Field, HarelField string // stored name of the timer, and harel's name for it if that differs
+	Field, HarelField string // key in the timers subdocument, and the Python library harel's key if that differs
 	At                float64
 	Cancel            bool
 }
@@ -54,7 +54,7 @@ type Acks struct {
 	Keys             []Key      // acked entries of all kinds
 	Seqs             [2][]int64 // acked sequence numbers, indexed by Kind
 	Timers           []AckedTimer
-	Ambiguous        bool   // one timer path is acked with two times; only a read shows which is stored
+	Ambiguous        bool   // the same timer is acked with two fire times; only a read shows which is stored
 	Token            string // lease token that must still be stored; empty if no lease is required
 	CoversAllPending bool   // the acked entries are events, and nothing else was pending at the claim
 
@@ -63,7 +63,7 @@ type Acks struct {
 
 // AckedTimer is a timer that a commit removes if its stored time is unchanged.
 type AckedTimer struct {
-	Field, HarelField string // as in Timer
+	Field, HarelField string // key in the timers subdocument, and the Python library harel's key if that differs
 	At                float64
 	Carried           bool // the timer has propagated metadata
 	Leased            bool // the timer was claimed under the current lease
@@ -112,7 +112,7 @@ type Mode int
 const (
 	ModeUpdate   Mode = iota // update a document at the expected version
 	ModeInsert               // insert a new document
-	ModeFillStub             // complete a stub: a document without a version, created by AppendTrace
+	ModeFillStub             // first commit to a document that so far holds only trace steps
 )
 
 // Commit is one attempt to write Contents, with a commit ID, sequence numbers and the last known state of the
@@ -127,16 +127,16 @@ type Commit struct {
 	TraceIndex         int64 // index of the trace step; negative if not yet known
 	ServerTraceIndex   bool  // the server assigns the trace step's index
 	AlreadyProcessed   bool  // the document already lists the processed event ID
-	MayReplaceEvents   bool  // new events may overwrite the outbox if it holds only acked events
+	MayReplaceEvents   bool  // new events may overwrite the outbox array if all its events are acked
 	RemovesDeadLetters bool  // the document has dead letters, which may include acked entries
 	AckedTimers        []AckedTimer
 
-	hasTraceNext bool // the document has a trace_next field
+	hasTraceNextField bool
 }
 
 // NewCommit returns the first attempt to write c to a document last seen in state base.
 func NewCommit(c *Contents, base KnownState) Commit {
-	commit := Commit{Contents: c, CommitID: NewCommitID(c.OldVersion + 1), Base: base, TraceIndex: base.TraceNext, hasTraceNext: base.TraceNext >= 0}
+	commit := Commit{Contents: c, CommitID: NewCommitID(c.OldVersion + 1), Base: base, TraceIndex: base.TraceNext, hasTraceNextField: base.TraceNext >= 0}
 	if c.OldVersion == 0 {
 		commit.Mode = ModeInsert
 	}
@@ -176,7 +176,7 @@ func (c *Commit) Seqs(kind Kind) []int64 {
 
 // StateAfter returns the state of the document once the commit has been applied.
 func (c *Commit) StateAfter() KnownState {
-	k := KnownState{Version: c.OldVersion + 1, CommitID: c.CommitID, Stored: c.Promoted, StoredIsCurrent: true, Labels: c.labelsAfter(), TraceNext: c.Base.TraceNext}
+	k := KnownState{Version: c.OldVersion + 1, CommitID: c.CommitID, Stored: c.Promoted, StoredIsCurrent: true, Labels: c.labelsAfterCommit(), TraceNext: c.Base.TraceNext}
 	switch {
 	case c.ServerTraceIndex:
 		k.TraceNext = UnknownTrace
@@ -189,12 +189,11 @@ func (c *Commit) StateAfter() KnownState {
 	return k
 }
 
-// CommitSlots is the number of commit IDs that a document retains, each in commits.<version mod CommitSlots>.
+// CommitSlots is how many recent commit IDs a document retains, each in commits.<version mod CommitSlots>.
 const CommitSlots = 8
 
-// CommitID identifies a commit within its document. It consists of the version that the commit creates,
-// modulo 2^32, and 8 random bytes. The version reveals a stale slot, left by a writer that stores no commit
-// IDs.
+// CommitID identifies a commit within its document: the version that the commit creates, modulo 2^32, and 8
+// random bytes. The version reveals an outdated ID, left in place by a writer that stores no IDs.
 type CommitID [12]byte
 
 // NewCommitID returns a random ID for a commit that creates version.
@@ -210,15 +209,15 @@ func (id CommitID) IsForVersion(version int64) bool {
 	return id != CommitID{} && binary.BigEndian.Uint32(id[:4]) == uint32(version)
 }
 
-// SlotKey returns the key in commits that holds the commit ID for version.
+// SlotKey returns the key in the commits subdocument that holds the commit ID for version.
 func SlotKey(version int64) string { return strconv.FormatInt(version%CommitSlots, 10) }
 
-// SlotOf returns the commit ID in the slot for version, or zero if the slot is absent or malformed.
+// SlotOf returns the commit ID stored under SlotKey(version), or zero if it is absent or malformed.
 func SlotOf(doc bson.Raw, version int64) CommitID {
-	return readCommitSlot(doc.Lookup("commits"), version)
+	return readCommitIDForVersion(doc.Lookup("commits"), version)
 }
 
-func readCommitSlot(commits bson.RawValue, version int64) CommitID {
+func readCommitIDForVersion(commits bson.RawValue, version int64) CommitID {
 	oid, ok := rawbson.Field(commits, SlotKey(version)).ObjectIDOK()
 	if !ok {
 		return CommitID{}

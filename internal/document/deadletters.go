@@ -29,46 +29,46 @@ func (r *Rules) Bury(k Key, b BuryParams, now float64) bson.A {
 	}
 	var set bson.D
 	if k.Kind == Timers {
-		rest := withoutTimers("timers", "$$this.v", []Key{k})
-		letter = append(letter, e("path", literal(k.Path)), e("fire_at", k.At), e("carried", k.carriedExpr()))
+		rest := removeTimersFrom("timers", "$$this.v", []Key{k})
+		letter = append(letter, e("path", literal(k.Path)), e("fire_at", k.At), e("carried", k.timerMetadataExpr()))
 		set = bson.D{
-			withDeadLetters(cond(compare(rest.Value, "$ne", "$timers"), bson.A{letter}, bson.A{})), rest,
-			withoutTimers("timers_carried", "$$this.v.at", []Key{k}),
+			addDeadLetters(cond(compare(rest.Value, "$ne", "$timers"), bson.A{letter}, bson.A{})), rest,
+			removeTimersFrom("timers_carried", "$$this.v.at", []Key{k}),
 		}
 	} else {
-		matches := filtered(orEmptyArray("$"+k.Kind.Field()), compare("$$this.seq", "$eq", k.Seq))
+		matches := filterExpr(orEmptyArray("$"+k.Kind.Field()), compare("$$this.seq", "$eq", k.Seq))
 		letter = append(letter, e("seq", k.Seq), e("entry", "$$this"))
-		set = bson.D{withDeadLetters(mapped(matches, letter)), withoutSeqs(k.Kind, bson.A{k.Seq})}
+		set = bson.D{addDeadLetters(mapExpr(matches, letter)), removeEntriesBySeq(k.Kind, bson.A{k.Seq})}
 	}
-	stages := bson.A{op("$set", set), recomputeDeadAt(now)}
-	if b.ByHolder { // if another caller has already dead-lettered the entry, make that permanent
+	stages := bson.A{op("$set", set), recomputeDeadAtStage(now)}
+	if b.ByHolder { // if another caller has already dead-lettered the entry, keep a later ack from removing that dead letter
 		permanent := op("$unsetField", bson.D{e("field", "in_flight"), e("input", "$$this")})
-		stages = append(stages, op("$set", op("dead", orElse(mapped("$dead", cond(and(isDocument("$$this"), entriesOf(k).matchesDeadLetter()), permanent, "$$this")), remove))))
+		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isDocument("$$this"), newEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
 	}
 	if !k.Leased {
-		stages = slices.Concat(bson.A{r.pinHead()}, stages, r.reschedule(now))
+		stages = slices.Concat(bson.A{r.recordAttemptedEntryStage()}, stages, r.rescheduleStages(now))
 	}
 	return stages
 }
 
-// reschedule returns the stages that update the backoff and due_at after a caller other than the lease holder
-// has changed the pending entries.
-func (r *Rules) reschedule(now float64) bson.A {
-	return bson.A{r.dropStaleState(now, isUnset("$lease.token")), r.endStaleBackoff(), r.WithSplitLeases().recomputeDueTimes(now), recomputeStuckAt}
+// rescheduleStages updates the backoff and due_at after a caller without the lease changed the pending
+// entries.
+func (r *Rules) rescheduleStages(now float64) bson.A {
+	return bson.A{r.dropStaleRetryStateStage(now, isUnset("$lease.token")), r.endStaleBackoffStage(), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
 }
 
-// pinHead returns a stage that stores lease.head if it is missing, as it is after FastClaim. It must run
-// before the first entry changes, so that the counted attempts do not pass to another entry.
-func (r *Rules) pinHead() bson.D {
-	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.headName())})
-	return op("$set", op("lease", cond(and(isDocument("$lease"), isUnset("$lease.head")), pinned, orElse("$lease", remove))))
+// recordAttemptedEntryStage stores which entry the lease's attempts belong to, because FastClaim does not.
+// The stage must run before the pending entries change, or another entry would inherit the count.
+func (r *Rules) recordAttemptedEntryStage() bson.D {
+	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.firstEntryNameExpr())})
+	return op("$set", op("lease", cond(and(isDocument("$lease"), isUnset("$lease.head")), pinned, ifNull("$lease", removeField))))
 }
 
-// endStaleBackoff returns a stage that ends a backoff whose entry is no longer first, because the new first
-// entry has not been attempted. A lease that has a holder is kept.
-func (r *Rules) endStaleBackoff() bson.D {
-	stale := and(isUnset("$lease.token"), not(attemptsBelongTo(r.headName())))
-	return op("$set", op("lease", cond(stale, remove, orElse("$lease", remove))))
+// endStaleBackoffStage returns a stage that ends a backoff if the failed entry is no longer the next to
+// deliver. The new next entry has not been attempted and need not wait. A lease that has a holder is kept.
+func (r *Rules) endStaleBackoffStage() bson.D {
+	stale := and(isUnset("$lease.token"), not(attemptsBelongToEntryExpr(r.firstEntryNameExpr())))
+	return op("$set", op("lease", cond(stale, removeField, ifNull("$lease", removeField))))
 }
 
 // BuryMalformed returns the update that moves a malformed entry to the dead letters. The entry is matched by
@@ -87,65 +87,64 @@ func BuryMalformed(m MalformedEntry, cause string, now float64) bson.A {
 		rest = cond(not(valid), empty, path)
 	case m.Kind == Timers:
 		matches := compare("$$this.k", "$eq", literal(m.Name))
-		letters = mapped(filtered(timersArray, matches), append(letter, e("path", literal(m.Name)), e("value", "$$this.v")))
-		rest = op("$arrayToObject", filtered(timersArray, not(matches)))
+		letters = mapExpr(filterExpr(timersArrayExpr, matches), append(letter, e("path", literal(m.Name)), e("value", "$$this.v")))
+		rest = op("$arrayToObject", filterExpr(timersArrayExpr, not(matches)))
 	default:
 		matches := compare("$$this", "$eq", literal(m.Value))
-		letters = mapped(filtered(orEmptyArray(path), matches), append(letter, e("value", "$$this")))
-		rest = filtered(orEmptyArray(path), not(matches))
+		letters = mapExpr(filterExpr(orEmptyArray(path), matches), append(letter, e("value", "$$this")))
+		rest = filterExpr(orEmptyArray(path), not(matches))
 	}
-	return bson.A{op("$set", bson.D{withDeadLetters(letters), e(field, rest)}), recomputeDeadAt(now)}
+	return bson.A{op("$set", bson.D{addDeadLetters(letters), e(field, rest)}), recomputeDeadAtStage(now)}
 }
 
 // BuryInvalidID returns the filter and update for a document whose _id is not a valid execution ID. The
 // update adds a dead letter and removes the document from the due_at index.
 func BuryInvalidID(id bson.RawValue, cause string, now float64) (filter bson.D, update bson.A) {
 	letter := bson.D{e("kind", "damaged"), e("field", "_id"), e("cause", literal(cause)), e("attempts", 0), e("at", now)}
-	return bson.D{e("_id", id), e("due_at", op("$exists", true))}, bson.A{op("$set", bson.D{withDeadLetters(bson.A{letter}), e("due_at", remove)}), recomputeDeadAt(now)}
+	return bson.D{e("_id", id), e("due_at", op("$exists", true))}, bson.A{op("$set", bson.D{addDeadLetters(bson.A{letter}), e("due_at", removeField)}), recomputeDeadAtStage(now)}
 }
 
-// withDeadLetters returns a $set field that appends letters to dead. If dead is not an array, its value
-// becomes a dead letter too. A recomputeDeadAt stage must follow.
-func withDeadLetters(letters any) bson.E {
+// addDeadLetters returns a $set field that appends letters to the dead array. If that field is not an array,
+// its value becomes a dead letter too. recomputeDeadAtStage must follow.
+func addDeadLetters(letters any) bson.E {
 	damaged := bson.D{e("kind", "damaged"), e("field", "dead"), e("cause", "is not an array"), e("value", "$dead")}
-	return e("dead", concat(cond(op("$isArray", "$dead"), "$dead", cond(isNull("$dead"), bson.A{}, bson.A{damaged})), letters))
+	return e("dead", concatArrays(cond(op("$isArray", "$dead"), "$dead", cond(isNull("$dead"), bson.A{}, bson.A{damaged})), letters))
 }
 
-// recomputeDeadAt returns a stage that sets dead_at, or removes dead and dead_at if no dead letter is left.
-func recomputeDeadAt(now float64) bson.D {
+// recomputeDeadAtStage sets dead_at, or removes dead and dead_at if no dead letter is left.
+func recomputeDeadAtStage(now float64) bson.D {
 	nonEmpty := compare("$dead", "$ne", bson.A{})
-	return op("$set", bson.D{e("dead", cond(nonEmpty, "$dead", remove)), e("dead_at", cond(nonEmpty, orElse("$dead_at", now), remove))})
+	return op("$set", bson.D{e("dead", cond(nonEmpty, "$dead", removeField)), e("dead_at", cond(nonEmpty, ifNull("$dead_at", now), removeField))})
 }
 
-// matchesDeadLetter returns an expression that tests whether "$$this" is the dead letter of an entry in s.
-func (s *EntrySet) matchesDeadLetter() bson.D {
+// matchesDeadLetterExpr returns an expression that tests whether "$$this" is the dead letter of an entry in s.
+func (s *EntrySet) matchesDeadLetterExpr() bson.D {
 	var all bson.A
 	for _, kind := range SequencedKinds {
-		if seqs := s.seqs(kind); seqs != nil {
+		if seqs := s.seqNumbersExpr(kind); seqs != nil {
 			all = append(all, and(compare("$$this.kind", "$eq", kind.Name()), op("$in", bson.A{"$$this.seq", seqs})))
 		}
 	}
-	for _, k := range s.timers() {
-		all = append(all, and(compare("$$this.path", "$eq", literal(k.Path)), compare("$$this.fire_at", "$eq", k.At), k.notYetAcked()))
+	for _, k := range s.timerKeys() {
+		all = append(all, and(compare("$$this.path", "$eq", literal(k.Path)), compare("$$this.fire_at", "$eq", k.At), k.timerNotYetAckedExpr()))
 	}
 	return op("$or", all)
 }
 
-// withoutDeadLetters returns a $set field that removes matching dead letters. dropEmptyDead must follow.
-func withoutDeadLetters(matches any) bson.E {
-	return e("dead", cond(op("$isArray", "$dead"), filtered("$dead", not(matches)), "$dead"))
+// removeDeadLetters returns a $set field that removes the matching dead letters. A stage with
+// removeDeadLetterFieldsIfEmpty must follow.
+func removeDeadLetters(matches any) bson.E {
+	return e("dead", cond(op("$isArray", "$dead"), filterExpr("$dead", not(matches)), "$dead"))
 }
 
-// dropEmptyDead holds the $set fields that remove dead and dead_at if no dead letter is left.
-var dropEmptyDead = bson.D{
-	e("dead", cond(compare("$dead", "$eq", bson.A{}), remove, "$dead")),
-	e("dead_at", cond(compare("$dead", "$eq", bson.A{}), remove, "$dead_at")),
+var removeDeadLetterFieldsIfEmpty = bson.D{
+	e("dead", cond(compare("$dead", "$eq", bson.A{}), removeField, "$dead")),
+	e("dead_at", cond(compare("$dead", "$eq", bson.A{}), removeField, "$dead_at")),
 }
 
-// Requeue returns the conditions and update that make the dead letter of entry k pending again. The
-// conditions require that the letter exists and that the target field is not damaged. An event or spawn is
-// inserted in sequence order. A timer is restored unless a new timer has its path. The attempt count restarts
-// at 1.
+// Requeue returns the conditions and update that make the dead letter of entry k pending again, with its
+// attempts counted from 1. The conditions require that the letter exists and the target field is not damaged.
+// An event or spawn is inserted in sequence order. A timer is restored unless a new timer has its path.
 func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	match := bson.D{e("kind", k.Kind.Name()), e("damaged", nil), e("seq", k.Seq), e("entry", op("$type", "object"))}
 	matches := and(compare("$$this.kind", "$eq", k.Kind.Name()), compare("$$this.seq", "$eq", k.Seq), compare("$$this.damaged", "$ne", true))
@@ -155,26 +154,24 @@ func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 		matches = and(compare("$$this.kind", "$eq", k.Kind.Name()), compare("$$this.path", "$eq", literal(k.Path)), compare("$$this.fire_at", "$eq", k.At))
 		fieldType = "object"
 	}
-	rest := filtered("$dead", not(matches))
+	rest := filterExpr("$dead", not(matches))
 	none := compare(rest, "$eq", bson.A{})
-	set := append(k.restoreEntry(filtered("$dead", matches)), e("dead", cond(none, remove, rest)), e("dead_at", cond(none, remove, "$dead_at")), resetAttempts(k.headNames()[0]))
+	set := append(k.restoreFromDeadLetters(filterExpr("$dead", matches)), e("dead", cond(none, removeField, rest)), e("dead_at", cond(none, removeField, "$dead_at")), resetAttemptCount(k.entryNameExprs()[0]))
 	conditions = bson.D{e("dead", op("$elemMatch", match)), e("$expr", isUnsetOrType("$"+k.Kind.Field(), fieldType))}
-	return conditions, append(bson.A{r.pinHead(), op("$set", set), resetNestedAttempts(k)}, r.reschedule(now)...)
+	return conditions, append(bson.A{r.recordAttemptedEntryStage(), op("$set", set), resetNestedAttemptCountStage(k)}, r.rescheduleStages(now)...)
 }
 
-// resetAttempts returns a $set field that discards the attempt count if it belongs to the named entry.
-func resetAttempts(name any) bson.E {
-	return e("lease", cond(compare("$lease.head", "$eq", name), op("$mergeObjects", bson.A{"$lease", op("head", ackedHead)}), orElse("$lease", remove)))
+func resetAttemptCount(entryName any) bson.E {
+	return e("lease", cond(compare("$lease.head", "$eq", entryName), op("$mergeObjects", bson.A{"$lease", op("head", removedEntryName)}), ifNull("$lease", removeField)))
 }
 
-// restoreEntry returns the $set fields that move entry k from its dead letters back to the pending entries.
-func (k Key) restoreEntry(letters bson.D) bson.D {
+func (k Key) restoreFromDeadLetters(letters bson.D) bson.D {
 	if k.Kind == Timers {
-		pathInUse := op("$anyElementTrue", bson.A{mapped(timersArray, k.matchesTimerName())})
+		pathInUse := op("$anyElementTrue", bson.A{mapExpr(timersArrayExpr, k.matchesTimerNameExpr())})
 		restored := bson.A{bson.D{e("k", literal(k.Names[0])), e("v", k.At)}}
-		return bson.D{e("timers", op("$arrayToObject", concat(timersArray, cond(pathInUse, bson.A{}, restored)))), k.restoreCarried(letters, pathInUse)}
+		return bson.D{e("timers", op("$arrayToObject", concatArrays(timersArrayExpr, cond(pathInUse, bson.A{}, restored)))), k.restoreTimerMetadata(letters, pathInUse)}
 	}
-	return op(k.Kind.Field(), sorted(concat(orEmptyArray("$"+k.Kind.Field()), mapped(letters, "$$this.entry")), "seq"))
+	return op(k.Kind.Field(), sortArrayExpr(concatArrays(orEmptyArray("$"+k.Kind.Field()), mapExpr(letters, "$$this.entry")), "seq"))
 }
 
 // RequeuedCondition matches a document in which entry k is pending again.
@@ -191,21 +188,20 @@ func (k Key) RequeuedCondition() bson.E {
 
 // Discard returns the condition and update that delete the dead letter of entry k.
 func Discard(k Key) (condition bson.E, update bson.A) {
-	matches := and(isDocument("$$this"), k.matchesListedDeadLetter())
-	found := op("$anyElementTrue", bson.A{mapped(orEmptyArray("$dead"), matches)})
-	return e("$expr", found), bson.A{op("$set", bson.D{withoutDeadLetters(matches)}), op("$set", dropEmptyDead)}
+	matches := and(isDocument("$$this"), k.matchesListedDeadLetterExpr())
+	found := op("$anyElementTrue", bson.A{mapExpr(orEmptyArray("$dead"), matches)})
+	return e("$expr", found), bson.A{op("$set", bson.D{removeDeadLetters(matches)}), op("$set", removeDeadLetterFieldsIfEmpty)}
 }
 
-// matchesListedDeadLetter returns an expression that tests whether a listing shows the dead letter "$$this"
-// as entry k. Unlike matchesDeadLetter, it also matches malformed entries, whose unreadable fields are listed
-// as zero values.
-func (k Key) matchesListedDeadLetter() bson.D {
+// matchesListedDeadLetterExpr tests whether the dead letter "$$this" is reported to users with key k. It also
+// matches malformed entries, whose unreadable fields are reported as zero values.
+func (k Key) matchesListedDeadLetterExpr() bson.D {
 	if k.Kind == Timers {
 		path := any(compare(cond(hasType("$$this.path", "string"), "$$this.path", ""), "$eq", literal(k.Path)))
 		if strings.ContainsRune(k.Path, utf8.RuneError) { // the stored name may not be UTF-8
 			path = or(path, compare("$$this.damaged", "$eq", true))
 		}
-		at := cond(isTime("$$this.fire_at"), "$$this.fire_at", float64(minUnixSeconds))
+		at := cond(isTimeExpr("$$this.fire_at"), "$$this.fire_at", float64(minUnixSeconds))
 		return and(compare("$$this.kind", "$eq", Timers.Name()), path, compare(at, "$eq", k.At))
 	}
 	kind := compare("$$this.kind", "$eq", Spawns.Name())
@@ -214,6 +210,6 @@ func (k Key) matchesListedDeadLetter() bson.D {
 	}
 	whole := op("$convert", bson.D{e("input", "$$seq"), e("to", "long"), e("onError", 0), e("onNull", 0)})
 	isWhole := and(hasType("$$seq", "int", "long", "double"), compare("$$seq", "$eq", whole))
-	seq := let("seq", orElse("$$this.entry.seq", "$$this.value.seq"), cond(isWhole, "$$seq", 0))
+	seq := letExpr("seq", ifNull("$$this.entry.seq", "$$this.value.seq"), cond(isWhole, "$$seq", 0))
 	return and(kind, compare(seq, "$eq", k.Seq))
 }

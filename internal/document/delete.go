@@ -6,8 +6,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// AtVersion matches an execution at the given version. Version 0 also matches a stub, a document that only
-// AppendTrace has written.
+// AtVersion matches an execution at the given version. Version 0 also matches a document that holds only
+// trace steps and was never committed.
 func AtVersion(id string, version int64) bson.D {
 	if version == 0 {
 		return append(ByID(id), e("$or", bson.A{bson.D{e("version", 0)}, bson.D{e("version", nil), e("data", nil)}}))
@@ -15,8 +15,8 @@ func AtVersion(id string, version int64) bson.D {
 	return append(ByID(id), e("version", version))
 }
 
-// VersionFields projects the fields that Version, IsStub and SameIncarnation read, without the snapshot.
-var VersionFields = bson.D{e("version", 1), e("commits", 1), e("data", cond(isNull("$data"), remove, true))}
+// VersionFields projects only the version, the commit IDs and whether a snapshot exists.
+var VersionFields = bson.D{e("version", 1), e("commits", 1), e("data", cond(isNull("$data"), removeField, true))}
 
 // SameIncarnation returns a condition that matches doc at version, but not an execution that was deleted and
 // recreated with the same ID.
@@ -29,7 +29,7 @@ func SameIncarnation(doc bson.Raw, version int64) bson.E {
 }
 
 // FinishedQuery returns a query for executions that finished before the given time, in the order of the
-// (finished_at, _id) index. It resumes after the document after, or starts at the beginning if after is nil.
+// (finished_at, _id) index. after is the last document of the previous page, or nil for the first page.
 func FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
 	isExecution := e("_id", bson.D{stringTypeOnly})
 	filter := bson.D{e("finished_at", op("$lt", before)), isExecution}
@@ -40,8 +40,8 @@ func FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
 			bson.D{e("finished_at", bson.D{e("$gt", at), e("$lt", before)})},
 		})}
 	}
-	fields := bson.D{e("finished_at", 1), e("version", 1), e("parent_id", 1), e("keep", mustKeep(now))}
-	return Query{Filter: filter, Fields: fields, Sort: ascending("finished_at", "_id"), Limit: limit}
+	fields := bson.D{e("finished_at", 1), e("version", 1), e("parent_id", 1), e("keep", mustNotPurgeExpr(now))}
+	return Query{Filter: filter, Fields: fields, Sort: ascendingSort("finished_at", "_id"), Limit: limit}
 }
 
 // PurgeFilter matches a document found by FinishedQuery if its version is unchanged, it still finished before
@@ -51,17 +51,17 @@ func PurgeFilter(doc bson.Raw, before, now float64) bson.D {
 	if v := doc.Lookup("version"); v.Type != 0 {
 		version.Value = v
 	}
-	return bson.D{e("_id", doc.Lookup("_id")), version, e("finished_at", op("$lt", before)), e("$expr", not(mustKeep(now)))}
+	return bson.D{e("_id", doc.Lookup("_id")), version, e("finished_at", op("$lt", before)), e("$expr", not(mustNotPurgeExpr(now)))}
 }
 
-// mustKeep returns an expression that tests whether a document must not be purged, despite its finished_at.
-func mustKeep(now float64) bson.D {
-	// If harel made the first commit, finished_at is left over from the stub and does not mean finished.
-	createdByHarel := and(not(neverCommitted), isNull("$status"))
+// mustNotPurgeExpr tests whether a document must be kept although it has a finished_at.
+func mustNotPurgeExpr(now float64) bson.D {
+	// AppendTrace sets finished_at before the first commit. The Python library harel does not clear it.
+	createdByHarel := and(not(neverCommittedExpr), isNull("$status"))
 	return or(
 		createdByHarel,
-		hasEntries("outbox"), hasEntries("spawns"), hasEntries("dead"), timersAreDamaged, compare(timersArray, "$ne", bson.A{}),
-		compare(heldUntil(now), "$ne", nil),
+		hasEntriesExpr("outbox"), hasEntriesExpr("spawns"), hasEntriesExpr("dead"), timersAreDamagedExpr, compare(timersArrayExpr, "$ne", bson.A{}),
+		compare(activeLeaseEndExpr(now), "$ne", nil),
 	)
 }
 
@@ -71,9 +71,9 @@ func HasPendingWork(doc bson.Raw) bool {
 	return pending
 }
 
-// ActiveParentsQuery returns a query for the parents of docs that may still need a child, because they are
-// unfinished or have pending work. Stubs do not count as parents. ChildIDs reads the results. ok is false if
-// none of docs has a parent.
+// ActiveParentsQuery returns a query for the parents of docs that are unfinished or have pending work, and so
+// may still need a child. Documents that were never committed do not count. ChildIDs reads the results. ok is
+// false if none of docs has a parent.
 func ActiveParentsQuery(docs []bson.Raw, now float64) (q Query, ok bool) {
 	var parents []bson.RawValue
 	for _, doc := range docs {
@@ -81,11 +81,11 @@ func ActiveParentsQuery(docs []bson.Raw, now float64) (q Query, ok bool) {
 			parents = append(parents, parent)
 		}
 	}
-	running := or(and(not(neverCommitted), not(isTime("$finished_at"))), mustKeep(now))
+	running := or(and(not(neverCommittedExpr), not(isTimeExpr("$finished_at"))), mustNotPurgeExpr(now))
 	return Query{Filter: append(AnyID(parents), e("$expr", running)), Fields: bson.D{e("spawns.child_id", 1), e("dead.entry.child_id", 1)}}, len(parents) > 0
 }
 
-// ChildIDs returns the child IDs in a parent's pending and dead-lettered spawns.
+// ChildIDs returns the IDs of the children whose creation (spawn) is pending or dead-lettered in parent.
 func ChildIDs(parent bson.Raw) (ids []string) {
 	r := Read("", parent)
 	for _, entry := range r.Documents("spawns") {

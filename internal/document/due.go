@@ -9,70 +9,69 @@ import (
 // claim that finds it too early recomputes it. It is absent if nothing is pending, so its partial index holds
 // only executions with pending entries.
 
-// nextDelivery returns an expression for the time at which the document next needs a relay, ignoring any
-// lease: now if it has an event, a spawn or a malformed entry, otherwise the earliest timer, or null if
-// nothing is pending. With split leases, the backoffs stored in the lease also apply.
-func (r *Rules) nextDelivery(now any) bson.D {
+// nextDeliveryTimeExpr returns an expression for the time at which the document next needs a relay: now if it
+// has an event, a spawn or a malformed entry, otherwise the earliest timer, or null if nothing is pending. It
+// ignores the lease, except that it waits for the lease's backoffs if r.separateTimerBackoff is set.
+func (r *Rules) nextDeliveryTimeExpr(now any) bson.D {
 	var times bson.A
 	events := now
-	if r.splitLeases {
-		events = nextEventDelivery(now)
+	if r.separateTimerBackoff {
+		events = nextEventDeliveryExpr(now)
 	}
 	for _, kind := range SequencedKinds {
 		if r.Relayed.Has(kind) {
-			times = append(times, cond(hasEntries(kind.Field()), events, nil))
+			times = append(times, cond(hasEntriesExpr(kind.Field()), events, nil))
 		}
 	}
 	switch {
 	case !r.Relayed.Has(Timers):
-	case r.splitLeases:
-		times = append(times, nextTimerDelivery(now))
+	case r.separateTimerBackoff:
+		times = append(times, nextTimerDeliveryExpr(now))
 	default:
-		times = append(times, cond(timersAreDamaged, now, nil), earliestTimerOrNull)
+		times = append(times, cond(timersAreDamagedExpr, now, nil), earliestTimerOrNullExpr)
 	}
 	return op("$min", times)
 }
 
-// hasEntries returns an expression that tests whether field is a non-empty array, or a malformed value that a
-// relay must dead-letter.
-func hasEntries(field string) bson.D {
-	return compare(orElse("$"+field, bson.A{}), "$ne", bson.A{})
+// hasEntriesExpr tests whether field is a non-empty array, or a malformed value that a relay must
+// dead-letter.
+func hasEntriesExpr(field string) bson.D {
+	return compare(ifNull("$"+field, bson.A{}), "$ne", bson.A{})
 }
 
-// heldUntil returns an expression for the end of the current lease or backoff, or null if it has ended.
-func heldUntil(now float64) bson.D {
-	return cond(and(isTime("$lease.until"), compare("$lease.until", "$gt", now)), "$lease.until", nil)
+// activeLeaseEndExpr is the end time of the current lease or backoff, or null if it has ended.
+func activeLeaseEndExpr(now float64) bson.D {
+	return cond(and(isTimeExpr("$lease.until"), compare("$lease.until", "$gt", now)), "$lease.until", nil)
 }
 
-// recomputeDueTimes returns a stage that derives timer_at and due_at from the current document.
-func (r *Rules) recomputeDueTimes(now float64) bson.D {
-	return op("$set", r.dueFields(now, op("$max", bson.A{"$$next", heldUntil(now)})))
+func (r *Rules) recomputeDueTimesStage(now float64) bson.D {
+	return op("$set", r.setDueTimeFields(now, op("$max", bson.A{"$$next", activeLeaseEndExpr(now)})))
 }
 
-// dueAtKeepingPosition returns a due_at expression that keeps a due execution's queue position. The caller
-// must bind $$next to nextDelivery.
-func dueAtKeepingPosition(now float64) bson.D {
+// dueAtKeepingQueuePositionExpr returns a due_at expression that does not move an already due execution back
+// in the claim order. The caller must bind $$next to nextDeliveryTimeExpr.
+func dueAtKeepingQueuePositionExpr(now float64) bson.D {
 	due := and(compare("$$next", "$ne", nil), compare("$$next", "$lte", now))
-	return cond(due, op("$min", bson.A{"$$next", timeOrNull("$due_at")}), "$$next")
+	return cond(due, op("$min", bson.A{"$$next", timeOrNullExpr("$due_at")}), "$$next")
 }
 
-// dueFields returns the $set fields for timer_at and due_at. due_at becomes at, which may refer to
-// nextDelivery as $$next, or is removed if nothing is pending.
-func (r *Rules) dueFields(now float64, at bson.D) bson.D {
+// setDueTimeFields returns the $set fields for timer_at and due_at. due_at is removed if nothing is pending,
+// and otherwise set to dueAtExpr, in which $$next is the next delivery time.
+func (r *Rules) setDueTimeFields(now float64, dueAtExpr bson.D) bson.D {
 	return bson.D{
-		e("timer_at", correctTimerAt),
-		e("due_at", let("next", r.nextDelivery(now), cond(compare("$$next", "$eq", nil), remove, at))),
+		e("timer_at", recomputedTimerAtExpr),
+		e("due_at", letExpr("next", r.nextDeliveryTimeExpr(now), cond(compare("$$next", "$eq", nil), removeField, dueAtExpr))),
 	}
 }
 
-func timeOrNull(path string) bson.D { return cond(isTime(path), path, nil) }
+func timeOrNullExpr(path string) bson.D { return cond(isTimeExpr(path), path, nil) }
 
 // NextDueQuery returns an index-only query for the earliest due_at after the given time. Earlier values are
 // skipped, because those executions may be leased.
 func NextDueQuery(after float64, definitions []string) Query {
 	return Query{
-		Filter: withDefinitions(definitions, e("due_at", op("$gt", after))), Fields: bson.D{e("_id", 0), e("due_at", 1)},
-		Sort: ascending("due_at"), Hint: dueIndexHint(definitions), Limit: 1,
+		Filter: filterByDefinitionIDs(definitions, e("due_at", op("$gt", after))), Fields: bson.D{e("_id", 0), e("due_at", 1)},
+		Sort: ascendingSort("due_at"), Hint: dueIndexHint(definitions), Limit: 1,
 	}
 }
 
@@ -85,15 +84,15 @@ func NextDueQuery(after float64, definitions []string) Query {
 //   - running: leased executions with a long-running attempt
 //   - oldest: the earliest due time of any claimable execution
 func (r *Rules) CountPending(now float64) mongo.Pipeline {
-	held, pending := compare(heldUntil(now), "$ne", nil), compare("$since", "$ne", nil)
+	held, pending := compare(activeLeaseEndExpr(now), "$ne", nil), compare("$since", "$ne", nil)
 	due := and(compare("$due_at", "$lte", now), pending, compare("$since", "$lte", now), not("$held"))
 	count := func(when any) bson.D { return op("$sum", cond(when, 1, 0)) }
 	return mongo.Pipeline{
 		op("$match", op("due_at", op("$exists", true))),
 		op("$project", bson.D{
-			e("due_at", 1), e("since", r.WithSplitLeases().nextDelivery("$due_at")), e("held", held),
+			e("due_at", 1), e("since", r.WithSplitLeases().nextDeliveryTimeExpr("$due_at")), e("held", held),
 			e("leased", and(held, compare(op("$type", "$lease.token"), "$eq", "string"))),
-			e("passable", isTime(retryAtPath)), e("marked", isTime("$"+runningSinceField)),
+			e("passable", isTimeExpr(retryAtPath)), e("marked", isTimeExpr("$"+runningSinceField)),
 		}),
 		op("$group", bson.D{
 			e("_id", nil), e("pending", count(pending)), e("due", count(due)), e("leased", count("$leased")),

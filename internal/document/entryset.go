@@ -14,33 +14,35 @@ const SeqSize = 32
 // share a sequence number after the counters are restored from a backup, so each document is compared only
 // with its own entries. A set with timers must hold only one execution.
 type EntrySet struct {
-	ids   []string
-	keys  [][]Key
-	index map[string]int
+	executionIDs     []string
+	keysPerExecution [][]Key
+	indexByID        map[string]int
 }
 
 // Add adds entries of the execution with the given ID.
 func (s *EntrySet) Add(id string, keys []Key) {
-	if i, ok := s.index[id]; ok {
-		s.keys[i] = append(s.keys[i][:len(s.keys[i]):len(s.keys[i])], keys...)
+	if i, ok := s.indexByID[id]; ok {
+		s.keysPerExecution[i] = append(s.keysPerExecution[i][:len(s.keysPerExecution[i]):len(s.keysPerExecution[i])], keys...)
 		return
 	}
-	if s.index == nil {
-		s.index = map[string]int{}
+	if s.indexByID == nil {
+		s.indexByID = map[string]int{}
 	}
-	s.index[id] = len(s.ids)
-	s.ids, s.keys = append(s.ids, id), append(s.keys, keys)
+	s.indexByID[id] = len(s.executionIDs)
+	s.executionIDs, s.keysPerExecution = append(s.executionIDs, id), append(s.keysPerExecution, keys)
 }
 
 // IDs returns the IDs of the executions in the set.
-func (s *EntrySet) IDs() []string { return s.ids }
+func (s *EntrySet) IDs() []string { return s.executionIDs }
 
-// entriesOf returns a set for an update whose filter already selects a single execution.
-func entriesOf(keys ...Key) *EntrySet { return &EntrySet{ids: []string{""}, keys: [][]Key{keys}} }
+// newEntrySet returns a set without an execution ID, for an update whose filter selects a single execution.
+func newEntrySet(keys ...Key) *EntrySet {
+	return &EntrySet{executionIDs: []string{""}, keysPerExecution: [][]Key{keys}}
+}
 
-// seqs returns an expression for the sequence numbers of a kind that the set holds for the current document.
-// It returns nil if the set has no entry of that kind.
-func (s *EntrySet) seqs(kind Kind) bson.D {
+// seqNumbersExpr returns an expression for the sequence numbers of a kind that the set holds for the current
+// document. It returns nil if the set has no entry of that kind.
+func (s *EntrySet) seqNumbersExpr(kind Kind) bson.D {
 	found := false
 	appendSeqs := func(dst []byte, keys []Key) []byte {
 		n := 0
@@ -52,16 +54,16 @@ func (s *EntrySet) seqs(kind Kind) bson.D {
 		return dst
 	}
 	var seqs bson.D
-	if len(s.ids) == 1 {
-		seqs = literal(buildArray(func(dst []byte) []byte { return appendSeqs(dst, s.keys[0]) }))
+	if len(s.executionIDs) == 1 {
+		seqs = literal(buildArray(func(dst []byte) []byte { return appendSeqs(dst, s.keysPerExecution[0]) }))
 	} else {
 		lists := buildArray(func(dst []byte) []byte {
-			for i, keys := range s.keys {
+			for i, keys := range s.keysPerExecution {
 				dst = rawbson.AppendArray(dst, rawbson.ArrayKey(i), func(dst []byte) []byte { return appendSeqs(dst, keys) })
 			}
 			return dst
 		})
-		seqs = op("$arrayElemAt", bson.A{literal(lists), op("$indexOfArray", bson.A{literal(s.ids), "$_id"})})
+		seqs = op("$arrayElemAt", bson.A{literal(lists), op("$indexOfArray", bson.A{literal(s.executionIDs), "$_id"})})
 	}
 	if !found {
 		return nil
@@ -69,8 +71,8 @@ func (s *EntrySet) seqs(kind Kind) bson.D {
 	return seqs
 }
 
-func (s *EntrySet) timers() (timers []Key) {
-	for _, keys := range s.keys {
+func (s *EntrySet) timerKeys() (timers []Key) {
+	for _, keys := range s.keysPerExecution {
 		for _, k := range keys {
 			if k.Kind == Timers {
 				timers = append(timers, k)
@@ -80,18 +82,18 @@ func (s *EntrySet) timers() (timers []Key) {
 	return timers
 }
 
-// comparePending returns conditions that compare a document's pending events and spawns with those in s,
-// using the operator $eq or $setIsSubset. Kinds that relays do not deliver are ignored.
-func (r *Rules) comparePending(operator string, s *EntrySet) (conditions bson.D) {
+// pendingSeqsFilter returns conditions that compare a document's pending events and spawns with those in s,
+// using the operator $eq or $setIsSubset. Entry kinds that relays do not deliver are ignored.
+func (r *Rules) pendingSeqsFilter(operator string, s *EntrySet) (conditions bson.D) {
 	var all bson.A
 	for _, kind := range SequencedKinds {
 		if !r.Relayed.Has(kind) {
 			continue
 		}
-		if seqs := s.seqs(kind); seqs != nil {
-			all = append(all, compare(mapped(orEmptyArray("$"+kind.Field()), "$$this.seq"), operator, seqs))
+		if seqs := s.seqNumbersExpr(kind); seqs != nil {
+			all = append(all, compare(mapExpr(orEmptyArray("$"+kind.Field()), "$$this.seq"), operator, seqs))
 		} else {
-			conditions = append(conditions, noEntries(kind))
+			conditions = append(conditions, noPendingEntriesFilter(kind))
 		}
 	}
 	if len(all) > 0 {
@@ -100,5 +102,4 @@ func (r *Rules) comparePending(operator string, s *EntrySet) (conditions bson.D)
 	return conditions
 }
 
-// noEntries returns a condition that matches if no event or spawn of the given kind is pending.
-func noEntries(kind Kind) bson.E { return e(kind.Field()+".0", op("$exists", false)) }
+func noPendingEntriesFilter(kind Kind) bson.E { return e(kind.Field()+".0", op("$exists", false)) }

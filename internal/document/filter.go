@@ -26,24 +26,24 @@ func (r *Rules) CommitFilter(c *Commit) bson.Raw {
 		})
 	}
 	if c.Trace != nil && !c.ServerTraceIndex {
-		dst = c.appendTraceGuard(dst)
+		dst = c.appendTraceIndexCondition(dst)
 	}
-	dst = c.appendOrderGuard(dst)
+	dst = c.appendSeqOrderConditions(dst)
 	if c.Acks.Token != "" {
 		dst = bsoncore.AppendStringElement(dst, "lease.token", c.Acks.Token)
 	}
 	if c.ReplacesEvents() {
-		dst = r.appendOnlyAckedGuard(dst, c)
+		dst = r.appendNoUnackedEntriesCondition(dst, c)
 	}
-	if c.needsPipeline() {
-		dst = bsoncore.AppendDocumentElement(dst, "$expr", bsoncore.Document(c.typeGuard()))
+	if c.needsPipelineUpdate() {
+		dst = bsoncore.AppendDocumentElement(dst, "$expr", bsoncore.Document(c.fieldTypeCheckExpr()))
 	}
-	return rawbson.EndDocument(c.appendAckGuards(dst), start)
+	return rawbson.EndDocument(c.appendAckConditions(dst), start)
 }
 
-// appendAckGuards appends conditions that the acked timers have not been reset, and that no acked entry has
-// been dead-lettered. The second is omitted if the update removes dead letters.
-func (c *Commit) appendAckGuards(dst []byte) []byte {
+// appendAckConditions appends filter conditions that no acked timer has been reset and, unless the update
+// removes dead letters, that no acked entry has been dead-lettered.
+func (c *Commit) appendAckConditions(dst []byte) []byte {
 	for _, t := range c.AckedTimers {
 		dst = rawbson.AppendDocument(dst, "timers."+t.Field, func(dst []byte) []byte {
 			dst = bsoncore.AppendDoubleElement(dst, "$gte", t.At-TimeTolerance)
@@ -58,7 +58,7 @@ func (c *Commit) appendAckGuards(dst []byte) []byte {
 	if c.RemovesDeadLetters {
 		return dst
 	}
-	var seqs, times []bsoncore.Value // matching an unrelated dead letter only forces the slower pipeline update
+	var seqs, times []bsoncore.Value // a false match with an unrelated dead letter is harmless: the commit retries as a slower pipeline update
 	for _, k := range c.Acks.Keys {
 		if k.Kind == Timers {
 			times = append(times, bsoncore.Value{Type: bsoncore.TypeDouble, Data: bsoncore.AppendDouble(nil, k.At)})
@@ -66,38 +66,39 @@ func (c *Commit) appendAckGuards(dst []byte) []byte {
 			seqs = append(seqs, bsoncore.Value{Type: bsoncore.TypeInt64, Data: bsoncore.AppendInt64(nil, k.Seq)})
 		}
 	}
-	return appendNoneOf(appendNoneOf(dst, "dead.seq", seqs), "dead.fire_at", times)
+	return appendNotInCondition(appendNotInCondition(dst, "dead.seq", seqs), "dead.fire_at", times)
 }
 
-// appendNoneOf appends a $nin condition on path, unless values is empty.
-func appendNoneOf(dst []byte, path string, values []bsoncore.Value) []byte {
+func appendNotInCondition(dst []byte, path string, values []bsoncore.Value) []byte {
 	if len(values) == 0 {
 		return dst
 	}
 	return rawbson.AppendDocument(dst, path, func(dst []byte) []byte { return bsoncore.BuildArrayElement(dst, "$nin", values...) })
 }
 
-// AppliedFilter matches the document if it contains this commit, or if later commits have reused its slot.
+// AppliedFilter matches the document if it stores this commit's ID, or is so many versions ahead that the ID
+// would have been overwritten.
 func (c *Commit) AppliedFilter() bson.D {
-	return append(ByID(c.ID), containsCommit(c.OldVersion+1, c.CommitID))
+	return append(ByID(c.ID), containsCommitFilter(c.OldVersion+1, c.CommitID))
 }
 
-// containsCommit returns a condition that commit id created version, or that its slot has been reused.
-func containsCommit(version int64, id CommitID) bson.E {
+// containsCommitFilter matches a document in which commit id created version, or which is so many versions
+// ahead that the ID would have been overwritten.
+func containsCommitFilter(version int64, id CommitID) bson.E {
 	return e("$or", bson.A{op("commits."+SlotKey(version), bson.ObjectID(id)), op("version", op("$gte", version+CommitSlots))})
 }
 
-// appendTraceGuard appends a condition that the trace step's index is still the next free index.
-func (c *Commit) appendTraceGuard(dst []byte) []byte {
-	if c.hasTraceNext {
+// appendTraceIndexCondition appends a condition that the trace step's index is still the next free index.
+func (c *Commit) appendTraceIndexCondition(dst []byte) []byte {
+	if c.hasTraceNextField {
 		return rawbson.AppendInt(dst, "trace_next", c.TraceIndex)
 	}
 	return bsoncore.AppendNullElement(dst, "trace_next")
 }
 
-// appendOrderGuard appends conditions that all stored sequence numbers are lower than the new ones. A kind
-// whose seq_hi is known needs none: the version and commit ID conditions prove it unchanged.
-func (c *Commit) appendOrderGuard(dst []byte) []byte {
+// appendSeqOrderConditions appends conditions that all stored sequence numbers are lower than the new ones.
+// It skips an entry kind whose highest number is known: the version and commit ID checks prove it unchanged.
+func (c *Commit) appendSeqOrderConditions(dst []byte) []byte {
 	for _, kind := range SequencedKinds {
 		if c.Count(kind) == 0 || c.Base.Version != 0 && c.Base.SeqHigh[kind] != 0 {
 			continue
@@ -117,12 +118,12 @@ func (c *Commit) appendOrderGuard(dst []byte) []byte {
 	return dst
 }
 
-// appendOnlyAckedGuard appends conditions that no events or spawns are pending other than the acked events.
-func (r *Rules) appendOnlyAckedGuard(dst []byte, c *Commit) []byte {
+// appendNoUnackedEntriesCondition requires that the events that c acks are the only pending events or spawns.
+func (r *Rules) appendNoUnackedEntriesCondition(dst []byte, c *Commit) []byte {
 	acked := c.Acks.Seqs[Outbox]
 	conditions := op("outbox", bson.D{e("$not", op("$elemMatch", op("seq", op("$nin", append([]int64{}, acked...))))), e("$size", len(acked))})
 	if r.Relayed.Has(Spawns) {
-		conditions = append(conditions, noEntries(Spawns))
+		conditions = append(conditions, noPendingEntriesFilter(Spawns))
 	}
 	for _, condition := range conditions {
 		dst = bsoncore.AppendDocumentElement(dst, condition.Key, bsoncore.Document(rawbson.MustMarshal(condition.Value.(bson.D))))
@@ -130,7 +131,7 @@ func (r *Rules) appendOnlyAckedGuard(dst []byte, c *Commit) []byte {
 	return dst
 }
 
-// appendCommitID appends id, or null if id is zero. In a filter, null also matches an absent slot.
+// appendCommitID appends id, or null if id is zero. In a filter, null also matches an absent field.
 func appendCommitID(dst []byte, key string, id CommitID) []byte {
 	if id == (CommitID{}) {
 		return bsoncore.AppendNullElement(dst, key)

@@ -21,10 +21,10 @@ type Labels string
 const UnknownLabels Labels = "unknown"
 
 // LabelsOf converts a map to Labels.
-func LabelsOf(labels map[string]string) Labels { return labelsFrom(encodeLabels(labels)) }
+func LabelsOf(labels map[string]string) Labels { return labelsFromPairs(encodeLabels(labels)) }
 
-// encodeLabels returns sorted "key=value" strings, so that equal labels produce equal arrays. An equals sign
-// in a key is escaped, so the first one in a string always ends the key.
+// encodeLabels returns sorted "key=value" strings, so that equal labels produce equal arrays. Keys have "="
+// escaped, so the first "=" in a string always ends the key.
 func encodeLabels(labels map[string]string) []string {
 	pairs := make([]string, 0, len(labels))
 	for key, value := range labels {
@@ -39,7 +39,7 @@ var (
 	labelUnescaper = strings.NewReplacer("%25", "%", "%3D", "=")
 )
 
-func labelsFrom(pairs []string) Labels {
+func labelsFromPairs(pairs []string) Labels {
 	if len(pairs) == 0 {
 		return ""
 	}
@@ -47,9 +47,9 @@ func labelsFrom(pairs []string) Labels {
 	return Labels(array)
 }
 
-func (l Labels) pairs() (pairs []string) {
+func (l Labels) keyValuePairs() (pairs []string) {
 	if l != "" {
-		_ = json.Unmarshal([]byte(l), &pairs) // labelsFrom produced valid JSON
+		_ = json.Unmarshal([]byte(l), &pairs) // labelsFromPairs produced valid JSON
 	}
 	return pairs
 }
@@ -60,14 +60,14 @@ func (l Labels) ByKey() map[string]string {
 		return nil
 	}
 	labels := map[string]string{}
-	for _, text := range l.pairs() {
+	for _, text := range l.keyValuePairs() {
 		key, value, _ := strings.Cut(text, "=")
 		labels[labelUnescaper.Replace(key)] = value
 	}
 	return labels
 }
 
-// Labels reads the labels.
+// Labels decodes the document's labels array.
 func (r *Reader) Labels() Labels {
 	var pairs []string
 	for i, v := range r.Values("labels") {
@@ -77,13 +77,13 @@ func (r *Reader) Labels() Labels {
 		}
 		pairs = append(pairs, text)
 	}
-	return labelsFrom(pairs)
+	return labelsFromPairs(pairs)
 }
 
 // labelsOrUnknown returns UnknownLabels if the labels are damaged. Load does not fail on such damage, because
 // the next commit rewrites the labels.
 func (r *Reader) labelsOrUnknown() Labels {
-	scratch := Reader{doc: r.doc, fields: r.fields}
+	scratch := Reader{doc: r.doc, parsedFields: r.parsedFields}
 	labels := scratch.Labels()
 	if scratch.Damage != nil {
 		return UnknownLabels
@@ -100,14 +100,13 @@ func (c *Commit) appendLabels(dst []byte) []byte {
 		return dst
 	}
 	return rawbson.AppendArray(dst, "labels", func(dst []byte) []byte {
-		for i, text := range c.Labels.pairs() {
+		for i, text := range c.Labels.keyValuePairs() {
 			dst = bsoncore.AppendStringElement(dst, rawbson.ArrayKey(i), text)
 		}
 		return dst
 	})
 }
 
-// appendUnsetLabels appends an $unset field for the labels array if the commit removes the last label.
 func (c *Commit) appendUnsetLabels(dst []byte) []byte {
 	if !c.changesLabels() || c.Labels != "" {
 		return dst
@@ -115,8 +114,7 @@ func (c *Commit) appendUnsetLabels(dst []byte) []byte {
 	return bsoncore.AppendStringElement(dst, "labels", "")
 }
 
-// labelsAfter returns the labels of the document once the commit has been applied.
-func (c *Commit) labelsAfter() Labels {
+func (c *Commit) labelsAfterCommit() Labels {
 	if c.Labels == UnknownLabels {
 		return c.Base.Labels
 	}

@@ -6,23 +6,23 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Lease is the decoded lease of a document: the exclusive right to deliver its entries, and the attempt
-// history of its first entry.
+// Lease is the decoded lease of a document: the exclusive right to deliver its pending entries. It also holds
+// the attempt history of the first of those entries.
 type Lease struct {
 	Token        string  // empty if the lease has no holder; Until may then be the end of a backoff
 	Until        float64 // expiry time
 	HasUntil     bool    // Until is set
-	Attempts     int     // attempts of the entry that was first at the claim
+	Attempts     int     // delivery attempts of the entry that was next to deliver at claim time
 	Crashes      int     // consecutive earlier attempts that ended in a crash
 	Crashed      bool    // an earlier lease expired, and no handler error has been stored since
-	Queued       bool    // the lease may be waiting for a worker, so a crash does not count
-	Excused      int     // attempts whose lease expired while queued
-	FailingSince float64 // time of the first handler error for the first entry
+	Queued       bool    // the lease may be waiting for a worker, so its expiry does not count as a crash
+	Excused      int     // attempts whose lease expired while waiting for a worker
+	FailingSince float64 // time of the first handler error for the entry named by Head
 	HasFailed    bool    // FailingSince is set
-	Head         string  // name of the entry that Attempts refers to; empty means whichever is first
-	Cause        string  // last handler error for the first entry
+	Head         string  // name of the entry whose attempts are counted; empty means the next to deliver
+	Cause        string  // last handler error for the entry named by Head
 	StuckSince   float64 // time of the first failure or crash; 0 if unknown
-	RetryAt      float64 // end of a backoff that timers may overtake; 0 if none
+	RetryAt      float64 // end of an event's backoff during which timers may still fire; 0 if none
 }
 
 // LeaseOf returns the lease of a document, or the zero Lease if it has none.
@@ -47,8 +47,8 @@ func readLease(lease bson.RawValue) (l Lease) {
 // HeldBy matches an execution whose lease has the given token.
 func HeldBy(id, token string) bson.D { return append(ByID(id), e("lease.token", token)) }
 
-// HeldByAny matches the executions in ids whose lease has any of the tokens. One claim stores its token in
-// many documents, so an execution may match through a token that the caller listed for another.
+// HeldByAny matches the executions in ids whose lease has any of the tokens. IDs and tokens are not paired: a
+// claim stores one token in many documents, so an execution may match a token listed for a different ID.
 func HeldByAny(ids, tokens []string) bson.D {
 	return append(AnyID(ids), e("lease.token", op("$in", tokens)))
 }
@@ -76,8 +76,8 @@ func IntactLeaseQuery(id, token string) Query {
 	return q
 }
 
-// StillCommittedFilter matches a document found by LeasedQuery if it still contains the commit that was then
-// its latest. A standalone server that has crashed since the read may have lost that commit.
+// StillCommittedFilter matches a document found by LeasedQuery unless its latest commit has been lost since
+// that read, which can happen when a standalone server crashes.
 func StillCommittedFilter(doc bson.Raw) bson.D {
 	filter := bson.D{e("_id", doc.Lookup("_id"))}
 	version, ok := rawbson.WholeNumber(doc.Lookup("version"))
@@ -86,7 +86,7 @@ func StillCommittedFilter(doc bson.Raw) bson.D {
 	}
 	filter = append(filter, e("version", op("$gte", version)))
 	if slot := SlotOf(doc, version); slot.IsForVersion(version) {
-		filter = append(filter, containsCommit(version, slot))
+		filter = append(filter, containsCommitFilter(version, slot))
 	}
 	return filter
 }

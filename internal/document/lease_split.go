@@ -17,16 +17,17 @@ import (
 // The top level describes the entry being attempted, so attempts and crashes are counted as in any lease.
 // Between attempts it describes the event, as claimers without split-lease support expect.
 const (
-	retryAtPath      = "$lease.retry_at"       // end of the event's backoff; lease.until would also delay timers
-	passedStatePath  = "$lease.passed"         // the event's state during a timer's attempt
-	timerStatePath   = "$lease.timer"          // the timer's state after it failed or crashed
-	timerWasLastPath = "$lease.timer_was_last" // if both are due, the event is attempted next
+	retryAtPath             = "$lease.retry_at"       // end of the event's backoff; lease.until would also delay timers
+	overtakenEventStatePath = "$lease.passed"         // the event's attempts and backoff while a timer is delivered
+	timerRetryStatePath     = "$lease.timer"          // the timer's attempts and backoff after it failed or crashed
+	timerAttemptedLastPath  = "$lease.timer_was_last" // set after a timer's attempt, so that a due event goes next
 )
 
-// WithSplitLeases returns a copy of r whose updates handle split leases. Those updates are more expensive.
+// WithSplitLeases returns a copy of r whose updates handle leases that store separate backoffs for events and
+// timers. Those updates are more expensive.
 func (r *Rules) WithSplitLeases() *Rules {
 	split := *r
-	split.splitLeases = true
+	split.separateTimerBackoff = true
 	return &split
 }
 
@@ -35,87 +36,92 @@ func (r *Rules) PassableRetryLease(now, until float64, cause string, failed []Ke
 	return mergeObjects(r.RetryLease(now, now, cause, failed), op("retry_at", until))
 }
 
-// timerMayPass matches an execution with a due timer that may overtake a backoff and has not itself failed.
-func timerMayPass(now float64) bson.D {
+// timerMayOvertakeBackoffFilter matches an execution with a due timer that has not failed, and that may fire
+// while an event is backing off.
+func timerMayOvertakeBackoffFilter(now float64) bson.D {
 	return bson.D{e("lease.retry_at", op("$exists", true)), e("lease.timer", nil), e("timer_at", op("$lte", now))}
 }
 
-// nextTimerDelivery returns an expression for the time at which the first timer is due, including its backoff
-// in a split lease, or null if there is no timer.
-func nextTimerDelivery(now any) bson.D {
-	at := op("$min", bson.A{cond(timersAreDamaged, now, nil), earliestTimerOrNull})
-	return let("at", at, cond(compare("$$at", "$eq", nil), nil, op("$max", bson.A{"$$at", timeOrNull(timerStatePath + ".until")})))
+// nextTimerDeliveryExpr returns an expression for the later of the earliest timer's time and the end of that
+// timer's backoff, or null if there is no timer.
+func nextTimerDeliveryExpr(now any) bson.D {
+	at := op("$min", bson.A{cond(timersAreDamagedExpr, now, nil), earliestTimerOrNullExpr})
+	return letExpr("at", at, cond(compare("$$at", "$eq", nil), nil, op("$max", bson.A{"$$at", timeOrNullExpr(timerRetryStatePath + ".until")})))
 }
 
-// nextEventDelivery returns an expression for the later of now and the end of the event's backoff.
-func nextEventDelivery(now any) bson.D { return op("$max", bson.A{now, timeOrNull(retryAtPath)}) }
+// nextEventDeliveryExpr returns an expression for the later of now and the end of the event's backoff.
+func nextEventDeliveryExpr(now any) bson.D {
+	return op("$max", bson.A{now, timeOrNullExpr(retryAtPath)})
+}
 
-// splitClaimUpdate is ClaimUpdate for a relay that lets timers overtake events. A compact or minimal lease
-// has no space for two states, so it is always taken for the event.
-func (r *Rules) splitClaimUpdate(now float64, t ClaimParams, token string, size LeaseSize) bson.A {
-	// An expired timer lease keeps a token as evidence of the crash. Replace the token, so that the old
-	// holder does not regain the lease when that state returns to the top level.
-	crashed := mergeObjects("$lease", op("token", cond(leaseExpired, "expired", remove)))
-	stages := bson.A{restoreEventState(now, crashed), r.dropStaleState(now, true), op("$set", r.dueFields(now, op("$max", bson.A{dueAtKeepingPosition(now), heldUntil(now)})))}
+// claimUpdateWithTimerOvertaking is ClaimUpdate for a relay that fires timers while an event is backing off.
+// Only a FullLease has space for both attempt counts, so a smaller lease is always taken for the event.
+func (r *Rules) claimUpdateWithTimerOvertaking(now float64, t ClaimParams, token string, size LeaseSize) bson.A {
+	// If a lease taken for a timer has expired, its state keeps a token as evidence of the crash. Store a
+	// dummy token, so that the old holder cannot regain the lease when the timer is next attempted.
+	crashed := mergeObjects("$lease", op("token", cond(leaseExpiredExpr, "expired", removeField)))
+	stages := bson.A{restoreEventRetryStateStage(now, crashed), r.dropStaleRetryStateStage(now, true), op("$set", r.setDueTimeFields(now, op("$max", bson.A{dueAtKeepingQueuePositionExpr(now), activeLeaseEndExpr(now)})))}
 	if size == FullLease {
-		stages = append(stages, chooseTimer(now))
+		stages = append(stages, chooseTimerOrEventStage(now))
 	}
-	lease := append(r.newLease(now, t, token), e("passed", documentOrRemove(passedStatePath)), e("timer", documentOrRemove(timerStatePath)))
-	return append(stages, r.grantLease(now, t, lease, size)...)
+	lease := append(r.newLeaseExpr(now, t, token), e("passed", subdocumentOrRemoveExpr(overtakenEventStatePath)), e("timer", subdocumentOrRemoveExpr(timerRetryStatePath)))
+	return append(stages, r.grantLeaseStages(now, t, lease, size)...)
 }
 
-// chooseTimer returns a stage that moves the timer's state to the top level if the timer is to be attempted
-// next. The timer and the event alternate while both are due, so neither starves.
-func chooseTimer(now float64) bson.D {
-	due := compare(orElse(nextTimerDelivery(now), float64(maxUnixSeconds)), "$lte", now)
-	timerIsNext := and(isTime(retryAtPath), due, or(compare(retryAtPath, "$gt", now), compare(timerWasLastPath, "$ne", true)))
-	return setLease(cond(timerIsNext, mergeObjects(documentOrRemove(timerStatePath), op("passed", withoutField("timer", "$lease"))), "$lease"))
+// chooseTimerOrEventStage returns a stage that prepares the lease for the timer, if the timer is to be
+// attempted before the failed event. The two alternate while both are due, so neither starves.
+func chooseTimerOrEventStage(now float64) bson.D {
+	due := compare(ifNull(nextTimerDeliveryExpr(now), float64(maxUnixSeconds)), "$lte", now)
+	timerIsNext := and(isTimeExpr(retryAtPath), due, or(compare(retryAtPath, "$gt", now), compare(timerAttemptedLastPath, "$ne", true)))
+	return setLeaseStage(cond(timerIsNext, mergeObjects(subdocumentOrRemoveExpr(timerRetryStatePath), op("passed", withoutField("timer", "$lease"))), "$lease"))
 }
 
-// finishSplitLease returns the stages that replace a possibly split lease with next, keeping the state of the
-// entry that was not attempted.
-func (r *Rules) finishSplitLease(next any, now float64) bson.A {
-	kept := cond(isDocument(passedStatePath), mergeObjects("$$next", op("passed", passedStatePath)),
-		cond(isDocument(timerStatePath), mergeObjects(op("until", now), "$$next", op("timer", timerStatePath)), "$$next"))
-	return bson.A{setLease(let("next", next, kept)), restoreEventState(now, "$lease"), r.dropStaleState(now, true)}
+// replaceLeaseKeepingOtherBackoff returns the stages that replace the lease with next. If the lease tracks
+// both an event and a timer, the attempts and backoff of the one that was not attempted are kept.
+func (r *Rules) replaceLeaseKeepingOtherBackoff(next any, now float64) bson.A {
+	kept := cond(isDocument(overtakenEventStatePath), mergeObjects("$$next", op("passed", overtakenEventStatePath)),
+		cond(isDocument(timerRetryStatePath), mergeObjects(op("until", now), "$$next", op("timer", timerRetryStatePath)), "$$next"))
+	return bson.A{setLeaseStage(letExpr("next", next, kept)), restoreEventRetryStateStage(now, "$lease"), r.dropStaleRetryStateStage(now, true)}
 }
 
-// restoreEventState returns a stage that moves the event's state to the top level after a timer's attempt.
-func restoreEventState(now float64, timer any) bson.D {
-	restored := mergeObjects(passedStatePath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
-	return setLease(cond(isDocument(passedStatePath), restored, "$lease"))
+// restoreEventRetryStateStage returns a stage that, after a timer's attempt, moves the event's attempts and
+// backoff from lease.passed back to the top level of the lease.
+func restoreEventRetryStateStage(now float64, timer any) bson.D {
+	restored := mergeObjects(overtakenEventStatePath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
+	return setLeaseStage(cond(isDocument(overtakenEventStatePath), restored, "$lease"))
 }
 
-// dropStaleState returns a stage that, if when is true, removes from a split lease the state and backoff of
-// an entry that is no longer the first of its kind. If no event is left, the timer's state becomes the lease.
-func (r *Rules) dropStaleState(now float64, when any) bson.D {
+// dropStaleRetryStateStage returns a stage that, if when is true, discards the attempts and backoff of an
+// event or timer that is no longer the next of its kind. It changes only leases that track the two
+// separately. If no event is left, the timer's state becomes the lease.
+func (r *Rules) dropStaleRetryStateStage(now float64, when any) bson.D {
 	var pending bson.A
 	for _, kind := range SequencedKinds {
 		if r.Relayed.Has(kind) {
-			pending = append(pending, hasEntries(kind.Field()))
+			pending = append(pending, hasEntriesExpr(kind.Field()))
 		}
 	}
-	current := and(isTime(timerStatePath+".until"), or(isUnset(timerStatePath+".head"), compare(timerStatePath+".head", "$eq", firstTimerName)))
-	event := cond(attemptsBelongTo(r.headName()), withoutField("timer", "$lease"), cond(isDocument("$$timer"), op("until", now), remove))
-	both := let("event", event, cond(isDocument("$$event"), mergeObjects("$$event", op("timer", "$$timer")), remove))
-	split := and(when, isDocument("$lease"), not(and(isUnset(retryAtPath), isUnset(timerStatePath))))
-	return setLease(cond(split, let("timer", cond(current, timerStatePath, remove), cond(op("$or", pending), both, "$$timer")), "$lease"))
+	current := and(isTimeExpr(timerRetryStatePath+".until"), or(isUnset(timerRetryStatePath+".head"), compare(timerRetryStatePath+".head", "$eq", firstTimerNameExpr)))
+	event := cond(attemptsBelongToEntryExpr(r.firstEntryNameExpr()), withoutField("timer", "$lease"), cond(isDocument("$$timer"), op("until", now), removeField))
+	both := letExpr("event", event, cond(isDocument("$$event"), mergeObjects("$$event", op("timer", "$$timer")), removeField))
+	split := and(when, isDocument("$lease"), not(and(isUnset(retryAtPath), isUnset(timerRetryStatePath))))
+	return setLeaseStage(cond(split, letExpr("timer", cond(current, timerRetryStatePath, removeField), cond(op("$or", pending), both, "$$timer")), "$lease"))
 }
 
-// resetNestedAttempts is resetAttempts for the nested state of a split lease.
-func resetNestedAttempts(k Key) bson.D {
+// resetNestedAttemptCountStage discards an attempt count of entry k stored in lease.passed or lease.timer.
+func resetNestedAttemptCountStage(k Key) bson.D {
 	field := "passed"
 	if k.Kind == Timers {
 		field = "timer"
 	}
 	state := "$lease." + field
-	reset := mergeObjects("$lease", op(field, mergeObjects(state, op("head", ackedHead))))
-	return setLease(cond(compare(state+".head", "$eq", k.headNames()[0]), reset, "$lease"))
+	reset := mergeObjects("$lease", op(field, mergeObjects(state, op("head", removedEntryName))))
+	return setLeaseStage(cond(compare(state+".head", "$eq", k.entryNameExprs()[0]), reset, "$lease"))
 }
 
-func setLease(to bson.D) bson.D            { return op("$set", op("lease", to)) }
-func documentOrRemove(path string) bson.D  { return cond(isDocument(path), path, remove) }
-func mergeObjects(documents ...any) bson.D { return op("$mergeObjects", bson.A(documents)) }
+func setLeaseStage(to bson.D) bson.D             { return op("$set", op("lease", to)) }
+func subdocumentOrRemoveExpr(path string) bson.D { return cond(isDocument(path), path, removeField) }
+func mergeObjects(documents ...any) bson.D       { return op("$mergeObjects", bson.A(documents)) }
 func withoutField(field string, doc any) bson.D {
 	return op("$unsetField", bson.D{e("field", field), e("input", doc)})
 }
@@ -125,8 +131,8 @@ func IsSplit(doc bson.Raw) bool {
 	return !rawbson.IsMissing(rawbson.LookupNested(doc, "lease", "retry_at")) || !rawbson.IsMissing(rawbson.LookupNested(doc, "lease", "timer"))
 }
 
-// PassedLease returns the state of the event that a timer is overtaking. ok is false if the lease was not
-// taken for such a timer.
+// PassedLease returns the attempts and backoff of the failed event that a timer is overtaking. ok is false if
+// the lease was not taken for such a timer.
 func PassedLease(doc bson.Raw) (l Lease, ok bool) {
 	passed := rawbson.LookupNested(doc, "lease", "passed")
 	return readLease(passed), passed.Type == bson.TypeEmbeddedDocument
@@ -143,27 +149,28 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	claimed, _ := doc.Lookup("claimed").BooleanOK()
 	switch {
 	case !claimed:
-		return r.onlyKinds(!isAfter(rawbson.Field(lease, "retry_at"), now), !isAfter(rawbson.Field(timer, "until"), now)).ReadPending(doc, now)
+		return r.limitedToEntryKinds(!isFutureTime(rawbson.Field(lease, "retry_at"), now), !isFutureTime(rawbson.Field(timer, "until"), now)).ReadPending(doc, now)
 	case passed.Type == bson.TypeEmbeddedDocument:
-		// Deliver one timer at a time: its handler may withdraw the failing event, and the remaining events
-		// then go before the next timer.
+		// Deliver one timer at a time. Its handler may remove the failing event, and the remaining events
+		// must then be delivered before the next timer.
 		w := r.OnlyTimers().ReadPending(doc, now)
-		passed := r.onlyKinds(true, false).ReadPending(doc, now)
+		passed := r.limitedToEntryKinds(true, false).ReadPending(doc, now)
 		w.Timers, w.More, w.Split, w.Passed = w.Timers[:min(len(w.Timers), 1)], true, true, &passed
 		return w
 	case timer.Type == bson.TypeEmbeddedDocument:
-		w := r.onlyKinds(true, false).ReadPending(doc, now)
+		w := r.limitedToEntryKinds(true, false).ReadPending(doc, now)
 		w.More, w.Split = true, true
 		return w
 	}
-	return r.readRound(doc, now, rawbson.Field(lease, "round"))
+	return r.readLeftoverEntries(doc, now, rawbson.Field(lease, "round"))
 }
 
 // OnlyTimers returns a copy of r for which ReadPending ignores events and spawns.
-func (r *Rules) OnlyTimers() *Rules { return r.onlyKinds(false, true) }
+func (r *Rules) OnlyTimers() *Rules { return r.limitedToEntryKinds(false, true) }
 
-// onlyKinds returns a copy of r limited to the selected kinds; events includes spawns.
-func (r *Rules) onlyKinds(events, timers bool) *Rules {
+// limitedToEntryKinds returns a copy of r that ignores events and spawns unless events is true, and timers
+// unless timers is true.
+func (r *Rules) limitedToEntryKinds(events, timers bool) *Rules {
 	limited := *r
 	if !events {
 		limited.Relayed &= 1 << Timers
@@ -174,7 +181,7 @@ func (r *Rules) onlyKinds(events, timers bool) *Rules {
 	return &limited
 }
 
-func isAfter(v bson.RawValue, now float64) bool {
+func isFutureTime(v bson.RawValue, now float64) bool {
 	at, ok := ReadSeconds(v)
 	return ok && at > now
 }

@@ -21,49 +21,49 @@ type Listing struct {
 }
 
 // Query returns a query for the matching documents after an ID, in ID order. It also finds documents written
-// by harel, which have no header fields; the caller must check those with Matches. The filter is shaped so
-// that one index, or a merge of two, provides the ID order without a sort.
+// by the Python library harel, which lack the filtered fields; the caller must check those with Matches. The
+// filter is shaped so that one index, or a merge of two, provides the ID order without a sort.
 func (l Listing) Query(after string, limit int) Query {
-	return Query{Filter: l.filter(after), Fields: RowFields, Sort: ascending("_id"), Limit: limit}
+	return Query{Filter: l.pageFilter(after), Fields: RowFields, Sort: ascendingSort("_id"), Limit: limit}
 }
 
-func (l Listing) filter(after string) bson.D {
-	filter := bson.D{e("_id", l.idRange(after))}
+func (l Listing) pageFilter(afterID string) bson.D {
+	filter := bson.D{e("_id", l.idRangeFilter(afterID))}
 	if l.DefinitionID != "" {
 		filter = append(filter, e("definition_id", l.DefinitionID))
 	}
 	if len(l.Labels) > 0 {
 		filter = append(filter, e("labels", op("$all", encodeLabels(l.Labels))))
 	}
-	filter = append(filter, notStub)
+	filter = append(filter, excludeUncommittedFilter)
 	if l.RootsOnly {
 		filter = append(filter, e("parent_id", nil))
 	}
 	if l.ParentID != "" { // needs a separate $or branch: allowing a null parent_id would match every root
 		byParent := bson.D{e("parent_id", l.ParentID)}
-		return op("$or", bson.A{slices.Concat(filter, byParent, l.statusFilter(), l.timeFilter()), slices.Concat(filter, writtenByHarel)})
+		return op("$or", bson.A{slices.Concat(filter, byParent, l.statusFilter(), l.timeFilter()), slices.Concat(filter, missingStatusFilter)})
 	}
 	filter = append(filter, l.statusFilter(nil)...)
 	if times := l.timeFilter(); len(times) > 0 {
-		filter = append(filter, e("$or", bson.A{writtenByHarel, times}))
+		filter = append(filter, e("$or", bson.A{missingStatusFilter, times}))
 	}
 	return filter
 }
 
-// notStub excludes documents that only AppendTrace has written.
-var notStub = e("$nor", bson.A{bson.D{e("version", nil), e("data", nil)}})
+// excludeUncommittedFilter excludes documents that hold only trace steps and were never committed.
+var excludeUncommittedFilter = e("$nor", bson.A{bson.D{e("version", nil), e("data", nil)}})
 
-// writtenByHarel matches documents that have no top-level header fields.
-var writtenByHarel = bson.D{e("status", nil)}
+// missingStatusFilter matches documents without a top-level status, as the Python library harel writes them.
+var missingStatusFilter = bson.D{e("status", nil)}
 
-func (l Listing) statusFilter(others ...any) bson.D {
+func (l Listing) statusFilter(extraStatuses ...any) bson.D {
 	if len(l.Statuses) == 0 {
 		return nil
 	}
 	for _, status := range l.Statuses {
-		others = append(others, status)
+		extraStatuses = append(extraStatuses, status)
 	}
-	return op("status", op("$in", others))
+	return op("status", op("$in", extraStatuses))
 }
 
 func (l Listing) timeFilter() (times bson.D) {
@@ -76,16 +76,16 @@ func (l Listing) timeFilter() (times bson.D) {
 	return times
 }
 
-// idRange returns the _id condition for IDs that follow after and begin with l.IDPrefix.
-func (l Listing) idRange(after string) bson.D {
+// idRangeFilter returns the _id condition for IDs that sort after afterID and begin with l.IDPrefix.
+func (l Listing) idRangeFilter(afterID string) bson.D {
 	bounds := op("$gte", l.IDPrefix)
 	if l.IDPrefix == "" {
 		bounds = op("$gt", "") // the empty string is not a valid ID
 	}
-	if after != "" && after >= l.IDPrefix {
-		bounds = op("$gt", after)
+	if afterID != "" && afterID >= l.IDPrefix {
+		bounds = op("$gt", afterID)
 	}
-	if last := prefixEnd(l.IDPrefix); last != "" {
+	if last := prefixUpperBound(l.IDPrefix); last != "" {
 		bounds = append(bounds, e("$lt", last))
 	}
 	return append(bounds, stringTypeOnly)
@@ -94,9 +94,9 @@ func (l Listing) idRange(after string) bson.D {
 // stringTypeOnly excludes documents whose _id is not a string. A range alone would also match BSON symbols.
 var stringTypeOnly = e("$type", "string")
 
-// prefixEnd returns the smallest string above all strings with the prefix, or "" if there is none. The server
-// compares UTF-8 bytes, which is the same as comparing code points.
-func prefixEnd(prefix string) string {
+// prefixUpperBound returns the smallest string above all strings with the prefix, or "" if there is none. The
+// server compares UTF-8 bytes, which is the same as comparing code points.
+func prefixUpperBound(prefix string) string {
 	runes := []rune(prefix)
 	for i := len(runes) - 1; i >= 0; i-- {
 		switch next := runes[i] + 1; {
@@ -109,7 +109,7 @@ func prefixEnd(prefix string) string {
 	return ""
 }
 
-// Matches reports whether a row from harel's snapshot meets the criteria that the server could not check.
+// Matches applies the listing's criteria to a row decoded from a snapshot, which the server cannot filter.
 func (l Listing) Matches(row Row) bool {
 	before := func(at *float64, limit time.Time) bool {
 		return limit.IsZero() || at != nil && Time(*at).Before(limit)
@@ -120,19 +120,20 @@ func (l Listing) Matches(row Row) bool {
 		before(row.Updated, l.UpdatedBefore) && before(row.Finished, l.FinishedBefore)
 }
 
-// Row holds the header fields and times that a listing shows for an execution.
+// Row holds the status, times and other summary fields that a listing shows for an execution.
 type Row struct {
 	Promoted
 	Updated, Finished *float64 // nil if unknown
 }
 
-// RowFields projects the fields that Reader.Row reads, with the snapshot only if harel wrote the document.
+// RowFields projects the fields that Reader.Row reads. It includes the snapshot only if there is no top-level
+// status, as in documents written by the Python library harel.
 var RowFields = bson.D{
 	e("version", 1), e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
-	e("labels", 1), e("updated_at", 1), e("finished_at", 1), e("data", cond(isNull("$status"), "$data", remove)),
+	e("labels", 1), e("updated_at", 1), e("finished_at", 1), e("data", cond(isNull("$status"), "$data", removeField)),
 }
 
-// Row decodes the top-level header fields or, if harel wrote the document, its JSON snapshot.
+// Row decodes the top-level summary fields or, if the document has none, takes them from its JSON snapshot.
 func (r *Reader) Row() Row {
 	if !rawbson.IsMissing(r.Field("status")) {
 		return Row{Promoted: r.Promoted(), Updated: r.secondsOrNil("updated_at"), Finished: r.secondsOrNil("finished_at")}
@@ -157,7 +158,7 @@ func (r *Reader) secondsOrNil(field string) *float64 {
 	return nil
 }
 
-// RowOf extracts the header fields and times from a JSON snapshot written by harel.
+// RowOf extracts the summary fields from a JSON snapshot written by the Python library harel.
 func RowOf(snapshot []byte) (Row, error) {
 	var s struct {
 		DefinitionID string   `json:"definition_id"`

@@ -6,7 +6,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Promoted holds the header fields that are copied from the snapshot to the top level of the document.
+// Promoted holds the header fields: the values that a commit copies from the snapshot to the top level of the
+// document, so that queries can use them.
 type Promoted struct{ DefinitionID, ParentID, Status, Outcome, ActivePath string }
 
 // KnownState is the state of a document as last loaded or committed. It lets the next commit take a single
@@ -14,8 +15,8 @@ type Promoted struct{ DefinitionID, ParentID, Status, Outcome, ActivePath string
 type KnownState struct {
 	Version         int64    // version that the other fields describe; 0 if nothing is known
 	CommitID        CommitID // ID of the commit that created Version; zero if absent
-	Stored          Promoted // header fields as stored
-	StoredIsCurrent bool     // Stored was written by the commit that created Version
+	Stored          Promoted // status and the other top-level copies of snapshot values
+	StoredIsCurrent bool     // the Stored field is up to date: the commit that created Version wrote it
 	Labels          Labels   // stored labels, or UnknownLabels
 	TraceNext       int64    // index of the next trace step, AbsentTrace or UnknownTrace
 	SeqHigh         [2]int64 // highest sequence number used, indexed by Kind
@@ -27,18 +28,18 @@ const (
 	UnknownTrace = -2 // trace_next has not been read
 )
 
-var loadFields = bson.D{
+var loadProjection = bson.D{
 	e("data", 1), e("version", 1), e("commits", 1),
 	e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
 	e("labels", 1), e("trace_next", 1), e("seq_hi", 1),
 }
 
-// LoadFields is the projection for Load: the snapshot and the KnownState fields, but no growing array.
-var LoadFields = rawbson.MustMarshal(loadFields)
+// LoadFields is the projection for Load: the snapshot and the KnownState fields, but no arrays that can grow.
+var LoadFields = rawbson.MustMarshal(loadProjection)
 
 // LoadFieldsFor returns LoadFields plus the field that HasHandled reads. No other event IDs are transferred.
 func LoadFieldsFor(eventID string) bson.D {
-	return append(loadFields[:len(loadFields):len(loadFields)], e("processed", op("$elemMatch", op("$eq", eventID)))) // $elemMatch costs half as much as an $in expression
+	return append(loadProjection[:len(loadProjection):len(loadProjection)], e("processed", op("$elemMatch", op("$eq", eventID)))) // $elemMatch costs half as much as an $in expression
 }
 
 // HasHandled reports whether doc lists the event ID that was passed to LoadFieldsFor as processed.
@@ -52,7 +53,7 @@ func HandledFilter(id, eventID string) bson.D { return append(ByID(id), e("proce
 
 // KnownState reads the state of a document that is at the given version.
 func (r *Reader) KnownState(version int64) KnownState {
-	k := KnownState{Version: version, CommitID: readCommitSlot(r.Field("commits"), version), Labels: r.labelsOrUnknown(), TraceNext: AbsentTrace}
+	k := KnownState{Version: version, CommitID: readCommitIDForVersion(r.Field("commits"), version), Labels: r.labelsOrUnknown(), TraceNext: AbsentTrace}
 	if k.CommitID.IsForVersion(version) {
 		k.Stored, k.StoredIsCurrent = r.Promoted(), true
 	}
@@ -73,7 +74,7 @@ func (r *Reader) KnownState(version int64) KnownState {
 	return k
 }
 
-// Promoted reads the header fields.
+// Promoted reads the status and the other top-level copies of snapshot values.
 func (r *Reader) Promoted() Promoted {
 	return Promoted{
 		DefinitionID: r.Text("definition_id"), ParentID: r.Text("parent_id"), Status: r.Text("status"),
@@ -87,7 +88,7 @@ func (r *Reader) IsStub() bool {
 }
 
 // MayHaveSeqs reports whether an execution has used sequence numbers of a kind. It also returns true if the
-// execution has no seq_hi, because another writer may have assigned some.
+// document does not record its highest numbers (seq_hi), because another writer may have assigned some.
 func MayHaveSeqs(doc bson.Raw, kind Kind) bool {
 	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
 	return version > 0 && (rawbson.IsMissing(doc.Lookup("seq_hi")) || !rawbson.IsMissing(rawbson.LookupNested(doc, "seq_hi", kind.Name())))

@@ -8,15 +8,15 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// needsPipeline reports whether the commit needs a pipeline update, which costs about twice as much as update
+// needsPipelineUpdate reports whether the commit needs a pipeline update, which costs about twice as much as update
 // operators. It does if the commit:
 //   - acks from and appends to the same array, because the server rejects $pull and $push on one path (error
 //     40);
 //   - trims an array that another writer may have let grow, because $push with $slice is quadratic in the
 //     number of removed elements (60,000 IDs exceed any timeout);
-//   - lets the server assign the trace index, because it keeps losing the race with AppendTrace;
+//   - lets the server assign the trace step's index, after losing repeated races with AppendTrace;
 //   - removes the dead letters of acked entries, because dead_at depends on which remain.
-func (c *Commit) needsPipeline() bool {
+func (c *Commit) needsPipelineUpdate() bool {
 	trims := c.Mode == ModeUpdate && !c.Base.StoredIsCurrent && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)
 	pulls := false
 	for _, kind := range SequencedKinds {
@@ -28,87 +28,86 @@ func (c *Commit) needsPipeline() bool {
 // ReplacesEvents reports whether the commit overwrites the acked events with its new events. That avoids a
 // pipeline, so it costs half as much and can share a command with other commits.
 func (c *Commit) ReplacesEvents() bool {
-	return c.MayReplaceEvents && c.Mode == ModeUpdate && len(c.Emits) > 0 && !c.needsPipeline()
+	return c.MayReplaceEvents && c.Mode == ModeUpdate && len(c.Emits) > 0 && !c.needsPipelineUpdate()
 }
 
-// typeGuard returns the $expr condition that checks field types for a pipeline update. Update operators fail
-// on a field of the wrong type, but a pipeline would overwrite it.
-func (c *Commit) typeGuard() bson.Raw {
+// fieldTypeCheckExpr returns the $expr condition that checks field types for a pipeline update. Update
+// operators fail on a field of the wrong type, but a pipeline would overwrite it.
+func (c *Commit) fieldTypeCheckExpr() bson.Raw {
 	if !c.ServerTraceIndex {
-		return hasValidContainers
+		return hasValidContainerTypesExpr
 	}
-	return rawbson.MustMarshal(and(hasValidContainers, hasValidTraceNext))
+	return rawbson.MustMarshal(and(hasValidContainerTypesExpr, hasValidTraceNextExpr))
 }
 
-func (r *Rules) commitPipeline(c *Commit) bson.A {
-	stages := bson.A{op("$set", nullContainersToEmpty)}
+func (r *Rules) buildCommitPipeline(c *Commit) bson.A {
+	stages := bson.A{op("$set", replaceNullContainersWithEmpty)}
 	if c.ServerTraceIndex {
-		stages = append(stages, op("$set", op("trace_next", nextTraceIndex)))
+		stages = append(stages, op("$set", op("trace_next", nextTraceIndexExpr)))
 	}
 	if c.RemovesDeadLetters {
-		stages = append(stages, op("$set", bson.D{withoutDeadLetters(entriesOf(c.Acks.Keys...).matchesDeadLetter())}), op("$set", dropEmptyDead))
+		stages = append(stages, op("$set", bson.D{removeDeadLetters(newEntrySet(c.Acks.Keys...).matchesDeadLetterExpr())}), op("$set", removeDeadLetterFieldsIfEmpty))
 	}
-	stages = append(stages, op("$set", r.pipelineSet(c)))
-	unset, dollarTimers := r.pipelineUnset(c)
+	stages = append(stages, op("$set", r.pipelineSetFields(c)))
+	unset, dollarTimers := r.pipelineUnsetFields(c)
 	if len(unset) > 0 {
 		stages = append(stages, op("$unset", unset))
 	}
 	if len(dollarTimers) > 0 {
-		stages = append(stages, unsetDollarTimers(dollarTimers))
+		stages = append(stages, unsetDollarPrefixedTimersStage(dollarTimers))
 	}
 	return stages
 }
 
-// pipelineSet returns the commit's $set fields. Values are wrapped in $literal, so that a string beginning
-// with "$" is not read as a field path.
-func (r *Rules) pipelineSet(c *Commit) bson.D {
+// pipelineSetFields wraps the commit's $set values in $literal, so that "$text" is not read as a field path.
+func (r *Rules) pipelineSetFields(c *Commit) bson.D {
 	var set bson.D
-	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendSet(dst, c) })) {
+	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendSetFields(dst, c) })) {
 		switch key := field.Key(); {
-		case key == "outbox", key == "spawns", key == "trace_next" && c.ServerTraceIndex: // set below
+		case key == "outbox", key == "spawns", key == "trace_next" && c.ServerTraceIndex: // these fields are set after the loop
 		default:
 			set = append(set, e(key, literal(field.Value())))
 		}
 	}
-	set = append(set, pipelineArray("outbox", c.Acks.Seqs[Outbox], literal(buildArray(c.appendOutbox)), 0))
-	set = append(set, pipelineArray("spawns", c.Acks.Seqs[Spawns], literal(buildArray(c.appendSpawns)), 0))
+	set = append(set, pullAndPushArrayField("outbox", c.Acks.Seqs[Outbox], literal(buildArray(c.appendOutboxEvents)), 0))
+	set = append(set, pullAndPushArrayField("spawns", c.Acks.Seqs[Spawns], literal(buildArray(c.appendSpawns)), 0))
 	switch {
 	case c.ServerTraceIndex:
-		set = append(set, pipelineArray("trace", nil, bson.A{stepWithIndex(c.Trace)}, r.TraceMax), e("trace_next", narrowInt(incrementedTraceNext)))
+		set = append(set, pullAndPushArrayField("trace", nil, bson.A{traceStepWithIndexExpr(c.Trace)}, r.TraceMax), e("trace_next", toInt32OrInt64Expr(traceNextPlusOneExpr)))
 	case c.Trace != nil:
-		set = append(set, pipelineArray("trace", nil, literal(buildArray(c.appendTrace)), r.TraceMax))
+		set = append(set, pullAndPushArrayField("trace", nil, literal(buildArray(c.appendTraceStep)), r.TraceMax))
 	}
 	if c.Processed != "" && !c.AlreadyProcessed {
-		set = append(set, pipelineArray("processed", nil, literal(buildArray(c.appendProcessed)), r.ProcessedMax))
+		set = append(set, pullAndPushArrayField("processed", nil, literal(buildArray(c.appendProcessedEventID)), r.ProcessedMax))
 	}
-	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendMin(dst, c) })) {
+	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendMinOperatorFields(dst, c) })) {
 		set = append(set, e(field.Key(), op("$min", bson.A{"$" + field.Key(), field.Value()})))
 	}
 	return set
 }
 
-// pipelineArray returns a $set field that removes the acked sequence numbers from an array, appends items,
+// pullAndPushArrayField returns a $set field that removes the acked sequence numbers from an array, appends items,
 // and trims it to the last keep elements. If keep <= 0, it does not trim.
-func pipelineArray(field string, acked []int64, items any, keep int) bson.E {
+func pullAndPushArrayField(field string, acked []int64, items any, keep int) bson.E {
 	kept := any(orEmptyArray("$" + field))
 	if len(acked) > 0 {
-		kept = filtered(kept, not(op("$in", bson.A{"$$this.seq", acked})))
+		kept = filterExpr(kept, not(op("$in", bson.A{"$$this.seq", acked})))
 	}
-	return e(field, lastN(concat(kept, items), keep))
+	return e(field, lastElementsExpr(concatArrays(kept, items), keep))
 }
 
-// lastN returns an expression for the last keep elements of array, or all of them if keep <= 0.
-func lastN(array any, keep int) any {
+// lastElementsExpr returns an expression for the last keep elements of array, or all of them if keep <= 0.
+func lastElementsExpr(array any, keep int) any {
 	if keep <= 0 {
 		return array
 	}
 	return op("$slice", bson.A{array, -keep})
 }
 
-// pipelineUnset returns the fields to remove. Timer names that begin with "$", which harel can write, are
-// returned separately, because $unset rejects them.
-func (r *Rules) pipelineUnset(c *Commit) (unset, dollarTimers []string) {
-	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendUnset(dst, c) })) {
+// pipelineUnsetFields returns the fields to remove. Timer names that begin with "$", which the Python library
+// harel can write, are returned separately, because $unset rejects them.
+func (r *Rules) pipelineUnsetFields(c *Commit) (unset, dollarTimers []string) {
+	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendUnsetFields(dst, c) })) {
 		if key, found := strings.CutPrefix(field.Key(), "timers.$"); found {
 			dollarTimers = append(dollarTimers, "$"+key)
 			continue
@@ -118,7 +117,7 @@ func (r *Rules) pipelineUnset(c *Commit) (unset, dollarTimers []string) {
 	return unset, dollarTimers
 }
 
-func unsetDollarTimers(names []string) bson.D {
+func unsetDollarPrefixedTimersStage(names []string) bson.D {
 	rest := any("$timers")
 	for _, name := range names {
 		rest = op("$unsetField", bson.D{e("field", literal(name)), e("input", rest)})
@@ -126,12 +125,10 @@ func unsetDollarTimers(names []string) bson.D {
 	return op("$set", op("timers", cond(compare(op("$type", "$timers"), "$eq", "object"), rest, "$timers")))
 }
 
-// buildDocument returns a BSON document of the elements that fields appends.
 func buildDocument(fields func([]byte) []byte) bson.Raw {
 	return rawbson.EndDocument(fields([]byte{0, 0, 0, 0}), 0)
 }
 
-// buildArray returns a BSON array of the elements that items appends.
 func buildArray(items func([]byte) []byte) bson.RawValue {
 	return bson.RawValue{Type: bson.TypeArray, Value: buildDocument(items)}
 }

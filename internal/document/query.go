@@ -21,7 +21,7 @@ func ByID(id string) bson.D { return bson.D{e("_id", id)} }
 // AnyID matches the executions with the given IDs.
 func AnyID[T string | bson.RawValue](ids []T) bson.D { return bson.D{e("_id", op("$in", ids))} }
 
-func ascending(fields ...string) (sort bson.D) {
+func ascendingSort(fields ...string) (sort bson.D) {
 	for _, field := range fields {
 		sort = append(sort, e(field, 1))
 	}
@@ -35,7 +35,7 @@ func PendingQuery(kind Kind, depth, limit int) Query {
 	return Query{
 		Filter: op(kind.Field()+".seq", op("$exists", true)), // no range bounds, or the multikey index could not provide the sort
 		Fields: op(kind.Field(), cond(op("$isArray", path), op("$slice", bson.A{path, depth}), path)),
-		Sort:   ascending(kind.Field() + ".seq"),
+		Sort:   ascendingSort(kind.Field() + ".seq"),
 		Limit:  limit,
 	}
 }
@@ -45,13 +45,13 @@ func PendingQuery(kind Kind, depth, limit int) Query {
 func DueTimersQuery(from, now float64, perDocument, limit int) Query {
 	return Query{
 		Filter: op("timer_at", bson.D{e("$gte", from), e("$lte", now)}),
-		Fields: bson.D{e("timer_at", 1), e("timers", projectDueTimers(now, perDocument)), e("timers_carried", dueTimersCarried(now))},
-		Sort:   ascending("timer_at"), Limit: limit,
+		Fields: bson.D{e("timer_at", 1), e("timers", projectDueTimers(now, perDocument)), e("timers_carried", dueTimerMetadataExpr(now))},
+		Sort:   ascendingSort("timer_at"), Limit: limit,
 	}
 }
 
 // DeadLettersQuery returns a query for documents with dead letters, in the order of the (_id, dead_at) index.
-// It starts at ID from, or after it if exclusive is true. A non-empty onlyID limits it to that execution.
+// The first ID is from, or the next ID if exclusive is true. A non-empty onlyID selects one execution.
 func DeadLettersQuery(from string, exclusive bool, onlyID string, limit int) Query {
 	where := bson.D{e("$gte", from), stringTypeOnly}
 	if exclusive {
@@ -61,12 +61,12 @@ func DeadLettersQuery(from string, exclusive bool, onlyID string, limit int) Que
 		where = append(where, e("$eq", onlyID))
 	}
 	return Query{
-		Filter: bson.D{e("dead_at", op("$exists", true)), e("_id", where)}, Fields: op("dead", 1), Sort: ascending("_id"), Limit: limit,
+		Filter: bson.D{e("dead_at", op("$exists", true)), e("_id", where)}, Fields: op("dead", 1), Sort: ascendingSort("_id"), Limit: limit,
 	}
 }
 
 // LowestIDsQuery returns a query for the documents with the lowest IDs, which are the oldest if IDs increase
 // over time. MayHaveSeqs reads the results.
 func LowestIDsQuery(limit int) Query {
-	return Query{Filter: bson.D{}, Fields: bson.D{e("version", 1), e("seq_hi", 1)}, Sort: ascending("_id"), Limit: limit}
+	return Query{Filter: bson.D{}, Fields: bson.D{e("version", 1), e("seq_hi", 1)}, Sort: ascendingSort("_id"), Limit: limit}
 }

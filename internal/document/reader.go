@@ -12,21 +12,21 @@ import (
 // Damage names a field that cannot be decoded, and the reason.
 type Damage struct{ Field, Reason string }
 
-// Reader decodes the fields of one document and records the first damaged field. Documents may be written by
-// other languages or by hand, so it accepts integers of any width and treats null as missing. Any other
-// unexpected type is damage.
+// Reader decodes the fields of one document and records the first damaged field. Documents may be written in
+// other languages or by hand, so it accepts integers of any width and treats null as missing. A field of any
+// other unexpected type is recorded as damaged.
 type Reader struct {
 	ID     string
 	Damage *Damage // first damaged field, or nil
 
-	doc    bson.Raw
-	fields []bson.RawElement // elements of doc, parsed on first use
+	doc          bson.Raw
+	parsedFields []bson.RawElement // elements of doc, parsed on first use
 }
 
 // Read returns a Reader for a document whose execution ID is known.
 func Read(id string, doc bson.Raw) *Reader { return &Reader{ID: id, doc: doc} }
 
-// ReadFound returns a Reader that takes the execution ID from the document's _id. An invalid _id is damage.
+// ReadFound returns a Reader that takes the execution ID from _id, and records an invalid _id as damaged.
 func ReadFound(doc bson.Raw) *Reader {
 	r := &Reader{doc: doc}
 	id := r.Field("_id")
@@ -50,13 +50,13 @@ func (r *Reader) SetDamage(field, reason string) {
 
 // Field is like bson.Raw.Lookup, but parses the document only once for all calls.
 func (r *Reader) Field(name string) bson.RawValue {
-	if r.fields == nil {
-		r.fields = make([]bson.RawElement, 0, 16)
+	if r.parsedFields == nil {
+		r.parsedFields = make([]bson.RawElement, 0, 16)
 		for e := range rawbson.Elements(r.doc) {
-			r.fields = append(r.fields, e)
+			r.parsedFields = append(r.parsedFields, e)
 		}
 	}
-	for _, e := range r.fields {
+	for _, e := range r.parsedFields {
 		if end := 1 + len(name); len(e) > end && e[end] == 0 && string(e[1:end]) == name {
 			return e.Value()
 		}
@@ -73,7 +73,7 @@ func (r *Reader) Text(field string) string {
 	return s
 }
 
-// TextIn returns a string field of entry. array names the containing field, for reporting damage.
+// TextIn returns a string field of entry. array is the name of the entry's array, used to report a bad type.
 func (r *Reader) TextIn(entry bson.Raw, array, field string) string {
 	s, ok := rawbson.OptionalString(entry.Lookup(field))
 	if !ok {
@@ -103,7 +103,7 @@ func (r *Reader) Seconds(field string) (s float64, ok bool) {
 	return s, ok
 }
 
-// Version returns the document's version. A missing version is damage.
+// Version returns the document's version. It records a missing or invalid version in r.Damage.
 func (r *Reader) Version() int64 {
 	v := r.Field("version")
 	n, ok := rawbson.WholeNumber(v)
@@ -146,7 +146,7 @@ func (r *Reader) Values(field string) []bson.RawValue {
 	return values
 }
 
-// Documents returns the subdocuments in an array field. An element of any other type is damage.
+// Documents returns the subdocuments in an array field. It records any other element in r.Damage.
 func (r *Reader) Documents(field string) []bson.Raw {
 	values := r.Values(field)
 	docs := make([]bson.Raw, 0, len(values))
@@ -187,7 +187,7 @@ func (r *Reader) Timers() []StoredTimer {
 	carried := r.Field("timers_carried")
 	for _, e := range elements {
 		if at, ok := r.readTimerTime(e.Key(), e.Value()); ok {
-			all = append(all, StoredTimer{e.Key(), at, readTimerCarried(carried, e.Key(), at)})
+			all = append(all, StoredTimer{e.Key(), at, readTimerMetadata(carried, e.Key(), at)})
 		}
 	}
 	return all

@@ -6,14 +6,14 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// DiagnosticFields returns the projection to read after a commit has failed or has an unknown outcome. A
-// single read shows whether the commit was applied, whether another writer won, and which fields are stale or
+// DiagnosticFields returns the projection to read after a commit has failed or has an unknown outcome. One
+// read shows whether the commit was applied, whether another writer won, and which fields are stale or
 // damaged.
 func (c *Commit) DiagnosticFields() bson.D {
 	fields := bson.D{
 		e("version", 1), e("data", op("$type", "$data")), e("commits", 1), e("lease.token", 1),
-		e("trace_next", 1), e("last_index", lastTraceIndex), e("seq_hi", 1),
-		e("processed", op("$in", bson.A{literal(c.Processed), orEmptyArray("$processed")})), e("types", containerTypes),
+		e("trace_next", 1), e("last_index", lastTraceIndexExpr), e("seq_hi", 1),
+		e("processed", op("$in", bson.A{literal(c.Processed), orEmptyArray("$processed")})), e("types", containerTypesProjection),
 	}
 	if c.Count(Outbox)+c.Count(Spawns) > 0 {
 		fields = append(fields, e("outbox.seq", 1), e("spawns.seq", 1), e("dead.seq", 1), e("dead.kind", 1))
@@ -32,9 +32,9 @@ func (c *Commit) DiagnosticFields() bson.D {
 	return fields
 }
 
-// Refresh updates the commit's assumptions from doc, which was read with DiagnosticFields. It reports whether
-// the required lease is lost, and whether the commit needs new sequence numbers because the document already
-// has equal or higher ones.
+// Refresh updates the commit's assumptions from doc, which was read with DiagnosticFields. leaseLost is true
+// if the lease that the commit requires is gone. needsNewSeqs is true if the document already has sequence
+// numbers as high as the commit's.
 func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 	if token, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "lease", "token")); c.Acks.Token != "" && token != c.Acks.Token {
 		return true, false
@@ -58,14 +58,14 @@ func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 // RefreshTraceIndex sets the trace step's index to the next free index in doc.
 func (c *Commit) RefreshTraceIndex(doc bson.Raw) {
 	if next, ok := rawbson.WholeNumber(doc.Lookup("trace_next")); ok && next >= 0 {
-		c.TraceIndex, c.hasTraceNext = next, true
+		c.TraceIndex, c.hasTraceNextField = next, true
 		return
 	}
 	last, ok := rawbson.WholeNumber(doc.Lookup("last_index"))
 	if !ok {
 		last = -1
 	}
-	c.TraceIndex, c.hasTraceNext = last+1, false
+	c.TraceIndex, c.hasTraceNextField = last+1, false
 }
 
 // RefreshAckedTimers limits the commit's acks to timers whose stored time is unchanged. A timer that has been
@@ -87,7 +87,7 @@ func (c *Commit) RefreshAckedTimers(doc bson.Raw) {
 }
 
 // highestSeq returns the highest sequence number of a kind in doc. It also scans the entries and dead
-// letters, because older writers do not maintain seq_hi.
+// letters, because older writers do not record that number in seq_hi.
 func highestSeq(doc bson.Raw, kind Kind) int64 {
 	highest, _ := rawbson.WholeNumber(rawbson.LookupNested(doc, "seq_hi", kind.Name()))
 	for _, field := range []string{kind.Field(), "dead"} {
@@ -103,22 +103,21 @@ func highestSeq(doc bson.Raw, kind Kind) int64 {
 	return highest
 }
 
-// container is an array or subdocument field that commits modify in place. The server rejects the update if
+// containerField is an array or subdocument field that commits modify in place. The server rejects the update if
 // the field has any other type, including null.
-type container struct {
-	field, bsonType string
-	empty           any
+type containerField struct {
+	name, bsonType string
+	emptyValue     any
 }
 
-var containers = []container{
+var containerFields = []containerField{
 	{"outbox", "array", bson.A{}}, {"spawns", "array", bson.A{}}, {"processed", "array", bson.A{}}, {"trace", "array", bson.A{}},
 	{"timers", "object", bson.D{}}, {"commits", "object", bson.D{}}, {"seq_hi", "object", bson.D{}},
 }
 
-// containerTypes projects the BSON type of each container field, for CheckContainers.
-var containerTypes = func() (types bson.D) {
-	for _, c := range containers {
-		types = append(types, e(c.field, op("$type", "$"+c.field)))
+var containerTypesProjection = func() (types bson.D) {
+	for _, c := range containerFields {
+		types = append(types, e(c.name, op("$type", "$"+c.name)))
 	}
 	return types
 }()
@@ -126,13 +125,13 @@ var containerTypes = func() (types bson.D) {
 // CheckContainers inspects a document read with DiagnosticFields. It returns the array and subdocument fields
 // that another writer has set to null, which RepairNull can fix, or else the first field of a wrong type.
 func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
-	for _, c := range containers {
-		switch found, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "types", c.field)); found {
+	for _, c := range containerFields {
+		switch found, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "types", c.name)); found {
 		case c.bsonType, "missing":
 		case "null", "undefined":
-			nulls = append(nulls, Damage{c.field, "is null, not " + c.bsonType})
+			nulls = append(nulls, Damage{c.name, "is null, not " + c.bsonType})
 		default:
-			return nil, &Damage{c.field, "is " + found + ", not " + c.bsonType}
+			return nil, &Damage{c.name, "is " + found + ", not " + c.bsonType}
 		}
 	}
 	return nulls, nil
@@ -140,16 +139,16 @@ func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
 
 // RepairNull returns the filter and update that replace a null field with an empty array or subdocument.
 func RepairNull(id, field string) (filter, update bson.D) {
-	for _, c := range containers {
-		if c.field == field {
-			update = op("$set", op(field, c.empty))
+	for _, c := range containerFields {
+		if c.name == field {
+			update = op("$set", op(field, c.emptyValue))
 		}
 	}
 	return append(ByID(id), e(field, op("$type", bson.A{"null", "undefined"}))), update
 }
 
-// CheckGuardFields returns a damaged field that keeps the filter of a commit at version from ever matching,
-// or nil if there is none.
+// CheckGuardFields checks the fields that a commit's filter compares at the given version. It returns a
+// damaged field that would keep the filter from ever matching, or nil if there is none.
 func CheckGuardFields(doc bson.Raw, version int64) *Damage {
 	slot := SlotKey(version)
 	for _, f := range []struct {
@@ -175,25 +174,25 @@ func IsCount(v bson.RawValue) bool {
 	return ok && n >= 0
 }
 
-// hasValidContainers is an expression that checks the type of every container field that is present.
-var hasValidContainers = func() bson.Raw {
+// hasValidContainerTypesExpr checks the type of each array or subdocument field that commits modify.
+var hasValidContainerTypesExpr = func() bson.Raw {
 	var all bson.A
-	for _, c := range containers {
-		all = append(all, isUnsetOrType("$"+c.field, c.bsonType))
+	for _, c := range containerFields {
+		all = append(all, isUnsetOrType("$"+c.name, c.bsonType))
 	}
 	return rawbson.MustMarshal(op("$and", all))
 }()
 
-// hasValidTraceNext is an expression that tests whether trace_next is absent or a non-negative integer.
-var hasValidTraceNext = rawbson.MustMarshal(cond(op("$isNumber", "$trace_next"),
+// hasValidTraceNextExpr is an expression that tests whether trace_next is absent or a non-negative integer.
+var hasValidTraceNextExpr = rawbson.MustMarshal(cond(op("$isNumber", "$trace_next"),
 	and(compare("$trace_next", "$gte", 0), compare("$trace_next", "$lt", float64(1<<62)), compare("$trace_next", "$eq", op("$trunc", "$trace_next"))),
 	isUnset("$trace_next"),
 ))
 
-// nullContainersToEmpty holds the $set fields that replace null container fields with empty ones.
-var nullContainersToEmpty = func() (set bson.D) {
-	for _, c := range containers {
-		set = append(set, e(c.field, cond(hasType("$"+c.field, "null", "undefined"), literal(c.empty), "$"+c.field)))
+// replaceNullContainersWithEmpty holds $set fields that turn null arrays and subdocuments into empty ones.
+var replaceNullContainersWithEmpty = func() (set bson.D) {
+	for _, c := range containerFields {
+		set = append(set, e(c.name, cond(hasType("$"+c.name, "null", "undefined"), literal(c.emptyValue), "$"+c.name)))
 	}
 	return set
 }()

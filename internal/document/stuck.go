@@ -12,29 +12,29 @@ import (
 )
 
 // An execution is stuck while its first pending entry has a failed or crashed attempt. lease.stuck holds the
-// start time. stuck_at is an indexed copy, because an index on a lease field would slow down every claim.
-// Commits, sweeps and relays of earlier releases do not update stuck_at, so it can be stale until a relay or
-// Adopt recomputes it.
+// start time. stuck_at is an indexed copy, because an index on a lease field would slow down every claim. The
+// copy can be stale until a relay or Adopt recomputes it: commits, acks without a lease, and relays of
+// earlier releases do not update it.
 
-// stuckSince returns the lease.stuck expression for a claim of a previously attempted entry: the time of the
-// first handler error or of the first lease expiry.
-func stuckSince(now float64) bson.D {
+// stuckSinceExpr returns an expression for when a previously attempted entry became stuck: the time of its
+// first handler error or first lease expiry.
+func stuckSinceExpr(now float64) bson.D {
 	return op("$min", bson.A{"$lease.stuck", "$lease.since", "$lease.until", now})
 }
 
-// recomputeStuckAt is a stage that derives stuck_at from lease and due_at. A long-running attempt keeps
+// recomputeStuckAtStage is a stage that derives stuck_at from lease and due_at. A long-running attempt keeps
 // stuck_at even if nothing is pending, because its handler still occupies a worker after its entry was acked
 // or dead-lettered.
-var recomputeStuckAt = op("$set", op("stuck_at", cond(op("$isNumber", "$"+runningSinceField),
-	op("$min", bson.A{headStuckSince, "$" + runningSinceField}),
-	cond(isUnset("$due_at"), remove, headStuckSince))))
+var recomputeStuckAtStage = op("$set", op("stuck_at", cond(op("$isNumber", "$"+runningSinceField),
+	op("$min", bson.A{firstEntryStuckSinceExpr, "$" + runningSinceField}),
+	cond(isUnset("$due_at"), removeField, firstEntryStuckSinceExpr))))
 
-// headStuckSince is an expression for the time the first entry became stuck, even while a timer overtakes it.
-var headStuckSince = orElse(passedStatePath+".stuck", "$lease.stuck")
+// firstEntryStuckSinceExpr is when the first pending entry began to fail, even if a timer now has the lease.
+var firstEntryStuckSinceExpr = ifNull(overtakenEventStatePath+".stuck", "$lease.stuck")
 
-// StuckQuery returns a query for executions that may be stuck, ordered by (stuck_at, _id). It resumes after
-// the position (since, after), or starts at the beginning if after is empty. It projects only the first event
-// and spawn.
+// StuckQuery returns a query for executions that may be stuck, ordered by (stuck_at, _id). since and after
+// are those two values of the previous page's last document; after is empty for the first page. The query
+// projects only the first event and spawn.
 func StuckQuery(since float64, after string, limit int) Query {
 	later := func(than float64) bson.D {
 		return bson.D{e("stuck_at", bson.D{e("$gt", than), e("$lt", float64(maxUnixSeconds))}), e("_id", bson.D{stringTypeOnly})}
@@ -43,10 +43,10 @@ func StuckQuery(since float64, after string, limit int) Query {
 	if after != "" {
 		filter = op("$or", bson.A{bson.D{e("stuck_at", since), e("_id", bson.D{e("$gt", after), stringTypeOnly})}, later(since)})
 	}
-	return Query{Filter: filter, Fields: stuckFields, Sort: ascending("stuck_at", "_id"), Limit: limit}
+	return Query{Filter: filter, Fields: stuckQueryProjection, Sort: ascendingSort("stuck_at", "_id"), Limit: limit}
 }
 
-var stuckFields = rawbson.MustMarshal(bson.D{
+var stuckQueryProjection = rawbson.MustMarshal(bson.D{
 	e("stuck_at", 1), e("lease", 1), e("timers", 1), e("outbox", op("$slice", 1)), e("spawns", op("$slice", 1)),
 })
 
@@ -62,7 +62,8 @@ func (l Lease) IsStuckOn(first Key, now float64) bool {
 	return ended > 0 && l.countsAttemptsOf(first)
 }
 
-// countsAttemptsOf reports whether the lease's attempts belong to entry k. It mirrors attemptsBelongTo.
+// countsAttemptsOf reports whether the lease's attempt count belongs to entry k. It must agree with the
+// server-side attemptsBelongToEntryExpr.
 func (l Lease) countsAttemptsOf(k Key) bool {
 	if l.Head == "" {
 		return true
@@ -77,9 +78,8 @@ func (l Lease) countsAttemptsOf(k Key) bool {
 	return err == nil && kind == k.Kind.Name() && math.Abs(headAt-k.At) <= relativeError*math.Abs(k.At) && (!keyed || slices.Contains(k.Names, key))
 }
 
-// runningSinceField holds the start time of a long-running attempt. It is inside the lease, which all
-// releases of this library replace entirely when they finish it or take it over, so it cannot outlive its
-// holder.
+// runningSinceField holds the start time of a long-running attempt. It cannot outlive the lease holder,
+// because all versions of this library replace the whole lease when they finish it or take it over.
 const runningSinceField = "lease.running_since"
 
 // MarkLongRunning returns the update that acks the handled entries and records the start time of the running
@@ -90,11 +90,11 @@ func MarkLongRunning(handled []Key, since float64, compact bool) bson.A {
 		stages = AckUpdate(handled, true)
 	}
 	// Stats finds leases through due_at, which is removed when a handler acks the last entry.
-	set := bson.D{e(runningSinceField, since), e("due_at", orElse("$due_at", "$lease.until"))}
+	set := bson.D{e(runningSinceField, since), e("due_at", ifNull("$due_at", "$lease.until"))}
 	if compact {
-		set = slices.Concat(set, withoutRedundant)
+		set = slices.Concat(set, removeDefaultValuedFields)
 	}
-	return append(stages, op("$set", set), recomputeStuckAt)
+	return append(stages, op("$set", set), recomputeStuckAtStage)
 }
 
 // RunningSince returns the start time of a long-running attempt. ok is false if there is none, or if the

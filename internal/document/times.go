@@ -13,7 +13,7 @@ import (
 // near 1970: doubles for present-day times are 238 ns apart.
 const TimeTolerance = 1e-9
 
-// Seconds converts t to Unix seconds. It picks the nearest double, which prints as harel would write it.
+// Seconds converts t to Unix seconds. It picks the nearest double, as the Python library harel does.
 func Seconds(t time.Time) float64 {
 	const maxExactSeconds = 9_000_000_000 // below this many seconds, a double holds every microsecond count exactly
 	if s := t.Unix(); -maxExactSeconds < s && s < maxExactSeconds && t.Nanosecond()%1000 == 0 {
@@ -24,7 +24,7 @@ func Seconds(t time.Time) float64 {
 
 // Time converts stored Unix seconds, which must satisfy FitsSeconds, to a time. It rounds to the microsecond
 // if that converts back to s, so that written times round-trip. Otherwise it rounds to the nanosecond,
-// because harel compares these doubles for equality.
+// because the Python library harel compares these doubles for equality.
 func Time(s float64) time.Time {
 	whole, fraction := math.Modf(s)
 	micro := time.Unix(int64(whole), int64(math.Round(fraction*1e6))*1000).UTC()
@@ -60,7 +60,6 @@ func ReadSeconds(v bson.RawValue) (float64, bool) {
 	return float64(n), ok && FitsSeconds(float64(n))
 }
 
-// equalsTime returns a condition that a stored time is within TimeTolerance of at.
-func equalsTime(at float64) bson.D {
+func timeWithinToleranceFilter(at float64) bson.D {
 	return bson.D{e("$gte", at-TimeTolerance), e("$lte", at+TimeTolerance)}
 }

@@ -37,7 +37,7 @@ func TestPrecisionOfDistantTimes(t *testing.T) {
 	}
 }
 
-// harel compares a timer's stored time with the copy in its snapshot for equality.
+// The Python library harel requires a timer's stored time to equal the copy in its snapshot.
 func TestArbitraryDoublesRoundTrip(t *testing.T) {
 	t.Parallel()
 	for range 100_000 {

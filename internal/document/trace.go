@@ -12,7 +12,7 @@ var TraceOnly = op("trace", 1)
 // AppendStep returns the update that appends a step to the trace. Unless the step has an index, the server
 // assigns one, which saves a round trip. If trace is not an array, the update changes nothing.
 func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
-	numbered, after := any(stepWithIndex(step)), any(incrementedTraceNext)
+	numbered, after := any(traceStepWithIndexExpr(step)), any(traceNextPlusOneExpr)
 	if given, err := step.LookupErr("index"); err == nil {
 		numbered, after = literal(step), "$trace_next"
 		if n, ok := rawbson.WholeNumber(given); ok {
@@ -23,31 +23,29 @@ func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
 		return op("$set", op(field, cond(isUnsetOrType("$trace", "array"), value, "$"+field)))
 	}
 	return bson.A{
-		set("trace_next", nextTraceIndex), set("trace", lastN(concat(orEmptyArray("$trace"), bson.A{numbered}), r.TraceMax)),
-		set("trace_next", narrowInt(after)), set("finished_at", cond(neverCommitted, now, "$finished_at")),
+		set("trace_next", nextTraceIndexExpr), set("trace", lastElementsExpr(concatArrays(orEmptyArray("$trace"), bson.A{numbered}), r.TraceMax)),
+		set("trace_next", toInt32OrInt64Expr(after)), set("finished_at", cond(neverCommittedExpr, now, "$finished_at")),
 	}
 }
 
-// neverCommitted is an expression that tests whether the document is a stub that holds only trace steps. A
-// stub's finished_at is the time of its latest step, so Purge removes it if no commit follows.
-var neverCommitted = and(isNull("$version"), isNull("$data"))
+// neverCommittedExpr tests whether the document holds only trace steps. The finished_at of such a document is
+// the time of its latest step, so Purge removes it if no commit follows.
+var neverCommittedExpr = and(isNull("$version"), isNull("$data"))
 
-// isNull returns an expression that tests whether a field is null or missing.
-func isNull(path string) bson.D { return compare(orElse(path, nil), "$eq", nil) }
+func isNull(path string) bson.D { return compare(ifNull(path, nil), "$eq", nil) }
 
-// lastTraceIndex is an expression for the index of the latest trace step, or null if there is none.
-var lastTraceIndex = let("last",
+// lastTraceIndexExpr is an expression for the index of the latest trace step, or null if there is none.
+var lastTraceIndexExpr = letExpr("last",
 	op("$arrayElemAt", bson.A{cond(op("$isArray", "$trace"), "$trace.index", bson.A{}), -1}),
-	cond(isCounter("$$last"), "$$last", nil))
+	cond(isValidCountExpr("$$last"), "$$last", nil))
 
-// nextTraceIndex is an expression for the index of the next trace step.
-var nextTraceIndex = narrowInt(op("$ifNull", bson.A{
-	cond(isCounter("$trace_next"), "$trace_next", nil), op("$add", bson.A{lastTraceIndex, 1}), 0,
+var nextTraceIndexExpr = toInt32OrInt64Expr(op("$ifNull", bson.A{
+	cond(isValidCountExpr("$trace_next"), "$trace_next", nil), op("$add", bson.A{lastTraceIndexExpr, 1}), 0,
 }))
 
-// stepWithIndex returns an expression for step with the index that an earlier stage has stored in trace_next.
-func stepWithIndex(step bson.Raw) bson.D {
+// traceStepWithIndexExpr adds to step the index that an earlier stage has stored in trace_next.
+func traceStepWithIndexExpr(step bson.Raw) bson.D {
 	return op("$mergeObjects", bson.A{literal(step), op("index", "$trace_next")})
 }
 
-var incrementedTraceNext = op("$add", bson.A{"$trace_next", 1})
+var traceNextPlusOneExpr = op("$add", bson.A{"$trace_next", 1})

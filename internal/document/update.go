@@ -11,24 +11,24 @@ import (
 
 // CommitUpdate returns a commit's update: a bson.Raw of operators or, if necessary, a bson.A pipeline.
 func (r *Rules) CommitUpdate(c *Commit) any {
-	if c.needsPipeline() {
-		return r.commitPipeline(c)
+	if c.needsPipelineUpdate() {
+		return r.buildCommitPipeline(c)
 	}
 	start, dst := bsoncore.AppendDocumentStart(make([]byte, 0, 512+c.Size()+64*len(c.Timers)))
-	dst = rawbson.AppendDocument(dst, "$set", func(dst []byte) []byte { return r.appendSet(dst, c) })
-	dst = rawbson.AppendNonEmptyDocument(dst, "$push", func(dst []byte) []byte { return r.appendPush(dst, c) })
-	if c.Mode != ModeFillStub { // a stub has no entries to ack
-		dst = rawbson.AppendNonEmptyDocument(dst, "$pull", func(dst []byte) []byte { return c.appendPull(dst) })
+	dst = rawbson.AppendDocument(dst, "$set", func(dst []byte) []byte { return r.appendSetFields(dst, c) })
+	dst = rawbson.AppendNonEmptyDocument(dst, "$push", func(dst []byte) []byte { return r.appendPushFields(dst, c) })
+	if c.Mode != ModeFillStub { // a document that was never committed has no entries to ack
+		dst = rawbson.AppendNonEmptyDocument(dst, "$pull", func(dst []byte) []byte { return c.appendPullFields(dst) })
 	}
-	dst = rawbson.AppendNonEmptyDocument(dst, "$unset", func(dst []byte) []byte { return r.appendUnset(dst, c) })
-	dst = rawbson.AppendNonEmptyDocument(dst, "$min", func(dst []byte) []byte { return r.appendMin(dst, c) })
+	dst = rawbson.AppendNonEmptyDocument(dst, "$unset", func(dst []byte) []byte { return r.appendUnsetFields(dst, c) })
+	dst = rawbson.AppendNonEmptyDocument(dst, "$min", func(dst []byte) []byte { return r.appendMinOperatorFields(dst, c) })
 	return rawbson.EndDocument(dst, start)
 }
 
-func (r *Rules) appendSet(dst []byte, c *Commit) []byte {
-	dst = c.appendData(dst)
+func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
+	dst = c.appendSnapshot(dst)
 	dst = rawbson.AppendInt(dst, "version", c.OldVersion+1)
-	dst = c.appendPromoted(dst)
+	dst = c.appendChangedHeaderFields(dst)
 	dst = c.appendLabels(dst)
 	dst = bsoncore.AppendDoubleElement(dst, "updated_at", c.Now)
 	dst = appendCommitID(dst, "commits."+SlotKey(c.OldVersion+1), c.CommitID)
@@ -36,7 +36,7 @@ func (r *Rules) appendSet(dst []byte, c *Commit) []byte {
 		if !t.Cancel {
 			dst = bsoncore.AppendDoubleElement(dst, "timers."+t.Field, t.At)
 			if c.Carried != "" {
-				dst = c.appendTimerCarried(dst, "timers_carried."+t.Field, t)
+				dst = c.appendTimerMetadata(dst, "timers_carried."+t.Field, t)
 			}
 		}
 	}
@@ -49,32 +49,33 @@ func (r *Rules) appendSet(dst []byte, c *Commit) []byte {
 		}
 	}
 	if c.Acks.Token != "" && !c.Acks.Unrecorded { // the next entry must not inherit the acked entry's attempt count
-		dst = bsoncore.AppendStringElement(dst, "lease.head", ackedHead)
+		dst = bsoncore.AppendStringElement(dst, "lease.head", removedEntryName)
 		for _, name := range leasedTimerNames(c.Acks.Keys) {
 			dst = bsoncore.AppendBooleanElement(dst, ackedTimersField+"."+name, true)
 		}
 	}
 	if c.ReplacesEvents() {
-		dst = rawbson.AppendArray(dst, "outbox", c.appendOutbox)
+		dst = rawbson.AppendArray(dst, "outbox", c.appendOutboxEvents)
 	}
 	if c.Mode == ModeFillStub {
-		dst = c.appendStubDefaults(dst)
+		dst = c.appendEmptyDefaultFields(dst)
 		if r.FinalStatuses[c.Promoted.Status] {
-			dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now) // overwrite the stub's finished_at
+			dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now) // overwrite the provisional value that AppendTrace stored
 		}
 	}
 	return dst
 }
 
-func (c *Commit) appendData(dst []byte) []byte {
+func (c *Commit) appendSnapshot(dst []byte) []byte {
 	if c.IsJSON {
 		return rawbson.AppendStringBytes(dst, "data", c.Data)
 	}
 	return bsoncore.AppendBinaryElement(dst, "data", 0, c.Data)
 }
 
-// appendPromoted appends the changed header fields, or all of them if the stored values are unknown.
-func (c *Commit) appendPromoted(dst []byte) []byte {
+// appendChangedHeaderFields appends the top-level copies of snapshot values, such as status, that have
+// changed, or all of them if the stored values are unknown.
+func (c *Commit) appendChangedHeaderFields(dst []byte) []byte {
 	all := !c.Base.StoredIsCurrent
 	old, cur := c.Base.Stored, c.Promoted
 	if all || old.DefinitionID != cur.DefinitionID {
@@ -95,8 +96,8 @@ func (c *Commit) appendPromoted(dst []byte) []byte {
 	return dst
 }
 
-// appendStubDefaults appends the empty fields that a new document has and a stub lacks.
-func (c *Commit) appendStubDefaults(dst []byte) []byte {
+// appendEmptyDefaultFields appends the empty fields that a document created by AppendTrace still lacks.
+func (c *Commit) appendEmptyDefaultFields(dst []byte) []byte {
 	if len(c.Emits) == 0 {
 		dst = rawbson.AppendEmptyArray(dst, "outbox")
 	}
@@ -115,23 +116,23 @@ func (c *Commit) appendStubDefaults(dst []byte) []byte {
 	return dst
 }
 
-func (r *Rules) appendPush(dst []byte, c *Commit) []byte {
+func (r *Rules) appendPushFields(dst []byte, c *Commit) []byte {
 	if len(c.Emits) > 0 && !c.ReplacesEvents() {
-		dst = rawbson.AppendEach(dst, "outbox", 0, c.appendOutbox)
+		dst = rawbson.AppendEach(dst, "outbox", 0, c.appendOutboxEvents)
 	}
 	if len(c.Spawns) > 0 {
 		dst = rawbson.AppendEach(dst, "spawns", 0, c.appendSpawns)
 	}
 	if c.Trace != nil {
-		dst = rawbson.AppendEach(dst, "trace", r.TraceMax, c.appendTrace)
+		dst = rawbson.AppendEach(dst, "trace", r.TraceMax, c.appendTraceStep)
 	}
 	if c.Processed != "" && !c.AlreadyProcessed {
-		dst = rawbson.AppendEach(dst, "processed", r.ProcessedMax, c.appendProcessed)
+		dst = rawbson.AppendEach(dst, "processed", r.ProcessedMax, c.appendProcessedEventID)
 	}
 	return dst
 }
 
-func (c *Commit) appendOutbox(dst []byte) []byte {
+func (c *Commit) appendOutboxEvents(dst []byte) []byte {
 	for i, e := range c.Emits {
 		dst = rawbson.AppendDocument(dst, rawbson.ArrayKey(i), func(dst []byte) []byte {
 			dst = rawbson.AppendInt(dst, "seq", c.FirstSeq[Outbox]+int64(i))
@@ -141,7 +142,7 @@ func (c *Commit) appendOutbox(dst []byte) []byte {
 			} else {
 				dst = bsoncore.AppendBinaryElement(dst, "event", 0, e.Event)
 			}
-			return c.appendCarried(dst)
+			return c.appendPropagatedMetadata(dst)
 		})
 	}
 	return dst
@@ -155,35 +156,34 @@ func (c *Commit) appendSpawns(dst []byte) []byte {
 			dst = bsoncore.AppendStringElement(dst, "child_id", sp.Child)
 			dst = bsoncore.AppendStringElement(dst, "root_path", sp.Path)
 			dst = bsoncore.AppendDocumentElement(dst, "context", bsoncore.Document(sp.Input))
-			return c.appendCarried(dst)
+			return c.appendPropagatedMetadata(dst)
 		})
 	}
 	return dst
 }
 
-// appendTrace appends the trace step, replacing any index set by the caller with c.TraceIndex.
-func (c *Commit) appendTrace(dst []byte) []byte {
+// appendTraceStep appends the trace step, replacing any index set by the caller with c.TraceIndex.
+func (c *Commit) appendTraceStep(dst []byte) []byte {
 	return rawbson.AppendDocument(dst, "0", func(dst []byte) []byte {
 		dst = rawbson.AppendFieldsExcept(dst, c.Trace, "index")
 		return rawbson.AppendInt(dst, "index", c.TraceIndex)
 	})
 }
 
-func (c *Commit) appendProcessed(dst []byte) []byte {
+func (c *Commit) appendProcessedEventID(dst []byte) []byte {
 	return bsoncore.AppendStringElement(dst, "0", c.Processed)
 }
 
-func (c *Commit) appendPull(dst []byte) []byte {
+func (c *Commit) appendPullFields(dst []byte) []byte {
 	for _, kind := range SequencedKinds {
 		if kind != Outbox || !c.ReplacesEvents() {
-			dst = appendPullSeqs(dst, kind, c.Acks.Seqs[kind])
+			dst = appendPullBySeq(dst, kind, c.Acks.Seqs[kind])
 		}
 	}
 	return dst
 }
 
-// appendPullSeqs appends a $pull field that removes entries by sequence number.
-func appendPullSeqs(dst []byte, kind Kind, seqs []int64) []byte {
+func appendPullBySeq(dst []byte, kind Kind, seqs []int64) []byte {
 	if len(seqs) == 0 {
 		return dst
 	}
@@ -205,12 +205,12 @@ func PullUpdate(keys []Key) bson.Raw {
 	for i, k := range keys {
 		seqs[i] = k.Seq
 	}
-	pull := func(dst []byte) []byte { return appendPullSeqs(dst, keys[0].Kind, seqs) }
+	pull := func(dst []byte) []byte { return appendPullBySeq(dst, keys[0].Kind, seqs) }
 	return rawbson.EndDocument(rawbson.AppendDocument([]byte{0, 0, 0, 0}, "$pull", pull), 0)
 }
 
-func (r *Rules) appendUnset(dst []byte, c *Commit) []byte {
-	if c.Mode != ModeFillStub { // a stub has no timers
+func (r *Rules) appendUnsetFields(dst []byte, c *Commit) []byte {
+	if c.Mode != ModeFillStub { // a document that was never committed has no timers
 		dst = c.appendUnsetTimers(dst)
 	}
 	if r.mustUnsetFinishedAt(c) {
@@ -240,8 +240,8 @@ func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 	return dst
 }
 
-// appendMin appends the $min fields, which a commit may only lower: due_at, timer_at and finished_at.
-func (r *Rules) appendMin(dst []byte, c *Commit) []byte {
+// appendMinOperatorFields appends the fields that a commit may only lower: due_at, timer_at and finished_at.
+func (r *Rules) appendMinOperatorFields(dst []byte, c *Commit) []byte {
 	if due, ok := r.DueAt(c); ok {
 		dst = bsoncore.AppendDoubleElement(dst, "due_at", due)
 	}
@@ -274,27 +274,27 @@ func (r *Rules) mustUnsetFinishedAt(c *Commit) bool {
 	return !r.FinalStatuses[c.Promoted.Status] && !(c.Base.StoredIsCurrent && !r.FinalStatuses[c.Base.Stored.Status])
 }
 
-// NewDocument returns the document that a first commit inserts: harel's fields in harel's order, followed by
-// the fields that only this library uses.
+// NewDocument returns the document that a first commit inserts. The fields of the Python library harel come
+// first, in harel's order, followed by the fields that only mongostore uses.
 func (r *Rules) NewDocument(c *Commit) bson.Raw {
 	start, dst := bsoncore.AppendDocumentStart(make([]byte, 0, 640+c.Size()+64*len(c.Timers)))
 	dst = bsoncore.AppendStringElement(dst, "_id", c.ID)
 	dst = bsoncore.AppendStringElement(dst, "definition_id", c.Promoted.DefinitionID)
 	dst = rawbson.AppendInt(dst, "version", c.OldVersion+1)
-	dst = c.appendData(dst)
-	dst = rawbson.AppendArray(dst, "outbox", c.appendOutbox)
+	dst = c.appendSnapshot(dst)
+	dst = rawbson.AppendArray(dst, "outbox", c.appendOutboxEvents)
 	dst = rawbson.AppendArray(dst, "spawns", c.appendSpawns)
 	dst = rawbson.AppendArray(dst, "trace", func(dst []byte) []byte {
 		if c.Trace == nil {
 			return dst
 		}
-		return c.appendTrace(dst)
+		return c.appendTraceStep(dst)
 	})
 	dst = rawbson.AppendArray(dst, "processed", func(dst []byte) []byte {
 		if c.Processed == "" {
 			return dst
 		}
-		return c.appendProcessed(dst)
+		return c.appendProcessedEventID(dst)
 	})
 	dst = rawbson.AppendDocument(dst, "timers", func(dst []byte) []byte {
 		for _, t := range c.Timers {
@@ -304,10 +304,10 @@ func (r *Rules) NewDocument(c *Commit) bson.Raw {
 		}
 		return dst
 	})
-	return rawbson.EndDocument(r.appendNonHarelFields(dst, c), start)
+	return rawbson.EndDocument(r.appendMongostoreOnlyFields(dst, c), start)
 }
 
-func (r *Rules) appendNonHarelFields(dst []byte, c *Commit) []byte {
+func (r *Rules) appendMongostoreOnlyFields(dst []byte, c *Commit) []byte {
 	dst = bsoncore.AppendStringElement(dst, "status", c.Promoted.Status)
 	dst = rawbson.AppendStringOrNull(dst, "parent_id", c.Promoted.ParentID)
 	dst = bsoncore.AppendStringElement(dst, "outcome", c.Promoted.Outcome)
@@ -333,11 +333,11 @@ func (r *Rules) appendNonHarelFields(dst []byte, c *Commit) []byte {
 		dst = rawbson.AppendDocument(dst, "timers_carried", func(dst []byte) []byte {
 			for _, t := range c.Timers {
 				if !t.Cancel {
-					dst = c.appendTimerCarried(dst, t.Field, t)
+					dst = c.appendTimerMetadata(dst, t.Field, t)
 				}
 			}
 			return dst
 		})
 	}
-	return r.appendMin(c.appendLabels(dst), c)
+	return r.appendMinOperatorFields(c.appendLabels(dst), c)
 }

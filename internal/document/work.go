@@ -13,45 +13,45 @@ import (
 const (
 	// MaxLeaseEntries is the maximum number of entries of each kind in one lease.
 	MaxLeaseEntries = 100
-	// MaxFastPathEntries is the maximum number of entries for which FastClaim and AckAll pay off, since their
-	// filters list every entry.
+	// MaxFastPathEntries is the maximum number of entries for which FastClaim and AckAll are cheaper than
+	// pipeline updates. Their filters list every entry.
 	MaxFastPathEntries = 20
 )
 
-// workFields returns a projection of the fields that ReadWork reads, with the first n events and spawns.
-func workFields(n any) bson.D {
+// pendingEntriesProjection selects the fields that ReadWork reads, with maxEntries events and spawns at most.
+func pendingEntriesProjection(maxEntries any) bson.D {
 	fields := bson.D{e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1)}
 	for _, kind := range SequencedKinds {
 		path := "$" + kind.Field()
-		fields = append(fields, e(kind.Field(), cond(op("$isArray", path), op("$slice", bson.A{path, n}), path)))
+		fields = append(fields, e(kind.Field(), cond(op("$isArray", path), op("$slice", bson.A{path, maxEntries}), path)))
 	}
 	return fields
 }
 
-// candidateFields projects enough entries for FastClaim. For a document with a lease, which FastClaim cannot
-// take, it projects only enough to show whether anything is pending.
-var candidateFields = rawbson.MustMarshal(workFields(cond("$lease", 1, MaxFastPathEntries+1)))
+// claimCandidateProjection returns enough entries for FastClaim. For a document that has a lease, which
+// FastClaim cannot take, it returns only enough to show whether anything is pending.
+var claimCandidateProjection = rawbson.MustMarshal(pendingEntriesProjection(cond("$lease", 1, MaxFastPathEntries+1)))
 
 // ShallowEntries is the number of events, and of spawns, that a query with DueRange.Shallow returns.
 const ShallowEntries = 2
 
-// shallowFields is a cheaper candidateFields for executions with a single entry: it evaluates no expressions.
-var shallowFields = rawbson.MustMarshal(bson.D{
+// cheapClaimCandidateProjection evaluates no expressions, but suffices only for single-entry executions.
+var cheapClaimCandidateProjection = rawbson.MustMarshal(bson.D{
 	e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
 	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
 })
 
-// LeasedFields projects the leased entries, flags for truncated events and spawns, and the commit IDs.
+// LeasedFields projects the leased entries, the commit IDs, and whether more events or spawns are pending.
 var LeasedFields = func() bson.Raw {
 	n := cond(and(hasType("$lease.carry", "int"), compare("$lease.carry", "$gt", 0)), op("$min", bson.A{"$lease.carry", MaxLeaseEntries}), MaxLeaseEntries)
-	fields := append(workFields(n), e("commits", 1), e("claimed", literal(true)))
+	fields := append(pendingEntriesProjection(n), e("commits", 1), e("claimed", literal(true)))
 	for _, kind := range SequencedKinds {
-		fields = append(fields, e(truncatedFlags[kind], compare(op("$size", orEmptyArray("$"+kind.Field())), "$gt", n)))
+		fields = append(fields, e(truncationFlagFields[kind], compare(op("$size", orEmptyArray("$"+kind.Field())), "$gt", n)))
 	}
 	return rawbson.MustMarshal(fields)
 }()
 
-var truncatedFlags = [...]string{Outbox: "more_outbox", Spawns: "more_spawns"}
+var truncationFlagFields = [...]string{Outbox: "more_outbox", Spawns: "more_spawns"}
 
 // Work holds the entries that one lease covers.
 type Work struct {
@@ -60,8 +60,8 @@ type Work struct {
 	More           bool          // further entries may be pending
 	NoTimers       bool          // the document has no timers, due or not
 	Malformed      []MalformedEntry
-	Split          bool  // the lease also stores the state of an entry that it does not cover
-	Passed         *Work // events and spawns that the leased timer overtakes, or nil
+	Split          bool  // the lease also stores the attempts and backoff of an entry that is not in this Work
+	Passed         *Work // events and spawns that are backing off while the leased timer fires, or nil
 }
 
 // MalformedEntry is a stored value that cannot be decoded as an entry.
@@ -74,8 +74,8 @@ type MalformedEntry struct {
 }
 
 // ReadPending returns the entries that are due at now, ignoring backoffs. Delivery order is spawns, events,
-// timers, so that a child exists before any event for it. If one kind is truncated, the later kinds are
-// omitted.
+// timers, so that a child exists before any event for it. If not all entries of one kind fit in a lease, the
+// later kinds are omitted.
 func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 	for _, target := range []struct {
 		kind Kind
@@ -89,7 +89,7 @@ func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 		if read.Damage != nil {
 			w.Malformed = append(w.Malformed, MalformedEntry{Damage: *read.Damage, Kind: target.kind, WholeField: true})
 		}
-		w.More, _ = doc.Lookup(truncatedFlags[target.kind]).BooleanOK()
+		w.More, _ = doc.Lookup(truncationFlagFields[target.kind]).BooleanOK()
 		w.More = w.More || len(values) > MaxLeaseEntries
 		*target.to = values[:min(len(values), MaxLeaseEntries)]
 	}
@@ -99,13 +99,13 @@ func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 	if r.Relayed.Has(Timers) && !w.More && !rawbson.IsMissing(timers) {
 		w.readDueTimers(timers, now)
 		for i, t := range w.Timers {
-			w.Timers[i].Carried = readTimerCarried(doc.Lookup("timers_carried"), t.Field, t.At)
+			w.Timers[i].Carried = readTimerMetadata(doc.Lookup("timers_carried"), t.Field, t.At)
 		}
 	}
 	return w
 }
 
-// readDueTimers adds the due timers and the first malformed timer to w. Later claims find any others.
+// readDueTimers adds the due timers to w, and the first malformed timer. Later claims find the rest.
 func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	armed, ok := timers.DocumentOK()
 	if !ok {
