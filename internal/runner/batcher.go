@@ -10,9 +10,9 @@ type Batcher[T any] struct {
 	// MaxBatch is the maximum number of items in a batch.
 	MaxBatch int
 
-	mu      sync.Mutex
-	queue   []T
-	sending bool
+	mu              sync.Mutex
+	queue           []T
+	sendLoopRunning bool
 }
 
 // Add queues an item for the next batch. It does not block.
@@ -20,13 +20,12 @@ func (c *Batcher[T]) Add(item T) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.queue = append(c.queue, item)
-	if !c.sending {
-		c.sending = true
+	if !c.sendLoopRunning {
+		c.sendLoopRunning = true
 		go c.sendLoop()
 	}
 }
 
-// sendLoop sends batches until the queue is empty.
 func (c *Batcher[T]) sendLoop() {
 	for batch := c.takeBatch(); len(batch) > 0; batch = c.takeBatch() {
 		c.Send(batch)
@@ -39,6 +38,6 @@ func (c *Batcher[T]) takeBatch() []T {
 	n := min(len(c.queue), c.MaxBatch)
 	batch := c.queue[:n:n]
 	c.queue = c.queue[n:]
-	c.sending = n > 0
+	c.sendLoopRunning = n > 0
 	return batch
 }

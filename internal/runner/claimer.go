@@ -6,12 +6,11 @@ import (
 )
 
 const (
-	minPollInterval       = 50 * time.Millisecond  // poll interval right after the runner had work
-	demandRecheckInterval = minHorizon / 2         // demand can also grow with time alone, so recheck it this often
-	notifyAfter           = 100 * time.Millisecond // how long due work waits for a worker before other processes are notified
+	minPollInterval            = 50 * time.Millisecond  // poll interval right after the runner had work
+	claimDemandRecheckInterval = minPrefetchWindow / 2  // free capacity can grow with time alone, without a signal
+	notifyOtherProcessesAfter  = 100 * time.Millisecond // how long due work waits for a worker before other processes are notified
 )
 
-// claimLoop claims work for the workers until ctx ends.
 func (st *runState[T]) claimLoop(ctx context.Context) {
 	interval, next := minPollInterval, time.Now()
 	poll := time.NewTimer(0)
@@ -20,27 +19,27 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-st.pollMoved:
+		case <-st.pollRescheduled:
 			next = st.schedulePoll(next)
 			poll.Reset(time.Until(next))
 			continue
-		case <-st.wake:
+		case <-st.wakeSignal:
 		case <-poll.C:
 		}
-		d, ok := st.awaitDemand(ctx)
+		d, ok := st.awaitClaimDemand(ctx)
 		if !ok {
 			return
 		}
-		polled := st.beginPoll(next) // poll even when woken, so that frequent local commits do not starve other work
-		got, err := st.claimRound(ctx, d, polled)
+		polled := st.beginPollIfDue(next) // a wake-up can count as a poll, so that frequent local commits do not starve other work
+		claimed, err := st.claimWhileWorkIsDue(ctx, d, polled)
 		if err != nil {
 			st.cfg.Logger.Warn("mongostore: failed to claim due work", "error", err)
 		}
 		switch soon := time.Now().Add(minPollInterval); {
-		case polled && (got == 0 || err != nil):
+		case polled && (claimed == 0 || err != nil):
 			interval = min(2*interval, st.cfg.PollEvery)
-			next = time.Now().Add(st.idleDelay(ctx, interval, err))
-		case polled || got > 0 && soon.Before(next):
+			next = time.Now().Add(st.delayAfterEmptyPoll(ctx, interval, err))
+		case polled || claimed > 0 && soon.Before(next):
 			interval, next = min(minPollInterval, st.cfg.PollEvery), soon
 		}
 		next = st.schedulePoll(next)
@@ -48,39 +47,39 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 	}
 }
 
-// claimRound claims until no more work is due. If no poll is due and the runner was woken for a single ID, it
-// claims only that ID, which saves a command.
-func (st *runState[T]) claimRound(ctx context.Context, d Demand, polled bool) (got int, err error) {
-	if ids := st.takeWokenIDs(); len(ids) == 1 && ids[0] != "" && !polled {
+// claimWhileWorkIsDue claims until no more work is due. If isPoll is false and Wake was called for a single
+// ID, it claims only that ID, which saves a command.
+func (st *runState[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, isPoll bool) (claimed int, err error) {
+	if ids := st.takeWakeRequestIDs(); len(ids) == 1 && ids[0] != "" && !isPoll {
 		sent := time.Now()
 		d.FirstAttempts = false
-		st.takeUnannounced(sent)
-		leases, err := st.source.ClaimOne(st.resolving, ids[0], d)
-		st.enqueue(leases, d, sent)
+		st.takeUnnotifiedDueTime(sent)
+		leases, err := st.source.ClaimOne(st.inFlightWriteCtx, ids[0], d)
+		st.enqueueLeases(leases, d, sent)
 		return len(leases), err
 	}
 	for {
-		n, more, err := st.claim(d)
-		if got += n; err != nil || !more {
-			return got, err
+		n, more, err := st.claimAndEnqueue(d)
+		if claimed += n; err != nil || !more {
+			return claimed, err
 		}
-		if d, more = st.awaitDemand(ctx); !more {
-			return got, nil
+		if d, more = st.awaitClaimDemand(ctx); !more {
+			return claimed, nil
 		}
-		st.takeWokenIDs()
+		st.takeWakeRequestIDs()
 	}
 }
 
 // claimUntilIdle claims work for the workers until nothing is due and no lease is held.
 func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 	for {
-		d, ok := st.awaitDemand(ctx)
+		d, ok := st.awaitClaimDemand(ctx)
 		if !ok {
 			return ctx.Err()
 		}
-		st.takeWokenIDs()
-		busy := st.numHeld() > 0
-		switch n, more, err := st.claim(d); {
+		st.takeWakeRequestIDs()
+		busy := st.numHeldLeases() > 0
+		switch n, more, err := st.claimAndEnqueue(d); {
 		case err != nil:
 			return err
 		case n > 0 || more:
@@ -89,42 +88,42 @@ func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 			return nil
 		}
 		select { // finishing a held lease may make more work due
-		case <-st.demandChanged:
+		case <-st.claimDemandChanged:
 		case <-ctx.Done():
 		}
 	}
 }
 
-// claim sends one claim and queues its leases. A stop does not cancel it at once, because leases already
-// taken on the server could then not be released.
-func (st *runState[T]) claim(d Demand) (got int, more bool, err error) {
+// claimAndEnqueue sends one claim and queues its leases. A shutdown does not cancel the claim at once,
+// because leases already taken on the server could then not be released.
+func (st *runState[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err error) {
 	sent := time.Now()
-	unannounced := st.takeUnannounced(sent)
-	leases, more, err := st.source.Claim(st.resolving, d)
-	st.enqueue(leases, d, sent)
-	if more = more || d.FirstAttempts; more && !unannounced.IsZero() {
-		st.NotifyIfDelayed(unannounced)
+	unnotifiedDueAt := st.takeUnnotifiedDueTime(sent)
+	leases, more, err := st.source.Claim(st.inFlightWriteCtx, d)
+	st.enqueueLeases(leases, d, sent)
+	if more = more || d.FirstAttempts; more && !unnotifiedDueAt.IsZero() {
+		st.NotifyIfDelayed(unnotifiedDueAt)
 	}
 	return len(leases), more, err
 }
 
-// awaitDemand blocks until the policy asks for a claim or ctx ends. If due work waits for longer than
-// notifyAfter meanwhile, it notifies other processes.
-func (st *runState[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
-	recheck := time.NewTicker(demandRecheckInterval)
+// awaitClaimDemand blocks until the workers can take more work; ok is false if ctx ends first. If due work
+// waits for longer than notifyOtherProcessesAfter meanwhile, it notifies other processes.
+func (st *runState[T]) awaitClaimDemand(ctx context.Context) (d Demand, ok bool) {
+	recheck := time.NewTicker(claimDemandRecheckInterval)
 	defer recheck.Stop()
 	for ctx.Err() == nil {
 		st.mu.Lock()
-		d = st.policy.demand(time.Now())
+		d = st.policy.claimDemand(time.Now())
 		st.mu.Unlock()
 		if d.Limit > 0 {
 			return d, true
 		}
 		select {
-		case <-st.demandChanged:
+		case <-st.claimDemandChanged:
 		case <-ctx.Done():
 		case now := <-recheck.C:
-			if !st.takeUnannounced(now.Add(-notifyAfter)).IsZero() {
+			if !st.takeUnnotifiedDueTime(now.Add(-notifyOtherProcessesAfter)).IsZero() {
 				st.source.Notify()
 			}
 		}
@@ -132,8 +131,7 @@ func (st *runState[T]) awaitDemand(ctx context.Context) (d Demand, ok bool) {
 	return d, false
 }
 
-// idleDelay returns how long to sleep after a poll that failed or found no work.
-func (st *runState[T]) idleDelay(ctx context.Context, usual time.Duration, claimErr error) time.Duration {
+func (st *runState[T]) delayAfterEmptyPoll(ctx context.Context, usual time.Duration, claimErr error) time.Duration {
 	if st.cfg.IdleDelay == nil || claimErr != nil {
 		return usual
 	}

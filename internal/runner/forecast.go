@@ -5,36 +5,40 @@ import (
 	"time"
 )
 
-// The horizon is how far ahead the policy prefetches: twice the claim latency, within these bounds.
+// The prefetch window is how far ahead the runner claims work: twice the claim latency, within these bounds.
 const (
-	minHorizon = 50 * time.Millisecond
-	maxHorizon = 200 * time.Millisecond
+	minPrefetchWindow = 50 * time.Millisecond
+	maxPrefetchWindow = 200 * time.Millisecond
 )
 
-// forecast estimates how many leases a worker will start before another claim could return.
-type forecast struct {
-	workTime     time.Duration // moving geometric mean of the time per lease, which resists outliers; 0 if unknown
-	claimLatency time.Duration // moving average
+// throughputForecast estimates how many leases a worker will start before another claim could return.
+type throughputForecast struct {
+	meanTimePerLease time.Duration // moving geometric mean, which resists outliers; 0 if unknown
+	claimLatency     time.Duration // moving average
 }
 
-func (f *forecast) observeWork(took time.Duration) {
+func (f *throughputForecast) recordWorkDuration(took time.Duration) {
 	took = max(took, time.Microsecond)
-	if f.workTime == 0 {
-		f.workTime = took
+	if f.meanTimePerLease == 0 {
+		f.meanTimePerLease = took
 	}
 	const weight = 1.0 / 8
-	f.workTime = time.Duration(math.Round(float64(f.workTime) * math.Pow(float64(took)/float64(f.workTime), weight)))
+	f.meanTimePerLease = time.Duration(math.Round(float64(f.meanTimePerLease) * math.Pow(float64(took)/float64(f.meanTimePerLease), weight)))
 }
 
-func (f *forecast) observeClaim(took time.Duration) { f.claimLatency += (took - f.claimLatency) / 4 }
+func (f *throughputForecast) recordClaimLatency(took time.Duration) {
+	f.claimLatency += (took - f.claimLatency) / 4
+}
 
-func (f *forecast) horizon() time.Duration { return min(max(2*f.claimLatency, minHorizon), maxHorizon) }
+func (f *throughputForecast) prefetchWindow() time.Duration {
+	return min(max(2*f.claimLatency, minPrefetchWindow), maxPrefetchWindow)
+}
 
-// expectedStarts returns how many more leases a worker will start within the horizon, given how long it has
-// been busy with its current lease. It returns 0 for an overdue worker.
-func (f *forecast) expectedStarts(busy time.Duration) int {
-	if f.workTime == 0 || busy > f.workTime+f.horizon() {
+// expectedLeaseStarts returns how many more leases a worker will start within the prefetch window. It returns
+// 0 if the worker's current lease has already taken longer than the mean plus that window.
+func (f *throughputForecast) expectedLeaseStarts(busyFor time.Duration) int {
+	if f.meanTimePerLease == 0 || busyFor > f.meanTimePerLease+f.prefetchWindow() {
 		return 0
 	}
-	return int((min(busy, f.workTime) + f.horizon()) / f.workTime)
+	return int((min(busyFor, f.meanTimePerLease) + f.prefetchWindow()) / f.meanTimePerLease)
 }

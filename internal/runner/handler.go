@@ -25,16 +25,16 @@ func (e *permanentError) Error() string { return e.cause.Error() }
 func (e *permanentError) Unwrap() error { return e.cause }
 
 // RetryAfter wraps err to request a retry after d instead of the usual backoff.
-func RetryAfter(d time.Duration, err error) error { return &retryAfterError{after: d, cause: err} }
+func RetryAfter(d time.Duration, err error) error { return &retryAfterError{delay: d, cause: err} }
 
 type retryAfterError struct {
-	after time.Duration
+	delay time.Duration
 	cause error
 }
 
 func (e *retryAfterError) Error() string {
 	if e.cause == nil {
-		return "again in " + e.after.String()
+		return "again in " + e.delay.String()
 	}
 	return e.cause.Error()
 }

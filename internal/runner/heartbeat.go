@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// heartbeat renews all held leases every LeaseFor/4 until ctx ends.
-func (st *runState[T]) heartbeat(ctx context.Context) {
+// renewLeasesLoop renews all held leases every LeaseFor/4 until ctx ends.
+func (st *runState[T]) renewLeasesLoop(ctx context.Context) {
 	tick := time.NewTicker(st.renewInterval())
 	defer tick.Stop()
 	for {
@@ -16,20 +16,20 @@ func (st *runState[T]) heartbeat(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			st.renewAll(ctx)
-		case <-st.renewNow:
-			st.renewAll(ctx)
+			st.renewHeldLeases(ctx)
+		case <-st.renewLeasesNow:
+			st.renewHeldLeases(ctx)
 		}
 	}
 }
 
 func (st *runState[T]) renewInterval() time.Duration { return max(st.cfg.LeaseFor/4, time.Millisecond) }
 
-func (st *runState[T]) renewAll(ctx context.Context) {
+func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	st.mu.Lock()
-	leases := make([]T, 0, len(st.held))
-	for l, h := range st.held {
-		if !errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // keep renewing after a stop: Run waits for cancelled handlers
+	leases := make([]T, 0, len(st.heldLeases))
+	for l, h := range st.heldLeases {
+		if !errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // keep renewing during a shutdown: Run waits for cancelled handlers
 			leases = append(leases, l)
 		}
 	}
@@ -37,19 +37,19 @@ func (st *runState[T]) renewAll(ctx context.Context) {
 	if len(leases) == 0 {
 		return
 	}
-	if st.extend(ctx, leases) == nil {
+	if st.extendLeases(ctx, leases) == nil {
 		return
 	}
 	errs := make([]error, len(leases)) // retry individually: a reply may be lost, or a user's transaction may lock one document
-	RunConcurrently(len(leases), func(i int) { errs[i] = st.extend(ctx, leases[i:i+1]) })
+	RunConcurrently(len(leases), func(i int) { errs[i] = st.extendLeases(ctx, leases[i:i+1]) })
 	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
 		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(errs), "error", errs[0])
 	}
 }
 
-// extend renews leases, postpones their local expiry, and cancels the jobs whose leases are lost. Its timeout
-// leaves time for a second attempt before the local expiry.
-func (st *runState[T]) extend(ctx context.Context, leases []T) error {
+// extendLeases renews leases on the server, resets their local expiry timers, and cancels the jobs whose
+// leases are lost. Its timeout leaves time for a second attempt before those timers fire.
+func (st *runState[T]) extendLeases(ctx context.Context, leases []T) error {
 	ctx, cancel := context.WithTimeout(ctx, st.cfg.LeaseFor/8)
 	defer cancel()
 	sent := time.Now()
@@ -60,12 +60,12 @@ func (st *runState[T]) extend(ctx context.Context, leases []T) error {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, l := range leases {
-		h, holding := st.held[l]
+		h, holding := st.heldLeases[l]
 		switch {
 		case !holding:
 		case slices.Contains(lost, l):
 			h.cancel(st.cfg.ErrLost)
-		case h.expiryTimer.Stop(): // false if the lease has just expired locally
+		case h.expiryTimer.Stop(): // Stop returns false if the timer has just cancelled the job
 			h.expiryTimer.Reset(st.cfg.LeaseFor/2 - time.Since(sent))
 		}
 	}

@@ -9,14 +9,14 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Job is a worker's view of one lease.
+// Job is the handle through which a worker runs the handlers of one lease and reports the lease as finished.
 type Job struct {
-	ctx     context.Context
-	cancel  context.CancelCauseFunc
-	stop    *stopContexts
-	now     func() time.Time
-	done    func(due bool)
-	attempt atomic.Pointer[attempt] // nil while no handler is running
+	ctx             context.Context
+	cancel          context.CancelCauseFunc
+	shutdown        *shutdownContexts
+	clock           func() time.Time
+	onLeaseFinished func(due bool)
+	currentAttempt  atomic.Pointer[handlerAttempt] // nil while no handler is running
 }
 
 // Context returns the context for handlers. It is cancelled with cause Config.ErrLost if the lease may have
@@ -24,24 +24,24 @@ type Job struct {
 func (j *Job) Context() context.Context { return j.ctx }
 
 // MayStart reports whether a handler may be called: the lease is still valid and the run is not stopping.
-func (j *Job) MayStart() bool { return j.ctx.Err() == nil && j.stop.starting.Err() == nil }
+func (j *Job) MayStart() bool { return j.ctx.Err() == nil && j.shutdown.callerCtx.Err() == nil }
 
 // Lost reports whether the lease may have been lost to another process.
 func (j *Job) Lost() bool { return j.ctx.Err() != nil && !errors.Is(context.Cause(j.ctx), ErrStopped) }
 
 // CleanupContext returns the context for the writes that finish the lease. If the handler returns late in a
-// shutdown, those writes still get a full cleanupTimeout.
+// shutdown, those writes still get the full leaseCleanupTimeout.
 func (j *Job) CleanupContext() context.Context {
-	if j.stop.resolving.Err() == nil {
-		return j.stop.cleaning
+	if j.shutdown.inFlightWriteCtx.Err() == nil {
+		return j.shutdown.leaseCleanupCtx
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(j.ctx))
-	time.AfterFunc(cleanupTimeout, cancel)
+	time.AfterFunc(leaseCleanupTimeout, cancel)
 	return wait.WithLimit(ctx, ctx)
 }
 
 // DoneButDue is like Done, but also reports that more work is due, for this or another process to claim.
-func (j *Job) DoneButDue() { j.done(true) }
+func (j *Job) DoneButDue() { j.onLeaseFinished(true) }
 
 // Done reports that the lease is finished. Either Done or DoneButDue must be called exactly once.
-func (j *Job) Done() { j.done(false) }
+func (j *Job) Done() { j.onLeaseFinished(false) }

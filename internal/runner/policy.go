@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Item describes the work under one lease to the scheduler.
+// Item describes the work under one lease, so that the runner can schedule it.
 type Item struct {
 	ID          string // the ID that is passed to Wake
 	Retry       bool   // the work has been attempted before
@@ -18,159 +18,162 @@ type Item struct {
 // Demand specifies how much work a claim should take.
 type Demand struct {
 	Limit         int  // maximum number of leases
-	Idle          int  // number of leases that can start immediately; the others are prefetched
+	Idle          int  // number of leases that can start immediately; the others wait for a worker
 	FirstAttempts bool // exclude retries
 }
 
 const (
-	defaultMaxClaimSize = 200 // used if Config.Batch is 0
-	minSlowClaimSize    = 10  // slow claims do not shrink below this size
-	slowClaimThreshold  = 500 * time.Millisecond
-	maxClaimBytes       = 16 << 20 // approximate limit on the data that one claim reads
-	maxQueuedHorizons   = 4        // how long a lease may wait for a worker, in forecast horizons
+	defaultMaxClaimSize           = 200 // used if Config.Batch is 0
+	minClaimSizeWhenSlow          = 10  // slow claims do not shrink below this size
+	slowClaimThreshold            = 500 * time.Millisecond
+	maxClaimBytes                 = 16 << 20 // approximate limit on the data that one claim reads
+	maxQueueWaitInPrefetchWindows = 4        // how long a claimed lease may wait for a worker before it is released
 
-	maxRetryLead        = 30 * time.Second // bounds how long first attempts are preferred after a flood of retries
-	maxFirstAttemptsGap = 2 * time.Second  // longest pause after a query for first attempts that returned few
+	maxExcessRetryTime            = 30 * time.Second // caps how long first attempts are preferred after a flood of retries
+	maxFirstAttemptsClaimInterval = 2 * time.Second  // longest wait between claims that exclude retries and find little
 )
 
-// task is a lease with its scheduling state.
-type task[T any] struct {
+// leaseTask is a lease with its scheduling state.
+type leaseTask[T any] struct {
 	Item
-	lease            T
-	expires, started time.Time
+	lease                    T
+	queueDeadline, startedAt time.Time
 }
 
-// policy decides how much to claim, and which leases to start or release. It has no clock, goroutine or lock,
-// so a simulation can drive it. It maintains these invariants:
+// schedulingPolicy decides how much to claim, and which leases to start or release. It has no clock,
+// goroutine or lock, so a simulation can drive it. It maintains these invariants:
 //
 //   - It claims only as many leases as its workers are expected to start before the next claim returns, and
 //     releases a lease that waits much longer. Work therefore does not wait here while another process is
 //     idle.
 //   - While first attempts are due, retries get about half of the workers' time at most.
-//   - Suspects start only as Suspects allows, and do not keep other work from being claimed.
-type policy[T any] struct {
-	workers, maxClaimSize int
-	leaseFor              time.Duration
-	suspects              *Suspects
+//   - Work suspected of causing crashes starts only as Suspects allows, and does not block claims of other
+//     work.
+type schedulingPolicy[T any] struct {
+	workerCount, maxClaimSize int
+	leaseDuration             time.Duration
+	crashSuspects             *Suspects
 
-	queue       []*task[T] // claimed but not started, oldest first
-	lastAttempt *task[T]   // waits for all other work to finish; never expires
-	running     []*task[T]
-	held        int // number of leases that are queued, running, or being finished or released
+	queue               []*leaseTask[T] // claimed but not started, oldest first
+	waitingFinalAttempt *leaseTask[T]   // task that one more crash would dead-letter; waits, without a deadline, to run alone
+	running             []*leaseTask[T]
+	heldLeaseCount      int // number of leases that are queued, running, or being finished or released
 
-	forecast      forecast
-	prefetchLimit int // reset to 0 after a wrong forecast; grows by one per completed task
-	claimSize     int // current limit per claim; shrinks while claims are slow or large
+	forecast         throughputForecast
+	prefetchLimit    int // maximum leases to claim ahead; reset to 0 when one waits too long, +1 per completed task
+	currentClaimSize int // maximum leases per claim; shrinks while claims are slow or large
 
-	retries                int           // number of held leases that are retries
-	retryLead              time.Duration // worker time that retries have used beyond their share
-	retryLeadAt            time.Time     // when retryLead was last updated
-	nextFirstAttemptsClaim time.Time     // no claim is limited to first attempts before this time
+	heldRetryCount           int
+	excessRetryTime          time.Duration // how long retries have used more than their half of the workers
+	excessRetryTimeUpdatedAt time.Time
+	nextFirstAttemptsClaimAt time.Time // until this time, claims do not exclude retries
 }
 
-func newPolicy[T any](cfg Config) *policy[T] {
+func newSchedulingPolicy[T any](cfg Config) *schedulingPolicy[T] {
 	batch := cmp.Or(cfg.Batch, defaultMaxClaimSize)
-	return &policy[T]{workers: cfg.Workers, maxClaimSize: batch, leaseFor: cfg.LeaseFor, suspects: cfg.Suspects, prefetchLimit: 2 * batch, claimSize: batch}
+	return &schedulingPolicy[T]{workerCount: cfg.Workers, maxClaimSize: batch, leaseDuration: cfg.LeaseFor, crashSuspects: cfg.Suspects, prefetchLimit: 2 * batch, currentClaimSize: batch}
 }
 
-// demand returns how much to claim now. Its Limit is 0 if the claim would be too small to be worth a command.
-func (p *policy[T]) demand(now time.Time) Demand {
-	if p.suspects.isPaused(now) {
+// claimDemand returns how much to claim now. Limit is 0 if a claim is too small to be worth a command.
+func (p *schedulingPolicy[T]) claimDemand(now time.Time) Demand {
+	if p.crashSuspects.isOtherWorkPaused(now) {
 		return Demand{}
 	}
-	batch := p.claimSize
-	idle, prefetch, queued := p.workers-len(p.running), p.prefetchTarget(now, min(p.prefetchLimit, 2*batch)), len(p.queue)
+	batch := p.currentClaimSize
+	idle, prefetch, queued := p.workerCount-len(p.running), p.prefetchTarget(now, min(p.prefetchLimit, 2*batch)), len(p.queue)
 	if idle > 0 {
-		queued = 0 // with an idle worker, only suspects can be queued
+		queued = 0 // tasks queued beside an idle worker are suspected of causing crashes and must not block claims
 	}
-	limit := min(idle+prefetch-queued, batch, p.workers+2*p.maxClaimSize-p.held)
+	limit := min(idle+prefetch-queued, batch, p.workerCount+2*p.maxClaimSize-p.heldLeaseCount)
 	if limit < max(min(prefetch/2, batch), 1) {
 		return Demand{}
 	}
-	p.countRetries(now, 0)
-	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.retryLead > 0 && !now.Before(p.nextFirstAttemptsClaim)}
+	p.adjustRetryCount(now, 0)
+	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.excessRetryTime > 0 && !now.Before(p.nextFirstAttemptsClaimAt)}
 }
 
-// prefetchTarget returns how many leases should be queued, at most limit.
-func (p *policy[T]) prefetchTarget(now time.Time, limit int) int {
-	n := (p.workers - len(p.running)) * p.forecast.expectedStarts(0)
+// prefetchTarget returns how many claimed leases should be waiting for a worker, at most limit.
+func (p *schedulingPolicy[T]) prefetchTarget(now time.Time, limit int) int {
+	n := (p.workerCount - len(p.running)) * p.forecast.expectedLeaseStarts(0)
 	for i := 0; i < len(p.running) && n < limit; i++ {
-		n += p.forecast.expectedStarts(now.Sub(p.running[i].started))
+		n += p.forecast.expectedLeaseStarts(now.Sub(p.running[i].startedAt))
 	}
 	return min(n, limit)
 }
 
-// countRetries adds change to the number of held retries and updates retryLead, which grows while retries
-// occupy more than half of the workers and shrinks while they occupy fewer.
-func (p *policy[T]) countRetries(now time.Time, change int) {
-	excess := 2*float64(min(p.retries, p.workers))/float64(p.workers) - 1
-	lead := float64(p.retryLead) + excess*float64(now.Sub(p.retryLeadAt))
-	p.retryLead, p.retryLeadAt, p.retries = time.Duration(min(max(lead, 0), float64(maxRetryLead))), now, p.retries+change
+// adjustRetryCount adds change to the number of held leases that are retries. It also updates
+// excessRetryTime, which grows while retries occupy more than half of the workers and shrinks while they
+// occupy fewer.
+func (p *schedulingPolicy[T]) adjustRetryCount(now time.Time, change int) {
+	excess := 2*float64(min(p.heldRetryCount, p.workerCount))/float64(p.workerCount) - 1
+	lead := float64(p.excessRetryTime) + excess*float64(now.Sub(p.excessRetryTimeUpdatedAt))
+	p.excessRetryTime, p.excessRetryTimeUpdatedAt, p.heldRetryCount = time.Duration(min(max(lead, 0), float64(maxExcessRetryTime))), now, p.heldRetryCount+change
 }
 
-// add queues the tasks returned by a claim. The caller must then call start until it returns nil.
-func (p *policy[T]) add(now, sent time.Time, d Demand, tasks []*task[T]) {
+// enqueueClaimed queues newly claimed tasks. The caller must then call startNextTask until it returns nil.
+func (p *schedulingPolicy[T]) enqueueClaimed(now, sent time.Time, d Demand, tasks []*leaseTask[T]) {
 	took := now.Sub(sent)
 	if d.FirstAttempts && len(tasks) < d.Limit { // the query scanned past every due retry, so do not repeat it soon
-		p.nextFirstAttemptsClaim = now.Add(min(max(10*took, maxHorizon), maxFirstAttemptsGap))
+		p.nextFirstAttemptsClaimAt = now.Add(min(max(10*took, maxPrefetchWindow), maxFirstAttemptsClaimInterval))
 	}
 	if len(tasks) == 0 {
 		return
 	}
-	p.forecast.observeClaim(took)
+	p.forecast.recordClaimLatency(took)
 	bytes := 0
 	for _, t := range tasks {
-		t.expires, bytes = now.Add(maxQueuedHorizons*p.forecast.horizon()), bytes+t.Bytes
-		if t.isSuspect() { // a suspect may wait long, and each expiry costs another claim
-			t.expires = now.Add(maxQueuedHorizons * maxHorizon)
+		t.queueDeadline, bytes = now.Add(maxQueueWaitInPrefetchWindows*p.forecast.prefetchWindow()), bytes+t.Bytes
+		if t.isSuspectedOfCrashing() { // the task may be held back for long, and each release costs another claim
+			t.queueDeadline = now.Add(maxQueueWaitInPrefetchWindows * maxPrefetchWindow)
 		}
 		if t.Retry {
-			p.countRetries(now, 1)
+			p.adjustRetryCount(now, 1)
 		}
 	}
-	p.queue, p.held = append(p.queue, tasks...), p.held+len(tasks)
+	p.queue, p.heldLeaseCount = append(p.queue, tasks...), p.heldLeaseCount+len(tasks)
 	p.adjustClaimSize(took, bytes/len(tasks))
 }
 
 // adjustClaimSize keeps claims small enough to fit in memory and not to time out on an overloaded server.
-func (p *policy[T]) adjustClaimSize(took time.Duration, leaseBytes int) {
-	size := 2 * p.claimSize
+func (p *schedulingPolicy[T]) adjustClaimSize(took time.Duration, leaseBytes int) {
+	size := 2 * p.currentClaimSize
 	if took > slowClaimThreshold {
-		size = max(p.claimSize/2, minSlowClaimSize)
+		size = max(p.currentClaimSize/2, minClaimSizeWhenSlow)
 	} else if took > slowClaimThreshold/2 {
-		size = max(p.claimSize, minSlowClaimSize)
+		size = max(p.currentClaimSize, minClaimSizeWhenSlow)
 	}
-	p.claimSize = min(size, p.maxClaimSize, max(maxClaimBytes/max(leaseBytes, 1), 1))
+	p.currentClaimSize = min(size, p.maxClaimSize, max(maxClaimBytes/max(leaseBytes, 1), 1))
 }
 
-// start assigns the next task to an idle worker. It returns nil if no task may start.
-func (p *policy[T]) start(now time.Time) *task[T] {
-	if len(p.running) == p.workers {
+// startNextTask assigns the next task to an idle worker. It returns nil if no task may start.
+func (p *schedulingPolicy[T]) startNextTask(now time.Time) *leaseTask[T] {
+	if len(p.running) == p.workerCount {
 		return nil
 	}
-	var t *task[T]
-	if p.lastAttempt == nil {
-		if t = p.dequeue(now); t != nil && t.isSuspect() && t.LastAttempt {
-			p.lastAttempt, t = t, nil
+	var t *leaseTask[T]
+	if p.waitingFinalAttempt == nil {
+		if t = p.dequeueStartableTask(now); t != nil && t.isSuspectedOfCrashing() && t.LastAttempt {
+			p.waitingFinalAttempt, t = t, nil
 		}
 	}
-	if p.lastAttempt != nil && p.suspects.mayStartLastAttempt(now) {
-		p.lastAttempt, t = nil, p.lastAttempt
+	if p.waitingFinalAttempt != nil && p.crashSuspects.mayStartFinalAttempt(now) {
+		p.waitingFinalAttempt, t = nil, p.waitingFinalAttempt
 	}
 	if t != nil {
-		t.started, p.running = now, append(p.running, t)
-		p.suspects.addBusyWorkers(1)
+		t.startedAt, p.running = now, append(p.running, t)
+		p.crashSuspects.addBusyWorkers(1)
 	}
 	return t
 }
 
-// dequeue removes and returns the first queued task that Suspects allows to start, or nil.
-func (p *policy[T]) dequeue(now time.Time) *task[T] {
-	if len(p.queue) == 0 || p.suspects.isPaused(now) {
+// dequeueStartableTask removes and returns the first queued task that may start now, or nil. Tasks suspected
+// of causing crashes may have to wait.
+func (p *schedulingPolicy[T]) dequeueStartableTask(now time.Time) *leaseTask[T] {
+	if len(p.queue) == 0 || p.crashSuspects.isOtherWorkPaused(now) {
 		return nil
 	}
 	for i, t := range p.queue {
-		if !t.isSuspect() || p.suspects.admit(now, &t.Item, p.workers, p.leaseFor) {
+		if !t.isSuspectedOfCrashing() || p.crashSuspects.tryAdmitSuspect(now, &t.Item, p.workerCount, p.leaseDuration) {
 			copy(p.queue[1:i+1], p.queue[:i])
 			p.queue[0], p.queue = nil, p.queue[1:]
 			return t
@@ -179,31 +182,32 @@ func (p *policy[T]) dequeue(now time.Time) *task[T] {
 	return nil
 }
 
-// complete frees the worker that ran t.
-func (p *policy[T]) complete(now time.Time, t *task[T]) {
+// completeTask frees the worker that ran t.
+func (p *schedulingPolicy[T]) completeTask(now time.Time, t *leaseTask[T]) {
 	i := slices.Index(p.running, t)
 	p.running = slices.Delete(p.running, i, i+1)
 	p.prefetchLimit = min(p.prefetchLimit+1, 2*p.maxClaimSize)
-	p.forecast.observeWork(now.Sub(t.started))
-	if p.suspects.addBusyWorkers(-1); t.isSuspect() {
-		p.suspects.dismiss(now, &t.Item)
+	p.forecast.recordWorkDuration(now.Sub(t.startedAt))
+	if p.crashSuspects.addBusyWorkers(-1); t.isSuspectedOfCrashing() {
+		p.crashSuspects.removeSuspect(now, &t.Item)
 	}
 }
 
-// forget stops counting t as held, once its lease is finished or released.
-func (p *policy[T]) forget(now time.Time, t *task[T]) {
-	if p.held--; t.Retry {
-		p.countRetries(now, -1)
+// untrackTask stops counting t as held, once its lease is finished or released.
+func (p *schedulingPolicy[T]) untrackTask(now time.Time, t *leaseTask[T]) {
+	if p.heldLeaseCount--; t.Retry {
+		p.adjustRetryCount(now, -1)
 	}
 }
 
-// expire removes and returns the tasks that have been queued too long, or all if every worker is overdue.
-func (p *policy[T]) expire(now time.Time) []*task[T] {
+// takeExpiredTasks removes and returns the tasks that have been queued too long. It returns all queued tasks
+// if every worker is busy for longer than forecast.
+func (p *schedulingPolicy[T]) takeExpiredTasks(now time.Time) []*leaseTask[T] {
 	n := 0
-	for n < len(p.queue) && !now.Before(p.queue[n].expires) {
+	for n < len(p.queue) && !now.Before(p.queue[n].queueDeadline) {
 		n++
 	}
-	if len(p.running) == p.workers && !now.Before(p.overdueAt()) {
+	if len(p.running) == p.workerCount && !now.Before(p.newestTaskOverdueAt()) {
 		n = len(p.queue)
 	}
 	if n == 0 {
@@ -214,27 +218,25 @@ func (p *policy[T]) expire(now time.Time) []*task[T] {
 	return expired
 }
 
-// overdueAt returns the time at which the most recently started task exceeds its forecast duration.
-func (p *policy[T]) overdueAt() time.Time {
-	return p.running[len(p.running)-1].started.Add(p.forecast.workTime + p.forecast.horizon())
+func (p *schedulingPolicy[T]) newestTaskOverdueAt() time.Time {
+	return p.running[len(p.running)-1].startedAt.Add(p.forecast.meanTimePerLease + p.forecast.prefetchWindow())
 }
 
-// takeUnstarted removes and returns all tasks that have not started.
-func (p *policy[T]) takeUnstarted(now time.Time) (unstarted []*task[T]) {
-	if unstarted, p.queue = p.queue, nil; p.lastAttempt != nil {
-		p.suspects.dismiss(now, &p.lastAttempt.Item)
-		unstarted, p.lastAttempt = append(unstarted, p.lastAttempt), nil
+func (p *schedulingPolicy[T]) takeUnstartedTasks(now time.Time) (unstarted []*leaseTask[T]) {
+	if unstarted, p.queue = p.queue, nil; p.waitingFinalAttempt != nil {
+		p.crashSuspects.removeSuspect(now, &p.waitingFinalAttempt.Item)
+		unstarted, p.waitingFinalAttempt = append(unstarted, p.waitingFinalAttempt), nil
 	}
 	return unstarted
 }
 
-// deadline returns the latest time to call expire and start again, or the zero time if no task is waiting.
-func (p *policy[T]) deadline(now time.Time) time.Time {
+// nextDispatchTime returns when to check the waiting tasks again, or the zero time if none is waiting.
+func (p *schedulingPolicy[T]) nextDispatchTime(now time.Time) time.Time {
 	switch {
-	case len(p.queue) == 0 && p.lastAttempt == nil:
+	case len(p.queue) == 0 && p.waitingFinalAttempt == nil:
 		return time.Time{}
-	case p.lastAttempt != nil || len(p.running) < p.workers: // poll, because the blocking work may belong to another runner
-		return now.Add(minHorizon)
+	case p.waitingFinalAttempt != nil || len(p.running) < p.workerCount: // check periodically: the task may be waiting for another runner's work
+		return now.Add(minPrefetchWindow)
 	}
-	return earliest(p.queue[0].expires, p.overdueAt())
+	return earlierTime(p.queue[0].queueDeadline, p.newestTaskOverdueAt())
 }

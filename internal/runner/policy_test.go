@@ -14,8 +14,8 @@ func TestPolicyInvariants(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(100) {
 		r := rand.New(rand.NewPCG(seed, 0))
-		p := newPolicy[int](Config{Workers: 1 + r.IntN(16), Batch: r.IntN(20), LeaseFor: time.Second, Suspects: new(Suspects)})
-		s := simulation{t: t, seed: seed, random: r, p: p, now: time.Unix(1e9, 0), claimedAt: map[*task[int]]time.Time{}}
+		p := newSchedulingPolicy[int](Config{Workers: 1 + r.IntN(16), Batch: r.IntN(20), LeaseFor: time.Second, Suspects: new(Suspects)})
+		s := simulation{t: t, seed: seed, random: r, p: p, now: time.Unix(1e9, 0), claimedAt: map[*leaseTask[int]]time.Time{}}
 		for range 500 {
 			s.now = s.now.Add(time.Duration(r.ExpFloat64() * float64(time.Millisecond<<(seed%8))))
 			[]func(){s.claim, s.complete, s.complete, s.forget}[r.IntN(4)]()
@@ -29,10 +29,10 @@ type simulation struct {
 	t         *testing.T
 	seed      uint64
 	random    *rand.Rand
-	p         *policy[int]
+	p         *schedulingPolicy[int]
 	now       time.Time
-	claimedAt map[*task[int]]time.Time
-	finishing []*task[int]
+	claimedAt map[*leaseTask[int]]time.Time
+	finishing []*leaseTask[int]
 }
 
 func (s *simulation) require(ok bool, invariant string) {
@@ -42,56 +42,56 @@ func (s *simulation) require(ok bool, invariant string) {
 }
 
 func (s *simulation) claim() {
-	d := s.p.demand(s.now)
+	d := s.p.claimDemand(s.now)
 	s.require(d.Limit <= s.p.maxClaimSize, "Batch bounds a claim")
-	tasks := make([]*task[int], s.random.IntN(d.Limit+1))
+	tasks := make([]*leaseTask[int], s.random.IntN(d.Limit+1))
 	for i := range tasks {
-		tasks[i] = &task[int]{}
+		tasks[i] = &leaseTask[int]{}
 		if !d.FirstAttempts && s.random.IntN(10) == 0 {
 			crashes := s.random.IntN(6)
 			tasks[i].Item = Item{Retry: true, Crashes: crashes, LastAttempt: crashes == 5}
 		}
 		s.claimedAt[tasks[i]] = s.now
 	}
-	s.p.add(s.now, s.now.Add(-time.Duration(s.random.IntN(300))*time.Millisecond), d, tasks)
+	s.p.enqueueClaimed(s.now, s.now.Add(-time.Duration(s.random.IntN(300))*time.Millisecond), d, tasks)
 }
 
 func (s *simulation) complete() {
 	if n := len(s.p.running); n > 0 {
 		t := s.p.running[s.random.IntN(n)]
-		s.p.complete(s.now, t)
+		s.p.completeTask(s.now, t)
 		s.finishing = append(s.finishing, t)
 	}
 }
 
 func (s *simulation) forget() {
 	for _, t := range s.finishing {
-		s.p.forget(s.now, t)
+		s.p.untrackTask(s.now, t)
 		delete(s.claimedAt, t)
 	}
 	s.finishing = nil
 }
 
 func (s *simulation) dispatch() {
-	s.finishing = append(s.finishing, s.p.expire(s.now)...)
-	for t := s.p.start(s.now); t != nil; t = s.p.start(s.now) {
+	s.finishing = append(s.finishing, s.p.takeExpiredTasks(s.now)...)
+	for t := s.p.startNextTask(s.now); t != nil; t = s.p.startNextTask(s.now) {
 		s.require(t.LastAttempt || s.now.Sub(s.claimedAt[t]) < time.Second, "only a last attempt starts after it has waited for a second")
 	}
 }
 
 func (s *simulation) checkInvariants() {
-	p, paused := s.p, s.p.suspects.isPaused(s.now)
-	s.require(len(p.running) <= p.workers, "running tasks must not exceed the workers")
-	s.require(p.held == len(s.claimedAt) && p.held <= p.workers+2*p.maxClaimSize, "held leases are counted and bounded")
-	if len(p.running) < p.workers && !paused {
-		s.require(!slices.ContainsFunc(p.queue, func(t *task[int]) bool { return !t.isSuspect() }), "only suspects may be queued while a worker is idle")
-		s.require(p.held > len(p.running) || p.demand(s.now).Limit > 0, "an idle worker must cause demand")
+	p, paused := s.p, s.p.crashSuspects.isOtherWorkPaused(s.now)
+	s.require(len(p.running) <= p.workerCount, "running tasks must not exceed the workers")
+	s.require(p.heldLeaseCount == len(s.claimedAt) && p.heldLeaseCount <= p.workerCount+2*p.maxClaimSize, "held leases are counted and bounded")
+	if len(p.running) < p.workerCount && !paused {
+		s.require(!slices.ContainsFunc(p.queue, func(t *leaseTask[int]) bool { return !t.isSuspectedOfCrashing() }), "only suspects may be queued while a worker is idle")
+		s.require(p.heldLeaseCount > len(p.running) || p.claimDemand(s.now).Limit > 0, "an idle worker must cause demand")
 	}
-	suspects := slices.DeleteFunc(slices.Clone(p.running), func(t *task[int]) bool {
-		return !s.now.Before(p.suspects.admitted[&t.Item].until) // not a suspect, or a suspect whose limit has expired
+	suspects := slices.DeleteFunc(slices.Clone(p.running), func(t *leaseTask[int]) bool {
+		return !s.now.Before(p.crashSuspects.runningSuspects[&t.Item].expiresAt) // not a suspect, or a suspect whose limit has expired
 	})
 	for _, t := range suspects {
-		s.require(len(suspects) <= max(p.workers>>(t.Crashes-1), 1), "each crash halves the suspects that run together")
+		s.require(len(suspects) <= max(p.workerCount>>(t.Crashes-1), 1), "each crash halves the suspects that run together")
 		s.require(!t.LastAttempt || len(suspects) == 1, "a last attempt must be the only running suspect")
 	}
 }

@@ -11,7 +11,7 @@ import (
 // RetryPolicy determines the delay before a failed delivery is retried, and when it is dead-lettered.
 type RetryPolicy struct {
 	MaxAttempts int           // negative means unlimited
-	GiveUpAfter time.Duration // 0 limits attempts only; negative retries handler errors forever
+	GiveUpAfter time.Duration // how long handler errors are retried; 0 means only MaxAttempts applies; negative means forever
 	Backoff     func(attempt int) time.Duration
 }
 
@@ -31,7 +31,7 @@ func NewRetryPolicy(maxAttempts int, giveUpAfter time.Duration, backoff func(att
 		maxBackoff = 5 * time.Minute
 	}
 	if backoff == nil {
-		backoff = func(attempt int) time.Duration { return fullJitter(attempt, maxBackoff) }
+		backoff = func(attempt int) time.Duration { return fullJitterBackoff(attempt, maxBackoff) }
 	}
 	return RetryPolicy{cmp.Or(maxAttempts, defaultMaxAttempts), giveUpAfter, backoff}
 }
@@ -66,16 +66,16 @@ const maxRetryDelay = 365 * 24 * time.Hour
 func (p RetryPolicy) Delay(logger *slog.Logger, attempt int, err error) time.Duration {
 	var retryAfter *retryAfterError
 	if errors.As(err, &retryAfter) {
-		return min(max(retryAfter.after, 0), maxRetryDelay)
+		return min(max(retryAfter.delay, 0), maxRetryDelay)
 	}
-	delay := fullJitter(attempt, time.Minute)
+	delay := fullJitterBackoff(attempt, time.Minute)
 	CallGuarded(logger, "Backoff", func() { delay = p.Backoff(max(attempt, 1)) })
 	return min(max(delay, 0), maxRetryDelay)
 }
 
-// fullJitter returns a random delay up to a ceiling that doubles with each attempt, from 200 ms to limit. The
-// jitter keeps deliveries that failed together from retrying together.
-func fullJitter(attempt int, limit time.Duration) time.Duration {
+// fullJitterBackoff returns a random delay up to a ceiling that doubles with each attempt, from 200 ms to
+// limit. The jitter keeps deliveries that failed together from retrying together.
+func fullJitterBackoff(attempt int, limit time.Duration) time.Duration {
 	const initialBackoff, maxDoublings = 200 * time.Millisecond, 20
 	ceiling := min(initialBackoff<<min(max(attempt-1, 0), maxDoublings), limit)
 	return time.Duration(rand.Int64N(int64(ceiling) + 1))

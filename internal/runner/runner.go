@@ -22,8 +22,8 @@ type Source[T comparable] interface {
 	ClaimOne(ctx context.Context, id string, d Demand) ([]T, error)
 	// Extend renews leases and returns those that are lost.
 	Extend(ctx context.Context, held []T) (lost []T, err error)
-	// Work delivers the entries of a lease and finishes it. It may return before job.Done is called, which
-	// frees the worker for the next lease.
+	// Work delivers the entries of a lease and finishes it. Returning frees the worker for the next lease, so
+	// Work may return first and call job.Done later.
 	Work(job *Job, lease T)
 	// Release releases leases that were not started. It calls done for each, possibly after returning.
 	Release(ctx context.Context, leases []T, done func(T))
@@ -50,20 +50,21 @@ type Config struct {
 }
 
 // ErrStopped is the cause with which a job's context is cancelled, StopTimeout after Run's context ends.
-var ErrStopped = errors.New("the relay stops")
+var ErrStopped = errors.New("cancelled by shutdown: StopTimeout has elapsed")
 
 // ErrRunning is returned by Run and Drain if the Runner is already running.
-var ErrRunning = errors.New("is running already")
+var ErrRunning = errors.New("runner is already running")
 
-// These shutdown phases follow StopTimeout. Their sum is below the two seconds that Relay.Run documents.
+// A shutdown waits for these timeouts in turn after StopTimeout. Their sum must stay below the two seconds
+// that Relay.Run documents.
 const (
-	resolveTimeout = 400 * time.Millisecond  // for in-flight claims and handler writes
-	cleanupTimeout = 1400 * time.Millisecond // for finishing the leases afterwards
+	inFlightWriteTimeout = 400 * time.Millisecond  // for in-flight claims and handler writes
+	leaseCleanupTimeout  = 1400 * time.Millisecond // for the writes that then finish or release the leases
 )
 
 // StopLimit returns how long a run may keep sending commands after its context has ended.
 func StopLimit(stopTimeout time.Duration) time.Duration {
-	return max(stopTimeout, stopTimeout+resolveTimeout+cleanupTimeout) // the sum may overflow
+	return max(stopTimeout, stopTimeout+inFlightWriteTimeout+leaseCleanupTimeout) // max guards against overflow of the sum
 }
 
 // Runner processes the work of a Source on a pool of workers. A single goroutine claims for all workers,
@@ -72,23 +73,23 @@ type Runner[T comparable] struct {
 	source Source[T]
 	cfg    Config
 
-	mu             sync.Mutex
-	running        bool
-	held           map[T]*heldLease[T]
-	byID           map[string]*heldLease[T]
-	wokenIDs       []string      // IDs passed to Wake, at most maxWokenIDs
-	unannouncedDue time.Time     // earliest time passed to NotifyIfDelayed; zero if none
-	nextPoll       time.Time     // zero while a poll is in progress
-	wake           chan struct{} // signaled by Wake
-	pollMoved      chan struct{} // signaled when nextPoll moves earlier
-	demandChanged  chan struct{} // signaled when the policy's demand may have grown
+	mu                  sync.Mutex
+	running             bool
+	heldLeases          map[T]*heldLease[T]
+	heldLeasesByID      map[string]*heldLease[T]
+	wakeRequestIDs      []string      // IDs passed to Wake, at most maxWakeRequestIDs
+	unnotifiedWorkDueAt time.Time     // earliest due time of work that other processes were not notified of; zero if none
+	nextPollAt          time.Time     // zero while a poll is in progress
+	wakeSignal          chan struct{} // signaled by Wake
+	pollRescheduled     chan struct{} // signaled when nextPollAt moves earlier
+	claimDemandChanged  chan struct{} // signaled when the workers may be able to take more work
 }
 
 // New returns a Runner for source.
 func New[T comparable](source Source[T], cfg Config) *Runner[T] {
 	return &Runner[T]{
-		source: source, cfg: cfg, held: map[T]*heldLease[T]{}, byID: map[string]*heldLease[T]{},
-		wake: make(chan struct{}, 1), pollMoved: make(chan struct{}, 1), demandChanged: make(chan struct{}, 1),
+		source: source, cfg: cfg, heldLeases: map[T]*heldLease[T]{}, heldLeasesByID: map[string]*heldLease[T]{},
+		wakeSignal: make(chan struct{}, 1), pollRescheduled: make(chan struct{}, 1), claimDemandChanged: make(chan struct{}, 1),
 	}
 }
 
@@ -109,35 +110,35 @@ func (r *Runner[T]) Drain(ctx context.Context) error {
 // runState holds the state of one call of Run or Drain.
 type runState[T comparable] struct {
 	*Runner[T]
-	*stopContexts
-	policy   *policy[*heldLease[T]]
-	active   sync.WaitGroup // counts held leases and worker goroutines
-	timer    *time.Timer    // calls dispatch at deadline
-	deadline time.Time
-	renewNow chan struct{} // signaled when a slow claim's leases cannot wait for the next heartbeat
+	*shutdownContexts
+	policy           *schedulingPolicy[*heldLease[T]]
+	leasesAndWorkers sync.WaitGroup // counts held leases and worker goroutines
+	dispatchTimer    *time.Timer    // calls dispatchLeases at nextDispatchAt
+	nextDispatchAt   time.Time
+	renewLeasesNow   chan struct{} // signaled after a slow claim, whose leases could expire before the next renewal
 }
 
-// stopContexts holds the contexts of a run, in the order in which a shutdown cancels them.
-type stopContexts struct {
-	starting  context.Context // the caller's context; no handler starts after it ends
-	handling  context.Context // for handlers; ends StopTimeout later
-	resolving context.Context // for in-flight writes; ends resolveTimeout after handling
-	cleaning  context.Context // for finishing leases; ends cleanupTimeout after resolving
+// shutdownContexts holds the contexts of a run, in the order in which a shutdown cancels them.
+type shutdownContexts struct {
+	callerCtx        context.Context // the caller's context; no handler starts after it ends
+	handlerCtx       context.Context // for handlers; ends StopTimeout after callerCtx
+	inFlightWriteCtx context.Context // for in-flight claims and writes; ends inFlightWriteTimeout after handlerCtx
+	leaseCleanupCtx  context.Context // for finishing leases; ends leaseCleanupTimeout after inFlightWriteCtx
 }
 
-// newStopContexts derives the shutdown contexts from ctx. Returning from the run does not cancel them,
+// newShutdownContexts derives the shutdown contexts from ctx. Returning from the run does not cancel them,
 // because writes may continue in the background.
-func newStopContexts(ctx context.Context, timeout time.Duration) (s *stopContexts, unwatch func() bool) {
+func newShutdownContexts(ctx context.Context, timeout time.Duration) (s *shutdownContexts, unwatch func() bool) {
 	cleaning, endCleaning := context.WithCancelCause(context.WithoutCancel(ctx))
 	resolving, endResolving := context.WithCancelCause(cleaning)
-	s = &stopContexts{starting: ctx, resolving: wait.WithLimit(resolving, resolving), cleaning: wait.WithLimit(cleaning, cleaning)}
+	s = &shutdownContexts{callerCtx: ctx, inFlightWriteCtx: wait.WithLimit(resolving, resolving), leaseCleanupCtx: wait.WithLimit(cleaning, cleaning)}
 	var endHandling context.CancelCauseFunc
-	s.handling, endHandling = context.WithCancelCause(s.resolving)
+	s.handlerCtx, endHandling = context.WithCancelCause(s.inFlightWriteCtx)
 	return s, context.AfterFunc(ctx, func() {
 		time.AfterFunc(timeout, func() {
 			endHandling(ErrStopped)
-			time.AfterFunc(resolveTimeout, func() { endResolving(ErrStopped) })
-			time.AfterFunc(resolveTimeout+cleanupTimeout, func() { endCleaning(ErrStopped) })
+			time.AfterFunc(inFlightWriteTimeout, func() { endResolving(ErrStopped) })
+			time.AfterFunc(inFlightWriteTimeout+leaseCleanupTimeout, func() { endCleaning(ErrStopped) })
 		})
 	})
 }
@@ -147,20 +148,20 @@ func (r *Runner[T]) run(ctx context.Context, claimWork func(*runState[T]) error)
 		return ErrRunning
 	}
 	defer r.clearRunning()
-	stop, unwatch := newStopContexts(ctx, r.cfg.StopTimeout)
+	stop, unwatch := newShutdownContexts(ctx, r.cfg.StopTimeout)
 	defer unwatch()
-	st := &runState[T]{Runner: r, stopContexts: stop, policy: newPolicy[*heldLease[T]](r.cfg), renewNow: make(chan struct{}, 1)}
-	st.timer = time.AfterFunc(time.Hour, st.dispatch)
-	defer st.timer.Stop()
-	defer context.AfterFunc(ctx, st.dispatch)() // the claimer may be waiting for the server
+	st := &runState[T]{Runner: r, shutdownContexts: stop, policy: newSchedulingPolicy[*heldLease[T]](r.cfg), renewLeasesNow: make(chan struct{}, 1)}
+	st.dispatchTimer = time.AfterFunc(time.Hour, st.dispatchLeases)
+	defer st.dispatchTimer.Stop()
+	defer context.AfterFunc(ctx, st.dispatchLeases)() // release queued leases as soon as ctx ends, even if claimWork is waiting for the server
 
 	var background sync.WaitGroup
 	renewCtx, stopRenewing := context.WithCancel(context.WithoutCancel(ctx)) // a handler that outlives ctx still needs its lease renewed
-	background.Go(func() { st.heartbeat(renewCtx) })
-	background.Go(func() { st.watchAttempts(renewCtx) })
+	background.Go(func() { st.renewLeasesLoop(renewCtx) })
+	background.Go(func() { st.watchLongRunningAttempts(renewCtx) })
 
 	err := claimWork(st)
-	st.active.Wait()
+	st.leasesAndWorkers.Wait()
 	stopRenewing()
 	background.Wait()
 	return err
@@ -172,7 +173,7 @@ func (r *Runner[T]) trySetRunning() bool {
 	if r.running {
 		return false
 	}
-	r.running, r.wokenIDs, r.unannouncedDue = true, nil, time.Time{}
+	r.running, r.wakeRequestIDs, r.unnotifiedWorkDueAt = true, nil, time.Time{}
 	return true
 }
 

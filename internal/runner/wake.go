@@ -4,8 +4,8 @@ import "time"
 
 // The claim loop sleeps between polls. The methods in this file wake it early, and never block.
 
-// maxWokenIDs limits the IDs remembered while the claim loop is busy. An ordinary claim finds the rest.
-const maxWokenIDs = 64
+// maxWakeRequestIDs limits the IDs remembered from Wake calls. An ordinary claim finds the remaining work.
+const maxWakeRequestIDs = 64
 
 // Wake reports that the work with the given ID is due; "" means any work. If this runner holds its lease, the
 // work is claimed again when the lease is finished.
@@ -15,42 +15,42 @@ func (r *Runner[T]) Wake(id string) {
 	if !r.running {
 		return
 	}
-	if h := r.byID[id]; h != nil && id != "" {
-		h.wakeCount++
+	if h := r.heldLeasesByID[id]; h != nil && id != "" {
+		h.wakeRequestCount++
 		return
 	}
 	r.wakeLocked(id)
 }
 
 func (r *Runner[T]) wakeLocked(id string) {
-	if len(r.wokenIDs) < maxWokenIDs {
-		r.wokenIDs = append(r.wokenIDs, id)
+	if len(r.wakeRequestIDs) < maxWakeRequestIDs {
+		r.wakeRequestIDs = append(r.wakeRequestIDs, id)
 	}
-	trySignal(r.wake)
+	trySignal(r.wakeSignal)
 }
 
 // WakeAt schedules a poll no later than t.
 func (r *Runner[T]) WakeAt(t time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.pollAtLocked(t)
+	r.requestPollByLocked(t)
 }
 
-func (r *Runner[T]) pollAtLocked(t time.Time) {
-	if r.nextPoll.IsZero() || t.Before(r.nextPoll) {
-		r.nextPoll = t
-		trySignal(r.pollMoved)
+func (r *Runner[T]) requestPollByLocked(t time.Time) {
+	if r.nextPollAt.IsZero() || t.Before(r.nextPollAt) {
+		r.nextPollAt = t
+		trySignal(r.pollRescheduled)
 	}
 }
 
-// TakeWakeCount returns and resets the number of Wake calls for a held lease. The caller becomes responsible
-// for reading the new work.
+// TakeWakeCount returns and resets the number of Wake calls for id while its lease was held. The runner then
+// no longer claims id again for those calls, so the caller must read the new work itself.
 func (r *Runner[T]) TakeWakeCount(id string) (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	h := r.byID[id]
+	h := r.heldLeasesByID[id]
 	if h != nil {
-		n, h.wakeCount = h.wakeCount, 0
+		n, h.wakeRequestCount = h.wakeRequestCount, 0
 	}
 	return n
 }
@@ -59,16 +59,16 @@ func (r *Runner[T]) TakeWakeCount(id string) (n int) {
 func (r *Runner[T]) Holds(id string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.byID[id] != nil
+	return r.heldLeasesByID[id] != nil
 }
 
 // Busy reports whether new work would have to wait for a worker.
-func (r *Runner[T]) Busy() bool { return r.numHeld() >= r.cfg.Workers }
+func (r *Runner[T]) Busy() bool { return r.numHeldLeases() >= r.cfg.Workers }
 
-func (r *Runner[T]) numHeld() int {
+func (r *Runner[T]) numHeldLeases() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.held)
+	return len(r.heldLeases)
 }
 
 // NotifyIfDelayed makes the runner notify other processes if work that is due at the given time has to wait
@@ -76,33 +76,34 @@ func (r *Runner[T]) numHeld() int {
 func (r *Runner[T]) NotifyIfDelayed(due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.unannouncedDue = earliest(r.unannouncedDue, due)
+	r.unnotifiedWorkDueAt = earlierTime(r.unnotifiedWorkDueAt, due)
 }
 
-// takeUnannounced returns and clears the time passed to NotifyIfDelayed, or returns zero if it is after by.
-func (r *Runner[T]) takeUnannounced(by time.Time) (due time.Time) {
+// takeUnnotifiedDueTime returns and clears the earliest due time of work that other processes have not been
+// notified of. It returns zero, and clears nothing, if that time is after cutoff.
+func (r *Runner[T]) takeUnnotifiedDueTime(cutoff time.Time) (due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.unannouncedDue.After(by) {
-		due, r.unannouncedDue = r.unannouncedDue, time.Time{}
+	if !r.unnotifiedWorkDueAt.After(cutoff) {
+		due, r.unnotifiedWorkDueAt = r.unnotifiedWorkDueAt, time.Time{}
 	}
 	return due
 }
 
-func (r *Runner[T]) takeWokenIDs() (ids []string) {
+func (r *Runner[T]) takeWakeRequestIDs() (ids []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	ids, r.wokenIDs = r.wokenIDs, nil
+	ids, r.wakeRequestIDs = r.wakeRequestIDs, nil
 	return ids
 }
 
-// beginPoll reports whether a poll is due. If so, it clears nextPoll to collect new WakeAt calls.
-func (r *Runner[T]) beginPoll(planned time.Time) bool {
+// beginPollIfDue reports whether a poll is due. If so, it clears nextPollAt to collect new WakeAt calls.
+func (r *Runner[T]) beginPollIfDue(planned time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	due := !earliest(r.nextPoll, planned).After(time.Now())
+	due := !earlierTime(r.nextPollAt, planned).After(time.Now())
 	if due {
-		r.nextPoll = time.Time{}
+		r.nextPollAt = time.Time{}
 	}
 	return due
 }
@@ -111,12 +112,12 @@ func (r *Runner[T]) beginPoll(planned time.Time) bool {
 func (r *Runner[T]) schedulePoll(next time.Time) time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.nextPoll = earliest(r.nextPoll, next)
-	return r.nextPoll
+	r.nextPollAt = earlierTime(r.nextPollAt, next)
+	return r.nextPollAt
 }
 
-// earliest returns the earlier of a and b, or b if a is zero.
-func earliest(a, b time.Time) time.Time {
+// earlierTime returns the earlier of a and b, or b if a is zero.
+func earlierTime(a, b time.Time) time.Time {
 	if a.IsZero() || b.Before(a) {
 		return b
 	}

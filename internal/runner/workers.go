@@ -8,20 +8,20 @@ import (
 // heldLease is a lease that is queued, running or being finished.
 type heldLease[T any] struct {
 	Job
-	task[*heldLease[T]]
+	leaseTask[*heldLease[T]]
 	sourceLease T
 	// expiryTimer cancels the job unless the lease is renewed in time.
-	expiryTimer *time.Timer
-	wakeCount   int // number of Wake calls while the lease was held
+	expiryTimer      *time.Timer
+	wakeRequestCount int // number of Wake calls while the lease was held
 }
 
-// newHeldLease starts tracking a lease. The lease expires locally LeaseFor/2 after its claim was sent: clocks
-// may differ by a quarter of LeaseFor, and a cancelled handler needs the last quarter to return.
+// newHeldLease starts tracking a lease. Unless renewed, its job is cancelled LeaseFor/2 after the claim was
+// sent: clocks may differ by a quarter of LeaseFor, and a cancelled handler needs the last quarter to return.
 func (st *runState[T]) newHeldLease(l T, sent time.Time) *heldLease[T] {
 	h := &heldLease[T]{sourceLease: l}
 	h.Item, h.lease = st.source.Describe(l), h
-	h.ctx, h.cancel = context.WithCancelCause(st.handling)
-	h.stop, h.now, h.done = st.stopContexts, st.cfg.Now, func(due bool) { st.removeLease(h, due) }
+	h.ctx, h.cancel = context.WithCancelCause(st.handlerCtx)
+	h.shutdown, h.clock, h.onLeaseFinished = st.shutdownContexts, st.cfg.Now, func(due bool) { st.removeLease(h, due) }
 	validFor := st.cfg.LeaseFor/2 - time.Since(sent)
 	if validFor <= 0 {
 		h.cancel(st.cfg.ErrLost) // cancel synchronously, so that no worker starts the lease
@@ -30,53 +30,52 @@ func (st *runState[T]) newHeldLease(l T, sent time.Time) *heldLease[T] {
 	return h
 }
 
-// enqueue queues the leases returned by a claim and starts as many as possible.
-func (st *runState[T]) enqueue(leases []T, d Demand, sent time.Time) {
-	tasks := make([]*task[*heldLease[T]], len(leases))
+func (st *runState[T]) enqueueLeases(leases []T, d Demand, sent time.Time) {
+	tasks := make([]*leaseTask[*heldLease[T]], len(leases))
 	for i, l := range leases {
-		tasks[i] = &st.newHeldLease(l, sent).task
+		tasks[i] = &st.newHeldLease(l, sent).leaseTask
 	}
-	st.active.Add(len(tasks))
+	st.leasesAndWorkers.Add(len(tasks))
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, t := range tasks {
-		st.held[t.lease.sourceLease], st.byID[t.ID] = t.lease, t.lease
+		st.heldLeases[t.lease.sourceLease], st.heldLeasesByID[t.ID] = t.lease, t.lease
 	}
-	st.policy.add(time.Now(), sent, d, tasks)
-	st.dispatchLocked(false)
+	st.policy.enqueueClaimed(time.Now(), sent, d, tasks)
+	st.dispatchLeasesLocked(false)
 	if len(leases) > 0 && time.Since(sent) > st.cfg.LeaseFor/8 {
-		trySignal(st.renewNow)
+		trySignal(st.renewLeasesNow)
 	}
 }
 
-// dispatch releases and starts queued leases as the policy directs.
-func (st *runState[T]) dispatch() {
+// dispatchLeases releases the leases that have been queued too long, and starts others on idle workers.
+func (st *runState[T]) dispatchLeases() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.dispatchLocked(false)
+	st.dispatchLeasesLocked(false)
 }
 
-// dispatchLocked is dispatch with st.mu held. If the caller is a worker, the first lease to start is returned
-// for it to run.
-func (st *runState[T]) dispatchLocked(isWorker bool) (next *heldLease[T]) {
+// dispatchLeasesLocked is dispatchLeases with st.mu held. If isWorker is true, it returns the first lease to
+// start, for the calling worker to run instead of a new goroutine.
+func (st *runState[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) {
 	now := time.Now()
-	unstarted := st.policy.expire(now)
-	if st.starting.Err() != nil {
-		unstarted = append(unstarted, st.policy.takeUnstarted(now)...)
+	unstarted := st.policy.takeExpiredTasks(now)
+	if st.callerCtx.Err() != nil {
+		unstarted = append(unstarted, st.policy.takeUnstartedTasks(now)...)
 	}
 	if len(unstarted) > 0 {
-		go st.release(unstarted)
+		go st.releaseUnstartedLeases(unstarted)
 	}
-	for t := st.policy.start(now); t != nil; t = st.policy.start(now) {
+	for t := st.policy.startNextTask(now); t != nil; t = st.policy.startNextTask(now) {
 		if isWorker && next == nil {
 			next = t.lease
 		} else {
-			st.active.Go(func() { st.runWorker(t.lease) })
+			st.leasesAndWorkers.Go(func() { st.runWorker(t.lease) })
 		}
 	}
-	if at := st.policy.deadline(now); !at.IsZero() && (!st.deadline.After(now) || at.Before(st.deadline)) {
-		st.deadline = at
-		st.timer.Reset(at.Sub(now))
+	if at := st.policy.nextDispatchTime(now); !at.IsZero() && (!st.nextDispatchAt.After(now) || at.Before(st.nextDispatchAt)) {
+		st.nextDispatchAt = at
+		st.dispatchTimer.Reset(at.Sub(now))
 	}
 	return next
 }
@@ -86,20 +85,20 @@ func (st *runState[T]) runWorker(h *heldLease[T]) {
 	for h != nil {
 		st.source.Work(&h.Job, h.sourceLease)
 		st.mu.Lock()
-		st.policy.complete(time.Now(), &h.task)
-		h = st.dispatchLocked(true)
+		st.policy.completeTask(time.Now(), &h.leaseTask)
+		h = st.dispatchLeasesLocked(true)
 		st.mu.Unlock()
-		trySignal(st.demandChanged)
+		trySignal(st.claimDemandChanged)
 	}
 }
 
-// release releases leases that were not started, and wakes this and other processes to claim them.
-func (st *runState[T]) release(tasks []*task[*heldLease[T]]) {
+// releaseUnstartedLeases also wakes this and other processes, so that they claim the released work.
+func (st *runState[T]) releaseUnstartedLeases(tasks []*leaseTask[*heldLease[T]]) {
 	leases, holds := make([]T, len(tasks)), make(map[T]*heldLease[T], len(tasks))
 	for i, t := range tasks {
 		leases[i], holds[t.lease.sourceLease] = t.lease.sourceLease, t.lease
 	}
-	st.source.Release(st.cleaning, leases, func(l T) {
+	st.source.Release(st.leaseCleanupCtx, leases, func(l T) {
 		st.source.Notify()
 		st.Wake("")
 		st.removeLease(holds[l], false)
@@ -110,22 +109,22 @@ func (st *runState[T]) release(tasks []*task[*heldLease[T]]) {
 func (st *runState[T]) removeLease(h *heldLease[T], due bool) {
 	st.mu.Lock()
 	now := time.Now()
-	st.policy.forget(now, &h.task)
-	delete(st.held, h.sourceLease)
-	if st.byID[h.ID] == h {
-		delete(st.byID, h.ID)
+	st.policy.untrackTask(now, &h.leaseTask)
+	delete(st.heldLeases, h.sourceLease)
+	if st.heldLeasesByID[h.ID] == h {
+		delete(st.heldLeasesByID, h.ID)
 	}
-	if due = due || h.wakeCount > 0; due {
+	if due = due || h.wakeRequestCount > 0; due {
 		st.wakeLocked(h.ID)
-		st.unannouncedDue = earliest(st.unannouncedDue, now)
+		st.unnotifiedWorkDueAt = earlierTime(st.unnotifiedWorkDueAt, now)
 	}
-	st.pollAtLocked(now.Add(minPollInterval)) // the lease may have scheduled a retry or timer that is due soon
+	st.requestPollByLocked(now.Add(minPollInterval)) // the lease may have scheduled a retry or timer that is due soon
 	st.mu.Unlock()
-	if due && st.starting.Err() != nil { // this runner is stopping and will not claim the work
+	if due && st.callerCtx.Err() != nil { // this runner is stopping and will not claim the work
 		st.source.Notify() // st.mu must not be held: listeners call Wake with the notifier's lock held
 	}
 	h.expiryTimer.Stop()
 	h.cancel(nil)
-	trySignal(st.demandChanged)
-	st.active.Done()
+	trySignal(st.claimDemandChanged)
+	st.leasesAndWorkers.Done()
 }
