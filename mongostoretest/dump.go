@@ -21,7 +21,7 @@ type databaseDump map[documentKey]fieldValues
 type documentKey struct{ collection, id string }
 
 // dumpDatabase reads all collections, except those that relays and buses write in the background.
-func dumpDatabase(ctx context.Context, r backend) (databaseDump, error) {
+func dumpDatabase(ctx context.Context, r adminStore) (databaseDump, error) {
 	db := r.Database()
 	names, err := db.ListCollectionNames(ctx, bson.D{{Key: "type", Value: "collection"}})
 	if err != nil {
@@ -49,13 +49,13 @@ func dumpDatabase(ctx context.Context, r backend) (databaseDump, error) {
 	return dump, nil
 }
 
-// flattenerFor returns the function that flattens the documents of a collection, or nil if relays and buses
-// write the collection in the background. A store's collections are recognised by their siblings with the
-// same prefix, because an application may have its own collection with a name such as counters.
-func flattenerFor(collection string, all []string) func(map[string]any) fieldValues {
+// flattenerFor returns the function that converts a collection's documents to field paths and values, or nil
+// if relays and buses write the collection in the background. An application may have its own "counters"
+// collection, so a name counts as a store's only if the store's other collections also exist.
+func flattenerFor(collection string, allCollections []string) func(map[string]any) fieldValues {
 	hasSiblings := func(name string, siblings ...string) bool {
 		prefix, ok := strings.CutSuffix(collection, name)
-		return ok && !slices.ContainsFunc(siblings, func(other string) bool { return !slices.Contains(all, prefix+other) })
+		return ok && !slices.ContainsFunc(siblings, func(other string) bool { return !slices.Contains(allCollections, prefix+other) })
 	}
 	switch {
 	case strings.HasPrefix(collection, "system."),
@@ -70,12 +70,12 @@ func flattenerFor(collection string, all []string) func(map[string]any) fieldVal
 
 func flattenDocument(doc map[string]any) fieldValues {
 	f := fieldValues{}
-	f.add("", doc)
+	f.addFlattened("", doc)
 	return f
 }
 
-// flattenExecution omits the fields that a relay changes. It also omits the version, because a commit that
-// changes nothing else is harmless.
+// flattenExecution returns the snapshot fields and the pending events, spawns and timers of an execution. It
+// omits the fields that a relay changes, and the version: a commit that changes nothing else is harmless.
 func flattenExecution(doc map[string]any) fieldValues {
 	if doc["data"] == nil && doc["trace"] == nil { // an application collection that is also named executions
 		return flattenDocument(doc)
@@ -85,7 +85,7 @@ func flattenExecution(doc map[string]any) fieldValues {
 	if text, ok := snapshot.(string); ok {
 		snapshot = parseJSON([]byte(text))
 	}
-	f.add("", snapshot)
+	f.addFlattened("", snapshot)
 	delete(f, "version")
 	for field, name := range map[string]string{"outbox": "event", "spawns": "child"} {
 		entries, _ := doc[field].([]any)
@@ -94,25 +94,25 @@ func flattenExecution(doc map[string]any) fieldValues {
 			if event, ok := values["event"].(string); ok {
 				values["event"] = parseJSON([]byte(event))
 			}
-			f[entryPrefix+name+" "+formatValue(values["seq"])] = formatValue(entry)
+			f[pendingEntryPrefix+name+" "+formatValue(values["seq"])] = formatValue(entry)
 		}
 	}
 	timers, _ := doc["timers"].(map[string]any)
 	for path, at := range timers {
-		f[entryPrefix+"timer "+path] = formatValue(at)
+		f[pendingEntryPrefix+"timer "+path] = formatValue(at)
 		if number, ok := at.(json.Number); ok {
 			seconds, _ := number.Float64()
-			f[entryPrefix+"timer "+path] = formatTime(document.Time(seconds))
+			f[pendingEntryPrefix+"timer "+path] = formatTime(document.Time(seconds))
 		}
 	}
 	return f
 }
 
-// entryPrefix starts the field names of pending entries. A removed entry does not count as a difference,
-// because the relay removes entries.
-const entryPrefix = "new "
+// pendingEntryPrefix starts the field paths of pending events, spawns and timers. Their removal does not
+// count as a difference, because the relay removes them after delivery.
+const pendingEntryPrefix = "new "
 
-const maxDifferences = 12
+const maxReportedDifferences = 12
 
 // differences returns one line per change from d to after, ignoring the fields in except.
 func (d databaseDump) differences(after databaseDump, except []string) (lines []string) {
@@ -122,25 +122,25 @@ func (d databaseDump) differences(after databaseDump, except []string) (lines []
 		return cmp.Or(cmp.Compare(a.collection, b.collection), cmp.Compare(a.id, b.id))
 	}) {
 		old, current := d[key], after[key]
-		if line := formatInsertOrDelete(key, old, current); line != "" && !isExcluded(key.collection, except) {
+		if line := formatInsertOrDelete(key, old, current); line != "" && !isIgnoredField(key.collection, except) {
 			lines = append(lines, line)
 			continue
 		}
 		for _, field := range old.differingPaths(current) {
 			name, gone := key.collection+"."+field, current[field] == ""
-			if !(gone && strings.HasPrefix(field, entryPrefix)) && !isExcluded(name, except) {
-				lines = append(lines, fmt.Sprintf("%s of %s: %s -> %s", name, key.id, old.format(field), current.format(field)))
+			if !(gone && strings.HasPrefix(field, pendingEntryPrefix)) && !isIgnoredField(name, except) {
+				lines = append(lines, fmt.Sprintf("%s of %s: %s -> %s", name, key.id, old.valueOrAbsent(field), current.valueOrAbsent(field)))
 			}
 		}
 	}
-	if more := len(lines) - maxDifferences; more > 0 {
-		lines = append(lines[:maxDifferences], fmt.Sprintf("and %d more", more))
+	if more := len(lines) - maxReportedDifferences; more > 0 {
+		lines = append(lines[:maxReportedDifferences], fmt.Sprintf("and %d more", more))
 	}
 	return lines
 }
 
-// formatInsertOrDelete describes a document that exists only before or only after, and returns "" for any
-// other document.
+// formatInsertOrDelete describes a document that was inserted (before is nil) or deleted (after is nil). It
+// returns "" if the document exists in both dumps.
 func formatInsertOrDelete(key documentKey, before, after fieldValues) string {
 	switch {
 	case before == nil:
@@ -151,8 +151,8 @@ func formatInsertOrDelete(key documentKey, before, after fieldValues) string {
 	return ""
 }
 
-// isExcluded reports whether except lists the field or one of its parents.
-func isExcluded(name string, except []string) bool {
+// isIgnoredField reports whether except lists the field or one of its parents.
+func isIgnoredField(name string, except []string) bool {
 	return slices.ContainsFunc(except, func(named string) bool {
 		rest, ok := strings.CutPrefix(name, named)
 		return ok && (rest == "" || rest[0] == '.' || rest[0] == '[')

@@ -23,13 +23,13 @@ type Engine struct {
 	Signals []string
 	// Signal delivers the named signal. All calls with the same name are deliveries of the same event.
 	Signal func(ctx context.Context, name string) error
-	// Read returns the workflow's state and its pending entries: everything that must be the same with and
-	// without faults. Leave out timestamps. [State] implements Read for a workflow that is a single
-	// execution.
+	// Read returns the workflow's state and its undelivered events, spawns and timers: everything that must
+	// be the same with and without faults. Leave out timestamps. [State] implements Read for a workflow that
+	// is a single execution.
 	Read func(ctx context.Context) (any, error)
-	// Timer is the timer handler, and Store is the store that holds the timers. Timer is called with each
-	// timer that an event cancels, as if a worker had claimed it just before, and must not change the
-	// workflow. Both are optional, but Timer requires Store.
+	// Timer is the timer handler, and Store is the store that holds the timers. When an event cancels a
+	// timer, Timer is still called with it, as if a worker had claimed it just before, and must not change
+	// the workflow. Both are optional, but Timer requires Store.
 	Timer func(ctx context.Context, t mongostore.Timer) error
 	Store *mongostore.Store
 }
@@ -56,90 +56,90 @@ type Engine struct {
 //	}
 func TestEngine(t *testing.T, engine func(t testing.TB, client *mongo.Client, database string) Engine) {
 	t.Helper()
-	baseline := recordBaseline(t, engine)
-	run := func(name string, injectFaults func(*scenario)) {
-		t.Run(name, func(t *testing.T) { injectFaults(&scenario{t: t, newEngine: engine, baseline: baseline}) })
+	baseline := recordFaultFreeStates(t, engine)
+	run := func(name string, injectFaults func(*faultScenario)) {
+		t.Run(name, func(t *testing.T) { injectFaults(&faultScenario{t: t, newEngine: engine, faultFreeStates: baseline}) })
 	}
-	run("DeliveredTwice", (*scenario).deliverTwice)
-	run("KilledWorkers", (*scenario).killWorkers)
-	run("LostReplies", (*scenario).loseReplies)
-	run("SameAtOnce", (*scenario).raceDuplicates)
-	run("OthersAtOnce", (*scenario).raceAdjacentSignals)
-	run("CancelledTimers", (*scenario).cancelTimers)
+	run("DeliveredTwice", (*faultScenario).deliverEachEventTwice)
+	run("KilledWorkers", (*faultScenario).killWorkerAfterEachWrite)
+	run("LostReplies", (*faultScenario).dropReplyToEachWrite)
+	run("SameAtOnce", (*faultScenario).raceDuplicateEvents)
+	run("OthersAtOnce", (*faultScenario).raceAdjacentSignals)
+	run("CancelledTimers", (*faultScenario).deliverCancelledTimers)
 }
 
 // redeliveryTimeout is how long a failing event is redelivered. The lease of a killed worker must expire
 // within this time.
 const redeliveryTimeout = 15 * time.Second
 
-// scenario runs a workflow with one kind of fault. Event 0 is the start, and the other events are the
-// signals.
-type scenario struct {
-	t         *testing.T
-	newEngine func(t testing.TB, client *mongo.Client, database string) Engine
-	baseline  []any // the result of Engine.Read after each event of the fault-free run
-	db        string
-	killed    sync.WaitGroup // killed workers whose calls have not returned yet
+// faultScenario runs a workflow with one kind of fault. Its methods identify events by index: 0 is
+// Engine.Start, and i is the i-th of Engine.Signals.
+type faultScenario struct {
+	t               *testing.T
+	newEngine       func(t testing.TB, client *mongo.Client, database string) Engine
+	faultFreeStates []any // the result of Engine.Read after each event of the fault-free run
+	databaseName    string
+	killedWorkers   sync.WaitGroup // killed workers whose calls have not returned yet
 }
 
-// recordBaseline runs the workflow without faults and returns its state after each event.
-func recordBaseline(t *testing.T, engine func(testing.TB, *mongo.Client, string) Engine) []any {
+// recordFaultFreeStates runs the workflow without faults and returns its state after each event.
+func recordFaultFreeStates(t *testing.T, engine func(testing.TB, *mongo.Client, string) Engine) []any {
 	t.Helper()
-	s := &scenario{t: t, newEngine: engine}
+	s := &faultScenario{t: t, newEngine: engine}
 	s.useNewDatabase()
 	w := s.newWorker()
 	changed := len(w.Signals) == 0
 	for event := range len(w.Signals) + 1 {
-		s.deliver(w, event)
-		s.baseline = append(s.baseline, s.readState(w))
-		changed = changed || event > 0 && !reflect.DeepEqual(s.baseline[event], s.baseline[event-1])
+		s.mustDeliver(w, event)
+		s.faultFreeStates = append(s.faultFreeStates, s.readState(w))
+		changed = changed || event > 0 && !reflect.DeepEqual(s.faultFreeStates[event], s.faultFreeStates[event-1])
 	}
 	if !changed {
-		t.Fatalf("mongostoretest: TestEngine: cannot detect lost or duplicated signals: Engine.Read returns the same value after every event: %s", marshalJSON(s.baseline[0]))
+		t.Fatalf("mongostoretest: TestEngine: cannot detect lost or duplicated signals: Engine.Read returns the same value after every event: %s", jsonOrErrorText(s.faultFreeStates[0]))
 	}
-	return s.baseline
+	return s.faultFreeStates
 }
 
-func (s *scenario) useNewDatabase() {
+func (s *faultScenario) useNewDatabase() {
 	s.t.Helper()
-	_, s.db = Database(s.t)
+	_, s.databaseName = Database(s.t)
 }
 
-// worker is an engine with its own fault-injecting connection.
-type worker struct {
+// engineWorker is an instance of the engine under test, with its own fault-injecting proxy.
+type engineWorker struct {
 	Engine
-	weather *Weather
+	faultProxy *Weather
 }
 
-func (s *scenario) newWorker() worker {
+func (s *faultScenario) newWorker() engineWorker {
 	s.t.Helper()
 	weather := BadWeather(s.t)
-	return worker{s.newEngine(s.t, weather.Client(), s.db), weather}
+	return engineWorker{s.newEngine(s.t, weather.Client(), s.databaseName), weather}
 }
 
-func (w worker) eventName(event int) string {
+func (w engineWorker) eventName(event int) string {
 	if event == 0 {
 		return "the start event"
 	}
 	return w.Signals[event-1]
 }
 
-func (w worker) deliverOnce(ctx context.Context, event int) error {
+func (w engineWorker) deliverOnce(ctx context.Context, event int) error {
 	if event == 0 {
 		return w.Start(ctx)
 	}
 	return w.Signal(ctx, w.Signals[event-1])
 }
 
-// deliver retries an event until the engine accepts it, and fails the test after redeliveryTimeout.
-func (s *scenario) deliver(w worker, event int) {
+// mustDeliver retries an event until the engine accepts it, and fails the test after redeliveryTimeout.
+func (s *faultScenario) mustDeliver(w engineWorker, event int) {
 	s.t.Helper()
 	if err := w.deliverWithRetry(s.t.Context(), event); err != nil {
 		s.t.Fatalf("cannot deliver %s: still failing after %v of retries: %v", w.eventName(event), redeliveryTimeout, err)
 	}
 }
 
-func (w worker) deliverWithRetry(ctx context.Context, event int) error {
+func (w engineWorker) deliverWithRetry(ctx context.Context, event int) error {
 	ctx, cancel := context.WithTimeout(ctx, redeliveryTimeout)
 	defer cancel()
 	var last error
@@ -159,7 +159,7 @@ func (w worker) deliverWithRetry(ctx context.Context, event int) error {
 	}
 }
 
-func (s *scenario) readState(w worker) any {
+func (s *faultScenario) readState(w engineWorker) any {
 	s.t.Helper()
 	state, err := w.Read(s.t.Context())
 	if err != nil {
@@ -168,11 +168,11 @@ func (s *scenario) readState(w worker) any {
 	return state
 }
 
-// requireBaseline fails the test unless the workflow's state equals the fault-free state after event. The
-// format and args describe the fault.
-func (s *scenario) requireBaseline(w worker, event int, format string, args ...any) {
+// requireFaultFreeState fails the test unless the workflow's state equals the fault-free state after event.
+// The format and args describe the fault.
+func (s *faultScenario) requireFaultFreeState(w engineWorker, event int, format string, args ...any) {
 	s.t.Helper()
-	if got := s.readState(w); !reflect.DeepEqual(got, s.baseline[event]) {
-		s.t.Fatalf("%s; the state differs from the fault-free run:\n%s", fmt.Sprintf(format, args...), formatDiff(got, s.baseline[event]))
+	if got := s.readState(w); !reflect.DeepEqual(got, s.faultFreeStates[event]) {
+		s.t.Fatalf("%s; the state differs from the fault-free run:\n%s", fmt.Sprintf(format, args...), formatDiff(got, s.faultFreeStates[event]))
 	}
 }

@@ -11,8 +11,8 @@ import (
 // fieldValues maps field paths, such as items[2].cents, to formatted values.
 type fieldValues map[string]string
 
-// add flattens v and stores its leaf values under path.
-func (f fieldValues) add(path string, v any) {
+// addFlattened stores each leaf value of v under its field path, prefixed with path.
+func (f fieldValues) addFlattened(path string, v any) {
 	switch v := v.(type) {
 	case map[string]any:
 		for key, value := range v {
@@ -20,11 +20,11 @@ func (f fieldValues) add(path string, v any) {
 				f[path] = formatValue(v)
 				return
 			}
-			f.add(strings.TrimPrefix(path+"."+key, "."), value)
+			f.addFlattened(strings.TrimPrefix(path+"."+key, "."), value)
 		}
 	case []any:
 		for i, value := range v {
-			f.add(fmt.Sprintf("%s[%d]", path, i), value)
+			f.addFlattened(fmt.Sprintf("%s[%d]", path, i), value)
 		}
 	default:
 		f[path] = formatValue(v)
@@ -51,16 +51,16 @@ func (f fieldValues) String() string {
 	return strings.Join(all, ", ")
 }
 
-func (f fieldValues) format(path string) string { return cmp.Or(f[path], "(absent)") }
+func (f fieldValues) valueOrAbsent(path string) string { return cmp.Or(f[path], "(absent)") }
 
 // formatDiff returns one line per differing field, such as "balance: got 500, want 750".
 func formatDiff(got, want any) string {
 	gotFields, wantFields := fieldValues{}, fieldValues{}
-	gotFields.add("", parseJSON([]byte(marshalJSON(got))))
-	wantFields.add("", parseJSON([]byte(marshalJSON(want))))
+	gotFields.addFlattened("", parseJSON([]byte(jsonOrErrorText(got))))
+	wantFields.addFlattened("", parseJSON([]byte(jsonOrErrorText(want))))
 	var lines []string
 	for _, path := range gotFields.differingPaths(wantFields) {
-		lines = append(lines, "  "+strings.TrimPrefix(path+": ", ": ")+"got "+gotFields.format(path)+", want "+wantFields.format(path))
+		lines = append(lines, "  "+strings.TrimPrefix(path+": ", ": ")+"got "+gotFields.valueOrAbsent(path)+", want "+wantFields.valueOrAbsent(path))
 	}
 	if lines == nil { // the values differ in fields that JSON omits
 		return fmt.Sprintf("  got  %+v\n  want %+v", got, want)

@@ -33,7 +33,7 @@ func formatValue(v any) string {
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-func marshalJSON(v any) string {
+func jsonOrErrorText(v any) string {
 	text, err := json.Marshal(v)
 	if err != nil {
 		return err.Error()
@@ -61,7 +61,7 @@ func parseBSON(doc bson.Raw) any {
 
 func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05.999999") }
 
-// formatEntry returns the name and content of an entry on one line.
+// formatEntry returns the name and content of an event, spawn or timer on one line.
 func formatEntry(e mongostore.Entry) string {
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
@@ -74,7 +74,7 @@ func formatEntry(e mongostore.Entry) string {
 	return entryName(e)
 }
 
-// entryName identifies an entry within its execution.
+// entryName returns a label such as "event 3" or "timer late", which is unique within an execution.
 func entryName(e mongostore.Entry) string {
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
@@ -144,7 +144,7 @@ func formatDeadLetter(dead mongostore.DeadLetter) string {
 	return fmt.Sprintf("%s, after %d attempts: %s", formatEntry(dead.Entry), dead.Attempts, joinLines(dead.Cause))
 }
 
-// pendingEntries returns an execution's pending entries in delivery order.
+// pendingEntries returns an execution's undelivered spawns, events and timers, in delivery order.
 func pendingEntries(in *mongostore.Inspection) (all []mongostore.Entry) {
 	for _, e := range in.Spawns {
 		all = append(all, e)

@@ -11,31 +11,31 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-const maxReported = 10
+const maxReportedItems = 10
 
-// describePending describes each pending execution or delivery of the relays, with its last error.
-func describePending(tb testing.TB, relays []Relay) (lines []string) {
+// describePendingWork describes each pending execution or delivery of the relays, with its last error.
+func describePendingWork(tb testing.TB, relays []Relay) (lines []string) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(tb.Context()), 10*time.Second)
 	defer cancel()
 	for _, relay := range relays {
-		backend := backendOf(relay)
+		backend := adminStoreOf(relay)
 		pending, err := backend.Pending(ctx)
 		if err != nil {
 			return append(lines, "cannot read pending entries: "+err.Error())
 		}
 		for i, o := range pending {
-			if i == maxReported {
+			if i == maxReportedItems {
 				lines = append(lines, fmt.Sprintf("and %d more", len(pending)-i))
 				break
 			}
-			lines = append(lines, strings.ReplaceAll(formatPending(ctx, backend, o), "\n", "\n  "))
+			lines = append(lines, strings.ReplaceAll(formatPendingWork(ctx, backend, o), "\n", "\n  "))
 		}
 	}
 	return lines
 }
 
-func formatPending(ctx context.Context, r backend, o admin.Pending) string {
+func formatPendingWork(ctx context.Context, r adminStore, o admin.Pending) string {
 	due := "due at " + formatTime(o.Next)
 	switch store := r.(type) {
 	case *admin.Executions:

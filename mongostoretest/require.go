@@ -38,11 +38,11 @@ func RequireTimers(tb testing.TB, store *mongostore.Store, id string, paths ...s
 
 // RequireEmitted stops the test unless the execution has emitted exactly these events, in this order. Events
 // are compared as JSON; pass a mongostore.Emit to check the target too. The store deletes delivered events,
-// so they count only if the relay's handlers were wrapped by [Twice].
+// so RequireEmitted sees those only if the relay's handlers were wrapped by [Twice].
 func RequireEmitted(tb testing.TB, store *mongostore.Store, id string, events ...any) {
 	tb.Helper()
 	in := mustInspect(tb, store, id)
-	got := emittedEvents(sharedStateOf(admin.ForStore(store).Database().Name()), in)
+	got := emittedEvents(databaseStateOf(admin.ForStore(store).Database().Name()), in)
 	for i := range max(len(got), len(events)) {
 		if i < len(got) && i < len(events) && matchesEvent(got[i], events[i]) {
 			continue
@@ -54,15 +54,15 @@ func RequireEmitted(tb testing.TB, store *mongostore.Store, id string, events ..
 }
 
 // emittedEvents returns an execution's pending and dead-lettered events, and those delivered through [Twice],
-// by sequence number.
-func emittedEvents(shared *sharedState, in *mongostore.Inspection) []mongostore.OutboxEntry {
+// sorted by sequence number.
+func emittedEvents(shared *databaseState, in *mongostore.Inspection) []mongostore.OutboxEntry {
 	all := slices.Clone(in.Outbox)
 	for _, dead := range in.Dead {
 		if e, ok := dead.Entry.(mongostore.OutboxEntry); ok {
 			all = append(all, e)
 		}
 	}
-	for _, e := range shared.delivered.Range {
+	for _, e := range shared.deliveredEvents.Range {
 		if e := e.(mongostore.OutboxEntry); e.ExecutionID == in.Summary.ID {
 			all = append(all, e)
 		}
@@ -81,14 +81,14 @@ func matchesEvent(e mongostore.OutboxEntry, want any) bool {
 		got := reflect.New(reflect.TypeOf(want))
 		return e.Decode(got.Interface()) == nil && reflect.DeepEqual(got.Elem().Interface(), want)
 	}
-	return reflect.DeepEqual(parseJSON(e.Event), parseJSON([]byte(marshalJSON(want))))
+	return reflect.DeepEqual(parseJSON(e.Event), parseJSON([]byte(jsonOrErrorText(want))))
 }
 
 func formatWantedEvent(want any) string {
 	if emit, ok := want.(mongostore.Emit); ok {
 		return formatWantedEvent(emit.Event) + formatTarget(emit.TargetID)
 	}
-	return formatValue(parseJSON([]byte(marshalJSON(want))))
+	return formatValue(parseJSON([]byte(jsonOrErrorText(want))))
 }
 
 func formatList[T any](items []T, text func(T) string) string {
@@ -102,22 +102,21 @@ func formatList[T any](items []T, text func(T) string) string {
 	return b.String()
 }
 
-// RequireNothingPending stops the test if the store of any of the relays has a pending entry or a dead
-// letter. A timer is pending however far in the future it fires; if one should stay armed, use
-// [RequireTimers].
+// RequireNothingPending stops the test if the store of any of the relays has an undelivered event, spawn or
+// timer, or a dead letter. A timer counts however far in the future it fires; if a timer should stay armed,
+// use [RequireTimers].
 func RequireNothingPending(tb testing.TB, relays ...Relay) {
 	tb.Helper()
-	lines := describePending(tb, relays)
+	lines := describePendingWork(tb, relays)
 	for _, relay := range relays {
-		lines = append(lines, describeDeadLetters(tb, backendOf(relay))...)
+		lines = append(lines, describeDeadLetters(tb, adminStoreOf(relay))...)
 	}
 	if len(lines) > 0 {
 		tb.Fatalf("mongostoretest: found pending entries or dead letters:\n  %s", strings.Join(lines, "\n  "))
 	}
 }
 
-// describeDeadLetters returns one line per dead letter.
-func describeDeadLetters(tb testing.TB, r backend) (lines []string) {
+func describeDeadLetters(tb testing.TB, r adminStore) (lines []string) {
 	tb.Helper()
 	var err error
 	switch store := r.(type) {

@@ -20,20 +20,20 @@ type Relay interface {
 }
 
 const (
-	maxAdvancesPerItem = 200              // RunUntilIdle gives up after this many clock advances per pending execution or delivery
-	defaultRunTimeout  = 30 * time.Second // limits one RunFor or RunUntilIdle call, in real time
+	maxClockAdvancesPerPendingItem = 200              // RunUntilIdle gives up after this many clock advances per pending execution or delivery
+	defaultRunTimeout              = 30 * time.Second // limits one RunFor or RunUntilIdle call, in real time
 )
 
 // RunFor simulates the passing of d. It lets the relays deliver all due entries, advances the clock to the
 // next timer, retry or lease expiry, and repeats until the clock has advanced by d. Two days take
-// milliseconds. The clock must be the Config.Clock of the relays' stores. Pass relays that feed each other in
-// the same call.
+// milliseconds. The clock must be the Config.Clock of the relays' stores. If one relay's handlers create work
+// for another relay, pass both in the same call.
 //
 // RunFor stops the test, and prints the pending entries, if deliveries never end or a due entry is not
 // delivered.
 func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 	tb.Helper()
-	c.run(tb, c.Now().Add(d), relays)
+	c.runUntil(tb, c.Now().Add(d), relays)
 }
 
 // RunUntilIdle is like [Clock.RunFor], but runs until nothing is pending. It stops the test if entries are
@@ -41,49 +41,49 @@ func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 // time it fires.
 func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 	tb.Helper()
-	c.run(tb, time.Time{}, relays)
+	c.runUntil(tb, time.Time{}, relays)
 }
 
-// run delivers entries and advances the clock up to end, or until nothing is pending if end is zero.
-func (c *Clock) run(tb testing.TB, end time.Time, relays []Relay) {
+// runUntil delivers due work and advances the clock up to end, or until nothing is pending if end is zero.
+func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), c.effectiveRunTimeout())
 	defer cancel()
 	for _, relay := range relays {
-		if backendOf(relay).Clock() != mongostore.Clock(c) {
+		if adminStoreOf(relay).Clock() != mongostore.Clock(c) {
 			tb.Fatalf("mongostoretest: the store of the %T uses a different clock: set its Config.Clock to this clock", relay)
 		}
 	}
 	maxAdvances := 0
 	for advances := 0; ; advances++ {
-		delivered, err := drain(ctx, relays)
+		delivered, err := drainRelays(ctx, relays)
 		if err != nil {
-			failWithPending(tb, relays, c.describeRunError(ctx, err))
+			failAndListPendingWork(tb, relays, c.describeRunError(ctx, err))
 		}
-		next, pending, err := nextDue(ctx, relays)
-		maxAdvances = max(maxAdvances, pending*maxAdvancesPerItem)
+		next, pending, err := earliestDueTime(ctx, relays)
+		maxAdvances = max(maxAdvances, pending*maxClockAdvancesPerPendingItem)
 		switch {
 		case err != nil:
-			failWithPending(tb, relays, c.describeRunError(ctx, err))
+			failAndListPendingWork(tb, relays, c.describeRunError(ctx, err))
 		case next.IsZero(), !end.IsZero() && next.After(end):
 			c.advanceTo(end)
 			return
-		case delivered == 0 && hasExitedHandler(tb, relays):
-			failWithPending(tb, relays, "a handler called t.Fatal or runtime.Goexit")
+		case delivered == 0 && anyHandlerCalledGoexit(tb, relays):
+			failAndListPendingWork(tb, relays, "a handler called t.Fatal or runtime.Goexit")
 		case !next.After(c.Now()) && delivered == 0:
-			failWithPending(tb, relays, "entries are due, but no relay delivers them")
+			failAndListPendingWork(tb, relays, "entries are due, but no relay delivers them")
 		case end.IsZero() && advances == maxAdvances:
-			failWithPending(tb, relays, fmt.Sprintf("relays are not idle after %d clock advances (clock at %s)", advances, formatTime(c.Now())))
+			failAndListPendingWork(tb, relays, fmt.Sprintf("relays are not idle after %d clock advances (clock at %s)", advances, formatTime(c.Now())))
 		}
 		c.advanceTo(next)
 	}
 }
 
-// hasExitedHandler reports whether an entry is pending because its handler called runtime.Goexit, as t.Fatal
-// does. The relay would retry that entry for days.
-func hasExitedHandler(tb testing.TB, relays []Relay) bool {
+// anyHandlerCalledGoexit reports whether work is still pending because its handler called runtime.Goexit, as
+// t.Fatal does. The relay would retry that handler for days.
+func anyHandlerCalledGoexit(tb testing.TB, relays []Relay) bool {
 	tb.Helper()
-	return slices.ContainsFunc(describePending(tb, relays), func(line string) bool { return strings.Contains(line, runner.GoexitMessage) })
+	return slices.ContainsFunc(describePendingWork(tb, relays), func(line string) bool { return strings.Contains(line, runner.GoexitMessage) })
 }
 
 func (c *Clock) effectiveRunTimeout() time.Duration {
@@ -108,12 +108,12 @@ func (c *Clock) advanceTo(t time.Time) {
 	}
 }
 
-// drain runs the relays in turn until none of them delivers anything.
-func drain(ctx context.Context, relays []Relay) (delivered int, err error) {
+// drainRelays runs the relays one after the other until none of them delivers anything.
+func drainRelays(ctx context.Context, relays []Relay) (delivered int, err error) {
 	for {
 		round := 0
 		for _, relay := range relays {
-			if bus, ok := backendOf(relay).(*admin.Deliveries); ok {
+			if bus, ok := adminStoreOf(relay).(*admin.Deliveries); ok {
 				relay = bus
 			}
 			n, err := relay.Drain(ctx)
@@ -128,11 +128,11 @@ func drain(ctx context.Context, relays []Relay) (delivered int, err error) {
 	}
 }
 
-// nextDue returns the earliest due time of all relays, and the number of pending executions and deliveries.
-// The time is zero if nothing is pending.
-func nextDue(ctx context.Context, relays []Relay) (next time.Time, count int, err error) {
+// earliestDueTime returns when any of the relays next has work, and the number of pending executions and
+// deliveries. The time is zero if nothing is pending.
+func earliestDueTime(ctx context.Context, relays []Relay) (next time.Time, count int, err error) {
 	for _, relay := range relays {
-		pending, err := backendOf(relay).Pending(ctx)
+		pending, err := adminStoreOf(relay).Pending(ctx)
 		if err != nil {
 			return next, count, err
 		}
@@ -144,7 +144,7 @@ func nextDue(ctx context.Context, relays []Relay) (next time.Time, count int, er
 	return next, count, nil
 }
 
-func failWithPending(tb testing.TB, relays []Relay, reason string) {
+func failAndListPendingWork(tb testing.TB, relays []Relay, reason string) {
 	tb.Helper()
-	tb.Fatalf("mongostoretest: %s\nstill pending:\n  %s", reason, strings.Join(describePending(tb, relays), "\n  "))
+	tb.Fatalf("mongostoretest: %s\nstill pending:\n  %s", reason, strings.Join(describePendingWork(tb, relays), "\n  "))
 }

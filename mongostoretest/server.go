@@ -12,7 +12,7 @@ import (
 // These environment variables hold the connection string of the server that [Database] uses. EnvRSURI takes
 // precedence.
 const (
-	EnvRSURI = mongod.EnvRSURI // for a replica set, if a standalone server is also running
+	EnvRSURI = mongod.EnvRSURI // names a replica set, for setups in which EnvURI names a standalone server
 	EnvURI   = mongod.EnvURI
 )
 

@@ -30,15 +30,15 @@ import (
 func Twice(tb testing.TB, store *mongostore.Store, h mongostore.Handlers, except ...string) mongostore.Handlers {
 	tb.Helper()
 	backend := admin.ForStore(store)
-	r := &repeater{tb: tb, backend: backend, shared: retainSharedState(tb, backend.Database().Name()), except: except}
-	deliver := wrapTwice(r, store, h.Outbox, entryHint)
+	r := &idempotencyChecker{tb: tb, store: backend, dbState: retainDatabaseState(tb, backend.Database().Name()), ignoredFields: except}
+	deliver := wrapToDeliverTwice(r, store, h.Outbox, entryIdempotencyAdvice)
 	if deliver != nil {
 		h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
-			r.shared.delivered.Store(e.EntryID(), e)
+			r.dbState.deliveredEvents.Store(e.EntryID(), e)
 			return deliver(ctx, e)
 		}
 	}
-	h.Spawn, h.Timer = wrapTwice(r, store, h.Spawn, spawnHint), wrapTwice(r, store, h.Timer, entryHint)
+	h.Spawn, h.Timer = wrapToDeliverTwice(r, store, h.Spawn, spawnIdempotencyAdvice), wrapToDeliverTwice(r, store, h.Timer, entryIdempotencyAdvice)
 	return h
 }
 
@@ -47,28 +47,28 @@ func Twice(tb testing.TB, store *mongostore.Store, h mongostore.Handlers, except
 func EventTwice[T outbox.Payload](tb testing.TB, store *outbox.Store, handle func(context.Context, outbox.Event[T]) error, except ...string) func(context.Context, outbox.Event[T]) error {
 	tb.Helper()
 	backend := admin.ForOutbox(store)
-	r := &repeater{tb: tb, backend: backend, shared: retainSharedState(tb, backend.Database().Name()), except: except}
+	r := &idempotencyChecker{tb: tb, store: backend, dbState: retainDatabaseState(tb, backend.Database().Name()), ignoredFields: except}
 	return func(ctx context.Context, e outbox.Event[T]) error {
 		if mongo.SessionFromContext(ctx) != nil {
 			return handle(ctx, e)
 		}
 		canRepeat := func() (bool, error) { return true, nil }
-		return r.deliverTwice(ctx, delivery{"event " + e.ID, eventHint, func(ctx context.Context) error { return handle(ctx, e) }, canRepeat})
+		return r.deliverTwice(ctx, handlerCall{"event " + e.ID, eventIdempotencyAdvice, func(ctx context.Context) error { return handle(ctx, e) }, canRepeat})
 	}
 }
 
-func wrapTwice[E mongostore.Entry](r *repeater, store *mongostore.Store, handle func(context.Context, E) error, hint string) func(context.Context, E) error {
+func wrapToDeliverTwice[E mongostore.Entry](r *idempotencyChecker, store *mongostore.Store, handle func(context.Context, E) error, failureAdvice string) func(context.Context, E) error {
 	if handle == nil {
 		return nil
 	}
 	return func(ctx context.Context, e E) error {
-		canRepeat := func() (bool, error) { return isPending(ctx, store, e) }
-		return r.deliverTwice(ctx, delivery{e.EntryID(), hint, func(ctx context.Context) error { return handle(ctx, e) }, canRepeat})
+		canRepeat := func() (bool, error) { return isEntryPending(ctx, store, e) }
+		return r.deliverTwice(ctx, handlerCall{e.EntryID(), failureAdvice, func(ctx context.Context) error { return handle(ctx, e) }, canRepeat})
 	}
 }
 
-// isPending reports whether the entry is still pending in its execution.
-func isPending(ctx context.Context, store *mongostore.Store, e mongostore.Entry) (bool, error) {
+// isEntryPending reports whether the execution still stores the event, spawn or timer e as undelivered.
+func isEntryPending(ctx context.Context, store *mongostore.Store, e mongostore.Entry) (bool, error) {
 	in, err := store.Inspect(ctx, executionIDOf(e))
 	if errors.Is(err, mongostore.ErrNotFound) { // the handler deleted the execution
 		return false, nil
@@ -79,25 +79,25 @@ func isPending(ctx context.Context, store *mongostore.Store, e mongostore.Entry)
 	return slices.ContainsFunc(pendingEntries(in), func(pending mongostore.Entry) bool { return pending.EntryID() == e.EntryID() }), nil
 }
 
-// repeater calls handlers twice and reports the second call's effects.
-type repeater struct {
-	tb       testing.TB
-	backend  backend
-	shared   *sharedState
-	except   []string
-	reported int
+// idempotencyChecker calls handlers twice, and fails the test if the second call fails or changes any data.
+type idempotencyChecker struct {
+	tb            testing.TB
+	store         adminStore
+	dbState       *databaseState
+	ignoredFields []string
+	failureCount  int
 }
 
-// delivery is one handler call for a repeater to repeat.
-type delivery struct {
-	id, hint  string
-	handle    func(ctx context.Context) error
-	canRepeat func() (bool, error) // false if the first call acknowledged the entry
+// handlerCall is a handler bound to one entry or event, so that it can be called twice.
+type handlerCall struct {
+	entryLabel, failureAdvice string
+	handle                    func(ctx context.Context) error
+	canRedeliver              func() (bool, error) // returns false if the first call acknowledged the entry, which prevents a redelivery
 }
 
 // redeliver calls the handler again and returns a panic as an error. Otherwise the relay would recover the
 // panic and retry, and the test would not notice.
-func (d delivery) redeliver(ctx context.Context) (err error) {
+func (d handlerCall) redeliver(ctx context.Context) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v", p)
@@ -106,50 +106,50 @@ func (d delivery) redeliver(ctx context.Context) (err error) {
 	return d.handle(ctx)
 }
 
-// report fails the test. It prints only the first maxReported failures.
-func (r *repeater) report(d delivery, problem string) {
-	if r.reported++; r.reported <= maxReported {
-		r.tb.Errorf("mongostoretest: %s was delivered twice, and the second delivery %s\n%s", d.id, problem, d.hint)
+// reportFailure fails the test. Only the first maxReportedItems failures are printed.
+func (r *idempotencyChecker) reportFailure(d handlerCall, problem string) {
+	if r.failureCount++; r.failureCount <= maxReportedItems {
+		r.tb.Errorf("mongostoretest: %s was delivered twice, and the second delivery %s\n%s", d.entryLabel, problem, d.failureAdvice)
 	}
 }
 
-// repeatingKey marks the context of a handler that a repeater is running.
-type repeatingKey struct{}
+// insideTwiceKey is the context key that marks a handler as already being called twice.
+type insideTwiceKey struct{}
 
-func (r *repeater) deliverTwice(ctx context.Context, d delivery) error {
-	if ctx.Value(repeatingKey{}) != nil {
+func (r *idempotencyChecker) deliverTwice(ctx context.Context, d handlerCall) error {
+	if ctx.Value(insideTwiceKey{}) != nil {
 		return d.handle(ctx) // a nested call: the outer handler is already repeated and holds the lock
 	}
-	ctx = context.WithValue(ctx, repeatingKey{}, true)
-	r.shared.handlerMu.Lock()
-	defer r.shared.handlerMu.Unlock()
+	ctx = context.WithValue(ctx, insideTwiceKey{}, true)
+	r.dbState.handlerMu.Lock()
+	defer r.dbState.handlerMu.Unlock()
 	if err := d.handle(ctx); err != nil {
 		return err // the relay retries a failed delivery anyway
 	}
-	if again, err := d.canRepeat(); err != nil || !again {
+	if again, err := d.canRedeliver(); err != nil || !again {
 		return err
 	}
-	before, err := dumpDatabase(ctx, r.backend)
+	before, err := dumpDatabase(ctx, r.store)
 	if err != nil {
 		return err
 	}
 	if err := d.redeliver(ctx); err != nil {
-		r.report(d, "failed: "+err.Error())
+		r.reportFailure(d, "failed: "+err.Error())
 		return nil
 	}
-	after, err := dumpDatabase(ctx, r.backend)
+	after, err := dumpDatabase(ctx, r.store)
 	if err != nil {
 		return err
 	}
-	if diffs := before.differences(after, r.except); len(diffs) > 0 {
-		r.report(d, "changed the database:\n  "+strings.Join(diffs, "\n  "))
+	if diffs := before.differences(after, r.ignoredFields); len(diffs) > 0 {
+		r.reportFailure(d, "changed the database:\n  "+strings.Join(diffs, "\n  "))
 	}
 	return nil
 }
 
-// These hints end the failure messages of [Twice] and [EventTwice].
+// The failure messages of [Twice] and [EventTwice] end with one of these suggested fixes.
 const (
-	spawnHint = "Handlers must be idempotent. Create the child with Store.CreateChild, which ignores duplicates."
-	entryHint = "Handlers must be idempotent. Pass the entry ID as UpdateOptions.EventID, or acknowledge the entry with Changes.Acks."
-	eventHint = "Handlers must be idempotent. Record the event ID in the same write as its effect, or subscribe with SubscribeOptions.Transactional."
+	spawnIdempotencyAdvice = "Handlers must be idempotent. Create the child with Store.CreateChild, which ignores duplicates."
+	entryIdempotencyAdvice = "Handlers must be idempotent. Pass the entry ID as UpdateOptions.EventID, or acknowledge the entry with Changes.Acks."
+	eventIdempotencyAdvice = "Handlers must be idempotent. Record the event ID in the same write as its effect, or subscribe with SubscribeOptions.Transactional."
 )

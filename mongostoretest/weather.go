@@ -21,13 +21,13 @@ type Weather struct {
 	proxy *proxy.Proxy
 	uri   string
 
-	mu           sync.Mutex
-	shouldDrop   func(n int) bool // reports whether to drop the reply to the n-th write; may be nil
-	writes       int              // write replies seen since shouldDrop was set
-	dropped      int              // total number of dropped replies
-	dropExpected bool             // if true, the test fails unless a reply is dropped
-	delay        time.Duration
-	reopenTimer  *time.Timer // ends the outage of CloseFor; nil before the first CloseFor
+	mu              sync.Mutex
+	shouldDropReply func(n int) bool // reports whether to drop the reply to the n-th write; may be nil
+	writeCount      int              // replies to writes since shouldDropReply was set
+	droppedReplies  int
+	mustDropReply   bool // if true, the test fails unless a reply is dropped
+	replyDelay      time.Duration
+	reopenTimer     *time.Timer // ends the outage of CloseFor; nil before the first CloseFor
 }
 
 // BadWeather starts a fault-injecting proxy, which is closed when the test ends.
@@ -60,8 +60,8 @@ func (w *Weather) cleanup() {
 	if w.reopenTimer != nil {
 		w.reopenTimer.Stop()
 	}
-	if w.dropExpected && w.dropped == 0 && !w.tb.Failed() {
-		w.tb.Errorf("mongostoretest: no reply was dropped: %d writes went through the BadWeather proxy after LoseReply or LoseEvery", w.writes)
+	if w.mustDropReply && w.droppedReplies == 0 && !w.tb.Failed() {
+		w.tb.Errorf("mongostoretest: no reply was dropped: %d writes went through the BadWeather proxy after LoseReply or LoseEvery", w.writeCount)
 	}
 }
 
@@ -90,7 +90,7 @@ func (w *Weather) Client() *mongo.Client {
 // such a write.
 func (w *Weather) LoseReply() {
 	w.dropReplies(func(n int) bool { return n == 1 })
-	w.expectDrop()
+	w.requireDroppedReply()
 }
 
 // LoseEvery drops the reply to every n-th write from now on, as [Weather.LoseReply] does.
@@ -100,14 +100,14 @@ func (w *Weather) LoseEvery(n int) {
 		w.tb.Fatalf("mongostoretest: LoseEvery(%d): n must be at least 1", n)
 	}
 	w.dropReplies(func(i int) bool { return i%n == 0 })
-	w.expectDrop()
+	w.requireDroppedReply()
 }
 
 // SlowDown delays every reply by d.
 func (w *Weather) SlowDown(d time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.delay = d
+	w.replyDelay = d
 }
 
 // Cut closes all open connections, including those with requests in flight. New connections are still
@@ -135,7 +135,7 @@ func (w *Weather) disconnectAll() {
 func (w *Weather) Clear() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.shouldDrop, w.delay = nil, 0
+	w.shouldDropReply, w.replyDelay = nil, 0
 	w.proxy.Refuse(false)
 }
 
@@ -143,13 +143,13 @@ func (w *Weather) Clear() {
 func (w *Weather) dropReplies(shouldDrop func(n int) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.shouldDrop, w.writes = shouldDrop, 0
+	w.shouldDropReply, w.writeCount = shouldDrop, 0
 }
 
-func (w *Weather) expectDrop() {
+func (w *Weather) requireDroppedReply() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.dropExpected = true
+	w.mustDropReply = true
 }
 
 // onReply decides whether the proxy drops, delays or forwards a reply.
@@ -157,20 +157,19 @@ func (w *Weather) onReply(m *proxy.Message) proxy.Action {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if isCommittingWrite(m) {
-		w.writes++
-		if w.shouldDrop != nil && w.shouldDrop(w.writes) {
-			w.dropped++
+		w.writeCount++
+		if w.shouldDropReply != nil && w.shouldDropReply(w.writeCount) {
+			w.droppedReplies++
 			return proxy.Cut
 		}
 	}
-	if w.delay > 0 {
-		return proxy.Delay(w.delay)
+	if w.replyDelay > 0 {
+		return proxy.Delay(w.replyDelay)
 	}
 	return proxy.Pass
 }
 
-// isCommittingWrite reports whether m is the reply to a transaction commit, or to a write outside a
-// transaction.
+// isCommittingWrite reports whether m replies to a transaction commit or to a write outside a transaction.
 func isCommittingWrite(m *proxy.Message) bool {
 	if m.Command == "commitTransaction" {
 		return true

@@ -1,5 +1,5 @@
-// Package admin gives the monitor, the command and the test kit queries that the stores do not export,
-// such as capped counts and the statuses in use. Exporting them would freeze them as public API.
+// Package admin exposes queries that the stores do not export, such as capped counts and the statuses in use,
+// to the monitor, the command and mongostoretest. Exporting them would freeze them as public API.
 package admin
 
 import (
@@ -8,7 +8,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// The results of the queries, and the queries that both stores have.
+// Aliases for the query result types, and for the queries that both stores have.
 type (
 	Pending      = hook.Pending
 	ActiveCounts = hook.ActiveCounts
@@ -22,8 +22,8 @@ type (
 )
 
 var (
-	executions = hook.Lookup[mongostore.Store, mongostore.Relay, executionQueries]()
-	deliveries = hook.Lookup[outbox.Store, outbox.Bus, deliveryQueries]()
+	executionQueryProvider = hook.Lookup[mongostore.Store, mongostore.Relay, executionQueries]()
+	deliveryQueryProvider  = hook.Lookup[outbox.Store, outbox.Bus, deliveryQueries]()
 )
 
 // Executions is an execution store with its admin queries.
@@ -43,12 +43,12 @@ func ForStore(store *mongostore.Store) *Executions {
 	if store == nil {
 		return nil
 	}
-	return &Executions{store, executions.OfStore(store)}
+	return &Executions{store, executionQueryProvider.OfStore(store)}
 }
 
 // ForRelay returns the store of relay with its admin queries.
 func ForRelay(relay *mongostore.Relay) *Executions {
-	store, queries := executions.OfRunner(relay)
+	store, queries := executionQueryProvider.OfRunner(relay)
 	return &Executions{store, queries}
 }
 
@@ -57,11 +57,11 @@ func ForOutbox(store *outbox.Store) *Deliveries {
 	if store == nil {
 		return nil
 	}
-	return &Deliveries{store, deliveries.OfStore(store)}
+	return &Deliveries{store, deliveryQueryProvider.OfStore(store)}
 }
 
 // ForBus returns the store of bus with its admin queries, including those that need the bus's handlers.
 func ForBus(bus *outbox.Bus) *Deliveries {
-	store, queries := deliveries.OfRunner(bus)
+	store, queries := deliveryQueryProvider.OfRunner(bus)
 	return &Deliveries{store, queries}
 }

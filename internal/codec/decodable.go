@@ -13,18 +13,18 @@ import (
 // another, so decode to confirm. For most types the answer is known without inspecting the value.
 func MayFailToDecode(v reflect.Value) bool { return valueMayFailToDecode(v, 0) }
 
-// maxWalkDepth limits recursion, because fields that JSON omits may form cycles.
-const maxWalkDepth = 1000
+// maxValueWalkDepth limits recursion, because fields that JSON omits may form cycles.
+const maxValueWalkDepth = 1000
 
 func valueMayFailToDecode(v reflect.Value, depth int) bool {
 	t := v.Type()
 	if !typeMayFailToDecode(t) {
 		return false
 	}
-	if depth > maxWalkDepth {
+	if depth > maxValueWalkDepth {
 		return true
 	}
-	if marshalKindOf(t) == asymmetricMarshaling {
+	if marshalingSupportOf(t) == asymmetricMarshaling {
 		return !canUnmarshalOwnJSON(v)
 	}
 	switch t.Kind() {
@@ -59,8 +59,7 @@ func valueMayFailToDecode(v reflect.Value, depth int) bool {
 
 var mayFailToDecodeCache sync.Map // reflect.Type -> bool
 
-// typeMayFailToDecode reports whether the JSON of any value of type t could fail to decode. The result is
-// cached per type.
+// typeMayFailToDecode reports whether some value of type t could have JSON that fails to decode.
 func typeMayFailToDecode(t reflect.Type) bool {
 	if may, known := mayFailToDecodeCache.Load(t); known {
 		return may.(bool)
@@ -75,7 +74,7 @@ func reachesUndecodableType(t reflect.Type, seen map[reflect.Type]bool) bool {
 		return false
 	}
 	seen[t] = true
-	if kind := marshalKindOf(t); kind != defaultMarshaling {
+	if kind := marshalingSupportOf(t); kind != defaultMarshaling {
 		return kind == asymmetricMarshaling
 	}
 	switch t.Kind() {
@@ -95,13 +94,13 @@ func reachesUndecodableType(t reflect.Type, seen map[reflect.Type]bool) bool {
 	return false
 }
 
-// marshalKind classifies a type by its custom JSON or text marshaling methods.
-type marshalKind int
+// marshalingSupport says whether a type has custom JSON or text marshaling, and can decode its own output.
+type marshalingSupport int
 
 const (
-	defaultMarshaling    marshalKind = iota // no custom marshaling
-	symmetricMarshaling                     // the type can unmarshal its own output
-	asymmetricMarshaling                    // marshaling and unmarshaling may not match
+	defaultMarshaling    marshalingSupport = iota // no custom marshaling
+	symmetricMarshaling                           // the type can unmarshal its own output
+	asymmetricMarshaling                          // the type may be unable to unmarshal its own output
 )
 
 var (
@@ -111,7 +110,7 @@ var (
 	textUnmarshalerType = reflect.TypeFor[encoding.TextUnmarshaler]()
 )
 
-func marshalKindOf(t reflect.Type) marshalKind {
+func marshalingSupportOf(t reflect.Type) marshalingSupport {
 	p := reflect.PointerTo(t)
 	writesText, readsText := p.Implements(textMarshalerType), p.Implements(textUnmarshalerType)
 	switch {
@@ -127,8 +126,7 @@ func marshalKindOf(t reflect.Type) marshalKind {
 	return defaultMarshaling
 }
 
-// canUnmarshalOwnJSON marshals a value with asymmetric marshaling and reports whether the output can be
-// decoded.
+// canUnmarshalOwnJSON marshals v to JSON and reports whether the output can be decoded into v's type.
 func canUnmarshalOwnJSON(v reflect.Value) bool {
 	t := v.Type()
 	if v.CanAddr() {
@@ -158,7 +156,7 @@ func isDecodableMapKey(t reflect.Type) bool {
 	return t.Kind() >= reflect.Int && t.Kind() <= reflect.Uintptr
 }
 
-// isJSONField reports whether encoding/json considers the field.
+// isJSONField reports whether encoding/json encodes the field, or the fields that it embeds.
 func isJSONField(f reflect.StructField) bool {
 	return f.Tag.Get("json") != "-" && (f.IsExported() || f.Anonymous && derefType(f.Type).Kind() == reflect.Struct)
 }
@@ -173,5 +171,5 @@ func isUndecodableField(f reflect.StructField) bool {
 	_, options, _ := strings.Cut(f.Tag.Get("json"), ",")
 	t := derefType(f.Type)
 	isPlain := t.Kind() >= reflect.Bool && t.Kind() <= reflect.Float64 || t.Kind() == reflect.String
-	return strings.Contains(options, "string") && isPlain && marshalKindOf(t) != defaultMarshaling
+	return strings.Contains(options, "string") && isPlain && marshalingSupportOf(t) != defaultMarshaling
 }

@@ -65,7 +65,7 @@ func newCircular() circular {
 	return c
 }
 
-// Each case is first checked against encoding/json itself.
+// Each case first confirms that encoding/json really fails to decode the value.
 func TestMayFailToDecodeDetectsUndecodableValues(t *testing.T) {
 	t.Parallel()
 	cases := []any{
@@ -126,7 +126,7 @@ func TestMayFailToDecodeAcceptsDecodableValues(t *testing.T) {
 	}
 }
 
-// If one field hides another, only decoding gives the exact answer.
+// MayFailToDecode also reports an undecodable field that another field hides from JSON.
 func TestShadowedFieldIsFalsePositive(t *testing.T) {
 	t.Parallel()
 	v := addressableCopy(hiding{hidden: hidden{square{1}}})

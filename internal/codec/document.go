@@ -11,13 +11,13 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// maxDepth keeps user documents below the server's nesting limit of 200, with a margin for the enclosing
-// update.
-const maxDepth = 150
+// maxDocumentDepth keeps user documents below the server's nesting limit of 200, with a margin for the update
+// command that contains them.
+const maxDocumentDepth = 150
 
 // EncodeError explains why a value cannot be stored as a document.
 type EncodeError struct {
-	Path   string // of the rejected field, such as .items[2].price; empty for the whole value
+	Path   string // the rejected field, such as .items[2].price; empty if the whole value is rejected
 	Reason string
 	Cause  error // may be nil
 }
@@ -30,14 +30,14 @@ func (r *EncodeError) Unwrap() error { return r.Cause }
 // EncodeDocument encodes a user's value as a document that the server and any driver can read. It uses bson
 // tags, falling back to json tags. It returns an *EncodeError if encoding fails or would lose data.
 func EncodeDocument(v any) (bson.Raw, error) {
-	doc, err := encode(v)
+	doc, err := encodeUnchecked(v)
 	if err != nil {
 		return nil, newEncodeError(err)
 	}
 	if err := doc.Validate(); err != nil {
 		return nil, &EncodeError{Reason: "is malformed BSON: " + err.Error()}
 	}
-	if problem := documentProblem(doc, maxDepth); problem != "" {
+	if problem := documentProblem(doc, maxDocumentDepth); problem != "" {
 		return nil, &EncodeError{Reason: problem}
 	}
 	return doc, nil
@@ -46,18 +46,18 @@ func EncodeDocument(v any) (bson.Raw, error) {
 // newEncodeError converts an encoder error to an *EncodeError, with the field's path if data would be lost.
 func newEncodeError(err error) error {
 	encodeErr := &EncodeError{Reason: "cannot be encoded as a BSON document: " + err.Error(), Cause: err}
-	var pathErr *pathError
+	var pathErr *fieldPathError
 	switch {
 	case errors.Is(err, errTooDeep):
 		encodeErr.Reason = errTooDeep.Error()
-	case errors.As(err, new(*lossError)) && errors.As(err, &pathErr):
-		encodeErr.Path, encodeErr.Reason = pathErr.path, pathErr.cause.Error()
+	case errors.As(err, new(*dataLossError)) && errors.As(err, &pathErr):
+		encodeErr.Path, encodeErr.Reason = pathErr.fieldPath, pathErr.cause.Error()
 	}
 	return encodeErr
 }
 
-// documentProblem returns why the server or another driver could not read a well-formed doc, or "". The
-// encoder does not check strings for valid UTF-8.
+// documentProblem returns why the server or another driver could not read doc: it has invalid UTF-8, which
+// the encoder does not check, or exceeds the given nesting levels. It returns "" if doc is readable.
 func documentProblem(doc bson.Raw, levels int) string {
 	if levels == 0 {
 		return errTooDeep.Error()

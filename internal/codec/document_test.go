@@ -112,8 +112,8 @@ func decimal128(t *testing.T, text string) bson.Decimal128 {
 	return d
 }
 
-// The decoder also accepts the representations that the plain driver and other programs write for these
-// types.
+// The decoder also accepts the BSON that the driver's default encoder and other programs write for types with
+// unexported fields.
 func TestDecodeAlternativeRepresentations(t *testing.T) {
 	t.Parallel()
 	type fields struct {

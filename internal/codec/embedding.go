@@ -10,9 +10,9 @@ import (
 	"strings"
 )
 
-// EmbeddingProblem returns why t cannot be used as an Execution, or "" if it can. Both Go and JSON let an
-// outer field silently hide an embedded field; listings would then miss the execution, or the snapshot would
-// lose the rest of the struct.
+// EmbeddingProblem returns why t cannot be used as a mongostore.Execution, or "" if it can. Both Go and JSON
+// let an outer field silently hide a field of the embedded Header. Listings would then miss the execution, or
+// the stored snapshot would lose the rest of the struct.
 func EmbeddingProblem(t, headerType reflect.Type) string {
 	if t.Kind() != reflect.Pointer || t.Elem().Kind() != reflect.Struct {
 		return t.String() + " is not a pointer to a struct"
@@ -21,7 +21,7 @@ func EmbeddingProblem(t, headerType reflect.Type) string {
 	if st == headerType {
 		return "is a bare *Header, which would drop the rest of the snapshot"
 	}
-	paths := headerPaths(st, headerType, nil, map[reflect.Type]bool{})
+	paths := embeddedHeaderIndexPaths(st, headerType, nil, map[reflect.Type]bool{})
 	switch {
 	case len(paths) == 0:
 		return st.String() + " does not embed mongostore.Header by value"
@@ -31,14 +31,14 @@ func EmbeddingProblem(t, headerType reflect.Type) string {
 	if problem := hiddenFieldProblem(st, headerType, paths[0]); problem != "" {
 		return problem
 	}
-	if name := promotedMarshaler(st); name != "" {
+	if name := inheritedMarshalMethod(st); name != "" {
 		return fmt.Sprintf("%s inherits %s from an embedded type, which would drop the Header and all other fields", st, name)
 	}
 	return ""
 }
 
-// headerPaths returns the field index path of every Header that st embeds by value.
-func headerPaths(st, headerType reflect.Type, at []int, seen map[reflect.Type]bool) [][]int {
+// embeddedHeaderIndexPaths returns the field index path of every Header that st embeds by value.
+func embeddedHeaderIndexPaths(st, headerType reflect.Type, indexPrefix []int, seen map[reflect.Type]bool) [][]int {
 	if seen[st] {
 		return nil
 	}
@@ -50,12 +50,12 @@ func headerPaths(st, headerType reflect.Type, at []int, seen map[reflect.Type]bo
 		if !f.Anonymous || f.Type.Kind() != reflect.Struct {
 			continue
 		}
-		path := append(append([]int{}, at...), i)
+		path := append(append([]int{}, indexPrefix...), i)
 		if f.Type == headerType {
 			found = append(found, path)
 			continue
 		}
-		found = append(found, headerPaths(f.Type, headerType, path, seen)...)
+		found = append(found, embeddedHeaderIndexPaths(f.Type, headerType, path, seen)...)
 	}
 	return found
 }
@@ -74,8 +74,8 @@ func hiddenFieldProblem(st, headerType reflect.Type, header []int) string {
 		}
 		key := JSONKey(hf)
 		for _, k := range keys {
-			if k.key == key && k.depth <= len(header) && !slices.Equal(k.index, append(append([]int{}, header...), i)) {
-				return fmt.Sprintf("%s.%s hides Header.%s in JSON, both are %q", st, k.name, hf.Name, key)
+			if k.jsonKey == key && k.embeddingDepth <= len(header) && !slices.Equal(k.indexPath, append(append([]int{}, header...), i)) {
+				return fmt.Sprintf("%s.%s hides Header.%s in JSON, both are %q", st, k.goName, hf.Name, key)
 			}
 		}
 	}
@@ -83,9 +83,9 @@ func hiddenFieldProblem(st, headerType reflect.Type, header []int) string {
 }
 
 type jsonField struct {
-	key, name string
-	depth     int
-	index     []int
+	jsonKey, goName string
+	embeddingDepth  int
+	indexPath       []int
 }
 
 // jsonFields returns every field that encoding/json would consider, with its embedding depth.
@@ -97,7 +97,7 @@ func jsonFields(st reflect.Type) []jsonField {
 		if f.Tag.Get("json") == "-" || untaggedStruct || !f.IsExported() {
 			continue
 		}
-		out = append(out, jsonField{key: key, name: f.Name, depth: len(f.Index) - 1, index: f.Index})
+		out = append(out, jsonField{jsonKey: key, goName: f.Name, embeddingDepth: len(f.Index) - 1, indexPath: f.Index})
 	}
 	return out
 }
@@ -108,9 +108,9 @@ func JSONKey(f reflect.StructField) string {
 	return cmp.Or(name, f.Name)
 }
 
-// promotedMarshaler returns the name of a marshaling method that st inherits from an embedded type, or "".
+// inheritedMarshalMethod returns the name of a marshaling method that st inherits from an embedded type, or "".
 // Such a method would encode or decode only the embedded value.
-func promotedMarshaler(st reflect.Type) string {
+func inheritedMarshalMethod(st reflect.Type) string {
 	for _, m := range []struct {
 		name string
 		impl reflect.Type

@@ -11,8 +11,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// encode encodes a user's value as a document, using bson tags and falling back to json tags.
-func encode(v any) (bson.Raw, error) {
+// encodeUnchecked encodes a user's value as a document, using bson tags and falling back to json tags.
+func encodeUnchecked(v any) (bson.Raw, error) {
 	if IsNil(v) {
 		return rawbson.Empty, nil
 	}
@@ -22,16 +22,16 @@ func encode(v any) (bson.Raw, error) {
 	if !isDocument(v) {
 		return nil, fmt.Errorf("%T is not a document; use a struct, a map or a bson.D", v)
 	}
-	w := bsonWriterPool.Get().(*bsonWriter)
-	w.paths.start(w.doc)
+	w := encoderPool.Get().(*pooledEncoder)
+	w.pathTracker.reset(w.docWriter)
 	if err := w.enc.Encode(v); err != nil {
-		return nil, &pathError{w.paths.path(), err} // do not return w to the pool: it may be in the middle of a document
+		return nil, &fieldPathError{w.pathTracker.currentFieldPath(), err} // do not return w to the pool: it may be in the middle of a document
 	}
-	defer w.release()
+	defer w.returnToPool()
 	return bytes.Clone(w.buf.Bytes()), nil
 }
 
-// isDocument reports whether v's type can encode as a document. Strings, numbers and slices cannot.
+// isDocument reports whether v's type can be encoded as a BSON document. Strings, numbers and lists cannot.
 func isDocument(v any) bool {
 	switch v.(type) {
 	case bson.D, bson.Marshaler, bson.ValueMarshaler:
@@ -44,29 +44,28 @@ func isDocument(v any) bool {
 	return t.Kind() == reflect.Struct || t.Kind() == reflect.Map || t == reflect.TypeFor[bson.D]() || t == reflect.TypeFor[bson.Raw]()
 }
 
-// bsonWriter is a pooled encoder and its buffer.
-type bsonWriter struct {
-	buf   bytes.Buffer
-	doc   bson.ValueWriter
-	paths pathWriter
-	enc   *bson.Encoder
+type pooledEncoder struct {
+	buf         bytes.Buffer
+	docWriter   bson.ValueWriter
+	pathTracker pathWriter
+	enc         *bson.Encoder
 }
 
-var bsonWriterPool = sync.Pool{New: func() any {
-	w := new(bsonWriter)
-	w.doc = bson.NewDocumentWriter(&w.buf)
-	w.enc = bson.NewEncoder(&w.paths)
+var encoderPool = sync.Pool{New: func() any {
+	w := new(pooledEncoder)
+	w.docWriter = bson.NewDocumentWriter(&w.buf)
+	w.enc = bson.NewEncoder(&w.pathTracker)
 	w.enc.SetRegistry(Registry)
 	w.enc.UseJSONStructTags()
 	return w
 }}
 
-func (w *bsonWriter) release() {
+func (w *pooledEncoder) returnToPool() {
 	if w.buf.Cap() > maxPooledBufferBytes {
 		return
 	}
 	w.buf.Reset()
-	bsonWriterPool.Put(w)
+	encoderPool.Put(w)
 }
 
 // DecodeDocument decodes a document written by EncodeDocument into v.

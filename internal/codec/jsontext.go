@@ -10,34 +10,33 @@ import (
 )
 
 const (
-	invalidUTF8Reason  = "contains text that is not UTF-8"
-	maxJSONDepth       = 10_000 // nesting limit of the encoding/json decoder
-	minBytesAtMaxDepth = 2 * maxJSONDepth
+	invalidUTF8Reason      = "contains text that is not UTF-8"
+	maxJSONDepth           = 10_000 // nesting limit of the encoding/json decoder
+	minJSONBytesAtMaxDepth = 2 * maxJSONDepth
 )
 
-// escapesInvalidUTF8 is true if encoding/json writes an invalid byte as the escape \ufffd but a real U+FFFD
-// literally. With GOEXPERIMENT=jsonv2 it writes both literally.
+// escapesInvalidUTF8 is true if encoding/json writes invalid UTF-8 as the escape \ufffd, which tells it apart
+// from a real U+FFFD character. With GOEXPERIMENT=jsonv2, both are written unescaped.
 var escapesInvalidUTF8 = func() bool {
 	text, err := json.Marshal("\xff")
 	return err == nil && text[1] == '\\'
 }()
 
-// LoneSurrogateReason is the only JSONTextProblem result for which the JSON is lossless and readable in Go.
-// Decoders in some other languages reject such JSON.
+// LoneSurrogateReason is the JSONTextProblem result for an unpaired UTF-16 surrogate. Unlike with the other
+// results, the JSON is lossless and Go can decode it, but decoders in some other languages reject it.
 const LoneSurrogateReason = "contains half of a surrogate pair"
 
-// JSONTextProblem returns why text, the encoding/json output for v, lost data or cannot be decoded, or "" if
-// it is valid. The reason is worded to follow a field name; LoneSurrogateReason has the lowest priority.
-// Valid text costs one scan: v is inspected only if text contains U+FFFD, which may also come from a
-// json.RawMessage.
+// JSONTextProblem checks text, the encoding/json output for v. It returns why text lost data or cannot be
+// decoded, worded to follow a field name, or "". It returns LoneSurrogateReason only if there is no other
+// problem. v is inspected only if text contains U+FFFD, which may replace an invalid byte or be genuine.
 func JSONTextProblem(text []byte, v any) (reason string) {
 	if !utf8.Valid(text) {
 		return invalidUTF8Reason
 	}
-	if len(text) > minBytesAtMaxDepth && countOpeningBrackets(text) > maxJSONDepth && !json.Valid(text) {
+	if len(text) > minJSONBytesAtMaxDepth && countOpeningBrackets(text) > maxJSONDepth && !json.Valid(text) {
 		return "is nested too deeply to be decoded"
 	}
-	lone, replaced := scanEscapes(text)
+	lone, replaced := scanUnicodeEscapes(text)
 	if replaced && containsInvalidUTF8(v) {
 		return invalidUTF8Reason
 	}
@@ -52,14 +51,14 @@ func countOpeningBrackets(text []byte) int {
 	return bytes.Count(text, []byte{'{'}) + bytes.Count(text, []byte{'['})
 }
 
-// scanEscapes reports whether text contains a lone surrogate such as \ud800, which UTF-8 cannot represent,
-// and whether it contains U+FFFD in the form that encoding/json writes for an invalid byte.
-func scanEscapes(text []byte) (lone, replaced bool) {
-	replaced = !escapesInvalidUTF8 && bytes.Contains(text, []byte("\uFFFD"))
+// scanUnicodeEscapes reports whether text contains a lone surrogate such as \ud800, which UTF-8 cannot
+// represent, and whether it contains U+FFFD in the form that encoding/json writes for an invalid byte.
+func scanUnicodeEscapes(text []byte) (hasLoneSurrogate, hasReplacementChar bool) {
+	hasReplacementChar = !escapesInvalidUTF8 && bytes.Contains(text, []byte("\uFFFD"))
 	for {
 		next := bytes.IndexByte(text, '\\')
 		if next < 0 {
-			return lone, replaced
+			return hasLoneSurrogate, hasReplacementChar
 		}
 		text = text[next:]
 		if text[1] != 'u' {
@@ -70,14 +69,14 @@ func scanEscapes(text []byte) (lone, replaced bool) {
 		text = text[6:]
 		switch {
 		case unit == utf8.RuneError:
-			replaced = replaced || escapesInvalidUTF8
+			hasReplacementChar = hasReplacementChar || escapesInvalidUTF8
 		case unit >= 0xDC00 && unit <= 0xDFFF:
-			lone = true
+			hasLoneSurrogate = true
 		case unit >= 0xD800 && unit <= 0xDBFF:
 			if low, ok := parseUnicodeEscape(text); ok && low >= 0xDC00 && low <= 0xDFFF {
 				text = text[6:]
 			} else {
-				lone = true
+				hasLoneSurrogate = true
 			}
 		}
 	}
@@ -95,7 +94,7 @@ func parseUnicodeEscape(text []byte) (unit uint64, ok bool) {
 // containsInvalidUTF8 reports whether any string that JSON encodes from v is not valid UTF-8.
 func containsInvalidUTF8(v any) bool {
 	w := utf8Checker{}
-	return w.isInvalid(reflect.ValueOf(v))
+	return w.hasInvalidUTF8(reflect.ValueOf(v))
 }
 
 // utf8Checker searches a value for invalid UTF-8. It records visited references, because fields that JSON
@@ -108,7 +107,7 @@ type visitedRef struct {
 	typ  reflect.Type
 }
 
-func (w utf8Checker) isInvalid(v reflect.Value) bool {
+func (w utf8Checker) hasInvalidUTF8(v reflect.Value) bool {
 	if text, ok := marshaledText(v); ok {
 		return !utf8.Valid(text)
 	}
@@ -119,22 +118,22 @@ func (w utf8Checker) isInvalid(v reflect.Value) bool {
 	case reflect.String:
 		return !utf8.ValidString(v.String())
 	case reflect.Interface:
-		return w.isInvalid(v.Elem())
+		return w.hasInvalidUTF8(v.Elem())
 	case reflect.Pointer:
-		return w.markVisited(v, 1) && w.isInvalid(v.Elem())
+		return w.markVisited(v, 1) && w.hasInvalidUTF8(v.Elem())
 	case reflect.Struct:
 		return w.hasInvalidField(v)
 	case reflect.Array:
-		return w.hasInvalidItem(v)
+		return w.hasInvalidElement(v)
 	case reflect.Slice:
-		return w.markVisited(v, v.Len()) && w.hasInvalidItem(v)
+		return w.markVisited(v, v.Len()) && w.hasInvalidElement(v)
 	case reflect.Map:
-		return w.markVisited(v, v.Len()) && w.hasInvalidEntry(v)
+		return w.markVisited(v, v.Len()) && w.hasInvalidMapEntry(v)
 	}
 	return false
 }
 
-// markVisited records the reference v. It returns false if v is nil or was already visited.
+// markVisited records the pointer, slice or map v. It returns false if v is nil or was already visited.
 func (w utf8Checker) markVisited(v reflect.Value, length int) bool {
 	p := visitedRef{addr: v.Pointer(), len: length, typ: v.Type()}
 	if v.IsNil() || w[p] {
@@ -144,42 +143,43 @@ func (w utf8Checker) markVisited(v reflect.Value, length int) bool {
 	return true
 }
 
-func (w utf8Checker) hasInvalidItem(list reflect.Value) bool {
+func (w utf8Checker) hasInvalidElement(list reflect.Value) bool {
 	if list.Type().Elem().Kind() == reflect.Uint8 {
 		return false // bytes are written as base64, or are raw JSON that was already checked
 	}
 	for i := range list.Len() {
-		if w.isInvalid(list.Index(i)) {
+		if w.hasInvalidUTF8(list.Index(i)) {
 			return true
 		}
 	}
 	return false
 }
 
-func (w utf8Checker) hasInvalidEntry(m reflect.Value) bool {
+func (w utf8Checker) hasInvalidMapEntry(m reflect.Value) bool {
 	for entries := m.MapRange(); entries.Next(); {
-		if w.isInvalid(entries.Key()) || w.isInvalid(entries.Value()) {
+		if w.hasInvalidUTF8(entries.Key()) || w.hasInvalidUTF8(entries.Value()) {
 			return true
 		}
 	}
 	return false
 }
 
-// hasInvalidField checks the fields that JSON encodes, or all fields if the type has its own MarshalJSON.
+// hasInvalidField reports whether a field that JSON encodes contains invalid UTF-8. If the struct has a
+// MarshalJSON method, all fields are checked.
 func (w utf8Checker) hasInvalidField(v reflect.Value) bool {
 	writesOwn := reflect.PointerTo(v.Type()).Implements(jsonMarshalerType)
 	for i := range v.NumField() {
 		f := v.Type().Field(i)
 		hidden := !f.IsExported() && !f.Anonymous || f.Tag.Get("json") == "-"
-		if (writesOwn || !hidden) && w.isInvalid(v.Field(i)) {
+		if (writesOwn || !hidden) && w.hasInvalidUTF8(v.Field(i)) {
 			return true
 		}
 	}
 	return false
 }
 
-// marshalsLosslessly reports whether v has a MarshalJSON method whose output has no replaced bytes. The
-// strings in v may then be binary, such as a key that is written as hex.
+// marshalsLosslessly reports whether v has a MarshalJSON method in whose output no invalid byte was replaced
+// with U+FFFD. The strings in v may then hold binary data, such as a key that the method writes as hex.
 func marshalsLosslessly(v reflect.Value) bool {
 	if v.CanAddr() {
 		v = v.Addr()
@@ -188,7 +188,7 @@ func marshalsLosslessly(v reflect.Value) bool {
 		return false
 	}
 	text, err := json.Marshal(v.Interface())
-	_, replaced := scanEscapes(text)
+	_, replaced := scanUnicodeEscapes(text)
 	return err == nil && !replaced
 }
 

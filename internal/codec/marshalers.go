@@ -12,24 +12,24 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// textValue is a type that round-trips through its text form.
-type textValue interface {
+// textRoundTripper is a type that can be both marshaled to text and unmarshaled from it.
+type textRoundTripper interface {
 	encoding.TextMarshaler
 	encoding.TextUnmarshaler
 }
 
-// marshalCustom converts v to a BSON-encodable value with v's own marshaler. It prefers text that can be
-// unmarshaled again over JSON, and converts an error to its message. ok is false if v has no marshaler.
-func marshalCustom(v reflect.Value) (form any, ok bool, err error) {
+// marshalCustom calls v's own marshaler and returns a value that BSON can encode; ok is false if v has none.
+// MarshalText wins over MarshalJSON if v also has UnmarshalText. An error value becomes its message.
+func marshalCustom(v reflect.Value) (marshaled any, ok bool, err error) {
 	switch m := v.Addr().Interface().(type) {
-	case bson.ValueMarshaler, bson.Marshaler: // a pointer method, which the driver missed because it had only the value
+	case bson.ValueMarshaler, bson.Marshaler: // the driver misses these methods if they have pointer receivers
 		return m, true, nil
-	case textValue:
+	case textRoundTripper:
 		text, err := m.MarshalText()
 		return string(text), true, err
 	case json.Marshaler:
-		form, err = marshalViaJSON(m)
-		return form, true, err
+		marshaled, err = marshalViaJSON(m)
+		return marshaled, true, err
 	case encoding.TextMarshaler:
 		text, err := m.MarshalText()
 		return string(text), true, err
@@ -51,15 +51,15 @@ type invalidTextError string
 
 func (p invalidTextError) Error() string { return string(p) }
 
-func encodeMarshaled(ec bson.EncodeContext, vw bson.ValueWriter, form any) error {
-	if form == nil {
+func encodeMarshaled(ec bson.EncodeContext, vw bson.ValueWriter, marshaled any) error {
+	if marshaled == nil {
 		return vw.WriteNull()
 	}
-	enc, err := ec.LookupEncoder(reflect.TypeOf(form))
+	enc, err := ec.LookupEncoder(reflect.TypeOf(marshaled))
 	if err != nil {
 		return err
 	}
-	return enc.EncodeValue(ec, vw, reflect.ValueOf(form))
+	return enc.EncodeValue(ec, vw, reflect.ValueOf(marshaled))
 }
 
 func marshalViaJSON(m json.Marshaler) (any, error) {
@@ -72,17 +72,17 @@ func marshalViaJSON(m json.Marshaler) (any, error) {
 	}
 	dec := json.NewDecoder(bytes.NewReader(text))
 	dec.UseNumber()
-	return readJSON(dec)
+	return readOrderedJSON(dec)
 }
 
-// readJSON decodes one JSON value, preserving field order and the exact text of numbers.
-func readJSON(dec *json.Decoder) (any, error) {
+// readOrderedJSON decodes one JSON value, preserving field order and the exact text of numbers.
+func readOrderedJSON(dec *json.Decoder) (any, error) {
 	token, err := dec.Token()
 	switch token {
 	case json.Delim('['):
 		list := bson.A{}
 		for dec.More() {
-			item, err := readJSON(dec)
+			item, err := readOrderedJSON(dec)
 			if err != nil {
 				return nil, err
 			}
@@ -97,7 +97,7 @@ func readJSON(dec *json.Decoder) (any, error) {
 			if err != nil {
 				return nil, err
 			}
-			value, err := readJSON(dec)
+			value, err := readOrderedJSON(dec)
 			if err != nil {
 				return nil, err
 			}
@@ -118,10 +118,10 @@ func hasUnmarshaler(v reflect.Value) bool {
 	return false
 }
 
-// decodeCustom decodes into v with its own unmarshaler. Unmarshaler errors are ignored for null and for an
-// empty document, which the plain driver writes for such types.
+// decodeCustom decodes into v with v's own unmarshaler. It ignores unmarshaler errors for null and for an
+// empty document, because the driver writes those by default for structs without exported fields.
 func decodeCustom(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
-	raw, err := readValue(dc, vr)
+	raw, err := readRawValue(dc, vr)
 	if err != nil {
 		return err
 	}
@@ -133,8 +133,8 @@ func decodeCustom(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) e
 	return err
 }
 
-// readValue returns the raw value at the reader's position, which may be a top-level document.
-func readValue(dc bson.DecodeContext, vr bson.ValueReader) (raw bson.RawValue, err error) {
+// readRawValue returns the raw value at the reader's position, which may be a top-level document.
+func readRawValue(dc bson.DecodeContext, vr bson.ValueReader) (raw bson.RawValue, err error) {
 	var into any = &raw
 	if vr.Type() == 0 {
 		raw.Type = bson.TypeEmbeddedDocument
@@ -156,14 +156,14 @@ var jsonNumberRegistry = func() *bson.Registry {
 }()
 
 func unmarshalCustom(raw bson.RawValue, target any) error {
-	if t, ok := target.(textValue); ok && raw.Type == bson.TypeString {
+	if t, ok := target.(textRoundTripper); ok && raw.Type == bson.TypeString {
 		return t.UnmarshalText([]byte(raw.StringValue()))
 	}
-	var form any
-	if err := raw.UnmarshalWithRegistry(jsonNumberRegistry, &form); err != nil {
+	var marshaled any
+	if err := raw.UnmarshalWithRegistry(jsonNumberRegistry, &marshaled); err != nil {
 		return err
 	}
-	text, err := json.Marshal(form)
+	text, err := json.Marshal(marshaled)
 	if err != nil {
 		return err
 	}

@@ -11,96 +11,98 @@ import (
 // pathWriter is a BSON writer that tracks the current field path, which the driver's errors omit. It also
 // limits the depth, because the driver would follow a cyclic value forever.
 type pathWriter struct {
-	bson.ValueWriter // writes the next value
-	stack            []container
+	bson.ValueWriter // the underlying writer for the next value
+	openContainers   []openContainer
 }
 
-// container is a document or array that is being written, with its current key or item count.
-type container struct {
-	doc   bson.DocumentWriter
-	array bson.ArrayWriter
-	key   string
-	items int
+type openContainer struct {
+	docWriter   bson.DocumentWriter
+	arrayWriter bson.ArrayWriter
+	currentKey  string
+	itemCount   int
 }
 
-var errTooDeep = fmt.Errorf("is nested deeper than %d levels", maxDepth)
+var errTooDeep = fmt.Errorf("is nested deeper than %d levels", maxDocumentDepth)
 
-// start resets the writer for a new top-level document.
-func (w *pathWriter) start(doc bson.ValueWriter) { w.ValueWriter, w.stack = doc, w.stack[:0] }
+// reset resets the writer for a new top-level document.
+func (w *pathWriter) reset(doc bson.ValueWriter) {
+	w.ValueWriter, w.openContainers = doc, w.openContainers[:0]
+}
 
-func (w *pathWriter) push(c container, err error) error {
-	if err == nil && len(w.stack) == maxDepth {
+func (w *pathWriter) pushContainer(c openContainer, err error) error {
+	if err == nil && len(w.openContainers) == maxDocumentDepth {
 		err = errTooDeep
 	}
-	w.stack = append(w.stack, c)
+	w.openContainers = append(w.openContainers, c)
 	return err
 }
 
-func (w *pathWriter) current() *container { return &w.stack[len(w.stack)-1] }
+func (w *pathWriter) innermostContainer() *openContainer {
+	return &w.openContainers[len(w.openContainers)-1]
+}
 
-func (w *pathWriter) pop() container {
-	c := *w.current()
-	w.stack = w.stack[:len(w.stack)-1]
+func (w *pathWriter) popContainer() openContainer {
+	c := *w.innermostContainer()
+	w.openContainers = w.openContainers[:len(w.openContainers)-1]
 	return c
 }
 
 func (w *pathWriter) WriteDocument() (bson.DocumentWriter, error) {
 	doc, err := w.ValueWriter.WriteDocument()
-	return w, w.push(container{doc: doc}, err)
+	return w, w.pushContainer(openContainer{docWriter: doc}, err)
 }
 
 func (w *pathWriter) WriteCodeWithScope(code string) (bson.DocumentWriter, error) {
 	doc, err := w.ValueWriter.WriteCodeWithScope(code)
-	return w, w.push(container{doc: doc}, err)
+	return w, w.pushContainer(openContainer{docWriter: doc}, err)
 }
 
 func (w *pathWriter) WriteArray() (bson.ArrayWriter, error) {
 	array, err := w.ValueWriter.WriteArray()
-	return w, w.push(container{array: array}, err)
+	return w, w.pushContainer(openContainer{arrayWriter: array}, err)
 }
 
 func (w *pathWriter) WriteDocumentElement(key string) (_ bson.ValueWriter, err error) {
-	c := w.current()
-	c.key = key
-	w.ValueWriter, err = c.doc.WriteDocumentElement(key)
+	c := w.innermostContainer()
+	c.currentKey = key
+	w.ValueWriter, err = c.docWriter.WriteDocumentElement(key)
 	return w, err
 }
 
 func (w *pathWriter) WriteArrayElement() (_ bson.ValueWriter, err error) {
-	c := w.current()
-	c.items++
-	w.ValueWriter, err = c.array.WriteArrayElement()
+	c := w.innermostContainer()
+	c.itemCount++
+	w.ValueWriter, err = c.arrayWriter.WriteArrayElement()
 	return w, err
 }
 
-func (w *pathWriter) WriteDocumentEnd() error { return w.pop().doc.WriteDocumentEnd() }
-func (w *pathWriter) WriteArrayEnd() error    { return w.pop().array.WriteArrayEnd() }
+func (w *pathWriter) WriteDocumentEnd() error { return w.popContainer().docWriter.WriteDocumentEnd() }
+func (w *pathWriter) WriteArrayEnd() error    { return w.popContainer().arrayWriter.WriteArrayEnd() }
 
-// path returns the current field path, such as .items[2].price.
-func (w *pathWriter) path() string {
+// currentFieldPath returns the current field path, such as .items[2].price.
+func (w *pathWriter) currentFieldPath() string {
 	var b strings.Builder
-	for _, c := range w.stack {
+	for _, c := range w.openContainers {
 		switch {
-		case c.items > 0:
-			b.WriteString("[" + strconv.Itoa(c.items-1) + "]")
-		case c.key != "":
-			b.WriteString("." + c.key)
+		case c.itemCount > 0:
+			b.WriteString("[" + strconv.Itoa(c.itemCount-1) + "]")
+		case c.currentKey != "":
+			b.WriteString("." + c.currentKey)
 		}
 	}
 	return b.String()
 }
 
-// pathError is an encoding error together with the path of the field that caused it.
-type pathError struct {
-	path  string
-	cause error
+type fieldPathError struct {
+	fieldPath string
+	cause     error
 }
 
-func (e *pathError) Unwrap() error { return e.cause }
+func (e *fieldPathError) Unwrap() error { return e.cause }
 
-func (e *pathError) Error() string {
-	if e.path == "" {
+func (e *fieldPathError) Error() string {
+	if e.fieldPath == "" {
 		return e.cause.Error()
 	}
-	return e.path[1:] + ": " + e.cause.Error()
+	return e.fieldPath[1:] + ": " + e.cause.Error()
 }

@@ -11,19 +11,19 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Registry encodes exactly as the driver does, except where the driver silently loses data: it drops
-// unexported struct fields, which are all that a decimal, big.Int or netip.Addr has, and it rounds
-// json.Number. Such values are stored losslessly or rejected with a lossError.
+// Registry encodes exactly as the driver does, except where the driver silently loses data. The driver rounds
+// json.Number and drops unexported fields, which hold all the data of a decimal, big.Int or netip.Addr.
+// Registry stores such values losslessly or rejects them with a dataLossError.
 var Registry = newRegistry()
 
-// lossError rejects a value that would not round-trip through BSON.
-type lossError struct {
+// dataLossError rejects a value that would not round-trip through BSON.
+type dataLossError struct {
 	reason string
 	cause  error
 }
 
-func (e *lossError) Error() string { return e.reason }
-func (e *lossError) Unwrap() error { return e.cause }
+func (e *dataLossError) Error() string { return e.reason }
+func (e *dataLossError) Unwrap() error { return e.cause }
 
 func newRegistry() *bson.Registry {
 	r := bson.NewRegistry()
@@ -34,7 +34,7 @@ func newRegistry() *bson.Registry {
 	r.RegisterTypeEncoder(numbers, number)
 	r.RegisterTypeDecoder(numbers, number)
 	for _, kind := range []reflect.Kind{reflect.Func, reflect.Chan, reflect.Complex64, reflect.Complex128, reflect.Uintptr, reflect.UnsafePointer} {
-		r.RegisterKindEncoder(kind, bson.ValueEncoderFunc(rejectUnsupportedType)) // the driver's own error comes before the field's path is known
+		r.RegisterKindEncoder(kind, bson.ValueEncoderFunc(rejectUnsupportedType)) // the driver's own error would not include the field's path
 	}
 	return r
 }
@@ -55,65 +55,65 @@ func defaultCodec(r *bson.Registry, t reflect.Type) (c valueCodec) {
 	return c
 }
 
-// structCodec handles structs that are not driver types and have no BSON marshaler.
+// structCodec encodes and decodes structs that are not driver types and have no BSON marshaler.
 type structCodec struct{ valueCodec }
 
-// EncodeValue encodes a struct's visible fields, or uses its own marshaler if the driver would lose data.
+// EncodeValue encodes a struct field by field, or with the struct's own marshaler if that would lose data.
 func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
-	s := shapeOf(v.Type())
+	s := structShapeOf(v.Type())
 	switch {
-	case s.isFullyVisible():
-	case !s.hasVisibleFields && v.IsZero() && marshalerFails(addressable(v)): // the driver writes an empty document, which decodes as the zero value
-	case !s.hasVisibleFields:
-		form, ok, err := marshalCustom(addressable(v))
+	case s.driverEncodesAllFields():
+	case !s.hasEncodedFields && v.IsZero() && marshalerFails(ensureAddressable(v)): // the driver writes an empty document, which decodes as the zero value
+	case !s.hasEncodedFields:
+		marshaled, ok, err := marshalCustom(ensureAddressable(v))
 		if err != nil {
-			return &lossError{reason: "cannot be encoded: " + err.Error(), cause: err}
+			return &dataLossError{reason: "cannot be encoded: " + err.Error(), cause: err}
 		}
 		if ok {
-			return encodeMarshaled(ec, vw, form)
+			return encodeMarshaled(ec, vw, marshaled)
 		}
-		if anyFieldNonZero(v, s.hiddenFields) {
-			return hiddenFieldsError(v.Type())
+		if anyFieldNonZero(v, s.skippedFieldIndexes) {
+			return unexportedFieldsError(v.Type())
 		}
-	case s.losesData(v):
-		if form, ok, err := marshalCustom(addressable(v)); ok && err == nil {
-			if text, ok := form.(string); ok { // a decoder cannot mistake a string for the struct's fields
+	case s.skippedFieldsHoldData(v):
+		if marshaled, ok, err := marshalCustom(ensureAddressable(v)); ok && err == nil {
+			if text, ok := marshaled.(string); ok { // a decoder cannot mistake a string for the struct's fields
 				return vw.WriteString(text)
 			}
 		}
-		return hiddenFieldsError(v.Type())
-	case s.aliased != nil:
-		v, vw = reinterpretAs(addressable(v), s.aliased), aliasWriter{vw, s.aliases}
-	case s.flat != nil:
-		v = reinterpretAs(addressable(v), s.flat)
+		return unexportedFieldsError(v.Type())
+	case s.aliasedType != nil:
+		v, vw = reinterpretAs(ensureAddressable(v), s.aliasedType), aliasWriter{vw, s.aliasedNames}
+	case s.flattenedType != nil:
+		v = reinterpretAs(ensureAddressable(v), s.flattenedType)
 	}
 	return c.ValueEncoder.EncodeValue(ec, vw, v)
 }
 
-func hiddenFieldsError(t reflect.Type) error {
-	return &lossError{reason: fmt.Sprintf("has type %s, whose unexported fields would be lost in BSON: implement MarshalBSONValue or pass a string", t)}
+func unexportedFieldsError(t reflect.Type) error {
+	return &dataLossError{reason: fmt.Sprintf("has type %s, whose unexported fields would be lost in BSON: implement MarshalBSONValue or pass a string", t)}
 }
 
-// DecodeValue decodes the output of both EncodeValue and the plain driver.
+// DecodeValue decodes a struct that was written by EncodeValue or by the driver's default encoder.
 func (c structCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
-	s := shapeOf(v.Type())
+	s := structShapeOf(v.Type())
 	switch {
-	case s.isFullyVisible() || !v.CanSet():
-	case (!s.hasVisibleFields || vr.Type() == bson.TypeString) && hasUnmarshaler(v):
+	case s.driverEncodesAllFields() || !v.CanSet():
+	case (!s.hasEncodedFields || vr.Type() == bson.TypeString) && hasUnmarshaler(v):
 		return decodeCustom(dc, vr, v)
-	case s.aliased != nil:
+	case s.aliasedType != nil:
 		return c.decodeAliased(dc, vr, v, s)
-	case s.flat != nil:
-		v = reinterpretAs(v, s.flat)
+	case s.flattenedType != nil:
+		v = reinterpretAs(v, s.flattenedType)
 	}
 	return c.ValueDecoder.DecodeValue(dc, vr, v)
 }
 
-// numberCodec handles json.Number. The driver encodes any number that is not an int64 as a double;
-// numberCodec uses Decimal128 if that would change the value.
+// numberCodec encodes and decodes json.Number. The driver encodes any number that is not an int64 as a
+// double. If a double cannot hold the exact value, numberCodec uses Decimal128.
 type numberCodec struct{ valueCodec }
 
-// EncodeValue encodes the number without changing its value, or returns a lossError.
+// EncodeValue encodes the number without changing its value, or returns a dataLossError.
 func (c numberCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
 	n := json.Number(v.String())
 	if _, err := n.Int64(); err == nil {
@@ -129,7 +129,7 @@ func (c numberCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 	if floatErr == nil && (math.IsNaN(f) || math.IsInf(f, 0) || equalNumbers(n.String(), strconv.FormatFloat(f, 'x', -1, 64))) {
 		return vw.WriteDouble(f) // exactly representable as a double, although its shortest decimal form differs
 	}
-	return &lossError{reason: "is not a number that BSON can represent exactly"}
+	return &dataLossError{reason: "is not a number that BSON can represent exactly"}
 }
 
 // DecodeValue decodes the output of EncodeValue.

@@ -12,61 +12,61 @@ import (
 
 // structShape records which fields of a struct type the driver encodes and which it skips.
 type structShape struct {
-	hasVisibleFields bool         // the driver encodes at least one field
-	hiddenFields     []int        // indexes of data fields that the driver skips
-	embeddedPointers []int        // indexes of the hidden fields that are embedded struct pointers
-	flat             reflect.Type // the type with its unexported embedded structs exposed to the driver; nil if it has none
-	hasLocks         bool
+	hasEncodedFields       bool         // the driver encodes at least one field
+	skippedFieldIndexes    []int        // indexes of data fields that the driver skips
+	embeddedPointerIndexes []int        // indexes of the skipped fields that are embedded struct pointers
+	flattenedType          reflect.Type // the type with its unexported embedded structs exposed to the driver; nil if it has none
+	hasLockFields          bool
 
-	aliased reflect.Type // like flat, with aliases for JSON names that are bson options; nil if there are none
-	aliases []string     // the JSON names that have an alias
-	inlined bool         // a field with the JSON name "inline" has a type that the driver can inline
+	aliasedType         reflect.Type // like flattenedType, with aliases for JSON names that are bson tag options; nil if there are none
+	aliasedNames        []string     // the JSON names, such as "inline", that have an alias in aliasedType
+	hasFieldNamedInline bool         // a field with the JSON name "inline" has a type that the driver can inline
 }
 
-var shapeCache sync.Map // reflect.Type -> structShape
+var structShapeCache sync.Map // reflect.Type -> structShape
 
-func shapeOf(t reflect.Type) structShape {
-	s, ok := shapeCache.Load(t)
+func structShapeOf(t reflect.Type) structShape {
+	s, ok := structShapeCache.Load(t)
 	if !ok {
-		s, _ = shapeCache.LoadOrStore(t, computeShape(t))
+		s, _ = structShapeCache.LoadOrStore(t, computeStructShape(t))
 	}
 	return s.(structShape)
 }
 
-// isFullyVisible reports whether the driver encodes the whole struct correctly without help.
-func (s structShape) isFullyVisible() bool {
-	return len(s.hiddenFields) == 0 && s.flat == nil && s.aliased == nil
+// driverEncodesAllFields reports whether the driver's default codec encodes all data of the struct correctly.
+func (s structShape) driverEncodesAllFields() bool {
+	return len(s.skippedFieldIndexes) == 0 && s.flattenedType == nil && s.aliasedType == nil
 }
 
-func computeShape(t reflect.Type) (s structShape) {
+func computeStructShape(t reflect.Type) (s structShape) {
 	flat, differs := make([]reflect.StructField, t.NumField()), false
 	for i := range flat {
 		f := t.Field(i)
 		flat[i] = reflect.StructField{Name: f.Name, Type: f.Type, Tag: f.Tag}
 		if f.IsExported() {
-			s.hasVisibleFields = s.hasVisibleFields || !isOmittedByTag(f)
+			s.hasEncodedFields = s.hasEncodedFields || !isOmittedByTag(f)
 			continue
 		}
 		flat[i].Name, flat[i].Tag = "Unexported_"+strconv.Itoa(i), `bson:"-"`
 		switch {
 		case isSyncType(t) || isSyncType(f.Type):
-			s.hasLocks = true
+			s.hasLockFields = true
 		case f.Name == "_" || isFuncOrChan(f.Type):
-		case f.Anonymous && f.Type.Kind() == reflect.Struct && shapeOf(f.Type).hasVisibleFields && !isOmittedByTag(f):
+		case f.Anonymous && f.Type.Kind() == reflect.Struct && structShapeOf(f.Type).hasEncodedFields && !isOmittedByTag(f):
 			flat[i].Tag = f.Tag
-			if name, _, _ := strings.Cut(effectiveTag(f), ","); name == "" {
-				flat[i].Type, flat[i].Tag = withDataFieldsOnly(shapeOf(f.Type).driverType(f.Type)), `bson:",inline"`
+			if name, _, _ := strings.Cut(bsonOrJSONTag(f), ","); name == "" {
+				flat[i].Type, flat[i].Tag = withDataFieldsOnly(structShapeOf(f.Type).typeForDriver(f.Type)), `bson:",inline"`
 			}
-			s.hasVisibleFields, differs = true, true
+			s.hasEncodedFields, differs = true, true
 		default:
-			s.hiddenFields = append(s.hiddenFields, i)
+			s.skippedFieldIndexes = append(s.skippedFieldIndexes, i)
 			if f.Anonymous && f.Type.Kind() == reflect.Pointer && f.Type.Elem().Kind() == reflect.Struct && !isOmittedByTag(f) {
-				s.embeddedPointers = append(s.embeddedPointers, i)
+				s.embeddedPointerIndexes = append(s.embeddedPointerIndexes, i)
 			}
 		}
 	}
 	if differs {
-		s.flat = reflect.StructOf(flat)
+		s.flattenedType = reflect.StructOf(flat)
 	}
 	s.aliasOptionNames(flat)
 	return s
@@ -74,8 +74,8 @@ func computeShape(t reflect.Type) (s structShape) {
 
 func isFuncOrChan(t reflect.Type) bool { return t.Kind() == reflect.Func || t.Kind() == reflect.Chan }
 
-// withDataFieldsOnly returns an embedded struct type with its funcs and channels omitted, because the driver
-// rejects them.
+// withDataFieldsOnly returns a copy of the struct type t whose func and channel fields are tagged as omitted,
+// because the driver rejects them.
 func withDataFieldsOnly(t reflect.Type) reflect.Type {
 	fields := make([]reflect.StructField, t.NumField())
 	for i := range fields {
@@ -88,29 +88,28 @@ func withDataFieldsOnly(t reflect.Type) reflect.Type {
 	return reflect.StructOf(fields)
 }
 
-// driverType returns the type to present to the driver in place of t.
-func (s structShape) driverType(t reflect.Type) reflect.Type {
-	if s.flat != nil {
-		return s.flat
+// typeForDriver returns t with its unexported embedded structs exposed, so that the driver encodes them.
+func (s structShape) typeForDriver(t reflect.Type) reflect.Type {
+	if s.flattenedType != nil {
+		return s.flattenedType
 	}
 	return t
 }
 
-// reinterpretAs returns the memory of v as type t, which must have the same fields, apart from names and
-// tags.
+// reinterpretAs returns the memory of v as type t, which may differ only in field names and tags.
 func reinterpretAs(v reflect.Value, t reflect.Type) reflect.Value {
 	return reflect.NewAt(t, v.Addr().UnsafePointer()).Elem()
 }
 
-// effectiveTag returns the tag that the driver uses: bson if present, otherwise json.
-func effectiveTag(f reflect.StructField) string {
+// bsonOrJSONTag returns the tag that the driver uses: bson if present, otherwise json.
+func bsonOrJSONTag(f reflect.StructField) string {
 	if tag, ok := f.Tag.Lookup("bson"); ok {
 		return tag
 	}
 	return f.Tag.Get("json")
 }
 
-func isOmittedByTag(f reflect.StructField) bool { return effectiveTag(f) == "-" }
+func isOmittedByTag(f reflect.StructField) bool { return bsonOrJSONTag(f) == "-" }
 
 // isSyncType reports whether t is a synchronization primitive, which is not expected to be stored.
 func isSyncType(t reflect.Type) bool {
@@ -129,22 +128,22 @@ func anyFieldNonZero(v reflect.Value, fields []int) bool {
 	return false
 }
 
-// losesData reports whether encoding only the visible fields of v would lose data: either an embedded pointer
-// is set, or v's own marshaler depends on hidden fields. A hidden cache does not change the marshaler's
-// output. A struct with a lock is not copied or marshaled for this test, because the lock may be held.
-func (s structShape) losesData(v reflect.Value) bool {
-	for _, i := range s.embeddedPointers {
-		if p := v.Field(i); !p.IsNil() && shapeOf(p.Type().Elem()).hasVisibleFields {
+// skippedFieldsHoldData reports whether v's unexported fields must be stored: an embedded pointer is set, or
+// zeroing them changes the output of v's own marshaler, which zeroing a cache does not. A struct with a lock
+// is not copied or marshaled for this test, because the lock may be held.
+func (s structShape) skippedFieldsHoldData(v reflect.Value) bool {
+	for _, i := range s.embeddedPointerIndexes {
+		if p := v.Field(i); !p.IsNil() && structShapeOf(p.Type().Elem()).hasEncodedFields {
 			return true
 		}
 	}
-	if s.hasLocks || !anyFieldNonZero(v, s.hiddenFields) {
+	if s.hasLockFields || !anyFieldNonZero(v, s.skippedFieldIndexes) {
 		return false
 	}
-	v = addressable(v)
+	v = ensureAddressable(v)
 	shown := reflect.New(v.Type()).Elem()
 	shown.Set(v)
-	for _, i := range s.hiddenFields {
+	for _, i := range s.skippedFieldIndexes {
 		f := shown.Field(i)
 		reflect.NewAt(f.Type(), f.Addr().UnsafePointer()).Elem().SetZero()
 	}
@@ -153,8 +152,8 @@ func (s structShape) losesData(v reflect.Value) bool {
 	return ok && same && !bytes.Equal(all, rest)
 }
 
-// addressable returns v, or an addressable copy, so that methods with pointer receivers can be called.
-func addressable(v reflect.Value) reflect.Value {
+// ensureAddressable returns v, or an addressable copy, so that methods with pointer receivers can be called.
+func ensureAddressable(v reflect.Value) reflect.Value {
 	if v.CanAddr() {
 		return v
 	}
@@ -165,7 +164,7 @@ func addressable(v reflect.Value) reflect.Value {
 
 // tryMarshalJSON returns the JSON of v if v has a JSON or text marshaler that succeeds.
 func tryMarshalJSON(v reflect.Value) (text []byte, ok bool) {
-	defer func() { _ = recover() }() // the marshaler may panic when v's hidden fields are zeroed
+	defer func() { _ = recover() }() // the marshaler may panic when v's unexported fields are zeroed
 	switch m := v.Addr().Interface().(type) {
 	case json.Marshaler, encoding.TextMarshaler:
 		text, err := json.Marshal(m)

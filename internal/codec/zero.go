@@ -15,10 +15,10 @@ func ZeroExceptLocks(v reflect.Value) {
 		v.SetZero()
 		return
 	}
-	zeroFields(v)
+	zeroFieldsExceptLocks(v)
 }
 
-func zeroFields(v reflect.Value) {
+func zeroFieldsExceptLocks(v reflect.Value) {
 	for i := range v.NumField() {
 		zeroValueExceptLocks(v.Field(i))
 	}
@@ -34,7 +34,7 @@ func zeroValueExceptLocks(v reflect.Value) {
 			zeroValueExceptLocks(v.Index(i))
 		}
 	default:
-		zeroFields(v)
+		zeroFieldsExceptLocks(v)
 	}
 }
 
@@ -82,8 +82,8 @@ func hasExportedField(t reflect.Type) bool {
 	return false
 }
 
-// DeclaresMethod reports whether t or *t declares the method itself, as opposed to promoting it from an
-// embedded field. The compiler's wrappers for promoted methods have no source file.
+// DeclaresMethod reports whether t or *t declares the method itself, as opposed to inheriting it from an
+// embedded field. An inherited method is a compiler-generated wrapper, which has no source file.
 func DeclaresMethod(t reflect.Type, method string) bool {
 	for _, t := range []reflect.Type{t, reflect.PointerTo(t)} {
 		m, ok := t.MethodByName(method)

@@ -11,16 +11,17 @@ import (
 	"unicode/utf8"
 )
 
-// position is the decoded form of a cursor: the last ID of a page and the digest of its filter.
-type position struct {
+// cursorPayload is the decoded form of a cursor: the last ID of a page and the digest of its filter.
+type cursorPayload struct {
 	After  string `json:"a"`
 	Bytes  []byte `json:"b,omitempty"` // replaces After if the ID is not valid UTF-8
 	Filter []byte `json:"f"`
 }
 
-// Encode returns a URL-safe cursor for the page that follows the ID after, which must not be empty.
+// Encode returns a URL-safe cursor for the next page. after is the last ID of the current page and must not
+// be empty; filter is the result of Digest.
 func Encode(after string, filter []byte) string {
-	p := position{After: after, Filter: filter}
+	p := cursorPayload{After: after, Filter: filter}
 	if !utf8.ValidString(after) { // another program stored this ID, and JSON would alter it
 		p.After, p.Bytes = "", []byte(after)
 	}
@@ -29,13 +30,12 @@ func Encode(after string, filter []byte) string {
 }
 
 // Decode returns the ID after which the page starts, or a validation reason if the cursor is invalid. An
-// empty cursor means the first page and returns "". The ID is untrusted input, so the caller must validate
-// it.
+// empty cursor means the first page and returns "". The caller must validate the ID, which is untrusted.
 func Decode(text string, filter []byte) (after, reason string) {
 	if text == "" {
 		return "", ""
 	}
-	var p position
+	var p cursorPayload
 	raw, err := base64.RawURLEncoding.DecodeString(text)
 	if err == nil {
 		err = json.Unmarshal(raw, &p)

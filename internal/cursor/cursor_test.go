@@ -28,7 +28,7 @@ func TestCursorRoundTripRequiresSameFilter(t *testing.T) {
 	require.Empty(t, after)
 }
 
-// Users keep cursors across upgrades.
+// The encoding must not change, because users keep cursors across upgrades.
 func TestCursorEncodingIsStable(t *testing.T) {
 	t.Parallel()
 	filter := cursor.Digest("%q", "orders")

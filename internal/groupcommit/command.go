@@ -16,12 +16,12 @@ import (
 // Result is the outcome of one update in a batch.
 type Result struct {
 	Matched  bool
-	Rejected bool  // resend the update by itself to get the server's error
+	Rejected bool  // the caller must resend the update unbatched to get the server's error
 	Err      error // set if the outcome of the batch is unknown
 }
 
-// sendBatch sends a batch as one bulk write, delivers the results and releases the slot.
-func (g *Group) sendBatch(batch []*request, s slot) {
+// sendBatch sends the updates as one bulk write, passes each caller its result, and releases s.
+func (g *Group) sendBatch(batch []*queuedUpdate, s inFlightSlot) {
 	models := make([]mongo.WriteModel, len(batch))
 	for i, req := range batch {
 		models[i] = req.writeModel()
@@ -29,19 +29,19 @@ func (g *Group) sendBatch(batch []*request, s slot) {
 	ctx, cancel := g.WithTimeout(context.WithoutCancel(batch[0].ctx))
 	defer cancel()
 	res, err := g.Coll.BulkWrite(ctx, models, options.BulkWrite().SetOrdered(false))
-	for i, got := range splitResults(len(batch), res, err) {
-		batch[i].result <- got
+	for i, got := range splitBulkResult(len(batch), res, err) {
+		batch[i].resultCh <- got
 	}
 	g.releaseSlot(s)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.markDone(len(batch))
+	g.markUpdatesDone(len(batch))
 }
 
 // writeModel returns the update as an upsert whose insert always fails, because it sets an _id that differs
-// from the filter's. The server reports only how many updates matched; the insert errors identify the updates
-// that did not.
-func (req *request) writeModel() mongo.WriteModel {
+// from the filter's. A bulk write reports only how many updates matched, so the insert errors are needed to
+// identify the updates that matched no document.
+func (req *queuedUpdate) writeModel() mongo.WriteModel {
 	start, update := bsoncore.AppendDocumentStart(make([]byte, 0, len(req.update)+32))
 	update = append(update, req.update[4:len(req.update)-1]...)
 	update = rawbson.AppendDocument(update, "$setOnInsert", func(dst []byte) []byte {
@@ -50,9 +50,9 @@ func (req *request) writeModel() mongo.WriteModel {
 	return mongo.NewUpdateOneModel().SetFilter(req.filter).SetUpdate(rawbson.EndDocument(update, start)).SetUpsert(true)
 }
 
-// splitResults derives the result of each of n updates from a bulk write's reply. An update matched no
+// splitBulkResult derives the result of each of n updates from a bulk write's reply. An update matched no
 // document if its insert failed, or if a server that only emulates MongoDB performed the insert.
-func splitResults(n int, res *mongo.BulkWriteResult, err error) []Result {
+func splitBulkResult(n int, res *mongo.BulkWriteResult, err error) []Result {
 	results := slices.Repeat([]Result{{Matched: true}}, n)
 	var failed mongo.BulkWriteException
 	switch {

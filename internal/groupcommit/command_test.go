@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-func TestSplitResults(t *testing.T) {
+func TestSplitBulkResult(t *testing.T) {
 	t.Parallel()
 	writeErrors := func(codes ...int) (errs []mongo.BulkWriteError) {
 		for i, code := range codes {
@@ -37,7 +37,7 @@ func TestSplitResults(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			require.Equal(t, c.want, splitResults(3, c.res, c.err))
+			require.Equal(t, c.want, splitBulkResult(3, c.res, c.err))
 		})
 	}
 }

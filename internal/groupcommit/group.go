@@ -17,7 +17,6 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// maxBatchSize is the maximum number of updates in one bulk write.
 const maxBatchSize = 100
 
 // Config configures a Group. Coll, WithTimeout and IsStandalone are required.
@@ -26,11 +25,11 @@ type Config struct {
 	WithTimeout  func(context.Context) (context.Context, context.CancelFunc) // applies the timeout of one command
 	IsStandalone func(context.Context) bool
 
-	// MaxInFlight is the number of slots, that is, of commands in flight before updates start to queue. More
-	// commands would only wait for a CPU. Defaults to two per CPU, and at least 4.
+	// MaxInFlight is the number of concurrent commands (slots) beyond which updates are queued. More commands
+	// would only wait for a CPU. Defaults to two per CPU, and at least 4.
 	MaxInFlight int
-	// SlotTimeout is how long a command keeps its slot. A slower command is waiting for a lock or the disk,
-	// not for a CPU, so another command may start. Defaults to 100 ms.
+	// SlotTimeout is how long a command counts towards MaxInFlight. A slower command is waiting for a lock or
+	// the disk, not for a CPU, so another command may start. Defaults to 100 ms.
 	SlotTimeout time.Duration
 	// MinBatchTimeout is the minimum time before an update stops waiting for its batch. Defaults to 250 ms.
 	MinBatchTimeout time.Duration
@@ -42,25 +41,24 @@ type Config struct {
 type Group struct {
 	Config
 
-	mu            sync.Mutex
-	medianLatency time.Duration // running estimate over recent commands
-	slots         []time.Time   // start time of the command in each slot; zero if the slot is free
-	queue         []*request
-	outstanding   int           // updates that are queued, or in flight in a batch
-	idle          chan struct{} // closed when outstanding drops to zero
+	mu                 sync.Mutex
+	medianLatency      time.Duration // running estimate over recent commands
+	slotAcquiredAt     []time.Time   // one element per command that may be in flight; zero if the slot is free
+	queuedUpdates      []*queuedUpdate
+	outstandingUpdates int           // updates that are queued, or in flight in a batch
+	idleCh             chan struct{} // closed when outstandingUpdates drops to zero
 }
 
-// slot is a command's permit to be in flight. It is held until the reply arrives or SlotTimeout passes.
-type slot struct {
-	index int
-	start time.Time
+// inFlightSlot is a permit to send one command. It is held until the reply arrives or SlotTimeout passes.
+type inFlightSlot struct {
+	index      int
+	acquiredAt time.Time
 }
 
-// request is an update that is queued for a batch.
-type request struct {
+type queuedUpdate struct {
 	filter, update bson.Raw
 	ctx            context.Context // a batch uses the context's values, but not its deadline
-	result         chan Result     // buffered, so that sendBatch never blocks
+	resultCh       chan Result     // buffered, so that sendBatch never blocks
 }
 
 // New returns a Group, with defaults applied to cfg.
@@ -71,14 +69,14 @@ func New(cfg Config) *Group {
 	if cfg.NewTimer == nil {
 		cfg.NewTimer = time.NewTimer
 	}
-	return &Group{Config: cfg, slots: make([]time.Time, cfg.MaxInFlight)}
+	return &Group{Config: cfg, slotAcquiredAt: make([]time.Time, cfg.MaxInFlight)}
 }
 
 // PendingError reports that an update was sent in a batch whose reply has not arrived, possibly because
 // another document in the batch is locked.
 type PendingError struct {
-	result chan Result
-	cause  error
+	resultCh chan Result
+	cause    error
 }
 
 // Error includes the reason why Update stopped waiting.
@@ -87,15 +85,14 @@ func (e *PendingError) Error() string { return "no reply to batched update yet: 
 // Unwrap returns the reason why Update stopped waiting.
 func (e *PendingError) Unwrap() error { return e.cause }
 
-// Matched reports, without blocking, whether the reply has arrived and the update was applied. It is false if
-// e is nil.
+// Matched reports, without blocking, whether the reply shows that the update was applied. e may be nil.
 func (e *PendingError) Matched() bool {
 	if e == nil {
 		return false
 	}
 	select {
-	case got := <-e.result:
-		e.result <- got // put the result back for Wait
+	case got := <-e.resultCh:
+		e.resultCh <- got // put the result back for Wait
 		return got.Matched
 	default:
 		return false
@@ -105,12 +102,12 @@ func (e *PendingError) Matched() bool {
 // Wait returns the update's result. If ctx is done first, the result's Err is e.
 func (e *PendingError) Wait(ctx context.Context) Result {
 	select {
-	case got := <-e.result:
+	case got := <-e.resultCh:
 		return got
 	case <-ctx.Done():
 	}
 	select {
-	case got := <-e.result:
+	case got := <-e.resultCh:
 		return got
 	default:
 		return Result{Err: e}
@@ -122,7 +119,7 @@ var errBatchTimeout = errors.New("timed out waiting for the batch")
 // Update sends an update and reports whether it matched a document. It returns a *PendingError if the update
 // was sent in a batch, and ctx or the batch timeout expired before the reply arrived.
 func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bool, err error) {
-	req := &request{filter: filter, update: update, ctx: ctx, result: make(chan Result, 1)}
+	req := &queuedUpdate{filter: filter, update: update, ctx: ctx, resultCh: make(chan Result, 1)}
 	if s, ok := g.acquireOrEnqueue(req); ok {
 		defer g.releaseSlot(s)
 		return g.sendUnbatched(ctx, filter, update)
@@ -131,7 +128,7 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 	defer timeout.Stop()
 	for {
 		select {
-		case got := <-req.result:
+		case got := <-req.resultCh:
 			if got.Rejected {
 				return g.sendUnbatched(ctx, filter, update)
 			}
@@ -140,7 +137,7 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 			if g.dequeue(req) {
 				return false, errors.Join(mongox.ErrNotSent, ctx.Err())
 			}
-			return false, &PendingError{result: req.result, cause: ctx.Err()}
+			return false, &PendingError{resultCh: req.resultCh, cause: ctx.Err()}
 		case <-timeout.C:
 			if g.dequeue(req) {
 				return g.sendUnbatched(ctx, filter, update)
@@ -148,13 +145,12 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 			// A standalone has no transactions that could lock a document, so keep waiting: resending would
 			// only add load to a slow server.
 			if !g.IsStandalone(ctx) {
-				return false, &PendingError{result: req.result, cause: errBatchTimeout}
+				return false, &PendingError{resultCh: req.resultCh, cause: errBatchTimeout}
 			}
 		}
 	}
 }
 
-// sendUnbatched sends one update as its own command.
 func (g *Group) sendUnbatched(ctx context.Context, filter, update bson.Raw) (matched bool, err error) {
 	res, err := g.Coll.UpdateOne(ctx, filter, update)
 	return err == nil && res.MatchedCount == 1, err
@@ -167,79 +163,80 @@ func (g *Group) batchTimeout() time.Duration {
 	return max(g.MinBatchTimeout, 4*g.medianLatency)
 }
 
-// acquireOrEnqueue returns a free or expired slot. If there is none, it queues the request and returns false.
-func (g *Group) acquireOrEnqueue(req *request) (s slot, ok bool) {
+// acquireOrEnqueue takes an in-flight slot that is free or older than SlotTimeout. If there is none, it
+// queues the request for a batch and returns false.
+func (g *Group) acquireOrEnqueue(req *queuedUpdate) (s inFlightSlot, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Now()
-	for i, start := range g.slots {
+	for i, start := range g.slotAcquiredAt {
 		if now.Sub(start) > g.SlotTimeout {
-			g.slots[i] = now
-			return slot{i, now}, true
+			g.slotAcquiredAt[i] = now
+			return inFlightSlot{i, now}, true
 		}
 	}
-	g.queue = append(g.queue, req)
-	if g.outstanding++; g.outstanding == 1 {
-		g.idle = make(chan struct{})
+	g.queuedUpdates = append(g.queuedUpdates, req)
+	if g.outstandingUpdates++; g.outstandingUpdates == 1 {
+		g.idleCh = make(chan struct{})
 	}
-	return slot{}, false
+	return inFlightSlot{}, false
 }
 
 // dequeue removes a request from the queue. It returns false if the request has already been sent.
-func (g *Group) dequeue(req *request) bool {
+func (g *Group) dequeue(req *queuedUpdate) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	i := slices.Index(g.queue, req)
+	i := slices.Index(g.queuedUpdates, req)
 	if i >= 0 {
-		g.queue = slices.Delete(g.queue, i, i+1)
-		g.markDone(1)
+		g.queuedUpdates = slices.Delete(g.queuedUpdates, i, i+1)
+		g.markUpdatesDone(1)
 	}
 	return i >= 0
 }
 
-// markDone subtracts n updates from the outstanding count. The caller must hold g.mu.
-func (g *Group) markDone(n int) {
-	if g.outstanding -= n; g.outstanding == 0 {
-		close(g.idle)
+// markUpdatesDone subtracts n from outstandingUpdates, and wakes WaitIdle at zero. The caller must hold g.mu.
+func (g *Group) markUpdatesDone(n int) {
+	if g.outstandingUpdates -= n; g.outstandingUpdates == 0 {
+		close(g.idleCh)
 	}
 }
 
-// releaseSlot records a finished command's latency, and passes its slot to the next batch or frees it.
-func (g *Group) releaseSlot(s slot) {
+// releaseSlot records a finished command's latency. If updates are queued, it reuses the command's in-flight
+// slot to send them as a batch.
+func (g *Group) releaseSlot(s inFlightSlot) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if now := time.Now(); now.Sub(s.start) > g.medianLatency {
+	if now := time.Now(); now.Sub(s.acquiredAt) > g.medianLatency {
 		g.medianLatency += g.medianLatency/8 + time.Millisecond
 	} else {
 		g.medianLatency -= g.medianLatency / 8
 	}
-	if g.slots[s.index] != s.start {
-		return // the slot expired, and another command has taken it
+	if g.slotAcquiredAt[s.index] != s.acquiredAt {
+		return // the command exceeded SlotTimeout, and another command has taken its slot
 	}
-	n := min(len(g.queue), maxBatchSize)
+	n := min(len(g.queuedUpdates), maxBatchSize)
 	if n == 0 {
-		g.slots[s.index] = time.Time{}
+		g.slotAcquiredAt[s.index] = time.Time{}
 		return
 	}
-	batch := slices.Clone(g.queue[:n])
-	g.queue = slices.Delete(g.queue, 0, n)
-	s.start = time.Now()
-	g.slots[s.index] = s.start
+	batch := slices.Clone(g.queuedUpdates[:n])
+	g.queuedUpdates = slices.Delete(g.queuedUpdates, 0, n)
+	s.acquiredAt = time.Now()
+	g.slotAcquiredAt[s.index] = s.acquiredAt
 	go g.sendBatch(batch, s)
 }
 
-// QueueLen returns the number of updates that are waiting for a slot.
+// QueueLen returns the number of updates that are queued for the next batches.
 func (g *Group) QueueLen() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return len(g.queue)
+	return len(g.queuedUpdates)
 }
 
-// WaitIdle waits until no update is queued or in flight in a batch, including updates whose callers have
-// returned.
+// WaitIdle waits until no update is queued or in flight in a batch, even if its caller has returned.
 func (g *Group) WaitIdle(ctx context.Context) error {
 	g.mu.Lock()
-	outstanding, idle := g.outstanding, g.idle
+	outstanding, idle := g.outstandingUpdates, g.idleCh
 	g.mu.Unlock()
 	if outstanding == 0 {
 		return nil

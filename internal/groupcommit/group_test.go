@@ -9,9 +9,9 @@ import (
 func TestMatchedKeepsResultForWait(t *testing.T) {
 	t.Parallel()
 	for _, result := range []Result{{Matched: true}, {Rejected: true}} {
-		pending := &PendingError{result: make(chan Result, 1)}
+		pending := &PendingError{resultCh: make(chan Result, 1)}
 		require.False(t, pending.Matched())
-		pending.result <- result
+		pending.resultCh <- result
 		require.Equal(t, result.Matched, pending.Matched())
 		require.Equal(t, result, pending.Wait(t.Context()))
 	}

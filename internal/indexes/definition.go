@@ -11,14 +11,14 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// difference describes how an existing index differs from the spec, or returns "" if they are equivalent. It
-// compares by meaning, because servers and tools spell the same index in several ways. conflicts is true if
-// the server cannot have both, because the differing option is not part of an index's identity.
-func (want Spec) difference(index bson.Raw, sparse bool) (reason string, conflicts bool) {
-	if keys, _ := index.Lookup("key").DocumentOK(); !equalKeys(keys, rawbson.MustMarshal(want.Keys)) {
+// describeDifference returns how an existing index differs from the spec, or "" if they are equivalent,
+// however a server or tool spelled the options. sparse is the expected value of that option. conflicts is
+// true if the existing index prevents creating the required one, even under another name.
+func (want Spec) describeDifference(index bson.Raw, sparse bool) (reason string, conflicts bool) {
+	if keys, _ := index.Lookup("key").DocumentOK(); !equalKeyPatterns(keys, rawbson.MustMarshal(want.Keys)) {
 		return fmt.Sprintf("has the keys %s, expected %v", keys, rawbson.MustMarshal(want.Keys)), false
 	}
-	if have := isTrue(index.Lookup("sparse")); have != sparse {
+	if have := isTruthy(index.Lookup("sparse")); have != sparse {
 		return fmt.Sprintf("has sparse %t, expected %t", have, sparse), false
 	}
 	if have, _ := index.Lookup("partialFilterExpression").DocumentOK(); !isExistsFilter(have, want.PartialField) {
@@ -28,11 +28,11 @@ func (want Spec) difference(index bson.Raw, sparse bool) (reason string, conflic
 		return fmt.Sprintf("has %s %s, expected none", option, index.Lookup(option))
 	}
 	switch {
-	case isTrue(index.Lookup("unique")):
+	case isTruthy(index.Lookup("unique")):
 		return unwanted("unique"), false
 	case HasCollation(index):
 		return unwanted("collation"), false
-	case isTrue(index.Lookup("hidden")):
+	case isTruthy(index.Lookup("hidden")):
 		return unwanted("hidden"), true
 	case !rawbson.IsMissing(index.Lookup("expireAfterSeconds")): // a value of 0 also expires documents
 		return unwanted("expireAfterSeconds"), true
@@ -47,8 +47,8 @@ func HasCollation(options bson.Raw) bool {
 	return locale != "" && locale != "simple"
 }
 
-// equalKeys compares key patterns, in which the order of the fields matters.
-func equalKeys(have, want bson.Raw) bool {
+// equalKeyPatterns compares key patterns, in which the order of the fields matters.
+func equalKeyPatterns(have, want bson.Raw) bool {
 	a, _ := have.Elements()
 	b, _ := want.Elements()
 	return slices.EqualFunc(a, b, func(a, b bson.RawElement) bool {
@@ -63,24 +63,24 @@ func isExistsFilter(filter bson.Raw, field string) bool {
 		conditions, _ := filter.Elements()
 		return len(conditions) == 0
 	}
-	if clauses, ok := soleValue(filter, "$and").ArrayOK(); ok {
-		clause, _ := soleValue(bson.Raw(clauses), "0").DocumentOK()
+	if clauses, ok := valueIfOnlyKey(filter, "$and").ArrayOK(); ok {
+		clause, _ := valueIfOnlyKey(bson.Raw(clauses), "0").DocumentOK()
 		return isExistsFilter(clause, field)
 	}
-	condition, _ := soleValue(filter, field).DocumentOK()
-	return isTrue(soleValue(condition, "$exists"))
+	condition, _ := valueIfOnlyKey(filter, field).DocumentOK()
+	return isTruthy(valueIfOnlyKey(condition, "$exists"))
 }
 
-// soleValue returns the value of key if that is the only key in doc, and otherwise the zero value.
-func soleValue(doc bson.Raw, key string) bson.RawValue {
+// valueIfOnlyKey returns the value of key if that is the only key in doc, and otherwise the zero value.
+func valueIfOnlyKey(doc bson.Raw, key string) bson.RawValue {
 	if elements, _ := doc.Elements(); len(elements) != 1 {
 		return bson.RawValue{}
 	}
 	return doc.Lookup(key)
 }
 
-// isTrue reads a flag as the server does: any non-zero number is true.
-func isTrue(v bson.RawValue) bool {
+// isTruthy interprets an index option as the server does: true and any non-zero number are true.
+func isTruthy(v bson.RawValue) bool {
 	flag, _ := v.BooleanOK()
 	return flag || math.Abs(floatOrNaN(v)) > 0
 }

@@ -19,8 +19,7 @@ import (
 
 // Spec describes a required index.
 type Spec struct {
-	// Name must not be empty. An index with the same keys and options under another name also satisfies the
-	// spec.
+	// Name must not be empty. An equivalent index under another name also satisfies the spec.
 	Name string
 	// Keys lists the indexed fields, each with a numeric direction.
 	Keys bson.D
@@ -44,7 +43,7 @@ type MismatchError struct {
 // Error returns Name followed by Reason.
 func (m *MismatchError) Error() string { return m.Name + " " + m.Reason }
 
-// Unwrap returns the server's error, if any.
+// Unwrap returns the server's error, or nil if the mismatch was found by comparing definitions.
 func (m *MismatchError) Unwrap() error { return m.cause }
 
 // Ascending returns a key pattern with all fields in ascending order, or nil for no fields.
@@ -73,9 +72,9 @@ func CreateCollection(ctx context.Context, coll *mongo.Collection) error {
 	return nil
 }
 
-// Create builds the missing indexes in one command and only then drops the indexes they replace, so that
-// queries always have one of the two. withTimeout limits listing and dropping. Only ctx limits the build,
-// which can take hours and which the server discards on timeout.
+// Create builds the missing indexes in one command, and only then drops the older indexes that they replace,
+// so that queries are never without an index. withTimeout limits listing and dropping. Only ctx limits the
+// build, which can take hours and which the server discards on timeout.
 //
 // It returns a *MismatchError if a different index has the name, or the keys and filter, of a required index.
 // Driver errors are returned unchanged.
@@ -86,7 +85,7 @@ func Create(ctx context.Context, withTimeout func(context.Context) (context.Cont
 	if err != nil {
 		return err
 	}
-	models, replaced, err := planChanges(coll.Name(), specs, have)
+	models, replaced, err := planIndexChanges(coll.Name(), specs, have)
 	if err != nil || len(models) == 0 {
 		return err
 	}
@@ -100,14 +99,14 @@ func Create(ctx context.Context, withTimeout func(context.Context) (context.Cont
 	return dropIndexes(ctx, withTimeout, coll, replaced)
 }
 
-// planChanges returns the indexes to create, and the names of the legacy indexes to drop afterwards.
-func planChanges(coll string, specs []Spec, have []bson.Raw) (models []mongo.IndexModel, replaced []string, err error) {
+// planIndexChanges returns the indexes to create, and the names of the legacy indexes to drop afterwards.
+func planIndexChanges(coll string, specs []Spec, have []bson.Raw) (models []mongo.IndexModel, replaced []string, err error) {
 	for _, want := range specs {
-		existing, err := want.findEquivalent(coll, have)
+		existing, err := want.findEquivalentIndex(coll, have)
 		if err != nil {
 			return nil, nil, err
 		}
-		hasLegacy := slices.ContainsFunc(have, func(index bson.Raw) bool { return indexName(index) == want.Replaces && want.isLegacyForm(index) })
+		hasLegacy := slices.ContainsFunc(have, func(index bson.Raw) bool { return indexName(index) == want.Replaces && want.isLegacySparseIndex(index) })
 		if hasLegacy {
 			replaced = append(replaced, want.Replaces)
 		}
@@ -134,9 +133,9 @@ func dropIndexes(ctx context.Context, withTimeout func(context.Context) (context
 	return nil
 }
 
-// MissingNames returns the names of the specs that coll has in neither the current nor the legacy form. It
-// returns nil only after an error, so the caller can retry later. It returns an empty slice if the user may
-// not list indexes, or if any index conflicts with a spec.
+// MissingNames returns the names of the specs for which coll has neither the index nor its sparse form from
+// earlier releases. It returns nil only after an error, so the caller can retry later. It returns an empty
+// slice if the user may not list indexes, or if any index conflicts with a spec.
 func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []string {
 	state, err := Inspect(ctx, coll, specs)
 	switch {
@@ -152,7 +151,7 @@ func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []s
 type State struct {
 	// Exists is true if the collection exists.
 	Exists bool
-	// Missing names the required indexes that exist in neither the current nor the legacy form.
+	// Missing names the required indexes that do not exist, not even in the sparse form of earlier releases.
 	Missing []string
 	// Mismatches lists the existing indexes that prevent a required index from being created.
 	Mismatches []*MismatchError
@@ -166,12 +165,12 @@ func Inspect(ctx context.Context, coll *mongo.Collection, specs []Spec) (State, 
 	}
 	state := State{Exists: len(have) > 0} // every collection has an index on _id
 	for _, want := range specs {
-		existing, problem := want.findEquivalent(coll.Name(), have)
+		existing, problem := want.findEquivalentIndex(coll.Name(), have)
 		var mismatch *MismatchError
 		switch {
 		case errors.As(problem, &mismatch):
 			state.Mismatches = append(state.Mismatches, mismatch)
-		case existing == "" && !slices.ContainsFunc(have, want.isLegacyForm):
+		case existing == "" && !slices.ContainsFunc(have, want.isLegacySparseIndex):
 			state.Missing = append(state.Missing, want.Name)
 		}
 	}
@@ -202,12 +201,12 @@ func (want Spec) partialFilter() bson.Raw {
 	return rawbson.MustMarshal(bson.D{{Key: want.PartialField, Value: bson.D{{Key: "$exists", Value: true}}}})
 }
 
-// findEquivalent returns the name of an existing index that satisfies the spec. If there is none it returns
-// "", and a *MismatchError if an existing index would prevent its creation.
-func (want Spec) findEquivalent(coll string, have []bson.Raw) (string, error) {
+// findEquivalentIndex returns the name of an existing index that satisfies the spec. If there is none, it
+// returns "", and a *MismatchError if an existing index would prevent its creation.
+func (want Spec) findEquivalentIndex(coll string, have []bson.Raw) (string, error) {
 	var problem error
 	for _, index := range have {
-		difference, conflicts := want.difference(index, false)
+		difference, conflicts := want.describeDifference(index, false)
 		if difference == "" {
 			return indexName(index), nil
 		}
@@ -218,14 +217,13 @@ func (want Spec) findEquivalent(coll string, have []bson.Raw) (string, error) {
 	return "", problem
 }
 
-// isLegacyForm reports whether index, under any name, is the sparse index that earlier releases created for
-// this spec.
-func (want Spec) isLegacyForm(index bson.Raw) bool {
+// isLegacySparseIndex reports whether index, under any name, is the spec's sparse form from earlier releases.
+func (want Spec) isLegacySparseIndex(index bson.Raw) bool {
 	if want.Replaces == "" {
 		return false
 	}
 	want.PartialField = ""
-	difference, _ := want.difference(index, true)
+	difference, _ := want.describeDifference(index, true)
 	return difference == ""
 }
 

@@ -13,7 +13,7 @@ var Executions = []Spec{
 	{Name: "definition_status_id", Keys: Ascending("definition_id", "status", "_id")},
 	{Name: "parent_id", Keys: Ascending("parent_id", "_id")},
 	{Name: "labels_id", Keys: Ascending("labels", "_id"), PartialField: "labels"},
-	// For the sweeps: PendingOutbox, PendingSpawns, DueTimers.
+	// For the scans across all executions: PendingOutbox, PendingSpawns, DueTimers.
 	{Name: "outbox_seq_partial", Keys: Ascending("outbox.seq"), PartialField: "outbox.seq", Replaces: "outbox_seq"},
 	{Name: "spawns_seq_partial", Keys: Ascending("spawns.seq"), PartialField: "spawns.seq", Replaces: "spawns_seq"},
 	{Name: "timer_at_partial", Keys: Ascending("timer_at"), PartialField: "timer_at", Replaces: "timer_at"},
@@ -27,19 +27,19 @@ var Executions = []Spec{
 	{Name: "stuck_at_id", Keys: Ascending("stuck_at", "_id"), PartialField: "stuck_at"},
 }
 
-// RequiredDeliveries lists the essential indexes of the deliveries collection. All are partial, so the claim
-// index excludes waiting and finished deliveries, and their number does not affect the cost of a claim.
+// RequiredDeliveries lists the essential indexes of the deliveries collection. All are partial, so the cost
+// of a claim does not grow with the number of deliveries that are finished or queued behind another delivery.
 var RequiredDeliveries = []Spec{
 	{Name: "claim", Keys: Ascending("handler", "due_at", "_id"), PartialField: "due_at"},             // due deliveries, for Claim and the bus
 	{Name: "active", Keys: Ascending("active_lane"), PartialField: "active_lane"},                    // claimable or leased deliveries of a handler and key
 	{Name: "waiting", Keys: Ascending("waiting_lane", "sequence"), PartialField: "waiting_lane"},     // the next delivery of a handler and key
 	{Name: "stuck", Keys: Ascending("stuck_at", "_id"), PartialField: "stuck_at"},                    // failing deliveries, for Stuck
-	{Name: "suspect", Keys: Ascending("suspect_since", "_id"), PartialField: "suspect_since"},        // for repairs
+	{Name: "suspect", Keys: Ascending("suspect_since", "_id"), PartialField: "suspect_since"},        // deliveries whose queue may have stalled and needs a check
 	{Name: "finished", Keys: Ascending("status", "finished_at", "_id"), PartialField: "finished_at"}, // for Purge, List and Stats
 	{Name: "by_key", Keys: Ascending("key", "sequence", "_id"), PartialField: "key"},                 // for Append, Purge and List
 }
 
-// Deliveries adds the index for the scheduled purge. That index is not in RequiredDeliveries, because the
-// monitor refuses to run without those and must work on a database set up by an earlier release.
+// Deliveries is RequiredDeliveries plus the index for the scheduled purge. That index is optional, because
+// the monitor refuses to run without a required index and must work on databases set up by earlier releases.
 var Deliveries = append(slices.Clip(RequiredDeliveries),
 	Spec{Name: "retention", Keys: Ascending("handler", "status", "finished_at", "_id"), PartialField: "finished_at"})

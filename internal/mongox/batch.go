@@ -5,7 +5,7 @@ package mongox
 const maxBatchBytes = 4 << 20
 
 // SplitBatches splits items into consecutive, non-empty batches of at most 4 MiB, so that no command exceeds
-// the server's size limit. size returns bytes. A larger item gets its own batch.
+// the server's size limit. size returns an item's size in bytes. An item above 4 MiB gets its own batch.
 func SplitBatches[T any](items []T, size func(T) int) (batches [][]T) {
 	start, sum := 0, 0
 	for i, item := range items {

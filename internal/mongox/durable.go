@@ -12,8 +12,8 @@ import (
 // topology. It is safe for concurrent use.
 //
 // A MongoDB 8 standalone acknowledges w: "majority" before journaling, even with j: true, and loses the write
-// if it is killed at that moment. It does wait with w: 1, so standalones get w: 1. Replica sets keep
-// majority, because they can roll back a w: 1 write.
+// if it is killed at that moment. With w: 1 it does wait for the journal, so standalones get w: 1. Replica
+// sets keep majority, because they can roll back a w: 1 write.
 type DurableCollection struct {
 	*mongo.Collection // for reads, and for writes to servers other than a standalone
 
@@ -23,15 +23,15 @@ type DurableCollection struct {
 
 // DurableDatabase creates DurableCollections that share one topology cache.
 type DurableDatabase struct {
-	db                *mongo.Database
-	standaloneConcern *writeconcern.WriteConcern
-	topology          *topologyCache
+	db                     *mongo.Database
+	standaloneWriteConcern *writeconcern.WriteConcern
+	topology               *topologyCache
 }
 
 // NewDurableDatabase wraps db. concern must be the write concern that db is configured with.
 func NewDurableDatabase(db *mongo.Database, concern *writeconcern.WriteConcern) DurableDatabase {
-	d := DurableDatabase{db: db, standaloneConcern: standaloneWriteConcern(concern)}
-	if d.standaloneConcern != concern {
+	d := DurableDatabase{db: db, standaloneWriteConcern: standaloneWriteConcern(concern)}
+	if d.standaloneWriteConcern != concern {
 		d.topology = &topologyCache{client: db.Client()}
 	}
 	return d
@@ -41,7 +41,7 @@ func NewDurableDatabase(db *mongo.Database, concern *writeconcern.WriteConcern) 
 func (d DurableDatabase) Collection(name string) *DurableCollection {
 	return &DurableCollection{
 		Collection: d.db.Collection(name), topology: d.topology,
-		standaloneColl: d.db.Collection(name, options.Collection().SetWriteConcern(d.standaloneConcern)),
+		standaloneColl: d.db.Collection(name, options.Collection().SetWriteConcern(d.standaloneWriteConcern)),
 	}
 }
 

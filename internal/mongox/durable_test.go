@@ -46,8 +46,8 @@ func TestWriteConcernMatchesTopology(t *testing.T) {
 	}
 }
 
-// If the server was a standalone, a write waits for a reply to hello: the server may have joined a replica
-// set.
+// If the cached topology is an expired "standalone", a write waits for a reply to the hello command, because
+// the server may have joined a replica set since.
 func TestWriteWhenHelloIsLost(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -76,8 +76,7 @@ func TestWriteWhenHelloIsLost(t *testing.T) {
 	}
 }
 
-// sentWriteConcern sends a write with an expired topology cache and returns its w value, or nil if it was not
-// sent.
+// sentWriteConcern writes with an expired topology cache, and returns the w value sent, or nil if none was.
 func sentWriteConcern(t *testing.T, ctx context.Context, server *mongotest.Server, wasStandalone bool, onRequest mongotest.Hook) (w any) {
 	_, name := server.Database(t)
 	proxy := mongotest.NewProxy(t, server.Addr(t))

@@ -37,8 +37,8 @@ var unknownOutcomeCodes = []int{
 	9001, 11600, 11601, 11602, // socket error, operation interrupted
 }
 
-// atlasMessages maps a mongod error code to the messages that Atlas sends, with CodeAtlasError, in its place.
-var atlasMessages = map[int][]string{
+// atlasMessagesByCode maps a mongod error code to the messages of the equivalent CodeAtlasError errors.
+var atlasMessagesByCode = map[int][]string{
 	CodeAuthenticationFailed: {"bad auth", "Authentication failed", "authentication failed"},
 	CodeUnauthorized:         {"user is not allowed to do action", "(Unauthorized)", "not authorized on"},
 }
@@ -52,7 +52,7 @@ func HasCode(err error, codes ...int) bool {
 	}
 	fromAtlas := func(message string) bool { return se.HasErrorCodeWithMessage(CodeAtlasError, message) }
 	return slices.ContainsFunc(codes, func(code int) bool {
-		return se.HasErrorCode(code) || slices.ContainsFunc(atlasMessages[code], fromAtlas)
+		return se.HasErrorCode(code) || slices.ContainsFunc(atlasMessagesByCode[code], fromAtlas)
 	})
 }
 
@@ -105,7 +105,7 @@ func IsWriteConcernUnsatisfiable(err error) bool {
 var ErrNotSent = errors.New("write was not sent")
 
 // IsNotSent reports whether a command never reached a server, for example because no server or connection was
-// available. A failed retry does not match: the driver then returns the first attempt's error.
+// available. If only a retry was not sent, the driver returns the first attempt's error instead.
 func IsNotSent(err error) bool {
 	var sel topology.ServerSelectionError
 	var full topology.WaitQueueTimeoutError

@@ -24,10 +24,10 @@ func Hello(ctx context.Context, client *mongo.Client) (ServerInfo, error) {
 	if err != nil {
 		return ServerInfo{}, err
 	}
-	return parseHello(reply), nil
+	return parseHelloReply(reply), nil
 }
 
-func parseHello(reply bson.Raw) ServerInfo {
+func parseHelloReply(reply bson.Raw) ServerInfo {
 	msg, _ := reply.Lookup("msg").StringValueOK()
 	router := msg == "isdbgrid"
 	ghostMember, _ := reply.Lookup("isreplicaset").BooleanOK() // the replica set is not initiated, or its config is not loaded yet

@@ -23,6 +23,6 @@ func TestParseHello(t *testing.T) {
 	} {
 		raw, err := bson.Marshal(c.reply)
 		require.NoError(t, err)
-		require.Equal(t, c.want, parseHello(raw), name)
+		require.Equal(t, c.want, parseHelloReply(raw), name)
 	}
 }

@@ -21,8 +21,8 @@ func DatabaseNameProblem(name string) (reason string) {
 	return ""
 }
 
-// PrefixProblem returns why MongoDB rejects collection names that start with prefix, or "" if the prefix is
-// valid or empty. longest is the longest collection name that will follow the prefix.
+// PrefixProblem returns why MongoDB rejects collection names that start with prefix, worded to follow a field
+// name, or "" if prefix is valid or empty. longest is the longest name that will be appended to prefix.
 func PrefixProblem(database, prefix, longest string) (reason string) {
 	const maxBytes = 255
 	namespace := database + "." + prefix + longest
@@ -41,7 +41,7 @@ func PrefixProblem(database, prefix, longest string) (reason string) {
 	return ""
 }
 
-// TextProblem returns why s cannot be stored or used in a query, or "" if s is valid.
+// TextProblem returns why s cannot be stored or queried, worded to follow a field name, or "" if s is valid.
 func TextProblem(s string) (reason string) {
 	switch {
 	case !utf8.ValidString(s):

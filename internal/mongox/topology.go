@@ -11,8 +11,8 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// topologyTTL is how long a hello reply is cached. A standalone takes longer than this to restart as a
-// replica set member and become primary.
+// topologyTTL is how long the server's topology is cached. A standalone takes longer than this to restart as
+// a replica set member and become primary, so no write reaches a primary with the standalone's write concern.
 const topologyTTL = time.Second
 
 // topologyCache caches whether a client's server is a standalone.
@@ -23,17 +23,17 @@ type topologyCache struct {
 }
 
 type topologyReply struct {
-	standalone bool
-	sentAt     time.Time // when the hello command was sent
+	isStandalone bool
+	sentAt       time.Time // when the hello command was sent
 }
 
 // isStandalone reports whether the next write will go to a standalone server.
 func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 	last := c.lastReply.Load()
 	if last != nil && time.Since(last.sentAt) < topologyTTL {
-		return last.standalone, nil
+		return last.isStandalone, nil
 	}
-	if last != nil && !last.standalone { // majority is the safe default, so use the expired reply while another write refreshes it
+	if last != nil && !last.isStandalone { // a majority write is safe on a replica set, so only one write waits for the refresh
 		if !c.refreshing.CompareAndSwap(false, true) {
 			return false, nil
 		}
@@ -42,12 +42,12 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 	for {
 		reply := topologyReply{sentAt: time.Now()}
 		var err error
-		reply.standalone, err = IsStandalone(ctx, c.client)
+		reply.isStandalone, err = IsStandalone(ctx, c.client)
 		switch {
 		case err == nil:
 			c.lastReply.Store(&reply)
-			return reply.standalone, nil
-		case last != nil && !last.standalone: // let the write proceed: the driver retries writes, but not hello
+			return reply.isStandalone, nil
+		case last != nil && !last.isStandalone: // let the write proceed: the driver retries writes, but not hello
 			return false, nil
 		case IsRejection(err): // the server does not support hello, or will reject the write too
 			return false, nil

@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// The listener leaves while all of the client's connections are in use for two seconds.
+// The listener stops while all of the client's connections are busy for two seconds.
 func TestLeaveClosesCursorWhilePoolIsBusy(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))

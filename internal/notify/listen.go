@@ -15,23 +15,24 @@ import (
 )
 
 const (
-	maxAwaitTime    = 20 * time.Second       // how long one getMore waits for a notification
-	commandTimeout  = 10 * time.Second       // added to maxAwaitTime for a getMore
-	minReadInterval = 10 * time.Millisecond  // pause between batches, so that a burst of notifications is read at once
-	initialBackoff  = 100 * time.Millisecond // before reopening the cursor; doubles while cursors keep failing
-	maxBackoff      = time.Minute
-	maxCloseTime    = 10 * time.Second // how long the last listener waits for the cursor to close
-	retryInterval   = 20 * time.Millisecond
+	maxGetMoreWait           = 20 * time.Second       // how long one getMore waits for a notification
+	commandTimeout           = 10 * time.Second       // limits each command; a getMore gets maxGetMoreWait in addition
+	minCursorReadInterval    = 10 * time.Millisecond  // pause between batches, so that a burst of notifications is read at once
+	initialReopenBackoff     = 100 * time.Millisecond // pause before reopening the cursor; doubles while cursors keep failing
+	maxReopenBackoff         = time.Minute
+	maxCursorCloseWait       = 10 * time.Second // how long the last listener waits for the cursor to close
+	cursorCloseRetryInterval = 20 * time.Millisecond
 )
 
-// subscriber is the callback of one Listen call. Its address is its identity.
+// subscriber wraps the callback of one Listen call, because a func cannot be a map key.
 type subscriber struct{ onNotify func(due float64) }
 
 // Listen calls onNotify with the due time of each notification, until ctx is done or leave is called. It also
 // calls onNotify(0) whenever listening starts or is interrupted, because notifications may have been missed.
 // onNotify must not block.
 //
-// All listeners share one cursor. The last listener's leave waits up to grace for that cursor to close.
+// All listeners share one cursor. The last listener's leave waits for that cursor to close, for up to grace
+// but at most maxCursorCloseWait.
 func (n *Notifier) Listen(ctx context.Context, grace time.Duration, onNotify func(due float64)) (leave func()) {
 	e := &subscriber{onNotify}
 	n.mu.Lock()
@@ -40,7 +41,7 @@ func (n *Notifier) Listen(ctx context.Context, grace time.Duration, onNotify fun
 		n.listening.Store(false)
 		n.stopListening = n.startListening()
 	}
-	once := sync.OnceFunc(func() { n.unsubscribe(e, min(grace, maxCloseTime)) })
+	once := sync.OnceFunc(func() { n.unsubscribe(e, min(grace, maxCursorCloseWait)) })
 	stop := context.AfterFunc(ctx, once)
 	return func() { stop(); once() }
 }
@@ -71,7 +72,7 @@ func (n *Notifier) unsubscribe(e *subscriber, grace time.Duration) {
 // IsListening reports whether notifications are being received, in which case callers may poll less often.
 func (n *Notifier) IsListening() bool { return n.listening.Load() }
 
-func (n *Notifier) broadcast(due float64) {
+func (n *Notifier) notifySubscribers(due float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for e := range n.subscribers {
@@ -81,9 +82,9 @@ func (n *Notifier) broadcast(due float64) {
 
 // listenLoop tails the collection until ctx is done, and reopens failed cursors with exponential backoff.
 func (n *Notifier) listenLoop(ctx, graceCtx context.Context) {
-	for backoff := initialBackoff; ; backoff = min(2*backoff, maxBackoff) {
+	for backoff := initialReopenBackoff; ; backoff = min(2*backoff, maxReopenBackoff) {
 		opened := time.Now()
-		err := n.tail(ctx, graceCtx)
+		err := n.tailCollection(ctx, graceCtx)
 		if ctx.Err() != nil {
 			return
 		}
@@ -91,10 +92,10 @@ func (n *Notifier) listenLoop(ctx, graceCtx context.Context) {
 			err = n.initCollection(ctx)
 		}
 		if err != nil {
-			n.logFallback(err)
+			n.logPollingFallback(err)
 		}
 		if time.Since(opened) > commandTimeout {
-			backoff = initialBackoff
+			backoff = initialReopenBackoff
 		}
 		if !wait.For(ctx, backoff) {
 			return
@@ -102,8 +103,8 @@ func (n *Notifier) listenLoop(ctx, graceCtx context.Context) {
 	}
 }
 
-// logFallback logs, once per Notifier, why notifications cannot be received.
-func (n *Notifier) logFallback(err error) {
+// logPollingFallback logs, once per Notifier, why notifications cannot be received.
+func (n *Notifier) logPollingFallback(err error) {
 	n.logFallbackOnce.Do(func() {
 		n.logger.Info("mongostore: cannot receive notifications from other processes, falling back to polling", "collection", n.coll.Name(), "error", err)
 	})
@@ -111,9 +112,9 @@ func (n *Notifier) logFallback(err error) {
 
 var errCollectionEmpty = errors.New("notification collection is empty or missing")
 
-// tail broadcasts notifications until the cursor closes or ctx is done. Commands in flight continue until
-// graceCtx is done, because abandoning a reply would leak the cursor on the server.
-func (n *Notifier) tail(ctx, graceCtx context.Context) error {
+// tailCollection passes notifications to the subscribers until the cursor closes or ctx is done. Commands in
+// flight continue until graceCtx is done, because abandoning a reply would leak the cursor on the server.
+func (n *Notifier) tailCollection(ctx, graceCtx context.Context) error {
 	cursor, err := n.openCursor(graceCtx)
 	if err != nil {
 		return err
@@ -128,17 +129,17 @@ func (n *Notifier) tail(ctx, graceCtx context.Context) error {
 	}
 	defer release()
 	defer context.AfterFunc(ctx, func() { n.unblockCursor(graceCtx) })()
-	defer n.markInterrupted(ctx)
+	defer n.markListeningInterrupted(ctx)
 	n.listening.Store(true)
-	n.broadcast(0)
+	n.notifySubscribers(0)
 	for ctx.Err() == nil {
 		switch {
-		case awaitNext(graceCtx, cursor):
-			if due, _ := cursor.Current.Lookup("due").AsFloat64OK(); due != never {
-				n.broadcast(due)
+		case awaitNotification(graceCtx, cursor):
+			if due, _ := cursor.Current.Lookup("due").AsFloat64OK(); due != neverDue {
+				n.notifySubscribers(due)
 			}
 			if cursor.RemainingBatchLength() == 0 {
-				wait.For(ctx, minReadInterval)
+				wait.For(ctx, minCursorReadInterval)
 			}
 		case cursor.Err() != nil:
 			return cursor.Err()
@@ -149,10 +150,10 @@ func (n *Notifier) tail(ctx, graceCtx context.Context) error {
 	return nil
 }
 
-// awaitNext waits for a notification with one getMore. Its deadline overrides the client's Timeout, which may
-// be shorter than the wait.
-func awaitNext(ctx context.Context, cursor *mongo.Cursor) bool {
-	ctx, cancel := context.WithTimeout(ctx, maxAwaitTime+commandTimeout)
+// awaitNotification sends at most one getMore and reports whether a notification arrived. Its deadline
+// overrides the client's Timeout, which may be shorter than the wait.
+func awaitNotification(ctx context.Context, cursor *mongo.Cursor) bool {
+	ctx, cancel := context.WithTimeout(ctx, maxGetMoreWait+commandTimeout)
 	defer cancel()
 	return cursor.TryNext(ctx)
 }
@@ -160,22 +161,22 @@ func awaitNext(ctx context.Context, cursor *mongo.Cursor) bool {
 func (n *Notifier) openCursor(ctx context.Context) (*mongo.Cursor, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	return n.coll.Find(ctx, bson.D{}, options.Find().SetCursorType(options.TailableAwait).SetMaxAwaitTime(maxAwaitTime))
+	return n.coll.Find(ctx, bson.D{}, options.Find().SetCursorType(options.TailableAwait).SetMaxAwaitTime(maxGetMoreWait))
 }
 
-// markInterrupted wakes all subscribers, so that they fall back to polling.
-func (n *Notifier) markInterrupted(ctx context.Context) {
+// markListeningInterrupted clears the listening flag and wakes the subscribers, so that they poll instead.
+func (n *Notifier) markListeningInterrupted(ctx context.Context) {
 	if ctx.Err() != nil { // all subscribers have left, and a new listenLoop may already be running
 		return
 	}
 	n.listening.Store(false)
-	n.broadcast(0)
+	n.notifySubscribers(0)
 }
 
 // unblockCursor ends the cursor's pending getMore by sending a dummy notification. The server would otherwise
 // keep waiting, even after the client disconnects or the cursor is killed.
 func (n *Notifier) unblockCursor(ctx context.Context) {
-	for n.send(ctx, never) != nil && wait.For(ctx, retryInterval) {
+	for n.insertNotification(ctx, neverDue) != nil && wait.For(ctx, cursorCloseRetryInterval) {
 	}
 }
 
@@ -183,7 +184,7 @@ func (n *Notifier) unblockCursor(ctx context.Context) {
 // the server times the cursor out after some minutes.
 func (n *Notifier) closeCursor(ctx context.Context, cursor *mongo.Cursor) {
 	id := cursor.ID()
-	for err := runWithTimeout(ctx, cursor.Close); err != nil && wait.For(ctx, retryInterval); {
+	for err := runWithTimeout(ctx, cursor.Close); err != nil && wait.For(ctx, cursorCloseRetryInterval); {
 		err = runWithTimeout(ctx, func(ctx context.Context) error { return n.killCursor(ctx, id) })
 	}
 }
@@ -199,12 +200,12 @@ func runWithTimeout(ctx context.Context, command func(context.Context) error) er
 	return command(ctx)
 }
 
-// initCollection creates the collection if necessary and inserts a document, in case its creator crashed
-// before doing so.
+// initCollection creates the capped collection if necessary. It inserts a document even if the collection
+// exists, because the process that created it may have crashed before inserting one.
 func (n *Notifier) initCollection(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	err := n.createCapped(ctx)
+	err := n.createCappedCollection(ctx)
 	if err == nil || mongox.HasCode(err, mongox.CodeNamespaceExists) {
 		err = n.insertFirstDocument(ctx)
 	}

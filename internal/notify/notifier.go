@@ -1,8 +1,8 @@
 // Package notify lets one process wake another. Inserting a document into a small capped collection wakes the
 // tailable cursors on it within a millisecond, on any topology.
 //
-// Notifications are only hints, so listeners must also poll. Sending never blocks and never returns an error.
-// If the collection is unavailable, notifications are dropped.
+// Notifications may be lost, so listeners must also poll. Sending never blocks and never returns an error. If
+// the collection is unavailable, notifications are dropped.
 package notify
 
 import (
@@ -28,16 +28,16 @@ import (
 const Collection = "bell"
 
 const (
-	minSendInterval = 20 * time.Millisecond // between two notifications from one process
-	sendTimeout     = 5 * time.Second       // enough for a new connection and a write on a slow server
-	muteDuration    = time.Minute           // sending pauses this long after an authorization error or an overflow
-	collectionBytes = 64 << 10              // fits more than a thousand notifications
-	maxDocuments    = 10_000                // a higher count means that the collection is not capped
-	countEvery      = 100                   // notifications sent between two document counts
+	minSendInterval       = 20 * time.Millisecond // minimum time between two notifications from one Notifier
+	sendTimeout           = 5 * time.Second       // enough for a new connection and a write on a slow server
+	sendPauseDuration     = time.Minute           // sending pauses this long if it is unauthorized or the collection is uncapped
+	cappedCollectionBytes = 64 << 10              // fits more than a thousand notifications
+	maxCappedDocuments    = 10_000                // a higher count means that the collection is not capped
+	sendsPerSizeCheck     = 100
 )
 
-// never is a due time that listeners ignore.
-var never = math.Inf(1)
+// neverDue is the due time that means "no work is due". Listeners ignore notifications that carry it.
+var neverDue = math.Inf(1)
 
 // Notifier sends and receives notifications. Each notification carries the time at which work becomes due, in
 // seconds on the store's clock. A Notifier is safe for concurrent use.
@@ -45,13 +45,13 @@ type Notifier struct {
 	coll   *mongo.Collection
 	logger *slog.Logger
 
-	mu           sync.Mutex
-	pendingDue   float64            // earliest due time not yet sent, or never
-	stopThrottle context.CancelFunc // makes sendLoop stop pausing between notifications
-	sendDone     chan struct{}      // closed when sendLoop exits; nil if it is not running
-	mutedUntil   time.Time
-	lastSent     time.Time
-	sentCount    int
+	mu               sync.Mutex
+	unsentDueTime    float64            // earliest due time that awaits sending; neverDue if there is none
+	stopSendThrottle context.CancelFunc // makes sendLoop stop pausing between notifications
+	sendLoopDone     chan struct{}      // closed when sendLoop exits; nil if it is not running
+	sendPausedUntil  time.Time
+	lastSentAt       time.Time
+	sentCount        int
 
 	subscribers     map[*subscriber]bool
 	stopListening   func(grace time.Duration) // blocks until listenLoop has exited
@@ -63,13 +63,13 @@ type Notifier struct {
 func New(db *mongo.Database, prefix string, logger *slog.Logger) *Notifier {
 	coll := db.Collection(prefix+Collection, options.Collection().
 		SetWriteConcern(writeconcern.W1()).SetReadConcern(readconcern.Local()).SetReadPreference(readpref.Primary()))
-	return &Notifier{coll: coll, logger: logger, pendingDue: never, subscribers: map[*subscriber]bool{}}
+	return &Notifier{coll: coll, logger: logger, unsentDueTime: neverDue, subscribers: map[*subscriber]bool{}}
 }
 
 // CreateCollection creates the capped collection and inserts one document, because a tailable cursor on an
 // empty collection closes immediately. An existing collection with that name is left unchanged.
 func (n *Notifier) CreateCollection(ctx context.Context) error {
-	err := n.createCapped(ctx)
+	err := n.createCappedCollection(ctx)
 	if err == nil {
 		err = n.insertFirstDocument(ctx)
 	}
@@ -79,15 +79,16 @@ func (n *Notifier) CreateCollection(ctx context.Context) error {
 	return err
 }
 
-// insertFirstDocument writes with majority concern: the server records a retryable write in its session, and
-// a later transaction in that session would conflict with the record if it read an older snapshot.
+// insertFirstDocument inserts the document that keeps tailable cursors open. It uses majority write concern,
+// because the server records a retryable write in its session. A later transaction in that session would
+// conflict with the record if it read an older snapshot.
 func (n *Notifier) insertFirstDocument(ctx context.Context) error {
 	_, err := n.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, notificationDoc(0))
 	return err
 }
 
-func (n *Notifier) createCapped(ctx context.Context) error {
-	return n.coll.Database().CreateCollection(ctx, n.coll.Name(), options.CreateCollection().SetCapped(true).SetSizeInBytes(collectionBytes))
+func (n *Notifier) createCappedCollection(ctx context.Context) error {
+	return n.coll.Database().CreateCollection(ctx, n.coll.Name(), options.CreateCollection().SetCapped(true).SetSizeInBytes(cappedCollectionBytes))
 }
 
 func notificationDoc(due float64) bson.D { return bson.D{{Key: "due", Value: due}} }
@@ -97,37 +98,35 @@ func notificationDoc(due float64) bson.D { return bson.D{{Key: "due", Value: due
 func (n *Notifier) Notify(due float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if time.Now().Before(n.mutedUntil) {
+	if time.Now().Before(n.sendPausedUntil) {
 		return
 	}
-	if n.pendingDue = min(n.pendingDue, due); n.sendDone != nil {
+	if n.unsentDueTime = min(n.unsentDueTime, due); n.sendLoopDone != nil {
 		return
 	}
 	throttle, stopThrottle := context.WithCancel(context.Background())
-	n.stopThrottle, n.sendDone = stopThrottle, make(chan struct{})
+	n.stopSendThrottle, n.sendLoopDone = stopThrottle, make(chan struct{})
 	go n.sendLoop(throttle)
 }
 
-// sendLoop sends notifications until none is pending. It stops pausing between them once throttle is
-// cancelled.
+// sendLoop sends notifications until none is pending. Cancelling throttle ends the pauses between them.
 func (n *Notifier) sendLoop(throttle context.Context) {
 	for pending := true; pending; pending = n.continueSending() {
-		wait.For(throttle, time.Until(n.lastSent.Add(minSendInterval)))
+		wait.For(throttle, time.Until(n.lastSentAt.Add(minSendInterval)))
 		ctx, cancel := context.WithTimeout(context.Background(), sendTimeout)
-		err := n.send(ctx, n.takePendingDue())
-		n.lastSent = time.Now()
-		if mongox.HasCode(err, mongox.CodeUnauthorized) || n.isOverflowing(ctx) {
+		err := n.insertNotification(ctx, n.takeUnsentDueTime())
+		n.lastSentAt = time.Now()
+		if mongox.HasCode(err, mongox.CodeUnauthorized) || n.exceedsDocumentCap(ctx) {
 			n.pauseSending()
 		}
 		cancel()
 	}
 }
 
-// takePendingDue returns and clears the due time of the pending notification.
-func (n *Notifier) takePendingDue() (due float64) {
+func (n *Notifier) takeUnsentDueTime() (due float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	due, n.pendingDue = n.pendingDue, never
+	due, n.unsentDueTime = n.unsentDueTime, neverDue
 	return due
 }
 
@@ -135,24 +134,24 @@ func (n *Notifier) takePendingDue() (due float64) {
 func (n *Notifier) continueSending() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.pendingDue != never {
+	if n.unsentDueTime != neverDue {
 		return true
 	}
-	n.stopThrottle()
-	close(n.sendDone)
-	n.sendDone = nil
+	n.stopSendThrottle()
+	close(n.sendLoopDone)
+	n.sendLoopDone = nil
 	return false
 }
 
-// isOverflowing reports whether the collection has more documents than its cap allows. It counts only once
-// per countEvery calls. Copying a database document by document leaves the collection uncapped, so it would
-// grow forever.
-func (n *Notifier) isOverflowing(ctx context.Context) bool {
-	if n.sentCount++; n.sentCount%countEvery != 1 {
+// exceedsDocumentCap reports whether the collection has more documents than its cap allows. Copying a
+// database document by document drops the cap. The documents are counted only once per sendsPerSizeCheck
+// calls.
+func (n *Notifier) exceedsDocumentCap(ctx context.Context) bool {
+	if n.sentCount++; n.sentCount%sendsPerSizeCheck != 1 {
 		return false
 	}
 	count, err := n.coll.EstimatedDocumentCount(ctx)
-	if err != nil || count <= maxDocuments {
+	if err != nil || count <= maxCappedDocuments {
 		return false
 	}
 	n.sentCount = 0 // count again on the next call
@@ -162,12 +161,12 @@ func (n *Notifier) isOverflowing(ctx context.Context) bool {
 func (n *Notifier) pauseSending() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.mutedUntil, n.pendingDue = time.Now().Add(muteDuration), never
+	n.sendPausedUntil, n.unsentDueTime = time.Now().Add(sendPauseDuration), neverDue
 }
 
-// send inserts a notification only if the collection already contains one. A plain insert would recreate a
-// dropped collection without its cap, and the collection would grow forever.
-func (n *Notifier) send(ctx context.Context, due float64) error {
+// insertNotification inserts a notification only if the collection already contains one. A plain insert would
+// recreate a dropped collection without its cap, and the collection would grow forever.
+func (n *Notifier) insertNotification(ctx context.Context, due float64) error {
 	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }
 	cursor, err := n.coll.Aggregate(ctx, mongo.Pipeline{
 		stage("$limit", 1),
@@ -184,7 +183,7 @@ func (n *Notifier) send(ctx context.Context, due float64) error {
 // Flush waits until all pending notifications have been sent, or ctx is done.
 func (n *Notifier) Flush(ctx context.Context) error {
 	n.mu.Lock()
-	stopThrottle, sendDone := n.stopThrottle, n.sendDone
+	stopThrottle, sendDone := n.stopSendThrottle, n.sendLoopDone
 	n.mu.Unlock()
 	if sendDone == nil {
 		return nil

@@ -9,9 +9,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// A waiting cursor holds a connection, so the listeners of one client must never take its whole pool.
-
-const maxListeners = 4 // per client, however large its pool is
+// maxListenersPerClient applies however large the client's pool is. Each listening cursor holds a connection
+// while it waits, so listeners must never take the whole pool.
+const maxListenersPerClient = 4
 
 var (
 	errPoolTooSmall     = errors.New("connection pool is too small to listen for notifications: raise MaxPoolSize")
@@ -19,14 +19,14 @@ var (
 	errTooManyListeners = errors.New("too many stores on this client are already listening for notifications")
 )
 
-// listenersByClient counts the waiting cursors of each client.
+// listenersByClient counts, per client, the cursors that hold a connection to wait for notifications.
 var listenersByClient = struct {
 	sync.Mutex
 	count map[*mongo.Client]int
 }{count: map[*mongo.Client]int{}}
 
-// reserveConnection allows a cursor of client to wait until release is called, if that leaves a connection
-// for other commands.
+// reserveConnection counts cursor as holding one of client's connections until release is called. It fails if
+// no connection would be left for other commands, or if the client has too many listeners.
 func reserveConnection(client *mongo.Client, cursor *mongo.Cursor) (release func(), err error) {
 	size, known := poolSize(cursor)
 	listenersByClient.Lock()
@@ -34,7 +34,7 @@ func reserveConnection(client *mongo.Client, cursor *mongo.Cursor) (release func
 	switch n := listenersByClient.count[client]; {
 	case !known:
 		return nil, errPoolSizeUnknown
-	case n == maxListeners:
+	case n == maxListenersPerClient:
 		return nil, errTooManyListeners
 	case uint64(n)+1 >= size:
 		return nil, errPoolTooSmall
@@ -50,7 +50,7 @@ func reserveConnection(client *mongo.Client, cursor *mongo.Cursor) (release func
 }
 
 // poolSize returns the MaxPoolSize of a cursor's client. The driver has no getter, and measuring would block
-// a small pool, so the size is read by reflection from the server's configuration, which is immutable.
+// a small pool, so the size is read by reflection from a driver struct that is immutable and needs no lock.
 func poolSize(cursor *mongo.Cursor) (size uint64, known bool) {
 	v := reflect.ValueOf(cursor)
 	for _, field := range []string{"bc", "server", "Server", "cfg", "maxConns"} {

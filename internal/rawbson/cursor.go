@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// MaxBatchSize makes the first reply contain all results, up to 16 MiB. By default the server opens a cursor
-// after 101 documents, and that cursor leaks if the call is cancelled before the reply arrives.
+// MaxBatchSize is the batch size at which the first reply contains all results, up to 16 MiB. By default the
+// server opens a cursor after 101 documents, which leaks if the call is cancelled before the reply arrives.
 const MaxBatchSize = math.MaxInt32
 
 // ReadAll returns a cursor's documents without decoding them, and closes the cursor. The driver's Cursor.All

@@ -6,202 +6,205 @@ import (
 	"sync"
 )
 
-// Allocator allocates ranges of sequence numbers and is safe for concurrent use. At most one increment is
-// in flight; callers that arrive meanwhile form a batch, which is served by one increment of their sum.
-// With a block size above 1, most callers are served from a reserved block without a round trip.
+// Allocator allocates ranges of sequence numbers and is safe for concurrent use. At most one counter
+// increment is in flight. Callers that arrive meanwhile never join it: the next increment serves them as a
+// batch. With a block size above 1, most callers get preallocated numbers without a round trip.
 type Allocator struct {
-	increment        func(ctx context.Context, count, above Counts) incrementResult
-	isOutcomeUnknown func(error) bool // reports whether a failed increment may have been applied
-	blockSize        int64
+	incrementCounters func(ctx context.Context, count, above Counts) incrementResult
+	isOutcomeUnknown  func(error) bool // reports whether a failed increment may have been applied
+	blockSize         int64
 
-	mu                   sync.Mutex
-	blockNext, blockLast Counts        // the unused range of each reserved block
-	openBatch            *batch        // collects callers; sent when the increment in flight returns
-	idle                 chan struct{} // closed when the last increment returns; nil while idle
+	mu                       sync.Mutex
+	nextInBlock, lastInBlock Counts        // the unused range of each counter's preallocated block
+	queuedBatch              *callerBatch  // collects new callers; sent when the increment in flight returns
+	idleCh                   chan struct{} // closed when the last increment returns; nil while idle
 }
 
-// batch is a group of callers that share one increment.
-type batch struct {
-	count   Counts // the sum of the callers' requests
-	above   Counts // the allocated numbers must exceed these values
-	waiters int    // callers that are still waiting
-	done    chan struct{}
-	ctx     context.Context // for the increment; detached from the callers' contexts
-	cancel  context.CancelFunc
-	first   Counts
-	errs    [2]error
+// callerBatch is a group of Allocate calls that share one counter increment.
+type callerBatch struct {
+	totalRequested  Counts
+	mustExceed      Counts // the allocated numbers must exceed these values
+	waitingCallers  int
+	done            chan struct{}
+	incrementCtx    context.Context // detached from the callers' contexts
+	cancelIncrement context.CancelFunc
+	firstAllocated  Counts
+	errsByCounter   [2]error
 }
 
-// New returns an Allocator that reserves block numbers per increment; a block of 1 reserves none.
+// New returns an Allocator that preallocates block numbers per increment, to hand out without a round trip.
+// With a block of 1, every batch of callers reads or increments the counters on the server.
 func New(source Source, block int) *Allocator {
-	return &Allocator{increment: newReserve(source, block).take, isOutcomeUnknown: source.IsOutcomeUnknown, blockSize: int64(block)}
+	return &Allocator{incrementCounters: newSpareReserver(source, block).allocate, isOutcomeUnknown: source.IsOutcomeUnknown, blockSize: int64(block)}
 }
 
-// ticket is one caller's position in a batch, or its numbers if the reserved blocks had enough.
-type ticket struct {
-	count, first, offset Counts
-	batch                *batch // nil if the reserved blocks served the whole request
-	sendsBatch           bool   // no increment was in flight, so this caller sends its own
+// allocationTicket is one Allocate call's position in a batch, or its numbers if they were preallocated.
+type allocationTicket struct {
+	requested, firstAllocated, offsetInBatch Counts
+	batch                                    *callerBatch // nil if preallocated numbers served the whole request
+	mustSendBatch                            bool         // no increment was in flight, so this caller sends the increment itself
 }
 
-// Allocate returns the first of count consecutive numbers from each counter, all greater than above.
+// Allocate allocates count[i] consecutive numbers greater than above[i] from each counter i, and returns the
+// first number of each range.
 func (a *Allocator) Allocate(ctx context.Context, count, above Counts) (Counts, error) {
-	return a.wait(ctx, a.enqueue(count, above))
+	return a.awaitNumbers(ctx, a.enqueueRequest(count, above))
 }
 
-// enqueue serves a request from the reserved blocks or adds it to a batch. The caller must then call wait.
-func (a *Allocator) enqueue(count, above Counts) ticket {
+// enqueueRequest takes preallocated numbers or joins a batch. The caller must then call awaitNumbers.
+func (a *Allocator) enqueueRequest(count, above Counts) allocationTicket {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	t := ticket{count: count}
+	t := allocationTicket{requested: count}
 	want := Counts{}
-	for kind, n := range count {
-		if n > 0 && !a.takeFromBlock(kind, n, above[kind], &t) {
-			want[kind] = n
+	for counter, n := range count {
+		if n > 0 && !a.takeFromBlock(counter, n, above[counter], &t) {
+			want[counter] = n
 		}
 	}
 	if want == (Counts{}) {
 		return t
 	}
-	b := a.openBatch
+	b := a.queuedBatch
 	if b == nil {
-		b = &batch{done: make(chan struct{})}
+		b = &callerBatch{done: make(chan struct{})}
 	}
-	if t.sendsBatch = a.idle == nil; t.sendsBatch {
-		a.idle = make(chan struct{})
+	if t.mustSendBatch = a.idleCh == nil; t.mustSendBatch {
+		a.idleCh = make(chan struct{})
 	} else {
-		a.openBatch = b
+		a.queuedBatch = b
 	}
-	t.batch, t.offset = b, b.count
-	for kind, n := range want {
-		b.count[kind] += n
+	t.batch, t.offsetInBatch = b, b.totalRequested
+	for counter, n := range want {
+		b.totalRequested[counter] += n
 		if n > 0 {
-			b.above[kind] = max(b.above[kind], above[kind])
+			b.mustExceed[counter] = max(b.mustExceed[counter], above[counter])
 		}
 	}
-	b.waiters++
+	b.waitingCallers++
 	return t
 }
 
-// takeFromBlock serves n numbers from a counter's reserved block, and reports whether it had enough.
-func (a *Allocator) takeFromBlock(kind int, n, above int64, t *ticket) bool {
-	if a.blockNext[kind] <= above {
-		a.blockNext[kind], a.blockLast[kind] = 0, -1 // another process gave the execution higher numbers, so the block is stale
+// takeFromBlock assigns n preallocated numbers of one counter to t. It returns false if too few are left.
+func (a *Allocator) takeFromBlock(counter int, n, above int64, t *allocationTicket) bool {
+	if a.nextInBlock[counter] <= above {
+		a.nextInBlock[counter], a.lastInBlock[counter] = 0, -1 // another process gave the execution higher numbers, so the block is stale
 	}
-	if a.blockNext[kind] == 0 || a.blockLast[kind]-a.blockNext[kind]+1 < n {
+	if a.nextInBlock[counter] == 0 || a.lastInBlock[counter]-a.nextInBlock[counter]+1 < n {
 		return false
 	}
-	t.first[kind] = a.blockNext[kind]
-	a.blockNext[kind] += n
+	t.firstAllocated[counter] = a.nextInBlock[counter]
+	a.nextInBlock[counter] += n
 	return true
 }
 
-// wait returns the ticket's first number from each counter. If ctx ends first, its numbers stay unused.
-func (a *Allocator) wait(ctx context.Context, t ticket) (Counts, error) {
+// awaitNumbers returns t's first number from each counter. If ctx ends first, t's numbers are never used.
+func (a *Allocator) awaitNumbers(ctx context.Context, t allocationTicket) (Counts, error) {
 	if t.batch == nil {
-		return t.first, nil
+		return t.firstAllocated, nil
 	}
-	if t.sendsBatch {
+	if t.mustSendBatch {
 		a.sendFirstBatch(ctx, t.batch)
 	}
 	select {
 	case <-t.batch.done:
 	case <-ctx.Done():
-		a.leave(t.batch)
+		a.leaveBatch(t.batch)
 		return Counts{}, ctx.Err()
 	}
-	for kind, n := range t.count {
-		if n == 0 || t.first[kind] != 0 {
+	for counter, n := range t.requested {
+		if n == 0 || t.firstAllocated[counter] != 0 {
 			continue
 		}
-		if err := t.batch.errs[kind]; err != nil {
+		if err := t.batch.errsByCounter[counter]; err != nil {
 			return Counts{}, cmp.Or(ctx.Err(), err)
 		}
-		t.first[kind] = t.batch.first[kind] + t.offset[kind]
+		t.firstAllocated[counter] = t.batch.firstAllocated[counter] + t.offsetInBatch[counter]
 	}
-	return t.first, nil
+	return t.firstAllocated, nil
 }
 
-// leave removes a caller from b, and cancels the increment if no caller is left.
-func (a *Allocator) leave(b *batch) {
+// leaveBatch removes a waiting caller from b, and cancels b's increment if no caller is left.
+func (a *Allocator) leaveBatch(b *callerBatch) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	b.waiters--
-	if b.waiters == 0 && b.cancel != nil {
-		b.cancel()
+	b.waitingCallers--
+	if b.waitingCallers == 0 && b.cancelIncrement != nil {
+		b.cancelIncrement()
 	}
 }
 
-// sendFirstBatch serves b on the caller's goroutine, then starts a goroutine for the batches queued meanwhile.
-func (a *Allocator) sendFirstBatch(ctx context.Context, b *batch) {
-	detached := context.WithoutCancel(ctx) // drops the deadline too, because later callers wait for this increment
+// sendFirstBatch sends b on the caller's goroutine, then starts a goroutine for any batches queued meanwhile.
+func (a *Allocator) sendFirstBatch(ctx context.Context, b *callerBatch) {
+	detached := context.WithoutCancel(ctx) // later batches reuse this context, so it must not have this caller's deadline
 	defer func() {                         // deferred because the user's command monitor may panic
-		if next := a.nextBatch(detached); next != nil {
+		if next := a.takeNextBatch(detached); next != nil {
 			go func() {
-				for ; next != nil; next = a.nextBatch(detached) {
+				for ; next != nil; next = a.takeNextBatch(detached) {
 					a.sendBatch(next)
 				}
 			}()
 		}
 	}()
-	b.ctx, b.cancel = context.WithCancel(detached)
-	defer context.AfterFunc(ctx, b.cancel)()
+	b.incrementCtx, b.cancelIncrement = context.WithCancel(detached)
+	defer context.AfterFunc(ctx, b.cancelIncrement)()
 	a.sendBatch(b)
 }
 
-// nextBatch closes the open batch to new callers and returns it, or returns nil and marks the Allocator idle.
-func (a *Allocator) nextBatch(ctx context.Context) *batch {
+// takeNextBatch returns the queued batch, which no caller can join afterwards. If no caller is waiting, it
+// returns nil and marks the Allocator idle.
+func (a *Allocator) takeNextBatch(ctx context.Context) *callerBatch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	b := a.openBatch
-	a.openBatch = nil
-	if b == nil || b.waiters == 0 {
-		close(a.idle)
-		a.idle = nil
+	b := a.queuedBatch
+	a.queuedBatch = nil
+	if b == nil || b.waitingCallers == 0 {
+		close(a.idleCh)
+		a.idleCh = nil
 		return nil
 	}
-	b.ctx, b.cancel = context.WithCancel(ctx)
+	b.incrementCtx, b.cancelIncrement = context.WithCancel(ctx)
 	return b
 }
 
-func (a *Allocator) sendBatch(b *batch) {
+func (a *Allocator) sendBatch(b *callerBatch) {
 	defer close(b.done)
-	defer b.cancel()
+	defer b.cancelIncrement()
 	var size Counts
-	for kind, n := range b.count {
+	for counter, n := range b.totalRequested {
 		if n > 0 {
-			size[kind] = max(n, a.blockSize)
+			size[counter] = max(n, a.blockSize)
 		}
 	}
-	got := a.increment(b.ctx, size, b.above)
+	got := a.incrementCounters(b.incrementCtx, size, b.mustExceed)
 	var again Counts
-	for kind, err := range got.errs {
-		if err != nil && a.isOutcomeUnknown(err) && b.ctx.Err() == nil {
-			again[kind] = size[kind] // numbers allocated by the first try stay unused
+	for counter, err := range got.errsByCounter {
+		if err != nil && a.isOutcomeUnknown(err) && b.incrementCtx.Err() == nil {
+			again[counter] = size[counter] // numbers allocated by the first try stay unused
 		}
 	}
 	if again != (Counts{}) {
-		second := a.increment(b.ctx, again, b.above)
-		for kind, n := range again {
+		second := a.incrementCounters(b.incrementCtx, again, b.mustExceed)
+		for counter, n := range again {
 			if n > 0 {
-				got.last[kind], got.errs[kind] = second.last[kind], second.errs[kind]
+				got.lastAllocated[counter], got.errsByCounter[counter] = second.lastAllocated[counter], second.errsByCounter[counter]
 			}
 		}
 	}
-	a.distribute(b, size, got)
+	a.distributeNumbers(b, size, got)
 }
 
-// distribute assigns the allocated numbers to b and keeps the remainder as the reserved block.
-func (a *Allocator) distribute(b *batch, size Counts, got incrementResult) {
+// distributeNumbers assigns the allocated numbers to b and keeps the remainder as the preallocated block.
+func (a *Allocator) distributeNumbers(b *callerBatch, size Counts, got incrementResult) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for kind, n := range size {
-		if b.errs[kind] = got.errs[kind]; n == 0 || got.errs[kind] != nil {
+	for counter, n := range size {
+		if b.errsByCounter[counter] = got.errsByCounter[counter]; n == 0 || got.errsByCounter[counter] != nil {
 			continue
 		}
-		b.first[kind] = got.last[kind] - n + 1
-		if a.blockSize > 1 && n > b.count[kind] {
-			a.blockNext[kind], a.blockLast[kind] = b.first[kind]+b.count[kind], got.last[kind]
+		b.firstAllocated[counter] = got.lastAllocated[counter] - n + 1
+		if a.blockSize > 1 && n > b.totalRequested[counter] {
+			a.nextInBlock[counter], a.lastInBlock[counter] = b.firstAllocated[counter]+b.totalRequested[counter], got.lastAllocated[counter]
 		}
 	}
 }
@@ -209,7 +212,7 @@ func (a *Allocator) distribute(b *batch, size Counts, got incrementResult) {
 // Idle waits until no increment is in flight. It returns ctx's error if ctx ends first.
 func (a *Allocator) Idle(ctx context.Context) error {
 	a.mu.Lock()
-	idle := a.idle
+	idle := a.idleCh
 	a.mu.Unlock()
 	if idle == nil {
 		return nil

@@ -29,20 +29,20 @@ func (g *gatedCounter) increment(ctx context.Context, count, _ Counts) increment
 	select {
 	case err := <-g.pass:
 		if err != nil {
-			return incrementResult{errs: [2]error{0: err}}
+			return incrementResult{errsByCounter: [2]error{0: err}}
 		}
 	case <-ctx.Done():
-		return incrementResult{errs: [2]error{0: ctx.Err()}}
+		return incrementResult{errsByCounter: [2]error{0: ctx.Err()}}
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.n += count[0]
 	g.counts = append(g.counts, count[0])
-	return incrementResult{last: Counts{0: g.n}}
+	return incrementResult{lastAllocated: Counts{0: g.n}}
 }
 
 func newTestAllocator(increment func(ctx context.Context, count, above Counts) incrementResult, block int64) *Allocator {
-	return &Allocator{increment: increment, isOutcomeUnknown: mongox.IsOutcomeUnknown, blockSize: block}
+	return &Allocator{incrementCounters: increment, isOutcomeUnknown: mongox.IsOutcomeUnknown, blockSize: block}
 }
 
 // events returns a request for n event sequence numbers.
@@ -56,9 +56,9 @@ type allocation struct {
 
 // allocateAsync requests n event sequence numbers and waits for them in the background.
 func allocateAsync(ctx context.Context, a *Allocator, n int64) <-chan allocation {
-	got, ticket := make(chan allocation, 1), a.enqueue(events(n), Counts{})
+	got, ticket := make(chan allocation, 1), a.enqueueRequest(events(n), Counts{})
 	go func() {
-		first, err := a.wait(ctx, ticket)
+		first, err := a.awaitNumbers(ctx, ticket)
 		got <- allocation{first[0], err}
 	}()
 	return got
@@ -134,7 +134,9 @@ func TestPanicDoesNotBlockLaterCallers(t *testing.T) {
 	a := newTestAllocator(func(context.Context, Counts, Counts) incrementResult { panic("a bug") }, 1)
 	require.Panics(t, func() { _, _ = a.Allocate(t.Context(), events(1), Counts{}) })
 	require.NoError(t, a.Idle(t.Context()))
-	a.increment = func(context.Context, Counts, Counts) incrementResult { return incrementResult{last: events(7)} }
+	a.incrementCounters = func(context.Context, Counts, Counts) incrementResult {
+		return incrementResult{lastAllocated: events(7)}
+	}
 	n, err := a.Allocate(t.Context(), events(1), Counts{})
 	require.NoError(t, err)
 	require.EqualValues(t, 7, n[0])

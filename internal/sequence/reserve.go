@@ -7,131 +7,133 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// reserve replaces most increments, which wait for the journal, with reads. It allocates more numbers than
-// requested. If a later read finds the counter unchanged, no other process has allocated since, so the
-// spare numbers are still the highest. Only a standalone is trusted with that read, because a deposed
-// primary could return a stale counter. The Allocator serializes the calls.
-type reserve struct {
+// spareReserver replaces most counter increments, which wait for the journal, with reads. It allocates spare
+// numbers beyond those requested. If a later read finds the counter unchanged, no other process has allocated
+// since, so the spares are still the highest numbers and may be used. Only a standalone is trusted with that
+// read, because a deposed primary could return a stale counter. The Allocator serializes the calls.
+type spareReserver struct {
 	source           Source
-	spareCount       int64    // spare numbers per reservation; 0 disables reserving
-	reserved         [2]block // indexed by counter
-	highestAllocated Counts   // the highest numbers allocated so far, to detect a lost counter
+	sparesToReserve  int64 // spare numbers per reservation; 0 disables reserving
+	sparesByCounter  [2]spareRange
+	highestAllocated Counts // the highest numbers allocated so far, to detect a lost counter
 
-	// Another process's increment wastes a reservation, so reserving starts only when uncontendedRun reaches
-	// requiredRun. That threshold doubles after each wasted reservation, and halves if the reservation had
-	// more hits than the doubled threshold. No fixed threshold is as cheap under both rare and heavy contention.
-	uncontendedRun, requiredRun, reservationHits int
+	// An increment by another process wastes the spares, so they are reserved only after requiredStreak
+	// increments in a row saw no other process. Each waste doubles requiredStreak, or halves it if spares had
+	// served more requests than the doubled value. No fixed threshold suits both rare and heavy contention.
+	uncontendedStreak, requiredStreak, requestsServedFromSpares int
 }
 
-// block is the range of numbers reserved from one counter.
-type block struct {
-	next        int64   // the first unused number
-	lastWritten Counter // the counter after our last increment; zero if unknown
+// spareRange is the range of spare numbers reserved from one counter.
+type spareRange struct {
+	nextUnused         int64
+	lastWrittenCounter Counter // the counter after our last increment; zero if unknown
 }
 
 const (
-	sparesPerReservation = 100
-	maxRequiredRun       = 1024
+	spareNumbersPerReservation   = 100
+	maxRequiredUncontendedStreak = 1024
 )
 
-func newReserve(source Source, block int) *reserve {
-	r := &reserve{source: source, requiredRun: 1}
-	if block == 1 { // with a larger block, the Allocator itself reserves numbers
-		r.spareCount = sparesPerReservation
+func newSpareReserver(source Source, blockSize int) *spareReserver {
+	r := &spareReserver{source: source, requiredStreak: 1}
+	if blockSize == 1 { // with a larger block, the Allocator itself preallocates numbers
+		r.sparesToReserve = spareNumbersPerReservation
 	}
 	return r
 }
 
-// take allocates count numbers from each counter and returns the last ones. They exceed above and every
-// number allocated before, even if a counter was lost.
-func (r *reserve) take(ctx context.Context, count, above Counts) (got incrementResult) {
-	if r.hasEnough(count, above) {
-		unchanged, err := r.isUnchanged(ctx, count)
+// allocate takes count[i] numbers from each counter i and returns the last number of each range. The numbers
+// exceed above[i] and every number allocated before, even if the counter's document was lost.
+func (r *spareReserver) allocate(ctx context.Context, count, above Counts) (got incrementResult) {
+	if r.hasEnoughSpares(count, above) {
+		unchanged, err := r.areCountersUnchanged(ctx, count)
 		if unchanged {
-			return r.takeReserved(count)
+			return r.takeSpares(count)
 		}
 		if err == nil {
-			r.recordMiss()
+			r.recordWastedSpares()
 		}
 	}
-	ahead := int64(0)
-	if r.spareCount > 0 && r.uncontendedRun >= r.requiredRun {
+	spares := int64(0)
+	if r.sparesToReserve > 0 && r.uncontendedStreak >= r.requiredStreak {
 		if r.source.Standalone(ctx) {
-			ahead = r.spareCount
+			spares = r.sparesToReserve
 		} else {
-			r.uncontendedRun, r.requiredRun = 0, maxRequiredRun // postpone the next topology check
+			r.uncontendedStreak, r.requiredStreak = 0, maxRequiredUncontendedStreak // postpone the next topology check
 		}
 	}
-	before := r.reserved
+	before := r.sparesByCounter
 	var wg sync.WaitGroup
-	for kind, n := range count {
+	for counter, n := range count {
 		if n > 0 {
-			wg.Go(func() { got.last[kind], got.errs[kind] = r.increment(ctx, kind, n, ahead, above[kind]) })
+			wg.Go(func() {
+				got.lastAllocated[counter], got.errsByCounter[counter] = r.incrementCounter(ctx, counter, n, spares, above[counter])
+			})
 		}
 	}
 	wg.Wait()
-	r.uncontendedRun++
-	for kind, n := range count {
-		if n > 0 && (got.errs[kind] != nil || got.last[kind]-n != before[kind].lastWritten.Last) {
-			r.uncontendedRun = 0
+	r.uncontendedStreak++
+	for counter, n := range count {
+		if n > 0 && (got.errsByCounter[counter] != nil || got.lastAllocated[counter]-n != before[counter].lastWrittenCounter.Last) {
+			r.uncontendedStreak = 0
 		}
 	}
 	return got
 }
 
-func (r *reserve) takeReserved(count Counts) (got incrementResult) {
-	r.reservationHits++
-	for kind, n := range count {
-		r.reserved[kind].next += n
-		got.last[kind] = r.reserved[kind].next - 1
+func (r *spareReserver) takeSpares(count Counts) (got incrementResult) {
+	r.requestsServedFromSpares++
+	for counter, n := range count {
+		r.sparesByCounter[counter].nextUnused += n
+		got.lastAllocated[counter] = r.sparesByCounter[counter].nextUnused - 1
 	}
 	return got
 }
 
-// recordMiss adjusts requiredRun after another process has invalidated a reservation.
-func (r *reserve) recordMiss() {
-	if r.requiredRun *= 2; r.reservationHits > r.requiredRun {
-		r.requiredRun /= 4
+// recordWastedSpares adjusts requiredStreak after another process has invalidated the spare numbers.
+func (r *spareReserver) recordWastedSpares() {
+	if r.requiredStreak *= 2; r.requestsServedFromSpares > r.requiredStreak {
+		r.requiredStreak /= 4
 	}
-	r.requiredRun = min(max(r.requiredRun, 1), maxRequiredRun)
-	r.uncontendedRun, r.reservationHits = 0, 0
+	r.requiredStreak = min(max(r.requiredStreak, 1), maxRequiredUncontendedStreak)
+	r.uncontendedStreak, r.requestsServedFromSpares = 0, 0
 }
 
-// hasEnough reports whether the reserved numbers can serve the whole request.
-func (r *reserve) hasEnough(count, above Counts) bool {
-	for kind, n := range count {
-		if b := r.reserved[kind]; n > 0 && (b.next+n-1 > b.lastWritten.Last || b.next <= above[kind]) {
+func (r *spareReserver) hasEnoughSpares(count, above Counts) bool {
+	for counter, n := range count {
+		if b := r.sparesByCounter[counter]; n > 0 && (b.nextUnused+n-1 > b.lastWrittenCounter.Last || b.nextUnused <= above[counter]) {
 			return false
 		}
 	}
 	return true
 }
 
-// increment allocates count+ahead numbers from one counter and keeps the last ahead of them in reserve.
-func (r *reserve) increment(ctx context.Context, kind int, count, ahead, above int64) (last int64, err error) {
-	b := block{}
-	if ahead > 0 {
-		b.lastWritten.ReservationID = bson.NewObjectID()
+// incrementCounter allocates count+spares numbers from one counter, and keeps the spares for later requests.
+// It returns the last of the count numbers.
+func (r *spareReserver) incrementCounter(ctx context.Context, counter int, count, spares, above int64) (last int64, err error) {
+	b := spareRange{}
+	if spares > 0 {
+		b.lastWrittenCounter.ReservationID = bson.NewObjectID()
 	}
-	b.lastWritten.Last, err = r.source.Increment(ctx, kind, count+ahead, max(above, r.highestAllocated[kind]), b.lastWritten.ReservationID)
+	b.lastWrittenCounter.Last, err = r.source.Increment(ctx, counter, count+spares, max(above, r.highestAllocated[counter]), b.lastWrittenCounter.ReservationID)
 	if err != nil {
-		r.reserved[kind] = block{}
+		r.sparesByCounter[counter] = spareRange{}
 		return 0, err
 	}
-	r.highestAllocated[kind] = b.lastWritten.Last
-	b.next = b.lastWritten.Last - ahead + 1
-	r.reserved[kind] = b
-	return b.next - 1, nil
+	r.highestAllocated[counter] = b.lastWrittenCounter.Last
+	b.nextUnused = b.lastWrittenCounter.Last - spares + 1
+	r.sparesByCounter[counter] = b
+	return b.nextUnused - 1, nil
 }
 
-// isUnchanged reports whether the requested counters are still as our last increment left them.
-func (r *reserve) isUnchanged(ctx context.Context, count Counts) (bool, error) {
+// areCountersUnchanged reports whether the requested counters are still as our last increment left them.
+func (r *spareReserver) areCountersUnchanged(ctx context.Context, count Counts) (bool, error) {
 	counters, err := r.source.Read(ctx, count)
 	if err != nil || counters == nil {
 		return false, err
 	}
-	for kind, n := range count {
-		if n > 0 && counters[kind] != r.reserved[kind].lastWritten {
+	for counter, n := range count {
+		if n > 0 && counters[counter] != r.sparesByCounter[counter].lastWrittenCounter {
 			return false, nil
 		}
 	}

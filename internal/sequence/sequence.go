@@ -8,15 +8,15 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Counts holds one value for each of the two counters.
+// Counts holds one value for each of the two counters: events and spawns.
 type Counts [2]int64
 
-// Source stores the counters.
+// Source stores the sequence counters on the server.
 type Source interface {
-	// Increment adds n to a counter and returns the new value. The n numbers are all greater than above.
-	// A non-zero reservation ID is stored in the counter.
+	// Increment adds n to a counter and returns the new value. The n allocated numbers are all greater than
+	// above. A non-zero reservation is stored as the counter's ReservationID.
 	Increment(ctx context.Context, counter int, n, above int64, reservation bson.ObjectID) (last int64, err error)
-	// Read returns the counters whose entry in wanted is positive, or nil if the server may return stale data.
+	// Read returns each counter i for which wanted[i] is positive, or nil if the server's reads may be stale.
 	Read(ctx context.Context, wanted Counts) (*[2]Counter, error)
 	// IsOutcomeUnknown reports whether an increment that failed with err may have been applied.
 	IsOutcomeUnknown(err error) bool
@@ -24,14 +24,13 @@ type Source interface {
 	Standalone(ctx context.Context) bool
 }
 
-// Counter is the stored state of a counter: its last number, and the ID of the last reservation.
+// Counter is the stored state of a counter. ReservationID identifies the last increment that took spares.
 type Counter struct {
 	Last          int64
 	ReservationID bson.ObjectID
 }
 
-// incrementResult is the last allocated number, or the error, of each counter.
 type incrementResult struct {
-	last Counts
-	errs [2]error
+	lastAllocated Counts
+	errsByCounter [2]error
 }

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// TruncatingLogger wraps l so that string and error attributes are truncated as by Truncate. Errors can still
-// be unwrapped, but print only their Error text, even if they have custom formatting. If l is nil, the result
-// discards all records.
+// TruncatingLogger wraps l so that string and error attributes are shortened by Truncate. Logged errors can
+// still be unwrapped, but print only their Error text, even if they have custom formatting. If l is nil, the
+// returned logger discards all records.
 func TruncatingLogger(l *slog.Logger) *slog.Logger {
 	if l == nil {
 		return slog.New(slog.DiscardHandler)
@@ -52,25 +52,25 @@ func (e truncatedError) Unwrap() error { return e.error }
 // RateLimited wraps l for messages that repeat heavily during an outage. It logs each message at most ten
 // times a minute, and adds the number of dropped records to the next record that it logs.
 func RateLimited(l *slog.Logger) *slog.Logger {
-	return slog.New(&rateLimitHandler{Handler: l.Handler(), windows: map[string]*rateWindow{}})
+	return slog.New(&rateLimitHandler{Handler: l.Handler(), windowsByMessage: map[string]*rateWindow{}})
 }
 
-const maxRecordsPerMinute = 10
+const maxLogRecordsPerMinute = 10
 
 type rateLimitHandler struct {
 	slog.Handler
-	mu      sync.Mutex
-	windows map[string]*rateWindow // keyed by log message
+	mu               sync.Mutex
+	windowsByMessage map[string]*rateWindow // keyed by log message
 }
 
 // rateWindow counts the records of one log message during one minute.
 type rateWindow struct {
-	start            time.Time
-	written, dropped int
+	start                          time.Time
+	writtenRecords, droppedRecords int
 }
 
 func (s *rateLimitHandler) Handle(ctx context.Context, record slog.Record) error {
-	dropped, allowed := s.allow(record)
+	dropped, allowed := s.allowRecord(record)
 	if !allowed {
 		return nil
 	}
@@ -81,22 +81,22 @@ func (s *rateLimitHandler) Handle(ctx context.Context, record slog.Record) error
 	return s.Handler.Handle(ctx, record)
 }
 
-// allow reports whether a record may be logged, and how many were dropped since the last logged record.
-func (s *rateLimitHandler) allow(record slog.Record) (dropped int, ok bool) {
+// allowRecord reports whether a record may be logged, and how many were dropped since the last logged record.
+func (s *rateLimitHandler) allowRecord(record slog.Record) (dropped int, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := s.windows[record.Message]
+	m := s.windowsByMessage[record.Message]
 	if m == nil || record.Time.Sub(m.start) >= time.Minute {
 		if m != nil {
-			dropped = m.dropped
+			dropped = m.droppedRecords
 		}
 		m = &rateWindow{start: record.Time}
-		s.windows[record.Message] = m
+		s.windowsByMessage[record.Message] = m
 	}
-	if m.written == maxRecordsPerMinute {
-		m.dropped++
+	if m.writtenRecords == maxLogRecordsPerMinute {
+		m.droppedRecords++
 		return 0, false
 	}
-	m.written++
+	m.writtenRecords++
 	return dropped, true
 }

@@ -2,18 +2,19 @@ package wait
 
 import "context"
 
-type limitKey struct{}
+type detachLimitKey struct{}
 
-// WithLimit stores limit in ctx, to bound the contexts that Detach derives from the result.
+// WithLimit returns a copy of ctx that carries limit. A context that Detach derives from the copy outlasts
+// its parent only until limit is done.
 func WithLimit(ctx, limit context.Context) context.Context {
-	return context.WithValue(ctx, limitKey{}, limit)
+	return context.WithValue(ctx, detachLimitKey{}, limit)
 }
 
 // Detach returns a context for work that must outlast ctx, such as resolving the outcome of a write. The
 // result is cancelled only when both ctx and the limit set by WithLimit are done. A stopping relay sets a
 // limit so that an unavailable server cannot delay its shutdown.
 func Detach(ctx context.Context) (context.Context, context.CancelFunc) {
-	limit, limited := ctx.Value(limitKey{}).(context.Context)
+	limit, limited := ctx.Value(detachLimitKey{}).(context.Context)
 	if !limited {
 		return context.WithoutCancel(ctx), func() {}
 	}

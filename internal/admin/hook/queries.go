@@ -7,8 +7,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// Queries are the admin queries that both stores have. The implementations, in admin.go of each store,
-// document every method.
+// Queries are the admin queries of both mongostore.Store and outbox.Store. The methods are documented on
+// their implementations, in admin.go of each package.
 type Queries[Clock any] interface {
 	Clock() Clock
 	Now() time.Time
@@ -42,17 +42,17 @@ type DeliveryQueries[Clock, Delivery, Page, ListOptions, StuckOptions any] inter
 	Drain(ctx context.Context) (int, error)
 }
 
-// Pending is an execution with pending entries, or a pending delivery.
+// Pending identifies undelivered work: an execution with events, spawns or timers, or an outbox delivery.
 type Pending struct {
 	ID   string
-	Next time.Time // the earliest time at which it can be claimed
+	Next time.Time // the earliest time at which a worker can claim the work
 }
 
-// ActiveCounts counts the deliveries of one handler that are at the head of their key's queue.
+// ActiveCounts counts the deliveries of one handler that are first in the queue of their ordering key.
 type ActiveCounts struct {
 	Due, Claimed, Later int
 	LongRunning         int       // a subset of Claimed
-	OldestDue           time.Time // zero if none is due
+	OldestDue           time.Time // the earliest due time among the Due deliveries; zero if Due is 0
 }
 
 // NameCount is the number of executions with a status or definition, capped at the query's limit.

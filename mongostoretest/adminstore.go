@@ -8,10 +8,10 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// backend is the store behind a relay or a bus: an *admin.Executions or an *admin.Deliveries.
-type backend = admin.Queries
+// adminStore is the store behind a relay or a bus: an *admin.Executions or an *admin.Deliveries.
+type adminStore = admin.Queries
 
-func backendOf(relay Relay) backend {
+func adminStoreOf(relay Relay) adminStore {
 	switch relay := relay.(type) {
 	case *mongostore.Relay:
 		return admin.ForRelay(relay)
