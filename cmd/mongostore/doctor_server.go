@@ -51,7 +51,11 @@ func checkLocalClock(ctx context.Context, x *doctorRun) error {
 	at, known := reply.Lookup("localTime").DateTimeOK()
 	ahead := sentAt.Add(receivedAt.Sub(sentAt) / 2).Sub(time.UnixMilli(at)).Round(time.Second / 10)
 	if known && ahead.Abs() > maxClockSkew {
-		x.report(levelBad, fmt.Sprintf("this machine's clock is %s ahead of the server's", ahead), clockSkewFix)
+		direction := "ahead of"
+		if ahead < 0 {
+			direction = "behind"
+		}
+		x.report(levelBad, fmt.Sprintf("this machine's clock is %s %s the server's", ahead.Abs(), direction), clockSkewFix)
 	}
 	return nil
 }

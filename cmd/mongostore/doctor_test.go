@@ -96,7 +96,10 @@ func TestDoctorReportsProblems(t *testing.T) {
 			require.NoError(t, s.coll("bell").Drop(t.Context()))
 			require.NoError(t, s.db.CreateCollection(t.Context(), "bell"))
 		}, "setup", levelNote, "bell is not capped", "drop it", false},
-		"the clock of this machine is wrong": {func(_ *testing.T, s *fixture, _ *mongostore.Store) {
+		"the clock of this machine is behind": {func(_ *testing.T, s *fixture, _ *mongostore.Store) {
+			s.now = func() time.Time { return time.Now().Add(-20 * time.Second) }
+		}, "clocks", levelBad, "clock is 20s behind the server's", "NTP", false},
+		"the clock of this machine is ahead": {func(_ *testing.T, s *fixture, _ *mongostore.Store) {
 			s.now = func() time.Time { return time.Now().Add(20 * time.Second) }
 		}, "clocks", levelBad, "20s ahead of the server's", "NTP", false},
 		"the clocks of processes are apart": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
