@@ -13,17 +13,17 @@ import (
 // maxFormBytes limits the body of a POST request. It leaves room for a page of entries with long IDs.
 const maxFormBytes = 4 << 20
 
-// actions maps the form's "do" value to its handler. A handler receives the selected rows and returns the
-// value of the "done" query parameter. Both values are part of the compatibility promise.
-var actions = map[string]func(m *monitor, r *request, selected []string) (done string, err error){
-	"requeue":            (*monitor).requeue,
-	"give up":            (*monitor).bury,
+// actionHandlers maps the form's "do" value to a handler of the selected rows. A handler returns a result
+// such as "requeued 3" for the "done" query parameter. Both values must stay stable across releases.
+var actionHandlers = map[string]func(m *monitor, r *pageRequest, selected []string) (done string, err error){
+	"requeue":            (*monitor).requeueEntries,
+	"give up":            (*monitor).buryEntries,
 	"requeue deliveries": (*monitor).requeueDeliveries,
 	"give up a delivery": (*monitor).buryDeliveries,
 }
 
 // handleAction performs the action in a POSTed form, and redirects to the page that submitted the form.
-func (m *monitor) handleAction(w http.ResponseWriter, r *http.Request, req *request) {
+func (m *monitor) handleAction(w http.ResponseWriter, r *http.Request, req *pageRequest) {
 	if !m.opts.Actions {
 		m.renderError(w, req, &pageError{Code: http.StatusForbidden, Title: "Read-only", Text: "Nothing was changed. The monitor is read-only because Options.Actions is not set."})
 		return
@@ -33,7 +33,7 @@ func (m *monitor) handleAction(w http.ResponseWriter, r *http.Request, req *requ
 		m.renderError(w, req, &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed.", Detail: err.Error()})
 		return
 	}
-	action, selected := actions[r.PostForm.Get("do")], r.PostForm["entry"]
+	action, selected := actionHandlers[r.PostForm.Get("do")], r.PostForm["entry"]
 	if r.PostForm.Has("all") {
 		selected = r.PostForm["shown"]
 	}
@@ -47,55 +47,56 @@ func (m *monitor) handleAction(w http.ResponseWriter, r *http.Request, req *requ
 		return
 	}
 	req.query.Set("done", done)
-	w.Header().Set("Location", "?"+req.query.Encode()) // http.Redirect would add the path, which lacks its prefix behind http.StripPrefix
+	w.Header().Set("Location", "?"+req.query.Encode()) // not http.Redirect: it would add the request path, from which http.StripPrefix may have removed a prefix
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-func (m *monitor) requeue(r *request, selected []string) (string, error) {
-	if err := m.checkExecutions(r.ctx); err != nil {
+func (m *monitor) requeueEntries(r *pageRequest, selected []string) (string, error) {
+	if err := m.checkExecutionStore(r.ctx); err != nil {
 		return "", err
 	}
 	entries, err := decodeFormKeys(selected)
 	if err != nil {
 		return "", err
 	}
-	n, err := m.executions.Requeue(r.ctx, entries...)
+	n, err := m.executionStore.Requeue(r.ctx, entries...)
 	return fmt.Sprintf("requeued %d", n), err
 }
 
-func (m *monitor) bury(r *request, selected []string) (string, error) {
-	if err := m.checkExecutions(r.ctx); err != nil {
+func (m *monitor) buryEntries(r *pageRequest, selected []string) (string, error) {
+	if err := m.checkExecutionStore(r.ctx); err != nil {
 		return "", err
 	}
 	entries, err := decodeFormKeys(selected)
 	for _, e := range entries {
 		if err == nil {
-			err = m.executions.Bury(r.ctx, e, errBuriedByOperator)
+			err = m.executionStore.Bury(r.ctx, e, errBuriedByOperator)
 		}
 	}
 	return fmt.Sprintf("gave up %d", len(entries)), err
 }
 
+// errBuriedByOperator is stored as the cause of an entry that an operator dead-letters in the monitor.
 var errBuriedByOperator = errors.New("given up by an operator")
 
-func (m *monitor) requeueDeliveries(r *request, selected []string) (string, error) {
-	if err := m.checkDeliveries(r.ctx); err != nil {
+func (m *monitor) requeueDeliveries(r *pageRequest, selected []string) (string, error) {
+	if err := m.checkOutboxStore(r.ctx); err != nil {
 		return "", err
 	}
 	ids := make([]string, 0, len(selected))
 	for _, id := range selected {
 		ids = append(ids, unescapeFilter(id))
 	}
-	n, err := m.deliveries.Requeue(r.ctx, ids...)
+	n, err := m.outboxStore.Requeue(r.ctx, ids...)
 	return fmt.Sprintf("requeued %d", n), err
 }
 
-func (m *monitor) buryDeliveries(r *request, selected []string) (string, error) {
-	if err := m.checkDeliveries(r.ctx); err != nil {
+func (m *monitor) buryDeliveries(r *pageRequest, selected []string) (string, error) {
+	if err := m.checkOutboxStore(r.ctx); err != nil {
 		return "", err
 	}
 	for _, id := range selected {
-		if err := m.deliveries.Bury(r.ctx, &outbox.Delivery{ID: unescapeFilter(id)}, errBuriedByOperator); err != nil {
+		if err := m.outboxStore.Bury(r.ctx, &outbox.Delivery{ID: unescapeFilter(id)}, errBuriedByOperator); err != nil {
 			return "", err
 		}
 	}
@@ -115,10 +116,10 @@ func decodeFormKeys(keys []string) (entries []mongostore.Entry, err error) {
 
 // actionNotice turns the "done" query parameter into a confirmation message. It returns "" for values that no
 // action produces, so that a crafted link cannot put arbitrary text on the page.
-func actionNotice(query string) string {
+func actionNotice(doneParam string) string {
 	var n int
-	verb := query[:strings.LastIndex(query, " ")+1]
-	if _, err := fmt.Sscanf(query[len(verb):], "%d", &n); err != nil || n < 0 {
+	verb := doneParam[:strings.LastIndex(doneParam, " ")+1]
+	if _, err := fmt.Sscanf(doneParam[len(verb):], "%d", &n); err != nil || n < 0 {
 		return ""
 	}
 	subject := "1 entry was"
@@ -136,5 +137,5 @@ func actionNotice(query string) string {
 
 // denyCrossOrigin responds to the requests that http.CrossOriginProtection rejects.
 func (m *monitor) denyCrossOrigin(w http.ResponseWriter, r *http.Request) {
-	m.renderError(w, &request{ctx: r.Context(), now: m.now()}, &pageError{Code: http.StatusForbidden, Title: "Request rejected", Text: "Nothing was changed. The form was submitted from another site. If it was not, make sure that the reverse proxy forwards the Host header unchanged."})
+	m.renderError(w, &pageRequest{ctx: r.Context(), now: m.now()}, &pageError{Code: http.StatusForbidden, Title: "Request rejected", Text: "Nothing was changed. The form was submitted from another site. If it was not, make sure that the reverse proxy forwards the Host header unchanged."})
 }

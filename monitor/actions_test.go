@@ -21,10 +21,10 @@ import (
 // post submits a form as a browser does from the same origin.
 func post(t testing.TB, h http.Handler, address string, form url.Values) monitortest.Response {
 	t.Helper()
-	return postFrom(t, h, address, form, "same-origin")
+	return postFromSite(t, h, address, form, "same-origin")
 }
 
-func postFrom(t testing.TB, h http.Handler, address string, form url.Values, site string) monitortest.Response {
+func postFromSite(t testing.TB, h http.Handler, address string, form url.Values, site string) monitortest.Response {
 	t.Helper()
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, address, strings.NewReader(form.Encode()))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
@@ -112,7 +112,7 @@ func TestInvalidActionsAreRejected(t *testing.T) {
 		require.NotContains(t, monitortest.Get(t, readOnly, address).Body, `method="post"`, address)
 	}
 	for _, site := range []string{"cross-site", "same-site"} {
-		requireErrorPage(t, postFrom(t, writable, "/?page=dead", form, site), http.StatusForbidden, "another site")
+		requireErrorPage(t, postFromSite(t, writable, "/?page=dead", form, site), http.StatusForbidden, "another site")
 	}
 	for _, bad := range []url.Values{{}, {"do": {"requeue"}}, {"do": {"drop"}, "entry": {"x"}}} {
 		requireErrorPage(t, post(t, writable, "/?page=dead", bad), http.StatusBadRequest, "Nothing selected")

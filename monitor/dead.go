@@ -2,19 +2,19 @@ package monitor
 
 import "github.com/execstore/mongostore"
 
-type deadPage struct {
+type deadLettersPage struct {
 	ID    string // if set, only this execution's dead letters are listed
-	Table deadTable
+	Table deadLetterTable
 	Pager pager
 }
 
-// deadTable is a table of dead letters. It has requeue buttons if Actions is true.
-type deadTable struct {
-	Rows    []deadRow
+// deadLetterTable is a table of dead letters. It has requeue buttons if Actions is true.
+type deadLetterTable struct {
+	Rows    []deadLetterRow
 	Actions bool
 }
 
-type deadRow struct {
+type deadLetterRow struct {
 	entryView
 	Cause    string
 	Attempts int
@@ -22,25 +22,25 @@ type deadRow struct {
 }
 
 // loadDeadLetters loads the page that lists dead letters, ordered by execution.
-func (m *monitor) loadDeadLetters(r *request) (view, error) {
+func (m *monitor) loadDeadLetters(r *pageRequest) (loadedPage, error) {
 	id := r.query.Get("id")
-	opts := mongostore.DeadLetterOptions{ExecutionID: id, Limit: pageRows, Cursor: r.query.Get("after")}
-	page, err := m.executions.DeadLetters(r.ctx, opts)
+	opts := mongostore.DeadLetterOptions{ExecutionID: id, Limit: rowsPerPage, Cursor: r.query.Get("after")}
+	page, err := m.executionStore.DeadLetters(r.ctx, opts)
 	if err == nil {
 		if opts.Limit = len(limitToFormSize(page.Items)); opts.Limit < len(page.Items) {
-			page, err = m.executions.DeadLetters(r.ctx, opts) // read again for a cursor that follows the last row that fits
+			page, err = m.executionStore.DeadLetters(r.ctx, opts) // query again with the lower limit, so that the next page starts after the last row shown
 		}
 	}
 	if err != nil {
-		return view{}, err
+		return loadedPage{}, err
 	}
-	data := &deadPage{ID: id, Table: m.newDeadTable(r, page.Items)}
-	data.Pager = newPager(r, page.Next, func(after string) string { return link("dead", "id", id, "after", after) })
-	return view{title: "Dead letters", data: data}, nil
+	data := &deadLettersPage{ID: id, Table: m.newDeadLetterTable(r, page.Items)}
+	data.Pager = newPager(r, page.Next, func(after string) string { return pageURL("dead", "id", id, "after", after) })
+	return loadedPage{title: "Dead letters", templateData: data}, nil
 }
 
-// limitToFormSize returns the longest prefix of letters whose keys fit in one form, and at least one letter.
-// IDs have no length limit, and the form may submit each key twice: as "shown" and as "entry".
+// limitToFormSize returns as many leading dead letters as one form can submit, but at least one. IDs have no
+// length limit, and the form may submit each row's key twice: in a hidden input and in a checkbox.
 func limitToFormSize(letters []mongostore.DeadLetter) []mongostore.DeadLetter {
 	size := len("do=requeue&all=yes")
 	for i, l := range letters {
@@ -51,10 +51,10 @@ func limitToFormSize(letters []mongostore.DeadLetter) []mongostore.DeadLetter {
 	return letters
 }
 
-func (m *monitor) newDeadTable(r *request, letters []mongostore.DeadLetter) deadTable {
-	table := deadTable{Actions: m.opts.Actions}
+func (m *monitor) newDeadLetterTable(r *pageRequest, letters []mongostore.DeadLetter) deadLetterTable {
+	table := deadLetterTable{Actions: m.opts.Actions}
 	for _, l := range letters {
-		table.Rows = append(table.Rows, deadRow{r.newEntryView(l.Entry), l.Cause, l.Attempts, r.viewTime(l.BuriedAt)})
+		table.Rows = append(table.Rows, deadLetterRow{r.newEntryView(l.Entry), l.Cause, l.Attempts, r.newTimeView(l.BuriedAt)})
 	}
 	return table
 }

@@ -24,14 +24,14 @@ type deliveryRow struct {
 	outbox.Delivery
 	Due     timeView
 	Since   timeView // when the delivery started failing
-	Running timeView // start of a long-running attempt
+	Running timeView // when the current attempt started; set only if it is long-running
 }
 
-func (r *request) newDeliveryRow(d *outbox.Delivery) *deliveryRow {
-	return &deliveryRow{*d, r.viewTime(d.DueAt), r.viewTime(d.StuckSince), r.viewTime(d.RunningSince)}
+func (r *pageRequest) newDeliveryRow(d *outbox.Delivery) *deliveryRow {
+	return &deliveryRow{*d, r.newTimeView(d.DueAt), r.newTimeView(d.StuckSince), r.newTimeView(d.RunningSince)}
 }
 
-func (r *request) newDeliveryRows(items []outbox.Delivery) (rows []deliveryRow) {
+func (r *pageRequest) newDeliveryRows(items []outbox.Delivery) (rows []deliveryRow) {
 	for _, d := range items {
 		rows = append(rows, *r.newDeliveryRow(&d))
 	}
@@ -41,28 +41,28 @@ func (r *request) newDeliveryRows(items []outbox.Delivery) (rows []deliveryRow) 
 var deliveryStatuses = []string{"pending", "processing", "waiting", "dead", "completed"}
 
 // loadDeliveries loads the page that lists the outbox deliveries matching the query.
-func (m *monitor) loadDeliveries(r *request) (view, error) {
+func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
 	param := func(name string) string { return unescapeFilter(r.query.Get(name)) }
 	data := &deliveriesPage{Statuses: deliveryStatuses}
 	data.Filter = outbox.ListOptions{
-		Handler: param("handler"), Type: param("type"), Key: param("key"), Status: param("status"), Limit: pageRows, Cursor: r.query.Get("after"),
+		Handler: param("handler"), Type: param("type"), Key: param("key"), Status: param("status"), Limit: rowsPerPage, Cursor: r.query.Get("after"),
 	}
-	page, err := m.deliveries.Rows(r.ctx, data.Filter)
+	page, err := m.outboxStore.Rows(r.ctx, data.Filter)
 	if err != nil {
-		return view{}, err
+		return loadedPage{}, err
 	}
 	data.Table = deliveryTable{r.newDeliveryRows(page.Items), m.opts.Actions && data.Filter.Status == "dead"}
-	data.Pager = newPager(r, page.Next, func(after string) string { return data.link(data.Filter.Status, after) })
-	return view{title: "Deliveries", data: data}, nil
+	data.Pager = newPager(r, page.Next, func(after string) string { return data.listingURL(data.Filter.Status, after) })
+	return loadedPage{title: "Deliveries", templateData: data}, nil
 }
 
-func (p *deliveriesPage) link(status, after string) string {
+func (p *deliveriesPage) listingURL(status, after string) string {
 	f := p.Filter
-	return link("deliveries", "handler", escapeFilter(f.Handler), "type", escapeFilter(f.Type), "key", escapeFilter(f.Key), "status", status, "after", after)
+	return pageURL("deliveries", "handler", escapeFilter(f.Handler), "type", escapeFilter(f.Type), "key", escapeFilter(f.Key), "status", status, "after", after)
 }
 
 // WithStatus returns the URL of the same listing filtered by another status.
-func (p *deliveriesPage) WithStatus(status string) string { return p.link(status, "") }
+func (p *deliveriesPage) WithStatus(status string) string { return p.listingURL(status, "") }
 
 type deliveryPage struct {
 	deliveryRow
@@ -70,21 +70,21 @@ type deliveryPage struct {
 }
 
 // loadDelivery loads the page of one outbox delivery and its event.
-func (m *monitor) loadDelivery(r *request) (view, error) {
+func (m *monitor) loadDelivery(r *pageRequest) (loadedPage, error) {
 	d, err := m.readDelivery(r)
 	if err != nil {
-		return view{}, err
+		return loadedPage{}, err
 	}
-	data := &deliveryPage{deliveryRow: *r.newDeliveryRow(d), Payload: m.viewPayload(eventPayload(d), maxStateBytes)}
+	data := &deliveryPage{deliveryRow: *r.newDeliveryRow(d), Payload: m.newPayloadView(eventPayload(d), maxShownStateBytes)}
 	if len(d.Message.Headers) > 0 {
 		headers, _ := json.Marshal(d.Message.Headers) // cannot fail: the headers were decoded from JSON
-		data.Headers = m.viewPayload(Payload{Headers, d.Message.ID, d.Message.Type, headers}, maxEntryBytes)
+		data.Headers = m.newPayloadView(Payload{Headers, d.Message.ID, d.Message.Type, headers}, maxShownEntryBytes)
 	}
-	return view{title: escapeLine(d.ID), data: data}, nil
+	return loadedPage{title: escapeLine(d.ID), templateData: data}, nil
 }
 
-func (m *monitor) loadEventPayload(r *request) (Payload, error) {
-	if err := m.checkDeliveries(r.ctx); err != nil {
+func (m *monitor) loadEventPayload(r *pageRequest) (Payload, error) {
+	if err := m.checkOutboxStore(r.ctx); err != nil {
 		return Payload{}, err
 	}
 	d, err := m.readDelivery(r)
@@ -94,8 +94,8 @@ func (m *monitor) loadEventPayload(r *request) (Payload, error) {
 	return eventPayload(d), nil
 }
 
-func (m *monitor) readDelivery(r *request) (*outbox.Delivery, error) {
-	d, err := m.deliveries.Delivery(r.ctx, r.query.Get("id"))
+func (m *monitor) readDelivery(r *pageRequest) (*outbox.Delivery, error) {
+	d, err := m.outboxStore.Delivery(r.ctx, r.query.Get("id"))
 	if err == nil && d == nil {
 		err = &pageError{Code: http.StatusNotFound, Title: "Delivery not found", Text: "No delivery has this ID. It may have been purged."}
 	}

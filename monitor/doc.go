@@ -8,8 +8,8 @@
 //
 // # Access control
 //
-// The handler performs no authentication, so wrap it in your own middleware, like operatorsOnly above. See
-// the example of [New].
+// The handler performs no authentication, and anyone who can reach it sees all stored data. Wrap it in your
+// own middleware, like operatorsOnly above. See the example of [New].
 //
 // The pages are read-only unless Options.Actions is set, which adds buttons to requeue dead letters and to
 // dead-letter stuck entries. The buttons send POST requests, and [http.CrossOriginProtection] rejects

@@ -8,18 +8,18 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// entryView is the template data for an event, child or timer.
+// entryView is the template data for an entry: an execution's event, child spawn or timer.
 type entryView struct {
 	Execution string
 	Kind      string // event, child or timer
 	Target    string // the event's target ID, or the child's ID
-	Path      string // the timer's path, or the child's root path
+	Path      string // the timer's path, or the path at which the child execution starts
 	Seq       int64
 	FireAt    timeView
-	Key       string // identifies the entry in a form
+	Key       string // identifies the entry in an HTML form
 }
 
-func (r *request) newEntryView(e mongostore.Entry) entryView {
+func (r *pageRequest) newEntryView(e mongostore.Entry) entryView {
 	row := entryView{Key: encodeFormKey(e)}
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
@@ -27,39 +27,39 @@ func (r *request) newEntryView(e mongostore.Entry) entryView {
 	case mongostore.SpawnEntry:
 		row.Execution, row.Kind, row.Target, row.Path, row.Seq = e.ParentID, "child", e.ChildID, e.RootPath, e.Seq
 	case mongostore.Timer:
-		row.Execution, row.Kind, row.Path, row.FireAt = e.ExecutionID, "timer", e.Path, r.viewTime(e.FireAt)
+		row.Execution, row.Kind, row.Path, row.FireAt = e.ExecutionID, "timer", e.Path, r.newTimeView(e.FireAt)
 	}
 	return row
 }
 
-// formKey identifies an entry in a form. It is sent as base64 JSON, because browsers normalize line breaks in
-// form values. The field names are part of the compatibility promise.
-type formKey struct {
+// entryFormKey identifies an entry in an HTML form. It is sent as base64 JSON, because browsers normalize
+// line breaks in form values. The field names must stay stable across releases.
+type entryFormKey struct {
 	Kind, ID, Path string
 	Seq            int64
 	FireAt         time.Time
 }
 
 func encodeFormKey(e mongostore.Entry) string {
-	var k formKey
+	var k entryFormKey
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
-		k = formKey{Kind: "event", ID: e.ExecutionID, Seq: e.Seq}
+		k = entryFormKey{Kind: "event", ID: e.ExecutionID, Seq: e.Seq}
 	case mongostore.SpawnEntry:
-		k = formKey{Kind: "child", ID: e.ParentID, Seq: e.Seq}
+		k = entryFormKey{Kind: "child", ID: e.ParentID, Seq: e.Seq}
 	case mongostore.Timer:
-		k = formKey{Kind: "timer", ID: e.ExecutionID, Path: e.Path, FireAt: e.FireAt}
+		k = entryFormKey{Kind: "timer", ID: e.ExecutionID, Path: e.Path, FireAt: e.FireAt}
 	}
 	text, err := json.Marshal(k)
 	if err != nil {
-		return "" // FireAt is outside JSON's range of years, so actions cannot address this timer
+		return "" // JSON cannot encode the year of FireAt, so no button can act on this timer
 	}
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
 // decodeFormKey returns the entry that text identifies, or nil if text is not a valid key.
 func decodeFormKey(text string) mongostore.Entry {
-	var k formKey
+	var k entryFormKey
 	raw, err := base64.RawURLEncoding.DecodeString(text)
 	if err != nil || json.Unmarshal(raw, &k) != nil {
 		return nil

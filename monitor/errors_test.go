@@ -20,8 +20,9 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// allPages has one URL for each kind of page. The IDs exist after Shop.Fill.
-var allPages = []string{
+// allPageURLs has one URL for each kind of page. monitortest.Shop.Fill creates the IDs that the URLs refer
+// to.
+var allPageURLs = []string{
 	"/", "/?page=executions", "/?page=execution&id=order-1002", "/?page=stuck", "/?page=dead", "/?page=outbox", "/?page=failing", "/?page=deliveries",
 	"/?page=delivery&id=mailer:evt-5001", "/?text=state&id=order-1002", "/?text=event&id=mailer:evt-5001",
 }
@@ -90,7 +91,7 @@ func TestPagesRequireSetup(t *testing.T) {
 	client, database := mongotest.ReplicaSet(t).Database(t)
 	store, events := newStores(t, client, database)
 	pages := monitor.New(store, monitor.Options{Outbox: events})
-	for _, address := range allPages {
+	for _, address := range allPageURLs {
 		requireErrorPage(t, monitortest.Get(t, pages, address), http.StatusServiceUnavailable, "Setup")
 	}
 	require.NoError(t, store.Setup(t.Context()))
@@ -109,7 +110,7 @@ func newStores(t testing.TB, client *mongo.Client, database string) (*mongostore
 	return store, events
 }
 
-// The proxy first drops replies (504), and then refuses connections (503).
+// A proxy in front of MongoDB first drops replies (HTTP 504), and then refuses connections (HTTP 503).
 func TestSlowOrUnavailableDatabase(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)
@@ -134,7 +135,7 @@ func TestSlowOrUnavailableDatabase(t *testing.T) {
 	require.Eventually(t, func() bool { return monitortest.Get(t, pages, "/").Code == http.StatusOK }, mongotest.Timeout, 100*time.Millisecond)
 }
 
-// A user who can read only the executions sees them, and an error in place of the outbox.
+// A database user who may read only executions still sees them, with an error in the outbox section.
 func TestMissingPrivileges(t *testing.T) {
 	t.Parallel()
 	node := mongotest.Start(t, mongotest.Options{Args: []string{"--auth"}}).Node(0)
@@ -224,7 +225,7 @@ func TestHugeStateIsTruncated(t *testing.T) {
 // getRetryingTimeouts repeats a GET while it returns 504, which large documents can cause on a busy machine.
 func getRetryingTimeouts(t *testing.T, pages http.Handler, path string) (page monitortest.Response) {
 	t.Helper()
-	for range 6 { // each timeout takes 10 s
+	for range 6 { // up to a minute, because each timeout takes 10 s
 		if page = monitortest.Get(t, pages, path); page.Code != http.StatusGatewayTimeout {
 			break
 		}

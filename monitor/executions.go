@@ -18,20 +18,20 @@ type executionsPage struct {
 	Pager       pager
 }
 
-// executionRow is an execution in a listing. For a damaged document, only ID and Err are set.
+// executionRow is an execution in a listing. If its document cannot be decoded, only ID and Err are set.
 type executionRow struct {
 	mongostore.Summary
 	Updated timeView
 	Labels  []labelLink
-	Filter  executionFilter // the current listing's filter, which the row's links refine
+	Filter  executionFilter // the listing's current filter; the row's links add conditions to it
 }
 
-// labelLink is an execution label and the URL of the listing that it links to.
+// labelLink is an execution label, with the URL of a filtered list of executions.
 type labelLink struct{ Name, Value, URL string }
 
-func (r *request) newExecutionRows(items []mongostore.Summary, filter executionFilter) (rows []executionRow) {
+func (r *pageRequest) newExecutionRows(items []mongostore.Summary, filter executionFilter) (rows []executionRow) {
 	for _, s := range items {
-		rows = append(rows, executionRow{s, r.viewTime(s.UpdatedAt), labelLinks(s.Labels(), filter.WithLabel), filter})
+		rows = append(rows, executionRow{s, r.newTimeView(s.UpdatedAt), labelLinks(s.Labels(), filter.WithLabel), filter})
 	}
 	return rows
 }
@@ -51,27 +51,27 @@ type executionFilter struct {
 }
 
 // loadExecutions loads the page that lists the executions matching the query, ordered by ID.
-func (m *monitor) loadExecutions(r *request) (view, error) {
+func (m *monitor) loadExecutions(r *pageRequest) (loadedPage, error) {
 	f := parseExecutionFilter(r.query)
 	data := &executionsPage{Filter: f}
 	opts := mongostore.ListOptions{
 		DefinitionID: f.Definition, ParentID: f.Parent, IDPrefix: f.Prefix, Labels: f.Labels,
-		Limit: pageRows, Cursor: r.query.Get("after"),
+		Limit: rowsPerPage, Cursor: r.query.Get("after"),
 	}
 	if f.Status != "" {
 		opts.Statuses = []string{f.Status}
 	}
-	page, err := m.executions.List(r.ctx, opts)
+	page, err := m.executionStore.List(r.ctx, opts)
 	if err != nil {
-		return view{}, err
+		return loadedPage{}, err
 	}
 	data.Rows = r.newExecutionRows(page.Items, f)
-	data.Pager = newPager(r, page.Next, func(after string) string { return f.link("after", after) })
-	if data.Statuses, err = m.executions.Statuses(r.ctx, 2*previewRows, 0); err != nil {
-		return view{}, err
+	data.Pager = newPager(r, page.Next, func(after string) string { return f.listingURL("after", after) })
+	if data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreview, 0); err != nil {
+		return loadedPage{}, err
 	}
-	data.Definitions, err = m.executions.Definitions(r.ctx, 2*previewRows)
-	return view{title: "Executions", data: data}, err
+	data.Definitions, err = m.executionStore.Definitions(r.ctx, 2*rowsPerPreview)
+	return loadedPage{title: "Executions", templateData: data}, err
 }
 
 func parseExecutionFilter(query url.Values) executionFilter {
@@ -87,13 +87,14 @@ func parseExecutionFilter(query url.Values) executionFilter {
 	return f
 }
 
-// link returns the URL of the listing with this filter and the extra name-value pairs.
-func (f executionFilter) link(extra ...string) string {
+// listingURL returns the URL of the executions page with this filter. extra holds further query parameters as
+// alternating names and values.
+func (f executionFilter) listingURL(extra ...string) string {
 	query := []string{"status", escapeFilter(f.Status), "definition", escapeFilter(f.Definition), "parent", escapeFilter(f.Parent), "prefix", escapeFilter(f.Prefix)}
 	for _, name := range slices.Sorted(maps.Keys(f.Labels)) {
 		query = append(query, "label", escapeFilter(name)+"="+escapeFilter(f.Labels[name]))
 	}
-	return link("executions", append(query, extra...)...)
+	return pageURL("executions", append(query, extra...)...)
 }
 
 // With returns the URL of the listing with one filter parameter replaced.
@@ -108,7 +109,7 @@ func (f executionFilter) With(param, value string) string {
 	case "prefix":
 		f.Prefix = value
 	}
-	return f.link()
+	return f.listingURL()
 }
 
 func (f executionFilter) addLabel(label, value string) executionFilter {
@@ -123,7 +124,9 @@ func (f executionFilter) addLabel(label, value string) executionFilter {
 }
 
 // WithLabel returns the URL of the listing with one more label filter.
-func (f executionFilter) WithLabel(name, value string) string { return f.addLabel(name, value).link() }
+func (f executionFilter) WithLabel(name, value string) string {
+	return f.addLabel(name, value).listingURL()
+}
 
 // ActiveLabels returns the filter's labels, each with a link that removes the label from the filter.
 func (f executionFilter) ActiveLabels() []labelLink {
@@ -131,16 +134,16 @@ func (f executionFilter) ActiveLabels() []labelLink {
 		without := f
 		without.Labels = maps.Clone(f.Labels)
 		delete(without.Labels, name)
-		return without.link()
+		return without.listingURL()
 	})
 }
 
-// filterEscaper percent-encodes the characters that cannot appear literally in a filter value: line breaks,
+// filterValueEscaper percent-encodes the characters that cannot appear literally in a filter value: line breaks,
 // which browsers normalize in forms, "=", which separates a label's name and value, and "%" itself.
-var filterEscaper = strings.NewReplacer("%", "%25", "=", "%3D", "\r", "%0D", "\n", "%0A")
+var filterValueEscaper = strings.NewReplacer("%", "%25", "=", "%3D", "\r", "%0D", "\n", "%0A")
 
-func escapeFilter(s string) string { return filterEscaper.Replace(s) }
+func escapeFilter(s string) string { return filterValueEscaper.Replace(s) }
 
-var filterUnescaper = strings.NewReplacer("%25", "%", "%3D", "=", "%0D", "\r", "%0A", "\n")
+var filterValueUnescaper = strings.NewReplacer("%25", "%", "%3D", "=", "%0D", "\r", "%0A", "\n")
 
-func unescapeFilter(s string) string { return filterUnescaper.Replace(s) }
+func unescapeFilter(s string) string { return filterValueUnescaper.Replace(s) }

@@ -16,8 +16,8 @@ import (
 	"github.com/execstore/mongostore/monitor"
 )
 
-// This test explains every command of every page, with far more documents stored than a page counts.
-// MONGOSTORE_TEST_STORED sets the number (default 20,000).
+// This test runs MongoDB's explain on every query of every page, with far more documents stored than a page
+// counts. MONGOSTORE_TEST_STORED sets the number of documents (default 20,000).
 func TestPageQueriesAreBounded(t *testing.T) {
 	t.Parallel()
 	const counted = 1001
@@ -34,7 +34,7 @@ func TestPageQueriesAreBounded(t *testing.T) {
 		"/?page=executions&status=many", "/?page=executions&definition=many", "/?page=executions&label=owner%3Dbob", "/?page=executions&parent=many", "/?page=executions&prefix=x",
 		"/?page=executions&status=many&definition=many&label=owner%3Dbob", "/?page=execution&id=x-0000001", "/?page=dead&id=order-1014",
 		"/?page=deliveries&status=dead", "/?page=deliveries&status=waiting", "/?page=deliveries&handler=many", "/?page=deliveries&key=many", "/?page=deliveries&key=many&handler=many&status=waiting",
-	}, allPages...)
+	}, allPageURLs...)
 	for _, address := range addresses {
 		sent.Reset()
 		began := time.Now()
@@ -62,7 +62,7 @@ func TestPageQueriesAreBounded(t *testing.T) {
 }
 
 // fillLargeBacklog stores many executions that are all due, stuck and identically labelled, and have a dead
-// letter. It also stores as many deliveries for one key.
+// letter. It also stores the same number of outbox deliveries, all with one key.
 func fillLargeBacklog(t testing.TB, s *monitortest.Shop) {
 	t.Helper()
 	stored, err := strconv.Atoi(os.Getenv("MONGOSTORE_TEST_STORED"))

@@ -10,9 +10,9 @@ import (
 	"unicode/utf8"
 )
 
-// link returns the URL of a page with the given name-value pairs, omitting empty values. The URL consists
-// only of a query, so it works wherever the handler is mounted.
-func link(page string, pairs ...string) string {
+// pageURL returns the URL of a page. pairs holds query parameters as alternating names and values; empty
+// values are omitted. The URL has no path, so it works wherever the handler is mounted.
+func pageURL(page string, pairs ...string) string {
 	query := url.Values{}
 	if page != "" {
 		query.Set("page", page)
@@ -28,8 +28,8 @@ func link(page string, pairs ...string) string {
 // pager holds the pagination URLs of a listing. First is empty on the first page, and Next on the last.
 type pager struct{ First, Next string }
 
-// newPager builds the pagination links. urlAfter returns the URL of the page that follows a cursor.
-func newPager(r *request, next string, urlAfter func(after string) string) (p pager) {
+// newPager builds the pagination links. next is the next page's cursor; urlAfter turns a cursor into a URL.
+func newPager(r *pageRequest, next string, urlAfter func(after string) string) (p pager) {
 	if r.query.Get("after") != "" {
 		p.First = urlAfter("")
 	}
@@ -39,15 +39,15 @@ func newPager(r *request, next string, urlAfter func(after string) string) (p pa
 	return p
 }
 
-// maxNameRunes is the length at which escapeLine truncates text.
-const maxNameRunes = 200
+// maxLineRunes is the length at which escapeLine truncates text.
+const maxLineRunes = 200
 
-// escapeLine returns stored text as one line of at most maxNameRunes characters. Unprintable characters,
+// escapeLine returns stored text as one line of at most maxLineRunes characters. Unprintable characters,
 // including bidirectional overrides, are escaped as in a Go string.
 func escapeLine(s string) string {
 	var b strings.Builder
 	for i, n := 0, 0; i < len(s); n++ {
-		if n == maxNameRunes {
+		if n == maxLineRunes {
 			return b.String() + "…"
 		}
 		r, width := utf8.DecodeRuneInString(s[i:])
@@ -64,36 +64,36 @@ func escapeLine(s string) string {
 	return b.String()
 }
 
-// formatCount formats an integer of any type, and shows values above maxCount as "1,000+".
+// formatCount formats an integer of any type, and shows values above maxDisplayedCount as "1,000+".
 func formatCount(n any) string {
 	count, _ := strconv.ParseInt(fmt.Sprint(n), 10, 64)
 	switch {
-	case count > maxCount:
+	case count > maxDisplayedCount:
 		return "1,000+"
-	case count == maxCount:
+	case count == maxDisplayedCount:
 		return "1,000"
 	}
 	return strconv.FormatInt(count, 10)
 }
 
-// timeView is a time together with the time of the request, so that templates can show it as relative.
-type timeView struct{ now, at time.Time }
+// timeView pairs a time with the time of the request, so that templates can show "3 min ago".
+type timeView struct{ requestTime, shownTime time.Time }
 
 // IsSet reports whether the time is not zero.
-func (m timeView) IsSet() bool { return !m.at.IsZero() }
+func (m timeView) IsSet() bool { return !m.shownTime.IsZero() }
 
 // InFuture reports whether the time is after the time of the request.
-func (m timeView) InFuture() bool { return m.at.After(m.now) }
+func (m timeView) InFuture() bool { return m.shownTime.After(m.requestTime) }
 
 // Exact formats the time in UTC with milliseconds.
-func (m timeView) Exact() string { return m.at.UTC().Format("2006-01-02 15:04:05.000 UTC") }
+func (m timeView) Exact() string { return m.shownTime.UTC().Format("2006-01-02 15:04:05.000 UTC") }
 
 // ISO formats the time for the datetime attribute of an HTML time element.
-func (m timeView) ISO() string { return m.at.UTC().Format("2006-01-02T15:04:05.000Z") }
+func (m timeView) ISO() string { return m.shownTime.UTC().Format("2006-01-02T15:04:05.000Z") }
 
 // Relative formats the time as, for example, "3 min ago" or "in 2 h".
 func (m timeView) Relative() string {
-	switch d := m.now.Sub(m.at); {
+	switch d := m.requestTime.Sub(m.shownTime); {
 	case d.Abs() < time.Second:
 		return "just now"
 	case d < 0:
@@ -103,7 +103,7 @@ func (m timeView) Relative() string {
 	}
 }
 
-// formatDuration formats d in the largest unit that fits at least twice.
+// formatDuration formats d in the largest unit of which it holds at least two, such as "90 min" or "2 h".
 func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	for _, unit := range []struct {
@@ -127,8 +127,8 @@ func formatBytes(bytes int) string {
 	return fmt.Sprintf("%d bytes", bytes)
 }
 
-// statusClass returns the CSS class for a status. Only statuses that mongostore itself knows have a colour.
-func statusClass(status string) string {
+// statusCSSClass returns the CSS class that colours a status as success or failure, or "" for other statuses.
+func statusCSSClass(status string) string {
 	switch status {
 	case "FAILED", "dead":
 		return "bad"

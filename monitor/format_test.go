@@ -19,7 +19,7 @@ func TestTimesAreRelative(t *testing.T) {
 		require.Equal(t, want, timeView{now, now.Add(-d)}.Relative())
 	}
 	require.Equal(t, "2026-03-12 09:30:00.000 UTC", timeView{now, now.In(time.FixedZone("", 3600))}.Exact())
-	require.False(t, timeView{now: now}.IsSet())
+	require.False(t, timeView{requestTime: now}.IsSet())
 }
 
 func TestFormatCountCapsAtOneThousand(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/monitor"
 )
 
-// The test also checks that pages are identical wherever the handler is mounted.
+// Every link must lead to a working page, and the pages must be identical wherever the handler is mounted.
 func TestEveryLinkLeadsToAPage(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)

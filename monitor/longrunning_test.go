@@ -15,8 +15,8 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// requirePages checks that the page of each query contains its texts, and does not blame a crash.
-func requirePages(t *testing.T, s *monitortest.Shop, want map[string][]string) {
+// requirePagesContain checks that each page in want contains the listed texts, and reports no crash.
+func requirePagesContain(t *testing.T, s *monitortest.Shop, want map[string][]string) {
 	t.Helper()
 	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
 	for query, texts := range want {
@@ -38,13 +38,13 @@ func TestALongRunningRelayHandlerIsShown(t *testing.T) {
 	marker := document.MarkLongRunning(nil, document.Seconds(s.Clock.Now().Add(-time.Hour)), false)
 	_, err = s.Client.Database(s.Database).Collection("executions").UpdateByID(t.Context(), "o", marker)
 	require.NoError(t, err)
-	requirePages(t, s, map[string][]string{
+	requirePagesContain(t, s, map[string][]string{
 		"":                    {"1 execution is stuck", "1 long-running"},
 		"page=stuck":          {"the handler has not returned", "still running, started"},
 		"page=execution&id=o": {"A handler is still running", "may be hung"},
 	})
 	require.NoError(t, s.Store.AckOutbox(t.Context(), leases[0].Outbox[0]))
-	requirePages(t, s, map[string][]string{"page=stuck": {"consumed or dead-lettered", "still running, started"}})
+	requirePagesContain(t, s, map[string][]string{"page=stuck": {"consumed or dead-lettered", "still running, started"}})
 }
 
 func TestALongRunningBusHandlerIsShown(t *testing.T) {
@@ -57,7 +57,7 @@ func TestALongRunningBusHandlerIsShown(t *testing.T) {
 	marker := bson.M{"running_since": began, "running_token": ds[0].Token, "stuck_at": began}
 	_, err = s.Client.Database(s.Database).Collection("outbox_deliveries").UpdateByID(t.Context(), ds[0].ID, bson.M{"$set": marker})
 	require.NoError(t, err)
-	requirePages(t, s, map[string][]string{
+	requirePagesContain(t, s, map[string][]string{
 		"":                     {"1 long-running"},
 		"page=outbox":          {"1 long-running", "still running, started"},
 		"page=failing":         {"still running, started"},

@@ -28,61 +28,62 @@ type Options struct {
 // New returns the monitor's HTTP handler. The handler is safe for concurrent use, and does not contact the
 // database until it serves a request. store may be nil to show only Options.Outbox.
 func New(store *mongostore.Store, opts Options) http.Handler {
-	m := &monitor{opts: opts, executions: admin.ForStore(store), deliveries: admin.ForOutbox(opts.Outbox)}
+	m := &monitor{opts: opts, executionStore: admin.ForStore(store), outboxStore: admin.ForOutbox(opts.Outbox)}
 	guard := http.NewCrossOriginProtection()
 	guard.SetDenyHandler(http.HandlerFunc(m.denyCrossOrigin))
 	return guard.Handler(m)
 }
 
 type monitor struct {
-	opts       Options
-	executions *admin.Executions // nil if New received no execution store
-	deliveries *admin.Deliveries // nil if Options.Outbox is nil
+	opts           Options
+	executionStore *admin.Executions // nil if New received no execution store
+	outboxStore    *admin.Deliveries // nil if Options.Outbox is nil
 
-	executionsReady, deliveriesReady atomic.Bool // true once the store's indexes are known to exist
+	executionIndexesExist, outboxIndexesExist atomic.Bool // true once the store's indexes are known to exist
 }
 
-// request holds the parts of an HTTP request that pages need, and the store's time when it arrived.
-type request struct {
+// pageRequest holds the parts of an HTTP request that pages need, and its arrival time by the store's clock.
+type pageRequest struct {
 	ctx   context.Context
 	query url.Values
 	now   time.Time
 }
 
-// viewTime pairs t with the time of the request.
-func (r *request) viewTime(t time.Time) timeView { return timeView{r.now, t} }
+// newTimeView pairs t with the time of the request.
+func (r *pageRequest) newTimeView(t time.Time) timeView { return timeView{r.now, t} }
 
-// view is a loaded page, ready to render.
-type view struct {
-	title string
-	code  int // HTTP status; 0 means 200
-	data  any // passed to the template that is named after the page
+// loadedPage is a page whose data has been read and that is ready to render.
+type loadedPage struct {
+	title        string
+	httpStatus   int // 0 means 200
+	templateData any // passed to the template that is named after the page
 }
 
-// route describes a page. check verifies that its store is configured and set up before load reads its data.
-type route struct {
-	tab   string // the navigation tab to highlight
-	check func(*monitor, context.Context) error
-	load  func(*monitor, *request) (view, error)
+// pageRoute describes how to serve a page. checkStore verifies that the page's store is configured and has
+// its indexes. loadPage then reads the data.
+type pageRoute struct {
+	navTabName string // the navigation tab to highlight
+	checkStore func(*monitor, context.Context) error
+	loadPage   func(*monitor, *pageRequest) (loadedPage, error)
 }
 
-// routes maps the "page" query parameter to its route.
-var routes = map[string]route{
+// pageRoutes maps the "page" query parameter to its route.
+var pageRoutes = map[string]pageRoute{
 	"overview":   {"overview", (*monitor).checkAnyStore, (*monitor).loadOverview},
-	"executions": {"executions", (*monitor).checkExecutions, (*monitor).loadExecutions},
-	"execution":  {"executions", (*monitor).checkExecutions, (*monitor).loadExecution},
-	"stuck":      {"stuck", (*monitor).checkExecutions, (*monitor).loadStuck},
-	"dead":       {"dead", (*monitor).checkExecutions, (*monitor).loadDeadLetters},
-	"outbox":     {"outbox", (*monitor).checkDeliveries, (*monitor).loadOutbox},
-	"failing":    {"outbox", (*monitor).checkDeliveries, (*monitor).loadFailing},
-	"deliveries": {"outbox", (*monitor).checkDeliveries, (*monitor).loadDeliveries},
-	"delivery":   {"outbox", (*monitor).checkDeliveries, (*monitor).loadDelivery},
+	"executions": {"executions", (*monitor).checkExecutionStore, (*monitor).loadExecutions},
+	"execution":  {"executions", (*monitor).checkExecutionStore, (*monitor).loadExecution},
+	"stuck":      {"stuck", (*monitor).checkExecutionStore, (*monitor).loadStuckExecutions},
+	"dead":       {"dead", (*monitor).checkExecutionStore, (*monitor).loadDeadLetters},
+	"outbox":     {"outbox", (*monitor).checkOutboxStore, (*monitor).loadOutbox},
+	"failing":    {"outbox", (*monitor).checkOutboxStore, (*monitor).loadFailingDeliveries},
+	"deliveries": {"outbox", (*monitor).checkOutboxStore, (*monitor).loadDeliveries},
+	"delivery":   {"outbox", (*monitor).checkOutboxStore, (*monitor).loadDelivery},
 }
 
 // ServeHTTP routes by query parameters and ignores the path, so that the handler can be mounted anywhere.
 func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// A page may need a hundred round trips, so it has no deadline. The stores limit each command.
-	req := &request{ctx: r.Context(), query: r.URL.Query(), now: m.now()}
+	// A page may need a hundred queries, so only each query has a timeout, not the whole request.
+	req := &pageRequest{ctx: r.Context(), query: r.URL.Query(), now: m.now()}
 	switch {
 	case r.Method == http.MethodPost:
 		m.handleAction(w, r, req)
@@ -99,32 +100,32 @@ func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // servePage responds with the requested page, or with an error page.
-func (m *monitor) servePage(w http.ResponseWriter, r *request) {
+func (m *monitor) servePage(w http.ResponseWriter, r *pageRequest) {
 	name := cmp.Or(r.query.Get("page"), "overview")
-	rt, known := routes[name]
+	rt, known := pageRoutes[name]
 	if !known {
 		m.renderError(w, r, &pageError{Code: http.StatusNotFound, Title: "Page not found", Text: "The URL names a page that does not exist."})
 		return
 	}
-	var v view
-	err := rt.check(m, r.ctx)
+	var v loadedPage
+	err := rt.checkStore(m, r.ctx)
 	if err == nil {
-		v, err = rt.load(m, r)
+		v, err = rt.loadPage(m, r)
 	}
 	if err != nil {
 		m.renderError(w, r, toPageError(err))
 		return
 	}
-	m.render(w, r, name, v)
+	m.renderPage(w, r, name, v)
 }
 
 // now returns the time of the store's clock, which determines whether entries are due.
 func (m *monitor) now() time.Time {
 	switch {
-	case m.executions != nil:
-		return m.executions.Now()
-	case m.deliveries != nil:
-		return m.deliveries.Now()
+	case m.executionStore != nil:
+		return m.executionStore.Now()
+	case m.outboxStore != nil:
+		return m.outboxStore.Now()
 	}
 	return time.Now()
 }

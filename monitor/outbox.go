@@ -16,26 +16,26 @@ type handlerRow struct {
 	Name          string
 	Waiting, Dead int
 	Oldest        timeView // earliest due time of the handler's due deliveries
-	MoreDead      bool     // Dead is a lower bound, because the count over all handlers reached maxCount
+	MoreDead      bool     // true if Dead may be too low, because counting stopped at maxDisplayedCount over all handlers
 }
 
-func (m *monitor) readHandlers(r *request, after string, limit int) (*handlerTable, error) {
-	names, err := m.deliveries.Handlers(r.ctx, after, limit)
+func (m *monitor) readHandlerTable(r *pageRequest, after string, limit int) (*handlerTable, error) {
+	names, err := m.outboxStore.Handlers(r.ctx, after, limit)
 	if err != nil {
 		return nil, err
 	}
-	dead, all, err := m.deliveries.Dead(r.ctx, maxCount+1)
+	dead, all, err := m.outboxStore.Dead(r.ctx, maxDisplayedCount+1)
 	if err != nil {
 		return nil, err
 	}
 	data := &handlerTable{}
 	for _, name := range names {
-		h := handlerRow{Name: name, Dead: dead[name], MoreDead: all > maxCount}
-		if h.ActiveCounts, err = m.deliveries.Active(r.ctx, name, maxCount+1); err != nil {
+		h := handlerRow{Name: name, Dead: dead[name], MoreDead: all > maxDisplayedCount}
+		if h.ActiveCounts, err = m.outboxStore.Active(r.ctx, name, maxDisplayedCount+1); err != nil {
 			return nil, err
 		}
-		h.Oldest = r.viewTime(h.OldestDue)
-		if h.Waiting, err = m.deliveries.Waiting(r.ctx, name, "", maxCount+1); err != nil {
+		h.Oldest = r.newTimeView(h.OldestDue)
+		if h.Waiting, err = m.outboxStore.Waiting(r.ctx, name, "", maxDisplayedCount+1); err != nil {
 			return nil, err
 		}
 		data.Rows = append(data.Rows, h)
@@ -50,64 +50,64 @@ type outboxPage struct {
 	Handlers  *handlerTable
 	Stuck     deliveryTable
 	MoreStuck bool // more deliveries are stuck than are shown
-	Lanes     []laneRow
+	Lanes     []waitingKeyRow
 	NextLane  string
 }
 
-// laneRow is a lane (handler and key) that has waiting deliveries.
-type laneRow struct {
+// waitingKeyRow is a lane (the ordered queue of one handler and key) in which deliveries are waiting.
+type waitingKeyRow struct {
 	Handler, Key string
 	Waiting      int
-	Head         *deliveryRow // the delivery that blocks the lane; nil if it has just finished
+	Head         *deliveryRow // the first delivery in the queue, which blocks the others; nil if it has just finished
 }
 
 // loadOutbox loads the page of handlers, failing deliveries and keys with waiting deliveries.
-func (m *monitor) loadOutbox(r *request) (view, error) {
+func (m *monitor) loadOutbox(r *pageRequest) (loadedPage, error) {
 	var data outboxPage
 	var err error
-	if data.Handlers, err = m.readHandlers(r, r.query.Get("handlers"), 2*previewRows); err != nil {
-		return view{}, err
+	if data.Handlers, err = m.readHandlerTable(r, r.query.Get("handlers"), 2*rowsPerPreview); err != nil {
+		return loadedPage{}, err
 	}
-	stuck, err := m.deliveries.StuckRows(r.ctx, outbox.StuckOptions{Limit: previewRows})
+	stuck, err := m.outboxStore.StuckRows(r.ctx, outbox.StuckOptions{Limit: rowsPerPreview})
 	if err != nil {
-		return view{}, err
+		return loadedPage{}, err
 	}
 	data.Stuck.Rows, data.MoreStuck = r.newDeliveryRows(stuck.Items), stuck.Next != ""
-	err = m.readLanes(r, &data)
-	return view{title: "Outbox", data: &data}, err
+	err = m.readKeysWithWaitingDeliveries(r, &data)
+	return loadedPage{title: "Outbox", templateData: &data}, err
 }
 
-// loadFailing loads the page of failing and long-running deliveries, the longest stuck first.
-func (m *monitor) loadFailing(r *request) (view, error) {
-	page, err := m.deliveries.StuckRows(r.ctx, outbox.StuckOptions{Limit: pageRows, Cursor: r.query.Get("after")})
+// loadFailingDeliveries loads the page of failing and long-running deliveries, the longest stuck first.
+func (m *monitor) loadFailingDeliveries(r *pageRequest) (loadedPage, error) {
+	page, err := m.outboxStore.StuckRows(r.ctx, outbox.StuckOptions{Limit: rowsPerPage, Cursor: r.query.Get("after")})
 	if err != nil {
-		return view{}, err
+		return loadedPage{}, err
 	}
 	data := &deliveriesPage{Table: deliveryTable{Rows: r.newDeliveryRows(page.Items)}}
-	data.Pager = newPager(r, page.Next, func(after string) string { return link("failing", "after", after) })
-	return view{title: "Failing deliveries", data: data}, nil
+	data.Pager = newPager(r, page.Next, func(after string) string { return pageURL("failing", "after", after) })
+	return loadedPage{title: "Failing deliveries", templateData: data}, nil
 }
 
-func (m *monitor) readLanes(r *request, data *outboxPage) error {
-	firsts, err := m.deliveries.Lanes(r.ctx, r.query.Get("keys"), 2*previewRows)
+func (m *monitor) readKeysWithWaitingDeliveries(r *pageRequest, data *outboxPage) error {
+	firsts, err := m.outboxStore.Lanes(r.ctx, r.query.Get("keys"), 2*rowsPerPreview)
 	if err != nil {
 		return err
 	}
 	for _, first := range firsts {
-		l := laneRow{Handler: first.Handler, Key: first.Message.Key}
-		head, err := m.deliveries.Head(r.ctx, l.Handler, l.Key)
+		l := waitingKeyRow{Handler: first.Handler, Key: first.Message.Key}
+		head, err := m.outboxStore.Head(r.ctx, l.Handler, l.Key)
 		if err != nil {
 			return err
 		}
 		if head != nil {
 			l.Head = r.newDeliveryRow(head)
 		}
-		if l.Waiting, err = m.deliveries.Waiting(r.ctx, l.Handler, l.Key, maxCount+1); err != nil {
+		if l.Waiting, err = m.outboxStore.Waiting(r.ctx, l.Handler, l.Key, maxDisplayedCount+1); err != nil {
 			return err
 		}
 		data.Lanes = append(data.Lanes, l)
 	}
-	if n := len(firsts); n == 2*previewRows {
+	if n := len(firsts); n == 2*rowsPerPreview {
 		data.NextLane = firsts[n-1].Handler + ":" + firsts[n-1].Message.Key
 	}
 	return nil

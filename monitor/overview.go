@@ -8,16 +8,16 @@ import (
 )
 
 const (
-	previewRows = 8  // rows of a table that is only a section of a page
-	pageRows    = 50 // rows of a full listing
+	rowsPerPreview = 8  // rows of a table that is only a section of a page
+	rowsPerPage    = 50 // rows of a full listing
 )
 
 type overviewPage struct {
 	Stats         mongostore.Stats
-	StatsComplete bool // false if Stats covers only the first maxCount pending executions
+	StatsComplete bool // false if Stats covers only the first maxDisplayedCount pending executions
 	Oldest        timeView
 	Overdue       bool // the oldest entry has been due for over a minute
-	Stuck         []stuckRow
+	Stuck         []stuckEntryRow
 	MoreStuck     bool // more executions are stuck than are shown
 	Statuses      []admin.NameCount
 
@@ -25,43 +25,44 @@ type overviewPage struct {
 	OutboxError *pageError    // set if the outbox cannot be read
 }
 
-// loadOverview loads the summary of both stores. If only the outbox fails, the executions are still shown.
-func (m *monitor) loadOverview(r *request) (view, error) {
-	v, data := view{title: "Overview"}, &overviewPage{}
-	if m.executions != nil {
+// loadOverview loads the summary of the execution store and the outbox. If only the outbox cannot be read,
+// the executions are still shown.
+func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
+	v, data := loadedPage{title: "Overview"}, &overviewPage{}
+	if m.executionStore != nil {
 		if err := m.readExecutionSummary(r, data); err != nil {
 			return v, err
 		}
 	}
-	if m.deliveries != nil {
-		err := m.checkDeliveries(r.ctx)
+	if m.outboxStore != nil {
+		err := m.checkOutboxStore(r.ctx)
 		if err == nil {
-			data.Handlers, err = m.readHandlers(r, "", previewRows)
+			data.Handlers, err = m.readHandlerTable(r, "", rowsPerPreview)
 		}
 		if err != nil {
 			data.OutboxError = toPageError(err)
-			v.code = data.OutboxError.Code
+			v.httpStatus = data.OutboxError.Code
 		}
 	}
-	v.data = data
+	v.templateData = data
 	return v, nil
 }
 
-func (m *monitor) readExecutionSummary(r *request, data *overviewPage) error {
-	err := m.checkExecutions(r.ctx)
+func (m *monitor) readExecutionSummary(r *pageRequest, data *overviewPage) error {
+	err := m.checkExecutionStore(r.ctx)
 	if err != nil {
 		return err
 	}
-	if data.Stats, data.StatsComplete, err = m.executions.FirstStats(r.ctx, maxCount); err != nil {
+	if data.Stats, data.StatsComplete, err = m.executionStore.FirstStats(r.ctx, maxDisplayedCount); err != nil {
 		return err
 	}
-	data.Oldest = r.viewTime(data.Stats.OldestDue)
+	data.Oldest = r.newTimeView(data.Stats.OldestDue)
 	data.Overdue = data.Oldest.IsSet() && r.now.Sub(data.Stats.OldestDue) > time.Minute
-	stuck, err := m.executions.Stuck(r.ctx, mongostore.StuckOptions{Limit: previewRows})
+	stuck, err := m.executionStore.Stuck(r.ctx, mongostore.StuckOptions{Limit: rowsPerPreview})
 	if err != nil {
 		return err
 	}
 	data.Stuck, data.MoreStuck = r.newStuckRows(stuck.Items), stuck.Next != ""
-	data.Statuses, err = m.executions.Statuses(r.ctx, 2*previewRows, maxCount+1)
+	data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreview, maxDisplayedCount+1)
 	return err
 }

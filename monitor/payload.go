@@ -36,10 +36,11 @@ const (
 	Headers Kind = "headers" // the headers of an outbox event
 )
 
-// Limits on the payload text in a page. States and outbox events also have a full plain text view.
+// These constants limit the payload text in a page. Execution states and outbox events can also be viewed in
+// full as plain text.
 const (
-	maxStateBytes = 64 << 10
-	maxEntryBytes = 4 << 10
+	maxShownStateBytes = 64 << 10
+	maxShownEntryBytes = 4 << 10
 )
 
 // payloadView is the text of a payload, and the number of bytes that truncation omitted.
@@ -48,8 +49,8 @@ type payloadView struct {
 	Omitted int
 }
 
-// viewPayload formats p and truncates the text to maxBytes. The template escapes any markup.
-func (m *monitor) viewPayload(p Payload, maxBytes int) payloadView {
+// newPayloadView formats p and truncates the text to maxBytes. HTML escaping is left to the template.
+func (m *monitor) newPayloadView(p Payload, maxBytes int) payloadView {
 	text := m.formatPayload(p)
 	if len(text) <= maxBytes {
 		return payloadView{Text: text}
@@ -100,12 +101,12 @@ func toExtendedJSON(doc bson.Raw) []byte {
 }
 
 // plainTextLoaders maps the "text" query parameter to the function that loads the payload to serve in full.
-var plainTextLoaders = map[string]func(*monitor, *request) (Payload, error){
+var plainTextLoaders = map[string]func(*monitor, *pageRequest) (Payload, error){
 	string(State): (*monitor).loadStatePayload,
 	string(Event): (*monitor).loadEventPayload,
 }
 
-func (m *monitor) servePlainText(w http.ResponseWriter, r *request) {
+func (m *monitor) servePlainText(w http.ResponseWriter, r *pageRequest) {
 	read := plainTextLoaders[r.query.Get("text")]
 	if read == nil {
 		m.renderError(w, r, &pageError{Code: http.StatusNotFound, Title: "Payload not found", Text: "The URL names an unknown kind of payload."})
@@ -116,6 +117,6 @@ func (m *monitor) servePlainText(w http.ResponseWriter, r *request) {
 		m.renderError(w, r, toPageError(err))
 		return
 	}
-	setHeaders(w, "text/plain; charset=utf-8")
+	setResponseHeaders(w, "text/plain; charset=utf-8")
 	_, _ = w.Write([]byte(m.formatPayload(p))) // fails only if the client has disconnected
 }

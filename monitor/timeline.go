@@ -12,8 +12,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// timelineStep is the template data for a trace step. Steps have an application-defined shape, so scalar
-// fields are shown inline in their stored order, and documents and arrays below them.
+// timelineStep is the template data for a step of an execution's trace. The application defines a step's
+// fields. Scalar fields are shown on one line in stored order, with documents and arrays below them.
 type timelineStep struct {
 	At     timeView // unset if the step has no recognizable timestamp
 	Index  string
@@ -23,18 +23,18 @@ type timelineStep struct {
 
 type stepField struct{ Name, Value string }
 
-// timeline returns the latest steps, newest first, and the number omitted.
-func (m *monitor) timeline(r *request, in *mongostore.Inspection) (steps []timelineStep, more int) {
+// timelineSteps returns an execution's latest trace steps, newest first, and the number of steps omitted.
+func (m *monitor) timelineSteps(r *pageRequest, in *mongostore.Inspection) (steps []timelineStep, more int) {
 	trace := slices.Clone(in.Trace)
 	slices.Reverse(trace)
-	shown := trace[:min(len(trace), pageRows)]
+	shown := trace[:min(len(trace), rowsPerPage)]
 	for _, raw := range shown {
 		steps = append(steps, m.newTimelineStep(r, in, raw))
 	}
 	return steps, len(trace) - len(shown)
 }
 
-func (m *monitor) newTimelineStep(r *request, in *mongostore.Inspection, raw bson.Raw) timelineStep {
+func (m *monitor) newTimelineStep(r *pageRequest, in *mongostore.Inspection, raw bson.Raw) timelineStep {
 	var s timelineStep
 	var nested bson.D
 	elements, _ := raw.Elements() // malformed elements are not shown
@@ -44,8 +44,8 @@ func (m *monitor) newTimelineStep(r *request, in *mongostore.Inspection, raw bso
 		case name == "index":
 			s.Index = formatScalar(value)
 		case !at.IsZero() && !s.At.IsSet():
-			s.At = r.viewTime(at)
-		case isEmpty(value):
+			s.At = r.newTimeView(at)
+		case isEmptyValue(value):
 		case isDocumentOrArray(value):
 			nested = append(nested, bson.E{Key: name, Value: value})
 		default:
@@ -53,16 +53,16 @@ func (m *monitor) newTimelineStep(r *request, in *mongostore.Inspection, raw bso
 		}
 	}
 	if m.opts.Payload != nil {
-		s.Fields, s.Nested = nil, m.viewPayload(Payload{Step, in.Summary.ID, in.Summary.DefinitionID, toExtendedJSON(raw)}, maxEntryBytes)
+		s.Fields, s.Nested = nil, m.newPayloadView(Payload{Step, in.Summary.ID, in.Summary.DefinitionID, toExtendedJSON(raw)}, maxShownEntryBytes)
 	} else if len(nested) > 0 {
 		doc, _ := bson.Marshal(nested) // cannot fail: the values were just parsed
-		s.Nested = m.viewPayload(Payload{Step, in.Summary.ID, in.Summary.DefinitionID, toExtendedJSON(doc)}, maxEntryBytes)
+		s.Nested = m.newPayloadView(Payload{Step, in.Summary.ID, in.Summary.DefinitionID, toExtendedJSON(doc)}, maxShownEntryBytes)
 	}
 	return s
 }
 
-// parseStepTime returns the time in a field with a name such as "timestamp", or zero. It accepts a BSON date,
-// or Unix seconds as harel stores them.
+// parseStepTime returns the time in a trace step's field with a name such as "timestamp", or zero. It accepts
+// a BSON date, or Unix seconds as the Python library harel stores them.
 func parseStepTime(name string, v bson.RawValue) time.Time {
 	if !slices.Contains([]string{"timestamp", "time", "at", "ts"}, strings.ToLower(name)) {
 		return time.Time{}
@@ -83,8 +83,8 @@ func isDocumentOrArray(v bson.RawValue) bool {
 	return v.Type == bson.TypeEmbeddedDocument || v.Type == bson.TypeArray
 }
 
-// isEmpty reports whether v is null, or an empty string, document or array.
-func isEmpty(v bson.RawValue) bool {
+// isEmptyValue reports whether v is null, or an empty string, document or array.
+func isEmptyValue(v bson.RawValue) bool {
 	const emptyDocumentBytes = 5
 	text, isText := v.StringValueOK()
 	return v.Type == bson.TypeNull || isText && text == "" || isDocumentOrArray(v) && len(v.Value) == emptyDocumentBytes

@@ -63,8 +63,8 @@ func prometheusNames(t *testing.T) map[string]bool {
 	require.NoError(t, err)
 	fail := func(context.Context, outbox.Event[*placedEvent]) error { return mongostore.Permanent(errors.New("no")) }
 	require.NoError(t, otelmongostore.Subscribe(f.Telemetry, bus, "h", fail, outbox.SubscribeOptions{}))
-	f.commitInSpan(t, "o", emit(placedEvent{"o"}))
-	f.drain(t, t.Context(), mongostore.Handlers{Outbox: bus.Forward(func(mongostore.OutboxEntry) string { return "order.placed.v1" })})
+	f.commitInSpan(t, "o", changesEmitting(placedEvent{"o"}))
+	f.deliverAllDue(t, t.Context(), mongostore.Handlers{Outbox: bus.Forward(func(mongostore.OutboxEntry) string { return "order.placed.v1" })})
 	_, err = bus.Drain(t.Context())
 	require.NoError(t, err)
 

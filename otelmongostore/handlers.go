@@ -13,27 +13,27 @@ import (
 // span that continues the trace of the commit. The messaging destinations are "outbox", "spawn" and "timer".
 // A nil handler stays nil.
 func (t Telemetry) Handlers(h mongostore.Handlers) mongostore.Handlers {
-	p := t.newProcessor()
+	p := t.newCallRecorder()
 	return mongostore.Handlers{
-		Outbox: instrument(p, h.Outbox, func(e mongostore.OutboxEntry) delivery {
-			return delivery{destination: "outbox", id: e.EntryID(), conversation: e.ExecutionID, attempt: e.Attempt, carried: e.Carried()}
+		Outbox: instrumentHandler(p, h.Outbox, func(e mongostore.OutboxEntry) handlerCall {
+			return handlerCall{destinationName: "outbox", messageID: e.EntryID(), conversationID: e.ExecutionID, attempt: e.Attempt, propagatedMetadata: e.Carried()}
 		}),
-		Spawn: instrument(p, h.Spawn, func(e mongostore.SpawnEntry) delivery {
-			return delivery{destination: "spawn", id: e.EntryID(), conversation: e.ParentID, attempt: e.Attempt, carried: e.Carried()}
+		Spawn: instrumentHandler(p, h.Spawn, func(e mongostore.SpawnEntry) handlerCall {
+			return handlerCall{destinationName: "spawn", messageID: e.EntryID(), conversationID: e.ParentID, attempt: e.Attempt, propagatedMetadata: e.Carried()}
 		}),
-		Timer: instrument(p, h.Timer, func(e mongostore.Timer) delivery {
-			return delivery{destination: "timer", id: e.EntryID(), conversation: e.ExecutionID, attempt: e.Attempt, carried: e.Carried()}
+		Timer: instrumentHandler(p, h.Timer, func(e mongostore.Timer) handlerCall {
+			return handlerCall{destinationName: "timer", messageID: e.EntryID(), conversationID: e.ExecutionID, attempt: e.Attempt, propagatedMetadata: e.Carried()}
 		}),
 	}
 }
 
 // Subscribe calls outbox.Subscribe with an instrumented handler. Each call is measured, and runs in its own
 // span that continues the trace in the event's headers. The messaging destination is the event type, and the
-// consumer group is the handler's id. Returns the error of outbox.Subscribe.
+// consumer group is the handler's id. Subscribe returns the error of outbox.Subscribe.
 func Subscribe[T outbox.Payload](t Telemetry, b *outbox.Bus, id string, h func(context.Context, outbox.Event[T]) error, opts outbox.SubscribeOptions) error {
-	typ := sync.OnceValue(eventType[T]) // lazy, so that outbox.Subscribe validates T first
-	handler := instrument(t.newProcessor(), h, func(e outbox.Event[T]) delivery {
-		return delivery{destination: typ(), group: id, id: e.ID, conversation: e.Key, attempt: e.Attempt, carried: textHeaders(e.Headers)}
+	typ := sync.OnceValue(eventType[T]) // evaluated at the first event, so that outbox.Subscribe validates T first
+	handler := instrumentHandler(t.newCallRecorder(), h, func(e outbox.Event[T]) handlerCall {
+		return handlerCall{destinationName: typ(), consumerGroup: id, messageID: e.ID, conversationID: e.Key, attempt: e.Attempt, propagatedMetadata: stringHeaders(e.Headers)}
 	})
 	return outbox.Subscribe(b, id, handler, opts)
 }
@@ -47,8 +47,8 @@ func eventType[T outbox.Payload]() string {
 	return payload.EventType()
 }
 
-// textHeaders returns the headers whose values are strings.
-func textHeaders(headers map[string]any) map[string]string {
+// stringHeaders returns the headers whose values are strings.
+func stringHeaders(headers map[string]any) map[string]string {
 	all := make(map[string]string, len(headers))
 	for name, value := range headers {
 		if text, ok := value.(string); ok {
@@ -58,12 +58,12 @@ func textHeaders(headers map[string]any) map[string]string {
 	return all
 }
 
-// instrument wraps a handler in a span and metrics. It returns nil if handle is nil.
-func instrument[E any](p *processor, handle func(context.Context, E) error, describe func(E) delivery) func(context.Context, E) error {
+// instrumentHandler wraps a handler in a span and metrics. It returns nil if handle is nil.
+func instrumentHandler[E any](p *callRecorder, handle func(context.Context, E) error, describe func(E) handlerCall) func(context.Context, E) error {
 	if handle == nil {
 		return nil
 	}
 	return func(ctx context.Context, e E) error {
-		return p.process(ctx, describe(e), func(ctx context.Context) error { return handle(ctx, e) })
+		return p.runAndRecord(ctx, describe(e), func(ctx context.Context) error { return handle(ctx, e) })
 	}
 }

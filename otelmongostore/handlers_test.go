@@ -18,7 +18,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-func emit(events ...any) (ch mongostore.Changes) {
+func changesEmitting(events ...any) (ch mongostore.Changes) {
 	for _, event := range events {
 		ch.Emits = append(ch.Emits, mongostore.Emit{Event: event})
 	}
@@ -39,8 +39,8 @@ func TestNamesFollowSemanticConventions(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.Attributes = []attribute.KeyValue{attribute.String("shop", "north")}
-	f.commitInSpan(t, "o", emit("good", "bad", "good"))
-	f.drain(t, t.Context(), mongostore.Handlers{Outbox: func(_ context.Context, e mongostore.OutboxEntry) error {
+	f.commitInSpan(t, "o", changesEmitting("good", "bad", "good"))
+	f.deliverAllDue(t, t.Context(), mongostore.Handlers{Outbox: func(_ context.Context, e mongostore.OutboxEntry) error {
 		if string(e.Event) == `"bad"` {
 			return fmt.Errorf("decode: %w", mongostore.Permanent(&mongostore.ValidationError{Field: "f", Reason: "is odd"}))
 		}
@@ -63,7 +63,7 @@ func TestNamesFollowSemanticConventions(t *testing.T) {
 	require.Contains(t, spans[1].Attributes, attribute.String("error.type", "*mongostore.ValidationError"))
 
 	want := map[attribute.Set]float64{attributeSet(common...): 2, attributeSet(failed...): 1}
-	metrics := f.collect(t)
+	metrics := f.collectMetrics(t)
 	require.Equal(t, want, metrics["messaging.process.duration"], "no id, and no attempt")
 	require.Equal(t, want, metrics["messaging.client.consumed.messages"])
 }
@@ -71,10 +71,10 @@ func TestNamesFollowSemanticConventions(t *testing.T) {
 func TestPanickingHandlerIsMeasured(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.commitInSpan(t, "o", emit("1"))
-	f.drain(t, t.Context(), mongostore.Handlers{Outbox: func(context.Context, mongostore.OutboxEntry) error { panic("oh") }})
+	f.commitInSpan(t, "o", changesEmitting("1"))
+	f.deliverAllDue(t, t.Context(), mongostore.Handlers{Outbox: func(context.Context, mongostore.OutboxEntry) error { panic("oh") }})
 	require.Equal(t, codes.Error, f.spansNamed("process outbox")[0].Status.Code)
-	require.Len(t, f.collect(t)["messaging.process.duration"], 1)
+	require.Len(t, f.collectMetrics(t)["messaging.process.duration"], 1)
 }
 
 func TestNilHandlerStaysNil(t *testing.T) {
@@ -87,9 +87,9 @@ func TestDeliverySpanLinksToCommitSpan(t *testing.T) {
 	for _, newTraces := range []bool{false, true} {
 		f := newFixture(t)
 		f.NewTraces = newTraces
-		request := f.commitInSpan(t, "o", emit("1"))
+		request := f.commitInSpan(t, "o", changesEmitting("1"))
 		ctx, job := f.TracerProvider.Tracer("test").Start(t.Context(), "nightly job")
-		f.drain(t, ctx, mongostore.Handlers{})
+		f.deliverAllDue(t, ctx, mongostore.Handlers{})
 		job.End()
 		span := f.spansNamed("process outbox")[0]
 		require.Equal(t, newTraces, span.SpanContext.TraceID() != request.SpanContext.TraceID())
@@ -112,10 +112,10 @@ func TestBaggagePropagatesOnlyIfConfigured(t *testing.T) {
 	f.Propagator = propagation.NewCompositeTextMapPropagator(propagation.TraceContext{}, propagation.Baggage{})
 	store, err := mongostore.New(f.client, mongostore.Config{Database: f.database, Carry: f.Carry})
 	require.NoError(t, err)
-	_, err = store.Commit(ctx, &order{Header: mongostore.Header{ID: "o"}}, emit("1"))
+	_, err = store.Commit(ctx, &order{Header: mongostore.Header{ID: "o"}}, changesEmitting("1"))
 	require.NoError(t, err)
 	tenant := ""
-	f.drain(t, t.Context(), mongostore.Handlers{Outbox: func(ctx context.Context, _ mongostore.OutboxEntry) error {
+	f.deliverAllDue(t, t.Context(), mongostore.Handlers{Outbox: func(ctx context.Context, _ mongostore.OutboxEntry) error {
 		tenant = baggage.FromContext(ctx).Member("tenant").Value()
 		return nil
 	}})
@@ -144,8 +144,8 @@ func TestTracePropagatesThroughOutbox(t *testing.T) {
 	require.NoError(t, otelmongostore.Subscribe[*placedEvent](f.Telemetry, bus, "elsewhere", nil, outbox.SubscribeOptions{}))
 	require.ErrorIs(t, otelmongostore.Subscribe(f.Telemetry, bus, "mailer", mail, outbox.SubscribeOptions{}), mongostore.ErrInvalid)
 
-	request := f.commitInSpan(t, "o", emit(placedEvent{"o-1"}))
-	f.drain(t, t.Context(), mongostore.Handlers{Outbox: bus.Forward(func(mongostore.OutboxEntry) string { return "order.placed.v1" })})
+	request := f.commitInSpan(t, "o", changesEmitting(placedEvent{"o-1"}))
+	f.deliverAllDue(t, t.Context(), mongostore.Handlers{Outbox: bus.Forward(func(mongostore.OutboxEntry) string { return "order.placed.v1" })})
 	ctx := trace.ContextWithSpanContext(t.Context(), request.SpanContext)
 	require.NoError(t, f.events.Transaction(ctx, func(ctx context.Context) error {
 		return bus.Publish(ctx, outbox.PublishOptions{Key: "k", Headers: f.Headers(ctx)}, &placedEvent{"o-2"})
@@ -160,5 +160,5 @@ func TestTracePropagatesThroughOutbox(t *testing.T) {
 		require.Equal(t, request.SpanContext.SpanID(), span.Parent.SpanID())
 		require.Contains(t, span.Attributes, attribute.String("messaging.consumer.group.name", "mailer"))
 	}
-	require.Len(t, f.collect(t)["messaging.process.duration"], 3, "forwarded, mailed, failed")
+	require.Len(t, f.collectMetrics(t)["messaging.process.duration"], 3, "forwarded, mailed, failed")
 }

@@ -104,9 +104,9 @@ func (f *fixture) spansNamed(name string) (found tracetest.SpanStubs) {
 	return found
 }
 
-// drain delivers all due entries with instrumented handlers. It uses h.Outbox if set, and no-op handlers
-// otherwise.
-func (f *fixture) drain(t *testing.T, ctx context.Context, h mongostore.Handlers) {
+// deliverAllDue delivers all due entries with instrumented handlers. Events go to h.Outbox if it is set; all
+// other handlers do nothing.
+func (f *fixture) deliverAllDue(t *testing.T, ctx context.Context, h mongostore.Handlers) {
 	t.Helper()
 	if h.Outbox == nil {
 		h.Outbox = func(context.Context, mongostore.OutboxEntry) error { return nil }
@@ -119,8 +119,8 @@ func (f *fixture) drain(t *testing.T, ctx context.Context, h mongostore.Handlers
 	require.NoError(t, err)
 }
 
-// collect returns each series' value (for a histogram, its count) by metric name and attributes.
-func (f *fixture) collect(t *testing.T) map[string]map[attribute.Set]float64 {
+// collectMetrics returns each series' value (for a histogram, its count) by metric name and attributes.
+func (f *fixture) collectMetrics(t *testing.T) map[string]map[attribute.Set]float64 {
 	t.Helper()
 	var all metricdata.ResourceMetrics
 	require.NoError(t, f.metrics.Collect(t.Context(), &all))

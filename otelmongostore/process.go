@@ -26,50 +26,49 @@ const (
 	messagingOperation = "process"
 )
 
-// delivery describes one handler call for spans and metrics.
-type delivery struct {
-	destination, group string // low cardinality, so also used as metric attributes
-	id, conversation   string
-	attempt            int
-	carried            map[string]string
+// handlerCall describes one call of a handler for spans and metrics.
+type handlerCall struct {
+	destinationName, consumerGroup string // these have few distinct values, so metrics also use them as attributes
+	messageID, conversationID      string
+	attempt                        int
+	propagatedMetadata             map[string]string
 }
 
-// processor records the spans and metrics of handler calls.
-type processor struct {
+// callRecorder records the spans and metrics of handler calls.
+type callRecorder struct {
 	Telemetry
-	tracer   trace.Tracer
-	duration messagingconv.ProcessDuration
-	consumed messagingconv.ClientConsumedMessages
+	tracer            trace.Tracer
+	durationHistogram messagingconv.ProcessDuration
+	consumedCounter   messagingconv.ClientConsumedMessages
 }
 
-func (t Telemetry) newProcessor() *processor {
-	p := &processor{Telemetry: t, tracer: t.tracer()}
+func (t Telemetry) newCallRecorder() *callRecorder {
+	p := &callRecorder{Telemetry: t, tracer: t.tracer()}
 	var err, consumedErr error
 	bounds := metric.WithExplicitBucketBoundaries(0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10) // the buckets that the semantic conventions recommend
-	p.duration, err = messagingconv.NewProcessDuration(t.meter(), bounds)
-	p.consumed, consumedErr = messagingconv.NewClientConsumedMessages(t.meter())
+	p.durationHistogram, err = messagingconv.NewProcessDuration(t.meter(), bounds)
+	p.consumedCounter, consumedErr = messagingconv.NewClientConsumedMessages(t.meter())
 	if err = errors.Join(err, consumedErr); err != nil {
-		otel.Handle(err) // the instruments are no-ops after an error
+		otel.Handle(err) // report the error and continue: an instrument that could not be created records nothing
 	}
 	return p
 }
 
-// errNoReturn is recorded for a handler that panics or calls runtime.Goexit.
-var errNoReturn = errors.New("handler panicked or called runtime.Goexit")
+var errHandlerDidNotReturn = errors.New("handler panicked or called runtime.Goexit")
 
-func (p *processor) process(ctx context.Context, d delivery, handle func(context.Context) error) (err error) {
+func (p *callRecorder) runAndRecord(ctx context.Context, d handlerCall, handle func(context.Context) error) (err error) {
 	attrs := p.metricAttributes(d)
 	ctx, span := p.startSpan(ctx, d, attrs)
 	began := time.Now()
-	err = errNoReturn
+	err = errHandlerDidNotReturn
 	defer func() {
 		if err != nil {
-			attrs = append(attrs, sanitize(semconv.ErrorType(stripWrappers(err)))...)
+			attrs = append(attrs, sanitizeAttributes(semconv.ErrorType(stripErrorWrappers(err)))...)
 			span.SetAttributes(attrs[len(attrs)-1])
 			span.SetStatus(codes.Error, texts.ErrorText(err))
 		}
-		p.duration.Record(ctx, time.Since(began).Seconds(), messagingOperation, messagingSystem, attrs...)
-		p.consumed.Add(ctx, 1, messagingOperation, messagingSystem, attrs...)
+		p.durationHistogram.Record(ctx, time.Since(began).Seconds(), messagingOperation, messagingSystem, attrs...)
+		p.consumedCounter.Add(ctx, 1, messagingOperation, messagingSystem, attrs...)
 		span.End()
 	}()
 	err = handle(ctx)
@@ -77,41 +76,41 @@ func (p *processor) process(ctx context.Context, d delivery, handle func(context
 }
 
 // metricAttributes returns the low-cardinality attributes that metrics and spans share.
-func (p *processor) metricAttributes(d delivery) []attribute.KeyValue {
-	attrs := append([]attribute.KeyValue{semconv.MessagingDestinationName(d.destination)}, p.Attributes...)
-	if d.group != "" {
-		attrs = append(attrs, semconv.MessagingConsumerGroupName(d.group))
+func (p *callRecorder) metricAttributes(d handlerCall) []attribute.KeyValue {
+	attrs := append([]attribute.KeyValue{semconv.MessagingDestinationName(d.destinationName)}, p.Attributes...)
+	if d.consumerGroup != "" {
+		attrs = append(attrs, semconv.MessagingConsumerGroupName(d.consumerGroup))
 	}
-	return sanitize(attrs...)
+	return sanitizeAttributes(attrs...)
 }
 
-// startSpan starts the span of a delivery. The span continues the trace of the commit or publisher, unless
-// NewTraces is set. It links to the span of that commit or publisher, and to the span in which the relay
+// startSpan starts the span of a handler call. Unless NewTraces is set, the span continues the trace that
+// committed or published the message. It links to the producer's span, and to the span in which the relay
 // runs, if any.
-func (p *processor) startSpan(ctx context.Context, d delivery, attrs []attribute.KeyValue) (context.Context, trace.Span) {
+func (p *callRecorder) startSpan(ctx context.Context, d handlerCall, attrs []attribute.KeyValue) (context.Context, trace.Span) {
 	relaySpan := trace.SpanContextFromContext(ctx)
-	ctx = p.propagator().Extract(ctx, propagation.MapCarrier(d.carried))
+	ctx = p.propagator().Extract(ctx, propagation.MapCarrier(d.propagatedMetadata))
 	options := []trace.SpanStartOption{
 		trace.WithSpanKind(trace.SpanKindConsumer),
 		trace.WithAttributes(attrs...),
 		trace.WithAttributes(
 			semconv.MessagingSystemKey.String(messagingSystem), semconv.MessagingOperationName(messagingOperation), semconv.MessagingOperationTypeProcess,
-			semconv.MessagingMessageID(texts.Truncate(d.id)), attribute.Int("messaging.mongostore.attempt", d.attempt),
+			semconv.MessagingMessageID(texts.Truncate(d.messageID)), attribute.Int("messaging.mongostore.attempt", d.attempt),
 		),
 	}
-	if d.conversation != "" {
-		options = append(options, trace.WithAttributes(semconv.MessagingMessageConversationID(texts.Truncate(d.conversation))))
+	if d.conversationID != "" {
+		options = append(options, trace.WithAttributes(semconv.MessagingMessageConversationID(texts.Truncate(d.conversationID))))
 	}
 	if producerSpan := trace.SpanContextFromContext(ctx); !producerSpan.Equal(relaySpan) {
-		options = append(options, trace.WithLinks(linksTo(producerSpan, relaySpan)...))
+		options = append(options, trace.WithLinks(linksToValidSpans(producerSpan, relaySpan)...))
 	}
 	if p.NewTraces {
 		options = append(options, trace.WithNewRoot())
 	}
-	return p.tracer.Start(ctx, texts.Truncate(messagingOperation+" "+d.destination), options...)
+	return p.tracer.Start(ctx, texts.Truncate(messagingOperation+" "+d.destinationName), options...)
 }
 
-func linksTo(spans ...trace.SpanContext) (links []trace.Link) {
+func linksToValidSpans(spans ...trace.SpanContext) (links []trace.Link) {
 	for _, span := range spans {
 		if span.IsValid() {
 			links = append(links, trace.Link{SpanContext: span})
@@ -120,16 +119,16 @@ func linksTo(spans ...trace.SpanContext) (links []trace.Link) {
 	return links
 }
 
-// wrapperTypes lists the error types that only wrap another error, and so make a useless error.type
-// attribute.
-var wrapperTypes = map[reflect.Type]bool{
-	reflect.TypeOf(fmt.Errorf("%w", errNoReturn)):         true,
-	reflect.TypeOf(mongostore.Permanent(errNoReturn)):     true,
-	reflect.TypeOf(mongostore.RetryAfter(0, errNoReturn)): true,
+// wrapperErrorTypes lists the error types that only wrap another error. The error.type attribute reports the
+// wrapped error's type instead.
+var wrapperErrorTypes = map[reflect.Type]bool{
+	reflect.TypeOf(fmt.Errorf("%w", errHandlerDidNotReturn)):         true,
+	reflect.TypeOf(mongostore.Permanent(errHandlerDidNotReturn)):     true,
+	reflect.TypeOf(mongostore.RetryAfter(0, errHandlerDidNotReturn)): true,
 }
 
-func stripWrappers(err error) error {
-	for wrapperTypes[reflect.TypeOf(err)] && errors.Unwrap(err) != nil {
+func stripErrorWrappers(err error) error {
+	for wrapperErrorTypes[reflect.TypeOf(err)] && errors.Unwrap(err) != nil {
 		err = errors.Unwrap(err)
 	}
 	return err

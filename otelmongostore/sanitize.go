@@ -6,9 +6,9 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// sanitize returns a copy of attributes in which all text is valid UTF-8 of bounded length. OTLP exporters drop
+// sanitizeAttributes returns a copy of attributes in which all text is valid UTF-8 of bounded length. OTLP exporters drop
 // a whole batch for one invalid string, and collectors reject batches that are too large.
-func sanitize(attributes ...attribute.KeyValue) []attribute.KeyValue {
+func sanitizeAttributes(attributes ...attribute.KeyValue) []attribute.KeyValue {
 	clean := make([]attribute.KeyValue, len(attributes))
 	for i, a := range attributes {
 		clean[i] = attribute.KeyValue{Key: attribute.Key(texts.Truncate(string(a.Key))), Value: sanitizeValue(a.Value)}

@@ -14,20 +14,20 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// unexportable is invalid UTF-8, and has a multi-byte character across the length limit.
-var unexportable = "\xff!" + strings.Repeat("€", 5000)
+// unexportableText is invalid UTF-8, and has a multi-byte character that straddles the length limit.
+var unexportableText = "\xff!" + strings.Repeat("€", 5000)
 
 type unexportableError struct{}
 
-func (unexportableError) Error() string     { return unexportable }
-func (unexportableError) ErrorType() string { return unexportable }
+func (unexportableError) Error() string     { return unexportableText }
+func (unexportableError) ErrorType() string { return unexportableText }
 
 func TestUserTextIsValidAndBounded(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.Attributes = []attribute.KeyValue{
-		attribute.String(unexportable, unexportable), attribute.StringSlice("list", []string{unexportable}),
-		attribute.Slice("nested", attribute.SliceValue(attribute.StringValue(unexportable))), attribute.Int("shard", 7),
+		attribute.String(unexportableText, unexportableText), attribute.StringSlice("list", []string{unexportableText}),
+		attribute.Slice("nested", attribute.SliceValue(attribute.StringValue(unexportableText))), attribute.Int("shard", 7),
 	}
 	_, err := f.Watch(f.store)
 	require.NoError(t, err)
@@ -35,11 +35,11 @@ func TestUserTextIsValidAndBounded(t *testing.T) {
 	handlers := f.Handlers(mongostore.Handlers{
 		Outbox: func(context.Context, mongostore.OutboxEntry) error { return failure },
 		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return failure },
-		Timer:  func(context.Context, mongostore.Timer) error { panic(unexportable) },
+		Timer:  func(context.Context, mongostore.Timer) error { panic(unexportableText) },
 	})
-	require.Equal(t, failure, handlers.Outbox(t.Context(), mongostore.OutboxEntry{ExecutionID: unexportable}), "the relay gets the original")
-	require.Equal(t, failure, handlers.Spawn(t.Context(), mongostore.SpawnEntry{ParentID: unexportable}))
-	require.PanicsWithValue(t, unexportable, func() { _ = handlers.Timer(t.Context(), mongostore.Timer{Path: unexportable}) })
+	require.Equal(t, failure, handlers.Outbox(t.Context(), mongostore.OutboxEntry{ExecutionID: unexportableText}), "the relay gets the original")
+	require.Equal(t, failure, handlers.Spawn(t.Context(), mongostore.SpawnEntry{ParentID: unexportableText}))
+	require.PanicsWithValue(t, unexportableText, func() { _ = handlers.Timer(t.Context(), mongostore.Timer{Path: unexportableText}) })
 
 	bus, err := outbox.NewBus(f.events, outbox.BusConfig{})
 	require.NoError(t, err)
@@ -59,14 +59,14 @@ func TestUserTextIsValidAndBounded(t *testing.T) {
 		requireExportableAttributes(t, span.Attributes)
 		require.Contains(t, span.Attributes, attribute.Int("shard", 7))
 	}
-	metrics := f.collect(t)
+	metrics := f.collectMetrics(t)
 	require.Contains(t, metrics, "mongostore.due")
 	for _, series := range metrics {
 		for attributes := range series {
 			requireExportableAttributes(t, attributes.ToSlice())
 		}
 	}
-	require.Equal(t, unexportable, f.Attributes[0].Value.AsString(), "the caller's slice is not modified")
+	require.Equal(t, unexportableText, f.Attributes[0].Value.AsString(), "the caller's slice is not modified")
 }
 
 func requireExportableAttributes(t *testing.T, attributes []attribute.KeyValue) {

@@ -13,30 +13,30 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// backlog holds the Stats fields that both stores have in common.
+// backlog holds the Stats fields that the execution store and the outbox store have in common.
 type backlog struct {
-	due, leased, longRunning, backingOff, dead int64
-	oldestDue                                  time.Time // zero if nothing is due
+	dueCount, leasedCount, longRunningCount, backingOffCount, deadLetterCount int64
+	oldestDueAt                                                               time.Time // zero if nothing is due
 }
 
-var gauges = []struct {
+var backlogGauges = []struct {
 	name, unit, description string
 	value                   func(backlog) float64
 }{
-	{"mongostore.due", "{item}", "Number of executions or outbox deliveries that can be claimed now.", func(b backlog) float64 { return float64(b.due) }},
-	{"mongostore.leased", "{item}", "Number of executions or outbox deliveries leased to a worker.", func(b backlog) float64 { return float64(b.leased) }},
-	{"mongostore.long_running", "{item}", "Number of executions or outbox deliveries whose handler has run for StuckAfter or longer.", func(b backlog) float64 { return float64(b.longRunning) }},
-	{"mongostore.backing_off", "{item}", "Number of executions or outbox deliveries waiting for a retry after a handler error.", func(b backlog) float64 { return float64(b.backingOff) }},
-	{"mongostore.dead", "{item}", "Number of dead-lettered entries or outbox deliveries.", func(b backlog) float64 { return float64(b.dead) }},
-	{"mongostore.oldest_due.age", "s", "Time that the oldest due execution or outbox delivery has waited.", backlog.oldestDueAge},
+	{"mongostore.due", "{item}", "Number of executions or outbox deliveries that can be claimed now.", func(b backlog) float64 { return float64(b.dueCount) }},
+	{"mongostore.leased", "{item}", "Number of executions or outbox deliveries leased to a worker.", func(b backlog) float64 { return float64(b.leasedCount) }},
+	{"mongostore.long_running", "{item}", "Number of executions or outbox deliveries whose handler has run for StuckAfter or longer.", func(b backlog) float64 { return float64(b.longRunningCount) }},
+	{"mongostore.backing_off", "{item}", "Number of executions or outbox deliveries waiting for a retry after a handler error.", func(b backlog) float64 { return float64(b.backingOffCount) }},
+	{"mongostore.dead", "{item}", "Number of dead-lettered entries or outbox deliveries.", func(b backlog) float64 { return float64(b.deadLetterCount) }},
+	{"mongostore.oldest_due.age", "s", "Time that the oldest due execution or outbox delivery has waited.", backlog.oldestDueAgeSeconds},
 }
 
-// oldestDueAge returns how long the oldest due item has waited, in seconds.
-func (b backlog) oldestDueAge() float64 {
-	if b.oldestDue.IsZero() {
+// oldestDueAgeSeconds returns how long the oldest due item has waited, in seconds.
+func (b backlog) oldestDueAgeSeconds() float64 {
+	if b.oldestDueAt.IsZero() {
 		return 0
 	}
-	return max(time.Since(b.oldestDue).Seconds(), 0) // oldestDue can be in the future
+	return max(time.Since(b.oldestDueAt).Seconds(), 0) // oldestDueAt can be in the future
 }
 
 // Watch registers gauges that report a store's backlog from Store.Stats whenever metrics are collected. Their
@@ -55,7 +55,7 @@ func (b backlog) oldestDueAge() float64 {
 // reported and the error goes to otel.Handle. Unregister the returned registration before disconnecting the
 // client. Returns an error if the MeterProvider cannot register the gauges.
 func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
-	return t.watch("executions", func(ctx context.Context) (backlog, error) {
+	return t.registerBacklogGauges("executions", func(ctx context.Context) (backlog, error) {
 		st, err := store.Stats(ctx)
 		return backlog{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
 	})
@@ -64,59 +64,59 @@ func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 // WatchOutbox is [Telemetry.Watch] for package outbox. It counts deliveries, and mongostore.store is
 // "outbox". Returns an error if the MeterProvider cannot register the gauges.
 func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error) {
-	return t.watch("outbox", func(ctx context.Context) (backlog, error) {
+	return t.registerBacklogGauges("outbox", func(ctx context.Context) (backlog, error) {
 		st, err := store.Stats(ctx)
 		return backlog{st.Due, st.Processing, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
 	})
 }
 
 const (
-	statsTimeout     = 5 * time.Second // a slow Stats query delays all metrics of the process
-	statsCacheFactor = 20              // a result is cached for this multiple of its query's duration
+	statsTimeout            = 5 * time.Second // kept short, because a slow Stats query delays all metrics of the process
+	statsCacheTTLMultiplier = 20              // a result is cached for this many times as long as its query took
 )
 
 // statsCache rate-limits Stats queries by caching the last result.
 type statsCache struct {
-	query func(context.Context) (backlog, error)
+	queryBacklog func(context.Context) (backlog, error)
 
-	mu      sync.Mutex
-	result  backlog
-	err     error
-	expires time.Time // when the cached result expires
+	mu            sync.Mutex
+	cachedBacklog backlog
+	cachedErr     error
+	expiresAt     time.Time
 }
 
 func (c *statsCache) get(ctx context.Context) (backlog, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if start := time.Now(); !start.Before(c.expires) {
+	if start := time.Now(); !start.Before(c.expiresAt) {
 		ctx, cancel := context.WithTimeout(ctx, statsTimeout)
 		defer cancel()
-		c.result, c.err = c.query(ctx)
-		c.expires = time.Now().Add(statsCacheFactor * time.Since(start))
+		c.cachedBacklog, c.cachedErr = c.queryBacklog(ctx)
+		c.expiresAt = time.Now().Add(statsCacheTTLMultiplier * time.Since(start))
 	}
-	return c.result, c.err
+	return c.cachedBacklog, c.cachedErr
 }
 
-func (t Telemetry) watch(store string, read func(context.Context) (backlog, error)) (metric.Registration, error) {
+func (t Telemetry) registerBacklogGauges(store string, read func(context.Context) (backlog, error)) (metric.Registration, error) {
 	meter := t.meter()
-	observed := make([]metric.Float64Observable, len(gauges))
-	instruments := make([]metric.Observable, len(gauges))
-	for i, g := range gauges {
+	observed := make([]metric.Float64Observable, len(backlogGauges))
+	instruments := make([]metric.Observable, len(backlogGauges))
+	for i, g := range backlogGauges {
 		gauge, err := meter.Float64ObservableGauge(g.name, metric.WithUnit(g.unit), metric.WithDescription(g.description))
 		if err != nil {
 			return nil, err
 		}
 		observed[i], instruments[i] = gauge, gauge
 	}
-	attributes := metric.WithAttributes(append([]attribute.KeyValue{attribute.String("mongostore.store", store)}, sanitize(t.Attributes...)...)...)
-	stats := &statsCache{query: read}
+	attributes := metric.WithAttributes(append([]attribute.KeyValue{attribute.String("mongostore.store", store)}, sanitizeAttributes(t.Attributes...)...)...)
+	stats := &statsCache{queryBacklog: read}
 	return meter.RegisterCallback(func(ctx context.Context, o metric.Observer) error {
 		current, err := stats.get(ctx)
 		if err != nil {
 			otel.Handle(err) // returning the error would block the export of all other metrics
 			return nil
 		}
-		for i, g := range gauges {
+		for i, g := range backlogGauges {
 			o.ObserveFloat64(observed[i], g.value(current), attributes)
 		}
 		return nil

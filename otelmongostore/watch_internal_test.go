@@ -16,18 +16,18 @@ func TestStatsCacheRateLimitsSlowQueries(t *testing.T) {
 
 func testStatsCacheRateLimitsSlowQueries(t *testing.T) {
 	queries := 0
-	slow := &statsCache{query: func(context.Context) (backlog, error) {
+	slow := &statsCache{queryBacklog: func(context.Context) (backlog, error) {
 		queries++
 		time.Sleep(50 * time.Millisecond) // simulates a slow query
-		return backlog{due: int64(queries)}, nil
+		return backlog{dueCount: int64(queries)}, nil
 	}}
 	for range 5 {
 		result, err := slow.get(t.Context())
 		require.NoError(t, err)
-		require.EqualValues(t, 1, result.due, "the cached result is returned")
+		require.EqualValues(t, 1, result.dueCount, "the cached result is returned")
 	}
-	time.Sleep(statsCacheFactor * 50 * time.Millisecond)
+	time.Sleep(statsCacheTTLMultiplier * 50 * time.Millisecond)
 	result, err := slow.get(t.Context())
 	require.NoError(t, err)
-	require.EqualValues(t, 2, result.due)
+	require.EqualValues(t, 2, result.dueCount)
 }

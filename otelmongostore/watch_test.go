@@ -19,16 +19,16 @@ func TestWatchReportsBacklog(t *testing.T) {
 	require.NoError(t, err)
 	_, err = f.WatchOutbox(f.events)
 	require.NoError(t, err)
-	f.commitInSpan(t, "dead", emit("1"))
-	f.drain(t, t.Context(), mongostore.Handlers{Outbox: func(context.Context, mongostore.OutboxEntry) error { return mongostore.Permanent(errors.New("no")) }})
-	f.commitInSpan(t, "due", emit("1"))
-	f.commitInSpan(t, "due too", emit("1"))
+	f.commitInSpan(t, "dead", changesEmitting("1"))
+	f.deliverAllDue(t, t.Context(), mongostore.Handlers{Outbox: func(context.Context, mongostore.OutboxEntry) error { return mongostore.Permanent(errors.New("no")) }})
+	f.commitInSpan(t, "due", changesEmitting("1"))
+	f.commitInSpan(t, "due too", changesEmitting("1"))
 	require.NoError(t, f.events.Transaction(t.Context(), func(ctx context.Context) error {
 		return f.events.Append(ctx, outbox.Message{ID: "e", Type: "t", Payload: 1, Handlers: []string{"h"}})
 	}))
 	time.Sleep(10 * time.Millisecond) // makes the oldest due age positive
 
-	metrics := f.collect(t)
+	metrics := f.collectMetrics(t)
 	executionAttrs, outboxAttrs := attributeSet("mongostore.store", "executions"), attributeSet("mongostore.store", "outbox")
 	for name, want := range map[string]float64{"mongostore.due": 2, "mongostore.leased": 0, "mongostore.long_running": 0, "mongostore.backing_off": 0, "mongostore.dead": 1} {
 		require.Equal(t, want, metrics[name][executionAttrs], name)
@@ -39,7 +39,7 @@ func TestWatchReportsBacklog(t *testing.T) {
 	require.Positive(t, metrics["mongostore.oldest_due.age"][outboxAttrs])
 
 	require.NoError(t, executions.Unregister())
-	require.NotContains(t, f.collect(t)["mongostore.due"], executionAttrs)
+	require.NotContains(t, f.collectMetrics(t)["mongostore.due"], executionAttrs)
 }
 
 func TestStatsErrorDoesNotBlockOtherMetrics(t *testing.T) {
@@ -52,9 +52,9 @@ func TestStatsErrorDoesNotBlockOtherMetrics(t *testing.T) {
 	_, err = f.Watch(store)
 	require.NoError(t, err)
 	require.NoError(t, client.Disconnect(t.Context()))
-	f.commitInSpan(t, "o", emit("1"))
-	f.drain(t, t.Context(), mongostore.Handlers{})
-	metrics := f.collect(t)
+	f.commitInSpan(t, "o", changesEmitting("1"))
+	f.deliverAllDue(t, t.Context(), mongostore.Handlers{})
+	metrics := f.collectMetrics(t)
 	require.NotContains(t, metrics, "mongostore.due")
 	require.Len(t, metrics["messaging.process.duration"], 1)
 }

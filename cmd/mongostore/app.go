@@ -12,35 +12,34 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// app holds the global flags and the connection of one invocation.
+// app holds the global flags and the MongoDB connection of one run of the program.
 type app struct {
 	environment
-	uri, db, prefix, outboxPrefix string
+	uri, dbName, collectionPrefix, outboxPrefix string
 
 	usesDefaultDB bool // neither -db, MONGOSTORE_DB nor the URI names a database
-	outbox        bool // operate on the outbox store instead of the execution store
-	json          bool
-	yes           bool
+	useOutbox     bool // operate on the outbox store instead of the execution store
+	jsonOutput    bool
+	applyChanges  bool // -yes: apply changes instead of doing a dry run
 
-	client        *mongo.Client
-	store         *mongostore.Store // the execution store; nil until opened
-	deleteCounter deleteCounter
+	client         *mongo.Client
+	executionStore *mongostore.Store // nil until the execution store is opened
+	deleteCounter  deleteCounter
 }
 
-// command describes a subcommand.
-type command struct {
-	name        string
-	args        string // argument synopsis for the help
-	minArgs     int
-	maxArgs     int // negative means unlimited
-	summary     string
-	defineFlags func(*flag.FlagSet) action
+type subcommand struct {
+	name         string
+	argsSynopsis string // positional arguments as the help shows them, such as "ID"
+	minArgs      int
+	maxArgs      int // negative means unlimited
+	summary      string
+	defineFlags  func(*flag.FlagSet) commandFunc
 }
 
-// action runs a subcommand after its flags have been parsed.
-type action func(ctx context.Context, a *app, args []string) error
+// commandFunc runs a subcommand after its flags have been parsed.
+type commandFunc func(ctx context.Context, a *app, args []string) error
 
-var commands = []command{
+var subcommands = []subcommand{
 	{"doctor", "", 0, 0, "check for common problems and suggest fixes", doctorCommand},
 	{"stats", "", 0, 0, "count pending, failing and dead-lettered entries", statsCommand},
 	{"stuck", "", 0, 0, "list failing and long-running entries with their last error", stuckCommand},
@@ -54,10 +53,10 @@ var commands = []command{
 	{"watch", "", 0, 0, "print counts periodically to follow a backlog", watchCommand},
 }
 
-// run parses the command line and runs the subcommand.
-func (a *app) run(ctx context.Context, args []string) error {
-	a.uri, a.db = a.getenv("MONGOSTORE_URI"), a.getenv("MONGOSTORE_DB")
-	a.prefix, a.outboxPrefix = a.getenv("MONGOSTORE_PREFIX"), a.getenv("MONGOSTORE_OUTBOX_PREFIX")
+// runCommandLine parses the arguments and runs the subcommand that they name.
+func (a *app) runCommandLine(ctx context.Context, args []string) error {
+	a.uri, a.dbName = a.getenv("MONGOSTORE_URI"), a.getenv("MONGOSTORE_DB")
+	a.collectionPrefix, a.outboxPrefix = a.getenv("MONGOSTORE_PREFIX"), a.getenv("MONGOSTORE_OUTBOX_PREFIX")
 	globalFlags := a.globalFlagSet("mongostore")
 	if err := globalFlags.Parse(args); err != nil {
 		return a.handleUsageError(err, nil)
@@ -66,13 +65,13 @@ func (a *app) run(ctx context.Context, args []string) error {
 	if len(args) == 0 || args[0] == "help" {
 		return a.printHelp(args)
 	}
-	cmd := findCommand(args[0])
+	cmd := findSubcommand(args[0])
 	if cmd == nil {
 		return usageErrorf("unknown command; see `mongostore help`") // do not echo the argument: it may be a connection string
 	}
 	flags := a.globalFlagSet(cmd.name)
 	act := cmd.defineFlags(flags)
-	args, err := parseInterleaved(flags, args[1:])
+	args, err := parseInterleavedFlags(flags, args[1:])
 	if err == nil {
 		err = a.validateArgs(cmd, flags, args)
 	}
@@ -82,9 +81,9 @@ func (a *app) run(ctx context.Context, args []string) error {
 	return act(ctx, a, args)
 }
 
-func findCommand(name string) *command {
-	if i := slices.IndexFunc(commands, func(c command) bool { return c.name == name }); i >= 0 {
-		return &commands[i]
+func findSubcommand(name string) *subcommand {
+	if i := slices.IndexFunc(subcommands, func(c subcommand) bool { return c.name == name }); i >= 0 {
+		return &subcommands[i]
 	}
 	return nil
 }
@@ -94,17 +93,17 @@ func (a *app) globalFlagSet(name string) *flag.FlagSet {
 	flags := flag.NewFlagSet(name, flag.ContinueOnError)
 	flags.SetOutput(io.Discard) // the flag package's usage text would print the URI, which may contain a password
 	flags.StringVar(&a.uri, "uri", a.uri, "")
-	flags.StringVar(&a.db, "db", a.db, "")
-	flags.StringVar(&a.prefix, "prefix", a.prefix, "")
+	flags.StringVar(&a.dbName, "db", a.dbName, "")
+	flags.StringVar(&a.collectionPrefix, "prefix", a.collectionPrefix, "")
 	flags.StringVar(&a.outboxPrefix, "outbox-prefix", a.outboxPrefix, "")
-	flags.BoolVar(&a.outbox, "outbox", a.outbox, "")
-	flags.BoolVar(&a.json, "json", a.json, "")
-	flags.BoolVar(&a.yes, "yes", a.yes, "")
+	flags.BoolVar(&a.useOutbox, "outbox", a.useOutbox, "")
+	flags.BoolVar(&a.jsonOutput, "json", a.jsonOutput, "")
+	flags.BoolVar(&a.applyChanges, "yes", a.applyChanges, "")
 	return flags
 }
 
-// parseInterleaved parses flags that may appear anywhere before "--", and returns the positional arguments.
-func parseInterleaved(flags *flag.FlagSet, args []string) (positional []string, err error) {
+// parseInterleavedFlags parses flags that may appear anywhere before "--", and returns the positional arguments.
+func parseInterleavedFlags(flags *flag.FlagSet, args []string) (positional []string, err error) {
 	for {
 		if err := flags.Parse(args); err != nil {
 			return nil, err
@@ -132,12 +131,12 @@ var extraArgsHints = map[string]string{
 }
 
 // validateArgs rejects flags that do not apply to the selected store, and a wrong number of arguments.
-func (a *app) validateArgs(cmd *command, flags *flag.FlagSet, args []string) (err error) {
+func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) (err error) {
 	flags.Visit(func(f *flag.Flag) {
 		switch forOutbox, storeSpecific := storeSpecificFlags[f.Name]; {
-		case storeSpecific && forOutbox && !a.outbox:
+		case storeSpecific && forOutbox && !a.useOutbox:
 			err = usageErrorf("-%s requires -outbox", f.Name)
-		case storeSpecific && !forOutbox && a.outbox:
+		case storeSpecific && !forOutbox && a.useOutbox:
 			err = usageErrorf("-%s cannot be used with -outbox", f.Name)
 		}
 	})
@@ -145,15 +144,15 @@ func (a *app) validateArgs(cmd *command, flags *flag.FlagSet, args []string) (er
 	case err != nil:
 		return err
 	case len(args) < cmd.minArgs:
-		return usageErrorf("%s requires %s", cmd.name, cmd.args)
+		return usageErrorf("%s requires %s", cmd.name, cmd.argsSynopsis)
 	case cmd.maxArgs >= 0 && len(args) > cmd.maxArgs:
-		return &failure{exitUsage, "too many arguments for " + cmd.name, extraArgsHints[cmd.name]}
+		return &exitError{exitUsage, "too many arguments for " + cmd.name, extraArgsHints[cmd.name]}
 	}
 	return nil
 }
 
-// handleUsageError prints the help for -h. Otherwise it returns err with a pointer to the help.
-func (a *app) handleUsageError(err error, cmd *command) error {
+// handleUsageError prints the help if err is flag.ErrHelp. Otherwise it adds "see mongostore help" to err.
+func (a *app) handleUsageError(err error, cmd *subcommand) error {
 	args := []string{"help"}
 	if cmd != nil {
 		args = append(args, cmd.name)

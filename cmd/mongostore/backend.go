@@ -13,30 +13,30 @@ import (
 
 // backend is the interface that the subcommands use for both the execution store and the outbox store.
 type backend interface {
-	stats(ctx context.Context) (stats, error)
-	// columns returns the table header for rows.
-	columns() []string
-	rows(ctx context.Context, f listFilter) iter.Seq2[row, error]
-	// stuckEntries yields the failing and long-running entries, the longest stuck first.
+	readStats(ctx context.Context) (storeStats, error)
+	// listColumns returns the column headings of the table that the list subcommand prints.
+	listColumns() []string
+	listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error]
+	// stuckEntries yields the entries whose handler is failing or long-running, the longest stuck first.
 	stuckEntries(ctx context.Context) iter.Seq2[entry, error]
-	deadEntries(ctx context.Context, s deadLetterFilter) iter.Seq2[entry, error]
-	// findDead and findPending look up an entry by ID. They return a *failure if it does not exist.
-	findDead(ctx context.Context, id string) (entry, error)
-	findPending(ctx context.Context, id string) (entry, error)
+	deadLetters(ctx context.Context, s deadLetterFilter) iter.Seq2[entry, error]
+	// findDeadLetter and findPendingEntry look up an entry by ID. If there is none, they return an *exitError.
+	findDeadLetter(ctx context.Context, id string) (entry, error)
+	findPendingEntry(ctx context.Context, id string) (entry, error)
 	requeue(ctx context.Context, some []entry) (int, error)
 	bury(ctx context.Context, e entry, cause error) error
 	countPurgeable(ctx context.Context, p purgeFilter) (int64, error)
 	purge(ctx context.Context, p purgeFilter) (int64, error)
 }
 
-// row is one line of the output of list. With -json, the value itself is encoded.
-type row interface{ cells(a *app) []string }
+// listRow is one line of the list subcommand's output. With -json, the row itself is encoded as JSON.
+type listRow interface{ tableCells(a *app) []string }
 
-// entry is a pending or dead-lettered event, child or timer of an execution, or a delivery of the outbox.
-// Scripts depend on its JSON field names.
+// entry is a unit of work as the command prints it: an execution's event, child or timer, or an outbox
+// delivery. It is pending or dead-lettered. Scripts depend on its JSON field names.
 type entry struct {
 	ID        string `json:"id"`
-	Kind      string `json:"kind"`                // event, child, timer or delivery; execution if a running handler's entry is gone
+	Kind      string `json:"kind"`                // event, child, timer or delivery; "execution" if a handler still runs for an entry that was removed
 	Execution string `json:"execution,omitempty"` // ID of the execution that holds the entry
 	Target    string `json:"target,omitempty"`    // the event's target ID, the child's ID or the timer's path
 	Handler   string `json:"handler,omitempty"`   // Handler, Type, Key and Status are set only for outbox deliveries
@@ -51,30 +51,30 @@ type entry struct {
 	LeasedUntil  time.Time       `json:"leased_until,omitzero"`
 	RunningSince time.Time       `json:"running_since,omitzero"`
 	BuriedAt     time.Time       `json:"buried_at,omitzero"`
-	Content      json.RawMessage `json:"content,omitempty"` // the event, or the child's input
+	Content      json.RawMessage `json:"content,omitempty"` // the event's payload, or the child execution's input
 
-	source mongostore.Entry
+	storeEntry mongostore.Entry
 }
 
-// withoutPayload returns e without its event, input and error, to save memory in large selections.
+// withoutPayload returns e without its event, input and error text, to save memory in a large requeue.
 func (e entry) withoutPayload() entry {
-	switch source := e.source.(type) {
+	switch source := e.storeEntry.(type) {
 	case mongostore.OutboxEntry:
 		source.Event = nil
-		e.source = source
+		e.storeEntry = source
 	case mongostore.SpawnEntry:
 		source.Input = nil
-		e.source = source
+		e.storeEntry = source
 	}
 	e.Error = ""
 	return e
 }
 
-// summary describes the entry's target, attempts and delivery state in a few words.
-func (e entry) summary(a *app) string {
+// statusSummary describes the entry's target, attempts and delivery state in a few words.
+func (e entry) statusSummary(a *app) string {
 	var words []string
 	if e.Target != "" && e.Kind != "timer" { // a timer's ID already contains its path
-		words = append(words, "for "+quoteID(e.Target))
+		words = append(words, "for "+shellQuoteID(e.Target))
 	}
 	if e.Attempts > 0 {
 		attempts := pluralize(e.Attempts, "attempt", "attempts")
@@ -109,8 +109,8 @@ func (e entry) summary(a *app) string {
 
 // print writes the entry's ID and summary, on two lines if the terminal is too narrow, followed by its error.
 func (e entry) print(a *app) {
-	id, separator, summary := quoteID(e.ID), "  ", e.summary(a)
-	if a.width > 0 && utf8.RuneCountInString(id+separator+summary) > a.width {
+	id, separator, summary := shellQuoteID(e.ID), "  ", e.statusSummary(a)
+	if a.terminalColumns > 0 && utf8.RuneCountInString(id+separator+summary) > a.terminalColumns {
 		separator = "\n    "
 	}
 	a.printf("%s\n", strings.TrimSpace(id+separator+summary))
@@ -119,27 +119,27 @@ func (e entry) print(a *app) {
 	}
 }
 
-// stats holds a store's counts in display order, and the earliest due time.
-type stats struct {
-	counts    []statCount
-	oldestDue time.Time
-	at        time.Time // time of the sample; set only by watch -json
+// storeStats holds a store's counts in display order, and the earliest time at which an entry is due.
+type storeStats struct {
+	counts      []statCount
+	oldestDueAt time.Time
+	sampledAt   time.Time // set only for the JSON output of the watch subcommand
 }
 
 type statCount struct {
-	name        string
-	n           int64
-	description string
-	listArgs    string // arguments of the mongostore command that lists the counted items
+	name          string
+	value         int64
+	description   string
+	suggestedArgs string // arguments of the mongostore command to suggest if the count is not zero
 }
 
 // MarshalJSON encodes the stats as one object with a field per count.
-func (s stats) MarshalJSON() ([]byte, error) {
+func (s storeStats) MarshalJSON() ([]byte, error) {
 	object := map[string]any{}
 	for _, c := range s.counts {
-		object[c.name] = c.n
+		object[c.name] = c.value
 	}
-	for name, t := range map[string]time.Time{"oldest_due": s.oldestDue, "at": s.at} {
+	for name, t := range map[string]time.Time{"oldest_due": s.oldestDueAt, "at": s.sampledAt} {
 		if !t.IsZero() {
 			object[name] = t
 		}

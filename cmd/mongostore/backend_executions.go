@@ -22,9 +22,9 @@ type executionBackend struct {
 	app *app
 }
 
-func (x *executionBackend) stats(ctx context.Context) (stats, error) {
+func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {
 	s, err := x.Stats(ctx)
-	return stats{oldestDue: s.OldestDue, counts: []statCount{
+	return storeStats{oldestDueAt: s.OldestDue, counts: []statCount{
 		{"pending", s.Pending, "executions with pending entries (due now or later)", ""},
 		{"due", s.Due, "due (a relay can claim them now)", ""},
 		{"leased", s.Leased, "leased by a relay", ""},
@@ -34,7 +34,7 @@ func (x *executionBackend) stats(ctx context.Context) (stats, error) {
 	}}, err
 }
 
-// executionRow is an execution in the output of list. Scripts depend on its JSON field names.
+// executionRow is an execution as the list subcommand prints it. Scripts depend on its JSON field names.
 type executionRow struct {
 	ID         string            `json:"id"`
 	Definition string            `json:"definition,omitempty"`
@@ -60,22 +60,22 @@ func newExecutionRow(s mongostore.Summary) executionRow {
 	return row
 }
 
-func (x *executionBackend) columns() []string {
+func (x *executionBackend) listColumns() []string {
 	return []string{"UPDATED", "STATUS", "DEFINITION", "ID"}
 }
 
-// cells returns the table cells. The ID comes last because it may be long and users copy it.
-func (e executionRow) cells(a *app) []string {
+// tableCells puts the ID last, because an ID may be long and users copy it.
+func (e executionRow) tableCells(a *app) []string {
 	status := e.Status
 	if e.Damage != "" {
 		status = "(damaged)"
 	}
 	const maxCellWidth = 24
-	return []string{a.formatAge(e.UpdatedAt), truncate(escapeLine(status), maxCellWidth), truncate(escapeLine(e.Definition), maxCellWidth), quoteID(e.ID)}
+	return []string{a.formatAge(e.UpdatedAt), truncate(escapeLine(status), maxCellWidth), truncate(escapeLine(e.Definition), maxCellWidth), shellQuoteID(e.ID)}
 }
 
-func (x *executionBackend) rows(ctx context.Context, f listFilter) iter.Seq2[row, error] {
-	return func(yield func(row, error) bool) {
+func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error] {
+	return func(yield func(listRow, error) bool) {
 		for s, err := range x.All(ctx, f.executionOptions()) {
 			if !yield(newExecutionRow(s), err) {
 				return
@@ -85,7 +85,7 @@ func (x *executionBackend) rows(ctx context.Context, f listFilter) iter.Seq2[row
 }
 
 func newEntry(source mongostore.Entry, attempts int) entry {
-	e := entry{ID: source.EntryID(), Attempts: attempts, source: source}
+	e := entry{ID: source.EntryID(), Attempts: attempts, storeEntry: source}
 	switch source := source.(type) {
 	case mongostore.OutboxEntry:
 		e.Kind, e.Execution, e.Target = "event", source.ExecutionID, source.TargetID
@@ -99,7 +99,7 @@ func newEntry(source mongostore.Entry, attempts int) entry {
 
 // withContent returns e with Content set to the event, or to the child's input.
 func (e entry) withContent() entry {
-	switch source := e.source.(type) {
+	switch source := e.storeEntry.(type) {
 	case mongostore.OutboxEntry:
 		e.Content = jsonOrBase64(source.Event)
 	case mongostore.SpawnEntry:
@@ -108,7 +108,7 @@ func (e entry) withContent() entry {
 	return e
 }
 
-// jsonOrBase64 returns data unchanged if it is JSON. The output of other codecs becomes a base64 string.
+// jsonOrBase64 returns data unchanged if it is valid JSON, and otherwise as a JSON string in base64.
 func jsonOrBase64(data []byte) json.RawMessage {
 	if len(data) > 0 && !json.Valid(data) {
 		data, _ = json.Marshal(data) // marshaling a byte slice cannot fail
@@ -151,9 +151,9 @@ func (x *executionBackend) stuckEntries(ctx context.Context) iter.Seq2[entry, er
 	})
 }
 
-func (x *executionBackend) deadEntries(ctx context.Context, s deadLetterFilter) iter.Seq2[entry, error] {
+func (x *executionBackend) deadLetters(ctx context.Context, s deadLetterFilter) iter.Seq2[entry, error] {
 	return s.filterByCause(paginate(entryFromDeadLetter, func(cursor string) ([]mongostore.DeadLetter, string, error) {
-		page, err := x.DeadLetters(ctx, mongostore.DeadLetterOptions{ExecutionID: s.execution, Cursor: cursor})
+		page, err := x.DeadLetters(ctx, mongostore.DeadLetterOptions{ExecutionID: s.executionID, Cursor: cursor})
 		if err != nil {
 			return nil, "", err
 		}
@@ -180,9 +180,9 @@ func paginate[T any](toEntry func(T) entry, fetchPage func(cursor string) ([]T, 
 	}
 }
 
-func (x *executionBackend) findDead(ctx context.Context, id string) (entry, error) {
+func (x *executionBackend) findDeadLetter(ctx context.Context, id string) (entry, error) {
 	if owner := executionIDOf(id); owner != "" {
-		for e, err := range x.deadEntries(ctx, deadLetterFilter{execution: owner}) {
+		for e, err := range x.deadLetters(ctx, deadLetterFilter{executionID: owner}) {
 			if err != nil || e.ID == id {
 				return e, err
 			}
@@ -191,7 +191,7 @@ func (x *executionBackend) findDead(ctx context.Context, id string) (entry, erro
 	return entry{}, notFoundError("dead letter", id, "dead")
 }
 
-func (x *executionBackend) findPending(ctx context.Context, id string) (entry, error) {
+func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (entry, error) {
 	in, err := x.Inspect(ctx, executionIDOf(id))
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrInvalid) {
 		return entry{}, notFoundError("entry", id, "stuck")
@@ -207,7 +207,8 @@ func (x *executionBackend) findPending(ctx context.Context, id string) (entry, e
 	return entry{}, notFoundError("entry", id, "stuck")
 }
 
-// pendingEntries returns an execution's entries in delivery order, with the details of a stuck entry.
+// pendingEntries returns an execution's undelivered entries in delivery order. If one of them is stuck, that
+// entry includes its attempts and last error.
 func pendingEntries(in *mongostore.Inspection) (all []entry) {
 	for _, e := range in.Spawns {
 		all = append(all, newEntry(e, 0))
@@ -228,18 +229,18 @@ func pendingEntries(in *mongostore.Inspection) (all []entry) {
 }
 
 func notFoundError(noun, id, listArgs string) error {
-	return &failure{exitNotFound, noun + " " + quoteID(id) + " not found", "run `mongostore " + listArgs + "` to list the IDs"}
+	return &exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", "run `mongostore " + listArgs + "` to list the IDs"}
 }
 
 // executionIDOf extracts the execution ID from an entry ID, or returns "" if id is not an entry ID.
 func executionIDOf(id string) string {
 	kind, rest, _ := strings.Cut(id, ":")
 	parts := strings.Split(rest, ":")
-	suffixParts := 1 // the sequence number
+	suffixParts := 1 // an event or spawn ID ends with a sequence number
 	if kind == "timeout" {
-		suffixParts = 2 // the path and the fire time, which never parses as an integer
+		suffixParts = 2 // a timer ID ends with the timer's path and its fire time, which is never an integer
 		if colons, err := strconv.Atoi(parts[len(parts)-1]); err == nil && colons > 0 {
-			suffixParts = 3 + colons // a path with colons is followed by the fire time and the number of colons
+			suffixParts = 3 + colons // if the path contains colons, the ID has one more part: their count
 		}
 	}
 	if suffixParts >= len(parts) {
@@ -251,18 +252,18 @@ func executionIDOf(id string) string {
 func (x *executionBackend) requeue(ctx context.Context, batch []entry) (int, error) {
 	entries := make([]mongostore.Entry, len(batch))
 	for i, e := range batch {
-		entries[i] = e.source
+		entries[i] = e.storeEntry
 	}
 	return x.Requeue(ctx, entries...)
 }
 
 func (x *executionBackend) bury(ctx context.Context, e entry, cause error) error {
-	return x.Bury(ctx, e.source, cause)
+	return x.Bury(ctx, e.storeEntry, cause)
 }
 
 func (x *executionBackend) countPurgeable(ctx context.Context, p purgeFilter) (int64, error) {
 	opts := p.executionOptions()
-	opts.Batch = 50_000 // saves round trips
+	opts.Batch = 50_000 // large batches save round trips to the server
 	return admin.ForStore(x.Store).CountPurgeable(ctx, opts)
 }
 
@@ -271,5 +272,5 @@ func (x *executionBackend) purge(ctx context.Context, p purgeFilter) (int64, err
 }
 
 func (p purgeFilter) executionOptions() mongostore.PurgeOptions {
-	return mongostore.PurgeOptions{FinishedBefore: p.before, KeepWhileParentRuns: p.keepChildren}
+	return mongostore.PurgeOptions{FinishedBefore: p.finishedBefore, KeepWhileParentRuns: p.keepWhileParentRuns}
 }

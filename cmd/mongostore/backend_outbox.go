@@ -17,15 +17,15 @@ import (
 // outboxBackend implements backend for the store of package outbox.
 type outboxBackend struct {
 	*admin.Deliveries
-	app  *app
-	coll *mongo.Collection
+	app            *app
+	deliveriesColl *mongo.Collection
 }
 
-func (d *outboxBackend) stats(ctx context.Context) (stats, error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+func (d *outboxBackend) readStats(ctx context.Context) (storeStats, error) {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	s, err := d.Stats(ctx)
-	return stats{oldestDue: s.OldestDue, counts: []statCount{
+	return storeStats{oldestDueAt: s.OldestDue, counts: []statCount{
 		{"pending", s.Pending, "pending deliveries (next for their handler and key)", "list -outbox -status pending"},
 		{"due", s.Due, "due (can be claimed now)", ""},
 		{"waiting", s.Waiting, "waiting behind an earlier delivery of their key", ""},
@@ -45,15 +45,15 @@ func entryFromDelivery(d outbox.Delivery) entry {
 	}
 }
 
-func (d *outboxBackend) columns() []string { return []string{"STATUS", "ATTEMPTS", "TYPE", "ID"} }
+func (d *outboxBackend) listColumns() []string { return []string{"STATUS", "ATTEMPTS", "TYPE", "ID"} }
 
-func (e entry) cells(*app) []string {
+func (e entry) tableCells(*app) []string {
 	const maxTypeWidth = 32
-	return []string{e.Status, strconv.Itoa(e.Attempts), truncate(escapeLine(e.Type), maxTypeWidth), quoteID(e.ID)}
+	return []string{e.Status, strconv.Itoa(e.Attempts), truncate(escapeLine(e.Type), maxTypeWidth), shellQuoteID(e.ID)}
 }
 
-func (d *outboxBackend) rows(ctx context.Context, f listFilter) iter.Seq2[row, error] {
-	return func(yield func(row, error) bool) {
+func (d *outboxBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error] {
+	return func(yield func(listRow, error) bool) {
 		for e, err := range d.listEntries(ctx, f.outboxOptions()) {
 			if !yield(e, err) {
 				return
@@ -82,11 +82,11 @@ func (d *outboxBackend) stuckEntries(ctx context.Context) iter.Seq2[entry, error
 	})
 }
 
-func (d *outboxBackend) deadEntries(ctx context.Context, s deadLetterFilter) iter.Seq2[entry, error] {
-	return s.filterByCause(d.listEntries(ctx, outbox.ListOptions{Status: "dead", Handler: s.handler}))
+func (d *outboxBackend) deadLetters(ctx context.Context, s deadLetterFilter) iter.Seq2[entry, error] {
+	return s.filterByCause(d.listEntries(ctx, outbox.ListOptions{Status: "dead", Handler: s.handlerName}))
 }
 
-func (d *outboxBackend) findDead(ctx context.Context, id string) (entry, error) {
+func (d *outboxBackend) findDeadLetter(ctx context.Context, id string) (entry, error) {
 	e, err := d.findDelivery(ctx, id)
 	if err == nil && e.Status != "dead" {
 		err = notFoundError("dead letter", id, "dead -outbox")
@@ -94,7 +94,7 @@ func (d *outboxBackend) findDead(ctx context.Context, id string) (entry, error) 
 	return e, err
 }
 
-func (d *outboxBackend) findPending(ctx context.Context, id string) (entry, error) {
+func (d *outboxBackend) findPendingEntry(ctx context.Context, id string) (entry, error) {
 	e, err := d.findDelivery(ctx, id)
 	if err == nil && (e.Status == "dead" || e.Status == "completed") {
 		err = notFoundError("unfinished delivery", id, "stuck -outbox")
@@ -124,28 +124,28 @@ func (d *outboxBackend) requeue(ctx context.Context, batch []entry) (int, error)
 func (d *outboxBackend) bury(ctx context.Context, e entry, cause error) error {
 	err := d.Bury(ctx, &outbox.Delivery{ID: e.ID}, cause)
 	if errors.Is(err, mongostore.ErrLeaseLost) {
-		return &failure{exitNotFound, "cannot bury " + quoteID(e.ID) + ", which is being processed or is waiting behind another delivery", "check with `mongostore show -outbox` and try again"}
+		return &exitError{exitNotFound, "cannot bury " + shellQuoteID(e.ID) + ", which is being processed or is waiting behind another delivery", "check with `mongostore show -outbox` and try again"}
 	}
 	return err
 }
 
-func (p purgeFilter) status() string {
-	if p.dead {
+func (p purgeFilter) deliveryStatus() string {
+	if p.deadDeliveries {
 		return "dead"
 	}
 	return "completed"
 }
 
 func (d *outboxBackend) countPurgeable(ctx context.Context, p purgeFilter) (int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	before := bson.D{{Key: "$lt", Value: p.before}}
-	return d.coll.CountDocuments(ctx, bson.D{{Key: "status", Value: p.status()}, {Key: "finished_at", Value: before}})
+	before := bson.D{{Key: "$lt", Value: p.finishedBefore}}
+	return d.deliveriesColl.CountDocuments(ctx, bson.D{{Key: "status", Value: p.deliveryStatus()}, {Key: "finished_at", Value: before}})
 }
 
 func (d *outboxBackend) purge(ctx context.Context, p purgeFilter) (int64, error) {
-	if p.dead {
-		return d.Purge(ctx, outbox.PurgeOptions{DeadBefore: p.before})
+	if p.deadDeliveries {
+		return d.Purge(ctx, outbox.PurgeOptions{DeadBefore: p.finishedBefore})
 	}
-	return d.Purge(ctx, outbox.PurgeOptions{CompletedBefore: p.before})
+	return d.Purge(ctx, outbox.PurgeOptions{CompletedBefore: p.finishedBefore})
 }

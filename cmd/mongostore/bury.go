@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 )
 
-func buryCommand(flags *flag.FlagSet) action {
+func buryCommand(flags *flag.FlagSet) commandFunc {
 	cause := flags.String("cause", "buried by hand", "record `TEXT` as the cause")
 	return func(ctx context.Context, a *app, ids []string) error {
 		store, err := a.openBackend(ctx)
@@ -16,15 +16,15 @@ func buryCommand(flags *flag.FlagSet) action {
 		}
 		var found []entry
 		for _, id := range uniqueIDs(ids) {
-			e, err := store.findPending(ctx, id)
+			e, err := store.findPendingEntry(ctx, id)
 			if err != nil {
 				return err
 			}
 			found = append(found, e)
 		}
 		var done atomic.Int64
-		return a.apply(ctx, change{
-			verb: "bury", affected: int64(len(found)), singular: "entry", plural: "entries", effect: "be dead-lettered", progress: &done,
+		return a.applyChange(ctx, plannedChange{
+			commandName: "bury", affectedCount: int64(len(found)), singularNoun: "entry", pluralNoun: "entries", effectPhrase: "be dead-lettered", doneCount: &done,
 			perform: func(ctx context.Context) (int64, error) {
 				for _, e := range found {
 					if err := store.bury(ctx, e, errors.New(*cause)); err != nil {

@@ -21,8 +21,9 @@ type causeCount struct {
 	Last  time.Time `json:"last,omitzero"` // latest time at which an entry started failing or was dead-lettered; zero for outbox dead letters
 }
 
-// listCauses prints the number of entries per error text. failedAt supplies the LAST column.
-func (a *app) listCauses(limit int, emptyMessage string, entries iter.Seq2[entry, error], failedAt func(entry) time.Time) error {
+// printCauseCounts prints the number of entries per error text. failedAt returns the time at which an entry
+// failed; the latest such time is printed for each text.
+func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2[entry, error], failedAt func(entry) time.Time) error {
 	byCause := map[string]*causeCount{}
 	var read atomic.Int64
 	end := a.showProgress("entries read", &read)
@@ -45,7 +46,7 @@ func (a *app) listCauses(limit int, emptyMessage string, entries iter.Seq2[entry
 	sorted := slices.SortedFunc(maps.Values(byCause), func(a, b *causeCount) int {
 		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Cause, b.Cause))
 	})
-	if len(sorted) > 0 && !a.json {
+	if len(sorted) > 0 && !a.jsonOutput {
 		a.printf("%7s  %4s  %s\n", "COUNT", "LAST", "CAUSE")
 	}
 	return printItems(a, limit, emptyMessage, func(yield func(*causeCount, error) bool) {

@@ -18,9 +18,9 @@ import (
 
 // outputCase is a command line, with substrings expected in its text output and in its -json output.
 type outputCase struct {
-	args string
-	text []string
-	json string
+	args     string
+	wantText []string
+	wantJSON string
 }
 
 func (s *fixture) requireOutputs(t *testing.T, all []outputCase) {
@@ -29,26 +29,26 @@ func (s *fixture) requireOutputs(t *testing.T, all []outputCase) {
 		args := strings.Fields(e.args)
 		r := s.run(t, args...)
 		require.Equal(t, exitOK, r.code, "%s: %s", e.args, r.err)
-		for _, text := range e.text {
+		for _, text := range e.wantText {
 			require.Contains(t, r.out, text, e.args)
 		}
 		asJSON := s.run(t, append(args, "-json")...)
 		require.Equal(t, exitOK, asJSON.code, "%s: %s", e.args, asJSON.err)
 		asJSON.jsonLines(t)
-		require.Contains(t, asJSON.out, e.json, e.args)
+		require.Contains(t, asJSON.out, e.wantJSON, e.args)
 	}
 }
 
 func TestReadCommandsOnExecutions(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
-	s.stopClock()
+	s.freezeClock()
 	store := s.setUpStore(t, mongostore.Config{})
-	ch := emitTo("mailer", "packer")
+	ch := changesEmittingTo("mailer", "packer")
 	ch.Timers = []mongostore.TimerOp{{Path: "pay/wait", FireAt: time.Now().Add(time.Hour)}}
 	ch.Trace = bson.D{{Key: "at", Value: time.Unix(1_700_000_000, 0)}, {Key: "event", Value: "paid"}, {Key: "did", Value: bson.A{1, "b"}}}
 	commit(t, store, order{mongostore.Header{ID: "o-1", Status: "PAID", DefinitionID: "checkout", ActivePath: "pay"}, "hello"}, ch)
-	commit(t, store, order{Header: mongostore.Header{ID: "o-2", Status: "NEW", ParentID: "o-1"}}, emitTo("mailer"))
+	commit(t, store, order{Header: mongostore.Header{ID: "o-2", Status: "NEW", ParentID: "o-1"}}, changesEmittingTo("mailer"))
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)
 	require.Len(t, leases, 2)
@@ -101,7 +101,7 @@ func TestEmptyListings(t *testing.T) {
 func TestReadCommandsOnOutbox(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.ReplicaSet(t))
-	s.stopClock()
+	s.freezeClock()
 	store := s.setUpOutbox(t)
 	publish(t, store, "bob", "e-1", "e-2")
 	publish(t, store, "", "e-3")
@@ -130,8 +130,9 @@ func TestReadCommandsOnOutbox(t *testing.T) {
 	require.Equal(t, exitNotFound, s.run(t, "show", "-outbox", "nobody").code)
 }
 
-// requireChange checks that the command is a dry run without -yes, and changes found items with -yes.
-func (s *fixture) requireChange(t *testing.T, found int, args ...string) {
+// requireDryRunThenChange checks that the command changes nothing without -yes, and the given number of items
+// with -yes.
+func (s *fixture) requireDryRunThenChange(t *testing.T, found int, args ...string) {
 	t.Helper()
 	dryRun := s.run(t, append(args, "-json")...)
 	require.Equal(t, exitDryRun, dryRun.code, dryRun.err)
@@ -147,7 +148,7 @@ func TestWriteCommandsRequireYes(t *testing.T) {
 	s := newFixture(t, mongotest.Standalone(t))
 	store := s.setUpStore(t, mongostore.Config{})
 	for i, id := range []string{"o-1", "o-2", "o-3"} {
-		commit(t, store, order{Header: mongostore.Header{ID: id, Status: "DONE"}}, emitTo("mailer"))
+		commit(t, store, order{Header: mongostore.Header{ID: id, Status: "DONE"}}, changesEmittingTo("mailer"))
 		leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 		require.NoError(t, err)
 		require.NoError(t, store.Bury(t.Context(), leases[0].Outbox[0], errors.New([]string{"refused: a", "refused: b", "else"}[i])))
@@ -158,7 +159,7 @@ func TestWriteCommandsRequireYes(t *testing.T) {
 		require.NoError(t, err)
 		return stats.Due
 	}
-	s.requireChange(t, 2, "requeue", "-cause", "refused")
+	s.requireDryRunThenChange(t, 2, "requeue", "-cause", "refused")
 	require.EqualValues(t, 2, dueCount())
 	const would = "1 dead letter in database %s %s be requeued, with the attempt count reset\n"
 	require.Contains(t, s.run(t, "requeue", "outbox:o-3:3").err, fmt.Sprintf(would, s.db.Name(), "would"))
@@ -170,14 +171,14 @@ func TestWriteCommandsRequireYes(t *testing.T) {
 		require.Equal(t, exitNotFound, s.run(t, append(args, "-yes")...).code, args)
 	}
 
-	s.requireChange(t, 2, "bury", "-cause", "in the way", "outbox:o-1:1", "outbox:o-2:2", "outbox:o-1:1")
+	s.requireDryRunThenChange(t, 2, "bury", "-cause", "in the way", "outbox:o-1:1", "outbox:o-2:2", "outbox:o-1:1")
 	require.EqualValues(t, 1, dueCount())
 	letters, err := store.DeadLetters(t.Context(), mongostore.DeadLetterOptions{})
 	require.NoError(t, err)
 	require.Equal(t, "in the way", letters.Items[0].Cause)
 
 	commit(t, store, order{Header: mongostore.Header{ID: "old", Status: "DONE"}}, mongostore.Changes{})
-	s.requireChange(t, 1, "purge", "-older", "0s")
+	s.requireDryRunThenChange(t, 1, "purge", "-older", "0s")
 	require.ErrorIs(t, store.Load(t.Context(), "old", &order{}), mongostore.ErrNotFound)
 	require.Equal(t, runResult{exitOK, "", "mongostore: nothing to purge\n"}, s.run(t, "purge", "-older", "0s"))
 }
@@ -188,7 +189,7 @@ func TestWriteCommandsOnOutbox(t *testing.T) {
 	store := s.setUpOutbox(t)
 	publish(t, store, "bob", "e-1", "e-2")
 	require.Equal(t, exitNotFound, s.run(t, "bury", "-outbox", "mailer:e-2", "-yes").code, "the delivery is waiting behind e-1")
-	s.requireChange(t, 1, "bury", "-outbox", "mailer:e-1")
+	s.requireDryRunThenChange(t, 1, "bury", "-outbox", "mailer:e-1")
 	ds, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"mailer"}})
 	require.NoError(t, err)
 	require.Len(t, ds, 1, "the key's next delivery must be claimable")
@@ -196,12 +197,12 @@ func TestWriteCommandsOnOutbox(t *testing.T) {
 	require.Equal(t, exitNotFound, s.run(t, "bury", "-outbox", "mailer:e-2", "-yes").code, "the delivery is leased")
 	require.NoError(t, store.Complete(t.Context(), ds[0]))
 
-	s.requireChange(t, 1, "requeue", "-outbox", "-cause", "by hand")
-	s.requireChange(t, 1, "bury", "-outbox", "mailer:e-1")
-	s.requireChange(t, 1, "requeue", "-outbox", "mailer:e-1", "mailer:e-1")
-	s.requireChange(t, 1, "bury", "-outbox", "mailer:e-1")
-	s.requireChange(t, 1, "purge", "-outbox", "-older", "0s")
-	s.requireChange(t, 1, "purge", "-outbox", "-older", "0s", "-dead")
+	s.requireDryRunThenChange(t, 1, "requeue", "-outbox", "-cause", "by hand")
+	s.requireDryRunThenChange(t, 1, "bury", "-outbox", "mailer:e-1")
+	s.requireDryRunThenChange(t, 1, "requeue", "-outbox", "mailer:e-1", "mailer:e-1")
+	s.requireDryRunThenChange(t, 1, "bury", "-outbox", "mailer:e-1")
+	s.requireDryRunThenChange(t, 1, "purge", "-outbox", "-older", "0s")
+	s.requireDryRunThenChange(t, 1, "purge", "-outbox", "-older", "0s", "-dead")
 	require.Equal(t, exitNotFound, s.run(t, "requeue", "-outbox", "mailer:e-1").code)
 }
 

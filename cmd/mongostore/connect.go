@@ -18,11 +18,11 @@ import (
 
 const (
 	serverSelectionTimeout = 10 * time.Second     // default; the connection string can override it
-	readTimeout            = time.Minute          // limits each read from the server
-	appName                = "mongostore command" // identifies this client in the server log
+	operationTimeout       = time.Minute          // limits each operation on the server
+	driverAppName          = "mongostore command" // identifies this client in the server log
 )
 
-// connect creates the client and applies the default names. It does not wait for a server.
+// connect creates the client and sets the default database and outbox prefix. It does not wait for a server.
 func (a *app) connect() error {
 	if a.uri == "" {
 		return usageErrorf("no connection string: set MONGOSTORE_URI or -uri; see `mongostore help`")
@@ -32,9 +32,9 @@ func (a *app) connect() error {
 		return usageErrorf("-uri %s", mongox.InvalidURIReason(a.uri, err))
 	}
 	a.client = client
-	a.db = cmp.Or(a.db, mongox.URIDatabase(a.uri))
-	a.usesDefaultDB = a.db == ""
-	a.db = cmp.Or(a.db, "harel")
+	a.dbName = cmp.Or(a.dbName, mongox.URIDatabase(a.uri))
+	a.usesDefaultDB = a.dbName == ""
+	a.dbName = cmp.Or(a.dbName, "harel")
 	a.outboxPrefix = cmp.Or(a.outboxPrefix, "outbox_")
 	return nil
 }
@@ -43,26 +43,26 @@ func (a *app) connect() error {
 // discovery of a server until its next heartbeat, so several heartbeats must fit into serverSelectionTimeout.
 func (a *app) clientOptions() *options.ClientOptions {
 	return options.Client().SetServerSelectionTimeout(serverSelectionTimeout).SetHeartbeatInterval(time.Second).
-		ApplyURI(a.uri).SetAppName(appName).SetMonitor(a.deleteCounter.commandMonitor())
+		ApplyURI(a.uri).SetAppName(driverAppName).SetMonitor(a.deleteCounter.commandMonitor())
 }
 
-// disconnect flushes pending notifications, which wake relays after a requeue, and closes the client. It
+// disconnect sends any queued notifications, which wake relays after a requeue, and closes the client. It
 // waits only briefly for an unavailable server.
 func (a *app) disconnect() {
 	if a.client == nil {
 		return
 	}
-	if a.store != nil {
-		_ = a.store.Close(context.Background()) // a notification has its own timeout, and its loss only delays relays
+	if a.executionStore != nil {
+		_ = a.executionStore.Close(context.Background()) // ignoring the error is safe: a notification has its own timeout, and losing it only delays relays
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	_ = a.client.Disconnect(ctx)
 }
 
-// openBackend connects and returns the store that -outbox selects.
+// openBackend connects and returns the outbox store if -outbox is set, and the execution store otherwise.
 func (a *app) openBackend(ctx context.Context) (backend, error) {
-	if a.outbox {
+	if a.useOutbox {
 		return a.openOutbox(ctx)
 	}
 	return a.openExecutions(ctx)
@@ -72,10 +72,10 @@ func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
 	if err := a.connect(); err != nil {
 		return nil, err
 	}
-	if _, err := mongostore.New(a.client, mongostore.Config{Database: a.db, Prefix: a.prefix}); err != nil {
+	if _, err := mongostore.New(a.client, mongostore.Config{Database: a.dbName, Prefix: a.collectionPrefix}); err != nil {
 		return nil, err // invalid database name or prefix
 	}
-	if err := a.checkCollection(ctx, a.prefix+"executions", indexes.Executions); err != nil {
+	if err := a.checkCollection(ctx, a.collectionPrefix+"executions", indexes.Executions); err != nil {
 		return nil, err
 	}
 	return a.newExecutionBackend(ctx)
@@ -92,40 +92,40 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 	return store, err
 }
 
-// newExecutionBackend opens the execution store with the settings that the application stored in Setup.
+// newExecutionBackend opens the execution store with the settings saved by the application's Store.Setup.
 func (a *app) newExecutionBackend(ctx context.Context) (*executionBackend, error) {
-	db := a.client.Database(a.db)
-	cfg := mongostore.Config{Database: a.db, Prefix: a.prefix, OpTimeout: readTimeout, OnDamaged: a.reportDamaged}
-	stored, err := readSettings(ctx, db.Collection(a.prefix+"counters"))
+	db := a.client.Database(a.dbName)
+	cfg := mongostore.Config{Database: a.dbName, Prefix: a.collectionPrefix, OpTimeout: operationTimeout, OnDamaged: a.reportDamaged}
+	stored, err := readSettings(ctx, db.Collection(a.collectionPrefix+"counters"))
 	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return nil, err // default settings could write differently from the application
+		return nil, err // do not fall back to defaults: the application may use another write concern or other RelayKinds
 	}
-	stored.apply(&cfg)
+	stored.applyTo(&cfg)
 	store, err := mongostore.New(a.client, cfg)
-	a.store = store
+	a.executionStore = store
 	return &executionBackend{Store: store, app: a}, err
 }
 
 func (a *app) newOutboxBackend() (*outboxBackend, error) {
-	store, err := outbox.New(a.client, outbox.Config{Database: a.db, Prefix: a.outboxPrefix})
+	store, err := outbox.New(a.client, outbox.Config{Database: a.dbName, Prefix: a.outboxPrefix})
 	if err != nil {
 		return nil, err
 	}
 	return &outboxBackend{Deliveries: admin.ForOutbox(store), app: a,
-		coll: a.client.Database(a.db).Collection(a.outboxPrefix + "deliveries")}, nil
+		deliveriesColl: a.client.Database(a.dbName).Collection(a.outboxPrefix + "deliveries")}, nil
 }
 
-// reportDamaged warns about a damaged document that a listing encountered.
-func (a *app) reportDamaged(damage *mongostore.DamagedError) { a.logf("%s", toFailure(damage)) }
+// reportDamaged prints a warning for a document that a listing could not decode.
+func (a *app) reportDamaged(damage *mongostore.DamagedError) { a.logf("%s", toExitError(damage)) }
 
 // checkCollection pings the primary, verifies that the collection exists, and warns of missing indexes.
 func (a *app) checkCollection(ctx context.Context, name string, needed []indexes.Spec) error {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	if err := a.client.Ping(ctx, readpref.Primary()); err != nil {
 		return err
 	}
-	state, err := indexes.Inspect(ctx, a.client.Database(a.db).Collection(name), needed)
+	state, err := indexes.Inspect(ctx, a.client.Database(a.dbName).Collection(name), needed)
 	switch {
 	case mongox.IsRejection(err): // the user lacks the listIndexes privilege
 	case err != nil:
@@ -133,7 +133,7 @@ func (a *app) checkCollection(ctx context.Context, name string, needed []indexes
 	case !state.Exists:
 		return a.missingCollectionError(ctx, name)
 	case len(state.Missing) > 0:
-		a.logf("%s.%s is missing %s, so queries will be slow: call Store.Setup in the application", a.db, name, pluralize(len(state.Missing), "index", "indexes"))
+		a.logf("%s.%s is missing %s, so queries will be slow: call Store.Setup in the application", a.dbName, name, pluralize(len(state.Missing), "index", "indexes"))
 	}
 	return nil
 }

@@ -9,18 +9,18 @@ import (
 )
 
 // deadLetterFilter holds the filter flags that the dead and requeue subcommands share.
-type deadLetterFilter struct{ cause, execution, handler string }
+type deadLetterFilter struct{ causeSubstring, executionID, handlerName string }
 
 func (s *deadLetterFilter) addFlags(flags *flag.FlagSet) {
-	flags.StringVar(&s.cause, "cause", "", "only dead letters whose cause contains `TEXT`")
-	flags.StringVar(&s.execution, "execution", "", "only dead letters of execution `ID`")
-	flags.StringVar(&s.handler, "handler", "", "with -outbox: only dead letters of handler `NAME`")
+	flags.StringVar(&s.causeSubstring, "cause", "", "only dead letters whose cause contains `TEXT`")
+	flags.StringVar(&s.executionID, "execution", "", "only dead letters of execution `ID`")
+	flags.StringVar(&s.handlerName, "handler", "", "with -outbox: only dead letters of handler `NAME`")
 }
 
 // filterByCause yields the entries whose cause contains the -cause text. It also matches the escaped and
 // truncated form, because the user may have copied the text from the terminal.
 func (s deadLetterFilter) filterByCause(all iter.Seq2[entry, error]) iter.Seq2[entry, error] {
-	text := strings.TrimSuffix(s.cause, "...")
+	text := strings.TrimSuffix(s.causeSubstring, "...")
 	return func(yield func(entry, error) bool) {
 		for e, err := range all {
 			if err == nil && !strings.Contains(e.Error, text) && !strings.Contains(escapeLine(e.Error), text) {
@@ -33,9 +33,9 @@ func (s deadLetterFilter) filterByCause(all iter.Seq2[entry, error]) iter.Seq2[e
 	}
 }
 
-func deadCommand(flags *flag.FlagSet) action {
-	var s deadLetterFilter
-	s.addFlags(flags)
+func deadCommand(flags *flag.FlagSet) commandFunc {
+	var filter deadLetterFilter
+	filter.addFlags(flags)
 	limit := addLimitFlag(flags)
 	causes := addCausesFlag(flags)
 	return func(ctx context.Context, a *app, _ []string) error {
@@ -44,12 +44,12 @@ func deadCommand(flags *flag.FlagSet) action {
 			return err
 		}
 		emptyMessage := "no dead letters"
-		if s != (deadLetterFilter{}) {
+		if filter != (deadLetterFilter{}) {
 			emptyMessage = "no dead letter matches"
 		}
-		letters := store.deadEntries(ctx, s)
+		letters := store.deadLetters(ctx, filter)
 		if *causes {
-			return a.listCauses(*limit, emptyMessage, letters, func(e entry) time.Time { return e.BuriedAt })
+			return a.printCauseCounts(*limit, emptyMessage, letters, func(e entry) time.Time { return e.BuriedAt })
 		}
 		return printItems(a, *limit, emptyMessage, letters, func(e entry) { e.print(a) })
 	}

@@ -13,7 +13,7 @@ func TestDocsListEveryCommandAndJSONField(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../docs/command.md")
 	require.NoError(t, err)
-	for _, c := range commands {
+	for _, c := range subcommands {
 		require.Regexp(t, "`"+c.name+"[` ]", string(text))
 	}
 	for _, v := range []any{finding{}, executionRow{}, entry{}, executionDetails{}, eventDetails{}, changeResult{}, causeCount{}} {

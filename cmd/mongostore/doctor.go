@@ -11,39 +11,39 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// checks lists doctor's checks in the order they run. A check passes if it reports no finding and returns no
-// error. Scripts depend on the names.
-var checks = []struct {
+// doctorChecks lists the doctor subcommand's checks in the order they run. A check passes if it reports no
+// finding and returns no error. Scripts depend on the names.
+var doctorChecks = []struct {
 	name string
 	run  func(ctx context.Context, x *doctorRun) error
 }{
-	{"server", checkServer},
-	{"version", checkVersion},
+	{"server", checkPrimaryReachable},
+	{"version", checkServerVersion},
 	{"clocks", checkLocalClock},
 	{"database", checkDatabase},
 	{"rights", checkPrivileges},
-	{"majority", checkMajority},
+	{"majority", checkMajorityWrites},
 	{"setup", checkExecutionSetup},
 	{"settings", checkSettings},
 	{"process-clocks", checkProcessClocks},
-	{"work", checkExecutionWork},
-	{"forgotten", checkUnscheduled},
+	{"work", checkExecutionBacklog},
+	{"forgotten", checkUnscheduledEntries},
 	{"outbox-setup", checkOutboxSetup},
-	{"outbox-work", checkOutboxWork},
+	{"outbox-work", checkOutboxBacklog},
 }
 
 // doctorRun holds the state of one run of the doctor subcommand.
 type doctorRun struct {
 	*app
-	database     *mongo.Database
-	collections  map[string]*mongo.CollectionSpecification // by name; nil if the user may not list collections
-	settings     *storedSettings
-	currentCheck string
-	findings     []finding
-	aborted      bool // set when a failure makes the remaining checks meaningless
+	database            *mongo.Database
+	collections         map[string]*mongo.CollectionSpecification // by name; nil if the user may not list collections
+	settings            *storedSettings
+	currentCheckName    string
+	findings            []finding
+	skipRemainingChecks bool // true after a failure that makes the remaining checks meaningless
 }
 
-// finding is a result of a doctor check. Scripts depend on its JSON field names.
+// finding is one result of the doctor subcommand. Scripts depend on its JSON field names.
 type finding struct {
 	Check   string   `json:"check"`
 	Level   severity `json:"level"`
@@ -54,23 +54,23 @@ type finding struct {
 type severity string
 
 const (
-	levelOK   severity = "ok"
-	levelNote severity = "note" // worth knowing, but possibly intended
-	levelBad  severity = "bad"
+	severityOK   severity = "ok"
+	severityNote severity = "note" // the finding is worth knowing, but the situation may be intended
+	severityBad  severity = "bad"
 )
 
-func (x *doctorRun) report(l severity, problem, fix string) {
-	x.findings = append(x.findings, finding{x.currentCheck, l, problem, fix})
+func (x *doctorRun) addFinding(l severity, problem, fix string) {
+	x.findings = append(x.findings, finding{x.currentCheckName, l, problem, fix})
 }
 
-func doctorCommand(*flag.FlagSet) action {
+func doctorCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, _ []string) error {
 		if err := a.connect(); err != nil {
 			return err
 		}
-		x := &doctorRun{app: a, database: a.client.Database(a.db)}
-		for _, c := range checks {
-			if x.aborted {
+		x := &doctorRun{app: a, database: a.client.Database(a.dbName)}
+		for _, c := range doctorChecks {
+			if x.skipRemainingChecks {
 				break
 			}
 			if err := x.runCheck(ctx, c.name, c.run); err != nil {
@@ -81,48 +81,48 @@ func doctorCommand(*flag.FlagSet) action {
 	}
 }
 
-// runCheck runs one check and records its error, if any, as a finding. It fails only if ctx is done.
+// runCheck runs one check and records the check's error as a finding. It fails only if ctx is done.
 func (x *doctorRun) runCheck(ctx context.Context, name string, check func(context.Context, *doctorRun) error) error {
 	const checkTimeout = 15 * time.Second
 	checkCtx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	before := len(x.findings)
-	x.currentCheck = name
+	x.currentCheckName = name
 	err := check(checkCtx, x)
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case mongox.HasCode(err, mongox.CodeUnauthorized):
-		x.report(levelNote, "check skipped: "+toFailure(err).problem, "connect as a user with the read role on the database")
+		x.addFinding(severityNote, "check skipped: "+toExitError(err).problem, "connect as a user with the read role on the database")
 	case err != nil:
-		f := toFailure(err)
-		x.report(levelBad, f.problem, f.fix)
+		f := toExitError(err)
+		x.addFinding(severityBad, f.problem, f.suggestedFix)
 	case len(x.findings) == before:
-		x.report(levelOK, "", "")
+		x.addFinding(severityOK, "", "")
 	}
 	return nil
 }
 
-// printReport prints the findings, problems first, and returns a failure if any finding has levelBad.
+// printReport prints the findings, problems first, and returns an error if any finding has severityBad.
 func (x *doctorRun) printReport() error {
 	problems := 0
 	for _, f := range x.findings {
-		if f.Level == levelBad {
+		if f.Level == severityBad {
 			problems++
 		}
-		if x.json {
+		if x.jsonOutput {
 			if err := x.printJSON(f); err != nil {
 				return err
 			}
 		}
 	}
-	if !x.json {
-		x.printFindings(levelBad, "BAD ")
-		x.printFindings(levelNote, "note")
-		x.printPassed()
+	if !x.jsonOutput {
+		x.printFindings(severityBad, "BAD ")
+		x.printFindings(severityNote, "note")
+		x.printPassedChecks()
 	}
 	if problems > 0 {
-		return &failure{code: exitProblem}
+		return &exitError{exitCode: exitProblemFound}
 	}
 	return nil
 }
@@ -140,10 +140,10 @@ func (x *doctorRun) printFindings(l severity, label string) {
 	}
 }
 
-func (x *doctorRun) printPassed() {
+func (x *doctorRun) printPassedChecks() {
 	var names []string
 	for _, f := range x.findings {
-		if f.Level == levelOK {
+		if f.Level == severityOK {
 			names = append(names, f.Check)
 		}
 	}

@@ -15,9 +15,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 )
 
-func checkServer(ctx context.Context, x *doctorRun) error {
+func checkPrimaryReachable(ctx context.Context, x *doctorRun) error {
 	err := x.client.Ping(ctx, readpref.Primary())
-	x.aborted = err != nil
+	x.skipRemainingChecks = err != nil
 	return err
 }
 
@@ -25,21 +25,21 @@ func (x *doctorRun) runAdminCommand(ctx context.Context, command string, fields 
 	return x.client.Database("admin").RunCommand(ctx, append(bson.D{{Key: command, Value: 1}}, fields...)).Raw()
 }
 
-func checkVersion(ctx context.Context, x *doctorRun) error {
+func checkServerVersion(ctx context.Context, x *doctorRun) error {
 	info, err := x.runAdminCommand(ctx, "buildInfo")
 	version, _ := info.Lookup("version").StringValueOK()
 	major, _, _ := strings.Cut(version, ".")
 	const minMajorVersion = 6
 	if n, parseErr := strconv.Atoi(major); err == nil && parseErr == nil && n < minMajorVersion {
-		x.report(levelBad, "the server runs MongoDB "+version+", on which claims fail", "upgrade to 6.0 or newer")
+		x.addFinding(severityBad, "the server runs MongoDB "+version+", on which claims fail", "upgrade to 6.0 or newer")
 	}
 	return err
 }
 
-// maxClockSkew is the tolerated difference between two clocks: a quarter of the default lease.
+// maxClockSkew is the tolerated difference between two clocks: a quarter of the default lease duration.
 const maxClockSkew = 7500 * time.Millisecond
 
-const clockSkewFix = "synchronize all machines with NTP: leases depend on the clocks, so two relays may process one execution at once"
+const clockSkewAdvice = "synchronize all machines with NTP: leases depend on the clocks, so two relays may process one execution at once"
 
 func checkLocalClock(ctx context.Context, x *doctorRun) error {
 	sentAt := x.now()
@@ -55,7 +55,7 @@ func checkLocalClock(ctx context.Context, x *doctorRun) error {
 		if ahead < 0 {
 			direction = "behind"
 		}
-		x.report(levelBad, fmt.Sprintf("this machine's clock is %s %s the server's", ahead.Abs(), direction), clockSkewFix)
+		x.addFinding(severityBad, fmt.Sprintf("this machine's clock is %s %s the server's", ahead.Abs(), direction), clockSkewAdvice)
 	}
 	return nil
 }
@@ -73,13 +73,13 @@ func checkPrivileges(ctx context.Context, x *doctorRun) error {
 		} `bson:"authInfo"`
 	}
 	if err := bson.Unmarshal(reply, &status); err != nil || len(status.Login.Users) == 0 {
-		return err // without a login, either authentication is off or other checks report the error
+		return err // no user is logged in: either authentication is off, or other checks report the error
 	}
 	var lacking []string
 	canRead, canWrite := true, false
 	for _, coll := range x.requiredCollections() {
 		for _, action := range []string{"find", "insert", "update", "remove"} {
-			has := slices.ContainsFunc(status.Login.Privileges, func(p privilege) bool { return p.allows(x.db, coll, action) })
+			has := slices.ContainsFunc(status.Login.Privileges, func(p privilege) bool { return p.allows(x.dbName, coll, action) })
 			if !has {
 				lacking = append(lacking, action+" on "+coll)
 			}
@@ -89,9 +89,9 @@ func checkPrivileges(ctx context.Context, x *doctorRun) error {
 	switch {
 	case len(lacking) == 0:
 	case canRead && !canWrite:
-		x.report(levelNote, "this user is read-only, which is enough for inspection", "requeue, bury, purge and applications need the write privileges in docs/reference.md")
+		x.addFinding(severityNote, "this user is read-only, which is enough for inspection", "requeue, bury, purge and applications need the write privileges in docs/reference.md")
 	default:
-		x.report(levelBad, "this user lacks "+strings.Join(lacking, ", "), "grant the privileges in docs/reference.md")
+		x.addFinding(severityBad, "this user lacks "+strings.Join(lacking, ", "), "grant the privileges in docs/reference.md")
 	}
 	return nil
 }
@@ -111,8 +111,8 @@ func (p privilege) allows(db, coll, action string) bool {
 	return slices.Contains(p.Actions, action) && (p.Resource.AnyResource || matches(p.Resource.DB, db) && matches(p.Resource.Collection, coll))
 }
 
-// checkMajority sends an update that matches no document, to test whether a majority acknowledges writes.
-func checkMajority(ctx context.Context, x *doctorRun) error {
+// checkMajorityWrites sends a no-op update to test whether a majority of the replica set acknowledges writes.
+func checkMajorityWrites(ctx context.Context, x *doctorRun) error {
 	unreachable := x.unreachableMembers(ctx)
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -125,11 +125,11 @@ func checkMajority(ctx context.Context, x *doctorRun) error {
 	}
 	switch {
 	case mongo.IsTimeout(err):
-		x.report(levelBad, "a majority of the replica set did not acknowledge a write within 5 s"+detail+", so every commit hangs",
+		x.addFinding(severityBad, "a majority of the replica set did not acknowledge a write within 5 s"+detail+", so every commit hangs",
 			"start the unreachable members, and check the replication lag of the others")
 		return nil
 	case err == nil && detail != "":
-		x.report(levelNote, "some replica set members are down"+detail, "start them: writes fail without a majority")
+		x.addFinding(severityNote, "some replica set members are down"+detail, "start them: writes fail without a majority")
 	}
 	return err
 }

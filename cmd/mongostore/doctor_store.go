@@ -15,31 +15,31 @@ import (
 	"github.com/execstore/mongostore/internal/notify"
 )
 
-// checkDatabase lists the collections, and stops the run if no store exists in the database.
+// checkDatabase lists the collections, and skips the remaining checks if the database holds no store.
 func checkDatabase(ctx context.Context, x *doctorRun) error {
 	found, err := x.database.ListCollectionSpecifications(ctx, bson.D{})
 	if err != nil {
-		x.aborted = !mongox.IsRejection(err) // later checks would assume that the collections are absent, and pass
+		x.skipRemainingChecks = !mongox.IsRejection(err) // later checks would assume that the collections are absent, and pass
 		return err
 	}
 	x.collections = map[string]*mongo.CollectionSpecification{}
 	for i := range found {
 		x.collections[found[i].Name] = &found[i]
 	}
-	if x.hasExecutions() && !x.outbox || x.hasOutbox() {
+	if x.hasExecutions() && !x.useOutbox || x.hasOutbox() {
 		return nil
 	}
-	x.aborted = true
-	name := x.prefix + "executions"
-	if x.outbox {
+	x.skipRemainingChecks = true
+	name := x.collectionPrefix + "executions"
+	if x.useOutbox {
 		name = x.outboxPrefix + "deliveries"
 	}
 	return x.missingCollectionError(ctx, name)
 }
 
-// hasExecutions reports whether the executions collection exists, or true if that is unknown.
+// hasExecutions reports whether the executions collection exists, or true if collections cannot be listed.
 func (x *doctorRun) hasExecutions() bool {
-	return x.collections == nil || x.collections[x.prefix+"executions"] != nil
+	return x.collections == nil || x.collections[x.collectionPrefix+"executions"] != nil
 }
 
 func (x *doctorRun) hasOutbox() bool { return x.collections[x.outboxPrefix+"deliveries"] != nil }
@@ -47,7 +47,7 @@ func (x *doctorRun) hasOutbox() bool { return x.collections[x.outboxPrefix+"deli
 // requiredCollections returns the collections on which an application needs privileges.
 func (x *doctorRun) requiredCollections() (names []string) {
 	if x.hasExecutions() {
-		names = append(names, x.prefix+"executions", x.prefix+"counters")
+		names = append(names, x.collectionPrefix+"executions", x.collectionPrefix+"counters")
 	}
 	if x.hasOutbox() {
 		names = append(names, x.outboxPrefix+"deliveries", x.outboxPrefix+"events", x.outboxPrefix+"keys")
@@ -59,7 +59,7 @@ func checkExecutionSetup(ctx context.Context, x *doctorRun) error {
 	if x.collections == nil || !x.hasExecutions() {
 		return nil
 	}
-	return x.checkCollections(ctx, x.prefix, "executions", indexes.Executions, "counters")
+	return x.checkCollections(ctx, x.collectionPrefix, "executions", indexes.Executions, "counters")
 }
 
 func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
@@ -71,17 +71,18 @@ func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
 		return err
 	}
 	if standalone {
-		x.report(levelBad, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough")
+		x.addFinding(severityBad, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough")
 		return nil
 	}
 	return x.checkCollections(ctx, x.outboxPrefix, "deliveries", indexes.Deliveries, "events", "keys")
 }
 
-// checkCollections compares a store's collections and indexes with those that Setup creates.
+// checkCollections compares a store's collections and indexes with those that Store.Setup creates. specs
+// lists the indexes of the collection named indexed.
 func (x *doctorRun) checkCollections(ctx context.Context, prefix, indexed string, specs []indexes.Spec, others ...string) error {
 	for _, name := range append(others, indexed) {
 		if spec := x.collections[prefix+name]; spec != nil && indexes.HasCollation(spec.Options) {
-			x.report(levelBad, x.db+"."+prefix+name+" has a collation, so different IDs may compare as equal",
+			x.addFinding(severityBad, x.dbName+"."+prefix+name+" has a collation, so different IDs may compare as equal",
 				"stop the application and copy the documents into a collection without a collation")
 		}
 	}
@@ -92,18 +93,18 @@ func (x *doctorRun) checkCollections(ctx context.Context, prefix, indexed string
 	const callSetup = "call Store.Setup at application startup, or once from a job"
 	switch {
 	case len(state.Missing) == len(specs):
-		x.report(levelBad, "Store.Setup was never called for "+x.db+"."+prefix+indexed+", so claims and listings scan the collection", callSetup)
+		x.addFinding(severityBad, "Store.Setup was never called for "+x.dbName+"."+prefix+indexed+", so claims and listings scan the collection", callSetup)
 	case len(state.Missing) > 0:
-		x.report(levelBad, x.db+"."+prefix+indexed+" is missing index "+strings.Join(state.Missing, ", ")+", so some queries scan the collection", callSetup)
+		x.addFinding(severityBad, x.dbName+"."+prefix+indexed+" is missing index "+strings.Join(state.Missing, ", ")+", so some queries scan the collection", callSetup)
 	}
 	for _, wrong := range state.Mismatches {
 		index := strings.TrimPrefix(wrong.Name, prefix+indexed+".")
-		x.report(levelBad, "the index "+wrong.Error()+", so Store.Setup fails", fmt.Sprintf("db.getCollection(%q).dropIndex(%q), then call Store.Setup", prefix+indexed, index))
+		x.addFinding(severityBad, "the index "+wrong.Error()+", so Store.Setup fails", fmt.Sprintf("db.getCollection(%q).dropIndex(%q), then call Store.Setup", prefix+indexed, index))
 	}
 	if spec := x.collections[prefix+notify.Collection]; spec == nil {
-		x.report(levelNote, "collection "+x.db+"."+prefix+notify.Collection+" does not exist, so processes cannot notify each other and poll every second", callSetup)
+		x.addFinding(severityNote, "collection "+x.dbName+"."+prefix+notify.Collection+" does not exist, so processes cannot notify each other and poll every second", callSetup)
 	} else if capped, _ := spec.Options.Lookup("capped").BooleanOK(); !capped {
-		x.report(levelNote, x.db+"."+prefix+notify.Collection+" is not capped, so processes cannot notify each other and poll every second", "drop it and call Store.Setup")
+		x.addFinding(severityNote, x.dbName+"."+prefix+notify.Collection+" is not capped, so processes cannot notify each other and poll every second", "drop it and call Store.Setup")
 	}
 	return nil
 }
@@ -113,20 +114,20 @@ func checkSettings(ctx context.Context, x *doctorRun) (err error) {
 	if !x.hasExecutions() {
 		return nil
 	}
-	x.settings, err = readSettings(ctx, x.database.Collection(x.prefix+"counters"))
+	x.settings, err = readSettings(ctx, x.database.Collection(x.collectionPrefix+"counters"))
 	if x.settings == nil {
 		return err
 	}
 	switch n, difference := x.settings.changesSince(x.now().Add(-24 * time.Hour)); {
 	case n == 1: // a single change is normal after a deploy
-		x.report(levelNote, "the application's Config changed in the last 24 hours: "+difference, "make sure that all processes use the new Config")
+		x.addFinding(severityNote, "the application's Config changed in the last 24 hours: "+difference, "make sure that all processes use the new Config")
 	case n > 1:
-		x.report(levelBad, "processes started in the last 24 hours use conflicting settings: "+difference,
+		x.addFinding(severityBad, "processes started in the last 24 hours use conflicting settings: "+difference,
 			"give all processes the same Config, restart them, and call Store.Adopt once")
 	}
 	standalone, err := mongox.IsStandalone(ctx, x.client)
 	if err == nil && !standalone && x.settings.canLoseCommits() {
-		x.report(levelNote, "the application's write concern is weaker than majority, so a failover can lose acknowledged commits",
+		x.addFinding(severityNote, "the application's write concern is weaker than majority, so a failover can lose acknowledged commits",
 			"set Config.WriteConcern to nil in all processes at the same time")
 	}
 	return err
@@ -136,10 +137,11 @@ func (s *storedSettings) canLoseCommits() bool {
 	return s.WriteConcern.W != nil && s.WriteConcern.W != "majority"
 }
 
-// checkProcessClocks detects clock skew between processes from their notifications: each ObjectID holds the
-// sender's time, and the capped collection preserves the order of arrival.
+// checkProcessClocks detects clock skew between the application's processes from the wake-up notifications
+// that they store. Each ObjectID holds the sender's time, and the capped collection preserves the order of
+// arrival.
 func checkProcessClocks(ctx context.Context, x *doctorRun) error {
-	for _, prefix := range []string{x.prefix, x.outboxPrefix} {
+	for _, prefix := range []string{x.collectionPrefix, x.outboxPrefix} {
 		if x.collections[prefix+notify.Collection] == nil {
 			continue
 		}
@@ -158,7 +160,7 @@ func checkProcessClocks(ctx context.Context, x *doctorRun) error {
 		for _, r := range notifications {
 			at := r.ID.Timestamp()
 			if x.now().Sub(at) > time.Hour {
-				continue // the clocks may have been corrected since
+				continue // skip old notifications: the clocks may have been corrected since
 			}
 			if at.After(latest) {
 				latest = at
@@ -166,7 +168,7 @@ func checkProcessClocks(ctx context.Context, x *doctorRun) error {
 			skew = max(skew, latest.Sub(at))
 		}
 		if skew > maxClockSkew {
-			x.report(levelBad, fmt.Sprintf("the clocks of two processes were %s apart within the last hour", skew), clockSkewFix)
+			x.addFinding(severityBad, fmt.Sprintf("the clocks of two processes were %s apart within the last hour", skew), clockSkewAdvice)
 			return nil
 		}
 	}

@@ -23,7 +23,7 @@ import (
 // requireFinding checks that doctor reports the given problem and fix, in both text and JSON output.
 func (s *fixture) requireFinding(t *testing.T, check string, l severity, problem, fix string) {
 	t.Helper()
-	code := map[severity]int{levelBad: exitProblem, levelNote: exitOK}[l]
+	code := map[severity]int{severityBad: exitProblemFound, severityNote: exitOK}[l]
 	asJSON := s.run(t, "doctor", "-json")
 	require.Equal(t, code, asJSON.code, asJSON.out)
 	found := false
@@ -31,14 +31,14 @@ func (s *fixture) requireFinding(t *testing.T, check string, l severity, problem
 		if f["check"] == check && f["level"] == string(l) && strings.Contains(f["what"].(string), problem) {
 			found = true
 			require.Contains(t, f["do"], fix)
-		} else if l == levelNote {
-			require.NotEqual(t, string(levelBad), f["level"], "%v", f)
+		} else if l == severityNote {
+			require.NotEqual(t, string(severityBad), f["level"], "%v", f)
 		}
 	}
 	require.True(t, found, "no %s of %s with %q: %s", l, check, problem, asJSON.out)
 
 	if check == "majority" {
-		return // skip the second run, because this check takes seconds to time out
+		return // skip the run with text output, because this check takes seconds to time out
 	}
 	asText := s.run(t, "doctor")
 	require.Equal(t, code, asText.code)
@@ -55,7 +55,7 @@ func (s *fixture) coll(name string) *mongo.Collection { return s.db.Collection(n
 // commitAndClaim commits an execution with one pending event, claims it and passes the lease to handle.
 func commitAndClaim(t *testing.T, store *mongostore.Store, handle func(*mongostore.Lease) error) {
 	t.Helper()
-	commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, emitTo("mailer"))
+	commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, changesEmittingTo("mailer"))
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)
 	require.Len(t, leases, 1)
@@ -76,66 +76,66 @@ func TestDoctorReportsProblems(t *testing.T) {
 	}{
 		"Setup was never called": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("executions").Indexes().DropAll(t.Context()))
-		}, "setup", levelBad, "Setup was never called", "call Store.Setup", false},
+		}, "setup", severityBad, "Setup was never called", "call Store.Setup", false},
 		"an index is missing": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			drop(t, s.coll("executions"), "due_at_partial")
-		}, "setup", levelBad, "is missing index due_at_partial", "call Store.Setup", false},
+		}, "setup", severityBad, "is missing index due_at_partial", "call Store.Setup", false},
 		"an index has different keys": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			drop(t, s.coll("executions"), "status_id")
 			_, err := s.coll("executions").Indexes().CreateOne(t.Context(), mongo.IndexModel{Keys: bson.D{{Key: "status", Value: 1}}, Options: options.Index().SetName("status_id")})
 			require.NoError(t, err)
-		}, "setup", levelBad, "the index executions.status_id has the keys", `db.getCollection("executions").dropIndex("status_id")`, false},
+		}, "setup", severityBad, "the index executions.status_id has the keys", `db.getCollection("executions").dropIndex("status_id")`, false},
 		"ids are compared by a collation": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("counters").Drop(t.Context()))
 			require.NoError(t, s.db.CreateCollection(t.Context(), "counters", options.CreateCollection().SetCollation(&options.Collation{Locale: "en", Strength: 1})))
-		}, "setup", levelBad, "counters has a collation", "without a collation", false},
+		}, "setup", severityBad, "counters has a collation", "without a collation", false},
 		"the notification collection is missing": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("bell").Drop(t.Context()))
-		}, "setup", levelNote, "cannot notify each other", "call Store.Setup", false},
+		}, "setup", severityNote, "cannot notify each other", "call Store.Setup", false},
 		"the notification collection is not capped": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("bell").Drop(t.Context()))
 			require.NoError(t, s.db.CreateCollection(t.Context(), "bell"))
-		}, "setup", levelNote, "bell is not capped", "drop it", false},
+		}, "setup", severityNote, "bell is not capped", "drop it", false},
 		"the clock of this machine is behind": {func(_ *testing.T, s *fixture, _ *mongostore.Store) {
 			s.now = func() time.Time { return time.Now().Add(-20 * time.Second) }
-		}, "clocks", levelBad, "clock is 20s behind the server's", "NTP", false},
+		}, "clocks", severityBad, "clock is 20s behind the server's", "NTP", false},
 		"the clock of this machine is ahead": {func(_ *testing.T, s *fixture, _ *mongostore.Store) {
 			s.now = func() time.Time { return time.Now().Add(20 * time.Second) }
-		}, "clocks", levelBad, "20s ahead of the server's", "NTP", false},
+		}, "clocks", severityBad, "20s ahead of the server's", "NTP", false},
 		"the clocks of processes are apart": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			for _, ahead := range []time.Duration{0, 30 * time.Second, 0} {
 				_, err := s.coll("bell").InsertOne(t.Context(), bson.D{{Key: "_id", Value: bson.NewObjectIDFromTimestamp(time.Now().Add(ahead))}})
 				require.NoError(t, err)
 			}
-		}, "process-clocks", levelBad, "the clocks of two processes were 30s apart", "NTP", false},
+		}, "process-clocks", severityBad, "the clocks of two processes were 30s apart", "NTP", false},
 		"the settings have changed": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			s.setUpStore(t, mongostore.Config{TraceMax: 5})
 			s.setUpStore(t, mongostore.Config{TraceMax: 5})
-		}, "settings", levelNote, "trace_max changed from 200 to 5", "all processes use the new Config", false},
+		}, "settings", severityNote, "trace_max changed from 200 to 5", "all processes use the new Config", false},
 		"processes have different settings": {func(t *testing.T, s *fixture, store *mongostore.Store) {
 			s.setUpStore(t, mongostore.Config{TraceMax: 5})
 			require.NoError(t, store.Setup(t.Context()))
-		}, "settings", levelBad, "conflicting settings: trace_max changed from 5 to 200", "the same Config", false},
+		}, "settings", severityBad, "conflicting settings: trace_max changed from 5 to 200", "the same Config", false},
 		"commits can be lost": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			s.setUpStore(t, mongostore.Config{WriteConcern: writeconcern.W1()})
-		}, "settings", levelNote, "weaker than majority", "set Config.WriteConcern to nil", true},
+		}, "settings", severityNote, "weaker than majority", "set Config.WriteConcern to nil", true},
 		"no relay sees a timer": {func(t *testing.T, s *fixture, store *mongostore.Store) {
 			other := s.setUpStore(t, mongostore.Config{RelayKinds: mongostore.KindOutbox})
 			commit(t, other, order{Header: mongostore.Header{ID: "o-1"}}, mongostore.Changes{Timers: []mongostore.TimerOp{{Path: "wait", FireAt: time.Now().Add(-time.Hour)}}})
 			require.NoError(t, store.Setup(t.Context()))
-		}, "forgotten", levelBad, "no relay will deliver the timers of o-1", "Store.Adopt", false},
+		}, "forgotten", severityBad, "no relay will deliver the timers of o-1", "Store.Adopt", false},
 		"no relay is running": {func(t *testing.T, s *fixture, store *mongostore.Store) {
-			commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, emitTo("mailer"))
+			commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, changesEmittingTo("mailer"))
 			_, err := s.coll("executions").UpdateOne(t.Context(), bson.D{{Key: "_id", Value: "o-1"}}, bson.D{{Key: "$inc", Value: bson.D{{Key: "due_at", Value: -600}}}})
 			require.NoError(t, err)
-		}, "work", levelBad, "work has been due for 10m and is not being processed", "Relay.Run", false},
+		}, "work", severityBad, "work has been due for 10m and is not being processed", "Relay.Run", false},
 		"an entry was dead-lettered": {func(t *testing.T, _ *fixture, store *mongostore.Store) {
 			commitAndClaim(t, store, func(l *mongostore.Lease) error { return store.Bury(t.Context(), l.Outbox[0], errors.New("no")) })
-		}, "work", levelBad, "1 dead letter needs attention", "`mongostore requeue -cause TEXT -yes`", false},
+		}, "work", severityBad, "1 dead letter needs attention", "`mongostore requeue -cause TEXT -yes`", false},
 		"a collection is under another name": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("executions").Drop(t.Context()))
 			require.NoError(t, s.db.CreateCollection(t.Context(), "harel_executions"))
-		}, "database", levelBad, "executions does not exist", "-prefix harel_", false},
+		}, "database", severityBad, "executions does not exist", "-prefix harel_", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -161,13 +161,13 @@ func TestDoctorChecksOutbox(t *testing.T) {
 	ds, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"mailer"}})
 	require.NoError(t, err)
 	require.NoError(t, store.Bury(t.Context(), ds[0], nil))
-	s.requireFinding(t, "outbox-work", levelBad, "1 dead letter needs attention", "mongostore dead -causes -outbox")
+	s.requireFinding(t, "outbox-work", severityBad, "1 dead letter needs attention", "mongostore dead -causes -outbox")
 	require.NoError(t, s.coll("outbox_deliveries").Indexes().DropOne(t.Context(), "claim"))
-	s.requireFinding(t, "outbox-setup", levelBad, "is missing index claim", "call Store.Setup")
+	s.requireFinding(t, "outbox-setup", severityBad, "is missing index claim", "call Store.Setup")
 
 	standalone := newFixture(t, mongotest.Standalone(t))
 	require.NoError(t, standalone.db.CreateCollection(t.Context(), "outbox_deliveries"))
-	standalone.requireFinding(t, "outbox-setup", levelBad, "requires a replica set", "one member is enough")
+	standalone.requireFinding(t, "outbox-setup", severityBad, "requires a replica set", "one member is enough")
 }
 
 // Doctor reports unacknowledged writes first, and the missing primary after the secondary is killed.
@@ -179,8 +179,8 @@ func TestDoctorOnAReplicaSetWithoutMajority(t *testing.T) {
 	s := &fixture{uri: cluster.URI(), client: client, db: client.Database("shop")}
 	s.setUpStore(t, mongostore.Config{})
 	primary := cluster.Primary()
-	unblock := mongotest.FailCommand(t, primary.Client(), mongotest.FailPoint{Commands: []string{"update"}, Block: 6 * time.Second, AppName: appName})
-	s.requireFinding(t, "majority", levelBad, "a majority of the replica set did not acknowledge a write", "start the unreachable members")
+	unblock := mongotest.FailCommand(t, primary.Client(), mongotest.FailPoint{Commands: []string{"update"}, Block: 6 * time.Second, AppName: driverAppName})
+	s.requireFinding(t, "majority", severityBad, "a majority of the replica set did not acknowledge a write", "start the unreachable members")
 	unblock()
 	for _, n := range cluster.Nodes() {
 		if n != primary {
@@ -194,7 +194,7 @@ func TestDoctorOnAReplicaSetWithoutMajority(t *testing.T) {
 		return answered && !writable
 	}, mongotest.Timeout, 100*time.Millisecond)
 	s.uri += "&serverSelectionTimeoutMS=1000"
-	s.requireFinding(t, "server", levelBad, "has no primary", "a majority must be running")
+	s.requireFinding(t, "server", severityBad, "has no primary", "a majority must be running")
 }
 
 // startRewritingProxy starts a proxy for addr that replaces old with replacement in the server's replies.
@@ -243,7 +243,7 @@ func TestDoctorReportsUnsupportedVersion(t *testing.T) {
 	require.NoError(t, err)
 	version := info.Lookup("version").StringValue()
 	s.uri = startRewritingProxy(t, server.Addr(t), version, "5"+version[1:])
-	s.requireFinding(t, "version", levelBad, "the server runs MongoDB 5", "upgrade to 6.0")
+	s.requireFinding(t, "version", severityBad, "the server runs MongoDB 5", "upgrade to 6.0")
 }
 
 // startClosingServer starts a TCP server that closes every connection immediately.
@@ -268,5 +268,5 @@ func TestDoctorReportsUnavailableServer(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
 	s.uri = "mongodb://ann:s3cr3t@" + startClosingServer(t) + "/?serverSelectionTimeoutMS=300"
-	s.requireFinding(t, "server", levelBad, "no server is available", "start the server")
+	s.requireFinding(t, "server", severityBad, "no server is available", "start the server")
 }

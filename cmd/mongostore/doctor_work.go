@@ -11,10 +11,10 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// overdueAfter is how long work may be due before doctor reports a problem. Relays poll every few seconds.
-const overdueAfter = time.Minute
+// overdueThreshold is how long due work may wait before doctor reports it. Relays poll every few seconds.
+const overdueThreshold = time.Minute
 
-func checkExecutionWork(ctx context.Context, x *doctorRun) error {
+func checkExecutionBacklog(ctx context.Context, x *doctorRun) error {
 	if !x.hasExecutions() {
 		return nil
 	}
@@ -25,7 +25,7 @@ func checkExecutionWork(ctx context.Context, x *doctorRun) error {
 	return x.checkStats(ctx, store, "", "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition")
 }
 
-func checkOutboxWork(ctx context.Context, x *doctorRun) error {
+func checkOutboxBacklog(ctx context.Context, x *doctorRun) error {
 	if !x.hasOutbox() {
 		return nil
 	}
@@ -36,53 +36,54 @@ func checkOutboxWork(ctx context.Context, x *doctorRun) error {
 	return x.checkStats(ctx, store, " -outbox", "some process runs a bus (Bus.Run) with the handlers shown by `mongostore list -outbox -status pending`")
 }
 
-// checkStats reports overdue, long-running, dead-lettered and failing work. storeFlag is added to the
-// suggested commands, and workerHint completes "check that ..." when no worker is active.
+// checkStats reports overdue, long-running, dead-lettered and failing work. storeFlag (" -outbox" or "") is
+// added to the suggested commands. workerHint completes the advice "check that ..." if no worker is active.
 func (x *doctorRun) checkStats(ctx context.Context, store backend, storeFlag, workerHint string) error {
-	s, err := store.stats(ctx)
+	s, err := store.readStats(ctx)
 	if err != nil {
 		return err
 	}
-	inFlight := s.count("leased") + s.count("processing")
-	overdue := x.now().Sub(s.oldestDue)
+	inFlight := s.countNamed("leased") + s.countNamed("processing")
+	overdue := x.now().Sub(s.oldestDueAt)
 	switch {
-	case s.oldestDue.IsZero() || overdue < overdueAfter:
+	case s.oldestDueAt.IsZero() || overdue < overdueThreshold:
 	case inFlight == 0:
-		x.report(levelBad, "work has been due for "+formatDuration(overdue)+" and is not being processed", "check that "+workerHint)
+		x.addFinding(severityBad, "work has been due for "+formatDuration(overdue)+" and is not being processed", "check that "+workerHint)
 	default:
-		x.report(levelBad, "work has been due for "+formatDuration(overdue)+" although workers are active", "run `mongostore watch"+storeFlag+"`; if the backlog does not shrink, add workers or processes")
+		x.addFinding(severityBad, "work has been due for "+formatDuration(overdue)+" although workers are active", "run `mongostore watch"+storeFlag+"`; if the backlog does not shrink, add workers or processes")
 	}
-	if n := s.count("long_running"); n > 0 {
-		x.report(levelBad, pluralize(n, "handler has", "handlers have")+" been running longer than StuckAfter and may be hung",
+	if n := s.countNamed("long_running"); n > 0 {
+		x.addFinding(severityBad, pluralize(n, "handler has", "handlers have")+" been running longer than StuckAfter and may be hung",
 			"run `mongostore stuck"+storeFlag+"` to find the entry, take a goroutine dump of the process, then restart it. "+
 				"Give the handler a timeout that it respects, or raise StuckAfter if it needs this long")
 	}
-	if n := s.count("dead"); n > 0 {
-		x.report(levelBad, pluralize(n, "dead letter needs", "dead letters need")+" attention", "run `mongostore dead -causes"+storeFlag+"` to list the causes, fix them, then run `mongostore requeue"+storeFlag+" -cause TEXT -yes`")
+	if n := s.countNamed("dead"); n > 0 {
+		x.addFinding(severityBad, pluralize(n, "dead letter needs", "dead letters need")+" attention", "run `mongostore dead -causes"+storeFlag+"` to list the causes, fix them, then run `mongostore requeue"+storeFlag+" -cause TEXT -yes`")
 	}
-	if n := s.count("backing_off"); n > 0 {
-		x.report(levelNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried", "run `mongostore stuck"+storeFlag+"` to see the errors")
+	if n := s.countNamed("backing_off"); n > 0 {
+		x.addFinding(severityNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried", "run `mongostore stuck"+storeFlag+"` to see the errors")
 	}
 	return nil
 }
 
-func (s stats) count(name string) int64 {
+func (s storeStats) countNamed(name string) int64 {
 	for _, c := range s.counts {
 		if c.name == name {
-			return c.n
+			return c.value
 		}
 	}
 	return 0
 }
 
-// checkUnscheduled finds entries that no relay will claim, because harel or a process with different
-// Config.RelayKinds stored them without due_at. They stay undelivered, so reading the oldest suffices.
-func checkUnscheduled(ctx context.Context, x *doctorRun) error {
+// checkUnscheduledEntries finds entries that no relay will claim because their execution has no due_at. The Python
+// library harel writes such executions, as does a process with different Config.RelayKinds. These entries are
+// never delivered, so it is enough to read the oldest entries.
+func checkUnscheduledEntries(ctx context.Context, x *doctorRun) error {
 	if !x.hasExecutions() {
 		return nil
 	}
 	exists := func(want bool) bson.D { return bson.D{{Key: "$exists", Value: want}} }
-	overdue := bson.D{{Key: "$lt", Value: document.Seconds(x.now().Add(-overdueAfter))}}
+	overdue := bson.D{{Key: "$lt", Value: document.Seconds(x.now().Add(-overdueThreshold))}}
 	for _, kind := range []struct {
 		field, indexedField string
 		filter              any
@@ -96,7 +97,7 @@ func checkUnscheduled(ctx context.Context, x *doctorRun) error {
 			return err
 		}
 		if id != "" {
-			x.report(levelBad, "no relay will deliver the "+kind.field+" of "+quoteID(id)+", stored by harel or by a process with different Config.RelayKinds",
+			x.addFinding(severityBad, "no relay will deliver the "+kind.field+" of "+shellQuoteID(id)+", stored by the Python library harel or by a process with different Config.RelayKinds",
 				"give all processes the same Config, then call Store.Adopt once")
 			return nil
 		}
@@ -104,12 +105,12 @@ func checkUnscheduled(ctx context.Context, x *doctorRun) error {
 	return nil
 }
 
-// findAmongOldest returns the ID of the first execution that matches filter among the first 1,000 that match
-// indexFilter in sortField order, or "" if there is none.
+// findAmongOldest reads the first 1,000 executions that match indexFilter, sorted by sortField. It returns
+// the ID of the first of them that also matches filter, or "" if none does.
 func (x *doctorRun) findAmongOldest(ctx context.Context, indexFilter bson.D, sortField string, filter bson.D) (id string, err error) {
 	const maxScanned = 1000
 	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }
-	cursor, err := x.database.Collection(x.prefix+"executions").Aggregate(ctx, mongo.Pipeline{
+	cursor, err := x.database.Collection(x.collectionPrefix+"executions").Aggregate(ctx, mongo.Pipeline{
 		stage("$match", indexFilter), stage("$sort", bson.D{{Key: sortField, Value: 1}}), stage("$limit", maxScanned),
 		stage("$match", filter), stage("$limit", 1), stage("$project", bson.D{{Key: "_id", Value: 1}}),
 	})

@@ -20,7 +20,7 @@ func TestUnavailableServerIsReportedWithoutCredentials(t *testing.T) {
 	s.uri = "mongodb://ann:s3cr3t@" + addr + "/?serverSelectionTimeoutMS=300"
 	for _, args := range []string{"stats", "list -json", "stuck -outbox", "purge -older 1d -yes"} {
 		r := s.run(t, strings.Fields(args)...)
-		require.Equal(t, exitServer, r.code)
+		require.Equal(t, exitServerError, r.code)
 		require.Empty(t, r.out)
 		require.Contains(t, r.err, addr)
 		require.Equal(t, 1, strings.Count(r.err, "\n"))
@@ -60,16 +60,16 @@ func TestMissingPrivilegesAreReported(t *testing.T) {
 		command("admin", "createUser", user, "pwd", "s3cr3t", "roles", bson.A{role})
 	}
 
-	connectAs("reader", "s3cr3t").requireFinding(t, "rights", levelNote, "this user is read-only", "privileges in docs/reference.md")
-	connectAs("half", "s3cr3t").requireFinding(t, "rights", levelBad, "this user lacks remove on executions, insert on counters", "privileges in docs/reference.md")
-	connectAs("nobody", "s3cr3t").requireFinding(t, "rights", levelBad, "this user lacks find on executions", "privileges in docs/reference.md")
-	connectAs("root", "wr0ng").requireFinding(t, "server", levelBad, "login failed", "authSource")
+	connectAs("reader", "s3cr3t").requireFinding(t, "rights", severityNote, "this user is read-only", "privileges in docs/reference.md")
+	connectAs("half", "s3cr3t").requireFinding(t, "rights", severityBad, "this user lacks remove on executions, insert on counters", "privileges in docs/reference.md")
+	connectAs("nobody", "s3cr3t").requireFinding(t, "rights", severityBad, "this user lacks find on executions", "privileges in docs/reference.md")
+	connectAs("root", "wr0ng").requireFinding(t, "server", severityBad, "login failed", "authSource")
 	for _, c := range []struct{ user, args, want string }{
 		{"nobody", "list", "the user lacks the privilege to run find in database shop"},
 		{"reader", "purge -older 0s -yes", "the user lacks the privilege to run delete in database shop"},
 	} {
 		r := connectAs(c.user, "s3cr3t").run(t, strings.Fields(c.args)...)
-		require.Equal(t, exitServer, r.code)
+		require.Equal(t, exitServerError, r.code)
 		require.Contains(t, r.err, c.want)
 		require.NotContains(t, r.err, "s3cr3t")
 	}
@@ -109,8 +109,8 @@ func TestDamagedDocumentIsReported(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
 	store := s.setUpStore(t, mongostore.Config{})
-	commit(t, store, order{Header: mongostore.Header{ID: "good"}}, emitTo("mailer"))
-	commit(t, store, order{Header: mongostore.Header{ID: "hurt"}}, emitTo("mailer"))
+	commit(t, store, order{Header: mongostore.Header{ID: "good"}}, changesEmittingTo("mailer"))
+	commit(t, store, order{Header: mongostore.Header{ID: "hurt"}}, changesEmittingTo("mailer"))
 	_, err := s.coll("executions").UpdateByID(t.Context(), "hurt", bson.D{{Key: "$set", Value: bson.D{{Key: "version", Value: "five"}, {Key: "trace", Value: 1}}}})
 	require.NoError(t, err)
 	r := s.run(t, "list")
@@ -121,21 +121,21 @@ func TestDamagedDocumentIsReported(t *testing.T) {
 	require.Contains(t, r.err, hint)
 	for _, command := range []string{"show", "trace"} {
 		r = s.run(t, command, "hurt")
-		require.Equal(t, exitProblem, r.code)
+		require.Equal(t, exitProblemFound, r.code)
 		require.Equal(t, 1, strings.Count(r.err, "\n"))
 		require.Contains(t, r.err, hint)
 	}
 	r = s.run(t, "show", "-json", "hurt")
-	require.Equal(t, exitProblem, r.code)
+	require.Equal(t, exitProblemFound, r.code)
 	require.Contains(t, r.jsonLines(t)[0]["damage"], "version")
 }
 
-// A malformed dead letter stays in place, and the exit code reports the partial requeue.
+// An undecodable dead letter is not requeued, and the exit code reports the incomplete requeue.
 func TestRequeueReportsMalformedDeadLetter(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
 	store := s.setUpStore(t, mongostore.Config{})
-	commit(t, store, order{Header: mongostore.Header{ID: "o"}}, emitTo("mailer"))
+	commit(t, store, order{Header: mongostore.Header{ID: "o"}}, changesEmittingTo("mailer"))
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)
 	require.NoError(t, store.Bury(t.Context(), leases[0].Outbox[0], errors.New("refused")))
@@ -143,7 +143,7 @@ func TestRequeueReportsMalformedDeadLetter(t *testing.T) {
 	_, err = s.coll("executions").UpdateByID(t.Context(), "o", bson.D{{Key: "$push", Value: bson.D{{Key: "dead", Value: broken}}}})
 	require.NoError(t, err)
 	r := s.run(t, "requeue", "-all", "-yes")
-	require.Equal(t, exitProblem, r.code)
+	require.Equal(t, exitProblemFound, r.code)
 	require.Contains(t, r.out, "requeue: 1 of 2 dead letters")
 	require.Contains(t, r.err, "1 dead letter was not requeued (malformed")
 	require.Contains(t, s.run(t, "stats", "-json").out, `"dead":1`)
@@ -154,9 +154,9 @@ func TestStoredTextIsEscaped(t *testing.T) {
 	t.Parallel()
 	const odd = "a\tb\n<script>alert('1')</script> \"q\" \x1b]0;title\a\x1b[2J\u009b31m\u202e"
 	s := newFixture(t, mongotest.ReplicaSet(t))
-	s.width = 80
+	s.terminalColumns = 80
 	store := s.setUpStore(t, mongostore.Config{})
-	ch := emitTo(odd)
+	ch := changesEmittingTo(odd)
 	ch.Trace = bson.D{{Key: odd, Value: odd}, {Key: "deep", Value: bson.D{{Key: odd, Value: odd}}}}
 	full := order{mongostore.Header{ID: odd, Status: odd, DefinitionID: odd, ActivePath: odd, ParentID: odd, Outcome: odd}, odd + strings.Repeat("x", mongotest.Scale(15<<20, 1<<20))}
 	commit(t, store, full, ch)
@@ -171,7 +171,7 @@ func TestStoredTextIsEscaped(t *testing.T) {
 	} {
 		for _, asked := range [][]string{args, append([]string{"-json"}, args...)} {
 			r := s.run(t, asked...)
-			require.Contains(t, []int{exitOK, exitProblem, exitDryRun, exitNotFound}, r.code, "%q: %s", asked, r.err)
+			require.Contains(t, []int{exitOK, exitProblemFound, exitDryRun, exitNotFound}, r.code, "%q: %s", asked, r.err)
 			require.Less(t, len(r.err), 5000)
 			if len(asked) == len(args) {
 				require.Less(t, len(r.out), 10_000, "%q", asked)

@@ -19,30 +19,30 @@ import (
 
 // Exit codes. Scripts depend on them, and docs/command.md and the help list them.
 const (
-	exitOK          = 0
-	exitProblem     = 1 // a problem with the stored data or the setup
-	exitUsage       = 2 // invalid command line; nothing was done
-	exitNotFound    = 3 // the collection, execution or entry does not exist
-	exitServer      = 4 // the server is unavailable, returned an error or timed out
-	exitDryRun      = 5 // nothing was changed because -yes is missing
-	exitInterrupted = 130
+	exitOK           = 0
+	exitProblemFound = 1 // a problem with the stored data or the setup
+	exitUsage        = 2 // invalid command line; nothing was done
+	exitNotFound     = 3 // the collection, execution or entry does not exist
+	exitServerError  = 4 // the server is unavailable, returned an error or timed out
+	exitDryRun       = 5 // nothing was changed because -yes is missing
+	exitInterrupted  = 130
 )
 
-// failure is an error for the operator, with an exit code, the problem and an optional suggested fix.
-type failure struct {
-	code         int
-	problem, fix string
+// exitError is an error worded for the operator, with an exit code and an optional suggested fix.
+type exitError struct {
+	exitCode              int
+	problem, suggestedFix string
 }
 
-func (f *failure) Error() string {
-	if f.fix == "" {
+func (f *exitError) Error() string {
+	if f.suggestedFix == "" {
 		return f.problem
 	}
-	return f.problem + ": " + f.fix
+	return f.problem + ": " + f.suggestedFix
 }
 
 func usageErrorf(format string, args ...any) error {
-	return &failure{code: exitUsage, problem: fmt.Sprintf(format, args...)}
+	return &exitError{exitCode: exitUsage, problem: fmt.Sprintf(format, args...)}
 }
 
 // reportError prints err on one line and returns the exit code for it.
@@ -50,11 +50,11 @@ func (a *app) reportError(err error) int {
 	if err == nil || errors.Is(err, flag.ErrHelp) {
 		return exitOK
 	}
-	f := toFailure(err)
+	f := toExitError(err)
 	if f.problem != "" {
 		a.logf("%s", f.Error())
 	}
-	return f.code
+	return f.exitCode
 }
 
 // uriPattern matches connection strings, which are redacted because they may contain a password.
@@ -64,43 +64,43 @@ var uriPattern = regexp.MustCompile(`(?i)mongodb(\+srv)?:/*[^\s"]*`)
 func (a *app) logf(format string, args ...any) {
 	text := uriPattern.ReplaceAllString(fmt.Sprintf(format, args...), "mongodb://...")
 	const maxMessageRunes = 2000 // an error may quote stored data of any size
-	fmt.Fprintln(a.err, "mongostore: "+truncate(escapeLine(strings.TrimPrefix(text, "mongostore: ")), maxMessageRunes))
+	fmt.Fprintln(a.stderr, "mongostore: "+truncate(escapeLine(strings.TrimPrefix(text, "mongostore: ")), maxMessageRunes))
 }
 
-// toFailure translates any error into a message and exit code for the operator.
-func toFailure(err error) *failure {
-	var known *failure
+// toExitError translates any error into a message and exit code for the operator.
+func toExitError(err error) *exitError {
+	var known *exitError
 	var selectionErr topology.ServerSelectionError
 	const privilegesHint = "see the required privileges in docs/reference.md"
 	switch {
 	case errors.As(err, &known):
 		return known
 	case errors.Is(err, context.Canceled):
-		return &failure{exitInterrupted, "interrupted", ""}
+		return &exitError{exitInterrupted, "interrupted", ""}
 	case errors.As(err, &selectionErr):
-		return serverSelectionFailure(selectionErr.Desc)
+		return serverSelectionExitError(selectionErr.Desc)
 	case mongox.IsLoginFailure(err):
-		return &failure{exitServer, "login failed (" + serverMessage(err) + ")", "check the user, password and authSource in the connection string"}
+		return &exitError{exitServerError, "login failed (" + serverMessage(err) + ")", "check the user, password and authSource in the connection string"}
 	case mongox.HasCode(err, mongox.CodeUnauthorized):
-		return &failure{exitServer, unauthorizedMessage(err), privilegesHint}
+		return &exitError{exitServerError, unauthorizedMessage(err), privilegesHint}
 	case mongox.HasCode(err, mongox.CodeAtlasError):
-		return &failure{exitServer, "Atlas rejected the command (" + serverMessage(err) + ")", "see Atlas in docs/servers.md"}
+		return &exitError{exitServerError, "Atlas rejected the command (" + serverMessage(err) + ")", "see Atlas in docs/servers.md"}
 	case errors.Is(err, outbox.ErrNoTransactions):
-		return &failure{exitServer, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough"}
+		return &exitError{exitServerError, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough"}
 	case errors.Is(err, mongostore.ErrDamaged):
-		return &failure{exitProblem, err.Error(), "see damaged documents in docs/troubleshooting.md"}
+		return &exitError{exitProblemFound, err.Error(), "see damaged documents in docs/troubleshooting.md"}
 	case errors.Is(err, mongostore.ErrInvalid):
-		return &failure{exitUsage, err.Error(), ""}
+		return &exitError{exitUsage, err.Error(), ""}
 	case errors.Is(err, mongostore.ErrUnknownOutcome):
-		return &failure{exitServer, "the server's reply was lost, so the change may or may not have been applied", "run the command again"}
+		return &exitError{exitServerError, "the server's reply was lost, so the change may or may not have been applied", "run the command again"}
 	case errors.Is(err, context.DeadlineExceeded):
-		return &failure{exitServer, "timed out waiting for the server", "check its load, and run `mongostore doctor` to find missing indexes"}
+		return &exitError{exitServerError, "timed out waiting for the server", "check its load, and run `mongostore doctor` to find missing indexes"}
 	}
-	return &failure{exitServer, err.Error(), ""}
+	return &exitError{exitServerError, err.Error(), ""}
 }
 
-// serverSelectionFailure explains why the driver could not select any server of the topology.
-func serverSelectionFailure(servers description.Topology) *failure {
+// serverSelectionExitError explains why the driver could not select any server of the topology.
+func serverSelectionExitError(servers description.Topology) *exitError {
 	var states []string
 	for _, s := range servers.Servers {
 		state := "is not responding"
@@ -117,13 +117,13 @@ func serverSelectionFailure(servers description.Topology) *failure {
 	detail := strings.Join(states, ", ")
 	switch {
 	case servers.CompatibilityErr != nil:
-		return &failure{exitServer, rootCauseText(servers.CompatibilityErr), "MongoDB 6.0 or newer is required"}
+		return &exitError{exitServerError, rootCauseText(servers.CompatibilityErr), "MongoDB 6.0 or newer is required"}
 	case len(states) == 0:
-		return &failure{exitServer, "no server belongs to the requested replica set", "check replicaSet in the connection string"}
+		return &exitError{exitServerError, "no server belongs to the requested replica set", "check replicaSet in the connection string"}
 	case servers.Kind == description.TopologyKindReplicaSetNoPrimary:
-		return &failure{exitServer, "replica set " + servers.SetName + " has no primary (" + detail + ")", "start its members; a majority must be running"}
+		return &exitError{exitServerError, "replica set " + servers.SetName + " has no primary (" + detail + ")", "start its members; a majority must be running"}
 	}
-	return &failure{exitServer, "no server is available (" + detail + ")", "start the server, or check the network and the address in the connection string"}
+	return &exitError{exitServerError, "no server is available (" + detail + ")", "start the server, or check the network and the address in the connection string"}
 }
 
 // rootCauseText returns the message of the innermost wrapped error.
@@ -139,7 +139,7 @@ func rootCauseText(err error) string {
 
 var unauthorizedPattern = regexp.MustCompile(`not authorized on (\S+) to execute command \{ (\w+)`)
 
-// unauthorizedMessage returns the server's message for a missing privilege, without the command's contents.
+// unauthorizedMessage describes a missing privilege, without quoting the rejected command's arguments.
 func unauthorizedMessage(err error) string {
 	message := serverMessage(err)
 	if m := unauthorizedPattern.FindStringSubmatch(message); m != nil {

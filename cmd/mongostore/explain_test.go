@@ -13,7 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// This test covers only the command's own queries. The stores test their query plans themselves.
+// This test checks the query plans of only the command's own queries. The library's packages test theirs.
 func TestCommandQueriesUseIndexes(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.ReplicaSet(t))
@@ -41,18 +41,20 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 
 	var sent mongotest.Commands
 	client := mongotest.Connect(t, s.uri, options.Client().SetMonitor(sent.Monitor()))
-	a := &app{environment: environment{now: time.Now}, db: s.db.Name(), outboxPrefix: "outbox_", client: client}
+	a := &app{environment: environment{now: time.Now}, dbName: s.db.Name(), outboxPrefix: "outbox_", client: client}
 	x, err := a.newExecutionBackend(t.Context())
 	require.NoError(t, err)
 	d, err := a.newOutboxBackend()
 	require.NoError(t, err)
-	ctx, before := t.Context(), purgeFilter{before: time.Now()}
+	ctx, before := t.Context(), purgeFilter{finishedBefore: time.Now()}
 	for _, q := range []struct {
 		name    string
 		do      func() error
 		maxDocs int64
 	}{
-		{"unscheduled entries", func() error { return checkUnscheduled(ctx, &doctorRun{app: a, database: client.Database(a.db)}) }, 1000},
+		{"unscheduled entries", func() error {
+			return checkUnscheduledEntries(ctx, &doctorRun{app: a, database: client.Database(a.dbName)})
+		}, 1000},
 		{"purgeable executions", func() error { _, err := x.countPurgeable(ctx, before); return err }, 10},
 		{"deliveries that can be purged", func() error { _, err := d.countPurgeable(ctx, before); return err }, 21},
 		{"an event and its deliveries", func() error { _, err := d.Named(ctx, "e-5"); return err }, 3},

@@ -22,11 +22,11 @@ func TestMain(m *testing.M) { mongotest.Main(m) }
 
 // fixture is a test database and the environment in which the command runs against it.
 type fixture struct {
-	uri    string
-	client *mongo.Client
-	db     *mongo.Database
-	width  int              // terminal columns; 0 simulates a pipe
-	now    func() time.Time // the command's clock; nil means time.Now
+	uri             string
+	client          *mongo.Client
+	db              *mongo.Database
+	terminalColumns int              // 0 simulates output to a pipe
+	now             func() time.Time // the command's clock; nil means time.Now
 }
 
 func newFixture(t *testing.T, server *mongotest.Server) *fixture {
@@ -64,8 +64,8 @@ func (b *syncBuffer) String() string {
 	return b.text.String()
 }
 
-// stopClock freezes the command's clock, so that printed durations do not depend on the speed of the test.
-func (s *fixture) stopClock() {
+// freezeClock freezes the command's clock, so that printed durations do not depend on the speed of the test.
+func (s *fixture) freezeClock() {
 	start := time.Now()
 	s.now = func() time.Time { return start }
 }
@@ -83,7 +83,7 @@ func (s *fixture) runWithContext(t *testing.T, ctx context.Context, onOutput fun
 		env["MONGOSTORE_DB"] = s.db.Name()
 	}
 	out, errs := &syncBuffer{onWrite: onOutput}, &syncBuffer{}
-	w := environment{out: out, err: errs, width: s.width, errIsTerminal: s.width > 0, getenv: func(name string) string { return env[name] }, now: s.now}
+	w := environment{stdout: out, stderr: errs, terminalColumns: s.terminalColumns, stderrIsTerminal: s.terminalColumns > 0, getenv: func(name string) string { return env[name] }, now: s.now}
 	if w.now == nil {
 		w.now = time.Now
 	}
@@ -139,7 +139,7 @@ func commit(t *testing.T, store *mongostore.Store, o order, ch mongostore.Change
 	require.NoError(t, err)
 }
 
-func emitTo(targets ...string) (ch mongostore.Changes) {
+func changesEmittingTo(targets ...string) (ch mongostore.Changes) {
 	for _, target := range targets {
 		ch.Emits = append(ch.Emits, mongostore.Emit{TargetID: target, Event: map[string]string{"for": target}})
 	}

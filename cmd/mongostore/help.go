@@ -60,27 +60,27 @@ const dryRunHelp = "  Without -yes, this is a dry run that changes nothing.\n"
 // printHelp prints the help of the subcommand args[1], or the overview if there is no such argument.
 func (a *app) printHelp(args []string) error {
 	if len(args) < 2 {
-		_, err := io.WriteString(a.out, overviewHelp)
+		_, err := io.WriteString(a.stdout, overviewHelp)
 		return err
 	}
-	cmd := findCommand(args[1])
+	cmd := findSubcommand(args[1])
 	if cmd == nil {
 		return usageErrorf("unknown command; see `mongostore help`")
 	}
-	fmt.Fprintf(a.out, "mongostore %s\n\n  %s.\n", joinWords([]string{cmd.name, cmd.args}), strings.ToUpper(cmd.summary[:1])+cmd.summary[1:])
-	fmt.Fprint(a.out, extraHelp[cmd.name])
+	fmt.Fprintf(a.stdout, "mongostore %s\n\n  %s.\n", joinWords([]string{cmd.name, cmd.argsSynopsis}), strings.ToUpper(cmd.summary[:1])+cmd.summary[1:])
+	fmt.Fprint(a.stdout, extraHelp[cmd.name])
 	flags := flag.NewFlagSet(cmd.name, flag.ContinueOnError)
 	cmd.defineFlags(flags)
 	printedHeading := false
 	flags.VisitAll(func(f *flag.Flag) {
 		if !printedHeading {
-			fmt.Fprintln(a.out, "\nFlags:")
+			fmt.Fprintln(a.stdout, "\nFlags:")
 			printedHeading = true
 		}
 		value, description := flag.UnquoteUsage(f)
-		fmt.Fprintf(a.out, "  %-18s %s\n", joinWords([]string{"-" + f.Name, value}), wrapText(description, strings.Repeat(" ", 21)))
+		fmt.Fprintf(a.stdout, "  %-18s %s\n", joinWords([]string{"-" + f.Name, value}), wrapText(description, strings.Repeat(" ", 21)))
 	})
-	fmt.Fprintln(a.out, "\nSee `mongostore help` for global flags and exit codes.")
+	fmt.Fprintln(a.stdout, "\nSee `mongostore help` for global flags and exit codes.")
 	return nil
 }
 

@@ -11,10 +11,10 @@ import (
 
 // listFilter holds the filter flags of the list subcommand.
 type listFilter struct {
-	statuses                     string // comma-separated
-	definition, parent, idPrefix string
-	labels                       labelFlags
-	handler, key, eventType      string
+	statuses                         string // comma-separated
+	definitionID, parentID, idPrefix string
+	labels                           labelFlags
+	handlerName, eventKey, eventType string
 }
 
 // labelFlags is a flag.Value that collects repeated -label KEY=VALUE flags.
@@ -35,12 +35,12 @@ func (l labelFlags) Set(text string) error {
 }
 
 var (
-	errLabelSyntax    = usageErrorf("must be KEY=VALUE")
-	errDuplicateLabel = usageErrorf("must not repeat a label key")
+	errLabelSyntax    = usageErrorf("a label must be KEY=VALUE")
+	errDuplicateLabel = usageErrorf("each label key may be given only once")
 )
 
 func (f listFilter) executionOptions() mongostore.ListOptions {
-	opts := mongostore.ListOptions{DefinitionID: f.definition, ParentID: f.parent, IDPrefix: f.idPrefix, Labels: f.labels}
+	opts := mongostore.ListOptions{DefinitionID: f.definitionID, ParentID: f.parentID, IDPrefix: f.idPrefix, Labels: f.labels}
 	if f.statuses != "" {
 		opts.Statuses = strings.Split(f.statuses, ",")
 	}
@@ -48,18 +48,18 @@ func (f listFilter) executionOptions() mongostore.ListOptions {
 }
 
 func (f listFilter) outboxOptions() outbox.ListOptions {
-	return outbox.ListOptions{Handler: f.handler, Key: f.key, Type: f.eventType, Status: f.statuses}
+	return outbox.ListOptions{Handler: f.handlerName, Key: f.eventKey, Type: f.eventType, Status: f.statuses}
 }
 
-func listCommand(flags *flag.FlagSet) action {
+func listCommand(flags *flag.FlagSet) commandFunc {
 	f := listFilter{labels: labelFlags{}}
 	flags.StringVar(&f.statuses, "status", "", "only this `STATUS`; executions accept a list, such as A,B")
-	flags.StringVar(&f.definition, "definition", "", "only executions of definition `ID`")
-	flags.StringVar(&f.parent, "parent", "", "only children of execution `ID`")
+	flags.StringVar(&f.definitionID, "definition", "", "only executions of definition `ID`")
+	flags.StringVar(&f.parentID, "parent", "", "only children of execution `ID`")
 	flags.StringVar(&f.idPrefix, "begins", "", "only executions whose ID starts with `TEXT`")
 	flags.Var(f.labels, "label", "only executions with the label `KEY=VALUE`; repeatable")
-	flags.StringVar(&f.handler, "handler", "", "with -outbox: only deliveries to handler `NAME`")
-	flags.StringVar(&f.key, "key", "", "with -outbox: only events with this `KEY`, in order")
+	flags.StringVar(&f.handlerName, "handler", "", "with -outbox: only deliveries to handler `NAME`")
+	flags.StringVar(&f.eventKey, "key", "", "with -outbox: only events with this `KEY`, in order")
 	flags.StringVar(&f.eventType, "type", "", "with -outbox: only events of this `TYPE`")
 	limit := addLimitFlag(flags)
 	return func(ctx context.Context, a *app, _ []string) error {
@@ -68,12 +68,12 @@ func listCommand(flags *flag.FlagSet) action {
 			return err
 		}
 		emptyMessage := "no execution matches"
-		if a.outbox {
+		if a.useOutbox {
 			emptyMessage = "no delivery matches"
 		}
-		t := a.newTable(store.columns())
-		defer func() { _ = t.Flush() }() // write errors are ignored, as for all text output
-		return printItems(a, *limit, emptyMessage, store.rows(ctx, f), func(r row) { t.addRow(r.cells(a)) })
+		t := a.newTableWriter(store.listColumns())
+		defer func() { _ = t.Flush() }() // the command ignores write errors in all text output
+		return printItems(a, *limit, emptyMessage, store.listRows(ctx, f), func(r listRow) { t.addRow(r.tableCells(a)) })
 	}
 }
 

@@ -16,16 +16,16 @@ import (
 func TestALongRunningRelayHandlerIsReported(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
-	s.stopClock()
+	s.freezeClock()
 	store := s.setUpStore(t, mongostore.Config{})
-	commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, emitTo("mailer"))
+	commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, changesEmittingTo("mailer"))
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{LeaseFor: time.Hour})
 	require.NoError(t, err)
 	began := document.Seconds(s.now().Add(-6*time.Hour - time.Second))
 	_, err = s.coll("executions").UpdateByID(t.Context(), "o-1", document.MarkLongRunning(nil, began, false))
 	require.NoError(t, err)
 
-	s.requireFinding(t, "work", levelBad, "1 handler has been running longer than StuckAfter", "`mongostore stuck`")
+	s.requireFinding(t, "work", severityBad, "1 handler has been running longer than StuckAfter", "`mongostore stuck`")
 	s.requireOutputs(t, []outputCase{
 		{"stats", []string{"1  long-running (the handler", "see mongostore stuck"}, `"leased":1,"long_running":1`},
 		{"stuck", []string{"outbox:o-1:1  for mailer, 1 attempt, still running after 6h\n"}, `"running_since":"`},
@@ -42,7 +42,7 @@ func TestALongRunningRelayHandlerIsReported(t *testing.T) {
 func TestALongRunningBusHandlerIsReported(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.ReplicaSet(t))
-	s.stopClock()
+	s.freezeClock()
 	store := s.setUpOutbox(t)
 	publish(t, store, "bob", "e-1")
 	ds, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"mailer"}, LeaseFor: time.Hour})
@@ -52,7 +52,7 @@ func TestALongRunningBusHandlerIsReported(t *testing.T) {
 	_, err = s.coll("outbox_deliveries").UpdateByID(t.Context(), ds[0].ID, bson.M{"$set": marker})
 	require.NoError(t, err)
 
-	s.requireFinding(t, "outbox-work", levelBad, "1 handler has been running", "`mongostore stuck -outbox`")
+	s.requireFinding(t, "outbox-work", severityBad, "1 handler has been running", "`mongostore stuck -outbox`")
 	s.requireOutputs(t, []outputCase{
 		{"stats -outbox", []string{"1  long-running (the handler"}, `"long_running":1`},
 		{"stuck -outbox", []string{"mailer:e-1  1 attempt, still running after 6h\n"}, `"running_since":"`},

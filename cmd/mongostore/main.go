@@ -20,20 +20,20 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second Ctrl-C terminates the process immediately
-	w := environment{out: os.Stdout, err: os.Stderr, errIsTerminal: isTerminal(os.Stderr), getenv: os.Getenv, now: time.Now}
+	env := environment{stdout: os.Stdout, stderr: os.Stderr, stderrIsTerminal: isTerminal(os.Stderr), getenv: os.Getenv, now: time.Now}
 	if isTerminal(os.Stdout) {
-		w.width = terminalWidth(os.Getenv("COLUMNS"))
+		env.terminalColumns = terminalWidth(os.Getenv("COLUMNS"))
 	}
-	os.Exit(run(ctx, w, os.Args[1:]))
+	os.Exit(run(ctx, env, os.Args[1:]))
 }
 
-// environment holds the process's output streams, variables and clock, so tests can replace them.
+// environment holds the output streams, environment variables and clock, so that tests can replace them.
 type environment struct {
-	out, err      io.Writer
-	width         int  // columns of stdout; 0 if stdout is not a terminal, which disables truncation
-	errIsTerminal bool // progress is shown only if stderr is a terminal
-	getenv        func(string) string
-	now           func() time.Time
+	stdout, stderr   io.Writer
+	terminalColumns  int  // 0 if stdout is not a terminal, which disables truncation
+	stderrIsTerminal bool // progress is shown only on a terminal
+	getenv           func(string) string
+	now              func() time.Time
 }
 
 func isTerminal(f *os.File) bool {
@@ -49,9 +49,8 @@ func terminalWidth(value string) int {
 	return 80
 }
 
-// run runs the program and returns its exit code.
-func run(ctx context.Context, w environment, args []string) int {
-	a := &app{environment: w}
+func run(ctx context.Context, env environment, args []string) int {
+	a := &app{environment: env}
 	defer a.disconnect()
-	return a.reportError(a.run(ctx, args))
+	return a.reportError(a.runCommandLine(ctx, args))
 }

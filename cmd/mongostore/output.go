@@ -12,7 +12,7 @@ import (
 	"unicode/utf8"
 )
 
-func (a *app) printf(format string, args ...any) { fmt.Fprintf(a.out, format, args...) }
+func (a *app) printf(format string, args ...any) { fmt.Fprintf(a.stdout, format, args...) }
 
 // printJSON writes v as one line of JSON, with terminal control characters escaped.
 func (a *app) printJSON(v any) error {
@@ -22,12 +22,12 @@ func (a *app) printJSON(v any) error {
 	if err := encoder.Encode(v); err != nil {
 		return err
 	}
-	_, err := a.out.Write(escapeUnprintableJSON(bytes.ToValidUTF8(text.Bytes(), []byte("\uFFFD"))))
+	_, err := a.stdout.Write(escapeUnprintableJSON(bytes.ToValidUTF8(text.Bytes(), []byte("\uFFFD"))))
 	return err
 }
 
-// escapeUnprintableJSON escapes the unprintable characters that encoding/json leaves as they are. In valid
-// JSON they can only occur inside strings.
+// escapeUnprintableJSON escapes the unprintable characters that encoding/json does not escape. The result is
+// still valid JSON, because such characters can only occur inside strings.
 func escapeUnprintableJSON(text []byte) []byte {
 	printable := func(r rune) bool { return r < 0x7f || strconv.IsPrint(r) }
 	if bytes.IndexFunc(text, func(r rune) bool { return !printable(r) }) < 0 {
@@ -52,12 +52,13 @@ func escapeUnprintableJSON(text []byte) []byte {
 
 const defaultRowLimit = 50
 
-// printItems prints up to limit items with printText or as JSON, or logs emptyMessage. A negative limit means
-// defaultRowLimit, or no limit with -json, because a script would not notice missing rows.
+// printItems prints up to limit items, as JSON or with printText. It logs emptyMessage if there are none. A
+// limit of 0 prints all items. A negative limit means defaultRowLimit, except that -json then prints all
+// items, because a script would not notice missing rows.
 func printItems[T any](a *app, limit int, emptyMessage string, items iter.Seq2[T, error], printText func(T)) error {
 	if limit < 0 {
 		limit = defaultRowLimit
-		if a.json {
+		if a.jsonOutput {
 			limit = 0
 		}
 	}
@@ -70,7 +71,7 @@ func printItems[T any](a *app, limit int, emptyMessage string, items iter.Seq2[T
 			a.logf("output truncated; use -limit 0 to show all rows")
 			return nil
 		}
-		if !a.json {
+		if !a.jsonOutput {
 			printText(item)
 		} else if err := a.printJSON(item); err != nil {
 			return err
@@ -82,23 +83,23 @@ func printItems[T any](a *app, limit int, emptyMessage string, items iter.Seq2[T
 	return nil
 }
 
-// table aligns rows in batches of 100. It prints the header only if there is a row.
-type table struct {
+// tableWriter prints aligned columns, 100 rows at a time. It prints the header only if there is a row.
+type tableWriter struct {
 	*tabwriter.Writer
 	header   []string
 	rowCount int
 }
 
-func (a *app) newTable(head []string) *table {
-	return &table{Writer: tabwriter.NewWriter(a.out, 0, 0, 2, ' ', 0), header: head}
+func (a *app) newTableWriter(head []string) *tableWriter {
+	return &tableWriter{Writer: tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0), header: head}
 }
 
-func (t *table) addRow(cells []string) {
+func (t *tableWriter) addRow(cells []string) {
 	if t.rowCount == 0 {
 		fmt.Fprintln(t, strings.Join(t.header, "\t"))
 	}
 	fmt.Fprintln(t, strings.Join(cells, "\t"))
 	if t.rowCount++; t.rowCount%100 == 0 {
-		_ = t.Flush() // write errors are ignored, as for all text output
+		_ = t.Flush() // the command ignores write errors in all text output
 	}
 }

@@ -12,7 +12,7 @@ import (
 
 // showProgress displays a counter on stderr, if stderr is a terminal, until end is called.
 func (a *app) showProgress(label string, done *atomic.Int64) (end func()) {
-	if !a.errIsTerminal {
+	if !a.stderrIsTerminal {
 		return func() {}
 	}
 	stop, stopped := make(chan struct{}), make(chan struct{})
@@ -25,35 +25,36 @@ func (a *app) showProgress(label string, done *atomic.Int64) (end func()) {
 			select {
 			case <-stop:
 				if shown {
-					fmt.Fprint(a.err, clearLine)
+					fmt.Fprint(a.stderr, clearLine)
 				}
 				return
 			case <-ticks.C:
-				fmt.Fprintf(a.err, "%s%d %s", clearLine, done.Load(), label)
+				fmt.Fprintf(a.stderr, "%s%d %s", clearLine, done.Load(), label)
 			}
 		}
 	}()
 	return sync.OnceFunc(func() { close(stop); <-stopped })
 }
 
-// deleteCounter monitors delete commands to track a purge, because Purge only returns a total.
+// deleteCounter counts deleted documents from the driver's command events. It shows the progress of Purge,
+// which reports only a final total.
 type deleteCounter struct {
-	collection string // count deletes from this collection only; empty disables counting
-	deleted    atomic.Int64
-	inFlight   sync.Map // request IDs of the delete commands awaiting a reply
+	collectionName     string // count deletes from this collection only; empty disables counting
+	deletedCount       atomic.Int64
+	inFlightRequestIDs sync.Map // delete commands that await a reply
 }
 
 func (d *deleteCounter) commandMonitor() *event.CommandMonitor {
 	return &event.CommandMonitor{
 		Started: func(_ context.Context, e *event.CommandStartedEvent) {
-			if from, _ := e.Command.Lookup("delete").StringValueOK(); from != "" && from == d.collection {
-				d.inFlight.Store(e.RequestID, true)
+			if from, _ := e.Command.Lookup("delete").StringValueOK(); from != "" && from == d.collectionName {
+				d.inFlightRequestIDs.Store(e.RequestID, true)
 			}
 		},
 		Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {
-			if _, ours := d.inFlight.LoadAndDelete(e.RequestID); ours {
+			if _, ours := d.inFlightRequestIDs.LoadAndDelete(e.RequestID); ours {
 				n, _ := e.Reply.Lookup("n").AsInt64OK()
-				d.deleted.Add(n)
+				d.deletedCount.Add(n)
 			}
 		},
 	}

@@ -10,13 +10,13 @@ import (
 
 // purgeFilter selects the documents that the purge subcommand deletes.
 type purgeFilter struct {
-	before time.Time
-	dead   bool // delete dead outbox deliveries instead of completed ones
+	finishedBefore time.Time
+	deadDeliveries bool // delete dead outbox deliveries instead of completed ones
 
-	keepChildren bool // keep finished children whose parent is still running
+	keepWhileParentRuns bool // keep finished children whose parent is still running
 }
 
-func purgeCommand(flags *flag.FlagSet) action {
+func purgeCommand(flags *flag.FlagSet) commandFunc {
 	older := flags.String("older", "", "delete items finished more than `AGE` ago, such as 30d or 12h")
 	dead := flags.Bool("dead", false, "with -outbox: delete dead deliveries instead of completed ones")
 	keepChildren := flags.Bool("keep-while-parent-runs", false, "keep a child until its parent has finished")
@@ -29,18 +29,18 @@ func purgeCommand(flags *flag.FlagSet) action {
 		if err != nil {
 			return err
 		}
-		p := purgeFilter{before: a.now().Add(-age), dead: *dead, keepChildren: *keepChildren}
+		p := purgeFilter{finishedBefore: a.now().Add(-age), deadDeliveries: *dead, keepWhileParentRuns: *keepChildren}
 		n, err := store.countPurgeable(ctx, p)
 		if err != nil {
 			return err
 		}
-		singular, plural, collection := "finished execution", "finished executions", a.prefix+"executions"
-		if a.outbox {
-			singular, plural, collection = p.status()+" delivery", p.status()+" deliveries", a.outboxPrefix+"deliveries"
+		singular, plural, collection := "finished execution", "finished executions", a.collectionPrefix+"executions"
+		if a.useOutbox {
+			singular, plural, collection = p.deliveryStatus()+" delivery", p.deliveryStatus()+" deliveries", a.outboxPrefix+"deliveries"
 		}
-		a.deleteCounter.collection = collection
-		return a.apply(ctx, change{
-			verb: "purge", affected: n, singular: singular, plural: plural, effect: "be deleted permanently", progress: &a.deleteCounter.deleted,
+		a.deleteCounter.collectionName = collection
+		return a.applyChange(ctx, plannedChange{
+			commandName: "purge", affectedCount: n, singularNoun: singular, pluralNoun: plural, effectPhrase: "be deleted permanently", doneCount: &a.deleteCounter.deletedCount,
 			perform: func(ctx context.Context) (int64, error) { return store.purge(ctx, p) },
 		})
 	}

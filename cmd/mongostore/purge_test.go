@@ -17,9 +17,9 @@ func TestPurgeDryRunCountMatchesDeletions(t *testing.T) {
 	for id, parent := range map[string]string{"unacknowledged": "running", "child": "running", "grandchild": "child", "orphan": "gone"} {
 		commit(t, store, order{Header: mongostore.Header{ID: id, ParentID: parent, Status: "FAILED"}}, mongostore.Changes{})
 	}
-	s.requireChange(t, 2, "purge", "-older", "0s", "-keep-while-parent-runs")
+	s.requireDryRunThenChange(t, 2, "purge", "-older", "0s", "-keep-while-parent-runs")
 	require.NoError(t, store.Load(t.Context(), "child", &order{}))
-	s.requireChange(t, 1, "purge", "-older", "0s")
+	s.requireDryRunThenChange(t, 1, "purge", "-older", "0s")
 	require.NoError(t, store.Load(t.Context(), "unacknowledged", &order{}))
 
 	r := s.run(t, "purge", "-older", "0s", "-outbox", "-keep-while-parent-runs")

@@ -7,37 +7,37 @@ import (
 	"sync/atomic"
 )
 
-func requeueCommand(flags *flag.FlagSet) action {
-	var s deadLetterFilter
-	s.addFlags(flags)
+func requeueCommand(flags *flag.FlagSet) commandFunc {
+	var filter deadLetterFilter
+	filter.addFlags(flags)
 	all := flags.Bool("all", false, "requeue all dead letters")
 	return func(ctx context.Context, a *app, ids []string) error {
-		if (len(ids) > 0) == (s != deadLetterFilter{} || *all) {
-			return usageErrorf("requeue requires either entry IDs, or -cause TEXT or -all; run `mongostore dead` to list dead letters")
+		if (len(ids) > 0) == (filter != deadLetterFilter{} || *all) {
+			return usageErrorf("requeue requires either entry IDs or a selection such as -cause TEXT or -all, but not both; run `mongostore dead` to list dead letters")
 		}
 		store, err := a.openBackend(ctx)
 		if err != nil {
 			return err
 		}
-		found, err := findDeadLetters(ctx, store, ids, s)
+		found, err := findDeadLetters(ctx, store, ids, filter)
 		if err != nil {
 			return err
 		}
 		if len(found) == 0 {
-			return &failure{exitNotFound, "no dead letter matches", "run `mongostore dead` to list them"}
+			return &exitError{exitNotFound, "no dead letter matches", "run `mongostore dead` to list them"}
 		}
 		watch := "mongostore watch"
-		if a.outbox {
+		if a.useOutbox {
 			watch += " -outbox"
 		}
 		var done atomic.Int64
-		return a.apply(ctx, change{
-			verb: "requeue", affected: int64(len(found)), singular: "dead letter", plural: "dead letters", effect: "be requeued, with the attempt count reset", progress: &done,
+		return a.applyChange(ctx, plannedChange{
+			commandName: "requeue", affectedCount: int64(len(found)), singularNoun: "dead letter", pluralNoun: "dead letters", effectPhrase: "be requeued, with the attempt count reset", doneCount: &done,
 			successHint: "Run `" + watch + "` to confirm that PENDING falls and DEAD does not rise.\n",
 			perform: func(ctx context.Context) (int64, error) {
 				err := requeueInBatches(ctx, store, found, &done)
 				if remaining := int64(len(found)) - done.Load(); err == nil && remaining > 0 {
-					err = &failure{exitProblem, pluralize(remaining, "dead letter was", "dead letters were") +
+					err = &exitError{exitProblemFound, pluralize(remaining, "dead letter was", "dead letters were") +
 						" not requeued (malformed, or changed by another process)", "run `mongostore dead` to list the rest"}
 				}
 				return done.Load(), err
@@ -46,10 +46,10 @@ func requeueCommand(flags *flag.FlagSet) action {
 	}
 }
 
-// findDeadLetters returns the dead letters with the given IDs or, if ids is empty, those matching s.
-func findDeadLetters(ctx context.Context, store backend, ids []string, s deadLetterFilter) (found []entry, err error) {
+// findDeadLetters returns the dead letters with the given IDs or, if ids is empty, those that match filter.
+func findDeadLetters(ctx context.Context, store backend, ids []string, filter deadLetterFilter) (found []entry, err error) {
 	for _, id := range uniqueIDs(ids) {
-		e, err := store.findDead(ctx, id)
+		e, err := store.findDeadLetter(ctx, id)
 		if err != nil {
 			return nil, err
 		}
@@ -58,7 +58,7 @@ func findDeadLetters(ctx context.Context, store backend, ids []string, s deadLet
 	if len(ids) > 0 {
 		return found, nil
 	}
-	for e, err := range store.deadEntries(ctx, s) {
+	for e, err := range store.deadLetters(ctx, filter) {
 		if err != nil {
 			return nil, err
 		}
@@ -67,7 +67,8 @@ func findDeadLetters(ctx context.Context, store backend, ids []string, s deadLet
 	return found, nil
 }
 
-// uniqueIDs removes duplicates but keeps the order, because a key's deliveries must be buried in order.
+// uniqueIDs removes duplicates but keeps the order, because outbox deliveries with the same key can only be
+// dead-lettered in order.
 func uniqueIDs(ids []string) (all []string) {
 	for _, id := range ids {
 		if !slices.Contains(all, id) {

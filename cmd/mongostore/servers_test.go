@@ -45,9 +45,9 @@ func TestAtlasErrorsAreExplained(t *testing.T) {
 		level                   severity
 		fix                     string
 	}{
-		{imitate.BadAuth, "saslStart", "server", levelBad, "authSource"},
-		{imitate.OverQuota, "aggregate", "work", levelBad, "docs/servers.md"},
-		{imitate.NotAllowed, "aggregate", "work", levelNote, "read role"},
+		{imitate.BadAuth, "saslStart", "server", severityBad, "authSource"},
+		{imitate.OverQuota, "aggregate", "work", severityBad, "docs/servers.md"},
+		{imitate.NotAllowed, "aggregate", "work", severityNote, "read role"},
 	} {
 		s.uri = imitate.Atlas(t, server.Addr(t), c.message, c.command)
 		isLogin, message := c.message == imitate.BadAuth, strings.TrimSuffix(c.message, ".")
@@ -55,7 +55,7 @@ func TestAtlasErrorsAreExplained(t *testing.T) {
 			s.uri = strings.Replace(s.uri, "://", "://ann:wr0ng@", 1)
 		}
 		r := s.run(t, "stats")
-		require.Equal(t, exitServer, r.code)
+		require.Equal(t, exitServerError, r.code)
 		require.Contains(t, r.err, message)
 		require.Equal(t, isLogin, strings.Contains(r.err, "login"), r.err)
 		s.requireFinding(t, c.check, c.level, message, c.fix)
@@ -68,20 +68,20 @@ func TestTimeoutIsNotTreatedAsEmptyResult(t *testing.T) {
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	client := cluster.Client()
 	s := &fixture{uri: cluster.URI(), client: client, db: client.Database("shop")}
-	commit(t, s.setUpStore(t, mongostore.Config{}), order{Header: mongostore.Header{ID: "o-1"}}, emitTo("mailer"))
+	commit(t, s.setUpStore(t, mongostore.Config{}), order{Header: mongostore.Header{ID: "o-1"}}, changesEmittingTo("mailer"))
 	s.setUpOutbox(t)
 	timingOut := func(name, command string, test func(t *testing.T)) {
 		t.Run(name, func(t *testing.T) {
 			const maxTimeMSExpired = 50
-			mongotest.FailCommand(t, client, mongotest.FailPoint{Commands: []string{command}, ErrorCode: maxTimeMSExpired, AppName: appName})
+			mongotest.FailCommand(t, client, mongotest.FailPoint{Commands: []string{command}, ErrorCode: maxTimeMSExpired, AppName: driverAppName})
 			test(t)
 		})
 	}
 	timingOut("of the indexes", "listIndexes", func(t *testing.T) {
-		require.Equal(t, exitServer, s.run(t, "stats", "-prefix", "absent_").code)
+		require.Equal(t, exitServerError, s.run(t, "stats", "-prefix", "absent_").code)
 	})
 	timingOut("of the settings", "find", func(t *testing.T) {
-		require.Equal(t, exitServer, s.run(t, "stats").code, "other commands would write with default settings")
+		require.Equal(t, exitServerError, s.run(t, "stats").code, "other commands would write with default settings")
 	})
 	timingOut("of doctor's settings", "find", func(t *testing.T) {
 		require.Equal(t, "bad", s.doctorLevels(t)["settings"])

@@ -28,7 +28,7 @@ type storedSettings struct {
 
 // readSettings returns the stored settings, or nil if there are none that can be decoded.
 func readSettings(ctx context.Context, counters *mongo.Collection) (*storedSettings, error) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	found := counters.FindOne(ctx, bson.D{{Key: "_id", Value: "settings"}})
 	if err := found.Err(); err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
@@ -41,9 +41,9 @@ func readSettings(ctx context.Context, counters *mongo.Collection) (*storedSetti
 	return &s, nil
 }
 
-// apply copies the settings into cfg, so the command writes as the application does: a requeued entry becomes
-// due only if the application's relays deliver its kind.
-func (s *storedSettings) apply(cfg *mongostore.Config) {
+// applyTo copies the settings into cfg, so that the command writes as the application does. For example, a
+// requeued timer becomes due only if the application's relays deliver timers.
+func (s *storedSettings) applyTo(cfg *mongostore.Config) {
 	if s == nil {
 		return
 	}
@@ -61,13 +61,12 @@ func (s *storedSettings) apply(cfg *mongostore.Config) {
 	}
 }
 
-// isRelayed reports whether relays deliver the entries in field, which is "outbox", "spawns" or "timers".
+// isRelayed reports whether relays deliver the entries in a document field: "outbox", "spawns" or "timers".
 func (s *storedSettings) isRelayed(field string) bool {
 	return s == nil || len(s.RelayKinds) == 0 || slices.Contains(s.RelayKinds, field)
 }
 
-// changesSince counts the Setup calls after since whose settings differed from the previous call, and
-// describes the last difference.
+// changesSince counts the Setup calls after since that changed the settings, and describes the last change.
 func (s *storedSettings) changesSince(since time.Time) (n int, last string) {
 	for i, current := range s.SetupHistory {
 		at, _ := document.ReadSeconds(current.Lookup("at"))
@@ -85,7 +84,7 @@ func describeDifferences(current, previous bson.Raw) string {
 	var all []string
 	for e := range rawbson.Elements(current) {
 		if old := previous.Lookup(e.Key()); e.Key() != "at" && old.Type != 0 && !old.Equal(e.Value()) {
-			all = append(all, e.Key()+" changed from "+formatValue(old)+" to "+formatValue(e.Value()))
+			all = append(all, e.Key()+" changed from "+formatBSONValue(old)+" to "+formatBSONValue(e.Value()))
 		}
 	}
 	return strings.Join(all, ", ")

@@ -15,9 +15,9 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-func showCommand(*flag.FlagSet) action {
+func showCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, args []string) error {
-		if a.outbox {
+		if a.useOutbox {
 			return a.showEvent(ctx, args[0])
 		}
 		x, err := a.openExecutions(ctx)
@@ -32,7 +32,7 @@ func showCommand(*flag.FlagSet) action {
 			return err
 		}
 		d := newExecutionDetails(in, a.now())
-		if a.json {
+		if a.jsonOutput {
 			err = a.printJSON(d)
 		} else {
 			d.print(a)
@@ -44,7 +44,7 @@ func showCommand(*flag.FlagSet) action {
 	}
 }
 
-// inspectByAnyID inspects an execution by its own ID, or by an entry ID as printed by stuck and dead.
+// inspectByAnyID inspects an execution, given its own ID or the ID of one of its entries.
 func (x *executionBackend) inspectByAnyID(ctx context.Context, id string) (*mongostore.Inspection, error) {
 	in, err := x.Inspect(ctx, id)
 	if owner := executionIDOf(id); owner != "" && errors.Is(err, mongostore.ErrNotFound) {
@@ -53,7 +53,7 @@ func (x *executionBackend) inspectByAnyID(ctx context.Context, id string) (*mong
 	return in, err
 }
 
-// executionDetails is the output of show. Scripts depend on its JSON field names.
+// executionDetails is the output of the show subcommand. Scripts depend on its JSON field names.
 type executionDetails struct {
 	executionRow
 	Why             string          `json:"why"` // the reason why the execution is waiting
@@ -113,7 +113,7 @@ func (d executionDetails) waitReason(now time.Time) string {
 func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05Z") }
 
 func (d executionDetails) print(a *app) {
-	a.printf("%s\n", quoteID(d.ID))
+	a.printf("%s\n", shellQuoteID(d.ID))
 	field := func(name, value string) {
 		if value != "" {
 			a.printf("  %-11s %s\n", name, a.fitLine(value, 14))
@@ -136,7 +136,7 @@ func (d executionDetails) print(a *app) {
 	a.printJSONSection("state", d.State)
 }
 
-// printEntries prints a titled section with the first 10 entries and their content.
+// printEntries prints a title, followed by the first 10 entries and their payloads.
 func (a *app) printEntries(title string, all []entry) {
 	if len(all) == 0 {
 		return

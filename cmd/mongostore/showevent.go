@@ -7,17 +7,17 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// eventDetails is the output of show -outbox. Scripts depend on its JSON field names.
+// eventDetails is the output of `mongostore show -outbox`. Scripts depend on its JSON field names.
 type eventDetails struct {
 	ID         string          `json:"id"`
 	Type       string          `json:"type"`
 	Key        string          `json:"key,omitempty"`
 	Payload    json.RawMessage `json:"payload,omitempty"`
 	Headers    map[string]any  `json:"headers,omitempty"`
-	Deliveries []entry         `json:"deliveries"` // one per handler
+	Deliveries []entry         `json:"deliveries"` // one delivery per subscribed handler
 }
 
-// showEvent prints the outbox event that id names. id is an event ID or a delivery ID.
+// showEvent prints an outbox event, given its own ID or the ID of one of its deliveries.
 func (a *app) showEvent(ctx context.Context, id string) error {
 	d, err := a.openOutbox(ctx)
 	if err != nil {
@@ -31,10 +31,10 @@ func (a *app) showEvent(ctx context.Context, id string) error {
 		return notFoundError("event or delivery", id, "list -outbox")
 	}
 	p := newEventDetails(found)
-	if a.json {
+	if a.jsonOutput {
 		return a.printJSON(p)
 	}
-	a.printf("%s\n  type  %s\n", quoteID(p.ID), a.fitLine(p.Type, 8))
+	a.printf("%s\n  type  %s\n", shellQuoteID(p.ID), a.fitLine(p.Type, 8))
 	if p.Key != "" {
 		a.printf("  key   %s\n", a.fitLine(p.Key, 8))
 	}

@@ -6,17 +6,17 @@ import (
 	"time"
 )
 
-func statsCommand(*flag.FlagSet) action {
+func statsCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, _ []string) error {
 		store, err := a.openBackend(ctx)
 		if err != nil {
 			return err
 		}
-		s, err := store.stats(ctx)
+		s, err := store.readStats(ctx)
 		if err != nil {
 			return err
 		}
-		if a.json {
+		if a.jsonOutput {
 			return a.printJSON(s)
 		}
 		s.print(a)
@@ -24,16 +24,16 @@ func statsCommand(*flag.FlagSet) action {
 	}
 }
 
-func (s stats) print(a *app) {
+func (s storeStats) print(a *app) {
 	for _, c := range s.counts {
-		a.printf("%9d  %s\n", c.n, c.description)
-		if c.listArgs != "" && c.n > 0 {
-			a.printf("%9s    see mongostore %s\n", "", c.listArgs)
+		a.printf("%9d  %s\n", c.value, c.description)
+		if c.suggestedArgs != "" && c.value > 0 {
+			a.printf("%9s    see mongostore %s\n", "", c.suggestedArgs)
 		}
 	}
-	if now := a.now(); s.oldestDue.After(now) {
-		a.printf("%9s  until the next entry is due\n", formatDuration(s.oldestDue.Sub(now)))
-	} else if !s.oldestDue.IsZero() && now.Sub(s.oldestDue) > time.Second {
-		a.printf("%9s  since the oldest entry became due\n", formatDuration(now.Sub(s.oldestDue)))
+	if now := a.now(); s.oldestDueAt.After(now) {
+		a.printf("%9s  until the next entry is due\n", formatDuration(s.oldestDueAt.Sub(now)))
+	} else if !s.oldestDueAt.IsZero() && now.Sub(s.oldestDueAt) > time.Second {
+		a.printf("%9s  since the oldest entry became due\n", formatDuration(now.Sub(s.oldestDueAt)))
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func stuckCommand(flags *flag.FlagSet) action {
+func stuckCommand(flags *flag.FlagSet) commandFunc {
 	limit := addLimitFlag(flags)
 	causes := addCausesFlag(flags)
 	return func(ctx context.Context, a *app, _ []string) error {
@@ -17,13 +17,14 @@ func stuckCommand(flags *flag.FlagSet) action {
 		}
 		const emptyMessage = "nothing is stuck"
 		if *causes {
-			return a.listCauses(*limit, emptyMessage, labelLongRunning(store.stuckEntries(ctx)), func(e entry) time.Time { return e.FailingSince })
+			return a.printCauseCounts(*limit, emptyMessage, labelLongRunning(store.stuckEntries(ctx)), func(e entry) time.Time { return e.FailingSince })
 		}
 		return printItems(a, *limit, emptyMessage, store.stuckEntries(ctx), func(e entry) { e.print(a) })
 	}
 }
 
-// labelLongRunning sets a placeholder error on long-running attempts, to count them apart from crashes.
+// labelLongRunning sets a placeholder error on entries whose handler is still running. Without it, they would
+// be counted together with crashes, which also have no error text.
 func labelLongRunning(entries iter.Seq2[entry, error]) iter.Seq2[entry, error] {
 	return func(yield func(entry, error) bool) {
 		for e, err := range entries {

@@ -10,7 +10,7 @@ import (
 )
 
 // Stored text may contain newlines and terminal control sequences, so it must pass through escapeLine or
-// quoteID before it is printed.
+// shellQuoteID before it is printed.
 
 // escapeLine returns text as a single line, with unprintable characters escaped as in a Go string.
 func escapeLine(text string) string {
@@ -33,14 +33,14 @@ func escapeRune(r rune) string {
 
 var shellSafePattern = regexp.MustCompile(`^[\w./:@%+=,-]+$`)
 
-// maxShownIDBytes is the length at which quoteID truncates an ID.
+// maxShownIDBytes is the length at which shellQuoteID truncates an ID.
 const maxShownIDBytes = 1000
 
-// quoteID quotes an ID for the shell, so that the user can paste it into a command.
-func quoteID(id string) string {
+// shellQuoteID quotes an ID for the shell, so that the user can paste it into a command.
+func shellQuoteID(id string) string {
 	switch {
 	case len(id) > maxShownIDBytes:
-		return quoteID(strings.ToValidUTF8(id[:maxShownIDBytes], "")) + fmt.Sprintf("... (%d bytes)", len(id))
+		return shellQuoteID(strings.ToValidUTF8(id[:maxShownIDBytes], "")) + fmt.Sprintf("... (%d bytes)", len(id))
 	case shellSafePattern.MatchString(id):
 		return id
 	case escapeLine(id) == id && utf8.ValidString(id):
@@ -54,7 +54,7 @@ func quoteID(id string) string {
 			b.WriteString(escapes.Replace(string(r)))
 		case r < utf8.RuneSelf:
 			b.WriteString(escapeRune(r))
-		default: // bash expands \u only in a UTF-8 locale
+		default: // write bytes, because bash expands \u escapes only in a UTF-8 locale
 			for _, c := range []byte(string(r)) {
 				fmt.Fprintf(&b, `\x%02x`, c)
 			}
@@ -73,11 +73,11 @@ func truncate(text string, maxRunes int) string {
 
 // fitLine escapes text and, on a terminal, truncates it to the columns that remain after indent.
 func (a *app) fitLine(text string, indent int) string {
-	if a.width == 0 {
+	if a.terminalColumns == 0 {
 		return escapeLine(text)
 	}
-	const maxRuneBytes = 4 // bounds the text to escape, which may be 16 MiB long
-	return truncate(escapeLine(text[:min(len(text), maxRuneBytes*a.width)]), a.width-indent)
+	const maxRuneBytes = 4 // limits how much text is escaped, because text may be 16 MiB long
+	return truncate(escapeLine(text[:min(len(text), maxRuneBytes*a.terminalColumns)]), a.terminalColumns-indent)
 }
 
 // wrapText wraps text between words at 80 columns, and indents all lines but the first.

@@ -12,9 +12,9 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-func traceCommand(*flag.FlagSet) action {
+func traceCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, args []string) error {
-		if a.outbox {
+		if a.useOutbox {
 			return usageErrorf("trace cannot be used with -outbox; to inspect an event, use `mongostore show -outbox`")
 		}
 		x, err := a.openExecutions(ctx)
@@ -26,11 +26,11 @@ func traceCommand(*flag.FlagSet) action {
 			return err
 		}
 		if len(steps) == 0 {
-			return &failure{exitNotFound, "no timeline found for " + quoteID(args[0]), "the execution does not exist, or the application records no trace steps"}
+			return &exitError{exitNotFound, "no timeline found for " + shellQuoteID(args[0]), "the execution does not exist, or the application records no trace steps"}
 		}
 		for _, step := range steps {
-			if !a.json {
-				a.printStep(step)
+			if !a.jsonOutput {
+				a.printTraceStep(step)
 			} else if err := a.printJSON(toExtendedJSON(step)); err != nil {
 				return err
 			}
@@ -39,8 +39,8 @@ func traceCommand(*flag.FlagSet) action {
 	}
 }
 
-// printStep prints a trace step: its index, its time if it has one, and its other fields.
-func (a *app) printStep(step bson.Raw) {
+// printTraceStep prints a trace step: its index, its time if it has one, and its other fields.
+func (a *app) printTraceStep(step bson.Raw) {
 	elements, _ := step.Elements() // a malformed step yields the elements that could be parsed
 	timeIndex := slices.IndexFunc(elements, func(e bson.RawElement) bool { return !parseStepTime(e).IsZero() })
 	at := strings.Repeat(" ", len(time.DateTime)+1)
@@ -55,8 +55,8 @@ func (a *app) printStep(step bson.Raw) {
 		if i == timeIndex || e.Key() == "index" {
 			continue
 		}
-		field := a.fitLine(e.Key()+"="+formatValue(e.Value()), indent)
-		if width := len([]rune(field)) + 2; a.width > 0 && column+width > a.width {
+		field := a.fitLine(e.Key()+"="+formatBSONValue(e.Value()), indent)
+		if width := len([]rune(field)) + 2; a.terminalColumns > 0 && column+width > a.terminalColumns {
 			a.printf("\n%*s%s", indent, "", field)
 			column = indent + width - 2
 		} else {
@@ -67,8 +67,8 @@ func (a *app) printStep(step bson.Raw) {
 	a.printf("\n")
 }
 
-// formatValue formats a string without quotes, and any other BSON value as Extended JSON.
-func formatValue(v bson.RawValue) string {
+// formatBSONValue formats a string without quotes, and any other BSON value as Extended JSON.
+func formatBSONValue(v bson.RawValue) string {
 	if text, ok := v.StringValueOK(); ok {
 		return text
 	}

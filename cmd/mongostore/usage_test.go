@@ -20,7 +20,7 @@ func TestHelpFitsOneScreenAndListsEveryCommand(t *testing.T) {
 	for l := range strings.Lines(overviewHelp) {
 		require.LessOrEqual(t, len(l), 81, l)
 	}
-	for _, c := range commands {
+	for _, c := range subcommands {
 		require.Regexp(t, `\b`+c.name+`\b`, overviewHelp)
 		for _, args := range [][]string{{"help", c.name}, {c.name, "-h"}} {
 			r := s.run(t, args...)
@@ -58,7 +58,7 @@ func TestInvalidCommandLinesAreRejected(t *testing.T) {
 		{"list -limit " + uri, "invalid value"},
 		{"list -" + uri, "not defined"},
 		{"list -label a", "must be KEY=VALUE"},
-		{"list -label a=b -label a=c", "must not repeat a label key"},
+		{"list -label a=b -label a=c", "each label key may be given only once"},
 		{"list -handler h", "-handler requires -outbox"},
 		{"list -outbox -parent p", "-parent cannot be used with -outbox"},
 		{"list customer=bob", "use `mongostore list -label customer=bob`"},
@@ -95,11 +95,11 @@ func TestFlagsAreAcceptedInAnyPosition(t *testing.T) {
 	t.Parallel()
 	for _, args := range []string{"-json show x -db d", "show -json -db d x", "show x -db=d -json", "show -db d -json -- x"} {
 		a := &app{environment: environment{getenv: func(string) string { return "" }}}
-		require.ErrorContains(t, a.run(t.Context(), strings.Fields(args)), "MONGOSTORE_URI", args)
-		require.True(t, a.json && a.db == "d", args)
+		require.ErrorContains(t, a.runCommandLine(t.Context(), strings.Fields(args)), "MONGOSTORE_URI", args)
+		require.True(t, a.jsonOutput && a.dbName == "d", args)
 	}
 	flags := (&app{}).globalFlagSet("show")
-	others, err := parseInterleaved(flags, []string{"a", "-json", "--", "-b", "-yes"})
+	others, err := parseInterleavedFlags(flags, []string{"a", "-json", "--", "-b", "-yes"})
 	require.NoError(t, err)
 	require.Equal(t, []string{"a", "-b", "-yes"}, others)
 }
@@ -127,12 +127,12 @@ func TestQuotedIDRoundTripsThroughBash(t *testing.T) {
 		"outbox:order-1:12": "outbox:order-1:12", "": "''", "a b": "'a b'", "it's": `'it'\''s'`, "$HOME`ls`": "'$HOME`ls`'", "a;rm": "'a;rm'",
 		"a\nb": `$'a\nb'`, "\x1b]0;x\a'\\": `$'\x1b]0;x\a\'\\'`, "日本": "'日本'", "~": "'~'", "a\u202eb": `$'a\xe2\x80\xaeb'`,
 	} {
-		require.Equal(t, want, quoteID(id))
-		out, err := exec.CommandContext(t.Context(), "bash", "-c", "LC_ALL=C\nprintf %s "+quoteID(id)).Output()
+		require.Equal(t, want, shellQuoteID(id))
+		out, err := exec.CommandContext(t.Context(), "bash", "-c", "LC_ALL=C\nprintf %s "+shellQuoteID(id)).Output()
 		require.NoError(t, err)
 		require.Equal(t, id, string(out), want)
 	}
-	require.Less(t, len(quoteID(strings.Repeat("\x1b", 1<<20))), 5000)
+	require.Less(t, len(shellQuoteID(strings.Repeat("\x1b", 1<<20))), 5000)
 }
 
 func TestDurationAndWidthFormatting(t *testing.T) {

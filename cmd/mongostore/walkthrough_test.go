@@ -39,9 +39,9 @@ func TestDiagnoseRequeueAndWatch(t *testing.T) {
 	running := make(chan error)
 	go func() { running <- relay.Run(ctx) }()
 	for i := range 20 {
-		commit(t, store, order{Header: mongostore.Header{ID: fmt.Sprintf("o-%d", i)}}, emitTo("mailer"))
+		commit(t, store, order{Header: mongostore.Header{ID: fmt.Sprintf("o-%d", i)}}, changesEmittingTo("mailer"))
 	}
-	commit(t, store, order{Header: mongostore.Header{ID: "slow"}}, emitTo("packer"))
+	commit(t, store, order{Header: mongostore.Header{ID: "slow"}}, changesEmittingTo("packer"))
 	require.Eventually(t, func() bool { return strings.Contains(s.run(t, "doctor").out, "20 dead letters need attention") }, mongotest.Timeout, 50*time.Millisecond)
 
 	require.Regexp(t, ` 20 +\d+s  550 mailbox unavailable\n`, s.run(t, "dead", "-causes").out)

@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-func watchCommand(flags *flag.FlagSet) action {
+func watchCommand(flags *flag.FlagSet) commandFunc {
 	every := flags.Duration("every", 2*time.Second, "`TIME` between samples (default 2s)")
 	return func(ctx context.Context, a *app, _ []string) error {
 		if *every < 100*time.Millisecond {
@@ -24,14 +24,14 @@ func watchCommand(flags *flag.FlagSet) action {
 			return err
 		}
 		for lines := 0; ; lines++ {
-			s, err := store.stats(ctx)
+			s, err := store.readStats(ctx)
 			switch {
 			case ctx.Err() != nil:
 				return nil
 			case err != nil:
-				a.logf("%s", toFailure(err)) // keep polling, because the server may recover
+				a.logf("%s", toExitError(err)) // keep polling, because the server may recover
 			default:
-				if err := a.printSample(s, lines); err != nil {
+				if err := a.printStatsLine(s, lines); err != nil {
 					return err
 				}
 			}
@@ -42,26 +42,26 @@ func watchCommand(flags *flag.FlagSet) action {
 	}
 }
 
-// printSample prints one line of counts, and repeats the header every 20 lines.
-func (a *app) printSample(s stats, lines int) error {
-	if a.json {
-		s.at = a.now()
+// printStatsLine prints one line of counts, and repeats the header every 20 lines.
+func (a *app) printStatsLine(s storeStats, lineIndex int) error {
+	if a.jsonOutput {
+		s.sampledAt = a.now()
 		return a.printJSON(s)
 	}
-	const headerInterval = 20 // fewer lines than a terminal has
+	const headerInterval = 20 // fewer than a terminal's 24 lines, so a header is always visible
 	var head, counts strings.Builder
 	for _, c := range s.counts {
 		if c.name == "completed" || c.name == "long_running" {
-			continue // omitted to fit 80 columns; these counts say the least about progress
+			continue // omitted so that the line fits in 80 columns; these two counts matter least for progress
 		}
 		fmt.Fprintf(&head, "  %7s", c.name)
-		fmt.Fprintf(&counts, "  %*d", max(7, len(c.name)), c.n)
+		fmt.Fprintf(&counts, "  %*d", max(7, len(c.name)), c.value)
 	}
-	if lines%headerInterval == 0 {
+	if lineIndex%headerInterval == 0 {
 		a.printf("%-8s%s  %6s\n", "TIME", strings.ToUpper(head.String()), "OLDEST")
 	}
 	oldest := "-"
-	if overdue := a.now().Sub(s.oldestDue); !s.oldestDue.IsZero() && overdue >= 0 {
+	if overdue := a.now().Sub(s.oldestDueAt); !s.oldestDueAt.IsZero() && overdue >= 0 {
 		oldest = formatDuration(overdue)
 	}
 	a.printf("%s%s  %6s\n", a.now().Format(time.TimeOnly), counts.String(), oldest)
