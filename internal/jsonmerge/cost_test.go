@@ -21,7 +21,7 @@ func listOf(n int, item func(i int) string) string {
 
 // measureMerge applies change to the value of text and merges. It also returns the bytes decoded as a
 // multiple of len(text).
-func measureMerge[T any](t *testing.T, text string, change func(*T)) (merged string, times int) {
+func measureMerge[T any](t *testing.T, text string, change func(*T)) (merged string, decodedRatio int) {
 	t.Helper()
 	var v T
 	require.NoError(t, json.Unmarshal([]byte(text), &v))
@@ -32,9 +32,9 @@ func measureMerge[T any](t *testing.T, text string, change func(*T)) (merged str
 	typ.Codec = r
 	merged = string(Merge([]byte(text), data, typ))
 	for _, decoded := range r.decoded {
-		times += len(decoded)
+		decodedRatio += len(decoded)
 	}
-	return merged, times / len(text)
+	return merged, decodedRatio / len(text)
 }
 
 // describedCard fails to decode without its Text member, which the tests make longer than maxSiblingBytes.
@@ -64,7 +64,7 @@ func TestValidatingDecoderCostIsLinear(t *testing.T) {
 	assert.Equal(t, 400, strings.Count(merged, `+00:00","x":1`))
 }
 
-// longList fails to decode with fewer than 300 items, so no item can be probed in isolation.
+// longList fails to decode with fewer than 300 items, so the merge cannot test an item on its own.
 type longList []cardOmitter
 
 func (l *longList) UnmarshalJSON(text []byte) error {
@@ -78,7 +78,7 @@ func TestProbingStopsAtBudget(t *testing.T) {
 	t.Parallel()
 	items := listOf(300, func(i int) string { return fmt.Sprintf(`{"Name":"a","Card":"4111-%0100d"}`, i) })
 	merged, times := measureMerge(t, `{"L":`+items+`,"x":1}`, func(*struct{ L longList }) {})
-	assert.Less(t, times, 2*budgetPerInputByte)
+	assert.Less(t, times, 2*decodeBudgetPerInputByte)
 	assert.NotContains(t, merged, "4111-")
 	assert.Contains(t, merged, `"x":1`, "members near the root are tested first")
 }

@@ -10,13 +10,13 @@ func (typ Type) differsOnlyInScalarKeys(text, new []byte) bool {
 	storedScan, _ := newScanner(text, '{')
 	newScan, _ := newScanner(new, '{')
 	for {
-		t, more := storedScan.next(true, nil)
-		n, moreNew := newScan.next(true, nil)
+		t, more := storedScan.nextMember(true, nil)
+		n, moreNew := newScan.nextMember(true, nil)
 		switch {
-		case !more || !moreNew || !bytes.Equal(t.key, n.key):
+		case !more || !moreNew || !bytes.Equal(t.quotedName, n.quotedName):
 			return more == moreNew && !more
 		case bytes.Equal(t.value, n.value):
-		case !typ.isExactScalar(t.key[1:len(t.key)-1], t, n):
+		case !typ.isLosslessScalar(t.quotedName[1:len(t.quotedName)-1], t, n):
 			return false
 		case bytes.Equal(storedScan.remaining(), newScan.remaining()):
 			return true
@@ -24,9 +24,9 @@ func (typ Type) differsOnlyInScalarKeys(text, new []byte) bool {
 	}
 }
 
-// isExactScalar reports whether the member is in typ.ScalarKeys and a scalar in both texts, so that
-// overwriting it loses nothing.
-func (typ Type) isExactScalar(name []byte, t, n member) bool {
+// isLosslessScalar reports whether the member is listed in typ.ScalarKeys and is a scalar in both the stored
+// text (t) and the new text (n), so that overwriting the member loses nothing.
+func (typ Type) isLosslessScalar(name []byte, t, n member) bool {
 	for _, key := range typ.ScalarKeys {
 		if key == string(name) {
 			return !isObjectOrArray(t.value) && !isObjectOrArray(n.value)
@@ -39,17 +39,17 @@ func isObjectOrArray(value []byte) bool { return value[0] == '{' || value[0] == 
 
 // changedMembers returns the members of text that differ or are missing in new. Unless the type has custom
 // JSON methods, an array is reduced to the items between its unchanged prefix and suffix.
-func (typ Type) changedMembers(text, new *object) (members []member) {
+func (typ Type) changedMembers(text, new *parsedObject) (members []member) {
 	for i := range text.members {
 		t := &text.members[i]
-		n := new.find(t.name)
+		n := new.findMember(t.name)
 		if n != nil {
-			if bytes.Equal(t.value, n.value) || typ.isExactScalar(t.name, *t, *n) {
+			if bytes.Equal(t.value, n.value) || typ.isLosslessScalar(t.name, *t, *n) {
 				continue
 			}
 			if !typ.CustomJSON && t.value[0] == '[' && n.value[0] == '[' {
-				if t.checked = trimCommonItems(t.value, n.value); string(t.checked) == "[]" {
-					continue // items were only added
+				if t.partToRoundTrip = trimCommonItems(t.value, n.value); string(t.partToRoundTrip) == "[]" {
+					continue // the new array has all the stored items
 				}
 			}
 		}
@@ -74,7 +74,7 @@ func splitArray(text []byte) (items [][]byte) {
 	s, ok := newScanner(text, '[')
 	for ok {
 		var m member
-		if m, ok = s.next(false, nil); ok {
+		if m, ok = s.nextMember(false, nil); ok {
 			items = append(items, m.value)
 		}
 	}
@@ -88,7 +88,7 @@ func joinArray(items [][]byte) []byte {
 func encodeObject(members []member) []byte {
 	dst := append(make([]byte, 0, 128), '{')
 	for _, m := range members {
-		dst = appendMember(dst, m.key, m.checked)
+		dst = appendMember(dst, m.quotedName, m.partToRoundTrip)
 	}
 	return append(dst, '}')
 }
@@ -101,11 +101,11 @@ func appendMember(dst, key, value []byte) []byte {
 	return append(append(append(dst, key...), ':'), value...)
 }
 
-// hasAll reports whether o contains all the members byte for byte. If o is their round trip, they hold no
-// unknown data.
-func (o *object) hasAll(members []member) bool {
+// containsMembers reports whether o contains all the members byte for byte. Members that survive decoding and
+// encoding unchanged hold no data that is unknown to the Go type.
+func (o *parsedObject) containsMembers(members []member) bool {
 	for _, m := range members {
-		if same := o.find(m.name); same == nil || !bytes.Equal(same.key, m.key) || !bytes.Equal(same.value, m.checked) {
+		if same := o.findMember(m.name); same == nil || !bytes.Equal(same.quotedName, m.quotedName) || !bytes.Equal(same.value, m.partToRoundTrip) {
 			return false
 		}
 	}

@@ -42,7 +42,7 @@ func (o orderedMap) MarshalJSON() ([]byte, error) { return encodeObject(o), nil 
 func (o *orderedMap) UnmarshalJSON(text []byte) error {
 	*o = nil
 	for _, m := range parseObject(text, nil).members {
-		m.key, m.checked = bytes.Clone(m.key), bytes.Clone(m.value)
+		m.quotedName, m.partToRoundTrip = bytes.Clone(m.quotedName), bytes.Clone(m.value)
 		*o = append(*o, m)
 	}
 	return nil
@@ -134,7 +134,7 @@ func requireValidMerge(t *testing.T, a, b []byte, typ Type) {
 		t.Fatalf("merging %s\ninto %s\nreturned %s\nwhich decodes to a different value: %s", committed, a, merged, loaded)
 	}
 	requireSameUnwrittenState(t, merged, committed, typ)
-	// No test type reads this member, so the merge must keep it regardless of conflicts elsewhere.
+	// No test type decodes this member, so the merge must keep the member even if it drops others.
 	const unknown = `"never read":[1.0]`
 	if len(parseObject(a, nil).members) > 0 && isObject(committed) {
 		with := append([]byte("{"+unknown+","), bytes.TrimSpace(a)[1:]...)

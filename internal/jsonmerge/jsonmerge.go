@@ -27,9 +27,9 @@ type Type struct {
 	Struct reflect.Type
 	// Codec encodes and decodes pointers to the struct.
 	Codec Codec
-	// CustomJSON is true if the type has UnmarshalJSON or MarshalJSON, and so needs all members at once.
+	// CustomJSON is true if the type has UnmarshalJSON or MarshalJSON, which need all members at once.
 	CustomJSON bool
-	// ScalarKeys names the top-level strings and numbers that the type always represents exactly.
+	// ScalarKeys names the top-level JSON strings and numbers that the Go type holds without loss.
 	ScalarKeys []string
 }
 
@@ -54,14 +54,14 @@ func Merge(text, new []byte, typ Type) []byte {
 		part = encodeObject(changed)
 	}
 	first, ok := typ.roundTrip(part)
-	if ok && parseObject(first.encoded, nil).hasAll(changed) {
+	if ok && parseObject(first.reencodedText, nil).containsMembers(changed) {
 		return new
 	}
-	return typ.merge(text, new, first)
+	return typ.mergeSlowPath(text, new, first)
 }
 
-// Load decodes text into a new value and returns a pointer to the value. A decoder may panic on a partial
-// snapshot; Load recovers and returns false.
+// Load decodes text into a new value of typ and returns a pointer to the value. It returns false if the
+// decoder fails or panics, as a custom decoder may on a partial snapshot.
 func (typ Type) Load(text []byte) (v any, ok bool) {
 	defer func() { ok = recover() == nil && ok }()
 	v = reflect.New(typ.Struct).Interface()

@@ -11,8 +11,8 @@ import (
 )
 
 // typeOf returns the Type that a store would pass to Merge for T.
-func typeOf[T any](whole bool) Type {
-	return Type{Struct: reflect.TypeFor[T](), Codec: codec{}, CustomJSON: whole, ScalarKeys: scalarKeys}
+func typeOf[T any](customJSON bool) Type {
+	return Type{Struct: reflect.TypeFor[T](), Codec: codec{}, CustomJSON: customJSON, ScalarKeys: scalarKeys}
 }
 
 var scalarKeys = []string{"id", "version"}
@@ -36,7 +36,7 @@ func (r *recordingCodec) Unmarshal(data []byte, v any) error {
 // reencode decodes text and encodes the result.
 func (typ Type) reencode(text []byte) ([]byte, bool) {
 	r, ok := typ.roundTrip(text)
-	return r.encoded, ok
+	return r.reencodedText, ok
 }
 
 // mergeChange decodes text into a T, applies change, and returns the new encoding merged with text.
@@ -191,5 +191,5 @@ func TestFoldCaseMatchesEqualFold(t *testing.T) {
 	for _, names := range [][2]string{{"Total", "tOTAL"}, {"straße", "STRAẞE"}, {"kelvin", "\u212Aelvin"}, {"ſ", "S"}, {"a", "b"}, {"ı", "i"}, {"σ", "ς"}} {
 		require.Equal(t, strings.EqualFold(names[0], names[1]), foldCase(names[0]) == foldCase(names[1]), names)
 	}
-	require.True(t, reflect.DeepEqual(parseObject([]byte(`5`), nil), &object{}))
+	require.True(t, reflect.DeepEqual(parseObject([]byte(`5`), nil), &parsedObject{}))
 }

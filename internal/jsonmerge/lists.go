@@ -10,78 +10,79 @@ import (
 // Stored fragments are restored to a list item only if the item matches a stored item unambiguously.
 // Attaching them to the wrong item would be worse than losing them.
 
-const noMatch = -1
+const noMatchIndex = -1
 
-// diffList collects the candidates within the items of t. It returns false if the list is unchanged but the
-// type drops or adds items, so that the list can only be kept or replaced as a whole.
+// diffList collects the fragments to restore in the stored list t. It returns false if the list is unchanged
+// but the Go type drops or adds items, so the list can only be kept or replaced as a whole.
 func (m *merger) diffList(t, b, n *node) bool {
-	if t.equals(b) || m.differsOnlyRandomly(t, b, n) {
+	if t.equals(b) || m.differsOnlyInRandomValues(t, b, n) {
 		return true
 	}
-	stored, inOrder := m.findOrigins(t.elements(), b.elements())
+	stored, inOrder := m.findStoredOrigins(t.elements(), b.elements())
 	if !inOrder {
-		// Keep the whole list only if the type writes no new values: the list could hold their plaintext.
-		if b.equals(n) && (len(stored) != len(t.elements()) || slices.Contains(stored, nil)) && !hasExtra(sortedLeaves(b), sortedLeaves(t)) {
+		// Keep the stored list only if the encoder adds no value, such as ciphertext for stored plaintext.
+		if b.equals(n) && (len(stored) != len(t.elements()) || slices.Contains(stored, nil)) && !hasExtraOccurrences(sortedLeaves(b), sortedLeaves(t)) {
 			return false
 		}
-		t.markRewritten()
+		t.markMustRewrite()
 	}
-	baseKeys, newKeys := m.equalityKeys(b, n)
-	matches := matchEqual(baseKeys, newKeys, stored)
+	baseKeys, newKeys := m.itemEqualityKeys(b, n)
+	matches := matchEqualItems(baseKeys, newKeys, stored)
 	dropAmbiguousMoves(matches, baseKeys, newKeys, n.elements())
-	for j, i := range matchUnique(identifiers(b.elements()), identifiers(n.elements())) {
-		if matches[j] == noMatch {
+	for j, i := range matchUniqueStrings(itemIdentifiers(b.elements()), itemIdentifiers(n.elements())) {
+		if matches[j] == noMatchIndex {
 			matches[j] = i
 		}
 	}
 	for j, i := range matches {
-		if i != noMatch && stored[i] != nil {
+		if i != noMatchIndex && stored[i] != nil {
 			m.diffValue(stored[i], b.elements()[i], n.elements()[j])
 		}
 	}
 	return true
 }
 
-// differsOnlyRandomly reports whether t differs from b only in randomised values, so nothing needs keeping.
-func (m *merger) differsOnlyRandomly(t, b, n *node) bool {
-	return !b.equals(n) && m.stored.isRandomised() && equalWhereStable(b, b.counterpartIn(m.stored.secondEncoding), t)
+// differsOnlyInRandomValues reports whether the new list n differs from b, the stored list t re-encoded,
+// while t differs from b only in randomised values such as ciphertext. Then t has nothing to preserve.
+func (m *merger) differsOnlyInRandomValues(t, b, n *node) bool {
+	return !b.equals(n) && m.storedRoundTrip.isEncodingRandomised() && equalWhereStable(b, b.counterpartIn(m.storedRoundTrip.secondEncoding), t)
 }
 
-// findOrigins returns the stored item from which each base item was decoded, or nil. The indexes are the same
-// unless the type sorts or filters the list.
-func (m *merger) findOrigins(t, b []*node) (stored []*node, inOrder bool) {
+// findStoredOrigins returns, for each re-encoded item in b, the stored item in t that it came from, or nil.
+// inOrder is false if the Go type may have sorted or filtered the list.
+func (m *merger) findStoredOrigins(t, b []*node) (stored []*node, inOrder bool) {
 	if len(t) == len(b) && m.isOrderPreserved(t, b) {
 		return t, true
 	}
 	stored = make([]*node, len(b))
-	for j, i := range matchUnique(signatures(t, b)) {
-		if i != noMatch {
+	for j, i := range matchUniqueStrings(sharedLeafSignatures(t, b)) {
+		if i != noMatchIndex {
 			stored[j] = t[i]
 		}
 	}
 	return stored, false
 }
 
-// isOrderPreserved reports whether each base item comes from the stored item at its index.
+// isOrderPreserved reports whether each re-encoded item b[i] comes from the stored item t[i].
 func (m *merger) isOrderPreserved(t, b []*node) bool {
 	moved, rewritten := compareLeaves(t, b)
 	if moved || len(rewritten) == 0 {
 		return !moved
 	}
-	// A value that changes form cannot be traced. Unless other values identify its item, decode the item
-	// alone to confirm the index.
-	identified := matchUnique(signatures(t, b))
+	// A re-encoded value, such as ciphertext, cannot be traced to its stored item by its text. Unless the
+	// item's other values identify it, decode the stored item alone to confirm that it kept its index.
+	identified := matchUniqueStrings(sharedLeafSignatures(t, b))
 	return !slices.ContainsFunc(rewritten, func(i int) bool {
 		if identified[i] == i {
 			return false
 		}
-		r, fullLevels, ok := m.stored.typ.roundTripIsolated(t[i], m.retryBudget)
-		return !ok || !sameEncoding(&r, isolate(t[i], nil, b[i].value, fullLevels))
+		r, fullLevels, ok := m.storedRoundTrip.typ.roundTripIsolated(t[i], m.retryBudget)
+		return !ok || !hasSameEncoding(&r, buildIsolatedText(t[i], nil, b[i].value, fullLevels))
 	})
 }
 
-// compareLeaves reports whether a leaf (a scalar with its path) has moved from one item to another, and
-// returns the indexes of the objects and arrays that have both lost and gained leaves.
+// compareLeaves reports whether a leaf (a scalar with its path) is in a different item in b than in t. It
+// also returns the indexes of the objects and arrays that both lost and gained leaves.
 func compareLeaves(t, b []*node) (moved bool, rewritten []int) {
 	lost, gained := map[string]bool{}, map[string]bool{}
 	for i := range t {
@@ -89,7 +90,7 @@ func compareLeaves(t, b []*node) (moved bool, rewritten []int) {
 			continue
 		}
 		storedLeaves, baseLeaves := sortedLeaves(t[i]), sortedLeaves(b[i])
-		loses, gains := addMissing(lost, storedLeaves, baseLeaves), addMissing(gained, baseLeaves, storedLeaves)
+		loses, gains := addMissingLeaves(lost, storedLeaves, baseLeaves), addMissingLeaves(gained, baseLeaves, storedLeaves)
 		if loses && gains && t[i].isContainer() {
 			rewritten = append(rewritten, i)
 		}
@@ -102,8 +103,8 @@ func compareLeaves(t, b []*node) (moved bool, rewritten []int) {
 	return false, rewritten
 }
 
-// addMissing adds to set the leaves that are not in sorted, and reports whether there were any.
-func addMissing(set map[string]bool, leaves, sorted []string) (missing bool) {
+// addMissingLeaves adds to set the leaves that are not in sorted, and reports whether there were any.
+func addMissingLeaves(set map[string]bool, leaves, sorted []string) (missing bool) {
 	for _, leaf := range leaves {
 		if _, found := slices.BinarySearch(sorted, leaf); !found {
 			set[leaf], missing = true, true
@@ -128,15 +129,15 @@ func sortedLeaves(item *node) (all []string) {
 	return all
 }
 
-// signatures returns a string for each item, made of the item's scalars that also occur in the other list.
-func signatures(a, b []*node) (ofA, ofB []string) {
+// sharedLeafSignatures returns a string per item, made of the item's scalars that the other list also has.
+func sharedLeafSignatures(a, b []*node) (ofA, ofB []string) {
 	var all [2][][]string
 	occurs := [2]map[string]bool{{}, {}}
 	for side, items := range [][]*node{a, b} {
 		for _, item := range items {
 			own := sortedLeaves(item)
 			all[side] = append(all[side], own)
-			addMissing(occurs[side], own, nil)
+			addMissingLeaves(occurs[side], own, nil)
 		}
 	}
 	var joined [2][]string
@@ -149,9 +150,9 @@ func signatures(a, b []*node) (ofA, ofB []string) {
 	return joined[0], joined[1]
 }
 
-// identifiers returns the identifier of each item: its id member, or else all members that are named like
+// itemIdentifiers returns the identifier of each item: its id member, or else all members that are named like
 // identifiers. Other members cannot distinguish an edited item from a replacement.
-func identifiers(items []*node) []string {
+func itemIdentifiers(items []*node) []string {
 	all := make([]string, len(items))
 	for i, item := range items {
 		for _, child := range item.elements() {
@@ -162,7 +163,7 @@ func identifiers(items []*node) []string {
 				all[i] = string(child.value)
 				break
 			}
-			all[i] += string(child.key) + string(child.value)
+			all[i] += string(child.quotedName) + string(child.value)
 		}
 	}
 	return all
@@ -174,11 +175,11 @@ func isIdentifierName(name string) bool {
 		strings.HasSuffix(lower, "_id") || strings.HasSuffix(name, "Id") || strings.HasSuffix(name, "ID")
 }
 
-// matchUnique returns, for each string in to, its index in from. The index is noMatch unless the string is
-// non-empty and occurs exactly once in each slice.
-func matchUnique(from, to []string) []int {
+// matchUniqueStrings returns, for each string in to, its index in from. The index is noMatchIndex unless the
+// string is non-empty and occurs exactly once in each slice.
+func matchUniqueStrings(from, to []string) []int {
 	before, after := indexesByValue(from), indexesByValue(to)
-	matches := slices.Repeat([]int{noMatch}, len(to))
+	matches := slices.Repeat([]int{noMatchIndex}, len(to))
 	for j, s := range to {
 		if s != "" && len(before[s]) == 1 && len(after[s]) == 1 {
 			matches[j] = before[s][0]
@@ -195,12 +196,12 @@ func indexesByValue(list []string) map[string][]int {
 	return at
 }
 
-// matchEqual returns, for each new item, the index of an equal base item. Items with equal Go values may
-// differ in the stored text, so duplicates are matched only if their pairing is unambiguous.
-func matchEqual(baseKeys, newKeys []string, stored []*node) []int {
-	head, tail := commonEnds(baseKeys, newKeys)
+// matchEqualItems returns, for each new item, the index of an equal old item, or noMatchIndex. Items with
+// equal Go values may differ in the stored text, so duplicates match only if their pairing is unambiguous.
+func matchEqualItems(baseKeys, newKeys []string, stored []*node) []int {
+	head, tail := commonPrefixSuffixLengths(baseKeys, newKeys)
 	after := indexesByValue(newKeys)
-	matches := slices.Repeat([]int{noMatch}, len(newKeys))
+	matches := slices.Repeat([]int{noMatchIndex}, len(newKeys))
 	for key, from := range indexesByValue(baseKeys) {
 		to := after[key]
 		differs := func(i int) bool { return !stored[i].equals(stored[from[0]]) }
@@ -220,22 +221,22 @@ func matchEqual(baseKeys, newKeys []string, stored []*node) []int {
 	return matches
 }
 
-// dropAmbiguousMoves undoes the matches of moved items if the list both lost and gained values: from
-// [{"n":1},{"n":2}] to [{"n":2},{"n":3}] an item has moved, or both were edited.
+// dropAmbiguousMoves undoes the matches of moved items if the list both lost and gained values. For example,
+// [{"n":1},{"n":2}] can become [{"n":2},{"n":3}] either by moving an item or by editing both.
 func dropAmbiguousMoves(matches []int, baseKeys, newKeys []string, items []*node) {
-	if !hasExtra(baseKeys, newKeys) || !hasExtra(newKeys, baseKeys) {
+	if !hasExtraOccurrences(baseKeys, newKeys) || !hasExtraOccurrences(newKeys, baseKeys) {
 		return
 	}
-	_, tail := commonEnds(baseKeys, newKeys)
+	_, tail := commonPrefixSuffixLengths(baseKeys, newKeys)
 	for j, i := range matches {
 		if i != j && j < len(newKeys)-tail && items[j].isContainer() {
-			matches[j] = noMatch
+			matches[j] = noMatchIndex
 		}
 	}
 }
 
-// hasExtra reports whether some string occurs more often in a than in b.
-func hasExtra(a, b []string) bool {
+// hasExtraOccurrences reports whether some string occurs more often in a than in b.
+func hasExtraOccurrences(a, b []string) bool {
 	inB := indexesByValue(b)
 	for s, at := range indexesByValue(a) {
 		if len(at) > len(inB[s]) {
@@ -245,8 +246,8 @@ func hasExtra(a, b []string) bool {
 	return false
 }
 
-// commonEnds returns the lengths of the common prefix and the common suffix of a and b, which do not overlap.
-func commonEnds(a, b []string) (head, tail int) {
+// commonPrefixSuffixLengths measures the prefix and the suffix that a and b share. The two never overlap.
+func commonPrefixSuffixLengths(a, b []string) (head, tail int) {
 	shorter := min(len(a), len(b))
 	for head < shorter && a[head] == b[head] {
 		head++
@@ -257,35 +258,35 @@ func commonEnds(a, b []string) (head, tail int) {
 	return head, tail
 }
 
-// maxComparisons limits the number of decoded values that one list item is compared with.
-const maxComparisons = 256
+// maxComparisonsPerItem keeps the cost of matching list items by decoded value linear in the list's length.
+const maxComparisonsPerItem = 256
 
-// equalityKeys returns a key for each item of b and n, such that equal items have the same key. The key is
-// the item's text, unless the encoding is randomised.
-func (m *merger) equalityKeys(b, n *node) (baseKeys, newKeys []string) {
+// itemEqualityKeys returns a key for each item of the lists b and n, such that equal items have the same key.
+// The key is the item's JSON. If the JSON varies per encoding, items with equal Go values share one key.
+func (m *merger) itemEqualityKeys(b, n *node) (baseKeys, newKeys []string) {
 	items := slices.Concat(b.elements(), n.elements())
 	keys := make([]string, len(items))
 	for i, item := range items {
 		keys[i] = string(item.value)
 	}
-	if !b.equals(n) && slices.ContainsFunc(b.elements(), (*node).isContainer) && m.stored.isRandomised() {
-		values := m.stored.typ.decodeItems(items)
+	if !b.equals(n) && slices.ContainsFunc(b.elements(), (*node).isContainer) && m.storedRoundTrip.isEncodingRandomised() {
+		values := m.storedRoundTrip.typ.decodeItemsSeparately(items)
 		if count := len(b.elements()); hasValuePrefix(values[count:], values[:count]) {
 			copy(keys[count:], keys[:count])
 		} else {
-			ofB, ofN := signatures(b.elements(), n.elements())
+			ofB, ofN := sharedLeafSignatures(b.elements(), n.elements())
 			unifyEqualKeys(keys, slices.Concat(ofB, ofN), values)
 		}
 	}
 	return keys[:len(b.elements())], keys[len(b.elements()):]
 }
 
-// decodeItems decodes each item in isolation. A value is nil if the type ignores the isolated item.
-func (typ Type) decodeItems(items []*node) []any {
-	absent, _ := typ.Load(isolate(items[0], nil, nil, 0))
+// decodeItemsSeparately returns a Go value per item, or nil if the decoder rejects or ignores the item alone.
+func (typ Type) decodeItemsSeparately(items []*node) []any {
+	absent, _ := typ.Load(buildIsolatedText(items[0], nil, nil, 0))
 	values := make([]any, len(items))
 	for i, item := range items {
-		if v, ok := typ.Load(isolate(items[0], nil, item.value, 0)); ok && !reflect.DeepEqual(v, absent) {
+		if v, ok := typ.Load(buildIsolatedText(items[0], nil, item.value, 0)); ok && !reflect.DeepEqual(v, absent) {
 			values[i] = v
 		}
 	}
@@ -297,7 +298,7 @@ func hasValuePrefix(values, prefix []any) bool {
 		slices.EqualFunc(values[:len(prefix)], prefix, func(a, b any) bool { return a != nil && reflect.DeepEqual(a, b) })
 }
 
-// unifyEqualKeys assigns the same key to items that have the same signature and equal Go values.
+// unifyEqualKeys sets keys[i] to keys[j] if an earlier item j has the same signature and an equal Go value.
 func unifyEqualKeys(keys, signatures []string, values []any) {
 	distinct := map[string][]int{}
 	for i, signature := range signatures {
@@ -307,7 +308,7 @@ func unifyEqualKeys(keys, signatures []string, values []any) {
 		at := slices.IndexFunc(distinct[signature], func(other int) bool { return reflect.DeepEqual(values[i], values[other]) })
 		if at >= 0 {
 			keys[i] = keys[distinct[signature][at]]
-		} else if len(distinct[signature]) < maxComparisons {
+		} else if len(distinct[signature]) < maxComparisonsPerItem {
 			distinct[signature] = append(distinct[signature], i)
 		}
 	}

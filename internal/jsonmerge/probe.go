@@ -9,70 +9,70 @@ import (
 	"unicode/utf8"
 )
 
-// markRepresented marks the candidates that the Go value represents, such as plaintext that the type now
-// encrypts, or a member that the type reads under a former name. The tree t is the stored text.
-func (m *merger) markRepresented(t *node) {
-	for _, c := range slices.Concat(m.findReadMembers(t), m.findLosslessValues(t)) {
-		c.stored.markRewritten()
-		if c.kind == kindUnwritten && isZeroJSON(c.stored) {
-			c.kind = kindZero
+// markRepresentedCandidates marks the fragments of the stored text t whose data the Go value already holds,
+// such as plaintext that the type now encrypts, or a member that the type decodes under a former name.
+func (m *merger) markRepresentedCandidates(t *node) {
+	for _, c := range slices.Concat(m.findDecodedMembers(t), m.findLosslessValues(t)) {
+		c.storedNode.markMustRewrite()
+		if c.kind == kindUnencodedMember && isZeroJSON(c.storedNode) {
+			c.kind = kindOmittedZero
 		} else {
-			c.kind = kindRepresented
+			c.kind = kindAlreadyRepresented
 		}
 	}
 }
 
-func (m *merger) candidatesOfKind(k candidateKind) []*candidate {
-	return slices.DeleteFunc(slices.Clone(m.candidates), func(c *candidate) bool { return c.kind != k })
+func (m *merger) candidatesOfKind(k candidateKind) []*restoreCandidate {
+	return slices.DeleteFunc(slices.Clone(m.candidates), func(c *restoreCandidate) bool { return c.kind != k })
 }
 
-// findReadMembers returns the unwritten members whose removal changes the decoded value. A member is dropped
+// findDecodedMembers returns the stored members that the Go type decodes but does not encode. A member counts
 // even if the type reads only part of it, because keeping it would leave a stale copy of that part.
-func (m *merger) findReadMembers(t *node) []*candidate {
-	members := m.candidatesOfKind(kindUnwritten)
+func (m *merger) findDecodedMembers(t *node) []*restoreCandidate {
+	members := m.candidatesOfKind(kindUnencodedMember)
 	removals := make([]*patch, len(members))
 	for i, c := range members {
-		removals[i] = &patch{target: c.stored}
+		removals[i] = &patch{target: c.storedNode}
 	}
 	unread := map[*node]bool{}
-	for _, p := range m.stored.acceptNeutral(t, nil, removals, sameValue) {
+	for _, p := range m.storedRoundTrip.appendNeutralPatches(t, nil, removals, decodesToSameValue) {
 		unread[p.target] = true
 	}
-	return slices.DeleteFunc(members, func(c *candidate) bool { return unread[c.stored] })
+	return slices.DeleteFunc(members, func(c *restoreCandidate) bool { return unread[c.storedNode] })
 }
 
 // findLosslessValues returns the values that the type writes in another form without losing information.
-func (m *merger) findLosslessValues(t *node) []*candidate {
-	suspects := m.candidatesOfKind(kindOtherForm)
-	for round := range maxNeighbours {
-		suspects = m.filterFullyRead(t, suspects, round)
+func (m *merger) findLosslessValues(t *node) []*restoreCandidate {
+	candidates := m.candidatesOfKind(kindEncodedDifferently)
+	for neighbourIndex := range maxNeighboursPerScalar {
+		candidates = m.filterFullyDecoded(t, candidates, neighbourIndex)
 	}
-	// Probe each value alone: replacing both a schema version and a value whose unit depends on it would
-	// cancel out.
-	return slices.DeleteFunc(suspects, func(c *candidate) bool {
-		written := c.patch.target
-		return isNarrowing(c.stored, written) && !m.stored.typ.hasEffectInIsolation(&patch{target: c.stored, value: written.value}, sameValue, m.retryBudget)
+	// Test each value alone: changes to a schema version and to a value that depends on it may cancel out.
+	return slices.DeleteFunc(candidates, func(c *restoreCandidate) bool {
+		written := c.restorePatch.target
+		return looksLikeLossyCopy(c.storedNode, written) &&
+			!m.storedRoundTrip.typ.hasEffectInIsolation(&patch{target: c.storedNode, newValue: written.value}, decodesToSameValue, m.retryBudget)
 	})
 }
 
-// filterFullyRead replaces each scalar of the suspects by its neighbour with the given index, and returns the
-// suspects for which every replacement changes the decoded value.
-func (m *merger) filterFullyRead(t *node, suspects []*candidate, neighbour int) []*candidate {
+// filterFullyDecoded returns the candidates in which altering any one scalar changes the decoded value, which
+// shows that the decoder loses nothing. neighbourIndex selects which of a scalar's nearby values is tried.
+func (m *merger) filterFullyDecoded(t *node, candidates []*restoreCandidate, neighbourIndex int) []*restoreCandidate {
 	var patches []*patch
-	owners := map[*patch]*candidate{}
-	for _, c := range suspects {
-		for _, scalar := range appendScalars(nil, c.stored) {
-			if others := neighbours(scalar.value); neighbour < len(others) && (scalar == c.stored || !isZeroJSON(scalar)) {
-				p := &patch{target: scalar, value: others[neighbour]}
+	owners := map[*patch]*restoreCandidate{}
+	for _, c := range candidates {
+		for _, scalar := range appendScalars(nil, c.storedNode) {
+			if others := neighbourValues(scalar.value); neighbourIndex < len(others) && (scalar == c.storedNode || !isZeroJSON(scalar)) {
+				p := &patch{target: scalar, newValue: others[neighbourIndex]}
 				patches, owners[p] = append(patches, p), c
 			}
 		}
 	}
-	partlyRead := map[*candidate]bool{}
-	for _, p := range m.stored.acceptNeutral(t, nil, patches, sameValue) {
+	partlyRead := map[*restoreCandidate]bool{}
+	for _, p := range m.storedRoundTrip.appendNeutralPatches(t, nil, patches, decodesToSameValue) {
 		partlyRead[owners[p]] = true
 	}
-	return slices.DeleteFunc(suspects, func(c *candidate) bool { return partlyRead[c] })
+	return slices.DeleteFunc(candidates, func(c *restoreCandidate) bool { return partlyRead[c] })
 }
 
 func appendScalars(dst []*node, n *node) []*node {
@@ -85,11 +85,11 @@ func appendScalars(dst []*node, n *node) []*node {
 	return dst
 }
 
-const maxNeighbours = 2
+const maxNeighboursPerScalar = 2
 
-// neighbours returns values that differ from scalar only in its last position. A type that rounds, truncates
-// or maps unknown values to a default decodes such a neighbour to the same value as scalar.
-func neighbours(scalar []byte) [][]byte {
+// neighbourValues returns JSON values that differ from scalar only in its last digit or letter. A type that
+// rounds, truncates or maps unknown values to a default decodes such a neighbour to the same value as scalar.
+func neighbourValues(scalar []byte) [][]byte {
 	switch scalar[0] {
 	case 'n':
 		return nil
@@ -110,7 +110,7 @@ func isNumber(text []byte) bool {
 	return (text[0] == '-' || text[0] >= '0' && text[0] <= '9') && json.Valid(text)
 }
 
-// numberNeighbours moves the last significant digit up and down. One result rounds like the original.
+// numberNeighbours moves the last significant digit up and down by one. One result rounds as number does.
 func numberNeighbours(number []byte) (others [][]byte) {
 	digits := bytes.TrimSuffix(number, []byte{'"'})
 	if exponent := bytes.IndexAny(digits, "eE"); exponent >= 0 {
@@ -140,7 +140,7 @@ func stringNeighbours(s string) (others [][]byte) {
 	}
 	if at := strings.LastIndexFunc(s, unicode.IsLetter); at >= 0 {
 		letter, size := utf8.DecodeRuneInString(s[at:])
-		add(s[:at] + string(nextLetter(letter)) + s[at+size:])
+		add(s[:at] + string(nextLetterSwappingCase(letter)) + s[at+size:])
 	}
 	if len(others) == 0 {
 		add(s + "x")
@@ -148,8 +148,8 @@ func stringNeighbours(s string) (others [][]byte) {
 	return others
 }
 
-// nextLetter returns the next letter, and in ASCII also changes the case.
-func nextLetter(r rune) rune {
+// nextLetterSwappingCase returns the letter after r, in the opposite case if r is ASCII.
+func nextLetterSwappingCase(r rune) rune {
 	switch {
 	case r >= 'a' && r <= 'z':
 		return 'A' + (r-'a'+1)%26

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// olderOrder is the type in an older release. The generated texts have unknown members at every level, whose
-// names begin with h.
+// olderOrder is the order type of an older release. The generated JSON has members that olderOrder does not
+// know at every level, and their names begin with h.
 type olderOrder struct {
 	ID      string         `json:"id"`
 	Version int            `json:"version"`
@@ -71,7 +71,7 @@ func requirePreserved(t *testing.T, text, merged string, changed map[string]bool
 	before, after := parseObject([]byte(text), nil), parseObject([]byte(merged), nil)
 	for _, m := range before.members {
 		name := strings.ToLower(string(m.name))
-		now := after.find(m.name)
+		now := after.findMember(m.name)
 		switch {
 		case name == "version" || changed[name] && !isObject(m.value):
 		case !changed[name]:
@@ -87,7 +87,7 @@ func requirePreserved(t *testing.T, text, merged string, changed map[string]bool
 // stored item. The items have no identifier, so they can only be matched by value.
 func requireNoMisattachedMembers(t *testing.T, text, merged string, data []byte) {
 	t.Helper()
-	steps := func(text []byte) []*node { return newTree(text).findFolded([]byte("steps")).elements() }
+	steps := func(text []byte) []*node { return newTree(text).findMemberIgnoringCase([]byte("steps")).elements() }
 	withoutZeros := func(item *node) string { return strings.Join(sortedLeaves(item), " ") }
 	written := steps(data)
 	for i, item := range steps([]byte(merged)) {
@@ -102,7 +102,7 @@ func requireUnknownMembersKept(t *testing.T, text, merged string) {
 	t.Helper()
 	after := parseObject([]byte(merged), nil)
 	for _, m := range parseObject([]byte(text), nil).members {
-		now := after.find(m.name)
+		now := after.findMember(m.name)
 		switch {
 		case m.name[0] == 'h':
 			require.NotNil(t, now, "member %s of %s is missing in %s", m.name, text, merged)

@@ -8,16 +8,16 @@ import (
 // roundTrip is a JSON text together with the result of decoding it and encoding it again.
 type roundTrip struct {
 	typ            Type
-	text           []byte
-	value          any    // the result of decoding text
-	encoded        []byte // the result of encoding value
-	secondEncoding *node  // a second encoding of value, computed lazily to detect randomised output
+	inputText      []byte
+	decodedValue   any
+	reencodedText  []byte // decodedValue, encoded again
+	secondEncoding *node  // another encoding of decodedValue, computed lazily to detect randomised output
 }
 
 func (typ Type) roundTrip(text []byte) (r roundTrip, ok bool) {
-	r = roundTrip{typ: typ, text: text}
-	if r.value, ok = typ.Load(text); ok {
-		r.encoded, ok = typ.encode(r.value)
+	r = roundTrip{typ: typ, inputText: text}
+	if r.decodedValue, ok = typ.Load(text); ok {
+		r.reencodedText, ok = typ.encode(r.decodedValue)
 	}
 	if !ok {
 		return roundTrip{}, false
@@ -25,62 +25,63 @@ func (typ Type) roundTrip(text []byte) (r roundTrip, ok bool) {
 	return r, true
 }
 
-// roundTripTree round-trips root. On failure it retries without the undecodable top-level members.
-func (typ Type) roundTripTree(root *node) (roundTrip, bool) {
+// roundTripSkippingUndecodable decodes and re-encodes root. If that fails and the type has no custom JSON
+// methods, it retries without the top-level members that do not decode.
+func (typ Type) roundTripSkippingUndecodable(root *node) (roundTrip, bool) {
 	if r, ok := typ.roundTrip(root.value); ok || typ.CustomJSON {
 		return r, ok
 	}
 	for _, child := range root.elements() {
 		_, ok := typ.Load(encodeObject([]member{child.member}))
-		child.skipped = !ok
+		child.omitFromDecoding = !ok
 	}
 	return typ.roundTrip(render(root, nil, false))
 }
 
-// isRandomised reports whether the encoding differs from call to call, as ciphertext with a nonce does.
-func (r *roundTrip) isRandomised() bool {
+// isEncodingRandomised reports whether the encoding varies between calls, as ciphertext with a nonce does.
+func (r *roundTrip) isEncodingRandomised() bool {
 	if r.secondEncoding == nil {
-		second, ok := r.typ.encode(r.value)
+		second, ok := r.typ.encode(r.decodedValue)
 		if !ok {
-			second = r.encoded
+			second = r.reencodedText
 		}
 		r.secondEncoding = newTree(second)
 	}
-	return !bytes.Equal(bytes.TrimSpace(r.encoded), r.secondEncoding.value)
+	return !bytes.Equal(bytes.TrimSpace(r.reencodedText), r.secondEncoding.value)
 }
 
-// comparison reports whether the Go type treats other as equivalent to r.text.
-type comparison func(r *roundTrip, other []byte) bool
+// equivalenceFunc reports whether the Go type treats the JSON text other as equivalent to r.inputText.
+type equivalenceFunc func(r *roundTrip, other []byte) bool
 
-// sameEncoding compares two texts by the JSON that the type writes after decoding them.
-func sameEncoding(r *roundTrip, other []byte) bool { return r.isEquivalent(other, true) }
+// hasSameEncoding compares two texts by the JSON that the Go type writes after decoding them.
+func hasSameEncoding(r *roundTrip, other []byte) bool { return r.isEquivalent(other, true) }
 
-// sameValue compares two texts by their decoded values. It is stricter than sameEncoding if the encoder omits
-// or redacts data.
-func sameValue(r *roundTrip, other []byte) bool { return r.isEquivalent(other, false) }
+// decodesToSameValue is stricter than hasSameEncoding if the Go type's encoder omits or redacts data.
+func decodesToSameValue(r *roundTrip, other []byte) bool { return r.isEquivalent(other, false) }
 
 func (r *roundTrip) isEquivalent(other []byte, byEncoding bool) bool {
 	v, ok := r.typ.Load(other)
-	if !ok || reflect.DeepEqual(r.value, v) {
+	if !ok || reflect.DeepEqual(r.decodedValue, v) {
 		return ok
 	}
 	encoded, ok := r.typ.encode(v)
 	if !ok {
 		return false
 	}
-	equal := bytes.Equal(encoded, r.encoded)
-	if byEncoding && (equal || bytes.Equal(encoded, r.text)) {
+	equal := bytes.Equal(encoded, r.reencodedText)
+	if byEncoding && (equal || bytes.Equal(encoded, r.inputText)) {
 		return true
 	}
-	if !equal && (!r.isRandomised() || !equalWhereStable(newTree(r.encoded), r.secondEncoding, newTree(encoded))) {
+	if !equal && (!r.isEncodingRandomised() || !equalWhereStable(newTree(r.reencodedText), r.secondEncoding, newTree(encoded))) {
 		return false
 	}
-	// Decode the control last, so that it also differs if the decoder reads a clock that has advanced.
-	control, ok := r.typ.Load(withExtraSpaces(r.text))
+	// The control is the original text decoded again with other whitespace, and reveals fields that vary
+	// anyway. Decode it last, so that a field set from the clock differs in the control if it differs in v.
+	control, ok := r.typ.Load(addSpaceAfterOpenBrackets(r.inputText))
 	if !ok {
-		control = r.value
+		control = r.decodedValue
 	}
-	return equalContent(r.value, control, v)
+	return equalIgnoringVolatile(r.decodedValue, control, v)
 }
 
 // equalWhereStable reports whether other equals first wherever two encodings, first and second, agree.
@@ -95,18 +96,17 @@ func equalWhereStable(first, second, other *node) bool {
 	}
 	for i, child := range first.elements() {
 		again, compared := second.elements()[i], other.elements()[i]
-		if !bytes.Equal(child.key, again.key) {
-			return true // randomised keys are in random order
+		if !bytes.Equal(child.quotedName, again.quotedName) {
+			return true // randomised map keys sort in random order, so the members cannot be paired
 		}
-		if !bytes.Equal(child.key, compared.key) || !equalWhereStable(child, again, compared) {
+		if !bytes.Equal(child.quotedName, compared.quotedName) || !equalWhereStable(child, again, compared) {
 			return false
 		}
 	}
 	return true
 }
 
-// withExtraSpaces returns text with a space after every opening brace and bracket.
-func withExtraSpaces(text []byte) (dst []byte) {
+func addSpaceAfterOpenBrackets(text []byte) (dst []byte) {
 	for s := (scanner{text: text}); s.pos < len(text); {
 		switch c := text[s.pos]; c {
 		case '"':

@@ -36,9 +36,9 @@ func parseTime(n *node) (at time.Time, ok bool) {
 	return at, ok
 }
 
-// isNarrowing reports whether written looks like a lossy copy of stored rather than a new form of it: both
-// are numbers, both are times, or written has a subset of the stored words.
-func isNarrowing(stored, written *node) bool {
+// looksLikeLossyCopy reports whether written may be stored with some data lost, rather than a new form of it:
+// both are numbers, both are times, or written has only some of the words of stored.
+func looksLikeLossyCopy(stored, written *node) bool {
 	if !stored.startsWith('"') || !written.startsWith('"') {
 		return isNumber(stored.value) && isNumber(written.value)
 	}
@@ -47,7 +47,7 @@ func isNarrowing(stored, written *node) bool {
 		return alsoTime
 	}
 	storedWords, writtenWords := splitWords(stored), splitWords(written)
-	return hasExtra(storedWords, writtenWords) && !hasExtra(writtenWords, storedWords)
+	return hasExtraOccurrences(storedWords, writtenWords) && !hasExtraOccurrences(writtenWords, storedWords)
 }
 
 func splitWords(n *node) []string {
@@ -73,42 +73,42 @@ func isZeroJSON(n *node) bool {
 }
 
 // Kept describes the stored members and values that Merge added to the new text.
-type Kept struct{ names, values map[string]int }
+type Kept struct{ countByName, countByValue map[string]int }
 
 // KeptIn returns the difference between merged, a result of Merge, and new, the argument of that call.
 func KeptIn(merged, new []byte) Kept {
-	k := Kept{names: map[string]int{}, values: map[string]int{}}
-	k.addCounts(newTree(merged), 1)
-	k.addCounts(newTree(new), -1)
+	k := Kept{countByName: map[string]int{}, countByValue: map[string]int{}}
+	k.countNamesAndValues(newTree(merged), 1)
+	k.countNamesAndValues(newTree(new), -1)
 	return k
 }
 
-func (k Kept) addCounts(n *node, delta int) {
+func (k Kept) countNamesAndValues(n *node, delta int) {
 	if n.isNull() || string(n.value) == `""` {
 		return
 	}
-	if n.key != nil {
-		k.names[normalizeName(string(n.name))] += delta
+	if n.quotedName != nil {
+		k.countByName[foldCaseAndDropPunctuation(string(n.name))] += delta
 	}
 	switch {
 	case n.startsWith('"'):
-		k.values[string(unquote(n.value))] += delta
+		k.countByValue[string(unquote(n.value))] += delta
 	case !n.isContainer():
-		k.values[string(n.value)] += delta
+		k.countByValue[string(n.value)] += delta
 	}
 	for _, child := range n.elements() {
-		k.addCounts(child, delta)
+		k.countNamesAndValues(child, delta)
 	}
 }
 
 // HasName reports whether a kept member has the given name, ignoring case and punctuation.
 // Members that are null or "" do not count.
-func (k Kept) HasName(name string) bool { return k.names[normalizeName(name)] > 0 }
+func (k Kept) HasName(name string) bool { return k.countByName[foldCaseAndDropPunctuation(name)] > 0 }
 
 // HasValue reports whether a kept string, number or boolean equals value when written without quotes.
-func (k Kept) HasValue(value string) bool { return k.values[value] > 0 }
+func (k Kept) HasValue(value string) bool { return k.countByValue[value] > 0 }
 
-func normalizeName(name string) string {
+func foldCaseAndDropPunctuation(name string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsPunct(r) {
 			return -1

@@ -14,7 +14,7 @@ type scanner struct {
 	pos  int
 }
 
-// newScanner returns a scanner positioned after the opening bracket, or false if text lacks it.
+// newScanner returns a scanner positioned after bracket, or false if text does not start with bracket.
 func newScanner(text []byte, bracket byte) (scanner, bool) {
 	s := scanner{text: text}
 	s.skipSpace()
@@ -23,17 +23,17 @@ func newScanner(text []byte, bracket byte) (scanner, bool) {
 	return s, ok
 }
 
-// member is a name and value in a JSON object. Array items use the same type, without a name or key.
+// member is a name and value in a JSON object. Array items use the same type, without a name.
 type member struct {
-	name    []byte // unescaped
-	key     []byte // raw JSON of the name, including quotes
-	value   []byte
-	checked []byte // the part of value that the fast path round-trips: all of it, or the changed items of an array
+	name            []byte // the name without quotes or escapes
+	quotedName      []byte // raw JSON of the name, including quotes
+	value           []byte
+	partToRoundTrip []byte // the part of value that the fast path decodes: all of it, or the changed items of an array
 }
 
-// next returns the next member, or false at the end. If hint, which may be nil, has a member with the same
-// name and bytes, the value is skipped without scanning.
-func (s *scanner) next(keyed bool, hint *object) (m member, ok bool) {
+// nextMember returns the next object member (or array item, if inObject is false), or false at the end. As a
+// shortcut, a value that is identical in the object similar, which may be nil, is not scanned again.
+func (s *scanner) nextMember(inObject bool, similar *parsedObject) (m member, ok bool) {
 	s.skipSpace()
 	if s.text[s.pos] == ',' {
 		s.pos++
@@ -42,20 +42,20 @@ func (s *scanner) next(keyed bool, hint *object) (m member, ok bool) {
 	if c := s.text[s.pos]; c == '}' || c == ']' {
 		return member{}, false
 	}
-	if keyed {
-		m.key = s.scanValue()
-		m.name = unquote(m.key)
+	if inObject {
+		m.quotedName = s.scanValue()
+		m.name = unquote(m.quotedName)
 		s.skipSpace()
 		s.pos++ // the colon
 		s.skipSpace()
 	}
-	if same := hint.find(m.name); same != nil && s.nextValueIs(same.value) {
+	if same := similar.findMember(m.name); same != nil && s.nextValueIs(same.value) {
 		m.value = s.text[s.pos : s.pos+len(same.value)]
 		s.pos += len(same.value)
 	} else {
 		m.value = s.scanValue()
 	}
-	m.checked = m.value
+	m.partToRoundTrip = m.value
 	return m, true
 }
 
@@ -121,24 +121,23 @@ func (s *scanner) skipString() {
 	}
 }
 
-// object holds the members of a JSON object, in order.
-type object struct {
-	members       []member
-	cursor        int            // index after the last member found; lookups usually come in order
-	exact, folded map[string]int // member indexes by exact and case-folded name, built lazily
+type parsedObject struct {
+	members                        []member
+	nextLookupIndex                int            // index after the last member found; lookups usually come in order
+	indexByName, indexByFoldedName map[string]int // built lazily
 }
 
 // parseObject returns the members of text, or an empty object if text is not a JSON object. Members that are
-// identical in hint, which may be nil, are parsed faster.
-func parseObject(text []byte, hint *object) *object {
-	o := &object{}
+// identical in the object similar, which may be nil, are parsed faster.
+func parseObject(text []byte, similar *parsedObject) *parsedObject {
+	o := &parsedObject{}
 	s, ok := newScanner(text, '{')
 	if ok {
-		o.members = make([]member, 0, smallCount)
+		o.members = make([]member, 0, smallCollectionSize)
 	}
 	for ok {
 		var m member
-		if m, ok = s.next(true, hint); ok {
+		if m, ok = s.nextMember(true, similar); ok {
 			o.members = append(o.members, m)
 		}
 	}
@@ -147,20 +146,19 @@ func parseObject(text []byte, hint *object) *object {
 
 func isObject(text []byte) bool { _, ok := newScanner(text, '{'); return ok }
 
-func unquote(key []byte) []byte {
-	if bytes.IndexByte(key, '\\') < 0 {
-		return key[1 : len(key)-1]
+func unquote(quoted []byte) []byte {
+	if bytes.IndexByte(quoted, '\\') < 0 {
+		return quoted[1 : len(quoted)-1]
 	}
 	var name string
-	_ = json.Unmarshal(key, &name) // a key in valid JSON is always a valid string
+	_ = json.Unmarshal(quoted, &name) // a string taken from valid JSON always decodes
 	return []byte(name)
 }
 
-// smallCount is the number of members or patches up to which a simple linear method is cheap enough.
-const smallCount = 16
+// smallCollectionSize is the number of members or patches up to which the simplest method is cheap enough.
+const smallCollectionSize = 16
 
-// find returns the member with the given name, or nil.
-func (o *object) find(name []byte) *member {
+func (o *parsedObject) findMember(name []byte) *member {
 	if at := o.indexOf(name); at >= 0 {
 		return &o.members[at]
 	}
@@ -168,42 +166,42 @@ func (o *object) find(name []byte) *member {
 }
 
 // indexOf returns the index of the member with the given name, or -1.
-func (o *object) indexOf(name []byte) int {
+func (o *parsedObject) indexOf(name []byte) int {
 	if o == nil {
 		return -1
 	}
-	if o.cursor < len(o.members) && bytes.Equal(o.members[o.cursor].name, name) {
-		return o.recordLookup(o.cursor, true)
+	if o.nextLookupIndex < len(o.members) && bytes.Equal(o.members[o.nextLookupIndex].name, name) {
+		return o.advanceLookupIndex(o.nextLookupIndex, true)
 	}
-	if len(o.members) <= smallCount {
+	if len(o.members) <= smallCollectionSize {
 		at := slices.IndexFunc(o.members, func(m member) bool { return bytes.Equal(m.name, name) })
-		return o.recordLookup(at, at >= 0)
+		return o.advanceLookupIndex(at, at >= 0)
 	}
-	if o.exact == nil {
-		o.exact = o.buildIndex(func(name string) string { return name })
+	if o.indexByName == nil {
+		o.indexByName = o.buildIndex(func(name string) string { return name })
 	}
-	at, ok := o.exact[string(name)]
-	return o.recordLookup(at, ok)
+	at, ok := o.indexByName[string(name)]
+	return o.advanceLookupIndex(at, ok)
 }
 
 // foldedIndexOf is like indexOf but ignores case, as encoding/json does if no name matches exactly.
-func (o *object) foldedIndexOf(name []byte) int {
-	if o.folded == nil {
-		o.folded = o.buildIndex(foldCase)
+func (o *parsedObject) foldedIndexOf(name []byte) int {
+	if o.indexByFoldedName == nil {
+		o.indexByFoldedName = o.buildIndex(foldCase)
 	}
-	at, ok := o.folded[foldCase(string(name))]
-	return o.recordLookup(at, ok)
+	at, ok := o.indexByFoldedName[foldCase(string(name))]
+	return o.advanceLookupIndex(at, ok)
 }
 
-func (o *object) recordLookup(at int, ok bool) int {
+func (o *parsedObject) advanceLookupIndex(at int, ok bool) int {
 	if !ok {
 		return -1
 	}
-	o.cursor = at + 1
+	o.nextLookupIndex = at + 1
 	return at
 }
 
-func (o *object) buildIndex(normalize func(string) string) map[string]int {
+func (o *parsedObject) buildIndex(normalize func(string) string) map[string]int {
 	index := make(map[string]int, len(o.members))
 	for i, m := range o.members {
 		index[normalize(string(m.name))] = i

@@ -2,48 +2,46 @@ package jsonmerge
 
 import "slices"
 
-// byteBudget is the number of bytes that a search may still decode. It keeps the cost linear for a type whose
-// parts cannot be probed in isolation.
-type byteBudget int
+// decodeBudget is the number of bytes that a search may still decode. The limit keeps the cost of a merge
+// linear even if the Go type cannot decode parts of the text on their own.
+type decodeBudget int
 
 const (
-	budgetPerInputByte = 128     // enough to find a few value-changing patches by bisection
-	minBudgetBytes     = 1 << 20 // small texts are searched exhaustively
+	decodeBudgetPerInputByte = 128     // enough to find a few value-changing patches by bisection
+	minDecodeBudgetBytes     = 1 << 20 // enough to test every patch of a small text
 )
 
-func newBudget(text []byte) *byteBudget {
-	b := byteBudget(minBudgetBytes + budgetPerInputByte*len(text))
+func newDecodeBudget(text []byte) *decodeBudget {
+	b := decodeBudget(minDecodeBudgetBytes + decodeBudgetPerInputByte*len(text))
 	return &b
 }
 
-// spend deducts the cost of one probe, which decodes text twice.
-func (b *byteBudget) spend(text []byte) { *b -= byteBudget(2 * len(text)) }
+// chargeForProbe deducts the cost of testing one altered text, which takes two decodings.
+func (b *decodeBudget) chargeForProbe(text []byte) { *b -= decodeBudget(2 * len(text)) }
 
-func (b *byteBudget) exhausted() bool { return *b <= 0 }
+func (b *decodeBudget) isExhausted() bool { return *b <= 0 }
 
-// acceptNeutral appends to accepted the patches that, applied together to root (the tree of r.text), do not
-// change the decoded result. Patches that are still untested when the budget runs out are rejected.
-func (r *roundTrip) acceptNeutral(root *node, accepted, patches []*patch, same comparison) []*patch {
-	if len(patches) > smallCount {
+// appendNeutralPatches appends to accepted the patches that, applied together to root (r.inputText, parsed),
+// leave the decoded result the same. Patches still untested when the decodeBudget runs out are rejected.
+func (r *roundTrip) appendNeutralPatches(root *node, accepted, patches []*patch, same equivalenceFunc) []*patch {
+	if len(patches) > smallCollectionSize {
 		if all := slices.Concat(accepted, patches); same(r, render(root, all, false)) {
 			return all
 		}
-		// Bisection decodes the whole text for each rejected patch, so first reject patches cheaply in
-		// isolation.
-		retries := newBudget(r.text)
+		// Bisection decodes the whole text per rejected patch, so first test each patch in a minimal text.
+		retries := newDecodeBudget(r.inputText)
 		patches = slices.DeleteFunc(slices.Clone(patches), func(p *patch) bool { return r.typ.hasEffectInIsolation(p, same, retries) })
-		// Shallow patches go first, so that a long list that exhausts the budget does not lose the members
-		// around it.
+		// Test deeply nested patches last, so that a long list cannot use up the budget of its neighbours.
 		slices.SortStableFunc(patches, func(a, b *patch) int { return a.target.depth() - b.target.depth() })
 	}
-	return r.acceptByBisection(root, accepted, patches, same, newBudget(r.text))
+	return r.acceptPatchesByBisection(root, accepted, patches, same, newDecodeBudget(r.inputText))
 }
 
-func (r *roundTrip) acceptByBisection(root *node, accepted, patches []*patch, same comparison, b *byteBudget) []*patch {
-	if len(patches) == 0 || b.exhausted() {
+func (r *roundTrip) acceptPatchesByBisection(root *node, accepted, patches []*patch, same equivalenceFunc, b *decodeBudget) []*patch {
+	if len(patches) == 0 || b.isExhausted() {
 		return accepted
 	}
-	b.spend(r.text)
+	b.chargeForProbe(r.inputText)
 	if all := slices.Concat(accepted, patches); same(r, render(root, all, false)) {
 		return all
 	}
@@ -51,45 +49,45 @@ func (r *roundTrip) acceptByBisection(root *node, accepted, patches []*patch, sa
 		return accepted
 	}
 	half := len(patches) / 2
-	return r.acceptByBisection(root, r.acceptByBisection(root, accepted, patches[:half], same, b), patches[half:], same, b)
+	return r.acceptPatchesByBisection(root, r.acceptPatchesByBisection(root, accepted, patches[:half], same, b), patches[half:], same, b)
 }
 
-// hasEffectInIsolation reports whether p changes the decoded result of a minimal text. It returns false if no
-// such text decodes.
-func (typ Type) hasEffectInIsolation(p *patch, same comparison, retries *byteBudget) bool {
+// hasEffectInIsolation reports whether p changes the decoded result of a minimal text that contains the
+// patched node. It returns false if no such text decodes.
+func (typ Type) hasEffectInIsolation(p *patch, same equivalenceFunc, retries *decodeBudget) bool {
 	r, fullLevels, ok := typ.roundTripIsolated(p.target, retries)
 	if !ok {
 		return false
 	}
-	if p.key != nil {
-		return !same(&r, isolate(p.target, p.key, p.target.value, fullLevels))
+	if p.newKey != nil {
+		return !same(&r, buildIsolatedText(p.target, p.newKey, p.target.value, fullLevels))
 	}
-	return !same(&r, isolate(p.target, p.target.key, p.value, fullLevels))
+	return !same(&r, buildIsolatedText(p.target, p.target.quotedName, p.newValue, fullLevels))
 }
 
-// roundTripIsolated round-trips n in a minimal text. A decoder may require other members, so it retries with
-// more and more complete ancestors of n, and returns how many were needed.
-func (typ Type) roundTripIsolated(n *node, retries *byteBudget) (r roundTrip, fullLevels int, ok bool) {
-	r, ok = typ.roundTrip(isolate(n, n.key, n.value, 0))
-	for p := n.parent; !ok && p != nil && !retries.exhausted(); p = p.parent {
+// roundTripIsolated decodes and re-encodes a minimal text containing n. A decoder may require other members,
+// so each retry includes all members of one more ancestor. fullLevels counts those ancestors.
+func (typ Type) roundTripIsolated(n *node, retries *decodeBudget) (r roundTrip, fullLevels int, ok bool) {
+	r, ok = typ.roundTrip(buildIsolatedText(n, n.quotedName, n.value, 0))
+	for p := n.parent; !ok && p != nil && !retries.isExhausted(); p = p.parent {
 		if fullLevels++; p.startsWith('{') {
-			text := isolate(n, n.key, n.value, fullLevels)
-			retries.spend(text)
+			text := buildIsolatedText(n, n.quotedName, n.value, fullLevels)
+			retries.chargeForProbe(text)
 			r, ok = typ.roundTrip(text)
 		}
 	}
 	return r, fullLevels, ok
 }
 
-// maxSiblingBytes is the size up to which isolate keeps a sibling member, which may be a type tag or a schema
-// version.
+// maxSiblingBytes is the size of the largest sibling member that buildIsolatedText keeps. A short sibling may
+// be a type tag or a schema version that the decoder needs.
 const maxSiblingBytes = 64
 
-// isolate returns a minimal text with key and value at the path of n, so that probing every item of a long
-// list takes linear time in total. Enclosing arrays lose their other items. Enclosing objects keep only a few
-// short members, except for the nearest fullLevels ancestors, which keep all.
-func isolate(n *node, key, value []byte, fullLevels int) []byte {
-	for p := n.parent; p != nil; n, p, key, fullLevels = p, p.parent, p.key, fullLevels-1 {
+// buildIsolatedText returns a minimal text with key and value at the path of n, so that testing every item of
+// a long list takes linear time in total. Enclosing arrays lose their other items. Enclosing objects keep
+// only a few short members, except for the nearest fullLevels ancestors, which keep all.
+func buildIsolatedText(n *node, key, value []byte, fullLevels int) []byte {
+	for p := n.parent; p != nil; n, p, key, fullLevels = p, p.parent, p.quotedName, fullLevels-1 {
 		if value == nil && !p.isContainer() {
 			value = p.value
 			continue
@@ -97,11 +95,11 @@ func isolate(n *node, key, value []byte, fullLevels int) []byte {
 		opening, closing := p.brackets()
 		text, siblings := []byte{opening}, p.elements()
 		if fullLevels <= 0 || !p.startsWith('{') {
-			siblings = siblings[:min(smallCount, len(siblings))]
+			siblings = siblings[:min(smallCollectionSize, len(siblings))]
 		}
 		for _, sibling := range siblings {
-			if p.startsWith('{') && sibling != n && !sibling.skipped && (fullLevels > 0 || len(sibling.value) <= maxSiblingBytes) {
-				text = appendElement(text, sibling.key, sibling.value)
+			if p.startsWith('{') && sibling != n && !sibling.omitFromDecoding && (fullLevels > 0 || len(sibling.value) <= maxSiblingBytes) {
+				text = appendElement(text, sibling.quotedName, sibling.value)
 			}
 		}
 		value = append(appendElement(text, key, value), closing)

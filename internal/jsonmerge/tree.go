@@ -7,22 +7,22 @@ import (
 
 // node is a value in a JSON text. Its children are parsed on first use. A nil node has no children.
 type node struct {
-	member   // key and name are nil for the root and for array items; value is nil for a placeholder
-	parent   *node
-	position int // index in parent.children
+	member        // quotedName and name are nil for the root and for array items; value is nil for a placeholder
+	parent        *node
+	indexInParent int
 
-	index        *object
-	children     []*node
-	placeholders []*node // members that the object lacks, and that a patch may fill
+	memberIndex        *parsedObject
+	children           []*node
+	placeholderMembers []*node // members that the object lacks, and that a patch may add
 
-	skipped   bool // a top-level member that is omitted from the texts passed to the decoder
-	rewritten bool // a stored value that cannot be kept byte for byte
+	omitFromDecoding bool // true for a top-level member that is omitted from the texts passed to the decoder
+	mustRewrite      bool // true for a stored value that cannot be kept byte for byte
 }
 
 func newTree(text []byte) *node { return &node{member: member{value: bytes.TrimSpace(text)}} }
 
-func (n *node) startsWith(bracket byte) bool {
-	return n != nil && len(n.value) > 0 && n.value[0] == bracket
+func (n *node) startsWith(firstByte byte) bool {
+	return n != nil && len(n.value) > 0 && n.value[0] == firstByte
 }
 func (n *node) isNull() bool      { return n.startsWith('n') }
 func (n *node) isContainer() bool { return n.startsWith('{') || n.startsWith('[') }
@@ -36,38 +36,38 @@ func (n *node) elements() []*node {
 	if !n.isContainer() {
 		return nil
 	}
-	if n.index == nil {
-		n.index = &object{}
+	if n.memberIndex == nil {
+		n.memberIndex = &parsedObject{}
 		s, _ := newScanner(n.value, n.value[0])
-		for m, ok := s.next(n.startsWith('{'), nil); ok; m, ok = s.next(n.startsWith('{'), nil) {
-			n.index.members = append(n.index.members, m)
-			n.children = append(n.children, &node{member: m, parent: n, position: len(n.children)})
+		for m, ok := s.nextMember(n.startsWith('{'), nil); ok; m, ok = s.nextMember(n.startsWith('{'), nil) {
+			n.memberIndex.members = append(n.memberIndex.members, m)
+			n.children = append(n.children, &node{member: m, parent: n, indexInParent: len(n.children)})
 		}
 	}
 	return n.children
 }
 
-// find returns the member with the given name, or nil.
-func (n *node) find(name []byte) *node { return n.lookup((*object).indexOf, name) }
+func (n *node) findMember(name []byte) *node { return n.findMemberWith((*parsedObject).indexOf, name) }
 
-// findFolded is like find but ignores case.
-func (n *node) findFolded(name []byte) *node { return n.lookup((*object).foldedIndexOf, name) }
+func (n *node) findMemberIgnoringCase(name []byte) *node {
+	return n.findMemberWith((*parsedObject).foldedIndexOf, name)
+}
 
-func (n *node) lookup(position func(*object, []byte) int, name []byte) *node {
+func (n *node) findMemberWith(indexOf func(*parsedObject, []byte) int, name []byte) *node {
 	if !n.startsWith('{') || len(n.elements()) == 0 {
 		return nil
 	}
-	if at := position(n.index, name); at >= 0 {
+	if at := indexOf(n.memberIndex, name); at >= 0 {
 		return n.children[at]
 	}
 	return nil
 }
 
-// addPlaceholder adds a member that is rendered only if a patch sets its value or that of a nested
-// placeholder.
+// addPlaceholder adds a member without a value to n. The member appears in the output only if a patch sets
+// its value or the value of a descendant.
 func (n *node) addPlaceholder(key []byte) *node {
-	p := &node{member: member{key: key, name: unquote(key)}, parent: n}
-	n.placeholders = append(n.placeholders, p)
+	p := &node{member: member{quotedName: key, name: unquote(key)}, parent: n}
+	n.placeholderMembers = append(n.placeholderMembers, p)
 	return p
 }
 
@@ -78,10 +78,10 @@ func (n *node) counterpartIn(root *node) *node {
 	}
 	parent := n.parent.counterpartIn(root)
 	switch {
-	case n.key != nil:
-		return cmp.Or(parent.find(n.name), parent.findFolded(n.name))
-	case parent.startsWith('[') && n.position < len(parent.elements()):
-		return parent.elements()[n.position]
+	case n.quotedName != nil:
+		return cmp.Or(parent.findMember(n.name), parent.findMemberIgnoringCase(n.name))
+	case parent.startsWith('[') && n.indexInParent < len(parent.elements()):
+		return parent.elements()[n.indexInParent]
 	}
 	return nil
 }
@@ -93,64 +93,63 @@ func (n *node) depth() (depth int) {
 	return depth
 }
 
-func (n *node) markRewritten() {
-	for ; n != nil && !n.rewritten; n = n.parent {
-		n.rewritten = true
+func (n *node) markMustRewrite() {
+	for ; n != nil && !n.mustRewrite; n = n.parent {
+		n.mustRewrite = true
 	}
 }
 
-func (n *node) setChildrenSkipped(skipped bool) {
+func (n *node) setChildrenOmitted(skipped bool) {
 	for _, child := range n.elements() {
-		child.skipped = skipped
+		child.omitFromDecoding = skipped
 	}
 }
 
-func (n *node) isInSkippedMember() bool {
-	return n != nil && (n.skipped || n.parent.isInSkippedMember())
+func (n *node) isInOmittedMember() bool {
+	return n != nil && (n.omitFromDecoding || n.parent.isInOmittedMember())
 }
 
-// patch changes the key of a node if key is set, and otherwise its value. A nil value removes the node.
+// patch changes the key of a node if newKey is set, and otherwise its value. A nil newValue removes the node.
 type patch struct {
-	target     *node
-	key, value []byte
+	target           *node
+	newKey, newValue []byte
 }
 
-// renderer serialises a tree with patches applied.
-type renderer struct {
-	keys, values   map[*node][]byte
-	dirty          map[*node]bool // nodes with a patched descendant
-	includeSkipped bool
+type patchRenderer struct {
+	patchedKeys, patchedValues map[*node][]byte
+	hasPatchedDescendant       map[*node]bool
+	includeOmittedMembers      bool
 }
 
-// render returns the text of root with the patches applied. A patch of a value overrides patches of its
-// descendants.
-func render(root *node, patches []*patch, withSkipped bool) []byte {
-	r := renderer{keys: map[*node][]byte{}, values: map[*node][]byte{}, dirty: map[*node]bool{}, includeSkipped: withSkipped}
+// render returns the text of root with the patches applied. A value patch overrides patches nested in it.
+func render(root *node, patches []*patch, includeOmitted bool) []byte {
+	r := patchRenderer{patchedKeys: map[*node][]byte{}, patchedValues: map[*node][]byte{},
+		hasPatchedDescendant: map[*node]bool{}, includeOmittedMembers: includeOmitted}
 	for _, child := range root.elements() {
-		r.dirty[root] = r.dirty[root] || child.skipped && !withSkipped
+		r.hasPatchedDescendant[root] = r.hasPatchedDescendant[root] || child.omitFromDecoding && !includeOmitted
 	}
 	for _, p := range patches {
-		if p.key != nil {
-			r.keys[p.target] = p.key
+		if p.newKey != nil {
+			r.patchedKeys[p.target] = p.newKey
 		} else {
-			r.values[p.target] = p.value
+			r.patchedValues[p.target] = p.newValue
 		}
-		for n := p.target.parent; n != nil && !r.dirty[n]; n = n.parent {
-			r.dirty[n] = true
+		for n := p.target.parent; n != nil && !r.hasPatchedDescendant[n]; n = n.parent {
+			r.hasPatchedDescendant[n] = true
 		}
 	}
-	if !r.dirty[root] {
+	if !r.hasPatchedDescendant[root] {
 		return root.value
 	}
 	return r.appendContainer(nil, root)
 }
 
-func (r *renderer) appendContainer(dst []byte, n *node) []byte {
+func (r *patchRenderer) appendContainer(dst []byte, n *node) []byte {
 	opening, closing := n.brackets()
 	dst = append(dst, opening)
-	for _, children := range [][]*node{n.elements(), n.placeholders} {
+	for _, children := range [][]*node{n.elements(), n.placeholderMembers} {
 		for _, child := range children {
-			if r.includeSkipped || !child.skipped {
+			if r.includeOmittedMembers || !child.omitFromDecoding {
 				dst = r.appendChild(dst, child)
 			}
 		}
@@ -158,22 +157,22 @@ func (r *renderer) appendContainer(dst []byte, n *node) []byte {
 	return append(dst, closing)
 }
 
-func (r *renderer) appendChild(dst []byte, n *node) []byte {
-	key, renamed := r.keys[n]
+func (r *patchRenderer) appendChild(dst []byte, n *node) []byte {
+	key, renamed := r.patchedKeys[n]
 	if !renamed {
-		key = n.key
+		key = n.quotedName
 	}
-	value, patched := r.values[n]
+	value, patched := r.patchedValues[n]
 	switch {
 	case patched:
 		return appendElement(dst, key, value)
-	case r.dirty[n]:
+	case r.hasPatchedDescendant[n]:
 		return r.appendContainer(appendElement(dst, key, []byte{}), n)
 	}
 	return appendElement(dst, key, n.value)
 }
 
-// brackets treats null and placeholders as objects, which they become when a patch adds a member.
+// brackets returns the delimiters of n. A null or absent value gets braces, so that members can be added.
 func (n *node) brackets() (opening, closing byte) {
 	if n.startsWith('[') {
 		return '[', ']'

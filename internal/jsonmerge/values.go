@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// valueComparer compares decoded Go values. Unlike reflect.DeepEqual, it treats nil and empty collections as
-// equal, and also any two non-nil functions.
-type valueComparer struct{ seen map[visit]bool }
+// valueComparer compares decoded Go values. Unlike reflect.DeepEqual, it treats a nil collection as equal to
+// an empty one, and all non-nil functions as equal.
+type valueComparer struct{ seen map[visitedPair]bool }
 
-// visit identifies a compared pair of pointers, maps or slices, so that cycles terminate.
-type visit struct {
-	typ    reflect.Type
-	a, b   uintptr
-	length int
+// visitedPair identifies two pointers, maps or slices already compared, so that cycles terminate.
+type visitedPair struct {
+	typ          reflect.Type
+	addrA, addrB uintptr
+	sliceLen     int
 }
 
-// equalContent reports whether a equals b, ignoring the parts in which a differs from control, a second
-// decoding of the same content. This ignores only retained raw input and clock readings.
-func equalContent(a, control, b any) bool {
-	return valueComparer{seen: map[visit]bool{}}.equal(reflect.ValueOf(a), reflect.ValueOf(control), reflect.ValueOf(b))
+// equalIgnoringVolatile reports whether a equals b, ignoring the parts in which a differs from control. Since
+// control is decoded from the same data as a, those parts are copies of the raw input and clock readings.
+func equalIgnoringVolatile(a, control, b any) bool {
+	return valueComparer{seen: map[visitedPair]bool{}}.equal(reflect.ValueOf(a), reflect.ValueOf(control), reflect.ValueOf(b))
 }
 
 func (c valueComparer) equal(a, control, b reflect.Value) bool {
@@ -58,13 +58,13 @@ func (c valueComparer) skipVisited(a, b reflect.Value) bool {
 	if kind := a.Kind(); kind != reflect.Pointer && kind != reflect.Map && kind != reflect.Slice {
 		return false
 	}
-	ref := visit{typ: a.Type(), a: a.Pointer(), b: b.Pointer()}
+	ref := visitedPair{typ: a.Type(), addrA: a.Pointer(), addrB: b.Pointer()}
 	if a.Kind() == reflect.Slice {
-		ref.length = a.Len()
+		ref.sliceLen = a.Len()
 	}
 	seen := c.seen[ref]
 	c.seen[ref] = true
-	return seen || ref.a == ref.b
+	return seen || ref.addrA == ref.addrB
 }
 
 // isTimeLocationField reports whether field i is the location of a time.Time, which differs for "Z" and "+00:00".
