@@ -104,7 +104,7 @@ func databaseOptions(cfg Config) *options.DatabaseOptionsBuilder {
 // passed to New stays connected.
 // Returns ctx's error if ctx ends first.
 func (s *Store) Close(ctx context.Context) error {
-	for _, idle := range []func(context.Context) error{s.seqAllocator.Idle, s.commitBatcher.WaitIdle, s.notifier.Flush} {
+	for _, idle := range []func(context.Context) error{s.seqAllocator.WaitIdle, s.commitBatcher.WaitIdle, s.notifier.Flush} {
 		if err := idle(ctx); err != nil {
 			return wrapErr("close", "", err)
 		}

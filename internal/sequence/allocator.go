@@ -209,8 +209,8 @@ func (a *Allocator) distributeNumbers(b *callerBatch, size Counts, got increment
 	}
 }
 
-// Idle waits until no increment is in flight. It returns ctx's error if ctx ends first.
-func (a *Allocator) Idle(ctx context.Context) error {
+// WaitIdle waits until no increment is in flight. It returns ctx's error if ctx ends first.
+func (a *Allocator) WaitIdle(ctx context.Context) error {
 	a.mu.Lock()
 	idle := a.idleCh
 	a.mu.Unlock()

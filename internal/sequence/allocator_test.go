@@ -81,7 +81,7 @@ func TestConcurrentCallersShareOneIncrement(t *testing.T) {
 	for i, other := range others {
 		require.Equal(t, allocation{first: int64(2 + 2*i)}, <-other)
 	}
-	require.NoError(t, a.Idle(t.Context()))
+	require.NoError(t, a.WaitIdle(t.Context()))
 	require.Equal(t, []int64{1, 10}, g.counts, "one increment of the sum")
 }
 
@@ -122,7 +122,7 @@ func TestIncrementIsCancelledWithItsLastCaller(t *testing.T) {
 			<-g.entered
 			leave()
 			require.ErrorIs(t, (<-got).err, context.Canceled)
-			require.NoError(t, a.Idle(t.Context()), "no goroutine stays behind")
+			require.NoError(t, a.WaitIdle(t.Context()), "no goroutine stays behind")
 			require.Len(t, g.counts, before)
 		})
 	}
@@ -133,7 +133,7 @@ func TestPanicDoesNotBlockLaterCallers(t *testing.T) {
 	t.Parallel()
 	a := newTestAllocator(func(context.Context, Counts, Counts) incrementResult { panic("a bug") }, 1)
 	require.Panics(t, func() { _, _ = a.Allocate(t.Context(), events(1), Counts{}) })
-	require.NoError(t, a.Idle(t.Context()))
+	require.NoError(t, a.WaitIdle(t.Context()))
 	a.incrementCounters = func(context.Context, Counts, Counts) incrementResult {
 		return incrementResult{lastAllocated: events(7)}
 	}

@@ -8,7 +8,7 @@ var Edits = slices.Concat(outboxEdits, rootEdits)
 var outboxEdits = []Edit{
 	{
 		Rule: "outbox: waiting delivery is not marked for repair", File: "outbox/append.go",
-		Old: "wait && !txn.appendedLanes[lane], now)",
+		Old: "wait && !txn.hasWaitingByAppendedLane[lane], now)",
 		New: "false, now)",
 	},
 	{
@@ -23,13 +23,13 @@ var outboxEdits = []Edit{
 	},
 	{
 		Rule: "outbox: completion does not promote the next delivery", File: "outbox/finish.go",
-		Old: "append(promoteUpdates(next), s.finishUpdates(remaining)...)...)",
-		New: "s.finishUpdates(remaining)...)",
+		Old: "append(waitingToPendingUpdates(next), s.buildFinishUpdates(remaining)...)...)",
+		New: "s.buildFinishUpdates(remaining)...)",
 	},
 	{
 		Rule: "outbox: completion does not promote the next delivery", File: "outbox/finish.go",
-		Old: `f.delivery.lane != "" && f.delivery.nextID == ""`,
-		New: `f.delivery.lane != ""`,
+		Old: `f.delivery.orderingLane != "" && f.delivery.successorID == ""`,
+		New: `f.delivery.orderingLane != ""`,
 	},
 }
 
@@ -41,8 +41,8 @@ var rootEdits = []Edit{
 	},
 	{
 		Rule: "in-flight commit is reported as failed", File: "commit_outcome.go",
-		Old: "h.addUnresolved(a) // record the refreshed attempt",
-		New: `return false, errors.New("the version has not moved"), nil // record the refreshed attempt`,
+		Old: "h.addUnknownOutcome(a) // store the attempt again",
+		New: `return false, errors.New("the version has not moved"), nil // store the attempt again`,
 	},
 	{
 		Rule: "commit does not compare the commit ID", File: "internal/document/filter.go",
@@ -71,18 +71,18 @@ var rootEdits = []Edit{
 	},
 	{
 		Rule: "claim returns entries from a stale read", File: "internal/document/claim.go",
-		Old: "return append(filter, r.comparePending(\"$eq\", read)...), op(",
+		Old: "return append(filter, r.pendingSeqsFilter(\"$eq\", read)...), op(",
 		New: "return filter, op(",
 	},
 	{
 		Rule: "concurrent commits share sequence numbers", File: "internal/sequence/allocator.go",
-		Old: "t.batch.first[kind] + t.offset[kind]",
-		New: "t.batch.first[kind]",
+		Old: "t.batch.firstAllocated[counter] + t.offsetInBatch[counter]",
+		New: "t.batch.firstAllocated[counter]",
 	},
 	{
 		Rule: "reserved sequence numbers ignore other writers", File: "internal/sequence/reserve.go",
-		Old: "counters[kind] != r.reserved[kind].lastWritten",
-		New: "counters[kind].Last < 0",
+		Old: "counters[counter] != r.sparesByCounter[counter].lastWrittenCounter",
+		New: "counters[counter].Last < 0",
 	},
 	{
 		Rule: "group commit hides conflicts", File: "internal/groupcommit/command.go",
