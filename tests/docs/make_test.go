@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestMakeSaysThatGoIsMissing: the two commands of the README say what a bare machine lacks.
+// On a machine without Go, the README's two commands must say what to install.
 func TestMakeSaysThatGoIsMissing(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("make"); err != nil {
@@ -19,7 +19,7 @@ func TestMakeSaysThatGoIsMissing(t *testing.T) {
 		cmd.Dir = root
 		out, err := cmd.CombinedOutput()
 		require.Error(t, err)
-		require.Contains(t, string(out), "Go is missing: install Go")
+		require.Contains(t, string(out), "Go not found: install Go")
 		require.Equal(t, 1, strings.Count(string(out), "\n"), "%s", out)
 	}
 }
