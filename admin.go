@@ -20,8 +20,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// adminQueries adds to a Store the queries that only packages of this module use. The cost of each query
-// depends on the size of its result, not of the collection.
+// adminQueries extends a Store with queries for monitoring and tests. Only packages of this module use them.
+// The cost of each query depends on the size of its result, not on the size of the collection.
 type adminQueries struct{ *Store }
 
 func init() {
@@ -72,15 +72,16 @@ func (q adminQueries) MissingIndexes(ctx context.Context) []string {
 	return indexes.MissingNames(ctx, q.executions.Collection, indexes.Executions)
 }
 
-// FirstStats is like Stats, but counts only the limit executions that are due first. complete reports whether
-// no other execution has pending entries. st.Dead counts executions with dead letters, up to limit+1.
+// FirstStats is like Stats, but counts at most limit executions, earliest due first. complete reports whether
+// the counts cover all executions with pending entries. Unlike in Stats, st.Dead is the number of executions
+// that have dead letters, capped at limit+1.
 func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error) {
 	ctx = withoutSession(ctx)
-	st, err = q.countPending(ctx, limitPipelineToFirstDue(limit, q.documentRules.CountPending(q.now())))
+	st, err = q.runPendingStatsPipeline(ctx, limitPipelineToEarliestDue(limit, q.documentRules.CountPending(q.now())))
 	if err != nil {
 		return st, false, err
 	}
-	anyTime := rawbson.Op("$gte", math.Inf(-1)) // MongoDB counts a range, unlike $exists, from the index alone
+	anyTime := rawbson.Op("$gte", math.Inf(-1)) // matches every stored time; MongoDB can count a range from the index alone, but not $exists
 	pending, err := q.countExecutionsUpTo(ctx, rawbson.Op("due_at", anyTime), limit+1)
 	if err != nil {
 		return st, false, wrapErr("count pending executions", "", err)
@@ -90,8 +91,9 @@ func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, comp
 	return st, pending <= limit, wrapErr("count dead letters", "", err)
 }
 
-// limitPipelineToFirstDue makes a pipeline read only the first n matches of its first stage, by due_at.
-func limitPipelineToFirstDue(n int, stages []bson.D) []bson.D {
+// limitPipelineToEarliestDue inserts a sort by due_at and a limit after the pipeline's first stage. The later
+// stages then see only the n executions that are due first.
+func limitPipelineToEarliestDue(n int, stages []bson.D) []bson.D {
 	limited := []bson.D{stages[0], {{Key: "$sort", Value: indexes.Ascending("due_at")}}, {{Key: "$limit", Value: n}}}
 	return append(limited, stages[1:]...)
 }

@@ -38,7 +38,7 @@ type Changes struct {
 	Processed string
 	// Trace is a step to append to the execution's timeline, or nil. It is any value that encodes as a BSON
 	// document: a map, a bson.D, or a struct (by bson tags, else json tags). Its values are stored as in
-	// Spawn.Input. The store sets its index field.
+	// Spawn.Input. The store numbers the steps, and writes each number to the step's "index" field.
 	Trace any
 	// Acks are entries of this execution (OutboxEntry, SpawnEntry or Timer) to remove in the same update,
 	// along with their dead letters. If an entry has a Token whose lease is no longer held, the commit fails
@@ -46,11 +46,12 @@ type Changes struct {
 	// commit, or by a later one under the same lease, is a new timer even if its time is the same. A timer's
 	// handler can cancel the delivery of a pending event by acking the event; see PassedEntries.
 	Acks []Entry
-	// ReplaceSnapshot overwrites the stored snapshot, and the labels of a Labeled value, instead of merging.
-	// By default a commit keeps stored JSON members that the value's type lacks. ReplaceSnapshot erases them,
-	// whether they belong to a field that was removed or is now tagged json:"-", or were written by a newer
-	// release of the program. It needs no read, and has no effect on a new execution or with another
-	// Config.Codec.
+	// ReplaceSnapshot overwrites the stored snapshot instead of merging with it. It also overwrites the
+	// labels of a Labeled value. By default a commit keeps stored JSON members that have no field in the
+	// value's Go type. ReplaceSnapshot erases those members. They may come from a field that was removed or
+	// is now tagged json:"-", or from a newer release of the program.
+	//
+	// ReplaceSnapshot needs no read. It has no effect on a new execution or with a custom Config.Codec.
 	ReplaceSnapshot bool
 }
 
@@ -95,14 +96,15 @@ type CommitResult struct {
 	Version int64
 	// OutboxSeqs and SpawnSeqs are the sequence numbers assigned to Emits and Spawns, in order.
 	OutboxSeqs, SpawnSeqs []int64
-	// Deduplicated reports a duplicate. From Commit it means that Processed was already recorded (the other
-	// changes were still applied); from Update, that fn did not run; from CreateChild, that the child already
-	// existed.
+	// Deduplicated reports that the call was a duplicate. The meaning depends on the method:
+	//   - Commit: Changes.Processed was already recorded. The other changes were still applied.
+	//   - Update: the event was already processed, so the update function did not run.
+	//   - CreateChild: the child already existed.
 	Deduplicated bool
 }
 
-// encodeCommitContents validates and encodes the arguments of Commit, before anything is allocated or written.
-// h.Version is temporarily incremented while the codec runs.
+// encodeCommitContents validates and encodes the arguments of Commit. It runs before any sequence number is
+// allocated and before any write. h.Version is temporarily incremented while the codec runs.
 func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
 	now, err := s.nowOrRangeError()
 	if err != nil {
@@ -185,7 +187,7 @@ func (s *Store) encodeEvent(id string, event any) (document.Emit, error) {
 		if !json.Valid(raw) {
 			return document.Emit{}, invalidFieldError(".Event", "is a json.RawMessage with invalid JSON")
 		}
-		return document.Emit{Event: bytes.Clone(raw), IsJSON: true}, s.checkJSON(id, ".Event", raw, raw)
+		return document.Emit{Event: bytes.Clone(raw), IsJSON: true}, s.validateEncodedJSON(id, ".Event", raw, raw)
 	}
 	data, err := s.encodeWithCodec(id, ".Event", event)
 	return document.Emit{Event: data, IsJSON: s.usesJSON}, err
@@ -350,8 +352,9 @@ func trimMetadataToLimits(metadata map[string]string) (kept map[string]string, d
 	return kept, dropped
 }
 
-// dropRejectedMetadata removes the propagated metadata from a commit, and returns true, if the metadata may
-// have caused writeErr: the document is full, or the metadata field has the wrong type.
+// dropRejectedMetadata removes the Config.Carry metadata from a failed commit, so that the commit can be
+// retried without it. It does so only if the metadata may have caused writeErr: the document is full, or a
+// field has the wrong type. It reports whether it removed the metadata.
 func (s *Store) dropRejectedMetadata(a *commitAttempt, writeErr error) bool {
 	if a == nil || a.Carried == "" || !errors.Is(writeErr, ErrTooLarge) && !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...) {
 		return false

@@ -31,7 +31,7 @@ type ClaimOptions struct {
 const (
 	defaultClaimLimit    = 10
 	defaultLeaseDuration = 30 * time.Second
-	maxClaimPageSize     = 1000 // maximum executions per query; also limits how often a claim repeats a query after repairs
+	maxClaimPageSize     = 1000 // maximum executions per query; also the maximum number of times that a claim rereads a page after repairing documents
 	maxClaimAttempts     = 4    // attempts to get a lease while other claimers compete for the same executions
 )
 
@@ -40,8 +40,9 @@ const (
 // provided their clocks differ by at most a quarter of LeaseFor. A malformed entry is dead-lettered at once,
 // with the reason, and reported to Config.OnDamaged. Claim takes two round trips in the steady state.
 //
-// After losing a race to another claimer, a Store starts its claims further down the queue for up to 5 s. An
-// execution whose claim timed out on a lock is claimed last for the next 30 s.
+// To reduce contention, a Store that lost an execution to another claimer skips the longest-due executions
+// for up to 5 s. If a transaction's lock made the claim of an execution time out, other executions are
+// claimed first for the next 30 s.
 //
 // Returns ErrInvalid if opts is invalid or ctx has an open transaction. Returns the driver's timeout error if
 // executions are due but none could be claimed in time, as when open transactions have locked them all.
@@ -60,9 +61,9 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	if err != nil {
 		return nil, err
 	}
-	c := &claimRequest{params: document.ClaimParams{Until: until}, maxLeases: min(cmp.Or(opts.Limit, defaultClaimLimit), maxQueryLimit/maxQueuePagesToSkip), position: &s.claimPosition}
+	c := &claimRequest{params: document.ClaimParams{Until: until}, maxLeases: min(cmp.Or(opts.Limit, defaultClaimLimit), maxQueryLimit/maxQueuePagesToSkip), queuePosition: &s.claimPosition}
 	if opts.DefinitionID != "" {
-		c.params.Definitions, c.position = []string{opts.DefinitionID}, new(claimQueuePosition) // each definition has its own queue
+		c.params.Definitions, c.queuePosition = []string{opts.DefinitionID}, new(claimQueuePosition) // each definition has its own queue
 	}
 	leases, err := s.claimWithRetry(ctx, c)
 	return leases, wrapErr("claim", "", err)
@@ -72,10 +73,10 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 type claimRequest struct {
 	params                    document.ClaimParams
 	maxLeases                 int
-	idleWorkers               int // for a relay's claim: how many of the leases can start immediately
-	maxLeasesAfterLockTimeout int // for a relay's claim: a higher limit, because each query takes seconds once a write has hit a lock
-	firstAttemptsOnly         bool
-	position                  *claimQueuePosition
+	idleWorkers               int // relays only: the number of workers that can start on a lease immediately
+	maxLeasesAfterLockTimeout int // relays only: raises maxLeases after a write timed out on a lock, because each further claim may then take seconds
+	excludeRetries            bool
+	queuePosition             *claimQueuePosition
 
 	moreExecutionsDue bool // set by the claim: another claim would probably find due executions too
 }
@@ -85,7 +86,7 @@ type claimRequest struct {
 func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*Lease, err error) {
 	for range maxClaimAttempts {
 		locked := s.lockedExecutions.recentlyLockedIDs()
-		if leases, err = s.claimDueExecutions(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 && !c.firstAttemptsOnly {
+		if leases, err = s.claimDueExecutions(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 && !c.excludeRetries {
 			leases, err = s.claimDueExecutions(ctx, c, nil)
 		}
 		if err != nil && !isClaimInterrupted(err) {
@@ -102,19 +103,21 @@ func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*
 		case !mongo.IsTimeout(err) || !s.mayRetryWithLongerTimeout():
 			return nil, err
 		}
-		s.assumeSlowServer(late)
+		s.raiseNextWriteTimeout(late)
 	}
 	return nil, err
 }
 
-// claimDueExecutions leases due executions, skipping the IDs in except. An execution can look due only
-// because its due_at is stale. If a whole page is stale, claimDueExecutions recomputes due_at and reads
-// larger pages, alternating between both ends of the queue, so that stale executions cannot hide a due one.
+// claimDueExecutions leases due executions, skipping the IDs in except.
+//
+// The query selects by the due_at field, which can be stale: the execution may have nothing to deliver. Many
+// stale executions could hide an execution that is really due. So if a whole page is stale,
+// claimDueExecutions corrects due_at and reads larger pages, alternating between both ends of the queue.
 func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except []string) ([]*Lease, error) {
 	var unclaimed error
-	query := c.position.nextPage(s.now(), c.maxLeases)
+	query := c.queuePosition.nextPage(s.now(), c.maxLeases)
 	for attempts, stalePages, rereads := 0, 0, 0; attempts < maxClaimAttempts; {
-		query.FirstAttempts, query.Except = c.firstAttemptsOnly, except
+		query.FirstAttempts, query.Except = c.excludeRetries, except
 		page, err := s.claimPage(ctx, c, query)
 		if isClaimInterrupted(err) {
 			unclaimed, err = err, nil
@@ -124,7 +127,7 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 		}
 		next := query
 		if !page.repairedDocument {
-			next = c.position.advancePastPage(s.now(), query, page, c.maxLeases)
+			next = c.queuePosition.advancePastPage(s.now(), query, page, c.maxLeases)
 		}
 		switch {
 		case err != nil || len(page.leases) > 0:
@@ -147,7 +150,8 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 	return nil, unclaimed
 }
 
-// After a page of at least this many executions with one entry each, the next query fetches fewer entries.
+// minPageSizeToFetchFewerEntries is the page size from which a claim saves bandwidth. If a page has this many
+// executions and each has only one entry, the next query fetches fewer entries per execution.
 const minPageSizeToFetchFewerEntries = 100
 
 // claimPageResult is the result of one query for due executions, and of the write that claims them.
@@ -155,12 +159,12 @@ type claimPageResult struct {
 	leases                []*Lease
 	foundCount            int     // number of executions that the query returned
 	triedToLeaseCount     int     // number of executions that the write tried to lease
-	repairedDocument      bool    // an execution's document was repaired, so more of its entries may now be due
+	repairedDocument      bool    // the claim dead-letters a malformed entry or corrects a due_at, which may uncover more due work on this page
 	firstDueAt, lastDueAt float64 // due_at of the first and the last execution found
 	moreExecutionsDue     bool    // more executions may be due, before or after this page
 	isLastPage            bool    // no execution is due after this page
 
-	fetchFewerEntriesNext bool // the page was large and each execution had one entry, so the next query can fetch fewer entries
+	limitEntriesInNextQuery bool // the page was large and each execution had one entry, so the next query can fetch fewer entries
 
 	writeTimedOut      bool
 	lockedExecutionIDs []string // IDs of the executions that a timed-out write failed to update
@@ -180,7 +184,7 @@ func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.D
 	if err == nil {
 		pending, p.lockedExecutionIDs, err = s.selectClaimable(ctx, docs)
 	}
-	p.fetchFewerEntriesNext = len(pending) >= minPageSizeToFetchFewerEntries && !slices.ContainsFunc(pending, claimCandidate.mayHaveUnfetchedEntries)
+	p.limitEntriesInNextQuery = len(pending) >= minPageSizeToFetchFewerEntries && !slices.ContainsFunc(pending, claimCandidate.mayHaveUnfetchedEntries)
 	p.isLastPage = p.foundCount < query.Limit && len(pending) <= c.maxLeases
 	p.moreExecutionsDue = !p.isLastPage || query.From > 0 || query.Skip > 0
 	pending = pending[:min(len(pending), c.maxLeases)]
@@ -214,20 +218,25 @@ type claimCandidate struct {
 
 func (c claimCandidate) isDamaged() bool { return c.hasMalformedEntry }
 
-// mayHaveUnfetchedEntries reports whether the query's limit on entries may have cut off some of c's.
+// mayHaveUnfetchedEntries reports whether the execution may have more entries than the query returned. The
+// query may limit the number of entries per execution.
 func (c claimCandidate) mayHaveUnfetchedEntries() bool {
 	return max(len(c.Outbox), len(c.Spawns)) >= document.ShallowEntries
 }
 
-// previousHolderMayHaveCrashed reports whether the previous lease holder may have crashed. The relay may run
-// such an execution alone, which delays the other leases of the same claim.
+// previousHolderMayHaveCrashed reports whether the process that last leased the execution may have crashed. A
+// relay may deliver such an execution while no other handler runs, to find the cause of the crash. The other
+// leases of the same claim then have to wait.
 func (c claimCandidate) previousHolderMayHaveCrashed() bool {
 	return c.Token != "" || c.previousLeaseExpired
 }
 
-// selectClaimable returns the executions in docs that have due entries. The other documents must not block
-// the queue: those with nothing due or with an unexpired lease get a new due_at, and those with an invalid
-// _id leave the queue for good. locked lists the executions whose due_at update timed out.
+// selectClaimable returns the executions in docs that have due entries. It also updates the other documents,
+// so that later claims do not keep finding them:
+//   - A document that has nothing due, or is still leased, gets a corrected due_at.
+//   - A document with an invalid _id is excluded from all future claims.
+//
+// locked lists the executions whose due_at update timed out.
 func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable []claimCandidate, locked []string, err error) {
 	now := s.now()
 	var notDue []string
@@ -247,7 +256,7 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 			notDue = append(notDue, id)
 		default:
 			simple, lease := len(malformed)+len(l.Timers) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries, doc.Lookup("lease")
-			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // MongoDB 8 does not match undefined as null
+			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // a filter on null does not match BSON undefined in MongoDB 8, so such a lease field does not count as missing
 			claimable = append(claimable, claimCandidate{l, simple && free, len(malformed) > 0})
 		}
 	}
@@ -255,7 +264,7 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 		return claimable, nil, nil
 	}
 	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && writeMayHaveApplied(err) {
-		if err := s.awaitWritesDurable(ctx); err != nil { // this wait measures the write latency, so a slow server gets a longer timeout
+		if err := s.awaitWritesDurable(ctx); err != nil { // this call also measures the write latency, so the retry below gets a longer timeout on a slow server
 			return nil, nil, err
 		}
 		err = s.recomputeDueAt(ctx, notDue, now)
@@ -318,7 +327,7 @@ func (q *claimQueuePosition) advancePastPage(now float64, read document.DueRange
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.nextRange = q.choosePageAfter(read, page, limit)
-	q.nextRange.Shallow = page.fetchFewerEntriesNext
+	q.nextRange.Shallow = page.limitEntriesInNextQuery
 	if read.From == 0 && read.Skip == 0 {
 		q.lastHeadReadAt = now
 	}
@@ -340,7 +349,9 @@ func (q *claimQueuePosition) choosePageAfter(read document.DueRange, page claimP
 		pages := cmp.Or(q.estimatedQueuePages, maxQueuePagesToSkip)
 		q.estimatedQueuePages = min(pages+1+pages/4, maxQueuePagesToSkip)
 		return document.DueRange{Skip: limit * (1 + rand.IntN(pages))}
-	case read.From == 0 && read.Skip == 0, page.firstDueAt == page.lastDueAt: // stay at the head; also stay if the whole page has one due_at, which cannot serve as a cursor
+	// Read the same range again in two cases: the page was the head of the queue, or all its executions have
+	// the same due_at. In the second case due_at cannot mark where the next page starts.
+	case read.From == 0 && read.Skip == 0, page.firstDueAt == page.lastDueAt:
 		return document.DueRange{From: read.From, Skip: read.Skip}
 	}
 	return document.DueRange{From: page.lastDueAt}

@@ -56,7 +56,7 @@ func (s *Store) leaseCandidates(ctx context.Context, candidates []claimCandidate
 		}
 	}
 	if len(fullyRead) > 0 {
-		leases, err = s.leaseIfUnchanged(ctx, fullyRead, params)
+		leases, err = s.leaseIfEntriesUnchanged(ctx, fullyRead, params)
 	}
 	if (err == nil || isClaimInterrupted(err)) && len(rest) > 0 {
 		more, restErr := s.leaseIfAvailable(ctx, rest, params)
@@ -77,12 +77,13 @@ func executionIDs(leases []*Lease) []string {
 	return ids
 }
 
-// leaseIfUnchanged leases executions whose pending entries were all read, provided those entries have not
-// changed since. If every execution is leased, no second read is needed.
-func (s *Store) leaseIfUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
+// leaseIfEntriesUnchanged is the fast path of a claim, for executions whose pending entries have all been
+// read. It leases each execution only if its entries are still the same. If all executions get a lease, no
+// second read is needed.
+func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	var entries document.EntrySet
 	for _, l := range read {
-		entries.Add(l.ExecutionID, keysOf(l.entries()))
+		entries.Add(l.ExecutionID, documentKeysOf(l.entries()))
 	}
 	token := rand.Text()
 	filter, update := s.documentRules.FastClaim(&entries, s.now(), params, token)
@@ -98,7 +99,7 @@ func (s *Store) leaseIfUnchanged(ctx context.Context, read []*Lease, params docu
 	}
 	for _, l := range read {
 		l.Token, l.Until, l.Attempt = token, document.Time(params.Until), 1
-		l.notYetStarted = params.Queued
+		l.handlerNotYetStarted = params.Queued
 		l.setEntryTokensAndAttempts()
 	}
 	return read, nil
@@ -117,7 +118,7 @@ func (s *Store) leaseIfAvailable(ctx context.Context, candidates []*Lease, param
 // updateUnlessLocked runs UpdateMany, but gives up soon if a transaction has locked a document. The filter
 // must select by _id.
 func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update any) (modified int, err error) {
-	err = s.withLockAwareTimeout(ctx, func(ctx context.Context) error {
+	err = s.withBlockableWriteTimeout(ctx, func(ctx context.Context) error {
 		res, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID))
 		if err == nil {
 			modified = int(res.ModifiedCount)
@@ -127,11 +128,11 @@ func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update an
 	return modified, err
 }
 
-// readBackLeases reads which candidates a batched claim has leased, because the write's reply does not say.
-// cause is the write's error, or nil. If one locked or full document may have failed the whole batch, the
-// remaining candidates are claimed again.
+// readBackLeases finds out which candidates a batched write has leased, because the write's reply has only a
+// count. cause is the write's error, or nil. One locked or full document can fail the whole batch. After such
+// an error, readBackLeases tries again to lease the remaining candidates.
 func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, params document.ClaimParams, cause error) ([]*Lease, error) {
-	timeout := s.lockAwareWriteTimeout()
+	timeout := s.blockableWriteTimeout()
 	switch {
 	case cause != nil && !isOutcomeUnknown(cause) && !isDocumentFull(cause):
 		return nil, cause
@@ -140,7 +141,7 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 			return nil, err
 		}
 	}
-	docs, err := s.readLeasedDocsDurably(ctx, document.LeasedQuery(executionIDs(candidates), token), candidates...)
+	docs, err := s.readLeasedDocsAndAwaitJournal(ctx, document.LeasedQuery(executionIDs(candidates), token), candidates...)
 	if err != nil {
 		return nil, err
 	}
@@ -155,7 +156,7 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	}
 	switch {
 	case len(rest) == 0:
-	case mongo.IsTimeout(cause) && s.lockAwareWriteTimeout() >= 2*timeout: // the write latency has risen, so the cause was a slow server and not a lock
+	case mongo.IsTimeout(cause) && s.blockableWriteTimeout() >= 2*timeout: // the write latency has risen, so the cause was a slow server and not a lock
 		more, err = s.leaseIfAvailable(ctx, rest, params)
 	case mongo.IsTimeout(cause) || isDocumentFull(cause):
 		more, err = s.claimIndividually(ctx, rest, params)
@@ -173,9 +174,10 @@ func candidatesNotLeased(candidates, taken []*Lease) []*Lease {
 	return slices.DeleteFunc(slices.Clone(candidates), func(l *Lease) bool { return ids[l.ExecutionID] })
 }
 
-// readLeasedDocsDurably reads leased executions and waits until the result is durable, because a standalone server
-// shows a commit before journaling it. An execution whose version matches a lease in known needs no wait.
-func (s *Store) readLeasedDocsDurably(ctx context.Context, leased document.Query, known ...*Lease) ([]bson.Raw, error) {
+// readLeasedDocsAndAwaitJournal reads the documents of leased executions, and waits until the versions that
+// it read are journaled. A standalone server can show a commit that a crash would still lose. known lists
+// versions that are already durable; a document at such a version needs no wait.
+func (s *Store) readLeasedDocsAndAwaitJournal(ctx context.Context, leased document.Query, known ...*Lease) ([]bson.Raw, error) {
 	docs, err := s.find(ctx, leased)
 	if err != nil {
 		return nil, err
@@ -223,7 +225,7 @@ func (s *Store) claimExecution(ctx context.Context, id string, params document.C
 		s.rateLimitedLog.Warn("mongostore: document has no space for a full-size lease, trying a smaller lease", "execution", id)
 		l, err = s.writeSingleLease(ctx, id, rand.Text()[:shortTokenLen], params, size)
 		if l != nil {
-			l.usesCompactFormat = true
+			l.isShrunkToFitDocument = true
 		}
 	}
 	if isDocumentFull(err) {
@@ -237,7 +239,7 @@ func (s *Store) claimExecution(ctx context.Context, id string, params document.C
 func (s *Store) writeSingleLease(ctx context.Context, id, token string, params document.ClaimParams, size document.LeaseSize) (*Lease, error) {
 	now := s.now()
 	var doc bson.Raw
-	err := s.withLockAwareTimeout(ctx, func(ctx context.Context) (err error) {
+	err := s.withBlockableWriteTimeout(ctx, func(ctx context.Context) (err error) {
 		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), params.ClaimableFilter(now)...), s.documentRules.ClaimUpdate(now, params, token, size),
 			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields)).Raw()
 		return err
@@ -262,13 +264,13 @@ func (s *Store) writeSingleLease(ctx context.Context, id, token string, params d
 	return nil, nil
 }
 
-// readBackLeasedDocument returns the leased document if the claim of one execution was applied despite the
-// error cause. Otherwise it returns an error.
+// readBackLeasedDocument checks whether a claim that failed with cause has leased the execution anyway. It
+// returns the document if the execution is leased with token, and an error otherwise.
 func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, cause error) (bson.Raw, error) {
 	if err := s.awaitWritesDurable(ctx); err != nil {
 		return nil, err
 	}
-	docs, err := s.readLeasedDocsDurably(ctx, document.LeasedQuery([]string{id}, token))
+	docs, err := s.readLeasedDocsAndAwaitJournal(ctx, document.LeasedQuery([]string{id}, token))
 	switch {
 	case err != nil:
 		return nil, err
@@ -301,8 +303,9 @@ func (s *Store) decodeLeases(ctx context.Context, docs []bson.Raw, ids []string,
 	return leases
 }
 
-// dropMalformedEntries dead-letters the malformed entries of l. It returns true if l still has entries to deliver,
-// and otherwise ends the lease. Errors are only logged, so that one document cannot fail a whole batch.
+// dropMalformedEntries dead-letters the malformed entries of l. It returns true if l still has entries to
+// deliver, and otherwise ends the lease. Errors are only logged, so that one document cannot fail a whole
+// batch.
 func (s *Store) dropMalformedEntries(ctx context.Context, l *Lease, malformed []document.MalformedEntry) bool {
 	err := s.deadLetterMalformedEntries(ctx, l, malformed)
 	switch {
@@ -322,8 +325,9 @@ const (
 	maxTrackedLockedExecutions  = 1000
 )
 
-// lockedExecutions tracks executions whose claim recently timed out, probably on a lock held by a user's
-// transaction. Each such claim delays all others, so they are claimed only when nothing else is due.
+// lockedExecutions tracks executions whose claim recently timed out, probably because a user's transaction
+// has locked the document. Waiting for such a lock delays the rest of the claim. These executions are
+// therefore claimed only when nothing else is due.
 type lockedExecutions struct {
 	mu        sync.Mutex
 	skipUntil map[string]time.Time
@@ -354,21 +358,22 @@ func (l *lockedExecutions) recordClaimResult(locked []string, claimed []*Lease) 
 	}
 }
 
-// A user's open transaction blocks every write to its execution, and so the other updates in the same
-// command. A relay's batched writes therefore have a short timeout, which grows with the server's write
-// latency. After a timeout, the executions are written one by one.
+// A user's open transaction locks the execution's document. A write to that document waits, and so do all
+// other updates in the same command. A relay's batched writes therefore have a short timeout, which grows
+// with the server's write latency. After a timeout, the executions are written one by one.
 
 // maxTransactionLockWait is how long a claim's write waits for a transaction's lock, on top of the server's
 // write latency.
 const maxTransactionLockWait = time.Second
 
-// lockAwareWriteTimeout is the timeout of a write that a transaction may block.
-func (s *Store) lockAwareWriteTimeout() time.Duration {
+// blockableWriteTimeout is the timeout of a write that a transaction may block.
+func (s *Store) blockableWriteTimeout() time.Duration {
 	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
 }
 
-// assumeSlowServer raises the next write's timeout to about half of Config.OpTimeout (all if knownSlow).
-func (s *Store) assumeSlowServer(knownSlow bool) {
+// raiseNextWriteTimeout raises the timeout of the next write to about half of Config.OpTimeout. If knownSlow is
+// true, it raises the timeout to the full Config.OpTimeout.
+func (s *Store) raiseNextWriteTimeout(knownSlow bool) {
 	latency := s.cfg.OpTimeout / 5
 	if knownSlow {
 		latency = s.cfg.OpTimeout
@@ -384,8 +389,8 @@ func (s *Store) mayRetryWithLongerTimeout() bool {
 	return (last == nil || now.Sub(*last) > time.Minute) && s.lastLongerTimeoutRetryAt.CompareAndSwap(last, &now)
 }
 
-func (s *Store) withLockAwareTimeout(ctx context.Context, write func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, s.lockAwareWriteTimeout())
+func (s *Store) withBlockableWriteTimeout(ctx context.Context, write func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, s.blockableWriteTimeout())
 	defer cancel()
 	return s.recordWriteLatency(ctx, write)
 }
@@ -408,8 +413,9 @@ func (s *Store) recordWriteLatency(ctx context.Context, write func(context.Conte
 	return err
 }
 
-// timedOutClaims tracks leases that the server may still grant although their claim has timed out. Such a
-// lease would have no holder: it would hide due work until it expires, and then count as a crash.
+// timedOutClaims tracks claims whose write timed out on the client but may still be applied by the server. No
+// process would work on the resulting lease. Unless the store releases that lease, it blocks the execution
+// until it expires, and the expiry counts as a crash.
 type timedOutClaims struct {
 	mu           sync.Mutex
 	trackedUntil map[timedOutClaim]time.Time
@@ -451,7 +457,9 @@ func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, 
 		}
 	}
 	if len(leases) > 0 {
-		now := s.now() // these leases were never read, so assume that they also store the backoff of an event that timers overtook
+		now := s.now()
+		// These leases were not decoded, so their format is unknown. WithSplitLeases makes the update also
+		// handle a lease that stores separate backoffs for events and timers.
 		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)}, len(leases)), now)
 	}
 	return len(leases) > 0, err

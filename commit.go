@@ -117,8 +117,9 @@ type commitAttempt struct {
 	resendOutcomeUnknown bool // the commit was resent on its own, and the outcome of that resend is unknown
 }
 
-// prepareCommitAttempt returns a new attempt with fresh sequence numbers. If an earlier commit with the same
-// contents has an unknown outcome, that commit's attempt is reused, so that it is applied at most once.
+// prepareCommitAttempt returns a new attempt with fresh sequence numbers. The caller may be repeating a
+// commit whose outcome is unknown. If the contents are the same, prepareCommitAttempt returns the earlier
+// attempt instead, so that the commit is applied at most once.
 func (s *Store) prepareCommitAttempt(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*commitAttempt, error) {
 	if unresolved := h.commitsWithUnknownOutcome(); unresolved != nil && !inTransaction {
 		if same := unresolved.findByContentsHash(hashCommitContents(contents)); same != nil {
@@ -133,7 +134,7 @@ func (s *Store) prepareCommitAttempt(ctx context.Context, h *Header, contents *d
 			return nil, err
 		}
 	case a.Trace != nil && a.TraceIndex < 0 || a.Acks.Ambiguous:
-		doc, err := s.readCommitState(ctx, a)
+		doc, err := s.readCommitDiagnosticFields(ctx, a)
 		if err != nil {
 			return nil, err
 		}
@@ -158,8 +159,12 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 	const maxSends = 4
 	var sendErr error
 	for try := range maxSends {
-		a.ServerTraceIndex = a.Trace != nil && try == maxSends-1 && a.Mode != document.ModeInsert // on the last try the server picks the trace index, which concurrent AppendTrace calls kept taking
-		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0                                  // if the first try matched nothing, the document may hold new events, which must not be overwritten
+		// Concurrent AppendTrace calls can keep taking the number chosen for this commit's trace step. On the
+		// last try, let the server number the step.
+		a.ServerTraceIndex = a.Trace != nil && try == maxSends-1 && a.Mode != document.ModeInsert
+		// Overwriting the stored event list is safe only on the first try. After a mismatch, the list may
+		// hold new events.
+		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0
 		var matched bool
 		matched, sendErr = s.sendCommit(ctx, a)
 		if matched {
@@ -173,7 +178,9 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 			writeErr = nil // treat an existing document like a version mismatch
 		}
 		status, err := s.classifyAndPrepareResend(ctx, h, a, writeErr)
-		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)                                  // the document could not be read, and the driver's retry of the write may have hidden a success
+		// If the read could not be sent, the write's outcome stays unknown: the driver may have retried a
+		// write that had succeeded, and reports only the result of the retry.
+		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)
 		if s.isCommitOutcomeUncertain(h, err) || readNotSent || status == writeApplied && writeErr != nil { // a write that was applied but returned an error may not be journaled yet
 			return s.resolveUnknownOutcome(ctx, h, a, cmp.Or(err, sendErr))
 		}
@@ -187,8 +194,10 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 	return s.diagnoseUnmatchedCommit(ctx, a)
 }
 
-// isCommitOutcomeUncertain reports whether a commit's outcome is uncertain after err: either this write may
-// have been applied, or an earlier one may have been and the server is now unreachable.
+// isCommitOutcomeUncertain reports whether a commit may have been applied although it failed with err. There
+// are two cases:
+//   - The write that returned err may have reached the server.
+//   - The server is unreachable now, and an earlier commit of h still has an unknown outcome.
 func (s *Store) isCommitOutcomeUncertain(h *Header, err error) bool {
 	return isOutcomeUnknown(err) || h.commitsWithUnknownOutcome() != nil && mongox.IsNotSent(err)
 }
@@ -224,8 +233,9 @@ func (s *Store) sendCommit(ctx context.Context, a *commitAttempt) (matched bool,
 		return err == nil, err
 	}
 	filter, update := s.documentRules.CommitFilter(&a.Commit), s.documentRules.CommitUpdate(&a.Commit)
-	// A batched update may be resent while the first copy is still in flight. So batch only updates that
-	// filter on the previous commit ID: others could also apply to an execution recreated under the same ID.
+	// A batched update may be resent while the first copy is still in flight, so one copy can arrive late.
+	// Batch only updates whose filter includes the previous commit's ID. Without that ID, a late copy could
+	// modify an execution that was deleted and recreated.
 	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxGroupCommitUpdateBytes && !a.bypassGroupCommit && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
 		return s.commitBatcher.Update(ctx, filter, raw)
 	}

@@ -30,7 +30,7 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 	h.addUnknownOutcome(a)
 	resolveCtx, cancel := s.withOutcomeTimeout(ctx)
 	defer cancel()
-	seen := false                                            // true once a read has shown the commit, which a server crash could still lose
+	seen := false                                            // true once a read has found the commit in the document; the commit may not be journaled yet
 	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // one delayed reply must not use up all the time
 	for pause := 5 * time.Millisecond; !grouped.Matched(); pause = min(2*pause, 100*time.Millisecond) {
 		round, cancel := context.WithTimeout(resolveCtx, timeout)
@@ -55,13 +55,16 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 	return nil
 }
 
-// decideCommitOutcome returns the final result of a commit. If the commit was first sent in a batch, the
-// batch's late reply can decide the outcome, even after later commits have overwritten the commit ID.
-func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAttempt, grouped *groupcommit.PendingError, finalErr error) error {
-	if grouped == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // a conflict proves that the attempt was not applied
+// decideCommitOutcome returns the final result of a commit whose reply was lost. finalErr is the result so
+// far, or nil if the commit was applied. firstBatch is the batch in which the commit was first sent, or nil.
+//
+// The reply to that batch may still arrive and correct finalErr. The reply can show the outcome even when the
+// document no longer can, because later commits have overwritten the stored commit ID.
+func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAttempt, firstBatch *groupcommit.PendingError, finalErr error) error {
+	if firstBatch == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // a conflict proves that the attempt was not applied
 		return finalErr
 	}
-	reply := grouped.Wait(ctx)
+	reply := firstBatch.Wait(ctx)
 	unknown := errors.Is(finalErr, ErrUnknownOutcome)
 	switch {
 	case reply.Matched:
@@ -75,27 +78,29 @@ func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAtt
 	}
 	pruned := *h // the late reply proves that the attempt was not applied
 	pruned.removeUnknownOutcome(a)
-	if _, err := s.classifyAndPrepareResend(ctx, &pruned, a, nil); isFinalStoreError(err) {
+	if _, err := s.classifyAndPrepareResend(ctx, &pruned, a, nil); isNonRetryableStoreError(err) {
 		*h = pruned
 		return err
 	}
 	return finalErr
 }
 
-// tryResolveOutcome reads the document and resends the commit if it is not applied yet. finalErr is a definite
-// failure; err is a transient one. If all results are zero, the caller must try again.
-func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttempt, seen *bool) (applied bool, finalErr, err error) {
+// tryResolveOutcome makes one attempt to learn whether a commit was applied. It reads the document, and
+// resends the commit if the document does not have it yet. *commitSeen records across calls that a read has found
+// the commit. finalErr is a definite failure, and err is a transient failure. If the results are false, nil
+// and nil, the caller must try again.
+func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttempt, commitSeen *bool) (applied bool, finalErr, err error) {
 	var status writeStatus
-	if !*seen {
+	if !*commitSeen {
 		status, err = s.classifyAndPrepareResend(ctx, h, a, nil)
-		*seen = status == writeApplied
+		*commitSeen = status == writeApplied
 	}
 	switch {
-	case *seen:
+	case *commitSeen:
 		applied, err = s.awaitCommitJournaled(ctx, a)
-		*seen = applied || err != nil
+		*commitSeen = applied || err != nil
 		return applied, nil, err
-	case isFinalStoreError(err):
+	case isNonRetryableStoreError(err):
 		return false, err, nil
 	case err != nil:
 		return false, nil, err
@@ -110,15 +115,15 @@ func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttem
 		return false, nil, err
 	}
 	status, err = s.classifyAndPrepareResend(ctx, h, a, err)
-	*seen = status == writeApplied
+	*commitSeen = status == writeApplied
 	if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 		return false, nil, err
 	}
 	return false, err, nil // err is nil if the read showed the commit, or the commit is ready to be resent
 }
 
-// awaitCommitJournaled waits until a commit that a read has shown is durable, because a standalone server can
-// show a write before journaling it. found is false if a server crash lost the write.
+// awaitCommitJournaled waits until the commit is durable. A read has already found the commit, but a
+// standalone server can show a write before journaling it. found is false if a server crash lost the write.
 func (s *Store) awaitCommitJournaled(ctx context.Context, a *commitAttempt) (found bool, err error) {
 	return s.awaitDocumentDurable(ctx, a.AppliedFilter(), a.ID)
 }
@@ -132,8 +137,9 @@ func (s *Store) awaitDocumentDurable(ctx context.Context, filter bson.D, id stri
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// withOutcomeTimeout returns a context that lasts until ctx ends, but at least Config.OutcomeTimeout. If ctx
-// has no deadline, Config.OpTimeout serves as one. A relay that is stopping cancels it earlier.
+// withOutcomeTimeout returns the context for finding out whether a write was applied. The context ends when
+// ctx ends, but lasts at least Config.OutcomeTimeout. If ctx has no deadline, Config.OpTimeout is used as its
+// timeout. A relay that is stopping can cancel the context earlier.
 func (s *Store) withOutcomeTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	minDeadline := time.Now().Add(s.cfg.OutcomeTimeout)
 	deadline, hasDeadline := ctx.Deadline()
@@ -153,8 +159,9 @@ func (s *Store) withOutcomeTimeout(ctx context.Context) (context.Context, contex
 	return detached, func() { stop(); cancel(); release() }
 }
 
-// readCommitState reads the fields that show why a commit was not applied; nil if the document is missing.
-func (s *Store) readCommitState(ctx context.Context, a *commitAttempt) (bson.Raw, error) {
+// readCommitDiagnosticFields reads the document fields that show whether a commit was applied, and if not,
+// why. It returns nil if the document does not exist.
+func (s *Store) readCommitDiagnosticFields(ctx context.Context, a *commitAttempt) (bson.Raw, error) {
 	doc, err := s.findOne(ctx, document.ByID(a.ID), a.DiagnosticFields())
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, nil
@@ -171,7 +178,8 @@ const (
 	writeNeedsResend                    // the write was not applied, and the document is still at the expected version
 )
 
-// writeClassification says whether a write that did not succeed was applied anyway, failed, or can be resent.
+// writeClassification describes a write that did not report success. The write was applied anyway, has failed
+// for good, or can be resent.
 type writeClassification struct {
 	status     writeStatus
 	err        error         // the cause, if the status is writeFailed
@@ -183,8 +191,9 @@ func classifyAsFailed(err error) writeClassification {
 	return writeClassification{status: writeFailed, err: err}
 }
 
-// classifyAndPrepareResend determines the status of a write and, if the write is to be resent, updates the
-// attempt to match the document. The error is non-nil exactly if the status is writeFailed.
+// classifyAndPrepareResend reads the document to learn the status of a write that did not report success. If
+// the write can be resent, it adjusts the attempt to the stored document. It returns an error if and only if
+// the status is writeFailed.
 func (s *Store) classifyAndPrepareResend(ctx context.Context, h *Header, a *commitAttempt, writeErr error) (writeStatus, error) {
 	c := s.classifyWrite(ctx, h, a, writeErr)
 	if c.status != writeNeedsResend {
@@ -197,7 +206,8 @@ func (s *Store) classifyAndPrepareResend(ctx context.Context, h *Header, a *comm
 }
 
 // classifyWrite reads the document to determine the status of a write. writeErr is the write's error, or nil
-// if it matched no document. a is not changed, but h's list of commits with an unknown outcome is updated.
+// if the write matched no document. classifyWrite does not change the attempt, but it updates h's list of
+// commits with an unknown outcome.
 func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, writeErr error) writeClassification {
 	switch {
 	case writeErr == nil:
@@ -208,7 +218,7 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	case !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...):
 		return classifyAsFailed(writeErr)
 	}
-	doc, err := s.readCommitState(ctx, a)
+	doc, err := s.readCommitDiagnosticFields(ctx, a)
 	switch {
 	case err != nil && writeErr != nil && !isOutcomeUnknown(err) && !mongox.IsNotSent(err):
 		return classifyAsFailed(writeErr) // the server rejected the read as well
@@ -225,7 +235,7 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	}
 	c := a.classifyByStoredVersion(h, doc)
 	if errors.Is(c.err, ErrConflict) && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
-		h.cache.unknownOutcomes = nil // no earlier commit with an unknown outcome can still apply, because another writer has moved the version on
+		h.cache.unknownOutcomeCommits = nil // another writer has changed the version, so none of the earlier commits can be applied any more
 	}
 	return c
 }
@@ -255,8 +265,9 @@ func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeCl
 	case version == a.OldVersion && a.isOriginallyLoadedDocument(doc):
 		return writeClassification{status: writeNeedsResend, resendMode: document.ModeUpdate, storedDoc: doc}
 	}
-	// A document keeps only its last document.CommitSlots commit IDs. After that many further commits,
-	// neither this commit nor a deletion and re-creation of the document can be detected.
+	// A document keeps the IDs of only its last document.CommitSlots commits. The outcome cannot be
+	// determined if that many commits have followed, because this commit's ID would have been overwritten. It
+	// also cannot be determined if the document may have been deleted and recreated.
 	if h.commitsWithUnknownOutcome() != nil && (version <= a.OldVersion || version >= a.OldVersion+document.CommitSlots || !a.isOriginallyLoadedDocument(doc)) {
 		cause := fmt.Errorf("cannot confirm commit of version %d: document is at version %d", a.OldVersion+1, version)
 		return classifyAsFailed(&unknownOutcomeError{executionID: a.ID, unresolvable: true, cause: cause})
@@ -264,9 +275,11 @@ func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeCl
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version})
 }
 
-// prepareResend repairs null fields if the server rejected the write, or returns an error if that cannot
-// help. Otherwise it adapts the commit to the stored document, with new sequence numbers if needed, and fails
-// if the lease was lost.
+// prepareResend makes a commit ready to be sent again, or returns the error that prevents a resend.
+//
+// If the server rejected the write with writeErr, prepareResend tries to repair null fields in the document.
+// If the write only matched no document, prepareResend adjusts the commit to the stored document, and
+// allocates new sequence numbers if needed. It returns a *LeaseLostError if the commit's lease was lost.
 func (s *Store) prepareResend(ctx context.Context, a *commitAttempt, c writeClassification, writeErr error) error {
 	a.Mode = c.resendMode
 	switch {
@@ -317,14 +330,14 @@ func (s *Store) repairNullFields(ctx context.Context, a *commitAttempt, doc bson
 	return nil
 }
 
-// diagnoseDamagedField returns a *DamagedError if a damaged field made the server reject an update in a
-// transaction, and writeErr otherwise. Null counts as damage here: the error has aborted the transaction, so
-// the field cannot be repaired in it.
+// diagnoseDamagedField explains why the server rejected an update in a transaction. It returns a
+// *DamagedError if a stored field has the wrong type, and writeErr otherwise. A null field is reported as
+// damage instead of being repaired, because the rejection has already aborted the transaction.
 func (s *Store) diagnoseDamagedField(ctx context.Context, a *commitAttempt, writeErr error) error {
 	if !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...) {
 		return writeErr
 	}
-	doc, err := s.readCommitState(withoutSession(ctx), a)
+	doc, err := s.readCommitDiagnosticFields(withoutSession(ctx), a)
 	if err != nil || doc == nil {
 		return writeErr
 	}
@@ -338,10 +351,11 @@ func (s *Store) diagnoseDamagedField(ctx context.Context, a *commitAttempt, writ
 	return newDamagedError(a.ID, damage, writeErr)
 }
 
-// diagnoseUnmatchedCommit returns the error for a commit that repeatedly failed to match a document at the
-// expected version: either a field in the filter is damaged, or other writers keep changing it.
+// diagnoseUnmatchedCommit returns the error for a commit whose filter kept missing the document, although the
+// version was right. Either a field that the filter tests is damaged, or other writers keep changing the
+// document.
 func (s *Store) diagnoseUnmatchedCommit(ctx context.Context, a *commitAttempt) error {
-	doc, err := s.readCommitState(ctx, a)
+	doc, err := s.readCommitDiagnosticFields(ctx, a)
 	if err == nil && doc != nil {
 		_, damage := document.CheckContainers(doc)
 		if damage = cmp.Or(damage, document.CheckGuardFields(doc, a.OldVersion)); damage != nil {

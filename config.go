@@ -198,7 +198,8 @@ func (c Config) validate() error {
 	return nil
 }
 
-// writeConcernProblem returns why no write with wc could succeed or be confirmed, or "" if wc is usable.
+// writeConcernProblem returns the reason why wc cannot be used, or "" if wc is valid. A write concern is
+// unusable if writes would always fail or would not be acknowledged.
 func writeConcernProblem(wc *writeconcern.WriteConcern) (reason string) {
 	const maxMembers = 50 // MongoDB's limit for a replica set
 	switch w := wc.W.(type) {

@@ -20,7 +20,7 @@ import (
 // last sequence number of events, the other that of spawns.
 type sequenceCounters struct {
 	store        *Store
-	findCommands [4]bson.Raw // prebuilt find commands, indexed by the bit set of kinds to read
+	findCommands [4]bson.Raw // one prebuilt find command per combination of counters (events, spawns), indexed by a document.Kinds bit set
 }
 
 func newSequenceCounters(s *Store) *sequenceCounters {
@@ -37,9 +37,9 @@ func newSequenceCounters(s *Store) *sequenceCounters {
 	return c
 }
 
-// Increment implements sequence.Source. Sequence numbers must never be reused, because receivers identify
-// entries by them. A counter that was lost, or restored from an old backup, therefore restarts above any
-// value that it can have reached; the numbers of delivered entries are not stored anywhere.
+// Increment implements sequence.Source. Sequence numbers must never be reused, because receivers deduplicate
+// entries by them. If a counter was lost or restored from an old backup, the highest number used is unknown:
+// delivered entries are not stored. Increment then restarts the counter at safeCounterRestartValue.
 func (c *sequenceCounters) Increment(ctx context.Context, kind int, n, above int64, reservationID bson.ObjectID) (int64, error) {
 	counterKind := document.Kind(kind)
 	change := rawbson.Op("$inc", rawbson.Op("n", n))
@@ -141,13 +141,15 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 	return err
 }
 
-// safeCounterRestartValue returns the current Unix microseconds, or above if that is larger. No counter can
-// have reached that value, because numbers are allocated more slowly. It uses the system clock, because
+// safeCounterRestartValue returns a value from which a lost counter can restart without reusing a number. The
+// value is the current Unix time in microseconds, but at least minValue. No counter can have reached that time,
+// because a counter grows by less than one per microsecond. The time comes from the system clock, because
 // Config.Clock may be frozen.
-func safeCounterRestartValue(above int64) int64 { return max(above, time.Now().UnixMicro()) }
+func safeCounterRestartValue(minValue int64) int64 { return max(minValue, time.Now().UnixMicro()) }
 
-// mayHaveAllocatedSeqs reports whether sequence numbers of a kind may have been allocated before. It checks
-// only the first 1,000 executions: the oldest if IDs increase, and a sample otherwise.
+// mayHaveAllocatedSeqs reports whether any execution may have used a sequence number of the given kind. It
+// checks only the 1,000 executions with the lowest IDs. If IDs increase over time, those are the oldest
+// executions; otherwise they serve as a sample.
 func (c *sequenceCounters) mayHaveAllocatedSeqs(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.find(ctx, document.LowestIDsQuery(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {

@@ -57,7 +57,7 @@ func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 	if err = s.deadLetterEntry(ctx, key, cause, key.Leased || scope != nil); err == nil {
 		scope.markEntryRemoved(key.Key)
 	}
-	if key.leaseToken == "" { // with a token, the lease holder delivers the next entries itself
+	if key.leaseToken == "" { // a caller with a lease token delivers the following entries itself, so no relay needs to be woken
 		s.wakeRelays(key.executionID, nil, s.now())
 	}
 	return err
@@ -110,7 +110,7 @@ func (s *Store) deadLetterMalformedEntries(ctx context.Context, l *Lease, malfor
 // Returns ErrInvalid, before writing anything, if an argument is not an entry or has no execution ID, or if
 // ctx has an open transaction.
 func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
-	return changeEachEntry(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
+	return applyToEachEntry(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
 		moved, err := s.requeueDeadLetter(ctx, key)
 		if moved {
 			s.wakeRelays(key.executionID, nil, s.now())
@@ -119,9 +119,9 @@ func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
 	})
 }
 
-// changeEachEntry validates all entries, calls change for each until a call fails, and returns how many calls
+// applyToEachEntry validates all entries, calls change for each until a call fails, and returns how many calls
 // reported a change.
-func changeEachEntry(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
+func applyToEachEntry(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
 	keys, err := validateEntryKeys(entries)
 	if err != nil {
 		return 0, err
@@ -225,7 +225,7 @@ func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadL
 // deadLetterCursor identifies the last dead letter of a page by its execution, time and sort key.
 type deadLetterCursor struct {
 	ID   string  `json:"i"`
-	Raw  []byte  `json:"r,omitempty"` // replaces an ID that is not valid UTF-8, which JSON would corrupt
+	Raw  []byte  `json:"r,omitempty"` // used instead of ID for an execution ID with invalid UTF-8, which a JSON string would corrupt
 	At   float64 `json:"t"`
 	Key  string  `json:"k"`
 	Only string  `json:"o"` // the listing's DeadLetterOptions.ExecutionID
@@ -340,7 +340,7 @@ func (s *Store) readDeadLetter(id string, raw bson.Raw) DeadLetter {
 // Returns ErrInvalid, before writing anything, if an argument is not an entry or has no execution ID, or if
 // ctx has an open transaction.
 func (s *Store) Discard(ctx context.Context, entries ...Entry) (int, error) {
-	return changeEachEntry(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
+	return applyToEachEntry(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
 		removed, err := s.discardDeadLetter(ctx, key)
 		return removed, wrapErr("discard a dead letter of", key.executionID, err)
 	})

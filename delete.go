@@ -59,10 +59,10 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 	return s.deleteTraceCounter(ctx, id)
 }
 
-func (s *Store) deleteAtVersion(ctx context.Context, id string, version int64, more ...bson.E) (bool, error) {
+func (s *Store) deleteAtVersion(ctx context.Context, id string, version int64, extraConditions ...bson.E) (bool, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	res, err := s.executions.DeleteOne(ctx, append(document.AtVersion(id, version), more...))
+	res, err := s.executions.DeleteOne(ctx, append(document.AtVersion(id, version), extraConditions...))
 	return err == nil && res.DeletedCount == 1, err
 }
 
@@ -73,11 +73,11 @@ func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, vers
 	defer cancel()
 	var first *bson.E
 	for {
-		sameDocument, err := s.readSameDocumentCondition(detached, id, version)
+		sameDocument, err := s.readDocumentIdentityCondition(detached, id, version)
 		switch {
 		case errors.Is(err, ErrNotFound):
 			return s.deleteTraceCounter(detached, id)
-		case isFinalStoreError(err):
+		case isNonRetryableStoreError(err):
 			return err
 		case err == nil && first == nil:
 			first = &sameDocument
@@ -101,13 +101,13 @@ func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, vers
 // isDeleted reports whether the execution no longer exists. A delete can succeed despite an error, because
 // the driver retries after a lost reply and reports only the last result.
 func (s *Store) isDeleted(ctx context.Context, id string, version int64) bool {
-	_, err := s.readSameDocumentCondition(ctx, id, version)
+	_, err := s.readDocumentIdentityCondition(ctx, id, version)
 	return errors.Is(err, ErrNotFound)
 }
 
-// readSameDocumentCondition returns a filter condition that matches the execution's current document, but not
+// readDocumentIdentityCondition returns a filter condition that matches the execution's current document, but not
 // one recreated later under the same ID. It returns a *ConflictError if the document is not at version.
-func (s *Store) readSameDocumentCondition(ctx context.Context, id string, version int64) (condition bson.E, err error) {
+func (s *Store) readDocumentIdentityCondition(ctx context.Context, id string, version int64) (condition bson.E, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return condition, &ConflictError{ExecutionID: id, Expected: version}
@@ -243,9 +243,9 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 	}
 }
 
-// selectPurgeable returns the finished executions that have no pending work and that their parent does not
-// need. A parent that can itself be purged needs none of its children, so the order of deletion is
-// irrelevant.
+// selectPurgeable returns the finished executions that Purge may delete. It leaves out executions with
+// pending work, and children that their parent still needs. A parent that can itself be purged needs no
+// children, so parents and children can be deleted in any order.
 func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
 	docs := slices.DeleteFunc(slices.Clone(finished), document.HasPendingWork)
 	query, hasParents := document.ActiveParentsQuery(docs, s.now())
@@ -271,11 +271,11 @@ func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWh
 }
 
 // deletePurgeable deletes each execution only if it is unchanged since it was read.
-func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, before float64) (deleted int64, err error) {
+func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, finishedBefore float64) (deleted int64, err error) {
 	var writes []mongo.WriteModel
 	var traces []string
 	for _, doc := range docs {
-		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(document.PurgeFilter(doc, before, s.now())))
+		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(document.PurgeFilter(doc, finishedBefore, s.now())))
 		traces = append(traces, traceCounterID(lookupString(doc, "_id")))
 	}
 	first, cancelFirst := s.withOpTimeout(ctx)

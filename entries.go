@@ -111,13 +111,14 @@ func (e SpawnEntry) EntryID() string {
 	return "spawn:" + e.ParentID + ":" + strconv.FormatInt(e.Seq, 10)
 }
 
-// EntryID returns "timeout:<execution>:<path>:<fire_at>", as the Python library harel does. A path that is
-// armed again for the same time has the same ID. If the path contains colons, their count is appended,
-// because the boundary between execution ID and path would otherwise be ambiguous.
+// EntryID returns "timeout:<execution>:<path>:<fire_at>", as the Python library harel does. A timer that is
+// armed again with the same path and time has the same ID. If the path contains colons, the number of colons
+// is appended. Otherwise execution "a:b" with path "c" would get the same ID as execution "a" with path
+// "b:c".
 func (t Timer) EntryID() string {
 	id := "timeout:" + t.ExecutionID + ":" + t.Path + ":" + formatFloatLikePython(document.Seconds(t.FireAt))
 	if colons := strings.Count(t.Path, ":"); colons > 0 {
-		id += ":" + strconv.Itoa(colons) // fire_at is never formatted as a plain integer, so the count cannot be mistaken for it
+		id += ":" + strconv.Itoa(colons) // fire_at is never formatted as a plain integer, so the number of colons cannot be mistaken for a time
 	}
 	return id
 }
@@ -145,7 +146,8 @@ type entryKey struct {
 	attemptNumber           int
 }
 
-// entryKeyOf validates e and returns its key. The caller must prefix the Field of a validation error.
+// entryKeyOf validates e and returns its key. The Field of a returned *ValidationError is relative to e, so
+// the caller must prepend the argument's name.
 func entryKeyOf(e Entry) (key entryKey, err error) {
 	idField := ".ExecutionID"
 	switch e := e.(type) {
@@ -177,7 +179,8 @@ func validateEntryKeys[E Entry](entries []E) ([]entryKey, error) {
 	return keys, nil
 }
 
-// executionFilter matches the entry's execution, but only while the entry's lease, if any, is held.
+// executionFilter returns a filter for the document of the entry's execution. If the entry has a lease token,
+// the filter also requires the document to have that token.
 func (k entryKey) executionFilter() bson.D {
 	if k.leaseToken == "" {
 		return document.ByID(k.executionID)

@@ -231,15 +231,15 @@ func prefixErrorField(prefix string, err error) error {
 
 // opError wraps a driver error with the operation, the execution ID and an optional sentinel.
 type opError struct {
-	op, id   string
-	sentinel error
-	cause    error
+	op, executionID string
+	sentinel        error
+	cause           error
 }
 
 func (e *opError) Error() string {
 	msg := "mongostore: " + e.op
-	if e.id != "" {
-		msg += " " + quoteID(e.id)
+	if e.executionID != "" {
+		msg += " " + quoteID(e.executionID)
 	}
 	if e.sentinel != nil {
 		msg += ": " + strings.TrimPrefix(e.sentinel.Error(), "mongostore: ")
@@ -259,10 +259,10 @@ func wrapErr(op, id string, err error) error {
 	if err == nil {
 		return nil
 	}
-	if isFinalStoreError(err) || errors.As(err, new(*opError)) {
+	if isNonRetryableStoreError(err) || errors.As(err, new(*opError)) {
 		return err
 	}
-	wrapped := &opError{op: op, id: id, cause: err}
+	wrapped := &opError{op: op, executionID: id, cause: err}
 	if mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge) {
 		wrapped.sentinel = ErrTooLarge
 	}
@@ -274,20 +274,23 @@ const maxDocumentBytes = 16 << 20
 
 func newTooLargeError(op, id string, bytes int) error {
 	cause := fmt.Errorf("%d bytes exceed the document limit of %d; use Inspect to see the stored contents", bytes, maxDocumentBytes)
-	return &opError{op: op, id: id, sentinel: ErrTooLarge, cause: cause}
+	return &opError{op: op, executionID: id, sentinel: ErrTooLarge, cause: cause}
 }
 
 // isOutcomeUnknown reports whether a write that failed with err may have been applied, or may still be.
-func isOutcomeUnknown(err error) bool { return !isFinalStoreError(err) && mongox.IsOutcomeUnknown(err) }
-
-// writeMayHaveApplied reports whether a write may have been applied despite err. That includes a rejected
-// command, because the driver retries after a lost reply and reports only the last result.
-func writeMayHaveApplied(err error) bool {
-	return isOutcomeUnknown(err) || !isFinalStoreError(err) && mongox.IsCommandError(err)
+func isOutcomeUnknown(err error) bool {
+	return !isNonRetryableStoreError(err) && mongox.IsOutcomeUnknown(err)
 }
 
-// isFinalStoreError reports whether err is one of the store's own errors, which resending cannot change.
-func isFinalStoreError(err error) bool {
+// writeMayHaveApplied reports whether a write may have been applied despite err. Even a command that the
+// server rejected may have been applied: the driver retries after a lost reply, and reports only the result
+// of the retry.
+func writeMayHaveApplied(err error) bool {
+	return isOutcomeUnknown(err) || !isNonRetryableStoreError(err) && mongox.IsCommandError(err)
+}
+
+// isNonRetryableStoreError reports whether err is one of the store's own errors, which resending cannot change.
+func isNonRetryableStoreError(err error) bool {
 	for _, sentinel := range []error{ErrConflict, ErrUnknownOutcome, ErrTooLarge, ErrLeaseLost, ErrInvalid, ErrDamaged} {
 		if errors.Is(err, sentinel) {
 			return true

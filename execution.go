@@ -52,8 +52,8 @@ func (h *Header) ExecutionHeader() *Header { return h }
 type Execution interface{ ExecutionHeader() *Header }
 
 var (
-	headerType            = reflect.TypeFor[Header]()
-	executionTypeProblems sync.Map // maps each checked reflect.Type to the reason why it is not a valid Execution, or to ""
+	headerType                   = reflect.TypeFor[Header]()
+	invalidReasonByExecutionType sync.Map // maps each checked reflect.Type to the reason why it is not a valid Execution, or to ""
 )
 
 // headerOf returns the Header of exe, or ErrInvalid if exe is not a valid Execution.
@@ -63,9 +63,9 @@ func headerOf(exe Execution) (*Header, error) {
 	}
 	v := reflect.ValueOf(exe)
 	t := v.Type()
-	result, cached := executionTypeProblems.Load(t)
+	result, cached := invalidReasonByExecutionType.Load(t)
 	if !cached {
-		result, _ = executionTypeProblems.LoadOrStore(t, codec.EmbeddingProblem(t, headerType))
+		result, _ = invalidReasonByExecutionType.LoadOrStore(t, codec.EmbeddingProblem(t, headerType))
 	}
 	if problem := result.(string); problem != "" {
 		return nil, invalidFieldError("Execution", problem)
@@ -80,13 +80,14 @@ func headerOf(exe Execution) (*Header, error) {
 	return h, nil
 }
 
-// documentCache is the state of the stored document that a Header keeps between Load and Commit. Copies of a
-// Header share only immutable data. The cache is valid only while its ID and version match the Header's.
+// documentCache is what a Header remembers about its stored document between Load and Commit. The cache is
+// valid only while its ID and version match the Header's. The data that it points to is immutable, so a
+// Header can be copied safely.
 type documentCache struct {
 	document.KnownState
-	executionID     string
-	unknownOutcomes *unknownOutcomeCommit // commits with an unknown outcome, newest first
-	snapshot        *snapshotText         // the stored snapshot, or nil if unknown
+	executionID           string
+	unknownOutcomeCommits *unknownOutcomeCommit // commits with an unknown outcome, newest first
+	snapshot              *snapshotText         // the stored snapshot, or nil if unknown
 }
 
 // cachedDocumentState returns the cached document state on which the next commit builds. The state is unknown
@@ -113,27 +114,28 @@ func (h *Header) recordAppliedCommit(a *commitAttempt) {
 // unknownOutcomeCommit is a node in a list of commits with an unknown outcome. The list is immutable, so that
 // copies of a Header can share it.
 type unknownOutcomeCommit struct {
-	attempt      commitAttempt
-	contentsHash [32]byte
-	older        *unknownOutcomeCommit
+	attempt         commitAttempt
+	contentsHash    [32]byte
+	nextOlderCommit *unknownOutcomeCommit
 }
 
-// commitsWithUnknownOutcome returns the commits with an unknown outcome that start from h's current version.
+// commitsWithUnknownOutcome returns the earlier commits that were sent from h's current version and may or
+// may not have been applied. It returns nil if there are none.
 func (h *Header) commitsWithUnknownOutcome() *unknownOutcomeCommit {
-	if h.cache.unknownOutcomes == nil || h.cache.unknownOutcomes.attempt.OldVersion != h.Version || h.cache.unknownOutcomes.attempt.ID != h.ID {
+	if h.cache.unknownOutcomeCommits == nil || h.cache.unknownOutcomeCommits.attempt.OldVersion != h.Version || h.cache.unknownOutcomeCommits.attempt.ID != h.ID {
 		return nil
 	}
-	return h.cache.unknownOutcomes
+	return h.cache.unknownOutcomeCommits
 }
 
 // addUnknownOutcome records in h that the commit's outcome is unknown, replacing any earlier record of it.
 func (h *Header) addUnknownOutcome(a *commitAttempt) {
 	older := h.commitsWithUnknownOutcome().withoutCommit(a.CommitID)
-	h.cache.unknownOutcomes = &unknownOutcomeCommit{attempt: *a, contentsHash: hashCommitContents(a.Contents), older: older}
+	h.cache.unknownOutcomeCommits = &unknownOutcomeCommit{attempt: *a, contentsHash: hashCommitContents(a.Contents), nextOlderCommit: older}
 }
 
 func (h *Header) removeUnknownOutcome(a *commitAttempt) {
-	h.cache.unknownOutcomes = h.commitsWithUnknownOutcome().withoutCommit(a.CommitID)
+	h.cache.unknownOutcomeCommits = h.commitsWithUnknownOutcome().withoutCommit(a.CommitID)
 }
 
 func (o *unknownOutcomeCommit) withoutCommit(id document.CommitID) *unknownOutcomeCommit {
@@ -141,13 +143,13 @@ func (o *unknownOutcomeCommit) withoutCommit(id document.CommitID) *unknownOutco
 	case o == nil:
 		return nil
 	case o.attempt.CommitID == id:
-		return o.older
+		return o.nextOlderCommit
 	}
-	return &unknownOutcomeCommit{attempt: o.attempt, contentsHash: o.contentsHash, older: o.older.withoutCommit(id)}
+	return &unknownOutcomeCommit{attempt: o.attempt, contentsHash: o.contentsHash, nextOlderCommit: o.nextOlderCommit.withoutCommit(id)}
 }
 
 func (o *unknownOutcomeCommit) containsCommit(id document.CommitID) bool {
-	for ; o != nil; o = o.older {
+	for ; o != nil; o = o.nextOlderCommit {
 		if o.attempt.CommitID == id {
 			return true
 		}
@@ -156,7 +158,7 @@ func (o *unknownOutcomeCommit) containsCommit(id document.CommitID) bool {
 }
 
 func (o *unknownOutcomeCommit) findByContentsHash(digest [32]byte) *unknownOutcomeCommit {
-	for ; o != nil; o = o.older {
+	for ; o != nil; o = o.nextOlderCommit {
 		if o.contentsHash == digest {
 			return o
 		}
@@ -177,11 +179,12 @@ func (o *unknownOutcomeCommit) findByContentsHash(digest [32]byte) *unknownOutco
 // they have changed. An empty or nil map removes all labels. The store does not retain the map. Labels must
 // depend only on the value: a label derived from the current time goes stale after the commit.
 //
-// A stored label missing from a non-empty map is removed, unless it describes a snapshot member that the type
-// lacks, such as one written by a newer release of the program. A label describes a member if its key is the
-// member's name, ignoring case and punctuation, or its value is the member's value. To rule out that the type
-// itself set such a label, Commit also calls the method on a value decoded from the stored snapshot.
-// Changes.ReplaceSnapshot removes these labels too.
+// If the method returns a non-empty map, stored labels that are missing from the map are removed. There is
+// one exception, which protects the labels of a newer release of the program. A label is kept if it describes
+// a stored JSON member that has no field in the value's Go type. A label describes a member if its key is the
+// member's name (ignoring case and punctuation), or if its value is the member's value. Commit also calls the
+// method on a value decoded from the stored snapshot; a label returned by that call belongs to this type and
+// is not kept. Changes.ReplaceSnapshot turns the exception off.
 //
 // An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL.
 // Otherwise Commit returns ErrInvalid.
@@ -220,20 +223,21 @@ func addLabelsToCommit(c *document.Contents, exe Execution) error {
 	return nil
 }
 
-// keepLabelsOfUnknownMembers adds to c the stored labels that describe JSON members unknown to exe's type.
-// own is the encoding of exe alone. Other labels that exe does not return are dropped, as its type may
-// intend.
-func keepLabelsOfUnknownMembers(c *document.Contents, h *Header, exe Execution, own []byte) {
+// keepLabelsOfUnknownJSONMembers preserves labels that another version of the program has stored. The stored
+// snapshot may have JSON members for which exe's Go type has no field. The labels that describe those members
+// are added to c. Other stored labels that exe does not return are dropped, because exe may have removed them
+// on purpose. exeJSON is the JSON of exe without the unknown members.
+func keepLabelsOfUnknownJSONMembers(c *document.Contents, h *Header, exe Execution, exeJSON []byte) {
 	stored := h.cache.Labels
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {
 		return
 	}
 	labels, missing := c.Labels.ByKey(), stored.ByKey()
-	deleteKeys(missing, labels)
+	deleteMapKeys(missing, labels)
 	if len(missing) == 0 {
 		return
 	}
-	kept := jsonmerge.KeptIn(c.Data, own)
+	kept := jsonmerge.KeptIn(c.Data, exeJSON)
 	maps.DeleteFunc(missing, func(key, value string) bool { return !kept.HasName(key) && !kept.HasValue(value) })
 	if len(missing) == 0 {
 		return
@@ -242,7 +246,7 @@ func keepLabelsOfUnknownMembers(c *document.Contents, h *Header, exe Execution, 
 	if !ok {
 		return
 	}
-	deleteKeys(missing, before)
+	deleteMapKeys(missing, before)
 	for _, key := range slices.Sorted(maps.Keys(missing)) {
 		if len(labels) < maxLabels {
 			labels[key] = missing[key]
@@ -251,14 +255,15 @@ func keepLabelsOfUnknownMembers(c *document.Contents, h *Header, exe Execution, 
 	c.Labels = document.LabelsOf(labels)
 }
 
-func deleteKeys(from, keys map[string]string) {
+func deleteMapKeys(from, keys map[string]string) {
 	for key := range keys {
 		delete(from, key)
 	}
 }
 
-// labelsOfSnapshot decodes text into exe's type and returns its labels. It recovers from a panic in
-// ExecutionLabels, because a decoded value lacks the fields that the program sets after a load.
+// labelsOfSnapshot decodes the JSON text into a new value of exe's type, and returns that value's labels. ok
+// is false if decoding fails or ExecutionLabels panics. The method may panic because the new value lacks the
+// fields that the program sets after a load.
 func labelsOfSnapshot(exe Execution, text []byte) (labels map[string]string, ok bool) {
 	defer func() { ok = recover() == nil && ok }()
 	v, ok := jsonMergeTypeOf(exe).Load(text)
@@ -280,8 +285,8 @@ func validateLabels(field string, labels map[string]string) error {
 	return nil
 }
 
-// validateLabel checks one label. The error's Reason starts with "key" or "value", because its Field is the
-// same for both.
+// validateLabel checks the key and the value of one label. The error's Reason starts with "key" or "value" to
+// say which of the two is invalid.
 func validateLabel(key, value string) error {
 	for _, part := range []struct {
 		name, text         string

@@ -32,7 +32,8 @@ type Inspection struct {
 	Trace []bson.Raw
 	// Processed is the number of event IDs kept for deduplication. Bytes is the size of the document.
 	Processed, Bytes int
-	// LeasedUntil is the end of the lease, even an expired one, or zero if free or backing off.
+	// LeasedUntil is when the lease ends; the time may be in the past. It is zero if the execution is not
+	// leased, which includes waiting for a retry.
 	LeasedUntil time.Time
 	// Stuck describes the failing or long-running entry, as Store.Stuck does, or is nil if there is none.
 	Stuck *Stuck
@@ -105,7 +106,7 @@ type Stats struct {
 // either, not the whole collection. It takes two round trips, so the counts are not an atomic snapshot.
 func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	ctx = withoutSession(ctx)
-	st, err := s.countPending(ctx, s.documentRules.CountPending(s.now()))
+	st, err := s.runPendingStatsPipeline(ctx, s.documentRules.CountPending(s.now()))
 	if err != nil {
 		return st, err
 	}
@@ -117,8 +118,8 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	return st, nil
 }
 
-// countPending runs a counting pipeline and decodes its result into every field of Stats except Dead.
-func (s *Store) countPending(ctx context.Context, stages mongo.Pipeline) (st Stats, err error) {
+// runPendingStatsPipeline runs a counting pipeline and decodes its result into every field of Stats except Dead.
+func (s *Store) runPendingStatsPipeline(ctx context.Context, stages mongo.Pipeline) (st Stats, err error) {
 	counts, err := s.aggregateOne(ctx, stages)
 	if err != nil {
 		return st, wrapErr("count pending executions", "", err)
@@ -153,8 +154,11 @@ func (s *Store) aggregateOne(ctx context.Context, stages mongo.Pipeline) (bson.R
 // or the current attempt is long-running.
 type Stuck struct {
 	// Entry is the execution's first pending entry, which blocks the entries behind it. It has no Token, so
-	// Bury accepts it regardless of who holds the lease. With RelayConfig.TimersPassBackoff, Entry is the
-	// failing event or spawn even while timers overtake it, unless such a timer's handler is long-running.
+	// Bury accepts it regardless of who holds the lease.
+	//
+	// With RelayConfig.TimersPassBackoff, timers can fire while a failed event or spawn waits for its retry.
+	// Entry is then still the failed event or spawn. Entry is the timer only if the timer's handler is
+	// long-running.
 	Entry Entry
 	// Attempts is the number of delivery attempts, including any attempt in progress.
 	Attempts int
@@ -210,7 +214,9 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 		return nil, invalidFieldError("StuckOptions.Cursor", reason)
 	}
 	page := &StuckPage{}
-	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultPageSize) { // if some results were not stuck after all, read a full batch instead of many small ones
+	// The query can return executions that turn out not to be stuck. Later rounds fill the page with
+	// full-size queries, to avoid many small ones.
+	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultPageSize) {
 		docs, err := s.find(withoutSession(ctx), document.StuckQuery(last.stuckSince, last.executionID, want))
 		if err != nil {
 			return nil, wrapErr("list stuck executions", "", err)

@@ -21,7 +21,8 @@ import (
 // Lease is the exclusive, time-limited right to deliver the pending entries of one execution. It is plain
 // data and may be passed between processes. It is not safe for concurrent use.
 type Lease struct {
-	// ExecutionID is the leased execution. Token fences every write under this lease.
+	// ExecutionID is the leased execution. Token identifies the lease: a write under the lease succeeds only
+	// while the document still has this token.
 	ExecutionID, Token string
 	// DefinitionID is the execution's definition ID at the time of the claim.
 	DefinitionID string
@@ -36,21 +37,23 @@ type Lease struct {
 	Spawns []SpawnEntry
 	Timers []Timer
 
-	hasMoreDueEntries  bool  // the execution has more due entries than the lease carries
-	hadNoTimersAtClaim bool  // at claim time the execution had no timer that a relay would deliver
-	usesCompactFormat  bool  // the document was too close to 16 MiB for a lease with all fields
-	hasUniqueToken     bool  // the execution was claimed on its own, so no other document has this lease token
-	executionVersion   int64 // version of the execution when it was read
+	hasMoreDueEntries     bool  // the execution has more due entries than the lease carries
+	hadNoTimersAtClaim    bool  // at claim time the execution had no timer that a relay would deliver
+	isShrunkToFitDocument bool  // the document was too close to 16 MiB for a lease with all fields
+	hasUniqueToken        bool  // the execution was claimed on its own, so no other document has this lease token
+	executionVersion      int64 // version of the execution when it was read
 
 	failingSince          time.Time // when the first entry's handler began returning errors; zero if it has not
 	stuckSince            time.Time // when the first entry's first attempt failed or expired; zero if unknown
 	consecutiveCrashes    int       // how many consecutive earlier holders crashed or lost the lease
 	previousLeaseExpired  bool      // an earlier lease on the execution expired, whether or not that counted as a crash
-	notYetStarted         bool      // the lease is not yet marked as started in the document, so a crash does not count as an attempt
+	handlerNotYetStarted  bool      // the document records that no handler has started under this lease, so a crash now does not count as an attempt
 	unstartedAttemptCount int       // earlier claims that ended before the handler started, and so do not count as attempts
 
-	tracksTimersSeparately bool   // the document also stores the attempts of an entry outside this lease; see RelayConfig.TimersPassBackoff
-	overtakenByTimer       *Lease // the backing-off spawns and events that this lease's timer overtakes; nil if there are none
+	// The next two fields serve RelayConfig.TimersPassBackoff, which lets a timer fire while a failed event
+	// or spawn waits for its retry.
+	hasSeparateTimerBackoff bool   // the stored lease keeps one attempt count and backoff for timers, and another for events and spawns
+	entriesAwaitingRetry    *Lease // spawns and events that wait for a retry while this lease delivers a timer; nil if there are none
 }
 
 // decodeLease builds a Lease from a document, and returns its malformed entries separately.
@@ -60,7 +63,7 @@ func (s *Store) decodeLease(id string, doc bson.Raw, now float64) (l *Lease, mal
 	if work.Passed != nil {
 		state, _ := document.PassedLease(doc)
 		state.Token = l.Token
-		l.overtakenByTimer, _ = s.newLease(id, doc, state, *work.Passed) // ignore malformed entries here: the claim that leases them dead-letters them
+		l.entriesAwaitingRetry, _ = s.newLease(id, doc, state, *work.Passed) // malformed entries are ignored here; a later claim dead-letters them when their retry is due
 	}
 	return l, malformed
 }
@@ -68,8 +71,8 @@ func (s *Store) decodeLease(id string, doc bson.Raw, now float64) (l *Lease, mal
 func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work document.Work) (l *Lease, malformed []document.MalformedEntry) {
 	l = &Lease{
 		ExecutionID: id, Token: stored.Token, Until: document.Time(stored.Until), Attempt: max(stored.Attempts, 1),
-		hasMoreDueEntries: work.More, tracksTimersSeparately: work.Split, hadNoTimersAtClaim: work.NoTimers || !s.documentRules.Relayed.Has(document.Timers),
-		consecutiveCrashes: stored.Crashes, previousLeaseExpired: stored.Crashed, notYetStarted: stored.Queued, unstartedAttemptCount: stored.Excused,
+		hasMoreDueEntries: work.More, hasSeparateTimerBackoff: work.Split, hadNoTimersAtClaim: work.NoTimers || !s.documentRules.Relayed.Has(document.Timers),
+		consecutiveCrashes: stored.Crashes, previousLeaseExpired: stored.Crashed, handlerNotYetStarted: stored.Queued, unstartedAttemptCount: stored.Excused,
 	}
 	l.DefinitionID, _ = rawbson.OptionalString(doc.Lookup("definition_id"))
 	l.executionVersion, _ = rawbson.WholeNumber(doc.Lookup("version"))
@@ -124,7 +127,8 @@ func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue,
 	return entries
 }
 
-// setEntryTokensAndAttempts sets Token and Attempt on every entry. Only the first can have earlier attempts.
+// setEntryTokensAndAttempts copies the lease's token to every entry. The first entry gets the lease's attempt
+// number, and all other entries get attempt 1.
 func (l *Lease) setEntryTokensAndAttempts() {
 	attempt := l.Attempt
 	for i := range l.Spawns {
@@ -154,13 +158,13 @@ func (l *Lease) entries() []Entry {
 	return all
 }
 
-// attemptsTowardLimit returns how many earlier attempts of the first entry count towards MaxAttempts.
-func (l *Lease) attemptsTowardLimit() int { return max(l.Attempt-1-l.unstartedAttemptCount, 0) }
+// attemptsTowardMaxAttempts returns how many earlier attempts of the first entry count towards MaxAttempts.
+func (l *Lease) attemptsTowardMaxAttempts() int { return max(l.Attempt-1-l.unstartedAttemptCount, 0) }
 
 func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
 
-// holdsOnlySmallEventBatch reports whether the execution's only due entries at claim time were at most
-// document.MaxFastPathEntries events.
+// holdsOnlySmallEventBatch reports whether the lease has only events, at most document.MaxFastPathEntries of
+// them, and no other entry was due at claim time.
 func (l *Lease) holdsOnlySmallEventBatch() bool {
 	return !l.hasMoreDueEntries && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.MaxFastPathEntries
 }
@@ -187,7 +191,7 @@ func (l *Lease) validate() error {
 // has no ExecutionID or Token, or if ctx has an open transaction.
 func (s *Store) Complete(ctx context.Context, l *Lease) error {
 	return s.finishLease(ctx, "complete", l, func(float64) leaseFinishUpdate {
-		return leaseFinishUpdate{ackedKeys: keysOf(l.entries()), newLeaseExpr: document.NoLease}
+		return leaseFinishUpdate{ackedKeys: documentKeysOf(l.entries()), newLeaseExpr: document.NoLease}
 	})
 }
 
@@ -210,11 +214,12 @@ func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause 
 		return invalidFieldError("after", "must not extend beyond the year 9999")
 	}
 	return s.finishLease(ctx, "retry", l, func(now float64) leaseFinishUpdate {
-		return newRetryUpdate(s.updateRulesForLease(l), now, after, cause, nil, keysOf(l.entries()))
+		return newRetryUpdate(s.updateRulesForLease(l), now, after, cause, nil, documentKeysOf(l.entries()))
 	})
 }
 
-// newReleaseUpdate describes an update that acks some entries and leaves the rest as if never claimed.
+// newReleaseUpdate returns an update that frees a lease and removes the entries in acked. The claim does not
+// count as an attempt for the remaining entries.
 func newReleaseUpdate(rules *document.Rules, now float64, acked []document.Key) leaseFinishUpdate {
 	return leaseFinishUpdate{ackedKeys: acked, newLeaseExpr: rules.ReleasedLease(now), isRelease: true}
 }
@@ -224,7 +229,7 @@ func newRetryUpdate(rules *document.Rules, now float64, after time.Duration, cau
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseFinishUpdate{
 		ackedKeys: acked, newLeaseExpr: rules.RetryLease(now, until, texts.ErrorText(cause), failed),
-		leaseExprForFullDocument: document.CompactRetryLease(now, until, len(acked) > 0),
+		leaseExprNearSizeLimit: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 
@@ -233,7 +238,7 @@ func newRetryUpdateAllowingTimers(rules *document.Rules, now float64, after time
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseFinishUpdate{
 		ackedKeys: acked, newLeaseExpr: rules.PassableRetryLease(now, until, texts.ErrorText(cause), failed), allowsTimersDuringBackoff: true,
-		leaseExprForFullDocument: document.CompactRetryLease(now, until, len(acked) > 0),
+		leaseExprNearSizeLimit: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 

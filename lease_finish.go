@@ -16,16 +16,16 @@ import (
 
 // leaseFinishUpdate describes the update that finishes a lease: the entries to ack and the new lease field.
 type leaseFinishUpdate struct {
-	ackedKeys                []document.Key
-	newLeaseExpr             any  // aggregation expression for the new lease field
-	leaseExprForFullDocument any  // a smaller lease expression for a document near 16 MiB; nil if none is needed
-	acksAllEntries           bool // the update acks every entry that was pending at claim time
+	ackedKeys              []document.Key
+	newLeaseExpr           any  // aggregation expression for the new lease field
+	leaseExprNearSizeLimit any  // a smaller lease expression for a document near 16 MiB; nil if none is needed
+	acksAllEntries         bool // the update acks every entry that was pending at claim time
 
-	isRelease                 bool // the attempt does not count, and the execution keeps its position in the queue
+	isRelease                 bool // the lease is released: the attempt does not count, and the execution keeps its position among the due executions
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
 }
 
-func keysOf(entries []Entry) (keys []document.Key) {
+func documentKeysOf(entries []Entry) (keys []document.Key) {
 	for _, e := range entries {
 		key, _ := entryKeyOf(e)
 		keys = append(keys, key.Key)
@@ -51,7 +51,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 		return nil, err
 	}
 	var lastErr error
-	finishedInBatch := !single && s.finishStillHeldLeases(ctx, leases, finishUpdates, docs, now)
+	finishedInBatch := !single && s.retryUnfinishedLeases(ctx, leases, finishUpdates, docs, now)
 	for i, l := range leases {
 		done := finishUpdates[i].wasApplied(docs[l.ExecutionID], replyLost)
 		if document.LeaseOf(docs[l.ExecutionID]).Token == l.Token {
@@ -75,9 +75,10 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	return lost, nil
 }
 
-// finishStillHeldLeases retries the leases that a batch update missed because their executions gained entries
-// after the claim, such as a timer that the handler armed. It reports whether one command finished them all.
-func (s *Store) finishStillHeldLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, docs map[string]bson.Raw, now float64) bool {
+// retryUnfinishedLeases sends a second batch for the leases that the first batch did not finish. The first
+// batch misses an execution that gained an entry after the claim, such as a timer armed by the handler. The
+// result reports whether the second batch finished all those leases.
+func (s *Store) retryUnfinishedLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, docs map[string]bson.Raw, now float64) bool {
 	var held []*Lease
 	var heldUpdates []leaseFinishUpdate
 	for i, l := range leases {
@@ -94,13 +95,14 @@ func (s *Store) finishStillHeldLeases(ctx context.Context, leases []*Lease, fini
 	return err == nil && matched == len(held)
 }
 
-// finishSingleLease finishes a single lease after its batch failed, and reports whether the update is applied. The
-// batch may still be in flight, so if nothing matches, the document is read to see if the batch applied it.
+// finishSingleLease finishes one lease on its own, after a batched update failed to. It reports whether the
+// lease's update has been applied. The batch may still have been in flight and finished the lease first. So
+// if the write matches nothing, finishSingleLease reads the document to check.
 func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate leaseFinishUpdate, now float64) (done bool, err error) {
 	finishUpdate.acksAllEntries = false
 	matched, err := s.sendFinishUpdates(ctx, []*Lease{l}, []leaseFinishUpdate{finishUpdate}, now)
-	if isDocumentFull(err) && finishUpdate.leaseExprForFullDocument != nil {
-		finishUpdate.newLeaseExpr = finishUpdate.leaseExprForFullDocument
+	if isDocumentFull(err) && finishUpdate.leaseExprNearSizeLimit != nil {
+		finishUpdate.newLeaseExpr = finishUpdate.leaseExprNearSizeLimit
 		matched, err = s.sendFinishUpdates(ctx, []*Lease{l}, []leaseFinishUpdate{finishUpdate}, now)
 	}
 	if err != nil || matched == 1 {
@@ -125,9 +127,12 @@ func (s *Store) readLeaseAndEntryKeys(ctx context.Context, ids ...string) (map[s
 	return byID, nil
 }
 
-// wasApplied infers from doc, which no longer has the lease, whether this update was applied. It was if the
-// acked entries are gone or, without acks, if the execution is unleased. After a lost reply, acked timers are
-// ignored, because they may have been armed again.
+// wasApplied reports whether this update ended the lease, as opposed to the lease being lost. doc is the
+// execution's document, read after the lease ended.
+//
+// An update that acks entries was applied if those entries are gone. An update without acks was applied if
+// the execution has no lease. If the reply was lost, acked timers are not checked, because they may have been
+// armed again since.
 func (o leaseFinishUpdate) wasApplied(doc bson.Raw, replyLost bool) bool {
 	free := document.LeaseOf(doc).Token == ""
 	acked := o.ackedKeys
@@ -172,15 +177,21 @@ func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUp
 	return int(res.MatchedCount), nil
 }
 
-// groupCompatibleUpdates groups the indexes of leases that one update can finish. Such leases all ack every
-// pending entry, all ack only events and spawns, or all are only released. They must also come from the same
-// batch claim, or all have been claimed individually.
+// groupCompatibleUpdates groups leases so that one update statement can finish each group. It returns indexes
+// into leases. The leases of a group need the same kind of update, which is one of:
+//   - ack every pending entry;
+//   - ack only events and spawns;
+//   - release without acking anything.
+//
+// The leases of a group also share one token, or were all claimed individually.
 func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) (groups [][]int) {
 	type groupKey struct {
 		acksAll, released bool
 		split             bool
-		unique            int    // nonzero for a lease that needs its own update
-		token             string // keeps batch claims apart: otherwise an update could match an execution that was lost and then leased again by the other claim
+		unique            int // nonzero for a lease that needs its own update
+		// token separates the leases of different batch claims. Otherwise an update could finish an execution
+		// that one claim has lost and the other claim has leased since.
+		token string
 	}
 	var keys []groupKey
 	byKey := map[groupKey][]int{}
@@ -194,7 +205,7 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 		case finishUpdate.newLeaseExpr == document.NoLease && !slices.ContainsFunc(finishUpdate.ackedKeys, func(k document.Key) bool { return k.Kind == document.Timers }):
 			k = groupKey{}
 		}
-		k.split = !finishUpdate.acksAllEntries && leases[i].mayTrackTimersSeparately()
+		k.split = !finishUpdate.acksAllEntries && leases[i].mayHaveSeparateTimerBackoff()
 		if !leases[i].hasUniqueToken {
 			k.token = leases[i].Token
 		}
@@ -213,9 +224,10 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 	return groups
 }
 
-// canCompleteWithoutPipeline reports whether a plain update, which is cheaper than a pipeline, can complete
-// l. That update matches only if no entry has been added to the document since the claim.
-func canCompleteWithoutPipeline(l *Lease) bool {
+// canCompleteWithoutUpdatePipeline reports whether l can be completed with ordinary update operators, which are
+// cheaper than an aggregation pipeline. The cheaper update matches only if no entry has been added to the
+// document since the claim.
+func canCompleteWithoutUpdatePipeline(l *Lease) bool {
 	return l.hadNoTimersAtClaim && !l.hasMoreDueEntries && len(l.Outbox)+len(l.Spawns) <= document.MaxFastPathEntries
 }
 
@@ -248,7 +260,7 @@ func (f *leaseFinisher) sendBatch(batch []leaseFinishRequest) {
 	for _, req := range batch {
 		leases, finishUpdates = append(leases, req.lease), append(finishUpdates, req.update)
 	}
-	ctx, cancel := context.WithTimeout(withoutSession(batch[len(batch)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.lockAwareWriteTimeout()))
+	ctx, cancel := context.WithTimeout(withoutSession(batch[len(batch)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.blockableWriteTimeout()))
 	lost, err := f.store.finishLeases(ctx, leases, finishUpdates, f.store.now())
 	cancel()
 	if mongo.IsTimeout(err) {

@@ -16,9 +16,9 @@ import (
 
 // leaseScope is a relay's state while it delivers the entries of one lease. The handlers' ctx carries it.
 //
-// In a workflow with an event between steps, each handler commits to the execution that it was called for.
-// The scope records the snapshot and the pending events after that commit, so that neither the next step nor
-// the relay has to read the document.
+// A handler often commits to the execution that it was called for, and emits the event that starts the next
+// workflow step. The scope caches the snapshot and the pending events from that commit. The next handler and
+// the relay then do not have to read the document.
 type leaseScope struct {
 	store           *Store
 	job             *runner.Job
@@ -28,7 +28,7 @@ type leaseScope struct {
 
 	mu                    sync.Mutex
 	lastCommitted         *cachedExecution // the execution after the last commit; nil if unknown
-	eventsAfterLastCommit []OutboxEntry    // all pending entries after the last commit; nil if unknown or a timer is armed
+	eventsAfterLastCommit []OutboxEntry    // the pending events after the last commit; nil if they are unknown, or if spawns or timers may be pending too
 	lastCommitVersion     int64            // version of the last commit under this lease; 0 if there was none
 	definitionID          string           // definition ID after the last commit
 	relayWakeupCount      int              // number of commits under this lease that woke the relay
@@ -37,8 +37,8 @@ type leaseScope struct {
 }
 
 const (
-	commitCacheTTL         = 5 * time.Millisecond  // for this long after a commit, Update may use the commit's result instead of reading the document
-	maxCachedCommitLatency = 50 * time.Millisecond // the result of a slower commit is too stale to cache
+	commitCacheTTL              = 5 * time.Millisecond  // for this long after a commit, Update may use the commit's result instead of reading the document
+	maxLatencyOfCacheableCommit = 50 * time.Millisecond // the result of a slower commit is too stale to cache
 )
 
 type cachedExecution struct {
@@ -52,8 +52,8 @@ func (c *cachedExecution) isFresh(clock Clock) bool {
 
 type leaseScopeKey struct{}
 
-// leaseScopeFor returns the relay's delivery state from a handler's ctx, or nil if ctx belongs to no lease on
-// execution id in this store.
+// leaseScopeFor returns the leaseScope that a relay has put into a handler's ctx. It returns nil unless the
+// handler is delivering an entry of execution id in this store.
 func (s *Store) leaseScopeFor(ctx context.Context, id string) *leaseScope {
 	sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope)
 	if sc == nil || sc.store != s || sc.lease.ExecutionID != id {
@@ -94,8 +94,10 @@ func (sc *leaseScope) withoutRemovedEntries(keys []document.Key) []document.Key 
 	return slices.DeleteFunc(keys, func(k document.Key) bool { return slices.ContainsFunc(sc.removedEntryKeys, k.Is) })
 }
 
-// leaseAtDurableVersion returns a Lease that holds only the execution's ID and its newest durable version.
-func (sc *leaseScope) leaseAtDurableVersion() *Lease {
+// newestJournaledVersionAsLease returns the newest version of the execution that is known to be journaled.
+// The result is a Lease with only the execution ID and the version set, as readLeasedDocsAndAwaitJournal
+// expects.
+func (sc *leaseScope) newestJournaledVersionAsLease() *Lease {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	return &Lease{ExecutionID: sc.lease.ExecutionID, executionVersion: max(sc.lease.executionVersion, sc.lastCommitVersion)}
@@ -110,7 +112,8 @@ func (sc *leaseScope) latestDefinitionID() string {
 	return sc.definitionID
 }
 
-// acksAllEvents reports whether acks covers the whole lease, and the lease holds only a few events.
+// acksAllEvents reports whether acks removes every entry of the lease. It is always false unless the lease
+// holds only a small number of events.
 func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.holdsOnlySmallEventBatch() {
 		return false
@@ -127,7 +130,7 @@ func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, 
 	defer sc.mu.Unlock()
 	sc.lastCommitted, sc.eventsAfterLastCommit = nil, nil
 	sc.lastCommitVersion, sc.definitionID = h.Version, h.DefinitionID
-	if h.cache.snapshot != nil && took <= maxCachedCommitLatency {
+	if h.cache.snapshot != nil && took <= maxLatencyOfCacheableCommit {
 		sc.lastCommitted = &cachedExecution{header: *h, cachedAtSystemTime: time.Now(), cachedAtClockTime: sc.store.cfg.Clock.Now()}
 	}
 	for _, k := range a.Acks.Keys {
@@ -174,11 +177,13 @@ func (sc *leaseScope) loadCachedExecution(exe Execution) bool {
 	return true
 }
 
-// leaseWithCommittedEvents returns a copy of the lease that holds the events of the last commit, and the
-// cached execution. wakeups is how often the relay was woken for this execution. next is nil if the pending
-// entries are unknown, or if a wakeup came from outside this lease, which means that there may be other
-// entries.
-func (sc *leaseScope) leaseWithCommittedEvents(wakeups int) (next *Lease, cached *cachedExecution) {
+// leaseForEventsOfLastCommit lets the relay deliver the events of a handler's last commit without reading the
+// document. next is a copy of the lease that holds those events. cached is the execution after that commit.
+//
+// next is nil if the execution may have other pending entries. To detect other writers, the caller passes
+// wakeups, the number of times the relay was woken for this execution. That number must equal the number of
+// wakeups caused by the handlers' own commits.
+func (sc *leaseScope) leaseForEventsOfLastCommit(wakeups int) (next *Lease, cached *cachedExecution) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	if sc.eventsAfterLastCommit == nil || wakeups != sc.relayWakeupCount {

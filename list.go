@@ -153,9 +153,10 @@ func (o ListOptions) filterDigest() []byte {
 		o.UpdatedBefore.UnixMicro(), o.FinishedBefore.UnixMicro(), labels)
 }
 
-// readSummaries reads until it has want rows or the listing ends. One query may not suffice, because documents
-// written by the Python library harel are filtered on the client.
-func (s *Store) readSummaries(ctx context.Context, opts ListOptions, after string, want int) ([]Summary, error) {
+// readSummaries returns the rows whose execution ID is greater than afterID. It stops when it has at least
+// want rows or the listing ends. It may need several queries, because documents written by the Python library
+// harel are filtered on the client.
+func (s *Store) readSummaries(ctx context.Context, opts ListOptions, afterID string, want int) ([]Summary, error) {
 	if opts.Statuses != nil && len(opts.Statuses) == 0 {
 		return nil, nil
 	}
@@ -164,15 +165,15 @@ func (s *Store) readSummaries(ctx context.Context, opts ListOptions, after strin
 		Labels: opts.Labels, RootsOnly: opts.RootsOnly, UpdatedBefore: opts.UpdatedBefore, FinishedBefore: opts.FinishedBefore,
 	}
 	var items []Summary
-	for missing := want; ; missing = max(want-len(items), defaultPageSize) { // after rows were filtered out, avoid many small queries
-		docs, err := s.find(ctx, listing.Query(after, missing))
+	for missing := want; ; missing = max(want-len(items), defaultPageSize) { // later rounds read at least defaultPageSize documents, to avoid many small queries
+		docs, err := s.find(ctx, listing.Query(afterID, missing))
 		if err != nil {
 			return nil, err
 		}
 		for _, doc := range docs {
 			id, _ := doc.Lookup("_id").StringValueOK()
 			r := document.Read(id, doc)
-			after = id
+			afterID = id
 			if row := decodeSummary(r); row.Err != nil || listing.Matches(r.Row()) {
 				items = append(items, row)
 				s.reportDamage(row.Err)
@@ -212,9 +213,9 @@ func (s *Store) reportDamage(err error) {
 	}
 }
 
-// findPage reads the first results of a query with a limit: as many as fit into one reply of 16 MiB. That
-// bounds the memory and the time of a scan, however large the documents are. If more is true, the page is
-// not empty and the query may have further results.
+// findPage returns as many results of q as fit into one 16 MiB reply. q must have a limit. Reading one reply
+// at a time bounds the memory and the duration of each step of a scan, however large the documents are. If
+// more is true, the page is not empty and the query may have further results.
 func (s *Store) findPage(ctx context.Context, q document.Query) (page []bson.Raw, more bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()

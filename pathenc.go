@@ -14,43 +14,43 @@ import "strings"
 //
 // Keys written by harel decode to the same path as in harel: U+FF3C before any other character is literal.
 const (
-	fullwidthDot = "\uFF0E"
-	escapeChar   = "\uFF3C"
+	fullwidthDot        = "\uFF0E"
+	timerPathEscapeChar = "\uFF3C"
 )
 
 func encodeTimerPath(path string) string {
 	if path == "" {
-		return escapeChar + "z"
+		return timerPathEscapeChar + "z"
 	}
-	if needsOnlyDotEscaping(path) {
+	if timerPathNeedsOnlyDotEscaping(path) {
 		return strings.ReplaceAll(path, ".", fullwidthDot)
 	}
 	if path[0] == '$' {
-		return escapeChar + "s" + timerPathEncoder.Replace(path[1:])
+		return timerPathEscapeChar + "s" + timerPathEncoder.Replace(path[1:])
 	}
 	return timerPathEncoder.Replace(path)
 }
 
-func needsOnlyDotEscaping(path string) bool {
-	return path != "" && path[0] != '$' && !strings.Contains(path, fullwidthDot) && !strings.Contains(path, escapeChar)
+func timerPathNeedsOnlyDotEscaping(path string) bool {
+	return path != "" && path[0] != '$' && !strings.Contains(path, fullwidthDot) && !strings.Contains(path, timerPathEscapeChar)
 }
 
 func decodeTimerPath(key string) string {
-	if !strings.Contains(key, fullwidthDot) && !strings.Contains(key, escapeChar) {
+	if !strings.Contains(key, fullwidthDot) && !strings.Contains(key, timerPathEscapeChar) {
 		return key
 	}
-	if key == escapeChar+"z" {
+	if key == timerPathEscapeChar+"z" {
 		return ""
 	}
-	if rest, ok := strings.CutPrefix(key, escapeChar+"s"); ok {
+	if rest, ok := strings.CutPrefix(key, timerPathEscapeChar+"s"); ok {
 		return "$" + timerPathDecoder.Replace(rest)
 	}
 	return timerPathDecoder.Replace(key)
 }
 
 var (
-	timerPathEncoder = strings.NewReplacer(escapeChar, escapeChar+"e", fullwidthDot, escapeChar+"d", ".", fullwidthDot)
-	timerPathDecoder = strings.NewReplacer(escapeChar+"e", escapeChar, escapeChar+"d", fullwidthDot, fullwidthDot, ".")
+	timerPathEncoder = strings.NewReplacer(timerPathEscapeChar, timerPathEscapeChar+"e", fullwidthDot, timerPathEscapeChar+"d", ".", fullwidthDot)
+	timerPathDecoder = strings.NewReplacer(timerPathEscapeChar+"e", timerPathEscapeChar, timerPathEscapeChar+"d", fullwidthDot, fullwidthDot, ".")
 )
 
 // timerFieldNames returns the field names under which a timer may be stored: the store's own, then that of
@@ -63,10 +63,11 @@ func timerFieldNames(path string) []string {
 	return names
 }
 
-// pythonTimerFieldName returns the field name that the Python library harel uses for a timer path, so that the
-// store can find its timers. It returns "" if that name equals the store's or decodes to another path.
+// pythonTimerFieldName returns the field name under which the Python library harel stores a timer path. The
+// store uses the name to find timers that harel has armed. The result is "" if the store uses the same name,
+// or if the name would decode to a different path.
 func pythonTimerFieldName(path string) string {
-	if needsOnlyDotEscaping(path) {
+	if timerPathNeedsOnlyDotEscaping(path) {
 		return ""
 	}
 	name := strings.ReplaceAll(path, ".", fullwidthDot)

@@ -97,7 +97,7 @@ func (s *Store) readFields(ctx context.Context, op, id string, fields any) (bson
 	}
 	doc, err := s.findOne(ctx, document.ByID(id), fields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
-		return nil, &opError{op: op, id: id, sentinel: ErrNotFound}
+		return nil, &opError{op: op, executionID: id, sentinel: ErrNotFound}
 	}
 	return doc, wrapErr(op, id, err)
 }
@@ -106,7 +106,7 @@ func (s *Store) readFields(ctx context.Context, op, id string, fields any) (bson
 func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Raw) error {
 	r := document.Read(id, doc)
 	if r.IsStub() {
-		return &opError{op: "load", id: id, sentinel: ErrNotFound}
+		return &opError{op: "load", executionID: id, sentinel: ErrNotFound}
 	}
 	version := r.Version()
 	data, text := r.Snapshot()

@@ -48,17 +48,18 @@ type Handlers struct {
 type RelayConfig struct {
 	// Workers is the number of executions served concurrently. The default is 4, the maximum 10,000.
 	Workers int
-	// Batch is the maximum number of executions per claim. The relay claims only as many as its workers will
-	// start within about 200 ms at the measured rate, and at most twice Batch wait for a worker. The default
-	// adapts, up to 200. The maximum is 10,000.
+	// Batch is the maximum number of executions per claim. The relay may claim fewer: only as many as its
+	// workers can start within about 200 ms, judging by their recent rate. At most 2*Batch claimed executions
+	// wait for a worker. By default the size adapts to the load, up to 200. The maximum is 10,000.
 	Batch int
 	// Definitions, if not empty, limits the relay to executions with one of these DefinitionIDs. It may have
 	// at most 100 IDs, and requires Config.ClaimByDefinition.
 	Definitions []string
 	// MaxAttempts is the number of failed attempts after which an entry is dead-lettered; see also
-	// GiveUpAfter. An attempt during which the process crashed counts. An attempt that had not started, or
-	// that a graceful stop interrupted, does not. An entry that was prefetched or is behind other entries may
-	// crash its process two more times.
+	// GiveUpAfter. An attempt counts if the process crashed during it. An attempt does not count if it had
+	// not started, or if a graceful stop interrupted it. A crash cannot always be attributed to an entry that
+	// was waiting for a worker or was behind other entries. Such an entry may crash its process two extra
+	// times.
 	//
 	// The default is 10. If MaxAttempts is negative, only Permanent errors and malformed entries cause dead
 	// letters, so the order is strict.
@@ -127,7 +128,7 @@ type Relay struct {
 	retryPolicy                runner.RetryPolicy
 	rateLimitedLog             *slog.Logger // for messages that can occur on every delivery attempt
 	runner                     *runner.Runner[*Lease]
-	finisher                   leaseFinisher
+	leaseFinisher              leaseFinisher
 	queuePositions             struct{ all, firstAttempts claimQueuePosition }
 	deliveredCount             atomic.Int64
 	pollIntervalWhileListening time.Duration // poll interval while the relay is listening for notifications from other processes
@@ -158,7 +159,7 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 		store: s, handlers: h, cfg: cfg, pollIntervalWhileListening: listeningPollInterval,
 		retryPolicy: runner.NewRetryPolicy(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), rateLimitedLog: texts.RateLimited(s.cfg.Logger),
 	}
-	r.finisher.init(s)
+	r.leaseFinisher.init(s)
 	r.runner = runner.New[*Lease](relaySource{r}, runner.Config{
 		Workers: cfg.Workers, Batch: cfg.Batch, PollEvery: cfg.PollEvery, LeaseFor: cfg.LeaseFor, StopTimeout: cfg.StopTimeout,
 		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.crashSuspects, ErrLost: ErrLeaseLost, Logger: s.cfg.Logger, IdleDelay: r.idleSleepDuration,
@@ -310,10 +311,10 @@ func (rs *relaySet) remove(r *Relay) {
 // it, and when the next known entry becomes due. It also polls, and correctness depends only on the polling.
 
 const (
-	defaultPollIntervalWhileListening = 5 * time.Second // default poll interval while a relay is listening for notifications
-	minIdleSleep                      = time.Millisecond
-	maxNotifyAheadSeconds             = 60.0 // other processes are not notified of timers due later than this; polling finds those timers
-	wakeDelayInTransactionSeconds     = 0.1  // a caller's transaction has usually committed after this delay
+	defaultPollIntervalWhileListening  = 5 * time.Second // default poll interval while a relay is listening for notifications
+	minRelayIdleSleep                  = time.Millisecond
+	maxSecondsUntilDueToNotify         = 60.0 // other processes are not notified of timers due later than this; polling finds those timers
+	relayWakeDelayInTransactionSeconds = 0.1  // a caller's transaction has usually committed after this delay
 )
 
 // wakeRelaysAfterCommit schedules a relay wakeup for when the commit's entries are due, and reports whether a
@@ -322,14 +323,17 @@ const (
 func (s *Store) wakeRelaysAfterCommit(a *commitAttempt, inTransaction bool) (immediate bool) {
 	due, hasEntries := s.documentRules.DueAt(&a.Commit)
 	if inTransaction {
-		due = max(due, s.now()+wakeDelayInTransactionSeconds)
+		due = max(due, s.now()+relayWakeDelayInTransactionSeconds)
 	}
 	return hasEntries && s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due)
 }
 
-// wakeRelays schedules a relay in this process to wake at due, for execution id. immediate is true if due has
-// already passed. Other processes are notified if no suitable relay runs here or it has no idle worker. If
-// definition is nil (unknown), all relays with a definition filter are woken too.
+// wakeRelays arranges for a relay to claim execution id at the time due, in Unix seconds. It prefers a relay
+// in this process, and reports whether that relay was woken immediately. It notifies other processes if no
+// local relay serves the execution, or if the local relay has no idle worker.
+//
+// definition is the execution's definition ID, or nil if unknown. If it is nil, every relay that filters by
+// definition is woken too.
 func (s *Store) wakeRelays(id string, definition *string, due float64) (immediate bool) {
 	var eligible []*Relay
 	for _, r := range s.relays.all() {
@@ -340,11 +344,13 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 			r.wakeAt(id, due)
 		}
 	}
-	soon := due < s.now()+maxNotifyAheadSeconds
+	soon := due < s.now()+maxSecondsUntilDueToNotify
 	if len(eligible) > 0 {
 		r := pickRelay(id, eligible)
 		held, free := r.runner.Holds(id), !r.runner.Busy()
-		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) { // notify other processes if this relay is late; for leased work that is already due, that happens when the lease ends
+		// Have the relay notify other processes if it cannot start the work on time. Work that is already due
+		// under the relay's own lease needs no such request: it is announced when the lease ends.
+		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) {
 			r.runner.NotifyIfDelayed(time.Now().Add(ceilDuration(ahead)))
 		}
 		if immediate = r.wakeAt(id, due); held || free {
@@ -386,8 +392,11 @@ func (r *Relay) onNotification(due float64) {
 }
 
 // idleSleepDuration returns how long an idle relay sleeps: until the next execution is due, but at most the
-// poll interval. A relay that listens for notifications polls less often, unless an execution is past its
-// due_at: a crashed process may hold its lease, and no notification reports that.
+// poll interval.
+//
+// A relay that listens for notifications uses a longer poll interval. It keeps the short interval while any
+// execution's due_at is in the past. A crashed process may hold that execution's lease, and no notification
+// is sent when the lease expires.
 func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) time.Duration {
 	now := r.store.now()
 	first, err := r.nextDueAt(ctx, math.Inf(-1))
@@ -400,7 +409,7 @@ func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) t
 	if err != nil {
 		return interval
 	}
-	return min(interval, max(ceilDuration(first-now), minIdleSleep))
+	return min(interval, max(ceilDuration(first-now), minRelayIdleSleep))
 }
 
 // nextDueAt returns the earliest due_at of the relay's executions that is later than after, or +Inf.

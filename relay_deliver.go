@@ -44,8 +44,9 @@ type failedAttempt struct {
 	handlerDuration time.Duration
 }
 
-// A relay keeps a lease to deliver entries that its handlers have just committed, within these limits.
-// Finishing the lease saves the progress and lets other executions run.
+// After delivering a lease's entries, a relay may keep the lease to deliver new entries that its handlers
+// have committed. These constants limit how long one lease is kept. Finishing the lease saves the progress
+// and lets other executions run.
 const (
 	maxLeaseReuses             = 20
 	maxDeliverySecondsPerLease = 1.0 // measured by Config.Clock, because the lease may have expired if that clock jumped
@@ -57,7 +58,7 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 	var p leaseProgress
 	for i, e := range l.entries() {
 		if i > 0 && r.isLeaseTimeLimitReached(sc) && p.deadLetterThatDidNotFit == nil {
-			r.yieldLease(sc, p.deliveredUnackedKeys, i)
+			r.finishLeaseAtTimeLimit(sc, p.deliveredUnackedKeys, i)
 			return
 		}
 		if !r.deliverEntry(ctx, sc, i, e, &p) {
@@ -78,9 +79,9 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 	r.completeLease(sc, p.deliveredUnackedKeys)
 }
 
-// isLeaseTimeLimitReached reports whether the relay must finish the lease instead of starting another entry.
-// That is also so after StuckAfter, because the document's long-running marker is cleared only when the lease
-// ends.
+// isLeaseTimeLimitReached reports whether the relay has worked on the lease for too long to start another
+// entry. The limit is maxDeliverySecondsPerLease, or RelayConfig.StuckAfter if that is shorter. After
+// StuckAfter the document may be marked as long-running, and only finishing the lease clears the mark.
 func (r *Relay) isLeaseTimeLimitReached(sc *leaseScope) bool {
 	took := r.store.now() - sc.startedAt
 	return took >= maxDeliverySecondsPerLease || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
@@ -94,7 +95,7 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 	if len(sc.withoutRemovedEntries([]document.Key{key.Key})) == 0 {
 		return true // an earlier handler has dead-lettered or acked this entry
 	}
-	if index == 0 && r.retryPolicy.Exhausted(l.attemptsTowardLimit(), l.consecutiveCrashes) {
+	if index == 0 && r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) {
 		d.attemptNumber-- // this claim does not call the handler, so it is not an attempt
 		return r.deadLetterEntry(sc, failedAttempt{d, errAttemptsExhausted, 0}, p)
 	}
@@ -110,7 +111,7 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 	p.deliveredUnackedKeys = sc.withoutRemovedEntries(p.deliveredUnackedKeys)
 	attempts := 1
 	if index == 0 {
-		attempts += l.attemptsTowardLimit()
+		attempts += l.attemptsTowardMaxAttempts()
 	}
 	switch {
 	case err == nil:
@@ -128,11 +129,13 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 	return false
 }
 
-// prepareHandlerCall reports whether a handler may be called, and gives up the lease if not. If an earlier
-// holder crashed, it first marks the lease as started, so that another crash counts as an attempt.
+// prepareHandlerCall reports whether the relay may call the next handler. If not, it gives up the lease.
+//
+// If an earlier lease on the execution expired, the handler may have crashed that process. prepareHandlerCall
+// then records in the document that the handler is starting, so that another crash counts as an attempt.
 func (r *Relay) prepareHandlerCall(sc *leaseScope, p *leaseProgress) bool {
-	if l := sc.lease; l.previousLeaseExpired && l.notYetStarted && sc.job.MayStart() {
-		l.notYetStarted = false
+	if l := sc.lease; l.previousLeaseExpired && l.handlerNotYetStarted && sc.job.MayStart() {
+		l.handlerNotYetStarted = false
 		if !r.writeOrAbandonLease(sc, func(ctx context.Context) error { return r.store.markLeaseStarted(ctx, l) }) {
 			return false
 		}
@@ -167,19 +170,19 @@ func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry,
 	return runner.CallHandler(r.rateLimitedLog, id, func() error { return r.callHandler(ctx, e) })
 }
 
-// reuseLeaseForNewEntries keeps the lease to deliver the entries that handlers have just committed to the
-// leased execution, which saves a claim per workflow step. The handlers must have acked all earlier entries.
-// It returns nil if the caller must finish the lease instead.
+// reuseLeaseForNewEntries continues under the same lease with entries that handlers have just committed to
+// the execution. That saves one claim per workflow step. It requires that the handlers have acked all earlier
+// entries. It returns the scope for the new entries, or nil if the caller must finish the lease instead.
 func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) *leaseScope {
 	l := sc.lease
-	if sc.leaseReuseCount == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.Attempt > 1 || l.previousLeaseExpired || l.tracksTimersSeparately || !sc.job.MayStart() {
+	if sc.leaseReuseCount == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.Attempt > 1 || l.previousLeaseExpired || l.hasSeparateTimerBackoff || !sc.job.MayStart() {
 		return nil
 	}
 	wakeups := r.runner.TakeWakeCount(l.ExecutionID)
 	if wakeups == 0 {
 		return nil
 	}
-	next, cached := sc.leaseWithCommittedEvents(wakeups)
+	next, cached := sc.leaseForEventsOfLastCommit(wakeups)
 	if next == nil {
 		next = r.readNewEntriesUnderLease(sc.job.Context(), sc, handled)
 	}
@@ -196,12 +199,12 @@ func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) 
 // lease cannot continue, for example because a handled entry is still pending.
 func (r *Relay) readNewEntriesUnderLease(ctx context.Context, sc *leaseScope, handled []document.Key) *Lease {
 	now := r.store.now()
-	docs, err := r.store.readLeasedDocsDurably(ctx, document.IntactLeaseQuery(sc.lease.ExecutionID, sc.lease.Token), sc.leaseAtDurableVersion())
+	docs, err := r.store.readLeasedDocsAndAwaitJournal(ctx, document.IntactLeaseQuery(sc.lease.ExecutionID, sc.lease.Token), sc.newestJournaledVersionAsLease())
 	if err != nil || len(docs) != 1 || document.HasAnyPending(docs[0], handled) {
 		return nil
 	}
 	next, malformed := r.store.decodeLease(sc.lease.ExecutionID, docs[0], now)
-	if len(malformed) > 0 || next.numEntries() == 0 || document.HasAckedTimerPath(docs[0], keysOf(next.entries())) {
+	if len(malformed) > 0 || next.numEntries() == 0 || document.HasAckedTimerPath(docs[0], documentKeysOf(next.entries())) {
 		return nil // a timer that was re-armed after its ack can be acked only under a new lease
 	}
 	return next
@@ -233,12 +236,12 @@ func isPermanentFailure(e Entry, err error) bool {
 	return runner.IsPermanent(err) || isSpawn && errors.Is(err, ErrExists) && !runner.HasRetryAfter(err)
 }
 
-// ackBeforeNextEntry acks a delivered entry at once, without finishing the lease, if there were earlier
-// crashes or failed attempts. A crash in a later entry then cannot count against this entry. ok is false if
-// the ack failed.
+// ackBeforeNextEntry acks a delivered entry immediately and keeps the lease. It does so only if the execution
+// has had crashes or failed attempts; otherwise the ack waits until the lease ends. Without the early ack, a
+// crash in a later entry's handler would be blamed on the delivered entry. ok is false if the ack failed.
 func (r *Relay) ackBeforeNextEntry(sc *leaseScope, d entryDelivery, p *leaseProgress) (ok bool) {
 	l := sc.lease
-	if !l.previousLeaseExpired && r.retryPolicy.CountedAttempts(l.attemptsTowardLimit(), l.consecutiveCrashes) == 0 || len(p.deliveredUnackedKeys) == 0 || !sc.job.MayStart() {
+	if !l.previousLeaseExpired && r.retryPolicy.CountedAttempts(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) == 0 || len(p.deliveredUnackedKeys) == 0 || !sc.job.MayStart() {
 		return true
 	}
 	ok = r.writeOrAbandonLease(sc, func(ctx context.Context) error {
@@ -282,18 +285,18 @@ func (r *Relay) writeOrAbandonLease(sc *leaseScope, write func(context.Context) 
 func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 	l := sc.lease
 	allHandled := len(handled) == l.numEntries()
-	r.finishLeaseAsync(sc, leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.NoLease, acksAllEntries: allHandled && canCompleteWithoutPipeline(l)}, func() {
+	r.finishLeaseAsync(sc, leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.NoLease, acksAllEntries: allHandled && canCompleteWithoutUpdatePipeline(l)}, func() {
 		if l.hasMoreDueEntries {
 			r.runner.Wake(l.ExecutionID)
 		}
 	})
 }
 
-// yieldLease finishes a lease that ran out of time, and moves its execution to the end of the queue. next is
-// the index of the first entry that was not attempted.
-func (r *Relay) yieldLease(sc *leaseScope, handled []document.Key, next int) {
-	rest := keysOf(sc.lease.entries()[next:])
-	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), leaseExprForFullDocument: document.NoLease}
+// finishLeaseAtTimeLimit finishes a lease that ran out of time, and moves its execution to the end of the
+// queue. next is the index of the first entry that was not attempted.
+func (r *Relay) finishLeaseAtTimeLimit(sc *leaseScope, handled []document.Key, next int) {
+	rest := documentKeysOf(sc.lease.entries()[next:])
+	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), leaseExprNearSizeLimit: document.NoLease}
 	r.finishLeaseAsync(sc, finishUpdate, func() { r.runner.Wake(sc.lease.ExecutionID) })
 }
 
@@ -301,7 +304,9 @@ func (r *Relay) yieldLease(sc *leaseScope, handled []document.Key, next int) {
 func (r *Relay) scheduleRetry(sc *leaseScope, f failedAttempt, handled []document.Key) {
 	after := r.retryPolicy.Delay(r.rateLimitedLog, f.attemptNumber, f.err)
 	makeUpdate := newRetryUpdate
-	if r.deliversTimersDuringBackoff() && f.Kind != document.Timers && !sc.lease.usesCompactFormat { // a lease on a nearly full document cannot track timers separately, so the event would be retried at once
+	// Letting timers fire during the backoff needs extra lease fields. A nearly full document has no space
+	// for them, and the failed entry would be retried without a delay.
+	if r.deliversTimersDuringBackoff() && f.Kind != document.Timers && !sc.lease.isShrunkToFitDocument {
 		makeUpdate = newRetryUpdateAllowingTimers
 	}
 	r.finishLeaseAsync(sc, makeUpdate(r.store.updateRulesForLease(sc.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
@@ -311,17 +316,18 @@ func (r *Relay) scheduleRetry(sc *leaseScope, f failedAttempt, handled []documen
 	})
 }
 
-// releaseInterruptedLease releases a lease because the relay is stopping or the lease may have been lost. If the
-// token is still valid, handled entries are acked and the others become due without waiting for the expiry.
+// releaseInterruptedLease releases a lease because the relay is stopping or may have lost the lease. If the
+// lease is still held, the entries in handled are acked. The remaining entries become due at once, instead of
+// when the lease expires.
 func (r *Relay) releaseInterruptedLease(sc *leaseScope, handled []document.Key) {
 	if sc.job.Lost() {
 		r.reportLeaseLost(sc.lease, ErrLeaseLost)
 	}
-	r.finisher.enqueueFinish(sc.job.CleanupContext(), sc.lease, newReleaseUpdate(r.store.updateRulesForLease(sc.lease), r.store.now(), handled), func(error) { sc.job.DoneButDue() })
+	r.leaseFinisher.enqueueFinish(sc.job.CleanupContext(), sc.lease, newReleaseUpdate(r.store.updateRulesForLease(sc.lease), r.store.now(), handled), func(error) { sc.job.DoneButDue() })
 }
 
 func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate, onSuccess func()) {
-	r.finisher.enqueueFinish(sc.job.CleanupContext(), sc.lease, finishUpdate, func(err error) {
+	r.leaseFinisher.enqueueFinish(sc.job.CleanupContext(), sc.lease, finishUpdate, func(err error) {
 		defer sc.job.Done()
 		if err != nil {
 			r.reportLeaseLost(sc.lease, err)
@@ -331,7 +337,9 @@ func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate,
 		if definition := sc.latestDefinitionID(); !r.servesDefinition(definition) {
 			r.store.wakeRelays(sc.lease.ExecutionID, &definition, r.store.now())
 		}
-		if sc.lease.tracksTimersSeparately || finishUpdate.allowsTimersDuringBackoff && !sc.lease.hadNoTimersAtClaim { // timers may overtake a backoff here, so only a query can show which entry is due next, and when
+		// Timers and failed events of this execution may become due at different times. The relay does not
+		// know the next due time, so wake it to query the server.
+		if sc.lease.hasSeparateTimerBackoff || finishUpdate.allowsTimersDuringBackoff && !sc.lease.hadNoTimersAtClaim {
 			r.runner.WakeAt(time.Now())
 		}
 	})
@@ -366,9 +374,12 @@ func (r *Relay) callObserver(event RelayEvent) {
 	}
 }
 
-// markLongRunning records that the attempt running under l began at since, for Stuck, Inspect and Stats. It
-// acks handled, the entries delivered earlier under l, so that the running entry becomes the first. It is
-// idempotent, and reads only l.ExecutionID and l.Token, so it may run concurrently with the handler.
+// markLongRunning records in the document that a handler has been running under l since the given time.
+// Stuck, Inspect and Stats report the marker for the execution's first pending entry. To make the running
+// entry the first, markLongRunning also acks the already delivered entries in handled.
+//
+// The call is idempotent. It reads only l.ExecutionID and l.Token, so it may run concurrently with the
+// handler.
 //
 // The marker lasts as long as the lease, so after the attempt the caller must finish the lease rather than
 // start another entry. Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease.

@@ -49,7 +49,7 @@ func (h *leasedExecution) claim(t *testing.T) {
 
 // markLongRunning marks as long-running the attempt that follows the given number of handled entries.
 func (h *leasedExecution) markLongRunning(t *testing.T, handled int) error {
-	return h.store.markLongRunning(t.Context(), h.lease, keysOf(h.lease.entries()[:handled]), h.began)
+	return h.store.markLongRunning(t.Context(), h.lease, documentKeysOf(h.lease.entries()[:handled]), h.began)
 }
 
 func (h *leasedExecution) doc(t *testing.T) bson.Raw {

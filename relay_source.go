@@ -20,10 +20,10 @@ func (r relaySource) claimParams() (document.ClaimParams, error) {
 }
 
 func (r relaySource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
-	c := &claimRequest{maxLeases: d.Limit, idleWorkers: d.Idle, firstAttemptsOnly: d.FirstAttempts, position: &r.queuePositions.all}
+	c := &claimRequest{maxLeases: d.Limit, idleWorkers: d.Idle, excludeRetries: d.FirstAttempts, queuePosition: &r.queuePositions.all}
 	c.maxLeasesAfterLockTimeout = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaimLimit), defaultClaimLimit))
 	if d.FirstAttempts {
-		c.position = &r.queuePositions.firstAttempts
+		c.queuePosition = &r.queuePositions.firstAttempts
 	}
 	if c.params, err = r.claimParams(); err != nil {
 		return nil, false, err
@@ -68,10 +68,10 @@ func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Le
 	plain := newReleaseUpdate(&r.store.documentRules, now, nil)
 	for _, l := range leases {
 		finishUpdate := plain
-		if l.mayTrackTimersSeparately() {
+		if l.mayHaveSeparateTimerBackoff() {
 			finishUpdate = newReleaseUpdate(r.store.updateRulesForLease(l), now, nil)
 		}
-		r.finisher.enqueueFinish(ctx, l, finishUpdate, func(err error) {
+		r.leaseFinisher.enqueueFinish(ctx, l, finishUpdate, func(err error) {
 			if err != nil {
 				r.reportLeaseLost(l, err)
 			}
@@ -81,12 +81,12 @@ func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Le
 }
 
 func (r relaySource) Describe(l *Lease) runner.Item {
-	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.retryPolicy.Exhausted(l.attemptsTowardLimit()+1, l.consecutiveCrashes+1)}
-	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.attemptsTowardLimit(), l.consecutiveCrashes) { // an entry with no attempts left is dead-lettered without a handler call, so it cannot crash again
+	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts()+1, l.consecutiveCrashes+1)}
+	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) { // an entry with no attempts left is dead-lettered without a handler call, so it cannot crash again
 		item.Crashes = max(l.consecutiveCrashes, 1)
 	}
-	if l.overtakenByTimer != nil {
-		l = l.overtakenByTimer // a timer has no payload, so count the bytes of the spawns and events that it overtakes
+	if l.entriesAwaitingRetry != nil {
+		l = l.entriesAwaitingRetry // a timer has no payload, but its lease keeps the waiting spawns and events in memory; count those
 	}
 	for _, e := range l.Outbox {
 		item.Bytes += len(e.Event)
@@ -99,31 +99,34 @@ func (r relaySource) Describe(l *Lease) runner.Item {
 
 func (r relaySource) Notify() { r.store.notifier.Notify(r.store.now()) }
 
-// PassedEntries returns the pending spawns and events that a timer has passed (overtaken), given the ctx of
-// the timer's handler; see RelayConfig.TimersPassBackoff. They are in delivery order, at most 100 of each
-// kind: the first is backing off, and the others wait behind it. The result is empty if the timer has passed
-// nothing, and for any other ctx. PassedEntries does not contact the server.
+// PassedEntries returns the spawns and events that are still pending although a timer has fired ahead of
+// them. That happens with RelayConfig.TimersPassBackoff, while a failed entry waits for its retry. ctx must
+// be the ctx of the timer's handler; for any other ctx the result is empty.
+//
+// The entries are in delivery order, at most 100 of each kind. The first is the failed entry, and the others
+// wait behind it. The result is empty if no entry is waiting. PassedEntries does not contact the server.
 //
 // To withdraw an entry, put it in Changes.Acks of the commit that handles the timer. The entries carry the
 // timer's Token, so that commit is applied only while no other handler can have been called for them, and
 // fails with ErrLeaseLost otherwise. No relay delivers a withdrawn entry afterwards. Its earlier attempts may
 // have reached the receiver even though they failed, for example with a timeout.
 func PassedEntries(ctx context.Context) []Entry {
-	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.overtakenByTimer != nil {
-		return sc.lease.overtakenByTimer.entries()
+	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.entriesAwaitingRetry != nil {
+		return sc.lease.entriesAwaitingRetry.entries()
 	}
 	return nil
 }
 
-// mayTrackTimersSeparately reports whether the stored lease may track an event's backoff separately from the
-// timers. It is true for a Lease without entries, which may never have been read from its document.
-func (l *Lease) mayTrackTimersSeparately() bool {
-	return l.tracksTimersSeparately || l.numEntries() == 0
+// mayHaveSeparateTimerBackoff reports whether the stored lease may keep separate backoffs for timers and for
+// events. For a Lease without entries it assumes so, because such a Lease may not have been read from the
+// document.
+func (l *Lease) mayHaveSeparateTimerBackoff() bool {
+	return l.hasSeparateTimerBackoff || l.numEntries() == 0
 }
 
 // updateRulesForLease returns the rules for building the update that completes, retries or releases l.
 func (s *Store) updateRulesForLease(l *Lease) *document.Rules {
-	if l.mayTrackTimersSeparately() {
+	if l.mayHaveSeparateTimerBackoff() {
 		return s.documentRules.WithSplitLeases()
 	}
 	return &s.documentRules
@@ -133,7 +136,8 @@ func (r *Relay) deliversTimersDuringBackoff() bool {
 	return r.cfg.TimersPassBackoff && r.store.documentRules.Relayed.Has(document.Timers)
 }
 
-// maxDefinitionsPerRelay keeps a claim within the number of index scans that the server merges without sorting.
+// maxDefinitionsPerRelay limits RelayConfig.Definitions. A claim scans one index range per definition.
+// MongoDB merges only a limited number of ranges in order; with more, it would sort in memory.
 const maxDefinitionsPerRelay = 100
 
 const reasonNeedsDefinitionIndex = "requires Config.ClaimByDefinition, which makes Setup create the necessary index"

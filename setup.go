@@ -115,8 +115,9 @@ func (s *Store) sharedSettings() bson.D {
 	}
 }
 
-// recordSettings stores the shared settings and compares them with the previous ones. It also keeps the last
-// ten, so that cmd/mongostore can detect processes that alternate between different settings.
+// recordSettings stores the Config settings that all processes must share, and logs a warning if they differ
+// from the stored ones. It also keeps the settings of the last ten calls, so that cmd/mongostore can detect
+// processes that alternate between different settings.
 func (s *Store) recordSettings(ctx context.Context) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -137,8 +138,8 @@ func (s *Store) warnIfSettingsDiffer(ctx context.Context) {
 	}
 }
 
-// compareSettings logs a warning if a stored setting differs from this store's. Settings that are not stored,
-// as by another release, are ignored.
+// compareSettings logs a warning if a stored setting differs from this store's. A setting that is missing
+// from stored is ignored, because another release may not record it.
 func (s *Store) compareSettings(stored bson.Raw) {
 	own := rawbson.MustMarshal(s.sharedSettings())
 	var differs []string
@@ -182,7 +183,7 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 		if len(docs) == 0 {
 			return changed, nil
 		}
-		n, err := s.backfillStoreFields(ctx, docs)
+		n, err := s.backfillQueryFields(ctx, docs)
 		changed += n
 		if err != nil {
 			return changed, wrapErr("adopt", "", err)
@@ -191,8 +192,8 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	}
 }
 
-// backfillStoreFields sets the missing or stale fields of docs, with one update per document.
-func (s *Store) backfillStoreFields(ctx context.Context, docs []bson.Raw) (changed int64, err error) {
+// backfillQueryFields sets the missing or stale fields of docs, with one update per document.
+func (s *Store) backfillQueryFields(ctx context.Context, docs []bson.Raw) (changed int64, err error) {
 	writes := make([]mongo.WriteModel, 0, len(docs))
 	for _, doc := range docs {
 		s.reportIfUnreadable(doc)

@@ -70,11 +70,12 @@ func (s *Store) encodeWithCodec(id, field string, v any) ([]byte, error) {
 	if !s.usesJSON {
 		return bytes.Clone(data), nil // the codec may reuse its buffer, but a commit with an unknown outcome keeps the bytes for a resend
 	}
-	return data, s.checkJSON(id, field, data, v)
+	return data, s.validateEncodedJSON(id, field, data, v)
 }
 
-// checkJSON returns an error if text, the JSON of v, misrepresents v or cannot be decoded.
-func (s *Store) checkJSON(id, field string, text []byte, v any) error {
+// validateEncodedJSON validates text, which is the JSON encoding of v. It returns an error if the encoding
+// has altered v's data or cannot be decoded.
+func (s *Store) validateEncodedJSON(id, field string, text []byte, v any) error {
 	switch reason := codec.JSONTextProblem(text, v); reason {
 	case "":
 		return nil
@@ -110,8 +111,9 @@ func (s *Store) encodeSnapshot(h *Header, exe Execution) ([]byte, error) {
 	return data, nil
 }
 
-// keepUnknownJSONMembers adds to c the JSON members of the stored snapshot that exe's type cannot represent,
-// and the labels that describe them.
+// keepUnknownJSONMembers prevents a commit from erasing stored JSON members that exe's Go type cannot
+// represent. It copies those members from the stored snapshot into c, along with the labels that describe
+// them.
 func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
 	if h.cachedSnapshot() == nil && h.Version > 0 {
 		if err := s.loadDocumentCache(ctx, h); err != nil {
@@ -125,7 +127,7 @@ func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents
 	own := c.Data
 	c.Data = jsonmerge.Merge(stored.text, own, jsonMergeTypeOf(exe))
 	if !bytes.Equal(c.Data, own) {
-		keepLabelsOfUnknownMembers(c, h, exe, own)
+		keepLabelsOfUnknownJSONMembers(c, h, exe, own)
 	}
 	return nil
 }
@@ -138,8 +140,8 @@ func jsonMergeTypeOf(exe Execution) jsonmerge.Type {
 
 // decodeSnapshot decodes data into the zeroed exe. A snapshot stored as text is always decoded as JSON,
 // regardless of Config.Codec.
-func (s *Store) decodeSnapshot(data []byte, text bool, exe Execution) error {
-	if text {
+func (s *Store) decodeSnapshot(data []byte, isJSONText bool, exe Execution) error {
+	if isJSONText {
 		return decodeJSONSnapshot(data, exe)
 	}
 	return s.cfg.Codec.Unmarshal(data, exe)
@@ -158,9 +160,12 @@ func (h *Header) cachedSnapshot() *snapshotText {
 	return h.cache.snapshot
 }
 
-// loadDocumentCache reads the stored snapshot and state into h, for a value that was not loaded from the
-// store. Caching them before the write keeps a repeated commit from being merged with its own result. If the
-// document is missing, damaged or at another version, nothing is cached, and the update reports that.
+// loadDocumentCache fills h's cache from the stored document. Commit needs it for a value that did not come
+// from Load. The snapshot is cached before the write, so that a repeated commit merges with the same snapshot
+// again, and not with the result of its first try.
+//
+// Nothing is cached if the document is missing, damaged or at another version. The commit's update then
+// reports the problem.
 func (s *Store) loadDocumentCache(ctx context.Context, h *Header) error {
 	doc, err := s.readFields(ctx, "commit", h.ID, document.LoadFields)
 	if errors.Is(err, ErrNotFound) {
@@ -176,7 +181,7 @@ func (s *Store) loadDocumentCache(ctx context.Context, h *Header) error {
 	if r.Damage != nil || version != h.Version || !json.Valid(data) {
 		return nil
 	}
-	h.cache = documentCache{KnownState: k, executionID: h.ID, unknownOutcomes: h.cache.unknownOutcomes, snapshot: &snapshotText{data}}
+	h.cache = documentCache{KnownState: k, executionID: h.ID, unknownOutcomeCommits: h.cache.unknownOutcomeCommits, snapshot: &snapshotText{data}}
 	return nil
 }
 

@@ -81,8 +81,8 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	return s, nil
 }
 
-// readConcern returns the read concern that matches the write concern. After a weaker write, a majority read
-// would be stale for about 100 ms.
+// readConcern returns the read concern that suits cfg.WriteConcern. Majority reads are used only with
+// majority writes, because they would miss any other write for about 100 ms.
 func readConcern(cfg Config) *readconcern.ReadConcern {
 	if cfg.WriteConcern.W == "majority" {
 		return readconcern.Majority()
@@ -181,8 +181,8 @@ func (s *Store) exists(ctx context.Context, filter bson.D) (bool, error) {
 	return err == nil, err
 }
 
-// updateWithRetry runs an idempotent update, and retries it once if the first try failed but may have been
-// applied.
+// updateWithRetry runs an update, and retries it once after an error that leaves the outcome unknown. The
+// update must be idempotent.
 func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) (matched int64, err error) {
 	for range 2 {
 		opCtx, cancel := s.withOpTimeout(ctx)

@@ -17,9 +17,10 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// The sweeps (PendingOutbox, PendingSpawns, DueTimers) and their acks are for callers that write their own
-// relay. A sweep reads pending entries oldest first, at a cost proportional to its result. Sweeps take no
-// leases, so using them alongside a Relay breaks its guarantee of one handler at a time per execution.
+// PendingOutbox, PendingSpawns and DueTimers are called sweeps. They and their ack methods are for callers
+// that write their own relay. A sweep reads pending entries oldest first, at a cost proportional to its
+// result. Sweeps take no leases, so using them alongside a Relay breaks its guarantee of one handler at a
+// time per execution.
 
 // PendingOutbox returns up to limit events awaiting delivery, lowest sequence numbers first. A limit of 0
 // means 100. Damaged documents are skipped and reported to Config.OnDamaged.
@@ -56,9 +57,9 @@ func (sw *entriesPerDocEstimate) updateAverage(entries, documents int) {
 	}
 }
 
-// readOldestPendingEntries returns the limit pending entries with the lowest sequence numbers, reading more
-// documents until no unread one can hold such an entry. A malformed entry is skipped and hides no other
-// entry.
+// readOldestPendingEntries returns up to limit pending entries of one kind, lowest sequence numbers first. It
+// fetches more documents until the remaining documents cannot hold an entry that belongs in the result.
+// Malformed entries are skipped, and do not count towards the limit.
 func readOldestPendingEntries[E any](ctx context.Context, s *Store, kind document.Kind, limit int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) ([]E, error) {
 	limit, err := validateAndDefaultLimit("limit", limit)
 	if err != nil {
@@ -70,13 +71,13 @@ func readOldestPendingEntries[E any](ctx context.Context, s *Store, kind documen
 		if err != nil {
 			return nil, wrapErr("read pending "+kind.Field(), "", err)
 		}
-		found := readEntries(kind, docs, depth, read, seq)
+		found := decodeEntriesFromDocs(kind, docs, depth, read, seq)
 		slices.SortFunc(found.entries, func(a, b E) int { return cmp.Compare(seq(a), seq(b)) })
 		complete := len(docs) < documents || found.undamagedDocCount > limit
 		switch {
 		case found.needsMoreEntriesPerDoc && depth < maxQueryLimit:
 			depth *= 2
-		case complete || len(found.entries) >= limit && seq(found.entries[limit-1]) <= found.minSeqOfLaterDocs:
+		case complete || len(found.entries) >= limit && seq(found.entries[limit-1]) <= found.minSeqOfUnfetchedDocs:
 			s.entriesPerDocByKind[kind].updateAverage(len(found.entries), len(docs)-found.unreadableDocCount)
 			for _, damage := range found.damageErrors {
 				s.reportDamage(damage)
@@ -106,17 +107,18 @@ func awaitEntriesDurable[E any](ctx context.Context, s *Store, entries []E) ([]E
 	return entries, nil
 }
 
-// foundEntries is the result of decoding a batch of documents sorted by their lowest sequence number.
+// foundEntries holds the entries decoded from one batch of documents. The query sorts the documents by their
+// lowest sequence number.
 type foundEntries[E any] struct {
 	entries                []E
-	minSeqOfLaterDocs      int64   // no later document has an entry with a lower sequence number
+	minSeqOfUnfetchedDocs  int64   // documents that sort after this batch have no entry with a lower sequence number
 	unreadableDocCount     int     // number of documents without a readable entry
 	undamagedDocCount      int     // number of documents without damage
-	needsMoreEntriesPerDoc bool    // a document with malformed entries may have valid ones beyond those fetched
+	needsMoreEntriesPerDoc bool    // the per-document limit was reached in a document with malformed entries, so valid entries may have been cut off
 	damageErrors           []error // errors for the malformed entries and damaged documents that were skipped
 }
 
-func readEntries[E any](kind document.Kind, docs []bson.Raw, depth int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) (f foundEntries[E]) {
+func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntriesPerDoc int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) (f foundEntries[E]) {
 	for _, doc := range docs {
 		docReader := document.ReadFound(doc)
 		before, lowest, damaged := len(f.entries), int64(math.MaxInt64), false
@@ -133,12 +135,12 @@ func readEntries[E any](kind document.Kind, docs []bson.Raw, depth int, read fun
 		}
 		f.damageErrors = append(f.damageErrors, damagedErrorOf(docReader))
 		damaged = damaged || docReader.Damage != nil
-		f.needsMoreEntriesPerDoc = f.needsMoreEntriesPerDoc || damaged && len(docReader.Values(kind.Field())) >= depth
+		f.needsMoreEntriesPerDoc = f.needsMoreEntriesPerDoc || damaged && len(docReader.Values(kind.Field())) >= maxEntriesPerDoc
 		switch {
 		case len(f.entries) == before:
 			f.unreadableDocCount++
-		case !damaged: // a damaged document's sort position may come from a malformed entry, so it says nothing about later documents
-			f.minSeqOfLaterDocs = max(f.minSeqOfLaterDocs, lowest)
+		case !damaged: // only an undamaged document gives a reliable bound: a damaged one may have been sorted by a malformed entry
+			f.minSeqOfUnfetchedDocs = max(f.minSeqOfUnfetchedDocs, lowest)
 			f.undamagedDocCount++
 		}
 	}
@@ -213,15 +215,17 @@ func groupAcks(keys []entryKey) (all []*ackGroup) {
 	return all
 }
 
-// sendAcks sends the acks, and returns the executions whose lease was lost. If the stored list of entries is
-// not an array, there is nothing to remove and the error is ignored, unless it has aborted a transaction.
+// sendAcks sends the acks, and returns the IDs of the executions whose lease was lost.
+//
+// The server rejects an ack if the stored list of entries is not an array. Such a list has nothing to remove,
+// so the error is ignored. In a transaction the error is returned, because it has aborted the transaction.
 func (s *Store) sendAcks(ctx context.Context, groups []*ackGroup, inTransaction bool) (lost []string, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	isIgnorable := func(err error) bool {
 		return mongox.HasCode(err, mongox.CodeBadValue) && !isOutcomeUnknown(err) && !inTransaction
 	}
-	var plain []mongo.WriteModel // acks without a token need no match count, so they share one bulk write
+	var plain []mongo.WriteModel // acks without a lease token cannot lose a lease, so they need no individual result and share one bulk write
 	for _, a := range groups {
 		filter, update := a.firstEntryKey.executionFilter(), any(document.PullUpdate(a.keys))
 		if a.firstEntryKey.leaseToken != "" {
@@ -321,27 +325,28 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 		}
 		due = earliestTimers(append(due, found.due...), limit)
 		complete := len(docs) < documents || valid > limit
-		if complete || len(due) == limit && document.Seconds(due[limit-1].FireAt) <= found.minFireTimeOfLaterDocs {
+		if complete || len(due) == limit && document.Seconds(due[limit-1].FireAt) <= found.minFireTimeOfUnfetchedDocs {
 			s.entriesPerDocByKind[document.Timers].updateAverage(len(found.due), valid)
 			return awaitEntriesDurable(ctx, s, due)
 		}
-		if !canRepair { // a read-only user cannot correct a stale timer_at, and must read past such documents each time
+		if !canRepair { // the stale timer_at fields could not be corrected (read-only user), so the next query must fetch extra documents to get past them
 			found.unreadableDocCount += len(found.staleDocIDs)
 		}
-		from, documents = found.minFireTimeOfLaterDocs, limit+1+2*found.unreadableDocCount // the next query starts at the last timer_at seen, so documents with exactly that time are read again
+		from, documents = found.minFireTimeOfUnfetchedDocs, limit+1+2*found.unreadableDocCount // the next query starts at the last timer_at seen, so documents with exactly that time are read again
 	}
 }
 
-// foundTimers is the result of decoding a batch of documents sorted by their earliest timer.
+// foundTimers holds the due timers decoded from one batch of documents. The query sorts the documents by
+// their earliest timer.
 type foundTimers struct {
-	due                    []Timer
-	minFireTimeOfLaterDocs float64         // no later document has a timer that fires earlier
-	staleDocIDs            []bson.RawValue // IDs of documents whose timer_at refers to a removed timer
-	unreadableDocCount     int             // number of documents with an invalid _id
+	due                        []Timer
+	minFireTimeOfUnfetchedDocs float64         // documents that sort after this batch have no timer that fires earlier
+	staleDocIDs                []bson.RawValue // IDs of documents whose timer_at refers to a removed timer
+	unreadableDocCount         int             // number of documents with an invalid _id
 }
 
 func (s *Store) readDueTimers(docs []bson.Raw, from float64) foundTimers {
-	found := foundTimers{minFireTimeOfLaterDocs: from}
+	found := foundTimers{minFireTimeOfUnfetchedDocs: from}
 	for _, doc := range docs {
 		r := document.ReadFound(doc)
 		if r.Damage != nil {
@@ -353,7 +358,7 @@ func (s *Store) readDueTimers(docs []bson.Raw, from float64) foundTimers {
 		if !ok {
 			at = from
 		}
-		found.minFireTimeOfLaterDocs = max(found.minFireTimeOfLaterDocs, at)
+		found.minFireTimeOfUnfetchedDocs = max(found.minFireTimeOfUnfetchedDocs, at)
 		due := decodeTimers(r.ID, r.DueTimers())
 		if len(due) == 0 || document.Seconds(due[0].FireAt) > at+document.TimeTolerance {
 			found.staleDocIDs = append(found.staleDocIDs, doc.Lookup("_id"))

@@ -90,8 +90,9 @@ func (s *Store) appendTrace(ctx context.Context, id string, step bson.Raw, now f
 	return s.executions.UpdateOne(ctx, document.ByID(id), s.documentRules.AppendStep(step, now), options.UpdateOne().SetUpsert(true))
 }
 
-// isValidStepIndex reports whether v is allowed as a step's index. A number must leave room for later
-// indexes; a non-numeric value is stored but ignored for numbering.
+// isValidStepIndex reports whether v is allowed in the "index" field of a trace step. A number must be a
+// non-negative integer below 2^53, so that later steps can be numbered after it. Any other type is allowed,
+// but does not affect the numbering.
 func isValidStepIndex(v bson.RawValue) bool {
 	switch v.Type {
 	case bson.TypeInt32, bson.TypeInt64, bson.TypeDouble:

@@ -111,8 +111,8 @@ func (s *Store) commitUntilOutcomeKnown(ctx context.Context, exe Execution, ch *
 	return res, err
 }
 
-// shouldRerunUpdate reports whether Update should run fn again after a commit failed with err. It does not
-// unwrap err, because a codec's error may wrap an unrelated conflict.
+// shouldRerunUpdate reports whether Update should run the caller's function again after a commit failed with
+// err. It does not unwrap err, because a codec's error may wrap an unrelated conflict.
 func (s *Store) shouldRerunUpdate(err error, opts UpdateOptions) bool {
 	switch e := err.(type) {
 	case *ConflictError:
@@ -129,7 +129,7 @@ func (s *Store) loadOrCreate(ctx context.Context, id string, exe Execution, opts
 	} else {
 		seen, err = s.LoadForEvent(ctx, id, opts.EventID, exe)
 	}
-	if opts.Create && errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) { // a codec's error may wrap ErrNotFound too
+	if opts.Create && errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) { // a decoding error from a custom codec may wrap ErrNotFound although the execution exists
 		return false, resetExecution(exe, id)
 	}
 	return seen, err
@@ -146,15 +146,17 @@ func resetExecution(exe Execution, id string) error {
 	return nil
 }
 
-// isResolvableUnknownOutcome reports whether err is an unknown outcome that repeating the commit can still resolve.
+// isResolvableUnknownOutcome reports whether err is an unknown outcome that repeating the commit can still
+// resolve.
 func isResolvableUnknownOutcome(err error) bool {
 	unknown, ok := err.(*unknownOutcomeError)
 	return ok && !unknown.unresolvable
 }
 
-// canDeduplicateRerun reports whether Update can rerun safely after an unknown outcome, because the event's ID
-// would still be recorded if the commit was applied. If the outcome can no longer be determined, many commits
-// may have followed and evicted the ID, unless Config.ProcessedMax is large.
+// canDeduplicateRerun reports whether Update can safely start over after a commit with an unknown outcome. If
+// the commit was applied, the rerun must find the event's ID among the processed IDs. An unresolvable outcome
+// means that many commits may have followed. Those commits may have evicted the ID, unless
+// Config.ProcessedMax is large.
 func (s *Store) canDeduplicateRerun(unknown *unknownOutcomeError) bool {
 	return !unknown.unresolvable || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
@@ -188,7 +190,7 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 	}
 	h.ID, h.ParentID = e.ChildID, e.ParentID
 	res, err := s.Commit(ctx, child, ch)
-	if _, conflict := err.(*ConflictError); !conflict { // not only ErrExists: a conflict with Own set also means the child exists
+	if _, conflict := err.(*ConflictError); !conflict { // any conflict means that the child's ID is taken, possibly by the caller's own earlier commit
 		return res, err
 	}
 	parent, version, readErr := s.readParent(ctx, e.ChildID)
