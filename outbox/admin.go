@@ -121,7 +121,7 @@ func (q adminQueries) Delivery(ctx context.Context, id string) (*Delivery, error
 	return &items[0], nil
 }
 
-// Named returns the delivery with the given ID, and all deliveries of the event with that ID.
+// Named looks up id both as a delivery ID and as an event ID, and returns all deliveries that match.
 func (q adminQueries) Named(ctx context.Context, id string) ([]Delivery, error) {
 	ctx = withoutSession(ctx)
 	events, err := q.readEventsByID(ctx, []string{id})
@@ -163,8 +163,8 @@ func handlerPrefixUpperBound(handler string) string {
 	return handler + ";"
 }
 
-// Lanes returns the first waiting delivery of each lane (the queue of one handler and key), for up to limit
-// lanes whose names sort after the given name.
+// Lanes returns the first waiting delivery of each key queue (the deliveries of one handler and key). It
+// reads up to limit queues in order of their names, "handler:key", starting after the given name.
 func (q adminQueries) Lanes(ctx context.Context, after string, limit int) (firstWaiting []Delivery, err error) {
 	ctx = withoutSession(ctx)
 	for len(firstWaiting) < limit {
@@ -181,7 +181,7 @@ func (q adminQueries) Lanes(ctx context.Context, after string, limit int) (first
 
 // Head returns the pending or leased delivery of a handler and key, or nil if there is none.
 func (q adminQueries) Head(ctx context.Context, handler, key string) (*Delivery, error) {
-	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("active_lane", laneName(handler, key)), options.Find().SetLimit(1))
+	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("active_lane", keyQueueName(handler, key)), options.Find().SetLimit(1))
 	if err != nil || len(docs) == 0 {
 		return nil, wrapErr("read first delivery of key", err)
 	}
@@ -215,11 +215,11 @@ func (q adminQueries) Active(ctx context.Context, handler string, limit int) (n 
 
 // Waiting counts up to limit waiting deliveries of a handler, restricted to key unless key is empty.
 func (q adminQueries) Waiting(ctx context.Context, handler, key string, limit int) (int, error) {
-	lane := kv("$gte", handler+":", "$lt", handlerPrefixUpperBound(handler))
+	keyQueue := kv("$gte", handler+":", "$lt", handlerPrefixUpperBound(handler))
 	if key != "" {
-		lane = kv("$eq", laneName(handler, key))
+		keyQueue = kv("$eq", keyQueueName(handler, key))
 	}
-	return q.countDeliveriesUpTo(ctx, kv("waiting_lane", lane), limit)
+	return q.countDeliveriesUpTo(ctx, kv("waiting_lane", keyQueue), limit)
 }
 
 // Dead counts dead letters by handler. It examines at most limit dead letters, oldest first.

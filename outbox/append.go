@@ -73,15 +73,15 @@ func (s *Store) appendMessages(ctx context.Context, msgs []Message, strict bool)
 
 // countFittingInAppendBatch returns how many leading messages fit in one command; at least 1 unless empty.
 func countFittingInAppendBatch(entries []encodedMessage) int {
-	ids, lanes, names := 0, 0, 0
+	ids, keyQueues, names := 0, 0, 0
 	for i, e := range entries {
 		ids += len(e.id) + bsonStringOverheadBytes
 		for _, h := range e.handlers {
 			if e.orderingKey != "" {
-				lanes, names = lanes+1, names+len(h)+len(e.orderingKey)+bsonStringOverheadBytes
+				keyQueues, names = keyQueues+1, names+len(h)+len(e.orderingKey)+bsonStringOverheadBytes
 			}
 		}
-		if i > 0 && (i == maxEventsPerAppendBatch || lanes > maxKeyedDeliveriesPerAppendBatch || max(ids, names) > maxIdentifierBytesPerAppendBatch) {
+		if i > 0 && (i == maxEventsPerAppendBatch || keyQueues > maxKeyedDeliveriesPerAppendBatch || max(ids, names) > maxIdentifierBytesPerAppendBatch) {
 			return i
 		}
 	}
@@ -90,10 +90,10 @@ func countFittingInAppendBatch(entries []encodedMessage) int {
 
 // appendBatch stores the events, allocates their sequence numbers and inserts their deliveries, all in the
 // transaction. Meanwhile it checks, outside the transaction, which keys have unfinished deliveries.
-func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known handlersByStoredEvent, now time.Time) error {
+func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID, now time.Time) error {
 	txn := txnAttemptFromContext(ctx, s)
-	awaitLaneState := startAsync(func() (preAppendLaneState, error) {
-		return s.readPreAppendLaneState(withoutSession(ctx), entries, txn == nil)
+	awaitSnapshot := startAsync(func() (preAppendSnapshot, error) {
+		return s.readPreAppendSnapshot(withoutSession(ctx), entries, txn == nil)
 	})
 	fresh, err := s.writeEvents(ctx, entries, known)
 	counts := make(map[string]int64)
@@ -106,17 +106,17 @@ func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known
 	if err == nil {
 		last, err = s.allocateSequences(ctx, counts)
 	}
-	laneState, laneStateErr := awaitLaneState()
-	if err := cmp.Or(err, laneStateErr); err != nil || len(fresh) == 0 {
+	snapshot, snapshotErr := awaitSnapshot()
+	if err := cmp.Or(err, snapshotErr); err != nil || len(fresh) == 0 {
 		return err
 	}
-	if err := s.advanceLaggingCounters(ctx, last, counts, laneState.maxSequenceByKey); err != nil {
+	if err := s.advanceLaggingCounters(ctx, last, counts, snapshot.maxSequenceByKey); err != nil {
 		return err
 	}
 	for key, n := range counts {
 		last[key] -= n // now the sequence number just before the first new event
 	}
-	_, err = s.deliveries.InsertMany(ctx, buildDeliveryDocs(fresh, last, laneState, txn, now))
+	_, err = s.deliveries.InsertMany(ctx, buildDeliveryDocs(fresh, last, snapshot, txn, now))
 	return err
 }
 
@@ -135,44 +135,45 @@ func startAsync[T any](f func() (T, error)) (wait func() (T, error)) {
 	}
 }
 
-// preAppendLaneState describes the lanes (queues of one handler and key) that an append adds to. It is read
-// outside the transaction and only saves work, so stale values do not affect correctness.
-type preAppendLaneState struct {
-	lanesWithActiveDelivery map[string]bool  // "handler:key" pairs that have a pending or processing delivery
-	maxSequenceByKey        map[string]int64 // highest sequence number among the stored deliveries of each key
-	committedCounterByKey   map[string]int64 // sequence counter of each key; read only if the caller started the transaction
+// preAppendSnapshot describes what is already stored for the keys of the events being appended. It is read
+// outside the transaction. It only saves work, so stale values do not affect correctness.
+type preAppendSnapshot struct {
+	keyQueuesWithActiveDelivery map[string]bool  // "handler:key" pairs that have a pending or processing delivery
+	maxSequenceByKey            map[string]int64 // highest sequence number among the stored deliveries of each key
+	committedCounterByKey       map[string]int64 // sequence counter of each key; read only if the caller started the transaction
 }
 
-// readPreAppendLaneState reads the state of the lanes (handler and key) that the messages will join.
-// callerTxn means that the caller started the transaction, so the Store cannot know of earlier appends in it.
-func (s *Store) readPreAppendLaneState(ctx context.Context, entries []encodedMessage, callerTxn bool) (h preAppendLaneState, err error) {
-	keySet, laneSet := map[string]bool{}, map[string]bool{}
+// readPreAppendSnapshot reads what is already stored for the messages' keys. callerTxn is true if the caller
+// started the transaction. The Store does not track the appends in such a transaction, so it also reads the
+// committed sequence counters to detect them.
+func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMessage, callerTxn bool) (snapshot preAppendSnapshot, err error) {
+	keySet, keyQueueSet := map[string]bool{}, map[string]bool{}
 	for _, e := range entries {
 		for _, handler := range e.handlers {
 			if e.orderingKey != "" {
-				keySet[e.orderingKey], laneSet[laneName(handler, e.orderingKey)] = true, true
+				keySet[e.orderingKey], keyQueueSet[keyQueueName(handler, e.orderingKey)] = true, true
 			}
 		}
 	}
-	keys, lanes := slices.Sorted(maps.Keys(keySet)), slices.Sorted(maps.Keys(laneSet))
+	keys, keyQueues := slices.Sorted(maps.Keys(keySet)), slices.Sorted(maps.Keys(keyQueueSet))
 	switch {
 	case len(keys) == 0:
-		return h, nil
+		return snapshot, nil
 	case len(keys) == 1 && !callerTxn:
-		h.lanesWithActiveDelivery, h.maxSequenceByKey, err = s.readSingleKeyLaneState(ctx, keys[0], lanes)
-		return h, err
+		snapshot.keyQueuesWithActiveDelivery, snapshot.maxSequenceByKey, err = s.readSnapshotForOneKey(ctx, keys[0], keyQueues)
+		return snapshot, err
 	}
 	var errs [3]error
-	h.lanesWithActiveDelivery, errs[0] = s.findLanesWithActiveDelivery(ctx, lanes)
-	h.maxSequenceByKey, errs[1] = s.readMaxSequenceByKey(ctx, keys)
+	snapshot.keyQueuesWithActiveDelivery, errs[0] = s.findKeyQueuesWithActiveDelivery(ctx, keyQueues)
+	snapshot.maxSequenceByKey, errs[1] = s.readMaxSequenceByKey(ctx, keys)
 	if callerTxn {
-		h.committedCounterByKey, errs[2] = s.readSequenceCounters(ctx, keys)
+		snapshot.committedCounterByKey, errs[2] = s.readSequenceCounters(ctx, keys)
 	}
-	return h, errors.Join(errs[:]...)
+	return snapshot, errors.Join(errs[:]...)
 }
 
-func (s *Store) findLanesWithActiveDelivery(ctx context.Context, lanes []string) (map[string]bool, error) {
-	docs, err := s.findByFieldValues(ctx, s.deliveries, "active_lane", lanes, options.Find().SetProjection(kv("_id", 0, "active_lane", 1)))
+func (s *Store) findKeyQueuesWithActiveDelivery(ctx context.Context, keyQueues []string) (map[string]bool, error) {
+	docs, err := s.findByFieldValues(ctx, s.deliveries, "active_lane", keyQueues, options.Find().SetProjection(kv("_id", 0, "active_lane", 1)))
 	return setOf(stringFieldValues(docs, "active_lane")), err
 }
 
@@ -185,20 +186,23 @@ func (s *Store) readMaxSequenceByKey(ctx context.Context, keys []string) (map[st
 	return decodeSequencesByKey(docs), err
 }
 
-// readSingleKeyLaneState reads the busy lanes (handler and key) and the highest sequence number of one key in
-// a single command, by fetching the key's last len(lanes) deliveries. A lane counts as busy if its last
-// delivery is unfinished, or if the fetch reached its limit without finding a delivery of the lane.
-func (s *Store) readSingleKeyLaneState(ctx context.Context, key string, lanes []string) (busy map[string]bool, highest map[string]int64, err error) {
-	docs, err := s.find(ctx, s.deliveries, kv("key", key), options.Find().SetLimit(int64(len(lanes))).
+// readSnapshotForOneKey does the work of readPreAppendSnapshot in one command when all messages share a key.
+// keyQueues holds one "handler:key" name per handler, and the command fetches that many of the key's newest
+// deliveries.
+//
+// A handler's queue is busy if its newest delivery is unfinished. If the fetch hits its limit, queues that it
+// did not see are assumed to be busy. highest holds the key's highest sequence number.
+func (s *Store) readSnapshotForOneKey(ctx context.Context, key string, keyQueues []string) (busy map[string]bool, highest map[string]int64, err error) {
+	docs, err := s.find(ctx, s.deliveries, kv("key", key), options.Find().SetLimit(int64(len(keyQueues))).
 		SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("handler", 1, "sequence", 1, "finished_at", 1)))
-	busy, highest = make(map[string]bool, len(lanes)), make(map[string]int64, 1)
-	if len(docs) == len(lanes) {
-		busy = setOf(lanes)
+	busy, highest = make(map[string]bool, len(keyQueues)), make(map[string]int64, 1)
+	if len(docs) == len(keyQueues) {
+		busy = setOf(keyQueues)
 	}
 	for _, doc := range slices.Backward(docs) { // oldest first, so that each handler's newest delivery sets the final value
 		sequence, _ := doc.Lookup("sequence").AsInt64OK()
 		highest[key] = max(highest[key], sequence)
-		busy[laneName(asString(doc.Lookup("handler")), key)] = doc.Lookup("finished_at").Type == 0
+		busy[keyQueueName(asString(doc.Lookup("handler")), key)] = doc.Lookup("finished_at").Type == 0
 	}
 	return busy, highest, err
 }
@@ -245,8 +249,9 @@ func incrementCounterUpdate(by int64) bson.A {
 	return bson.A{kv("$set", kv("n", kv("$add", bson.A{from, by})))}
 }
 
-// advanceLaggingCounters raises each sequence counter that is below its key's highest stored sequence number,
-// and updates the map last to match. A counter lags only if it was deleted or damaged by hand.
+// advanceLaggingCounters repairs sequence counters that were deleted or damaged by hand. For each key, this
+// append has allocated counts[key] numbers, ending at last[key]. They must all exceed highest[key], the
+// highest number already stored. If they do not, both the counter and last[key] are raised.
 func (s *Store) advanceLaggingCounters(ctx context.Context, last, counts, highest map[string]int64) error {
 	for _, key := range slices.Sorted(maps.Keys(last)) {
 		if last[key]-counts[key] >= highest[key] {
@@ -260,13 +265,14 @@ func (s *Store) advanceLaggingCounters(ctx context.Context, last, counts, highes
 	return nil
 }
 
-// buildDeliveryDocs returns one delivery document per message and handler. A delivery is waiting if its
-// handler appears to have an unfinished delivery with the same key, and pending otherwise. last holds each
-// key's previous sequence number. The work to do after the commit is recorded in txn.
+// buildDeliveryDocs returns one delivery document per message and handler. A delivery starts as waiting if
+// its handler appears to have an unfinished delivery with the same key, and as pending otherwise. Each key's
+// sequence numbers continue after last[key]. The work to do after the commit is recorded in txn.
 //
-// The first waiting delivery of each handler and key is flagged for the periodic repair (suspect_since), in
-// case nothing was in fact ahead of it and this process crashes before making it pending.
-func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, laneState preAppendLaneState, txn *txnAttempt, now time.Time) (docs []any) {
+// A delivery may turn out to wait for nothing. It is then made pending after the commit, but this process
+// could crash first. The first waiting delivery of each handler and key therefore gets the field
+// suspect_since, which tells the periodic repair to check it.
+func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot preAppendSnapshot, txn *txnAttempt, now time.Time) (docs []any) {
 	callerTxn := txn == nil
 	if callerTxn {
 		txn = newTxnAttempt(nil)
@@ -276,15 +282,15 @@ func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, laneStat
 		if e.orderingKey != "" {
 			next[e.orderingKey]++
 		}
-		appendedBefore := callerTxn && last[e.orderingKey] != laneState.committedCounterByKey[e.orderingKey] // this transaction has already appended to the key
+		appendedBefore := callerTxn && last[e.orderingKey] != snapshot.committedCounterByKey[e.orderingKey] // this transaction has already appended to the key
 		for _, h := range e.handlers {
-			lane := laneName(h, e.orderingKey)
-			_, seen := txn.hasWaitingByAppendedLane[lane]
-			wait := lane != "" && (laneState.lanesWithActiveDelivery[lane] || appendedBefore || seen)
-			docs = append(docs, buildDeliveryDoc(e, h, lane, next[e.orderingKey], wait, wait && !txn.hasWaitingByAppendedLane[lane], now))
+			keyQueue := keyQueueName(h, e.orderingKey)
+			_, seen := txn.hasWaitingDeliveryByKeyQueue[keyQueue]
+			wait := keyQueue != "" && (snapshot.keyQueuesWithActiveDelivery[keyQueue] || appendedBefore || seen)
+			docs = append(docs, buildDeliveryDoc(e, h, keyQueue, next[e.orderingKey], wait, wait && !txn.hasWaitingDeliveryByKeyQueue[keyQueue], now))
 			txn.handlersToWakeAfterCommit[h] = true
-			if lane != "" {
-				txn.hasWaitingByAppendedLane[lane] = txn.hasWaitingByAppendedLane[lane] || wait
+			if keyQueue != "" {
+				txn.hasWaitingDeliveryByKeyQueue[keyQueue] = txn.hasWaitingDeliveryByKeyQueue[keyQueue] || wait
 			}
 			if !wait && (txn.earliestAppendedDueAt.IsZero() || e.dueAt.Before(txn.earliestAppendedDueAt)) {
 				txn.earliestAppendedDueAt = e.dueAt
@@ -294,9 +300,9 @@ func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, laneStat
 	return docs
 }
 
-func buildDeliveryDoc(e encodedMessage, handler, lane string, sequence int64, wait, flagForRepair bool, now time.Time) bson.D {
+func buildDeliveryDoc(e encodedMessage, handler, keyQueue string, sequence int64, wait, flagForRepair bool, now time.Time) bson.D {
 	doc, status := kv("_id", handler+":"+e.id, "event_id", e.id, "type", e.eventType, "handler", handler), statusPending
-	if lane != "" {
+	if keyQueue != "" {
 		doc = append(doc, kv("key", e.orderingKey, "sequence", sequence)...)
 	}
 	if wait {
@@ -305,11 +311,11 @@ func buildDeliveryDoc(e encodedMessage, handler, lane string, sequence int64, wa
 	doc = append(doc, kv("status", status, "available_at", e.dueAt, "attempts", int64(0), "requeues", int64(0))...)
 	switch {
 	case flagForRepair:
-		return append(doc, kv("waiting_lane", lane, "suspect_since", now)...)
+		return append(doc, kv("waiting_lane", keyQueue, "suspect_since", now)...)
 	case wait:
-		return append(doc, kv("waiting_lane", lane)...)
-	case lane != "":
-		return append(doc, kv("due_at", e.dueAt, "active_lane", lane)...)
+		return append(doc, kv("waiting_lane", keyQueue)...)
+	case keyQueue != "":
+		return append(doc, kv("due_at", e.dueAt, "active_lane", keyQueue)...)
 	}
 	return append(doc, kv("due_at", e.dueAt)...)
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestAppendBatchLen checks that a batch is limited by its number of events, its number of lanes and the size
+// TestAppendBatchLen checks that a batch is limited by its number of events, its number of key queues and the size
 // of its names.
 func TestAppendBatchLen(t *testing.T) {
 	t.Parallel()

@@ -56,7 +56,7 @@ type Bus struct {
 
 	pollRequests            chan struct{} // a send makes the poll loop run immediately
 	finishBatcher           runner.Batcher[queuedFinishRequest]
-	suspectedPoisonMessages runner.Suspects // deliveries that may have crashed a process; shared, because a crash kills all handlers
+	suspectedPoisonMessages runner.Suspects // deliveries that may have crashed a process; one set for all handlers, because a crash kills them all
 	completedDeliveryCount  atomic.Int64
 }
 
@@ -139,7 +139,7 @@ func (b *Bus) drainUsingFunc(ctx context.Context, drain func(context.Context, []
 		return 0, wrapErr("drain", err)
 	}
 	before := b.completedDeliveryCount.Load()
-	if err = b.store.repairFlaggedLanes(ctx); err == nil { // not rate-limited here, so that tests do not depend on timing
+	if err = b.store.repairFlaggedKeyQueues(ctx); err == nil { // repair on every Drain, not once a second, so that tests do not depend on timing
 		err = drain(ctx, subs)
 	}
 	return int(b.completedDeliveryCount.Load() - before), wrapErr("drain", err)
@@ -163,7 +163,7 @@ func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) erro
 		if !claimedAny { // any remaining due deliveries are blocked by other workers
 			return nil
 		}
-		if err := b.store.repairFlaggedLanes(ctx); err != nil { // a delivery may still be waiting although its predecessor has finished
+		if err := b.store.repairFlaggedKeyQueues(ctx); err != nil { // a delivery may still be waiting although its predecessor has finished
 			return err
 		}
 		if due, _, err := b.store.findDueHandlers(ctx, handlerIDs(subs), 0); err != nil || len(due) == 0 {

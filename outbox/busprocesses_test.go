@@ -225,10 +225,10 @@ func checkRuns(t *testing.T, db *mongo.Database, keys int) {
 	seen := map[string]bool{}
 	for _, r := range runs {
 		pids[r.PID] = true
-		lane := r.Handler + " " + r.Key
-		if id := fmt.Sprintf("%s %d", lane, r.Sequence); !seen[id] {
+		keyQueue := r.Handler + " " + r.Key
+		if id := fmt.Sprintf("%s %d", keyQueue, r.Sequence); !seen[id] {
 			seen[id] = true
-			first[lane] = append(first[lane], r.Sequence)
+			first[keyQueue] = append(first[keyQueue], r.Sequence)
 		}
 	}
 	var want []int64
@@ -236,8 +236,8 @@ func checkRuns(t *testing.T, db *mongo.Database, keys int) {
 		want = append(want, int64(i)+1)
 	}
 	require.Len(t, first, 2*keys)
-	for lane, sequences := range first {
-		require.Equal(t, want, sequences, "order of first deliveries in lane %s", lane)
+	for keyQueue, sequences := range first {
+		require.Equal(t, want, sequences, "order of first deliveries in lane %s", keyQueue)
 	}
 	effects := allDocs(t, db.Collection("effects"))
 	require.Len(t, effects, keys)

@@ -60,18 +60,18 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, erro
 	return ds, err
 }
 
-// claim implements Claim for validated options. If firstAttempts is set, deliveries that were attempted
-// before are skipped. The result more reports whether another claim would probably find due deliveries.
+// claim implements Claim for validated options. If firstAttempts is set, it skips deliveries that were
+// attempted before. It returns more = true if another claim would probably find due deliveries.
 func (s *Store) claim(ctx context.Context, opts ClaimOptions, firstAttempts bool) (_ []*Delivery, more bool, err error) {
 	if ctx, err = s.prepareNonTxnWrite(ctx); err != nil {
 		return nil, false, err
 	}
-	s.repairStalledLanesIfDue(ctx)
+	s.repairStalledKeyQueuesIfDue(ctx)
 	opts.Limit, opts.LeaseFor = cmp.Or(opts.Limit, defaultClaimLimit), cmp.Or(opts.LeaseFor, defaultLeaseDuration)
-	c := &claimCall{Store: s, opts: opts, firstAttemptsOnly: firstAttempts, lanesWithLeasedDelivery: map[string]bool{}, lockedDeliveries: &s.claimScans.stateForHandlers(opts.Handlers).lockedDeliveries}
-	c.lockedDeliveries.forgetIfSkipEnded()
+	c := &claimCall{Store: s, opts: opts, firstAttemptsOnly: firstAttempts, keyQueuesWithLeasedDelivery: map[string]bool{}, lockedDeliveries: &s.claimScans.stateForHandlers(opts.Handlers).lockedDeliveries}
+	c.lockedDeliveries.resetIfSkipPeriodEnded()
 	err = c.claimPages(ctx)
-	if err != nil && len(c.claimedDeliveries) > 0 { // a caller that got an error would ignore these deliveries until their leases expire
+	if err != nil && len(c.claimedDeliveries) > 0 { // return the deliveries without the error, or the caller would ignore them until their leases expire
 		c.cfg.Logger.Warn("outbox: claim failed partway; returning the deliveries claimed so far", "claimed", len(c.claimedDeliveries), "error", err)
 		err = nil
 	}
@@ -93,18 +93,19 @@ func (o ClaimOptions) validate() error {
 }
 
 // claimCall is the state of one call to Claim. The call selects due deliveries page by page and leases them.
-// It then reads the other deliveries with the same handler and key, and releases any that it leased out of
-// order. Leasing first ensures that of two overlapping claims, at least one sees the other's lease.
+// It then reads the other deliveries with the same handler and key, and releases any delivery that it leased
+// out of order. Because every claim writes before it reads, two concurrent claims cannot both miss each
+// other's lease.
 type claimCall struct {
 	*Store
-	opts                    ClaimOptions
-	claimedDeliveries       []*Delivery
-	lanesWithLeasedDelivery map[string]bool // "handler:key" pairs for which this call has already leased a delivery
+	opts                        ClaimOptions
+	claimedDeliveries           []*Delivery
+	keyQueuesWithLeasedDelivery map[string]bool // "handler:key" pairs for which this call has already leased a delivery
 
 	firstAttemptsOnly bool // skip deliveries that were attempted before
 
-	lockedDeliveries         *lockedDeliveryTracker
-	expiredLeaseIDsOverLimit []string // deliveries on the current page whose leases have expired but that exceed the claim's limit
+	lockedDeliveries          *lockedDeliveryTracker
+	unselectedExpiredLeaseIDs []string // deliveries with expired leases that the current page contains but that did not fit in opts.Limit
 }
 
 // claimPageResult summarizes a claim's pass over one page of due deliveries.
@@ -116,8 +117,8 @@ type claimPageResult struct {
 	skippedExpiredLeases bool // the claim checked for locks, which can take seconds, and skipped some expired leases
 }
 
-// claimPages claims due deliveries page by page, skipping those that cannot run yet. If another process won
-// deliveries that the previous claim wanted, it starts at a random offset to reduce contention.
+// claimPages claims due deliveries page by page, skipping those that cannot run yet. If the previous claim
+// lost deliveries to another process, this claim starts at a random offset to avoid competing again.
 func (c *claimCall) claimPages(ctx context.Context) error {
 	skip := 0
 	if c.lastClaimContended.Swap(false) {
@@ -134,15 +135,15 @@ func (c *claimCall) claimPages(ctx context.Context) error {
 		if p.numLostToOtherClaims > 0 {
 			c.lastClaimContended.Store(true)
 		}
-		if len(c.claimedDeliveries) == before { // the earliest deliveries may stay blocked for long, so read larger pages
+		if len(c.claimedDeliveries) == before { // this page yielded nothing; enlarge the next page to get past the blocked deliveries sooner
 			emptyPages, size = emptyPages+1, min(4*size, maxClaimPageSize)
 		}
-		more := want == maxClaimPageSize && len(c.claimedDeliveries) > before // the limit spans several pages
+		more := want == maxClaimPageSize && len(c.claimedDeliveries) > before // opts.Limit is larger than one page, so keep reading
 		switch {
 		case len(c.claimedDeliveries) == c.opts.Limit, p.skippedExpiredLeases && len(c.claimedDeliveries) > 0:
 			return nil
 		case p.isLastPage && skip > 0:
-			skip = 0 // only the deliveries skipped at the start remain
+			skip = 0 // reached the end; go back for the deliveries that the offset skipped
 		case p.isLastPage, p.numBlockedDeliveries == 0 && len(c.claimedDeliveries) > 0 && !more:
 			return nil
 		default:
@@ -162,11 +163,12 @@ func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimP
 	token := rand.Text()
 	leaseErr := c.leaseCandidates(ctx, candidates, now, token)
 	unreserve()
-	// Read the events only after leasing: until then an event can be purged or rolled back, and republished.
+	// Read the events only after leasing. Before that, an event could be purged or rolled back and then
+	// published again, and the claim would return the old payload.
 	events := func() (map[string]bson.Raw, error) {
 		return c.readEventsByID(ctx, mapSlice(candidates, func(d storedDelivery) string { return d.eventID }))
 	}
-	if leaseErr == nil { // a lease write that returned an error may still be applied, so then the events are read after verifyLeases
+	if leaseErr == nil { // read the events concurrently, unless the lease write failed: it may still be in flight, so verifyLeases must finish first
 		events = startAsync(events)
 	}
 	leased, blocked, err := c.verifyLeases(ctx, candidates, now, token, leaseErr)
@@ -185,7 +187,7 @@ func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimP
 	switch {
 	case errors.Is(leaseErr, errExpiredLeasesSkipped):
 		p.isLastPage, p.skippedExpiredLeases = false, true
-	case p.numLostToOtherClaims > 0: // if the lease write failed, the missing candidates may still be due
+	case p.numLostToOtherClaims > 0: // a failed lease write, rather than another claim, may be why some candidates were not leased
 		err = cmp.Or(err, leaseErr)
 	}
 	return p, err
@@ -226,22 +228,22 @@ func (c *claimCall) leaseIfDue(ctx context.Context, ids []string, now time.Time,
 // leasedDelivery is a delivery that the current claim has leased but not yet returned.
 type leasedDelivery struct {
 	storedDelivery
-	stateBeforeClaim storedDelivery // the document before this claim leased it
-	laneSnapshot     *laneSnapshot  // nil if the delivery has no key
+	stateBeforeClaim storedDelivery    // the document before this claim leased it
+	keyQueueSnapshot *keyQueueSnapshot // nil if the delivery has no key
 	blockedBy        deliveryBlockReason
 }
 
-// verifyLeases reads back which candidates are now leased with token. It returns them as kept if they may
-// run, or as blocked if they would break the order of their key. leaseErr is the error of the lease write; if
-// that write's outcome is unknown, this read resolves it.
+// verifyLeases reads the candidates back to learn which of them this claim has leased with token. kept holds
+// the leased deliveries that may run. blocked holds those that must wait for another delivery with the same
+// key. leaseErr is the error from the lease write, which may have been applied despite the error.
 func (c *claimCall) verifyLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string, leaseErr error) (kept, blocked []leasedDelivery, err error) {
-	if leaseErr != nil && !isOutcomeUnknown(leaseErr) && len(expiredLeaseIDs(candidates)) == 0 { // expired leases are claimed in several writes, and some may have been applied
+	if leaseErr != nil && !isOutcomeUnknown(leaseErr) && len(expiredLeaseIDs(candidates)) == 0 { // nothing was leased; with expired leases there are several writes, so one error would not prove this
 		return nil, nil, leaseErr
 	}
-	var lanes, unkeyed []string
+	var keyQueues, unkeyed []string
 	for _, d := range candidates {
-		if d.orderingLane != "" {
-			lanes = append(lanes, d.orderingLane)
+		if d.keyQueueName != "" {
+			keyQueues = append(keyQueues, d.keyQueueName)
 		} else {
 			unkeyed = append(unkeyed, d.id)
 		}
@@ -250,25 +252,25 @@ func (c *claimCall) verifyLeases(ctx context.Context, candidates []storedDeliver
 	if len(unkeyed) > 0 {
 		unkeyedFilters = append(unkeyedFilters, kv("_id", inCondition(unkeyed), "token", token))
 	}
-	views, err := c.readLanes(ctx, lanes, unkeyedFilters...)
+	snapshots, err := c.readKeyQueues(ctx, keyQueues, unkeyedFilters...)
 	if err != nil {
 		return nil, nil, err
 	}
 	found := make(map[string]storedDelivery, len(candidates))
-	for _, v := range views {
+	for _, v := range snapshots {
 		for _, d := range v.pendingOrLeased {
 			found[d.id] = d
 		}
 	}
-	delete(views, "")
+	delete(snapshots, "")
 	for _, candidate := range candidates { // preserves the order, earliest due first
-		h := leasedDelivery{storedDelivery: found[candidate.id], stateBeforeClaim: candidate, laneSnapshot: views[candidate.orderingLane]}
+		h := leasedDelivery{storedDelivery: found[candidate.id], stateBeforeClaim: candidate, keyQueueSnapshot: snapshots[candidate.keyQueueName]}
 		if h.leaseToken != token || h.status != statusProcessing {
 			continue
 		}
-		if h.laneSnapshot != nil {
-			c.lanesWithLeasedDelivery[candidate.orderingLane] = true
-			h.blockedBy = h.laneSnapshot.blockReasonFor(h.storedDelivery, now)
+		if h.keyQueueSnapshot != nil {
+			c.keyQueuesWithLeasedDelivery[candidate.keyQueueName] = true
+			h.blockedBy = h.keyQueueSnapshot.blockReasonFor(h.storedDelivery, now)
 		}
 		if h.blockedBy == notBlocked {
 			kept = append(kept, h)
@@ -283,11 +285,12 @@ func (c *claimCall) verifyLeases(ctx context.Context, candidates []storedDeliver
 	return slices.DeleteFunc(kept, func(h leasedDelivery) bool { return current[h.id].leaseToken != token }), blocked, err
 }
 
-// releaseBlockedDeliveries undoes the claim of deliveries that may not run yet, restoring any expired lease that they
-// had. A pending delivery behind an unfinished one with the same handler and key goes back to waiting.
+// releaseBlockedDeliveries undoes the claim of deliveries that may not run yet. Each gets back its previous
+// status, due time and lease token. A pending delivery becomes waiting instead if an earlier delivery with
+// the same handler and key is unfinished.
 func (c *claimCall) releaseBlockedDeliveries(ctx context.Context, blocked []leasedDelivery, now time.Time) error {
 	var models []mongo.WriteModel
-	var lanes []string
+	var keyQueues []string
 	for _, h := range blocked {
 		restore := kv("status", h.stateBeforeClaim.status, "due_at", h.stateBeforeClaim.dueAt)
 		change := kv("$inc", kv("attempts", int64(-1)))
@@ -300,7 +303,7 @@ func (c *claimCall) releaseBlockedDeliveries(ctx context.Context, blocked []leas
 			SetFilter(leasedWithTokenFilter([]string{h.id}, h.leaseToken)).SetUpdate(append(change, kv("$set", restore)...)))
 		if h.blockedBy == blockedByPredecessor && h.stateBeforeClaim.status == statusPending {
 			models = append(models, pendingToWaitingUpdate(h.id, now))
-			lanes = append(lanes, h.orderingLane)
+			keyQueues = append(keyQueues, h.keyQueueName)
 		}
 	}
 	_, err := c.updateDeliveries(ctx, models...)
@@ -308,7 +311,7 @@ func (c *claimCall) releaseBlockedDeliveries(ctx context.Context, blocked []leas
 	if err != nil {
 		return err
 	}
-	return c.unblockStalledLanes(ctx, lanes)
+	return c.unblockStalledKeyQueues(ctx, keyQueues)
 }
 
 // addLeasedToResult adds the leased deliveries and their events to the claim's result. It dead-letters deliveries
@@ -317,8 +320,8 @@ func (c *claimCall) addLeasedToResult(ctx context.Context, leased []leasedDelive
 	for _, h := range leased {
 		d := h.toDelivery()
 		d.Token, d.successorLoaded, d.claimedFromExpiredLease = h.leaseToken, true, h.stateBeforeClaim.status == statusProcessing
-		if h.laneSnapshot != nil {
-			d.successorID, d.successorDueAt = h.laneSnapshot.firstWaitingID, h.laneSnapshot.firstWaitingDueAt
+		if h.keyQueueSnapshot != nil {
+			d.successorID, d.successorDueAt = h.keyQueueSnapshot.firstWaitingID, h.keyQueueSnapshot.firstWaitingDueAt
 		}
 		if damage := d.attachEvent(events[h.eventID]); damage != "" {
 			c.cfg.Logger.Error("outbox: dead-lettering malformed delivery", "delivery", d.ID, "reason", damage)

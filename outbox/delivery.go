@@ -44,14 +44,14 @@ type Delivery struct {
 	RunningSince time.Time
 
 	claimedFromExpiredLease bool      // claimed after another worker's lease expired
-	successorLoaded         bool      // orderingLane and the successor fields are set; false if the caller built the Delivery
-	orderingLane            string    // "handler:key", or empty if the event has no key
+	successorLoaded         bool      // true once keyQueueName, successorID and successorDueAt are set; false if the caller built the Delivery
+	keyQueueName            string    // "handler:key", or empty if the event has no key
 	successorID             string    // next waiting delivery with the same handler and key, or empty if none was seen
 	successorDueAt          time.Time // when the delivery successorID becomes due
 	publishedAt             time.Time
 
 	handlerCallCount   int       // handler calls started by the bus
-	consecutiveCrashes int       // latest handler calls in a row that ended without a result; stored as "deaths"
+	consecutiveCrashes int       // how many handler calls in a row ended without a result, as in a process crash; stored as "deaths"
 	failingSince       time.Time // when the handler first returned an error; zero if it never has
 }
 
@@ -79,7 +79,7 @@ const (
 
 // storedDelivery is a decoded delivery document. Fields that are missing or have the wrong type are zero.
 type storedDelivery struct {
-	id, handlerID, eventID, eventType, orderingKey, status, leaseToken, lastError, orderingLane string
+	id, handlerID, eventID, eventType, orderingKey, status, leaseToken, lastError, keyQueueName string
 
 	sequence                                                     int64
 	attempts, requeueCount, handlerCallCount, consecutiveCrashes int64
@@ -93,7 +93,7 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	d := storedDelivery{
 		id: asString(doc.Lookup("_id")), handlerID: asString(doc.Lookup("handler")), eventID: asString(doc.Lookup("event_id")),
 		eventType: asString(doc.Lookup("type")), orderingKey: asString(doc.Lookup("key")), status: asString(doc.Lookup("status")),
-		leaseToken: asString(doc.Lookup("token")), lastError: asString(doc.Lookup("last_error")), orderingLane: asString(doc.Lookup("active_lane")),
+		leaseToken: asString(doc.Lookup("token")), lastError: asString(doc.Lookup("last_error")), keyQueueName: asString(doc.Lookup("active_lane")),
 		availableAt: asTime(doc.Lookup("available_at")), dueAt: asTime(doc.Lookup("due_at")), rawID: doc.Lookup("_id"),
 	}
 	var hasSequence, hasAttempts bool
@@ -101,11 +101,11 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	d.attempts, hasAttempts = doc.Lookup("attempts").AsInt64OK()
 	d.requeueCount, _ = doc.Lookup("requeues").AsInt64OK()
 	d.handlerCallCount, _ = doc.Lookup("runs").AsInt64OK()
-	if d.attempts > 1 { // on a first attempt these fields are stale: earlier releases do not clear them on requeue
+	if d.attempts > 1 { // ignore these fields on a first attempt, because Requeue in earlier releases left old values in them
 		d.consecutiveCrashes, _ = doc.Lookup("deaths").AsInt64OK()
 		d.failingSince = asTime(doc.Lookup("failing_since"))
 	}
-	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 { // if no attempt has failed, stuck_at may be left over from before a requeue
+	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 { // read stuck_at only if an attempt has failed; otherwise it may be left over from before a requeue
 		d.stuckSince = asTime(doc.Lookup("stuck_at"))
 	}
 	active := doc.Lookup("active_lane").Type != 0
@@ -117,7 +117,7 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 		d.malformedReason = "_id is not made of handler and event_id"
 	case keyed && (d.orderingKey == "" || !hasSequence):
 		d.malformedReason = "key or sequence cannot be read"
-	case active && d.orderingLane != laneName(d.handlerID, d.orderingKey):
+	case active && d.keyQueueName != keyQueueName(d.handlerID, d.orderingKey):
 		d.malformedReason = "active_lane is not made of handler and key"
 	case doc.Lookup("attempts").Type != 0 && (!hasAttempts || d.attempts < 0 || d.attempts > math.MaxInt32):
 		d.malformedReason = "attempts is no number of attempts"
@@ -130,7 +130,7 @@ func (d storedDelivery) toDelivery() *Delivery {
 	out := &Delivery{
 		ID: d.id, Handler: d.handlerID, Status: d.status, LastError: d.lastError,
 		Message:  Message{ID: d.eventID, Type: d.eventType, Key: d.orderingKey, NotBefore: d.availableAt},
-		Sequence: d.sequence, Attempt: int(d.attempts), DueAt: d.dueAt, StuckSince: d.stuckSince, orderingLane: laneName(d.handlerID, d.orderingKey),
+		Sequence: d.sequence, Attempt: int(d.attempts), DueAt: d.dueAt, StuckSince: d.stuckSince, keyQueueName: keyQueueName(d.handlerID, d.orderingKey),
 		handlerCallCount: int(d.handlerCallCount), consecutiveCrashes: int(d.consecutiveCrashes), failingSince: d.failingSince,
 	}
 	if d.status == statusProcessing {

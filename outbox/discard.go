@@ -20,8 +20,9 @@ func (s *Store) Discard(ctx context.Context, deliveryIDs ...string) (int, error)
 	return s.applyInBatches(ctx, "discard", deliveryIDs, s.discardBatch)
 }
 
-// discardBatch marks dead letters as completed. It removes the lease token, so that a late Complete by the
-// former lease holder does not mistake the status for its own write. No later delivery needs to be unblocked.
+// discardBatch marks dead letters as completed. It also removes their lease tokens. Otherwise a late Complete
+// with the old token would see "completed" and report success. Dead letters block no other deliveries, so
+// there is nothing to unblock.
 func (s *Store) discardBatch(ctx context.Context, ids []string) (int, error) {
 	reason := kv("$cond", bson.A{isStringExpr("$last_error"), kv("$concat", bson.A{"discarded: ", "$last_error"}), "discarded"})
 	return s.updateDeadLetters(ctx, "discard", ids, bson.A{

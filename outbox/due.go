@@ -13,11 +13,11 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// findDueHandlers returns the handlers that have a due delivery. next is the earliest due time of the other
-// handlers' deliveries, but no later than the duration within from now. It reads one index key per handler.
-func (s *Store) findDueHandlers(ctx context.Context, handlers []string, within time.Duration) (due []string, next time.Time, err error) {
+// findDueHandlers returns the handlers that have a due delivery. It also returns when the next delivery of
+// any other handler becomes due, capped at now plus lookahead. It reads one index key per handler.
+func (s *Store) findDueHandlers(ctx context.Context, handlers []string, lookahead time.Duration) (due []string, next time.Time, err error) {
 	now := s.now()
-	next = now.Add(within)
+	next = now.Add(lookahead)
 	for chunk := range slices.Chunk(handlers, 500) { // a pipeline has at most 1,000 stages
 		docs, err := s.aggregateDeliveries(ctx, mapSlice(chunk, func(h string) bson.A {
 			return bson.A{
@@ -49,7 +49,7 @@ func (c *claimCall) selectCandidates(ctx context.Context, now time.Time, skip, s
 	case <-ctx.Done():
 		return nil, p, nil, ctx.Err()
 	}
-	reserved, from := scan.beginScan(c.wallClock(), now) // must precede the read, which may still return deliveries that other claims are leasing
+	reserved, from := scan.beginScan(c.wallClock(), now) // call this before the read, or a delivery that another claim leases in between would look both due and unreserved
 	size += len(reserved)
 	due, err := c.scanDue(ctx, scan, from, now, skip, size)
 	if err != nil {
@@ -62,15 +62,16 @@ func (c *claimCall) selectCandidates(ctx context.Context, now time.Time, skip, s
 		return nil, p, nil, err
 	}
 	p.numBlockedDeliveries = len(due) - len(chosen)
-	c.expiredLeaseIDsOverLimit = nil
+	c.unselectedExpiredLeaseIDs = nil
 	if len(chosen) > want {
-		chosen, c.expiredLeaseIDsOverLimit, p.isLastPage = chosen[:want], expiredLeaseIDs(chosen[want:]), false
+		chosen, c.unselectedExpiredLeaseIDs, p.isLastPage = chosen[:want], expiredLeaseIDs(chosen[want:]), false
 	}
 	return chosen, p, scan.reserveCandidates(chosen), nil
 }
 
-// scanDue returns up to want due deliveries of the claim's handlers, earliest first, and records where the
-// next scan can start. It starts at the due time from, and rescans the whole index if that finds too few.
+// scanDue returns up to want due deliveries of the claim's handlers, earliest first. To save time, it first
+// skips the part of the index before the time from. If it finds too few deliveries, it scans the whole index.
+// It records in scan where the next scan can start.
 func (c *claimCall) scanDue(ctx context.Context, scan *claimScanState, from, now time.Time, skip, want int) (due []storedDelivery, err error) {
 	read := func(from time.Time) {
 		when := kv("$lte", now)
@@ -83,7 +84,7 @@ func (c *claimCall) scanDue(ctx context.Context, scan *claimScanState, from, now
 		read(time.Time{})
 	}
 	switch {
-	case c.firstAttemptsOnly: // this scan filtered out retries, which may be due earlier, so it must not move the next scan's start
+	case c.firstAttemptsOnly: // leave the next scan's start unchanged: this scan ignored retries, which may be due earlier
 	case err != nil || len(due) <= want: // the scan failed or reached the end, so the next one starts from the beginning
 		scan.setScanStart(time.Time{})
 	case skip == 0:
@@ -115,11 +116,14 @@ func (c *claimCall) readDuePage(ctx context.Context, when bson.D, skip, limit in
 	return due[min(drop, len(due)):min(drop+limit, len(due))], nil
 }
 
-// selectClaimable keeps the earliest delivery of each handler and key, and dead-letters damaged deliveries.
-// It also drops an expired or requeued delivery if another delivery of its key blocks it. Ordering does not
-// depend on that early check, which only avoids leasing and releasing the same blocked delivery repeatedly.
+// selectClaimable returns the due deliveries that are worth leasing: at most one per handler and key, the
+// earliest. It dead-letters damaged deliveries.
+//
+// A delivery that was requeued or whose lease expired may be blocked by another delivery with the same key.
+// Such a delivery is left out, so that claims do not lease and release it over and over. This is only an
+// optimization; verifyLeases enforces the order.
 func (c *claimCall) selectClaimable(ctx context.Context, due []storedDelivery, now time.Time) ([]storedDelivery, error) {
-	groupOf := func(d storedDelivery) string { return cmp.Or(d.orderingLane, "\x00"+d.id) } // a delivery without a key forms its own group
+	groupOf := func(d storedDelivery) string { return cmp.Or(d.keyQueueName, "\x00"+d.id) } // a delivery without a key forms its own group
 	lowest := make(map[string]storedDelivery, len(due))
 	for _, d := range due {
 		if d.malformedReason != "" {
@@ -130,33 +134,35 @@ func (c *claimCall) selectClaimable(ctx context.Context, due []storedDelivery, n
 		}
 		first, exists := lowest[groupOf(d)]
 		locked := d.status == statusProcessing && c.lockedDeliveries.shouldSkip(d.id)
-		if !locked && !c.lanesWithLeasedDelivery[d.orderingLane] && (!exists || d.sequence <= first.sequence) {
+		if !locked && !c.keyQueuesWithLeasedDelivery[d.keyQueueName] && (!exists || d.sequence <= first.sequence) {
 			lowest[groupOf(d)] = d
 		}
 	}
-	var lanesToCheck []string
+	var keyQueuesToCheck []string
 	for _, d := range lowest {
-		if d.orderingLane != "" && (d.status == statusProcessing || d.requeueCount > 0) {
-			lanesToCheck = append(lanesToCheck, d.orderingLane)
+		if d.keyQueueName != "" && (d.status == statusProcessing || d.requeueCount > 0) {
+			keyQueuesToCheck = append(keyQueuesToCheck, d.keyQueueName)
 		}
 	}
-	views, err := c.readLanes(ctx, lanesToCheck)
+	snapshots, err := c.readKeyQueues(ctx, keyQueuesToCheck)
 	return slices.DeleteFunc(due, func(d storedDelivery) bool {
-		v := views[d.orderingLane]
+		v := snapshots[d.keyQueueName]
 		return d.malformedReason != "" || lowest[groupOf(d)].id != d.id || v != nil && v.blockReasonFor(d, now) != notBlocked
 	}), err
 }
 
-// claimScanRegistry remembers, for each set of handlers, the due time at which claims can start scanning the
-// index. Finished deliveries leave deleted keys at the start of the index, which the server steps over for
-// minutes. Under load, each scan from the very start would therefore be slower than the last.
+// claimScanRegistry lets claims skip the start of the index on due times. Finished deliveries leave deleted
+// index entries there, and the server keeps stepping over them for minutes. Under load, each full scan would
+// be slower than the last. The registry therefore remembers, for each set of handlers, the due time at which
+// a scan can start.
 type claimScanRegistry struct {
 	mu                sync.Mutex
 	stateByHandlerSet map[string]*claimScanState // keyed by the joined handler IDs
 }
 
-// claimScanState is shared by this process's claims for one set of handlers. The claims select deliveries one
-// at a time and skip each other's selections; otherwise all would compete for the earliest deliveries.
+// claimScanState is shared by this process's claims for one set of handlers. The claims take turns selecting
+// deliveries, and skip those that another claim has selected. Otherwise all of them would compete for the
+// earliest deliveries.
 type claimScanState struct {
 	selectionSemaphore chan struct{} // semaphore held while a claim selects candidates
 	lockedDeliveries   lockedDeliveryTracker
@@ -167,14 +173,14 @@ type claimScanState struct {
 	earliestDueAtWrittenSinceScan time.Time       // earliest due time that this process has written since the last scan began
 	lastFullScanAt                time.Time       // when a claim last scanned from the start of the index
 
-	rateWindowStart                        time.Time // start of the current one-minute counting window
-	selectedInWindow, selectedInPrevWindow int       // deliveries selected in the current and previous window
+	currentMinuteStart                           time.Time // start of the current minute in which selected deliveries are counted, to estimate the load
+	numSelectedThisMinute, numSelectedLastMinute int       // deliveries that claims selected in the current and the previous minute
 }
 
 const (
-	fullIndexScanInterval            = time.Second // a scan that skips the start of the index can miss deliveries that other processes make due
-	scanStartSafetyMargin            = time.Second // scans start at least this far in the past, because a slow transaction adds deliveries with past due times
-	minClaimsPerMinuteForPartialScan = 1000        // below this rate, too few deleted index keys build up to slow down a full scan
+	fullIndexScanInterval            = time.Second // how often a claim scans the whole index; a partial scan can miss deliveries that other processes make due
+	scanStartSafetyMargin            = time.Second // scans start at least this far in the past, because a slow transaction commits deliveries that are already overdue
+	minClaimsPerMinuteForPartialScan = 1000        // below this rate every scan is a full scan, because few deleted index entries build up to slow it down
 	maxCachedScanStates              = 1000        // limits how many distinct sets of handlers are remembered
 )
 
@@ -200,10 +206,10 @@ func (m *claimScanState) beginScan(wallTime, now time.Time) (reserved map[string
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.earliestDueAtWrittenSinceScan = now
-	if wallTime.Sub(m.rateWindowStart) >= time.Minute {
-		m.rateWindowStart, m.selectedInWindow, m.selectedInPrevWindow = wallTime, 0, m.selectedInWindow
+	if wallTime.Sub(m.currentMinuteStart) >= time.Minute {
+		m.currentMinuteStart, m.numSelectedThisMinute, m.numSelectedLastMinute = wallTime, 0, m.numSelectedThisMinute
 	}
-	if wallTime.Sub(m.lastFullScanAt) >= fullIndexScanInterval || max(m.selectedInWindow, m.selectedInPrevWindow) < minClaimsPerMinuteForPartialScan {
+	if wallTime.Sub(m.lastFullScanAt) >= fullIndexScanInterval || max(m.numSelectedThisMinute, m.numSelectedLastMinute) < minClaimsPerMinuteForPartialScan {
 		m.lastFullScanAt, m.scanStartDueAt = wallTime, time.Time{}
 	}
 	return maps.Clone(m.idsBeingLeased), m.scanStartDueAt
@@ -220,7 +226,7 @@ func (m *claimScanState) setScanStart(first time.Time) {
 func (m *claimScanState) reserveCandidates(candidates []storedDelivery) (unreserve func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.selectedInWindow += len(candidates)
+	m.numSelectedThisMinute += len(candidates)
 	for _, d := range candidates {
 		m.idsBeingLeased[d.id] = true
 	}
@@ -233,8 +239,9 @@ func (m *claimScanState) reserveCandidates(candidates []storedDelivery) (unreser
 	}
 }
 
-// rewindScanStarts makes later claims start scanning early enough to find deliveries that this process has
-// made due at the given times. A zero time means that the due time is unknown.
+// rewindScanStarts is called after this process makes deliveries due at the given times. It moves the start
+// of later index scans back, so that claims do not skip those deliveries. A zero time stands for an unknown
+// due time.
 func (f *claimScanRegistry) rewindScanStarts(dues ...time.Time) {
 	if len(dues) == 0 {
 		return

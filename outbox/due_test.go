@@ -207,8 +207,8 @@ func TestConcurrentClaimersDeliverAllInOrder(t *testing.T) {
 			}
 			mu.Lock()
 			for _, d := range ds {
-				lane := d.Handler + ":" + d.Message.Key
-				order[lane] = append(order[lane], d.ID)
+				keyQueue := d.Handler + ":" + d.Message.Key
+				order[keyQueue] = append(order[keyQueue], d.ID)
 			}
 			left -= len(ds)
 			done := left <= 0
@@ -223,9 +223,9 @@ func TestConcurrentClaimersDeliverAllInOrder(t *testing.T) {
 		}
 	})
 	require.Len(t, order, 2*keys)
-	for lane, ids := range order {
-		require.Len(t, ids, each, lane)
-		require.True(t, slices.IsSorted(ids), "%s: %v", lane, ids)
+	for keyQueue, ids := range order {
+		require.Len(t, ids, each, keyQueue)
+		require.True(t, slices.IsSorted(ids), "%s: %v", keyQueue, ids)
 	}
 }
 

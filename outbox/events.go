@@ -14,21 +14,21 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// maxEventsForUpsert is the size of the largest append that detects duplicate events with upserts. Larger
+// maxEventsToAppendByUpsert is the size of the largest append that detects duplicate events with upserts. Larger
 // appends query for duplicates before writing.
-const maxEventsForUpsert = 64
+const maxEventsToAppendByUpsert = 64
 
-// handlersByStoredEvent maps the IDs of already stored events to their handler IDs.
-type handlersByStoredEvent map[string][]string
+// handlerIDsByEventID maps the IDs of already stored events to their handler IDs.
+type handlerIDsByEventID map[string][]string
 
-// prefetchStoredEvents finds the messages whose events are already stored, before anything is written. It
-// returns nil if upserts can detect them instead, which requires a few messages that fit in one command and
-// include no conflicting duplicates.
-func (s *Store) prefetchStoredEvents(ctx context.Context, entries []encodedMessage) (handlersByStoredEvent, error) {
-	if len(entries) <= maxEventsForUpsert && countFittingInAppendBatch(entries) == len(entries) && !slices.ContainsFunc(entries, encodedMessage.hasConflictingDuplicates) {
+// prefetchStoredEvents looks up which of the messages' events are already stored, before anything is written.
+// It returns nil without a lookup if upserts can detect the stored events instead. Upserts are used for a
+// small append that fits in one command, unless two of its messages have the same ID but different contents.
+func (s *Store) prefetchStoredEvents(ctx context.Context, entries []encodedMessage) (handlerIDsByEventID, error) {
+	if len(entries) <= maxEventsToAppendByUpsert && countFittingInAppendBatch(entries) == len(entries) && !slices.ContainsFunc(entries, encodedMessage.hasConflictingDuplicates) {
 		return nil, nil
 	}
-	all := handlersByStoredEvent{}
+	all := handlerIDsByEventID{}
 	for len(entries) > 0 {
 		n := countFittingInAppendBatch(entries)
 		known, err := s.readAndCheckStoredEvents(ctx, entries[:n])
@@ -43,7 +43,7 @@ func (s *Store) prefetchStoredEvents(ctx context.Context, entries []encodedMessa
 
 // writeEvents stores the new events and returns the messages that still need deliveries. A duplicate key
 // error cannot occur: if a concurrent transaction stored the same event, the server reports a write conflict.
-func (s *Store) writeEvents(ctx context.Context, entries []encodedMessage, known handlersByStoredEvent) (fresh []encodedMessage, err error) {
+func (s *Store) writeEvents(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID) (fresh []encodedMessage, err error) {
 	if known != nil {
 		err = s.insertNewEvents(ctx, entries, known)
 	} else {
@@ -55,9 +55,10 @@ func (s *Store) writeEvents(ctx context.Context, entries []encodedMessage, known
 	return s.addMissingHandlers(ctx, entries, known)
 }
 
-// upsertEvents stores the new events and returns those that already existed. If a message conflicts with a
-// stored event, it deletes the new events again, because the caller may ignore the error and commit.
-func (s *Store) upsertEvents(ctx context.Context, entries []encodedMessage) (handlersByStoredEvent, error) {
+// upsertEvents stores the new events and returns those that already existed. It fails if a message conflicts
+// with the stored event that has its ID. It then deletes the events that it has just inserted, because the
+// caller might ignore the error and commit.
+func (s *Store) upsertEvents(ctx context.Context, entries []encodedMessage) (handlerIDsByEventID, error) {
 	models := mapSlice(entries, func(e encodedMessage) mongo.WriteModel {
 		return mongo.NewUpdateOneModel().SetUpsert(true).SetFilter(kv("_id", e.id)).SetUpdate(kv("$setOnInsert", e.eventDoc))
 	})
@@ -83,7 +84,7 @@ func (s *Store) upsertEvents(ctx context.Context, entries []encodedMessage) (han
 	return known, err
 }
 
-func (s *Store) insertNewEvents(ctx context.Context, entries []encodedMessage, known handlersByStoredEvent) error {
+func (s *Store) insertNewEvents(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID) error {
 	var docs []any
 	for _, e := range entries {
 		if _, exists := known[e.id]; !exists {
@@ -99,13 +100,13 @@ func (s *Store) insertNewEvents(ctx context.Context, entries []encodedMessage, k
 
 // readAndCheckStoredEvents returns the messages' events that are already stored. It returns an error if a
 // message conflicts with the event that has its ID, or would make that event too large.
-func (s *Store) readAndCheckStoredEvents(ctx context.Context, entries []encodedMessage) (handlersByStoredEvent, error) {
+func (s *Store) readAndCheckStoredEvents(ctx context.Context, entries []encodedMessage) (handlerIDsByEventID, error) {
 	docs, err := s.find(ctx, s.events, kv("_id", inCondition(mapSlice(entries, func(e encodedMessage) string { return e.id }))),
 		options.Find().SetProjection(kv("type", 1, "key", 1, "payload", 1, "handlers", 1, "size", kv("$bsonSize", "$$ROOT"))))
 	if err != nil {
 		return nil, err
 	}
-	known, events := make(handlersByStoredEvent, len(docs)), indexDocsByID(docs)
+	known, events := make(handlerIDsByEventID, len(docs)), indexDocsByID(docs)
 	for _, e := range entries {
 		event, stored := events[e.id]
 		if stored {
@@ -120,9 +121,13 @@ func (s *Store) readAndCheckStoredEvents(ctx context.Context, entries []encodedM
 	return known, nil
 }
 
-// checkDuplicates returns an error if a message merged into e conflicts with event, which has the same ID and
-// is already addressed to handlers. A different payload, such as a new timestamp in a retried publish, is
-// tolerated unless e is strict or adds a handler, which would receive a payload never published to it.
+// checkDuplicates compares the messages in e with event, the existing event document with the same ID.
+// handlers lists the handlers that the event already has. stored is false if the event comes from the same
+// Append call.
+//
+// A different type or key is an error. A different payload is normally only logged, because a retried publish
+// may contain a new timestamp. It is an error if e.rejectPayloadMismatch is set. It is also an error if the
+// message adds a handler, because that handler would receive the old payload.
 func (s *Store) checkDuplicates(e encodedMessage, event bson.Raw, stored bool, handlers []string) error {
 	addressed, skipped := setOf(handlers), false
 	for _, m := range e.originalMessages() {
@@ -167,9 +172,10 @@ func checkEventSizeAfterMerge(e encodedMessage, event bson.Raw, handlers []strin
 	return nil
 }
 
-// addMissingHandlers adds new handlers to already stored events, and returns the messages with only the
-// handlers that have no delivery yet. The write also makes a concurrent purge of the event conflict.
-func (s *Store) addMissingHandlers(ctx context.Context, entries []encodedMessage, known handlersByStoredEvent) (fresh []encodedMessage, err error) {
+// addMissingHandlers adds the messages' new handlers to events that are already stored. It returns the
+// messages that need deliveries, each reduced to the handlers that have none yet. Writing to an event also
+// causes a write conflict with any transaction that is purging the event.
+func (s *Store) addMissingHandlers(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID) (fresh []encodedMessage, err error) {
 	var models []mongo.WriteModel
 	for _, e := range entries {
 		if existing, exists := known[e.id]; exists {

@@ -43,9 +43,9 @@ func (b *bundle) populate(t testing.TB) {
 	}
 	for i := range 2_000 {
 		handler, key := []string{"h", "g"}[i%2], fmt.Sprintf("k-%d", i)
-		lane := handler + ":" + key
-		add("a-"+key, handler, key, 1, "status", "pending", "due_at", now.Add(time.Duration(i)*time.Millisecond), "active_lane", lane)
-		add("b-"+key, handler, key, 2, "status", "waiting", "waiting_lane", lane)
+		keyQueue := handler + ":" + key
+		add("a-"+key, handler, key, 1, "status", "pending", "due_at", now.Add(time.Duration(i)*time.Millisecond), "active_lane", keyQueue)
+		add("b-"+key, handler, key, 2, "status", "waiting", "waiting_lane", keyQueue)
 		keys = append(keys, kv("_id", key, "n", int64(2)))
 	}
 	for coll, docs := range map[*mongo.Collection][]any{b.events: events, b.deliveries: deliveries, b.keys: keys} {
@@ -113,7 +113,7 @@ func checkQueryPlans(t *testing.T, opts *options.ClientOptions) {
 		slack int64 // keys or documents that a command may examine beyond twice its result
 		do    func() error
 	}{
-		{"Claim with repair and sweep", 6000, func() error { held = claim("h"); return nil }}, // the sweep reads a page of 1,000 lanes
+		{"Claim with repair and sweep", 6000, func() error { held = claim("h"); return nil }}, // the sweep reads a page of 1,000 key queues
 		{"Claim", 60, func() error { held = claim("h"); return nil }},
 		{"Claim for two handlers", 60, func() error { held = append(held, claim("h", "g")...); return nil }},
 		{"Complete", 60, func() error { return s.Complete(ctx, next(), next(), next()) }},

@@ -24,7 +24,7 @@ func (b *Bus) StopPollingWhenIdle() { b.minIdlePollInterval = time.Hour }
 
 // SwapCommitGrace sets how long a commit continues after its ctx has ended, and returns the former value.
 func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
-	s.commitGracePeriod, d = d, s.commitGracePeriod
+	s.commitWaitAfterCtxDone, d = d, s.commitWaitAfterCtxDone
 	return d
 }
 

@@ -31,12 +31,12 @@ import (
 // has no ID or token, and ErrOutsideTransaction if ctx has a session without an open transaction. Returns
 // ErrUnknownOutcome if the write could not be confirmed; call Complete again with the same deliveries.
 func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
-	fs := make([]finishRequest, 0, len(ds))
+	requests := make([]finishRequest, 0, len(ds))
 	for i, d := range ds {
 		if err := d.validate(); err != nil {
 			return prefixValidationField(fmt.Sprintf("Delivery[%d].", i), err)
 		}
-		fs = append(fs, finishRequest{delivery: d, finalStatus: statusCompleted})
+		requests = append(requests, finishRequest{delivery: d, finalStatus: statusCompleted})
 	}
 	if err := s.requireValidClock(); err != nil {
 		return err
@@ -44,13 +44,13 @@ func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
 	defer s.lockSession(ctx)()
 	inTxn, err := s.inTransaction(ctx)
 	switch {
-	case err != nil || len(fs) == 0:
+	case err != nil || len(requests) == 0:
 		return err
 	case inTxn:
-		return wrapErr("complete", s.completeInTxn(ctx, fs))
+		return wrapErr("complete", s.completeInTxn(ctx, requests))
 	}
 	var lost []string
-	for chunk := range slices.Chunk(fs, maxDeliveriesPerCommand) {
+	for chunk := range slices.Chunk(requests, maxDeliveriesPerCommand) {
 		var lostErr *mongostore.LeaseLostError
 		if err := s.finishDeliveries(ctx, chunk); errors.As(err, &lostErr) {
 			lost = append(lost, lostErr.IDs...)
@@ -99,19 +99,22 @@ type finishRequest struct {
 }
 
 const (
-	resolveOutcomeTimeout   = 2 * time.Second // how long a write is resent, and how long its outcome is still checked after ctx is done
+	resolveOutcomeTimeout   = 2 * time.Second // time allowed for learning whether a write was applied: limits both the resending and any check after ctx is done
 	maxDeliveriesPerCommand = 1000
 )
 
-// finishDeliveries completes or dead-letters deliveries, and makes the next delivery of each key pending, in
-// one command. The next deliveries are updated first in case the server crashes in between: making one
-// pending too early is harmless, whereas leaving it waiting stalls its key until the periodic repair.
-func (s *Store) finishDeliveries(ctx context.Context, fs []finishRequest) error {
-	if err := s.loadSuccessors(ctx, fs); err != nil {
+// finishDeliveries completes or dead-letters deliveries. The same command makes the next delivery of each key
+// pending.
+//
+// The next deliveries are updated first, in case the server crashes partway through the command. A delivery
+// that becomes pending too early is harmless. A delivery that is left waiting stalls its key until the
+// periodic repair.
+func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) error {
+	if err := s.loadSuccessors(ctx, requests); err != nil {
 		return err
 	}
-	defer s.rewindScansForSuccessors(fs) // even after an error, because the write may have been applied
-	remaining, lost := fs, []string(nil)
+	defer s.rewindScansForSuccessors(requests) // even after an error, because the write may have been applied
+	remaining, lost := requests, []string(nil)
 	for try, began := 0, time.Now(); len(remaining) > 0; try++ {
 		next := successorIDs(remaining)
 		matched, err := s.updateDeliveries(ctx, append(waitingToPendingUpdates(next), s.buildFinishUpdates(remaining)...)...)
@@ -135,13 +138,13 @@ func (s *Store) finishDeliveries(ctx context.Context, fs []finishRequest) error 
 			return unknownOutcomeError("finish deliveries", cmp.Or(err, errors.New("update did not match deliveries that are still leased")), ctx.Err())
 		}
 	}
-	s.promoteSuccessorsAddedSinceClaim(ctx, fs)
+	s.promoteSuccessorsAddedSinceClaim(ctx, requests)
 	return leaseLostError(lost...)
 }
 
 // loadSuccessors finds the next waiting delivery of the same key for each Delivery not obtained from Claim.
-func (s *Store) loadSuccessors(ctx context.Context, fs []finishRequest) error {
-	unknown := slices.DeleteFunc(slices.Clone(fs), func(f finishRequest) bool { return f.delivery.successorLoaded })
+func (s *Store) loadSuccessors(ctx context.Context, requests []finishRequest) error {
+	unknown := slices.DeleteFunc(slices.Clone(requests), func(f finishRequest) bool { return f.delivery.successorLoaded })
 	if len(unknown) == 0 {
 		return nil
 	}
@@ -149,19 +152,19 @@ func (s *Store) loadSuccessors(ctx context.Context, fs []finishRequest) error {
 	if err != nil {
 		return err
 	}
-	lanes := make(map[string]string, len(docs))
+	keyQueues := make(map[string]string, len(docs))
 	for _, doc := range docs {
-		if lane := asString(doc.Lookup("active_lane")); lane != "" {
-			lanes[asString(doc.Lookup("_id"))] = lane
+		if keyQueue := asString(doc.Lookup("active_lane")); keyQueue != "" {
+			keyQueues[asString(doc.Lookup("_id"))] = keyQueue
 		}
 	}
-	views, err := s.readLanes(ctx, slices.Collect(maps.Values(lanes)))
+	snapshots, err := s.readKeyQueues(ctx, slices.Collect(maps.Values(keyQueues)))
 	if err != nil {
 		return err
 	}
 	for _, f := range unknown {
-		f.delivery.successorLoaded, f.delivery.orderingLane = true, lanes[f.delivery.ID]
-		if v := views[f.delivery.orderingLane]; v != nil {
+		f.delivery.successorLoaded, f.delivery.keyQueueName = true, keyQueues[f.delivery.ID]
+		if v := snapshots[f.delivery.keyQueueName]; v != nil {
 			f.delivery.successorID, f.delivery.successorDueAt = v.firstWaitingID, v.firstWaitingDueAt
 		}
 	}
@@ -170,8 +173,8 @@ func (s *Store) loadSuccessors(ctx context.Context, fs []finishRequest) error {
 
 func (f finishRequest) deliveryID() string { return f.delivery.ID }
 
-func successorIDs(fs []finishRequest) (ids []string) {
-	for _, f := range fs {
+func successorIDs(requests []finishRequest) (ids []string) {
+	for _, f := range requests {
 		if f.delivery.successorID != "" {
 			ids = append(ids, f.delivery.successorID)
 		}
@@ -179,20 +182,22 @@ func successorIDs(fs []finishRequest) (ids []string) {
 	return ids
 }
 
-// rewindScansForSuccessors makes claims scan far enough back to find the deliveries that fs unblocks.
-func (s *Store) rewindScansForSuccessors(fs []finishRequest) {
-	for _, f := range fs {
+// rewindScansForSuccessors moves the start of the claims' index scans back, so that claims find the
+// deliveries that were waiting behind the finished ones.
+func (s *Store) rewindScansForSuccessors(requests []finishRequest) {
+	for _, f := range requests {
 		if f.delivery.successorID != "" {
 			s.claimScans.rewindScanStarts(f.delivery.successorDueAt)
 		}
 	}
 }
 
-// buildFinishUpdates returns the updates that complete or dead-letter fs, grouped by token, status and cause.
-func (s *Store) buildFinishUpdates(fs []finishRequest) (models []mongo.WriteModel) {
+// buildFinishUpdates returns the updates that complete or dead-letter deliveries, grouped by token,
+// status and cause.
+func (s *Store) buildFinishUpdates(requests []finishRequest) (models []mongo.WriteModel) {
 	type kind struct{ token, status, cause string }
 	groups := make(map[kind][]string)
-	for _, f := range fs {
+	for _, f := range requests {
 		k := kind{f.delivery.Token, f.finalStatus, f.errorText}
 		groups[k] = append(groups[k], f.delivery.ID)
 	}
@@ -211,9 +216,9 @@ func (s *Store) buildFinishUpdates(fs []finishRequest) (models []mongo.WriteMode
 
 // resolveFinishOutcome rereads deliveries after the write to finish them returned writeErr. It returns those
 // that are still leased and need the write again, and the IDs of those lost to another worker.
-func (s *Store) resolveFinishOutcome(ctx context.Context, fs []finishRequest, writeErr error) (stillLeased []finishRequest, lost []string, err error) {
-	current, err := s.rereadDeliveries(ctx, mapSlice(fs, finishRequest.deliveryID), writeErr)
-	for _, f := range fs {
+func (s *Store) resolveFinishOutcome(ctx context.Context, requests []finishRequest, writeErr error) (stillLeased []finishRequest, lost []string, err error) {
+	current, err := s.rereadDeliveries(ctx, mapSlice(requests, finishRequest.deliveryID), writeErr)
+	for _, f := range requests {
 		switch doc := current[f.delivery.ID]; {
 		case doc.leaseToken == f.delivery.Token && doc.status == f.finalStatus:
 		case doc.leaseToken == f.delivery.Token && doc.status == statusProcessing:
@@ -225,46 +230,48 @@ func (s *Store) resolveFinishOutcome(ctx context.Context, fs []finishRequest, wr
 	return stillLeased, lost, err
 }
 
-// promoteSuccessorsAddedSinceClaim unblocks deliveries that were queued behind fs after fs was claimed.
-func (s *Store) promoteSuccessorsAddedSinceClaim(ctx context.Context, fs []finishRequest) {
-	lanes := make(map[string]bool)
-	for _, f := range fs {
-		if f.delivery.orderingLane != "" && f.delivery.successorID == "" {
-			lanes[f.delivery.orderingLane] = true
+// promoteSuccessorsAddedSinceClaim handles finished deliveries that had nothing waiting behind them when they
+// were claimed. If a delivery with the same handler and key has been appended since, it becomes pending.
+func (s *Store) promoteSuccessorsAddedSinceClaim(ctx context.Context, requests []finishRequest) {
+	keyQueues := make(map[string]bool)
+	for _, f := range requests {
+		if f.delivery.keyQueueName != "" && f.delivery.successorID == "" {
+			keyQueues[f.delivery.keyQueueName] = true
 		}
 	}
 	ctx, cancel := withCleanupGracePeriod(ctx) // the deliveries are finished, so a cancellation must not leave the next ones waiting
 	defer cancel()
-	if err := s.unblockStalledLanes(ctx, mapKeys(lanes)); err != nil {
-		s.cfg.Logger.Warn("outbox: failed to schedule the next deliveries after finishing; the periodic repair will retry", "lanes", len(lanes), "error", err)
+	if err := s.unblockStalledKeyQueues(ctx, mapKeys(keyQueues)); err != nil {
+		s.cfg.Logger.Warn("outbox: failed to schedule the next deliveries after finishing; the periodic repair will retry", "lanes", len(keyQueues), "error", err)
 	}
 }
 
 // completeInTxn completes deliveries in the caller's transaction. It first makes the next delivery of each
-// key pending, outside the transaction. If the transaction aborts, a claim moves those back to waiting.
-func (s *Store) completeInTxn(ctx context.Context, fs []finishRequest) error {
-	if err := s.loadSuccessors(withoutSession(ctx), fs); err != nil {
+// key pending, outside the transaction. If the transaction aborts, a later claim sees that the next delivery
+// is out of order and moves it back to waiting.
+func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) error {
+	if err := s.loadSuccessors(withoutSession(ctx), requests); err != nil {
 		return err
 	}
-	_, err := s.updateDeliveries(withoutSession(ctx), waitingToPendingUpdates(successorIDs(fs))...)
-	s.rewindScansForSuccessors(fs)
+	_, err := s.updateDeliveries(withoutSession(ctx), waitingToPendingUpdates(successorIDs(requests))...)
+	s.rewindScansForSuccessors(requests)
 	if err != nil {
 		return err
 	}
-	matched, err := s.updateDeliveries(ctx, s.buildFinishUpdates(fs)...)
+	matched, err := s.updateDeliveries(ctx, s.buildFinishUpdates(requests)...)
 	if err != nil {
 		return err
 	}
-	if matched < int64(len(fs)) {
-		if err := s.requireCompletedInTxn(ctx, fs); err != nil {
+	if matched < int64(len(requests)) {
+		if err := s.requireCompletedInTxn(ctx, requests); err != nil {
 			return err
 		}
 	}
 	if txn := txnAttemptFromContext(ctx, s); txn != nil {
-		for _, f := range fs {
+		for _, f := range requests {
 			txn.handlersToWakeAfterCommit[f.delivery.Handler] = true
-			if f.delivery.orderingLane != "" { // recheck the key after the commit, because a claim may move its next delivery back to waiting before then
-				txn.lanesWithCompletedDelivery[f.delivery.orderingLane] = true
+			if f.delivery.keyQueueName != "" { // check this key again after the commit: until then, a claim can move its next delivery back to waiting
+				txn.keyQueuesWithCompletedDelivery[f.delivery.keyQueueName] = true
 			}
 		}
 	}
@@ -274,8 +281,8 @@ func (s *Store) completeInTxn(ctx context.Context, fs []finishRequest) error {
 // requireCompletedInTxn returns a *LeaseLostError listing the deliveries that the transaction in ctx did not
 // complete. A delivery that an earlier transaction completed with the same token counts as lost, so that the
 // handler's writes are not committed twice.
-func (s *Store) requireCompletedInTxn(ctx context.Context, fs []finishRequest) error {
-	ids := mapSlice(fs, finishRequest.deliveryID)
+func (s *Store) requireCompletedInTxn(ctx context.Context, requests []finishRequest) error {
+	ids := mapSlice(requests, finishRequest.deliveryID)
 	inside, err := s.rereadDeliveries(ctx, ids, nil)
 	if err != nil {
 		return err
@@ -285,7 +292,7 @@ func (s *Store) requireCompletedInTxn(ctx context.Context, fs []finishRequest) e
 		return err
 	}
 	var lost []string
-	for _, f := range fs {
+	for _, f := range requests {
 		if own := inside[f.delivery.ID]; own.leaseToken != f.delivery.Token || own.status != statusCompleted || committed[f.delivery.ID].status == statusCompleted {
 			lost = append(lost, f.delivery.ID)
 		}
@@ -305,5 +312,5 @@ func (s *Store) deadLetterMalformed(ctx context.Context, d storedDelivery) error
 	if err != nil {
 		return err
 	}
-	return s.unblockStalledLanes(ctx, []string{d.orderingLane, laneName(d.handlerID, d.orderingKey)}) // try both sources of the queue's name, because either may be the damaged field
+	return s.unblockStalledKeyQueues(ctx, []string{d.keyQueueName, keyQueueName(d.handlerID, d.orderingKey)}) // either active_lane or the handler and key may be damaged, so try the queue name from both
 }

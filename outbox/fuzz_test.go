@@ -56,14 +56,14 @@ func readDelivery(t *testing.T, delivery, event bson.Raw) {
 	d := decodeDelivery(delivery)
 	out := d.toDelivery()
 	damage := out.attachEvent(event)
-	if d.malformedReason == "" && (d.id == "" || d.id != d.handlerID+":"+d.eventID || d.orderingLane != "" && d.orderingLane != laneName(d.handlerID, d.orderingKey)) {
+	if d.malformedReason == "" && (d.id == "" || d.id != d.handlerID+":"+d.eventID || d.keyQueueName != "" && d.keyQueueName != keyQueueName(d.handlerID, d.orderingKey)) {
 		t.Fatalf("read without damage: %+v", d)
 	}
 	if _, isRaw := out.Message.Payload.(interface{ MarshalJSON() ([]byte, error) }); damage == "" && !isRaw {
 		t.Fatalf("no damage and no payload: %+v", out)
 	}
 	other := decodeDelivery(event)
-	v := laneSnapshot{firstWaitingID: d.id, firstWaitingSequence: d.sequence, pendingOrLeased: []storedDelivery{d, other}}
+	v := keyQueueSnapshot{firstWaitingID: d.id, firstWaitingSequence: d.sequence, pendingOrLeased: []storedDelivery{d, other}}
 	v.blockReasonFor(other, fuzzTime)
 	v.blockReasonFor(d, fuzzTime)
 	v.hasCompetingLease(d, fuzzTime)
@@ -75,7 +75,7 @@ func readDelivery(t *testing.T, delivery, event bson.Raw) {
 	if delivery.Validate() != nil || d.rawID.Type == 0 || delivery.Lookup("suspect_since").Type == 0 {
 		return
 	}
-	for _, model := range clearRepairFlagUpdates([]bson.Raw{delivery}, map[string]*laneSnapshot{}) {
+	for _, model := range buildUpdatesToClearRepairFlags([]bson.Raw{delivery}, map[string]*keyQueueSnapshot{}) {
 		if _, err := bson.Marshal(model.(*mongo.UpdateManyModel).Filter); err != nil {
 			t.Fatal(err)
 		}
@@ -268,9 +268,9 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 	}
 	_, err := s.Stats(ctx)
 	requireExpectedError(t, "Stats", err)
-	requireExpectedError(t, "repair", s.repairFlaggedLanes(ctx))
-	s.stallRepair.lastFullCheckAt, s.stallRepair.fullCheckResumeAfter = time.Time{}, ""
-	requireExpectedError(t, "sweep", s.repairNextPageOfLanes(ctx, time.Now()))
+	requireExpectedError(t, "repair", s.repairFlaggedKeyQueues(ctx))
+	s.stallRepair.lastFullCheckAt, s.stallRepair.lastCheckedKeyQueue = time.Time{}, ""
+	requireExpectedError(t, "sweep", s.repairNextPageOfKeyQueues(ctx, time.Now()))
 	taken := false
 	for range 3 {
 		ds, err := s.Claim(ctx, ClaimOptions{Handlers: []string{"h", "x"}})

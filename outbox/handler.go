@@ -49,8 +49,9 @@ func (sub *subscription) ClaimOne(ctx context.Context, _ string, demand runner.D
 	return ds, err
 }
 
-// Extend renews the given leases and returns those that were lost. It skips deliveries whose transactional
-// handler is running: a renewal would conflict with the transaction, so they were extended beforehand.
+// Extend renews the given leases and returns those that were lost. It skips a delivery while its
+// transactional handler runs, because a renewal would conflict with the transaction. Such a lease is extended
+// before the handler starts.
 func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*Delivery, err error) {
 	done := make(chan struct{})
 	defer close(done)
@@ -79,7 +80,7 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 
 // Release makes claimed deliveries whose handler never started pending again, and calls done for each.
 func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(*Delivery)) {
-	lost, err := sub.bus.store.returnAllToPending(ctx, ds, undoClaimFields())
+	lost, err := sub.bus.store.returnAllToPending(ctx, ds, fieldsToUndoClaim())
 	if err != nil {
 		lost = ds
 	}
@@ -98,7 +99,7 @@ func (sub *subscription) Describe(d *Delivery) runner.Item {
 		ID: d.ID, Retry: d.Attempt > 1, Crashes: d.consecutiveCrashes, LastAttempt: sub.retryPolicy.Exhausted(d.handlerCallCount+1, d.consecutiveCrashes+1), Bytes: len(payload),
 	}
 	if item.Retry && d.handlerCallCount == 0 {
-		item.Crashes = 1 // a crash on the first attempt is not recorded, so infer it
+		item.Crashes = 1 // a retry with no recorded handler call suggests that the first attempt crashed
 	}
 	return item
 }
@@ -139,9 +140,12 @@ func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 	}
 }
 
-// recordHandlerCallStart counts a handler call as a crash until its result is stored, so that a poison
-// message is eventually dead-lettered. Counting claims would be wrong, because another delivery may crash the
-// process while this one is queued. To save a write, a first attempt is recorded only if it fails.
+// recordHandlerCallStart records a crash before the handler is called, because a crashed process cannot
+// record anything. Storing the handler's result clears the crash. A message that keeps crashing the process
+// is thus eventually dead-lettered.
+//
+// Counting claims instead would also blame deliveries that were only queued when the process crashed. To save
+// a write, nothing is stored before the first attempt.
 func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery) error {
 	d.handlerCallCount, d.consecutiveCrashes = d.handlerCallCount+1, d.consecutiveCrashes+1
 	if d.Attempt <= 1 || sub.opts.MaxAttempts < 0 {
@@ -157,9 +161,9 @@ func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery
 	return err
 }
 
-// callHandler calls the handler; a transactional handler runs in a transaction that also completes d.
-// fromHandler reports whether err came from the handler. An ErrLeaseLost or ErrUnknownOutcome from the
-// handler concerns the handler's own work, not d.
+// callHandler calls the handler. A transactional handler runs in a transaction that also completes d.
+// fromHandler reports whether the handler itself returned err. If it did, an ErrLeaseLost or
+// ErrUnknownOutcome comes from the handler's own calls and says nothing about d.
 func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler bool, err error) {
 	ctx := job.Context()
 	markLongRunning := func(ctx context.Context, since time.Time) error { return sub.bus.store.markLongRunning(ctx, d, since) }
@@ -195,8 +199,9 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 	return fromHandler, err
 }
 
-// suspendLeaseRenewal stops renewing d's lease until resumeLeaseRenewal, and extends it once if the handler could
-// outlast it. It waits for any renewal in flight, which would conflict with the handler's transaction.
+// suspendLeaseRenewal stops renewing d's lease until resumeLeaseRenewal, because a renewal would conflict
+// with the handler's transaction. It waits for any renewal in flight. It then extends the lease once if the
+// lease could expire before the handler times out.
 func (sub *subscription) suspendLeaseRenewal(ctx context.Context, d *Delivery) error {
 	sub.mu.Lock()
 	sub.deliveriesInTxn[d] = true
@@ -271,7 +276,7 @@ func (sub *subscription) releaseCanceledDelivery(job *runner.Job, d *Delivery) {
 	}
 	ctx, cancel := context.WithTimeout(job.CleanupContext(), leaseReleaseTimeout)
 	defer cancel()
-	restore := append(undoClaimFields(), kv("runs", int64(d.handlerCallCount-1), "deaths", int64(d.consecutiveCrashes-1))...)
+	restore := append(fieldsToUndoClaim(), kv("runs", int64(d.handlerCallCount-1), "deaths", int64(d.consecutiveCrashes-1))...)
 	_, _ = sub.bus.store.writePendingStatus(ctx, []*Delivery{d}, restore) // best effort: if the write fails, the lease expires
 }
 

@@ -36,7 +36,7 @@ func (s *Store) Extend(ctx context.Context, d *Delivery, by time.Duration) error
 // Returns ErrLeaseLost, and changes nothing, if the token does not hold the lease. Returns ErrInvalid if d
 // has no ID or token, or ctx has an open transaction.
 func (s *Store) Release(ctx context.Context, d *Delivery) error {
-	return s.returnToPending(ctx, "release", d, undoClaimFields())
+	return s.returnToPending(ctx, "release", d, fieldsToUndoClaim())
 }
 
 // Retry ends d's lease and reschedules the delivery to be due after the given delay, or immediately if it is
@@ -62,8 +62,8 @@ func (s *Store) prepareLeaseWrite(ctx context.Context, d *Delivery) (context.Con
 	return s.prepareNonTxnWrite(ctx)
 }
 
-// leaseByID leases a delivery that is pending, due or not, or whose lease has expired. It uses the default
-// lease duration and does not count an attempt.
+// leaseByID leases a delivery that no worker holds: either it is pending, even if not yet due, or its lease
+// has expired. It uses the default lease duration and does not count an attempt.
 func (s *Store) leaseByID(ctx context.Context, id string) (*Delivery, error) {
 	if err := validateDeliveryID("Delivery.ID", id); err != nil {
 		return nil, err
@@ -82,9 +82,11 @@ func (s *Store) leaseByID(ctx context.Context, id string) (*Delivery, error) {
 	return &Delivery{ID: id, Token: token}, err
 }
 
-// extendLeases renews leases and returns those that were lost. A lease that had expired, possibly only by
-// another process's clock, also counts as lost if another delivery with the same handler and key was leased
-// meanwhile. That cannot happen while a lease is unexpired.
+// extendLeases renews leases and returns the deliveries whose leases were lost.
+//
+// While a lease is expired, another worker may lease a different delivery with the same handler and key. The
+// two must not run at once, so the expired lease then counts as lost. Leases that are about to expire get the
+// same check, because the other worker's clock may be ahead.
 func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Duration) (lost []*Delivery, err error) {
 	now := s.now()
 	until := now.Add(by).Truncate(time.Millisecond)
@@ -104,20 +106,20 @@ func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Durati
 	if err != nil {
 		return nil, err
 	}
-	var lanesToCheck []string
+	var keyQueuesToCheck []string
 	for _, d := range ds {
-		if lane := current[d.ID].orderingLane; lane != "" && d.Until.Before(s.now().Add(by/4)) {
-			lanesToCheck = append(lanesToCheck, lane)
+		if keyQueue := current[d.ID].keyQueueName; keyQueue != "" && d.Until.Before(s.now().Add(by/4)) {
+			keyQueuesToCheck = append(keyQueuesToCheck, keyQueue)
 		}
 	}
-	views, err := s.readLanes(ctx, lanesToCheck)
+	snapshots, err := s.readKeyQueues(ctx, keyQueuesToCheck)
 	if err != nil {
 		return nil, err
 	}
 	var revocations []mongo.WriteModel
 	for _, d := range ds {
 		doc := current[d.ID]
-		switch v := views[doc.orderingLane]; {
+		switch v := snapshots[doc.keyQueueName]; {
 		case doc.leaseToken != d.Token || doc.status != statusProcessing:
 			lost = append(lost, d)
 		case doc.dueAt.Before(until) && writeErr != nil:
@@ -138,8 +140,8 @@ func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Durati
 	return lost, err
 }
 
-// undoClaimFields returns the $set fields that restore the due time and attempt count from before the claim.
-func undoClaimFields() bson.D {
+// fieldsToUndoClaim returns the $set fields that restore the due time and attempt count from before the claim.
+func fieldsToUndoClaim() bson.D {
 	return kv("due_at", availableAtExpr(), "attempts", kv("$max", bson.A{int64(0), kv("$subtract", bson.A{"$attempts", int64(1)})}))
 }
 
@@ -166,8 +168,11 @@ func (s *Store) returnToPending(ctx context.Context, op string, d *Delivery, set
 }
 
 // returnAllToPending makes leased deliveries pending again, in one command, and returns those whose leases
-// were lost. Deliveries keep their token until the next claim, so after a lost reply a read shows whether the
-// write was applied. A command error needs that read too, because the driver may have sent the write twice.
+// were lost.
+//
+// If the reply is lost, it reads the deliveries to learn whether the write was applied. This works because a
+// delivery keeps its lease token until the next claim. It also reads them after a command error, because the
+// driver may have sent the write twice and the first may have succeeded.
 func (s *Store) returnAllToPending(ctx context.Context, ds []*Delivery, set bson.D) (lost []*Delivery, err error) {
 	matched, err := s.writePendingStatus(ctx, ds, set)
 	rejected := err != nil && !isOutcomeUnknown(err)

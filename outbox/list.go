@@ -67,33 +67,33 @@ type pageQuery struct {
 	omitEvents      bool // do not load event payloads and headers
 }
 
-func (s *Store) readPage(ctx context.Context, l pageQuery) (*Page, error) {
+func (s *Store) readPage(ctx context.Context, query pageQuery) (*Page, error) {
 	switch {
-	case l.limit < 0:
-		return nil, invalid(l.optionsTypeName+".Limit", "must not be negative")
-	case l.limit > maxListLimit:
-		return nil, invalid(l.optionsTypeName+".Limit", fmt.Sprintf("must be at most %d", maxListLimit))
+	case query.limit < 0:
+		return nil, invalid(query.optionsTypeName+".Limit", "must not be negative")
+	case query.limit > maxListLimit:
+		return nil, invalid(query.optionsTypeName+".Limit", fmt.Sprintf("must be at most %d", maxListLimit))
 	}
-	filter := l.filter
-	after, reason := cursor.Decode(l.cursor, l.filterDigest)
+	filter := query.filter
+	after, reason := cursor.Decode(query.cursor, query.filterDigest)
 	if reason == "" && after != "" {
-		filter, reason = filterAfterPosition(filter, l.sortFields, after)
+		filter, reason = filterAfterPosition(filter, query.sortFields, after)
 	}
 	if reason != "" {
-		return nil, invalid(l.optionsTypeName+".Cursor", reason)
+		return nil, invalid(query.optionsTypeName+".Cursor", reason)
 	}
-	limit := cmp.Or(l.limit, defaultListLimit)
+	limit := cmp.Or(query.limit, defaultListLimit)
 	docs, err := s.find(ctx, s.deliveries, filter, options.Find().SetLimit(int64(limit)+1).
-		SetSort(mapSlice(l.sortFields, func(field string) bson.E { return bson.E{Key: field, Value: 1} })))
+		SetSort(mapSlice(query.sortFields, func(field string) bson.E { return bson.E{Key: field, Value: 1} })))
 	if err != nil {
 		return nil, err
 	}
 	page := &Page{}
 	if len(docs) > limit {
 		docs = docs[:limit]
-		page.Next = cursor.Encode(encodeCursorPosition(docs[limit-1], l.sortFields), l.filterDigest)
+		page.Next = cursor.Encode(encodeCursorPosition(docs[limit-1], query.sortFields), query.filterDigest)
 	}
-	if l.omitEvents {
+	if query.omitEvents {
 		page.Items = mapSlice(docs, func(doc bson.Raw) Delivery { return *s.decodeDeliveryForListing(doc) })
 		return page, nil
 	}
@@ -136,7 +136,7 @@ func (o ListOptions) filter() bson.D {
 		}
 	}
 	for i, field := range o.sortFields() {
-		handler := "" // a range on the handler prefix applies only to the first sort field
+		handler := "" // only the first sort field is restricted to values that start with "handler:"
 		if i == 0 {
 			handler = o.Handler
 		}
@@ -145,9 +145,9 @@ func (o ListOptions) filter() bson.D {
 	return filter
 }
 
-// sortableValueCondition returns a condition that restricts a sort field to its expected BSON type and, if
-// handler is set, to the prefix "handler:". MongoDB compares only values of the same type, so a page that
-// ended on a damaged value would make the next page skip the remaining deliveries.
+// sortableValueCondition returns a query condition that excludes documents whose sort field has the wrong
+// BSON type. MongoDB compares only values of the same type. If a page ended on such a value, the next page
+// would skip all remaining deliveries. If handler is set, a string field must also start with "handler:".
 func sortableValueCondition(field, handler string) bson.D {
 	switch field {
 	case "sequence":

@@ -275,11 +275,11 @@ func TestListContinuesPastDamagedSortFields(t *testing.T) {
 		require.NoError(t, err)
 	}
 	for i, v := range []any{"x", nil, bson.D{}, math.NaN(), bson.A{1}, bson.Undefined{}, bson.Regex{Pattern: "x"}} {
-		lane := v
+		keyQueue := v
 		if _, isArray := v.(bson.A); isArray {
-			lane = 5 // an index cannot cover two array fields
+			keyQueue = 5 // an index cannot cover two array fields
 		}
-		_, err := b.deliveries.InsertOne(t.Context(), kv("_id", fmt.Sprintf("z:%d", i), "status", "waiting", "finished_at", v, "key", "k", "sequence", v, "waiting_lane", lane))
+		_, err := b.deliveries.InsertOne(t.Context(), kv("_id", fmt.Sprintf("z:%d", i), "status", "waiting", "finished_at", v, "key", "k", "sequence", v, "waiting_lane", keyQueue))
 		require.NoError(t, err)
 	}
 	for _, opts := range []outbox.ListOptions{{Handler: "h", Type: ""}, {}, {Status: "dead"}, {Key: "k"}, {Status: "waiting"}} {

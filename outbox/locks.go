@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	lockedDeliveryRetryDelay = 2 * time.Second // minimum time before a claim retries a locked delivery
-	maxLockEncounters        = 3               // once this many attempts to claim expired leases have found locks, claims skip all expired leases for a while
+	lockedDeliveryRetryDelay           = 2 * time.Second // minimum time before a claim retries a locked delivery
+	maxLockDetectionsBeforeSkippingAll = 3               // after finding locked deliveries this many times, claims skip all expired leases for a while
 )
 
 // lockedDeliveryTracker remembers which deliveries with expired leases are locked by an open transaction, so
@@ -16,7 +16,7 @@ const (
 type lockedDeliveryTracker struct {
 	mu                 sync.Mutex
 	lockedIDs          map[string]bool
-	lockEncounterCount int       // attempts to claim expired leases that have found locks since skipUntil last passed
+	lockDetectionCount int       // how many times claims have found locked deliveries since skipUntil last passed
 	skipUntil          time.Time // when claims may retry the locked deliveries
 }
 
@@ -30,27 +30,29 @@ func (l *lockedDeliveryTracker) recordLocked(ids []string, pause time.Duration) 
 		l.lockedIDs = map[string]bool{}
 	}
 	maps.Copy(l.lockedIDs, setOf(ids))
-	l.lockEncounterCount, l.skipUntil = l.lockEncounterCount+1, time.Now().Add(pause)
+	l.lockDetectionCount, l.skipUntil = l.lockDetectionCount+1, time.Now().Add(pause)
 }
 
-// forgetIfSkipEnded forgets the locked deliveries once skipUntil has passed; each claim calls it first. If
-// maxLockEncounters was reached, it remembers them for one more period, so that claims reach the ones behind.
-func (l *lockedDeliveryTracker) forgetIfSkipEnded() {
+// resetIfSkipPeriodEnded lets claims try the locked deliveries again once skipUntil has passed. Each claim
+// calls it first. If claims were skipping all expired leases, the known locked deliveries stay skipped for
+// one more period. Claims can then reach the other expired leases.
+func (l *lockedDeliveryTracker) resetIfSkipPeriodEnded() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch now := time.Now(); {
 	case now.Before(l.skipUntil):
-	case l.lockEncounterCount >= maxLockEncounters:
-		l.lockEncounterCount, l.skipUntil = 0, now.Add(lockedDeliveryRetryDelay)
+	case l.lockDetectionCount >= maxLockDetectionsBeforeSkippingAll:
+		l.lockDetectionCount, l.skipUntil = 0, now.Add(lockedDeliveryRetryDelay)
 	default:
-		l.lockEncounterCount, l.lockedIDs = 0, nil
+		l.lockDetectionCount, l.lockedIDs = 0, nil
 	}
 }
 
-// shouldSkip reports whether claims should skip a delivery with an expired lease for now. If many of them are
-// locked, all are skipped, because checking each for a lock would delay the pending deliveries.
+// shouldSkip reports whether claims should skip a delivery with an expired lease for now. A delivery is
+// skipped if it is known to be locked. If claims keep finding locks, all expired leases are skipped, because
+// checking each one would delay the pending deliveries.
 func (l *lockedDeliveryTracker) shouldSkip(id string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.lockedIDs[id] || l.lockEncounterCount >= maxLockEncounters
+	return l.lockedIDs[id] || l.lockDetectionCount >= maxLockDetectionsBeforeSkippingAll
 }

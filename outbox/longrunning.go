@@ -8,8 +8,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// A handler call that exceeds StuckAfter is recorded in the delivery's running_since field, with its lease
-// token in running_token. Claims do not clear these fields, so they are valid only while that lease lasts.
+// When a handler call runs longer than StuckAfter, the bus stores its start time in the delivery's
+// running_since field and its lease token in running_token. A later claim does not clear these fields. They
+// are valid only while running_token matches the current, unexpired lease.
 
 // markLongRunning records the start time of a handler call that has exceeded StuckAfter, for Stuck and Stats.
 // It is idempotent, and reads only d.ID and d.Token, so it may run concurrently with the handler. Returns
@@ -41,6 +42,6 @@ func longRunningAttemptStart(doc bson.Raw, now time.Time) time.Time {
 	return asTime(doc.Lookup("running_since"))
 }
 
-// isStuckAtFromLongRunExpr returns an expression that is true if the delivery's stuck_at field was set by a
+// isStuckDueToSlowHandlerExpr returns an expression that is true if the delivery's stuck_at field was set by a
 // slow handler call rather than by a failure.
-func isStuckAtFromLongRunExpr() bson.D { return kv("$eq", bson.A{"$stuck_at", "$running_since"}) }
+func isStuckDueToSlowHandlerExpr() bson.D { return kv("$eq", bson.A{"$stuck_at", "$running_since"}) }

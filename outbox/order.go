@@ -11,29 +11,33 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// Each handler receives the events of a key one at a time, in commit order:
+// Each handler receives the events of a key one at a time, in commit order.
 //
-//   - Append increments the key's counter in the publisher's transaction and stores the result as the
-//     delivery's sequence number. Two open transactions on one key conflict and the second restarts, so
-//     sequence numbers increase in commit order.
-//   - The deliveries of one handler and key form a queue called a lane. Only its first unfinished delivery is
-//     claimable: that delivery is pending and has the fields due_at, which claims query, and active_lane. The
-//     others are waiting and have the field waiting_lane.
-//   - The command that finishes a delivery also promotes the next one from waiting to pending.
-//   - A claim reads the lane after leasing a delivery, and releases the delivery if an earlier one is
-//     unfinished or another one has an unexpired lease. An early promotion is therefore harmless. A missed
-//     promotion stalls the lane until the periodic repair (repair.go).
+// The deliveries of one handler and one ordering key form a key queue, named "handler:key". The stored fields
+// call it a lane: active_lane and waiting_lane both hold the queue's name.
+//
+//   - Append increments the key's counter in the publisher's transaction. The result is the delivery's
+//     sequence number. Two open transactions on one key conflict and the second restarts, so sequence numbers
+//     increase in commit order.
+//   - Only the first unfinished delivery of a queue can be claimed. It is pending and has the fields
+//     active_lane and due_at, which claims query. The later deliveries are waiting and have the field
+//     waiting_lane.
+//   - The command that finishes a delivery also changes the next one from waiting to pending.
+//   - A claim reads the queue after leasing a delivery. It releases the delivery if an earlier one is
+//     unfinished or another one has an unexpired lease. A delivery that becomes pending too early is
+//     therefore harmless.
+//   - A delivery that is wrongly left waiting stalls its queue until the periodic repair (repair.go).
 
-// laneName returns the name of the ordered queue for a handler and key, or "" if key is empty.
-func laneName(handler, key string) string {
+// keyQueueName returns the name of the queue of deliveries for a handler and key, or "" if key is empty.
+func keyQueueName(handler, key string) string {
 	if key == "" {
 		return ""
 	}
 	return handler + ":" + key
 }
 
-// laneSnapshot is the state of a lane, the ordered queue of deliveries for one handler and key.
-type laneSnapshot struct {
+// keyQueueSnapshot is the state of the queue of deliveries for one handler and key.
+type keyQueueSnapshot struct {
 	firstWaitingID       string // empty if no delivery is waiting
 	firstWaitingSequence int64
 	firstWaitingDueAt    time.Time
@@ -50,7 +54,7 @@ const (
 )
 
 // blockReasonFor returns why d may not run, or notBlocked if it may.
-func (v *laneSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliveryBlockReason {
+func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliveryBlockReason {
 	reason := notBlocked
 	for _, other := range v.pendingOrLeased {
 		switch {
@@ -67,64 +71,64 @@ func (v *laneSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliveryB
 	return reason
 }
 
-// hasCompetingLease reports whether another delivery with the same handler and key has an unexpired lease
-// that takes precedence over the delivery own. An earlier delivery always takes precedence. A later one does
-// so only if own was requeued, because the later one may have been claimed while own was a dead letter.
-func (v *laneSnapshot) hasCompetingLease(own storedDelivery, now time.Time) bool {
+// hasCompetingLease reports whether the delivery own must give up its lease to another delivery with the same
+// handler and key. Only unexpired leases compete. An earlier delivery always wins. A later delivery wins only
+// if own was requeued, because it may have been claimed while own was a dead letter.
+func (v *keyQueueSnapshot) hasCompetingLease(own storedDelivery, now time.Time) bool {
 	return slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool {
 		return d.id != own.id && d.status == statusProcessing && d.dueAt.After(now) && (d.sequence < own.sequence || own.requeueCount > 0)
 	})
 }
 
 // isStalled reports whether the first unfinished delivery is still waiting, so that no worker can claim it.
-func (v *laneSnapshot) isStalled() bool {
+func (v *keyQueueSnapshot) isStalled() bool {
 	return v.firstWaitingID != "" && !slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool { return d.sequence <= v.firstWaitingSequence })
 }
 
 // hasLeasedDelivery reports whether a delivery of this handler and key has a lease, expired or not.
-func (v *laneSnapshot) hasLeasedDelivery() bool {
+func (v *keyQueueSnapshot) hasLeasedDelivery() bool {
 	return slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool { return d.status == statusProcessing })
 }
 
-// readLanes returns a snapshot of each lane (the queue of one handler and key). Each lane is read in a single
-// command whose cost does not depend on the number of waiting deliveries. Deliveries without a key that match
-// one of the unkeyed filters are returned under the name "".
-func (s *Store) readLanes(ctx context.Context, lanes []string, unkeyed ...bson.D) (map[string]*laneSnapshot, error) {
-	views := make(map[string]*laneSnapshot, len(lanes)+1)
+// readKeyQueues returns a snapshot of each named queue ("handler:key"). Each queue is read in a single
+// command, whose cost does not depend on the number of waiting deliveries. unkeyedFilters select deliveries
+// without a key to read as well; those are returned under the name "".
+func (s *Store) readKeyQueues(ctx context.Context, keyQueues []string, unkeyedFilters ...bson.D) (map[string]*keyQueueSnapshot, error) {
+	snapshots := make(map[string]*keyQueueSnapshot, len(keyQueues)+1)
 	var distinct []string
-	for _, lane := range lanes {
-		if views[lane] == nil {
-			distinct, views[lane] = append(distinct, lane), &laneSnapshot{}
+	for _, keyQueue := range keyQueues {
+		if snapshots[keyQueue] == nil {
+			distinct, snapshots[keyQueue] = append(distinct, keyQueue), &keyQueueSnapshot{}
 		}
 	}
 	var commands [][]bson.A
 	for _, chunk := range splitIntoCommandBatches(distinct) {
 		commands = append(commands, []bson.A{firstWaitingDeliveryPipeline(inCondition(chunk)), {kv("$match", kv("active_lane", inCondition(chunk)))}})
 	}
-	for _, filter := range unkeyed {
+	for _, filter := range unkeyedFilters {
 		if commands == nil {
 			commands = [][]bson.A{nil}
 		}
-		commands[0], views[""] = append(commands[0], bson.A{kv("$match", filter)}), &laneSnapshot{}
+		commands[0], snapshots[""] = append(commands[0], bson.A{kv("$match", filter)}), &keyQueueSnapshot{}
 	}
 	for _, pipelines := range commands {
 		docs, err := s.aggregateDeliveries(ctx, pipelines...)
 		if err != nil {
-			return views, err
+			return snapshots, err
 		}
-		fillLaneSnapshots(views, docs)
+		fillKeyQueueSnapshots(snapshots, docs)
 	}
-	return views, nil
+	return snapshots, nil
 }
 
 // fillLaneSnapshots adds each fetched document to the snapshot for its handler and key.
-func fillLaneSnapshots(views map[string]*laneSnapshot, docs []bson.Raw) {
+func fillKeyQueueSnapshots(snapshots map[string]*keyQueueSnapshot, docs []bson.Raw) {
 	for _, doc := range docs {
 		if first := doc.Lookup("first"); first.Type == 0 {
-			if v := views[asString(doc.Lookup("active_lane"))]; v != nil {
+			if v := snapshots[asString(doc.Lookup("active_lane"))]; v != nil {
 				v.pendingOrLeased = append(v.pendingOrLeased, decodeDelivery(doc))
 			}
-		} else if v := views[asString(doc.Lookup("_id"))]; v != nil {
+		} else if v := snapshots[asString(doc.Lookup("_id"))]; v != nil {
 			v.firstWaitingID, v.firstWaitingDueAt = asString(first), asTime(doc.Lookup("due"))
 			var hasSequence bool
 			if v.firstWaitingSequence, hasSequence = doc.Lookup("sequence").AsInt64OK(); !hasSequence {
@@ -134,33 +138,34 @@ func fillLaneSnapshots(views map[string]*laneSnapshot, docs []bson.Raw) {
 	}
 }
 
-// firstWaitingDeliveryPipeline returns a pipeline that finds the first waiting delivery of each matching lane
-// (handler and key), reading one index key per lane.
-func firstWaitingDeliveryPipeline(lanes bson.D) bson.A {
+// firstWaitingDeliveryPipeline returns a pipeline that finds the first waiting delivery of each queue whose
+// name ("handler:key") matches nameCondition. It reads one index key per queue.
+func firstWaitingDeliveryPipeline(nameCondition bson.D) bson.A {
 	return bson.A{
-		kv("$match", kv("waiting_lane", lanes)),
+		kv("$match", kv("waiting_lane", nameCondition)),
 		kv("$sort", kv("waiting_lane", 1, "sequence", 1)),
 		kv("$group", kv("_id", "$waiting_lane",
 			"sequence", kv("$first", "$sequence"), "first", kv("$first", "$_id"), "due", kv("$first", "$available_at"))),
 	}
 }
 
-// unblockStalledLanes ensures that the first unfinished delivery of each handler and key is not waiting.
-func (s *Store) unblockStalledLanes(ctx context.Context, lanes []string) error {
-	views, err := s.readLanes(ctx, lanes)
+// unblockStalledKeyQueues makes the first unfinished delivery of each named queue ("handler:key") pending if
+// it is still waiting.
+func (s *Store) unblockStalledKeyQueues(ctx context.Context, keyQueues []string) error {
+	snapshots, err := s.readKeyQueues(ctx, keyQueues)
 	if err != nil {
 		return err
 	}
-	return s.promoteStalledDeliveries(ctx, views)
+	return s.promoteStalledDeliveries(ctx, snapshots)
 }
 
 // promoteStalledDeliveries makes waiting deliveries pending if no unfinished delivery with the same handler
 // and key precedes them, and wakes their handlers.
-func (s *Store) promoteStalledDeliveries(ctx context.Context, views map[string]*laneSnapshot) error {
+func (s *Store) promoteStalledDeliveries(ctx context.Context, snapshots map[string]*keyQueueSnapshot) error {
 	var heads []string
 	var dues []time.Time
 	handlers := make(map[string]bool)
-	for _, v := range views {
+	for _, v := range snapshots {
 		if v.isStalled() {
 			handler, _, _ := strings.Cut(v.firstWaitingID, ":")
 			heads, dues, handlers[handler] = append(heads, v.firstWaitingID), append(dues, v.firstWaitingDueAt), true
@@ -185,8 +190,9 @@ func waitingToPendingUpdates(ids []string) []mongo.WriteModel {
 	})
 }
 
-// pendingToWaitingUpdate returns the update that moves a delivery back to waiting. It flags the delivery for
-// the periodic repair (suspect_since), because the preceding delivery may already have finished.
+// pendingToWaitingUpdate returns the update that moves a delivery back to waiting. The delivery ahead of it
+// may finish before the update is applied, and then nothing would make it pending again. The update therefore
+// sets suspect_since, which tells the periodic repair to check the delivery.
 func pendingToWaitingUpdate(id string, now time.Time) mongo.WriteModel {
 	return mongo.NewUpdateOneModel().
 		SetFilter(kv("_id", id, "status", statusPending, "active_lane", kv("$exists", true))).

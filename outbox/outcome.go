@@ -26,9 +26,11 @@ import (
 //   - Transaction resends the commit, which is idempotent, until the server reports the result.
 //   - If the server does not answer in time, the call returns ErrUnknownOutcome and is safe to repeat.
 
-// rereadDeliveries returns deliveries by ID after a write that returned writeErr. After an error it uses
-// majority read concern, because a partitioned primary may show writes that will be rolled back. Majority
-// reads can lag, so it first sends a no-op majority write, whose acknowledgment covers all earlier writes.
+// rereadDeliveries reads deliveries by ID to learn the effect of a write that returned writeErr.
+//
+// If writeErr is not nil, it uses majority read concern, because a primary that is cut off from the replica
+// set may show writes that will be rolled back. A majority read can miss recent writes. It therefore first
+// sends a no-op majority write, which returns only once all earlier writes have reached a majority.
 func (s *Store) rereadDeliveries(ctx context.Context, ids []string, writeErr error) (map[string]storedDelivery, error) {
 	from := s.deliveries
 	if writeErr != nil {
@@ -66,8 +68,9 @@ func detachWithTimeout(ctx context.Context, d time.Duration) (context.Context, c
 	return ctx, func() { cancel(); release() }
 }
 
-// withGracePeriod returns a context for commands that check or undo a write. The context lasts for limit, to
-// allow for a slow server, but ends at most grace after ctx is done, so that the caller is not held up.
+// withGracePeriod returns a context for commands that check or undo a write. The context survives the
+// cancellation of ctx, but only for the duration grace, so that the caller is not held up. While ctx is not
+// done, the context lasts for up to limit, to allow for a slow server.
 func withGracePeriod(ctx context.Context, limit, grace time.Duration) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
 		return detachWithTimeout(ctx, grace)
@@ -81,24 +84,25 @@ func withGracePeriod(ctx context.Context, limit, grace time.Duration) (context.C
 	return out, func() { stop(); cancel() }
 }
 
-// withCleanupGracePeriod returns a context for optional cleanup. The context outlasts ctx by
-// resolveOutcomeTimeout, or by abortGracePeriod if ctx is already done.
+// withCleanupGracePeriod returns a context for optional cleanup. The context stays usable for
+// resolveOutcomeTimeout after ctx is done. If ctx is done already, it lasts only abortWaitAfterCtxDone.
 func withCleanupGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
-		return detachWithTimeout(ctx, abortGracePeriod)
+		return detachWithTimeout(ctx, abortWaitAfterCtxDone)
 	}
 	return withGracePeriod(ctx, defaultOpTimeout, resolveOutcomeTimeout)
 }
 
-// commit resends the commit until the server reports its outcome. A commit in flight cannot be canceled, so
-// when ctx is done it gets 1 s to finish, and then 1 s for a final retry.
+// commit sends the commit, and resends it until the server reports the outcome. A commit that was sent cannot
+// be taken back. When ctx is done, the commit in flight therefore gets 1 s to finish, and one last retry gets
+// another 1 s.
 func (txn *txnAttempt) commit(ctx context.Context) error {
 	txn.commitSent = true
 	detachedCtx, release := wait.Detach(ctx)
 	defer release()
 	interruptCtx, cancel := context.WithCancel(detachedCtx)
 	defer cancel()
-	grace := txn.store.commitGracePeriod
+	grace := txn.store.commitWaitAfterCtxDone
 	if txn.retriesDisabled {
 		grace = 0
 	}
@@ -123,9 +127,12 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 	}
 }
 
-// sendCommit makes one commit attempt. The server aborts a transaction whose commit times out, so each
-// timeout doubles the time for the next attempt. interrupted reports whether interruptCtx cut the attempt
-// short, which it cannot do if it was already done or the attempt has only minCommitTimeout.
+// sendCommit makes one commit attempt. After a timeout it doubles the time allowed for the next attempt,
+// because the server aborts a transaction whose commit times out.
+//
+// The attempt normally runs under interruptCtx, and interrupted reports whether that context ended it early.
+// The attempt runs under detachedCtx instead, for minCommitTimeout, if interruptCtx is already done or the
+// timeout is that short anyway.
 func (txn *txnAttempt) sendCommit(detachedCtx, interruptCtx context.Context) (interrupted bool, err error) {
 	timeout := txn.commitTimeout
 	if timeout == minCommitTimeout || interruptCtx.Err() != nil {
@@ -140,25 +147,29 @@ func (txn *txnAttempt) sendCommit(detachedCtx, interruptCtx context.Context) (in
 	return interruptCtx.Err() != nil, err
 }
 
-// isCommitOutcomeUnknown reports whether a commit may have been applied, or may still be. NoSuchTransaction
-// counts as unknown, because the server may have forgotten a transaction that an earlier attempt committed.
-// That error proves an abort only if it is labeled transient, so callers check isConfirmedAbort first.
+// isCommitOutcomeUnknown reports whether a commit that returned err may have been applied, or may still be.
+//
+// NoSuchTransaction counts as unknown, because an earlier attempt may have committed and the server may have
+// forgotten the transaction since. With the label TransientTransactionError, the same error proves an abort.
+// Callers must therefore check isConfirmedAbort first.
 func isCommitOutcomeUnknown(err error) bool {
 	var labeled mongo.LabeledError
 	return errors.As(err, &labeled) && labeled.HasErrorLabel(labelUnknownCommitResult) ||
 		isOutcomeUnknown(err) || mongox.IsNotSent(err) || mongox.HasCode(err, codeNoSuchTransaction)
 }
 
-// isConfirmedAbort reports whether the server confirmed that the transaction was aborted. An error without a
-// code does not count: the driver uses the same transient label when it cannot resend an unanswered commit.
+// isConfirmedAbort reports whether the server confirmed that the transaction was aborted. The error must have
+// both the label TransientTransactionError and a server error code. The label alone is not enough, because
+// the driver also sets it when it fails to resend an unanswered commit.
 func isConfirmedAbort(err error) bool {
 	var cmdErr mongo.CommandError
 	return errors.As(err, &cmdErr) && cmdErr.Code != 0 && cmdErr.HasErrorLabel(labelTransientTxnError)
 }
 
-// resolveRejectedCommit determines the outcome of a commit that returned a server error, by trying to abort.
-// The abort fails if an earlier commit that the driver sent was applied. On a mongos the outcome stays
-// unknown, because the abort may reach a different mongos.
+// resolveRejectedCommit finds out whether a transaction committed although the commit returned a server
+// error. The driver may have sent the commit twice, and the first may have succeeded. The method tries to
+// abort, which fails for a committed transaction. On a mongos the outcome stays unknown, because the abort
+// may reach a different mongos.
 func (txn *txnAttempt) resolveRejectedCommit(ctx context.Context, err error) error {
 	if txn.store.isMongos() {
 		return txn.failWithUnknownOutcome(ctx, err)
@@ -169,11 +180,12 @@ func (txn *txnAttempt) resolveRejectedCommit(ctx context.Context, err error) err
 	return wrapErr("commit", err)
 }
 
-// abortAfterCommitSent aborts a transaction whose commit was already sent, which the driver refuses to do.
-// The driver attaches the transaction ID to a manual abort command only after a second commit call, so this
-// method first calls commit with an expired context, which sends nothing.
+// abortAfterCommitSent aborts a transaction whose commit was already sent. The driver's AbortTransaction
+// refuses to do so, so the method sends the abort command itself. The driver adds the transaction ID to that
+// command only after CommitTransaction has been called twice. The method makes the second call with an
+// expired context, so that no commit is sent.
 func (txn *txnAttempt) abortAfterCommitSent(ctx context.Context) error {
-	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, abortAfterCommitGracePeriod)
+	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, postCommitAbortWaitAfterCtxDone)
 	defer cancel()
 	expired, cancelExpired := context.WithDeadline(ctx, time.Now())
 	defer cancelExpired()
@@ -186,24 +198,29 @@ func (txn *txnAttempt) failWithUnknownOutcome(ctx context.Context, err error) er
 	return unknownOutcomeError("commit", err, ctx.Err())
 }
 
-// abortAndCheckRetry reports whether the callback's error means that this transaction failed transiently and
-// should be retried. To find out, it may abort the transaction.
+// shouldRetryAfterCallbackError reports whether the transaction should be retried after its callback returned
+// err. To find out, it may abort the transaction.
 //
-// The error alone is ambiguous, because a conflict on another client that the callback uses has the same
-// label. The reply to the abort resolves that: after a conflict the server has already aborted the
-// transaction. A network error on either client leaves the transaction open, so it counts as this
-// transaction's own, for up to maxNetworkRetries consecutive attempts. On a mongos the label alone decides.
-func (txn *txnAttempt) abortAndCheckRetry(ctx context.Context, err error) bool {
+// A transient error may come from this transaction, or from another client that the callback uses. Both have
+// the same label, so the reply to an abort decides:
+//
+//   - If the abort fails, normally because a conflict has already aborted this transaction, it is retried.
+//   - If the abort succeeds and err is a server reply, err came from another client. There is no retry.
+//   - If the abort succeeds and err is a network error, either client may have caused it. The transaction
+//     runs up to maxNetworkRetries times in a row.
+//
+// On a mongos, every transient error is retried.
+func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err error) bool {
 	transient, fromServer := classifyTransientError(err)
 	switch {
 	case !transient, errors.Is(err, mongostore.ErrUnknownOutcome):
 		return false
-	case !txn.session.TransactionRunning(): // the callback ended the transaction; retry only if it aborted, to avoid committing twice
+	case !txn.session.TransactionRunning(): // the callback committed or aborted the transaction itself; retry only after an abort, to avoid committing twice
 		return errors.Is(txn.session.AbortTransaction(ctx), session.ErrAbortTwice) //nolint:staticcheck // see the import of package session
 	case txn.store.isMongos(), ctx.Err() != nil:
 		return true
 	}
-	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, abortGracePeriod)
+	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, abortWaitAfterCtxDone)
 	defer cancel()
 	abortErr := txn.sendAbort(ctx)
 	if abortErr != nil && !mongox.HasCode(abortErr, codeTransactionNotStarted) {
@@ -228,14 +245,16 @@ func isRetryableReadError(err error) bool {
 	return transient || mongo.IsNetworkError(err)
 }
 
-// classifyTransientError examines err and all errors that it wraps. transient reports whether any of them
-// allows retrying the transaction, and fromServer whether all such errors are definite server replies.
+// classifyTransientError examines err and all errors that it wraps. transient is true if at least one of them
+// allows retrying the transaction. fromServer is false if any transient error could have been caused by the
+// network rather than by a server's decision.
 func classifyTransientError(err error) (transient, fromServer bool) {
 	fromServer = true
 	walkErrors(err, func(err error) {
 		if isTransientError(err) {
 			transient = true
-			// NoSuchTransaction is not definite: the command may have arrived before the transaction began.
+			// A network delay can cause NoSuchTransaction: the command may arrive before the transaction
+			// begins.
 			fromServer = fromServer && !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err) && !mongox.HasCode(err, codeNoSuchTransaction)
 		}
 	})
@@ -243,8 +262,9 @@ func classifyTransientError(err error) (transient, fromServer bool) {
 }
 
 // isTransientError reports whether err itself, ignoring wrapped errors, allows retrying the transaction. A
-// connection pool error may lack the transient label if another call cleared the pool, so its Retryable
-// method decides. Other libraries' errors have that method too, so the error's package is also checked.
+// server error must have the label TransientTransactionError. A connection pool error may lack the label if
+// another call cleared the pool, so its Retryable method is used instead. Errors of other libraries can have
+// a Retryable method too, so the error must also come from the driver's package.
 func isTransientError(err error) bool {
 	switch err := err.(type) {
 	case mongo.ServerError:

@@ -136,8 +136,8 @@ func TestPoolTimeoutIsNotAnUnknownOutcome(t *testing.T) {
 	}
 }
 
-// After a commit or a completion is applied, the Store makes follow-up reads, such as readLanes. If ctx has
-// ended and the server does not reply, the Store gives up after two seconds and leaves the lanes to a repair.
+// After a commit or a completion is applied, the Store makes follow-up reads, such as readKeyQueues. If ctx has
+// ended and the server does not reply, the Store gives up after two seconds and leaves the key queues to a repair.
 func TestCleanupAfterAnAppliedWriteIsBounded(t *testing.T) {
 	run(t, tests{
 		"a transaction": func(t *testing.T, b *bundle) {

@@ -13,13 +13,14 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// A timeout cannot distinguish a lock from a slow server, but a write in a transaction can: it
-// fails at once with a write conflict. A probe is such a write, in a transaction that is aborted.
+// When a plain write times out, the document may be locked or the server may just be slow. A write inside a
+// transaction tells the two apart, because on a locked document it fails at once with a write conflict. A
+// lock probe makes such a write and then aborts its transaction.
 
 const (
 	maxIndividualLockProbes = 32              // maximum number of deliveries that are checked for locks one by one
 	maxConcurrentLockProbes = 2               // more concurrent lock checks would time out waiting for connections from a small pool
-	lockProbingTimeLimit    = 2 * time.Second // no lock check starts after this time, because the claim's other leases are already running down
+	lockProbingTimeLimit    = 2 * time.Second // no more lock checks start after this long, because they use up the time of the leases that the claim already holds
 	lockProbeAbortTimeout   = time.Minute     // the server's default transaction lifetime
 )
 
@@ -37,7 +38,7 @@ type lockProbeResult struct {
 // findLockedDeliveries determines which deliveries are locked by an open transaction. It returns the error of
 // the first check that failed, if any, but the result is valid either way.
 func (s *Store) findLockedDeliveries(ctx context.Context, ids []string) (lockProbeResult, error) {
-	if len(ids) > 1 { // if the server was merely slow, one check shows that none of the deliveries is locked
+	if len(ids) > 1 { // check all deliveries at once first; if the server was merely slow, none is locked and one check is enough
 		switch locked, err := s.isAnyDeliveryLocked(ctx, ids); {
 		case err != nil:
 			return lockProbeResult{}, err
@@ -72,8 +73,9 @@ func (s *Store) probeLocksIndividually(ctx context.Context, ids []string) (found
 	return found, err
 }
 
-// isAnyDeliveryLocked tests for locks by writing to the deliveries in a transaction that it then aborts. The
-// write itself locks them, so a slow abort continues in the background for as long as those locks could last.
+// isAnyDeliveryLocked reports whether an open transaction has locked any of the deliveries. It writes to them
+// in a transaction of its own, and then aborts. Until the abort, its own write locks the deliveries. A slow
+// abort therefore continues in the background, for up to lockProbeAbortTimeout.
 func (s *Store) isAnyDeliveryLocked(ctx context.Context, ids []string) (locked bool, err error) {
 	var txn *txnAttempt
 	err = s.transactWithoutRetry(ctx, func(ctx context.Context) error {

@@ -85,8 +85,8 @@ func (w *propertyWorld) report(ran time.Duration) {
 	w.t.Logf("%s: %d deliveries claimed, %d of %d publications acknowledged, %d events and %d deliveries in the oplog, %d processes, %d crashes, %d leases released, %d requeued, %d purged, %d counters deleted; longest lane stall %s in %d reads with %d gaps",
 		ran.Round(100*time.Millisecond), w.claims.Load(), acknowledgedOnes, len(w.h.publications), len(w.commits.events), len(w.commits.deliveries),
 		w.processes.Load(), w.crashes.Load(), w.releases.Load(), w.requeues.Load(), w.purged.Load(), cleaned, w.heads.longestStall.Round(time.Millisecond), w.heads.reads, w.heads.readGaps)
-	if lane := w.heads.stalledLane; lane != "" {
-		w.t.Logf("history of the stalled lane:\n%s", (&checker{historySnapshot: w.h.snapshot(), commitLog: w.commits}).laneHistory(lane))
+	if keyQueue := w.heads.stalledKeyQueue; keyQueue != "" {
+		w.t.Logf("history of the stalled lane:\n%s", (&checker{historySnapshot: w.h.snapshot(), commitLog: w.commits}).keyQueueHistory(keyQueue))
 	}
 	for text, n := range w.errors {
 		w.t.Logf("%d x %s", n, text)

@@ -242,7 +242,7 @@ func (p *process) extend(d *outbox.Delivery, l *heldClaim) {
 	p.checkLeaseError("extend", err, l)
 }
 
-// checkLeaseError reports a violation if an unexpired lease was lost. A requeue in the same lane is exempt:
+// checkLeaseError reports a violation if an unexpired lease was lost. A requeue in the same key queue is exempt:
 // requeuing the delivery itself or a predecessor can end a lease.
 func (p *process) checkLeaseError(what string, err error, holds ...*heldClaim) {
 	if err == nil {

@@ -33,7 +33,7 @@ type checker struct {
 	firstClaim  map[string]time.Duration // by delivery ID: when its first Claim returned
 	firstFinish map[string]time.Duration // by delivery ID: start of the first call that may have finished it
 	byID        map[string][]finishCall
-	byLane      map[string][]heldClaim // a delivery without a key uses its ID as the lane
+	byKeyQueue  map[string][]heldClaim // a delivery without a key uses its ID as the key queue
 	claims      map[string][]heldClaim // by delivery ID
 	requeued    map[string][]requeueCall
 	violations  []string
@@ -45,13 +45,13 @@ func checkHistory(r historySnapshot, c *commitLog) []string {
 	defer c.mu.Unlock()
 	f := &checker{
 		historySnapshot: r, commitLog: c, firstClaim: map[string]time.Duration{}, firstFinish: map[string]time.Duration{},
-		byID: map[string][]finishCall{}, byLane: map[string][]heldClaim{}, claims: map[string][]heldClaim{}, requeued: map[string][]requeueCall{},
+		byID: map[string][]finishCall{}, byKeyQueue: map[string][]heldClaim{}, claims: map[string][]heldClaim{}, requeued: map[string][]requeueCall{},
 	}
 	for _, h := range r.holds {
 		if t, ok := f.firstClaim[h.id]; !ok || h.returned < t {
 			f.firstClaim[h.id] = h.returned
 		}
-		f.byLane[h.lane()], f.claims[h.id] = append(f.byLane[h.lane()], h), append(f.claims[h.id], h)
+		f.byKeyQueue[h.keyQueue()], f.claims[h.id] = append(f.byKeyQueue[h.keyQueue()], h), append(f.claims[h.id], h)
 	}
 	for _, e := range r.finishCalls {
 		f.byID[e.id] = append(f.byID[e.id], e)
@@ -62,15 +62,15 @@ func checkHistory(r historySnapshot, c *commitLog) []string {
 	for _, q := range r.requeueCalls {
 		f.requeued[q.id] = append(f.requeued[q.id], q)
 	}
-	for lane, ids := range c.lanes {
-		f.checkOrder(lane, ids)
-		f.checkOvertaking(lane, ids)
+	for keyQueue, ids := range c.keyQueues {
+		f.checkOrder(keyQueue, ids)
+		f.checkOvertaking(keyQueue, ids)
 	}
 	for id := range f.requeued {
-		f.checkRequeuedOvertaking(f.laneOf(id), id)
+		f.checkRequeuedOvertaking(f.keyQueueOf(id), id)
 	}
-	for lane, holds := range f.byLane {
-		f.checkOverlaps(lane, holds)
+	for keyQueue, holds := range f.byKeyQueue {
+		f.checkOverlaps(keyQueue, holds)
 	}
 	for id, all := range f.byID {
 		f.checkOutcomes(id, all)
@@ -79,19 +79,19 @@ func checkHistory(r historySnapshot, c *commitLog) []string {
 	return f.violations
 }
 
-func (h heldClaim) lane() string {
+func (h heldClaim) keyQueue() string {
 	if h.key == "" {
 		return h.id
 	}
 	return h.handler + ":" + h.key
 }
 
-func (f *checker) violate(lane, format string, args ...any) {
-	f.violations = append(f.violations, fmt.Sprintf(format, args...)+"\n"+f.laneHistory(lane))
+func (f *checker) violate(keyQueue, format string, args ...any) {
+	f.violations = append(f.violations, fmt.Sprintf(format, args...)+"\n"+f.keyQueueHistory(keyQueue))
 }
 
-// checkOrder checks that the first claims in a lane follow commit order.
-func (f *checker) checkOrder(lane string, ids []string) {
+// checkOrder checks that the first claims in a key queue follow commit order.
+func (f *checker) checkOrder(keyQueue string, ids []string) {
 	var unclaimed string
 	var latest time.Duration
 	var latestID string
@@ -101,10 +101,10 @@ func (f *checker) checkOrder(lane string, ids []string) {
 		case !claimed:
 			unclaimed = cmp.Or(unclaimed, id)
 		case unclaimed != "":
-			f.violate(lane, "order: %s was claimed before %s", id, unclaimed)
+			f.violate(keyQueue, "order: %s was claimed before %s", id, unclaimed)
 			return
 		case at < latest:
-			f.violate(lane, "order: the first claim of %s came before that of %s", id, latestID)
+			f.violate(keyQueue, "order: the first claim of %s came before that of %s", id, latestID)
 			return
 		default:
 			latest, latestID = at, id
@@ -114,7 +114,7 @@ func (f *checker) checkOrder(lane string, ids []string) {
 
 // checkOvertaking checks that a delivery is claimed only after each of its predecessors was finished at least
 // once.
-func (f *checker) checkOvertaking(lane string, ids []string) {
+func (f *checker) checkOvertaking(keyQueue string, ids []string) {
 	latest, latestID := time.Duration(0), ""
 	finishedBefore := make(map[string]time.Duration, len(ids))
 	blocker := make(map[string]string, len(ids))
@@ -128,21 +128,21 @@ func (f *checker) checkOvertaking(lane string, ids []string) {
 			latest, latestID = ended, id
 		}
 	}
-	for _, h := range f.byLane[lane] {
+	for _, h := range f.byKeyQueue[keyQueue] {
 		if t, known := finishedBefore[h.id]; known && t > h.returned {
-			f.violate(lane, "overtaking: %s was claimed before %s was finished", h.id, blocker[h.id])
+			f.violate(keyQueue, "overtaking: %s was claimed before %s was finished", h.id, blocker[h.id])
 			return
 		}
 	}
 }
 
 // checkRequeuedOvertaking checks that no delivery overtakes a requeued one once Requeue has returned.
-func (f *checker) checkRequeuedOvertaking(lane, id string) {
+func (f *checker) checkRequeuedOvertaking(keyQueue, id string) {
 	d := f.deliveries[id]
 	for _, q := range f.requeued[id] {
-		for _, h := range f.byLane[lane] {
+		for _, h := range f.byKeyQueue[keyQueue] {
 			if q.outcome == acknowledged && h.called > q.ended && d.compare(f.deliveries[h.id]) < 0 && h.returned < f.endedAfter(id, q.began) {
-				f.violate(lane, "overtaking: %s was claimed before the requeued %s was finished", h.id, id)
+				f.violate(keyQueue, "overtaking: %s was claimed before the requeued %s was finished", h.id, id)
 				return
 			}
 		}
@@ -178,8 +178,8 @@ func (h heldClaim) spans() []timeSpan {
 	return all
 }
 
-// checkOverlaps checks that no two deliveries of a lane are leased at the same time.
-func (f *checker) checkOverlaps(lane string, holds []heldClaim) {
+// checkOverlaps checks that no two deliveries of a key queue are leased at the same time.
+func (f *checker) checkOverlaps(keyQueue string, holds []heldClaim) {
 	type held struct {
 		timeSpan
 		heldClaim
@@ -196,7 +196,7 @@ func (f *checker) checkOverlaps(lane string, holds []heldClaim) {
 	var last held
 	for _, h := range all {
 		if h.from < last.to {
-			f.violate(lane, "overlapping leases: %s by %s and %s by %s, for %s", last.id, last.process, h.id, h.process, last.to-h.from)
+			f.violate(keyQueue, "overlapping leases: %s by %s and %s by %s, for %s", last.id, last.process, h.id, h.process, last.to-h.from)
 			return
 		}
 		if h.to > last.to {
@@ -214,7 +214,7 @@ func (f *checker) checkOutcomes(id string, all []finishCall) {
 			continue
 		}
 		if before, ok := tokens[e.token]; ok && before != e.op {
-			f.violate(f.laneOf(id), "outcome: %s under one token: %s and %s", id, before, e.op)
+			f.violate(f.keyQueueOf(id), "outcome: %s under one token: %s and %s", id, before, e.op)
 		}
 		tokens[e.token] = e.op
 		switch e.op {
@@ -234,7 +234,7 @@ func (f *checker) checkOutcomes(id string, all []finishCall) {
 		}
 	}
 	if len(completed) > 1 || len(buried)+len(completed) > 1+requeues {
-		f.violate(f.laneOf(id), "outcome: %s was completed %d times and buried %d times", id, len(completed), len(buried))
+		f.violate(f.keyQueueOf(id), "outcome: %s was completed %d times and buried %d times", id, len(completed), len(buried))
 	}
 }
 
@@ -243,7 +243,7 @@ func (f *checker) checkClaimsAfter(id string, e finishCall) {
 		if h.called < e.ended || e.op == "bury" && f.requeuedBetween(id, e.began, h.returned) {
 			continue
 		}
-		f.violate(f.laneOf(id), "outcome: %s was claimed after %s", id, e.op)
+		f.violate(f.keyQueueOf(id), "outcome: %s was claimed after %s", id, e.op)
 	}
 }
 
@@ -253,9 +253,9 @@ func (f *checker) requeuedBetween(id string, from, to time.Duration) bool {
 	})
 }
 
-func (f *checker) laneOf(id string) string {
+func (f *checker) keyQueueOf(id string) string {
 	if d := f.deliveries[id]; d.key != "" {
-		return d.lane()
+		return d.keyQueue()
 	}
 	return id
 }
@@ -313,11 +313,11 @@ func checkFinalState(r historySnapshot, c *commitLog, status map[string]string) 
 		_, ended := f.firstFinish[id]
 		switch s := status[id]; {
 		case c.deleted[id] && s != "":
-			f.violate(d.lane(), "end: %s is still stored after its deletion", id)
+			f.violate(d.keyQueue(), "end: %s is still stored after its deletion", id)
 		case !c.deleted[id] && s != "completed" && s != "dead":
-			f.violate(d.lane(), "end: %s is lost, its status is %q", id, s)
+			f.violate(d.keyQueue(), "end: %s is lost, its status is %q", id, s)
 		case !ended:
-			f.violate(d.lane(), "end: %s was never finished, its status is %q", id, s)
+			f.violate(d.keyQueue(), "end: %s was never finished, its status is %q", id, s)
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(status)) {
@@ -327,7 +327,7 @@ func checkFinalState(r historySnapshot, c *commitLog, status map[string]string) 
 	}
 	for _, h := range r.holds {
 		if d, ok := c.deliveries[h.id]; !ok || d.sequence != h.sequence || d.key != h.key {
-			f.violate(h.lane(), "end: %s was claimed with sequence number %d and key %q, but committed as %+v", h.id, h.sequence, h.key, d)
+			f.violate(h.keyQueue(), "end: %s was claimed with sequence number %d and key %q, but committed as %+v", h.id, h.sequence, h.key, d)
 		}
 	}
 	for _, p := range r.publications {
@@ -342,8 +342,8 @@ func checkFinalState(r historySnapshot, c *commitLog, status map[string]string) 
 	return f.violations
 }
 
-// laneHistory formats the last 60 operations on a lane.
-func (f *checker) laneHistory(lane string) string {
+// keyQueueHistory formats the last 60 operations on a key queue.
+func (f *checker) keyQueueHistory(keyQueue string) string {
 	type line struct {
 		at   time.Duration
 		text string
@@ -353,24 +353,24 @@ func (f *checker) laneHistory(lane string) string {
 		lines = append(lines, line{at, fmt.Sprintf("  %9.3f ", at.Seconds()) + fmt.Sprintf(format, args...)})
 	}
 	for _, h := range f.holds {
-		if h.lane() == lane {
+		if h.keyQueue() == keyQueue {
 			add(h.returned, "claim %s #%d by %s, called %.3f, until %.3f, extended %v, token %.6s", h.id, h.sequence, h.process, h.called.Seconds(), h.until.Seconds(), h.extended, h.token)
 		}
 	}
 	for _, e := range f.finishCalls {
-		if f.laneOf(e.id) == lane {
+		if f.keyQueueOf(e.id) == keyQueue {
 			add(e.began, "%s %s, %s at %.3f, token %.6s", e.op, e.id, e.outcome, e.ended.Seconds(), e.token)
 		}
 	}
 	for _, q := range f.requeueCalls {
-		if f.laneOf(q.id) == lane {
+		if f.keyQueueOf(q.id) == keyQueue {
 			add(q.began, "requeue %s, %s at %.3f", q.id, q.outcome, q.ended.Seconds())
 		}
 	}
 	for _, p := range f.publications {
 		for _, m := range p.messages {
 			for _, h := range m.Handlers {
-				if m.ID == lane || h+":"+m.Key == lane {
+				if m.ID == keyQueue || h+":"+m.Key == keyQueue {
 					d := f.deliveries[h+":"+m.ID]
 					add(p.began, "publish %s:%s, %s at %.3f, number %d in commit %d", h, m.ID, p.outcome, p.ended.Seconds(), d.sequence, d.commit)
 				}

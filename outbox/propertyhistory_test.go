@@ -115,18 +115,18 @@ func (h *propertyHistory) beginFinish(what string, holds ...*heldClaim) func(out
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := h.now()
-	fs := make([]*finishCall, 0, len(holds))
+	requests := make([]*finishCall, 0, len(holds))
 	for _, l := range holds {
 		if l.finishStarted == 0 {
 			l.finishStarted = now
 		}
-		fs = append(fs, &finishCall{id: l.id, token: l.token, op: what, began: now})
+		requests = append(requests, &finishCall{id: l.id, token: l.token, op: what, began: now})
 	}
-	h.finishCalls = append(h.finishCalls, fs...)
+	h.finishCalls = append(h.finishCalls, requests...)
 	return func(o outcome, lost ...string) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		for _, f := range fs {
+		for _, f := range requests {
 			f.ended, f.outcome = h.now(), o
 			if slices.Contains(lost, f.id) {
 				f.outcome = rejected
@@ -141,17 +141,17 @@ func (h *propertyHistory) recordExtend(l *heldClaim, until time.Time) {
 	l.extended = append(l.extended, timeSpan{h.now(), h.at(until)})
 }
 
-// hasRecentRequeue reports whether a delivery in the claim's lane may have been requeued since shortly before
+// hasRecentRequeue reports whether a delivery in the claim's key queue may have been requeued since shortly before
 // the claim.
 func (h *propertyHistory) hasRecentRequeue(l *heldClaim) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	ofLane := make(map[string]bool)
+	ofKeyQueue := make(map[string]bool)
 	for _, other := range h.holds {
-		ofLane[other.id] = other.lane() == l.lane()
+		ofKeyQueue[other.id] = other.keyQueue() == l.keyQueue()
 	}
 	return slices.ContainsFunc(h.requeueCalls, func(q *requeueCall) bool {
-		return ofLane[q.id] && (q.outcome == unresolved || q.outcome == acknowledged && q.ended > l.called-3*time.Second)
+		return ofKeyQueue[q.id] && (q.outcome == unresolved || q.outcome == acknowledged && q.ended > l.called-3*time.Second)
 	})
 }
 

@@ -24,7 +24,7 @@ type commitLog struct {
 	unfinished  map[string][]bson.Raw // operations of transactions that span several oplog entries
 	count       int                   // number of commits so far
 	deliveries  map[string]committedDelivery
-	lanes       map[string][]string          // delivery IDs in commit order
+	keyQueues   map[string][]string          // delivery IDs in commit order
 	deleted     map[string]bool              // IDs of deleted deliveries
 	events      map[string]int               // commit number by event ID
 	storedByKey map[string]int               // number of stored deliveries by key
@@ -41,7 +41,7 @@ type committedDelivery struct {
 	commit   int
 }
 
-func (d committedDelivery) lane() string { return d.handler + ":" + d.key }
+func (d committedDelivery) keyQueue() string { return d.handler + ":" + d.key }
 
 // newCommitLog returns a commitLog that starts at the current end of the oplog.
 func newCommitLog(ctx context.Context, client *mongo.Client, database string, violate func(string, ...any)) (*commitLog, error) {
@@ -51,7 +51,7 @@ func newCommitLog(ctx context.Context, client *mongo.Client, database string, vi
 	}
 	c := &commitLog{
 		oplog: client.Database("local").Collection("oplog.rs"), database: database, violate: violate,
-		unfinished: map[string][]bson.Raw{}, deliveries: map[string]committedDelivery{}, lanes: map[string][]string{}, deleted: map[string]bool{},
+		unfinished: map[string][]bson.Raw{}, deliveries: map[string]committedDelivery{}, keyQueues: map[string][]string{}, deleted: map[string]bool{},
 		events: map[string]int{}, storedByKey: map[string]int{}, highest: map[string]committedDelivery{}, epochs: map[string]int{},
 	}
 	c.last.T, c.last.I = hello.Lookup("lastWrite", "opTime", "ts").Timestamp()
@@ -88,7 +88,7 @@ func (c *commitLog) read(ctx context.Context) error {
 // also returns true if head is not in the commitLog yet.
 func (c *commitLog) wasWrittenAfter(ctx context.Context, head waitingHead, after bson.Timestamp) (bool, error) {
 	c.mu.Lock()
-	ids := slices.Clone(c.lanes[head.lane])
+	ids := slices.Clone(c.keyQueues[head.keyQueue])
 	c.mu.Unlock()
 	at := slices.Index(ids, head.id)
 	if at < 0 {
@@ -178,10 +178,10 @@ func (c *commitLog) addDelivery(doc bson.Raw) {
 		c.violate("%s has sequence number %d, but %s, committed before it, has %d", d.id, d.sequence, before.id, before.sequence)
 	}
 	c.highest[d.key] = d
-	c.lanes[d.lane()] = append(c.lanes[d.lane()], d.id)
+	c.keyQueues[d.keyQueue()] = append(c.keyQueues[d.keyQueue()], d.id)
 }
 
-// compare orders the deliveries of a lane by counter epoch, then by sequence number.
+// compare orders the deliveries of a key queue by counter epoch, then by sequence number.
 func (d committedDelivery) compare(other committedDelivery) int {
 	return cmp.Or(cmp.Compare(d.epoch, other.epoch), cmp.Compare(d.sequence, other.sequence))
 }

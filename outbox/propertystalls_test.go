@@ -17,22 +17,22 @@ const (
 	repairInterval    = time.Second // a Store's next claim starts a repair this long after the previous one
 )
 
-// stallWatcher polls the database for stalled lanes, whose first unfinished delivery (the head) is waiting
+// stallWatcher polls the database for stalled key queues, whose first unfinished delivery (the head) is waiting
 // and so cannot be claimed.
 type stallWatcher struct {
-	h            *propertyHistory
-	db           *mongo.Database
-	commits      *commitLog
-	since        map[waitingHead]sighting
-	longestStall time.Duration
-	reads        int
-	readGaps     int
-	lastRead     time.Duration
-	unfinished   int    // number of unfinished deliveries at the last read
-	stalledLane  string // a lane that stalled for too long
+	h               *propertyHistory
+	db              *mongo.Database
+	commits         *commitLog
+	since           map[waitingHead]sighting
+	longestStall    time.Duration
+	reads           int
+	readGaps        int
+	lastRead        time.Duration
+	unfinished      int    // number of unfinished deliveries at the last read
+	stalledKeyQueue string // a key queue that stalled for too long
 }
 
-type waitingHead struct{ lane, id string }
+type waitingHead struct{ keyQueue, id string }
 
 // sighting records the end of the read that first found a head waiting.
 type sighting struct {
@@ -106,7 +106,7 @@ func (w *stallWatcher) read(ctx context.Context) error {
 	return nil
 }
 
-// waitingHeads returns the lanes whose first unfinished delivery is waiting, with that delivery's ID.
+// waitingHeads returns the key queues whose first unfinished delivery is waiting, with that delivery's ID.
 func waitingHeads(docs []bson.Raw) map[waitingHead]bool {
 	first := map[string]bson.Raw{}
 	for _, doc := range docs {
@@ -114,15 +114,15 @@ func waitingHeads(docs []bson.Raw) map[waitingHead]bool {
 		if !keyed {
 			continue
 		}
-		lane := doc.Lookup("handler").StringValue() + ":" + key
-		if other, ok := first[lane]; !ok || doc.Lookup("sequence").AsInt64() < other.Lookup("sequence").AsInt64() {
-			first[lane] = doc
+		keyQueue := doc.Lookup("handler").StringValue() + ":" + key
+		if other, ok := first[keyQueue]; !ok || doc.Lookup("sequence").AsInt64() < other.Lookup("sequence").AsInt64() {
+			first[keyQueue] = doc
 		}
 	}
 	waiting := map[waitingHead]bool{}
-	for lane, doc := range first {
+	for keyQueue, doc := range first {
 		if doc.Lookup("status").StringValue() == "waiting" {
-			waiting[waitingHead{lane, doc.Lookup("_id").StringValue()}] = true
+			waiting[waitingHead{keyQueue, doc.Lookup("_id").StringValue()}] = true
 		}
 	}
 	return waiting
@@ -148,7 +148,7 @@ func (w *stallWatcher) checkStalls(ctx context.Context, waiting map[waitingHead]
 				return err
 			}
 			if !written {
-				w.stalledLane = head.lane
+				w.stalledKeyQueue = head.keyQueue
 				w.h.violate("stalled lane: head %s has waited for %s since %s, the last claim began at %s", head.id, age, seen.at, claimed)
 			}
 			seen = now

@@ -20,13 +20,13 @@ import (
 
 const (
 	propertyKeys    = 20
-	keyActivePeriod = 2500 * time.Millisecond // a key gets appends in one period of three, so that appends cannot hide a stalled lane
+	keyActivePeriod = 2500 * time.Millisecond // a key gets appends in one period of three, so that appends cannot hide a stalled key queue
 	purgeAge        = 4 * time.Second
 	publishTimeout  = 2500 * time.Millisecond // timeout of one transaction
 	republishWindow = 500 * time.Millisecond  // plus publishTimeout, must be below purgeAge: a purged ID would count as new
 
 	// Crashing claimers run in cycles, and most restart only at the start of a cycle, because a new Store
-	// sweeps all lanes and would hide a stall left by a crash.
+	// sweeps all key queues and would hide a stall left by a crash.
 	crashCycle       = 3500 * time.Millisecond
 	crashWindowStart = 600 * time.Millisecond // offset of the crash window in the cycle
 	crashWindow      = 500 * time.Millisecond

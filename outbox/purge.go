@@ -99,9 +99,11 @@ func (s *Store) purgeMatching(ctx context.Context, finishedFilter bson.D, batch 
 	}
 }
 
-// purgeBatch deletes deliveries, and then the events that have none left. It also writes to the surviving
-// events, so that concurrent purges of one event's deliveries conflict. Otherwise each purge could see the
-// other's deliveries as remaining, and neither would delete the event.
+// purgeBatch deletes deliveries, and then the events that have no deliveries left.
+//
+// Two concurrent purges could each delete some of an event's deliveries, see the rest as remaining, and both
+// keep the event. To prevent this, purgeBatch writes to every event that it keeps, so that the two
+// transactions conflict.
 func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[string]bool) (int64, error) {
 	byID := options.DeleteMany().SetHint(kv("_id", 1)) // without the hint the server may scan all finished deliveries
 	res, err := s.deliveries.DeleteMany(ctx, deliveries, byID)

@@ -10,28 +10,30 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// A lane (the queue of one handler and key) is stalled when its first unfinished delivery is waiting instead
-// of pending. Causes are a crash between two commands, and a transaction that the caller started, for which
-// the Store runs no post-commit step. Every write that could stall a lane flags the delivery for repair by
-// setting suspect_since. Claims and the bus check the flagged deliveries once a second.
+// A key queue (the deliveries of one handler and key) is stalled if its first unfinished delivery is waiting
+// instead of pending, because no worker can claim it. A crash between two commands can stall a queue. So can
+// a transaction that the caller started, because the Store cannot run its usual check after that commit.
+//
+// Every write that could stall a queue flags the delivery by setting its suspect_since field. Claims and the
+// bus check the flagged deliveries once a second.
 
 const (
 	stallRepairInterval    = time.Second
 	stallRepairPageSize    = 1000
-	fullStallCheckInterval = 5 * time.Minute // a check of all keys finds those stalled by manual edits, which flag no delivery for repair
+	fullStallCheckInterval = 5 * time.Minute // how often all keys are checked, flagged or not, because a manual edit can stall a key without flagging it
 )
 
 // stallRepairState records when, by the wall clock, the Store last checked for stalled deliveries.
 type stallRepairState struct {
-	mu                   sync.Mutex
-	lastRepairAt         time.Time
-	lastFullCheckAt      time.Time
-	fullCheckResumeAfter string // "handler:key" after which the check of all keys resumes; empty if none is in progress
+	mu                  sync.Mutex
+	lastRepairAt        time.Time
+	lastFullCheckAt     time.Time
+	lastCheckedKeyQueue string // "handler:key" after which the check of all keys resumes; empty if none is in progress
 }
 
-// repairStalledLanesIfDue makes waiting deliveries pending if no unfinished delivery with the same handler
+// repairStalledKeyQueuesIfDue makes waiting deliveries pending if no unfinished delivery with the same handler
 // and key precedes them. It runs at most once per stallRepairInterval, and only logs errors.
-func (s *Store) repairStalledLanesIfDue(ctx context.Context) {
+func (s *Store) repairStalledKeyQueuesIfDue(ctx context.Context) {
 	if !s.stallRepair.mu.TryLock() {
 		return // another goroutine is already repairing
 	}
@@ -41,17 +43,18 @@ func (s *Store) repairStalledLanesIfDue(ctx context.Context) {
 		return
 	}
 	s.stallRepair.lastRepairAt = now
-	err := s.repairFlaggedLanes(ctx)
+	err := s.repairFlaggedKeyQueues(ctx)
 	if err == nil {
-		err = s.repairNextPageOfLanes(ctx, now)
+		err = s.repairNextPageOfKeyQueues(ctx, now)
 	}
 	if err != nil && ctx.Err() == nil {
 		s.cfg.Logger.Warn("outbox: failed to repair stalled keys; a later claim will retry", "error", err)
 	}
 }
 
-// repairFlaggedLanes unblocks the key of each delivery that is flagged as possibly stalled (suspect_since).
-func (s *Store) repairFlaggedLanes(ctx context.Context) error {
+// repairFlaggedKeyQueues checks the deliveries that have the field suspect_since, which flags them as
+// possibly waiting for nothing. It makes the first delivery of each stalled queue pending.
+func (s *Store) repairFlaggedKeyQueues(ctx context.Context) error {
 	filter := kv("suspect_since", kv("$exists", true))
 	for {
 		docs, err := s.find(ctx, s.deliveries, filter, options.Find().SetLimit(stallRepairPageSize).
@@ -59,16 +62,16 @@ func (s *Store) repairFlaggedLanes(ctx context.Context) error {
 		if err != nil || len(docs) == 0 {
 			return err
 		}
-		lanes := setOf(stringFieldValues(docs, "waiting_lane"))
-		delete(lanes, "")
-		views, err := s.readLanes(ctx, mapKeys(lanes))
+		keyQueues := setOf(stringFieldValues(docs, "waiting_lane"))
+		delete(keyQueues, "")
+		snapshots, err := s.readKeyQueues(ctx, mapKeys(keyQueues))
 		if err != nil {
 			return err
 		}
-		if err := s.promoteStalledDeliveries(ctx, views); err != nil {
+		if err := s.promoteStalledDeliveries(ctx, snapshots); err != nil {
 			return err
 		}
-		if _, err := s.updateDeliveries(ctx, clearRepairFlagUpdates(docs, views)...); err != nil || len(docs) < stallRepairPageSize {
+		if _, err := s.updateDeliveries(ctx, buildUpdatesToClearRepairFlags(docs, snapshots)...); err != nil || len(docs) < stallRepairPageSize {
 			return err
 		}
 		last := docs[len(docs)-1]
@@ -79,13 +82,16 @@ func (s *Store) repairFlaggedLanes(ctx context.Context) error {
 	}
 }
 
-// clearRepairFlagUpdates returns updates that remove the repair flag (suspect_since) from deliveries whose
-// key is neither stalled nor leased. A lease holder could still finish without seeing the flagged delivery.
-// Each update matches only the timestamp that was read, because a newer flag needs its own check.
-func clearRepairFlagUpdates(flagged []bson.Raw, views map[string]*laneSnapshot) (models []mongo.WriteModel) {
+// buildUpdatesToClearRepairFlags returns updates that remove suspect_since from deliveries that the periodic
+// repair no longer needs to check.
+//
+// The flag stays if the delivery's queue is stalled. It also stays while a delivery in the queue is leased,
+// because that worker could finish without noticing the flagged delivery. A flag that was set again since it
+// was read stays too, because it needs a new check.
+func buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*keyQueueSnapshot) (models []mongo.WriteModel) {
 	marks, ids := make(map[string]bson.RawValue), make(map[string]bson.A) // keyed by the raw bytes of suspect_since
 	for _, doc := range flagged {
-		if v := views[asString(doc.Lookup("waiting_lane"))]; v == nil || !v.isStalled() && !v.hasLeasedDelivery() {
+		if v := snapshots[asString(doc.Lookup("waiting_lane"))]; v == nil || !v.isStalled() && !v.hasLeasedDelivery() {
 			mark := doc.Lookup("suspect_since")
 			bytes := string(mark.Value)
 			marks[bytes], ids[bytes] = mark, append(ids[bytes], doc.Lookup("_id"))
@@ -98,24 +104,25 @@ func clearRepairFlagUpdates(flagged []bson.Raw, views map[string]*laneSnapshot) 
 	return models
 }
 
-// repairNextPageOfLanes unblocks stalled deliveries in the next page of all lanes (handler and key), whether
-// or not they are flagged for repair. After the last page it pauses for fullStallCheckInterval.
-func (s *Store) repairNextPageOfLanes(ctx context.Context, now time.Time) error {
+// repairNextPageOfKeyQueues continues a slow pass over all queues of waiting deliveries, flagged for repair
+// or not. Each call checks one page of queues and unblocks the stalled ones. The next pass starts
+// fullStallCheckInterval after the last page.
+func (s *Store) repairNextPageOfKeyQueues(ctx context.Context, now time.Time) error {
 	r := &s.stallRepair
-	if r.fullCheckResumeAfter == "" && now.Sub(r.lastFullCheckAt) < fullStallCheckInterval {
+	if r.lastCheckedKeyQueue == "" && now.Sub(r.lastFullCheckAt) < fullStallCheckInterval {
 		return nil
 	}
 	r.lastFullCheckAt = now
-	docs, err := s.aggregateDeliveries(ctx, append(firstWaitingDeliveryPipeline(kv("$gt", r.fullCheckResumeAfter)), kv("$limit", stallRepairPageSize)))
+	docs, err := s.aggregateDeliveries(ctx, append(firstWaitingDeliveryPipeline(kv("$gt", r.lastCheckedKeyQueue)), kv("$limit", stallRepairPageSize)))
 	if err != nil {
 		return err
 	}
-	lanes := stringFieldValues(docs, "_id")
-	if err := s.unblockStalledLanes(ctx, lanes); err != nil {
+	keyQueues := stringFieldValues(docs, "_id")
+	if err := s.unblockStalledKeyQueues(ctx, keyQueues); err != nil {
 		return err
 	}
-	if r.fullCheckResumeAfter = ""; len(lanes) == stallRepairPageSize {
-		r.fullCheckResumeAfter = lanes[len(lanes)-1]
+	if r.lastCheckedKeyQueue = ""; len(keyQueues) == stallRepairPageSize {
+		r.lastCheckedKeyQueue = keyQueues[len(keyQueues)-1]
 	}
 	return nil
 }

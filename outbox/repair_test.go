@@ -17,9 +17,9 @@ import (
 
 func TestRepair(t *testing.T) { run(t, repairTests) }
 
-// stallLanes creates n stalled lanes, each with one waiting delivery that has no predecessor. If marked is
+// stallKeyQueues creates n stalled key queues, each with one waiting delivery that has no predecessor. If marked is
 // true, the deliveries are marked as suspect.
-func (b *bundle) stallLanes(t testing.TB, n int, marked bool) {
+func (b *bundle) stallKeyQueues(t testing.TB, n int, marked bool) {
 	t.Helper()
 	var all []outbox.Message
 	for i := range n {
@@ -82,7 +82,7 @@ var repairTests = tests{
 	},
 
 	"RepairsAllSuspectsInOnePass": func(t *testing.T, b *bundle) {
-		b.stallLanes(t, 2300, true)
+		b.stallKeyQueues(t, 2300, true)
 		_, err := b.newStore(t, b.client).Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
 		require.NoError(t, err)
 		require.Zero(t, b.stats(t).Waiting)
@@ -90,7 +90,7 @@ var repairTests = tests{
 	},
 
 	"SweepRepairsUnmarkedLanes": func(t *testing.T, b *bundle) {
-		b.stallLanes(t, 2300, false)
+		b.stallKeyQueues(t, 2300, false)
 		s := b.newStore(t, b.client)
 		claim := func() {
 			_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})

@@ -46,7 +46,7 @@ func (s *Store) applyInBatches(ctx context.Context, op string, deliveryIDs []str
 // and key. Deliveries without a key become pending directly.
 func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
 	now := s.now()
-	keyed := kv("$and", bson.A{isStringExpr("$handler"), isStringExpr("$key"), kv("$gt", bson.A{"$key", ""})}) // with a damaged handler or key, the delivery would wait in a queue that is never read
+	keyed := kv("$and", bson.A{isStringExpr("$handler"), isStringExpr("$key"), kv("$gt", bson.A{"$key", ""})}) // a delivery whose handler or key is damaged is treated as having no key; otherwise it would wait in a queue that nobody reads
 	either := func(ifKeyed, otherwise any) bson.D { return kv("$cond", bson.A{keyed, ifKeyed, otherwise}) }
 	const remove = "$$REMOVE"
 	matched, err := s.updateDeadLetters(ctx, "requeue", ids, bson.A{
@@ -65,15 +65,15 @@ func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
 		return 0, err
 	}
 	docs, err := s.find(ctx, s.deliveries, kv("_id", inCondition(ids)))
-	lanes, handlers := map[string]bool{}, map[string]bool{}
+	keyQueues, handlers := map[string]bool{}, map[string]bool{}
 	for _, d := range mapSlice(docs, decodeDelivery) {
 		handlers[d.handlerID] = true
-		if lane := laneName(d.handlerID, d.orderingKey); lane != "" {
-			lanes[lane] = true
+		if keyQueue := keyQueueName(d.handlerID, d.orderingKey); keyQueue != "" {
+			keyQueues[keyQueue] = true
 		}
 	}
 	if err == nil {
-		err = s.unblockStalledLanes(ctx, mapKeys(lanes))
+		err = s.unblockStalledKeyQueues(ctx, mapKeys(keyQueues))
 	}
 	s.wakeHandlers(handlers, now)
 	return matched, err

@@ -25,7 +25,7 @@ func longNames(prefix string, n int) []string {
 	return names
 }
 
-// shortNames returns n short handler IDs. With a long key or event ID they form long lane names and delivery
+// shortNames returns n short handler IDs. With a long key or event ID they form long key queue names and delivery
 // IDs.
 func shortNames(n int) []string {
 	names := make([]string, n)
@@ -97,7 +97,7 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 	"AppendForManyHandlers": func(_ context.Context, t *testing.T, b *bundle) {
 		handlers := shortNames(8300)
 		b.append(t, msg("e", maxLenName("k")))
-		edit(t, b.events, "e", kv("$set", kv("handlers", handlers[1:]))) // all lanes are read, but only one is written
+		edit(t, b.events, "e", kv("$set", kv("handlers", handlers[1:]))) // all key queues are read, but only one is written
 		ctx, sess := b.begin(t)
 		require.NoError(t, b.store.Append(ctx, msg("e", maxLenName("k"), handlers...)))
 		require.NoError(t, sess.CommitTransaction(ctx))
@@ -109,10 +109,10 @@ var sizeTests = map[string]func(ctx context.Context, t *testing.T, b *bundle){
 		var held []*outbox.Delivery
 		var docs []any // only the fields that a completion reads, which is much faster than publishing
 		for _, name := range longNames("e", n) {
-			id, lane := maxLenName("h")+":"+name, maxLenName("h")+":"+name[:8]
+			id, keyQueue := maxLenName("h")+":"+name, maxLenName("h")+":"+name[:8]
 			held = append(held, &outbox.Delivery{ID: id, Token: "t"})
-			docs = append(docs, kv("_id", id, "sequence", 1, "status", "processing", "token", "t", "active_lane", lane),
-				kv("_id", id[:len(id)-1]+"y", "sequence", 2, "status", "waiting", "waiting_lane", lane))
+			docs = append(docs, kv("_id", id, "sequence", 1, "status", "processing", "token", "t", "active_lane", keyQueue),
+				kv("_id", id[:len(id)-1]+"y", "sequence", 2, "status", "waiting", "waiting_lane", keyQueue))
 		}
 		_, err := b.deliveries.InsertMany(ctx, docs)
 		require.NoError(t, err)

@@ -58,16 +58,16 @@ type Store struct {
 	deliveriesWithMajorityRead *mongo.Collection // the deliveries collection with majority read concern
 	sequenceCounters           *mongo.Collection // one sequence counter per event key
 
-	opTimeout            time.Duration                     // limits a single command if ctx has no deadline
-	commitGracePeriod    time.Duration                     // how long a commit in flight continues after its ctx is done
-	leaseTakeoverTimeout time.Duration                     // limits the first write that claims expired leases
-	wallClock            func() time.Time                  // schedules periodic work, independently of Config.Clock
-	serverInfo           atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
-	claimScans           claimScanRegistry
-	lastClaimContended   atomic.Bool // another process leased deliveries that the last claim had selected
-	stallRepair          stallRepairState
-	runningSubscriptions sync.Map // set of *subscription whose handlers are running in this process
-	notifier             *notify.Notifier
+	opTimeout              time.Duration                     // limits a single command if ctx has no deadline
+	commitWaitAfterCtxDone time.Duration                     // how long a commit in flight continues after its ctx is done
+	leaseTakeoverTimeout   time.Duration                     // limits the first write that claims expired leases
+	wallClock              func() time.Time                  // schedules periodic work, independently of Config.Clock
+	serverInfo             atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
+	claimScans             claimScanRegistry
+	lastClaimContended     atomic.Bool // another process leased deliveries that the last claim had selected
+	stallRepair            stallRepairState
+	runningSubscriptions   sync.Map // set of *subscription whose handlers are running in this process
+	notifier               *notify.Notifier
 }
 
 // New returns a Store that uses client. It does not contact the server. Regardless of the client's defaults,
@@ -93,7 +93,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		SetRegistry(bson.NewRegistry()))
 	return &Store{
 		cfg: cfg, rateLimitedLog: texts.RateLimited(cfg.Logger), client: client, wallClock: time.Now,
-		opTimeout: limit, commitGracePeriod: totalCommitGracePeriod - minCommitTimeout, leaseTakeoverTimeout: defaultLeaseTakeoverTimeout,
+		opTimeout: limit, commitWaitAfterCtxDone: totalCommitWaitAfterCtxDone - minCommitTimeout, leaseTakeoverTimeout: defaultLeaseTakeoverTimeout,
 		events:                     db.Collection(cfg.Prefix + "events"),
 		deliveries:                 db.Collection(cfg.Prefix + "deliveries"),
 		deliveriesWithMajorityRead: db.Collection(cfg.Prefix+"deliveries", options.Collection().SetReadConcern(readconcern.Majority())),

@@ -10,8 +10,9 @@ import (
 	"github.com/execstore/mongostore/internal/cursor"
 )
 
-// A delivery is stuck if it is unfinished and an attempt has failed or is long-running; stuck_at holds the
-// start time. Earlier releases keep stuck_at on finish and requeue, so also check status and attempts.
+// An unfinished delivery is stuck if an attempt has failed or its handler has been running too long. The
+// field stuck_at holds when it became stuck. Earlier releases did not clear stuck_at when they finished or
+// requeued a delivery, so queries must check status and attempts too.
 
 // StuckOptions paginates Store.Stuck.
 type StuckOptions struct {
@@ -33,26 +34,29 @@ type StuckOptions struct {
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	order := []string{"stuck_at", "_id"}
 	filter := kv("status", inCondition([]string{statusPending, statusProcessing}), "attempts", kv("$gt", 0), order[0], sortableValueCondition(order[0], ""), order[1], sortableValueCondition(order[1], ""))
-	// Ignore a stale stuck_at left by a long-running first attempt that was released or whose lease expired.
-	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{isStuckAtFromLongRunExpr()}), hasFailedAttemptExpr(), isLongRunningExpr(s.now())}))...)
+	// A slow first attempt sets stuck_at, and the field remains if the attempt is released or its lease
+	// expires. Exclude such deliveries, because they have not failed and are no longer running.
+	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{isStuckDueToSlowHandlerExpr()}), hasFailedAttemptExpr(), isLongRunningExpr(s.now())}))...)
 	page, err := s.readPage(withoutSession(ctx), pageQuery{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.omitEvents})
 	return page, wrapErr("list stuck deliveries", err)
 }
 
-// hasFailedAttemptExpr returns an expression that is true if an already attempted delivery has failed before.
+// hasFailedAttemptExpr returns an expression that is true if an attempt of the delivery has failed. It is
+// valid only for deliveries with at least one attempt.
 func hasFailedAttemptExpr() bson.D {
 	return kv("$or", bson.A{kv("$eq", bson.A{"$status", statusPending}), kv("$gt", bson.A{"$attempts", 1})})
 }
 
-// stuckAtExpr returns an expression for a failed delivery's stuck_at: its first failure's time, or now.
+// stuckAtExpr returns an expression for the new stuck_at of a delivery that has just failed. It yields now
+// for the first failure, and keeps the earlier time for later failures.
 func stuckAtExpr(now time.Time) bson.D {
 	return kv("$min", bson.A{kv("$cond", bson.A{kv("$gt", bson.A{"$attempts", 1}), "$stuck_at", nil}), now})
 }
 
-// markStuckUpdates returns the update that sets stuck_at on deliveries with expired leases, to the expiry
-// time unless an earlier failure has set it.
-func markStuckUpdates(ids []string, now time.Time) []mongo.WriteModel {
-	failedAt := kv("$cond", bson.A{isStuckAtFromLongRunExpr(), nil, "$stuck_at"})
+// buildUpdatesToMarkStuck returns an update that marks deliveries with expired leases as stuck. It sets
+// stuck_at to the time when the lease expired, but keeps the time of any earlier failure.
+func buildUpdatesToMarkStuck(ids []string, now time.Time) []mongo.WriteModel {
+	failedAt := kv("$cond", bson.A{isStuckDueToSlowHandlerExpr(), nil, "$stuck_at"})
 	return []mongo.WriteModel{mongo.NewUpdateManyModel().SetFilter(kv("_id", inCondition(ids), "status", statusProcessing, "due_at", kv("$lte", now))).
 		SetUpdate(bson.A{kv("$set", kv("stuck_at", kv("$min", bson.A{failedAt, "$due_at"})))})}
 }

@@ -17,14 +17,14 @@ import (
 )
 
 const (
-	defaultTxnTimeout           = 120 * time.Second // covers all attempts, if ctx has no deadline
-	maxFirstCommitTimeout       = 10 * time.Second  // caps the first commit's timeout, which grows with the transaction's duration
-	minCommitTimeout            = time.Second
-	totalCommitGracePeriod      = 2 * time.Second         // extra time for a commit in flight when ctx is done
-	abortGracePeriod            = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
-	abortAfterCommitGracePeriod = 1500 * time.Millisecond // longer than abortGracePeriod, because after a network error the driver checks the server only every 500 ms
+	defaultTxnTimeout               = 120 * time.Second // covers all attempts, if ctx has no deadline
+	maxFirstCommitTimeout           = 10 * time.Second  // the first commit attempt may take as long as the transaction has run, up to this limit
+	minCommitTimeout                = time.Second
+	totalCommitWaitAfterCtxDone     = 2 * time.Second         // extra time for a commit in flight when ctx is done
+	abortWaitAfterCtxDone           = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
+	postCommitAbortWaitAfterCtxDone = 1500 * time.Millisecond // wait for an abort that follows a commit, once ctx is done; long because after a network error the driver checks the server only every 500 ms
 
-	maxNetworkRetries = 10 // consecutive transaction attempts that may fail with a network error, which could be another client's
+	maxNetworkRetries = 10 // limits consecutive attempts that fail with a network error, because the error may come from another client that the callback uses
 
 	labelTransientTxnError   = "TransientTransactionError"
 	labelUnknownCommitResult = "UnknownTransactionCommitResult"
@@ -113,7 +113,7 @@ type txnSession struct {
 	session                  *mongo.Session
 	retriesDisabled          bool          // the transaction is best effort: it is not retried, and its commit is canceled as soon as ctx is done
 	commitTimeout            time.Duration // limits the next commit attempt
-	consecutiveNetworkErrors int           // consecutive attempts that failed with a network error, possibly from another client
+	consecutiveNetworkErrors int           // consecutive attempts that failed with a network error, on this client or another one that the callback uses
 	backgroundAbortDone      chan struct{} // closed when a background abort finishes; nil if there is none
 
 	abortTimeout time.Duration // if longer than the usual command timeout, replaces it for the abort
@@ -139,14 +139,14 @@ type txnAttempt struct {
 	commitSent     bool       // a commit may have been sent
 	outcomeUnknown bool       // the outcome of the commit could not be determined
 
-	hasWaitingByAppendedLane   map[string]bool // "handler:key" pairs that this attempt appended to; true if a new delivery is waiting
-	lanesWithCompletedDelivery map[string]bool // "handler:key" pairs for which this attempt completed a delivery
-	handlersToWakeAfterCommit  map[string]bool
-	earliestAppendedDueAt      time.Time // earliest due time of the pending deliveries appended; zero if there are none
+	hasWaitingDeliveryByKeyQueue   map[string]bool // has an entry for each "handler:key" that this attempt appended to; the value is true if an appended delivery is waiting
+	keyQueuesWithCompletedDelivery map[string]bool // "handler:key" pairs for which this attempt completed a delivery
+	handlersToWakeAfterCommit      map[string]bool
+	earliestAppendedDueAt          time.Time // earliest due time of the pending deliveries appended; zero if there are none
 }
 
 func newTxnAttempt(shared *txnSession) *txnAttempt {
-	return &txnAttempt{txnSession: shared, hasWaitingByAppendedLane: map[string]bool{}, lanesWithCompletedDelivery: map[string]bool{}, handlersToWakeAfterCommit: map[string]bool{}}
+	return &txnAttempt{txnSession: shared, hasWaitingDeliveryByKeyQueue: map[string]bool{}, keyQueuesWithCompletedDelivery: map[string]bool{}, handlersToWakeAfterCommit: map[string]bool{}}
 }
 
 type txnAttemptContextKey struct{}
@@ -171,7 +171,7 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 	}
 	defer txn.abort(ctx) // no-op after a commit; also runs if fn panics
 	if err := fn(mongo.NewSessionContext(context.WithValue(ctx, txnAttemptContextKey{}, txn), txn.session)); err != nil {
-		return txn.abortAndCheckRetry(ctx, err), err
+		return txn.shouldRetryAfterCallbackError(ctx, err), err
 	}
 	if !txn.session.TransactionRunning() {
 		return false, nil // fn has committed or aborted the transaction itself
@@ -197,13 +197,14 @@ func (txn *txnAttempt) abort(ctx context.Context) {
 	}
 }
 
-// abortRunningTxn sends an abort, and stops waiting for it abortGracePeriod after ctx is done. The abort then
-// continues in the background, because after a timeout it needs a new connection, which can take longer.
+// abortRunningTxn sends an abort and waits for the reply. Once ctx is done, it waits only
+// abortWaitAfterCtxDone longer, and then lets the abort finish in the background. An abort can be slow after
+// a timeout, because the driver must open a new connection.
 func (txn *txnAttempt) abortRunningTxn(ctx context.Context) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		ctx, cancel := detachWithTimeout(ctx, max(txn.store.opTimeout, abortGracePeriod, txn.abortTimeout))
+		ctx, cancel := detachWithTimeout(ctx, max(txn.store.opTimeout, abortWaitAfterCtxDone, txn.abortTimeout))
 		defer cancel()
 		_ = txn.session.AbortTransaction(ctx)
 	}()
@@ -214,7 +215,7 @@ func (txn *txnAttempt) abortRunningTxn(ctx context.Context) {
 	}
 	select {
 	case <-done:
-	case <-time.After(abortGracePeriod):
+	case <-time.After(abortWaitAfterCtxDone):
 		txn.backgroundAbortDone = done
 	}
 }
@@ -233,18 +234,18 @@ func (s *Store) unblockAndWakeAfterCommit(ctx context.Context, txn *txnAttempt) 
 		s.claimScans.rewindScanStarts(txn.earliestAppendedDueAt)
 	}
 	var appended []string
-	for lane, waits := range txn.hasWaitingByAppendedLane {
-		if waits && !txn.lanesWithCompletedDelivery[lane] {
-			appended = append(appended, lane)
+	for keyQueue, waits := range txn.hasWaitingDeliveryByKeyQueue {
+		if waits && !txn.keyQueuesWithCompletedDelivery[keyQueue] {
+			appended = append(appended, keyQueue)
 		}
 	}
 	ctx, cancel := withCleanupGracePeriod(withoutSession(ctx))
 	defer cancel()
-	if len(appended) > 0 { // skip keys with an active delivery: the worker that finishes it unblocks the next one
-		busy, _ := s.findLanesWithActiveDelivery(ctx, appended) // on an error, no key is skipped
+	if len(appended) > 0 { // skip keys that have a pending or leased delivery, because the worker that finishes it will unblock the next one
+		busy, _ := s.findKeyQueuesWithActiveDelivery(ctx, appended) // on an error, no key is skipped
 		appended = itemsNotInSet(appended, busy)
 	}
-	if err := s.unblockStalledLanes(ctx, append(appended, mapKeys(txn.lanesWithCompletedDelivery)...)); err != nil {
+	if err := s.unblockStalledKeyQueues(ctx, append(appended, mapKeys(txn.keyQueuesWithCompletedDelivery)...)); err != nil {
 		s.cfg.Logger.Warn("outbox: failed to schedule waiting deliveries after commit; the periodic repair will retry", "error", err)
 	}
 	s.wakeHandlers(txn.handlersToWakeAfterCommit, txn.earliestAppendedDueAt)

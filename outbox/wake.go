@@ -9,8 +9,8 @@ import (
 // delivery becomes due, and on each poll. Only polling is required for correctness.
 
 const (
-	minPollInterval   = 50 * time.Millisecond // used after a poll finds due deliveries; doubles while idle
-	maxNotifyLeadTime = time.Minute           // other processes are not notified of deliveries due further ahead; polling finds them
+	minPollInterval            = 50 * time.Millisecond // used after a poll finds due deliveries; doubles while idle
+	maxDueDelayForNotification = time.Minute           // other processes are not notified of deliveries due further ahead; polling finds them
 )
 
 // runPollLoop checks for due deliveries until ctx is done, with one query however many handlers there are.
@@ -20,7 +20,7 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 	}
 	interval, delay := minPollInterval, minPollInterval
 	for b.waitForPoll(ctx, delay) {
-		b.store.repairStalledLanesIfDue(ctx)
+		b.store.repairStalledKeyQueuesIfDue(ctx)
 		interval = max(min(2*interval, b.cfg.PollEvery), b.minIdlePollInterval)
 		due, next, err := b.store.findDueHandlers(ctx, handlers, interval)
 		if err != nil && ctx.Err() == nil {
@@ -47,7 +47,8 @@ func (b *Bus) waitForPoll(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// schedulePoll requests a poll at the time due (Unix seconds), or after maxNotifyLeadTime if that is sooner.
+// schedulePoll requests a poll at the time due (Unix seconds), or after maxDueDelayForNotification if that is
+// sooner.
 func (b *Bus) schedulePoll(due float64) {
 	requestPoll := func() {
 		select {
@@ -56,15 +57,15 @@ func (b *Bus) schedulePoll(due float64) {
 		}
 	}
 	if ahead := due - unixSeconds(b.store.now()); ahead > 0 {
-		time.AfterFunc(time.Duration(min(ahead, maxNotifyLeadTime.Seconds())*float64(time.Second)), requestPoll)
+		time.AfterFunc(time.Duration(min(ahead, maxDueDelayForNotification.Seconds())*float64(time.Second)), requestPoll)
 		return
 	}
 	requestPoll()
 }
 
-// wakeLocalHandlers wakes the given handlers that run in this process, and reports whether all of them run
-// here and have an idle worker. If notifyIfDelayed is set, a woken handler that cannot start the work
-// promptly notifies other processes.
+// wakeLocalHandlers wakes those of the given handlers that run in this process. It returns true if every
+// given handler runs here and has an idle worker. If notifyIfDelayed is set, a woken handler notifies other
+// processes when it cannot start the work promptly.
 func (s *Store) wakeLocalHandlers(handlers map[string]bool, notifyIfDelayed bool) (all bool) {
 	awake := 0
 	for sub := range s.runningSubscriptions.Range {
@@ -87,7 +88,7 @@ func (s *Store) wakeHandlers(handlers map[string]bool, due time.Time) {
 	if due.IsZero() {
 		due = now
 	}
-	if !s.wakeLocalHandlers(handlers, true) && due.Before(now.Add(maxNotifyLeadTime)) {
+	if !s.wakeLocalHandlers(handlers, true) && due.Before(now.Add(maxDueDelayForNotification)) {
 		s.notifier.Notify(unixSeconds(due))
 	}
 }
