@@ -9,9 +9,9 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// ackedTimersField records the paths of the timers that the lease holder has acked. A timer is identified
-// only by path and time, so without this record a repeated ack could remove a new timer set under the same
-// path. The record is removed with the lease.
+// ackedTimersField lists the timer paths that were acked under the current lease. A timer is identified only
+// by its path and time. Without this list, acking a timer twice could remove a new timer that has the same
+// path. The list is removed with the lease.
 const ackedTimersField = "lease.acked_timers"
 
 // HasAckedTimerPath reports whether the document's lease records an ack for the path of any timer in keys.
@@ -25,7 +25,7 @@ func isAckedTimer(doc bson.Raw, name string) bool {
 }
 
 // timerNotYetAckedExpr returns an expression that is false if timer k was already acked under the current
-// lease. A timer that is then stored under the same path is a new timer.
+// lease. After such an ack, any timer stored under k's path is a new timer and must be kept.
 func (k Key) timerNotYetAckedExpr() any {
 	if !k.Leased {
 		return true
@@ -55,8 +55,9 @@ func leasedTimerNames(keys []Key) (names []string) {
 	return names
 }
 
-// removeAckedEntries returns $set fields that remove the acked entries, including any that another caller has
-// dead-lettered since the claim. A non-empty result must be followed by removeDeadLetterFieldsIfEmpty.
+// removeAckedEntries returns $set fields that remove the acked entries. If another caller has dead-lettered
+// an acked entry since the claim, the dead letter is removed too. Unless the result is empty, the next stage
+// must apply removeDeadLetterFieldsIfEmpty.
 func removeAckedEntries(acked *EntrySet) (set bson.D) {
 	for _, kind := range SequencedKinds {
 		if seqs := acked.seqNumbersExpr(kind); seqs != nil {
@@ -81,8 +82,8 @@ func removeEntriesBySeq(kind Kind, seqs any) bson.E {
 	return e(kind.Field(), cond(op("$isArray", path), rest, path))
 }
 
-// removeTimersFrom returns a $set field that removes timers from field. timePath locates a timer's time within
-// an element. A timer that has been reset to a different time is kept.
+// removeTimersFrom returns a $set field that removes timers from the subdocument named field. timePath is
+// where each {k, v} pair holds its time, such as "$$this.v". A timer that has been rescheduled is kept.
 func removeTimersFrom(field, timePath string, timers []Key) bson.E {
 	latest := math.Inf(-1)
 	var matches bson.A
@@ -97,5 +98,6 @@ func removeTimersFrom(field, timePath string, timers []Key) bson.E {
 	return e(field, cond(isDocument("$"+field), rest, "$"+field))
 }
 
-// matchesTimerNameExpr tests whether "$$this", a {k, v} pair, has one of the stored names of timer k.
+// matchesTimerNameExpr tests whether the current element ("$$this") of a timer array is stored under one of
+// the receiver's Names. The element is a {k: name, v: value} pair.
 func (k Key) matchesTimerNameExpr() bson.D { return op("$in", bson.A{"$$this.k", literal(k.Names)}) }

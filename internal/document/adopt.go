@@ -2,30 +2,33 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// adoptProjection selects the fields that Adopt needs to validate a document. It includes the snapshot only
-// if another library made the last commit, or if a field copied from the snapshot is damaged.
+// adoptProjection selects the fields that Adopt needs to validate a document. The snapshot is fetched only if
+// its top-level copies, such as status, may need repair: they are damaged, or another library made the last
+// commit.
 var adoptProjection = bson.D{
 	e("version", 1), e("commits", 1), e("outbox", 1), e("spawns", 1), e("timers", 1),
 	e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
 	e("updated_at", 1), e("finished_at", 1), e("due_at", 1), e("timer_at", 1),
-	e("data", cond(and(lastCommitByThisLibraryExpr, hasValidFieldTypesExpr), removeField, ifNull("$data", nil))),
+	e("data", cond(and(lastCommitByThisLibraryExpr, hasValidSnapshotFieldTypesExpr), removeField, ifNull("$data", nil))),
 }
 
-// hasValidFieldTypesExpr checks the BSON types of the snapshot and of the top-level fields copied from it.
-var hasValidFieldTypesExpr = and(
+// hasValidSnapshotFieldTypesExpr checks the BSON types of the snapshot and of the top-level fields copied from it.
+var hasValidSnapshotFieldTypesExpr = and(
 	hasType("$definition_id", "string"), hasType("$status", "string"), hasType("$outcome", "string"), hasType("$active_path", "string"),
 	hasType("$parent_id", "string", "null"), hasType("$data", "string", "binData"), isTimeExpr("$updated_at"),
 	or(hasType("$finished_at", "missing"), isTimeExpr("$finished_at")),
 )
 
-// validLabelsExpr is the labels array without malformed elements, which the snapshot cannot restore.
+// validLabelsExpr is the labels array with its non-string elements dropped. Such elements cannot be repaired,
+// because the snapshot holds no copy of the labels.
 var validLabelsExpr = cond(op("$isArray", "$labels"), filterExpr("$labels", hasType("$$this", "string")), removeField)
 
-// lastCommitByThisLibraryExpr tests whether mongostore, and not the Python library harel, wrote the current
-// version. If so, one of the stored commit IDs begins with that version.
+// lastCommitByThisLibraryExpr tests whether mongostore made the document's last commit, rather than the
+// Python library harel. Only mongostore stores commit IDs, so it looks for an ID that holds the current
+// version.
 var lastCommitByThisLibraryExpr = func() bson.D {
 	slots := cond(isDocument("$commits"), op("$objectToArray", "$commits"), bson.A{})
-	version := op("$divide", bson.A{op("$toLong", op("$toDate", "$$this.v")), 1000}) // a commit ID's version occupies the ObjectID's timestamp bytes
+	version := op("$divide", bson.A{op("$toLong", op("$toDate", "$$this.v")), 1000}) // a commit ID stores its version where an ObjectID stores its timestamp
 	matches := and(compare(op("$type", "$$this.v"), "$eq", "objectId"), compare(version, "$eq", "$version"))
 	return op("$anyElementTrue", mapExpr(slots, matches))
 }()
@@ -35,15 +38,15 @@ func AdoptQuery(after string, limit int) Query {
 	return Query{Filter: op("_id", Listing{}.idRangeFilter(after)), Fields: adoptProjection, Sort: ascendingSort("_id"), Limit: limit}
 }
 
-// Adopt returns the filter and update that recompute the derived fields of a document found by AdoptQuery.
-// The server derives the times from the current document. Fields such as status are copied from a snapshot
-// that the Python library harel wrote, and only if the version is unchanged.
+// Adopt returns the filter and update that repair the derived fields of a document found by AdoptQuery. The
+// server recomputes due_at and similar times from the current document. If doc includes a JSON snapshot,
+// status and similar fields are copied from the snapshot. The filter then requires an unchanged version.
 func (r *Rules) Adopt(doc bson.Raw, now float64) (filter bson.D, update any) {
 	filter = bson.D{e("_id", doc.Lookup("_id"))}
 	if Read("", doc).IsStub() && doc.Lookup("outbox").Type == 0 { // the document holds only trace steps and was never committed
 		return append(filter, e("version", nil), e("data", nil), e("finished_at", nil)), op("$set", op("finished_at", now))
 	}
-	set := r.setDueTimeFields(now, op("$min", bson.A{timeOrNullExpr("$due_at"), "$$next"})) // overdue work keeps its queue position
+	set := r.setDueTimeFields(now, op("$min", bson.A{timeOrNullExpr("$due_at"), "$$next"})) // never raise due_at, so that overdue work keeps its place in the claim order
 	set = append(set, e("labels", validLabelsExpr))
 	if text, ok := doc.Lookup("data").StringValueOK(); ok && IsCount(doc.Lookup("version")) {
 		if row, err := RowOf([]byte(text)); err == nil {

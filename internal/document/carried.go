@@ -7,9 +7,11 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Each event and spawn stores its propagated metadata in the string "carried". A timer is a plain number, so
-// its metadata is stored in timers_carried, with the timer's name and time. Metadata with a different time is
-// stale and ignored: the Python library harel and earlier releases do not update timers_carried.
+// Propagated metadata, such as a trace context, travels from a commit to the handlers of its entries. An
+// event or spawn stores the metadata in its "carried" field. A timer is stored as just a number, so its
+// metadata goes in timers_carried, together with the timer's name and time. If that time differs from the
+// timer's, the metadata is stale and is ignored. The times can differ because the Python library harel and
+// earlier releases reschedule timers without updating timers_carried.
 
 func (c *Commit) appendPropagatedMetadata(dst []byte) []byte {
 	if c.Carried == "" {
@@ -30,7 +32,8 @@ func ReadCarried(entry bson.Raw) string {
 	return text
 }
 
-// readTimerMetadata returns a timer's propagated metadata, or "" if it is missing or stored for another time.
+// readTimerMetadata returns the propagated metadata of the named timer, which fires at the given time. It
+// returns "" if there is no metadata, or if the metadata was saved for a different fire time.
 func readTimerMetadata(metadataByTimer bson.RawValue, name string, at float64) string {
 	metadata, found := rawbson.Field(metadataByTimer, name).DocumentOK()
 	if storedAt, ok := ReadSeconds(metadata.Lookup("at")); !found || !ok || storedAt != at {
@@ -39,7 +42,7 @@ func readTimerMetadata(metadataByTimer bson.RawValue, name string, at float64) s
 	return ReadCarried(metadata)
 }
 
-// timerMetadataArrayExpr is the timers' propagated metadata as {k, v} pairs; v.at is the timer's time.
+// timerMetadataArrayExpr lists the timers' propagated metadata as {k: name, v: {at, carried}} pairs.
 var timerMetadataArrayExpr = cond(isDocument("$timers_carried"), op("$objectToArray", "$timers_carried"), bson.A{})
 
 func dueTimerMetadataExpr(now float64) bson.D {
@@ -52,8 +55,9 @@ func (k Key) timerMetadataExpr() bson.D {
 	return cond(compare(path+".at", "$eq", "$timers."+k.Names[0]), path+".carried", removeField)
 }
 
-// restoreTimerMetadata returns a $set field that copies the propagated metadata of timer k from its dead
-// letters back to timers_carried, unless a new timer has been set under the same path.
+// restoreTimerMetadata returns a $set field that restores the propagated metadata of a requeued timer. It
+// copies the metadata from the timer's dead letters to timers_carried. Nothing is copied if pathInUse is
+// true, which means that a new timer has taken the same path.
 func (k Key) restoreTimerMetadata(letters, pathInUse bson.D) bson.E {
 	kept := filterExpr(letters, hasType("$$this.carried", "string"))
 	restored := mapExpr(kept, bson.D{e("k", literal(k.Names[0])), e("v", bson.D{e("at", k.At), e("carried", "$$this.carried")})})

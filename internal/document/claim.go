@@ -4,16 +4,18 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// A lease or backoff longer than longLeaseThresholdSeconds must also move the document's due_at to its end.
+// longLeaseThresholdSeconds is the duration above which a lease or backoff must also postpone due_at.
 const longLeaseThresholdSeconds = 60
 
-// IsLongLease reports whether a lease from now to until is so long that due_at must be moved to its end.
-// Otherwise every claim query in the meantime would have to scan past the leased document.
+// IsLongLease reports whether a lease from now to until is long enough that due_at must be postponed to
+// until. Otherwise every claim query would have to scan past the document for the whole lease.
 func IsLongLease(now, until float64) bool { return until > now+longLeaseThresholdSeconds }
 
-// excludeLeasesEndingBetween returns a condition that excludes documents whose lease or backoff ends between
-// after and before. An invalid lease.until excludes nothing. The condition costs half as much as an $expr,
-// but must rule out arrays, because query operators match their elements.
+// excludeLeasesEndingBetween returns a condition that excludes documents whose lease or backoff ends in the
+// open interval (after, before). A document with a malformed lease.until is not excluded.
+//
+// Query operators cost half as much as an $expr. However, they also match the elements of an array, so the
+// condition checks explicitly that neither field is an array.
 func excludeLeasesEndingBetween(after, before float64) bson.E {
 	return e("$nor", bson.A{bson.D{
 		e("lease", op("$not", op("$type", "array"))),
@@ -27,9 +29,9 @@ func excludeLeasesEndingBetween(after, before float64) bson.E {
 type ClaimParams struct {
 	Until       float64  // expiry time of the new leases
 	Definitions []string // definition IDs to claim; empty means all
-	Relay       bool     // the claimer is a Relay, which follows extra rules for queued leases and entry limits
+	Relay       bool     // a Relay is claiming; its leases also record waiting for a worker and limits on entries
 	Queued      bool     // the claimed executions may have to wait for a free worker
-	TimersPass  bool     // due timers may overtake an event that is backing off
+	TimersPass  bool     // due timers may be delivered while a failed event waits for its retry
 }
 
 // ClaimableFilter matches executions that are due, and neither leased nor backing off.
@@ -58,8 +60,8 @@ type DueRange struct {
 // DefinitionDueIndex is the key pattern of the index for claims that are limited to certain definitions.
 var DefinitionDueIndex = ascendingSort("definition_id", "due_at")
 
-// dueIndexHint returns the index hint for a query for due work. Without a hint the planner may prefer the
-// due_at index, which also holds the backlogs of other definitions.
+// dueIndexHint returns the index hint for a query that is limited to the given definitions, or nil if there
+// are none. Without the hint, the server may use the due_at index and scan the work of all other definitions.
 func dueIndexHint(definitions []string) any {
 	if len(definitions) > 0 {
 		return DefinitionDueIndex
@@ -67,9 +69,10 @@ func dueIndexHint(definitions []string) any {
 	return nil
 }
 
-// DueQuery returns a query for claim candidates and their pending entries, in due_at order. It excludes
-// leased executions, because FastClaim leaves due_at unchanged. Executions with a long lease or backoff are
-// included, so that the caller can advance their due_at.
+// DueQuery returns a query for executions to claim, with their pending entries, in due_at order. A leased
+// execution can still look due, because FastClaim does not change due_at, so the query checks the lease too.
+// It does return executions whose lease or backoff is long (see IsLongLease), so that the caller can postpone
+// their due_at.
 func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 	bounds, order := bson.D{e("$lte", now)}, 1
 	if dueRange.From > 0 {
@@ -83,7 +86,7 @@ func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 		filter = append(filter, e("_id", op("$nin", dueRange.Except)))
 	}
 	if dueRange.FirstAttempts {
-		filter = append(filter, e("$or", bson.A{op("lease.attempts", op("$not", op("$gt", 0))), timerMayOvertakeBackoffFilter(now)}))
+		filter = append(filter, e("$or", bson.A{op("lease.attempts", op("$not", op("$gt", 0))), timerDueDuringEventBackoffFilter(now)}))
 	}
 	fields := claimCandidateProjection
 	if dueRange.Shallow {
@@ -95,10 +98,10 @@ func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 // FastClaim returns the filter and update that lease executions whose pending entries have all been read. The
 // filter matches only if those entries are unchanged. The update needs no pipeline and changes no index, so
 // it costs half as much as ClaimUpdate.
-func (r *Rules) FastClaim(read *EntrySet, now float64, t ClaimParams, token string) (filter, update bson.D) {
-	filter = append(AnyID(read.IDs()), filterByDefinitionIDs(t.Definitions, e("lease", nil), e("due_at", op("$lte", now)))...)
-	lease := bson.D{e("token", token), e("until", t.Until), e("attempts", 1)}
-	if t.Queued {
+func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token string) (filter, update bson.D) {
+	filter = append(AnyID(read.IDs()), filterByDefinitionIDs(claim.Definitions, e("lease", nil), e("due_at", op("$lte", now)))...)
+	lease := bson.D{e("token", token), e("until", claim.Until), e("attempts", 1)}
+	if claim.Queued {
 		lease = append(lease, e("queued", true))
 	}
 	return append(filter, r.pendingSeqsFilter("$eq", read)...), op("$set", op("lease", lease))
@@ -106,42 +109,43 @@ func (r *Rules) FastClaim(read *EntrySet, now float64, t ClaimParams, token stri
 
 // ClaimUpdate returns the general claim pipeline. It stores a lease if an entry is due, and otherwise
 // corrects due_at. It checks field types, because one damaged document would fail the whole batch.
-func (r *Rules) ClaimUpdate(now float64, t ClaimParams, token string, size LeaseSize) bson.A {
-	if t.TimersPass {
-		return r.WithSplitLeases().claimUpdateWithTimerOvertaking(now, t, token, size)
+func (r *Rules) ClaimUpdate(now float64, claim ClaimParams, token string, size LeaseSize) bson.A {
+	if claim.TimersPass {
+		return r.WithSplitLeases().claimTimerOrEventUpdate(now, claim, token, size)
 	}
-	return append(bson.A{op("$set", op("due_at", letExpr("next", r.nextDeliveryTimeExpr(now), dueAtKeepingQueuePositionExpr(now))))}, r.grantLeaseStages(now, t, r.newLeaseExpr(now, t, token), size)...)
+	return append(bson.A{op("$set", op("due_at", letExpr("next", r.nextDeliveryTimeExpr(now), dueAtKeepingQueuePositionExpr(now))))}, r.grantLeaseStages(now, claim, r.newLeaseExpr(now, claim, token), size)...)
 }
 
-// newLeaseExpr returns an expression for the lease that a claim stores. The caller must bind $$head to the
-// name of the first pending entry, and $$tried to whether that entry has been attempted before.
-func (r *Rules) newLeaseExpr(now float64, t ClaimParams, token string) bson.D {
+// newLeaseExpr returns an expression for the lease that a claim stores. The caller must define two variables:
+//   - $$head: the name of the first pending entry.
+//   - $$tried: whether that entry has been attempted before.
+func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.D {
 	round, head := and(isDocument("$lease.round"), not(leaseExpiredExpr)), any("$$head")
-	if t.Relay { // a lease limited to leftover entries may skip the first entry, so do not blame that entry for a crash
-		head = cond(round, removedEntryName, head)
+	if claim.Relay { // a lease that resumes an unfinished batch may skip the first pending entry, so a crash must not count against that entry
+		head = cond(round, removedEntryPlaceholder, head)
 	}
 	lease := bson.D{
-		e("token", literal(token)), e("until", t.Until),
+		e("token", literal(token)), e("until", claim.Until),
 		e("attempts", cond("$$tried", op("$add", bson.A{"$lease.attempts", 1}), 1)), e("head", head),
 		e("since", cond("$$tried", "$lease.since", removeField)), e("deaths", crashCountExpr), e("excused", cond("$$tried", expiredWhileQueuedCountExpr, removeField)),
 		e("stuck", cond("$$tried", stuckSinceExpr(now), removeField)), e("cause", cond("$$tried", "$lease.cause", removeField)),
 	}
-	if !t.Relay {
+	if !claim.Relay {
 		return lease
 	}
 	limit := leaseEntryLimitExpr(now)
-	if r.separateTimerBackoff { // do not limit the events read: a timer's handler receives all events that the timer overtakes
-		limit = cond(isDocument(overtakenEventStatePath), removeField, limit)
+	if r.separateTimerBackoff { // if a timer is delivered ahead of failed events, its handler receives all those events, so set no limit
+		limit = cond(isDocument(waitingEventRetryStatePath), removeField, limit)
 	}
 	return append(lease,
-		e("queued", cond(or(t.Queued, claimFollowsCrashExpr), true, removeField)), e("carry", limit), e("round", cond(round, "$lease.round", removeField)),
-		e("due", cond(and(t.Queued, not(claimFollowsCrashExpr)), "$due_at", removeField)), // a release restores this due_at; omitted after a crash, so that a poison message cannot block the queue
+		e("queued", cond(or(claim.Queued, claimFollowsCrashExpr), true, removeField)), e("carry", limit), e("round", cond(round, "$lease.round", removeField)),
+		e("due", cond(and(claim.Queued, not(claimFollowsCrashExpr)), "$due_at", removeField)), // saves the place in the claim order for a release; not saved after a crash, or a poison message could stay at the front
 	)
 }
 
 // grantLeaseStages returns the stages that store lease if the document is due. An earlier stage must have
 // recomputed due_at.
-func (r *Rules) grantLeaseStages(now float64, t ClaimParams, lease bson.D, size LeaseSize) bson.A {
+func (r *Rules) grantLeaseStages(now float64, claim ClaimParams, lease bson.D, size LeaseSize) bson.A {
 	tried := and(attemptsBelongToEntryExpr("$$head"), isValidCountExpr("$lease.attempts"))
 	pending, due := compare(ifNull("$due_at", nil), "$ne", nil), compare("$due_at", "$lte", now)
 	last := recomputeStuckAtStage
@@ -151,21 +155,21 @@ func (r *Rules) grantLeaseStages(now float64, t ClaimParams, lease bson.D, size 
 	return bson.A{
 		op("$set", bson.D{ // cond makes $set replace the stored lease; a plain document would be merged into it
 			e("lease", cond(and(pending, due), letExpr("head", r.firstEntryNameExpr(), letExpr("tried", tried, lease)), ifNull("$lease", removeField))),
-			e("due_at", cond(pending, cond(due, t.Until, "$due_at"), removeField)),
+			e("due_at", cond(pending, cond(due, claim.Until, "$due_at"), removeField)),
 		}),
 		last,
 	}
 }
 
-// firstEntryNameExpr returns an expression that names the next entry to deliver. The lease counts the
-// attempts of that entry. Events and spawns are named by sequence number, timers by time and stored name.
+// firstEntryNameExpr returns an expression for the name of the next entry to deliver. The lease stores this
+// name to record whose attempts it counts. A name looks like "outbox:7", "spawn:3" or "timer:<time>:<key>".
 func (r *Rules) firstEntryNameExpr() any {
 	head := firstTimerNameExpr
-	for _, kind := range SequencedKinds { // spawns are delivered before events, so their cond must be outermost
+	for _, kind := range SequencedKinds { // the last kind in this loop takes priority, and spawns must be delivered before events
 		if path := "$" + kind.Field(); r.Relayed.Has(kind) {
 			conditions := bson.A{op("$isArray", path), compare(path, "$ne", bson.A{})}
 			if r.separateTimerBackoff {
-				conditions = append(conditions, not(isDocument(overtakenEventStatePath)))
+				conditions = append(conditions, not(isDocument(waitingEventRetryStatePath)))
 			}
 			head = cond(and(conditions...), entryNameExpr(kind, op("$arrayElemAt", bson.A{path + ".seq", 0})), head)
 		}
@@ -173,15 +177,16 @@ func (r *Rules) firstEntryNameExpr() any {
 	return head
 }
 
-// firstTimerNameExpr is the name under which a lease counts the attempts of the earliest timer.
+// firstTimerNameExpr identifies the earliest timer in the form that lease.head stores: "timer:<time>:<key>".
 var firstTimerNameExpr = letExpr("timer", firstTimerExpr, timerNameExpr("$$timer.v", ifNull("$$timer.k", "")))
 
 func entryNameExpr(kind Kind, number any) bson.D {
-	return op("$concat", bson.A{kind.Name() + ":", cond(op("$isNumber", number), op("$toString", number), "")}) // $toString can fail on a date, which would fail the batch
+	return op("$concat", bson.A{kind.Name() + ":", cond(op("$isNumber", number), op("$toString", number), "")}) // convert only numbers: $toString can fail on a damaged value, which would fail the whole batch
 }
 
-// entryNameExprs returns expressions for each name under which a lease may count the attempts of entry k.
-func (k Key) entryNameExprs() (all bson.A) {
+// possibleEntryNameExprs returns expressions for every value of lease.head that identifies entry k. A timer
+// can have two, because mongostore and the Python library harel may store it under different keys.
+func (k Key) possibleEntryNameExprs() (all bson.A) {
 	if k.Kind != Timers {
 		return bson.A{entryNameExpr(k.Kind, k.Seq)}
 	}
@@ -195,12 +200,12 @@ func timerNameExpr(at, key any) bson.D {
 	return op("$concat", bson.A{entryNameExpr(Timers, at), ":", key})
 }
 
-// removedEntryName is stored in lease.head, which names the entry whose attempts are counted, once that entry
-// has been removed. It matches no entry.
-const removedEntryName = "acked"
+// removedEntryPlaceholder matches no entry. lease.head normally names the entry whose attempts are counted.
+// When that entry is removed, the placeholder replaces its name, so that no other entry inherits the count.
+const removedEntryPlaceholder = "acked"
 
-// attemptsBelongToEntryExpr returns an expression that tests whether the lease's attempts were counted for
-// the named entry. A lease that names no entry, as after FastClaim, matches every entry.
+// attemptsBelongToEntryExpr tests whether the lease's attempt count belongs to the named entry. FastClaim
+// does not record an entry name in the lease. The count of such a lease is taken to belong to any entry.
 func attemptsBelongToEntryExpr(entryName any) bson.D {
 	return or(isUnset("$lease.head"), compare("$lease.head", "$eq", entryName))
 }
@@ -210,17 +215,18 @@ func (r *Rules) RecomputeDueAt(now float64) bson.A {
 	return bson.A{r.WithSplitLeases().dropStaleRetryStateStage(now, isUnset("$lease.token")), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
 }
 
-// Each claim counts an attempt, and also a crash if the previous lease expired. A lease that expired while
-// marked as waiting for a worker (lease.queued) is counted in lease.excused instead of as a crash. After a
-// crash, the relay clears that mark before it calls a handler, so a poison message escapes the count at most
-// once.
+// Every claim counts one attempt. If the previous lease expired, the claim also counts one crash.
+//
+// There is one exception. A lease can expire while it still waits for a free worker (lease.queued is set). No
+// handler ran, so the expiry is counted in lease.excused and not as a crash. Once a lease has expired, later
+// relays clear lease.queued before they call a handler. A poison message is therefore excused at most once.
 
 var (
-	leaseExpiredExpr   = hasType("$lease.token", "string") // a token left at claim time means expiry, because finishing a lease removes it
+	leaseExpiredExpr   = hasType("$lease.token", "string") // finishing a lease removes its token, so a claim that finds a token knows that the lease expired
 	leaseWasQueuedExpr = compare("$lease.queued", "$eq", true)
 
-	// claimFollowsCrashExpr tests whether a lease has expired since the last handler error. If so, the claim
-	// stores a crash count.
+	// claimFollowsCrashExpr tests whether this claim follows a crash. It is true if the previous lease
+	// expired, or if an earlier lease expired and no handler has returned an error since.
 	claimFollowsCrashExpr = or(leaseExpiredExpr, and("$$tried", not(isUnset("$lease.deaths"))))
 
 	// crashCountExpr is the new value of lease.deaths: the number of consecutive lease holders that crashed

@@ -18,7 +18,7 @@ type claimModel struct {
 type eventSet uint8
 
 type modelRelay struct {
-	phase        string   // "" (idle), read, took, holds, delivered or dead
+	phase        string   // progress of the relay: "" (idle), "read", "took", "holds", "delivered" or "dead"
 	events       eventSet // events that the relay has read or leased
 	leaseExpired bool     // the relay's lease has expired
 }

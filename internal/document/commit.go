@@ -44,7 +44,7 @@ type Spawn struct {
 
 // Timer is a timer that a commit sets or cancels.
 type Timer struct {
-	Field, HarelField string // key in the timers subdocument, and the Python library harel's key if that differs
+	Field, HarelField string // key in the timers subdocument; HarelField is set only if the Python library harel uses another key
 	At                float64
 	Cancel            bool
 }
@@ -54,16 +54,16 @@ type Acks struct {
 	Keys             []Key      // acked entries of all kinds
 	Seqs             [2][]int64 // acked sequence numbers, indexed by Kind
 	Timers           []AckedTimer
-	Ambiguous        bool   // the same timer is acked with two fire times; only a read shows which is stored
+	Ambiguous        bool   // one timer is acked with two different fire times, so the document must be read to see which time is stored
 	Token            string // lease token that must still be stored; empty if no lease is required
-	CoversAllPending bool   // the acked entries are events, and nothing else was pending at the claim
+	CoversAllPending bool   // the acked entries are all events, and they were the only pending entries when the lease was taken
 
-	Unrecorded bool // do not record the acks in the lease, because the document is full
+	Unrecorded bool // skip noting the acks in the lease, because the document has no space left
 }
 
 // AckedTimer is a timer that a commit removes if its stored time is unchanged.
 type AckedTimer struct {
-	Field, HarelField string // key in the timers subdocument, and the Python library harel's key if that differs
+	Field, HarelField string // key in the timers subdocument; HarelField is set only if the Python library harel uses another key
 	At                float64
 	Carried           bool // the timer has propagated metadata
 	Leased            bool // the timer was claimed under the current lease
@@ -115,8 +115,8 @@ const (
 	ModeFillStub             // first commit to a document that so far holds only trace steps
 )
 
-// Commit is one attempt to write Contents, with a commit ID, sequence numbers and the last known state of the
-// document. Resending it produces the same update, which is applied at most once.
+// Commit is one attempt to write Contents to the database. It adds a commit ID, sequence numbers and the last
+// known state of the document. Resending a Commit is safe: its update is applied at most once.
 type Commit struct {
 	*Contents
 	CommitID CommitID
@@ -124,19 +124,19 @@ type Commit struct {
 	Mode     Mode
 	FirstSeq [2]int64 // first allocated sequence number, indexed by Kind
 
-	TraceIndex         int64 // index of the trace step; negative if not yet known
-	ServerTraceIndex   bool  // the server assigns the trace step's index
-	AlreadyProcessed   bool  // the document already lists the processed event ID
-	MayReplaceEvents   bool  // new events may overwrite the outbox array if all its events are acked
-	RemovesDeadLetters bool  // the document has dead letters, which may include acked entries
+	TraceIndex         int64 // position of the commit's step in the execution's trace; negative if not yet known
+	ServerTraceIndex   bool  // the server chooses the position of the step in the trace, and TraceIndex is ignored
+	AlreadyProcessed   bool  // the ID of the event being processed is already in the document's processed list
+	MayReplaceEvents   bool  // if the commit acks every stored event, it may overwrite the outbox array with its new events
+	RemovesDeadLetters bool  // the update also deletes the dead letters of acked entries; set if the document has dead letters
 	AckedTimers        []AckedTimer
 
-	hasTraceNextField bool
+	storesNextTraceIndex bool
 }
 
 // NewCommit returns the first attempt to write c to a document last seen in state base.
 func NewCommit(c *Contents, base KnownState) Commit {
-	commit := Commit{Contents: c, CommitID: NewCommitID(c.OldVersion + 1), Base: base, TraceIndex: base.TraceNext, hasTraceNextField: base.TraceNext >= 0}
+	commit := Commit{Contents: c, CommitID: NewCommitID(c.OldVersion + 1), Base: base, TraceIndex: base.TraceNext, storesNextTraceIndex: base.TraceNext >= 0}
 	if c.OldVersion == 0 {
 		commit.Mode = ModeInsert
 	}
@@ -189,11 +189,13 @@ func (c *Commit) StateAfter() KnownState {
 	return k
 }
 
-// CommitSlots is how many recent commit IDs a document retains, each in commits.<version mod CommitSlots>.
+// CommitSlots is the number of recent commit IDs that a document keeps. The ID for a version is stored in the
+// field commits.<version mod CommitSlots>.
 const CommitSlots = 8
 
-// CommitID identifies a commit within its document: the version that the commit creates, modulo 2^32, and 8
-// random bytes. The version reveals an outdated ID, left in place by a writer that stores no IDs.
+// CommitID identifies a commit within its document. It consists of the version that the commit creates (4
+// bytes, modulo 2^32) and 8 random bytes. Some writers store no commit ID and leave an older ID in place. The
+// embedded version lets a reader detect such an outdated ID.
 type CommitID [12]byte
 
 // NewCommitID returns a random ID for a commit that creates version.

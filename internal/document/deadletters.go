@@ -20,11 +20,12 @@ type BuryParams struct {
 
 // Bury returns the update that moves entry k to the dead letters. If k is leased, due_at is left unchanged.
 //
-// The lease holder may still deliver an entry that another caller dead-letters. Such a dead letter stores the
-// lease token in in_flight, and the holder's ack removes it.
-func (r *Rules) Bury(k Key, b BuryParams, now float64) bson.A {
-	letter := bson.D{e("kind", k.Kind.Name()), e("cause", literal(b.Cause)), e("attempts", max(b.Attempts, 0)), e("at", now)}
-	if !b.ByHolder {
+// Another caller may dead-letter an entry while the lease holder is delivering it. The dead letter then
+// stores the lease token in its in_flight field. If the delivery succeeds, the holder's ack removes the dead
+// letter.
+func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
+	letter := bson.D{e("kind", k.Kind.Name()), e("cause", literal(params.Cause)), e("attempts", max(params.Attempts, 0)), e("at", now)}
+	if !params.ByHolder {
 		letter = append(letter, e("in_flight", "$lease.token"))
 	}
 	var set bson.D
@@ -41,31 +42,33 @@ func (r *Rules) Bury(k Key, b BuryParams, now float64) bson.A {
 		set = bson.D{addDeadLetters(mapExpr(matches, letter)), removeEntriesBySeq(k.Kind, bson.A{k.Seq})}
 	}
 	stages := bson.A{op("$set", set), recomputeDeadAtStage(now)}
-	if b.ByHolder { // if another caller has already dead-lettered the entry, keep a later ack from removing that dead letter
+	if params.ByHolder { // another caller may have dead-lettered the entry first; clear in_flight, so that no ack removes that dead letter
 		permanent := op("$unsetField", bson.D{e("field", "in_flight"), e("input", "$$this")})
 		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isDocument("$$this"), newEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
 	}
 	if !k.Leased {
-		stages = slices.Concat(bson.A{r.recordAttemptedEntryStage()}, stages, r.rescheduleStages(now))
+		stages = slices.Concat(bson.A{r.recordAttemptedEntryStage()}, stages, r.updateBackoffAndDueAtStages(now))
 	}
 	return stages
 }
 
-// rescheduleStages updates the backoff and due_at after a caller without the lease changed the pending
-// entries.
-func (r *Rules) rescheduleStages(now float64) bson.A {
+// updateBackoffAndDueAtStages returns the stages to run after a pending entry was added or removed by a
+// caller that does not hold the lease.
+func (r *Rules) updateBackoffAndDueAtStages(now float64) bson.A {
 	return bson.A{r.dropStaleRetryStateStage(now, isUnset("$lease.token")), r.endStaleBackoffStage(), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
 }
 
-// recordAttemptedEntryStage stores which entry the lease's attempts belong to, because FastClaim does not.
-// The stage must run before the pending entries change, or another entry would inherit the count.
+// recordAttemptedEntryStage returns a stage that stores the name of the first pending entry in lease.head, if
+// FastClaim left that field unset. The name ties the attempt count to the entry. The stage must run before
+// the pending entries change, or a different entry would inherit the count.
 func (r *Rules) recordAttemptedEntryStage() bson.D {
 	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.firstEntryNameExpr())})
 	return op("$set", op("lease", cond(and(isDocument("$lease"), isUnset("$lease.head")), pinned, ifNull("$lease", removeField))))
 }
 
-// endStaleBackoffStage returns a stage that ends a backoff if the failed entry is no longer the next to
-// deliver. The new next entry has not been attempted and need not wait. A lease that has a holder is kept.
+// endStaleBackoffStage returns a stage that ends a backoff if the failed entry is no longer first in line.
+// The entry that is now first has not failed, so it need not wait. A lease that has a holder is left
+// unchanged.
 func (r *Rules) endStaleBackoffStage() bson.D {
 	stale := and(isUnset("$lease.token"), not(attemptsBelongToEntryExpr(r.firstEntryNameExpr())))
 	return op("$set", op("lease", cond(stale, removeField, ifNull("$lease", removeField))))
@@ -73,24 +76,24 @@ func (r *Rules) endStaleBackoffStage() bson.D {
 
 // BuryMalformed returns the update that moves a malformed entry to the dead letters. The entry is matched by
 // value, so the update is idempotent.
-func BuryMalformed(m MalformedEntry, cause string, now float64) bson.A {
-	field, path := m.Kind.Field(), "$"+m.Kind.Field()
-	letter := bson.D{e("kind", m.Kind.Name()), e("field", m.Field), e("damaged", true), e("cause", literal(cause)), e("attempts", 0), e("at", now)}
+func BuryMalformed(entry MalformedEntry, cause string, now float64) bson.A {
+	field, path := entry.Kind.Field(), "$"+entry.Kind.Field()
+	letter := bson.D{e("kind", entry.Kind.Name()), e("field", entry.Field), e("damaged", true), e("cause", literal(cause)), e("attempts", 0), e("at", now)}
 	var letters, rest any
 	switch {
-	case m.WholeField:
+	case entry.WholeField:
 		valid, empty := hasType(path, "array"), any(bson.A{})
-		if m.Kind == Timers {
+		if entry.Kind == Timers {
 			valid, empty = hasType(path, "object"), literal(bson.D{})
 		}
 		letters = cond(not(valid), bson.A{append(letter, e("value", path))}, bson.A{})
 		rest = cond(not(valid), empty, path)
-	case m.Kind == Timers:
-		matches := compare("$$this.k", "$eq", literal(m.Name))
-		letters = mapExpr(filterExpr(timersArrayExpr, matches), append(letter, e("path", literal(m.Name)), e("value", "$$this.v")))
+	case entry.Kind == Timers:
+		matches := compare("$$this.k", "$eq", literal(entry.Name))
+		letters = mapExpr(filterExpr(timersArrayExpr, matches), append(letter, e("path", literal(entry.Name)), e("value", "$$this.v")))
 		rest = op("$arrayToObject", filterExpr(timersArrayExpr, not(matches)))
 	default:
-		matches := compare("$$this", "$eq", literal(m.Value))
+		matches := compare("$$this", "$eq", literal(entry.Value))
 		letters = mapExpr(filterExpr(orEmptyArray(path), matches), append(letter, e("value", "$$this")))
 		rest = filterExpr(orEmptyArray(path), not(matches))
 	}
@@ -104,8 +107,9 @@ func BuryInvalidID(id bson.RawValue, cause string, now float64) (filter bson.D, 
 	return bson.D{e("_id", id), e("due_at", op("$exists", true))}, bson.A{op("$set", bson.D{addDeadLetters(bson.A{letter}), e("due_at", removeField)}), recomputeDeadAtStage(now)}
 }
 
-// addDeadLetters returns a $set field that appends letters to the dead array. If that field is not an array,
-// its value becomes a dead letter too. recomputeDeadAtStage must follow.
+// addDeadLetters returns a $set field that appends letters to the dead array. If the stored dead field is not
+// an array, its damaged value is preserved as one more dead letter. The next stage must be
+// recomputeDeadAtStage.
 func addDeadLetters(letters any) bson.E {
 	damaged := bson.D{e("kind", "damaged"), e("field", "dead"), e("cause", "is not an array"), e("value", "$dead")}
 	return e("dead", concatArrays(cond(op("$isArray", "$dead"), "$dead", cond(isNull("$dead"), bson.A{}, bson.A{damaged})), letters))
@@ -142,9 +146,12 @@ var removeDeadLetterFieldsIfEmpty = bson.D{
 	e("dead_at", cond(compare("$dead", "$eq", bson.A{}), removeField, "$dead_at")),
 }
 
-// Requeue returns the conditions and update that make the dead letter of entry k pending again, with its
-// attempts counted from 1. The conditions require that the letter exists and the target field is not damaged.
-// An event or spawn is inserted in sequence order. A timer is restored unless a new timer has its path.
+// Requeue returns the conditions and update that turn the dead letter of entry k back into a pending entry.
+// The entry's attempt count restarts. An event or spawn is inserted in sequence order. A timer is not
+// restored if a new timer has taken its path.
+//
+// The conditions require that the dead letter exists, and that the field that receives the entry is
+// undamaged.
 func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	match := bson.D{e("kind", k.Kind.Name()), e("damaged", nil), e("seq", k.Seq), e("entry", op("$type", "object"))}
 	matches := and(compare("$$this.kind", "$eq", k.Kind.Name()), compare("$$this.seq", "$eq", k.Seq), compare("$$this.damaged", "$ne", true))
@@ -156,13 +163,13 @@ func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	}
 	rest := filterExpr("$dead", not(matches))
 	none := compare(rest, "$eq", bson.A{})
-	set := append(k.restoreFromDeadLetters(filterExpr("$dead", matches)), e("dead", cond(none, removeField, rest)), e("dead_at", cond(none, removeField, "$dead_at")), resetAttemptCount(k.entryNameExprs()[0]))
+	set := append(k.restoreFromDeadLetters(filterExpr("$dead", matches)), e("dead", cond(none, removeField, rest)), e("dead_at", cond(none, removeField, "$dead_at")), resetAttemptCount(k.possibleEntryNameExprs()[0]))
 	conditions = bson.D{e("dead", op("$elemMatch", match)), e("$expr", isUnsetOrType("$"+k.Kind.Field(), fieldType))}
-	return conditions, append(bson.A{r.recordAttemptedEntryStage(), op("$set", set), resetNestedAttemptCountStage(k)}, r.rescheduleStages(now)...)
+	return conditions, append(bson.A{r.recordAttemptedEntryStage(), op("$set", set), resetNestedAttemptCountStage(k)}, r.updateBackoffAndDueAtStages(now)...)
 }
 
 func resetAttemptCount(entryName any) bson.E {
-	return e("lease", cond(compare("$lease.head", "$eq", entryName), op("$mergeObjects", bson.A{"$lease", op("head", removedEntryName)}), ifNull("$lease", removeField)))
+	return e("lease", cond(compare("$lease.head", "$eq", entryName), op("$mergeObjects", bson.A{"$lease", op("head", removedEntryPlaceholder)}), ifNull("$lease", removeField)))
 }
 
 func (k Key) restoreFromDeadLetters(letters bson.D) bson.D {
@@ -188,17 +195,18 @@ func (k Key) RequeuedCondition() bson.E {
 
 // Discard returns the condition and update that delete the dead letter of entry k.
 func Discard(k Key) (condition bson.E, update bson.A) {
-	matches := and(isDocument("$$this"), k.matchesListedDeadLetterExpr())
+	matches := and(isDocument("$$this"), k.matchesDeadLetterAsListedExpr())
 	found := op("$anyElementTrue", bson.A{mapExpr(orEmptyArray("$dead"), matches)})
 	return e("$expr", found), bson.A{op("$set", bson.D{removeDeadLetters(matches)}), op("$set", removeDeadLetterFieldsIfEmpty)}
 }
 
-// matchesListedDeadLetterExpr tests whether the dead letter "$$this" is reported to users with key k. It also
-// matches malformed entries, whose unreadable fields are reported as zero values.
-func (k Key) matchesListedDeadLetterExpr() bson.D {
+// matchesDeadLetterAsListedExpr tests whether the dead letter "$$this" is the one that users see listed under
+// key k. A listing shows the unreadable fields of a malformed entry as zero values, so the comparison does
+// the same.
+func (k Key) matchesDeadLetterAsListedExpr() bson.D {
 	if k.Kind == Timers {
 		path := any(compare(cond(hasType("$$this.path", "string"), "$$this.path", ""), "$eq", literal(k.Path)))
-		if strings.ContainsRune(k.Path, utf8.RuneError) { // the stored name may not be UTF-8
+		if strings.ContainsRune(k.Path, utf8.RuneError) { // the stored name is possibly invalid UTF-8 and then differs from k.Path, so accept any malformed timer
 			path = or(path, compare("$$this.damaged", "$eq", true))
 		}
 		at := cond(isTimeExpr("$$this.fire_at"), "$$this.fire_at", float64(minUnixSeconds))

@@ -18,8 +18,8 @@ func AtVersion(id string, version int64) bson.D {
 // VersionFields projects only the version, the commit IDs and whether a snapshot exists.
 var VersionFields = bson.D{e("version", 1), e("commits", 1), e("data", cond(isNull("$data"), removeField, true))}
 
-// SameIncarnation returns a condition that matches doc at version, but not an execution that was deleted and
-// recreated with the same ID.
+// SameIncarnation returns a condition that the commit ID for version is still the same as in doc. The
+// condition fails if the execution has been deleted and recreated with the same ID since doc was read.
 func SameIncarnation(doc bson.Raw, version int64) bson.E {
 	same := e("commits."+SlotKey(version), nil)
 	if slot := SlotOf(doc, version); slot != (CommitID{}) {
@@ -31,7 +31,7 @@ func SameIncarnation(doc bson.Raw, version int64) bson.E {
 // FinishedQuery returns a query for executions that finished before the given time, in the order of the
 // (finished_at, _id) index. after is the last document of the previous page, or nil for the first page.
 func FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
-	isExecution := e("_id", bson.D{stringTypeOnly})
+	isExecution := e("_id", bson.D{isStringCondition})
 	filter := bson.D{e("finished_at", op("$lt", before)), isExecution}
 	if after != nil {
 		at, id := after.Lookup("finished_at"), after.Lookup("_id")
@@ -44,8 +44,8 @@ func FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
 	return Query{Filter: filter, Fields: fields, Sort: ascendingSort("finished_at", "_id"), Limit: limit}
 }
 
-// PurgeFilter matches a document found by FinishedQuery if its version is unchanged, it still finished before
-// the given time, and it has no pending work.
+// PurgeFilter returns the filter that deletes a document found by FinishedQuery. The filter checks again that
+// the version is unchanged, that finished_at is before the given time, and that no work is pending.
 func PurgeFilter(doc bson.Raw, before, now float64) bson.D {
 	version := e("version", op("$exists", false))
 	if v := doc.Lookup("version"); v.Type != 0 {
@@ -56,7 +56,8 @@ func PurgeFilter(doc bson.Raw, before, now float64) bson.D {
 
 // mustNotPurgeExpr tests whether a document must be kept although it has a finished_at.
 func mustNotPurgeExpr(now float64) bson.D {
-	// AppendTrace sets finished_at before the first commit. The Python library harel does not clear it.
+	// AppendTrace sets a provisional finished_at on a document that has no commit yet. If the Python library
+	// harel then commits, finished_at stays set although the execution may still be running.
 	createdByHarel := and(not(neverCommittedExpr), isNull("$status"))
 	return or(
 		createdByHarel,
@@ -71,9 +72,9 @@ func HasPendingWork(doc bson.Raw) bool {
 	return pending
 }
 
-// ActiveParentsQuery returns a query for the parents of docs that are unfinished or have pending work, and so
-// may still need a child. Documents that were never committed do not count. ChildIDs reads the results. ok is
-// false if none of docs has a parent.
+// ActiveParentsQuery returns a query for the parent executions of docs that may still need their children. A
+// parent qualifies if it is unfinished or has pending work. A parent that was never committed does not count
+// as unfinished. Pass each result to ChildIDs. ok is false if none of docs has a parent.
 func ActiveParentsQuery(docs []bson.Raw, now float64) (q Query, ok bool) {
 	var parents []bson.RawValue
 	for _, doc := range docs {

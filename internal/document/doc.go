@@ -39,5 +39,5 @@ type Rules struct {
 	ProcessedMax  int             // number of processed event IDs to keep; negative keeps all
 	TraceMax      int             // number of trace steps to keep; negative keeps all
 
-	separateTimerBackoff bool // handle leases that store separate backoffs for events and timers; see lease_split.go
+	separateTimerBackoff bool // events and timers may each have their own backoff in the lease; see lease_split.go
 }

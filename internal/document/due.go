@@ -5,13 +5,17 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// due_at is the time at which an execution next needs a relay. It may be too early but is never too late; a
-// claim that finds it too early recomputes it. It is absent if nothing is pending, so its partial index holds
-// only executions with pending entries.
+// The due_at field is the time at which a relay should next claim the execution. The stored time may be too
+// early, but never too late. A claim that finds nothing due corrects the field. The field is absent if
+// nothing is pending, so the partial index on due_at holds only executions with pending entries.
 
-// nextDeliveryTimeExpr returns an expression for the time at which the document next needs a relay: now if it
-// has an event, a spawn or a malformed entry, otherwise the earliest timer, or null if nothing is pending. It
-// ignores the lease, except that it waits for the lease's backoffs if r.separateTimerBackoff is set.
+// nextDeliveryTimeExpr returns an expression for the time at which a relay next has work in the document:
+//   - now, if there is an event, a spawn or a malformed entry;
+//   - otherwise the time of the earliest timer;
+//   - null, if nothing is pending.
+//
+// If r.separateTimerBackoff is set, events and timers each wait for the end of their own backoff. The lease
+// has no other effect on the result.
 func (r *Rules) nextDeliveryTimeExpr(now any) bson.D {
 	var times bson.A
 	events := now
@@ -48,15 +52,17 @@ func (r *Rules) recomputeDueTimesStage(now float64) bson.D {
 	return op("$set", r.setDueTimeFields(now, op("$max", bson.A{"$$next", activeLeaseEndExpr(now)})))
 }
 
-// dueAtKeepingQueuePositionExpr returns a due_at expression that does not move an already due execution back
-// in the claim order. The caller must bind $$next to nextDeliveryTimeExpr.
+// dueAtKeepingQueuePositionExpr returns an expression for the new due_at. Executions are claimed in due_at
+// order, so an execution that is already due keeps its earlier value. The caller must set the variable $$next
+// to nextDeliveryTimeExpr.
 func dueAtKeepingQueuePositionExpr(now float64) bson.D {
 	due := and(compare("$$next", "$ne", nil), compare("$$next", "$lte", now))
 	return cond(due, op("$min", bson.A{"$$next", timeOrNullExpr("$due_at")}), "$$next")
 }
 
-// setDueTimeFields returns the $set fields for timer_at and due_at. due_at is removed if nothing is pending,
-// and otherwise set to dueAtExpr, in which $$next is the next delivery time.
+// setDueTimeFields returns the $set fields that recompute timer_at and due_at. If nothing is pending, due_at
+// is removed. Otherwise it is set to dueAtExpr, which can read the next delivery time from the variable
+// $$next.
 func (r *Rules) setDueTimeFields(now float64, dueAtExpr bson.D) bson.D {
 	return bson.D{
 		e("timer_at", recomputedTimerAtExpr),
@@ -66,8 +72,8 @@ func (r *Rules) setDueTimeFields(now float64, dueAtExpr bson.D) bson.D {
 
 func timeOrNullExpr(path string) bson.D { return cond(isTimeExpr(path), path, nil) }
 
-// NextDueQuery returns an index-only query for the earliest due_at after the given time. Earlier values are
-// skipped, because those executions may be leased.
+// NextDueQuery returns a query for the earliest due_at that is later than after. The index alone can answer
+// it. Earlier values are skipped, because a leased execution can keep a due_at in the past.
 func NextDueQuery(after float64, definitions []string) Query {
 	return Query{
 		Filter: filterByDefinitionIDs(definitions, e("due_at", op("$gt", after))), Fields: bson.D{e("_id", 0), e("due_at", 1)},
@@ -92,7 +98,7 @@ func (r *Rules) CountPending(now float64) mongo.Pipeline {
 		op("$project", bson.D{
 			e("due_at", 1), e("since", r.WithSplitLeases().nextDeliveryTimeExpr("$due_at")), e("held", held),
 			e("leased", and(held, compare(op("$type", "$lease.token"), "$eq", "string"))),
-			e("passable", isTimeExpr(retryAtPath)), e("marked", isTimeExpr("$"+runningSinceField)),
+			e("passable", isTimeExpr(eventRetryAtPath)), e("marked", isTimeExpr("$"+runningSinceField)),
 		}),
 		op("$group", bson.D{
 			e("_id", nil), e("pending", count(pending)), e("due", count(due)), e("leased", count("$leased")),

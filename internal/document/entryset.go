@@ -10,9 +10,11 @@ import (
 // SeqSize is the approximate number of bytes that each sequence number of an EntrySet adds to an update.
 const SeqSize = 32
 
-// EntrySet holds entries of one or more executions for a single multi-document update. Two executions can
-// share a sequence number after the counters are restored from a backup, so each document is compared only
-// with its own entries. A set with timers must hold only one execution.
+// EntrySet holds entries of one or more executions, so that one update can cover all their documents. A set
+// that includes timers must hold only one execution.
+//
+// Entries are grouped by execution, because sequence numbers are not always unique. Two executions can share
+// a number after the sequence counters are restored from a backup.
 type EntrySet struct {
 	executionIDs     []string
 	keysPerExecution [][]Key
@@ -40,8 +42,9 @@ func newEntrySet(keys ...Key) *EntrySet {
 	return &EntrySet{executionIDs: []string{""}, keysPerExecution: [][]Key{keys}}
 }
 
-// seqNumbersExpr returns an expression for the sequence numbers of a kind that the set holds for the current
-// document. It returns nil if the set has no entry of that kind.
+// seqNumbersExpr returns an expression for the set's sequence numbers of the given kind. For each document,
+// the expression yields only the numbers of that execution. The result is nil if the set has no entry of the
+// kind.
 func (s *EntrySet) seqNumbersExpr(kind Kind) bson.D {
 	found := false
 	appendSeqs := func(dst []byte, keys []Key) []byte {
@@ -82,8 +85,9 @@ func (s *EntrySet) timerKeys() (timers []Key) {
 	return timers
 }
 
-// pendingSeqsFilter returns conditions that compare a document's pending events and spawns with those in s,
-// using the operator $eq or $setIsSubset. Entry kinds that relays do not deliver are ignored.
+// pendingSeqsFilter returns conditions on the sequence numbers of a document's pending events and spawns.
+// With operator "$eq", they must equal the numbers in s. With "$setIsSubset", they must all be in s. Entry
+// kinds that relays do not deliver are ignored.
 func (r *Rules) pendingSeqsFilter(operator string, s *EntrySet) (conditions bson.D) {
 	var all bson.A
 	for _, kind := range SequencedKinds {

@@ -41,8 +41,9 @@ func (r *Rules) CommitFilter(c *Commit) bson.Raw {
 	return rawbson.EndDocument(c.appendAckConditions(dst), start)
 }
 
-// appendAckConditions appends filter conditions that no acked timer has been reset and, unless the update
-// removes dead letters, that no acked entry has been dead-lettered.
+// appendAckConditions appends two kinds of filter condition for the entries that the commit acks:
+//   - Each acked timer must still have the same fire time.
+//   - No acked entry may be a dead letter. This check is skipped if the update removes such dead letters.
 func (c *Commit) appendAckConditions(dst []byte) []byte {
 	for _, t := range c.AckedTimers {
 		dst = rawbson.AppendDocument(dst, "timers."+t.Field, func(dst []byte) []byte {
@@ -58,7 +59,7 @@ func (c *Commit) appendAckConditions(dst []byte) []byte {
 	if c.RemovesDeadLetters {
 		return dst
 	}
-	var seqs, times []bsoncore.Value // a false match with an unrelated dead letter is harmless: the commit retries as a slower pipeline update
+	var seqs, times []bsoncore.Value // an unrelated dead letter may have the same number or time; the commit is then just retried as a slower pipeline update
 	for _, k := range c.Acks.Keys {
 		if k.Kind == Timers {
 			times = append(times, bsoncore.Value{Type: bsoncore.TypeDouble, Data: bsoncore.AppendDouble(nil, k.At)})
@@ -76,28 +77,30 @@ func appendNotInCondition(dst []byte, path string, values []bsoncore.Value) []by
 	return rawbson.AppendDocument(dst, path, func(dst []byte) []byte { return bsoncore.BuildArrayElement(dst, "$nin", values...) })
 }
 
-// AppliedFilter matches the document if it stores this commit's ID, or is so many versions ahead that the ID
-// would have been overwritten.
+// AppliedFilter returns a filter that checks whether this commit was applied, by looking for its commit ID.
+// The filter also matches if so many commits have followed that the ID would have been overwritten.
 func (c *Commit) AppliedFilter() bson.D {
 	return append(ByID(c.ID), containsCommitFilter(c.OldVersion+1, c.CommitID))
 }
 
-// containsCommitFilter matches a document in which commit id created version, or which is so many versions
-// ahead that the ID would have been overwritten.
+// containsCommitFilter matches a document that stores id as the commit ID for version. It also matches if so
+// many commits have followed that the ID would have been overwritten.
 func containsCommitFilter(version int64, id CommitID) bson.E {
 	return e("$or", bson.A{op("commits."+SlotKey(version), bson.ObjectID(id)), op("version", op("$gte", version+CommitSlots))})
 }
 
-// appendTraceIndexCondition appends a condition that the trace step's index is still the next free index.
+// appendTraceIndexCondition appends a filter condition that no other writer has added a step to the trace.
+// Such a step would have taken the position that the commit chose for its own step.
 func (c *Commit) appendTraceIndexCondition(dst []byte) []byte {
-	if c.hasTraceNextField {
+	if c.storesNextTraceIndex {
 		return rawbson.AppendInt(dst, "trace_next", c.TraceIndex)
 	}
 	return bsoncore.AppendNullElement(dst, "trace_next")
 }
 
-// appendSeqOrderConditions appends conditions that all stored sequence numbers are lower than the new ones.
-// It skips an entry kind whose highest number is known: the version and commit ID checks prove it unchanged.
+// appendSeqOrderConditions appends filter conditions that all stored sequence numbers are lower than the
+// commit's new numbers. No condition is needed if the highest stored number is already known. The filter
+// checks the version and commit ID, which proves that the known number is still the highest.
 func (c *Commit) appendSeqOrderConditions(dst []byte) []byte {
 	for _, kind := range SequencedKinds {
 		if c.Count(kind) == 0 || c.Base.Version != 0 && c.Base.SeqHigh[kind] != 0 {
@@ -118,7 +121,8 @@ func (c *Commit) appendSeqOrderConditions(dst []byte) []byte {
 	return dst
 }
 
-// appendNoUnackedEntriesCondition requires that the events that c acks are the only pending events or spawns.
+// appendNoUnackedEntriesCondition appends a filter condition that c acks every pending event, and that no
+// spawn is waiting for a relay.
 func (r *Rules) appendNoUnackedEntriesCondition(dst []byte, c *Commit) []byte {
 	acked := c.Acks.Seqs[Outbox]
 	conditions := op("outbox", bson.D{e("$not", op("$elemMatch", op("seq", op("$nin", append([]int64{}, acked...))))), e("$size", len(acked))})

@@ -11,9 +11,10 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Labels holds the labels of an execution. They are stored as an array of strings such as "assignee=bob", so
-// that one multikey index serves every label. In memory they are the JSON encoding of that array, which keeps
-// containing structs comparable and printable. The empty string means no labels and no stored array.
+// Labels holds the labels of an execution. The document stores them as an array of strings such as
+// "assignee=bob", so that one multikey index serves every label. A Labels value is the JSON text of that
+// array. Unlike a map, a string can be compared and printed as part of a struct. The empty string means no
+// labels, and no array is stored.
 type Labels string
 
 // UnknownLabels stands for labels that have not been read. A commit with this value leaves the stored labels

@@ -6,8 +6,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Lease is the decoded lease of a document: the exclusive right to deliver its pending entries. It also holds
-// the attempt history of the first of those entries.
+// Lease is the decoded lease of a document. A lease is the exclusive right to deliver the document's pending
+// entries. It also records the delivery attempts of the first pending entry.
 type Lease struct {
 	Token        string  // empty if the lease has no holder; Until may then be the end of a backoff
 	Until        float64 // expiry time
@@ -19,10 +19,10 @@ type Lease struct {
 	Excused      int     // attempts whose lease expired while waiting for a worker
 	FailingSince float64 // time of the first handler error for the entry named by Head
 	HasFailed    bool    // FailingSince is set
-	Head         string  // name of the entry whose attempts are counted; empty means the next to deliver
+	Head         string  // name of the entry that Attempts refers to, such as "outbox:7"; empty means the first pending entry
 	Cause        string  // last handler error for the entry named by Head
 	StuckSince   float64 // time of the first failure or crash; 0 if unknown
-	RetryAt      float64 // end of an event's backoff during which timers may still fire; 0 if none
+	RetryAt      float64 // when a failed event may be retried, if timers may fire in the meantime; otherwise 0
 }
 
 // LeaseOf returns the lease of a document, or the zero Lease if it has none.
@@ -47,8 +47,9 @@ func readLease(lease bson.RawValue) (l Lease) {
 // HeldBy matches an execution whose lease has the given token.
 func HeldBy(id, token string) bson.D { return append(ByID(id), e("lease.token", token)) }
 
-// HeldByAny matches the executions in ids whose lease has any of the tokens. IDs and tokens are not paired: a
-// claim stores one token in many documents, so an execution may match a token listed for a different ID.
+// HeldByAny matches the executions in ids whose lease has any of the tokens. It does not pair ids[i] with
+// tokens[i]. One claim stores the same token in many documents, so an execution can match a token that the
+// caller listed for another execution.
 func HeldByAny(ids, tokens []string) bson.D {
 	return append(AnyID(ids), e("lease.token", op("$in", tokens)))
 }
@@ -56,8 +57,8 @@ func HeldByAny(ids, tokens []string) bson.D {
 // TokenOnly projects only the lease token.
 var TokenOnly = op("lease.token", 1)
 
-// ExtendUpdate returns the update that extends a lease; it never shortens one. It also advances due_at, which
-// a commit may have lowered, because a leased execution is not due.
+// ExtendUpdate returns the update that extends a lease to until. It never shortens a lease. A leased
+// execution is not due, so the update also postpones due_at, in case a commit has set it to an earlier time.
 func ExtendUpdate(until float64) bson.D {
 	return op("$max", bson.D{e("lease.until", until), e("due_at", until)})
 }
@@ -68,16 +69,16 @@ func LeasedQuery(ids []string, token string) Query {
 	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: LeasedFields}
 }
 
-// IntactLeaseQuery is LeasedQuery for one execution, but finds nothing if another caller has dead-lettered a
-// leased entry. That dead letter stays until the holder acks the entry.
+// IntactLeaseQuery is like LeasedQuery for a single execution. It finds nothing if another caller has
+// dead-lettered an entry during this lease. Such a dead letter remains until the lease holder acks the entry.
 func IntactLeaseQuery(id, token string) Query {
 	q := LeasedQuery([]string{id}, token)
 	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)))
 	return q
 }
 
-// StillCommittedFilter matches a document found by LeasedQuery unless its latest commit has been lost since
-// that read, which can happen when a standalone server crashes.
+// StillCommittedFilter returns a filter that checks that the last commit seen in doc is still stored. A
+// standalone server can lose recent commits when it crashes. doc must be a result of LeasedQuery.
 func StillCommittedFilter(doc bson.Raw) bson.D {
 	filter := bson.D{e("_id", doc.Lookup("_id"))}
 	version, ok := rawbson.WholeNumber(doc.Lookup("version"))

@@ -40,11 +40,13 @@ var removeDefaultValuedFields = func() (set bson.D) {
 	return set
 }()
 
-// fallbackBackoffSeconds is the minimum backoff if the lease has no attempt count to make the backoff grow.
+// fallbackBackoffSeconds is the minimum retry delay for a lease that stores no attempt count. Without a
+// count, the delay cannot increase from one failure to the next.
 const fallbackBackoffSeconds = 5
 
-// CompactRetryLease is like RetryLease but omits diagnostics such as the error text, so the lease never
-// grows. If acked is true, the attempt count restarts, because it may belong to an entry that has been acked.
+// CompactRetryLease is like RetryLease, for a nearly full document. It omits diagnostics such as the error
+// text, so the lease never grows. acked says that entries were acked under this lease. The attempt count then
+// restarts, because it may belong to one of those entries.
 func CompactRetryLease(now, until float64, acked bool) bson.D {
 	attempts, since := any("$lease.attempts"), any(op("$min", bson.A{timeOrNullExpr("$lease.since"), now}))
 	if acked {

@@ -14,7 +14,7 @@ type Key struct {
 	Kind  Kind
 	Seq   int64    // sequence number of an event or spawn
 	Path  string   // path of a timer
-	Names []string // keys that the timer may be stored under: mongostore's, then the Python library harel's
+	Names []string // possible keys of the timer in the document: first mongostore's key, then any used by the Python library harel
 	At    float64  // time at which the timer fires
 
 	Carried bool // the timer has propagated metadata
@@ -29,17 +29,18 @@ func (k Key) Is(other Key) bool {
 // NoLease is the expression that removes a document's lease, including its attempt count.
 const NoLease = removeField
 
-// FinishLease returns the update that removes the acked entries and replaces the lease with the given
-// expression. The execution is not due until the new lease ends, unless keepPosition is true: then it keeps
-// its place in the claim order. The update checks the type of every field it reads.
+// FinishLease returns the update that removes the acked entries and replaces the stored lease with the
+// expression lease. Normally the execution becomes due no earlier than the end of the new lease. If
+// keepPosition is true, the execution keeps its place in the claim order instead. The update checks the type
+// of every field it reads.
 func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPosition bool) bson.A {
 	var stages bson.A
 	var last bson.D
 	if set := removeAckedEntries(acked); len(set) > 0 {
 		stages, last = bson.A{op("$set", set)}, slices.Clone(removeDeadLetterFieldsIfEmpty)
 	}
-	if r.separateTimerBackoff { // replace the lease after the acks, because the result depends on the first remaining entry
-		stages = append(stages, r.replaceLeaseKeepingOtherBackoff(lease, now)...)
+	if r.separateTimerBackoff { // the new lease depends on which entry is first after the acks, so set it in later stages
+		stages = append(stages, r.replaceAttemptedRetryStateStages(lease, now)...)
 	} else {
 		last = append(last, e("lease", lease))
 	}
@@ -54,8 +55,8 @@ func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPositio
 	return append(stages, op("$set", r.setDueTimeFields(now, due)), recomputeStuckAtStage)
 }
 
-// ReleasedLease returns an expression for the lease after a release: it has no holder, and the attempt that
-// the claim counted is subtracted again.
+// ReleasedLease returns an expression for the lease after its holder releases it. The new lease has no
+// holder. A release must not count as an attempt, so the attempt that the claim counted is subtracted.
 func (r *Rules) ReleasedLease(now float64) bson.D {
 	return cond(and(r.firstEntryWasAttemptedExpr(), compare("$lease.attempts", "$gt", 1)),
 		bson.D{
@@ -66,16 +67,17 @@ func (r *Rules) ReleasedLease(now float64) bson.D {
 		NoLease)
 }
 
-// RetryLease returns an expression for a lease that has no holder and delays the execution until the given
-// time. Claims treat it as held, so a commit cannot cancel the backoff. It records when the first pending
-// entry began to fail.
+// RetryLease returns an expression for a backoff: a lease without a holder that lasts until the given time.
+// No claim can take the execution before then, even if a commit adds entries. The lease also records when the
+// first pending entry began to fail.
 //
-// If failed is non-empty and does not include the first pending entry, the attempt is not counted: a handler
-// may have acked its own entry and then returned an error.
+// failed lists the entries whose delivery failed. A handler may ack its entry and then return an error, so
+// the first pending entry may not be among them. In that case no attempt is counted. If failed is empty, the
+// attempt is always counted.
 func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.D {
 	var names bson.A
 	for _, k := range failed {
-		names = append(names, k.entryNameExprs()...)
+		names = append(names, k.possibleEntryNameExprs()...)
 	}
 	counts := or(len(names) == 0, op("$in", bson.A{r.firstEntryNameExpr(), names}))
 	tried := letExpr("tried", r.firstEntryWasAttemptedExpr(), bson.D{
@@ -94,9 +96,12 @@ func (r *Rules) firstEntryWasAttemptedExpr() bson.D {
 	return and(attemptsBelongToEntryExpr(r.firstEntryNameExpr()), isValidCountExpr("$lease.attempts"))
 }
 
-// AckAll returns the filter and update that remove the lease and all pending entries that relays deliver. The
-// filter matches only executions with no such entry outside the given set, and no such timer; handlers may
-// already have acked some. The update needs no pipeline, so it costs a quarter of FinishLease.
+// AckAll returns the filter and update that finish leases whose entries were all delivered. The update
+// removes the lease and clears every kind of entry that relays deliver. It needs no pipeline, so it costs a
+// quarter as much as FinishLease.
+//
+// The filter makes sure that no undelivered entry is cleared. Every event or spawn to be cleared must be in
+// entries, and there must be no timer to clear. entries may include some that handlers have already acked.
 func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.D) {
 	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)))
 	filter = append(filter, r.pendingSeqsFilter("$setIsSubset", entries)...)

@@ -6,21 +6,22 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Timers may overtake ("pass") an event or spawn that is backing off; "event" means both in this file. The
-// lease is then split: it stores the attempts and backoff of the first event and of the first timer
-// separately.
+// A due timer may be delivered while a failed event waits for its retry. (In this file, "event" includes
+// spawns.) The event and the timer can then fail independently, so the lease keeps an attempt count and a
+// backoff for each. Such a lease is called split. It has one of three shapes:
 //
-//	backing off:     {until: <past>, retry_at, attempts, head, ..., timer: {until, attempts, head, ...}}
-//	event's attempt: {token, until, attempts, head, ..., timer: {...}}
-//	timer's attempt: {token, until, attempts, head, ..., passed: {retry_at, attempts, head, ...}}
+//	between attempts: {until: <past>, retry_at, attempts, head, ..., timer: {until, attempts, head, ...}}
+//	event's attempt:  {token, until, attempts, head, ..., timer: {...}}
+//	timer's attempt:  {token, until, attempts, head, ..., passed: {retry_at, attempts, head, ...}}
 //
-// The top level describes the entry being attempted, so attempts and crashes are counted as in any lease.
-// Between attempts it describes the event, as claimers without split-lease support expect.
+// During an attempt, the top-level fields describe the entry being delivered. Attempts and crashes are
+// therefore counted as in any other lease. Between attempts, the top-level fields describe the event, because
+// code that does not know about split leases expects the event there.
 const (
-	retryAtPath             = "$lease.retry_at"       // end of the event's backoff; lease.until would also delay timers
-	overtakenEventStatePath = "$lease.passed"         // the event's attempts and backoff while a timer is delivered
-	timerRetryStatePath     = "$lease.timer"          // the timer's attempts and backoff after it failed or crashed
-	timerAttemptedLastPath  = "$lease.timer_was_last" // set after a timer's attempt, so that a due event goes next
+	eventRetryAtPath           = "$lease.retry_at"       // when the failed event may be retried; kept apart from lease.until, which blocks timers too
+	waitingEventRetryStatePath = "$lease.passed"         // holds the failed event's attempt count and backoff while a timer is being delivered
+	timerRetryStatePath        = "$lease.timer"          // the timer's attempts and backoff after it failed or crashed
+	lastAttemptWasTimerPath    = "$lease.timer_was_last" // true if the last attempt was for a timer, so that the event gets the next turn
 )
 
 // WithSplitLeases returns a copy of r whose updates handle leases that store separate backoffs for events and
@@ -31,69 +32,77 @@ func (r *Rules) WithSplitLeases() *Rules {
 	return &split
 }
 
-// PassableRetryLease is like RetryLease, but the event's backoff does not delay timers.
+// PassableRetryLease is like RetryLease, but timers can still be delivered while the failed event waits for
+// its retry.
 func (r *Rules) PassableRetryLease(now, until float64, cause string, failed []Key) bson.D {
 	return mergeObjects(r.RetryLease(now, now, cause, failed), op("retry_at", until))
 }
 
-// timerMayOvertakeBackoffFilter matches an execution with a due timer that has not failed, and that may fire
-// while an event is backing off.
-func timerMayOvertakeBackoffFilter(now float64) bson.D {
+// timerDueDuringEventBackoffFilter matches an execution in which a timer can be delivered while a failed event
+// waits for its retry. The timer must be due and must not have failed itself.
+func timerDueDuringEventBackoffFilter(now float64) bson.D {
 	return bson.D{e("lease.retry_at", op("$exists", true)), e("lease.timer", nil), e("timer_at", op("$lte", now))}
 }
 
-// nextTimerDeliveryExpr returns an expression for the later of the earliest timer's time and the end of that
-// timer's backoff, or null if there is no timer.
+// nextTimerDeliveryExpr returns an expression for when the earliest timer can be delivered: at its fire time,
+// but not before its backoff ends. The value is null if there is no timer.
 func nextTimerDeliveryExpr(now any) bson.D {
 	at := op("$min", bson.A{cond(timersAreDamagedExpr, now, nil), earliestTimerOrNullExpr})
 	return letExpr("at", at, cond(compare("$$at", "$eq", nil), nil, op("$max", bson.A{"$$at", timeOrNullExpr(timerRetryStatePath + ".until")})))
 }
 
-// nextEventDeliveryExpr returns an expression for the later of now and the end of the event's backoff.
+// nextEventDeliveryExpr returns an expression for when the first event can be delivered: now, or at the end
+// of its backoff if that is later.
 func nextEventDeliveryExpr(now any) bson.D {
-	return op("$max", bson.A{now, timeOrNullExpr(retryAtPath)})
+	return op("$max", bson.A{now, timeOrNullExpr(eventRetryAtPath)})
 }
 
-// claimUpdateWithTimerOvertaking is ClaimUpdate for a relay that fires timers while an event is backing off.
-// Only a FullLease has space for both attempt counts, so a smaller lease is always taken for the event.
-func (r *Rules) claimUpdateWithTimerOvertaking(now float64, t ClaimParams, token string, size LeaseSize) bson.A {
-	// If a lease taken for a timer has expired, its state keeps a token as evidence of the crash. Store a
-	// dummy token, so that the old holder cannot regain the lease when the timer is next attempted.
+// claimTimerOrEventUpdate is like ClaimUpdate, but may claim a due timer while a failed event waits for its
+// retry. Only a FullLease has space for the attempt counts of both. With a smaller size, the claim is always
+// for the event.
+func (r *Rules) claimTimerOrEventUpdate(now float64, claim ClaimParams, token string, size LeaseSize) bson.A {
+	// If the previous holder crashed while delivering a timer, the timer's saved state must keep a token,
+	// because a leftover token is how a later claim detects the crash. Save a dummy token. The real token
+	// would give the old holder its lease back when the timer is next attempted.
 	crashed := mergeObjects("$lease", op("token", cond(leaseExpiredExpr, "expired", removeField)))
 	stages := bson.A{restoreEventRetryStateStage(now, crashed), r.dropStaleRetryStateStage(now, true), op("$set", r.setDueTimeFields(now, op("$max", bson.A{dueAtKeepingQueuePositionExpr(now), activeLeaseEndExpr(now)})))}
 	if size == FullLease {
 		stages = append(stages, chooseTimerOrEventStage(now))
 	}
-	lease := append(r.newLeaseExpr(now, t, token), e("passed", subdocumentOrRemoveExpr(overtakenEventStatePath)), e("timer", subdocumentOrRemoveExpr(timerRetryStatePath)))
-	return append(stages, r.grantLeaseStages(now, t, lease, size)...)
+	lease := append(r.newLeaseExpr(now, claim, token), e("passed", subdocumentOrRemoveExpr(waitingEventRetryStatePath)), e("timer", subdocumentOrRemoveExpr(timerRetryStatePath)))
+	return append(stages, r.grantLeaseStages(now, claim, lease, size)...)
 }
 
-// chooseTimerOrEventStage returns a stage that prepares the lease for the timer, if the timer is to be
-// attempted before the failed event. The two alternate while both are due, so neither starves.
+// chooseTimerOrEventStage returns a stage that decides whether a claim delivers the due timer or retries the
+// failed event. If both are due, they take turns, so that neither starves. When the timer is chosen, the
+// stage moves the event's attempt count and backoff to lease.passed.
 func chooseTimerOrEventStage(now float64) bson.D {
 	due := compare(ifNull(nextTimerDeliveryExpr(now), float64(maxUnixSeconds)), "$lte", now)
-	timerIsNext := and(isTimeExpr(retryAtPath), due, or(compare(retryAtPath, "$gt", now), compare(timerAttemptedLastPath, "$ne", true)))
+	timerIsNext := and(isTimeExpr(eventRetryAtPath), due, or(compare(eventRetryAtPath, "$gt", now), compare(lastAttemptWasTimerPath, "$ne", true)))
 	return setLeaseStage(cond(timerIsNext, mergeObjects(subdocumentOrRemoveExpr(timerRetryStatePath), op("passed", withoutField("timer", "$lease"))), "$lease"))
 }
 
-// replaceLeaseKeepingOtherBackoff returns the stages that replace the lease with next. If the lease tracks
-// both an event and a timer, the attempts and backoff of the one that was not attempted are kept.
-func (r *Rules) replaceLeaseKeepingOtherBackoff(next any, now float64) bson.A {
-	kept := cond(isDocument(overtakenEventStatePath), mergeObjects("$$next", op("passed", overtakenEventStatePath)),
+// replaceAttemptedRetryStateStages returns the stages that replace the lease with the expression next. A lease
+// may track the retries of both an event and a timer. After an attempt of the timer, the stages keep the
+// event's attempt count and backoff, and vice versa.
+func (r *Rules) replaceAttemptedRetryStateStages(next any, now float64) bson.A {
+	kept := cond(isDocument(waitingEventRetryStatePath), mergeObjects("$$next", op("passed", waitingEventRetryStatePath)),
 		cond(isDocument(timerRetryStatePath), mergeObjects(op("until", now), "$$next", op("timer", timerRetryStatePath)), "$$next"))
 	return bson.A{setLeaseStage(letExpr("next", next, kept)), restoreEventRetryStateStage(now, "$lease"), r.dropStaleRetryStateStage(now, true)}
 }
 
-// restoreEventRetryStateStage returns a stage that, after a timer's attempt, moves the event's attempts and
-// backoff from lease.passed back to the top level of the lease.
+// restoreEventRetryStateStage returns a stage that runs after a timer was attempted ahead of a failed event.
+// The stage moves the event's attempt count and backoff from lease.passed back to the top level of the lease.
+// The expression timer is saved in lease.timer as the timer's own retry state.
 func restoreEventRetryStateStage(now float64, timer any) bson.D {
-	restored := mergeObjects(overtakenEventStatePath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
-	return setLeaseStage(cond(isDocument(overtakenEventStatePath), restored, "$lease"))
+	restored := mergeObjects(waitingEventRetryStatePath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
+	return setLeaseStage(cond(isDocument(waitingEventRetryStatePath), restored, "$lease"))
 }
 
-// dropStaleRetryStateStage returns a stage that, if when is true, discards the attempts and backoff of an
-// event or timer that is no longer the next of its kind. It changes only leases that track the two
-// separately. If no event is left, the timer's state becomes the lease.
+// dropStaleRetryStateStage returns a stage that cleans up a lease that tracks the retries of an event and a
+// timer separately. If the tracked event is no longer the first event, its attempt count and backoff are
+// dropped. The same applies to the timer. If no event is pending, the timer's state replaces the whole lease.
+// The stage does nothing to other leases, or if the expression when is false.
 func (r *Rules) dropStaleRetryStateStage(now float64, when any) bson.D {
 	var pending bson.A
 	for _, kind := range SequencedKinds {
@@ -104,19 +113,20 @@ func (r *Rules) dropStaleRetryStateStage(now float64, when any) bson.D {
 	current := and(isTimeExpr(timerRetryStatePath+".until"), or(isUnset(timerRetryStatePath+".head"), compare(timerRetryStatePath+".head", "$eq", firstTimerNameExpr)))
 	event := cond(attemptsBelongToEntryExpr(r.firstEntryNameExpr()), withoutField("timer", "$lease"), cond(isDocument("$$timer"), op("until", now), removeField))
 	both := letExpr("event", event, cond(isDocument("$$event"), mergeObjects("$$event", op("timer", "$$timer")), removeField))
-	split := and(when, isDocument("$lease"), not(and(isUnset(retryAtPath), isUnset(timerRetryStatePath))))
+	split := and(when, isDocument("$lease"), not(and(isUnset(eventRetryAtPath), isUnset(timerRetryStatePath))))
 	return setLeaseStage(cond(split, letExpr("timer", cond(current, timerRetryStatePath, removeField), cond(op("$or", pending), both, "$$timer")), "$lease"))
 }
 
-// resetNestedAttemptCountStage discards an attempt count of entry k stored in lease.passed or lease.timer.
+// resetNestedAttemptCountStage returns a stage that restarts the attempt count of entry k, if the lease keeps
+// that count in a subdocument: lease.passed for an event, or lease.timer for a timer.
 func resetNestedAttemptCountStage(k Key) bson.D {
 	field := "passed"
 	if k.Kind == Timers {
 		field = "timer"
 	}
 	state := "$lease." + field
-	reset := mergeObjects("$lease", op(field, mergeObjects(state, op("head", removedEntryName))))
-	return setLeaseStage(cond(compare(state+".head", "$eq", k.entryNameExprs()[0]), reset, "$lease"))
+	reset := mergeObjects("$lease", op(field, mergeObjects(state, op("head", removedEntryPlaceholder))))
+	return setLeaseStage(cond(compare(state+".head", "$eq", k.possibleEntryNameExprs()[0]), reset, "$lease"))
 }
 
 func setLeaseStage(to bson.D) bson.D             { return op("$set", op("lease", to)) }
@@ -131,15 +141,16 @@ func IsSplit(doc bson.Raw) bool {
 	return !rawbson.IsMissing(rawbson.LookupNested(doc, "lease", "retry_at")) || !rawbson.IsMissing(rawbson.LookupNested(doc, "lease", "timer"))
 }
 
-// PassedLease returns the attempts and backoff of the failed event that a timer is overtaking. ok is false if
-// the lease was not taken for such a timer.
+// PassedLease returns the attempt count and backoff of a failed event that waits while a timer is being
+// delivered. ok is false if the document's lease is not in that state.
 func PassedLease(doc bson.Raw) (l Lease, ok bool) {
 	passed := rawbson.LookupNested(doc, "lease", "passed")
 	return readLease(passed), passed.Type == bson.TypeEmbeddedDocument
 }
 
-// ReadWork returns the entries that can be delivered at now. For a document read with LeasedFields, these are
-// the entries that its lease was taken for; otherwise, those that are not backing off.
+// ReadWork returns the entries that can be delivered at now. If doc was read after a claim, with
+// LeasedFields, the result is the entries that the lease covers. Otherwise it is the due entries that are not
+// waiting for a retry.
 func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	lease := doc.Lookup("lease")
 	if lease.Type != bson.TypeEmbeddedDocument {
@@ -151,8 +162,8 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	case !claimed:
 		return r.limitedToEntryKinds(!isFutureTime(rawbson.Field(lease, "retry_at"), now), !isFutureTime(rawbson.Field(timer, "until"), now)).ReadPending(doc, now)
 	case passed.Type == bson.TypeEmbeddedDocument:
-		// Deliver one timer at a time. Its handler may remove the failing event, and the remaining events
-		// must then be delivered before the next timer.
+		// Deliver only one timer. The timer's handler may remove the failed event. The other events are then
+		// no longer blocked, and must be delivered before the next timer.
 		w := r.OnlyTimers().ReadPending(doc, now)
 		passed := r.limitedToEntryKinds(true, false).ReadPending(doc, now)
 		w.Timers, w.More, w.Split, w.Passed = w.Timers[:min(len(w.Timers), 1)], true, true, &passed
@@ -162,14 +173,14 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 		w.More, w.Split = true, true
 		return w
 	}
-	return r.readLeftoverEntries(doc, now, rawbson.Field(lease, "round"))
+	return r.readEntriesLeftByPreviousLease(doc, now, rawbson.Field(lease, "round"))
 }
 
 // OnlyTimers returns a copy of r for which ReadPending ignores events and spawns.
 func (r *Rules) OnlyTimers() *Rules { return r.limitedToEntryKinds(false, true) }
 
-// limitedToEntryKinds returns a copy of r that ignores events and spawns unless events is true, and timers
-// unless timers is true.
+// limitedToEntryKinds returns a copy of r that reads only the selected kinds of entry. The events argument
+// selects both events and spawns.
 func (r *Rules) limitedToEntryKinds(events, timers bool) *Rules {
 	limited := *r
 	if !events {

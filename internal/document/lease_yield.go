@@ -8,34 +8,40 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// A relay that exceeds its time slice for an execution stores one of two limits for the next lease:
+// A relay spends only a limited time on one execution. If entries remain when the time is up, the relay gives
+// up the lease and stores one of two limits for the next lease:
 //
-//   - lease.carry limits the events and spawns that the next lease reads to about as many as it can deliver.
-//   - lease.round records the last undelivered entry of each kind, and the next lease covers no newer
-//     entries. Otherwise a steady stream of events could starve a due timer, and a stream of spawns could
-//     starve events.
+//   - lease.carry is the maximum number of events and spawns to read. It avoids reading far more entries than
+//     can be delivered in time.
+//   - lease.round holds the last undelivered entry of each kind. The next lease covers no newer entries.
+//     Otherwise a steady stream of events could starve a due timer, and a stream of spawns could starve
+//     events.
 
-// nearlyFullDocumentBytes is the document size from which a dead letter may no longer fit.
+// nearlyFullDocumentBytes is 64 KiB below MongoDB's document size limit. A document of this size or more may
+// have no space for a dead letter.
 const nearlyFullDocumentBytes = 16<<20 - 64<<10
 
-// leaseEntryLimitExpr returns an expression for how many events and spawns a new lease reads: 1 for a retry
-// after a handler error, otherwise the limit stored in lease.carry. There is no limit after a crash, which
-// any entry may have caused; for a retry in a nearly full document, where acks may have to free space; or if
-// the stored limit would hide a due timer.
+// leaseEntryLimitExpr returns an expression for how many events and spawns a new lease may read:
+//   - After a crash there is no limit, because any entry may have caused the crash.
+//   - After a handler error the limit is 1. A nearly full document has no limit, because acking more entries
+//     may be the only way to free space.
+//   - Otherwise the previous holder's limit (lease.carry) applies. It is ignored if a timer is due, because
+//     the lease would never reach the timer.
 func leaseEntryLimitExpr(now float64) bson.D {
 	retry := cond(compare(op("$bsonSize", "$$ROOT"), "$lt", nearlyFullDocumentBytes), 1, removeField)
 	hint := cond(compare(ifNull("$timer_at", float64(maxUnixSeconds)), "$lte", now), removeField, "$lease.carry")
 	return cond(claimFollowsCrashExpr, removeField, cond(and("$$tried", compare("$lease.attempts", "$gt", 0)), retry, hint))
 }
 
-// YieldedLease returns an expression for a lease that has no holder and moves the execution to the back of
-// the queue. n is the number of entries delivered, and rest lists the undelivered ones.
-func YieldedLease(now float64, n int, rest []Key) bson.D {
+// YieldedLease returns an expression for the lease that a relay stores when it runs out of time for an
+// execution. The lease has no holder, and puts the execution last in the claim order. deliveredCount is the
+// number of entries that the relay delivered. undelivered lists the rest and must not be empty.
+func YieldedLease(now float64, deliveredCount int, undelivered []Key) bson.D {
 	lease := op("until", now)
-	if first, last := rest[0], rest[len(rest)-1]; first.Kind == Outbox && last.Kind == Outbox {
-		lease = append(lease, e("carry", int32(min(2*n, MaxLeaseEntries))))
+	if first, last := undelivered[0], undelivered[len(undelivered)-1]; first.Kind == Outbox && last.Kind == Outbox {
+		lease = append(lease, e("carry", int32(min(2*deliveredCount, MaxLeaseEntries))))
 	} else {
-		lease = append(lease, e("round", lastEntryOfEachKind(rest)))
+		lease = append(lease, e("round", lastEntryOfEachKind(undelivered)))
 	}
 	return literal(lease) // $set would merge a plain document into the stored lease, and keep the token
 }
@@ -53,10 +59,11 @@ func lastEntryOfEachKind(undelivered []Key) (round bson.D) {
 	return round
 }
 
-// readLeftoverEntries returns the entries that the previous lease had no time to deliver, as recorded in
-// lastOfEachKind. If there are none, it returns all due entries. It reads each entry kind separately, because
-// many new entries of one kind would hide the next kind.
-func (r *Rules) readLeftoverEntries(doc bson.Raw, now float64, lastOfEachKind bson.RawValue) Work {
+// readEntriesLeftByPreviousLease returns the entries that the previous lease holder had no time to deliver.
+// lastOfEachKind holds the last such spawn, event and timer. If none of those entries remains, all due
+// entries are returned. Each kind is read separately. Otherwise a long list of new spawns, say, would crowd
+// out the leftover events.
+func (r *Rules) readEntriesLeftByPreviousLease(doc bson.Raw, now float64, lastOfEachKind bson.RawValue) Work {
 	if lastOfEachKind.Type != bson.TypeEmbeddedDocument {
 		return r.ReadPending(doc, now)
 	}

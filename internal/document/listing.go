@@ -20,9 +20,10 @@ type Listing struct {
 	UpdatedBefore, FinishedBefore    time.Time
 }
 
-// Query returns a query for the matching documents after an ID, in ID order. It also finds documents written
-// by the Python library harel, which lack the filtered fields; the caller must check those with Matches. The
-// filter is shaped so that one index, or a merge of two, provides the ID order without a sort.
+// Query returns a query for one page of the listing: up to limit documents with IDs greater than after, in ID
+// order. Documents written by the Python library harel lack the fields to filter on, so the query returns
+// them even if they may not match. The caller must check them with Matches. The filter is written so that the
+// server gets the ID order from indexes and need not sort.
 func (l Listing) Query(after string, limit int) Query {
 	return Query{Filter: l.pageFilter(after), Fields: RowFields, Sort: ascendingSort("_id"), Limit: limit}
 }
@@ -39,7 +40,7 @@ func (l Listing) pageFilter(afterID string) bson.D {
 	if l.RootsOnly {
 		filter = append(filter, e("parent_id", nil))
 	}
-	if l.ParentID != "" { // needs a separate $or branch: allowing a null parent_id would match every root
+	if l.ParentID != "" { // documents without a status need their own $or branch: they lack parent_id, but so does every root execution
 		byParent := bson.D{e("parent_id", l.ParentID)}
 		return op("$or", bson.A{slices.Concat(filter, byParent, l.statusFilter(), l.timeFilter()), slices.Concat(filter, missingStatusFilter)})
 	}
@@ -88,11 +89,12 @@ func (l Listing) idRangeFilter(afterID string) bson.D {
 	if last := prefixUpperBound(l.IDPrefix); last != "" {
 		bounds = append(bounds, e("$lt", last))
 	}
-	return append(bounds, stringTypeOnly)
+	return append(bounds, isStringCondition)
 }
 
-// stringTypeOnly excludes documents whose _id is not a string. A range alone would also match BSON symbols.
-var stringTypeOnly = e("$type", "string")
+// isStringCondition excludes documents whose _id is not a string. A range of strings is not enough, because it
+// also matches values of the deprecated BSON type symbol.
+var isStringCondition = e("$type", "string")
 
 // prefixUpperBound returns the smallest string above all strings with the prefix, or "" if there is none. The
 // server compares UTF-8 bytes, which is the same as comparing code points.
@@ -109,7 +111,8 @@ func prefixUpperBound(prefix string) string {
 	return ""
 }
 
-// Matches applies the listing's criteria to a row decoded from a snapshot, which the server cannot filter.
+// Matches reports whether row meets the listing's criteria. It is needed for rows decoded from a snapshot,
+// because the server cannot filter on a snapshot's contents.
 func (l Listing) Matches(row Row) bool {
 	before := func(at *float64, limit time.Time) bool {
 		return limit.IsZero() || at != nil && Time(*at).Before(limit)

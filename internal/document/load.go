@@ -10,15 +10,15 @@ import (
 // document, so that queries can use them.
 type Promoted struct{ DefinitionID, ParentID, Status, Outcome, ActivePath string }
 
-// KnownState is the state of a document as last loaded or committed. It lets the next commit take a single
-// round trip.
+// KnownState is what the store remembers about a document from the last load or commit. With this knowledge,
+// the next commit needs no read and takes a single round trip.
 type KnownState struct {
 	Version         int64    // version that the other fields describe; 0 if nothing is known
 	CommitID        CommitID // ID of the commit that created Version; zero if absent
 	Stored          Promoted // status and the other top-level copies of snapshot values
-	StoredIsCurrent bool     // the Stored field is up to date: the commit that created Version wrote it
+	StoredIsCurrent bool     // Stored matches the snapshot, because the commit that created Version also wrote those fields
 	Labels          Labels   // stored labels, or UnknownLabels
-	TraceNext       int64    // index of the next trace step, AbsentTrace or UnknownTrace
+	TraceNext       int64    // position for the next step in the trace; may also be AbsentTrace or UnknownTrace
 	SeqHigh         [2]int64 // highest sequence number used, indexed by Kind
 }
 
@@ -37,7 +37,8 @@ var loadProjection = bson.D{
 // LoadFields is the projection for Load: the snapshot and the KnownState fields, but no arrays that can grow.
 var LoadFields = rawbson.MustMarshal(loadProjection)
 
-// LoadFieldsFor returns LoadFields plus the field that HasHandled reads. No other event IDs are transferred.
+// LoadFieldsFor returns the projection LoadFields, extended so that HasHandled can tell whether eventID was
+// processed. The server returns only that ID, not the whole list of processed IDs.
 func LoadFieldsFor(eventID string) bson.D {
 	return append(loadProjection[:len(loadProjection):len(loadProjection)], e("processed", op("$elemMatch", op("$eq", eventID)))) // $elemMatch costs half as much as an $in expression
 }
@@ -87,8 +88,9 @@ func (r *Reader) IsStub() bool {
 	return rawbson.IsMissing(r.Field("version")) && rawbson.IsMissing(r.Field("data"))
 }
 
-// MayHaveSeqs reports whether an execution has used sequence numbers of a kind. It also returns true if the
-// document does not record its highest numbers (seq_hi), because another writer may have assigned some.
+// MayHaveSeqs reports whether an execution may have used sequence numbers of the given kind. The seq_hi field
+// records the highest numbers used. Other writers do not store seq_hi, so the result is true if it is
+// missing.
 func MayHaveSeqs(doc bson.Raw, kind Kind) bool {
 	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
 	return version > 0 && (rawbson.IsMissing(doc.Lookup("seq_hi")) || !rawbson.IsMissing(rawbson.LookupNested(doc, "seq_hi", kind.Name())))

@@ -8,14 +8,16 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// needsPipelineUpdate reports whether the commit needs a pipeline update, which costs about twice as much as update
-// operators. It does if the commit:
-//   - acks from and appends to the same array, because the server rejects $pull and $push on one path (error
-//     40);
-//   - trims an array that another writer may have let grow, because $push with $slice is quadratic in the
-//     number of removed elements (60,000 IDs exceed any timeout);
-//   - lets the server assign the trace step's index, after losing repeated races with AppendTrace;
-//   - removes the dead letters of acked entries, because dead_at depends on which remain.
+// needsPipelineUpdate reports whether the commit must be sent as an aggregation pipeline. A pipeline costs
+// about twice as much as update operators, so it is used only in these cases:
+//   - The commit removes from and appends to the same array. The server rejects $pull and $push on one field
+//     (error 40).
+//   - The commit appends to a size-limited array (processed IDs or trace) that may be far over its limit,
+//     because another library may have written last. Trimming with $push and $slice takes quadratic time:
+//     removing 60,000 IDs exceeds any timeout.
+//   - The server must choose the position of the commit's step in the trace. A commit asks for this after
+//     concurrent AppendTrace calls have repeatedly taken the position that it chose.
+//   - The commit removes the dead letters of acked entries. The new dead_at depends on whether any remain.
 func (c *Commit) needsPipelineUpdate() bool {
 	trims := c.Mode == ModeUpdate && !c.Base.StoredIsCurrent && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)
 	pulls := false
@@ -25,8 +27,9 @@ func (c *Commit) needsPipelineUpdate() bool {
 	return trims || c.ServerTraceIndex || pulls || c.RemovesDeadLetters
 }
 
-// ReplacesEvents reports whether the commit overwrites the acked events with its new events. That avoids a
-// pipeline, so it costs half as much and can share a command with other commits.
+// ReplacesEvents reports whether the commit overwrites the outbox array with its new events, instead of
+// removing the acked events and then appending. Overwriting needs no pipeline, so it costs half as much and
+// can be batched with other commits.
 func (c *Commit) ReplacesEvents() bool {
 	return c.MayReplaceEvents && c.Mode == ModeUpdate && len(c.Emits) > 0 && !c.needsPipelineUpdate()
 }
@@ -37,7 +40,7 @@ func (c *Commit) fieldTypeCheckExpr() bson.Raw {
 	if !c.ServerTraceIndex {
 		return hasValidContainerTypesExpr
 	}
-	return rawbson.MustMarshal(and(hasValidContainerTypesExpr, hasValidTraceNextExpr))
+	return rawbson.MustMarshal(and(hasValidContainerTypesExpr, hasValidNextTraceIndexExpr))
 }
 
 func (r *Rules) buildCommitPipeline(c *Commit) bson.A {
@@ -59,7 +62,8 @@ func (r *Rules) buildCommitPipeline(c *Commit) bson.A {
 	return stages
 }
 
-// pipelineSetFields wraps the commit's $set values in $literal, so that "$text" is not read as a field path.
+// pipelineSetFields returns the $set fields of a commit that is sent as a pipeline. Values are wrapped in
+// $literal, so that a string such as "$text" is not read as a field path.
 func (r *Rules) pipelineSetFields(c *Commit) bson.D {
 	var set bson.D
 	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendSetFields(dst, c) })) {
@@ -69,26 +73,26 @@ func (r *Rules) pipelineSetFields(c *Commit) bson.D {
 			set = append(set, e(key, literal(field.Value())))
 		}
 	}
-	set = append(set, pullAndPushArrayField("outbox", c.Acks.Seqs[Outbox], literal(buildArray(c.appendOutboxEvents)), 0))
-	set = append(set, pullAndPushArrayField("spawns", c.Acks.Seqs[Spawns], literal(buildArray(c.appendSpawns)), 0))
+	set = append(set, removeAckedAndAppendItems("outbox", c.Acks.Seqs[Outbox], literal(buildArray(c.appendOutboxEvents)), 0))
+	set = append(set, removeAckedAndAppendItems("spawns", c.Acks.Seqs[Spawns], literal(buildArray(c.appendSpawns)), 0))
 	switch {
 	case c.ServerTraceIndex:
-		set = append(set, pullAndPushArrayField("trace", nil, bson.A{traceStepWithIndexExpr(c.Trace)}, r.TraceMax), e("trace_next", toInt32OrInt64Expr(traceNextPlusOneExpr)))
+		set = append(set, removeAckedAndAppendItems("trace", nil, bson.A{traceStepWithIndexExpr(c.Trace)}, r.TraceMax), e("trace_next", toInt32OrInt64Expr(incrementedTraceIndexExpr)))
 	case c.Trace != nil:
-		set = append(set, pullAndPushArrayField("trace", nil, literal(buildArray(c.appendTraceStep)), r.TraceMax))
+		set = append(set, removeAckedAndAppendItems("trace", nil, literal(buildArray(c.appendTraceStep)), r.TraceMax))
 	}
 	if c.Processed != "" && !c.AlreadyProcessed {
-		set = append(set, pullAndPushArrayField("processed", nil, literal(buildArray(c.appendProcessedEventID)), r.ProcessedMax))
+		set = append(set, removeAckedAndAppendItems("processed", nil, literal(buildArray(c.appendProcessedEventID)), r.ProcessedMax))
 	}
-	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendMinOperatorFields(dst, c) })) {
+	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendDecreaseOnlyTimeFields(dst, c) })) {
 		set = append(set, e(field.Key(), op("$min", bson.A{"$" + field.Key(), field.Value()})))
 	}
 	return set
 }
 
-// pullAndPushArrayField returns a $set field that removes the acked sequence numbers from an array, appends items,
-// and trims it to the last keep elements. If keep <= 0, it does not trim.
-func pullAndPushArrayField(field string, acked []int64, items any, keep int) bson.E {
+// removeAckedAndAppendItems returns a $set field that rewrites the named array. It removes the elements whose
+// sequence number is in acked, and appends items. If keep is positive, only the last keep elements remain.
+func removeAckedAndAppendItems(field string, acked []int64, items any, keep int) bson.E {
 	kept := any(orEmptyArray("$" + field))
 	if len(acked) > 0 {
 		kept = filterExpr(kept, not(op("$in", bson.A{"$$this.seq", acked})))

@@ -50,10 +50,10 @@ func DueTimersQuery(from, now float64, perDocument, limit int) Query {
 	}
 }
 
-// DeadLettersQuery returns a query for documents with dead letters, in the order of the (_id, dead_at) index.
-// The first ID is from, or the next ID if exclusive is true. A non-empty onlyID selects one execution.
+// DeadLettersQuery returns a query for documents with dead letters, in ID order. The results start at the ID
+// from, or just after that ID if exclusive is true. A non-empty onlyID limits the query to that execution.
 func DeadLettersQuery(from string, exclusive bool, onlyID string, limit int) Query {
-	where := bson.D{e("$gte", from), stringTypeOnly}
+	where := bson.D{e("$gte", from), isStringCondition}
 	if exclusive {
 		where[0].Key = "$gt"
 	}
@@ -65,8 +65,8 @@ func DeadLettersQuery(from string, exclusive bool, onlyID string, limit int) Que
 	}
 }
 
-// LowestIDsQuery returns a query for the documents with the lowest IDs, which are the oldest if IDs increase
-// over time. MayHaveSeqs reads the results.
+// LowestIDsQuery returns a query for the documents with the lowest IDs. If IDs increase over time, these are
+// the oldest documents. Pass each result to MayHaveSeqs.
 func LowestIDsQuery(limit int) Query {
 	return Query{Filter: bson.D{}, Fields: bson.D{e("version", 1), e("seq_hi", 1)}, Sort: ascendingSort("_id"), Limit: limit}
 }

@@ -73,7 +73,8 @@ func (r *Reader) Text(field string) string {
 	return s
 }
 
-// TextIn returns a string field of entry. array is the name of the entry's array, used to report a bad type.
+// TextIn returns a string field of entry, which is an element of the named array. The array name is used only
+// to report a field of the wrong type.
 func (r *Reader) TextIn(entry bson.Raw, array, field string) string {
 	s, ok := rawbson.OptionalString(entry.Lookup(field))
 	if !ok {

@@ -32,9 +32,9 @@ func (c *Commit) DiagnosticFields() bson.D {
 	return fields
 }
 
-// Refresh updates the commit's assumptions from doc, which was read with DiagnosticFields. leaseLost is true
-// if the lease that the commit requires is gone. needsNewSeqs is true if the document already has sequence
-// numbers as high as the commit's.
+// Refresh prepares the commit for a retry, by updating what it assumes about the stored document. doc must
+// have been read with DiagnosticFields. leaseLost is true if the commit requires a lease that is no longer
+// held. needsNewSeqs is true if the commit's sequence numbers are no longer higher than all stored numbers.
 func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 	if token, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "lease", "token")); c.Acks.Token != "" && token != c.Acks.Token {
 		return true, false
@@ -55,17 +55,17 @@ func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 	return false, needsNewSeqs
 }
 
-// RefreshTraceIndex sets the trace step's index to the next free index in doc.
+// RefreshTraceIndex positions the commit's trace step after the last step that doc stores.
 func (c *Commit) RefreshTraceIndex(doc bson.Raw) {
 	if next, ok := rawbson.WholeNumber(doc.Lookup("trace_next")); ok && next >= 0 {
-		c.TraceIndex, c.hasTraceNextField = next, true
+		c.TraceIndex, c.storesNextTraceIndex = next, true
 		return
 	}
 	last, ok := rawbson.WholeNumber(doc.Lookup("last_index"))
 	if !ok {
 		last = -1
 	}
-	c.TraceIndex, c.hasTraceNextField = last+1, false
+	c.TraceIndex, c.storesNextTraceIndex = last+1, false
 }
 
 // RefreshAckedTimers limits the commit's acks to timers whose stored time is unchanged. A timer that has been
@@ -122,8 +122,9 @@ var containerTypesProjection = func() (types bson.D) {
 	return types
 }()
 
-// CheckContainers inspects a document read with DiagnosticFields. It returns the array and subdocument fields
-// that another writer has set to null, which RepairNull can fix, or else the first field of a wrong type.
+// CheckContainers checks the types of the array and subdocument fields in doc, which was read with
+// DiagnosticFields. nulls lists the fields that another writer has set to null; RepairNull can fix them. If a
+// field has any other wrong type, only damage is returned, and it describes the first such field.
 func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
 	for _, c := range containerFields {
 		switch found, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "types", c.name)); found {
@@ -147,8 +148,8 @@ func RepairNull(id, field string) (filter, update bson.D) {
 	return append(ByID(id), e(field, op("$type", bson.A{"null", "undefined"}))), update
 }
 
-// CheckGuardFields checks the fields that a commit's filter compares at the given version. It returns a
-// damaged field that would keep the filter from ever matching, or nil if there is none.
+// CheckGuardFields looks for damage that would make every commit to the given version of doc fail. It checks
+// the fields that a commit's filter compares, and returns the first damaged field or nil.
 func CheckGuardFields(doc bson.Raw, version int64) *Damage {
 	slot := SlotKey(version)
 	for _, f := range []struct {
@@ -183,8 +184,8 @@ var hasValidContainerTypesExpr = func() bson.Raw {
 	return rawbson.MustMarshal(op("$and", all))
 }()
 
-// hasValidTraceNextExpr is an expression that tests whether trace_next is absent or a non-negative integer.
-var hasValidTraceNextExpr = rawbson.MustMarshal(cond(op("$isNumber", "$trace_next"),
+// hasValidNextTraceIndexExpr is an expression that tests whether trace_next is absent or a non-negative integer.
+var hasValidNextTraceIndexExpr = rawbson.MustMarshal(cond(op("$isNumber", "$trace_next"),
 	and(compare("$trace_next", "$gte", 0), compare("$trace_next", "$lt", float64(1<<62)), compare("$trace_next", "$eq", op("$trunc", "$trace_next"))),
 	isUnset("$trace_next"),
 ))

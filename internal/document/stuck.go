@@ -11,10 +11,12 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// An execution is stuck while its first pending entry has a failed or crashed attempt. lease.stuck holds the
-// start time. stuck_at is an indexed copy, because an index on a lease field would slow down every claim. The
-// copy can be stale until a relay or Adopt recomputes it: commits, acks without a lease, and relays of
-// earlier releases do not update it.
+// An execution is stuck if delivery of its first pending entry has failed or crashed. lease.stuck holds the
+// time at which the execution became stuck. Indexing a lease field would slow down every claim, so the time
+// is copied to the indexed field stuck_at.
+//
+// Commits, acks without a lease, and relays of earlier releases do not update stuck_at. The field can
+// therefore be stale until a relay or Adopt recomputes it.
 
 // stuckSinceExpr returns an expression for when a previously attempted entry became stuck: the time of its
 // first handler error or first lease expiry.
@@ -22,26 +24,27 @@ func stuckSinceExpr(now float64) bson.D {
 	return op("$min", bson.A{"$lease.stuck", "$lease.since", "$lease.until", now})
 }
 
-// recomputeStuckAtStage is a stage that derives stuck_at from lease and due_at. A long-running attempt keeps
-// stuck_at even if nothing is pending, because its handler still occupies a worker after its entry was acked
-// or dead-lettered.
+// recomputeStuckAtStage is a pipeline stage that recomputes stuck_at. The field is normally removed when
+// nothing is pending. It is kept while a long-running handler is still active, because the handler occupies a
+// worker even after its entry was acked or dead-lettered.
 var recomputeStuckAtStage = op("$set", op("stuck_at", cond(op("$isNumber", "$"+runningSinceField),
 	op("$min", bson.A{firstEntryStuckSinceExpr, "$" + runningSinceField}),
 	cond(isUnset("$due_at"), removeField, firstEntryStuckSinceExpr))))
 
-// firstEntryStuckSinceExpr is when the first pending entry began to fail, even if a timer now has the lease.
-var firstEntryStuckSinceExpr = ifNull(overtakenEventStatePath+".stuck", "$lease.stuck")
+// firstEntryStuckSinceExpr is the time at which the first pending entry began to fail. While a timer is being
+// delivered ahead of a failed event, the event's time is in lease.passed.
+var firstEntryStuckSinceExpr = ifNull(waitingEventRetryStatePath+".stuck", "$lease.stuck")
 
 // StuckQuery returns a query for executions that may be stuck, ordered by (stuck_at, _id). since and after
 // are those two values of the previous page's last document; after is empty for the first page. The query
 // projects only the first event and spawn.
 func StuckQuery(since float64, after string, limit int) Query {
 	later := func(than float64) bson.D {
-		return bson.D{e("stuck_at", bson.D{e("$gt", than), e("$lt", float64(maxUnixSeconds))}), e("_id", bson.D{stringTypeOnly})}
+		return bson.D{e("stuck_at", bson.D{e("$gt", than), e("$lt", float64(maxUnixSeconds))}), e("_id", bson.D{isStringCondition})}
 	}
 	filter := later(minUnixSeconds)
 	if after != "" {
-		filter = op("$or", bson.A{bson.D{e("stuck_at", since), e("_id", bson.D{e("$gt", after), stringTypeOnly})}, later(since)})
+		filter = op("$or", bson.A{bson.D{e("stuck_at", since), e("_id", bson.D{e("$gt", after), isStringCondition})}, later(since)})
 	}
 	return Query{Filter: filter, Fields: stuckQueryProjection, Sort: ascendingSort("stuck_at", "_id"), Limit: limit}
 }
@@ -78,8 +81,8 @@ func (l Lease) countsAttemptsOf(k Key) bool {
 	return err == nil && kind == k.Kind.Name() && math.Abs(headAt-k.At) <= relativeError*math.Abs(k.At) && (!keyed || slices.Contains(k.Names, key))
 }
 
-// runningSinceField holds the start time of a long-running attempt. It cannot outlive the lease holder,
-// because all versions of this library replace the whole lease when they finish it or take it over.
+// runningSinceField holds the start time of a long-running attempt. The field needs no cleanup: every release
+// of this library replaces the whole lease when a lease is finished or taken over.
 const runningSinceField = "lease.running_since"
 
 // MarkLongRunning returns the update that acks the handled entries and records the start time of the running
@@ -89,7 +92,8 @@ func MarkLongRunning(handled []Key, since float64, compact bool) bson.A {
 	if len(handled) > 0 {
 		stages = AckUpdate(handled, true)
 	}
-	// Stats finds leases through due_at, which is removed when a handler acks the last entry.
+	// Stats counts only leases of documents that have a due_at. Restore due_at in case it was removed when
+	// the handler acked the last entry.
 	set := bson.D{e(runningSinceField, since), e("due_at", ifNull("$due_at", "$lease.until"))}
 	if compact {
 		set = slices.Concat(set, removeDefaultValuedFields)

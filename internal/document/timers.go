@@ -19,7 +19,7 @@ var timersAreDamagedExpr = rawbson.MustMarshal(or(
 
 var earliestTimerOrNullExpr = rawbson.MustMarshal(op("$min", mapExpr(filterExpr(timersArrayExpr, isTimeExpr("$$this.v")), op("$toDouble", "$$this.v"))))
 
-// firstTimerExpr is the next timer to deliver, by time and then name, as {v, k}; null if there is none.
+// firstTimerExpr is the earliest timer as {v: time, k: name}, or null if there is none. Names break ties.
 var firstTimerExpr = rawbson.MustMarshal(op("$min", mapExpr(filterExpr(timersArrayExpr, isTimeExpr("$$this.v")), bson.D{e("v", op("$toDouble", "$$this.v")), e("k", "$$this.k")})))
 
 var recomputedTimerAtExpr = rawbson.MustMarshal(ifNull(earliestTimerOrNullExpr, removeField))
@@ -39,8 +39,9 @@ func (k Key) DeleteTimer(name string) (condition bson.E, update bson.D) {
 	return e("timers."+name, timeWithinToleranceFilter(k.At)), op("$unset", unset)
 }
 
-// projectDueTimers projects the earliest due timers, at most limit, as {k, v} pairs, followed by at most one
-// malformed timer for the caller to report. If timers is not a subdocument, it yields the BSON type name.
+// projectDueTimers returns a projection of the earliest due timers, at most limit, as {k: name, v: time}
+// pairs. One malformed timer, if there is any, is appended for the caller to report. If the timers field is
+// not a subdocument, the projection is the name of its BSON type.
 func projectDueTimers(now float64, limit int) bson.D {
 	first := func(n int, array bson.D) bson.D { return op("$slice", bson.A{array, n}) }
 	due := filterExpr(timersArrayExpr, and(isTimeExpr("$$this.v"), compare("$$this.v", "$lte", now)))

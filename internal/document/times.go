@@ -9,8 +9,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// TimeTolerance is the allowed difference, in seconds, between a time and its stored double. It matters only
-// near 1970: doubles for present-day times are 238 ns apart.
+// TimeTolerance is how far apart, in seconds, two stored times may be and still count as equal. It has an
+// effect only on times near 1970. For present-day times, adjacent float64 values are already 238 ns apart.
 const TimeTolerance = 1e-9
 
 // Seconds converts t to Unix seconds. It picks the nearest double, as the Python library harel does.
@@ -22,9 +22,10 @@ func Seconds(t time.Time) float64 {
 	return float64(t.Unix()) + float64(t.Nanosecond())/1e9
 }
 
-// Time converts stored Unix seconds, which must satisfy FitsSeconds, to a time. It rounds to the microsecond
-// if that converts back to s, so that written times round-trip. Otherwise it rounds to the nanosecond,
-// because the Python library harel compares these doubles for equality.
+// Time converts stored Unix seconds to a time. s must satisfy FitsSeconds. The result is rounded to the
+// microsecond if no precision is lost, so that a time reads back as it was written. Otherwise it is rounded
+// to the nanosecond. Converting back must yield exactly s, because the Python library harel compares stored
+// times for equality.
 func Time(s float64) time.Time {
 	whole, fraction := math.Modf(s)
 	micro := time.Unix(int64(whole), int64(math.Round(fraction*1e6))*1000).UTC()

@@ -12,7 +12,7 @@ var TraceOnly = op("trace", 1)
 // AppendStep returns the update that appends a step to the trace. Unless the step has an index, the server
 // assigns one, which saves a round trip. If trace is not an array, the update changes nothing.
 func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
-	numbered, after := any(traceStepWithIndexExpr(step)), any(traceNextPlusOneExpr)
+	numbered, after := any(traceStepWithIndexExpr(step)), any(incrementedTraceIndexExpr)
 	if given, err := step.LookupErr("index"); err == nil {
 		numbered, after = literal(step), "$trace_next"
 		if n, ok := rawbson.WholeNumber(given); ok {
@@ -28,8 +28,9 @@ func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
 	}
 }
 
-// neverCommittedExpr tests whether the document holds only trace steps. The finished_at of such a document is
-// the time of its latest step, so Purge removes it if no commit follows.
+// neverCommittedExpr tests whether the document was created by AppendTrace and has no commit yet. Such a
+// document stores the time of its latest trace step in finished_at. Purge can then delete the document if no
+// commit ever follows.
 var neverCommittedExpr = and(isNull("$version"), isNull("$data"))
 
 func isNull(path string) bson.D { return compare(ifNull(path, nil), "$eq", nil) }
@@ -43,9 +44,10 @@ var nextTraceIndexExpr = toInt32OrInt64Expr(op("$ifNull", bson.A{
 	cond(isValidCountExpr("$trace_next"), "$trace_next", nil), op("$add", bson.A{lastTraceIndexExpr, 1}), 0,
 }))
 
-// traceStepWithIndexExpr adds to step the index that an earlier stage has stored in trace_next.
+// traceStepWithIndexExpr returns an expression for step with an added index field, its position in the trace.
+// An earlier pipeline stage must have stored that position in trace_next.
 func traceStepWithIndexExpr(step bson.Raw) bson.D {
 	return op("$mergeObjects", bson.A{literal(step), op("index", "$trace_next")})
 }
 
-var traceNextPlusOneExpr = op("$add", bson.A{"$trace_next", 1})
+var incrementedTraceIndexExpr = op("$add", bson.A{"$trace_next", 1})

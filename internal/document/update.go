@@ -21,14 +21,14 @@ func (r *Rules) CommitUpdate(c *Commit) any {
 		dst = rawbson.AppendNonEmptyDocument(dst, "$pull", func(dst []byte) []byte { return c.appendPullFields(dst) })
 	}
 	dst = rawbson.AppendNonEmptyDocument(dst, "$unset", func(dst []byte) []byte { return r.appendUnsetFields(dst, c) })
-	dst = rawbson.AppendNonEmptyDocument(dst, "$min", func(dst []byte) []byte { return r.appendMinOperatorFields(dst, c) })
+	dst = rawbson.AppendNonEmptyDocument(dst, "$min", func(dst []byte) []byte { return r.appendDecreaseOnlyTimeFields(dst, c) })
 	return rawbson.EndDocument(dst, start)
 }
 
 func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 	dst = c.appendSnapshot(dst)
 	dst = rawbson.AppendInt(dst, "version", c.OldVersion+1)
-	dst = c.appendChangedHeaderFields(dst)
+	dst = c.appendChangedSummaryFields(dst)
 	dst = c.appendLabels(dst)
 	dst = bsoncore.AppendDoubleElement(dst, "updated_at", c.Now)
 	dst = appendCommitID(dst, "commits."+SlotKey(c.OldVersion+1), c.CommitID)
@@ -49,7 +49,7 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 		}
 	}
 	if c.Acks.Token != "" && !c.Acks.Unrecorded { // the next entry must not inherit the acked entry's attempt count
-		dst = bsoncore.AppendStringElement(dst, "lease.head", removedEntryName)
+		dst = bsoncore.AppendStringElement(dst, "lease.head", removedEntryPlaceholder)
 		for _, name := range leasedTimerNames(c.Acks.Keys) {
 			dst = bsoncore.AppendBooleanElement(dst, ackedTimersField+"."+name, true)
 		}
@@ -73,9 +73,9 @@ func (c *Commit) appendSnapshot(dst []byte) []byte {
 	return bsoncore.AppendBinaryElement(dst, "data", 0, c.Data)
 }
 
-// appendChangedHeaderFields appends the top-level copies of snapshot values, such as status, that have
+// appendChangedSummaryFields appends the top-level copies of snapshot values, such as status, that have
 // changed, or all of them if the stored values are unknown.
-func (c *Commit) appendChangedHeaderFields(dst []byte) []byte {
+func (c *Commit) appendChangedSummaryFields(dst []byte) []byte {
 	all := !c.Base.StoredIsCurrent
 	old, cur := c.Base.Stored, c.Promoted
 	if all || old.DefinitionID != cur.DefinitionID {
@@ -224,7 +224,7 @@ func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 		if t.Cancel {
 			dst = bsoncore.AppendStringElement(dst, "timers."+t.Field, "")
 		}
-		if c.CarryEnabled && (t.Cancel || c.Carried == "") { // otherwise $set overwrites the timer's metadata
+		if c.CarryEnabled && (t.Cancel || c.Carried == "") { // if the timer has new metadata, $set overwrites the old value and no $unset is needed
 			dst = bsoncore.AppendStringElement(dst, "timers_carried."+t.Field, "")
 		}
 		if t.HarelField != "" {
@@ -240,8 +240,8 @@ func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 	return dst
 }
 
-// appendMinOperatorFields appends the fields that a commit may only lower: due_at, timer_at and finished_at.
-func (r *Rules) appendMinOperatorFields(dst []byte, c *Commit) []byte {
+// appendDecreaseOnlyTimeFields appends the fields that a commit may only lower: due_at, timer_at and finished_at.
+func (r *Rules) appendDecreaseOnlyTimeFields(dst []byte, c *Commit) []byte {
 	if due, ok := r.DueAt(c); ok {
 		dst = bsoncore.AppendDoubleElement(dst, "due_at", due)
 	}
@@ -339,5 +339,5 @@ func (r *Rules) appendMongostoreOnlyFields(dst []byte, c *Commit) []byte {
 			return dst
 		})
 	}
-	return r.appendMinOperatorFields(c.appendLabels(dst), c)
+	return r.appendDecreaseOnlyTimeFields(c.appendLabels(dst), c)
 }

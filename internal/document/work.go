@@ -28,14 +28,16 @@ func pendingEntriesProjection(maxEntries any) bson.D {
 	return fields
 }
 
-// claimCandidateProjection returns enough entries for FastClaim. For a document that has a lease, which
-// FastClaim cannot take, it returns only enough to show whether anything is pending.
+// claimCandidateProjection selects a document's pending entries, up to one more than FastClaim accepts.
+// FastClaim cannot take a document that already has a lease field. For such a document, one event and one
+// spawn are enough to show whether anything is pending.
 var claimCandidateProjection = rawbson.MustMarshal(pendingEntriesProjection(cond("$lease", 1, MaxFastPathEntries+1)))
 
 // ShallowEntries is the number of events, and of spawns, that a query with DueRange.Shallow returns.
 const ShallowEntries = 2
 
-// cheapClaimCandidateProjection evaluates no expressions, but suffices only for single-entry executions.
+// cheapClaimCandidateProjection is a faster form of claimCandidateProjection that evaluates no expressions.
+// It returns so few entries that FastClaim can use the result only if the execution has a single entry.
 var cheapClaimCandidateProjection = rawbson.MustMarshal(bson.D{
 	e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
 	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
@@ -46,12 +48,12 @@ var LeasedFields = func() bson.Raw {
 	n := cond(and(hasType("$lease.carry", "int"), compare("$lease.carry", "$gt", 0)), op("$min", bson.A{"$lease.carry", MaxLeaseEntries}), MaxLeaseEntries)
 	fields := append(pendingEntriesProjection(n), e("commits", 1), e("claimed", literal(true)))
 	for _, kind := range SequencedKinds {
-		fields = append(fields, e(truncationFlagFields[kind], compare(op("$size", orEmptyArray("$"+kind.Field())), "$gt", n)))
+		fields = append(fields, e(hasMoreEntriesFieldByKind[kind], compare(op("$size", orEmptyArray("$"+kind.Field())), "$gt", n)))
 	}
 	return rawbson.MustMarshal(fields)
 }()
 
-var truncationFlagFields = [...]string{Outbox: "more_outbox", Spawns: "more_spawns"}
+var hasMoreEntriesFieldByKind = [...]string{Outbox: "more_outbox", Spawns: "more_spawns"}
 
 // Work holds the entries that one lease covers.
 type Work struct {
@@ -60,8 +62,8 @@ type Work struct {
 	More           bool          // further entries may be pending
 	NoTimers       bool          // the document has no timers, due or not
 	Malformed      []MalformedEntry
-	Split          bool  // the lease also stores the attempts and backoff of an entry that is not in this Work
-	Passed         *Work // events and spawns that are backing off while the leased timer fires, or nil
+	Split          bool  // the lease tracks event and timer retries separately, and this Work covers only one of the two
+	Passed         *Work // events and spawns that wait for a retry while this Work's timer is delivered; otherwise nil
 }
 
 // MalformedEntry is a stored value that cannot be decoded as an entry.
@@ -89,7 +91,7 @@ func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 		if read.Damage != nil {
 			w.Malformed = append(w.Malformed, MalformedEntry{Damage: *read.Damage, Kind: target.kind, WholeField: true})
 		}
-		w.More, _ = doc.Lookup(truncationFlagFields[target.kind]).BooleanOK()
+		w.More, _ = doc.Lookup(hasMoreEntriesFieldByKind[target.kind]).BooleanOK()
 		w.More = w.More || len(values) > MaxLeaseEntries
 		*target.to = values[:min(len(values), MaxLeaseEntries)]
 	}
@@ -105,7 +107,8 @@ func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 	return w
 }
 
-// readDueTimers adds the due timers to w, and the first malformed timer. Later claims find the rest.
+// readDueTimers adds the due timers to w. It also adds the first malformed timer; later claims find any
+// others.
 func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	armed, ok := timers.DocumentOK()
 	if !ok {
@@ -127,7 +130,7 @@ func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	}
 	slices.SortFunc(w.Timers, func(a, b StoredTimer) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
 	w.Timers = w.Timers[:min(len(w.Timers), MaxLeaseEntries)]
-	const copiesPerName = 8 // copies of a timer's name in the FinishLease update, which must fit in one command
+	const copiesPerName = 8 // the FinishLease update repeats each timer's name this many times, and must fit in one command
 	if batches := mongox.SplitBatches(w.Timers, func(t StoredTimer) int { return copiesPerName * len(t.Field) }); len(batches) > 1 {
 		w.Timers, w.More = batches[0], true
 	}
