@@ -2,21 +2,22 @@ package jsonmerge
 
 import "bytes"
 
-// Most commits have nothing to preserve, because the same type wrote the stored text. The fast path in this
-// file detects that case while decoding as little as possible.
+// Most commits have no unknown JSON data to preserve, because the same Go type wrote the stored text. The
+// fast path in this file detects that case while decoding as little as possible.
 
-// differsOnlyInScalarKeys reports whether the texts are identical except for the values of typ.ScalarKeys.
-func (typ Type) differsOnlyInScalarKeys(text, new []byte) bool {
-	storedScan, _ := newScanner(text, '{')
+// differsOnlyInScalarKeys reports whether the stored and the new JSON text are identical, apart from the
+// values of the keys listed in typ.ScalarKeys.
+func (typ Type) differsOnlyInScalarKeys(stored, new []byte) bool {
+	storedScan, _ := newScanner(stored, '{')
 	newScan, _ := newScanner(new, '{')
 	for {
-		t, more := storedScan.nextMember(true, nil)
-		n, moreNew := newScan.nextMember(true, nil)
+		storedMember, more := storedScan.nextMember(true, nil)
+		newMember, moreNew := newScan.nextMember(true, nil)
 		switch {
-		case !more || !moreNew || !bytes.Equal(t.quotedName, n.quotedName):
+		case !more || !moreNew || !bytes.Equal(storedMember.quotedName, newMember.quotedName):
 			return more == moreNew && !more
-		case bytes.Equal(t.value, n.value):
-		case !typ.isLosslessScalar(t.quotedName[1:len(t.quotedName)-1], t, n):
+		case bytes.Equal(storedMember.value, newMember.value):
+		case !typ.isLosslessScalar(storedMember.quotedName[1:len(storedMember.quotedName)-1], storedMember, newMember):
 			return false
 		case bytes.Equal(storedScan.remaining(), newScan.remaining()):
 			return true
@@ -24,12 +25,12 @@ func (typ Type) differsOnlyInScalarKeys(text, new []byte) bool {
 	}
 }
 
-// isLosslessScalar reports whether the member is listed in typ.ScalarKeys and is a scalar in both the stored
-// text (t) and the new text (n), so that overwriting the member loses nothing.
-func (typ Type) isLosslessScalar(name []byte, t, n member) bool {
+// isLosslessScalar reports whether overwriting a stored JSON member cannot lose data. The name must be listed
+// in typ.ScalarKeys, and neither the stored nor the new value may be an object or an array.
+func (typ Type) isLosslessScalar(name []byte, storedMember, newMember member) bool {
 	for _, key := range typ.ScalarKeys {
 		if key == string(name) {
-			return !isObjectOrArray(t.value) && !isObjectOrArray(n.value)
+			return !isObjectOrArray(storedMember.value) && !isObjectOrArray(newMember.value)
 		}
 	}
 	return false
@@ -37,23 +38,23 @@ func (typ Type) isLosslessScalar(name []byte, t, n member) bool {
 
 func isObjectOrArray(value []byte) bool { return value[0] == '{' || value[0] == '[' }
 
-// changedMembers returns the members of text that differ or are missing in new. Unless the type has custom
-// JSON methods, an array is reduced to the items between its unchanged prefix and suffix.
-func (typ Type) changedMembers(text, new *parsedObject) (members []member) {
-	for i := range text.members {
-		t := &text.members[i]
-		n := new.findMember(t.name)
-		if n != nil {
-			if bytes.Equal(t.value, n.value) || typ.isLosslessScalar(t.name, *t, *n) {
+// changedMembers returns the members of the stored object that are different or missing in the new object. To
+// save decoding, unchanged items at both ends of an array are cut off, unless typ.CustomJSON is set.
+func (typ Type) changedMembers(stored, new *parsedObject) (members []member) {
+	for i := range stored.members {
+		storedMember := &stored.members[i]
+		newMember := new.findMember(storedMember.name)
+		if newMember != nil {
+			if bytes.Equal(storedMember.value, newMember.value) || typ.isLosslessScalar(storedMember.name, *storedMember, *newMember) {
 				continue
 			}
-			if !typ.CustomJSON && t.value[0] == '[' && n.value[0] == '[' {
-				if t.partToRoundTrip = trimCommonItems(t.value, n.value); string(t.partToRoundTrip) == "[]" {
+			if !typ.CustomJSON && storedMember.value[0] == '[' && newMember.value[0] == '[' {
+				if storedMember.partToRoundTrip = trimCommonItems(storedMember.value, newMember.value); string(storedMember.partToRoundTrip) == "[]" {
 					continue // the new array has all the stored items
 				}
 			}
 		}
-		members = append(members, *t)
+		members = append(members, *storedMember)
 	}
 	return members
 }
@@ -101,8 +102,8 @@ func appendMember(dst, key, value []byte) []byte {
 	return append(append(append(dst, key...), ':'), value...)
 }
 
-// containsMembers reports whether o contains all the members byte for byte. Members that survive decoding and
-// encoding unchanged hold no data that is unknown to the Go type.
+// containsMembers reports whether o contains all the members byte for byte. Merge calls it on JSON that was
+// decoded and encoded again: a member that comes back unchanged holds no unknown data.
 func (o *parsedObject) containsMembers(members []member) bool {
 	for _, m := range members {
 		if same := o.findMember(m.name); same == nil || !bytes.Equal(same.quotedName, m.quotedName) || !bytes.Equal(same.value, m.partToRoundTrip) {

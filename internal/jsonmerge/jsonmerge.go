@@ -1,16 +1,22 @@
 // Package jsonmerge merges the JSON of a Go value with the stored JSON that it replaces, preserving the data
 // that the Go type cannot represent: unknown members, extra digits, unknown enum values.
 //
-// A type may have any UnmarshalJSON, so it is treated as a black box. The merge has three steps:
+// The Go type is the struct that the program commits. It may have any UnmarshalJSON method, so the package
+// treats it as a black box. A merge works with three JSON texts:
 //
-//  1. Compare the stored text, the base (the stored text decoded and encoded again) and the new
-//     text. Each stored fragment that the new text lacks, although the program did not change it,
-//     is a candidate (merge.go, lists.go).
-//  2. Probe each candidate: remove or alter it in the stored text and decode again. If the result differs, the
-//     type reads the fragment and writes it in another form, so the candidate is dropped (probe.go).
-//  3. Patch the new text with the other candidates, except those that change its decoded value (verify.go).
+//   - The stored text is the JSON in the database.
+//   - The new text is the encoding of the value that the program commits.
+//   - The re-encoded text is the stored text after decoding it into the Go type and encoding it again.
 //
-// If a probe is inconclusive, the candidate is dropped: a wrong or stale value is worse than a lost one.
+// A merge has three steps:
+//
+//  1. Compare the three texts to find the candidates for restoring. A candidate is a stored member or value that
+//     the new text lacks, although the program did not change it (merge.go, lists.go).
+//  2. Test each candidate: remove or alter it in the stored text, and decode again. A different result shows that
+//     the type reads the candidate and writes it in another form. Such a candidate is dropped (probe.go).
+//  3. Copy the remaining candidates into the new text, unless they would change its decoded value (verify.go).
+//
+// If a test is inconclusive, the candidate is dropped: a wrong or stale value is worse than a lost one.
 package jsonmerge
 
 import "reflect"
@@ -27,37 +33,40 @@ type Type struct {
 	Struct reflect.Type
 	// Codec encodes and decodes pointers to the struct.
 	Codec Codec
-	// CustomJSON is true if the type has UnmarshalJSON or MarshalJSON, which need all members at once.
+	// CustomJSON is true if the struct has UnmarshalJSON or MarshalJSON. Such a method may need the whole
+	// JSON object, so members cannot be decoded separately.
 	CustomJSON bool
-	// ScalarKeys names the top-level JSON strings and numbers that the Go type holds without loss.
+	// ScalarKeys lists the top-level JSON keys whose string or number values the struct decodes without loss.
 	ScalarKeys []string
 }
 
-// Merge returns new, the encoding of a value of typ, with the parts of the stored text that typ cannot
-// represent. Both must be valid JSON. The result decodes to the same value as new and is deterministic.
+// Merge returns the JSON text new, extended with the data in the stored text that typ cannot represent. new
+// must be the encoding of a value of typ, and both texts must be valid JSON. The result is deterministic and
+// decodes to the same value as new.
 //
-//   - Objects are merged by member, and arrays by the items that can be matched safely.
-//   - An unchanged value keeps its stored spelling, such as 1.0 for 1.
-//   - An unchanged value that typ writes in another form, such as ciphertext, gets that form.
-//   - A removed value loses its unknown members, unless they can stay without restoring the value.
-func Merge(text, new []byte, typ Type) []byte {
-	if !isObject(text) || !isObject(new) || typ.differsOnlyInScalarKeys(text, new) {
+//   - Objects are merged member by member. Array items are merged only if they can be matched unambiguously.
+//   - An unchanged value keeps its stored spelling: 1.0 is not rewritten as 1.
+//   - If typ writes an unchanged value in another form, for example encrypted, the new form is used.
+//   - If the program removed a value, the unknown members inside it are dropped too. They are kept only if
+//     decoding them does not bring the removed value back.
+func Merge(storedText, new []byte, typ Type) []byte {
+	if !isObject(storedText) || !isObject(new) || typ.differsOnlyInScalarKeys(storedText, new) {
 		return new
 	}
-	stored := parseObject(text, nil)
-	changed := typ.changedMembers(stored, parseObject(new, stored))
+	storedObject := parseObject(storedText, nil)
+	changed := typ.changedMembers(storedObject, parseObject(new, storedObject))
 	if len(changed) == 0 {
 		return new
 	}
-	part := text
+	part := storedText
 	if !typ.CustomJSON {
 		part = encodeObject(changed)
 	}
-	first, ok := typ.roundTrip(part)
-	if ok && parseObject(first.reencodedText, nil).containsMembers(changed) {
+	fastPathResult, ok := typ.roundTrip(part)
+	if ok && parseObject(fastPathResult.reencodedText, nil).containsMembers(changed) {
 		return new
 	}
-	return typ.mergeSlowPath(text, new, first)
+	return typ.mergeSlowPath(storedText, new, fastPathResult)
 }
 
 // Load decodes text into a new value of typ and returns a pointer to the value. It returns false if the

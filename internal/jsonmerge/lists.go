@@ -7,91 +7,98 @@ import (
 	"strings"
 )
 
-// Stored fragments are restored to a list item only if the item matches a stored item unambiguously.
-// Attaching them to the wrong item would be worse than losing them.
+// Unknown data in a stored list item is copied to a new item only if the two items match unambiguously.
+// Attaching the data to the wrong item would be worse than losing it.
 
 const noMatchIndex = -1
 
-// diffList collects the fragments to restore in the stored list t. It returns false if the list is unchanged
-// but the Go type drops or adds items, so the list can only be kept or replaced as a whole.
-func (m *merger) diffList(t, b, n *node) bool {
-	if t.equals(b) || m.differsOnlyInRandomValues(t, b, n) {
+// diffList pairs the items of a stored JSON list with those of the new list, and records the stored parts
+// that may be restored.
+//
+// It returns false if the program left the list unchanged, but decoding and encoding drops or adds items. The
+// caller must then keep or replace the list as a whole.
+func (m *merger) diffList(storedList, reencodedList, newList *node) bool {
+	if storedList.equals(reencodedList) || m.isChangedListWithNothingToRestore(storedList, reencodedList, newList) {
 		return true
 	}
-	stored, inOrder := m.findStoredOrigins(t.elements(), b.elements())
+	origins, inOrder := m.findStoredOrigins(storedList.elements(), reencodedList.elements())
 	if !inOrder {
-		// Keep the stored list only if the encoder adds no value, such as ciphertext for stored plaintext.
-		if b.equals(n) && (len(stored) != len(t.elements()) || slices.Contains(stored, nil)) && !hasExtraOccurrences(sortedLeaves(b), sortedLeaves(t)) {
+		// Returning false lets the caller restore the whole stored list. Do so only if the encoder added no
+		// value, such as the ciphertext of a stored plaintext, because restoring would discard that value.
+		if reencodedList.equals(newList) && (len(origins) != len(storedList.elements()) || slices.Contains(origins, nil)) && !hasExtraOccurrences(sortedLeaves(reencodedList), sortedLeaves(storedList)) {
 			return false
 		}
-		t.markMustRewrite()
+		storedList.markCannotCopyVerbatim()
 	}
-	baseKeys, newKeys := m.itemEqualityKeys(b, n)
-	matches := matchEqualItems(baseKeys, newKeys, stored)
-	dropAmbiguousMoves(matches, baseKeys, newKeys, n.elements())
-	for j, i := range matchUniqueStrings(itemIdentifiers(b.elements()), itemIdentifiers(n.elements())) {
+	oldKeys, newKeys := m.itemEqualityKeys(reencodedList, newList)
+	matches := matchEqualItems(oldKeys, newKeys, origins)
+	dropAmbiguousMoves(matches, oldKeys, newKeys, newList.elements())
+	for j, i := range matchUniqueStrings(itemIdentifiers(reencodedList.elements()), itemIdentifiers(newList.elements())) {
 		if matches[j] == noMatchIndex {
 			matches[j] = i
 		}
 	}
 	for j, i := range matches {
-		if i != noMatchIndex && stored[i] != nil {
-			m.diffValue(stored[i], b.elements()[i], n.elements()[j])
+		if i != noMatchIndex && origins[i] != nil {
+			m.diffValue(origins[i], reencodedList.elements()[i], newList.elements()[j])
 		}
 	}
 	return true
 }
 
-// differsOnlyInRandomValues reports whether the new list n differs from b, the stored list t re-encoded,
-// while t differs from b only in randomised values such as ciphertext. Then t has nothing to preserve.
-func (m *merger) differsOnlyInRandomValues(t, b, n *node) bool {
-	return !b.equals(n) && m.storedRoundTrip.isEncodingRandomised() && equalWhereStable(b, b.counterpartIn(m.storedRoundTrip.secondEncoding), t)
+// isChangedListWithNothingToRestore reports whether the program changed the list and the stored list holds no
+// unknown data. It handles lists with values that change with every encoding, such as ciphertext, by ignoring
+// those values when it compares storedList with reencodedList.
+func (m *merger) isChangedListWithNothingToRestore(storedList, reencodedList, newList *node) bool {
+	return !reencodedList.equals(newList) && m.storedRoundTrip.isEncodingRandomised() && equalIgnoringRandomParts(reencodedList, reencodedList.counterpartIn(m.storedRoundTrip.secondEncoding), storedList)
 }
 
-// findStoredOrigins returns, for each re-encoded item in b, the stored item in t that it came from, or nil.
-// inOrder is false if the Go type may have sorted or filtered the list.
-func (m *merger) findStoredOrigins(t, b []*node) (stored []*node, inOrder bool) {
-	if len(t) == len(b) && m.isOrderPreserved(t, b) {
-		return t, true
+// findStoredOrigins returns the stored item that each re-encoded item came from, or nil where the origin is
+// unknown. inOrder is false if decoding or encoding may have sorted or filtered the list.
+func (m *merger) findStoredOrigins(storedItems, reencodedItems []*node) (origins []*node, inOrder bool) {
+	if len(storedItems) == len(reencodedItems) && m.isOrderPreserved(storedItems, reencodedItems) {
+		return storedItems, true
 	}
-	stored = make([]*node, len(b))
-	for j, i := range matchUniqueStrings(sharedLeafSignatures(t, b)) {
+	origins = make([]*node, len(reencodedItems))
+	for j, i := range matchUniqueStrings(sharedLeafSignatures(storedItems, reencodedItems)) {
 		if i != noMatchIndex {
-			stored[j] = t[i]
+			origins[j] = storedItems[i]
 		}
 	}
-	return stored, false
+	return origins, false
 }
 
-// isOrderPreserved reports whether each re-encoded item b[i] comes from the stored item t[i].
-func (m *merger) isOrderPreserved(t, b []*node) bool {
-	moved, rewritten := compareLeaves(t, b)
+// isOrderPreserved reports whether decoding and encoding a list left every item at its index.
+func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
+	moved, rewritten := compareLeaves(storedItems, reencodedItems)
 	if moved || len(rewritten) == 0 {
 		return !moved
 	}
-	// A re-encoded value, such as ciphertext, cannot be traced to its stored item by its text. Unless the
-	// item's other values identify it, decode the stored item alone to confirm that it kept its index.
-	identified := matchUniqueStrings(sharedLeafSignatures(t, b))
+	// Encoding may have changed an item beyond recognition, for example by encrypting a value. Try to
+	// recognise the item by its other values. If that fails, decode the stored item alone and compare the
+	// result with the re-encoded item at the same index.
+	identified := matchUniqueStrings(sharedLeafSignatures(storedItems, reencodedItems))
 	return !slices.ContainsFunc(rewritten, func(i int) bool {
 		if identified[i] == i {
 			return false
 		}
-		r, fullLevels, ok := m.storedRoundTrip.typ.roundTripIsolated(t[i], m.retryBudget)
-		return !ok || !hasSameEncoding(&r, buildIsolatedText(t[i], nil, b[i].value, fullLevels))
+		r, fullLevels, ok := m.storedRoundTrip.typ.roundTripIsolated(storedItems[i], m.decodeRetryBudget)
+		return !ok || !hasSameEncoding(&r, buildIsolatedText(storedItems[i], nil, reencodedItems[i].value, fullLevels))
 	})
 }
 
-// compareLeaves reports whether a leaf (a scalar with its path) is in a different item in b than in t. It
-// also returns the indexes of the objects and arrays that both lost and gained leaves.
-func compareLeaves(t, b []*node) (moved bool, rewritten []int) {
+// compareLeaves compares two lists item by item, by their leaves. A leaf is a scalar value with its path in
+// the item. moved is true if a leaf left one item and appeared in another. rewritten has the indexes of the
+// objects and arrays that both lost and gained leaves.
+func compareLeaves(storedItems, reencodedItems []*node) (moved bool, rewritten []int) {
 	lost, gained := map[string]bool{}, map[string]bool{}
-	for i := range t {
-		if t[i].equals(b[i]) {
+	for i := range storedItems {
+		if storedItems[i].equals(reencodedItems[i]) {
 			continue
 		}
-		storedLeaves, baseLeaves := sortedLeaves(t[i]), sortedLeaves(b[i])
-		loses, gains := addMissingLeaves(lost, storedLeaves, baseLeaves), addMissingLeaves(gained, baseLeaves, storedLeaves)
-		if loses && gains && t[i].isContainer() {
+		storedLeaves, reencodedLeaves := sortedLeaves(storedItems[i]), sortedLeaves(reencodedItems[i])
+		loses, gains := addMissingLeaves(lost, storedLeaves, reencodedLeaves), addMissingLeaves(gained, reencodedLeaves, storedLeaves)
+		if loses && gains && storedItems[i].isContainer() {
 			rewritten = append(rewritten, i)
 		}
 	}
@@ -103,7 +110,8 @@ func compareLeaves(t, b []*node) (moved bool, rewritten []int) {
 	return false, rewritten
 }
 
-// addMissingLeaves adds to set the leaves that are not in sorted, and reports whether there were any.
+// addMissingLeaves finds the strings that are in leaves but not in sorted, and adds them to set. It reports
+// whether it found any.
 func addMissingLeaves(set map[string]bool, leaves, sorted []string) (missing bool) {
 	for _, leaf := range leaves {
 		if _, found := slices.BinarySearch(sorted, leaf); !found {
@@ -113,7 +121,8 @@ func addMissingLeaves(set map[string]bool, leaves, sorted []string) (missing boo
 	return missing
 }
 
-// sortedLeaves returns the non-empty scalars of an item, each prefixed with its path.
+// sortedLeaves returns the non-zero scalar values inside a JSON list item, each prefixed with its path in the
+// item.
 func sortedLeaves(item *node) (all []string) {
 	for _, scalar := range appendScalars(nil, item) {
 		if isZeroJSON(scalar) {
@@ -129,7 +138,8 @@ func sortedLeaves(item *node) (all []string) {
 	return all
 }
 
-// sharedLeafSignatures returns a string per item, made of the item's scalars that the other list also has.
+// sharedLeafSignatures returns a fingerprint for each item of two JSON lists, for matching items between the
+// lists. A fingerprint joins those scalar values of the item that also occur in the other list.
 func sharedLeafSignatures(a, b []*node) (ofA, ofB []string) {
 	var all [2][][]string
 	occurs := [2]map[string]bool{{}, {}}
@@ -150,8 +160,9 @@ func sharedLeafSignatures(a, b []*node) (ofA, ofB []string) {
 	return joined[0], joined[1]
 }
 
-// itemIdentifiers returns the identifier of each item: its id member, or else all members that are named like
-// identifiers. Other members cannot distinguish an edited item from a replacement.
+// itemIdentifiers returns a string that identifies each JSON list item. The string is the item's "id" member
+// if there is one. Otherwise it joins the members with names such as "key", "sku" or "user_id". Other members
+// are ignored, because they cannot show whether an item was edited or replaced.
 func itemIdentifiers(items []*node) []string {
 	all := make([]string, len(items))
 	for i, item := range items {
@@ -196,15 +207,16 @@ func indexesByValue(list []string) map[string][]int {
 	return at
 }
 
-// matchEqualItems returns, for each new item, the index of an equal old item, or noMatchIndex. Items with
-// equal Go values may differ in the stored text, so duplicates match only if their pairing is unambiguous.
-func matchEqualItems(baseKeys, newKeys []string, stored []*node) []int {
-	head, tail := commonPrefixSuffixLengths(baseKeys, newKeys)
+// matchEqualItems returns, for each item of the new list, the index of an equal item in the old list, or
+// noMatchIndex. Two items that are equal in Go may have different unknown members in the stored JSON.
+// Duplicates are therefore matched only if it is clear which is which.
+func matchEqualItems(oldKeys, newKeys []string, storedItems []*node) []int {
+	head, tail := commonPrefixSuffixLengths(oldKeys, newKeys)
 	after := indexesByValue(newKeys)
 	matches := slices.Repeat([]int{noMatchIndex}, len(newKeys))
-	for key, from := range indexesByValue(baseKeys) {
+	for key, from := range indexesByValue(oldKeys) {
 		to := after[key]
-		differs := func(i int) bool { return !stored[i].equals(stored[from[0]]) }
+		differs := func(i int) bool { return !storedItems[i].equals(storedItems[from[0]]) }
 		inOrder := len(to) == len(from) || len(to) < len(from) && !slices.ContainsFunc(from, differs)
 		for k, i := range from {
 			switch {
@@ -213,23 +225,24 @@ func matchEqualItems(baseKeys, newKeys []string, stored []*node) []int {
 			case len(to) <= len(from):
 			case i < head:
 				matches[i] = i
-			case i >= len(baseKeys)-tail:
-				matches[i+len(newKeys)-len(baseKeys)] = i
+			case i >= len(oldKeys)-tail:
+				matches[i+len(newKeys)-len(oldKeys)] = i
 			}
 		}
 	}
 	return matches
 }
 
-// dropAmbiguousMoves undoes the matches of moved items if the list both lost and gained values. For example,
-// [{"n":1},{"n":2}] can become [{"n":2},{"n":3}] either by moving an item or by editing both.
-func dropAmbiguousMoves(matches []int, baseKeys, newKeys []string, items []*node) {
-	if !hasExtraOccurrences(baseKeys, newKeys) || !hasExtraOccurrences(newKeys, baseKeys) {
+// dropAmbiguousMoves unmatches the list items that seem to have moved, if the list both lost and gained
+// items. Such a move may really be an edit: [{"n":1},{"n":2}] can become [{"n":2},{"n":3}] by moving one item
+// or by editing both.
+func dropAmbiguousMoves(matches []int, oldKeys, newKeys []string, newItems []*node) {
+	if !hasExtraOccurrences(oldKeys, newKeys) || !hasExtraOccurrences(newKeys, oldKeys) {
 		return
 	}
-	_, tail := commonPrefixSuffixLengths(baseKeys, newKeys)
+	_, tail := commonPrefixSuffixLengths(oldKeys, newKeys)
 	for j, i := range matches {
-		if i != j && j < len(newKeys)-tail && items[j].isContainer() {
+		if i != j && j < len(newKeys)-tail && newItems[j].isContainer() {
 			matches[j] = noMatchIndex
 		}
 	}
@@ -261,27 +274,29 @@ func commonPrefixSuffixLengths(a, b []string) (head, tail int) {
 // maxComparisonsPerItem keeps the cost of matching list items by decoded value linear in the list's length.
 const maxComparisonsPerItem = 256
 
-// itemEqualityKeys returns a key for each item of the lists b and n, such that equal items have the same key.
-// The key is the item's JSON. If the JSON varies per encoding, items with equal Go values share one key.
-func (m *merger) itemEqualityKeys(b, n *node) (baseKeys, newKeys []string) {
-	items := slices.Concat(b.elements(), n.elements())
+// itemEqualityKeys returns a comparison key for each item of the two lists. Equal items get the same key.
+// Normally the key is the item's JSON. If the JSON changes with every encoding, as ciphertext does, items are
+// compared by their decoded Go values instead.
+func (m *merger) itemEqualityKeys(reencodedList, newList *node) (oldKeys, newKeys []string) {
+	items := slices.Concat(reencodedList.elements(), newList.elements())
 	keys := make([]string, len(items))
 	for i, item := range items {
 		keys[i] = string(item.value)
 	}
-	if !b.equals(n) && slices.ContainsFunc(b.elements(), (*node).isContainer) && m.storedRoundTrip.isEncodingRandomised() {
+	if !reencodedList.equals(newList) && slices.ContainsFunc(reencodedList.elements(), (*node).isContainer) && m.storedRoundTrip.isEncodingRandomised() {
 		values := m.storedRoundTrip.typ.decodeItemsSeparately(items)
-		if count := len(b.elements()); hasValuePrefix(values[count:], values[:count]) {
+		if count := len(reencodedList.elements()); hasValuePrefix(values[count:], values[:count]) {
 			copy(keys[count:], keys[:count])
 		} else {
-			ofB, ofN := sharedLeafSignatures(b.elements(), n.elements())
-			unifyEqualKeys(keys, slices.Concat(ofB, ofN), values)
+			oldSignatures, newSignatures := sharedLeafSignatures(reencodedList.elements(), newList.elements())
+			shareKeysAmongEqualValues(keys, slices.Concat(oldSignatures, newSignatures), values)
 		}
 	}
-	return keys[:len(b.elements())], keys[len(b.elements()):]
+	return keys[:len(reencodedList.elements())], keys[len(reencodedList.elements()):]
 }
 
-// decodeItemsSeparately returns a Go value per item, or nil if the decoder rejects or ignores the item alone.
+// decodeItemsSeparately decodes each JSON list item as if it were the only item of its list. An item's result
+// is nil if the decoder rejects or ignores the item.
 func (typ Type) decodeItemsSeparately(items []*node) []any {
 	absent, _ := typ.Load(buildIsolatedText(items[0], nil, nil, 0))
 	values := make([]any, len(items))
@@ -298,8 +313,9 @@ func hasValuePrefix(values, prefix []any) bool {
 		slices.EqualFunc(values[:len(prefix)], prefix, func(a, b any) bool { return a != nil && reflect.DeepEqual(a, b) })
 }
 
-// unifyEqualKeys sets keys[i] to keys[j] if an earlier item j has the same signature and an equal Go value.
-func unifyEqualKeys(keys, signatures []string, values []any) {
+// shareKeysAmongEqualValues gives list items with equal Go values the same key. The three slices have one element per
+// item. To save time, two values are compared only if their signatures are equal.
+func shareKeysAmongEqualValues(keys, signatures []string, values []any) {
 	distinct := map[string][]int{}
 	for i, signature := range signatures {
 		if values[i] == nil {

@@ -5,10 +5,7 @@ import (
 	"unicode/utf8"
 )
 
-// In this package, t is a node of the stored JSON text. b is the same node in the base, which is the stored
-// text decoded and encoded again, and n is the same node in the new text.
-
-// restoreCandidate is a fragment of the stored text that may be restored in the new text.
+// restoreCandidate is a member or value of the stored JSON that the merge may copy into the new JSON.
 type restoreCandidate struct {
 	restorePatch *patch
 	storedNode   *node
@@ -18,142 +15,147 @@ type restoreCandidate struct {
 type candidateKind int
 
 const (
-	kindStoredSpelling     candidateKind = iota // the same JSON value or name, written differently
-	kindUnencodedMember                         // a stored member that the Go type does not encode
-	kindEncodedDifferently                      // an unchanged value that the Go type encodes as different JSON
-	kindUnchangedContainer                      // an unchanged object or array, with its stored order and whitespace
-	kindOmittedZero                             // a stored zero that the Go type decodes but omits; it may override a decoder's default
-	kindAlreadyRepresented                      // a fragment to drop, because the new text has its data in another form
+	kindStoredSpelling     candidateKind = iota // a value or name that is only spelled differently in the stored JSON, such as 1.0 for 1
+	kindMemberNotWritten                        // a stored JSON member that the Go struct does not write
+	kindEncodedDifferently                      // a value that the program did not change, but that the Go struct writes as different JSON
+	kindUnchangedContainer                      // an unchanged object or array, restored to keep its stored order and whitespace
+	kindOmittedZero                             // a stored zero value that the struct reads but does not write; without it the decoder may apply a default
+	kindHeldInOtherForm                         // stored data that is not restored, because the new JSON has it in another form
 	numCandidateKinds
 )
 
-// merger collects the stored fragments that one call of Merge may restore.
+// merger holds the state of one call of Merge, and collects the parts of the stored JSON that may be
+// restored.
 type merger struct {
-	storedRoundTrip roundTrip
-	candidates      []*restoreCandidate
-	retryBudget     *decodeBudget // limits the bytes decoded again when a part of the stored text fails to decode alone
+	storedRoundTrip   roundTrip
+	candidates        []*restoreCandidate
+	decodeRetryBudget *decodeBudget // limits the decoding retries for JSON values that fail to decode without their siblings
 }
 
-// mergeSlowPath does the full merge. It reuses first, the fast path's decoding, if that covers the same text.
-func (typ Type) mergeSlowPath(text, new []byte, first roundTrip) []byte {
-	t, n := newTree(text), newTree(new)
-	stored, ok := typ.roundTripChangedMembers(t, n, first)
+// mergeSlowPath does the full merge of the stored and the new JSON text. fastPathResult holds the JSON that
+// the fast path already decoded, so that the same text is not decoded twice.
+func (typ Type) mergeSlowPath(storedText, new []byte, fastPathResult roundTrip) []byte {
+	storedRoot, newRoot := newTree(storedText), newTree(new)
+	stored, ok := typ.roundTripChangedMembers(storedRoot, newRoot, fastPathResult)
 	if !ok {
 		return new
 	}
-	m := merger{storedRoundTrip: stored, retryBudget: newDecodeBudget(stored.inputText)}
-	m.diffObject(t, newTree(stored.reencodedText), n)
-	m.markRepresentedCandidates(t)
+	m := merger{storedRoundTrip: stored, decodeRetryBudget: newDecodeBudget(stored.inputText)}
+	m.diffObject(storedRoot, newTree(stored.reencodedText), newRoot)
+	m.markCandidatesHeldInOtherForm(storedRoot)
 
 	var byKind [numCandidateKinds][]*patch
 	for _, c := range m.candidates {
-		if c.kind != kindUnchangedContainer || !c.storedNode.mustRewrite {
+		if c.kind != kindUnchangedContainer || !c.storedNode.cannotCopyVerbatim {
 			byKind[c.kind] = append(byKind[c.kind], c.restorePatch)
 		}
 	}
-	return typ.renderWithZeroOverrides(n, m.selectSafePatches(n, &byKind), byKind[kindOmittedZero])
+	return typ.renderKeepingNeededZeros(newRoot, m.selectSafePatches(newRoot, &byKind), byKind[kindOmittedZero])
 }
 
-// roundTripChangedMembers decodes and re-encodes the stored text t, if possible without the top-level members
-// that are the same in the new text n. It returns false if the Go type cannot decode or encode the text.
-func (typ Type) roundTripChangedMembers(t, n *node, first roundTrip) (roundTrip, bool) {
-	for _, child := range t.elements() {
-		same := n.findMember(child.name)
+// roundTripChangedMembers decodes the stored JSON and encodes it again. To save work, it leaves out unchanged
+// top-level members if possible. It returns false if decoding or encoding fails.
+func (typ Type) roundTripChangedMembers(storedRoot, newRoot *node, fastPathResult roundTrip) (roundTrip, bool) {
+	for _, child := range storedRoot.elements() {
+		same := newRoot.findMember(child.name)
 		child.omitFromDecoding = !typ.CustomJSON && same != nil && (child.equals(same) || typ.isLosslessScalar(child.name, child.member, same.member))
 	}
-	changed := render(t, nil, false)
-	if bytes.Equal(changed, first.inputText) {
-		return first, true
+	changed := render(storedRoot, nil, false)
+	if bytes.Equal(changed, fastPathResult.inputText) {
+		return fastPathResult, true
 	}
 	if r, ok := typ.roundTrip(changed); ok {
 		return r, true
 	}
-	t.setChildrenOmitted(false)
-	return typ.roundTripSkippingUndecodable(t)
+	storedRoot.setChildrenOmitted(false)
+	return typ.roundTripSkippingUndecodable(storedRoot)
 }
 
-func (m *merger) addCandidate(k candidateKind, t *node, p *patch) {
-	if !utf8.Valid(p.target.quotedName) || !utf8.Valid(p.newKey) || !utf8.Valid(p.newValue) {
-		t.markMustRewrite()
+func (m *merger) addCandidate(kind candidateKind, stored *node, restore *patch) {
+	if !utf8.Valid(restore.target.quotedName) || !utf8.Valid(restore.newKey) || !utf8.Valid(restore.newValue) {
+		stored.markCannotCopyVerbatim()
 		return
 	}
-	m.candidates = append(m.candidates, &restoreCandidate{restorePatch: p, storedNode: t, kind: k})
+	m.candidates = append(m.candidates, &restoreCandidate{restorePatch: restore, storedNode: stored, kind: kind})
 }
 
-// diffValue collects the fragments of the stored value t to restore in the new value n. b may be nil.
-func (m *merger) diffValue(t, b, n *node) {
-	if t.equals(n) {
+// diffValue compares a stored JSON value with the new value, and records the stored parts that may be
+// restored. reencodedValue is the stored value after decoding and encoding. It may be nil.
+func (m *merger) diffValue(storedValue, reencodedValue, newValue *node) {
+	if storedValue.equals(newValue) {
 		return
 	}
-	unchanged := b.equals(n)
-	restore := &patch{target: n, newValue: t.value}
+	unchanged := reencodedValue.equals(newValue)
+	restore := &patch{target: newValue, newValue: storedValue.value}
 	switch {
-	case t.startsWith('{') && n.startsWith('{'), t.startsWith('{') && n.isNull() && !unchanged:
-		m.diffObject(t, b, n)
-	case t.startsWith('[') && n.startsWith('[') && b.startsWith('['):
-		if !m.diffList(t, b, n) {
-			m.addCandidate(kindEncodedDifferently, t, restore)
+	case storedValue.startsWith('{') && newValue.startsWith('{'), storedValue.startsWith('{') && newValue.isNull() && !unchanged:
+		m.diffObject(storedValue, reencodedValue, newValue)
+	case storedValue.startsWith('[') && newValue.startsWith('[') && reencodedValue.startsWith('['):
+		if !m.diffList(storedValue, reencodedValue, newValue) {
+			m.addCandidate(kindEncodedDifferently, storedValue, restore)
 			return
 		}
 	case !unchanged:
 		return
-	case t.isNull() || sameScalar(t, n):
-		m.addCandidate(kindStoredSpelling, t, restore)
+	case storedValue.isNull() || sameScalar(storedValue, newValue):
+		m.addCandidate(kindStoredSpelling, storedValue, restore)
 		return
 	default:
-		m.addCandidate(kindEncodedDifferently, t, restore)
+		m.addCandidate(kindEncodedDifferently, storedValue, restore)
 		return
 	}
 	if unchanged {
-		m.addCandidate(kindUnchangedContainer, t, restore)
+		m.addCandidate(kindUnchangedContainer, storedValue, restore)
 	}
 }
 
-// diffObject collects the fragments to restore among the members of the stored object t. If the new text
-// omits the object, n is null or a placeholder node.
-func (m *merger) diffObject(t, b, n *node) {
-	names, count := make([][]byte, len(t.elements())), map[string]int{}
-	for i, child := range t.elements() {
-		if names[i] = findEncodedName(child, b, n); names[i] != nil {
+// diffObject compares the members of a stored JSON object with those of the new object, and records the
+// stored parts that may be restored. If the new JSON omits the object, newObject is null or an empty
+// placeholder.
+func (m *merger) diffObject(storedObject, reencodedObject, newObject *node) {
+	names, count := make([][]byte, len(storedObject.elements())), map[string]int{}
+	for i, child := range storedObject.elements() {
+		if names[i] = findEncodedName(child, reencodedObject, newObject); names[i] != nil {
 			count[string(names[i])]++
 		}
 	}
-	for i, child := range t.elements() {
+	for i, child := range storedObject.elements() {
 		switch name := names[i]; {
 		case name == nil && !child.omitFromDecoding:
-			m.addCandidate(kindUnencodedMember, child, &patch{target: n.addPlaceholder(child.quotedName), newValue: child.value})
+			m.addCandidate(kindMemberNotWritten, child, &patch{target: newObject.addPlaceholder(child.quotedName), newValue: child.value})
 		case name != nil && count[string(name)] == 1:
-			m.diffMember(child, b.findMember(name), n.findMember(name), n)
-		default: // the type cannot decode the member, or decodes several members into one field
-			t.markMustRewrite()
+			m.diffMember(child, reencodedObject.findMember(name), newObject.findMember(name), newObject)
+		default: // the member fails to decode, or shares a struct field with another member, as "id" and "ID" do
+			storedObject.markCannotCopyVerbatim()
 		}
 	}
-	for _, child := range n.elements() {
+	for _, child := range newObject.elements() {
 		if count[string(child.name)] == 0 && !isZeroJSON(child) {
-			t.markMustRewrite()
+			storedObject.markCannotCopyVerbatim()
 		}
 	}
 }
 
-// diffMember collects the fragments to restore within t, a stored member that the Go type knows. n is nil if
-// the new object, parent, lacks the member.
-func (m *merger) diffMember(t, b, n, parent *node) {
-	if n != nil && !bytes.Equal(t.quotedName, n.quotedName) {
-		m.addCandidate(kindStoredSpelling, t, &patch{target: n, newKey: t.quotedName})
+// diffMember records the parts of one stored JSON member that may be restored. The member must be one that
+// the Go struct writes. newMember is nil if the new JSON object, newParent, does not have the member.
+func (m *merger) diffMember(storedMember, reencodedMember, newMember, newParent *node) {
+	if newMember != nil && !bytes.Equal(storedMember.quotedName, newMember.quotedName) {
+		m.addCandidate(kindStoredSpelling, storedMember, &patch{target: newMember, newKey: storedMember.quotedName})
 	}
 	switch {
-	case t.omitFromDecoding:
-	case n != nil:
-		m.diffValue(t, b, n)
-	case t.startsWith('{') && !t.equals(b): // a struct with omitzero may have become zero
-		m.diffObject(t, b, parent.addPlaceholder(t.quotedName))
+	case storedMember.omitFromDecoding:
+	case newMember != nil:
+		m.diffValue(storedMember, reencodedMember, newMember)
+	case storedMember.startsWith('{') && !storedMember.equals(reencodedMember): // the new JSON may omit this object only because its struct is now zero and is tagged omitzero
+		m.diffObject(storedMember, reencodedMember, newParent.addPlaceholder(storedMember.quotedName))
 	}
 }
 
-// findEncodedName returns the name under which the Go type encodes the stored member t, or nil.
-func findEncodedName(t, b, n *node) []byte {
-	for _, find := range []func([]byte) *node{n.findMember, b.findMember, n.findMemberIgnoringCase, b.findMemberIgnoringCase} {
-		if found := find(t.name); found != nil {
+// findEncodedName returns the name that the Go struct writes for a stored JSON member. The name may differ in
+// case from the stored name. The result is nil if neither object has such a member.
+func findEncodedName(storedMember, reencodedObject, newObject *node) []byte {
+	for _, find := range []func([]byte) *node{newObject.findMember, reencodedObject.findMember, newObject.findMemberIgnoringCase, reencodedObject.findMemberIgnoringCase} {
+		if found := find(storedMember.name); found != nil {
 			return found.name
 		}
 	}

@@ -9,15 +9,16 @@ import (
 	"unicode/utf8"
 )
 
-// markRepresentedCandidates marks the fragments of the stored text t whose data the Go value already holds,
-// such as plaintext that the type now encrypts, or a member that the type decodes under a former name.
-func (m *merger) markRepresentedCandidates(t *node) {
-	for _, c := range slices.Concat(m.findDecodedMembers(t), m.findLosslessValues(t)) {
-		c.storedNode.markMustRewrite()
-		if c.kind == kindUnencodedMember && isZeroJSON(c.storedNode) {
+// markCandidatesHeldInOtherForm marks the stored data that must not be restored, because the Go struct already
+// holds it in another form. Examples are a plaintext value that the struct now encrypts, and a renamed member
+// that the struct still reads under its old name.
+func (m *merger) markCandidatesHeldInOtherForm(storedRoot *node) {
+	for _, c := range slices.Concat(m.findMembersReadButNotWritten(storedRoot), m.findLosslesslyConvertedValues(storedRoot)) {
+		c.storedNode.markCannotCopyVerbatim()
+		if c.kind == kindMemberNotWritten && isZeroJSON(c.storedNode) {
 			c.kind = kindOmittedZero
 		} else {
-			c.kind = kindAlreadyRepresented
+			c.kind = kindHeldInOtherForm
 		}
 	}
 }
@@ -26,50 +27,54 @@ func (m *merger) candidatesOfKind(k candidateKind) []*restoreCandidate {
 	return slices.DeleteFunc(slices.Clone(m.candidates), func(c *restoreCandidate) bool { return c.kind != k })
 }
 
-// findDecodedMembers returns the stored members that the Go type decodes but does not encode. A member counts
-// even if the type reads only part of it, because keeping it would leave a stale copy of that part.
-func (m *merger) findDecodedMembers(t *node) []*restoreCandidate {
-	members := m.candidatesOfKind(kindUnencodedMember)
+// findMembersReadButNotWritten returns the stored JSON members that the Go struct reads but does not write. A member
+// that is only partly read is included, because restoring it would leave a stale copy of the part that was
+// read.
+func (m *merger) findMembersReadButNotWritten(storedRoot *node) []*restoreCandidate {
+	members := m.candidatesOfKind(kindMemberNotWritten)
 	removals := make([]*patch, len(members))
 	for i, c := range members {
 		removals[i] = &patch{target: c.storedNode}
 	}
 	unread := map[*node]bool{}
-	for _, p := range m.storedRoundTrip.appendNeutralPatches(t, nil, removals, decodesToSameValue) {
+	for _, p := range m.storedRoundTrip.appendValuePreservingPatches(storedRoot, nil, removals, decodesToSameValue) {
 		unread[p.target] = true
 	}
 	return slices.DeleteFunc(members, func(c *restoreCandidate) bool { return unread[c.storedNode] })
 }
 
-// findLosslessValues returns the values that the type writes in another form without losing information.
-func (m *merger) findLosslessValues(t *node) []*restoreCandidate {
+// findLosslesslyConvertedValues returns the stored JSON values that the Go struct writes in another form without losing
+// information.
+func (m *merger) findLosslesslyConvertedValues(storedRoot *node) []*restoreCandidate {
 	candidates := m.candidatesOfKind(kindEncodedDifferently)
-	for neighbourIndex := range maxNeighboursPerScalar {
-		candidates = m.filterFullyDecoded(t, candidates, neighbourIndex)
+	for alterationIndex := range maxAlterationsPerScalar {
+		candidates = m.filterFullyDecoded(storedRoot, candidates, alterationIndex)
 	}
-	// Test each value alone: changes to a schema version and to a value that depends on it may cancel out.
+	// Test the values one at a time, because two changes can cancel out. For example, a changed schema
+	// version may alter how another changed value is decoded.
 	return slices.DeleteFunc(candidates, func(c *restoreCandidate) bool {
 		written := c.restorePatch.target
 		return looksLikeLossyCopy(c.storedNode, written) &&
-			!m.storedRoundTrip.typ.hasEffectInIsolation(&patch{target: c.storedNode, newValue: written.value}, decodesToSameValue, m.retryBudget)
+			!m.storedRoundTrip.typ.hasEffectInIsolation(&patch{target: c.storedNode, newValue: written.value}, decodesToSameValue, m.decodeRetryBudget)
 	})
 }
 
-// filterFullyDecoded returns the candidates in which altering any one scalar changes the decoded value, which
-// shows that the decoder loses nothing. neighbourIndex selects which of a scalar's nearby values is tried.
-func (m *merger) filterFullyDecoded(t *node, candidates []*restoreCandidate, neighbourIndex int) []*restoreCandidate {
+// filterFullyDecoded returns the candidates that the decoder reads without loss. It alters each scalar in a
+// candidate slightly and decodes again. If the decoded value stays the same, the decoder loses data.
+// alterationIndex selects which of the alterations from slightlyAlteredValues is used.
+func (m *merger) filterFullyDecoded(storedRoot *node, candidates []*restoreCandidate, alterationIndex int) []*restoreCandidate {
 	var patches []*patch
 	owners := map[*patch]*restoreCandidate{}
 	for _, c := range candidates {
 		for _, scalar := range appendScalars(nil, c.storedNode) {
-			if others := neighbourValues(scalar.value); neighbourIndex < len(others) && (scalar == c.storedNode || !isZeroJSON(scalar)) {
-				p := &patch{target: scalar, newValue: others[neighbourIndex]}
+			if others := slightlyAlteredValues(scalar.value); alterationIndex < len(others) && (scalar == c.storedNode || !isZeroJSON(scalar)) {
+				p := &patch{target: scalar, newValue: others[alterationIndex]}
 				patches, owners[p] = append(patches, p), c
 			}
 		}
 	}
 	partlyRead := map[*restoreCandidate]bool{}
-	for _, p := range m.storedRoundTrip.appendNeutralPatches(t, nil, patches, decodesToSameValue) {
+	for _, p := range m.storedRoundTrip.appendValuePreservingPatches(storedRoot, nil, patches, decodesToSameValue) {
 		partlyRead[owners[p]] = true
 	}
 	return slices.DeleteFunc(candidates, func(c *restoreCandidate) bool { return partlyRead[c] })
@@ -85,11 +90,11 @@ func appendScalars(dst []*node, n *node) []*node {
 	return dst
 }
 
-const maxNeighboursPerScalar = 2
+const maxAlterationsPerScalar = 2
 
-// neighbourValues returns JSON values that differ from scalar only in its last digit or letter. A type that
-// rounds, truncates or maps unknown values to a default decodes such a neighbour to the same value as scalar.
-func neighbourValues(scalar []byte) [][]byte {
+// slightlyAlteredValues returns JSON values that differ from scalar only in the last digit or letter. They reveal a
+// lossy decoder: a decoder that rounds, truncates or replaces unknown values cannot tell them from scalar.
+func slightlyAlteredValues(scalar []byte) [][]byte {
 	switch scalar[0] {
 	case 'n':
 		return nil
@@ -99,19 +104,20 @@ func neighbourValues(scalar []byte) [][]byte {
 		return [][]byte{[]byte("true")}
 	case '"':
 		if inner := scalar[1 : len(scalar)-1]; bytes.Contains(inner, []byte{'.'}) && isNumber(inner) {
-			return numberNeighbours(scalar)
+			return slightlyAlteredNumbers(scalar)
 		}
-		return stringNeighbours(string(unquote(scalar)))
+		return slightlyAlteredStrings(string(unquote(scalar)))
 	}
-	return numberNeighbours(scalar)
+	return slightlyAlteredNumbers(scalar)
 }
 
 func isNumber(text []byte) bool {
 	return (text[0] == '-' || text[0] >= '0' && text[0] <= '9') && json.Valid(text)
 }
 
-// numberNeighbours moves the last significant digit up and down by one. One result rounds as number does.
-func numberNeighbours(number []byte) (others [][]byte) {
+// slightlyAlteredNumbers returns number with its last significant digit raised and lowered by one: 1.26 and 1.24
+// for 1.25. Both are needed, because only one of them may round to the same value as number.
+func slightlyAlteredNumbers(number []byte) (others [][]byte) {
 	digits := bytes.TrimSuffix(number, []byte{'"'})
 	if exponent := bytes.IndexAny(digits, "eE"); exponent >= 0 {
 		digits = digits[:exponent]
@@ -128,9 +134,10 @@ func numberNeighbours(number []byte) (others [][]byte) {
 	return others
 }
 
-// stringNeighbours returns s with its last digit changed and s with its last letter changed. Each change is
-// large enough to affect more than the padding bits of base64.
-func stringNeighbours(s string) (others [][]byte) {
+// slightlyAlteredStrings returns up to two variants of s as JSON: one with the last digit changed, and one with the
+// last letter changed. The changes are large, because a base64 decoder ignores the low bits of the last
+// character.
+func slightlyAlteredStrings(s string) (others [][]byte) {
 	add := func(other string) {
 		text, _ := json.Marshal(other) // a string always encodes
 		others = append(others, text)

@@ -11,7 +11,7 @@ type roundTrip struct {
 	inputText      []byte
 	decodedValue   any
 	reencodedText  []byte // decodedValue, encoded again
-	secondEncoding *node  // another encoding of decodedValue, computed lazily to detect randomised output
+	secondEncoding *node  // decodedValue encoded a second time, on demand, to detect output that changes with every encoding
 }
 
 func (typ Type) roundTrip(text []byte) (r roundTrip, ok bool) {
@@ -50,13 +50,14 @@ func (r *roundTrip) isEncodingRandomised() bool {
 	return !bytes.Equal(bytes.TrimSpace(r.reencodedText), r.secondEncoding.value)
 }
 
-// equivalenceFunc reports whether the Go type treats the JSON text other as equivalent to r.inputText.
+// equivalenceFunc reports whether the JSON texts other and r.inputText mean the same once they are decoded.
 type equivalenceFunc func(r *roundTrip, other []byte) bool
 
-// hasSameEncoding compares two texts by the JSON that the Go type writes after decoding them.
+// hasSameEncoding reports whether other and r.inputText yield the same JSON when decoded and encoded again.
 func hasSameEncoding(r *roundTrip, other []byte) bool { return r.isEquivalent(other, true) }
 
-// decodesToSameValue is stricter than hasSameEncoding if the Go type's encoder omits or redacts data.
+// decodesToSameValue reports whether other and r.inputText decode to the same Go value. Unlike
+// hasSameEncoding, it also notices differences in data that the encoder omits or redacts.
 func decodesToSameValue(r *roundTrip, other []byte) bool { return r.isEquivalent(other, false) }
 
 func (r *roundTrip) isEquivalent(other []byte, byEncoding bool) bool {
@@ -72,20 +73,22 @@ func (r *roundTrip) isEquivalent(other []byte, byEncoding bool) bool {
 	if byEncoding && (equal || bytes.Equal(encoded, r.inputText)) {
 		return true
 	}
-	if !equal && (!r.isEncodingRandomised() || !equalWhereStable(newTree(r.reencodedText), r.secondEncoding, newTree(encoded))) {
+	if !equal && (!r.isEncodingRandomised() || !equalIgnoringRandomParts(newTree(r.reencodedText), r.secondEncoding, newTree(encoded))) {
 		return false
 	}
-	// The control is the original text decoded again with other whitespace, and reveals fields that vary
-	// anyway. Decode it last, so that a field set from the clock differs in the control if it differs in v.
+	// Some fields differ on every decoding, such as a copy of the raw JSON or the current time. To find them,
+	// decode the original text again with different whitespace. This must be the last decoding, so that a
+	// clock tick that affected v also affects control.
 	control, ok := r.typ.Load(addSpaceAfterOpenBrackets(r.inputText))
 	if !ok {
 		control = r.decodedValue
 	}
-	return equalIgnoringVolatile(r.decodedValue, control, v)
+	return equalIgnoringNondeterministicFields(r.decodedValue, control, v)
 }
 
-// equalWhereStable reports whether other equals first wherever two encodings, first and second, agree.
-func equalWhereStable(first, second, other *node) bool {
+// equalIgnoringRandomParts reports whether other equals first, ignoring random parts such as ciphertext. first and
+// second are two encodings of the same Go value, so the random parts are those in which they differ.
+func equalIgnoringRandomParts(first, second, other *node) bool {
 	switch {
 	case first.equals(second):
 		return first.equals(other)
@@ -97,9 +100,9 @@ func equalWhereStable(first, second, other *node) bool {
 	for i, child := range first.elements() {
 		again, compared := second.elements()[i], other.elements()[i]
 		if !bytes.Equal(child.quotedName, again.quotedName) {
-			return true // randomised map keys sort in random order, so the members cannot be paired
+			return true // the map keys are random too (for example encrypted), so the members cannot be paired
 		}
-		if !bytes.Equal(child.quotedName, compared.quotedName) || !equalWhereStable(child, again, compared) {
+		if !bytes.Equal(child.quotedName, compared.quotedName) || !equalIgnoringRandomParts(child, again, compared) {
 			return false
 		}
 	}

@@ -8,7 +8,8 @@ import (
 	"unicode"
 )
 
-// canonicalScalar returns the same string for all spellings of one string, time or float64.
+// canonicalScalar normalizes a JSON string, time or number for comparison. For example, 1.0 and 1 have the
+// same result.
 func canonicalScalar(scalar *node) string {
 	if at, ok := parseTime(scalar); ok {
 		return at.UTC().Format(time.RFC3339Nano)
@@ -30,14 +31,16 @@ func sameScalar(a, b *node) bool {
 	return !a.isContainer() && !b.isContainer() && canonicalScalar(a) == canonicalScalar(b)
 }
 
-// parseTime parses an RFC 3339 time. The shape is checked first, because a parse error allocates.
+// parseTime parses a JSON string as an RFC 3339 time. It rejects most other strings cheaply first, because a
+// failed parse allocates.
 func parseTime(n *node) (at time.Time, ok bool) {
 	ok = n.startsWith('"') && len(n.value) > len(time.DateTime) && n.value[len(`"2006`)] == '-' && at.UnmarshalJSON(n.value) == nil
 	return at, ok
 }
 
-// looksLikeLossyCopy reports whether written may be stored with some data lost, rather than a new form of it:
-// both are numbers, both are times, or written has only some of the words of stored.
+// looksLikeLossyCopy reports whether the written JSON value could be a rounded or truncated copy of the
+// stored value. That is assumed for two numbers, for two times, and for a string that has only some of the
+// stored string's words.
 func looksLikeLossyCopy(stored, written *node) bool {
 	if !stored.startsWith('"') || !written.startsWith('"') {
 		return isNumber(stored.value) && isNumber(written.value)
@@ -75,7 +78,8 @@ func isZeroJSON(n *node) bool {
 // Kept describes the stored members and values that Merge added to the new text.
 type Kept struct{ countByName, countByValue map[string]int }
 
-// KeptIn returns the difference between merged, a result of Merge, and new, the argument of that call.
+// KeptIn returns the stored members and values that a call of Merge preserved. Pass the result of Merge as
+// merged, and the new text that was passed to Merge as new.
 func KeptIn(merged, new []byte) Kept {
 	k := Kept{countByName: map[string]int{}, countByValue: map[string]int{}}
 	k.countNamesAndValues(newTree(merged), 1)
@@ -101,11 +105,12 @@ func (k Kept) countNamesAndValues(n *node, delta int) {
 	}
 }
 
-// HasName reports whether a kept member has the given name, ignoring case and punctuation.
+// HasName reports whether Merge preserved a stored member with the given name, ignoring case and punctuation.
 // Members that are null or "" do not count.
 func (k Kept) HasName(name string) bool { return k.countByName[foldCaseAndDropPunctuation(name)] > 0 }
 
-// HasValue reports whether a kept string, number or boolean equals value when written without quotes.
+// HasValue reports whether Merge preserved a stored string, number or boolean with the given text. Pass
+// strings without quotes.
 func (k Kept) HasValue(value string) bool { return k.countByValue[value] > 0 }
 
 func foldCaseAndDropPunctuation(name string) string {

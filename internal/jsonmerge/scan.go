@@ -28,11 +28,14 @@ type member struct {
 	name            []byte // the name without quotes or escapes
 	quotedName      []byte // raw JSON of the name, including quotes
 	value           []byte
-	partToRoundTrip []byte // the part of value that the fast path decodes: all of it, or the changed items of an array
+	partToRoundTrip []byte // the part of value to decode when checking for unknown data: all of it, or only the changed items of an array
 }
 
-// nextMember returns the next object member (or array item, if inObject is false), or false at the end. As a
-// shortcut, a value that is identical in the object similar, which may be nil, is not scanned again.
+// nextMember returns the next object member, or the next array item if inObject is false. It returns false at
+// the end.
+//
+// similar is an optional, already parsed object that speeds up scanning. If it has an identical member, the
+// end of the value is found by comparing bytes.
 func (s *scanner) nextMember(inObject bool, similar *parsedObject) (m member, ok bool) {
 	s.skipSpace()
 	if s.text[s.pos] == ',' {
@@ -127,8 +130,8 @@ type parsedObject struct {
 	indexByName, indexByFoldedName map[string]int // built lazily
 }
 
-// parseObject returns the members of text, or an empty object if text is not a JSON object. Members that are
-// identical in the object similar, which may be nil, are parsed faster.
+// parseObject returns the members of text, or an empty object if text is not a JSON object. similar is an
+// optional, already parsed object: members that are identical in both objects are parsed faster.
 func parseObject(text []byte, similar *parsedObject) *parsedObject {
 	o := &parsedObject{}
 	s, ok := newScanner(text, '{')
@@ -155,7 +158,8 @@ func unquote(quoted []byte) []byte {
 	return []byte(name)
 }
 
-// smallCollectionSize is the number of members or patches up to which the simplest method is cheap enough.
+// smallCollectionSize is the largest number of JSON members or patches that counts as small. Small
+// collections skip optimizations such as building an index.
 const smallCollectionSize = 16
 
 func (o *parsedObject) findMember(name []byte) *member {

@@ -2,12 +2,12 @@ package jsonmerge
 
 import "slices"
 
-// decodeBudget is the number of bytes that a search may still decode. The limit keeps the cost of a merge
-// linear even if the Go type cannot decode parts of the text on their own.
+// decodeBudget is the number of JSON bytes that may still be decoded while testing patches. Without the
+// limit, a merge could take quadratic time for a Go type that can only decode the whole text.
 type decodeBudget int
 
 const (
-	decodeBudgetPerInputByte = 128     // enough to find a few value-changing patches by bisection
+	decodeBudgetPerInputByte = 128     // enough for a binary search to find a few patches that change the decoded value
 	minDecodeBudgetBytes     = 1 << 20 // enough to test every patch of a small text
 )
 
@@ -16,32 +16,35 @@ func newDecodeBudget(text []byte) *decodeBudget {
 	return &b
 }
 
-// chargeForProbe deducts the cost of testing one altered text, which takes two decodings.
+// chargeForProbe deducts the cost of testing one patched JSON text. A test decodes the text twice.
 func (b *decodeBudget) chargeForProbe(text []byte) { *b -= decodeBudget(2 * len(text)) }
 
 func (b *decodeBudget) isExhausted() bool { return *b <= 0 }
 
-// appendNeutralPatches appends to accepted the patches that, applied together to root (r.inputText, parsed),
-// leave the decoded result the same. Patches still untested when the decodeBudget runs out are rejected.
-func (r *roundTrip) appendNeutralPatches(root *node, accepted, patches []*patch, same equivalenceFunc) []*patch {
+// appendValuePreservingPatches appends to accepted the patches that can be applied together without changing
+// the decoded value. root must be the parsed form of r.inputText. The decoding work is limited, and patches
+// that are still untested at the limit are rejected.
+func (r *roundTrip) appendValuePreservingPatches(root *node, accepted, patches []*patch, same equivalenceFunc) []*patch {
 	if len(patches) > smallCollectionSize {
 		if all := slices.Concat(accepted, patches); same(r, render(root, all, false)) {
 			return all
 		}
-		// Bisection decodes the whole text per rejected patch, so first test each patch in a minimal text.
+		// The binary search below decodes the whole text for each bad patch. First remove the bad patches
+		// that show up in a much smaller text.
 		retries := newDecodeBudget(r.inputText)
 		patches = slices.DeleteFunc(slices.Clone(patches), func(p *patch) bool { return r.typ.hasEffectInIsolation(p, same, retries) })
-		// Test deeply nested patches last, so that a long list cannot use up the budget of its neighbours.
+		// Test deeply nested patches last. Otherwise the items of one long list could use up the decoding
+		// budget before the members next to the list are tested.
 		slices.SortStableFunc(patches, func(a, b *patch) int { return a.target.depth() - b.target.depth() })
 	}
 	return r.acceptPatchesByBisection(root, accepted, patches, same, newDecodeBudget(r.inputText))
 }
 
-func (r *roundTrip) acceptPatchesByBisection(root *node, accepted, patches []*patch, same equivalenceFunc, b *decodeBudget) []*patch {
-	if len(patches) == 0 || b.isExhausted() {
+func (r *roundTrip) acceptPatchesByBisection(root *node, accepted, patches []*patch, same equivalenceFunc, budget *decodeBudget) []*patch {
+	if len(patches) == 0 || budget.isExhausted() {
 		return accepted
 	}
-	b.chargeForProbe(r.inputText)
+	budget.chargeForProbe(r.inputText)
 	if all := slices.Concat(accepted, patches); same(r, render(root, all, false)) {
 		return all
 	}
@@ -49,11 +52,12 @@ func (r *roundTrip) acceptPatchesByBisection(root *node, accepted, patches []*pa
 		return accepted
 	}
 	half := len(patches) / 2
-	return r.acceptPatchesByBisection(root, r.acceptPatchesByBisection(root, accepted, patches[:half], same, b), patches[half:], same, b)
+	return r.acceptPatchesByBisection(root, r.acceptPatchesByBisection(root, accepted, patches[:half], same, budget), patches[half:], same, budget)
 }
 
-// hasEffectInIsolation reports whether p changes the decoded result of a minimal text that contains the
-// patched node. It returns false if no such text decodes.
+// hasEffectInIsolation reports whether the patch p changes the decoded value. For speed, it tests p on a
+// minimal JSON text that has little more than the patched node. It returns false if no such text can be
+// decoded.
 func (typ Type) hasEffectInIsolation(p *patch, same equivalenceFunc, retries *decodeBudget) bool {
 	r, fullLevels, ok := typ.roundTripIsolated(p.target, retries)
 	if !ok {
@@ -65,8 +69,10 @@ func (typ Type) hasEffectInIsolation(p *patch, same equivalenceFunc, retries *de
 	return !same(&r, buildIsolatedText(p.target, p.target.quotedName, p.newValue, fullLevels))
 }
 
-// roundTripIsolated decodes and re-encodes a minimal text containing n. A decoder may require other members,
-// so each retry includes all members of one more ancestor. fullLevels counts those ancestors.
+// roundTripIsolated decodes and re-encodes a minimal JSON text that has little more than the node n.
+//
+// Decoding may fail because the decoder needs other members. The function then retries with all members of
+// n's parent, then also of its grandparent, and so on. fullLevels is the number of ancestors that it went up.
 func (typ Type) roundTripIsolated(n *node, retries *decodeBudget) (r roundTrip, fullLevels int, ok bool) {
 	r, ok = typ.roundTrip(buildIsolatedText(n, n.quotedName, n.value, 0))
 	for p := n.parent; !ok && p != nil && !retries.isExhausted(); p = p.parent {
@@ -83,9 +89,11 @@ func (typ Type) roundTripIsolated(n *node, retries *decodeBudget) (r roundTrip, 
 // be a type tag or a schema version that the decoder needs.
 const maxSiblingBytes = 64
 
-// buildIsolatedText returns a minimal text with key and value at the path of n, so that testing every item of
-// a long list takes linear time in total. Enclosing arrays lose their other items. Enclosing objects keep
-// only a few short members, except for the nearest fullLevels ancestors, which keep all.
+// buildIsolatedText returns a minimal JSON text that has key and value in the place of the node n. Small
+// texts keep the cost of testing every item of a long list linear.
+//
+// The arrays around n lose their other items. The objects around n keep only a few short members. As an
+// exception, an object at most fullLevels levels above n keeps all its members.
 func buildIsolatedText(n *node, key, value []byte, fullLevels int) []byte {
 	for p := n.parent; p != nil; n, p, key, fullLevels = p, p.parent, p.quotedName, fullLevels-1 {
 		if value == nil && !p.isContainer() {

@@ -7,7 +7,7 @@ import (
 
 // node is a value in a JSON text. Its children are parsed on first use. A nil node has no children.
 type node struct {
-	member        // quotedName and name are nil for the root and for array items; value is nil for a placeholder
+	member        // the root and array items have no name; a node created by addPlaceholder has no value
 	parent        *node
 	indexInParent int
 
@@ -15,8 +15,8 @@ type node struct {
 	children           []*node
 	placeholderMembers []*node // members that the object lacks, and that a patch may add
 
-	omitFromDecoding bool // true for a top-level member that is omitted from the texts passed to the decoder
-	mustRewrite      bool // true for a stored value that cannot be kept byte for byte
+	omitFromDecoding   bool // true for a top-level member that is left out when the text is decoded: it is irrelevant to the merge or fails to decode
+	cannotCopyVerbatim bool // true if this stored value cannot be copied to the merged JSON byte for byte
 }
 
 func newTree(text []byte) *node { return &node{member: member{value: bytes.TrimSpace(text)}} }
@@ -93,15 +93,15 @@ func (n *node) depth() (depth int) {
 	return depth
 }
 
-func (n *node) markMustRewrite() {
-	for ; n != nil && !n.mustRewrite; n = n.parent {
-		n.mustRewrite = true
+func (n *node) markCannotCopyVerbatim() {
+	for ; n != nil && !n.cannotCopyVerbatim; n = n.parent {
+		n.cannotCopyVerbatim = true
 	}
 }
 
-func (n *node) setChildrenOmitted(skipped bool) {
+func (n *node) setChildrenOmitted(omit bool) {
 	for _, child := range n.elements() {
-		child.omitFromDecoding = skipped
+		child.omitFromDecoding = omit
 	}
 }
 
@@ -109,7 +109,8 @@ func (n *node) isInOmittedMember() bool {
 	return n != nil && (n.omitFromDecoding || n.parent.isInOmittedMember())
 }
 
-// patch changes the key of a node if newKey is set, and otherwise its value. A nil newValue removes the node.
+// patch is one edit of a JSON node. If newKey is set, the patch renames the node. Otherwise it replaces the
+// node's value with newValue, or removes the node if newValue is nil.
 type patch struct {
 	target           *node
 	newKey, newValue []byte
@@ -121,7 +122,8 @@ type patchRenderer struct {
 	includeOmittedMembers      bool
 }
 
-// render returns the text of root with the patches applied. A value patch overrides patches nested in it.
+// render returns the JSON text of root with the patches applied. If a patch replaces a whole object or array,
+// patches inside it are ignored. Members marked omitFromDecoding are written only if includeOmitted is true.
 func render(root *node, patches []*patch, includeOmitted bool) []byte {
 	r := patchRenderer{patchedKeys: map[*node][]byte{}, patchedValues: map[*node][]byte{},
 		hasPatchedDescendant: map[*node]bool{}, includeOmittedMembers: includeOmitted}
@@ -180,7 +182,8 @@ func (n *node) brackets() (opening, closing byte) {
 	return '{', '}'
 }
 
-// appendElement appends a member, or an item if key is nil. A nil value appends nothing.
+// appendElement appends an object member to dst, or an array item if key is nil. It appends nothing if value
+// is nil.
 func appendElement(dst, key, value []byte) []byte {
 	switch {
 	case value == nil:

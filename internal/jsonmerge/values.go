@@ -16,9 +16,10 @@ type visitedPair struct {
 	sliceLen     int
 }
 
-// equalIgnoringVolatile reports whether a equals b, ignoring the parts in which a differs from control. Since
-// control is decoded from the same data as a, those parts are copies of the raw input and clock readings.
-func equalIgnoringVolatile(a, control, b any) bool {
+// equalIgnoringNondeterministicFields reports whether a equals b, ignoring fields that differ on every decoding. Examples
+// are a copy of the raw JSON and the current time. control must be a second decoding of the same data as a. A
+// field is ignored if it differs between a and control.
+func equalIgnoringNondeterministicFields(a, control, b any) bool {
 	return valueComparer{seen: map[visitedPair]bool{}}.equal(reflect.ValueOf(a), reflect.ValueOf(control), reflect.ValueOf(b))
 }
 
@@ -52,8 +53,9 @@ func (c valueComparer) equal(a, control, b reflect.Value) bool {
 	return equal
 }
 
-// skipVisited records the pair a, b and reports whether it was already compared or refers to the same memory.
-// Shared memory is not read, because other goroutines may be writing to it.
+// skipVisited reports whether comparing a and b can be skipped, and records the pair as visited. A pair is
+// skipped if it was compared before, or if a and b point to the same memory. Shared memory must not be read,
+// because other goroutines may be writing to it.
 func (c valueComparer) skipVisited(a, b reflect.Value) bool {
 	if kind := a.Kind(); kind != reflect.Pointer && kind != reflect.Map && kind != reflect.Slice {
 		return false
@@ -67,7 +69,8 @@ func (c valueComparer) skipVisited(a, b reflect.Value) bool {
 	return seen || ref.addrA == ref.addrB
 }
 
-// isTimeLocationField reports whether field i is the location of a time.Time, which differs for "Z" and "+00:00".
+// isTimeLocationField reports whether field i of v is the location pointer of a time.Time. Comparisons skip
+// that field, because "Z" and "+00:00" mean the same but decode to different locations.
 func isTimeLocationField(v reflect.Value, i int) bool {
 	return v.Type() == reflect.TypeFor[time.Time]() && v.Field(i).Kind() == reflect.Pointer
 }

@@ -6,16 +6,17 @@ import (
 	"slices"
 )
 
-// selectSafePatches returns the patches with which the new text, n, still decodes to the committed value.
-func (m *merger) selectSafePatches(n *node, byKind *[numCandidateKinds][]*patch) []*patch {
-	typ, content := m.storedRoundTrip.typ, slices.Concat(byKind[kindUnencodedMember], byKind[kindEncodedDifferently])
+// selectSafePatches returns the patches that can be applied to the new JSON without changing the value that
+// it decodes to.
+func (m *merger) selectSafePatches(newRoot *node, byKind *[numCandidateKinds][]*patch) []*patch {
+	typ, content := m.storedRoundTrip.typ, slices.Concat(byKind[kindMemberNotWritten], byKind[kindEncodedDifferently])
 	all := slices.Concat(content, byKind[kindStoredSpelling], byKind[kindUnchangedContainer])
-	if len(all) == 0 || m.patchesKeepValue(n, all) {
+	if len(all) == 0 || m.patchesKeepValue(newRoot, all) {
 		return all
 	}
-	want, ok := typ.roundTripSkippingUndecodable(n)
-	if !bytes.Equal(want.reencodedText, n.value) && typ.roundTripsTo(render(n, all, true), n.value) {
-		return all // the Go type reads its own output back unchanged only with the patches applied
+	want, ok := typ.roundTripSkippingUndecodable(newRoot)
+	if !bytes.Equal(want.reencodedText, newRoot.value) && typ.roundTripsTo(render(newRoot, all, true), newRoot.value) {
+		return all // the new JSON survives decoding and encoding unchanged only with the patches, so all of them are kept
 	}
 	if !ok {
 		return nil
@@ -23,57 +24,61 @@ func (m *merger) selectSafePatches(n *node, byKind *[numCandidateKinds][]*patch)
 	verifiable := func(patches []*patch) []*patch {
 		return slices.DeleteFunc(patches, func(p *patch) bool { return p.target.isInOmittedMember() })
 	}
-	accepted := want.appendNeutralPatches(n, nil, verifiable(content), decodesToSameValue)
-	// Compare by encoding: a Go value may hold a spelling that it does not encode, such as a decimal's scale.
-	accepted = want.appendNeutralPatches(n, accepted, verifiable(byKind[kindStoredSpelling]), hasSameEncoding)
-	// These patches restore whole objects and arrays as stored. That changes only order and whitespace,
-	// unless the stored text includes a fragment that was rejected above.
-	return want.appendNeutralPatches(n, accepted, verifiable(byKind[kindUnchangedContainer]), decodesToSameValue)
+	accepted := want.appendValuePreservingPatches(newRoot, nil, verifiable(content), decodesToSameValue)
+	// Spelling patches are compared by their re-encoded JSON, not by Go value. For example, a decimal type
+	// may hold 1.0 and 1 differently in memory, but encode both as 1.
+	accepted = want.appendValuePreservingPatches(newRoot, accepted, verifiable(byKind[kindStoredSpelling]), hasSameEncoding)
+	// Finally, try to restore unchanged objects and arrays byte for byte. Usually that changes only member
+	// order and whitespace. It must still be tested, because it could bring back data that was rejected
+	// above.
+	return want.appendValuePreservingPatches(newRoot, accepted, verifiable(byKind[kindUnchangedContainer]), decodesToSameValue)
 }
 
-// patchesKeepValue is a fast check that the patches do not change the decoded value of n. Unless the type has
-// custom JSON methods, it decodes only the patched members.
-func (m *merger) patchesKeepValue(n *node, patches []*patch) bool {
+// patchesKeepValue reports whether the new JSON decodes to the same value with and without the patches. For
+// speed, it decodes only the patched top-level members, unless the type has custom JSON methods.
+func (m *merger) patchesKeepValue(newRoot *node, patches []*patch) bool {
 	typ := m.storedRoundTrip.typ
-	n.setChildrenOmitted(!typ.CustomJSON)
-	defer n.setChildrenOmitted(false)
+	newRoot.setChildrenOmitted(!typ.CustomJSON)
+	defer newRoot.setChildrenOmitted(false)
 	for _, p := range patches {
 		for at := p.target; at != nil; at = at.parent {
 			at.omitFromDecoding = false
 		}
 	}
-	want, ok := typ.Load(render(n, nil, false))
+	want, ok := typ.Load(render(newRoot, nil, false))
 	if !ok {
 		return false
 	}
 	got := m.storedRoundTrip.decodedValue
-	if patched := render(n, patches, false); !bytes.Equal(patched, m.storedRoundTrip.inputText) {
+	if patched := render(newRoot, patches, false); !bytes.Equal(patched, m.storedRoundTrip.inputText) {
 		got, ok = typ.Load(patched)
 	}
 	return ok && reflect.DeepEqual(want, got)
 }
 
-// renderWithZeroOverrides renders the new text, n, with the patches and with those stored zero values that
-// the decoder would otherwise replace by a default.
-func (typ Type) renderWithZeroOverrides(n *node, patches, zeros []*patch) []byte {
-	merged := render(n, patches, true)
+// renderKeepingNeededZeros returns the new JSON with the patches applied. zeros holds further patches, which
+// restore stored zero values that the encoder omits. They are applied only where needed to stop the decoder
+// from using a default, such as 3 for a missing "retries":0.
+func (typ Type) renderKeepingNeededZeros(newRoot *node, patches, zeros []*patch) []byte {
+	merged := render(newRoot, patches, true)
 	if len(zeros) == 0 {
 		return merged
 	}
 	r, ok := typ.roundTrip(merged)
-	if !ok || bytes.Equal(r.reencodedText, n.value) {
+	if !ok || bytes.Equal(r.reencodedText, newRoot.value) {
 		return merged
 	}
-	// If the decoder applied a default, the re-encoded text has a member that n lacks. Look for such members,
-	// because comparing whole texts fails if the encoding is randomised.
+	// If the decoder used a default for a missing member, that member appears in the re-encoded text. Look
+	// for each such member. Comparing whole texts would not work for output that changes with every encoding.
 	reencoded := newTree(r.reencodedText)
 	defaults := slices.DeleteFunc(slices.Clone(zeros), func(p *patch) bool { return p.target.counterpartIn(reencoded) == nil })
-	withOverrides := render(n, slices.Concat(patches, defaults), true)
+	withOverrides := render(newRoot, slices.Concat(patches, defaults), true)
 	if r, ok = typ.roundTrip(withOverrides); ok {
 		merged = withOverrides
 	}
-	// A zero value may also override the default of a member with another name.
-	if all := render(n, slices.Concat(patches, zeros), true); !bytes.Equal(r.reencodedText, n.value) && typ.roundTripsTo(all, n.value) {
+	// Omitting a zero value may also make the decoder use a default for a different member, so try all the
+	// zeros.
+	if all := render(newRoot, slices.Concat(patches, zeros), true); !bytes.Equal(r.reencodedText, newRoot.value) && typ.roundTripsTo(all, newRoot.value) {
 		return all
 	}
 	return merged
