@@ -10,39 +10,43 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// bsonTagOptions are the options of a bson tag. The driver also treats the name in a tag as an option, so
-// json:"inline" would inline the field, and no tag avoids that. The driver therefore sees such a field under
-// an alias, and the key is translated when writing and reading.
+// bsonTagOptions lists the options that the BSON driver recognises in a struct tag.
+//
+// The driver mistakes a field name in this list for the option: it inlines a field tagged json:"inline". No
+// tag prevents this. So this package shows the driver such a field under an escaped name, such as "json:inline". The
+// real name is used in the stored document.
 var bsonTagOptions = []string{"inline", "omitempty", "minsize", "truncate"}
 
-const fieldAliasPrefix = "json:"
+const escapedKeyPrefix = "json:"
 
-// aliasOptionNames retags each field whose JSON name is also a bson tag option, such as "inline", with an
-// alias. It stores the retagged struct type and the affected names in s.
-func (s *structShape) aliasOptionNames(fields []reflect.StructField) {
+// escapeKeysNamedLikeTagOptions renames the fields whose JSON name the BSON driver would mistake for a tag option, such as
+// "inline". It records the struct type with the new tags in s.typeWithEscapedKeys, and the original names in
+// s.keysToEscape.
+func (s *structShape) escapeKeysNamedLikeTagOptions(fields []reflect.StructField) {
 	for i, f := range fields {
 		tag := strings.Split(bsonOrJSONTag(f), ",")
 		_, isBSON := f.Tag.Lookup("bson")
 		inner := derefType(f.Type)
 		if !isBSON && slices.Contains(bsonTagOptions, tag[0]) {
-			s.aliasedNames = append(s.aliasedNames, tag[0])
+			s.keysToEscape = append(s.keysToEscape, tag[0])
 			s.hasFieldNamedInline = s.hasFieldNamedInline || tag[0] == "inline" && canInline(f.Type, maxDocumentDepth)
-			tag[0] = fieldAliasPrefix + tag[0]
+			tag[0] = escapedKeyPrefix + tag[0]
 			fields[i].Tag = reflect.StructTag("bson:" + strconv.Quote(strings.Join(tag, ",")))
 		}
-		// The driver reads the tags of an inlined struct itself, without calling this package.
+		// The driver does not call this package's codec for an inlined struct, so the fields of that struct
+		// must be renamed here too.
 		if inner.Kind() != reflect.Struct || !slices.Contains(tag, "inline") {
 			continue
 		}
-		if part := structShapeOf(inner); part.aliasedType != nil {
-			s.aliasedNames, s.hasFieldNamedInline = append(s.aliasedNames, part.aliasedNames...), s.hasFieldNamedInline || part.hasFieldNamedInline
-			if fields[i].Type = part.aliasedType; inner != f.Type {
-				fields[i].Type = reflect.PointerTo(part.aliasedType)
+		if part := structShapeOf(inner); part.typeWithEscapedKeys != nil {
+			s.keysToEscape, s.hasFieldNamedInline = append(s.keysToEscape, part.keysToEscape...), s.hasFieldNamedInline || part.hasFieldNamedInline
+			if fields[i].Type = part.typeWithEscapedKeys; inner != f.Type {
+				fields[i].Type = reflect.PointerTo(part.typeWithEscapedKeys)
 			}
 		}
 	}
-	if len(s.aliasedNames) > 0 {
-		s.aliasedType = reflect.StructOf(fields)
+	if len(s.keysToEscape) > 0 {
+		s.typeWithEscapedKeys = reflect.StructOf(fields)
 	}
 }
 
@@ -53,8 +57,8 @@ func derefType(t reflect.Type) reflect.Type {
 	return t
 }
 
-// canInline reports whether the driver can inline type t within the given number of nesting levels. The
-// driver overflows the stack on a type that inlines itself.
+// canInline reports whether the BSON driver can inline a field of type t. levels limits the nesting of
+// inlined structs, because a type that inlines itself would overflow the driver's stack.
 func canInline(t reflect.Type, levels int) bool {
 	st := derefType(t)
 	if st.Kind() != reflect.Struct || levels == 0 {
@@ -68,9 +72,10 @@ func canInline(t reflect.Type, levels int) bool {
 	return true
 }
 
-// decodeAliased decodes a struct whose JSON names include bson tag options. It also accepts documents written
-// without this package, in which the driver inlined the field named "inline".
-func (c structCodec) decodeAliased(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value, s structShape) error {
+// decodeWithEscapedKeys decodes a struct that has a JSON field name that is also a bson tag option, such as "inline".
+// It also accepts documents written by the plain driver, which stores the contents of a field named "inline"
+// directly in the parent document.
+func (c structCodec) decodeWithEscapedKeys(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value, s structShape) error {
 	if s.hasFieldNamedInline && (vr.Type() == 0 || vr.Type() == bson.TypeEmbeddedDocument) {
 		raw, err := readRawValue(dc, vr)
 		if err != nil {
@@ -81,11 +86,14 @@ func (c structCodec) decodeAliased(dc bson.DecodeContext, vr bson.ValueReader, v
 			return nil
 		}
 	}
-	return c.ValueDecoder.DecodeValue(dc, aliasReader{vr, s.aliasedNames}, reinterpretAs(v, s.aliasedType))
+	return c.ValueDecoder.DecodeValue(dc, keyEscapingReader{vr, s.keysToEscape}, reinterpretAs(v, s.typeWithEscapedKeys))
 }
 
-// tryDecodeInlined decodes doc into v, assuming that the driver inlined the field named "inline", and reports
-// whether that succeeded. On failure v is unchanged, because the field may simply have been omitted.
+// tryDecodeInlined decodes a document that the plain BSON driver may have written. That driver stores the
+// contents of a field named "inline" directly in the parent document.
+//
+// It reports whether decoding succeeded. On failure it leaves v unchanged, so that the caller can decode doc
+// normally: the field may just have been omitted.
 func (c structCodec) tryDecodeInlined(dc bson.DecodeContext, doc []byte, v reflect.Value, s structShape) bool {
 	trial := reflect.New(v.Type()).Elem()
 	trial.Set(v)
@@ -96,49 +104,51 @@ func (c structCodec) tryDecodeInlined(dc bson.DecodeContext, doc []byte, v refle
 	return true
 }
 
-// aliasWriter writes one document, translating aliased keys back to their JSON names.
-type aliasWriter struct {
+// keyUnescapingWriter writes one BSON document and removes escapedKeyPrefix from its keys: "json:inline" is
+// stored as "inline".
+type keyUnescapingWriter struct {
 	bson.ValueWriter
-	aliasedNames []string
+	keysToEscape []string
 }
 
-func (w aliasWriter) WriteDocument() (bson.DocumentWriter, error) {
+func (w keyUnescapingWriter) WriteDocument() (bson.DocumentWriter, error) {
 	doc, err := w.ValueWriter.WriteDocument()
-	return aliasDocumentWriter{doc, w.aliasedNames}, err
+	return keyUnescapingDocumentWriter{doc, w.keysToEscape}, err
 }
 
-type aliasDocumentWriter struct {
+type keyUnescapingDocumentWriter struct {
 	bson.DocumentWriter
-	aliasedNames []string
+	keysToEscape []string
 }
 
-func (w aliasDocumentWriter) WriteDocumentElement(key string) (bson.ValueWriter, error) {
-	if name, ok := strings.CutPrefix(key, fieldAliasPrefix); ok && slices.Contains(w.aliasedNames, name) {
+func (w keyUnescapingDocumentWriter) WriteDocumentElement(key string) (bson.ValueWriter, error) {
+	if name, ok := strings.CutPrefix(key, escapedKeyPrefix); ok && slices.Contains(w.keysToEscape, name) {
 		key = name
 	}
 	return w.DocumentWriter.WriteDocumentElement(key)
 }
 
-// aliasReader reads one document, translating JSON names to their aliases.
-type aliasReader struct {
+// keyEscapingReader reads one BSON document and adds escapedKeyPrefix to the keys in keysToEscape: "inline"
+// is read as "json:inline".
+type keyEscapingReader struct {
 	bson.ValueReader
-	aliasedNames []string
+	keysToEscape []string
 }
 
-func (r aliasReader) ReadDocument() (bson.DocumentReader, error) {
+func (r keyEscapingReader) ReadDocument() (bson.DocumentReader, error) {
 	doc, err := r.ValueReader.ReadDocument()
-	return aliasDocumentReader{doc, r.aliasedNames}, err
+	return keyEscapingDocumentReader{doc, r.keysToEscape}, err
 }
 
-type aliasDocumentReader struct {
+type keyEscapingDocumentReader struct {
 	bson.DocumentReader
-	aliasedNames []string
+	keysToEscape []string
 }
 
-func (r aliasDocumentReader) ReadElement() (string, bson.ValueReader, error) {
+func (r keyEscapingDocumentReader) ReadElement() (string, bson.ValueReader, error) {
 	key, value, err := r.DocumentReader.ReadElement()
-	if slices.Contains(r.aliasedNames, key) {
-		key = fieldAliasPrefix + key
+	if slices.Contains(r.keysToEscape, key) {
+		key = escapedKeyPrefix + key
 	}
 	return key, value, err
 }

@@ -8,9 +8,11 @@ import (
 	"sync"
 )
 
-// MayFailToDecode reports whether the JSON of v may fail to decode into a new value of v's type, for example
-// because a field of a non-empty interface type is set. It can report a false positive if one field hides
-// another, so decode to confirm. For most types the answer is known without inspecting the value.
+// MayFailToDecode reports whether the JSON of v may fail to decode into a new value of the same type. For
+// example, encoding/json can encode a field of type io.Reader, but cannot decode it.
+//
+// The result can be a false positive if one struct field hides another, so the caller should decode to
+// confirm. For most types, the type alone decides the result and the value is not inspected.
 func MayFailToDecode(v reflect.Value) bool { return valueMayFailToDecode(v, 0) }
 
 // maxValueWalkDepth limits recursion, because fields that JSON omits may form cycles.
@@ -94,7 +96,7 @@ func reachesUndecodableType(t reflect.Type, seen map[reflect.Type]bool) bool {
 	return false
 }
 
-// marshalingSupport says whether a type has custom JSON or text marshaling, and can decode its own output.
+// marshalingSupport classifies a type by its custom JSON or text marshaling methods.
 type marshalingSupport int
 
 const (
@@ -118,7 +120,7 @@ func marshalingSupportOf(t reflect.Type) marshalingSupport {
 		return symmetricMarshaling
 	case p.Implements(jsonMarshalerType):
 		return asymmetricMarshaling
-	case t.Implements(textMarshalerType) && readsText: // methods of *t are not called on map values
+	case t.Implements(textMarshalerType) && readsText: // MarshalText must have a value receiver: encoding/json does not call pointer methods on map values
 		return symmetricMarshaling
 	case writesText || readsText:
 		return asymmetricMarshaling
@@ -161,9 +163,11 @@ func isJSONField(f reflect.StructField) bool {
 	return f.Tag.Get("json") != "-" && (f.IsExported() || f.Anonymous && derefType(f.Type).Kind() == reflect.Struct)
 }
 
-// isUndecodableField reports whether a field's declaration, not its type, prevents decoding. An embedded
-// pointer to an unexported struct cannot be set, and the "string" option does not work with custom
-// marshaling.
+// isUndecodableField reports whether encoding/json cannot decode a field because of how the field is
+// declared. There are two cases:
+//
+//   - The field is an embedded pointer to an unexported struct, which the decoder cannot set.
+//   - The field has the "string" tag option and a type with custom marshaling.
 func isUndecodableField(f reflect.StructField) bool {
 	if f.Anonymous && !f.IsExported() && f.Type.Kind() == reflect.Pointer {
 		return true

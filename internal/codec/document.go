@@ -30,7 +30,7 @@ func (r *EncodeError) Unwrap() error { return r.Cause }
 // EncodeDocument encodes a user's value as a document that the server and any driver can read. It uses bson
 // tags, falling back to json tags. It returns an *EncodeError if encoding fails or would lose data.
 func EncodeDocument(v any) (bson.Raw, error) {
-	doc, err := encodeUnchecked(v)
+	doc, err := encodeWithoutValidation(v)
 	if err != nil {
 		return nil, newEncodeError(err)
 	}
@@ -56,8 +56,9 @@ func newEncodeError(err error) error {
 	return encodeErr
 }
 
-// documentProblem returns why the server or another driver could not read doc: it has invalid UTF-8, which
-// the encoder does not check, or exceeds the given nesting levels. It returns "" if doc is readable.
+// documentProblem returns why the server or another driver could not read doc, or "" if doc is readable. It
+// checks that doc is nested at most levels deep. It also checks for invalid UTF-8, because the encoder does
+// not.
 func documentProblem(doc bson.Raw, levels int) string {
 	if levels == 0 {
 		return errTooDeep.Error()

@@ -10,9 +10,11 @@ import (
 	"strings"
 )
 
-// EmbeddingProblem returns why t cannot be used as a mongostore.Execution, or "" if it can. Both Go and JSON
-// let an outer field silently hide a field of the embedded Header. Listings would then miss the execution, or
-// the stored snapshot would lose the rest of the struct.
+// EmbeddingProblem returns why type t cannot be used as a mongostore.Execution, or "" if it can.
+//
+// The type must embed Header exactly once, and no outer field may hide a field of Header, in Go or in JSON.
+// With a hidden field, queries that list executions would miss the execution. A bare Header or an inherited
+// marshaling method is also rejected, because only part of the snapshot would be stored.
 func EmbeddingProblem(t, headerType reflect.Type) string {
 	if t.Kind() != reflect.Pointer || t.Elem().Kind() != reflect.Struct {
 		return t.String() + " is not a pointer to a struct"

@@ -11,8 +11,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// encodeUnchecked encodes a user's value as a document, using bson tags and falling back to json tags.
-func encodeUnchecked(v any) (bson.Raw, error) {
+// encodeWithoutValidation encodes a user's value as a document, using bson tags and falling back to json tags.
+func encodeWithoutValidation(v any) (bson.Raw, error) {
 	if IsNil(v) {
 		return rawbson.Empty, nil
 	}

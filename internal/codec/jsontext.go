@@ -15,20 +15,25 @@ const (
 	minJSONBytesAtMaxDepth = 2 * maxJSONDepth
 )
 
-// escapesInvalidUTF8 is true if encoding/json writes invalid UTF-8 as the escape \ufffd, which tells it apart
-// from a real U+FFFD character. With GOEXPERIMENT=jsonv2, both are written unescaped.
+// escapesInvalidUTF8 is true if encoding/json writes an invalid UTF-8 byte as the escape \ufffd. A real
+// U+FFFD character is written unescaped, so the two can then be told apart. With GOEXPERIMENT=jsonv2, both
+// are written unescaped.
 var escapesInvalidUTF8 = func() bool {
 	text, err := json.Marshal("\xff")
 	return err == nil && text[1] == '\\'
 }()
 
-// LoneSurrogateReason is the JSONTextProblem result for an unpaired UTF-16 surrogate. Unlike with the other
-// results, the JSON is lossless and Go can decode it, but decoders in some other languages reject it.
+// LoneSurrogateReason is returned by JSONTextProblem for an unpaired UTF-16 surrogate, such as \ud800. This
+// problem is milder than the others: no data is lost and Go can decode the JSON. Decoders in some other
+// languages reject it.
 const LoneSurrogateReason = "contains half of a surrogate pair"
 
-// JSONTextProblem checks text, the encoding/json output for v. It returns why text lost data or cannot be
-// decoded, worded to follow a field name, or "". It returns LoneSurrogateReason only if there is no other
-// problem. v is inspected only if text contains U+FFFD, which may replace an invalid byte or be genuine.
+// JSONTextProblem returns why text lost data or cannot be decoded, or "" if there is no problem. text must be
+// the output of encoding/json for v. The reason is worded to follow a field name in an error message.
+// LoneSurrogateReason is returned only if there is no other problem.
+//
+// The encoder replaces invalid UTF-8 with U+FFFD. If text contains that character, v is inspected to find out
+// whether the character was in the original.
 func JSONTextProblem(text []byte, v any) (reason string) {
 	if !utf8.Valid(text) {
 		return invalidUTF8Reason
@@ -51,8 +56,9 @@ func countOpeningBrackets(text []byte) int {
 	return bytes.Count(text, []byte{'{'}) + bytes.Count(text, []byte{'['})
 }
 
-// scanUnicodeEscapes reports whether text contains a lone surrogate such as \ud800, which UTF-8 cannot
-// represent, and whether it contains U+FFFD in the form that encoding/json writes for an invalid byte.
+// scanUnicodeEscapes looks for two problems in JSON text. hasLoneSurrogate is true for an unpaired surrogate
+// such as \ud800, which UTF-8 cannot represent. hasReplacementChar is true for a U+FFFD that encoding/json
+// may have written in place of an invalid byte.
 func scanUnicodeEscapes(text []byte) (hasLoneSurrogate, hasReplacementChar bool) {
 	hasReplacementChar = !escapesInvalidUTF8 && bytes.Contains(text, []byte("\uFFFD"))
 	for {
@@ -178,8 +184,9 @@ func (w utf8Checker) hasInvalidField(v reflect.Value) bool {
 	return false
 }
 
-// marshalsLosslessly reports whether v has a MarshalJSON method in whose output no invalid byte was replaced
-// with U+FFFD. The strings in v may then hold binary data, such as a key that the method writes as hex.
+// marshalsLosslessly reports whether v has a MarshalJSON method whose output shows no sign of invalid UTF-8.
+// If so, the strings inside v need no check. They may safely hold binary data, such as a key that the method
+// writes as hex.
 func marshalsLosslessly(v reflect.Value) bool {
 	if v.CanAddr() {
 		v = v.Addr()

@@ -18,8 +18,9 @@ type textRoundTripper interface {
 	encoding.TextUnmarshaler
 }
 
-// marshalCustom calls v's own marshaler and returns a value that BSON can encode; ok is false if v has none.
-// MarshalText wins over MarshalJSON if v also has UnmarshalText. An error value becomes its message.
+// marshalCustom calls v's own marshaling method and returns a value that BSON can encode. ok is false if v
+// has no such method. MarshalText is preferred to MarshalJSON if v also has UnmarshalText. If v has no
+// marshaler but is an error, the result is the error's message.
 func marshalCustom(v reflect.Value) (marshaled any, ok bool, err error) {
 	switch m := v.Addr().Interface().(type) {
 	case bson.ValueMarshaler, bson.Marshaler: // the driver misses these methods if they have pointer receivers
@@ -43,13 +44,13 @@ func marshalCustom(v reflect.Value) (marshaled any, ok bool, err error) {
 func marshalerFails(v reflect.Value) (fails bool) {
 	defer func() { fails = recover() != nil || fails }()
 	_, _, err := marshalCustom(v)
-	return err != nil && !errors.As(err, new(invalidTextError))
+	return err != nil && !errors.As(err, new(invalidMarshalerOutputError))
 }
 
-// invalidTextError reports that a marshaler succeeded, but its output cannot be stored.
-type invalidTextError string
+// invalidMarshalerOutputError reports that a marshaler succeeded, but its output cannot be stored.
+type invalidMarshalerOutputError string
 
-func (p invalidTextError) Error() string { return string(p) }
+func (p invalidMarshalerOutputError) Error() string { return string(p) }
 
 func encodeMarshaled(ec bson.EncodeContext, vw bson.ValueWriter, marshaled any) error {
 	if marshaled == nil {
@@ -68,7 +69,7 @@ func marshalViaJSON(m json.Marshaler) (any, error) {
 		return nil, err
 	}
 	if reason := JSONTextProblem(text, m); reason != "" {
-		return nil, invalidTextError(reason)
+		return nil, invalidMarshalerOutputError(reason)
 	}
 	dec := json.NewDecoder(bytes.NewReader(text))
 	dec.UseNumber()
@@ -118,8 +119,9 @@ func hasUnmarshaler(v reflect.Value) bool {
 	return false
 }
 
-// decodeCustom decodes into v with v's own unmarshaler. It ignores unmarshaler errors for null and for an
-// empty document, because the driver writes those by default for structs without exported fields.
+// decodeCustom decodes into v with v's own UnmarshalJSON or UnmarshalText method. If the stored value is null
+// or an empty document, the method's error is ignored. The plain BSON driver writes those values for structs
+// without exported fields.
 func decodeCustom(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
 	raw, err := readRawValue(dc, vr)
 	if err != nil {

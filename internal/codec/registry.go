@@ -11,9 +11,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Registry encodes exactly as the driver does, except where the driver silently loses data. The driver rounds
-// json.Number and drops unexported fields, which hold all the data of a decimal, big.Int or netip.Addr.
-// Registry stores such values losslessly or rejects them with a dataLossError.
+// Registry is a BSON registry that encodes like the driver's default one, but never loses data silently. The
+// default registry rounds json.Number values. It also drops unexported fields, which hold all the data of
+// types such as big.Int and netip.Addr. Registry stores such values without loss or returns a dataLossError.
 var Registry = newRegistry()
 
 // dataLossError rejects a value that would not round-trip through BSON.
@@ -43,27 +43,28 @@ func rejectUnsupportedType(_ bson.EncodeContext, _ bson.ValueWriter, v reflect.V
 	return fmt.Errorf("unsupported type %s", v.Type())
 }
 
-// valueCodec is the driver's default encoder and decoder for a type or kind.
-type valueCodec struct {
+// driverCodec is the driver's default encoder and decoder for a type or kind.
+type driverCodec struct {
 	bson.ValueEncoder
 	bson.ValueDecoder
 }
 
-func defaultCodec(r *bson.Registry, t reflect.Type) (c valueCodec) {
+func defaultCodec(r *bson.Registry, t reflect.Type) (c driverCodec) {
 	c.ValueEncoder, _ = r.LookupEncoder(t) // cannot fail for the driver's built-in types
 	c.ValueDecoder, _ = r.LookupDecoder(t)
 	return c
 }
 
 // structCodec encodes and decodes structs that are not driver types and have no BSON marshaler.
-type structCodec struct{ valueCodec }
+type structCodec struct{ driverCodec }
 
-// EncodeValue encodes a struct field by field, or with the struct's own marshaler if that would lose data.
+// EncodeValue encodes a struct field by field. If data in unexported fields would be lost, it uses the
+// struct's own marshaling method instead, or returns a dataLossError.
 func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
 	s := structShapeOf(v.Type())
 	switch {
 	case s.driverEncodesAllFields():
-	case !s.hasEncodedFields && v.IsZero() && marshalerFails(ensureAddressable(v)): // the driver writes an empty document, which decodes as the zero value
+	case !s.hasEncodedFields && v.IsZero() && marshalerFails(ensureAddressable(v)): // let the driver write an empty document for this zero value; it decodes as zero again
 	case !s.hasEncodedFields:
 		marshaled, ok, err := marshalCustom(ensureAddressable(v))
 		if err != nil {
@@ -77,15 +78,15 @@ func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 		}
 	case s.skippedFieldsHoldData(v):
 		if marshaled, ok, err := marshalCustom(ensureAddressable(v)); ok && err == nil {
-			if text, ok := marshaled.(string); ok { // a decoder cannot mistake a string for the struct's fields
+			if text, ok := marshaled.(string); ok { // only a string is safe: a document would later be decoded field by field
 				return vw.WriteString(text)
 			}
 		}
 		return unexportedFieldsError(v.Type())
-	case s.aliasedType != nil:
-		v, vw = reinterpretAs(ensureAddressable(v), s.aliasedType), aliasWriter{vw, s.aliasedNames}
-	case s.flattenedType != nil:
-		v = reinterpretAs(ensureAddressable(v), s.flattenedType)
+	case s.typeWithEscapedKeys != nil:
+		v, vw = reinterpretAs(ensureAddressable(v), s.typeWithEscapedKeys), keyUnescapingWriter{vw, s.keysToEscape}
+	case s.typeWithEmbeddedExported != nil:
+		v = reinterpretAs(ensureAddressable(v), s.typeWithEmbeddedExported)
 	}
 	return c.ValueEncoder.EncodeValue(ec, vw, v)
 }
@@ -101,17 +102,17 @@ func (c structCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v r
 	case s.driverEncodesAllFields() || !v.CanSet():
 	case (!s.hasEncodedFields || vr.Type() == bson.TypeString) && hasUnmarshaler(v):
 		return decodeCustom(dc, vr, v)
-	case s.aliasedType != nil:
-		return c.decodeAliased(dc, vr, v, s)
-	case s.flattenedType != nil:
-		v = reinterpretAs(v, s.flattenedType)
+	case s.typeWithEscapedKeys != nil:
+		return c.decodeWithEscapedKeys(dc, vr, v, s)
+	case s.typeWithEmbeddedExported != nil:
+		v = reinterpretAs(v, s.typeWithEmbeddedExported)
 	}
 	return c.ValueDecoder.DecodeValue(dc, vr, v)
 }
 
 // numberCodec encodes and decodes json.Number. The driver encodes any number that is not an int64 as a
 // double. If a double cannot hold the exact value, numberCodec uses Decimal128.
-type numberCodec struct{ valueCodec }
+type numberCodec struct{ driverCodec }
 
 // EncodeValue encodes the number without changing its value, or returns a dataLossError.
 func (c numberCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
@@ -127,7 +128,7 @@ func (c numberCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 		return vw.WriteDecimal128(d)
 	}
 	if floatErr == nil && (math.IsNaN(f) || math.IsInf(f, 0) || equalNumbers(n.String(), strconv.FormatFloat(f, 'x', -1, 64))) {
-		return vw.WriteDouble(f) // exactly representable as a double, although its shortest decimal form differs
+		return vw.WriteDouble(f) // a double holds the number exactly, although Go would print that double with fewer digits
 	}
 	return &dataLossError{reason: "is not a number that BSON can represent exactly"}
 }

@@ -12,15 +12,15 @@ import (
 
 // structShape records which fields of a struct type the driver encodes and which it skips.
 type structShape struct {
-	hasEncodedFields       bool         // the driver encodes at least one field
-	skippedFieldIndexes    []int        // indexes of data fields that the driver skips
-	embeddedPointerIndexes []int        // indexes of the skipped fields that are embedded struct pointers
-	flattenedType          reflect.Type // the type with its unexported embedded structs exposed to the driver; nil if it has none
-	hasLockFields          bool
+	hasEncodedFields         bool         // the driver encodes at least one field
+	skippedFieldIndexes      []int        // indexes of data fields that the driver skips
+	embeddedPointerIndexes   []int        // indexes of the skipped fields that are embedded struct pointers
+	typeWithEmbeddedExported reflect.Type // a copy of the struct type with unexported embedded structs exported, so that the driver encodes them; nil if there are none
+	hasLockFields            bool
 
-	aliasedType         reflect.Type // like flattenedType, with aliases for JSON names that are bson tag options; nil if there are none
-	aliasedNames        []string     // the JSON names, such as "inline", that have an alias in aliasedType
-	hasFieldNamedInline bool         // a field with the JSON name "inline" has a type that the driver can inline
+	typeWithEscapedKeys reflect.Type // a copy of the struct type that renames fields whose JSON name is also a bson tag option, such as "inline"; nil if there are none
+	keysToEscape        []string     // the original JSON names of the fields that typeWithEscapedKeys renames
+	hasFieldNamedInline bool         // true if a field is tagged json:"inline" and is a struct or map, so that the plain driver would inline it
 }
 
 var structShapeCache sync.Map // reflect.Type -> structShape
@@ -35,7 +35,7 @@ func structShapeOf(t reflect.Type) structShape {
 
 // driverEncodesAllFields reports whether the driver's default codec encodes all data of the struct correctly.
 func (s structShape) driverEncodesAllFields() bool {
-	return len(s.skippedFieldIndexes) == 0 && s.flattenedType == nil && s.aliasedType == nil
+	return len(s.skippedFieldIndexes) == 0 && s.typeWithEmbeddedExported == nil && s.typeWithEscapedKeys == nil
 }
 
 func computeStructShape(t reflect.Type) (s structShape) {
@@ -66,9 +66,9 @@ func computeStructShape(t reflect.Type) (s structShape) {
 		}
 	}
 	if differs {
-		s.flattenedType = reflect.StructOf(flat)
+		s.typeWithEmbeddedExported = reflect.StructOf(flat)
 	}
-	s.aliasOptionNames(flat)
+	s.escapeKeysNamedLikeTagOptions(flat)
 	return s
 }
 
@@ -88,10 +88,11 @@ func withDataFieldsOnly(t reflect.Type) reflect.Type {
 	return reflect.StructOf(fields)
 }
 
-// typeForDriver returns t with its unexported embedded structs exposed, so that the driver encodes them.
+// typeForDriver returns the struct type to pass to the BSON driver in place of t. In that type, t's
+// unexported embedded structs are exported, so that the driver encodes them.
 func (s structShape) typeForDriver(t reflect.Type) reflect.Type {
-	if s.flattenedType != nil {
-		return s.flattenedType
+	if s.typeWithEmbeddedExported != nil {
+		return s.typeWithEmbeddedExported
 	}
 	return t
 }
@@ -128,9 +129,14 @@ func anyFieldNonZero(v reflect.Value, fields []int) bool {
 	return false
 }
 
-// skippedFieldsHoldData reports whether v's unexported fields must be stored: an embedded pointer is set, or
-// zeroing them changes the output of v's own marshaler, which zeroing a cache does not. A struct with a lock
-// is not copied or marshaled for this test, because the lock may be held.
+// skippedFieldsHoldData reports whether the BSON driver would lose data by skipping v's unexported fields.
+// Data would be lost in two cases:
+//
+//   - An unexported embedded pointer is set, and its struct has fields to encode.
+//   - Zeroing the unexported fields changes the output of v's own marshaler. A mere cache does not affect the
+//     output.
+//
+// The second test copies v. It is skipped for a struct with a lock, because the lock may be held.
 func (s structShape) skippedFieldsHoldData(v reflect.Value) bool {
 	for _, i := range s.embeddedPointerIndexes {
 		if p := v.Field(i); !p.IsNil() && structShapeOf(p.Type().Elem()).hasEncodedFields {

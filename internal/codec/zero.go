@@ -6,10 +6,12 @@ import (
 	"sync"
 )
 
-// ZeroExceptLocks zeroes the addressable struct v, including unexported fields, but leaves its locks
-// unchanged: unlocking a lock that was zeroed while held crashes the process. Locks are by-value fields, at
-// any depth, of type sync.Mutex, RWMutex, Cond or WaitGroup, or of a type with Lock and Unlock methods and no
-// exported fields. A sync.Once is reset, even while it is running, so that its result is recomputed.
+// ZeroExceptLocks zeroes the addressable struct v, including its unexported fields, but leaves its locks
+// unchanged. Zeroing a held lock would crash the process when the lock is released.
+//
+// A lock is a non-pointer field, at any depth, of type sync.Mutex, RWMutex, Cond or WaitGroup. A type that
+// has Lock and Unlock methods and no exported fields is a lock too. A sync.Once is not: it is reset even
+// while it is running, so that its result is computed again.
 func ZeroExceptLocks(v reflect.Value) {
 	if !containsLock(v.Type()) {
 		v.SetZero()
