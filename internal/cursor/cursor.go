@@ -29,8 +29,9 @@ func Encode(after string, filter []byte) string {
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
-// Decode returns the ID after which the page starts, or a validation reason if the cursor is invalid. An
-// empty cursor means the first page and returns "". The caller must validate the ID, which is untrusted.
+// Decode returns the last ID of the previous page, or "" for an empty cursor, which requests the first page.
+// filter is the result of Digest. If the cursor is invalid, reason says why. The ID is untrusted input, so
+// the caller must validate it.
 func Decode(text string, filter []byte) (after, reason string) {
 	if text == "" {
 		return "", ""
@@ -52,8 +53,8 @@ func Decode(text string, filter []byte) (after, reason string) {
 	return p.After, ""
 }
 
-// Digest hashes a formatted filter into the 8 bytes that Encode and Decode take. Format strings with %q,
-// because filters that print identically have the same digest.
+// Digest returns an 8-byte hash of fmt.Sprintf(format, args...), which identifies a query filter for Encode
+// and Decode. Use %q for string arguments, so that different filters cannot produce the same text.
 func Digest(format string, args ...any) []byte {
 	sum := sha256.Sum256(fmt.Appendf(nil, format, args...))
 	return sum[:8]

@@ -16,15 +16,15 @@ import (
 // Result is the outcome of one update in a batch.
 type Result struct {
 	Matched  bool
-	Rejected bool  // the caller must resend the update unbatched to get the server's error
+	Rejected bool  // the server rejected the update; resend it alone to get the exact error
 	Err      error // set if the outcome of the batch is unknown
 }
 
-// sendBatch sends the updates as one bulk write, passes each caller its result, and releases s.
-func (g *Group) sendBatch(batch []*queuedUpdate, s inFlightSlot) {
+// sendBatch sends the updates as one bulk write and passes each caller its result. It then releases slot.
+func (g *Group) sendBatch(batch []*queuedUpdate, slot inFlightSlot) {
 	models := make([]mongo.WriteModel, len(batch))
 	for i, req := range batch {
-		models[i] = req.writeModel()
+		models[i] = req.toBulkWriteModel()
 	}
 	ctx, cancel := g.WithTimeout(context.WithoutCancel(batch[0].ctx))
 	defer cancel()
@@ -32,16 +32,16 @@ func (g *Group) sendBatch(batch []*queuedUpdate, s inFlightSlot) {
 	for i, got := range splitBulkResult(len(batch), res, err) {
 		batch[i].resultCh <- got
 	}
-	g.releaseSlot(s)
+	g.releaseSlot(slot)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.markUpdatesDone(len(batch))
 }
 
-// writeModel returns the update as an upsert whose insert always fails, because it sets an _id that differs
-// from the filter's. A bulk write reports only how many updates matched, so the insert errors are needed to
-// identify the updates that matched no document.
-func (req *queuedUpdate) writeModel() mongo.WriteModel {
+// toBulkWriteModel converts the update for use in a bulk write. A bulk write reports how many updates
+// matched, but not which ones. To find out, each update becomes an upsert that tries to change _id on insert.
+// An update that matches no document then fails with an error of its own, and inserts nothing.
+func (req *queuedUpdate) toBulkWriteModel() mongo.WriteModel {
 	start, update := bsoncore.AppendDocumentStart(make([]byte, 0, len(req.update)+32))
 	update = append(update, req.update[4:len(req.update)-1]...)
 	update = rawbson.AppendDocument(update, "$setOnInsert", func(dst []byte) []byte {
@@ -50,17 +50,18 @@ func (req *queuedUpdate) writeModel() mongo.WriteModel {
 	return mongo.NewUpdateOneModel().SetFilter(req.filter).SetUpdate(rawbson.EndDocument(update, start)).SetUpsert(true)
 }
 
-// splitBulkResult derives the result of each of n updates from a bulk write's reply. An update matched no
-// document if its insert failed, or if a server that only emulates MongoDB performed the insert.
-func splitBulkResult(n int, res *mongo.BulkWriteResult, err error) []Result {
-	results := slices.Repeat([]Result{{Matched: true}}, n)
+// splitBulkResult turns the reply to a bulk write into one Result per update. Each update is an upsert whose
+// insert is designed to fail (see toBulkWriteModel), so that failure means that no document matched. A server
+// that only emulates MongoDB may perform the insert. Such an update is reported as Rejected.
+func splitBulkResult(updateCount int, res *mongo.BulkWriteResult, err error) []Result {
+	results := slices.Repeat([]Result{{Matched: true}}, updateCount)
 	var failed mongo.BulkWriteException
 	switch {
 	case err == nil:
 	case mongox.IsOutcomeUnknown(err):
-		return slices.Repeat([]Result{{Err: err}}, n)
+		return slices.Repeat([]Result{{Err: err}}, updateCount)
 	case !errors.As(err, &failed):
-		return slices.Repeat([]Result{{Rejected: true}}, n)
+		return slices.Repeat([]Result{{Rejected: true}}, updateCount)
 	}
 	if res != nil {
 		for i := range res.UpsertedIDs {

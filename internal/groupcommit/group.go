@@ -25,13 +25,14 @@ type Config struct {
 	WithTimeout  func(context.Context) (context.Context, context.CancelFunc) // applies the timeout of one command
 	IsStandalone func(context.Context) bool
 
-	// MaxInFlight is the number of concurrent commands (slots) beyond which updates are queued. More commands
+	// MaxInFlight is how many commands may be in flight before further updates are queued. More commands
 	// would only wait for a CPU. Defaults to two per CPU, and at least 4.
 	MaxInFlight int
 	// SlotTimeout is how long a command counts towards MaxInFlight. A slower command is waiting for a lock or
 	// the disk, not for a CPU, so another command may start. Defaults to 100 ms.
 	SlotTimeout time.Duration
-	// MinBatchTimeout is the minimum time before an update stops waiting for its batch. Defaults to 250 ms.
+	// MinBatchTimeout is the shortest timeout for an update that waits for the result of its batch. Defaults
+	// to 250 ms.
 	MinBatchTimeout time.Duration
 	// NewTimer starts the batch timeout. Defaults to time.NewTimer.
 	NewTimer func(time.Duration) *time.Timer
@@ -43,7 +44,7 @@ type Group struct {
 
 	mu                 sync.Mutex
 	medianLatency      time.Duration // running estimate over recent commands
-	slotAcquiredAt     []time.Time   // one element per command that may be in flight; zero if the slot is free
+	slotAcquiredAt     []time.Time   // start time of each command that counts towards MaxInFlight; zero marks a free slot
 	queuedUpdates      []*queuedUpdate
 	outstandingUpdates int           // updates that are queued, or in flight in a batch
 	idleCh             chan struct{} // closed when outstandingUpdates drops to zero
@@ -85,7 +86,8 @@ func (e *PendingError) Error() string { return "no reply to batched update yet: 
 // Unwrap returns the reason why Update stopped waiting.
 func (e *PendingError) Unwrap() error { return e.cause }
 
-// Matched reports, without blocking, whether the reply shows that the update was applied. e may be nil.
+// Matched reports whether the batch's reply has since arrived and shows that the update was applied. It does
+// not block, and returns false if e is nil.
 func (e *PendingError) Matched() bool {
 	if e == nil {
 		return false
@@ -116,11 +118,11 @@ func (e *PendingError) Wait(ctx context.Context) Result {
 
 var errBatchTimeout = errors.New("timed out waiting for the batch")
 
-// Update sends an update and reports whether it matched a document. It returns a *PendingError if the update
-// was sent in a batch, and ctx or the batch timeout expired before the reply arrived.
+// Update sends an update and reports whether it matched a document. Under load, the update is sent in a
+// batch. If ctx or the batch timeout expires while that batch is in flight, Update returns a *PendingError.
 func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bool, err error) {
 	req := &queuedUpdate{filter: filter, update: update, ctx: ctx, resultCh: make(chan Result, 1)}
-	if s, ok := g.acquireOrEnqueue(req); ok {
+	if s, ok := g.acquireSlotOrEnqueue(req); ok {
 		defer g.releaseSlot(s)
 		return g.sendUnbatched(ctx, filter, update)
 	}
@@ -142,8 +144,9 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 			if g.dequeue(req) {
 				return g.sendUnbatched(ctx, filter, update)
 			}
-			// A standalone has no transactions that could lock a document, so keep waiting: resending would
-			// only add load to a slow server.
+			// The batch may be blocked by a transaction that locks one of its documents, so stop waiting. A
+			// standalone server has no transactions and is merely slow. There, keep waiting, because
+			// resending would only add load.
 			if !g.IsStandalone(ctx) {
 				return false, &PendingError{resultCh: req.resultCh, cause: errBatchTimeout}
 			}
@@ -163,9 +166,10 @@ func (g *Group) batchTimeout() time.Duration {
 	return max(g.MinBatchTimeout, 4*g.medianLatency)
 }
 
-// acquireOrEnqueue takes an in-flight slot that is free or older than SlotTimeout. If there is none, it
-// queues the request for a batch and returns false.
-func (g *Group) acquireOrEnqueue(req *queuedUpdate) (s inFlightSlot, ok bool) {
+// acquireSlotOrEnqueue asks for permission to send req immediately. It takes a slot that is free, or that has
+// been held for longer than SlotTimeout. If there is no such slot, it queues req for a batch and returns
+// false.
+func (g *Group) acquireSlotOrEnqueue(req *queuedUpdate) (slot inFlightSlot, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Now()
@@ -201,29 +205,29 @@ func (g *Group) markUpdatesDone(n int) {
 	}
 }
 
-// releaseSlot records a finished command's latency. If updates are queued, it reuses the command's in-flight
-// slot to send them as a batch.
-func (g *Group) releaseSlot(s inFlightSlot) {
+// releaseSlot is called when a command finishes. It records the command's latency and frees the command's
+// slot. If updates are queued, it keeps the slot and sends them as a batch.
+func (g *Group) releaseSlot(slot inFlightSlot) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if now := time.Now(); now.Sub(s.acquiredAt) > g.medianLatency {
+	if now := time.Now(); now.Sub(slot.acquiredAt) > g.medianLatency {
 		g.medianLatency += g.medianLatency/8 + time.Millisecond
 	} else {
 		g.medianLatency -= g.medianLatency / 8
 	}
-	if g.slotAcquiredAt[s.index] != s.acquiredAt {
+	if g.slotAcquiredAt[slot.index] != slot.acquiredAt {
 		return // the command exceeded SlotTimeout, and another command has taken its slot
 	}
 	n := min(len(g.queuedUpdates), maxBatchSize)
 	if n == 0 {
-		g.slotAcquiredAt[s.index] = time.Time{}
+		g.slotAcquiredAt[slot.index] = time.Time{}
 		return
 	}
 	batch := slices.Clone(g.queuedUpdates[:n])
 	g.queuedUpdates = slices.Delete(g.queuedUpdates, 0, n)
-	s.acquiredAt = time.Now()
-	g.slotAcquiredAt[s.index] = s.acquiredAt
-	go g.sendBatch(batch, s)
+	slot.acquiredAt = time.Now()
+	g.slotAcquiredAt[slot.index] = slot.acquiredAt
+	go g.sendBatch(batch, slot)
 }
 
 // QueueLen returns the number of updates that are queued for the next batches.
@@ -233,7 +237,8 @@ func (g *Group) QueueLen() int {
 	return len(g.queuedUpdates)
 }
 
-// WaitIdle waits until no update is queued or in flight in a batch, even if its caller has returned.
+// WaitIdle waits until no update is queued and no batch is in flight. It also waits for updates whose Update
+// call has already returned.
 func (g *Group) WaitIdle(ctx context.Context) error {
 	g.mu.Lock()
 	outstanding, idle := g.outstandingUpdates, g.idleCh

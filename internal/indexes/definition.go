@@ -11,9 +11,10 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// describeDifference returns how an existing index differs from the spec, or "" if they are equivalent,
-// however a server or tool spelled the options. sparse is the expected value of that option. conflicts is
-// true if the existing index prevents creating the required one, even under another name.
+// describeDifference compares an existing index with the spec. reason describes the difference, or is "" if
+// the two are equivalent. Different spellings of an option, such as 1 and true, are equivalent. sparse says
+// whether the index is expected to be sparse. conflicts is true if the existing index prevents creating the
+// required index, even under another name.
 func (want Spec) describeDifference(index bson.Raw, sparse bool) (reason string, conflicts bool) {
 	if keys, _ := index.Lookup("key").DocumentOK(); !equalKeyPatterns(keys, rawbson.MustMarshal(want.Keys)) {
 		return fmt.Sprintf("has the keys %s, expected %v", keys, rawbson.MustMarshal(want.Keys)), false
@@ -56,8 +57,8 @@ func equalKeyPatterns(have, want bson.Raw) bool {
 	})
 }
 
-// isExistsFilter reports whether a partial filter is equivalent to {field: {$exists: true}}, or is empty if
-// field is "".
+// isExistsFilter reports whether an index's partial filter is equivalent to {field: {$exists: true}}. If
+// field is "", it reports whether the filter is empty.
 func isExistsFilter(filter bson.Raw, field string) bool {
 	if field == "" {
 		conditions, _ := filter.Elements()

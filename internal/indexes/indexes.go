@@ -25,7 +25,8 @@ type Spec struct {
 	Keys bson.D
 	// PartialField, if set, restricts the index to documents that have this field.
 	PartialField string
-	// Replaces, if set, names the sparse index with the same keys that earlier releases created.
+	// Replaces optionally names an obsolete index to drop. Earlier releases created it with the same keys,
+	// but as a sparse index.
 	Replaces string
 }
 
@@ -34,7 +35,7 @@ type Spec struct {
 type MismatchError struct {
 	// Name is the collection, or the index as collection.index.
 	Name string
-	// Reason describes the difference, worded to follow Name.
+	// Reason describes the difference. It continues a sentence that starts with Name.
 	Reason string
 
 	cause error
@@ -72,9 +73,11 @@ func CreateCollection(ctx context.Context, coll *mongo.Collection) error {
 	return nil
 }
 
-// Create builds the missing indexes in one command, and only then drops the older indexes that they replace,
-// so that queries are never without an index. withTimeout limits listing and dropping. Only ctx limits the
-// build, which can take hours and which the server discards on timeout.
+// Create builds the missing indexes in one command. Only then does it drop the obsolete indexes that they
+// replace, so that queries are never without an index.
+//
+// withTimeout applies to the commands that list and drop indexes. The build is limited only by ctx, because
+// it can take hours and a timeout would discard its progress.
 //
 // It returns a *MismatchError if a different index has the name, or the keys and filter, of a required index.
 // Driver errors are returned unchanged.
@@ -110,7 +113,7 @@ func planIndexChanges(coll string, specs []Spec, have []bson.Raw) (models []mong
 		if hasLegacy {
 			replaced = append(replaced, want.Replaces)
 		}
-		if existing == "" || hasLegacy { // a listed index may still be building; creating it again waits for that build
+		if existing == "" || hasLegacy { // an index that is listed may be unfinished, so wait for it by creating it again before the old one is dropped
 			want.Name = cmp.Or(existing, want.Name)
 			models = append(models, want.indexModel())
 		}
@@ -118,9 +121,9 @@ func planIndexChanges(coll string, specs []Spec, have []bson.Raw) (models []mong
 	return models, replaced, nil
 }
 
-// dropIndexes drops indexes one at a time, because a command that names all indexes of another process's
-// build would abort that build. A leftover index is harmless, so an index that is missing or still building,
-// or a lack of privileges, is not an error.
+// dropIndexes drops the named indexes one at a time. Dropping them in one command could abort another
+// process's build of the same indexes. A leftover index is harmless. It is therefore not an error if an index
+// is missing or still being built, or if the user lacks the privilege to drop it.
 func dropIndexes(ctx context.Context, withTimeout func(context.Context) (context.Context, context.CancelFunc), coll *mongo.Collection, names []string) error {
 	for _, name := range names {
 		dropCtx, cancel := withTimeout(ctx)
@@ -133,9 +136,9 @@ func dropIndexes(ctx context.Context, withTimeout func(context.Context) (context
 	return nil
 }
 
-// MissingNames returns the names of the specs for which coll has neither the index nor its sparse form from
-// earlier releases. It returns nil only after an error, so the caller can retry later. It returns an empty
-// slice if the user may not list indexes, or if any index conflicts with a spec.
+// MissingNames returns the names of the required indexes that coll lacks. A sparse index from an earlier
+// release counts as present. The result is empty but not nil if the user may not list indexes, or if an
+// existing index conflicts with a spec. A nil result means that the check failed and can be retried.
 func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []string {
 	state, err := Inspect(ctx, coll, specs)
 	switch {
@@ -151,7 +154,8 @@ func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []s
 type State struct {
 	// Exists is true if the collection exists.
 	Exists bool
-	// Missing names the required indexes that do not exist, not even in the sparse form of earlier releases.
+	// Missing names the required indexes that do not exist. A sparse index from an earlier release counts as
+	// existing.
 	Missing []string
 	// Mismatches lists the existing indexes that prevent a required index from being created.
 	Mismatches []*MismatchError
@@ -201,8 +205,8 @@ func (want Spec) partialFilter() bson.Raw {
 	return rawbson.MustMarshal(bson.D{{Key: want.PartialField, Value: bson.D{{Key: "$exists", Value: true}}}})
 }
 
-// findEquivalentIndex returns the name of an existing index that satisfies the spec. If there is none, it
-// returns "", and a *MismatchError if an existing index would prevent its creation.
+// findEquivalentIndex returns the name of an index in have that satisfies the spec, or "" if there is none.
+// In the latter case, it returns a *MismatchError if an index in have prevents creating the required index.
 func (want Spec) findEquivalentIndex(coll string, have []bson.Raw) (string, error) {
 	var problem error
 	for _, index := range have {
@@ -217,7 +221,8 @@ func (want Spec) findEquivalentIndex(coll string, have []bson.Raw) (string, erro
 	return "", problem
 }
 
-// isLegacySparseIndex reports whether index, under any name, is the spec's sparse form from earlier releases.
+// isLegacySparseIndex reports whether index is the sparse index that earlier releases created in place of
+// this spec. The index's name does not matter.
 func (want Spec) isLegacySparseIndex(index bson.Raw) bool {
 	if want.Replaces == "" {
 		return false

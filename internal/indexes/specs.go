@@ -2,10 +2,12 @@ package indexes
 
 import "slices"
 
-// Executions lists the indexes of the executions collection. The partial indexes cover only documents that
-// have pending entries, are finished or have labels, so other executions add no cost. They are not sparse,
-// because the planner ignores sparse indexes for strict Stable API clients. Each replacement for a sparse
-// index has a new name, because Setup in earlier releases rejects any other definition under the old name.
+// Executions lists the indexes of the executions collection. Several are partial, so that an execution costs
+// nothing in an index that does not apply to it.
+//
+// Earlier releases used sparse indexes instead, which the query planner ignores for strict Stable API
+// clients. The partial indexes have new names, because Setup in those releases fails if an old name has a
+// different definition.
 var Executions = []Spec{
 	// For List, by status, definition, parent or labels.
 	{Name: "status_id", Keys: Ascending("status", "_id")},
@@ -34,12 +36,12 @@ var RequiredDeliveries = []Spec{
 	{Name: "active", Keys: Ascending("active_lane"), PartialField: "active_lane"},                    // claimable or leased deliveries of a handler and key
 	{Name: "waiting", Keys: Ascending("waiting_lane", "sequence"), PartialField: "waiting_lane"},     // the next delivery of a handler and key
 	{Name: "stuck", Keys: Ascending("stuck_at", "_id"), PartialField: "stuck_at"},                    // failing deliveries, for Stuck
-	{Name: "suspect", Keys: Ascending("suspect_since", "_id"), PartialField: "suspect_since"},        // deliveries whose queue may have stalled and needs a check
+	{Name: "suspect", Keys: Ascending("suspect_since", "_id"), PartialField: "suspect_since"},        // deliveries whose queue must be checked for a stall
 	{Name: "finished", Keys: Ascending("status", "finished_at", "_id"), PartialField: "finished_at"}, // for Purge, List and Stats
 	{Name: "by_key", Keys: Ascending("key", "sequence", "_id"), PartialField: "key"},                 // for Append, Purge and List
 }
 
-// Deliveries is RequiredDeliveries plus the index for the scheduled purge. That index is optional, because
-// the monitor refuses to run without a required index and must work on databases set up by earlier releases.
+// Deliveries is RequiredDeliveries plus the index for the scheduled purge. Databases set up by earlier
+// releases lack that index. It is optional because the monitor would otherwise refuse to run on them.
 var Deliveries = append(slices.Clip(RequiredDeliveries),
 	Spec{Name: "retention", Keys: Ascending("handler", "status", "finished_at", "_id"), PartialField: "finished_at"})

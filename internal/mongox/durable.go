@@ -11,9 +11,9 @@ import (
 // DurableCollection is a collection whose majority writes are journaled before they are acknowledged, on any
 // topology. It is safe for concurrent use.
 //
-// A MongoDB 8 standalone acknowledges w: "majority" before journaling, even with j: true, and loses the write
-// if it is killed at that moment. With w: 1 it does wait for the journal, so standalones get w: 1. Replica
-// sets keep majority, because they can roll back a w: 1 write.
+// On a standalone server, it writes with w: 1 instead of w: "majority". A MongoDB 8 standalone acknowledges a
+// majority write before journaling it, even with j: true, so a crash can lose the write. With w: 1 the server
+// does wait for the journal. Replica sets keep majority, because they can roll back a w: 1 write.
 type DurableCollection struct {
 	*mongo.Collection // for reads, and for writes to servers other than a standalone
 
@@ -45,8 +45,8 @@ func (d DurableDatabase) Collection(name string) *DurableCollection {
 	}
 }
 
-// standaloneWriteConcern returns w: 1 in place of majority, journaled unless the journal is explicitly
-// disabled. Other write concerns are returned unchanged.
+// standaloneWriteConcern returns the write concern to use on a standalone server. Majority becomes w: 1 with
+// j: true, unless concern explicitly disables journaling. Other write concerns are returned unchanged.
 func standaloneWriteConcern(concern *writeconcern.WriteConcern) *writeconcern.WriteConcern {
 	if concern.W != writeconcern.WCMajority {
 		return concern
@@ -55,8 +55,8 @@ func standaloneWriteConcern(concern *writeconcern.WriteConcern) *writeconcern.Wr
 	return &writeconcern.WriteConcern{W: 1, Journal: &journal}
 }
 
-// MayReadUnjournaled reports whether a read can see writes that do not yet satisfy the collection's majority
-// write concern. A standalone exposes a write before journaling it.
+// MayReadUnjournaled reports whether a read may see a write that is not yet journaled, although the
+// collection has majority write concern. This happens on a standalone server.
 func (c *DurableCollection) MayReadUnjournaled(ctx context.Context) (bool, error) {
 	if c.topology == nil {
 		return false, nil
@@ -67,7 +67,7 @@ func (c *DurableCollection) MayReadUnjournaled(ctx context.Context) (bool, error
 // collectionForWrite returns the collection whose write concern suits the current topology. It returns
 // [ErrNotSent] if the topology cannot be determined.
 func (c *DurableCollection) collectionForWrite(ctx context.Context) (*mongo.Collection, error) {
-	if c.topology == nil || mongo.SessionFromContext(ctx) != nil { // a transaction uses the write concern of its commit
+	if c.topology == nil || mongo.SessionFromContext(ctx) != nil { // inside a transaction, only the write concern of the commit matters
 		return c.Collection, nil
 	}
 	standalone, err := c.topology.isStandalone(ctx)

@@ -27,8 +27,8 @@ const (
 	CodeUpdateTooLarge        = 17419 // the updated document would exceed 16 MiB
 )
 
-// unknownOutcomeCodes are server errors after which a write may have been applied, or may still be, because
-// the server was interrupted and did not reject the write.
+// unknownOutcomeCodes are the error codes that mean that the server was interrupted, not that it rejected a
+// write. The write may have been applied, or may be applied later.
 var unknownOutcomeCodes = []int{
 	6, 7, 89, // host unreachable, not found, network timeout
 	50, 262, // MaxTimeMSExpired, ExceededTimeLimit
@@ -37,14 +37,15 @@ var unknownOutcomeCodes = []int{
 	9001, 11600, 11601, 11602, // socket error, operation interrupted
 }
 
-// atlasMessagesByCode maps a mongod error code to the messages of the equivalent CodeAtlasError errors.
+// atlasMessagesByCode maps a standard error code to the messages that Atlas sends for the same error. Atlas
+// reports these errors with the generic code CodeAtlasError.
 var atlasMessagesByCode = map[int][]string{
 	CodeAuthenticationFailed: {"bad auth", "Authentication failed", "authentication failed"},
 	CodeUnauthorized:         {"user is not allowed to do action", "(Unauthorized)", "not authorized on"},
 }
 
-// HasCode reports whether err wraps a server error with one of the codes. CodeAuthenticationFailed and
-// CodeUnauthorized also match their Atlas equivalents, which only the message identifies.
+// HasCode reports whether err wraps a server error with one of the codes. Atlas has no specific codes for
+// CodeAuthenticationFailed and CodeUnauthorized, so its errors are matched by message.
 func HasCode(err error, codes ...int) bool {
 	var se mongo.ServerError
 	if !errors.As(err, &se) {
@@ -104,8 +105,9 @@ func IsWriteConcernUnsatisfiable(err error) bool {
 // ErrNotSent marks a write that was never passed to the driver.
 var ErrNotSent = errors.New("write was not sent")
 
-// IsNotSent reports whether a command never reached a server, for example because no server or connection was
-// available. If only a retry was not sent, the driver returns the first attempt's error instead.
+// IsNotSent reports whether err means that a command never reached a server, for example because no
+// connection was available. A driver retry cannot cause a false positive: if the retry could not be sent, the
+// driver returns the error of the first attempt.
 func IsNotSent(err error) bool {
 	var sel topology.ServerSelectionError
 	var full topology.WaitQueueTimeoutError

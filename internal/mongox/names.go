@@ -6,8 +6,9 @@ import (
 	"unicode/utf8"
 )
 
-// DatabaseNameProblem returns why MongoDB rejects a database name, worded to follow a field name, or "" if
-// the name is valid. An empty name is accepted: the caller substitutes a default.
+// DatabaseNameProblem returns why MongoDB would reject a database name, or "" if the name is valid. The
+// reason has no subject, as in "is not UTF-8". An empty name is accepted, because the caller substitutes a
+// default.
 func DatabaseNameProblem(name string) (reason string) {
 	const maxBytes = 63
 	switch {
@@ -21,8 +22,9 @@ func DatabaseNameProblem(name string) (reason string) {
 	return ""
 }
 
-// PrefixProblem returns why MongoDB rejects collection names that start with prefix, worded to follow a field
-// name, or "" if prefix is valid or empty. longest is the longest name that will be appended to prefix.
+// PrefixProblem returns why MongoDB would reject collection names that start with prefix, or "" if prefix is
+// valid or empty. The reason has no subject, as in "is not UTF-8". longest is the longest collection name
+// that will be appended to prefix.
 func PrefixProblem(database, prefix, longest string) (reason string) {
 	const maxBytes = 255
 	namespace := database + "." + prefix + longest
@@ -41,7 +43,8 @@ func PrefixProblem(database, prefix, longest string) (reason string) {
 	return ""
 }
 
-// TextProblem returns why s cannot be stored or queried, worded to follow a field name, or "" if s is valid.
+// TextProblem returns why s cannot be stored or queried, or "" if s is valid. The reason has no subject, as
+// in "is not UTF-8".
 func TextProblem(s string) (reason string) {
 	switch {
 	case !utf8.ValidString(s):

@@ -14,8 +14,9 @@ func WithoutSession(ctx context.Context) context.Context {
 	return mongo.NewSessionContext(ctx, nil)
 }
 
-// RejectTransaction returns ctx without its session, or a validation reason if the session has an open
-// transaction. It guards writes that would commit outside that transaction or block on its locks.
+// RejectTransaction guards writes that must not run during the caller's transaction. Such a write would
+// commit independently, or would block on the transaction's locks. If ctx has an open transaction, reason
+// explains the rejection. Otherwise the result is ctx without its session.
 func RejectTransaction(ctx context.Context) (_ context.Context, reason string) {
 	if sess := mongo.SessionFromContext(ctx); sess != nil && sess.TransactionRunning() {
 		return nil, "has an open transaction that this call cannot join; pass mongo.NewSessionContext(ctx, nil) to run outside it"

@@ -11,8 +11,9 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// topologyTTL is how long the server's topology is cached. A standalone takes longer than this to restart as
-// a replica set member and become primary, so no write reaches a primary with the standalone's write concern.
+// topologyTTL is how long the server's topology is cached. A standalone may be restarted as a replica set
+// member, which needs a different write concern. Restarting and becoming primary takes longer than this TTL,
+// so no write uses the outdated write concern.
 const topologyTTL = time.Second
 
 // topologyCache caches whether a client's server is a standalone.
@@ -33,7 +34,7 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 	if last != nil && time.Since(last.sentAt) < topologyTTL {
 		return last.isStandalone, nil
 	}
-	if last != nil && !last.isStandalone { // a majority write is safe on a replica set, so only one write waits for the refresh
+	if last != nil && !last.isStandalone { // keeping majority is safe on a replica set, so one caller refreshes the cache and the others do not wait
 		if !c.refreshing.CompareAndSwap(false, true) {
 			return false, nil
 		}
@@ -47,7 +48,7 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 		case err == nil:
 			c.lastReply.Store(&reply)
 			return reply.isStandalone, nil
-		case last != nil && !last.isStandalone: // let the write proceed: the driver retries writes, but not hello
+		case last != nil && !last.isStandalone: // assume that it is still a replica set, so that a failed hello does not fail a retryable write
 			return false, nil
 		case IsRejection(err): // the server does not support hello, or will reject the write too
 			return false, nil

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// InvalidURIReason returns the validation reason for a connection string that the driver rejected. It omits
-// the driver's error, which quotes parts of uri, if uri may contain a password.
+// InvalidURIReason explains why the driver rejected a connection string. reason is the driver's error, which
+// quotes parts of uri. It is left out if uri may contain a password.
 func InvalidURIReason(uri string, reason error) string {
 	const invalid = "is not a connection string that the driver accepts"
 	if mayContainPassword(uri) {
@@ -23,15 +23,15 @@ func mayContainPassword(uri string) bool {
 	hosts, _, _ = strings.Cut(hosts, "/")
 	for host := range strings.SplitSeq(hosts, ",") {
 		if i := strings.LastIndex(host, ":"); i >= 0 && strings.Trim(host[i+1:], "0123456789") != "" {
-			return true // not a port number: a password whose "@host" is missing or escaped
+			return true // text after a colon that is not a port may be a password, even without a following "@host"
 		}
 	}
 	query = strings.ToLower(query)
 	return strings.Contains(uri, "@") || strings.Contains(uri, "%40") || strings.Contains(query, "password") || strings.Contains(query, "authmechanism")
 }
 
-// URIDatabase returns the database named in a connection string. It returns "" if there is none, or if it is
-// admin, which is named only for authentication.
+// URIDatabase returns the database named in a connection string, or "" if there is none. It also returns ""
+// for the admin database, because connection strings name admin only for authentication.
 func URIDatabase(uri string) string {
 	_, rest, _ := strings.Cut(uri, "://")
 	_, path, _ := strings.Cut(rest, "/") // the driver rejects an unescaped slash in a password

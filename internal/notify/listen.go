@@ -31,8 +31,8 @@ type subscriber struct{ onNotify func(due float64) }
 // calls onNotify(0) whenever listening starts or is interrupted, because notifications may have been missed.
 // onNotify must not block.
 //
-// All listeners share one cursor. The last listener's leave waits for that cursor to close, for up to grace
-// but at most maxCursorCloseWait.
+// All listeners share one cursor. When the last listener calls leave, the call waits for the cursor to close.
+// It waits no longer than grace or maxCursorCloseWait, whichever is shorter.
 func (n *Notifier) Listen(ctx context.Context, grace time.Duration, onNotify func(due float64)) (leave func()) {
 	e := &subscriber{onNotify}
 	n.mu.Lock()
@@ -59,10 +59,10 @@ func (n *Notifier) startListening() (stop func(grace time.Duration)) {
 	}
 }
 
-func (n *Notifier) unsubscribe(e *subscriber, grace time.Duration) {
+func (n *Notifier) unsubscribe(sub *subscriber, grace time.Duration) {
 	n.mu.Lock()
 	stop := func(time.Duration) {}
-	if delete(n.subscribers, e); len(n.subscribers) == 0 {
+	if delete(n.subscribers, sub); len(n.subscribers) == 0 {
 		stop = n.stopListening
 	}
 	n.mu.Unlock()
@@ -112,8 +112,9 @@ func (n *Notifier) logPollingFallback(err error) {
 
 var errCollectionEmpty = errors.New("notification collection is empty or missing")
 
-// tailCollection passes notifications to the subscribers until the cursor closes or ctx is done. Commands in
-// flight continue until graceCtx is done, because abandoning a reply would leak the cursor on the server.
+// tailCollection passes notifications to the subscribers until the cursor closes or ctx is done. Commands run
+// under graceCtx, which ends later than ctx. Cancelling a command before its reply arrives would leak the
+// cursor on the server.
 func (n *Notifier) tailCollection(ctx, graceCtx context.Context) error {
 	cursor, err := n.openCursor(graceCtx)
 	if err != nil {
@@ -150,8 +151,8 @@ func (n *Notifier) tailCollection(ctx, graceCtx context.Context) error {
 	return nil
 }
 
-// awaitNotification sends at most one getMore and reports whether a notification arrived. Its deadline
-// overrides the client's Timeout, which may be shorter than the wait.
+// awaitNotification sends at most one getMore and reports whether a notification arrived. It sets its own
+// deadline, because the client's Timeout option could cut the getMore short.
 func awaitNotification(ctx context.Context, cursor *mongo.Cursor) bool {
 	ctx, cancel := context.WithTimeout(ctx, maxGetMoreWait+commandTimeout)
 	defer cancel()
@@ -180,8 +181,8 @@ func (n *Notifier) unblockCursor(ctx context.Context) {
 	}
 }
 
-// closeCursor closes a cursor on the server, retrying while the client's pool is busy. If ctx is done first,
-// the server times the cursor out after some minutes.
+// closeCursor closes a cursor on the server. It retries until ctx is done, because all pooled connections may
+// be in use. A cursor that stays open expires on the server after some minutes.
 func (n *Notifier) closeCursor(ctx context.Context, cursor *mongo.Cursor) {
 	id := cursor.ID()
 	for err := runWithTimeout(ctx, cursor.Close); err != nil && wait.For(ctx, cursorCloseRetryInterval); {

@@ -30,7 +30,7 @@ const Collection = "bell"
 const (
 	minSendInterval       = 20 * time.Millisecond // minimum time between two notifications from one Notifier
 	sendTimeout           = 5 * time.Second       // enough for a new connection and a write on a slow server
-	sendPauseDuration     = time.Minute           // sending pauses this long if it is unauthorized or the collection is uncapped
+	sendPauseDuration     = time.Minute           // how long to stop sending after an authorization error, or if the collection is not capped
 	cappedCollectionBytes = 64 << 10              // fits more than a thousand notifications
 	maxCappedDocuments    = 10_000                // a higher count means that the collection is not capped
 	sendsPerSizeCheck     = 100
@@ -79,9 +79,12 @@ func (n *Notifier) CreateCollection(ctx context.Context) error {
 	return err
 }
 
-// insertFirstDocument inserts the document that keeps tailable cursors open. It uses majority write concern,
-// because the server records a retryable write in its session. A later transaction in that session would
-// conflict with the record if it read an older snapshot.
+// insertFirstDocument inserts one document, because a tailable cursor on an empty collection closes
+// immediately.
+//
+// The insert uses majority write concern to protect later transactions that reuse its session. The server
+// logs each retryable write in a per-session record. A transaction whose snapshot is older than that record
+// would fail with a conflict.
 func (n *Notifier) insertFirstDocument(ctx context.Context) error {
 	_, err := n.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, notificationDoc(0))
 	return err
@@ -109,14 +112,15 @@ func (n *Notifier) Notify(due float64) {
 	go n.sendLoop(throttle)
 }
 
-// sendLoop sends notifications until none is pending. Cancelling throttle ends the pauses between them.
+// sendLoop sends notifications until none is pending. It waits minSendInterval between them, unless throttle
+// is cancelled.
 func (n *Notifier) sendLoop(throttle context.Context) {
 	for pending := true; pending; pending = n.continueSending() {
 		wait.For(throttle, time.Until(n.lastSentAt.Add(minSendInterval)))
 		ctx, cancel := context.WithTimeout(context.Background(), sendTimeout)
 		err := n.insertNotification(ctx, n.takeUnsentDueTime())
 		n.lastSentAt = time.Now()
-		if mongox.HasCode(err, mongox.CodeUnauthorized) || n.exceedsDocumentCap(ctx) {
+		if mongox.HasCode(err, mongox.CodeUnauthorized) || n.isCollectionUncapped(ctx) {
 			n.pauseSending()
 		}
 		cancel()
@@ -143,10 +147,10 @@ func (n *Notifier) continueSending() bool {
 	return false
 }
 
-// exceedsDocumentCap reports whether the collection has more documents than its cap allows. Copying a
-// database document by document drops the cap. The documents are counted only once per sendsPerSizeCheck
-// calls.
-func (n *Notifier) exceedsDocumentCap(ctx context.Context) bool {
+// isCollectionUncapped reports whether the collection has grown so large that it cannot be a capped
+// collection. The cap is lost when a database is copied document by document. Only one call in
+// sendsPerSizeCheck counts the documents, and the other calls return false.
+func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
 	if n.sentCount++; n.sentCount%sendsPerSizeCheck != 1 {
 		return false
 	}

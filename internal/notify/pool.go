@@ -9,8 +9,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// maxListenersPerClient applies however large the client's pool is. Each listening cursor holds a connection
-// while it waits, so listeners must never take the whole pool.
+// maxListenersPerClient limits the cursors that wait for notifications on one client, regardless of its pool
+// size. Each such cursor occupies a connection, and other commands need connections too.
 const maxListenersPerClient = 4
 
 var (
@@ -49,8 +49,9 @@ func reserveConnection(client *mongo.Client, cursor *mongo.Cursor) (release func
 	}, nil
 }
 
-// poolSize returns the MaxPoolSize of a cursor's client. The driver has no getter, and measuring would block
-// a small pool, so the size is read by reflection from a driver struct that is immutable and needs no lock.
+// poolSize returns the MaxPoolSize of a cursor's client. The driver has no getter, so the size is read by
+// reflection from a private struct. That struct is immutable, so no lock is needed. Measuring the size by
+// taking connections would block a small pool.
 func poolSize(cursor *mongo.Cursor) (size uint64, known bool) {
 	v := reflect.ValueOf(cursor)
 	for _, field := range []string{"bc", "server", "Server", "cfg", "maxConns"} {

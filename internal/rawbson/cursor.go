@@ -10,12 +10,13 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// MaxBatchSize is the batch size at which the first reply contains all results, up to 16 MiB. By default the
-// server opens a cursor after 101 documents, which leaks if the call is cancelled before the reply arrives.
+// MaxBatchSize is a batch size that makes the server return all results, up to 16 MiB, in its first reply.
+// With the default size, the server leaves a cursor open after 101 documents. That cursor leaks if the call
+// is cancelled before the reply arrives.
 const MaxBatchSize = math.MaxInt32
 
-// ReadAll returns a cursor's documents without decoding them, and closes the cursor. The driver's Cursor.All
-// allocates a decoder with a 4 KiB buffer for each document.
+// ReadAll returns a cursor's documents without decoding them, and closes the cursor. It is cheaper than the
+// driver's Cursor.All, which allocates a decoder with a 4 KiB buffer for each document.
 func ReadAll(ctx context.Context, cur *mongo.Cursor) ([]bson.Raw, error) {
 	defer closeCursor(ctx, cur)
 	docs := make([]bson.Raw, 0, cur.RemainingBatchLength())

@@ -7,7 +7,7 @@ import (
 
 const (
 	minPollInterval            = 50 * time.Millisecond  // poll interval right after the runner had work
-	claimDemandRecheckInterval = minPrefetchWindow / 2  // free capacity can grow with time alone, without a signal
+	claimDemandRecheckInterval = minPrefetchWindow / 2  // how often to check for spare worker capacity, which can grow without a signal
 	notifyOtherProcessesAfter  = 100 * time.Millisecond // how long due work waits for a worker before other processes are notified
 )
 
@@ -30,7 +30,7 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 		if !ok {
 			return
 		}
-		polled := st.beginPollIfDue(next) // a wake-up can count as a poll, so that frequent local commits do not starve other work
+		polled := st.beginPollIfDue(next) // run a due poll even if Wake ended the sleep, so that frequent Wake calls cannot starve other work
 		claimed, err := st.claimWhileWorkIsDue(ctx, d, polled)
 		if err != nil {
 			st.cfg.Logger.Warn("mongostore: failed to claim due work", "error", err)
@@ -47,8 +47,10 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 	}
 }
 
-// claimWhileWorkIsDue claims until no more work is due. If isPoll is false and Wake was called for a single
-// ID, it claims only that ID, which saves a command.
+// claimWhileWorkIsDue claims leases until no more work is due, and returns how many it claimed.
+//
+// isPoll is true for a scheduled poll and false for a claim that Wake triggered. If Wake named just one ID
+// and isPoll is false, only that ID is claimed, which saves a command.
 func (st *runState[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, isPoll bool) (claimed int, err error) {
 	if ids := st.takeWakeRequestIDs(); len(ids) == 1 && ids[0] != "" && !isPoll {
 		sent := time.Now()
@@ -94,8 +96,8 @@ func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 	}
 }
 
-// claimAndEnqueue sends one claim and queues its leases. A shutdown does not cancel the claim at once,
-// because leases already taken on the server could then not be released.
+// claimAndEnqueue sends one claim and queues the leases for the workers. A shutdown gives the claim time to
+// finish. Without the reply, the runner could not release the leases that the server has already granted.
 func (st *runState[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err error) {
 	sent := time.Now()
 	unnotifiedDueAt := st.takeUnnotifiedDueTime(sent)
@@ -107,8 +109,9 @@ func (st *runState[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err er
 	return len(leases), more, err
 }
 
-// awaitClaimDemand blocks until the workers can take more work; ok is false if ctx ends first. If due work
-// waits for longer than notifyOtherProcessesAfter meanwhile, it notifies other processes.
+// awaitClaimDemand blocks until the workers can take more work, and returns how much to claim. ok is false if
+// ctx ends first. While blocked, it notifies other processes of work that has been due for longer than
+// notifyOtherProcessesAfter.
 func (st *runState[T]) awaitClaimDemand(ctx context.Context) (d Demand, ok bool) {
 	recheck := time.NewTicker(claimDemandRecheckInterval)
 	defer recheck.Stop()

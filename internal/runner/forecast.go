@@ -5,13 +5,14 @@ import (
 	"time"
 )
 
-// The prefetch window is how far ahead the runner claims work: twice the claim latency, within these bounds.
+// The runner claims work in advance, so that workers need not wait for a claim. The prefetch window is how
+// far it looks ahead. The window is twice the latency of a claim, within these bounds.
 const (
 	minPrefetchWindow = 50 * time.Millisecond
 	maxPrefetchWindow = 200 * time.Millisecond
 )
 
-// throughputForecast estimates how many leases a worker will start before another claim could return.
+// throughputForecast predicts how fast a worker gets through leases, to decide how many to claim in advance.
 type throughputForecast struct {
 	meanTimePerLease time.Duration // moving geometric mean, which resists outliers; 0 if unknown
 	claimLatency     time.Duration // moving average
@@ -34,8 +35,9 @@ func (f *throughputForecast) prefetchWindow() time.Duration {
 	return min(max(2*f.claimLatency, minPrefetchWindow), maxPrefetchWindow)
 }
 
-// expectedLeaseStarts returns how many more leases a worker will start within the prefetch window. It returns
-// 0 if the worker's current lease has already taken longer than the mean plus that window.
+// expectedLeaseStarts predicts how many more leases one worker will start within the next prefetchWindow.
+// busyFor is how long the worker has spent on its current lease. The result is 0 if the worker seems stalled:
+// busyFor exceeds meanTimePerLease plus prefetchWindow.
 func (f *throughputForecast) expectedLeaseStarts(busyFor time.Duration) int {
 	if f.meanTimePerLease == 0 || busyFor > f.meanTimePerLease+f.prefetchWindow() {
 		return 0

@@ -9,7 +9,8 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Job is the handle through which a worker runs the handlers of one lease and reports the lease as finished.
+// Job represents a worker's processing of one lease. It provides the context for handlers, and the Done
+// method that reports the lease as finished.
 type Job struct {
 	ctx             context.Context
 	cancel          context.CancelCauseFunc
@@ -19,8 +20,8 @@ type Job struct {
 	currentAttempt  atomic.Pointer[handlerAttempt] // nil while no handler is running
 }
 
-// Context returns the context for handlers. It is cancelled with cause Config.ErrLost if the lease may have
-// been lost, and with ErrStopped once StopTimeout has passed since the run's context ended.
+// Context returns the context for handlers. If the lease may have been lost, the context is cancelled with
+// cause Config.ErrLost. StopTimeout after a shutdown begins, it is cancelled with cause ErrStopped.
 func (j *Job) Context() context.Context { return j.ctx }
 
 // MayStart reports whether a handler may be called: the lease is still valid and the run is not stopping.
@@ -29,8 +30,8 @@ func (j *Job) MayStart() bool { return j.ctx.Err() == nil && j.shutdown.callerCt
 // Lost reports whether the lease may have been lost to another process.
 func (j *Job) Lost() bool { return j.ctx.Err() != nil && !errors.Is(context.Cause(j.ctx), ErrStopped) }
 
-// CleanupContext returns the context for the writes that finish the lease. If the handler returns late in a
-// shutdown, those writes still get the full leaseCleanupTimeout.
+// CleanupContext returns the context for the writes that complete or release the lease. During a shutdown,
+// these writes get at least leaseCleanupTimeout, however late the handler returns.
 func (j *Job) CleanupContext() context.Context {
 	if j.shutdown.inFlightWriteCtx.Err() == nil {
 		return j.shutdown.leaseCleanupCtx
@@ -40,7 +41,8 @@ func (j *Job) CleanupContext() context.Context {
 	return wait.WithLimit(ctx, ctx)
 }
 
-// DoneButDue is like Done, but also reports that more work is due, for this or another process to claim.
+// DoneButDue reports that the lease is finished but more of its work is due. This process or another one then
+// claims the work again.
 func (j *Job) DoneButDue() { j.onLeaseFinished(true) }
 
 // Done reports that the lease is finished. Either Done or DoneButDue must be called exactly once.

@@ -17,19 +17,20 @@ type MarkFunc func(ctx context.Context, since time.Time) error
 type handlerAttempt struct {
 	entryID              string
 	startedAt            time.Time
-	markLongRunning      MarkFunc // nil once the start time is stored, or if it cannot be stored
+	markLongRunning      MarkFunc // saves startedAt in the database; nil if already saved or not supported
 	elapsedAtLastWarning time.Duration
 }
 
-// BeginAttempt records that a handler is running until end is called. After Config.StuckAfter, the runner
-// logs a warning and calls mark, if not nil, to store the start time. It retries mark until it succeeds.
+// BeginAttempt records that a handler has started on the entry with the given ID. Call end when the handler
+// returns. If the handler runs longer than Config.StuckAfter, the runner logs a warning and calls mark to
+// store the start time. A failed mark is retried until it succeeds. mark may be nil.
 func (j *Job) BeginAttempt(id string, mark MarkFunc) (end func()) {
 	j.currentAttempt.Store(&handlerAttempt{entryID: id, startedAt: j.clock(), markLongRunning: mark})
 	return func() { j.currentAttempt.Store(nil) }
 }
 
-// watchLongRunningAttempts reports long-running attempts. It has its own goroutine, so that its writes cannot
-// delay a renewal.
+// watchLongRunningAttempts periodically reports handler calls that run longer than StuckAfter. It has its own
+// goroutine, so that its database writes cannot delay lease renewal.
 func (st *runState[T]) watchLongRunningAttempts(ctx context.Context) {
 	for st.cfg.StuckAfter >= 0 && wait.For(ctx, st.renewInterval()) {
 		jobs := st.runningJobs()

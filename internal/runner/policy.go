@@ -8,7 +8,7 @@ import (
 
 // Item describes the work under one lease, so that the runner can schedule it.
 type Item struct {
-	ID          string // the ID that is passed to Wake
+	ID          string // identifies the work, as in calls to Runner.Wake
 	Retry       bool   // the work has been attempted before
 	Crashes     int    // consecutive attempts during which the process died
 	LastAttempt bool   // one more crash dead-letters the work
@@ -19,18 +19,18 @@ type Item struct {
 type Demand struct {
 	Limit         int  // maximum number of leases
 	Idle          int  // number of leases that can start immediately; the others wait for a worker
-	FirstAttempts bool // exclude retries
+	FirstAttempts bool // claim only work that has never been attempted
 }
 
 const (
 	defaultMaxClaimSize           = 200 // used if Config.Batch is 0
-	minClaimSizeWhenSlow          = 10  // slow claims do not shrink below this size
+	minClaimSizeWhenSlow          = 10  // lower bound when the number of leases per claim is reduced because claims are slow
 	slowClaimThreshold            = 500 * time.Millisecond
 	maxClaimBytes                 = 16 << 20 // approximate limit on the data that one claim reads
 	maxQueueWaitInPrefetchWindows = 4        // how long a claimed lease may wait for a worker before it is released
 
-	maxExcessRetryTime            = 30 * time.Second // caps how long first attempts are preferred after a flood of retries
-	maxFirstAttemptsClaimInterval = 2 * time.Second  // longest wait between claims that exclude retries and find little
+	maxRetryOveruseTime                    = 30 * time.Second // upper bound of retryOveruseTime, so that retries are not held back long after a burst
+	maxIntervalBetweenClaimsWithoutRetries = 2 * time.Second  // longest wait before repeating a claim that excluded retries and was not filled
 )
 
 // leaseTask is a lease with its scheduling state.
@@ -43,30 +43,29 @@ type leaseTask[T any] struct {
 // schedulingPolicy decides how much to claim, and which leases to start or release. It has no clock,
 // goroutine or lock, so a simulation can drive it. It maintains these invariants:
 //
-//   - It claims only as many leases as its workers are expected to start before the next claim returns, and
-//     releases a lease that waits much longer. Work therefore does not wait here while another process is
-//     idle.
-//   - While first attempts are due, retries get about half of the workers' time at most.
-//   - Work suspected of causing crashes starts only as Suspects allows, and does not block claims of other
-//     work.
+//   - Work does not wait in this process while another process is idle. The policy claims only as many leases
+//     as the workers should start before the next claim returns. It releases a lease that waits much longer.
+//   - While new work is due, retries get at most about half of the workers' time.
+//   - Work that may have crashed the process starts only when Suspects allows it. Other work is still claimed
+//     while it waits.
 type schedulingPolicy[T any] struct {
 	workerCount, maxClaimSize int
 	leaseDuration             time.Duration
 	crashSuspects             *Suspects
 
 	queue               []*leaseTask[T] // claimed but not started, oldest first
-	waitingFinalAttempt *leaseTask[T]   // task that one more crash would dead-letter; waits, without a deadline, to run alone
+	waitingFinalAttempt *leaseTask[T]   // waits, without a deadline, to run alone, because one more crash would dead-letter it
 	running             []*leaseTask[T]
 	heldLeaseCount      int // number of leases that are queued, running, or being finished or released
 
 	forecast         throughputForecast
-	prefetchLimit    int // maximum leases to claim ahead; reset to 0 when one waits too long, +1 per completed task
+	prefetchLimit    int // maximum leases to claim in advance; drops to 0 if a lease is queued too long, then grows by 1 per completed task
 	currentClaimSize int // maximum leases per claim; shrinks while claims are slow or large
 
-	heldRetryCount           int
-	excessRetryTime          time.Duration // how long retries have used more than their half of the workers
-	excessRetryTimeUpdatedAt time.Time
-	nextFirstAttemptsClaimAt time.Time // until this time, claims do not exclude retries
+	heldRetryCount            int
+	retryOveruseTime          time.Duration // grows while retries occupy over half of the workers; if positive, claims may skip retries
+	retryOveruseUpdatedAt     time.Time
+	nextClaimWithoutRetriesAt time.Time // earliest time at which a claim may skip retries again
 }
 
 func newSchedulingPolicy[T any](cfg Config) *schedulingPolicy[T] {
@@ -74,7 +73,8 @@ func newSchedulingPolicy[T any](cfg Config) *schedulingPolicy[T] {
 	return &schedulingPolicy[T]{workerCount: cfg.Workers, maxClaimSize: batch, leaseDuration: cfg.LeaseFor, crashSuspects: cfg.Suspects, prefetchLimit: 2 * batch, currentClaimSize: batch}
 }
 
-// claimDemand returns how much to claim now. Limit is 0 if a claim is too small to be worth a command.
+// claimDemand returns how much work to claim now. The result's Limit is 0 if the workers have room for too
+// few leases to justify a database command.
 func (p *schedulingPolicy[T]) claimDemand(now time.Time) Demand {
 	if p.crashSuspects.isOtherWorkPaused(now) {
 		return Demand{}
@@ -82,14 +82,14 @@ func (p *schedulingPolicy[T]) claimDemand(now time.Time) Demand {
 	batch := p.currentClaimSize
 	idle, prefetch, queued := p.workerCount-len(p.running), p.prefetchTarget(now, min(p.prefetchLimit, 2*batch)), len(p.queue)
 	if idle > 0 {
-		queued = 0 // tasks queued beside an idle worker are suspected of causing crashes and must not block claims
+		queued = 0 // a worker is idle, so the queue holds only tasks held back after crashes; claim other work anyway
 	}
 	limit := min(idle+prefetch-queued, batch, p.workerCount+2*p.maxClaimSize-p.heldLeaseCount)
 	if limit < max(min(prefetch/2, batch), 1) {
 		return Demand{}
 	}
-	p.adjustRetryCount(now, 0)
-	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.excessRetryTime > 0 && !now.Before(p.nextFirstAttemptsClaimAt)}
+	p.adjustHeldRetryCount(now, 0)
+	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.retryOveruseTime > 0 && !now.Before(p.nextClaimWithoutRetriesAt)}
 }
 
 // prefetchTarget returns how many claimed leases should be waiting for a worker, at most limit.
@@ -101,20 +101,20 @@ func (p *schedulingPolicy[T]) prefetchTarget(now time.Time, limit int) int {
 	return min(n, limit)
 }
 
-// adjustRetryCount adds change to the number of held leases that are retries. It also updates
-// excessRetryTime, which grows while retries occupy more than half of the workers and shrinks while they
+// adjustHeldRetryCount adds change to the number of held leases that are retries. It also updates
+// retryOveruseTime, which grows while retries occupy more than half of the workers and shrinks while they
 // occupy fewer.
-func (p *schedulingPolicy[T]) adjustRetryCount(now time.Time, change int) {
+func (p *schedulingPolicy[T]) adjustHeldRetryCount(now time.Time, change int) {
 	excess := 2*float64(min(p.heldRetryCount, p.workerCount))/float64(p.workerCount) - 1
-	lead := float64(p.excessRetryTime) + excess*float64(now.Sub(p.excessRetryTimeUpdatedAt))
-	p.excessRetryTime, p.excessRetryTimeUpdatedAt, p.heldRetryCount = time.Duration(min(max(lead, 0), float64(maxExcessRetryTime))), now, p.heldRetryCount+change
+	lead := float64(p.retryOveruseTime) + excess*float64(now.Sub(p.retryOveruseUpdatedAt))
+	p.retryOveruseTime, p.retryOveruseUpdatedAt, p.heldRetryCount = time.Duration(min(max(lead, 0), float64(maxRetryOveruseTime))), now, p.heldRetryCount+change
 }
 
 // enqueueClaimed queues newly claimed tasks. The caller must then call startNextTask until it returns nil.
-func (p *schedulingPolicy[T]) enqueueClaimed(now, sent time.Time, d Demand, tasks []*leaseTask[T]) {
-	took := now.Sub(sent)
-	if d.FirstAttempts && len(tasks) < d.Limit { // the query scanned past every due retry, so do not repeat it soon
-		p.nextFirstAttemptsClaimAt = now.Add(min(max(10*took, maxPrefetchWindow), maxFirstAttemptsClaimInterval))
+func (p *schedulingPolicy[T]) enqueueClaimed(now, claimSentAt time.Time, d Demand, tasks []*leaseTask[T]) {
+	took := now.Sub(claimSentAt)
+	if d.FirstAttempts && len(tasks) < d.Limit { // the query ran out of new work after scanning every due retry, so do not repeat it soon
+		p.nextClaimWithoutRetriesAt = now.Add(min(max(10*took, maxPrefetchWindow), maxIntervalBetweenClaimsWithoutRetries))
 	}
 	if len(tasks) == 0 {
 		return
@@ -123,18 +123,19 @@ func (p *schedulingPolicy[T]) enqueueClaimed(now, sent time.Time, d Demand, task
 	bytes := 0
 	for _, t := range tasks {
 		t.queueDeadline, bytes = now.Add(maxQueueWaitInPrefetchWindows*p.forecast.prefetchWindow()), bytes+t.Bytes
-		if t.isSuspectedOfCrashing() { // the task may be held back for long, and each release costs another claim
+		if t.isSuspectedOfCrashing() { // such a task may wait long to start; keep it longer, to avoid releasing and reclaiming it
 			t.queueDeadline = now.Add(maxQueueWaitInPrefetchWindows * maxPrefetchWindow)
 		}
 		if t.Retry {
-			p.adjustRetryCount(now, 1)
+			p.adjustHeldRetryCount(now, 1)
 		}
 	}
 	p.queue, p.heldLeaseCount = append(p.queue, tasks...), p.heldLeaseCount+len(tasks)
 	p.adjustClaimSize(took, bytes/len(tasks))
 }
 
-// adjustClaimSize keeps claims small enough to fit in memory and not to time out on an overloaded server.
+// adjustClaimSize sets the number of leases per claim from the latest claim's duration and mean lease size.
+// Claims must fit in memory, and must not time out on an overloaded server.
 func (p *schedulingPolicy[T]) adjustClaimSize(took time.Duration, leaseBytes int) {
 	size := 2 * p.currentClaimSize
 	if took > slowClaimThreshold {
@@ -173,7 +174,7 @@ func (p *schedulingPolicy[T]) dequeueStartableTask(now time.Time) *leaseTask[T] 
 		return nil
 	}
 	for i, t := range p.queue {
-		if !t.isSuspectedOfCrashing() || p.crashSuspects.tryAdmitSuspect(now, &t.Item, p.workerCount, p.leaseDuration) {
+		if !t.isSuspectedOfCrashing() || p.crashSuspects.tryAdmitCrashSuspect(now, &t.Item, p.workerCount, p.leaseDuration) {
 			copy(p.queue[1:i+1], p.queue[:i])
 			p.queue[0], p.queue = nil, p.queue[1:]
 			return t
@@ -189,25 +190,25 @@ func (p *schedulingPolicy[T]) completeTask(now time.Time, t *leaseTask[T]) {
 	p.prefetchLimit = min(p.prefetchLimit+1, 2*p.maxClaimSize)
 	p.forecast.recordWorkDuration(now.Sub(t.startedAt))
 	if p.crashSuspects.addBusyWorkers(-1); t.isSuspectedOfCrashing() {
-		p.crashSuspects.removeSuspect(now, &t.Item)
+		p.crashSuspects.removeCrashSuspect(now, &t.Item)
 	}
 }
 
 // untrackTask stops counting t as held, once its lease is finished or released.
 func (p *schedulingPolicy[T]) untrackTask(now time.Time, t *leaseTask[T]) {
 	if p.heldLeaseCount--; t.Retry {
-		p.adjustRetryCount(now, -1)
+		p.adjustHeldRetryCount(now, -1)
 	}
 }
 
-// takeExpiredTasks removes and returns the tasks that have been queued too long. It returns all queued tasks
-// if every worker is busy for longer than forecast.
+// takeExpiredTasks removes and returns the tasks that have waited too long for a worker. If every worker has
+// been on its current task for longer than expected, it returns the whole queue.
 func (p *schedulingPolicy[T]) takeExpiredTasks(now time.Time) []*leaseTask[T] {
 	n := 0
 	for n < len(p.queue) && !now.Before(p.queue[n].queueDeadline) {
 		n++
 	}
-	if len(p.running) == p.workerCount && !now.Before(p.newestTaskOverdueAt()) {
+	if len(p.running) == p.workerCount && !now.Before(p.allWorkersStalledAt()) {
 		n = len(p.queue)
 	}
 	if n == 0 {
@@ -218,13 +219,13 @@ func (p *schedulingPolicy[T]) takeExpiredTasks(now time.Time) []*leaseTask[T] {
 	return expired
 }
 
-func (p *schedulingPolicy[T]) newestTaskOverdueAt() time.Time {
+func (p *schedulingPolicy[T]) allWorkersStalledAt() time.Time {
 	return p.running[len(p.running)-1].startedAt.Add(p.forecast.meanTimePerLease + p.forecast.prefetchWindow())
 }
 
 func (p *schedulingPolicy[T]) takeUnstartedTasks(now time.Time) (unstarted []*leaseTask[T]) {
 	if unstarted, p.queue = p.queue, nil; p.waitingFinalAttempt != nil {
-		p.crashSuspects.removeSuspect(now, &p.waitingFinalAttempt.Item)
+		p.crashSuspects.removeCrashSuspect(now, &p.waitingFinalAttempt.Item)
 		unstarted, p.waitingFinalAttempt = append(unstarted, p.waitingFinalAttempt), nil
 	}
 	return unstarted
@@ -235,8 +236,8 @@ func (p *schedulingPolicy[T]) nextDispatchTime(now time.Time) time.Time {
 	switch {
 	case len(p.queue) == 0 && p.waitingFinalAttempt == nil:
 		return time.Time{}
-	case p.waitingFinalAttempt != nil || len(p.running) < p.workerCount: // check periodically: the task may be waiting for another runner's work
+	case p.waitingFinalAttempt != nil || len(p.running) < p.workerCount: // a task is held back after crashes; poll, because other runners do not signal when their work ends
 		return now.Add(minPrefetchWindow)
 	}
-	return earlierTime(p.queue[0].queueDeadline, p.newestTaskOverdueAt())
+	return earlierTime(p.queue[0].queueDeadline, p.allWorkersStalledAt())
 }

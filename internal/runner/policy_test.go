@@ -88,7 +88,7 @@ func (s *simulation) checkInvariants() {
 		s.require(p.heldLeaseCount > len(p.running) || p.claimDemand(s.now).Limit > 0, "an idle worker must cause demand")
 	}
 	suspects := slices.DeleteFunc(slices.Clone(p.running), func(t *leaseTask[int]) bool {
-		return !s.now.Before(p.crashSuspects.runningSuspects[&t.Item].expiresAt) // not a suspect, or a suspect whose limit has expired
+		return !s.now.Before(p.crashSuspects.runningCrashSuspects[&t.Item].expiresAt) // not a suspect, or a suspect whose limit has expired
 	})
 	for _, t := range suspects {
 		s.require(len(suspects) <= max(p.workerCount>>(t.Crashes-1), 1), "each crash halves the suspects that run together")

@@ -20,14 +20,15 @@ const (
 	defaultGiveUpAfter = 7 * 24 * time.Hour
 )
 
-// NewRetryPolicy applies defaults to the zero arguments. giveUpAfter gets its default only if maxAttempts and
-// backoff are both unset, because a caller that sets either has already chosen how long retries last.
+// NewRetryPolicy returns a policy in which zero arguments are replaced by defaults. As an exception,
+// giveUpAfter stays zero if maxAttempts or backoff is set. Such a caller has already chosen how long retries
+// last.
 func NewRetryPolicy(maxAttempts int, giveUpAfter time.Duration, backoff func(attempt int) time.Duration) RetryPolicy {
 	if maxAttempts == 0 && backoff == nil {
 		giveUpAfter = cmp.Or(giveUpAfter, defaultGiveUpAfter)
 	}
 	maxBackoff := time.Minute
-	if giveUpAfter != 0 { // reduce load: thousands of executions may retry for days during an outage
+	if giveUpAfter != 0 { // retries may then go on for days during an outage, so space them out to reduce load
 		maxBackoff = 5 * time.Minute
 	}
 	if backoff == nil {
@@ -50,9 +51,9 @@ func (p RetryPolicy) Exhausted(attempts, crashes int) bool {
 	return p.MaxAttempts > 0 && p.CountedAttempts(attempts, crashes) >= p.MaxAttempts
 }
 
-// ShouldDeadLetter reports whether to dead-letter a delivery whose handler has just returned an error, given
-// how long it has been failing. MaxAttempts must be reached as well as GiveUpAfter, because the relays
-// themselves may have been down since the first error.
+// ShouldDeadLetter reports whether to dead-letter a delivery whose handler has just returned an error.
+// failing is the time since the delivery's first error. Both MaxAttempts and GiveUpAfter must be reached.
+// Time alone is not enough, because no process may have been running to retry the delivery.
 func (p RetryPolicy) ShouldDeadLetter(attempts int, failing time.Duration) bool {
 	enough := p.MaxAttempts > 0 && attempts >= p.MaxAttempts
 	return enough && p.GiveUpAfter >= 0 && max(failing, 0) >= p.GiveUpAfter
@@ -61,8 +62,9 @@ func (p RetryPolicy) ShouldDeadLetter(attempts int, failing time.Duration) bool 
 // maxRetryDelay keeps retry times within the range that the database can store.
 const maxRetryDelay = 365 * 24 * time.Hour
 
-// Delay returns how long to wait before retrying a delivery that failed with err: the RetryAfter duration if
-// err has one, otherwise the result of Backoff, which may be user code. The delay is between 0 and one year.
+// Delay returns how long to wait before retrying a delivery that failed with err. If err comes from
+// RetryAfter, its duration is used. Otherwise Delay calls Backoff, which may be user code. The result is
+// between 0 and one year.
 func (p RetryPolicy) Delay(logger *slog.Logger, attempt int, err error) time.Duration {
 	var retryAfter *retryAfterError
 	if errors.As(err, &retryAfter) {

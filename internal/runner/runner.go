@@ -13,8 +13,8 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Source supplies the work of a Runner. T is a pointer to a lease. All methods are called concurrently, with
-// contexts that outlive the run's context by slightly more than StopTimeout.
+// Source supplies the work of a Runner. T is a pointer to a lease. The methods are called concurrently.
+// During a shutdown, their contexts stay valid for slightly longer than StopTimeout.
 type Source[T comparable] interface {
 	// Claim leases due work. more reports whether another claim would probably find more.
 	Claim(ctx context.Context, d Demand) (leases []T, more bool, err error)
@@ -22,8 +22,8 @@ type Source[T comparable] interface {
 	ClaimOne(ctx context.Context, id string, d Demand) ([]T, error)
 	// Extend renews leases and returns those that are lost.
 	Extend(ctx context.Context, held []T) (lost []T, err error)
-	// Work delivers the entries of a lease and finishes it. Returning frees the worker for the next lease, so
-	// Work may return first and call job.Done later.
+	// Work processes the leased work and then calls job.Done. Work may also return first and call job.Done
+	// later from another goroutine. The worker takes its next lease as soon as Work returns.
 	Work(job *Job, lease T)
 	// Release releases leases that were not started. It calls done for each, possibly after returning.
 	Release(ctx context.Context, leases []T, done func(T))
@@ -44,8 +44,8 @@ type Config struct {
 	Suspects                         *Suspects
 	Logger                           *slog.Logger
 
-	// IdleDelay returns how long to sleep after a poll that found no work, given the usual delay. If it is
-	// nil, the usual delay applies.
+	// IdleDelay, if not nil, chooses how long to sleep after a poll that found no work. usual is the delay
+	// that applies otherwise.
 	IdleDelay func(ctx context.Context, usual time.Duration) time.Duration
 }
 
@@ -55,8 +55,8 @@ var ErrStopped = errors.New("cancelled by shutdown: StopTimeout has elapsed")
 // ErrRunning is returned by Run and Drain if the Runner is already running.
 var ErrRunning = errors.New("runner is already running")
 
-// A shutdown waits for these timeouts in turn after StopTimeout. Their sum must stay below the two seconds
-// that Relay.Run documents.
+// A shutdown first waits StopTimeout for handlers, and then waits for each of these timeouts in order. Their
+// sum must stay below two seconds, which the documentation of Relay.Run promises.
 const (
 	inFlightWriteTimeout = 400 * time.Millisecond  // for in-flight claims and handler writes
 	leaseCleanupTimeout  = 1400 * time.Millisecond // for the writes that then finish or release the leases
@@ -111,11 +111,11 @@ func (r *Runner[T]) Drain(ctx context.Context) error {
 type runState[T comparable] struct {
 	*Runner[T]
 	*shutdownContexts
-	policy           *schedulingPolicy[*heldLease[T]]
-	leasesAndWorkers sync.WaitGroup // counts held leases and worker goroutines
-	dispatchTimer    *time.Timer    // calls dispatchLeases at nextDispatchAt
-	nextDispatchAt   time.Time
-	renewLeasesNow   chan struct{} // signaled after a slow claim, whose leases could expire before the next renewal
+	policy                  *schedulingPolicy[*heldLease[T]]
+	leaseAndWorkerWaitGroup sync.WaitGroup // counts held leases and worker goroutines
+	dispatchTimer           *time.Timer    // calls dispatchLeases at nextDispatchAt
+	nextDispatchAt          time.Time
+	renewLeasesNow          chan struct{} // signaled after a slow claim, whose leases could expire before the next renewal
 }
 
 // shutdownContexts holds the contexts of a run, in the order in which a shutdown cancels them.
@@ -126,8 +126,9 @@ type shutdownContexts struct {
 	leaseCleanupCtx  context.Context // for finishing leases; ends leaseCleanupTimeout after inFlightWriteCtx
 }
 
-// newShutdownContexts derives the shutdown contexts from ctx. Returning from the run does not cancel them,
-// because writes may continue in the background.
+// newShutdownContexts returns contexts that are cancelled one after another once ctx ends. timeout is the
+// time that handlers get to finish. unwatch stops watching ctx. It does not cancel the contexts, because
+// writes may continue in the background after the run returns.
 func newShutdownContexts(ctx context.Context, timeout time.Duration) (s *shutdownContexts, unwatch func() bool) {
 	cleaning, endCleaning := context.WithCancelCause(context.WithoutCancel(ctx))
 	resolving, endResolving := context.WithCancelCause(cleaning)
@@ -161,7 +162,7 @@ func (r *Runner[T]) run(ctx context.Context, claimWork func(*runState[T]) error)
 	background.Go(func() { st.watchLongRunningAttempts(renewCtx) })
 
 	err := claimWork(st)
-	st.leasesAndWorkers.Wait()
+	st.leaseAndWorkerWaitGroup.Wait()
 	stopRenewing()
 	background.Wait()
 	return err

@@ -4,11 +4,12 @@ import "time"
 
 // The claim loop sleeps between polls. The methods in this file wake it early, and never block.
 
-// maxWakeRequestIDs limits the IDs remembered from Wake calls. An ordinary claim finds the remaining work.
+// maxWakeRequestIDs limits how many IDs passed to Wake are remembered. Dropping further IDs is harmless,
+// because the next claim looks for all due work.
 const maxWakeRequestIDs = 64
 
-// Wake reports that the work with the given ID is due; "" means any work. If this runner holds its lease, the
-// work is claimed again when the lease is finished.
+// Wake tells the runner that the work with the given ID is due. An empty ID means any work. If the runner
+// already holds a lease on that work, it claims the work again after finishing the lease.
 func (r *Runner[T]) Wake(id string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -33,18 +34,19 @@ func (r *Runner[T]) wakeLocked(id string) {
 func (r *Runner[T]) WakeAt(t time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.requestPollByLocked(t)
+	r.pollNoLaterThanLocked(t)
 }
 
-func (r *Runner[T]) requestPollByLocked(t time.Time) {
+func (r *Runner[T]) pollNoLaterThanLocked(t time.Time) {
 	if r.nextPollAt.IsZero() || t.Before(r.nextPollAt) {
 		r.nextPollAt = t
 		trySignal(r.pollRescheduled)
 	}
 }
 
-// TakeWakeCount returns and resets the number of Wake calls for id while its lease was held. The runner then
-// no longer claims id again for those calls, so the caller must read the new work itself.
+// TakeWakeCount returns how often Wake(id) was called while this runner held the lease on id, and resets the
+// count. Normally such calls make the runner claim id again. After the reset they do not, so the caller must
+// load the new work itself.
 func (r *Runner[T]) TakeWakeCount(id string) (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -71,8 +73,9 @@ func (r *Runner[T]) numHeldLeases() int {
 	return len(r.heldLeases)
 }
 
-// NotifyIfDelayed makes the runner notify other processes if work that is due at the given time has to wait
-// for a worker. Callers use it when they skip the notification because a local worker is idle.
+// NotifyIfDelayed records that work becomes due at the given time and that other processes were not notified.
+// A caller skips that notification when a local worker is idle. If the work has to wait for a worker after
+// all, the runner sends the notification.
 func (r *Runner[T]) NotifyIfDelayed(due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -97,7 +100,8 @@ func (r *Runner[T]) takeWakeRequestIDs() (ids []string) {
 	return ids
 }
 
-// beginPollIfDue reports whether a poll is due. If so, it clears nextPollAt to collect new WakeAt calls.
+// beginPollIfDue reports whether the planned poll time, or an earlier time passed to WakeAt, has been
+// reached. If so, it clears nextPollAt, so that WakeAt can schedule the following poll.
 func (r *Runner[T]) beginPollIfDue(planned time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -15,14 +15,15 @@ type heldLease[T any] struct {
 	wakeRequestCount int // number of Wake calls while the lease was held
 }
 
-// newHeldLease starts tracking a lease. Unless renewed, its job is cancelled LeaseFor/2 after the claim was
-// sent: clocks may differ by a quarter of LeaseFor, and a cancelled handler needs the last quarter to return.
-func (st *runState[T]) newHeldLease(l T, sent time.Time) *heldLease[T] {
-	h := &heldLease[T]{sourceLease: l}
-	h.Item, h.lease = st.source.Describe(l), h
+// newHeldLease starts tracking a lease whose claim was sent at the given time. Unless the lease is renewed,
+// its job is cancelled after half of LeaseFor. The other half is a safety margin: one quarter for clock skew
+// between processes, and one quarter for the cancelled handler to return.
+func (st *runState[T]) newHeldLease(lease T, claimSentAt time.Time) *heldLease[T] {
+	h := &heldLease[T]{sourceLease: lease}
+	h.Item, h.lease = st.source.Describe(lease), h
 	h.ctx, h.cancel = context.WithCancelCause(st.handlerCtx)
 	h.shutdown, h.clock, h.onLeaseFinished = st.shutdownContexts, st.cfg.Now, func(due bool) { st.removeLease(h, due) }
-	validFor := st.cfg.LeaseFor/2 - time.Since(sent)
+	validFor := st.cfg.LeaseFor/2 - time.Since(claimSentAt)
 	if validFor <= 0 {
 		h.cancel(st.cfg.ErrLost) // cancel synchronously, so that no worker starts the lease
 	}
@@ -30,20 +31,20 @@ func (st *runState[T]) newHeldLease(l T, sent time.Time) *heldLease[T] {
 	return h
 }
 
-func (st *runState[T]) enqueueLeases(leases []T, d Demand, sent time.Time) {
+func (st *runState[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.Time) {
 	tasks := make([]*leaseTask[*heldLease[T]], len(leases))
 	for i, l := range leases {
-		tasks[i] = &st.newHeldLease(l, sent).leaseTask
+		tasks[i] = &st.newHeldLease(l, claimSentAt).leaseTask
 	}
-	st.leasesAndWorkers.Add(len(tasks))
+	st.leaseAndWorkerWaitGroup.Add(len(tasks))
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, t := range tasks {
 		st.heldLeases[t.lease.sourceLease], st.heldLeasesByID[t.ID] = t.lease, t.lease
 	}
-	st.policy.enqueueClaimed(time.Now(), sent, d, tasks)
+	st.policy.enqueueClaimed(time.Now(), claimSentAt, d, tasks)
 	st.dispatchLeasesLocked(false)
-	if len(leases) > 0 && time.Since(sent) > st.cfg.LeaseFor/8 {
+	if len(leases) > 0 && time.Since(claimSentAt) > st.cfg.LeaseFor/8 {
 		trySignal(st.renewLeasesNow)
 	}
 }
@@ -55,8 +56,8 @@ func (st *runState[T]) dispatchLeases() {
 	st.dispatchLeasesLocked(false)
 }
 
-// dispatchLeasesLocked is dispatchLeases with st.mu held. If isWorker is true, it returns the first lease to
-// start, for the calling worker to run instead of a new goroutine.
+// dispatchLeasesLocked is like dispatchLeases, but the caller must hold st.mu. A worker that has just become
+// free passes isWorker. It then receives one lease to run itself, or nil, which saves starting a goroutine.
 func (st *runState[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) {
 	now := time.Now()
 	unstarted := st.policy.takeExpiredTasks(now)
@@ -70,7 +71,7 @@ func (st *runState[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) 
 		if isWorker && next == nil {
 			next = t.lease
 		} else {
-			st.leasesAndWorkers.Go(func() { st.runWorker(t.lease) })
+			st.leaseAndWorkerWaitGroup.Go(func() { st.runWorker(t.lease) })
 		}
 	}
 	if at := st.policy.nextDispatchTime(now); !at.IsZero() && (!st.nextDispatchAt.After(now) || at.Before(st.nextDispatchAt)) {
@@ -81,18 +82,19 @@ func (st *runState[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) 
 }
 
 // runWorker runs h, and then further leases until none is ready to start.
-func (st *runState[T]) runWorker(h *heldLease[T]) {
-	for h != nil {
-		st.source.Work(&h.Job, h.sourceLease)
+func (st *runState[T]) runWorker(held *heldLease[T]) {
+	for held != nil {
+		st.source.Work(&held.Job, held.sourceLease)
 		st.mu.Lock()
-		st.policy.completeTask(time.Now(), &h.leaseTask)
-		h = st.dispatchLeasesLocked(true)
+		st.policy.completeTask(time.Now(), &held.leaseTask)
+		held = st.dispatchLeasesLocked(true)
 		st.mu.Unlock()
 		trySignal(st.claimDemandChanged)
 	}
 }
 
-// releaseUnstartedLeases also wakes this and other processes, so that they claim the released work.
+// releaseUnstartedLeases releases leases that no worker has started. It then wakes this runner and other
+// processes, so that one of them claims the work.
 func (st *runState[T]) releaseUnstartedLeases(tasks []*leaseTask[*heldLease[T]]) {
 	leases, holds := make([]T, len(tasks)), make(map[T]*heldLease[T], len(tasks))
 	for i, t := range tasks {
@@ -106,25 +108,25 @@ func (st *runState[T]) releaseUnstartedLeases(tasks []*leaseTask[*heldLease[T]])
 }
 
 // removeLease stops tracking a finished lease. If due is true, its work is claimed again.
-func (st *runState[T]) removeLease(h *heldLease[T], due bool) {
+func (st *runState[T]) removeLease(held *heldLease[T], due bool) {
 	st.mu.Lock()
 	now := time.Now()
-	st.policy.untrackTask(now, &h.leaseTask)
-	delete(st.heldLeases, h.sourceLease)
-	if st.heldLeasesByID[h.ID] == h {
-		delete(st.heldLeasesByID, h.ID)
+	st.policy.untrackTask(now, &held.leaseTask)
+	delete(st.heldLeases, held.sourceLease)
+	if st.heldLeasesByID[held.ID] == held {
+		delete(st.heldLeasesByID, held.ID)
 	}
-	if due = due || h.wakeRequestCount > 0; due {
-		st.wakeLocked(h.ID)
+	if due = due || held.wakeRequestCount > 0; due {
+		st.wakeLocked(held.ID)
 		st.unnotifiedWorkDueAt = earlierTime(st.unnotifiedWorkDueAt, now)
 	}
-	st.requestPollByLocked(now.Add(minPollInterval)) // the lease may have scheduled a retry or timer that is due soon
+	st.pollNoLaterThanLocked(now.Add(minPollInterval)) // the finished work may have scheduled a retry or timer that is due soon
 	st.mu.Unlock()
 	if due && st.callerCtx.Err() != nil { // this runner is stopping and will not claim the work
-		st.source.Notify() // st.mu must not be held: listeners call Wake with the notifier's lock held
+		st.source.Notify() // call without st.mu: the notifier calls Wake under its own lock, which could deadlock
 	}
-	h.expiryTimer.Stop()
-	h.cancel(nil)
+	held.expiryTimer.Stop()
+	held.cancel(nil)
 	trySignal(st.claimDemandChanged)
-	st.leasesAndWorkers.Done()
+	st.leaseAndWorkerWaitGroup.Done()
 }

@@ -6,9 +6,10 @@ import (
 	"sync"
 )
 
-// Allocator allocates ranges of sequence numbers and is safe for concurrent use. At most one counter
-// increment is in flight. Callers that arrive meanwhile never join it: the next increment serves them as a
-// batch. With a block size above 1, most callers get preallocated numbers without a round trip.
+// Allocator allocates ranges of sequence numbers by incrementing counters on the server. It sends one
+// increment at a time. Callers that arrive while an increment is in flight wait, and share the next
+// increment. With a block size above 1, most callers get preallocated numbers without a round trip. An
+// Allocator is safe for concurrent use.
 type Allocator struct {
 	incrementCounters func(ctx context.Context, count, above Counts) incrementResult
 	isOutcomeUnknown  func(error) bool // reports whether a failed increment may have been applied
@@ -16,49 +17,51 @@ type Allocator struct {
 
 	mu                       sync.Mutex
 	nextInBlock, lastInBlock Counts        // the unused range of each counter's preallocated block
-	queuedBatch              *callerBatch  // collects new callers; sent when the increment in flight returns
+	queuedBatch              *callerBatch  // callers that wait for the next increment, which is sent when the current one returns
 	idleCh                   chan struct{} // closed when the last increment returns; nil while idle
 }
 
 // callerBatch is a group of Allocate calls that share one counter increment.
 type callerBatch struct {
-	totalRequested  Counts
-	mustExceed      Counts // the allocated numbers must exceed these values
-	waitingCallers  int
-	done            chan struct{}
-	incrementCtx    context.Context // detached from the callers' contexts
-	cancelIncrement context.CancelFunc
-	firstAllocated  Counts
-	errsByCounter   [2]error
+	totalRequested       Counts
+	exclusiveLowerBounds Counts // the allocated numbers must exceed these values
+	waitingCallers       int
+	done                 chan struct{}
+	incrementCtx         context.Context // detached from the callers' contexts
+	cancelIncrement      context.CancelFunc
+	firstAllocated       Counts
+	errsByCounter        [2]error
 }
 
-// New returns an Allocator that preallocates block numbers per increment, to hand out without a round trip.
-// With a block of 1, every batch of callers reads or increments the counters on the server.
+// New returns an Allocator. Each increment takes at least block numbers, and later callers get the surplus
+// without a round trip. If block is 1, every batch of callers needs a round trip to the server.
 func New(source Source, block int) *Allocator {
-	return &Allocator{incrementCounters: newSpareReserver(source, block).allocate, isOutcomeUnknown: source.IsOutcomeUnknown, blockSize: int64(block)}
+	return &Allocator{incrementCounters: newSpareNumberReserver(source, block).allocate, isOutcomeUnknown: source.IsOutcomeUnknown, blockSize: int64(block)}
 }
 
-// allocationTicket is one Allocate call's position in a batch, or its numbers if they were preallocated.
+// allocationTicket tracks one Allocate call. It holds the preallocated numbers that the call received, and
+// the batch that will supply the rest.
 type allocationTicket struct {
 	requested, firstAllocated, offsetInBatch Counts
 	batch                                    *callerBatch // nil if preallocated numbers served the whole request
 	mustSendBatch                            bool         // no increment was in flight, so this caller sends the increment itself
 }
 
-// Allocate allocates count[i] consecutive numbers greater than above[i] from each counter i, and returns the
-// first number of each range.
+// Allocate allocates a range of consecutive numbers from each counter, and returns the first number of each
+// range. The range of counter i has count[i] numbers, all greater than above[i].
 func (a *Allocator) Allocate(ctx context.Context, count, above Counts) (Counts, error) {
 	return a.awaitNumbers(ctx, a.enqueueRequest(count, above))
 }
 
-// enqueueRequest takes preallocated numbers or joins a batch. The caller must then call awaitNumbers.
+// enqueueRequest serves a request from preallocated numbers if it can. Otherwise it adds the request to the
+// batch for the next increment. The caller must pass the result to awaitNumbers.
 func (a *Allocator) enqueueRequest(count, above Counts) allocationTicket {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	t := allocationTicket{requested: count}
 	want := Counts{}
 	for counter, n := range count {
-		if n > 0 && !a.takeFromBlock(counter, n, above[counter], &t) {
+		if n > 0 && !a.takePreallocatedNumbers(counter, n, above[counter], &t) {
 			want[counter] = n
 		}
 	}
@@ -78,66 +81,69 @@ func (a *Allocator) enqueueRequest(count, above Counts) allocationTicket {
 	for counter, n := range want {
 		b.totalRequested[counter] += n
 		if n > 0 {
-			b.mustExceed[counter] = max(b.mustExceed[counter], above[counter])
+			b.exclusiveLowerBounds[counter] = max(b.exclusiveLowerBounds[counter], above[counter])
 		}
 	}
 	b.waitingCallers++
 	return t
 }
 
-// takeFromBlock assigns n preallocated numbers of one counter to t. It returns false if too few are left.
-func (a *Allocator) takeFromBlock(counter int, n, above int64, t *allocationTicket) bool {
+// takePreallocatedNumbers gives the ticket n preallocated numbers of one counter, all greater than above. It
+// returns false if there are not enough such numbers.
+func (a *Allocator) takePreallocatedNumbers(counter int, n, above int64, ticket *allocationTicket) bool {
 	if a.nextInBlock[counter] <= above {
-		a.nextInBlock[counter], a.lastInBlock[counter] = 0, -1 // another process gave the execution higher numbers, so the block is stale
+		a.nextInBlock[counter], a.lastInBlock[counter] = 0, -1 // discard the block: the caller already has higher numbers from another process
 	}
 	if a.nextInBlock[counter] == 0 || a.lastInBlock[counter]-a.nextInBlock[counter]+1 < n {
 		return false
 	}
-	t.firstAllocated[counter] = a.nextInBlock[counter]
+	ticket.firstAllocated[counter] = a.nextInBlock[counter]
 	a.nextInBlock[counter] += n
 	return true
 }
 
-// awaitNumbers returns t's first number from each counter. If ctx ends first, t's numbers are never used.
-func (a *Allocator) awaitNumbers(ctx context.Context, t allocationTicket) (Counts, error) {
-	if t.batch == nil {
-		return t.firstAllocated, nil
+// awaitNumbers waits until the ticket's numbers are allocated, and returns the first number from each
+// counter. If ctx ends first, the numbers are never used.
+func (a *Allocator) awaitNumbers(ctx context.Context, ticket allocationTicket) (Counts, error) {
+	if ticket.batch == nil {
+		return ticket.firstAllocated, nil
 	}
-	if t.mustSendBatch {
-		a.sendFirstBatch(ctx, t.batch)
+	if ticket.mustSendBatch {
+		a.sendFirstBatch(ctx, ticket.batch)
 	}
 	select {
-	case <-t.batch.done:
+	case <-ticket.batch.done:
 	case <-ctx.Done():
-		a.leaveBatch(t.batch)
+		a.leaveBatch(ticket.batch)
 		return Counts{}, ctx.Err()
 	}
-	for counter, n := range t.requested {
-		if n == 0 || t.firstAllocated[counter] != 0 {
+	for counter, n := range ticket.requested {
+		if n == 0 || ticket.firstAllocated[counter] != 0 {
 			continue
 		}
-		if err := t.batch.errsByCounter[counter]; err != nil {
+		if err := ticket.batch.errsByCounter[counter]; err != nil {
 			return Counts{}, cmp.Or(ctx.Err(), err)
 		}
-		t.firstAllocated[counter] = t.batch.firstAllocated[counter] + t.offsetInBatch[counter]
+		ticket.firstAllocated[counter] = ticket.batch.firstAllocated[counter] + ticket.offsetInBatch[counter]
 	}
-	return t.firstAllocated, nil
+	return ticket.firstAllocated, nil
 }
 
 // leaveBatch removes a waiting caller from b, and cancels b's increment if no caller is left.
-func (a *Allocator) leaveBatch(b *callerBatch) {
+func (a *Allocator) leaveBatch(batch *callerBatch) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	b.waitingCallers--
-	if b.waitingCallers == 0 && b.cancelIncrement != nil {
-		b.cancelIncrement()
+	batch.waitingCallers--
+	if batch.waitingCallers == 0 && batch.cancelIncrement != nil {
+		batch.cancelIncrement()
 	}
 }
 
-// sendFirstBatch sends b on the caller's goroutine, then starts a goroutine for any batches queued meanwhile.
-func (a *Allocator) sendFirstBatch(ctx context.Context, b *callerBatch) {
+// sendFirstBatch sends the increment for batch on the caller's goroutine. If more callers have queued in the
+// meantime, it starts a goroutine to serve them.
+func (a *Allocator) sendFirstBatch(ctx context.Context, batch *callerBatch) {
 	detached := context.WithoutCancel(ctx) // later batches reuse this context, so it must not have this caller's deadline
-	defer func() {                         // deferred because the user's command monitor may panic
+	defer func() {                         // deferred, so that queued callers are served even if the user's CommandMonitor panics
 		if next := a.takeNextBatch(detached); next != nil {
 			go func() {
 				for ; next != nil; next = a.takeNextBatch(detached) {
@@ -146,9 +152,9 @@ func (a *Allocator) sendFirstBatch(ctx context.Context, b *callerBatch) {
 			}()
 		}
 	}()
-	b.incrementCtx, b.cancelIncrement = context.WithCancel(detached)
-	defer context.AfterFunc(ctx, b.cancelIncrement)()
-	a.sendBatch(b)
+	batch.incrementCtx, batch.cancelIncrement = context.WithCancel(detached)
+	defer context.AfterFunc(ctx, batch.cancelIncrement)()
+	a.sendBatch(batch)
 }
 
 // takeNextBatch returns the queued batch, which no caller can join afterwards. If no caller is waiting, it
@@ -167,44 +173,45 @@ func (a *Allocator) takeNextBatch(ctx context.Context) *callerBatch {
 	return b
 }
 
-func (a *Allocator) sendBatch(b *callerBatch) {
-	defer close(b.done)
-	defer b.cancelIncrement()
+func (a *Allocator) sendBatch(batch *callerBatch) {
+	defer close(batch.done)
+	defer batch.cancelIncrement()
 	var size Counts
-	for counter, n := range b.totalRequested {
+	for counter, n := range batch.totalRequested {
 		if n > 0 {
 			size[counter] = max(n, a.blockSize)
 		}
 	}
-	got := a.incrementCounters(b.incrementCtx, size, b.mustExceed)
+	got := a.incrementCounters(batch.incrementCtx, size, batch.exclusiveLowerBounds)
 	var again Counts
 	for counter, err := range got.errsByCounter {
-		if err != nil && a.isOutcomeUnknown(err) && b.incrementCtx.Err() == nil {
-			again[counter] = size[counter] // numbers allocated by the first try stay unused
+		if err != nil && a.isOutcomeUnknown(err) && batch.incrementCtx.Err() == nil {
+			again[counter] = size[counter] // retry; if the failed increment was applied, its numbers are skipped
 		}
 	}
 	if again != (Counts{}) {
-		second := a.incrementCounters(b.incrementCtx, again, b.mustExceed)
+		second := a.incrementCounters(batch.incrementCtx, again, batch.exclusiveLowerBounds)
 		for counter, n := range again {
 			if n > 0 {
 				got.lastAllocated[counter], got.errsByCounter[counter] = second.lastAllocated[counter], second.errsByCounter[counter]
 			}
 		}
 	}
-	a.distributeNumbers(b, size, got)
+	a.distributeNumbers(batch, size, got)
 }
 
-// distributeNumbers assigns the allocated numbers to b and keeps the remainder as the preallocated block.
-func (a *Allocator) distributeNumbers(b *callerBatch, size Counts, got incrementResult) {
+// distributeNumbers gives the batch its numbers after an increment. size is how many numbers the increment
+// took from each counter. The surplus is kept for later callers.
+func (a *Allocator) distributeNumbers(batch *callerBatch, size Counts, got incrementResult) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for counter, n := range size {
-		if b.errsByCounter[counter] = got.errsByCounter[counter]; n == 0 || got.errsByCounter[counter] != nil {
+		if batch.errsByCounter[counter] = got.errsByCounter[counter]; n == 0 || got.errsByCounter[counter] != nil {
 			continue
 		}
-		b.firstAllocated[counter] = got.lastAllocated[counter] - n + 1
-		if a.blockSize > 1 && n > b.totalRequested[counter] {
-			a.nextInBlock[counter], a.lastInBlock[counter] = b.firstAllocated[counter]+b.totalRequested[counter], got.lastAllocated[counter]
+		batch.firstAllocated[counter] = got.lastAllocated[counter] - n + 1
+		if a.blockSize > 1 && n > batch.totalRequested[counter] {
+			a.nextInBlock[counter], a.lastInBlock[counter] = batch.firstAllocated[counter]+batch.totalRequested[counter], got.lastAllocated[counter]
 		}
 	}
 }

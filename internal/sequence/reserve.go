@@ -7,24 +7,30 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// spareReserver replaces most counter increments, which wait for the journal, with reads. It allocates spare
-// numbers beyond those requested. If a later read finds the counter unchanged, no other process has allocated
-// since, so the spares are still the highest numbers and may be used. Only a standalone is trusted with that
-// read, because a deposed primary could return a stale counter. The Allocator serializes the calls.
-type spareReserver struct {
+// spareNumberReserver makes allocation cheaper by replacing most counter increments with reads. An increment
+// waits for the journal, and a read does not.
+//
+// An increment takes more numbers than were requested. The extra numbers are called spares. The next request
+// only reads the counter. If the counter is unchanged, no other process holds higher numbers, so the request
+// may use the spares.
+//
+// Spares are used only on a standalone server. In a replica set, a former primary could return a stale
+// counter. The Allocator never calls a spareNumberReserver concurrently.
+type spareNumberReserver struct {
 	source           Source
-	sparesToReserve  int64 // spare numbers per reservation; 0 disables reserving
-	sparesByCounter  [2]spareRange
-	highestAllocated Counts // the highest numbers allocated so far, to detect a lost counter
+	sparesToReserve  int64 // how many numbers an increment takes in advance for later requests; 0 disables this
+	sparesByCounter  [2]spareNumberRange
+	highestAllocated Counts // keeps numbers increasing even if a counter's document is lost
 
-	// An increment by another process wastes the spares, so they are reserved only after requiredStreak
-	// increments in a row saw no other process. Each waste doubles requiredStreak, or halves it if spares had
-	// served more requests than the doubled value. No fixed threshold suits both rare and heavy contention.
+	// Numbers reserved in advance are wasted if another process increments the counter. Reserving therefore
+	// starts only after requiredStreak consecutive increments without such contention. uncontendedStreak
+	// counts those increments. No fixed threshold suits both rare and heavy contention, so recordWastedSpares
+	// adapts requiredStreak.
 	uncontendedStreak, requiredStreak, requestsServedFromSpares int
 }
 
-// spareRange is the range of spare numbers reserved from one counter.
-type spareRange struct {
+// spareNumberRange holds the numbers that were taken from one counter in advance, for later requests.
+type spareNumberRange struct {
 	nextUnused         int64
 	lastWrittenCounter Counter // the counter after our last increment; zero if unknown
 }
@@ -34,8 +40,8 @@ const (
 	maxRequiredUncontendedStreak = 1024
 )
 
-func newSpareReserver(source Source, blockSize int) *spareReserver {
-	r := &spareReserver{source: source, requiredStreak: 1}
+func newSpareNumberReserver(source Source, blockSize int) *spareNumberReserver {
+	r := &spareNumberReserver{source: source, requiredStreak: 1}
 	if blockSize == 1 { // with a larger block, the Allocator itself preallocates numbers
 		r.sparesToReserve = spareNumbersPerReservation
 	}
@@ -44,11 +50,11 @@ func newSpareReserver(source Source, blockSize int) *spareReserver {
 
 // allocate takes count[i] numbers from each counter i and returns the last number of each range. The numbers
 // exceed above[i] and every number allocated before, even if the counter's document was lost.
-func (r *spareReserver) allocate(ctx context.Context, count, above Counts) (got incrementResult) {
-	if r.hasEnoughSpares(count, above) {
+func (r *spareNumberReserver) allocate(ctx context.Context, count, above Counts) (got incrementResult) {
+	if r.hasEnoughSpareNumbers(count, above) {
 		unchanged, err := r.areCountersUnchanged(ctx, count)
 		if unchanged {
-			return r.takeSpares(count)
+			return r.takeSpareNumbers(count)
 		}
 		if err == nil {
 			r.recordWastedSpares()
@@ -59,7 +65,7 @@ func (r *spareReserver) allocate(ctx context.Context, count, above Counts) (got 
 		if r.source.Standalone(ctx) {
 			spares = r.sparesToReserve
 		} else {
-			r.uncontendedStreak, r.requiredStreak = 0, maxRequiredUncontendedStreak // postpone the next topology check
+			r.uncontendedStreak, r.requiredStreak = 0, maxRequiredUncontendedStreak // not a standalone: do not ask the server again for a long time
 		}
 	}
 	before := r.sparesByCounter
@@ -81,7 +87,7 @@ func (r *spareReserver) allocate(ctx context.Context, count, above Counts) (got 
 	return got
 }
 
-func (r *spareReserver) takeSpares(count Counts) (got incrementResult) {
+func (r *spareNumberReserver) takeSpareNumbers(count Counts) (got incrementResult) {
 	r.requestsServedFromSpares++
 	for counter, n := range count {
 		r.sparesByCounter[counter].nextUnused += n
@@ -90,8 +96,11 @@ func (r *spareReserver) takeSpares(count Counts) (got incrementResult) {
 	return got
 }
 
-// recordWastedSpares adjusts requiredStreak after another process has invalidated the spare numbers.
-func (r *spareReserver) recordWastedSpares() {
+// recordWastedSpares is called when another process has incremented a counter, which makes the reserved
+// numbers unusable. It normally doubles requiredStreak, so that numbers are reserved less often. If reserved
+// numbers served more requests than the doubled value, reserving paid off, and requiredStreak is halved
+// instead.
+func (r *spareNumberReserver) recordWastedSpares() {
 	if r.requiredStreak *= 2; r.requestsServedFromSpares > r.requiredStreak {
 		r.requiredStreak /= 4
 	}
@@ -99,7 +108,7 @@ func (r *spareReserver) recordWastedSpares() {
 	r.uncontendedStreak, r.requestsServedFromSpares = 0, 0
 }
 
-func (r *spareReserver) hasEnoughSpares(count, above Counts) bool {
+func (r *spareNumberReserver) hasEnoughSpareNumbers(count, above Counts) bool {
 	for counter, n := range count {
 		if b := r.sparesByCounter[counter]; n > 0 && (b.nextUnused+n-1 > b.lastWrittenCounter.Last || b.nextUnused <= above[counter]) {
 			return false
@@ -108,16 +117,16 @@ func (r *spareReserver) hasEnoughSpares(count, above Counts) bool {
 	return true
 }
 
-// incrementCounter allocates count+spares numbers from one counter, and keeps the spares for later requests.
-// It returns the last of the count numbers.
-func (r *spareReserver) incrementCounter(ctx context.Context, counter int, count, spares, above int64) (last int64, err error) {
-	b := spareRange{}
+// incrementCounter adds count+spares to one counter. The first count numbers are for the caller, and the
+// highest of them is returned. The remaining numbers are kept for later requests. All are greater than above.
+func (r *spareNumberReserver) incrementCounter(ctx context.Context, counter int, count, spares, above int64) (last int64, err error) {
+	b := spareNumberRange{}
 	if spares > 0 {
 		b.lastWrittenCounter.ReservationID = bson.NewObjectID()
 	}
 	b.lastWrittenCounter.Last, err = r.source.Increment(ctx, counter, count+spares, max(above, r.highestAllocated[counter]), b.lastWrittenCounter.ReservationID)
 	if err != nil {
-		r.sparesByCounter[counter] = spareRange{}
+		r.sparesByCounter[counter] = spareNumberRange{}
 		return 0, err
 	}
 	r.highestAllocated[counter] = b.lastWrittenCounter.Last
@@ -127,7 +136,7 @@ func (r *spareReserver) incrementCounter(ctx context.Context, counter int, count
 }
 
 // areCountersUnchanged reports whether the requested counters are still as our last increment left them.
-func (r *spareReserver) areCountersUnchanged(ctx context.Context, count Counts) (bool, error) {
+func (r *spareNumberReserver) areCountersUnchanged(ctx context.Context, count Counts) (bool, error) {
 	counters, err := r.source.Read(ctx, count)
 	if err != nil || counters == nil {
 		return false, err

@@ -13,10 +13,11 @@ type Counts [2]int64
 
 // Source stores the sequence counters on the server.
 type Source interface {
-	// Increment adds n to a counter and returns the new value. The n allocated numbers are all greater than
-	// above. A non-zero reservation is stored as the counter's ReservationID.
+	// Increment allocates n numbers from a counter, and returns the highest. All n numbers are greater than
+	// above. If reservation is not zero, it is stored as the counter's ReservationID.
 	Increment(ctx context.Context, counter int, n, above int64, reservation bson.ObjectID) (last int64, err error)
-	// Read returns each counter i for which wanted[i] is positive, or nil if the server's reads may be stale.
+	// Read returns the stored state of the counters. It skips counter i unless wanted[i] is positive. Read
+	// returns nil if the server's reads may be stale.
 	Read(ctx context.Context, wanted Counts) (*[2]Counter, error)
 	// IsOutcomeUnknown reports whether an increment that failed with err may have been applied.
 	IsOutcomeUnknown(err error) bool
@@ -24,7 +25,8 @@ type Source interface {
 	Standalone(ctx context.Context) bool
 }
 
-// Counter is the stored state of a counter. ReservationID identifies the last increment that took spares.
+// Counter is the stored state of a counter. ReservationID identifies the latest increment that reserved extra
+// numbers for future use.
 type Counter struct {
 	Last          int64
 	ReservationID bson.ObjectID

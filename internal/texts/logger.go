@@ -20,8 +20,8 @@ func TruncatingLogger(l *slog.Logger) *slog.Logger {
 // StackKey is the key of the stack trace attribute, which is not truncated: the runtime limits its size.
 const StackKey = "stack"
 
-// truncatingHandler truncates a record's own attributes. Attributes added by Logger.With come only from the
-// user, and are left unchanged.
+// truncatingHandler truncates the attributes passed with each log call. It leaves attributes added by
+// Logger.With unchanged, because only the user adds those.
 type truncatingHandler struct{ slog.Handler }
 
 func (b truncatingHandler) Handle(ctx context.Context, record slog.Record) error {
@@ -60,7 +60,7 @@ const maxLogRecordsPerMinute = 10
 type rateLimitHandler struct {
 	slog.Handler
 	mu               sync.Mutex
-	windowsByMessage map[string]*rateWindow // keyed by log message
+	windowsByMessage map[string]*rateWindow
 }
 
 // rateWindow counts the records of one log message during one minute.

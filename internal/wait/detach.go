@@ -4,15 +4,16 @@ import "context"
 
 type detachLimitKey struct{}
 
-// WithLimit returns a copy of ctx that carries limit. A context that Detach derives from the copy outlasts
-// its parent only until limit is done.
+// WithLimit returns a copy of ctx that bounds how long detached work may continue. If the copy is passed to
+// Detach, the detached context is cancelled once both ctx and limit are done.
 func WithLimit(ctx, limit context.Context) context.Context {
 	return context.WithValue(ctx, detachLimitKey{}, limit)
 }
 
-// Detach returns a context for work that must outlast ctx, such as resolving the outcome of a write. The
-// result is cancelled only when both ctx and the limit set by WithLimit are done. A stopping relay sets a
-// limit so that an unavailable server cannot delay its shutdown.
+// Detach returns a context for work that must continue after ctx is done, such as checking whether a write
+// was applied. By default the result has no time limit. If WithLimit has set a limit on ctx, the result is
+// cancelled once both ctx and the limit are done. A relay sets a limit so that an unavailable server cannot
+// delay its shutdown.
 func Detach(ctx context.Context) (context.Context, context.CancelFunc) {
 	limit, limited := ctx.Value(detachLimitKey{}).(context.Context)
 	if !limited {

@@ -4,7 +4,8 @@ package hook
 
 import "reflect"
 
-// Provider returns the admin queries of a Store, or of the store that a Runner (a relay or a bus) uses.
+// Provider holds the functions that return a store's admin queries. They take either the Store itself or a
+// Runner (a relay or a bus) that uses the store.
 type Provider[Store, Runner, Queries any] struct {
 	OfStore  func(*Store) Queries
 	OfRunner func(*Runner) (*Store, Queries)
