@@ -8,7 +8,8 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// adminStore is the store behind a relay or a bus: an *admin.Executions or an *admin.Deliveries.
+// adminStore gives access to the data of a mongostore.Relay or an outbox.Bus. Its dynamic type is
+// *admin.Executions for a relay, and *admin.Deliveries for a bus.
 type adminStore = admin.Queries
 
 func adminStoreOf(relay Relay) adminStore {

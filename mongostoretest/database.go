@@ -38,7 +38,7 @@ func Database(tb testing.TB) (*mongo.Client, string) {
 		tb.Fatalf("mongostoretest: %v", err)
 	}
 	name := mongod.DatabaseName(tb.Name())
-	retainDatabaseState(tb, name)
+	retainSharedTestState(tb, name)
 	tb.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		defer cancel()

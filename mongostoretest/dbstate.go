@@ -5,36 +5,36 @@ import (
 	"testing"
 )
 
-// databaseState is the in-memory state that [Twice] and [RequireEmitted] share for one test database.
-type databaseState struct {
-	handlerMu       sync.Mutex // held while a handler runs twice, so that no other handler writes
+// sharedTestState is the in-memory state that [Twice] and [RequireEmitted] share for one test database.
+type sharedTestState struct {
+	handlerMu       sync.Mutex // held during both calls of a handler, so that no other handler writes to the database meanwhile
 	deliveredEvents sync.Map   // every mongostore.OutboxEntry passed to a handler, by entry ID
 	refCount        int
 }
 
 var (
 	statesByDatabaseMu sync.Mutex
-	statesByDatabase   = map[string]*databaseState{}
+	statesByDatabase   = map[string]*sharedTestState{}
 )
 
-// databaseStateOf returns the state for the named database, or an empty state if no running test uses it.
-func databaseStateOf(database string) *databaseState {
+// sharedTestStateOf returns the state for the named database, or an empty state if no running test uses it.
+func sharedTestStateOf(database string) *sharedTestState {
 	statesByDatabaseMu.Lock()
 	defer statesByDatabaseMu.Unlock()
 	if w := statesByDatabase[database]; w != nil {
 		return w
 	}
-	return new(databaseState)
+	return new(sharedTestState)
 }
 
-// retainDatabaseState returns the state for the named database, and keeps it until every test that called
-// this function has ended. A parent test may thus assert on events that a subtest delivered.
-func retainDatabaseState(tb testing.TB, database string) *databaseState {
+// retainSharedTestState returns the state for the named database. The state is kept until all tests that
+// retained it have ended, so a parent test can assert on events that a subtest delivered.
+func retainSharedTestState(tb testing.TB, database string) *sharedTestState {
 	statesByDatabaseMu.Lock()
 	defer statesByDatabaseMu.Unlock()
 	w := statesByDatabase[database]
 	if w == nil {
-		w = new(databaseState)
+		w = new(sharedTestState)
 		statesByDatabase[database] = w
 	}
 	w.refCount++

@@ -20,16 +20,17 @@ type databaseDump map[documentKey]fieldValues
 
 type documentKey struct{ collection, id string }
 
-// dumpDatabase reads all collections, except those that relays and buses write in the background.
-func dumpDatabase(ctx context.Context, r adminStore) (databaseDump, error) {
-	db := r.Database()
+// dumpDatabase reads every document in the store's database. It skips the internal collections that the
+// library updates in the background.
+func dumpDatabase(ctx context.Context, store adminStore) (databaseDump, error) {
+	db := store.Database()
 	names, err := db.ListCollectionNames(ctx, bson.D{{Key: "type", Value: "collection"}})
 	if err != nil {
 		return nil, err
 	}
 	dump := databaseDump{}
 	for _, name := range names {
-		flatten := flattenerFor(name, names)
+		flatten := documentFlattenerFor(name, names)
 		if flatten == nil {
 			continue
 		}
@@ -49,10 +50,13 @@ func dumpDatabase(ctx context.Context, r adminStore) (databaseDump, error) {
 	return dump, nil
 }
 
-// flattenerFor returns the function that converts a collection's documents to field paths and values, or nil
-// if relays and buses write the collection in the background. An application may have its own "counters"
-// collection, so a name counts as a store's only if the store's other collections also exist.
-func flattenerFor(collection string, allCollections []string) func(map[string]any) fieldValues {
+// documentFlattenerFor returns the function that converts the collection's documents to field paths and
+// values. It returns nil for the collections to skip: MongoDB's system collections, and the internal
+// collections that the library updates in the background.
+//
+// A name alone does not identify an internal collection, because an application may use the same name. For
+// example, "counters" is skipped only if allCollections also contains "executions".
+func documentFlattenerFor(collection string, allCollections []string) func(map[string]any) fieldValues {
 	hasSiblings := func(name string, siblings ...string) bool {
 		prefix, ok := strings.CutSuffix(collection, name)
 		return ok && !slices.ContainsFunc(siblings, func(other string) bool { return !slices.Contains(allCollections, prefix+other) })
@@ -75,9 +79,10 @@ func flattenDocument(doc map[string]any) fieldValues {
 }
 
 // flattenExecution returns the snapshot fields and the pending events, spawns and timers of an execution. It
-// omits the fields that a relay changes, and the version: a commit that changes nothing else is harmless.
+// omits the fields that a relay changes. It also omits the version, because a repeated commit that changes
+// only the version is harmless.
 func flattenExecution(doc map[string]any) fieldValues {
-	if doc["data"] == nil && doc["trace"] == nil { // an application collection that is also named executions
+	if doc["data"] == nil && doc["trace"] == nil { // not an execution: the application has its own collection named "executions"
 		return flattenDocument(doc)
 	}
 	f := fieldValues{}
@@ -94,27 +99,29 @@ func flattenExecution(doc map[string]any) fieldValues {
 			if event, ok := values["event"].(string); ok {
 				values["event"] = parseJSON([]byte(event))
 			}
-			f[pendingEntryPrefix+name+" "+formatValue(values["seq"])] = formatValue(entry)
+			f[pendingEntryPathPrefix+name+" "+formatValue(values["seq"])] = formatValue(entry)
 		}
 	}
 	timers, _ := doc["timers"].(map[string]any)
 	for path, at := range timers {
-		f[pendingEntryPrefix+"timer "+path] = formatValue(at)
+		f[pendingEntryPathPrefix+"timer "+path] = formatValue(at)
 		if number, ok := at.(json.Number); ok {
 			seconds, _ := number.Float64()
-			f[pendingEntryPrefix+"timer "+path] = formatTime(document.Time(seconds))
+			f[pendingEntryPathPrefix+"timer "+path] = formatTime(document.Time(seconds))
 		}
 	}
 	return f
 }
 
-// pendingEntryPrefix starts the field paths of pending events, spawns and timers. Their removal does not
-// count as a difference, because the relay removes them after delivery.
-const pendingEntryPrefix = "new "
+// pendingEntryPathPrefix marks the paths in a dump that hold pending events, spawns and timers. When two
+// dumps are compared, the removal of such a path is ignored, because the relay removes entries after
+// delivery.
+const pendingEntryPathPrefix = "new "
 
 const maxReportedDifferences = 12
 
-// differences returns one line per change from d to after, ignoring the fields in except.
+// differences returns one line per change between two dumps: the earlier dump d and the later dump after. It
+// ignores the fields that except lists.
 func (d databaseDump) differences(after databaseDump, except []string) (lines []string) {
 	all := maps.Clone(d)
 	maps.Copy(all, after)
@@ -128,7 +135,7 @@ func (d databaseDump) differences(after databaseDump, except []string) (lines []
 		}
 		for _, field := range old.differingPaths(current) {
 			name, gone := key.collection+"."+field, current[field] == ""
-			if !(gone && strings.HasPrefix(field, pendingEntryPrefix)) && !isIgnoredField(name, except) {
+			if !(gone && strings.HasPrefix(field, pendingEntryPathPrefix)) && !isIgnoredField(name, except) {
 				lines = append(lines, fmt.Sprintf("%s of %s: %s -> %s", name, key.id, old.valueOrAbsent(field), current.valueOrAbsent(field)))
 			}
 		}

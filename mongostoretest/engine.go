@@ -14,8 +14,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// Engine adapts one workflow of the engine under test for [TestEngine]. If Start or Signal returns an error,
-// the event is redelivered.
+// Engine tells [TestEngine] how to drive one workflow of the workflow engine under test. If Start or Signal
+// returns an error, TestEngine calls it again, as a redelivery would.
 type Engine struct {
 	// Start starts the workflow.
 	Start func(ctx context.Context) error
@@ -27,9 +27,11 @@ type Engine struct {
 	// be the same with and without faults. Leave out timestamps. [State] implements Read for a workflow that
 	// is a single execution.
 	Read func(ctx context.Context) (any, error)
-	// Timer is the timer handler, and Store is the store that holds the timers. When an event cancels a
-	// timer, Timer is still called with it, as if a worker had claimed it just before, and must not change
-	// the workflow. Both are optional, but Timer requires Store.
+	// Timer is the timer handler, and Store is the store that holds the timers. Both are optional, but Timer
+	// requires Store.
+	//
+	// TestEngine calls Timer with each timer that an event has cancelled. This simulates a worker that
+	// claimed the timer just before the cancellation. Such a call must not change the workflow.
 	Timer func(ctx context.Context, t mongostore.Timer) error
 	Store *mongostore.Store
 }
@@ -72,8 +74,8 @@ func TestEngine(t *testing.T, engine func(t testing.TB, client *mongo.Client, da
 // within this time.
 const redeliveryTimeout = 15 * time.Second
 
-// faultScenario runs a workflow with one kind of fault. Its methods identify events by index: 0 is
-// Engine.Start, and i is the i-th of Engine.Signals.
+// faultScenario runs a workflow with one kind of fault. Its methods identify an event by a number: 0 is the
+// call of Engine.Start, 1 is the first of Engine.Signals, and so on.
 type faultScenario struct {
 	t               *testing.T
 	newEngine       func(t testing.TB, client *mongo.Client, database string) Engine

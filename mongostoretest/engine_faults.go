@@ -5,7 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// deliverEachEventTwice delivers each event twice in a row, and then once more after the last event.
+// deliverEachEventTwice delivers each event twice in a row. After the last event, it delivers every event a
+// third time.
 func (s *faultScenario) deliverEachEventTwice() {
 	s.useNewDatabase()
 	w := s.newWorker()
@@ -20,15 +21,16 @@ func (s *faultScenario) deliverEachEventTwice() {
 	}
 }
 
-// maxFaultedWrites is the number of writes per event at which a fault is injected, one per run. Without a
-// limit, an engine that keeps writing would never finish the test.
-const maxFaultedWrites = 10
+// maxFaultedWritesPerEvent limits the runs of a fault scenario. Run 1 injects the fault at the first write of
+// each event, run 2 at the second write, and so on. Without a limit, an engine that keeps writing would never
+// finish the test.
+const maxFaultedWritesPerEvent = 10
 
-// killWorkerAfterEachWrite kills a worker after the n-th write of each event, for every n, and redelivers the
-// event to a new worker.
+// killWorkerAfterEachWrite runs the workflow repeatedly. In run n, the worker that handles an event is killed
+// after its n-th write. The event is then redelivered to a new worker.
 func (s *faultScenario) killWorkerAfterEachWrite() {
-	s.t.Cleanup(s.killedWorkers.Wait) // runs after the workers' clients are disconnected
-	for n, more := 1, true; more && n <= maxFaultedWrites; n++ {
+	s.t.Cleanup(s.killedWorkers.Wait) // cleanups run in reverse order, so this wait starts after the workers' clients are disconnected
+	for n, more := 1, true; more && n <= maxFaultedWritesPerEvent; n++ {
 		s.useNewDatabase()
 		more = false
 		for event := range s.faultFreeStates {
@@ -41,8 +43,9 @@ func (s *faultScenario) killWorkerAfterEachWrite() {
 	}
 }
 
-// killAfterWrite delivers an event to a new worker, and simulates a crash after its n-th write by closing its
-// connections and cancelling its context. It returns false if the worker made fewer than n writes.
+// killAfterWrite delivers an event to a new worker, and kills the worker after its n-th write. Killing closes
+// the worker's connections and cancels its context. killAfterWrite reports whether the worker was killed,
+// which is false if the worker made fewer than n writes.
 func (s *faultScenario) killAfterWrite(n, event int) bool {
 	w := s.newWorker()
 	ctx, cancel := context.WithCancel(s.t.Context())
@@ -62,7 +65,7 @@ func (s *faultScenario) killAfterWrite(n, event int) bool {
 	})
 	select {
 	case <-returned:
-	case <-died: // do not wait for the engine, which may keep trying to learn whether the write was applied
+	case <-died: // do not wait for the killed worker to return: it may keep retrying to learn the outcome of its write
 	}
 	w.faultProxy.disconnectAll() // block any later write by this worker
 	select {
@@ -73,10 +76,10 @@ func (s *faultScenario) killAfterWrite(n, event int) bool {
 	}
 }
 
-// dropReplyToEachWrite drops the reply to the n-th write of each event, for every n. The event is redelivered
-// if the engine returns an error.
+// dropReplyToEachWrite runs the workflow repeatedly. In run n, the server's reply to the n-th write of each
+// event is dropped. If the engine returns an error, the event is redelivered.
 func (s *faultScenario) dropReplyToEachWrite() {
-	for n, more := 1, true; more && n <= maxFaultedWrites; n++ {
+	for n, more := 1, true; more && n <= maxFaultedWritesPerEvent; n++ {
 		s.useNewDatabase()
 		w := s.newWorker()
 		var lost atomic.Bool

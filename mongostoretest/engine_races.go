@@ -35,18 +35,20 @@ func (s *faultScenario) raceAdjacentSignals() {
 	}
 }
 
-// replayEventsBefore delivers the events before event on a new database, and returns two workers for it.
-func (s *faultScenario) replayEventsBefore(event int) (one, two engineWorker) {
+// replayEventsBefore switches to a new database and delivers all events that precede the given event. It
+// returns two workers that use the new database.
+func (s *faultScenario) replayEventsBefore(event int) (workerA, workerB engineWorker) {
 	s.useNewDatabase()
-	one, two = s.newWorker(), s.newWorker()
+	workerA, workerB = s.newWorker(), s.newWorker()
 	for before := range event {
-		s.mustDeliver(one, before)
+		s.mustDeliver(workerA, before)
 	}
-	return one, two
+	return workerA, workerB
 }
 
-// stateWithEventsSwapped returns the workflow's state when event+1 is delivered before event, or the
-// fault-free state if the engine rejects that order.
+// stateWithEventsSwapped delivers two consecutive events in reverse order (event+1, then event) and returns
+// the workflow's state. If the engine rejects the reverse order, the result is the state after the normal
+// order.
 func (s *faultScenario) stateWithEventsSwapped(event int) any {
 	w, _ := s.replayEventsBefore(event)
 	if w.deliverWithRetry(s.t.Context(), event+1) != nil {
@@ -56,29 +58,30 @@ func (s *faultScenario) stateWithEventsSwapped(event int) any {
 	return s.readState(w)
 }
 
-// deliverConcurrently delivers one event to each worker, and delays their writes until both have read.
-func (s *faultScenario) deliverConcurrently(one engineWorker, first int, two engineWorker, second int) {
+// deliverConcurrently delivers eventA to workerA and eventB to workerB at the same time. Each worker's first
+// write is held until the other worker is also about to write, so both act on the same old state.
+func (s *faultScenario) deliverConcurrently(workerA engineWorker, eventA int, workerB engineWorker, eventB int) {
 	s.t.Helper()
-	barrier := &writeBarrier{released: make(chan struct{}), workersRemaining: 2}
+	barrier := &writeBarrier{released: make(chan struct{}), awaitedWorkerCount: 2}
 	var wg sync.WaitGroup
 	errs := make([]error, 2)
-	for i, w := range []engineWorker{one, two} {
+	for i, w := range []engineWorker{workerA, workerB} {
 		w.faultProxy.proxy.OnRequest(barrier.newWorkerHook())
-		wg.Go(func() { errs[i] = w.deliverWithRetry(s.t.Context(), []int{first, second}[i]) })
+		wg.Go(func() { errs[i] = w.deliverWithRetry(s.t.Context(), []int{eventA, eventB}[i]) })
 	}
 	wg.Wait()
-	one.faultProxy.proxy.OnRequest(nil)
-	two.faultProxy.proxy.OnRequest(nil)
+	workerA.faultProxy.proxy.OnRequest(nil)
+	workerB.faultProxy.proxy.OnRequest(nil)
 	if err := errors.Join(errs...); err != nil {
-		s.t.Fatalf("cannot deliver %s and %s concurrently: still failing after %v of retries: %v", one.eventName(first), two.eventName(second), redeliveryTimeout, err)
+		s.t.Fatalf("cannot deliver %s and %s concurrently: still failing after %v of retries: %v", workerA.eventName(eventA), workerB.eventName(eventB), redeliveryTimeout, err)
 	}
 }
 
-// writeBarrier blocks the first write of each worker until all workers have sent one.
+// writeBarrier holds back the first write of each worker until every worker has sent its first write.
 type writeBarrier struct {
-	mu               sync.Mutex
-	workersRemaining int
-	released         chan struct{} // closed when all workers have arrived
+	mu                 sync.Mutex
+	awaitedWorkerCount int
+	released           chan struct{} // closed when all workers have arrived
 }
 
 // writeBarrierTimeout limits the wait for a worker that never writes.
@@ -91,7 +94,7 @@ func (b *writeBarrier) newWorkerHook() proxy.Hook {
 		if !isWrite(message.Command) || arrived.Swap(true) {
 			return proxy.Pass
 		}
-		b.arrive()
+		b.recordWorkerArrival()
 		select {
 		case <-b.released:
 		case <-time.After(writeBarrierTimeout):
@@ -100,11 +103,11 @@ func (b *writeBarrier) newWorkerHook() proxy.Hook {
 	}
 }
 
-func (b *writeBarrier) arrive() {
+func (b *writeBarrier) recordWorkerArrival() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.workersRemaining--
-	if b.workersRemaining == 0 {
+	b.awaitedWorkerCount--
+	if b.awaitedWorkerCount == 0 {
 		close(b.released)
 	}
 }

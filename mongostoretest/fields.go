@@ -11,12 +11,13 @@ import (
 // fieldValues maps field paths, such as items[2].cents, to formatted values.
 type fieldValues map[string]string
 
-// addFlattened stores each leaf value of v under its field path, prefixed with path.
+// addFlattened adds every scalar value nested in v to f, keyed by its field path. path is the field path of v
+// itself, or "" for a whole document.
 func (f fieldValues) addFlattened(path string, v any) {
 	switch v := v.(type) {
 	case map[string]any:
 		for key, value := range v {
-			if strings.HasPrefix(key, "$") { // an Extended JSON value, such as $date, is a leaf
+			if strings.HasPrefix(key, "$") { // an Extended JSON object such as {"$date": ...} represents a single value
 				f[path] = formatValue(v)
 				return
 			}

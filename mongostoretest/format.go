@@ -15,8 +15,8 @@ import (
 
 // This file formats stored data for failure messages.
 
-// formatValue formats v as JSON, but omits the quotes of strings, ObjectIDs and dates unless the result would
-// be ambiguous.
+// formatValue formats v as JSON, except that strings, ObjectIDs and dates appear without quotes. A string
+// keeps its quotes if it would be ambiguous without them.
 func formatValue(v any) string {
 	if typed, ok := v.(map[string]any); ok && len(typed) == 1 {
 		v = cmp.Or(typed["$oid"], typed["$date"], v)
@@ -41,7 +41,8 @@ func jsonOrErrorText(v any) string {
 	return string(text)
 }
 
-// parseJSON decodes JSON and keeps numbers as written. It returns invalid JSON as a quoted string.
+// parseJSON decodes text, keeping numbers as json.Number. If text is not valid JSON, parseJSON returns the
+// text as a quoted string.
 func parseJSON(text []byte) (v any) {
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.UseNumber()
@@ -103,27 +104,27 @@ func formatTarget(id string) string {
 }
 
 // formatExecution returns an execution's status, snapshot, pending entries, lease and dead letters.
-func formatExecution(in *mongostore.Inspection) string {
+func formatExecution(inspection *mongostore.Inspection) string {
 	var b strings.Builder
-	s := in.Summary
+	s := inspection.Summary
 	fmt.Fprintf(&b, "%s has status %s, version %d", s.ID, formatStatus(s.Status), s.Version)
 	if s.ActivePath != "" {
 		fmt.Fprintf(&b, ", at %s", s.ActivePath)
 	}
 	var snapshot bytes.Buffer
-	if json.Indent(&snapshot, in.Data, "  ", "  ") == nil {
+	if json.Indent(&snapshot, inspection.Data, "  ", "  ") == nil {
 		fmt.Fprintf(&b, "\n  %s", &snapshot)
 	}
-	for _, e := range pendingEntries(in) {
+	for _, e := range pendingEntries(inspection) {
 		fmt.Fprintf(&b, "\n  pending %s", formatEntry(e))
 	}
-	if s := in.Stuck; s != nil {
+	if s := inspection.Stuck; s != nil {
 		fmt.Fprintf(&b, "\n  %s", formatStuck(s))
 	}
-	if !in.LeasedUntil.IsZero() {
-		fmt.Fprintf(&b, "\n  leased to a worker until %s", formatTime(in.LeasedUntil))
+	if !inspection.LeasedUntil.IsZero() {
+		fmt.Fprintf(&b, "\n  leased to a worker until %s", formatTime(inspection.LeasedUntil))
 	}
-	for _, dead := range in.Dead {
+	for _, dead := range inspection.Dead {
 		fmt.Fprintf(&b, "\n  dead-lettered %s", formatDeadLetter(dead))
 	}
 	return b.String()
@@ -145,14 +146,14 @@ func formatDeadLetter(dead mongostore.DeadLetter) string {
 }
 
 // pendingEntries returns an execution's undelivered spawns, events and timers, in delivery order.
-func pendingEntries(in *mongostore.Inspection) (all []mongostore.Entry) {
-	for _, e := range in.Spawns {
+func pendingEntries(inspection *mongostore.Inspection) (all []mongostore.Entry) {
+	for _, e := range inspection.Spawns {
 		all = append(all, e)
 	}
-	for _, e := range in.Outbox {
+	for _, e := range inspection.Outbox {
 		all = append(all, e)
 	}
-	for _, e := range in.Timers {
+	for _, e := range inspection.Timers {
 		all = append(all, e)
 	}
 	return all

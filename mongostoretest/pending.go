@@ -35,12 +35,12 @@ func describePendingWork(tb testing.TB, relays []Relay) (lines []string) {
 	return lines
 }
 
-func formatPendingWork(ctx context.Context, r adminStore, o admin.Pending) string {
-	due := "due at " + formatTime(o.Next)
-	switch store := r.(type) {
+func formatPendingWork(ctx context.Context, store adminStore, pending admin.Pending) string {
+	due := "due at " + formatTime(pending.Next)
+	switch store := store.(type) {
 	case *admin.Executions:
-		if in, err := store.Inspect(ctx, o.ID); err == nil {
-			return formatExecution(in)
+		if inspection, err := store.Inspect(ctx, pending.ID); err == nil {
+			return formatExecution(inspection)
 		}
 	case *admin.Deliveries:
 		for _, status := range []string{"pending", "processing"} {
@@ -49,13 +49,13 @@ func formatPendingWork(ctx context.Context, r adminStore, o admin.Pending) strin
 				break
 			}
 			for _, d := range page.Items {
-				if d.ID == o.ID {
+				if d.ID == pending.ID {
 					return formatDelivery(d) + ", " + due
 				}
 			}
 		}
 	}
-	return o.ID + ", " + due
+	return pending.ID + ", " + due
 }
 
 func formatDelivery(d outbox.Delivery) string {

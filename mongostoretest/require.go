@@ -17,32 +17,34 @@ import (
 // RequireStatus stops the test unless the execution has the given status.
 func RequireStatus(tb testing.TB, store *mongostore.Store, id, status string) {
 	tb.Helper()
-	if in := mustInspect(tb, store, id); in.Summary.Status != status {
-		tb.Fatalf("mongostoretest: status of %s is %s, want %s:\n%s", id, formatStatus(in.Summary.Status), formatStatus(status), formatExecution(in))
+	if inspection := mustInspect(tb, store, id); inspection.Summary.Status != status {
+		tb.Fatalf("mongostoretest: status of %s is %s, want %s:\n%s", id, formatStatus(inspection.Summary.Status), formatStatus(status), formatExecution(inspection))
 	}
 }
 
 // RequireTimers stops the test unless the execution's armed timers have exactly these paths, in any order.
 func RequireTimers(tb testing.TB, store *mongostore.Store, id string, paths ...string) {
 	tb.Helper()
-	in := mustInspect(tb, store, id)
+	inspection := mustInspect(tb, store, id)
 	armed := []string{}
-	for _, t := range in.Timers {
+	for _, t := range inspection.Timers {
 		armed = append(armed, t.Path)
 	}
 	slices.Sort(armed)
 	if want := slices.Sorted(slices.Values(paths)); !slices.Equal(armed, want) {
-		tb.Fatalf("mongostoretest: timers of %s are %q, want %q:\n%s", id, armed, want, formatExecution(in))
+		tb.Fatalf("mongostoretest: timers of %s are %q, want %q:\n%s", id, armed, want, formatExecution(inspection))
 	}
 }
 
 // RequireEmitted stops the test unless the execution has emitted exactly these events, in this order. Events
-// are compared as JSON; pass a mongostore.Emit to check the target too. The store deletes delivered events,
-// so RequireEmitted sees those only if the relay's handlers were wrapped by [Twice].
+// are compared as JSON; pass a mongostore.Emit to check the target too.
+//
+// The store deletes an event once it is delivered. RequireEmitted therefore sees delivered events only if the
+// relay's handlers were wrapped by [Twice], which records them.
 func RequireEmitted(tb testing.TB, store *mongostore.Store, id string, events ...any) {
 	tb.Helper()
-	in := mustInspect(tb, store, id)
-	got := emittedEvents(databaseStateOf(admin.ForStore(store).Database().Name()), in)
+	inspection := mustInspect(tb, store, id)
+	got := emittedEvents(sharedTestStateOf(admin.ForStore(store).Database().Name()), inspection)
 	for i := range max(len(got), len(events)) {
 		if i < len(got) && i < len(events) && matchesEvent(got[i], events[i]) {
 			continue
@@ -53,17 +55,17 @@ func RequireEmitted(tb testing.TB, store *mongostore.Store, id string, events ..
 	}
 }
 
-// emittedEvents returns an execution's pending and dead-lettered events, and those delivered through [Twice],
-// sorted by sequence number.
-func emittedEvents(shared *databaseState, in *mongostore.Inspection) []mongostore.OutboxEntry {
-	all := slices.Clone(in.Outbox)
-	for _, dead := range in.Dead {
+// emittedEvents returns an execution's events, sorted by sequence number. The result includes pending events,
+// dead-lettered events, and the delivered events that [Twice] recorded.
+func emittedEvents(shared *sharedTestState, inspection *mongostore.Inspection) []mongostore.OutboxEntry {
+	all := slices.Clone(inspection.Outbox)
+	for _, dead := range inspection.Dead {
 		if e, ok := dead.Entry.(mongostore.OutboxEntry); ok {
 			all = append(all, e)
 		}
 	}
 	for _, e := range shared.deliveredEvents.Range {
-		if e := e.(mongostore.OutboxEntry); e.ExecutionID == in.Summary.ID {
+		if e := e.(mongostore.OutboxEntry); e.ExecutionID == inspection.Summary.ID {
 			all = append(all, e)
 		}
 	}
@@ -71,8 +73,8 @@ func emittedEvents(shared *databaseState, in *mongostore.Inspection) []mongostor
 	return slices.CompactFunc(all, func(a, b mongostore.OutboxEntry) bool { return a.Seq == b.Seq })
 }
 
-// matchesEvent reports whether the entry holds the event want. An event that is not stored as JSON is decoded
-// into the type of want.
+// matchesEvent reports whether e holds an event equal to want. If the stored event is not JSON, it is first
+// decoded into a value of the same type as want.
 func matchesEvent(e mongostore.OutboxEntry, want any) bool {
 	if emit, ok := want.(mongostore.Emit); ok {
 		return e.TargetID == emit.TargetID && matchesEvent(e, emit.Event)
@@ -102,9 +104,9 @@ func formatList[T any](items []T, text func(T) string) string {
 	return b.String()
 }
 
-// RequireNothingPending stops the test if the store of any of the relays has an undelivered event, spawn or
-// timer, or a dead letter. A timer counts however far in the future it fires; if a timer should stay armed,
-// use [RequireTimers].
+// RequireNothingPending stops the test if the store of any of the relays has a dead letter or an undelivered
+// event, spawn or timer. A timer counts as undelivered even if it fires far in the future. If a timer should
+// stay armed, use [RequireTimers] instead.
 func RequireNothingPending(tb testing.TB, relays ...Relay) {
 	tb.Helper()
 	lines := describePendingWork(tb, relays)
@@ -116,10 +118,10 @@ func RequireNothingPending(tb testing.TB, relays ...Relay) {
 	}
 }
 
-func describeDeadLetters(tb testing.TB, r adminStore) (lines []string) {
+func describeDeadLetters(tb testing.TB, store adminStore) (lines []string) {
 	tb.Helper()
 	var err error
-	switch store := r.(type) {
+	switch store := store.(type) {
 	case *admin.Executions:
 		var page *mongostore.DeadLetterPage
 		if page, err = store.DeadLetters(tb.Context(), mongostore.DeadLetterOptions{}); err == nil {
@@ -143,9 +145,9 @@ func describeDeadLetters(tb testing.TB, r adminStore) (lines []string) {
 
 func mustInspect(tb testing.TB, store *mongostore.Store, id string) *mongostore.Inspection {
 	tb.Helper()
-	in, err := store.Inspect(tb.Context(), id)
+	inspection, err := store.Inspect(tb.Context(), id)
 	if err != nil {
 		tb.Fatalf("mongostoretest: %v", err)
 	}
-	return in
+	return inspection
 }

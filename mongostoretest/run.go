@@ -36,15 +36,16 @@ func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 	c.runUntil(tb, c.Now().Add(d), relays)
 }
 
-// RunUntilIdle is like [Clock.RunFor], but runs until nothing is pending. It stops the test if entries are
-// still pending after 200 clock advances per pending execution, as happens when a timer re-arms itself each
-// time it fires.
+// RunUntilIdle is like [Clock.RunFor], but runs until nothing is pending. Some workflows never become idle,
+// for example if a timer re-arms itself each time it fires. RunUntilIdle therefore stops the test after 200
+// clock advances per pending execution.
 func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 	tb.Helper()
 	c.runUntil(tb, time.Time{}, relays)
 }
 
-// runUntil delivers due work and advances the clock up to end, or until nothing is pending if end is zero.
+// runUntil alternately delivers due work and advances the clock, until the clock reaches end. If end is zero,
+// it continues until nothing is pending.
 func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), c.effectiveRunTimeout())
@@ -79,8 +80,8 @@ func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 	}
 }
 
-// anyHandlerCalledGoexit reports whether work is still pending because its handler called runtime.Goexit, as
-// t.Fatal does. The relay would retry that handler for days.
+// anyHandlerCalledGoexit reports whether the handler of any pending work has called runtime.Goexit, as
+// t.Fatal does. Without this check, the relay would keep retrying the handler for days of simulated time.
 func anyHandlerCalledGoexit(tb testing.TB, relays []Relay) bool {
 	tb.Helper()
 	return slices.ContainsFunc(describePendingWork(tb, relays), func(line string) bool { return strings.Contains(line, runner.GoexitMessage) })
@@ -128,8 +129,8 @@ func drainRelays(ctx context.Context, relays []Relay) (delivered int, err error)
 	}
 }
 
-// earliestDueTime returns when any of the relays next has work, and the number of pending executions and
-// deliveries. The time is zero if nothing is pending.
+// earliestDueTime returns the earliest time at which any of the relays has work to do, or the zero time if
+// nothing is pending. It also returns the number of pending executions and deliveries.
 func earliestDueTime(ctx context.Context, relays []Relay) (next time.Time, count int, err error) {
 	for _, relay := range relays {
 		pending, err := adminStoreOf(relay).Pending(ctx)

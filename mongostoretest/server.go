@@ -12,7 +12,7 @@ import (
 // These environment variables hold the connection string of the server that [Database] uses. EnvRSURI takes
 // precedence.
 const (
-	EnvRSURI = mongod.EnvRSURI // names a replica set, for setups in which EnvURI names a standalone server
+	EnvRSURI = mongod.EnvRSURI // URI of a replica set; set it if EnvURI points to a standalone server
 	EnvURI   = mongod.EnvURI
 )
 

@@ -18,21 +18,21 @@ type executionState struct {
 // pending events, spawns and timers. It omits the version and the timers' fire times, which differ between
 // runs, but keeps any timestamps in the snapshot.
 func State(ctx context.Context, store *mongostore.Store, id string) (any, error) {
-	in, err := store.Inspect(ctx, id)
+	inspection, err := store.Inspect(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	s := executionState{Data: parseJSON(in.Data)}
+	s := executionState{Data: parseJSON(inspection.Data)}
 	if data, ok := s.Data.(map[string]any); ok {
 		delete(data, "version")
 	}
-	for _, e := range in.Outbox {
+	for _, e := range inspection.Outbox {
 		s.Events = append(s.Events, formatEvent(e))
 	}
-	for _, e := range in.Spawns {
+	for _, e := range inspection.Spawns {
 		s.Children = append(s.Children, e.ChildID)
 	}
-	for _, t := range in.Timers {
+	for _, t := range inspection.Timers {
 		s.Timers = append(s.Timers, t.Path)
 	}
 	return s, nil

@@ -30,7 +30,7 @@ import (
 func Twice(tb testing.TB, store *mongostore.Store, h mongostore.Handlers, except ...string) mongostore.Handlers {
 	tb.Helper()
 	backend := admin.ForStore(store)
-	r := &idempotencyChecker{tb: tb, store: backend, dbState: retainDatabaseState(tb, backend.Database().Name()), ignoredFields: except}
+	r := &idempotencyChecker{tb: tb, store: backend, dbState: retainSharedTestState(tb, backend.Database().Name()), ignoredFields: except}
 	deliver := wrapToDeliverTwice(r, store, h.Outbox, entryIdempotencyAdvice)
 	if deliver != nil {
 		h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
@@ -42,12 +42,12 @@ func Twice(tb testing.TB, store *mongostore.Store, h mongostore.Handlers, except
 	return h
 }
 
-// EventTwice is [Twice] for a handler that subscribes to an outbox.Bus. A transactional handler is called
-// only once, because its writes and its acknowledgement are one transaction.
+// EventTwice is like [Twice], but wraps a handler that subscribes to an outbox.Bus. A transactional handler
+// is called only once, because its writes and its acknowledgement are committed in one transaction.
 func EventTwice[T outbox.Payload](tb testing.TB, store *outbox.Store, handle func(context.Context, outbox.Event[T]) error, except ...string) func(context.Context, outbox.Event[T]) error {
 	tb.Helper()
 	backend := admin.ForOutbox(store)
-	r := &idempotencyChecker{tb: tb, store: backend, dbState: retainDatabaseState(tb, backend.Database().Name()), ignoredFields: except}
+	r := &idempotencyChecker{tb: tb, store: backend, dbState: retainSharedTestState(tb, backend.Database().Name()), ignoredFields: except}
 	return func(ctx context.Context, e outbox.Event[T]) error {
 		if mongo.SessionFromContext(ctx) != nil {
 			return handle(ctx, e)
@@ -57,33 +57,33 @@ func EventTwice[T outbox.Payload](tb testing.TB, store *outbox.Store, handle fun
 	}
 }
 
-func wrapToDeliverTwice[E mongostore.Entry](r *idempotencyChecker, store *mongostore.Store, handle func(context.Context, E) error, failureAdvice string) func(context.Context, E) error {
+func wrapToDeliverTwice[E mongostore.Entry](checker *idempotencyChecker, store *mongostore.Store, handle func(context.Context, E) error, failureAdvice string) func(context.Context, E) error {
 	if handle == nil {
 		return nil
 	}
 	return func(ctx context.Context, e E) error {
 		canRepeat := func() (bool, error) { return isEntryPending(ctx, store, e) }
-		return r.deliverTwice(ctx, handlerCall{e.EntryID(), failureAdvice, func(ctx context.Context) error { return handle(ctx, e) }, canRepeat})
+		return checker.deliverTwice(ctx, handlerCall{e.EntryID(), failureAdvice, func(ctx context.Context) error { return handle(ctx, e) }, canRepeat})
 	}
 }
 
 // isEntryPending reports whether the execution still stores the event, spawn or timer e as undelivered.
 func isEntryPending(ctx context.Context, store *mongostore.Store, e mongostore.Entry) (bool, error) {
-	in, err := store.Inspect(ctx, executionIDOf(e))
+	inspection, err := store.Inspect(ctx, executionIDOf(e))
 	if errors.Is(err, mongostore.ErrNotFound) { // the handler deleted the execution
 		return false, nil
 	}
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(pendingEntries(in), func(pending mongostore.Entry) bool { return pending.EntryID() == e.EntryID() }), nil
+	return slices.ContainsFunc(pendingEntries(inspection), func(pending mongostore.Entry) bool { return pending.EntryID() == e.EntryID() }), nil
 }
 
 // idempotencyChecker calls handlers twice, and fails the test if the second call fails or changes any data.
 type idempotencyChecker struct {
 	tb            testing.TB
 	store         adminStore
-	dbState       *databaseState
+	dbState       *sharedTestState
 	ignoredFields []string
 	failureCount  int
 }
@@ -92,11 +92,11 @@ type idempotencyChecker struct {
 type handlerCall struct {
 	entryLabel, failureAdvice string
 	handle                    func(ctx context.Context) error
-	canRedeliver              func() (bool, error) // returns false if the first call acknowledged the entry, which prevents a redelivery
+	canRedeliver              func() (bool, error) // reports whether the entry is still unacknowledged after the first call
 }
 
-// redeliver calls the handler again and returns a panic as an error. Otherwise the relay would recover the
-// panic and retry, and the test would not notice.
+// redeliver calls the handler a second time, and converts a panic into an error. If the panic reached the
+// relay, the relay would recover and retry, and the test would not fail.
 func (d handlerCall) redeliver(ctx context.Context) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -107,34 +107,34 @@ func (d handlerCall) redeliver(ctx context.Context) (err error) {
 }
 
 // reportFailure fails the test. Only the first maxReportedItems failures are printed.
-func (r *idempotencyChecker) reportFailure(d handlerCall, problem string) {
+func (r *idempotencyChecker) reportFailure(call handlerCall, problem string) {
 	if r.failureCount++; r.failureCount <= maxReportedItems {
-		r.tb.Errorf("mongostoretest: %s was delivered twice, and the second delivery %s\n%s", d.entryLabel, problem, d.failureAdvice)
+		r.tb.Errorf("mongostoretest: %s was delivered twice, and the second delivery %s\n%s", call.entryLabel, problem, call.failureAdvice)
 	}
 }
 
-// insideTwiceKey is the context key that marks a handler as already being called twice.
-type insideTwiceKey struct{}
+// insideDeliverTwiceCtxKey is a context key that deliverTwice sets to detect nested calls.
+type insideDeliverTwiceCtxKey struct{}
 
-func (r *idempotencyChecker) deliverTwice(ctx context.Context, d handlerCall) error {
-	if ctx.Value(insideTwiceKey{}) != nil {
-		return d.handle(ctx) // a nested call: the outer handler is already repeated and holds the lock
+func (r *idempotencyChecker) deliverTwice(ctx context.Context, call handlerCall) error {
+	if ctx.Value(insideDeliverTwiceCtxKey{}) != nil {
+		return call.handle(ctx) // an enclosing deliverTwice call already holds the lock and will repeat this handler
 	}
-	ctx = context.WithValue(ctx, insideTwiceKey{}, true)
+	ctx = context.WithValue(ctx, insideDeliverTwiceCtxKey{}, true)
 	r.dbState.handlerMu.Lock()
 	defer r.dbState.handlerMu.Unlock()
-	if err := d.handle(ctx); err != nil {
+	if err := call.handle(ctx); err != nil {
 		return err // the relay retries a failed delivery anyway
 	}
-	if again, err := d.canRedeliver(); err != nil || !again {
+	if again, err := call.canRedeliver(); err != nil || !again {
 		return err
 	}
 	before, err := dumpDatabase(ctx, r.store)
 	if err != nil {
 		return err
 	}
-	if err := d.redeliver(ctx); err != nil {
-		r.reportFailure(d, "failed: "+err.Error())
+	if err := call.redeliver(ctx); err != nil {
+		r.reportFailure(call, "failed: "+err.Error())
 		return nil
 	}
 	after, err := dumpDatabase(ctx, r.store)
@@ -142,7 +142,7 @@ func (r *idempotencyChecker) deliverTwice(ctx context.Context, d handlerCall) er
 		return err
 	}
 	if diffs := before.differences(after, r.ignoredFields); len(diffs) > 0 {
-		r.reportFailure(d, "changed the database:\n  "+strings.Join(diffs, "\n  "))
+		r.reportFailure(call, "changed the database:\n  "+strings.Join(diffs, "\n  "))
 	}
 	return nil
 }

@@ -21,13 +21,13 @@ type Weather struct {
 	proxy *proxy.Proxy
 	uri   string
 
-	mu              sync.Mutex
-	shouldDropReply func(n int) bool // reports whether to drop the reply to the n-th write; may be nil
-	writeCount      int              // replies to writes since shouldDropReply was set
-	droppedReplies  int
-	mustDropReply   bool // if true, the test fails unless a reply is dropped
-	replyDelay      time.Duration
-	reopenTimer     *time.Timer // ends the outage of CloseFor; nil before the first CloseFor
+	mu                 sync.Mutex
+	shouldDropReply    func(n int) bool // reports whether to drop the reply to the n-th write; may be nil
+	answeredWriteCount int              // number of writes that the server has answered since shouldDropReply was set
+	droppedReplyCount  int
+	mustDropReply      bool // if true, the test fails unless a reply is dropped
+	replyDelay         time.Duration
+	outageEndTimer     *time.Timer // ends the outage of CloseFor; nil before the first CloseFor
 }
 
 // BadWeather starts a fault-injecting proxy, which is closed when the test ends.
@@ -57,11 +57,11 @@ func BadWeather(tb testing.TB) *Weather {
 func (w *Weather) cleanup() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.reopenTimer != nil {
-		w.reopenTimer.Stop()
+	if w.outageEndTimer != nil {
+		w.outageEndTimer.Stop()
 	}
-	if w.mustDropReply && w.droppedReplies == 0 && !w.tb.Failed() {
-		w.tb.Errorf("mongostoretest: no reply was dropped: %d writes went through the BadWeather proxy after LoseReply or LoseEvery", w.writeCount)
+	if w.mustDropReply && w.droppedReplyCount == 0 && !w.tb.Failed() {
+		w.tb.Errorf("mongostoretest: no reply was dropped: %d writes went through the BadWeather proxy after LoseReply or LoseEvery", w.answeredWriteCount)
 	}
 }
 
@@ -119,11 +119,11 @@ func (w *Weather) Cut() { w.proxy.CutAll() }
 func (w *Weather) CloseFor(d time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.reopenTimer != nil {
-		w.reopenTimer.Stop()
+	if w.outageEndTimer != nil {
+		w.outageEndTimer.Stop()
 	}
 	w.disconnectAll()
-	w.reopenTimer = time.AfterFunc(d, func() { w.proxy.Refuse(false) })
+	w.outageEndTimer = time.AfterFunc(d, func() { w.proxy.Refuse(false) })
 }
 
 func (w *Weather) disconnectAll() {
@@ -139,11 +139,12 @@ func (w *Weather) Clear() {
 	w.proxy.Refuse(false)
 }
 
-// dropReplies sets which write replies to drop. The next write is number 1.
+// dropReplies makes the proxy drop the reply to the n-th write whenever shouldDrop(n) returns true. Counting
+// restarts, so the next write has n = 1.
 func (w *Weather) dropReplies(shouldDrop func(n int) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.shouldDropReply, w.writeCount = shouldDrop, 0
+	w.shouldDropReply, w.answeredWriteCount = shouldDrop, 0
 }
 
 func (w *Weather) requireDroppedReply() {
@@ -157,9 +158,9 @@ func (w *Weather) onReply(m *proxy.Message) proxy.Action {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if isCommittingWrite(m) {
-		w.writeCount++
-		if w.shouldDropReply != nil && w.shouldDropReply(w.writeCount) {
-			w.droppedReplies++
+		w.answeredWriteCount++
+		if w.shouldDropReply != nil && w.shouldDropReply(w.answeredWriteCount) {
+			w.droppedReplyCount++
 			return proxy.Cut
 		}
 	}
@@ -169,7 +170,8 @@ func (w *Weather) onReply(m *proxy.Message) proxy.Action {
 	return proxy.Pass
 }
 
-// isCommittingWrite reports whether m replies to a transaction commit or to a write outside a transaction.
+// isCommittingWrite reports whether the reply m belongs to a command that commits data: either
+// commitTransaction, or a write outside a transaction.
 func isCommittingWrite(m *proxy.Message) bool {
 	if m.Command == "commitTransaction" {
 		return true

@@ -13,8 +13,9 @@ import (
 // maxFormBytes limits the body of a POST request. It leaves room for a page of entries with long IDs.
 const maxFormBytes = 4 << 20
 
-// actionHandlers maps the form's "do" value to a handler of the selected rows. A handler returns a result
-// such as "requeued 3" for the "done" query parameter. Both values must stay stable across releases.
+// actionHandlers maps the value of the form field "do" to the function that acts on the selected rows. Each
+// function returns a summary such as "requeued 3", which the redirect passes on in the query parameter
+// "done". The map keys and the summaries must stay stable across releases.
 var actionHandlers = map[string]func(m *monitor, r *pageRequest, selected []string) (done string, err error){
 	"requeue":            (*monitor).requeueEntries,
 	"give up":            (*monitor).buryEntries,
@@ -47,7 +48,7 @@ func (m *monitor) handleAction(w http.ResponseWriter, r *http.Request, req *page
 		return
 	}
 	req.query.Set("done", done)
-	w.Header().Set("Location", "?"+req.query.Encode()) // not http.Redirect: it would add the request path, from which http.StripPrefix may have removed a prefix
+	w.Header().Set("Location", "?"+req.query.Encode()) // http.Redirect would prepend the request path, which is incomplete behind http.StripPrefix
 	w.WriteHeader(http.StatusSeeOther)
 }
 
@@ -85,7 +86,7 @@ func (m *monitor) requeueDeliveries(r *pageRequest, selected []string) (string, 
 	}
 	ids := make([]string, 0, len(selected))
 	for _, id := range selected {
-		ids = append(ids, unescapeFilter(id))
+		ids = append(ids, unescapeFilterValue(id))
 	}
 	n, err := m.outboxStore.Requeue(r.ctx, ids...)
 	return fmt.Sprintf("requeued %d", n), err
@@ -96,7 +97,7 @@ func (m *monitor) buryDeliveries(r *pageRequest, selected []string) (string, err
 		return "", err
 	}
 	for _, id := range selected {
-		if err := m.outboxStore.Bury(r.ctx, &outbox.Delivery{ID: unescapeFilter(id)}, errBuriedByOperator); err != nil {
+		if err := m.outboxStore.Bury(r.ctx, &outbox.Delivery{ID: unescapeFilterValue(id)}, errBuriedByOperator); err != nil {
 			return "", err
 		}
 	}
@@ -114,9 +115,9 @@ func decodeFormKeys(keys []string) (entries []mongostore.Entry, err error) {
 	return entries, nil
 }
 
-// actionNotice turns the "done" query parameter into a confirmation message. It returns "" for values that no
-// action produces, so that a crafted link cannot put arbitrary text on the page.
-func actionNotice(doneParam string) string {
+// actionConfirmationText turns the "done" query parameter into a confirmation message. It returns "" for
+// values that no action produces, so that a crafted link cannot put arbitrary text on the page.
+func actionConfirmationText(doneParam string) string {
 	var n int
 	verb := doneParam[:strings.LastIndex(doneParam, " ")+1]
 	if _, err := fmt.Sscanf(doneParam[len(verb):], "%d", &n); err != nil || n < 0 {

@@ -27,8 +27,8 @@ func (m *monitor) loadDeadLetters(r *pageRequest) (loadedPage, error) {
 	opts := mongostore.DeadLetterOptions{ExecutionID: id, Limit: rowsPerPage, Cursor: r.query.Get("after")}
 	page, err := m.executionStore.DeadLetters(r.ctx, opts)
 	if err == nil {
-		if opts.Limit = len(limitToFormSize(page.Items)); opts.Limit < len(page.Items) {
-			page, err = m.executionStore.DeadLetters(r.ctx, opts) // query again with the lower limit, so that the next page starts after the last row shown
+		if opts.Limit = len(deadLettersFittingInForm(page.Items)); opts.Limit < len(page.Items) {
+			page, err = m.executionStore.DeadLetters(r.ctx, opts) // some rows do not fit in one form: query fewer rows, so that the next-page cursor follows the last row shown
 		}
 	}
 	if err != nil {
@@ -39,9 +39,10 @@ func (m *monitor) loadDeadLetters(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Dead letters", templateData: data}, nil
 }
 
-// limitToFormSize returns as many leading dead letters as one form can submit, but at least one. IDs have no
-// length limit, and the form may submit each row's key twice: in a hidden input and in a checkbox.
-func limitToFormSize(letters []mongostore.DeadLetter) []mongostore.DeadLetter {
+// deadLettersFittingInForm returns as many leading letters as a form can submit within maxFormBytes, and
+// always at least the first. The limit is needed because IDs can be of any length. Each row counts twice,
+// because the form may submit the row's key in both a hidden input and a checkbox.
+func deadLettersFittingInForm(letters []mongostore.DeadLetter) []mongostore.DeadLetter {
 	size := len("do=requeue&all=yes")
 	for i, l := range letters {
 		if size += 2 * (len("&entry=") + len(encodeFormKey(l.Entry))); i > 0 && size > maxFormBytes {

@@ -42,7 +42,7 @@ var deliveryStatuses = []string{"pending", "processing", "waiting", "dead", "com
 
 // loadDeliveries loads the page that lists the outbox deliveries matching the query.
 func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
-	param := func(name string) string { return unescapeFilter(r.query.Get(name)) }
+	param := func(name string) string { return unescapeFilterValue(r.query.Get(name)) }
 	data := &deliveriesPage{Statuses: deliveryStatuses}
 	data.Filter = outbox.ListOptions{
 		Handler: param("handler"), Type: param("type"), Key: param("key"), Status: param("status"), Limit: rowsPerPage, Cursor: r.query.Get("after"),
@@ -58,7 +58,7 @@ func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
 
 func (p *deliveriesPage) listingURL(status, after string) string {
 	f := p.Filter
-	return pageURL("deliveries", "handler", escapeFilter(f.Handler), "type", escapeFilter(f.Type), "key", escapeFilter(f.Key), "status", status, "after", after)
+	return pageURL("deliveries", "handler", escapeFilterValue(f.Handler), "type", escapeFilterValue(f.Type), "key", escapeFilterValue(f.Key), "status", status, "after", after)
 }
 
 // WithStatus returns the URL of the same listing filtered by another status.

@@ -27,20 +27,20 @@ type pendingEntryRow struct {
 // loadExecution loads the detail page of one execution.
 func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 	id := r.query.Get("id")
-	in, err := m.executionStore.Inspect(r.ctx, id)
+	inspection, err := m.executionStore.Inspect(r.ctx, id)
 	if err != nil {
 		return loadedPage{}, err
 	}
 	data := &executionPage{
-		Inspection: in, ID: id, Updated: r.newTimeView(in.Summary.UpdatedAt), Finished: r.newTimeView(in.Summary.FinishedAt), Labels: labelLinks(in.Summary.Labels(), executionFilter{}.WithLabel),
-		WaitReason: r.newWaitReason(in), DeadLetters: m.newDeadLetterTable(r, limitToFormSize(in.Dead[:min(len(in.Dead), rowsPerPage)])),
+		Inspection: inspection, ID: id, Updated: r.newTimeView(inspection.Summary.UpdatedAt), Finished: r.newTimeView(inspection.Summary.FinishedAt), Labels: labelLinks(inspection.Summary.Labels(), executionFilter{}.WithLabel),
+		WaitReason: r.newWaitReason(inspection), DeadLetters: m.newDeadLetterTable(r, deadLettersFittingInForm(inspection.Dead[:min(len(inspection.Dead), rowsPerPage)])),
 	}
-	data.Pending, data.MorePending = m.pendingRows(r, in)
-	data.Steps, data.MoreSteps = m.timelineSteps(r, in)
-	if len(in.Data) > 0 {
-		data.State = m.newPayloadView(Payload{State, id, in.Summary.DefinitionID, in.Data}, maxShownStateBytes)
+	data.Pending, data.MorePending = m.pendingRows(r, inspection)
+	data.Steps, data.MoreSteps = m.timelineSteps(r, inspection)
+	if len(inspection.Data) > 0 {
+		data.State = m.newPayloadView(Payload{State, id, inspection.Summary.DefinitionID, inspection.Data}, maxShownStateBytes)
 	}
-	children, err := m.executionStore.List(r.ctx, mongostore.ListOptions{ParentID: id, Limit: rowsPerPreview})
+	children, err := m.executionStore.List(r.ctx, mongostore.ListOptions{ParentID: id, Limit: rowsPerPreviewTable})
 	if err != nil {
 		return loadedPage{}, err
 	}
@@ -53,32 +53,33 @@ func (m *monitor) loadStatePayload(r *pageRequest) (Payload, error) {
 		return Payload{}, err
 	}
 	id := r.query.Get("id")
-	in, err := m.executionStore.Inspect(r.ctx, id)
+	inspection, err := m.executionStore.Inspect(r.ctx, id)
 	if err != nil {
 		return Payload{}, err
 	}
-	return Payload{State, id, in.Summary.DefinitionID, in.Data}, nil
+	return Payload{State, id, inspection.Summary.DefinitionID, inspection.Data}, nil
 }
 
-// pendingRows returns one page each of pending children, events and timers, in that delivery order. It also
-// returns the number of entries omitted.
-func (m *monitor) pendingRows(r *pageRequest, in *mongostore.Inspection) (rows []pendingEntryRow, more int) {
+// pendingRows returns rows for the execution's pending children, events and timers, in that order, which is
+// the delivery order. It returns at most rowsPerPage rows of each kind, and the number of entries left out.
+func (m *monitor) pendingRows(r *pageRequest, inspection *mongostore.Inspection) (rows []pendingEntryRow, more int) {
 	payloadOf := func(kind Kind, data []byte) payloadView {
-		return m.newPayloadView(Payload{kind, in.Summary.ID, in.Summary.DefinitionID, data}, maxShownEntryBytes)
+		return m.newPayloadView(Payload{kind, inspection.Summary.ID, inspection.Summary.DefinitionID, data}, maxShownEntryBytes)
 	}
-	for _, e := range in.Spawns[:min(len(in.Spawns), rowsPerPage)] {
+	for _, e := range inspection.Spawns[:min(len(inspection.Spawns), rowsPerPage)] {
 		rows = append(rows, pendingEntryRow{r.newEntryView(e), payloadOf(Input, toExtendedJSON(e.Input))})
 	}
-	for _, e := range in.Outbox[:min(len(in.Outbox), rowsPerPage)] {
+	for _, e := range inspection.Outbox[:min(len(inspection.Outbox), rowsPerPage)] {
 		rows = append(rows, pendingEntryRow{r.newEntryView(e), payloadOf(Emitted, e.Event)})
 	}
-	for _, t := range in.Timers[:min(len(in.Timers), rowsPerPage)] {
+	for _, t := range inspection.Timers[:min(len(inspection.Timers), rowsPerPage)] {
 		rows = append(rows, pendingEntryRow{entryView: r.newEntryView(t)})
 	}
-	return rows, len(in.Spawns) + len(in.Outbox) + len(in.Timers) - len(rows)
+	return rows, len(inspection.Spawns) + len(inspection.Outbox) + len(inspection.Timers) - len(rows)
 }
 
-// waitReason describes why an execution is waiting. The template shows only one of the reasons that are set.
+// waitReason describes why an execution is waiting. If several fields are set, the page shows only one
+// reason.
 type waitReason struct {
 	Stuck       *stuckEntryRow
 	LeasedUntil timeView // unset if no relay holds a lease
@@ -86,21 +87,21 @@ type waitReason struct {
 	Timer       timeView // fire time, if the next pending entry is a timer
 }
 
-func (r *pageRequest) newWaitReason(in *mongostore.Inspection) (w waitReason) {
-	if in.Stuck != nil {
-		row := r.newStuckRow(in.Stuck)
+func (r *pageRequest) newWaitReason(inspection *mongostore.Inspection) (w waitReason) {
+	if inspection.Stuck != nil {
+		row := r.newStuckRow(inspection.Stuck)
 		w.Stuck = &row
 	}
-	if in.LeasedUntil.After(r.now) {
-		w.LeasedUntil = r.newTimeView(in.LeasedUntil)
+	if inspection.LeasedUntil.After(r.now) {
+		w.LeasedUntil = r.newTimeView(inspection.LeasedUntil)
 	}
 	switch {
-	case len(in.Spawns) > 0:
+	case len(inspection.Spawns) > 0:
 		w.Kind = "child"
-	case len(in.Outbox) > 0:
+	case len(inspection.Outbox) > 0:
 		w.Kind = "event"
-	case len(in.Timers) > 0:
-		w.Kind, w.Timer = "timer", r.newTimeView(in.Timers[0].FireAt)
+	case len(inspection.Timers) > 0:
+		w.Kind, w.Timer = "timer", r.newTimeView(inspection.Timers[0].FireAt)
 	}
 	return w
 }

@@ -23,7 +23,7 @@ type executionRow struct {
 	mongostore.Summary
 	Updated timeView
 	Labels  []labelLink
-	Filter  executionFilter // the listing's current filter; the row's links add conditions to it
+	Filter  executionFilter // the listing's current filter, which the links in this row narrow further
 }
 
 // labelLink is an execution label, with the URL of a filtered list of executions.
@@ -67,21 +67,21 @@ func (m *monitor) loadExecutions(r *pageRequest) (loadedPage, error) {
 	}
 	data.Rows = r.newExecutionRows(page.Items, f)
 	data.Pager = newPager(r, page.Next, func(after string) string { return f.listingURL("after", after) })
-	if data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreview, 0); err != nil {
+	if data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreviewTable, 0); err != nil {
 		return loadedPage{}, err
 	}
-	data.Definitions, err = m.executionStore.Definitions(r.ctx, 2*rowsPerPreview)
+	data.Definitions, err = m.executionStore.Definitions(r.ctx, 2*rowsPerPreviewTable)
 	return loadedPage{title: "Executions", templateData: data}, err
 }
 
 func parseExecutionFilter(query url.Values) executionFilter {
 	f := executionFilter{
-		Status: unescapeFilter(query.Get("status")), Definition: unescapeFilter(query.Get("definition")),
-		Parent: unescapeFilter(query.Get("parent")), Prefix: unescapeFilter(query.Get("prefix")),
+		Status: unescapeFilterValue(query.Get("status")), Definition: unescapeFilterValue(query.Get("definition")),
+		Parent: unescapeFilterValue(query.Get("parent")), Prefix: unescapeFilterValue(query.Get("prefix")),
 	}
 	for _, label := range query["label"] {
 		if name, value, _ := strings.Cut(label, "="); name != "" {
-			f = f.addLabel(unescapeFilter(name), unescapeFilter(value))
+			f = f.addLabel(unescapeFilterValue(name), unescapeFilterValue(value))
 		}
 	}
 	return f
@@ -90,9 +90,9 @@ func parseExecutionFilter(query url.Values) executionFilter {
 // listingURL returns the URL of the executions page with this filter. extra holds further query parameters as
 // alternating names and values.
 func (f executionFilter) listingURL(extra ...string) string {
-	query := []string{"status", escapeFilter(f.Status), "definition", escapeFilter(f.Definition), "parent", escapeFilter(f.Parent), "prefix", escapeFilter(f.Prefix)}
+	query := []string{"status", escapeFilterValue(f.Status), "definition", escapeFilterValue(f.Definition), "parent", escapeFilterValue(f.Parent), "prefix", escapeFilterValue(f.Prefix)}
 	for _, name := range slices.Sorted(maps.Keys(f.Labels)) {
-		query = append(query, "label", escapeFilter(name)+"="+escapeFilter(f.Labels[name]))
+		query = append(query, "label", escapeFilterValue(name)+"="+escapeFilterValue(f.Labels[name]))
 	}
 	return pageURL("executions", append(query, extra...)...)
 }
@@ -138,12 +138,12 @@ func (f executionFilter) ActiveLabels() []labelLink {
 	})
 }
 
-// filterValueEscaper percent-encodes the characters that cannot appear literally in a filter value: line breaks,
-// which browsers normalize in forms, "=", which separates a label's name and value, and "%" itself.
+// filterValueEscaper percent-encodes the characters that cannot appear literally in a filter value. Browsers
+// normalize line breaks in forms. "=" separates a label's name from its value. "%" starts an escape sequence.
 var filterValueEscaper = strings.NewReplacer("%", "%25", "=", "%3D", "\r", "%0D", "\n", "%0A")
 
-func escapeFilter(s string) string { return filterValueEscaper.Replace(s) }
+func escapeFilterValue(s string) string { return filterValueEscaper.Replace(s) }
 
 var filterValueUnescaper = strings.NewReplacer("%25", "%", "%3D", "=", "%0D", "\r", "%0A", "\n")
 
-func unescapeFilter(s string) string { return filterValueUnescaper.Replace(s) }
+func unescapeFilterValue(s string) string { return filterValueUnescaper.Replace(s) }

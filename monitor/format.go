@@ -25,7 +25,8 @@ func pageURL(page string, pairs ...string) string {
 	return "?" + query.Encode()
 }
 
-// pager holds the pagination URLs of a listing. First is empty on the first page, and Next on the last.
+// pager holds the URLs of a listing's first and next page. First is empty on the first page. Next is empty on
+// the last page.
 type pager struct{ First, Next string }
 
 // newPager builds the pagination links. next is the next page's cursor; urlAfter turns a cursor into a URL.
@@ -103,7 +104,7 @@ func (m timeView) Relative() string {
 	}
 }
 
-// formatDuration formats d in the largest unit of which it holds at least two, such as "90 min" or "2 h".
+// formatDuration formats d in the largest unit that gives a number of at least 2, such as "90 min" or "2 h".
 func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	for _, unit := range []struct {

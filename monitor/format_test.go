@@ -45,8 +45,8 @@ func FuzzFilterEscapingRoundTrips(f *testing.F) {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		require.Equal(t, text, unescapeFilter(escapeFilter(text)))
-		require.NotContains(t, escapeFilter(text), "\n")
-		require.NotContains(t, escapeFilter(text), "=")
+		require.Equal(t, text, unescapeFilterValue(escapeFilterValue(text)))
+		require.NotContains(t, escapeFilterValue(text), "\n")
+		require.NotContains(t, escapeFilterValue(text), "=")
 	})
 }

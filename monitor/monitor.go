@@ -42,7 +42,8 @@ type monitor struct {
 	executionIndexesExist, outboxIndexesExist atomic.Bool // true once the store's indexes are known to exist
 }
 
-// pageRequest holds the parts of an HTTP request that pages need, and its arrival time by the store's clock.
+// pageRequest holds the parts of an HTTP request that pages need. now is the time at which the request
+// arrived, read from the store's clock.
 type pageRequest struct {
 	ctx   context.Context
 	query url.Values
@@ -59,12 +60,12 @@ type loadedPage struct {
 	templateData any // passed to the template that is named after the page
 }
 
-// pageRoute describes how to serve a page. checkStore verifies that the page's store is configured and has
-// its indexes. loadPage then reads the data.
+// pageRoute describes how to serve a page. checkStoreReady verifies that the page's store is configured and
+// has its indexes. loadPage then reads the data.
 type pageRoute struct {
-	navTabName string // the navigation tab to highlight
-	checkStore func(*monitor, context.Context) error
-	loadPage   func(*monitor, *pageRequest) (loadedPage, error)
+	navTabName      string // the navigation tab to highlight
+	checkStoreReady func(*monitor, context.Context) error
+	loadPage        func(*monitor, *pageRequest) (loadedPage, error)
 }
 
 // pageRoutes maps the "page" query parameter to its route.
@@ -82,7 +83,7 @@ var pageRoutes = map[string]pageRoute{
 
 // ServeHTTP routes by query parameters and ignores the path, so that the handler can be mounted anywhere.
 func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// A page may need a hundred queries, so only each query has a timeout, not the whole request.
+	// The request has no overall timeout, because a page may need a hundred queries. Each query has its own.
 	req := &pageRequest{ctx: r.Context(), query: r.URL.Query(), now: m.now()}
 	switch {
 	case r.Method == http.MethodPost:
@@ -108,7 +109,7 @@ func (m *monitor) servePage(w http.ResponseWriter, r *pageRequest) {
 		return
 	}
 	var v loadedPage
-	err := rt.checkStore(m, r.ctx)
+	err := rt.checkStoreReady(m, r.ctx)
 	if err == nil {
 		v, err = rt.loadPage(m, r)
 	}

@@ -16,7 +16,7 @@ type handlerRow struct {
 	Name          string
 	Waiting, Dead int
 	Oldest        timeView // earliest due time of the handler's due deliveries
-	MoreDead      bool     // true if Dead may be too low, because counting stopped at maxDisplayedCount over all handlers
+	MoreDead      bool     // true if Dead may be too low: the dead deliveries of all handlers together exceed maxDisplayedCount
 }
 
 func (m *monitor) readHandlerTable(r *pageRequest, after string, limit int) (*handlerTable, error) {
@@ -50,12 +50,13 @@ type outboxPage struct {
 	Handlers  *handlerTable
 	Stuck     deliveryTable
 	MoreStuck bool // more deliveries are stuck than are shown
-	Lanes     []waitingKeyRow
+	Lanes     []keyQueueRow
 	NextLane  string
 }
 
-// waitingKeyRow is a lane (the ordered queue of one handler and key) in which deliveries are waiting.
-type waitingKeyRow struct {
+// keyQueueRow describes the queue of one handler and event key, in which deliveries wait for an earlier
+// delivery to finish.
+type keyQueueRow struct {
 	Handler, Key string
 	Waiting      int
 	Head         *deliveryRow // the first delivery in the queue, which blocks the others; nil if it has just finished
@@ -65,10 +66,10 @@ type waitingKeyRow struct {
 func (m *monitor) loadOutbox(r *pageRequest) (loadedPage, error) {
 	var data outboxPage
 	var err error
-	if data.Handlers, err = m.readHandlerTable(r, r.query.Get("handlers"), 2*rowsPerPreview); err != nil {
+	if data.Handlers, err = m.readHandlerTable(r, r.query.Get("handlers"), 2*rowsPerPreviewTable); err != nil {
 		return loadedPage{}, err
 	}
-	stuck, err := m.outboxStore.StuckRows(r.ctx, outbox.StuckOptions{Limit: rowsPerPreview})
+	stuck, err := m.outboxStore.StuckRows(r.ctx, outbox.StuckOptions{Limit: rowsPerPreviewTable})
 	if err != nil {
 		return loadedPage{}, err
 	}
@@ -89,12 +90,12 @@ func (m *monitor) loadFailingDeliveries(r *pageRequest) (loadedPage, error) {
 }
 
 func (m *monitor) readKeysWithWaitingDeliveries(r *pageRequest, data *outboxPage) error {
-	firsts, err := m.outboxStore.Lanes(r.ctx, r.query.Get("keys"), 2*rowsPerPreview)
+	firsts, err := m.outboxStore.Lanes(r.ctx, r.query.Get("keys"), 2*rowsPerPreviewTable)
 	if err != nil {
 		return err
 	}
 	for _, first := range firsts {
-		l := waitingKeyRow{Handler: first.Handler, Key: first.Message.Key}
+		l := keyQueueRow{Handler: first.Handler, Key: first.Message.Key}
 		head, err := m.outboxStore.Head(r.ctx, l.Handler, l.Key)
 		if err != nil {
 			return err
@@ -107,7 +108,7 @@ func (m *monitor) readKeysWithWaitingDeliveries(r *pageRequest, data *outboxPage
 		}
 		data.Lanes = append(data.Lanes, l)
 	}
-	if n := len(firsts); n == 2*rowsPerPreview {
+	if n := len(firsts); n == 2*rowsPerPreviewTable {
 		data.NextLane = firsts[n-1].Handler + ":" + firsts[n-1].Message.Key
 	}
 	return nil

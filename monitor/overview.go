@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	rowsPerPreview = 8  // rows of a table that is only a section of a page
-	rowsPerPage    = 50 // rows of a full listing
+	rowsPerPreviewTable = 8  // rows of a table that is only a section of a page
+	rowsPerPage         = 50 // rows of a full listing
 )
 
 type overviewPage struct {
@@ -37,7 +37,7 @@ func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
 	if m.outboxStore != nil {
 		err := m.checkOutboxStore(r.ctx)
 		if err == nil {
-			data.Handlers, err = m.readHandlerTable(r, "", rowsPerPreview)
+			data.Handlers, err = m.readHandlerTable(r, "", rowsPerPreviewTable)
 		}
 		if err != nil {
 			data.OutboxError = toPageError(err)
@@ -58,11 +58,11 @@ func (m *monitor) readExecutionSummary(r *pageRequest, data *overviewPage) error
 	}
 	data.Oldest = r.newTimeView(data.Stats.OldestDue)
 	data.Overdue = data.Oldest.IsSet() && r.now.Sub(data.Stats.OldestDue) > time.Minute
-	stuck, err := m.executionStore.Stuck(r.ctx, mongostore.StuckOptions{Limit: rowsPerPreview})
+	stuck, err := m.executionStore.Stuck(r.ctx, mongostore.StuckOptions{Limit: rowsPerPreviewTable})
 	if err != nil {
 		return err
 	}
 	data.Stuck, data.MoreStuck = r.newStuckRows(stuck.Items), stuck.Next != ""
-	data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreview, maxDisplayedCount+1)
+	data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreviewTable, maxDisplayedCount+1)
 	return err
 }

@@ -62,8 +62,8 @@ func (m *monitor) newPayloadView(p Payload, maxBytes int) payloadView {
 	return payloadView{text[:end], len(text) - end}
 }
 
-// formatPayload returns the text for p, using Options.Payload if it is set. A panic in that function neither
-// fails the page nor reveals the payload.
+// formatPayload returns the text for p, using Options.Payload if it is set. If Options.Payload panics, the
+// page still renders, but without the payload.
 func (m *monitor) formatPayload(p Payload) (text string) {
 	if m.opts.Payload == nil {
 		return defaultPayloadText(p.Data)
@@ -100,14 +100,15 @@ func toExtendedJSON(doc bson.Raw) []byte {
 	return text
 }
 
-// plainTextLoaders maps the "text" query parameter to the function that loads the payload to serve in full.
-var plainTextLoaders = map[string]func(*monitor, *pageRequest) (Payload, error){
+// plainTextPayloadLoaders maps each value of the "text" query parameter to a function that loads a payload.
+// The payload is then served as plain text, without truncation.
+var plainTextPayloadLoaders = map[string]func(*monitor, *pageRequest) (Payload, error){
 	string(State): (*monitor).loadStatePayload,
 	string(Event): (*monitor).loadEventPayload,
 }
 
 func (m *monitor) servePlainText(w http.ResponseWriter, r *pageRequest) {
-	read := plainTextLoaders[r.query.Get("text")]
+	read := plainTextPayloadLoaders[r.query.Get("text")]
 	if read == nil {
 		m.renderError(w, r, &pageError{Code: http.StatusNotFound, Title: "Payload not found", Text: "The URL names an unknown kind of payload."})
 		return

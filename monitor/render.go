@@ -14,10 +14,11 @@ import (
 var embeddedFiles embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
-	"link": pageURL, "text": escapeLine, "formatCount": formatCount, "escapeFilter": escapeFilter, "formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
+	"link": pageURL, "text": escapeLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue, "formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
 }).ParseFS(embeddedFiles, "pages/*.html"))
 
-// layoutData is the root value of every template: the data common to all pages, and the page's own Data.
+// layoutData is the value passed to every page template. Its Data field is specific to the page, and the
+// other fields are common to all pages.
 type layoutData struct {
 	Title      string
 	Tabs       []navTab
@@ -53,8 +54,8 @@ func (m *monitor) navTabs(current string) []navTab {
 // contentSecurityPolicy allows only the monitor's own stylesheet, icon and form targets.
 const contentSecurityPolicy = "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 
-// setResponseHeaders sets the content type and the security headers. The referrer policy is not no-referrer, because
-// browsers would then hide the origin of form submissions.
+// setResponseHeaders sets the content type and the security headers. Referrer-Policy must not be
+// "no-referrer": browsers would then hide the Origin of form submissions, which the cross-origin check needs.
 func setResponseHeaders(w http.ResponseWriter, contentType string) {
 	h := w.Header()
 	h.Set("Content-Type", contentType)
@@ -65,23 +66,23 @@ func setResponseHeaders(w http.ResponseWriter, contentType string) {
 }
 
 // renderPage buffers the page before sending it, so that a template error cannot produce a partial page.
-func (m *monitor) renderPage(w http.ResponseWriter, r *pageRequest, name string, v loadedPage) {
+func (m *monitor) renderPage(w http.ResponseWriter, r *pageRequest, name string, page loadedPage) {
 	var body bytes.Buffer
 	err := templates.ExecuteTemplate(&body, name+".html", layoutData{
-		Title: v.title, Tabs: m.navTabs(pageRoutes[name].navTabName), Now: r.newTimeView(r.now), Search: r.query.Get("prefix"), Notice: actionNotice(r.query.Get("done")),
-		Executions: m.executionStore != nil, Outbox: m.outboxStore != nil, Actions: m.opts.Actions, Data: v.templateData,
+		Title: page.title, Tabs: m.navTabs(pageRoutes[name].navTabName), Now: r.newTimeView(r.now), Search: r.query.Get("prefix"), Notice: actionConfirmationText(r.query.Get("done")),
+		Executions: m.executionStore != nil, Outbox: m.outboxStore != nil, Actions: m.opts.Actions, Data: page.templateData,
 	})
 	if err != nil {
 		http.Error(w, "Cannot render the page: "+err.Error(), http.StatusInternalServerError)
 		return
 	}
 	setResponseHeaders(w, "text/html; charset=utf-8")
-	w.WriteHeader(cmp.Or(v.httpStatus, http.StatusOK))
+	w.WriteHeader(cmp.Or(page.httpStatus, http.StatusOK))
 	_, _ = body.WriteTo(w) // fails only if the client has disconnected
 }
 
-func (m *monitor) renderError(w http.ResponseWriter, r *pageRequest, p *pageError) {
-	m.renderPage(w, r, "problem", loadedPage{title: p.Title, httpStatus: p.Code, templateData: p})
+func (m *monitor) renderError(w http.ResponseWriter, r *pageRequest, pageErr *pageError) {
+	m.renderPage(w, r, "problem", loadedPage{title: pageErr.Title, httpStatus: pageErr.Code, templateData: pageErr})
 }
 
 // assetContentTypes lists the embedded files that may be served, with their content types.
@@ -103,7 +104,7 @@ func serveAsset(w http.ResponseWriter, r *pageRequest) {
 		return
 	}
 	setResponseHeaders(w, assetContentTypes[name])
-	if r.query.Get("is") == assetHash(name) { // a URL from another release may carry a different hash, and must not be cached
+	if r.query.Get("is") == assetHash(name) { // allow caching only if the URL has this file's hash; a URL from another release may have a different hash
 		w.Header().Set("Cache-Control", "max-age=31536000, immutable")
 	}
 	text, _ := embeddedFiles.ReadFile("pages/" + name) // reading an embedded file cannot fail

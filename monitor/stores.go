@@ -10,7 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// maxDisplayedCount is the largest count that a page shows. Queries count one more, to detect larger totals.
+// maxDisplayedCount is the largest count that a page shows. Queries count up to maxDisplayedCount+1, so that
+// a larger total can be shown as "1,000+".
 const maxDisplayedCount = 1000
 
 func (m *monitor) checkExecutionStore(ctx context.Context) error {
@@ -35,9 +36,11 @@ func (m *monitor) checkAnyStore(ctx context.Context) error {
 	return nil
 }
 
-// checkIndexes returns an error page while indexes are missing, because a page would scan the collection. If
-// the server does not respond, checkIndexes returns nil and runs again on the next request; the page's own
-// queries then report the outage.
+// checkIndexes returns an error page if the store lacks indexes, because the pages would then scan whole
+// collections. indexesExist caches a successful check.
+//
+// If the server does not respond, checkIndexes returns nil and caches nothing. The page's own queries then
+// report the outage.
 func checkIndexes(ctx context.Context, store admin.Queries, indexesExist *atomic.Bool, setupFuncName string) error {
 	if indexesExist.Load() {
 		return nil

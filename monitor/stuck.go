@@ -15,7 +15,7 @@ type stuckEntryRow struct {
 	Since, Next timeView
 	InProgress  bool     // a relay currently holds the lease
 	Running     timeView // when the current attempt started; set only if it is long-running
-	EntryGone   bool     // the entry was removed while its handler still runs, so only Execution identifies it
+	EntryGone   bool     // true if the entry was removed while its handler is still running; only the execution ID is then known
 }
 
 // loadStuckExecutions loads the page of stuck executions, the longest stuck first.

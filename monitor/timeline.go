@@ -12,29 +12,30 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// timelineStep is the template data for a step of an execution's trace. The application defines a step's
-// fields. Scalar fields are shown on one line in stored order, with documents and arrays below them.
+// timelineStep is the template data for one step of an execution's trace (its recorded history). The
+// application decides which fields a step has. The page shows scalar fields on one line, in stored order.
+// Documents and arrays follow below that line.
 type timelineStep struct {
 	At     timeView // unset if the step has no recognizable timestamp
 	Index  string
 	Fields []stepField
-	Nested payloadView // documents and arrays, or the whole step as formatted by Options.Payload
+	Nested payloadView // the step's documents and arrays; if Options.Payload is set, its text for the whole step
 }
 
 type stepField struct{ Name, Value string }
 
 // timelineSteps returns an execution's latest trace steps, newest first, and the number of steps omitted.
-func (m *monitor) timelineSteps(r *pageRequest, in *mongostore.Inspection) (steps []timelineStep, more int) {
-	trace := slices.Clone(in.Trace)
+func (m *monitor) timelineSteps(r *pageRequest, inspection *mongostore.Inspection) (steps []timelineStep, more int) {
+	trace := slices.Clone(inspection.Trace)
 	slices.Reverse(trace)
 	shown := trace[:min(len(trace), rowsPerPage)]
 	for _, raw := range shown {
-		steps = append(steps, m.newTimelineStep(r, in, raw))
+		steps = append(steps, m.newTimelineStep(r, inspection, raw))
 	}
 	return steps, len(trace) - len(shown)
 }
 
-func (m *monitor) newTimelineStep(r *pageRequest, in *mongostore.Inspection, raw bson.Raw) timelineStep {
+func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspection, raw bson.Raw) timelineStep {
 	var s timelineStep
 	var nested bson.D
 	elements, _ := raw.Elements() // malformed elements are not shown
@@ -53,16 +54,17 @@ func (m *monitor) newTimelineStep(r *pageRequest, in *mongostore.Inspection, raw
 		}
 	}
 	if m.opts.Payload != nil {
-		s.Fields, s.Nested = nil, m.newPayloadView(Payload{Step, in.Summary.ID, in.Summary.DefinitionID, toExtendedJSON(raw)}, maxShownEntryBytes)
+		s.Fields, s.Nested = nil, m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(raw)}, maxShownEntryBytes)
 	} else if len(nested) > 0 {
 		doc, _ := bson.Marshal(nested) // cannot fail: the values were just parsed
-		s.Nested = m.newPayloadView(Payload{Step, in.Summary.ID, in.Summary.DefinitionID, toExtendedJSON(doc)}, maxShownEntryBytes)
+		s.Nested = m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(doc)}, maxShownEntryBytes)
 	}
 	return s
 }
 
-// parseStepTime returns the time in a trace step's field with a name such as "timestamp", or zero. It accepts
-// a BSON date, or Unix seconds as the Python library harel stores them.
+// parseStepTime returns the time that one field of a trace step holds, or the zero time. The field must have
+// a name such as "timestamp". Its value must be a BSON date or a Unix time in seconds, which is the format of
+// the Python library harel.
 func parseStepTime(name string, v bson.RawValue) time.Time {
 	if !slices.Contains([]string{"timestamp", "time", "at", "ts"}, strings.ToLower(name)) {
 		return time.Time{}

@@ -1,6 +1,6 @@
-// Package otelmongostore instruments mongostore with OpenTelemetry. It propagates a request's trace through
-// its commit to the handlers, even in another process days later. It also records handler latency and errors,
-// and reports the backlog.
+// Package otelmongostore instruments mongostore with OpenTelemetry. It stores a request's trace context with
+// the commit, so that handlers continue the trace, even in another process days later. It also records
+// handler latency and errors, and reports the backlog.
 //
 //	var telemetry otelmongostore.Telemetry // the global providers of package otel
 //

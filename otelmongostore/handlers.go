@@ -9,9 +9,9 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Handlers returns instrumented copies of h for Store.NewRelay. Each call is measured, and runs in its own
-// span that continues the trace of the commit. The messaging destinations are "outbox", "spawn" and "timer".
-// A nil handler stays nil.
+// Handlers wraps the handlers in h with tracing and metrics. Pass the result to Store.NewRelay. Each handler
+// call runs in its own span, which continues the trace of the commit that stored the entry. The attribute
+// messaging.destination.name is "outbox", "spawn" or "timer". A nil handler stays nil.
 func (t Telemetry) Handlers(h mongostore.Handlers) mongostore.Handlers {
 	p := t.newCallRecorder()
 	return mongostore.Handlers{
@@ -31,14 +31,15 @@ func (t Telemetry) Handlers(h mongostore.Handlers) mongostore.Handlers {
 // span that continues the trace in the event's headers. The messaging destination is the event type, and the
 // consumer group is the handler's id. Subscribe returns the error of outbox.Subscribe.
 func Subscribe[T outbox.Payload](t Telemetry, b *outbox.Bus, id string, h func(context.Context, outbox.Event[T]) error, opts outbox.SubscribeOptions) error {
-	typ := sync.OnceValue(eventType[T]) // evaluated at the first event, so that outbox.Subscribe validates T first
+	typ := sync.OnceValue(eventType[T]) // deferred until the first event, because eventType may panic for a T that outbox.Subscribe rejects
 	handler := instrumentHandler(t.newCallRecorder(), h, func(e outbox.Event[T]) handlerCall {
-		return handlerCall{destinationName: typ(), consumerGroup: id, messageID: e.ID, conversationID: e.Key, attempt: e.Attempt, propagatedMetadata: stringHeaders(e.Headers)}
+		return handlerCall{destinationName: typ(), consumerGroup: id, messageID: e.ID, conversationID: e.Key, attempt: e.Attempt, propagatedMetadata: stringValuedHeaders(e.Headers)}
 	})
 	return outbox.Subscribe(b, id, handler, opts)
 }
 
-// eventType calls EventType on a zero T, or on a pointer to a zero value if T is a pointer type.
+// eventType returns the event type name of T by calling EventType on a zero value. If T is a pointer type,
+// the receiver points to a zero value, so that it is not nil.
 func eventType[T outbox.Payload]() string {
 	var payload T
 	if t := reflect.TypeFor[T](); t.Kind() == reflect.Pointer {
@@ -47,8 +48,8 @@ func eventType[T outbox.Payload]() string {
 	return payload.EventType()
 }
 
-// stringHeaders returns the headers whose values are strings.
-func stringHeaders(headers map[string]any) map[string]string {
+// stringValuedHeaders returns the headers whose values are strings.
+func stringValuedHeaders(headers map[string]any) map[string]string {
 	all := make(map[string]string, len(headers))
 	for name, value := range headers {
 		if text, ok := value.(string); ok {
@@ -59,11 +60,11 @@ func stringHeaders(headers map[string]any) map[string]string {
 }
 
 // instrumentHandler wraps a handler in a span and metrics. It returns nil if handle is nil.
-func instrumentHandler[E any](p *callRecorder, handle func(context.Context, E) error, describe func(E) handlerCall) func(context.Context, E) error {
+func instrumentHandler[E any](recorder *callRecorder, handle func(context.Context, E) error, describe func(E) handlerCall) func(context.Context, E) error {
 	if handle == nil {
 		return nil
 	}
 	return func(ctx context.Context, e E) error {
-		return p.runAndRecord(ctx, describe(e), func(ctx context.Context) error { return handle(ctx, e) })
+		return recorder.runAndRecord(ctx, describe(e), func(ctx context.Context) error { return handle(ctx, e) })
 	}
 }

@@ -28,7 +28,7 @@ const (
 
 // handlerCall describes one call of a handler for spans and metrics.
 type handlerCall struct {
-	destinationName, consumerGroup string // these have few distinct values, so metrics also use them as attributes
+	destinationName, consumerGroup string // few distinct values, so they are also safe as metric attributes
 	messageID, conversationID      string
 	attempt                        int
 	propagatedMetadata             map[string]string
@@ -56,9 +56,9 @@ func (t Telemetry) newCallRecorder() *callRecorder {
 
 var errHandlerDidNotReturn = errors.New("handler panicked or called runtime.Goexit")
 
-func (p *callRecorder) runAndRecord(ctx context.Context, d handlerCall, handle func(context.Context) error) (err error) {
-	attrs := p.metricAttributes(d)
-	ctx, span := p.startSpan(ctx, d, attrs)
+func (p *callRecorder) runAndRecord(ctx context.Context, call handlerCall, handle func(context.Context) error) (err error) {
+	attrs := p.metricAttributes(call)
+	ctx, span := p.startSpan(ctx, call, attrs)
 	began := time.Now()
 	err = errHandlerDidNotReturn
 	defer func() {
@@ -76,30 +76,30 @@ func (p *callRecorder) runAndRecord(ctx context.Context, d handlerCall, handle f
 }
 
 // metricAttributes returns the low-cardinality attributes that metrics and spans share.
-func (p *callRecorder) metricAttributes(d handlerCall) []attribute.KeyValue {
-	attrs := append([]attribute.KeyValue{semconv.MessagingDestinationName(d.destinationName)}, p.Attributes...)
-	if d.consumerGroup != "" {
-		attrs = append(attrs, semconv.MessagingConsumerGroupName(d.consumerGroup))
+func (p *callRecorder) metricAttributes(call handlerCall) []attribute.KeyValue {
+	attrs := append([]attribute.KeyValue{semconv.MessagingDestinationName(call.destinationName)}, p.Attributes...)
+	if call.consumerGroup != "" {
+		attrs = append(attrs, semconv.MessagingConsumerGroupName(call.consumerGroup))
 	}
 	return sanitizeAttributes(attrs...)
 }
 
-// startSpan starts the span of a handler call. Unless NewTraces is set, the span continues the trace that
-// committed or published the message. It links to the producer's span, and to the span in which the relay
-// runs, if any.
-func (p *callRecorder) startSpan(ctx context.Context, d handlerCall, attrs []attribute.KeyValue) (context.Context, trace.Span) {
+// startSpan starts the span of a handler call. The span joins the trace of the code that committed or
+// published the message, unless NewTraces is set. The span links to that code's span. If ctx already holds a
+// span from the relay, the new span links to that span too.
+func (p *callRecorder) startSpan(ctx context.Context, call handlerCall, attrs []attribute.KeyValue) (context.Context, trace.Span) {
 	relaySpan := trace.SpanContextFromContext(ctx)
-	ctx = p.propagator().Extract(ctx, propagation.MapCarrier(d.propagatedMetadata))
+	ctx = p.propagator().Extract(ctx, propagation.MapCarrier(call.propagatedMetadata))
 	options := []trace.SpanStartOption{
 		trace.WithSpanKind(trace.SpanKindConsumer),
 		trace.WithAttributes(attrs...),
 		trace.WithAttributes(
 			semconv.MessagingSystemKey.String(messagingSystem), semconv.MessagingOperationName(messagingOperation), semconv.MessagingOperationTypeProcess,
-			semconv.MessagingMessageID(texts.Truncate(d.messageID)), attribute.Int("messaging.mongostore.attempt", d.attempt),
+			semconv.MessagingMessageID(texts.Truncate(call.messageID)), attribute.Int("messaging.mongostore.attempt", call.attempt),
 		),
 	}
-	if d.conversationID != "" {
-		options = append(options, trace.WithAttributes(semconv.MessagingMessageConversationID(texts.Truncate(d.conversationID))))
+	if call.conversationID != "" {
+		options = append(options, trace.WithAttributes(semconv.MessagingMessageConversationID(texts.Truncate(call.conversationID))))
 	}
 	if producerSpan := trace.SpanContextFromContext(ctx); !producerSpan.Equal(relaySpan) {
 		options = append(options, trace.WithLinks(linksToValidSpans(producerSpan, relaySpan)...))
@@ -107,7 +107,7 @@ func (p *callRecorder) startSpan(ctx context.Context, d handlerCall, attrs []att
 	if p.NewTraces {
 		options = append(options, trace.WithNewRoot())
 	}
-	return p.tracer.Start(ctx, texts.Truncate(messagingOperation+" "+d.destinationName), options...)
+	return p.tracer.Start(ctx, texts.Truncate(messagingOperation+" "+call.destinationName), options...)
 }
 
 func linksToValidSpans(spans ...trace.SpanContext) (links []trace.Link) {

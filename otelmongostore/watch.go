@@ -61,8 +61,9 @@ func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 	})
 }
 
-// WatchOutbox is [Telemetry.Watch] for package outbox. It counts deliveries, and mongostore.store is
-// "outbox". Returns an error if the MeterProvider cannot register the gauges.
+// WatchOutbox is like [Telemetry.Watch], but for a store of package outbox. The gauges count deliveries, and
+// their attribute mongostore.store is "outbox". Returns an error if the MeterProvider cannot register the
+// gauges.
 func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error) {
 	return t.registerBacklogGauges("outbox", func(ctx context.Context) (backlog, error) {
 		st, err := store.Stats(ctx)
@@ -72,7 +73,7 @@ func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error)
 
 const (
 	statsTimeout            = 5 * time.Second // kept short, because a slow Stats query delays all metrics of the process
-	statsCacheTTLMultiplier = 20              // a result is cached for this many times as long as its query took
+	statsCacheTTLMultiplier = 20              // a result stays cached for the duration of its query times this factor
 )
 
 // statsCache rate-limits Stats queries by caching the last result.
@@ -85,7 +86,7 @@ type statsCache struct {
 	expiresAt     time.Time
 }
 
-func (c *statsCache) get(ctx context.Context) (backlog, error) {
+func (c *statsCache) cachedOrFreshBacklog(ctx context.Context) (backlog, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if start := time.Now(); !start.Before(c.expiresAt) {
@@ -111,7 +112,7 @@ func (t Telemetry) registerBacklogGauges(store string, read func(context.Context
 	attributes := metric.WithAttributes(append([]attribute.KeyValue{attribute.String("mongostore.store", store)}, sanitizeAttributes(t.Attributes...)...)...)
 	stats := &statsCache{queryBacklog: read}
 	return meter.RegisterCallback(func(ctx context.Context, o metric.Observer) error {
-		current, err := stats.get(ctx)
+		current, err := stats.cachedOrFreshBacklog(ctx)
 		if err != nil {
 			otel.Handle(err) // returning the error would block the export of all other metrics
 			return nil

@@ -22,12 +22,12 @@ func testStatsCacheRateLimitsSlowQueries(t *testing.T) {
 		return backlog{dueCount: int64(queries)}, nil
 	}}
 	for range 5 {
-		result, err := slow.get(t.Context())
+		result, err := slow.cachedOrFreshBacklog(t.Context())
 		require.NoError(t, err)
 		require.EqualValues(t, 1, result.dueCount, "the cached result is returned")
 	}
 	time.Sleep(statsCacheTTLMultiplier * 50 * time.Millisecond)
-	result, err := slow.get(t.Context())
+	result, err := slow.cachedOrFreshBacklog(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 2, result.dueCount)
 }

@@ -14,10 +14,10 @@ import (
 
 // app holds the global flags and the MongoDB connection of one run of the program.
 type app struct {
-	environment
+	processEnvironment
 	uri, dbName, collectionPrefix, outboxPrefix string
 
-	usesDefaultDB bool // neither -db, MONGOSTORE_DB nor the URI names a database
+	usesDefaultDB bool // true if no database was named by -db, MONGOSTORE_DB or the URI
 	useOutbox     bool // operate on the outbox store instead of the execution store
 	jsonOutput    bool
 	applyChanges  bool // -yes: apply changes instead of doing a dry run
@@ -117,13 +117,14 @@ func parseInterleavedFlags(flags *flag.FlagSet, args []string) (positional []str
 	}
 }
 
-// storeSpecificFlags maps each flag that applies to only one store to true (outbox) or false (executions).
-var storeSpecificFlags = map[string]bool{
+// isOutboxOnlyFlag lists the flags that apply to only one of the two stores. The value is true for a flag of
+// the outbox store, and false for a flag of the execution store.
+var isOutboxOnlyFlag = map[string]bool{
 	"execution": false, "definition": false, "parent": false, "begins": false, "label": false, "keep-while-parent-runs": false,
 	"handler": true, "key": true, "type": true, "dead": true,
 }
 
-// extraArgsHints maps a subcommand without positional arguments to the hint shown when the user passes some.
+// extraArgsHints holds, by subcommand name, the hint to print if the user passes unexpected arguments.
 var extraArgsHints = map[string]string{
 	"list":  "to filter by label, use `mongostore list -label customer=bob`",
 	"stuck": "to inspect one execution, use `mongostore show ID`",
@@ -133,7 +134,7 @@ var extraArgsHints = map[string]string{
 // validateArgs rejects flags that do not apply to the selected store, and a wrong number of arguments.
 func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) (err error) {
 	flags.Visit(func(f *flag.Flag) {
-		switch forOutbox, storeSpecific := storeSpecificFlags[f.Name]; {
+		switch forOutbox, storeSpecific := isOutboxOnlyFlag[f.Name]; {
 		case storeSpecific && forOutbox && !a.useOutbox:
 			err = usageErrorf("-%s requires -outbox", f.Name)
 		case storeSpecific && !forOutbox && a.useOutbox:

@@ -32,11 +32,11 @@ type backend interface {
 // listRow is one line of the list subcommand's output. With -json, the row itself is encoded as JSON.
 type listRow interface{ tableCells(a *app) []string }
 
-// entry is a unit of work as the command prints it: an execution's event, child or timer, or an outbox
-// delivery. It is pending or dead-lettered. Scripts depend on its JSON field names.
+// entry is a pending or dead-lettered unit of work, in the form that the command prints. An entry is either
+// an outbox delivery, or an event, child or timer of an execution. Scripts depend on its JSON field names.
 type entry struct {
 	ID        string `json:"id"`
-	Kind      string `json:"kind"`                // event, child, timer or delivery; "execution" if a handler still runs for an entry that was removed
+	Kind      string `json:"kind"`                // "event", "child", "timer" or "delivery"; "execution" if the entry was removed while its handler is still running
 	Execution string `json:"execution,omitempty"` // ID of the execution that holds the entry
 	Target    string `json:"target,omitempty"`    // the event's target ID, the child's ID or the timer's path
 	Handler   string `json:"handler,omitempty"`   // Handler, Type, Key and Status are set only for outbox deliveries
@@ -115,7 +115,7 @@ func (e entry) print(a *app) {
 	}
 	a.printf("%s\n", strings.TrimSpace(id+separator+summary))
 	if e.Error != "" {
-		a.printf("    %s\n", a.fitLine(e.Error, 4))
+		a.printf("    %s\n", a.fitToTerminalWidth(e.Error, 4))
 	}
 }
 
@@ -127,10 +127,10 @@ type storeStats struct {
 }
 
 type statCount struct {
-	name          string
-	value         int64
-	description   string
-	suggestedArgs string // arguments of the mongostore command to suggest if the count is not zero
+	name                 string
+	value                int64
+	description          string
+	suggestedCommandArgs string // if value is not zero, the output suggests running mongostore with these arguments
 }
 
 // MarshalJSON encodes the stats as one object with a field per count.

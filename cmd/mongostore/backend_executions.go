@@ -64,7 +64,7 @@ func (x *executionBackend) listColumns() []string {
 	return []string{"UPDATED", "STATUS", "DEFINITION", "ID"}
 }
 
-// tableCells puts the ID last, because an ID may be long and users copy it.
+// tableCells returns the row's cells. The ID comes last, because it may be long and users copy it.
 func (e executionRow) tableCells(a *app) []string {
 	status := e.Status
 	if e.Damage != "" {
@@ -76,7 +76,7 @@ func (e executionRow) tableCells(a *app) []string {
 
 func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error] {
 	return func(yield func(listRow, error) bool) {
-		for s, err := range x.All(ctx, f.executionOptions()) {
+		for s, err := range x.All(ctx, f.executionListOptions()) {
 			if !yield(newExecutionRow(s), err) {
 				return
 			}
@@ -97,8 +97,8 @@ func newEntry(source mongostore.Entry, attempts int) entry {
 	return e
 }
 
-// withContent returns e with Content set to the event, or to the child's input.
-func (e entry) withContent() entry {
+// withPayloadJSON returns e with Content set to the event's payload or the child execution's input.
+func (e entry) withPayloadJSON() entry {
 	switch source := e.storeEntry.(type) {
 	case mongostore.OutboxEntry:
 		e.Content = jsonOrBase64(source.Event)
@@ -151,9 +151,9 @@ func (x *executionBackend) stuckEntries(ctx context.Context) iter.Seq2[entry, er
 	})
 }
 
-func (x *executionBackend) deadLetters(ctx context.Context, s deadLetterFilter) iter.Seq2[entry, error] {
-	return s.filterByCause(paginate(entryFromDeadLetter, func(cursor string) ([]mongostore.DeadLetter, string, error) {
-		page, err := x.DeadLetters(ctx, mongostore.DeadLetterOptions{ExecutionID: s.executionID, Cursor: cursor})
+func (x *executionBackend) deadLetters(ctx context.Context, filter deadLetterFilter) iter.Seq2[entry, error] {
+	return filter.filterByCause(paginate(entryFromDeadLetter, func(cursor string) ([]mongostore.DeadLetter, string, error) {
+		page, err := x.DeadLetters(ctx, mongostore.DeadLetterOptions{ExecutionID: filter.executionID, Cursor: cursor})
 		if err != nil {
 			return nil, "", err
 		}
@@ -192,14 +192,14 @@ func (x *executionBackend) findDeadLetter(ctx context.Context, id string) (entry
 }
 
 func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (entry, error) {
-	in, err := x.Inspect(ctx, executionIDOf(id))
+	inspection, err := x.Inspect(ctx, executionIDOf(id))
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrInvalid) {
 		return entry{}, notFoundError("entry", id, "stuck")
 	}
 	if err != nil {
 		return entry{}, err
 	}
-	for _, e := range pendingEntries(in) {
+	for _, e := range pendingEntries(inspection) {
 		if e.ID == id {
 			return e, nil
 		}
@@ -207,20 +207,20 @@ func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (ent
 	return entry{}, notFoundError("entry", id, "stuck")
 }
 
-// pendingEntries returns an execution's undelivered entries in delivery order. If one of them is stuck, that
-// entry includes its attempts and last error.
-func pendingEntries(in *mongostore.Inspection) (all []entry) {
-	for _, e := range in.Spawns {
+// pendingEntries returns an execution's undelivered entries in delivery order. Only a stuck entry has its
+// attempt count and last error filled in.
+func pendingEntries(inspection *mongostore.Inspection) (all []entry) {
+	for _, e := range inspection.Spawns {
 		all = append(all, newEntry(e, 0))
 	}
-	for _, e := range in.Outbox {
+	for _, e := range inspection.Outbox {
 		all = append(all, newEntry(e, 0))
 	}
-	for _, e := range in.Timers {
+	for _, e := range inspection.Timers {
 		all = append(all, newEntry(e, 0))
 	}
-	if in.Stuck != nil && !in.Stuck.EntryGone {
-		first := entryFromStuck(*in.Stuck)
+	if inspection.Stuck != nil && !inspection.Stuck.EntryGone {
+		first := entryFromStuck(*inspection.Stuck)
 		if i := slices.IndexFunc(all, func(e entry) bool { return e.ID == first.ID }); i >= 0 {
 			all[i] = first
 		}
@@ -238,9 +238,9 @@ func executionIDOf(id string) string {
 	parts := strings.Split(rest, ":")
 	suffixParts := 1 // an event or spawn ID ends with a sequence number
 	if kind == "timeout" {
-		suffixParts = 2 // a timer ID ends with the timer's path and its fire time, which is never an integer
+		suffixParts = 2 // a timer ID ends with ":PATH:FIRE_TIME", and FIRE_TIME never parses as an integer
 		if colons, err := strconv.Atoi(parts[len(parts)-1]); err == nil && colons > 0 {
-			suffixParts = 3 + colons // if the path contains colons, the ID has one more part: their count
+			suffixParts = 3 + colons // if PATH contains N colons, the ID ends with ":PATH:FIRE_TIME:N"
 		}
 	}
 	if suffixParts >= len(parts) {
@@ -261,16 +261,16 @@ func (x *executionBackend) bury(ctx context.Context, e entry, cause error) error
 	return x.Bury(ctx, e.storeEntry, cause)
 }
 
-func (x *executionBackend) countPurgeable(ctx context.Context, p purgeFilter) (int64, error) {
-	opts := p.executionOptions()
+func (x *executionBackend) countPurgeable(ctx context.Context, filter purgeFilter) (int64, error) {
+	opts := filter.toPurgeOptions()
 	opts.Batch = 50_000 // large batches save round trips to the server
 	return admin.ForStore(x.Store).CountPurgeable(ctx, opts)
 }
 
-func (x *executionBackend) purge(ctx context.Context, p purgeFilter) (int64, error) {
-	return x.Purge(ctx, p.executionOptions())
+func (x *executionBackend) purge(ctx context.Context, filter purgeFilter) (int64, error) {
+	return x.Purge(ctx, filter.toPurgeOptions())
 }
 
-func (p purgeFilter) executionOptions() mongostore.PurgeOptions {
+func (p purgeFilter) toPurgeOptions() mongostore.PurgeOptions {
 	return mongostore.PurgeOptions{FinishedBefore: p.finishedBefore, KeepWhileParentRuns: p.keepWhileParentRuns}
 }

@@ -54,7 +54,7 @@ func (e entry) tableCells(*app) []string {
 
 func (d *outboxBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error] {
 	return func(yield func(listRow, error) bool) {
-		for e, err := range d.listEntries(ctx, f.outboxOptions()) {
+		for e, err := range d.listEntries(ctx, f.outboxListOptions()) {
 			if !yield(e, err) {
 				return
 			}
@@ -65,11 +65,11 @@ func (d *outboxBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[li
 func (d *outboxBackend) listEntries(ctx context.Context, opts outbox.ListOptions) iter.Seq2[entry, error] {
 	return paginate(entryFromDelivery, func(cursor string) ([]outbox.Delivery, string, error) {
 		opts.Cursor = cursor
-		return unpackPage(d.List(ctx, opts))
+		return pageItemsAndCursor(d.List(ctx, opts))
 	})
 }
 
-func unpackPage(page *outbox.Page, err error) ([]outbox.Delivery, string, error) {
+func pageItemsAndCursor(page *outbox.Page, err error) ([]outbox.Delivery, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
@@ -78,12 +78,12 @@ func unpackPage(page *outbox.Page, err error) ([]outbox.Delivery, string, error)
 
 func (d *outboxBackend) stuckEntries(ctx context.Context) iter.Seq2[entry, error] {
 	return paginate(entryFromDelivery, func(cursor string) ([]outbox.Delivery, string, error) {
-		return unpackPage(d.Stuck(ctx, outbox.StuckOptions{Cursor: cursor}))
+		return pageItemsAndCursor(d.Stuck(ctx, outbox.StuckOptions{Cursor: cursor}))
 	})
 }
 
-func (d *outboxBackend) deadLetters(ctx context.Context, s deadLetterFilter) iter.Seq2[entry, error] {
-	return s.filterByCause(d.listEntries(ctx, outbox.ListOptions{Status: "dead", Handler: s.handlerName}))
+func (d *outboxBackend) deadLetters(ctx context.Context, filter deadLetterFilter) iter.Seq2[entry, error] {
+	return filter.filterByCause(d.listEntries(ctx, outbox.ListOptions{Status: "dead", Handler: filter.handlerName}))
 }
 
 func (d *outboxBackend) findDeadLetter(ctx context.Context, id string) (entry, error) {
@@ -130,22 +130,22 @@ func (d *outboxBackend) bury(ctx context.Context, e entry, cause error) error {
 }
 
 func (p purgeFilter) deliveryStatus() string {
-	if p.deadDeliveries {
+	if p.selectsDeadDeliveries {
 		return "dead"
 	}
 	return "completed"
 }
 
-func (d *outboxBackend) countPurgeable(ctx context.Context, p purgeFilter) (int64, error) {
+func (d *outboxBackend) countPurgeable(ctx context.Context, filter purgeFilter) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	before := bson.D{{Key: "$lt", Value: p.finishedBefore}}
-	return d.deliveriesColl.CountDocuments(ctx, bson.D{{Key: "status", Value: p.deliveryStatus()}, {Key: "finished_at", Value: before}})
+	before := bson.D{{Key: "$lt", Value: filter.finishedBefore}}
+	return d.deliveriesColl.CountDocuments(ctx, bson.D{{Key: "status", Value: filter.deliveryStatus()}, {Key: "finished_at", Value: before}})
 }
 
-func (d *outboxBackend) purge(ctx context.Context, p purgeFilter) (int64, error) {
-	if p.deadDeliveries {
-		return d.Purge(ctx, outbox.PurgeOptions{DeadBefore: p.finishedBefore})
+func (d *outboxBackend) purge(ctx context.Context, filter purgeFilter) (int64, error) {
+	if filter.selectsDeadDeliveries {
+		return d.Purge(ctx, outbox.PurgeOptions{DeadBefore: filter.finishedBefore})
 	}
-	return d.Purge(ctx, outbox.PurgeOptions{CompletedBefore: p.finishedBefore})
+	return d.Purge(ctx, outbox.PurgeOptions{CompletedBefore: filter.finishedBefore})
 }

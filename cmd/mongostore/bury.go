@@ -24,7 +24,7 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 		}
 		var done atomic.Int64
 		return a.applyChange(ctx, plannedChange{
-			commandName: "bury", affectedCount: int64(len(found)), singularNoun: "entry", pluralNoun: "entries", effectPhrase: "be dead-lettered", doneCount: &done,
+			commandName: "bury", affectedCount: int64(len(found)), singularNoun: "entry", pluralNoun: "entries", effectDescription: "be dead-lettered", doneCount: &done,
 			perform: func(ctx context.Context) (int64, error) {
 				for _, e := range found {
 					if err := store.bury(ctx, e, errors.New(*cause)); err != nil {

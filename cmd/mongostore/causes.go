@@ -18,11 +18,11 @@ func addCausesFlag(flags *flag.FlagSet) *bool {
 type causeCount struct {
 	Cause string    `json:"cause"`
 	Count int       `json:"count"`
-	Last  time.Time `json:"last,omitzero"` // latest time at which an entry started failing or was dead-lettered; zero for outbox dead letters
+	Last  time.Time `json:"last,omitzero"` // when the most recent of these entries started failing or was dead-lettered; zero for outbox dead letters
 }
 
-// printCauseCounts prints the number of entries per error text. failedAt returns the time at which an entry
-// failed; the latest such time is printed for each text.
+// printCauseCounts groups the entries by error text. For each group, it prints the number of entries and the
+// time of the latest failure. failedAt returns the time at which an entry failed.
 func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2[entry, error], failedAt func(entry) time.Time) error {
 	byCause := map[string]*causeCount{}
 	var read atomic.Int64
@@ -55,5 +55,7 @@ func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2
 				return
 			}
 		}
-	}, func(c *causeCount) { a.printf("%7d  %4s  %s\n", c.Count, a.formatAge(c.Last), a.fitLine(c.Cause, 15)) })
+	}, func(c *causeCount) {
+		a.printf("%7d  %4s  %s\n", c.Count, a.formatAge(c.Last), a.fitToTerminalWidth(c.Cause, 15))
+	})
 }

@@ -5,12 +5,13 @@ import (
 	"sync/atomic"
 )
 
-// plannedChange is a requeue, bury or purge. It is always described, but performed only with -yes.
+// plannedChange is a requeue, bury or purge that the user asked for. The command always prints what the
+// change would do, but performs the change only if -yes is set.
 type plannedChange struct {
 	commandName              string // name of the subcommand, such as "requeue"
 	affectedCount            int64
 	singularNoun, pluralNoun string // noun for the affected items, such as "entry" and "entries"
-	effectPhrase             string // completes the sentence "3 entries will ...", such as "be deleted"
+	effectDescription        string // completes the sentence "3 entries will ...", such as "be deleted"
 	successHint              string // printed after at least one item was changed
 	doneCount                *atomic.Int64
 	perform                  func(ctx context.Context) (int64, error)
@@ -32,7 +33,7 @@ func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 		if a.applyChanges {
 			will = "will"
 		}
-		a.logf("%s in database %s %s %s", pluralize(c.affectedCount, c.singularNoun, c.pluralNoun), a.dbName, will, c.effectPhrase)
+		a.logf("%s in database %s %s %s", pluralize(c.affectedCount, c.singularNoun, c.pluralNoun), a.dbName, will, c.effectDescription)
 	}
 	out := changeResult{Action: c.commandName, Found: c.affectedCount}
 	if a.applyChanges && c.affectedCount > 0 {

@@ -39,21 +39,23 @@ func (a *app) connect() error {
 	return nil
 }
 
-// clientOptions returns the command's defaults, overridden by the connection string. The driver can miss the
-// discovery of a server until its next heartbeat, so several heartbeats must fit into serverSelectionTimeout.
+// clientOptions returns the driver options. The connection string overrides the command's defaults.
+//
+// The heartbeat interval is much shorter than serverSelectionTimeout. The driver sometimes notices an
+// available server only at the next heartbeat, and must not time out before then.
 func (a *app) clientOptions() *options.ClientOptions {
 	return options.Client().SetServerSelectionTimeout(serverSelectionTimeout).SetHeartbeatInterval(time.Second).
 		ApplyURI(a.uri).SetAppName(driverAppName).SetMonitor(a.deleteCounter.commandMonitor())
 }
 
-// disconnect sends any queued notifications, which wake relays after a requeue, and closes the client. It
-// waits only briefly for an unavailable server.
+// disconnect closes the store and the client. Closing the store sends any queued notifications, which tell
+// the application's relays about requeued entries. disconnect waits only briefly for an unavailable server.
 func (a *app) disconnect() {
 	if a.client == nil {
 		return
 	}
 	if a.executionStore != nil {
-		_ = a.executionStore.Close(context.Background()) // ignoring the error is safe: a notification has its own timeout, and losing it only delays relays
+		_ = a.executionStore.Close(context.Background()) // Close times out by itself, and a lost notification only delays delivery
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
@@ -95,10 +97,10 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 // newExecutionBackend opens the execution store with the settings saved by the application's Store.Setup.
 func (a *app) newExecutionBackend(ctx context.Context) (*executionBackend, error) {
 	db := a.client.Database(a.dbName)
-	cfg := mongostore.Config{Database: a.dbName, Prefix: a.collectionPrefix, OpTimeout: operationTimeout, OnDamaged: a.reportDamaged}
+	cfg := mongostore.Config{Database: a.dbName, Prefix: a.collectionPrefix, OpTimeout: operationTimeout, OnDamaged: a.warnDamagedDocument}
 	stored, err := readSettings(ctx, db.Collection(a.collectionPrefix+"counters"))
 	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return nil, err // do not fall back to defaults: the application may use another write concern or other RelayKinds
+		return nil, err // default settings are unsafe here: the application may use a different write concern or RelayKinds
 	}
 	stored.applyTo(&cfg)
 	store, err := mongostore.New(a.client, cfg)
@@ -115,17 +117,17 @@ func (a *app) newOutboxBackend() (*outboxBackend, error) {
 		deliveriesColl: a.client.Database(a.dbName).Collection(a.outboxPrefix + "deliveries")}, nil
 }
 
-// reportDamaged prints a warning for a document that a listing could not decode.
-func (a *app) reportDamaged(damage *mongostore.DamagedError) { a.logf("%s", toExitError(damage)) }
+// warnDamagedDocument prints a warning for a document that a listing could not decode.
+func (a *app) warnDamagedDocument(damage *mongostore.DamagedError) { a.logf("%s", toExitError(damage)) }
 
 // checkCollection pings the primary, verifies that the collection exists, and warns of missing indexes.
-func (a *app) checkCollection(ctx context.Context, name string, needed []indexes.Spec) error {
+func (a *app) checkCollection(ctx context.Context, name string, wantIndexes []indexes.Spec) error {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	if err := a.client.Ping(ctx, readpref.Primary()); err != nil {
 		return err
 	}
-	state, err := indexes.Inspect(ctx, a.client.Database(a.dbName).Collection(name), needed)
+	state, err := indexes.Inspect(ctx, a.client.Database(a.dbName).Collection(name), wantIndexes)
 	switch {
 	case mongox.IsRejection(err): // the user lacks the listIndexes privilege
 	case err != nil:

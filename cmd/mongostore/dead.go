@@ -17,8 +17,9 @@ func (s *deadLetterFilter) addFlags(flags *flag.FlagSet) {
 	flags.StringVar(&s.handlerName, "handler", "", "with -outbox: only dead letters of handler `NAME`")
 }
 
-// filterByCause yields the entries whose cause contains the -cause text. It also matches the escaped and
-// truncated form, because the user may have copied the text from the terminal.
+// filterByCause yields the entries whose error text contains the value of -cause. It also searches the error
+// text as the command prints it (escaped and truncated), because the user may have copied the value from
+// there.
 func (s deadLetterFilter) filterByCause(all iter.Seq2[entry, error]) iter.Seq2[entry, error] {
 	text := strings.TrimSuffix(s.causeSubstring, "...")
 	return func(yield func(entry, error) bool) {

@@ -59,8 +59,8 @@ const (
 	severityBad  severity = "bad"
 )
 
-func (x *doctorRun) addFinding(l severity, problem, fix string) {
-	x.findings = append(x.findings, finding{x.currentCheckName, l, problem, fix})
+func (x *doctorRun) addFinding(level severity, problem, fix string) {
+	x.findings = append(x.findings, finding{x.currentCheckName, level, problem, fix})
 }
 
 func doctorCommand(*flag.FlagSet) commandFunc {
@@ -81,7 +81,8 @@ func doctorCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// runCheck runs one check and records the check's error as a finding. It fails only if ctx is done.
+// runCheck runs one check. If the check returns an error, runCheck records the error as a finding. runCheck
+// itself returns an error only if ctx is done.
 func (x *doctorRun) runCheck(ctx context.Context, name string, check func(context.Context, *doctorRun) error) error {
 	const checkTimeout = 15 * time.Second
 	checkCtx, cancel := context.WithTimeout(ctx, checkTimeout)
@@ -127,10 +128,10 @@ func (x *doctorRun) printReport() error {
 	return nil
 }
 
-func (x *doctorRun) printFindings(l severity, label string) {
+func (x *doctorRun) printFindings(level severity, label string) {
 	const indent = "      "
 	for _, f := range x.findings {
-		if f.Level != l {
+		if f.Level != level {
 			continue
 		}
 		x.printf("%s  %s\n", label, wrapText(f.Check+": "+escapeLine(f.Problem)+".", indent))

@@ -73,7 +73,7 @@ func checkPrivileges(ctx context.Context, x *doctorRun) error {
 		} `bson:"authInfo"`
 	}
 	if err := bson.Unmarshal(reply, &status); err != nil || len(status.Login.Users) == 0 {
-		return err // no user is logged in: either authentication is off, or other checks report the error
+		return err // without a logged-in user there is nothing to check; if a login is required, other checks fail
 	}
 	var lacking []string
 	canRead, canWrite := true, false

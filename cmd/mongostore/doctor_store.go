@@ -19,14 +19,14 @@ import (
 func checkDatabase(ctx context.Context, x *doctorRun) error {
 	found, err := x.database.ListCollectionSpecifications(ctx, bson.D{})
 	if err != nil {
-		x.skipRemainingChecks = !mongox.IsRejection(err) // later checks would assume that the collections are absent, and pass
+		x.skipRemainingChecks = !mongox.IsRejection(err) // without the list of collections, later checks would find nothing to check and wrongly pass
 		return err
 	}
 	x.collections = map[string]*mongo.CollectionSpecification{}
 	for i := range found {
 		x.collections[found[i].Name] = &found[i]
 	}
-	if x.hasExecutions() && !x.useOutbox || x.hasOutbox() {
+	if x.hasExecutionsCollection() && !x.useOutbox || x.hasOutbox() {
 		return nil
 	}
 	x.skipRemainingChecks = true
@@ -37,8 +37,9 @@ func checkDatabase(ctx context.Context, x *doctorRun) error {
 	return x.missingCollectionError(ctx, name)
 }
 
-// hasExecutions reports whether the executions collection exists, or true if collections cannot be listed.
-func (x *doctorRun) hasExecutions() bool {
+// hasExecutionsCollection reports whether the executions collection exists. If the collections could not be
+// listed, it assumes that the collection exists.
+func (x *doctorRun) hasExecutionsCollection() bool {
 	return x.collections == nil || x.collections[x.collectionPrefix+"executions"] != nil
 }
 
@@ -46,7 +47,7 @@ func (x *doctorRun) hasOutbox() bool { return x.collections[x.outboxPrefix+"deli
 
 // requiredCollections returns the collections on which an application needs privileges.
 func (x *doctorRun) requiredCollections() (names []string) {
-	if x.hasExecutions() {
+	if x.hasExecutionsCollection() {
 		names = append(names, x.collectionPrefix+"executions", x.collectionPrefix+"counters")
 	}
 	if x.hasOutbox() {
@@ -56,7 +57,7 @@ func (x *doctorRun) requiredCollections() (names []string) {
 }
 
 func checkExecutionSetup(ctx context.Context, x *doctorRun) error {
-	if x.collections == nil || !x.hasExecutions() {
+	if x.collections == nil || !x.hasExecutionsCollection() {
 		return nil
 	}
 	return x.checkCollections(ctx, x.collectionPrefix, "executions", indexes.Executions, "counters")
@@ -77,29 +78,30 @@ func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
 	return x.checkCollections(ctx, x.outboxPrefix, "deliveries", indexes.Deliveries, "events", "keys")
 }
 
-// checkCollections compares a store's collections and indexes with those that Store.Setup creates. specs
-// lists the indexes of the collection named indexed.
-func (x *doctorRun) checkCollections(ctx context.Context, prefix, indexed string, specs []indexes.Spec, others ...string) error {
-	for _, name := range append(others, indexed) {
+// checkCollections compares a store's collections and indexes with those that Store.Setup creates.
+// indexedCollection must have the indexes in wantIndexes. otherCollections are only checked for a collation.
+// Collection names are passed without the prefix.
+func (x *doctorRun) checkCollections(ctx context.Context, prefix, indexedCollection string, wantIndexes []indexes.Spec, otherCollections ...string) error {
+	for _, name := range append(otherCollections, indexedCollection) {
 		if spec := x.collections[prefix+name]; spec != nil && indexes.HasCollation(spec.Options) {
 			x.addFinding(severityBad, x.dbName+"."+prefix+name+" has a collation, so different IDs may compare as equal",
 				"stop the application and copy the documents into a collection without a collation")
 		}
 	}
-	state, err := indexes.Inspect(ctx, x.database.Collection(prefix+indexed), specs)
+	state, err := indexes.Inspect(ctx, x.database.Collection(prefix+indexedCollection), wantIndexes)
 	if err != nil {
 		return err
 	}
 	const callSetup = "call Store.Setup at application startup, or once from a job"
 	switch {
-	case len(state.Missing) == len(specs):
-		x.addFinding(severityBad, "Store.Setup was never called for "+x.dbName+"."+prefix+indexed+", so claims and listings scan the collection", callSetup)
+	case len(state.Missing) == len(wantIndexes):
+		x.addFinding(severityBad, "Store.Setup was never called for "+x.dbName+"."+prefix+indexedCollection+", so claims and listings scan the collection", callSetup)
 	case len(state.Missing) > 0:
-		x.addFinding(severityBad, x.dbName+"."+prefix+indexed+" is missing index "+strings.Join(state.Missing, ", ")+", so some queries scan the collection", callSetup)
+		x.addFinding(severityBad, x.dbName+"."+prefix+indexedCollection+" is missing index "+strings.Join(state.Missing, ", ")+", so some queries scan the collection", callSetup)
 	}
 	for _, wrong := range state.Mismatches {
-		index := strings.TrimPrefix(wrong.Name, prefix+indexed+".")
-		x.addFinding(severityBad, "the index "+wrong.Error()+", so Store.Setup fails", fmt.Sprintf("db.getCollection(%q).dropIndex(%q), then call Store.Setup", prefix+indexed, index))
+		index := strings.TrimPrefix(wrong.Name, prefix+indexedCollection+".")
+		x.addFinding(severityBad, "the index "+wrong.Error()+", so Store.Setup fails", fmt.Sprintf("db.getCollection(%q).dropIndex(%q), then call Store.Setup", prefix+indexedCollection, index))
 	}
 	if spec := x.collections[prefix+notify.Collection]; spec == nil {
 		x.addFinding(severityNote, "collection "+x.dbName+"."+prefix+notify.Collection+" does not exist, so processes cannot notify each other and poll every second", callSetup)
@@ -111,7 +113,7 @@ func (x *doctorRun) checkCollections(ctx context.Context, prefix, indexed string
 
 // checkSettings reports conflicting settings between processes, and an unsafe write concern.
 func checkSettings(ctx context.Context, x *doctorRun) (err error) {
-	if !x.hasExecutions() {
+	if !x.hasExecutionsCollection() {
 		return nil
 	}
 	x.settings, err = readSettings(ctx, x.database.Collection(x.collectionPrefix+"counters"))
@@ -126,20 +128,20 @@ func checkSettings(ctx context.Context, x *doctorRun) (err error) {
 			"give all processes the same Config, restart them, and call Store.Adopt once")
 	}
 	standalone, err := mongox.IsStandalone(ctx, x.client)
-	if err == nil && !standalone && x.settings.canLoseCommits() {
+	if err == nil && !standalone && x.settings.canLoseCommitsOnFailover() {
 		x.addFinding(severityNote, "the application's write concern is weaker than majority, so a failover can lose acknowledged commits",
 			"set Config.WriteConcern to nil in all processes at the same time")
 	}
 	return err
 }
 
-func (s *storedSettings) canLoseCommits() bool {
+func (s *storedSettings) canLoseCommitsOnFailover() bool {
 	return s.WriteConcern.W != nil && s.WriteConcern.W != "majority"
 }
 
-// checkProcessClocks detects clock skew between the application's processes from the wake-up notifications
-// that they store. Each ObjectID holds the sender's time, and the capped collection preserves the order of
-// arrival.
+// checkProcessClocks detects clock skew between the application's processes. The processes wake each other by
+// inserting notifications into a capped collection, which keeps them in order of arrival. Each notification's
+// ObjectID holds the sender's time. If that time goes backwards between notifications, the clocks differ.
 func checkProcessClocks(ctx context.Context, x *doctorRun) error {
 	for _, prefix := range []string{x.collectionPrefix, x.outboxPrefix} {
 		if x.collections[prefix+notify.Collection] == nil {

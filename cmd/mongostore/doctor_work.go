@@ -15,14 +15,14 @@ import (
 const overdueThreshold = time.Minute
 
 func checkExecutionBacklog(ctx context.Context, x *doctorRun) error {
-	if !x.hasExecutions() {
+	if !x.hasExecutionsCollection() {
 		return nil
 	}
 	store, err := x.app.newExecutionBackend(ctx)
 	if err != nil {
 		return err
 	}
-	return x.checkStats(ctx, store, "", "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition")
+	return x.checkBacklog(ctx, store, "", "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition")
 }
 
 func checkOutboxBacklog(ctx context.Context, x *doctorRun) error {
@@ -33,17 +33,19 @@ func checkOutboxBacklog(ctx context.Context, x *doctorRun) error {
 	if err != nil {
 		return err
 	}
-	return x.checkStats(ctx, store, " -outbox", "some process runs a bus (Bus.Run) with the handlers shown by `mongostore list -outbox -status pending`")
+	return x.checkBacklog(ctx, store, " -outbox", "some process runs a bus (Bus.Run) with the handlers shown by `mongostore list -outbox -status pending`")
 }
 
-// checkStats reports overdue, long-running, dead-lettered and failing work. storeFlag (" -outbox" or "") is
-// added to the suggested commands. workerHint completes the advice "check that ..." if no worker is active.
-func (x *doctorRun) checkStats(ctx context.Context, store backend, storeFlag, workerHint string) error {
+// checkBacklog reports overdue, long-running, dead-lettered and failing work.
+//
+// storeFlag is " -outbox" or "", and is appended to the commands that the findings suggest. If work is
+// overdue and no worker is active, the suggested fix is "check that " + workerHint.
+func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, workerHint string) error {
 	s, err := store.readStats(ctx)
 	if err != nil {
 		return err
 	}
-	inFlight := s.countNamed("leased") + s.countNamed("processing")
+	inFlight := s.countByName("leased") + s.countByName("processing")
 	overdue := x.now().Sub(s.oldestDueAt)
 	switch {
 	case s.oldestDueAt.IsZero() || overdue < overdueThreshold:
@@ -52,21 +54,21 @@ func (x *doctorRun) checkStats(ctx context.Context, store backend, storeFlag, wo
 	default:
 		x.addFinding(severityBad, "work has been due for "+formatDuration(overdue)+" although workers are active", "run `mongostore watch"+storeFlag+"`; if the backlog does not shrink, add workers or processes")
 	}
-	if n := s.countNamed("long_running"); n > 0 {
+	if n := s.countByName("long_running"); n > 0 {
 		x.addFinding(severityBad, pluralize(n, "handler has", "handlers have")+" been running longer than StuckAfter and may be hung",
 			"run `mongostore stuck"+storeFlag+"` to find the entry, take a goroutine dump of the process, then restart it. "+
 				"Give the handler a timeout that it respects, or raise StuckAfter if it needs this long")
 	}
-	if n := s.countNamed("dead"); n > 0 {
+	if n := s.countByName("dead"); n > 0 {
 		x.addFinding(severityBad, pluralize(n, "dead letter needs", "dead letters need")+" attention", "run `mongostore dead -causes"+storeFlag+"` to list the causes, fix them, then run `mongostore requeue"+storeFlag+" -cause TEXT -yes`")
 	}
-	if n := s.countNamed("backing_off"); n > 0 {
+	if n := s.countByName("backing_off"); n > 0 {
 		x.addFinding(severityNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried", "run `mongostore stuck"+storeFlag+"` to see the errors")
 	}
 	return nil
 }
 
-func (s storeStats) countNamed(name string) int64 {
+func (s storeStats) countByName(name string) int64 {
 	for _, c := range s.counts {
 		if c.name == name {
 			return c.value
@@ -75,11 +77,13 @@ func (s storeStats) countNamed(name string) int64 {
 	return 0
 }
 
-// checkUnscheduledEntries finds entries that no relay will claim because their execution has no due_at. The Python
-// library harel writes such executions, as does a process with different Config.RelayKinds. These entries are
-// never delivered, so it is enough to read the oldest entries.
+// checkUnscheduledEntries finds pending entries that will never be delivered. Relays find work by an
+// execution's due_at field, so they miss an execution that lacks the field. The Python library harel does not
+// write due_at. A process with different Config.RelayKinds may also omit it.
+//
+// Only the oldest entries are read, because an entry that is never delivered ends up among the oldest.
 func checkUnscheduledEntries(ctx context.Context, x *doctorRun) error {
-	if !x.hasExecutions() {
+	if !x.hasExecutionsCollection() {
 		return nil
 	}
 	exists := func(want bool) bson.D { return bson.D{{Key: "$exists", Value: want}} }
@@ -88,10 +92,10 @@ func checkUnscheduledEntries(ctx context.Context, x *doctorRun) error {
 		field, indexedField string
 		filter              any
 	}{{"outbox", "outbox.seq", exists(true)}, {"spawns", "spawns.seq", exists(true)}, {"timers", "timer_at", overdue}} {
-		if !x.settings.isRelayed(kind.field) {
+		if !x.settings.isDeliveredByRelays(kind.field) {
 			continue
 		}
-		nonEmpty := bson.D{{Key: "$nin", Value: bson.A{bson.D{}, bson.A{}, nil}}} // timer_at may remain after the timers were cancelled
+		nonEmpty := bson.D{{Key: "$nin", Value: bson.A{bson.D{}, bson.A{}, nil}}} // the timer_at field alone is not enough: it may remain after all timers were cancelled
 		id, err := x.findAmongOldest(ctx, bson.D{{Key: kind.indexedField, Value: kind.filter}}, kind.indexedField, bson.D{{Key: "due_at", Value: exists(false)}, {Key: kind.field, Value: nonEmpty}})
 		if err != nil {
 			return err
@@ -105,8 +109,8 @@ func checkUnscheduledEntries(ctx context.Context, x *doctorRun) error {
 	return nil
 }
 
-// findAmongOldest reads the first 1,000 executions that match indexFilter, sorted by sortField. It returns
-// the ID of the first of them that also matches filter, or "" if none does.
+// findAmongOldest returns the ID of an execution that matches filter, or "" if it finds none. To limit the
+// cost, it searches only the first 1,000 executions that match indexFilter, in ascending order of sortField.
 func (x *doctorRun) findAmongOldest(ctx context.Context, indexFilter bson.D, sortField string, filter bson.D) (id string, err error) {
 	const maxScanned = 1000
 	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }

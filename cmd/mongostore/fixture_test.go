@@ -83,7 +83,7 @@ func (s *fixture) runWithContext(t *testing.T, ctx context.Context, onOutput fun
 		env["MONGOSTORE_DB"] = s.db.Name()
 	}
 	out, errs := &syncBuffer{onWrite: onOutput}, &syncBuffer{}
-	w := environment{stdout: out, stderr: errs, terminalColumns: s.terminalColumns, stderrIsTerminal: s.terminalColumns > 0, getenv: func(name string) string { return env[name] }, now: s.now}
+	w := processEnvironment{stdout: out, stderr: errs, terminalColumns: s.terminalColumns, stderrIsTerminal: s.terminalColumns > 0, getenv: func(name string) string { return env[name] }, now: s.now}
 	if w.now == nil {
 		w.now = time.Now
 	}

@@ -32,10 +32,10 @@ Exit codes: 0 success, 1 problem found, 2 usage error, 3 not found,
   4 server error or unavailable, 5 dry run (no -yes), 130 interrupted.
 `
 
-// extraHelp maps a subcommand to the help text between its summary and its flags.
-var extraHelp = map[string]string{
-	"show":    leadingDashHelp,
-	"trace":   leadingDashHelp,
+// subcommandHelpDetails maps a subcommand to the help text between its summary and its flags.
+var subcommandHelpDetails = map[string]string{
+	"show":    idWithLeadingDashHelp,
+	"trace":   idWithLeadingDashHelp,
 	"list":    "  Example: mongostore list -label customer=bob\n",
 	"requeue": dryRunHelp,
 	"bury":    dryRunHelp,
@@ -53,7 +53,7 @@ var extraHelp = map[string]string{
 `,
 }
 
-const leadingDashHelp = "  Put -- before an ID that starts with a dash.\n"
+const idWithLeadingDashHelp = "  Put -- before an ID that starts with a dash.\n"
 
 const dryRunHelp = "  Without -yes, this is a dry run that changes nothing.\n"
 
@@ -68,7 +68,7 @@ func (a *app) printHelp(args []string) error {
 		return usageErrorf("unknown command; see `mongostore help`")
 	}
 	fmt.Fprintf(a.stdout, "mongostore %s\n\n  %s.\n", joinWords([]string{cmd.name, cmd.argsSynopsis}), strings.ToUpper(cmd.summary[:1])+cmd.summary[1:])
-	fmt.Fprint(a.stdout, extraHelp[cmd.name])
+	fmt.Fprint(a.stdout, subcommandHelpDetails[cmd.name])
 	flags := flag.NewFlagSet(cmd.name, flag.ContinueOnError)
 	cmd.defineFlags(flags)
 	printedHeading := false

@@ -39,7 +39,7 @@ var (
 	errDuplicateLabel = usageErrorf("each label key may be given only once")
 )
 
-func (f listFilter) executionOptions() mongostore.ListOptions {
+func (f listFilter) executionListOptions() mongostore.ListOptions {
 	opts := mongostore.ListOptions{DefinitionID: f.definitionID, ParentID: f.parentID, IDPrefix: f.idPrefix, Labels: f.labels}
 	if f.statuses != "" {
 		opts.Statuses = strings.Split(f.statuses, ",")
@@ -47,7 +47,7 @@ func (f listFilter) executionOptions() mongostore.ListOptions {
 	return opts
 }
 
-func (f listFilter) outboxOptions() outbox.ListOptions {
+func (f listFilter) outboxListOptions() outbox.ListOptions {
 	return outbox.ListOptions{Handler: f.handlerName, Key: f.eventKey, Type: f.eventType, Status: f.statuses}
 }
 

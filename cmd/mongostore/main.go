@@ -20,15 +20,15 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second Ctrl-C terminates the process immediately
-	env := environment{stdout: os.Stdout, stderr: os.Stderr, stderrIsTerminal: isTerminal(os.Stderr), getenv: os.Getenv, now: time.Now}
+	env := processEnvironment{stdout: os.Stdout, stderr: os.Stderr, stderrIsTerminal: isTerminal(os.Stderr), getenv: os.Getenv, now: time.Now}
 	if isTerminal(os.Stdout) {
 		env.terminalColumns = terminalWidth(os.Getenv("COLUMNS"))
 	}
 	os.Exit(run(ctx, env, os.Args[1:]))
 }
 
-// environment holds the output streams, environment variables and clock, so that tests can replace them.
-type environment struct {
+// processEnvironment holds the output streams, environment variables and clock. Tests replace them.
+type processEnvironment struct {
 	stdout, stderr   io.Writer
 	terminalColumns  int  // 0 if stdout is not a terminal, which disables truncation
 	stderrIsTerminal bool // progress is shown only on a terminal
@@ -49,8 +49,8 @@ func terminalWidth(value string) int {
 	return 80
 }
 
-func run(ctx context.Context, env environment, args []string) int {
-	a := &app{environment: env}
+func run(ctx context.Context, env processEnvironment, args []string) int {
+	a := &app{processEnvironment: env}
 	defer a.disconnect()
 	return a.reportError(a.runCommandLine(ctx, args))
 }

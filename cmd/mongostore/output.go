@@ -52,9 +52,11 @@ func escapeUnprintableJSON(text []byte) []byte {
 
 const defaultRowLimit = 50
 
-// printItems prints up to limit items, as JSON or with printText. It logs emptyMessage if there are none. A
-// limit of 0 prints all items. A negative limit means defaultRowLimit, except that -json then prints all
-// items, because a script would not notice missing rows.
+// printItems prints the items as JSON if -json is set, and with printText otherwise. If there are no items,
+// it logs emptyMessage.
+//
+// limit is the maximum number of items to print, and 0 means all. A negative limit selects the default:
+// defaultRowLimit for text, and all items for JSON, because a script would not notice missing rows.
 func printItems[T any](a *app, limit int, emptyMessage string, items iter.Seq2[T, error], printText func(T)) error {
 	if limit < 0 {
 		limit = defaultRowLimit

@@ -10,7 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/event"
 )
 
-// showProgress displays a counter on stderr, if stderr is a terminal, until end is called.
+// showProgress displays the value of done on stderr until the returned function is called. It displays
+// nothing if stderr is not a terminal.
 func (a *app) showProgress(label string, done *atomic.Int64) (end func()) {
 	if !a.stderrIsTerminal {
 		return func() {}
@@ -36,8 +37,8 @@ func (a *app) showProgress(label string, done *atomic.Int64) (end func()) {
 	return sync.OnceFunc(func() { close(stop); <-stopped })
 }
 
-// deleteCounter counts deleted documents from the driver's command events. It shows the progress of Purge,
-// which reports only a final total.
+// deleteCounter counts deleted documents by monitoring the driver's delete commands. The purge subcommand
+// shows this count as its progress, because Store.Purge reports only a final total.
 type deleteCounter struct {
 	collectionName     string // count deletes from this collection only; empty disables counting
 	deletedCount       atomic.Int64

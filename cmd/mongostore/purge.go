@@ -10,8 +10,8 @@ import (
 
 // purgeFilter selects the documents that the purge subcommand deletes.
 type purgeFilter struct {
-	finishedBefore time.Time
-	deadDeliveries bool // delete dead outbox deliveries instead of completed ones
+	finishedBefore        time.Time
+	selectsDeadDeliveries bool // delete dead outbox deliveries instead of completed ones
 
 	keepWhileParentRuns bool // keep finished children whose parent is still running
 }
@@ -29,7 +29,7 @@ func purgeCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		p := purgeFilter{finishedBefore: a.now().Add(-age), deadDeliveries: *dead, keepWhileParentRuns: *keepChildren}
+		p := purgeFilter{finishedBefore: a.now().Add(-age), selectsDeadDeliveries: *dead, keepWhileParentRuns: *keepChildren}
 		n, err := store.countPurgeable(ctx, p)
 		if err != nil {
 			return err
@@ -40,7 +40,7 @@ func purgeCommand(flags *flag.FlagSet) commandFunc {
 		}
 		a.deleteCounter.collectionName = collection
 		return a.applyChange(ctx, plannedChange{
-			commandName: "purge", affectedCount: n, singularNoun: singular, pluralNoun: plural, effectPhrase: "be deleted permanently", doneCount: &a.deleteCounter.deletedCount,
+			commandName: "purge", affectedCount: n, singularNoun: singular, pluralNoun: plural, effectDescription: "be deleted permanently", doneCount: &a.deleteCounter.deletedCount,
 			perform: func(ctx context.Context) (int64, error) { return store.purge(ctx, p) },
 		})
 	}

@@ -32,7 +32,7 @@ func requeueCommand(flags *flag.FlagSet) commandFunc {
 		}
 		var done atomic.Int64
 		return a.applyChange(ctx, plannedChange{
-			commandName: "requeue", affectedCount: int64(len(found)), singularNoun: "dead letter", pluralNoun: "dead letters", effectPhrase: "be requeued, with the attempt count reset", doneCount: &done,
+			commandName: "requeue", affectedCount: int64(len(found)), singularNoun: "dead letter", pluralNoun: "dead letters", effectDescription: "be requeued, with the attempt count reset", doneCount: &done,
 			successHint: "Run `" + watch + "` to confirm that PENDING falls and DEAD does not rise.\n",
 			perform: func(ctx context.Context) (int64, error) {
 				err := requeueInBatches(ctx, store, found, &done)
@@ -67,8 +67,8 @@ func findDeadLetters(ctx context.Context, store backend, ids []string, filter de
 	return found, nil
 }
 
-// uniqueIDs removes duplicates but keeps the order, because outbox deliveries with the same key can only be
-// dead-lettered in order.
+// uniqueIDs removes duplicates from ids and keeps their order. The order matters because outbox deliveries
+// that share a key must be dead-lettered oldest first.
 func uniqueIDs(ids []string) (all []string) {
 	for _, id := range ids {
 		if !slices.Contains(all, id) {
@@ -78,7 +78,8 @@ func uniqueIDs(ids []string) (all []string) {
 	return all
 }
 
-// requeueInBatches requeues 100 entries at a time and adds each result to done, so progress can be shown.
+// requeueInBatches requeues 100 entries at a time. After each batch, it adds the number of requeued entries
+// to done, for the progress display.
 func requeueInBatches(ctx context.Context, store backend, all []entry, done *atomic.Int64) error {
 	for batch := range slices.Chunk(all, 100) {
 		n, err := store.requeue(ctx, batch)

@@ -16,7 +16,7 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// storedSettings is the part of Config that the latest Setup call recorded in the counters collection.
+// storedSettings holds the application's Config values that Store.Setup saves in the counters collection.
 type storedSettings struct {
 	RelayKinds   []string `bson:"relay_kinds"`
 	WriteConcern struct {
@@ -26,7 +26,7 @@ type storedSettings struct {
 	SetupHistory []bson.Raw `bson:"set_up"` // settings and time of the most recent Setup calls, oldest first
 }
 
-// readSettings returns the stored settings, or nil if there are none that can be decoded.
+// readSettings returns the stored settings. It returns nil if they are missing or cannot be decoded.
 func readSettings(ctx context.Context, counters *mongo.Collection) (*storedSettings, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
@@ -41,14 +41,15 @@ func readSettings(ctx context.Context, counters *mongo.Collection) (*storedSetti
 	return &s, nil
 }
 
-// applyTo copies the settings into cfg, so that the command writes as the application does. For example, a
-// requeued timer becomes due only if the application's relays deliver timers.
+// applyTo copies the application's RelayKinds and write concern into cfg, so that the command writes
+// documents the same way as the application. For example, RelayKinds decides whether a requeued timer is
+// scheduled for delivery by a relay.
 func (s *storedSettings) applyTo(cfg *mongostore.Config) {
 	if s == nil {
 		return
 	}
 	for name, kind := range map[string]mongostore.Kind{"outbox": mongostore.KindOutbox, "spawns": mongostore.KindSpawn, "timers": mongostore.KindTimer} {
-		if s.isRelayed(name) {
+		if s.isDeliveredByRelays(name) {
 			cfg.RelayKinds |= kind
 		}
 	}
@@ -61,26 +62,28 @@ func (s *storedSettings) applyTo(cfg *mongostore.Config) {
 	}
 }
 
-// isRelayed reports whether relays deliver the entries in a document field: "outbox", "spawns" or "timers".
-func (s *storedSettings) isRelayed(field string) bool {
+// isDeliveredByRelays reports whether the application's relays deliver one kind of entry. field is the
+// document field that stores this kind: "outbox", "spawns" or "timers".
+func (s *storedSettings) isDeliveredByRelays(field string) bool {
 	return s == nil || len(s.RelayKinds) == 0 || slices.Contains(s.RelayKinds, field)
 }
 
-// changesSince counts the Setup calls after since that changed the settings, and describes the last change.
-func (s *storedSettings) changesSince(since time.Time) (n int, last string) {
+// changesSince returns how many times Store.Setup changed the stored settings since the given time. It also
+// returns a description of the last change.
+func (s *storedSettings) changesSince(since time.Time) (n int, lastChange string) {
 	for i, current := range s.SetupHistory {
 		at, _ := document.ReadSeconds(current.Lookup("at"))
 		if i == 0 || document.Time(at).Before(since) {
 			continue
 		}
-		if difference := describeDifferences(current, s.SetupHistory[i-1]); difference != "" {
-			n, last = n+1, difference
+		if difference := describeSettingsChange(current, s.SetupHistory[i-1]); difference != "" {
+			n, lastChange = n+1, difference
 		}
 	}
-	return n, last
+	return n, lastChange
 }
 
-func describeDifferences(current, previous bson.Raw) string {
+func describeSettingsChange(current, previous bson.Raw) string {
 	var all []string
 	for e := range rawbson.Elements(current) {
 		if old := previous.Lookup(e.Key()); e.Key() != "at" && old.Type != 0 && !old.Equal(e.Value()) {

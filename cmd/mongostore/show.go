@@ -24,21 +24,21 @@ func showCommand(*flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		in, err := x.inspectByAnyID(ctx, args[0])
+		inspection, err := x.inspectByAnyID(ctx, args[0])
 		if errors.Is(err, mongostore.ErrNotFound) {
 			return notFoundError("execution", args[0], "list")
 		}
 		if err != nil {
 			return err
 		}
-		d := newExecutionDetails(in, a.now())
+		d := newExecutionDetails(inspection, a.now())
 		if a.jsonOutput {
 			err = a.printJSON(d)
 		} else {
 			d.print(a)
 		}
-		if err == nil && in.Summary.Err != nil {
-			return in.Summary.Err
+		if err == nil && inspection.Summary.Err != nil {
+			return inspection.Summary.Err
 		}
 		return err
 	}
@@ -46,11 +46,11 @@ func showCommand(*flag.FlagSet) commandFunc {
 
 // inspectByAnyID inspects an execution, given its own ID or the ID of one of its entries.
 func (x *executionBackend) inspectByAnyID(ctx context.Context, id string) (*mongostore.Inspection, error) {
-	in, err := x.Inspect(ctx, id)
+	inspection, err := x.Inspect(ctx, id)
 	if owner := executionIDOf(id); owner != "" && errors.Is(err, mongostore.ErrNotFound) {
 		return x.Inspect(ctx, owner)
 	}
-	return in, err
+	return inspection, err
 }
 
 // executionDetails is the output of the show subcommand. Scripts depend on its JSON field names.
@@ -66,25 +66,26 @@ type executionDetails struct {
 	State           json.RawMessage `json:"state"`
 }
 
-func newExecutionDetails(in *mongostore.Inspection, now time.Time) executionDetails {
+func newExecutionDetails(inspection *mongostore.Inspection, now time.Time) executionDetails {
 	d := executionDetails{
-		executionRow: newExecutionRow(in.Summary), Bytes: in.Bytes, ProcessedEvents: in.Processed, LeasedUntil: in.LeasedUntil,
-		Pending: []entry{}, Dead: []entry{}, State: jsonOrBase64(in.Data),
+		executionRow: newExecutionRow(inspection.Summary), Bytes: inspection.Bytes, ProcessedEvents: inspection.Processed, LeasedUntil: inspection.LeasedUntil,
+		Pending: []entry{}, Dead: []entry{}, State: jsonOrBase64(inspection.Data),
 	}
-	for _, e := range pendingEntries(in) {
-		d.Pending = append(d.Pending, e.withContent())
+	for _, e := range pendingEntries(inspection) {
+		d.Pending = append(d.Pending, e.withPayloadJSON())
 	}
-	for _, l := range in.Dead {
-		d.Dead = append(d.Dead, entryFromDeadLetter(l).withContent())
+	for _, l := range inspection.Dead {
+		d.Dead = append(d.Dead, entryFromDeadLetter(l).withPayloadJSON())
 	}
-	if in.Stuck != nil {
-		d.RunningSince = in.Stuck.RunningSince
+	if inspection.Stuck != nil {
+		d.RunningSince = inspection.Stuck.RunningSince
 	}
 	d.Why = d.waitReason(now)
 	return d
 }
 
-// waitReason explains why the execution is waiting. Its first pending entry blocks all later ones.
+// waitReason explains why the execution is waiting. Only the first pending entry matters, because that entry
+// blocks all later entries.
 func (d executionDetails) waitReason(now time.Time) string {
 	if !d.RunningSince.IsZero() {
 		return "a handler is still running after " + formatDuration(now.Sub(d.RunningSince)) + " and may be hung"
@@ -116,7 +117,7 @@ func (d executionDetails) print(a *app) {
 	a.printf("%s\n", shellQuoteID(d.ID))
 	field := func(name, value string) {
 		if value != "" {
-			a.printf("  %-11s %s\n", name, a.fitLine(value, 14))
+			a.printf("  %-11s %s\n", name, a.fitToTerminalWidth(value, 14))
 		}
 	}
 	field("why", d.Why)
@@ -146,7 +147,7 @@ func (a *app) printEntries(title string, all []entry) {
 	for _, e := range all[:min(len(all), maxEntries)] {
 		e.print(a)
 		if len(e.Content) > 0 {
-			a.printf("    %s\n", a.fitLine(string(e.Content), 4))
+			a.printf("    %s\n", a.fitToTerminalWidth(string(e.Content), 4))
 		}
 	}
 	if len(all) > maxEntries {
@@ -168,7 +169,7 @@ func (a *app) printJSONSection(title string, state json.RawMessage) {
 	lines := 0
 	for l := range strings.SplitSeq(text.String(), "\n") {
 		if lines++; lines <= maxLines {
-			a.printf("%s\n", a.fitLine(l, 0))
+			a.printf("%s\n", a.fitToTerminalWidth(l, 0))
 		}
 	}
 	if lines > maxLines {

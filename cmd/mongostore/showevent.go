@@ -34,9 +34,9 @@ func (a *app) showEvent(ctx context.Context, id string) error {
 	if a.jsonOutput {
 		return a.printJSON(p)
 	}
-	a.printf("%s\n  type  %s\n", shellQuoteID(p.ID), a.fitLine(p.Type, 8))
+	a.printf("%s\n  type  %s\n", shellQuoteID(p.ID), a.fitToTerminalWidth(p.Type, 8))
 	if p.Key != "" {
-		a.printf("  key   %s\n", a.fitLine(p.Key, 8))
+		a.printf("  key   %s\n", a.fitToTerminalWidth(p.Key, 8))
 	}
 	a.printEntries("deliveries", p.Deliveries)
 	a.printJSONSection("payload", p.Payload)

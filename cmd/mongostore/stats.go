@@ -27,8 +27,8 @@ func statsCommand(*flag.FlagSet) commandFunc {
 func (s storeStats) print(a *app) {
 	for _, c := range s.counts {
 		a.printf("%9d  %s\n", c.value, c.description)
-		if c.suggestedArgs != "" && c.value > 0 {
-			a.printf("%9s    see mongostore %s\n", "", c.suggestedArgs)
+		if c.suggestedCommandArgs != "" && c.value > 0 {
+			a.printf("%9s    see mongostore %s\n", "", c.suggestedCommandArgs)
 		}
 	}
 	if now := a.now(); s.oldestDueAt.After(now) {

@@ -23,8 +23,9 @@ func stuckCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// labelLongRunning sets a placeholder error on entries whose handler is still running. Without it, they would
-// be counted together with crashes, which also have no error text.
+// labelLongRunning sets the error text "(the handler is still running)" on long-running entries that have no
+// error. The -causes flag groups entries by error text. Without the label, these entries would be grouped
+// with entries whose process crashed, which also have no error text.
 func labelLongRunning(entries iter.Seq2[entry, error]) iter.Seq2[entry, error] {
 	return func(yield func(entry, error) bool) {
 		for e, err := range entries {

@@ -54,7 +54,7 @@ func shellQuoteID(id string) string {
 			b.WriteString(escapes.Replace(string(r)))
 		case r < utf8.RuneSelf:
 			b.WriteString(escapeRune(r))
-		default: // write bytes, because bash expands \u escapes only in a UTF-8 locale
+		default: // escape each byte as \xNN, because bash expands \u escapes only in a UTF-8 locale
 			for _, c := range []byte(string(r)) {
 				fmt.Fprintf(&b, `\x%02x`, c)
 			}
@@ -71,12 +71,13 @@ func truncate(text string, maxRunes int) string {
 	return string([]rune(text)[:max(maxRunes-3, 0)]) + "..."
 }
 
-// fitLine escapes text and, on a terminal, truncates it to the columns that remain after indent.
-func (a *app) fitLine(text string, indent int) string {
+// fitToTerminalWidth escapes text for printing on one line. On a terminal, it also truncates the text to the
+// terminal's width minus indent columns.
+func (a *app) fitToTerminalWidth(text string, indent int) string {
 	if a.terminalColumns == 0 {
 		return escapeLine(text)
 	}
-	const maxRuneBytes = 4 // limits how much text is escaped, because text may be 16 MiB long
+	const maxRuneBytes = 4 // text may be 16 MiB long, so escape only the bytes that could fit on the line
 	return truncate(escapeLine(text[:min(len(text), maxRuneBytes*a.terminalColumns)]), a.terminalColumns-indent)
 }
 

@@ -39,7 +39,8 @@ func traceCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// printTraceStep prints a trace step: its index, its time if it has one, and its other fields.
+// printTraceStep prints one step of an execution's trace (its recorded history). The output has the step's
+// number, its time if it has one, and then its other fields.
 func (a *app) printTraceStep(step bson.Raw) {
 	elements, _ := step.Elements() // a malformed step yields the elements that could be parsed
 	timeIndex := slices.IndexFunc(elements, func(e bson.RawElement) bool { return !parseStepTime(e).IsZero() })
@@ -55,7 +56,7 @@ func (a *app) printTraceStep(step bson.Raw) {
 		if i == timeIndex || e.Key() == "index" {
 			continue
 		}
-		field := a.fitLine(e.Key()+"="+formatBSONValue(e.Value()), indent)
+		field := a.fitToTerminalWidth(e.Key()+"="+formatBSONValue(e.Value()), indent)
 		if width := len([]rune(field)) + 2; a.terminalColumns > 0 && column+width > a.terminalColumns {
 			a.printf("\n%*s%s", indent, "", field)
 			column = indent + width - 2
@@ -79,8 +80,9 @@ func formatBSONValue(v bson.RawValue) string {
 	return string(text[len(`{"":`) : len(text)-1])
 }
 
-// parseStepTime returns the time in a trace step's field, or zero. It accepts any BSON date and, in a field
-// with a name such as "timestamp", a Unix time in seconds, milliseconds, microseconds or nanoseconds.
+// parseStepTime returns the time that one field of a trace step holds, or the zero time. A BSON date is
+// always accepted. A number is accepted only if the field has a name such as "timestamp". The number is read
+// as a Unix time in seconds, milliseconds, microseconds or nanoseconds.
 func parseStepTime(e bson.RawElement) time.Time {
 	if ms, ok := e.Value().DateTimeOK(); ok {
 		return time.UnixMilli(ms)

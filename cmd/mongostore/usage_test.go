@@ -94,7 +94,7 @@ func TestInvalidCommandLinesAreRejected(t *testing.T) {
 func TestFlagsAreAcceptedInAnyPosition(t *testing.T) {
 	t.Parallel()
 	for _, args := range []string{"-json show x -db d", "show -json -db d x", "show x -db=d -json", "show -db d -json -- x"} {
-		a := &app{environment: environment{getenv: func(string) string { return "" }}}
+		a := &app{processEnvironment: processEnvironment{getenv: func(string) string { return "" }}}
 		require.ErrorContains(t, a.runCommandLine(t.Context(), strings.Fields(args)), "MONGOSTORE_URI", args)
 		require.True(t, a.jsonOutput && a.dbName == "d", args)
 	}

@@ -52,7 +52,7 @@ func (a *app) printStatsLine(s storeStats, lineIndex int) error {
 	var head, counts strings.Builder
 	for _, c := range s.counts {
 		if c.name == "completed" || c.name == "long_running" {
-			continue // omitted so that the line fits in 80 columns; these two counts matter least for progress
+			continue // omit the two least useful counts, so that the line fits in 80 columns
 		}
 		fmt.Fprintf(&head, "  %7s", c.name)
 		fmt.Fprintf(&counts, "  %*d", max(7, len(c.name)), c.value)
