@@ -273,7 +273,7 @@ func wrapErr(op, id string, err error) error {
 const maxDocumentBytes = 16 << 20
 
 func newTooLargeError(op, id string, bytes int) error {
-	cause := fmt.Errorf("%d bytes exceed the document limit of %d; use Inspect to see the stored contents", bytes, maxDocumentBytes)
+	cause := fmt.Errorf("%d bytes exceed the document limit of %d; if the execution exists, Inspect shows what it holds", bytes, maxDocumentBytes)
 	return &opError{op: op, executionID: id, sentinel: ErrTooLarge, cause: cause}
 }
 

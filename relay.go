@@ -144,7 +144,7 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 		set  bool
 	}{{KindOutbox, "Outbox", h.Outbox != nil}, {KindSpawn, "Spawn", h.Spawn != nil}, {KindTimer, "Timer", h.Timer != nil}} {
 		if s.cfg.RelayKinds&k.kind != 0 && !k.set {
-			return nil, invalidFieldError("Handlers."+k.name, "must not be nil while Config.RelayKinds includes its kind: set the handler, or remove the kind")
+			return nil, invalidFieldError("Handlers."+k.name, "must not be nil: set it, or set Config.RelayKinds (default: all kinds) without Kind"+k.name)
 		}
 	}
 	listeningPollInterval := cmp.Or(cfg.PollEvery, defaultPollIntervalWhileListening)

@@ -34,7 +34,7 @@ func toPageError(err error) *pageError {
 func classifyError(err error) *pageError {
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
-		return &pageError{Code: http.StatusNotFound, Title: "Execution not found", Text: "No execution has this ID. It may have been deleted."}
+		return &pageError{Code: http.StatusNotFound, Title: "Execution not found", Text: "No execution has this ID. It may have been deleted, may not exist yet, or may be an event target that is not an execution."}
 	case errors.Is(err, mongostore.ErrInvalid):
 		return &pageError{Code: http.StatusBadRequest, Title: "Invalid request", Text: "A parameter is invalid, or the cursor belongs to a different listing."}
 	case errors.Is(err, mongostore.ErrLeaseLost):

@@ -13,7 +13,7 @@ func requeueCommand(flags *flag.FlagSet) commandFunc {
 	all := flags.Bool("all", false, "requeue all dead letters")
 	return func(ctx context.Context, a *app, ids []string) error {
 		if (len(ids) > 0) == (filter != deadLetterFilter{} || *all) {
-			return usageErrorf("requeue requires either entry IDs or a selection such as -cause TEXT or -all, but not both; run `mongostore dead` to list dead letters")
+			return usageErrorf("requeue requires exactly one of: entry IDs, or a selection such as -cause TEXT or -all; run `mongostore dead` to list dead letters")
 		}
 		store, err := a.openBackend(ctx)
 		if err != nil {

@@ -8,7 +8,7 @@ var Edits = slices.Concat(outboxEdits, rootEdits)
 var outboxEdits = []Edit{
 	{
 		Rule: "outbox: waiting delivery is not marked for repair", File: "outbox/append.go",
-		Old: "wait && !txn.hasWaitingByAppendedLane[lane], now)",
+		Old: "wait && !txn.hasWaitingDeliveryByKeyQueue[keyQueue], now)",
 		New: "false, now)",
 	},
 	{
@@ -28,8 +28,8 @@ var outboxEdits = []Edit{
 	},
 	{
 		Rule: "outbox: completion does not promote the next delivery", File: "outbox/finish.go",
-		Old: `f.delivery.orderingLane != "" && f.delivery.successorID == ""`,
-		New: `f.delivery.orderingLane != ""`,
+		Old: `f.delivery.keyQueueName != "" && f.delivery.successorID == ""`,
+		New: `f.delivery.keyQueueName != ""`,
 	},
 }
 
@@ -76,8 +76,8 @@ var rootEdits = []Edit{
 	},
 	{
 		Rule: "concurrent commits share sequence numbers", File: "internal/sequence/allocator.go",
-		Old: "t.batch.firstAllocated[counter] + t.offsetInBatch[counter]",
-		New: "t.batch.firstAllocated[counter]",
+		Old: "ticket.batch.firstAllocated[counter] + ticket.offsetInBatch[counter]",
+		New: "ticket.batch.firstAllocated[counter]",
 	},
 	{
 		Rule: "reserved sequence numbers ignore other writers", File: "internal/sequence/reserve.go",
