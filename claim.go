@@ -69,7 +69,6 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	return leases, wrapErr("claim", "", err)
 }
 
-// claimRequest holds the parameters of one claim, from Store.Claim or from a relay.
 type claimRequest struct {
 	params                    document.ClaimParams
 	maxLeases                 int

@@ -366,7 +366,6 @@ func (l *lockedExecutions) recordClaimResult(locked []string, claimed []*Lease) 
 // write latency.
 const maxTransactionLockWait = time.Second
 
-// blockableWriteTimeout is the timeout of a write that a transaction may block.
 func (s *Store) blockableWriteTimeout() time.Duration {
 	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
 }

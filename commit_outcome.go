@@ -303,7 +303,6 @@ func (a *commitAttempt) isOriginallyLoadedDocument(doc bson.Raw) bool {
 	return a.Base.Version == 0 || document.SlotOf(doc, a.OldVersion) == a.Base.CommitID
 }
 
-// wrongFieldTypeErrorCodes are the server's error codes for an update of a field that has the wrong type.
 var wrongFieldTypeErrorCodes = []int{mongox.CodeBadValue, mongox.CodeTypeMismatch, mongox.CodePathNotViable}
 
 // repairNullFields replaces null with an empty value in fields that must be arrays or subdocuments, so that

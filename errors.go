@@ -160,7 +160,6 @@ func damagedErrorOf(r *document.Reader) error {
 	return newDamagedError(r.ID, r.Damage, nil)
 }
 
-// unknownOutcomeError is an ErrUnknownOutcome with its causes.
 type unknownOutcomeError struct {
 	executionID  string
 	unresolvable bool // retrying cannot determine the outcome, for example because later commits overwrote the commit ID
@@ -216,7 +215,6 @@ func validateOptionalText(field, s string) error {
 	return nil
 }
 
-// prefixErrorFieldWithIndex prepends list[i] to the Field of a *ValidationError.
 func prefixErrorFieldWithIndex(list string, i int, err error) error {
 	return prefixErrorField(list+"["+strconv.Itoa(i)+"]", err)
 }
@@ -269,7 +267,6 @@ func wrapErr(op, id string, err error) error {
 	return wrapped
 }
 
-// maxDocumentBytes is the server's size limit for one document.
 const maxDocumentBytes = 16 << 20
 
 func newTooLargeError(op, id string, bytes int) error {

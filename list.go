@@ -206,7 +206,6 @@ func timeOrZero(seconds *float64) time.Time {
 	return document.Time(*seconds)
 }
 
-// reportDamage passes err to Config.OnDamaged if it is a *DamagedError.
 func (s *Store) reportDamage(err error) {
 	if damage, ok := err.(*DamagedError); ok {
 		s.cfg.OnDamaged(damage)

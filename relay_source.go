@@ -11,7 +11,6 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// relaySource adapts a Relay to the runner.Source interface.
 type relaySource struct{ *Relay }
 
 func (r relaySource) claimParams() (document.ClaimParams, error) {

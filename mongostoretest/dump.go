@@ -15,7 +15,6 @@ import (
 	"github.com/execstore/mongostore/internal/notify"
 )
 
-// databaseDump holds the fields of every document in a database.
 type databaseDump map[documentKey]fieldValues
 
 type documentKey struct{ collection, id string }

@@ -136,7 +136,6 @@ func actionConfirmationText(doneParam string) string {
 	return ""
 }
 
-// denyCrossOrigin responds to the requests that http.CrossOriginProtection rejects.
 func (m *monitor) denyCrossOrigin(w http.ResponseWriter, r *http.Request) {
 	m.renderError(w, &pageRequest{ctx: r.Context(), now: m.now()}, &pageError{Code: http.StatusForbidden, Title: "Request rejected", Text: "Nothing was changed. The form was submitted from another site. If it was not, make sure that the reverse proxy forwards the Host header unchanged."})
 }

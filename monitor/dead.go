@@ -21,7 +21,6 @@ type deadLetterRow struct {
 	Buried   timeView
 }
 
-// loadDeadLetters loads the page that lists dead letters, ordered by execution.
 func (m *monitor) loadDeadLetters(r *pageRequest) (loadedPage, error) {
 	id := r.query.Get("id")
 	opts := mongostore.DeadLetterOptions{ExecutionID: id, Limit: rowsPerPage, Cursor: r.query.Get("after")}

@@ -69,7 +69,6 @@ type deliveryPage struct {
 	Payload, Headers payloadView
 }
 
-// loadDelivery loads the page of one outbox delivery and its event.
 func (m *monitor) loadDelivery(r *pageRequest) (loadedPage, error) {
 	d, err := m.readDelivery(r)
 	if err != nil {

@@ -24,7 +24,6 @@ type pendingEntryRow struct {
 	Payload payloadView
 }
 
-// loadExecution loads the detail page of one execution.
 func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 	id := r.query.Get("id")
 	inspection, err := m.executionStore.Inspect(r.ctx, id)

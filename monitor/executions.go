@@ -26,7 +26,6 @@ type executionRow struct {
 	Filter  executionFilter // the listing's current filter, which the links in this row narrow further
 }
 
-// labelLink is an execution label, with the URL of a filtered list of executions.
 type labelLink struct{ Name, Value, URL string }
 
 func (r *pageRequest) newExecutionRows(items []mongostore.Summary, filter executionFilter) (rows []executionRow) {
@@ -36,7 +35,6 @@ func (r *pageRequest) newExecutionRows(items []mongostore.Summary, filter execut
 	return rows
 }
 
-// labelLinks returns a link for each label, sorted by name.
 func labelLinks(labels map[string]string, urlFor func(name, value string) string) (all []labelLink) {
 	for _, name := range slices.Sorted(maps.Keys(labels)) {
 		all = append(all, labelLink{name, labels[name], urlFor(name, labels[name])})
@@ -44,7 +42,6 @@ func labelLinks(labels map[string]string, urlFor func(name, value string) string
 	return all
 }
 
-// executionFilter holds the filter parameters of the executions page.
 type executionFilter struct {
 	Status, Definition, Parent, Prefix string
 	Labels                             map[string]string

@@ -50,7 +50,6 @@ type pageRequest struct {
 	now   time.Time
 }
 
-// newTimeView pairs t with the time of the request.
 func (r *pageRequest) newTimeView(t time.Time) timeView { return timeView{r.now, t} }
 
 // loadedPage is a page whose data has been read and that is ready to render.
@@ -100,7 +99,6 @@ func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// servePage responds with the requested page, or with an error page.
 func (m *monitor) servePage(w http.ResponseWriter, r *pageRequest) {
 	name := cmp.Or(r.query.Get("page"), "overview")
 	rt, known := pageRoutes[name]

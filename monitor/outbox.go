@@ -47,11 +47,11 @@ func (m *monitor) readHandlerTable(r *pageRequest, after string, limit int) (*ha
 }
 
 type outboxPage struct {
-	Handlers  *handlerTable
-	Stuck     deliveryTable
-	MoreStuck bool // more deliveries are stuck than are shown
-	Lanes     []keyQueueRow
-	NextLane  string
+	Handlers     *handlerTable
+	Stuck        deliveryTable
+	MoreStuck    bool // more deliveries are stuck than are shown
+	KeyQueues    []keyQueueRow
+	NextKeyQueue string
 }
 
 // keyQueueRow describes the queue of one handler and event key, in which deliveries wait for an earlier
@@ -90,7 +90,7 @@ func (m *monitor) loadFailingDeliveries(r *pageRequest) (loadedPage, error) {
 }
 
 func (m *monitor) readKeysWithWaitingDeliveries(r *pageRequest, data *outboxPage) error {
-	firsts, err := m.outboxStore.Lanes(r.ctx, r.query.Get("keys"), 2*rowsPerPreviewTable)
+	firsts, err := m.outboxStore.KeyQueues(r.ctx, r.query.Get("keys"), 2*rowsPerPreviewTable)
 	if err != nil {
 		return err
 	}
@@ -106,10 +106,10 @@ func (m *monitor) readKeysWithWaitingDeliveries(r *pageRequest, data *outboxPage
 		if l.Waiting, err = m.outboxStore.Waiting(r.ctx, l.Handler, l.Key, maxDisplayedCount+1); err != nil {
 			return err
 		}
-		data.Lanes = append(data.Lanes, l)
+		data.KeyQueues = append(data.KeyQueues, l)
 	}
 	if n := len(firsts); n == 2*rowsPerPreviewTable {
-		data.NextLane = firsts[n-1].Handler + ":" + firsts[n-1].Message.Key
+		data.NextKeyQueue = firsts[n-1].Handler + ":" + firsts[n-1].Message.Key
 	}
 	return nil
 }

@@ -31,7 +31,6 @@ type layoutData struct {
 	Data       any
 }
 
-// navTab is a link in the navigation bar.
 type navTab struct {
 	Page, Name string
 	Current    bool

@@ -28,7 +28,6 @@ func (m *monitor) checkOutboxStore(ctx context.Context) error {
 	return checkIndexes(ctx, m.outboxStore, &m.outboxIndexesExist, "Store.Setup of package outbox")
 }
 
-// checkAnyStore returns an error page if neither store is configured.
 func (m *monitor) checkAnyStore(ctx context.Context) error {
 	if m.executionStore == nil && m.outboxStore == nil {
 		return &pageError{Code: http.StatusNotFound, Title: "No store configured", Text: "The application passed no store to monitor.New."}

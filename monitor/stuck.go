@@ -18,7 +18,6 @@ type stuckEntryRow struct {
 	EntryGone   bool     // true if the entry was removed while its handler is still running; only the execution ID is then known
 }
 
-// loadStuckExecutions loads the page of stuck executions, the longest stuck first.
 func (m *monitor) loadStuckExecutions(r *pageRequest) (loadedPage, error) {
 	page, err := m.executionStore.Stuck(r.ctx, mongostore.StuckOptions{Limit: rowsPerPage, Cursor: r.query.Get("after")})
 	if err != nil {

@@ -48,7 +48,6 @@ func eventType[T outbox.Payload]() string {
 	return payload.EventType()
 }
 
-// stringValuedHeaders returns the headers whose values are strings.
 func stringValuedHeaders(headers map[string]any) map[string]string {
 	all := make(map[string]string, len(headers))
 	for name, value := range headers {

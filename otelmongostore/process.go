@@ -26,7 +26,6 @@ const (
 	messagingOperation = "process"
 )
 
-// handlerCall describes one call of a handler for spans and metrics.
 type handlerCall struct {
 	destinationName, consumerGroup string // few distinct values, so they are also safe as metric attributes
 	messageID, conversationID      string

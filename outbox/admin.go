@@ -163,9 +163,9 @@ func handlerPrefixUpperBound(handler string) string {
 	return handler + ";"
 }
 
-// Lanes returns the first waiting delivery of each key queue (the deliveries of one handler and key). It
+// KeyQueues returns the first waiting delivery of each key queue (the deliveries of one handler and key). It
 // reads up to limit queues in order of their names, "handler:key", starting after the given name.
-func (q adminQueries) Lanes(ctx context.Context, after string, limit int) (firstWaiting []Delivery, err error) {
+func (q adminQueries) KeyQueues(ctx context.Context, after string, limit int) (firstWaiting []Delivery, err error) {
 	ctx = withoutSession(ctx)
 	for len(firstWaiting) < limit {
 		docs, err := q.find(ctx, q.deliveries, kv("waiting_lane", kv("$gt", after)),

@@ -32,7 +32,6 @@ func invalid(field, reason string) error {
 	return &mongostore.ValidationError{Field: field, Reason: reason}
 }
 
-// prefixValidationField prepends prefix to the Field of err if err is a ValidationError, and returns err.
 func prefixValidationField(prefix string, err error) error {
 	var v *mongostore.ValidationError
 	if errors.As(err, &v) {
@@ -92,7 +91,6 @@ func (e *opError) Error() string { return "outbox: " + e.op + ": " + e.cause.Err
 
 func (e *opError) Unwrap() error { return e.cause }
 
-// matchesSentinelError reports whether err matches an exported error of this package or of mongostore.
 func matchesSentinelError(err error) bool {
 	for _, sentinel := range []error{
 		ErrNoTransactions, ErrOutsideTransaction,

@@ -18,7 +18,6 @@ import (
 // appends query for duplicates before writing.
 const maxEventsToAppendByUpsert = 64
 
-// handlerIDsByEventID maps the IDs of already stored events to their handler IDs.
 type handlerIDsByEventID map[string][]string
 
 // prefetchStoredEvents looks up which of the messages' events are already stored, before anything is written.

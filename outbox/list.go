@@ -56,7 +56,6 @@ func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 	return page, wrapErr("list", err)
 }
 
-// pageQuery describes one page to read for List or Stuck.
 type pageQuery struct {
 	optionsTypeName string // name of the caller's options type, for validation errors
 	filter          bson.D

@@ -47,7 +47,6 @@ const (
 	maxIdentifierBytes             = 2048                      // limits an ID, key, type or handler ID, because one command lists many of them
 )
 
-// encodedMessage is a validated Message with its encoded event document.
 type encodedMessage struct {
 	indexInAppendCall          int // position of the message in the Append call
 	id, eventType, orderingKey string

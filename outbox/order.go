@@ -36,7 +36,6 @@ func keyQueueName(handler, key string) string {
 	return handler + ":" + key
 }
 
-// keyQueueSnapshot is the state of the queue of deliveries for one handler and key.
 type keyQueueSnapshot struct {
 	firstWaitingID       string // empty if no delivery is waiting
 	firstWaitingSequence int64
@@ -121,7 +120,7 @@ func (s *Store) readKeyQueues(ctx context.Context, keyQueues []string, unkeyedFi
 	return snapshots, nil
 }
 
-// fillLaneSnapshots adds each fetched document to the snapshot for its handler and key.
+// fillKeyQueueSnapshots adds each fetched document to the snapshot for its handler and key.
 func fillKeyQueueSnapshots(snapshots map[string]*keyQueueSnapshot, docs []bson.Raw) {
 	for _, doc := range docs {
 		if first := doc.Lookup("first"); first.Type == 0 {

@@ -277,7 +277,6 @@ func isTransientError(err error) bool {
 
 var driverPoolErrorPkgPath = reflect.TypeFor[topology.ConnectionError]().PkgPath()
 
-// walkErrors calls f for err and for every error that it wraps.
 func walkErrors(err error, f func(error)) {
 	if err == nil {
 		return

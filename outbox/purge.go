@@ -5,11 +5,14 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // PurgeOptions selects the deliveries that Store.Purge deletes. At least one time must be set.
@@ -56,7 +59,6 @@ func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	return s.purgeDeliveries(ctx, opts, nil)
 }
 
-// purgeDeliveries deletes the deliveries that match both opts and extraFilter.
 func (s *Store) purgeDeliveries(ctx context.Context, opts PurgeOptions, extraFilter bson.D) (total int64, err error) {
 	for status, before := range map[string]time.Time{statusCompleted: opts.CompletedBefore, statusDead: opts.DeadBefore} {
 		if before.IsZero() {
@@ -161,7 +163,6 @@ func (s *Store) deleteUnusedSequenceCounters(ctx context.Context, keys map[strin
 	}
 }
 
-// transactWithoutRetry runs fn in a transaction without retrying it.
 func (s *Store) transactWithoutRetry(ctx context.Context, fn func(ctx context.Context) error) error {
 	sess, err := s.client.StartSession()
 	if err != nil {
@@ -173,4 +174,45 @@ func (s *Store) transactWithoutRetry(ctx context.Context, fn func(ctx context.Co
 	defer cancel()
 	_, err = newTxnAttempt(shared).runAndCommit(ctx, fn)
 	return err
+}
+
+// purgeOnSchedule purges every PurgeEvery until ctx is done. The first delay is random, so that processes
+// that start together do not purge together.
+func (b *Bus) purgeOnSchedule(ctx context.Context, handlers []string) {
+	if b.cfg.PurgeEvery < 0 {
+		return
+	}
+	for pause := rand.N(b.cfg.PurgeEvery) + 1; wait.For(ctx, pause); pause = b.cfg.PurgeEvery {
+		n, err := b.purgePastRetention(ctx, handlers)
+		if err != nil && ctx.Err() == nil {
+			b.store.cfg.Logger.Warn("outbox: scheduled purge failed", "deleted", n, "error", err)
+		}
+	}
+}
+
+// purgePastRetention deletes old deliveries of the given handlers only, because other services on the same
+// collections have retention periods of their own.
+func (b *Bus) purgePastRetention(ctx context.Context, handlers []string) (total int64, err error) {
+	if err := b.store.requireValidClock(); err != nil {
+		return 0, err
+	}
+	opts := b.purgeOptions()
+	for _, handler := range handlers {
+		n, err := b.store.purgeDeliveries(ctx, opts, kv("handler", handler))
+		if total += n; err != nil {
+			return total, err
+		}
+	}
+	return total, nil
+}
+
+func (b *Bus) purgeOptions() (opts PurgeOptions) {
+	now := b.store.now()
+	if b.cfg.KeepCompleted >= 0 {
+		opts.CompletedBefore = now.Add(-b.cfg.KeepCompleted)
+	}
+	if b.cfg.KeepDead > 0 {
+		opts.DeadBefore = now.Add(-b.cfg.KeepDead)
+	}
+	return opts
 }

@@ -222,14 +222,12 @@ func asTime(v bson.RawValue) time.Time {
 	return time.Time{}
 }
 
-// asStrings returns the elements of the BSON array v as strings.
 func asStrings(v bson.RawValue) []string {
 	list, _ := v.ArrayOK()
 	values, _ := list.Values()
 	return mapSlice(values, asString)
 }
 
-// stringFieldValues returns the value of a string field from each document.
 func stringFieldValues(docs []bson.Raw, field string) []string {
 	return mapSlice(docs, func(doc bson.Raw) string { return asString(doc.Lookup(field)) })
 }

@@ -88,7 +88,6 @@ func findSubcommand(name string) *subcommand {
 	return nil
 }
 
-// globalFlagSet returns a flag set with the flags that all subcommands accept.
 func (a *app) globalFlagSet(name string) *flag.FlagSet {
 	flags := flag.NewFlagSet(name, flag.ContinueOnError)
 	flags.SetOutput(io.Discard) // the flag package's usage text would print the URI, which may contain a password

@@ -16,7 +16,6 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// executionBackend implements backend for the execution store.
 type executionBackend struct {
 	*mongostore.Store
 	app *app

@@ -14,7 +14,6 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// outboxBackend implements backend for the store of package outbox.
 type outboxBackend struct {
 	*admin.Deliveries
 	app            *app

@@ -32,7 +32,6 @@ var doctorChecks = []struct {
 	{"outbox-work", checkOutboxBacklog},
 }
 
-// doctorRun holds the state of one run of the doctor subcommand.
 type doctorRun struct {
 	*app
 	database            *mongo.Database

@@ -45,7 +45,6 @@ func usageErrorf(format string, args ...any) error {
 	return &exitError{exitCode: exitUsage, problem: fmt.Sprintf(format, args...)}
 }
 
-// reportError prints err on one line and returns the exit code for it.
 func (a *app) reportError(err error) int {
 	if err == nil || errors.Is(err, flag.ErrHelp) {
 		return exitOK
@@ -126,7 +125,6 @@ func serverSelectionExitError(servers description.Topology) *exitError {
 	return &exitError{exitServerError, "no server is available (" + detail + ")", "start the server, or check the network and the address in the connection string"}
 }
 
-// rootCauseText returns the message of the innermost wrapped error.
 func rootCauseText(err error) string {
 	for {
 		cause := errors.Unwrap(err)

@@ -9,7 +9,6 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// listFilter holds the filter flags of the list subcommand.
 type listFilter struct {
 	statuses                         string // comma-separated
 	definitionID, parentID, idPrefix string

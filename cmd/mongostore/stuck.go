@@ -1,9 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"iter"
+	"maps"
+	"slices"
+	"sync/atomic"
 	"time"
 )
 
@@ -37,4 +41,54 @@ func labelLongRunning(entries iter.Seq2[entry, error]) iter.Seq2[entry, error] {
 			}
 		}
 	}
+}
+
+func addCausesFlag(flags *flag.FlagSet) *bool {
+	return flags.Bool("causes", false, "group by cause, most frequent first")
+}
+
+// causeCount is the number of failing or dead-lettered entries that share an error text.
+type causeCount struct {
+	Cause string    `json:"cause"`
+	Count int       `json:"count"`
+	Last  time.Time `json:"last,omitzero"` // when the most recent of these entries started failing or was dead-lettered; zero for outbox dead letters
+}
+
+// printCauseCounts groups the entries by error text. For each group, it prints the number of entries and the
+// time of the latest failure. failedAt returns the time at which an entry failed.
+func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2[entry, error], failedAt func(entry) time.Time) error {
+	byCause := map[string]*causeCount{}
+	var read atomic.Int64
+	end := a.showProgress("entries read", &read)
+	defer end()
+	for e, err := range entries {
+		if err != nil {
+			return err
+		}
+		if byCause[e.Error] == nil {
+			byCause[e.Error] = &causeCount{Cause: e.Error}
+		}
+		c := byCause[e.Error]
+		c.Count++
+		if failedAt(e).After(c.Last) {
+			c.Last = failedAt(e)
+		}
+		read.Add(1)
+	}
+	end()
+	sorted := slices.SortedFunc(maps.Values(byCause), func(a, b *causeCount) int {
+		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Cause, b.Cause))
+	})
+	if len(sorted) > 0 && !a.jsonOutput {
+		a.printf("%7s  %4s  %s\n", "COUNT", "LAST", "CAUSE")
+	}
+	return printItems(a, limit, emptyMessage, func(yield func(*causeCount, error) bool) {
+		for _, c := range sorted {
+			if !yield(c, nil) {
+				return
+			}
+		}
+	}, func(c *causeCount) {
+		a.printf("%7d  %4s  %s\n", c.Count, a.formatAge(c.Last), a.fitToTerminalWidth(c.Cause, 15))
+	})
 }

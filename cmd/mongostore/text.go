@@ -125,7 +125,6 @@ func (a *app) formatAge(t time.Time) string {
 	return formatDuration(a.now().Sub(t))
 }
 
-// pluralize formats n followed by the singular or plural noun.
 func pluralize[N int | int64](n N, singular, plural string) string {
 	if n == 1 {
 		return "1 " + singular

@@ -8,15 +8,16 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Aliases for the query result types, and for the queries that both stores have.
 type (
-	Pending      = hook.Pending
+	// Pending is an execution with pending entries, or a pending delivery.
+	Pending = hook.Pending
+	// ActiveCounts counts one handler's claimable and claimed deliveries.
 	ActiveCounts = hook.ActiveCounts
-	NameCount    = hook.NameCount
-	Queries      = hook.Queries[mongostore.Clock]
-)
+	// NameCount is the number of executions with a status or definition.
+	NameCount = hook.NameCount
+	// Queries are the admin queries that both stores have.
+	Queries = hook.Queries[mongostore.Clock]
 
-type (
 	executionQueries = hook.ExecutionQueries[mongostore.Clock, mongostore.Stats, mongostore.PurgeOptions]
 	deliveryQueries  = hook.DeliveryQueries[mongostore.Clock, outbox.Delivery, outbox.Page, outbox.ListOptions, outbox.StuckOptions]
 )

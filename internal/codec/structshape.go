@@ -33,7 +33,6 @@ func structShapeOf(t reflect.Type) structShape {
 	return s.(structShape)
 }
 
-// driverEncodesAllFields reports whether the driver's default codec encodes all data of the struct correctly.
 func (s structShape) driverEncodesAllFields() bool {
 	return len(s.skippedFieldIndexes) == 0 && s.typeWithEmbeddedExported == nil && s.typeWithEscapedKeys == nil
 }

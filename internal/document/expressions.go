@@ -50,7 +50,6 @@ func isTimeExpr(expr string) bson.D {
 	return and(hasType(expr, "double", "int", "long"), compare(expr, "$gt", float64(minUnixSeconds)), compare(expr, "$lt", float64(maxUnixSeconds)))
 }
 
-// orEmptyArray returns an expression for the array at path, or an empty array if the value is not an array.
 func orEmptyArray(path string) bson.D { return cond(op("$isArray", path), path, bson.A{}) }
 
 // toInt32OrInt64Expr converts n to int32 if it fits and to int64 otherwise, as drivers do.

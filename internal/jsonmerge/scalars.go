@@ -57,7 +57,6 @@ func splitWords(n *node) []string {
 	return strings.FieldsFunc(string(unquote(n.value)), func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
 }
 
-// isZeroJSON reports whether n is the JSON of a Go zero value.
 func isZeroJSON(n *node) bool {
 	switch {
 	case n.startsWith('{'):

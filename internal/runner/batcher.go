@@ -1,6 +1,8 @@
 package runner
 
-import "sync"
+import (
+	"sync"
+)
 
 // Batcher groups items into batches without blocking the caller. Items added while a batch is in flight go
 // into the next batch.
@@ -40,4 +42,20 @@ func (c *Batcher[T]) takeBatch() []T {
 	c.queue = c.queue[n:]
 	c.sendLoopRunning = n > 0
 	return batch
+}
+
+const maxConcurrentCalls = 32
+
+// RunConcurrently calls do(0) to do(n-1), at most maxConcurrentCalls at a time, and waits for them.
+func RunConcurrently(n int, do func(i int)) {
+	sem := make(chan struct{}, maxConcurrentCalls)
+	var wg sync.WaitGroup
+	for i := range n {
+		sem <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-sem }()
+			do(i)
+		})
+	}
+	wg.Wait()
 }

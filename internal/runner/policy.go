@@ -33,7 +33,6 @@ const (
 	maxIntervalBetweenClaimsWithoutRetries = 2 * time.Second  // longest wait before repeating a claim that excluded retries and was not filled
 )
 
-// leaseTask is a lease with its scheduling state.
 type leaseTask[T any] struct {
 	Item
 	lease                    T
@@ -183,7 +182,6 @@ func (p *schedulingPolicy[T]) dequeueStartableTask(now time.Time) *leaseTask[T] 
 	return nil
 }
 
-// completeTask frees the worker that ran t.
 func (p *schedulingPolicy[T]) completeTask(now time.Time, t *leaseTask[T]) {
 	i := slices.Index(p.running, t)
 	p.running = slices.Delete(p.running, i, i+1)

@@ -107,7 +107,6 @@ func (r *Runner[T]) Drain(ctx context.Context) error {
 	return r.run(ctx, func(st *runState[T]) error { return st.claimUntilIdle(ctx) })
 }
 
-// runState holds the state of one call of Run or Drain.
 type runState[T comparable] struct {
 	*Runner[T]
 	*shutdownContexts

@@ -1,7 +1,13 @@
 // Package texts limits the size and rate of user-supplied text in stored documents and logs.
 package texts
 
-import "strings"
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+)
 
 // MaxBytes is the length at which Truncate cuts a string.
 const MaxBytes = 4096
@@ -22,4 +28,97 @@ func Truncate(s string) string {
 		return s
 	}
 	return strings.ToValidUTF8(s[:MaxBytes], "") + "..."
+}
+
+// TruncatingLogger wraps l so that string and error attributes are shortened by Truncate. Logged errors can
+// still be unwrapped, but print only their Error text, even if they have custom formatting. If l is nil, the
+// returned logger discards all records.
+func TruncatingLogger(l *slog.Logger) *slog.Logger {
+	if l == nil {
+		return slog.New(slog.DiscardHandler)
+	}
+	return slog.New(truncatingHandler{l.Handler()})
+}
+
+// StackKey is the key of the stack trace attribute, which is not truncated: the runtime limits its size.
+const StackKey = "stack"
+
+// truncatingHandler truncates the attributes passed with each log call. It leaves attributes added by
+// Logger.With unchanged, because only the user adds those.
+type truncatingHandler struct{ slog.Handler }
+
+func (b truncatingHandler) Handle(ctx context.Context, record slog.Record) error {
+	truncated := slog.NewRecord(record.Time, record.Level, record.Message, record.PC)
+	record.Attrs(func(a slog.Attr) bool {
+		truncated.AddAttrs(truncateAttr(a))
+		return true
+	})
+	return b.Handler.Handle(ctx, truncated)
+}
+
+func truncateAttr(a slog.Attr) slog.Attr {
+	if err, ok := a.Value.Any().(error); ok {
+		return slog.Any(a.Key, truncatedError{err})
+	}
+	if a.Value.Kind() == slog.KindString && a.Key != StackKey {
+		return slog.String(a.Key, Truncate(a.Value.String()))
+	}
+	return a
+}
+
+type truncatedError struct{ error }
+
+func (e truncatedError) Error() string { return Truncate(e.error.Error()) }
+func (e truncatedError) Unwrap() error { return e.error }
+
+// RateLimited wraps l for messages that repeat heavily during an outage. It logs each message at most ten
+// times a minute, and adds the number of dropped records to the next record that it logs.
+func RateLimited(l *slog.Logger) *slog.Logger {
+	return slog.New(&rateLimitHandler{Handler: l.Handler(), windowsByMessage: map[string]*rateWindow{}})
+}
+
+const maxLogRecordsPerMinute = 10
+
+type rateLimitHandler struct {
+	slog.Handler
+	mu               sync.Mutex
+	windowsByMessage map[string]*rateWindow
+}
+
+// rateWindow counts the records of one log message during one minute.
+type rateWindow struct {
+	start                          time.Time
+	writtenRecords, droppedRecords int
+}
+
+func (s *rateLimitHandler) Handle(ctx context.Context, record slog.Record) error {
+	dropped, allowed := s.allowRecord(record)
+	if !allowed {
+		return nil
+	}
+	if dropped > 0 {
+		record = record.Clone()
+		record.AddAttrs(slog.Int("left_out", dropped))
+	}
+	return s.Handler.Handle(ctx, record)
+}
+
+// allowRecord reports whether a record may be logged, and how many were dropped since the last logged record.
+func (s *rateLimitHandler) allowRecord(record slog.Record) (dropped int, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	m := s.windowsByMessage[record.Message]
+	if m == nil || record.Time.Sub(m.start) >= time.Minute {
+		if m != nil {
+			dropped = m.droppedRecords
+		}
+		m = &rateWindow{start: record.Time}
+		s.windowsByMessage[record.Message] = m
+	}
+	if m.writtenRecords == maxLogRecordsPerMinute {
+		m.droppedRecords++
+		return 0, false
+	}
+	m.writtenRecords++
+	return dropped, true
 }

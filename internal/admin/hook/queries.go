@@ -33,7 +33,7 @@ type DeliveryQueries[Clock, Delivery, Page, ListOptions, StuckOptions any] inter
 	Active(ctx context.Context, handler string, limit int) (ActiveCounts, error)
 	Waiting(ctx context.Context, handler, key string, limit int) (int, error)
 	Dead(ctx context.Context, limit int) (byHandler map[string]int, total int, err error)
-	Lanes(ctx context.Context, after string, limit int) ([]Delivery, error)
+	KeyQueues(ctx context.Context, after string, limit int) ([]Delivery, error)
 	Head(ctx context.Context, handler, key string) (*Delivery, error)
 	Rows(ctx context.Context, opts ListOptions) (*Page, error)
 	StuckRows(ctx context.Context, opts StuckOptions) (*Page, error)
