@@ -153,7 +153,6 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 // executions and each has only one entry, the next query fetches fewer entries per execution.
 const minPageSizeToFetchFewerEntries = 100
 
-// claimPageResult is the result of one query for due executions, and of the write that claims them.
 type claimPageResult struct {
 	leases                []*Lease
 	foundCount            int     // number of executions that the query returned

@@ -220,7 +220,6 @@ func readSpawnEntry(r *document.Reader, entry bson.Raw) SpawnEntry {
 	return e
 }
 
-// decodeTimers converts the stored timers of an execution to Timers, earliest first.
 func decodeTimers(id string, armed []document.StoredTimer) []Timer {
 	var timers []Timer
 	for _, t := range armed {

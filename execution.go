@@ -128,7 +128,6 @@ func (h *Header) commitsWithUnknownOutcome() *unknownOutcomeCommit {
 	return h.cache.unknownOutcomeCommits
 }
 
-// addUnknownOutcome records in h that the commit's outcome is unknown, replacing any earlier record of it.
 func (h *Header) addUnknownOutcome(a *commitAttempt) {
 	older := h.commitsWithUnknownOutcome().withoutCommit(a.CommitID)
 	h.cache.unknownOutcomeCommits = &unknownOutcomeCommit{attempt: *a, contentsHash: hashCommitContents(a.Contents), nextOlderCommit: older}

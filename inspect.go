@@ -299,7 +299,6 @@ type stuckListCursor struct {
 	executionID string
 }
 
-// stuckCursorDigest distinguishes the cursors of Store.Stuck from those of Store.List.
 var stuckCursorDigest = cursor.Digest("stuck")
 
 func (p stuckListCursor) encode() string {

@@ -158,7 +158,6 @@ func (l *Lease) entries() []Entry {
 	return all
 }
 
-// attemptsTowardMaxAttempts returns how many earlier attempts of the first entry count towards MaxAttempts.
 func (l *Lease) attemptsTowardMaxAttempts() int { return max(l.Attempt-1-l.unstartedAttemptCount, 0) }
 
 func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }

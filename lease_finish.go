@@ -14,7 +14,6 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// leaseFinishUpdate describes the update that finishes a lease: the entries to ack and the new lease field.
 type leaseFinishUpdate struct {
 	ackedKeys              []document.Key
 	newLeaseExpr           any  // aggregation expression for the new lease field

@@ -90,7 +90,6 @@ func (s *Store) IsProcessed(ctx context.Context, id, eventID string) (bool, erro
 	return found, wrapErr("read processed events of", id, err)
 }
 
-// readFields reads the given fields of an execution's document. op names the operation in errors.
 func (s *Store) readFields(ctx context.Context, op, id string, fields any) (bson.Raw, error) {
 	if err := validateText("id", id); err != nil {
 		return nil, err
@@ -102,7 +101,6 @@ func (s *Store) readFields(ctx context.Context, op, id string, fields any) (bson
 	return doc, wrapErr(op, id, err)
 }
 
-// decodeExecution decodes the snapshot in doc into exe, and fills h from the document's fields.
 func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Raw) error {
 	r := document.Read(id, doc)
 	if r.IsStub() {

@@ -98,7 +98,6 @@ func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts U
 	return res, again, err
 }
 
-// commitUntilOutcomeKnown commits, and repeats the same commit while its outcome is unknown.
 func (s *Store) commitUntilOutcomeKnown(ctx context.Context, exe Execution, ch *Changes) (CommitResult, error) {
 	c, err := s.encodeCommit(ctx, exe, ch)
 	if err != nil {

@@ -84,7 +84,6 @@ type writeBarrier struct {
 	released           chan struct{} // closed when all workers have arrived
 }
 
-// writeBarrierTimeout limits the wait for a worker that never writes.
 const writeBarrierTimeout = 200 * time.Millisecond
 
 // newWorkerHook returns a proxy hook that blocks one worker's first write at the barrier.

@@ -166,7 +166,6 @@ func adminStoreOf(relay Relay) adminStore {
 	panic(fmt.Sprintf("mongostoretest: relay must be a *mongostore.Relay or an *outbox.Bus, got %T", relay))
 }
 
-// defaultStartTime is the time of a zero [Clock] before its first Advance.
 var defaultStartTime = time.Date(2024, time.January, 1, 0, 0, 0, 0, time.UTC)
 
 // Clock is a fake mongostore.Clock that moves only when it is advanced. The zero value is ready to use and

@@ -113,7 +113,6 @@ func (r *idempotencyChecker) reportFailure(call handlerCall, problem string) {
 	}
 }
 
-// insideDeliverTwiceCtxKey is a context key that deliverTwice sets to detect nested calls.
 type insideDeliverTwiceCtxKey struct{}
 
 func (r *idempotencyChecker) deliverTwice(ctx context.Context, call handlerCall) error {

@@ -153,7 +153,6 @@ func (w *Weather) requireDroppedReply() {
 	w.mustDropReply = true
 }
 
-// onReply decides whether the proxy drops, delays or forwards a reply.
 func (w *Weather) onReply(m *proxy.Message) proxy.Action {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -40,7 +40,6 @@ func (r *pageRequest) newDeliveryRows(items []outbox.Delivery) (rows []deliveryR
 
 var deliveryStatuses = []string{"pending", "processing", "waiting", "dead", "completed"}
 
-// loadDeliveries loads the page that lists the outbox deliveries matching the query.
 func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
 	param := func(name string) string { return unescapeFilterValue(r.query.Get(name)) }
 	data := &deliveriesPage{Statuses: deliveryStatuses}

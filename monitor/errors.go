@@ -11,7 +11,6 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// pageError is the content and HTTP status of an error page, worded for operators.
 type pageError struct {
 	Code        int
 	Title, Text string

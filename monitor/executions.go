@@ -47,7 +47,6 @@ type executionFilter struct {
 	Labels                             map[string]string
 }
 
-// loadExecutions loads the page that lists the executions matching the query, ordered by ID.
 func (m *monitor) loadExecutions(r *pageRequest) (loadedPage, error) {
 	f := parseExecutionFilter(r.query)
 	data := &executionsPage{Filter: f}

@@ -40,7 +40,6 @@ func newPager(r *pageRequest, next string, urlAfter func(after string) string) (
 	return p
 }
 
-// maxLineRunes is the length at which escapeLine truncates text.
 const maxLineRunes = 200
 
 // escapeLine returns stored text as one line of at most maxLineRunes characters. Unprintable characters,

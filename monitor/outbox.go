@@ -5,7 +5,6 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// handlerTable is one page of outbox handlers and their delivery counts.
 type handlerTable struct {
 	Rows []handlerRow
 	Next string // cursor for the next page; empty on the last page
@@ -62,7 +61,6 @@ type keyQueueRow struct {
 	Head         *deliveryRow // the first delivery in the queue, which blocks the others; nil if it has just finished
 }
 
-// loadOutbox loads the page of handlers, failing deliveries and keys with waiting deliveries.
 func (m *monitor) loadOutbox(r *pageRequest) (loadedPage, error) {
 	var data outboxPage
 	var err error
@@ -78,7 +76,6 @@ func (m *monitor) loadOutbox(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Outbox", templateData: &data}, err
 }
 
-// loadFailingDeliveries loads the page of failing and long-running deliveries, the longest stuck first.
 func (m *monitor) loadFailingDeliveries(r *pageRequest) (loadedPage, error) {
 	page, err := m.outboxStore.StuckRows(r.ctx, outbox.StuckOptions{Limit: rowsPerPage, Cursor: r.query.Get("after")})
 	if err != nil {

@@ -43,7 +43,6 @@ const (
 	maxShownEntryBytes = 4 << 10
 )
 
-// payloadView is the text of a payload, and the number of bytes that truncation omitted.
 type payloadView struct {
 	Text    string
 	Omitted int

@@ -7,7 +7,6 @@ type stuckPage struct {
 	Pager pager
 }
 
-// stuckEntryRow is an entry whose handler is failing or long-running.
 type stuckEntryRow struct {
 	entryView
 	Error       string // empty if the process crashed or the handler is still running

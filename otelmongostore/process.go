@@ -33,7 +33,6 @@ type handlerCall struct {
 	propagatedMetadata             map[string]string
 }
 
-// callRecorder records the spans and metrics of handler calls.
 type callRecorder struct {
 	Telemetry
 	tracer            trace.Tracer

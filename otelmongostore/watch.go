@@ -31,7 +31,6 @@ var backlogGauges = []struct {
 	{"mongostore.oldest_due.age", "s", "Time that the oldest due execution or outbox delivery has waited.", backlog.oldestDueAgeSeconds},
 }
 
-// oldestDueAgeSeconds returns how long the oldest due item has waited, in seconds.
 func (b backlog) oldestDueAgeSeconds() float64 {
 	if b.oldestDueAt.IsZero() {
 		return 0

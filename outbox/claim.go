@@ -108,7 +108,6 @@ type claimCall struct {
 	unselectedExpiredLeaseIDs []string // deliveries with expired leases that the current page contains but that did not fit in opts.Limit
 }
 
-// claimPageResult summarizes a claim's pass over one page of due deliveries.
 type claimPageResult struct {
 	isLastPage           bool // no deliveries are due beyond this page
 	numBlockedDeliveries int  // deliveries that remain due because they cannot run yet

@@ -91,7 +91,6 @@ func (s *Store) deadLetterUnleased(ctx context.Context, id string, cause error) 
 	return err
 }
 
-// finishRequest is a request to complete or dead-letter one delivery.
 type finishRequest struct {
 	delivery    *Delivery
 	finalStatus string // statusCompleted or statusDead

@@ -43,7 +43,6 @@ type keyQueueSnapshot struct {
 	pendingOrLeased      []storedDelivery // pending and processing deliveries
 }
 
-// deliveryBlockReason is the reason why a delivery may not run yet.
 type deliveryBlockReason int
 
 const (
@@ -52,7 +51,6 @@ const (
 	blockedBySuccessorLease                     // a later delivery with the same handler and key has an unexpired lease
 )
 
-// blockReasonFor returns why d may not run, or notBlocked if it may.
 func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliveryBlockReason {
 	reason := notBlocked
 	for _, other := range v.pendingOrLeased {
@@ -120,7 +118,6 @@ func (s *Store) readKeyQueues(ctx context.Context, keyQueues []string, unkeyedFi
 	return snapshots, nil
 }
 
-// fillKeyQueueSnapshots adds each fetched document to the snapshot for its handler and key.
 func fillKeyQueueSnapshots(snapshots map[string]*keyQueueSnapshot, docs []bson.Raw) {
 	for _, doc := range docs {
 		if first := doc.Lookup("first"); first.Type == 0 {

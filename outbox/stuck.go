@@ -78,7 +78,6 @@ func (s *Store) markLongRunning(ctx context.Context, d *Delivery, since time.Tim
 	return wrapErr("record long-running attempt", err)
 }
 
-// isLongRunningExpr returns an expression that matches a long-running attempt with an unexpired lease.
 func isLongRunningExpr(now time.Time) bson.D {
 	return kv("$and", bson.A{
 		kv("$eq", bson.A{"$status", statusProcessing}), kv("$gt", bson.A{"$due_at", now}),

@@ -46,7 +46,6 @@ func (c *claimCall) takeOverExpiredLeases(ctx context.Context, ids []string, now
 	return err
 }
 
-// expiredLeaseIDs returns the IDs of the due deliveries that are still processing under an expired lease.
 func expiredLeaseIDs(due []storedDelivery) (ids []string) {
 	for _, d := range due {
 		if d.status == statusProcessing {

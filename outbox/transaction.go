@@ -151,7 +151,6 @@ func newTxnAttempt(shared *txnSession) *txnAttempt {
 
 type txnAttemptContextKey struct{}
 
-// txnAttemptFromContext returns the transaction attempt in ctx, or nil if s did not start the transaction.
 func txnAttemptFromContext(ctx context.Context, s *Store) *txnAttempt {
 	txn, _ := ctx.Value(txnAttemptContextKey{}).(*txnAttempt)
 	if txn == nil || txn.store != s || txn.session != mongo.SessionFromContext(ctx) {
@@ -277,7 +276,6 @@ func (s *Store) inTransaction(ctx context.Context) (bool, error) {
 	return true, s.requireTransactions(ctx)
 }
 
-// withoutSession returns ctx without its session, for commands that must run outside any transaction.
 func withoutSession(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
 // prepareNonTxnWrite checks the clock and returns ctx without its session. It rejects an open transaction, because

@@ -53,7 +53,6 @@ var subcommands = []subcommand{
 	{"watch", "", 0, 0, "print counts periodically to follow a backlog", watchCommand},
 }
 
-// runCommandLine parses the arguments and runs the subcommand that they name.
 func (a *app) runCommandLine(ctx context.Context, args []string) error {
 	a.uri, a.dbName = a.getenv("MONGOSTORE_URI"), a.getenv("MONGOSTORE_DB")
 	a.collectionPrefix, a.outboxPrefix = a.getenv("MONGOSTORE_PREFIX"), a.getenv("MONGOSTORE_OUTBOX_PREFIX")

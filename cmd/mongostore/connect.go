@@ -117,7 +117,6 @@ func (a *app) newOutboxBackend() (*outboxBackend, error) {
 		deliveriesColl: a.client.Database(a.dbName).Collection(a.outboxPrefix + "deliveries")}, nil
 }
 
-// warnDamagedDocument prints a warning for a document that a listing could not decode.
 func (a *app) warnDamagedDocument(damage *mongostore.DamagedError) { a.logf("%s", toExitError(damage)) }
 
 // checkCollection pings the primary, verifies that the collection exists, and warns of missing indexes.

@@ -11,7 +11,6 @@ import (
 	"time"
 )
 
-// deadLetterFilter holds the filter flags that the dead and requeue subcommands share.
 type deadLetterFilter struct{ causeSubstring, executionID, handlerName string }
 
 func (s *deadLetterFilter) addFlags(flags *flag.FlagSet) {

@@ -60,7 +60,6 @@ func checkLocalClock(ctx context.Context, x *doctorRun) error {
 	return nil
 }
 
-// checkPrivileges compares the user's privileges with those that an application needs.
 func checkPrivileges(ctx context.Context, x *doctorRun) error {
 	reply, err := x.runAdminCommand(ctx, "connectionStatus", bson.E{Key: "showPrivileges", Value: true})
 	if err != nil {

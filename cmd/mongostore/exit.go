@@ -146,7 +146,6 @@ func unauthorizedMessage(err error) string {
 	return message
 }
 
-// serverMessage returns the server's own message in err, without the wrapping of the driver and the stores.
 func serverMessage(err error) string {
 	var commandErr mongo.CommandError
 	if errors.As(err, &commandErr) {

@@ -32,7 +32,6 @@ Exit codes: 0 success, 1 problem found, 2 usage error, 3 not found,
   4 server error or unavailable, 5 dry run (no -yes), 130 interrupted.
 `
 
-// subcommandHelpDetails maps a subcommand to the help text between its summary and its flags.
 var subcommandHelpDetails = map[string]string{
 	"show":    idWithLeadingDashHelp,
 	"trace":   idWithLeadingDashHelp,

@@ -16,7 +16,6 @@ type listFilter struct {
 	handlerName, eventKey, eventType string
 }
 
-// labelFlags is a flag.Value that collects repeated -label KEY=VALUE flags.
 type labelFlags map[string]string
 
 func (l labelFlags) String() string { return "" }

@@ -8,7 +8,6 @@ import (
 	"time"
 )
 
-// purgeFilter selects the documents that the purge subcommand deletes.
 type purgeFilter struct {
 	finishedBefore        time.Time
 	selectsDeadDeliveries bool // delete dead outbox deliveries instead of completed ones

@@ -25,7 +25,6 @@ func escapeLine(text string) string {
 	return b.String()
 }
 
-// escapeRune returns the escape sequence for r, as used in Go strings and in the shell's $'...' quoting.
 func escapeRune(r rune) string {
 	quoted := strconv.QuoteRune(r)
 	return quoted[1 : len(quoted)-1]
@@ -33,7 +32,6 @@ func escapeRune(r rune) string {
 
 var shellSafePattern = regexp.MustCompile(`^[\w./:@%+=,-]+$`)
 
-// maxShownIDBytes is the length at which shellQuoteID truncates an ID.
 const maxShownIDBytes = 1000
 
 // shellQuoteID quotes an ID for the shell, so that the user can paste it into a command.

@@ -147,7 +147,6 @@ func canUnmarshalOwnJSON(v reflect.Value) bool {
 	return json.Unmarshal(text, reflect.New(t).Interface()) == nil
 }
 
-// isDecodableMapKey reports whether encoding/json can decode map keys of type t.
 func isDecodableMapKey(t reflect.Type) bool {
 	switch {
 	case t.Kind() == reflect.String || reflect.PointerTo(t).Implements(textUnmarshalerType):

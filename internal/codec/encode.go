@@ -92,5 +92,4 @@ func IsNil(v any) bool {
 	return false
 }
 
-// maxPooledBufferBytes is the capacity above which a buffer is not returned to the pool.
 const maxPooledBufferBytes = 1 << 20

@@ -12,7 +12,6 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// textRoundTripper is a type that can be both marshaled to text and unmarshaled from it.
 type textRoundTripper interface {
 	encoding.TextMarshaler
 	encoding.TextUnmarshaler
@@ -110,7 +109,6 @@ func readOrderedJSON(dec *json.Decoder) (any, error) {
 	return token, err
 }
 
-// hasUnmarshaler reports whether v has an UnmarshalJSON or UnmarshalText method.
 func hasUnmarshaler(v reflect.Value) bool {
 	switch v.Addr().Interface().(type) {
 	case json.Unmarshaler, encoding.TextUnmarshaler:

@@ -24,7 +24,6 @@ type openContainer struct {
 
 var errTooDeep = fmt.Errorf("is nested deeper than %d levels", maxDocumentDepth)
 
-// reset resets the writer for a new top-level document.
 func (w *pathWriter) reset(doc bson.ValueWriter) {
 	w.ValueWriter, w.openContainers = doc, w.openContainers[:0]
 }

@@ -43,7 +43,6 @@ func rejectUnsupportedType(_ bson.EncodeContext, _ bson.ValueWriter, v reflect.V
 	return fmt.Errorf("unsupported type %s", v.Type())
 }
 
-// driverCodec is the driver's default encoder and decoder for a type or kind.
 type driverCodec struct {
 	bson.ValueEncoder
 	bson.ValueDecoder

@@ -45,7 +45,6 @@ func AckUpdate(keys []Key, record bool) bson.A {
 	return bson.A{op("$set", removeAckedEntries(newEntrySet(keys...))), op("$set", last)}
 }
 
-// leasedTimerNames returns the distinct stored names of the timers in keys that were claimed under a lease.
 func leasedTimerNames(keys []Key) (names []string) {
 	for _, k := range keys {
 		if k.Kind == Timers && k.Leased && !slices.Contains(names, k.Names[0]) {

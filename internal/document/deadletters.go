@@ -115,7 +115,6 @@ func addDeadLetters(letters any) bson.E {
 	return e("dead", concatArrays(cond(op("$isArray", "$dead"), "$dead", cond(isNull("$dead"), bson.A{}, bson.A{damaged})), letters))
 }
 
-// recomputeDeadAtStage sets dead_at, or removes dead and dead_at if no dead letter is left.
 func recomputeDeadAtStage(now float64) bson.D {
 	nonEmpty := compare("$dead", "$ne", bson.A{})
 	return op("$set", bson.D{e("dead", cond(nonEmpty, "$dead", removeField)), e("dead_at", cond(nonEmpty, ifNull("$dead_at", now), removeField))})

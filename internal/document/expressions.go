@@ -34,7 +34,6 @@ func isUnsetOrType(path, bsonType string) bson.D {
 }
 func concatArrays(arrays ...any) bson.D { return op("$concatArrays", bson.A(arrays)) }
 
-// removeField is the expression value that makes $set omit a field.
 const removeField = "$$REMOVE"
 
 var missingOrNullTypes = []string{"missing", "null", "undefined"}

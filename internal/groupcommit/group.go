@@ -159,7 +159,6 @@ func (g *Group) sendUnbatched(ctx context.Context, filter, update bson.Raw) (mat
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// batchTimeout returns how long an update waits for its batch.
 func (g *Group) batchTimeout() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -248,7 +248,6 @@ func dropAmbiguousMoves(matches []int, oldKeys, newKeys []string, newItems []*no
 	}
 }
 
-// hasExtraOccurrences reports whether some string occurs more often in a than in b.
 func hasExtraOccurrences(a, b []string) bool {
 	inB := indexesByValue(b)
 	for s, at := range indexesByValue(a) {

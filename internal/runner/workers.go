@@ -5,7 +5,6 @@ import (
 	"time"
 )
 
-// heldLease is a lease that is queued, running or being finished.
 type heldLease[T any] struct {
 	Job
 	leaseTask[*heldLease[T]]
