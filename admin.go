@@ -40,8 +40,8 @@ func (q adminQueries) Database() *mongo.Database {
 	return q.client.Database(q.cfg.Database, options.Database().SetReadPreference(readpref.Primary()).SetReadConcern(readconcern.Local()))
 }
 
-// Pending returns all executions with pending entries, ordered by when each can next be claimed. That time is
-// the later of due_at and the end of the lease, because a claim may leave due_at unchanged.
+// Pending returns all executions with pending entries, ordered by when each can next be claimed. An execution
+// can be claimed once it is due and its lease, if any, has ended.
 func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 	docs, err := q.find(withoutSession(ctx), document.Query{
 		Filter: rawbson.Op("due_at", rawbson.Op("$exists", true)), Fields: bson.D{{Key: "due_at", Value: 1}, {Key: "lease", Value: 1}},
@@ -72,16 +72,16 @@ func (q adminQueries) MissingIndexes(ctx context.Context) []string {
 	return indexes.MissingNames(ctx, q.executions.Collection, indexes.Executions)
 }
 
-// FirstStats is like Stats, but counts at most limit executions, earliest due first. complete reports whether
-// the counts cover all executions with pending entries. Unlike in Stats, st.Dead is the number of executions
-// that have dead letters, capped at limit+1.
+// FirstStats is like Stats, but examines only the executions that are due first, up to the given limit. The
+// bool result is false if the limit left out executions with pending entries. Unlike in Stats, the Dead field
+// counts the executions that have dead letters, and stops at limit+1.
 func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error) {
 	ctx = withoutSession(ctx)
 	st, err = q.runPendingStatsPipeline(ctx, limitPipelineToEarliestDue(limit, q.documentRules.CountPending(q.now())))
 	if err != nil {
 		return st, false, err
 	}
-	anyTime := rawbson.Op("$gte", math.Inf(-1)) // matches every stored time; MongoDB can count a range from the index alone, but not $exists
+	anyTime := rawbson.Op("$gte", math.Inf(-1)) // a filter that matches any time; unlike $exists, MongoDB can count it from the index alone
 	pending, err := q.countExecutionsUpTo(ctx, rawbson.Op("due_at", anyTime), limit+1)
 	if err != nil {
 		return st, false, wrapErr("count pending executions", "", err)
@@ -91,8 +91,7 @@ func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, comp
 	return st, pending <= limit, wrapErr("count dead letters", "", err)
 }
 
-// limitPipelineToEarliestDue inserts a sort by due_at and a limit after the pipeline's first stage. The later
-// stages then see only the n executions that are due first.
+// limitPipelineToEarliestDue restricts an aggregation pipeline to the n executions that are due first.
 func limitPipelineToEarliestDue(n int, stages []bson.D) []bson.D {
 	limited := []bson.D{stages[0], {{Key: "$sort", Value: indexes.Ascending("due_at")}}, {{Key: "$limit", Value: n}}}
 	return append(limited, stages[1:]...)

@@ -36,15 +36,16 @@ type Changes struct {
 	// Processed is the ID of the event that this commit handles, or empty. The execution keeps the latest
 	// Config.ProcessedMax IDs for deduplication.
 	Processed string
-	// Trace is a step to append to the execution's timeline, or nil. It is any value that encodes as a BSON
-	// document: a map, a bson.D, or a struct (by bson tags, else json tags). Its values are stored as in
-	// Spawn.Input. The store numbers the steps, and writes each number to the step's "index" field.
+	// Trace is a step to append to the execution's timeline, or nil. It can be a map, a bson.D or a struct
+	// (with bson tags, else json tags), and follows the encoding rules of Spawn.Input. The store numbers the
+	// steps, and writes each number to the step's "index" field.
 	Trace any
-	// Acks are entries of this execution (OutboxEntry, SpawnEntry or Timer) to remove in the same update,
-	// along with their dead letters. If an entry has a Token whose lease is no longer held, the commit fails
-	// with ErrLeaseLost. A timer is removed only if it is still set for its FireAt. A timer re-armed by this
-	// commit, or by a later one under the same lease, is a new timer even if its time is the same. A timer's
-	// handler can cancel the delivery of a pending event by acking the event; see PassedEntries.
+	// Acks are entries of this execution (OutboxEntry, SpawnEntry or Timer) that the commit removes, along
+	// with their dead letters. If an entry's Token belongs to a lease that was lost, the commit fails with
+	// ErrLeaseLost. A timer's handler can ack a pending event to cancel its delivery; see PassedEntries.
+	//
+	// A timer is removed only if it is still set for its FireAt. If this commit, or a later commit under the
+	// same lease, arms the timer again, the new timer is kept even if its time is the same.
 	Acks []Entry
 	// ReplaceSnapshot overwrites the stored snapshot instead of merging with it. It also overwrites the
 	// labels of a Labeled value. By default a commit keeps stored JSON members that have no field in the
@@ -225,7 +226,7 @@ func encodeAsBSON(field string, v any) (bson.Raw, error) {
 	return doc, nil
 }
 
-// addTimersToCommit adds the timer operations to c. If a path occurs more than once, the last operation wins.
+// addTimersToCommit adds timer operations to a commit. The last operation on each timer path wins.
 func addTimersToCommit(c *document.Contents, ops []TimerOp) error {
 	for i, op := range ops {
 		if err := validateTimerOp(op); err != nil {
@@ -252,8 +253,8 @@ func validateTimerOp(op TimerOp) error {
 	return validateOptionalText(".Path", op.Path)
 }
 
-// hashCommitContents hashes a commit's contents, to recognise a repeat of a commit with an unknown outcome. It
-// ignores the order of document fields, timers and acks, because callers often build them from Go maps.
+// hashCommitContents hashes a commit's contents, so that the store can tell when a caller retries the same
+// commit. It ignores the order of fields, timers and acks, which is random if they come from Go maps.
 func hashCommitContents(c *document.Contents) [32]byte {
 	h := sha256.New()
 	part := func(b []byte) { fmt.Fprintf(h, "%d:", len(b)); h.Write(b) }
@@ -287,8 +288,7 @@ func hashCommitContents(c *document.Contents) [32]byte {
 }
 
 // The metadata from Config.Carry is stored as JSON text with each event, spawn and timer of a commit.
-// Metadata never makes a commit fail, and a commit that is repeated with other metadata is still the same
-// commit.
+// Metadata never makes a commit fail, and is ignored when the store checks whether a commit is a retry.
 
 // Limits on the propagated metadata of one entry.
 const (
@@ -352,9 +352,8 @@ func trimMetadataToLimits(metadata map[string]string) (kept map[string]string, d
 	return kept, dropped
 }
 
-// dropRejectedMetadata removes the Config.Carry metadata from a failed commit, so that the commit can be
-// retried without it. It does so only if the metadata may have caused writeErr: the document is full, or a
-// field has the wrong type. It reports whether it removed the metadata.
+// dropRejectedMetadata removes the Config.Carry metadata from a failed commit if the metadata may have caused
+// the failure (a full document or a field type error). It reports whether it removed any.
 func (s *Store) dropRejectedMetadata(a *commitAttempt, writeErr error) bool {
 	if a == nil || a.Carried == "" || !errors.Is(writeErr, ErrTooLarge) && !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...) {
 		return false

@@ -31,18 +31,18 @@ type ClaimOptions struct {
 const (
 	defaultClaimLimit    = 10
 	defaultLeaseDuration = 30 * time.Second
-	maxClaimPageSize     = 1000 // maximum executions per query; also the maximum number of times that a claim rereads a page after repairing documents
+	maxClaimPageSize     = 1000 // maximum executions per query; also caps how often a claim rereads one page
 	maxClaimAttempts     = 4    // attempts to get a lease while other claimers compete for the same executions
 )
 
-// Claim leases up to opts.Limit due executions, longest due first unless another claimer takes them first. If
-// nothing is due, it returns no leases and no error. Two claims never hold the same execution at once,
-// provided their clocks differ by at most a quarter of LeaseFor. A malformed entry is dead-lettered at once,
-// with the reason, and reported to Config.OnDamaged. Claim takes two round trips in the steady state.
+// Claim leases up to opts.Limit due executions, starting with those that have been due longest. If nothing is
+// due, it returns no leases and no error. Two claimers never hold the same execution at once, provided their
+// clocks differ by at most a quarter of opts.LeaseFor. A malformed entry is dead-lettered at once, with the
+// reason, and reported to Config.OnDamaged. Claim normally takes two round trips.
 //
-// To reduce contention, a Store that lost an execution to another claimer skips the longest-due executions
-// for up to 5 s. If a transaction's lock made the claim of an execution time out, other executions are
-// claimed first for the next 30 s.
+// Contention changes the order. If another claimer gets an execution first, the Store skips the longest-due
+// executions for up to 5 s. If a claim times out because a transaction has locked an execution, the Store
+// prefers other executions for the next 30 s.
 //
 // Returns ErrInvalid if opts is invalid or ctx has an open transaction. Returns the driver's timeout error if
 // executions are due but none could be claimed in time, as when open transactions have locked them all.
@@ -73,7 +73,7 @@ type claimRequest struct {
 	params                    document.ClaimParams
 	maxLeases                 int
 	idleWorkers               int // relays only: the number of workers that can start on a lease immediately
-	maxLeasesAfterLockTimeout int // relays only: raises maxLeases after a write timed out on a lock, because each further claim may then take seconds
+	maxLeasesAfterLockTimeout int // relays only: a larger batch size for when locked documents make each claim slow
 	excludeRetries            bool
 	queuePosition             *claimQueuePosition
 
@@ -107,11 +107,10 @@ func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*
 	return nil, err
 }
 
-// claimDueExecutions leases due executions, skipping the IDs in except.
+// claimDueExecutions leases due executions, other than those with the given IDs.
 //
-// The query selects by the due_at field, which can be stale: the execution may have nothing to deliver. Many
-// stale executions could hide an execution that is really due. So if a whole page is stale,
-// claimDueExecutions corrects due_at and reads larger pages, alternating between both ends of the queue.
+// A document's due_at field can be stale, so that it looks due but has nothing to deliver. If a whole page is
+// stale, the search continues with larger pages from both ends of the queue, so that real work is found.
 func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except []string) ([]*Lease, error) {
 	var unclaimed error
 	query := c.queuePosition.nextPage(s.now(), c.maxLeases)
@@ -149,15 +148,15 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 	return nil, unclaimed
 }
 
-// minPageSizeToFetchFewerEntries is the page size from which a claim saves bandwidth. If a page has this many
-// executions and each has only one entry, the next query fetches fewer entries per execution.
+// minPageSizeToFetchFewerEntries is the threshold for saving bandwidth. After a query returns this many
+// executions, each with a single entry, the next query asks for fewer entries per execution.
 const minPageSizeToFetchFewerEntries = 100
 
 type claimPageResult struct {
 	leases                []*Lease
 	foundCount            int     // number of executions that the query returned
 	triedToLeaseCount     int     // number of executions that the write tried to lease
-	repairedDocument      bool    // the claim dead-letters a malformed entry or corrects a due_at, which may uncover more due work on this page
+	repairedDocument      bool    // the claim fixed a malformed entry or a wrong due_at, so rereading the page may find more work
 	firstDueAt, lastDueAt float64 // due_at of the first and the last execution found
 	moreExecutionsDue     bool    // more executions may be due, before or after this page
 	isLastPage            bool    // no execution is due after this page
@@ -222,9 +221,8 @@ func (c claimCandidate) mayHaveUnfetchedEntries() bool {
 	return max(len(c.Outbox), len(c.Spawns)) >= document.ShallowEntries
 }
 
-// previousHolderMayHaveCrashed reports whether the process that last leased the execution may have crashed. A
-// relay may deliver such an execution while no other handler runs, to find the cause of the crash. The other
-// leases of the same claim then have to wait.
+// previousHolderMayHaveCrashed reports whether the process that last leased the execution may have crashed.
+// To learn whether the execution causes crashes, a relay may deliver it alone, while other leases wait.
 func (c claimCandidate) previousHolderMayHaveCrashed() bool {
 	return c.Token != "" || c.previousLeaseExpired
 }
@@ -254,7 +252,7 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 			notDue = append(notDue, id)
 		default:
 			simple, lease := len(malformed)+len(l.Timers) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries, doc.Lookup("lease")
-			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // a filter on null does not match BSON undefined in MongoDB 8, so such a lease field does not count as missing
+			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // BSON undefined is not "no lease", because a filter on null does not match it in MongoDB 8
 			claimable = append(claimable, claimCandidate{l, simple && free, len(malformed) > 0})
 		}
 	}
@@ -347,8 +345,8 @@ func (q *claimQueuePosition) choosePageAfter(read document.DueRange, page claimP
 		pages := cmp.Or(q.estimatedQueuePages, maxQueuePagesToSkip)
 		q.estimatedQueuePages = min(pages+1+pages/4, maxQueuePagesToSkip)
 		return document.DueRange{Skip: limit * (1 + rand.IntN(pages))}
-	// Read the same range again in two cases: the page was the head of the queue, or all its executions have
-	// the same due_at. In the second case due_at cannot mark where the next page starts.
+	// Reuse the current range if it starts at the head of the queue. Also reuse it if all executions on the
+	// page have the same due_at, because due_at then cannot mark where the next page starts.
 	case read.From == 0 && read.Skip == 0, page.firstDueAt == page.lastDueAt:
 		return document.DueRange{From: read.From, Skip: read.Skip}
 	}

@@ -128,9 +128,8 @@ func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update an
 	return modified, err
 }
 
-// readBackLeases finds out which candidates a batched write has leased, because the write's reply has only a
-// count. cause is the write's error, or nil. One locked or full document can fail the whole batch. After such
-// an error, readBackLeases tries again to lease the remaining candidates.
+// readBackLeases queries which executions a batched write has leased, because the server's reply has only a
+// count. If the write failed because a document was locked or full, it tries again to lease the rest.
 func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, params document.ClaimParams, cause error) ([]*Lease, error) {
 	timeout := s.blockableWriteTimeout()
 	switch {
@@ -174,9 +173,9 @@ func candidatesNotLeased(candidates, taken []*Lease) []*Lease {
 	return slices.DeleteFunc(slices.Clone(candidates), func(l *Lease) bool { return ids[l.ExecutionID] })
 }
 
-// readLeasedDocsAndAwaitJournal reads the documents of leased executions, and waits until the versions that
-// it read are journaled. A standalone server can show a commit that a crash would still lose. known lists
-// versions that are already durable; a document at such a version needs no wait.
+// readLeasedDocsAndAwaitJournal reads the documents of leased executions and waits until they are durable,
+// because a standalone server can return a commit that a crash would still lose. The wait is skipped for
+// documents that still have the version recorded in one of the given leases.
 func (s *Store) readLeasedDocsAndAwaitJournal(ctx context.Context, leased document.Query, known ...*Lease) ([]bson.Raw, error) {
 	docs, err := s.find(ctx, leased)
 	if err != nil {
@@ -264,8 +263,8 @@ func (s *Store) writeSingleLease(ctx context.Context, id, token string, params d
 	return nil, nil
 }
 
-// readBackLeasedDocument checks whether a claim that failed with cause has leased the execution anyway. It
-// returns the document if the execution is leased with token, and an error otherwise.
+// readBackLeasedDocument checks whether a claim that returned an error has leased the execution anyway. It
+// returns the document if the document holds the given lease token, and an error otherwise.
 func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, cause error) (bson.Raw, error) {
 	if err := s.awaitWritesDurable(ctx); err != nil {
 		return nil, err
@@ -370,8 +369,8 @@ func (s *Store) blockableWriteTimeout() time.Duration {
 	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
 }
 
-// raiseNextWriteTimeout raises the timeout of the next write to about half of Config.OpTimeout. If knownSlow is
-// true, it raises the timeout to the full Config.OpTimeout.
+// raiseNextWriteTimeout gives the next write more time: all of Config.OpTimeout if the server is known to be
+// slow, and about half of it otherwise.
 func (s *Store) raiseNextWriteTimeout(knownSlow bool) {
 	latency := s.cfg.OpTimeout / 5
 	if knownSlow {
@@ -380,9 +379,9 @@ func (s *Store) raiseNextWriteTimeout(knownSlow bool) {
 	s.writeLatencyNanos.Store(int64(latency))
 }
 
-// mayRetryWithLongerTimeout reports whether a timed-out claim may be retried with a longer timeout. A timeout
-// can mean a slow server or a lock, and waiting longer for a lock delays all other claims. So the retry is
-// allowed only once a minute.
+// mayRetryWithLongerTimeout reports whether a timed-out claim may be retried with a longer timeout. That
+// helps if the server is slow. But if a document is locked, the longer wait only delays other claims, so such
+// a retry is allowed only once a minute.
 func (s *Store) mayRetryWithLongerTimeout() bool {
 	last, now := s.lastLongerTimeoutRetryAt.Load(), time.Now()
 	return (last == nil || now.Sub(*last) > time.Minute) && s.lastLongerTimeoutRetryAt.CompareAndSwap(last, &now)
@@ -457,8 +456,8 @@ func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, 
 	}
 	if len(leases) > 0 {
 		now := s.now()
-		// These leases were not decoded, so their format is unknown. WithSplitLeases makes the update also
-		// handle a lease that stores separate backoffs for events and timers.
+		// A stored lease has either one retry backoff, or separate ones for events and timers. These leases
+		// were never read, so use the update that handles both forms (WithSplitLeases).
 		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)}, len(leases)), now)
 	}
 	return len(leases) > 0, err

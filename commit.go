@@ -159,11 +159,11 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 	const maxSends = 4
 	var sendErr error
 	for try := range maxSends {
-		// Concurrent AppendTrace calls can keep taking the number chosen for this commit's trace step. On the
-		// last try, let the server number the step.
+		// Trace steps are numbered, and concurrent AppendTrace calls can keep taking the number that this
+		// commit chose. So on the last try, the server chooses the number.
 		a.ServerTraceIndex = a.Trace != nil && try == maxSends-1 && a.Mode != document.ModeInsert
-		// Overwriting the stored event list is safe only on the first try. After a mismatch, the list may
-		// hold new events.
+		// A commit that acks all pending events may overwrite the stored event list, but only on the first
+		// try. A failed try suggests that the document has changed, so the list may hold new events.
 		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0
 		var matched bool
 		matched, sendErr = s.sendCommit(ctx, a)
@@ -178,8 +178,8 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 			writeErr = nil // treat an existing document like a version mismatch
 		}
 		status, err := s.classifyAndPrepareResend(ctx, h, a, writeErr)
-		// If the read could not be sent, the write's outcome stays unknown: the driver may have retried a
-		// write that had succeeded, and reports only the result of the retry.
+		// The write may have succeeded: the driver may have retried it, and reports only the last result.
+		// Only the read above can tell, so the outcome is unknown if that read was never sent.
 		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)
 		if s.isCommitOutcomeUncertain(h, err) || readNotSent || status == writeApplied && writeErr != nil { // a write that was applied but returned an error may not be journaled yet
 			return s.resolveUnknownOutcome(ctx, h, a, cmp.Or(err, sendErr))
@@ -233,9 +233,9 @@ func (s *Store) sendCommit(ctx context.Context, a *commitAttempt) (matched bool,
 		return err == nil, err
 	}
 	filter, update := s.documentRules.CommitFilter(&a.Commit), s.documentRules.CommitUpdate(&a.Commit)
-	// A batched update may be resent while the first copy is still in flight, so one copy can arrive late.
-	// Batch only updates whose filter includes the previous commit's ID. Without that ID, a late copy could
-	// modify an execution that was deleted and recreated.
+	// A batched update may be sent twice, and one copy may arrive after the execution was deleted and
+	// recreated. So batch only updates that require the previous commit's ID, which a recreated execution
+	// does not have.
 	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxGroupCommitUpdateBytes && !a.bypassGroupCommit && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
 		return s.commitBatcher.Update(ctx, filter, raw)
 	}

@@ -55,11 +55,10 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 	return nil
 }
 
-// decideCommitOutcome returns the final result of a commit whose reply was lost. finalErr is the result so
-// far, or nil if the commit was applied. firstBatch is the batch in which the commit was first sent, or nil.
-//
-// The reply to that batch may still arrive and correct finalErr. The reply can show the outcome even when the
-// document no longer can, because later commits have overwritten the stored commit ID.
+// decideCommitOutcome returns the final result of a commit whose reply was lost. finalErr is the result that
+// reading the document gave, or nil if the commit was applied. If the commit was first sent in a batch, the
+// batch's late reply can correct that result. This matters when later commits have overwritten this commit's
+// ID in the document.
 func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAttempt, firstBatch *groupcommit.PendingError, finalErr error) error {
 	if firstBatch == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // a conflict proves that the attempt was not applied
 		return finalErr
@@ -85,10 +84,9 @@ func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAtt
 	return finalErr
 }
 
-// tryResolveOutcome makes one attempt to learn whether a commit was applied. It reads the document, and
-// resends the commit if the document does not have it yet. *commitSeen records across calls that a read has found
-// the commit. finalErr is a definite failure, and err is a transient failure. If the results are false, nil
-// and nil, the caller must try again.
+// tryResolveOutcome makes one attempt to learn whether a commit was applied: it reads the document, and
+// resends the commit if it is not there. The caller must try again unless the commit was applied or has
+// failed for good (finalErr). The flag commitSeen remembers between calls that a read has found the commit.
 func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttempt, commitSeen *bool) (applied bool, finalErr, err error) {
 	var status writeStatus
 	if !*commitSeen {
@@ -128,8 +126,9 @@ func (s *Store) awaitCommitJournaled(ctx context.Context, a *commitAttempt) (fou
 	return s.awaitDocumentDurable(ctx, a.AppliedFilter(), a.ID)
 }
 
-// awaitDocumentDurable runs a no-op update on the document that matches filter. If found is true, all earlier
-// writes to that document are as durable as Config.WriteConcern requires.
+// awaitDocumentDurable waits until earlier writes to a document are as durable as Config.WriteConcern
+// requires, by running a no-op update on it. If no document matches filter, it returns false and guarantees
+// nothing.
 func (s *Store) awaitDocumentDurable(ctx context.Context, filter bson.D, id string) (found bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -137,9 +136,9 @@ func (s *Store) awaitDocumentDurable(ctx context.Context, filter bson.D, id stri
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// withOutcomeTimeout returns the context for finding out whether a write was applied. The context ends when
-// ctx ends, but lasts at least Config.OutcomeTimeout. If ctx has no deadline, Config.OpTimeout is used as its
-// timeout. A relay that is stopping can cancel the context earlier.
+// withOutcomeTimeout returns the context for finding out whether a write was applied. It lasts at least
+// Config.OutcomeTimeout, even if ctx ends sooner; only a stopping relay can cut that short. After that it
+// ends with ctx. If ctx has no deadline, Config.OpTimeout serves as the timeout of ctx.
 func (s *Store) withOutcomeTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	minDeadline := time.Now().Add(s.cfg.OutcomeTimeout)
 	deadline, hasDeadline := ctx.Deadline()
@@ -205,14 +204,14 @@ func (s *Store) classifyAndPrepareResend(ctx context.Context, h *Header, a *comm
 	return writeNeedsResend, nil
 }
 
-// classifyWrite reads the document to determine the status of a write. writeErr is the write's error, or nil
-// if the write matched no document. classifyWrite does not change the attempt, but it updates h's list of
-// commits with an unknown outcome.
+// classifyWrite reads the document to learn whether a write was applied, has failed or can be resent.
+// writeErr is the write's error, or nil if the write matched no document. The header's list of commits with
+// an unknown outcome may be updated; the attempt is not changed.
 func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, writeErr error) writeClassification {
 	switch {
 	case writeErr == nil:
 	case mongox.IsCommandError(writeErr):
-		if !s.isStandalone(ctx) { // the driver may have retried the write, and reports only the last error
+		if !s.isStandalone(ctx) { // on a replica set the driver retries writes, so an earlier try may have succeeded
 			h.addUnknownOutcome(a)
 		}
 	case !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...):
@@ -235,7 +234,7 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	}
 	c := a.classifyByStoredVersion(h, doc)
 	if errors.Is(c.err, ErrConflict) && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
-		h.cache.unknownOutcomeCommits = nil // another writer has changed the version, so none of the earlier commits can be applied any more
+		h.cache.unknownOutcomeCommits = nil // another writer has committed, so our unconfirmed commits can no longer be applied
 	}
 	return c
 }
@@ -265,9 +264,9 @@ func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeCl
 	case version == a.OldVersion && a.isOriginallyLoadedDocument(doc):
 		return writeClassification{status: writeNeedsResend, resendMode: document.ModeUpdate, storedDoc: doc}
 	}
-	// A document keeps the IDs of only its last document.CommitSlots commits. The outcome cannot be
-	// determined if that many commits have followed, because this commit's ID would have been overwritten. It
-	// also cannot be determined if the document may have been deleted and recreated.
+	// A document records the IDs of only its latest commits (document.CommitSlots of them). So a missing ID
+	// does not prove that our commit failed if that many commits have followed, or if the document may have
+	// been deleted and recreated.
 	if h.commitsWithUnknownOutcome() != nil && (version <= a.OldVersion || version >= a.OldVersion+document.CommitSlots || !a.isOriginallyLoadedDocument(doc)) {
 		cause := fmt.Errorf("cannot confirm commit of version %d: document is at version %d", a.OldVersion+1, version)
 		return classifyAsFailed(&unknownOutcomeError{executionID: a.ID, unresolvable: true, cause: cause})
@@ -275,11 +274,10 @@ func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeCl
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version})
 }
 
-// prepareResend makes a commit ready to be sent again, or returns the error that prevents a resend.
-//
-// If the server rejected the write with writeErr, prepareResend tries to repair null fields in the document.
-// If the write only matched no document, prepareResend adjusts the commit to the stored document, and
-// allocates new sequence numbers if needed. It returns a *LeaseLostError if the commit's lease was lost.
+// prepareResend makes a commit ready to be sent again, or returns the error that prevents a resend, such as a
+// *LeaseLostError. If the server rejected the write, it tries to repair null fields in the document. If the
+// write matched no document, it adjusts the commit to the stored document, with new sequence numbers if
+// needed.
 func (s *Store) prepareResend(ctx context.Context, a *commitAttempt, c writeClassification, writeErr error) error {
 	a.Mode = c.resendMode
 	switch {

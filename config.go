@@ -29,9 +29,9 @@ const (
 // with a *ValidationError that names it.
 //
 // Processes that share a database must agree on Prefix, Codec, FinishedStatuses, ProcessedMax, TraceMax,
-// SeqBlock (whether it is above 1), WriteConcern and RelayKinds. For example, a timer armed by a process
-// without KindTimer does not fire until Adopt finds it. Setup and Relay.Run log a warning if any of these
-// settings except Prefix differ.
+// SeqBlock (whether it is above 1), WriteConcern and RelayKinds. For example, if a process omits KindTimer
+// from RelayKinds, the timers that it arms do not fire until Store.Adopt finds them. Setup and Relay.Run log
+// a warning if any of these settings except Prefix differ.
 type Config struct {
 	// Database is the name of the database. Defaults to "harel".
 	Database string
@@ -42,10 +42,12 @@ type Config struct {
 	// codec is stored as BSON binary. Encoding should be deterministic, so that the store recognises a
 	// repeated commit; see Commit.
 	Codec Codec
-	// StrictJSON makes Commit return ErrInvalid for JSON that can be stored unaltered but that some readers
-	// cannot load: a snapshot that encoding/json cannot decode into the committed type, or an unpaired
-	// surrogate in a snapshot or event. By default Commit stores both and logs a rate-limited warning. With
-	// another Codec it applies only to json.RawMessage events.
+	// StrictJSON makes Commit return ErrInvalid for two kinds of JSON that some readers cannot load:
+	//   - a snapshot that encoding/json cannot decode back into its Go type
+	//   - a snapshot or event with an unpaired UTF-16 surrogate
+	//
+	// By default Commit stores such JSON and logs a rate-limited warning. With a custom Codec, only
+	// json.RawMessage events are checked.
 	StrictJSON bool
 	// Clock is the store's time source. Nil means time.Now. While its time is outside the years 1 to 9999,
 	// calls that would store the time return ErrInvalid, and relays do not run.
@@ -69,9 +71,9 @@ type Config struct {
 	ProcessedMax int
 	// TraceMax is how many recent trace steps an execution keeps. 0 means 200; a negative value keeps all.
 	TraceMax int
-	// SeqBlock is how many sequence numbers for events and spawns are reserved at a time and then assigned
-	// without a round trip. With 0 or 1, a commit that needs numbers takes one more round trip, and numbers
-	// increase across executions in allocation order. It must be from 0 to 1,000,000.
+	// SeqBlock is how many sequence numbers for events and spawns the store reserves per round trip. With 0
+	// or 1, each commit that needs numbers takes an extra round trip, but numbers are then assigned in
+	// increasing order across all executions. It must be from 0 to 1,000,000.
 	SeqBlock int
 	// WarnBytes is the encoded size of one commit above which a warning is logged. 0 means 4 MiB; a negative
 	// value disables the warning. Inspect reports the size of a whole document.
@@ -85,13 +87,15 @@ type Config struct {
 	// three.
 	RelayKinds Kind
 	// ClaimByDefinition enables RelayConfig.Definitions and ClaimOptions.DefinitionID. Setup then adds an
-	// index that makes their cost independent of other definitions' backlogs. Processes need not agree on it.
+	// index, so that one definition's backlog does not slow the claims of another. It may differ between
+	// processes.
 	ClaimByDefinition bool
 	// OpTimeout limits each server command if ctx has no deadline, except the index builds of Setup. A
 	// shorter client Timeout takes precedence. 0 means 10 s. It must not be negative.
 	OpTimeout time.Duration
-	// OutcomeTimeout is how long Commit tries to resolve a write whose reply was lost, even after ctx has
-	// ended. In a handler, RelayConfig.StopTimeout cuts it short. 0 means 2 s. It must not be negative.
+	// OutcomeTimeout is how long Commit tries to learn whether a write with a lost reply was applied, even
+	// after ctx has ended. In a relay handler, the wait also ends when the relay is stopping and its
+	// RelayConfig.StopTimeout expires. 0 means 2 s. It must not be negative.
 	OutcomeTimeout time.Duration
 }
 

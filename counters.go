@@ -20,7 +20,7 @@ import (
 // last sequence number of events, the other that of spawns.
 type sequenceCounters struct {
 	store        *Store
-	findCommands [4]bson.Raw // one prebuilt find command per combination of counters (events, spawns), indexed by a document.Kinds bit set
+	findCommands [4]bson.Raw // prebuilt find commands, indexed by the set of counters to read (a document.Kinds bit set)
 }
 
 func newSequenceCounters(s *Store) *sequenceCounters {
@@ -37,9 +37,8 @@ func newSequenceCounters(s *Store) *sequenceCounters {
 	return c
 }
 
-// Increment implements sequence.Source. Sequence numbers must never be reused, because receivers deduplicate
-// entries by them. If a counter was lost or restored from an old backup, the highest number used is unknown:
-// delivered entries are not stored. Increment then restarts the counter at safeCounterRestartValue.
+// Increment implements sequence.Source. If the counter was lost or restored from an old backup, it jumps to a
+// value above any number in use. A reused number would make receivers drop a new entry as a duplicate.
 func (c *sequenceCounters) Increment(ctx context.Context, kind int, n, above int64, reservationID bson.ObjectID) (int64, error) {
 	counterKind := document.Kind(kind)
 	change := rawbson.Op("$inc", rawbson.Op("n", n))
@@ -141,19 +140,17 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 	return err
 }
 
-// safeCounterRestartValue returns a value from which a lost counter can restart without reusing a number. The
-// value is the current Unix time in microseconds, but at least minValue. No counter can have reached that time,
-// because a counter grows by less than one per microsecond. The time comes from the system clock, because
-// Config.Clock may be frozen.
+// safeCounterRestartValue returns a value from which a lost counter can restart without reusing a number: the
+// Unix time in microseconds, or minValue if that is larger. Counters grow by less than one per microsecond,
+// so they never overtake the clock. It uses the system clock, because Config.Clock may be frozen.
 func safeCounterRestartValue(minValue int64) int64 { return max(minValue, time.Now().UnixMicro()) }
 
-// mayHaveAllocatedSeqs reports whether any execution may have used a sequence number of the given kind. It
-// checks only the 1,000 executions with the lowest IDs. If IDs increase over time, those are the oldest
-// executions; otherwise they serve as a sample.
+// mayHaveAllocatedSeqs reports whether any execution may have used a sequence number of the given kind (event
+// or spawn). It samples only the 1,000 executions with the lowest IDs, which are often the oldest.
 func (c *sequenceCounters) mayHaveAllocatedSeqs(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.find(ctx, document.LowestIDsQuery(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return true, nil // assume that numbers were allocated, so that a write-only user needs no find privilege
+		return true, nil // the database user lacks the find privilege; true is safe, because it only skips numbers
 	}
 	return slices.ContainsFunc(docs, func(doc bson.Raw) bool { return document.MayHaveSeqs(doc, kind) }), err
 }

@@ -34,12 +34,12 @@ type DeadLetter struct {
 }
 
 // Bury moves an entry to its execution's dead letters and stores cause, which may be nil, as the reason. The
-// entries behind it become due at once. A lease on the execution is kept. It is not an error if the entry no
-// longer exists. If the entry has a Token, that lease must still be held.
+// execution's later entries become due at once. Bury does not end a lease on the execution. It is not an
+// error if the entry no longer exists. If the entry has a Token, that lease must still be held.
 //
-// Bury does not stop a relay that has already claimed the entry. A commit that acks the entry removes its
-// dead letter, so that Requeue cannot repeat the effect. A successful handler call removes it too, unless the
-// entry was buried with its Token or with the handler's ctx.
+// A relay that has already claimed the entry may still deliver it. If the handler succeeds, the dead letter
+// is removed, so that Requeue cannot deliver the entry again. The dead letter stays if Bury was called with
+// the entry's Token or the handler's ctx. A commit that acks the entry always removes its dead letter.
 //
 // Returns ErrLeaseLost, and changes nothing, if the entry's Token no longer holds the lease. Returns
 // ErrInvalid if e is not an entry or has no execution ID, or if ctx has an open transaction.
@@ -57,7 +57,7 @@ func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 	if err = s.deadLetterEntry(ctx, key, cause, key.Leased || scope != nil); err == nil {
 		scope.markEntryRemoved(key.Key)
 	}
-	if key.leaseToken == "" { // a caller with a lease token delivers the following entries itself, so no relay needs to be woken
+	if key.leaseToken == "" { // wake a relay for the execution's later entries, unless the caller holds the lease and will deliver them
 		s.wakeRelays(key.executionID, nil, s.now())
 	}
 	return err
@@ -104,8 +104,8 @@ func (s *Store) deadLetterMalformedEntries(ctx context.Context, l *Lease, malfor
 // timer is kept. Attempts restart at 1. Entries that are not dead letters are ignored, and malformed entries
 // stay dead letters.
 //
-// Requeue returns the number of entries moved. If a reply is lost, the entry counts if it is pending again.
-// Requeue takes one round trip per entry.
+// Requeue takes one round trip per entry, and returns the number of entries moved. If the server's reply is
+// lost, an entry is counted if it turns out to be pending again.
 //
 // Returns ErrInvalid, before writing anything, if an argument is not an entry or has no execution ID, or if
 // ctx has an open transaction.
@@ -334,8 +334,8 @@ func (s *Store) readDeadLetter(id string, raw bson.Raw) DeadLetter {
 // execution. An entry that is not a dead letter is ignored and stays pending. Malformed entries can be
 // discarded too; those with the same execution, kind and EntryID are removed together.
 //
-// Discard returns how many of the entries were dead letters. If a reply is lost, the entry counts. Discard
-// takes one round trip per entry.
+// Discard takes one round trip per entry, and returns how many of the entries were dead letters. If the
+// server's reply for an entry is lost, that entry is counted.
 //
 // Returns ErrInvalid, before writing anything, if an argument is not an entry or has no execution ID, or if
 // ctx has an open transaction.

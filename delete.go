@@ -17,17 +17,17 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Delete removes an execution if it is still at the given version, including its entries and any trace
-// counter that the Python library harel created for it. Version 0 removes the steps that AppendTrace stored
-// before a first commit. Entries in other executions that target it are kept. Delete sends two commands, one
-// of them for the counter, and joins an open transaction in ctx.
+// Delete removes an execution and its entries if the execution is still at the given version. Entries that
+// other executions address to it are kept. With version 0, Delete removes the trace steps that AppendTrace
+// stored for an execution that was never committed. A second command removes the trace counter that the
+// Python library harel may have created. Delete joins an open transaction in ctx.
 //
 // Returns ErrConflict if the version differs, with ErrNotFound if the execution does not exist.
 // Returns ErrDamaged if the stored version cannot be read.
 // Returns ErrInvalid if id is invalid or version is negative.
 // Returns ErrUnknownOutcome if the reply was lost and the outcome could not be determined in time. After a
-// lost reply, an execution recreated under the same ID before the store's next read cannot be distinguished
-// from the one to delete.
+// lost reply, Delete reads the document again. If the execution was recreated before that read, Delete may
+// mistake the new execution for the old one.
 func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 	if err := validateText("id", id); err != nil {
 		return err

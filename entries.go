@@ -118,7 +118,7 @@ func (e SpawnEntry) EntryID() string {
 func (t Timer) EntryID() string {
 	id := "timeout:" + t.ExecutionID + ":" + t.Path + ":" + formatFloatLikePython(document.Seconds(t.FireAt))
 	if colons := strings.Count(t.Path, ":"); colons > 0 {
-		id += ":" + strconv.Itoa(colons) // fire_at is never formatted as a plain integer, so the number of colons cannot be mistaken for a time
+		id += ":" + strconv.Itoa(colons) // the time before this suffix is never a plain integer, so the ID stays unambiguous
 	}
 	return id
 }
@@ -146,8 +146,8 @@ type entryKey struct {
 	attemptNumber           int
 }
 
-// entryKeyOf validates e and returns its key. The Field of a returned *ValidationError is relative to e, so
-// the caller must prepend the argument's name.
+// entryKeyOf validates an entry and returns its key. A returned *ValidationError has a partial Field, such as
+// ".ExecutionID", to which the caller must prepend the name of its own argument.
 func entryKeyOf(e Entry) (key entryKey, err error) {
 	idField := ".ExecutionID"
 	switch e := e.(type) {
