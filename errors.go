@@ -45,8 +45,8 @@ type ConflictError struct {
 	Expected int64
 	// Actual is the stored version, or 0 if the execution does not exist.
 	Actual int64
-	// Own reports that an earlier Commit of this value, with different contents and an unknown outcome, was
-	// applied after all. Reload to see the stored state.
+	// Own reports that the conflict is with the caller's own write: an earlier Commit of this value returned
+	// ErrUnknownOutcome but was applied, and its contents were different. Reload to see the stored state.
 	Own bool
 }
 
@@ -118,9 +118,9 @@ func (e *ValidationError) Is(target error) bool { return target == ErrInvalid }
 // Unwrap returns the underlying error of the codec or BSON encoder, if any.
 func (e *ValidationError) Unwrap() error { return e.cause }
 
-// DamagedError identifies a stored document that cannot be read, and the offending field. It matches
-// ErrDamaged. The document is left unchanged. If the data is valid and only mismatches the Go type, the
-// message says so; for JSON, the wrapped *json.UnmarshalTypeError has the location.
+// DamagedError identifies a stored document that cannot be read, and the field at fault. It matches
+// ErrDamaged. The document is left unchanged. If the data is valid but does not fit the caller's Go type, the
+// message says so. For JSON data, the wrapped *json.UnmarshalTypeError then names the mismatched field.
 type DamagedError struct {
 	// ExecutionID is the document's _id.
 	ExecutionID string

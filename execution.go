@@ -21,9 +21,9 @@ import (
 //		Total int `json:"total"`
 //	}
 //
-// The Header's fields are flattened into the struct's JSON. A copy of a loaded value commits like the
-// original. So does a value decoded from another source, but it lacks the state that Load caches, so its
-// commit may take one more round trip. A value is not safe for concurrent use.
+// The Header's fields are flattened into the struct's JSON. You can commit a copy of a loaded value. You can
+// also commit a value that did not come from Load, such as one decoded from a request, but that may take one
+// more round trip. A value is not safe for concurrent use.
 type Header struct {
 	// ID identifies the execution. It must be non-empty UTF-8 without NUL.
 	ID string `json:"id" bson:"id"`
@@ -90,8 +90,8 @@ type documentCache struct {
 	snapshot              *snapshotText         // the stored snapshot, or nil if unknown
 }
 
-// cachedDocumentState returns the cached document state on which the next commit builds. The state is unknown
-// for a value that was neither loaded from the store nor committed to it.
+// cachedDocumentState returns what the last Load or Commit learned about the stored document. If the value
+// has been through neither, the result marks the labels and the trace position as unknown.
 func (h *Header) cachedDocumentState() document.KnownState {
 	switch {
 	case h.Version == 0:
@@ -178,12 +178,11 @@ func (o *unknownOutcomeCommit) findByContentsHash(digest [32]byte) *unknownOutco
 // they have changed. An empty or nil map removes all labels. The store does not retain the map. Labels must
 // depend only on the value: a label derived from the current time goes stale after the commit.
 //
-// If the method returns a non-empty map, stored labels that are missing from the map are removed. There is
-// one exception, which protects the labels of a newer release of the program. A label is kept if it describes
-// a stored JSON member that has no field in the value's Go type. A label describes a member if its key is the
-// member's name (ignoring case and punctuation), or if its value is the member's value. Commit also calls the
-// method on a value decoded from the stored snapshot; a label returned by that call belongs to this type and
-// is not kept. Changes.ReplaceSnapshot turns the exception off.
+// A non-empty map replaces the stored labels, with one exception. A newer release of your program may have
+// stored a JSON member that this Go type lacks, and a label for that member. Commit keeps such a label. It
+// recognizes the label by a key equal to the member's name (ignoring case and punctuation), or by a value
+// equal to the member's value. To rule out this type's own labels, Commit also calls the method on a value
+// decoded from the stored snapshot. Changes.ReplaceSnapshot turns the exception off.
 //
 // An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL.
 // Otherwise Commit returns ErrInvalid.
@@ -207,7 +206,8 @@ const (
 	maxLabelValueBytes = 1024
 )
 
-// addLabelsToCommit validates exe's labels and adds them to c. If exe is not Labeled, the stored labels are kept.
+// addLabelsToCommit validates the execution's labels and adds them to the commit. If the execution does not
+// implement Labeled, the commit leaves the stored labels unchanged.
 func addLabelsToCommit(c *document.Contents, exe Execution) error {
 	labeled, ok := exe.(Labeled)
 	if !ok {
@@ -222,10 +222,9 @@ func addLabelsToCommit(c *document.Contents, exe Execution) error {
 	return nil
 }
 
-// keepLabelsOfUnknownJSONMembers preserves labels that another version of the program has stored. The stored
-// snapshot may have JSON members for which exe's Go type has no field. The labels that describe those members
-// are added to c. Other stored labels that exe does not return are dropped, because exe may have removed them
-// on purpose. exeJSON is the JSON of exe without the unknown members.
+// keepLabelsOfUnknownJSONMembers stops an older release of a program from erasing a newer release's labels.
+// If the stored JSON has a member that exe's Go type lacks, the commit keeps the label for that member.
+// exeJSON is the JSON encoding of exe alone.
 func keepLabelsOfUnknownJSONMembers(c *document.Contents, h *Header, exe Execution, exeJSON []byte) {
 	stored := h.cache.Labels
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {

@@ -214,8 +214,8 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 		return nil, invalidFieldError("StuckOptions.Cursor", reason)
 	}
 	page := &StuckPage{}
-	// The query can return executions that turn out not to be stuck. Later rounds fill the page with
-	// full-size queries, to avoid many small ones.
+	// Some query results turn out not to be stuck, so filling the page may take several queries. Each later
+	// query asks for at least defaultPageSize documents, to avoid many small queries.
 	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultPageSize) {
 		docs, err := s.find(withoutSession(ctx), document.StuckQuery(last.stuckSince, last.executionID, want))
 		if err != nil {

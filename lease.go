@@ -39,7 +39,7 @@ type Lease struct {
 
 	hasMoreDueEntries     bool  // the execution has more due entries than the lease carries
 	hadNoTimersAtClaim    bool  // at claim time the execution had no timer that a relay would deliver
-	isShrunkToFitDocument bool  // the document was too close to 16 MiB for a lease with all fields
+	isShrunkToFitDocument bool  // optional lease fields were left out because the document is near 16 MiB
 	hasUniqueToken        bool  // the execution was claimed on its own, so no other document has this lease token
 	executionVersion      int64 // version of the execution when it was read
 
@@ -162,8 +162,8 @@ func (l *Lease) attemptsTowardMaxAttempts() int { return max(l.Attempt-1-l.unsta
 
 func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
 
-// holdsOnlySmallEventBatch reports whether the lease has only events, at most document.MaxFastPathEntries of
-// them, and no other entry was due at claim time.
+// holdsOnlySmallEventBatch reports whether the lease holds everything that was due when it was claimed, and
+// that was only a few events (at most document.MaxFastPathEntries).
 func (l *Lease) holdsOnlySmallEventBatch() bool {
 	return !l.hasMoreDueEntries && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.MaxFastPathEntries
 }
@@ -289,7 +289,7 @@ func (s *Store) Extend(ctx context.Context, l *Lease, d time.Duration) error {
 	return wrapErr("extend the lease of", l.ExecutionID, err)
 }
 
-// computeLeaseExpiry validates d and returns the time d from now, in seconds. field names d in validation errors.
+// computeLeaseExpiry returns now plus d, in Unix seconds. If d is invalid, the error names the given field.
 func (s *Store) computeLeaseExpiry(field string, d time.Duration) (float64, error) {
 	now, err := s.nowOrRangeError()
 	switch {

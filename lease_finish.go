@@ -74,9 +74,9 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	return lost, nil
 }
 
-// retryUnfinishedLeases sends a second batch for the leases that the first batch did not finish. The first
-// batch misses an execution that gained an entry after the claim, such as a timer armed by the handler. The
-// result reports whether the second batch finished all those leases.
+// retryUnfinishedLeases sends a second batch of updates for the leases that are still held, and reports
+// whether it finished them all. A lease is still held after the first batch if, for example, its handler
+// armed a timer: the first update matches only executions that have gained no entry since the claim.
 func (s *Store) retryUnfinishedLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, docs map[string]bson.Raw, now float64) bool {
 	var held []*Lease
 	var heldUpdates []leaseFinishUpdate
@@ -94,9 +94,9 @@ func (s *Store) retryUnfinishedLeases(ctx context.Context, leases []*Lease, fini
 	return err == nil && matched == len(held)
 }
 
-// finishSingleLease finishes one lease on its own, after a batched update failed to. It reports whether the
-// lease's update has been applied. The batch may still have been in flight and finished the lease first. So
-// if the write matches nothing, finishSingleLease reads the document to check.
+// finishSingleLease finishes a lease that a batched update has missed, and reports whether the lease was
+// finished. If its write matches nothing, it reads the document to check, because a delayed batch may have
+// finished the lease first.
 func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate leaseFinishUpdate, now float64) (done bool, err error) {
 	finishUpdate.acksAllEntries = false
 	matched, err := s.sendFinishUpdates(ctx, []*Lease{l}, []leaseFinishUpdate{finishUpdate}, now)
@@ -126,12 +126,11 @@ func (s *Store) readLeaseAndEntryKeys(ctx context.Context, ids ...string) (map[s
 	return byID, nil
 }
 
-// wasApplied reports whether this update ended the lease, as opposed to the lease being lost. doc is the
-// execution's document, read after the lease ended.
+// wasApplied reports whether the lease was ended by this update, rather than lost to another claim. doc is
+// the execution's document, read after the lease ended.
 //
-// An update that acks entries was applied if those entries are gone. An update without acks was applied if
-// the execution has no lease. If the reply was lost, acked timers are not checked, because they may have been
-// armed again since.
+// The evidence is that the acked entries are gone or, if there are none, that the execution has no lease.
+// After a lost reply, timers are not evidence: an acked timer may have been armed again since.
 func (o leaseFinishUpdate) wasApplied(doc bson.Raw, replyLost bool) bool {
 	free := document.LeaseOf(doc).Token == ""
 	acked := o.ackedKeys
@@ -188,8 +187,8 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 		acksAll, released bool
 		split             bool
 		unique            int // nonzero for a lease that needs its own update
-		// token separates the leases of different batch claims. Otherwise an update could finish an execution
-		// that one claim has lost and the other claim has leased since.
+		// token keeps leases with different tokens in different groups. A combined update would accept any of
+		// its tokens for any of its executions, so it could finish a lease that now belongs to another claim.
 		token string
 	}
 	var keys []groupKey

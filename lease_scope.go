@@ -94,9 +94,8 @@ func (sc *leaseScope) withoutRemovedEntries(keys []document.Key) []document.Key 
 	return slices.DeleteFunc(keys, func(k document.Key) bool { return slices.ContainsFunc(sc.removedEntryKeys, k.Is) })
 }
 
-// newestJournaledVersionAsLease returns the newest version of the execution that is known to be journaled.
-// The result is a Lease with only the execution ID and the version set, as readLeasedDocsAndAwaitJournal
-// expects.
+// newestJournaledVersionAsLease returns the execution's ID and its newest version that is known to be in
+// MongoDB's on-disk journal. They are wrapped in a Lease because readLeasedDocsAndAwaitJournal takes leases.
 func (sc *leaseScope) newestJournaledVersionAsLease() *Lease {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
@@ -112,8 +111,7 @@ func (sc *leaseScope) latestDefinitionID() string {
 	return sc.definitionID
 }
 
-// acksAllEvents reports whether acks removes every entry of the lease. It is always false unless the lease
-// holds only a small number of events.
+// acksAllEvents reports whether the lease holds only a few events and the given acks cover all of them.
 func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.holdsOnlySmallEventBatch() {
 		return false
@@ -155,9 +153,9 @@ func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, 
 	}
 }
 
-// loadCachedExecution fills exe from the previous commit under this lease, which saves a read, and clears the
-// cache. It returns false if no commit is cached or commitCacheTTL has passed. If another writer has
-// committed since, the next commit conflicts.
+// loadCachedExecution saves a read by filling exe from the cached result of the last commit under this lease.
+// The result is used only once. It returns false if nothing is cached or the cache has expired. Stale data is
+// safe: if another writer has committed since, the next commit fails with a conflict.
 func (sc *leaseScope) loadCachedExecution(exe Execution) bool {
 	h, err := headerOf(exe)
 	if sc == nil || err != nil {
@@ -177,12 +175,11 @@ func (sc *leaseScope) loadCachedExecution(exe Execution) bool {
 	return true
 }
 
-// leaseForEventsOfLastCommit lets the relay deliver the events of a handler's last commit without reading the
-// document. next is a copy of the lease that holds those events. cached is the execution after that commit.
+// leaseForEventsOfLastCommit saves the relay a read. It returns a copy of the lease that holds the events
+// emitted by a handler's last commit, and the execution as that commit left it.
 //
-// next is nil if the execution may have other pending entries. To detect other writers, the caller passes
-// wakeups, the number of times the relay was woken for this execution. That number must equal the number of
-// wakeups caused by the handlers' own commits.
+// The lease is nil if other entries may be pending too. wakeups is how often the relay was woken for this
+// execution. A wakeup that the handlers' commits did not cause means that another writer has added entries.
 func (sc *leaseScope) leaseForEventsOfLastCommit(wakeups int) (next *Lease, cached *cachedExecution) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()

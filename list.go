@@ -64,8 +64,9 @@ const (
 // once, regardless of concurrent inserts and deletes. The cost of a page depends on its size, not on its
 // position. A damaged document is returned as a row with Err set.
 //
-// Rows for documents that the Python library harel wrote are filled from the snapshot. If harel wrote last,
-// run Adopt before filtering by anything but DefinitionID and IDPrefix.
+// The Python library harel does not maintain the fields that most filters use. If harel was the last to write
+// a document, run Adopt before filtering by anything but DefinitionID and IDPrefix. The row of such a
+// document is filled from its snapshot.
 //
 // Returns ErrInvalid if opts is invalid, or the cursor is malformed or belongs to another filter.
 func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {

@@ -19,9 +19,9 @@ import (
 // fields. exe keeps the snapshot's JSON text in memory, so that the next Commit can preserve members that
 // exe's type lacks.
 //
-// During a failover Load may return an earlier version, with which a Commit then conflicts. With the default
-// WriteConcern it never returns a version that is rolled back. A standalone may show a commit a few
-// milliseconds before journaling it, and lose it if it crashes then.
+// During a failover Load may return an outdated version; committing that value fails with a conflict. With
+// the default WriteConcern, Load never returns a version that is later rolled back. A standalone server may
+// show a commit a few milliseconds before journaling it, and a crash in that window loses the commit.
 //
 // Returns ErrNotFound, leaving exe unchanged, if the execution does not exist.
 // Returns ErrDamaged if the document cannot be read.
@@ -41,10 +41,10 @@ func (s *Store) Load(ctx context.Context, id string, exe Execution) error {
 // LoadForEvent is like Load, and reports in the same round trip whether eventID is among the execution's
 // latest Config.ProcessedMax processed events. The IDs themselves are not transferred.
 //
-// If seen is true, the caller may discard the event: a second round trip has waited until the record is as
-// durable as an acknowledged commit. That round trip is a no-op update, so the server rejects it for a
-// read-only user, who can call IsProcessed instead. LoadForEvent joins any session in ctx, and then skips the
-// second round trip.
+// If seen is true, the caller may discard the event: LoadForEvent has waited, in a second round trip, until
+// the stored event ID is as durable as an acknowledged commit. The wait is a no-op update and needs write
+// privileges; a read-only user can call IsProcessed instead. If ctx has a session, LoadForEvent joins the
+// session and does not wait.
 //
 // Returns ErrNotFound, leaving exe unchanged, if the execution does not exist.
 // Returns ErrDamaged if the document cannot be read.

@@ -56,23 +56,22 @@ type RelayConfig struct {
 	// at most 100 IDs, and requires Config.ClaimByDefinition.
 	Definitions []string
 	// MaxAttempts is the number of failed attempts after which an entry is dead-lettered; see also
-	// GiveUpAfter. An attempt counts if the process crashed during it. An attempt does not count if it had
-	// not started, or if a graceful stop interrupted it. A crash cannot always be attributed to an entry that
-	// was waiting for a worker or was behind other entries. Such an entry may crash its process two extra
-	// times.
+	// GiveUpAfter. An attempt counts if the process crashed during it, but not if it had not started or a
+	// graceful stop interrupted it. A relay claims many entries at once, so it cannot always tell which entry
+	// caused a crash. An entry may therefore crash a process up to two more times than MaxAttempts allows.
 	//
 	// The default is 10. If MaxAttempts is negative, only Permanent errors and malformed entries cause dead
-	// letters, so the order is strict.
+	// letters. Any other failing entry is retried forever, and is never skipped.
 	MaxAttempts int
-	// GiveUpAfter is how long an entry is retried while its handler returns errors, counted from the first
-	// error, so that a receiver can be unavailable for a long time. MaxAttempts is then both the limit on
-	// consecutive crashes and the minimum number of attempts.
+	// GiveUpAfter is how long a failing entry is retried, counted from its handler's first error. It lets
+	// entries survive a long outage of their receiver. An entry is dead-lettered once this time has passed
+	// and MaxAttempts attempts have failed, or earlier after MaxAttempts consecutive crashes.
 	//
 	// The default is 7 days, unless MaxAttempts or Backoff is set, in which case MaxAttempts alone decides. A
 	// negative value retries forever.
 	GiveUpAfter time.Duration
-	// LeaseFor is how long a lease lasts unless renewed, which happens four times per period. Clocks of two
-	// processes may differ by a quarter of it. The default is 30 s; the valid range is 100 ms to one year.
+	// LeaseFor is how long a lease lasts. The relay renews its leases every LeaseFor/4, and the clocks of two
+	// processes may differ by up to LeaseFor/4. The default is 30 s; the valid range is 100 ms to one year.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between queries for due work. The default is 5 s while other
 	// processes can notify the relay through the "bell" collection, and 1 s otherwise.
@@ -317,9 +316,9 @@ const (
 	relayWakeDelayInTransactionSeconds = 0.1  // a caller's transaction has usually committed after this delay
 )
 
-// wakeRelaysAfterCommit schedules a relay wakeup for when the commit's entries are due, and reports whether a
-// relay in this process was woken immediately. In a caller's transaction the wakeup is delayed, because the
-// entries are not visible yet and the store cannot know when they will be.
+// wakeRelaysAfterCommit arranges for a relay to wake when the commit's entries are due, and reports whether a
+// relay in this process was woken immediately. If the commit is part of the caller's transaction, the wakeup
+// is delayed a little, because relays cannot see the entries until that transaction commits.
 func (s *Store) wakeRelaysAfterCommit(a *commitAttempt, inTransaction bool) (immediate bool) {
 	due, hasEntries := s.documentRules.DueAt(&a.Commit)
 	if inTransaction {
@@ -332,8 +331,8 @@ func (s *Store) wakeRelaysAfterCommit(a *commitAttempt, inTransaction bool) (imm
 // in this process, and reports whether that relay was woken immediately. It notifies other processes if no
 // local relay serves the execution, or if the local relay has no idle worker.
 //
-// definition is the execution's definition ID, or nil if unknown. If it is nil, every relay that filters by
-// definition is woken too.
+// definition is the execution's definition ID. If it is unknown (nil), every relay that is limited to certain
+// definitions is woken too, since any of them may serve the execution.
 func (s *Store) wakeRelays(id string, definition *string, due float64) (immediate bool) {
 	var eligible []*Relay
 	for _, r := range s.relays.all() {
@@ -348,8 +347,9 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 	if len(eligible) > 0 {
 		r := pickRelay(id, eligible)
 		held, free := r.runner.Holds(id), !r.runner.Busy()
-		// Have the relay notify other processes if it cannot start the work on time. Work that is already due
-		// under the relay's own lease needs no such request: it is announced when the lease ends.
+		// Ask this relay to notify other processes if it is too busy when the work is due. That is
+		// unnecessary if the work is due now and this relay holds the lease: ending the lease announces the
+		// work.
 		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) {
 			r.runner.NotifyIfDelayed(time.Now().Add(ceilDuration(ahead)))
 		}
@@ -371,7 +371,8 @@ func pickRelay(id string, relays []*Relay) *Relay {
 	return relays[rand.IntN(len(relays))]
 }
 
-// wakeAt wakes the relay at due, for execution id ("" if unknown). immediate is true if due has passed.
+// wakeAt wakes the relay at the given Unix time, and reports whether that time has already come. id is the
+// execution that has work, or "" if unknown.
 func (r *Relay) wakeAt(id string, due float64) (immediate bool) {
 	if ahead := due - r.store.now(); ahead > 0 {
 		r.runner.WakeAt(time.Now().Add(ceilDuration(ahead)))
@@ -381,8 +382,8 @@ func (r *Relay) wakeAt(id string, due float64) (immediate bool) {
 	return true
 }
 
-// onNotification receives the due time of work that another process has announced. A due of 0 means that
-// listening for notifications has started or stopped, so the relay must recompute its poll interval.
+// onNotification wakes the relay when work announced by another process is due. The special time 0 means that
+// this process has started or stopped listening, so the relay must recompute its poll interval.
 func (r *Relay) onNotification(due float64) {
 	if due == 0 {
 		r.runner.WakeAt(time.Now())
@@ -394,9 +395,8 @@ func (r *Relay) onNotification(due float64) {
 // idleSleepDuration returns how long an idle relay sleeps: until the next execution is due, but at most the
 // poll interval.
 //
-// A relay that listens for notifications uses a longer poll interval. It keeps the short interval while any
-// execution's due_at is in the past. A crashed process may hold that execution's lease, and no notification
-// is sent when the lease expires.
+// A relay that receives notifications polls less often, except while some execution is overdue. A crashed
+// process may hold the lease of that execution, and only polling notices when a lease expires.
 func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) time.Duration {
 	now := r.store.now()
 	first, err := r.nextDueAt(ctx, math.Inf(-1))

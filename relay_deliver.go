@@ -49,7 +49,7 @@ type failedAttempt struct {
 // and lets other executions run.
 const (
 	maxLeaseReuses             = 20
-	maxDeliverySecondsPerLease = 1.0 // measured by Config.Clock, because the lease may have expired if that clock jumped
+	maxDeliverySecondsPerLease = 1.0 // measured by Config.Clock, like lease expiry, so that a jump of that clock ends the work
 )
 
 // deliverLease delivers the entries of sc's lease, and then completes, retries or releases the lease.
@@ -80,15 +80,15 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 }
 
 // isLeaseTimeLimitReached reports whether the relay has worked on the lease for too long to start another
-// entry. The limit is maxDeliverySecondsPerLease, or RelayConfig.StuckAfter if that is shorter. After
-// StuckAfter the document may be marked as long-running, and only finishing the lease clears the mark.
+// entry. The limit is at most RelayConfig.StuckAfter. Past that time the lease may be marked as long-running,
+// and the next entry would wrongly be reported as stuck.
 func (r *Relay) isLeaseTimeLimitReached(sc *leaseScope) bool {
 	took := r.store.now() - sc.startedAt
 	return took >= maxDeliverySecondsPerLease || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
 }
 
-// deliverEntry calls the handler of e, the lease's entry at index. It returns true to continue with the next
-// entry; otherwise it has already finished the lease.
+// deliverEntry calls the handler for one entry of the lease, and reports whether the relay should go on to
+// the next entry. If not, deliverEntry has already finished the lease.
 func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e Entry, p *leaseProgress) (more bool) {
 	key, _ := entryKeyOf(e) // an entry read from a document is always valid
 	l, d := sc.lease, entryDelivery{key, e}
@@ -131,8 +131,8 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 
 // prepareHandlerCall reports whether the relay may call the next handler. If not, it gives up the lease.
 //
-// If an earlier lease on the execution expired, the handler may have crashed that process. prepareHandlerCall
-// then records in the document that the handler is starting, so that another crash counts as an attempt.
+// If an earlier lease on the execution expired, this handler may have crashed the earlier holder. The start
+// of the call is then recorded in the document, so that another crash counts as a failed attempt.
 func (r *Relay) prepareHandlerCall(sc *leaseScope, p *leaseProgress) bool {
 	if l := sc.lease; l.previousLeaseExpired && l.handlerNotYetStarted && sc.job.MayStart() {
 		l.handlerNotYetStarted = false
@@ -155,8 +155,8 @@ func (s *Store) markLeaseStarted(ctx context.Context, l *Lease) error {
 	return wrapErr("record the start of an attempt of", l.ExecutionID, err)
 }
 
-// runDeliveryAttempt calls the handler of e with HandlerTimeout, and marks the call in the document if it
-// runs too long. handled lists the lease's earlier entries that are delivered but not acked yet.
+// runDeliveryAttempt calls the entry's handler, applying HandlerTimeout. A call that exceeds StuckAfter is
+// marked as long-running in the document. handled lists the entries already delivered but not yet acked.
 func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry, handled []document.Key) error {
 	if r.cfg.HandlerTimeout > 0 {
 		var cancel context.CancelFunc
@@ -170,9 +170,9 @@ func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry,
 	return runner.CallHandler(r.rateLimitedLog, id, func() error { return r.callHandler(ctx, e) })
 }
 
-// reuseLeaseForNewEntries continues under the same lease with entries that handlers have just committed to
-// the execution. That saves one claim per workflow step. It requires that the handlers have acked all earlier
-// entries. It returns the scope for the new entries, or nil if the caller must finish the lease instead.
+// reuseLeaseForNewEntries keeps the lease to deliver entries that the handlers have just committed, which
+// saves one claim per workflow step. The handlers must have acked all earlier entries. It returns the scope
+// for delivering the new entries, or nil if the caller must finish the lease instead.
 func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) *leaseScope {
 	l := sc.lease
 	if sc.leaseReuseCount == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.Attempt > 1 || l.previousLeaseExpired || l.hasSeparateTimerBackoff || !sc.job.MayStart() {
@@ -195,8 +195,8 @@ func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) 
 	return &leaseScope{store: r.store, job: sc.job, lease: next, leaseReuseCount: sc.leaseReuseCount + 1, startedAt: sc.startedAt, lastCommitted: cached}
 }
 
-// readNewEntriesUnderLease reads the execution's due entries under the current lease. It returns nil if the
-// lease cannot continue, for example because a handled entry is still pending.
+// readNewEntriesUnderLease reads the execution's due entries without claiming it again. It returns nil if the
+// lease cannot be reused, for example because a delivered entry has not been acked yet.
 func (r *Relay) readNewEntriesUnderLease(ctx context.Context, sc *leaseScope, handled []document.Key) *Lease {
 	now := r.store.now()
 	docs, err := r.store.readLeasedDocsAndAwaitJournal(ctx, document.IntactLeaseQuery(sc.lease.ExecutionID, sc.lease.Token), sc.newestJournaledVersionAsLease())
@@ -210,8 +210,8 @@ func (r *Relay) readNewEntriesUnderLease(ctx context.Context, sc *leaseScope, ha
 	return next
 }
 
-// entryFailingDuration returns how long the handler of the entry at index has been returning errors. It
-// returns 0 for all but the first entry, because a lease stores only the first entry's history.
+// entryFailingDuration returns how long the handler has been returning errors for the lease's entry at the
+// given index. Only the first entry's failures are stored, so the result is 0 for all other entries.
 func (r *Relay) entryFailingDuration(l *Lease, index int) time.Duration {
 	if index > 0 || l.failingSince.IsZero() {
 		return 0
@@ -236,9 +236,9 @@ func isPermanentFailure(e Entry, err error) bool {
 	return runner.IsPermanent(err) || isSpawn && errors.Is(err, ErrExists) && !runner.HasRetryAfter(err)
 }
 
-// ackBeforeNextEntry acks a delivered entry immediately and keeps the lease. It does so only if the execution
-// has had crashes or failed attempts; otherwise the ack waits until the lease ends. Without the early ack, a
-// crash in a later entry's handler would be blamed on the delivered entry. ok is false if the ack failed.
+// ackBeforeNextEntry acks a delivered entry now instead of when the lease ends, if the execution has had
+// crashes or failed attempts. A crash is counted against the first unacked entry, so without this ack the
+// delivered entry would be blamed if the next handler crashed. It returns false if the ack failed.
 func (r *Relay) ackBeforeNextEntry(sc *leaseScope, d entryDelivery, p *leaseProgress) (ok bool) {
 	l := sc.lease
 	if !l.previousLeaseExpired && r.retryPolicy.CountedAttempts(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) == 0 || len(p.deliveredUnackedKeys) == 0 || !sc.job.MayStart() {
@@ -292,8 +292,8 @@ func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 	})
 }
 
-// finishLeaseAtTimeLimit finishes a lease that ran out of time, and moves its execution to the end of the
-// queue. next is the index of the first entry that was not attempted.
+// finishLeaseAtTimeLimit gives up a lease that the relay has worked on for too long, so that other due
+// executions go first. next is the index of the first entry that was not attempted.
 func (r *Relay) finishLeaseAtTimeLimit(sc *leaseScope, handled []document.Key, next int) {
 	rest := documentKeysOf(sc.lease.entries()[next:])
 	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), leaseExprNearSizeLimit: document.NoLease}
@@ -304,8 +304,8 @@ func (r *Relay) finishLeaseAtTimeLimit(sc *leaseScope, handled []document.Key, n
 func (r *Relay) scheduleRetry(sc *leaseScope, f failedAttempt, handled []document.Key) {
 	after := r.retryPolicy.Delay(r.rateLimitedLog, f.attemptNumber, f.err)
 	makeUpdate := newRetryUpdate
-	// Letting timers fire during the backoff needs extra lease fields. A nearly full document has no space
-	// for them, and the failed entry would be retried without a delay.
+	// To let timers fire during the backoff, the lease must store extra fields. They do not fit into a
+	// document near 16 MiB, so such a document gets an ordinary backoff, which delays its timers too.
 	if r.deliversTimersDuringBackoff() && f.Kind != document.Timers && !sc.lease.isShrunkToFitDocument {
 		makeUpdate = newRetryUpdateAllowingTimers
 	}
@@ -316,9 +316,8 @@ func (r *Relay) scheduleRetry(sc *leaseScope, f failedAttempt, handled []documen
 	})
 }
 
-// releaseInterruptedLease releases a lease because the relay is stopping or may have lost the lease. If the
-// lease is still held, the entries in handled are acked. The remaining entries become due at once, instead of
-// when the lease expires.
+// releaseInterruptedLease releases a lease because the relay is stopping or may have lost it. If the lease is
+// still held, the delivered entries are acked and the rest can be claimed again at once.
 func (r *Relay) releaseInterruptedLease(sc *leaseScope, handled []document.Key) {
 	if sc.job.Lost() {
 		r.reportLeaseLost(sc.lease, ErrLeaseLost)
@@ -374,15 +373,14 @@ func (r *Relay) callObserver(event RelayEvent) {
 	}
 }
 
-// markLongRunning records in the document that a handler has been running under l since the given time.
-// Stuck, Inspect and Stats report the marker for the execution's first pending entry. To make the running
-// entry the first, markLongRunning also acks the already delivered entries in handled.
+// markLongRunning records in the document that a handler has been running since the given time. Stuck,
+// Inspect and Stats attribute this marker to the first pending entry, so markLongRunning also acks the
+// entries that were delivered before the running one.
 //
-// The call is idempotent. It reads only l.ExecutionID and l.Token, so it may run concurrently with the
-// handler.
+// The call is idempotent. It reads only l.ExecutionID and l.Token, so it may run while the handler does.
 //
-// The marker lasts as long as the lease, so after the attempt the caller must finish the lease rather than
-// start another entry. Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease.
+// Only finishing the lease clears the marker, so the caller must not start another entry under this lease.
+// Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease.
 func (s *Store) markLongRunning(ctx context.Context, l *Lease, handled []document.Key, since time.Time) error {
 	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()

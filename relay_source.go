@@ -81,11 +81,12 @@ func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Le
 
 func (r relaySource) Describe(l *Lease) runner.Item {
 	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts()+1, l.consecutiveCrashes+1)}
-	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) { // an entry with no attempts left is dead-lettered without a handler call, so it cannot crash again
+	// Report earlier crashes only if the handler will run again, which requires that attempts are left.
+	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) {
 		item.Crashes = max(l.consecutiveCrashes, 1)
 	}
 	if l.entriesAwaitingRetry != nil {
-		l = l.entriesAwaitingRetry // a timer has no payload, but its lease keeps the waiting spawns and events in memory; count those
+		l = l.entriesAwaitingRetry // count the size of the waiting spawns and events; timers have no payload
 	}
 	for _, e := range l.Outbox {
 		item.Bytes += len(e.Event)
@@ -105,10 +106,10 @@ func (r relaySource) Notify() { r.store.notifier.Notify(r.store.now()) }
 // The entries are in delivery order, at most 100 of each kind. The first is the failed entry, and the others
 // wait behind it. The result is empty if no entry is waiting. PassedEntries does not contact the server.
 //
-// To withdraw an entry, put it in Changes.Acks of the commit that handles the timer. The entries carry the
-// timer's Token, so that commit is applied only while no other handler can have been called for them, and
-// fails with ErrLeaseLost otherwise. No relay delivers a withdrawn entry afterwards. Its earlier attempts may
-// have reached the receiver even though they failed, for example with a timeout.
+// To withdraw an entry, put it in Changes.Acks of the commit that handles the timer. That commit fails with
+// ErrLeaseLost if the timer's lease was lost, because another relay may then have delivered the entry. Once
+// the commit succeeds, no relay delivers the entry. Its earlier attempts may have reached the receiver even
+// though they failed, for example with a timeout.
 func PassedEntries(ctx context.Context) []Entry {
 	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.entriesAwaitingRetry != nil {
 		return sc.lease.entriesAwaitingRetry.entries()
@@ -116,9 +117,8 @@ func PassedEntries(ctx context.Context) []Entry {
 	return nil
 }
 
-// mayHaveSeparateTimerBackoff reports whether the stored lease may keep separate backoffs for timers and for
-// events. For a Lease without entries it assumes so, because such a Lease may not have been read from the
-// document.
+// mayHaveSeparateTimerBackoff reports whether the stored lease may keep one backoff for timers and another
+// for events. It assumes so for a Lease without entries, which the caller may have built by hand.
 func (l *Lease) mayHaveSeparateTimerBackoff() bool {
 	return l.hasSeparateTimerBackoff || l.numEntries() == 0
 }
@@ -135,8 +135,8 @@ func (r *Relay) deliversTimersDuringBackoff() bool {
 	return r.cfg.TimersPassBackoff && r.store.documentRules.Relayed.Has(document.Timers)
 }
 
-// maxDefinitionsPerRelay limits RelayConfig.Definitions. A claim scans one index range per definition.
-// MongoDB merges only a limited number of ranges in order; with more, it would sort in memory.
+// maxDefinitionsPerRelay limits the length of RelayConfig.Definitions. A claim scans one index range per
+// definition, and with too many ranges MongoDB stops using the index order and sorts in memory.
 const maxDefinitionsPerRelay = 100
 
 const reasonNeedsDefinitionIndex = "requires Config.ClaimByDefinition, which makes Setup create the necessary index"

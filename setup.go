@@ -157,11 +157,10 @@ func (s *Store) compareSettings(stored bson.Raw) {
 
 const backfillBatchSize = 200
 
-// Adopt adds the store's own fields to documents that the Python library harel created or wrote last, and
-// returns the number of documents changed. These are the fields that List filters by, taken from the
-// snapshot, and the times by which DueTimers, relays and Purge find a document. Adopt also repairs these
-// fields if they are damaged, and reports each unreadable document to Config.OnDamaged. Labels are not
-// changed, because they cannot be derived from a snapshot.
+// Adopt lets List, DueTimers, relays and Purge find documents that the Python library harel created or wrote
+// last. It fills in the fields that they query, which harel does not maintain, and returns the number of
+// documents changed. Adopt also repairs these fields if they are damaged, and reports each unreadable
+// document to Config.OnDamaged. Labels are not changed, because they cannot be derived from a snapshot.
 //
 // Adopt scans the whole collection in batches, is safe while writers run, and may be repeated at any time.
 // Call it periodically while harel writes to the database, and once after it has stopped.
