@@ -68,13 +68,12 @@ func (s *Store) encodeWithCodec(id, field string, v any) ([]byte, error) {
 		return nil, &ValidationError{Field: field, Reason: "cannot be encoded: " + err.Error(), cause: err}
 	}
 	if !s.usesJSON {
-		return bytes.Clone(data), nil // the codec may reuse its buffer, but a commit with an unknown outcome keeps the bytes for a resend
+		return bytes.Clone(data), nil // the codec may reuse its buffer, and the commit may be resent later
 	}
 	return data, s.validateEncodedJSON(id, field, data, v)
 }
 
-// validateEncodedJSON validates text, which is the JSON encoding of v. It returns an error if the encoding
-// has altered v's data or cannot be decoded.
+// validateEncodedJSON returns an error if text, the JSON of v, has lost data or cannot be decoded.
 func (s *Store) validateEncodedJSON(id, field string, text []byte, v any) error {
 	switch reason := codec.JSONTextProblem(text, v); reason {
 	case "":
@@ -111,9 +110,8 @@ func (s *Store) encodeSnapshot(h *Header, exe Execution) ([]byte, error) {
 	return data, nil
 }
 
-// keepUnknownJSONMembers prevents a commit from erasing stored JSON members that exe's Go type cannot
-// represent. It copies those members from the stored snapshot into c, along with the labels that describe
-// them.
+// keepUnknownJSONMembers prevents a commit from erasing stored JSON fields that the caller's struct lacks. It
+// copies those fields, and their search labels, into the new commit.
 func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
 	if h.cachedSnapshot() == nil && h.Version > 0 {
 		if err := s.loadDocumentCache(ctx, h); err != nil {
@@ -151,8 +149,8 @@ func (s *Store) decodeSnapshot(data []byte, isJSONText bool, exe Execution) erro
 // comparable and printing one omits the JSON. It is immutable, because copies of a Header share it.
 type snapshotText struct{ text []byte }
 
-// cachedSnapshot returns the stored snapshot of h's current version, or nil if it is not cached. Even version
-// 0 can have a snapshot, if another writer stored one with that version.
+// cachedSnapshot returns the cached snapshot, or nil if none is cached for the header's ID and version.
+// Version 0 usually means "not stored yet", but another writer may have stored a snapshot at version 0.
 func (h *Header) cachedSnapshot() *snapshotText {
 	if h.cache.Version != h.Version || h.cache.executionID != h.ID {
 		return nil
@@ -160,11 +158,11 @@ func (h *Header) cachedSnapshot() *snapshotText {
 	return h.cache.snapshot
 }
 
-// loadDocumentCache fills h's cache from the stored document. Commit needs it for a value that did not come
-// from Load. The snapshot is cached before the write, so that a repeated commit merges with the same snapshot
-// again, and not with the result of its first try.
+// loadDocumentCache reads the stored document into the header's cache. Commit needs it for an execution that
+// did not come from Load, to find the stored JSON fields that must be kept. A repeated commit reuses the
+// cache, so it builds the same snapshot as the first try.
 //
-// Nothing is cached if the document is missing, damaged or at another version. The commit's update then
+// Nothing is cached if the document is missing, damaged or at another version. The commit's write then
 // reports the problem.
 func (s *Store) loadDocumentCache(ctx context.Context, h *Header) error {
 	doc, err := s.readFields(ctx, "commit", h.ID, document.LoadFields)

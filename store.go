@@ -43,7 +43,7 @@ type Store struct {
 	relays              relaySet                 // the relays running on this store
 	notifier            *notify.Notifier         // wakes relays in other processes
 	entriesPerDocByKind [3]entriesPerDocEstimate // one estimate each for PendingOutbox, PendingSpawns and DueTimers, indexed by document.Kind
-	claimPosition       claimQueuePosition       // where in the queue of due executions Claim reads next, if it has no definition filter
+	claimPosition       claimQueuePosition       // where the next Claim without a definition filter resumes reading due executions
 	crashSuspects       runner.Suspects          // executions whose handler may have crashed a process; shared by the store's relays
 	rateLimitedLog      *slog.Logger             // for warnings that could occur on every commit
 
@@ -81,8 +81,8 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	return s, nil
 }
 
-// readConcern returns the read concern that suits cfg.WriteConcern. Majority reads are used only with
-// majority writes, because they would miss any other write for about 100 ms.
+// readConcern returns majority only if writes use majority too. A weaker write returns before a majority read
+// can see it (for about 100 ms), so the store would miss its own writes.
 func readConcern(cfg Config) *readconcern.ReadConcern {
 	if cfg.WriteConcern.W == "majority" {
 		return readconcern.Majority()
@@ -198,8 +198,8 @@ func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) 
 	return 0, err
 }
 
-// joinsTransaction reports whether ctx carries an open transaction. A session without a transaction is an
-// error, because its writes would look atomic without being so.
+// joinsTransaction reports whether ctx carries an open transaction. It returns an error for a session without
+// a transaction, because the caller may wrongly expect the writes to be atomic.
 func joinsTransaction(ctx context.Context) (bool, error) {
 	sess := mongo.SessionFromContext(ctx)
 	if sess == nil {
@@ -214,8 +214,8 @@ func joinsTransaction(ctx context.Context) (bool, error) {
 // withoutSession strips the session from ctx, for commands that must not join a transaction.
 func withoutSession(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
-// rejectTransaction returns ErrInvalid if ctx carries a transaction. It guards writes that would commit
-// outside the caller's transaction or wait for its locks.
+// rejectTransaction returns ErrInvalid if ctx carries a transaction. It guards writes that cannot join a
+// transaction. Such a write would survive the transaction's abort, or block on its locks.
 func rejectTransaction(ctx context.Context) (context.Context, error) {
 	ctx, reason := mongox.RejectTransaction(ctx)
 	if reason != "" {

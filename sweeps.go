@@ -42,8 +42,8 @@ func (s *Store) PendingSpawns(ctx context.Context, limit int) ([]SpawnEntry, err
 	return readOldestPendingEntries(ctx, s, document.Spawns, limit, readSpawnEntry, func(e SpawnEntry) int64 { return e.Seq })
 }
 
-// entriesPerDocEstimate remembers the average number of entries per document in the last query for pending
-// entries, so that the next query reads about as many documents as it needs.
+// entriesPerDocEstimate predicts how many documents a query must read to find a given number of pending
+// entries. It uses the previous query's average number of entries per document.
 type entriesPerDocEstimate struct{ entriesPerDocument atomic.Uint64 }
 
 func (sw *entriesPerDocEstimate) documentsNeeded(entries int) int {
@@ -58,8 +58,8 @@ func (sw *entriesPerDocEstimate) updateAverage(entries, documents int) {
 }
 
 // readOldestPendingEntries returns up to limit pending entries of one kind, lowest sequence numbers first. It
-// fetches more documents until the remaining documents cannot hold an entry that belongs in the result.
-// Malformed entries are skipped, and do not count towards the limit.
+// repeats its query with more documents until no unread document can hold an older entry. Malformed entries
+// are skipped, and do not count towards the limit.
 func readOldestPendingEntries[E any](ctx context.Context, s *Store, kind document.Kind, limit int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) ([]E, error) {
 	limit, err := validateAndDefaultLimit("limit", limit)
 	if err != nil {
@@ -89,8 +89,8 @@ func readOldestPendingEntries[E any](ctx context.Context, s *Store, kind documen
 	}
 }
 
-// awaitEntriesDurable waits until a server crash can no longer undo the entries, and returns them. It skips
-// the wait for a read-only user, who lacks the privilege for it and cannot ack a delivery anyway.
+// awaitEntriesDurable returns the entries once they are on disk, so that a server crash cannot undo an entry
+// after its delivery. A read-only user lacks the privilege to wait, and gets the entries at once.
 func awaitEntriesDurable[E any](ctx context.Context, s *Store, entries []E) ([]E, error) {
 	if len(entries) == 0 {
 		return entries, nil
@@ -114,7 +114,7 @@ type foundEntries[E any] struct {
 	minSeqOfUnfetchedDocs  int64   // documents that sort after this batch have no entry with a lower sequence number
 	unreadableDocCount     int     // number of documents without a readable entry
 	undamagedDocCount      int     // number of documents without damage
-	needsMoreEntriesPerDoc bool    // the per-document limit was reached in a document with malformed entries, so valid entries may have been cut off
+	needsMoreEntriesPerDoc bool    // malformed entries counted towards a document's entry limit, so valid ones may be missing
 	damageErrors           []error // errors for the malformed entries and damaged documents that were skipped
 }
 
@@ -139,7 +139,7 @@ func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntrie
 		switch {
 		case len(f.entries) == before:
 			f.unreadableDocCount++
-		case !damaged: // only an undamaged document gives a reliable bound: a damaged one may have been sorted by a malformed entry
+		case !damaged: // a malformed entry can distort a document's sort position, so damaged documents are ignored here
 			f.minSeqOfUnfetchedDocs = max(f.minSeqOfUnfetchedDocs, lowest)
 			f.undamagedDocCount++
 		}
@@ -148,10 +148,11 @@ func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntrie
 }
 
 // AckOutbox removes delivered events from their executions, identified by execution ID and sequence number.
-// Events that are already gone are ignored. An entry with a Token is removed only while that lease is held;
-// the other entries are removed even if a lease is lost. A dead letter is kept, unless another caller buried
-// the entry while its Token held the lease; use Discard to remove any dead letter. AckOutbox joins an open
-// transaction in ctx.
+// Events that are already gone are ignored. An entry with a Token is removed only while that lease is held. A
+// lost lease does not stop the removal of the other entries. AckOutbox joins an open transaction in ctx.
+//
+// AckOutbox does not remove dead letters; use Discard. The exception is an event that another caller
+// dead-lettered while you held the lease: an ack with that lease's Token removes the dead letter.
 //
 // Returns ErrLeaseLost with the affected executions, or ErrInvalid if an entry has no ExecutionID.
 func (s *Store) AckOutbox(ctx context.Context, entries ...OutboxEntry) error {
@@ -215,17 +216,16 @@ func groupAcks(keys []entryKey) (all []*ackGroup) {
 	return all
 }
 
-// sendAcks sends the acks, and returns the IDs of the executions whose lease was lost.
-//
-// The server rejects an ack if the stored list of entries is not an array. Such a list has nothing to remove,
-// so the error is ignored. In a transaction the error is returned, because it has aborted the transaction.
+// sendAcks sends the acks, and returns the IDs of the executions whose lease was lost. If a damaged
+// document's entry list is not an array, there is nothing to remove, so the server's error is ignored. In a
+// transaction that error is returned, because it aborts the transaction.
 func (s *Store) sendAcks(ctx context.Context, groups []*ackGroup, inTransaction bool) (lost []string, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	isIgnorable := func(err error) bool {
 		return mongox.HasCode(err, mongox.CodeBadValue) && !isOutcomeUnknown(err) && !inTransaction
 	}
-	var plain []mongo.WriteModel // acks without a lease token cannot lose a lease, so they need no individual result and share one bulk write
+	var plain []mongo.WriteModel // acks without a lease token; sent in bulk, as none needs a lost-lease check
 	for _, a := range groups {
 		filter, update := a.firstEntryKey.executionFilter(), any(document.PullUpdate(a.keys))
 		if a.firstEntryKey.leaseToken != "" {
@@ -276,7 +276,7 @@ func addAcksToCommit(c *document.Contents, acks []Entry) error {
 	return nil
 }
 
-// addTimerAck adds the ack of a fired timer to a commit, unless the commit arms or cancels the same path.
+// addTimerAck makes a commit remove a fired timer, unless the commit already re-arms or cancels that timer.
 func addTimerAck(c *document.Contents, key entryKey) {
 	acked := document.AckedTimer{Field: key.Names[0], At: key.At, Carried: key.Carried, Leased: key.Leased}
 	if len(key.Names) > 1 {
@@ -329,10 +329,10 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 			s.entriesPerDocByKind[document.Timers].updateAverage(len(found.due), valid)
 			return awaitEntriesDurable(ctx, s, due)
 		}
-		if !canRepair { // the stale timer_at fields could not be corrected (read-only user), so the next query must fetch extra documents to get past them
+		if !canRepair { // documents with an outdated timer_at still match the query, so fetch extra ones
 			found.unreadableDocCount += len(found.staleDocIDs)
 		}
-		from, documents = found.minFireTimeOfUnfetchedDocs, limit+1+2*found.unreadableDocCount // the next query starts at the last timer_at seen, so documents with exactly that time are read again
+		from, documents = found.minFireTimeOfUnfetchedDocs, limit+1+2*found.unreadableDocCount // resume at the last fire time seen, inclusive
 	}
 }
 
@@ -379,8 +379,8 @@ func earliestTimers(timers []Timer, limit int) []Timer {
 	return timers[:min(limit, len(timers))]
 }
 
-// recomputeTimerAt corrects timer_at, a document's earliest fire time, after a timer was removed. Without the
-// index hint the server may choose the index on timer_at, and scan every due document for each batch.
+// recomputeTimerAt corrects timer_at, a document's earliest fire time, after a timer was removed. It forces
+// the _id index, because with the timer_at index each batch would scan every due document.
 func (s *Store) recomputeTimerAt(ctx context.Context, ids []bson.RawValue, now float64) error {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -394,8 +394,8 @@ func (s *Store) recomputeTimerAt(ctx context.Context, ids []bson.RawValue, now f
 }
 
 // DeleteTimer removes a timer if it is still set to fire at t.FireAt. It is not an error if the timer is gone
-// or has been re-armed for another time. If t has a Token, that lease must be held, and the call is an ack as
-// in Changes.Acks. DeleteTimer joins an open transaction in ctx.
+// or has been re-armed for another time. If t has a Token, that lease must be held, and the timer is
+// acknowledged as if it were listed in Changes.Acks. DeleteTimer joins an open transaction in ctx.
 //
 // Returns ErrLeaseLost if t has a Token and its lease was lost. Returns ErrInvalid if t has no ExecutionID or
 // its time is out of range.

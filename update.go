@@ -26,15 +26,15 @@ type UpdateOptions struct {
 // Update loads execution id into exe, runs fn, and commits exe with the changes that fn filled in. On a
 // conflict it waits a random 1 to 100 ms and starts over, until ctx ends. Because fn may run more than once,
 // it must derive exe and ch from the loaded state and have no other side effects. Any error from fn, even an
-// error of this package, ends Update and is returned unchanged. A commit with an unknown outcome is repeated
-// with the same contents; fn runs again for it only if opts.EventID guards against a duplicate.
+// error of this package, ends Update and is returned unchanged. If a commit's outcome is unknown, Update
+// resends the same commit. It reruns fn in that case only if opts.EventID can detect a duplicate.
 //
 // Whenever fn runs, exe holds only the stored state: a logger or client in an unexported field is nil.
 // Capture such dependencies in the closure, or set those fields at the start of fn.
 //
-// In a relay's handler, without opts.EventID, Update skips the read if that relay's handlers committed this
-// execution at most 5 ms ago and that commit took at most 50 ms. fn then starts from that commit's result,
-// and runs again on the stored state if another writer intervened.
+// Inside a relay's handler, Update may start from the relay's last commit of this execution and skip the
+// read. That commit must be at most 5 ms old and have taken at most 50 ms, and opts.EventID must be empty. If
+// another writer has committed since, fn runs again on the stored state.
 //
 // If ctx carries an open transaction, Update tries once and returns any conflict.
 //
@@ -110,8 +110,8 @@ func (s *Store) commitUntilOutcomeKnown(ctx context.Context, exe Execution, ch *
 	return res, err
 }
 
-// shouldRerunUpdate reports whether Update should run the caller's function again after a commit failed with
-// err. It does not unwrap err, because a codec's error may wrap an unrelated conflict.
+// shouldRerunUpdate reports whether Update should start over after a commit failed with err. It avoids
+// errors.As, which could mistake a conflict wrapped in a codec's error for a conflict of this commit.
 func (s *Store) shouldRerunUpdate(err error, opts UpdateOptions) bool {
 	switch e := err.(type) {
 	case *ConflictError:
@@ -145,31 +145,30 @@ func resetExecution(exe Execution, id string) error {
 	return nil
 }
 
-// isResolvableUnknownOutcome reports whether err is an unknown outcome that repeating the commit can still
+// isResolvableUnknownOutcome reports whether err is an unknown commit outcome that a resend can still
 // resolve.
 func isResolvableUnknownOutcome(err error) bool {
 	unknown, ok := err.(*unknownOutcomeError)
 	return ok && !unknown.unresolvable
 }
 
-// canDeduplicateRerun reports whether Update can safely start over after a commit with an unknown outcome. If
-// the commit was applied, the rerun must find the event's ID among the processed IDs. An unresolvable outcome
-// means that many commits may have followed. Those commits may have evicted the ID, unless
-// Config.ProcessedMax is large.
+// canDeduplicateRerun reports whether Update can start over without handling the event twice. That is safe
+// while the execution still remembers the event's ID. If the commit's outcome can no longer be determined,
+// many commits may have followed, and only a large Config.ProcessedMax keeps the ID that long.
 func (s *Store) canDeduplicateRerun(unknown *unknownOutcomeError) bool {
 	return !unknown.unresolvable || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
 
 func randomRetryDelay() time.Duration { return time.Duration(1+rand.IntN(100)) * time.Millisecond }
 
-// CreateChild makes the first commit of the child that e requests. It sets ID and ParentID in child's Header,
-// so ch must not rely on them being set earlier.
+// CreateChild makes the first commit of the child execution that e requests. It sets ID and ParentID in the
+// child's Header, so the caller must not rely on those fields when it builds ch.
 //
 // CreateChild is idempotent, so a relay that crashed before AckSpawn can repeat it. If a child of the same
 // parent already exists, at any version, it is left unchanged and the result has Deduplicated set; load the
-// child if you need its state. This holds while e is in the parent's document, even as a dead letter, because
-// Purge keeps the child until then. Do not reuse an acknowledged entry: once its child is purged or deleted,
-// it would create another.
+// child if you need its state. Purge keeps the child while the spawn entry is pending or dead-lettered, so a
+// repeat is safe during that time. Do not reuse an acknowledged entry: if the child has been purged or
+// deleted, CreateChild creates it again.
 //
 // Returns ErrExists if the ID belongs to an execution with another parent.
 // Returns ErrInvalid if e lacks an ID or child has been committed before. Other errors are as for Commit.
@@ -189,7 +188,7 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 	}
 	h.ID, h.ParentID = e.ChildID, e.ParentID
 	res, err := s.Commit(ctx, child, ch)
-	if _, conflict := err.(*ConflictError); !conflict { // any conflict means that the child's ID is taken, possibly by the caller's own earlier commit
+	if _, conflict := err.(*ConflictError); !conflict { // a conflict means that the child's ID is taken, perhaps by an earlier call
 		return res, err
 	}
 	parent, version, readErr := s.readParent(ctx, e.ChildID)

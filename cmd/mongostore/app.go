@@ -115,8 +115,8 @@ func parseInterleavedFlags(flags *flag.FlagSet, args []string) (positional []str
 	}
 }
 
-// isOutboxOnlyFlag lists the flags that apply to only one of the two stores. The value is true for a flag of
-// the outbox store, and false for a flag of the execution store.
+// isOutboxOnlyFlag maps a flag name to true if the flag needs -outbox, and to false if the flag cannot be
+// used with -outbox. Flags that work either way are not listed.
 var isOutboxOnlyFlag = map[string]bool{
 	"execution": false, "definition": false, "parent": false, "begins": false, "label": false, "keep-while-parent-runs": false,
 	"handler": true, "key": true, "type": true, "dead": true,

@@ -40,9 +40,7 @@ func (a *app) connect() error {
 }
 
 // clientOptions returns the driver options. The connection string overrides the command's defaults.
-//
-// The heartbeat interval is much shorter than serverSelectionTimeout. The driver sometimes notices an
-// available server only at the next heartbeat, and must not time out before then.
+// Heartbeats are frequent, so that the driver notices an available server before server selection times out.
 func (a *app) clientOptions() *options.ClientOptions {
 	return options.Client().SetServerSelectionTimeout(serverSelectionTimeout).SetHeartbeatInterval(time.Second).
 		ApplyURI(a.uri).SetAppName(driverAppName).SetMonitor(a.deleteCounter.commandMonitor())
@@ -100,7 +98,7 @@ func (a *app) newExecutionBackend(ctx context.Context) (*executionBackend, error
 	cfg := mongostore.Config{Database: a.dbName, Prefix: a.collectionPrefix, OpTimeout: operationTimeout, OnDamaged: a.warnDamagedDocument}
 	stored, err := readSettings(ctx, db.Collection(a.collectionPrefix+"counters"))
 	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return nil, err // default settings are unsafe here: the application may use a different write concern or RelayKinds
+		return nil, err // do not fall back to defaults: they may differ from the application's settings
 	}
 	stored.applyTo(&cfg)
 	store, err := mongostore.New(a.client, cfg)

@@ -78,9 +78,8 @@ func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
 	return x.checkCollections(ctx, x.outboxPrefix, "deliveries", indexes.Deliveries, "events", "keys")
 }
 
-// checkCollections compares a store's collections and indexes with those that Store.Setup creates.
-// indexedCollection must have the indexes in wantIndexes. otherCollections are only checked for a collation.
-// Collection names are passed without the prefix.
+// checkCollections reports collections that have a collation, which can make different IDs compare as equal.
+// It also compares the indexes of indexedCollection with wantIndexes. It adds prefix to each collection name.
 func (x *doctorRun) checkCollections(ctx context.Context, prefix, indexedCollection string, wantIndexes []indexes.Spec, otherCollections ...string) error {
 	for _, name := range append(otherCollections, indexedCollection) {
 		if spec := x.collections[prefix+name]; spec != nil && indexes.HasCollation(spec.Options) {

@@ -36,10 +36,9 @@ func checkOutboxBacklog(ctx context.Context, x *doctorRun) error {
 	return x.checkBacklog(ctx, store, " -outbox", "some process runs a bus (Bus.Run) with the handlers shown by `mongostore list -outbox -status pending`")
 }
 
-// checkBacklog reports overdue, long-running, dead-lettered and failing work.
-//
-// storeFlag is " -outbox" or "", and is appended to the commands that the findings suggest. If work is
-// overdue and no worker is active, the suggested fix is "check that " + workerHint.
+// checkBacklog reports overdue, long-running, dead-lettered and failing work. The last two parameters go into
+// the suggested fixes. storeFlag (" -outbox" or "") is appended to suggested commands. workerHint tells the
+// operator what to check if work is overdue and no worker is active.
 func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, workerHint string) error {
 	s, err := store.readStats(ctx)
 	if err != nil {
@@ -95,7 +94,7 @@ func checkUnscheduledEntries(ctx context.Context, x *doctorRun) error {
 		if !x.settings.isDeliveredByRelays(kind.field) {
 			continue
 		}
-		nonEmpty := bson.D{{Key: "$nin", Value: bson.A{bson.D{}, bson.A{}, nil}}} // the timer_at field alone is not enough: it may remain after all timers were cancelled
+		nonEmpty := bson.D{{Key: "$nin", Value: bson.A{bson.D{}, bson.A{}, nil}}} // needed because timer_at can outlive cancelled timers
 		id, err := x.findAmongOldest(ctx, bson.D{{Key: kind.indexedField, Value: kind.filter}}, kind.indexedField, bson.D{{Key: "due_at", Value: exists(false)}, {Key: kind.field, Value: nonEmpty}})
 		if err != nil {
 			return err

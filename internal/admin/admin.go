@@ -1,5 +1,5 @@
-// Package admin exposes queries that the stores do not export, such as capped counts and the statuses in use,
-// to the monitor, the command and mongostoretest. Exporting them would freeze them as public API.
+// Package admin gives the monitor, the command-line tool and mongostoretest extra queries on the stores, such
+// as a list of the statuses in use. The stores do not export these queries, to keep the public API small.
 package admin
 
 import (

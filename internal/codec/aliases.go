@@ -12,16 +12,14 @@ import (
 
 // bsonTagOptions lists the options that the BSON driver recognises in a struct tag.
 //
-// The driver mistakes a field name in this list for the option: it inlines a field tagged json:"inline". No
-// tag prevents this. So this package shows the driver such a field under an escaped name, such as "json:inline". The
-// real name is used in the stored document.
+// The driver mistakes a JSON field name in this list for the option: it inlines a field tagged json:"inline".
+// To prevent this, the field is renamed for the driver ("json:inline"), but is stored under its real name.
 var bsonTagOptions = []string{"inline", "omitempty", "minsize", "truncate"}
 
 const escapedKeyPrefix = "json:"
 
-// escapeKeysNamedLikeTagOptions renames the fields whose JSON name the BSON driver would mistake for a tag option, such as
-// "inline". It records the struct type with the new tags in s.typeWithEscapedKeys, and the original names in
-// s.keysToEscape.
+// escapeKeysNamedLikeTagOptions renames fields such as json:"inline", whose name the BSON driver would
+// mistake for a tag option. It sets s.typeWithEscapedKeys and s.keysToEscape.
 func (s *structShape) escapeKeysNamedLikeTagOptions(fields []reflect.StructField) {
 	for i, f := range fields {
 		tag := strings.Split(bsonOrJSONTag(f), ",")
@@ -33,8 +31,8 @@ func (s *structShape) escapeKeysNamedLikeTagOptions(fields []reflect.StructField
 			tag[0] = escapedKeyPrefix + tag[0]
 			fields[i].Tag = reflect.StructTag("bson:" + strconv.Quote(strings.Join(tag, ",")))
 		}
-		// The driver does not call this package's codec for an inlined struct, so the fields of that struct
-		// must be renamed here too.
+		// Rename the fields of an inlined struct now, because the driver encodes them without calling this
+		// package.
 		if inner.Kind() != reflect.Struct || !slices.Contains(tag, "inline") {
 			continue
 		}
@@ -72,9 +70,8 @@ func canInline(t reflect.Type, levels int) bool {
 	return true
 }
 
-// decodeWithEscapedKeys decodes a struct that has a JSON field name that is also a bson tag option, such as "inline".
-// It also accepts documents written by the plain driver, which stores the contents of a field named "inline"
-// directly in the parent document.
+// decodeWithEscapedKeys decodes a struct with a field such as json:"inline", whose name is also a BSON tag
+// option. It also accepts the driver's default encoding, which flattens such a field into its parent.
 func (c structCodec) decodeWithEscapedKeys(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value, s structShape) error {
 	if s.hasFieldNamedInline && (vr.Type() == 0 || vr.Type() == bson.TypeEmbeddedDocument) {
 		raw, err := readRawValue(dc, vr)
@@ -89,11 +86,9 @@ func (c structCodec) decodeWithEscapedKeys(dc bson.DecodeContext, vr bson.ValueR
 	return c.ValueDecoder.DecodeValue(dc, keyEscapingReader{vr, s.keysToEscape}, reinterpretAs(v, s.typeWithEscapedKeys))
 }
 
-// tryDecodeInlined decodes a document that the plain BSON driver may have written. That driver stores the
-// contents of a field named "inline" directly in the parent document.
-//
-// It reports whether decoding succeeded. On failure it leaves v unchanged, so that the caller can decode doc
-// normally: the field may just have been omitted.
+// tryDecodeInlined decodes doc on the guess that the driver's default encoder flattened the field tagged
+// json:"inline" into its parent. It reports whether decoding succeeded. On failure v is unchanged, so the
+// caller can still decode doc normally.
 func (c structCodec) tryDecodeInlined(dc bson.DecodeContext, doc []byte, v reflect.Value, s structShape) bool {
 	trial := reflect.New(v.Type()).Elem()
 	trial.Set(v)

@@ -11,8 +11,8 @@ import (
 // MayFailToDecode reports whether the JSON of v may fail to decode into a new value of the same type. For
 // example, encoding/json can encode a field of type io.Reader, but cannot decode it.
 //
-// The result can be a false positive if one struct field hides another, so the caller should decode to
-// confirm. For most types, the type alone decides the result and the value is not inspected.
+// A true result is not certain, because JSON may skip the offending field (if another field shadows it). The
+// caller should decode to confirm. For most types, the value is not inspected.
 func MayFailToDecode(v reflect.Value) bool { return valueMayFailToDecode(v, 0) }
 
 // maxValueWalkDepth limits recursion, because fields that JSON omits may form cycles.
@@ -120,7 +120,7 @@ func marshalingSupportOf(t reflect.Type) marshalingSupport {
 		return symmetricMarshaling
 	case p.Implements(jsonMarshalerType):
 		return asymmetricMarshaling
-	case t.Implements(textMarshalerType) && readsText: // MarshalText must have a value receiver: encoding/json does not call pointer methods on map values
+	case t.Implements(textMarshalerType) && readsText: // t, not *t: encoding/json does not call pointer methods on map values
 		return symmetricMarshaling
 	case writesText || readsText:
 		return asymmetricMarshaling

@@ -12,9 +12,9 @@ import (
 
 // EmbeddingProblem returns why type t cannot be used as a mongostore.Execution, or "" if it can.
 //
-// The type must embed Header exactly once, and no outer field may hide a field of Header, in Go or in JSON.
-// With a hidden field, queries that list executions would miss the execution. A bare Header or an inherited
-// marshaling method is also rejected, because only part of the snapshot would be stored.
+// The type must embed Header exactly once. No other field may shadow a Header field, in Go or in JSON, or
+// listings would miss the execution. The type must not be Header itself or inherit a marshaling method from
+// an embedded type, because only part of the snapshot would be stored.
 func EmbeddingProblem(t, headerType reflect.Type) string {
 	if t.Kind() != reflect.Pointer || t.Elem().Kind() != reflect.Struct {
 		return t.String() + " is not a pointer to a struct"
@@ -39,7 +39,7 @@ func EmbeddingProblem(t, headerType reflect.Type) string {
 	return ""
 }
 
-// embeddedHeaderIndexPaths returns the field index path of every Header that st embeds by value.
+// embeddedHeaderIndexPaths locates every Header embedded by value in a struct, as paths for FieldByIndex.
 func embeddedHeaderIndexPaths(st, headerType reflect.Type, indexPrefix []int, seen map[reflect.Type]bool) [][]int {
 	if seen[st] {
 		return nil

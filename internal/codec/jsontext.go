@@ -15,9 +15,9 @@ const (
 	minJSONBytesAtMaxDepth = 2 * maxJSONDepth
 )
 
-// escapesInvalidUTF8 is true if encoding/json writes an invalid UTF-8 byte as the escape \ufffd. A real
-// U+FFFD character is written unescaped, so the two can then be told apart. With GOEXPERIMENT=jsonv2, both
-// are written unescaped.
+// escapesInvalidUTF8 is true if JSON output shows where encoding/json replaced an invalid UTF-8 byte.
+// Normally the replacement is written as the escape \ufffd, while a real U+FFFD character is not escaped.
+// With GOEXPERIMENT=jsonv2, neither is escaped.
 var escapesInvalidUTF8 = func() bool {
 	text, err := json.Marshal("\xff")
 	return err == nil && text[1] == '\\'
@@ -28,12 +28,11 @@ var escapesInvalidUTF8 = func() bool {
 // languages reject it.
 const LoneSurrogateReason = "contains half of a surrogate pair"
 
-// JSONTextProblem returns why text lost data or cannot be decoded, or "" if there is no problem. text must be
-// the output of encoding/json for v. The reason is worded to follow a field name in an error message.
-// LoneSurrogateReason is returned only if there is no other problem.
+// JSONTextProblem checks text, which encoding/json produced from v. It returns why the JSON lost data or
+// cannot be decoded, or "" if there is no problem. The reason is worded to follow a field name in an error
+// message. LoneSurrogateReason is returned only if there is no other problem.
 //
-// The encoder replaces invalid UTF-8 with U+FFFD. If text contains that character, v is inspected to find out
-// whether the character was in the original.
+// The encoder silently replaces invalid UTF-8 with U+FFFD, so finding U+FFFD triggers a check of v's strings.
 func JSONTextProblem(text []byte, v any) (reason string) {
 	if !utf8.Valid(text) {
 		return invalidUTF8Reason
@@ -103,8 +102,7 @@ func containsInvalidUTF8(v any) bool {
 	return w.hasInvalidUTF8(reflect.ValueOf(v))
 }
 
-// utf8Checker searches a value for invalid UTF-8. It records visited references, because fields that JSON
-// omits may form cycles.
+// utf8Checker searches a value for invalid UTF-8. It remembers visited pointers to avoid looping on a cycle.
 type utf8Checker map[visitedRef]bool
 
 type visitedRef struct {
@@ -184,9 +182,9 @@ func (w utf8Checker) hasInvalidField(v reflect.Value) bool {
 	return false
 }
 
-// marshalsLosslessly reports whether v has a MarshalJSON method whose output shows no sign of invalid UTF-8.
-// If so, the strings inside v need no check. They may safely hold binary data, such as a key that the method
-// writes as hex.
+// marshalsLosslessly reports whether v has its own MarshalJSON, and no invalid UTF-8 was replaced in that
+// method's output. If so, binary strings inside v are harmless: the method may write them as hex, for
+// example.
 func marshalsLosslessly(v reflect.Value) bool {
 	if v.CanAddr() {
 		v = v.Addr()

@@ -117,9 +117,9 @@ func hasUnmarshaler(v reflect.Value) bool {
 	return false
 }
 
-// decodeCustom decodes into v with v's own UnmarshalJSON or UnmarshalText method. If the stored value is null
-// or an empty document, the method's error is ignored. The plain BSON driver writes those values for structs
-// without exported fields.
+// decodeCustom decodes into v with v's own UnmarshalJSON or UnmarshalText method. It ignores the method's
+// error for null or an empty document. The driver's default encoder stores those for a struct without
+// exported fields, and such documents must still load.
 func decodeCustom(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
 	raw, err := readRawValue(dc, vr)
 	if err != nil {

@@ -63,7 +63,7 @@ func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 	s := structShapeOf(v.Type())
 	switch {
 	case s.driverEncodesAllFields():
-	case !s.hasEncodedFields && v.IsZero() && marshalerFails(ensureAddressable(v)): // let the driver write an empty document for this zero value; it decodes as zero again
+	case !s.hasEncodedFields && v.IsZero() && marshalerFails(ensureAddressable(v)): // a zero value that cannot marshal itself is stored as {}
 	case !s.hasEncodedFields:
 		marshaled, ok, err := marshalCustom(ensureAddressable(v))
 		if err != nil {
@@ -77,7 +77,7 @@ func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 		}
 	case s.skippedFieldsHoldData(v):
 		if marshaled, ok, err := marshalCustom(ensureAddressable(v)); ok && err == nil {
-			if text, ok := marshaled.(string); ok { // only a string is safe: a document would later be decoded field by field
+			if text, ok := marshaled.(string); ok { // DecodeValue calls this struct's unmarshaler only for a string
 				return vw.WriteString(text)
 			}
 		}
@@ -127,7 +127,7 @@ func (c numberCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 		return vw.WriteDecimal128(d)
 	}
 	if floatErr == nil && (math.IsNaN(f) || math.IsInf(f, 0) || equalNumbers(n.String(), strconv.FormatFloat(f, 'x', -1, 64))) {
-		return vw.WriteDouble(f) // a double holds the number exactly, although Go would print that double with fewer digits
+		return vw.WriteDouble(f) // the double is exact; only its shortest decimal form, compared above, differs
 	}
 	return &dataLossError{reason: "is not a number that BSON can represent exactly"}
 }
@@ -144,8 +144,7 @@ func (c numberCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v r
 	return err
 }
 
-// equalNumbers reports whether two numeric literals have exactly the same value. It is false for exponents
-// far beyond BSON's range.
+// equalNumbers reports whether two numeric literals are exactly equal, or false if either cannot be parsed.
 func equalNumbers(a, b string) bool {
 	x, okX := new(big.Rat).SetString(a)
 	y, okY := new(big.Rat).SetString(b)

@@ -15,12 +15,12 @@ type structShape struct {
 	hasEncodedFields         bool         // the driver encodes at least one field
 	skippedFieldIndexes      []int        // indexes of data fields that the driver skips
 	embeddedPointerIndexes   []int        // indexes of the skipped fields that are embedded struct pointers
-	typeWithEmbeddedExported reflect.Type // a copy of the struct type with unexported embedded structs exported, so that the driver encodes them; nil if there are none
+	typeWithEmbeddedExported reflect.Type // the result of typeForDriver; nil if the struct has no unexported embedded struct
 	hasLockFields            bool
 
-	typeWithEscapedKeys reflect.Type // a copy of the struct type that renames fields whose JSON name is also a bson tag option, such as "inline"; nil if there are none
+	typeWithEscapedKeys reflect.Type // the struct type with fields such as json:"inline" renamed (see bsonTagOptions); nil if none
 	keysToEscape        []string     // the original JSON names of the fields that typeWithEscapedKeys renames
-	hasFieldNamedInline bool         // true if a field is tagged json:"inline" and is a struct or map, so that the plain driver would inline it
+	hasFieldNamedInline bool         // a struct or map field is tagged json:"inline", so the driver would flatten it by default
 }
 
 var structShapeCache sync.Map // reflect.Type -> structShape
@@ -87,8 +87,8 @@ func withDataFieldsOnly(t reflect.Type) reflect.Type {
 	return reflect.StructOf(fields)
 }
 
-// typeForDriver returns the struct type to pass to the BSON driver in place of t. In that type, t's
-// unexported embedded structs are exported, so that the driver encodes them.
+// typeForDriver returns the type to give the BSON driver in place of t. The driver skips unexported embedded
+// structs, so the returned type declares them as exported.
 func (s structShape) typeForDriver(t reflect.Type) reflect.Type {
 	if s.typeWithEmbeddedExported != nil {
 		return s.typeWithEmbeddedExported
@@ -128,14 +128,10 @@ func anyFieldNonZero(v reflect.Value, fields []int) bool {
 	return false
 }
 
-// skippedFieldsHoldData reports whether the BSON driver would lose data by skipping v's unexported fields.
-// Data would be lost in two cases:
-//
-//   - An unexported embedded pointer is set, and its struct has fields to encode.
-//   - Zeroing the unexported fields changes the output of v's own marshaler. A mere cache does not affect the
-//     output.
-//
-// The second test copies v. It is skipped for a struct with a lock, because the lock may be held.
+// skippedFieldsHoldData reports whether the BSON driver would lose data by skipping v's unexported fields. An
+// embedded pointer counts as data if it is set and its struct has fields to encode. Other fields count if
+// clearing them in a copy of v changes the output of v's own marshaler, so caches do not count. A struct with
+// a lock is not tested this way, because a held lock must not be copied.
 func (s structShape) skippedFieldsHoldData(v reflect.Value) bool {
 	for _, i := range s.embeddedPointerIndexes {
 		if p := v.Field(i); !p.IsNil() && structShapeOf(p.Type().Elem()).hasEncodedFields {

@@ -4,8 +4,8 @@ package hook
 
 import "reflect"
 
-// Provider holds the functions that return a store's admin queries. They take either the Store itself or a
-// Runner (a relay or a bus) that uses the store.
+// Provider gives access to a store's admin queries. OfStore takes the store. OfRunner takes a relay or an
+// outbox bus, and also returns the store that it uses.
 type Provider[Store, Runner, Queries any] struct {
 	OfStore  func(*Store) Queries
 	OfRunner func(*Runner) (*Store, Queries)

@@ -48,7 +48,7 @@ type Pending struct {
 	Next time.Time // the earliest time at which a worker can claim the work
 }
 
-// ActiveCounts counts the deliveries of one handler that are first in the queue of their ordering key.
+// ActiveCounts counts a handler's deliveries that are not queued behind another delivery with the same key.
 type ActiveCounts struct {
 	Due, Claimed, Later int
 	LongRunning         int       // a subset of Claimed
