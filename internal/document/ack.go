@@ -9,9 +9,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// ackedTimersField lists the timer paths that were acked under the current lease. A timer is identified only
-// by its path and time. Without this list, acking a timer twice could remove a new timer that has the same
-// path. The list is removed with the lease.
+// ackedTimersField lists the paths of the timers that were acked under the current lease. A new timer can
+// reuse an acked timer's path and time, and the list keeps a repeated ack from removing that new timer.
 const ackedTimersField = "lease.acked_timers"
 
 // HasAckedTimerPath reports whether the document's lease records an ack for the path of any timer in keys.
@@ -54,9 +53,8 @@ func leasedTimerNames(keys []Key) (names []string) {
 	return names
 }
 
-// removeAckedEntries returns $set fields that remove the acked entries. If another caller has dead-lettered
-// an acked entry since the claim, the dead letter is removed too. Unless the result is empty, the next stage
-// must apply removeDeadLetterFieldsIfEmpty.
+// removeAckedEntries returns $set fields that remove the acked entries, even those that another caller has
+// dead-lettered since the claim. If it returns any, the next stage must apply removeDeadLetterFieldsIfEmpty.
 func removeAckedEntries(acked *EntrySet) (set bson.D) {
 	for _, kind := range SequencedKinds {
 		if seqs := acked.seqNumbersExpr(kind); seqs != nil {

@@ -38,9 +38,9 @@ func AdoptQuery(after string, limit int) Query {
 	return Query{Filter: op("_id", Listing{}.idRangeFilter(after)), Fields: adoptProjection, Sort: ascendingSort("_id"), Limit: limit}
 }
 
-// Adopt returns the filter and update that repair the derived fields of a document found by AdoptQuery. The
-// server recomputes due_at and similar times from the current document. If doc includes a JSON snapshot,
-// status and similar fields are copied from the snapshot. The filter then requires an unchanged version.
+// Adopt returns the filter and update that recompute due_at and the other derived fields of a document found
+// by AdoptQuery. If doc includes a JSON snapshot, the update also copies fields such as status from it. The
+// filter then checks the version, so that these copies cannot overwrite a newer commit.
 func (r *Rules) Adopt(doc bson.Raw, now float64) (filter bson.D, update any) {
 	filter = bson.D{e("_id", doc.Lookup("_id"))}
 	if Read("", doc).IsStub() && doc.Lookup("outbox").Type == 0 { // the document holds only trace steps and was never committed

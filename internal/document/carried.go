@@ -7,11 +7,10 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Propagated metadata, such as a trace context, travels from a commit to the handlers of its entries. An
-// event or spawn stores the metadata in its "carried" field. A timer is stored as just a number, so its
-// metadata goes in timers_carried, together with the timer's name and time. If that time differs from the
-// timer's, the metadata is stale and is ignored. The times can differ because the Python library harel and
-// earlier releases reschedule timers without updating timers_carried.
+// Propagated metadata, such as a trace context, travels from a commit to the handlers of its entries. Events
+// and spawns store it in their "carried" field, and timers in the separate timers_carried field. The Python
+// library harel and earlier releases reschedule timers without updating timers_carried. The metadata
+// therefore includes the timer's fire time, and is ignored if the timer now has a different time.
 
 func (c *Commit) appendPropagatedMetadata(dst []byte) []byte {
 	if c.Carried == "" {

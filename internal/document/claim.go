@@ -29,7 +29,7 @@ func excludeLeasesEndingBetween(after, before float64) bson.E {
 type ClaimParams struct {
 	Until       float64  // expiry time of the new leases
 	Definitions []string // definition IDs to claim; empty means all
-	Relay       bool     // a Relay is claiming; its leases also record waiting for a worker and limits on entries
+	Relay       bool     // the caller is a Relay, whose leases store extra fields such as a limit on entries to read
 	Queued      bool     // the claimed executions may have to wait for a free worker
 	TimersPass  bool     // due timers may be delivered while a failed event waits for its retry
 }
@@ -69,10 +69,9 @@ func dueIndexHint(definitions []string) any {
 	return nil
 }
 
-// DueQuery returns a query for executions to claim, with their pending entries, in due_at order. A leased
-// execution can still look due, because FastClaim does not change due_at, so the query checks the lease too.
-// It does return executions whose lease or backoff is long (see IsLongLease), so that the caller can postpone
-// their due_at.
+// DueQuery returns a query for executions to claim, with their pending entries, in due_at order. It skips
+// executions under a short lease or backoff, whose due_at may still be in the past. Those under a long one
+// (see IsLongLease) are returned, so that the caller can postpone their due_at.
 func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 	bounds, order := bson.D{e("$lte", now)}, 1
 	if dueRange.From > 0 {
@@ -121,7 +120,9 @@ func (r *Rules) ClaimUpdate(now float64, claim ClaimParams, token string, size L
 //   - $$tried: whether that entry has been attempted before.
 func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.D {
 	round, head := and(isDocument("$lease.round"), not(leaseExpiredExpr)), any("$$head")
-	if claim.Relay { // a lease that resumes an unfinished batch may skip the first pending entry, so a crash must not count against that entry
+	// A relay that continues the previous holder's unfinished work may skip the first pending entry. The
+	// lease then names no entry, so that a crash is not blamed on an entry that was never tried.
+	if claim.Relay {
 		head = cond(round, removedEntryPlaceholder, head)
 	}
 	lease := bson.D{
@@ -134,12 +135,14 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 		return lease
 	}
 	limit := leaseEntryLimitExpr(now)
-	if r.separateTimerBackoff { // if a timer is delivered ahead of failed events, its handler receives all those events, so set no limit
+	if r.separateTimerBackoff { // a timer's handler must see all the events that wait behind a failure, so set no limit
 		limit = cond(isDocument(waitingEventRetryStatePath), removeField, limit)
 	}
 	return append(lease,
 		e("queued", cond(or(claim.Queued, claimFollowsCrashExpr), true, removeField)), e("carry", limit), e("round", cond(round, "$lease.round", removeField)),
-		e("due", cond(and(claim.Queued, not(claimFollowsCrashExpr)), "$due_at", removeField)), // saves the place in the claim order for a release; not saved after a crash, or a poison message could stay at the front
+		// Save due_at, so that releasing the lease restores the execution's place in the claim order. Do not
+		// save it after a crash, or an entry that crashes relays could stay at the front.
+		e("due", cond(and(claim.Queued, not(claimFollowsCrashExpr)), "$due_at", removeField)),
 	)
 }
 
@@ -153,7 +156,7 @@ func (r *Rules) grantLeaseStages(now float64, claim ClaimParams, lease bson.D, s
 		last = shrinkLeaseStage(size)
 	}
 	return bson.A{
-		op("$set", bson.D{ // cond makes $set replace the stored lease; a plain document would be merged into it
+		op("$set", bson.D{ // without cond, $set would merge the new lease into the old lease instead of replacing it
 			e("lease", cond(and(pending, due), letExpr("head", r.firstEntryNameExpr(), letExpr("tried", tried, lease)), ifNull("$lease", removeField))),
 			e("due_at", cond(pending, cond(due, claim.Until, "$due_at"), removeField)),
 		}),
@@ -161,8 +164,8 @@ func (r *Rules) grantLeaseStages(now float64, claim ClaimParams, lease bson.D, s
 	}
 }
 
-// firstEntryNameExpr returns an expression for the name of the next entry to deliver. The lease stores this
-// name to record whose attempts it counts. A name looks like "outbox:7", "spawn:3" or "timer:<time>:<key>".
+// firstEntryNameExpr returns an expression for the name of the next entry to deliver, such as "outbox:7",
+// "spawn:3" or "timer:<time>:<key>". The lease stores the name to tie its attempt count to that entry.
 func (r *Rules) firstEntryNameExpr() any {
 	head := firstTimerNameExpr
 	for _, kind := range SequencedKinds { // the last kind in this loop takes priority, and spawns must be delivered before events
@@ -200,12 +203,12 @@ func timerNameExpr(at, key any) bson.D {
 	return op("$concat", bson.A{entryNameExpr(Timers, at), ":", key})
 }
 
-// removedEntryPlaceholder matches no entry. lease.head normally names the entry whose attempts are counted.
-// When that entry is removed, the placeholder replaces its name, so that no other entry inherits the count.
+// lease.head names the entry whose attempts are counted. When that entry is removed, removedEntryPlaceholder
+// takes its place. The placeholder matches no entry, so the next entry does not inherit the count.
 const removedEntryPlaceholder = "acked"
 
-// attemptsBelongToEntryExpr tests whether the lease's attempt count belongs to the named entry. FastClaim
-// does not record an entry name in the lease. The count of such a lease is taken to belong to any entry.
+// attemptsBelongToEntryExpr tests whether the lease's attempt count belongs to the named entry. It is also
+// true if the lease names no entry, as after FastClaim.
 func attemptsBelongToEntryExpr(entryName any) bson.D {
 	return or(isUnset("$lease.head"), compare("$lease.head", "$eq", entryName))
 }
@@ -217,9 +220,9 @@ func (r *Rules) RecomputeDueAt(now float64) bson.A {
 
 // Every claim counts one attempt. If the previous lease expired, the claim also counts one crash.
 //
-// There is one exception. A lease can expire while it still waits for a free worker (lease.queued is set). No
-// handler ran, so the expiry is counted in lease.excused and not as a crash. Once a lease has expired, later
-// relays clear lease.queued before they call a handler. A poison message is therefore excused at most once.
+// The exception is a lease marked as waiting for a worker (lease.queued): its expiry is counted in
+// lease.excused instead. After one expiry, relays take care to remove the mark before they call a handler. An
+// entry that crashes its handler therefore escapes the crash count at most once.
 
 var (
 	leaseExpiredExpr   = hasType("$lease.token", "string") // finishing a lease removes its token, so a claim that finds a token knows that the lease expired

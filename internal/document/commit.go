@@ -115,8 +115,8 @@ const (
 	ModeFillStub             // first commit to a document that so far holds only trace steps
 )
 
-// Commit is one attempt to write Contents to the database. It adds a commit ID, sequence numbers and the last
-// known state of the document. Resending a Commit is safe: its update is applied at most once.
+// Commit is one attempt to write Contents to the database. Resending a Commit is safe: its update is applied
+// at most once.
 type Commit struct {
 	*Contents
 	CommitID CommitID
@@ -193,9 +193,9 @@ func (c *Commit) StateAfter() KnownState {
 // field commits.<version mod CommitSlots>.
 const CommitSlots = 8
 
-// CommitID identifies a commit within its document. It consists of the version that the commit creates (4
-// bytes, modulo 2^32) and 8 random bytes. Some writers store no commit ID and leave an older ID in place. The
-// embedded version lets a reader detect such an outdated ID.
+// CommitID identifies a commit within its document: 4 bytes of the version that the commit creates (modulo
+// 2^32), then 8 random bytes. Some writers commit without storing an ID, so a stored ID may be left over from
+// an older commit. The version in the ID reveals this.
 type CommitID [12]byte
 
 // NewCommitID returns a random ID for a commit that creates version.

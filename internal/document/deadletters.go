@@ -20,9 +20,8 @@ type BuryParams struct {
 
 // Bury returns the update that moves entry k to the dead letters. If k is leased, due_at is left unchanged.
 //
-// Another caller may dead-letter an entry while the lease holder is delivering it. The dead letter then
-// stores the lease token in its in_flight field. If the delivery succeeds, the holder's ack removes the dead
-// letter.
+// If the caller does not hold the lease, the holder may be delivering the entry right now. The dead letter
+// then stores the lease token in in_flight, so that the holder's ack can remove it if the delivery succeeds.
 func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 	letter := bson.D{e("kind", k.Kind.Name()), e("cause", literal(params.Cause)), e("attempts", max(params.Attempts, 0)), e("at", now)}
 	if !params.ByHolder {
@@ -42,7 +41,9 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 		set = bson.D{addDeadLetters(mapExpr(matches, letter)), removeEntriesBySeq(k.Kind, bson.A{k.Seq})}
 	}
 	stages := bson.A{op("$set", set), recomputeDeadAtStage(now)}
-	if params.ByHolder { // another caller may have dead-lettered the entry first; clear in_flight, so that no ack removes that dead letter
+	// If another caller dead-lettered the entry first, a later ack could still remove that dead letter.
+	// Clearing in_flight makes the dead letter permanent.
+	if params.ByHolder {
 		permanent := op("$unsetField", bson.D{e("field", "in_flight"), e("input", "$$this")})
 		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isDocument("$$this"), newEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
 	}
@@ -58,17 +59,15 @@ func (r *Rules) updateBackoffAndDueAtStages(now float64) bson.A {
 	return bson.A{r.dropStaleRetryStateStage(now, isUnset("$lease.token")), r.endStaleBackoffStage(), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
 }
 
-// recordAttemptedEntryStage returns a stage that stores the name of the first pending entry in lease.head, if
-// FastClaim left that field unset. The name ties the attempt count to the entry. The stage must run before
-// the pending entries change, or a different entry would inherit the count.
+// recordAttemptedEntryStage returns a stage that notes in lease.head which entry the attempt count belongs
+// to, unless the claim already did. Run it before entries change, or another entry would inherit the count.
 func (r *Rules) recordAttemptedEntryStage() bson.D {
 	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.firstEntryNameExpr())})
 	return op("$set", op("lease", cond(and(isDocument("$lease"), isUnset("$lease.head")), pinned, ifNull("$lease", removeField))))
 }
 
-// endStaleBackoffStage returns a stage that ends a backoff if the failed entry is no longer first in line.
-// The entry that is now first has not failed, so it need not wait. A lease that has a holder is left
-// unchanged.
+// endStaleBackoffStage returns a stage that ends a backoff once the failed entry is no longer first in line,
+// because the new first entry has not failed. A lease that has a holder is left unchanged.
 func (r *Rules) endStaleBackoffStage() bson.D {
 	stale := and(isUnset("$lease.token"), not(attemptsBelongToEntryExpr(r.firstEntryNameExpr())))
 	return op("$set", op("lease", cond(stale, removeField, ifNull("$lease", removeField))))
@@ -199,13 +198,12 @@ func Discard(k Key) (condition bson.E, update bson.A) {
 	return e("$expr", found), bson.A{op("$set", bson.D{removeDeadLetters(matches)}), op("$set", removeDeadLetterFieldsIfEmpty)}
 }
 
-// matchesDeadLetterAsListedExpr tests whether the dead letter "$$this" is the one that users see listed under
-// key k. A listing shows the unreadable fields of a malformed entry as zero values, so the comparison does
-// the same.
+// matchesDeadLetterAsListedExpr tests whether "$$this" is the dead letter that listings show with key k.
+// Listings show unreadable fields as zero values, so this comparison treats them as zero too.
 func (k Key) matchesDeadLetterAsListedExpr() bson.D {
 	if k.Kind == Timers {
 		path := any(compare(cond(hasType("$$this.path", "string"), "$$this.path", ""), "$eq", literal(k.Path)))
-		if strings.ContainsRune(k.Path, utf8.RuneError) { // the stored name is possibly invalid UTF-8 and then differs from k.Path, so accept any malformed timer
+		if strings.ContainsRune(k.Path, utf8.RuneError) { // invalid UTF-8 was replaced in k.Path, which may no longer equal the stored path, so accept any malformed timer
 			path = or(path, compare("$$this.damaged", "$eq", true))
 		}
 		at := cond(isTimeExpr("$$this.fire_at"), "$$this.fire_at", float64(minUnixSeconds))

@@ -56,8 +56,8 @@ func PurgeFilter(doc bson.Raw, before, now float64) bson.D {
 
 // mustNotPurgeExpr tests whether a document must be kept although it has a finished_at.
 func mustNotPurgeExpr(now float64) bson.D {
-	// AppendTrace sets a provisional finished_at on a document that has no commit yet. If the Python library
-	// harel then commits, finished_at stays set although the execution may still be running.
+	// A document that AppendTrace creates gets a finished_at, so that it is purged if no commit follows. A
+	// commit by the Python library harel does not clear that field, so the execution may still be running.
 	createdByHarel := and(not(neverCommittedExpr), isNull("$status"))
 	return or(
 		createdByHarel,
@@ -86,7 +86,7 @@ func ActiveParentsQuery(docs []bson.Raw, now float64) (q Query, ok bool) {
 	return Query{Filter: append(AnyID(parents), e("$expr", running)), Fields: bson.D{e("spawns.child_id", 1), e("dead.entry.child_id", 1)}}, len(parents) > 0
 }
 
-// ChildIDs returns the IDs of the children whose creation (spawn) is pending or dead-lettered in parent.
+// ChildIDs returns the IDs of the children that the parent's pending or dead-lettered spawns would create.
 func ChildIDs(parent bson.Raw) (ids []string) {
 	r := Read("", parent)
 	for _, entry := range r.Documents("spawns") {

@@ -59,7 +59,9 @@ func (c *Commit) appendAckConditions(dst []byte) []byte {
 	if c.RemovesDeadLetters {
 		return dst
 	}
-	var seqs, times []bsoncore.Value // an unrelated dead letter may have the same number or time; the commit is then just retried as a slower pipeline update
+	// An unrelated dead letter with the same sequence number or fire time also makes the filter fail. That is
+	// harmless: the commit is retried as a slower pipeline update.
+	var seqs, times []bsoncore.Value
 	for _, k := range c.Acks.Keys {
 		if k.Kind == Timers {
 			times = append(times, bsoncore.Value{Type: bsoncore.TypeDouble, Data: bsoncore.AppendDouble(nil, k.At)})
@@ -77,14 +79,14 @@ func appendNotInCondition(dst []byte, path string, values []bsoncore.Value) []by
 	return rawbson.AppendDocument(dst, path, func(dst []byte) []byte { return bsoncore.BuildArrayElement(dst, "$nin", values...) })
 }
 
-// AppliedFilter returns a filter that checks whether this commit was applied, by looking for its commit ID.
-// The filter also matches if so many commits have followed that the ID would have been overwritten.
+// AppliedFilter matches the document if it holds this commit's ID, which proves that the commit was applied.
+// It also matches if the ID can no longer be checked, because later commits have overwritten it.
 func (c *Commit) AppliedFilter() bson.D {
 	return append(ByID(c.ID), containsCommitFilter(c.OldVersion+1, c.CommitID))
 }
 
-// containsCommitFilter matches a document that stores id as the commit ID for version. It also matches if so
-// many commits have followed that the ID would have been overwritten.
+// containsCommitFilter matches a document that stores id as the commit ID for version. Only the last few IDs
+// are kept, so it also matches a document that is too many versions ahead to tell.
 func containsCommitFilter(version int64, id CommitID) bson.E {
 	return e("$or", bson.A{op("commits."+SlotKey(version), bson.ObjectID(id)), op("version", op("$gte", version+CommitSlots))})
 }
@@ -98,9 +100,9 @@ func (c *Commit) appendTraceIndexCondition(dst []byte) []byte {
 	return bsoncore.AppendNullElement(dst, "trace_next")
 }
 
-// appendSeqOrderConditions appends filter conditions that all stored sequence numbers are lower than the
-// commit's new numbers. No condition is needed if the highest stored number is already known. The filter
-// checks the version and commit ID, which proves that the known number is still the highest.
+// appendSeqOrderConditions appends filter conditions that the commit's sequence numbers are higher than all
+// stored numbers. They are omitted if the highest stored number is known from the last load or commit: any
+// later write that raised it would already fail the version and commit ID check.
 func (c *Commit) appendSeqOrderConditions(dst []byte) []byte {
 	for _, kind := range SequencedKinds {
 		if c.Count(kind) == 0 || c.Base.Version != 0 && c.Base.SeqHigh[kind] != 0 {

@@ -47,9 +47,9 @@ func readLease(lease bson.RawValue) (l Lease) {
 // HeldBy matches an execution whose lease has the given token.
 func HeldBy(id, token string) bson.D { return append(ByID(id), e("lease.token", token)) }
 
-// HeldByAny matches the executions in ids whose lease has any of the tokens. It does not pair ids[i] with
-// tokens[i]. One claim stores the same token in many documents, so an execution can match a token that the
-// caller listed for another execution.
+// HeldByAny matches the executions in ids whose lease has any of the tokens. The two lists are not paired:
+// ids[i] also matches if its lease has tokens[j]. This can happen, because one claim gives many executions
+// the same token.
 func HeldByAny(ids, tokens []string) bson.D {
 	return append(AnyID(ids), e("lease.token", op("$in", tokens)))
 }
@@ -70,7 +70,7 @@ func LeasedQuery(ids []string, token string) Query {
 }
 
 // IntactLeaseQuery is like LeasedQuery for a single execution. It finds nothing if another caller has
-// dead-lettered an entry during this lease. Such a dead letter remains until the lease holder acks the entry.
+// dead-lettered an entry during this lease, unless the lease holder has since acked that entry.
 func IntactLeaseQuery(id, token string) Query {
 	q := LeasedQuery([]string{id}, token)
 	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)))

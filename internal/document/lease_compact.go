@@ -11,11 +11,11 @@ type LeaseSize int
 // The lease sizes, in the order in which a claim tries them.
 const (
 	FullLease    LeaseSize = iota
-	CompactLease           // attempt and crash counts but no error text; also removes default-valued document fields
+	CompactLease           // omits details such as the error text; also removes default-valued document fields
 	MinimalLease           // token and expiry only; also removes updated_at
 )
 
-// shrinkLeaseStage returns a claim's final stage, which shrinks the lease and removes default-valued fields.
+// shrinkLeaseStage returns a claim's last stage for a nearly full document. It removes optional fields.
 func shrinkLeaseStage(size LeaseSize) bson.D {
 	lease := bson.D{e("token", "$lease.token"), e("until", "$lease.until")}
 	set := append(bson.D{e("stuck_at", removeField)}, removeDefaultValuedFields...)
@@ -44,9 +44,9 @@ var removeDefaultValuedFields = func() (set bson.D) {
 // count, the delay cannot increase from one failure to the next.
 const fallbackBackoffSeconds = 5
 
-// CompactRetryLease is like RetryLease, for a nearly full document. It omits diagnostics such as the error
-// text, so the lease never grows. acked says that entries were acked under this lease. The attempt count then
-// restarts, because it may belong to one of those entries.
+// CompactRetryLease is like RetryLease, for a nearly full document. It omits details such as the error text,
+// so the lease never grows. Pass acked as true if any entry was acked under this lease. The attempt count
+// then restarts, because it may belong to an entry that is now gone.
 func CompactRetryLease(now, until float64, acked bool) bson.D {
 	attempts, since := any("$lease.attempts"), any(op("$min", bson.A{timeOrNullExpr("$lease.since"), now}))
 	if acked {

@@ -29,10 +29,9 @@ func (k Key) Is(other Key) bool {
 // NoLease is the expression that removes a document's lease, including its attempt count.
 const NoLease = removeField
 
-// FinishLease returns the update that removes the acked entries and replaces the stored lease with the
-// expression lease. Normally the execution becomes due no earlier than the end of the new lease. If
-// keepPosition is true, the execution keeps its place in the claim order instead. The update checks the type
-// of every field it reads.
+// FinishLease returns the update that removes the acked entries and replaces the stored lease with the given
+// expression. The execution is next due no earlier than the end of the new lease. With keepPosition, it keeps
+// its place in the claim order instead. The update checks the type of every field it reads.
 func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPosition bool) bson.A {
 	var stages bson.A
 	var last bson.D
@@ -71,9 +70,9 @@ func (r *Rules) ReleasedLease(now float64) bson.D {
 // No claim can take the execution before then, even if a commit adds entries. The lease also records when the
 // first pending entry began to fail.
 //
-// failed lists the entries whose delivery failed. A handler may ack its entry and then return an error, so
-// the first pending entry may not be among them. In that case no attempt is counted. If failed is empty, the
-// attempt is always counted.
+// failed lists the entries whose delivery failed. The attempt counts against the first pending entry only if
+// failed includes that entry or is empty. The reason is that a handler may ack its entry and then return an
+// error, and the next entry must not be blamed.
 func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.D {
 	var names bson.A
 	for _, k := range failed {

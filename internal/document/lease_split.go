@@ -58,12 +58,12 @@ func nextEventDeliveryExpr(now any) bson.D {
 }
 
 // claimTimerOrEventUpdate is like ClaimUpdate, but may claim a due timer while a failed event waits for its
-// retry. Only a FullLease has space for the attempt counts of both. With a smaller size, the claim is always
-// for the event.
+// retry. If the document is nearly full (size is not FullLease), it always claims the event, because there is
+// no space to store a second attempt count.
 func (r *Rules) claimTimerOrEventUpdate(now float64, claim ClaimParams, token string, size LeaseSize) bson.A {
-	// If the previous holder crashed while delivering a timer, the timer's saved state must keep a token,
-	// because a leftover token is how a later claim detects the crash. Save a dummy token. The real token
-	// would give the old holder its lease back when the timer is next attempted.
+	// A claim detects a crash by finding a token left in the lease. So if a timer's delivery crashed, save a
+	// token with the timer's retry state. Use a dummy: the timer's next attempt restores that state, and the
+	// real token would then give the lease back to its old holder.
 	crashed := mergeObjects("$lease", op("token", cond(leaseExpiredExpr, "expired", removeField)))
 	stages := bson.A{restoreEventRetryStateStage(now, crashed), r.dropStaleRetryStateStage(now, true), op("$set", r.setDueTimeFields(now, op("$max", bson.A{dueAtKeepingQueuePositionExpr(now), activeLeaseEndExpr(now)})))}
 	if size == FullLease {
@@ -82,9 +82,8 @@ func chooseTimerOrEventStage(now float64) bson.D {
 	return setLeaseStage(cond(timerIsNext, mergeObjects(subdocumentOrRemoveExpr(timerRetryStatePath), op("passed", withoutField("timer", "$lease"))), "$lease"))
 }
 
-// replaceAttemptedRetryStateStages returns the stages that replace the lease with the expression next. A lease
-// may track the retries of both an event and a timer. After an attempt of the timer, the stages keep the
-// event's attempt count and backoff, and vice versa.
+// replaceAttemptedRetryStateStages returns the stages that store a new lease after a delivery attempt. If a
+// timer was attempted, they keep a failed event's attempt count and backoff, and vice versa.
 func (r *Rules) replaceAttemptedRetryStateStages(next any, now float64) bson.A {
 	kept := cond(isDocument(waitingEventRetryStatePath), mergeObjects("$$next", op("passed", waitingEventRetryStatePath)),
 		cond(isDocument(timerRetryStatePath), mergeObjects(op("until", now), "$$next", op("timer", timerRetryStatePath)), "$$next"))
@@ -99,10 +98,9 @@ func restoreEventRetryStateStage(now float64, timer any) bson.D {
 	return setLeaseStage(cond(isDocument(waitingEventRetryStatePath), restored, "$lease"))
 }
 
-// dropStaleRetryStateStage returns a stage that cleans up a lease that tracks the retries of an event and a
-// timer separately. If the tracked event is no longer the first event, its attempt count and backoff are
-// dropped. The same applies to the timer. If no event is pending, the timer's state replaces the whole lease.
-// The stage does nothing to other leases, or if the expression when is false.
+// dropStaleRetryStateStage returns a stage that forgets the attempt count and backoff of an event or timer
+// that is no longer first in line. It affects only leases that track events and timers separately, and only
+// if the given condition is true.
 func (r *Rules) dropStaleRetryStateStage(now float64, when any) bson.D {
 	var pending bson.A
 	for _, kind := range SequencedKinds {
@@ -148,9 +146,8 @@ func PassedLease(doc bson.Raw) (l Lease, ok bool) {
 	return readLease(passed), passed.Type == bson.TypeEmbeddedDocument
 }
 
-// ReadWork returns the entries that can be delivered at now. If doc was read after a claim, with
-// LeasedFields, the result is the entries that the lease covers. Otherwise it is the due entries that are not
-// waiting for a retry.
+// ReadWork returns the entries to deliver now. For a document read after a claim (with LeasedFields), these
+// are the entries that the lease covers. Otherwise they are the due entries that are not waiting for a retry.
 func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	lease := doc.Lookup("lease")
 	if lease.Type != bson.TypeEmbeddedDocument {
@@ -162,8 +159,8 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	case !claimed:
 		return r.limitedToEntryKinds(!isFutureTime(rawbson.Field(lease, "retry_at"), now), !isFutureTime(rawbson.Field(timer, "until"), now)).ReadPending(doc, now)
 	case passed.Type == bson.TypeEmbeddedDocument:
-		// Deliver only one timer. The timer's handler may remove the failed event. The other events are then
-		// no longer blocked, and must be delivered before the next timer.
+		// Deliver only one timer, because its handler may remove the failed event. That would unblock the
+		// events behind the failed event, and they must be delivered before the next timer.
 		w := r.OnlyTimers().ReadPending(doc, now)
 		passed := r.limitedToEntryKinds(true, false).ReadPending(doc, now)
 		w.Timers, w.More, w.Split, w.Passed = w.Timers[:min(len(w.Timers), 1)], true, true, &passed

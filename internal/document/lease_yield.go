@@ -22,11 +22,11 @@ import (
 const nearlyFullDocumentBytes = 16<<20 - 64<<10
 
 // leaseEntryLimitExpr returns an expression for how many events and spawns a new lease may read:
-//   - After a crash there is no limit, because any entry may have caused the crash.
-//   - After a handler error the limit is 1. A nearly full document has no limit, because acking more entries
-//     may be the only way to free space.
-//   - Otherwise the previous holder's limit (lease.carry) applies. It is ignored if a timer is due, because
-//     the lease would never reach the timer.
+//   - After a crash: all, because any entry may have caused the crash.
+//   - After a handler error: one. In a nearly full document: all, because acks may be the only way to free
+//     space.
+//   - Otherwise: the limit that the previous holder stored in lease.carry. If a timer is due: all, because
+//     timers are delivered last, and a limit would keep the relay from reaching the timer.
 func leaseEntryLimitExpr(now float64) bson.D {
 	retry := cond(compare(op("$bsonSize", "$$ROOT"), "$lt", nearlyFullDocumentBytes), 1, removeField)
 	hint := cond(compare(ifNull("$timer_at", float64(maxUnixSeconds)), "$lte", now), removeField, "$lease.carry")
@@ -59,10 +59,9 @@ func lastEntryOfEachKind(undelivered []Key) (round bson.D) {
 	return round
 }
 
-// readEntriesLeftByPreviousLease returns the entries that the previous lease holder had no time to deliver.
-// lastOfEachKind holds the last such spawn, event and timer. If none of those entries remains, all due
-// entries are returned. Each kind is read separately. Otherwise a long list of new spawns, say, would crowd
-// out the leftover events.
+// readEntriesLeftByPreviousLease returns the entries that the previous lease holder had no time to deliver,
+// or all due entries if none are left over. lastOfEachKind identifies the last leftover spawn, event and
+// timer. Each kind is read separately, so that many new spawns cannot crowd out the leftover events.
 func (r *Rules) readEntriesLeftByPreviousLease(doc bson.Raw, now float64, lastOfEachKind bson.RawValue) Work {
 	if lastOfEachKind.Type != bson.TypeEmbeddedDocument {
 		return r.ReadPending(doc, now)

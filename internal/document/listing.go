@@ -20,10 +20,9 @@ type Listing struct {
 	UpdatedBefore, FinishedBefore    time.Time
 }
 
-// Query returns a query for one page of the listing: up to limit documents with IDs greater than after, in ID
-// order. Documents written by the Python library harel lack the fields to filter on, so the query returns
-// them even if they may not match. The caller must check them with Matches. The filter is written so that the
-// server gets the ID order from indexes and need not sort.
+// Query returns a query for the next page: up to limit documents, in ID order, starting after the given ID.
+// The server gets this order from indexes and need not sort. Documents written by the Python library harel
+// lack the fields to filter on and are returned anyway, so the caller must check results with Matches.
 func (l Listing) Query(after string, limit int) Query {
 	return Query{Filter: l.pageFilter(after), Fields: RowFields, Sort: ascendingSort("_id"), Limit: limit}
 }
@@ -40,7 +39,9 @@ func (l Listing) pageFilter(afterID string) bson.D {
 	if l.RootsOnly {
 		filter = append(filter, e("parent_id", nil))
 	}
-	if l.ParentID != "" { // documents without a status need their own $or branch: they lack parent_id, but so does every root execution
+	// Documents without a status keep their parent ID only in the snapshot, so the second branch returns them
+	// all. Matching a missing parent_id instead would also return every root execution.
+	if l.ParentID != "" {
 		byParent := bson.D{e("parent_id", l.ParentID)}
 		return op("$or", bson.A{slices.Concat(filter, byParent, l.statusFilter(), l.timeFilter()), slices.Concat(filter, missingStatusFilter)})
 	}

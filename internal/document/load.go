@@ -16,7 +16,7 @@ type KnownState struct {
 	Version         int64    // version that the other fields describe; 0 if nothing is known
 	CommitID        CommitID // ID of the commit that created Version; zero if absent
 	Stored          Promoted // status and the other top-level copies of snapshot values
-	StoredIsCurrent bool     // Stored matches the snapshot, because the commit that created Version also wrote those fields
+	StoredIsCurrent bool     // the latest commit wrote the fields in Stored, so they agree with the snapshot
 	Labels          Labels   // stored labels, or UnknownLabels
 	TraceNext       int64    // position for the next step in the trace; may also be AbsentTrace or UnknownTrace
 	SeqHigh         [2]int64 // highest sequence number used, indexed by Kind

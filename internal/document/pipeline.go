@@ -12,11 +12,10 @@ import (
 // about twice as much as update operators, so it is used only in these cases:
 //   - The commit removes from and appends to the same array. The server rejects $pull and $push on one field
 //     (error 40).
-//   - The commit appends to a size-limited array (processed IDs or trace) that may be far over its limit,
-//     because another library may have written last. Trimming with $push and $slice takes quadratic time:
-//     removing 60,000 IDs exceeds any timeout.
-//   - The server must choose the position of the commit's step in the trace. A commit asks for this after
-//     concurrent AppendTrace calls have repeatedly taken the position that it chose.
+//   - The commit appends to the processed IDs or the trace, and another library may have let that list grow
+//     far past its limit. Trimming with $push and $slice takes quadratic time: 60,000 IDs exceed any timeout.
+//   - The server must choose the index of the commit's trace step, because concurrent AppendTrace calls keep
+//     taking the index that the commit chose.
 //   - The commit removes the dead letters of acked entries. The new dead_at depends on whether any remain.
 func (c *Commit) needsPipelineUpdate() bool {
 	trims := c.Mode == ModeUpdate && !c.Base.StoredIsCurrent && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)

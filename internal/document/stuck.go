@@ -24,9 +24,8 @@ func stuckSinceExpr(now float64) bson.D {
 	return op("$min", bson.A{"$lease.stuck", "$lease.since", "$lease.until", now})
 }
 
-// recomputeStuckAtStage is a pipeline stage that recomputes stuck_at. The field is normally removed when
-// nothing is pending. It is kept while a long-running handler is still active, because the handler occupies a
-// worker even after its entry was acked or dead-lettered.
+// recomputeStuckAtStage recomputes stuck_at, and removes it if nothing is pending. The exception is a
+// long-running handler: it occupies a worker even after its entry is gone, so the execution stays stuck.
 var recomputeStuckAtStage = op("$set", op("stuck_at", cond(op("$isNumber", "$"+runningSinceField),
 	op("$min", bson.A{firstEntryStuckSinceExpr, "$" + runningSinceField}),
 	cond(isUnset("$due_at"), removeField, firstEntryStuckSinceExpr))))
@@ -35,9 +34,9 @@ var recomputeStuckAtStage = op("$set", op("stuck_at", cond(op("$isNumber", "$"+r
 // delivered ahead of a failed event, the event's time is in lease.passed.
 var firstEntryStuckSinceExpr = ifNull(waitingEventRetryStatePath+".stuck", "$lease.stuck")
 
-// StuckQuery returns a query for executions that may be stuck, ordered by (stuck_at, _id). since and after
-// are those two values of the previous page's last document; after is empty for the first page. The query
-// projects only the first event and spawn.
+// StuckQuery returns a query for executions that may be stuck, with only their first event and spawn, ordered
+// by stuck_at and ID. For the next page, pass the stuck_at and ID of the last result. For the first page,
+// pass an empty ID.
 func StuckQuery(since float64, after string, limit int) Query {
 	later := func(than float64) bson.D {
 		return bson.D{e("stuck_at", bson.D{e("$gt", than), e("$lt", float64(maxUnixSeconds))}), e("_id", bson.D{isStringCondition})}
