@@ -30,7 +30,7 @@ func RecomputeTimerAt(ids []bson.RawValue, now float64) (filter bson.D, update b
 	return append(AnyID(ids), e("timer_at", op("$lte", now))), bson.A{op("$set", op("timer_at", recomputedTimerAtExpr))}
 }
 
-// DeleteTimer returns the condition and update that remove the named timer if it still fires at k.At.
+// DeleteTimer returns the condition and update that remove the named timer, unless it has been rescheduled.
 func (k Key) DeleteTimer(name string) (condition bson.E, update bson.D) {
 	unset := op("timers."+name, "")
 	if k.Carried {
@@ -39,9 +39,9 @@ func (k Key) DeleteTimer(name string) (condition bson.E, update bson.D) {
 	return e("timers."+name, timeWithinToleranceFilter(k.At)), op("$unset", unset)
 }
 
-// projectDueTimers returns a projection of the earliest due timers, at most limit, as {k: name, v: time}
-// pairs. One malformed timer, if there is any, is appended for the caller to report. If the timers field is
-// not a subdocument, the projection is the name of its BSON type.
+// projectDueTimers selects up to limit due timers, earliest first, as {k: name, v: time} pairs. So that the
+// caller can report damage, it adds the first malformed timer. If the timers field is not a subdocument, it
+// yields the name of the field's BSON type instead.
 func projectDueTimers(now float64, limit int) bson.D {
 	first := func(n int, array bson.D) bson.D { return op("$slice", bson.A{array, n}) }
 	due := filterExpr(timersArrayExpr, and(isTimeExpr("$$this.v"), compare("$$this.v", "$lte", now)))

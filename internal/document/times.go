@@ -22,10 +22,9 @@ func Seconds(t time.Time) float64 {
 	return float64(t.Unix()) + float64(t.Nanosecond())/1e9
 }
 
-// Time converts stored Unix seconds to a time. s must satisfy FitsSeconds. The result is rounded to the
-// microsecond if no precision is lost, so that a time reads back as it was written. Otherwise it is rounded
-// to the nanosecond. Converting back must yield exactly s, because the Python library harel compares stored
-// times for equality.
+// Time converts stored Unix seconds, which must satisfy FitsSeconds, to a time. It rounds to the microsecond,
+// so that a time reads back as it was written. If that loses precision, it rounds to the nanosecond instead.
+// No precision may be lost, because the Python library harel compares stored times for equality.
 func Time(s float64) time.Time {
 	whole, fraction := math.Modf(s)
 	micro := time.Unix(int64(whole), int64(math.Round(fraction*1e6))*1000).UTC()

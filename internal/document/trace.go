@@ -28,9 +28,8 @@ func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
 	}
 }
 
-// neverCommittedExpr tests whether the document was created by AppendTrace and has no commit yet. Such a
-// document stores the time of its latest trace step in finished_at. Purge can then delete the document if no
-// commit ever follows.
+// neverCommittedExpr tests whether a document has only trace steps and no commit. Such a document keeps the
+// time of its latest step in finished_at, so that Purge can delete it if no commit ever follows.
 var neverCommittedExpr = and(isNull("$version"), isNull("$data"))
 
 func isNull(path string) bson.D { return compare(ifNull(path, nil), "$eq", nil) }

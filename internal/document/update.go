@@ -73,8 +73,8 @@ func (c *Commit) appendSnapshot(dst []byte) []byte {
 	return bsoncore.AppendBinaryElement(dst, "data", 0, c.Data)
 }
 
-// appendChangedSummaryFields appends the top-level copies of snapshot values, such as status, that have
-// changed, or all of them if the stored values are unknown.
+// appendChangedSummaryFields updates the document fields that duplicate snapshot values, such as status. It
+// skips the fields that are known to be unchanged.
 func (c *Commit) appendChangedSummaryFields(dst []byte) []byte {
 	all := !c.Base.StoredIsCurrent
 	old, cur := c.Base.Stored, c.Promoted
@@ -96,7 +96,7 @@ func (c *Commit) appendChangedSummaryFields(dst []byte) []byte {
 	return dst
 }
 
-// appendEmptyDefaultFields appends the empty fields that a document created by AppendTrace still lacks.
+// appendEmptyDefaultFields sets fields such as outbox to empty, because a trace-only document lacks them.
 func (c *Commit) appendEmptyDefaultFields(dst []byte) []byte {
 	if len(c.Emits) == 0 {
 		dst = rawbson.AppendEmptyArray(dst, "outbox")
@@ -224,7 +224,7 @@ func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 		if t.Cancel {
 			dst = bsoncore.AppendStringElement(dst, "timers."+t.Field, "")
 		}
-		if c.CarryEnabled && (t.Cancel || c.Carried == "") { // if the timer has new metadata, $set overwrites the old value and no $unset is needed
+		if c.CarryEnabled && (t.Cancel || c.Carried == "") { // new metadata overwrites the timer's old metadata, so it needs no $unset
 			dst = bsoncore.AppendStringElement(dst, "timers_carried."+t.Field, "")
 		}
 		if t.HarelField != "" {

@@ -13,8 +13,8 @@ import (
 const (
 	// MaxLeaseEntries is the maximum number of entries of each kind in one lease.
 	MaxLeaseEntries = 100
-	// MaxFastPathEntries is the maximum number of entries for which FastClaim and AckAll are cheaper than
-	// pipeline updates. Their filters list every entry.
+	// MaxFastPathEntries is the most entries that FastClaim and AckAll handle. Their filters list every
+	// entry, so with more entries the general pipeline updates are cheaper.
 	MaxFastPathEntries = 20
 )
 
@@ -28,16 +28,16 @@ func pendingEntriesProjection(maxEntries any) bson.D {
 	return fields
 }
 
-// claimCandidateProjection selects a document's pending entries, up to one more than FastClaim accepts.
-// FastClaim cannot take a document that already has a lease field. For such a document, one event and one
-// spawn are enough to show whether anything is pending.
+// claimCandidateProjection fetches pending entries before a claim. It fetches one more than FastClaim
+// accepts, to detect that there are too many. If the document has a lease field, FastClaim cannot be used, so
+// one event and one spawn are enough to show whether anything is pending.
 var claimCandidateProjection = rawbson.MustMarshal(pendingEntriesProjection(cond("$lease", 1, MaxFastPathEntries+1)))
 
-// ShallowEntries is the number of events, and of spawns, that a query with DueRange.Shallow returns.
+// ShallowEntries is how many events, and how many spawns, cheapClaimCandidateProjection fetches.
 const ShallowEntries = 2
 
-// cheapClaimCandidateProjection is a faster form of claimCandidateProjection that evaluates no expressions.
-// It returns so few entries that FastClaim can use the result only if the execution has a single entry.
+// cheapClaimCandidateProjection is like claimCandidateProjection, but faster because it has no expressions.
+// It fetches very few entries, so it suits only executions with a single pending entry.
 var cheapClaimCandidateProjection = rawbson.MustMarshal(bson.D{
 	e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
 	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
@@ -62,7 +62,7 @@ type Work struct {
 	More           bool          // further entries may be pending
 	NoTimers       bool          // the document has no timers, due or not
 	Malformed      []MalformedEntry
-	Split          bool  // the lease tracks event and timer retries separately, and this Work covers only one of the two
+	Split          bool  // only the events or only the timers are included, because they are retried separately
 	Passed         *Work // events and spawns that wait for a retry while this Work's timer is delivered; otherwise nil
 }
 
@@ -130,7 +130,7 @@ func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	}
 	slices.SortFunc(w.Timers, func(a, b StoredTimer) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
 	w.Timers = w.Timers[:min(len(w.Timers), MaxLeaseEntries)]
-	const copiesPerName = 8 // the FinishLease update repeats each timer's name this many times, and must fit in one command
+	const copiesPerName = 8 // how often a timer's name appears in the FinishLease update, which must fit in one command
 	if batches := mongox.SplitBatches(w.Timers, func(t StoredTimer) int { return copiesPerName * len(t.Field) }); len(batches) > 1 {
 		w.Timers, w.More = batches[0], true
 	}

@@ -38,9 +38,9 @@ func (g *Group) sendBatch(batch []*queuedUpdate, slot inFlightSlot) {
 	g.markUpdatesDone(len(batch))
 }
 
-// toBulkWriteModel converts the update for use in a bulk write. A bulk write reports how many updates
-// matched, but not which ones. To find out, each update becomes an upsert that tries to change _id on insert.
-// An update that matches no document then fails with an error of its own, and inserts nothing.
+// toBulkWriteModel converts the update for a bulk write. A bulk write does not say which updates matched a
+// document, but it does say which failed. The update is therefore made to fail if nothing matches: it becomes
+// an upsert whose insert illegally changes _id.
 func (req *queuedUpdate) toBulkWriteModel() mongo.WriteModel {
 	start, update := bsoncore.AppendDocumentStart(make([]byte, 0, len(req.update)+32))
 	update = append(update, req.update[4:len(req.update)-1]...)
@@ -50,9 +50,9 @@ func (req *queuedUpdate) toBulkWriteModel() mongo.WriteModel {
 	return mongo.NewUpdateOneModel().SetFilter(req.filter).SetUpdate(rawbson.EndDocument(update, start)).SetUpsert(true)
 }
 
-// splitBulkResult turns the reply to a bulk write into one Result per update. Each update is an upsert whose
-// insert is designed to fail (see toBulkWriteModel), so that failure means that no document matched. A server
-// that only emulates MongoDB may perform the insert. Such an update is reported as Rejected.
+// splitBulkResult turns the reply to a bulk write into one Result per update. An ImmutableField error means
+// that the update matched no document (see toBulkWriteModel). A MongoDB emulator may insert a document
+// instead of returning that error, and the update is then reported as Rejected.
 func splitBulkResult(updateCount int, res *mongo.BulkWriteResult, err error) []Result {
 	results := slices.Repeat([]Result{{Matched: true}}, updateCount)
 	var failed mongo.BulkWriteException

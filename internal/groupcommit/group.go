@@ -31,8 +31,8 @@ type Config struct {
 	// SlotTimeout is how long a command counts towards MaxInFlight. A slower command is waiting for a lock or
 	// the disk, not for a CPU, so another command may start. Defaults to 100 ms.
 	SlotTimeout time.Duration
-	// MinBatchTimeout is the shortest timeout for an update that waits for the result of its batch. Defaults
-	// to 250 ms.
+	// MinBatchTimeout is the lower bound of the batch timeout, which limits how long a queued update waits
+	// for its result and grows with the server's latency. Defaults to 250 ms.
 	MinBatchTimeout time.Duration
 	// NewTimer starts the batch timeout. Defaults to time.NewTimer.
 	NewTimer func(time.Duration) *time.Timer
@@ -144,9 +144,8 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 			if g.dequeue(req) {
 				return g.sendUnbatched(ctx, filter, update)
 			}
-			// The batch may be blocked by a transaction that locks one of its documents, so stop waiting. A
-			// standalone server has no transactions and is merely slow. There, keep waiting, because
-			// resending would only add load.
+			// Stop waiting, because a transaction may have locked one of the batch's documents. A standalone
+			// server has no transactions and is merely slow, so keep waiting there: resending would add load.
 			if !g.IsStandalone(ctx) {
 				return false, &PendingError{resultCh: req.resultCh, cause: errBatchTimeout}
 			}

@@ -11,10 +11,9 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// describeDifference compares an existing index with the spec. reason describes the difference, or is "" if
-// the two are equivalent. Different spellings of an option, such as 1 and true, are equivalent. sparse says
-// whether the index is expected to be sparse. conflicts is true if the existing index prevents creating the
-// required index, even under another name.
+// describeDifference returns how an existing index differs from the spec, or "" if they are equivalent.
+// Options are compared by meaning, so 1 equals true. The sparse argument is the expected sparse option. The
+// bool result is true if the existing index, whatever its name, prevents creating the required index.
 func (want Spec) describeDifference(index bson.Raw, sparse bool) (reason string, conflicts bool) {
 	if keys, _ := index.Lookup("key").DocumentOK(); !equalKeyPatterns(keys, rawbson.MustMarshal(want.Keys)) {
 		return fmt.Sprintf("has the keys %s, expected %v", keys, rawbson.MustMarshal(want.Keys)), false

@@ -113,7 +113,9 @@ func planIndexChanges(coll string, specs []Spec, have []bson.Raw) (models []mong
 		if hasLegacy {
 			replaced = append(replaced, want.Replaces)
 		}
-		if existing == "" || hasLegacy { // an index that is listed may be unfinished, so wait for it by creating it again before the old one is dropped
+		// Before an old index is dropped, its replacement must be fully built. A listed index may still be
+		// building, so create it again, which waits for the build.
+		if existing == "" || hasLegacy {
 			want.Name = cmp.Or(existing, want.Name)
 			models = append(models, want.indexModel())
 		}

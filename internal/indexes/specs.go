@@ -41,7 +41,7 @@ var RequiredDeliveries = []Spec{
 	{Name: "by_key", Keys: Ascending("key", "sequence", "_id"), PartialField: "key"},                 // for Append, Purge and List
 }
 
-// Deliveries is RequiredDeliveries plus the index for the scheduled purge. Databases set up by earlier
-// releases lack that index. It is optional because the monitor would otherwise refuse to run on them.
+// Deliveries is RequiredDeliveries plus an index for the scheduled purge. That index is optional, so that the
+// monitor still runs on databases that earlier releases set up without it.
 var Deliveries = append(slices.Clip(RequiredDeliveries),
 	Spec{Name: "retention", Keys: Ascending("handler", "status", "finished_at", "_id"), PartialField: "finished_at"})

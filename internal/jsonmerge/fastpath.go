@@ -38,8 +38,8 @@ func (typ Type) isLosslessScalar(name []byte, storedMember, newMember member) bo
 
 func isObjectOrArray(value []byte) bool { return value[0] == '{' || value[0] == '[' }
 
-// changedMembers returns the members of the stored object that are different or missing in the new object. To
-// save decoding, unchanged items at both ends of an array are cut off, unless typ.CustomJSON is set.
+// changedMembers returns the stored JSON members that the new object changes or lacks. To save decoding, it
+// trims unchanged items from both ends of each array, unless the Go type has custom JSON methods.
 func (typ Type) changedMembers(stored, new *parsedObject) (members []member) {
 	for i := range stored.members {
 		storedMember := &stored.members[i]
@@ -102,8 +102,8 @@ func appendMember(dst, key, value []byte) []byte {
 	return append(append(append(dst, key...), ':'), value...)
 }
 
-// containsMembers reports whether o contains all the members byte for byte. Merge calls it on JSON that was
-// decoded and encoded again: a member that comes back unchanged holds no unknown data.
+// containsMembers reports whether the object has all the given members, byte for byte. A member that survives
+// decoding and encoding in this way holds no data that is unknown to the Go type.
 func (o *parsedObject) containsMembers(members []member) bool {
 	for _, m := range members {
 		if same := o.findMember(m.name); same == nil || !bytes.Equal(same.quotedName, m.quotedName) || !bytes.Equal(same.value, m.partToRoundTrip) {

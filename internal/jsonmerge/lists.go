@@ -12,19 +12,17 @@ import (
 
 const noMatchIndex = -1
 
-// diffList pairs the items of a stored JSON list with those of the new list, and records the stored parts
-// that may be restored.
-//
-// It returns false if the program left the list unchanged, but decoding and encoding drops or adds items. The
-// caller must then keep or replace the list as a whole.
+// diffList pairs the items of a stored JSON list with those of the new list, and records the stored data that
+// may be copied to the new list. It returns false if the caller must keep or replace the list as a whole.
+// That happens if the program did not change the list, but the Go type itself drops or adds items.
 func (m *merger) diffList(storedList, reencodedList, newList *node) bool {
 	if storedList.equals(reencodedList) || m.isChangedListWithNothingToRestore(storedList, reencodedList, newList) {
 		return true
 	}
 	origins, inOrder := m.findStoredOrigins(storedList.elements(), reencodedList.elements())
 	if !inOrder {
-		// Returning false lets the caller restore the whole stored list. Do so only if the encoder added no
-		// value, such as the ciphertext of a stored plaintext, because restoring would discard that value.
+		// If the result is false, the caller may restore the whole stored list. That would discard any value
+		// that the encoder added, such as ciphertext, so return false only if the encoder added none.
 		if reencodedList.equals(newList) && (len(origins) != len(storedList.elements()) || slices.Contains(origins, nil)) && !hasExtraOccurrences(sortedLeaves(reencodedList), sortedLeaves(storedList)) {
 			return false
 		}
@@ -46,9 +44,8 @@ func (m *merger) diffList(storedList, reencodedList, newList *node) bool {
 	return true
 }
 
-// isChangedListWithNothingToRestore reports whether the program changed the list and the stored list holds no
-// unknown data. It handles lists with values that change with every encoding, such as ciphertext, by ignoring
-// those values when it compares storedList with reencodedList.
+// isChangedListWithNothingToRestore reports whether a list that the program changed needs no merging, because
+// the stored list differs from its re-encoded form only in random output, such as ciphertext.
 func (m *merger) isChangedListWithNothingToRestore(storedList, reencodedList, newList *node) bool {
 	return !reencodedList.equals(newList) && m.storedRoundTrip.isEncodingRandomised() && equalIgnoringRandomParts(reencodedList, reencodedList.counterpartIn(m.storedRoundTrip.secondEncoding), storedList)
 }
@@ -74,9 +71,8 @@ func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
 	if moved || len(rewritten) == 0 {
 		return !moved
 	}
-	// Encoding may have changed an item beyond recognition, for example by encrypting a value. Try to
-	// recognise the item by its other values. If that fails, decode the stored item alone and compare the
-	// result with the re-encoded item at the same index.
+	// Some items changed when encoded, for example by encryption. Check that each is still at its index:
+	// first by its unchanged values, and otherwise by decoding and encoding the stored item alone.
 	identified := matchUniqueStrings(sharedLeafSignatures(storedItems, reencodedItems))
 	return !slices.ContainsFunc(rewritten, func(i int) bool {
 		if identified[i] == i {
@@ -87,9 +83,9 @@ func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
 	})
 }
 
-// compareLeaves compares two lists item by item, by their leaves. A leaf is a scalar value with its path in
-// the item. moved is true if a leaf left one item and appeared in another. rewritten has the indexes of the
-// objects and arrays that both lost and gained leaves.
+// compareLeaves compares the scalar values (leaves) inside the items of two JSON lists, index by index. It
+// reports whether any value moved to another item. If none did, it also returns the indexes of the objects
+// and arrays that both lost and gained values.
 func compareLeaves(storedItems, reencodedItems []*node) (moved bool, rewritten []int) {
 	lost, gained := map[string]bool{}, map[string]bool{}
 	for i := range storedItems {
@@ -110,8 +106,7 @@ func compareLeaves(storedItems, reencodedItems []*node) (moved bool, rewritten [
 	return false, rewritten
 }
 
-// addMissingLeaves finds the strings that are in leaves but not in sorted, and adds them to set. It reports
-// whether it found any.
+// addMissingLeaves adds to the set each leaf that the sorted slice lacks, and reports whether there was any.
 func addMissingLeaves(set map[string]bool, leaves, sorted []string) (missing bool) {
 	for _, leaf := range leaves {
 		if _, found := slices.BinarySearch(sorted, leaf); !found {
@@ -312,8 +307,8 @@ func hasValuePrefix(values, prefix []any) bool {
 		slices.EqualFunc(values[:len(prefix)], prefix, func(a, b any) bool { return a != nil && reflect.DeepEqual(a, b) })
 }
 
-// shareKeysAmongEqualValues gives list items with equal Go values the same key. The three slices have one element per
-// item. To save time, two values are compared only if their signatures are equal.
+// shareKeysAmongEqualValues assigns the same comparison key to list items that decode to equal Go values. The
+// slices have one element per item. For speed, only items with the same signature (fingerprint) are compared.
 func shareKeysAmongEqualValues(keys, signatures []string, values []any) {
 	distinct := map[string][]int{}
 	for i, signature := range signatures {

@@ -24,16 +24,14 @@ const (
 	numCandidateKinds
 )
 
-// merger holds the state of one call of Merge, and collects the parts of the stored JSON that may be
-// restored.
+// merger holds the state of one Merge call, including the stored data that may be copied to the result.
 type merger struct {
 	storedRoundTrip   roundTrip
 	candidates        []*restoreCandidate
-	decodeRetryBudget *decodeBudget // limits the decoding retries for JSON values that fail to decode without their siblings
+	decodeRetryBudget *decodeBudget // limits the work spent on retrying failed decodes with more of the surrounding JSON
 }
 
-// mergeSlowPath does the full merge of the stored and the new JSON text. fastPathResult holds the JSON that
-// the fast path already decoded, so that the same text is not decoded twice.
+// mergeSlowPath fully merges the stored and the new JSON. It reuses what the fast path already decoded.
 func (typ Type) mergeSlowPath(storedText, new []byte, fastPathResult roundTrip) []byte {
 	storedRoot, newRoot := newTree(storedText), newTree(new)
 	stored, ok := typ.roundTripChangedMembers(storedRoot, newRoot, fastPathResult)
@@ -146,7 +144,8 @@ func (m *merger) diffMember(storedMember, reencodedMember, newMember, newParent 
 	case storedMember.omitFromDecoding:
 	case newMember != nil:
 		m.diffValue(storedMember, reencodedMember, newMember)
-	case storedMember.startsWith('{') && !storedMember.equals(reencodedMember): // the new JSON may omit this object only because its struct is now zero and is tagged omitzero
+	case storedMember.startsWith('{') && !storedMember.equals(reencodedMember):
+		// If the new JSON omits this object only because of omitzero, its unknown members can be kept.
 		m.diffObject(storedMember, reencodedMember, newParent.addPlaceholder(storedMember.quotedName))
 	}
 }

@@ -59,9 +59,9 @@ func (m *merger) findLosslesslyConvertedValues(storedRoot *node) []*restoreCandi
 	})
 }
 
-// filterFullyDecoded returns the candidates that the decoder reads without loss. It alters each scalar in a
-// candidate slightly and decodes again. If the decoded value stays the same, the decoder loses data.
-// alterationIndex selects which of the alterations from slightlyAlteredValues is used.
+// filterFullyDecoded returns the stored values that the decoder reads without loss. It changes each scalar
+// slightly and decodes again: a decoder that misses the change loses data. A scalar can be changed in several
+// ways, and alterationIndex selects one.
 func (m *merger) filterFullyDecoded(storedRoot *node, candidates []*restoreCandidate, alterationIndex int) []*restoreCandidate {
 	var patches []*patch
 	owners := map[*patch]*restoreCandidate{}
@@ -134,9 +134,8 @@ func slightlyAlteredNumbers(number []byte) (others [][]byte) {
 	return others
 }
 
-// slightlyAlteredStrings returns up to two variants of s as JSON: one with the last digit changed, and one with the
-// last letter changed. The changes are large, because a base64 decoder ignores the low bits of the last
-// character.
+// slightlyAlteredStrings returns up to two JSON variants of a string, with its last digit or its last letter
+// replaced. The new character is very different, because base64 ignores small changes to the last character.
 func slightlyAlteredStrings(s string) (others [][]byte) {
 	add := func(other string) {
 		text, _ := json.Marshal(other) // a string always encodes

@@ -50,14 +50,15 @@ func (r *roundTrip) isEncodingRandomised() bool {
 	return !bytes.Equal(bytes.TrimSpace(r.reencodedText), r.secondEncoding.value)
 }
 
-// equivalenceFunc reports whether the JSON texts other and r.inputText mean the same once they are decoded.
+// equivalenceFunc reports whether a JSON text means the same as the round trip's input, once both are
+// decoded.
 type equivalenceFunc func(r *roundTrip, other []byte) bool
 
-// hasSameEncoding reports whether other and r.inputText yield the same JSON when decoded and encoded again.
+// hasSameEncoding reports whether a JSON text and the round trip's input re-encode to the same JSON.
 func hasSameEncoding(r *roundTrip, other []byte) bool { return r.isEquivalent(other, true) }
 
-// decodesToSameValue reports whether other and r.inputText decode to the same Go value. Unlike
-// hasSameEncoding, it also notices differences in data that the encoder omits or redacts.
+// decodesToSameValue reports whether a JSON text and the round trip's input decode to the same Go value.
+// Unlike hasSameEncoding, it also notices differences in data that the encoder omits or redacts.
 func decodesToSameValue(r *roundTrip, other []byte) bool { return r.isEquivalent(other, false) }
 
 func (r *roundTrip) isEquivalent(other []byte, byEncoding bool) bool {
@@ -76,9 +77,9 @@ func (r *roundTrip) isEquivalent(other []byte, byEncoding bool) bool {
 	if !equal && (!r.isEncodingRandomised() || !equalIgnoringRandomParts(newTree(r.reencodedText), r.secondEncoding, newTree(encoded))) {
 		return false
 	}
-	// Some fields differ on every decoding, such as a copy of the raw JSON or the current time. To find them,
-	// decode the original text again with different whitespace. This must be the last decoding, so that a
-	// clock tick that affected v also affects control.
+	// Ignore fields that differ on every decoding, such as the current time or a copy of the raw JSON. To
+	// find them, decode the original text again with different whitespace. Do this last, so that any clock
+	// change between the earlier decodings also shows in this one.
 	control, ok := r.typ.Load(addSpaceAfterOpenBrackets(r.inputText))
 	if !ok {
 		control = r.decodedValue
@@ -86,8 +87,9 @@ func (r *roundTrip) isEquivalent(other []byte, byEncoding bool) bool {
 	return equalIgnoringNondeterministicFields(r.decodedValue, control, v)
 }
 
-// equalIgnoringRandomParts reports whether other equals first, ignoring random parts such as ciphertext. first and
-// second are two encodings of the same Go value, so the random parts are those in which they differ.
+// equalIgnoringRandomParts compares the first and third JSON values, ignoring random parts such as
+// ciphertext. The first two must encode the same Go value, so that their differences show which parts are
+// random.
 func equalIgnoringRandomParts(first, second, other *node) bool {
 	switch {
 	case first.equals(second):

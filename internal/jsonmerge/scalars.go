@@ -77,8 +77,8 @@ func isZeroJSON(n *node) bool {
 // Kept describes the stored members and values that Merge added to the new text.
 type Kept struct{ countByName, countByValue map[string]int }
 
-// KeptIn returns the stored members and values that a call of Merge preserved. Pass the result of Merge as
-// merged, and the new text that was passed to Merge as new.
+// KeptIn returns the stored data that Merge preserved, by comparing Merge's result with the new JSON it was
+// given.
 func KeptIn(merged, new []byte) Kept {
 	k := Kept{countByName: map[string]int{}, countByValue: map[string]int{}}
 	k.countNamesAndValues(newTree(merged), 1)

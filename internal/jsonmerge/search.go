@@ -2,8 +2,8 @@ package jsonmerge
 
 import "slices"
 
-// decodeBudget is the number of JSON bytes that may still be decoded while testing patches. Without the
-// limit, a merge could take quadratic time for a Go type that can only decode the whole text.
+// decodeBudget is the number of JSON bytes that may still be decoded while testing patches. Some Go types
+// must decode the whole text for every patch, which would take quadratic time without this limit.
 type decodeBudget int
 
 const (
@@ -21,16 +21,16 @@ func (b *decodeBudget) chargeForProbe(text []byte) { *b -= decodeBudget(2 * len(
 
 func (b *decodeBudget) isExhausted() bool { return *b <= 0 }
 
-// appendValuePreservingPatches appends to accepted the patches that can be applied together without changing
-// the decoded value. root must be the parsed form of r.inputText. The decoding work is limited, and patches
-// that are still untested at the limit are rejected.
+// appendValuePreservingPatches extends the accepted list with the patches that, applied together, leave the
+// decoded Go value unchanged. The root node must be the parsed r.inputText. If the decoding budget runs out,
+// the untested patches are rejected.
 func (r *roundTrip) appendValuePreservingPatches(root *node, accepted, patches []*patch, same equivalenceFunc) []*patch {
 	if len(patches) > smallCollectionSize {
 		if all := slices.Concat(accepted, patches); same(r, render(root, all, false)) {
 			return all
 		}
-		// The binary search below decodes the whole text for each bad patch. First remove the bad patches
-		// that show up in a much smaller text.
+		// Finding a patch that changes the decoded value is costly with the binary search below, which
+		// decodes the whole text. So first test each patch on a small excerpt, and drop those that fail.
 		retries := newDecodeBudget(r.inputText)
 		patches = slices.DeleteFunc(slices.Clone(patches), func(p *patch) bool { return r.typ.hasEffectInIsolation(p, same, retries) })
 		// Test deeply nested patches last. Otherwise the items of one long list could use up the decoding
@@ -69,10 +69,9 @@ func (typ Type) hasEffectInIsolation(p *patch, same equivalenceFunc, retries *de
 	return !same(&r, buildIsolatedText(p.target, p.target.quotedName, p.newValue, fullLevels))
 }
 
-// roundTripIsolated decodes and re-encodes a minimal JSON text that has little more than the node n.
-//
-// Decoding may fail because the decoder needs other members. The function then retries with all members of
-// n's parent, then also of its grandparent, and so on. fullLevels is the number of ancestors that it went up.
+// roundTripIsolated decodes and re-encodes a small excerpt of the JSON text around a node. If decoding fails,
+// it widens the excerpt to all members of the parent, then of the grandparent, and so on. It also returns the
+// number of levels by which it widened the excerpt.
 func (typ Type) roundTripIsolated(n *node, retries *decodeBudget) (r roundTrip, fullLevels int, ok bool) {
 	r, ok = typ.roundTrip(buildIsolatedText(n, n.quotedName, n.value, 0))
 	for p := n.parent; !ok && p != nil && !retries.isExhausted(); p = p.parent {
@@ -89,11 +88,10 @@ func (typ Type) roundTripIsolated(n *node, retries *decodeBudget) (r roundTrip, 
 // be a type tag or a schema version that the decoder needs.
 const maxSiblingBytes = 64
 
-// buildIsolatedText returns a minimal JSON text that has key and value in the place of the node n. Small
-// texts keep the cost of testing every item of a long list linear.
-//
-// The arrays around n lose their other items. The objects around n keep only a few short members. As an
-// exception, an object at most fullLevels levels above n keeps all its members.
+// buildIsolatedText returns a small excerpt of the JSON text around a node, with the node's key and value
+// replaced. Excerpts avoid decoding a whole list to test each item. Enclosing arrays lose their other items.
+// Enclosing objects keep only a few short members, except in the nearest fullLevels levels, where they keep
+// all.
 func buildIsolatedText(n *node, key, value []byte, fullLevels int) []byte {
 	for p := n.parent; p != nil; n, p, key, fullLevels = p, p.parent, p.quotedName, fullLevels-1 {
 		if value == nil && !p.isContainer() {

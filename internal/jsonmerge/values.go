@@ -16,9 +16,9 @@ type visitedPair struct {
 	sliceLen     int
 }
 
-// equalIgnoringNondeterministicFields reports whether a equals b, ignoring fields that differ on every decoding. Examples
-// are a copy of the raw JSON and the current time. control must be a second decoding of the same data as a. A
-// field is ignored if it differs between a and control.
+// equalIgnoringNondeterministicFields compares two decoded values, ignoring fields that differ on every
+// decoding, such as the current time or a copy of the raw JSON. The control value reveals those fields: it
+// must be a second decoding of the JSON that produced the first value.
 func equalIgnoringNondeterministicFields(a, control, b any) bool {
 	return valueComparer{seen: map[visitedPair]bool{}}.equal(reflect.ValueOf(a), reflect.ValueOf(control), reflect.ValueOf(b))
 }

@@ -16,7 +16,7 @@ func (m *merger) selectSafePatches(newRoot *node, byKind *[numCandidateKinds][]*
 	}
 	want, ok := typ.roundTripSkippingUndecodable(newRoot)
 	if !bytes.Equal(want.reencodedText, newRoot.value) && typ.roundTripsTo(render(newRoot, all, true), newRoot.value) {
-		return all // the new JSON survives decoding and encoding unchanged only with the patches, so all of them are kept
+		return all // the patched JSON decodes and re-encodes to exactly the new JSON, so the patches are safe
 	}
 	if !ok {
 		return nil
@@ -56,9 +56,8 @@ func (m *merger) patchesKeepValue(newRoot *node, patches []*patch) bool {
 	return ok && reflect.DeepEqual(want, got)
 }
 
-// renderKeepingNeededZeros returns the new JSON with the patches applied. zeros holds further patches, which
-// restore stored zero values that the encoder omits. They are applied only where needed to stop the decoder
-// from using a default, such as 3 for a missing "retries":0.
+// renderKeepingNeededZeros returns the new JSON with the patches applied. It also restores an omitted zero
+// value if the decoder would otherwise use a default, such as 3 for a missing "retries":0.
 func (typ Type) renderKeepingNeededZeros(newRoot *node, patches, zeros []*patch) []byte {
 	merged := render(newRoot, patches, true)
 	if len(zeros) == 0 {
@@ -68,16 +67,15 @@ func (typ Type) renderKeepingNeededZeros(newRoot *node, patches, zeros []*patch)
 	if !ok || bytes.Equal(r.reencodedText, newRoot.value) {
 		return merged
 	}
-	// If the decoder used a default for a missing member, that member appears in the re-encoded text. Look
-	// for each such member. Comparing whole texts would not work for output that changes with every encoding.
+	// Restore each omitted member that reappears after decoding and encoding, because the decoder gave it a
+	// default. Check members singly, because output such as ciphertext makes whole texts always differ.
 	reencoded := newTree(r.reencodedText)
 	defaults := slices.DeleteFunc(slices.Clone(zeros), func(p *patch) bool { return p.target.counterpartIn(reencoded) == nil })
 	withOverrides := render(newRoot, slices.Concat(patches, defaults), true)
 	if r, ok = typ.roundTrip(withOverrides); ok {
 		merged = withOverrides
 	}
-	// Omitting a zero value may also make the decoder use a default for a different member, so try all the
-	// zeros.
+	// Omitting one zero value may also trigger the default of another member, so try restoring all of them.
 	if all := render(newRoot, slices.Concat(patches, zeros), true); !bytes.Equal(r.reencodedText, newRoot.value) && typ.roundTripsTo(all, newRoot.value) {
 		return all
 	}

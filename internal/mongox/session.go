@@ -14,9 +14,9 @@ func WithoutSession(ctx context.Context) context.Context {
 	return mongo.NewSessionContext(ctx, nil)
 }
 
-// RejectTransaction guards writes that must not run during the caller's transaction. Such a write would
-// commit independently, or would block on the transaction's locks. If ctx has an open transaction, reason
-// explains the rejection. Otherwise the result is ctx without its session.
+// RejectTransaction returns a reason to refuse a write if ctx has an open transaction, and otherwise ctx
+// without its session. It is for writes that cannot join the caller's transaction: they would commit even if
+// the transaction aborts, or would block on its locks.
 func RejectTransaction(ctx context.Context) (_ context.Context, reason string) {
 	if sess := mongo.SessionFromContext(ctx); sess != nil && sess.TransactionRunning() {
 		return nil, "has an open transaction that this call cannot join; pass mongo.NewSessionContext(ctx, nil) to run outside it"

@@ -71,7 +71,9 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 	if last != nil && time.Since(last.sentAt) < topologyTTL {
 		return last.isStandalone, nil
 	}
-	if last != nil && !last.isStandalone { // keeping majority is safe on a replica set, so one caller refreshes the cache and the others do not wait
+	// If the server was a replica set, one caller refreshes the cache. The others can use the expired answer
+	// without waiting, because it only makes them keep the majority write concern.
+	if last != nil && !last.isStandalone {
 		if !c.refreshing.CompareAndSwap(false, true) {
 			return false, nil
 		}
@@ -85,7 +87,7 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 		case err == nil:
 			c.lastReply.Store(&reply)
 			return reply.isStandalone, nil
-		case last != nil && !last.isStandalone: // assume that it is still a replica set, so that a failed hello does not fail a retryable write
+		case last != nil && !last.isStandalone: // assume it is still a replica set, rather than fail a write that the driver could retry
 			return false, nil
 		case IsRejection(err): // the server does not support hello, or will reject the write too
 			return false, nil

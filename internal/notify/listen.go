@@ -112,9 +112,8 @@ func (n *Notifier) logPollingFallback(err error) {
 
 var errCollectionEmpty = errors.New("notification collection is empty or missing")
 
-// tailCollection passes notifications to the subscribers until the cursor closes or ctx is done. Commands run
-// under graceCtx, which ends later than ctx. Cancelling a command before its reply arrives would leak the
-// cursor on the server.
+// tailCollection passes notifications to the subscribers until the cursor closes or ctx is done. Cancelling a
+// command in flight would leak the server's cursor, so commands use graceCtx, which outlives ctx.
 func (n *Notifier) tailCollection(ctx, graceCtx context.Context) error {
 	cursor, err := n.openCursor(graceCtx)
 	if err != nil {
@@ -201,8 +200,8 @@ func runWithTimeout(ctx context.Context, command func(context.Context) error) er
 	return command(ctx)
 }
 
-// initCollection creates the capped collection if necessary. It inserts a document even if the collection
-// exists, because the process that created it may have crashed before inserting one.
+// initCollection creates the capped collection if necessary. It always inserts a document, because an empty
+// collection cannot be tailed, and the collection's creator may have crashed before inserting one.
 func (n *Notifier) initCollection(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
