@@ -50,11 +50,10 @@ func dumpDatabase(ctx context.Context, store adminStore) (databaseDump, error) {
 }
 
 // documentFlattenerFor returns the function that converts the collection's documents to field paths and
-// values. It returns nil for the collections to skip: MongoDB's system collections, and the internal
-// collections that the library updates in the background.
+// values. It returns nil for system collections and for those that this library updates in the background.
 //
-// A name alone does not identify an internal collection, because an application may use the same name. For
-// example, "counters" is skipped only if allCollections also contains "executions".
+// An application may have its own collection named "counters", for example. That name is therefore treated as
+// the library's only if the database also has an "executions" collection.
 func documentFlattenerFor(collection string, allCollections []string) func(map[string]any) fieldValues {
 	hasSiblings := func(name string, siblings ...string) bool {
 		prefix, ok := strings.CutSuffix(collection, name)
@@ -112,15 +111,13 @@ func flattenExecution(doc map[string]any) fieldValues {
 	return f
 }
 
-// pendingEntryPathPrefix marks the paths in a dump that hold pending events, spawns and timers. When two
-// dumps are compared, the removal of such a path is ignored, because the relay removes entries after
-// delivery.
+// pendingEntryPathPrefix marks the fields of a database dump that hold pending events, spawns and timers. A
+// comparison of dumps ignores the removal of these fields, because the relay removes delivered entries.
 const pendingEntryPathPrefix = "new "
 
 const maxReportedDifferences = 12
 
-// differences returns one line per change between two dumps: the earlier dump d and the later dump after. It
-// ignores the fields that except lists.
+// differences returns one line per change from this dump to a later one, ignoring the listed fields.
 func (d databaseDump) differences(after databaseDump, except []string) (lines []string) {
 	all := maps.Clone(d)
 	maps.Copy(all, after)

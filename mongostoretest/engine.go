@@ -170,8 +170,8 @@ func (s *faultScenario) readState(w engineWorker) any {
 	return state
 }
 
-// requireFaultFreeState fails the test unless the workflow's state equals the fault-free state after event.
-// The format and args describe the fault.
+// requireFaultFreeState fails the test unless the workflow is in the state that the run without faults
+// reached after the same event. The format string describes the injected fault for the failure message.
 func (s *faultScenario) requireFaultFreeState(w engineWorker, event int, format string, args ...any) {
 	s.t.Helper()
 	if got := s.readState(w); !reflect.DeepEqual(got, s.faultFreeStates[event]) {

@@ -33,7 +33,7 @@ const maxFaultedWritesPerEvent = 10
 // killWorkerAfterEachWrite runs the workflow repeatedly. In run n, the worker that handles an event is killed
 // after its n-th write. The event is then redelivered to a new worker.
 func (s *faultScenario) killWorkerAfterEachWrite() {
-	s.t.Cleanup(s.killedWorkers.Wait) // cleanups run in reverse order, so this wait starts after the workers' clients are disconnected
+	s.t.Cleanup(s.killedWorkers.Wait) // registered first, so that it runs after the workers' clients are disconnected
 	for n, more := 1, true; more && n <= maxFaultedWritesPerEvent; n++ {
 		s.useNewDatabase()
 		more = false
@@ -47,9 +47,8 @@ func (s *faultScenario) killWorkerAfterEachWrite() {
 	}
 }
 
-// killAfterWrite delivers an event to a new worker, and kills the worker after its n-th write. Killing closes
-// the worker's connections and cancels its context. killAfterWrite reports whether the worker was killed,
-// which is false if the worker made fewer than n writes.
+// killAfterWrite delivers an event to a new worker. After the worker's n-th write, it kills the worker by
+// closing its connections and cancelling its context. It returns false if the worker made fewer writes.
 func (s *faultScenario) killAfterWrite(n, event int) bool {
 	w := s.newWorker()
 	ctx, cancel := context.WithCancel(s.t.Context())

@@ -79,12 +79,10 @@ func (n *Notifier) CreateCollection(ctx context.Context) error {
 	return err
 }
 
-// insertFirstDocument inserts one document, because a tailable cursor on an empty collection closes
-// immediately.
+// insertFirstDocument inserts a document, because a tailable cursor on an empty collection closes at once.
 //
-// The insert uses majority write concern to protect later transactions that reuse its session. The server
-// logs each retryable write in a per-session record. A transaction whose snapshot is older than that record
-// would fail with a conflict.
+// The insert waits for a majority because it also updates the server's record of its session. A transaction
+// that reuses the session would fail with a write conflict if its snapshot did not include that update yet.
 func (n *Notifier) insertFirstDocument(ctx context.Context) error {
 	_, err := n.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, notificationDoc(0))
 	return err
@@ -147,9 +145,8 @@ func (n *Notifier) continueSending() bool {
 	return false
 }
 
-// isCollectionUncapped reports whether the collection has grown so large that it cannot be a capped
-// collection. The cap is lost when a database is copied document by document. Only one call in
-// sendsPerSizeCheck counts the documents, and the other calls return false.
+// isCollectionUncapped reports whether the collection is too large to still be capped, as can happen after a
+// database is copied document by document. To save commands, most calls skip the check and return false.
 func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
 	if n.sentCount++; n.sentCount%sendsPerSizeCheck != 1 {
 		return false

@@ -25,8 +25,8 @@ var listenersByClient = struct {
 	count map[*mongo.Client]int
 }{count: map[*mongo.Client]int{}}
 
-// reserveConnection counts cursor as holding one of client's connections until release is called. It fails if
-// no connection would be left for other commands, or if the client has too many listeners.
+// reserveConnection records that a listener occupies one of the client's connections, until release is
+// called. It fails if the client has too many listeners, or would have no connection left for other commands.
 func reserveConnection(client *mongo.Client, cursor *mongo.Cursor) (release func(), err error) {
 	size, known := poolSize(cursor)
 	listenersByClient.Lock()
@@ -50,8 +50,7 @@ func reserveConnection(client *mongo.Client, cursor *mongo.Cursor) (release func
 }
 
 // poolSize returns the MaxPoolSize of a cursor's client. The driver has no getter, so the size is read by
-// reflection from a private struct. That struct is immutable, so no lock is needed. Measuring the size by
-// taking connections would block a small pool.
+// reflection from a private struct. That struct is immutable, so no lock is needed.
 func poolSize(cursor *mongo.Cursor) (size uint64, known bool) {
 	v := reflect.ValueOf(cursor)
 	for _, field := range []string{"bc", "server", "Server", "cfg", "maxConns"} {

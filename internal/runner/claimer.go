@@ -7,7 +7,7 @@ import (
 
 const (
 	minPollInterval            = 50 * time.Millisecond  // poll interval right after the runner had work
-	claimDemandRecheckInterval = minPrefetchWindow / 2  // how often to check for spare worker capacity, which can grow without a signal
+	claimDemandRecheckInterval = minPrefetchWindow / 2  // how often to check whether busy workers can take more work
 	notifyOtherProcessesAfter  = 100 * time.Millisecond // how long due work waits for a worker before other processes are notified
 )
 
@@ -30,7 +30,9 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 		if !ok {
 			return
 		}
-		polled := st.beginPollIfDue(next) // run a due poll even if Wake ended the sleep, so that frequent Wake calls cannot starve other work
+		// Check for a due poll even after a Wake. Otherwise frequent Wake calls could keep the runner
+		// claiming only the IDs that they name.
+		polled := st.beginPollIfDue(next)
 		claimed, err := st.claimWhileWorkIsDue(ctx, d, polled)
 		if err != nil {
 			st.cfg.Logger.Warn("mongostore: failed to claim due work", "error", err)
@@ -47,10 +49,8 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 	}
 }
 
-// claimWhileWorkIsDue claims leases until no more work is due, and returns how many it claimed.
-//
-// isPoll is true for a scheduled poll and false for a claim that Wake triggered. If Wake named just one ID
-// and isPoll is false, only that ID is claimed, which saves a command.
+// claimWhileWorkIsDue claims leases until no more work is due, and returns how many it claimed. If Wake named
+// a single ID and no poll is due, it claims just that ID, which saves a command.
 func (st *runState[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, isPoll bool) (claimed int, err error) {
 	if ids := st.takeWakeRequestIDs(); len(ids) == 1 && ids[0] != "" && !isPoll {
 		sent := time.Now()
@@ -96,8 +96,8 @@ func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 	}
 }
 
-// claimAndEnqueue sends one claim and queues the leases for the workers. A shutdown gives the claim time to
-// finish. Without the reply, the runner could not release the leases that the server has already granted.
+// claimAndEnqueue sends one claim and queues the leases for the workers. A shutdown does not cancel the claim
+// at once, because the runner needs the reply to know which leases to release.
 func (st *runState[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err error) {
 	sent := time.Now()
 	unnotifiedDueAt := st.takeUnnotifiedDueTime(sent)
@@ -109,9 +109,8 @@ func (st *runState[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err er
 	return len(leases), more, err
 }
 
-// awaitClaimDemand blocks until the workers can take more work, and returns how much to claim. ok is false if
-// ctx ends first. While blocked, it notifies other processes of work that has been due for longer than
-// notifyOtherProcessesAfter.
+// awaitClaimDemand blocks until the workers can take more work, and returns how much to claim. It returns
+// false if ctx ends first. If due work waits too long meanwhile, other processes are asked to take it.
 func (st *runState[T]) awaitClaimDemand(ctx context.Context) (d Demand, ok bool) {
 	recheck := time.NewTicker(claimDemandRecheckInterval)
 	defer recheck.Stop()

@@ -29,7 +29,7 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	st.mu.Lock()
 	leases := make([]T, 0, len(st.heldLeases))
 	for l, h := range st.heldLeases {
-		if !errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // renew every lease that is not lost, even during a shutdown: its handler may still be running
+		if !errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // a handler needs its lease even during a shutdown
 			leases = append(leases, l)
 		}
 	}
@@ -40,16 +40,16 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	if st.extendLeases(ctx, leases) == nil {
 		return
 	}
-	errs := make([]error, len(leases)) // renew each lease separately: the reply may have been lost, or one locked document may have blocked all
+	// Retry each lease separately, so that one locked document cannot block the renewal of all the others.
+	errs := make([]error, len(leases))
 	RunConcurrently(len(leases), func(i int) { errs[i] = st.extendLeases(ctx, leases[i:i+1]) })
 	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
 		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(errs), "error", errs[0])
 	}
 }
 
-// extendLeases renews leases on the server and restarts their local expiry timers. If a lease turns out to be
-// lost, its job is cancelled. The command has a short timeout, so that a retry is possible before the leases
-// expire locally.
+// extendLeases renews leases on the server, and cancels the job of any lease that turns out to be lost. The
+// command has a short timeout, which leaves time for a retry before the leases expire.
 func (st *runState[T]) extendLeases(ctx context.Context, leases []T) error {
 	ctx, cancel := context.WithTimeout(ctx, st.cfg.LeaseFor/8)
 	defer cancel()

@@ -9,8 +9,7 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Job represents a worker's processing of one lease. It provides the context for handlers, and the Done
-// method that reports the lease as finished.
+// Job represents a worker's processing of one lease.
 type Job struct {
 	ctx             context.Context
 	cancel          context.CancelCauseFunc
@@ -20,8 +19,8 @@ type Job struct {
 	currentAttempt  atomic.Pointer[handlerAttempt] // nil while no handler is running
 }
 
-// Context returns the context for handlers. If the lease may have been lost, the context is cancelled with
-// cause Config.ErrLost. StopTimeout after a shutdown begins, it is cancelled with cause ErrStopped.
+// Context returns the context for handlers. It is cancelled with cause Config.ErrLost if the lease may have
+// been lost, and with cause ErrStopped if a shutdown takes longer than Config.StopTimeout.
 func (j *Job) Context() context.Context { return j.ctx }
 
 // MayStart reports whether a handler may be called: the lease is still valid and the run is not stopping.

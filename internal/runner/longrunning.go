@@ -21,9 +21,9 @@ type handlerAttempt struct {
 	elapsedAtLastWarning time.Duration
 }
 
-// BeginAttempt records that a handler has started on the entry with the given ID. Call end when the handler
-// returns. If the handler runs longer than Config.StuckAfter, the runner logs a warning and calls mark to
-// store the start time. A failed mark is retried until it succeeds. mark may be nil.
+// BeginAttempt records that a handler has started on an entry. Call the returned function when the handler
+// returns. If the handler runs longer than Config.StuckAfter, the runner logs a warning. It also calls the
+// optional MarkFunc, repeatedly until a call succeeds.
 func (j *Job) BeginAttempt(id string, mark MarkFunc) (end func()) {
 	j.currentAttempt.Store(&handlerAttempt{entryID: id, startedAt: j.clock(), markLongRunning: mark})
 	return func() { j.currentAttempt.Store(nil) }

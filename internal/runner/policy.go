@@ -18,19 +18,20 @@ type Item struct {
 // Demand specifies how much work a claim should take.
 type Demand struct {
 	Limit         int  // maximum number of leases
-	Idle          int  // number of leases that can start immediately; the others wait for a worker
+	Idle          int  // number of idle workers, and so of leases that can start immediately
 	FirstAttempts bool // claim only work that has never been attempted
 }
 
 const (
 	defaultMaxClaimSize           = 200 // used if Config.Batch is 0
-	minClaimSizeWhenSlow          = 10  // lower bound when the number of leases per claim is reduced because claims are slow
+	minClaimSizeWhenSlow          = 10  // slow claims shrink the claim size, but not below this many leases
 	slowClaimThreshold            = 500 * time.Millisecond
 	maxClaimBytes                 = 16 << 20 // approximate limit on the data that one claim reads
-	maxQueueWaitInPrefetchWindows = 4        // how long a claimed lease may wait for a worker before it is released
+	maxQueueWaitInPrefetchWindows = 4        // a queued lease is released after waiting this many times prefetchWindow()
 
-	maxRetryOveruseTime                    = 30 * time.Second // upper bound of retryOveruseTime, so that retries are not held back long after a burst
-	maxIntervalBetweenClaimsWithoutRetries = 2 * time.Second  // longest wait before repeating a claim that excluded retries and was not filled
+	// These constants limit how the runner favours new work when retries take up most of the workers' time.
+	maxRetryOveruseTime                    = 30 * time.Second // new work is favoured for at most about this long after a burst of retries
+	maxIntervalBetweenClaimsWithoutRetries = 2 * time.Second  // if new work runs out, claims include retries for up to this long
 )
 
 type leaseTask[T any] struct {
@@ -53,16 +54,16 @@ type schedulingPolicy[T any] struct {
 	crashSuspects             *Suspects
 
 	queue               []*leaseTask[T] // claimed but not started, oldest first
-	waitingFinalAttempt *leaseTask[T]   // waits, without a deadline, to run alone, because one more crash would dead-letter it
+	waitingFinalAttempt *leaseTask[T]   // a task that one more crash would dead-letter; it waits until it can run alone
 	running             []*leaseTask[T]
 	heldLeaseCount      int // number of leases that are queued, running, or being finished or released
 
 	forecast         throughputForecast
-	prefetchLimit    int // maximum leases to claim in advance; drops to 0 if a lease is queued too long, then grows by 1 per completed task
+	prefetchLimit    int // maximum leases to claim in advance; reset to 0 when a lease waits too long for a worker
 	currentClaimSize int // maximum leases per claim; shrinks while claims are slow or large
 
 	heldRetryCount            int
-	retryOveruseTime          time.Duration // grows while retries occupy over half of the workers; if positive, claims may skip retries
+	retryOveruseTime          time.Duration // how long retries have used over half of the workers; while positive, claims favour new work
 	retryOveruseUpdatedAt     time.Time
 	nextClaimWithoutRetriesAt time.Time // earliest time at which a claim may skip retries again
 }
@@ -72,8 +73,7 @@ func newSchedulingPolicy[T any](cfg Config) *schedulingPolicy[T] {
 	return &schedulingPolicy[T]{workerCount: cfg.Workers, maxClaimSize: batch, leaseDuration: cfg.LeaseFor, crashSuspects: cfg.Suspects, prefetchLimit: 2 * batch, currentClaimSize: batch}
 }
 
-// claimDemand returns how much work to claim now. The result's Limit is 0 if the workers have room for too
-// few leases to justify a database command.
+// claimDemand returns how much work to claim now. Its Limit is 0 if too little is needed to be worth a claim.
 func (p *schedulingPolicy[T]) claimDemand(now time.Time) Demand {
 	if p.crashSuspects.isOtherWorkPaused(now) {
 		return Demand{}
@@ -81,7 +81,9 @@ func (p *schedulingPolicy[T]) claimDemand(now time.Time) Demand {
 	batch := p.currentClaimSize
 	idle, prefetch, queued := p.workerCount-len(p.running), p.prefetchTarget(now, min(p.prefetchLimit, 2*batch)), len(p.queue)
 	if idle > 0 {
-		queued = 0 // a worker is idle, so the queue holds only tasks held back after crashes; claim other work anyway
+		// Tasks that are queued despite an idle worker are suspected of crashing the process and must wait.
+		// Do not count them, so that the idle worker gets other work.
+		queued = 0
 	}
 	limit := min(idle+prefetch-queued, batch, p.workerCount+2*p.maxClaimSize-p.heldLeaseCount)
 	if limit < max(min(prefetch/2, batch), 1) {
@@ -100,9 +102,8 @@ func (p *schedulingPolicy[T]) prefetchTarget(now time.Time, limit int) int {
 	return min(n, limit)
 }
 
-// adjustHeldRetryCount adds change to the number of held leases that are retries. It also updates
-// retryOveruseTime, which grows while retries occupy more than half of the workers and shrinks while they
-// occupy fewer.
+// adjustHeldRetryCount changes the count of held leases that are retries. It also tracks for how long retries
+// have used more than half of the workers.
 func (p *schedulingPolicy[T]) adjustHeldRetryCount(now time.Time, change int) {
 	excess := 2*float64(min(p.heldRetryCount, p.workerCount))/float64(p.workerCount) - 1
 	lead := float64(p.retryOveruseTime) + excess*float64(now.Sub(p.retryOveruseUpdatedAt))
@@ -112,7 +113,9 @@ func (p *schedulingPolicy[T]) adjustHeldRetryCount(now time.Time, change int) {
 // enqueueClaimed queues newly claimed tasks. The caller must then call startNextTask until it returns nil.
 func (p *schedulingPolicy[T]) enqueueClaimed(now, claimSentAt time.Time, d Demand, tasks []*leaseTask[T]) {
 	took := now.Sub(claimSentAt)
-	if d.FirstAttempts && len(tasks) < d.Limit { // the query ran out of new work after scanning every due retry, so do not repeat it soon
+	// A claim that excludes retries still has to scan them, which is slow. If it found too little new
+	// work, do not repeat it soon.
+	if d.FirstAttempts && len(tasks) < d.Limit {
 		p.nextClaimWithoutRetriesAt = now.Add(min(max(10*took, maxPrefetchWindow), maxIntervalBetweenClaimsWithoutRetries))
 	}
 	if len(tasks) == 0 {
@@ -122,7 +125,7 @@ func (p *schedulingPolicy[T]) enqueueClaimed(now, claimSentAt time.Time, d Deman
 	bytes := 0
 	for _, t := range tasks {
 		t.queueDeadline, bytes = now.Add(maxQueueWaitInPrefetchWindows*p.forecast.prefetchWindow()), bytes+t.Bytes
-		if t.isSuspectedOfCrashing() { // such a task may wait long to start; keep it longer, to avoid releasing and reclaiming it
+		if t.isSuspectedOfCrashing() { // may have to wait for its turn, so allow the longest wait before releasing it
 			t.queueDeadline = now.Add(maxQueueWaitInPrefetchWindows * maxPrefetchWindow)
 		}
 		if t.Retry {
@@ -133,8 +136,8 @@ func (p *schedulingPolicy[T]) enqueueClaimed(now, claimSentAt time.Time, d Deman
 	p.adjustClaimSize(took, bytes/len(tasks))
 }
 
-// adjustClaimSize sets the number of leases per claim from the latest claim's duration and mean lease size.
-// Claims must fit in memory, and must not time out on an overloaded server.
+// adjustClaimSize adapts the number of leases per claim. The number shrinks if the last claim was slow or
+// read large documents, so that claims neither time out nor use too much memory.
 func (p *schedulingPolicy[T]) adjustClaimSize(took time.Duration, leaseBytes int) {
 	size := 2 * p.currentClaimSize
 	if took > slowClaimThreshold {
@@ -234,7 +237,9 @@ func (p *schedulingPolicy[T]) nextDispatchTime(now time.Time) time.Time {
 	switch {
 	case len(p.queue) == 0 && p.waitingFinalAttempt == nil:
 		return time.Time{}
-	case p.waitingFinalAttempt != nil || len(p.running) < p.workerCount: // a task is held back after crashes; poll, because other runners do not signal when their work ends
+	case p.waitingFinalAttempt != nil || len(p.running) < p.workerCount:
+		// A task suspected of crashing the process is waiting for other work to end. That work may belong to
+		// another runner, which sends no signal, so poll.
 		return now.Add(minPrefetchWindow)
 	}
 	return earlierTime(p.queue[0].queueDeadline, p.allWorkersStalledAt())

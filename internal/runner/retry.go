@@ -20,15 +20,14 @@ const (
 	defaultGiveUpAfter = 7 * 24 * time.Hour
 )
 
-// NewRetryPolicy returns a policy in which zero arguments are replaced by defaults. As an exception,
-// giveUpAfter stays zero if maxAttempts or backoff is set. Such a caller has already chosen how long retries
-// last.
+// NewRetryPolicy returns a policy with defaults in place of zero arguments. The default time limit applies
+// only if all three arguments are zero, so that it does not override a custom attempt limit or backoff.
 func NewRetryPolicy(maxAttempts int, giveUpAfter time.Duration, backoff func(attempt int) time.Duration) RetryPolicy {
 	if maxAttempts == 0 && backoff == nil {
 		giveUpAfter = cmp.Or(giveUpAfter, defaultGiveUpAfter)
 	}
 	maxBackoff := time.Minute
-	if giveUpAfter != 0 { // retries may then go on for days during an outage, so space them out to reduce load
+	if giveUpAfter != 0 { // retries limited by time can go on for days, so space them out to reduce load
 		maxBackoff = 5 * time.Minute
 	}
 	if backoff == nil {
@@ -37,8 +36,8 @@ func NewRetryPolicy(maxAttempts int, giveUpAfter time.Duration, backoff func(att
 	return RetryPolicy{cmp.Or(maxAttempts, defaultMaxAttempts), giveUpAfter, backoff}
 }
 
-// CountedAttempts returns how many earlier attempts count toward MaxAttempts. If GiveUpAfter is set, only
-// consecutive crashes count, because handler errors are limited by time.
+// CountedAttempts returns how many earlier attempts count toward MaxAttempts. If GiveUpAfter is set, failed
+// handlers are retried until that time is up, so only consecutive crashes count.
 func (p RetryPolicy) CountedAttempts(attempts, crashes int) int {
 	if p.GiveUpAfter != 0 {
 		return crashes
@@ -51,9 +50,9 @@ func (p RetryPolicy) Exhausted(attempts, crashes int) bool {
 	return p.MaxAttempts > 0 && p.CountedAttempts(attempts, crashes) >= p.MaxAttempts
 }
 
-// ShouldDeadLetter reports whether to dead-letter a delivery whose handler has just returned an error.
-// failing is the time since the delivery's first error. Both MaxAttempts and GiveUpAfter must be reached.
-// Time alone is not enough, because no process may have been running to retry the delivery.
+// ShouldDeadLetter reports whether to dead-letter a delivery whose handler has just returned an error. The
+// delivery must have reached MaxAttempts and have been failing for at least GiveUpAfter. Time alone is not
+// enough: if all processes were down, the time could pass without a single retry.
 func (p RetryPolicy) ShouldDeadLetter(attempts int, failing time.Duration) bool {
 	enough := p.MaxAttempts > 0 && attempts >= p.MaxAttempts
 	return enough && p.GiveUpAfter >= 0 && max(failing, 0) >= p.GiveUpAfter

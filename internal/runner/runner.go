@@ -16,9 +16,9 @@ import (
 // Source supplies the work of a Runner. T is a pointer to a lease. The methods are called concurrently.
 // During a shutdown, their contexts stay valid for slightly longer than StopTimeout.
 type Source[T comparable] interface {
-	// Claim leases due work. more reports whether another claim would probably find more.
+	// Claim takes leases on due work. The bool reports whether another claim would probably find more.
 	Claim(ctx context.Context, d Demand) (leases []T, more bool, err error)
-	// ClaimOne leases the work whose ID was passed to Wake, if it is due.
+	// ClaimOne takes a lease on the work with the given ID, if that work is due.
 	ClaimOne(ctx context.Context, id string, d Demand) ([]T, error)
 	// Extend renews leases and returns those that are lost.
 	Extend(ctx context.Context, held []T) (lost []T, err error)
@@ -44,12 +44,11 @@ type Config struct {
 	Suspects                         *Suspects
 	Logger                           *slog.Logger
 
-	// IdleDelay, if not nil, chooses how long to sleep after a poll that found no work. usual is the delay
-	// that applies otherwise.
+	// IdleDelay, if not nil, receives the default sleep after a poll that found no work, and may change it.
 	IdleDelay func(ctx context.Context, usual time.Duration) time.Duration
 }
 
-// ErrStopped is the cause with which a job's context is cancelled, StopTimeout after Run's context ends.
+// ErrStopped is the cancellation cause of a job's context if a shutdown takes longer than StopTimeout.
 var ErrStopped = errors.New("cancelled by shutdown: StopTimeout has elapsed")
 
 // ErrRunning is returned by Run and Drain if the Runner is already running.
@@ -125,9 +124,9 @@ type shutdownContexts struct {
 	leaseCleanupCtx  context.Context // for finishing leases; ends leaseCleanupTimeout after inFlightWriteCtx
 }
 
-// newShutdownContexts returns contexts that are cancelled one after another once ctx ends. timeout is the
-// time that handlers get to finish. unwatch stops watching ctx. It does not cancel the contexts, because
-// writes may continue in the background after the run returns.
+// newShutdownContexts returns contexts that are cancelled one after another once ctx ends. Handlers get the
+// given timeout to finish. The returned function stops watching ctx but cancels nothing, because background
+// writes may outlive the run.
 func newShutdownContexts(ctx context.Context, timeout time.Duration) (s *shutdownContexts, unwatch func() bool) {
 	cleaning, endCleaning := context.WithCancelCause(context.WithoutCancel(ctx))
 	resolving, endResolving := context.WithCancelCause(cleaning)

@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// Suspects finds out which work crashes the process. Work that was running during repeated crashes is called
-// a suspect. Isolating the suspects from each other ensures that only the real cause is dead-lettered. All
-// runners of a store share one Suspects, because a crash kills them all. The zero value is ready to use.
+// Suspects finds out which work crashes the process, so that innocent work is not dead-lettered with it. A
+// suspect is work that was running during repeated crashes. All runners of a store share one Suspects,
+// because a crash kills them all. The zero value is ready to use.
 //
 // From the second consecutive crash on, each crash halves the number of suspects that may run concurrently.
-// If one more crash would dead-letter a suspect, the suspect runs alone. It waits until nothing is running,
-// and other work is paused until it returns. These pauses total at most one lease duration.
+// If one more crash would dead-letter a suspect, other work is paused so that the suspect can run alone.
+// These pauses total at most one lease duration.
 type Suspects struct {
 	mu                   sync.Mutex
 	runningCrashSuspects map[*Item]suspectConcurrencyLimit
@@ -29,9 +29,9 @@ type suspectConcurrencyLimit struct {
 	expiresAt     time.Time // when the limit is lifted, so that a hung task cannot block others forever
 }
 
-// finalAttemptTimeoutInLeasePeriods is a duration in multiples of LeaseFor. A task runs alone if one more
-// crash would dead-letter it. If that task hangs, other tasks that have crashed may start after this
-// duration. The same duration without a pause resets otherWorkPause.spent to zero.
+// finalAttemptTimeoutInLeasePeriods limits, in multiples of LeaseFor, how long a hung task on its last
+// attempt can block other tasks that are suspected of crashing the process. The limit on pausing other work
+// for last attempts is also reset after this long without a pause.
 const finalAttemptTimeoutInLeasePeriods = 10
 
 func (i *Item) isSuspectedOfCrashing() bool { return i.Crashes > 1 || i.Crashes == 1 && i.LastAttempt }
@@ -95,9 +95,9 @@ func (s *Suspects) isOtherWorkPaused(now time.Time) bool {
 	return now.Before(s.otherWorkPause.end)
 }
 
-// mayStartFinalAttempt reports whether a task that should run alone may start. Other work is paused for a
-// limited time on the task's behalf. The task starts as soon as all workers are idle, or at the latest
-// halfway through the pause.
+// mayStartFinalAttempt reports whether a task that one more crash would dead-letter may start. The task
+// should run alone, so it waits for all workers to become idle. Other work is held back only for a limited
+// time, so the task starts anyway once half of that time has passed.
 func (s *Suspects) mayStartFinalAttempt(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

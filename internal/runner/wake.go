@@ -44,9 +44,8 @@ func (r *Runner[T]) pollNoLaterThanLocked(t time.Time) {
 	}
 }
 
-// TakeWakeCount returns how often Wake(id) was called while this runner held the lease on id, and resets the
-// count. Normally such calls make the runner claim id again. After the reset they do not, so the caller must
-// load the new work itself.
+// TakeWakeCount returns and resets the number of Wake calls for an ID whose lease this runner holds. The
+// runner then no longer claims the ID again for those calls, so the caller must load the new work itself.
 func (r *Runner[T]) TakeWakeCount(id string) (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -73,17 +72,16 @@ func (r *Runner[T]) numHeldLeases() int {
 	return len(r.heldLeases)
 }
 
-// NotifyIfDelayed records that work becomes due at the given time and that other processes were not notified.
-// A caller skips that notification when a local worker is idle. If the work has to wait for a worker after
-// all, the runner sends the notification.
+// NotifyIfDelayed makes the runner notify other processes if work that is due at the given time has to wait
+// for a worker. Callers use it instead of notifying at once when they expect a local worker to be free.
 func (r *Runner[T]) NotifyIfDelayed(due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.unnotifiedWorkDueAt = earlierTime(r.unnotifiedWorkDueAt, due)
 }
 
-// takeUnnotifiedDueTime returns and clears the earliest due time of work that other processes have not been
-// notified of. It returns zero, and clears nothing, if that time is after cutoff.
+// takeUnnotifiedDueTime returns and forgets the earliest due time of work that other processes have not been
+// notified of. It returns the zero time if no such work is due by the cutoff.
 func (r *Runner[T]) takeUnnotifiedDueTime(cutoff time.Time) (due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -100,8 +98,8 @@ func (r *Runner[T]) takeWakeRequestIDs() (ids []string) {
 	return ids
 }
 
-// beginPollIfDue reports whether the planned poll time, or an earlier time passed to WakeAt, has been
-// reached. If so, it clears nextPollAt, so that WakeAt can schedule the following poll.
+// beginPollIfDue reports whether it is time to poll. If so, it clears the scheduled poll time, so that WakeAt
+// can schedule the next poll.
 func (r *Runner[T]) beginPollIfDue(planned time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -55,8 +55,8 @@ func (st *runState[T]) dispatchLeases() {
 	st.dispatchLeasesLocked(false)
 }
 
-// dispatchLeasesLocked is like dispatchLeases, but the caller must hold st.mu. A worker that has just become
-// free passes isWorker. It then receives one lease to run itself, or nil, which saves starting a goroutine.
+// dispatchLeasesLocked is like dispatchLeases, but the caller must hold st.mu. If the caller is a free
+// worker, the first lease that may start is returned for that worker to run. This saves starting a goroutine.
 func (st *runState[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) {
 	now := time.Now()
 	unstarted := st.policy.takeExpiredTasks(now)
@@ -80,7 +80,7 @@ func (st *runState[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) 
 	return next
 }
 
-// runWorker runs h, and then further leases until none is ready to start.
+// runWorker processes the given lease, and then further leases until none is ready to start.
 func (st *runState[T]) runWorker(held *heldLease[T]) {
 	for held != nil {
 		st.source.Work(&held.Job, held.sourceLease)
@@ -122,7 +122,7 @@ func (st *runState[T]) removeLease(held *heldLease[T], due bool) {
 	st.pollNoLaterThanLocked(now.Add(minPollInterval)) // the finished work may have scheduled a retry or timer that is due soon
 	st.mu.Unlock()
 	if due && st.callerCtx.Err() != nil { // this runner is stopping and will not claim the work
-		st.source.Notify() // call without st.mu: the notifier calls Wake under its own lock, which could deadlock
+		st.source.Notify() // holding st.mu here could deadlock: the notifier calls Wake, which locks st.mu
 	}
 	held.expiryTimer.Stop()
 	held.cancel(nil)

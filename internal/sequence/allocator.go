@@ -15,11 +15,11 @@ type Counts [2]int64
 
 // Source stores the sequence counters on the server.
 type Source interface {
-	// Increment allocates n numbers from a counter, and returns the highest. All n numbers are greater than
-	// above. If reservation is not zero, it is stored as the counter's ReservationID.
+	// Increment allocates n numbers from a counter and returns the highest. The argument "above" is an
+	// exclusive lower bound for the numbers. A non-zero reservation is stored as the counter's ReservationID.
 	Increment(ctx context.Context, counter int, n, above int64, reservation bson.ObjectID) (last int64, err error)
-	// Read returns the stored state of the counters. It skips counter i unless wanted[i] is positive. Read
-	// returns nil if the server's reads may be stale.
+	// Read returns the stored state of each counter whose wanted count is positive. It returns nil if the
+	// server might answer with stale data.
 	Read(ctx context.Context, wanted Counts) (*[2]Counter, error)
 	// IsOutcomeUnknown reports whether an increment that failed with err may have been applied.
 	IsOutcomeUnknown(err error) bool
@@ -80,8 +80,8 @@ type allocationTicket struct {
 	mustSendBatch                            bool         // no increment was in flight, so this caller sends the increment itself
 }
 
-// Allocate allocates a range of consecutive numbers from each counter, and returns the first number of each
-// range. The range of counter i has count[i] numbers, all greater than above[i].
+// Allocate allocates count[i] consecutive numbers from each counter i, and returns the first number of each
+// range. above[i] is an exclusive lower bound for the range.
 func (a *Allocator) Allocate(ctx context.Context, count, above Counts) (Counts, error) {
 	return a.awaitNumbers(ctx, a.enqueueRequest(count, above))
 }
@@ -121,8 +121,8 @@ func (a *Allocator) enqueueRequest(count, above Counts) allocationTicket {
 	return t
 }
 
-// takePreallocatedNumbers gives the ticket n preallocated numbers of one counter, all greater than above. It
-// returns false if there are not enough such numbers.
+// takePreallocatedNumbers tries to serve a request from numbers that were allocated in advance, without a
+// round trip. It returns false if those numbers are too few or too low.
 func (a *Allocator) takePreallocatedNumbers(counter int, n, above int64, ticket *allocationTicket) bool {
 	if a.nextInBlock[counter] <= above {
 		a.nextInBlock[counter], a.lastInBlock[counter] = 0, -1 // discard the block: the caller already has higher numbers from another process
@@ -162,7 +162,7 @@ func (a *Allocator) awaitNumbers(ctx context.Context, ticket allocationTicket) (
 	return ticket.firstAllocated, nil
 }
 
-// leaveBatch removes a waiting caller from b, and cancels b's increment if no caller is left.
+// leaveBatch removes a waiting caller from the batch, and cancels the batch's increment if no caller is left.
 func (a *Allocator) leaveBatch(batch *callerBatch) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -22,10 +22,9 @@ type spareNumberReserver struct {
 	sparesByCounter  [2]spareNumberRange
 	highestAllocated Counts // keeps numbers increasing even if a counter's document is lost
 
-	// Numbers reserved in advance are wasted if another process increments the counter. Reserving therefore
-	// starts only after requiredStreak consecutive increments without such contention. uncontendedStreak
-	// counts those increments. No fixed threshold suits both rare and heavy contention, so recordWastedSpares
-	// adapts requiredStreak.
+	// Numbers reserved in advance are wasted if another process increments the counter. So this process
+	// reserves only after it has made requiredStreak increments in a row with no other process in between.
+	// uncontendedStreak counts those increments. requiredStreak adapts to how often numbers are wasted.
 	uncontendedStreak, requiredStreak, requestsServedFromSpares int
 }
 
@@ -48,8 +47,8 @@ func newSpareNumberReserver(source Source, blockSize int) *spareNumberReserver {
 	return r
 }
 
-// allocate takes count[i] numbers from each counter i and returns the last number of each range. The numbers
-// exceed above[i] and every number allocated before, even if the counter's document was lost.
+// allocate takes the requested amount of numbers from each counter and returns the last number of each range.
+// The numbers keep increasing even if a counter's document was lost.
 func (r *spareNumberReserver) allocate(ctx context.Context, count, above Counts) (got incrementResult) {
 	if r.hasEnoughSpareNumbers(count, above) {
 		unchanged, err := r.areCountersUnchanged(ctx, count)
@@ -65,7 +64,7 @@ func (r *spareNumberReserver) allocate(ctx context.Context, count, above Counts)
 		if r.source.Standalone(ctx) {
 			spares = r.sparesToReserve
 		} else {
-			r.uncontendedStreak, r.requiredStreak = 0, maxRequiredUncontendedStreak // not a standalone: do not ask the server again for a long time
+			r.uncontendedStreak, r.requiredStreak = 0, maxRequiredUncontendedStreak // the server is not a standalone, so put off the next check
 		}
 	}
 	before := r.sparesByCounter
@@ -96,10 +95,9 @@ func (r *spareNumberReserver) takeSpareNumbers(count Counts) (got incrementResul
 	return got
 }
 
-// recordWastedSpares is called when another process has incremented a counter, which makes the reserved
-// numbers unusable. It normally doubles requiredStreak, so that numbers are reserved less often. If reserved
-// numbers served more requests than the doubled value, reserving paid off, and requiredStreak is halved
-// instead.
+// recordWastedSpares is called when another process has incremented a counter, which makes the numbers
+// reserved in advance unusable. It makes future reservations rarer, or more frequent if reserving has served
+// enough requests to pay off.
 func (r *spareNumberReserver) recordWastedSpares() {
 	if r.requiredStreak *= 2; r.requestsServedFromSpares > r.requiredStreak {
 		r.requiredStreak /= 4
@@ -117,8 +115,8 @@ func (r *spareNumberReserver) hasEnoughSpareNumbers(count, above Counts) bool {
 	return true
 }
 
-// incrementCounter adds count+spares to one counter. The first count numbers are for the caller, and the
-// highest of them is returned. The remaining numbers are kept for later requests. All are greater than above.
+// incrementCounter takes the caller's numbers from one counter, plus some spare numbers to keep for later
+// requests. It returns the highest of the caller's numbers.
 func (r *spareNumberReserver) incrementCounter(ctx context.Context, counter int, count, spares, above int64) (last int64, err error) {
 	b := spareNumberRange{}
 	if spares > 0 {
