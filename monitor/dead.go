@@ -27,7 +27,7 @@ func (m *monitor) loadDeadLetters(r *pageRequest) (loadedPage, error) {
 	page, err := m.executionStore.DeadLetters(r.ctx, opts)
 	if err == nil {
 		if opts.Limit = len(deadLettersFittingInForm(page.Items)); opts.Limit < len(page.Items) {
-			page, err = m.executionStore.DeadLetters(r.ctx, opts) // some rows do not fit in one form: query fewer rows, so that the next-page cursor follows the last row shown
+			page, err = m.executionStore.DeadLetters(r.ctx, opts) // repeat with fewer rows, so that the next page starts after the last row shown
 		}
 	}
 	if err != nil {
@@ -38,9 +38,9 @@ func (m *monitor) loadDeadLetters(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Dead letters", templateData: data}, nil
 }
 
-// deadLettersFittingInForm returns as many leading letters as a form can submit within maxFormBytes, and
-// always at least the first. The limit is needed because IDs can be of any length. Each row counts twice,
-// because the form may submit the row's key in both a hidden input and a checkbox.
+// deadLettersFittingInForm cuts the list so that the requeue form stays within maxFormBytes, even with very
+// long IDs. It always keeps the first dead letter. The form may send each row twice: as a hidden input and as
+// a checkbox.
 func deadLettersFittingInForm(letters []mongostore.DeadLetter) []mongostore.DeadLetter {
 	size := len("do=requeue&all=yes")
 	for i, l := range letters {

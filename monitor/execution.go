@@ -77,8 +77,7 @@ func (m *monitor) pendingRows(r *pageRequest, inspection *mongostore.Inspection)
 	return rows, len(inspection.Spawns) + len(inspection.Outbox) + len(inspection.Timers) - len(rows)
 }
 
-// waitReason describes why an execution is waiting. If several fields are set, the page shows only one
-// reason.
+// waitReason describes why an execution is waiting. The page shows only one reason, even if several apply.
 type waitReason struct {
 	Stuck       *stuckEntryRow
 	LeasedUntil timeView // unset if no relay holds a lease

@@ -15,7 +15,7 @@ type handlerRow struct {
 	Name          string
 	Waiting, Dead int
 	Oldest        timeView // earliest due time of the handler's due deliveries
-	MoreDead      bool     // true if Dead may be too low: the dead deliveries of all handlers together exceed maxDisplayedCount
+	MoreDead      bool     // Dead may be too low, because counting stopped at a limit that all handlers share
 }
 
 func (m *monitor) readHandlerTable(r *pageRequest, after string, limit int) (*handlerTable, error) {

@@ -103,7 +103,7 @@ func serveAsset(w http.ResponseWriter, r *pageRequest) {
 		return
 	}
 	setResponseHeaders(w, assetContentTypes[name])
-	if r.query.Get("is") == assetHash(name) { // allow caching only if the URL has this file's hash; a URL from another release may have a different hash
+	if r.query.Get("is") == assetHash(name) { // cache only if the hash matches; a URL from another release may be for other contents
 		w.Header().Set("Cache-Control", "max-age=31536000, immutable")
 	}
 	text, _ := embeddedFiles.ReadFile("pages/" + name) // reading an embedded file cannot fail

@@ -12,14 +12,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// timelineStep is the template data for one step of an execution's trace (its recorded history). The
-// application decides which fields a step has. The page shows scalar fields on one line, in stored order.
-// Documents and arrays follow below that line.
+// timelineStep is the template data for one step of an execution's recorded history. The application chooses
+// the fields. The page shows scalars on one line, in stored order, and documents and arrays below.
 type timelineStep struct {
 	At     timeView // unset if the step has no recognizable timestamp
 	Index  string
 	Fields []stepField
-	Nested payloadView // the step's documents and arrays; if Options.Payload is set, its text for the whole step
+	Nested payloadView // the step's documents and arrays, or the whole step if Options.Payload formats it
 }
 
 type stepField struct{ Name, Value string }

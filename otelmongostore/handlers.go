@@ -31,15 +31,14 @@ func (t Telemetry) Handlers(h mongostore.Handlers) mongostore.Handlers {
 // span that continues the trace in the event's headers. The messaging destination is the event type, and the
 // consumer group is the handler's id. Subscribe returns the error of outbox.Subscribe.
 func Subscribe[T outbox.Payload](t Telemetry, b *outbox.Bus, id string, h func(context.Context, outbox.Event[T]) error, opts outbox.SubscribeOptions) error {
-	typ := sync.OnceValue(eventType[T]) // deferred until the first event, because eventType may panic for a T that outbox.Subscribe rejects
+	typ := sync.OnceValue(eventType[T]) // lazy, so that outbox.Subscribe can reject an invalid T before eventType panics on it
 	handler := instrumentHandler(t.newCallRecorder(), h, func(e outbox.Event[T]) handlerCall {
 		return handlerCall{destinationName: typ(), consumerGroup: id, messageID: e.ID, conversationID: e.Key, attempt: e.Attempt, propagatedMetadata: stringValuedHeaders(e.Headers)}
 	})
 	return outbox.Subscribe(b, id, handler, opts)
 }
 
-// eventType returns the event type name of T by calling EventType on a zero value. If T is a pointer type,
-// the receiver points to a zero value, so that it is not nil.
+// eventType calls EventType on a zero T. If T is a pointer type, it uses a pointer to a zero value, not nil.
 func eventType[T outbox.Payload]() string {
 	var payload T
 	if t := reflect.TypeFor[T](); t.Kind() == reflect.Pointer {

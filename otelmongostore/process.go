@@ -82,9 +82,8 @@ func (p *callRecorder) metricAttributes(call handlerCall) []attribute.KeyValue {
 	return sanitizeAttributes(attrs...)
 }
 
-// startSpan starts the span of a handler call. The span joins the trace of the code that committed or
-// published the message, unless NewTraces is set. The span links to that code's span. If ctx already holds a
-// span from the relay, the new span links to that span too.
+// startSpan starts the span of a handler call. The new span links to the producer's span and to any span in
+// ctx. It also joins the producer's trace, unless NewTraces is set.
 func (p *callRecorder) startSpan(ctx context.Context, call handlerCall, attrs []attribute.KeyValue) (context.Context, trace.Span) {
 	relaySpan := trace.SpanContextFromContext(ctx)
 	ctx = p.propagator().Extract(ctx, propagation.MapCarrier(call.propagatedMetadata))

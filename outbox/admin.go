@@ -40,8 +40,8 @@ func (q adminQueries) Database() *mongo.Database {
 	return q.client.Database(q.cfg.Database, options.Database().SetReadPreference(readpref.Primary()).SetReadConcern(readconcern.Local()))
 }
 
-// Pending returns the pending and leased deliveries of the handlers that the bus runs, earliest due first.
-// Deliveries that wait behind another with the same key are not included.
+// Pending returns the deliveries of this bus's handlers that are pending or leased, earliest due first. It
+// omits deliveries that are queued behind an earlier event with the same key.
 func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("handler", inCondition(q.localHandlerIDs()), "due_at", kv("$exists", true)),
 		options.Find().SetSort(indexes.Ascending("due_at", "_id")).SetProjection(kv("due_at", 1)))
@@ -163,8 +163,8 @@ func handlerPrefixUpperBound(handler string) string {
 	return handler + ";"
 }
 
-// KeyQueues returns the first waiting delivery of each key queue (the deliveries of one handler and key). It
-// reads up to limit queues in order of their names, "handler:key", starting after the given name.
+// KeyQueues returns the first waiting delivery of up to limit queues. Each handler has one queue per event
+// key, named "handler:key". The results are sorted by that name and start after the given name.
 func (q adminQueries) KeyQueues(ctx context.Context, after string, limit int) (firstWaiting []Delivery, err error) {
 	ctx = withoutSession(ctx)
 	for len(firstWaiting) < limit {

@@ -88,8 +88,8 @@ func countFittingInAppendBatch(entries []encodedMessage) int {
 	return len(entries)
 }
 
-// appendBatch stores the events, allocates their sequence numbers and inserts their deliveries, all in the
-// transaction. Meanwhile it checks, outside the transaction, which keys have unfinished deliveries.
+// appendBatch stores the events, their sequence numbers and their deliveries in the transaction. A concurrent
+// read outside the transaction finds the keys on which new deliveries must wait for older ones.
 func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID, now time.Time) error {
 	txn := txnAttemptFromContext(ctx, s)
 	awaitSnapshot := startAsync(func() (preAppendSnapshot, error) {
@@ -140,12 +140,12 @@ func startAsync[T any](f func() (T, error)) (wait func() (T, error)) {
 type preAppendSnapshot struct {
 	keyQueuesWithActiveDelivery map[string]bool  // "handler:key" pairs that have a pending or processing delivery
 	maxSequenceByKey            map[string]int64 // highest sequence number among the stored deliveries of each key
-	committedCounterByKey       map[string]int64 // sequence counter of each key; read only if the caller started the transaction
+	committedCounterByKey       map[string]int64 // last committed sequence number of each key; nil inside Store.Transaction
 }
 
-// readPreAppendSnapshot reads what is already stored for the messages' keys. callerTxn is true if the caller
-// started the transaction. The Store does not track the appends in such a transaction, so it also reads the
-// committed sequence counters to detect them.
+// readPreAppendSnapshot reads what is already stored for the messages' keys. If the application manages the
+// transaction itself (callerTxn), it also reads the committed sequence counters. A counter that differs
+// inside the transaction shows that the transaction has already appended to that key.
 func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMessage, callerTxn bool) (snapshot preAppendSnapshot, err error) {
 	keySet, keyQueueSet := map[string]bool{}, map[string]bool{}
 	for _, e := range entries {
@@ -186,12 +186,11 @@ func (s *Store) readMaxSequenceByKey(ctx context.Context, keys []string) (map[st
 	return decodeSequencesByKey(docs), err
 }
 
-// readSnapshotForOneKey does the work of readPreAppendSnapshot in one command when all messages share a key.
-// keyQueues holds one "handler:key" name per handler, and the command fetches that many of the key's newest
-// deliveries.
+// readSnapshotForOneKey is a one-command shortcut for appends to a single key. It returns the "handler:key"
+// queues whose newest delivery is unfinished, and the key's highest sequence number.
 //
-// A handler's queue is busy if its newest delivery is unfinished. If the fetch hits its limit, queues that it
-// did not see are assumed to be busy. highest holds the key's highest sequence number.
+// It reads only the key's newest deliveries, as many as there are queues. If that limit is reached, a queue
+// that was not seen is assumed to be busy.
 func (s *Store) readSnapshotForOneKey(ctx context.Context, key string, keyQueues []string) (busy map[string]bool, highest map[string]int64, err error) {
 	docs, err := s.find(ctx, s.deliveries, kv("key", key), options.Find().SetLimit(int64(len(keyQueues))).
 		SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("handler", 1, "sequence", 1, "finished_at", 1)))
@@ -249,9 +248,9 @@ func incrementCounterUpdate(by int64) bson.A {
 	return bson.A{kv("$set", kv("n", kv("$add", bson.A{from, by})))}
 }
 
-// advanceLaggingCounters repairs sequence counters that were deleted or damaged by hand. For each key, this
-// append has allocated counts[key] numbers, ending at last[key]. They must all exceed highest[key], the
-// highest number already stored. If they do not, both the counter and last[key] are raised.
+// advanceLaggingCounters repairs sequence counters that were deleted or damaged by hand. Such a counter hands
+// out numbers that are already in use. The repair moves this append's numbers past the highest stored number,
+// by raising both the counter and last[key], the last number that this append uses.
 func (s *Store) advanceLaggingCounters(ctx context.Context, last, counts, highest map[string]int64) error {
 	for _, key := range slices.Sorted(maps.Keys(last)) {
 		if last[key]-counts[key] >= highest[key] {
@@ -265,13 +264,12 @@ func (s *Store) advanceLaggingCounters(ctx context.Context, last, counts, highes
 	return nil
 }
 
-// buildDeliveryDocs returns one delivery document per message and handler. A delivery starts as waiting if
-// its handler appears to have an unfinished delivery with the same key, and as pending otherwise. Each key's
-// sequence numbers continue after last[key]. The work to do after the commit is recorded in txn.
+// buildDeliveryDocs returns one delivery document per message and handler, numbered from last[key]+1. It
+// records in txn the work to do after the commit.
 //
-// A delivery may turn out to wait for nothing. It is then made pending after the commit, but this process
-// could crash first. The first waiting delivery of each handler and key therefore gets the field
-// suspect_since, which tells the periodic repair to check it.
+// A delivery is stored as waiting if an earlier one with the same handler and key seems unfinished. That
+// guess may be wrong, so it is checked after the commit. In case the process crashes before that check, the
+// first waiting delivery of each handler and key is flagged (suspect_since) for the periodic repair.
 func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot preAppendSnapshot, txn *txnAttempt, now time.Time) (docs []any) {
 	callerTxn := txn == nil
 	if callerTxn {

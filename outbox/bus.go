@@ -27,16 +27,16 @@ type BusConfig struct {
 	PollEvery time.Duration
 	// StopTimeout is how long running handlers may continue after Run's ctx is done. The default is 10 s.
 	StopTimeout time.Duration
-	// PurgeEvery is how often Run deletes deliveries older than KeepCompleted and KeepDead. Run purges only
-	// the handlers that this bus runs, not those subscribed with a nil function; Store.Purge covers all
-	// handlers. The default is 1 h; a negative value disables purging.
+	// PurgeEvery is how often Run deletes the deliveries whose retention (KeepCompleted or KeepDead) has
+	// ended. Run purges only the deliveries of handlers that run on this bus, not of those subscribed with a
+	// nil function; Store.Purge covers all handlers. The default is 1 h; a negative value disables purging.
 	PurgeEvery time.Duration
 	// KeepCompleted is how long completed deliveries are kept: 7 days by default, forever if negative.
 	KeepCompleted time.Duration
 	// KeepDead is how long dead letters are kept. Zero or a negative value keeps them forever.
 	KeepDead time.Duration
-	// Observe, if not nil, is called for each claim and outcome of a delivery, with the delivery's ID,
-	// handler and key in the event. It is called concurrently and must not block.
+	// Observe, if not nil, is called when a delivery is claimed and when its outcome is known. The argument
+	// holds the delivery's ID, handler and key. Observe is called concurrently and must not block.
 	Observe func(mongostore.RelayEvent)
 }
 
@@ -56,7 +56,7 @@ type Bus struct {
 
 	pollRequests            chan struct{} // a send makes the poll loop run immediately
 	finishBatcher           runner.Batcher[queuedFinishRequest]
-	suspectedPoisonMessages runner.Suspects // deliveries that may have crashed a process; one set for all handlers, because a crash kills them all
+	suspectedPoisonMessages runner.Suspects // deliveries that may have crashed a process; shared by all handlers, because a crash interrupts them all
 	completedDeliveryCount  atomic.Int64
 }
 
@@ -139,7 +139,7 @@ func (b *Bus) drainUsingFunc(ctx context.Context, drain func(context.Context, []
 		return 0, wrapErr("drain", err)
 	}
 	before := b.completedDeliveryCount.Load()
-	if err = b.store.repairFlaggedKeyQueues(ctx); err == nil { // repair on every Drain, not once a second, so that tests do not depend on timing
+	if err = b.store.repairFlaggedKeyQueues(ctx); err == nil { // unblock stalled keys now; claims do so only once a second, too rarely for tests
 		err = drain(ctx, subs)
 	}
 	return int(b.completedDeliveryCount.Load() - before), wrapErr("drain", err)

@@ -38,9 +38,9 @@ const (
 // Claim leases due deliveries and returns them. If none is due, it returns no deliveries and a nil error. It
 // skips deliveries that are locked by an open transaction, and dead-letters malformed ones.
 //
-// Deliveries are claimed earliest due first, unless a concurrent claim takes them. With a large backlog, a
-// delivery may be claimed up to a second late if another process, or a transaction that the caller manages,
-// makes it due before all others.
+// Deliveries are claimed earliest due first, unless a concurrent claim takes them. With a large backlog,
+// Claim may take up to a second to notice a new delivery that is due before all others. This affects only
+// deliveries made due by another process or by a transaction that the caller manages.
 //
 // For each handler and key, Claim returns at most one delivery, and only if no earlier one is unfinished and
 // no other one has an unexpired lease. Each handler therefore receives the events of a key one at a time, in
@@ -60,8 +60,8 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, erro
 	return ds, err
 }
 
-// claim implements Claim for validated options. If firstAttempts is set, it skips deliveries that were
-// attempted before. It returns more = true if another claim would probably find due deliveries.
+// claim implements Claim for validated options. If firstAttempts is set, it skips retries. The bool result
+// reports whether another claim would probably find due deliveries.
 func (s *Store) claim(ctx context.Context, opts ClaimOptions, firstAttempts bool) (_ []*Delivery, more bool, err error) {
 	if ctx, err = s.prepareNonTxnWrite(ctx); err != nil {
 		return nil, false, err
@@ -92,10 +92,9 @@ func (o ClaimOptions) validate() error {
 	return validateHandlerIDs("ClaimOptions.Handlers", o.Handlers)
 }
 
-// claimCall is the state of one call to Claim. The call selects due deliveries page by page and leases them.
-// It then reads the other deliveries with the same handler and key, and releases any delivery that it leased
-// out of order. Because every claim writes before it reads, two concurrent claims cannot both miss each
-// other's lease.
+// claimCall is the state of one call to Claim. The call leases due deliveries, then checks whether another
+// delivery with the same handler and key must run first, and if so gives the lease back. Leasing before
+// checking ensures that, of two concurrent claims, at least one sees the other's lease.
 type claimCall struct {
 	*Store
 	opts                        ClaimOptions
@@ -105,7 +104,7 @@ type claimCall struct {
 	firstAttemptsOnly bool // skip deliveries that were attempted before
 
 	lockedDeliveries          *lockedDeliveryTracker
-	unselectedExpiredLeaseIDs []string // deliveries with expired leases that the current page contains but that did not fit in opts.Limit
+	unselectedExpiredLeaseIDs []string // IDs of deliveries with expired leases that were read but exceeded the claim's limit
 }
 
 type claimPageResult struct {
@@ -113,7 +112,7 @@ type claimPageResult struct {
 	numBlockedDeliveries int  // deliveries that remain due because they cannot run yet
 	numLostToOtherClaims int  // candidates that concurrent claims leased first
 
-	skippedExpiredLeases bool // the claim checked for locks, which can take seconds, and skipped some expired leases
+	skippedExpiredLeases bool // some expired leases were not taken over, because a transaction may lock their documents
 }
 
 // claimPages claims due deliveries page by page, skipping those that cannot run yet. If the previous claim
@@ -152,7 +151,7 @@ func (c *claimCall) claimPages(ctx context.Context) error {
 	return nil
 }
 
-// claimPage reads size due deliveries, starting at offset skip, and claims up to want of them.
+// claimPage reads one page of due deliveries (offset skip, length size) and claims at most want deliveries.
 func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimPageResult, error) {
 	now := c.now()
 	candidates, p, unreserve, err := c.selectCandidates(ctx, now, skip, size, want)
@@ -167,7 +166,7 @@ func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimP
 	events := func() (map[string]bson.Raw, error) {
 		return c.readEventsByID(ctx, mapSlice(candidates, func(d storedDelivery) string { return d.eventID }))
 	}
-	if leaseErr == nil { // read the events concurrently, unless the lease write failed: it may still be in flight, so verifyLeases must finish first
+	if leaseErr == nil { // after an error the lease write may still be in flight, so do not read the events early
 		events = startAsync(events)
 	}
 	leased, blocked, err := c.verifyLeases(ctx, candidates, now, token, leaseErr)
@@ -186,14 +185,14 @@ func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimP
 	switch {
 	case errors.Is(leaseErr, errExpiredLeasesSkipped):
 		p.isLastPage, p.skippedExpiredLeases = false, true
-	case p.numLostToOtherClaims > 0: // a failed lease write, rather than another claim, may be why some candidates were not leased
+	case p.numLostToOtherClaims > 0: // some candidates were not leased; report the lease write's error, if any, as the cause
 		err = cmp.Or(err, leaseErr)
 	}
 	return p, err
 }
 
-// leaseCandidates leases the candidate deliveries with token. Deliveries with an expired lease are written
-// separately, because a crashed worker's transaction may still lock them.
+// leaseCandidates leases the candidate deliveries with token. It takes over expired leases in separate
+// writes, because the previous worker may have crashed in a transaction that still locks those documents.
 func (c *claimCall) leaseCandidates(ctx context.Context, candidates []storedDelivery, now time.Time, token string) error {
 	var fresh, expired []string
 	for _, d := range candidates {
@@ -232,11 +231,11 @@ type leasedDelivery struct {
 	blockedBy        deliveryBlockReason
 }
 
-// verifyLeases reads the candidates back to learn which of them this claim has leased with token. kept holds
-// the leased deliveries that may run. blocked holds those that must wait for another delivery with the same
-// key. leaseErr is the error from the lease write, which may have been applied despite the error.
+// verifyLeases reads the candidates back to see which leases this claim won. It splits those deliveries into
+// the ones that may run (kept) and the ones that must wait for another with the same key (blocked). leaseErr
+// is the error of the lease write, which may have been applied anyway.
 func (c *claimCall) verifyLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string, leaseErr error) (kept, blocked []leasedDelivery, err error) {
-	if leaseErr != nil && !isOutcomeUnknown(leaseErr) && len(expiredLeaseIDs(candidates)) == 0 { // nothing was leased; with expired leases there are several writes, so one error would not prove this
+	if leaseErr != nil && !isOutcomeUnknown(leaseErr) && len(expiredLeaseIDs(candidates)) == 0 { // there was only one lease write and it definitely failed, so nothing was leased
 		return nil, nil, leaseErr
 	}
 	var keyQueues, unkeyed []string

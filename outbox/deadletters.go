@@ -42,11 +42,13 @@ func (s *Store) applyInBatches(ctx context.Context, op string, deliveryIDs []str
 	return total, nil
 }
 
-// requeueBatch moves dead letters back to waiting, then makes pending those that are first for their handler
-// and key. Deliveries without a key become pending directly.
+// requeueBatch puts each dead letter back in the queue of its handler and key, and lets the first delivery of
+// each queue run. A dead letter without a key can run at once.
 func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
 	now := s.now()
-	keyed := kv("$and", bson.A{isStringExpr("$handler"), isStringExpr("$key"), kv("$gt", bson.A{"$key", ""})}) // a delivery whose handler or key is damaged is treated as having no key; otherwise it would wait in a queue that nobody reads
+	// A damaged handler or key counts as no key. Otherwise the delivery would wait in a queue that nobody
+	// reads.
+	keyed := kv("$and", bson.A{isStringExpr("$handler"), isStringExpr("$key"), kv("$gt", bson.A{"$key", ""})})
 	either := func(ifKeyed, otherwise any) bson.D { return kv("$cond", bson.A{keyed, ifKeyed, otherwise}) }
 	const remove = "$$REMOVE"
 	matched, err := s.updateDeadLetters(ctx, "requeue", ids, bson.A{

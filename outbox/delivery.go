@@ -38,13 +38,13 @@ type Delivery struct {
 	// StuckSince is when the first attempt failed, or when the lease of a worker that crashed while holding
 	// the delivery expired. It is zero if no attempt has failed or the delivery is finished.
 	StuckSince time.Time
-	// RunningSince is when the current handler call began, by Config.Clock, if the call has run for
-	// SubscribeOptions.StuckAfter and so may be hung; otherwise it is zero. It is set only in listings, and
-	// never for a transactional handler.
+	// RunningSince is when a handler call that may be hung began, by Config.Clock. It is zero until the call
+	// has run for SubscribeOptions.StuckAfter. It is set only in listings, and never for a transactional
+	// handler.
 	RunningSince time.Time
 
 	claimedFromExpiredLease bool      // claimed after another worker's lease expired
-	successorLoaded         bool      // true once keyQueueName, successorID and successorDueAt are set; false if the caller built the Delivery
+	successorLoaded         bool      // the next three fields are set; false in a Delivery that the caller built
 	keyQueueName            string    // "handler:key", or empty if the event has no key
 	successorID             string    // next waiting delivery with the same handler and key, or empty if none was seen
 	successorDueAt          time.Time // when the delivery successorID becomes due
@@ -101,7 +101,7 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	d.attempts, hasAttempts = doc.Lookup("attempts").AsInt64OK()
 	d.requeueCount, _ = doc.Lookup("requeues").AsInt64OK()
 	d.handlerCallCount, _ = doc.Lookup("runs").AsInt64OK()
-	if d.attempts > 1 { // ignore these fields on a first attempt, because Requeue in earlier releases left old values in them
+	if d.attempts > 1 { // on a first attempt these fields may be stale, because Requeue in earlier releases did not clear them
 		d.consecutiveCrashes, _ = doc.Lookup("deaths").AsInt64OK()
 		d.failingSince = asTime(doc.Lookup("failing_since"))
 	}

@@ -13,8 +13,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// findDueHandlers returns the handlers that have a due delivery. It also returns when the next delivery of
-// any other handler becomes due, capped at now plus lookahead. It reads one index key per handler.
+// findDueHandlers returns the handlers that have a due delivery. It also returns the earliest due time among
+// the other handlers, or now plus lookahead if that is sooner. It reads one index key per handler.
 func (s *Store) findDueHandlers(ctx context.Context, handlers []string, lookahead time.Duration) (due []string, next time.Time, err error) {
 	now := s.now()
 	next = now.Add(lookahead)
@@ -39,8 +39,8 @@ func (s *Store) findDueHandlers(ctx context.Context, handlers []string, lookahea
 	return due, next, nil
 }
 
-// selectCandidates reads size due deliveries at offset skip and selects up to want of them to lease. Other
-// claims in this process for the same handlers skip the selected deliveries until unreserve is called.
+// selectCandidates picks the deliveries to lease from one page of due deliveries (offset skip, length size).
+// The picks are hidden from this process's other claims for the same handlers until unreserve is called.
 func (c *claimCall) selectCandidates(ctx context.Context, now time.Time, skip, size, want int) (_ []storedDelivery, p claimPageResult, unreserve func(), err error) {
 	scan := c.claimScans.stateForHandlers(c.opts.Handlers)
 	select {
@@ -49,7 +49,7 @@ func (c *claimCall) selectCandidates(ctx context.Context, now time.Time, skip, s
 	case <-ctx.Done():
 		return nil, p, nil, ctx.Err()
 	}
-	reserved, from := scan.beginScan(c.wallClock(), now) // call this before the read, or a delivery that another claim leases in between would look both due and unreserved
+	reserved, from := scan.beginScan(c.wallClock(), now) // must precede the query, or deliveries that another claim leases meanwhile would look free
 	size += len(reserved)
 	due, err := c.scanDue(ctx, scan, from, now, skip, size)
 	if err != nil {
@@ -69,9 +69,8 @@ func (c *claimCall) selectCandidates(ctx context.Context, now time.Time, skip, s
 	return chosen, p, scan.reserveCandidates(chosen), nil
 }
 
-// scanDue returns up to want due deliveries of the claim's handlers, earliest first. To save time, it first
-// skips the part of the index before the time from. If it finds too few deliveries, it scans the whole index.
-// It records in scan where the next scan can start.
+// scanDue returns a page of due deliveries, earliest first. To save time it starts at the given due time, and
+// scans the whole index only if that does not fill the page. It remembers where the next scan can start.
 func (c *claimCall) scanDue(ctx context.Context, scan *claimScanState, from, now time.Time, skip, want int) (due []storedDelivery, err error) {
 	read := func(from time.Time) {
 		when := kv("$lte", now)
@@ -93,8 +92,8 @@ func (c *claimCall) scanDue(ctx context.Context, scan *claimScanState, from, now
 	return due[:min(len(due), want)], err
 }
 
-// readDuePage returns up to limit deliveries whose due_at matches the condition when, starting at offset
-// skip. If the handler IDs do not fit in one command, it merges the results of several commands.
+// readDuePage returns one page of the deliveries whose due_at matches the given condition. If the handler IDs
+// do not fit in one command, it merges the results of several commands.
 func (c *claimCall) readDuePage(ctx context.Context, when bson.D, skip, limit int) (due []storedDelivery, err error) {
 	groups, drop := splitIntoCommandBatches(c.opts.Handlers), 0
 	if len(groups) > 1 {
@@ -179,8 +178,8 @@ type claimScanState struct {
 
 const (
 	fullIndexScanInterval            = time.Second // how often a claim scans the whole index; a partial scan can miss deliveries that other processes make due
-	scanStartSafetyMargin            = time.Second // scans start at least this far in the past, because a slow transaction commits deliveries that are already overdue
-	minClaimsPerMinuteForPartialScan = 1000        // below this rate every scan is a full scan, because few deleted index entries build up to slow it down
+	scanStartSafetyMargin            = time.Second // scans start at least this long ago, because a delivery's due time can pass before it is committed
+	minClaimsPerMinuteForPartialScan = 1000        // at lower rates, few deleted index entries build up, so a full scan is fast enough
 	maxCachedScanStates              = 1000        // limits how many distinct sets of handlers are remembered
 )
 
@@ -239,9 +238,8 @@ func (m *claimScanState) reserveCandidates(candidates []storedDelivery) (unreser
 	}
 }
 
-// rewindScanStarts is called after this process makes deliveries due at the given times. It moves the start
-// of later index scans back, so that claims do not skip those deliveries. A zero time stands for an unknown
-// due time.
+// rewindScanStarts makes future index scans start no later than the given due times, so that claims do not
+// miss deliveries that this process has just made due. Pass a zero time if the due time is unknown.
 func (f *claimScanRegistry) rewindScanStarts(dues ...time.Time) {
 	if len(dues) == 0 {
 		return

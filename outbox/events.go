@@ -14,15 +14,15 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// maxEventsToAppendByUpsert is the size of the largest append that detects duplicate events with upserts. Larger
-// appends query for duplicates before writing.
+// maxEventsToAppendByUpsert is the most events for which Append detects duplicates by upserting. With more
+// events, Append queries for duplicates before it writes.
 const maxEventsToAppendByUpsert = 64
 
 type handlerIDsByEventID map[string][]string
 
-// prefetchStoredEvents looks up which of the messages' events are already stored, before anything is written.
-// It returns nil without a lookup if upserts can detect the stored events instead. Upserts are used for a
-// small append that fits in one command, unless two of its messages have the same ID but different contents.
+// prefetchStoredEvents finds the events that are already stored, before anything is written. For a small
+// append it skips the query and returns nil, because upserts find those events later. It always queries if
+// two messages have the same ID but different contents.
 func (s *Store) prefetchStoredEvents(ctx context.Context, entries []encodedMessage) (handlerIDsByEventID, error) {
 	if len(entries) <= maxEventsToAppendByUpsert && countFittingInAppendBatch(entries) == len(entries) && !slices.ContainsFunc(entries, encodedMessage.hasConflictingDuplicates) {
 		return nil, nil
@@ -54,8 +54,8 @@ func (s *Store) writeEvents(ctx context.Context, entries []encodedMessage, known
 	return s.addMissingHandlers(ctx, entries, known)
 }
 
-// upsertEvents stores the new events and returns those that already existed. It fails if a message conflicts
-// with the stored event that has its ID. It then deletes the events that it has just inserted, because the
+// upsertEvents stores the new events and returns those that already existed. If a message conflicts with a
+// stored event of the same ID, upsertEvents undoes its inserts and fails. The undo is needed because the
 // caller might ignore the error and commit.
 func (s *Store) upsertEvents(ctx context.Context, entries []encodedMessage) (handlerIDsByEventID, error) {
 	models := mapSlice(entries, func(e encodedMessage) mongo.WriteModel {
@@ -120,13 +120,12 @@ func (s *Store) readAndCheckStoredEvents(ctx context.Context, entries []encodedM
 	return known, nil
 }
 
-// checkDuplicates compares the messages in e with event, the existing event document with the same ID.
-// handlers lists the handlers that the event already has. stored is false if the event comes from the same
-// Append call.
+// checkDuplicates checks that messages with the same ID match the original event, which has the given
+// handlers. The original is in the database if stored is true, and earlier in this Append call otherwise.
 //
-// A different type or key is an error. A different payload is normally only logged, because a retried publish
-// may contain a new timestamp. It is an error if e.rejectPayloadMismatch is set. It is also an error if the
-// message adds a handler, because that handler would receive the old payload.
+// A different type or key is an error. A different payload is only logged, because a retried publish may
+// contain a new timestamp. There are two exceptions: strict mode (rejectPayloadMismatch), and a message that
+// adds a handler, which would receive the old payload. Both are errors.
 func (s *Store) checkDuplicates(e encodedMessage, event bson.Raw, stored bool, handlers []string) error {
 	addressed, skipped := setOf(handlers), false
 	for _, m := range e.originalMessages() {
@@ -171,9 +170,9 @@ func checkEventSizeAfterMerge(e encodedMessage, event bson.Raw, handlers []strin
 	return nil
 }
 
-// addMissingHandlers adds the messages' new handlers to events that are already stored. It returns the
-// messages that need deliveries, each reduced to the handlers that have none yet. Writing to an event also
-// causes a write conflict with any transaction that is purging the event.
+// addMissingHandlers adds new handlers to events that are already stored. It returns the messages that need
+// deliveries, listing only the handlers that lack one. A concurrent purge cannot delete an event that is
+// updated here, because the two transactions conflict.
 func (s *Store) addMissingHandlers(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID) (fresh []encodedMessage, err error) {
 	var models []mongo.WriteModel
 	for _, e := range entries {
