@@ -66,8 +66,8 @@ func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
 // Stuck, can be buried if it is pending or its lease has expired.
 //
 // Returns ErrLeaseLost, and changes nothing, if the token does not hold the lease, or if d has no token and
-// cannot be buried without one. Returns ErrInvalid if d has no ID or ctx has an open transaction, and
-// ErrUnknownOutcome as Complete does.
+// is neither pending nor under an expired lease. Returns ErrInvalid if d has no ID or ctx has an open
+// transaction. Returns ErrUnknownOutcome if the write could not be confirmed.
 func (s *Store) Bury(ctx context.Context, d *Delivery, cause error) error {
 	if d != nil && d.Token == "" {
 		return s.deadLetterUnleased(ctx, d.ID, cause)
@@ -98,7 +98,7 @@ type finishRequest struct {
 }
 
 const (
-	resolveOutcomeTimeout   = 2 * time.Second // time allowed for learning whether a write was applied: limits both the resending and any check after ctx is done
+	resolveOutcomeTimeout   = 2 * time.Second // how long to resend an unconfirmed write, and how long to wait for its outcome after ctx is done
 	maxDeliveriesPerCommand = 1000
 )
 
@@ -181,8 +181,8 @@ func successorIDs(requests []finishRequest) (ids []string) {
 	return ids
 }
 
-// rewindScansForSuccessors moves the start of the claims' index scans back, so that claims find the
-// deliveries that were waiting behind the finished ones.
+// rewindScansForSuccessors lets claims find the next delivery of each finished key. Claims skip the part of
+// the due-time index that they have already read, and the next delivery may be in that part.
 func (s *Store) rewindScansForSuccessors(requests []finishRequest) {
 	for _, f := range requests {
 		if f.delivery.successorID != "" {
@@ -229,8 +229,8 @@ func (s *Store) resolveFinishOutcome(ctx context.Context, requests []finishReque
 	return stillLeased, lost, err
 }
 
-// promoteSuccessorsAddedSinceClaim handles finished deliveries that had nothing waiting behind them when they
-// were claimed. If a delivery with the same handler and key has been appended since, it becomes pending.
+// promoteSuccessorsAddedSinceClaim makes the next delivery of each finished key pending, if that delivery was
+// appended after the claim. The write that finishes a delivery only unblocks a successor seen by the claim.
 func (s *Store) promoteSuccessorsAddedSinceClaim(ctx context.Context, requests []finishRequest) {
 	keyQueues := make(map[string]bool)
 	for _, f := range requests {
@@ -269,7 +269,7 @@ func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) err
 	if txn := txnAttemptFromContext(ctx, s); txn != nil {
 		for _, f := range requests {
 			txn.handlersToWakeAfterCommit[f.delivery.Handler] = true
-			if f.delivery.keyQueueName != "" { // check this key again after the commit: until then, a claim can move its next delivery back to waiting
+			if f.delivery.keyQueueName != "" { // recheck after the commit, because a concurrent claim may move the next delivery back to waiting
 				txn.keyQueuesWithCompletedDelivery[f.delivery.keyQueueName] = true
 			}
 		}
@@ -311,5 +311,5 @@ func (s *Store) deadLetterMalformed(ctx context.Context, d storedDelivery) error
 	if err != nil {
 		return err
 	}
-	return s.unblockStalledKeyQueues(ctx, []string{d.keyQueueName, keyQueueName(d.handlerID, d.orderingKey)}) // either active_lane or the handler and key may be damaged, so try the queue name from both
+	return s.unblockStalledKeyQueues(ctx, []string{d.keyQueueName, keyQueueName(d.handlerID, d.orderingKey)}) // try both the stored and the computed queue name, because either may be damaged
 }

@@ -49,9 +49,8 @@ func (sub *subscription) ClaimOne(ctx context.Context, _ string, demand runner.D
 	return ds, err
 }
 
-// Extend renews the given leases and returns those that were lost. It skips a delivery while its
-// transactional handler runs, because a renewal would conflict with the transaction. Such a lease is extended
-// before the handler starts.
+// Extend renews the given leases and returns those that were lost. It skips deliveries whose handler is
+// running in a transaction, because the renewal would conflict with that transaction.
 func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*Delivery, err error) {
 	done := make(chan struct{})
 	defer close(done)
@@ -99,7 +98,7 @@ func (sub *subscription) Describe(d *Delivery) runner.Item {
 		ID: d.ID, Retry: d.Attempt > 1, Crashes: d.consecutiveCrashes, LastAttempt: sub.retryPolicy.Exhausted(d.handlerCallCount+1, d.consecutiveCrashes+1), Bytes: len(payload),
 	}
 	if item.Retry && d.handlerCallCount == 0 {
-		item.Crashes = 1 // a retry with no recorded handler call suggests that the first attempt crashed
+		item.Crashes = 1 // first attempts are not recorded in advance, so assume that one without a result crashed
 	}
 	return item
 }
@@ -140,12 +139,11 @@ func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 	}
 }
 
-// recordHandlerCallStart records a crash before the handler is called, because a crashed process cannot
-// record anything. Storing the handler's result clears the crash. A message that keeps crashing the process
-// is thus eventually dead-lettered.
+// recordHandlerCallStart counts a crash in advance, because a process cannot write after it has crashed. If
+// the handler returns, the crash count is reset. A message that keeps crashing the process thus reaches the
+// attempt limit and is dead-lettered. The first attempt skips this step to save a write.
 //
-// Counting claims instead would also blame deliveries that were only queued when the process crashed. To save
-// a write, nothing is stored before the first attempt.
+// Crashes are not counted at claim time, because a claimed delivery may never reach its handler.
 func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery) error {
 	d.handlerCallCount, d.consecutiveCrashes = d.handlerCallCount+1, d.consecutiveCrashes+1
 	if d.Attempt <= 1 || sub.opts.MaxAttempts < 0 {
@@ -161,9 +159,9 @@ func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery
 	return err
 }
 
-// callHandler calls the handler. A transactional handler runs in a transaction that also completes d.
-// fromHandler reports whether the handler itself returned err. If it did, an ErrLeaseLost or
-// ErrUnknownOutcome comes from the handler's own calls and says nothing about d.
+// callHandler calls the handler. A transactional handler runs in a transaction that also completes the
+// delivery. fromHandler is true if err came from the handler and not from the store. The caller needs to
+// know, because an ErrLeaseLost or ErrUnknownOutcome from the handler concerns some other write.
 func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler bool, err error) {
 	ctx := job.Context()
 	markLongRunning := func(ctx context.Context, since time.Time) error { return sub.bus.store.markLongRunning(ctx, d, since) }
@@ -267,8 +265,8 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	sub.bus.notifyObserver("retried", d, took, cause)
 }
 
-// releaseCanceledDelivery releases a delivery whose handler was canceled because the bus is stopping or the lease may
-// be lost. If the token still holds the lease, the attempt does not count.
+// releaseCanceledDelivery makes a delivery pending again, without counting the attempt, after a shutdown or a
+// possibly lost lease canceled its handler. It changes nothing if another worker has claimed the delivery.
 func (sub *subscription) releaseCanceledDelivery(job *runner.Job, d *Delivery) {
 	defer job.DoneButDue()
 	if job.Lost() {

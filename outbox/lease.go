@@ -13,12 +13,12 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// Extend renews d's lease until the current time plus by, and updates d.Until. It never shortens a lease. An
-// expired lease is also renewed, unless another worker has since claimed the delivery or another one with the
-// same handler and key.
+// Extend renews d's lease for the given duration, counted from now, and updates d.Until. It never shortens a
+// lease. An expired lease is also renewed, unless another worker has since claimed this delivery or any other
+// with the same handler and key.
 //
-// Returns ErrLeaseLost if the token does not hold the lease. Returns ErrInvalid if d has no ID or token, by
-// is not positive or exceeds one year, or ctx has an open transaction.
+// Returns ErrLeaseLost if the token does not hold the lease. Returns ErrInvalid if d has no ID or token, the
+// duration is not positive or exceeds one year, or ctx has an open transaction.
 func (s *Store) Extend(ctx context.Context, d *Delivery, by time.Duration) error {
 	ctx, err := s.prepareLeaseWrite(ctx, d)
 	if err != nil {
@@ -39,12 +39,12 @@ func (s *Store) Release(ctx context.Context, d *Delivery) error {
 	return s.returnToPending(ctx, "release", d, fieldsToUndoClaim())
 }
 
-// Retry ends d's lease and reschedules the delivery to be due after the given delay, or immediately if it is
-// 0. The attempt counts, and later deliveries with the same key keep waiting. cause, which may be nil, is
-// stored as LastError.
+// Retry ends d's lease and makes the delivery due again after the given delay; 0 means immediately. The
+// attempt counts, and later deliveries with the same key keep waiting. The cause, which may be nil, is stored
+// as LastError.
 //
 // Returns ErrLeaseLost, and changes nothing, if the token does not hold the lease. Returns ErrInvalid if d
-// has no ID or token, after is negative or exceeds one year, or ctx has an open transaction.
+// has no ID or token, the delay is negative or exceeds one year, or ctx has an open transaction.
 func (s *Store) Retry(ctx context.Context, d *Delivery, after time.Duration, cause error) error {
 	return s.scheduleRetry(ctx, d, after, cause)
 }
@@ -54,7 +54,6 @@ func leasedWithTokenFilter(ids []string, token string) bson.D {
 	return kv("_id", inCondition(ids), "status", statusProcessing, "token", token)
 }
 
-// prepareLeaseWrite validates d and the clock, rejects an open transaction, and removes ctx's session.
 func (s *Store) prepareLeaseWrite(ctx context.Context, d *Delivery) (context.Context, error) {
 	if err := d.validate(); err != nil {
 		return nil, prefixValidationField("Delivery.", err)

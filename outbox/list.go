@@ -15,8 +15,8 @@ import (
 
 // ListOptions filters and paginates Store.List. An empty filter field matches all deliveries.
 type ListOptions struct {
-	// Handler, Type and Key must match exactly. List scans the deliveries that match the most selective
-	// indexed filter and applies the others to them. Type is not indexed.
+	// Handler, Type and Key, if set, select deliveries with exactly that value. Type is not indexed, so
+	// filtering by Type does not reduce the number of deliveries that List scans.
 	Handler, Type, Key string
 	// Status is "waiting", "pending", "processing", "completed" or "dead".
 	Status string
@@ -135,7 +135,7 @@ func (o ListOptions) filter() bson.D {
 		}
 	}
 	for i, field := range o.sortFields() {
-		handler := "" // only the first sort field is restricted to values that start with "handler:"
+		handler := "" // the handler's ID is a prefix of the first sort field only
 		if i == 0 {
 			handler = o.Handler
 		}
@@ -144,9 +144,9 @@ func (o ListOptions) filter() bson.D {
 	return filter
 }
 
-// sortableValueCondition returns a query condition that excludes documents whose sort field has the wrong
-// BSON type. MongoDB compares only values of the same type. If a page ended on such a value, the next page
-// would skip all remaining deliveries. If handler is set, a string field must also start with "handler:".
+// sortableValueCondition returns a query condition that skips documents whose sort field has the wrong BSON
+// type. Such a value in a page cursor would end the listing early, because MongoDB's $gt matches only values
+// of the same type. If a handler ID is given, strings must also start with that ID and a colon.
 func sortableValueCondition(field, handler string) bson.D {
 	switch field {
 	case "sequence":

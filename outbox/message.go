@@ -42,9 +42,9 @@ type Message struct {
 
 const (
 	maxDocumentBytes               = 16 << 20
-	maxEventBytes                  = maxDocumentBytes - 64<<10 // leaves space for fields that grow later: the handler list and a counter that Purge writes
-	maxEventBytesWithAddedHandlers = maxDocumentBytes - 64     // limit after later appends add handlers; leaves space for a counter that Purge writes
-	maxIdentifierBytes             = 2048                      // limits an ID, key, type or handler ID, because one command lists many of them
+	maxEventBytes                  = maxDocumentBytes - 64<<10 // leaves space for handlers added later and for a counter that Purge writes
+	maxEventBytesWithAddedHandlers = maxDocumentBytes - 64     // the limit when an append adds handlers to a stored event; leaves space for a counter that Purge writes
+	maxIdentifierBytes             = 2048                      // per event ID, key, type or handler ID, so that many of them fit in one MongoDB command
 )
 
 type encodedMessage struct {

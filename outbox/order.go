@@ -68,9 +68,9 @@ func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliv
 	return reason
 }
 
-// hasCompetingLease reports whether the delivery own must give up its lease to another delivery with the same
-// handler and key. Only unexpired leases compete. An earlier delivery always wins. A later delivery wins only
-// if own was requeued, because it may have been claimed while own was a dead letter.
+// hasCompetingLease reports whether the given delivery must give up its lease because an earlier delivery
+// with the same handler and key has an unexpired lease. For a requeued dead letter, later deliveries count
+// too: a dead letter does not block its key, so a later delivery may already be running.
 func (v *keyQueueSnapshot) hasCompetingLease(own storedDelivery, now time.Time) bool {
 	return slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool {
 		return d.id != own.id && d.status == statusProcessing && d.dueAt.After(now) && (d.sequence < own.sequence || own.requeueCount > 0)
@@ -88,8 +88,8 @@ func (v *keyQueueSnapshot) hasLeasedDelivery() bool {
 }
 
 // readKeyQueues returns a snapshot of each named queue ("handler:key"). Each queue is read in a single
-// command, whose cost does not depend on the number of waiting deliveries. unkeyedFilters select deliveries
-// without a key to read as well; those are returned under the name "".
+// command, whose cost does not depend on the queue's length. Deliveries without a key belong to no queue;
+// those that match unkeyedFilters are returned under the name "".
 func (s *Store) readKeyQueues(ctx context.Context, keyQueues []string, unkeyedFilters ...bson.D) (map[string]*keyQueueSnapshot, error) {
 	snapshots := make(map[string]*keyQueueSnapshot, len(keyQueues)+1)
 	var distinct []string

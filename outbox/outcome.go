@@ -28,9 +28,9 @@ import (
 
 // rereadDeliveries reads deliveries by ID to learn the effect of a write that returned writeErr.
 //
-// If writeErr is not nil, it uses majority read concern, because a primary that is cut off from the replica
-// set may show writes that will be rolled back. A majority read can miss recent writes. It therefore first
-// sends a no-op majority write, which returns only once all earlier writes have reached a majority.
+// After a failed write it reads with majority read concern, so that it sees nothing that a failover could
+// roll back. It first sends a no-op majority write, which waits for all earlier writes to replicate.
+// Otherwise the read could miss the write in question.
 func (s *Store) rereadDeliveries(ctx context.Context, ids []string, writeErr error) (map[string]storedDelivery, error) {
 	from := s.deliveries
 	if writeErr != nil {
@@ -61,16 +61,17 @@ func unknownOutcomeError(op string, cause, ctxErr error) error {
 	return err
 }
 
-// detachWithTimeout returns a context that outlives ctx and ends after d or at the bus's shutdown deadline.
+// detachWithTimeout returns a context that ignores ctx's cancellation and ends after d, or earlier if the
+// bus's shutdown times out.
 func detachWithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	ctx, release := wait.Detach(ctx)
 	ctx, cancel := context.WithTimeout(ctx, d)
 	return ctx, func() { cancel(); release() }
 }
 
-// withGracePeriod returns a context for commands that check or undo a write. The context survives the
-// cancellation of ctx, but only for the duration grace, so that the caller is not held up. While ctx is not
-// done, the context lasts for up to limit, to allow for a slow server.
+// withGracePeriod returns a context for checking or undoing a write even after ctx is done. Once ctx is done,
+// the context lasts only for the grace period, so that the caller is not held up. Otherwise it lasts until
+// the given limit, to allow for a slow server.
 func withGracePeriod(ctx context.Context, limit, grace time.Duration) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
 		return detachWithTimeout(ctx, grace)
@@ -84,8 +85,8 @@ func withGracePeriod(ctx context.Context, limit, grace time.Duration) (context.C
 	return out, func() { stop(); cancel() }
 }
 
-// withCleanupGracePeriod returns a context for optional cleanup. The context stays usable for
-// resolveOutcomeTimeout after ctx is done. If ctx is done already, it lasts only abortWaitAfterCtxDone.
+// withCleanupGracePeriod returns a context for optional cleanup that briefly outlives ctx: by 2 s, or by only
+// 700 ms if ctx is already done.
 func withCleanupGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
 		return detachWithTimeout(ctx, abortWaitAfterCtxDone)
@@ -130,9 +131,8 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 // sendCommit makes one commit attempt. After a timeout it doubles the time allowed for the next attempt,
 // because the server aborts a transaction whose commit times out.
 //
-// The attempt normally runs under interruptCtx, and interrupted reports whether that context ended it early.
-// The attempt runs under detachedCtx instead, for minCommitTimeout, if interruptCtx is already done or the
-// timeout is that short anyway.
+// Canceling interruptCtx ends the attempt early, and the bool result reports that. A last attempt after the
+// cancellation runs under detachedCtx for 1 s. So does any attempt whose timeout is only 1 s anyway.
 func (txn *txnAttempt) sendCommit(detachedCtx, interruptCtx context.Context) (interrupted bool, err error) {
 	timeout := txn.commitTimeout
 	if timeout == minCommitTimeout || interruptCtx.Err() != nil {
@@ -166,10 +166,9 @@ func isConfirmedAbort(err error) bool {
 	return errors.As(err, &cmdErr) && cmdErr.Code != 0 && cmdErr.HasErrorLabel(labelTransientTxnError)
 }
 
-// resolveRejectedCommit finds out whether a transaction committed although the commit returned a server
-// error. The driver may have sent the commit twice, and the first may have succeeded. The method tries to
-// abort, which fails for a committed transaction. On a mongos the outcome stays unknown, because the abort
-// may reach a different mongos.
+// resolveRejectedCommit checks that a commit that returned a server error really failed. The driver may have
+// sent the commit twice, and the first may have succeeded. The check is an abort, which fails for a committed
+// transaction. On a mongos the outcome stays unknown, because the abort may reach a different mongos.
 func (txn *txnAttempt) resolveRejectedCommit(ctx context.Context, err error) error {
 	if txn.store.isMongos() {
 		return txn.failWithUnknownOutcome(ctx, err)
@@ -253,8 +252,7 @@ func classifyTransientError(err error) (transient, fromServer bool) {
 	walkErrors(err, func(err error) {
 		if isTransientError(err) {
 			transient = true
-			// A network delay can cause NoSuchTransaction: the command may arrive before the transaction
-			// begins.
+			// NoSuchTransaction can result from the network reordering a transaction's commands.
 			fromServer = fromServer && !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err) && !mongox.HasCode(err, codeNoSuchTransaction)
 		}
 	})

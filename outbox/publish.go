@@ -92,7 +92,7 @@ func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Cont
 		for name, text := range e.Carried() {
 			m.Headers[name] = text
 		}
-		const strict = true // a redelivered entry has identical bytes, so a different payload is a different event
+		const strict = true // the relay always resends the same payload, so a different payload means that two events share an ID
 		err := b.store.Transaction(ctx, func(ctx context.Context) error { return b.store.appendMessages(ctx, []Message{m}, strict) })
 		if errors.Is(err, mongostore.ErrInvalid) {
 			return mongostore.Permanent(err)

@@ -11,8 +11,8 @@ import (
 )
 
 // A key queue (the deliveries of one handler and key) is stalled if its first unfinished delivery is waiting
-// instead of pending, because no worker can claim it. A crash between two commands can stall a queue. So can
-// a transaction that the caller started, because the Store cannot run its usual check after that commit.
+// instead of pending, so that no worker can claim it. The Store normally fixes this right after a write. It
+// cannot if the process crashes, or if the application commits the transaction without Store.Transaction.
 //
 // Every write that could stall a queue flags the delivery by setting its suspect_since field. Claims and the
 // bus check the flagged deliveries once a second.
@@ -20,7 +20,7 @@ import (
 const (
 	stallRepairInterval    = time.Second
 	stallRepairPageSize    = 1000
-	fullStallCheckInterval = 5 * time.Minute // how often all keys are checked, flagged or not, because a manual edit can stall a key without flagging it
+	fullStallCheckInterval = 5 * time.Minute // how often all keys are checked, because a manual edit can stall a key without setting suspect_since
 )
 
 // stallRepairState records when, by the wall clock, the Store last checked for stalled deliveries.
@@ -52,8 +52,8 @@ func (s *Store) repairStalledKeyQueuesIfDue(ctx context.Context) {
 	}
 }
 
-// repairFlaggedKeyQueues checks the deliveries that have the field suspect_since, which flags them as
-// possibly waiting for nothing. It makes the first delivery of each stalled queue pending.
+// repairFlaggedKeyQueues unblocks the stalled queues ("handler:key") among those flagged for a check. A queue
+// is flagged if one of its deliveries has the field suspect_since.
 func (s *Store) repairFlaggedKeyQueues(ctx context.Context) error {
 	filter := kv("suspect_since", kv("$exists", true))
 	for {

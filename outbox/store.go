@@ -45,10 +45,9 @@ type Config struct {
 // defaultOpTimeout limits a single command, unless ctx has a deadline or the client has a shorter timeout.
 const defaultOpTimeout = 10 * time.Second
 
-// Store stores events and their deliveries. It is safe for concurrent use. It runs no goroutines between
-// calls, with two exceptions: for a few milliseconds after a transaction, to notify other processes; and
-// while a slow server aborts a transaction whose ctx is done, for up to 10 s (a minute if a claim started the
-// transaction).
+// Store stores events and their deliveries. It is safe for concurrent use. Only two kinds of goroutine
+// outlive a call. One notifies other processes for a few milliseconds after a transaction. The other waits
+// for a slow server to abort a transaction whose ctx is done, for up to 10 s (a minute during a claim).
 type Store struct {
 	cfg                        Config
 	rateLimitedLog             *slog.Logger // rate-limited, for messages that can occur on every call
@@ -88,7 +87,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	db := client.Database(cfg.Database, options.Database().
 		SetWriteConcern(majorityWriteConcern()).
 		SetReadPreference(readpref.Primary()).
-		SetReadConcern(readconcern.Local()). // safe: any write based on such a read is majority-acknowledged, which also makes the data that was read durable
+		SetReadConcern(readconcern.Local()). // enough, because a later majority write also makes the data that was read durable
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(bson.NewRegistry()))
 	return &Store{
@@ -208,13 +207,11 @@ func kv(pairs ...any) bson.D {
 
 func inCondition[T any](values []T) bson.D { return kv("$in", values) }
 
-// asString returns the string in v, or "" if v has another type.
 func asString(v bson.RawValue) string {
 	s, _ := v.StringValueOK()
 	return s
 }
 
-// asTime returns the date in v, or the zero time if v has another type.
 func asTime(v bson.RawValue) time.Time {
 	if ms, ok := v.DateTimeOK(); ok {
 		return time.UnixMilli(ms).UTC()

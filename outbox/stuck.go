@@ -34,8 +34,8 @@ type StuckOptions struct {
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	order := []string{"stuck_at", "_id"}
 	filter := kv("status", inCondition([]string{statusPending, statusProcessing}), "attempts", kv("$gt", 0), order[0], sortableValueCondition(order[0], ""), order[1], sortableValueCondition(order[1], ""))
-	// A slow first attempt sets stuck_at, and the field remains if the attempt is released or its lease
-	// expires. Exclude such deliveries, because they have not failed and are no longer running.
+	// Exclude deliveries that got stuck_at from a slow first attempt that is no longer running and did not
+	// fail. The field is not cleared when a lease is released or expires.
 	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{isStuckDueToSlowHandlerExpr()}), hasFailedAttemptExpr(), isLongRunningExpr(s.now())}))...)
 	page, err := s.readPage(withoutSession(ctx), pageQuery{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.omitEvents})
 	return page, wrapErr("list stuck deliveries", err)

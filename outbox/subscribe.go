@@ -51,14 +51,14 @@ type SubscribeOptions struct {
 	// negative, only Permanent errors and undecodable events are dead-lettered.
 	MaxAttempts int
 	// GiveUpAfter is how long a delivery is retried after its handler first returns an error, so that it
-	// survives a long downstream outage. When it applies, MaxAttempts limits only consecutive crashes, and is
-	// also the minimum number of attempts. The default is 7 days, unless MaxAttempts or Backoff is set, in
-	// which case MaxAttempts alone decides. A negative value retries errors forever.
+	// survives a long downstream outage. A negative value retries errors forever. The default is 7 days, or
+	// no time-based rule if MaxAttempts or Backoff is set. With GiveUpAfter in effect, a failing delivery
+	// still gets at least MaxAttempts attempts, and that many crashes in a row still dead-letter it.
 	GiveUpAfter time.Duration
 	// Concurrency limits concurrent calls of the handler in this process, from 1 to 1,000. Zero means 4.
 	Concurrency int
 	// Backoff returns the delay after failed attempt 1, 2, and so on. The default is exponential backoff with
-	// full jitter, from 200 ms up to 5 minutes, or up to 1 minute if MaxAttempts alone decides.
+	// full jitter, from 200 ms up to 5 minutes, or up to 1 minute if GiveUpAfter is not in effect.
 	Backoff func(attempt int) time.Duration
 	// Timeout limits each handler call through its ctx, and must not be negative. The default is no timeout,
 	// or 20 s for a transactional handler. A transactional delivery's lease is extended beforehand to cover

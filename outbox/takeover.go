@@ -25,7 +25,7 @@ const defaultLeaseTakeoverTimeout = 250 * time.Millisecond // how long a claim's
 var errExpiredLeasesSkipped = errors.New("some expired leases were skipped because their deliveries are or may be locked")
 
 // takeOverExpiredLeases leases deliveries whose leases have expired. It returns errExpiredLeasesSkipped if it
-// left some for a later page or claim. Even after an error it may have leased some.
+// skipped some that a transaction may have locked. Even after an error, some deliveries may be leased.
 func (c *claimCall) takeOverExpiredLeases(ctx context.Context, ids []string, now time.Time, token string) error {
 	began := time.Now()
 	short, cancel := context.WithTimeout(ctx, c.leaseTakeoverTimeout)
@@ -34,12 +34,12 @@ func (c *claimCall) takeOverExpiredLeases(ctx context.Context, ids []string, now
 	if ctx.Err() != nil || !isOutcomeUnknown(err) && !mongox.IsNotSent(err) {
 		return err
 	}
-	// Also check the expired leases that did not fit in the claim's limit. Otherwise a claim with a small
-	// limit would discover only a few locked deliveries at a time.
+	// Also check the expired leases that this claim saw but had no room for. Otherwise small claims would
+	// find only a few locked deliveries at a time.
 	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(ids, c.unselectedExpiredLeaseIDs))
 	unlocked := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !found.unlockedIDs[id] })
 	err = c.leaseIfDue(ctx, unlocked, now, token, buildUpdatesToMarkStuck(unlocked, now)...)
-	c.lockedDeliveries.recordLocked(found.lockedIDs, max(lockedDeliveryRetryDelay, 2*time.Since(began))) // skip locked deliveries longer on a slow server, so that it is not checked constantly
+	c.lockedDeliveries.recordLocked(found.lockedIDs, max(lockedDeliveryRetryDelay, 2*time.Since(began))) // the slower the check was, the longer claims wait before repeating it
 	if err == nil && len(unlocked) < len(ids) {
 		return cmp.Or(probeErr, errExpiredLeasesSkipped)
 	}
@@ -62,7 +62,7 @@ func expiredLeaseIDs(due []storedDelivery) (ids []string) {
 const (
 	maxIndividualLockProbes = 32              // maximum number of deliveries that are checked for locks one by one
 	maxConcurrentLockProbes = 2               // more concurrent lock checks would time out waiting for connections from a small pool
-	lockProbingTimeLimit    = 2 * time.Second // no more lock checks start after this long, because they use up the time of the leases that the claim already holds
+	lockProbingTimeLimit    = 2 * time.Second // no lock check starts after this long, so that the leases already claimed do not expire meanwhile
 	lockProbeAbortTimeout   = time.Minute     // the server's default transaction lifetime
 )
 
@@ -172,9 +172,9 @@ func (l *lockedDeliveryTracker) recordLocked(ids []string, pause time.Duration) 
 	l.lockDetectionCount, l.skipUntil = l.lockDetectionCount+1, time.Now().Add(pause)
 }
 
-// resetIfSkipPeriodEnded lets claims try the locked deliveries again once skipUntil has passed. Each claim
-// calls it first. If claims were skipping all expired leases, the known locked deliveries stay skipped for
-// one more period. Claims can then reach the other expired leases.
+// resetIfSkipPeriodEnded runs before each claim and ends the skipping once skipUntil has passed. If all
+// expired leases were being skipped, the deliveries known to be locked stay skipped a little longer, so that
+// claims get a chance to take over the others.
 func (l *lockedDeliveryTracker) resetIfSkipPeriodEnded() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

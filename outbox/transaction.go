@@ -18,13 +18,15 @@ import (
 
 const (
 	defaultTxnTimeout               = 120 * time.Second // covers all attempts, if ctx has no deadline
-	maxFirstCommitTimeout           = 10 * time.Second  // the first commit attempt may take as long as the transaction has run, up to this limit
+	maxFirstCommitTimeout           = 10 * time.Second  // the first commit attempt's timeout is the transaction's running time, capped at this value
 	minCommitTimeout                = time.Second
 	totalCommitWaitAfterCtxDone     = 2 * time.Second         // extra time for a commit in flight when ctx is done
 	abortWaitAfterCtxDone           = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
-	postCommitAbortWaitAfterCtxDone = 1500 * time.Millisecond // wait for an abort that follows a commit, once ctx is done; long because after a network error the driver checks the server only every 500 ms
+	postCommitAbortWaitAfterCtxDone = 1500 * time.Millisecond // longer wait if a commit was sent; the driver retries an unreachable server only every 500 ms
 
-	maxNetworkRetries = 10 // limits consecutive attempts that fail with a network error, because the error may come from another client that the callback uses
+	// maxNetworkRetries limits consecutive attempts that end in a network error. The callback may be using
+	// another MongoDB client whose server is down, and then retrying the transaction would not help.
+	maxNetworkRetries = 10
 
 	labelTransientTxnError   = "TransientTransactionError"
 	labelUnknownCommitResult = "UnknownTransactionCommitResult"
@@ -139,7 +141,7 @@ type txnAttempt struct {
 	commitSent     bool       // a commit may have been sent
 	outcomeUnknown bool       // the outcome of the commit could not be determined
 
-	hasWaitingDeliveryByKeyQueue   map[string]bool // has an entry for each "handler:key" that this attempt appended to; the value is true if an appended delivery is waiting
+	hasWaitingDeliveryByKeyQueue   map[string]bool // for each "handler:key" that this attempt appended to: whether a new delivery waits behind another
 	keyQueuesWithCompletedDelivery map[string]bool // "handler:key" pairs for which this attempt completed a delivery
 	handlersToWakeAfterCommit      map[string]bool
 	earliestAppendedDueAt          time.Time // earliest due time of the pending deliveries appended; zero if there are none
@@ -196,9 +198,8 @@ func (txn *txnAttempt) abort(ctx context.Context) {
 	}
 }
 
-// abortRunningTxn sends an abort and waits for the reply. Once ctx is done, it waits only
-// abortWaitAfterCtxDone longer, and then lets the abort finish in the background. An abort can be slow after
-// a timeout, because the driver must open a new connection.
+// abortRunningTxn sends an abort and waits for the reply. An abort can be slow if the driver must reconnect,
+// so once ctx is done the method waits only briefly and lets the abort finish in the background.
 func (txn *txnAttempt) abortRunningTxn(ctx context.Context) {
 	done := make(chan struct{})
 	go func() {
@@ -251,7 +252,7 @@ func (s *Store) unblockAndWakeAfterCommit(ctx context.Context, txn *txnAttempt) 
 }
 
 // lockSession serializes use of the session in ctx, because a session runs one command at a time. It does
-// nothing if the caller started the transaction.
+// nothing unless Store.Transaction started the transaction.
 func (s *Store) lockSession(ctx context.Context) (unlock func()) {
 	txn := txnAttemptFromContext(ctx, s)
 	if txn == nil {
@@ -278,8 +279,8 @@ func (s *Store) inTransaction(ctx context.Context) (bool, error) {
 
 func withoutSession(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
-// prepareNonTxnWrite checks the clock and returns ctx without its session. It rejects an open transaction, because
-// the write would commit independently of it or wait for its locks.
+// prepareNonTxnWrite validates Config.Clock and returns ctx without its session. It rejects an open
+// transaction, because the write would not be part of the transaction and could block on its locks.
 func (s *Store) prepareNonTxnWrite(ctx context.Context) (context.Context, error) {
 	if err := s.requireValidClock(); err != nil {
 		return nil, err
@@ -297,8 +298,8 @@ func rejectTransaction(ctx context.Context) (context.Context, error) {
 }
 
 // requireTransactions returns ErrNoTransactions unless the server supports transactions, and caches a
-// positive answer. The check must precede the first transaction, because a MongoDB-compatible server might
-// apply its writes individually and keep some of them.
+// positive answer. Simply trying a transaction is unsafe: a MongoDB-compatible server without transactions
+// might apply some of the writes.
 func (s *Store) requireTransactions(ctx context.Context) error {
 	if s.serverInfo.Load() != nil {
 		return nil

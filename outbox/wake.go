@@ -47,8 +47,7 @@ func (b *Bus) waitForPoll(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// schedulePoll requests a poll at the time due (Unix seconds), or after maxDueDelayForNotification if that is
-// sooner.
+// schedulePoll requests a poll at the given Unix time in seconds, or in one minute if that is sooner.
 func (b *Bus) schedulePoll(due float64) {
 	requestPoll := func() {
 		select {
@@ -81,8 +80,8 @@ func (s *Store) wakeLocalHandlers(handlers map[string]bool, notifyIfDelayed bool
 	return awake >= len(handlers)
 }
 
-// wakeHandlers signals that handlers have work at the time due; zero means now. It notifies other processes
-// if a handler is busy or does not run in this process.
+// wakeHandlers tells the handlers that a delivery is due at the given time; the zero time means now. It
+// notifies other processes if a handler is busy or does not run in this process.
 func (s *Store) wakeHandlers(handlers map[string]bool, due time.Time) {
 	now := s.now()
 	if due.IsZero() {
