@@ -53,7 +53,7 @@ type Lease struct {
 	// The next two fields serve RelayConfig.TimersPassBackoff, which lets a timer fire while a failed event
 	// or spawn waits for its retry.
 	hasSeparateTimerBackoff bool   // the stored lease keeps one attempt count and backoff for timers, and another for events and spawns
-	entriesAwaitingRetry    *Lease // spawns and events that wait for a retry while this lease delivers a timer; nil if there are none
+	leaseAwaitingRetry      *Lease // spawns and events that wait for a retry while this lease delivers a timer; nil if there are none
 }
 
 // decodeLease builds a Lease from a document, and returns its malformed entries separately.
@@ -63,7 +63,7 @@ func (s *Store) decodeLease(id string, doc bson.Raw, now float64) (l *Lease, mal
 	if work.Passed != nil {
 		state, _ := document.PassedLease(doc)
 		state.Token = l.Token
-		l.entriesAwaitingRetry, _ = s.newLease(id, doc, state, *work.Passed) // malformed entries are ignored here; a later claim dead-letters them when their retry is due
+		l.leaseAwaitingRetry, _ = s.newLease(id, doc, state, *work.Passed) // malformed entries are ignored here; a later claim dead-letters them when their retry is due
 	}
 	return l, malformed
 }

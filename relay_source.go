@@ -85,8 +85,8 @@ func (r relaySource) Describe(l *Lease) runner.Item {
 	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) {
 		item.Crashes = max(l.consecutiveCrashes, 1)
 	}
-	if l.entriesAwaitingRetry != nil {
-		l = l.entriesAwaitingRetry // count the size of the waiting spawns and events; timers have no payload
+	if l.leaseAwaitingRetry != nil {
+		l = l.leaseAwaitingRetry // count the size of the waiting spawns and events; timers have no payload
 	}
 	for _, e := range l.Outbox {
 		item.Bytes += len(e.Event)
@@ -111,8 +111,8 @@ func (r relaySource) Notify() { r.store.notifier.Notify(r.store.now()) }
 // the commit succeeds, no relay delivers the entry. Its earlier attempts may have reached the receiver even
 // though they failed, for example with a timeout.
 func PassedEntries(ctx context.Context) []Entry {
-	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.entriesAwaitingRetry != nil {
-		return sc.lease.entriesAwaitingRetry.entries()
+	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.leaseAwaitingRetry != nil {
+		return sc.lease.leaseAwaitingRetry.entries()
 	}
 	return nil
 }

@@ -44,7 +44,7 @@ func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, 
 	if err != nil {
 		return err
 	}
-	inFlight := s.countByName("leased") + s.countByName("processing")
+	inFlight := s.valueOfCounter("leased") + s.valueOfCounter("processing")
 	overdue := x.now().Sub(s.oldestDueAt)
 	switch {
 	case s.oldestDueAt.IsZero() || overdue < overdueThreshold:
@@ -53,21 +53,21 @@ func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, 
 	default:
 		x.addFinding(severityBad, "work has been due for "+formatDuration(overdue)+" although workers are active", "run `mongostore watch"+storeFlag+"`; if the backlog does not shrink, add workers or processes")
 	}
-	if n := s.countByName("long_running"); n > 0 {
+	if n := s.valueOfCounter("long_running"); n > 0 {
 		x.addFinding(severityBad, pluralize(n, "handler has", "handlers have")+" been running longer than StuckAfter and may be hung",
 			"run `mongostore stuck"+storeFlag+"` to find the entry, take a goroutine dump of the process, then restart it. "+
 				"Give the handler a timeout that it respects, or raise StuckAfter if it needs this long")
 	}
-	if n := s.countByName("dead"); n > 0 {
+	if n := s.valueOfCounter("dead"); n > 0 {
 		x.addFinding(severityBad, pluralize(n, "dead letter needs", "dead letters need")+" attention", "run `mongostore dead -causes"+storeFlag+"` to list the causes, fix them, then run `mongostore requeue"+storeFlag+" -cause TEXT -yes`")
 	}
-	if n := s.countByName("backing_off"); n > 0 {
+	if n := s.valueOfCounter("backing_off"); n > 0 {
 		x.addFinding(severityNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried", "run `mongostore stuck"+storeFlag+"` to see the errors")
 	}
 	return nil
 }
 
-func (s storeStats) countByName(name string) int64 {
+func (s storeStats) valueOfCounter(name string) int64 {
 	for _, c := range s.counts {
 		if c.name == name {
 			return c.value

@@ -193,14 +193,14 @@ func (k Key) RequeuedCondition() bson.E {
 
 // Discard returns the condition and update that delete the dead letter of entry k.
 func Discard(k Key) (condition bson.E, update bson.A) {
-	matches := and(isDocument("$$this"), k.matchesDeadLetterAsListedExpr())
+	matches := and(isDocument("$$this"), k.matchesDeadLetterLenientlyExpr())
 	found := op("$anyElementTrue", bson.A{mapExpr(orEmptyArray("$dead"), matches)})
 	return e("$expr", found), bson.A{op("$set", bson.D{removeDeadLetters(matches)}), op("$set", removeDeadLetterFieldsIfEmpty)}
 }
 
-// matchesDeadLetterAsListedExpr tests whether "$$this" is the dead letter that listings show with key k.
+// matchesDeadLetterLenientlyExpr tests whether "$$this" is the dead letter that listings show with key k.
 // Listings show unreadable fields as zero values, so this comparison treats them as zero too.
-func (k Key) matchesDeadLetterAsListedExpr() bson.D {
+func (k Key) matchesDeadLetterLenientlyExpr() bson.D {
 	if k.Kind == Timers {
 		path := any(compare(cond(hasType("$$this.path", "string"), "$$this.path", ""), "$eq", literal(k.Path)))
 		if strings.ContainsRune(k.Path, utf8.RuneError) { // invalid UTF-8 was replaced in k.Path, which may no longer equal the stored path, so accept any malformed timer

@@ -180,14 +180,14 @@ func (a *Allocator) sendFirstBatch(ctx context.Context, batch *callerBatch) {
 		if next := a.takeNextBatch(detached); next != nil {
 			go func() {
 				for ; next != nil; next = a.takeNextBatch(detached) {
-					a.sendBatch(next)
+					a.incrementForBatch(next)
 				}
 			}()
 		}
 	}()
 	batch.incrementCtx, batch.cancelIncrement = context.WithCancel(detached)
 	defer context.AfterFunc(ctx, batch.cancelIncrement)()
-	a.sendBatch(batch)
+	a.incrementForBatch(batch)
 }
 
 // takeNextBatch returns the queued batch, which no caller can join afterwards. If no caller is waiting, it
@@ -206,7 +206,7 @@ func (a *Allocator) takeNextBatch(ctx context.Context) *callerBatch {
 	return b
 }
 
-func (a *Allocator) sendBatch(batch *callerBatch) {
+func (a *Allocator) incrementForBatch(batch *callerBatch) {
 	defer close(batch.done)
 	defer batch.cancelIncrement()
 	var size Counts

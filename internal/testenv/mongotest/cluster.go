@@ -92,7 +92,7 @@ func (c *Cluster) processes() []*mongod.Process {
 	return processes
 }
 
-// CheckBeforeStop, if not nil, is called before a shared server or single-node cluster started by this
+// CheckBeforeStop is called, if not nil, before a shared server or single-node cluster started by this
 // process is stopped. An error fails the test or the test run.
 var CheckBeforeStop func(uri string) error
 
