@@ -72,16 +72,16 @@ func (q adminQueries) MissingIndexes(ctx context.Context) []string {
 	return indexes.MissingNames(ctx, q.executions.Collection, indexes.Executions)
 }
 
-// FirstStats is like Stats, but examines only the executions that are due first, up to the given limit. The
-// bool result is false if the limit left out executions with pending entries. Unlike in Stats, the Dead field
-// counts the executions that have dead letters, and stops at limit+1.
+// FirstStats is a cheaper Stats that examines at most limit executions, earliest due first. complete is false
+// if more executions have pending entries. Stats.Dead here counts the executions that have dead letters, up
+// to limit+1.
 func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error) {
 	ctx = withoutSession(ctx)
 	st, err = q.runPendingStatsPipeline(ctx, limitPipelineToEarliestDue(limit, q.documentRules.CountPending(q.now())))
 	if err != nil {
 		return st, false, err
 	}
-	anyTime := rawbson.Op("$gte", math.Inf(-1)) // a filter that matches any time; unlike $exists, MongoDB can count it from the index alone
+	anyTime := rawbson.Op("$gte", math.Inf(-1)) // matches any time; used instead of $exists so that the count reads only the index
 	pending, err := q.countExecutionsUpTo(ctx, rawbson.Op("due_at", anyTime), limit+1)
 	if err != nil {
 		return st, false, wrapErr("count pending executions", "", err)

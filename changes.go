@@ -47,10 +47,10 @@ type Changes struct {
 	// A timer is removed only if it is still set for its FireAt. If this commit, or a later commit under the
 	// same lease, arms the timer again, the new timer is kept even if its time is the same.
 	Acks []Entry
-	// ReplaceSnapshot overwrites the stored snapshot instead of merging with it. It also overwrites the
-	// labels of a Labeled value. By default a commit keeps stored JSON members that have no field in the
-	// value's Go type. ReplaceSnapshot erases those members. They may come from a field that was removed or
-	// is now tagged json:"-", or from a newer release of the program.
+	// ReplaceSnapshot overwrites the stored snapshot, and the labels of a Labeled value. By default a commit
+	// keeps stored JSON fields that the execution's Go type lacks, because a newer release of the program may
+	// have written them. Set ReplaceSnapshot to erase such fields, for example after removing a struct field
+	// or tagging it json:"-".
 	//
 	// ReplaceSnapshot needs no read. It has no effect on a new execution or with a custom Config.Codec.
 	ReplaceSnapshot bool
@@ -84,8 +84,8 @@ type TimerOp struct {
 	// Path identifies the timer within the execution. It is any text without NUL.
 	Path string
 	// FireAt is the timer's due time, in the years 1 to 9999. It must not be zero unless Cancel is set. It is
-	// stored as a double of seconds, so it is exact to the microsecond from 1698 until March 2242 (today to
-	// 0.25 µs), and within 1 µs until 2514, 2 µs until 3058 and 15 µs in 9999.
+	// stored as floating-point seconds, so microseconds are exact only from 1698 until March 2242. The
+	// rounding error is at most 0.25 µs today, 1 µs until 2514, 2 µs until 3058 and 15 µs in 9999.
 	FireAt time.Time
 	// Cancel removes the timer. Cancelling a timer that is not armed is not an error.
 	Cancel bool
@@ -104,8 +104,8 @@ type CommitResult struct {
 	Deduplicated bool
 }
 
-// encodeCommitContents validates and encodes the arguments of Commit. It runs before any sequence number is
-// allocated and before any write. h.Version is temporarily incremented while the codec runs.
+// encodeCommitContents validates and encodes the arguments of Commit, without writing to the database. The
+// snapshot must contain the new version, so h.Version is incremented during encoding and then reset.
 func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
 	now, err := s.nowOrRangeError()
 	if err != nil {
@@ -308,8 +308,8 @@ func (e SpawnEntry) Carried() map[string]string { return decodeMetadata(e.metada
 // Encoding the timer, for example with encoding/json, omits the metadata.
 func (t Timer) Carried() map[string]string { return decodeMetadata(t.metadataJSON) }
 
-// decodeMetadata parses an entry's propagated metadata. Malformed metadata yields nil and does not make the
-// entry malformed.
+// decodeMetadata parses the Config.Carry metadata stored with an entry. It returns nil for invalid JSON, so
+// that bad metadata never prevents a delivery.
 func decodeMetadata(text string) (metadata map[string]string) {
 	if text == "" || json.Unmarshal([]byte(text), &metadata) != nil || len(metadata) == 0 {
 		return nil
@@ -335,8 +335,8 @@ func (s *Store) encodeMetadata(ctx context.Context, c *document.Contents) string
 	return string(text)
 }
 
-// trimMetadataToLimits returns the valid key-value pairs that fit the limits, and the keys of the rest. Short
-// pairs are kept first, because a trace ID is short and user baggage may be long.
+// trimMetadataToLimits drops metadata pairs that are not valid UTF-8 or exceed the size limits, and also
+// returns their keys. It prefers to keep short pairs, because important values like trace IDs are short.
 func trimMetadataToLimits(metadata map[string]string) (kept map[string]string, dropped []string) {
 	size := func(name string) int { return len(name) + len(metadata[name]) }
 	kept = make(map[string]string, len(metadata))
@@ -352,8 +352,8 @@ func trimMetadataToLimits(metadata map[string]string) (kept map[string]string, d
 	return kept, dropped
 }
 
-// dropRejectedMetadata removes the Config.Carry metadata from a failed commit if the metadata may have caused
-// the failure (a full document or a field type error). It reports whether it removed any.
+// dropRejectedMetadata removes the optional Config.Carry metadata from a rejected commit, so that a retry can
+// succeed. It does so, and returns true, only if the document was too large or a field had the wrong type.
 func (s *Store) dropRejectedMetadata(a *commitAttempt, writeErr error) bool {
 	if a == nil || a.Carried == "" || !errors.Is(writeErr, ErrTooLarge) && !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...) {
 		return false

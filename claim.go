@@ -31,7 +31,7 @@ type ClaimOptions struct {
 const (
 	defaultClaimLimit    = 10
 	defaultLeaseDuration = 30 * time.Second
-	maxClaimPageSize     = 1000 // maximum executions per query; also caps how often a claim rereads one page
+	maxClaimPageSize     = 1000 // maximum number of executions that a claim reads per query
 	maxClaimAttempts     = 4    // attempts to get a lease while other claimers compete for the same executions
 )
 
@@ -40,9 +40,9 @@ const (
 // clocks differ by at most a quarter of opts.LeaseFor. A malformed entry is dead-lettered at once, with the
 // reason, and reported to Config.OnDamaged. Claim normally takes two round trips.
 //
-// Contention changes the order. If another claimer gets an execution first, the Store skips the longest-due
-// executions for up to 5 s. If a claim times out because a transaction has locked an execution, the Store
-// prefers other executions for the next 30 s.
+// Two cases change that order. If another claimer wins an execution, the Store avoids further collisions by
+// claiming from further back in the queue for up to 5 s. If a claim times out because a transaction has
+// locked an execution, the Store prefers other executions for the next 30 s.
 //
 // Returns ErrInvalid if opts is invalid or ctx has an open transaction. Returns the driver's timeout error if
 // executions are due but none could be claimed in time, as when open transactions have locked them all.
@@ -73,7 +73,7 @@ type claimRequest struct {
 	params                    document.ClaimParams
 	maxLeases                 int
 	idleWorkers               int // relays only: the number of workers that can start on a lease immediately
-	maxLeasesAfterLockTimeout int // relays only: a larger batch size for when locked documents make each claim slow
+	maxLeasesAfterLockTimeout int // relays only: replaces maxLeases after a claim has waited for a locked document, so that fewer slow claims are needed
 	excludeRetries            bool
 	queuePosition             *claimQueuePosition
 
@@ -109,8 +109,8 @@ func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*
 
 // claimDueExecutions leases due executions, other than those with the given IDs.
 //
-// A document's due_at field can be stale, so that it looks due but has nothing to deliver. If a whole page is
-// stale, the search continues with larger pages from both ends of the queue, so that real work is found.
+// A document with an outdated due_at looks due but has nothing to deliver. If a query returns only such
+// documents, the next queries read more at a time, alternating between the earliest and the latest due.
 func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except []string) ([]*Lease, error) {
 	var unclaimed error
 	query := c.queuePosition.nextPage(s.now(), c.maxLeases)
@@ -148,8 +148,8 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 	return nil, unclaimed
 }
 
-// minPageSizeToFetchFewerEntries is the threshold for saving bandwidth. After a query returns this many
-// executions, each with a single entry, the next query asks for fewer entries per execution.
+// minPageSizeToFetchFewerEntries tunes an optimization. If a claim finds this many executions and all have
+// just one pending event or spawn, its next query saves work by fetching fewer entries per execution.
 const minPageSizeToFetchFewerEntries = 100
 
 type claimPageResult struct {
@@ -161,7 +161,7 @@ type claimPageResult struct {
 	moreExecutionsDue     bool    // more executions may be due, before or after this page
 	isLastPage            bool    // no execution is due after this page
 
-	limitEntriesInNextQuery bool // the page was large and each execution had one entry, so the next query can fetch fewer entries
+	limitEntriesInNextQuery bool // executions seem to have only one entry each, so the next query can fetch less
 
 	writeTimedOut      bool
 	lockedExecutionIDs []string // IDs of the executions that a timed-out write failed to update
@@ -222,7 +222,7 @@ func (c claimCandidate) mayHaveUnfetchedEntries() bool {
 }
 
 // previousHolderMayHaveCrashed reports whether the process that last leased the execution may have crashed.
-// To learn whether the execution causes crashes, a relay may deliver it alone, while other leases wait.
+// The execution may have caused the crash, so a relay may run it alone to find out.
 func (c claimCandidate) previousHolderMayHaveCrashed() bool {
 	return c.Token != "" || c.previousLeaseExpired
 }
@@ -252,7 +252,7 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 			notDue = append(notDue, id)
 		default:
 			simple, lease := len(malformed)+len(l.Timers) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries, doc.Lookup("lease")
-			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // BSON undefined is not "no lease", because a filter on null does not match it in MongoDB 8
+			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // BSON undefined counts as a lease, because MongoDB 8 does not match it with {lease: null}
 			claimable = append(claimable, claimCandidate{l, simple && free, len(malformed) > 0})
 		}
 	}
@@ -260,7 +260,7 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 		return claimable, nil, nil
 	}
 	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && writeMayHaveApplied(err) {
-		if err := s.awaitWritesDurable(ctx); err != nil { // this call also measures the write latency, so the retry below gets a longer timeout on a slow server
+		if err := s.awaitWritesDurable(ctx); err != nil { // measures the server's latency, which sets the timeout of the retry below
 			return nil, nil, err
 		}
 		err = s.recomputeDueAt(ctx, notDue, now)
@@ -269,7 +269,7 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 		locked, err = notDue, claimInterruptedError{err}
 	}
 	if len(claimable) > 0 {
-		err = nil // not fatal: the next query finds the executions with a stale due_at again
+		err = nil // failing to correct due_at is harmless: the next claim tries again
 	}
 	return claimable, locked, err
 }
@@ -293,8 +293,8 @@ func (s *Store) deadLetterInvalidID(ctx context.Context, id bson.RawValue) error
 }
 
 const (
-	maxQueuePagesToSkip         = 64  // competing claimers spread over this many pages of the queue of due executions
-	maxSecondsAwayFromQueueHead = 5.0 // after this time a claimer reads the head of the queue again, so that the oldest work does not starve
+	maxQueuePagesToSkip         = 64  // how far a claimer may jump ahead in the queue of due executions to avoid other claimers
+	maxSecondsAwayFromQueueHead = 5.0 // how long a claimer may skip the longest-due executions, which must not starve
 )
 
 // claimQueuePosition is where a claimer reads next in the queue of due executions. The claimer stays at the
@@ -318,7 +318,7 @@ func (q *claimQueuePosition) nextPage(now float64, limit int) document.DueRange 
 	return q.nextRange
 }
 
-// advancePastPage records the result of claiming a page, and returns the range to query next.
+// advancePastPage chooses which due executions to query next, given the result of claiming the last page.
 func (q *claimQueuePosition) advancePastPage(now float64, read document.DueRange, page claimPageResult, limit int) document.DueRange {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -345,8 +345,8 @@ func (q *claimQueuePosition) choosePageAfter(read document.DueRange, page claimP
 		pages := cmp.Or(q.estimatedQueuePages, maxQueuePagesToSkip)
 		q.estimatedQueuePages = min(pages+1+pages/4, maxQueuePagesToSkip)
 		return document.DueRange{Skip: limit * (1 + rand.IntN(pages))}
-	// Reuse the current range if it starts at the head of the queue. Also reuse it if all executions on the
-	// page have the same due_at, because due_at then cannot mark where the next page starts.
+	// Stay in place at the head of the queue, where claimed executions make way for the next ones. Also stay
+	// if the whole page has the same due_at, because a query by due_at could not move past that page.
 	case read.From == 0 && read.Skip == 0, page.firstDueAt == page.lastDueAt:
 		return document.DueRange{From: read.From, Skip: read.Skip}
 	}

@@ -21,8 +21,8 @@ import (
 
 // This file contains the writes that lease the due executions selected in claim.go.
 
-// claimInterruptedError wraps the error of a claim's write that timed out or lost its connection without
-// taking a lease. The execution may still be due.
+// claimInterruptedError means that an attempt to lease an execution timed out or lost its connection. No
+// lease was obtained, so the claim can be retried.
 type claimInterruptedError struct{ error }
 
 func (e claimInterruptedError) Unwrap() error { return e.error }
@@ -77,9 +77,8 @@ func executionIDs(leases []*Lease) []string {
 	return ids
 }
 
-// leaseIfEntriesUnchanged is the fast path of a claim, for executions whose pending entries have all been
-// read. It leases each execution only if its entries are still the same. If all executions get a lease, no
-// second read is needed.
+// leaseIfEntriesUnchanged leases each execution only if its pending entries are still those that the claim
+// has read. This usually saves reading the entries again after the write.
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	var entries document.EntrySet
 	for _, l := range read {
@@ -128,8 +127,8 @@ func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update an
 	return modified, err
 }
 
-// readBackLeases queries which executions a batched write has leased, because the server's reply has only a
-// count. If the write failed because a document was locked or full, it tries again to lease the rest.
+// readBackLeases finds out which executions a batched write has leased, because the server's reply has only a
+// count. If a locked or oversized document made the write fail, it tries again to lease the others.
 func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, params document.ClaimParams, cause error) ([]*Lease, error) {
 	timeout := s.blockableWriteTimeout()
 	switch {
@@ -155,7 +154,7 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	}
 	switch {
 	case len(rest) == 0:
-	case mongo.IsTimeout(cause) && s.blockableWriteTimeout() >= 2*timeout: // the write latency has risen, so the cause was a slow server and not a lock
+	case mongo.IsTimeout(cause) && s.blockableWriteTimeout() >= 2*timeout: // the server has become slower, which explains the timeout, so retry the whole batch
 		more, err = s.leaseIfAvailable(ctx, rest, params)
 	case mongo.IsTimeout(cause) || isDocumentFull(cause):
 		more, err = s.claimIndividually(ctx, rest, params)
@@ -173,14 +172,14 @@ func candidatesNotLeased(candidates, taken []*Lease) []*Lease {
 	return slices.DeleteFunc(slices.Clone(candidates), func(l *Lease) bool { return ids[l.ExecutionID] })
 }
 
-// readLeasedDocsAndAwaitJournal reads the documents of leased executions and waits until they are durable,
-// because a standalone server can return a commit that a crash would still lose. The wait is skipped for
-// documents that still have the version recorded in one of the given leases.
+// readLeasedDocsAndAwaitJournal reads the documents of leased executions and waits until they are on disk.
+// Otherwise a relay could deliver events of a commit that a server crash then loses.
 func (s *Store) readLeasedDocsAndAwaitJournal(ctx context.Context, leased document.Query, known ...*Lease) ([]bson.Raw, error) {
 	docs, err := s.find(ctx, leased)
 	if err != nil {
 		return nil, err
 	}
+	// The given leases record versions that are already durable, so only other versions need the wait.
 	durable := make(map[string]int64, len(known))
 	for _, l := range known {
 		durable[l.ExecutionID] = l.executionVersion
@@ -215,8 +214,9 @@ func (s *Store) claimIndividually(ctx context.Context, candidates []*Lease, para
 	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), firstFatalError(errs...)
 }
 
-// claimExecution claims one execution, or returns nil if the execution is not due or already leased. A
-// document near the 16 MiB limit gets a lease with fewer fields; if none fits, the execution is postponed.
+// claimExecution leases one execution, or returns nil if it is not due or is already leased. The lease is
+// stored in the document, so near the 16 MiB limit it is shortened. If it still does not fit, the execution
+// is postponed.
 func (s *Store) claimExecution(ctx context.Context, id string, params document.ClaimParams) (*Lease, error) {
 	const shortTokenLen, postponeSeconds = 8, 60
 	l, err := s.writeSingleLease(ctx, id, rand.Text(), params, document.FullLease)
@@ -302,9 +302,8 @@ func (s *Store) decodeLeases(ctx context.Context, docs []bson.Raw, ids []string,
 	return leases
 }
 
-// dropMalformedEntries dead-letters the malformed entries of l. It returns true if l still has entries to
-// deliver, and otherwise ends the lease. Errors are only logged, so that one document cannot fail a whole
-// batch.
+// dropMalformedEntries dead-letters the malformed entries of a lease and reports whether any entries remain
+// to deliver. If not, it ends the lease. It only logs errors, so that one document cannot fail a whole claim.
 func (s *Store) dropMalformedEntries(ctx context.Context, l *Lease, malformed []document.MalformedEntry) bool {
 	err := s.deadLetterMalformedEntries(ctx, l, malformed)
 	switch {
@@ -369,8 +368,8 @@ func (s *Store) blockableWriteTimeout() time.Duration {
 	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
 }
 
-// raiseNextWriteTimeout gives the next write more time: all of Config.OpTimeout if the server is known to be
-// slow, and about half of it otherwise.
+// raiseNextWriteTimeout lengthens the timeout for retrying a claim that timed out. The timeout becomes
+// Config.OpTimeout if the server is known to be slow, and about half of that otherwise.
 func (s *Store) raiseNextWriteTimeout(knownSlow bool) {
 	latency := s.cfg.OpTimeout / 5
 	if knownSlow {
@@ -379,9 +378,8 @@ func (s *Store) raiseNextWriteTimeout(knownSlow bool) {
 	s.writeLatencyNanos.Store(int64(latency))
 }
 
-// mayRetryWithLongerTimeout reports whether a timed-out claim may be retried with a longer timeout. That
-// helps if the server is slow. But if a document is locked, the longer wait only delays other claims, so such
-// a retry is allowed only once a minute.
+// mayRetryWithLongerTimeout allows one timed-out claim per minute to be retried with a longer timeout. Such
+// retries are rationed because they help only on a slow server. On a locked document they just delay claims.
 func (s *Store) mayRetryWithLongerTimeout() bool {
 	last, now := s.lastLongerTimeoutRetryAt.Load(), time.Now()
 	return (last == nil || now.Sub(*last) > time.Minute) && s.lastLongerTimeoutRetryAt.CompareAndSwap(last, &now)
@@ -393,8 +391,8 @@ func (s *Store) withBlockableWriteTimeout(ctx context.Context, write func(contex
 	return s.recordWriteLatency(ctx, write)
 }
 
-// awaitWritesDurable waits until all earlier writes are as durable as Config.WriteConcern requires. No
-// transaction can block this wait, so its duration is recorded as the server's write latency.
+// awaitWritesDurable waits until all earlier writes are as durable as Config.WriteConcern requires. It also
+// measures the server's write latency, using a no-op write that no transaction can block.
 func (s *Store) awaitWritesDurable(ctx context.Context) error {
 	return s.recordWriteLatency(ctx, func(ctx context.Context) error {
 		_, err := s.awaitDocumentDurable(ctx, document.ByID(""), "") // a no-op write: no execution has an empty ID
@@ -411,9 +409,9 @@ func (s *Store) recordWriteLatency(ctx context.Context, write func(context.Conte
 	return err
 }
 
-// timedOutClaims tracks claims whose write timed out on the client but may still be applied by the server. No
-// process would work on the resulting lease. Unless the store releases that lease, it blocks the execution
-// until it expires, and the expiry counts as a crash.
+// timedOutClaims remembers claims that timed out but that the server may still apply, so that the store can
+// release their leases. No worker would use such a lease. It would block the execution until it expired, and
+// the expiry would be mistaken for a worker's crash.
 type timedOutClaims struct {
 	mu           sync.Mutex
 	trackedUntil map[timedOutClaim]time.Time
@@ -456,8 +454,8 @@ func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, 
 	}
 	if len(leases) > 0 {
 		now := s.now()
-		// A stored lease has either one retry backoff, or separate ones for events and timers. These leases
-		// were never read, so use the update that handles both forms (WithSplitLeases).
+		// The release update must keep the retry times stored in each lease. These leases were not decoded,
+		// so use the variant that also works if events and timers have separate retry times.
 		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)}, len(leases)), now)
 	}
 	return len(leases) > 0, err

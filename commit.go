@@ -87,7 +87,7 @@ func (s *Store) commitEncoded(ctx context.Context, c encodedCommit) (CommitResul
 	}
 	h.recordAppliedCommit(a)
 	woke := s.wakeRelaysAfterCommit(a, inTransaction)
-	if !inTransaction { // a commit in a transaction is not cached, because the transaction may still abort
+	if !inTransaction { // the lease caches the committed state to save a read, but not if a transaction could still undo it
 		scope.recordCommit(h, a, woke, time.Since(start))
 	}
 	return CommitResult{
@@ -117,9 +117,8 @@ type commitAttempt struct {
 	resendOutcomeUnknown bool // the commit was resent on its own, and the outcome of that resend is unknown
 }
 
-// prepareCommitAttempt returns a new attempt with fresh sequence numbers. The caller may be repeating a
-// commit whose outcome is unknown. If the contents are the same, prepareCommitAttempt returns the earlier
-// attempt instead, so that the commit is applied at most once.
+// prepareCommitAttempt assigns a commit its ID and sequence numbers. If the caller is repeating a commit
+// whose outcome is unknown, the earlier ID and numbers are reused, so that it is applied at most once.
 func (s *Store) prepareCommitAttempt(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*commitAttempt, error) {
 	if unresolved := h.commitsWithUnknownOutcome(); unresolved != nil && !inTransaction {
 		if same := unresolved.findByContentsHash(hashCommitContents(contents)); same != nil {
@@ -138,7 +137,7 @@ func (s *Store) prepareCommitAttempt(ctx context.Context, h *Header, contents *d
 		if err != nil {
 			return nil, err
 		}
-		a.RefreshTraceIndex(doc) // doc may be nil; the update then detects that the document is missing
+		a.RefreshTraceIndex(doc) // accepts a nil doc; a missing document is detected when the commit is sent
 		a.RefreshAckedTimers(doc)
 	}
 	return a, s.allocateSeqs(ctx, a)
@@ -159,11 +158,11 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 	const maxSends = 4
 	var sendErr error
 	for try := range maxSends {
-		// Trace steps are numbered, and concurrent AppendTrace calls can keep taking the number that this
-		// commit chose. So on the last try, the server chooses the number.
+		// The commit's trace step needs the next free number, which concurrent AppendTrace calls can keep
+		// taking first. So on the last try, let the server assign the number.
 		a.ServerTraceIndex = a.Trace != nil && try == maxSends-1 && a.Mode != document.ModeInsert
-		// A commit that acks all pending events may overwrite the stored event list, but only on the first
-		// try. A failed try suggests that the document has changed, so the list may hold new events.
+		// If the commit acks all pending events, overwriting the stored list is cheaper than editing it. That
+		// is unsafe after a failed try, because another writer may have added events.
 		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0
 		var matched bool
 		matched, sendErr = s.sendCommit(ctx, a)
@@ -178,8 +177,8 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 			writeErr = nil // treat an existing document like a version mismatch
 		}
 		status, err := s.classifyAndPrepareResend(ctx, h, a, writeErr)
-		// The write may have succeeded: the driver may have retried it, and reports only the last result.
-		// Only the read above can tell, so the outcome is unknown if that read was never sent.
+		// A write that reports an error may still have been applied, because the driver retries and reports
+		// only the last try. So the outcome is unknown if the read above never reached the server.
 		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)
 		if s.isCommitOutcomeUncertain(h, err) || readNotSent || status == writeApplied && writeErr != nil { // a write that was applied but returned an error may not be journaled yet
 			return s.resolveUnknownOutcome(ctx, h, a, cmp.Or(err, sendErr))
@@ -194,10 +193,8 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 	return s.diagnoseUnmatchedCommit(ctx, a)
 }
 
-// isCommitOutcomeUncertain reports whether a commit may have been applied although it failed with err. There
-// are two cases:
-//   - The write that returned err may have reached the server.
-//   - The server is unreachable now, and an earlier commit of h still has an unknown outcome.
+// isCommitOutcomeUncertain reports whether a commit may have been applied although it failed with err. Either
+// this write may have reached the server, or it was not sent but an earlier one is still unconfirmed.
 func (s *Store) isCommitOutcomeUncertain(h *Header, err error) bool {
 	return isOutcomeUnknown(err) || h.commitsWithUnknownOutcome() != nil && mongox.IsNotSent(err)
 }
@@ -233,9 +230,9 @@ func (s *Store) sendCommit(ctx context.Context, a *commitAttempt) (matched bool,
 		return err == nil, err
 	}
 	filter, update := s.documentRules.CommitFilter(&a.Commit), s.documentRules.CommitUpdate(&a.Commit)
-	// A batched update may be sent twice, and one copy may arrive after the execution was deleted and
-	// recreated. So batch only updates that require the previous commit's ID, which a recreated execution
-	// does not have.
+	// Concurrent commits are batched, and a batched update may be sent twice. A late copy must not change an
+	// execution that was deleted and recreated meanwhile. So batch an update only if its filter checks the
+	// previous commit's ID, which a recreated execution does not have.
 	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxGroupCommitUpdateBytes && !a.bypassGroupCommit && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
 		return s.commitBatcher.Update(ctx, filter, raw)
 	}

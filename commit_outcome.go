@@ -24,7 +24,7 @@ import (
 // resends the commit until the outcome is known or time runs out, even while the server is unreachable. An
 // unchanged version does not prove that the write failed, because the write may still arrive.
 func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitAttempt, cause error) error {
-	var grouped *groupcommit.PendingError // the batch in which the commit was first sent; its reply may still arrive
+	var grouped *groupcommit.PendingError // not nil if the commit was sent in a batch whose reply may still arrive
 	errors.As(cause, &grouped)
 	a.bypassGroupCommit, a.MayReplaceEvents = true, false // a resend is not batched, and must not overwrite events that were added meanwhile
 	h.addUnknownOutcome(a)
@@ -55,14 +55,14 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 	return nil
 }
 
-// decideCommitOutcome returns the final result of a commit whose reply was lost. finalErr is the result that
-// reading the document gave, or nil if the commit was applied. If the commit was first sent in a batch, the
-// batch's late reply can correct that result. This matters when later commits have overwritten this commit's
-// ID in the document.
+// decideCommitOutcome returns the final result of a commit whose reply did not arrive in time. finalErr is
+// the result so far, or nil if the commit was applied. If the commit was sent in a batch, the batch's reply
+// may still arrive and correct that result.
 func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAttempt, firstBatch *groupcommit.PendingError, finalErr error) error {
 	if firstBatch == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // a conflict proves that the attempt was not applied
 		return finalErr
 	}
+	// The document keeps only the latest commit IDs, so this reply may be the only proof of success.
 	reply := firstBatch.Wait(ctx)
 	unknown := errors.Is(finalErr, ErrUnknownOutcome)
 	switch {
@@ -72,7 +72,7 @@ func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAtt
 		return &unknownOutcomeError{executionID: a.ID, cause: finalErr}
 	case reply.Err != nil || !unknown || a.resendOutcomeUnknown:
 		return finalErr
-	case reply.Rejected: // inconclusive: the driver may have retried, and only the retry was rejected
+	case reply.Rejected: // the commit may still have been applied, if the server rejected only the driver's retry
 		return finalErr
 	}
 	pruned := *h // the late reply proves that the attempt was not applied
@@ -84,9 +84,9 @@ func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAtt
 	return finalErr
 }
 
-// tryResolveOutcome makes one attempt to learn whether a commit was applied: it reads the document, and
-// resends the commit if it is not there. The caller must try again unless the commit was applied or has
-// failed for good (finalErr). The flag commitSeen remembers between calls that a read has found the commit.
+// tryResolveOutcome looks for a commit in the document, and resends the commit if it is not there. finalErr
+// means that the commit has failed for good. If applied is false and finalErr is nil, the caller must try
+// again. commitSeen is kept between calls, and is true once the commit has been found.
 func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttempt, commitSeen *bool) (applied bool, finalErr, err error) {
 	var status writeStatus
 	if !*commitSeen {
@@ -117,7 +117,7 @@ func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttem
 	if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 		return false, nil, err
 	}
-	return false, err, nil // err is nil if the read showed the commit, or the commit is ready to be resent
+	return false, err, nil // a nil err means that the next call will confirm or resend the commit
 }
 
 // awaitCommitJournaled waits until the commit is durable. A read has already found the commit, but a
@@ -136,9 +136,9 @@ func (s *Store) awaitDocumentDurable(ctx context.Context, filter bson.D, id stri
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// withOutcomeTimeout returns the context for finding out whether a write was applied. It lasts at least
-// Config.OutcomeTimeout, even if ctx ends sooner; only a stopping relay can cut that short. After that it
-// ends with ctx. If ctx has no deadline, Config.OpTimeout serves as the timeout of ctx.
+// withOutcomeTimeout returns the context for finding out whether a write was applied. The context ends with
+// ctx, or after Config.OpTimeout if ctx has no deadline. But it lasts at least Config.OutcomeTimeout, unless
+// a relay's shutdown cancels it.
 func (s *Store) withOutcomeTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	minDeadline := time.Now().Add(s.cfg.OutcomeTimeout)
 	deadline, hasDeadline := ctx.Deadline()
@@ -183,7 +183,7 @@ type writeClassification struct {
 	status     writeStatus
 	err        error         // the cause, if the status is writeFailed
 	resendMode document.Mode // whether a resend must insert or update the document
-	storedDoc  bson.Raw      // the document that a resend must match, or nil if there is none
+	storedDoc  bson.Raw      // the document as just read, used to adjust the commit for a resend; nil if missing
 }
 
 func classifyAsFailed(err error) writeClassification {
@@ -204,9 +204,9 @@ func (s *Store) classifyAndPrepareResend(ctx context.Context, h *Header, a *comm
 	return writeNeedsResend, nil
 }
 
-// classifyWrite reads the document to learn whether a write was applied, has failed or can be resent.
-// writeErr is the write's error, or nil if the write matched no document. The header's list of commits with
-// an unknown outcome may be updated; the attempt is not changed.
+// classifyWrite reads the document to learn whether a commit was applied, has failed or can be resent.
+// writeErr is the write's error, or nil if the write matched no document. classifyWrite may update the
+// header's list of unconfirmed commits.
 func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, writeErr error) writeClassification {
 	switch {
 	case writeErr == nil:
@@ -264,9 +264,9 @@ func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeCl
 	case version == a.OldVersion && a.isOriginallyLoadedDocument(doc):
 		return writeClassification{status: writeNeedsResend, resendMode: document.ModeUpdate, storedDoc: doc}
 	}
-	// A document records the IDs of only its latest commits (document.CommitSlots of them). So a missing ID
-	// does not prove that our commit failed if that many commits have followed, or if the document may have
-	// been deleted and recreated.
+	// Our commit's ID is not in the document. That normally means a conflict. But an unconfirmed commit may
+	// have been applied and its ID lost since: a document keeps only its latest commit IDs, and none if it is
+	// deleted and recreated.
 	if h.commitsWithUnknownOutcome() != nil && (version <= a.OldVersion || version >= a.OldVersion+document.CommitSlots || !a.isOriginallyLoadedDocument(doc)) {
 		cause := fmt.Errorf("cannot confirm commit of version %d: document is at version %d", a.OldVersion+1, version)
 		return classifyAsFailed(&unknownOutcomeError{executionID: a.ID, unresolvable: true, cause: cause})
@@ -274,10 +274,9 @@ func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeCl
 	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version})
 }
 
-// prepareResend makes a commit ready to be sent again, or returns the error that prevents a resend, such as a
-// *LeaseLostError. If the server rejected the write, it tries to repair null fields in the document. If the
-// write matched no document, it adjusts the commit to the stored document, with new sequence numbers if
-// needed.
+// prepareResend fixes the cause of a failed commit so that it can be sent again. It repairs null fields in
+// the document, or adapts the commit to the stored state. It returns an error, such as a *LeaseLostError, if
+// a resend cannot succeed.
 func (s *Store) prepareResend(ctx context.Context, a *commitAttempt, c writeClassification, writeErr error) error {
 	a.Mode = c.resendMode
 	switch {
@@ -348,9 +347,8 @@ func (s *Store) diagnoseDamagedField(ctx context.Context, a *commitAttempt, writ
 	return newDamagedError(a.ID, damage, writeErr)
 }
 
-// diagnoseUnmatchedCommit returns the error for a commit whose filter kept missing the document, although the
-// version was right. Either a field that the filter tests is damaged, or other writers keep changing the
-// document.
+// diagnoseUnmatchedCommit returns the error for a commit that repeatedly matched no document although its
+// version was right. The cause is a damaged field, or other writers that keep changing the document.
 func (s *Store) diagnoseUnmatchedCommit(ctx context.Context, a *commitAttempt) error {
 	doc, err := s.readCommitDiagnosticFields(ctx, a)
 	if err == nil && doc != nil {

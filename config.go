@@ -30,8 +30,8 @@ const (
 //
 // Processes that share a database must agree on Prefix, Codec, FinishedStatuses, ProcessedMax, TraceMax,
 // SeqBlock (whether it is above 1), WriteConcern and RelayKinds. For example, if a process omits KindTimer
-// from RelayKinds, the timers that it arms do not fire until Store.Adopt finds them. Setup and Relay.Run log
-// a warning if any of these settings except Prefix differ.
+// from RelayKinds, the timers that it arms do not fire until Store.Adopt repairs their documents. Setup and
+// Relay.Run log a warning if any of these settings except Prefix differ.
 type Config struct {
 	// Database is the name of the database. Defaults to "harel".
 	Database string
@@ -60,8 +60,8 @@ type Config struct {
 	// keys and values; beyond it the longest pairs are dropped and logged. Metadata never makes a commit
 	// fail.
 	Carry func(ctx context.Context) map[string]string
-	// OnDamaged is called for each unreadable document that is skipped by a listing, a query for pending
-	// entries or Adopt. It must not block. Nil ignores such documents.
+	// OnDamaged is called for each unreadable document that a listing, a query for pending entries or
+	// Store.Adopt has to skip. It must not block. If it is nil, such documents are skipped silently.
 	OnDamaged func(*DamagedError)
 	// FinishedStatuses are the statuses that mark an execution as finished and set finished_at. Nil means
 	// DONE, CANCELLED and FAILED; an empty non-nil slice means none.
@@ -71,9 +71,9 @@ type Config struct {
 	ProcessedMax int
 	// TraceMax is how many recent trace steps an execution keeps. 0 means 200; a negative value keeps all.
 	TraceMax int
-	// SeqBlock is how many sequence numbers for events and spawns the store reserves per round trip. With 0
-	// or 1, each commit that needs numbers takes an extra round trip, but numbers are then assigned in
-	// increasing order across all executions. It must be from 0 to 1,000,000.
+	// SeqBlock is how many sequence numbers for events and spawns the store reserves at once, from 0 to
+	// 1,000,000. Reserving several saves a round trip on most commits that need numbers. With 0 or 1, numbers
+	// are assigned in increasing order across all executions, not only within each.
 	SeqBlock int
 	// WarnBytes is the encoded size of one commit above which a warning is logged. 0 means 4 MiB; a negative
 	// value disables the warning. Inspect reports the size of a whole document.
@@ -83,8 +83,8 @@ type Config struct {
 	// unacknowledged or empty, or whose W is neither a string nor an int from 1 to 50. With less than
 	// majority, a failover can lose acknowledged commits, and reads use read concern local.
 	WriteConcern *writeconcern.WriteConcern
-	// RelayKinds selects the kinds of entries that make an execution due for Claim and relays. 0 means all
-	// three.
+	// RelayKinds selects the kinds of entries (events, spawns, timers) that make an execution due for Claim
+	// and relays. 0 means all three.
 	RelayKinds Kind
 	// ClaimByDefinition enables RelayConfig.Definitions and ClaimOptions.DefinitionID. Setup then adds an
 	// index, so that one definition's backlog does not slow the claims of another. It may differ between

@@ -20,7 +20,7 @@ import (
 // last sequence number of events, the other that of spawns.
 type sequenceCounters struct {
 	store        *Store
-	findCommands [4]bson.Raw // prebuilt find commands, indexed by the set of counters to read (a document.Kinds bit set)
+	findCommands [4]bson.Raw // prebuilt commands that read the event counter, the spawn counter or both, indexed by document.Kinds
 }
 
 func newSequenceCounters(s *Store) *sequenceCounters {
@@ -37,8 +37,8 @@ func newSequenceCounters(s *Store) *sequenceCounters {
 	return c
 }
 
-// Increment implements sequence.Source. If the counter was lost or restored from an old backup, it jumps to a
-// value above any number in use. A reused number would make receivers drop a new entry as a duplicate.
+// Increment reserves n sequence numbers and returns the last. A counter that was lost or restored from a
+// backup first jumps past all numbers in use, because receivers would drop a reused number as a duplicate.
 func (c *sequenceCounters) Increment(ctx context.Context, kind int, n, above int64, reservationID bson.ObjectID) (int64, error) {
 	counterKind := document.Kind(kind)
 	change := rawbson.Op("$inc", rawbson.Op("n", n))
@@ -145,12 +145,12 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 // so they never overtake the clock. It uses the system clock, because Config.Clock may be frozen.
 func safeCounterRestartValue(minValue int64) int64 { return max(minValue, time.Now().UnixMicro()) }
 
-// mayHaveAllocatedSeqs reports whether any execution may have used a sequence number of the given kind (event
-// or spawn). It samples only the 1,000 executions with the lowest IDs, which are often the oldest.
+// mayHaveAllocatedSeqs guesses whether a missing sequence counter was lost rather than never created. It
+// looks for signs of events or spawns in the 1,000 executions with the lowest IDs (often the oldest).
 func (c *sequenceCounters) mayHaveAllocatedSeqs(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.find(ctx, document.LowestIDsQuery(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return true, nil // the database user lacks the find privilege; true is safe, because it only skips numbers
+		return true, nil // without permission to read, assume a lost counter; a wrong guess only skips some numbers
 	}
 	return slices.ContainsFunc(docs, func(doc bson.Raw) bool { return document.MayHaveSeqs(doc, kind) }), err
 }

@@ -37,9 +37,10 @@ type DeadLetter struct {
 // execution's later entries become due at once. Bury does not end a lease on the execution. It is not an
 // error if the entry no longer exists. If the entry has a Token, that lease must still be held.
 //
-// A relay that has already claimed the entry may still deliver it. If the handler succeeds, the dead letter
-// is removed, so that Requeue cannot deliver the entry again. The dead letter stays if Bury was called with
-// the entry's Token or the handler's ctx. A commit that acks the entry always removes its dead letter.
+// A relay that has already claimed the entry may still deliver it. If that delivery succeeds, the dead letter
+// is removed, so that Requeue cannot deliver the entry again. But if the lease holder itself called Bury
+// (with the entry's Token or the handler's ctx), the dead letter stays. A commit that acks the entry always
+// removes its dead letter.
 //
 // Returns ErrLeaseLost, and changes nothing, if the entry's Token no longer holds the lease. Returns
 // ErrInvalid if e is not an entry or has no execution ID, or if ctx has an open transaction.
@@ -57,7 +58,7 @@ func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 	if err = s.deadLetterEntry(ctx, key, cause, key.Leased || scope != nil); err == nil {
 		scope.markEntryRemoved(key.Key)
 	}
-	if key.leaseToken == "" { // wake a relay for the execution's later entries, unless the caller holds the lease and will deliver them
+	if key.leaseToken == "" { // the execution's later entries are due now; without a lease holder to deliver them, wake a relay
 		s.wakeRelays(key.executionID, nil, s.now())
 	}
 	return err
@@ -119,8 +120,8 @@ func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
 	})
 }
 
-// applyToEachEntry validates all entries, calls change for each until a call fails, and returns how many calls
-// reported a change.
+// applyToEachEntry validates all entries, then applies change to each until the first error. It returns the
+// number of entries changed.
 func applyToEachEntry(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
 	keys, err := validateEntryKeys(entries)
 	if err != nil {
@@ -262,7 +263,7 @@ func decodeDeadLetterCursor(opts DeadLetterOptions) (c deadLetterCursor, err err
 	case c.Only != opts.ExecutionID:
 		return c, invalidFieldError("DeadLetterOptions.Cursor", "belongs to a listing with a different ExecutionID")
 	}
-	return c, nil // the ID needs no validation, because it only marks a position in the listing
+	return c, nil // any execution ID is acceptable here, because it only says where the next page starts
 }
 
 type deadLetterWithCursor struct {

@@ -17,10 +17,10 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Delete removes an execution and its entries if the execution is still at the given version. Entries that
-// other executions address to it are kept. With version 0, Delete removes the trace steps that AppendTrace
-// stored for an execution that was never committed. A second command removes the trace counter that the
-// Python library harel may have created. Delete joins an open transaction in ctx.
+// Delete removes an execution and its pending entries if the execution is still at the given version. Events
+// that other executions have emitted to it are kept. Version 0 deletes an execution that was never committed
+// and has only trace steps from AppendTrace. Delete also removes any counter of trace steps that the Python
+// library harel created for the execution. Delete joins an open transaction in ctx.
 //
 // Returns ErrConflict if the version differs, with ErrNotFound if the execution does not exist.
 // Returns ErrDamaged if the stored version cannot be read.
@@ -66,8 +66,8 @@ func (s *Store) deleteAtVersion(ctx context.Context, id string, version int64, e
 	return err == nil && res.DeletedCount == 1, err
 }
 
-// resolveUnknownDeleteOutcome finishes a delete whose reply was lost; a missing document counts as success.
-// It deletes only the document that its first read finds, never one that is recreated later.
+// resolveUnknownDeleteOutcome repeats a delete whose reply was lost, until the document is gone. It first
+// notes which document is stored, so that it never deletes one that is recreated later under the same ID.
 func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, version int64, cause error) error {
 	detached, cancel := s.withOutcomeTimeout(ctx)
 	defer cancel()
@@ -148,7 +148,7 @@ func (s *Store) deleteTraceCounter(ctx context.Context, id string) error {
 	return nil
 }
 
-// traceCounterID returns the ID of the Python library harel's counter of an execution's trace steps.
+// traceCounterID returns the _id of the counter with which the Python library harel numbers trace steps.
 func traceCounterID(id string) string { return "trace:" + id }
 
 // PurgeOptions selects the executions that Purge deletes.
@@ -158,10 +158,10 @@ type PurgeOptions struct {
 	// Batch is the maximum number of executions read or deleted per round trip; batches are smaller if a
 	// command would be too large. 0 means 500. It must not be negative.
 	Batch int
-	// KeepWhileParentRuns keeps a child, however long ago it finished, while its parent may still read its
-	// result: until the parent has finished and has no entries, timers, dead letters or lease. Only the
-	// direct parent counts, and a deleted parent keeps no child. A parent finished by the Python library
-	// harel counts as running until Adopt has processed it. The option costs no additional round trip.
+	// KeepWhileParentRuns keeps a finished child, however old, because its parent may still read its result.
+	// The child is kept until its direct parent is deleted, or has finished and has no entries, timers, dead
+	// letters or lease. If the Python library harel finished the parent, Store.Adopt must first record that.
+	// The option costs no additional round trip.
 	KeepWhileParentRuns bool
 }
 
@@ -244,8 +244,7 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 }
 
 // selectPurgeable returns the finished executions that Purge may delete. It leaves out executions with
-// pending work, and children that their parent still needs. A parent that can itself be purged needs no
-// children, so parents and children can be deleted in any order.
+// pending work, and children that their parent still needs.
 func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
 	docs := slices.DeleteFunc(slices.Clone(finished), document.HasPendingWork)
 	query, hasParents := document.ActiveParentsQuery(docs, s.now())
@@ -256,7 +255,7 @@ func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWh
 	if err != nil {
 		return nil, err
 	}
-	spawning := map[string]map[string]bool{} // maps each running parent's ID to the child IDs in its pending or dead-lettered spawns
+	spawning := map[string]map[string]bool{} // child IDs that each running parent has yet to spawn, by parent ID; includes dead-lettered spawns
 	for _, parent := range parents {
 		children := map[string]bool{}
 		for _, child := range document.ChildIDs(parent) {
@@ -264,6 +263,7 @@ func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWh
 		}
 		spawning[lookupString(parent, "_id")] = children
 	}
+	// A parent that can be purged never counts as running, so the order of deletion does not matter.
 	return slices.DeleteFunc(docs, func(doc bson.Raw) bool {
 		children, running := spawning[lookupString(doc, "parent_id")]
 		return running && (keepWhileParentRuns || children[lookupString(doc, "_id")])

@@ -118,7 +118,7 @@ func (e SpawnEntry) EntryID() string {
 func (t Timer) EntryID() string {
 	id := "timeout:" + t.ExecutionID + ":" + t.Path + ":" + formatFloatLikePython(document.Seconds(t.FireAt))
 	if colons := strings.Count(t.Path, ":"); colons > 0 {
-		id += ":" + strconv.Itoa(colons) // the time before this suffix is never a plain integer, so the ID stays unambiguous
+		id += ":" + strconv.Itoa(colons) // the formatted time always has a "." or an "e", so it cannot be mistaken for this count
 	}
 	return id
 }
@@ -146,8 +146,8 @@ type entryKey struct {
 	attemptNumber           int
 }
 
-// entryKeyOf validates an entry and returns its key. A returned *ValidationError has a partial Field, such as
-// ".ExecutionID", to which the caller must prepend the name of its own argument.
+// entryKeyOf validates an entry and returns its key. A validation error names only the entry's field, such as
+// ".ExecutionID", so the caller must prepend the name of its argument.
 func entryKeyOf(e Entry) (key entryKey, err error) {
 	idField := ".ExecutionID"
 	switch e := e.(type) {
