@@ -26,10 +26,9 @@ var (
 	ErrUnknownOutcome = errors.New("mongostore: unknown outcome")
 	// ErrTooLarge is returned when a document would exceed the server's limit of 16 MiB. Nothing was written.
 	ErrTooLarge = errors.New("mongostore: too large")
-	// ErrLeaseLost is returned when a token's lease is no longer held. The error is a *LeaseLostError.
+	// ErrLeaseLost is returned when the caller no longer holds its lease. The error is a *LeaseLostError.
 	ErrLeaseLost = errors.New("mongostore: lease lost")
-	// ErrInvalid is returned for input that can never succeed, before anything is
-	// written. The error is a *ValidationError.
+	// ErrInvalid is returned for invalid input. Nothing was written. The error is a *ValidationError.
 	ErrInvalid = errors.New("mongostore: invalid")
 	// ErrDamaged is returned when a stored document cannot be read as an execution, or cannot be decoded into
 	// the given Go type. The error is a *DamagedError.
@@ -45,8 +44,8 @@ type ConflictError struct {
 	Expected int64
 	// Actual is the stored version, or 0 if the execution does not exist.
 	Actual int64
-	// Own reports that the conflict is with the caller's own write: an earlier Commit of this value returned
-	// ErrUnknownOutcome but was applied, and its contents were different. Reload to see the stored state.
+	// Own is true if the caller conflicts with itself. An earlier Commit of this value, with different
+	// contents, was applied although it returned ErrUnknownOutcome. Reload to see the stored state.
 	Own bool
 }
 
@@ -69,7 +68,8 @@ func (e *ConflictError) Error() string {
 	return fmt.Sprintf("mongostore: conflict on execution %s: expected version %d, found %s%s", quoteID(e.ExecutionID), e.Expected, found, own)
 }
 
-// Is matches ErrConflict and, depending on the versions, ErrExists or ErrNotFound.
+// Is always matches ErrConflict. It also matches ErrExists if a first commit found another writer's
+// execution, and ErrNotFound if the execution does not exist.
 func (e *ConflictError) Is(target error) bool {
 	switch target {
 	case ErrConflict:
@@ -152,7 +152,7 @@ func newDamagedError(id string, d *document.Damage, cause error) *DamagedError {
 	return &DamagedError{ExecutionID: id, Field: d.Field, Reason: d.Reason, cause: cause}
 }
 
-// damagedErrorOf returns a *DamagedError for the unreadable field that r found, or nil if there was none.
+// damagedErrorOf returns a *DamagedError if the reader has met an unreadable field, and nil otherwise.
 func damagedErrorOf(r *document.Reader) error {
 	if r.Damage == nil {
 		return nil
@@ -162,7 +162,7 @@ func damagedErrorOf(r *document.Reader) error {
 
 type unknownOutcomeError struct {
 	executionID  string
-	unresolvable bool // retrying cannot determine the outcome, for example because later commits overwrote the commit ID
+	unresolvable bool // even a retry cannot tell whether the write was applied, e.g. the execution was deleted
 	cause        error
 	ctxErr       error
 }
@@ -251,8 +251,8 @@ func (e *opError) Error() string {
 func (e *opError) Is(target error) bool { return e.sentinel != nil && target == e.sentinel }
 func (e *opError) Unwrap() error        { return e.cause }
 
-// wrapErr converts a driver error into a store error, classifying it by code and never by text. The driver
-// error and its labels stay reachable. Errors of this package are returned unchanged.
+// wrapErr adds the operation and the execution ID to a driver error. If the server's error code says that the
+// document is too large, the result matches ErrTooLarge. Errors of this package are returned unchanged.
 func wrapErr(op, id string, err error) error {
 	if err == nil {
 		return nil
@@ -279,14 +279,13 @@ func isOutcomeUnknown(err error) bool {
 	return !isNonRetryableStoreError(err) && mongox.IsOutcomeUnknown(err)
 }
 
-// writeMayHaveApplied reports whether a write may have been applied despite err. Even a command that the
-// server rejected may have been applied: the driver retries after a lost reply, and reports only the result
-// of the retry.
+// writeMayHaveApplied is like isOutcomeUnknown, but is also true if the server rejected the write. The driver
+// resends a write whose reply was lost, so the first try may have succeeded before the second was rejected.
 func writeMayHaveApplied(err error) bool {
 	return isOutcomeUnknown(err) || !isNonRetryableStoreError(err) && mongox.IsCommandError(err)
 }
 
-// isNonRetryableStoreError reports whether err is one of the store's own errors, which resending cannot change.
+// isNonRetryableStoreError reports whether err is an error, such as ErrConflict, that a resend cannot fix.
 func isNonRetryableStoreError(err error) bool {
 	for _, sentinel := range []error{ErrConflict, ErrUnknownOutcome, ErrTooLarge, ErrLeaseLost, ErrInvalid, ErrDamaged} {
 		if errors.Is(err, sentinel) {

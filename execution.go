@@ -31,12 +31,11 @@ type Header struct {
 	DefinitionID string `json:"definition_id" bson:"definition_id"`
 	// ParentID is the ID of the execution that spawned this one; empty for a root.
 	ParentID string `json:"parent_id,omitempty" bson:"parent_id,omitempty"`
-	// Status is any text your program chooses. One that is listed in
-	// Config.FinishedStatuses means that the execution is finished.
+	// Status is any text you choose. A status in Config.FinishedStatuses marks the execution as finished.
 	Status string `json:"status" bson:"status"`
 	// Outcome is any text your program chooses for how the execution ended; may be empty.
 	Outcome string `json:"outcome,omitempty" bson:"outcome,omitempty"`
-	// ActivePath is the path of the execution's current node; may be empty.
+	// ActivePath names the workflow step or state that the execution is in; may be empty.
 	ActivePath string `json:"active_path,omitempty" bson:"active_path,omitempty"`
 	// Version counts commits; 0 means never stored. Only Commit and Load should change it.
 	Version int64 `json:"version" bson:"version"`
@@ -44,7 +43,7 @@ type Header struct {
 	cache documentCache
 }
 
-// ExecutionHeader returns h, so that engines and fakes can work with any Execution.
+// ExecutionHeader returns h. It gives code that accepts any Execution access to the embedded Header.
 func (h *Header) ExecutionHeader() *Header { return h }
 
 // Execution is a pointer to a struct that embeds Header by value, directly or through other structs. It is
@@ -53,7 +52,7 @@ type Execution interface{ ExecutionHeader() *Header }
 
 var (
 	headerType                   = reflect.TypeFor[Header]()
-	invalidReasonByExecutionType sync.Map // maps each checked reflect.Type to the reason why it is not a valid Execution, or to ""
+	invalidReasonByExecutionType sync.Map // caches type checks: reflect.Type to error reason, "" for a valid Execution
 )
 
 // headerOf returns the Header of exe, or ErrInvalid if exe is not a valid Execution.
@@ -90,8 +89,8 @@ type documentCache struct {
 	snapshot              *snapshotText         // the stored snapshot, or nil if unknown
 }
 
-// cachedDocumentState returns what the last Load or Commit learned about the stored document. If the value
-// has been through neither, the result marks the labels and the trace position as unknown.
+// cachedDocumentState returns what the last Load or Commit learned about the stored document. For a value
+// that the caller built by hand, the result says that the stored labels and trace are unknown.
 func (h *Header) cachedDocumentState() document.KnownState {
 	switch {
 	case h.Version == 0:
@@ -119,8 +118,7 @@ type unknownOutcomeCommit struct {
 	nextOlderCommit *unknownOutcomeCommit
 }
 
-// commitsWithUnknownOutcome returns the earlier commits that were sent from h's current version and may or
-// may not have been applied. It returns nil if there are none.
+// commitsWithUnknownOutcome lists the commits of h's current version that may or may not have been applied.
 func (h *Header) commitsWithUnknownOutcome() *unknownOutcomeCommit {
 	if h.cache.unknownOutcomeCommits == nil || h.cache.unknownOutcomeCommits.attempt.OldVersion != h.Version || h.cache.unknownOutcomeCommits.attempt.ID != h.ID {
 		return nil
@@ -178,11 +176,11 @@ func (o *unknownOutcomeCommit) findByContentsHash(digest [32]byte) *unknownOutco
 // they have changed. An empty or nil map removes all labels. The store does not retain the map. Labels must
 // depend only on the value: a label derived from the current time goes stale after the commit.
 //
-// A non-empty map replaces the stored labels, with one exception. A newer release of your program may have
-// stored a JSON member that this Go type lacks, and a label for that member. Commit keeps such a label. It
-// recognizes the label by a key equal to the member's name (ignoring case and punctuation), or by a value
-// equal to the member's value. To rule out this type's own labels, Commit also calls the method on a value
-// decoded from the stored snapshot. Changes.ReplaceSnapshot turns the exception off.
+// A non-empty map replaces the stored labels, except for labels that describe a JSON field unknown to this Go
+// type. An older release of your program thus keeps the labels that a newer release added. A label describes
+// a field if its key is the field's name (ignoring case and punctuation), or if the two values are equal. To
+// tell which stored labels are this type's own, Commit also calls the method on the previously stored
+// snapshot. Changes.ReplaceSnapshot turns the exception off.
 //
 // An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL.
 // Otherwise Commit returns ErrInvalid.
@@ -223,8 +221,7 @@ func addLabelsToCommit(c *document.Contents, exe Execution) error {
 }
 
 // keepLabelsOfUnknownJSONMembers stops an older release of a program from erasing a newer release's labels.
-// If the stored JSON has a member that exe's Go type lacks, the commit keeps the label for that member.
-// exeJSON is the JSON encoding of exe alone.
+// The commit keeps each stored label that describes a JSON field missing from the execution's Go type.
 func keepLabelsOfUnknownJSONMembers(c *document.Contents, h *Header, exe Execution, exeJSON []byte) {
 	stored := h.cache.Labels
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {
@@ -259,9 +256,8 @@ func deleteMapKeys(from, keys map[string]string) {
 	}
 }
 
-// labelsOfSnapshot decodes the JSON text into a new value of exe's type, and returns that value's labels. ok
-// is false if decoding fails or ExecutionLabels panics. The method may panic because the new value lacks the
-// fields that the program sets after a load.
+// labelsOfSnapshot returns the labels that exe's type computes for a JSON snapshot. ok is false if decoding
+// fails or ExecutionLabels panics, which it may do if it uses a field that is not stored.
 func labelsOfSnapshot(exe Execution, text []byte) (labels map[string]string, ok bool) {
 	defer func() { ok = recover() == nil && ok }()
 	v, ok := jsonMergeTypeOf(exe).Load(text)
@@ -283,8 +279,7 @@ func validateLabels(field string, labels map[string]string) error {
 	return nil
 }
 
-// validateLabel checks the key and the value of one label. The error's Reason starts with "key" or "value" to
-// say which of the two is invalid.
+// validateLabel checks the length and the characters of a label's key and value.
 func validateLabel(key, value string) error {
 	for _, part := range []struct {
 		name, text         string

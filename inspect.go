@@ -28,7 +28,7 @@ type Inspection struct {
 	Timers []Timer
 	// Dead holds the dead letters, oldest first.
 	Dead []DeadLetter
-	// Trace holds the retained trace steps, oldest first. Use ReadTrace to decode them by json tags too.
+	// Trace holds the execution's history as raw BSON steps, oldest first. ReadTrace returns them decoded.
 	Trace []bson.Raw
 	// Processed is the number of event IDs kept for deduplication. Bytes is the size of the document.
 	Processed, Bytes int
@@ -40,7 +40,7 @@ type Inspection struct {
 }
 
 // Inspect reads an execution's whole document in one round trip. For a damaged document it returns the
-// readable parts and sets Summary.Err. A document that only AppendTrace has written has Version 0.
+// readable parts and sets Summary.Err. An execution that has a trace but was never committed has Version 0.
 //
 // Returns ErrNotFound if there is no document with this ID. Returns ErrInvalid if id is not valid.
 func (s *Store) Inspect(ctx context.Context, id string) (*Inspection, error) {
@@ -118,7 +118,7 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	return st, nil
 }
 
-// runPendingStatsPipeline runs a counting pipeline and decodes its result into every field of Stats except Dead.
+// runPendingStatsPipeline runs an aggregation that counts pending executions. It leaves Stats.Dead zero.
 func (s *Store) runPendingStatsPipeline(ctx context.Context, stages mongo.Pipeline) (st Stats, err error) {
 	counts, err := s.aggregateOne(ctx, stages)
 	if err != nil {
@@ -150,15 +150,14 @@ func (s *Store) aggregateOne(ctx context.Context, stages mongo.Pipeline) (bson.R
 	return docs[0], nil
 }
 
-// Stuck describes an execution whose first entry has been attempted but not delivered: an attempt has failed,
-// or the current attempt is long-running.
+// Stuck describes an execution whose deliveries are blocked, because the handler of its next event, spawn or
+// timer has failed or has been running for a long time.
 type Stuck struct {
 	// Entry is the execution's first pending entry, which blocks the entries behind it. It has no Token, so
 	// Bury accepts it regardless of who holds the lease.
 	//
-	// With RelayConfig.TimersPassBackoff, timers can fire while a failed event or spawn waits for its retry.
-	// Entry is then still the failed event or spawn. Entry is the timer only if the timer's handler is
-	// long-running.
+	// Entry remains the failed event or spawn even if RelayConfig.TimersPassBackoff lets a timer fire ahead
+	// of it. The exception is a timer whose handler is long-running: Entry is then that timer.
 	Entry Entry
 	// Attempts is the number of delivery attempts, including any attempt in progress.
 	Attempts int
@@ -171,12 +170,12 @@ type Stuck struct {
 	RetryAt time.Time
 	// LeasedUntil is the end of the current lease, or zero if the execution is not leased.
 	LeasedUntil time.Time
-	// RunningSince is when the current handler call began, by Config.Clock. It is zero until the call has run
-	// for RelayConfig.StuckAfter. The handler may be hanging. If Changes.Acks or Bury has already removed the
-	// handler's own entry, Entry is the next entry, which is waiting for the handler to return.
+	// RunningSince is when a handler call that may be hanging began, by Config.Clock. It is zero until the
+	// call has run for RelayConfig.StuckAfter. If the handler's own entry was already acked or dead-lettered,
+	// Entry is the next entry, which is waiting for the handler to return.
 	RunningSince time.Time
-	// EntryGone is true if the entry of a long-running handler has been removed and no other entry is due.
-	// Entry is then a placeholder: an OutboxEntry with only ExecutionID set.
+	// EntryGone is true if there is no entry to report: a handler is still running, but its entry was removed
+	// and no other is due. Entry is then a placeholder, an OutboxEntry with only ExecutionID set.
 	EntryGone bool
 }
 
@@ -195,13 +194,13 @@ type StuckPage struct {
 	Next string
 }
 
-// Stuck returns one page of the executions whose first entry has a failed attempt or a long-running one (see
-// Stuck.RunningSince), longest stuck first. An execution that is stuck for the whole listing appears on
-// exactly one page, except that a long-running first attempt moves to the end when it fails. The cost of a
-// page depends on its size, not on the number of pending or stored executions.
+// Stuck returns one page of the executions that are blocked by a failing or long-running handler (see
+// Stuck.RunningSince), longest stuck first. The cost of a page depends only on its size.
 //
-// An execution whose process crashed appears once another process has claimed it. An entry that only relays
-// of earlier releases have attempted appears once a current relay has attempted it.
+// An execution that stays stuck appears on exactly one page. The exception is a long-running first attempt
+// that fails during the listing, which moves its execution to the end. A crash is listed only once another
+// process has claimed the execution. A failure under an earlier release is listed only once a relay of this
+// release has retried the entry.
 //
 // Returns ErrInvalid if Limit is negative or the cursor did not come from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error) {
@@ -214,8 +213,8 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 		return nil, invalidFieldError("StuckOptions.Cursor", reason)
 	}
 	page := &StuckPage{}
-	// Some query results turn out not to be stuck, so filling the page may take several queries. Each later
-	// query asks for at least defaultPageSize documents, to avoid many small queries.
+	// The query can also return executions that are not stuck, so repeat it until the page is full. Repeats
+	// read at least defaultPageSize documents, to avoid many small queries.
 	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultPageSize) {
 		docs, err := s.find(withoutSession(ctx), document.StuckQuery(last.stuckSince, last.executionID, want))
 		if err != nil {
@@ -265,7 +264,7 @@ func (s *Store) describeStuckEntry(id string, doc bson.Raw) *Stuck {
 		return nil
 	case first == nil:
 		found = &Stuck{Entry: OutboxEntry{ExecutionID: id}, Attempts: 1, EntryGone: true}
-	default: // any failures recorded in the lease belong to an earlier entry
+	default: // the handler is on its first attempt; any stored failures are those of an earlier entry
 		found = &Stuck{Entry: first, Attempts: 1}
 	}
 	if running {
@@ -282,7 +281,7 @@ func (s *Store) describeStuckEntry(id string, doc bson.Raw) *Stuck {
 	return found
 }
 
-// firstDueEntry returns the first due entry of a document, without a token, or nil if there is none.
+// firstDueEntry returns the entry to deliver next, or nil if none is due. The entry has no lease token.
 func (s *Store) firstDueEntry(id string, doc bson.Raw, work document.Work) Entry {
 	l, _ := s.newLease(id, doc, document.Lease{}, work)
 	l.Attempt = 0

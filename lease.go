@@ -29,7 +29,7 @@ type Lease struct {
 	// Until is when the lease expires, by Config.Clock; at that instant it has already expired. The holder's
 	// writes still succeed after that, until another claim takes the execution.
 	Until time.Time
-	// Attempt counts the claims of the first entry, starting at 1, including those whose holder crashed.
+	// Attempt numbers the attempts to deliver the lease's first entry, from 1. Crashed attempts count too.
 	Attempt int
 	// Spawns, Outbox and Timers are the entries to deliver, in that order and each in slice order. A lease
 	// carries at most 100 of each kind; an execution with more is due again after Complete.
@@ -47,13 +47,12 @@ type Lease struct {
 	stuckSince            time.Time // when the first entry's first attempt failed or expired; zero if unknown
 	consecutiveCrashes    int       // how many consecutive earlier holders crashed or lost the lease
 	previousLeaseExpired  bool      // an earlier lease on the execution expired, whether or not that counted as a crash
-	handlerNotYetStarted  bool      // the document records that no handler has started under this lease, so a crash now does not count as an attempt
+	handlerNotYetStarted  bool      // the stored lease says that no handler has started, so a crash now is not a failed attempt
 	unstartedAttemptCount int       // earlier claims that ended before the handler started, and so do not count as attempts
 
-	// The next two fields serve RelayConfig.TimersPassBackoff, which lets a timer fire while a failed event
-	// or spawn waits for its retry.
-	hasSeparateTimerBackoff bool   // the stored lease keeps one attempt count and backoff for timers, and another for events and spawns
-	leaseAwaitingRetry      *Lease // spawns and events that wait for a retry while this lease delivers a timer; nil if there are none
+	// With RelayConfig.TimersPassBackoff, a timer may fire while a failed event or spawn waits for its retry.
+	hasSeparateTimerBackoff bool   // timers have their own stored attempt count and retry time
+	leaseAwaitingRetry      *Lease // the failed event or spawn that this lease's timer fires ahead of, and those behind it; may be nil
 }
 
 // decodeLease builds a Lease from a document, and returns its malformed entries separately.
@@ -63,7 +62,7 @@ func (s *Store) decodeLease(id string, doc bson.Raw, now float64) (l *Lease, mal
 	if work.Passed != nil {
 		state, _ := document.PassedLease(doc)
 		state.Token = l.Token
-		l.leaseAwaitingRetry, _ = s.newLease(id, doc, state, *work.Passed) // malformed entries are ignored here; a later claim dead-letters them when their retry is due
+		l.leaseAwaitingRetry, _ = s.newLease(id, doc, state, *work.Passed) // a later claim dead-letters any malformed entries among these
 	}
 	return l, malformed
 }
@@ -127,8 +126,8 @@ func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue,
 	return entries
 }
 
-// setEntryTokensAndAttempts copies the lease's token to every entry. The first entry gets the lease's attempt
-// number, and all other entries get attempt 1.
+// setEntryTokensAndAttempts sets Token and Attempt on every entry. Earlier attempts never got past the first
+// entry, so that entry gets the lease's attempt number and the others get 1.
 func (l *Lease) setEntryTokensAndAttempts() {
 	attempt := l.Attempt
 	for i := range l.Spawns {
@@ -162,8 +161,7 @@ func (l *Lease) attemptsTowardMaxAttempts() int { return max(l.Attempt-1-l.unsta
 
 func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
 
-// holdsOnlySmallEventBatch reports whether the lease holds everything that was due when it was claimed, and
-// that was only a few events (at most document.MaxFastPathEntries).
+// holdsOnlySmallEventBatch reports whether the only work due at claim time was a few events.
 func (l *Lease) holdsOnlySmallEventBatch() bool {
 	return !l.hasMoreDueEntries && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.MaxFastPathEntries
 }
@@ -179,12 +177,12 @@ func (l *Lease) validate() error {
 }
 
 // Complete acks every entry in l and frees the lease, in one update. Entries that were already acked are
-// ignored, and a timer that was armed again after its ack is kept. An expired lease can still be completed if
-// no other claim has taken it.
+// ignored. If a timer was acked and then set again, the new timer is kept. An expired lease can still be
+// completed if no other claim has taken it.
 //
-// An entry that was buried and requeued in the meantime is acked too, so remove any entry that you bury from
-// l. If a caller without the Token has buried an entry in the meantime, its dead letter is removed, because
-// the entry was delivered.
+// If you dead-letter an entry with Bury, remove it from l first. Otherwise, if the entry has been requeued,
+// Complete acks it undelivered. If a caller without the lease token has buried an entry that you went on to
+// deliver, Complete removes the dead letter.
 //
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
 // has no ExecutionID or Token, or if ctx has an open transaction.

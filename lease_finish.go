@@ -17,10 +17,10 @@ import (
 type leaseFinishUpdate struct {
 	ackedKeys              []document.Key
 	newLeaseExpr           any  // aggregation expression for the new lease field
-	leaseExprNearSizeLimit any  // a smaller lease expression for a document near 16 MiB; nil if none is needed
+	leaseExprNearSizeLimit any  // smaller fallback for newLeaseExpr if the document is near 16 MiB; may be nil
 	acksAllEntries         bool // the update acks every entry that was pending at claim time
 
-	isRelease                 bool // the lease is released: the attempt does not count, and the execution keeps its position among the due executions
+	isRelease                 bool // the attempt does not count, and the execution keeps its place in the queue
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
 }
 
@@ -32,7 +32,7 @@ func documentKeysOf(entries []Entry) (keys []document.Key) {
 	return keys
 }
 
-// finishLeases applies each lease's final update, usually in one command, and returns the lost leases.
+// finishLeases completes, retries or releases leases, usually in one command, and returns the lost leases.
 func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, now float64) (lost []*Lease, err error) {
 	matched, err := s.sendFinishUpdates(ctx, leases, finishUpdates, now)
 	single := len(leases) == 1
@@ -74,9 +74,9 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	return lost, nil
 }
 
-// retryUnfinishedLeases sends a second batch of updates for the leases that are still held, and reports
-// whether it finished them all. A lease is still held after the first batch if, for example, its handler
-// armed a timer: the first update matches only executions that have gained no entry since the claim.
+// retryUnfinishedLeases sends a second batch for the leases that the first batch did not end, and reports
+// whether all have now ended. The first batch uses a cheap update, which skips an execution that has gained
+// an entry since the claim.
 func (s *Store) retryUnfinishedLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, docs map[string]bson.Raw, now float64) bool {
 	var held []*Lease
 	var heldUpdates []leaseFinishUpdate
@@ -94,9 +94,7 @@ func (s *Store) retryUnfinishedLeases(ctx context.Context, leases []*Lease, fini
 	return err == nil && matched == len(held)
 }
 
-// finishSingleLease finishes a lease that a batched update has missed, and reports whether the lease was
-// finished. If its write matches nothing, it reads the document to check, because a delayed batch may have
-// finished the lease first.
+// finishSingleLease completes, retries or releases one lease. done is false if the lease was lost.
 func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate leaseFinishUpdate, now float64) (done bool, err error) {
 	finishUpdate.acksAllEntries = false
 	matched, err := s.sendFinishUpdates(ctx, []*Lease{l}, []leaseFinishUpdate{finishUpdate}, now)
@@ -107,6 +105,7 @@ func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate le
 	if err != nil || matched == 1 {
 		return matched == 1, err
 	}
+	// Nothing matched. Either the lease was lost, or a delayed batch has already applied this update.
 	docs, err := s.readLeaseAndEntryKeys(ctx, l.ExecutionID)
 	return err == nil && finishUpdate.wasApplied(docs[l.ExecutionID], false), err
 }
@@ -126,14 +125,13 @@ func (s *Store) readLeaseAndEntryKeys(ctx context.Context, ids ...string) (map[s
 	return byID, nil
 }
 
-// wasApplied reports whether the lease was ended by this update, rather than lost to another claim. doc is
-// the execution's document, read after the lease ended.
-//
-// The evidence is that the acked entries are gone or, if there are none, that the execution has no lease.
-// After a lost reply, timers are not evidence: an acked timer may have been armed again since.
+// wasApplied reports whether this update ended the lease, as opposed to another claim taking it over. It
+// judges by the document read afterwards: the entries that the update acks must be gone. If the update acks
+// nothing, the execution must be unleased.
 func (o leaseFinishUpdate) wasApplied(doc bson.Raw, replyLost bool) bool {
 	free := document.LeaseOf(doc).Token == ""
 	acked := o.ackedKeys
+	// After a lost reply an acked timer may have been set again, so its presence proves nothing.
 	if free && replyLost {
 		acked = slices.DeleteFunc(slices.Clone(acked), func(k document.Key) bool { return k.Kind == document.Timers })
 	}
@@ -175,20 +173,16 @@ func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUp
 	return int(res.MatchedCount), nil
 }
 
-// groupCompatibleUpdates groups leases so that one update statement can finish each group. It returns indexes
-// into leases. The leases of a group need the same kind of update, which is one of:
-//   - ack every pending entry;
-//   - ack only events and spawns;
-//   - release without acking anything.
-//
-// The leases of a group also share one token, or were all claimed individually.
+// groupCompatibleUpdates groups the leases that one update statement can finish together, such as those that
+// ack all their entries. Each group is a list of indexes into leases.
 func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) (groups [][]int) {
 	type groupKey struct {
 		acksAll, released bool
 		split             bool
 		unique            int // nonzero for a lease that needs its own update
-		// token keeps leases with different tokens in different groups. A combined update would accept any of
-		// its tokens for any of its executions, so it could finish a lease that now belongs to another claim.
+		// token keeps leases from different batch claims apart. A combined update accepts any of its tokens
+		// for any of its executions. If claim B had taken over an execution from claim A, the update meant
+		// for A would end B's lease.
 		token string
 	}
 	var keys []groupKey
@@ -222,14 +216,13 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 	return groups
 }
 
-// canCompleteWithoutUpdatePipeline reports whether l can be completed with ordinary update operators, which are
-// cheaper than an aggregation pipeline. The cheaper update matches only if no entry has been added to the
-// document since the claim.
+// canCompleteWithoutUpdatePipeline reports whether the lease can be completed by simply emptying the stored
+// lists of entries, which is cheaper than removing each entry with an aggregation pipeline.
 func canCompleteWithoutUpdatePipeline(l *Lease) bool {
 	return l.hadNoTimersAtClaim && !l.hasMoreDueEntries && len(l.Outbox)+len(l.Spawns) <= document.MaxFastPathEntries
 }
 
-// leaseFinisher batches a relay's requests to finish leases into shared commands.
+// leaseFinisher batches a relay's writes that complete, retry or release leases, to save round trips.
 type leaseFinisher struct {
 	runner.Batcher[leaseFinishRequest]
 	store *Store
@@ -278,8 +271,8 @@ func (f *leaseFinisher) sendBatch(batch []leaseFinishRequest) {
 	}
 }
 
-// sendIndividually finishes the leases of a timed-out batch individually, because a user's transaction may
-// have locked one of the executions. It runs in its own goroutine, so that the next batch is not delayed.
+// sendIndividually resends each update of a timed-out batch separately, so that one execution locked by a
+// user's transaction cannot block the others. Run it in a goroutine, so that the next batch is not delayed.
 func (f *leaseFinisher) sendIndividually(batch []leaseFinishRequest) {
 	ctx, cancel := f.store.withOpTimeout(withoutSession(batch[len(batch)-1].ctx))
 	defer cancel()

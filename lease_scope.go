@@ -16,9 +16,8 @@ import (
 
 // leaseScope is a relay's state while it delivers the entries of one lease. The handlers' ctx carries it.
 //
-// A handler often commits to the execution that it was called for, and emits the event that starts the next
-// workflow step. The scope caches the snapshot and the pending events from that commit. The next handler and
-// the relay then do not have to read the document.
+// The scope also caches the result of a handler's last commit to the leased execution. The relay can then
+// deliver the events of that commit, and the next handler can update the execution, without reading it again.
 type leaseScope struct {
 	store           *Store
 	job             *runner.Job
@@ -28,7 +27,7 @@ type leaseScope struct {
 
 	mu                    sync.Mutex
 	lastCommitted         *cachedExecution // the execution after the last commit; nil if unknown
-	eventsAfterLastCommit []OutboxEntry    // the pending events after the last commit; nil if they are unknown, or if spawns or timers may be pending too
+	eventsAfterLastCommit []OutboxEntry    // events that the last commit left pending; nil unless they are known to be the only pending entries
 	lastCommitVersion     int64            // version of the last commit under this lease; 0 if there was none
 	definitionID          string           // definition ID after the last commit
 	relayWakeupCount      int              // number of commits under this lease that woke the relay
@@ -37,13 +36,13 @@ type leaseScope struct {
 }
 
 const (
-	commitCacheTTL              = 5 * time.Millisecond  // for this long after a commit, Update may use the commit's result instead of reading the document
+	commitCacheTTL              = 5 * time.Millisecond  // how long Update may reuse a commit's result instead of reading
 	maxLatencyOfCacheableCommit = 50 * time.Millisecond // the result of a slower commit is too stale to cache
 )
 
 type cachedExecution struct {
 	header                                Header
-	cachedAtSystemTime, cachedAtClockTime time.Time // when the commit returned, by the system clock and by Config.Clock, which a test may move or stop
+	cachedAtSystemTime, cachedAtClockTime time.Time // Config.Clock is recorded too, because a test may move or stop it
 }
 
 func (c *cachedExecution) isFresh(clock Clock) bool {
@@ -59,7 +58,7 @@ func (s *Store) leaseScopeFor(ctx context.Context, id string) *leaseScope {
 	if sc == nil || sc.store != s || sc.lease.ExecutionID != id {
 		return nil
 	}
-	if mongo.SessionFromContext(ctx) != nil { // the transaction may still abort, so its writes cannot be cached
+	if mongo.SessionFromContext(ctx) != nil { // a session may be in a transaction that aborts, so do not cache its commits
 		sc.invalidateCache()
 		return nil
 	}
@@ -76,8 +75,8 @@ func (sc *leaseScope) invalidateCache() {
 	sc.lastCommitted, sc.eventsAfterLastCommit = nil, nil
 }
 
-// markEntryRemoved records that a handler has removed an entry from its execution. The relay must not ack that
-// entry, because it may have been requeued or armed again in the meantime.
+// markEntryRemoved tells the relay not to ack an entry that a handler has already removed. The entry may have
+// been added again since, and the ack would delete it undelivered.
 func (sc *leaseScope) markEntryRemoved(k document.Key) {
 	if sc == nil {
 		return
@@ -94,8 +93,8 @@ func (sc *leaseScope) withoutRemovedEntries(keys []document.Key) []document.Key 
 	return slices.DeleteFunc(keys, func(k document.Key) bool { return slices.ContainsFunc(sc.removedEntryKeys, k.Is) })
 }
 
-// newestJournaledVersionAsLease returns the execution's ID and its newest version that is known to be in
-// MongoDB's on-disk journal. They are wrapped in a Lease because readLeasedDocsAndAwaitJournal takes leases.
+// newestJournaledVersionAsLease returns the newest version of the execution that is known to be safe on disk,
+// so that a read of that version need not wait for the journal. Only the Lease's ID and version are set.
 func (sc *leaseScope) newestJournaledVersionAsLease() *Lease {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
@@ -111,7 +110,8 @@ func (sc *leaseScope) latestDefinitionID() string {
 	return sc.definitionID
 }
 
-// acksAllEvents reports whether the lease holds only a few events and the given acks cover all of them.
+// acksAllEvents reports whether a commit's acks cover the whole lease. It is false if the lease holds
+// anything but a few events.
 func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.holdsOnlySmallEventBatch() {
 		return false
@@ -153,9 +153,9 @@ func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, 
 	}
 }
 
-// loadCachedExecution saves a read by filling exe from the cached result of the last commit under this lease.
-// The result is used only once. It returns false if nothing is cached or the cache has expired. Stale data is
-// safe: if another writer has committed since, the next commit fails with a conflict.
+// loadCachedExecution fills exe from a handler's last commit instead of the database, and reports whether it
+// could. Each cached commit is used only once. Stale data is safe: if another writer has committed since, the
+// next commit fails with a conflict.
 func (sc *leaseScope) loadCachedExecution(exe Execution) bool {
 	h, err := headerOf(exe)
 	if sc == nil || err != nil {
@@ -175,14 +175,13 @@ func (sc *leaseScope) loadCachedExecution(exe Execution) bool {
 	return true
 }
 
-// leaseForEventsOfLastCommit saves the relay a read. It returns a copy of the lease that holds the events
-// emitted by a handler's last commit, and the execution as that commit left it.
-//
-// The lease is nil if other entries may be pending too. wakeups is how often the relay was woken for this
-// execution. A wakeup that the handlers' commits did not cause means that another writer has added entries.
+// leaseForEventsOfLastCommit returns a copy of the lease that holds the events that a handler has just
+// committed, so that the relay need not read them. The lease is nil if other entries may be pending too. The
+// second result is the execution as the handler committed it.
 func (sc *leaseScope) leaseForEventsOfLastCommit(wakeups int) (next *Lease, cached *cachedExecution) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
+	// Each commit that adds entries wakes the relay. Extra wakeups mean that another writer has added some.
 	if sc.eventsAfterLastCommit == nil || wakeups != sc.relayWakeupCount {
 		return nil, sc.lastCommitted
 	}

@@ -42,8 +42,8 @@ type Page struct {
 	Next string
 }
 
-// Summary is a row of a listing. It does not embed Header, because it must not be
-// an Execution: committing it would drop the snapshot.
+// Summary describes one execution in a listing, without its data. It deliberately is not an Execution,
+// because committing a Summary would erase the stored data.
 type Summary struct {
 	ID, DefinitionID, ParentID, Status, Outcome, ActivePath string
 	Version                                                 int64
@@ -146,7 +146,7 @@ func (o ListOptions) validate() error {
 
 // filterDigest hashes the filter, so that a cursor from another filter can be rejected.
 func (o ListOptions) filterDigest() []byte {
-	labels := "" // omitted when empty, so that cursors from earlier releases stay valid
+	labels := "" // an empty label filter adds nothing to the hash, so that cursors of earlier releases stay valid
 	if len(o.Labels) > 0 {
 		labels = fmt.Sprintf(" %q", o.Labels)
 	}
@@ -154,9 +154,8 @@ func (o ListOptions) filterDigest() []byte {
 		o.UpdatedBefore.UnixMicro(), o.FinishedBefore.UnixMicro(), labels)
 }
 
-// readSummaries returns the rows whose execution ID is greater than afterID. It stops when it has at least
-// want rows or the listing ends. It may need several queries, because documents written by the Python library
-// harel are filtered on the client.
+// readSummaries lists the matching executions after the given ID, until it has enough or none are left. The
+// server cannot fully filter documents of the Python library harel, so this may take several queries.
 func (s *Store) readSummaries(ctx context.Context, opts ListOptions, afterID string, want int) ([]Summary, error) {
 	if opts.Statuses != nil && len(opts.Statuses) == 0 {
 		return nil, nil
@@ -166,7 +165,7 @@ func (s *Store) readSummaries(ctx context.Context, opts ListOptions, afterID str
 		Labels: opts.Labels, RootsOnly: opts.RootsOnly, UpdatedBefore: opts.UpdatedBefore, FinishedBefore: opts.FinishedBefore,
 	}
 	var items []Summary
-	for missing := want; ; missing = max(want-len(items), defaultPageSize) { // later rounds read at least defaultPageSize documents, to avoid many small queries
+	for missing := want; ; missing = max(want-len(items), defaultPageSize) { // repeats read at least a default page, to avoid many small queries
 		docs, err := s.find(ctx, listing.Query(afterID, missing))
 		if err != nil {
 			return nil, err

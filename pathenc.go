@@ -63,9 +63,9 @@ func timerFieldNames(path string) []string {
 	return names
 }
 
-// pythonTimerFieldName returns the field name under which the Python library harel stores a timer path. The
-// store uses the name to find timers that harel has armed. The result is "" if the store uses the same name,
-// or if the name would decode to a different path.
+// pythonTimerFieldName returns the field name that the Python library harel uses for a timer, so that the
+// store can find timers that harel has set. It returns "" if the store uses the same name, or if the store
+// would mistake the name for another timer's.
 func pythonTimerFieldName(path string) string {
 	if timerPathNeedsOnlyDotEscaping(path) {
 		return ""

@@ -14,10 +14,10 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 )
 
-// Load reads execution id into exe in one round trip, joining any session in ctx. If the document exists, exe
-// is zeroed first, including unexported fields but not locks. The Header is filled from the document's own
-// fields. exe keeps the snapshot's JSON text in memory, so that the next Commit can preserve members that
-// exe's type lacks.
+// Load reads execution id into exe in one round trip, joining any session in ctx. If the document exists,
+// Load first resets all of exe, including unexported fields but not locks. The Header is filled from the
+// document's top-level fields. exe remembers the loaded JSON, so that the next Commit can preserve JSON
+// fields that its Go type lacks.
 //
 // During a failover Load may return an outdated version; committing that value fails with a conflict. With
 // the default WriteConcern, Load never returns a version that is later rolled back. A standalone server may
@@ -38,13 +38,13 @@ func (s *Store) Load(ctx context.Context, id string, exe Execution) error {
 	return s.decodeExecution(exe, h, id, doc)
 }
 
-// LoadForEvent is like Load, and reports in the same round trip whether eventID is among the execution's
-// latest Config.ProcessedMax processed events. The IDs themselves are not transferred.
+// LoadForEvent is like Load, and also reports whether the execution has already processed the event. The
+// server checks the last Config.ProcessedMax event IDs in the same round trip, without transferring them.
 //
-// If seen is true, the caller may discard the event: LoadForEvent has waited, in a second round trip, until
-// the stored event ID is as durable as an acknowledged commit. The wait is a no-op update and needs write
-// privileges; a read-only user can call IsProcessed instead. If ctx has a session, LoadForEvent joins the
-// session and does not wait.
+// If seen is true, the caller may discard the event. To make that safe, LoadForEvent first waits until the
+// stored event ID is as durable as an acknowledged commit. The wait is a no-op update, which takes a second
+// round trip and needs write privileges; a read-only user can call IsProcessed instead. If ctx has a session,
+// LoadForEvent joins the session and does not wait.
 //
 // Returns ErrNotFound, leaving exe unchanged, if the execution does not exist.
 // Returns ErrDamaged if the document cannot be read.

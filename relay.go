@@ -26,8 +26,8 @@ import (
 // RetryAfter, delays the entry and all later entries of its execution (but see
 // RelayConfig.TimersPassBackoff).
 //
-// Handlers are called concurrently. At most one runs at a time for the execution that the entry belongs to,
-// but several may write to the same target, so handler calls must not share values.
+// Handlers are called concurrently, though never for two entries of the same execution. Two calls may still
+// write to the same target execution, so each call must load its own value.
 //
 // Delivery is at least once: deduplicate by EntryID, or ack in the handler's commit with Changes.Acks.
 //
@@ -48,9 +48,9 @@ type Handlers struct {
 type RelayConfig struct {
 	// Workers is the number of executions served concurrently. The default is 4, the maximum 10,000.
 	Workers int
-	// Batch is the maximum number of executions per claim. The relay may claim fewer: only as many as its
-	// workers can start within about 200 ms, judging by their recent rate. At most 2*Batch claimed executions
-	// wait for a worker. By default the size adapts to the load, up to 200. The maximum is 10,000.
+	// Batch is the maximum number of executions that the relay claims at once, up to 10,000. By default it
+	// adapts to the load, up to 200. The relay claims only as many as its workers are likely to start within
+	// about 200 ms. At most 2*Batch claimed executions wait for a worker.
 	Batch int
 	// Definitions, if not empty, limits the relay to executions with one of these DefinitionIDs. It may have
 	// at most 100 IDs, and requires Config.ClaimByDefinition.
@@ -73,8 +73,8 @@ type RelayConfig struct {
 	// LeaseFor is how long a lease lasts. The relay renews its leases every LeaseFor/4, and the clocks of two
 	// processes may differ by up to LeaseFor/4. The default is 30 s; the valid range is 100 ms to one year.
 	LeaseFor time.Duration
-	// PollEvery is the maximum interval between queries for due work. The default is 5 s while other
-	// processes can notify the relay through the "bell" collection, and 1 s otherwise.
+	// PollEvery is the maximum interval between queries for due work. The default is 5 s while the relay can
+	// receive notifications of new work from other processes, and 1 s otherwise.
 	PollEvery time.Duration
 	// StopTimeout is how long handlers may keep running after Run's ctx is done. The default is 10 s.
 	StopTimeout time.Duration
@@ -104,8 +104,8 @@ type RelayConfig struct {
 
 // RelayEvent reports a change in the state of an entry or a lease to RelayConfig.Observe.
 type RelayEvent struct {
-	// What is "claimed", "delivered", "retried", "buried" or "lease_lost". An entry that is released before
-	// its handler starts is reported as claimed again later.
+	// What is "claimed", "delivered", "retried", "buried" (dead-lettered) or "lease_lost". An entry can be
+	// "claimed" again without an event in between, if the relay gave it up before calling its handler.
 	What string
 	// ID is the EntryID, empty for "lease_lost". Handler is "outbox", "spawn" or "timer". Key is the
 	// execution ID.
@@ -242,8 +242,8 @@ func (r *Relay) Drain(ctx context.Context) (int, error) {
 	return int(r.deliveredCount.Load() - before), wrapErr("drain", "", err)
 }
 
-// drainRetryingLockTimeouts delivers all due entries. It starts again if a claim times out on a transaction's
-// lock, until Config.OpTimeout has passed without a delivery.
+// drainRetryingLockTimeouts delivers all due entries. A user's transaction can lock an execution and make a
+// claim time out. Such claims are retried until nothing has been delivered for Config.OpTimeout.
 func (r *Relay) drainRetryingLockTimeouts(ctx context.Context) error {
 	progressed := time.Now()
 	for {
@@ -300,7 +300,7 @@ func (rs *relaySet) remove(r *Relay) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	rest := slices.Clone(rs.all())
-	if i := slices.Index(rest, r); i >= 0 { // remove one occurrence: a rejected second Run also adds and removes r
+	if i := slices.Index(rest, r); i >= 0 { // r is listed twice while a second Run is being rejected, so remove only one
 		rest = slices.Delete(rest, i, i+1)
 	}
 	rs.relays.Store(&rest)
@@ -327,12 +327,9 @@ func (s *Store) wakeRelaysAfterCommit(a *commitAttempt, inTransaction bool) (imm
 	return hasEntries && s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due)
 }
 
-// wakeRelays arranges for a relay to claim execution id at the time due, in Unix seconds. It prefers a relay
-// in this process, and reports whether that relay was woken immediately. It notifies other processes if no
-// local relay serves the execution, or if the local relay has no idle worker.
-//
-// definition is the execution's definition ID. If it is unknown (nil), every relay that is limited to certain
-// definitions is woken too, since any of them may serve the execution.
+// wakeRelays arranges for a relay to claim an execution when it is due, in Unix seconds. It prefers a relay
+// in this process, and reports whether that relay was woken immediately. If no local relay can take the work,
+// it notifies other processes. definition is the execution's definition ID, or nil if unknown.
 func (s *Store) wakeRelays(id string, definition *string, due float64) (immediate bool) {
 	var eligible []*Relay
 	for _, r := range s.relays.all() {
@@ -340,6 +337,7 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 		case len(r.cfg.Definitions) == 0, definition != nil && r.servesDefinition(*definition):
 			eligible = append(eligible, r)
 		case definition == nil:
+			// The execution's definition is unknown, so this relay may be the one that serves it.
 			r.wakeAt(id, due)
 		}
 	}
@@ -347,9 +345,9 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 	if len(eligible) > 0 {
 		r := pickRelay(id, eligible)
 		held, free := r.runner.Holds(id), !r.runner.Busy()
-		// Ask this relay to notify other processes if it is too busy when the work is due. That is
-		// unnecessary if the work is due now and this relay holds the lease: ending the lease announces the
-		// work.
+		// This relay is expected to take the work. Have it notify other processes if it turns out to be too
+		// busy. Skip that if it holds the lease and the work is due now: it passes the work on when the lease
+		// ends.
 		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) {
 			r.runner.NotifyIfDelayed(time.Now().Add(ceilDuration(ahead)))
 		}
@@ -382,8 +380,8 @@ func (r *Relay) wakeAt(id string, due float64) (immediate bool) {
 	return true
 }
 
-// onNotification wakes the relay when work announced by another process is due. The special time 0 means that
-// this process has started or stopped listening, so the relay must recompute its poll interval.
+// onNotification wakes the relay when work announced by another process is due. A due time of 0 announces no
+// work: notifications have become available or unavailable, so the relay must adjust how often it polls.
 func (r *Relay) onNotification(due float64) {
 	if due == 0 {
 		r.runner.WakeAt(time.Now())
@@ -393,13 +391,12 @@ func (r *Relay) onNotification(due float64) {
 }
 
 // idleSleepDuration returns how long an idle relay sleeps: until the next execution is due, but at most the
-// poll interval.
-//
-// A relay that receives notifications polls less often, except while some execution is overdue. A crashed
-// process may hold the lease of that execution, and only polling notices when a lease expires.
+// poll interval. The interval is longer while the relay receives notifications of new work.
 func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) time.Duration {
 	now := r.store.now()
 	first, err := r.nextDueAt(ctx, math.Inf(-1))
+	// An overdue execution may be leased by a crashed process. Lease expiry sends no notification, so keep
+	// the short interval while any execution is overdue.
 	if err == nil && first > now && r.store.notifier.IsListening() {
 		interval = r.pollIntervalWhileListening
 	}
@@ -412,7 +409,7 @@ func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) t
 	return min(interval, max(ceilDuration(first-now), minRelayIdleSleep))
 }
 
-// nextDueAt returns the earliest due_at of the relay's executions that is later than after, or +Inf.
+// nextDueAt returns when work for this relay next becomes due after the given Unix time, or +Inf if never.
 func (r *Relay) nextDueAt(ctx context.Context, after float64) (float64, error) {
 	docs, err := r.store.find(ctx, document.NextDueQuery(after, r.cfg.Definitions))
 	if err != nil || len(docs) == 0 {

@@ -17,8 +17,8 @@ import (
 // by due time. A failed entry blocks all later entries of its execution, except timers if
 // RelayConfig.TimersPassBackoff is set.
 
-// Permanent marks a handler's error as not retryable, so the entry is dead-lettered at once. An ErrExists
-// from a Spawn handler, as returned by CreateChild, is permanent without this. Permanent(nil) returns nil.
+// Permanent marks a handler's error as not retryable, so the entry is dead-lettered at once. A Spawn handler
+// need not wrap the ErrExists of CreateChild, which is permanent by default. Permanent(nil) returns nil.
 func Permanent(err error) error { return runner.Permanent(err) }
 
 // RetryAfter wraps a handler's error so that the entry is retried after d instead of the usual backoff, or at
@@ -44,12 +44,11 @@ type failedAttempt struct {
 	handlerDuration time.Duration
 }
 
-// After delivering a lease's entries, a relay may keep the lease to deliver new entries that its handlers
-// have committed. These constants limit how long one lease is kept. Finishing the lease saves the progress
-// and lets other executions run.
+// Limits on how long a relay keeps one lease while its handlers keep committing new entries. Ending the lease
+// saves the progress and lets other executions run.
 const (
 	maxLeaseReuses             = 20
-	maxDeliverySecondsPerLease = 1.0 // measured by Config.Clock, like lease expiry, so that a jump of that clock ends the work
+	maxDeliverySecondsPerLease = 1.0 // by Config.Clock, which also decides when the lease expires
 )
 
 // deliverLease delivers the entries of sc's lease, and then completes, retries or releases the lease.
@@ -65,7 +64,7 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 			return
 		}
 	}
-	if p.deadLetterThatDidNotFit != nil { // retry the entry later: acking the delivered entries frees space for its dead letter
+	if p.deadLetterThatDidNotFit != nil { // the document was too full; ack the delivered entries to make space, and retry
 		if p.deliveredCount == 0 {
 			r.store.reportDamage(&DamagedError{ExecutionID: l.ExecutionID, Field: "dead", Reason: "has no space for a dead letter within the 16 MiB document limit; acknowledge the entry or commit a smaller snapshot"})
 		}
@@ -79,11 +78,10 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 	r.completeLease(sc, p.deliveredUnackedKeys)
 }
 
-// isLeaseTimeLimitReached reports whether the relay has worked on the lease for too long to start another
-// entry. The limit is at most RelayConfig.StuckAfter. Past that time the lease may be marked as long-running,
-// and the next entry would wrongly be reported as stuck.
+// isLeaseTimeLimitReached reports whether the lease has been in use too long to start another entry.
 func (r *Relay) isLeaseTimeLimitReached(sc *leaseScope) bool {
 	took := r.store.now() - sc.startedAt
+	// After StuckAfter the lease may be flagged as stuck, and the next entry must not inherit that flag.
 	return took >= maxDeliverySecondsPerLease || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
 }
 
@@ -96,7 +94,7 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 		return true // an earlier handler has dead-lettered or acked this entry
 	}
 	if index == 0 && r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) {
-		d.attemptNumber-- // this claim does not call the handler, so it is not an attempt
+		d.attemptNumber-- // the claim counted an attempt, but the handler is not called
 		return r.deadLetterEntry(sc, failedAttempt{d, errAttemptsExhausted, 0}, p)
 	}
 	if !r.prepareHandlerCall(sc, p) {
@@ -130,10 +128,9 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 }
 
 // prepareHandlerCall reports whether the relay may call the next handler. If not, it gives up the lease.
-//
-// If an earlier lease on the execution expired, this handler may have crashed the earlier holder. The start
-// of the call is then recorded in the document, so that another crash counts as a failed attempt.
 func (r *Relay) prepareHandlerCall(sc *leaseScope, p *leaseProgress) bool {
+	// The previous lease expired, perhaps because this handler crashed its process. Record that the handler
+	// is starting, so that another crash counts as a failed attempt.
 	if l := sc.lease; l.previousLeaseExpired && l.handlerNotYetStarted && sc.job.MayStart() {
 		l.handlerNotYetStarted = false
 		if !r.writeOrAbandonLease(sc, func(ctx context.Context) error { return r.store.markLeaseStarted(ctx, l) }) {
@@ -155,8 +152,8 @@ func (s *Store) markLeaseStarted(ctx context.Context, l *Lease) error {
 	return wrapErr("record the start of an attempt of", l.ExecutionID, err)
 }
 
-// runDeliveryAttempt calls the entry's handler, applying HandlerTimeout. A call that exceeds StuckAfter is
-// marked as long-running in the document. handled lists the entries already delivered but not yet acked.
+// runDeliveryAttempt calls the entry's handler with RelayConfig.HandlerTimeout. If the call outlasts
+// RelayConfig.StuckAfter, the entry is flagged as stuck, and the entries delivered before it are acked.
 func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry, handled []document.Key) error {
 	if r.cfg.HandlerTimeout > 0 {
 		var cancel context.CancelFunc
@@ -171,8 +168,7 @@ func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry,
 }
 
 // reuseLeaseForNewEntries keeps the lease to deliver entries that the handlers have just committed, which
-// saves one claim per workflow step. The handlers must have acked all earlier entries. It returns the scope
-// for delivering the new entries, or nil if the caller must finish the lease instead.
+// saves one claim per workflow step. It returns nil if the lease cannot be reused and must be ended.
 func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) *leaseScope {
 	l := sc.lease
 	if sc.leaseReuseCount == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.Attempt > 1 || l.previousLeaseExpired || l.hasSeparateTimerBackoff || !sc.job.MayStart() {
@@ -205,7 +201,7 @@ func (r *Relay) readNewEntriesUnderLease(ctx context.Context, sc *leaseScope, ha
 	}
 	next, malformed := r.store.decodeLease(sc.lease.ExecutionID, docs[0], now)
 	if len(malformed) > 0 || next.numEntries() == 0 || document.HasAckedTimerPath(docs[0], documentKeysOf(next.entries())) {
-		return nil // a timer that was re-armed after its ack can be acked only under a new lease
+		return nil // e.g. a timer was acked and set again; a lease can ack each timer path only once
 	}
 	return next
 }
@@ -236,9 +232,9 @@ func isPermanentFailure(e Entry, err error) bool {
 	return runner.IsPermanent(err) || isSpawn && errors.Is(err, ErrExists) && !runner.HasRetryAfter(err)
 }
 
-// ackBeforeNextEntry acks a delivered entry now instead of when the lease ends, if the execution has had
-// crashes or failed attempts. A crash is counted against the first unacked entry, so without this ack the
-// delivered entry would be blamed if the next handler crashed. It returns false if the ack failed.
+// ackBeforeNextEntry acks a delivered entry early if the execution has a record of crashes or failures. A
+// crash is blamed on the first unacked entry, so a crash in the next handler would otherwise count against
+// the delivered entry. It returns false if the ack failed.
 func (r *Relay) ackBeforeNextEntry(sc *leaseScope, d entryDelivery, p *leaseProgress) (ok bool) {
 	l := sc.lease
 	if !l.previousLeaseExpired && r.retryPolicy.CountedAttempts(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) == 0 || len(p.deliveredUnackedKeys) == 0 || !sc.job.MayStart() {
@@ -304,8 +300,8 @@ func (r *Relay) finishLeaseAtTimeLimit(sc *leaseScope, handled []document.Key, n
 func (r *Relay) scheduleRetry(sc *leaseScope, f failedAttempt, handled []document.Key) {
 	after := r.retryPolicy.Delay(r.rateLimitedLog, f.attemptNumber, f.err)
 	makeUpdate := newRetryUpdate
-	// To let timers fire during the backoff, the lease must store extra fields. They do not fit into a
-	// document near 16 MiB, so such a document gets an ordinary backoff, which delays its timers too.
+	// Letting timers fire during the backoff needs extra fields in the document. A document near 16 MiB has
+	// no space for them, so its timers wait too.
 	if r.deliversTimersDuringBackoff() && f.Kind != document.Timers && !sc.lease.isShrunkToFitDocument {
 		makeUpdate = newRetryUpdateAllowingTimers
 	}
@@ -336,8 +332,8 @@ func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate,
 		if definition := sc.latestDefinitionID(); !r.servesDefinition(definition) {
 			r.store.wakeRelays(sc.lease.ExecutionID, &definition, r.store.now())
 		}
-		// Timers and failed events of this execution may become due at different times. The relay does not
-		// know the next due time, so wake it to query the server.
+		// With RelayConfig.TimersPassBackoff, either a timer or the retry of a failed event may be due next.
+		// Wake the relay so that it asks the server for the next due time.
 		if sc.lease.hasSeparateTimerBackoff || finishUpdate.allowsTimersDuringBackoff && !sc.lease.hadNoTimersAtClaim {
 			r.runner.WakeAt(time.Now())
 		}
@@ -373,13 +369,11 @@ func (r *Relay) callObserver(event RelayEvent) {
 	}
 }
 
-// markLongRunning records in the document that a handler has been running since the given time. Stuck,
-// Inspect and Stats attribute this marker to the first pending entry, so markLongRunning also acks the
-// entries that were delivered before the running one.
+// markLongRunning flags a handler as running since the given time, for Stuck, Inspect and Stats. They blame
+// the first pending entry, so the entries already delivered (handled) are acked in the same write. The flag
+// stays until the lease ends, so the caller must not start another entry under this lease.
 //
 // The call is idempotent. It reads only l.ExecutionID and l.Token, so it may run while the handler does.
-//
-// Only finishing the lease clears the marker, so the caller must not start another entry under this lease.
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease.
 func (s *Store) markLongRunning(ctx context.Context, l *Lease, handled []document.Key, since time.Time) error {
 	ctx, cancel := s.withOpTimeout(withoutSession(ctx))

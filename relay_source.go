@@ -81,12 +81,12 @@ func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Le
 
 func (r relaySource) Describe(l *Lease) runner.Item {
 	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts()+1, l.consecutiveCrashes+1)}
-	// Report earlier crashes only if the handler will run again, which requires that attempts are left.
+	// An entry with no attempts left is dead-lettered without running, so its earlier crashes do not matter.
 	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) {
 		item.Crashes = max(l.consecutiveCrashes, 1)
 	}
 	if l.leaseAwaitingRetry != nil {
-		l = l.leaseAwaitingRetry // count the size of the waiting spawns and events; timers have no payload
+		l = l.leaseAwaitingRetry // timers have no payload, but their lease also keeps the waiting events in memory
 	}
 	for _, e := range l.Outbox {
 		item.Bytes += len(e.Event)
@@ -117,8 +117,9 @@ func PassedEntries(ctx context.Context) []Entry {
 	return nil
 }
 
-// mayHaveSeparateTimerBackoff reports whether the stored lease may keep one backoff for timers and another
-// for events. It assumes so for a Lease without entries, which the caller may have built by hand.
+// mayHaveSeparateTimerBackoff reports whether the execution's timers may be retried independently of its
+// events (RelayConfig.TimersPassBackoff). An empty Lease may have been built by hand, so it gets true to be
+// safe.
 func (l *Lease) mayHaveSeparateTimerBackoff() bool {
 	return l.hasSeparateTimerBackoff || l.numEntries() == 0
 }

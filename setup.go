@@ -21,8 +21,8 @@ import (
 // alone, accepts an index with the same keys and options under another name, and replaces outdated indexes of
 // earlier releases, building the new one first.
 //
-// Without Setup the store works, more slowly, provided that the collection has no collation. With a
-// collation, a call may find or delete an execution whose ID merely collates as equal.
+// Without Setup the store works, more slowly. But Setup also rejects an unsafe collation: with a
+// case-insensitive one, for example, a call for ID "a" may find or delete execution "A".
 //
 // Building indexes on an existing collection takes minutes for millions of documents. Config.OpTimeout does
 // not apply to the build. A deadline of ctx or the client's Timeout does, and the server then discards the
@@ -32,9 +32,9 @@ import (
 // Setup records the settings that processes must agree on in the counters collection, and logs a warning if
 // they differ from those recorded last; see Config.
 //
-// Returns ErrInvalid, naming the collection, index and difference, if an existing index has the name, or the
-// keys and filter, of a required index but differs from it; or if a collection has a collation that does not
-// compare IDs bytewise.
+// Returns ErrInvalid if an existing index conflicts with a required one: it has the same name, or the same
+// keys and filter, but differs otherwise. The error names the collection, the index and the difference. Also
+// returns ErrInvalid if a collection has a collation that does not compare IDs bytewise.
 func (s *Store) Setup(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err != nil {
@@ -115,9 +115,8 @@ func (s *Store) sharedSettings() bson.D {
 	}
 }
 
-// recordSettings stores the Config settings that all processes must share, and logs a warning if they differ
-// from the stored ones. It also keeps the settings of the last ten calls, so that cmd/mongostore can detect
-// processes that alternate between different settings.
+// recordSettings stores the Config settings that all processes must share, and logs a warning if they have
+// changed. It keeps the last ten records, so that the mongostore command can spot processes that disagree.
 func (s *Store) recordSettings(ctx context.Context) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -191,7 +190,7 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	}
 }
 
-// backfillQueryFields sets the missing or stale fields of docs, with one update per document.
+// backfillQueryFields repairs the fields that listings and relays query, with one update per document.
 func (s *Store) backfillQueryFields(ctx context.Context, docs []bson.Raw) (changed int64, err error) {
 	writes := make([]mongo.WriteModel, 0, len(docs))
 	for _, doc := range docs {
